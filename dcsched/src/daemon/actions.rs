@@ -81,14 +81,14 @@ impl Daemon {
                     after,
                 );
                 if let Some((mut launch, wants)) =
-                    launch.zip(self.core.job(job).map(|view| view.resource_request()))
+                    launch.zip(self.core.jobs().get(job).map(|view| view.resource_request()))
                 {
                     launch.resources.time_limit_s =
                         wants.task_time_s.or(launch.resources.time_limit_s).filter(|seconds| *seconds > 0);
                     // A restarted scheduler must know whether these launches were sent.
                     if wants.no_requeue
                         || wants.has_task_allocations()
-                        || self.core.job(job).is_some_and(|view| view.interruption(subtask).is_some())
+                        || self.core.jobs().get(job).is_some_and(|view| view.interruption(subtask).is_some())
                     {
                         self.job_cache
                             .launch_marks
@@ -180,7 +180,7 @@ impl Daemon {
             }
             ClusterAction::CloseStarter { node, job, remove } => {
                 self.flush_starter_outbox(node, job);
-                if let Some(id) = self.core.job_by_uuid(job)
+                if let Some(id) = self.core.jobs().job_by_uuid(job)
                     && let Some(nodes) = self.starter_nodes.get_mut(&id)
                 {
                     nodes.remove(&node);
@@ -203,7 +203,7 @@ impl Daemon {
         match record {
             ClusterRecord::Job { job, record } => {
                 let cells = |subtask: dc_model::SubtaskId| {
-                    let view = self.core.job(*job);
+                    let view = self.core.jobs().get(*job);
                     view.and_then(|view| view.job()?.spec().needs.get(subtask.index()).map(|need| need.cells))
                         .unwrap_or(0)
                 };
@@ -211,7 +211,8 @@ impl Daemon {
                 self.track_running_attempts(*job, record);
                 // A detached job may never have a subscriber, so its decisions are not kept. A late subscriber gets
                 // the state.
-                let is_detached = || self.core.job(*job).is_some_and(|view| view.resource_request().detached);
+                let is_detached =
+                    || self.core.jobs().get(*job).is_some_and(|view| view.resource_request().detached);
                 if self.subscribers.is_tracking(*job) || !is_detached() {
                     self.subscribers.on_record(*job, job_seq, record);
                 }
@@ -226,7 +227,7 @@ impl Daemon {
                 self.subscribers.changed_nodes.insert(*node);
             }
             ClusterRecord::NodeLost { node } => {
-                if self.core.shown_node_state(*node).is_none() {
+                if self.core.nodes().shown_node_state(*node).is_none() {
                     warn!(node = self.node_name(*node), "lost: its lease has ended, its work goes to others");
                 }
                 // A merge must not wait for results that were there.
@@ -297,8 +298,8 @@ impl Daemon {
                 Some(job)
             }
             ClusterRecord::Job { job, record: Record::Stopping { .. } } => {
-                let wants = self.core.job(*job).map(|view| view.resource_request());
-                let script = wants.and_then(|wants| self.core.job(wants.allocation?));
+                let wants = self.core.jobs().get(*job).map(|view| view.resource_request());
+                let script = wants.and_then(|wants| self.core.jobs().get(wants.allocation?));
                 // Without it the stop of an srun would count as the failure of a node.
                 let is_srun = wants.is_some_and(|wants| wants.step.is_some());
                 (is_srun || script.is_some_and(|script| script.resource_request().waits.is_requeued))
@@ -306,7 +307,7 @@ impl Daemon {
             }
             _ => None,
         };
-        if let Some(view) = awaited.and_then(|job| self.core.job(*job)) {
+        if let Some(view) = awaited.and_then(|job| self.core.jobs().get(*job)) {
             self.job_cache.launch_marks.insert(view.uuid(), self.journal.last_appended_record());
         }
         Ok(())
@@ -333,10 +334,11 @@ impl Daemon {
     /// Gives a rank that has no request for memory the limit of its queue. Inside a script, that of the script holds.
     fn limit_to_memory_max(&self, job: JobId, node: NodeId, launch: &mut dc_model::wire::AttemptLaunch) {
         let is_inside =
-            || self.core.job(job).is_some_and(|view| view.resource_request().allocation.is_some());
+            || self.core.jobs().get(job).is_some_and(|view| view.resource_request().allocation.is_some());
         let gpus = dc_model::node::gres::gpu_indices(&launch.resources.devices).len() as u64;
         if launch.resources.mem_bytes == 0
-            && let Some(bytes) = self.core.queue_memory_max(job, node, launch.cores.max(1), gpus)
+            && let Some(bytes) =
+                self.core.allocations().queue_memory_max(job, node, launch.cores.max(1), gpus)
             && !is_inside()
         {
             launch.resources.mem_bytes = bytes;
@@ -355,17 +357,20 @@ impl Daemon {
         }
         let (fresh, place) =
             (self.job_cache.record_starter_node(job, node), self.starter_placement(node, job));
-        let Some(view) = self.core.job(job) else { return };
+        let Some(view) = self.core.jobs().get(job) else { return };
         let uuid = view.uuid();
 
-        let script =
-            view.resource_request().allocation.and_then(|id| self.core.job(id)).filter(|it| it.is_script());
+        let script = view
+            .resource_request()
+            .allocation
+            .and_then(|id| self.core.jobs().get(id))
+            .filter(|it| it.is_script());
         let memory = match script.filter(|script| script.job().is_some()) {
             Some(script) => {
                 let task = view.resource_request().parent_task();
-                let bytes = self.core.script_memory_limit(script.id, task, node);
+                let bytes = self.core.allocations().script_memory_limit(script.id, task, node);
                 let own = view.resource_request().step.as_ref().map_or(0, |step| step.mem_bytes);
-                let cpus = self.core.bound_cpus_of_script(script.id, task, node);
+                let cpus = self.core.allocations().bound_cpus_of_script(script.id, task, node);
                 let task_key = task.map(|index| dc_model::wire::ScriptMemory::task_key(index, &cpus));
                 ScriptMemoryLimit::OfParent(
                     dc_model::wire::ScriptMemory { script: script.uuid(), task_key, bytes },
@@ -453,7 +458,7 @@ impl Daemon {
     }
 
     fn on_job_ended(&mut self, job: JobId, status: u8) {
-        let Some(view) = self.core.job(job) else { return };
+        let Some(view) = self.core.jobs().get(job) else { return };
         let (uuid, subtasks) = (view.uuid(), u64::from(self.job_cache.job_size(job).subtasks));
         let reason = view.end_reason();
         if !reason.is_empty() && !self.starter_nodes.contains_key(&job) {

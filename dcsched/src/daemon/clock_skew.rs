@@ -78,7 +78,7 @@ impl Daemon {
             (unix_ms > 0).then(|| clock::recorded_offset_ns(TickAndUnixTime { tick: now, unix_ms }));
         let booted = if up_ns > 0 { now.saturating_sub(up_ns) } else { it.booted };
         it.booted = it.booted.min(booted);
-        if now < it.booted_due && !self.core.needs_boot_time(node) {
+        if now < it.booted_due && !self.core.nodes().needs_boot_time(node) {
             return Ok(());
         }
         it.booted_due = now + BOOT_TIME_REFRESH_NS;
@@ -88,7 +88,8 @@ impl Daemon {
 
     /// The wall-clock offsets of the nodes that are not lost.
     fn node_clocks(&self) -> impl Iterator<Item = (NodeId, i64)> {
-        let is_up = |node: &NodeId| self.core.node(*node).is_some_and(|view| view.state != NodeState::Lost);
+        let is_up =
+            |node: &NodeId| self.core.nodes().get(*node).is_some_and(|view| view.state != NodeState::Lost);
         let sent = self.clocks.nodes.iter().filter_map(|(node, it)| Some((*node, it.offset_ns?)));
         sent.filter(move |(node, _)| is_up(node))
     }
@@ -115,7 +116,7 @@ impl Daemon {
         // The clock record also marks the last contact with every node.
         let is_old = now.saturating_sub(last_recorded.tick) >= interval_ns
             && self.aux_state.ledger.has_running_jobs()
-            && self.core.unreported_nodes().is_empty();
+            && self.core.nodes().unreported_nodes().is_empty();
         if (has_moved || is_old) && !self.journal.is_full() {
             self.append_aux_record(
                 AccountingRecord::Clock(TickAndUnixTime { tick: now, unix_ms: clock::unix_ms_at_tick(now) })
@@ -127,8 +128,9 @@ impl Daemon {
 
     /// Whether a node that is not lost has yet to report after the scheduler's start, or to send its first heartbeat.
     fn awaits_node_clocks(&self) -> bool {
-        let is_up = |node: NodeId| self.core.node(node).is_some_and(|view| view.state != NodeState::Lost);
-        !self.core.unreported_nodes().is_empty()
+        let is_up =
+            |node: NodeId| self.core.nodes().get(node).is_some_and(|view| view.state != NodeState::Lost);
+        !self.core.nodes().unreported_nodes().is_empty()
             || self.clocks.nodes.iter().any(|(node, it)| it.booted_due == 0 && is_up(*node))
     }
 
@@ -164,7 +166,7 @@ impl Daemon {
 
     /// Returns the error of every clock, or `None` while nodes have yet to report after a restart.
     pub(super) fn clock_errors(&self) -> Option<ClockErrors> {
-        if !self.core.unreported_nodes().is_empty() {
+        if !self.core.nodes().unreported_nodes().is_empty() {
             return None;
         }
         let date_offset = clock::date_offset_ns();

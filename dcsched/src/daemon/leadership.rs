@@ -147,7 +147,7 @@ impl Daemon {
         let (timing, since_boot, now) = (leading.leader.timing, clock::ns_since_boot(), clock::now());
         let (mut heard, mut silent) = (0, 0);
         // A node that has closed its connection could reach this host.
-        for at in self.core.nodes().filter_map(|node| node.heartbeats().1) {
+        for at in self.core.nodes().all().filter_map(|node| node.heartbeats().1) {
             let is_silent = IsolationDetector::is_node_silent(timing, now.saturating_sub(at), true);
             *(if is_silent { &mut silent } else { &mut heard }) += 1;
         }
@@ -158,6 +158,7 @@ impl Daemon {
         ) {
             silent += self
                 .core
+                .nodes()
                 .unreported_nodes()
                 .iter()
                 .filter(|node| !self.node_connections.contains_key(node))

@@ -160,7 +160,7 @@ impl DaemonStartup {
         )?;
         let (snapshot_bytes, axis) = (
             recovered.state.len() as u64,
-            super::clock::init_time_axis(replay.core.time_axis(), replay.aux_state.ledger.clock(), 0),
+            super::clock::init_time_axis(replay.core.jobs().time_axis(), replay.aux_state.ledger.clock(), 0),
         );
         drop(recovered);
         let (metrics, read_ms) =
@@ -263,7 +263,7 @@ impl DaemonStartup {
         };
         daemon.unknown_user_warnings().iter().for_each(|line| warn!("{line}"));
         daemon.refresh_policy_if_due()?;
-        let is_guessed = daemon.core.time_axis().is_some_and(|(known, _)| known != boot);
+        let is_guessed = daemon.core.jobs().time_axis().is_some_and(|(known, _)| known != boot);
         daemon.step_core(ClusterEvent::Resumed { last: daemon.aux_state.ledger.clock().tick, is_guessed })?;
         daemon.step_core(ClusterEvent::Start)?;
         daemon.step_core(ClusterEvent::TimeAxis { boot, offset_ns })?;
@@ -280,8 +280,8 @@ impl DaemonStartup {
         info!(
             %cluster,
             epoch,
-            jobs = daemon.core.unfinished_job_count(),
-            nodes = daemon.core.nodes().count(),
+            jobs = daemon.core.jobs().unfinished_job_count(),
+            nodes = daemon.core.nodes().all().count(),
             read_ms,
             "dcsched {} runs: state {}",
             env!("CARGO_PKG_VERSION"),

@@ -20,11 +20,11 @@ fn spec(_: &ResourceRequest, record: &[u8]) -> Option<JobSpec> {
 fn assert_jobs_continue(core: Cluster, statuses: &[(u64, Option<u8>)], cancelled: u64) {
     let mut core = core.with_spec_decoder(spec).with_record_shortener(dc_spool::job::strip_lists);
     core.step(1, ClusterEvent::Start, &mut Vec::new());
-    let found: Vec<_> = core.jobs().map(|job| (job, core.job(job).unwrap().status())).collect();
+    let found: Vec<_> = core.jobs().all().map(|job| (job, core.jobs().get(job).unwrap().status())).collect();
     assert_eq!(found, statuses);
-    assert_eq!([1, 2].map(|job| core.job(job).unwrap().phase()), [JobPhase::Running; 2]);
-    assert_eq!(core.job(1).unwrap().resource_request().time_limit_ns, Some(3600 * 1_000_000_000));
-    let record = |job| dc_spool::job::decode(&core.job(job).unwrap().record()).unwrap();
+    assert_eq!([1, 2].map(|job| core.jobs().get(job).unwrap().phase()), [JobPhase::Running; 2]);
+    assert_eq!(core.jobs().get(1).unwrap().resource_request().time_limit_ns, Some(3600 * 1_000_000_000));
+    let record = |job| dc_spool::job::decode(&core.jobs().get(job).unwrap().record()).unwrap();
     assert_eq!((record(1).argv.len(), record(1).name.as_str()), (2, "runs"));
     assert_eq!((record(cancelled).argv.len(), record(cancelled).subtasks.len()), (0, 3));
 
@@ -33,7 +33,7 @@ fn assert_jobs_continue(core: Cluster, statuses: &[(u64, Option<u8>)], cancelled
     let again = Cluster::from_snapshot(ClusterConfig::default(), &bytes, &mut spec).unwrap();
     assert_eq!(again.projection(), core.projection());
     core.step(2, ClusterEvent::Cancel { jobs: vec![2] }, &mut Vec::new());
-    let stopped = core.job(2).unwrap().phase();
+    let stopped = core.jobs().get(2).unwrap().phase();
     assert!(matches!(stopped, JobPhase::Stopping(StopReason::Signal(15)) | JobPhase::Ended(143)));
 }
 
@@ -74,14 +74,14 @@ fn a_snapshot_of_version_2_is_read_and_written_as_version_3() {
             .unwrap()
             .with_spec_decoder(spec);
         core.step(1, ClusterEvent::Start, &mut Vec::new());
-        let record = |job| dc_spool::job::decode(&core.job(job).unwrap().record()).unwrap();
+        let record = |job| dc_spool::job::decode(&core.jobs().get(job).unwrap().record()).unwrap();
         assert_eq!([1, 2, 3].map(|job| record(job).name), ["held", "after", "array"]);
         assert!(record(2).argv[2].ends_with(b"echo two"));
         assert!(
-            core.pending_reason_text(1).starts_with("held")
-                && core.pending_reason_text(2).contains("afterok:1")
+            core.status().pending_reason_text(1).starts_with("held")
+                && core.status().pending_reason_text(2).contains("afterok:1")
         );
-        assert_eq!(core.job(1).unwrap().time_limit_ns(), Some(3600 * 1_000_000_000));
+        assert_eq!(core.jobs().get(1).unwrap().time_limit_ns(), Some(3600 * 1_000_000_000));
         state = core.snapshot().to_vec();
     }
 }

@@ -82,7 +82,11 @@ fn submit(site: &mut SimSite, command: &str, words: &[&str]) -> String {
     let mut answer = String::new();
     for _ in 0..number("times", 1) {
         answer = match site.submit(number("user", 1), wants.clone(), work) {
-            Ok(id) => match site.core.time_limit_warning(site.core.job(id).unwrap().resource_request()) {
+            Ok(id) => match site
+                .core
+                .admission()
+                .time_limit_warning(site.core.jobs().get(id).unwrap().resource_request())
+            {
                 Some(warning) => format!("job {id}: {warning}"),
                 None => format!("job {id}"),
             },
@@ -114,7 +118,7 @@ fn update(site: &mut SimSite, jobs: &str, words: &[&str]) -> Result<(), String> 
         ..Change::default()
     };
     let jobs: Vec<u64> = jobs.split(',').map(|job| job.parse().unwrap()).collect();
-    jobs.iter().try_for_each(|job| site.core.check_change(*job, &change))?;
+    jobs.iter().try_for_each(|job| site.core.admission().check_change(*job, &change))?;
     site.core.check_transfers(&jobs.iter().map(|job| (*job, change.clone())).collect::<Vec<_>>())?;
     jobs.into_iter()
         .for_each(|job| site.step(ClusterEvent::Change { job, change: Box::new(change.clone()) }));
@@ -123,7 +127,7 @@ fn update(site: &mut SimSite, jobs: &str, words: &[&str]) -> Result<(), String> 
 
 fn shares(site: &SimSite) -> String {
     let hours = |ms: u64| ms as f64 / 3.6e6;
-    let rows = site.core.fair_share_rows().into_iter().map(|it| {
+    let rows = site.core.rules().fair_share_rows().into_iter().map(|it| {
         let name = it.user.map_or(it.account, |(uid, _)| format!("user {uid}"));
         format!("{name}: {:.1} core-hours, {:.1} recent\n", hours(it.total_ms), hours(it.recent_ms))
     });
@@ -155,7 +159,8 @@ fn play_transcript(transcript: &str) -> String {
             }
             ["cancel", job] => site.step(ClusterEvent::Cancel { jobs: vec![job.parse().unwrap()] }),
             [command @ ("drain" | "move" | "resume"), ref names @ ..] => {
-                let nodes: Vec<_> = names.iter().map(|name| site.core.node_by_name(name).unwrap()).collect();
+                let nodes: Vec<_> =
+                    names.iter().map(|name| site.core.nodes().node_by_name(name).unwrap()).collect();
                 for &node in &nodes {
                     site.step(ClusterEvent::Drain {
                         node,
@@ -165,24 +170,30 @@ fn play_transcript(transcript: &str) -> String {
                 }
                 if command == "move" {
                     site.step(ClusterEvent::MoveJobs { nodes: nodes.clone() });
-                    answer = site.core.drain_outcomes(&nodes).join("\n");
+                    answer = site.core.status().drain_outcomes(&nodes).join("\n");
                 }
             }
             ["limit", job] => {
-                let ns = site.core.job(job.parse().unwrap()).unwrap().time_limit_ns();
+                let ns = site.core.jobs().get(job.parse().unwrap()).unwrap().time_limit_ns();
                 answer = ns.map_or("none".to_owned(), |ns| TimeSpec { ms: ns / 1_000_000 }.to_string());
             }
-            ["why", job] => answer = site.core.pending_reason_text(job.parse().unwrap()),
-            ["explain", job] => answer = site.core.explain_job(job.parse().unwrap()),
-            ["queue", job] => answer = site.core.queue_label(job.parse().unwrap()),
+            ["why", job] => answer = site.core.status().pending_reason_text(job.parse().unwrap()),
+            ["explain", job] => answer = site.core.status().explain_job(job.parse().unwrap()),
+            ["queue", job] => answer = site.core.jobs().queue_label(job.parse().unwrap()),
             ["licenses"] => {
-                let rows = site.core.license_rows().into_iter();
+                let rows = site.core.rules().license_rows().into_iter();
                 answer = rows.map(|it| format!("{}: {} of {}\n", it.name, it.used, it.total)).collect();
             }
             ["gpu-hours"] => {
                 answer = format!(
                     "{:?}",
-                    site.core.site_info().share_gpu_ms.iter().map(|ms| ms / 3_600_000).collect::<Vec<_>>()
+                    site.core
+                        .rules()
+                        .site_info()
+                        .share_gpu_ms
+                        .iter()
+                        .map(|ms| ms / 3_600_000)
+                        .collect::<Vec<_>>()
                 );
             }
             ["shares"] => answer = shares(&site),
@@ -195,7 +206,7 @@ fn play_transcript(transcript: &str) -> String {
         }
         site.step(ClusterEvent::Deadline);
         assert_eq!(
-            site.core.find_stuck_job(site.now),
+            site.core.rules().find_stuck_job(site.now),
             None,
             "a wait raises the alarm for idle cores:\n{out}{line}"
         );
@@ -344,26 +355,35 @@ fn site_rules_hold_for_random_jobs() {
             }
         }
         site.run_until(parse_time_ns("2d"));
-        for job in site.core.jobs().filter_map(|id| site.core.job(id)).filter(|job| job.status().is_none()) {
+        for job in site
+            .core
+            .jobs()
+            .all()
+            .filter_map(|id| site.core.jobs().get(id))
+            .filter(|job| job.status().is_none())
+        {
             assert!(
-                site.core.pending_reason_text(job.id).contains("r is over"),
+                site.core.status().pending_reason_text(job.id).contains("r is over"),
                 "seed {seed}: {}",
-                site.core.explain_job(job.id)
+                site.core.status().explain_job(job.id)
             );
         }
-        assert!(site.core.license_rows().iter().all(|it| it.used == 0));
+        assert!(site.core.rules().license_rows().iter().all(|it| it.used == 0));
     }
 }
 
 fn check_site_rules(site: &SimSite, seed: u64) {
-    if let Some(stuck) = site.core.find_stuck_job(site.now) {
-        panic!("seed {seed}: a wait raises the alarm for idle cores: {}", site.core.explain_job(stuck.job));
+    if let Some(stuck) = site.core.rules().find_stuck_job(site.now) {
+        panic!(
+            "seed {seed}: a wait raises the alarm for idle cores: {}",
+            site.core.status().explain_job(stuck.job)
+        );
     }
     let (mut licenses, mut few, mut gpus) = ([0; 2], [0; 3], [0; 3]);
-    for job in site.core.jobs().filter_map(|id| site.core.job(id)) {
+    for job in site.core.jobs().all().filter_map(|id| site.core.jobs().get(id)) {
         let Some(spec) = job.job().map(|it| it.spec()) else { continue };
         let (wants, user, nodes) =
-            (job.resource_request(), job.uid() as usize, site.core.nodes_in_use(job.id));
+            (job.resource_request(), job.uid() as usize, site.core.allocations().nodes_in_use(job.id));
         let ranks = u64::from(job.cores_and_nodes().0 / spec.needs[0].cores);
         let runs = if spec.options.array.is_some() { ranks } else { (!nodes.is_empty()).into() };
         licenses = [0, 1].map(|at| licenses[at] + runs * wants.policy().licenses.count(["l", "m"][at]));
@@ -394,11 +414,15 @@ fn check_site_rules(site: &SimSite, seed: u64) {
         assert!(is_placed_well, "seed {seed}, {} s: {nodes:?} {wants:?}", site.now / SECOND_NS);
     }
     assert_eq!(
-        site.core.license_rows().iter().map(|it| it.used).collect::<Vec<_>>(),
+        site.core.rules().license_rows().iter().map(|it| it.used).collect::<Vec<_>>(),
         licenses,
         "seed {seed}"
     );
-    assert_eq!(site.core.site_info().queue_gpus.iter().sum::<u64>(), gpus.iter().sum::<u64>(), "seed {seed}");
+    assert_eq!(
+        site.core.rules().site_info().queue_gpus.iter().sum::<u64>(),
+        gpus.iter().sum::<u64>(),
+        "seed {seed}"
+    );
     let is_within = licenses[0] <= 3
         && licenses[1] <= 2
         && few.iter().all(|it| *it <= 2)
@@ -537,7 +561,7 @@ fn random_moves_lose_no_work() {
             causes.push(*cause);
         }
         for (uuid, lost_ns) in &site.kernels.lost_ns {
-            let job = site.core.job_by_uuid(*uuid).unwrap();
+            let job = site.core.jobs().job_by_uuid(*uuid).unwrap();
             let of_job = site.observations.iter().filter(|it| job_of(&it.1) == job);
             let saves = of_job.filter(|it| matches!(it.1, SiteObservation::Asked(_))).count() as u64;
             assert!(*lost_ns <= saves * 40 * SECOND_NS, "seed {seed}: job {job} has lost {lost_ns} ns");
@@ -596,13 +620,15 @@ fn mixed_jobs_keep_their_limits_and_all_end() {
         assert!(submit(&mut site, words[0], &words[1..]).starts_with("job"));
         site.run_until(site.now + 45 * SECOND_NS);
         let mut cores = [0; 3];
-        for job in site.core.jobs().filter_map(|id| site.core.job(id)) {
-            cores[job.uid() as usize] +=
-                job.cores_and_nodes().0.max(site.core.allocation_cores(job.id).map(|it| it.1).sum());
+        for job in site.core.jobs().all().filter_map(|id| site.core.jobs().get(id)) {
+            cores[job.uid() as usize] += job
+                .cores_and_nodes()
+                .0
+                .max(site.core.allocations().allocation_cores(job.id).map(|it| it.1).sum());
         }
         assert!(cores.iter().all(|cores| *cores <= 8), "{cores:?}");
         assert_eq!(
-            site.core.queue_rows().iter().map(|it| it.cores as u32).sum::<u32>(),
+            site.core.rules().queue_rows().iter().map(|it| it.cores as u32).sum::<u32>(),
             cores.iter().sum::<u32>()
         );
     }
@@ -611,5 +637,5 @@ fn mixed_jobs_keep_their_limits_and_all_end() {
         site.observations.iter().filter(|it| matches!(it.1, SiteObservation::Ended(_, 0))).count(),
         120
     );
-    assert!(site.core.queue_rows().iter().all(|it| (it.jobs, it.cores) == (0, 0)));
+    assert!(site.core.rules().queue_rows().iter().all(|it| (it.jobs, it.cores) == (0, 0)));
 }

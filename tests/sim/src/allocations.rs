@@ -86,8 +86,10 @@ impl ClusterSimulation {
     pub fn free_allocation(&mut self, at: usize) {
         let SimAllocation { number, jobs, .. } = &self.allocations[at];
         let Some(number) = *number else { return };
-        let is_known =
-            self.scheduler.as_ref().map(|scheduler| scheduler.cluster.allocation_cpus(number).is_some());
+        let is_known = self
+            .scheduler
+            .as_ref()
+            .map(|scheduler| scheduler.cluster.jobs().allocation_cpus(number).is_some());
         if is_known != Some(false) {
             let are_over = jobs.iter().all(|job| self.jobs[*job].status.is_some());
             self.queue.schedule_after(10 * SECOND, SimEvent::Free(at));
@@ -100,7 +102,7 @@ impl ClusterSimulation {
     /// Ranks of a job must use only the CPUs that its allocation holds.
     pub fn check_allocation_cpus(&mut self, node: u32, job: u64, cpus: &CpuSet) {
         let Some(cluster) = self.scheduler.as_ref().map(|scheduler| &scheduler.cluster) else { return };
-        let own = cluster.job(job).and_then(|view| view.resource_request().allocation);
+        let own = cluster.jobs().get(job).and_then(|view| view.resource_request().allocation);
         for number in self.allocations.iter().filter_map(|allocation| allocation.number) {
             let held = self.disk.allocation_cpus(number, node);
             let is_right = if own == Some(number) { cpus.is_subset(&held) } else { !cpus.intersects(&held) };

@@ -229,7 +229,7 @@ impl ClusterSimulation {
                 self.inject(Self::kill_dcd, at);
             }
         }
-        let nodes = self.scheduler.iter().flat_map(|scheduler| scheduler.cluster.nodes());
+        let nodes = self.scheduler.iter().flat_map(|scheduler| scheduler.cluster.nodes().all());
         for node in nodes.filter(|node| node.drain_reason().is_some()).map(|node| node.id).collect::<Vec<_>>()
         {
             self.step(ClusterEvent::Drain { node, drain: false, reason: String::new() });

@@ -55,8 +55,9 @@ impl ClusterSimulation {
         self.check_launch_allowed(id, key);
         self.check_script_nodes(node, id, key);
         self.checker.on_launch_ordered(key, self.node_indices[&node], node, cpus, self.queue.now);
-        let is_rerun =
-            |cluster: &Cluster| cluster.job(id).is_some_and(|view| view.interruption(subtask).is_some());
+        let is_rerun = |cluster: &Cluster| {
+            cluster.jobs().get(id).is_some_and(|view| view.interruption(subtask).is_some())
+        };
         if let Some(scheduler) = &mut self.scheduler
             && (self.jobs[job].request.no_requeue
                 || self.jobs[job].request.has_task_allocations()

@@ -53,8 +53,8 @@ impl ClusterSimulation {
         self.step(ClusterEvent::Start);
         // Clients attach again, and learn of jobs that have ended.
         let Some(SimScheduler { cluster, .. }) = &self.scheduler else { return };
-        for id in cluster.jobs() {
-            if let Some(view) = cluster.job(id).filter(|view| view.ended_at().is_some()) {
+        for id in cluster.jobs().all() {
+            if let Some(view) = cluster.jobs().get(id).filter(|view| view.ended_at().is_some()) {
                 let job = &mut self.jobs[job_index(view.uuid())];
                 (job.id, job.status) = (Some(id), view.status());
             }
@@ -270,7 +270,7 @@ impl ClusterSimulation {
     }
 
     pub fn job_index_of(&self, job: u64) -> Option<usize> {
-        self.scheduler.as_ref()?.cluster.job(job).map(|job| job_index(job.uuid()))
+        self.scheduler.as_ref()?.cluster.jobs().get(job).map(|job| job_index(job.uuid()))
     }
 
     pub fn on_uplink_message(&mut self, at: usize, link: u64, up: UplinkMessage) {
@@ -286,7 +286,7 @@ impl ClusterSimulation {
         if self
             .scheduler
             .as_ref()
-            .is_some_and(|it| it.cluster.duplicate_node(&registration, self.axis_now()).is_some())
+            .is_some_and(|it| it.cluster.nodes().duplicate_node(&registration, self.axis_now()).is_some())
         {
             self.checker.count("twins turned away");
             return self.deliver(at, link, None);

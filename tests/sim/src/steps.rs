@@ -90,8 +90,11 @@ impl ClusterSimulation {
             return;
         };
         let cluster = &scheduler.cluster;
-        let nodes =
-            cluster.nodes_of_script(id, None, node).into_iter().filter_map(|it| cluster.node(it.node));
+        let nodes = cluster
+            .allocations()
+            .nodes_of_script(id, None, node)
+            .into_iter()
+            .filter_map(|it| cluster.nodes().get(it.node));
         let names: Vec<_> = nodes.map(|node| node.name().to_owned()).collect();
         self.checker
             .require(names.len() == holds.nodes.nodes_min as usize, ClusterViolation::NodesMissing(key));
@@ -121,8 +124,10 @@ impl ClusterSimulation {
                 runs.for_each(|(_, run)| run.has_lost_node = true);
             }
             ClusterRecord::NodeLost { node } => {
-                let name =
-                    self.scheduler.as_ref().and_then(|it| Some(it.cluster.node(node)?.name().to_owned()));
+                let name = self
+                    .scheduler
+                    .as_ref()
+                    .and_then(|it| Some(it.cluster.nodes().get(node)?.name().to_owned()));
                 let has_it = |names: &[String]| name.as_ref().is_some_and(|name| names.contains(name));
                 self.checker
                     .attempts
@@ -146,7 +151,7 @@ impl ClusterSimulation {
         // Nobody knows whether a launch had arrived: after a reboot, after two leases and several schedulers, or while
         // a wrong clock hides the time of the node's boot.
         let is_time_guessed =
-            self.scheduler.as_ref().is_some_and(|it| it.cluster.is_outage_length_estimated());
+            self.scheduler.as_ref().is_some_and(|it| it.cluster.jobs().is_outage_length_estimated());
         let is_in_doubt = |task: &AttemptTrace| {
             let starts = self.scheduler_starts.iter().filter(|at| **at > task.ordered_at).count();
             // The scheduler learns of a reboot up to a lease later.

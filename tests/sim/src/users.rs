@@ -12,7 +12,7 @@ use dcsched_core::cluster::{ClusterEvent, DecodedSubmission, JobSubmission};
 
 impl ClusterSimulation {
     fn job_id_of(&self, job: usize) -> Option<u64> {
-        self.scheduler.as_ref()?.cluster.job_by_uuid(job_uuid(job))
+        self.scheduler.as_ref()?.cluster.jobs().job_by_uuid(job_uuid(job))
     }
 
     /// Submits a job, again and again until that is acknowledged.
@@ -46,7 +46,11 @@ impl ClusterSimulation {
                 return;
             }
             self.jobs[at].request.allocation = self.job_id_of(script);
-            if self.scheduler.as_ref().is_some_and(|it| it.cluster.must_step_wait(&self.jobs[at].request)) {
+            if self
+                .scheduler
+                .as_ref()
+                .is_some_and(|it| it.cluster.admission().must_step_wait(&self.jobs[at].request))
+            {
                 return;
             }
         }
@@ -83,9 +87,11 @@ impl ClusterSimulation {
     /// Releases each held job sooner or later.
     pub fn release_some_held_jobs(&mut self) {
         for at in 0..self.jobs.len() {
-            let view = self.jobs[at].id.and_then(|id| self.scheduler.as_ref()?.cluster.job(id));
+            let view = self.jobs[at].id.and_then(|id| self.scheduler.as_ref()?.cluster.jobs().get(id));
             let has_held_task = |id| {
-                self.scheduler.as_ref().is_some_and(|it| it.cluster.task_holds(id, None).next().is_some())
+                self.scheduler
+                    .as_ref()
+                    .is_some_and(|it| it.cluster.jobs().task_holds(id, None).next().is_some())
             };
             if view
                 .is_some_and(|view| view.resource_request().waits.held != Hold::No || has_held_task(view.id))
@@ -98,7 +104,7 @@ impl ClusterSimulation {
 
     pub fn change(&mut self, at: usize, change: Change) -> bool {
         let (Some(job), Some(scheduler)) = (self.jobs[at].id, &self.scheduler) else { return false };
-        let is_allowed = scheduler.cluster.check_change(job, &change).is_ok();
+        let is_allowed = scheduler.cluster.admission().check_change(job, &change).is_ok();
         if is_allowed {
             self.step(ClusterEvent::Change { job, change: Box::new(change) });
         }

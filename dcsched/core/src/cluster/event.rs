@@ -120,7 +120,7 @@ pub enum ClusterEvent {
     DiskSpace {
         has_space: bool,
     },
-    /// A node registered. Ignored if [`super::Cluster::duplicate_node`] rejects it.
+    /// A node registered. Ignored if [`Nodes::duplicate_node`] rejects it.
     Registered(Box<NodeRegistration>),
     /// A registering node lists its attempts of one job.
     AttemptsListed {
@@ -209,7 +209,7 @@ pub enum ClusterEvent {
         job: JobId,
         subtask: Option<SubtaskId>,
     },
-    /// Change or requeue a job. Ignored if [`super::Cluster::check_change`] refuses the change.
+    /// Change or requeue a job. Ignored if [`Admission::check_change`] refuses the change.
     Change {
         job: JobId,
         change: Box<Change>,

@@ -17,9 +17,11 @@ mod power;
 mod preemption;
 mod priority;
 mod query;
+mod request;
 mod scheduling;
 mod shape;
 mod state;
+mod tables;
 
 #[cfg(test)]
 mod tests;
@@ -44,31 +46,46 @@ pub use priority::policy::{
     SiteCalendar,
 };
 pub use priority::qos::QosPolicy;
-pub use query::node_jobs::jobs_on_node;
+pub use query::Status;
+
 pub use query::status::PendingReason;
 pub use query::view::{JobView, NodeView};
 pub use scheduling::features::NodeFeatures;
-pub use scheduling::forecast::{ForecastStart, forecast_starts};
+pub use scheduling::forecast::ForecastStart;
 pub use scheduling::licenses::SiteLicense;
 pub use scheduling::operator_reservations::OperatorReservation;
 pub use shape::{ArrayTaskNeed, ShapeRules};
 pub use state::durable::ClusterReplayError;
 pub use state::incidents::{PreemptionHistory, ScriptInterruption};
 pub use state::script_steps::ScriptStepHistory;
+pub use tables::{Admission, Allocations, Jobs, Nodes, Placement, Queues, SiteRules};
+
+use admission::submit;
+use jobs::allocation;
+use jobs::apply;
+use jobs::ended;
+use jobs::file_protection;
+use moves::gaps;
+use nodes::duplicate;
+use nodes::lease;
+use nodes::outage;
+use occupancy::end;
+use preemption::stop_notes;
+use preemption::unsaved_work;
+use priority::fair_share;
+use priority::queue_index;
+use request::Request;
+use scheduling::operator_reservations;
+use state::time_axis;
+use tables::{AfterSync, Effects, Tables};
 
 use admission::dependencies::DependencyTracker;
 use dc_job::job::JobSpec;
 use dc_model::Tick;
 use dc_model::cluster::{ClusterRecord, ResourceRequest};
-use jobs::allocation::LiveAllocation;
-use nodes::lease::NodeLeases;
-use nodes::report::PendingReportAcks;
-use priority::queue_index::{PendingJobSet, QueueIndex};
-use scheduling::free_nodes::FreeNodes;
+
 use state::durable::DurableClusterState;
-use state::live_job::LiveJob;
 use state::live_node::LiveNode;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// A job's number, as users see it and the journal stores it. Never reused.
 pub type JobId = u64;
@@ -131,77 +148,28 @@ impl Default for ClusterConfig {
 }
 
 /// The scheduler's state machine for all jobs and nodes.
-#[derive(Debug)]
+#[derive(Default, Debug)]
 pub struct Cluster {
-    config: ClusterConfig,
-    durable: DurableClusterState,
-    /// Sequence number of the last journal record.
-    seq: u64,
-    durable_seq: u64,
-    sync_requested_seq: u64,
-    /// The sequence number of a journal record that is not yet durable, and since when it waits. Used to measure the
-    /// duration of a sync.
-    sync_in_flight: Option<(u64, Tick)>,
-    /// Duration of the last sync, in ns.
-    last_sync_ns: u64,
-    /// False while the disk is so full that only job ends and cancels are journalled.
-    has_disk_space: bool,
-    has_started: bool,
-    /// The live state of each job. Boxed, because rising keys leave the nodes of a map half empty.
-    jobs: BTreeMap<JobId, Box<LiveJob>>,
-    nodes: BTreeMap<NodeId, LiveNode>,
-    allocations: BTreeMap<JobId, LiveAllocation>,
-    task_allocations: jobs::task_allocations::TaskAllocations,
-    occupancies: occupancy::OccupancyTable,
-    held_launches: occupancy::HeldLaunches,
-    /// Gather jobs, keyed by the job whose results they collect.
-    gathers: BTreeMap<JobId, jobs::gather::GatherJob>,
-    early_gathers: jobs::early_gather::EarlyGathers,
-    steps: jobs::step::StepTracker,
-    deferred_ends: jobs::step_failure::DeferredScriptEnds,
-    /// Allocation requests that are answered once their record is durable.
-    unsynced_allocations: Vec<(u64, ClientRequestId, JobId)>,
-    queue_index: QueueIndex,
-    free_nodes: FreeNodes,
-    host_order: scheduling::host_order::HostOrder,
-    leases: NodeLeases,
-    downtime: nodes::downtime::JobDowntimes,
-    on_demand: nodes::on_demand::OnDemandNodes,
-    acks: PendingReportAcks,
-    pending_jobs: PendingJobSet,
-    /// Pending jobs still stored as their submitted bytes.
-    undecoded_jobs: BTreeSet<JobId>,
+    tables: Tables,
     dependencies: DependencyTracker,
-    aftercorr: admission::aftercorr::AftercorrTracker,
     preemption: preemption::claims::PreemptionState,
-    moves: moves::MoveState,
+    moves: moves::drain::MovingDrains,
     reboot_timers: control::reboot::RebootTimers,
     power: power::PowerSaving,
+    downtime: nodes::downtime::JobDowntimes,
+    held_launches: occupancy::HeldLaunches,
+    deferred_ends: jobs::step_failure::DeferredScriptEnds,
+    acks: nodes::acks::PendingReportAcks,
+    unsynced_submissions: AfterSync<(ClientRequestId, JobId)>,
+    unsynced_allocations: AfterSync<(ClientRequestId, JobId)>,
+    /// Decisions of jobs, each with its sequence number within its job.
+    unsynced_decisions: AfterSync<(JobId, u64)>,
+    unsynced_node_ups: AfterSync<NodeId>,
+    has_started: bool,
     /// When the nodes that are down, reboot or have a provider are next examined.
     next_node_check: Tick,
-    decode_spec: Option<DecodeSpecFn>,
-    shorten_record: Option<ShortenRecordFn>,
-    /// Free capacity or demand changed since the last scheduling pass.
-    needs_pass: bool,
-    /// Nodes that may still run attempts launched before the scheduler's restart.
-    unreported_nodes: BTreeSet<NodeId>,
-    /// Jobs with attempts that are unaccounted for since the scheduler's restart.
-    unreconciled_jobs: BTreeSet<JobId>,
-    /// Scripts that may have to move to other nodes.
-    scripts_to_check: BTreeSet<JobId>,
     /// While a report of ended attempts is handled: the latest end time among the attempts of its job.
     reported_end: Option<Tick>,
-    /// Jobs with a deadline, ordered by [`LiveJob::next_deadline`].
-    job_deadlines: BTreeSet<(Tick, JobId)>,
-    ended_jobs: BTreeSet<(Tick, JobId)>,
-    /// Memory used by ended jobs, in bytes.
-    ended_bytes: u64,
-    /// Accepted submissions that are answered once their record is durable.
-    unsynced_submissions: VecDeque<(u64, ClientRequestId, JobId)>,
-    /// Job decisions that are not yet durable: journal sequence number, job, and sequence number within the job.
-    unsynced_decisions: VecDeque<(u64, JobId, u64)>,
-    /// `NodeUp` records that are not yet durable.
-    unsynced_node_ups: VecDeque<(u64, NodeId)>,
     scratch_actions: Vec<dc_job::job::JobAction>,
 }
 
@@ -212,58 +180,7 @@ impl Cluster {
     }
 
     fn from_durable(config: ClusterConfig, durable: DurableClusterState) -> Self {
-        Self {
-            config,
-            durable,
-            seq: 0,
-            durable_seq: 0,
-            sync_requested_seq: 0,
-            sync_in_flight: None,
-            last_sync_ns: 0,
-            has_disk_space: true,
-            has_started: false,
-            jobs: BTreeMap::new(),
-            nodes: BTreeMap::new(),
-            allocations: BTreeMap::new(),
-            task_allocations: Default::default(),
-            occupancies: Default::default(),
-            held_launches: Default::default(),
-            gathers: BTreeMap::new(),
-            early_gathers: Default::default(),
-            steps: jobs::step::StepTracker::default(),
-            deferred_ends: Default::default(),
-            unsynced_allocations: Vec::new(),
-            queue_index: QueueIndex::default(),
-            free_nodes: FreeNodes::default(),
-            host_order: Default::default(),
-            leases: NodeLeases::default(),
-            downtime: nodes::downtime::JobDowntimes::default(),
-            on_demand: nodes::on_demand::OnDemandNodes::default(),
-            acks: PendingReportAcks::default(),
-            pending_jobs: PendingJobSet::default(),
-            undecoded_jobs: BTreeSet::new(),
-            dependencies: DependencyTracker::default(),
-            aftercorr: admission::aftercorr::AftercorrTracker::default(),
-            preemption: preemption::claims::PreemptionState::default(),
-            moves: moves::MoveState::default(),
-            reboot_timers: Default::default(),
-            power: Default::default(),
-            next_node_check: 0,
-            decode_spec: None,
-            shorten_record: None,
-            needs_pass: false,
-            unreported_nodes: BTreeSet::new(),
-            unreconciled_jobs: BTreeSet::new(),
-            scripts_to_check: BTreeSet::new(),
-            reported_end: None,
-            job_deadlines: BTreeSet::new(),
-            ended_jobs: BTreeSet::new(),
-            ended_bytes: 0,
-            unsynced_submissions: VecDeque::new(),
-            unsynced_decisions: VecDeque::new(),
-            unsynced_node_ups: VecDeque::new(),
-            scratch_actions: Vec::new(),
-        }
+        Self { tables: Tables { config, durable, ..Tables::default() }, ..Self::default() }
     }
 
     /// Applies a journal record, before [`ClusterEvent::Start`]. `spec` decodes a submitted job.
@@ -275,32 +192,31 @@ impl Cluster {
         record: &ClusterRecord,
         spec: impl FnOnce(&ResourceRequest, &[u8]) -> Option<JobSpec>,
     ) -> Result<(), ClusterReplayError> {
-        self.durable.apply_record(record, spec)
+        self.tables.durable.apply_record(record, spec)
     }
 
     /// Sets the sequence number of the journal's last record. All records up to that one are durable.
     pub fn set_last_seq(&mut self, seq: u64) {
-        (self.seq, self.durable_seq, self.sync_requested_seq) = (seq, seq, seq);
+        self.tables.journal.set_last_seq(seq);
     }
 
     /// Applies new timeouts and limits. A changed lease applies to a node once it registers again; until then the node
     /// uses the lease last sent to it.
     pub fn set_config(&mut self, config: ClusterConfig) {
-        self.config = config;
+        self.tables.config = config;
     }
 
     /// Handles one event and appends the resulting actions to `out`, in order. `now` must never decrease.
     pub fn step(&mut self, now: Tick, event: ClusterEvent, out: &mut Vec<ClusterAction>) {
-        self.leases.renew_after_suspension(now, &self.config);
-        self.advance_queue_clock(now, out);
+        self.tables.nodes.leases.renew_after_suspension(now, &self.tables.config);
+        queue_index::advance_queue_clock(&mut self.tables, now, out);
         let is_contact = matches!(
             event,
             ClusterEvent::Start | ClusterEvent::Registered(_) | ClusterEvent::Heartbeat { .. }
         );
-        let is_refused =
-            matches!(&event, ClusterEvent::Registered(it) if self.duplicate_node(it, now).is_some());
-        if is_contact && self.is_scheduler_isolated(now) {
-            self.on_outage_over(now);
+        let is_refused = matches!(&event, ClusterEvent::Registered(it) if self.tables.nodes().duplicate_node(it, now).is_some());
+        if is_contact && self.tables.nodes().is_scheduler_isolated(now) {
+            outage::on_outage_over(&mut self.tables, now);
         }
         let changes_nodes = matches!(
             event,
@@ -308,73 +224,121 @@ impl Cluster {
         );
         match event {
             ClusterEvent::Start => self.on_start(now, out),
-            ClusterEvent::ShuttingDown => return self.save_all_usage(out),
+            ClusterEvent::ShuttingDown => return fair_share::save_all_usage(&mut self.tables, out),
             ClusterEvent::Deadline => {}
             ClusterEvent::Resumed { last, is_guessed } => {
-                self.on_scheduler_resumed(now, last, is_guessed, out)
+                self.downtime.on_resumed(last.min(now));
+                time_axis::on_scheduler_resumed(&mut self.tables, now, last, is_guessed, out)
             }
-            ClusterEvent::Booted { node, at } => self.on_node_booted(node, at, out),
-            ClusterEvent::Stalled => self.on_outage_over(now),
-            ClusterEvent::Policy(rules) => self.on_policy_changed(rules.0, rules.1, out),
-            ClusterEvent::Durable { seq } => {
-                self.on_durable(now, seq, out);
-                for array in std::mem::take(&mut self.task_allocations.awaiting_sync) {
-                    self.release_task_allocations(now, array, out);
+            ClusterEvent::Booted { node, at } => time_axis::on_node_booted(&mut self.tables, node, at, out),
+            ClusterEvent::Stalled => outage::on_outage_over(&mut self.tables, now),
+            ClusterEvent::Policy(rules) => {
+                let (policy, calendar) = *rules;
+                if policy != self.tables.queue_index.policy {
+                    self.preemption.take_queues_awaiting_proof();
                 }
+                let requests = queue_index::on_policy_changed(&mut self.tables, policy, calendar, out);
+                self.perform(now, requests, out);
             }
-            ClusterEvent::DiskSpace { has_space } => self.on_disk_space(has_space),
+            ClusterEvent::Durable { seq } => self.on_durable(now, seq, out),
+            ClusterEvent::DiskSpace { has_space } => submit::on_disk_space(&mut self.tables, has_space),
             ClusterEvent::Registered(registration) => self.on_node_registered(now, *registration, out),
             ClusterEvent::AttemptsListed { node, job, starter, held } => {
                 self.on_attempts_listed(now, node, job, starter, held, out)
             }
             ClusterEvent::ListingComplete { node } => self.on_listing_complete(now, node, out),
             ClusterEvent::Occupancy { node, report } => self.on_occupancy_report(now, node, report, out),
-            ClusterEvent::Heartbeat { node, number } => self.on_heartbeat(now, node, number, out),
-            ClusterEvent::NodeDisconnected { node } => self.on_node_disconnected(now, node, out),
+            ClusterEvent::Heartbeat { node, number } => {
+                let requests = lease::on_heartbeat(&mut self.tables, now, node, number, out);
+                self.perform(now, requests, out);
+            }
+            ClusterEvent::NodeDisconnected { node } => {
+                let requests = lease::on_node_disconnected(&mut self.tables, node);
+                self.perform(now, requests, out);
+            }
             ClusterEvent::StarterReport { node, job, starter, seq, report } => {
                 self.on_starter_report(now, node, job, (starter, seq), *report, out);
             }
             ClusterEvent::StarterClosed { node, job, asked } => {
                 self.on_starter_closed(now, node, job, asked, out);
             }
-            ClusterEvent::UnusedDirectory { node, job } => self.on_unused_directory(node, job, out),
+            ClusterEvent::UnusedDirectory { node, job } => {
+                apply::on_unused_directory(&mut self.tables, node, job, out)
+            }
             ClusterEvent::NodeRefusedJob { node, job, why } => {
                 self.on_node_refused_job(now, node, job, why, out)
             }
             ClusterEvent::Submit { request, job } => self.on_submit(now, request, *job, out),
-            ClusterEvent::Allocate { request, allocation } => self.on_allocate(request, *allocation, out),
+            ClusterEvent::Allocate { request, allocation } => {
+                if let Some(id) = allocation::on_allocate(&mut self.tables, request, *allocation, out) {
+                    self.unsynced_allocations.push(self.tables.journal.seq(), (request, id));
+                }
+            }
             ClusterEvent::FreeAllocation { allocation } => {
-                self.free_allocation(now, allocation, jobs::allocation::STOPPED_BY_SIGTERM, out)
+                let requests = allocation::free_allocation(
+                    &mut self.tables,
+                    allocation,
+                    jobs::allocation::STOPPED_BY_SIGTERM,
+                    out,
+                );
+                self.perform(now, requests, out);
             }
             ClusterEvent::SubscriberCount { job, count } => {
                 if count > 0 {
-                    self.on_step_subscribed(job, out);
+                    stop_notes::on_step_subscribed(&mut self.tables, job, out);
                 }
-                self.on_subscriber_count(now, job, count);
-                self.abandon_merge(now, job, out);
+                submit::on_subscriber_count(&mut self.tables, now, job, count);
+                let requests = submit::abandon_merge(&mut self.tables, job);
+                self.perform(now, requests, out);
             }
             ClusterEvent::Stop { job, reason } => {
-                self.revoke_preempt_grace((job, None), out);
+                self.perform(now, [Request::RevokeGrace((job, None))], out);
                 self.stop_job(now, job, reason, String::new(), out);
             }
-            ClusterEvent::Cancel { jobs } => self.on_cancel(now, jobs, out),
+            ClusterEvent::Cancel { jobs } => {
+                for job in jobs {
+                    self.perform(now, [Request::RevokeGrace((job, None))], out);
+                    self.stop_job(now, job, jobs::allocation::STOPPED_BY_SIGTERM, String::new(), out);
+                }
+            }
             ClusterEvent::CancelTasks { job, subtasks } => {
-                subtasks.iter().for_each(|subtask| self.revoke_preempt_grace((job, Some(*subtask)), out));
-                self.cancel_tasks(now, job, subtasks, out);
+                self.perform(
+                    now,
+                    subtasks.iter().map(|subtask| Request::RevokeGrace((job, Some(*subtask)))),
+                    out,
+                );
+                let requests = stop_notes::cancel_tasks(&mut self.tables, job, subtasks, out);
+                self.perform(now, requests, out);
             }
             ClusterEvent::StepDone { job, subtask, step } => {
-                self.commit_record(dc_model::cluster::ClusterRecord::StepDone { job, subtask, step }, out);
+                self.tables
+                    .commit_record(dc_model::cluster::ClusterRecord::StepDone { job, subtask, step }, out);
             }
-            ClusterEvent::StopKnown { job, subtask } => self.record_stop_known(job, subtask, out),
+            ClusterEvent::StopKnown { job, subtask } => {
+                stop_notes::record_stop_known(&mut self.tables, job, subtask, out)
+            }
             ClusterEvent::Change { job, change } => self.on_change(now, job, change, out),
             ClusterEvent::Checkpoints { job, progress, polls_for_checkpoints } => {
-                self.record_use_of_checkpoints(now, job, &progress, polls_for_checkpoints, out);
-                self.on_checkpoint_counts(now, job, &progress, polls_for_checkpoints);
-                self.maybe_record_can_save(job, out);
+                let requests = file_protection::record_use_of_checkpoints(
+                    &mut self.tables,
+                    job,
+                    &progress,
+                    polls_for_checkpoints,
+                );
+                self.perform(now, requests, out);
+                let has_news = unsaved_work::on_checkpoint_counts(
+                    &mut self.tables,
+                    now,
+                    job,
+                    &progress,
+                    polls_for_checkpoints,
+                );
+                self.tables.pass.is_due |= has_news && !self.moves.is_empty();
+                gaps::maybe_record_can_save(&mut self.tables, job, out);
             }
             ClusterEvent::TimeAxis { boot, offset_ns } => {
-                if self.durable.axis != Some((boot, offset_ns)) {
-                    self.commit_record(ClusterRecord::Axis { boot, offset_ns }, out);
+                if self.tables.durable.axis != Some((boot, offset_ns)) {
+                    self.tables.commit_record(ClusterRecord::Axis { boot, offset_ns }, out);
                 }
             }
             ClusterEvent::Horizon { job, left_ns } => {
@@ -389,114 +353,114 @@ impl Cluster {
             ClusterEvent::MergeEnded { job, status } => {
                 self.step_job(now, job, dc_job::job::JobEvent::MergeEnded { status }, out);
             }
-            ClusterEvent::Drain { node, drain, reason } => self.on_drain(now, node, drain, reason, out),
-            ClusterEvent::MoveJobs { nodes } => self.on_move_jobs(&nodes, out),
+            ClusterEvent::Drain { node, drain, reason } => {
+                let requests = submit::on_drain(&mut self.tables, node, drain, reason, out);
+                self.perform(now, requests, out);
+            }
+            ClusterEvent::MoveJobs { nodes } => {
+                self.moves.on_move_jobs(&mut self.tables.effects(out), &nodes)
+            }
             ClusterEvent::Control(event) => self.on_control(now, event, out),
-            ClusterEvent::ForgetNode { node } => self.on_forget_node(node, out),
+            ClusterEvent::ForgetNode { node } => duplicate::on_forget_node(&mut self.tables, node, out),
         }
         if is_refused {
-            self.leases.on_refused_contact(now);
+            self.tables.nodes.leases.on_refused_contact(now);
         } else if is_contact {
-            self.leases.on_contact(now);
+            self.tables.nodes.leases.on_contact(now);
         }
         if changes_nodes {
-            self.queue_index.queue_sizes.take();
+            self.tables.queue_index.queue_sizes.take();
         }
         if self.has_started {
             self.on_deadlines(now, out);
             self.process_deferred_ends(now, out);
-            self.maybe_accept_outage_estimate(now, out);
-            self.update_stalls(now, out);
-            self.stop_jobs_of_ended_reservations(now, out);
+            if time_axis::accepts_outage_estimate(&self.tables, self.power.has_providers()) {
+                self.close_axis_gap(now, 0, out);
+            }
+            self.downtime.update_stalls(&mut self.tables.effects(out), now);
+            let requests = operator_reservations::stop_jobs_of_ended_reservations(&mut self.tables, now);
+            self.perform(now, requests, out);
             self.advance_occupancies(now, out);
             // Dependent jobs must see how a job ended before that job is forgotten.
             self.resolve_aftercorr(now, out);
             self.resolve_dependencies(now, out);
             self.move_scripts_off_bad_nodes(now, out);
-            self.expire_ended_jobs(now, out);
+            ended::expire_ended_jobs(&mut self.tables, now, out);
             self.check_controlled_nodes(now, out);
             self.run_scheduling_pass(now, out);
-            self.send_occupancy_orders(out);
-            self.request_sync_if_awaited(out);
+            let requests = end::send_occupancy_orders(&mut self.tables, out);
+            self.perform(now, requests, out);
+            let awaited_seq = self.unsynced_submissions.last_seq().max(self.acks.last_seq());
+            self.tables.journal.request_sync_of(awaited_seq, out);
         }
-        if self.seq > self.durable_seq {
-            self.sync_in_flight.get_or_insert((self.seq, now));
-        }
+        self.tables.journal.start_timing_sync(now);
     }
 
     /// When the next [`ClusterEvent::Deadline`] is needed, if no other event comes first.
     #[must_use]
     pub fn next_deadline(&self) -> Option<Tick> {
-        let ended =
-            self.ended_jobs.first().map(|(since, _)| since.saturating_add(self.config.ended_retention_ns));
+        let ended = self
+            .tables
+            .jobs
+            .ended
+            .first()
+            .map(|(since, _)| since.saturating_add(self.tables.config.ended_retention_ns));
         let [ended, begin] = [ended, self.dependencies.next_start_time()]
-            .map(|due| due.filter(|_| !self.is_outage_length_estimated()));
+            .map(|due| due.filter(|_| !self.tables.jobs().is_outage_length_estimated()));
         [
-            self.leases.next_expiry(),
-            self.job_deadlines.first().map(|(due, _)| *due),
-            self.queue_index.next_deadline(),
+            self.tables.nodes.leases.next_expiry(),
+            self.tables.jobs.deadlines.first().map(|(due, _)| *due),
+            self.tables.queue_index.next_deadline(),
             ended,
             begin,
         ]
         .into_iter()
         .chain([
-            self.preemption.next_deadline(),
-            self.downtime.next_check,
+            self.tables.pass.next_deadline(),
+            self.downtime.next_deadline(),
             self.node_check_due(),
             self.held_launches.next_deadline(),
         ])
         .flatten()
-        .chain(self.next_reservation_end().map(|(end, _)| end))
+        .chain(self.tables.rules().next_reservation_end().map(|(end, _)| end))
         .min()
     }
 
     fn on_deadlines(&mut self, now: Tick, out: &mut Vec<ClusterAction>) {
-        while let Some(node) = self.leases.pop_expired(now) {
-            if self.should_extend_expired_leases(now) {
-                self.leases.grant_lease(now, node, self.config.lease_ns, &self.config);
+        while let Some(node) = self.tables.nodes.leases.pop_expired(now) {
+            if self.tables.nodes().should_extend_expired_leases(now) {
+                self.tables.nodes.leases.grant_lease(
+                    now,
+                    node,
+                    self.tables.config.lease_ns,
+                    &self.tables.config,
+                );
             } else {
                 self.on_lease_ended(now, node, out);
             }
         }
-        while let Some((due, job)) = self.job_deadlines.first().copied() {
+        while let Some((due, job)) = self.tables.jobs.deadlines.first().copied() {
             if due > now {
                 break;
             }
-            self.job_deadlines.remove(&(due, job));
-            if self.durable.allocations.contains_key(&job) {
-                self.on_allocation_deadline(now, job, out);
-                self.on_orphan_deadline(now, job, out);
+            self.tables.jobs.deadlines.remove(&(due, job));
+            let is_uncertain = self.downtime.is_run_time_uncertain(&self.tables, now, job);
+            let has_allocation = self.tables.durable.allocations.contains_key(&job);
+            if has_allocation {
+                let requests =
+                    allocation::on_allocation_deadline(&mut self.tables, now, job, is_uncertain, out);
+                self.perform(now, requests, out);
             } else {
-                self.on_job_deadline(now, job, out);
+                let requests = submit::on_time_limit_deadline(&mut self.tables, now, job, is_uncertain);
+                self.perform(now, requests, out);
             }
-        }
-    }
-
-    /// Applies a record to the durable state and appends it to the journal.
-    fn commit_record(&mut self, record: ClusterRecord, out: &mut Vec<ClusterAction>) {
-        let updated = self.durable.apply_record(&record, |_, _| None);
-        assert!(updated.is_ok(), "the core proposed what cannot stand: {record:?}");
-        self.append_to_journal(record, 0, out);
-    }
-
-    /// Appends an already applied record to the journal.
-    fn append_to_journal(&mut self, record: ClusterRecord, job_seq: u64, out: &mut Vec<ClusterAction>) {
-        self.seq += 1;
-        out.push(ClusterAction::Append { seq: self.seq, job_seq, record });
-    }
-
-    fn request_sync_if_awaited(&mut self, out: &mut Vec<ClusterAction>) {
-        let waits = self.unsynced_submissions.back().is_some_and(|(seq, ..)| *seq > self.sync_requested_seq)
-            || self.acks.last_seq().is_some_and(|seq| seq > self.sync_requested_seq);
-        if waits {
-            self.request_sync(out);
-        }
-    }
-
-    fn request_sync(&mut self, out: &mut Vec<ClusterAction>) {
-        if self.sync_requested_seq < self.seq {
-            self.sync_requested_seq = self.seq;
-            out.push(ClusterAction::Sync);
+            let requests = submit::on_orphan_deadline(&mut self.tables, now, job);
+            self.perform(now, requests, out);
+            if !has_allocation
+                && let Some(due) = self.tables.jobs.live.get(&job).and_then(|live| live.next_deadline())
+            {
+                self.tables.jobs.deadlines.insert((due, job));
+            }
         }
     }
 }

@@ -45,15 +45,15 @@ fn check_clock_error(ahead_ns: Option<i64>) -> Option<HealthFinding> {
 impl Daemon {
     /// The nodes that no provider supplies. Providers' nodes come and go by design.
     pub(in crate::daemon) fn permanent_nodes(&self) -> impl Iterator<Item = NodeView<'_>> {
-        self.core.nodes().filter(|node| !self.providers.supplies_node(node.name()))
+        self.core.nodes().all().filter(|node| !self.providers.supplies_node(node.name()))
     }
 
     /// Whether a node is lost without being drained, switched off, rebooted or in maintenance.
     pub(in crate::daemon) fn is_unexpectedly_lost(&self, node: &NodeView<'_>) -> bool {
         node.state == NodeState::Lost
             && node.drain_reason().is_none()
-            && self.core.shown_node_state(node.id).is_none()
-            && !self.core.is_in_maintenance(node.id, clock::now())
+            && self.core.nodes().shown_node_state(node.id).is_none()
+            && !self.core.nodes().is_in_maintenance(node.id, clock::now())
     }
 
     /// How full a connected node's spool is; 0: unknown.
@@ -186,16 +186,16 @@ impl Daemon {
             return None;
         }
         // After a restart, the nodes that have not reported yet make any job look stuck, and no core idle.
-        if !self.core.unreported_nodes().is_empty() {
+        if !self.core.nodes().unreported_nodes().is_empty() {
             return Some(HealthFinding::Unclear);
         }
-        let stuck = self.core.find_stuck_job(clock::now())?;
+        let stuck = self.core.rules().find_stuck_job(clock::now())?;
         HealthFinding::from_thresholds(stuck.waited_ns, 0, limit_ns, || {
             let (job, waited) = (stuck.job, timespec_from_seconds(stuck.waited_ns / 1_000_000_000));
             format!(
                 "job {job} has waited for {waited} beside {} idle cores: {}",
                 stuck.idle_cores,
-                self.core.pending_reason_text(job)
+                self.core.status().pending_reason_text(job)
             )
         })
     }

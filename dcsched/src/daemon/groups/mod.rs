@@ -186,7 +186,7 @@ impl Daemon {
         if self.groups.names.is_empty() || now < self.groups.refresh_due {
             return;
         }
-        let of_jobs = self.core.jobs().filter_map(|id| Some(self.core.job(id)?.uid()));
+        let of_jobs = self.core.jobs().all().filter_map(|id| Some(self.core.jobs().get(id)?.uid()));
         let uids = of_jobs.chain(self.aux_state.cron.entries().map(|(uid, ..)| uid)).collect();
         self.groups.refresh(uids, now);
     }

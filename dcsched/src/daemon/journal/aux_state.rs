@@ -86,7 +86,9 @@ impl AuxiliaryJournalState {
     pub fn add_to_history(&mut self, decision: &ClusterRecord, core: &Cluster) {
         let ClusterRecord::Job { job, record } = decision else { return };
         let submitted = || {
-            let Some((request, bytes)) = core.submitted_job(*job) else { return SubmittedJob::default() };
+            let Some((request, bytes)) = core.jobs().submitted_job(*job) else {
+                return SubmittedJob::default();
+            };
             let job_record = dc_spool::job::abridge_for_history(&bytes, JOB_RECORD_BYTES_MAX);
             SubmittedJob { request: request_for_history(request), job_record }
         };

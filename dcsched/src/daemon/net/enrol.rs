@@ -39,13 +39,14 @@ impl Daemon {
         job: u64,
         uid: u32,
     ) -> Result<u32, String> {
-        let is_users = self.core.job(job).is_some_and(|view| view.status().is_none() && view.uid() == uid);
+        let is_users =
+            self.core.jobs().get(job).is_some_and(|view| view.status().is_none() && view.uid() == uid);
         let has_job = |node: &u32| self.starter_nodes.get(&job).is_some_and(|nodes| nodes.contains(node));
         let node = match principal {
             Principal::Node => self
                 .connections
                 .get(connection)
-                .and_then(|it| self.core.node_by_name(it.key_name.as_ref()?))
+                .and_then(|it| self.core.nodes().node_by_name(it.key_name.as_ref()?))
                 .filter(has_job),
             Principal::Local(_) => Some(0),
             Principal::Remote(_) | Principal::SubmitHost => None,
@@ -57,7 +58,7 @@ impl Daemon {
     pub(crate) fn remove_job_keys(&mut self) {
         const REMOVALS_PER_CALL_MAX: usize = 32;
         let Some(tls) = &mut self.listeners.tls else { return };
-        let has_ended = |job| self.core.job(job).is_none_or(|view| view.status().is_some());
+        let has_ended = |job| self.core.jobs().get(job).is_none_or(|view| view.status().is_some());
         for peer in tls
             .peers
             .peers()

@@ -79,7 +79,7 @@ impl MpiFences {
 
 impl Daemon {
     pub(crate) fn on_fence(&mut self, node: NodeId, job: JobUuid, part: MpiFence) {
-        let Some(nodes) = self.core.job_by_uuid(job).and_then(|id| self.starter_nodes.get(&id)) else {
+        let Some(nodes) = self.core.jobs().job_by_uuid(job).and_then(|id| self.starter_nodes.get(&id)) else {
             return;
         };
         if let Some((message, receivers)) =

@@ -22,13 +22,21 @@ impl Daemon {
         &Occupancy { job, task, uuid, .. }: &Occupancy,
     ) -> Vec<String> {
         let described = self.job_cache.decoded_job(&self.core, job);
-        let Some((view, described)) = self.core.job(job).zip(described) else { return Vec::new() };
+        let Some((view, described)) = self.core.jobs().get(job).zip(described) else { return Vec::new() };
         let (request, record) = (view.resource_request(), &described.record);
         let mut nodes: Vec<(NodeId, u32)> = match view.is_script() {
-            true => self.core.nodes_of_script(job, task, node).iter().map(|it| (it.node, it.cpus)).collect(),
-            false => self.core.nodes_in_use(job),
+            true => self
+                .core
+                .allocations()
+                .nodes_of_script(job, task, node)
+                .iter()
+                .map(|it| (it.node, it.cpus))
+                .collect(),
+            false => self.core.allocations().nodes_in_use(job),
         };
-        nodes.sort_by_cached_key(|it| self.core.node(it.0).map(|it| hostlist::natural_sort_key(it.name())));
+        nodes.sort_by_cached_key(|it| {
+            self.core.nodes().get(it.0).map(|it| hostlist::natural_sort_key(it.name()))
+        });
         let list = hostlist::compress(nodes.iter().map(|it| self.node_name(it.0)));
         let subtask = task.and_then(|index| record.options.array.as_ref()?.subtask(index));
         // A script gets its nodes before the launch that counts as its rerun.

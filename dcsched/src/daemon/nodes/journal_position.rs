@@ -12,7 +12,7 @@ pub(crate) const OLD_COPY_MESSAGE: &str = "the scheduler's state directory is an
 impl Daemon {
     fn start_position(&self) -> SchedulerPosition {
         let start = self.journal.position_at_start();
-        SchedulerPosition { history: start.history ^ self.core.last_job_at_restore(), ..start }
+        SchedulerPosition { history: start.history ^ self.core.jobs().last_job_at_restore(), ..start }
     }
 
     pub(crate) fn send_journal_position(&mut self, node: NodeId) {

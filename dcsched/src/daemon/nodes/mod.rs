@@ -74,7 +74,7 @@ impl Daemon {
         match message {
             FromNode::Register(_) => {}
             FromNode::Running { job, starter, attempts } => {
-                let id = self.core.job_by_uuid(job);
+                let id = self.core.jobs().job_by_uuid(job);
                 if let Some(id) = id {
                     self.starter_nodes.entry(id).or_default().insert(node);
                     self.sent_node_lists.reset_starter(id, node);
@@ -92,8 +92,9 @@ impl Daemon {
                 self.resend_suspend_signals(node);
             }
             FromNode::ListJobs { number } => {
-                let is_complete = self.core.is_node_ready(node) && self.core.unreported_nodes().is_empty();
-                let jobs = dcsched_core::cluster::jobs_on_node(&self.core, node);
+                let is_complete =
+                    self.core.nodes().is_node_ready(node) && self.core.nodes().unreported_nodes().is_empty();
+                let jobs = self.core.nodes().jobs_on_node(node);
                 self.send_to_node(
                     node,
                     &dc_model::cluster::ToNode::Jobs(NodeJobList { number, is_complete, jobs }),
@@ -103,7 +104,7 @@ impl Daemon {
                 let facts = self.node_facts.entry(node).or_default();
                 (facts.load_centi, facts.ranks, facts.spool_percent) = (load_centi, ranks, spool_percent);
                 // A node's first heartbeat precedes the end of its listing, and so all new work.
-                let reason = self.core.node(node).and_then(|view| view.drain_reason());
+                let reason = self.core.nodes().get(node).and_then(|view| view.drain_reason());
                 if let Some(event) = facts.missing_hardware.drain_event(node, reason) {
                     self.step_core(event)?;
                 }
@@ -142,8 +143,11 @@ impl Daemon {
                 self.step_core(ClusterEvent::NodeRefusedJob { node, job, why })?;
                 // Otherwise the job would wait for ever: no node can run it.
                 if is_user_refused
-                    && let Some(id) =
-                        self.core.job_by_uuid(job).filter(|id| self.core.is_refused_by_nodes(*id))
+                    && let Some(id) = self
+                        .core
+                        .jobs()
+                        .job_by_uuid(job)
+                        .filter(|id| self.core.placement().is_refused_by_nodes(*id))
                 {
                     self.step_core(ClusterEvent::Stop { job: id, reason: StopReason::Error })?;
                 }
@@ -153,7 +157,7 @@ impl Daemon {
     }
 
     pub(super) fn node_name(&self, node: NodeId) -> String {
-        self.core.node(node).map_or_else(|| format!("node {node}"), |view| view.name().to_owned())
+        self.core.nodes().get(node).map_or_else(|| format!("node {node}"), |view| view.name().to_owned())
     }
 
     fn forget_starter(&mut self, node: NodeId, job: JobUuid) {
@@ -162,7 +166,7 @@ impl Daemon {
         old.iter().for_each(|key| {
             self.last_forwarded_reports.remove(key);
         });
-        if let Some(id) = self.core.job_by_uuid(job)
+        if let Some(id) = self.core.jobs().job_by_uuid(job)
             && let Some(nodes) = self.starter_nodes.get_mut(&id)
         {
             nodes.remove(&node);
@@ -204,8 +208,9 @@ impl Daemon {
         // Subscribers have already seen a repeated report.
         let newest = self.last_forwarded_reports.get(&(job, node, starter)).copied().unwrap_or(0);
         let is_new = seq == 0 || seq > newest;
-        let id = self.core.job_by_uuid(job);
-        let is_active = id.and_then(|id| self.core.job(id)).is_some_and(|view| view.status().is_none());
+        let id = self.core.jobs().job_by_uuid(job);
+        let is_active =
+            id.and_then(|id| self.core.jobs().get(id)).is_some_and(|view| view.status().is_none());
         if seq > newest && is_active {
             self.last_forwarded_reports.insert((job, node, starter), seq);
         }
@@ -224,17 +229,18 @@ impl Daemon {
         if let FromStarter::Ended { usage, outcome, ran_ns, .. } = report {
             (self.accounting.reported_usage, self.accounting.reported_run) = (usage, Some((outcome, ran_ns)));
         }
-        let unprotected = id
-            .filter(|id| matches!(report, FromStarter::LaunchedMpi { .. }) && !self.core.protects_files(*id));
+        let unprotected = id.filter(|id| {
+            matches!(report, FromStarter::LaunchedMpi { .. }) && !self.core.jobs().protects_files(*id)
+        });
         self.step_core(ClusterEvent::StarterReport { node, job, starter, seq, report: Box::new(report) })?;
-        if let Some(job) = unprotected.filter(|id| self.core.protects_files(*id)) {
+        if let Some(job) = unprotected.filter(|id| self.core.jobs().protects_files(*id)) {
             tracing::info!(job, "the job runs an MPI launcher, so it is not restarted without --restarts");
         }
         Ok(Ok(()))
     }
 
     fn forward_report(&mut self, node: NodeId, job: JobUuid, frame: Vec<u8>) {
-        if let Some(id) = self.core.job_by_uuid(job) {
+        if let Some(id) = self.core.jobs().job_by_uuid(job) {
             self.forward_to_subscribers(id, &ToClient::Report { job, node, frame });
         }
     }
@@ -307,7 +313,7 @@ impl Daemon {
             devices: register.devices,
         };
         let side = NodeConnectionInfo { name: name.clone(), incarnation, keys_digest };
-        if let Some(duplicate) = self.core.duplicate_node(&registration, clock::now()) {
+        if let Some(duplicate) = self.core.nodes().duplicate_node(&registration, clock::now()) {
             if let Some(it) = self.connections.get_mut(connection) {
                 it.peer_kind = PeerKind::Registering(side);
             }
@@ -422,7 +428,7 @@ impl Daemon {
         has_key: bool,
     ) -> String {
         let name = &registration.name;
-        let Some(node) = self.core.node_by_name(name) else { return String::new() };
+        let Some(node) = self.core.nodes().node_by_name(name) else { return String::new() };
         let home = registration.incarnation.state_dir_id;
         let first =
             match self.node_connections.get(&node).and_then(|connection| self.connections.get(*connection)) {
@@ -455,7 +461,7 @@ impl Daemon {
     }
 
     fn existing_node_connection(&self, name: &str) -> Option<ConnectionId> {
-        let node = self.core.node_by_name(name);
+        let node = self.core.nodes().node_by_name(name);
         node.and_then(|node| self.node_connections.get(&node)).or_else(|| self.registering.get(name)).copied()
     }
 

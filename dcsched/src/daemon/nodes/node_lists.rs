@@ -40,7 +40,7 @@ impl Daemon {
     pub(crate) fn starter_placement(&mut self, node: NodeId, id: JobId) -> Option<StarterPlacement> {
         self.sent_node_lists.reset_starter(id, node);
         let threads = self.node_facts.get(&node).map_or(0, |facts| facts.threads);
-        let (view, node_view) = (self.core.job(id)?, self.core.node(node)?);
+        let (view, node_view) = (self.core.jobs().get(id)?, self.core.nodes().get(node)?);
         let job = view.job()?;
         let spec = job.spec();
         let place = |index, ranks_max| StarterPlacement {
@@ -70,7 +70,7 @@ impl Daemon {
 
     /// Sends a starter the names of the nodes that joined its job since its last launch. Call before a launch.
     pub(crate) fn send_job_nodes(&mut self, node: NodeId, id: JobId) {
-        let Some(view) = self.core.job(id) else { return };
+        let Some(view) = self.core.jobs().get(id) else { return };
         let Some(job) = view.job().filter(|job| !job.spec().is_gang()) else { return };
         let nodes = &job.durable().nodes;
         let sent = self.sent_node_lists.known_node_counts.entry((id, node)).or_insert(0);
@@ -89,7 +89,7 @@ impl Daemon {
     }
 
     fn node_name_bytes(&self, nodes: &[NodeId]) -> Vec<Vec<u8>> {
-        let name = |id: &NodeId| self.core.node(*id).map(|view| view.name().as_bytes().to_vec());
+        let name = |id: &NodeId| self.core.nodes().get(*id).map(|view| view.name().as_bytes().to_vec());
         nodes.iter().map(|id| name(id).unwrap_or_default()).collect()
     }
 }

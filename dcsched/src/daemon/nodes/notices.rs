@@ -16,7 +16,7 @@ impl Daemon {
         subtask: SubtaskId,
         attempt: Attempt,
     ) {
-        let Some(view) = self.core.job(id) else { return };
+        let Some(view) = self.core.jobs().get(id) else { return };
         let Some(lost) = view.interruption(subtask) else { return };
         let (here, there) = (self.node_name(node), self.node_name(lost.node));
         let shape =
@@ -38,7 +38,9 @@ impl Daemon {
         subtask: SubtaskId,
         attempt: Attempt,
     ) {
-        let Some(view) = self.core.job_by_uuid(job).and_then(|id| self.core.job(id)) else { return };
+        let Some(view) = self.core.jobs().job_by_uuid(job).and_then(|id| self.core.jobs().get(id)) else {
+            return;
+        };
         let restarted = view.step_history().restarted_attempts(subtask);
         let text = match (view.phase(), view.node_of_lost_step(subtask, attempt)) {
             (JobPhase::Stopping(StopReason::TimeLimit), _) if view.is_script() => {

@@ -36,10 +36,10 @@ impl Daemon {
     /// Notifies the user of a preempted job. The messages that stop the job follow.
     pub(crate) fn notify_preempted(&mut self, id: JobId, subtask: Option<SubtaskId>, by: JobId) {
         info!(job = id, subtask = subtask.map(|it| it.0), by, "preempted");
-        let Some(view) = self.core.job(id) else { return };
+        let Some(view) = self.core.jobs().get(id) else { return };
         let then = match view.is_script() && view.resource_request().no_requeue {
             true => "it does not run again (--no-requeue)",
-            false if self.core.protects_files(id) => {
+            false if self.core.jobs().protects_files(id) => {
                 "it starts again only if it has written no files (--restarts)"
             }
             false => "it starts again when cores are free",
@@ -51,7 +51,7 @@ impl Daemon {
         self.replan_time_limit_warnings(id);
         let MoveNote::Stopped { subtask, cause, .. } = note else { return };
         info!(job = id, subtask = subtask.map(|it| it.0), ?cause, "moves");
-        let is_script = self.core.job(id).is_some_and(|view| view.is_script());
+        let is_script = self.core.jobs().get(id).is_some_and(|view| view.is_script());
         let what = match cause {
             MoveCause::Drain if is_script => {
                 "has saved and leaves a drained node; it continues ahead of the queue, from the script's first line"
@@ -64,7 +64,7 @@ impl Daemon {
 
     /// Tells a user that `what` happens to a job or a subtask.
     fn notify_victim(&mut self, id: JobId, subtask: Option<SubtaskId>, what: &str) {
-        let Some(view) = self.core.job(id) else { return };
+        let Some(view) = self.core.jobs().get(id) else { return };
         let Some(job) = view.job() else { return };
         let (uuid, is_script) = (view.uuid(), view.is_script());
         let running = match subtask {
@@ -99,8 +99,8 @@ impl Daemon {
         prints_notice: bool,
     ) {
         // After a restore too, a job's checkpoints may be on other nodes than those that it gets.
-        let is_restored = id <= self.core.last_job_at_restore();
-        let Some(view) = self.core.job(id).filter(|view| {
+        let is_restored = id <= self.core.jobs().last_job_at_restore();
+        let Some(view) = self.core.jobs().get(id).filter(|view| {
             let rebalances = view.job().is_some_and(|job| job.spec().options.rebalances());
             let has_restarted = !view.step_history().restarted_attempts(subtask).is_empty();
             (is_restored

@@ -57,7 +57,7 @@ impl MissingHardware {
 impl Daemon {
     pub(super) fn on_node_unhealthy(&mut self, node: NodeId, reason: &str) -> Result<(), DaemonError> {
         let (old, reason) =
-            (self.core.node(node).and_then(|view| view.drain_reason()), sanitize_line(reason));
+            (self.core.nodes().get(node).and_then(|view| view.drain_reason()), sanitize_line(reason));
         if old.is_some_and(|old| DrainEnd::of_reason(old) >= DrainEnd::of_reason(&reason)) {
             return Ok(());
         }
@@ -65,7 +65,8 @@ impl Daemon {
     }
 
     pub(super) fn on_checks_passed(&mut self, node: NodeId, health_resume: bool) -> Result<(), DaemonError> {
-        let check = self.core.node(node).and_then(|view| NodeCheck::of_drain_reason(view.drain_reason()?));
+        let check =
+            self.core.nodes().get(node).and_then(|view| NodeCheck::of_drain_reason(view.drain_reason()?));
         if !check.is_some_and(|it| it != NodeCheck::Hardware && (health_resume || it.always_resumes())) {
             return Ok(());
         }

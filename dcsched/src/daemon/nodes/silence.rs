@@ -11,7 +11,10 @@ use std::collections::BTreeMap;
 pub(crate) fn look_interval_of(core: &Cluster, view: &JobView<'_>) -> u32 {
     let Some(job) = view.job() else { return 0 };
     let options = &job.spec().options;
-    if view.resource_request().is_interactive() || options.items.is_some() || core.is_gather(view.id) {
+    if view.resource_request().is_interactive()
+        || options.items.is_some()
+        || core.allocations().is_gather(view.id)
+    {
         return 0;
     }
     let script = script_of(core, view).and_then(|script| script.job());
@@ -28,7 +31,7 @@ pub(crate) fn describe_silence(judge: &SilenceJudge, view: &JobView<'_>) -> Stri
 }
 
 fn script_of<'a>(core: &'a Cluster, view: &JobView<'_>) -> Option<JobView<'a>> {
-    core.job(view.resource_request().allocation?)
+    core.jobs().get(view.resource_request().allocation?)
 }
 
 /// Whether a step of srun is judged only with its script. mpirun's daemons are such steps, and their ranks may be
@@ -48,7 +51,8 @@ fn steps_by_task(core: &Cluster, script: &JobView<'_>) -> StepsByTask {
     if !script.is_script() {
         return steps;
     }
-    for step in core.steps_of(script.id, None).into_iter().filter_map(|id| core.job(id)) {
+    for step in core.allocations().steps_of(script.id, None).into_iter().filter_map(|id| core.jobs().get(id))
+    {
         if let Some(job) = step.job() {
             steps
                 .entry(step.resource_request().parent_task())
@@ -83,15 +87,17 @@ fn unit_led_by(
 
 /// Handles a starter's `Silences` or `Stacks`.
 pub(super) fn on_report(daemon: &mut Daemon, node: NodeId, uuid: JobUuid, report: FromStarter) {
-    let Some(id) = daemon.core.job_by_uuid(uuid) else { return };
+    let Some(id) = daemon.core.jobs().job_by_uuid(uuid) else { return };
     for (part, order) in judge_report(daemon, node, id, report) {
-        let Some(uuid) = daemon.core.job(part.job).map(|view| view.uuid()) else { continue };
+        let Some(uuid) = daemon.core.jobs().get(part.job).map(|view| view.uuid()) else { continue };
         daemon.queue_for_starter(part.node, uuid, &ToStarter::Silence { ranks: part.ranks, order });
     }
 }
 
 fn judge_report(daemon: &mut Daemon, node: NodeId, job: JobId, report: FromStarter) -> Vec<PartOrder> {
-    let Some(view) = daemon.core.job(job).filter(|view| view.ended_at().is_none()) else { return Vec::new() };
+    let Some(view) = daemon.core.jobs().get(job).filter(|view| view.ended_at().is_none()) else {
+        return Vec::new();
+    };
     let now_ms = clock::now() / 1_000_000;
     match report {
         FromStarter::Silences(reports) => {

@@ -121,10 +121,11 @@ impl Daemon {
         node: NodeId,
         record: &JobRecord,
     ) -> SlurmVariables {
-        let (nodes, number) = (self.core.nodes_of_script(id, task, node), job_id(id, task).to_string());
+        let (nodes, number) =
+            (self.core.allocations().nodes_of_script(id, task, node), job_id(id, task).to_string());
         let list = hostlist::compress(nodes.iter().map(|it| self.node_name(it.node)));
-        let shape = self.core.job(id).and_then(|view| view.resource_request().shape.as_deref());
-        let resized = shape.filter(|_| self.core.is_resized(id));
+        let shape = self.core.jobs().get(id).and_then(|view| view.resource_request().shape.as_deref());
+        let resized = shape.filter(|_| self.core.jobs().is_resized(id));
         let submitted = || job_env_value(record, "SLURM_CPUS_PER_TASK")?.parse().ok();
         let each: u32 = resized.map(|it| it.cpus_per_task).or_else(submitted).unwrap_or(1);
         let mut variables = vec![("SLURM_CLUSTER_NAME", self.settings.name.clone())];
@@ -139,14 +140,18 @@ impl Daemon {
             false => (it.cpus / each.max(1)).max(1),
         });
         if let Some(shape) = shape {
-            variables.extend(shape_variables(shape, &nodes, self.core.queue_memory_default(id)));
+            variables.extend(shape_variables(
+                shape,
+                &nodes,
+                self.core.allocations().queue_memory_default(id),
+            ));
         }
         variables.extend([
             ("SLURM_CPUS_ON_NODE", nodes.first().map_or(1, |it| it.cpus).to_string()),
             ("SLURM_JOB_CPUS_PER_NODE", format_per_node_counts(nodes.iter().map(|it| it.cpus))),
             ("SLURM_TASKS_PER_NODE", format_per_node_counts(tasks)),
         ]);
-        if let Some(wants) = self.core.job(id).map(|view| view.resource_request()) {
+        if let Some(wants) = self.core.jobs().get(id).map(|view| view.resource_request()) {
             variables.extend([
                 (
                     "SLURM_JOB_PARTITION",
@@ -181,23 +186,27 @@ impl Daemon {
         launch: &mut AttemptLaunch,
     ) {
         let task = launch.args.last().and_then(|entry| Array::index_from_entry(entry));
-        if self.core.job(id).is_some_and(|view| view.is_script()) {
-            launch.resources.mem_bytes = self.core.script_memory_limit(id, task, node);
+        if self.core.jobs().get(id).is_some_and(|view| view.is_script()) {
+            launch.resources.mem_bytes = self.core.allocations().script_memory_limit(id, task, node);
         }
         // Half a set would mislead MPI libraries, and scripts that an earlier release has submitted lack the other half.
-        if self.core.job(id).is_some_and(|view| view.is_script())
+        if self.core.jobs().get(id).is_some_and(|view| view.is_script())
             && job_env_value(record, "SLURM_PROCID").is_some()
         {
             let mut variables = self.slurm_script_variables((id, task), node, record);
-            let reruns =
-                self.core.job(id).and_then(|view| view.interruption(launch.subtask)).map(|it| it.reruns);
+            let reruns = self
+                .core
+                .jobs()
+                .get(id)
+                .and_then(|view| view.interruption(launch.subtask))
+                .map(|it| it.reruns);
             variables.extend(reruns.filter(|it| *it > 0).map(|it| ("SLURM_RESTART_COUNT", it.to_string())));
             variables.extend(slurm_node_variables(
                 self.node_name(node),
                 &launch.resources.devices,
                 "SLURM_JOB_GPUS",
             ));
-            let request = self.core.job(id).map(|view| view.resource_request());
+            let request = self.core.jobs().get(id).map(|view| view.resource_request());
             if request.is_some_and(|it| {
                 it.has_task_allocations() || it.shape.is_some() && it.own_allocation.is_some()
             }) {
@@ -216,16 +225,17 @@ impl Daemon {
         record: &JobRecord,
         gang: &mut GangLaunch,
     ) {
-        let Some(step) = self.core.job(id).and_then(|view| view.resource_request().step.as_ref()) else {
+        let Some(step) = self.core.jobs().get(id).and_then(|view| view.resource_request().step.as_ref())
+        else {
             return;
         };
-        let layout = self.core.job(id).and_then(|view| view.resource_request().step_layout.as_deref());
+        let layout = self.core.jobs().get(id).and_then(|view| view.resource_request().step_layout.as_deref());
         let runs =
             layout.filter(|it| it.may_shift_tasks).map(|_| dc_model::task_layout::runs_on_nodes(nodes));
         let (mut nodes, tasks) = (launch_order::distinct_nodes(nodes), || gang.ranks.iter().flatten());
         if job_env_value(record, "SLURM_DISTRIBUTION") == Some("arbitrary") {
             nodes.sort_by_cached_key(|node| {
-                self.core.node(*node).map(|it| hostlist::natural_sort_key(it.name()))
+                self.core.nodes().get(*node).map(|it| hostlist::natural_sort_key(it.name()))
             });
         }
         let mut devices: Vec<GresDevice> = tasks().flat_map(|task| task.resources.devices.clone()).collect();
@@ -239,7 +249,7 @@ impl Daemon {
             ("SLURM_STEP_NODELIST", hostlist::compress(nodes.iter().map(|node| self.node_name(*node)))),
             ("SLURM_NODEID", nodes.iter().position(|it| *it == node).unwrap_or(0).to_string()),
             ("SLURM_GTIDS", tasks().map(|task| task.rank.to_string()).collect::<Vec<_>>().join(",")),
-            ("SLURM_CPUS_ON_NODE", self.core.step_cpus_on(id, node).to_string()),
+            ("SLURM_CPUS_ON_NODE", self.core.allocations().step_cpus_on(id, node).to_string()),
         ]);
         if let Some(counts) = runs.map(|runs| format_per_node_counts(dc_model::slurm::tasks_per_node(&runs)))
         {
@@ -279,8 +289,8 @@ impl Daemon {
         id: JobId,
         task: Option<u32>,
     ) -> Result<String, String> {
-        let is_own = self.core.job(id).is_some_and(|view| view.uid() == uid);
-        let at = self.core.placement_of(id, task).filter(|_| is_own).map(|at| at.node);
+        let is_own = self.core.jobs().get(id).is_some_and(|view| view.uid() == uid);
+        let at = self.core.jobs().placement_of(id, task).filter(|_| is_own).map(|at| at.node);
         let found = at.and_then(|node| Some((node, self.job_cache.decoded_job(&self.core, id)?)));
         let (node, described) = found.ok_or("Invalid job id specified")?;
         let stored = described.record.env.iter().filter(|var| var.starts_with(b"SLURM_"));
@@ -288,6 +298,7 @@ impl Daemon {
         let mut placed = self.slurm_script_variables((id, task), node, &described.record);
         let gpus = self
             .core
+            .allocations()
             .nodes_of_script(id, task, node)
             .first()
             .map(ScriptNode::gpu_count)

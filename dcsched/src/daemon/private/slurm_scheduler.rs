@@ -186,8 +186,11 @@ impl PrivateScheduler {
                 users.reply_to_waiting_clients(&answer);
             }
             let core = &self.daemon.core;
-            if !users.served.is_empty() || core.unfinished_job_count() > 0 || core.last_job_id() != last_job {
-                (used, last_job) = (self.last_iteration, core.last_job_id());
+            if !users.served.is_empty()
+                || core.jobs().unfinished_job_count() > 0
+                || core.jobs().last_job_id() != last_job
+            {
+                (used, last_job) = (self.last_iteration, core.jobs().last_job_id());
             }
             // Commands that were signalled need the scheduler to stop their jobs.
             let has_ended = self.ending_since.is_some() && users.served.is_empty()
@@ -308,7 +311,7 @@ impl PrivateScheduler {
     /// Whether a node has received SIGTERM, and so stopped its ranks. If so, asks Slurm for the cause in the
     /// background.
     fn detect_sigterm(&mut self, events: &PrivateEventMailbox) -> bool {
-        if self.daemon.core.nodes().all(|node| node.drain_reason() != Some(SIGTERM_DRAIN_REASON)) {
+        if self.daemon.core.nodes().all().all(|node| node.drain_reason() != Some(SIGTERM_DRAIN_REASON)) {
             return false;
         }
         self.ending_since.get_or_insert(self.last_iteration);
@@ -325,9 +328,11 @@ impl PrivateScheduler {
     fn stop_jobs(&mut self) {
         let core = &self.daemon.core;
         let runs = |job: &u64| {
-            core.job(*job).is_some_and(|view| matches!(view.phase(), JobPhase::New | JobPhase::Running))
+            core.jobs()
+                .get(*job)
+                .is_some_and(|view| matches!(view.phase(), JobPhase::New | JobPhase::Running))
         };
-        for job in core.jobs().filter(runs).collect::<Vec<_>>() {
+        for job in core.jobs().all().filter(runs).collect::<Vec<_>>() {
             // A journal that has failed ends the next turn.
             let _ = self
                 .daemon

@@ -154,11 +154,11 @@ impl Daemon {
             return;
         }
         let mut usages = BTreeMap::<u64, LoanUsage>::new();
-        for node in self.core.nodes() {
+        for node in self.core.nodes().all() {
             let Some((_, id, _)) = self.providers.lookup_node(node.name()) else { continue };
             let usage = usages.entry(id).or_default();
             usage.connected += u32::from(node.is_connected());
-            usage.busy += u32::from(self.core.is_node_busy(node.id));
+            usage.busy += u32::from(self.core.nodes().is_node_busy(node.id));
             usage.done += node.subtasks_done();
         }
         for source in &mut self.providers.sources {
@@ -167,6 +167,7 @@ impl Daemon {
         let ends = self
             .core
             .nodes()
+            .all()
             .filter_map(|node| Some((node.id, self.providers.lookup_node(node.name())?.2?.ends_at?)));
         self.core.set_node_expiries(now, ends.collect());
     }
@@ -212,7 +213,7 @@ impl Daemon {
 
     /// Lets each provider decide whether to request or give back nodes, and starts at most one Slurm command.
     fn decide_for_providers(&mut self, now: Tick) {
-        let mut demands = self.core.node_demands(now);
+        let mut demands = self.core.placement().node_demands(now);
         for index in 0..self.providers.sources.len() {
             let source = &mut self.providers.sources[index];
             if !std::mem::replace(&mut source.has_done_dry_run, true) {
@@ -255,7 +256,7 @@ impl Daemon {
     /// Drains the nodes whose Slurm jobs are over and revokes their keys. Forgets the nodes once their leases have
     /// ended.
     fn retire_nodes(&mut self) -> Result<(), DaemonError> {
-        let over = self.core.nodes().filter(|node| self.providers.is_node_retired(node.name()));
+        let over = self.core.nodes().all().filter(|node| self.providers.is_node_retired(node.name()));
         for (node, state) in over.map(|node| (node.id, node.state)).collect::<Vec<(NodeId, NodeState)>>() {
             if state == NodeState::Lost {
                 self.node_facts.remove(&node);

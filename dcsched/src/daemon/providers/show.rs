@@ -70,7 +70,7 @@ impl Daemon {
             for (id, loan) in source.core.loans().iter().filter(|(_, loan)| !loan.is_returned) {
                 let names =
                     (0..loan.listed.nodes.min(nodes_max)).map(|index| slurm::node_name(name, *id, index));
-                let absent = names.filter(|name| self.core.node_by_name(name).is_none());
+                let absent = names.filter(|name| self.core.nodes().node_by_name(name).is_none());
                 rows.extend(
                     absent.map(|name| row(name, NodeState::Requested, &describe_slurm_job(*id, loan))),
                 );
@@ -86,7 +86,9 @@ impl Daemon {
 
     /// Explains what each provider does for a job that lacks cores.
     pub(in crate::daemon) fn explain_node_demand(&self, job: JobId) -> String {
-        let Some(demand) = self.core.node_demand_of(clock::now(), job) else { return String::new() };
+        let Some(demand) = self.core.placement().node_demand_of(clock::now(), job) else {
+            return String::new();
+        };
         let lines =
             self.providers.sources.iter().map(|source| match source.core.rules.nodes_for_demand(&demand) {
                 Ok(_) => self.providers.describe_provider(source),

@@ -80,18 +80,18 @@ impl Daemon {
             let outer = view.resource_request().allocation;
             (selection.include_ended
                 || view.status().is_none()
-                || self.core.completing_nodes(view.id).next().is_some())
+                || self.core.nodes().completing_nodes(view.id).next().is_some())
                 && (selection.include_steps || outer.is_none())
                 && (ids.is_empty() || ids.contains(&view.id) || outer.is_some_and(|id| ids.contains(&id)))
                 && (uids.is_empty() || uids.contains(&view.uid()))
                 && (names.is_empty() || names.contains(self.job_cache.name(view.uuid())))
         };
         let candidates: Box<dyn Iterator<Item = JobId>> = match ids.is_empty() || selection.include_steps {
-            true => Box::new(self.core.jobs().skip_while(|id| *id < selection.first_id)),
+            true => Box::new(self.core.jobs().all().skip_while(|id| *id < selection.first_id)),
             false => Box::new(ids.range(selection.first_id..).copied()),
         };
         let (mut jobs, mut held, mut bytes) = (Vec::new(), Vec::new(), 0);
-        for view in candidates.filter_map(|id| self.core.job(id)).filter(is_selected) {
+        for view in candidates.filter_map(|id| self.core.jobs().get(id)).filter(is_selected) {
             if bytes > JOB_DETAILS_PAGE_BYTES {
                 return ToClient::Details { request, jobs, next: view.id, held };
             }
@@ -101,7 +101,7 @@ impl Daemon {
                     principal,
                     Permission::Attach,
                     Some(view.uid()),
-                ) || own_node.is_some_and(|node| self.core.occupies_node(view.id, node)));
+                ) || own_node.is_some_and(|node| self.core.nodes().occupies_node(view.id, node)));
             let mut job = self.job_detail(&view, has_files, now);
             self.show_epilogs(&view, &mut job.runs);
             if version < dc_model::VERSION_8 {
@@ -151,7 +151,7 @@ impl Daemon {
             is_array: array.is_some(),
             ranks,
             resources: resources.cloned().unwrap_or_default(),
-            priority: self.core.job_priority(id),
+            priority: self.core.queues().job_priority(id),
             submitted_ms: now.to_unix_ms(wants.scheduling.submitted),
             begin_ms: wants.waits.begin_ns.map_or(0, |tick| now.to_unix_ms(tick)).max(released_ms),
             limit_ms: match array {
@@ -175,7 +175,7 @@ impl Daemon {
     /// Shows an ended job or task as stopping, on the nodes where its epilog has not ended.
     fn show_epilogs(&self, view: &JobView<'_>, runs: &mut Vec<JobRunDetail>) {
         let mut completing: BTreeMap<Option<u32>, Vec<String>> = BTreeMap::new();
-        for (task, node) in self.core.completing_nodes(view.id) {
+        for (task, node) in self.core.nodes().completing_nodes(view.id) {
             completing.entry(task).or_default().push(self.node_name(node));
         }
         for (task, nodes) in completing {
@@ -214,19 +214,20 @@ impl Daemon {
             state => state,
         };
         let waits = state == "waiting";
-        let nodes = if waits { Vec::new() } else { self.core.nodes_in_use(view.id) };
+        let nodes = if waits { Vec::new() } else { self.core.allocations().nodes_in_use(view.id) };
         let started = view.first_launch().or((!nodes.is_empty()).then_some(now.tick)).filter(|_| !waits);
         let first = nodes.first().filter(|_| view.resource_request().shape.is_some());
         JobRunDetail {
             held: first.and_then(|(node, _)| {
                 sum_resources(
-                    &self.core.nodes_of_script(view.id, None, *node),
-                    Some(JobMeter::new(&self.core, view.id).held()),
+                    &self.core.allocations().nodes_of_script(view.id, None, *node),
+                    Some(self.core.allocations().meter(view.id).held()),
                 )
             }),
             tasks: None,
             state: state.to_owned(),
-            cause: if waits { self.core.slurm_reason_code(view.id) } else { cause_of_state(view) }.to_owned(),
+            cause: if waits { self.core.status().slurm_reason_code(view.id) } else { cause_of_state(view) }
+                .to_owned(),
             signal: 0,
             status: view.status().unwrap_or(0),
             cores: match nodes.iter().map(|(_, cores)| cores).sum() {
@@ -256,7 +257,7 @@ impl Daemon {
         for ((subtask, index), entry) in (0..).map(SubtaskId).zip(array.indices()).zip(entries) {
             let state = match entry.phase {
                 SubtaskPhase::Waiting | SubtaskPhase::Granted => {
-                    match self.core.task_hold(view.id, subtask) {
+                    match self.core.jobs().task_hold(view.id, subtask) {
                         Hold::No => waiting.push(index),
                         hold => held[usize::from(hold == Hold::ByOperator)].push(index),
                     }
@@ -271,9 +272,9 @@ impl Daemon {
                 .ledger
                 .running_attempt(view.id, subtask)
                 .map_or(now.tick, |attempt| attempt.since);
-            let own = self.core.nodes_of_script(view.id, Some(index), entry.node);
+            let own = self.core.allocations().nodes_of_script(view.id, Some(index), entry.node);
             runs.push(JobRunDetail {
-                held: sum_resources(&own, JobMeter::new(&self.core, view.id).of_subtask(subtask))
+                held: sum_resources(&own, self.core.allocations().meter(view.id).of_subtask(subtask))
                     .filter(|_| wants.shape.is_some()),
                 tasks: Array::from_indices(vec![index]).ok(),
                 state: state.to_owned(),
@@ -289,7 +290,7 @@ impl Daemon {
         let tasks =
             if view.job().is_some() { Array::from_indices(waiting).ok() } else { Some(array.clone()) };
         let is_at_limit = runs.len() >= at_once as usize;
-        let cause = || match self.core.slurm_reason_code(view.id) {
+        let cause = || match self.core.status().slurm_reason_code(view.id) {
             "Priority" | "Resources" if is_at_limit => "JobArrayTaskLimit",
             cause => cause,
         };
@@ -315,8 +316,8 @@ impl Daemon {
             lease_ms: self.settings.lease_ms(),
             jobs_max: self.settings.core.jobs_max as u64,
             tasks_max: self.settings.subtasks_max.min(SUBTASKS_MAX.into()),
-            accounts: self.core.accounts_of_user(uid),
-            queue: self.core.default_queue(uid),
+            accounts: self.core.queues().accounts_of_user(uid),
+            queue: self.core.queues().default_queue(uid),
             now_ms: clock::unix_ms(),
             refuses_mpi_gather: !self.settings.core.allows_mpi_gather,
         }

@@ -15,7 +15,7 @@ pub(crate) fn task_failure(outcome: Outcome) -> String {
 impl Daemon {
     /// Returns why a job failed. Empty if it has not ended, has succeeded, or was stopped without a failure.
     pub(crate) fn failure_reason(&mut self, id: JobId) -> String {
-        let Some(view) = self.core.job(id) else { return String::new() };
+        let Some(view) = self.core.jobs().get(id) else { return String::new() };
         let Some(status) = view.status().filter(|status| *status != exit::OK) else { return String::new() };
         if let Some(line) = self.job_cache.failure_reasons.get(&id) {
             return line.clone();

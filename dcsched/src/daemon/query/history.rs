@@ -44,7 +44,7 @@ fn is_entry_of(entry: &AccountingEntry, of: JobOrTask) -> bool {
 /// The entry of a running job, with the core and GPU time that its measured use is to be compared with. That includes
 /// the attempts that run, which the ledger adds only at their end, and stops at the latest sample.
 fn with_measured_core_time(daemon: &Daemon, of: JobOrTask, mut entry: AccountingEntry) -> AccountingEntry {
-    let Some(view) = daemon.core.job(of.job) else { return entry };
+    let Some(view) = daemon.core.jobs().get(of.job) else { return entry };
     let Some(job) = view.job() else { return entry };
     let series = daemon.usage.complete_series(&daemon.aux_state.histories, of);
     let unsampled_ms = if series.is_empty() { 0 } else { clock::unix_ms().saturating_sub(series.end_ms()) };
@@ -82,7 +82,7 @@ impl Daemon {
         let unwritten = self.aux_state.ledger.unwritten_entries().iter();
         let mut recent: Vec<_> =
             unwritten.filter(|it| it.id == of.job && is_entry_of(it, of)).cloned().collect();
-        let has_ended = self.core.job(of.job).is_none_or(|view| view.ended_at().is_some());
+        let has_ended = self.core.jobs().get(of.job).is_none_or(|view| view.ended_at().is_some());
         let mut is_open = false;
         if let Some(entry) = (!has_ended).then(|| self.accounting_entry(of.job)).flatten() {
             let entries = if of.task.is_some() { self.provisional_task_entries(&entry) } else { vec![entry] };
@@ -96,7 +96,7 @@ impl Daemon {
             let series = self.usage.complete_series(histories, of);
             Arc::new(StoredHistory { totals: usage.totals, series, ..StoredHistory::default() })
         });
-        let of_core = self.core.job(of.job).map(|view| {
+        let of_core = self.core.jobs().get(of.job).map(|view| {
             let is_truncated = has_ended || histories.lacks_decisions_of(of.job);
             let records = with_records.then(|| JobHistoryRecords {
                 job_record: view.record().into_owned(),

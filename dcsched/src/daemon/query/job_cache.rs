@@ -93,8 +93,8 @@ impl JobCache {
 
     /// Fills the job cache from the scheduler core after the journal has been replayed.
     pub fn rebuild(&mut self, core: &Cluster) {
-        for id in core.jobs() {
-            let Some(view) = core.job(id) else { continue };
+        for id in core.jobs().all() {
+            let Some(view) = core.jobs().get(id) else { continue };
             let Ok(record) = dc_spool::job::decode_resource_needs(&view.record()) else { continue };
             let job_size = JobSize::from_record(&record);
             self.job_sizes.insert(id, job_size);
@@ -124,11 +124,11 @@ impl JobCache {
 
     pub fn decoded_job(&mut self, core: &Cluster, job: JobId) -> Option<Arc<DecodedJob>> {
         if let Some(decoded) = self.decoded.get_mut(&job) {
-            let running = decoded.record.options.is_dynamic().then(|| core.job(job)?.job()).flatten();
+            let running = decoded.record.options.is_dynamic().then(|| core.jobs().get(job)?.job()).flatten();
             running.iter().for_each(|it| it.durable().apply_splits_to(&mut Arc::make_mut(decoded).record));
             return Some(Arc::clone(decoded));
         }
-        let view = core.job(job)?;
+        let view = core.jobs().get(job)?;
         let mut record = dc_spool::job::decode(&view.record()).ok()?;
         view.job().iter().for_each(|it| it.durable().apply_splits_to(&mut record));
         let inputs = RunInputs::decode(&view.resource_request().inputs).ok()?;

@@ -25,13 +25,13 @@ impl Daemon {
 
     pub(crate) fn node_core_usage(&self, node: NodeId) -> NodeCores {
         let occupant = |&(job, subtask): &(JobId, SubtaskId)| {
-            let running = self.core.job(job)?.job()?.running(subtask)?;
+            let running = self.core.jobs().get(job)?.job()?.running(subtask)?;
             let is_here = running.placement.node == node && running.predecessor.is_none();
             let subtask = self.user_subtask_number(job, subtask);
             is_here.then(|| CoreOccupant { job, subtask, cpus: running.placement.cpus.clone() })
         };
         NodeCores {
-            topology: self.core.node(node).and_then(|view| view.topology().cloned()),
+            topology: self.core.nodes().get(node).and_then(|view| view.topology().cloned()),
             running: self.attempt_start_times.keys().filter_map(occupant).collect(),
         }
     }
@@ -50,13 +50,20 @@ impl Daemon {
         let task = self.connections.get(connection).and_then(|it| it.in_job?.1);
         let held = self
             .core
+            .allocations()
             .allocation_cores(allocation)
-            .filter(|(node, _)| self.core.task_has_node(allocation, task, *node));
+            .filter(|(node, _)| self.core.allocations().task_has_node(allocation, task, *node));
         let row = |(node, cores)| Some(NodeRow { cores, ..self.node_row(node)? });
         let mut nodes: Vec<NodeRow> = held.filter_map(row).collect();
-        if self.core.job(allocation).is_some_and(|view| view.resource_request().has_task_allocations()) {
-            let first = self.core.placement_of(allocation, task).map_or(0, |at| at.node);
-            let own = self.core.nodes_of_script(allocation, task, first).into_iter().filter(|_| first != 0);
+        if self.core.jobs().get(allocation).is_some_and(|view| view.resource_request().has_task_allocations())
+        {
+            let first = self.core.jobs().placement_of(allocation, task).map_or(0, |at| at.node);
+            let own = self
+                .core
+                .allocations()
+                .nodes_of_script(allocation, task, first)
+                .into_iter()
+                .filter(|_| first != 0);
             nodes = match task {
                 Some(_) => own.map(|it| (it.node, it.cores)).filter_map(row).collect(),
                 // srun names no task.
@@ -68,12 +75,13 @@ impl Daemon {
             };
         } else if self
             .core
-            .job(allocation)
+            .jobs()
+            .get(allocation)
             .is_some_and(|view| view.resource_request().own_allocation.is_none())
         {
             // The steps of an array's tasks may be on any node.
             nodes = self.node_rows();
-        } else if nodes.is_empty() && self.core.allocation_cpus(allocation).is_none() {
+        } else if nodes.is_empty() && self.core.jobs().allocation_cpus(allocation).is_none() {
             self.refuse_request(
                 connection,
                 request,
@@ -95,8 +103,9 @@ impl Daemon {
         if !self.authorize_or_refuse(connection, principal, request, Permission::List, None) {
             return;
         }
-        let asked: Vec<JobId> = if ids.is_empty() { self.core.jobs().collect() } else { ids.to_vec() };
-        let is_asked = |id: &JobId| self.core.job(*id).is_some_and(|view| ended || view.status().is_none());
+        let asked: Vec<JobId> = if ids.is_empty() { self.core.jobs().all().collect() } else { ids.to_vec() };
+        let is_asked =
+            |id: &JobId| self.core.jobs().get(*id).is_some_and(|view| ended || view.status().is_none());
         let asked: Vec<JobId> = asked.into_iter().filter(is_asked).collect();
         let mut left = asked.len();
         if left == 0 {
@@ -131,8 +140,8 @@ impl Daemon {
         if !self.authorize_or_refuse(connection, principal, request, Permission::List, Some(id)) {
             return;
         }
-        let all = self.core.job(id).map_or(0, |view| self.job_cache.subtask_count(&view));
-        let view = self.core.job(id);
+        let all = self.core.jobs().get(id).map_or(0, |view| self.job_cache.subtask_count(&view));
+        let view = self.core.jobs().get(id);
         let (has_started, has_ended) = (
             view.is_some_and(|view| view.job().is_some()),
             view.is_some_and(|view| view.archived().is_some()),

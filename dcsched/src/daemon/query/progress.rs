@@ -48,8 +48,8 @@ impl Daemon {
         mut ranks: Vec<RankProgress>,
         polls_for_checkpoints: bool,
     ) -> Result<(), DaemonError> {
-        let Some(id) = self.core.job_by_uuid(uuid) else { return Ok(()) };
-        let Some(view) = self.core.job(id) else { return Ok(()) };
+        let Some(id) = self.core.jobs().job_by_uuid(uuid) else { return Ok(()) };
+        let Some(view) = self.core.jobs().get(id) else { return Ok(()) };
         let Some(job) = view.job() else { return Ok(()) };
         ranks.retain_mut(|ranks| {
             let runs = job.running(ranks.subtask).is_some_and(|running| {
@@ -66,7 +66,7 @@ impl Daemon {
         let known = self.progress.0.entry(id).or_default();
         known.extend(ranks.iter().map(|ranks| (ranks.subtask, (ranks.attempt, ranks.cells))));
         let saves = polls_for_checkpoints || ranks.iter().any(|rank| rank.checkpoints > 0);
-        if saves || self.core.is_preemption_enabled() {
+        if saves || self.core.queues().is_preemption_enabled() {
             self.step_core(ClusterEvent::Checkpoints {
                 job: id,
                 progress: ranks.clone(),

@@ -41,11 +41,11 @@ fn extrapolate_remaining_ms(ran_ms: u64, done: u64, left: u64) -> Option<u64> {
 
 impl Daemon {
     pub(crate) fn node_rows(&self) -> Vec<NodeRow> {
-        self.core.nodes().map(|view| self.row_of_node(&view)).collect()
+        self.core.nodes().all().map(|view| self.row_of_node(&view)).collect()
     }
 
     pub(crate) fn node_row(&self, node: NodeId) -> Option<NodeRow> {
-        self.core.node(node).map(|view| self.row_of_node(&view))
+        self.core.nodes().get(node).map(|view| self.row_of_node(&view))
     }
 
     fn row_of_node(&self, view: &NodeView<'_>) -> NodeRow {
@@ -56,8 +56,9 @@ impl Daemon {
         let policy = &self.settings.site_policy.policy;
         let remark = self
             .core
+            .status()
             .node_control_text(view.id)
-            .or_else(|| self.core.maintenance_texts(view.id).next())
+            .or_else(|| self.core.rules().maintenance_texts(view.id).next())
             .or_else(|| self.providers.describe_node_origin(view.name()));
         NodeRow {
             added: dc_model::cluster::NodeRowAdditions {
@@ -67,8 +68,8 @@ impl Daemon {
                     .filter(|_| policy.counts_threads)
                     .map_or(0, |size| size.threads_per_core),
                 weight: policy.node_weights.of(view.name()),
-                shown_state: self.core.shown_node_state(view.id),
-                is_reboot_pending: self.core.is_reboot_pending(view.id),
+                shown_state: self.core.nodes().shown_node_state(view.id),
+                is_reboot_pending: self.core.nodes().is_reboot_pending(view.id),
             },
             number: view.id,
             name: view.name().to_owned(),
@@ -93,14 +94,14 @@ impl Daemon {
 
     /// Builds a job's row for a listing. Its reason for waiting is looked up only if `with_reason` is set.
     pub(crate) fn job_row(&mut self, id: JobId, with_reason: bool) -> Option<JobRow> {
-        let silence = describe_silence(&self.silences, &self.core.job(id)?);
-        let reason = match self.core.job(id)?.status() {
+        let silence = describe_silence(&self.silences, &self.core.jobs().get(id)?);
+        let reason = match self.core.jobs().get(id)?.status() {
             Some(_) => truncate_text(&self.failure_reason(id)),
             None if !silence.is_empty() => silence,
-            None if with_reason => truncate_text(&self.core.pending_reason_text(id)),
+            None if with_reason => truncate_text(&self.core.status().pending_reason_text(id)),
             None => String::new(),
         };
-        let view = self.core.job(id)?;
+        let view = self.core.jobs().get(id)?;
         let job = view.job();
         let (cores, nodes) = view.cores_and_nodes();
         let tally = self.job_cache.completion(&view);
@@ -121,7 +122,7 @@ impl Daemon {
                 .map(|ns| ns_to_ms(ns / u64::from(cores)))
                 .or_else(|| extrapolate_remaining_ms(ran_ms?, cells_done, left))
         };
-        let held = self.core.allocation_cores(id).map(|(_, cores)| cores);
+        let held = self.core.allocations().allocation_cores(id).map(|(_, cores)| cores);
         let (cores, nodes) = match held.fold((0, 0), |(sum, count), cores| (sum + cores, count + 1)) {
             (_, 0) => (cores, nodes),
             held => held,
@@ -176,7 +177,7 @@ impl Daemon {
         id: JobId,
         subtasks: impl Iterator<Item = SubtaskId>,
     ) -> Vec<SubtaskRow> {
-        let view = self.core.job(id);
+        let view = self.core.jobs().get(id);
         let past = view.and_then(|view| Some((view.archived()?.decode().ok()?, view.record())));
         let Some((durable, Ok(mut record))) =
             past.map(|(state, bytes)| (state, dc_spool::job::decode(&bytes)))
@@ -212,7 +213,7 @@ impl Daemon {
 
     /// The row of one subtask of a job that has started and not ended.
     pub(crate) fn subtask_row(&self, id: JobId, subtask: SubtaskId) -> Option<SubtaskRow> {
-        let view = self.core.job(id)?;
+        let view = self.core.jobs().get(id)?;
         let job = view.job()?;
         let entry = job.durable().subtasks.get(subtask.index())?;
         let need = job.spec().needs.get(subtask.index())?;

@@ -4,7 +4,7 @@
 use crate::daemon::clock;
 use dc_model::Tick;
 use dc_model::cluster::query::pending::ExpectedStart;
-use dcsched_core::cluster::{Cluster, ForecastStart, NodeId, forecast_starts};
+use dcsched_core::cluster::{Cluster, ForecastStart, NodeId};
 
 /// A forecast is reused for this many times as long as it took.
 const REUSE_FACTOR: u64 = 100;
@@ -23,9 +23,9 @@ impl StartForecast {
         if began < self.valid_until {
             return;
         }
-        self.starts = forecast_starts(core);
+        self.starts = core.placement().forecast_starts();
         let took = clock::now().saturating_sub(began);
-        if core.jobs().nth(REUSED_JOBS_MIN).is_some() {
+        if core.jobs().all().nth(REUSED_JOBS_MIN).is_some() {
             self.valid_until = began.saturating_add(took * REUSE_FACTOR);
         }
     }

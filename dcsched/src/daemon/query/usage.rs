@@ -42,7 +42,7 @@ impl Daemon {
 
     pub(crate) fn node_usage_rows(&self, names: &[String], with_series: bool) -> Vec<NodeUsage> {
         let names: BTreeSet<&str> = names.iter().map(String::as_str).collect();
-        let nodes = self.core.nodes().filter(|node| names.is_empty() || names.contains(node.name()));
+        let nodes = self.core.nodes().all().filter(|node| names.is_empty() || names.contains(node.name()));
         let rows = nodes.enumerate().map(|(count, node)| {
             let usage = self.usage.node_usage(node.id);
             NodeUsage {

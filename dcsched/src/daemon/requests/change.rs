@@ -36,12 +36,13 @@ impl Daemon {
             {
                 return Ok(());
             }
-            let held = self.core.job(*id).map(|view| view.resource_request().waits.held);
+            let held = self.core.jobs().get(*id).map(|view| view.resource_request().waits.held);
             let is_task_held_by_operator = || {
                 let concerns_tasks = change.tasks.is_some() || change.held == Some(Hold::No);
                 concerns_tasks
                     && self
                         .core
+                        .jobs()
                         .task_holds(*id, change.tasks.as_ref())
                         .any(|(_, held)| held == Hold::ByOperator)
             };
@@ -58,7 +59,7 @@ impl Daemon {
                 _ if !is_operator && self.raises_running_time_limit(*id, &change) => {
                     Err(format!("job {id} runs already: only an operator may raise its time limit"))
                 }
-                _ => self.core.check_change(*id, &self.adapt_change_to_job(*id, &change)),
+                _ => self.core.admission().check_change(*id, &self.adapt_change_to_job(*id, &change)),
             };
             if let Err(why) = checked {
                 let suffix = self.submit_filter.refusal_suffix(*id);
@@ -75,7 +76,7 @@ impl Daemon {
         }
         let mut lines = self.submit_filter.update_warnings();
         for (id, change) in &changes {
-            let owner = self.core.job(*id).map(|view| view.uid());
+            let owner = self.core.jobs().get(*id).map(|view| view.uid());
             let mut change = Box::new(change.clone());
             if change.held == Some(Hold::ByUser) && owner != principal.uid() {
                 change.held = Some(Hold::ByOperator);
@@ -83,8 +84,8 @@ impl Daemon {
             info!(job = id, uid = principal.uid(), ?change, "change");
             let is_held = change.held.is_some_and(|held| held != Hold::No);
             let was_free =
-                self.core.job(*id).is_some_and(|view| view.resource_request().waits.held == Hold::No)
-                    && self.core.task_holds(*id, change.tasks.as_ref()).next().is_none();
+                self.core.jobs().get(*id).is_some_and(|view| view.resource_request().waits.held == Hold::No)
+                    && self.core.jobs().task_holds(*id, change.tasks.as_ref()).next().is_none();
             let job = match change.tasks.as_ref().filter(|_| change.ranks_max.is_none()) {
                 Some(tasks) if tasks.count() == 1 => {
                     format!("job {id}_{}", tasks.indices().next().unwrap_or(0))
@@ -96,7 +97,7 @@ impl Daemon {
                 .tasks
                 .as_ref()
                 .filter(|_| change.requeue)
-                .map(|tasks| self.core.running_tasks(*id, tasks));
+                .map(|tasks| self.core.jobs().running_tasks(*id, tasks));
             if change.requeue {
                 self.record_self_stop(connection, *id, running.as_deref())?;
             }
@@ -113,7 +114,7 @@ impl Daemon {
             let name = change.name.clone();
             self.step_core(ClusterEvent::Change { job: *id, change })?;
             self.send_task_time_limit(*id);
-            if let Some((name, view)) = name.zip(self.core.job(*id)) {
+            if let Some((name, view)) = name.zip(self.core.jobs().get(*id)) {
                 self.job_cache.on_renamed(*id, view.uuid(), name);
             }
         }
@@ -133,16 +134,16 @@ impl Daemon {
     }
 
     fn raises_running_time_limit(&self, id: JobId, change: &Change) -> bool {
-        let Some((view, new_ns)) = self.core.job(id).zip(change.time_limit_ns) else { return false };
+        let Some((view, new_ns)) = self.core.jobs().get(id).zip(change.time_limit_ns) else { return false };
         let array = view.job().map(|job| &job.spec().options).filter(|options| options.array.is_some());
         let old_ns =
             array.map_or(view.time_limit_ns(), |it| Some(u64::from(it.failure.subtask_time_s?) * SECOND_NS));
-        self.core.is_job_running(id) && old_ns.is_some_and(|old_ns| new_ns == 0 || new_ns > old_ns)
+        self.core.jobs().is_job_running(id) && old_ns.is_some_and(|old_ns| new_ns == 0 || new_ns > old_ns)
     }
 
     /// Passes a changed time limit on to an array's running tasks.
     pub(crate) fn send_task_time_limit(&mut self, id: JobId) {
-        if let Some(seconds) = self.core.job(id).and_then(|view| view.resource_request().task_time_s) {
+        if let Some(seconds) = self.core.jobs().get(id).and_then(|view| view.resource_request().task_time_s) {
             self.send_to_job_starters(id, &dc_model::wire::ToStarter::TimeLimit { seconds });
         }
     }

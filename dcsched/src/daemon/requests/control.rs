@@ -81,13 +81,13 @@ impl Daemon {
     /// The nodes with these names; all nodes for no names.
     fn named_nodes(&self, names: &[String]) -> Result<Vec<NodeId>, String> {
         let find = |name: &String| {
-            let node = self.core.node_by_name(name);
+            let node = self.core.nodes().node_by_name(name);
             node.ok_or_else(|| {
                 format!("no node is called {}: nothing was changed (dcinfo lists them)", escaped(name))
             })
         };
         if names.is_empty() {
-            Ok(self.core.nodes().map(|it| it.id).collect())
+            Ok(self.core.nodes().all().map(|it| it.id).collect())
         } else {
             names.iter().map(find).collect()
         }
@@ -113,7 +113,7 @@ impl Daemon {
             return Err("name the nodes to start or stop".to_owned());
         }
         let nodes = self.named_nodes(names)?;
-        let checked = nodes.iter().try_for_each(|node| self.core.check_power_order(*node, is_on));
+        let checked = nodes.iter().try_for_each(|node| self.core.status().check_power_order(*node, is_on));
         checked.map_err(|why| why + "; nothing was changed")?;
         let line =
             self.nodes_line(if is_on { "on, or being started" } else { "off, or being stopped" }, &nodes);
@@ -136,14 +136,14 @@ impl Daemon {
     }
 
     fn check_reboot_order(&self, names: &[String], options: &RebootOptions) -> CheckedOrder {
-        let is_up = |node: &NodeId| {
-            let is_rebooting = self.core.shown_node_state(*node) == Some(NodeState::Rebooting);
-            is_rebooting
-                || self
-                    .core
-                    .node(*node)
-                    .is_some_and(|it| it.state != NodeState::Lost && !self.providers.supplies_node(it.name()))
-        };
+        let is_up =
+            |node: &NodeId| {
+                let is_rebooting = self.core.nodes().shown_node_state(*node) == Some(NodeState::Rebooting);
+                is_rebooting
+                    || self.core.nodes().get(*node).is_some_and(|it| {
+                        it.state != NodeState::Lost && !self.providers.supplies_node(it.name())
+                    })
+            };
         let (nodes, absent): (Vec<_>, Vec<_>) = self.named_nodes(names)?.into_iter().partition(is_up);
         if nodes.is_empty() {
             return Err("no node to reboot is up: dcinfo shows their states".to_owned());
@@ -165,10 +165,13 @@ impl Daemon {
     }
 
     fn check_reboot_cancellation(&self, names: &[String]) -> CheckedOrder {
-        let ordered =
-            self.named_nodes(names)?.into_iter().filter(|node| self.core.reboot_stage(*node).is_some());
-        let (late, nodes): (Vec<_>, Vec<_>) = ordered
-            .partition(|node| matches!(self.core.reboot_stage(*node), Some(RebootStage::Rebooting(_))));
+        let ordered = self
+            .named_nodes(names)?
+            .into_iter()
+            .filter(|node| self.core.nodes().reboot_stage(*node).is_some());
+        let (late, nodes): (Vec<_>, Vec<_>) = ordered.partition(|node| {
+            matches!(self.core.nodes().reboot_stage(*node), Some(RebootStage::Rebooting(_)))
+        });
         let mut lines = Vec::from_iter(self.nodes_line("not rebooted", &nodes));
         lines.extend(self.nodes_line("rebooting already", &late));
         if lines.is_empty() {
@@ -179,11 +182,16 @@ impl Daemon {
 
     fn check_suspend_order(&self, jobs: &[JobId], is_suspended: bool) -> CheckedOrder {
         let each = |&job: &JobId| {
-            self.core.check_suspension(job, is_suspended)?;
-            let nodes =
-                self.core.nodes_in_use(job).into_iter().map(|(node, _)| node).filter(|_| is_suspended);
+            self.core.admission().check_suspension(job, is_suspended)?;
+            let nodes = self
+                .core
+                .allocations()
+                .nodes_in_use(job)
+                .into_iter()
+                .map(|(node, _)| node)
+                .filter(|_| is_suspended);
             self.check_nodes_are_current(nodes, "a suspension")?;
-            let line = match (is_suspended, self.core.is_suspended(job)) {
+            let line = match (is_suspended, self.core.jobs().is_suspended(job)) {
                 (true, _) => format!("job {job} is suspended"),
                 (false, true) => format!("job {job} goes on"),
                 (false, false) => format!("job {job} was not suspended"),
@@ -206,7 +214,7 @@ impl Daemon {
                 info!(node = self.node_name(*node), "no reboot is pending")
             }
             ControlRecord::Reboot { node, .. } | ControlRecord::Power { node, .. } => {
-                let text = self.core.node_control_text(*node);
+                let text = self.core.status().node_control_text(*node);
                 info!(node = self.node_name(*node), "{}", text.as_deref().unwrap_or("is on"));
             }
             ControlRecord::Suspended { job, .. } => self.replan_time_limit_warnings(*job),

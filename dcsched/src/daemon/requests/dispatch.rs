@@ -24,21 +24,24 @@ impl Daemon {
     /// Whether a client's request must wait after the scheduler has restarted: it would size a job by nodes that are
     /// still reconnecting, or ask a new leader that has not read the fail-over members yet.
     pub(crate) fn must_wait_for_nodes(&self, connection: ConnectionId, request: &FromClient) -> bool {
-        let expected = self.core.unreported_nodes();
+        let expected = self.core.nodes().unreported_nodes();
         match request {
             FromClient::ListAllocationNodes { allocation, .. } => {
                 self.core
+                    .jobs()
                     .allocation_cpus(*allocation)
                     .is_some_and(|holds| holds.keys().any(|node| expected.contains(node)))
                     || !expected.is_empty()
-                        && self.core.is_script_unreported(
+                        && self.core.allocations().is_script_unreported(
                             *allocation,
                             self.connections.get(connection).and_then(|it| it.in_job?.1),
                         )
             }
-            FromClient::Submit { resource_request, .. } => self.core.must_step_wait(resource_request),
+            FromClient::Submit { resource_request, .. } => {
+                self.core.admission().must_step_wait(resource_request)
+            }
             FromClient::Query { query: SchedulerQuery::Variables { job, task }, .. } => {
-                self.core.is_script_unreported(*job, *task)
+                self.core.allocations().is_script_unreported(*job, *task)
             }
             FromClient::Query { query: SchedulerQuery::Nodes(_) | SchedulerQuery::NodesFor(..), .. } => {
                 self.node_reconnect_deadline().is_some()
@@ -48,7 +51,7 @@ impl Daemon {
                 let node = self
                     .connections
                     .get(connection)
-                    .and_then(|it| self.core.node_by_name(it.key_name.as_ref()?));
+                    .and_then(|it| self.core.nodes().node_by_name(it.key_name.as_ref()?));
                 node.is_some_and(|node| expected.contains(&node))
             }
             FromClient::Failover { order, .. } => {
@@ -64,7 +67,7 @@ impl Daemon {
     pub(crate) fn node_reconnect_deadline(&self) -> Option<u64> {
         const SECOND_NS: u64 = 1_000_000_000;
         // Several schedulers are dialled more often. Once half of the nodes are back, the rest may have died with the leader.
-        let are_most_back = self.node_connections.len() >= self.core.unreported_nodes().len();
+        let are_most_back = self.node_connections.len() >= self.core.nodes().unreported_nodes().len();
         let pause_max = if self.config.scheduler.addresses.len() > 1 && are_most_back {
             SECOND_NS / 2
         } else {
@@ -73,7 +76,7 @@ impl Daemon {
         let due = self.journal.position_at_start().run
             + (self.settings.core.lease_ns / 10).min(pause_max)
             + SECOND_NS;
-        (!self.core.unreported_nodes().is_empty() && crate::daemon::clock::now() < due).then_some(due)
+        (!self.core.nodes().unreported_nodes().is_empty() && crate::daemon::clock::now() < due).then_some(due)
     }
 
     /// Handles a client's message. The inner error is the reason to close the connection.
@@ -161,7 +164,7 @@ impl Daemon {
                 self.on_cron_request(connection, principal, request, action)?
             }
             FromClient::AckRecords { job, seq } => {
-                if let Some(id) = self.core.job_by_uuid(job) {
+                if let Some(id) = self.core.jobs().job_by_uuid(job) {
                     self.subscribers.on_ack(connection, id, seq);
                 }
             }
@@ -216,7 +219,7 @@ impl Daemon {
         verb: Permission,
         job: Option<JobId>,
     ) -> bool {
-        let owner = job.and_then(|job| self.core.job(job)).map(|view| view.uid());
+        let owner = job.and_then(|job| self.core.jobs().get(job)).map(|view| view.uid());
         if authorization::is_authorized(self.own_uid, principal, verb, owner) {
             return true;
         }
@@ -282,8 +285,8 @@ impl Daemon {
         which: JobRef,
     ) -> Option<JobId> {
         let id = match which {
-            JobRef::Id(id) => self.core.job(id).map(|view| view.id),
-            JobRef::Uuid(uuid) => self.core.job_by_uuid(uuid),
+            JobRef::Id(id) => self.core.jobs().get(id).map(|view| view.id),
+            JobRef::Uuid(uuid) => self.core.jobs().job_by_uuid(uuid),
         };
         if id.is_none() {
             let text = match which {
@@ -306,18 +309,18 @@ impl Daemon {
             return;
         }
         let job = match (what.parse::<u64>(), JobUuid::parse(what)) {
-            (Ok(id), _) => self.core.job(id).map(|view| view.id),
-            (_, Some(uuid)) => self.core.job_by_uuid(uuid),
+            (Ok(id), _) => self.core.jobs().get(id).map(|view| view.id),
+            (_, Some(uuid)) => self.core.jobs().job_by_uuid(uuid),
             _ => None,
         };
         let provider = self.providers.explain_provider(what).unwrap_or_default();
-        let text = match (job, self.core.node_by_name(what)) {
+        let text = match (job, self.core.nodes().node_by_name(what)) {
             (Some(job), _) => {
-                self.core.explain_job(job)
+                self.core.status().explain_job(job)
                     + &with_trailing_newline(self.failure_reason(job))
                     + &self.explain_node_demand(job)
             }
-            (None, Some(node)) => self.core.explain_node(node) + &provider,
+            (None, Some(node)) => self.core.status().explain_node(node) + &provider,
             (None, None) if !provider.is_empty() => provider,
             (None, None) => {
                 self.refuse_request(

@@ -52,13 +52,14 @@ impl Daemon {
 
     /// Calls off the reboots of these nodes that have not begun, and returns a further line of the reply.
     fn cancel_pending_reboots(&mut self, nodes: &[NodeId]) -> Result<String, DaemonError> {
-        let nodes: Vec<_> = nodes.iter().copied().filter(|node| self.core.is_reboot_pending(*node)).collect();
+        let nodes: Vec<_> =
+            nodes.iter().copied().filter(|node| self.core.nodes().is_reboot_pending(*node)).collect();
         let Some(line) = self.nodes_line("\nnot rebooted", &nodes) else { return Ok(String::new()) };
         self.step_core(ClusterEvent::Control(ControlEvent::CancelReboot { nodes })).map(|()| line)
     }
 
     fn move_reply_text(&self, names: &[String], nodes: &[NodeId]) -> String {
-        let mut lines = self.core.drain_outcomes(nodes);
+        let mut lines = self.core.status().drain_outcomes(nodes);
         if lines.len() > MOVE_LINES_MAX {
             lines.truncate(MOVE_LINES_MAX);
             lines.push("and more: dcctl explain NODE lists the jobs of a node".to_owned());
@@ -71,8 +72,8 @@ impl Daemon {
     /// since nothing starts there.
     fn resume_reply_text(&self, names: &[String], nodes: &[NodeId]) -> String {
         let is_connected = |node: &NodeId| {
-            self.core.node(*node).is_some_and(|view| view.is_connected())
-                || self.core.shown_node_state(*node).is_some_and(NodeState::is_placeholder)
+            self.core.nodes().get(*node).is_some_and(|view| view.is_connected())
+                || self.core.nodes().shown_node_state(*node).is_some_and(NodeState::is_placeholder)
         };
         let (there, away): (Vec<_>, Vec<_>) =
             names.iter().zip(nodes).partition(|(_, node)| is_connected(node));
@@ -115,11 +116,11 @@ impl Daemon {
     }
 
     fn forget_refusal_reason(&self, node: NodeId) -> Option<String> {
-        let view = self.core.node(node).filter(|view| view.state != NodeState::Lost)?;
+        let view = self.core.nodes().get(node).filter(|view| view.state != NodeState::Lost)?;
         if view.is_connected() {
             return Some("is connected: stop its dcd first".to_owned());
         }
-        let left_ns = self.core.lease_expiry(node).unwrap_or(0).saturating_sub(clock::now());
+        let left_ns = self.core.nodes().lease_expiry(node).unwrap_or(0).saturating_sub(clock::now());
         let left = left_ns.div_ceil(1_000_000_000);
         Some(format!("may run something until its lease ends: forget it in {left} s"))
     }
@@ -137,14 +138,14 @@ impl Daemon {
         if !is_own && !self.authorize_or_refuse(connection, principal, request, Permission::Drain, None) {
             return None;
         }
-        let unknown = names.iter().find(|name| self.core.node_by_name(name).is_none());
+        let unknown = names.iter().find(|name| self.core.nodes().node_by_name(name).is_none());
         if let Some(name) = unknown {
             let text =
                 format!("no node is called {}: nothing was changed (dcinfo lists them)", escaped(name));
             self.refuse_request(connection, request, &text);
             return None;
         }
-        Some(names.iter().filter_map(|name| self.core.node_by_name(name)).collect())
+        Some(names.iter().filter_map(|name| self.core.nodes().node_by_name(name)).collect())
     }
 }
 

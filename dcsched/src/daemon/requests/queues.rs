@@ -100,8 +100,11 @@ impl Daemon {
     /// Returns warnings about queued jobs that the scheduling policy once admitted and now holds, one line per reason.
     pub(crate) fn held_job_warnings(&self) -> Vec<String> {
         let mut reasons = std::collections::BTreeMap::new();
-        for (id, why) in
-            self.core.jobs().filter_map(|id| Some((id, self.core.policy_hold_with_update_keys(id)?)))
+        for (id, why) in self
+            .core
+            .jobs()
+            .all()
+            .filter_map(|id| Some((id, self.core.admission().policy_hold_with_update_keys(id)?)))
         {
             reasons.entry(why).or_insert((id, 0)).1 += 1;
         }
@@ -126,7 +129,7 @@ impl Daemon {
     /// may be misspelt.
     pub(crate) fn unknown_node_warning(&self) -> Option<String> {
         let mut names = self.settings.site_policy.node_names();
-        self.core.nodes().for_each(|node| _ = names.remove(node.name()));
+        self.core.nodes().all().for_each(|node| _ = names.remove(node.name()));
         let first = names.pop_first()?;
         let more = if names.is_empty() { String::new() } else { format!(" and {} more", names.len()) };
         Some(format!("dc.toml names nodes that have not joined: {first}{more}"))
@@ -161,8 +164,11 @@ impl Daemon {
 
     /// Warns the submitting client if the job will not end in time or will get no mail, and adds the `other` warnings.
     pub(crate) fn warn_submitter(&mut self, connection: ConnectionId, job: JobId, other: Option<String>) {
-        let of_time =
-            self.core.job(job).and_then(|view| self.core.time_limit_warning(view.resource_request()));
+        let of_time = self
+            .core
+            .jobs()
+            .get(job)
+            .and_then(|view| self.core.admission().time_limit_warning(view.resource_request()));
         let all = of_time.into_iter().chain(self.mail_warning(job)).chain(other);
         if let Some(text) = all.reduce(|a, b| a + "; " + &b) {
             self.send_to_client(connection, &ToClient::Text { request: WARNING_REQUEST_ID, text });
@@ -185,11 +191,12 @@ impl Daemon {
         let answer = match inquiry {
             SchedulerQuery::QueueStatus => Ok(ToClient::QueueStatus {
                 request,
-                queues: self.core.queue_rows(),
-                shares: self.core.fair_share_rows(),
+                queues: self.core.rules().queue_rows(),
+                shares: self.core.rules().fair_share_rows(),
             }),
             SchedulerQuery::Site => {
-                let mut site = SiteStatus { reservations: self.reservation_rows(), ..self.core.site_info() };
+                let mut site =
+                    SiteStatus { reservations: self.reservation_rows(), ..self.core.rules().site_info() };
                 for (rules, queue) in site.queue_rules.iter_mut().zip(&self.config.policy.queues) {
                     rules.access = queue_access(queue, &self.config.policy.qos);
                 }
@@ -203,7 +210,8 @@ impl Daemon {
             }
             SchedulerQuery::Details(selection) => {
                 let version = self.protocol_version(connection);
-                let node = self.name_of_node_key(connection).and_then(|name| self.core.node_by_name(name));
+                let node =
+                    self.name_of_node_key(connection).and_then(|name| self.core.nodes().node_by_name(name));
                 Ok(self.job_details_page(version, (principal, node), request, &selection))
             }
             SchedulerQuery::Cores { node } => {
@@ -230,11 +238,13 @@ impl Daemon {
                 Ok(ToClient::Labels { request, jobs: jobs.collect() })
             }
             SchedulerQuery::Priorities(ids) => {
-                let jobs =
-                    ids.iter().take(SchedulerQuery::LABEL_JOBS_MAX).map(|id| self.core.priority_factors(*id));
+                let jobs = ids
+                    .iter()
+                    .take(SchedulerQuery::LABEL_JOBS_MAX)
+                    .map(|id| self.core.queues().priority_factors(*id));
                 Ok(ToClient::Priorities {
                     request,
-                    weights: self.core.priority_weights(),
+                    weights: self.core.queues().priority_weights(),
                     jobs: jobs.collect(),
                 })
             }
@@ -275,7 +285,7 @@ impl Daemon {
         ticket: &SchedulingInfo,
         policy: &PolicyRequest,
     ) -> Result<ToClient, String> {
-        let is_allowed = self.core.eligible_node_filter(uid, ticket, policy)?;
+        let is_allowed = self.core.admission().eligible_node_filter(uid, ticket, policy)?;
         let all = self.node_rows().into_iter().chain(self.future_node_rows());
         Ok(ToClient::Nodes { request, nodes: all.filter(|row| is_allowed(&row.name)).collect() })
     }
@@ -283,8 +293,8 @@ impl Daemon {
     /// Returns a job's queue names and account name for listings. A list of queues that is too long for a label is cut
     /// to its first queue.
     pub(crate) fn queue_and_account_labels(&self, id: JobId) -> Option<[String; 2]> {
-        let ticket = &self.core.job(id)?.resource_request().scheduling;
-        let queues = Some(self.core.queue_label(id))
+        let ticket = &self.core.jobs().get(id)?.resource_request().scheduling;
+        let queues = Some(self.core.jobs().queue_label(id))
             .filter(|list| SchedulingInfo::from_names(Some(list), None).is_ok());
         Some([queues.unwrap_or_else(|| ticket.queue.clone()), ticket.account.clone()])
     }
@@ -299,7 +309,7 @@ impl Daemon {
             until_ms: unix_ms(it.until),
             users: it.users.clone().unwrap_or_else(|| vec!["all".to_owned()]),
             accounts: it.accounts.clone().unwrap_or_default(),
-            jobs: self.core.reservation_job_count(at),
+            jobs: self.core.rules().reservation_job_count(at),
         };
         self.config.policy.reservations.iter().enumerate().map(row).collect()
     }

@@ -17,7 +17,7 @@ impl Daemon {
         request: u64,
         (job, subtask): (JobUuid, SubtaskId),
     ) -> Option<JobId> {
-        let view = self.core.job_by_uuid(job).and_then(|id| self.core.job(id));
+        let view = self.core.jobs().job_by_uuid(job).and_then(|id| self.core.jobs().get(id));
         let script = view.filter(|view| {
             let subtask_count = view.job().map_or(0, |job| job.spec().needs.len());
             view.is_script() && view.status().is_none() && subtask.index() < subtask_count
@@ -38,7 +38,7 @@ impl Daemon {
         command: Option<u64>,
     ) {
         let Some(id) = self.find_script_or_refuse(connection, principal, request, script) else { return };
-        let Some(view) = self.core.job(id) else { return };
+        let Some(view) = self.core.jobs().get(id) else { return };
         let history = view.step_history();
         let done = history.done_steps(subtask).iter().filter(|step| Some(step.command) == command);
         let mut state = ScriptRunState {
@@ -49,7 +49,7 @@ impl Daemon {
             state.is_restarting = history.restarted_attempts(subtask).contains(&running.attempt);
         }
         if let Some((started, limit_ns)) = self.start_and_time_limit(id, subtask)
-            && !self.core.continues_after_gap(id)
+            && !self.core.jobs().continues_after_gap(id)
         {
             state.time_left_ns = Some(started.saturating_add(limit_ns).saturating_sub(clock::now()));
         }
@@ -68,7 +68,7 @@ impl Daemon {
         let Some(id) = self.find_script_or_refuse(connection, principal, request, script) else {
             return Ok(());
         };
-        let Some(history) = self.core.job(id).map(|view| view.step_history()) else { return Ok(()) };
+        let Some(history) = self.core.jobs().get(id).map(|view| view.step_history()) else { return Ok(()) };
         // A client repeats a request whose answer it has missed.
         if !history.done_steps(subtask).contains(&step) {
             if self.warnings.has_signalled_steps_since(id, subtask, clock::now().saturating_sub(ran_ns)) {

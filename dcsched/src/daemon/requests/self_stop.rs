@@ -15,7 +15,7 @@ impl Daemon {
         job: JobId,
         tasks: Option<&[SubtaskId]>,
     ) -> Result<(), DaemonError> {
-        if !self.core.job(job).is_some_and(|view| view.is_script() && view.job().is_some()) {
+        if !self.core.jobs().get(job).is_some_and(|view| view.is_script() && view.job().is_some()) {
             return Ok(());
         }
         let caller = match self.protocol_version(connection) {
@@ -25,7 +25,7 @@ impl Daemon {
                 .connections
                 .get(connection)
                 .and_then(|it| it.in_job)
-                .and_then(|(id, task)| self.core.script_of(id, task)),
+                .and_then(|(id, task)| self.core.jobs().script_of(id, task)),
         };
         let subtasks = match (caller.filter(|(script, _)| *script == job), tasks) {
             (None, _) => Vec::new(),

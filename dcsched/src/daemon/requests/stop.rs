@@ -44,7 +44,7 @@ impl Daemon {
                 return Ok(());
             }
         };
-        let ended = self.core.job(id).and_then(|view| view.status());
+        let ended = self.core.jobs().get(id).and_then(|view| view.status());
         if let Some(status) = ended {
             let text = format!("job {id} has ended already, with status {status}");
             self.send_to_client(connection, &ToClient::Text { request, text });
@@ -67,6 +67,7 @@ impl Daemon {
     ) -> Result<(), DaemonError> {
         match self
             .core
+            .jobs()
             .job_by_uuid(job)
             .filter(|id| self.cancel_outcome(principal, *id, &[]) == CancelOutcome::Stopping)
         {
@@ -96,7 +97,7 @@ impl Daemon {
     }
 
     fn cancel_outcome(&self, principal: Principal, id: JobId, states: &[String]) -> CancelOutcome {
-        let Some(view) = self.core.job(id) else { return CancelOutcome::UnknownJob };
+        let Some(view) = self.core.jobs().get(id) else { return CancelOutcome::UnknownJob };
         if !authorization::is_authorized(self.own_uid, principal, Permission::Stop, Some(view.uid())) {
             return CancelOutcome::NotOwner;
         }
@@ -126,7 +127,7 @@ impl Daemon {
             self.refuse_request(connection, request, &format!("{signal} is not a signal"));
             return;
         }
-        if self.core.is_suspended(id) {
+        if self.core.jobs().is_suspended(id) {
             let text = format!(
                 "job {id} is suspended, and gets no signal: cancel it, or have an operator continue it"
             );
@@ -143,7 +144,7 @@ impl Daemon {
                 );
                 return;
             };
-            let Some(uuid) = self.core.job(id).map(|view| view.uuid()) else { return };
+            let Some(uuid) = self.core.jobs().get(id).map(|view| view.uuid()) else { return };
             self.queue_for_starter(node, uuid, &message);
             let name = self.node_name(node);
             let text = format!("signal {signal} is sent to subtask {subtask} of job {id} on {name}");
@@ -175,7 +176,7 @@ impl Daemon {
         for id in
             self.suspended_jobs.union(&self.continued_jobs).filter(is_there).copied().collect::<Vec<_>>()
         {
-            let Some(uuid) = self.core.job(id).map(|view| view.uuid()) else { continue };
+            let Some(uuid) = self.core.jobs().get(id).map(|view| view.uuid()) else { continue };
             let signal = if self.suspended_jobs.contains(&id) { SIGSTOP } else { SIGCONT };
             self.queue_for_starter(
                 node,
@@ -187,7 +188,7 @@ impl Daemon {
 
     /// Sends a message to all starters of a job. Returns the number of nodes.
     pub(crate) fn send_to_job_starters(&mut self, id: JobId, message: &ToStarter) -> usize {
-        let Some(uuid) = self.core.job(id).map(|view| view.uuid()) else { return 0 };
+        let Some(uuid) = self.core.jobs().get(id).map(|view| view.uuid()) else { return 0 };
         let nodes = self.starter_nodes.get(&id).cloned().unwrap_or_default();
         nodes.iter().for_each(|node| self.queue_for_starter(*node, uuid, message));
         nodes.len()
@@ -195,7 +196,7 @@ impl Daemon {
 
     /// The node on which a subtask's attempt runs.
     fn node_of_subtask(&self, id: JobId, subtask: SubtaskId) -> Option<NodeId> {
-        let view = self.core.job(id)?;
+        let view = self.core.jobs().get(id)?;
         let running = view.job()?.running(subtask).filter(|running| running.predecessor.is_none())?;
         view.node_of_share(running.placement.node_share)
     }

@@ -75,8 +75,8 @@ impl RawSubmission {
     }
 
     pub fn apply_queue_defaults(&mut self, core: &Cluster) {
-        self.needs.of_array_task = core.complete_shape(self.uid, &mut self.wants);
-        self.needs.memory_default = core.default_subtask_memory(self.uid, &self.wants);
+        self.needs.of_array_task = core.admission().complete_shape(self.uid, &mut self.wants);
+        self.needs.memory_default = core.admission().default_subtask_memory(self.uid, &self.wants);
     }
 }
 

@@ -78,7 +78,7 @@ impl Daemon {
     ) -> Result<(), DaemonError> {
         sent.apply_queue_defaults(&self.core);
         let limits = self.submission_limits(sent.uid, &sent.wants);
-        let is_known = |uuid: JobUuid| self.core.job_by_uuid(uuid).is_some();
+        let is_known = |uuid: JobUuid| self.core.jobs().job_by_uuid(uuid).is_some();
         let Some(record) = submission::decode_job_record_if_small(&sent.record) else {
             if let Some(it) = self.connections.get_mut(connection) {
                 it.parked = Some(ParkedRequest::InWorker);
@@ -106,7 +106,7 @@ impl Daemon {
         record: &[u8],
     ) -> Result<Result<JobId, String>, DaemonError> {
         let key = std::array::from_fn(|at| key.as_flattened()[at]);
-        if let Some(job) = self.core.job_by_key(uid, key) {
+        if let Some(job) = self.core.jobs().job_by_key(uid, key) {
             return Ok(Ok(job));
         }
         let mut uuid = JobUuid([0; 16]);
@@ -121,7 +121,7 @@ impl Daemon {
             Ok(checked) => self.submit_validated(INTERNAL_CONNECTION, 0, checked)?,
             Err(why) => return Ok(Err(why)),
         }
-        Ok(self.core.job_by_key(uid, key).ok_or(self.internal_submit_error.take().unwrap_or_default()))
+        Ok(self.core.jobs().job_by_key(uid, key).ok_or(self.internal_submit_error.take().unwrap_or_default()))
     }
 
     pub(crate) fn submission_limits(
@@ -129,7 +129,7 @@ impl Daemon {
         uid: u32,
         wants: &ResourceRequest,
     ) -> submission::SubmissionLimits {
-        let default_ns = self.core.default_time_ns(uid, wants);
+        let default_ns = self.core.admission().default_time_ns(uid, wants);
         submission::SubmissionLimits {
             bytes_max: self.settings.submit_bytes_max,
             task_time_s: default_ns.map(|ns| (ns / 1_000_000_000) as u32),
@@ -146,7 +146,7 @@ impl Daemon {
             it.parked = None;
             self.connections_with_input.insert(connection);
             let checked = checked.and_then(|checked| {
-                let is_known = self.core.job_by_uuid(checked.submission.uuid).is_some();
+                let is_known = self.core.jobs().job_by_uuid(checked.submission.uuid).is_some();
                 let subtasks = u64::from(checked.described.record.subtasks.len());
                 if !is_known {
                     submission::check_subtask_count(
@@ -176,13 +176,13 @@ impl Daemon {
         remarks.add_warning(self.grace_warning(&described.record.options));
         self.pending_requests.insert(own, PendingClientRequest { connection, request, remarks });
         let (uuid, uid) = (submission.uuid, submission.uid);
-        let was_known = self.core.job_by_uuid(uuid);
+        let was_known = self.core.jobs().job_by_uuid(uuid);
         if was_known.is_some() {
             self.broadcast_addresses_now();
         }
         self.step_core(ClusterEvent::Submit { request: own, job: Box::new(submission) })?;
         // A job that is resumed has its UUID under a new number.
-        if let Some(job) = self.core.job_by_uuid(uuid).filter(|job| Some(*job) != was_known) {
+        if let Some(job) = self.core.jobs().job_by_uuid(uuid).filter(|job| Some(*job) != was_known) {
             debug!(job, %uuid, uid, subtasks = described.record.subtasks.len(), "submitted");
             self.job_cache.on_job_accepted(job, described);
         }

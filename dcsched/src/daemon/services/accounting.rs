@@ -213,7 +213,7 @@ impl Daemon {
         let mut recent: Vec<_> = self.aux_state.ledger.unwritten_entries().iter().cloned().collect();
         if query.group_by.is_empty() {
             let is_wanted = |id: &u64| {
-                let Some(view) = self.core.job(*id) else { return false };
+                let Some(view) = self.core.jobs().get(*id) else { return false };
                 let accepts = |list: &[u64], value: u64| list.is_empty() || list.contains(&value);
                 !matches!(view.phase(), JobPhase::Ended(_))
                     && accepts(&query.uids, view.uid().into())

@@ -186,7 +186,7 @@ impl Daemon {
     }
 
     fn are_cron_runs_paused(&self) -> bool {
-        self.core.is_outage_length_estimated() || self.submit_filter.is_checking_cron_run()
+        self.core.jobs().is_outage_length_estimated() || self.submit_filter.is_checking_cron_run()
     }
 
     pub(crate) fn submit_due_cron_runs(&mut self) -> Result<(), DaemonError> {
@@ -208,7 +208,7 @@ impl Daemon {
                 break;
             };
             let Some((uid, index, mut entry, past)) = self.aux_state.cron.next_due_run() else { break };
-            let previous = match self.core.job(past.job).filter(|view| view.status().is_none()) {
+            let previous = match self.core.jobs().get(past.job).filter(|view| view.status().is_none()) {
                 None => PreviousCronJob::Ended,
                 Some(view) if view.first_launch().is_none() => PreviousCronJob::Pending,
                 Some(_) => PreviousCronJob::Running,
@@ -263,7 +263,7 @@ impl Daemon {
         // The key makes the submission idempotent if the scheduler is killed before it records the run.
         let [a, b, c, d] = entry.line.to_le_bytes();
         let mut key = [[b'c', b'r', b'o', b'n', a, b, c, d], due_s.to_le_bytes()];
-        let same = self.core.job_by_key(uid, std::array::from_fn(|at| key.as_flattened()[at]));
+        let same = self.core.jobs().job_by_key(uid, std::array::from_fn(|at| key.as_flattened()[at]));
         if same.is_some_and(|job| job <= last_job) {
             // The date was set back, and this second has come again.
             key[1] = (!last_job).to_le_bytes();

@@ -80,7 +80,8 @@ impl JobMail {
 impl Daemon {
     pub(crate) fn mail_events(&self, job: JobId) -> MailEvents {
         self.core
-            .job(job)
+            .jobs()
+            .get(job)
             .and_then(|view| view.resource_request().annotations.as_ref())
             .map_or(MailEvents::NONE, |notes| notes.mail_on)
     }
@@ -89,7 +90,8 @@ impl Daemon {
     pub(crate) fn mail_warning(&self, job: JobId) -> Option<String> {
         let notes = self
             .core
-            .job(job)?
+            .jobs()
+            .get(job)?
             .resource_request()
             .annotations
             .as_ref()
@@ -113,7 +115,7 @@ impl Daemon {
             return;
         };
         let on = if self.settings.mailer.is_some() { self.mail_events(job) } else { MailEvents::NONE };
-        let Some(view) = self.core.job(job).filter(|_| on != MailEvents::NONE) else { return };
+        let Some(view) = self.core.jobs().get(job).filter(|_| on != MailEvents::NONE) else { return };
         let is_array = self.job_cache.arrays.contains_key(&job);
         let of_tasks = is_array && on.contains(MailEvents::ARRAY_TASKS);
         let ended = |state: JobEndState, status: u8| {
@@ -148,9 +150,11 @@ impl Daemon {
 
     /// Queues a mail about a job, or a task of it.
     pub(crate) fn queue_mail(&mut self, job: JobId, task: Option<SubtaskId>, event: &str) {
-        let (Some(mailer), Some(described), Some(view)) =
-            (self.settings.mailer.clone(), self.job_cache.decoded_job(&self.core, job), self.core.job(job))
-        else {
+        let (Some(mailer), Some(described), Some(view)) = (
+            self.settings.mailer.clone(),
+            self.job_cache.decoded_job(&self.core, job),
+            self.core.jobs().get(job),
+        ) else {
             return;
         };
         let id =

@@ -36,7 +36,7 @@ impl Daemon {
         job: JobUuid,
         sample: UsageSample,
     ) -> Result<(), DaemonError> {
-        let view = self.core.job_by_uuid(job).and_then(|id| self.core.job(id));
+        let view = self.core.jobs().job_by_uuid(job).and_then(|id| self.core.jobs().get(id));
         let is_current = |view: &JobView<'_>| {
             let runs = |(subtask, attempt)| {
                 let running = view.job().and_then(|job| job.running(subtask));
@@ -46,7 +46,8 @@ impl Daemon {
         };
         let Some(view) = view.filter(is_current) else { return Ok(()) };
         let mut job = measured_job(&view, sample.script.map(|(subtask, _)| subtask));
-        job.parent.take_if(|parent| self.core.job(parent.job).is_none_or(|it| it.ended_at().is_some()));
+        job.parent
+            .take_if(|parent| self.core.jobs().get(parent.job).is_none_or(|it| it.ended_at().is_some()));
         let histories = &mut self.aux_state.histories;
         let due = self.usage.on_sample(histories, job, (node, starter), sample, clock::unix_ms());
         due.iter().try_for_each(|record| self.append_aux_record(record.encode()))
@@ -54,7 +55,8 @@ impl Daemon {
 
     /// Adds what a starter has reported with the end of an attempt; nothing, if its node was lost.
     pub(super) fn measure_ended_attempt(&mut self, job: JobId, subtask: SubtaskId, usage: AttemptUsage) {
-        let Some((view, node)) = self.core.job(job).and_then(|it| Some((it, node_of(&it, subtask)?))) else {
+        let Some((view, node)) = self.core.jobs().get(job).and_then(|it| Some((it, node_of(&it, subtask)?)))
+        else {
             return;
         };
         let (job, histories) = (measured_job(&view, Some(subtask)), &mut self.aux_state.histories);
@@ -75,7 +77,7 @@ impl Daemon {
     }
 
     pub(crate) fn on_starter_gone(&mut self, node: NodeId, job: JobUuid) {
-        if let Some(view) = self.core.job_by_uuid(job).and_then(|id| self.core.job(id)) {
+        if let Some(view) = self.core.jobs().job_by_uuid(job).and_then(|id| self.core.jobs().get(id)) {
             self.usage.on_processes_gone(measured_job(&view, None), node);
         }
     }
@@ -120,7 +122,7 @@ impl Daemon {
         cause: String,
     ) -> Result<(), DaemonError> {
         let (of, histories) = (JobOrTask::of_entry(entry), &self.aux_state.histories);
-        let Some(view) = self.core.job(of.job) else { return Ok(()) };
+        let Some(view) = self.core.jobs().get(of.job) else { return Ok(()) };
         let mut closing = HistoryClosing {
             of,
             cause,

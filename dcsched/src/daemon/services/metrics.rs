@@ -132,15 +132,16 @@ impl Daemon {
 
     /// Renders `/metrics`. The cost grows with the nodes, the running jobs and a bounded number of pending jobs.
     fn metrics_text(&self) -> String {
-        let begun = self.aux_state.ledger.started_jobs().filter_map(|id| self.core.job(id));
+        let begun = self.aux_state.ledger.started_jobs().filter_map(|id| self.core.jobs().get(id));
         let running = begun.filter(|view| rows::job_state_name(view) != "waiting").count() as u64;
-        let waiting = (self.core.unfinished_job_count() as u64).saturating_sub(running);
+        let waiting = (self.core.jobs().unfinished_job_count() as u64).saturating_sub(running);
         let mut nodes: BTreeMap<_, u64> =
             NodeState::ALL.iter().filter(|it| !it.is_placeholder()).map(|it| (it.as_str(), 0)).collect();
         let (mut used, mut idle, mut unavailable) = (0, 0, 0);
-        for node in self.core.nodes() {
-            *nodes.entry(self.core.shown_node_state(node.id).unwrap_or(node.state).as_str()).or_default() +=
-                1;
+        for node in self.core.nodes().all() {
+            *nodes
+                .entry(self.core.nodes().shown_node_state(node.id).unwrap_or(node.state).as_str())
+                .or_default() += 1;
             let (all, taken) = node.total_and_used_cores();
             used += u64::from(taken);
             *(if node.state == NodeState::Up { &mut idle } else { &mut unavailable }) +=
@@ -221,7 +222,7 @@ impl Daemon {
         ];
         let with_usage =
             |node: NodeView<'_>| self.usage.node_usage(node.id).map(|it| it.0).unwrap_or_default();
-        let nodes: Vec<_> = self.core.nodes().map(|node| (node, with_usage(node))).collect();
+        let nodes: Vec<_> = self.core.nodes().all().map(|node| (node, with_usage(node))).collect();
         for (name, help, figure) in families {
             write_metric_family(
                 text,
@@ -287,7 +288,7 @@ impl Daemon {
         let help = "Start of the last good backup, since 1970; 0 if none is known";
         write_metric_family(text, "backup_time_seconds", help, "", [("", self.last_backup_s())]);
         let waited_s =
-            self.core.find_stuck_job(clock::now()).map_or(0, |stuck| stuck.waited_ns / 1_000_000_000);
+            self.core.rules().find_stuck_job(clock::now()).map_or(0, |stuck| stuck.waited_ns / 1_000_000_000);
         let help = "Longest wait beside idle cores that no rule and no other job explains";
         write_metric_family(text, "idle_wait_seconds", help, "", [("", waited_s)]);
         let failures = [("alarm", self.alarms.runner.failures()), ("mail", self.mails.runner.failures())];

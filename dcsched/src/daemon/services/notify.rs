@@ -168,7 +168,7 @@ impl Daemon {
     ) -> Result<(), DaemonError> {
         let described =
             self.job_cache.decoded_job(&self.core, job).filter(|it| !it.inputs.notify_command.is_empty());
-        let (Some(described), Some(view)) = (described, self.core.job(job)) else { return Ok(()) };
+        let (Some(described), Some(view)) = (described, self.core.jobs().get(job)) else { return Ok(()) };
         let wants = ResourceRequest {
             detached: true,
             time_limit_ns: Some(notify::NOTIFY_TIME_LIMIT_S * 1_000_000_000),
@@ -199,7 +199,7 @@ impl Daemon {
             else {
                 continue;
             };
-            self.core.clamp_time_limit(uid, &mut wants);
+            self.core.admission().clamp_time_limit(uid, &mut wants);
             match self.submit_on_behalf_of(
                 uid,
                 [*notify::NOTIFY_KEY_PREFIX, job.to_le_bytes()],

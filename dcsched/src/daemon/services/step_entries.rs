@@ -17,7 +17,7 @@ impl Daemon {
         let Some((script, step)) = request.allocation.zip(request.step.as_deref()) else { return entry };
         let nodes: Vec<NodeId> = self.aux_state.ledger.nodes_used_by(view.id).collect();
         let Some(first) = nodes.first() else { return entry };
-        let mut of_script = self.core.nodes_of_script(script, step.task, *first);
+        let mut of_script = self.core.allocations().nodes_of_script(script, step.task, *first);
         of_script.retain(|it| nodes.binary_search(&it.node).is_ok());
         let by_node = request.step_layout.as_ref().map_or(&[][..], |layout| &layout.resources);
         let gpus = match &step.resources {

@@ -61,7 +61,7 @@ fn index_list_entries(array: &AccountingEntry, indices: Vec<u32>) -> Vec<Account
 impl Daemon {
     /// Journals the accounting entry of an array task if this decision ends its last attempt.
     pub(crate) fn account_task_end(&mut self, job: JobId, record: &Record) -> Result<(), DaemonError> {
-        let is_ending = || self.core.job(job).is_some_and(|view| view.phase() != JobPhase::Running);
+        let is_ending = || self.core.jobs().get(job).is_some_and(|view| view.phase() != JobPhase::Running);
         let (subtask, outcome) = match *record {
             _ if !self.job_cache.arrays.contains_key(&job) => return Ok(()),
             Record::Done { subtask, .. } => (subtask, Some(Outcome::Exited(exit::OK))),
@@ -78,7 +78,7 @@ impl Daemon {
         });
         if let Some(task) =
             task.as_mut().filter(|it| it.preemptions > 0 && it.status == u64::from(exit::CANCELLED))
-            && self.core.job(job).is_some_and(|view| view.resource_request().no_requeue)
+            && self.core.jobs().get(job).is_some_and(|view| view.resource_request().no_requeue)
         {
             JobEndState::Preempted.as_str().clone_into(&mut task.state);
         }
@@ -92,14 +92,15 @@ impl Daemon {
 
     /// The nodes of an array's task whose script runs on `first`, beginning with that one.
     pub(crate) fn node_names_of_task(&self, (array, index): (JobId, u32), first: NodeId) -> Vec<String> {
-        let others = self.core.nodes_of_script(array, Some(index), first).into_iter().map(|it| it.node);
+        let others =
+            self.core.allocations().nodes_of_script(array, Some(index), first).into_iter().map(|it| it.node);
         let others = others.filter(|node| *node != first);
         std::iter::once(first).chain(others).map(|node| self.node_name(node)).collect()
     }
 
     fn running_task_entry(&self, array: &AccountingEntry, subtask: SubtaskId) -> Option<AccountingEntry> {
         let running = self.aux_state.ledger.running_attempt(array.id, subtask)?;
-        let view = self.core.job(array.id)?;
+        let view = self.core.jobs().get(array.id)?;
         let job = view.job()?;
         let options = &job.spec().options;
         let index = options.array.as_ref()?.index(subtask)?;
@@ -110,7 +111,7 @@ impl Daemon {
         let uncounted_ms =
             self.accounting.reported_usage.age_ns.saturating_add(self.accounting.reported_usage.paused_ns)
                 / 1_000_000;
-        let held = JobMeter::new(&self.core, array.id).of_subtask(subtask)?;
+        let held = self.core.allocations().meter(array.id).of_subtask(subtask)?;
         let cores = held.cores;
         let names = if node == 0 { Vec::new() } else { self.node_names_of_task((array.id, index), node) };
         let entry = AccountingEntry {
@@ -142,7 +143,8 @@ impl Daemon {
     /// while waiting.
     pub(crate) fn provisional_task_entries(&self, array: &AccountingEntry) -> Vec<AccountingEntry> {
         let Some(indices) = self.job_cache.arrays.get(&array.id) else { return Vec::new() };
-        let states = self.core.job(array.id).and_then(|view| view.job()).map(|job| &job.durable().subtasks);
+        let states =
+            self.core.jobs().get(array.id).and_then(|view| view.job()).map(|job| &job.durable().subtasks);
         let (mut entries, mut waiting, mut cancelled) = (Vec::new(), Vec::new(), Vec::new());
         for (subtask, index) in (0..).map(SubtaskId).zip(indices.indices()) {
             let state = states.and_then(|states| states.get(subtask.index()));

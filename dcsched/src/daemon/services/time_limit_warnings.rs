@@ -88,7 +88,7 @@ impl TimeLimitWarnings {
 
 impl Daemon {
     fn wants_time_limit_warnings(&self, job: JobId) -> bool {
-        let machine = self.core.job(job).and_then(|view| view.job());
+        let machine = self.core.jobs().get(job).and_then(|view| view.job());
         machine.is_some_and(|it| {
             it.spec().options.failure.warning.is_some() || self.mail_events(job) != MailEvents::NONE
         })
@@ -96,7 +96,7 @@ impl Daemon {
 
     /// When the time limit of a running attempt began to count, and its length in ns.
     pub(crate) fn start_and_time_limit(&self, job: JobId, subtask: SubtaskId) -> Option<(Tick, u64)> {
-        let view = self.core.job(job)?;
+        let view = self.core.jobs().get(job)?;
         let options = &view.job()?.spec().options;
         if options.array.is_none() || view.time_limit_ns().is_some() {
             return view.first_launch().zip(view.time_limit_ns());
@@ -107,7 +107,8 @@ impl Daemon {
 
     /// Schedules the signal and the mails that warn a running attempt before its time limit.
     pub(crate) fn plan_time_limit_warnings(&mut self, job: JobId, subtask: SubtaskId) {
-        let Some((view, machine)) = self.core.job(job).and_then(|view| Some((view, view.job()?))) else {
+        let Some((view, machine)) = self.core.jobs().get(job).and_then(|view| Some((view, view.job()?)))
+        else {
             return;
         };
         let (options, mail_on) = (&machine.spec().options, self.mail_events(job));
@@ -144,8 +145,12 @@ impl Daemon {
     /// Schedules the time-limit warnings again for a job that ran before this scheduler started, or whose deadline has
     /// moved.
     pub(crate) fn replan_time_limit_warnings(&mut self, job: JobId) {
-        let Some(machine) =
-            self.core.job(job).and_then(|view| view.job()).filter(|_| self.wants_time_limit_warnings(job))
+        let Some(machine) = self
+            .core
+            .jobs()
+            .get(job)
+            .and_then(|view| view.job())
+            .filter(|_| self.wants_time_limit_warnings(job))
         else {
             return;
         };
@@ -161,12 +166,12 @@ impl Daemon {
         while self.warnings.due().is_some_and(|due| due <= now)
             && let Some((_, key @ (job, task, kind))) = self.warnings.due.pop_first()
         {
-            if kind == TimeLimitWarningKind::Signal && self.core.may_be_stalled(now, job) {
+            if kind == TimeLimitWarningKind::Signal && self.core.status().may_be_stalled(now, job) {
                 self.warnings.plan(key, Some(now + SECOND_NS / 4));
                 continue;
             }
             self.warnings.planned.insert(key, None);
-            if self.core.continues_after_gap(job) {
+            if self.core.jobs().continues_after_gap(job) {
                 continue;
             }
             match kind {
@@ -188,7 +193,8 @@ impl Daemon {
     /// Sends a job its `--signal`. Without the prefix `B:`, a job script's signal goes to its
     /// steps. An array task without an allocation runs its dcruns itself: its starter finds their ranks.
     fn send_user_signal(&mut self, job: JobId, task: Option<SubtaskId>) {
-        let Some((view, machine)) = self.core.job(job).and_then(|view| Some((view, view.job()?))) else {
+        let Some((view, machine)) = self.core.jobs().get(job).and_then(|view| Some((view, view.job()?)))
+        else {
             return;
         };
         let Some(TimeLimitWarning { signal, leaders_only, .. }) = machine.spec().options.failure.warning
@@ -201,7 +207,9 @@ impl Daemon {
                 && !view.resource_request().has_task_allocations();
         if view.is_script() && !leaders_only {
             self.warnings.steps_signalled.insert((job, task), clock::now());
-            for step in self.core.steps_of(job, task.map(|task| self.user_subtask_number(job, task).0)) {
+            for step in
+                self.core.allocations().steps_of(job, task.map(|task| self.user_subtask_number(job, task).0))
+            {
                 self.send_to_job_starters(step, &message(None));
             }
         }

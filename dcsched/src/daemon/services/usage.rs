@@ -44,11 +44,13 @@ impl Daemon {
             | ClusterRecord::Requeued { .. } => {
                 self.record_clock()?;
             }
-            ClusterRecord::AllocationBegan { allocation, .. } if self.core.job(allocation).is_some() => {
+            ClusterRecord::AllocationBegan { allocation, .. }
+                if self.core.jobs().get(allocation).is_some() =>
+            {
                 self.record_allocation(allocation)?;
             }
             ClusterRecord::TaskHolds { job, .. }
-                if self.core.job(job).is_some_and(|view| view.status().is_none()) =>
+                if self.core.jobs().get(job).is_some_and(|view| view.status().is_none()) =>
             {
                 self.record_allocation(job)?;
             }
@@ -74,10 +76,10 @@ impl Daemon {
         match *record {
             Record::Launched { .. } => self.record_clock(),
             Record::Node { cores, .. }
-                if self.core.job(job).is_some_and(|it| it.resource_request().nodes.exclusive) =>
+                if self.core.jobs().get(job).is_some_and(|it| it.resource_request().nodes.exclusive) =>
             {
                 self.record_held_cores(job, cores)?;
-                self.record_billing(job, JobMeter::new(&self.core, job).held())
+                self.record_billing(job, self.core.allocations().meter(job).held())
             }
             Record::Measured { subtask, ran_ns, kept_ns: checkpointed_ns, .. } => {
                 let reported = self.take_reported_usage();
@@ -103,15 +105,19 @@ impl Daemon {
                 )
             }
             Record::Ended { status } => {
-                let Some(state) = self.core.job(job).map(|view| view.end_state(status)) else {
+                let Some(state) = self.core.jobs().get(job).map(|view| view.end_state(status)) else {
                     return Ok(());
                 };
                 self.journal_notification(job, status, state)?;
                 self.metrics.on_ended(state);
                 let Some(entry) = self.final_accounting_entry(job, status) else { return Ok(()) };
                 let mut entries = self.provisional_task_entries(&entry);
-                let cause =
-                    self.core.job(job).map(|view| self.cause_of_failure(&view, status)).unwrap_or_default();
+                let cause = self
+                    .core
+                    .jobs()
+                    .get(job)
+                    .map(|view| self.cause_of_failure(&view, status))
+                    .unwrap_or_default();
                 self.close_history(&entry, cause)?;
                 entries.push(entry);
                 self.append_aux_record(AccountingRecord::Closing(entries).encode())
@@ -150,7 +156,7 @@ impl Daemon {
     }
 
     fn record_allocation(&mut self, job: JobId) -> Result<(), DaemonError> {
-        let held = JobMeter::new(&self.core, job).held();
+        let held = self.core.allocations().meter(job).held();
         self.record_held_cores(job, held.cores as u32)?;
         self.record_billing(job, held)
     }
@@ -168,8 +174,8 @@ impl Daemon {
     /// Applies the queues' weights, which may have changed, to what jobs hold from here on.
     pub(crate) fn reprice_running_jobs(&mut self) -> Result<(), DaemonError> {
         for job in self.aux_state.ledger.started_jobs().collect::<Vec<_>>() {
-            let Some(view) = self.core.job(job).filter(pays_for_idle_cores) else { continue };
-            let (meter, ledger) = (JobMeter::new(&self.core, job), &self.aux_state.ledger);
+            let Some(view) = self.core.jobs().get(job).filter(pays_for_idle_cores) else { continue };
+            let (meter, ledger) = (self.core.allocations().meter(job), &self.aux_state.ledger);
             let held = match ledger.bills.get(&job) {
                 Some(bill) => bill.current,
                 None if view.resource_request().own_allocation.is_none() => continue,
@@ -187,7 +193,7 @@ impl Daemon {
 
     /// Whether a subtask shares its MPI rank with an earlier one, which is charged for the rank's process.
     fn shares_rank(&self, job: JobId, subtask: SubtaskId) -> bool {
-        self.core.job(job).and_then(|view| view.job()).is_some_and(|job| job.spec().is_gang())
+        self.core.jobs().get(job).and_then(|view| view.job()).is_some_and(|job| job.spec().is_gang())
             && self.aux_state.ledger.running_attempt(job, subtask).is_some_and(|it| it.shares_rank)
     }
 
@@ -200,7 +206,7 @@ impl Daemon {
     ) -> Result<(), DaemonError> {
         let process = if self.shares_rank(job, subtask) { AttemptUsage::default() } else { usage };
         self.measure_ended_attempt(job, subtask, process);
-        let Some(spec) = self.core.job(job).and_then(|view| view.job()).map(|job| job.spec()) else {
+        let Some(spec) = self.core.jobs().get(job).and_then(|view| view.job()).map(|job| job.spec()) else {
             return Ok(());
         };
         let Some(need) = spec.needs.get(subtask.index()) else { return Ok(()) };
@@ -212,11 +218,11 @@ impl Daemon {
             peak_bytes: process.peak_bytes,
             cells: need.cells,
         };
-        let meter = JobMeter::new(&self.core, job);
+        let meter = self.core.allocations().meter(job);
         let needs_bill = meter.weights != Default::default()
             || !spec.options.resources.is_empty()
             || self.aux_state.ledger.bills.contains_key(&job);
-        if needs_bill && self.core.job(job).is_some_and(|view| !pays_for_idle_cores(&view)) {
+        if needs_bill && self.core.jobs().get(job).is_some_and(|view| !pays_for_idle_cores(&view)) {
             self.record_billing(job, meter.of_subtask(subtask).unwrap_or_default())?;
         }
         self.append_aux_record(AccountingRecord::Used { job, subtask, used }.encode())
@@ -225,9 +231,9 @@ impl Daemon {
     /// Builds the accounting entry of a job that has not ended.
     pub(crate) fn accounting_entry(&mut self, job: JobId) -> Option<AccountingEntry> {
         let described = self.job_cache.decoded_job(&self.core, job)?;
-        let (view, record) = (self.core.job(job)?, &described.record);
+        let (view, record) = (self.core.jobs().get(job)?, &described.record);
         let wants = view.resource_request();
-        let parent = wants.allocation.and_then(|id| self.core.job(id));
+        let parent = wants.allocation.and_then(|id| self.core.jobs().get(id));
         let (ticket, policy) = (
             &parent.unwrap_or(view).resource_request().scheduling,
             parent.unwrap_or(view).resource_request().policy(),
@@ -239,7 +245,7 @@ impl Daemon {
         );
         let mut used = self.with_cpu_count(self.with_measurements(used), &view);
         // A gather only shares cores, and mostly sleeps.
-        if self.core.is_gather(job) {
+        if self.core.allocations().is_gather(job) {
             used.charged_ms = 0;
         }
         let mut nodes: Vec<NodeId> = self.aux_state.ledger.nodes_used_by(job).collect();
@@ -248,7 +254,7 @@ impl Daemon {
             used = self.with_script_nodes(used, None, first);
             // As in Slurm, a script that ran again has the nodes of its last run.
             if first != 0 && view.rerun_count() > 0 {
-                let last_run = self.core.nodes_of_script(job, None, first);
+                let last_run = self.core.allocations().nodes_of_script(job, None, first);
                 nodes.retain(|node| last_run.iter().any(|it| it.node == *node));
                 used.nodes = nodes.len() as u64;
             }
@@ -258,7 +264,7 @@ impl Daemon {
         let (gpus, gpu_ms) = self.gpu_usage(&view, &used);
         let bill = self.aux_state.ledger.bills.get(&job);
         let peak = bill.filter(|_| pays_for_idle_cores(&view)).map_or_else(
-            || peak_of_ranks(&view, JobMeter::new(&self.core, job), used.cores, gpus),
+            || peak_of_ranks(&view, self.core.allocations().meter(job), used.cores, gpus),
             |bill| bill.peak,
         );
         let entry = AccountingEntry {
@@ -304,10 +310,11 @@ impl Daemon {
     /// Adds a job's CPUs at a site that counts threads. The steps of a script that counts threads are scheduled in
     /// threads, and booked in cores like all jobs.
     fn with_cpu_count(&self, used: AccountingEntry, view: &JobView<'_>) -> AccountingEntry {
-        let counts = self.aux_state.ledger.nodes_used_by(view.id).map(|node| self.core.cpus_per_core(node));
+        let counts =
+            self.aux_state.ledger.nodes_used_by(view.id).map(|node| self.core.nodes().cpus_per_core(node));
         let Some(per_core) = counts.min().filter(|count| *count > 1).map(u64::from) else { return used };
         let request = view.resource_request();
-        let script = request.step.as_ref().and(request.allocation).and_then(|id| self.core.job(id));
+        let script = request.step.as_ref().and(request.allocation).and_then(|id| self.core.jobs().get(id));
         if script.and_then(|it| it.resource_request().shape.as_deref()).is_none_or(|it| !it.counts_threads) {
             return AccountingEntry { cpus: used.cores * per_core, ..used };
         }
@@ -324,7 +331,7 @@ impl Daemon {
         task: Option<u32>,
         first: NodeId,
     ) -> AccountingEntry {
-        let nodes = self.core.nodes_of_script(entry.id, task, first);
+        let nodes = self.core.allocations().nodes_of_script(entry.id, task, first);
         let Some(own) = nodes.first().filter(|it| first != 0 && it.node == first) else { return entry };
         AccountingEntry {
             cpus: entry.cpus.max(nodes.iter().map(|it| u64::from(it.allocated_cpus)).sum()),
@@ -342,7 +349,7 @@ impl Daemon {
         let gpus_in = |request: &GresCounts| u64::from(request.get(GPU_KIND).unwrap_or(0));
         if let Some(holds) = view.resource_request().own_allocation.as_ref().filter(|_| used.started_ms > 0) {
             let asked = gpus_in(&holds.resources) * u64::from(holds.nodes.nodes_min);
-            let gpus = self.core.gpus_held(view.id).max(asked);
+            let gpus = self.core.allocations().gpus_held(view.id).max(asked);
             return (gpus, gpus.saturating_mul(used.elapsed_ms));
         }
         let Some(job) = view.job() else { return (0, 0) };
@@ -354,7 +361,7 @@ impl Daemon {
     fn final_accounting_entry(&mut self, job: JobId, status: u8) -> Option<AccountingEntry> {
         let (mut entry, described) =
             (self.accounting_entry(job)?, self.job_cache.decoded_job(&self.core, job)?);
-        let view = self.core.job(job)?;
+        let view = self.core.jobs().get(job)?;
         let age_ms = clock::now().saturating_sub(view.ended_at()?) / 1_000_000;
         entry.ended_ms = clock::unix_ms().saturating_sub(age_ms).max(entry.started_ms);
         let was_abandoned = entry.lost_ms > 0 || view.interruption(SubtaskId(0)).is_some();

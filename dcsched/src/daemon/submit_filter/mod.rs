@@ -87,7 +87,7 @@ impl Daemon {
     pub(crate) fn needs_submit_filter(&self, sent: &RawSubmission) -> bool {
         self.settings.submit_filter.is_some()
             && !is_inside_job(&sent.wants)
-            && self.core.job_by_key(sent.uid, sent.key).is_none()
+            && self.core.jobs().job_by_key(sent.uid, sent.key).is_none()
     }
 
     pub(crate) fn send_to_submit_filter(&mut self, uid: u32, subject: FilterSubject) {
@@ -168,7 +168,7 @@ impl Daemon {
             {
                 return;
             }
-            jobs.extend(self.core.job(id).map(|view| JobBeforeUpdate {
+            jobs.extend(self.core.jobs().get(id).map(|view| JobBeforeUpdate {
                 id,
                 uid: view.uid(),
                 request: view.resource_request().clone(),
@@ -194,7 +194,8 @@ impl Daemon {
         let ids: Vec<_> = jobs.iter().map(|job| job.id).collect();
         let is_unchanged = |job: &JobBeforeUpdate| {
             self.core
-                .job(job.id)
+                .jobs()
+                .get(job.id)
                 .is_some_and(|it| *it.resource_request() == job.request && *it.record() == job.record)
         };
         if !jobs.iter().all(is_unchanged) {
@@ -225,7 +226,7 @@ impl Daemon {
                 }
                 // Another connection may have brought the same job meanwhile.
                 (FilterSubject::Submission(client, sent), verdict)
-                    if verdict.is_ok() || self.core.job_by_key(sent.uid, sent.key).is_some() =>
+                    if verdict.is_ok() || self.core.jobs().job_by_key(sent.uid, sent.key).is_some() =>
                 {
                     self.validate_and_submit(client.connection, client.request, sent)?
                 }

@@ -36,7 +36,7 @@ impl Daemon {
         if !self.authorize_or_refuse(connection, principal, request, Permission::Attach, Some(id)) {
             return Ok(());
         }
-        let Some(view) = self.core.job(id) else { return Ok(()) };
+        let Some(view) = self.core.jobs().get(id) else { return Ok(()) };
         let may_merge = !is_passive
             && authorization::is_authorized(self.own_uid, principal, Permission::Merge, Some(view.uid()));
         let (uuid, seq, status) = (view.uuid(), view.seq(), view.status());
@@ -91,7 +91,7 @@ impl Daemon {
         state: bool,
     ) -> bool {
         const BYTES_MAX: usize = (15 << 20) - (1 << 10);
-        let Some(view) = self.core.job(id) else { return false };
+        let Some(view) = self.core.jobs().get(id) else { return false };
         let (seq, state) = match (state, view.seq()) {
             (false, _) => (after, Vec::new()),
             (true, 0) => (0, Vec::new()),
@@ -115,7 +115,7 @@ impl Daemon {
         let is_recent = self.protocol_version(connection) >= dc_model::VERSION_6;
         let is_watcher_aware = self.protocol_version(connection) >= dc_model::VERSION_7;
         let resumes_scripts = self.protocol_version(connection) >= dc_model::VERSION_8;
-        let Some(view) = self.core.job(id) else { return false };
+        let Some(view) = self.core.jobs().get(id) else { return false };
         // This marks a job of srun or salloc, which `dcrun --attach` only watches.
         let own_allocation = view
             .resource_request()
@@ -170,8 +170,8 @@ impl Daemon {
         job: JobUuid,
         event: impl FnOnce(JobId) -> ClusterEvent,
     ) -> Result<(), DaemonError> {
-        let Some(id) = self.core.job_by_uuid(job) else { return Ok(()) };
-        let owner = self.core.job(id).map(|view| view.uid());
+        let Some(id) = self.core.jobs().job_by_uuid(job) else { return Ok(()) };
+        let owner = self.core.jobs().get(id).map(|view| view.uid());
         let may = authorization::is_authorized(self.own_uid, principal, Permission::Merge, owner);
         if may && self.subscribers.finish_merge(connection, id) {
             let event = event(id);

@@ -48,7 +48,7 @@ impl Daemon {
                     job,
                     connection, "an attached client is too far behind: sending it the job's full state"
                 );
-                let Some(seq) = self.core.job(job).map(|view| view.seq()) else { return };
+                let Some(seq) = self.core.jobs().get(job).map(|view| view.seq()) else { return };
                 if !self.send_attached_reply(connection, job, 0, seq, true) {
                     self.close_later(
                         connection,

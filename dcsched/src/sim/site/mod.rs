@@ -235,6 +235,7 @@ impl SimSite {
             devices: devices.to_vec(),
         })));
         self.core
+            .nodes()
             .node_by_name(name)
             .into_iter()
             .for_each(|node| self.step(ClusterEvent::ListingComplete { node }));
@@ -253,7 +254,7 @@ impl SimSite {
         let mut request = ResourceRequest { shape: Some(shape.into()), own_allocation, ..request };
         let mut work = SiteJobWorkload::single_subtask(run_time_ns);
         (work.is_array, work.subtasks) = (array_tasks.is_some(), array_tasks.unwrap_or(1));
-        if let Some(need) = self.core.complete_shape(UID, &mut request) {
+        if let Some(need) = self.core.admission().complete_shape(UID, &mut request) {
             (work.cores, work.mem_bytes) = (need.cores, need.mem_bytes);
         }
         self.submit(UID, request, work)
@@ -300,7 +301,7 @@ impl SimSite {
     fn submit_to_core(&mut self, job: JobSubmission) -> Result<JobId, String> {
         let uuid = job.uuid;
         self.step(ClusterEvent::Submit { request: 0, job: Box::new(job) });
-        self.core.job_by_uuid(uuid).ok_or_else(|| std::mem::take(&mut self.refusal))
+        self.core.jobs().job_by_uuid(uuid).ok_or_else(|| std::mem::take(&mut self.refusal))
     }
 
     /// Handles an event and all that follows from it at the same instant.
@@ -349,7 +350,7 @@ impl SimSite {
                 self.on_checkpoint_request(job, subtask)
             }
             ClusterAction::Ended { job, status } => {
-                self.core.job(job).into_iter().for_each(|view| self.scripts.forget(view.uuid()));
+                self.core.jobs().get(job).into_iter().for_each(|view| self.scripts.forget(view.uuid()));
                 self.observations.push((self.now, SiteObservation::Ended(job, status)))
             }
             ClusterAction::Refused { text, .. } => self.refusal = text,
@@ -358,7 +359,7 @@ impl SimSite {
     }
 
     fn launch(&mut self, node: NodeId, job: JobId, subtask: SubtaskId, attempt: Attempt) {
-        let Some(view) = self.core.job(job) else { return };
+        let Some(view) = self.core.jobs().get(job) else { return };
         let of_record = || {
             SiteJobWorkload::decode(&view.record())
                 .map(|it| ScriptRun { time_ns: it.run_time_ns, fails: it.fails })
@@ -369,7 +370,7 @@ impl SimSite {
         let forced_outcome = self.forced_outcomes.get(&view.uuid());
         let (run_time_ns, outcome) =
             forced_outcome.map_or((run_time_ns, Outcome::Exited(work.fails.into())), |it| (0, *it));
-        if self.core.is_preemption_enabled() && !outcome.is_start_failure() {
+        if self.core.queues().is_preemption_enabled() && !outcome.is_start_failure() {
             let report = Box::new(FromStarter::Started { subtask, attempt, pid: 1, from: None });
             self.pending_start_reports.push_back(ClusterEvent::StarterReport {
                 node,

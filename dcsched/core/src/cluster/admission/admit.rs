@@ -1,6 +1,10 @@
 //! Admission of a job to a queue, an account and a QOS: defaults are filled in, permissions and limits checked.
 
 use super::multi_queue::edit_policy_request;
+use crate::cluster::Admission;
+use crate::cluster::Queues;
+use crate::cluster::Tables;
+use crate::cluster::admission::multi_queue;
 use crate::cluster::priority::charge::asks_for_shards;
 use crate::cluster::priority::limits::JobLoad;
 use crate::cluster::priority::policy::{AccountPolicy, QueuePolicy, SECOND_NS, SchedulingPolicy};
@@ -127,41 +131,41 @@ impl QueuePolicy {
     }
 }
 
-impl Cluster {
+impl<'a> Admission<'a> {
     /// Returns the queue that a user's job would get with the queue and account names in `named`. An error is a
     /// one-line message.
-    pub(crate) fn queue_for_user(&self, uid: u32, named: &SchedulingInfo) -> Result<&QueuePolicy, String> {
-        let policy = &self.queue_index.policy;
+    pub(crate) fn queue_for_user(self, uid: u32, named: &SchedulingInfo) -> Result<&'a QueuePolicy, String> {
+        let policy = &self.tables.queue_index.policy;
         let queue = policy.choose_queue(uid, policy.choose_account(uid, &named.account)?, &named.queue)?;
         Ok(&policy.queues[queue])
     }
 
     /// Returns the indices of those requested queues that admit a job; at least one.
     fn admitting_queues(
-        &self,
+        self,
         uid: u32,
         named: &SchedulingInfo,
         request: &PolicyRequest,
     ) -> Result<Vec<usize>, String> {
-        let policy = &self.queue_index.policy;
+        let policy = &self.tables.queue_index.policy;
         let account = policy.choose_account(uid, &named.account)?;
         let open = request.queues.iter().filter_map(|name| policy.choose_queue(uid, account, name).ok());
         let open: Vec<usize> = open.collect();
         Ok(if open.is_empty() { vec![policy.choose_queue(uid, account, &named.queue)?] } else { open })
     }
 
-    pub(crate) fn first_admitting_queue(&self, uid: u32, request: &ResourceRequest) -> Option<usize> {
+    pub(crate) fn first_admitting_queue(self, uid: u32, request: &ResourceRequest) -> Option<usize> {
         self.admitting_queues(uid, &request.scheduling, request.policy()).ok()?.first().copied()
     }
 
     /// Returns a predicate on node names: whether a user's job could get that node.
-    pub fn eligible_node_filter<'a>(
-        &'a self,
+    pub fn eligible_node_filter(
+        self,
         uid: u32,
         named: &SchedulingInfo,
         request: &'a PolicyRequest,
     ) -> Result<impl Fn(&String) -> bool + use<'a>, String> {
-        let (policy, queues) = (&self.queue_index.policy, self.admitting_queues(uid, named, request)?);
+        let (policy, queues) = (&self.tables.queue_index.policy, self.admitting_queues(uid, named, request)?);
         Ok(move |node: &String| {
             queues.iter().any(|queue| policy.queues[*queue].nodes.contains(node))
                 && (0..request.constraint.alternative_count())
@@ -171,9 +175,9 @@ impl Cluster {
 
     /// The time limit that a user's job would get without `-t`, in the first of its queues.
     #[must_use]
-    pub fn default_time_ns(&self, uid: u32, request: &ResourceRequest) -> Option<u64> {
+    pub fn default_time_ns(self, uid: u32, request: &ResourceRequest) -> Option<u64> {
         let (policy, queue) = (
-            &self.queue_index.policy,
+            &self.tables.queue_index.policy,
             self.admitting_queues(uid, &request.scheduling, request.policy()).ok()?[0],
         );
         let account = policy.choose_account(uid, &request.scheduling.account).ok()?;
@@ -185,15 +189,16 @@ impl Cluster {
 
     /// Why the site's policy no longer admits a job. The job is held for as long as that lasts.
     #[must_use]
-    pub fn policy_hold_reason(&self, id: JobId) -> Option<String> {
+    pub fn policy_hold_reason(self, id: JobId) -> Option<String> {
         self.policy_hold_with_update_keys(id).map(|(why, _)| why)
     }
 
-    /// Returns why the site's policy holds a job, like [`Cluster::policy_hold_reason`], and the `dcctl update` keys
+    /// Returns why the site's policy holds a job, like [`Admission::policy_hold_reason`], and the `dcctl update` keys
     /// that would lift the hold.
     #[must_use]
-    pub fn policy_hold_with_update_keys(&self, id: JobId) -> Option<(String, &'static str)> {
+    pub fn policy_hold_with_update_keys(self, id: JobId) -> Option<(String, &'static str)> {
         let entry = self
+            .tables
             .durable
             .jobs
             .get(&id)
@@ -204,13 +209,13 @@ impl Cluster {
 
     /// Why a stored job would not be admitted to a queue.
     pub(crate) fn queue_refusal_reason(
-        &self,
+        self,
         entry: &JobEntry,
         queue: &str,
     ) -> Option<(String, &'static str)> {
         const UPDATE_KEYS: &str = "queue=NAME or account=NAME";
         let (policy, uid, asked, name) = (
-            &self.queue_index.policy,
+            &self.tables.queue_index.policy,
             entry.uid,
             entry.resource_request.policy(),
             &entry.resource_request.scheduling.account,
@@ -245,60 +250,11 @@ impl Cluster {
             .and_then(|asked| policy.unavailable_resource_reason(uid, account, asked))
     }
 
-    pub(crate) fn nodes_in_queue(&self, queue: usize) -> impl Iterator<Item = NodeId> + '_ {
-        self.durable.nodes.keys().copied().filter(move |node| self.queue_has_node(queue, *node))
-    }
-
-    /// Checks a job as a submission would, without storing it. Returns the warning that the job would get,
-    /// after a line that describes its shape if it has one.
-    pub fn dry_run_submission(&mut self, mut job: JobSubmission) -> Result<Option<String>, String> {
-        self.admit_job(&mut job)?;
-        self.check_job_fits(&job)?;
-        let warning = self.time_limit_warning(&job.resource_request);
-        let request = &mut *job.resource_request;
-        let Some(shape) = request.shape.as_mut().map(std::sync::Arc::make_mut) else { return Ok(warning) };
-        shape.has_task_allocations = true;
-        let queue = self.queue_index.policy.find_queue(&request.scheduling.queue).unwrap_or(0);
-        let describe = |it: ShapeDemand| {
-            describe_shape(&self.expected_shape(request, &it, queue), it.request.is_exclusive)
-        };
-        Ok(self
-            .submitted_demand(request, queue)
-            .map(|it| format!("{}\n{}", describe(it), warning.unwrap_or_default())))
-    }
-
-    /// Admits a submitted job under the site's policy and completes its scheduling info and time limit, or refuses the
-    /// job.
-    pub(crate) fn admit_job(&mut self, job: &mut JobSubmission) -> Result<(), String> {
-        // Only a job change sets priority and task time, after its own checks.
-        (job.resource_request.priority, job.resource_request.task_time_s) = (0, None);
-        let options = &job.decoded.spec().options;
-        job.resource_request.ranks_max.take_if(|_| options.items.is_none());
-        let has_lanes =
-            options.array.is_some() && options.ranks > 1 && job.resource_request.own_allocation.is_some();
-        let request = &job.resource_request;
-        let is_script =
-            request.own_allocation.is_some() != options.array.is_some() && request.allocation.is_none();
-        if request.shape.is_some() && !is_script {
-            return Err("only a script or an array can ask for a shape".to_owned());
-        }
-        let lanes = if has_lanes { options.ranks } else { 0 };
-        edit_policy_request(&mut job.resource_request, |it| {
-            (it.has_default_time, it.array_lanes) = (false, lanes)
-        });
-        if job.resource_request.allocation.is_none() || job.resource_request.own_allocation.is_some() {
-            self.retain_admitting_queues(job, |cluster, job| {
-                cluster.admit_to_named_queue(job).and_then(|()| cluster.check_job_fits(job))
-            })?;
-        }
-        self.admit_to_named_queue(job)
-    }
-
     /// Gives a step the queue, account, QOS, reservation and licenses of its allocation. The step keeps its own
     /// constraint.
-    fn inherit_allocation_policy(&self, outer: JobId, request: &mut ResourceRequest) -> Result<(), String> {
+    fn inherit_allocation_policy(self, outer: JobId, request: &mut ResourceRequest) -> Result<(), String> {
         let none = ResourceRequest::default();
-        let outer = self.durable.jobs.get(&outer).map_or(&none, |entry| &entry.resource_request);
+        let outer = self.tables.durable.jobs.get(&outer).map_or(&none, |entry| &entry.resource_request);
         (request.scheduling.queue, request.scheduling.account) =
             (outer.scheduling.queue.clone(), outer.scheduling.account.clone());
         let Some(asked) = request.policy.take() else { return Ok(()) };
@@ -309,7 +265,7 @@ impl Cluster {
                 "--licenses: its allocation holds too few of {name}: ask for them with the script"
             ));
         }
-        if let Some(name) = self.queue_index.policy.features.unknown_feature(&asked.constraint) {
+        if let Some(name) = self.tables.queue_index.policy.features.unknown_feature(&asked.constraint) {
             return Err(format!("no node has the feature {name}: dcinfo -o name,features lists them"));
         }
         edit_policy_request(request, |it| it.constraint = asked.constraint.clone());
@@ -317,7 +273,7 @@ impl Cluster {
     }
 
     /// The cores, GPUs and runs that a job needs at its start, to check against the site's limits.
-    pub(crate) fn load_at_start(&self, job: &JobSubmission, queue: usize) -> JobLoad {
+    pub(crate) fn load_at_start(self, job: &JobSubmission, queue: usize) -> JobLoad {
         JobLoad {
             cores: job.resource_request.scheduling.cores_min.into(),
             gpus: self.gpus_at_start(job, queue),
@@ -326,47 +282,20 @@ impl Cluster {
         }
     }
 
-    /// Admits a job to the one queue that its scheduling info names.
-    fn admit_to_named_queue(&mut self, job: &mut JobSubmission) -> Result<(), String> {
-        let outer = job.resource_request.allocation.filter(|_| job.resource_request.own_allocation.is_none());
-        match outer {
-            Some(outer) => self.inherit_allocation_policy(outer, &mut job.resource_request)?,
-            None => {
-                _ =
-                    self.apply_queue_policy(job.uid, &mut job.resource_request, &job.decoded.spec().options)?
-            }
-        }
-        let subqueue = self.queue_index.ensure_subqueue(job.uid, &job.resource_request);
-        let subqueue = &self.queue_index.subqueues[subqueue];
-        job.resource_request.scheduling.submitted = self.queue_index.now;
-        self.fill_job_size(job, subqueue.queue);
-        let load = self.load_at_start(job, subqueue.queue);
-        if outer.is_some() {
-            return self.queue_index.check_limits(&[subqueue.step_limit_counter], JobLoad::default(), load);
-        }
-        self.check_queue_accepts_jobs(subqueue.queue)?;
-        let of_rank = Some(&job.decoded.spec().options.resources);
-        let needs_gpus = || load.gpus > 0 || asks_for_shards(&job.resource_request, of_rank);
-        if let Some(budget) = self.queue_index.exhausted_budget(subqueue, needs_gpus).map(|it| it.text) {
-            return Err(format!("{budget}: ask an operator for more, or choose another account with -A"));
-        }
-        self.queue_index.check_limits(&subqueue.limit_counters, JobLoad::default(), load)
-    }
-
     /// Lowers the time limit of a job that dc submits for a user to what the site allows.
-    pub fn clamp_time_limit(&self, uid: u32, request: &mut ResourceRequest) {
-        let max = self.queue_index.policy.time_max_ns(uid, request);
+    pub fn clamp_time_limit(self, uid: u32, request: &mut ResourceRequest) {
+        let max = self.tables.queue_index.policy.time_max_ns(uid, request);
         request.time_limit_ns = request.time_limit_ns.into_iter().chain(max).min();
     }
 
     /// Fills in a job's account, queue, QOS and default time limit, and checks them. Returns the queue's index.
     pub(crate) fn apply_queue_policy(
-        &self,
+        self,
         uid: u32,
         request: &mut ResourceRequest,
         options: &JobOptions,
     ) -> Result<usize, String> {
-        let (policy, scheduling) = (&self.queue_index.policy, &mut request.scheduling);
+        let (policy, scheduling) = (&self.tables.queue_index.policy, &mut request.scheduling);
         let account = policy.choose_account(uid, &scheduling.account)?;
         let at = policy.choose_queue(uid, account, &scheduling.queue)?;
         let queue = &policy.queues[at];
@@ -409,8 +338,8 @@ impl Cluster {
         policy.check_time_limit((account, at), qos, *limit).map(|()| at)
     }
 
-    fn check_policy_request(&self, uid: u32, account: usize, request: &PolicyRequest) -> Result<(), String> {
-        let policy = &self.queue_index.policy;
+    fn check_policy_request(self, uid: u32, account: usize, request: &PolicyRequest) -> Result<(), String> {
+        let policy = &self.tables.queue_index.policy;
         if let Some((why, key)) = policy.unavailable_resource_reason(uid, account, request) {
             let list = match key.split('=').next() {
                 Some("reservation") => "dcctl reservations",
@@ -419,17 +348,16 @@ impl Cluster {
             };
             return Err(format!("{why}: see {list}"));
         }
-        match policy
-            .reservation_of(request)
-            .filter(|at| self.queue_index.calendar.reservation_window(*at).end <= self.queue_index.now)
-        {
+        match policy.reservation_of(request).filter(|at| {
+            self.tables.queue_index.calendar.reservation_window(*at).end <= self.tables.queue_index.now
+        }) {
             Some(_) => Err(format!("reservation {} is over: see dcctl reservations", request.reservation)),
             None => Ok(()),
         }
     }
 
     /// Writes the job's size into its scheduling info.
-    pub(crate) fn fill_job_size(&self, job: &mut JobSubmission, queue: usize) {
+    pub(crate) fn fill_job_size(self, job: &mut JobSubmission, queue: usize) {
         let lanes = job.resource_request.policy().array_lanes_or(job.decoded.spec().options.ranks);
         let (spec, ResourceRequest { scheduling, nodes, ranks_max, .. }) =
             (job.decoded.spec(), &mut *job.resource_request);
@@ -443,7 +371,7 @@ impl Cluster {
             scheduling.longest = scheduling.longest.max(per_core);
             scheduling.mem_bytes = scheduling.mem_bytes.max(need.mem_bytes);
         }
-        let whole_node = self.queue_size(queue).smallest_node_cores;
+        let whole_node = self.tables.queues().queue_size(queue).smallest_node_cores;
         scheduling.cores = all.min(widest.saturating_mul(
             ranks_max.filter(|_| spec.options.items.is_some()).unwrap_or(spec.options.ranks),
         ));
@@ -461,7 +389,7 @@ impl Cluster {
 
     /// Writes the size of a script's expected shape into its scheduling info and its allocation. The shape is for
     /// `lanes` runs of the script, and the job may have `at_once` of them.
-    fn fill_size_of_shape(&self, request: &mut ResourceRequest, queue: usize, (lanes, at_once): (u32, u32)) {
+    fn fill_size_of_shape(self, request: &mut ResourceRequest, queue: usize, (lanes, at_once): (u32, u32)) {
         let Some(demand) = self.submitted_demand(request, queue) else { return };
         let shape = self.expected_shape(request, &demand, queue);
         let cores = shape.iter().fold(0u32, |sum, it| sum.saturating_add(it.cores));
@@ -486,34 +414,138 @@ impl Cluster {
 
     /// Checks a waiting job's new time limit against its account, QOS and queues, one of which has to allow it. `ns` is 0 for no
     /// limit.
-    pub(crate) fn check_time_limit(&self, id: JobId, ns: u64) -> Result<(), String> {
+    pub(crate) fn check_time_limit(self, id: JobId, ns: u64) -> Result<(), String> {
         let check = |subqueue: &crate::cluster::priority::queue_index::Subqueue| {
-            self.queue_index.policy.check_time_limit(
-                self.queue_index.account_and_queue(subqueue),
+            self.tables.queue_index.policy.check_time_limit(
+                self.tables.queue_index.account_and_queue(subqueue),
                 subqueue.class.qos,
                 Some(ns).filter(|ns| *ns > 0),
             )
         };
-        self.queue_index.subqueues_of(id).map(check).reduce(|first, next| next.or(first)).unwrap_or(Ok(()))
+        self.tables
+            .queue_index
+            .subqueues_of(id)
+            .map(check)
+            .reduce(|first, next| next.or(first))
+            .unwrap_or(Ok(()))
     }
 
     /// A warning for a job that is predicted to outlast its time limit even on all cores of its queue.
     #[must_use]
-    pub fn time_limit_warning(&self, request: &ResourceRequest) -> Option<String> {
+    pub fn time_limit_warning(self, request: &ResourceRequest) -> Option<String> {
         let (scheduling, limit_ns) = (&request.scheduling, time_limit_ns(request)?);
         let on = |cores| {
-            self.durable
+            self.tables
+                .durable
                 .history
                 .predict_ns(scheduling.kernel, cells_on_busiest_core(scheduling, cores))
                 .filter(|ns| *ns > limit_ns)
         };
         on(1)?;
-        let cores = self.queue_size(self.queue_index.policy.find_queue(&scheduling.queue).unwrap_or(0)).cores;
+        let cores = self
+            .tables
+            .queues()
+            .queue_size(self.tables.queue_index.policy.find_queue(&scheduling.queue).unwrap_or(0))
+            .cores;
         let (needs, limit) =
             (display_duration(on(if cores > 0 { cores } else { u64::MAX })?), display_duration(limit_ns));
         Some(format!(
             "judging by its earlier runs the job needs {needs}, and its time limit is {limit}: \
              raise -t"
         ))
+    }
+}
+
+impl<'a> Queues<'a> {
+    pub(crate) fn nodes_in_queue(self, queue: usize) -> impl Iterator<Item = NodeId> + 'a {
+        self.tables
+            .durable
+            .nodes
+            .keys()
+            .copied()
+            .filter(move |node| self.tables.rules().queue_has_node(queue, *node))
+    }
+}
+
+/// Admits a submitted job under the site's policy and completes its scheduling info and time limit, or refuses the
+/// job.
+pub(crate) fn admit_job(tables: &mut Tables, job: &mut JobSubmission) -> Result<(), String> {
+    // Only a job change sets priority and task time, after its own checks.
+    (job.resource_request.priority, job.resource_request.task_time_s) = (0, None);
+    let options = &job.decoded.spec().options;
+    job.resource_request.ranks_max.take_if(|_| options.items.is_none());
+    let has_lanes =
+        options.array.is_some() && options.ranks > 1 && job.resource_request.own_allocation.is_some();
+    let request = &job.resource_request;
+    let is_script =
+        request.own_allocation.is_some() != options.array.is_some() && request.allocation.is_none();
+    if request.shape.is_some() && !is_script {
+        return Err("only a script or an array can ask for a shape".to_owned());
+    }
+    let lanes = if has_lanes { options.ranks } else { 0 };
+    edit_policy_request(&mut job.resource_request, |it| {
+        (it.has_default_time, it.array_lanes) = (false, lanes)
+    });
+    if job.resource_request.allocation.is_none() || job.resource_request.own_allocation.is_some() {
+        multi_queue::retain_admitting_queues(tables, job, |tables, job| {
+            admit_to_named_queue(tables, job)?;
+            tables.admission().check_job_fits(job)
+        })?;
+    }
+    admit_to_named_queue(tables, job)
+}
+
+/// Admits a job to the one queue that its scheduling info names.
+fn admit_to_named_queue(tables: &mut Tables, job: &mut JobSubmission) -> Result<(), String> {
+    let outer = job.resource_request.allocation.filter(|_| job.resource_request.own_allocation.is_none());
+    match outer {
+        Some(outer) => tables.admission().inherit_allocation_policy(outer, &mut job.resource_request)?,
+        None => {
+            _ = tables.admission().apply_queue_policy(
+                job.uid,
+                &mut job.resource_request,
+                &job.decoded.spec().options,
+            )?
+        }
+    }
+    let subqueue = tables.queue_index.ensure_subqueue(job.uid, &job.resource_request);
+    let subqueue = &tables.queue_index.subqueues[subqueue];
+    job.resource_request.scheduling.submitted = tables.queue_index.now;
+    tables.admission().fill_job_size(job, subqueue.queue);
+    let load = tables.admission().load_at_start(job, subqueue.queue);
+    if outer.is_some() {
+        return tables.queue_index.check_limits(&[subqueue.step_limit_counter], JobLoad::default(), load);
+    }
+    tables.admission().check_queue_accepts_jobs(subqueue.queue)?;
+    let of_rank = Some(&job.decoded.spec().options.resources);
+    let needs_gpus = || load.gpus > 0 || asks_for_shards(&job.resource_request, of_rank);
+    if let Some(budget) = tables.queue_index.exhausted_budget(subqueue, needs_gpus).map(|it| it.text) {
+        return Err(format!("{budget}: ask an operator for more, or choose another account with -A"));
+    }
+    tables.queue_index.check_limits(&subqueue.limit_counters, JobLoad::default(), load)
+}
+
+impl Cluster {
+    /// Checks a job as a submission would, without storing it. Returns the warning that the job would get,
+    /// after a line that describes its shape if it has one.
+    pub fn dry_run_submission(&mut self, mut job: JobSubmission) -> Result<Option<String>, String> {
+        admit_job(&mut self.tables, &mut job)?;
+        self.tables.admission().check_job_fits(&job)?;
+        let warning = self.tables.admission().time_limit_warning(&job.resource_request);
+        let request = &mut *job.resource_request;
+        let Some(shape) = request.shape.as_mut().map(std::sync::Arc::make_mut) else { return Ok(warning) };
+        shape.has_task_allocations = true;
+        let queue = self.tables.queue_index.policy.find_queue(&request.scheduling.queue).unwrap_or(0);
+        let describe = |it: ShapeDemand| {
+            describe_shape(
+                &self.tables.admission().expected_shape(request, &it, queue),
+                it.request.is_exclusive,
+            )
+        };
+        Ok(self
+            .tables
+            .admission()
+            .submitted_demand(request, queue)
+            .map(|it| format!("{}\n{}", describe(it), warning.unwrap_or_default())))
     }
 }

@@ -1,5 +1,11 @@
 //! Changes of single jobs: hold, release, update and requeue.
 
+use crate::cluster::Admission;
+use crate::cluster::Jobs;
+use crate::cluster::admission::resize;
+use crate::cluster::admission::transfer;
+use crate::cluster::control::held_tasks;
+use crate::cluster::jobs::allocation;
 use crate::cluster::jobs::allocation::STOPPED_BY_SIGTERM;
 use crate::cluster::{Cluster, ClusterAction, JobId};
 use dc_job::job::{JobEvent, JobPhase};
@@ -10,25 +16,36 @@ use dc_model::{SubtaskId, Tick};
 /// A function that returns a copy of an encoded job record with another job name. Must be deterministic.
 pub type RenameJobFn = fn(&[u8], &str) -> Option<Vec<u8>>;
 
-impl Cluster {
-    /// Enables renaming of jobs. Call before replay.
-    #[must_use]
-    pub fn with_job_renamer(mut self, rename: RenameJobFn) -> Self {
-        self.durable.rename = Some(rename);
-        self
-    }
-
+impl Jobs<'_> {
     /// Whether a job is running: it has had cores since it was last queued.
     #[must_use]
-    pub fn is_job_running(&self, id: JobId) -> bool {
+    pub fn is_job_running(self, id: JobId) -> bool {
         let has_started = self.durable.allocations.get(&id).is_some_and(|held| held.started_at.is_some())
-            || self.job(id).is_some_and(|view| view.first_launch().is_some() || view.cores_and_nodes().0 > 0);
+            || self.get(id).is_some_and(|view| view.first_launch().is_some() || view.cores_and_nodes().0 > 0);
         has_started && !self.is_being_requeued(id)
     }
 
+    /// Returns the running tasks of an array job among these indices. Only they can be requeued.
+    #[must_use]
+    pub fn running_tasks(self, id: JobId, tasks: &Array) -> Vec<SubtaskId> {
+        let Some(job) = self.get(id).and_then(|view| view.job()) else { return Vec::new() };
+        let index = |subtask| job.spec().options.array.as_ref()?.index(subtask);
+        let running = job.all_running().into_iter().map(|running| running.subtask);
+        running
+            .filter(|it| job.can_requeue(*it) && index(*it).and_then(|it| tasks.subtask(it)).is_some())
+            .collect()
+    }
+
+    /// Whether a job is being stopped in order to be requeued.
+    pub(crate) fn is_being_requeued(self, id: JobId) -> bool {
+        self.durable.jobs.get(&id).is_some_and(|entry| entry.resource_request.waits.is_requeued)
+    }
+}
+
+impl Admission<'_> {
     /// Checks that a job can be held, released, updated or requeued as `change` asks. An error is a one-line message.
-    pub fn check_change(&self, id: JobId, change: &Change) -> Result<(), String> {
-        let Some(live) = self.jobs.get(&id) else {
+    pub fn check_change(self, id: JobId, change: &Change) -> Result<(), String> {
+        let Some(live) = self.tables.jobs.live.get(&id) else {
             return Err(format!("there is no job {id}"));
         };
         if live.ended_at.is_some() {
@@ -40,7 +57,9 @@ impl Cluster {
         }
         if let ranks_max @ Some(most) = change.ranks_max {
             self.rank_limit(id, most)?;
-            if change.tasks.is_some() && self.spec_of(id).is_some_and(|spec| spec.options.array.is_some()) {
+            if change.tasks.is_some()
+                && self.tables.jobs().spec_of(id).is_some_and(|spec| spec.options.array.is_some())
+            {
                 return Err(format!("a throttle is that of the whole array: name it, as {id}"));
             }
             let is_alone = *change == Change { ranks_max, tasks: change.tasks.clone(), ..Change::default() };
@@ -55,9 +74,9 @@ impl Cluster {
             return self.check_task_change(id, change, tasks);
         }
         change.size.iter().try_for_each(|_| self.check_size_change(id))?;
-        let is_job_running = self.is_job_running(id);
+        let is_job_running = self.tables.jobs().is_job_running(id);
         // A restore from backup holds running jobs of any kind.
-        let may_hold = self.is_script(id) || live.is_held_back;
+        let may_hold = self.tables.jobs().is_script(id) || live.is_held_back;
         let needs_waiting = change.held.is_some() && !may_hold
             || change.ticket.is_some()
                 && self.policy_hold_reason(id).is_none()
@@ -70,7 +89,9 @@ impl Cluster {
                 "job {id} is running, and only a waiting job can be changed in this way: dcctl requeue {id} stops and requeues it"
             ));
         }
-        if change.requeue && self.job(id).is_some_and(|view| view.resource_request().is_interactive()) {
+        if change.requeue
+            && self.tables.jobs().get(id).is_some_and(|view| view.resource_request().is_interactive())
+        {
             return Err(format!(
                 "job {id} belongs to an srun or salloc, which cannot run again: cancel it instead"
             ));
@@ -86,31 +107,29 @@ impl Cluster {
         self.check_dependencies(change.others.as_ref().map_or(&[], |others| &others.after), id)
     }
 
-    fn check_task_change(&self, id: JobId, change: &Change, tasks: &Array) -> Result<(), String> {
+    fn check_task_change(self, id: JobId, change: &Change, tasks: &Array) -> Result<(), String> {
         let Change { requeue, held, .. } = *change;
         if *change != (Change { requeue, held, tasks: Some(tasks.clone()), ..Change::default() }) {
             Err(format!(
                 "single tasks can only be held, released, requeued or cancelled: name the whole array, as {id}"
             ))
-        } else if requeue && self.running_tasks(id, tasks).is_empty() {
+        } else if requeue && self.tables.jobs().running_tasks(id, tasks).is_empty() {
             Err(format!("no such task of job {id} runs: dcqueue -s {id} lists them"))
         } else {
             held.map_or(Ok(()), |_| self.check_task_hold(id, tasks))
         }
     }
+}
 
-    /// Returns the running tasks of an array job among these indices. Only they can be requeued.
+impl Cluster {
+    /// Enables renaming of jobs. Call before replay.
     #[must_use]
-    pub fn running_tasks(&self, id: JobId, tasks: &Array) -> Vec<SubtaskId> {
-        let Some(job) = self.job(id).and_then(|view| view.job()) else { return Vec::new() };
-        let index = |subtask| job.spec().options.array.as_ref()?.index(subtask);
-        let running = job.all_running().into_iter().map(|running| running.subtask);
-        running
-            .filter(|it| job.can_requeue(*it) && index(*it).and_then(|it| tasks.subtask(it)).is_some())
-            .collect()
+    pub fn with_job_renamer(mut self, rename: RenameJobFn) -> Self {
+        self.tables.durable.rename = Some(rename);
+        self
     }
 
-    /// Changes a job that passes [`Cluster::check_change`] and [`Cluster::check_transfers`].
+    /// Changes a job that passes [`Admission::check_change`] and [`Cluster::check_transfers`].
     pub(crate) fn on_change(
         &mut self,
         now: Tick,
@@ -118,26 +137,35 @@ impl Cluster {
         mut change: Box<Change>,
         out: &mut Vec<ClusterAction>,
     ) {
-        if self.check_change(id, &change).is_err() {
+        if self.tables.admission().check_change(id, &change).is_err() {
             return;
         }
         if let Some(most) = change.ranks_max {
-            change.ranks_max = self.rank_limit(id, most).ok();
-            let count = self.job(id).and_then(|view| view.job()).map_or(0, |job| job.spec().needs.len());
+            change.ranks_max = self.tables.admission().rank_limit(id, most).ok();
+            let count = self
+                .tables
+                .jobs()
+                .get(id)
+                .and_then(|view| view.job())
+                .map_or(0, |job| job.spec().needs.len());
             let released = change.tasks.take();
             let subtasks = released.iter().flat_map(Array::indices).take(count).map(SubtaskId);
             let subtasks = subtasks.filter(|it| it.index() < count).collect();
-            self.commit_record(ClusterRecord::Changed { job: id, change }, out);
+            self.tables.commit_record(ClusterRecord::Changed { job: id, change }, out);
             return self.step_job(now, id, JobEvent::Requeue { subtasks }, out);
         }
         if let Some(tasks) = &change.tasks {
-            change.held.into_iter().for_each(|held| self.set_task_holds(now, id, tasks, held, out));
-            let subtasks = if change.requeue { self.running_tasks(id, tasks) } else { Vec::new() };
+            if let Some(held) = change.held {
+                let requests = held_tasks::set_task_holds(&mut self.tables, id, tasks, held, out);
+                self.perform(now, requests, out);
+            }
+            let subtasks =
+                if change.requeue { self.tables.jobs().running_tasks(id, tasks) } else { Vec::new() };
             return self.step_job(now, id, JobEvent::Requeue { subtasks }, out);
         }
-        if self.transfer_job(id, &mut change, out).is_ok() {
+        if transfer::transfer_job(&mut self.tables, id, &mut change, out).is_ok() {
             if change.held == Some(Hold::No) {
-                self.release_all_tasks(id, out);
+                held_tasks::release_all_tasks(&mut self.tables, id, out);
             }
             self.commit_change(now, id, change, out);
         }
@@ -151,43 +179,41 @@ impl Cluster {
         change: Box<Change>,
         out: &mut Vec<ClusterAction>,
     ) {
-        self.remove_from_name_index(id);
+        self.dependencies.remove_from_name_index(&self.tables, id);
         if change.priority.is_some() {
-            self.remove_from_queue_index(id, out);
+            self.tables.remove_from_queue_index(id, out);
         }
-        let (is_resized, had_plain_tasks) = (change.size.is_some(), self.is_array_of_subtasks(id));
-        self.commit_record(ClusterRecord::Changed { job: id, change }, out);
+        let (is_resized, had_plain_tasks) =
+            (change.size.is_some(), self.tables.jobs().is_array_of_subtasks(id));
+        self.tables.commit_record(ClusterRecord::Changed { job: id, change }, out);
         if is_resized {
-            self.queue_index.backfill_reservations.retain(|it| it.job != id);
+            self.tables.pass.drop_backfill_reservations(id);
             if had_plain_tasks {
-                self.rebuild_resized_array(now, id, out);
+                let requests = resize::rebuild_resized_array(&mut self.tables, id);
+                self.perform(now, requests, out);
             }
         }
         self.hold_back_if_waiting(id);
-        self.set_time_limit_deadline(now, id);
-        self.set_allocation_deadline(id);
+        self.tables.set_time_limit_deadline(now, id);
+        self.tables.set_allocation_deadline(id);
         self.refresh_job_rules(now, id, out);
     }
 
     /// Lets a decoded job act on its changed rules, such as a hold.
     pub(crate) fn refresh_job_rules(&mut self, now: Tick, id: JobId, out: &mut Vec<ClusterAction>) {
-        if self.jobs.get(&id).is_some_and(|live| live.job.is_some()) {
+        if self.tables.jobs.live.get(&id).is_some_and(|live| live.job.is_some()) {
             self.step_job_with_events(now, id, [], out);
         }
-    }
-
-    /// Whether a job is being stopped in order to be requeued.
-    pub(crate) fn is_being_requeued(&self, id: JobId) -> bool {
-        self.durable.jobs.get(&id).is_some_and(|entry| entry.resource_request.waits.is_requeued)
     }
 
     /// Stops a requeued job's attempts and the jobs in its own allocation. Returns whether all of them have ended;
     /// its cores are free then.
     pub(crate) fn try_requeue(&mut self, now: Tick, id: JobId, out: &mut Vec<ClusterAction>) -> bool {
         self.ensure_job_decoded(now, id, out);
-        let mut inside = self.allocations.get(&id).map(|held| held.jobs.clone()).unwrap_or_default();
+        let mut inside =
+            self.tables.allocations.live.get(&id).map(|held| held.jobs.clone()).unwrap_or_default();
         inside.remove(&id);
-        let Some(live) = self.jobs.get(&id) else { return false };
+        let Some(live) = self.tables.jobs.live.get(&id) else { return false };
         let Some(job) = live.job.as_ref().filter(|job| job.durable().phase == JobPhase::Running) else {
             return false;
         };
@@ -197,21 +223,23 @@ impl Cluster {
             for job in inside {
                 self.stop_job(now, job, STOPPED_BY_SIGTERM, format!("its script {id} was requeued"), out);
             }
-            self.recheck_held_job(id);
+            self.dependencies.recheck_held_job(&self.tables, id);
             return false;
         }
         if !job.is_idle() || !live.node_shares.is_empty() || !inside.is_empty() {
             return false;
         }
-        if self.has_array_lanes(id) && self.unsynced_decisions.iter().any(|(_, job, _)| *job == id) {
+        if self.tables.allocations().has_array_lanes(id)
+            && self.unsynced_decisions.seq_of(|(job, _)| *job == id).is_some()
+        {
             // Accounting looks up a task's nodes when its end is written, so the array lanes must last until that
             // record is durable.
-            self.request_sync(out);
+            self.tables.journal.request_sync(out);
             return false;
         }
-        self.update_job_deadline(id, |live| live.time_limit_deadline = None);
-        self.release_allocation_cores(id);
-        self.commit_record(ClusterRecord::Requeued { job: id }, out);
+        self.tables.update_job_deadline(id, |live| live.time_limit_deadline = None);
+        allocation::release_allocation_cores(&mut self.tables, id);
+        self.tables.commit_record(ClusterRecord::Requeued { job: id }, out);
         self.step_job(now, id, JobEvent::Paused(false), out);
         true
     }

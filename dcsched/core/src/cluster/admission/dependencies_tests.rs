@@ -27,12 +27,12 @@ fn finish_job(world: &mut TestCluster, job: JobId, status: u8) {
             world.end_attempt(job, 0, Outcome::Exited(status));
         }
     }
-    assert_eq!(world.cluster.job(job).unwrap().status(), Some(status));
+    assert_eq!(world.cluster.jobs().get(job).unwrap().status(), Some(status));
 }
 
 /// A job's state in the words of the documented table.
 fn table_state(world: &TestCluster, job: JobId) -> &'static str {
-    match world.cluster.job(job).map(|view| view.status()) {
+    match world.cluster.jobs().get(job).map(|view| view.status()) {
         None => "refused",
         Some(Some(125)) => "ends",
         Some(Some(status)) => panic!("it ended with {status}"),
@@ -70,7 +70,7 @@ fn dependencies_match_documented_table() {
                         world.wait(3601 * SECOND);
                         world.step(ClusterEvent::Heartbeat { node: 1, number: 1 });
                         world.add_node("b", 2);
-                        assert!(world.cluster.job(other).is_none());
+                        assert!(world.cluster.jobs().get(other).is_none());
                     }
                     other => panic!("a state {other}"),
                 }
@@ -90,14 +90,17 @@ fn all_dependencies_must_be_met_and_reason_names_the_unmet() {
     let behind = submit(&mut world, 4, &format!("afternotok:{job}"));
     assert_eq!(table_state(&world, second), "waits", "the first has its name");
     assert_eq!(
-        world.cluster.pending_reason_text(job),
+        world.cluster.status().pending_reason_text(job),
         format!("waits for job {first} (afterok:{first}), and for 1 more")
     );
     finish_job(&mut world, first, 0);
-    assert_eq!(world.cluster.pending_reason_text(job), format!("waits for job {second} (afterok:{second})"));
+    assert_eq!(
+        world.cluster.status().pending_reason_text(job),
+        format!("waits for job {second} (afterok:{second})")
+    );
     finish_job(&mut world, second, 7);
     assert_eq!((table_state(&world, job), table_state(&world, behind)), ("ends", "begins"));
-    let why = world.cluster.job(job).unwrap().end_reason().to_owned();
+    let why = world.cluster.jobs().get(job).unwrap().end_reason().to_owned();
     assert_eq!(
         why,
         format!("dependency afterok:{second} cannot be met: job {second} has ended with status 7")
@@ -117,15 +120,18 @@ fn met_dependencies_survive_scheduler_restart() {
     finish_job(&mut world, short, 0);
     world.step(ClusterEvent::Cancel { jobs: vec![cancelled] });
     world.sync();
-    assert_eq!(world.cluster.job(cancelled).unwrap().status(), Some(143));
+    assert_eq!(world.cluster.jobs().get(cancelled).unwrap().status(), Some(143));
     let bytes = world.cluster.snapshot().to_vec();
     let again =
         super::Cluster::from_snapshot(ClusterConfig::default(), &bytes, &mut |_, bytes| Some(spec(bytes)));
     let projection = again.unwrap().projection();
     assert_eq!(projection, world.cluster.projection());
     let mut world = TestCluster::from_journal(world.records, 4000 * SECOND);
-    assert!(world.cluster.job(short).is_none(), "it is forgotten");
-    assert_eq!(world.cluster.pending_reason_text(job), format!("waits for job {long} (afterok:{long})"));
+    assert!(world.cluster.jobs().get(short).is_none(), "it is forgotten");
+    assert_eq!(
+        world.cluster.status().pending_reason_text(job),
+        format!("waits for job {long} (afterok:{long})")
+    );
     world.register("a", 1, 2);
     world.step(ClusterEvent::ListingComplete { node: 1 });
     world.sync();
@@ -182,7 +188,7 @@ fn job_can_stay_pending_after_dependency_failed() {
         world.submit_with(2, &[1], ResourceRequest { waits, detached: true, ..ResourceRequest::default() });
     finish_job(&mut world, other, 3);
     assert_eq!(
-        (table_state(&world, job), world.cluster.slurm_reason_code(job)),
+        (table_state(&world, job), world.cluster.status().slurm_reason_code(job)),
         ("waits", "DependencyNeverSatisfied")
     );
     let change = dc_model::cluster::Change { others: Some(Waits::default()), ..Default::default() };

@@ -1,7 +1,8 @@
 //! Refuses a job that can never run on the nodes that its queue, constraint and reservation allow.
 
+use crate::cluster::Admission;
 use crate::cluster::query::wording::{count, there_are};
-use crate::cluster::{AllowList, Cluster, DecodedSubmission, JobId, JobSubmission, NodeId};
+use crate::cluster::{AllowList, DecodedSubmission, JobId, JobSubmission, NodeId};
 use dc_job::job::{JobSpec, MaxSubtaskNeed};
 use dc_model::cluster::MemoryRequest;
 use dc_model::syntax::size::format_size;
@@ -18,32 +19,35 @@ struct EligibleNodes {
     scope_text: &'static str,
 }
 
-impl Cluster {
+impl Admission<'_> {
     /// Refuses a job that can never run: nodes are known, and none of them is large enough.
-    pub(crate) fn check_job_fits(&self, job: &JobSubmission) -> Result<(), String> {
+    pub(crate) fn check_job_fits(self, job: &JobSubmission) -> Result<(), String> {
         if job.resource_request.step.is_some() {
             // `admit_step` has checked it against its script's CPUs.
             return Ok(());
         }
-        let is_unknown = |name: &&String| !self.durable.node_by_name.contains_key(*name);
+        let is_unknown = |name: &&String| !self.tables.durable.node_by_name.contains_key(*name);
         let held = job.resource_request.own_allocation.iter().flat_map(|holds| &holds.nodes.only);
         let only = job.resource_request.nodes.only.iter();
         let required =
             job.resource_request.shape.iter().flat_map(|shape| &shape.required_nodes).map(|it| &it.name);
-        if let Some(name) =
-            only.chain(held).chain(required).find(is_unknown).filter(|_| !self.durable.nodes.is_empty())
+        if let Some(name) = only
+            .chain(held)
+            .chain(required)
+            .find(is_unknown)
+            .filter(|_| !self.tables.durable.nodes.is_empty())
         {
             return Err(format!("no node is called {name}: dcinfo lists them"));
         }
         let (asked, queue) = (
             job.resource_request.policy(),
-            self.queue_index.policy.find_queue(&job.resource_request.scheduling.queue).unwrap_or(0),
+            self.tables.queue_index.policy.find_queue(&job.resource_request.scheduling.queue).unwrap_or(0),
         );
         if let Some(demand) = self.submitted_demand(&job.resource_request, queue) {
             self.shape_on_idle_nodes(&job.resource_request, &demand, queue)?;
             return self.check_providers_can_serve(job, job.decoded.spec(), queue);
         }
-        let default = self.queue_index.policy.queues[queue].shape_rules.memory_default;
+        let default = self.tables.queue_index.policy.queues[queue].shape_rules.memory_default;
         if job.resource_request.shape.is_some()
             && job.resource_request.scheduling.mem_bytes == 0
             && matches!(default, MemoryRequest::PerCpu(1..) | MemoryRequest::PerNode(1..))
@@ -74,17 +78,21 @@ impl Cluster {
     }
 
     /// Fails if the tasks of an array without allocations need more memory than a queue allows.
-    pub(crate) fn check_array_memory(&self, id: JobId, queue: usize) -> Result<(), String> {
-        let has_max = self.queue_index.policy.queues[queue].shape_rules.memory_max != MemoryRequest::Default;
-        let array = (has_max && self.is_array_of_subtasks(id)).then(|| self.job(id)?.job()).flatten();
+    pub(crate) fn check_array_memory(self, id: JobId, queue: usize) -> Result<(), String> {
+        let has_max =
+            self.tables.queue_index.policy.queues[queue].shape_rules.memory_max != MemoryRequest::Default;
+        let array = (has_max && self.tables.jobs().is_array_of_subtasks(id))
+            .then(|| self.tables.jobs().get(id)?.job())
+            .flatten();
         // All tasks need the same.
         array.map_or(Ok(()), |job| self.check_subtask_memory(job.spec(), 1, queue))
     }
 
     /// Fails if one of a job's first `count` subtasks asks for more memory than a queue allows.
-    fn check_subtask_memory(&self, spec: &JobSpec, count: usize, queue: usize) -> Result<(), String> {
+    fn check_subtask_memory(self, spec: &JobSpec, count: usize, queue: usize) -> Result<(), String> {
         let gpus = spec.options.resources.get(dc_model::node::gres::GPU_KIND).unwrap_or(1);
-        let (policy, sizes) = (&self.queue_index.policy, &self.queue_size(queue).distinct_sizes);
+        let (policy, sizes) =
+            (&self.tables.queue_index.policy, &self.tables.queues().queue_size(queue).distinct_sizes);
         let threads = sizes.keys().filter(|_| policy.counts_threads).map(|size| size.threads_per_core).max();
         let allowed = |cores: u32| {
             let cpus = u64::from(cores) * u64::from(threads.unwrap_or(1));
@@ -105,29 +113,35 @@ impl Cluster {
         }
     }
 
-    fn unconstrained_nodes(&self, job: &JobSubmission, queue: usize) -> EligibleNodes {
+    fn unconstrained_nodes(self, job: &JobSubmission, queue: usize) -> EligibleNodes {
         if let Some(id) = job.resource_request.allocation {
             let held = self
+                .tables
                 .durable
                 .allocations
                 .get(&id)
                 .map(|held| held.cpus_by_node.len() + held.missing_node_count());
             let task = job.resource_request.array_task;
-            let node_count = match self.task_allocation(id, task) {
+            let node_count = match self.tables.allocations().task_allocation(id, task) {
                 Some(task) => task.holdings.len(),
-                None => held
-                    .map_or(usize::MAX, |held| held / task.map_or(1, |_| self.array_lane_count(id) as usize)),
+                None => held.map_or(usize::MAX, |held| {
+                    held / task.map_or(1, |_| self.tables.allocations().array_lane_count(id) as usize)
+                }),
             };
             return EligibleNodes {
                 only: None,
-                sizes: self.allocation_node_sizes(id, task),
+                sizes: self.tables.allocations().allocation_node_sizes(id, task),
                 node_count,
                 scope_text: " of its allocation",
             };
         }
-        let (extent, on_demand) = (self.queue_size(queue), self.on_demand_node_sizes(queue));
-        let scope_text =
-            if self.queue_index.policy.queues[queue].nodes == AllowList::All { "" } else { " of its queue" };
+        let (extent, on_demand) =
+            (self.tables.queues().queue_size(queue), self.tables.rules().on_demand_node_sizes(queue));
+        let scope_text = if self.tables.queue_index.policy.queues[queue].nodes == AllowList::All {
+            ""
+        } else {
+            " of its queue"
+        };
         EligibleNodes {
             only: None,
             sizes: [&extent.node_sizes, on_demand].concat(),
@@ -138,8 +152,8 @@ impl Cluster {
 
     /// Returns the nodes that match alternative number `choice` of a job's constraint and are within its reservation.
     /// `None` if their sizes are unknown.
-    fn constrained_nodes(&self, job: &JobSubmission, queue: usize, choice: usize) -> Option<EligibleNodes> {
-        let (asked, policy) = (job.resource_request.policy(), &self.queue_index.policy);
+    fn constrained_nodes(self, job: &JobSubmission, queue: usize, choice: usize) -> Option<EligibleNodes> {
+        let (asked, policy) = (job.resource_request.policy(), &self.tables.queue_index.policy);
         let outer = job.resource_request.allocation;
         let scope_text = match (asked.constraint.is_empty(), asked.reservation.is_empty()) {
             (false, true) => " within its --constraint",
@@ -148,7 +162,7 @@ impl Cluster {
             (false, false) => " within its --constraint and reservation",
         };
         let (request, mut only, mut sizes) = (&job.resource_request.nodes, BTreeSet::new(), Vec::new());
-        for (node, node_record) in &self.durable.nodes {
+        for (node, node_record) in &self.tables.durable.nodes {
             if !request.allows_node(&node_record.name)
                 || !policy.allows_node(asked, choice, &node_record.name)
             {
@@ -156,15 +170,19 @@ impl Cluster {
             }
             let task = job.resource_request.array_task;
             let size = match outer {
-                Some(id) if !self.task_has_node(id, task, *node) || !self.script_holds_node(id, *node) => {
+                Some(id)
+                    if !self.tables.allocations().task_has_node(id, task, *node)
+                        || !self.tables.allocations().script_holds_node(id, *node) =>
+                {
                     continue;
                 }
                 Some(id) => {
-                    let of_task = self.task_allocation(id, task).map(|task| &task.pools);
-                    let pool = of_task.or_else(|| Some(&self.allocations.get(&id)?.pools))?.get(node)?;
+                    let of_task = self.tables.allocations().task_allocation(id, task).map(|task| &task.pools);
+                    let pool =
+                        of_task.or_else(|| Some(&self.tables.allocations.live.get(&id)?.pools))?.get(node)?;
                     (pool.carved_core_count(), pool.memory_bytes())
                 }
-                None if !self.queue_has_node(queue, *node) => continue,
+                None if !self.tables.rules().queue_has_node(queue, *node) => continue,
                 None => node_record.size.as_ref().map(|size| (size.cores, size.mem_bytes))?,
             };
             sizes.push(size);
@@ -172,16 +190,20 @@ impl Cluster {
         }
         let may_grow = outer.is_none() && request.only.is_empty();
         sizes.extend(
-            self.on_demand_node_sizes(queue).iter().filter(|_| may_grow && policy.allows_new_nodes(asked)),
+            self.tables
+                .rules()
+                .on_demand_node_sizes(queue)
+                .iter()
+                .filter(|_| may_grow && policy.allows_new_nodes(asked)),
         );
-        if sizes.is_empty() && may_grow && self.may_suitable_node_join(asked, choice, queue) {
+        if sizes.is_empty() && may_grow && self.tables.rules().may_suitable_node_join(asked, choice, queue) {
             return None;
         }
         Some(EligibleNodes { only: Some(only), node_count: sizes.len(), sizes, scope_text })
     }
 
     fn check_fits_nodes(
-        &self,
+        self,
         job: &JobSubmission,
         queue: usize,
         eligible_nodes: EligibleNodes,
@@ -199,7 +221,8 @@ impl Cluster {
         self.check_gres_fits(job, spec, |node| match &only {
             Some(only) => only.contains(&node),
             None => {
-                request.allows_node(self.node_name(node)) && (is_step || self.queue_has_node(queue, node))
+                request.allows_node(self.tables.nodes().node_name(node))
+                    && (is_step || self.tables.rules().queue_has_node(queue, node))
             }
         })?;
         let is_on_one = spec.is_gang() && !spec.may_span_nodes() && !spec.options.oversubscribe;

@@ -1,107 +1,121 @@
 //! Nodes that an operator has set down: they are drained, and their jobs fare as after the loss of a node, but get their
 //! grace period.
 
-use crate::cluster::{Cluster, ClusterAction, JobId, NodeId};
+use crate::cluster::Tables;
+use crate::cluster::jobs::allocation;
+use crate::cluster::preemption::stop_notes;
+use crate::cluster::preemption::victims;
+use crate::cluster::request::Request;
+use crate::cluster::{ClusterAction, JobId, NodeId};
 use dc_job::job::JobEvent;
 use dc_model::cluster::control::ControlRecord;
-use dc_model::{StopReason, SubtaskId, Tick};
+use dc_model::{StopReason, SubtaskId};
 
-impl Cluster {
-    pub(super) fn set_node_down(
-        &mut self,
-        now: Tick,
-        node: NodeId,
-        reason: String,
-        out: &mut Vec<ClusterAction>,
-    ) {
-        self.on_drain(now, node, true, reason, out);
-        if self.durable.nodes.contains_key(&node) && !self.durable.control.down.contains(&node) {
-            self.record_control(ControlRecord::NodeDown { node }, out);
-        }
+pub(crate) fn set_node_down(tables: &Tables, node: NodeId, reason: String) -> Vec<Request> {
+    let mut requests = Vec::new();
+    requests.push(Request::DrainNode { node, reason });
+    if tables.durable.nodes.contains_key(&node) && !tables.durable.control.down.contains(&node) {
+        requests.push(Request::RecordControl(ControlRecord::NodeDown { node }));
     }
+    requests
+}
 
-    /// Also finds the work that a node reports after a restart of the scheduler.
-    pub(super) fn stop_jobs_on_down_nodes(&mut self, now: Tick, out: &mut Vec<ClusterAction>) {
-        for id in self.jobs_on(self.durable.control.down.iter()) {
-            if self.is_being_stopped(id) || self.unreconciled_jobs.contains(&id) {
-                continue;
-            }
-            let mut subtasks = Vec::new();
-            for ((_, subtask), nodes) in self.possible_victims_of_job(id) {
-                let Some(node) = nodes.intersection(&self.durable.control.down).next().copied() else {
-                    continue;
-                };
-                match subtask {
-                    Some(subtask) => subtasks.push(subtask),
-                    None => self.stop_job_of_down_node(now, id, node, out),
-                }
-            }
-            self.stop_subtasks_of_down_node(now, id, subtasks, out);
-        }
+/// Stops what a job runs on nodes that are down, also if a node has reported it only after a restart of the scheduler.
+pub(super) fn stop_job_on_down_nodes(
+    tables: &mut Tables,
+    id: JobId,
+    out: &mut Vec<ClusterAction>,
+) -> Vec<Request> {
+    let mut requests = Vec::new();
+    if tables.jobs().is_being_stopped(id) || tables.jobs.unreconciled.contains(&id) {
+        return requests;
     }
-
-    fn stop_job_of_down_node(&mut self, now: Tick, id: JobId, node: NodeId, out: &mut Vec<ClusterAction>) {
-        if self.outlives_node(id, node) {
-            return self.stop_steps_on_down_node(now, id, node, out);
-        }
-        let is_interactive = self.job(id).is_some_and(|view| view.resource_request().is_interactive());
-        if !is_interactive && !self.is_rerun_forbidden(id) {
-            return self.requeue_victim(now, id, out);
-        }
-        self.jobs.entry(id).and_modify(|live| live.faults_mut().is_node_down = true);
-        let why = format!("an operator has set {} down, and the job cannot run again", self.node_name(node));
-        self.stop_job(now, id, StopReason::Error, why, out);
-    }
-
-    /// Whether a job is a script with `--no-kill` that runs on a node which is not down.
-    fn outlives_node(&self, id: JobId, node: NodeId) -> bool {
-        let script = self.job(id).filter(|view| view.resource_request().no_kill).and_then(|view| view.job());
-        let host = script.and_then(|job| job.running(SubtaskId(0))).map(|running| running.placement.node);
-        host.is_some_and(|host| !self.durable.control.down.contains(&host))
-            && self.allocation_cpus(id).is_some_and(|held| held.contains_key(&node))
-            && !self.is_array(id)
-    }
-
-    /// Takes a down node from a script as soon as its steps there have ended, before the next step can get it.
-    pub(super) fn drop_down_nodes_of_scripts(&mut self, out: &mut Vec<ClusterAction>) {
-        let down = self.durable.control.down.iter().filter_map(|node| Some((*node, self.nodes.get(node)?)));
-        let held: Vec<_> =
-            down.flat_map(|(node, live)| live.jobs.iter().map(move |id| (*id, node))).collect();
-        for (id, node) in held {
-            if self.outlives_node(id, node) && !self.is_being_stopped(id) {
-                self.request_replacement_node(id, node, out);
+    let mut subtasks = Vec::new();
+    for ((_, subtask), nodes) in victims::possible_victims_of_job(tables, id) {
+        let Some(node) = nodes.intersection(&tables.durable.control.down).next().copied() else {
+            continue;
+        };
+        match subtask {
+            Some(subtask) => subtasks.push(subtask),
+            None => {
+                requests.extend(stop_job_of_down_node(tables, id, node));
             }
         }
     }
+    requests.extend(stop_subtasks_of_down_node(tables, id, subtasks, out));
+    requests
+}
 
-    fn stop_steps_on_down_node(&mut self, now: Tick, id: JobId, node: NodeId, out: &mut Vec<ClusterAction>) {
-        for step in self.allocations.get(&id).map(|held| held.jobs.clone()).unwrap_or_default() {
-            let is_there = self.jobs.get(&step).is_some_and(|live| live.node_shares.cores_on(node) > 0);
-            if is_there && !self.is_being_stopped(step) {
-                let why = format!("an operator has set {} down", self.node_name(node));
-                self.stop_job(now, step, StopReason::Error, why, out);
-            }
+fn stop_job_of_down_node(tables: &mut Tables, id: JobId, node: NodeId) -> Vec<Request> {
+    let mut requests = Vec::new();
+    if outlives_node(tables, id, node) {
+        requests.extend(stop_steps_on_down_node(tables, id, node));
+        return requests;
+    }
+    let is_interactive = tables.jobs().get(id).is_some_and(|view| view.resource_request().is_interactive());
+    if !is_interactive && !tables.jobs().is_rerun_forbidden(id) {
+        requests.push(Request::RequeueJob(id));
+        return requests;
+    }
+    tables.jobs.live.entry(id).and_modify(|live| live.faults_mut().is_node_down = true);
+    let why =
+        format!("an operator has set {} down, and the job cannot run again", tables.nodes().node_name(node));
+    requests.push(Request::StopJob { job: id, reason: StopReason::Error, why: why });
+    requests
+}
+
+/// Whether a job is a script with `--no-kill` that runs on a node which is not down.
+fn outlives_node(tables: &Tables, id: JobId, node: NodeId) -> bool {
+    let script =
+        tables.jobs().get(id).filter(|view| view.resource_request().no_kill).and_then(|view| view.job());
+    let host = script.and_then(|job| job.running(SubtaskId(0))).map(|running| running.placement.node);
+    host.is_some_and(|host| !tables.durable.control.down.contains(&host))
+        && tables.jobs().allocation_cpus(id).is_some_and(|held| held.contains_key(&node))
+        && !tables.jobs().is_array(id)
+}
+
+/// Takes a down node from a script as soon as its steps there have ended, before the next step can get it.
+pub(super) fn drop_down_nodes_of_scripts(tables: &mut Tables, out: &mut Vec<ClusterAction>) {
+    let down =
+        tables.durable.control.down.iter().filter_map(|node| Some((*node, tables.nodes.live.get(node)?)));
+    let held: Vec<_> = down.flat_map(|(node, live)| live.jobs.iter().map(move |id| (*id, node))).collect();
+    for (id, node) in held {
+        if outlives_node(tables, id, node) && !tables.jobs().is_being_stopped(id) {
+            allocation::request_replacement_node(tables, id, node, out);
         }
     }
+}
 
-    fn stop_subtasks_of_down_node(
-        &mut self,
-        now: Tick,
-        id: JobId,
-        mut subtasks: Vec<SubtaskId>,
-        out: &mut Vec<ClusterAction>,
-    ) {
-        let Some(job) = self.job(id).and_then(|view| view.job()) else { return };
-        subtasks.retain(|it| {
-            job.can_requeue(*it) && job.running(*it).is_some_and(|run| !job.is_requeued(*it, run.attempt))
-        });
-        if subtasks.is_empty() {
-            return;
-        }
-        if self.is_rerun_forbidden(id) {
-            self.cancel_tasks(now, id, subtasks, out);
-        } else {
-            self.step_job(now, id, JobEvent::Requeue { subtasks }, out);
+fn stop_steps_on_down_node(tables: &mut Tables, id: JobId, node: NodeId) -> Vec<Request> {
+    let mut requests = Vec::new();
+    for step in tables.allocations.live.get(&id).map(|held| held.jobs.clone()).unwrap_or_default() {
+        let is_there = tables.jobs.live.get(&step).is_some_and(|live| live.node_shares.cores_on(node) > 0);
+        if is_there && !tables.jobs().is_being_stopped(step) {
+            let why = format!("an operator has set {} down", tables.nodes().node_name(node));
+            requests.push(Request::StopJob { job: step, reason: StopReason::Error, why: why });
         }
     }
+    requests
+}
+
+fn stop_subtasks_of_down_node(
+    tables: &mut Tables,
+    id: JobId,
+    mut subtasks: Vec<SubtaskId>,
+    out: &mut Vec<ClusterAction>,
+) -> Vec<Request> {
+    let mut requests = Vec::new();
+    let Some(job) = tables.jobs().get(id).and_then(|view| view.job()) else { return requests };
+    subtasks.retain(|it| {
+        job.can_requeue(*it) && job.running(*it).is_some_and(|run| !job.is_requeued(*it, run.attempt))
+    });
+    if subtasks.is_empty() {
+        return requests;
+    }
+    if tables.jobs().is_rerun_forbidden(id) {
+        requests.extend(stop_notes::cancel_tasks(tables, id, subtasks, out));
+    } else {
+        requests.push(Request::step(id, [JobEvent::Requeue { subtasks }]));
+    }
+    requests
 }

@@ -1,17 +1,21 @@
 //! Operators' orders for queues, nodes and running jobs. docs/design/control-states.md has the tables.
 
-mod down;
+pub(super) mod down;
 pub(super) mod held_tasks;
-mod queues;
+pub(super) mod queues;
 pub(super) mod reboot;
 pub(super) mod state;
-mod suspend;
+pub(super) mod suspend;
 
+use crate::cluster::Nodes;
+use crate::cluster::Status;
+use crate::cluster::Tables;
 use crate::cluster::priority::policy::SECOND_NS;
 use crate::cluster::{Cluster, ClusterAction, JobId, NodeId};
 use dc_model::Tick;
 use dc_model::cluster::control::{ControlRecord, PowerState, QueueState, RebootOptions, RebootStage};
 use dc_model::cluster::{ClusterRecord, NodeState};
+use std::collections::BTreeSet;
 
 /// Interval at which nodes that are down, reboot or have a provider are examined, in ns.
 const NODE_CHECK_INTERVAL_NS: u64 = SECOND_NS;
@@ -40,90 +44,49 @@ pub enum ControlEvent {
         node: NodeId,
         reason: String,
     },
-    /// Ignored if [`Cluster::check_suspension`] refuses it.
+    /// Ignored if [`Admission::check_suspension`] refuses it.
     Suspend {
         job: JobId,
         is_suspended: bool,
     },
-    /// Ignored if [`Cluster::check_power_order`] refuses it.
+    /// Ignored if [`PowerSaving::check_power_order`] refuses it.
     SetPower {
         nodes: Vec<NodeId>,
         is_on: bool,
     },
 }
 
-impl Cluster {
-    pub(crate) fn on_control(&mut self, now: Tick, event: ControlEvent, out: &mut Vec<ClusterAction>) {
-        match event {
-            ControlEvent::SetQueueState { queue, state } => self.set_queue_state(queue, state, out),
-            ControlEvent::SetNodesDown { nodes, reason } => {
-                nodes.into_iter().for_each(|node| self.set_node_down(now, node, reason.clone(), out))
-            }
-            ControlEvent::Reboot { nodes, options } => self.order_reboots(&nodes, &options, out),
-            ControlEvent::CancelReboot { nodes } => self.cancel_reboots(now, &nodes, out),
-            ControlEvent::RebootFailed { node, reason } => self.fail_reboot(now, node, &reason, out),
-            ControlEvent::Suspend { job, is_suspended } => self.on_suspend(now, job, is_suspended, out),
-            ControlEvent::SetPower { nodes, is_on } => {
-                nodes.into_iter().for_each(|node| self.on_power_order(now, node, is_on, out))
-            }
-        }
-        self.next_node_check = now;
-    }
-
-    pub(crate) fn record_control(&mut self, record: ControlRecord, out: &mut Vec<ClusterAction>) {
-        self.commit_record(ClusterRecord::Control { record }, out);
-    }
-
-    pub(crate) fn node_check_due(&self) -> Option<Tick> {
-        let control = &self.durable.control;
-        let has_work = !control.reboots.is_empty()
-            || self.power.has_providers()
-            || control.down.iter().any(|node| self.nodes.get(node).is_some_and(|it| !it.jobs.is_empty()));
-        (has_work && self.has_disk_space && self.has_started).then_some(self.next_node_check)
-    }
-
-    /// Moves the nodes on that are down, reboot or have a provider.
-    pub(crate) fn check_controlled_nodes(&mut self, now: Tick, out: &mut Vec<ClusterAction>) {
-        if now >= self.next_node_check && self.node_check_due().is_some() {
-            self.next_node_check = now.saturating_add(NODE_CHECK_INTERVAL_NS);
-            self.stop_jobs_on_down_nodes(now, out);
-            self.advance_reboots(now, out);
-            self.advance_power_saving(now, out);
-        }
-        self.drop_down_nodes_of_scripts(out);
-        self.send_durable_reboots(out);
-        self.run_durable_provider_commands(out);
-    }
-
-    /// Takes the connection's end for the end of a node that was ordered to go down. Nothing runs there, so no lease has
-    /// to be waited for.
-    pub(crate) fn lose_node_if_going_down(&mut self, now: Tick, node: NodeId, out: &mut Vec<ClusterAction>) {
-        let control = &self.durable.control;
-        let is_going_down = control.power_of(node) == PowerState::Stopping
+impl Nodes<'_> {
+    /// Whether the end of its connection is the end of a node, since it was ordered to go down. Nothing runs there, so no
+    /// lease has to be waited for.
+    pub(crate) fn is_node_going_down(self, node: NodeId) -> bool {
+        let control = &self.tables.durable.control;
+        let is_ordered = control.power_of(node) == PowerState::Stopping
             || matches!(control.reboot_stage(node), Some(RebootStage::Rebooting(_)));
-        if is_going_down && !self.unreported_nodes.contains(&node) && self.is_node_empty(node) {
-            self.leases.revoke_lease(node);
-            self.on_lease_ended(now, node, out);
-        }
+        is_ordered && !self.tables.nodes.unreported.contains(&node) && self.is_node_empty(node)
     }
 
     /// Whether no job has cores on a node, an epilog to run, or ends that it has yet to report.
-    pub(crate) fn is_node_empty(&self, node: NodeId) -> bool {
-        self.nodes.get(&node).is_none_or(|it| self.is_node_idle(node) && it.outstanding_ends.is_empty())
+    pub(crate) fn is_node_empty(self, node: NodeId) -> bool {
+        self.tables
+            .nodes
+            .live
+            .get(&node)
+            .is_none_or(|it| self.is_node_idle(node) && it.outstanding_ends.is_empty())
     }
 
     /// Whether a node that takes no work is expected to do so again without an operator.
-    pub(crate) fn will_node_return(&self, node: NodeId) -> bool {
-        let control = &self.durable.control;
+    pub(crate) fn will_node_return(self, node: NodeId) -> bool {
+        let control = &self.tables.durable.control;
         let is_away = control.power_of(node) != PowerState::On
             || matches!(control.reboot_stage(node), Some(RebootStage::Draining | RebootStage::Rebooting(_)));
-        is_away && self.durable.nodes.get(&node).is_some_and(|it| it.drain_reason.is_none())
+        is_away && self.tables.durable.nodes.get(&node).is_some_and(|it| it.drain_reason.is_none())
     }
 
-    /// A node's state in lists, where it differs from [`Cluster::node_state`].
+    /// A node's state in lists, where it differs from [`Nodes::node_state`].
     #[must_use]
-    pub fn shown_node_state(&self, node: NodeId) -> Option<NodeState> {
-        let control = &self.durable.control;
+    pub fn shown_node_state(self, node: NodeId) -> Option<NodeState> {
+        let control = &self.tables.durable.control;
         if matches!(control.reboot_stage(node), Some(RebootStage::Rebooting(_))) {
             return Some(NodeState::Rebooting);
         }
@@ -137,11 +100,102 @@ impl Cluster {
             PowerState::Starting => Some(NodeState::Requested),
         }
     }
+}
 
+impl Status<'_> {
     /// What a reboot or power saving does to a node.
     #[must_use]
-    pub fn node_control_text(&self, node: NodeId) -> Option<String> {
-        self.reboot_text(node).or_else(|| self.power_text(node))
+    pub fn node_control_text(self, node: NodeId) -> Option<String> {
+        reboot::reboot_text(self.tables, node).or_else(|| self.power.power_text(self.tables, node))
+    }
+}
+
+impl Tables {
+    pub(crate) fn record_control(&mut self, record: ControlRecord, out: &mut Vec<ClusterAction>) {
+        self.commit_record(ClusterRecord::Control { record }, out);
+    }
+}
+
+impl Cluster {
+    pub(crate) fn on_control(&mut self, now: Tick, event: ControlEvent, out: &mut Vec<ClusterAction>) {
+        match event {
+            ControlEvent::SetQueueState { queue, state } => {
+                queues::set_queue_state(&mut self.tables, queue, state, out)
+            }
+            ControlEvent::SetNodesDown { nodes, reason } => {
+                for node in nodes {
+                    let requests = down::set_node_down(&self.tables, node, reason.clone());
+                    self.perform(now, requests, out);
+                }
+            }
+            ControlEvent::Reboot { nodes, options } => {
+                let requests = reboot::order_reboots(&self.tables, &nodes, &options);
+                self.perform(now, requests, out);
+            }
+            ControlEvent::CancelReboot { nodes } => {
+                for node in nodes {
+                    let requests = self.reboot_timers.cancel_reboots(&self.tables, node);
+                    self.perform(now, requests, out);
+                }
+            }
+            ControlEvent::RebootFailed { node, reason } => {
+                let requests = self.reboot_timers.fail_reboot(&self.tables, node, &reason);
+                self.perform(now, requests, out);
+            }
+            ControlEvent::Suspend { job, is_suspended } => {
+                let requests = suspend::on_suspend(&mut self.tables, now, job, is_suspended, out);
+                self.perform(now, requests, out);
+            }
+            ControlEvent::SetPower { nodes, is_on } => {
+                for node in nodes {
+                    let requests = self.power.on_power_order(&self.tables, node, is_on);
+                    self.perform(now, requests, out);
+                }
+            }
+        }
+        self.next_node_check = now;
+    }
+
+    pub(crate) fn node_check_due(&self) -> Option<Tick> {
+        let control = &self.tables.durable.control;
+        let has_work = !control.reboots.is_empty()
+            || self.power.has_providers()
+            || control
+                .down
+                .iter()
+                .any(|node| self.tables.nodes.live.get(node).is_some_and(|it| !it.jobs.is_empty()));
+        (has_work && self.tables.journal.has_disk_space() && self.has_started).then_some(self.next_node_check)
+    }
+
+    /// Moves the nodes on that are down, reboot or have a provider.
+    pub(crate) fn check_controlled_nodes(&mut self, now: Tick, out: &mut Vec<ClusterAction>) {
+        if now >= self.next_node_check && self.node_check_due().is_some() {
+            self.next_node_check = now.saturating_add(NODE_CHECK_INTERVAL_NS);
+            for id in self.tables.nodes().jobs_on(self.tables.durable.control.down.iter()) {
+                let requests = down::stop_job_on_down_nodes(&mut self.tables, id, out);
+                self.perform(now, requests, out);
+            }
+            for node in self.tables.durable.control.reboots.keys().copied().collect::<Vec<_>>() {
+                let requests = self.reboot_timers.advance_reboot(&self.tables, now, node);
+                self.perform(now, requests, out);
+            }
+            let staying_work = |node| self.moves.work_that_cannot_move(&self.tables, node);
+            let requests = self.reboot_timers.drain_next_nodes(&self.tables, staying_work);
+            self.perform(now, requests, out);
+            if self.power.has_providers() {
+                let planned = self.power.plan_nodes_for_waiting_jobs(&self.tables, now);
+                let wanted: BTreeSet<NodeId> = planned.values().flatten().copied().collect();
+                for node in self.power.nodes_with_providers(&self.tables) {
+                    let requests =
+                        self.power.advance_node_power(&self.tables, now, node, wanted.contains(&node));
+                    self.perform(now, requests, out);
+                }
+                self.power.set_awaited_nodes(&self.tables, planned);
+            }
+        }
+        down::drop_down_nodes_of_scripts(&mut self.tables, out);
+        self.reboot_timers.send_durable_reboots(&mut self.tables.effects(out));
+        self.power.run_durable_provider_commands(&mut self.tables.effects(out));
     }
 }
 

@@ -1,11 +1,15 @@
 //! `dcctl reboot`: a few nodes at a time are drained, and rebooted once they are empty.
 
+use crate::cluster::Effects;
+use crate::cluster::Nodes;
+use crate::cluster::Tables;
 use crate::cluster::priority::policy::SECOND_NS;
 use crate::cluster::query::status::display_duration;
-use crate::cluster::{Cluster, ClusterAction, NodeId};
+use crate::cluster::request::Request;
+use crate::cluster::{ClusterAction, NodeId};
 use dc_model::Tick;
 use dc_model::cluster::control::{
-    ControlRecord, NodeReboot, PowerState, RebootMode, RebootNextState, RebootOptions, RebootStage,
+    NodeReboot, PowerState, RebootMode, RebootNextState, RebootOptions, RebootStage,
 };
 use std::collections::BTreeMap;
 
@@ -23,238 +27,244 @@ pub(crate) struct RebootTimers {
     unsent: BTreeMap<NodeId, u64>,
 }
 
-impl Cluster {
-    pub(super) fn order_reboots(
-        &mut self,
-        nodes: &[NodeId],
-        options: &RebootOptions,
-        out: &mut Vec<ClusterAction>,
-    ) {
-        let at_once = options.turns_for(nodes.len() as u32);
-        for &node in nodes {
-            let stage = match self.durable.control.reboot_stage(node) {
-                _ if !self.durable.nodes.contains_key(&node) => continue,
-                Some(stage @ (RebootStage::Draining | RebootStage::Rebooting(_))) => stage,
-                _ => RebootStage::Queued,
-            };
-            let reboot = Some(NodeReboot { stage, options: RebootOptions { at_once, ..options.clone() } });
-            self.record_control(ControlRecord::Reboot { node, reboot }, out);
-            self.on_reboot_changed(self.queue_index.now, node, out);
+impl RebootTimers {
+    pub(super) fn cancel_reboots(&mut self, tables: &Tables, node: NodeId) -> Vec<Request> {
+        let mut requests = Vec::new();
+        if !matches!(tables.nodes().reboot_stage(node), Some(RebootStage::Rebooting(_))) {
+            requests.extend(self.set_reboot_stage(tables, node, None));
         }
-    }
-
-    pub(super) fn cancel_reboots(&mut self, now: Tick, nodes: &[NodeId], out: &mut Vec<ClusterAction>) {
-        for &node in nodes {
-            if !matches!(self.reboot_stage(node), Some(RebootStage::Rebooting(_))) {
-                self.set_reboot_stage(now, node, None, out);
-            }
-        }
-    }
-
-    #[must_use]
-    pub fn reboot_stage(&self, node: NodeId) -> Option<RebootStage> {
-        self.durable.control.reboot_stage(node)
-    }
-
-    #[must_use]
-    pub fn is_reboot_pending(&self, node: NodeId) -> bool {
-        matches!(self.reboot_stage(node), Some(RebootStage::Queued | RebootStage::Draining))
+        requests
     }
 
     fn set_reboot_stage(
         &mut self,
-        now: Tick,
+        tables: &Tables,
         node: NodeId,
         stage: Option<RebootStage>,
-        out: &mut Vec<ClusterAction>,
-    ) {
-        let Some(options) = self.durable.control.reboots.get(&node).map(|it| it.options.clone()) else {
-            return;
+    ) -> Vec<Request> {
+        let mut requests = Vec::new();
+        let Some(options) = tables.durable.control.reboots.get(&node).map(|it| it.options.clone()) else {
+            return requests;
         };
-        self.record_control(
-            ControlRecord::Reboot { node, reboot: stage.map(|stage| NodeReboot { stage, options }) },
-            out,
-        );
-        self.reboot_timers.since.remove(&node);
-        self.on_reboot_changed(now, node, out);
+        let reboot = stage.map(|stage| NodeReboot { stage, options });
+        self.since.remove(&node);
+        requests.push(Request::SetReboot { node, reboot });
+        requests
     }
 
-    fn on_reboot_changed(&mut self, now: Tick, node: NodeId, out: &mut Vec<ClusterAction>) {
-        if self.is_emptied_for_reboot(node) {
-            self.start_moving_jobs_off(node);
+    pub(super) fn fail_reboot(&mut self, tables: &Tables, node: NodeId, reason: &str) -> Vec<Request> {
+        let mut requests = Vec::new();
+        let Some(RebootStage::Rebooting(boot)) = tables.nodes().reboot_stage(node) else { return requests };
+        if tables.durable.nodes[&node].drain_reason.as_ref().is_none_or(|it| it.starts_with(FAILURE_PREFIX)) {
+            requests.push(Request::DrainNode { node, reason: format!("{FAILURE_PREFIX}{reason}") });
         }
-        self.update_node_tier(node);
-        self.notify_node_usability(now, node, out);
+        requests.extend(self.set_reboot_stage(tables, node, Some(RebootStage::Failed(boot))));
+        requests
     }
 
-    pub(crate) fn is_emptied_for_reboot(&self, node: NodeId) -> bool {
-        let reboot = self.durable.control.reboots.get(&node);
-        reboot.is_some_and(|it| it.stage == RebootStage::Draining && it.options.mode == RebootMode::Move)
-    }
-
-    pub(super) fn fail_reboot(
-        &mut self,
-        now: Tick,
-        node: NodeId,
-        reason: &str,
-        out: &mut Vec<ClusterAction>,
-    ) {
-        let Some(RebootStage::Rebooting(boot)) = self.reboot_stage(node) else { return };
-        if self.durable.nodes[&node].drain_reason.as_ref().is_none_or(|it| it.starts_with(FAILURE_PREFIX)) {
-            self.on_drain(now, node, true, format!("{FAILURE_PREFIX}{reason}"), out);
-        }
-        self.set_reboot_stage(now, node, Some(RebootStage::Failed(boot)), out);
-    }
-
-    /// The boot ID of a node that is connected, and has listed what it runs.
-    fn boot_of_ready_node(&self, node: NodeId) -> Option<[u8; 16]> {
-        self.nodes.get(&node).filter(|_| self.is_node_ready(node)).map(|live| live.incarnation.boot_id)
-    }
-
-    pub(super) fn advance_reboots(&mut self, now: Tick, out: &mut Vec<ClusterAction>) {
-        let all: Vec<_> = self.durable.control.reboots.iter().map(|(node, it)| (*node, it.stage)).collect();
-        for (node, stage) in all {
-            let (boot, power) = (self.boot_of_ready_node(node), self.durable.control.power_of(node));
-            match stage {
-                RebootStage::Rebooting(old) | RebootStage::Failed(old)
-                    if boot.is_some_and(|boot| boot != old) =>
-                {
-                    self.finish_reboot(now, node, out)
-                }
-                // The node boots when it is next started.
-                RebootStage::Queued if matches!(power, PowerState::Off | PowerState::Starting) => {
-                    self.finish_reboot(now, node, out)
-                }
-                RebootStage::Queued | RebootStage::Failed(_) => {}
-                RebootStage::Draining if !self.durable.nodes[&node].is_up => {
-                    self.set_reboot_stage(now, node, Some(RebootStage::Queued), out)
-                }
-                RebootStage::Draining => self.reboot_if_empty(now, node, boot, out),
-                RebootStage::Rebooting(_) => {
-                    let (since, timeout_ns) =
-                        (*self.reboot_timers.since.entry(node).or_insert(now), self.config.reboot_timeout_ns);
-                    if now.saturating_sub(since) >= timeout_ns {
-                        let why = format!(
-                            "no new boot within {} (reboot_timeout in dc.toml)",
-                            display_duration(timeout_ns)
-                        );
-                        self.fail_reboot(now, node, &why, out);
-                    }
+    /// Moves a node's reboot to its next stage, if that is due.
+    pub(super) fn advance_reboot(&mut self, tables: &Tables, now: Tick, node: NodeId) -> Vec<Request> {
+        let mut requests = Vec::new();
+        let Some(stage) = tables.nodes().reboot_stage(node) else { return requests };
+        let boot = boot_of_ready_node(tables, node);
+        let power = tables.durable.control.power_of(node);
+        match stage {
+            RebootStage::Rebooting(old) | RebootStage::Failed(old) if boot.is_some() && boot != Some(old) => {
+                requests.extend(self.finish_reboot(tables, node));
+            }
+            // The node boots when it is next started.
+            RebootStage::Queued if matches!(power, PowerState::Off | PowerState::Starting) => {
+                requests.extend(self.finish_reboot(tables, node));
+            }
+            RebootStage::Queued | RebootStage::Failed(_) => {}
+            RebootStage::Draining if !tables.durable.nodes[&node].is_up => {
+                requests.extend(self.set_reboot_stage(tables, node, Some(RebootStage::Queued)));
+            }
+            RebootStage::Draining => {
+                requests.extend(self.reboot_if_empty(tables, now, node, boot));
+            }
+            RebootStage::Rebooting(_) => {
+                let since = *self.since.entry(node).or_insert(now);
+                let timeout_ns = tables.config.reboot_timeout_ns;
+                if now.saturating_sub(since) >= timeout_ns {
+                    let timeout = display_duration(timeout_ns);
+                    let why = format!("no new boot within {timeout} (reboot_timeout in dc.toml)");
+                    requests.extend(self.fail_reboot(tables, node, &why));
                 }
             }
         }
-        self.drain_next_nodes(now, out);
+        requests
     }
 
-    fn finish_reboot(&mut self, now: Tick, node: NodeId, out: &mut Vec<ClusterAction>) {
-        let RebootOptions { next_state, reason, .. } = self.durable.control.reboots[&node].options.clone();
-        let drained_for = self.durable.nodes[&node].drain_reason.as_ref();
+    fn finish_reboot(&mut self, tables: &Tables, node: NodeId) -> Vec<Request> {
+        let mut requests = Vec::new();
+        let RebootOptions { next_state, reason, .. } = tables.durable.control.reboots[&node].options.clone();
+        let drained_for = tables.durable.nodes[&node].drain_reason.as_ref();
         if next_state == RebootNextState::Down {
-            self.set_node_down(
-                now,
-                node,
-                if reason.is_empty() { "rebooted".to_owned() } else { reason },
-                out,
-            );
+            let reason = if reason.is_empty() { "rebooted".to_owned() } else { reason };
+            requests.push(Request::SetNodeDown { node, reason });
         } else if drained_for
             .is_some_and(|it| next_state == RebootNextState::Resume || it.starts_with(FAILURE_PREFIX))
         {
-            self.on_drain(now, node, false, String::new(), out);
+            requests.push(Request::ResumeNode(node));
+            // The resume itself ends a failed reboot.
+            if matches!(tables.nodes().reboot_stage(node), Some(RebootStage::Failed(_))) {
+                return requests;
+            }
         }
-        self.set_reboot_stage(now, node, None, out);
+        requests.extend(self.set_reboot_stage(tables, node, None));
+        requests
     }
 
     fn reboot_if_empty(
         &mut self,
+        tables: &Tables,
         now: Tick,
         node: NodeId,
         boot: Option<[u8; 16]>,
-        out: &mut Vec<ClusterAction>,
-    ) {
-        let Some(boot) = boot.filter(|_| self.is_node_empty(node) && self.unreported_nodes.is_empty()) else {
-            self.reboot_timers.since.remove(&node);
-            return;
+    ) -> Vec<Request> {
+        let mut requests = Vec::new();
+        let Some(boot) =
+            boot.filter(|_| tables.nodes().is_node_empty(node) && tables.nodes.unreported.is_empty())
+        else {
+            self.since.remove(&node);
+            return requests;
         };
-        let since = *self.reboot_timers.since.entry(node).or_insert(now);
+        let since = *self.since.entry(node).or_insert(now);
         let is_rebooting =
-            |other: &NodeId| matches!(self.reboot_stage(*other), Some(RebootStage::Rebooting(_)));
+            |other: &NodeId| matches!(tables.nodes().reboot_stage(*other), Some(RebootStage::Rebooting(_)));
         // The checkpoints that other nodes have left here need a node that stays up.
-        let is_last = self.durable.control.reboots.keys().any(is_rebooting)
-            && !self
-                .nodes
-                .keys()
-                .any(|other| *other != node && self.is_node_ready(*other) && !is_rebooting(other));
+        let is_last =
+            tables.durable.control.reboots.keys().any(is_rebooting)
+                && !tables.nodes.live.keys().any(|other| {
+                    *other != node && tables.nodes().is_node_ready(*other) && !is_rebooting(other)
+                });
         if now.saturating_sub(since) >= EMPTY_NS_MIN && !is_last {
-            self.set_reboot_stage(now, node, Some(RebootStage::Rebooting(boot)), out);
-            self.reboot_timers.since.insert(node, now);
-            self.reboot_timers.unsent.insert(node, self.seq);
-            self.request_sync(out);
+            requests.extend(self.set_reboot_stage(tables, node, Some(RebootStage::Rebooting(boot))));
+            self.since.insert(node, now);
+            requests.push(Request::SendReboot(node));
         }
+        requests
     }
 
     /// Gives the free turns to the queued nodes that will be empty soonest.
-    fn drain_next_nodes(&mut self, now: Tick, out: &mut Vec<ClusterAction>) {
-        let reboots = &self.durable.control.reboots;
+    pub(super) fn drain_next_nodes(
+        &mut self,
+        tables: &Tables,
+        staying_work: impl Fn(NodeId) -> usize,
+    ) -> Vec<Request> {
+        let mut requests = Vec::new();
+        let reboots = &tables.durable.control.reboots;
         let mut taken = reboots.values().filter(|it| it.stage != RebootStage::Queued).count() as u32;
         let is_next = |(node, it): &(&NodeId, &NodeReboot)| {
             it.stage == RebootStage::Queued
                 && taken < it.options.at_once
-                && self.is_node_ready(**node)
-                && self.durable.control.power_of(**node) == PowerState::On
-                && (it.options.mode != RebootMode::WhenIdle || self.is_node_empty(**node))
+                && tables.nodes().is_node_ready(**node)
+                && tables.durable.control.power_of(**node) == PowerState::On
+                && (it.options.mode != RebootMode::WhenIdle || tables.nodes().is_node_empty(**node))
         };
         let with_cost = |(node, it): (&NodeId, &NodeReboot)| {
-            let used = self.nodes[node].cores.core_count() - self.nodes[node].cores.free_count();
-            (self.work_that_cannot_move(*node), used, *node, it.options.at_once)
+            let used =
+                tables.nodes.live[node].cores.core_count() - tables.nodes.live[node].cores.free_count();
+            (staying_work(*node), used, *node, it.options.at_once)
         };
         let mut queued: Vec<_> = reboots.iter().filter(is_next).map(with_cost).collect();
         queued.sort_unstable();
         for (.., node, at_once) in queued {
             if taken < at_once {
                 taken += 1;
-                self.set_reboot_stage(now, node, Some(RebootStage::Draining), out);
+                requests.extend(self.set_reboot_stage(tables, node, Some(RebootStage::Draining)));
             }
+        }
+        requests
+    }
+
+    /// Sends a node its order once the journal is durable, also again if it registers with the boot that it was to end.
+    pub(crate) fn queue_reboot_order(&mut self, tables: &Tables, node: NodeId) {
+        if is_in_boot_to_end(tables, node) {
+            self.unsent.insert(node, tables.journal.seq());
         }
     }
 
-    /// Repeats the order for a node that registers with the boot that it was to end.
-    pub(crate) fn repeat_reboot(&mut self, node: NodeId) {
-        let boot = self.nodes.get(&node).map(|live| RebootStage::Rebooting(live.incarnation.boot_id));
-        if boot.is_some() && self.reboot_stage(node) == boot {
-            self.reboot_timers.unsent.insert(node, self.seq);
+    pub(super) fn send_durable_reboots(&mut self, effects: &mut Effects<'_>) {
+        for (node, seq) in std::mem::take(&mut self.unsent) {
+            if !effects.journal.is_durable(seq) {
+                self.unsent.insert(node, seq);
+            } else if is_in_boot_to_end(effects, node) {
+                effects.emit(ClusterAction::Reboot { node });
+            }
         }
     }
+}
 
-    pub(super) fn send_durable_reboots(&mut self, out: &mut Vec<ClusterAction>) {
-        let (durable_seq, control, nodes) = (self.durable_seq, &self.durable.control, &self.nodes);
-        self.reboot_timers.unsent.retain(|node, seq| {
-            let boot = nodes.get(node).map(|live| RebootStage::Rebooting(live.incarnation.boot_id));
-            if *seq <= durable_seq && boot.is_some() && control.reboot_stage(*node) == boot {
-                out.push(ClusterAction::Reboot { node: *node });
-            }
-            *seq > durable_seq
-        });
+impl Nodes<'_> {
+    #[must_use]
+    pub fn reboot_stage(self, node: NodeId) -> Option<RebootStage> {
+        self.tables.durable.control.reboot_stage(node)
     }
 
-    pub(super) fn reboot_text(&self, node: NodeId) -> Option<String> {
-        let NodeReboot { stage, options } = self.durable.control.reboots.get(&node)?;
-        let failed =
-            || self.durable.control.reboots.iter().find(|(_, it)| matches!(it.stage, RebootStage::Failed(_)));
-        let text = match stage {
-            RebootStage::Queued if options.mode == RebootMode::WhenIdle => {
-                "reboots when it is idle".to_owned()
-            }
-            RebootStage::Queued => match failed() {
-                Some((other, _)) => format!(
-                    "reboots in its turn, which the failed reboot of {} may hold up",
-                    self.node_name(*other)
-                ),
-                None => "reboots in its turn".to_owned(),
-            },
-            RebootStage::Draining => "reboots when its jobs have left".to_owned(),
-            RebootStage::Rebooting(_) => "is rebooting".to_owned(),
-            RebootStage::Failed(_) => "its reboot has failed".to_owned(),
+    #[must_use]
+    pub fn is_reboot_pending(self, node: NodeId) -> bool {
+        matches!(self.reboot_stage(node), Some(RebootStage::Queued | RebootStage::Draining))
+    }
+
+    pub(crate) fn is_emptied_for_reboot(self, node: NodeId) -> bool {
+        let reboot = self.tables.durable.control.reboots.get(&node);
+        reboot.is_some_and(|it| it.stage == RebootStage::Draining && it.options.mode == RebootMode::Move)
+    }
+}
+
+pub(super) fn order_reboots(tables: &Tables, nodes: &[NodeId], options: &RebootOptions) -> Vec<Request> {
+    let mut requests = Vec::new();
+    let at_once = options.turns_for(nodes.len() as u32);
+    for &node in nodes {
+        let stage = match tables.durable.control.reboot_stage(node) {
+            _ if !tables.durable.nodes.contains_key(&node) => continue,
+            Some(stage @ (RebootStage::Draining | RebootStage::Rebooting(_))) => stage,
+            _ => RebootStage::Queued,
         };
-        Some(if options.reason.is_empty() { text } else { format!("{text}: {}", options.reason) })
+        let reboot = NodeReboot { stage, options: RebootOptions { at_once, ..options.clone() } };
+        requests.push(Request::SetReboot { node, reboot: Some(reboot) });
     }
+    requests
+}
+
+/// The boot ID of a node that is connected, and has listed what it runs.
+fn boot_of_ready_node(tables: &Tables, node: NodeId) -> Option<[u8; 16]> {
+    tables
+        .nodes
+        .live
+        .get(&node)
+        .filter(|_| tables.nodes().is_node_ready(node))
+        .map(|live| live.incarnation.boot_id)
+}
+
+/// Whether a node still runs the boot that its reboot is to end.
+fn is_in_boot_to_end(tables: &Tables, node: NodeId) -> bool {
+    match tables.nodes.live.get(&node) {
+        Some(live) => {
+            tables.nodes().reboot_stage(node) == Some(RebootStage::Rebooting(live.incarnation.boot_id))
+        }
+        None => false,
+    }
+}
+
+pub(super) fn reboot_text(tables: &Tables, node: NodeId) -> Option<String> {
+    let NodeReboot { stage, options } = tables.durable.control.reboots.get(&node)?;
+    let failed =
+        || tables.durable.control.reboots.iter().find(|(_, it)| matches!(it.stage, RebootStage::Failed(_)));
+    let text = match stage {
+        RebootStage::Queued if options.mode == RebootMode::WhenIdle => "reboots when it is idle".to_owned(),
+        RebootStage::Queued => match failed() {
+            Some((other, _)) => format!(
+                "reboots in its turn, which the failed reboot of {} may hold up",
+                tables.nodes().node_name(*other)
+            ),
+            None => "reboots in its turn".to_owned(),
+        },
+        RebootStage::Draining => "reboots when its jobs have left".to_owned(),
+        RebootStage::Rebooting(_) => "is rebooting".to_owned(),
+        RebootStage::Failed(_) => "its reboot has failed".to_owned(),
+    };
+    Some(if options.reason.is_empty() { text } else { format!("{text}: {}", options.reason) })
 }

@@ -146,7 +146,7 @@ fn allocation_survives_scheduler_restart_and_node_loss() {
     world.wait(30 * SECOND);
     for id in [job, inside] {
         world.end_attempt(id, 0, Outcome::Signalled(15));
-        assert_eq!(world.cluster.job(id).unwrap().status(), Some(exit::TIME_LIMIT));
+        assert_eq!(world.cluster.jobs().get(id).unwrap().status(), Some(exit::TIME_LIMIT));
     }
     assert_eq!(world.nodes_of(outside), [a]);
 }
@@ -183,15 +183,15 @@ fn script_shares_cores_with_its_steps_and_ends_its_allocation() {
     let inside = submit_into(&mut world, 3, &[1; 4], script);
     assert_eq!(world.nodes_of(inside), [a, a, b, b], "the script has none of these cores");
     assert_eq!(world.nodes_of(outside), []);
-    assert_eq!(world.cluster.allocation_cores(script).collect::<Vec<_>>(), [(a, 2), (b, 2)]);
+    assert_eq!(world.cluster.allocations().allocation_cores(script).collect::<Vec<_>>(), [(a, 2), (b, 2)]);
     (0..4).for_each(|subtask| world.end_attempt(inside, subtask, Outcome::Exited(0)));
     assert_eq!(world.nodes_of(outside), [], "held until the script ends");
     let left = submit_into(&mut world, 4, &[1], script);
     world.end_attempt(script, 0, Outcome::Exited(3));
-    assert_eq!(world.cluster.job(script).unwrap().status(), Some(3));
+    assert_eq!(world.cluster.jobs().get(script).unwrap().status(), Some(3));
     assert_eq!(world.nodes_of(outside), [], "what was left in it is being stopped");
     world.end_attempt(left, 0, Outcome::Signalled(15));
-    assert_eq!(world.cluster.job(left).unwrap().status(), Some(143));
+    assert_eq!(world.cluster.jobs().get(left).unwrap().status(), Some(143));
     assert!(world.take_actions().contains(&ClusterAction::AllocationEnded { allocation: script }));
     assert_eq!(world.nodes_of(outside).len(), 1);
     assert_eq!(submit_into(&mut world, 5, &[1], script), 0, "it is no more");
@@ -205,12 +205,12 @@ fn script_waiting_for_nodes_can_be_cancelled() {
     let script = submit_script(&mut world, 2, 2, 1, None);
     let cancelled = submit_script(&mut world, 3, 2, 1, None);
     assert_eq!((world.nodes_of(before), world.nodes_of(script)), (vec![a], vec![]));
-    let reason = world.cluster.pending_reason_text(script);
+    let reason = world.cluster.status().pending_reason_text(script);
     assert!(reason.contains("2 nodes with 1 free core"), "{reason}");
     assert_eq!(submit_script(&mut world, 4, 3, 1, None), 0, "there are two nodes");
     world.step(ClusterEvent::Cancel { jobs: vec![cancelled] });
     world.sync();
-    assert_eq!(world.cluster.job(cancelled).unwrap().status(), Some(143));
+    assert_eq!(world.cluster.jobs().get(cancelled).unwrap().status(), Some(143));
     world.end_attempt(before, 0, Outcome::Exited(0));
     assert_eq!(world.nodes_of(script), [a]);
     world.end_attempt(script, 0, Outcome::Exited(0));
@@ -229,7 +229,7 @@ fn a_script_whose_node_is_lost_waits_for_all_its_nodes_again() {
     world.step(ClusterEvent::Heartbeat { node: b, number: 1 });
     world.wait(2 * SECOND);
     assert_eq!(
-        (world.node_state(a), world.cluster.node(b).unwrap().total_and_used_cores()),
+        (world.node_state(a), world.cluster.nodes().get(b).unwrap().total_and_used_cores()),
         ("lost", (2, 0))
     );
     world.launched.clear();
@@ -270,7 +270,7 @@ fn script_is_credited_time_its_step_waited_for_a_lost_node() {
             world.wait(SECOND);
             [a, c].into_iter().for_each(|node| world.step(ClusterEvent::Heartbeat { node, number }));
         }
-        let phase = world.cluster.job(script).unwrap().phase();
+        let phase = world.cluster.jobs().get(script).unwrap().phase();
         assert_eq!(phase == dc_job::job::JobPhase::Running, is_stalled, "{phase:?}");
     }
 }
@@ -314,7 +314,7 @@ fn script_time_limit_stops_script_and_steps() {
     world.wait(10 * SECOND);
     for id in [script, inside] {
         world.end_attempt(id, 0, Outcome::Signalled(15));
-        assert_eq!(world.cluster.job(id).unwrap().status(), Some(exit::TIME_LIMIT));
+        assert_eq!(world.cluster.jobs().get(id).unwrap().status(), Some(exit::TIME_LIMIT));
     }
     let whole = world.submit(3, &[2]);
     assert_eq!(world.nodes_of(whole), [a]);
@@ -342,8 +342,8 @@ fn script_survives_scheduler_restart() {
     let stops =
         world.take_actions().iter().filter(|action| matches!(action, ClusterAction::Stop { .. })).count();
     assert_eq!((stops, world.launched.len()), (0, 0), "all three run on");
-    assert_eq!(world.cluster.job(inside).unwrap().cores_and_nodes(), (2, 1));
-    assert_eq!(world.cluster.job(script).unwrap().cores_and_nodes(), (1, 1));
+    assert_eq!(world.cluster.jobs().get(inside).unwrap().cores_and_nodes(), (2, 1));
+    assert_eq!(world.cluster.jobs().get(script).unwrap().cores_and_nodes(), (1, 1));
     // A scheduler that died between the script's end and the end of its allocation frees the cores.
     before.end_attempt(inside, 0, Outcome::Exited(0));
     before.end_attempt(inside, 1, Outcome::Exited(0));
@@ -365,7 +365,8 @@ fn snapshot_preserves_allocations() {
     allocate(&mut world, 2, 1, 2, None);
     submit_script(&mut world, 3, 1, 1, Some(5));
     let bytes = world.cluster.snapshot().to_vec();
-    let again = Cluster::from_snapshot(world.cluster.config, &bytes, &mut |_, job| Some(spec(job))).unwrap();
+    let again =
+        Cluster::from_snapshot(world.cluster.tables.config, &bytes, &mut |_, job| Some(spec(job))).unwrap();
     assert_eq!(again.projection(), world.cluster.projection());
 }
 
@@ -381,7 +382,7 @@ fn job_in_another_users_allocation_is_refused() {
 }
 
 fn allocation_state(world: &TestCluster, id: JobId) -> &'static str {
-    match world.cluster.durable.allocations.get(&id) {
+    match world.cluster.tables.durable.allocations.get(&id) {
         None => "ended",
         Some(allocation) if allocation.is_freed => "ending",
         Some(allocation) if allocation.started_at.is_none() => "waiting",

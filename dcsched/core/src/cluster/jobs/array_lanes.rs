@@ -2,13 +2,17 @@
 //! runs one task at a time and the jobs that this task submits. docs/design/cluster-states.md has the rules.
 
 use super::step::script_subtask;
+use crate::cluster::Admission;
+use crate::cluster::Allocations;
+use crate::cluster::Jobs;
+use crate::cluster::Tables;
 use crate::cluster::admission::multi_queue::edit_policy_request;
-use crate::cluster::{Cluster, ClusterAction, JobId, NodeId};
+use crate::cluster::{ClusterAction, JobId, NodeId};
 use dc_job::job::Job;
 use dc_model::cluster::{Change, ClusterRecord, PolicyChange, ResourceRequest, SchedulingInfo};
+use dc_model::layouts;
 use dc_model::stored::StoredFormat;
 use dc_model::syntax::hostlist;
-use dc_model::{Tick, layouts};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -57,29 +61,39 @@ pub(crate) fn set_array_lanes(request: &mut ResourceRequest, lanes: u32) {
     }
 }
 
-impl Cluster {
-    fn decoded_job(&self, id: JobId) -> Option<&Job> {
-        self.jobs.get(&id)?.job.as_deref()
+impl<'a> Jobs<'a> {
+    pub(crate) fn decoded_job(self, id: JobId) -> Option<&'a Job> {
+        self.jobs.live.get(&id)?.job.as_deref()
     }
 
+    pub(crate) fn array_task_of(self, id: JobId) -> Option<u32> {
+        self.durable.jobs.get(&id)?.resource_request.array_task
+    }
+}
+
+impl<'a> Allocations<'a> {
     /// How many runs of its script an allocation holds nodes for: 1, or an array's number of lanes.
-    pub(crate) fn array_lane_count(&self, id: JobId) -> u32 {
-        let options = self.decoded_job(id).map(|job| &job.spec().options);
+    pub(crate) fn array_lane_count(self, id: JobId) -> u32 {
+        let options = self.tables.jobs().decoded_job(id).map(|job| &job.spec().options);
         let ranks = options.filter(|it| it.array.is_some()).map_or(1, |it| it.ranks);
-        self.durable.jobs.get(&id).map_or(1, |entry| entry.resource_request.policy().array_lanes_or(ranks))
+        self.tables
+            .durable
+            .jobs
+            .get(&id)
+            .map_or(1, |entry| entry.resource_request.policy().array_lanes_or(ranks))
     }
 
-    fn lane_positions(&self, id: JobId) -> Option<&ArrayLanePositions> {
-        let positions = &self.durable.allocations.get(&id)?.positions;
-        (!positions.is_empty() && self.is_array(id)).then_some(positions)
+    fn lane_positions(self, id: JobId) -> Option<&'a ArrayLanePositions> {
+        let positions = &self.tables.durable.allocations.get(&id)?.positions;
+        (!positions.is_empty() && self.tables.jobs().is_array(id)).then_some(positions)
     }
 
-    pub(crate) fn has_array_lanes(&self, id: JobId) -> bool {
+    pub(crate) fn has_array_lanes(self, id: JobId) -> bool {
         self.lane_positions(id).is_some()
     }
 
     /// Whether two nodes of an allocation are in the same lane. Only an array has more than one.
-    pub(crate) fn are_in_same_lane(&self, id: JobId, a: NodeId, b: NodeId) -> bool {
+    pub(crate) fn are_in_same_lane(self, id: JobId, a: NodeId, b: NodeId) -> bool {
         self.lane_positions(id).is_none_or(|positions| {
             let lanes = self.array_lane_count(id);
             positions
@@ -92,12 +106,12 @@ impl Cluster {
     /// Whether a node of an allocation belongs to the array task with this index. True for all nodes if `task` is
     /// `None`.
     #[must_use]
-    pub fn task_has_node(&self, id: JobId, task: Option<u32>, node: NodeId) -> bool {
+    pub fn task_has_node(self, id: JobId, task: Option<u32>, node: NodeId) -> bool {
         if let Some(own) = self.task_allocation(id, task) {
             return own.holdings.iter().any(|it| it.node == node);
         }
         let first = task.and_then(|_| {
-            let job = self.decoded_job(id)?;
+            let job = self.tables.jobs().decoded_job(id)?;
             Some(job.durable().subtasks.get(script_subtask(job, task)?.index())?.node)
         });
         // A task that has never been launched has node 0.
@@ -106,116 +120,135 @@ impl Cluster {
 
     /// Whether a job in an allocation may run on one of its nodes: an array on the first node of each lane, a task's job
     /// in that task's lane.
-    pub(crate) fn is_allowed_by_lanes(&self, id: JobId, node: NodeId) -> bool {
-        match self.allocation_of(id) {
-            Some(array) if array != id => self.task_has_node(array, self.array_task_of(id), node),
+    pub(crate) fn is_allowed_by_lanes(self, id: JobId, node: NodeId) -> bool {
+        match self.tables.jobs().allocation_of(id) {
+            Some(array) if array != id => {
+                self.task_has_node(array, self.tables.jobs().array_task_of(id), node)
+            }
             _ => self
                 .lane_positions(id)
                 .is_none_or(|it| it.position_of(node).is_some_and(|at| at < self.array_lane_count(id))),
         }
     }
 
-    pub(crate) fn array_task_of(&self, id: JobId) -> Option<u32> {
-        self.durable.jobs.get(&id)?.resource_request.array_task
-    }
-
     /// The jobs that a task has submitted and that have not ended, without its srun steps.
-    pub(crate) fn jobs_of_task(&self, array: JobId, index: u32) -> impl Iterator<Item = JobId> + '_ {
-        let inside = self.allocations.get(&array).into_iter().flat_map(|live| &live.jobs);
+    pub(crate) fn jobs_of_task(self, array: JobId, index: u32) -> impl Iterator<Item = JobId> + 'a {
+        let inside = self.tables.allocations.live.get(&array).into_iter().flat_map(|live| &live.jobs);
         let inside =
             inside.chain(self.task_allocation(array, Some(index)).into_iter().flat_map(|task| &task.jobs));
-        inside.copied().filter(move |id| self.array_task_of(*id) == Some(index))
-    }
-
-    /// Refuses a job submitted by an array task that is not running, because nothing would end that job.
-    pub(crate) fn check_parent_task(&self, request: &ResourceRequest) -> Result<(), String> {
-        match request.allocation.zip(request.array_task) {
-            Some((array, index)) if self.placement_of(array, Some(index)).is_none() => {
-                Err(format!("task {array}_{index} does not run: submit the job from a running task"))
-            }
-            None if request.allocation.is_some_and(|array| self.has_task_allocations(array)) => {
-                Err("only a running task of an array can submit a job into it".to_owned())
-            }
-            _ => Ok(()),
-        }
+        inside.copied().filter(move |id| self.tables.jobs().array_task_of(*id) == Some(index))
     }
 
     /// How many lanes an array could use, given the nodes in service and its pending tasks: from 1 to its limit. `None`
     /// if the job is no array of several lanes, or node sizes are unknown since a restart.
-    fn possible_lane_count(&self, id: JobId, scan_budget: &mut u32) -> Option<u32> {
-        let (request, job) = (&self.durable.jobs.get(&id)?.resource_request, self.decoded_job(id)?);
-        let (holds, asked) =
-            (request.own_allocation.as_ref().filter(|_| self.unreported_nodes.is_empty())?, request.policy());
+    fn possible_lane_count(self, id: JobId, scan_budget: &mut u32) -> Option<u32> {
+        let (request, job) =
+            (&self.tables.durable.jobs.get(&id)?.resource_request, self.tables.jobs().decoded_job(id)?);
+        let (holds, asked) = (
+            request.own_allocation.as_ref().filter(|_| self.tables.nodes.unreported.is_empty())?,
+            request.policy(),
+        );
         let each = holds.nodes.nodes_min.checked_div(asked.array_lanes)?.max(1) as usize;
         let most = job.waiting_count().min(job.spec().options.ranks as usize);
         let suits = |node: NodeId| {
-            self.nodes.get(&node).map(|live| &live.cores).is_some_and(|cores| {
+            self.tables.nodes.live.get(&node).map(|live| &live.cores).is_some_and(|cores| {
                 cores.core_count() >= holds.cores
                     && cores.memory_bytes() >= request.scheduling.mem_bytes
                     && (holds.resources.is_empty()
                         || holds.resources.times_fitting_in(&cores.device_pool.all) > 0)
-            }) && self.is_node_in_service(node)
-                && !self.is_in_maintenance(node, self.queue_index.now)
-                && !self.has_node_refused(node, id)
-                && holds.nodes.allows_node(self.node_name(node))
+            }) && self.tables.nodes().is_node_in_service(node)
+                && !self.tables.nodes().is_in_maintenance(node, self.tables.queue_index.now)
+                && !self.tables.nodes().has_node_refused(node, id)
+                && holds.nodes.allows_node(self.tables.nodes().node_name(node))
         };
         let mut nodes = 0;
-        for subqueue in self.queue_index.subqueues_of(id) {
-            let may_grow = holds.nodes.only.is_empty() && self.queue_index.policy.allows_new_nodes(asked);
-            if may_grow && !self.on_demand_node_sizes(subqueue.queue).is_empty() {
+        for subqueue in self.tables.queue_index.subqueues_of(id) {
+            let may_grow =
+                holds.nodes.only.is_empty() && self.tables.queue_index.policy.allows_new_nodes(asked);
+            if may_grow && !self.tables.rules().on_demand_node_sizes(subqueue.queue).is_empty() {
                 nodes = most * each;
             }
             for choice in 0..asked.constraint.alternative_count() {
                 let all = self
+                    .tables
+                    .queues()
                     .nodes_in_queue(subqueue.queue)
                     .inspect(|_| *scan_budget = scan_budget.saturating_sub(1));
-                let allowed = all
-                    .filter(|node| self.queue_index.policy.allows_node(asked, choice, self.node_name(*node)));
+                let allowed = all.filter(|node| {
+                    self.tables.queue_index.policy.allows_node(
+                        asked,
+                        choice,
+                        self.tables.nodes().node_name(*node),
+                    )
+                });
                 nodes = nodes.max(allowed.filter(|node| suits(*node)).take(most * each).count());
             }
         }
         Some((nodes / each).max(1) as u32)
     }
 
-    /// Makes an array that waits for all its nodes request as many lanes as are possible.
-    pub(crate) fn adjust_array_lanes(
-        &mut self,
-        now: Tick,
-        id: JobId,
-        scan_budget: &mut u32,
-        out: &mut Vec<ClusterAction>,
-    ) {
-        let before =
-            self.durable.jobs.get(&id).map_or(0, |entry| entry.resource_request.policy().array_lanes);
-        let waits = |held: &crate::cluster::state::durable::AllocationEntry| {
-            held.started_at.is_none() && held.cpus_by_node.is_empty()
+    /// Whether a job is an array with lanes that waits for all its nodes.
+    pub(crate) fn waits_for_all_lanes(self, id: JobId) -> bool {
+        let (Some(entry), Some(held)) =
+            (self.tables.durable.jobs.get(&id), self.tables.durable.allocations.get(&id))
+        else {
+            return false;
         };
-        if before == 0 || !self.durable.allocations.get(&id).is_some_and(waits) {
-            return;
-        }
-        self.ensure_job_decoded(now, id, out);
-        let Some(lanes) = self.possible_lane_count(id, scan_budget).filter(|lanes| *lanes != before) else {
-            return;
-        };
-        let scheduling = &self.durable.jobs[&id].resource_request.scheduling;
-        let cores = (scheduling.cores / before).saturating_mul(lanes);
-        let change = Change {
-            ticket: Some(SchedulingInfo { cores, cores_min: cores, ..scheduling.clone() }),
-            policy: Some(Box::new(PolicyChange { array_lanes: Some(lanes), ..PolicyChange::default() })),
-            ..Change::default()
-        };
-        self.commit_record(ClusterRecord::Changed { job: id, change: Box::new(change) }, out);
-        // The job's backfill reservation is for the old number of nodes.
-        self.queue_index.previous_backfill.retain(|it| it.job != id);
-        self.pending_jobs.mark_changed(id);
+        entry.resource_request.policy().array_lanes > 0
+            && held.started_at.is_none()
+            && held.cpus_by_node.is_empty()
     }
 
     /// Whether an array runs in fewer lanes than it would get if it waited for nodes again.
-    pub(crate) fn could_add_lanes(&self, id: JobId) -> bool {
+    pub(crate) fn could_add_lanes(self, id: JobId) -> bool {
         let lanes = self.array_lane_count(id);
-        self.decoded_job(id).is_some_and(|job| lanes < job.spec().options.ranks)
+        self.tables.jobs().decoded_job(id).is_some_and(|job| lanes < job.spec().options.ranks)
             && self.possible_lane_count(id, &mut 0).is_some_and(|possible| possible > lanes)
     }
+}
+
+impl Admission<'_> {
+    /// Refuses a job submitted by an array task that is not running, because nothing would end that job.
+    pub(crate) fn check_parent_task(self, request: &ResourceRequest) -> Result<(), String> {
+        match request.allocation.zip(request.array_task) {
+            Some((array, index)) if self.tables.jobs().placement_of(array, Some(index)).is_none() => {
+                Err(format!("task {array}_{index} does not run: submit the job from a running task"))
+            }
+            None if request
+                .allocation
+                .is_some_and(|array| self.tables.jobs().has_task_allocations(array)) =>
+            {
+                Err("only a running task of an array can submit a job into it".to_owned())
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+/// Makes a decoded array that waits for all its nodes request as many lanes as are possible.
+pub(crate) fn adjust_array_lanes(
+    tables: &mut Tables,
+    id: JobId,
+    scan_budget: &mut u32,
+    out: &mut Vec<ClusterAction>,
+) {
+    let request = &tables.durable.jobs[&id].resource_request;
+    let before = request.policy().array_lanes;
+    let Some(lanes) =
+        tables.allocations().possible_lane_count(id, scan_budget).filter(|lanes| *lanes != before)
+    else {
+        return;
+    };
+    let cores = (request.scheduling.cores / before).saturating_mul(lanes);
+    let change = Change {
+        ticket: Some(SchedulingInfo { cores, cores_min: cores, ..request.scheduling.clone() }),
+        policy: Some(Box::new(PolicyChange { array_lanes: Some(lanes), ..PolicyChange::default() })),
+        ..Change::default()
+    };
+    tables.commit_record(ClusterRecord::Changed { job: id, change: Box::new(change) }, out);
+    // The job's backfill reservation is for the old number of nodes.
+    tables.pass.previous_backfill.retain(|reservation| reservation.job != id);
+    tables.jobs.pending.mark_changed(id);
 }
 
 #[cfg(test)]

@@ -41,7 +41,8 @@ fn lose_node(world: &mut TestCluster, lost: NodeId) {
     world.launched.retain(|_, (node, ..)| *node != lost);
     world.step(ClusterEvent::NodeDisconnected { node: lost });
     world.wait(61 * SECOND);
-    let others: Vec<_> = world.cluster.nodes.keys().copied().filter(|node| *node != lost).collect();
+    let others: Vec<_> =
+        world.cluster.tables.nodes.live.keys().copied().filter(|node| *node != lost).collect();
     others.into_iter().for_each(|node| world.step(ClusterEvent::Heartbeat { node, number: 1 }));
     world.wait(2 * SECOND);
     assert_eq!(world.node_state(lost), "lost");
@@ -55,15 +56,17 @@ fn drain(world: &mut TestCluster, node: NodeId, drain: bool) {
 /// Restarts the scheduler. The nodes that were up report what they run.
 fn restart(before: &TestCluster) -> TestCluster {
     let bytes = before.cluster.snapshot().to_vec();
-    let read = Cluster::from_snapshot(before.cluster.config, &bytes, &mut |_, job| Some(spec(job)));
+    let read = Cluster::from_snapshot(before.cluster.tables.config, &bytes, &mut |_, job| Some(spec(job)));
     assert_eq!(read.unwrap().projection(), before.cluster.projection(), "a snapshot has all of it");
     let mut world = TestCluster::from_journal(before.records.clone(), before.now + SECOND);
     world.launched = before.launched.clone();
-    for node in world.cluster.unreported_nodes().clone() {
+    for node in world.cluster.nodes().unreported_nodes().clone() {
         world.register(NODE_NAMES[node as usize - 1], 1, 1);
         for ((id, subtask), (_, attempt, _, rank)) in before.launched.iter().filter(|it| it.1.0 == node) {
-            let (job, held) =
-                (before.cluster.job(*id).unwrap().uuid(), listed_attempt(subtask.0, attempt.0, &[0], rank.0));
+            let (job, held) = (
+                before.cluster.jobs().get(*id).unwrap().uuid(),
+                listed_attempt(subtask.0, attempt.0, &[0], rank.0),
+            );
             world.step(ClusterEvent::AttemptsListed { node, job, starter: 1, held: vec![held] });
         }
         world.step(ClusterEvent::ListingComplete { node });
@@ -79,8 +82,15 @@ fn is_killed(world: &TestCluster, key: u8) -> bool {
 
 /// The nodes of each running task.
 fn nodes_by_task(world: &TestCluster, array: JobId) -> Vec<Vec<NodeId>> {
-    let lane =
-        |first| world.cluster.nodes_of_script(array, None, first).into_iter().map(|it| it.node).collect();
+    let lane = |first| {
+        world
+            .cluster
+            .allocations()
+            .nodes_of_script(array, None, first)
+            .into_iter()
+            .map(|it| it.node)
+            .collect()
+    };
     world.nodes_of(array).into_iter().map(lane).collect()
 }
 
@@ -99,14 +109,14 @@ fn job_of_array_task_runs_in_its_lane_and_ends_with_the_task() {
             ..request_in_task(array, 0)
         };
         assert_eq!(world.submit_with(5, &[1; 3], wide), 0, "its task has two nodes");
-        assert_eq!(world.cluster.steps_of(array, Some(1)), [second]);
+        assert_eq!(world.cluster.allocations().steps_of(array, Some(1)), [second]);
         if restarts {
             world = restart(&world);
         }
         assert!(!is_killed(&world, 2));
         world.end_attempt(array, 0, Outcome::Exited(0));
         assert_eq!((is_killed(&world, 2), is_killed(&world, 3)), (true, false));
-        assert_eq!(world.cluster.job(waiting).unwrap().status(), Some(137));
+        assert_eq!(world.cluster.jobs().get(waiting).unwrap().status(), Some(137));
         assert_eq!(world.submit_with(6, &[1], request_in_task(array, 0)), 0, "its task has ended");
     }
 }
@@ -150,7 +160,7 @@ fn array_continues_in_fewer_lanes_after_node_loss() {
         let task = world.launched.keys().next().unwrap().1.0;
         world.end_attempt(array, task, Outcome::Exited(0));
     }
-    assert_eq!(world.cluster.job(array).unwrap().status(), Some(0));
+    assert_eq!(world.cluster.jobs().get(array).unwrap().status(), Some(0));
 }
 
 #[test]

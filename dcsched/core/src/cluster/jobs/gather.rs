@@ -3,10 +3,14 @@
 //! other job. `early_gather.rs` is about those that start before the merge. docs/design/cluster-states.md has the rules.
 
 use super::allocation::STOPPED_BY_SIGTERM;
+use crate::cluster::Admission;
+use crate::cluster::Allocations;
+use crate::cluster::Nodes;
+use crate::cluster::Tables;
 use crate::cluster::priority::policy::SECOND_NS;
-use crate::cluster::{Cluster, ClusterAction, JobId, JobSubmission, NodeId};
+use crate::cluster::request::Request;
+use crate::cluster::{JobId, JobSubmission, NodeId};
 use dc_job::node_pool::NodeCorePool;
-use dc_model::Tick;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The base time limit of a gather job, in ns. A second is added for every [`GATHER_BYTES_PER_S_MIN`] bytes of results.
@@ -23,53 +27,77 @@ pub(crate) struct GatherJob {
     is_early: bool,
 }
 
-impl Cluster {
+impl Nodes<'_> {
+    /// Whether another job, or another allocation than this job's, has the node exclusively.
+    pub(super) fn is_exclusive_to_other(self, id: JobId, node: NodeId) -> bool {
+        let is_alone = |other: &JobId| match self.tables.durable.allocations.get(other) {
+            Some(allocation) => allocation.request.nodes.exclusive,
+            None => {
+                self.tables.jobs().is_exclusive(*other)
+                    && !self.tables.allocations().is_inside_allocation(*other)
+            }
+        };
+        let is_other =
+            |other: &&JobId| **other != id && Some(**other) != self.tables.jobs().allocation_of(id);
+        self.tables.nodes.live.get(&node).is_some_and(|node| node.jobs.iter().filter(is_other).any(is_alone))
+    }
+}
+
+impl Allocations<'_> {
     /// Whether job `id` has a merge ahead, so that a job submitted into it is a gather.
-    pub(crate) fn takes_gather(&self, id: JobId) -> bool {
-        let Some(view) = self.job(id).filter(|_| !self.durable.allocations.contains_key(&id)) else {
+    pub(crate) fn takes_gather(self, id: JobId) -> bool {
+        let Some(view) =
+            self.tables.jobs().get(id).filter(|_| !self.tables.durable.allocations.contains_key(&id))
+        else {
             return false;
         };
         view.waits_for_merge()
-            || !self.is_being_stopped(id) && view.job().is_some_and(|job| job.spec().has_merge())
+            || !self.tables.jobs().is_being_stopped(id)
+                && view.job().is_some_and(|job| job.spec().has_merge())
     }
 
     /// Whether job `id` is the gather of a job that has not ended.
     #[must_use]
-    pub fn is_gather(&self, id: JobId) -> bool {
-        self.allocation_of(id).and_then(|of| self.gathers.get(&of)).is_some_and(|gather| gather.id == id)
-    }
-
-    pub(crate) fn add_gather(&mut self, of: JobId, id: JobId, pools: BTreeMap<NodeId, NodeCorePool>) {
-        let is_early = self.job(of).is_some_and(|job| !job.waits_for_merge());
-        if is_early {
-            self.early_gathers.add(id);
-        }
-        self.gathers.insert(of, GatherJob { id, pools, is_early });
+    pub fn is_gather(self, id: JobId) -> bool {
+        self.tables
+            .jobs()
+            .allocation_of(id)
+            .and_then(|of| self.tables.allocations.gathers.get(&of))
+            .is_some_and(|gather| gather.id == id)
     }
 
     /// How long a gather may take for the results that job `of` has so far, in ns.
-    pub(super) fn gather_time_limit_ns(&self, of: JobId) -> u64 {
-        let subtasks =
-            self.job(of).and_then(|view| view.job()).into_iter().flat_map(|job| &job.durable().subtasks);
+    pub(super) fn gather_time_limit_ns(self, of: JobId) -> u64 {
+        let subtasks = self
+            .tables
+            .jobs()
+            .get(of)
+            .and_then(|view| view.job())
+            .into_iter()
+            .flat_map(|job| &job.durable().subtasks);
         let bytes =
             subtasks.filter_map(|it| it.result.as_ref()).fold(0, |sum: u64, it| sum.saturating_add(it.len));
         GATHER_BASE_TIME_NS.saturating_add((bytes / GATHER_BYTES_PER_S_MIN).saturating_mul(SECOND_NS))
     }
+}
 
+impl Admission<'_> {
     /// Admits the gather job that collects the results of job `of`, and sets its time limit. Returns its core pools by
     /// node, or why it cannot start at once.
     pub(crate) fn admit_gather(
-        &self,
+        self,
         of: JobId,
         job: &mut JobSubmission,
     ) -> Result<BTreeMap<NodeId, NodeCorePool>, String> {
-        let merging = self.job(of).filter(|view| view.uid() == job.uid).and_then(|view| view.job());
+        let merging =
+            self.tables.jobs().get(of).filter(|view| view.uid() == job.uid).and_then(|view| view.job());
         let merging = merging.ok_or_else(|| format!("job {of} is another user's"))?;
-        if !self.config.allows_mpi_gather {
+        if !self.tables.config.allows_mpi_gather {
             return Err(SWITCHED_OFF.to_owned());
         }
-        let has_ended = |id| self.job(id).is_none_or(|job| job.ended_at().is_some());
-        if self.gathers.get(&of).is_some_and(|last| !last.is_early || !has_ended(last.id)) {
+        let has_ended = |id| self.tables.jobs().get(id).is_none_or(|job| job.ended_at().is_some());
+        if self.tables.allocations.gathers.get(&of).is_some_and(|last| !last.is_early || !has_ended(last.id))
+        {
             return Err(format!("job {of} has had a gather already"));
         }
         let (spec, request) = (job.decoded.spec(), &job.resource_request);
@@ -83,23 +111,29 @@ impl Cluster {
         if !is_gather {
             return Err(format!("job {of} is no allocation: only the gather of its results runs in it"));
         }
-        let is_early = self.job(of).is_some_and(|job| !job.waits_for_merge());
+        let is_early = self.tables.jobs().get(of).is_some_and(|job| !job.waits_for_merge());
         let with_results: BTreeSet<NodeId> =
             merging.durable().subtasks.iter().filter(|it| it.result.is_some()).map(|it| it.node).collect();
         let mut pools = BTreeMap::new();
         for name in &request.nodes.only {
             let refused = |why: &str| format!("node {} {why}", name.escape_debug());
-            let node = self.node_by_name(name).filter(|node| self.is_node_ready(*node));
+            let node = self
+                .tables
+                .nodes()
+                .node_by_name(name)
+                .filter(|node| self.tables.nodes().is_node_ready(*node));
             let node = node.ok_or_else(|| refused("does not answer"))?;
-            if self.is_exclusive_to_other(of, node) {
+            if self.tables.nodes().is_exclusive_to_other(of, node) {
                 return Err(refused("runs an exclusive job"));
             }
-            if is_early && !self.has_cores_on(of, node) {
+            if is_early && !self.tables.jobs().has_cores_on(of, node) {
                 return Err(refused("runs no rank of the job"));
             }
             let pool = self
+                .tables
+                .allocations()
                 .core_pool_for_job(of, node)
-                .filter(|_| self.is_node_in_job_queue(of, node))
+                .filter(|_| self.tables.rules().is_node_in_job_queue(of, node))
                 .and_then(NodeCorePool::shared_single_core_pool);
             pools.insert(node, pool.ok_or_else(|| refused("is not open to the job"))?);
         }
@@ -111,46 +145,56 @@ impl Cluster {
         }
         if !is_early {
             let (most_ns, limit_ns) =
-                (self.gather_time_limit_ns(of), &mut job.resource_request.time_limit_ns);
+                (self.tables.allocations().gather_time_limit_ns(of), &mut job.resource_request.time_limit_ns);
             *limit_ns = Some(limit_ns.map_or(most_ns, |ns| ns.min(most_ns)));
         }
         Ok(pools)
     }
+}
 
-    /// Whether another job, or another allocation than this job's, has the node exclusively.
-    pub(super) fn is_exclusive_to_other(&self, id: JobId, node: NodeId) -> bool {
-        let is_alone = |other: &JobId| match self.durable.allocations.get(other) {
-            Some(allocation) => allocation.request.nodes.exclusive,
-            None => self.is_exclusive(*other) && !self.is_inside_allocation(*other),
-        };
-        let is_other = |other: &&JobId| **other != id && Some(**other) != self.allocation_of(id);
-        self.nodes.get(&node).is_some_and(|node| node.jobs.iter().filter(is_other).any(is_alone))
+pub(crate) fn add_gather(tables: &mut Tables, of: JobId, id: JobId, pools: BTreeMap<NodeId, NodeCorePool>) {
+    let is_early = tables.jobs().get(of).is_some_and(|job| !job.waits_for_merge());
+    if is_early {
+        tables.allocations.early_gathers.add(id);
     }
+    tables.allocations.gathers.insert(of, GatherJob { id, pools, is_early });
+}
 
-    /// Stops the gather of a job that has ended, or forgets that job if it was an early gather.
-    pub(crate) fn end_gather(&mut self, now: Tick, of: JobId, out: &mut Vec<ClusterAction>) {
-        self.early_gathers.remove(of);
-        let gather = self.gathers.remove(&of).map(|gather| gather.id);
-        if let Some(id) = gather.filter(|id| self.job(*id).is_some_and(|job| job.ended_at().is_none())) {
-            self.stop_job(now, id, STOPPED_BY_SIGTERM, format!("job {of} has ended"), out);
-        }
-    }
-
-    /// Stops all gather jobs after a scheduler restart, which leaves them without cores. Their dcruns then fetch the
-    /// results directly.
-    pub(crate) fn stop_gathers(&mut self, now: Tick, out: &mut Vec<ClusterAction>) {
-        let gathers = self.durable.jobs.iter().filter(|(_, entry)| {
-            entry.end.is_none()
-                && entry.resource_request.step.is_none()
-                && entry
-                    .resource_request
-                    .allocation
-                    .is_some_and(|of| !self.durable.allocations.contains_key(&of))
+/// Stops the gather of a job that has ended, or forgets that job if it was an early gather.
+pub(crate) fn end_gather(tables: &mut Tables, of: JobId) -> Vec<Request> {
+    let mut requests = Vec::new();
+    tables.allocations.early_gathers.remove(of);
+    let gather = tables.allocations.gathers.remove(&of).map(|gather| gather.id);
+    if let Some(id) = gather.filter(|id| tables.jobs().get(*id).is_some_and(|job| job.ended_at().is_none())) {
+        requests.push(Request::StopJob {
+            job: id,
+            reason: STOPPED_BY_SIGTERM,
+            why: format!("job {of} has ended"),
         });
-        for id in gathers.map(|(id, _)| *id).collect::<Vec<_>>() {
-            self.stop_job(now, id, STOPPED_BY_SIGTERM, "the scheduler was restarted".to_owned(), out);
-        }
     }
+    requests
+}
+
+/// Stops all gather jobs after a scheduler restart, which leaves them without cores. Their dcruns then fetch the
+/// results directly.
+pub(crate) fn stop_gathers(tables: &mut Tables) -> Vec<Request> {
+    let mut requests = Vec::new();
+    let gathers = tables.durable.jobs.iter().filter(|(_, entry)| {
+        entry.end.is_none()
+            && entry.resource_request.step.is_none()
+            && entry
+                .resource_request
+                .allocation
+                .is_some_and(|of| !tables.durable.allocations.contains_key(&of))
+    });
+    for id in gathers.map(|(id, _)| *id).collect::<Vec<_>>() {
+        requests.push(Request::StopJob {
+            job: id,
+            reason: STOPPED_BY_SIGTERM,
+            why: "the scheduler was restarted".to_owned(),
+        });
+    }
+    requests
 }
 
 #[cfg(test)]

@@ -1,6 +1,7 @@
 //! Tests that a gather starts at once on a full cluster, and gives its user nothing else.
 
 use super::*;
+use crate::cluster::ClusterAction;
 use crate::cluster::tests::{SECOND, TestCluster, spec};
 use crate::cluster::{ClusterEvent, DecodedSubmission, QueuePolicy, SchedulingPolicy, SiteCalendar};
 use dc_job::job::{JobPhase, JobSpec};
@@ -32,13 +33,13 @@ fn submit(
         ClusterAction::Refused { request, text, .. } if *request == u64::from(key) => Some(text.clone()),
         _ => None,
     });
-    refusal.map_or_else(|| Ok(world.cluster.job_by_uuid(uuid).unwrap()), Err)
+    refusal.map_or_else(|| Ok(world.cluster.jobs().job_by_uuid(uuid).unwrap()), Err)
 }
 
 /// Sets up nodes a and b of one core, and a job with a merge that computes on both.
 fn cluster_with_computing_job() -> (TestCluster, JobId) {
     let mut world = TestCluster::new();
-    world.cluster.config.lease_ns = 3600 * SECOND;
+    world.cluster.tables.config.lease_ns = 3600 * SECOND;
     ["a", "b"].iter().for_each(|name| _ = world.add_node(name, 1));
     let mut merged = spec(&[1, 1]);
     merged.options.merges.push(MergeTarget::concat("/all"));
@@ -120,7 +121,7 @@ fn wait_seconds(world: &mut TestCluster, seconds: u64) {
 }
 
 fn is_stopped(world: &TestCluster, id: JobId) -> bool {
-    !matches!(world.cluster.job(id).unwrap().phase(), JobPhase::Running)
+    !matches!(world.cluster.jobs().get(id).unwrap().phase(), JobPhase::Running)
 }
 
 #[test]
@@ -159,7 +160,7 @@ fn gather_preempts_nothing() {
 fn gather_time_limit_follows_from_result_size() {
     let (mut world, job) = cluster_with_merging_job(NodeRequest::default());
     let id = submit_gather(&mut world, 4, job, &["a", "b"]).unwrap();
-    assert_eq!(world.cluster.job(id).unwrap().time_limit_ns(), Some(70 * SECOND));
+    assert_eq!(world.cluster.jobs().get(id).unwrap().time_limit_ns(), Some(70 * SECOND));
 }
 
 #[test]
@@ -184,7 +185,7 @@ fn invalid_gather_requests_are_refused() {
 #[test]
 fn site_can_refuse_all_gathers() {
     let (mut world, job) = cluster_with_merging_job(NodeRequest::default());
-    world.cluster.config.allows_mpi_gather = false;
+    world.cluster.tables.config.allows_mpi_gather = false;
     assert!(submit_gather(&mut world, 4, job, &["a", "b"]).unwrap_err().contains("gather in dc.toml"));
 }
 
@@ -252,7 +253,7 @@ fn early_gather_leaves_with_its_preempted_job() {
 fn early_gather_does_not_wait_for_lost_nodes() {
     let (mut world, job) = cluster_with_computing_job();
     let id = submit_gather(&mut world, 2, job, &["a", "b"]).unwrap();
-    world.wait(2 * world.cluster.config.lease_ns);
+    world.wait(2 * world.cluster.tables.config.lease_ns);
     wait_seconds(&mut world, 1);
     assert!(is_stopped(&world, id));
 }

@@ -1,8 +1,10 @@
 //! Jobs that end early and can be resumed (`dcrun --resume JOB`): the scheduler keeps their whole records, and nodes
 //! their checkpoints and results, until they are forgotten. docs/design/cluster-states.md has the rules.
 
+use crate::cluster::Jobs;
+use crate::cluster::Tables;
 use crate::cluster::state::durable::JobEntry;
-use crate::cluster::{Cluster, ClusterAction, JobId, NodeId};
+use crate::cluster::{ClusterAction, JobId, NodeId};
 use dc_job::job::{ArchivedJobState, SubtaskPhase};
 use dc_model::cluster::ClusterRecord;
 use dc_model::exit;
@@ -42,69 +44,69 @@ impl JobEntry {
     }
 }
 
-impl Cluster {
-    /// Journals that nodes keep a job's checkpoints and results for a resume. For a job that is about to end early and
-    /// may have such files.
-    pub(crate) fn keep_files_for_resume(&mut self, id: JobId, out: &mut Vec<ClusterAction>) {
-        let (Some(job_entry), Some(live)) = (self.durable.jobs.get(&id), self.jobs.get(&id)) else { return };
-        let mut entries = live.job.iter().flat_map(|job| &job.durable().subtasks);
-        // A node may have been lost before it reported the checkpoints of which it left copies.
-        let is_lost = |node| self.node(node).is_some_and(|view| !view.is_connected());
-        let may_have_copies =
-            job_entry.resource_request.continues_in_rerun && entries.clone().any(|it| is_lost(it.node));
-        // A resume skips a script's finished steps, so they count as its checkpoints.
-        let has_done_steps = job_entry.incidents().steps.has_done_steps();
-        let has_files = live.has_checkpoints
-            || has_done_steps
-            || may_have_copies
-            || !job_entry.resource_request.resume_state.is_empty()
-            || entries.any(|entry| entry.result.is_some() || entry.checkpoints.is_some());
-        let is_resumable_script = job_entry.resource_request.own_allocation.is_some()
-            && live.job.as_ref().map(|job| &job.spec().options).is_some_and(|options| {
-                (options.failure.has_restart_files || has_done_steps) && options.array.is_none()
-            });
-        if has_files && (job_entry.is_resumable_kind() || is_resumable_script) {
-            self.commit_record(ClusterRecord::FilesKept { job: id }, out);
-        }
-    }
-
+impl Jobs<'_> {
     /// Whether an ended step has left checkpoints or results, and its script may still come back for them.
-    pub(crate) fn awaits_its_scripts_rerun(&self, id: JobId) -> bool {
+    pub(crate) fn awaits_its_scripts_rerun(self, id: JobId) -> bool {
         let request = self.durable.jobs.get(&id).map(|entry| &entry.resource_request);
         let script =
             request.filter(|it| it.continues_in_rerun && it.waits.awaits_resume).and_then(|it| it.allocation);
-        script.and_then(|script| self.jobs.get(&script)).is_some_and(|live| live.ended_at.is_none())
-    }
-
-    /// Opens starters for a resumed job on the nodes of its earlier runs. Only a starter can read another user's
-    /// checkpoints for the node that needs them.
-    pub(crate) fn open_starters_on_earlier_nodes(&mut self, id: JobId, out: &mut Vec<ClusterAction>) {
-        let before = self.jobs.get(&id).and_then(|live| live.job.as_ref()?.spec().resume_state.clone());
-        for node in before.iter().flat_map(|before| before.nodes.iter().copied()) {
-            if self.node(node).is_some_and(|view| view.is_connected()) && self.set_has_starter(id, node, true)
-            {
-                out.push(ClusterAction::OpenStarter { node, job: id });
-            }
-        }
+        script.and_then(|script| self.jobs.live.get(&script)).is_some_and(|live| live.ended_at.is_none())
     }
 
     /// The nodes that an ended job has run on, in this run and in those that it was resumed from.
-    pub(crate) fn nodes_with_files(&self, id: JobId) -> Vec<NodeId> {
-        let state = self.jobs.get(&id).and_then(|live| live.archived.as_ref()?.decode().ok());
+    pub(crate) fn nodes_with_files(self, id: JobId) -> Vec<NodeId> {
+        let state = self.jobs.live.get(&id).and_then(|live| live.archived.as_ref()?.decode().ok());
         state.map(|state| state.nodes).unwrap_or_default()
     }
+}
 
-    /// Removes the kept files of a job that is about to be forgotten. A disconnected node removes its files when it
-    /// registers.
-    pub(crate) fn remove_kept_files(&self, id: JobId, out: &mut Vec<ClusterAction>) {
-        if let Some(entry) = self
-            .durable
-            .jobs
-            .get(&id)
-            .filter(|entry| entry.keeps_files() && !entry.resource_request.keep_dirs)
+/// Journals that nodes keep a job's checkpoints and results for a resume. For a job that is about to end early and
+/// may have such files.
+pub(crate) fn keep_files_for_resume(tables: &mut Tables, id: JobId, out: &mut Vec<ClusterAction>) {
+    let (Some(job_entry), Some(live)) = (tables.durable.jobs.get(&id), tables.jobs.live.get(&id)) else {
+        return;
+    };
+    let mut entries = live.job.iter().flat_map(|job| &job.durable().subtasks);
+    // A node may have been lost before it reported the checkpoints of which it left copies.
+    let is_lost = |node| tables.nodes().get(node).is_some_and(|view| !view.is_connected());
+    let may_have_copies =
+        job_entry.resource_request.continues_in_rerun && entries.clone().any(|it| is_lost(it.node));
+    // A resume skips a script's finished steps, so they count as its checkpoints.
+    let has_done_steps = job_entry.incidents().steps.has_done_steps();
+    let has_files = live.has_checkpoints
+        || has_done_steps
+        || may_have_copies
+        || !job_entry.resource_request.resume_state.is_empty()
+        || entries.any(|entry| entry.result.is_some() || entry.checkpoints.is_some());
+    let is_resumable_script = job_entry.resource_request.own_allocation.is_some()
+        && live.job.as_ref().map(|job| &job.spec().options).is_some_and(|options| {
+            (options.failure.has_restart_files || has_done_steps) && options.array.is_none()
+        });
+    if has_files && (job_entry.is_resumable_kind() || is_resumable_script) {
+        tables.commit_record(ClusterRecord::FilesKept { job: id }, out);
+    }
+}
+
+/// Opens starters for a resumed job on the nodes of its earlier runs. Only a starter can read another user's
+/// checkpoints for the node that needs them.
+pub(crate) fn open_starters_on_earlier_nodes(tables: &mut Tables, id: JobId, out: &mut Vec<ClusterAction>) {
+    let before = tables.jobs.live.get(&id).and_then(|live| live.job.as_ref()?.spec().resume_state.clone());
+    for node in before.iter().flat_map(|before| before.nodes.iter().copied()) {
+        if tables.nodes().get(node).is_some_and(|view| view.is_connected())
+            && tables.set_has_starter(id, node, true)
         {
-            let nodes = self.nodes_with_files(id).into_iter();
-            out.extend(nodes.map(|node| ClusterAction::CloseStarter { node, job: entry.uuid, remove: true }));
+            out.push(ClusterAction::OpenStarter { node, job: id });
         }
+    }
+}
+
+/// Removes the kept files of a job that is about to be forgotten. A disconnected node removes its files when it
+/// registers.
+pub(crate) fn remove_kept_files(tables: &Tables, id: JobId, out: &mut Vec<ClusterAction>) {
+    if let Some(entry) =
+        tables.durable.jobs.get(&id).filter(|entry| entry.keeps_files() && !entry.resource_request.keep_dirs)
+    {
+        let nodes = tables.jobs().nodes_with_files(id).into_iter();
+        out.extend(nodes.map(|node| ClusterAction::CloseStarter { node, job: entry.uuid, remove: true }));
     }
 }

@@ -1,6 +1,11 @@
 //! Scripts whose srun steps lose tasks with a node, or by a signal if the script has restart files. Such a run of the
 //! script is stopped, and counts as interrupted whatever its status. docs/design/cluster-states.md has the table.
 
+use crate::cluster::Allocations;
+use crate::cluster::Jobs;
+use crate::cluster::Tables;
+use crate::cluster::preemption::stop_notes;
+use crate::cluster::request::Request;
 use crate::cluster::{Cluster, ClusterAction, JobId, JobView, NodeId};
 use dc_job::job::{JobAction, JobPhase};
 use dc_model::cluster::ClusterRecord;
@@ -27,7 +32,11 @@ struct DeferredScriptEnd {
 }
 
 impl DeferredScriptEnds {
-    pub fn has_job(&self, script: JobId) -> bool {
+    fn remove(&mut self, script: JobId, subtask: SubtaskId) {
+        self.0.remove(&(script, subtask));
+    }
+
+    fn has_job(&self, script: JobId) -> bool {
         !self.0.is_empty()
             && self.0.range((script, SubtaskId(0))..=(script, SubtaskId(u32::MAX))).next().is_some()
     }
@@ -51,115 +60,69 @@ fn restarts_after_task_end(script: &JobView<'_>, subtask: SubtaskId, outcome: Ou
         && restarts < FailurePolicy::default().restarts as usize
 }
 
-impl Cluster {
-    /// Restarts a script with restart files if this end, which dc has not caused, is that of a killed srun task.
-    pub(crate) fn maybe_restart_script(
+impl DeferredScriptEnds {
+    /// Defers the end of a script if its steps may turn out to be lost. Returns the requests that stop them; none if
+    /// the end is not deferred.
+    pub(crate) fn defer_script_end(
         &mut self,
+        tables: &Tables,
         now: Tick,
-        step: JobId,
         node: NodeId,
-        outcome: Outcome,
-        out: &mut Vec<ClusterAction>,
-    ) {
-        let Some(((id, task), ..)) = self.step_request_of(step) else { return };
-        let Some((subtask, attempt)) = self.current_script_run(id, task) else { return };
-        let Some(script) = self.job(id) else { return };
-        let is_ending = self.is_being_stopped(step)
-            || script.is_cancelled(subtask)
-            || self.has_lost_step(id, subtask, attempt)
-            || self.attempt_knows_of_stop(id, subtask, attempt);
-        if !is_ending && restarts_after_task_end(&script, subtask, outcome) {
-            self.commit_record(ClusterRecord::StepKilled { job: id, subtask, attempt, node }, out);
-            self.scripts_to_check.insert(id);
-            self.stop_interrupted_runs(now, id, out);
-        }
-    }
-
-    /// Interrupts the script of a step that has lost tasks on `node`, or cannot start without that node. Returns
-    /// whether the script is being stopped because of the loss.
-    pub(crate) fn interrupt_script(
-        &mut self,
-        step: JobId,
-        node: NodeId,
-        out: &mut Vec<ClusterAction>,
-    ) -> bool {
-        let Some(((id, task), ..)) = self.step_request_of(step) else { return false };
-        if self.is_being_stopped(id) && self.does_step_loss_requeue_script(step) {
-            // The script may have ended before the signal of its stop, but without this step's work.
-            let subtask = self.script_of(step, task).and_then(|(_, subtask)| subtask);
-            self.record_stop_known(id, subtask, out);
-        }
-        let Some((subtask, attempt)) = self.current_script_run(id, task) else {
-            self.invalidate_late_end(id, task, node, out);
-            return false;
-        };
-        if self.has_lost_step(id, subtask, attempt) {
-            return true;
-        }
-        let Some(script) = self.job(id) else { return false };
-        let is_lost = !self.is_node_in_service(node) || !self.script_holds_node(id, node);
-        let reruns = script.interruption(subtask).map_or(0, |it| it.reruns);
-        if script.resource_request().no_kill
-            || !is_lost && (reruns >= SCRIPT_RERUNS_MAX || self.has_node_refused(node, step))
-        {
-            return false;
-        }
-        self.commit_record(ClusterRecord::StepLost { job: id, subtask, attempt, node }, out);
-        let why = format!("its step {step} has lost node {}", self.node_name(node));
-        self.jobs.entry(id).and_modify(|live| live.faults_mut().failure_reason = why);
-        self.scripts_to_check.insert(id);
-        true
-    }
-
-    /// Journals a lost step for a script's abandoned run, so that the run does not count as completed when its node
-    /// comes back. It may have ended only because its step had.
-    fn invalidate_late_end(
-        &mut self,
         id: JobId,
-        task: Option<u32>,
-        node: NodeId,
-        out: &mut Vec<ClusterAction>,
-    ) {
-        let script =
-            self.job(id).filter(|view| view.phase() == JobPhase::Running && !view.resource_request().no_kill);
-        let lost = script.and_then(|view| {
-            let subtask = super::step::script_subtask(view.job()?, task)?;
-            Some((subtask, view.interruption(subtask)?.attempt?))
-        });
-        if let Some((subtask, attempt)) = lost.filter(|lost| !self.has_lost_step(id, lost.0, lost.1)) {
-            self.commit_record(ClusterRecord::StepLost { job: id, subtask, attempt, node }, out);
+        report: &FromStarter,
+    ) -> Vec<Request> {
+        let FromStarter::Ended { subtask, attempt, stopped: false, .. } = *report else { return Vec::new() };
+        let steps = if tables.allocations.steps.has_steps_of(id) {
+            tables.allocations().steps_possibly_lost(id, subtask, node)
+        } else {
+            Vec::new()
+        };
+        let is_current = || {
+            tables
+                .jobs()
+                .get(id)
+                .and_then(|view| view.job())
+                .is_some_and(|job| job.accepts_reports_of(subtask, attempt))
+        };
+        if steps.is_empty() || !is_current() {
+            return Vec::new();
         }
+        self.0.insert((id, subtask), DeferredScriptEnd { node, received: now, report: report.clone() });
+        let stop = |job| Request::StopJob {
+            job,
+            reason: super::allocation::STOPPED_BY_SIGTERM,
+            why: format!("its script {id} has ended"),
+        };
+        steps.into_iter().map(stop).collect()
     }
 
+    /// The deferred ends of scripts whose steps are over.
+    fn due_script_ends(&self, tables: &Tables) -> Vec<((JobId, SubtaskId), DeferredScriptEnd)> {
+        let mut due = Vec::new();
+        for (&(id, subtask), end) in &self.0 {
+            if tables.allocations().steps_possibly_lost(id, subtask, end.node).is_empty() {
+                due.push(((id, subtask), end.clone()));
+            }
+        }
+        due
+    }
+
+    /// Whether a job has reported ends that the journal lacks, so that its starters must keep their reports.
+    pub(crate) fn has_unrecorded_ends(&self, tables: &Tables, id: JobId) -> bool {
+        tables.jobs().decoded_job(id).is_some_and(|job| job.has_unrecorded_ends()) || self.has_job(id)
+    }
+}
+
+impl Jobs<'_> {
     /// Whether a job is a step whose script is stopped and requeued if the step loses tasks.
-    pub(crate) fn does_step_loss_requeue_script(&self, step: JobId) -> bool {
+    pub(crate) fn does_step_loss_requeue_script(self, step: JobId) -> bool {
         let script = self.step_request_of(step).and_then(|((script, _), ..)| self.durable.jobs.get(&script));
         script.is_some_and(|script| !script.resource_request.no_kill)
     }
 
-    /// Whether a lost run of an array's task has steps that are not over. No task is launched until they are, so a
-    /// step never meets a later run than its own.
-    pub(crate) fn has_steps_of_lost_run(&self, id: JobId) -> bool {
-        if !self.steps.has_steps_of(id) {
-            return false;
-        }
-        let array = self.job(id).and_then(|view| view.job()?.spec().options.array.as_ref());
-        let (Some(array), Some(entry)) = (array, self.durable.jobs.get(&id)) else { return false };
-        let mut lost = entry.incidents().interruptions.iter().filter(|(_, it)| it.attempt.is_some());
-        lost.any(|(subtask, _)| self.steps.steps_of_run((id, array.index(*subtask))).next().is_some())
-    }
-
-    /// Lets an array rerun a lost task, after the last step of a script or task has ended.
-    pub(crate) fn allow_lost_task_rerun(&mut self, now: Tick, id: JobId, out: &mut Vec<ClusterAction>) {
-        let entry = self.durable.jobs.get(&id);
-        if entry.is_some_and(|entry| !entry.incidents().interruptions.is_empty()) && self.is_array(id) {
-            self.refresh_job_rules(now, id, out);
-        }
-    }
-
     /// The attempt of a script or task that runs, or may run, and is not being ended.
-    fn current_script_run(&self, script: JobId, task: Option<u32>) -> Option<(SubtaskId, Attempt)> {
-        let job = self.job(script).filter(|view| view.phase() == JobPhase::Running)?.job()?;
+    fn current_script_run(self, script: JobId, task: Option<u32>) -> Option<(SubtaskId, Attempt)> {
+        let job = self.get(script).filter(|view| view.phase() == JobPhase::Running)?.job()?;
         let subtask = super::step::script_subtask(job, task)?;
         let attempt = job.durable().subtasks.get(subtask.index())?.attempt;
         (job.accepts_reports_of(subtask, attempt) && !self.is_being_requeued(script))
@@ -167,104 +130,178 @@ impl Cluster {
     }
 
     /// Whether this run of a script has lost a step.
-    pub(crate) fn has_lost_step(&self, script: JobId, subtask: SubtaskId, attempt: Attempt) -> bool {
-        self.job(script).is_some_and(|view| view.node_of_lost_step(subtask, attempt).is_some())
+    pub(crate) fn has_lost_step(self, script: JobId, subtask: SubtaskId, attempt: Attempt) -> bool {
+        self.get(script).is_some_and(|view| view.node_of_lost_step(subtask, attempt).is_some())
     }
+}
 
-    /// Sends SIGTERM, once each, to the runs of a script that have lost a step. After a scheduler restart such a run
-    /// may be adopted only later.
-    pub(crate) fn stop_interrupted_runs(&mut self, now: Tick, id: JobId, out: &mut Vec<ClusterAction>) {
-        let (Some(entry), Some(job)) = (self.durable.jobs.get(&id), self.job(id).and_then(|view| view.job()))
-        else {
-            return;
-        };
-        let stop = |(&subtask, &(attempt, _)): (&SubtaskId, &(Attempt, NodeId))| {
-            let at = &job.running(subtask).filter(|running| running.attempt == attempt)?.placement;
-            let stops = self.nodes.get(&at.node)?.stop_signals.get(&id);
-            let is_stopped = stops.is_some_and(|stops| stops.contains_key(&(subtask, attempt)));
-            (!is_stopped).then_some(JobAction::Stop {
-                subtask,
-                attempt,
-                node_share: at.node_share,
-                signal: SIGTERM,
-            })
-        };
-        for stop in entry.incidents().lost_steps.iter().filter_map(stop).collect::<Vec<_>>() {
-            self.apply_job_action(now, id, stop, out);
+impl Allocations<'_> {
+    /// Whether a lost run of an array's task has steps that are not over. No task is launched until they are, so a
+    /// step never meets a later run than its own.
+    pub(crate) fn has_steps_of_lost_run(self, id: JobId) -> bool {
+        if !self.tables.allocations.steps.has_steps_of(id) {
+            return false;
         }
+        let array = self.tables.jobs().get(id).and_then(|view| view.job()?.spec().options.array.as_ref());
+        let (Some(array), Some(entry)) = (array, self.tables.durable.jobs.get(&id)) else { return false };
+        let mut lost = entry.incidents().interruptions.iter().filter(|(_, it)| it.attempt.is_some());
+        lost.any(|(subtask, _)| {
+            self.tables.allocations.steps.steps_of_run((id, array.index(*subtask))).next().is_some()
+        })
     }
 
     /// The running steps of a script's task that may be lost unnoticed: those with tasks on other nodes than `node`,
     /// and those of mpirun, which overlap.
-    fn steps_possibly_lost(&self, script: JobId, subtask: SubtaskId, node: NodeId) -> Vec<JobId> {
-        let Some(job) =
-            self.job(script).filter(|view| !view.resource_request().no_kill).and_then(|view| view.job())
+    fn steps_possibly_lost(self, script: JobId, subtask: SubtaskId, node: NodeId) -> Vec<JobId> {
+        let Some(job) = self
+            .tables
+            .jobs()
+            .get(script)
+            .filter(|view| !view.resource_request().no_kill)
+            .and_then(|view| view.job())
         else {
             return Vec::new();
         };
         let task = job.spec().options.array.as_ref().and_then(|array| array.index(subtask));
         let is_uncertain = |step: &JobId| {
-            let overlaps = self.step_request_of(*step).is_some_and(|(.., step)| step.overlaps);
-            let job = self.job(*step).and_then(|view| view.job()).filter(|job| !job.is_idle());
+            let overlaps = self.tables.jobs().step_request_of(*step).is_some_and(|(.., step)| step.overlaps);
+            let job = self.tables.jobs().get(*step).and_then(|view| view.job()).filter(|job| !job.is_idle());
             job.is_some_and(|job| overlaps || job.durable().nodes.iter().any(|other| *other != node))
         };
-        self.steps.steps_of_run((script, task)).filter(is_uncertain).collect()
+        self.tables.allocations.steps.steps_of_run((script, task)).filter(is_uncertain).collect()
     }
+}
 
-    /// Defers the end of a script and stops its steps, if these may turn out to be lost. Returns whether it did.
-    pub(crate) fn defer_script_end(
-        &mut self,
-        now: Tick,
-        node: NodeId,
-        id: JobId,
-        report: &FromStarter,
-        out: &mut Vec<ClusterAction>,
-    ) -> bool {
-        let FromStarter::Ended { subtask, attempt, stopped: false, .. } = *report else { return false };
-        let steps = if self.steps.has_steps_of(id) {
-            self.steps_possibly_lost(id, subtask, node)
-        } else {
-            Vec::new()
-        };
-        let is_current = || {
-            self.job(id)
-                .and_then(|view| view.job())
-                .is_some_and(|job| job.accepts_reports_of(subtask, attempt))
-        };
-        if steps.is_empty() || !is_current() {
-            return false;
-        }
-        self.deferred_ends
-            .0
-            .insert((id, subtask), DeferredScriptEnd { node, received: now, report: report.clone() });
-        for step in steps {
-            self.stop_job(
-                now,
-                step,
-                super::allocation::STOPPED_BY_SIGTERM,
-                format!("its script {id} has ended"),
-                out,
-            );
-        }
-        true
+/// Restarts a script with restart files if this end, which dc has not caused, is that of a killed srun task.
+pub(crate) fn maybe_restart_script(
+    tables: &mut Tables,
+    step: JobId,
+    node: NodeId,
+    outcome: Outcome,
+    out: &mut Vec<ClusterAction>,
+) -> Vec<Request> {
+    let mut requests = Vec::new();
+    let Some(((id, task), ..)) = tables.jobs().step_request_of(step) else { return requests };
+    let Some((subtask, attempt)) = tables.jobs().current_script_run(id, task) else { return requests };
+    let Some(script) = tables.jobs().get(id) else { return requests };
+    let is_ending = tables.jobs().is_being_stopped(step)
+        || script.is_cancelled(subtask)
+        || tables.jobs().has_lost_step(id, subtask, attempt)
+        || tables.jobs().attempt_knows_of_stop(id, subtask, attempt);
+    if !is_ending && restarts_after_task_end(&script, subtask, outcome) {
+        tables.commit_record(ClusterRecord::StepKilled { job: id, subtask, attempt, node }, out);
+        tables.jobs.scripts_to_check.insert(id);
+        requests.extend(stop_interrupted_runs(tables, id));
     }
+    requests
+}
 
+/// Interrupts the script of a step that has lost tasks on `node`, or cannot start without that node. Returns
+/// whether the script is being stopped because of the loss.
+pub(crate) fn interrupt_script(
+    tables: &mut Tables,
+    step: JobId,
+    node: NodeId,
+    out: &mut Vec<ClusterAction>,
+) -> bool {
+    let Some(((id, task), ..)) = tables.jobs().step_request_of(step) else { return false };
+    if tables.jobs().is_being_stopped(id) && tables.jobs().does_step_loss_requeue_script(step) {
+        // The script may have ended before the signal of its stop, but without this step's work.
+        let subtask = tables.jobs().script_of(step, task).and_then(|(_, subtask)| subtask);
+        stop_notes::record_stop_known(tables, id, subtask, out);
+    }
+    let Some((subtask, attempt)) = tables.jobs().current_script_run(id, task) else {
+        invalidate_late_end(tables, id, task, node, out);
+        return false;
+    };
+    if tables.jobs().has_lost_step(id, subtask, attempt) {
+        return true;
+    }
+    let Some(script) = tables.jobs().get(id) else { return false };
+    let is_lost =
+        !tables.nodes().is_node_in_service(node) || !tables.allocations().script_holds_node(id, node);
+    let reruns = script.interruption(subtask).map_or(0, |it| it.reruns);
+    if script.resource_request().no_kill
+        || !is_lost && (reruns >= SCRIPT_RERUNS_MAX || tables.nodes().has_node_refused(node, step))
+    {
+        return false;
+    }
+    tables.commit_record(ClusterRecord::StepLost { job: id, subtask, attempt, node }, out);
+    let why = format!("its step {step} has lost node {}", tables.nodes().node_name(node));
+    tables.jobs.live.entry(id).and_modify(|live| live.faults_mut().failure_reason = why);
+    tables.jobs.scripts_to_check.insert(id);
+    true
+}
+
+/// Journals a lost step for a script's abandoned run, so that the run does not count as completed when its node
+/// comes back. It may have ended only because its step had.
+fn invalidate_late_end(
+    tables: &mut Tables,
+    id: JobId,
+    task: Option<u32>,
+    node: NodeId,
+    out: &mut Vec<ClusterAction>,
+) {
+    let script = tables
+        .jobs()
+        .get(id)
+        .filter(|view| view.phase() == JobPhase::Running && !view.resource_request().no_kill);
+    let lost = script.and_then(|view| {
+        let subtask = super::step::script_subtask(view.job()?, task)?;
+        Some((subtask, view.interruption(subtask)?.attempt?))
+    });
+    if let Some((subtask, attempt)) = lost.filter(|lost| !tables.jobs().has_lost_step(id, lost.0, lost.1)) {
+        tables.commit_record(ClusterRecord::StepLost { job: id, subtask, attempt, node }, out);
+    }
+}
+
+/// Lets an array rerun a lost task, after the last step of a script or task has ended.
+pub(crate) fn allow_lost_task_rerun(tables: &mut Tables, id: JobId) -> Vec<Request> {
+    let mut requests = Vec::new();
+    let entry = tables.durable.jobs.get(&id);
+    if entry.is_some_and(|entry| !entry.incidents().interruptions.is_empty()) && tables.jobs().is_array(id) {
+        requests.push(Request::RefreshJob(id));
+    }
+    requests
+}
+
+/// Sends SIGTERM, once each, to the runs of a script that have lost a step. After a scheduler restart such a run
+/// may be adopted only later.
+pub(crate) fn stop_interrupted_runs(tables: &mut Tables, id: JobId) -> Vec<Request> {
+    let mut requests = Vec::new();
+    let (Some(entry), Some(job)) =
+        (tables.durable.jobs.get(&id), tables.jobs().get(id).and_then(|view| view.job()))
+    else {
+        return requests;
+    };
+    let stop = |(&subtask, &(attempt, _)): (&SubtaskId, &(Attempt, NodeId))| {
+        let at = &job.running(subtask).filter(|running| running.attempt == attempt)?.placement;
+        let stops = tables.nodes.live.get(&at.node)?.stop_signals.get(&id);
+        let is_stopped = stops.is_some_and(|stops| stops.contains_key(&(subtask, attempt)));
+        (!is_stopped).then_some(JobAction::Stop {
+            subtask,
+            attempt,
+            node_share: at.node_share,
+            signal: SIGTERM,
+        })
+    };
+    for stop in entry.incidents().lost_steps.iter().filter_map(stop).collect::<Vec<_>>() {
+        requests.push(Request::ApplyJobAction { job: id, action: stop });
+    }
+    requests
+}
+
+impl Cluster {
     /// Handles the deferred ends of scripts whose steps are over.
     pub(crate) fn process_deferred_ends(&mut self, now: Tick, out: &mut Vec<ClusterAction>) {
-        if self.deferred_ends.0.is_empty() {
-            return;
-        }
-        let deferred = self.deferred_ends.0.iter();
-        let due = deferred
-            .filter(|((id, subtask), end)| self.steps_possibly_lost(*id, *subtask, end.node).is_empty());
-        for (key @ (id, _), end) in due.map(|(key, end)| (*key, end.clone())).collect::<Vec<_>>() {
+        for ((id, subtask), end) in self.deferred_ends.due_script_ends(&self.tables) {
             let report = end.report.with_added_age(now.saturating_sub(end.received));
             if let FromStarter::Ended { usage, outcome, ran_ns, .. } = report {
                 out.push(ClusterAction::DeferredEnd { usage, outcome, ran_ns });
             }
             self.apply_starter_report(now, end.node, id, report, out);
             // The report is acknowledged only once it is no longer deferred.
-            self.deferred_ends.0.remove(&key);
+            self.deferred_ends.remove(id, subtask);
             self.acknowledge_gang_reports(id, out);
         }
     }

@@ -4,6 +4,13 @@
 
 use super::allocation::STOPPED_BY_SIGTERM;
 use super::step::script_subtask;
+use crate::cluster::Allocations;
+use crate::cluster::Jobs;
+use crate::cluster::Tables;
+use crate::cluster::jobs::allocation;
+use crate::cluster::occupancy::end;
+use crate::cluster::request::Request;
+use crate::cluster::scheduling::backfill;
 use crate::cluster::scheduling::placement::PlacementResult;
 use crate::cluster::state::node_shares::NodeShare;
 use crate::cluster::{Cluster, ClusterAction, JobId, NodeId};
@@ -117,22 +124,147 @@ impl TaskAllocations {
     }
 }
 
-impl Cluster {
-    pub(crate) fn has_task_allocations(&self, id: JobId) -> bool {
+impl Jobs<'_> {
+    pub(crate) fn has_task_allocations(self, id: JobId) -> bool {
         self.durable.jobs.get(&id).is_some_and(|entry| entry.resource_request.has_task_allocations())
     }
+}
 
-    fn task_allocation_key(&self, array: JobId, index: Option<u32>) -> Option<TaskAllocationKey> {
-        self.task_allocations.by_subtask.first_key_value()?;
-        let subtask = script_subtask(self.job(array)?.job()?, index)?;
-        self.task_allocations.by_subtask.get(&(array, subtask)).copied()
+impl<'a> Allocations<'a> {
+    fn task_allocation_key(self, array: JobId, index: Option<u32>) -> Option<TaskAllocationKey> {
+        self.tables.allocations.tasks.by_subtask.first_key_value()?;
+        let subtask = script_subtask(self.tables.jobs().get(array)?.job()?, index)?;
+        self.tables.allocations.tasks.by_subtask.get(&(array, subtask)).copied()
     }
 
     /// The allocation of the array's task with this index.
-    pub(crate) fn task_allocation(&self, array: JobId, index: Option<u32>) -> Option<&TaskAllocation> {
-        self.task_allocations.all.get(&self.task_allocation_key(array, index)?)
+    pub(crate) fn task_allocation(self, array: JobId, index: Option<u32>) -> Option<&'a TaskAllocation> {
+        self.tables.allocations.tasks.all.get(&self.task_allocation_key(array, index)?)
     }
+}
 
+fn carve_task_cores(tables: &mut Tables, key: TaskAllocationKey, node: NodeId) {
+    let task = tables.allocations.tasks.all.get(&key).filter(|task| !task.pools.contains_key(&node));
+    let Some(held) = task.and_then(|task| task.holdings.iter().find(|it| it.node == node)).cloned() else {
+        return;
+    };
+    if let Some(pool) =
+        allocation::carve_from_node(tables, key.0, node, (&held.cpus, held.devices, held.share.mem_bytes))
+    {
+        tables.allocations.tasks.all.entry(key).and_modify(|task| _ = task.pools.insert(node, pool));
+    }
+}
+
+/// Gives tasks back their cores on a node that has just registered.
+pub(crate) fn restore_task_cores(tables: &mut Tables, node: NodeId) {
+    for key in tables.allocations.tasks.all.keys().copied().collect::<Vec<_>>() {
+        carve_task_cores(tables, key, node);
+    }
+}
+
+/// Adds the node share for a task's script to its array. Returns the share's number and the events for the array.
+fn add_script_share(tables: &mut Tables, now: Tick, key: TaskAllocationKey) -> Option<(u32, Vec<JobEvent>)> {
+    let task = tables.allocations.tasks.all.get_mut(&key)?;
+    let node = task.holdings.first()?.node;
+    let pool = task.pools.get(&node)?;
+    let core = pool.carved_cores().get(..1)?;
+    let (topology, live) = (pool.sub_topology(core)?, tables.jobs.live.get_mut(&key.0)?);
+    let node_share = live.node_shares.add(NodeShare::new(node, core, 0, 0));
+    task.script_share = Some(node_share);
+    live.first_cores_at.get_or_insert(now);
+    live.peak_cores = live.peak_cores.max(live.node_shares.cores());
+    let spec = NodeShareSpec { node_share, node, ..NodeShareSpec::whole_machine(&topology, None) };
+    let window =
+        live.grant_window.set_slots(live.node_shares.cores()).map(|grants| JobEvent::GrantWindow { grants });
+    Some((node_share, [JobEvent::NodeShareJoined(Box::new(spec))].into_iter().chain(window).collect()))
+}
+
+/// Journals the allocation in which a task is launched, and widens the placement of its script to what the
+/// allocation has on that node.
+pub(crate) fn on_task_launch(
+    tables: &mut Tables,
+    (array, subtask): (JobId, SubtaskId),
+    placement: &mut RankPlacement,
+    out: &mut Vec<ClusterAction>,
+) {
+    let is_its = |(_, task): &(u32, &TaskAllocation)| task.script_share == Some(placement.node_share);
+    let Some((number, task)) = tables.allocations.tasks.entries_of(array).find(is_its) else { return };
+    let holdings = task.holdings.clone();
+    let cpus = if placement.cpus.is_empty() { &mut placement.allowed_cpus } else { &mut placement.cpus };
+    (*cpus, placement.devices, placement.numa) =
+        (holdings[0].cpus.clone(), holdings[0].devices.clone(), None);
+    placement.threads = task.pools.get(&placement.node).map_or(1, NodeCorePool::carved_core_count);
+    if let Some(subtask) = tables.allocations.tasks.bind((array, number), subtask) {
+        tables.commit_record(ClusterRecord::TaskHolds { job: array, subtask, holdings: Vec::new() }, out);
+    }
+    tables.commit_record(ClusterRecord::TaskHolds { job: array, subtask, holdings }, out);
+    tables.journal.request_sync(out);
+}
+
+/// Takes up a task that has run since before the scheduler's restart. Without its allocation it is killed.
+pub(crate) fn adopt_task(
+    tables: &mut Tables,
+    now: Tick,
+    array: JobId,
+    (node, uuid): (NodeId, JobUuid),
+    &HeldAttempt { subtask, attempt, rank, .. }: &HeldAttempt,
+    out: &mut Vec<ClusterAction>,
+) -> Vec<Request> {
+    let mut requests = Vec::new();
+    let key = tables.allocations.tasks.by_subtask.get(&(array, subtask)).copied();
+    let key = key.filter(|key| tables.allocations.tasks.all[key].holdings[0].node == node);
+    let Some((node_share, mut events)) = key.and_then(|key| add_script_share(tables, now, key)) else {
+        out.push(ClusterAction::Stop { node, job: uuid, subtask, attempt, signal: SIGKILL });
+        return requests;
+    };
+    events.push(JobEvent::NodeWithdrawn { node, is_withdrawn: true });
+    events.push(JobEvent::Adopted { subtask, attempt, rank, node_share, cores: vec![0] });
+    requests.push(Request::RecordJobStart(array));
+    requests.push(Request::step(array, events));
+    requests.push(Request::RecordSuccessfulStart(array));
+    requests
+}
+
+/// Adds a step, or another job of a task, to the task's allocation.
+pub(crate) fn enter_task_allocation(tables: &mut Tables, id: JobId) {
+    let Some(request) = tables.durable.jobs.get(&id).map(|entry| &entry.resource_request) else { return };
+    if let Some(key) = request
+        .allocation
+        .and_then(|array| tables.allocations().task_allocation_key(array, request.parent_task()))
+    {
+        tables.allocations.tasks.by_inner_job.insert(id, key);
+        tables.allocations.tasks.all.entry(key).and_modify(|task| _ = task.jobs.insert(id));
+    }
+}
+
+/// Removes an ended job from its task's allocation. Returns the job whose tasks' allocations may end with it.
+pub(crate) fn leave_task_allocation(tables: &mut Tables, id: JobId) -> JobId {
+    tables.allocations.tasks.of_inner_job_mut(id).map(|task| task.jobs.remove(&id));
+    tables.allocations.tasks.by_inner_job.remove(&id).map_or(id, |key| key.0)
+}
+
+fn end_task_allocation(
+    tables: &mut Tables,
+    key @ (array, _): TaskAllocationKey,
+    out: &mut Vec<ClusterAction>,
+) {
+    let Some(task) = tables.allocations.tasks.all.remove(&key) else { return };
+    if let Some(subtask) = task.subtask {
+        tables.allocations.tasks.by_subtask.remove(&(array, subtask));
+        tables.commit_record(ClusterRecord::TaskHolds { job: array, subtask, holdings: Vec::new() }, out);
+    }
+    for (node, pool) in task.pools {
+        end::give_back_to_node(tables, array, node, pool.carved_cores(), pool.memory_bytes());
+        if tables.allocations().allocation_cores_on(array, node) == 0 {
+            tables.remove_job_from_node(array, node);
+        }
+        tables.update_free_node(node);
+    }
+    tables.jobs.pending.mark_changed(array);
+    tables.pass.is_due = true;
+}
+
+impl Cluster {
     /// Gives an allocation to as many of an array's waiting tasks as fit, and reserves nodes for the next.
     pub(crate) fn place_array_tasks(
         &mut self,
@@ -141,129 +273,29 @@ impl Cluster {
         scan_budget: &mut u32,
         out: &mut Vec<ClusterAction>,
     ) -> PlacementResult {
-        let Some(demand) = self.shape_demand(id) else { return PlacementResult::NoFit };
-        let waiting = self.jobs.get(&id).map_or(0, |live| live.core_demand().cores);
-        for placed in 0..waiting.min(self.queue_index.eligibility.map_or(u64::MAX, |it| it.runs_left)) {
-            let Some(shape) = self.shape_on_free_nodes(id, &demand, scan_budget) else {
-                self.reserve_shape_for_backfill(id, demand);
+        let Some(demand) = self.tables.placement().shape_demand(id) else { return PlacementResult::NoFit };
+        let waiting = self.tables.jobs.live.get(&id).map_or(0, |live| live.core_demand().cores);
+        for placed in 0..waiting.min(self.tables.pass.eligibility.map_or(u64::MAX, |it| it.runs_left)) {
+            let Some(shape) = self.tables.placement().shape_on_free_nodes(id, &demand, scan_budget) else {
+                backfill::reserve_shape_for_backfill(&mut self.tables, id, demand);
                 return if placed > 0 { PlacementResult::Placed } else { PlacementResult::NeedsReservation };
             };
-            let mut holdings = self.pick_holdings(id, &demand, &shape);
-            holdings.sort_by_key(|it| hostlist::natural_sort_key(self.node_name(it.node)));
-            let key = self.task_allocations.add(id, holdings);
-            shape.iter().for_each(|it| self.carve_task_cores(key, it.node));
-            let joined = self.add_script_share(now, key);
+            let mut holdings = self.tables.placement().pick_holdings(id, &demand, &shape);
+            holdings.sort_by_key(|it| hostlist::natural_sort_key(self.tables.nodes().node_name(it.node)));
+            let key = self.tables.allocations.tasks.add(id, holdings);
+            shape.iter().for_each(|it| carve_task_cores(&mut self.tables, key, it.node));
+            let joined = add_script_share(&mut self.tables, now, key);
             self.step_job_with_events(now, id, joined.into_iter().flat_map(|(_, events)| events), out);
         }
         PlacementResult::Placed
     }
 
-    fn carve_task_cores(&mut self, key: TaskAllocationKey, node: NodeId) {
-        let task = self.task_allocations.all.get(&key).filter(|task| !task.pools.contains_key(&node));
-        let Some(held) = task.and_then(|task| task.holdings.iter().find(|it| it.node == node)).cloned()
-        else {
-            return;
-        };
-        if let Some(pool) =
-            self.carve_from_node(key.0, node, (&held.cpus, held.devices, held.share.mem_bytes))
-        {
-            self.task_allocations.all.entry(key).and_modify(|task| _ = task.pools.insert(node, pool));
-        }
-    }
-
-    /// Gives tasks back their cores on a node that has just registered.
-    pub(crate) fn restore_task_cores(&mut self, node: NodeId) {
-        for key in self.task_allocations.all.keys().copied().collect::<Vec<_>>() {
-            self.carve_task_cores(key, node);
-        }
-    }
-
-    /// Adds the node share for a task's script to its array. Returns the share's number and the events for the array.
-    fn add_script_share(&mut self, now: Tick, key: TaskAllocationKey) -> Option<(u32, Vec<JobEvent>)> {
-        let task = self.task_allocations.all.get_mut(&key)?;
-        let node = task.holdings.first()?.node;
-        let pool = task.pools.get(&node)?;
-        let core = pool.carved_cores().get(..1)?;
-        let (topology, live) = (pool.sub_topology(core)?, self.jobs.get_mut(&key.0)?);
-        let node_share = live.node_shares.add(NodeShare::new(node, core, 0, 0));
-        task.script_share = Some(node_share);
-        live.first_cores_at.get_or_insert(now);
-        live.peak_cores = live.peak_cores.max(live.node_shares.cores());
-        let spec = NodeShareSpec { node_share, node, ..NodeShareSpec::whole_machine(&topology, None) };
-        let window = live
-            .grant_window
-            .set_slots(live.node_shares.cores())
-            .map(|grants| JobEvent::GrantWindow { grants });
-        Some((node_share, [JobEvent::NodeShareJoined(Box::new(spec))].into_iter().chain(window).collect()))
-    }
-
-    /// Journals the allocation in which a task is launched, and widens the placement of its script to what the
-    /// allocation has on that node.
-    pub(crate) fn on_task_launch(
-        &mut self,
-        (array, subtask): (JobId, SubtaskId),
-        placement: &mut RankPlacement,
-        out: &mut Vec<ClusterAction>,
-    ) {
-        let is_its = |(_, task): &(u32, &TaskAllocation)| task.script_share == Some(placement.node_share);
-        let Some((number, task)) = self.task_allocations.entries_of(array).find(is_its) else { return };
-        let holdings = task.holdings.clone();
-        let cpus = if placement.cpus.is_empty() { &mut placement.allowed_cpus } else { &mut placement.cpus };
-        (*cpus, placement.devices, placement.numa) =
-            (holdings[0].cpus.clone(), holdings[0].devices.clone(), None);
-        placement.threads = task.pools.get(&placement.node).map_or(1, NodeCorePool::carved_core_count);
-        if let Some(subtask) = self.task_allocations.bind((array, number), subtask) {
-            self.commit_record(ClusterRecord::TaskHolds { job: array, subtask, holdings: Vec::new() }, out);
-        }
-        self.commit_record(ClusterRecord::TaskHolds { job: array, subtask, holdings }, out);
-        self.request_sync(out);
-    }
-
-    /// Takes up a task that has run since before the scheduler's restart. Without its allocation it is killed.
-    pub(crate) fn adopt_task(
-        &mut self,
-        now: Tick,
-        array: JobId,
-        (node, uuid): (NodeId, JobUuid),
-        &HeldAttempt { subtask, attempt, rank, .. }: &HeldAttempt,
-        out: &mut Vec<ClusterAction>,
-    ) {
-        let key = self.task_allocations.by_subtask.get(&(array, subtask)).copied();
-        let key = key.filter(|key| self.task_allocations.all[key].holdings[0].node == node);
-        let Some((node_share, mut events)) = key.and_then(|key| self.add_script_share(now, key)) else {
-            return out.push(ClusterAction::Stop { node, job: uuid, subtask, attempt, signal: SIGKILL });
-        };
-        events.push(JobEvent::NodeWithdrawn { node, is_withdrawn: true });
-        events.push(JobEvent::Adopted { subtask, attempt, rank, node_share, cores: vec![0] });
-        self.record_job_start(now, array, out);
-        self.step_job_with_events(now, array, events, out);
-        self.record_successful_start(now, array);
-    }
-
-    /// Adds a step, or another job of a task, to the task's allocation.
-    pub(crate) fn enter_task_allocation(&mut self, id: JobId) {
-        let Some(request) = self.durable.jobs.get(&id).map(|entry| &entry.resource_request) else { return };
-        if let Some(key) =
-            request.allocation.and_then(|array| self.task_allocation_key(array, request.parent_task()))
-        {
-            self.task_allocations.by_inner_job.insert(id, key);
-            self.task_allocations.all.entry(key).and_modify(|task| _ = task.jobs.insert(id));
-        }
-    }
-
-    /// Handles the end of a job that ran in a task's allocation, or of an array.
-    pub(crate) fn leave_task_allocation(&mut self, now: Tick, id: JobId, out: &mut Vec<ClusterAction>) {
-        self.task_allocations.of_inner_job_mut(id).map(|task| task.jobs.remove(&id));
-        let array = self.task_allocations.by_inner_job.remove(&id).map_or(id, |key| key.0);
-        self.release_task_allocations(now, array, out);
-    }
-
     /// Ends the allocations of an array's tasks in which nothing runs any more.
     pub(crate) fn release_task_allocations(&mut self, now: Tick, array: JobId, out: &mut Vec<ClusterAction>) {
-        if !self.task_allocations.has_any_of(array) {
+        if !self.tables.allocations.tasks.has_any_of(array) {
             return;
         }
-        let live = self.jobs.get(&array).filter(|live| live.ended_at.is_none());
+        let live = self.tables.jobs.live.get(&array).filter(|live| live.ended_at.is_none());
         let has_script = |task: &TaskAllocation| {
             let is_unreported = || {
                 let (job, subtask) = (live?.job.as_ref()?, task.subtask?);
@@ -274,19 +306,21 @@ impl Cluster {
                 None => is_unreported() == Some(true),
             }
         };
-        let over = self.task_allocations.entries_of(array).filter(|(_, task)| !has_script(task));
+        let over = self.tables.allocations.tasks.entries_of(array).filter(|(_, task)| !has_script(task));
         let over: Vec<_> = over.map(|(number, task)| (number, task.jobs.clone())).collect();
         for (number, jobs) in over {
-            let Some(task) = self.task_allocations.all.get_mut(&(array, number)) else { continue };
-            if task.subtask.is_some() && *task.end_seq.get_or_insert(self.seq) > self.durable_seq {
-                self.task_allocations.awaiting_sync.insert(array);
-                self.request_sync(out);
+            let Some(task) = self.tables.allocations.tasks.all.get_mut(&(array, number)) else { continue };
+            if task.subtask.is_some()
+                && !self.tables.journal.is_durable(*task.end_seq.get_or_insert(self.tables.journal.seq()))
+            {
+                self.tables.allocations.tasks.awaiting_sync.insert(array);
+                self.tables.journal.request_sync(out);
             } else if jobs.is_empty() {
-                self.end_task_allocation((array, number), out);
+                end_task_allocation(&mut self.tables, (array, number), out);
             }
             // Most were stopped with the record of their task's end.
             for job in jobs {
-                if !self.is_being_stopped(job) {
+                if !self.tables.jobs().is_being_stopped(job) {
                     self.stop_job(
                         now,
                         job,
@@ -297,22 +331,5 @@ impl Cluster {
                 }
             }
         }
-    }
-
-    fn end_task_allocation(&mut self, key @ (array, _): TaskAllocationKey, out: &mut Vec<ClusterAction>) {
-        let Some(task) = self.task_allocations.all.remove(&key) else { return };
-        if let Some(subtask) = task.subtask {
-            self.task_allocations.by_subtask.remove(&(array, subtask));
-            self.commit_record(ClusterRecord::TaskHolds { job: array, subtask, holdings: Vec::new() }, out);
-        }
-        for (node, pool) in task.pools {
-            self.give_back_to_node(array, node, pool.carved_cores(), pool.memory_bytes());
-            if self.allocation_cores_on(array, node) == 0 {
-                self.remove_job_from_node(array, node);
-            }
-            self.update_free_node(node);
-        }
-        self.pending_jobs.mark_changed(array);
-        self.needs_pass = true;
     }
 }

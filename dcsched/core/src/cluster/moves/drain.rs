@@ -2,11 +2,18 @@
 //! resumed, so work that stays moves later if its reason goes away.
 
 use super::saving::SaveEvidence;
+use crate::cluster::Effects;
+use crate::cluster::Nodes;
+use crate::cluster::Tables;
+use crate::cluster::moves::saving;
+use crate::cluster::preemption::claims::Victims;
 use crate::cluster::preemption::claims::{PreemptionVictim, VictimCause, VictimKey};
+use crate::cluster::preemption::victims;
 use crate::cluster::priority::policy::SECOND_NS;
+use crate::cluster::request::Request;
 use crate::cluster::scheduling::gang::check_gang_layout;
 use crate::cluster::shape::ShapeDemand;
-use crate::cluster::{Cluster, ClusterAction, JobId, JobView, NodeId};
+use crate::cluster::{JobId, JobView, NodeId};
 use dc_job::job::Job;
 use dc_model::Tick;
 use dc_model::cluster::{ClusterRecord, MoveCause, NodeRequest};
@@ -15,8 +22,9 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The work on drained nodes is examined at most once in this many ns, since that asks of each job where it would fit.
 const CHECK_INTERVAL_NS: u64 = SECOND_NS;
 
+/// The nodes that jobs are to leave. A restarted scheduler finds them again in the journal.
 #[derive(Default, Debug)]
-pub(super) struct MovingDrains {
+pub(crate) struct MovingDrains {
     nodes: BTreeSet<NodeId>,
     /// Work that was asked to save and has no checkpoint. It is not asked again before it has written one.
     unsaved: BTreeSet<VictimKey>,
@@ -81,89 +89,96 @@ fn would_rerun_unasked(view: &JobView<'_>) -> bool {
     view.is_script() && !request.allows_moves && request.time_min_ns.is_none() && !has_restart_files
 }
 
-impl Cluster {
+impl MovingDrains {
     /// Orders jobs off those of the nodes that are drained.
-    pub(crate) fn on_move_jobs(&mut self, nodes: &[NodeId], out: &mut Vec<ClusterAction>) {
+    pub(crate) fn on_move_jobs(&mut self, effects: &mut Effects<'_>, nodes: &[NodeId]) {
         for &node in nodes {
-            let Some(node_record) = self.durable.nodes.get(&node).filter(|it| it.drain_reason.is_some())
+            let Some(node_record) = effects.durable.nodes.get(&node).filter(|it| it.drain_reason.is_some())
             else {
                 continue;
             };
             if !node_record.moves_jobs {
-                self.commit_record(ClusterRecord::MoveOrdered { node }, out);
+                effects.commit(ClusterRecord::MoveOrdered { node });
             }
-            self.start_moving_jobs_off(node);
+            self.add(node);
+            effects.request_pass();
         }
-    }
-
-    pub(crate) fn start_moving_jobs_off(&mut self, node: NodeId) {
-        self.moves.drains.add(node);
-        self.needs_pass = true;
     }
 
     /// How many jobs or subtasks on a node would stay there if the others moved.
-    pub(crate) fn work_that_cannot_move(&self, node: NodeId) -> usize {
-        let all = self.jobs_on([node].iter()).into_iter().flat_map(|id| self.possible_victims_of_job(id));
-        all.filter(|(key, nodes)| nodes.contains(&node) && self.reason_not_to_stop(*key).is_some()).count()
+    pub(crate) fn work_that_cannot_move(&self, tables: &Tables, node: NodeId) -> usize {
+        let all = tables
+            .nodes()
+            .jobs_on([node].iter())
+            .into_iter()
+            .flat_map(|id| victims::possible_victims_of_job(tables, id));
+        all.filter(|(key, nodes)| nodes.contains(&node) && self.reason_not_to_stop(tables, *key).is_some())
+            .count()
     }
 
-    pub(super) fn are_jobs_leaving(&self, node: NodeId) -> bool {
-        self.durable.nodes.get(&node).is_some_and(|node_record| node_record.moves_jobs)
-            || self.is_emptied_for_reboot(node)
-    }
-
-    pub(super) fn move_jobs_off_drained_nodes(&mut self, now: Tick, out: &mut Vec<ClusterAction>) {
-        let nodes = std::mem::take(&mut self.moves.drains.nodes);
-        self.moves.drains.nodes = nodes.into_iter().filter(|node| self.are_jobs_leaving(*node)).collect();
-        let jobs = self.jobs_on(self.moves.drains.nodes.iter());
+    pub(crate) fn move_jobs_off_drained_nodes(
+        &mut self,
+        effects: &mut Effects<'_>,
+        now: Tick,
+        victims: &Victims,
+    ) -> Vec<Request> {
+        let mut requests = Vec::new();
+        let nodes = std::mem::take(&mut self.nodes);
+        self.nodes = nodes.into_iter().filter(|node| effects.nodes().are_jobs_leaving(*node)).collect();
+        let jobs = effects.nodes().jobs_on(self.nodes.iter());
         if jobs.is_empty() {
-            return;
+            return requests;
         }
-        if now < self.moves.drains.next_check {
-            return self.preemption.schedule_pass_at(self.moves.drains.next_check);
+        if now < self.next_check {
+            effects.request_pass_at(self.next_check);
+            return requests;
         }
-        self.moves.drains.next_check = now.saturating_add(CHECK_INTERVAL_NS);
+        self.next_check = now.saturating_add(CHECK_INTERVAL_NS);
         for id in jobs {
             // After a restart, some of a job's attempts may not be known yet.
-            if self.is_being_stopped(id) || self.unreconciled_jobs.contains(&id) {
+            if effects.jobs().is_being_stopped(id) || effects.jobs.unreconciled.contains(&id) {
                 continue;
             }
-            for DrainedWork { key, nodes, stays } in self.drained_work(id) {
-                if stays.is_none()
-                    && ![key, (id, None)].iter().any(|it| self.preemption.victims.contains_key(it))
-                {
-                    self.add_victim(key, nodes, VictimCause::Move(MoveCause::Drain), out);
+            for DrainedWork { key, nodes, stays } in self.drained_work(effects, id) {
+                if stays.is_none() && ![key, (id, None)].iter().any(|it| victims.contains_key(it)) {
+                    let grace_end = now.saturating_add(effects.queues().move_grace_ns(id));
+                    requests.push(Request::AddVictim {
+                        key,
+                        nodes,
+                        cause: VictimCause::Move(MoveCause::Drain),
+                        grace_end,
+                    });
                 }
             }
         }
+        requests
     }
 
     /// A move is not urgent: work that has no checkpoint when its grace is over keeps running.
-    pub(super) fn confirm_move_off_node(&mut self, key: VictimKey, victim: &PreemptionVictim) -> bool {
-        if !victim.nodes.iter().any(|node| self.are_jobs_leaving(*node)) {
+    pub(super) fn confirm_move_off_node(
+        &mut self,
+        tables: &Tables,
+        key: VictimKey,
+        victim: &PreemptionVictim,
+    ) -> bool {
+        if !victim.nodes.iter().any(|node| tables.nodes().are_jobs_leaving(*node)) {
             return false;
         }
         if !victim.is_ready() {
             return true;
         }
-        if self.save_evidence(key) < SaveEvidence::HasSaved {
-            self.moves.drains.unsaved.insert(key);
+        if saving::save_evidence(tables, key) < SaveEvidence::HasSaved {
+            self.unsaved.insert(key);
         }
-        self.reason_not_to_stop(key).is_none() && self.fits_on_other_nodes(key.0)
+        self.reason_not_to_stop(tables, key).is_none() && fits_on_other_nodes(tables, key.0)
     }
 
-    /// The jobs and allocations with cores on these nodes, without the jobs inside them.
-    pub(crate) fn jobs_on<'a>(&self, nodes: impl Iterator<Item = &'a NodeId>) -> BTreeSet<JobId> {
-        let jobs = nodes.filter_map(|node| self.nodes.get(node)).flat_map(|live| live.jobs.iter().copied());
-        jobs.filter(|id| self.allocation_of(*id).is_none_or(|outer| outer == *id)).collect()
-    }
-
-    fn drained_work(&self, id: JobId) -> Vec<DrainedWork> {
+    fn drained_work(&self, tables: &Tables, id: JobId) -> Vec<DrainedWork> {
         let (mut all, mut fits) = (Vec::new(), None);
-        for (key, nodes) in self.possible_victims_of_job(id) {
-            if nodes.iter().any(|node| self.are_jobs_leaving(*node)) {
-                let stays = self.reason_not_to_stop(key).or_else(|| {
-                    (!*fits.get_or_insert_with(|| self.fits_on_other_nodes(id)))
+        for (key, nodes) in victims::possible_victims_of_job(tables, id) {
+            if nodes.iter().any(|node| tables.nodes().are_jobs_leaving(*node)) {
+                let stays = self.reason_not_to_stop(tables, key).or_else(|| {
+                    (!*fits.get_or_insert_with(|| fits_on_other_nodes(tables, id)))
                         .then_some(StayReason::FitsNowhere)
                 });
                 all.push(DrainedWork { key, nodes, stays });
@@ -172,92 +187,50 @@ impl Cluster {
         all
     }
 
-    fn reason_not_to_stop(&self, key @ (id, _): VictimKey) -> Option<StayReason> {
-        let begins_anew = |step: &JobId| !self.continues_from_checkpoints(*step);
-        Some(match self.save_evidence(key) {
-            _ if self.job(id).is_none_or(|view| view.resource_request().is_interactive()) => {
+    fn reason_not_to_stop(&self, tables: &Tables, key @ (id, _): VictimKey) -> Option<StayReason> {
+        let begins_anew = |step: &JobId| !tables.jobs().continues_from_checkpoints(*step);
+        Some(match saving::save_evidence(tables, key) {
+            _ if tables.jobs().get(id).is_none_or(|view| view.resource_request().is_interactive()) => {
                 StayReason::Interactive
             }
-            _ if self.is_rerun_forbidden(id) => StayReason::NoRequeue,
-            _ if self.jobs.get(&id).is_some_and(|live| live.is_held_back) => StayReason::Held,
-            _ if self.is_suspended(id) => StayReason::Suspended,
-            SaveEvidence::None if self.running_steps(id).iter().any(begins_anew) => {
+            _ if tables.jobs().is_rerun_forbidden(id) => StayReason::NoRequeue,
+            _ if tables.jobs.live.get(&id).is_some_and(|live| live.is_held_back) => StayReason::Held,
+            _ if tables.jobs().is_suspended(id) => StayReason::Suspended,
+            SaveEvidence::None if tables.allocations().running_steps(id).iter().any(begins_anew) => {
                 StayReason::StepsBeginAnew
             }
             SaveEvidence::None => StayReason::CannotSave,
-            _ if self.job(id).is_some_and(|view| would_rerun_unasked(&view)) => StayReason::RerunNotAllowed,
-            SaveEvidence::Expected if self.moves.drains.unsaved.contains(&key) => StayReason::HasNotSaved,
+            _ if tables.jobs().get(id).is_some_and(|view| would_rerun_unasked(&view)) => {
+                StayReason::RerunNotAllowed
+            }
+            SaveEvidence::Expected if self.unsaved.contains(&key) => StayReason::HasNotSaved,
             SaveEvidence::Expected | SaveEvidence::HasSaved => return None,
         })
     }
 
-    /// Whether a job could start on the nodes that are in service or will return to it, if they were idle.
-    fn fits_on_other_nodes(&self, id: JobId) -> bool {
-        let (Some(request), Some(job)) = (self.node_request_of(id), self.job(id).and_then(|view| view.job()))
-        else {
-            return false;
-        };
-        let is_open = |node: &NodeId| {
-            (self.is_node_usable(*node) || self.will_node_return(*node))
-                && request.allows_node(self.node_name(*node))
-                && !self.has_node_refused(*node, id)
-                && !self.is_forbidden_by_policy(id, *node)
-                && self.does_node_outlast_job(*node, id)
-        };
-        let nodes = self.durable.nodes.keys().copied().filter(is_open);
-        match self.whole_shape_request(id) {
-            Some(shape) => self.fits_on_idle(&ShapeDemand::new(shape, self.shape_rules_of(id)), nodes),
-            None => self.do_ranks_fit_on_idle(job, request, nodes),
-        }
-    }
-
-    /// Whether idle nodes have room for the fewest ranks of an MPI job, or for the largest subtask of another job.
-    fn do_ranks_fit_on_idle(
-        &self,
-        job: &Job,
-        request: &NodeRequest,
-        nodes: impl Iterator<Item = NodeId>,
-    ) -> bool {
-        let (spec, need) = (job.spec(), job.max_need());
-        let ranks_on_a_node = if spec.is_gang() && !spec.may_span_nodes() { spec.ranks_min() } else { 1 };
-        let size = |node: NodeId| {
-            let size = self.node_size(node)?;
-            let by_devices = spec.options.resources.times_fitting_in(&size.devices);
-            let cores = size.cores.min(by_devices.saturating_mul(need.cores.max(1)));
-            let has_room = (spec.options.oversubscribe
-                || cores >= need.cores.saturating_mul(ranks_on_a_node))
-                && by_devices >= ranks_on_a_node
-                && size.mem_bytes >= need.mem_bytes.saturating_mul(ranks_on_a_node.into());
-            has_room.then_some((cores, size.mem_bytes))
-        };
-        let sizes: Vec<_> = nodes.filter_map(size).collect();
-        match spec.is_gang() {
-            true => {
-                sizes.len() >= request.nodes_min.max(1) as usize
-                    && check_gang_layout(spec, request, sizes, "").is_ok()
-            }
-            false => !sizes.is_empty(),
-        }
-    }
-
     /// For each job on these drained nodes, whether it moves, or why it stays.
     #[must_use]
-    pub fn drain_outcomes(&self, nodes: &[NodeId]) -> Vec<String> {
-        self.jobs_on(nodes.iter()).into_iter().flat_map(|id| self.drain_outcome_lines(id)).collect()
+    pub(crate) fn drain_outcomes(&self, tables: &Tables, nodes: &[NodeId]) -> Vec<String> {
+        tables
+            .nodes()
+            .jobs_on(nodes.iter())
+            .into_iter()
+            .flat_map(|id| self.drain_outcome_lines(tables, id))
+            .collect()
     }
 
-    pub(super) fn drain_outcome_lines(&self, id: JobId) -> Vec<String> {
-        if self.moves.drains.is_empty() {
+    pub(super) fn drain_outcome_lines(&self, tables: &Tables, id: JobId) -> Vec<String> {
+        if self.is_empty() {
             return Vec::new();
         }
         let mut counts = BTreeMap::new();
-        for DrainedWork { key, stays, .. } in self.drained_work(id) {
+        for DrainedWork { key, stays, .. } in self.drained_work(tables, id) {
             *counts.entry((key.1.is_some(), stays)).or_insert(0) += 1;
         }
-        if !counts.is_empty() && self.job(id).is_some() && self.is_being_stopped(id) {
+        if !counts.is_empty() && tables.jobs().get(id).is_some() && tables.jobs().is_being_stopped(id) {
             return vec![format!("job {id} is being stopped")];
         }
-        let part = if self.is_array(id) { "task" } else { "subtask" };
+        let part = if tables.jobs().is_array(id) { "task" } else { "subtask" };
         let line = |((is_part, stays), count): ((bool, Option<StayReason>), usize)| {
             let (who, s) = match (is_part, count) {
                 (false, _) => (format!("job {id}"), "s"),
@@ -272,11 +245,77 @@ impl Cluster {
         counts.into_iter().map(line).collect()
     }
 
-    pub(crate) fn explain_moves_off_node(&self, node: NodeId) -> String {
-        if !self.are_jobs_leaving(node) {
+    pub(crate) fn explain_moves_off_node(&self, tables: &Tables, node: NodeId) -> String {
+        if !tables.nodes().are_jobs_leaving(node) {
             return String::new();
         }
         let lines = ["jobs that can save move to other nodes".to_owned()].into_iter();
-        lines.chain(self.drain_outcomes(&[node])).map(|line| line + "\n").collect()
+        lines.chain(self.drain_outcomes(tables, &[node])).map(|line| line + "\n").collect()
+    }
+}
+
+impl<'a> Nodes<'a> {
+    pub(super) fn are_jobs_leaving(self, node: NodeId) -> bool {
+        self.tables.durable.nodes.get(&node).is_some_and(|node_record| node_record.moves_jobs)
+            || self.is_emptied_for_reboot(node)
+    }
+
+    /// The jobs and allocations with cores on these nodes, without the jobs inside them.
+    pub(crate) fn jobs_on(self, nodes: impl Iterator<Item = &'a NodeId>) -> BTreeSet<JobId> {
+        let jobs = nodes
+            .filter_map(|node| self.tables.nodes.live.get(node))
+            .flat_map(|live| live.jobs.iter().copied());
+        jobs.filter(|id| self.tables.jobs().allocation_of(*id).is_none_or(|outer| outer == *id)).collect()
+    }
+}
+
+/// Whether a job could start on the nodes that are in service or will return to it, if they were idle.
+fn fits_on_other_nodes(tables: &Tables, id: JobId) -> bool {
+    let (Some(request), Some(job)) =
+        (tables.jobs().node_request_of(id), tables.jobs().get(id).and_then(|view| view.job()))
+    else {
+        return false;
+    };
+    let is_open = |node: &NodeId| {
+        (tables.nodes().is_node_usable(*node) || tables.nodes().will_node_return(*node))
+            && request.allows_node(tables.nodes().node_name(*node))
+            && !tables.nodes().has_node_refused(*node, id)
+            && !tables.rules().is_forbidden_by_policy(id, *node)
+            && tables.nodes().does_node_outlast_job(*node, id)
+    };
+    let nodes = tables.durable.nodes.keys().copied().filter(is_open);
+    match tables.placement().whole_shape_request(id) {
+        Some(shape) => tables
+            .placement()
+            .fits_on_idle(&ShapeDemand::new(shape, tables.queues().shape_rules_of(id)), nodes),
+        None => do_ranks_fit_on_idle(tables, job, request, nodes),
+    }
+}
+
+/// Whether idle nodes have room for the fewest ranks of an MPI job, or for the largest subtask of another job.
+fn do_ranks_fit_on_idle(
+    tables: &Tables,
+    job: &Job,
+    request: &NodeRequest,
+    nodes: impl Iterator<Item = NodeId>,
+) -> bool {
+    let (spec, need) = (job.spec(), job.max_need());
+    let ranks_on_a_node = if spec.is_gang() && !spec.may_span_nodes() { spec.ranks_min() } else { 1 };
+    let size = |node: NodeId| {
+        let size = tables.nodes().node_size(node)?;
+        let by_devices = spec.options.resources.times_fitting_in(&size.devices);
+        let cores = size.cores.min(by_devices.saturating_mul(need.cores.max(1)));
+        let has_room = (spec.options.oversubscribe || cores >= need.cores.saturating_mul(ranks_on_a_node))
+            && by_devices >= ranks_on_a_node
+            && size.mem_bytes >= need.mem_bytes.saturating_mul(ranks_on_a_node.into());
+        has_room.then_some((cores, size.mem_bytes))
+    };
+    let sizes: Vec<_> = nodes.filter_map(size).collect();
+    match spec.is_gang() {
+        true => {
+            sizes.len() >= request.nodes_min.max(1) as usize
+                && check_gang_layout(spec, request, sizes, "").is_ok()
+        }
+        false => !sizes.is_empty(),
     }
 }

@@ -34,6 +34,28 @@ layouts! { StoredFormat;
     struct TakenGap { next_limit_ns }
 }
 
+/// Indexes the jobs whose [`MoveHistory`] needs attention.
+#[derive(Default, Debug)]
+pub(crate) struct MovedJobs {
+    pub(super) ahead: std::collections::BTreeSet<crate::cluster::JobId>,
+    pub(super) in_gaps: std::collections::BTreeSet<crate::cluster::JobId>,
+}
+
+impl MovedJobs {
+    pub fn jobs_in_gaps(&self) -> Vec<crate::cluster::JobId> {
+        self.in_gaps.iter().copied().collect()
+    }
+
+    pub(super) fn index(&mut self, id: crate::cluster::JobId, history: &MoveHistory) {
+        if history.ahead.is_some() {
+            self.ahead.insert(id);
+        }
+        if history.gap.is_some() {
+            self.in_gaps.insert(id);
+        }
+    }
+}
+
 impl MoveHistory {
     pub const NONE: Self = Self { count: 0, ahead: None, gap: None, can_save: false };
 }

@@ -2,8 +2,10 @@
 //! neither against the time limit nor as usage. docs/design/time-states.md has the tables.
 
 use super::outage::TIME_LIMIT_DEFERRAL_NS;
+use crate::cluster::Effects;
+use crate::cluster::Tables;
 use crate::cluster::priority::limits::JobLoad;
-use crate::cluster::{Cluster, ClusterAction, JobId, NodeId};
+use crate::cluster::{JobId, NodeId};
 use dc_job::job::JobPhase;
 use dc_model::Tick;
 use dc_model::cluster::ClusterRecord;
@@ -39,17 +41,34 @@ struct FaultedJob {
 #[derive(Default, Debug)]
 pub(crate) struct JobDowntimes {
     /// The last time at which the previous scheduler is known to have run.
-    pub previous_scheduler_seen: Option<Tick>,
+    previous_scheduler_seen: Option<Tick>,
     /// Pauses that nodes reported while the outage's length was still an estimate.
-    pub deferred_pauses: Vec<(JobId, Range<Tick>)>,
+    pub(super) deferred_pauses: Vec<(JobId, Range<Tick>)>,
     jobs: BTreeMap<JobId, FaultedJob>,
     /// Jobs hit by a fault whose state has changed during the current event.
     changed: BTreeSet<JobId>,
     /// When stalls are next checked.
-    pub next_check: Option<Tick>,
+    next_check: Option<Tick>,
 }
 
 impl JobDowntimes {
+    pub fn next_deadline(&self) -> Option<Tick> {
+        self.next_check
+    }
+
+    /// Notes until when the previous scheduler is known to have run.
+    pub fn on_resumed(&mut self, last: Tick) {
+        self.previous_scheduler_seen = Some(last);
+    }
+
+    pub fn on_start(&mut self, now: Tick) {
+        self.previous_scheduler_seen.get_or_insert(now);
+    }
+
+    pub fn previous_scheduler_seen(&self, now: Tick) -> Tick {
+        self.previous_scheduler_seen.unwrap_or(now)
+    }
+
     pub fn mark_changed(&mut self, id: JobId) {
         if self.jobs.contains_key(&id) {
             self.changed.insert(id);
@@ -103,59 +122,70 @@ impl JobDowntimes {
     }
 }
 
-impl Cluster {
+impl JobDowntimes {
     /// When a node was last known to work. After a scheduler restart, until the node is heard, that is when the
     /// previous scheduler last ran.
-    pub(crate) fn last_node_contact(&self, now: Tick, node: NodeId) -> Tick {
-        let heard = self.nodes.get(&node).map(|live| live.last_heard).filter(|heard| *heard > 0);
-        heard.or(self.downtime.previous_scheduler_seen).unwrap_or(now)
+    pub(crate) fn last_node_contact(&self, tables: &Tables, now: Tick, node: NodeId) -> Tick {
+        let heard = tables.nodes.live.get(&node).map(|live| live.last_heard).filter(|heard| *heard > 0);
+        heard.or(self.previous_scheduler_seen).unwrap_or(now)
     }
 
     /// Whether a job may be stalled by a fault, so that its run time does not advance. No time limit warning is sent
     /// then.
     #[must_use]
-    pub fn may_be_stalled(&self, now: Tick, id: JobId) -> bool {
-        let opened = self.jobs.get(&id).map(|live| &live.starter_nodes).filter(|opened| !opened.is_empty());
-        self.downtime.has_stall(id)
-            || self.is_suspended(id)
-            || opened.is_some_and(|opened| opened.iter().all(|node| self.is_node_silent(now, *node)))
+    pub(crate) fn may_be_stalled(&self, tables: &Tables, now: Tick, id: JobId) -> bool {
+        let opened =
+            tables.jobs.live.get(&id).map(|live| &live.starter_nodes).filter(|opened| !opened.is_empty());
+        self.has_stall(id)
+            || tables.jobs().is_suspended(id)
+            || opened
+                .is_some_and(|opened| opened.iter().all(|node| tables.nodes().is_node_silent(now, *node)))
     }
 
     /// Assumes that nothing of a job has run since this time, until its nodes report otherwise.
-    pub(crate) fn suspect_stall(&mut self, id: JobId, since: Tick, load: JobLoad) {
-        let Some(seq) = self.job(id).filter(|view| view.first_launch().is_some()).map(|view| view.seq())
+    pub(crate) fn suspect_stall(&mut self, tables: &Tables, id: JobId, since: Tick, load: JobLoad) {
+        let Some(seq) =
+            tables.jobs().get(id).filter(|view| view.first_launch().is_some()).map(|view| view.seq())
         else {
             return;
         };
-        let faulted = self.downtime.jobs.entry(id).or_default();
+        let faulted = self.jobs.entry(id).or_default();
         let stall = faulted.stall.get_or_insert(JobStall { since, until: None, seq, load });
         stall.since = stall.since.max(since);
-        self.downtime.changed.insert(id);
+        self.changed.insert(id);
     }
 
     /// Handles a node that registers again. Jobs that had only silent nodes may have run out of work meanwhile.
-    pub(crate) fn on_node_reconnected(&mut self, now: Tick, node: NodeId, since: Tick) {
-        for id in self.nodes.get(&node).map(|live| live.jobs.clone()).unwrap_or_default() {
-            let is_away = |other: NodeId| other == node || self.is_node_silent(now, other);
-            if self
+    pub(crate) fn on_node_reconnected(&mut self, tables: &Tables, now: Tick, node: NodeId, since: Tick) {
+        for id in tables.nodes.live.get(&node).map(|live| live.jobs.clone()).unwrap_or_default() {
+            let is_away = |other: NodeId| other == node || tables.nodes().is_node_silent(now, other);
+            if tables
                 .jobs
+                .live
                 .get(&id)
                 .is_some_and(|live| live.node_shares.iter().all(|(_, node_share)| is_away(node_share.node)))
             {
-                self.suspect_stall(id, since, self.charged_load(id));
+                self.suspect_stall(tables, id, since, tables.queues().charged_load(id));
             }
         }
     }
 
     /// Returns when an attempt whose end is reported last ran, and moves the start of the job's stall up to then.
     /// `age_ns`, the time since the end, is known only for an end that dc did not cause.
-    pub(crate) fn record_last_run(&mut self, now: Tick, id: JobId, ran_ns: u64, age_ns: Option<u64>) -> Tick {
-        let Some(entry) = self.durable.jobs.get(&id) else { return now };
+    pub(crate) fn record_last_run(
+        &mut self,
+        tables: &Tables,
+        now: Tick,
+        id: JobId,
+        ran_ns: u64,
+        age_ns: Option<u64>,
+    ) -> Tick {
+        let Some(entry) = tables.durable.jobs.get(&id) else { return now };
         let started_at = entry.started_at.unwrap_or(now);
         // The age of an end that a node has saved depends on its time of day, which may have been changed.
         let earliest = entry.resource_request.scheduling.submitted.saturating_add(ran_ns).min(now);
         let reported = now.saturating_sub(age_ns.unwrap_or(0)).max(earliest);
-        let Some(stall) = self.downtime.stall_mut(id) else { return reported };
+        let Some(stall) = self.stall_mut(id) else { return reported };
         let end = age_ns.map_or(started_at.saturating_add(ran_ns), |_| reported).max(stall.since).min(now);
         if stall.until.is_none_or(|until| end.saturating_sub(ran_ns) < until) {
             stall.since = stall.since.max(end);
@@ -167,13 +197,15 @@ impl Cluster {
     /// attempts there are abandoned.
     pub(crate) fn credit_downtime(
         &mut self,
+        effects: &mut Effects<'_>,
         now: Tick,
         id: JobId,
         node: NodeId,
         since: Tick,
-        out: &mut Vec<ClusterAction>,
     ) {
-        let (Some(entry), Some(live)) = (self.durable.jobs.get(&id), self.jobs.get(&id)) else { return };
+        let (Some(entry), Some(live)) = (effects.durable.jobs.get(&id), effects.jobs.live.get(&id)) else {
+            return;
+        };
         let (Some(job), Some(started_at), None) = (&live.job, entry.started_at, &entry.end) else { return };
         let has_cores = live.node_shares.cores_on(node) > 0;
         let running = if has_cores {
@@ -184,128 +216,110 @@ impl Cluster {
         let unknown = job.unreported_attempts_on(node).into_iter().map(|(subtask, _)| subtask);
         let mut subtasks: Vec<_> = running.iter().map(|it| it.subtask).chain(unknown).collect();
         // The steps of an interactive job run on without its placeholder.
-        subtasks.retain(|_| !self.can_move_placeholder(id));
-        let holds = self.allocation_cpus(id).filter(|holds| holds.contains_key(&node));
+        subtasks.retain(|_| !effects.allocations().can_move_placeholder(id));
+        let holds = effects.jobs().allocation_cpus(id).filter(|holds| holds.contains_key(&node));
         if subtasks.is_empty() && holds.is_none() {
             return;
         }
         let nodes = holds.map_or(live.node_shares.node_count(), |holds| holds.len() as u32).max(1);
-        let held = self.allocation_cores(id).find(|(of, _)| *of == node).map(|(_, cores)| cores);
+        let held =
+            effects.allocations().allocation_cores(id).find(|(of, _)| *of == node).map(|(_, cores)| cores);
         let cores = u64::from(held.unwrap_or(live.node_shares.cores_on(node)));
-        let load = self.charged_load(id);
+        let load = effects.queues().charged_load(id);
         let share =
             JobLoad { cores: cores.min(load.cores), rates: load.rates.part(cores, load.cores), ..load };
         let stalled_from =
-            self.stalled_since(id, node, since).or_else(|| self.steps_stalled_since(id, node, since));
+            stalled_since(effects, id, node, since).or_else(|| steps_stalled_since(effects, id, node, since));
         // Pauses have shifted the job's start time, and are subtracted below.
         let since = if entry.incidents().paused_until == 0 { since.max(started_at) } else { since };
-        if let Some(stall) = self.downtime.stall_mut(id) {
+        if let Some(stall) = self.stall_mut(id) {
             stall.since = stall.since.max(since);
         }
         if let Some(stalled_from) = stalled_from {
-            if self.downtime.stall_mut(id).is_some_and(|it| it.until.is_some()) {
-                self.end_stall(now, id, out);
+            if self.stall_mut(id).is_some_and(|it| it.until.is_some()) {
+                self.end_stall(effects, now, id);
             }
-            self.credit_time(now, id, stalled_from..now, load, out);
+            self.credit_time(effects, now, id, stalled_from..now, load);
         }
-        self.downtime.jobs.entry(id).or_default();
-        let ns = now.saturating_sub(since).saturating_sub(self.downtime.credited_ns(id, since));
+        self.jobs.entry(id).or_default();
+        let ns = now.saturating_sub(since).saturating_sub(self.credited_ns(id, since));
         if ns > 0 {
-            self.commit_record(
-                ClusterRecord::NodeDown { job: id, ns, nodes, subtasks, cores: held.unwrap_or(0) },
-                out,
-            );
-            self.refund_usage(id, share, now.saturating_sub(ns)..now, out);
+            effects.commit(ClusterRecord::NodeDown {
+                job: id,
+                ns,
+                nodes,
+                subtasks,
+                cores: held.unwrap_or(0),
+            });
+            effects.refund_usage(id, share, now.saturating_sub(ns)..now);
         }
-    }
-
-    /// Returns since when a job has only waited for `node`, which went down at `since`; `None` if the job continued
-    /// without that node.
-    fn stalled_since(&self, id: JobId, node: NodeId, since: Tick) -> Option<Tick> {
-        let live = self.jobs.get(&id).filter(|_| !self.can_move_placeholder(id))?;
-        let job = live.job.as_ref()?;
-        let there =
-            job.attempts_launched_in(|node_share| live.node_shares.node_of(node_share) == Some(node)).len()
-                + job.unreported_attempts_on(node).len();
-        match there {
-            0 => None,
-            // The other ranks of an MPI job only wait for the lost ones; those of a step with --no-kill run on.
-            _ if job.spec().is_gang() && !self.durable.jobs.get(&id)?.resource_request.no_kill => Some(since),
-            _ => (job.launched_count() == there).then(|| since.max(live.last_end)),
-        }
-    }
-
-    /// Since when all steps of a script have been stalled; `None` if it has no steps or one of them continued.
-    fn steps_stalled_since(&self, id: JobId, node: NodeId, since: Tick) -> Option<Tick> {
-        let jobs = &self.allocations.get(&id).filter(|_| !self.is_array(id))?.jobs;
-        let mut steps = jobs.iter().filter(|step| **step != id).peekable();
-        steps.peek()?;
-        steps.try_fold(since, |latest, step| Some(latest.max(self.stalled_since(*step, node, since)?)))
     }
 
     /// Credits a job for a node's downtime when the node returns and reports no attempt of it. The node may only have
     /// held idle cores for the job.
     pub(crate) fn credit_lost_attempts(
         &mut self,
+        effects: &mut Effects<'_>,
         now: Tick,
         id: JobId,
         node: NodeId,
         since: Tick,
-        out: &mut Vec<ClusterAction>,
     ) {
-        let has_unknown = self
-            .job(id)
+        let has_unknown = effects
+            .jobs()
+            .get(id)
             .and_then(|view| view.job())
             .is_some_and(|job| !job.unreported_attempts_on(node).is_empty());
-        if has_unknown || self.jobs.get(&id).is_some_and(|live| live.node_shares.cores_on(node) > 0) {
-            self.credit_downtime(now, id, node, since, out);
+        if has_unknown || effects.jobs.live.get(&id).is_some_and(|live| live.node_shares.cores_on(node) > 0) {
+            self.credit_downtime(effects, now, id, node, since);
         }
     }
 
     /// Ends a job's stall and takes it off the job's run time. The stall lasts until `end`, unless a launch has ended
     /// it earlier.
-    pub(crate) fn end_stall(&mut self, end: Tick, id: JobId, out: &mut Vec<ClusterAction>) {
-        let Some(stall) = self.downtime.jobs.get_mut(&id).and_then(|faulted| faulted.stall.take()) else {
+    pub(crate) fn end_stall(&mut self, effects: &mut Effects<'_>, end: Tick, id: JobId) {
+        let Some(stall) = self.jobs.get_mut(&id).and_then(|faulted| faulted.stall.take()) else {
             return;
         };
         let time = stall.since..stall.until.unwrap_or(end);
         // The last piece of a long wait may be short.
-        let is_long = time.end.saturating_sub(time.start) >= STALL_NS_MIN
-            || self.downtime.is_credited_until(id, time.start);
-        let Some(view) = self.job(id).filter(|_| is_long) else { return };
+        let is_long =
+            time.end.saturating_sub(time.start) >= STALL_NS_MIN || self.is_credited_until(id, time.start);
+        let Some(view) = effects.jobs().get(id).filter(|_| is_long) else { return };
         // Only a gather's time limit ends its wait for a lost node.
-        let is_gather = self.is_gather(id);
+        let is_gather = effects.allocations().is_gather(id);
         let has_survivor =
             view.job().is_some_and(|job| job.all_running().iter().any(|it| it.launch_seq <= stall.seq));
         if !is_gather && !has_survivor {
-            self.credit_time(self.queue_index.now, id, time, stall.load, out);
+            self.credit_time(effects, effects.queue_index.now, id, time, stall.load);
         }
     }
 
     /// Starts and ends the stalls of jobs that were hit by faults.
-    pub(crate) fn update_stalls(&mut self, now: Tick, out: &mut Vec<ClusterAction>) {
-        if self.downtime.next_check.take_if(|due| *due <= now).is_some() {
-            let JobDowntimes { jobs, changed, .. } = &mut self.downtime;
+    pub(crate) fn update_stalls(&mut self, effects: &mut Effects<'_>, now: Tick) {
+        if self.next_check.take_if(|due| *due <= now).is_some() {
+            let JobDowntimes { jobs, changed, .. } = self;
             changed.extend(jobs.iter().filter(|(_, faulted)| faulted.stall.is_some()).map(|(id, _)| *id));
         }
-        if self.downtime.changed.is_empty() {
+        if self.changed.is_empty() {
             return;
         }
-        for id in std::mem::take(&mut self.downtime.changed) {
-            self.update_stall(now, id, out);
-            if self.downtime.has_stall(id) {
-                self.downtime
-                    .next_check
-                    .get_or_insert(now.saturating_add(TIME_LIMIT_DEFERRAL_NS.max(self.config.lease_ns / 12)));
+        for id in std::mem::take(&mut self.changed) {
+            self.update_stall(effects, now, id);
+            if self.has_stall(id) {
+                self.next_check.get_or_insert(
+                    now.saturating_add(TIME_LIMIT_DEFERRAL_NS.max(effects.config.lease_ns / 12)),
+                );
             }
         }
-        self.downtime.changed.clear();
+        self.changed.clear();
     }
 
-    fn update_stall(&mut self, now: Tick, id: JobId, out: &mut Vec<ClusterAction>) {
-        let view = self.job(id).filter(|view| view.first_launch().is_some() && view.ended_at().is_none());
+    fn update_stall(&mut self, effects: &mut Effects<'_>, now: Tick, id: JobId) {
+        let view =
+            effects.jobs().get(id).filter(|view| view.first_launch().is_some() && view.ended_at().is_none());
         let Some((view, job)) = view.and_then(|view| Some((view, view.job()?))) else {
-            self.downtime.jobs.remove(&id);
+            self.jobs.remove(&id);
             return;
         };
         let is_idle = job.is_idle();
@@ -314,20 +328,45 @@ impl Cluster {
             && view.phase() == JobPhase::Running
             && view.resource_request().own_allocation.is_none()
             && !job.is_paused();
-        match self.downtime.stall_mut(id).copied() {
+        match self.stall_mut(id).copied() {
             None => {}
             // A long wait is credited in pieces, so that lists show the right time and a restart loses little.
             Some(JobStall { until: None, since, load, .. })
                 if waits
                     && load.cores == 0
-                    && (now.saturating_sub(since) < self.config.lease_ns || !self.has_disk_space) => {}
-            Some(_) if is_idle => self.end_stall(now, id, out),
-            Some(_) if self.is_awaiting_node_reports(now, id) => {}
-            Some(JobStall { until: None, .. }) => self.downtime.on_attempt_survived(id),
-            Some(_) => self.end_stall(now, id, out),
+                    && (now.saturating_sub(since) < effects.config.lease_ns
+                        || !effects.journal.has_disk_space()) => {}
+            Some(_) if is_idle => self.end_stall(effects, now, id),
+            Some(_) if effects.nodes().is_awaiting_node_reports(now, id) => {}
+            Some(JobStall { until: None, .. }) => self.on_attempt_survived(id),
+            Some(_) => self.end_stall(effects, now, id),
         }
-        if waits && !self.downtime.has_stall(id) {
-            self.suspect_stall(id, now, JobLoad::default());
+        if waits && !self.has_stall(id) {
+            self.suspect_stall(effects, id, now, JobLoad::default());
         }
     }
+}
+
+/// Returns since when a job has only waited for `node`, which went down at `since`; `None` if the job continued
+/// without that node.
+fn stalled_since(tables: &Tables, id: JobId, node: NodeId, since: Tick) -> Option<Tick> {
+    let live = tables.jobs.live.get(&id).filter(|_| !tables.allocations().can_move_placeholder(id))?;
+    let job = live.job.as_ref()?;
+    let there =
+        job.attempts_launched_in(|node_share| live.node_shares.node_of(node_share) == Some(node)).len()
+            + job.unreported_attempts_on(node).len();
+    match there {
+        0 => None,
+        // The other ranks of an MPI job only wait for the lost ones; those of a step with --no-kill run on.
+        _ if job.spec().is_gang() && !tables.durable.jobs.get(&id)?.resource_request.no_kill => Some(since),
+        _ => (job.launched_count() == there).then(|| since.max(live.last_end)),
+    }
+}
+
+/// Since when all steps of a script have been stalled; `None` if it has no steps or one of them continued.
+fn steps_stalled_since(tables: &Tables, id: JobId, node: NodeId, since: Tick) -> Option<Tick> {
+    let jobs = &tables.allocations.live.get(&id).filter(|_| !tables.jobs().is_array(id))?.jobs;
+    let mut steps = jobs.iter().filter(|step| **step != id).peekable();
+    steps.peek()?;
+    steps.try_fold(since, |latest, step| Some(latest.max(stalled_since(tables, *step, node, since)?)))
 }

@@ -6,6 +6,11 @@
 //!
 //! A lease belongs to a node, so one heartbeat serves all its jobs. dcd passes the lease on to each starter.
 
+use crate::cluster::Tables;
+use crate::cluster::jobs::allocation;
+use crate::cluster::nodes::reconcile;
+use crate::cluster::occupancy::listing;
+use crate::cluster::request::Request;
 use crate::cluster::{Cluster, ClusterAction, ClusterConfig, NodeId};
 use dc_model::Tick;
 use dc_model::cluster::ClusterRecord;
@@ -87,54 +92,69 @@ impl NodeLeases {
     }
 }
 
+/// Renews a node's lease on its heartbeat, unless the node's work was already reassigned.
+pub(crate) fn on_heartbeat(
+    tables: &mut Tables,
+    now: Tick,
+    id: NodeId,
+    number: u64,
+    out: &mut Vec<ClusterAction>,
+) -> Vec<Request> {
+    let mut requests = Vec::new();
+    let Some(node) = tables.nodes.live.get_mut(&id) else { return requests };
+    let Some(link) = node.connection.as_mut() else { return requests };
+    link.heartbeats += 1;
+    node.last_heard = now;
+    // A shorter lease from a changed configuration applies only to nodes that register after the change.
+    let lease_ns = node.lease_ns.max(tables.config.lease_ns);
+    tables.nodes.leases.grant_lease(now, id, lease_ns, &tables.config);
+    out.push(ClusterAction::RenewLease { node: id, number });
+    requests.extend(reconcile::maybe_change_topology(tables, id, out));
+    requests
+}
+
+/// Handles a lost connection: nothing new starts on the node. Running work continues until the lease ends.
+pub(crate) fn on_node_disconnected(tables: &mut Tables, id: NodeId) -> Vec<Request> {
+    let mut requests = Vec::new();
+    if let Some(node) = tables.nodes.live.get_mut(&id) {
+        node.connection = None;
+        requests.push(Request::UpdateNode(id));
+        requests.push(Request::LoseNodeIfGoingDown(id));
+    }
+    requests
+}
+
 impl Cluster {
-    /// Renews a node's lease on its heartbeat, unless the node's work was already reassigned.
-    pub(crate) fn on_heartbeat(&mut self, now: Tick, id: NodeId, number: u64, out: &mut Vec<ClusterAction>) {
-        let Some(node) = self.nodes.get_mut(&id) else { return };
-        let Some(link) = node.connection.as_mut() else { return };
-        link.heartbeats += 1;
-        node.last_heard = now;
-        // A shorter lease from a changed configuration applies only to nodes that register after the change.
-        let lease_ns = node.lease_ns.max(self.config.lease_ns);
-        self.leases.grant_lease(now, id, lease_ns, &self.config);
-        out.push(ClusterAction::RenewLease { node: id, number });
-        self.maybe_change_topology(now, id, out);
-    }
-
-    /// Handles a lost connection: nothing new starts on the node. Running work continues until the lease ends.
-    pub(crate) fn on_node_disconnected(&mut self, now: Tick, id: NodeId, out: &mut Vec<ClusterAction>) {
-        if let Some(node) = self.nodes.get_mut(&id) {
-            node.connection = None;
-            self.notify_node_usability(now, id, out);
-            self.lose_node_if_going_down(now, id, out);
-        }
-    }
-
     /// Marks a node as lost at the end of its lease, and reassigns its work.
     pub(crate) fn on_lease_ended(&mut self, now: Tick, id: NodeId, out: &mut Vec<ClusterAction>) {
-        if self.durable.nodes.get(&id).is_some_and(|node_record| node_record.is_up) {
-            self.commit_record(ClusterRecord::NodeLost { node: id }, out);
+        if self.tables.durable.nodes.get(&id).is_some_and(|node_record| node_record.is_up) {
+            self.tables.commit_record(ClusterRecord::NodeLost { node: id }, out);
         }
-        self.suspend_occupancies(id);
-        let Some(node) = self.nodes.get_mut(&id) else { return };
+        listing::suspend_occupancies(&mut self.tables, id);
+        self.held_launches.drop_node(id);
+        let Some(node) = self.tables.nodes.live.get_mut(&id) else { return };
         if node.connection.take().is_some() {
             out.push(ClusterAction::Disconnect { node: id });
         }
         node.outstanding_ends.clear();
         node.lease_ns = 0;
         let jobs: BTreeSet<_> = node.jobs.union(&node.starter_jobs).copied().collect();
-        let since = self.last_node_contact(now, id);
-        for job in jobs.union(&self.unreconciled_jobs).copied().collect::<Vec<_>>() {
-            self.credit_downtime(now, job, id, since, out);
+        let since = self.downtime.last_node_contact(&self.tables, now, id);
+        for job in jobs.union(&self.tables.jobs.unreconciled).copied().collect::<Vec<_>>() {
+            self.downtime.credit_downtime(&mut self.tables.effects(out), now, job, id, since);
         }
         for job in jobs {
             self.lose_node_shares(now, job, id, dc_model::GiveUp::NodeLost, out);
         }
-        self.drop_allocation_cores(id);
-        self.drop_unlisted_occupancies(id, out);
-        let holders = self.durable.allocations.iter().filter(|(_, held)| held.cpus_by_node.contains_key(&id));
-        self.scripts_to_check.extend(holders.map(|(script, _)| script));
-        self.update_free_node(id);
+        allocation::drop_allocation_cores(&mut self.tables, id);
+        for occupant in self.tables.occupancies.finish_listing(id) {
+            self.dependencies.recheck_held_job(&self.tables, occupant.0);
+            self.held_launches.release_launches(&mut self.tables.effects(out), occupant);
+        }
+        let holders =
+            self.tables.durable.allocations.iter().filter(|(_, held)| held.cpus_by_node.contains_key(&id));
+        self.tables.jobs.scripts_to_check.extend(holders.map(|(script, _)| script));
+        self.tables.update_free_node(id);
         self.mark_node_reported(now, id, out);
     }
 }

@@ -1,5 +1,6 @@
 //! Node registration, leases, reports and failures.
 
+pub(super) mod acks;
 pub(super) mod downtime;
 pub(super) mod duplicate;
 pub(super) mod lease;

@@ -1,5 +1,8 @@
 //! The cluster's side of nodes on demand: what pending jobs need, and how long such nodes stay.
 
+use crate::cluster::Admission;
+use crate::cluster::Nodes;
+use crate::cluster::Placement;
 use crate::cluster::{Cluster, JobId, JobSubmission, NodeId};
 use crate::provider::{ProviderJobDemand, ProviderRules};
 use dc_job::job::{JobSpec, MaxSubtaskNeed};
@@ -20,24 +23,55 @@ pub(crate) struct OnDemandNodes {
     updated_at: Tick,
 }
 
-impl Cluster {
-    /// Registers a provider of on-demand nodes, so that jobs that need its nodes are accepted.
-    pub fn add_provider(&mut self, rules: &ProviderRules) {
-        self.on_demand.providers.push(*rules);
-        self.on_demand
-            .sizes
-            .extend(std::iter::repeat_n((rules.cores, rules.memory_bytes), rules.nodes_max as usize));
+impl Nodes<'_> {
+    pub(crate) fn does_node_outlast_job(self, node: NodeId, id: JobId) -> bool {
+        let OnDemandNodes { expiries, updated_at, .. } = &self.tables.nodes.on_demand;
+        expiries.get(&node).is_none_or(|expiries| {
+            self.tables.allocations().is_inside_allocation(id)
+                || self.time_needed_ns(*updated_at, id) <= expiries.saturating_sub(*updated_at)
+        })
     }
 
+    fn time_needed_ns(self, now: Tick, id: JobId) -> u64 {
+        let Some(entry) = self.tables.durable.jobs.get(&id) else { return 0 };
+        let limit_ns = entry
+            .resource_request
+            .own_allocation
+            .as_ref()
+            .and_then(|holds| holds.time_limit_ns)
+            .or(entry.resource_request.time_limit_ns);
+        limit_ns
+            .unwrap_or(0)
+            .saturating_sub(entry.started_at.map_or(0, |started_at| now.saturating_sub(started_at)))
+    }
+
+    /// Whether a node has cores in use, or results that a merge will fetch.
+    #[must_use]
+    pub fn is_node_busy(self, node: NodeId) -> bool {
+        let merges = |id: &JobId| {
+            self.tables
+                .jobs
+                .live
+                .get(id)
+                .and_then(|live| live.job.as_ref())
+                .is_some_and(|job| job.spec().has_merge())
+        };
+        self.tables.nodes.live.get(&node).is_some_and(|node| {
+            node.cores.free_count() < node.cores.core_count() || node.starter_jobs.iter().any(merges)
+        })
+    }
+}
+
+impl Admission<'_> {
     /// Refuses a job that no provider would ever be asked for, unless a permanent node could run a part of it.
     pub(crate) fn check_providers_can_serve(
-        &self,
+        self,
         job: &JobSubmission,
         spec: &JobSpec,
         queue: usize,
     ) -> Result<(), String> {
         let holds = job.resource_request.own_allocation.as_ref();
-        if self.on_demand_node_sizes(queue).is_empty()
+        if self.tables.rules().on_demand_node_sizes(queue).is_empty()
             || holds.is_none() && job.resource_request.allocation.is_some()
         {
             return Ok(());
@@ -59,86 +93,64 @@ impl Cluster {
         };
         // A node that has not registered since a restart may have any size.
         let could_help = |id: NodeId| {
-            let cores = self.nodes.get(&id).map(|node| &node.cores).filter(|cores| cores.core_count() > 0);
-            !self.on_demand.expiries.contains_key(&id)
+            let cores = self
+                .tables
+                .nodes
+                .live
+                .get(&id)
+                .map(|node| &node.cores)
+                .filter(|cores| cores.core_count() > 0);
+            !self.tables.nodes.on_demand.expiries.contains_key(&id)
                 && cores
                     .is_none_or(|it| it.core_count() >= demand.cores && it.memory_bytes() >= demand.mem_bytes)
         };
-        if self.nodes_in_queue(queue).any(could_help) {
+        if self.tables.queues().nodes_in_queue(queue).any(could_help) {
             return Ok(());
         }
-        if let Some(name) = request.only.iter().find(|name| !self.durable.node_by_name.contains_key(*name)) {
+        if let Some(name) =
+            request.only.iter().find(|name| !self.tables.durable.node_by_name.contains_key(*name))
+        {
             return Err(format!(
                 "no node is called {name}, and a provider cannot be asked for a certain one"
             ));
         }
-        let reasons = self.on_demand.providers.iter().map(|rules| rules.nodes_for_demand(&demand).err());
+        let reasons =
+            self.tables.nodes.on_demand.providers.iter().map(|rules| rules.nodes_for_demand(&demand).err());
         let Some(mut reasons) = reasons.collect::<Option<Vec<_>>>() else { return Ok(()) };
         reasons.dedup();
         Err(format!("no provider can serve it: {}; see [[provider]] in dc.toml", reasons.join(", or ")))
     }
+}
 
-    /// Sets when on-demand nodes expire. A job with a time limit gets only nodes that outlast it.
-    pub fn set_node_expiries(&mut self, now: Tick, ends: BTreeMap<NodeId, Tick>) {
-        (self.on_demand.updated_at, self.on_demand.expiries) = (now, ends);
-    }
-
-    pub(crate) fn does_node_outlast_job(&self, node: NodeId, id: JobId) -> bool {
-        let OnDemandNodes { expiries, updated_at, .. } = &self.on_demand;
-        expiries.get(&node).is_none_or(|expiries| {
-            self.is_inside_allocation(id)
-                || self.time_needed_ns(*updated_at, id) <= expiries.saturating_sub(*updated_at)
-        })
-    }
-
-    fn time_needed_ns(&self, now: Tick, id: JobId) -> u64 {
-        let Some(entry) = self.durable.jobs.get(&id) else { return 0 };
-        let limit_ns = entry
-            .resource_request
-            .own_allocation
-            .as_ref()
-            .and_then(|holds| holds.time_limit_ns)
-            .or(entry.resource_request.time_limit_ns);
-        limit_ns
-            .unwrap_or(0)
-            .saturating_sub(entry.started_at.map_or(0, |started_at| now.saturating_sub(started_at)))
-    }
-
-    /// Whether a node has cores in use, or results that a merge will fetch.
-    #[must_use]
-    pub fn is_node_busy(&self, node: NodeId) -> bool {
-        let merges = |id: &JobId| {
-            self.jobs.get(id).and_then(|live| live.job.as_ref()).is_some_and(|job| job.spec().has_merge())
-        };
-        self.nodes.get(&node).is_some_and(|node| {
-            node.cores.free_count() < node.cores.core_count() || node.starter_jobs.iter().any(merges)
-        })
-    }
-
+impl Placement<'_> {
     /// Returns what the first pending jobs need of on-demand nodes.
     #[must_use]
-    pub fn node_demands(&self, now: Tick) -> Vec<ProviderJobDemand> {
-        self.pending_jobs
+    pub fn node_demands(self, now: Tick) -> Vec<ProviderJobDemand> {
+        self.tables
+            .jobs
+            .pending
             .iter()
             .take(PROVIDER_DEMAND_JOBS_MAX)
-            .filter(|id| self.may_use_new_node(**id))
+            .filter(|id| self.tables.rules().may_use_new_node(**id))
             .filter_map(|id| self.node_demand_of(now, *id))
             .collect()
     }
 
     /// Returns what a pending job needs of on-demand nodes, if a new node could help it.
     #[must_use]
-    pub fn node_demand_of(&self, now: Tick, id: JobId) -> Option<ProviderJobDemand> {
-        let (entry, live) =
-            (self.durable.jobs.get(&id)?, self.jobs.get(&id).filter(|_| self.pending_jobs.contains(&id))?);
-        let held = self.durable.allocations.get(&id);
+    pub fn node_demand_of(self, now: Tick, id: JobId) -> Option<ProviderJobDemand> {
+        let (entry, live) = (
+            self.tables.durable.jobs.get(&id)?,
+            self.tables.jobs.live.get(&id).filter(|_| self.tables.jobs.pending.contains(&id))?,
+        );
+        let held = self.tables.durable.allocations.get(&id);
         let request = held.map_or(&entry.resource_request.nodes, |held| &held.request.nodes);
-        if !request.only.is_empty() || held.is_none() && self.is_inside_allocation(id) {
+        if !request.only.is_empty() || held.is_none() && self.tables.allocations().is_inside_allocation(id) {
             return None;
         }
         let mut demand = ProviderJobDemand {
             is_exclusive: request.exclusive,
-            time_ns: self.time_needed_ns(now, id),
+            time_ns: self.tables.nodes().time_needed_ns(now, id),
             ..ProviderJobDemand::default()
         };
         if let Some(held) = held {
@@ -176,10 +188,27 @@ impl Cluster {
                 }
             }
             None => {
-                let spec = self.decode_spec?(&entry.resource_request, &entry.record.bytes())?;
+                let spec = self.tables.jobs.decode_spec?(&entry.resource_request, &entry.record.bytes())?;
                 demand_of_all_ranks(&spec, MaxSubtaskNeed::from_needs(&spec.needs), demand)
             }
         })
+    }
+}
+
+impl Cluster {
+    /// Registers a provider of on-demand nodes, so that jobs that need its nodes are accepted.
+    pub fn add_provider(&mut self, rules: &ProviderRules) {
+        self.tables.nodes.on_demand.providers.push(*rules);
+        self.tables
+            .nodes
+            .on_demand
+            .sizes
+            .extend(std::iter::repeat_n((rules.cores, rules.memory_bytes), rules.nodes_max as usize));
+    }
+
+    /// Sets when on-demand nodes expire. A job with a time limit gets only nodes that outlast it.
+    pub fn set_node_expiries(&mut self, now: Tick, ends: BTreeMap<NodeId, Tick>) {
+        (self.tables.nodes.on_demand.updated_at, self.tables.nodes.on_demand.expiries) = (now, ends);
     }
 }
 

@@ -2,7 +2,22 @@
 //! abandoned and run again; those the scheduler does not want there are killed.
 
 use super::start_failure::{UNSTARTED_OUTCOME, abandoned_end_event};
+use crate::cluster::Jobs;
+use crate::cluster::Tables;
+use crate::cluster::control::queues;
+use crate::cluster::control::suspend;
+use crate::cluster::jobs::allocation;
+use crate::cluster::jobs::gather;
+use crate::cluster::jobs::script;
+use crate::cluster::jobs::step;
+use crate::cluster::jobs::task_allocations;
+use crate::cluster::moves;
+use crate::cluster::occupancy::listing;
+use crate::cluster::priority::queue_index;
+use crate::cluster::request::Request;
+use crate::cluster::scheduling::placement;
 use crate::cluster::state::live_node::LiveNode;
+use crate::cluster::state::time_axis;
 use crate::cluster::{Cluster, ClusterAction, JobId, NodeId, NodeRegistration};
 use dc_job::job::JobEvent;
 use dc_model::cluster::ClusterRecord;
@@ -13,57 +28,320 @@ use std::collections::BTreeSet;
 
 const SIGKILL: u8 = 9;
 
+impl Jobs<'_> {
+    /// Returns a job's attempts that should run on a node. For a script this includes attempts from before a scheduler
+    /// restart.
+    pub(crate) fn expected_attempts_on(self, id: JobId, node: NodeId) -> Vec<(SubtaskId, Attempt)> {
+        let Some(live) = self.jobs.live.get(&id) else { return Vec::new() };
+        let Some(job) = &live.job else { return Vec::new() };
+        let is_there = |node_share: u32| live.node_shares.node_of(node_share) == Some(node);
+        let unknown = if self.is_script(id) { job.unreported_attempts_on(node) } else { Vec::new() };
+        job.attempts_launched_in(is_there)
+            .into_iter()
+            .map(|running| (running.subtask, running.attempt))
+            .chain(unknown)
+            .collect()
+    }
+}
+
+/// Gives a node the cores that it has reported, once no job has any of the old ones.
+pub(crate) fn maybe_change_topology(
+    tables: &mut Tables,
+    id: NodeId,
+    out: &mut Vec<ClusterAction>,
+) -> Vec<Request> {
+    let mut requests = Vec::new();
+    let is_idle = tables.nodes().is_node_idle(id);
+    let Some(live) = tables.nodes.live.get_mut(&id).filter(|_| is_idle) else { return requests };
+    if let Some(next) = live.next_topology.take() {
+        live.cores.set_topology(&next.0, next.1);
+        tables.queue_index.queue_sizes.take();
+        requests.extend(on_node_cores_set(tables, id, out));
+    }
+    requests
+}
+
+fn on_node_cores_set(tables: &mut Tables, id: NodeId, out: &mut Vec<ClusterAction>) -> Vec<Request> {
+    let mut requests = Vec::new();
+    let size = tables.nodes.live.get(&id).map(|live| live.cores.size());
+    if let Some(size) = size.filter(|size| tables.nodes().node_size(id) != Some(size)) {
+        tables.commit_record(ClusterRecord::NodeSized { node: id, size }, out);
+    }
+    tables.update_node_tier(id);
+    allocation::restore_allocation_cores(tables, id);
+    requests.push(Request::UpdateNode(id));
+    requests
+}
+
+/// Journals the longest lease that a node may hold, if it has changed.
+fn record_longest_lease(tables: &mut Tables, out: &mut Vec<ClusterAction>) {
+    let held = tables.nodes.live.values().map(|node| node.lease_ns);
+    let of_before = if tables.nodes.unreported.is_empty() { 0 } else { tables.durable.lease_ns };
+    let lease_ns = held.max().unwrap_or(0).max(of_before).max(tables.config.lease_ns);
+    if lease_ns != tables.durable.lease_ns {
+        tables.commit_record(ClusterRecord::LeaseTold { lease_ns }, out);
+    }
+}
+
+/// Gives cores again to attempts that have run on a node since before the scheduler's restart.
+fn adopt_attempts(
+    tables: &mut Tables,
+    now: Tick,
+    id: JobId,
+    node: NodeId,
+    uuid: JobUuid,
+    mut held: Vec<HeldAttempt>,
+    out: &mut Vec<ClusterAction>,
+) -> Vec<Request> {
+    let mut requests = Vec::new();
+    if held.is_empty() {
+        return requests;
+    }
+    // Bound attempts have fixed cores; the others take what is left.
+    held.sort_by_key(|held| held.cpus.is_empty());
+    let mut all: Vec<u32> = Vec::new();
+    let mut of_each: Vec<(HeldAttempt, Vec<u32>)> = Vec::new();
+    for held in held {
+        let (subtask, attempt) = (held.subtask, held.attempt);
+        let kill = ClusterAction::Stop { node, job: uuid, subtask, attempt, signal: SIGKILL };
+        let (Some(live), Some(pool)) =
+            (tables.jobs.live.get(&id), tables.allocations().core_pool_for_job(id, node))
+        else {
+            out.push(kill);
+            continue;
+        };
+        let need = live.job.as_ref().and_then(|job| job.spec().needs.get(held.subtask.index()));
+        let wanted = need.map_or(1, |need| need.cores.max(1));
+        let cores = if held.cpus.is_empty() {
+            let free = pool.pick_free_cores(pool.free_count());
+            free.into_iter().filter(|core| !all.contains(core)).take(wanted as usize).collect()
+        } else {
+            // A script with a shape is bound to all its cores on the node, and its job needs only one.
+            let most = if tables.allocations.live.contains_key(&id) { wanted as usize } else { usize::MAX };
+            pool.cores_with_cpus(&held.cpus).into_iter().take(most).collect::<Vec<_>>()
+        };
+        let is_possible = !cores.is_empty() && pool.are_free(&cores);
+        if is_possible {
+            all.extend(cores.iter().filter(|core| !all.contains(core)).copied().collect::<Vec<_>>());
+            of_each.push((held, cores));
+        } else {
+            out.push(kill);
+        }
+    }
+    all.sort_unstable();
+    let memory = |held: &HeldAttempt| {
+        let needs = tables.jobs.live.get(&id).and_then(|live| live.job.as_ref()).map(|job| &job.spec().needs);
+        needs.and_then(|needs| needs.get(held.subtask.index())).map_or(0, |need| need.mem_bytes)
+    };
+    let memory_bytes = of_each.iter().fold(0u64, |sum, (held, _)| sum.saturating_add(memory(held)));
+    let adopted = |node_share: u32| {
+        let at = |core: &u32| all.binary_search(core).ok().map(|at| at as u32);
+        let adopted = |(held, cores): &(HeldAttempt, Vec<u32>)| JobEvent::Adopted {
+            subtask: held.subtask,
+            attempt: held.attempt,
+            rank: held.rank,
+            node_share,
+            cores: cores.iter().filter_map(at).collect(),
+        };
+        let withdrawn = JobEvent::NodeWithdrawn { node, is_withdrawn: true };
+        std::iter::once(withdrawn).chain(of_each.iter().map(adopted)).collect()
+    };
+    if !of_each.is_empty() {
+        requests.push(Request::RecordJobStart(id));
+    }
+    if (tables.jobs().job_with_gres(id).is_some() || tables.jobs().step_shares_devices(id))
+        && let Some(pool) = tables.core_pool_for_job_mut(id, node)
+    {
+        pool.device_pool
+            .assign_with_cores(&all, of_each.iter().flat_map(|(held, _)| held.devices.clone()).collect());
+    }
+    requests.extend(placement::add_node_share(tables, now, id, node, &all, memory_bytes, adopted));
+    requests.push(Request::RecordSuccessfulStart(id));
+    requests
+}
+
+/// Repeats the launch of a gang's ranks on a node that the launch never reached. If the gang is being stopped,
+/// these ranks end unstarted instead. Returns `None` unless the launch was lost in this way.
+fn repeat_lost_gang_launch(
+    tables: &mut Tables,
+    now: Tick,
+    id: JobId,
+    node: NodeId,
+    (booted, last_contact): (Tick, Tick),
+) -> Option<Request> {
+    let job = tables.jobs().decoded_job(id).filter(|job| job.spec().is_gang())?;
+    let mut lost = tables.jobs().expected_attempts_on(id, node);
+    let needs_cores = lost.is_empty();
+    lost.extend(job.unreported_attempts_on(node));
+    let is_unsent = |it: &(SubtaskId, Attempt)| {
+        job.accepts_reports_of(it.0, it.1)
+            && was_lost_in_transit(tables, id, *it, booted)
+            && !is_launch_old(tables, id, it.1, last_contact)
+    };
+    if lost.is_empty() || !lost.iter().all(is_unsent) {
+        return None;
+    }
+    let events: Vec<_> = match job.nodes_of_ranks() {
+        Some(nodes) => {
+            let node_shares = if needs_cores {
+                step::recover_step_cores(tables, now, id, node, &nodes)
+            } else {
+                Vec::new()
+            };
+            // Gangs that are not steps get no cores here, and start anew. These ranks have written nothing.
+            let is_abandoned = needs_cores && node_shares.is_empty();
+            let footprint = |(subtask, attempt)| JobEvent::Footprint {
+                subtask,
+                attempt,
+                footprint: FileFootprint::NoFiles,
+            };
+            let evidence = lost.into_iter().filter(|_| is_abandoned).map(footprint);
+            node_shares.into_iter().chain(evidence).chain([JobEvent::Relaunch { node }]).collect()
+        }
+        None => lost.into_iter().map(|attempt| abandoned_end_event(attempt, UNSTARTED_OUTCOME)).collect(),
+    };
+    Some(Request::step(id, events))
+}
+
+/// Records that a launch reached its node. Should the node later not know the attempt, it has lost its files and
+/// not just the launch.
+pub(crate) fn record_launch_arrived(tables: &mut Tables, id: JobId, subtask: SubtaskId, attempt: Attempt) {
+    let Some((view, job)) = tables.jobs().get(id).and_then(|view| Some((view, view.job()?))) else { return };
+    if (view.is_script() || job.spec().is_gang()) && job.accepts_reports_of(subtask, attempt) {
+        tables.jobs.live.entry(id).and_modify(|live| _ = live.started_attempts.insert(subtask, attempt));
+    }
+}
+
+/// Whether a gang was launched so long before a node was last heard that the launch had time to reach that node.
+fn is_launch_old(tables: &Tables, id: JobId, attempt: Attempt, last_contact: Tick) -> bool {
+    let started_at =
+        tables.durable.jobs.get(&id).and_then(|entry| entry.started_at).filter(|_| attempt == Attempt(1));
+    started_at.is_some_and(|started_at| last_contact.saturating_sub(started_at) > 2 * tables.config.lease_ns)
+}
+
+/// Whether the launch of an attempt never reached its node, given that the node does not know the attempt. Had it
+/// arrived, the node would have kept the job's directory, unless a reboot has emptied its file system, or the job
+/// has ended in a history that a restore has lost.
+fn was_lost_in_transit(
+    tables: &Tables,
+    id: JobId,
+    (subtask, attempt): (SubtaskId, Attempt),
+    booted: Tick,
+) -> bool {
+    let (Some(entry), Some(live)) = (tables.durable.jobs.get(&id), tables.jobs.live.get(&id)) else {
+        return false;
+    };
+    // Such a launch waits for the disk, and so for the record of the job's start.
+    let is_unsent = entry.resource_request.no_requeue && entry.started_at.is_none();
+    // Pauses shift the start time, so then only the submission is known to precede every launch.
+    let first_launch = entry.started_at.filter(|_| entry.incidents().paused_until == 0);
+    (is_unsent || booted <= first_launch.unwrap_or(entry.resource_request.scheduling.submitted))
+        && attempt.0 >= entry.incidents().attempt_min
+        && live.started_attempts.get(&subtask) != Some(&attempt)
+}
+
+/// Abandons a job's attempts that will never be reported: those of `node`, which has listed its attempts of this
+/// job, and all others once every node has.
+pub(crate) fn abandon_unreported_attempts(
+    tables: &mut Tables,
+    id: JobId,
+    node: Option<NodeId>,
+) -> Vec<Request> {
+    let mut requests = Vec::new();
+    let has_outstanding_ends = |node: &LiveNode| node.outstanding_ends.contains_key(&id);
+    if !tables.jobs.unreconciled.contains(&id) {
+        return requests;
+    }
+    if tables.nodes.unreported.is_empty() && !tables.nodes.live.values().any(has_outstanding_ends) {
+        tables.jobs.unreconciled.remove(&id);
+        // Licenses that the job may have held are available again.
+        tables.pass.is_due = true;
+        requests.push(Request::step(id, [JobEvent::AbandonUnreported { node: None }]));
+    } else if node.is_some_and(|node| !tables.nodes.live.get(&node).is_some_and(has_outstanding_ends)) {
+        requests.push(Request::step(id, [JobEvent::AbandonUnreported { node }]));
+    }
+    requests
+}
+
+/// Removes an attempt whose end has now been reported from the ends that a node announced when it registered.
+pub(crate) fn on_end_reported(
+    tables: &mut Tables,
+    node: NodeId,
+    id: JobId,
+    attempt: (SubtaskId, Attempt),
+) -> Vec<Request> {
+    let mut requests = Vec::new();
+    let Some(live) = tables.nodes.live.get_mut(&node) else { return requests };
+    let Some(outstanding) = live.outstanding_ends.get_mut(&id) else { return requests };
+    outstanding.remove(&attempt);
+    if outstanding.is_empty() {
+        live.outstanding_ends.remove(&id);
+        // Until then, `on_listing_complete` has yet to tell lost launches from lost runs.
+        let settled = live.has_listed_attempts().then_some(node);
+        requests.extend(abandon_unreported_attempts(tables, id, settled));
+    }
+    requests
+}
+
 impl Cluster {
     /// Starts the scheduler after replay: recovers all jobs, and waits up to a lease for the nodes that were up.
     pub(crate) fn on_start(&mut self, now: Tick, out: &mut Vec<ClusterAction>) {
         self.has_started = true;
-        self.downtime.previous_scheduler_seen.get_or_insert(now);
-        let up = self.durable.nodes.iter().filter(|(_, node_record)| node_record.is_up).map(|(id, _)| *id);
+        self.downtime.on_start(now);
+        let up =
+            self.tables.durable.nodes.iter().filter(|(_, node_record)| node_record.is_up).map(|(id, _)| *id);
         for id in up.collect::<Vec<_>>() {
-            self.nodes.insert(id, LiveNode::unregistered());
-            self.unreported_nodes.insert(id);
+            self.tables.nodes.live.insert(id, LiveNode::unregistered());
+            self.tables.nodes.unreported.insert(id);
             // Leases from before the restart may be longer than the configured one.
-            let lease_ns = self.durable.lease_ns.max(self.config.lease_ns);
-            self.leases.grant_lease(now, id, lease_ns, &self.config);
+            let lease_ns = self.tables.durable.lease_ns.max(self.tables.config.lease_ns);
+            self.tables.nodes.leases.grant_lease(now, id, lease_ns, &self.tables.config);
         }
         // A crash may have kept the records of an allocation's cores and lost that of its start.
-        let torn = self.durable.allocations.iter().filter(|(_, it)| {
+        let torn = self.tables.durable.allocations.iter().filter(|(_, it)| {
             it.started_at.is_none()
                 && !it.is_freed
                 && !it.cpus_by_node.is_empty()
                 && it.missing_node_count() == 0
         });
         for allocation in torn.map(|(id, _)| *id).collect::<Vec<_>>() {
-            self.commit_record(ClusterRecord::AllocationBegan { allocation, at: now }, out);
+            self.tables.commit_record(ClusterRecord::AllocationBegan { allocation, at: now }, out);
         }
         // Or only some of the former: what is missing may not be free any more, and the shape is chosen anew.
         let partial = self
+            .tables
             .durable
             .allocations
             .iter()
             .filter(|(_, it)| it.started_at.is_none() && it.shape_nodes.is_some());
         let partial = partial.flat_map(|(id, it)| it.cpus_by_node.keys().map(|node| (*id, *node)));
         for (allocation, node) in partial.collect::<Vec<_>>() {
-            self.commit_record(ClusterRecord::AllocationDrops { allocation, node }, out);
+            self.tables.commit_record(ClusterRecord::AllocationDrops { allocation, node }, out);
         }
-        self.recover_allocations();
-        self.recover_moves();
-        self.update_stopped_queues(out);
-        self.recover_power_saving(out);
-        self.task_allocations =
-            super::super::jobs::task_allocations::TaskAllocations::recover(&self.durable.task_holdings);
-        for id in self.durable.jobs.keys().copied().collect::<Vec<_>>() {
+        allocation::recover_allocations(&mut self.tables);
+        moves::recover_moved_jobs(&mut self.tables);
+        self.moves.recover_moves(&self.tables);
+        queues::update_stopped_queues(&mut self.tables, out);
+        self.power.recover_power_saving(&mut self.tables.effects(out));
+        self.tables.allocations.tasks = super::super::jobs::task_allocations::TaskAllocations::recover(
+            &self.tables.durable.task_holdings,
+        );
+        for id in self.tables.durable.jobs.keys().copied().collect::<Vec<_>>() {
             self.recover_job(now, id, out);
         }
         self.resume_freeing_allocations(now, out);
-        self.task_allocations
+        self.tables
+            .allocations
+            .tasks
             .arrays()
             .into_iter()
             .for_each(|array| self.release_task_allocations(now, array, out));
-        self.stop_gathers(now, out);
-        self.rebuild_queue_index(out);
-        for id in self.unreconciled_jobs.clone() {
-            self.abandon_unreported_attempts(now, id, None, out);
+        let requests = gather::stop_gathers(&mut self.tables);
+        self.perform(now, requests, out);
+        queue_index::rebuild_queue_index(&mut self.tables, out);
+        for id in self.tables.jobs.unreconciled.clone() {
+            let requests = abandon_unreported_attempts(&mut self.tables, id, None);
+            self.perform(now, requests, out);
         }
     }
 
@@ -74,94 +352,68 @@ impl Cluster {
         registration: NodeRegistration,
         out: &mut Vec<ClusterAction>,
     ) {
-        if self.duplicate_node(&registration, now).is_some() {
+        if self.tables.nodes().duplicate_node(&registration, now).is_some() {
             return;
         }
-        let id = match self.durable.node_by_name.get(&registration.name) {
+        let id = match self.tables.durable.node_by_name.get(&registration.name) {
             Some(id) => *id,
             None => {
-                let node = self.durable.last_node + 1;
-                self.commit_record(ClusterRecord::NodeSeen { node, name: registration.name.clone() }, out);
+                let node = self.tables.durable.last_node + 1;
+                self.tables
+                    .commit_record(ClusterRecord::NodeSeen { node, name: registration.name.clone() }, out);
                 node
             }
         };
-        self.measure_outage(now, id, &registration, out);
-        self.suspend_occupancies(id);
-        let away_since = self.last_node_contact(now, id);
-        self.on_node_reconnected(now, id, away_since);
-        let live = self.nodes.entry(id).or_insert_with(LiveNode::unregistered);
+        if let Some(error_ns) = time_axis::measure_outage(&self.tables, now, id, &registration) {
+            self.close_axis_gap(now, error_ns, out);
+        }
+        listing::suspend_occupancies(&mut self.tables, id);
+        self.held_launches.drop_node(id);
+        let away_since = self.downtime.last_node_contact(&self.tables, now, id);
+        self.downtime.on_node_reconnected(&self.tables, now, id, away_since);
+        let live = self.tables.nodes.live.entry(id).or_insert_with(LiveNode::unregistered);
         let is_rebooted = live.is_rebooted(&registration);
         let is_changed = is_rebooted && !live.cores.has_same_cores(&registration.topology);
         if is_rebooted {
             // Changed cores cannot be matched with the old ones. After a reboot all that ran there is dead, but the
             // node may have saved the ends of scripts.
             for job in live.jobs.iter().copied().collect::<Vec<_>>() {
-                if is_changed || !self.is_script(job) {
-                    self.credit_downtime(now, job, id, away_since, out);
+                if is_changed || !self.tables.jobs().is_script(job) {
+                    self.downtime.credit_downtime(&mut self.tables.effects(out), now, job, id, away_since);
                     self.lose_node_shares(now, job, id, GiveUp::NodeLost, out);
                 }
             }
         }
         if is_changed {
-            self.drop_allocation_cores(id);
+            allocation::drop_allocation_cores(&mut self.tables, id);
         }
-        if let Some(live) = self.nodes.get_mut(&id) {
-            live.register(now, &registration, self.config.lease_ns);
+        if let Some(live) = self.tables.nodes.live.get_mut(&id) {
+            live.register(now, &registration, self.tables.config.lease_ns);
             live.away_since.get_or_insert(away_since);
         }
-        self.on_node_cores_set(now, id, out);
+        let requests = on_node_cores_set(&mut self.tables, id, out);
+        self.perform(now, requests, out);
         // The lease must be durable before anything is launched on the node.
-        self.record_longest_lease(out);
+        record_longest_lease(&mut self.tables, out);
         let home = registration.incarnation.state_dir_id;
-        let node_record = self.durable.nodes.get(&id);
+        let node_record = self.tables.durable.nodes.get(&id);
         let (is_up, is_at_home) = node_record.map_or((false, false), |node_record| {
             (node_record.is_up, node_record.state_dir_id == Some(home))
         });
         if !is_at_home {
-            self.commit_record(ClusterRecord::NodeHome { node: id, home }, out);
+            self.tables.commit_record(ClusterRecord::NodeHome { node: id, home }, out);
         }
         if !is_up {
-            self.commit_record(ClusterRecord::NodeUp { node: id }, out);
+            self.tables.commit_record(ClusterRecord::NodeUp { node: id }, out);
         }
         if !is_up || !is_at_home {
-            let seq = self.seq;
-            self.nodes.entry(id).and_modify(|node| node.up_seq = seq);
-            self.unsynced_node_ups.push_back((seq, id));
-            self.request_sync(out);
+            let seq = self.tables.journal.seq();
+            self.tables.nodes.live.entry(id).and_modify(|node| node.up_seq = seq);
+            self.unsynced_node_ups.push(seq, id);
+            self.tables.journal.request_sync(out);
         }
-        self.leases.grant_lease(now, id, self.config.lease_ns, &self.config);
+        self.tables.nodes.leases.grant_lease(now, id, self.tables.config.lease_ns, &self.tables.config);
         out.push(ClusterAction::WelcomeNode { name: registration.name, node: id });
-    }
-
-    /// Gives a node the cores that it has reported, once no job has any of the old ones.
-    pub(crate) fn maybe_change_topology(&mut self, now: Tick, id: NodeId, out: &mut Vec<ClusterAction>) {
-        let is_idle = self.is_node_idle(id);
-        let Some(live) = self.nodes.get_mut(&id).filter(|_| is_idle) else { return };
-        if let Some(next) = live.next_topology.take() {
-            live.cores.set_topology(&next.0, next.1);
-            self.queue_index.queue_sizes.take();
-            self.on_node_cores_set(now, id, out);
-        }
-    }
-
-    fn on_node_cores_set(&mut self, now: Tick, id: NodeId, out: &mut Vec<ClusterAction>) {
-        let size = self.nodes.get(&id).map(|live| live.cores.size());
-        if let Some(size) = size.filter(|size| self.node_size(id) != Some(size)) {
-            self.commit_record(ClusterRecord::NodeSized { node: id, size }, out);
-        }
-        self.update_node_tier(id);
-        self.restore_allocation_cores(id);
-        self.notify_node_usability(now, id, out);
-    }
-
-    /// Journals the longest lease that a node may hold, if it has changed.
-    fn record_longest_lease(&mut self, out: &mut Vec<ClusterAction>) {
-        let held = self.nodes.values().map(|node| node.lease_ns);
-        let of_before = if self.unreported_nodes.is_empty() { 0 } else { self.durable.lease_ns };
-        let lease_ns = held.max().unwrap_or(0).max(of_before).max(self.config.lease_ns);
-        if lease_ns != self.durable.lease_ns {
-            self.commit_record(ClusterRecord::LeaseTold { lease_ns }, out);
-        }
     }
 
     /// Reconciles the attempts of one job that a registering node lists.
@@ -174,7 +426,7 @@ impl Cluster {
         held: Vec<HeldAttempt>,
         out: &mut Vec<ClusterAction>,
     ) {
-        let id = match self.unfinished_job_by_uuid(uuid) {
+        let id = match self.tables.jobs().unfinished_job_by_uuid(uuid) {
             Ok(id) => id,
             Err(remove) => {
                 for HeldAttempt { subtask, attempt, .. } in held.into_iter().filter(|held| !held.ended) {
@@ -185,18 +437,19 @@ impl Cluster {
         };
         let _ = starter;
         self.ensure_job_decoded(now, id, out);
-        self.create_step_pools(id);
-        self.set_has_starter(id, node, true);
-        self.repeat_suspension(node, id, out);
-        self.reinstate_attempts(now, node, id, &held, out);
+        step::create_step_pools(&mut self.tables, id);
+        self.tables.set_has_starter(id, node, true);
+        suspend::repeat_suspension(&self.tables, node, id, out);
+        let requests = script::reinstate_attempts(&mut self.tables, node, id, &held);
+        self.perform(now, requests, out);
         let mut known = BTreeSet::new();
         let mut outstanding = BTreeSet::new();
         let (mut adoptable, mut ran) = (Vec::new(), Vec::new());
         held.iter()
             .filter(|it| !it.ended)
-            .for_each(|it| self.record_launch_arrived(id, it.subtask, it.attempt));
+            .for_each(|it| record_launch_arrived(&mut self.tables, id, it.subtask, it.attempt));
         for held in held {
-            let Some(live) = self.jobs.get(&id) else { return };
+            let Some(live) = self.tables.jobs.live.get(&id) else { return };
             let Some(job) = &live.job else { return };
             let (subtask, attempt) = (held.subtask, held.attempt);
             let running = job.running(held.subtask).filter(|running| running.attempt == held.attempt);
@@ -207,7 +460,7 @@ impl Cluster {
                 .is_some_and(|running| live.node_shares.node_of(running.placement.node_share) == Some(node));
             if is_here || (held.ended && job.is_unreported(held.subtask, held.attempt)) {
                 known.insert(held.subtask);
-                let stops = self.nodes.get(&node).and_then(|there| there.stop_signals.get(&id));
+                let stops = self.tables.nodes.live.get(&node).and_then(|there| there.stop_signals.get(&id));
                 if held.ended {
                     outstanding.insert((subtask, attempt));
                     ran.push(JobEvent::RanWhileDown {
@@ -231,18 +484,24 @@ impl Cluster {
             self.record_job_start(now, id, out);
             self.step_job_with_events(now, id, ran, out);
         }
-        if self.has_task_allocations(id) {
-            adoptable.iter().for_each(|held| self.adopt_task(now, id, (node, uuid), held, out));
-        } else if self.job_with_gres(id).is_some_and(|job| !job.spec().is_gang()) {
+        if self.tables.jobs().has_task_allocations(id) {
+            for held in &adoptable {
+                let requests =
+                    task_allocations::adopt_task(&mut self.tables, now, id, (node, uuid), held, out);
+                self.perform(now, requests, out);
+            }
+        } else if self.tables.jobs().job_with_gres(id).is_some_and(|job| !job.spec().is_gang()) {
             // One node share for each rank, which then has exactly the devices that the rank uses.
             adoptable.sort_by(|a, b| a.devices.cmp(&b.devices));
             for rank in adoptable.chunk_by(|a, b| a.devices == b.devices) {
-                self.adopt_attempts(now, id, node, uuid, rank.to_vec(), out);
+                let requests = adopt_attempts(&mut self.tables, now, id, node, uuid, rank.to_vec(), out);
+                self.perform(now, requests, out);
             }
         } else {
-            self.adopt_attempts(now, id, node, uuid, adoptable, out);
+            let requests = adopt_attempts(&mut self.tables, now, id, node, uuid, adoptable, out);
+            self.perform(now, requests, out);
         }
-        let Some(live) = self.nodes.get_mut(&node) else { return };
+        let Some(live) = self.tables.nodes.live.get_mut(&node) else { return };
         if outstanding.is_empty() {
             live.outstanding_ends.remove(&id);
         } else {
@@ -253,108 +512,44 @@ impl Cluster {
         }
     }
 
-    /// Gives cores again to attempts that have run on a node since before the scheduler's restart.
-    fn adopt_attempts(
-        &mut self,
-        now: Tick,
-        id: JobId,
-        node: NodeId,
-        uuid: JobUuid,
-        mut held: Vec<HeldAttempt>,
-        out: &mut Vec<ClusterAction>,
-    ) {
-        if held.is_empty() {
-            return;
-        }
-        // Bound attempts have fixed cores; the others take what is left.
-        held.sort_by_key(|held| held.cpus.is_empty());
-        let mut all: Vec<u32> = Vec::new();
-        let mut of_each: Vec<(HeldAttempt, Vec<u32>)> = Vec::new();
-        for held in held {
-            let (subtask, attempt) = (held.subtask, held.attempt);
-            let kill = ClusterAction::Stop { node, job: uuid, subtask, attempt, signal: SIGKILL };
-            let (Some(live), Some(pool)) = (self.jobs.get(&id), self.core_pool_for_job(id, node)) else {
-                out.push(kill);
-                continue;
-            };
-            let need = live.job.as_ref().and_then(|job| job.spec().needs.get(held.subtask.index()));
-            let wanted = need.map_or(1, |need| need.cores.max(1));
-            let cores = if held.cpus.is_empty() {
-                let free = pool.pick_free_cores(pool.free_count());
-                free.into_iter().filter(|core| !all.contains(core)).take(wanted as usize).collect()
-            } else {
-                // A script with a shape is bound to all its cores on the node, and its job needs only one.
-                let most = if self.allocations.contains_key(&id) { wanted as usize } else { usize::MAX };
-                pool.cores_with_cpus(&held.cpus).into_iter().take(most).collect::<Vec<_>>()
-            };
-            let is_possible = !cores.is_empty() && pool.are_free(&cores);
-            if is_possible {
-                all.extend(cores.iter().filter(|core| !all.contains(core)).copied().collect::<Vec<_>>());
-                of_each.push((held, cores));
-            } else {
-                out.push(kill);
-            }
-        }
-        all.sort_unstable();
-        let memory = |held: &HeldAttempt| {
-            let needs = self.jobs.get(&id).and_then(|live| live.job.as_ref()).map(|job| &job.spec().needs);
-            needs.and_then(|needs| needs.get(held.subtask.index())).map_or(0, |need| need.mem_bytes)
-        };
-        let memory_bytes = of_each.iter().fold(0u64, |sum, (held, _)| sum.saturating_add(memory(held)));
-        let adopted = |node_share: u32| {
-            let at = |core: &u32| all.binary_search(core).ok().map(|at| at as u32);
-            let adopted = |(held, cores): &(HeldAttempt, Vec<u32>)| JobEvent::Adopted {
-                subtask: held.subtask,
-                attempt: held.attempt,
-                rank: held.rank,
-                node_share,
-                cores: cores.iter().filter_map(at).collect(),
-            };
-            let withdrawn = JobEvent::NodeWithdrawn { node, is_withdrawn: true };
-            std::iter::once(withdrawn).chain(of_each.iter().map(adopted)).collect()
-        };
-        if !of_each.is_empty() {
-            self.record_job_start(now, id, out);
-        }
-        if (self.job_with_gres(id).is_some() || self.step_shares_devices(id))
-            && let Some(pool) = self.core_pool_for_job_mut(id, node)
-        {
-            pool.device_pool
-                .assign_with_cores(&all, of_each.iter().flat_map(|(held, _)| held.devices.clone()).collect());
-        }
-        self.add_node_share(now, id, node, &all, memory_bytes, adopted, out);
-        self.record_successful_start(now, id);
-    }
-
     /// Handles the end of a node's listing: attempts that it did not list do not run there.
     pub(crate) fn on_listing_complete(&mut self, now: Tick, node: NodeId, out: &mut Vec<ClusterAction>) {
-        let Some(live) = self.nodes.get_mut(&node) else { return };
+        let Some(live) = self.tables.nodes.live.get_mut(&node) else { return };
         let Some(link) = live.connection.as_mut().filter(|link| !link.is_listing_complete) else { return };
         link.is_listing_complete = true;
         let booted = link.booted_at;
         let held = std::mem::take(&mut link.listed_subtasks);
         live.outstanding_ends.retain(|id, _| held.contains_key(id));
         let away_since = live.away_since.take().unwrap_or(now);
-        let jobs: Vec<_> = live.jobs.union(&self.unreconciled_jobs).copied().collect();
+        let jobs: Vec<_> = live.jobs.union(&self.tables.jobs.unreconciled).copied().collect();
         for id in live.starter_jobs.clone().into_iter().filter(|id| !held.contains_key(id)) {
-            self.set_has_starter(id, node, false);
+            self.tables.set_has_starter(id, node, false);
         }
         for id in jobs {
             if held.get(&id).is_none_or(BTreeSet::is_empty) {
-                self.credit_lost_attempts(now, id, node, away_since, out);
-                if self.repeat_lost_gang_launch(now, id, node, (booted, away_since), out) {
+                self.downtime.credit_lost_attempts(&mut self.tables.effects(out), now, id, node, away_since);
+                if let Some(relaunch) =
+                    repeat_lost_gang_launch(&mut self.tables, now, id, node, (booted, away_since))
+                {
+                    self.perform(now, [relaunch], out);
                     continue;
                 }
-                let is_gang =
-                    self.job(id).and_then(|view| view.job()).is_some_and(|job| job.spec().is_gang());
-                if is_gang && !self.expected_attempts_on(id, node).is_empty() {
+                let is_gang = self
+                    .tables
+                    .jobs()
+                    .get(id)
+                    .and_then(|view| view.job())
+                    .is_some_and(|job| job.spec().is_gang());
+                if is_gang && !self.tables.jobs().expected_attempts_on(id, node).is_empty() {
                     self.lose_node_shares(now, id, node, GiveUp::NodeLost, out);
                 }
             }
-            let mut missing = self.expected_attempts_on(id, node);
+            let mut missing = self.tables.jobs().expected_attempts_on(id, node);
             missing.retain(|(subtask, _)| held.get(&id).is_none_or(|known| !known.contains(subtask)));
             for attempt in missing {
-                let outcome = if self.is_script(id) && self.was_lost_in_transit(id, attempt, booted) {
+                let outcome = if self.tables.jobs().is_script(id)
+                    && was_lost_in_transit(&self.tables, id, attempt, booted)
+                {
                     UNSTARTED_OUTCOME
                 } else {
                     Outcome::Signalled(SIGKILL)
@@ -365,152 +560,23 @@ impl Cluster {
         self.match_occupancies(now, node, out);
         self.notify_node_usability(now, node, out);
         self.mark_node_reported(now, node, out);
-        self.repeat_reboot(node);
-        self.needs_pass = true;
-    }
-
-    /// Repeats the launch of a gang's ranks on a node that the launch never reached. If the gang is being stopped,
-    /// these ranks end unstarted instead. Returns whether the launch was lost in this way.
-    fn repeat_lost_gang_launch(
-        &mut self,
-        now: Tick,
-        id: JobId,
-        node: NodeId,
-        (booted, last_contact): (Tick, Tick),
-        out: &mut Vec<ClusterAction>,
-    ) -> bool {
-        let Some(job) = self.job(id).and_then(|view| view.job()).filter(|job| job.spec().is_gang()) else {
-            return false;
-        };
-        let mut lost = self.expected_attempts_on(id, node);
-        let needs_cores = lost.is_empty();
-        lost.extend(job.unreported_attempts_on(node));
-        let is_unsent = |it: &(SubtaskId, Attempt)| {
-            job.accepts_reports_of(it.0, it.1)
-                && self.was_lost_in_transit(id, *it, booted)
-                && !self.is_launch_old(id, it.1, last_contact)
-        };
-        if lost.is_empty() || !lost.iter().all(is_unsent) {
-            return false;
-        }
-        let events: Vec<_> = match job.nodes_of_ranks() {
-            Some(nodes) => {
-                let node_shares =
-                    if needs_cores { self.recover_step_cores(now, id, node, &nodes) } else { Vec::new() };
-                // Gangs that are not steps get no cores here, and start anew. These ranks have written nothing.
-                let is_abandoned = needs_cores && node_shares.is_empty();
-                let footprint = |(subtask, attempt)| JobEvent::Footprint {
-                    subtask,
-                    attempt,
-                    footprint: FileFootprint::NoFiles,
-                };
-                let evidence = lost.into_iter().filter(|_| is_abandoned).map(footprint);
-                node_shares.into_iter().chain(evidence).chain([JobEvent::Relaunch { node }]).collect()
-            }
-            None => lost.into_iter().map(|attempt| abandoned_end_event(attempt, UNSTARTED_OUTCOME)).collect(),
-        };
-        self.step_job_with_events(now, id, events, out);
-        true
-    }
-
-    /// Records that a launch reached its node. Should the node later not know the attempt, it has lost its files and
-    /// not just the launch.
-    pub(crate) fn record_launch_arrived(&mut self, id: JobId, subtask: SubtaskId, attempt: Attempt) {
-        let Some((view, job)) = self.job(id).and_then(|view| Some((view, view.job()?))) else { return };
-        if (view.is_script() || job.spec().is_gang()) && job.accepts_reports_of(subtask, attempt) {
-            self.jobs.entry(id).and_modify(|live| _ = live.started_attempts.insert(subtask, attempt));
-        }
-    }
-
-    /// Whether a gang was launched so long before a node was last heard that the launch had time to reach that node.
-    fn is_launch_old(&self, id: JobId, attempt: Attempt, last_contact: Tick) -> bool {
-        let started_at =
-            self.durable.jobs.get(&id).and_then(|entry| entry.started_at).filter(|_| attempt == Attempt(1));
-        started_at
-            .is_some_and(|started_at| last_contact.saturating_sub(started_at) > 2 * self.config.lease_ns)
-    }
-
-    /// Whether the launch of an attempt never reached its node, given that the node does not know the attempt. Had it
-    /// arrived, the node would have kept the job's directory, unless a reboot has emptied its file system, or the job
-    /// has ended in a history that a restore has lost.
-    fn was_lost_in_transit(&self, id: JobId, (subtask, attempt): (SubtaskId, Attempt), booted: Tick) -> bool {
-        let (Some(entry), Some(live)) = (self.durable.jobs.get(&id), self.jobs.get(&id)) else {
-            return false;
-        };
-        // Such a launch waits for the disk, and so for the record of the job's start.
-        let is_unsent = entry.resource_request.no_requeue && entry.started_at.is_none();
-        // Pauses shift the start time, so then only the submission is known to precede every launch.
-        let first_launch = entry.started_at.filter(|_| entry.incidents().paused_until == 0);
-        (is_unsent || booted <= first_launch.unwrap_or(entry.resource_request.scheduling.submitted))
-            && attempt.0 >= entry.incidents().attempt_min
-            && live.started_attempts.get(&subtask) != Some(&attempt)
-    }
-
-    /// Returns a job's attempts that should run on a node. For a script this includes attempts from before a scheduler
-    /// restart.
-    pub(crate) fn expected_attempts_on(&self, id: JobId, node: NodeId) -> Vec<(SubtaskId, Attempt)> {
-        let Some(live) = self.jobs.get(&id) else { return Vec::new() };
-        let Some(job) = &live.job else { return Vec::new() };
-        let is_there = |node_share: u32| live.node_shares.node_of(node_share) == Some(node);
-        let unknown = if self.is_script(id) { job.unreported_attempts_on(node) } else { Vec::new() };
-        job.attempts_launched_in(is_there)
-            .into_iter()
-            .map(|running| (running.subtask, running.attempt))
-            .chain(unknown)
-            .collect()
+        self.reboot_timers.queue_reboot_order(&self.tables, node);
+        self.tables.pass.is_due = true;
     }
 
     /// Stops waiting for a node after a restart: it has listed what it runs, or is lost.
     pub(crate) fn mark_node_reported(&mut self, now: Tick, node: NodeId, out: &mut Vec<ClusterAction>) {
-        if self.unreported_nodes.remove(&node) && self.unreported_nodes.is_empty() {
+        if self.tables.nodes.unreported.remove(&node) && self.tables.nodes.unreported.is_empty() {
             // Their cores on nodes that are lost have counted against limits.
-            self.queue_index.jobs_with_cores.iter().for_each(|id| self.pending_jobs.mark_changed(*id));
+            self.tables
+                .queue_index
+                .jobs_with_cores
+                .iter()
+                .for_each(|id| self.tables.jobs.pending.mark_changed(*id));
         }
-        for id in self.unreconciled_jobs.clone() {
-            self.abandon_unreported_attempts(now, id, Some(node), out);
-        }
-    }
-
-    /// Abandons a job's attempts that will never be reported: those of `node`, which has listed its attempts of this
-    /// job, and all others once every node has.
-    pub(crate) fn abandon_unreported_attempts(
-        &mut self,
-        now: Tick,
-        id: JobId,
-        node: Option<NodeId>,
-        out: &mut Vec<ClusterAction>,
-    ) {
-        let has_outstanding_ends = |node: &LiveNode| node.outstanding_ends.contains_key(&id);
-        if !self.unreconciled_jobs.contains(&id) {
-            return;
-        }
-        if self.unreported_nodes.is_empty() && !self.nodes.values().any(has_outstanding_ends) {
-            self.unreconciled_jobs.remove(&id);
-            // Licenses that the job may have held are available again.
-            self.needs_pass = true;
-            self.step_job(now, id, JobEvent::AbandonUnreported { node: None }, out);
-        } else if node.is_some_and(|node| !self.nodes.get(&node).is_some_and(has_outstanding_ends)) {
-            self.step_job(now, id, JobEvent::AbandonUnreported { node }, out);
-        }
-    }
-
-    /// Removes an attempt whose end has now been reported from the ends that a node announced when it registered.
-    pub(crate) fn on_end_reported(
-        &mut self,
-        now: Tick,
-        node: NodeId,
-        id: JobId,
-        attempt: (SubtaskId, Attempt),
-        out: &mut Vec<ClusterAction>,
-    ) {
-        let Some(live) = self.nodes.get_mut(&node) else { return };
-        let Some(outstanding) = live.outstanding_ends.get_mut(&id) else { return };
-        outstanding.remove(&attempt);
-        if outstanding.is_empty() {
-            live.outstanding_ends.remove(&id);
-            // Until then, `on_listing_complete` has yet to tell lost launches from lost runs.
-            let settled = live.has_listed_attempts().then_some(node);
-            self.abandon_unreported_attempts(now, id, settled, out);
+        for id in self.tables.jobs.unreconciled.clone() {
+            let requests = abandon_unreported_attempts(&mut self.tables, id, Some(node));
+            self.perform(now, requests, out);
         }
     }
 }

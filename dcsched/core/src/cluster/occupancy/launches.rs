@@ -1,7 +1,14 @@
 //! Launches that wait for prologs. A script, a task and a gang wait for those of all their nodes.
 
 use super::Occupant;
+use crate::cluster::Effects;
+use crate::cluster::Nodes;
+use crate::cluster::Tables;
+use crate::cluster::jobs::allocation;
+use crate::cluster::nodes::start_failure;
 use crate::cluster::nodes::start_failure::{UNSTARTED_OUTCOME, abandoned_end_event};
+use crate::cluster::occupancy::end;
+use crate::cluster::preemption::preemptor;
 use crate::cluster::{Cluster, ClusterAction, JobId, NodeId};
 use dc_model::cluster::occupancy::OccupancyPhase;
 use dc_model::{Attempt, StopReason, SubtaskId, Tick};
@@ -32,107 +39,142 @@ impl HeldLaunches {
         (!self.withdrawn.is_empty()).then_some(0)
     }
 
-    pub(super) fn drop_node(&mut self, node: NodeId) {
+    pub fn pop_withdrawn(&mut self) -> Option<(JobId, (SubtaskId, Attempt))> {
+        self.withdrawn.pop()
+    }
+
+    /// Drops the orders that a failed prolog makes void. Returns the attempts of the occupant's script, if it is one, and
+    /// the other jobs that waited for this node.
+    fn drop_for_failed_prolog(
+        &mut self,
+        occupant: Occupant,
+        node: NodeId,
+        is_script: bool,
+    ) -> (Vec<(SubtaskId, Attempt)>, BTreeSet<JobId>) {
+        let mut scripts = Vec::new();
+        let mut others = BTreeSet::new();
+        for ((_, at), held) in self.orders.range_mut((occupant, 0)..=(occupant, NodeId::MAX)) {
+            scripts.extend(
+                held.extract_if(.., |order| order.job == occupant.0 && is_script).map(|order| order.attempt),
+            );
+            others.extend(held.extract_if(.., |_| *at == node).map(|order| order.job));
+        }
+        (scripts, others)
+    }
+
+    pub fn drop_node(&mut self, node: NodeId) {
         self.orders.retain(|key, _| key.1 != node);
     }
 }
 
-impl Cluster {
+impl HeldLaunches {
     /// Sends a launch to its node, or holds it until the prologs have ended. `attempt` is that of any of its ranks.
     pub(crate) fn send_launch(
         &mut self,
+        effects: &mut Effects<'_>,
         (job, node): (JobId, NodeId),
         attempt: (SubtaskId, Attempt),
         action: ClusterAction,
-        out: &mut Vec<ClusterAction>,
     ) {
-        if !self.occupancies.is_empty() {
-            let occupant = self.occupant_of(job, attempt.0);
-            if self.awaits_prolog(job, occupant, node) {
-                let held = self.held_launches.orders.entry((occupant, node)).or_default();
+        if !effects.occupancies.is_empty() {
+            let occupant = effects.allocations().occupant_of(job, attempt.0);
+            if awaits_prolog(effects, job, occupant, node) {
+                let held = self.orders.entry((occupant, node)).or_default();
                 return held.push(HeldOrder { job, attempt, action });
             }
         }
-        self.open_starters(job, node, out);
-        out.push(action);
+        effects.open_starters(job, node);
+        effects.emit(action);
     }
 
     /// Sends the order to stop an attempt, which must not overtake its launch.
     pub(crate) fn send_stop(
         &mut self,
+        effects: &mut Effects<'_>,
         (job, node): (JobId, NodeId),
         attempt: (SubtaskId, Attempt),
         action: ClusterAction,
-        out: &mut Vec<ClusterAction>,
     ) {
-        if self.held_launches.orders.is_empty() {
-            return out.push(action);
+        if self.orders.is_empty() {
+            return effects.emit(action);
         }
-        let (key, is_script) = ((self.occupant_of(job, attempt.0), node), self.is_script(job));
-        let held = self.held_launches.orders.get_mut(&key).filter(|held| held.iter().any(|it| it.job == job));
+        let (key, is_script) =
+            ((effects.allocations().occupant_of(job, attempt.0), node), effects.jobs().is_script(job));
+        let held = self.orders.get_mut(&key).filter(|held| held.iter().any(|it| it.job == job));
         match held {
-            None => out.push(action),
+            None => effects.emit(action),
             Some(held) if is_script => {
                 held.retain(|it| it.job != job);
                 if held.is_empty() {
-                    self.held_launches.orders.remove(&key);
+                    self.orders.remove(&key);
                 }
-                self.held_launches.withdrawn.push((job, attempt));
+                self.withdrawn.push((job, attempt));
             }
             Some(held) => held.push(HeldOrder { job, attempt, action }),
         }
     }
 
-    /// A job that was suspended during its prolog stays unlaunched.
-    fn awaits_prolog(&self, job: JobId, occupant: Occupant, node: NodeId) -> bool {
-        if self.is_suspended(job) {
-            return true;
-        }
-        let is_gang = || self.job(job).and_then(|view| view.job()).is_some_and(|job| job.spec().is_gang());
-        if job == occupant.0 && (self.is_script(job) || is_gang()) {
-            return self.occupancies.current(occupant).any(|(_, it)| it.phase == OccupancyPhase::Prolog);
-        }
-        let own = self.occupancies.current_on(occupant, node).and_then(|key| self.occupancies.get(key));
-        own.is_some_and(|it| it.phase == OccupancyPhase::Prolog)
-    }
-
-    /// Whether nothing of a job can have been launched on a node since its last epilog there.
-    pub(crate) fn is_before_first_launch(&self, id: JobId, node: NodeId) -> bool {
-        !self.occupancies.current_of_job(id, node).is_empty()
-            && self
-                .nodes
-                .get(&node)
-                .is_some_and(|it| it.has_listed_attempts() && !it.starter_jobs.contains(&id))
-    }
-
-    pub(super) fn release_launches(&mut self, occupant: Occupant, out: &mut Vec<ClusterAction>) {
-        for node in self.held_launches.nodes_of(occupant) {
-            let first = self.held_launches.orders[&(occupant, node)].first();
-            if first.is_some_and(|it| self.awaits_prolog(it.job, occupant, node)) {
+    pub(crate) fn release_launches(&mut self, effects: &mut Effects<'_>, occupant: Occupant) {
+        for node in self.nodes_of(occupant) {
+            let first = self.orders[&(occupant, node)].first();
+            if first.is_some_and(|it| awaits_prolog(effects, it.job, occupant, node)) {
                 continue;
             }
             for HeldOrder { job, attempt, action } in
-                self.held_launches.orders.remove(&(occupant, node)).unwrap_or_default()
+                self.orders.remove(&(occupant, node)).unwrap_or_default()
             {
-                if self.is_attempt_current(job, attempt) {
-                    self.open_starters(job, node, out);
-                    out.push(action);
+                if is_attempt_current(effects, job, attempt) {
+                    effects.open_starters(job, node);
+                    effects.emit(action);
                 }
             }
         }
     }
 
     /// Sends the launches that waited for the end of a job's suspension.
-    pub(crate) fn release_launches_of_job(&mut self, id: JobId, out: &mut Vec<ClusterAction>) {
-        let keys = self.held_launches.orders.keys();
+    pub(crate) fn release_launches_of_job(&mut self, effects: &mut Effects<'_>, id: JobId) {
+        let keys = self.orders.keys();
         let occupants: BTreeSet<_> = keys.map(|key| key.0).filter(|occupant| occupant.0 == id).collect();
-        occupants.into_iter().for_each(|occupant| self.release_launches(occupant, out));
+        occupants.into_iter().for_each(|occupant| self.release_launches(effects, occupant));
     }
+}
 
-    fn is_attempt_current(&self, id: JobId, (subtask, attempt): (SubtaskId, Attempt)) -> bool {
-        self.job(id).and_then(|view| view.job()).is_some_and(|job| job.accepts_reports_of(subtask, attempt))
+impl Nodes<'_> {
+    /// Whether nothing of a job can have been launched on a node since its last epilog there.
+    pub(crate) fn is_before_first_launch(self, id: JobId, node: NodeId) -> bool {
+        !self.tables.occupancies.current_of_job(id, node).is_empty()
+            && self
+                .tables
+                .nodes
+                .live
+                .get(&node)
+                .is_some_and(|it| it.has_listed_attempts() && !it.starter_jobs.contains(&id))
     }
+}
 
+/// A job that was suspended during its prolog stays unlaunched.
+fn awaits_prolog(tables: &Tables, job: JobId, occupant: Occupant, node: NodeId) -> bool {
+    if tables.jobs().is_suspended(job) {
+        return true;
+    }
+    let is_gang =
+        || tables.jobs().get(job).and_then(|view| view.job()).is_some_and(|job| job.spec().is_gang());
+    if job == occupant.0 && (tables.jobs().is_script(job) || is_gang()) {
+        return tables.occupancies.current(occupant).any(|(_, it)| it.phase == OccupancyPhase::Prolog);
+    }
+    let own = tables.occupancies.current_on(occupant, node).and_then(|key| tables.occupancies.get(key));
+    own.is_some_and(|it| it.phase == OccupancyPhase::Prolog)
+}
+
+fn is_attempt_current(tables: &Tables, id: JobId, (subtask, attempt): (SubtaskId, Attempt)) -> bool {
+    tables
+        .jobs()
+        .get(id)
+        .and_then(|view| view.job())
+        .is_some_and(|job| job.accepts_reports_of(subtask, attempt))
+}
+
+impl Cluster {
     /// Takes a node from the jobs that waited for its prolog. The daemon has drained it.
     pub(super) fn on_prolog_failed(
         &mut self,
@@ -142,48 +184,53 @@ impl Cluster {
         why: &str,
         out: &mut Vec<ClusterAction>,
     ) {
-        let (is_script, mut scripts, mut others) = (self.is_script(id), Vec::new(), BTreeSet::new());
-        for at in self.held_launches.nodes_of(occupant) {
-            let Some(held) = self.held_launches.orders.get_mut(&(occupant, at)) else { continue };
-            scripts.extend(held.extract_if(.., |it| it.job == id && is_script).map(|it| it.attempt));
-            others.extend(held.extract_if(.., |_| at == node).map(|it| it.job));
-        }
+        let is_script = self.tables.jobs().is_script(id);
+        let (scripts, others) = self.held_launches.drop_for_failed_prolog(occupant, node, is_script);
         // The ranks of a gang on other nodes are stopped by the loss of this one.
-        self.release_launches(occupant, out);
-        for uuid in others.into_iter().filter_map(|job| Some(self.job(job)?.uuid())).collect::<Vec<_>>() {
+        self.held_launches.release_launches(&mut self.tables.effects(out), occupant);
+        for uuid in
+            others.into_iter().filter_map(|job| Some(self.tables.jobs().get(job)?.uuid())).collect::<Vec<_>>()
+        {
             self.on_node_refused_job(now, node, uuid, why.to_owned(), out);
         }
         if !is_script {
             return;
         }
-        self.exclude_node(id, node, None, why.to_owned());
-        self.bar_from_preempting(id, None, out);
-        let runs =
-            scripts.is_empty() && self.job(id).and_then(|view| view.job()).is_some_and(|job| !job.is_idle());
+        start_failure::exclude_node(&mut self.tables, id, node, None, why.to_owned());
+        preemptor::bar_from_preempting(&mut self.tables, id, None, out);
+        let runs = scripts.is_empty()
+            && self.tables.jobs().get(id).and_then(|view| view.job()).is_some_and(|job| !job.is_idle());
         if runs {
-            self.request_replacement_node(id, node, out);
+            allocation::request_replacement_node(&mut self.tables, id, node, out);
         }
         // An srun or salloc has already got its list of nodes.
-        let request = self.job(id).map(|view| view.resource_request());
+        let request = self.tables.jobs().get(id).map(|view| view.resource_request());
         let must_end = request.is_some_and(|it| it.is_interactive() && !(it.no_kill && runs));
         let ends = scripts.into_iter().map(|attempt| abandoned_end_event(attempt, UNSTARTED_OUTCOME));
         self.step_job_with_events(
             now,
             id,
-            [self.node_usability_event(id, node)].into_iter().chain(ends),
+            [self.tables.nodes().node_usability_event(id, node)].into_iter().chain(ends),
             out,
         );
         if must_end {
-            self.jobs.entry(id).and_modify(|live| live.faults_mut().is_node_down = true);
-            self.stop_job(now, id, StopReason::Error, format!("{}: {why}", self.node_name(node)), out);
+            self.tables.jobs.live.entry(id).and_modify(|live| live.faults_mut().is_node_down = true);
+            self.stop_job(
+                now,
+                id,
+                StopReason::Error,
+                format!("{}: {why}", self.tables.nodes().node_name(node)),
+                out,
+            );
         }
     }
 
     /// Ends the attempts whose launches were withdrawn, and the occupancies that waited for the journal.
     pub(crate) fn advance_occupancies(&mut self, now: Tick, out: &mut Vec<ClusterAction>) {
-        while let Some((id, attempt)) = self.held_launches.withdrawn.pop() {
+        while let Some((id, attempt)) = self.held_launches.pop_withdrawn() {
             self.step_job(now, id, abandoned_end_event(attempt, UNSTARTED_OUTCOME), out);
         }
-        self.forget_drained_occupancies(out);
+        let requests = end::forget_drained_occupancies(&mut self.tables, out);
+        self.perform(now, requests, out);
     }
 }

@@ -1,10 +1,10 @@
 //! Jobs' occupancies of nodes ([`dc_model::cluster::occupancy`]). Launches wait for the prolog, and what a job gives
 //! back stays taken until the epilog has ended. docs/design/occupancy-states.md has the tables.
 
-mod begin;
-mod end;
-mod launches;
-mod listing;
+pub(super) mod begin;
+pub(super) mod end;
+pub(super) mod launches;
+pub(super) mod listing;
 mod table;
 
 #[cfg(test)]
@@ -14,24 +14,67 @@ pub(crate) use launches::HeldLaunches;
 pub(crate) use table::OccupancyTable;
 
 use super::{Cluster, ClusterAction, JobId, NodeId};
+use crate::cluster::Allocations;
+use crate::cluster::Nodes;
 use dc_model::cluster::occupancy::{OccupancyPhase, OccupancyReport, OccupancyState};
 use dc_model::{SubtaskId, Tick};
 
 /// Whose occupancy it is: a job, and the index of its task if it is an array.
 type Occupant = (JobId, Option<u32>);
 
-impl Cluster {
+impl Nodes<'_> {
+    /// The tasks of a job, or the job itself, whose epilogs are due or running, each with its node.
+    pub fn completing_nodes(self, id: JobId) -> impl Iterator<Item = (Option<u32>, NodeId)> {
+        self.tables
+            .occupancies
+            .of_job(id)
+            .filter(|(_, it)| it.has_left)
+            .map(|(key, it)| (it.occupant().1, key.0))
+    }
+
+    /// A node on which the epilog of a requeued script is yet to end. Until then the script gets no nodes.
+    pub(crate) fn node_of_earlier_epilog(self, id: JobId) -> Option<NodeId> {
+        let is_waiting = || {
+            self.tables.allocations.live.get(&id).is_some_and(|held| held.pools.is_empty())
+                && !self.tables.jobs().is_job_running(id)
+        };
+        let mut nodes = self.completing_nodes(id).filter(|(task, _)| task.is_none());
+        nodes.next().filter(|_| is_waiting()).map(|(_, node)| node)
+    }
+
+    /// The jobs whose epilogs are due or running on a node.
+    pub(crate) fn completing_jobs(self, node: NodeId) -> impl Iterator<Item = JobId> {
+        self.tables.occupancies.on_node(node).filter(|(_, it)| it.has_left).map(|(_, it)| it.occupant().0)
+    }
+
+    /// Whether no job has cores of a node, and no epilog is due there.
+    #[must_use]
+    pub fn is_node_idle(self, node: NodeId) -> bool {
+        self.tables.nodes.live.get(&node).is_some_and(|it| it.jobs.is_empty())
+            && self.tables.occupancies.on_node(node).next().is_none()
+    }
+
+    /// Whether the job has an occupancy of the node, so that the node's hooks may ask about it.
+    #[must_use]
+    pub fn occupies_node(self, id: JobId, node: NodeId) -> bool {
+        self.tables.occupancies.of_job(id).any(|(key, _)| key.0 == node)
+    }
+}
+
+impl Allocations<'_> {
     /// The occupant for which a job's subtask runs.
-    fn occupant_of(&self, id: JobId, subtask: SubtaskId) -> Occupant {
-        let Some(view) = self.job(id) else { return (id, None) };
+    fn occupant_of(self, id: JobId, subtask: SubtaskId) -> Occupant {
+        let Some(view) = self.tables.jobs().get(id) else { return (id, None) };
         let request = view.resource_request();
-        match self.allocation_of(id) {
-            Some(outer) if self.allocations.contains_key(&outer) => (outer, None),
+        match self.tables.jobs().allocation_of(id) {
+            Some(outer) if self.tables.allocations.live.contains_key(&outer) => (outer, None),
             Some(outer) => (outer, request.parent_task()),
             None => (id, view.job().and_then(|job| job.spec().options.array.as_ref()?.index(subtask))),
         }
     }
+}
 
+impl Cluster {
     pub(super) fn on_occupancy_report(
         &mut self,
         now: Tick,
@@ -40,8 +83,9 @@ impl Cluster {
         out: &mut Vec<ClusterAction>,
     ) {
         match report {
-            OccupancyReport::List(_) if self.nodes.get(&node).is_none_or(|it| it.has_listed_attempts()) => {}
-            OccupancyReport::List(all) => self.occupancies.on_listed(node, all),
+            OccupancyReport::List(_)
+                if self.tables.nodes.live.get(&node).is_none_or(|it| it.has_listed_attempts()) => {}
+            OccupancyReport::List(all) => self.tables.occupancies.on_listed(node, all),
             OccupancyReport::Changed { number, state } => {
                 self.on_occupancy_changed(now, (node, number), &state, out)
             }
@@ -55,49 +99,22 @@ impl Cluster {
         state: &OccupancyState,
         out: &mut Vec<ClusterAction>,
     ) {
-        let Some(live) = self.occupancies.get_mut((node, number)) else { return };
+        let Some(live) = self.tables.occupancies.get_mut((node, number)) else { return };
         live.set_state(state);
         let (occupant, phase) = (live.occupant(), live.phase);
-        if !self.occupancies.is_tracked(node) {
+        if !self.tables.occupancies.is_tracked(node) {
             return;
         }
         match phase {
-            OccupancyPhase::Running if state.failure.is_empty() => self.release_launches(occupant, out),
+            OccupancyPhase::Running if state.failure.is_empty() => {
+                self.held_launches.release_launches(&mut self.tables.effects(out), occupant)
+            }
             OccupancyPhase::Running => self.on_prolog_failed(now, node, occupant, &state.failure, out),
-            OccupancyPhase::Done => self.on_epilog_ended((node, number), out),
+            OccupancyPhase::Done => {
+                let requests = end::on_epilog_ended(&mut self.tables, (node, number), out);
+                self.perform(now, requests, out);
+            }
             OccupancyPhase::Prolog | OccupancyPhase::Epilog => {}
         }
-    }
-
-    /// The tasks of a job, or the job itself, whose epilogs are due or running, each with its node.
-    pub fn completing_nodes(&self, id: JobId) -> impl Iterator<Item = (Option<u32>, NodeId)> {
-        self.occupancies.of_job(id).filter(|(_, it)| it.has_left).map(|(key, it)| (it.occupant().1, key.0))
-    }
-
-    /// A node on which the epilog of a requeued script is yet to end. Until then the script gets no nodes.
-    pub(crate) fn node_of_earlier_epilog(&self, id: JobId) -> Option<NodeId> {
-        let is_waiting = || {
-            self.allocations.get(&id).is_some_and(|held| held.pools.is_empty()) && !self.is_job_running(id)
-        };
-        let mut nodes = self.completing_nodes(id).filter(|(task, _)| task.is_none());
-        nodes.next().filter(|_| is_waiting()).map(|(_, node)| node)
-    }
-
-    /// The jobs whose epilogs are due or running on a node.
-    pub(crate) fn completing_jobs(&self, node: NodeId) -> impl Iterator<Item = JobId> {
-        self.occupancies.on_node(node).filter(|(_, it)| it.has_left).map(|(_, it)| it.occupant().0)
-    }
-
-    /// Whether no job has cores of a node, and no epilog is due there.
-    #[must_use]
-    pub fn is_node_idle(&self, node: NodeId) -> bool {
-        self.nodes.get(&node).is_some_and(|it| it.jobs.is_empty())
-            && self.occupancies.on_node(node).next().is_none()
-    }
-
-    /// Whether the job has an occupancy of the node, so that the node's hooks may ask about it.
-    #[must_use]
-    pub fn occupies_node(&self, id: JobId, node: NodeId) -> bool {
-        self.occupancies.of_job(id).any(|(key, _)| key.0 == node)
     }
 }

@@ -70,8 +70,8 @@ pub(crate) struct OccupancyTable {
     /// Occupancies that have begun or grown since the last order to their node.
     pub(super) unsent_begins: BTreeSet<OccupancyKey>,
     pub(super) unsent_ends: BTreeSet<OccupancyKey>,
-    /// Failed occupancies, each with the journal's sequence number at which the node's drain is durable.
-    pub(super) awaiting_drain: Vec<(u64, OccupancyKey)>,
+    /// Failed occupancies, which last until their node's drain is durable.
+    pub(super) awaiting_drain: crate::cluster::tables::AfterSync<OccupancyKey>,
 }
 
 impl OccupancyTable {
@@ -160,7 +160,7 @@ impl OccupancyTable {
         self.nodes.remove(&node);
         self.unsent_begins.retain(|key| key.0 != node);
         self.unsent_ends.retain(|key| key.0 != node);
-        self.awaiting_drain.retain(|(_, key)| key.0 != node);
+        self.awaiting_drain.retain(|key| key.0 != node);
         let suspend = |(_, live): (_, &mut LiveOccupancy)| {
             (live.is_listed, live.held) = (false, BTreeSet::new());
             std::mem::take(&mut live.kept)
@@ -183,7 +183,7 @@ impl OccupancyTable {
     }
 
     /// Drops the occupancies that a node has not listed, and tracks it if it has sent a list. Returns their occupants.
-    pub(super) fn finish_listing(&mut self, node: NodeId) -> Vec<Occupant> {
+    pub fn finish_listing(&mut self, node: NodeId) -> Vec<Occupant> {
         self.nodes.entry(node).and_modify(|is_tracked| *is_tracked = true);
         let unlisted: Vec<_> = self.on_node(node).filter(|(_, it)| !it.is_listed).map(|it| it.0).collect();
         unlisted.into_iter().filter_map(|key| Some(self.remove(key)?.occupant())).collect()

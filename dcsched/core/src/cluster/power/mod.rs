@@ -3,7 +3,10 @@
 
 mod plan;
 
+use crate::cluster::Effects;
+use crate::cluster::Tables;
 use crate::cluster::query::status::display_duration;
+use crate::cluster::request::Request;
 use crate::cluster::{Cluster, ClusterAction, JobId, NodeId};
 use dc_model::Tick;
 use dc_model::cluster::control::{ControlRecord, PowerState, RebootStage};
@@ -51,6 +54,12 @@ pub(crate) struct PowerSaving {
 }
 
 impl PowerSaving {
+    fn add_provider(&mut self, rules: PowerRules) {
+        let index = self.providers.len();
+        self.provider_of.extend(rules.nodes.iter().map(|name| (name.clone(), index)));
+        self.providers.push(rules);
+    }
+
     pub fn has_providers(&self) -> bool {
         !self.providers.is_empty()
     }
@@ -97,197 +106,183 @@ impl PowerRules {
     }
 }
 
-impl Cluster {
-    /// Registers a provider of the kind "command". Call before [`crate::cluster::ClusterEvent::Start`].
-    pub fn add_command_provider(&mut self, rules: PowerRules) {
-        let index = self.power.providers.len();
-        self.power.provider_of.extend(rules.nodes.iter().map(|name| (name.clone(), index)));
-        self.power.providers.push(rules);
-    }
-
-    fn provider_of(&self, node: NodeId) -> Option<usize> {
-        self.power.provider_of.get(self.node_name(node)).copied()
+impl PowerSaving {
+    fn provider_of(&self, tables: &Tables, node: NodeId) -> Option<usize> {
+        self.provider_of.get(tables.nodes().node_name(node)).copied()
     }
 
     /// Makes the nodes known that have never registered, and repeats the commands that may not have run.
-    pub(crate) fn recover_power_saving(&mut self, out: &mut Vec<ClusterAction>) {
-        for (name, provider) in self.power.provider_of.clone() {
-            let Some(size) = self.power.providers[provider].size.clone() else { continue };
-            let node = self.node_by_name(&name).unwrap_or_else(|| {
-                let node = self.durable.last_node + 1;
-                self.commit_record(ClusterRecord::NodeSeen { node, name }, out);
-                self.record_control(ControlRecord::Power { node, state: PowerState::Off }, out);
+    pub(crate) fn recover_power_saving(&mut self, effects: &mut Effects<'_>) {
+        for (name, provider) in self.provider_of.clone() {
+            let Some(size) = self.providers[provider].size.clone() else { continue };
+            let node = effects.nodes().node_by_name(&name).unwrap_or_else(|| {
+                let node = effects.durable.last_node + 1;
+                effects.commit(ClusterRecord::NodeSeen { node, name });
+                effects.commit(ClusterRecord::Control {
+                    record: ControlRecord::Power { node, state: PowerState::Off },
+                });
                 node
             });
-            let known = &self.durable.nodes[&node];
+            let known = &effects.durable.nodes[&node];
             if known.state_dir_id.is_none() && !known.is_up && known.size.as_ref() != Some(&size) {
-                self.commit_record(ClusterRecord::NodeSized { node, size }, out);
+                effects.commit(ClusterRecord::NodeSized { node, size });
             }
         }
-        for (node, state) in self.durable.control.power.clone() {
-            match (self.provider_of(node), state) {
-                (None, _) => self.record_control(ControlRecord::Power { node, state: PowerState::On }, out),
+        for (node, state) in effects.durable.control.power.clone() {
+            match (self.provider_of(effects, node), state) {
+                (None, _) => effects.commit(ClusterRecord::Control {
+                    record: ControlRecord::Power { node, state: PowerState::On },
+                }),
                 (Some(provider), PowerState::Starting) => {
-                    self.queue_command(provider, ProviderCommand::Start, node, out)
+                    self.queue_command(effects, provider, ProviderCommand::Start, node);
                 }
                 (Some(provider), PowerState::Stopping) => {
-                    self.queue_command(provider, ProviderCommand::Stop, node, out)
+                    self.queue_command(effects, provider, ProviderCommand::Stop, node);
                 }
                 _ => {}
             }
         }
     }
 
-    fn queue_command(
+    pub(crate) fn queue_command(
         &mut self,
+        effects: &mut Effects<'_>,
         provider: usize,
         command: ProviderCommand,
         node: NodeId,
-        out: &mut Vec<ClusterAction>,
     ) {
-        self.power.unsent.entry((provider, command)).or_default().push(node);
-        self.power.unsent_seq = self.seq;
-        self.request_sync(out);
+        self.unsent.entry((provider, command)).or_default().push(node);
+        self.unsent_seq = effects.journal.seq();
+        effects.request_sync();
     }
 
-    pub(crate) fn run_durable_provider_commands(&mut self, out: &mut Vec<ClusterAction>) {
-        if !self.power.unsent.is_empty() && self.power.unsent_seq <= self.durable_seq {
-            let all = std::mem::take(&mut self.power.unsent).into_iter();
-            out.extend(all.map(|((provider, command), nodes)| ClusterAction::RunProvider {
-                provider,
-                command,
-                nodes,
-            }));
-        }
-    }
-
-    /// Whether a node has jobs, or files of jobs that have not ended.
-    fn is_needed_by_jobs(&self, node: NodeId) -> bool {
-        // Scripts write their output to files. Other jobs leave output and results with their starters.
-        let has_files =
-            |id: &JobId| !self.is_script(*id) || self.jobs.get(id).is_some_and(|it| it.has_checkpoints);
-        !self.is_node_empty(node)
-            || self.unreported_nodes.contains(&node)
-            || self.nodes.get(&node).is_some_and(|live| live.starter_jobs.iter().any(has_files))
-    }
-
-    /// Whether a node stays on, for jobs or for an operator.
-    fn must_stay_on(&self, node: NodeId) -> bool {
-        self.is_needed_by_jobs(node)
-            || self.durable.nodes[&node]
-                .drain_reason
-                .as_ref()
-                .is_some_and(|reason| !reason.starts_with(START_FAILURE_PREFIX))
-            || self.reboot_stage(node).is_some_and(|stage| stage != RebootStage::Queued)
-            || self.is_in_maintenance(node, self.queue_index.now)
-    }
-
-    pub(crate) fn advance_power_saving(&mut self, now: Tick, out: &mut Vec<ClusterAction>) {
-        if !self.power.has_providers() {
-            return;
-        }
-        let planned = self.plan_nodes_for_waiting_jobs(now);
-        let wanted: BTreeSet<NodeId> = planned.values().flatten().copied().collect();
-        let nodes =
-            self.power.provider_of.iter().filter_map(|(name, at)| Some((self.node_by_name(name)?, *at)));
-        for (node, provider) in nodes.collect::<Vec<_>>() {
-            let (state, done) =
-                (self.durable.control.power_of(node), self.nodes.get(&node).map_or(0, |it| it.subtasks_done));
-            let is_busy = state == PowerState::On && self.must_stay_on(node);
-            let since = self.power.since.entry(node).or_insert((now, done));
-            if is_busy || since.1 != done {
-                *since = (now, done);
-            }
-            let facts = PowerFacts {
-                elapsed_ns: now.saturating_sub(since.0),
-                is_running: self.is_node_ready(node) && !self.is_node_silent(now, node),
-                is_wanted: wanted.contains(&node),
-            };
-            if let Some((next, commands)) = self.power.providers[provider].transition(state, facts) {
-                self.power.since.insert(node, (now, done));
-                self.set_power_state(now, (node, provider), next, commands, out);
+    pub(crate) fn run_durable_provider_commands(&mut self, effects: &mut Effects<'_>) {
+        if !self.unsent.is_empty() && effects.journal.is_durable(self.unsent_seq) {
+            for ((provider, command), nodes) in std::mem::take(&mut self.unsent) {
+                effects.emit(ClusterAction::RunProvider { provider, command, nodes });
             }
         }
-        let missing = |(job, nodes): (JobId, BTreeSet<NodeId>)| {
-            let nodes: BTreeSet<_> = nodes.into_iter().filter(|node| !self.is_node_usable(*node)).collect();
-            (!nodes.is_empty()).then_some((job, nodes))
+    }
+
+    pub(crate) fn nodes_with_providers(&self, tables: &Tables) -> Vec<NodeId> {
+        self.provider_of.keys().filter_map(|name| tables.nodes().node_by_name(name)).collect()
+    }
+
+    /// Starts or stops a node if that is due. `is_wanted` says whether a waiting job needs it.
+    pub(crate) fn advance_node_power(
+        &mut self,
+        tables: &Tables,
+        now: Tick,
+        node: NodeId,
+        is_wanted: bool,
+    ) -> Vec<Request> {
+        let mut requests = Vec::new();
+        let Some(provider) = self.provider_of(tables, node) else { return requests };
+        let state = tables.durable.control.power_of(node);
+        let done = tables.nodes.live.get(&node).map_or(0, |live| live.subtasks_done);
+        let is_busy = state == PowerState::On && must_stay_on(tables, node);
+        let since = self.since.entry(node).or_insert((now, done));
+        if is_busy || since.1 != done {
+            *since = (now, done);
+        }
+        let facts = PowerFacts {
+            elapsed_ns: now.saturating_sub(since.0),
+            is_running: tables.nodes().is_node_ready(node) && !tables.nodes().is_node_silent(now, node),
+            is_wanted,
         };
-        self.power.awaited = planned.into_iter().filter_map(missing).collect();
+        if let Some((next, commands)) = self.providers[provider].transition(state, facts) {
+            self.since.insert(node, (now, done));
+            requests.extend(self.set_power_state(tables, (node, provider), next, commands));
+        }
+        requests
+    }
+
+    /// Remembers the planned nodes that take no work yet, for the jobs' pending reasons.
+    pub(crate) fn set_awaited_nodes(
+        &mut self,
+        tables: &Tables,
+        mut planned: BTreeMap<JobId, BTreeSet<NodeId>>,
+    ) {
+        for nodes in planned.values_mut() {
+            nodes.retain(|node| !tables.nodes().is_node_usable(*node));
+        }
+        planned.retain(|_, nodes| !nodes.is_empty());
+        self.awaited = planned;
     }
 
     /// Checks that an operator can have a node started or stopped. An error is a one-line message.
-    pub fn check_power_order(&self, node: NodeId, is_on: bool) -> Result<(), String> {
-        let why = match self.durable.control.power_of(node) {
-            _ if self.provider_of(node).is_none() => {
+    pub(crate) fn check_power_order(&self, tables: &Tables, node: NodeId, is_on: bool) -> Result<(), String> {
+        let why = match tables.durable.control.power_of(node) {
+            _ if self.provider_of(tables, node).is_none() => {
                 "has no provider of the kind \"command\": see dc-power(7)"
             }
             PowerState::Stopping if is_on => "is being stopped: try again after stop_timeout",
-            PowerState::On if !is_on && self.is_needed_by_jobs(node) => {
+            PowerState::On if !is_on && is_needed_by_jobs(tables, node) => {
                 "has jobs, or their files: drain it or set it down, and try again when they have left"
             }
-            _ if !is_on && matches!(self.reboot_stage(node), Some(RebootStage::Rebooting(_))) => {
+            _ if !is_on && matches!(tables.nodes().reboot_stage(node), Some(RebootStage::Rebooting(_))) => {
                 "is rebooting: try again when it is back"
             }
             _ => return Ok(()),
         };
-        Err(format!("{} {why}", self.node_name(node)))
+        Err(format!("{} {why}", tables.nodes().node_name(node)))
     }
 
-    pub(crate) fn on_power_order(
-        &mut self,
-        now: Tick,
-        node: NodeId,
-        is_on: bool,
-        out: &mut Vec<ClusterAction>,
-    ) {
-        let provider = self.provider_of(node).filter(|_| self.check_power_order(node, is_on).is_ok());
-        let Some(provider) = provider else { return };
-        let (next, command) = match (self.durable.control.power_of(node), is_on) {
+    pub(crate) fn on_power_order(&mut self, tables: &Tables, node: NodeId, is_on: bool) -> Vec<Request> {
+        let mut requests = Vec::new();
+        let provider =
+            self.provider_of(tables, node).filter(|_| self.check_power_order(tables, node, is_on).is_ok());
+        let Some(provider) = provider else { return requests };
+        let (next, command) = match (tables.durable.control.power_of(node), is_on) {
             (PowerState::Off, true) => (PowerState::Starting, ProviderCommand::Start),
             (PowerState::On | PowerState::Starting, false) => (PowerState::Stopping, ProviderCommand::Stop),
-            _ => return,
+            _ => return requests,
         };
-        self.power.since.remove(&node);
-        self.set_power_state(now, (node, provider), next, &[command], out);
+        self.since.remove(&node);
+        requests.extend(self.set_power_state(tables, (node, provider), next, &[command]));
+        requests
     }
 
     fn set_power_state(
-        &mut self,
-        now: Tick,
+        &self,
+        tables: &Tables,
         (node, provider): (NodeId, usize),
         state: PowerState,
         commands: &[ProviderCommand],
-        out: &mut Vec<ClusterAction>,
-    ) {
+    ) -> Vec<Request> {
+        let mut requests = Vec::new();
         if commands.contains(&ProviderCommand::StartFailed)
-            && self.durable.nodes[&node].drain_reason.is_none()
+            && tables.durable.nodes[&node].drain_reason.is_none()
         {
-            let PowerRules { name, start_timeout_ns, .. } = &self.power.providers[provider];
+            let PowerRules { name, start_timeout_ns, .. } = &self.providers[provider];
             let timeout = display_duration(*start_timeout_ns);
             let reason =
                 format!("{START_FAILURE_PREFIX}no dcd within {timeout} (start_timeout of provider {name})");
-            self.on_drain(now, node, true, reason, out);
+            requests.push(Request::DrainNode { node, reason });
         }
         if state == PowerState::Off {
             // A node that has lost its power does not close its connection.
-            self.lose_node_if_going_down(now, node, out);
+            requests.push(Request::LoseNodeIfGoingDown(node));
         }
-        self.record_control(ControlRecord::Power { node, state }, out);
-        commands.iter().for_each(|command| self.queue_command(provider, *command, node, out));
-        self.notify_node_usability(now, node, out);
+        requests.push(Request::RecordControl(ControlRecord::Power { node, state }));
+        for &command in commands {
+            requests.push(Request::RunProvider { provider, command, node });
+        }
+        requests.push(Request::UpdateNode(node));
+        requests
     }
 
-    pub(crate) fn power_text(&self, node: NodeId) -> Option<String> {
-        let state = match self.durable.control.power_of(node) {
+    pub(crate) fn power_text(&self, tables: &Tables, node: NodeId) -> Option<String> {
+        let state = match tables.durable.control.power_of(node) {
             PowerState::On => return None,
             PowerState::Stopping => "is being stopped",
-            _ if self.is_node_ready(node) => return None,
+            _ if tables.nodes().is_node_ready(node) => return None,
             PowerState::Off => "is off until a job needs it",
             PowerState::Starting => "is being started",
         };
-        let PowerRules { name, size, .. } = &self.power.providers[self.provider_of(node)?];
+        let PowerRules { name, size, .. } = &self.providers[self.provider_of(tables, node)?];
         let cpus = |size: &NodeSize| size.cores * size.threads_per_core.max(1);
-        Some(match self.node_size(node).map(cpus).zip(size.as_ref().map(cpus)) {
+        Some(match tables.nodes().node_size(node).map(cpus).zip(size.as_ref().map(cpus)) {
             Some((found, declared)) if found < declared => {
                 format!(
                     "{state} (provider {name}); it has {found} of the {declared} CPUs that dc.toml gives it"
@@ -298,11 +293,40 @@ impl Cluster {
     }
 
     /// The pending reason of a job for which nodes are being started.
-    pub(crate) fn awaited_nodes_text(&self, id: JobId) -> Option<String> {
+    pub(crate) fn awaited_nodes_text(&self, tables: &Tables, id: JobId) -> Option<String> {
         let mut names: Vec<_> =
-            self.power.awaited.get(&id)?.iter().map(|node| self.node_name(*node)).collect();
+            self.awaited.get(&id)?.iter().map(|node| tables.nodes().node_name(*node)).collect();
         names.sort_by_key(|name| hostlist::natural_sort_key(name));
         Some(format!("waits for nodes that are being started: {}", hostlist::compress(names)))
+    }
+}
+
+/// Whether a node has jobs, or files of jobs that have not ended.
+fn is_needed_by_jobs(tables: &Tables, node: NodeId) -> bool {
+    // Scripts write their output to files. Other jobs leave output and results with their starters.
+    let has_files = |id: &JobId| {
+        !tables.jobs().is_script(*id) || tables.jobs.live.get(id).is_some_and(|it| it.has_checkpoints)
+    };
+    !tables.nodes().is_node_empty(node)
+        || tables.nodes.unreported.contains(&node)
+        || tables.nodes.live.get(&node).is_some_and(|live| live.starter_jobs.iter().any(has_files))
+}
+
+/// Whether a node stays on, for jobs or for an operator.
+fn must_stay_on(tables: &Tables, node: NodeId) -> bool {
+    is_needed_by_jobs(tables, node)
+        || tables.durable.nodes[&node]
+            .drain_reason
+            .as_ref()
+            .is_some_and(|reason| !reason.starts_with(START_FAILURE_PREFIX))
+        || tables.nodes().reboot_stage(node).is_some_and(|stage| stage != RebootStage::Queued)
+        || tables.nodes().is_in_maintenance(node, tables.queue_index.now)
+}
+
+impl Cluster {
+    /// Registers a provider of the kind "command". Call before [`crate::cluster::ClusterEvent::Start`].
+    pub fn add_command_provider(&mut self, rules: PowerRules) {
+        self.power.add_provider(rules);
     }
 }
 

@@ -1,12 +1,14 @@
 //! Which nodes the waiting jobs need. In the order of their priorities the jobs are placed, on paper, on what is free,
 //! then on the nodes that are being started, and then on those that are off.
 
+use crate::cluster::Tables;
+use crate::cluster::power::PowerSaving;
 use crate::cluster::priority::limits::LimitedResource;
 use crate::cluster::priority::multifactor::{PriorityKey, PriorityWalk};
 use crate::cluster::scheduling::free_nodes::NodeTier;
 use crate::cluster::shape::{NodeOffer, NodeShape, ShapeDemand, ShapeLimits, ShapeRules, choose_shape};
 use crate::cluster::state::resource_amount::ResourceAmount;
-use crate::cluster::{Cluster, JobId, NodeId};
+use crate::cluster::{JobId, NodeId};
 use dc_job::job::MaxSubtaskNeed;
 use dc_model::cluster::control::PowerState;
 use dc_model::cluster::{MemoryRequest, ShapeRequest};
@@ -30,7 +32,8 @@ struct NodeDemand {
 }
 
 struct NodePlan<'a> {
-    cluster: &'a Cluster,
+    tables: &'a Tables,
+    power: &'a PowerSaving,
     now: Tick,
     /// What is left of each node, in the order in which they are used.
     rooms: VecDeque<(NodeId, ResourceAmount)>,
@@ -41,82 +44,90 @@ struct NodePlan<'a> {
     reservations_left: usize,
 }
 
-impl Cluster {
+impl PowerSaving {
     /// Returns the nodes on which each waiting job would start.
-    pub(super) fn plan_nodes_for_waiting_jobs(&self, now: Tick) -> BTreeMap<JobId, BTreeSet<NodeId>> {
+    pub(crate) fn plan_nodes_for_waiting_jobs(
+        &self,
+        tables: &Tables,
+        now: Tick,
+    ) -> BTreeMap<JobId, BTreeSet<NodeId>> {
         let mut planned = BTreeMap::new();
-        let has_choice = |node: &NodeId| self.provider_of(*node).is_some() && self.is_node_empty(*node);
-        if self.queue_index.heads.is_empty() || !self.durable.nodes.keys().any(has_choice) {
+        let has_choice =
+            |node: &NodeId| self.provider_of(tables, *node).is_some() && tables.nodes().is_node_empty(*node);
+        if tables.queue_index.heads.is_empty() || !tables.durable.nodes.keys().any(has_choice) {
             return planned;
         }
-        let (mut plan, mut walk) = (NodePlan::new(self, now), PriorityWalk::new(self));
+        let (mut plan, mut walk) = (NodePlan::new(tables, self, now), PriorityWalk::new(tables));
         for _ in 0..PLANNED_JOBS_MAX {
-            let Some(key) = walk.next(self).filter(|_| plan.scans < NODE_SCANS_MAX && !plan.rooms.is_empty())
+            let Some(key) =
+                walk.next(tables).filter(|_| plan.scans < NODE_SCANS_MAX && !plan.rooms.is_empty())
             else {
                 break;
             };
             // A rule that blocks one job mostly blocks its whole subqueue, which must not use up the plan.
-            let rule = self.blocking_rule(key.id);
-            let is_open =
-                self.queue_index.calendar.queue_opens_at(self.queue_index.subqueues[key.subqueue].queue, now)
-                    <= now;
+            let rule = tables.rules().blocking_rule(key.id);
+            let is_open = tables
+                .queue_index
+                .calendar
+                .queue_opens_at(tables.queue_index.subqueues[key.subqueue].queue, now)
+                <= now;
             if is_open
                 && rule.is_none()
                 && !planned.contains_key(&key.id)
-                && !self.unreconciled_jobs.contains(&key.id)
+                && !tables.jobs.unreconciled.contains(&key.id)
             {
                 planned.extend(plan.place_job(key).map(|nodes| (key.id, nodes)));
             }
-            if is_open && (rule.is_none() || self.needs_gpus(key.id)) {
-                walk.continue_subqueue(self, key);
+            if is_open && (rule.is_none() || tables.queues().needs_gpus(key.id)) {
+                walk.continue_subqueue(tables, key);
             }
         }
         planned
     }
+}
 
-    fn node_demand(&self, id: JobId) -> Option<NodeDemand> {
-        let (request, live) = (&self.durable.jobs.get(&id)?.resource_request, self.jobs.get(&id)?);
-        let mut shape = self.shape_demand(id);
-        shape.iter_mut().for_each(|it| it.request.prefers_most_nodes = false);
-        if request.own_allocation.is_some() {
-            return Some(NodeDemand { shape: shape?, count: 1, is_divisible: false, runs: 1 });
-        }
-        let spec = self.spec_of(id)?;
-        let need =
-            live.job.as_ref().map_or_else(|| MaxSubtaskNeed::from_needs(&spec.needs), |job| job.max_need());
-        let waiting = match &live.job {
-            Some(job) => job.core_demand().cores.div_ceil(job.core_demand().piece.max(1).into()),
-            None => u64::from(request.ranks_max.unwrap_or(spec.options.ranks)).min(spec.needs.len() as u64),
-        };
-        let runs = u64::from(spec.options.array.is_some());
-        if let Some(shape) = shape {
-            return Some(NodeDemand { shape, count: waiting, is_divisible: false, runs });
-        }
-        let (nodes, cores, is_gang) = (&request.nodes, need.cores.max(1), spec.is_gang());
-        let of_ranks = ShapeRequest {
-            nodes_min: self.nodes_needed(id),
-            nodes_max: if is_gang && !spec.may_span_nodes() { 1 } else { nodes.nodes_max },
-            tasks: if is_gang { spec.options.ranks } else { u32::try_from(waiting).unwrap_or(u32::MAX) },
-            tasks_per_node: nodes.ranks_per_node,
-            cpus_per_task: cores,
-            overcommits: is_gang && spec.options.oversubscribe,
-            memory: match need.mem_bytes {
-                0 => MemoryRequest::Default,
-                bytes => MemoryRequest::PerCpu(bytes / u64::from(cores)),
-            },
-            gres_per_task: spec.options.resources.clone(),
-            is_exclusive: nodes.exclusive,
-            ..ShapeRequest::default()
-        };
-        let shape = ShapeDemand::new(of_ranks, ShapeRules::default());
-        (waiting > 0).then_some(NodeDemand { shape, count: 1, is_divisible: !is_gang, runs })
+fn node_demand(tables: &Tables, id: JobId) -> Option<NodeDemand> {
+    let (request, live) = (&tables.durable.jobs.get(&id)?.resource_request, tables.jobs.live.get(&id)?);
+    let mut shape = tables.placement().shape_demand(id);
+    shape.iter_mut().for_each(|it| it.request.prefers_most_nodes = false);
+    if request.own_allocation.is_some() {
+        return Some(NodeDemand { shape: shape?, count: 1, is_divisible: false, runs: 1 });
     }
+    let spec = tables.jobs().spec_of(id)?;
+    let need =
+        live.job.as_ref().map_or_else(|| MaxSubtaskNeed::from_needs(&spec.needs), |job| job.max_need());
+    let waiting = match &live.job {
+        Some(job) => job.core_demand().cores.div_ceil(job.core_demand().piece.max(1).into()),
+        None => u64::from(request.ranks_max.unwrap_or(spec.options.ranks)).min(spec.needs.len() as u64),
+    };
+    let runs = u64::from(spec.options.array.is_some());
+    if let Some(shape) = shape {
+        return Some(NodeDemand { shape, count: waiting, is_divisible: false, runs });
+    }
+    let (nodes, cores, is_gang) = (&request.nodes, need.cores.max(1), spec.is_gang());
+    let of_ranks = ShapeRequest {
+        nodes_min: tables.placement().nodes_needed(id),
+        nodes_max: if is_gang && !spec.may_span_nodes() { 1 } else { nodes.nodes_max },
+        tasks: if is_gang { spec.options.ranks } else { u32::try_from(waiting).unwrap_or(u32::MAX) },
+        tasks_per_node: nodes.ranks_per_node,
+        cpus_per_task: cores,
+        overcommits: is_gang && spec.options.oversubscribe,
+        memory: match need.mem_bytes {
+            0 => MemoryRequest::Default,
+            bytes => MemoryRequest::PerCpu(bytes / u64::from(cores)),
+        },
+        gres_per_task: spec.options.resources.clone(),
+        is_exclusive: nodes.exclusive,
+        ..ShapeRequest::default()
+    };
+    let shape = ShapeDemand::new(of_ranks, ShapeRules::default());
+    (waiting > 0).then_some(NodeDemand { shape, count: 1, is_divisible: !is_gang, runs })
 }
 
 impl<'a> NodePlan<'a> {
-    fn new(cluster: &'a Cluster, now: Tick) -> Self {
-        let free = cluster.free_nodes.iter().map(|it| {
-            let pool = &cluster.nodes[&it.node].cores;
+    fn new(tables: &'a Tables, power: &'a PowerSaving, now: Tick) -> Self {
+        let free = tables.nodes.free.iter().map(|it| {
+            let pool = &tables.nodes.live[&it.node].cores;
             (
                 it.node,
                 ResourceAmount::from_devices(
@@ -127,22 +138,25 @@ impl<'a> NodePlan<'a> {
             )
         });
         let mut away = Vec::new();
-        for (&node, &state) in &cluster.durable.control.power {
-            let is_coming = cluster.will_node_return(node) && !cluster.is_node_usable(node);
-            let Some(size) = cluster.node_size(node).filter(|_| is_coming) else { continue };
+        for (&node, &state) in &tables.durable.control.power {
+            let is_coming = tables.nodes().will_node_return(node) && !tables.nodes().is_node_usable(node);
+            let Some(size) = tables.nodes().node_size(node).filter(|_| is_coming) else { continue };
             let delay =
                 [PowerState::Starting, PowerState::Off].iter().position(|it| *it == state).unwrap_or(2);
-            let tier =
-                NodeTier::new(cluster.queue_index.policy.node_weights.of(cluster.node_name(node)), size);
+            let tier = NodeTier::new(
+                tables.queue_index.policy.node_weights.of(tables.nodes().node_name(node)),
+                size,
+            );
             away.push((delay, tier, node, size));
         }
         away.sort_unstable();
         let away = away
             .into_iter()
             .map(|(.., node, it)| (node, ResourceAmount::from_devices(it.cores, it.mem_bytes, &it.devices)));
-        let reservations_left = cluster.queue_index.policy.backfill_depth.max(1);
+        let reservations_left = tables.queue_index.policy.backfill_depth.max(1);
         Self {
-            cluster,
+            tables,
+            power,
             now,
             rooms: free.chain(away).collect(),
             loads: BTreeMap::new(),
@@ -152,7 +166,7 @@ impl<'a> NodePlan<'a> {
     }
 
     fn place_job(&mut self, key: PriorityKey) -> Option<BTreeSet<NodeId>> {
-        let mut demand = self.cluster.node_demand(key.id)?;
+        let mut demand = node_demand(self.tables, key.id)?;
         let mut nodes = BTreeSet::new();
         while demand.count > 0 && self.scans < NODE_SCANS_MAX {
             let [cores, gpus, runs] = self.limits_left(key);
@@ -178,7 +192,7 @@ impl<'a> NodePlan<'a> {
 
     /// The cores, GPUs and runs that the site's limits leave to a job.
     fn limits_left(&self, key: PriorityKey) -> [u64; 3] {
-        let index = &self.cluster.queue_index;
+        let index = &self.tables.queue_index;
         LimitedResource::ALL.map(|kind| {
             let left = |at: &usize| {
                 let (max, used) = index.limit_counters[*at].limit_and_usage(kind)?;
@@ -189,20 +203,23 @@ impl<'a> NodePlan<'a> {
     }
 
     fn may_use(&self, key: PriorityKey, node: NodeId) -> bool {
-        let (cluster, id) = (self.cluster, key.id);
-        let has_waited = || match cluster.provider_of(node) {
-            Some(provider) if cluster.durable.control.power_of(node) == PowerState::Off => {
-                cluster.eligible_since(id).saturating_add(cluster.power.providers[provider].wait_ns)
+        let (tables, id) = (self.tables, key.id);
+        let has_waited = || match self.power.provider_of(tables, node) {
+            Some(provider) if tables.durable.control.power_of(node) == PowerState::Off => {
+                tables.queues().eligible_since(id).saturating_add(self.power.providers[provider].wait_ns)
                     <= self.now
             }
             _ => true,
         };
-        cluster.subqueue_has_node(&cluster.queue_index.subqueues[key.subqueue], node)
-            && cluster.node_request_of(id).is_some_and(|request| request.allows_node(cluster.node_name(node)))
-            && cluster.allocation_cpus(id).is_none_or(|held| !held.contains_key(&node))
-            && cluster.meets_constraint(id, node)
-            && !cluster.has_node_refused(node, id)
-            && cluster.blocking_maintenance(id, node).is_none()
+        tables.rules().subqueue_has_node(&tables.queue_index.subqueues[key.subqueue], node)
+            && tables
+                .jobs()
+                .node_request_of(id)
+                .is_some_and(|request| request.allows_node(tables.nodes().node_name(node)))
+            && tables.jobs().allocation_cpus(id).is_none_or(|held| !held.contains_key(&node))
+            && tables.rules().meets_constraint(id, node)
+            && !tables.nodes().has_node_refused(node, id)
+            && tables.rules().blocking_maintenance(id, node).is_none()
             && has_waited()
     }
 
@@ -210,11 +227,14 @@ impl<'a> NodePlan<'a> {
     fn offer(&mut self, key: PriorityKey, demand: &ShapeDemand, at: usize) -> Option<NodeOffer> {
         self.scans += 1;
         let (node, room) = &self.rooms[at];
-        let whole = demand.offer_without_devices(*node, self.cluster.node_size(*node)?);
+        let whole = demand.offer_without_devices(*node, self.tables.nodes().node_size(*node)?);
         let fit_count = |asked: &GresCounts| ResourceAmount::new(0, 0, asked).fit_count(room);
         let offer = demand.reduced_offer(whole, (room.cores, room.mem_bytes), fit_count);
-        let is_exclusively_held =
-            self.cluster.sole_job_on(*node).is_some_and(|other| self.cluster.is_exclusive(other));
+        let is_exclusively_held = self
+            .tables
+            .nodes()
+            .sole_job_on(*node)
+            .is_some_and(|other| self.tables.jobs().is_exclusive(other));
         (demand.capacity(&offer).is_some() && !is_exclusively_held && self.may_use(key, *node))
             .then_some(offer)
     }
@@ -230,7 +250,7 @@ impl<'a> NodePlan<'a> {
         for at in 0..self.rooms.len() {
             offers.extend(self.offer(key, demand, at));
             if offers.len() >= enough || at + 1 == self.rooms.len() {
-                self.cluster.mark_required_offers(demand, &mut offers);
+                self.tables.placement().mark_required_offers(demand, &mut offers);
                 if let Some(shape) = choose_shape(demand, &offers, limits) {
                     return Some(shape);
                 }
@@ -254,7 +274,7 @@ impl<'a> NodePlan<'a> {
             .into_iter()
             .filter_map(|(left, each)| left.checked_div(each))
             .fold(request.tasks.into(), u64::min) as u32;
-        let held = self.cluster.jobs.get(&key.id).map_or(0, |live| live.node_shares.node_count());
+        let held = self.tables.jobs.live.get(&key.id).map_or(0, |live| live.node_shares.node_count());
         let nodes_max =
             if request.nodes_max == 0 { u32::MAX } else { request.nodes_max.saturating_sub(held) };
         let mut nodes = Vec::new();
@@ -293,14 +313,15 @@ impl<'a> NodePlan<'a> {
         limits: ShapeLimits,
     ) -> Option<BTreeSet<NodeId>> {
         self.reservations_left = self.reservations_left.checked_sub(1)?;
-        let cluster = self.cluster;
+        let tables = self.tables;
         let (mut up, away): (Vec<_>, Vec<_>) =
-            cluster.durable.nodes.keys().copied().partition(|it| cluster.is_node_usable(*it));
-        up.sort_by_key(|node| cluster.is_node_empty(*node));
-        let mut away: Vec<_> = away.into_iter().filter(|it| cluster.will_node_return(*it)).collect();
-        away.sort_by_key(|node| cluster.durable.control.power_of(*node) != PowerState::Starting);
+            tables.durable.nodes.keys().copied().partition(|it| tables.nodes().is_node_usable(*it));
+        up.sort_by_key(|node| tables.nodes().is_node_empty(*node));
+        let mut away: Vec<_> = away.into_iter().filter(|it| tables.nodes().will_node_return(*it)).collect();
+        away.sort_by_key(|node| tables.durable.control.power_of(*node) != PowerState::Starting);
         let whole = |node: NodeId| {
-            cluster
+            tables
+                .nodes()
                 .node_size(node)
                 .map(|it| (node, ResourceAmount::from_devices(it.cores, it.mem_bytes, &it.devices)))
         };
@@ -327,7 +348,7 @@ impl<'a> NodePlan<'a> {
         }
         let load =
             [shape.iter().map(|it| u64::from(it.cores)).sum(), shape.iter().map(|it| it.gpus).sum(), runs];
-        for counter in &self.cluster.queue_index.subqueues[key.subqueue].limit_counters {
+        for counter in &self.tables.queue_index.subqueues[key.subqueue].limit_counters {
             self.loads.entry(*counter).or_default().iter_mut().zip(load).for_each(|(sum, more)| *sum += more);
         }
     }

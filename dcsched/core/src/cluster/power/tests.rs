@@ -38,13 +38,16 @@ fn nodes_are_started_for_waiting_jobs_and_stopped_when_idle() {
     let mut world = with_provider(Vec::new(), 0);
     world.pass_seconds(30, &[]);
     assert_eq!(
-        (world.take_commands(), world.cluster.shown_node_state(1)),
+        (world.take_commands(), world.cluster.nodes().shown_node_state(1)),
         (vec![], Some(NodeState::OnDemand))
     );
     let job = world.submit(1, &[1, 1]);
     world.pass_seconds(5, &[]);
     assert_eq!(world.take_commands(), [(ProviderCommand::Start, vec![1, 2])]);
-    assert_eq!(world.cluster.pending_reason_text(job), "waits for nodes that are being started: c[1-2]");
+    assert_eq!(
+        world.cluster.status().pending_reason_text(job),
+        "waits for nodes that are being started: c[1-2]"
+    );
 
     let mut world = with_provider(world.records, world.now);
     assert_eq!(world.take_commands(), [(ProviderCommand::Start, vec![1, 2])], "it may not have run");
@@ -52,7 +55,7 @@ fn nodes_are_started_for_waiting_jobs_and_stopped_when_idle() {
     world.pass_seconds(30, &nodes);
     assert_eq!((world.nodes_of(job), world.take_commands()), (vec![1, 2], vec![]));
     (0..2).for_each(|subtask| world.end_attempt(job, subtask, Outcome::Exited(0)));
-    let uuid = world.cluster.job(job).unwrap().uuid();
+    let uuid = world.cluster.jobs().get(job).unwrap().uuid();
     nodes
         .into_iter()
         .for_each(|node| world.step(ClusterEvent::StarterClosed { node, job: uuid, asked: true }));
@@ -80,7 +83,7 @@ fn node_that_does_not_come_is_drained_and_replaced() {
         (ProviderCommand::Start, 2),
     ];
     assert_eq!(world.take_commands(), commands.map(|(command, node)| (command, vec![node])));
-    assert!(world.cluster.node(1).unwrap().drain_reason().unwrap().starts_with("start failed: "));
+    assert!(world.cluster.nodes().get(1).unwrap().drain_reason().unwrap().starts_with("start failed: "));
 }
 
 #[test]
@@ -116,10 +119,10 @@ fn operator_starts_and_stops_nodes_that_have_no_jobs() {
     world.step(order(false));
     world.pass_seconds(2, &[node]);
     assert_eq!(world.take_commands(), [(ProviderCommand::Stop, vec![2])]);
-    assert!(world.cluster.check_power_order(node, true).unwrap_err().contains("is being stopped"));
+    assert!(world.cluster.status().check_power_order(node, true).unwrap_err().contains("is being stopped"));
 
     let busy = world.boot("c1", 1);
     world.submit(1, &[1]);
     world.pass_seconds(2, &[busy]);
-    assert!(world.cluster.check_power_order(busy, false).unwrap_err().contains("has jobs"));
+    assert!(world.cluster.status().check_power_order(busy, false).unwrap_err().contains("has jobs"));
 }

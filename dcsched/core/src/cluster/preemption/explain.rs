@@ -1,8 +1,11 @@
 //! Explanations of a preemption, for both the preempting job and its victims.
 
 use super::claims::VictimStage;
+use crate::cluster::JobId;
+use crate::cluster::Tables;
+use crate::cluster::preemption::claims::PreemptionState;
+use crate::cluster::preemption::unsaved_work;
 use crate::cluster::query::status::display_duration;
-use crate::cluster::{Cluster, JobId};
 use std::collections::BTreeSet;
 
 /// The most job numbers that one line of a preemption's explanation lists.
@@ -17,11 +20,11 @@ fn format_job_list(jobs: &BTreeSet<JobId>) -> String {
     }
 }
 
-impl Cluster {
+impl PreemptionState {
     /// The pending reason of a preempting job that waits for its victims to checkpoint or stop.
-    pub(crate) fn preemption_wait_text(&self, id: JobId) -> Option<String> {
-        let claim = self.preemption.claim_of(id)?;
-        let victims = self.preemption.victims.iter();
+    pub(crate) fn preemption_wait_text(&self, tables: &Tables, id: JobId) -> Option<String> {
+        let claim = tables.pass.claim_of(id)?;
+        let victims = self.victims().iter();
         let victims = victims.filter(|(_, it)| it.nodes.iter().any(|node| claim.claimed.contains_key(node)));
         let saving = victims
             .clone()
@@ -29,7 +32,7 @@ impl Cluster {
             .map(|(_, it)| it.grace_end)
             .max();
         let what = saving.map_or("to stop".to_owned(), |end| {
-            format!("to save, for {} at most", display_duration(end.saturating_sub(self.queue_index.now)))
+            format!("to save, for {} at most", display_duration(end.saturating_sub(tables.queue_index.now)))
         });
         Some(format!(
             "preempts {}: waits for the work there {what}",
@@ -38,10 +41,10 @@ impl Cluster {
     }
 
     /// Describes past, current and possible preemptions of a job, in several lines.
-    pub(crate) fn explain_preemption(&self, id: JobId) -> String {
-        let Some(view) = self.job(id) else { return String::new() };
+    pub(crate) fn explain_preemption(&self, tables: &Tables, id: JobId) -> String {
+        let Some(view) = tables.jobs().get(id) else { return String::new() };
         let mut text = String::new();
-        let victims = self.preemption.victims.range((id, None)..(id + 1, None));
+        let victims = self.victims().range((id, None)..(id + 1, None));
         for (stages, what) in [
             (&[VictimStage::Checkpointing][..], "asked to save"),
             (&[VictimStage::Stopping, VictimStage::Killing], "being stopped"),
@@ -62,12 +65,14 @@ impl Cluster {
             );
         }
         text.extend(
-            self.preemption_wait_text(id).filter(|_| view.cores_and_nodes().0 > 0).map(|line| line + "\n"),
+            self.preemption_wait_text(tables, id)
+                .filter(|_| view.cores_and_nodes().0 > 0)
+                .map(|line| line + "\n"),
         );
-        if self.is_barred_from_preempting(id) && view.ended_at().is_none() {
+        if tables.jobs().is_barred_from_preempting(id) && view.ended_at().is_none() {
             text += "it has failed to start after a preemption, and preempts nothing more\n";
         }
-        let (past, now) = (view.preemptions(), self.queue_index.now);
+        let (past, now) = (view.preemptions(), tables.queue_index.now);
         if past.count > 0 {
             let times =
                 if past.count == 1 { "once,".to_owned() } else { format!("{} times, last", past.count) };
@@ -79,8 +84,8 @@ impl Cluster {
             );
         }
         let line =
-            self.queue_index.subqueue_of(id).filter(|_| self.queue_index.jobs_with_cores.contains(&id));
-        let queues = self
+            tables.queue_index.subqueue_of(id).filter(|_| tables.queue_index.jobs_with_cores.contains(&id));
+        let queues = tables
             .queue_index
             .policy
             .queues
@@ -88,20 +93,22 @@ impl Cluster {
             .filter(|it| line.is_some_and(|line| it.preempts.contains(&line.queue)));
         let queues: Vec<_> = queues.map(|it| &*it.name).collect();
         if !queues.is_empty() {
-            let steps = self.running_steps(id);
-            let is_asking = |id: &JobId| self.checkpoint_progress((*id, None)).polls_for_checkpoints;
-            let saves = if self.is_rerun_forbidden(id) {
+            let steps = tables.allocations().running_steps(id);
+            let is_asking =
+                |id: &JobId| unsaved_work::checkpoint_progress(tables, (*id, None)).polls_for_checkpoints;
+            let saves = if tables.jobs().is_rerun_forbidden(id) {
                 "it would not run again (--no-requeue)"
-            } else if self.protects_files(id) {
+            } else if tables.jobs().protects_files(id) {
                 "it would not run again if it has written files (--restarts)"
-            } else if steps.iter().any(|step| !self.continues_from_checkpoints(*step)) {
+            } else if steps.iter().any(|step| !tables.jobs().continues_from_checkpoints(*step)) {
                 "some of its steps would begin anew"
             } else if is_asking(&id) || !steps.is_empty() && steps.iter().all(is_asking) {
                 "it saves on request"
             } else {
                 "it is not known to save on request"
             };
-            let unsaved = core_time_in_whole_seconds(self.unsaved_core_ms((id, None), u64::MAX));
+            let unsaved =
+                core_time_in_whole_seconds(unsaved_work::unsaved_core_ms(tables, (id, None), u64::MAX));
             text += &format!(
                 "queue {} may preempt it: {saves}; unsaved core time: {unsaved}\n",
                 queues.join(" or ")

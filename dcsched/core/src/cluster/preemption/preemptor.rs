@@ -1,8 +1,12 @@
 //! How far a waiting job may preempt. A job must show that it can start before it stops more than one start needs, and
 //! one that fails to start after a preemption stops nothing more. docs/design/preemption-states.md has the table.
 
+use crate::cluster::Effects;
+use crate::cluster::Jobs;
+use crate::cluster::Tables;
+use crate::cluster::preemption::claims::PreemptionState;
 use crate::cluster::priority::policy::SECOND_NS;
-use crate::cluster::{Cluster, ClusterAction, JobId};
+use crate::cluster::{ClusterAction, JobId};
 use dc_model::cluster::ClusterRecord;
 use dc_model::stored::StoredFormat;
 use dc_model::{Outcome, SubtaskId, Tick, layouts, notify};
@@ -37,98 +41,104 @@ pub(crate) enum PreemptionScope {
     All,
 }
 
-impl Cluster {
-    fn preemptor_state(&self, id: JobId) -> PreemptorState {
+impl PreemptionState {
+    pub(crate) fn preemption_scope(&mut self, effects: &mut Effects<'_>, id: JobId) -> PreemptionScope {
+        let (Some(entry), Some(live)) = (effects.durable.jobs.get(&id), effects.jobs.live.get(&id)) else {
+            return PreemptionScope::Nothing;
+        };
+        if entry.key.starts_with(notify::NOTIFY_KEY_PREFIX) || effects.jobs().is_barred_from_preempting(id) {
+            return PreemptionScope::Nothing;
+        }
+        match live.start_proven_at {
+            Some(from) if from <= effects.queue_index.now => PreemptionScope::All,
+            _ if live.node_shares.is_empty() => PreemptionScope::OneStart,
+            from => {
+                self.queues_awaiting_proof
+                    .extend(effects.queue_index.subqueue_of(id).map(|subqueue| subqueue.queue));
+                if let Some(from) = from {
+                    effects.request_pass_at(from);
+                }
+                PreemptionScope::Nothing
+            }
+        }
+    }
+}
+
+impl Jobs<'_> {
+    fn preemptor_state(self, id: JobId) -> PreemptorState {
         self.durable.jobs.get(&id).map_or_else(Default::default, |entry| entry.incidents().preemptor)
     }
 
-    pub(crate) fn is_barred_from_preempting(&self, id: JobId) -> bool {
+    pub(crate) fn is_barred_from_preempting(self, id: JobId) -> bool {
         matches!(self.preemptor_state(id), PreemptorState::Barred { .. })
     }
 
     /// Whether a job has preempted others and then failed to start anywhere. Such a job does not wait for busy nodes to
     /// fail there too.
-    pub(crate) fn has_preempted_in_vain(&self, id: JobId) -> bool {
+    pub(crate) fn has_preempted_in_vain(self, id: JobId) -> bool {
         self.is_barred_from_preempting(id)
-            && self.jobs.get(&id).is_some_and(|it| it.start_proven_at.is_none())
+            && self.jobs.live.get(&id).is_some_and(|it| it.start_proven_at.is_none())
     }
+}
 
-    pub(crate) fn preemption_scope(&mut self, id: JobId) -> PreemptionScope {
-        let (Some(entry), Some(live)) = (self.durable.jobs.get(&id), self.jobs.get(&id)) else {
-            return PreemptionScope::Nothing;
-        };
-        if entry.key.starts_with(notify::NOTIFY_KEY_PREFIX) || self.is_barred_from_preempting(id) {
-            return PreemptionScope::Nothing;
-        }
-        match live.start_proven_at {
-            Some(from) if from <= self.queue_index.now => PreemptionScope::All,
-            _ if live.node_shares.is_empty() => PreemptionScope::OneStart,
-            from => {
-                self.preemption
-                    .queues_awaiting_proof
-                    .extend(self.queue_index.subqueue_of(id).map(|subqueue| subqueue.queue));
-                from.into_iter().for_each(|from| self.preemption.schedule_pass_at(from));
-                PreemptionScope::Nothing
-            }
-        }
+/// Records that an attempt has started, or was found running after a restart.
+pub(crate) fn record_successful_start(tables: &mut Tables, now: Tick, id: JobId) {
+    let Some(live) = tables.jobs.live.get_mut(&id).filter(|live| live.start_proven_at.is_none()) else {
+        return;
+    };
+    live.start_proven_at = Some(now + PROVEN_START_DELAY_NS);
+    if live.needs_cores && tables.queue_index.has_preemption() {
+        tables.pass.schedule_pass_at(now + PROVEN_START_DELAY_NS);
     }
+}
 
-    /// Records that an attempt has started, or was found running after a restart.
-    pub(crate) fn record_successful_start(&mut self, now: Tick, id: JobId) {
-        let Some(live) = self.jobs.get_mut(&id).filter(|live| live.start_proven_at.is_none()) else { return };
-        live.start_proven_at = Some(now + PROVEN_START_DELAY_NS);
-        if live.needs_cores && self.preemption.is_enabled() {
-            self.preemption.schedule_pass_at(now + PROVEN_START_DELAY_NS);
-        }
+/// Lets a job preempt again: what failed to start on one node has started on another, so the job was not at fault.
+pub(crate) fn lift_preemption_bar(
+    tables: &mut Tables,
+    id: JobId,
+    started: SubtaskId,
+    out: &mut Vec<ClusterAction>,
+) {
+    let PreemptorState::Barred { subtask } = tables.jobs().preemptor_state(id) else { return };
+    // One rank says nothing of the other nodes of an MPI job.
+    let is_gang =
+        || tables.jobs().get(id).and_then(|view| view.job()).is_some_and(|job| job.spec().is_gang());
+    if subtask.map_or_else(|| !is_gang(), |failed| failed == started) {
+        tables.commit_record(ClusterRecord::PreemptionBar { job: id, subtask, is_barred: false }, out);
+        tables.pass.is_due = true;
     }
+}
 
-    /// Lets a job preempt again: what failed to start on one node has started on another, so the job was not at fault.
-    pub(crate) fn lift_preemption_bar(
-        &mut self,
-        id: JobId,
-        started: SubtaskId,
-        out: &mut Vec<ClusterAction>,
-    ) {
-        let PreemptorState::Barred { subtask } = self.preemptor_state(id) else { return };
-        // One rank says nothing of the other nodes of an MPI job.
-        let is_gang = || self.job(id).and_then(|view| view.job()).is_some_and(|job| job.spec().is_gang());
-        if subtask.map_or_else(|| !is_gang(), |failed| failed == started) {
-            self.commit_record(ClusterRecord::PreemptionBar { job: id, subtask, is_barred: false }, out);
-            self.needs_pass = true;
-        }
+/// Bars a job from preempting if this attempt, which ended by itself, failed to start.
+pub(crate) fn bar_preemption_on_start_failure(
+    tables: &mut Tables,
+    now: Tick,
+    id: JobId,
+    subtask: SubtaskId,
+    outcome: Outcome,
+    out: &mut Vec<ClusterAction>,
+) {
+    let Some(live) = tables.jobs.live.get_mut(&id) else { return };
+    let is_not_executed = EXEC_FAILURE_OUTCOMES.contains(&outcome)
+        && live.start_proven_at.take_if(|from| now < *from).is_some();
+    if is_not_executed || outcome.is_start_failure() {
+        bar_from_preempting(tables, id, Some(subtask), out);
     }
+}
 
-    /// Bars a job from preempting if this attempt, which ended by itself, failed to start.
-    pub(crate) fn bar_preemption_on_start_failure(
-        &mut self,
-        now: Tick,
-        id: JobId,
-        subtask: SubtaskId,
-        outcome: Outcome,
-        out: &mut Vec<ClusterAction>,
-    ) {
-        let Some(live) = self.jobs.get_mut(&id) else { return };
-        let is_not_executed = EXEC_FAILURE_OUTCOMES.contains(&outcome)
-            && live.start_proven_at.take_if(|from| now < *from).is_some();
-        if is_not_executed || outcome.is_start_failure() {
-            self.bar_from_preempting(id, Some(subtask), out);
-        }
-    }
-
-    /// Bars a job that has preempted from preempting again. `subtask` failed to start; `None` if a node refused the
-    /// whole job.
-    pub(crate) fn bar_from_preempting(
-        &mut self,
-        id: JobId,
-        subtask: Option<SubtaskId>,
-        out: &mut Vec<ClusterAction>,
-    ) {
-        let continues = self.job(id).is_some_and(|view| view.ended_at().is_none());
-        if continues && self.preemptor_state(id) == PreemptorState::HasPreempted {
-            self.commit_record(ClusterRecord::PreemptionBar { job: id, subtask, is_barred: true }, out);
-            // Victims that are still checkpointing are spared.
-            self.preemption.claims.retain(|claim| claim.priority_key.id != id);
-            self.needs_pass = true;
-        }
+/// Bars a job that has preempted from preempting again. `subtask` failed to start; `None` if a node refused the
+/// whole job.
+pub(crate) fn bar_from_preempting(
+    tables: &mut Tables,
+    id: JobId,
+    subtask: Option<SubtaskId>,
+    out: &mut Vec<ClusterAction>,
+) {
+    let continues = tables.jobs().get(id).is_some_and(|view| view.ended_at().is_none());
+    if continues && tables.jobs().preemptor_state(id) == PreemptorState::HasPreempted {
+        tables.commit_record(ClusterRecord::PreemptionBar { job: id, subtask, is_barred: true }, out);
+        // Victims that are still checkpointing are spared.
+        tables.pass.drop_claim(id);
+        tables.pass.is_due = true;
     }
 }

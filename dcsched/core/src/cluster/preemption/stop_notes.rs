@@ -2,11 +2,14 @@
 //! attempt keeps its own status, whatever the scheduler has ordered meanwhile. The exception is a script that has
 //! learned of its stop from the scheduler. docs/design/preemption-states.md has the table.
 
-use crate::cluster::{Cluster, ClusterAction, JobId};
+use crate::cluster::Jobs;
+use crate::cluster::Tables;
+use crate::cluster::request::Request;
+use crate::cluster::{ClusterAction, JobId};
 use dc_job::job::{JobEvent, JobPhase, SubtaskPhase};
 use dc_model::cluster::{ClusterRecord, StopNote};
 use dc_model::stored::StoredFormat;
-use dc_model::{Attempt, SubtaskId, Tick, layouts};
+use dc_model::{Attempt, SubtaskId, layouts};
 use std::collections::BTreeMap;
 
 /// Which of a job's attempts have learned from the scheduler that they are being stopped, and which were cancelled.
@@ -43,34 +46,8 @@ impl AttemptStopNotes {
     }
 }
 
-impl Cluster {
-    /// Journals that any later end of a script's running attempt counts as a stop. `only` limits this to one array
-    /// task.
-    pub(crate) fn record_stop_known(
-        &mut self,
-        id: JobId,
-        only: Option<SubtaskId>,
-        out: &mut Vec<ClusterAction>,
-    ) {
-        let Some(view) = self.job(id).filter(|view| view.is_script()) else { return };
-        let Some(job) = view.job() else { return };
-        let entries = &job.durable().subtasks;
-        let subtasks = only.map_or(0..entries.len(), |it| it.index()..it.index() + 1);
-        let runs = |at: usize| {
-            let (subtask, entry) = (SubtaskId(at as u32), entries.get(at)?);
-            let may_run = entry.phase == SubtaskPhase::Computing || job.is_unreported(subtask, entry.attempt);
-            (may_run && !self.attempt_knows_of_stop(id, subtask, entry.attempt))
-                .then_some((subtask, entry.attempt))
-        };
-        for (subtask, attempt) in subtasks.filter_map(runs).collect::<Vec<_>>() {
-            self.commit_record(
-                ClusterRecord::StopNoted { job: id, note: StopNote::Known { subtask, attempt } },
-                out,
-            );
-        }
-    }
-
-    pub(crate) fn attempt_knows_of_stop(&self, id: JobId, subtask: SubtaskId, attempt: Attempt) -> bool {
+impl Jobs<'_> {
+    pub(crate) fn attempt_knows_of_stop(self, id: JobId, subtask: SubtaskId, attempt: Attempt) -> bool {
         self.durable
             .jobs
             .get(&id)
@@ -80,86 +57,115 @@ impl Cluster {
     /// Returns the script that a job runs in, or the job itself if it is a script. For an array, also the subtask of
     /// the task where that is known.
     #[must_use]
-    pub fn script_of(&self, id: JobId, task: Option<u32>) -> Option<(JobId, Option<SubtaskId>)> {
-        let request = self.job(id)?.resource_request();
+    pub fn script_of(self, id: JobId, task: Option<u32>) -> Option<(JobId, Option<SubtaskId>)> {
+        let request = self.get(id)?.resource_request();
         let task = request.step.as_ref().map_or(request.array_task.or(task), |step| step.task);
-        let script = self.job(request.allocation.unwrap_or(id)).filter(|view| view.is_script())?;
+        let script = self.get(request.allocation.unwrap_or(id)).filter(|view| view.is_script())?;
         let array = script.job()?.spec().options.array.as_ref();
         Some((script.id, array.zip(task).and_then(|(array, index)| array.subtask(index))))
     }
+}
 
-    /// Records that a step of this user was stopped or refused. If its script is being stopped, the script continues
-    /// without the step's work, and may end before its own signal arrives.
-    pub(crate) fn record_step_denied(
-        &mut self,
-        uid: u32,
-        id: JobId,
-        task: Option<u32>,
-        out: &mut Vec<ClusterAction>,
-    ) {
-        let Some((script, subtask)) = self.script_of(id, task) else { return };
-        if self.is_being_stopped(script) && self.job(script).is_some_and(|view| view.uid() == uid) {
-            self.record_stop_known(script, subtask, out);
-        }
+/// Journals that any later end of a script's running attempt counts as a stop. `only` limits this to one array
+/// task.
+pub(crate) fn record_stop_known(
+    tables: &mut Tables,
+    id: JobId,
+    only: Option<SubtaskId>,
+    out: &mut Vec<ClusterAction>,
+) {
+    let Some(view) = tables.jobs().get(id).filter(|view| view.is_script()) else { return };
+    let Some(job) = view.job() else { return };
+    let entries = &job.durable().subtasks;
+    let subtasks = only.map_or(0..entries.len(), |it| it.index()..it.index() + 1);
+    let runs = |at: usize| {
+        let (subtask, entry) = (SubtaskId(at as u32), entries.get(at)?);
+        let may_run = entry.phase == SubtaskPhase::Computing || job.is_unreported(subtask, entry.attempt);
+        (may_run && !tables.jobs().attempt_knows_of_stop(id, subtask, entry.attempt))
+            .then_some((subtask, entry.attempt))
+    };
+    for (subtask, attempt) in subtasks.filter_map(runs).collect::<Vec<_>>() {
+        tables.commit_record(
+            ClusterRecord::StopNoted { job: id, note: StopNote::Known { subtask, attempt } },
+            out,
+        );
     }
+}
 
-    /// Records that a step is denied to its script; call before any job is stopped. A step whose client is gone passes
-    /// nothing on to its script.
-    pub(crate) fn on_step_stopping(&mut self, id: JobId, out: &mut Vec<ClusterAction>) {
-        let Some(view) = self.job(id).filter(|view| view.resource_request().allocation.is_some()) else {
-            return;
-        };
-        let is_abandoned = view.subscriber_count() == 0
-            && self.jobs[&id].had_subscriber
-            && !view.resource_request().detached;
-        if !is_abandoned && !matches!(view.phase(), JobPhase::Stopping(_) | JobPhase::Ended(_)) {
-            self.record_step_denied(view.uid(), id, None, out);
-        }
+/// Records that a step of this user was stopped or refused. If its script is being stopped, the script continues
+/// without the step's work, and may end before its own signal arrives.
+pub(crate) fn record_step_denied(
+    tables: &mut Tables,
+    uid: u32,
+    id: JobId,
+    task: Option<u32>,
+    out: &mut Vec<ClusterAction>,
+) {
+    let Some((script, subtask)) = tables.jobs().script_of(id, task) else { return };
+    if tables.jobs().is_being_stopped(script)
+        && tables.jobs().get(script).is_some_and(|view| view.uid() == uid)
+    {
+        record_stop_known(tables, script, subtask, out);
     }
+}
 
-    /// Records that a stopped or failed step is denied to its script when a client subscribes to it. The client of an
-    /// abandoned step may have come back.
-    pub(crate) fn on_step_subscribed(&mut self, id: JobId, out: &mut Vec<ClusterAction>) {
-        let Some(view) = self.job(id).filter(|view| view.resource_request().allocation.is_some()) else {
-            return;
-        };
-        if matches!(view.phase(), JobPhase::Stopping(_) | JobPhase::Ended(1..)) {
-            self.record_step_denied(view.uid(), id, None, out);
-        }
+/// Records that a step is denied to its script; call before any job is stopped. A step whose client is gone passes
+/// nothing on to its script.
+pub(crate) fn on_step_stopping(tables: &mut Tables, id: JobId, out: &mut Vec<ClusterAction>) {
+    let Some(view) = tables.jobs().get(id).filter(|view| view.resource_request().allocation.is_some()) else {
+        return;
+    };
+    let is_abandoned = view.subscriber_count() == 0
+        && tables.jobs.live[&id].had_subscriber
+        && !view.resource_request().detached;
+    if !is_abandoned && !matches!(view.phase(), JobPhase::Stopping(_) | JobPhase::Ended(_)) {
+        record_step_denied(tables, view.uid(), id, None, out);
     }
+}
 
-    /// Cancels tasks of an array. For running tasks only the request is journalled: their nodes report whether the
-    /// signal came in time.
-    pub(crate) fn cancel_tasks(
-        &mut self,
-        now: Tick,
-        id: JobId,
-        subtasks: Vec<SubtaskId>,
-        out: &mut Vec<ClusterAction>,
-    ) {
-        let view = self.job(id).filter(|view| view.phase() == JobPhase::Running);
-        let note = |subtask: &SubtaskId| {
-            let entry = view?.job()?.durable().subtasks.get(subtask.index())?;
-            (entry.phase == SubtaskPhase::Computing)
-                .then_some(StopNote::Cancelled { subtask: *subtask, attempt: entry.attempt })
-        };
-        for note in subtasks.iter().filter_map(note).collect::<Vec<_>>() {
-            self.commit_record(ClusterRecord::StopNoted { job: id, note }, out);
-        }
-        self.step_job(now, id, JobEvent::Cancel { subtasks }, out);
+/// Records that a stopped or failed step is denied to its script when a client subscribes to it. The client of an
+/// abandoned step may have come back.
+pub(crate) fn on_step_subscribed(tables: &mut Tables, id: JobId, out: &mut Vec<ClusterAction>) {
+    let Some(view) = tables.jobs().get(id).filter(|view| view.resource_request().allocation.is_some()) else {
+        return;
+    };
+    if matches!(view.phase(), JobPhase::Stopping(_) | JobPhase::Ended(1..)) {
+        record_step_denied(tables, view.uid(), id, None, out);
     }
+}
 
-    /// Takes a preemption out of the counts if its victim has ended by itself. `of` is `None` if the victim is the
-    /// whole job.
-    pub(crate) fn record_ended_before_preemption(
-        &mut self,
-        id: JobId,
-        of: Option<(SubtaskId, Attempt)>,
-        out: &mut Vec<ClusterAction>,
-    ) {
-        if self.job(id).is_some_and(|view| view.preemptions().is_preemption_open(of)) {
-            let note = StopNote::EndedFirst { subtask: of.map(|(subtask, _)| subtask) };
-            self.commit_record(ClusterRecord::StopNoted { job: id, note }, out);
-        }
+/// Cancels tasks of an array. For running tasks only the request is journalled: their nodes report whether the
+/// signal came in time.
+pub(crate) fn cancel_tasks(
+    tables: &mut Tables,
+    id: JobId,
+    subtasks: Vec<SubtaskId>,
+    out: &mut Vec<ClusterAction>,
+) -> Vec<Request> {
+    let mut requests = Vec::new();
+    let view = tables.jobs().get(id).filter(|view| view.phase() == JobPhase::Running);
+    let note = |subtask: &SubtaskId| {
+        let entry = view?.job()?.durable().subtasks.get(subtask.index())?;
+        (entry.phase == SubtaskPhase::Computing)
+            .then_some(StopNote::Cancelled { subtask: *subtask, attempt: entry.attempt })
+    };
+    for note in subtasks.iter().filter_map(note).collect::<Vec<_>>() {
+        tables.commit_record(ClusterRecord::StopNoted { job: id, note }, out);
+    }
+    requests.push(Request::step(id, [JobEvent::Cancel { subtasks }]));
+    requests
+}
+
+/// Takes a preemption out of the counts if its victim has ended by itself. `of` is `None` if the victim is the
+/// whole job.
+pub(crate) fn record_ended_before_preemption(
+    tables: &mut Tables,
+    id: JobId,
+    of: Option<(SubtaskId, Attempt)>,
+    out: &mut Vec<ClusterAction>,
+) {
+    if tables.jobs().get(id).is_some_and(|view| view.preemptions().is_preemption_open(of)) {
+        let note = StopNote::EndedFirst { subtask: of.map(|(subtask, _)| subtask) };
+        tables.commit_record(ClusterRecord::StopNoted { job: id, note }, out);
     }
 }

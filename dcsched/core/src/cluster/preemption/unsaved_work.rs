@@ -2,7 +2,10 @@
 //! heartbeats, and the scheduler records when a count rises. The data is only a hint.
 
 use super::claims::VictimKey;
-use crate::cluster::{Cluster, JobId};
+use crate::cluster::Allocations;
+use crate::cluster::JobId;
+use crate::cluster::Jobs;
+use crate::cluster::Tables;
 use dc_model::cluster::RankProgress;
 use dc_model::job::RunInputs;
 use dc_model::{Record, SubtaskId, Tick};
@@ -56,92 +59,109 @@ impl CheckpointProgressMap {
     }
 }
 
-impl Cluster {
-    pub(crate) fn on_checkpoint_counts(
-        &mut self,
-        now: Tick,
-        id: JobId,
-        progress: &[RankProgress],
-        polls_for_checkpoints: bool,
-    ) {
-        // An attempt that is lost with its node reports no checkpoint, but has left copies.
-        if let Some(live) = self.jobs.get_mut(&id) {
-            live.has_checkpoints |= progress.iter().any(|it| it.checkpoints > 0);
-        }
-        let Some(job) = self.jobs.get(&id).and_then(|live| live.job.as_ref()) else {
-            return;
-        };
-        let unseen = CheckpointProgress::new(self.time_limit_start(id));
-        for &RankProgress { subtask, checkpoints, .. } in
-            progress.iter().filter(|it| job.accepts_reports_of(it.subtask, it.attempt))
-        {
-            // After a restart the age of the checkpoints so far is unknown.
-            let mark = self
-                .preemption
-                .checkpoint_marks
-                .0
-                .entry((id, subtask))
-                .or_insert(CheckpointProgress { checkpoints, ..unseen });
-            let saved_at = if checkpoints > mark.checkpoints { now } else { mark.saved_at };
-            let has_saved = mark.has_saved || checkpoints > 0;
-            let is_news = (has_saved, polls_for_checkpoints) != (mark.has_saved, mark.polls_for_checkpoints);
-            self.needs_pass |= is_news && self.moves.awaits_checkpoints();
-            *mark = CheckpointProgress { saved_at, checkpoints, has_saved, polls_for_checkpoints, ..*mark };
-        }
-    }
-
-    /// The checkpoint progress of a preemption victim. For a whole job that is its newest checkpoint, since MPI ranks
-    /// checkpoint together.
-    pub(crate) fn checkpoint_progress(&self, (id, subtask): VictimKey) -> CheckpointProgress {
-        let range = (id, subtask.unwrap_or(SubtaskId(0)))..=(id, subtask.unwrap_or(SubtaskId(u32::MAX)));
-        let marks = self.preemption.checkpoint_marks.0.range(range).map(|(_, mark)| *mark);
-        marks
-            .max_by_key(|it| (it.saved_at, it.polls_for_checkpoints))
-            .unwrap_or_else(|| CheckpointProgress::new(self.time_limit_start(id)))
-    }
-
+impl Jobs<'_> {
     /// Whether a step continues from its checkpoints when its script runs again.
-    pub(crate) fn continues_from_checkpoints(&self, id: JobId) -> bool {
+    pub(crate) fn continues_from_checkpoints(self, id: JobId) -> bool {
         self.durable.jobs.get(&id).map(|entry| &entry.resource_request).is_some_and(|request| {
             request.continues_in_rerun
                 || RunInputs::decode(&request.inputs).is_ok_and(|inputs| !inputs.shared_directory.is_empty())
         })
     }
+}
 
+impl Allocations<'_> {
     /// The steps of a script that have cores.
-    pub(crate) fn running_steps(&self, id: JobId) -> Vec<JobId> {
-        let has_cores =
-            |step: &JobId| *step != id && self.jobs.get(step).is_some_and(|it| !it.node_shares.is_empty());
-        self.allocations.get(&id).into_iter().flat_map(|held| &held.jobs).copied().filter(has_cores).collect()
-    }
-
-    /// Core time of a job or a subtask since its last checkpoint. A kernel that checkpoints on request counts
-    /// `grace_ns` at most.
-    pub(crate) fn unsaved_core_ms(&self, key @ (id, subtask): VictimKey, grace_ns: u64) -> u64 {
-        let Some(live) = self.jobs.get(&id) else { return 0 };
-        let steps = self.running_steps(id);
-        if !steps.is_empty() && steps.iter().all(|step| self.continues_from_checkpoints(*step)) {
-            return steps
-                .into_iter()
-                .map(|step| self.unsaved_core_ms((step, None), grace_ns))
-                .fold(0, u64::saturating_add);
-        }
-        let cores = match (live.job.as_deref(), subtask) {
-            (Some(job), Some(subtask)) => {
-                job.spec().needs.get(subtask.index()).map_or(1, |need| need.cores.max(1))
-            }
-            (Some(job), None) if !job.spec().is_gang() && !self.allocations.contains_key(&id) => {
-                let each = job
-                    .all_running()
-                    .into_iter()
-                    .map(|it| self.unsaved_core_ms((id, Some(it.subtask)), grace_ns));
-                return each.fold(0, u64::saturating_add);
-            }
-            _ => live.node_shares.cores().max(self.allocation_cores(id).map(|(_, cores)| cores).sum()),
+    pub(crate) fn running_steps(self, id: JobId) -> Vec<JobId> {
+        let has_cores = |step: &JobId| {
+            *step != id && self.tables.jobs.live.get(step).is_some_and(|it| !it.node_shares.is_empty())
         };
-        let mark = self.checkpoint_progress(key);
-        let age_ns = self.queue_index.now.saturating_sub(mark.saved_at);
-        (if mark.polls_for_checkpoints { age_ns.min(grace_ns) } else { age_ns } / 1_000_000)
-            .saturating_mul(cores.into())
+        self.tables
+            .allocations
+            .live
+            .get(&id)
+            .into_iter()
+            .flat_map(|held| &held.jobs)
+            .copied()
+            .filter(has_cores)
+            .collect()
     }
+}
+
+/// Notes the checkpoints of running attempts. Returns whether one shows for the first time that it saves.
+pub(crate) fn on_checkpoint_counts(
+    tables: &mut Tables,
+    now: Tick,
+    id: JobId,
+    progress: &[RankProgress],
+    polls_for_checkpoints: bool,
+) -> bool {
+    // An attempt that is lost with its node reports no checkpoint, but has left copies.
+    if let Some(live) = tables.jobs.live.get_mut(&id) {
+        live.has_checkpoints |= progress.iter().any(|it| it.checkpoints > 0);
+    }
+    let Some(job) = tables.jobs.live.get(&id).and_then(|live| live.job.as_ref()) else {
+        return false;
+    };
+    let mut has_news = false;
+    let unseen = CheckpointProgress::new(tables.queues().time_limit_start(id));
+    for &RankProgress { subtask, checkpoints, .. } in
+        progress.iter().filter(|it| job.accepts_reports_of(it.subtask, it.attempt))
+    {
+        // After a restart the age of the checkpoints so far is unknown.
+        let mark = tables
+            .jobs
+            .checkpoints
+            .0
+            .entry((id, subtask))
+            .or_insert(CheckpointProgress { checkpoints, ..unseen });
+        let saved_at = if checkpoints > mark.checkpoints { now } else { mark.saved_at };
+        let has_saved = mark.has_saved || checkpoints > 0;
+        has_news |= (has_saved, polls_for_checkpoints) != (mark.has_saved, mark.polls_for_checkpoints);
+
+        *mark = CheckpointProgress { saved_at, checkpoints, has_saved, polls_for_checkpoints, ..*mark };
+    }
+    has_news
+}
+
+/// The checkpoint progress of a preemption victim. For a whole job that is its newest checkpoint, since MPI ranks
+/// checkpoint together.
+pub(crate) fn checkpoint_progress(tables: &Tables, (id, subtask): VictimKey) -> CheckpointProgress {
+    let range = (id, subtask.unwrap_or(SubtaskId(0)))..=(id, subtask.unwrap_or(SubtaskId(u32::MAX)));
+    let marks = tables.jobs.checkpoints.0.range(range).map(|(_, mark)| *mark);
+    marks
+        .max_by_key(|it| (it.saved_at, it.polls_for_checkpoints))
+        .unwrap_or_else(|| CheckpointProgress::new(tables.queues().time_limit_start(id)))
+}
+
+/// Core time of a job or a subtask since its last checkpoint. A kernel that checkpoints on request counts
+/// `grace_ns` at most.
+pub(crate) fn unsaved_core_ms(tables: &Tables, key @ (id, subtask): VictimKey, grace_ns: u64) -> u64 {
+    let Some(live) = tables.jobs.live.get(&id) else { return 0 };
+    let steps = tables.allocations().running_steps(id);
+    if !steps.is_empty() && steps.iter().all(|step| tables.jobs().continues_from_checkpoints(*step)) {
+        return steps
+            .into_iter()
+            .map(|step| unsaved_core_ms(tables, (step, None), grace_ns))
+            .fold(0, u64::saturating_add);
+    }
+    let cores = match (live.job.as_deref(), subtask) {
+        (Some(job), Some(subtask)) => {
+            job.spec().needs.get(subtask.index()).map_or(1, |need| need.cores.max(1))
+        }
+        (Some(job), None) if !job.spec().is_gang() && !tables.allocations.live.contains_key(&id) => {
+            let each = job
+                .all_running()
+                .into_iter()
+                .map(|it| unsaved_core_ms(tables, (id, Some(it.subtask)), grace_ns));
+            return each.fold(0, u64::saturating_add);
+        }
+        _ => live
+            .node_shares
+            .cores()
+            .max(tables.allocations().allocation_cores(id).map(|(_, cores)| cores).sum()),
+    };
+    let mark = checkpoint_progress(tables, key);
+    let age_ns = tables.queue_index.now.saturating_sub(mark.saved_at);
+    (if mark.polls_for_checkpoints { age_ns.min(grace_ns) } else { age_ns } / 1_000_000)
+        .saturating_mul(cores.into())
 }

@@ -4,9 +4,17 @@
 use super::claims::{PreemptionClaim, VictimCause, VictimKey, VictimStage, VictimStopGroup};
 use super::preemptor::PreemptionScope;
 use super::what_if::{ReleasableCores, TrialPlacement, placed_cores};
+use crate::cluster::Queues;
+use crate::cluster::Tables;
+use crate::cluster::preemption::claims;
+use crate::cluster::preemption::claims::Victims;
+use crate::cluster::preemption::unsaved_work;
+use crate::cluster::preemption::what_if;
 use crate::cluster::priority::limits::LimitedResource;
 use crate::cluster::priority::multifactor::PriorityKey;
-use crate::cluster::{Cluster, ClusterAction, JobId, NodeId};
+use crate::cluster::request::Request;
+use crate::cluster::scheduling::licenses;
+use crate::cluster::{JobId, NodeId};
 use dc_job::cost::mul_div;
 use dc_job::job::{Job, RunningAttempt};
 use dc_model::CpuBind;
@@ -33,308 +41,316 @@ fn releasable_cores_of<'a>(
     leaving.iter().chain(chosen.iter().copied()).flat_map(|unit| &unit.pieces)
 }
 
-impl Cluster {
+impl Queues<'_> {
     /// Whether this queue may preempt another queue in which jobs currently have cores.
-    pub(crate) fn could_preempt(&self, queue: usize) -> bool {
-        self.queue_index.policy.queues[queue]
+    pub(crate) fn could_preempt(self, queue: usize) -> bool {
+        self.tables.queue_index.policy.queues[queue]
             .preempts
             .iter()
-            .any(|other| self.queue_index.load_of_queue(*other).cores > 0)
+            .any(|other| self.tables.queue_index.load_of_queue(*other).cores > 0)
     }
+}
 
-    /// Chooses preemption victims for the job being scheduled and claims their cores, if that lets it start. Returns
-    /// whether it did. `examined` counts the running work that was looked at.
-    pub(crate) fn preempt_for_job(
-        &mut self,
-        priority_key: PriorityKey,
-        scope: PreemptionScope,
-        examined: &mut usize,
-        out: &mut Vec<ClusterAction>,
-    ) -> bool {
-        // The job's own backfill reservation is no obstacle to it.
-        let own = self.queue_index.backfill_reservations.iter().position(|it| it.job == priority_key.id);
-        let own = own.map(|at| self.queue_index.backfill_reservations.remove(at));
-        let (leaving, units) =
-            self.preemptible_units(self.queue_index.subqueues[priority_key.subqueue].queue);
-        *examined += self.queue_index.jobs_with_cores.len() + leaving.len() + units.len();
-        let plan = self.choose_victims(priority_key.id, &leaving, &units).filter(|(chosen, claimed)| {
-            // Capacity that becomes free within the grace period is worth waiting for, unless victims would meanwhile
-            // stop for a job that loses their cores to this one.
-            let grace_ns = chosen.iter().map(|unit| self.preempt_grace_ns(unit.keys[0].0)).max().unwrap_or(0);
-            let (now, patience) =
-                (self.queue_index.now, self.eligible_since(priority_key.id).saturating_add(grace_ns));
-            let waits = own.as_ref().is_some_and(|it| now < it.start && it.start <= patience)
-                && !claimed.keys().any(|node| self.overrides_claim_on(*node));
-            if waits {
-                self.preemption.schedule_pass_at(patience);
-            }
-            !waits
-        });
-        let Some((mut chosen, mut claimed)) = plan else {
-            self.queue_index.backfill_reservations.extend(own);
-            return false;
-        };
-        let is_whole =
-            self.job(priority_key.id).and_then(|view| view.job()).is_none_or(|job| job.spec().is_gang())
-                || self.durable.allocations.contains_key(&priority_key.id)
-                || self.has_task_allocations(priority_key.id);
-        if scope == PreemptionScope::OneStart && !is_whole {
-            // Taken from the victims for the whole job, so that the later ones do not make it needless.
-            (chosen, claimed) = self.minimal_victims(priority_key.id, 1, &leaving, &chosen);
+/// Chooses preemption victims for the job being scheduled and claims their cores, if that lets it start. Returns
+/// the requests that add them, or `None`. `examined` counts the running work that was looked at.
+pub(crate) fn preempt_for_job(
+    tables: &mut Tables,
+    known: &Victims,
+    priority_key: PriorityKey,
+    scope: PreemptionScope,
+    examined: &mut usize,
+) -> Option<Vec<Request>> {
+    // The job's own backfill reservation is no obstacle to it.
+    let own = tables.pass.backfill_reservations.iter().position(|it| it.job == priority_key.id);
+    let own = own.map(|at| tables.pass.backfill_reservations.remove(at));
+    let (leaving, units) =
+        preemptible_units(tables, known, tables.queue_index.subqueues[priority_key.subqueue].queue);
+    *examined += tables.queue_index.jobs_with_cores.len() + leaving.len() + units.len();
+    let plan = choose_victims(tables, priority_key.id, &leaving, &units).filter(|(chosen, claimed)| {
+        // Capacity that becomes free within the grace period is worth waiting for, unless victims would meanwhile
+        // stop for a job that loses their cores to this one.
+        let grace_ns =
+            chosen.iter().map(|unit| tables.queues().preempt_grace_ns(unit.keys[0].0)).max().unwrap_or(0);
+        let (now, patience) = (
+            tables.queue_index.now,
+            tables.queues().eligible_since(priority_key.id).saturating_add(grace_ns),
+        );
+        let waits = own.as_ref().is_some_and(|it| now < it.start && it.start <= patience)
+            && !claimed.keys().any(|node| tables.placement().overrides_claim_on(*node));
+        if waits {
+            tables.pass.schedule_pass_at(patience);
         }
-        let is_in_the_way =
-            |unit: &&PreemptibleUnit| unit.pieces.iter().any(|piece| claimed.contains_key(&piece.node));
-        let mut victims = BTreeSet::new();
-        for unit in leaving.iter().filter(is_in_the_way).chain(chosen) {
-            victims.extend(&unit.keys);
-            for key in &unit.keys {
-                if !self.preemption.victims.contains_key(key) {
-                    self.add_victim(
-                        *key,
-                        unit.pieces.iter().map(|piece| piece.node).collect(),
-                        VictimCause::Preemptor(priority_key.id),
-                        out,
-                    );
-                }
-            }
-        }
-        let runs =
-            match self.jobs.get(&priority_key.id).filter(|_| self.is_scheduled_per_task(priority_key.id)) {
-                Some(_) if self.has_task_allocations(priority_key.id) => 1,
-                Some(live) => placed_cores(&claimed) / u64::from(live.core_demand().piece.max(1)),
-                None => self.min_amount_to_start(priority_key.id, LimitedResource::Runs),
-            };
-        let stop_group = if placed_cores(&claimed) > 1 {
-            self.victim_stop_group(priority_key.id)
-        } else {
-            VictimStopGroup::None
-        };
-        claimed.keys().for_each(|node| self.override_preemption_claims(*node));
-        let claimed = claimed.into_iter().map(|(node, (takes, _))| (node, takes)).collect();
-        self.preemption.claims.push(PreemptionClaim { priority_key, claimed, runs, victims, stop_group });
-        self.claim_licenses(priority_key.id, 0);
-        true
+        !waits
+    });
+    let Some((mut chosen, mut claimed)) = plan else {
+        tables.pass.backfill_reservations.extend(own);
+        return None;
+    };
+    let is_whole =
+        tables.jobs().get(priority_key.id).and_then(|view| view.job()).is_none_or(|job| job.spec().is_gang())
+            || tables.durable.allocations.contains_key(&priority_key.id)
+            || tables.jobs().has_task_allocations(priority_key.id);
+    if scope == PreemptionScope::OneStart && !is_whole {
+        // Taken from the victims for the whole job, so that the later ones do not make it needless.
+        (chosen, claimed) = minimal_victims(tables, priority_key.id, 1, &leaving, &chosen);
     }
-
-    fn victim_stop_group(&self, id: JobId) -> VictimStopGroup {
-        let Some((view, job)) = self.job(id).and_then(|view| Some((view, view.job()?))) else {
-            return VictimStopGroup::All;
-        };
-        let (request, most) = (view.resource_request(), job.max_need());
-        let needs_nodes = request.nodes.nodes_min > 1 && view.cores_and_nodes().0 == 0;
-        if request.own_allocation.is_some()
-            || request.has_task_allocations()
-            || job.spec().is_gang()
-            || needs_nodes
-        {
-            VictimStopGroup::All
-        } else if most.cores > 1
-            || most.mem_bytes > 0
-            || request.nodes.exclusive
-            || self.job_with_gres(id).is_some()
-        {
-            VictimStopGroup::PerNode
-        } else {
-            VictimStopGroup::None
-        }
-    }
-
-    fn choose_victims<'a>(
-        &mut self,
-        id: JobId,
-        leaving: &[PreemptibleUnit],
-        units: &'a [PreemptibleUnit],
-    ) -> Option<(Vec<&'a PreemptibleUnit>, TrialPlacement)> {
-        let mut sorted: Vec<&PreemptibleUnit> = units.iter().collect();
-        // A job of independent subtasks takes as many cores as it can get.
-        let wanted = placed_cores(&self.simulate_placement(id, releasable_cores_of(leaving, &sorted)));
-        if wanted <= placed_cores(&self.simulate_placement(id, std::iter::empty())) {
-            return None;
-        }
-        let by_cost = |unit: &PreemptibleUnit| unit.cost_ms;
-        let by_cost_of_a_core = |unit: &PreemptibleUnit| {
-            let cores: usize = unit.pieces.iter().map(|piece| piece.cores.len()).sum();
-            unit.cost_ms / wanted.min(cores as u64).max(1)
-        };
-        let plans = [&by_cost as &dyn Fn(&PreemptibleUnit) -> u64, &by_cost_of_a_core].map(|order| {
-            // Among equals the youngest job goes first.
-            sorted.sort_by_key(|unit| (order(unit), std::cmp::Reverse(unit.keys[0])));
-            self.minimal_victims(id, wanted, leaving, &sorted)
-        });
-        plans
-            .into_iter()
-            .min_by_key(|(chosen, _)| chosen.iter().map(|unit| u128::from(unit.cost_ms)).sum::<u128>())
-    }
-
-    /// Chooses as victims the first units of `sorted` that free `wanted` cores, without those that turn out not to be
-    /// needed. All of `sorted` together must free that many.
-    fn minimal_victims<'a>(
-        &mut self,
-        id: JobId,
-        wanted: u64,
-        leaving: &[PreemptibleUnit],
-        sorted: &[&'a PreemptibleUnit],
-    ) -> (Vec<&'a PreemptibleUnit>, TrialPlacement) {
-        let mut trial = |chosen: &[&PreemptibleUnit]| {
-            Some(self.simulate_placement(id, releasable_cores_of(leaving, chosen)))
-                .filter(|slots| placed_cores(slots) >= wanted)
-        };
-        let (mut too_few, mut enough) = (0, 0);
-        while enough < sorted.len() && trial(&sorted[..enough]).is_none() {
-            (too_few, enough) = (enough, (2 * enough + 1).min(sorted.len()));
-        }
-        while too_few + 1 < enough {
-            let middle = too_few.midpoint(enough);
-            *(if trial(&sorted[..middle]).is_some() { &mut enough } else { &mut too_few }) = middle;
-        }
-        let mut chosen = sorted[..enough].to_vec();
-        let mut slots = trial(&chosen).unwrap_or_default();
-        // Spare cores say nothing of memory and devices, so a trial confirms each guess.
-        let is_there =
-            |unit: &&PreemptibleUnit| unit.pieces.iter().any(|piece| slots.contains_key(&piece.node));
-        let guesses =
-            [drop_unneeded_units(&chosen, &slots), chosen.iter().copied().filter(is_there).collect()];
-        if let Some(fewer) = guesses.into_iter().find_map(|fewer| trial(&fewer).map(|slots| (fewer, slots))) {
-            (chosen, slots) = fewer;
-        }
-        for at in (0..chosen.len()).rev().take(VICTIM_SPARING_TRIALS_MAX) {
-            let unit = chosen.remove(at);
-            match trial(&chosen) {
-                Some(found) => slots = found,
-                None => chosen.insert(at, unit),
-            }
-        }
-        (chosen, slots)
-    }
-
-    /// Returns the running work whose cores a queue's jobs can get: first what is being stopped anyway, then what they
-    /// may preempt.
-    fn preemptible_units(&mut self, queue: usize) -> (Vec<PreemptibleUnit>, Vec<PreemptibleUnit>) {
-        let (mut leaving, mut units, mut too_young) = (Vec::new(), Vec::new(), None);
-        let queues = &self.queue_index.policy.queues;
-        for &id in &self.queue_index.jobs_with_cores {
-            let (Some(subqueue), Some(view)) = (self.queue_index.subqueue_of(id), self.job(id)) else {
-                continue;
-            };
-            let (may_preempt, is_leaving) =
-                (queues[queue].preempts.contains(&subqueue.queue), self.is_being_stopped(id));
-            let has_victims = self.preemption.victims.range((id, None)..(id + 1, None)).next().is_some();
-            if !may_preempt && !has_victims {
-                continue;
-            }
-            for mut unit in self.preemptible_units_of_job(id) {
-                // A victim that is still checkpointing may be spared, and only a queue that preempts it could stop it
-                // then.
-                let goes = |key: &VictimKey| {
-                    self.preemption
-                        .victims
-                        .get(key)
-                        .is_some_and(|it| may_preempt || it.stage != VictimStage::Checkpointing)
-                };
-                if is_leaving || unit.keys.iter().all(goes) {
-                    leaving.push(unit);
-                    continue;
-                }
-                let launched = unit.keys.iter().map(|key| {
-                    key.1.map_or(self.time_limit_start(id), |_| self.checkpoint_progress(*key).launched_at)
+    let is_in_the_way =
+        |unit: &&PreemptibleUnit| unit.pieces.iter().any(|piece| claimed.contains_key(&piece.node));
+    let mut requests = Vec::new();
+    let mut victims = BTreeSet::new();
+    for unit in leaving.iter().filter(is_in_the_way).chain(chosen) {
+        victims.extend(&unit.keys);
+        for key in &unit.keys {
+            if !known.contains_key(key) {
+                requests.push(Request::AddVictim {
+                    key: *key,
+                    nodes: unit.pieces.iter().map(|piece| piece.node).collect(),
+                    cause: VictimCause::Preemptor(priority_key.id),
+                    grace_end: tables.queue_index.now.saturating_add(tables.queues().preempt_grace_ns(key.0)),
                 });
-                let from =
-                    launched.max().unwrap_or(0).saturating_add(queues[subqueue.queue].preempt_after_ns);
-                if from > self.queue_index.now {
-                    too_young = Some(from.min(too_young.unwrap_or(from)));
-                } else if may_preempt && unit.pieces.iter().all(|piece| self.is_node_ready(piece.node)) {
-                    // Earlier losses count double, or a job that starts anew each time would always be the cheapest.
-                    let cores: usize = unit.pieces.iter().map(|piece| piece.cores.len()).sum();
-                    let all = self.queue_index.jobs.get(&id).map_or(1, |member| member.load.cores);
-                    let before_ms = mul_div(view.preemptions().lost_ms, 2 * cores as u64, all);
-                    let now_ms =
-                        unit.keys.iter().map(|key| self.unsaved_core_ms(*key, self.preempt_grace_ns(id)));
-                    let fatal_ms = if self.is_rerun_forbidden(id) || self.protects_files(id) {
-                        NO_RERUN_PENALTY_MS
-                    } else {
-                        0
-                    };
-                    unit.cost_ms = now_ms.chain([before_ms, fatal_ms]).fold(0, u64::saturating_add);
-                    units.push(unit);
-                }
             }
         }
-        too_young.into_iter().for_each(|at| self.preemption.schedule_pass_at(at));
-        (leaving, units)
     }
+    let runs = match tables
+        .jobs
+        .live
+        .get(&priority_key.id)
+        .filter(|_| tables.queues().is_scheduled_per_task(priority_key.id))
+    {
+        Some(_) if tables.jobs().has_task_allocations(priority_key.id) => 1,
+        Some(live) => placed_cores(&claimed) / u64::from(live.core_demand().piece.max(1)),
+        None => tables.queues().min_amount_to_start(priority_key.id, LimitedResource::Runs),
+    };
+    let stop_group = if placed_cores(&claimed) > 1 {
+        victim_stop_group(tables, priority_key.id)
+    } else {
+        VictimStopGroup::None
+    };
+    claimed.keys().for_each(|node| claims::override_preemption_claims(tables, *node));
+    let claimed = claimed.into_iter().map(|(node, (takes, _))| (node, takes)).collect();
+    tables.pass.claims.push(PreemptionClaim { priority_key, claimed, runs, victims, stop_group });
+    licenses::claim_licenses(tables, priority_key.id, 0);
+    Some(requests)
+}
 
-    /// The parts of a job that can be stopped on their own, each with its nodes.
-    pub(crate) fn possible_victims_of_job(&self, id: JobId) -> Vec<(VictimKey, BTreeSet<NodeId>)> {
-        let with_nodes = |PreemptibleUnit { keys, pieces, .. }| {
-            keys.into_iter().map(move |key| (key, pieces.iter().map(|piece| piece.node).collect()))
-        };
-        self.preemptible_units_of_job(id).into_iter().flat_map(with_nodes).collect()
+fn victim_stop_group(tables: &Tables, id: JobId) -> VictimStopGroup {
+    let Some((view, job)) = tables.jobs().get(id).and_then(|view| Some((view, view.job()?))) else {
+        return VictimStopGroup::All;
+    };
+    let (request, most) = (view.resource_request(), job.max_need());
+    let needs_nodes = request.nodes.nodes_min > 1 && view.cores_and_nodes().0 == 0;
+    if request.own_allocation.is_some()
+        || request.has_task_allocations()
+        || job.spec().is_gang()
+        || needs_nodes
+    {
+        VictimStopGroup::All
+    } else if most.cores > 1
+        || most.mem_bytes > 0
+        || request.nodes.exclusive
+        || tables.jobs().job_with_gres(id).is_some()
+    {
+        VictimStopGroup::PerNode
+    } else {
+        VictimStopGroup::None
     }
+}
 
-    /// Splits a job into preemptible units. A script or an MPI job is one unit. Independent subtasks are one each, or
-    /// one per node share where they share cores.
-    fn preemptible_units_of_job(&self, id: JobId) -> Vec<PreemptibleUnit> {
-        let unit = |keys, pieces| PreemptibleUnit { keys, pieces, cost_ms: 0 };
-        let has_memory_per_core = self.is_array_of_subtasks(id);
-        let piece = |node, number, cores: Vec<u32>, mem_bytes| ReleasableCores {
-            job: id,
-            node,
-            node_share: (number, cores.len(), mem_bytes),
-            has_memory_per_core,
-            cores,
+fn choose_victims<'a>(
+    tables: &mut Tables,
+    id: JobId,
+    leaving: &[PreemptibleUnit],
+    units: &'a [PreemptibleUnit],
+) -> Option<(Vec<&'a PreemptibleUnit>, TrialPlacement)> {
+    let mut sorted: Vec<&PreemptibleUnit> = units.iter().collect();
+    // A job of independent subtasks takes as many cores as it can get.
+    let wanted =
+        placed_cores(&what_if::simulate_placement(tables, id, releasable_cores_of(leaving, &sorted)));
+    if wanted <= placed_cores(&what_if::simulate_placement(tables, id, std::iter::empty())) {
+        return None;
+    }
+    let by_cost = |unit: &PreemptibleUnit| unit.cost_ms;
+    let by_cost_of_a_core = |unit: &PreemptibleUnit| {
+        let cores: usize = unit.pieces.iter().map(|piece| piece.cores.len()).sum();
+        unit.cost_ms / wanted.min(cores as u64).max(1)
+    };
+    let plans = [&by_cost as &dyn Fn(&PreemptibleUnit) -> u64, &by_cost_of_a_core].map(|order| {
+        // Among equals the youngest job goes first.
+        sorted.sort_by_key(|unit| (order(unit), std::cmp::Reverse(unit.keys[0])));
+        minimal_victims(tables, id, wanted, leaving, &sorted)
+    });
+    plans
+        .into_iter()
+        .min_by_key(|(chosen, _)| chosen.iter().map(|unit| u128::from(unit.cost_ms)).sum::<u128>())
+}
+
+/// Chooses as victims the first units of `sorted` that free `wanted` cores, without those that turn out not to be
+/// needed. All of `sorted` together must free that many.
+fn minimal_victims<'a>(
+    tables: &mut Tables,
+    id: JobId,
+    wanted: u64,
+    leaving: &[PreemptibleUnit],
+    sorted: &[&'a PreemptibleUnit],
+) -> (Vec<&'a PreemptibleUnit>, TrialPlacement) {
+    let mut trial = |chosen: &[&PreemptibleUnit]| {
+        Some(what_if::simulate_placement(tables, id, releasable_cores_of(leaving, chosen)))
+            .filter(|slots| placed_cores(slots) >= wanted)
+    };
+    let (mut too_few, mut enough) = (0, 0);
+    while enough < sorted.len() && trial(&sorted[..enough]).is_none() {
+        (too_few, enough) = (enough, (2 * enough + 1).min(sorted.len()));
+    }
+    while too_few + 1 < enough {
+        let middle = too_few.midpoint(enough);
+        *(if trial(&sorted[..middle]).is_some() { &mut enough } else { &mut too_few }) = middle;
+    }
+    let mut chosen = sorted[..enough].to_vec();
+    let mut slots = trial(&chosen).unwrap_or_default();
+    // Spare cores say nothing of memory and devices, so a trial confirms each guess.
+    let is_there = |unit: &&PreemptibleUnit| unit.pieces.iter().any(|piece| slots.contains_key(&piece.node));
+    let guesses = [drop_unneeded_units(&chosen, &slots), chosen.iter().copied().filter(is_there).collect()];
+    if let Some(fewer) = guesses.into_iter().find_map(|fewer| trial(&fewer).map(|slots| (fewer, slots))) {
+        (chosen, slots) = fewer;
+    }
+    for at in (0..chosen.len()).rev().take(VICTIM_SPARING_TRIALS_MAX) {
+        let unit = chosen.remove(at);
+        match trial(&chosen) {
+            Some(found) => slots = found,
+            None => chosen.insert(at, unit),
+        }
+    }
+    (chosen, slots)
+}
+
+/// Returns the running work whose cores a queue's jobs can get: first what is being stopped anyway, then what they
+/// may preempt.
+fn preemptible_units(
+    tables: &mut Tables,
+    victims: &Victims,
+    queue: usize,
+) -> (Vec<PreemptibleUnit>, Vec<PreemptibleUnit>) {
+    let (mut leaving, mut units, mut too_young) = (Vec::new(), Vec::new(), None);
+    let queues = &tables.queue_index.policy.queues;
+    for &id in &tables.queue_index.jobs_with_cores {
+        let (Some(subqueue), Some(view)) = (tables.queue_index.subqueue_of(id), tables.jobs().get(id)) else {
+            continue;
         };
-        if let Some(held) = self.allocations.get(&id) {
-            let pieces = held
+        let (may_preempt, is_leaving) =
+            (queues[queue].preempts.contains(&subqueue.queue), tables.jobs().is_being_stopped(id));
+        let has_victims = victims.range((id, None)..(id + 1, None)).next().is_some();
+        if !may_preempt && !has_victims {
+            continue;
+        }
+        for mut unit in preemptible_units_of_job(tables, id) {
+            // A victim that is still checkpointing may be spared, and only a queue that preempts it could stop it
+            // then.
+            let goes = |key: &VictimKey| {
+                victims.get(key).is_some_and(|it| may_preempt || it.stage != VictimStage::Checkpointing)
+            };
+            if is_leaving || unit.keys.iter().all(goes) {
+                leaving.push(unit);
+                continue;
+            }
+            let launched = unit.keys.iter().map(|key| {
+                key.1.map_or(tables.queues().time_limit_start(id), |_| {
+                    unsaved_work::checkpoint_progress(tables, *key).launched_at
+                })
+            });
+            let from = launched.max().unwrap_or(0).saturating_add(queues[subqueue.queue].preempt_after_ns);
+            if from > tables.queue_index.now {
+                too_young = Some(from.min(too_young.unwrap_or(from)));
+            } else if may_preempt && unit.pieces.iter().all(|piece| tables.nodes().is_node_ready(piece.node))
+            {
+                // Earlier losses count double, or a job that starts anew each time would always be the cheapest.
+                let cores: usize = unit.pieces.iter().map(|piece| piece.cores.len()).sum();
+                let all = tables.queue_index.jobs.get(&id).map_or(1, |member| member.load.cores);
+                let before_ms = mul_div(view.preemptions().lost_ms, 2 * cores as u64, all);
+                let now_ms = unit.keys.iter().map(|key| {
+                    unsaved_work::unsaved_core_ms(tables, *key, tables.queues().preempt_grace_ns(id))
+                });
+                let fatal_ms = if tables.jobs().is_rerun_forbidden(id) || tables.jobs().protects_files(id) {
+                    NO_RERUN_PENALTY_MS
+                } else {
+                    0
+                };
+                unit.cost_ms = now_ms.chain([before_ms, fatal_ms]).fold(0, u64::saturating_add);
+                units.push(unit);
+            }
+        }
+    }
+    too_young.into_iter().for_each(|at| tables.pass.schedule_pass_at(at));
+    (leaving, units)
+}
+
+/// The parts of a job that can be stopped on their own, each with its nodes.
+pub(crate) fn possible_victims_of_job(tables: &Tables, id: JobId) -> Vec<(VictimKey, BTreeSet<NodeId>)> {
+    let with_nodes = |PreemptibleUnit { keys, pieces, .. }| {
+        keys.into_iter().map(move |key| (key, pieces.iter().map(|piece| piece.node).collect()))
+    };
+    preemptible_units_of_job(tables, id).into_iter().flat_map(with_nodes).collect()
+}
+
+/// Splits a job into preemptible units. A script or an MPI job is one unit. Independent subtasks are one each, or
+/// one per node share where they share cores.
+fn preemptible_units_of_job(tables: &Tables, id: JobId) -> Vec<PreemptibleUnit> {
+    let unit = |keys, pieces| PreemptibleUnit { keys, pieces, cost_ms: 0 };
+    let has_memory_per_core = tables.jobs().is_array_of_subtasks(id);
+    let piece = |node, number, cores: Vec<u32>, mem_bytes| ReleasableCores {
+        job: id,
+        node,
+        node_share: (number, cores.len(), mem_bytes),
+        has_memory_per_core,
+        cores,
+    };
+    if let Some(held) = tables.allocations.live.get(&id) {
+        let pieces = held
+            .pools
+            .iter()
+            .map(|(node, it)| piece(*node, 0, it.carved_cores().to_vec(), it.memory_bytes()));
+        return vec![unit(vec![(id, None)], pieces.collect())];
+    }
+    let Some((live, job)) = tables.jobs.live.get(&id).and_then(|live| Some((live, live.job.as_deref()?)))
+    else {
+        return Vec::new();
+    };
+    if tables.jobs().has_task_allocations(id) {
+        let of_task = |(number, task): (u32, &crate::cluster::jobs::task_allocations::TaskAllocation)| {
+            let subtask = task.subtask.filter(|subtask| job.running(*subtask).is_some())?;
+            let pieces = task
                 .pools
                 .iter()
-                .map(|(node, it)| piece(*node, 0, it.carved_cores().to_vec(), it.memory_bytes()));
-            return vec![unit(vec![(id, None)], pieces.collect())];
-        }
-        let Some((live, job)) = self.jobs.get(&id).and_then(|live| Some((live, live.job.as_deref()?))) else {
-            return Vec::new();
+                .map(|(node, it)| piece(*node, number, it.carved_cores().to_vec(), it.memory_bytes()));
+            Some(unit(vec![(id, Some(subtask))], pieces.collect()))
         };
-        if self.has_task_allocations(id) {
-            let of_task = |(number, task): (u32, &crate::cluster::jobs::task_allocations::TaskAllocation)| {
-                let subtask = task.subtask.filter(|subtask| job.running(*subtask).is_some())?;
-                let pieces = task
-                    .pools
-                    .iter()
-                    .map(|(node, it)| piece(*node, number, it.carved_cores().to_vec(), it.memory_bytes()));
-                Some(unit(vec![(id, Some(subtask))], pieces.collect()))
-            };
-            return self.task_allocations.entries_of(id).filter_map(of_task).collect();
-        }
-        let node_shares = live
-            .node_shares
-            .iter()
-            .map(|(number, it)| (it, piece(it.node, number, it.held_cores(), it.memory_bytes)));
-        if job.spec().is_gang() {
-            return vec![unit(vec![(id, None)], node_shares.map(|(_, piece)| piece).collect())];
-        }
-        let mut by_part: BTreeMap<u32, Vec<RunningAttempt>> = BTreeMap::new();
-        job.attempts_launched_in(|_| true)
-            .into_iter()
-            .for_each(|it| by_part.entry(it.placement.node_share).or_default().push(it));
-        let mut units = Vec::new();
-        for (node_share, whole) in node_shares {
-            let Some(running) = by_part.get(&whole.node_share.0) else { continue };
-            let key = |it: &RunningAttempt| (id, Some(it.subtask));
-            if self.is_exclusive(id) || !have_own_cores(job, running, whole.cores.len()) {
-                units.push(unit(running.iter().map(key).collect(), vec![whole]));
-                continue;
-            }
-            for it in running {
-                let cores = it
-                    .placement
-                    .cores
-                    .iter()
-                    .filter_map(|index| node_share.node_core_index(*index))
-                    .collect();
-                units.push(unit(vec![key(it)], vec![ReleasableCores { cores, ..whole }]));
-            }
-        }
-        units
+        return tables.allocations.tasks.entries_of(id).filter_map(of_task).collect();
     }
+    let node_shares = live
+        .node_shares
+        .iter()
+        .map(|(number, it)| (it, piece(it.node, number, it.held_cores(), it.memory_bytes)));
+    if job.spec().is_gang() {
+        return vec![unit(vec![(id, None)], node_shares.map(|(_, piece)| piece).collect())];
+    }
+    let mut by_part: BTreeMap<u32, Vec<RunningAttempt>> = BTreeMap::new();
+    job.attempts_launched_in(|_| true)
+        .into_iter()
+        .for_each(|it| by_part.entry(it.placement.node_share).or_default().push(it));
+    let mut units = Vec::new();
+    for (node_share, whole) in node_shares {
+        let Some(running) = by_part.get(&whole.node_share.0) else { continue };
+        let key = |it: &RunningAttempt| (id, Some(it.subtask));
+        if tables.jobs().is_exclusive(id) || !have_own_cores(job, running, whole.cores.len()) {
+            units.push(unit(running.iter().map(key).collect(), vec![whole]));
+            continue;
+        }
+        for it in running {
+            let cores =
+                it.placement.cores.iter().filter_map(|index| node_share.node_core_index(*index)).collect();
+            units.push(unit(vec![key(it)], vec![ReleasableCores { cores, ..whole }]));
+        }
+    }
+    units
 }
 
 /// Whether these attempts use all cores of their node share, and each would release its own.

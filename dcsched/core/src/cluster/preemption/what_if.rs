@@ -1,9 +1,11 @@
 //! Whether a pending job could start if some cores were free. The cores are released temporarily and the placement code
 //! is asked, so the answer obeys every rule that a scheduling pass does.
 
+use crate::cluster::Placement;
+use crate::cluster::Tables;
 use crate::cluster::scheduling::free_nodes::NodeOfferMode;
 use crate::cluster::state::resource_amount::ResourceAmount;
-use crate::cluster::{Cluster, JobId, NodeId};
+use crate::cluster::{JobId, NodeId};
 use dc_job::cost::mul_div;
 use dc_job::job::{CoreDemand, Job};
 use dc_model::cluster::{NodeHolding, NodeRequest};
@@ -29,62 +31,10 @@ pub(crate) fn placed_cores(slots: &TrialPlacement) -> u64 {
     slots.values().map(|(takes, _)| u64::from(takes.cores)).sum()
 }
 
-impl Cluster {
-    /// Where the job being scheduled would run if these cores were free; empty if nowhere.
-    pub(crate) fn simulate_placement<'a>(
-        &mut self,
-        id: JobId,
-        pieces: impl Iterator<Item = &'a ReleasableCores>,
-    ) -> TrialPlacement {
-        let (mut saved, mut of_parts, mut of_jobs) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
-        for ReleasableCores { job, node, cores, node_share, has_memory_per_core } in pieces {
-            let (node_share, part_cores, memory_bytes) = node_share;
-            let all = match self.allocation_cores_on(*job, *node) {
-                0 => self.cores_on(*job, *node),
-                cores => cores,
-            } as usize;
-            let Some(live) = self.nodes.get_mut(node) else { continue };
-            saved.entry(*node).or_insert_with(|| (live.cores.clone(), live.jobs.clone()));
-            let [of_part, of_job] = [
-                of_parts.entry((job, node, node_share)).or_insert(0),
-                of_jobs.entry((job, node)).or_insert(0),
-            ];
-            (*of_part, *of_job) = (*of_part + cores.len(), *of_job + cores.len());
-            let freed_bytes = match has_memory_per_core {
-                // A difference of totals, so that all cores together free every byte.
-                true => {
-                    let freed_by = |cores: usize| mul_div(*memory_bytes, cores as u64, *part_cores as u64);
-                    freed_by(*of_part) - freed_by(*of_part - cores.len())
-                }
-                false => *memory_bytes * u64::from(of_part == part_cores),
-            };
-            live.cores.release(cores, freed_bytes);
-            if *of_job == all {
-                live.jobs.remove(job);
-            }
-        }
-        saved.keys().for_each(|node| self.update_free_node(*node));
-        let (mut choices, mut slots) = (self.constraint_choices(id).into_iter(), TrialPlacement::new());
-        loop {
-            self.queue_index.constraint_choice = choices.next().map(|choice| (id, choice));
-            for (node, takes) in self.trial_resources_by_node(id).unwrap_or_default() {
-                let spare = self.free_cores_for(id, node).saturating_sub(takes.cores);
-                slots.insert(node, (takes, spare));
-            }
-            if !slots.is_empty() || choices.len() == 0 {
-                break;
-            }
-        }
-        self.queue_index.constraint_choice = None;
-        for (node, (cores, jobs)) in saved {
-            self.nodes.entry(node).and_modify(|live| (live.cores, live.jobs) = (cores, jobs));
-            self.update_free_node(node);
-        }
-        slots
-    }
-
-    fn trial_resources_by_node(&self, id: JobId) -> Option<Vec<(NodeId, ResourceAmount)>> {
-        let all_of = |node: NodeId| self.nodes.get(&node).map_or(0, |live| live.cores.core_count());
+impl Placement<'_> {
+    fn trial_resources_by_node(self, id: JobId) -> Option<Vec<(NodeId, ResourceAmount)>> {
+        let all_of =
+            |node: NodeId| self.tables.nodes.live.get(&node).map_or(0, |live| live.cores.core_count());
         let take = |node: NodeId, cores: u32, mem_bytes: u64, ranks: u32| {
             let mut takes = self.needed_resources(id, mem_bytes, ranks);
             takes.cores = cores;
@@ -99,8 +49,10 @@ impl Cluster {
             };
             return Some(self.pick_holdings(id, &fewest, &shape).into_iter().map(takes).collect());
         }
-        let (job, request) =
-            (self.jobs.get(&id)?.job.as_deref()?, &self.durable.jobs.get(&id)?.resource_request.nodes);
+        let (job, request) = (
+            self.tables.jobs.live.get(&id)?.job.as_deref()?,
+            &self.tables.durable.jobs.get(&id)?.resource_request.nodes,
+        );
         let slots = if job.spec().is_gang() {
             self.trial_gang_slots(id, job, request)?
         } else {
@@ -116,7 +68,7 @@ impl Cluster {
     /// Simulates placing an MPI job with the fewest ranks that it can start with. Returns each node with its rank and
     /// core counts.
     fn trial_gang_slots(
-        &self,
+        self,
         id: JobId,
         job: &Job,
         request: &NodeRequest,
@@ -140,12 +92,12 @@ impl Cluster {
     /// Simulates placing as many of a job's independent subtasks as fit. Returns each node with its rank and core
     /// counts.
     fn trial_subtask_slots(
-        &self,
+        self,
         id: JobId,
         job: &Job,
         request: &NodeRequest,
     ) -> Option<Vec<(NodeId, u32, u32)>> {
-        let (node_shares, demand) = (&self.jobs.get(&id)?.node_shares, job.core_demand());
+        let (node_shares, demand) = (&self.tables.jobs.live.get(&id)?.node_shares, job.core_demand());
         let demand = CoreDemand { piece_mem_bytes: job.max_need().mem_bytes, ..demand };
         let mut nodes = self.offered_nodes(id, request, demand, NodeOfferMode::All, &mut { u32::MAX });
         if request.nodes_max > 0 {
@@ -161,9 +113,10 @@ impl Cluster {
         let nodes_min =
             if node_shares.is_empty() { request.nodes_min.min(self.nodes_needed(id)) as usize } else { 0 };
         let (piece, eligibility, mut slots) =
-            (demand.piece.max(1), self.queue_index.eligibility?, Vec::new());
-        let runs_left = if self.is_scheduled_per_task(id) { eligibility.runs_left } else { u64::MAX };
-        let allowed = runs_left.min(self.fit_count_in_gpu_limit(id, 1).into());
+            (demand.piece.max(1), self.tables.pass.eligibility?, Vec::new());
+        let runs_left =
+            if self.tables.queues().is_scheduled_per_task(id) { eligibility.runs_left } else { u64::MAX };
+        let allowed = runs_left.min(self.tables.queues().fit_count_in_gpu_limit(id, 1).into());
         let mut left =
             demand.cores.div_ceil(piece.into()).min(eligibility.cores_left / u64::from(piece)).min(allowed);
         for (at, node) in nodes.iter().enumerate() {
@@ -175,4 +128,55 @@ impl Cluster {
         }
         (nodes.len() >= nodes_min).then_some(slots)
     }
+}
+
+/// Where the job being scheduled would run if these cores were free; empty if nowhere.
+pub(crate) fn simulate_placement<'a>(
+    tables: &mut Tables,
+    id: JobId,
+    pieces: impl Iterator<Item = &'a ReleasableCores>,
+) -> TrialPlacement {
+    let (mut saved, mut of_parts, mut of_jobs) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
+    for ReleasableCores { job, node, cores, node_share, has_memory_per_core } in pieces {
+        let (node_share, part_cores, memory_bytes) = node_share;
+        let all = match tables.allocations().allocation_cores_on(*job, *node) {
+            0 => tables.jobs().cores_on(*job, *node),
+            cores => cores,
+        } as usize;
+        let Some(live) = tables.nodes.live.get_mut(node) else { continue };
+        saved.entry(*node).or_insert_with(|| (live.cores.clone(), live.jobs.clone()));
+        let [of_part, of_job] =
+            [of_parts.entry((job, node, node_share)).or_insert(0), of_jobs.entry((job, node)).or_insert(0)];
+        (*of_part, *of_job) = (*of_part + cores.len(), *of_job + cores.len());
+        let freed_bytes = match has_memory_per_core {
+            // A difference of totals, so that all cores together free every byte.
+            true => {
+                let freed_by = |cores: usize| mul_div(*memory_bytes, cores as u64, *part_cores as u64);
+                freed_by(*of_part) - freed_by(*of_part - cores.len())
+            }
+            false => *memory_bytes * u64::from(of_part == part_cores),
+        };
+        live.cores.release(cores, freed_bytes);
+        if *of_job == all {
+            live.jobs.remove(job);
+        }
+    }
+    saved.keys().for_each(|node| tables.update_free_node(*node));
+    let (mut choices, mut slots) = (tables.rules().constraint_choices(id).into_iter(), TrialPlacement::new());
+    loop {
+        tables.pass.constraint_choice = choices.next().map(|choice| (id, choice));
+        for (node, takes) in tables.placement().trial_resources_by_node(id).unwrap_or_default() {
+            let spare = tables.placement().free_cores_for(id, node).saturating_sub(takes.cores);
+            slots.insert(node, (takes, spare));
+        }
+        if !slots.is_empty() || choices.len() == 0 {
+            break;
+        }
+    }
+    tables.pass.constraint_choice = None;
+    for (node, (cores, jobs)) in saved {
+        tables.nodes.live.entry(node).and_modify(|live| (live.cores, live.jobs) = (cores, jobs));
+        tables.update_free_node(node);
+    }
+    slots
 }

@@ -2,8 +2,9 @@
 
 use super::held_resources::count_gpus;
 use super::policy::SchedulingPolicy;
+use crate::cluster::Tables;
 use crate::cluster::jobs::task_allocations::TaskAllocation;
-use crate::cluster::{Cluster, JobId, NodeId};
+use crate::cluster::{JobId, NodeId};
 use dc_job::cost::mul_div;
 use dc_job::node_pool::NodeCorePool;
 use dc_model::cluster::{BilledResources, ChargeWeights, NodeSize, ResourceRequest};
@@ -55,7 +56,7 @@ pub(crate) fn asks_for_shards(request: &ResourceRequest, of_rank: Option<&GresCo
 /// Reads what one job holds, and prices it by the job's queue.
 #[derive(Clone, Copy, Debug)]
 pub struct JobMeter<'a> {
-    cluster: &'a Cluster,
+    tables: &'a Tables,
     id: JobId,
     pub weights: ChargeWeights,
 }
@@ -63,29 +64,32 @@ pub struct JobMeter<'a> {
 /// Cores, bytes, and thousandths of GPUs.
 type HeldAmounts = [u64; 3];
 
-impl<'a> JobMeter<'a> {
+impl<'a> crate::cluster::Allocations<'a> {
     #[must_use]
-    pub fn new(cluster: &'a Cluster, id: JobId) -> Self {
-        let (entry, policy) = (cluster.durable.jobs.get(&id), &cluster.queue_index.policy);
+    pub fn meter(self, id: JobId) -> JobMeter<'a> {
+        let policy = &self.tables.queue_index.policy;
+        let entry = self.tables.durable.jobs.get(&id);
         let queue = entry.and_then(|entry| policy.find_queue(&entry.resource_request.scheduling.queue));
-        Self::in_queue(cluster, id, queue.unwrap_or(0))
+        JobMeter::in_queue(self.tables, id, queue.unwrap_or(0))
     }
+}
 
-    pub(crate) fn in_queue(cluster: &'a Cluster, id: JobId, queue: usize) -> Self {
-        Self { cluster, id, weights: cluster.queue_index.policy.queues[queue].charge_weights }
+impl<'a> JobMeter<'a> {
+    pub(crate) fn in_queue(tables: &'a Tables, id: JobId, queue: usize) -> Self {
+        Self { tables, id, weights: tables.queue_index.policy.queues[queue].charge_weights }
     }
 
     /// All that the job holds: its allocation, those of its tasks, or its node shares.
     #[must_use]
     pub fn held(self) -> BilledResources {
-        let Self { cluster, id, weights } = self;
-        if cluster.allocations.contains_key(&id) {
+        let Self { tables, id, weights } = self;
+        if tables.allocations.live.contains_key(&id) {
             return self.bill_sum(self.of_allocation().map(|(_, amounts)| amounts));
         }
-        if cluster.task_allocations.has_any_of(id) {
-            return self.bill_sum(cluster.task_allocations.of_array(id).flat_map(|task| self.of_task(task)));
+        if tables.allocations.tasks.has_any_of(id) {
+            return self.bill_sum(tables.allocations.tasks.of_array(id).flat_map(|task| self.of_task(task)));
         }
-        let Some(shares) = cluster.jobs.get(&id).map(|live| &live.node_shares) else {
+        let Some(shares) = tables.jobs.live.get(&id).map(|live| &live.node_shares) else {
             return BilledResources::default();
         };
         weights.bill(shares.cores().into(), shares.memory_bytes(), shares.gpus_milli())
@@ -94,10 +98,10 @@ impl<'a> JobMeter<'a> {
     /// What a subtask needs, or what it holds if it is an array's task with nodes of its own.
     #[must_use]
     pub fn of_subtask(self, subtask: SubtaskId) -> Option<BilledResources> {
-        let Self { cluster, id, weights } = self;
-        let job = cluster.jobs.get(&id)?.job.as_ref()?;
+        let Self { tables, id, weights } = self;
+        let job = tables.jobs.live.get(&id)?.job.as_ref()?;
         let (spec, first) = (job.spec(), job.durable().subtasks.get(subtask.index())?.node);
-        if let Some(task) = cluster.task_allocations.of_subtask(id, subtask) {
+        if let Some(task) = tables.allocations.tasks.of_subtask(id, subtask) {
             // A task is accounted for at its end, which may be the loss of a node.
             let all = task.holdings.iter().map(|it| match task.pools.get(&it.node) {
                 Some(pool) => self.of_pool(it.node, pool),
@@ -105,18 +109,19 @@ impl<'a> JobMeter<'a> {
             });
             return Some(self.bill_sum(all));
         }
-        let lane = self.of_allocation().filter(|(node, _)| cluster.are_in_same_lane(id, first, *node));
+        let lane =
+            self.of_allocation().filter(|(node, _)| tables.allocations().are_in_same_lane(id, first, *node));
         if let held @ BilledResources { cores: 1.., .. } = self.bill_sum(lane.map(|(_, amounts)| amounts)) {
             return Some(held);
         }
         let need = spec.needs.get(subtask.index())?;
         let [gpus, shards] =
             [GPU_KIND, SHARD_KIND].map(|kind| u64::from(spec.options.resources.get(kind).unwrap_or(0)));
-        let gpus_milli = 1000 * gpus + shards_as_gpus_milli(shards, cluster.node_size(first));
-        let mem_bytes = match cluster.node_size(first) {
-            Some(size) if need.mem_bytes == 0 && cluster.is_array_of_subtasks(id) => {
+        let gpus_milli = 1000 * gpus + shards_as_gpus_milli(shards, tables.nodes().node_size(first));
+        let mem_bytes = match tables.nodes().node_size(first) {
+            Some(size) if need.mem_bytes == 0 && tables.jobs().is_array_of_subtasks(id) => {
                 let share = mul_div(size.mem_bytes, need.cores.into(), size.cores.into());
-                share.min(cluster.queue_memory_max(id, first, need.cores, 0).unwrap_or(share))
+                share.min(tables.allocations().queue_memory_max(id, first, need.cores, 0).unwrap_or(share))
             }
             _ => need.mem_bytes,
         };
@@ -131,10 +136,11 @@ impl<'a> JobMeter<'a> {
 
     fn of_allocation(self) -> impl Iterator<Item = (NodeId, HeldAmounts)> {
         let both = self
-            .cluster
+            .tables
             .allocations
+            .live
             .get(&self.id)
-            .and_then(|live| Some((live, self.cluster.durable.allocations.get(&self.id)?)));
+            .and_then(|live| Some((live, self.tables.durable.allocations.get(&self.id)?)));
         both.into_iter().flat_map(move |(live, held)| {
             held.cpus_by_node.iter().map(move |(node, cpus)| {
                 let mem_bytes = held.shares.get(node).map_or(0, |share| share.mem_bytes);
@@ -159,13 +165,13 @@ impl<'a> JobMeter<'a> {
     ) -> HeldAmounts {
         match pools.get(&node) {
             Some(pool) => self.of_pool(node, pool),
-            None if self.cluster.unreported_nodes.contains(&node) => self.as_journalled(node, journalled),
+            None if self.tables.nodes.unreported.contains(&node) => self.as_journalled(node, journalled),
             None => [0; 3],
         }
     }
 
     fn of_pool(self, node: NodeId, pool: &NodeCorePool) -> HeldAmounts {
-        let gpus = gpus_milli(&pool.device_pool.all, self.cluster.node_size(node));
+        let gpus = gpus_milli(&pool.device_pool.all, self.tables.nodes().node_size(node));
         [pool.carved_core_count().into(), pool.memory_bytes(), gpus]
     }
 
@@ -174,7 +180,7 @@ impl<'a> JobMeter<'a> {
         node: NodeId,
         (cpus, mem_bytes, devices): (&CpuSet, u64, &[GresDevice]),
     ) -> HeldAmounts {
-        let size = self.cluster.node_size(node);
+        let size = self.tables.nodes().node_size(node);
         let threads = size.map_or(1, |size| size.threads_per_core.max(1));
         [(cpus.len() as u64).div_ceil(threads.into()), mem_bytes, gpus_milli(devices, size)]
     }

@@ -2,7 +2,9 @@
 
 use super::limits::JobLoad;
 use super::queue_index::QueueIndex;
-use crate::cluster::{Cluster, ClusterAction};
+use crate::cluster::ClusterAction;
+use crate::cluster::Queues;
+use crate::cluster::Tables;
 use dc_model::Tick;
 use dc_model::cluster::{AccountUsage, BudgetUsage, ClusterRecord};
 use std::ops::Range;
@@ -121,69 +123,68 @@ impl QueueIndex {
     }
 }
 
-impl Cluster {
-    pub(crate) fn load_usage(&mut self) {
-        for (key @ (account, uid), consumed) in &self.durable.history.consumed {
-            let Some(account) = self.queue_index.policy.find_account(account) else { continue };
-            let association = self.queue_index.ensure_association(account, *uid);
-            self.queue_index.associations[association].saved_usage = *consumed;
-            self.queue_index.associations[association].saved_gpu_ms =
-                self.durable.history.gpu_ms.get(key).copied().unwrap_or(0);
-        }
-    }
-
-    /// Journals an association's usage, once it has grown by a second.
-    pub(crate) fn save_usage(&mut self, association: usize, out: &mut Vec<ClusterAction>) {
-        let unsaved = self.queue_index.associations[association].unsaved(self.queue_index.now);
-        if unsaved.iter().any(|usage| *usage >= 1000 * USAGE_PER_MS) && self.has_disk_space {
-            self.record_charge(association, [0; 3], out);
-        }
-    }
-
+impl Queues<'_> {
     /// The load of a job that its association is being charged for.
-    pub(crate) fn charged_load(&self, id: crate::cluster::JobId) -> JobLoad {
-        self.queue_index.jobs.get(&id).map_or_else(JobLoad::default, |member| member.load)
+    pub(crate) fn charged_load(self, id: crate::cluster::JobId) -> JobLoad {
+        self.tables.queue_index.jobs.get(&id).map_or_else(JobLoad::default, |member| member.load)
     }
+}
 
-    /// Refunds to a job's association the usage that was charged for `load` during `time`.
-    pub(crate) fn refund_usage(
-        &mut self,
-        id: crate::cluster::JobId,
-        load: JobLoad,
-        time: Range<Tick>,
-        out: &mut Vec<ClusterAction>,
-    ) {
-        // Cores are charged from the time at which this scheduler process assigned them.
-        let given = self.jobs.get(&id).and_then(|live| live.first_cores_at);
-        let ns = given.map_or(0, |given| time.end.saturating_sub(time.start.max(given)));
-        if let Some(member) = self.queue_index.jobs.get(&id).filter(|_| ns > 0 && load.cores > 0) {
-            let refund_ms =
-                load.rates.0.map(|rate| (u128::from(rate) * u128::from(ns) / USAGE_PER_MS) as u64);
-            self.record_charge(self.queue_index.subqueues[member.subqueue].association, refund_ms, out);
-        }
+pub(crate) fn load_usage(tables: &mut Tables) {
+    for (key @ (account, uid), consumed) in &tables.durable.history.consumed {
+        let Some(account) = tables.queue_index.policy.find_account(account) else { continue };
+        let association = tables.queue_index.ensure_association(account, *uid);
+        tables.queue_index.associations[association].saved_usage = *consumed;
+        tables.queue_index.associations[association].saved_gpu_ms =
+            tables.durable.history.gpu_ms.get(key).copied().unwrap_or(0);
     }
+}
 
-    fn record_charge(
-        &mut self,
-        association: usize,
-        [refund_ms, refund_gpu_ms, refund_fair_share_ms]: [u64; 3],
-        out: &mut Vec<ClusterAction>,
-    ) {
-        let QueueIndex { now, policy, associations, .. } = &mut self.queue_index;
-        let association = &mut associations[association];
-        let mut consumed = association.usage_at(*now, policy.half_life_ns);
-        let gpu_ms = association.total_usage(*now).gpu_ms.saturating_sub(refund_gpu_ms);
-        consumed.recent_ms = consumed.recent_ms.saturating_sub(refund_fair_share_ms);
-        association.saved_gpu_ms = gpu_ms;
-        consumed.total_ms = consumed.total_ms.saturating_sub(refund_ms);
-        (association.saved_usage, association.unsaved, association.since) = (consumed, [0; 3], *now);
-        let (account, uid) = (policy.accounts[association.account].name.clone(), association.uid);
-        self.commit_record(ClusterRecord::Charged { account, uid, consumed, gpu_ms }, out);
+/// Journals an association's usage, once it has grown by a second.
+pub(crate) fn save_usage(tables: &mut Tables, association: usize, out: &mut Vec<ClusterAction>) {
+    let unsaved = tables.queue_index.associations[association].unsaved(tables.queue_index.now);
+    if unsaved.iter().any(|usage| *usage >= 1000 * USAGE_PER_MS) && tables.journal.has_disk_space() {
+        record_charge(tables, association, [0; 3], out);
     }
+}
 
-    pub(crate) fn save_all_usage(&mut self, out: &mut Vec<ClusterAction>) {
-        (0..self.queue_index.associations.len()).for_each(|association| self.save_usage(association, out));
+/// Refunds to a job's association the usage that was charged for `load` during `time`.
+pub(crate) fn refund_usage(
+    tables: &mut Tables,
+    id: crate::cluster::JobId,
+    load: JobLoad,
+    time: Range<Tick>,
+    out: &mut Vec<ClusterAction>,
+) {
+    // Cores are charged from the time at which this scheduler process assigned them.
+    let given = tables.jobs.live.get(&id).and_then(|live| live.first_cores_at);
+    let ns = given.map_or(0, |given| time.end.saturating_sub(time.start.max(given)));
+    if let Some(member) = tables.queue_index.jobs.get(&id).filter(|_| ns > 0 && load.cores > 0) {
+        let refund_ms = load.rates.0.map(|rate| (u128::from(rate) * u128::from(ns) / USAGE_PER_MS) as u64);
+        record_charge(tables, tables.queue_index.subqueues[member.subqueue].association, refund_ms, out);
     }
+}
+
+fn record_charge(
+    tables: &mut Tables,
+    association: usize,
+    [refund_ms, refund_gpu_ms, refund_fair_share_ms]: [u64; 3],
+    out: &mut Vec<ClusterAction>,
+) {
+    let QueueIndex { now, policy, associations, .. } = &mut tables.queue_index;
+    let association = &mut associations[association];
+    let mut consumed = association.usage_at(*now, policy.half_life_ns);
+    let gpu_ms = association.total_usage(*now).gpu_ms.saturating_sub(refund_gpu_ms);
+    consumed.recent_ms = consumed.recent_ms.saturating_sub(refund_fair_share_ms);
+    association.saved_gpu_ms = gpu_ms;
+    consumed.total_ms = consumed.total_ms.saturating_sub(refund_ms);
+    (association.saved_usage, association.unsaved, association.since) = (consumed, [0; 3], *now);
+    let (account, uid) = (policy.accounts[association.account].name.clone(), association.uid);
+    tables.commit_record(ClusterRecord::Charged { account, uid, consumed, gpu_ms }, out);
+}
+
+pub(crate) fn save_all_usage(tables: &mut Tables, out: &mut Vec<ClusterAction>) {
+    (0..tables.queue_index.associations.len()).for_each(|association| save_usage(tables, association, out));
 }
 
 #[cfg(test)]

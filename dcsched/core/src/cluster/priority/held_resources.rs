@@ -2,7 +2,10 @@
 
 use super::charge::asks_for_shards;
 use super::limits::LimitedResource;
-use crate::cluster::{Cluster, JobId, JobSubmission, NodeId};
+use crate::cluster::Admission;
+use crate::cluster::Allocations;
+use crate::cluster::Queues;
+use crate::cluster::{JobId, JobSubmission, NodeId};
 use dc_job::job::Job;
 use dc_model::node::gres::GPU_KIND;
 use dc_model::{GresCounts, GresDevice};
@@ -15,25 +18,22 @@ fn requested_gpus(request: &GresCounts) -> u64 {
     request.get(GPU_KIND).unwrap_or(0).into()
 }
 
-impl Cluster {
-    /// Whether a job is an array whose tasks get their cores one by one.
-    pub(crate) fn is_scheduled_per_task(&self, id: JobId) -> bool {
-        self.is_array(id) && !self.allocations.contains_key(&id)
-    }
-
+impl Allocations<'_> {
     /// How many runs a job counts as against limits on running jobs. An allocation's runs count while its nodes are
     /// disconnected, too.
-    pub(crate) fn runs_held(&self, id: JobId) -> u64 {
-        if let Some(holds) = self.allocation_cpus(id) {
+    pub(crate) fn runs_held(self, id: JobId) -> u64 {
+        if let Some(holds) = self.tables.jobs().allocation_cpus(id) {
             return if holds.is_empty() { 0 } else { self.array_lane_count(id).into() };
         }
-        if self.task_allocations.has_any_of(id) {
-            return self.task_allocations.of_array(id).count() as u64;
+        if self.tables.allocations.tasks.has_any_of(id) {
+            return self.tables.allocations.tasks.of_array(id).count() as u64;
         }
-        let Some(live) = self.jobs.get(&id).filter(|live| !live.node_shares.is_empty()) else { return 0 };
+        let Some(live) = self.tables.jobs.live.get(&id).filter(|live| !live.node_shares.is_empty()) else {
+            return 0;
+        };
         match live.job.as_ref().map(|job| job.spec()).filter(|spec| spec.options.array.is_some()) {
             None => 1,
-            Some(_) if self.is_exclusive(id) => live.node_shares.node_count().into(),
+            Some(_) if self.tables.jobs().is_exclusive(id) => live.node_shares.node_count().into(),
             Some(spec) => {
                 live.node_shares.cores().div_ceil(spec.needs.first().map_or(1, |it| it.cores.max(1))).into()
             }
@@ -42,72 +42,21 @@ impl Cluster {
 
     /// The GPUs that a job has, or its allocation.
     #[must_use]
-    pub fn gpus_held(&self, id: JobId) -> u64 {
-        match self.durable.allocations.get(&id) {
+    pub fn gpus_held(self, id: JobId) -> u64 {
+        match self.tables.durable.allocations.get(&id) {
             Some(held) => held.devices.values().map(|devices| count_gpus(devices)).sum(),
             None => {
-                let of_tasks = self.task_allocations.of_array(id).flat_map(|task| &task.holdings);
+                let of_tasks = self.tables.allocations.tasks.of_array(id).flat_map(|task| &task.holdings);
                 of_tasks.map(|it| count_gpus(&it.devices)).sum::<u64>()
-                    + self.jobs.get(&id).map_or(0, |live| live.node_shares.gpus())
+                    + self.tables.jobs.live.get(&id).map_or(0, |live| live.node_shares.gpus())
             }
         }
     }
+}
 
-    /// The least amount of cores, GPUs or runs that a job must be allowed to add in order to start anything now.
-    pub(crate) fn min_amount_to_start(&self, id: JobId, kind: LimitedResource) -> u64 {
-        match kind {
-            LimitedResource::Cores => self.min_cores_to_start(id),
-            LimitedResource::Gpus => self.min_gpus_to_start(id),
-            LimitedResource::Runs if self.is_scheduled_per_task(id) => 1,
-            LimitedResource::Runs if self.runs_held(id) > 0 => 0,
-            LimitedResource::Runs => self.array_lane_count(id).into(),
-        }
-    }
-
-    /// Whether a job can start nothing without GPUs or shards.
-    pub(crate) fn needs_gpus(&self, id: JobId) -> bool {
-        let entry = self.durable.jobs.get(&id);
-        self.min_gpus_to_start(id) > 0
-            || entry.is_some_and(|entry| asks_for_shards(&entry.resource_request, self.gres_request(id)))
-    }
-
-    fn min_gpus_to_start(&self, id: JobId) -> u64 {
-        if self.durable.allocations.get(&id).is_some_and(|held| held.missing_node_count() == 0) {
-            return 0;
-        }
-        if let Some(demand) = self.shape_demand(id) {
-            let request = &demand.request;
-            let tasks = request.tasks.max(request.nodes_min.saturating_mul(if request.tasks == 0 {
-                request.tasks_per_node.max(1)
-            } else {
-                1
-            }));
-            let mut per_node = requested_gpus(&request.gres_per_node);
-            if request.is_exclusive {
-                // A whole node comes with all its GPUs.
-                let is_eligible = |node: &&NodeId| {
-                    self.node_request_of(id).is_some_and(|it| self.is_node_eligible(id, it, **node))
-                };
-                let offers = self
-                    .nodes
-                    .keys()
-                    .filter(is_eligible)
-                    .filter_map(|node| Some(demand.idle_offer(*node, self.node_size(*node)?)));
-                let fewest =
-                    offers.filter(|offer| demand.capacity(offer).is_some()).map(|offer| offer.all_gpus).min();
-                per_node = per_node.max(fewest.unwrap_or(0).into());
-            }
-            let in_all =
-                requested_gpus(&request.gres_per_task) * u64::from(tasks) + u64::from(request.gpu_total());
-            return (per_node * u64::from(request.nodes_min)).max(in_all);
-        }
-        let asked = self.gres_request(id).map_or(0, requested_gpus);
-        let nodes = self.nodes_needed(id);
-        asked * u64::from(self.job_with_gres(id).and_then(Job::gang_size).unwrap_or(nodes).max(1))
-    }
-
+impl Admission<'_> {
     /// The fewest GPUs that a submitted job can start with.
-    pub(crate) fn gpus_at_start(&self, job: &JobSubmission, queue: usize) -> u64 {
+    pub(crate) fn gpus_at_start(self, job: &JobSubmission, queue: usize) -> u64 {
         let (spec, request) = (job.decoded.spec(), &job.resource_request);
         if let Some(demand) = self.submitted_demand(request, queue) {
             let may_have = demand.request.has_gres() || demand.request.is_exclusive;
@@ -120,16 +69,83 @@ impl Cluster {
         let ranks = if spec.is_gang() { spec.options.ranks } else { request.nodes.nodes_min };
         requested_gpus(&spec.options.resources) * u64::from(ranks.max(1))
     }
+}
+
+impl Queues<'_> {
+    /// Whether a job is an array whose tasks get their cores one by one.
+    pub(crate) fn is_scheduled_per_task(self, id: JobId) -> bool {
+        self.tables.jobs().is_array(id) && !self.tables.allocations.live.contains_key(&id)
+    }
+
+    /// The least amount of cores, GPUs or runs that a job must be allowed to add in order to start anything now.
+    pub(crate) fn min_amount_to_start(self, id: JobId, kind: LimitedResource) -> u64 {
+        match kind {
+            LimitedResource::Cores => self.tables.rules().min_cores_to_start(id),
+            LimitedResource::Gpus => self.min_gpus_to_start(id),
+            LimitedResource::Runs if self.is_scheduled_per_task(id) => 1,
+            LimitedResource::Runs if self.tables.allocations().runs_held(id) > 0 => 0,
+            LimitedResource::Runs => self.tables.allocations().array_lane_count(id).into(),
+        }
+    }
+
+    /// Whether a job can start nothing without GPUs or shards.
+    pub(crate) fn needs_gpus(self, id: JobId) -> bool {
+        let entry = self.tables.durable.jobs.get(&id);
+        self.min_gpus_to_start(id) > 0
+            || entry.is_some_and(|entry| {
+                asks_for_shards(&entry.resource_request, self.tables.jobs().gres_request(id))
+            })
+    }
+
+    fn min_gpus_to_start(self, id: JobId) -> u64 {
+        if self.tables.durable.allocations.get(&id).is_some_and(|held| held.missing_node_count() == 0) {
+            return 0;
+        }
+        if let Some(demand) = self.tables.placement().shape_demand(id) {
+            let request = &demand.request;
+            let tasks = request.tasks.max(request.nodes_min.saturating_mul(if request.tasks == 0 {
+                request.tasks_per_node.max(1)
+            } else {
+                1
+            }));
+            let mut per_node = requested_gpus(&request.gres_per_node);
+            if request.is_exclusive {
+                // A whole node comes with all its GPUs.
+                let is_eligible = |node: &&NodeId| {
+                    self.tables
+                        .jobs()
+                        .node_request_of(id)
+                        .is_some_and(|it| self.tables.placement().is_node_eligible(id, it, **node))
+                };
+                let offers =
+                    self.tables.nodes.live.keys().filter(is_eligible).filter_map(|node| {
+                        Some(demand.idle_offer(*node, self.tables.nodes().node_size(*node)?))
+                    });
+                let fewest =
+                    offers.filter(|offer| demand.capacity(offer).is_some()).map(|offer| offer.all_gpus).min();
+                per_node = per_node.max(fewest.unwrap_or(0).into());
+            }
+            let in_all =
+                requested_gpus(&request.gres_per_task) * u64::from(tasks) + u64::from(request.gpu_total());
+            return (per_node * u64::from(request.nodes_min)).max(in_all);
+        }
+        let asked = self.tables.jobs().gres_request(id).map_or(0, requested_gpus);
+        let nodes = self.tables.placement().nodes_needed(id);
+        asked
+            * u64::from(self.tables.jobs().job_with_gres(id).and_then(Job::gang_size).unwrap_or(nodes).max(1))
+    }
 
     /// How many groups of `ranks` ranks fit into the GPU limit of the job being scheduled.
-    pub(crate) fn fit_count_in_gpu_limit(&self, id: JobId, ranks: u32) -> u32 {
+    pub(crate) fn fit_count_in_gpu_limit(self, id: JobId, ranks: u32) -> u32 {
         let left = self
-            .queue_index
+            .tables
+            .pass
             .eligibility
             .map(|eligibility| eligibility.gpus_left)
             .filter(|left| *left < u64::MAX);
-        let times =
-            left.and_then(|left| left.checked_div(requested_gpus(self.gres_request(id)?) * u64::from(ranks)));
+        let times = left.and_then(|left| {
+            left.checked_div(requested_gpus(self.tables.jobs().gres_request(id)?) * u64::from(ranks))
+        });
         times.and_then(|times| u32::try_from(times).ok()).unwrap_or(u32::MAX)
     }
 }

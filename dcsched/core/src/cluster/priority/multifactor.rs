@@ -3,7 +3,9 @@
 use super::policy::{DAY_NS, SECOND_NS};
 use super::predict::DurationEstimate;
 use super::queue_index::Subqueue;
-use crate::cluster::{Cluster, JobId};
+use crate::cluster::JobId;
+use crate::cluster::Queues;
+use crate::cluster::Tables;
 use dc_job::cost::mul_div;
 use dc_model::Tick;
 use dc_model::cluster::query::pending::PriorityFactors;
@@ -56,13 +58,13 @@ pub(crate) struct PriorityWalk {
 }
 
 impl PriorityWalk {
-    pub fn new(cluster: &Cluster) -> Self {
-        Self { successors: cluster.turns_ahead_of_queue().collect(), ..Self::default() }
+    pub fn new(tables: &Tables) -> Self {
+        Self { successors: tables.queues().turns_ahead_of_queue().collect(), ..Self::default() }
     }
 
-    pub fn next(&mut self, cluster: &Cluster) -> Option<PriorityKey> {
+    pub fn next(&mut self, tables: &Tables) -> Option<PriorityKey> {
         let after = (self.last_head.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded);
-        let head = cluster.queue_index.heads.range(after).find(|head| !self.visited.contains(&head.subqueue));
+        let head = tables.queue_index.heads.range(after).find(|head| !self.visited.contains(&head.subqueue));
         let Some(head) = head.filter(|head| self.successors.first().is_none_or(|next| *head < next)) else {
             return self.successors.pop_first();
         };
@@ -72,35 +74,36 @@ impl PriorityWalk {
     }
 
     /// Continues the walk with the next job in the subqueue of a visited job.
-    pub fn continue_subqueue(&mut self, cluster: &Cluster, visited: PriorityKey) {
+    pub fn continue_subqueue(&mut self, tables: &Tables, visited: PriorityKey) {
         if !visited.is_regular_turn {
             return;
         }
-        let next = cluster.queue_index.subqueues[visited.subqueue].pending.range(visited.id + 1..).next();
-        self.successors.extend(next.and_then(|id| cluster.priority_key_in(*id, visited.subqueue)));
+        let next = tables.queue_index.subqueues[visited.subqueue].pending.range(visited.id + 1..).next();
+        self.successors.extend(next.and_then(|id| tables.queues().priority_key_in(*id, visited.subqueue)));
     }
 }
 
-impl Cluster {
+impl Queues<'_> {
     /// Since when a job has waited for nothing but cores.
-    pub(crate) fn eligible_since(&self, id: JobId) -> Tick {
-        let request = self.durable.jobs.get(&id).map(|entry| &entry.resource_request);
-        let since = self.queue_index.jobs.get(&id).map_or(0, |member| member.waiting_since);
-        request.map_or(self.queue_index.now, |request| {
+    pub(crate) fn eligible_since(self, id: JobId) -> Tick {
+        let request = self.tables.durable.jobs.get(&id).map(|entry| &entry.resource_request);
+        let since = self.tables.queue_index.jobs.get(&id).map_or(0, |member| member.waiting_since);
+        request.map_or(self.tables.queue_index.now, |request| {
             since.max(request.scheduling.submitted).max(request.waits.begin_ns.unwrap_or(0))
         })
     }
 
-    pub(crate) fn age_ns(&self, id: JobId, subqueue: &Subqueue) -> u64 {
+    pub(crate) fn age_ns(self, id: JobId, subqueue: &Subqueue) -> u64 {
         let since = self
             .eligible_since(id)
             .max(subqueue.last_start_times.get(AGING_JOBS_MAX - 1).copied().unwrap_or(0));
-        let waited_ns = self.queue_index.refreshed_at.unwrap_or(self.queue_index.now).saturating_sub(since);
-        waited_ns.min(self.queue_index.policy.age_max_ns)
+        let waited_ns =
+            self.tables.queue_index.refreshed_at.unwrap_or(self.tables.queue_index.now).saturating_sub(since);
+        waited_ns.min(self.tables.queue_index.policy.age_max_ns)
     }
 
     /// A job's duration if it had its queue to itself.
-    pub(crate) fn best_case_duration(&self, id: JobId, subqueue: &Subqueue) -> DurationEstimate {
+    pub(crate) fn best_case_duration(self, id: JobId, subqueue: &Subqueue) -> DurationEstimate {
         self.job_duration(
             id,
             Some(self.queue_size(subqueue.queue).cores).filter(|cores| *cores > 0).unwrap_or(u64::MAX),
@@ -109,26 +112,28 @@ impl Cluster {
 
     /// A job's size factor in its priority, which favours short jobs and wide jobs. Short jobs first lower the mean
     /// wait. Wide jobs first lower the longest, since they find no gaps.
-    fn size_factor(&self, id: JobId, subqueue: &Subqueue) -> u64 {
+    fn size_factor(self, id: JobId, subqueue: &Subqueue) -> u64 {
         let expected_ns = self.best_case_duration(id, subqueue).expected_ns().unwrap_or(DAY_NS);
         let units =
             mul_div(expected_ns, subqueue.pending.len().div_ceil(AGING_JOBS_MAX).max(1) as u64, SHORT_JOB_NS);
         // The fourth power gives the logarithm in quarters.
         let quarters = units.clamp(1, 1 << SIZE_FACTOR_DOUBLINGS).pow(4).ilog2();
-        let (weight, all) = (self.queue_index.policy.size_weight, self.queue_size(subqueue.queue).cores);
+        let (weight, all) =
+            (self.tables.queue_index.policy.size_weight, self.queue_size(subqueue.queue).cores);
         let short = mul_div(
             weight,
             (4 * SIZE_FACTOR_DOUBLINGS - quarters).into(),
             (4 * SIZE_FACTOR_DOUBLINGS).into(),
         );
-        let cores = self.durable.jobs.get(&id).map_or(1, |entry| entry.resource_request.scheduling.cores_min);
+        let cores =
+            self.tables.durable.jobs.get(&id).map_or(1, |entry| entry.resource_request.scheduling.cores_min);
         (2 * short + mul_div(weight, all.min(cores.into()), all)) / 3
     }
 
     /// The most that each factor of a priority can be. An operator's boost counts as it is.
     #[must_use]
-    pub fn priority_weights(&self) -> PriorityFactors {
-        let policy = &self.queue_index.policy;
+    pub fn priority_weights(self) -> PriorityFactors {
+        let policy = &self.tables.queue_index.policy;
         PriorityFactors {
             age: policy.age_weight,
             size: policy.size_weight,
@@ -140,14 +145,14 @@ impl Cluster {
     }
 
     #[must_use]
-    pub fn priority_factors(&self, id: JobId) -> Option<PriorityFactors> {
-        let (subqueue, policy) = (self.queue_index.subqueue_of(id)?, &self.queue_index.policy);
+    pub fn priority_factors(self, id: JobId) -> Option<PriorityFactors> {
+        let (subqueue, policy) = (self.tables.queue_index.subqueue_of(id)?, &self.tables.queue_index.policy);
         Some(PriorityFactors {
             age: mul_div(policy.age_weight, self.age_ns(id, subqueue), policy.age_max_ns),
             size: self.size_factor(id, subqueue),
             fair_share: mul_div(
                 policy.share_weight,
-                self.queue_index.associations[subqueue.association].fair_share_permille,
+                self.tables.queue_index.associations[subqueue.association].fair_share_permille,
                 1000,
             ),
             queue: policy.queues[subqueue.queue].priority,
@@ -156,13 +161,14 @@ impl Cluster {
         })
     }
 
-    pub(crate) fn priority_key(&self, id: JobId) -> Option<PriorityKey> {
-        self.priority_key_in(id, self.queue_index.jobs.get(&id)?.subqueue)
+    pub(crate) fn priority_key(self, id: JobId) -> Option<PriorityKey> {
+        self.priority_key_in(id, self.tables.queue_index.jobs.get(&id)?.subqueue)
     }
 
     /// A job's sort key in one of its subqueues. Only the queue's factor differs between them.
-    pub(crate) fn priority_key_in(&self, id: JobId, at: usize) -> Option<PriorityKey> {
-        let (member, subqueue) = (self.queue_index.jobs.get(&id)?, &self.queue_index.subqueues[at]);
+    pub(crate) fn priority_key_in(self, id: JobId, at: usize) -> Option<PriorityKey> {
+        let (member, subqueue) =
+            (self.tables.queue_index.jobs.get(&id)?, &self.tables.queue_index.subqueues[at]);
         // A head that can never run must not keep the rest of its subqueue from becoming overdue.
         let since = match subqueue.pending.first() == Some(&id) {
             true => subqueue.head_since,
@@ -171,21 +177,22 @@ impl Cluster {
                 .max(subqueue.last_start_times.front().copied().unwrap_or(0))
                 .max(self.eligible_since(id)),
         };
-        let has_run = member.load.cores > 0 && !self.is_waiting_for_nodes(id);
-        let is_overdue =
-            !has_run && self.queue_index.now.saturating_sub(since) >= self.queue_index.policy.overdue_ns;
+        let has_run = member.load.cores > 0 && !self.tables.jobs().is_waiting_for_nodes(id);
+        let is_overdue = !has_run
+            && self.tables.queue_index.now.saturating_sub(since) >= self.tables.queue_index.policy.overdue_ns;
         let overdue_since = if is_overdue { since } else { Tick::MAX };
         let priority_factors = PriorityFactors {
-            queue: self.queue_index.policy.queues[subqueue.queue].priority,
+            queue: self.tables.queue_index.policy.queues[subqueue.queue].priority,
             ..self.priority_factors(id)?
         };
         let queue_preference = self
+            .tables
             .queue_index
             .other_subqueues(id)
             .iter()
             .position(|other| *other == at)
             .map_or(0, |nth| nth + 1);
-        let preemption_tier = self.preemption.queue_tier(subqueue.queue);
+        let preemption_tier = self.tables.queue_index.preemption_tier(subqueue.queue);
         Some(PriorityKey {
             preemption_tier,
             is_regular_turn: true,
@@ -198,17 +205,18 @@ impl Cluster {
     }
 
     /// A pending job that is scheduled before this one.
-    pub(crate) fn job_ahead_of(&self, id: JobId) -> Option<JobId> {
-        let subqueue = self.queue_index.jobs.get(&id)?.subqueue;
+    pub(crate) fn job_ahead_of(self, id: JobId) -> Option<JobId> {
+        let subqueue = self.tables.queue_index.jobs.get(&id)?.subqueue;
         if let Some(moved) = self.turns_ahead_of_queue().min().filter(|it| Some(*it) < self.priority_key(id))
         {
             return (moved.id != id).then_some(moved.id);
         }
-        let other = self.queue_index.heads.iter().find(|head| head.subqueue != subqueue && head.id != id);
+        let other =
+            self.tables.queue_index.heads.iter().find(|head| head.subqueue != subqueue && head.id != id);
         let other =
             other.filter(|head| self.priority_key(id).is_some_and(|own| **head < own)).map(|head| head.id);
         other.or_else(|| {
-            self.queue_index.subqueues[subqueue].pending.first().copied().filter(|first| *first < id)
+            self.tables.queue_index.subqueues[subqueue].pending.first().copied().filter(|first| *first < id)
         })
     }
 }

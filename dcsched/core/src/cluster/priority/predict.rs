@@ -1,10 +1,13 @@
 //! Predicts how long jobs will hold their cores: from their cells and their kernel's history, at most their time limit.
 
 use super::policy::SECOND_NS;
+use crate::cluster::Jobs;
+use crate::cluster::Queues;
+use crate::cluster::Tables;
 use crate::cluster::scheduling::releases::ExpectedRelease;
 use crate::cluster::state::live_job::LiveJob;
 use crate::cluster::state::resource_amount::ResourceAmount;
-use crate::cluster::{Cluster, ClusterAction, JobId};
+use crate::cluster::{ClusterAction, JobId};
 use dc_job::cost::mul_div;
 use dc_model::Tick;
 use dc_model::cluster::{ClusterRecord, ResourceRequest, SchedulingInfo};
@@ -52,31 +55,34 @@ fn can_yield_cores(live: &LiveJob, request: &ResourceRequest) -> bool {
         && live.job.as_ref().is_some_and(|job| !job.spec().is_gang())
 }
 
-impl Cluster {
+impl Jobs<'_> {
     /// Whether a job can yield a core to another after each subtask. A job with a time limit keeps its cores, or it
     /// could run out of time through no fault of its own.
-    pub(crate) fn can_yield_cores(&self, id: JobId) -> bool {
+    pub(crate) fn can_yield_cores(self, id: JobId) -> bool {
         self.jobs
+            .live
             .get(&id)
             .zip(self.durable.jobs.get(&id))
             .is_some_and(|(live, entry)| can_yield_cores(live, &entry.resource_request))
     }
+}
 
+impl<'a> Queues<'a> {
     /// Predicts a job's time in ns for `cells` cells per core: from its own finished subtasks, else from earlier jobs
     /// of its kernel.
-    fn predict_ns(&self, id: JobId, scheduling: &SchedulingInfo, cells: u64) -> Option<u64> {
+    fn predict_ns(self, id: JobId, scheduling: &SchedulingInfo, cells: u64) -> Option<u64> {
         let job = (scheduling.subtasks != 1 && scheduling.longest > 0)
-            .then(|| self.jobs.get(&id)?.job.as_ref())
+            .then(|| self.tables.jobs.live.get(&id)?.job.as_ref())
             .flatten();
         let own = job.and_then(|job| job.cost_model().predict_ns(scheduling.longest));
         own.map(|ns| mul_div(ns, cells, scheduling.longest))
-            .or_else(|| self.durable.history.predict_ns(scheduling.kernel, cells))
+            .or_else(|| self.tables.durable.history.predict_ns(scheduling.kernel, cells))
     }
 
     /// The duration of a whole job on at most this many cores.
-    pub(crate) fn job_duration(&self, id: JobId, cores: u64) -> DurationEstimate {
-        let Some(entry) = self.durable.jobs.get(&id) else {
-            let limit_ns = self.durable.allocations.get(&id).and_then(|it| it.request.time_limit_ns);
+    pub(crate) fn job_duration(self, id: JobId, cores: u64) -> DurationEstimate {
+        let Some(entry) = self.tables.durable.jobs.get(&id) else {
+            let limit_ns = self.tables.durable.allocations.get(&id).and_then(|it| it.request.time_limit_ns);
             return DurationEstimate { predicted_ns: None, limit_ns };
         };
         let scheduling = &entry.resource_request.scheduling;
@@ -87,9 +93,9 @@ impl Cluster {
     }
 
     /// The duration of a job's longest subtask.
-    pub(crate) fn subtask_duration(&self, id: JobId) -> DurationEstimate {
-        let job = self.jobs.get(&id).and_then(|live| live.job.as_ref());
-        let scheduling = self.durable.jobs.get(&id).map(|entry| &entry.resource_request.scheduling);
+    pub(crate) fn subtask_duration(self, id: JobId) -> DurationEstimate {
+        let job = self.tables.jobs.live.get(&id).and_then(|live| live.job.as_ref());
+        let scheduling = self.tables.durable.jobs.get(&id).map(|entry| &entry.resource_request.scheduling);
         let limit_s = job.and_then(|job| job.spec().options.failure.subtask_time_s).filter(|s| *s > 0);
         DurationEstimate {
             predicted_ns: scheduling
@@ -99,26 +105,27 @@ impl Cluster {
     }
 
     /// When a job's time limit started to count; the current time if it has not.
-    pub(crate) fn time_limit_start(&self, id: JobId) -> Tick {
-        let of_job = || self.durable.jobs.get(&id)?.started_at;
-        self.durable
+    pub(crate) fn time_limit_start(self, id: JobId) -> Tick {
+        let of_job = || self.tables.durable.jobs.get(&id)?.started_at;
+        self.tables
+            .durable
             .allocations
             .get(&id)
             .map_or_else(of_job, |it| it.started_at)
-            .unwrap_or(self.queue_index.now)
+            .unwrap_or(self.tables.queue_index.now)
     }
 
     /// Adds when the resources of these jobs are expected to become free.
-    pub(crate) fn add_expected_releases<'a>(
-        &self,
+    pub(crate) fn add_expected_releases(
+        self,
         jobs: impl Iterator<Item = &'a JobId>,
         all: &mut Vec<ExpectedRelease>,
     ) {
-        let now = self.queue_index.now;
+        let now = self.tables.queue_index.now;
         for &id in jobs {
-            let is_exclusive = self.is_exclusive(id);
+            let is_exclusive = self.tables.jobs().is_exclusive(id);
             let release = |node, end, amount| ExpectedRelease { job: id, node, end, amount, is_exclusive };
-            let entry = self.durable.jobs.get(&id);
+            let entry = self.tables.durable.jobs.get(&id);
             let is_over = entry.is_some_and(|entry| entry.end.is_some());
             let whole = |cores, started_at| {
                 if is_over {
@@ -127,17 +134,17 @@ impl Cluster {
                     self.job_duration(id, cores).with_margin().expected_end(started_at, now)
                 }
             };
-            if let Some(held) = self.allocations.get(&id) {
+            if let Some(held) = self.tables.allocations.live.get(&id) {
                 let end = whole(u64::MAX, self.time_limit_start(id));
                 all.extend(
                     held.pools
                         .iter()
                         .map(|(node, pool)| release(*node, end, ResourceAmount::from_carved_pool(pool))),
                 );
-            } else if self.task_allocations.has_any_of(id) {
+            } else if self.tables.allocations.tasks.has_any_of(id) {
                 let (length, shares) =
-                    (self.subtask_duration(id), self.jobs.get(&id).map(|live| &live.node_shares));
-                for task in self.task_allocations.of_array(id) {
+                    (self.subtask_duration(id), self.tables.jobs.live.get(&id).map(|live| &live.node_shares));
+                for task in self.tables.allocations.tasks.of_array(id) {
                     let share = shares.zip(task.script_share).and_then(|(shares, number)| shares.get(number));
                     let end = share
                         .map_or(now + 1, |share| length.expected_end(share.last_launch.unwrap_or(now), now));
@@ -147,7 +154,7 @@ impl Cluster {
                             .map(|(node, pool)| release(*node, end, ResourceAmount::from_carved_pool(pool))),
                     );
                 }
-            } else if let Some((live, entry)) = self.jobs.get(&id).zip(entry) {
+            } else if let Some((live, entry)) = self.tables.jobs.live.get(&id).zip(entry) {
                 let subtask =
                     can_yield_cores(live, &entry.resource_request).then(|| self.subtask_duration(id));
                 let whole = whole(live.peak_cores.into(), entry.started_at.unwrap_or(now));
@@ -156,7 +163,9 @@ impl Cluster {
                     let end = subtask.map_or(whole, |length| {
                         length.expected_end(node_share.last_launch.unwrap_or(now), now)
                     });
-                    let pool = has_gres.then(|| self.core_pool_for_job(id, node_share.node)).flatten();
+                    let pool = has_gres
+                        .then(|| self.tables.allocations().core_pool_for_job(id, node_share.node))
+                        .flatten();
                     let devices = pool
                         .map(|pool| pool.device_pool.devices_of_cores(&node_share.held_cores()))
                         .unwrap_or_default();
@@ -173,34 +182,34 @@ impl Cluster {
             }
         }
     }
+}
 
-    /// Journals the run time of a job that has succeeded, for its kernel's next jobs. Short jobs are left
-    /// out unless they correct a prediction: they measure mostly overhead.
-    pub(crate) fn record_kernel_timing(&mut self, now: Tick, id: JobId, out: &mut Vec<ClusterAction>) {
-        let (Some(entry), Some(live)) = (self.durable.jobs.get(&id), self.jobs.get(&id)) else { return };
-        let (Some(started_at), Some(job), scheduling) =
-            (entry.started_at, &live.job, &entry.resource_request.scheduling)
-        else {
-            return;
-        };
-        let (kernel, ran_ns) = (scheduling.kernel, now.saturating_sub(started_at));
-        let cells = cells_on_busiest_core(scheduling, live.peak_cores.into());
-        let predicted_ns = self.durable.history.predict_ns(kernel, cells).unwrap_or(0);
-        // The time of a preempted or moved job covers only its last run.
-        if kernel == 0
-            || cells == 0
-            || entry.incidents().preemptions.count > 0
-            || entry.incidents().moves.count > 0
-            || ran_ns.max(predicted_ns) < SECOND_NS
-        {
-            return;
-        }
-        let run = match job.spec().is_gang() {
-            true => Some((cells, ran_ns)),
-            false => job.cost_model().predict_ns(scheduling.longest).map(|ns| (scheduling.longest, ns)),
-        };
-        if let Some((cells, ns)) = run {
-            self.commit_record(ClusterRecord::Timed { kernel, cells, ns }, out);
-        }
+/// Journals the run time of a job that has succeeded, for its kernel's next jobs. Short jobs are left
+/// out unless they correct a prediction: they measure mostly overhead.
+pub(crate) fn record_kernel_timing(tables: &mut Tables, now: Tick, id: JobId, out: &mut Vec<ClusterAction>) {
+    let (Some(entry), Some(live)) = (tables.durable.jobs.get(&id), tables.jobs.live.get(&id)) else { return };
+    let (Some(started_at), Some(job), scheduling) =
+        (entry.started_at, &live.job, &entry.resource_request.scheduling)
+    else {
+        return;
+    };
+    let (kernel, ran_ns) = (scheduling.kernel, now.saturating_sub(started_at));
+    let cells = cells_on_busiest_core(scheduling, live.peak_cores.into());
+    let predicted_ns = tables.durable.history.predict_ns(kernel, cells).unwrap_or(0);
+    // The time of a preempted or moved job covers only its last run.
+    if kernel == 0
+        || cells == 0
+        || entry.incidents().preemptions.count > 0
+        || entry.incidents().moves.count > 0
+        || ran_ns.max(predicted_ns) < SECOND_NS
+    {
+        return;
+    }
+    let run = match job.spec().is_gang() {
+        true => Some((cells, ran_ns)),
+        false => job.cost_model().predict_ns(scheduling.longest).map(|ns| (scheduling.longest, ns)),
+    };
+    if let Some((cells, ns)) = run {
+        tables.commit_record(ClusterRecord::Timed { kernel, cells, ns }, out);
     }
 }

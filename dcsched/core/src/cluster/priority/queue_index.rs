@@ -2,7 +2,7 @@
 //! *subqueue*, ordered by job number. Only the heads of subqueues are kept sorted, so the length of a subqueue costs
 //! others nothing.
 //!
-//! The index is derived state: other code marks a job as changed, and [`Cluster::update_queue_index`] reads it again.
+//! The index is derived state: other code marks a job as changed, and [`Tables::update_queue_index`] reads it again.
 
 use super::charge::{JobMeter, UsageRates};
 use super::fair_share::UsageAssociation;
@@ -10,12 +10,14 @@ use super::limits::{JobLoad, LimitCounter, LimitScope};
 use super::multifactor::{AGING_JOBS_MAX, PriorityKey};
 use super::policy::{SECOND_NS, SchedulingPolicy, SiteCalendar};
 use super::queue_size::QueueSize;
-use crate::cluster::scheduling::backfill::BackfillReservation;
-use crate::cluster::scheduling::eligibility::JobEligibility;
-use crate::cluster::scheduling::features::ExhaustedNodeSet;
+use crate::cluster::Queues;
+use crate::cluster::Tables;
+use crate::cluster::control::queues;
+use crate::cluster::priority::fair_share;
+use crate::cluster::request::Request;
+use crate::cluster::scheduling::licenses;
 use crate::cluster::scheduling::licenses::LicenseUsage;
-use crate::cluster::scheduling::releases::ExpectedReleases;
-use crate::cluster::{Cluster, ClusterAction, JobId};
+use crate::cluster::{ClusterAction, JobId};
 use dc_model::Tick;
 use dc_model::cluster::{BilledResources, BudgetUsage, ResourceRequest};
 use std::cell::OnceCell;
@@ -121,6 +123,8 @@ pub(crate) struct QueueIndex {
     pub policy: SchedulingPolicy,
     pub calendar: SiteCalendar,
     pub now: Tick,
+    /// For each queue, the length of the longest chain of queues that preempt it. Empty if no queue preempts.
+    preemption_tiers: Vec<u8>,
     /// Cached size of each queue; cleared when nodes change.
     pub queue_sizes: OnceCell<Vec<QueueSize>>,
     pub jobs: BTreeMap<JobId, IndexedJob>,
@@ -147,26 +151,41 @@ pub(crate) struct QueueIndex {
     pub budget_usage: Vec<BudgetUsage>,
     /// When fair shares and priorities were last computed; `None` if they are out of date.
     pub refreshed_at: Option<Tick>,
-    /// Eligibility of the job that is being scheduled.
-    pub eligibility: Option<JobEligibility>,
-    /// The job being scheduled, and the term of its `[a|b]` constraint that is being tried.
-    pub constraint_choice: Option<(JobId, usize)>,
+
     pub license_usage: LicenseUsage,
-    /// Sets of nodes in which the latest pass found no free core.
-    pub exhausted_node_sets: Vec<ExhaustedNodeSet>,
+
     /// Operators' reservations, and the jobs that run in them.
     pub jobs_in_reservations: BTreeSet<(usize, JobId)>,
-    pub backfill_reservations: Vec<BackfillReservation>,
-    /// During a pass: the backfill reservations of the previous pass.
-    pub previous_backfill: Vec<BackfillReservation>,
-    /// `None` while backfill has no use for them.
-    pub expected_releases: Option<ExpectedReleases>,
+
     next_tick: Tick,
     /// When a scheduling pass is due although no event has come.
     pub next_pass: Tick,
 }
 
+fn preemption_tiers(policy: &SchedulingPolicy) -> Vec<u8> {
+    if policy.queues.iter().all(|queue| queue.preempts.is_empty()) {
+        return Vec::new();
+    }
+    let mut tiers = vec![0u8; policy.queues.len()];
+    for _ in 0..tiers.len() {
+        for (at, queue) in policy.queues.iter().enumerate() {
+            for &preempted in &queue.preempts {
+                tiers[preempted] = tiers[preempted].max(tiers[at].saturating_add(1));
+            }
+        }
+    }
+    tiers
+}
+
 impl QueueIndex {
+    pub fn has_preemption(&self) -> bool {
+        !self.preemption_tiers.is_empty()
+    }
+
+    pub fn preemption_tier(&self, queue: usize) -> u8 {
+        self.preemption_tiers.get(queue).copied().unwrap_or(0)
+    }
+
     pub fn next_deadline(&self) -> Option<Tick> {
         if self.heads.is_empty() {
             return (!self.jobs_with_cores.is_empty()).then_some(self.next_tick);
@@ -289,230 +308,14 @@ impl QueueIndex {
     }
 }
 
-impl Cluster {
-    /// Applies a site's policy and calendar. The index is rebuilt if the policy has changed.
-    pub(crate) fn on_policy_changed(
-        &mut self,
-        policy: SchedulingPolicy,
-        calendar: SiteCalendar,
-        out: &mut Vec<ClusterAction>,
-    ) {
-        if policy != self.queue_index.policy {
-            self.save_all_usage(out);
-            self.pending_jobs.changed.extend(self.queue_index.jobs.keys());
-            self.preemption.set_policy(&policy);
-            let incomplete_allocations = std::mem::take(&mut self.queue_index.incomplete_allocations);
-            self.queue_index = QueueIndex {
-                policy,
-                now: self.queue_index.now,
-                incomplete_allocations,
-                ..QueueIndex::default()
-            };
-            self.nodes
-                .keys()
-                .copied()
-                .collect::<Vec<_>>()
-                .into_iter()
-                .for_each(|node| self.update_node_tier(node));
-            self.rebuild_queue_index(out);
-            for id in self.queue_index.jobs.keys().copied().collect::<Vec<_>>() {
-                if self.policy_hold_reason(id).is_some() {
-                    self.hold_back_if_waiting(id);
-                }
-                self.recheck_held_job(id);
-            }
-        }
-        (self.queue_index.calendar, self.queue_index.next_pass) = (calendar, 0);
-        self.update_stopped_queues(out);
-    }
-
-    /// Rebuilds the queue index from all unfinished jobs. The first job of each subqueue keeps its waiting time since
-    /// submission.
-    pub(crate) fn rebuild_queue_index(&mut self, out: &mut Vec<ClusterAction>) {
-        self.load_usage();
-        self.update_queue_index(out);
-        for subqueue in 0..self.queue_index.subqueues.len() {
-            let Some(head) = self.queue_index.subqueues[subqueue].head else { continue };
-            self.queue_index.subqueues[subqueue].head_since = self.eligible_since(head.id);
-        }
-        self.queue_index.refreshed_at = None;
-    }
-
-    /// Advances the queue index's clock before an event is handled, and journals usage and refreshes priorities when
-    /// that is due.
-    pub(crate) fn advance_queue_clock(&mut self, now: Tick, out: &mut Vec<ClusterAction>) {
-        self.queue_index.now = now;
-        while self.has_disk_space
-            && let Some(record) = self.queue_index.calendar.unrecorded_period(&self.durable.history, now)
-        {
-            self.save_all_usage(out);
-            self.commit_record(record, out);
-            (self.queue_index.refreshed_at, self.needs_pass) = (None, true);
-        }
-        if now >= self.queue_index.next_tick {
-            self.queue_index.next_tick = now.saturating_add(self.queue_index.policy.tick_ns);
-            self.save_all_usage(out);
-            self.needs_pass = true;
-        }
-        self.refresh_priorities();
-    }
-
-    /// Recomputes fair shares and the order of subqueue heads, at most once a second.
-    pub(crate) fn refresh_priorities(&mut self) {
-        let now = self.queue_index.now;
-        if now >= self.queue_index.next_pass {
-            self.queue_index.next_pass = self.queue_index.calendar.next_opening(now).unwrap_or(Tick::MAX);
-            self.needs_pass = true;
-        }
-        if self.queue_index.refreshed_at.is_some_and(|at| now.saturating_sub(at) < SECOND_NS) {
-            return;
-        }
-        self.queue_index.refreshed_at = Some(now);
-        self.queue_index.compute_fair_shares();
-        self.queue_index.compute_budget_usage(&self.durable.history);
-        for head in std::mem::take(&mut self.queue_index.heads) {
-            self.update_subqueue_head(head.subqueue);
-        }
-    }
-
-    fn update_subqueue_head(&mut self, subqueue: usize) {
-        let head = self.queue_index.subqueues[subqueue]
-            .pending
-            .first()
-            .and_then(|id| self.priority_key_in(*id, subqueue));
-        if let Some(old) = std::mem::replace(&mut self.queue_index.subqueues[subqueue].head, head) {
-            self.queue_index.heads.remove(&old);
-        }
-        self.queue_index.heads.extend(head);
-    }
-
-    /// Brings the queue index up to date with all jobs that are marked as changed.
-    pub(crate) fn update_queue_index(&mut self, out: &mut Vec<ClusterAction>) {
-        while let Some(id) = self.pending_jobs.changed.pop() {
-            self.queue_index.expected_releases.take_if(|it| !it.mark_changed(id));
-            self.reindex_job(id, out);
-        }
-    }
-
-    fn reindex_job(&mut self, id: JobId, out: &mut Vec<ClusterAction>) {
-        let mut known = self.queue_index.jobs.get(&id).copied();
-        if let Some(old) =
-            known.filter(|old| old.is_queue_undecided.is_some_and(|was| was != self.is_queue_undecided(id)))
-        {
-            self.update_indexed_job(id, old, JobLoad::default(), QueuePosition::NotPending, out);
-            known =
-                self.new_indexed_job(id).map(|new| IndexedJob { waiting_since: old.waiting_since, ..new });
-        }
-        let Some(old) = known.or_else(|| self.new_indexed_job(id)) else { return };
-        let load = self.load_of_job(id, self.queue_index.subqueues[old.subqueue].queue);
-        let position = match self.pending_jobs.all.contains(&id) && load.jobs > 0 {
-            false if load.jobs > 0 && self.jobs.get(&id).is_some_and(|live| live.is_held_back) => {
-                QueuePosition::HeldBack
-            }
-            false => QueuePosition::NotPending,
-            true => self
-                .allocation_of(id)
-                .filter(|_| self.is_inside_allocation(id))
-                .map_or(QueuePosition::InSubqueue, QueuePosition::InAllocation),
-        };
-        if (load, position) != (old.load, old.position) {
-            self.update_indexed_job(id, old, load, position, out);
-        }
-    }
-
-    /// Removes a job from the queue index. The next [`Cluster::update_queue_index`] adds it again by its scheduling
-    /// info.
-    pub(crate) fn remove_from_queue_index(&mut self, id: JobId, out: &mut Vec<ClusterAction>) {
-        if let Some(old) = self.queue_index.jobs.get(&id).copied() {
-            self.update_indexed_job(id, old, JobLoad::default(), QueuePosition::NotPending, out);
-        }
-        self.pending_jobs.mark_changed(id);
-    }
-
-    fn update_indexed_job(
-        &mut self,
-        id: JobId,
-        old: IndexedJob,
-        load: JobLoad,
-        position: QueuePosition,
-        out: &mut Vec<ClusterAction>,
-    ) {
-        self.queue_index.update_load(id, &old, load);
-        self.queue_index.set_queue_position(id, &old, position);
-        if load.runs != old.load.runs && !self.queue_index.subqueues[old.subqueue].class.licenses.is_empty() {
-            self.update_license_usage(id, load.runs);
-        }
-        if load.jobs > 0 {
-            let waits_anew = load.cores > old.load.cores || old.position == QueuePosition::HeldBack;
-            let waiting_since = if waits_anew { self.queue_index.now } else { old.waiting_since };
-            self.queue_index.jobs.insert(id, IndexedJob { load, position, waiting_since, ..old });
-        } else {
-            self.queue_index.jobs.remove(&id);
-            self.save_usage(self.queue_index.subqueues[old.subqueue].association, out);
-        }
-        for at in [old.subqueue].into_iter().chain(self.queue_index.other_subqueues(id).to_vec()) {
-            let subqueue = &mut self.queue_index.subqueues[at];
-            // No pass reaches the end of a long subqueue.
-            let is_far =
-                subqueue.pending.len() > 2 * SKIPPED_JOBS_MAX && subqueue.pending.last() == Some(&id);
-            // A job that leaves the subqueue without cores may have held others back.
-            self.needs_pass |= position != old.position
-                && !is_far
-                && (position != QueuePosition::NotPending || load.cores == 0);
-            let (first, head) = (subqueue.pending.first().copied(), subqueue.head.map(|head| head.id));
-            if first != head || (first == Some(id) && load.cores != old.load.cores) {
-                subqueue.head_since = self.queue_index.now;
-                self.update_subqueue_head(at);
-            }
-        }
-        if load.jobs == 0 {
-            self.queue_index.other_subqueues.remove(&id);
-        }
-    }
-
-    fn new_indexed_job(&mut self, id: JobId) -> Option<IndexedJob> {
-        let mut is_queue_undecided = None;
-        let (subqueue, is_step) = match self.durable.jobs.get(&id) {
-            Some(entry) => {
-                is_queue_undecided =
-                    (!entry.resource_request.policy().queues.is_empty()).then(|| self.is_queue_undecided(id));
-                let queues =
-                    is_queue_undecided.map(|_| self.candidate_queues(id)).unwrap_or_default().into_iter();
-                let mut subqueues = queues.map(|queue| {
-                    self.queue_index.ensure_subqueue_in(queue, entry.uid, &entry.resource_request)
-                });
-                let (first, others) = (subqueues.next(), subqueues.collect::<Vec<_>>());
-                self.queue_index.other_subqueues.extend((!others.is_empty()).then_some((id, others)));
-                let is_step = self.allocation_of(id).is_some_and(|it| it != id);
-                (
-                    first.unwrap_or_else(|| {
-                        self.queue_index.ensure_subqueue(entry.uid, &entry.resource_request)
-                    }),
-                    is_step,
-                )
-            }
-            None => (
-                self.queue_index
-                    .ensure_subqueue(self.durable.allocations.get(&id)?.uid, &ResourceRequest::default()),
-                false,
-            ),
-        };
-        Some(IndexedJob {
-            subqueue,
-            load: JobLoad::default(),
-            waiting_since: 0,
-            is_step,
-            is_queue_undecided,
-            position: QueuePosition::NotPending,
-        })
-    }
-
+impl Queues<'_> {
     /// What a job counts against limits and fair share. Cores within an allocation count for the allocation alone.
-    fn load_of_job(&self, id: JobId, queue: usize) -> JobLoad {
-        let (entry, meter) = (self.durable.jobs.get(&id), JobMeter::in_queue(self, id, queue));
-        let has_allocation = self.allocations.contains_key(&id) || self.task_allocations.has_any_of(id);
+    fn load_of_job(self, id: JobId, queue: usize) -> JobLoad {
+        let (entry, meter) = (self.tables.durable.jobs.get(&id), JobMeter::in_queue(self.tables, id, queue));
+        let has_allocation =
+            self.tables.allocations.live.contains_key(&id) || self.tables.allocations.tasks.has_any_of(id);
         let held @ BilledResources { cores, .. } =
-            match self.jobs.get(&id).filter(|live| live.ended_at.is_none()) {
+            match self.tables.jobs.live.get(&id).filter(|live| live.ended_at.is_none()) {
                 _ if has_allocation => meter.held(),
                 None => return JobLoad::default(),
                 Some(_) if entry.is_some_and(|entry| entry.resource_request.allocation.is_some()) => {
@@ -520,16 +323,248 @@ impl Cluster {
                 }
                 Some(_) => meter.held(),
             };
-        let mut rates = UsageRates::new(held, meter.weights, &self.queue_index.policy);
-        if has_allocation && !self.unreported_nodes.is_empty() {
+        let mut rates = UsageRates::new(held, meter.weights, &self.tables.queue_index.policy);
+        if has_allocation && !self.tables.nodes.unreported.is_empty() {
             // Nodes that may be down count against limits, but are not charged.
-            rates = rates.part(self.allocation_cores(id).map(|(_, cores)| u64::from(cores)).sum(), cores);
+            rates = rates.part(
+                self.tables.allocations().allocation_cores(id).map(|(_, cores)| u64::from(cores)).sum(),
+                cores,
+            );
         }
         let stored = entry.map_or_else(JobLoad::default, |entry| {
             JobLoad::from_request(&entry.resource_request, entry.record.len())
         });
-        let holds = cores > 0 || self.allocations.contains_key(&id);
-        let (gpus, runs) = if holds { (self.gpus_held(id), self.runs_held(id)) } else { (0, 0) };
+        let holds = cores > 0 || self.tables.allocations.live.contains_key(&id);
+        let (gpus, runs) = if holds {
+            (self.tables.allocations().gpus_held(id), self.tables.allocations().runs_held(id))
+        } else {
+            (0, 0)
+        };
         JobLoad { jobs: 1, cores, gpus, runs, rates, ..stored }
     }
+}
+
+impl Tables {
+    /// Brings the queue index up to date with all jobs that are marked as changed.
+    pub(crate) fn update_queue_index(&mut self, out: &mut Vec<ClusterAction>) {
+        while let Some(id) = self.jobs.pending.changed.pop() {
+            self.pass.expected_releases.take_if(|it| !it.mark_changed(id));
+            reindex_job(self, id, out);
+        }
+    }
+
+    /// Removes a job from the queue index. The next [`Tables::update_queue_index`] adds it again by its scheduling
+    /// info.
+    pub(crate) fn remove_from_queue_index(&mut self, id: JobId, out: &mut Vec<ClusterAction>) {
+        if let Some(old) = self.queue_index.jobs.get(&id).copied() {
+            update_indexed_job(self, id, old, JobLoad::default(), QueuePosition::NotPending, out);
+        }
+        self.jobs.pending.mark_changed(id);
+    }
+}
+
+/// Applies a site's policy and calendar. The index is rebuilt if the policy has changed.
+pub(crate) fn on_policy_changed(
+    tables: &mut Tables,
+    policy: SchedulingPolicy,
+    calendar: SiteCalendar,
+    out: &mut Vec<ClusterAction>,
+) -> Vec<Request> {
+    let mut requests = Vec::new();
+    if policy != tables.queue_index.policy {
+        fair_share::save_all_usage(tables, out);
+        tables.jobs.pending.changed.extend(tables.queue_index.jobs.keys());
+        tables.pass.on_policy_changed();
+        let incomplete_allocations = std::mem::take(&mut tables.queue_index.incomplete_allocations);
+        tables.queue_index = QueueIndex {
+            preemption_tiers: preemption_tiers(&policy),
+            policy,
+            now: tables.queue_index.now,
+            incomplete_allocations,
+            ..QueueIndex::default()
+        };
+        tables
+            .nodes
+            .live
+            .keys()
+            .copied()
+            .collect::<Vec<_>>()
+            .into_iter()
+            .for_each(|node| tables.update_node_tier(node));
+        rebuild_queue_index(tables, out);
+        for id in tables.queue_index.jobs.keys().copied().collect::<Vec<_>>() {
+            if tables.admission().policy_hold_reason(id).is_some() {
+                requests.push(Request::HoldBackIfWaiting(id));
+            }
+            requests.push(Request::RecheckHeldJob(id));
+        }
+    }
+    (tables.queue_index.calendar, tables.queue_index.next_pass) = (calendar, 0);
+    queues::update_stopped_queues(tables, out);
+    requests
+}
+
+/// Rebuilds the queue index from all unfinished jobs. The first job of each subqueue keeps its waiting time since
+/// submission.
+pub(crate) fn rebuild_queue_index(tables: &mut Tables, out: &mut Vec<ClusterAction>) {
+    fair_share::load_usage(tables);
+    tables.update_queue_index(out);
+    for subqueue in 0..tables.queue_index.subqueues.len() {
+        let Some(head) = tables.queue_index.subqueues[subqueue].head else { continue };
+        tables.queue_index.subqueues[subqueue].head_since = tables.queues().eligible_since(head.id);
+    }
+    tables.queue_index.refreshed_at = None;
+}
+
+/// Advances the queue index's clock before an event is handled, and journals usage and refreshes priorities when
+/// that is due.
+pub(crate) fn advance_queue_clock(tables: &mut Tables, now: Tick, out: &mut Vec<ClusterAction>) {
+    tables.queue_index.now = now;
+    while tables.journal.has_disk_space()
+        && let Some(record) = tables.queue_index.calendar.unrecorded_period(&tables.durable.history, now)
+    {
+        fair_share::save_all_usage(tables, out);
+        tables.commit_record(record, out);
+        (tables.queue_index.refreshed_at, tables.pass.is_due) = (None, true);
+    }
+    if now >= tables.queue_index.next_tick {
+        tables.queue_index.next_tick = now.saturating_add(tables.queue_index.policy.tick_ns);
+        fair_share::save_all_usage(tables, out);
+        tables.pass.is_due = true;
+    }
+    refresh_priorities(tables);
+}
+
+/// Recomputes fair shares and the order of subqueue heads, at most once a second.
+pub(crate) fn refresh_priorities(tables: &mut Tables) {
+    let now = tables.queue_index.now;
+    if now >= tables.queue_index.next_pass {
+        tables.queue_index.next_pass = tables.queue_index.calendar.next_opening(now).unwrap_or(Tick::MAX);
+        tables.pass.is_due = true;
+    }
+    if tables.queue_index.refreshed_at.is_some_and(|at| now.saturating_sub(at) < SECOND_NS) {
+        return;
+    }
+    tables.queue_index.refreshed_at = Some(now);
+    tables.queue_index.compute_fair_shares();
+    tables.queue_index.compute_budget_usage(&tables.durable.history);
+    for head in std::mem::take(&mut tables.queue_index.heads) {
+        update_subqueue_head(tables, head.subqueue);
+    }
+}
+
+fn update_subqueue_head(tables: &mut Tables, subqueue: usize) {
+    let head = tables.queue_index.subqueues[subqueue]
+        .pending
+        .first()
+        .and_then(|id| tables.queues().priority_key_in(*id, subqueue));
+    if let Some(old) = std::mem::replace(&mut tables.queue_index.subqueues[subqueue].head, head) {
+        tables.queue_index.heads.remove(&old);
+    }
+    tables.queue_index.heads.extend(head);
+}
+
+fn reindex_job(tables: &mut Tables, id: JobId, out: &mut Vec<ClusterAction>) {
+    let mut known = tables.queue_index.jobs.get(&id).copied();
+    if let Some(old) = known
+        .filter(|old| old.is_queue_undecided.is_some_and(|was| was != tables.jobs().is_queue_undecided(id)))
+    {
+        update_indexed_job(tables, id, old, JobLoad::default(), QueuePosition::NotPending, out);
+        known = new_indexed_job(tables, id).map(|new| IndexedJob { waiting_since: old.waiting_since, ..new });
+    }
+    let Some(old) = known.or_else(|| new_indexed_job(tables, id)) else { return };
+    let load = tables.queues().load_of_job(id, tables.queue_index.subqueues[old.subqueue].queue);
+    let position = match tables.jobs.pending.all.contains(&id) && load.jobs > 0 {
+        false if load.jobs > 0 && tables.jobs.live.get(&id).is_some_and(|live| live.is_held_back) => {
+            QueuePosition::HeldBack
+        }
+        false => QueuePosition::NotPending,
+        true => tables
+            .jobs()
+            .allocation_of(id)
+            .filter(|_| tables.allocations().is_inside_allocation(id))
+            .map_or(QueuePosition::InSubqueue, QueuePosition::InAllocation),
+    };
+    if (load, position) != (old.load, old.position) {
+        update_indexed_job(tables, id, old, load, position, out);
+    }
+}
+
+fn update_indexed_job(
+    tables: &mut Tables,
+    id: JobId,
+    old: IndexedJob,
+    load: JobLoad,
+    position: QueuePosition,
+    out: &mut Vec<ClusterAction>,
+) {
+    tables.queue_index.update_load(id, &old, load);
+    tables.queue_index.set_queue_position(id, &old, position);
+    if load.runs != old.load.runs && !tables.queue_index.subqueues[old.subqueue].class.licenses.is_empty() {
+        licenses::update_license_usage(tables, id, load.runs);
+    }
+    if load.jobs > 0 {
+        let waits_anew = load.cores > old.load.cores || old.position == QueuePosition::HeldBack;
+        let waiting_since = if waits_anew { tables.queue_index.now } else { old.waiting_since };
+        tables.queue_index.jobs.insert(id, IndexedJob { load, position, waiting_since, ..old });
+    } else {
+        tables.queue_index.jobs.remove(&id);
+        fair_share::save_usage(tables, tables.queue_index.subqueues[old.subqueue].association, out);
+    }
+    for at in [old.subqueue].into_iter().chain(tables.queue_index.other_subqueues(id).to_vec()) {
+        let subqueue = &mut tables.queue_index.subqueues[at];
+        // No pass reaches the end of a long subqueue.
+        let is_far = subqueue.pending.len() > 2 * SKIPPED_JOBS_MAX && subqueue.pending.last() == Some(&id);
+        // A job that leaves the subqueue without cores may have held others back.
+        tables.pass.is_due |=
+            position != old.position && !is_far && (position != QueuePosition::NotPending || load.cores == 0);
+        let (first, head) = (subqueue.pending.first().copied(), subqueue.head.map(|head| head.id));
+        if first != head || (first == Some(id) && load.cores != old.load.cores) {
+            subqueue.head_since = tables.queue_index.now;
+            update_subqueue_head(tables, at);
+        }
+    }
+    if load.jobs == 0 {
+        tables.queue_index.other_subqueues.remove(&id);
+    }
+}
+
+fn new_indexed_job(tables: &mut Tables, id: JobId) -> Option<IndexedJob> {
+    let mut is_queue_undecided = None;
+    let (subqueue, is_step) = match tables.durable.jobs.get(&id) {
+        Some(entry) => {
+            is_queue_undecided = (!entry.resource_request.policy().queues.is_empty())
+                .then(|| tables.jobs().is_queue_undecided(id));
+            let queues = is_queue_undecided
+                .map(|_| tables.admission().candidate_queues(id))
+                .unwrap_or_default()
+                .into_iter();
+            let mut subqueues = queues.map(|queue| {
+                tables.queue_index.ensure_subqueue_in(queue, entry.uid, &entry.resource_request)
+            });
+            let (first, others) = (subqueues.next(), subqueues.collect::<Vec<_>>());
+            tables.queue_index.other_subqueues.extend((!others.is_empty()).then_some((id, others)));
+            let is_step = tables.jobs().allocation_of(id).is_some_and(|it| it != id);
+            (
+                first.unwrap_or_else(|| {
+                    tables.queue_index.ensure_subqueue(entry.uid, &entry.resource_request)
+                }),
+                is_step,
+            )
+        }
+        None => (
+            tables
+                .queue_index
+                .ensure_subqueue(tables.durable.allocations.get(&id)?.uid, &ResourceRequest::default()),
+            false,
+        ),
+    };
+    Some(IndexedJob {
+        subqueue,
+        load: JobLoad::default(),
+        waiting_since: 0,
+        is_step,
+        is_queue_undecided,
+        position: QueuePosition::NotPending,
+    })
 }

@@ -1,6 +1,6 @@
 //! The size of each queue, cached so that a submission does not look up every node.
 
-use crate::cluster::Cluster;
+use crate::cluster::Queues;
 use dc_model::cluster::NodeSize;
 use std::collections::BTreeMap;
 
@@ -18,17 +18,19 @@ pub(crate) struct QueueSize {
     pub smallest_node_cores: u32,
 }
 
-impl Cluster {
-    pub(crate) fn queue_size(&self, queue: usize) -> &QueueSize {
+impl<'a> Queues<'a> {
+    pub(crate) fn queue_size(self, queue: usize) -> &'a QueueSize {
         let all = || {
-            (0..self.queue_index.policy.queues.len()).map(|queue| self.compute_queue_size(queue)).collect()
+            (0..self.tables.queue_index.policy.queues.len())
+                .map(|queue| self.compute_queue_size(queue))
+                .collect()
         };
-        &self.queue_index.queue_sizes.get_or_init(all)[queue]
+        &self.tables.queue_index.queue_sizes.get_or_init(all)[queue]
     }
 
-    fn compute_queue_size(&self, queue: usize) -> QueueSize {
+    fn compute_queue_size(self, queue: usize) -> QueueSize {
         let (mut node_sizes, mut counts) = (Vec::new(), BTreeMap::new());
-        for size in self.nodes_in_queue(queue).filter_map(|id| self.node_size(id)) {
+        for size in self.nodes_in_queue(queue).filter_map(|id| self.tables.nodes().node_size(id)) {
             node_sizes.push((size.cores, size.mem_bytes));
             *counts.entry(size).or_insert(0) += 1;
         }

@@ -1,19 +1,23 @@
 //! Explanations for users: why a job waits, and why a node is in its state.
 
 use super::wording::count;
+use crate::cluster::Status;
+use crate::cluster::Tables;
+use crate::cluster::admission::aftercorr;
 use crate::cluster::shape::ShapeDemand;
-use crate::cluster::{Cluster, JobId, NodeId};
+use crate::cluster::{JobId, NodeId};
 use dc_job::job::JobPhase;
 use dc_model::cluster::{MemoryRequest, NodeState};
 
-impl Cluster {
+impl Status<'_> {
     /// Explains to the user why a job is not running; empty where there is nothing to say.
     #[must_use]
-    pub fn pending_reason_text(&self, id: JobId) -> String {
-        let (Some(live), Some(entry)) = (self.jobs.get(&id), self.durable.jobs.get(&id)) else {
+    pub fn pending_reason_text(self, id: JobId) -> String {
+        let (Some(live), Some(entry)) = (self.tables.jobs.live.get(&id), self.tables.durable.jobs.get(&id))
+        else {
             return String::new();
         };
-        if live.ended_at.is_none() && self.is_suspended(id) {
+        if live.ended_at.is_none() && self.tables.jobs().is_suspended(id) {
             let outer = entry.resource_request.allocation.unwrap_or(id);
             return format!("suspended: an operator's dcctl continue {outer} lets it go on");
         }
@@ -21,16 +25,18 @@ impl Cluster {
             return String::new();
         }
         if live.is_held_back {
-            return self.held_back_reason(id).unwrap_or_default();
+            return self.dependencies.held_back_reason(self.tables, id).unwrap_or_default();
         }
         if live.is_merge_requested {
             return format!("its results wait to be merged: dcrun --attach {id} does that");
         }
-        if self.unreconciled_jobs.contains(&id) {
+        if self.tables.jobs.unreconciled.contains(&id) {
             let names: Vec<_> = self
-                .unreported_nodes
+                .tables
+                .nodes
+                .unreported
                 .iter()
-                .filter_map(|id| self.durable.nodes.get(id))
+                .filter_map(|id| self.tables.durable.nodes.get(id))
                 .map(|node_record| &*node_record.name)
                 .collect();
             return format!(
@@ -38,83 +44,113 @@ impl Cluster {
                 names.join(" ")
             );
         }
-        if !self.has_disk_space {
+        if !self.tables.journal.has_disk_space() {
             return "the scheduler's disk is full: nothing new is started until there is space".to_owned();
         }
-        if let Some(claim) = self.preemption_wait_text(id) {
+        if let Some(claim) = self.preemption.preemption_wait_text(self.tables, id) {
             return claim;
         }
-        if let Some(rule) = self.blocking_rule_text(id) {
+        if let Some(rule) = self.tables.rules().blocking_rule_text(id) {
             return rule;
         }
-        if let Some(nodes) = self.awaited_nodes_text(id) {
+        if let Some(nodes) = self.power.awaited_nodes_text(self.tables, id) {
             return nodes;
         }
-        if self.undecoded_jobs.contains(&id)
-            && self.backfill_reservation_text(id).is_none()
-            && self.durable.nodes.keys().any(|node| self.is_node_usable(*node))
-            && let Some(first) = self.job_ahead_of(id)
+        if self.tables.jobs.undecoded.contains(&id)
+            && self.tables.rules().backfill_reservation_text(id).is_none()
+            && self.tables.durable.nodes.keys().any(|node| self.tables.nodes().is_node_usable(*node))
+            && let Some(first) = self.tables.queues().job_ahead_of(id)
         {
             return format!("waits for its turn: job {first} and others are before it");
         }
         let demand = live.core_demand();
         if demand.cores == 0 && live.job.is_some() {
-            return self.aftercorr_wait_text(id).or_else(|| self.held_tasks_text(id)).unwrap_or_default();
+            return aftercorr::aftercorr_wait_text(self.tables, id)
+                .or_else(|| self.tables.jobs().held_tasks_text(id))
+                .unwrap_or_default();
         }
-        let usable: Vec<NodeId> =
-            self.durable.nodes.keys().copied().filter(|node| self.is_node_usable_for(id, *node)).collect();
-        if usable.is_empty() && self.durable.nodes.keys().any(|node| self.will_node_return(*node)) {
-            let queue =
-                self.queue_index.jobs.get(&id).map(|it| self.queue_index.subqueues[it.subqueue].queue);
-            let fit =
-                |(demand, queue)| self.shape_on_idle_nodes(&entry.resource_request, &demand, queue).err();
-            let refusal = self.shape_demand(id).zip(queue).and_then(fit);
+        let usable: Vec<NodeId> = self
+            .tables
+            .durable
+            .nodes
+            .keys()
+            .copied()
+            .filter(|node| self.tables.nodes().is_node_usable_for(id, *node))
+            .collect();
+        if usable.is_empty()
+            && self.tables.durable.nodes.keys().any(|node| self.tables.nodes().will_node_return(*node))
+        {
+            let queue = self
+                .tables
+                .queue_index
+                .jobs
+                .get(&id)
+                .map(|it| self.tables.queue_index.subqueues[it.subqueue].queue);
+            let fit = |(demand, queue)| {
+                self.tables.admission().shape_on_idle_nodes(&entry.resource_request, &demand, queue).err()
+            };
+            let refusal = self.tables.placement().shape_demand(id).zip(queue).and_then(fit);
             return refusal
                 .unwrap_or("waits for nodes that are off or reboot: dcinfo shows their states".to_owned());
         }
         if usable.is_empty() {
             return "no node is up: dcinfo shows their states; dcd must run on each".to_owned();
         }
-        let held = self.durable.allocations.get(&id).filter(|allocation| allocation.missing_node_count() > 0);
+        let held =
+            self.tables.durable.allocations.get(&id).filter(|allocation| allocation.missing_node_count() > 0);
         let request = held.map_or(&entry.resource_request.nodes, |allocation| &allocation.request.nodes);
-        let is_asked_for = |id: &&NodeId| request.allows_node(self.node_name(**id));
+        let is_asked_for = |id: &&NodeId| request.allows_node(self.tables.nodes().node_name(**id));
         let mut eligible: Vec<_> = usable
             .iter()
             .filter(is_asked_for)
-            .filter(|node| self.is_node_in_job_queue(id, **node) && self.meets_constraint(id, **node))
+            .filter(|node| {
+                self.tables.rules().is_node_in_job_queue(id, **node)
+                    && self.tables.rules().meets_constraint(id, **node)
+            })
             .collect();
         if eligible.is_empty() {
             return "none of the nodes that it may use is up: dcinfo shows why; dccancel it, or wait for them".to_owned();
         }
-        eligible.retain(|node| !self.has_node_refused(**node, id));
+        eligible.retain(|node| !self.tables.nodes().has_node_refused(**node, id));
         if eligible.is_empty()
             && let Some((node, (_, why))) = live.faults().refused_by.first_key_value()
         {
-            return format!("{} cannot run it: {why}", self.node_name(*node));
+            return format!("{} cannot run it: {why}", self.tables.nodes().node_name(*node));
         }
-        if let Some((_, reason)) = self.lowered_maximum_reason(id) {
+        if let Some((_, reason)) = self.tables.admission().lowered_maximum_reason(id) {
             return reason;
         }
-        if let Some(demand) = self.shape_demand(id).filter(|_| !self.is_inside_allocation(id)) {
-            let ahead = || Some(format!("; job {} is before it", self.job_ahead_of(id)?));
-            let entry = self.backfill_reservation_text(id).or_else(ahead).unwrap_or_default();
-            return format!("waits for {}{entry}", self.shape_shortage_text(&demand, &eligible));
-        }
-        if let Some(reason) =
-            self.gres_shortage_text(id, &eligible).or_else(|| self.memory_shortage_text(id, &eligible))
+        if let Some(demand) = self
+            .tables
+            .placement()
+            .shape_demand(id)
+            .filter(|_| !self.tables.allocations().is_inside_allocation(id))
         {
-            return reason + &self.backfill_reservation_text(id).unwrap_or_default();
+            let ahead = || Some(format!("; job {} is before it", self.tables.queues().job_ahead_of(id)?));
+            let entry = self.tables.rules().backfill_reservation_text(id).or_else(ahead).unwrap_or_default();
+            return format!("waits for {}{entry}", shape_shortage_text(self.tables, &demand, &eligible));
         }
-        let has_room =
-            |id: &&&NodeId| self.nodes.get(**id).is_some_and(|node| node.cores.free_count() >= demand.piece);
+        if let Some(reason) = self
+            .tables
+            .placement()
+            .gres_shortage_text(id, &eligible)
+            .or_else(|| memory_shortage_text(self.tables, id, &eligible))
+        {
+            return reason + &self.tables.rules().backfill_reservation_text(id).unwrap_or_default();
+        }
+        let has_room = |id: &&&NodeId| {
+            self.tables.nodes.live.get(**id).is_some_and(|node| node.cores.free_count() >= demand.piece)
+        };
         let free = eligible.iter().filter(has_room).count();
         let entry = self
+            .tables
+            .rules()
             .backfill_reservation_text(id)
-            .or_else(|| Some(format!("; job {} is before it", self.job_ahead_of(id)?)));
+            .or_else(|| Some(format!("; job {} is before it", self.tables.queues().job_ahead_of(id)?)));
         if live.job.as_ref().is_some_and(|job| job.spec().is_gang()) {
             return format!("waits for {} at once{}", count(demand.cores, "core"), entry.unwrap_or_default());
         }
-        let needed = request.nodes_min.min(self.nodes_needed(id));
+        let needed = request.nodes_min.min(self.tables.placement().nodes_needed(id));
         if needed as usize > free {
             return format!(
                 "waits for {} with {}; {free} {} that",
@@ -126,61 +162,19 @@ impl Cluster {
         if free == 0 {
             return format!("waits for {} on a node", count(demand.piece.max(1), "free core"));
         }
-        match self.job_ahead_of(id) {
+        match self.tables.queues().job_ahead_of(id) {
             Some(first) => format!("waits for its turn: job {first} is before it"),
             None => "waits for cores".to_owned(),
         }
     }
 
-    /// What a waiting script lacks on these nodes.
-    fn shape_shortage_text(&self, demand: &ShapeDemand, nodes: &[&NodeId]) -> String {
-        let request = &demand.request;
-        let pools = || nodes.iter().filter_map(|node| self.nodes.get(node)).map(|it| &it.cores);
-        let gres = demand.gres(1, request.gpu_total());
-        let free: Vec<_> = pools().flat_map(|pool| pool.device_pool.free.iter().cloned()).collect();
-        let has_gres = match request.gpu_total() {
-            0 => pools().any(|pool| gres.times_fitting_in(&pool.device_pool.free) > 0),
-            _ => gres.times_fitting_in(&free) > 0,
-        };
-        let is_equal = request.tasks == 0 && request.gpu_total() == 0;
-        match request.memory {
-            _ if !has_gres => format!("resources: {gres}"),
-            MemoryRequest::PerNode(bytes) if pools().all(|pool| pool.memory_free_bytes() < bytes) => {
-                format!("{} of memory on a node", dc_model::syntax::size::format_size(bytes))
-            }
-            _ if request.is_exclusive && is_equal => {
-                format!("{} with all cores free", count(request.nodes_min, "node"))
-            }
-            MemoryRequest::Default if is_equal && !request.has_gres() => {
-                let cores = request.tasks_per_node.max(1).saturating_mul(request.cpus_per_task.max(1));
-                format!(
-                    "{} with {}",
-                    count(request.nodes_min, "node"),
-                    count(cores.max(request.cpus_per_node_min), "free core")
-                )
-            }
-            _ if request.is_exclusive => format!("whole nodes for {}", demand.describe()),
-            _ => format!("room for {}", demand.describe()),
-        }
-    }
-
-    /// The pending reason of a job if none of these nodes has enough free memory.
-    fn memory_shortage_text(&self, id: JobId, nodes: &[&NodeId]) -> Option<String> {
-        let most = nodes
-            .iter()
-            .filter_map(|node| self.nodes.get(node))
-            .map(|it| it.cores.memory_free_bytes())
-            .max()?;
-        let bytes = self.requested_memory_bytes(id);
-        (bytes > most && !self.is_inside_allocation(id))
-            .then(|| format!("waits for {} of memory on a node", dc_model::syntax::size::format_size(bytes)))
-    }
-
     /// Describes a job's state, cores and pending reason in several lines.
     #[must_use]
-    pub fn explain_job(&self, id: JobId) -> String {
-        let Some(live) = self.jobs.get(&id) else { return format!("no job has the number {id}\n") };
-        let nodes = self.nodes_in_use(id);
+    pub fn explain_job(self, id: JobId) -> String {
+        let Some(live) = self.tables.jobs.live.get(&id) else {
+            return format!("no job has the number {id}\n");
+        };
+        let nodes = self.tables.allocations().nodes_in_use(id);
         let mut text = match live.state().map(|state| state.phase()) {
             None => format!("job {id} has not begun\n"),
             Some(JobPhase::Ended(status)) => format!("job {id} has ended with status {status}\n"),
@@ -192,26 +186,26 @@ impl Cluster {
             ),
         };
         for (node, cores) in &nodes {
-            text += &format!("  {}: {}\n", self.node_name(*node), count(*cores, "core"));
+            text += &format!("  {}: {}\n", self.tables.nodes().node_name(*node), count(*cores, "core"));
         }
         for (node, (_, why)) in &live.faults().refused_by {
-            let name = self.node_name(*node);
+            let name = self.tables.nodes().node_name(*node);
             text += &format!(
                 "{name} could not run it, and is not asked again before its dcd is started again: {why}\n"
             );
         }
         let demand = live.core_demand();
         // A script's own demand is the one core that it is launched on.
-        if live.ended_at.is_none() && demand.cores > 0 && self.shape_demand(id).is_none() {
+        if live.ended_at.is_none() && demand.cores > 0 && self.tables.placement().shape_demand(id).is_none() {
             let cores = count(demand.cores, if nodes.is_empty() { "core" } else { "more core" });
             text += &match demand.piece {
                 ..2 => format!("it has work for {cores}\n"),
                 piece => format!("it has work for {cores}, and needs {piece} of them on one node\n"),
             };
         }
-        text.extend(self.explain_priority(id));
-        text += &self.explain_preemption(id);
-        text += &self.explain_moves(id);
+        text.extend(self.tables.rules().explain_priority(id));
+        text += &self.preemption.explain_preemption(self.tables, id);
+        text += &self.moves.explain_moves(self.tables, id);
         let reason = self.pending_reason_text(id);
         if !reason.is_empty() {
             text += &format!("{reason}\n");
@@ -221,10 +215,10 @@ impl Cluster {
 
     /// Describes a node's state, reservations and jobs in several lines.
     #[must_use]
-    pub fn explain_node(&self, id: NodeId) -> String {
-        let Some(node) = self.node(id) else { return format!("no node has the number {id}\n") };
+    pub fn explain_node(self, id: NodeId) -> String {
+        let Some(node) = self.tables.nodes().get(id) else { return format!("no node has the number {id}\n") };
         let (all, used) = node.total_and_used_cores();
-        let state = self.shown_node_state(id).unwrap_or(node.state);
+        let state = self.tables.nodes().shown_node_state(id).unwrap_or(node.state);
         let mut text = format!(
             "{} is {}: jobs have {used} of its {}\n",
             node.name(),
@@ -249,10 +243,12 @@ impl Cluster {
                  start dcd there; dcd doctor checks the host\n"
             }
         }
-        text += &self.explain_node_reservations(id);
+        text += &self.tables.rules().explain_node_reservations(id);
         for job in node.jobs() {
-            if let Some(live) = self.jobs.get(&job) {
+            if let Some(live) = self.tables.jobs.live.get(&job) {
                 let cores = self
+                    .tables
+                    .allocations()
                     .allocation_cores(job)
                     .find(|it| it.0 == id)
                     .map_or(live.node_shares.cores_on(id), |it| it.1);
@@ -260,8 +256,55 @@ impl Cluster {
             }
         }
         text.extend(
-            self.completing_jobs(id).map(|job| format!("job {job} keeps its cores until its epilog ends\n")),
+            self.tables
+                .nodes()
+                .completing_jobs(id)
+                .map(|job| format!("job {job} keeps its cores until its epilog ends\n")),
         );
-        text + &self.explain_moves_off_node(id)
+        text + &self.moves.explain_moves_off_node(self.tables, id)
     }
+}
+
+/// What a waiting script lacks on these nodes.
+fn shape_shortage_text(tables: &Tables, demand: &ShapeDemand, nodes: &[&NodeId]) -> String {
+    let request = &demand.request;
+    let pools = || nodes.iter().filter_map(|node| tables.nodes.live.get(node)).map(|it| &it.cores);
+    let gres = demand.gres(1, request.gpu_total());
+    let free: Vec<_> = pools().flat_map(|pool| pool.device_pool.free.iter().cloned()).collect();
+    let has_gres = match request.gpu_total() {
+        0 => pools().any(|pool| gres.times_fitting_in(&pool.device_pool.free) > 0),
+        _ => gres.times_fitting_in(&free) > 0,
+    };
+    let is_equal = request.tasks == 0 && request.gpu_total() == 0;
+    match request.memory {
+        _ if !has_gres => format!("resources: {gres}"),
+        MemoryRequest::PerNode(bytes) if pools().all(|pool| pool.memory_free_bytes() < bytes) => {
+            format!("{} of memory on a node", dc_model::syntax::size::format_size(bytes))
+        }
+        _ if request.is_exclusive && is_equal => {
+            format!("{} with all cores free", count(request.nodes_min, "node"))
+        }
+        MemoryRequest::Default if is_equal && !request.has_gres() => {
+            let cores = request.tasks_per_node.max(1).saturating_mul(request.cpus_per_task.max(1));
+            format!(
+                "{} with {}",
+                count(request.nodes_min, "node"),
+                count(cores.max(request.cpus_per_node_min), "free core")
+            )
+        }
+        _ if request.is_exclusive => format!("whole nodes for {}", demand.describe()),
+        _ => format!("room for {}", demand.describe()),
+    }
+}
+
+/// The pending reason of a job if none of these nodes has enough free memory.
+fn memory_shortage_text(tables: &Tables, id: JobId, nodes: &[&NodeId]) -> Option<String> {
+    let most = nodes
+        .iter()
+        .filter_map(|node| tables.nodes.live.get(node))
+        .map(|it| it.cores.memory_free_bytes())
+        .max()?;
+    let bytes = tables.jobs().requested_memory_bytes(id);
+    (bytes > most && !tables.allocations().is_inside_allocation(id))
+        .then(|| format!("waits for {} of memory on a node", dc_model::syntax::size::format_size(bytes)))
 }

@@ -7,3 +7,86 @@ pub(super) mod status;
 pub(super) mod stuck;
 pub(super) mod view;
 pub(crate) mod wording;
+
+use super::admission::dependencies::DependencyTracker;
+use super::moves::drain::MovingDrains;
+use super::nodes::downtime::JobDowntimes;
+use super::power::PowerSaving;
+use super::preemption::claims::PreemptionState;
+use super::{
+    Admission, Allocations, Cluster, JobId, Jobs, NodeId, Nodes, Placement, Queues, SiteRules, Tables,
+};
+use dc_model::Tick;
+
+/// Why jobs wait and what happens to nodes, as far as that takes the components' state too.
+#[derive(Clone, Copy, Debug)]
+pub struct Status<'a> {
+    pub(super) tables: &'a Tables,
+    dependencies: &'a DependencyTracker,
+    preemption: &'a PreemptionState,
+    moves: &'a MovingDrains,
+    pub(super) power: &'a PowerSaving,
+    downtime: &'a JobDowntimes,
+}
+
+impl Status<'_> {
+    /// Whether a job may be stalled by a fault, so that its run time does not advance.
+    #[must_use]
+    pub fn may_be_stalled(self, now: Tick, id: JobId) -> bool {
+        self.downtime.may_be_stalled(self.tables, now, id)
+    }
+
+    /// For each job on these drained nodes, whether it moves, or why it stays.
+    #[must_use]
+    pub fn drain_outcomes(self, nodes: &[NodeId]) -> Vec<String> {
+        self.moves.drain_outcomes(self.tables, nodes)
+    }
+
+    /// Checks that an operator can have a node started or stopped. An error is a one-line message.
+    pub fn check_power_order(self, node: NodeId, is_on: bool) -> Result<(), String> {
+        self.power.check_power_order(self.tables, node, is_on)
+    }
+}
+
+impl Cluster {
+    #[must_use]
+    pub fn status(&self) -> Status<'_> {
+        let Self { tables, dependencies, preemption, moves, power, downtime, .. } = self;
+        Status { tables, dependencies, preemption, moves, power, downtime }
+    }
+
+    #[must_use]
+    pub fn jobs(&self) -> Jobs<'_> {
+        self.tables.jobs()
+    }
+
+    #[must_use]
+    pub fn nodes(&self) -> Nodes<'_> {
+        self.tables.nodes()
+    }
+
+    #[must_use]
+    pub fn allocations(&self) -> Allocations<'_> {
+        self.tables.allocations()
+    }
+
+    #[must_use]
+    pub fn queues(&self) -> Queues<'_> {
+        self.tables.queues()
+    }
+
+    #[must_use]
+    pub fn rules(&self) -> SiteRules<'_> {
+        self.tables.rules()
+    }
+
+    #[must_use]
+    pub fn placement(&self) -> Placement<'_> {
+        self.tables.placement()
+    }
+
+    #[must_use]
+    pub fn admission(&self) -> Admission<'_> {
+        self.tables.admission()
+    }
+}

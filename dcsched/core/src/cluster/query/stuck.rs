@@ -1,8 +1,10 @@
 //! Finds jobs that wait beside idle cores, although neither a rule nor other jobs explain it.
 
+use crate::cluster::Nodes;
+use crate::cluster::SiteRules;
 use crate::cluster::priority::limits::LimitedResource;
 use crate::cluster::priority::queue_index::Subqueue;
-use crate::cluster::{Cluster, JobId, NodeId};
+use crate::cluster::{JobId, NodeId};
 use dc_model::Tick;
 
 /// How many pending jobs of each subqueue the search for stuck jobs examines. Later ones come to the front in time.
@@ -18,28 +20,32 @@ pub struct StuckJob {
     pub idle_cores: u64,
 }
 
-impl Cluster {
+impl Nodes<'_> {
     /// Whether a maintenance of dc.toml is in progress on a node.
     #[must_use]
-    pub fn is_in_maintenance(&self, node: NodeId, now: Tick) -> bool {
-        let mut all = self.queue_index.calendar.maintenance.iter().filter(|it| it.reservation.is_none());
+    pub fn is_in_maintenance(self, node: NodeId, now: Tick) -> bool {
+        let mut all =
+            self.tables.queue_index.calendar.maintenance.iter().filter(|it| it.reservation.is_none());
         all.any(|it| it.during.contains(&now) && it.nodes.contains(&self.node_name(node).to_owned()))
     }
+}
 
+impl SiteRules<'_> {
     /// Finds the job that has waited longest beside idle cores with no rule or other job to explain it. The search is
     /// bounded, and starts with the highest priority.
     #[must_use]
-    pub fn find_stuck_job(&self, now: Tick) -> Option<StuckJob> {
-        self.queue_index.heads.first()?;
-        let is_open = |node: NodeId| !self.is_in_maintenance(node, now) && !self.is_reserved_now(node);
+    pub fn find_stuck_job(self, now: Tick) -> Option<StuckJob> {
+        self.tables.queue_index.heads.first()?;
+        let is_open =
+            |node: NodeId| !self.tables.nodes().is_in_maintenance(node, now) && !self.is_reserved_now(node);
         let idle_cores =
-            self.free_nodes.iter().filter(|it| is_open(it.node)).map(|it| u64::from(it.cores())).sum();
+            self.tables.nodes.free.iter().filter(|it| is_open(it.node)).map(|it| u64::from(it.cores())).sum();
         let (mut scans, mut longest) = (0, None);
-        for head in self.queue_index.heads.iter().filter(|_| idle_cores > 0) {
-            let subqueue = &self.queue_index.subqueues[head.subqueue];
+        for head in self.tables.queue_index.heads.iter().filter(|_| idle_cores > 0) {
+            let subqueue = &self.tables.queue_index.subqueues[head.subqueue];
             let has_no_cores = |id: &&JobId| {
-                self.jobs.get(id).is_some_and(|live| live.node_shares.is_empty())
-                    && self.allocation_cores(**id).next().is_none()
+                self.tables.jobs.live.get(id).is_some_and(|live| live.node_shares.is_empty())
+                    && self.tables.allocations().allocation_cores(**id).next().is_none()
             };
             for id in subqueue.pending.iter().filter(has_no_cores).take(STUCK_SEARCH_JOBS_PER_SUBQUEUE) {
                 scans += 1;
@@ -48,12 +54,18 @@ impl Cluster {
                 }
                 if self.is_job_stuck(*id, subqueue, &mut scans) {
                     let submitted = self
+                        .tables
                         .durable
                         .jobs
                         .get(id)
                         .map_or(now, |entry| entry.resource_request.scheduling.submitted);
-                    let since =
-                        self.queue_index.jobs.get(id).map_or(0, |member| member.waiting_since).max(submitted);
+                    let since = self
+                        .tables
+                        .queue_index
+                        .jobs
+                        .get(id)
+                        .map_or(0, |member| member.waiting_since)
+                        .max(submitted);
                     longest = longest.max(Some((now.saturating_sub(since), *id)));
                 }
             }
@@ -63,29 +75,51 @@ impl Cluster {
 
     /// Whether the end of other jobs would not help a job: too few nodes can run it, or enough of them are idle
     /// already.
-    fn is_job_stuck(&self, id: JobId, subqueue: &Subqueue, scans: &mut usize) -> bool {
-        let Some(entry) = self.durable.jobs.get(&id).filter(|_| self.blocking_rule(id).is_none()) else {
+    fn is_job_stuck(self, id: JobId, subqueue: &Subqueue, scans: &mut usize) -> bool {
+        let Some(entry) = self.tables.durable.jobs.get(&id).filter(|_| self.blocking_rule(id).is_none())
+        else {
             return false;
         };
-        if !self.has_disk_space || self.unreconciled_jobs.contains(&id) {
+        if !self.tables.journal.has_disk_space() || self.tables.jobs.unreconciled.contains(&id) {
             return true;
         }
-        let (request, demand) = (entry.resource_request.node_request(), self.shape_demand(id));
-        let is_gang =
-            self.jobs.get(&id).and_then(|live| live.job.as_ref()).is_some_and(|job| job.spec().is_gang());
-        let piece = self.jobs.get(&id).filter(|_| !is_gang).map_or(1, |live| live.core_demand().piece.max(1));
-        let (nodes_min, cores_min, bytes) =
-            (self.nodes_needed(id), self.min_cores_to_start(id), self.requested_memory_bytes(id));
-        let is_open = |node: NodeId| self.is_node_usable(node) && self.is_node_eligible(id, request, node);
+        let (request, demand) =
+            (entry.resource_request.node_request(), self.tables.placement().shape_demand(id));
+        let is_gang = self
+            .tables
+            .jobs
+            .live
+            .get(&id)
+            .and_then(|live| live.job.as_ref())
+            .is_some_and(|job| job.spec().is_gang());
+        let piece = self
+            .tables
+            .jobs
+            .live
+            .get(&id)
+            .filter(|_| !is_gang)
+            .map_or(1, |live| live.core_demand().piece.max(1));
+        let (nodes_min, cores_min, bytes) = (
+            self.tables.placement().nodes_needed(id),
+            self.min_cores_to_start(id),
+            self.tables.jobs().requested_memory_bytes(id),
+        );
+        let is_open = |node: NodeId| {
+            self.tables.nodes().is_node_usable(node)
+                && self.tables.placement().is_node_eligible(id, request, node)
+        };
         let mut are_enough = |nodes: &mut dyn Iterator<Item = NodeId>| {
             let mut nodes = nodes.inspect(|_| *scans += 1);
             if let Some(demand) = &demand {
-                return self.fits_on_idle(demand, nodes);
+                return self.tables.placement().fits_on_idle(demand, nodes);
             }
             let (mut count, mut sum) = (0, 0_u64);
             nodes.any(|node| {
-                let size =
-                    self.node_size(node).map_or((u32::MAX, u64::MAX), |size| (size.cores, size.mem_bytes));
+                let size = self
+                    .tables
+                    .nodes()
+                    .node_size(node)
+                    .map_or((u32::MAX, u64::MAX), |size| (size.cores, size.mem_bytes));
                 if size.0 >= piece && size.1 >= bytes {
                     (count, sum) = (count + 1, sum.saturating_add(size.0.into()));
                 }
@@ -94,20 +128,27 @@ impl Cluster {
         };
         // A node in maintenance is expected back, like one that reboots or is off.
         let will_return = |node: NodeId| {
-            (self.is_in_maintenance(node, self.queue_index.now) || self.will_node_return(node))
-                && request.allows_node(self.node_name(node))
+            (self.tables.nodes().is_in_maintenance(node, self.tables.queue_index.now)
+                || self.tables.nodes().will_node_return(node))
+                && request.allows_node(self.tables.nodes().node_name(node))
                 && self.is_node_in_job_queue(id, node)
         };
         if !are_enough(
-            &mut self.durable.nodes.keys().copied().filter(|node| is_open(*node) || will_return(*node)),
+            &mut self
+                .tables
+                .durable
+                .nodes
+                .keys()
+                .copied()
+                .filter(|node| is_open(*node) || will_return(*node)),
         ) {
-            return self.on_demand.sizes.is_empty() || !self.may_use_new_node(id);
+            return self.tables.nodes.on_demand.sizes.is_empty() || !self.may_use_new_node(id);
         }
         // Under a shared limit or license a job also yields to earlier ones. MPI jobs and `[a|b]` need more than a sum of cores.
         let is_limited = |at: &usize| {
             LimitedResource::ALL
                 .iter()
-                .any(|kind| self.queue_index.limit_counters[*at].limit_and_usage(*kind).is_some())
+                .any(|kind| self.tables.queue_index.limit_counters[*at].limit_and_usage(*kind).is_some())
         };
         if subqueue.limit_counters.iter().any(is_limited)
             || is_gang
@@ -117,19 +158,28 @@ impl Cluster {
             return false;
         }
         let is_idle = |node: NodeId| {
-            self.nodes
+            self.tables
+                .nodes
+                .live
                 .get(&node)
                 .is_some_and(|it| it.jobs.is_empty() && it.cores.free_count() == it.cores.core_count())
                 && !self
-                    .queue_index
+                    .tables
+                    .pass
                     .backfill_reservations
                     .iter()
                     .any(|it| it.job != id && it.nodes.contains_key(&node))
-                && self.unclaimed_node_resources(id, node).is_none()
+                && self.tables.placement().unclaimed_node_resources(id, node).is_none()
                 && self.blocking_maintenance(id, node).is_none()
         };
         are_enough(
-            &mut self.free_nodes.iter().map(|it| it.node).filter(|node| is_idle(*node) && is_open(*node)),
+            &mut self
+                .tables
+                .nodes
+                .free
+                .iter()
+                .map(|it| it.node)
+                .filter(|node| is_idle(*node) && is_open(*node)),
         )
     }
 }
@@ -141,7 +191,7 @@ mod tests {
     use dc_model::cluster::{Hold, NodeRequest, ResourceRequest, Waits};
 
     fn find_stuck_job(world: &TestCluster) -> Option<(u64, u64)> {
-        world.cluster.find_stuck_job(world.now).map(|it| (it.job, it.idle_cores))
+        world.cluster.rules().find_stuck_job(world.now).map(|it| (it.job, it.idle_cores))
     }
 
     fn only_on_node(node: &str) -> NodeRequest {
@@ -176,7 +226,7 @@ mod tests {
         let job = world.submit(1, &[3]);
         world.wait(SECOND);
         assert_eq!(find_stuck_job(&world), Some((job, 2)));
-        assert_eq!(world.cluster.find_stuck_job(world.now).unwrap().waited_ns, SECOND);
+        assert_eq!(world.cluster.rules().find_stuck_job(world.now).unwrap().waited_ns, SECOND);
         world.submit(2, &[2]);
         assert_eq!(find_stuck_job(&world), None);
     }
@@ -192,7 +242,7 @@ mod tests {
         world.sync();
         assert_eq!(find_stuck_job(&world), Some((job, 2)));
         // As if a pass had missed the job.
-        world.cluster.has_disk_space = true;
+        world.cluster.tables.journal.set_disk_space(true);
         assert_eq!(find_stuck_job(&world), Some((job, 2)));
     }
 }

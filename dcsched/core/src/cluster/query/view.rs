@@ -1,5 +1,8 @@
 //! Read-only views of jobs and nodes, for the daemon.
 
+use crate::cluster::Allocations;
+use crate::cluster::Jobs;
+use crate::cluster::Nodes;
 use crate::cluster::state::durable::{JobEntry, NodeRecord};
 use crate::cluster::state::live_job::{JobStateRef, LiveJob};
 use crate::cluster::state::live_node::LiveNode;
@@ -308,61 +311,47 @@ impl<'a> NodeView<'a> {
     }
 }
 
-impl Cluster {
+impl<'a> Jobs<'a> {
+    /// All jobs that are known, by number.
+    pub fn all(self) -> impl Iterator<Item = JobId> + 'a {
+        self.jobs.live.keys().copied()
+    }
+
     #[must_use]
-    pub fn job(&self, id: JobId) -> Option<JobView<'_>> {
+    pub fn get(self, id: JobId) -> Option<JobView<'a>> {
         Some(JobView {
             id,
             entry: self.durable.jobs.get(&id)?,
-            live: self.jobs.get(&id)?,
+            live: self.jobs.live.get(&id)?,
             control: &self.durable.control,
         })
     }
 
     /// A job's request and encoded record. Unlike [`Self::job`], this also works during a replay.
     #[must_use]
-    pub fn submitted_job(&self, id: JobId) -> Option<(&ResourceRequest, Cow<'_, [u8]>)> {
+    pub fn submitted_job(self, id: JobId) -> Option<(&'a ResourceRequest, Cow<'a, [u8]>)> {
         self.durable.jobs.get(&id).map(|entry| (&*entry.resource_request, entry.record.bytes()))
     }
 
     /// The CPUs that an allocation holds, by node; `None` once it has ended.
     #[must_use]
-    pub fn allocation_cpus(&self, allocation: JobId) -> Option<&BTreeMap<NodeId, CpuSet>> {
+    pub fn allocation_cpus(self, allocation: JobId) -> Option<&'a BTreeMap<NodeId, CpuSet>> {
         self.durable.allocations.get(&allocation).map(|allocation| &allocation.cpus_by_node)
-    }
-
-    /// The nodes that an allocation has, or those of an array's tasks, and how many cores of each.
-    pub fn allocation_cores(&self, allocation: JobId) -> impl Iterator<Item = (NodeId, u32)> + '_ {
-        let live = self.allocations.get(&allocation);
-        let mut of_tasks = BTreeMap::new();
-        for (node, pool) in self.task_allocations.of_array(allocation).flat_map(|task| &task.pools) {
-            *of_tasks.entry(*node).or_insert(0) += pool.carved_core_count();
-        }
-        live.into_iter()
-            .flat_map(|live| &live.pools)
-            .map(|(node, cores)| (*node, cores.carved_core_count()))
-            .chain(of_tasks)
     }
 
     /// The job that a user has submitted with this idempotency key.
     #[must_use]
-    pub fn job_by_key(&self, uid: u32, key: [u8; 16]) -> Option<JobId> {
+    pub fn job_by_key(self, uid: u32, key: [u8; 16]) -> Option<JobId> {
         self.durable.job_by_key.get(&(uid, key)).copied()
     }
 
     #[must_use]
-    pub fn job_by_uuid(&self, uuid: JobUuid) -> Option<JobId> {
+    pub fn job_by_uuid(self, uuid: JobUuid) -> Option<JobId> {
         self.durable.job_by_uuid.get(&uuid).copied()
     }
 
-    /// The nodes that were up before the scheduler's restart, and have neither reported nor been lost since.
-    #[must_use]
-    pub fn unreported_nodes(&self) -> &std::collections::BTreeSet<NodeId> {
-        &self.unreported_nodes
-    }
-
     /// The unfinished jobs that have been launched, and when. Works before `ClusterEvent::Start`.
-    pub fn launched_jobs(&self) -> impl Iterator<Item = (JobId, Tick)> {
+    pub fn launched_jobs(self) -> impl Iterator<Item = (JobId, Tick)> {
         self.durable
             .jobs
             .iter()
@@ -372,71 +361,91 @@ impl Cluster {
 
     /// The highest job number given so far.
     #[must_use]
-    pub fn last_job_id(&self) -> JobId {
+    pub fn last_job_id(self) -> JobId {
         self.durable.last_job
     }
 
     /// The time of the newest submission among the jobs that are kept.
     #[must_use]
-    pub fn last_submission_time(&self) -> Option<Tick> {
+    pub fn last_submission_time(self) -> Option<Tick> {
         self.durable.jobs.values().map(|entry| entry.resource_request.scheduling.submitted).max()
     }
 
     /// The highest job number just after the latest restore from backup, as [`Cluster::last_job`] was then; 0 if there
     /// was no restore.
     #[must_use]
-    pub fn last_job_at_restore(&self) -> JobId {
+    pub fn last_job_at_restore(self) -> JobId {
         self.durable.last_job_at_restore
-    }
-
-    /// All jobs that are known, by number.
-    pub fn jobs(&self) -> impl Iterator<Item = JobId> + '_ {
-        self.jobs.keys().copied()
     }
 
     /// Number of jobs that have not ended.
     #[must_use]
-    pub fn unfinished_job_count(&self) -> usize {
-        self.jobs.len() - self.ended_jobs.len()
-    }
-
-    #[must_use]
-    pub fn node(&self, id: NodeId) -> Option<NodeView<'_>> {
-        let node_record = self.durable.nodes.get(&id)?;
-        Some(NodeView { id, state: self.node_state(id), node_record, live: self.nodes.get(&id) })
-    }
-
-    /// All nodes that were ever seen, by number.
-    pub fn nodes(&self) -> impl Iterator<Item = NodeView<'_>> + '_ {
-        self.durable.nodes.keys().filter_map(|id| self.node(*id))
-    }
-
-    #[must_use]
-    pub fn node_by_name(&self, name: &str) -> Option<NodeId> {
-        self.durable.node_by_name.get(name).copied()
-    }
-
-    /// When a node's work is reassigned, unless a heartbeat comes first.
-    #[must_use]
-    pub fn lease_expiry(&self, id: NodeId) -> Option<Tick> {
-        self.leases.expiry_of(id)
-    }
-
-    /// Sequence number of the last journal record.
-    #[must_use]
-    pub fn last_seq(&self) -> u64 {
-        self.seq
+    pub fn unfinished_job_count(self) -> usize {
+        self.jobs.live.len() - self.jobs.ended.len()
     }
 
     /// The journal's time axis: a boot ID and an offset in ns. The journal's times are CLOCK_BOOTTIME of that boot plus
     /// the offset.
     #[must_use]
-    pub fn time_axis(&self) -> Option<([u8; 16], u64)> {
+    pub fn time_axis(self) -> Option<([u8; 16], u64)> {
         self.durable.axis
+    }
+}
+
+impl<'a> Nodes<'a> {
+    /// All nodes that were ever seen, by number.
+    pub fn all(self) -> impl Iterator<Item = NodeView<'a>> + 'a {
+        self.tables.durable.nodes.keys().filter_map(move |id| self.get(*id))
+    }
+
+    /// The nodes that were up before the scheduler's restart, and have neither reported nor been lost since.
+    #[must_use]
+    pub fn unreported_nodes(self) -> &'a std::collections::BTreeSet<NodeId> {
+        &self.tables.nodes.unreported
+    }
+
+    #[must_use]
+    pub fn get(self, id: NodeId) -> Option<NodeView<'a>> {
+        let node_record = self.tables.durable.nodes.get(&id)?;
+        Some(NodeView { id, state: self.node_state(id), node_record, live: self.tables.nodes.live.get(&id) })
+    }
+
+    #[must_use]
+    pub fn node_by_name(self, name: &str) -> Option<NodeId> {
+        self.tables.durable.node_by_name.get(name).copied()
+    }
+
+    /// When a node's work is reassigned, unless a heartbeat comes first.
+    #[must_use]
+    pub fn lease_expiry(self, id: NodeId) -> Option<Tick> {
+        self.tables.nodes.leases.expiry_of(id)
     }
 
     /// A node's name, for messages.
-    pub(crate) fn node_name(&self, node: NodeId) -> &str {
-        self.durable.nodes.get(&node).map_or("a node", |node_record| &node_record.name)
+    pub(crate) fn node_name(self, node: NodeId) -> &'a str {
+        self.tables.durable.nodes.get(&node).map_or("a node", |node_record| &node_record.name)
+    }
+}
+
+impl<'a> Allocations<'a> {
+    /// The nodes that an allocation has, or those of an array's tasks, and how many cores of each.
+    pub fn allocation_cores(self, allocation: JobId) -> impl Iterator<Item = (NodeId, u32)> + 'a {
+        let live = self.tables.allocations.live.get(&allocation);
+        let mut of_tasks = BTreeMap::new();
+        for (node, pool) in self.tables.allocations.tasks.of_array(allocation).flat_map(|task| &task.pools) {
+            *of_tasks.entry(*node).or_insert(0) += pool.carved_core_count();
+        }
+        live.into_iter()
+            .flat_map(|live| &live.pools)
+            .map(|(node, cores)| (*node, cores.carved_core_count()))
+            .chain(of_tasks)
+    }
+}
+
+impl Cluster {
+    /// Sequence number of the last journal record.
+    #[must_use]
+    pub fn last_seq(&self) -> u64 {
+        self.tables.journal.seq()
     }
 }

@@ -6,10 +6,12 @@
 use super::backfill_candidate::{BackfillCandidate, capacity_of};
 use super::eligibility::JobEligibility;
 use super::releases::ExpectedReleases;
+use crate::cluster::Placement;
+use crate::cluster::Tables;
 use crate::cluster::priority::predict::DurationEstimate;
 use crate::cluster::shape::{NodeOffer, NodeShape, ShapeDemand, ShapeLimits, choose_shape};
 use crate::cluster::state::resource_amount::ResourceAmount;
-use crate::cluster::{Cluster, JobId, LiveNode, NodeId};
+use crate::cluster::{JobId, LiveNode, NodeId};
 use dc_job::job::GangShape;
 use dc_model::Tick;
 use dc_model::cluster::NodeRequest;
@@ -159,77 +161,15 @@ impl BackfillRequest<'_> {
     }
 }
 
-impl Cluster {
-    /// Makes a backfill reservation for the job being scheduled, unless its queue has enough of them.
-    pub(crate) fn reserve_for_backfill(&mut self, id: JobId, request: &NodeRequest, whole: WholeJobRequest) {
-        self.reserve_nodes(id, request, whole, None);
-    }
-
-    /// Like [`Cluster::reserve_for_backfill`], for the fewest nodes that a script can start on.
-    pub(crate) fn reserve_shape_for_backfill(&mut self, id: JobId, mut demand: ShapeDemand) {
-        let Some(request) = self.node_request_of(id).cloned() else { return };
-        demand.request.prefers_most_nodes = false;
-        let (nodes_min, is_exclusive) = (demand.request.nodes_min as usize, demand.request.is_exclusive);
-        self.reserve_nodes(
-            id,
-            &request,
-            WholeJobRequest { nodes_min, is_exclusive, ..Default::default() },
-            Some(demand),
-        );
-    }
-
-    fn reserve_nodes(
-        &mut self,
-        id: JobId,
-        request: &NodeRequest,
-        whole: WholeJobRequest,
-        shape: Option<ShapeDemand>,
-    ) {
-        let (order, Some(eligibility)) = (&self.queue_index, self.queue_index.eligibility) else { return };
-        if order.backfill_reservations.iter().any(|it| it.job == id) {
-            return;
-        }
-        let has_gres =
-            self.gres_request(id).is_some() || shape.as_ref().is_some_and(|it| it.request.has_gres());
-        let class = (eligibility.queue, has_gres, eligibility.reservation);
-        let mut of_queue = order.backfill_reservations.iter().filter(|it| it.class == class);
-        // Nodes that are reserved for an unknown time stay idle, so a queue has one such reservation.
-        if of_queue.clone().count() >= order.policy.backfill_depth || of_queue.any(|it| it.start == Tick::MAX)
-        {
-            return;
-        }
-        let before = order.previous_backfill.iter().find(|it| it.job == id);
-        // All expire together. Else each pass that renews one would reuse another, and so ask for a further pass.
-        let until = order.previous_backfill.iter().filter_map(|it| it.reused_until).min().unwrap_or(0);
-        if let Some(reused) = before.filter(|it| it.reused_until.is_some() && order.now < until).cloned() {
-            self.queue_index.next_pass = self.queue_index.next_pass.min(until);
-            return self.queue_index.backfill_reservations.push(reused);
-        }
-        let backfill_request = self.backfill_request(id, request, whole, shape);
-        let mut releases =
-            self.queue_index.expected_releases.take().unwrap_or_else(|| ExpectedReleases::new(self));
-        // An array may just have started some tasks.
-        releases.mark_changed(id);
-        releases.update(self);
-        let earlier = &self.queue_index.backfill_reservations;
-        let candidates = self.backfill_candidates(id, &backfill_request, &releases, |node| {
-            earlier.iter().filter_map(move |it| Some((it.end, &it.nodes.get(&node)?.reserved_amount)))
-        });
-        let reservation = self.compute_backfill_reservation(&eligibility, &backfill_request, candidates);
-        self.queue_index.expected_releases = Some(releases);
-        self.queue_index
-            .backfill_reservations
-            .extend(reservation.map(|it| BackfillReservation { class, ..it }));
-    }
-
-    pub(super) fn backfill_request<'a>(
-        &self,
+impl<'a> Placement<'a> {
+    pub(super) fn backfill_request(
+        self,
         id: JobId,
         request: &'a NodeRequest,
         whole: WholeJobRequest,
         shape: Option<ShapeDemand>,
     ) -> BackfillRequest<'a> {
-        let per_rank = match self.jobs.get(&id).and_then(|live| live.job.as_ref()) {
+        let per_rank = match self.tables.jobs.live.get(&id).and_then(|live| live.job.as_ref()) {
             _ if shape.is_some() => ResourceAmount::default(),
             _ if whole.ranks.rank_count() > 0 => self.needed_resources(id, whole.ranks.mem_bytes, 1),
             Some(job) if job.spec().is_gang() => self.needed_resources(
@@ -237,21 +177,21 @@ impl Cluster {
                 job.core_demand().piece_mem_bytes,
                 self.ranks_per_piece(id, job.core_demand()),
             ),
-            _ => self.needed_resources(id, self.requested_memory_bytes(id), 1),
+            _ => self.needed_resources(id, self.tables.jobs().requested_memory_bytes(id), 1),
         };
         BackfillRequest { request, whole, per_rank, shape }
     }
 
     /// The nodes that a job could use. `reserved_on` gives what jobs before it will hold of a node, and until when.
-    pub(super) fn backfill_candidates<'a, R: Iterator<Item = (Tick, &'a ResourceAmount)>>(
-        &'a self,
+    pub(super) fn backfill_candidates<R: Iterator<Item = (Tick, &'a ResourceAmount)>>(
+        self,
         id: JobId,
         backfill_request: &BackfillRequest<'_>,
         releases: &'a ExpectedReleases,
         reserved_on: impl Fn(NodeId) -> R,
     ) -> Vec<BackfillCandidate<'a>> {
         let (BackfillRequest { request, whole, per_rank, shape }, order) =
-            (backfill_request, &self.queue_index);
+            (backfill_request, &self.tables.queue_index);
         let is_eligible = self.node_eligibility(id, request);
         let could = |(node, LiveNode { cores: pool, .. }): &(&NodeId, &LiveNode)| {
             pool.core_count() >= whole.cores_per_node.max(1)
@@ -260,35 +200,35 @@ impl Cluster {
                     Some(demand) => demand.may_fit(pool.core_count(), pool.memory_bytes(), pool),
                     None => per_rank.fit_count(&capacity_of(pool)) > 0,
                 }
-                && self.is_node_usable(**node)
+                && self.tables.nodes().is_node_usable(**node)
                 && is_eligible(**node)
         };
-        let nodes: Vec<_> = self.nodes.iter().filter(could).collect();
+        let nodes: Vec<_> = self.tables.nodes.live.iter().filter(could).collect();
         if nodes.len() < whole.nodes_min {
             return Vec::new();
         }
-        let before = order.previous_backfill.iter().find(|it| it.job == id);
+        let before = self.tables.pass.previous_backfill.iter().find(|it| it.job == id);
         let candidate = |(&node, live): (&NodeId, &'a LiveNode)| {
             let running = releases.on_node(node).iter().map(|it| {
-                let has_whole_node = it.is_exclusive && self.sole_job_on(node).is_some();
+                let has_whole_node = it.is_exclusive && self.tables.nodes().sole_job_on(node).is_some();
                 (it.end.max(order.now + 1), (!has_whole_node).then_some(&it.amount))
             });
             let reserved = reserved_on(node).map(|(end, amount)| (end, Some(amount)));
             let was_reserved = before.is_some_and(|it| it.nodes.contains_key(&node));
-            let mut busy = Vec::with_capacity(running.len() + order.backfill_reservations.len());
+            let mut busy = Vec::with_capacity(running.len() + self.tables.pass.backfill_reservations.len());
             busy.extend(running.chain(reserved));
-            BackfillCandidate::new(self, (node, live), was_reserved, busy)
+            BackfillCandidate::new(self.tables, (node, live), was_reserved, busy)
         };
         nodes.into_iter().map(candidate).collect()
     }
 
     fn compute_backfill_reservation(
-        &self,
+        self,
         eligibility: &JobEligibility,
         backfill_request: &BackfillRequest<'_>,
         mut candidates: Vec<BackfillCandidate<'_>>,
     ) -> Option<BackfillReservation> {
-        let (now, is_overdue) = (self.queue_index.now, eligibility.priority_key.is_overdue());
+        let (now, is_overdue) = (self.tables.queue_index.now, eligibility.priority_key.is_overdue());
         // Busy nodes first: free ones stay open for long jobs. A whole node is safest with few cores to wait for.
         candidates.sort_by_cached_key(|it| {
             if backfill_request.whole.is_exclusive {
@@ -304,7 +244,8 @@ impl Cluster {
             start = Tick::MAX;
         }
         if start == Tick::MAX {
-            let is_blocked = |node| self.maintenance_blocks_until(eligibility, node, now).is_some();
+            let is_blocked =
+                |node| self.tables.rules().maintenance_blocks_until(eligibility, node, now).is_some();
             candidates.sort_by_cached_key(|it| {
                 let idles_cores = is_overdue
                     || backfill_request
@@ -334,7 +275,7 @@ impl Cluster {
             .iter()
             .map(|it| 1 + it.ends().count())
             .sum::<usize>()
-            .max(self.queue_index.jobs_with_cores.len());
+            .max(self.tables.queue_index.jobs_with_cores.len());
         Some(BackfillReservation {
             job: eligibility.priority_key.id,
             class: Default::default(),
@@ -349,23 +290,23 @@ impl Cluster {
 
     /// The first time at which the job fits, its queue is open and no maintenance is in the way.
     pub(super) fn earliest_backfill_start(
-        &self,
+        self,
         eligibility: &JobEligibility,
         backfill_request: &BackfillRequest<'_>,
         candidates: &mut [BackfillCandidate<'_>],
     ) -> Option<Tick> {
         loop {
             let ends = candidates.iter().flat_map(BackfillCandidate::ends);
-            let mut times: Vec<Tick> = ends.chain([self.queue_index.now]).collect();
+            let mut times: Vec<Tick> = ends.chain([self.tables.queue_index.now]).collect();
             times.sort_unstable();
             times.dedup();
             let first = times.get(early_partition_point(&times, |at| {
                 backfill_request.fit_on_nodes_at(candidates, *at).is_none()
             }))?;
-            let start = self.queue_index.calendar.queue_opens_at(eligibility.queue, *first);
+            let start = self.tables.queue_index.calendar.queue_opens_at(eligibility.queue, *first);
             let mut is_clear = true;
             for candidate in candidates.iter_mut() {
-                let until = self.maintenance_blocks_until(eligibility, candidate.node, start);
+                let until = self.tables.rules().maintenance_blocks_until(eligibility, candidate.node, start);
                 if let Some(until) = until.filter(|_| candidate.free_cores_and_bytes_at(start).0 > 0) {
                     candidate.close_until(until);
                     is_clear = false;
@@ -376,4 +317,70 @@ impl Cluster {
             }
         }
     }
+}
+
+/// Makes a backfill reservation for the job being scheduled, unless its queue has enough of them.
+pub(crate) fn reserve_for_backfill(
+    tables: &mut Tables,
+    id: JobId,
+    request: &NodeRequest,
+    whole: WholeJobRequest,
+) {
+    reserve_nodes(tables, id, request, whole, None);
+}
+
+/// Like [`reserve_for_backfill`], for the fewest nodes that a script can start on.
+pub(crate) fn reserve_shape_for_backfill(tables: &mut Tables, id: JobId, mut demand: ShapeDemand) {
+    let Some(request) = tables.jobs().node_request_of(id).cloned() else { return };
+    demand.request.prefers_most_nodes = false;
+    let (nodes_min, is_exclusive) = (demand.request.nodes_min as usize, demand.request.is_exclusive);
+    reserve_nodes(
+        tables,
+        id,
+        &request,
+        WholeJobRequest { nodes_min, is_exclusive, ..Default::default() },
+        Some(demand),
+    );
+}
+
+fn reserve_nodes(
+    tables: &mut Tables,
+    id: JobId,
+    request: &NodeRequest,
+    whole: WholeJobRequest,
+    shape: Option<ShapeDemand>,
+) {
+    let (order, Some(eligibility)) = (&tables.queue_index, tables.pass.eligibility) else { return };
+    if tables.pass.backfill_reservations.iter().any(|it| it.job == id) {
+        return;
+    }
+    let has_gres =
+        tables.jobs().gres_request(id).is_some() || shape.as_ref().is_some_and(|it| it.request.has_gres());
+    let class = (eligibility.queue, has_gres, eligibility.reservation);
+    let mut of_queue = tables.pass.backfill_reservations.iter().filter(|it| it.class == class);
+    // Nodes that are reserved for an unknown time stay idle, so a queue has one such reservation.
+    if of_queue.clone().count() >= order.policy.backfill_depth || of_queue.any(|it| it.start == Tick::MAX) {
+        return;
+    }
+    let before = tables.pass.previous_backfill.iter().find(|it| it.job == id);
+    // All expire together. Else each pass that renews one would reuse another, and so ask for a further pass.
+    let until = tables.pass.previous_backfill.iter().filter_map(|it| it.reused_until).min().unwrap_or(0);
+    if let Some(reused) = before.filter(|it| it.reused_until.is_some() && order.now < until).cloned() {
+        tables.queue_index.next_pass = tables.queue_index.next_pass.min(until);
+        return tables.pass.backfill_reservations.push(reused);
+    }
+
+    let mut releases = tables.pass.expected_releases.take().unwrap_or_else(|| ExpectedReleases::new(tables));
+    // An array may just have started some tasks.
+    releases.mark_changed(id);
+    releases.update(tables);
+    let backfill_request = tables.placement().backfill_request(id, request, whole, shape);
+    let earlier = &tables.pass.backfill_reservations;
+    let candidates = tables.placement().backfill_candidates(id, &backfill_request, &releases, |node| {
+        earlier.iter().filter_map(move |it| Some((it.end, &it.nodes.get(&node)?.reserved_amount)))
+    });
+    let reservation =
+        tables.placement().compute_backfill_reservation(&eligibility, &backfill_request, candidates);
+    tables.pass.expected_releases = Some(releases);
+    tables.pass.backfill_reservations.extend(reservation.map(|it| BackfillReservation { class, ..it }));
 }

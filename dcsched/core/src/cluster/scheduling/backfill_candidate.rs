@@ -2,9 +2,10 @@
 //! memory, so devices are counted only on demand.
 
 use super::free_nodes::NodeTier;
+use crate::cluster::Tables;
 use crate::cluster::shape::{NodeOffer, ShapeDemand};
 use crate::cluster::state::resource_amount::ResourceAmount;
-use crate::cluster::{Cluster, LiveNode, NodeId};
+use crate::cluster::{LiveNode, NodeId};
 use dc_job::node_pool::NodeCorePool;
 use dc_model::Tick;
 use std::cell::RefCell;
@@ -14,7 +15,7 @@ use std::ops::Range;
 type HeldUntil<'a> = (Tick, Option<&'a ResourceAmount>);
 
 pub(super) struct BackfillCandidate<'a> {
-    cluster: &'a Cluster,
+    tables: &'a Tables,
     pool: &'a NodeCorePool,
     pub node: NodeId,
     pub tier: NodeTier,
@@ -32,14 +33,14 @@ pub(super) fn capacity_of(pool: &NodeCorePool) -> ResourceAmount {
 
 impl<'a> BackfillCandidate<'a> {
     pub fn new(
-        cluster: &'a Cluster,
+        tables: &'a Tables,
         (node, live): (NodeId, &'a LiveNode),
         was_reserved: bool,
         busy: Vec<HeldUntil<'a>>,
     ) -> Self {
         let (pool, tier, last_offer) = (&live.cores, live.tier, RefCell::default());
         let (cores, free_cores) = (pool.core_count(), pool.free_count());
-        Self { cluster, pool, node, tier, cores, free_cores, was_reserved, busy, last_offer }
+        Self { tables, pool, node, tier, cores, free_cores, was_reserved, busy, last_offer }
     }
 
     pub fn capacity(&self) -> ResourceAmount {
@@ -88,7 +89,7 @@ impl<'a> BackfillCandidate<'a> {
         let is_one_task =
             request.tasks.max(request.tasks_per_node).max(request.nodes_min) <= 1 && !request.has_gres();
         let makes_room = |held: &ResourceAmount| {
-            let idle = demand.offer_without_devices(self.node, self.cluster.node_size(self.node)?);
+            let idle = demand.offer_without_devices(self.node, self.tables.nodes().node_size(self.node)?);
             demand.capacity(&demand.reduced_offer(idle, (held.cores, held.mem_bytes), |_| 0))
         };
         is_one_task
@@ -112,9 +113,12 @@ impl<'a> BackfillCandidate<'a> {
     fn compute_offer(&self, demand: &ShapeDemand, at: Tick) -> Option<NodeOffer> {
         let free =
             Some(self.free_cores_and_bytes_at(at)).filter(|it| demand.may_fit(it.0, it.1, self.pool))?;
-        let idle = demand.idle_offer(self.node, self.cluster.node_size(self.node)?);
-        let required =
-            demand.request.required_nodes.iter().find(|it| it.name == self.cluster.node_name(self.node));
+        let idle = demand.idle_offer(self.node, self.tables.nodes().node_size(self.node)?);
+        let required = demand
+            .request
+            .required_nodes
+            .iter()
+            .find(|it| it.name == self.tables.nodes().node_name(self.node));
         let idle = NodeOffer { tier: self.tier, required_tasks: required.map(|it| it.tasks), ..idle };
         let fit_count = |asked: &_| ResourceAmount::new(0, 0, asked).fit_count(&self.free_resources_at(at));
         Some(demand.reduced_offer(idle, free, fit_count)).filter(|offer| demand.capacity(offer).is_some())

@@ -1,8 +1,10 @@
 //! Nodes with free cores, in the order in which they are offered. The order is kept as cores change, so that
 //! giving one core does not sort a thousand nodes.
 
+use crate::cluster::Placement;
+use crate::cluster::Tables;
 use crate::cluster::priority::held_resources::count_gpus;
-use crate::cluster::{Cluster, JobId, NodeId};
+use crate::cluster::{JobId, NodeId};
 use dc_job::job::CoreDemand;
 use dc_model::cluster::{NodeRequest, NodeSize};
 use std::cmp::Reverse;
@@ -116,49 +118,18 @@ pub(crate) enum NodeOfferMode {
     BestFit,
 }
 
-impl Cluster {
-    /// Updates a node's entry among the free nodes, after its free cores may have changed.
-    pub(crate) fn update_free_node(&mut self, id: NodeId) {
-        let (is_usable, position) = (self.is_node_usable(id), self.host_order.position(self.node_name(id)));
-        let Some(node) = self.nodes.get_mut(&id) else { return };
-        let (free, speed) = (Reverse(node.cores.free_count()), Reverse(node.effective_speed_permille()));
-        let key = (is_usable && free.0 > 0).then_some(FreeNode {
-            tier: node.tier,
-            free,
-            speed,
-            position,
-            node: id,
-        });
-        // A change of the measured speed alone takes effect with the next change of free cores.
-        if node.free_node_key.map(|it| (it.tier, it.free)) == key.map(|it| (it.tier, it.free)) {
-            return;
-        }
-        if let Some(old) = std::mem::replace(&mut node.free_node_key, key) {
-            self.free_nodes.remove(&old);
-        }
-        key.into_iter().for_each(|key| self.free_nodes.insert(key));
-    }
-
-    /// Sets a node's tier from its size and the site's weights.
-    pub(crate) fn update_node_tier(&mut self, id: NodeId) {
-        let weight = self.queue_index.policy.node_weights.of(self.node_name(id));
-        let tier = self.node_size(id).map(|size| NodeTier::new(weight, size)).unwrap_or_default();
-        let tier = NodeTier { awaits_reboot: self.durable.control.reboots.contains_key(&id), ..tier };
-        self.nodes.entry(id).and_modify(|node| node.tier = tier);
-        self.update_free_node(id);
-    }
-
+impl Placement<'_> {
     /// Returns the nodes whose free cores a job may take, in the order of [`FreeNode`]. `scan_budget` counts down
     /// how many more nodes may be examined.
     pub(crate) fn offered_nodes(
-        &self,
+        self,
         id: JobId,
         request: &NodeRequest,
         demand: CoreDemand,
         offer: NodeOfferMode,
         scan_budget: &mut u32,
     ) -> Vec<NodeId> {
-        if self.queue_index.eligibility.is_some_and(|eligibility| !eligibility.can_start_now) {
+        if self.tables.pass.eligibility.is_some_and(|eligibility| !eligibility.can_start_now) {
             return Vec::new();
         }
         let piece = demand.piece.max(1);
@@ -168,8 +139,8 @@ impl Cluster {
                 && self.can_use_node(id, request, node)
                 && self.available_cores(id, request, node, demand) > 0
         };
-        let free = &self.free_nodes;
-        if offer == NodeOfferMode::BestFit && self.allocation_of(id).is_none() {
+        let free = &self.tables.nodes.free;
+        if offer == NodeOfferMode::BestFit && self.tables.jobs().allocation_of(id).is_none() {
             let mut all = free.tiers().flat_map(|tier| free.tightest_first(tier, piece));
             return all.find(|node| fits(*node)).into_iter().collect();
         }
@@ -192,11 +163,13 @@ impl Cluster {
 
     /// The free nodes among those that the job names or its allocation holds; `None` if the job has no such
     /// restriction.
-    fn restricted_free_nodes(&self, id: JobId, request: &NodeRequest) -> Option<Vec<FreeNode>> {
-        if let Some(allocation) = self.allocation_of(id) {
-            let cores = self.allocation_pools(id, allocation);
+    fn restricted_free_nodes(self, id: JobId, request: &NodeRequest) -> Option<Vec<FreeNode>> {
+        if let Some(allocation) = self.tables.jobs().allocation_of(id) {
+            let cores = self.tables.allocations().allocation_pools(id, allocation);
             let key = |(&node, cores): (&NodeId, &dc_job::node_pool::NodeCorePool)| {
-                let speed = Reverse(self.nodes.get(&node).map_or(0, |node| node.effective_speed_permille()));
+                let speed = Reverse(
+                    self.tables.nodes.live.get(&node).map_or(0, |node| node.effective_speed_permille()),
+                );
                 FreeNode {
                     tier: NodeTier::default(),
                     free: Reverse(cores.free_count()),
@@ -206,23 +179,59 @@ impl Cluster {
                 }
             };
             let mut free_nodes: Vec<_> = cores.into_iter().flatten().map(key).collect();
-            free_nodes.retain(|it| it.cores() > 0 && self.is_node_usable_for(id, it.node));
+            free_nodes.retain(|it| it.cores() > 0 && self.tables.nodes().is_node_usable_for(id, it.node));
             if id != allocation {
                 free_nodes.sort_unstable();
             } else {
                 // A script runs on the first node of its list.
-                free_nodes
-                    .sort_by_key(|it| dc_model::syntax::hostlist::natural_sort_key(self.node_name(it.node)));
+                free_nodes.sort_by_key(|it| {
+                    dc_model::syntax::hostlist::natural_sort_key(self.tables.nodes().node_name(it.node))
+                });
             }
             return Some(free_nodes);
         }
         if request.only.is_empty() {
             return None;
         }
-        let ids = request.only.iter().filter_map(|name| self.durable.node_by_name.get(name));
-        let mut free_nodes: Vec<_> = ids.filter_map(|id| self.nodes.get(id)?.free_node_key).collect();
+        let ids = request.only.iter().filter_map(|name| self.tables.durable.node_by_name.get(name));
+        let mut free_nodes: Vec<_> =
+            ids.filter_map(|id| self.tables.nodes.live.get(id)?.free_node_key).collect();
         free_nodes.sort_unstable();
         free_nodes.dedup();
         Some(free_nodes)
+    }
+}
+
+impl Tables {
+    /// Updates a node's entry among the free nodes, after its free cores may have changed.
+    pub(crate) fn update_free_node(&mut self, id: NodeId) {
+        let (is_usable, position) =
+            (self.nodes().is_node_usable(id), self.nodes.host_order.position(self.nodes().node_name(id)));
+        let Some(node) = self.nodes.live.get_mut(&id) else { return };
+        let (free, speed) = (Reverse(node.cores.free_count()), Reverse(node.effective_speed_permille()));
+        let key = (is_usable && free.0 > 0).then_some(FreeNode {
+            tier: node.tier,
+            free,
+            speed,
+            position,
+            node: id,
+        });
+        // A change of the measured speed alone takes effect with the next change of free cores.
+        if node.free_node_key.map(|it| (it.tier, it.free)) == key.map(|it| (it.tier, it.free)) {
+            return;
+        }
+        if let Some(old) = std::mem::replace(&mut node.free_node_key, key) {
+            self.nodes.free.remove(&old);
+        }
+        key.into_iter().for_each(|key| self.nodes.free.insert(key));
+    }
+
+    /// Sets a node's tier from its size and the site's weights.
+    pub(crate) fn update_node_tier(&mut self, id: NodeId) {
+        let weight = self.queue_index.policy.node_weights.of(self.nodes().node_name(id));
+        let tier = self.nodes().node_size(id).map(|size| NodeTier::new(weight, size)).unwrap_or_default();
+        let tier = NodeTier { awaits_reboot: self.durable.control.reboots.contains_key(&id), ..tier };
+        self.nodes.live.entry(id).and_modify(|node| node.tier = tier);
+        self.update_free_node(id);
     }
 }

@@ -4,8 +4,15 @@
 use super::backfill::WholeJobRequest;
 use super::free_nodes::NodeOfferMode;
 use super::placement::PlacementResult;
+use crate::cluster::Admission;
+use crate::cluster::Placement;
+use crate::cluster::Tables;
 use crate::cluster::query::wording::count;
-use crate::cluster::{Cluster, ClusterAction, JobId, NodeId};
+use crate::cluster::request::Request;
+use crate::cluster::scheduling::backfill;
+use crate::cluster::scheduling::gres;
+use crate::cluster::scheduling::placement;
+use crate::cluster::{JobId, NodeId};
 use dc_job::auto_cores::max_ranks_on_node;
 use dc_job::job::{CoreDemand, GangShape, JobEvent, JobSpec, min_gang_shape};
 use dc_model::Tick;
@@ -64,134 +71,49 @@ pub(crate) fn check_gang_layout(
     ))
 }
 
-impl Cluster {
+impl Admission<'_> {
     /// Cores and memory of the nodes that `-w` and `-x` allow; `unknown_size` for those whose size is unknown.
     pub(crate) fn allowed_node_sizes(
-        &self,
+        self,
         queue: usize,
         request: &NodeRequest,
         unknown_size: (u32, u64),
     ) -> Vec<(u32, u64)> {
-        let size = |id| self.node_size(id).map_or(unknown_size, |size| (size.cores, size.mem_bytes));
-        let nodes = self.nodes_in_queue(queue).filter(|id| request.allows_node(&self.durable.nodes[id].name));
+        let size =
+            |id| self.tables.nodes().node_size(id).map_or(unknown_size, |size| (size.cores, size.mem_bytes));
+        let nodes = self
+            .tables
+            .queues()
+            .nodes_in_queue(queue)
+            .filter(|id| request.allows_node(&self.tables.durable.nodes[id].name));
         nodes
             .map(size)
-            .chain(self.on_demand_node_sizes(queue).iter().copied().filter(|_| request.only.is_empty()))
+            .chain(
+                self.tables
+                    .rules()
+                    .on_demand_node_sizes(queue)
+                    .iter()
+                    .copied()
+                    .filter(|_| request.only.is_empty()),
+            )
             .collect()
     }
+}
 
-    pub(crate) fn place_gang(
-        &mut self,
-        now: Tick,
-        id: JobId,
-        request: &NodeRequest,
-        demand: CoreDemand,
-        scan_budget: &mut u32,
-        out: &mut Vec<ClusterAction>,
-    ) -> PlacementResult {
-        let shared = self.oversubscribed_layout(id, request);
-        let (spread, request) = match &shared {
-            Some((spread, request)) => (Some(spread.clone()), request),
-            None => (self.jobs.get(&id).and_then(|live| live.job.as_ref()?.multi_node_shape()), request),
-        };
-        let layout = spread.as_ref().and_then(|spread| self.ranks_by_layout(id, spread.rank_count()));
-        let starts_on_first_host = spread
-            .as_ref()
-            .is_some_and(|spread| !self.nodes_from_first_host(id, request, spread, scan_budget).is_empty());
-        let is_for_one = request.nodes_min <= 1
-            && layout.is_none()
-            && !starts_on_first_host
-            && spread.as_ref().is_none_or(|spread| {
-                request.ranks_per_node == 0 || spread.rank_count() <= request.ranks_per_node
-            });
-        if is_for_one
-            && let Some(node) =
-                self.offered_nodes(id, request, demand, NodeOfferMode::BestFit, scan_budget).first()
-            && !spread
-                .as_ref()
-                .is_some_and(|spread| self.fits_below_tier_of(*node, id, request, spread, scan_budget))
-        {
-            let node = *node;
-            self.assign_cores(now, id, node, demand.piece, request, demand, out);
-            return PlacementResult::Placed;
-        }
-        let Some(mut spread) = spread else {
-            let cores_per_node = if request.exclusive { 1 } else { demand.piece };
-            let whole = WholeJobRequest {
-                nodes_min: 1,
-                cores_per_node,
-                ranks: GangShape::default(),
-                is_exclusive: request.exclusive,
-            };
-            self.reserve_for_backfill(id, request, whole);
-            return PlacementResult::NeedsReservation;
-        };
-        let nodes_min = loop {
-            let nodes_min = self.distribute_ranks(id, request, spread.clone(), scan_budget);
-            let found = nodes_min.iter().map(|(_, ranks, _)| ranks).sum();
-            if found == spread.rank_count() {
-                break nodes_min;
-            }
-            let job = self.jobs.get(&id).and_then(|live| live.job.as_ref());
-            match job.and_then(|job| job.shape_with_ranks(found)) {
-                Some(fewer) => spread = fewer,
-                None => break Vec::new(),
-            }
-        };
-        let mem_bytes = spread.mem_bytes;
-        if nodes_min.is_empty() {
-            let least = self.jobs.get(&id).and_then(|live| live.job.as_ref()?.min_shape());
-            let ranks = least.filter(|_| spread.extra_ranks_per_core == 0).unwrap_or(spread);
-            let (nodes_min, cores_per_node) = (request.nodes_min.max(1) as usize, ranks.min_cores_per_rank());
-            self.reserve_for_backfill(
-                id,
-                request,
-                WholeJobRequest { nodes_min, cores_per_node, ranks, is_exclusive: request.exclusive },
-            );
-            return PlacementResult::NeedsReservation;
-        }
-        let mut events = Vec::new();
-        for (at, (node, ranks, cores_per_node)) in nodes_min.into_iter().enumerate() {
-            let Some(pool) = self.core_pool_for_job(id, node) else { continue };
-            let cores_per_node = self.pick_share_cores(
-                id,
-                node,
-                if request.exclusive { pool.free_count() } else { cores_per_node },
-                ranks,
-            );
-            let memory_bytes = u64::from(ranks).saturating_mul(mem_bytes);
-            for mut event in self
-                .take_node_share(now, id, node, &cores_per_node, memory_bytes)
-                .into_iter()
-                .flat_map(|node_share| node_share.1)
-            {
-                if let JobEvent::NodeShareJoined(node_share) = &mut event {
-                    // A whole node may have room for the ranks of the others too.
-                    node_share.ranks_max = Some(ranks);
-                    node_share.fixed_ranks = match layout.as_ref().and_then(|layout| layout.get(at)) {
-                        Some((_, ranks)) => ranks.clone(),
-                        None if at == 0 && self.has_ordered_nodes(id) => vec![0],
-                        None => Vec::new(),
-                    };
-                }
-                events.push(event);
-            }
-        }
-        self.step_job_with_events(now, id, events, out);
-        PlacementResult::Placed
-    }
-
+impl Placement<'_> {
     /// Whether a gang fits on nodes that are all of a lower tier than this one.
     fn fits_below_tier_of(
-        &self,
+        self,
         node: NodeId,
         id: JobId,
         request: &NodeRequest,
         ranks: &GangShape,
         scan_budget: &mut u32,
     ) -> bool {
-        let tier = |node: &NodeId| self.nodes.get(node).map(|live| live.tier);
-        if self.allocation_of(id).is_some() || self.free_nodes.tiers().next() >= tier(&node) {
+        let tier = |node: &NodeId| self.tables.nodes.live.get(node).map(|live| live.tier);
+        if self.tables.jobs().allocation_of(id).is_some()
+            || self.tables.nodes.free.tiers().next() >= tier(&node)
+        {
             return false;
         }
         let slots = self.distribute_ranks(id, request, ranks.clone(), scan_budget);
@@ -202,16 +124,23 @@ impl Cluster {
     /// Returns the oversubscribed shape and node request of a gang whose ranks may share cores, if its eligible nodes
     /// have too few cores for it.
     pub(crate) fn oversubscribed_layout(
-        &self,
+        self,
         id: JobId,
         request: &NodeRequest,
     ) -> Option<(GangShape, NodeRequest)> {
-        let job = self.jobs.get(&id)?.job.as_ref().filter(|job| job.spec().options.oversubscribe)?;
+        let job =
+            self.tables.jobs.live.get(&id)?.job.as_ref().filter(|job| job.spec().options.oversubscribe)?;
         let nodes_max = if job.spec().may_span_nodes() { request.nodes_max } else { 1 };
         let may_use = |node: &&NodeId| {
-            self.is_node_usable_for(id, **node) && self.is_node_eligible(id, request, **node)
+            self.tables.nodes().is_node_usable_for(id, **node) && self.is_node_eligible(id, request, **node)
         };
-        let pools = self.nodes.keys().filter(may_use).filter_map(|node| self.core_pool_for_job(id, *node));
+        let pools = self
+            .tables
+            .nodes
+            .live
+            .keys()
+            .filter(may_use)
+            .filter_map(|node| self.tables.allocations().core_pool_for_job(id, *node));
         let mut cores: Vec<u32> = pools.map(|pool| pool.own_core_count()).collect();
         cores.sort_unstable_by(|a, b| b.cmp(a));
         cores.truncate(if nodes_max == 0 { usize::MAX } else { nodes_max as usize });
@@ -222,7 +151,7 @@ impl Cluster {
     /// Distributes a gang's ranks over free nodes, and returns each node with its rank and core counts. Places fewer
     /// than all ranks if no more fit; empty if they fit on too few nodes.
     pub(crate) fn distribute_ranks(
-        &self,
+        self,
         id: JobId,
         request: &NodeRequest,
         left: GangShape,
@@ -252,8 +181,8 @@ impl Cluster {
     }
 
     /// How many ranks a node's free memory and devices suffice for.
-    pub(super) fn ranks_fitting_besides_cores(&self, id: JobId, node: NodeId, mem_bytes: u64) -> u32 {
-        let Some(pool) = self.core_pool_for_job(id, node) else { return 0 };
+    pub(super) fn ranks_fitting_besides_cores(self, id: JobId, node: NodeId, mem_bytes: u64) -> u32 {
+        let Some(pool) = self.tables.allocations().core_pool_for_job(id, node) else { return 0 };
         let by_memory = pool.memory_free_bytes().checked_div(mem_bytes).and_then(|it| u32::try_from(it).ok());
         let by_spare = self.ranks_fitting_spare(id, node, mem_bytes, 1);
         by_memory.unwrap_or(u32::MAX).min(by_spare).min(self.ranks_fitting_free_gres(id, pool))
@@ -261,7 +190,7 @@ impl Cluster {
 
     /// Gives each of these nodes in turn as many of a gang's ranks as it can take.
     fn fill_nodes(
-        &self,
+        self,
         id: JobId,
         request: &NodeRequest,
         mut left: GangShape,
@@ -287,4 +216,105 @@ impl Cluster {
         }
         slots
     }
+}
+
+pub(crate) fn place_gang(
+    tables: &mut Tables,
+    now: Tick,
+    id: JobId,
+    request: &NodeRequest,
+    demand: CoreDemand,
+    scan_budget: &mut u32,
+) -> (PlacementResult, Vec<Request>) {
+    let shared = tables.placement().oversubscribed_layout(id, request);
+    let (spread, request) = match &shared {
+        Some((spread, request)) => (Some(spread.clone()), request),
+        None => (tables.jobs.live.get(&id).and_then(|live| live.job.as_ref()?.multi_node_shape()), request),
+    };
+    let layout =
+        spread.as_ref().and_then(|spread| tables.placement().ranks_by_layout(id, spread.rank_count()));
+    let starts_on_first_host = spread.as_ref().is_some_and(|spread| {
+        !tables.placement().nodes_from_first_host(id, request, spread, scan_budget).is_empty()
+    });
+    let is_for_one = request.nodes_min <= 1
+        && layout.is_none()
+        && !starts_on_first_host
+        && spread.as_ref().is_none_or(|spread| {
+            request.ranks_per_node == 0 || spread.rank_count() <= request.ranks_per_node
+        });
+    if is_for_one
+        && let Some(node) =
+            tables.placement().offered_nodes(id, request, demand, NodeOfferMode::BestFit, scan_budget).first()
+        && !spread.as_ref().is_some_and(|spread| {
+            tables.placement().fits_below_tier_of(*node, id, request, spread, scan_budget)
+        })
+    {
+        let node = *node;
+        let (_, requests) = placement::assign_cores(tables, now, id, node, demand.piece, request, demand);
+        return (PlacementResult::Placed, requests);
+    }
+    let Some(mut spread) = spread else {
+        let cores_per_node = if request.exclusive { 1 } else { demand.piece };
+        let whole = WholeJobRequest {
+            nodes_min: 1,
+            cores_per_node,
+            ranks: GangShape::default(),
+            is_exclusive: request.exclusive,
+        };
+        backfill::reserve_for_backfill(tables, id, request, whole);
+        return (PlacementResult::NeedsReservation, Vec::new());
+    };
+    let nodes_min = loop {
+        let nodes_min = tables.placement().distribute_ranks(id, request, spread.clone(), scan_budget);
+        let found = nodes_min.iter().map(|(_, ranks, _)| ranks).sum();
+        if found == spread.rank_count() {
+            break nodes_min;
+        }
+        let job = tables.jobs.live.get(&id).and_then(|live| live.job.as_ref());
+        match job.and_then(|job| job.shape_with_ranks(found)) {
+            Some(fewer) => spread = fewer,
+            None => break Vec::new(),
+        }
+    };
+    let mem_bytes = spread.mem_bytes;
+    if nodes_min.is_empty() {
+        let least = tables.jobs.live.get(&id).and_then(|live| live.job.as_ref()?.min_shape());
+        let ranks = least.filter(|_| spread.extra_ranks_per_core == 0).unwrap_or(spread);
+        let (nodes_min, cores_per_node) = (request.nodes_min.max(1) as usize, ranks.min_cores_per_rank());
+        backfill::reserve_for_backfill(
+            tables,
+            id,
+            request,
+            WholeJobRequest { nodes_min, cores_per_node, ranks, is_exclusive: request.exclusive },
+        );
+        return (PlacementResult::NeedsReservation, Vec::new());
+    }
+    let mut events = Vec::new();
+    for (at, (node, ranks, cores_per_node)) in nodes_min.into_iter().enumerate() {
+        let Some(pool) = tables.allocations().core_pool_for_job(id, node) else { continue };
+        let cores_per_node = gres::pick_share_cores(
+            tables,
+            id,
+            node,
+            if request.exclusive { pool.free_count() } else { cores_per_node },
+            ranks,
+        );
+        let memory_bytes = u64::from(ranks).saturating_mul(mem_bytes);
+        for mut event in placement::take_node_share(tables, now, id, node, &cores_per_node, memory_bytes)
+            .into_iter()
+            .flat_map(|node_share| node_share.1)
+        {
+            if let JobEvent::NodeShareJoined(node_share) = &mut event {
+                // A whole node may have room for the ranks of the others too.
+                node_share.ranks_max = Some(ranks);
+                node_share.fixed_ranks = match layout.as_ref().and_then(|layout| layout.get(at)) {
+                    Some((_, ranks)) => ranks.clone(),
+                    None if at == 0 && tables.placement().has_ordered_nodes(id) => vec![0],
+                    None => Vec::new(),
+                };
+            }
+            events.push(event);
+        }
+    }
+    (PlacementResult::Placed, vec![Request::step(id, events)])
 }

@@ -3,11 +3,13 @@
 //! the table.
 
 use super::eligibility::{BlockedScope, JobEligibility};
+use crate::cluster::SiteRules;
+use crate::cluster::Tables;
 use crate::cluster::priority::limits::LimitedResource;
 use crate::cluster::priority::policy::SchedulingPolicy;
 use crate::cluster::priority::predict::time_limit_ns;
 use crate::cluster::query::wording::there_are;
-use crate::cluster::{Cluster, JobId, NodeId};
+use crate::cluster::{JobId, NodeId};
 use dc_model::Tick;
 use dc_model::cluster::{LicenseRow, PolicyRequest};
 use std::collections::BTreeMap;
@@ -63,150 +65,95 @@ impl SchedulingPolicy {
     }
 }
 
-impl Cluster {
-    fn licenses_of_job(&self, id: JobId) -> Vec<(usize, u64)> {
-        let request = self.durable.jobs.get(&id).map(|entry| entry.resource_request.policy());
-        request.iter().flat_map(|request| self.queue_index.policy.licenses_of(request)).collect()
+impl<'a> SiteRules<'a> {
+    fn licenses_of_job(self, id: JobId) -> Vec<(usize, u64)> {
+        let request = self.tables.durable.jobs.get(&id).map(|entry| entry.resource_request.policy());
+        request.iter().flat_map(|request| self.tables.queue_index.policy.licenses_of(request)).collect()
     }
 
-    fn licenses_used(&self, license: usize) -> u64 {
-        self.queue_index.license_usage.used.get(&license).copied().unwrap_or(0)
+    fn licenses_used(self, license: usize) -> u64 {
+        self.tables.queue_index.license_usage.used.get(&license).copied().unwrap_or(0)
     }
 
-    fn licenses_free(&self, license: usize) -> u64 {
-        self.queue_index.policy.licenses[license].count.saturating_sub(self.licenses_used(license))
+    fn licenses_free(self, license: usize) -> u64 {
+        self.tables.queue_index.policy.licenses[license].count.saturating_sub(self.licenses_used(license))
     }
 
     /// Whether more of a license are in use than exist after a configuration reload.
-    pub(crate) fn is_license_overdrawn(&self, license: usize) -> bool {
-        self.licenses_used(license) > self.queue_index.policy.licenses[license].count
-    }
-
-    /// Sets the licenses that a job holds to those of this many runs.
-    pub(crate) fn update_license_usage(&mut self, id: JobId, runs: u64) {
-        let new = self.licenses_of_job(id);
-        let LicenseUsage { used, held, .. } = &mut self.queue_index.license_usage;
-        while let Some((&key, &count)) = held.range((id, 0)..(id + 1, 0)).next() {
-            held.remove(&key);
-            *used.entry(key.1).or_default() -= count;
-        }
-        for (license, count) in new.into_iter().filter(|_| runs > 0) {
-            held.insert((id, license), count * runs);
-            *used.entry(license).or_default() += count * runs;
-        }
+    pub(crate) fn is_license_overdrawn(self, license: usize) -> bool {
+        self.licenses_used(license) > self.tables.queue_index.policy.licenses[license].count
     }
 
     /// The claims that other pending jobs have on a license.
-    fn other_license_claims(&self, id: JobId, license: usize) -> impl Iterator<Item = &LicenseClaim> {
-        self.queue_index.license_usage.claims.iter().filter(move |it| it.license == license && it.job != id)
+    fn other_license_claims(self, id: JobId, license: usize) -> impl Iterator<Item = &'a LicenseClaim> {
+        self.tables
+            .queue_index
+            .license_usage
+            .claims
+            .iter()
+            .filter(move |it| it.license == license && it.job != id)
     }
 
     /// How many units of a license a job with this time limit may take, given the claims of other pending jobs.
-    fn licenses_left(&self, id: JobId, license: usize, limit_ns: Option<u64>) -> u64 {
-        let end = limit_ns.map_or(Tick::MAX, |ns| self.queue_index.now.saturating_add(ns.max(1)));
+    fn licenses_left(self, id: JobId, license: usize, limit_ns: Option<u64>) -> u64 {
+        let end = limit_ns.map_or(Tick::MAX, |ns| self.tables.queue_index.now.saturating_add(ns.max(1)));
         let claimed =
             self.other_license_claims(id, license).filter(|it| end > it.start).map(|it| it.count).sum();
         self.licenses_free(license).saturating_sub(claimed)
     }
 
     /// Whether a job that may hold one of these licenses is unaccounted for since a restart.
-    fn are_licenses_uncertain(&self, licenses: &[usize]) -> bool {
+    fn are_licenses_uncertain(self, licenses: &[usize]) -> bool {
         let may_hold = |id: &JobId| {
             // The cores of an allocation are on disk, so its licenses are counted.
-            !self.allocations.contains_key(id)
+            !self.tables.allocations.live.contains_key(id)
                 && self
+                    .tables
                     .queue_index
                     .subqueue_of(*id)
                     .is_some_and(|it| it.class.licenses.iter().any(|at| licenses.contains(at)))
         };
-        self.unreconciled_jobs.iter().any(may_hold)
-    }
-
-    /// The number of runs that a job's licenses allow it to add.
-    pub(crate) fn runs_allowed_by_licenses(
-        &mut self,
-        eligibility: &JobEligibility,
-    ) -> Result<u64, BlockedScope> {
-        let (id, subqueue_licenses) = (
-            eligibility.priority_key.id,
-            &self.queue_index.subqueues[eligibility.priority_key.subqueue].class.licenses,
-        );
-        if subqueue_licenses.is_empty() || self.min_amount_to_start(id, LimitedResource::Runs) == 0 {
-            return Ok(u64::MAX);
-        }
-        if self.are_licenses_uncertain(subqueue_licenses) {
-            return Err(BlockedScope::Subqueue);
-        }
-        let runs = |(license, count)| self.licenses_left(id, license, eligibility.duration.limit_ns) / count;
-        let runs = self.licenses_of_job(id).into_iter().map(runs).min().unwrap_or(u64::MAX);
-        if runs >= self.min_amount_to_start(id, LimitedResource::Runs) {
-            return Ok(runs);
-        }
-        let is_exhausted = subqueue_licenses.iter().any(|license| self.licenses_free(*license) == 0);
-        if self.is_license_claim_useful(id) && self.has_enough_usable_nodes(eligibility) {
-            self.claim_licenses(id, self.licenses_free_at(id));
-        }
-        Err(if is_exhausted { BlockedScope::Subqueue } else { BlockedScope::Job })
-    }
-
-    /// Reserves the licenses of a job that found no cores, if it has a backfill reservation.
-    pub(crate) fn reserve_licenses(&mut self, eligibility: &JobEligibility) {
-        let id = eligibility.priority_key.id;
-        let entry = self.queue_index.backfill_reservations.iter().find(|it| it.job == id);
-        if let Some(start) = entry.filter(|_| self.is_license_claim_useful(id)).map(|it| it.start) {
-            // Licenses and cores of an overdue job must not be lent out in turns.
-            self.claim_licenses(
-                id,
-                if start == Tick::MAX || eligibility.priority_key.is_overdue() { 0 } else { start },
-            );
-        }
-    }
-
-    pub(crate) fn drop_license_claims(&mut self, id: JobId) {
-        self.queue_index.license_usage.claims.retain(|it| it.job != id);
+        self.tables.jobs.unreconciled.iter().any(may_hold)
     }
 
     /// Whether any of a job's licenses is free and not claimed.
-    fn is_license_claim_useful(&self, id: JobId) -> bool {
+    fn is_license_claim_useful(self, id: JobId) -> bool {
         self.licenses_of_job(id).into_iter().any(|(license, _)| self.licenses_left(id, license, None) > 0)
     }
 
     /// Whether enough nodes are in service for a job. Without them its claim on licenses would only keep those idle.
-    fn has_enough_usable_nodes(&self, eligibility: &JobEligibility) -> bool {
+    fn has_enough_usable_nodes(self, eligibility: &JobEligibility) -> bool {
         let (id, held) =
-            (eligibility.priority_key.id, self.durable.allocations.get(&eligibility.priority_key.id));
-        let Some(entry) = self.durable.jobs.get(&id).filter(|_| eligibility.can_start_now) else {
+            (eligibility.priority_key.id, self.tables.durable.allocations.get(&eligibility.priority_key.id));
+        let Some(entry) = self.tables.durable.jobs.get(&id).filter(|_| eligibility.can_start_now) else {
             return false;
         };
         let request = held.map_or(&entry.resource_request.nodes, |held| &held.request.nodes);
         let suits = |node: &&NodeId| {
-            self.is_node_usable(**node)
-                && self.is_node_eligible(id, request, **node)
-                && self.maintenance_blocks_until(eligibility, **node, self.queue_index.now).is_none()
+            self.tables.nodes().is_node_usable(**node)
+                && self.tables.placement().is_node_eligible(id, request, **node)
+                && self.maintenance_blocks_until(eligibility, **node, self.tables.queue_index.now).is_none()
         };
-        self.nodes.keys().filter(suits).nth(request.nodes_min.max(1) as usize - 1).is_some()
-    }
-
-    pub(crate) fn claim_licenses(&mut self, id: JobId, start: Tick) {
-        let runs = self.min_amount_to_start(id, LimitedResource::Runs);
-        let claim = |(license, count)| LicenseClaim { job: id, license, count: count * runs, start };
-        let claims: Vec<_> = self.licenses_of_job(id).into_iter().map(claim).collect();
-        self.drop_license_claims(id);
-        self.queue_index.license_usage.claims.extend(claims);
+        self.tables.nodes.live.keys().filter(suits).nth(request.nodes_min.max(1) as usize - 1).is_some()
     }
 
     /// When the time limits of running jobs will have freed the licenses that a job needs; 0 if that is unknown.
-    fn licenses_free_at(&self, id: JobId) -> Tick {
+    fn licenses_free_at(self, id: JobId) -> Tick {
         let end = |holder: JobId| {
-            let limit_ns =
-                self.durable.jobs.get(&holder).and_then(|entry| time_limit_ns(&entry.resource_request))?;
-            Some(self.time_limit_start(holder).saturating_add(limit_ns))
+            let limit_ns = self
+                .tables
+                .durable
+                .jobs
+                .get(&holder)
+                .and_then(|entry| time_limit_ns(&entry.resource_request))?;
+            Some(self.tables.queues().time_limit_start(holder).saturating_add(limit_ns))
         };
-        let runs = self.min_amount_to_start(id, LimitedResource::Runs);
+        let runs = self.tables.queues().min_amount_to_start(id, LimitedResource::Runs);
         let freed = |(license, count): (usize, u64)| {
             let needed =
                 count * runs + self.other_license_claims(id, license).map(|it| it.count).sum::<u64>();
-            let holders = self.queue_index.license_usage.held.iter().filter(|((_, of), _)| *of == license);
+            let holders =
+                self.tables.queue_index.license_usage.held.iter().filter(|((_, of), _)| *of == license);
             let mut ends: Vec<_> =
                 holders.filter_map(|((job, _), count)| Some((end(*job)?, *count))).collect();
             ends.push((0, self.licenses_free(license)));
@@ -225,17 +172,18 @@ impl Cluster {
     }
 
     /// The license that a job waits for, in words.
-    pub(crate) fn license_wait_text(&self, id: JobId) -> Option<String> {
+    pub(crate) fn license_wait_text(self, id: JobId) -> Option<String> {
         let subqueue_licenses =
-            Some(&self.queue_index.subqueue_of(id)?.class.licenses).filter(|it| !it.is_empty())?;
-        let runs = Some(self.min_amount_to_start(id, LimitedResource::Runs)).filter(|runs| *runs > 0)?;
+            Some(&self.tables.queue_index.subqueue_of(id)?.class.licenses).filter(|it| !it.is_empty())?;
+        let runs = Some(self.tables.queues().min_amount_to_start(id, LimitedResource::Runs))
+            .filter(|runs| *runs > 0)?;
         if self.are_licenses_uncertain(subqueue_licenses) {
             return Some("waits for licenses until all nodes have reported what they run".to_owned());
         }
         let limit_ns = self.core_holding_duration(id).limit_ns;
         self.licenses_of_job(id).into_iter().find_map(|(license, count)| {
             let (SiteLicense { name, count: all }, needed) =
-                (&self.queue_index.policy.licenses[license], count * runs);
+                (&self.tables.queue_index.policy.licenses[license], count * runs);
             let text = || {
                 format!(
                     "waits for {needed} of license {name}: {} of {all} {} in use",
@@ -250,19 +198,88 @@ impl Cluster {
                 .other_license_claims(id, license)
                 .next()
                 .filter(|_| self.licenses_left(id, license, limit_ns) < needed)?;
-            let has_own_claim = self.queue_index.license_usage.claims.iter().any(|it| it.job == id);
-            let is_behind = !has_own_claim || self.priority_key(first.job) < self.priority_key(id);
+            let has_own_claim = self.tables.queue_index.license_usage.claims.iter().any(|it| it.job == id);
+            let is_behind = !has_own_claim
+                || self.tables.queues().priority_key(first.job) < self.tables.queues().priority_key(id);
             is_behind.then(|| format!("{}, and job {} is before it", text(), first.job))
         })
     }
 
     #[must_use]
-    pub fn license_rows(&self) -> Vec<LicenseRow> {
+    pub fn license_rows(self) -> Vec<LicenseRow> {
         let row = |(at, it): (usize, &SiteLicense)| LicenseRow {
             name: it.name.clone(),
             total: it.count,
             used: self.licenses_used(at),
         };
-        self.queue_index.policy.licenses.iter().enumerate().map(row).collect()
+        self.tables.queue_index.policy.licenses.iter().enumerate().map(row).collect()
     }
+}
+
+/// Sets the licenses that a job holds to those of this many runs.
+pub(crate) fn update_license_usage(tables: &mut Tables, id: JobId, runs: u64) {
+    let new = tables.rules().licenses_of_job(id);
+    let LicenseUsage { used, held, .. } = &mut tables.queue_index.license_usage;
+    while let Some((&key, &count)) = held.range((id, 0)..(id + 1, 0)).next() {
+        held.remove(&key);
+        *used.entry(key.1).or_default() -= count;
+    }
+    for (license, count) in new.into_iter().filter(|_| runs > 0) {
+        held.insert((id, license), count * runs);
+        *used.entry(license).or_default() += count * runs;
+    }
+}
+
+/// The number of runs that a job's licenses allow it to add.
+pub(crate) fn runs_allowed_by_licenses(
+    tables: &mut Tables,
+    eligibility: &JobEligibility,
+) -> Result<u64, BlockedScope> {
+    let (id, subqueue_licenses) = (
+        eligibility.priority_key.id,
+        &tables.queue_index.subqueues[eligibility.priority_key.subqueue].class.licenses,
+    );
+    if subqueue_licenses.is_empty() || tables.queues().min_amount_to_start(id, LimitedResource::Runs) == 0 {
+        return Ok(u64::MAX);
+    }
+    if tables.rules().are_licenses_uncertain(subqueue_licenses) {
+        return Err(BlockedScope::Subqueue);
+    }
+    let runs =
+        |(license, count)| tables.rules().licenses_left(id, license, eligibility.duration.limit_ns) / count;
+    let runs = tables.rules().licenses_of_job(id).into_iter().map(runs).min().unwrap_or(u64::MAX);
+    if runs >= tables.queues().min_amount_to_start(id, LimitedResource::Runs) {
+        return Ok(runs);
+    }
+    let is_exhausted = subqueue_licenses.iter().any(|license| tables.rules().licenses_free(*license) == 0);
+    if tables.rules().is_license_claim_useful(id) && tables.rules().has_enough_usable_nodes(eligibility) {
+        claim_licenses(tables, id, tables.rules().licenses_free_at(id));
+    }
+    Err(if is_exhausted { BlockedScope::Subqueue } else { BlockedScope::Job })
+}
+
+/// Reserves the licenses of a job that found no cores, if it has a backfill reservation.
+pub(crate) fn reserve_licenses(tables: &mut Tables, eligibility: &JobEligibility) {
+    let id = eligibility.priority_key.id;
+    let entry = tables.pass.backfill_reservations.iter().find(|it| it.job == id);
+    if let Some(start) = entry.filter(|_| tables.rules().is_license_claim_useful(id)).map(|it| it.start) {
+        // Licenses and cores of an overdue job must not be lent out in turns.
+        claim_licenses(
+            tables,
+            id,
+            if start == Tick::MAX || eligibility.priority_key.is_overdue() { 0 } else { start },
+        );
+    }
+}
+
+pub(crate) fn drop_license_claims(tables: &mut Tables, id: JobId) {
+    tables.queue_index.license_usage.claims.retain(|it| it.job != id);
+}
+
+pub(crate) fn claim_licenses(tables: &mut Tables, id: JobId, start: Tick) {
+    let runs = tables.queues().min_amount_to_start(id, LimitedResource::Runs);
+    let claim = |(license, count)| LicenseClaim { job: id, license, count: count * runs, start };
+    let claims: Vec<_> = tables.rules().licenses_of_job(id).into_iter().map(claim).collect();
+    drop_license_claims(tables, id);
+    tables.queue_index.license_usage.claims.extend(claims);
 }

@@ -12,5 +12,6 @@ pub(super) mod host_order;
 pub(super) mod licenses;
 pub(super) mod operator_reservations;
 pub(super) mod pass;
+pub(super) mod pass_state;
 pub(super) mod placement;
 pub(crate) mod releases;

@@ -2,8 +2,11 @@
 //! all other jobs a reservation is a `MaintenanceWindow`. `backfill.rs` has the reservations that a scheduling pass
 //! makes.
 
+use crate::cluster::JobId;
+use crate::cluster::SiteRules;
+use crate::cluster::Tables;
 use crate::cluster::priority::policy::{AllowList, SchedulingPolicy, SiteCalendar};
-use crate::cluster::{Cluster, ClusterAction, JobId};
+use crate::cluster::request::Request;
 use dc_model::cluster::PolicyRequest;
 use dc_model::{StopReason, Tick};
 use std::ops::Range;
@@ -46,34 +49,32 @@ impl SiteCalendar {
     }
 }
 
-impl Cluster {
+impl SiteRules<'_> {
     /// The reservation that ends first among those in which jobs run, and when.
-    pub(crate) fn next_reservation_end(&self) -> Option<(Tick, usize)> {
-        let running = &self.queue_index.jobs_in_reservations;
+    pub(crate) fn next_reservation_end(self) -> Option<(Tick, usize)> {
+        let running = &self.tables.queue_index.jobs_in_reservations;
         let first_from = |at: usize| running.range((at, 0)..).next().map(|it| it.0);
         std::iter::successors(first_from(0), |at| first_from(at + 1))
-            .map(|at| (self.queue_index.calendar.reservation_window(at).end, at))
+            .map(|at| (self.tables.queue_index.calendar.reservation_window(at).end, at))
             .min()
     }
+}
 
-    /// Stops the jobs of reservations that are over, as at a time limit.
-    pub(crate) fn stop_jobs_of_ended_reservations(&mut self, now: Tick, out: &mut Vec<ClusterAction>) {
-        while let Some((_, at)) = self.next_reservation_end().filter(|(end, _)| *end <= now) {
-            let why = format!(
-                "stopped at the end of reservation {}",
-                self.queue_index.policy.operator_reservations[at].name
-            );
-            let jobs: Vec<JobId> = self
-                .queue_index
-                .jobs_in_reservations
-                .range((at, 0)..(at + 1, 0))
-                .map(|(_, id)| *id)
-                .collect();
-            for id in jobs {
-                self.queue_index.jobs_in_reservations.remove(&(at, id));
-                self.stop_job(now, id, StopReason::TimeLimit, why.clone(), out);
-                self.free_allocation(now, id, StopReason::TimeLimit, out);
-            }
+/// Stops the jobs of reservations that are over, as at a time limit.
+pub(crate) fn stop_jobs_of_ended_reservations(tables: &mut Tables, now: Tick) -> Vec<Request> {
+    let mut requests = Vec::new();
+    while let Some((_, at)) = tables.rules().next_reservation_end().filter(|(end, _)| *end <= now) {
+        let why = format!(
+            "stopped at the end of reservation {}",
+            tables.queue_index.policy.operator_reservations[at].name
+        );
+        let jobs: Vec<JobId> =
+            tables.queue_index.jobs_in_reservations.range((at, 0)..(at + 1, 0)).map(|(_, id)| *id).collect();
+        for id in jobs {
+            tables.queue_index.jobs_in_reservations.remove(&(at, id));
+            requests.push(Request::StopJob { job: id, reason: StopReason::TimeLimit, why: why.clone() });
+            requests.push(Request::FreeAllocation { job: id, reason: StopReason::TimeLimit });
         }
     }
+    requests
 }

@@ -3,10 +3,21 @@
 
 use super::eligibility::BlockedScope;
 use super::placement::PlacementResult;
+use crate::cluster::Tables;
+use crate::cluster::jobs::array_lanes;
+use crate::cluster::jobs::early_gather;
+use crate::cluster::jobs::step;
+use crate::cluster::moves::ahead;
+use crate::cluster::moves::gaps;
+use crate::cluster::preemption::claims;
 use crate::cluster::preemption::preemptor::PreemptionScope;
+use crate::cluster::preemption::victims;
 use crate::cluster::priority::limits::LimitedResource;
 use crate::cluster::priority::multifactor::{PriorityKey, PriorityWalk};
+use crate::cluster::priority::queue_index;
 use crate::cluster::priority::queue_index::SKIPPED_JOBS_MAX;
+use crate::cluster::scheduling::eligibility;
+use crate::cluster::scheduling::licenses;
 use crate::cluster::{Cluster, ClusterAction, JobId};
 use dc_model::Tick;
 use std::collections::BTreeSet;
@@ -32,28 +43,93 @@ struct VictimSearch {
     examined: usize,
 }
 
+/// Checks a job's eligibility and makes it the job being scheduled. Other jobs' preemption claims count against
+/// shared limits.
+fn set_eligibility(
+    tables: &mut Tables,
+    priority_key: PriorityKey,
+    awaited: &mut BTreeSet<(usize, LimitedResource)>,
+) -> Result<(), BlockedScope> {
+    let mut eligibility = eligibility::check_eligibility(tables, priority_key, awaited)?;
+    let (subqueues, claims) = (&tables.queue_index.subqueues, &tables.pass.claims);
+    let before =
+        &claims[..claims.iter().position(|it| it.priority_key.id == priority_key.id).unwrap_or(claims.len())];
+    let left = [&mut eligibility.cores_left, &mut eligibility.gpus_left, &mut eligibility.runs_left];
+    for (kind, left) in LimitedResource::ALL.into_iter().zip(left).filter(|_| !before.is_empty()) {
+        for at in &subqueues[priority_key.subqueue].limit_counters {
+            let Some((max, used)) = tables.queue_index.limit_counters[*at].limit_and_usage(kind) else {
+                continue;
+            };
+            let sharing = before
+                .iter()
+                .filter(|claim| subqueues[claim.priority_key.subqueue].limit_counters.contains(at));
+            *left =
+                max.saturating_sub(used + sharing.map(|claim| claim.amount_of(kind)).sum::<u64>()).min(*left);
+            if *left < tables.queues().min_amount_to_start(priority_key.id, kind) {
+                return Err(BlockedScope::Job);
+            }
+        }
+    }
+    if !priority_key.is_regular_turn {
+        eligibility.cores_left =
+            eligibility.cores_left.min(tables.queues().cores_due_after_move(priority_key.id));
+    }
+    tables.pass.eligibility = Some(eligibility);
+    Ok(())
+}
+
+fn start_victim_search(tables: &mut Tables, now: Tick, next_search: Tick) -> VictimSearch {
+    // After a restart it is unknown which cores are in use until all nodes have reported.
+    if !tables.queue_index.has_preemption() || !tables.nodes.unreported.is_empty() {
+        return VictimSearch::default();
+    }
+    let waiting: BTreeSet<_> = tables
+        .queue_index
+        .heads
+        .iter()
+        .map(|head| tables.queue_index.subqueues[head.subqueue].queue)
+        .collect();
+    let mut queues: BTreeSet<_> =
+        waiting.into_iter().filter(|queue| tables.queues().could_preempt(*queue)).collect();
+    if !queues.is_empty() && now < next_search {
+        tables.pass.schedule_pass_at(next_search);
+        queues.clear();
+    }
+    VictimSearch { queues, ..VictimSearch::default() }
+}
+
 impl Cluster {
     /// Gives free cores to the jobs that can use them, if capacity or demand has changed.
     pub(crate) fn run_scheduling_pass(&mut self, now: Tick, out: &mut Vec<ClusterAction>) {
-        self.update_queue_index(out);
-        self.refresh_priorities();
-        self.needs_pass |= self.preemption.take_due_pass(now);
-        if self.needs_pass && self.has_disk_space {
-            self.start_due_moves(now, out);
-            self.check_early_gathers(now, out);
+        self.tables.update_queue_index(out);
+        queue_index::refresh_priorities(&mut self.tables);
+        self.tables.pass.check_deadline(now);
+        if self.tables.pass.is_due && self.tables.journal.has_disk_space() {
+            for id in self.tables.jobs.moved.jobs_in_gaps() {
+                let requests = gaps::check_gap_end(&mut self.tables, now, id, out);
+                self.perform(now, requests, out);
+            }
+            let requests = self.moves.move_jobs_off_drained_nodes(
+                &mut self.tables.effects(out),
+                now,
+                self.preemption.victims(),
+            );
+            self.perform(now, requests, out);
+            let requests = early_gather::check_early_gathers(&mut self.tables, now);
+            self.perform(now, requests, out);
         }
         self.advance_preemption_victims(now, out);
         // A second pass for cores that jobs released during the first.
         for _ in 0..2 {
-            if !self.needs_pass || !self.has_disk_space {
+            if !self.tables.pass.is_due || !self.tables.journal.has_disk_space() {
                 return;
             }
             self.decode_jobs_ahead(now, out);
-            self.update_queue_index(out);
-            self.needs_pass = false;
+            self.tables.update_queue_index(out);
+            self.tables.pass.is_due = false;
             self.schedule_in_allocations(now, out);
             self.schedule_subqueues(now, out);
-            self.record_arrivals(out);
+            ahead::record_arrivals(&mut self.tables, self.preemption.victims(), out);
             self.advance_preemption_victims(now, out);
         }
     }
@@ -61,52 +137,56 @@ impl Cluster {
     fn schedule_in_allocations(&mut self, now: Tick, out: &mut Vec<ClusterAction>) {
         let (mut from, mut skipped, mut scan_budget) = ((0, 0), 0, u32::MAX);
         while let Some((allocation, id)) =
-            self.queue_index.pending_in_allocations.range(from..).next().copied()
+            self.tables.queue_index.pending_in_allocations.range(from..).next().copied()
         {
             if allocation != from.0 {
                 skipped = 0;
             }
-            self.create_step_pools(id);
+            step::create_step_pools(&mut self.tables, id);
             let has_room = self
+                .tables
+                .allocations()
                 .allocation_pools(id, allocation)
                 .is_some_and(|pools| pools.values().any(|it| it.free_count() > 0));
             // A step may have no pools because its nodes are lost, and then has to fail.
-            let is_served = has_room || self.step_pools_key(id).is_some();
+            let is_served = has_room || self.tables.allocations().step_pools_key(id).is_some();
             if is_served && self.schedule_job(now, id, &mut scan_budget, out) != PlacementResult::Placed {
                 skipped += 1;
             }
             // A script has pools of its own; so have some steps. All other jobs of an allocation share theirs.
-            let has_others = id == allocation || self.has_steps_with_pools(allocation);
+            let has_others = id == allocation || self.tables.allocations().has_steps_with_pools(allocation);
             let continues = (has_room || has_others) && skipped <= SKIPPED_JOBS_MAX;
             from = (allocation, if continues { id + 1 } else { JobId::MAX });
         }
-        self.update_queue_index(out);
+        self.tables.update_queue_index(out);
     }
 
     fn schedule_subqueues(&mut self, now: Tick, out: &mut Vec<ClusterAction>) {
-        self.queue_index.previous_backfill = std::mem::take(&mut self.queue_index.backfill_reservations);
-        self.queue_index.license_usage.claims.clear();
-        self.queue_index.exhausted_node_sets.clear();
+        self.tables.pass.previous_backfill = std::mem::take(&mut self.tables.pass.backfill_reservations);
+        self.tables.queue_index.license_usage.claims.clear();
+        self.tables.pass.exhausted_node_sets.clear();
         let (mut skipped, mut scan_budget) = (0, NODE_SCANS_PER_PASS_MAX);
-        let proving = std::mem::take(&mut self.preemption.queues_awaiting_proof);
+        let proving = self.preemption.take_queues_awaiting_proof();
         self.schedule_preemptors(now, out);
         self.schedule_replacement_nodes(now, out);
-        let mut search = self.start_victim_search(now);
-        let (mut walk, mut awaited) = (PriorityWalk::new(self), BTreeSet::new());
-        while (!self.free_nodes.is_empty() || !search.queues.is_empty())
-            && let Some(priority_key) = walk.next(self)
+        let mut search = start_victim_search(&mut self.tables, now, self.preemption.next_search());
+        let (mut walk, mut awaited) = (PriorityWalk::new(&self.tables), BTreeSet::new());
+        while (!self.tables.nodes.free.is_empty() || !search.queues.is_empty())
+            && let Some(priority_key) = walk.next(&self.tables)
         {
             let may_preempt =
-                search.queues.contains(&self.queue_index.subqueues[priority_key.subqueue].queue);
-            if self.free_nodes.is_empty() && !may_preempt {
+                search.queues.contains(&self.tables.queue_index.subqueues[priority_key.subqueue].queue);
+            if self.tables.nodes.free.is_empty() && !may_preempt {
                 continue;
             }
             // A moved job may have got its cores in its extra turn.
-            if self.preemption.claim_of(priority_key.id).is_some() || !self.is_still_pending(priority_key) {
-                walk.continue_subqueue(self, priority_key);
+            if self.tables.pass.claim_of(priority_key.id).is_some()
+                || !self.tables.queues().is_still_pending(priority_key)
+            {
+                walk.continue_subqueue(&self.tables, priority_key);
                 continue;
             }
-            if !self.is_waiting_for_nodes(priority_key.id) {
+            if !self.tables.jobs().is_waiting_for_nodes(priority_key.id) {
                 self.ensure_job_decoded(now, priority_key.id, out);
             }
             let mut is_served =
@@ -115,17 +195,20 @@ impl Cluster {
                     Err(BlockedScope::Job) => false,
                     Ok(served) => served == PlacementResult::Placed,
                 };
-            if may_preempt && priority_key.is_regular_turn && self.is_still_pending(priority_key) {
+            if may_preempt
+                && priority_key.is_regular_turn
+                && self.tables.queues().is_still_pending(priority_key)
+            {
                 is_served |= self.search_victims(now, priority_key, &mut search, out);
             }
             skipped += usize::from(!is_served);
             if is_served || (skipped <= SKIPPED_JOBS_MAX && scan_budget > 0) {
-                walk.continue_subqueue(self, priority_key);
+                walk.continue_subqueue(&self.tables, priority_key);
             }
         }
         // Victims may have waited for these jobs.
-        self.needs_pass |= !proving.is_subset(&self.preemption.queues_awaiting_proof);
-        self.update_queue_index(out);
+        self.tables.pass.is_due |= !self.preemption.do_all_await_proof(&proving);
+        self.tables.update_queue_index(out);
     }
 
     fn schedule_if_eligible(
@@ -136,68 +219,36 @@ impl Cluster {
         scan_budget: &mut u32,
         out: &mut Vec<ClusterAction>,
     ) -> Result<PlacementResult, BlockedScope> {
-        self.adjust_array_lanes(now, priority_key.id, scan_budget, out);
-        self.set_eligibility(priority_key, awaited)?;
-        let eligibility = self.queue_index.eligibility;
+        if self.tables.allocations().waits_for_all_lanes(priority_key.id) {
+            self.ensure_job_decoded(now, priority_key.id, out);
+            array_lanes::adjust_array_lanes(&mut self.tables, priority_key.id, scan_budget, out);
+        }
+        set_eligibility(&mut self.tables, priority_key, awaited)?;
+        let eligibility = self.tables.pass.eligibility;
         let mut served = self.schedule_job(now, priority_key.id, scan_budget, out);
         if served != PlacementResult::Placed
             && eligibility.is_some_and(|it| self.try_start_in_gap(now, it, scan_budget, out))
         {
             served = PlacementResult::Placed;
         }
-        self.queue_index.eligibility = None;
-        self.update_queue_index(out);
+        self.tables.pass.eligibility = None;
+        self.tables.update_queue_index(out);
         Ok(served)
-    }
-
-    /// Checks a job's eligibility and makes it the job being scheduled. Other jobs' preemption claims count against
-    /// shared limits.
-    fn set_eligibility(
-        &mut self,
-        priority_key: PriorityKey,
-        awaited: &mut BTreeSet<(usize, LimitedResource)>,
-    ) -> Result<(), BlockedScope> {
-        let mut eligibility = self.check_eligibility(priority_key, awaited)?;
-        let (subqueues, claims) = (&self.queue_index.subqueues, &self.preemption.claims);
-        let before = &claims
-            [..claims.iter().position(|it| it.priority_key.id == priority_key.id).unwrap_or(claims.len())];
-        let left = [&mut eligibility.cores_left, &mut eligibility.gpus_left, &mut eligibility.runs_left];
-        for (kind, left) in LimitedResource::ALL.into_iter().zip(left).filter(|_| !before.is_empty()) {
-            for at in &subqueues[priority_key.subqueue].limit_counters {
-                let Some((max, used)) = self.queue_index.limit_counters[*at].limit_and_usage(kind) else {
-                    continue;
-                };
-                let sharing = before
-                    .iter()
-                    .filter(|claim| subqueues[claim.priority_key.subqueue].limit_counters.contains(at));
-                *left = max
-                    .saturating_sub(used + sharing.map(|claim| claim.amount_of(kind)).sum::<u64>())
-                    .min(*left);
-                if *left < self.min_amount_to_start(priority_key.id, kind) {
-                    return Err(BlockedScope::Job);
-                }
-            }
-        }
-        if !priority_key.is_regular_turn {
-            eligibility.cores_left = eligibility.cores_left.min(self.cores_due_after_move(priority_key.id));
-        }
-        self.queue_index.eligibility = Some(eligibility);
-        Ok(())
     }
 
     /// Schedules the jobs that have preempted before all others. Preempted MPI jobs that can continue with fewer ranks
     /// come next, and so keep the rest of their cores.
     fn schedule_preemptors(&mut self, now: Tick, out: &mut Vec<ClusterAction>) {
         let claims: Vec<PriorityKey> =
-            self.preemption.claims.iter().map(|claim| claim.priority_key).collect();
-        let shrunk = std::mem::take(&mut self.preemption.shrunk_gangs);
+            self.tables.pass.claims.iter().map(|claim| claim.priority_key).collect();
+        let shrunk = self.preemption.take_shrunk_gangs();
         for priority_key in claims
             .into_iter()
-            .chain(shrunk.into_iter().filter_map(|id| self.priority_key(id)))
+            .chain(shrunk.into_iter().filter_map(|id| self.tables.queues().priority_key(id)))
             .collect::<Vec<_>>()
         {
-            let had = self.cores_on_claimed_nodes(priority_key.id);
-            let mut may_start = self.is_still_pending(priority_key)
+            let had = self.tables.placement().cores_on_claimed_nodes(priority_key.id);
+            let mut may_start = self.tables.queues().is_still_pending(priority_key)
                 && self
                     .schedule_if_eligible(
                         now,
@@ -208,20 +259,21 @@ impl Cluster {
                     )
                     .is_ok();
             // The job may have reached a limit with the cores that it just got.
-            may_start = may_start && self.set_eligibility(priority_key, &mut BTreeSet::new()).is_ok();
-            self.queue_index.eligibility = None;
-            self.reduce_preemption_claim(priority_key.id, &had);
-            self.queue_index.backfill_reservations.retain(|it| it.job != priority_key.id);
-            let claim = self.preemption.claim_of(priority_key.id);
+            may_start =
+                may_start && set_eligibility(&mut self.tables, priority_key, &mut BTreeSet::new()).is_ok();
+            self.tables.pass.eligibility = None;
+            claims::reduce_preemption_claim(&mut self.tables, priority_key.id, &had);
+            self.tables.pass.drop_backfill_reservations(priority_key.id);
+            let claim = self.tables.pass.claim_of(priority_key.id);
             let is_unmet = claim.is_some_and(|claim| !claim.claimed.is_empty());
-            let is_pending = claim.is_some_and(|claim| self.is_claim_pending(claim));
-            let continues = may_start && self.is_still_pending(priority_key);
+            let is_pending = claim.is_some_and(|claim| self.preemption.is_claim_pending(&self.tables, claim));
+            let continues = may_start && self.tables.queues().is_still_pending(priority_key);
             if continues && is_pending {
-                self.claim_licenses(priority_key.id, 0);
+                licenses::claim_licenses(&mut self.tables, priority_key.id, 0);
             } else {
-                self.preemption.claims.retain(|claim| claim.priority_key.id != priority_key.id);
+                self.tables.pass.drop_claim(priority_key.id);
                 // Victims that are still checkpointing are spared.
-                self.needs_pass |= is_pending;
+                self.tables.pass.is_due |= is_pending;
                 // The job's victims have stopped in vain if another job reserves their nodes first.
                 if continues && is_unmet {
                     self.search_victims(now, priority_key, &mut VictimSearch::default(), out);
@@ -233,11 +285,14 @@ impl Cluster {
     /// Offers free nodes to running scripts that have lost some, before waiting jobs reserve them. Such a job may wait
     /// for the end of the script, whose step waits for the node.
     fn schedule_replacement_nodes(&mut self, now: Tick, out: &mut Vec<ClusterAction>) {
-        for id in self.queue_index.incomplete_allocations.iter().copied().collect::<Vec<_>>() {
-            if !self.needs_replacement_node(id) {
-                self.queue_index.incomplete_allocations.remove(&id);
-            } else if let Some(priority_key) =
-                self.priority_key(id).filter(|priority_key| self.is_still_pending(*priority_key))
+        for id in self.tables.queue_index.incomplete_allocations.iter().copied().collect::<Vec<_>>() {
+            if !self.tables.allocations().needs_replacement_node(id) {
+                self.tables.queue_index.incomplete_allocations.remove(&id);
+            } else if let Some(priority_key) = self
+                .tables
+                .queues()
+                .priority_key(id)
+                .filter(|priority_key| self.tables.queues().is_still_pending(*priority_key))
             {
                 _ = self.schedule_if_eligible(
                     now,
@@ -247,29 +302,9 @@ impl Cluster {
                     out,
                 );
                 // The script makes backfill reservations only in its regular turn.
-                self.queue_index.backfill_reservations.retain(|it| it.job != id);
+                self.tables.pass.drop_backfill_reservations(id);
             }
         }
-    }
-
-    fn start_victim_search(&mut self, now: Tick) -> VictimSearch {
-        // After a restart it is unknown which cores are in use until all nodes have reported.
-        if !self.preemption.is_enabled() || !self.unreported_nodes.is_empty() {
-            return VictimSearch::default();
-        }
-        let waiting: BTreeSet<_> = self
-            .queue_index
-            .heads
-            .iter()
-            .map(|head| self.queue_index.subqueues[head.subqueue].queue)
-            .collect();
-        let mut queues: BTreeSet<_> =
-            waiting.into_iter().filter(|queue| self.could_preempt(*queue)).collect();
-        if !queues.is_empty() && now < self.preemption.next_search {
-            self.preemption.schedule_pass_at(self.preemption.next_search);
-            queues.clear();
-        }
-        VictimSearch { queues, ..VictimSearch::default() }
     }
 
     /// Searches preemption victims for a job. Returns whether it found some and claimed their cores.
@@ -280,16 +315,26 @@ impl Cluster {
         search: &mut VictimSearch,
         out: &mut Vec<ClusterAction>,
     ) -> bool {
-        let scope = self.preemption_scope(priority_key.id);
-        if scope == PreemptionScope::Nothing || self.is_client_absent(priority_key.id) {
+        let scope = self.preemption.preemption_scope(&mut self.tables.effects(out), priority_key.id);
+        if scope == PreemptionScope::Nothing || self.tables.jobs().is_client_absent(priority_key.id) {
             return false;
         }
-        let has_claim = self.set_eligibility(priority_key, &mut BTreeSet::new()).is_ok()
-            && self.preempt_for_job(priority_key, scope, &mut search.examined, out);
-        self.queue_index.eligibility = None;
+        let mut requests = None;
+        if set_eligibility(&mut self.tables, priority_key, &mut BTreeSet::new()).is_ok() {
+            requests = victims::preempt_for_job(
+                &mut self.tables,
+                self.preemption.victims(),
+                priority_key,
+                scope,
+                &mut search.examined,
+            );
+        }
+        let has_claim = requests.is_some();
+        self.perform(now, requests.unwrap_or_default(), out);
+        self.tables.pass.eligibility = None;
         search.failed_searches += usize::from(!has_claim);
-        self.preemption.next_search =
-            now.saturating_add((search.examined / VICTIM_SEARCH_DELAY_ITEMS) as u64 * VICTIM_SEARCH_DELAY_NS);
+        let delay_ns = (search.examined / VICTIM_SEARCH_DELAY_ITEMS) as u64 * VICTIM_SEARCH_DELAY_NS;
+        self.preemption.delay_next_search(now.saturating_add(delay_ns));
         if search.failed_searches >= FAILED_VICTIM_SEARCHES_MAX || search.examined >= EXAMINED_WORK_MAX {
             search.queues.clear();
         }

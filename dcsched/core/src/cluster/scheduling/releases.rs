@@ -1,7 +1,8 @@
 //! When running jobs are expected to free their resources. The list is kept from pass to pass.
 
+use crate::cluster::Tables;
 use crate::cluster::state::resource_amount::ResourceAmount;
-use crate::cluster::{Cluster, JobId, NodeId};
+use crate::cluster::{JobId, NodeId};
 use dc_model::Tick;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -31,8 +32,8 @@ pub(crate) struct ExpectedReleases {
 }
 
 impl ExpectedReleases {
-    pub fn new(cluster: &Cluster) -> Self {
-        Self { changed: cluster.queue_index.jobs_with_cores.clone(), ..Self::default() }
+    pub fn new(tables: &Tables) -> Self {
+        Self { changed: tables.queue_index.jobs_with_cores.clone(), ..Self::default() }
     }
 
     /// Returns whether the list is still worth keeping.
@@ -41,8 +42,8 @@ impl ExpectedReleases {
         self.changed.len() <= self.nodes_by_job.len()
     }
 
-    pub fn update(&mut self, cluster: &Cluster) {
-        let (running, now) = (&cluster.queue_index.jobs_with_cores, cluster.queue_index.now);
+    pub fn update(&mut self, tables: &Tables) {
+        let (running, now) = (&tables.queue_index.jobs_with_cores, tables.queue_index.now);
         let (mut changed, mut releases) = (std::mem::take(&mut self.changed), Vec::new());
         if running.len() <= ALWAYS_RENEWED_JOBS_MAX {
             changed.extend(running);
@@ -56,7 +57,9 @@ impl ExpectedReleases {
                 self.by_node.entry(node).and_modify(|there| there.retain(|it| it.job != *id));
             }
         }
-        cluster.add_expected_releases(changed.iter().filter(|id| running.contains(id)), &mut releases);
+        tables
+            .queues()
+            .add_expected_releases(changed.iter().filter(|id| running.contains(id)), &mut releases);
         for release in releases {
             self.nodes_by_job.entry(release.job).or_default().push(release.node);
             self.by_node.entry(release.node).or_default().push(release);

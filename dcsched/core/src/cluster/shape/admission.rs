@@ -2,8 +2,10 @@
 
 use super::need::or_unlimited;
 use super::{NodeOffer, NodeShape, ShapeDemand, ShapeLimits, choose_shape};
+use crate::cluster::Admission;
+use crate::cluster::Nodes;
 use crate::cluster::query::wording::{count, there_are};
-use crate::cluster::{Cluster, JobId, NodeId};
+use crate::cluster::{JobId, NodeId};
 use dc_model::GresCounts;
 use dc_model::cluster::{MemoryRequest, NodeSize, ResourceRequest, ShapeRequest};
 use dc_model::syntax::size::format_size;
@@ -135,32 +137,35 @@ impl ShapeDemand {
     }
 }
 
-impl Cluster {
-    pub(crate) fn node_size(&self, node: NodeId) -> Option<&NodeSize> {
-        self.durable.nodes.get(&node)?.size.as_ref()
+impl<'a> Nodes<'a> {
+    pub(crate) fn node_size(self, node: NodeId) -> Option<&'a NodeSize> {
+        self.tables.durable.nodes.get(&node)?.size.as_ref()
     }
+}
 
+impl Admission<'_> {
     /// What a submitted job with an allocation, or with one for each task, asks for in a queue.
-    pub(crate) fn submitted_demand(&self, request: &ResourceRequest, queue: usize) -> Option<ShapeDemand> {
+    pub(crate) fn submitted_demand(self, request: &ResourceRequest, queue: usize) -> Option<ShapeDemand> {
         let shape = match (&request.shape, &request.own_allocation) {
             (Some(shape), holds) if holds.is_some() || shape.has_task_allocations => {
                 ShapeRequest::clone(shape)
             }
             (_, holds) => ShapeRequest::from_equal_nodes(holds.as_ref()?, request.scheduling.mem_bytes),
         };
-        Some(ShapeDemand::new(shape, self.queue_index.policy.queues[queue].shape_rules))
+        Some(ShapeDemand::new(shape, self.tables.queue_index.policy.queues[queue].shape_rules))
     }
 
     /// The offers of the nodes that match alternative number `choice` of a job's constraint, the smallest first. With
     /// `is_abridged`, equal nodes are left out beyond the number that the job could use.
     fn idle_offers(
-        &self,
+        self,
         (request, demand): (&ResourceRequest, &ShapeDemand),
         (queue, choice): (usize, usize),
         is_abridged: bool,
     ) -> IdleOffers {
-        let (nodes, asked, policy) = (request.node_request(), request.policy(), &self.queue_index.policy);
-        let (all, shape) = (self.queue_size(queue), &demand.request);
+        let (nodes, asked, policy) =
+            (request.node_request(), request.policy(), &self.tables.queue_index.policy);
+        let (all, shape) = (self.tables.queues().queue_size(queue), &demand.request);
         let is_plain = nodes.only.is_empty()
             && nodes.except.is_empty()
             && shape.required_nodes.is_empty()
@@ -176,12 +181,16 @@ impl Cluster {
             }
             is_open = all.node_sizes.len() < all.node_count;
         }
-        for node in self.nodes_in_queue(queue).take(if is_plain { 0 } else { usize::MAX }) {
-            let name = self.node_name(node);
+        for node in self.tables.queues().nodes_in_queue(queue).take(if is_plain { 0 } else { usize::MAX }) {
+            let name = self.tables.nodes().node_name(node);
             if nodes.allows_node(name) && policy.allows_node(asked, choice, name) {
-                let mut offer = self.node_size(node).map(|size| demand.idle_offer(node, size));
-                let live =
-                    self.nodes.get(&node).filter(|it| shape.binds_cores_to_gpus && it.cores.core_count() > 0);
+                let mut offer = self.tables.nodes().node_size(node).map(|size| demand.idle_offer(node, size));
+                let live = self
+                    .tables
+                    .nodes
+                    .live
+                    .get(&node)
+                    .filter(|it| shape.binds_cores_to_gpus && it.cores.core_count() > 0);
                 if let Some((offer, live)) = offer.as_mut().zip(live) {
                     let idle = live.cores.shared_pool(&Default::default(), &live.cores.device_pool.all);
                     demand.bind_offer(offer, &idle);
@@ -191,16 +200,20 @@ impl Cluster {
             }
         }
         let may_grow = nodes.only.is_empty();
-        let on_demand =
-            self.on_demand_node_sizes(queue).iter().filter(|_| may_grow && policy.allows_new_nodes(asked));
+        let on_demand = self
+            .tables
+            .rules()
+            .on_demand_node_sizes(queue)
+            .iter()
+            .filter(|_| may_grow && policy.allows_new_nodes(asked));
         offers.extend(on_demand.map(|&(cores, mem_bytes)| {
             demand.idle_offer(0, &NodeSize { cores, threads_per_core: 1, mem_bytes, devices: Vec::new() })
         }));
         is_open |= offers.is_empty()
             && (all.node_count == 0 && is_plain
-                || may_grow && self.may_suitable_node_join(asked, choice, queue));
-        is_open |= self.durable.nodes.is_empty() && offers.is_empty();
-        self.mark_required_offers(demand, &mut offers);
+                || may_grow && self.tables.rules().may_suitable_node_join(asked, choice, queue));
+        is_open |= self.tables.durable.nodes.is_empty() && offers.is_empty();
+        self.tables.placement().mark_required_offers(demand, &mut offers);
         offers.sort_by_key(|it| (it.all_gpus, it.all_cores));
         IdleOffers { offers, is_open }
     }
@@ -208,12 +221,12 @@ impl Cluster {
     /// The shape with the fewest nodes that a job would get in a queue of idle nodes. `None` if that depends on nodes
     /// of an unknown size. An error is a one-line message.
     pub(crate) fn shape_on_idle_nodes(
-        &self,
+        self,
         request: &ResourceRequest,
         demand: &ShapeDemand,
         queue: usize,
     ) -> Result<Option<Vec<NodeShape>>, String> {
-        let (asked, policy) = (request.policy(), &self.queue_index.policy.queues[queue]);
+        let (asked, policy) = (request.policy(), &self.tables.queue_index.policy.queues[queue]);
         let mut fewest = demand.clone();
         fewest.request.prefers_most_nodes = false;
         let mut is_open = false;
@@ -237,17 +250,18 @@ impl Cluster {
     }
 
     /// Why a job waits, if it lacks nothing but a higher `memory_max` or `nodes_max`, which was lowered after its submission.
-    pub(crate) fn lowered_maximum_reason(&self, id: JobId) -> Option<(&'static str, String)> {
-        let queue = self.queue_index.subqueue_of(id)?.queue;
-        let rules = self.shape_rules_of(id);
-        if (rules.memory_max, rules.nodes_max) == (MemoryRequest::Default, 0) || self.is_inside_allocation(id)
+    pub(crate) fn lowered_maximum_reason(self, id: JobId) -> Option<(&'static str, String)> {
+        let queue = self.tables.queue_index.subqueue_of(id)?.queue;
+        let rules = self.tables.queues().shape_rules_of(id);
+        if (rules.memory_max, rules.nodes_max) == (MemoryRequest::Default, 0)
+            || self.tables.allocations().is_inside_allocation(id)
         {
             return None;
         }
-        let Some(demand) = self.shape_demand(id) else {
+        let Some(demand) = self.tables.placement().shape_demand(id) else {
             return self.check_array_memory(id, queue).err().map(|text| ("MaxMemPerLimit", text));
         };
-        let request = &self.durable.jobs.get(&id)?.resource_request;
+        let request = &self.tables.durable.jobs.get(&id)?.resource_request;
         let offers = self.idle_offers((request, &demand), (queue, 0), true).offers;
         let fits = choose_shape(&demand, &offers, ShapeLimits::NONE).is_some();
         if fits { None } else { demand.broken_rule(&offers) }
@@ -255,7 +269,7 @@ impl Cluster {
 
     /// The shape that a job is taken to have for its size, before it starts.
     pub(crate) fn expected_shape(
-        &self,
+        self,
         request: &ResourceRequest,
         demand: &ShapeDemand,
         queue: usize,
@@ -278,11 +292,11 @@ impl Cluster {
 
     /// Completes a submitted request by the site's rules. For an array whose tasks need the same of any one node,
     /// returns what each needs: they run as plain subtasks. Any other array gets an allocation for each task.
-    pub fn complete_shape(&self, uid: u32, request: &mut ResourceRequest) -> Option<ArrayTaskNeed> {
+    pub fn complete_shape(self, uid: u32, request: &mut ResourceRequest) -> Option<ArrayTaskNeed> {
         let (is_array, has_one_queue) =
             (request.own_allocation.is_none(), request.policy().queues.is_empty());
         let shape = Arc::make_mut(request.shape.as_mut()?);
-        shape.counts_threads &= self.queue_index.policy.counts_threads;
+        shape.counts_threads &= self.tables.queue_index.policy.counts_threads;
         shape.has_task_allocations = is_array;
         let is_divisible =
             shape.tasks > 1 || shape.tasks == 0 && (shape.gpu_total() > 1 || shape.prefers_most_nodes);
@@ -304,7 +318,7 @@ impl Cluster {
         let one = self.expected_shape(request, &demand, queue).pop()?;
         // Nodes with unequal numbers of threads may need unequal cores and memory for it.
         let need = |size: &NodeSize| demand.need(&demand.idle_offer(0, size), one.tasks, 0);
-        let mut needs = self.queue_size(queue).distinct_sizes.keys().map(need);
+        let mut needs = self.tables.queues().queue_size(queue).distinct_sizes.keys().map(need);
         let (cores, mem_bytes) = needs.next().unwrap_or_else(|| need(&NodeSize::default()));
         if needs.any(|other| other != (cores, mem_bytes)) {
             return None;
@@ -318,12 +332,12 @@ impl Cluster {
 
     /// The memory that a subtask without a request gets in the queue of a user's job.
     #[must_use]
-    pub fn default_subtask_memory(&self, uid: u32, request: &ResourceRequest) -> MemoryRequest {
+    pub fn default_subtask_memory(self, uid: u32, request: &ResourceRequest) -> MemoryRequest {
         let is_plain =
             request.allocation.is_none() && request.own_allocation.is_none() && request.shape.is_none();
         let queue = is_plain.then(|| self.first_admitting_queue(uid, request)).flatten();
         queue.map_or_else(Default::default, |queue| {
-            self.queue_index.policy.queues[queue].shape_rules.memory_default
+            self.tables.queue_index.policy.queues[queue].shape_rules.memory_default
         })
     }
 }

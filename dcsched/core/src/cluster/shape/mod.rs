@@ -2,10 +2,10 @@
 //! [`choose_shape`], finds it among the nodes that are offered. Admission offers idle nodes, a start and a trial of
 //! preemption offer what is free, and backfill offers what is expected to be free.
 
-mod admission;
+pub(super) mod admission;
 mod choose;
 mod need;
-mod start;
+pub(super) mod start;
 
 pub use admission::ArrayTaskNeed;
 pub(crate) use admission::describe_shape;

@@ -1,7 +1,9 @@
 //! A node's live state: its connection, its cores, and which jobs have them.
 
+use crate::cluster::Nodes;
+use crate::cluster::Tables;
 use crate::cluster::scheduling::free_nodes::{FreeNode, NodeTier};
-use crate::cluster::{Cluster, ClusterAction, JobId, NodeId, NodeRegistration};
+use crate::cluster::{JobId, NodeId, NodeRegistration};
 use dc_job::node_pool::NodeCorePool;
 use dc_model::cluster::NodeState;
 use dc_model::cluster::control::RebootStage;
@@ -33,7 +35,7 @@ pub(crate) struct LiveNode {
     pub up_seq: u64,
     /// Lease duration last sent to this node, in ns; 0 after expiry.
     pub lease_ns: u64,
-    /// [`Cluster::is_node_ready`] and [`Cluster::is_node_usable`], as last sent to the node's jobs.
+    /// [`Nodes::is_node_ready`] and [`Nodes::is_node_usable`], as last sent to the node's jobs.
     pub notified_usability: (bool, bool),
     /// Users whose jobs failed to start here and started elsewhere, and when.
     pub blamed_by: BTreeMap<u32, Tick>,
@@ -84,8 +86,8 @@ impl LiveNode {
         }
     }
 
-    fn is_ready(&self, durable_seq: u64) -> bool {
-        self.has_listed_attempts() && self.up_seq <= durable_seq
+    fn is_ready(&self, journal: &crate::cluster::tables::JournalCursor) -> bool {
+        self.has_listed_attempts() && journal.is_durable(self.up_seq)
     }
 
     pub fn has_listed_attempts(&self) -> bool {
@@ -142,68 +144,45 @@ impl LiveNode {
     }
 }
 
-impl Cluster {
+impl Nodes<'_> {
     /// Whether new work may start on a node.
-    pub(crate) fn is_node_usable(&self, id: NodeId) -> bool {
-        let is_open = |node: &LiveNode| node.is_ready(self.durable_seq) && node.next_topology.is_none();
-        self.nodes.get(&id).is_some_and(is_open) && self.is_node_in_service(id)
+    pub(crate) fn is_node_usable(self, id: NodeId) -> bool {
+        let is_open = |node: &LiveNode| node.is_ready(&self.tables.journal) && node.next_topology.is_none();
+        self.tables.nodes.live.get(&id).is_some_and(is_open) && self.is_node_in_service(id)
     }
 
     /// Whether a job may start work on a node. Steps may also start on a draining node: their script would never end
     /// without them. Before a reboot, which no operator has to end, that holds for all jobs in an allocation.
-    pub(crate) fn is_node_usable_for(&self, job: JobId, id: NodeId) -> bool {
+    pub(crate) fn is_node_usable_for(self, job: JobId, id: NodeId) -> bool {
         let delays_reboot = || {
             self.reboot_stage(id) == Some(RebootStage::Draining)
-                && self.durable.nodes[&id].drain_reason.is_none()
-                && self.allocation_of(job).is_some_and(|outer| outer != job)
+                && self.tables.durable.nodes[&id].drain_reason.is_none()
+                && self.tables.jobs().allocation_of(job).is_some_and(|outer| outer != job)
         };
-        self.is_node_usable(id) || self.is_node_ready(id) && (self.is_step(job) || delays_reboot())
+        self.is_node_usable(id)
+            || self.is_node_ready(id) && (self.tables.jobs().is_step(job) || delays_reboot())
     }
 
     /// Whether a node that has registered can be given work: it has listed what it runs, and its record is on disk.
     #[must_use]
-    pub fn is_node_ready(&self, id: NodeId) -> bool {
-        self.nodes.get(&id).is_some_and(|node| node.is_ready(self.durable_seq))
+    pub fn is_node_ready(self, id: NodeId) -> bool {
+        self.tables.nodes.live.get(&id).is_some_and(|node| node.is_ready(&self.tables.journal))
     }
 
     /// Whether a node is neither lost nor drained, and is not about to go down.
-    pub(crate) fn is_node_in_service(&self, id: NodeId) -> bool {
-        self.durable
+    pub(crate) fn is_node_in_service(self, id: NodeId) -> bool {
+        self.tables
+            .durable
             .nodes
             .get(&id)
             .is_some_and(|node_record| node_record.is_up && node_record.drain_reason.is_none())
-            && !self.durable.control.closes_node(id)
-    }
-
-    /// Makes nodes usable whose `NodeUp` record has become durable.
-    pub(crate) fn activate_durable_nodes(&mut self, now: Tick, out: &mut Vec<ClusterAction>) {
-        while let Some((_, node)) =
-            self.unsynced_node_ups.front().copied().filter(|(seq, _)| *seq <= self.durable_seq)
-        {
-            self.unsynced_node_ups.pop_front();
-            self.notify_node_usability(now, node, out);
-            self.needs_pass = true;
-        }
-    }
-
-    /// Records whether a job has a starter on a node. Returns whether that has changed.
-    pub(crate) fn set_has_starter(&mut self, id: JobId, node: NodeId, is_opened: bool) -> bool {
-        let (Some(live), Some(node_now)) = (self.jobs.get_mut(&id), self.nodes.get_mut(&node)) else {
-            return false;
-        };
-        if is_opened {
-            node_now.starter_jobs.insert(id);
-            live.starter_nodes.insert(node)
-        } else {
-            node_now.starter_jobs.remove(&id);
-            live.starter_nodes.remove(&node)
-        }
+            && !self.tables.durable.control.closes_node(id)
     }
 
     /// The node's state as shown to users.
-    pub(crate) fn node_state(&self, id: NodeId) -> NodeState {
-        let Some(node_record) = self.durable.nodes.get(&id) else { return NodeState::Lost };
-        let live = self.nodes.get(&id);
+    pub(crate) fn node_state(self, id: NodeId) -> NodeState {
+        let Some(node_record) = self.tables.durable.nodes.get(&id) else { return NodeState::Lost };
+        let live = self.tables.nodes.live.get(&id);
         if !node_record.is_up {
             NodeState::Lost
         } else if live.is_none_or(|node| node.connection.is_none()) {
@@ -214,6 +193,23 @@ impl Cluster {
             NodeState::Drained
         } else {
             NodeState::Draining
+        }
+    }
+}
+
+impl Tables {
+    /// Records whether a job has a starter on a node. Returns whether that has changed.
+    pub(crate) fn set_has_starter(&mut self, id: JobId, node: NodeId, is_opened: bool) -> bool {
+        let (Some(live), Some(node_now)) = (self.jobs.live.get_mut(&id), self.nodes.live.get_mut(&node))
+        else {
+            return false;
+        };
+        if is_opened {
+            node_now.starter_jobs.insert(id);
+            live.starter_nodes.insert(node)
+        } else {
+            node_now.starter_jobs.remove(&id);
+            live.starter_nodes.remove(&node)
         }
     }
 }

@@ -28,20 +28,20 @@ impl Cluster {
         let mut state = SegmentedBuffer::new();
         let w = state.writer();
         w.u16(SNAPSHOT_VERSION);
-        w.u64(self.durable.last_job);
-        w.u32(self.durable.last_node);
-        w.u64(self.durable.lease_ns);
-        let (boot, offset_ns) = self.durable.axis.unwrap_or_default();
+        w.u64(self.tables.durable.last_job);
+        w.u32(self.tables.durable.last_node);
+        w.u64(self.tables.durable.lease_ns);
+        let (boot, offset_ns) = self.tables.durable.axis.unwrap_or_default();
         w.raw(&boot);
         w.u64(offset_ns);
-        StoredFormat::put(&self.durable.history, w);
-        w.u64(self.durable.last_job_at_restore);
-        StoredFormat::put(&self.durable.nodes, w);
-        w.u32(self.durable.jobs.len() as u32);
+        StoredFormat::put(&self.tables.durable.history, w);
+        w.u64(self.tables.durable.last_job_at_restore);
+        StoredFormat::put(&self.tables.durable.nodes, w);
+        w.u32(self.tables.durable.jobs.len() as u32);
         let mut put_record = super::job_records::job_record_encoder();
         // Both maps are ordered by job number, and every live job is in `durable.jobs`.
-        let mut live = self.jobs.iter().peekable();
-        for (id, entry) in &self.durable.jobs {
+        let mut live = self.tables.jobs.live.iter().peekable();
+        for (id, entry) in &self.tables.durable.jobs {
             let w = state.writer();
             StoredFormat::put(&((*id, entry.uuid), (entry.key, entry.uid)), w);
             LengthPrefixed::<StoredFormat>::put(&entry.resource_request, w);
@@ -57,25 +57,25 @@ impl Cluster {
                 None => {}
             }
         }
-        StoredFormat::put(&self.durable.allocations, state.writer());
-        let has_control = self.durable.control != Default::default();
-        let has_periods = !self.durable.history.periods.is_empty() || has_control;
-        let has_task_holdings = !self.durable.task_holdings.is_empty() || has_periods;
-        let has_axis_check = self.durable.axis_check != Default::default() || has_task_holdings;
-        if !self.durable.history.gpu_ms.is_empty() || has_axis_check {
-            StoredFormat::put(&self.durable.history.gpu_ms, state.writer());
+        StoredFormat::put(&self.tables.durable.allocations, state.writer());
+        let has_control = self.tables.durable.control != Default::default();
+        let has_periods = !self.tables.durable.history.periods.is_empty() || has_control;
+        let has_task_holdings = !self.tables.durable.task_holdings.is_empty() || has_periods;
+        let has_axis_check = self.tables.durable.axis_check != Default::default() || has_task_holdings;
+        if !self.tables.durable.history.gpu_ms.is_empty() || has_axis_check {
+            StoredFormat::put(&self.tables.durable.history.gpu_ms, state.writer());
         }
         if has_axis_check {
-            StoredFormat::put(&self.durable.axis_check, state.writer());
+            StoredFormat::put(&self.tables.durable.axis_check, state.writer());
         }
         if has_task_holdings {
-            StoredFormat::put(&self.durable.task_holdings, state.writer());
+            StoredFormat::put(&self.tables.durable.task_holdings, state.writer());
         }
         if has_periods {
-            StoredFormat::put(&self.durable.history.periods, state.writer());
+            StoredFormat::put(&self.tables.durable.history.periods, state.writer());
         }
         if has_control {
-            StoredFormat::put(&self.durable.control, state.writer());
+            StoredFormat::put(&self.tables.durable.control, state.writer());
         }
         state
     }
@@ -186,30 +186,30 @@ impl Cluster {
     pub fn projection(&self) -> String {
         let mut text = format!(
             "last job {} node {} lease {}\n",
-            self.durable.last_job, self.durable.last_node, self.durable.lease_ns
+            self.tables.durable.last_job, self.tables.durable.last_node, self.tables.durable.lease_ns
         );
-        for (id, node_record) in &self.durable.nodes {
+        for (id, node_record) in &self.tables.durable.nodes {
             let _ = writeln!(
                 text,
                 "node {id} {}",
                 format!("{node_record:?}").replace(", size: None", "").replace(", moves_jobs: false", "")
             );
         }
-        text += &self.durable.history.projection();
-        if self.durable.axis_check != Default::default() {
-            let _ = writeln!(text, "{:?}", self.durable.axis_check);
+        text += &self.tables.durable.history.projection();
+        if self.tables.durable.axis_check != Default::default() {
+            let _ = writeln!(text, "{:?}", self.tables.durable.axis_check);
         }
-        if self.durable.control != Default::default() {
-            let _ = writeln!(text, "{:?}", self.durable.control);
+        if self.tables.durable.control != Default::default() {
+            let _ = writeln!(text, "{:?}", self.tables.durable.control);
         }
-        for (id, allocation) in &self.durable.allocations {
+        for (id, allocation) in &self.tables.durable.allocations {
             let fields = format!("{allocation:?}").replace(" shares: {}, shape_nodes: None,", "");
             let _ = writeln!(text, "allocation {id} {fields}");
         }
-        for (task, holdings) in &self.durable.task_holdings {
+        for (task, holdings) in &self.tables.durable.task_holdings {
             let _ = writeln!(text, "task {task:?} {holdings:?}");
         }
-        for (id, entry) in &self.durable.jobs {
+        for (id, entry) in &self.tables.durable.jobs {
             let _ = writeln!(text, "job {id} {:?} {:?} {}", entry.uuid, entry.key, entry.uid);
             let _ = writeln!(text, "began {:?} over {:?}", entry.started_at, entry.end);
             let no_moves = format!(", moves: {:?}", MoveHistory::NONE);
@@ -217,7 +217,7 @@ impl Cluster {
             if let Some(incidents) = &entry.incidents {
                 text += &format!("{incidents:?}\n").replace(&no_moves, "").replace(&no_steps, "");
             }
-            match job_state(self.jobs.get(id).map(Box::as_ref), entry) {
+            match job_state(self.tables.jobs.live.get(id).map(Box::as_ref), entry) {
                 Some(JobStateRef::Unfinished(durable)) => text += &durable.projection(),
                 Some(JobStateRef::Archived(past)) => {
                     text += &past.decode().map(|it| it.projection()).unwrap_or_default()

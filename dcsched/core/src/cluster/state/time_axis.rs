@@ -2,6 +2,11 @@
 //! long no scheduler ran; the uptime of a node that stayed up measures it. docs/design/time-states.md has the table.
 
 use super::durable::DurableClusterState;
+use crate::cluster::Jobs;
+use crate::cluster::Nodes;
+use crate::cluster::Tables;
+use crate::cluster::priority::queue_index;
+use crate::cluster::request::Request;
 use crate::cluster::{Cluster, ClusterAction, NodeId, NodeRegistration};
 use dc_model::cluster::{ClusterRecord, correct_for_axis_gap};
 use dc_model::stored::StoredFormat;
@@ -66,117 +71,113 @@ impl DurableClusterState {
     }
 }
 
-impl Cluster {
+impl Jobs<'_> {
     /// Whether the length of the scheduler's last outage is still an estimate. Time limits, start times and ages do not
     /// count meanwhile.
     #[must_use]
-    pub fn is_outage_length_estimated(&self) -> bool {
+    pub fn is_outage_length_estimated(self) -> bool {
         self.durable.axis_check.gap.is_some()
     }
 
     /// The latest time that has certainly passed, even if the last outage's length is an estimate.
-    pub(crate) fn confirmed_time(&self, now: Tick) -> Tick {
+    pub(crate) fn confirmed_time(self, now: Tick) -> Tick {
         self.durable.axis_check.gap.map_or(now, |(from, _)| from)
     }
+}
 
+impl Nodes<'_> {
     /// Whether [`ClusterEvent::Booted`](crate::cluster::ClusterEvent::Booted) is needed for a node although its clock
     /// has not drifted.
     #[must_use]
-    pub fn needs_boot_time(&self, node: NodeId) -> bool {
-        let noted = self.durable.axis_check.boots.get(&node).map(|(boot, _)| *boot);
-        noted != self.nodes.get(&node).map(|live| live.incarnation.boot_id)
+    pub fn needs_boot_time(self, node: NodeId) -> bool {
+        let noted = self.tables.durable.axis_check.boots.get(&node).map(|(boot, _)| *boot);
+        noted != self.tables.nodes.live.get(&node).map(|live| live.incarnation.boot_id)
     }
+}
 
-    pub(crate) fn on_scheduler_resumed(
-        &mut self,
-        now: Tick,
-        last: Tick,
-        is_guessed: bool,
-        out: &mut Vec<ClusterAction>,
-    ) {
-        self.downtime.previous_scheduler_seen = Some(last.min(now));
-        if is_guessed && !self.durable.axis_check.boots.is_empty() {
-            let from = self.confirmed_time(last).min(now);
-            self.commit_record(ClusterRecord::AxisGap { from, until: now, error_ns: None }, out);
+pub(crate) fn on_scheduler_resumed(
+    tables: &mut Tables,
+    now: Tick,
+    last: Tick,
+    is_guessed: bool,
+    out: &mut Vec<ClusterAction>,
+) {
+    if is_guessed && !tables.durable.axis_check.boots.is_empty() {
+        let from = tables.jobs().confirmed_time(last).min(now);
+        tables.commit_record(ClusterRecord::AxisGap { from, until: now, error_ns: None }, out);
+    }
+}
+
+pub(crate) fn on_node_booted(tables: &mut Tables, node: NodeId, at: Tick, out: &mut Vec<ClusterAction>) {
+    let Some(live) = tables.nodes.live.get(&node).filter(|live| live.connection.is_some()) else { return };
+    let (boot, noted) = (live.incarnation.boot_id, tables.durable.axis_check.boots.get(&node));
+    let is_noted =
+        noted.is_some_and(|noted| noted.0 == boot && noted.1.abs_diff(at) <= BOOT_TIME_DRIFT_NS_MAX);
+    if !is_noted && tables.journal.has_disk_space() && !tables.jobs().is_outage_length_estimated() {
+        tables.commit_record(ClusterRecord::NodeBooted { node, boot, at }, out);
+    }
+}
+
+/// Measures the scheduler's outage by the uptime of a registering node, before any of its reports is handled.
+/// Returns the error of its estimated length.
+pub(crate) fn measure_outage(
+    tables: &Tables,
+    now: Tick,
+    node: NodeId,
+    registration: &NodeRegistration,
+) -> Option<i64> {
+    let TimeAxisCheck { boots, gap: Some((from, until)) } = &tables.durable.axis_check else { return None };
+    let (_, booted) = boots.get(&node).filter(|(boot, _)| *boot == registration.incarnation.boot_id)?;
+    let error_ns = now.wrapping_sub(booted.saturating_add(registration.uptime_ns)).cast_signed();
+    // An outage cannot be negative: the clock of such a node has stood still, as in a stopped virtual machine.
+    if error_ns > until.saturating_sub(*from).saturating_add(GAP_ERROR_NS_MIN).cast_signed() {
+        return None;
+    }
+    Some(if error_ns.unsigned_abs() < GAP_ERROR_NS_MIN { 0 } else { error_ns })
+}
+
+/// Whether the estimated length of the outage is accepted: no node is awaited that could measure it, and a job could
+/// start.
+pub(crate) fn accepts_outage_estimate(tables: &Tables, has_power_providers: bool) -> bool {
+    let boots = &tables.durable.axis_check.boots;
+    tables.jobs().is_outage_length_estimated()
+        && !tables.nodes.unreported.iter().any(|node| boots.contains_key(node))
+        && (!tables.nodes.on_demand.sizes.is_empty()
+            || has_power_providers
+            || tables.durable.nodes.values().any(|node| node.is_up))
+}
+
+fn correct_live_times(tables: &mut Tables, now: Tick, until: Tick, error_ns: i64) -> Vec<Request> {
+    let mut requests = Vec::new();
+    let correct = |at| correct_for_axis_gap(at, until, error_ns);
+
+    tables.jobs.ended = tables.jobs.ended.iter().map(|(at, id)| (correct(*at), *id)).collect();
+    tables.jobs.live.values_mut().for_each(|live| live.ended_at = live.ended_at.map(correct));
+    let open = tables.durable.jobs.iter().filter(|(_, entry)| entry.end.is_none());
+    let timed =
+        open.filter(|(_, entry)| entry.started_at.is_some() || !entry.resource_request.waits.is_empty());
+    for id in timed.map(|(id, _)| *id).collect::<Vec<_>>() {
+        tables.set_time_limit_deadline(now, id);
+        if tables.jobs.live.get(&id).is_some_and(|live| live.is_held_back) {
+            requests.push(Request::HoldBackIfWaiting(id));
         }
     }
-
-    pub(crate) fn on_node_booted(&mut self, node: NodeId, at: Tick, out: &mut Vec<ClusterAction>) {
-        let Some(live) = self.nodes.get(&node).filter(|live| live.connection.is_some()) else { return };
-        let (boot, noted) = (live.incarnation.boot_id, self.durable.axis_check.boots.get(&node));
-        let is_noted =
-            noted.is_some_and(|noted| noted.0 == boot && noted.1.abs_diff(at) <= BOOT_TIME_DRIFT_NS_MAX);
-        if !is_noted && self.has_disk_space && !self.is_outage_length_estimated() {
-            self.commit_record(ClusterRecord::NodeBooted { node, boot, at }, out);
-        }
+    for id in tables.durable.allocations.keys().copied().collect::<Vec<_>>() {
+        tables.set_allocation_deadline(id);
     }
+    requests
+}
 
-    /// Measures the scheduler's outage by the uptime of a registering node, before any of its reports is handled.
-    pub(crate) fn measure_outage(
-        &mut self,
-        now: Tick,
-        node: NodeId,
-        registration: &NodeRegistration,
-        out: &mut Vec<ClusterAction>,
-    ) {
-        let TimeAxisCheck { boots, gap: Some((from, until)) } = &self.durable.axis_check else { return };
-        let Some((_, booted)) =
-            boots.get(&node).filter(|(boot, _)| *boot == registration.incarnation.boot_id)
-        else {
-            return;
-        };
-        let error_ns = now.wrapping_sub(booted.saturating_add(registration.uptime_ns)).cast_signed();
-        // An outage cannot be negative: the clock of such a node has stood still, as in a stopped virtual machine.
-        if error_ns <= until.saturating_sub(*from).saturating_add(GAP_ERROR_NS_MIN).cast_signed() {
-            self.close_axis_gap(
-                now,
-                if error_ns.unsigned_abs() < GAP_ERROR_NS_MIN { 0 } else { error_ns },
-                out,
-            );
-        }
-    }
-
-    /// Accepts the estimated length of the outage once no node is awaited that could measure it, and a job could start.
-    pub(crate) fn maybe_accept_outage_estimate(&mut self, now: Tick, out: &mut Vec<ClusterAction>) {
-        let boots = &self.durable.axis_check.boots;
-        if self.is_outage_length_estimated()
-            && !self.unreported_nodes.iter().any(|node| boots.contains_key(node))
-            && (!self.on_demand.sizes.is_empty()
-                || self.power.has_providers()
-                || self.durable.nodes.values().any(|node| node.is_up))
-        {
-            self.close_axis_gap(now, 0, out);
-        }
-    }
-
-    fn close_axis_gap(&mut self, now: Tick, error_ns: i64, out: &mut Vec<ClusterAction>) {
-        let Some((from, until)) = self.durable.axis_check.gap else { return };
-        self.commit_record(ClusterRecord::AxisGap { from, until, error_ns: Some(error_ns) }, out);
+impl Cluster {
+    pub(crate) fn close_axis_gap(&mut self, now: Tick, error_ns: i64, out: &mut Vec<ClusterAction>) {
+        let Some((from, until)) = self.tables.durable.axis_check.gap else { return };
+        self.tables.commit_record(ClusterRecord::AxisGap { from, until, error_ns: Some(error_ns) }, out);
         if error_ns != 0 {
-            self.correct_live_times(now, until, error_ns, out);
+            self.downtime.correct_times(|at| correct_for_axis_gap(at, until, error_ns));
+            let requests = correct_live_times(&mut self.tables, now, until, error_ns);
+            self.perform(now, requests, out);
+            queue_index::rebuild_queue_index(&mut self.tables, out);
         }
-        for (id, pause) in std::mem::take(&mut self.downtime.deferred_pauses) {
-            self.credit_pause(now, id, pause, out);
-        }
-    }
-
-    fn correct_live_times(&mut self, now: Tick, until: Tick, error_ns: i64, out: &mut Vec<ClusterAction>) {
-        let correct = |at| correct_for_axis_gap(at, until, error_ns);
-        self.downtime.correct_times(correct);
-        self.ended_jobs = self.ended_jobs.iter().map(|(at, id)| (correct(*at), *id)).collect();
-        self.jobs.values_mut().for_each(|live| live.ended_at = live.ended_at.map(correct));
-        let open = self.durable.jobs.iter().filter(|(_, entry)| entry.end.is_none());
-        let timed =
-            open.filter(|(_, entry)| entry.started_at.is_some() || !entry.resource_request.waits.is_empty());
-        for id in timed.map(|(id, _)| *id).collect::<Vec<_>>() {
-            self.set_time_limit_deadline(now, id);
-            if self.jobs.get(&id).is_some_and(|live| live.is_held_back) {
-                self.hold_back_if_waiting(id);
-            }
-        }
-        for id in self.durable.allocations.keys().copied().collect::<Vec<_>>() {
-            self.set_allocation_deadline(id);
-        }
-        self.rebuild_queue_index(out);
+        self.downtime.credit_deferred_pauses(&mut self.tables.effects(out), now);
     }
 }

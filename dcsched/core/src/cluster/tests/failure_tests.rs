@@ -48,7 +48,7 @@ impl TestCluster {
 
     /// Submits as dcbatch does; several tasks make an array.
     fn submit_batch(&mut self, uid: u32, tasks: u32, request: ResourceRequest) -> JobId {
-        let (key, record) = ([self.cluster.last_job_id() as u8 + 1; 16], vec![1; tasks as usize]);
+        let (key, record) = ([self.cluster.jobs().last_job_id() as u8 + 1; 16], vec![1; tasks as usize]);
         let decoded = DecodedSubmission::from_spec(spec(&record).with_options(|options| {
             (options.ranks, options.failure.restart_on) = (1, RestartCauseSet::NONE);
             options.array = Array::from_indices((0..tasks).collect::<Vec<_>>()).ok().filter(|_| tasks > 1);
@@ -63,11 +63,11 @@ impl TestCluster {
         };
         self.step(ClusterEvent::Submit { request: 1, job: Box::new(job) });
         self.sync();
-        self.cluster.last_job_id()
+        self.cluster.jobs().last_job_id()
     }
 
     fn uuid(&self, job: JobId) -> JobUuid {
-        self.cluster.job(job).unwrap().uuid()
+        self.cluster.jobs().get(job).unwrap().uuid()
     }
 
     fn send_report(&mut self, job: JobId, report: FromStarter) {
@@ -112,7 +112,7 @@ impl TestCluster {
     }
 
     fn end_state(&self, job: JobId) -> Option<JobEndState> {
-        self.cluster.job(job).and_then(|view| Some(view.end_state(view.status()?)))
+        self.cluster.jobs().get(job).and_then(|view| Some(view.end_state(view.status()?)))
     }
 
     fn has_stopped(&self) -> bool {
@@ -120,7 +120,7 @@ impl TestCluster {
     }
 
     fn held_nodes(&self, job: JobId) -> Vec<NodeId> {
-        self.cluster.allocation_cores(job).map(|(node, _)| node).collect()
+        self.cluster.allocations().allocation_cores(job).map(|(node, _)| node).collect()
     }
 }
 
@@ -177,7 +177,7 @@ fn lost_script_reruns_elsewhere_with_full_time_limit() {
     let mut world = TestCluster::with_nodes(2);
     let job = world.submit_batch(1, 1, script_request(1));
     world.advance_seconds(63 + 99, &[2]);
-    assert_eq!((world.nodes_of(job), world.cluster.job(job).unwrap().rerun_count()), (vec![2], 1));
+    assert_eq!((world.nodes_of(job), world.cluster.jobs().get(job).unwrap().rerun_count()), (vec![2], 1));
     assert!(!world.has_stopped());
     world.advance_seconds(1, &[2]);
     assert!(world.has_stopped());
@@ -196,7 +196,7 @@ fn late_end_report_counts_only_before_the_rerun() {
         world.list_attempt(job, true);
         world.end_attempt(job, 0, Outcome::Exited(0));
         assert_eq!(
-            (world.end_state(job), world.cluster.job(job).unwrap().rerun_count()),
+            (world.end_state(job), world.cluster.jobs().get(job).unwrap().rerun_count()),
             (state, others.len() as u64)
         );
         assert_eq!(TestCluster::from_journal(world.records.clone(), world.now).end_state(job), state);
@@ -237,7 +237,7 @@ fn node_is_drained_after_start_failures_of_two_users() {
         world.run_to_success(job);
         assert_eq!((world.end_state(job), world.node_state(1)), (Some(JobEndState::Completed), state));
     }
-    assert!(world.cluster.node(1).unwrap().drain_reason().unwrap().contains("working directory"));
+    assert!(world.cluster.nodes().get(1).unwrap().drain_reason().unwrap().contains("working directory"));
 }
 
 #[test]
@@ -252,6 +252,7 @@ fn jobs_that_start_nowhere_fail_and_drain_nothing() {
         world
             .cluster
             .nodes()
+            .all()
             .all(|node| node.drain_reason().is_none() && node.total_and_used_cores() == (1, 0))
     );
 }
@@ -262,7 +263,10 @@ fn script_refused_by_all_nodes_holds_no_cores() {
     world.step(ClusterEvent::Drain { node: 3, drain: true, reason: String::new() });
     let job = world.submit_batch(1, 1, script_request(1));
     for node in [1, 2] {
-        assert_eq!((world.held_nodes(job), world.cluster.is_refused_by_nodes(job)), (vec![node], false));
+        assert_eq!(
+            (world.held_nodes(job), world.cluster.placement().is_refused_by_nodes(job)),
+            (vec![node], false)
+        );
         world.step(ClusterEvent::NodeRefusedJob {
             node,
             job: world.uuid(job),
@@ -270,7 +274,7 @@ fn script_refused_by_all_nodes_holds_no_cores() {
         });
         world.sync();
     }
-    assert_eq!((world.held_nodes(job), world.cluster.is_refused_by_nodes(job)), (vec![], true));
+    assert_eq!((world.held_nodes(job), world.cluster.placement().is_refused_by_nodes(job)), (vec![], true));
 }
 
 #[test]
@@ -289,7 +293,7 @@ fn multi_node_array_releases_nodes_while_queue_is_closed() {
     world.advance_seconds(30, &[1, 2]);
     world.end_attempt(job, 1, Outcome::Exited(0));
     assert_eq!(
-        (world.end_state(job), world.cluster.job(job).unwrap().rerun_count()),
+        (world.end_state(job), world.cluster.jobs().get(job).unwrap().rerun_count()),
         (Some(JobEndState::Completed), 0)
     );
 }
@@ -309,7 +313,7 @@ fn node_whose_cpus_change_keeps_its_jobs_and_drains_first() {
         ("draining", vec![], false)
     );
     world.end_attempt(running, 0, Outcome::Exited(0));
-    assert_eq!(world.cluster.job(running).unwrap().status(), Some(0));
+    assert_eq!(world.cluster.jobs().get(running).unwrap().status(), Some(0));
     world.step(ClusterEvent::Heartbeat { node, number: 1 });
     world.sync();
     assert_eq!(

@@ -118,7 +118,7 @@ impl TestCluster {
             NodeIncarnation { boot_id: [1; 16], start_count, state_dir_id: [1; 16] },
             self.now,
         );
-        self.cluster.node_by_name(name).unwrap()
+        self.cluster.nodes().node_by_name(name).unwrap()
     }
 
     /// Registers a dcd. Returns whether it is accepted.
@@ -164,7 +164,7 @@ impl TestCluster {
         };
         self.step(ClusterEvent::Submit { request: u64::from(key), job: Box::new(job) });
         self.sync();
-        self.cluster.job_by_uuid(JobUuid([key; 16])).unwrap_or(0)
+        self.cluster.jobs().job_by_uuid(JobUuid([key; 16])).unwrap_or(0)
     }
 
     pub fn submit(&mut self, key: u8, cores: &[u8]) -> JobId {
@@ -178,7 +178,7 @@ impl TestCluster {
 
     /// Reports that a subtask's attempt has ended by the signal that the core ordered for it.
     pub fn end_by_ordered_stop(&mut self, job: JobId, subtask: u32) {
-        let meant = (self.cluster.job(job).unwrap().uuid(), SubtaskId(subtask));
+        let meant = (self.cluster.jobs().get(job).unwrap().uuid(), SubtaskId(subtask));
         let stops = |action: &ClusterAction| matches!(action, ClusterAction::Stop { job, subtask, .. } if (*job, *subtask) == meant);
         assert!(self.actions.iter().any(stops), "{:?}", self.actions);
         self.report_end(job, subtask, Outcome::Signalled(15), true);
@@ -199,7 +199,7 @@ impl TestCluster {
             oom_seen: false,
             usage: Default::default(),
         };
-        let uuid = self.cluster.job(job).unwrap().uuid();
+        let uuid = self.cluster.jobs().get(job).unwrap().uuid();
         self.step(ClusterEvent::StarterReport {
             node,
             job: uuid,
@@ -218,7 +218,7 @@ impl TestCluster {
     }
 
     pub fn node_state(&self, node: NodeId) -> &'static str {
-        self.cluster.node(node).map_or("forgotten", |node| node.state.as_str())
+        self.cluster.nodes().get(node).map_or("forgotten", |node| node.state.as_str())
     }
 
     pub fn take_actions(&mut self) -> Vec<ClusterAction> {
@@ -255,7 +255,7 @@ fn the_tail_of_one_job_is_filled_by_the_next() {
     let first = world.submit(1, &[1, 1, 1]);
     let second = world.submit(2, &[1, 1]);
     assert_eq!((world.nodes_of(first).len(), world.nodes_of(second).len()), (2, 0));
-    assert_eq!(world.cluster.pending_reason_text(second), "waits for 1 free core on a node");
+    assert_eq!(world.cluster.status().pending_reason_text(second), "waits for 1 free core on a node");
     world.end_attempt(first, 0, Outcome::Exited(0));
     assert_eq!((world.nodes_of(first).len(), world.nodes_of(second).len()), (2, 0), "the first one's third");
     world.end_attempt(first, 1, Outcome::Exited(0));
@@ -545,7 +545,7 @@ fn restarted_scheduler_waits_for_longest_granted_lease() {
     }
     cluster.set_last_seq(before.records.len() as u64);
     cluster.step(0, ClusterEvent::Start, &mut Vec::new());
-    assert!(cluster.lease_expiry(1).unwrap() > 60 * SECOND);
+    assert!(cluster.nodes().lease_expiry(1).unwrap() > 60 * SECOND);
 }
 
 #[test]
@@ -655,7 +655,7 @@ fn a_node_that_was_forgotten_registers_anew() {
     world.step(ClusterEvent::NodeDisconnected { node: a });
     world.wait(63 * SECOND);
     world.step(ClusterEvent::ForgetNode { node: a });
-    assert_eq!((world.node_state(a), world.cluster.node_by_name("a")), ("forgotten", None));
+    assert_eq!((world.node_state(a), world.cluster.nodes().node_by_name("a")), ("forgotten", None));
     let job = world.submit(1, &[1]);
     let b = world.add_node("a", 2);
     assert!(b > a && world.nodes_of(job) == [b]);

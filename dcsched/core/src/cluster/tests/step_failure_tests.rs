@@ -13,7 +13,7 @@ impl TestCluster {
         request: ResourceRequest,
         decoded: DecodedSubmission,
     ) -> JobId {
-        let key = [self.cluster.last_job_id() as u8 + 1; 16];
+        let key = [self.cluster.jobs().last_job_id() as u8 + 1; 16];
         let job = JobSubmission {
             uuid: JobUuid(key),
             key,
@@ -24,7 +24,7 @@ impl TestCluster {
         };
         self.step(ClusterEvent::Submit { request: 1, job: Box::new(job) });
         self.sync();
-        self.cluster.job_by_uuid(JobUuid(key)).unwrap()
+        self.cluster.jobs().job_by_uuid(JobUuid(key)).unwrap()
     }
 
     /// Submits an srun of `tasks` on `count` of these nodes. The step is detached, and so needs no client.
@@ -57,7 +57,7 @@ impl TestCluster {
     pub(super) fn srun(&mut self, script: JobId, task: Option<u32>, nodes: &[NodeId]) -> JobId {
         let step = StepRequest { task, ..StepRequest::default() };
         let step = self.submit_step(script, step, nodes.len(), nodes.len(), nodes);
-        for running in self.cluster.job(step).unwrap().job().unwrap().all_running() {
+        for running in self.cluster.jobs().get(step).unwrap().job().unwrap().all_running() {
             let launch = (running.placement.node, running.attempt, running.placement.cpus, running.rank);
             self.launched.insert((step, running.subtask), launch);
         }
@@ -166,7 +166,7 @@ fn step_that_needs_a_lost_node_fails_without_waiting() {
             if is_forgotten {
                 world.step(ClusterEvent::Drain { node: 2, drain: true, reason: String::new() });
                 world.step(ClusterEvent::ForgetNode { node: 2 });
-                assert_eq!(world.cluster.node_by_name("n2"), None);
+                assert_eq!(world.cluster.nodes().node_by_name("n2"), None);
             }
             if is_restarted {
                 let launched = world.launched;
@@ -221,7 +221,7 @@ fn requeued_script_refuses_jobs_until_its_rerun() {
     let mut world = TestCluster::with_nodes(1);
     let job = world.submit_batch(1, 1, script_request(1));
     let is_accepted = |world: &mut TestCluster| {
-        let last = world.cluster.last_job_id();
+        let last = world.cluster.jobs().last_job_id();
         world.submit_batch(
             1,
             1,

@@ -115,7 +115,7 @@ fn estimated_outage_starts_and_expires_no_job_over_two_reboots() {
     world.register_with_uptime(1, 21 * SECOND);
     world.step(ClusterEvent::ListingComplete { node: 1 });
     world.advance_seconds(29, &[1]);
-    assert!(world.cluster.job(ended).is_some() && world.nodes_of(later).is_empty());
+    assert!(world.cluster.jobs().get(ended).is_some() && world.nodes_of(later).is_empty());
     world.advance_seconds(2, &[1]);
     assert_eq!(world.nodes_of(later), [1]);
 }
@@ -132,7 +132,7 @@ fn node_that_returns_after_its_lease_still_measures_the_outage() {
     world.register_with_uptime(1, 201 * SECOND);
     world.step(ClusterEvent::ListingComplete { node: 1 });
     world.advance_seconds(10, &[1]);
-    assert!(!world.cluster.is_outage_length_estimated() && world.nodes_of(later).is_empty());
+    assert!(!world.cluster.jobs().is_outage_length_estimated() && world.nodes_of(later).is_empty());
 }
 
 #[test]
@@ -141,7 +141,7 @@ fn frozen_node_uptime_is_ignored() {
     world.advance_seconds(50, &[1, 2]);
     let mut world = world.rebooted(10 * SECOND);
     world.register_with_uptime(1, 5 * SECOND);
-    assert!(world.cluster.is_outage_length_estimated());
+    assert!(world.cluster.jobs().is_outage_length_estimated());
     world.register_with_uptime(2, 61 * SECOND);
     assert!(matches!(
         world.records.iter().rfind(|it| matches!(it, ClusterRecord::AxisGap { .. })),
@@ -169,7 +169,7 @@ fn wait_for_a_node_is_credited_whole_whatever_its_length() {
         world.advance_seconds(seconds, &[]);
         world.wait(SECOND / 2);
         world.add_node("n2", 1);
-        let started_at = world.cluster.durable.jobs[&job].started_at.unwrap();
+        let started_at = world.cluster.tables.durable.jobs[&job].started_at.unwrap();
         assert_eq!(world.now - started_at, 10 * SECOND, "after {seconds} s");
     }
 }
@@ -232,7 +232,7 @@ fn pause_is_credited_after_outage_estimate_is_checked() {
     world.advance_seconds(10, &[1, 2]);
     // The journal has no boot of the job's node.
     world.records.retain(|record| !matches!(record, ClusterRecord::NodeBooted { node: 1, .. }));
-    world.cluster.durable.axis_check.boots.remove(&1);
+    world.cluster.tables.durable.axis_check.boots.remove(&1);
     let mut world = world.rebooted(TWO_HOURS);
     world.register_with_uptime(1, 51 * SECOND);
     world.send_report(job, FromStarter::Paused { length_ns: 30 * SECOND, age_ns: 0 });

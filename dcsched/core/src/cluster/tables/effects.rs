@@ -1,0 +1,77 @@
+//! The few changes that a component may make to the tables itself. For anything else it returns a
+//! [`Request`](crate::cluster::request::Request).
+
+use super::Tables;
+use crate::cluster::priority::fair_share;
+use crate::cluster::priority::limits::JobLoad;
+use crate::cluster::{ClusterAction, JobId, NodeId};
+use dc_model::Tick;
+use dc_model::cluster::ClusterRecord;
+use std::ops::{Deref, Range};
+
+/// The tables can be read through it, and show each change at once.
+pub(crate) struct Effects<'a> {
+    tables: &'a mut Tables,
+    out: &'a mut Vec<ClusterAction>,
+}
+
+impl Tables {
+    pub fn effects<'a>(&'a mut self, out: &'a mut Vec<ClusterAction>) -> Effects<'a> {
+        Effects { tables: self, out }
+    }
+}
+
+impl Deref for Effects<'_> {
+    type Target = Tables;
+
+    fn deref(&self) -> &Tables {
+        self.tables
+    }
+}
+
+impl Effects<'_> {
+    pub fn commit(&mut self, record: ClusterRecord) {
+        self.tables.commit_record(record, self.out);
+    }
+
+    pub fn emit(&mut self, action: ClusterAction) {
+        self.out.push(action);
+    }
+
+    pub fn request_sync(&mut self) {
+        self.tables.journal.request_sync(self.out);
+    }
+
+    pub fn request_pass(&mut self) {
+        self.tables.pass.is_due = true;
+    }
+
+    pub fn request_pass_at(&mut self, at: Tick) {
+        self.tables.pass.schedule_pass_at(at);
+    }
+
+    /// Requests a starter on a node if the job has none there.
+    pub fn open_starters(&mut self, job: JobId, node: NodeId) {
+        self.tables.open_starters(job, node, self.out);
+    }
+
+    /// Takes a period off a job's run time: its usage is refunded, and its time limit moves.
+    pub fn pause_job(&mut self, now: Tick, job: JobId, load: JobLoad, time: Range<Tick>) {
+        self.commit(ClusterRecord::Paused { job, until: time.end, ns: time.end - time.start });
+        self.refund_usage(job, load, time);
+        self.tables.set_time_limit_deadline(now, job);
+        self.tables.set_allocation_deadline(job);
+    }
+
+    pub fn refund_usage(&mut self, job: JobId, load: JobLoad, time: Range<Tick>) {
+        fair_share::refund_usage(self.tables, job, load, time, self.out);
+    }
+
+    pub fn restart_orphan_deadline(&mut self, now: Tick, job: JobId) {
+        self.tables.restart_orphan_deadline(now, job);
+    }
+
+    pub fn record_checkpoint(&mut self, job: JobId, subtask: dc_model::SubtaskId) {
+        self.tables.jobs.checkpoints.on_checkpoint((job, subtask), self.tables.queue_index.now);
+    }
+}
