@@ -94,19 +94,21 @@ fn jobs_survive_upgrade_with_nodes_first() {
 
 #[test]
 #[ignore = "needs a build of the last release; a part of tools/trust"]
-fn a_container_is_refused_by_the_last_release() {
+fn stall_waits_for_the_upgrade() {
     let plan = ClusterSpec { release_dir: Some(released_dir()), ..ClusterSpec::new(3, 1).lease_ms(30_000) };
-    let Some(mut cluster) = TestCluster::start("a container and an old release", plan) else { return };
+    let Some(mut cluster) = TestCluster::start("--stall and an old release", plan) else { return };
     let start = |cluster: &TestCluster| {
-        cluster.command(0, built_path("dcrun")).args("--container /none touch ran").start()
+        cluster.command(0, built_path("dcrun")).args("--stall 1h touch ran").start()
     };
-    assert!(start(&cluster).finish().assert_status(125).stderr.contains("need an upgraded scheduler"));
+    let refusal = start(&cluster).finish().assert_status(125).stderr;
+    assert!(refusal.contains("the scheduler must be upgraded for --stall"), "{refusal}");
     upgrade_scheduler(&mut cluster);
     let waiting = start(&cluster);
-    waiting.wait_for_stderr("its dcd must be upgraded for --container");
-    upgrade_nodes(&mut cluster);
-    assert!(waiting.finish().assert_status(125).stderr.contains("no container on"));
+    waiting.wait_for_stderr("its dcd must be upgraded for --stall");
     assert!(!cluster.net.shared_dir().join("ran").exists());
+    upgrade_nodes(&mut cluster);
+    waiting.finish().assert_status(0);
+    assert!(cluster.net.shared_dir().join("ran").exists());
 }
 
 /// n1 and n2 have 8 cores and 16 GiB, and n2 two GPUs; n3 has 8 cores and 64 GiB.
