@@ -1,15 +1,6 @@
 //! The dcrun executable, which also acts as the queue commands, Slurm's commands and the starter. This file only
 //! dispatches on the program name and the first argument.
 
-mod abort;
-mod commands;
-mod error;
-mod messages;
-mod run;
-mod signals;
-mod slurm;
-mod trace;
-
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
@@ -32,27 +23,31 @@ fn main() -> ExitCode {
     let path = PathBuf::from(args.next().unwrap_or_default());
     let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
     if let Some(status) =
-        commands::run_command_by_name(name).or_else(|| slurm::run_slurm_command_by_name(name))
+        dcrun_commands::run_command_by_name(name).or_else(|| dcrun_slurm::run_slurm_command_by_name(name))
     {
         return status;
     }
     match args.next() {
         Some(word) if word == dc_starter::STARTER_ROLE_ARG => return dc_starter::main(),
-        Some(word) if word == run::map::shuffle::SHUFFLE_ROLE_ARG => return run::map::shuffle::main(args),
-        Some(word) if word == run::recipe::frames::FRAMES_ROLE_ARG => return run::recipe::frames::main(args),
+        Some(word) if word == dcrun_run::map::shuffle::SHUFFLE_ROLE_ARG => {
+            return dcrun_run::map::shuffle::main(args);
+        }
+        Some(word) if word == dcrun_run::recipe::frames::FRAMES_ROLE_ARG => {
+            return dcrun_run::recipe::frames::main(args);
+        }
         _ => {}
     }
     if let Some(status) =
-        link_targets(&path).find_map(|it| commands::run_command_by_name(it.file_name()?.to_str()?))
+        link_targets(&path).find_map(|it| dcrun_commands::run_command_by_name(it.file_name()?.to_str()?))
     {
         return status;
     }
     let args: Vec<_> = std::env::args_os().collect();
-    let definition = || run::command_definition(&args);
+    let definition = || dcrun_run::command_definition(&args);
     if let Some(status) =
-        dc_cli::completion::answer(&args, definition, |it| commands::candidates::look_up("dcrun", it))
+        dc_cli::completion::answer(&args, definition, |it| dcrun_commands::candidates::look_up("dcrun", it))
     {
         return status.into();
     }
-    run::main(commands::exec_session::overlap)
+    dcrun_run::main(dcrun_commands::exec_session::overlap)
 }

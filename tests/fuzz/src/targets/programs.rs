@@ -1,7 +1,7 @@
 //! Executable files, as far as dcrun parses them to recognise MPI programs.
 
-// The module is private to dcrun, which is no library: only this file is compiled here.
-#[path = "../../../../dcrun/src/run/prepare/mpi/elf.rs"]
+// The module is private to dcrun-run, so only this file is compiled here.
+#[path = "../../../../dcrun/run/src/prepare/mpi/elf.rs"]
 mod elf_file;
 
 pub fn elf(data: &[u8]) {

@@ -294,6 +294,9 @@ fn variables_in_source_match_man_page() {
         "dcd/src",
         "crates/starter/src",
         "dcrun/src",
+        "dcrun/run/src",
+        "dcrun/commands/src",
+        "dcrun/slurm/src",
         "spool/src",
         "spool/capi/src",
         "crates/merge/src",
@@ -596,7 +599,7 @@ fn files_named_in_documents_exist() {
 
 /// Each event with its fields, from the enum's variants in the code, under their JSON names.
 fn events_in_code() -> BTreeMap<String, WordSet> {
-    let code = read("dcrun/src/run/ui/events.rs");
+    let code = read("dcrun/run/src/ui/events.rs");
     let body =
         code.split("pub enum JsonEvent<'a> {").nth(1).and_then(|rest| rest.split("\n}").next()).unwrap();
     let mut events: BTreeMap<String, WordSet> = BTreeMap::new();
@@ -641,13 +644,13 @@ fn events() {
     let names = |events: &BTreeMap<String, WordSet>| events.keys().cloned().collect::<WordSet>();
     assert_same(
         "events",
-        ("dcrun/src/run/ui/events.rs", &names(&code)),
+        ("dcrun/run/src/ui/events.rs", &names(&code)),
         ("JSON EVENTS of dc-output(7)", &names(&listed)),
     );
     let described = documented_events();
     assert_same(
         "events",
-        ("dcrun/src/run/ui/events.rs", &names(&code)),
+        ("dcrun/run/src/ui/events.rs", &names(&code)),
         ("docs/formats/json-events.md", &names(&described)),
     );
     for (name, fields) in &code {

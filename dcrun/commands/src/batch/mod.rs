@@ -1,0 +1,239 @@
+//! `dcbatch`: submits a script, which runs in an allocation of its own.
+
+mod array;
+mod equal_nodes;
+pub mod options;
+pub mod policy;
+pub mod record;
+pub mod request;
+mod sbatch_compat;
+pub mod script;
+pub mod shape;
+mod stored;
+mod variables;
+mod wait;
+
+pub use record::login_environment;
+pub use sbatch_compat::ALWAYS_EXPORTED_VARIABLES;
+pub(crate) use stored::build_stored_job;
+pub use wait::wait_until_ended;
+
+use super::{CliError, CommandPrinter, SchedulerArgs};
+use clap::Parser;
+use dc_client::{
+    ClusterError, PRE_SUBMIT_RETRY_TIMEOUT, PreparedSubmission, SchedulerConnection, SchedulerTarget,
+};
+use dc_config::UserDirs;
+use dc_model::exit::{DC_ERROR, OUT_OF_MEMORY, TIME_LIMIT};
+use dc_model::job::OutputOpenMode;
+use options::BatchOptions;
+use request::BatchRequest;
+use script::BatchScript;
+use std::ffi::OsString;
+use std::path::Path;
+
+const EXAMPLES: &str = "Examples:
+  dcbatch -n 64 -t 2h job.sh            # 64 tasks for two hours
+  dcbatch -c 4 --mem 8G --wrap './fit'  # a command instead of a script
+  dcbatch -a 1-100 task.sh              # an array; see $DC_ARRAY_TASK_ID
+  dcbatch -d afterok:12 next.sh         # after job 12 has succeeded
+
+Options can also stand in the script, on lines that begin with #DC or #SBATCH. See dcbatch(1).";
+
+#[derive(Parser, Debug)]
+#[command(
+    name = "dcbatch",
+    version,
+    about = "Submits a script to a cluster: it runs once, with cores for the dcruns in it",
+    after_help = EXAMPLES,
+    args_override_self = true,
+    infer_long_args = true
+)]
+pub struct DcbatchCli {
+    #[command(flatten)]
+    pub options: BatchOptions,
+    /// Run this shell command instead of a script
+    #[arg(long, value_name = "COMMAND", conflicts_with = "script")]
+    pub wrap: Option<OsString>,
+    /// Wait for the script to end, and exit with its status
+    #[arg(short = 'W', long)]
+    pub wait: bool,
+    /// Say whether the script could run, and what it would get; submit nothing
+    #[arg(long, aliases = ["te", "tes", "test", "test-"])]
+    pub test_only: bool,
+    /// Print only the job's number
+    #[arg(long)]
+    pub parsable: bool,
+    /// Submit nothing if this user has a job with this key, and print that job's number
+    #[arg(long, value_name = "KEY", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    once: Option<String>,
+    #[command(flatten)]
+    pub sched: SchedulerArgs,
+    /// The script, and its arguments; standard input without it
+    #[arg(value_name = "SCRIPT", trailing_var_arg = true)]
+    pub script: Vec<OsString>,
+}
+
+/// Runs `dcbatch` and returns its exit status.
+///
+/// # Errors
+/// Fails if the script was not submitted.
+pub(crate) fn run(cli: DcbatchCli, printer: &mut CommandPrinter<'_>) -> Result<u8, CliError> {
+    let file = cli.script.first().map(Path::new);
+    let script = match &cli.wrap {
+        Some(command) => BatchScript::from_wrap_command(command),
+        None => BatchScript::from_file(file, script::read_script(file)?)?,
+    };
+    let (header, ignored) = script.supported_options()?;
+    if !ignored.is_empty() {
+        let list = ignored.join(", ");
+        printer.print_error(&format!("{}: ignored, dc has no such options: {list}", script.name))?;
+    }
+    for warning in sbatch_compat::ignored_directive_warnings(&script.text) {
+        printer.print_error(&format!("{}: {warning}", script.name))?;
+    }
+    // The last of repeated options wins, so the script's options go before the command line's.
+    let mut words: Vec<OsString> = std::env::args_os().collect();
+    words.splice(1..1, header.into_iter().map(OsString::from));
+    let cli = DcbatchCli::try_parse_from(words)
+        .map_err(|error| CliError::message(options::clap_error_line(&error)))?;
+    let BatchSubmitResult { id, summary, warnings, target } =
+        submit_script(&cli, &script, login_environment())?;
+    warnings.iter().try_for_each(|warning| printer.print_error(warning))?;
+    let Some(id) = id else { return printer.print_line(&summary).map(|()| 0) };
+    printer.print_raw(&if cli.parsable {
+        format!("{id}\n")
+    } else {
+        format!("Submitted batch job {id}\n")
+    })?;
+    if !cli.wait {
+        return Ok(0);
+    }
+    let wait::BatchJobEnd { status, reason, .. } = wait_until_ended(target, id, || {})?;
+    // A single script's own status needs no explanation.
+    let is_array = cli.options.array.is_some();
+    if !reason.is_empty() && (is_array || matches!(status, DC_ERROR | TIME_LIMIT | OUT_OF_MEMORY)) {
+        printer.print_error(&format!("job {id} has failed: {reason}"))?;
+    }
+    Ok(status)
+}
+
+pub struct BatchSubmitResult {
+    /// The job's number; `None` with `--test-only`.
+    pub id: Option<u64>,
+    /// With `--test-only`, the resources that the script would get.
+    pub summary: String,
+    pub warnings: Vec<String>,
+    pub target: SchedulerTarget,
+}
+
+/// Submits a script with `vars` as its environment. With `--test-only`, only checks whether it could run.
+pub fn submit_script(
+    cli: &DcbatchCli,
+    script: &BatchScript,
+    vars: Vec<(OsString, OsString)>,
+) -> Result<BatchSubmitResult, CliError> {
+    let options = &cli.options;
+    let (scheduling, policy) = options
+        .policy
+        .resolve(options.queue.as_deref(), options.account.as_deref())
+        .map_err(CliError::message)?;
+    let user_dirs =
+        UserDirs::from_variables(|name| vars.iter().find(|var| var.0 == name).map(|var| var.1.clone()));
+    let lists = options.nodelist.iter().chain(&options.exclude);
+    let named = super::filter::expand_hosts(lists).unwrap_or_default();
+    let target = cli.sched.scheduler_target_for_dirs(&user_dirs)?;
+    let (mut connection, nodes) = SchedulerConnection::retry_until_answered(
+        None,
+        &target,
+        PRE_SUBMIT_RETRY_TIMEOUT,
+        &(),
+        |connection| connection.queue_nodes(&scheduling, policy.as_deref(), &named, &()),
+    )?;
+    connection.require_batch_support()?;
+    let from = record::SubmitContext {
+        cwd: std::env::current_dir()?,
+        vars,
+        scheduler: target.is_explicit.then(|| target.display_address()),
+        config: dc_config::find_config_file(&user_dirs).map_err(ClusterError::from)?,
+    };
+    let mut request = BatchRequest::new(
+        script,
+        cli.script.get(1..).unwrap_or_default(),
+        options,
+        (&nodes, connection.version()),
+        from,
+    )?;
+    let mut warnings = Vec::new();
+    if connection.version() < dc_model::VERSION_6 {
+        warnings = downgrade_to_version_5(options, &mut request)?;
+    }
+    warnings.extend(request::time_min_warning(options, connection.version()));
+    if let Some((given, ns)) = options.begin.as_ref().zip(request.resource_request.waits.begin_ns.as_mut()) {
+        *ns = super::begin_time::encode_begin_for_version(
+            super::begin_time::relative_begin_to_delay(given, *ns),
+            connection.version(),
+        );
+    }
+    let BatchRequest { record, resource_request, equal_nodes } = request;
+    if cli.test_only {
+        let times = record.options.array.as_ref().map(|array| match array.count() {
+            1 => ", once".to_owned(),
+            count => format!(", {count} times, at most {} at once", record.options.ranks),
+        });
+        let text = connection.test_submission(resource_request, record)?.unwrap_or_default();
+        let described = equal_nodes.map(|it| it.describe());
+        let (shape, warning) = match &described {
+            Some(shape) => (&**shape, &*text),
+            None => text.split_once('\n').unwrap_or((&text, "")),
+        };
+        warnings.extend((!warning.is_empty()).then(|| warning.to_owned()));
+        let summary = shape.to_owned() + &times.unwrap_or_default();
+        return Ok(BatchSubmitResult { id: None, summary, warnings, target });
+    }
+    let submission = PreparedSubmission::new(&record, resource_request)?;
+    let submission = cli.once.iter().fold(submission, |submission, key| submission.with_idempotency_key(key));
+    let (connection, accepted) = submission.send(connection, &target, &())?;
+    connection.close();
+    warnings.extend(accepted.warning);
+    Ok(BatchSubmitResult { id: Some(accepted.id), summary: String::new(), warnings, target })
+}
+
+/// Removes from a batch request the options that protocol version 5 lacks, and returns a warning for each. When run as
+/// sbatch, fails instead.
+fn downgrade_to_version_5(
+    options: &BatchOptions,
+    request: &mut BatchRequest,
+) -> Result<Vec<String>, CliError> {
+    const UPGRADE_HINT: &str = "the scheduler must be upgraded for it";
+    let BatchRequest { record, resource_request, .. } = request;
+    let lost = [
+        ("--no-requeue", std::mem::take(&mut resource_request.no_requeue)),
+        ("--signal", record.options.failure.warning.take().is_some()),
+        ("--open-mode", record.options.node.open_mode.take() == Some(OutputOpenMode::Append)),
+        ("--hint", std::mem::take(&mut record.options.node.one_thread)),
+        ("--mail-type", options.mail_type.is_some()),
+        ("--comment", options.comment.is_some()),
+        ("--wckey", options.wckey.is_some()),
+    ];
+    resource_request.annotations = None;
+    let mut lost = lost.into_iter().filter_map(|(option, is_lost)| is_lost.then_some(option)).peekable();
+    match lost.peek().filter(|_| options.is_slurm) {
+        Some(option) => Err(CliError::message(format!("{option}: {UPGRADE_HINT}"))),
+        None => Ok(lost.map(|option| format!("{option} is ignored: {UPGRADE_HINT}")).collect()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn dcbatch_accepts_attached_values_and_script_arguments() {
+        let parse = |line: &str| <DcbatchCli as clap::Parser>::try_parse_from(line.split(' '));
+        let cli = parse("dcbatch -N2 -t10 job.sh -N3 --help").unwrap();
+        assert_eq!((cli.options.nodes.as_deref(), cli.options.time.as_deref()), (Some("2"), Some("10")));
+        assert_eq!(cli.script, ["job.sh", "-N3", "--help"]);
+        assert!(parse("dcbatch --nodez 2 job.sh").is_err());
+    }
+}

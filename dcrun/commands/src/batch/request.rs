@@ -1,0 +1,243 @@
+//! Turns a script and its options into the job that dcbatch, sbatch or dccron submits.
+
+use super::array::BatchArray;
+use super::equal_nodes::EqualNodes;
+use super::options::BatchOptions;
+use super::record;
+use super::script::BatchScript;
+use super::shape::ScriptResources;
+use crate::{CliError, begin_time};
+use dc_model::cluster::{
+    AllocationRequest, Hold, JobAnnotations, NodeRequest, NodeRow, ResourceRequest, Waits,
+};
+use dc_model::job::{JobRecord, OutputOpenMode, RunInputs, StdinOption, StdinSource};
+use dc_model::node::tmpdir::KEEP_TMPDIR_VARIABLE;
+use dc_model::syntax::pattern::FilePattern;
+use dc_model::syntax::timespec::TimeLimit;
+use dc_sys::files::escaped;
+use dcrun_run::cli::restart_files;
+use dcrun_run::request::{RequestError, parse_retry_factor};
+use jiff::Zoned;
+use std::ffi::OsString;
+
+pub struct BatchRequest {
+    pub record: JobRecord,
+    pub resource_request: ResourceRequest,
+    /// Set for a scheduler that does not choose shapes.
+    pub(crate) equal_nodes: Option<EqualNodes>,
+}
+
+impl BatchRequest {
+    /// `version` is the protocol version of the scheduler that has these `nodes`.
+    pub fn new(
+        script: &BatchScript,
+        args: &[OsString],
+        options: &BatchOptions,
+        (nodes, version): (&[NodeRow], u16),
+        mut from: record::SubmitContext,
+    ) -> Result<Self, CliError> {
+        let (scheduling, policy) = options
+            .policy
+            .resolve(options.queue.as_deref(), options.account.as_deref())
+            .map_err(CliError::message)?;
+        let waits = parse_start_conditions(options).map_err(CliError::message)?;
+        let array = options.array.as_deref().map(BatchArray::parse).transpose().map_err(CliError::message)?;
+        let mut asked = ScriptResources::from_options(options, nodes).map_err(CliError::message)?;
+        asked.shape.retry_mem_permille =
+            parse_retry_mem(options, &asked, version).map_err(CliError::message)?;
+        let equal_nodes = (version < dc_model::VERSION_7).then(|| EqualNodes::new(&asked, nodes));
+        let equal_nodes = equal_nodes.transpose().map_err(CliError::message)?;
+        let time_min_ns = parse_time_min(options, asked.time_limit_ns).map_err(CliError::message)?;
+        remove_outer_job_variables(&mut from.vars, options);
+        let keeps_tmpdir = exports_tmpdir(&from.vars, options);
+        let (mut record, mut inputs) = record::build_job_record(
+            script,
+            args,
+            options,
+            (&asked, equal_nodes.as_ref()),
+            array.as_ref(),
+            &from,
+        )?;
+        record.options.failure.warning = options.signal;
+        record.options.failure.stall_s = options.stall.seconds();
+        if let Some(text) = dcrun_run::cli::stall::needed_upgrade(&record.options, version) {
+            return Err(CliError::message(text));
+        }
+        // A script that goes on from its restart files does not write its earlier output again. That of a stalled run
+        // says where it hung.
+        let is_truncated = options.is_slurm
+            && options.restart_files.first_given().is_none()
+            && options.stall.seconds().is_none();
+        record.options.node.open_mode =
+            options.open_mode.or(is_truncated.then_some(OutputOpenMode::Truncate));
+        set_restart_files(&mut record, options, version).map_err(CliError::message)?;
+        let container = options.container.resolve(None, &from.cwd).map_err(CliError::message)?;
+        if container.is_some() && version < dc_model::VERSION_7 {
+            return Err(CliError::message(dcrun_run::cli::container::CONTAINERS_NEED_UPGRADE));
+        }
+        record.options.set_container(container);
+        record.options.node.one_thread = options.uses_one_thread_per_core();
+        for (name, value) in srun_default_variables(options)
+            .into_iter()
+            .chain([(KEEP_TMPDIR_VARIABLE, keeps_tmpdir.then(|| "1".into()))])
+        {
+            let Some(value) = value else { continue };
+            let name = format!("{name}=").into_bytes();
+            record.env.retain(|var| !var.starts_with(&name));
+            record.env.push([name, value.into_bytes()].concat());
+        }
+        if let Some(given) = options.input.as_deref().filter(|given| *given != "/dev/null") {
+            let wrong = |error| CliError::message(format!("-i {}: {error}", escaped(given)));
+            FilePattern::parse(given.as_bytes()).map_err(wrong)?;
+            record.options.streams.stdin = StdinOption::File(given.into());
+            let RunInputs { stdin, user, .. } =
+                dc_client::run_inputs(&record, StdinSource::File(given.into()));
+            inputs = RunInputs { stdin, user, ..inputs };
+        }
+        let resource_request = ResourceRequest {
+            detached: true,
+            no_requeue: options.no_requeue,
+            allows_moves: version >= dc_model::VERSION_8 && (options.requeue || time_min_ns.is_some()),
+            no_kill: options.no_kill == Some(true),
+            scheduling,
+            policy,
+            inputs: inputs.encode(),
+            waits,
+            time_min_ns: time_min_ns.filter(|_| time_min_warning(options, version).is_none()),
+            annotations: job_annotations(script, options),
+            ..match &equal_nodes {
+                Some(nodes) => nodes.resource_request(array.as_ref()),
+                None => request_with_shape(asked, array.is_some()),
+            }
+        };
+        Ok(Self { record, resource_request, equal_nodes })
+    }
+}
+
+/// Returns the factor in thousandths, or 0 if there is none.
+fn parse_retry_mem(options: &BatchOptions, asked: &ScriptResources, version: u16) -> Result<u32, String> {
+    let Some(given) = &options.retry_mem else { return Ok(0) };
+    match parse_retry_factor("--retry-mem", given).map_err(|error| error.to_string())? {
+        ..=1000 => Ok(0),
+        _ if asked.shape.memory.bytes().is_none() => Err(RequestError::RetryWithoutMemory.to_string()),
+        _ if options.no_requeue => {
+            Err("--retry-mem runs a batch script again: it cannot go with --no-requeue, srun or salloc"
+                .to_owned())
+        }
+        _ if version < dc_model::VERSION_7 => {
+            Err("the scheduler must be upgraded for --retry-mem of a script".to_owned())
+        }
+        permille => Ok(permille),
+    }
+}
+
+fn parse_time_min(options: &BatchOptions, limit_ns: Option<u64>) -> Result<Option<u64>, String> {
+    let Some(given) = options.time_min.as_deref().filter(|given| !given.is_empty()) else { return Ok(None) };
+    let wrong = |why: &dyn std::fmt::Display| format!("--time-min {}: {why}", escaped(given));
+    let ns = given.parse::<TimeLimit>().map_err(|why| wrong(&why))?.ns();
+    // A script's #SBATCH line must not stand in the way of a shorter -t on the command line.
+    if !options.is_slurm && limit_ns.is_some() && ns > limit_ns {
+        return Err(wrong(&"it is longer than the time limit: lower it, or raise -t"));
+    }
+    Ok(ns)
+}
+
+/// Says why `--time-min` has no effect with a scheduler of this protocol version.
+pub(crate) fn time_min_warning(options: &BatchOptions, version: u16) -> Option<String> {
+    options.time_min.as_ref()?;
+    let why = match version {
+        ..dc_model::VERSION_7 => "the scheduler must be upgraded for it",
+        _ => options.array.as_ref().map(|_| "the tasks of an array wait for their whole time")?,
+    };
+    Some(format!("--time-min has no effect: {why}"))
+}
+
+fn set_restart_files(record: &mut JobRecord, options: &BatchOptions, version: u16) -> Result<(), String> {
+    let Some(mut files) = options.restart_files.resolve(Default::default())? else { return Ok(()) };
+    restart_files::check_scheduler_version(&files, version)?;
+    if files.tests_restart && options.no_requeue {
+        return Err("--test-restart runs the script again; remove --no-requeue".to_owned());
+    }
+    files.may_begin_again = options.requeue || options.stall.seconds().is_some();
+    if record.subtasks.len() > 1 {
+        restart_files::check_files_are_apart(&files, "%a")?;
+    }
+    (record.options.failure.has_restart_files, record.options.node.restart_files) = (true, Some(files));
+    Ok(())
+}
+
+/// The scheduler fills in the size of a script's allocation, and decides whether an array's tasks get allocations.
+fn request_with_shape(asked: ScriptResources, is_array: bool) -> ResourceRequest {
+    let ScriptResources { shape, nodes, time_limit_ns } = asked;
+    let nodes_min = shape.nodes_min;
+    let request = ResourceRequest { shape: Some(shape.into()), ..ResourceRequest::default() };
+    if is_array {
+        return ResourceRequest { nodes, ..request };
+    }
+    let nodes = NodeRequest { nodes_min, ..nodes };
+    let holds = AllocationRequest { nodes, time_limit_ns, ..AllocationRequest::default() };
+    ResourceRequest { own_allocation: Some(holds.into()), ..request }
+}
+
+fn parse_start_conditions(options: &BatchOptions) -> Result<Waits, String> {
+    let read = |given: &str| Waits::parse(given).map_err(|error| format!("-d {}: {error}", escaped(given)));
+    let begin = options.begin.as_deref().map(|given| begin_time::parse_begin_time(given, &Zoned::now()));
+    Ok(Waits {
+        begin_ns: begin.transpose()?,
+        held: if options.hold { Hold::ByUser } else { Hold::No },
+        stays: options.kill_on_invalid_dep.as_deref() == Some("no"),
+        ..options.dependency.as_deref().map(read).transpose()?.unwrap_or_default()
+    })
+}
+
+fn job_annotations(script: &BatchScript, options: &BatchOptions) -> Option<Box<JobAnnotations>> {
+    let job_notes = JobAnnotations {
+        comment: options.comment.clone().unwrap_or_default(),
+        wckey: options.wckey.clone().unwrap_or_default(),
+        command: script.path.clone(),
+        mail_user: options.mail_user.clone().unwrap_or_default(),
+        mail_on: options.mail_type.unwrap_or_default(),
+    };
+    (job_notes != JobAnnotations::default()).then(|| Box::new(job_notes))
+}
+
+/// Returns the `SLURM_*` environment variables through which srun inherits the batch script's options.
+fn srun_default_variables(options: &BatchOptions) -> [(&'static str, Option<String>); 12] {
+    let megabytes = |given: &String| Some((dc_model::syntax::size::parse(given).ok()? >> 20).to_string());
+    let [distribution, plane_size] = options.distribution_variables();
+    let one_thread = options.uses_one_thread_per_core().then(|| "1".to_owned());
+    [
+        (dc_model::slurm::NO_KILL_VARIABLE, options.no_kill.filter(|is_on| *is_on).map(|_| "1".to_owned())),
+        ("SLURM_OVERCOMMIT", options.slurm_only.overcommits.then(|| "1".to_owned())),
+        ("SLURM_HINT", options.hint.clone()),
+        ("SLURM_THREADS_PER_CORE", options.threads_per_core.clone().or(one_thread)),
+        ("SLURM_NTASKS_PER_CORE", options.ntasks_per_core.clone()),
+        ("SLURM_DISTRIBUTION", distribution),
+        ("SLURM_DIST_PLANESIZE", plane_size),
+        ("SLURM_GPU_BIND", options.gpu_bind.clone()),
+        ("SLURM_NTASKS_PER_GPU", options.ntasks_per_gpu.map(|count| count.to_string())),
+        ("SLURM_CPUS_PER_GPU", options.cpus_per_gpu.map(|count| count.to_string())),
+        ("SLURM_MEM_PER_GPU", options.mem_per_gpu.as_ref().and_then(megabytes)),
+        ("SLURM_OPEN_MODE", options.open_mode.map(|mode| mode.keyword()[..1].to_owned())),
+    ]
+}
+
+/// Whether `--export` sets TMPDIR. sbatch has already applied that option, and left it in `SLURM_EXPORT_ENV`.
+fn exports_tmpdir(vars: &[(OsString, OsString)], options: &BatchOptions) -> bool {
+    let applied =
+        vars.iter().find(|(name, _)| name == "SLURM_EXPORT_ENV").and_then(|(_, list)| list.to_str());
+    options
+        .export
+        .as_deref()
+        .or(applied)
+        .is_some_and(|list| list.split(',').any(|item| item.starts_with("TMPDIR=")))
+}
+
+/// Removes the environment variables that describe the enclosing job, when a script is submitted from inside another
+/// job.
+fn remove_outer_job_variables(vars: &mut Vec<(OsString, OsString)>, options: &BatchOptions) {
+    if vars.iter().any(|(name, _)| name == "DC_JOB_ID") {
+        let outer = srun_default_variables(options).map(|(name, _)| name);
+        vars.retain(|(name, _)| !outer.iter().chain(&["SLURM_RESTART_COUNT"]).any(|outer| name == outer));
+    }
+}

@@ -1,0 +1,219 @@
+//! `dcctl hold`, `release`, `requeue` and `update`: commands that change submitted jobs.
+
+use super::batch::shape::{COUNT_MAX, parse_node_count_range};
+use super::ctl::print_scheduler_answer;
+use super::{CliError, CommandPrinter, SchedulerArgs, begin_time, filter};
+use dc_client::SchedulerConnection;
+use dc_model::cluster::{
+    Change, FromClient, Hold, MemoryRequest, PolicyOptionTexts, SchedulingInfo, SizeChange, Waits,
+};
+use dc_model::job::Array;
+use dc_model::syntax::timespec;
+use dc_model::{GresCounts, VERSION_6, VERSION_7};
+use dc_sys::files::escaped;
+use jiff::Zoned;
+
+pub(super) fn set_job_hold(
+    sched: &SchedulerArgs,
+    printer: &mut CommandPrinter<'_>,
+    jobs: &[String],
+    held: Hold,
+) -> Result<u8, CliError> {
+    send_job_change(sched, printer, jobs, Change { held: Some(held), ..Change::default() })
+}
+
+pub(super) fn requeue_jobs(
+    sched: &SchedulerArgs,
+    printer: &mut CommandPrinter<'_>,
+    jobs: &[String],
+    hold: bool,
+) -> Result<u8, CliError> {
+    let held = hold.then_some(Hold::ByUser);
+    send_job_change(sched, printer, jobs, Change { requeue: true, held, ..Change::default() })
+}
+
+pub(super) fn update_jobs(
+    sched: &SchedulerArgs,
+    printer: &mut CommandPrinter<'_>,
+    jobs: &[String],
+    settings: &[String],
+) -> Result<u8, CliError> {
+    let change =
+        settings.iter().try_fold(Change::default(), parse_update_setting).map_err(CliError::message)?;
+    send_job_change(sched, printer, jobs, change)
+}
+
+fn send_job_change(
+    sched: &SchedulerArgs,
+    printer: &mut CommandPrinter<'_>,
+    jobs: &[String],
+    change: Change,
+) -> Result<u8, CliError> {
+    let (mut ids, mut requests) = (Vec::new(), Vec::new());
+    for word in jobs.iter().flat_map(|list| filter::split_comma_list(list)) {
+        let (job, tasks) = match filter::parse_array_tasks(word)? {
+            Some((job, tasks)) => (job, Some(tasks)),
+            None => {
+                let (job, index) = dc_model::slurm::split_job_id(filter::parse_job_id(word)?);
+                (job, index.and_then(|index| Array::from_indices(vec![index]).ok()))
+            }
+        };
+        match tasks {
+            None => ids.push(job),
+            tasks => requests.push((vec![job], Change { tasks, ..change.clone() })),
+        }
+    }
+    ids.sort_unstable();
+    ids.dedup();
+    if !ids.is_empty() {
+        requests.insert(0, (ids, change));
+    }
+    if requests.is_empty() {
+        return Err(CliError::message("say which jobs: dcqueue lists their numbers"));
+    }
+    let mut connection = sched.connect()?;
+    connection.require_batch_support()?;
+    requests.iter().try_for_each(|(_, change)| require_change_support(&mut connection, change))?;
+    dcrun_run::signals::block_sigterm_inside_job();
+    let mut status = 0;
+    for (jobs, change) in requests {
+        let begin_ns =
+            change.begin_ns.map(|ns| begin_time::encode_begin_for_version(ns, connection.version()));
+        let change = Box::new(Change { begin_ns, ..change });
+        status = status.max(print_scheduler_answer(
+            printer,
+            connection.request_text(|request| FromClient::Change { request, jobs, change }),
+        )?);
+    }
+    Ok(status)
+}
+
+/// Fails if the scheduler's protocol version is too old for this job change, which it would misread.
+pub fn require_change_support(connection: &mut SchedulerConnection, change: &Change) -> Result<(), CliError> {
+    connection.require_policy_support(change.policy.is_some())?;
+    let new = [
+        ("priority", change.priority.is_some(), VERSION_6),
+        ("a single task", change.tasks.is_some(), VERSION_6),
+        ("this dependency", change.others.as_ref().is_some_and(Waits::needs_version_6), VERSION_6),
+        ("a new size", change.size.is_some(), VERSION_7),
+        ("throttle", change.ranks_max.is_some(), VERSION_7),
+    ];
+    match new.into_iter().find(|(_, is_used, since)| *is_used && connection.version() < *since) {
+        Some((what, ..)) => Err(CliError::message(format!("{what}: the scheduler must be upgraded for it"))),
+        None => Ok(()),
+    }
+}
+
+/// Parses one KEY=VALUE argument of `dcctl update` and adds it to `change`. The error is a one-line message.
+pub fn parse_update_setting(mut change: Change, setting: &String) -> Result<Change, String> {
+    const KEYS_HINT: &str = "the keys are time, begin, dependency, name, priority, queue, account, qos, reservation, constraint, licenses, \
+        nodes, tasks, tasks-per-node, cpus-per-task, mem, mem-per-cpu, mincpus, gres, nodelist, exclude and throttle";
+    let (key, value) = setting
+        .split_once('=')
+        .ok_or_else(|| format!("{}: wanted KEY=VALUE; {KEYS_HINT}", escaped(setting)))?;
+    let wrong = |why: String| format!("{}: {why}", escaped(setting));
+    match key.to_ascii_lowercase().as_str() {
+        "time" | "timelimit" => {
+            let limit = value.parse::<timespec::TimeLimit>().map_err(|error| wrong(error.to_string()))?;
+            change.time_limit_ns = Some(limit.ns().unwrap_or(0));
+        }
+        "begin" | "starttime" => {
+            change.begin_ns = Some(begin_time::relative_begin_to_delay(
+                value,
+                begin_time::parse_begin_time(value, &Zoned::now())?,
+            ))
+        }
+        "priority" => {
+            let number = value.parse().map_err(|_| wrong(format!("wanted a number from 0 to {}", u32::MAX)));
+            change.priority = Some(number?);
+        }
+        "dependency" => {
+            let waits = if value.is_empty() { Ok(Waits::default()) } else { Waits::parse(value) };
+            change.others = Some(waits.map_err(|error| wrong(error.to_string()))?);
+        }
+        "name" | "jobname" if value.is_empty() => return Err(wrong("the name is empty".to_owned())),
+        "name" | "jobname" => change.name = Some(value.to_owned()),
+        "queue" | "partition" => {
+            let (scheduling, policy) =
+                PolicyOptionTexts { queue: Some(value), ..PolicyOptionTexts::default() }.parse()?;
+            change.ticket.get_or_insert_default().queue = scheduling.queue;
+            if let Some(policy) = policy {
+                change.policy.get_or_insert_default().queues = Some(policy.queues.clone());
+            }
+        }
+        key @ ("qos" | "reservation" | "reservationname" | "constraint" | "features" | "licenses") => {
+            let [qos, reservation, constraint, licenses] = [
+                &["qos"][..],
+                &["reservation", "reservationname"],
+                &["constraint", "features"],
+                &["licenses"],
+            ]
+            .map(|keys| keys.contains(&key).then_some(value));
+            let texts =
+                PolicyOptionTexts { qos, reservation, constraint, licenses, ..PolicyOptionTexts::default() };
+            let (read, policy) =
+                (texts.parse()?.1.unwrap_or_default(), change.policy.get_or_insert_default());
+            qos.inspect(|_| policy.qos = Some(read.qos.clone()));
+            reservation.inspect(|_| policy.reservation = Some(read.reservation.clone()));
+            constraint.inspect(|_| policy.constraint = Some(read.constraint.clone()));
+            licenses.inspect(|_| policy.licenses = Some(read.licenses.clone()));
+            change.ticket.get_or_insert_default();
+        }
+        "account" => {
+            change.ticket.get_or_insert_default().account =
+                SchedulingInfo::from_names(None, Some(value))?.account
+        }
+        "throttle" | "arraytaskthrottle" => {
+            change.ranks_max = Some(
+                value.parse().map_err(|_| wrong("wanted a number of tasks, or 0 for no limit".to_owned()))?,
+            )
+        }
+        key => {
+            change.ticket.get_or_insert_default();
+            match parse_size_setting(change.size.get_or_insert_default(), key, value) {
+                Some(parsed) => parsed.map_err(wrong)?,
+                None => return Err(wrong(format!("there is no such key; {KEYS_HINT}"))),
+            }
+        }
+    }
+    Ok(change)
+}
+
+/// Parses a setting of a job's size, by dcbatch's name or Slurm's. Returns `None` for another key.
+fn parse_size_setting(size: &mut SizeChange, key: &str, value: &str) -> Option<Result<(), String>> {
+    let count = || {
+        let number = value.parse().ok().filter(|number| (1..=COUNT_MAX).contains(number));
+        number.map(Some).ok_or_else(|| format!("wanted a number from 1 to {COUNT_MAX}"))
+    };
+    let memory = |per: fn(u64) -> MemoryRequest| {
+        let bytes = dc_model::syntax::size::parse(value).map_err(|error| error.to_string())?;
+        Ok(Some(if bytes == 0 { MemoryRequest::All } else { per(bytes) }))
+    };
+    let hosts = || {
+        let lists = Vec::from_iter((!value.is_empty()).then(|| value.to_owned()));
+        let names =
+            filter::expand_hosts(&lists).map_err(|_| "wanted a list of nodes such as n[1-4]".to_owned())?;
+        Ok(Some(Vec::from_iter(names.into_iter().collect::<std::collections::BTreeSet<_>>())))
+    };
+    Some(match &*key.replace(['-', '_'], "") {
+        "nodes" | "numnodes" | "reqnodes" => {
+            let range =
+                parse_node_count_range(value).map_err(|_| "wanted a number of nodes, or MIN-MAX".to_owned());
+            range.map(|it| size.nodes = Some(it))
+        }
+        "tasks" | "ntasks" | "numtasks" => count().map(|it| size.tasks = it),
+        "taskspernode" | "ntaskspernode" => count().map(|it| size.tasks_per_node = it),
+        "cpuspertask" => count().map(|it| size.cpus_per_task = it),
+        "cpus" | "numcpus" => count().map(|it| size.cpus = it),
+        "mincpus" | "mincpusnode" => count().map(|it| size.cpus_per_node_min = it),
+        "nodelist" | "reqnodelist" => hosts().map(|it| size.required_nodes = it),
+        "exclude" | "excnodelist" => hosts().map(|it| size.excluded_nodes = it),
+        "mem" | "minmemorynode" => memory(MemoryRequest::PerNode).map(|it| size.memory = it),
+        "mempercpu" | "minmemorycpu" => memory(MemoryRequest::PerCpu).map(|it| size.memory = it),
+        "gres" | "trespernode" => {
+            let listed = Some(value).filter(|it| !["", "none"].contains(it));
+            GresCounts::from_options(None, listed).map(|it| size.gres = Some(it))
+        }
+        _ => return None,
+    })
+}

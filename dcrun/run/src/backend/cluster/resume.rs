@@ -1,0 +1,178 @@
+//! Resumes an ended cluster job, from the scheduler's saved state (`--resume JOB`) or from a directory that all nodes
+//! see.
+
+use super::SchedulerSession;
+use super::submit::submit_and_follow;
+use crate::error::DcrunError;
+use crate::event_loop::DcrunSession;
+use crate::prepare::{ResumeOutcome, ResumeOverrides, cluster};
+use dc_client::{ClusterError, SchedulerTarget};
+use dc_job::job::DurableJobState;
+use dc_model::cluster::client::JobRef;
+use dc_model::cluster::{AllocationRequest, NodeRequest, ResourceRequest, SchedulingInfo, Waits};
+use dc_model::codec::{ByteReader, DecodeError};
+use dc_model::exit;
+use dc_spool::lock::JobLock;
+use dc_sys::files::OpenDir;
+use std::path::Path;
+
+/// Takes the record and the last state of an ended job from the scheduler, and submits them again.
+pub(crate) fn resume_job(
+    mut session: DcrunSession<'_>,
+    target: SchedulerTarget,
+    id: u64,
+    changes: ResumeOverrides<'_>,
+    detach: bool,
+) -> Result<u8, DcrunError> {
+    match prepare_resumed_job(&mut session, target, id, changes, detach)? {
+        Some((scheduler, job)) => {
+            let detach = detach || session.run_options.resumed_script.is_some();
+            submit_and_follow(session, scheduler, job, (detach, &Waits::default()), None)
+        }
+        None => Ok(crate::print_already_succeeded(&format!("job {id}"), &session.run_options)),
+    }
+}
+
+/// Returns `None` if the job has succeeded.
+pub(super) fn prepare_resumed_job(
+    session: &mut DcrunSession<'_>,
+    target: SchedulerTarget,
+    id: u64,
+    changes: ResumeOverrides<'_>,
+    detach: bool,
+) -> Result<Option<(SchedulerSession, cluster::PreparedClusterJob)>, DcrunError> {
+    let refused = |exit_status, why: &str| {
+        Err(ClusterError::Refused { exit_status, text: format!("job {id} {why}") }.into())
+    };
+    let SchedulerSession { target, mut connection, .. } =
+        SchedulerSession::connect_and_wait_for_nodes(target, session)?;
+    match connection.list_jobs(vec![id], true, &session.signals)?.first().map(|row| row.status) {
+        Some(None) => {
+            return refused(exit::ALREADY_RUNNING, &format!("has not ended: dcrun --attach {id} follows it"));
+        }
+        Some(Some(exit::OK)) => return Ok(None),
+        _ => {}
+    }
+    let attached = connection.attach(JobRef::Id(id), &session.signals)?;
+    let mut record = attached.record().map_err(|error| connection.invalid_answer(error))?;
+    if record.is_abridged() {
+        return refused(
+            exit::DC_ERROR,
+            "has no saved state to resume from, and can only start from the beginning",
+        );
+    }
+    let state = DurableJobState::decode(&mut ByteReader::new(&attached.state))
+        .map_err(|error| connection.invalid_answer(error))?;
+    if state.first_subtask_count() != record.subtasks.len() as usize {
+        return Err(connection.invalid_answer(DecodeError::Invalid("state")).into());
+    }
+    if detach && !attached.resource_request.detached {
+        return refused(exit::DC_ERROR, "gives its output to dcrun: resume it without --detach");
+    }
+    // This connection would next deliver the end of the old run, so open a new one.
+    connection.close();
+    let scheduler = SchedulerSession::connect_and_wait_for_nodes(target, session)?;
+    record.options.node.resumed_job = Some(id);
+    inherit_scheduling_options(&mut session.run_options, &attached.resource_request);
+    if attached.resource_request.own_allocation.is_some() {
+        session.run_options.resumed_script = Some(attached.resource_request.clone().into());
+    }
+    let site = (&scheduler.nodes[..], &attached.resource_request.nodes);
+    let job = cluster::resume_from_scheduler_state(
+        (record, state),
+        changes,
+        site,
+        &mut session.run_options,
+        session.at,
+    )?;
+    Ok(Some((scheduler, job)))
+}
+
+/// Adds to the request for a resumed batch script what only dcbatch can ask for. `-t` limits its allocation.
+pub(super) fn with_script_request(new: ResourceRequest, old: &ResourceRequest) -> ResourceRequest {
+    let with_limit = |holds: &AllocationRequest| AllocationRequest {
+        time_limit_ns: new.time_limit_ns.or(holds.time_limit_ns),
+        ..holds.clone()
+    };
+    ResourceRequest {
+        own_allocation: old.own_allocation.as_deref().map(|holds| with_limit(holds).into()),
+        shape: old.shape.clone(),
+        time_limit_ns: None,
+        time_min_ns: new.time_min_ns.or(old.time_min_ns),
+        inputs: old.inputs.clone(),
+        annotations: old.annotations.clone(),
+        no_requeue: old.no_requeue,
+        no_kill: old.no_kill,
+        allows_moves: old.allows_moves,
+        allocation: None,
+        array_task: None,
+        ..new
+    }
+}
+
+/// Fills in the scheduling options that the command line omits from the job's earlier run. The reservation is not
+/// inherited, because it may be over.
+fn inherit_scheduling_options(run_options: &mut crate::request::RunOptions, before: &ResourceRequest) {
+    let (old, mut policy) = (before.policy(), run_options.policy.as_deref().cloned().unwrap_or_default());
+    if run_options.scheduling == SchedulingInfo::default() {
+        (run_options.scheduling, policy.queues) = (before.scheduling.clone(), old.queues.clone());
+    }
+    if policy.constraint.is_empty() {
+        policy.constraint = old.constraint.clone();
+    }
+    if policy.qos.is_empty() {
+        policy.qos.clone_from(&old.qos);
+    }
+    if policy.licenses.is_empty() {
+        policy.licenses = old.licenses.clone();
+    }
+    run_options.policy = policy.into_shared();
+}
+
+/// # Errors
+/// If the job cannot be resumed, is rejected, or cannot be followed.
+pub(crate) fn resume_directory(
+    mut session: DcrunSession<'_>,
+    target: SchedulerTarget,
+    directory: &Path,
+    changes: ResumeOverrides<'_>,
+    request: &NodeRequest,
+) -> Result<u8, DcrunError> {
+    let mut scheduler = SchedulerSession::connect_and_wait_for_nodes(target, &session)?;
+    reject_if_running(&mut scheduler, directory, &session)?;
+    match cluster::resume_from_directory(
+        directory,
+        changes,
+        (&scheduler.nodes, request),
+        &mut session.run_options,
+        session.at,
+    )? {
+        ResumeOutcome::Ready(job) => {
+            submit_and_follow(session, scheduler, job, (false, &Waits::default()), Some(directory))
+        }
+        ResumeOutcome::Succeeded { name } => {
+            scheduler.connection.close();
+            Ok(crate::print_already_succeeded(&name, &session.run_options))
+        }
+    }
+}
+
+/// Refuses to resume a job directory whose dcrun was killed while the scheduler still runs the job: files must not
+/// change under running ranks. Any other problem of the directory is reported when it is opened.
+fn reject_if_running(
+    scheduler: &mut SchedulerSession,
+    directory: &Path,
+    session: &DcrunSession<'_>,
+) -> Result<(), ClusterError> {
+    let dir = OpenDir::open(&session.at.cwd.join(directory)).ok().filter(|dir| !JobLock::is_held(dir));
+    let Some(record) = dir.and_then(|dir| dc_spool::job::load(&dir).ok()) else { return Ok(()) };
+    let jobs = scheduler.connection.list_jobs(Vec::new(), false, &session.signals)?;
+    let Some(job) = jobs.iter().find(|job| job.uuid == record.uuid && job.status.is_none()) else {
+        return Ok(());
+    };
+    if record.options.items.is_some() {
+        return crate::items::cancel_orphaned_job(&mut scheduler.connection, job.id, &session.signals);
+    }
+    let text = format!("the same job has not ended yet: dcrun --attach {} follows it", job.id);
+    Err(ClusterError::Refused { exit_status: exit::ALREADY_RUNNING, text })
+}

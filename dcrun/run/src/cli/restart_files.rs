@@ -1,0 +1,112 @@
+//! The options for a program that writes restart files of its own. dcrun and dcbatch share them.
+
+use dc_model::job::{RestartFileOptions, SaveMethod};
+use dc_starter::restart_files::FileGlob;
+use nix::libc::{SIGKILL, SIGSTOP};
+
+/// dcbatch and sbatch took these for `--checkpoint-files` before another option began with them.
+const CHECKPOINT_FILES_ABBREVIATIONS: [&str; 9] =
+    ["che", "chec", "check", "checkp", "checkpo", "checkpoi", "checkpoin", "checkpoint", "checkpoint-"];
+
+#[derive(clap::Args, Clone, PartialEq, Eq, Default, Debug)]
+pub struct RestartFileArgs {
+    /// Take the program's own restart files as checkpoints; may be repeated
+    #[arg(long, aliases = CHECKPOINT_FILES_ABBREVIATIONS, value_name = "PATTERN", help_heading = "Failures")]
+    pub checkpoint_files: Vec<String>,
+
+    /// The file that the program writes last in each save
+    #[arg(long, value_name = "PATTERN", help_heading = "Failures")]
+    pub(crate) checkpoint_done: Option<String>,
+
+    /// The shell command that goes on from {checkpoint} [default: the same command]
+    #[arg(long, value_name = "COMMAND", help_heading = "Failures")]
+    pub(crate) restart_with: Option<String>,
+
+    /// How to make the program write its restart files
+    #[arg(long, value_name = "SIGNAL|COMMAND", help_heading = "Failures")]
+    pub(crate) save_by: Option<String>,
+
+    /// Kill and restart the job at its first checkpoint, and report how that went
+    #[arg(long, help_heading = "Failures")]
+    pub(crate) test_restart: bool,
+}
+
+impl RestartFileArgs {
+    /// The first of these options that is set.
+    pub fn first_given(&self) -> Option<&'static str> {
+        let all = [
+            ("--checkpoint-files", !self.checkpoint_files.is_empty()),
+            ("--checkpoint-done", self.checkpoint_done.is_some()),
+            ("--test-restart", self.test_restart),
+            ("--restart-with", self.restart_with.is_some()),
+            ("--save-by", self.save_by.is_some()),
+        ];
+        all.into_iter().find_map(|(name, is_given)| is_given.then_some(name))
+    }
+
+    /// Checks the options, which override those of a recipe. The error is a one-line message.
+    pub fn resolve(&self, recipe: RestartFileOptions) -> Result<Option<Box<RestartFileOptions>>, String> {
+        let mut options = recipe;
+        if !self.checkpoint_files.is_empty() {
+            options.patterns.clone_from(&self.checkpoint_files);
+        }
+        if options.patterns.is_empty() {
+            return self
+                .first_given()
+                .map_or(Ok(None), |name| Err(format!("{name} needs --checkpoint-files")));
+        }
+        for pattern in &options.patterns {
+            FileGlob::check(pattern)
+                .map_err(|why| format!("--checkpoint-files {}: {why}", pattern.escape_debug()))?;
+        }
+        options.done_pattern = self.checkpoint_done.clone().or(options.done_pattern);
+        if let Some(pattern) = &options.done_pattern {
+            FileGlob::check(pattern)
+                .map_err(|why| format!("--checkpoint-done {}: {why}", pattern.escape_debug()))?;
+        }
+        options.tests_restart = self.test_restart;
+        if self.restart_with.as_ref().is_some_and(|it| it.trim().is_empty()) {
+            return Err("--restart-with: the command is empty".to_owned());
+        }
+        options.restart_command = self.restart_with.clone().or(options.restart_command);
+        options.save_by = self.save_by.as_deref().map(parse_save_method).transpose()?.or(options.save_by);
+        Ok(Some(Box::new(options)))
+    }
+}
+
+/// Refuses options that a scheduler of this protocol version would ignore. The error is a one-line message.
+pub fn check_scheduler_version(options: &RestartFileOptions, version: u16) -> Result<(), String> {
+    let names = if version < dc_model::VERSION_7 {
+        "--checkpoint-files and --recipe"
+    } else if version < dc_model::VERSION_8 && (options.done_pattern.is_some() || options.tests_restart) {
+        "--checkpoint-done and --test-restart"
+    } else {
+        return Ok(());
+    };
+    Err(format!("{names} need an upgraded scheduler and nodes"))
+}
+
+/// Parses a signal's name or number; any other text is a command.
+pub(crate) fn parse_save_method(given: &str) -> Result<SaveMethod, String> {
+    let is_misspelt = given.starts_with("SIG")
+        || given.trim().bytes().all(|byte| byte.is_ascii_digit() || byte.is_ascii_uppercase());
+    match dc_client::signal::parse_signal(given) {
+        Some(signal) if ![SIGKILL, SIGSTOP].contains(&signal.into()) => Ok(SaveMethod::Signal(signal)),
+        None if !is_misspelt => Ok(SaveMethod::Command(given.to_owned())),
+        _ => Err(format!(
+            "--save-by {}: wanted a signal that a program can catch, or a command",
+            given.escape_debug()
+        )),
+    }
+}
+
+/// Refuses patterns with which independent subtasks or tasks of an array would take each other's files.
+pub fn check_files_are_apart(options: &RestartFileOptions, placeholder: &str) -> Result<(), String> {
+    match options.patterns.iter().find(|pattern| !FileGlob::is_per_subtask(pattern)) {
+        Some(pattern) => Err(format!(
+            "--checkpoint-files {}: several independent tasks would share these files; put {placeholder} into the name",
+            pattern.escape_debug()
+        )),
+        None => Ok(()),
+    }
+}

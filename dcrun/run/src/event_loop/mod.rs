@@ -1,0 +1,251 @@
+//! dcrun's event loop, over a back end: this machine or a cluster. The back end passes the job's records to the
+//! reporter; signals, deadlines, the merge and the shutdown are handled here.
+
+mod backend;
+mod learn;
+mod merging;
+mod partial;
+mod requeue;
+mod shutdown;
+
+pub(crate) use backend::{
+    Backend, LoopAction, MergeVerdict, OutputDrainState, ResultLocation, RunEnd, RunExitSummary,
+};
+
+use super::history::HistoryWriter;
+use super::items::ItemPumpHandle;
+use super::merge::MergeOutcome;
+use super::notify::NotifyCommand;
+use super::prepare::learned::KernelTimingStore;
+use super::prepare::{JobSetupError, PreparedJob, ProcessEnv, is_stdin_missed};
+use super::request::{RunOptions, Verbosity};
+use super::ui::console::EventSink;
+use super::ui::reporter::{Reporter, ReporterMessage};
+use super::ui::{console, reporter, show};
+use super::usage_recorder::UsageRecorder;
+use super::{items, slurm_job};
+use crate::error::DcrunError;
+use crate::messages;
+use crate::signals::SignalReceiver;
+use dc_client::replica::JobReplica;
+use dc_domain::file::DomainFile;
+use dc_model::exit;
+use dc_model::wire::StarterHello;
+use dc_sys::mailbox::MAILBOX_RECHECK_INTERVAL;
+use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+use std::os::fd::AsFd;
+use std::path::PathBuf;
+use std::time::Instant;
+
+/// The state of this dcrun process that does not depend on the job.
+pub struct DcrunSession<'a> {
+    pub run_options: RunOptions,
+    pub events: EventSink,
+    pub at: &'a ProcessEnv,
+    pub signals: SignalReceiver,
+    pub started_at: Instant,
+}
+
+/// Everything needed to start a run of a job.
+pub(crate) struct RunSetup {
+    pub prepared: PreparedJob,
+    pub replica: JobReplica,
+    /// How many subtasks can run at once.
+    pub slots: u32,
+    /// The first message to the job's starters. A merge command gets the same environment.
+    pub hello: StarterHello,
+    /// The job's own directory, which holds its journal, if it has one.
+    pub directory: Option<PathBuf>,
+    /// In a cluster: the job id and the scheduler's address.
+    pub at_scheduler: Option<(u64, String)>,
+    /// Whether the job's checkpoints and results outlast this run.
+    pub is_resumable: bool,
+}
+
+struct RunLoop<B> {
+    backend: B,
+    signals: SignalReceiver,
+    hello: StarterHello,
+    domain: Option<DomainFile>,
+    learning: Option<KernelTimingStore>,
+    log: Option<HistoryWriter>,
+    is_resumable: bool,
+}
+
+/// Prints the warnings about the job that the user should see before any rank starts.
+pub(crate) fn print_startup_warnings(prepared: &PreparedJob, run_options: &RunOptions, is_resumable: bool) {
+    let PreparedJob { record, prediction, .. } = prepared;
+    if run_options.verbosity == Verbosity::Quiet {
+        return;
+    }
+    prepared.warnings.iter().for_each(|text| messages::print_message(text));
+    if record.options.streams.result_stdout && record.options.merges.is_empty() && !run_options.keep {
+        messages::print_message(
+            "--result stdout without --merge: after a success the results are removed with the job's files; --keep keeps them",
+        );
+    }
+    if let Some(plan) = prediction.plan.as_ref().filter(|_| prepared.has_costs) {
+        show::balance::balance_lines(plan, record.subtasks.len())
+            .iter()
+            .for_each(|text| messages::print_message(text));
+    }
+    let late = prediction.predicted_ns.and_then(|ns| {
+        show::late::overrun_warning(ns, run_options.time_limit, slurm_job::time_left_from_env(), is_resumable)
+    });
+    late.iter().for_each(|text| messages::print_message(text));
+}
+
+/// Runs a job to its end on the back end that `make` creates. Returns dcrun's exit status.
+///
+/// # Errors
+/// If a thread or descriptor cannot be created.
+pub(crate) fn run_job_to_end<B: Backend>(
+    session: DcrunSession<'_>,
+    start: RunSetup,
+    make: impl FnOnce(Reporter) -> std::io::Result<B>,
+) -> Result<u8, DcrunError> {
+    let DcrunSession { run_options, events, at, signals, started_at } = session;
+    let RunSetup { prepared, replica: job, slots, hello, directory, at_scheduler, is_resumable } = start;
+    print_startup_warnings(&prepared, &run_options, is_resumable);
+    let is_requeued = at.var("SLURM_RESTART_COUNT").is_some_and(|count| !count.is_empty() && count != "0");
+    let begins_anew = is_requeued
+        && !run_options.continues
+        && !run_options.continues_in_rerun
+        && prepared.account.next_run() <= 1;
+    if begins_anew
+        && prepared.record.expects_checkpoints_or_results()
+        && run_options.verbosity > Verbosity::Quiet
+    {
+        messages::print_message(
+            "the batch script was requeued, and this job starts from its beginning: with --continue DIR it keeps its \
+             checkpoints and results",
+        );
+    }
+    let PreparedJob {
+        record,
+        inputs,
+        domain,
+        prediction,
+        account,
+        has_costs: shows_report,
+        stdin_buffer_bytes,
+        ..
+    } = prepared;
+    let id = at_scheduler.as_ref().map(|(id, _)| *id);
+    let spool = directory.clone().unwrap_or_default();
+    let begin_log = || HistoryWriter::record_start(&record, &spool, id.filter(|_| directory.is_none()), at);
+    let log = run_options.step.is_none().then(begin_log).flatten();
+    let _page = run_options.web.then(|| super::web::show(directory.as_deref(), at_scheduler.as_ref()));
+    let usage_recorder = (log.is_some() && id.is_none()).then(|| UsageRecorder::new(&record, slots, at));
+    let notify = NotifyCommand::new(&run_options, &record, id);
+    let is_stdin_missed = account.next_run() > 1 && is_stdin_missed(&record, &inputs.stdin);
+    let (stdin, predicted_ns) = ((inputs.stdin, stdin_buffer_bytes), prediction.predicted_ns);
+    let parts = reporter::ReporterSetup {
+        record,
+        job,
+        run_options,
+        events,
+        started_at,
+        slots,
+        account,
+        shows_report,
+        stdin,
+        predicted_ns,
+    };
+    let with_items = |mut reporter: Reporter| {
+        reporter.items = ItemPumpHandle::start(&reporter, directory.as_deref())?;
+        reporter.usage_recorder = usage_recorder.flatten();
+        make(reporter)
+    };
+    let mut backend =
+        Reporter::start(parts).and_then(with_items).map_err(JobSetupError::system("begin the run"))?;
+
+    let again = backend.resume_command();
+    let reporter = backend.reporter();
+    prediction.plan.iter().for_each(|plan| reporter.report_plan(plan));
+    reporter
+        .report_job_start(&spool.to_string_lossy(), at_scheduler.as_ref().map(|(id, place)| (*id, &**place)));
+    if is_stdin_missed {
+        reporter.print(format!(
+            "the job's standard input was a pipe, which is gone: ranks find it empty; give it again with {again} < FILE"
+        ));
+    }
+
+    let mut run =
+        RunLoop { backend, signals, hello, domain, learning: prediction.learning, log, is_resumable };
+    let finish = run.run_until_finished();
+    let notify = notify.filter(|_| matches!(finish, RunEnd::Job(_)));
+    let reporter = run.backend.reporter();
+    let (requeues, of_job) = (reporter.is_requeue_due, reporter.job.end_state());
+    let status = run.shut_down(finish);
+    if requeues && status != exit::OK && requeue::should_requeue(&spool, at) {
+        requeue::requeue_script(at);
+    } else if let Some(notify) = notify {
+        notify.run_and_report(status, of_job);
+    }
+    Ok(status)
+}
+
+impl<B: Backend> RunLoop<B> {
+    fn run_until_finished(&mut self) -> RunEnd {
+        loop {
+            match self.backend.turn() {
+                Some(LoopAction::RunEnd(finish)) => return finish,
+                Some(LoopAction::Merge) => self.start_merge(None),
+                None => {}
+            }
+            items::update_item_pump(&mut self.backend);
+            super::x11::update_tunnels(&mut self.backend);
+            self.wait_for_events();
+            self.handle_thread_messages().into_iter().for_each(|end| self.on_merged(end));
+            while let Some(signal) = self.signals.next() {
+                let action = self.backend.reporter().on_signal(signal);
+                self.backend.on_signal_action(action, signal);
+            }
+            reporter::poll_time_limit(&mut self.backend);
+            reporter::poll_srun_step(&mut self.backend);
+            if let Some(due) = self.backend.reporter().poll_timers() {
+                self.backend.refresh_progress();
+                self.backend.reporter().report_progress(due);
+            }
+        }
+    }
+
+    /// Waits for input of any kind, or for the next deadline.
+    fn wait_for_events(&mut self) {
+        let reporter = self.backend.reporter();
+        let (now_ns, front_due_ns, mailbox) =
+            (reporter.now_ns(), reporter.next_deadline_ns(), reporter.mailbox.clone());
+        let mut fds =
+            [mailbox.as_fd(), self.signals.as_fd()].map(|fd| PollFd::new(fd, PollFlags::POLLIN)).to_vec();
+        let due_ns = self.backend.add_poll_fds(&mut fds).into_iter().chain(front_due_ns).min();
+        let left_ms = due_ns.map_or(u64::MAX, |due| due.saturating_sub(now_ns).div_ceil(1_000_000));
+        let wait_ms = left_ms.min(MAILBOX_RECHECK_INTERVAL.as_millis() as u64);
+        // Errors such as EINTR are ignored: all inputs are checked next.
+        let _ = poll(&mut fds, PollTimeout::from(u16::try_from(wait_ms).unwrap_or(u16::MAX)));
+    }
+
+    /// Handles messages from other threads. Returns the merge's outcome, if it is among them.
+    fn handle_thread_messages(&mut self) -> Option<MergeOutcome> {
+        let (mut notices, mut merged) = (Vec::new(), None);
+        self.backend.reporter().mailbox.drain(&mut notices);
+        for notice in notices {
+            let reporter = self.backend.reporter();
+            match notice {
+                ReporterMessage::Console(console::ConsoleEvent::OutputEnded) => reporter.on_output_ended(),
+                ReporterMessage::Console(console::ConsoleEvent::StdoutFailed(error)) => {
+                    let reason = reporter.on_stdout_failed(&error);
+                    reason.into_iter().for_each(|reason| self.backend.stop(reason));
+                }
+                ReporterMessage::Input(read) => {
+                    let problems = reporter.input.as_mut().and_then(|input| input.on_read(read));
+                    problems.into_iter().for_each(|text| reporter.print(text));
+                }
+                ReporterMessage::Items(event) => items::on_pump_event(&mut self.backend, event),
+                ReporterMessage::Gathered(gathered) => reporter.report_gather(&gathered),
+                ReporterMessage::Merged(end) => merged = Some(end),
+            }
+        }
+        merged
+    }
+}

@@ -1,0 +1,134 @@
+//! The end of a run: the rest of the output, a partial merge, the job's files, the last messages.
+
+use super::learn::report_saved_times;
+use super::{Backend, OutputDrainState, RunEnd, RunExitSummary, RunLoop};
+use crate::input::StdinForwarder;
+use crate::messages;
+use crate::signals::{SignalAction, suspend_self, with_signals_unblocked};
+use dc_client::history::cause_of_failure;
+use dc_model::exit;
+use nix::libc::SIGKILL;
+use std::time::Duration;
+
+/// How long a detaching dcrun waits for its last messages to be read.
+const DETACH_FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
+
+impl<B: Backend> RunLoop<B> {
+    /// Finishes the run and returns dcrun's exit status.
+    pub(super) fn shut_down(mut self, finish: RunEnd) -> u8 {
+        let reporter = self.backend.reporter();
+        reporter.input.iter_mut().for_each(StdinForwarder::drain_consumed);
+        reporter.progress_timers.stop();
+        reporter.cancel_deadlines();
+        reporter.on_merge_ended();
+        let is_leaving = reporter.detach_status.is_some() && matches!(finish, RunEnd::Abandoned(..));
+        if is_leaving {
+            // A merge command must not take the end of its input for the end of the results.
+            reporter.merge_stopper.stop(SIGKILL as u8);
+        }
+        let (status, is_stuck) = match finish {
+            RunEnd::Job(status) => self.end_job(status),
+            RunEnd::Abandoned(text, status) => {
+                let RunExitSummary { advice, .. } = self.backend.finish(None);
+                let reporter = self.backend.reporter();
+                advice.into_iter().chain([text]).for_each(|text| reporter.print(text));
+                reporter.emit_end_event(status, true);
+                (status, false)
+            }
+        };
+        if !is_stuck {
+            while self.signals.next().is_some() {}
+            let reporter = self.backend.into_reporter();
+            with_signals_unblocked(|| reporter.console.finish(is_leaving.then_some(DETACH_FLUSH_TIMEOUT)));
+        }
+        status
+    }
+
+    /// Finishes a job that has ended. Returns dcrun's status, and whether output was dropped.
+    fn end_job(&mut self, job_status: u8) -> (u8, bool) {
+        let is_partial = self.is_partial_merge_due(job_status);
+        let reporter = self.backend.reporter();
+        let merges = reporter.job.spec().has_merge() && !is_partial;
+        reporter.explain_exit_status(job_status, merges);
+        if merges && reporter.counters.failed > 0 {
+            let later = if self.is_resumable { ", also with --resume" } else { "" };
+            reporter.print_unless_quiet(format!("--partial merges the available results{later}"));
+        }
+        // The back end may wait for a disk that hangs: only a later signal ends dcrun then.
+        while self.signals.next().is_some() {}
+        self.backend.reporter().items.iter().for_each(|items| items.close(job_status));
+        self.backend.close(job_status);
+        self.save_cost_model();
+        let cut = self.drain_output();
+        if is_partial && cut.is_none() {
+            self.merge_partial();
+        }
+        let saved = self.save_subtask_times(job_status);
+        let reporter = self.backend.reporter();
+        let status = cut.map_or_else(
+            || reporter.exit_status_after_output(job_status),
+            |signal| exit::SIGNAL_BASE.saturating_add(signal),
+        );
+        let RunExitSummary { status, is_kept, advice } = self.backend.finish(Some(status));
+        let reporter = self.backend.reporter();
+        let is_unsaved = status == exit::OK && saved.save_cost_error.is_some();
+        let status = reporter.final_exit_status(if is_unsaved { exit::DC_ERROR } else { status });
+        let (status, advice) = match reporter.finish_step(status) {
+            // The tasks' success does not make up for dropped output.
+            Some(exit::OK) if cut.is_some() => (status, None),
+            Some(of_step) => (of_step, None),
+            None => (status, advice),
+        };
+        if let Some(log) = &self.log {
+            let cause = cause_of_failure(&reporter.record, reporter.job.durable());
+            log.record_end(reporter.account.progress(false), is_kept && self.is_resumable, status, cause);
+        }
+        reporter.print_final_report(status, self.log.as_ref());
+        report_saved_times(reporter, &saved);
+        reporter.emit_end_event(status, is_kept);
+        if advice.is_some()
+            && self.is_resumable
+            && cut.is_none()
+            && reporter.record.options.failure.protects_files
+            && !reporter.record.options.failure.has_restart_files
+        {
+            reporter.print(crate::ui::show::failure::RESUME_OVERWRITES_WARNING);
+        }
+        if cut.is_some() {
+            // The console may wait for a reader.
+            messages::print_message_if_writable("not all output was read, and the rest is lost");
+            advice.iter().for_each(|text| messages::print_message_if_writable(text));
+        } else {
+            advice.into_iter().for_each(|text| reporter.print(text));
+        }
+        (status, cut.is_some())
+    }
+
+    /// Waits until all output is written. Returns the signal that interrupted the wait, if any.
+    fn drain_output(&mut self) -> Option<u8> {
+        loop {
+            self.handle_thread_messages().into_iter().for_each(|end| self.on_merged(end));
+            while let Some(signal) = self.signals.next() {
+                match self.backend.reporter().on_signal(signal) {
+                    SignalAction::PrintStatus if self.backend.has_announced_output_wait() => {
+                        return Some(signal);
+                    }
+                    SignalAction::PrintStatus
+                    | SignalAction::Forward(_)
+                    | SignalAction::CheckpointAndTerminate
+                    | SignalAction::Ignore => {}
+                    SignalAction::Suspend | SignalAction::SuspendSelf => suspend_self(),
+                    SignalAction::Interrupt
+                    | SignalAction::Terminate(_)
+                    | SignalAction::Detach(_)
+                    | SignalAction::KillNow => return Some(signal),
+                }
+            }
+            match self.backend.drain_remaining_output() {
+                OutputDrainState::Busy => self.wait_for_events(),
+                OutputDrainState::Done => return None,
+                OutputDrainState::Interrupted(signal) => return Some(signal),
+            }
+        }
+    }
+}

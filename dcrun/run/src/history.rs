@@ -1,0 +1,229 @@
+//! The history of a user's jobs: a file of JSON lines beside the job directories. Jobs still run if it cannot be
+//! written.
+//!
+//! It has the start, end and report of each run, and is read by `--list`, `--report` and a `--resume` without a directory.
+
+use super::job_report::{FormattedReport, MeasuredRun};
+use super::prepare::{JobSetupError, ProcessEnv, read_job_report_data, state_directory};
+pub use dc_client::history::LoggedJob;
+use dc_client::history::{JOB_LOG_FILE, JobLogLine, parse_job_log};
+pub(crate) use dc_client::history::{latest_reportable_job, latest_resumable_job};
+use dc_client::log::OutputNames;
+use dc_client::report::{JobRunProgress, JobRunState};
+use dc_model::job::JobRecord;
+use dc_model::syntax::shell::quoted;
+use dc_sys::files::OpenDir;
+use nix::fcntl::{Flock, FlockArg};
+use serde::{Deserialize, Serialize};
+use std::ffi::OsStr;
+use std::fs::{self, DirBuilder, File, OpenOptions};
+use std::io::{self, Read, Seek, Write};
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+use std::time::{SystemTime, UNIX_EPOCH};
+
+/// Size of the lines about starts and ends of runs that stay when the file is shortened.
+const HISTORY_BYTES_MAX: usize = 256 << 10;
+/// The longest command line that the job history stores, in characters.
+const COMMAND_CHARS_MAX: usize = 200;
+
+/// Reports may add this much to the file, and a quarter of it stays when it is shortened.
+const REPORT_BYTES_MAX: usize = 256 << 10;
+const REPORT_LINE_START: &[u8] = b"{\"event\":\"report\"";
+
+/// The report of a run, which outlasts the job's directory.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(tag = "event", rename = "report")]
+pub(crate) struct SavedReport {
+    uuid: String,
+    /// The number of the run.
+    pub runs: u64,
+    pub lines: Vec<String>,
+    pub json_line: String,
+    pub usage: Option<MeasuredRun>,
+}
+
+/// The report of a job's latest run that has ended.
+#[must_use]
+pub(crate) fn saved_report(uuid: &str, at: &ProcessEnv) -> Option<SavedReport> {
+    let text = fs::read(history_file_path(at)?).ok()?;
+    let mut reports = text
+        .rsplit(|byte| *byte == b'\n')
+        .filter_map(|line| serde_json::from_slice::<SavedReport>(line).ok());
+    reports.find(|it| it.uuid == uuid)
+}
+
+/// Writes one job's entries to the history file.
+#[derive(Debug)]
+pub(crate) struct HistoryWriter {
+    path: PathBuf,
+    uuid: String,
+}
+
+impl HistoryWriter {
+    /// Records the start of a run. Returns `None` if there is no state directory, or if another job's rank started this
+    /// job. `id` is the scheduler's job id, if any.
+    #[must_use]
+    pub(crate) fn record_start(
+        record: &JobRecord,
+        spool: &Path,
+        id: Option<u64>,
+        at: &ProcessEnv,
+    ) -> Option<Self> {
+        if at.var("DC_JOB_UUID").is_some() {
+            return None;
+        }
+        let log = Self { path: history_file_path(at)?, uuid: record.uuid.to_string() };
+        let mut command = String::new();
+        for word in record.argv.iter().map(|word| quoted(OsStr::from_bytes(word))) {
+            if command.chars().count() + word.chars().count() > COMMAND_CHARS_MAX {
+                command.push_str(" …");
+                break;
+            }
+            command.push_str(if command.is_empty() { "" } else { " " });
+            command.push_str(&word);
+        }
+        log.append_line(&JobLogLine::Began {
+            uuid: log.uuid.clone(),
+            unix_s: now_unix_s(),
+            host: local_host_name(),
+            spool: spool.into(),
+            cwd: at.cwd.as_path().into(),
+            command,
+            name: Some(record.name.clone()),
+            id,
+            pid: id.map(|_| std::process::id()),
+            output: id
+                .is_none()
+                .then(|| Box::new(OutputNames::new(record, None, 0).with_redirections()))
+                .filter(|it| it.has_files()),
+        });
+        Some(log)
+    }
+
+    /// Records the end of the run in the job history. `is_kept` says whether the scheduler keeps work that can be
+    /// resumed.
+    pub(crate) fn record_end(&self, progress: JobRunProgress, is_kept: bool, status: u8, cause: String) {
+        let JobRunProgress { state, done, failed, total } = progress;
+        let (uuid, unix_s) = (self.uuid.clone(), now_unix_s());
+        self.append_line(&JobLogLine::Ended {
+            uuid,
+            unix_s,
+            state,
+            done,
+            failed,
+            subtasks: total,
+            is_kept,
+            status: Some(status),
+            cause,
+        });
+    }
+
+    pub(crate) fn save_report(&self, report: FormattedReport, runs: u64, usage: Option<MeasuredRun>) {
+        let json_line = String::from_utf8_lossy(&report.json_line).into_owned();
+        let saved = SavedReport { uuid: self.uuid.clone(), runs, lines: report.lines, json_line, usage };
+        let _ = append_to_history_file(&self.path, &saved);
+    }
+
+    /// Appends a line to the job history. Errors are ignored: a full disk or a read-only home must not keep a job from
+    /// running.
+    fn append_line(&self, line: &JobLogLine) {
+        let _ = append_to_history_file(&self.path, line);
+    }
+}
+
+fn append_to_history_file(path: &Path, line: &impl Serialize) -> io::Result<()> {
+    let mut bytes = serde_json::to_vec(line)?;
+    bytes.push(b'\n');
+    let open = || OpenOptions::new().read(true).append(true).create(true).mode(0o600).open(path);
+    let mut file = open().or_else(|error| match path.parent() {
+        Some(parent) if error.kind() == io::ErrorKind::NotFound => {
+            DirBuilder::new().recursive(true).mode(0o700).create(parent)?;
+            open()
+        }
+        _ => Err(error),
+    })?;
+    // A single write keeps lines of concurrent jobs from interleaving.
+    file.write_all(&bytes)?;
+    if file.metadata()?.len() > (HISTORY_BYTES_MAX + REPORT_BYTES_MAX) as u64 {
+        drop_old_lines(file)
+    } else {
+        Ok(())
+    }
+}
+
+/// Shortens the history file to its newest lines. A line that another dcrun adds at the same time may be lost.
+fn drop_old_lines(file: File) -> io::Result<()> {
+    let Ok(mut file) = Flock::lock(file, FlockArg::LockExclusiveNonblock) else { return Ok(()) };
+    let mut text = Vec::new();
+    file.rewind()?;
+    file.read_to_end(&mut text)?;
+    let mut room = [HISTORY_BYTES_MAX, REPORT_BYTES_MAX / 4];
+    let newest_first = text.split_inclusive(|byte| *byte == b'\n').rev().filter(|line| {
+        let left = &mut room[usize::from(line.starts_with(REPORT_LINE_START))];
+        *left = left.saturating_sub(line.len());
+        *left > 0
+    });
+    let mut kept: Vec<&[u8]> = newest_first.collect();
+    kept.reverse();
+    file.set_len(0)?;
+    file.write_all(&kept.concat())
+}
+
+fn history_file_path(at: &ProcessEnv) -> Option<PathBuf> {
+    Some(state_directory(|name| at.var(name).map(ToOwned::to_owned))?.join(JOB_LOG_FILE))
+}
+
+fn now_unix_s() -> i64 {
+    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    i64::try_from(since.as_secs()).unwrap_or(i64::MAX)
+}
+
+#[must_use]
+pub fn local_host_name() -> String {
+    nix::unistd::gethostname()
+        .map_or_else(|_| "localhost".to_owned(), |name| name.to_string_lossy().into_owned())
+}
+
+/// Returns the job that `choose` picks from the job history for dcrun's working directory.
+pub(crate) fn latest_job(
+    at: &ProcessEnv,
+    purpose: &'static str,
+    choose: for<'a> fn(&'a [LoggedJob], &Path) -> Option<&'a LoggedJob>,
+) -> Result<LoggedJob, JobSetupError> {
+    let found = choose(&list_jobs(at), &at.cwd).cloned();
+    found.ok_or_else(|| JobSetupError::NoJobHere { dir: at.cwd.clone(), purpose })
+}
+
+/// Lists this user's jobs on this machine, oldest first, with the status found in each job's directory.
+#[must_use]
+pub fn list_jobs(at: &ProcessEnv) -> Vec<LoggedJob> {
+    let text = history_file_path(at).and_then(|path| fs::read(path).ok()).unwrap_or_default();
+    let host = local_host_name();
+    let mut jobs = parse_job_log(&String::from_utf8_lossy(&text));
+    jobs.retain(|past| past.host == host);
+    for past in &mut jobs {
+        // Another job may use the path by now.
+        let dir = OpenDir::open(&past.spool).ok();
+        let record = dir.as_ref().and_then(|dir| dc_spool::job::load(dir).ok());
+        past.has_files = record.is_some_and(|record| record.uuid.to_string() == past.uuid);
+        if past.id.is_some() {
+            // A cluster job may outlive its dcrun: only the scheduler knows.
+            let comm = past.pid.and_then(|pid| fs::read(format!("/proc/{pid}/comm")).ok());
+            let running = JobRunProgress { state: JobRunState::Running, done: 0, failed: 0, total: 0 };
+            past.progress = past.progress.or(comm.filter(|comm| comm == b"dcrun\n").map(|_| running));
+            continue;
+        }
+        // A run that has logged its end has logged its progress, too.
+        if past.has_files && past.progress.is_none() {
+            let read = read_job_report_data(&past.spool, at).ok();
+            past.progress = read.map(|(_, account, is_running)| account.progress(is_running));
+        }
+        if past.progress.is_none() && past.ended_unix_s.is_none() {
+            past.progress =
+                Some(JobRunProgress { state: JobRunState::Interrupted, done: 0, failed: 0, total: 0 });
+        }
+    }
+    jobs
+}

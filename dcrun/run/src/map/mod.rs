@@ -1,0 +1,270 @@
+//! `--map`, `--combine` and `--reduce`: an ordinary job whose subtasks are pieces of files, whose results are their
+//! output, and whose merge sorts and reduces. So each piece counts once, whatever is killed. `stages.sh` has the pipelines.
+//!
+//! With `--reducers` the mappers leave their output sorted in the job's directory, and the reducers are further subtasks.
+
+pub(crate) mod inputs;
+pub(crate) mod pieces;
+mod records;
+pub mod shuffle;
+
+use super::cli::{DcrunArgs, ResultSourceArg};
+use super::request::{RequestError, SubtaskSource};
+use dc_model::job::{JobOptions, JobRecord, MergeKind, MergeTarget};
+use dc_model::{Outcome, SubtaskId};
+use dc_sys::files::escaped;
+use records::RecordFormat;
+use std::ffi::{OsStr, OsString};
+use std::os::unix::ffi::OsStrExt;
+use std::path::PathBuf;
+
+const STAGES_SCRIPT: &str = include_str!("stages.sh");
+/// The shell that runs the map and reduce pipelines. They need `pipefail`, which /bin/sh may lack.
+const BASH_PATH: &str = "/bin/bash";
+/// The status of a mapper whose node lacks its file; `stages.sh` has it too.
+const FILE_MISSING_STATUS: u8 = 66;
+/// The start of the script with `--sort line`. The merge finds it in the job's environment, also after a resume.
+const SORT_LINES: &str = "sort_by=line ";
+const REDUCERS_MAX: u32 = 10_000;
+const COUNT_REDUCER: &str = "count";
+
+#[derive(Clone, PartialEq, Eq, Default, Debug, clap::Args)]
+pub struct MapOptions {
+    /// Run a shell command on pieces of the files that stand in place of KERNEL; it prints lines of KEY, tab, VALUE
+    #[arg(
+        long,
+        value_name = "COMMAND",
+        conflicts_with_all = ["subtasks", "domain", "commands", "weights", "output", "input", "result", "mpi"],
+        help_heading = "Work"
+    )]
+    pub map: Option<OsString>,
+
+    /// Shrink the mapper's output on the nodes
+    #[arg(long, value_name = "sum|count|COMMAND", requires = "map", help_heading = "Work")]
+    pub(crate) combine: Option<OsString>,
+
+    /// Reduce all lines, sorted by key, to standard output
+    #[arg(long, value_name = "sum|count|COMMAND", help_heading = "Work")]
+    pub(crate) reduce: Option<OsString>,
+
+    /// The input of one mapper [default: 1/64 of the files, from 1M to 64M]
+    #[arg(long, value_name = "SIZE", requires = "map", help_heading = "Work")]
+    pub(crate) piece: Option<String>,
+
+    /// What a piece keeps whole: lines, csv, fasta, fastq, lines:N, separator:TEXT or file [default: lines]
+    #[arg(long, value_name = "FORMAT", requires = "map", help_heading = "Work")]
+    pub records: Option<OsString>,
+
+    /// Begin every piece with the first N records of its file
+    #[arg(long, value_name = "N", requires = "map", help_heading = "Work")]
+    pub header: Option<u32>,
+
+    /// A shell command that prints the mapper's input, given a whole file as $1 and on standard input
+    #[arg(long, value_name = "COMMAND", requires = "map", conflicts_with_all = ["records", "header", "piece"], help_heading = "Work")]
+    pub(crate) reader: Option<OsString>,
+
+    /// Sort by key, and keep values in the order of the input, or by the whole line [default: key]
+    #[arg(long, value_name = "key|line", requires = "map", help_heading = "Work")]
+    pub sort: Option<SortOrder>,
+
+    /// Reduce in N subtasks on the nodes, each with a range of the keys
+    #[arg(long, value_name = "N", requires_all = ["map", "reduce"], help_heading = "Work")]
+    pub(crate) reducers: Option<u32>,
+
+    /// A shell command that puts a reducer's number, from 0, and a tab before each line
+    #[arg(long, value_name = "COMMAND", requires = "reducers", help_heading = "Work")]
+    pub(crate) partitioner: Option<OsString>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, clap::ValueEnum)]
+pub enum SortOrder {
+    Key,
+    Line,
+}
+
+/// The validated options of `--map` that decide its subtasks.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct MapRequest {
+    pub files: Vec<PathBuf>,
+    /// Whether a file that this host lacks is looked for on the nodes.
+    pub may_be_on_other_nodes: bool,
+    piece_bytes: Option<u64>,
+    records: RecordFormat,
+    header_records: u32,
+    /// 0 if the merge reduces.
+    reducers: u32,
+    /// Whether the mappers' output is lines, and not bytes that are passed on as they are.
+    has_line_output: bool,
+    /// Variables of `stages.sh`. They are among each subtask's arguments, so that `--continue` notices a change.
+    settings: Vec<(&'static str, OsString)>,
+    sorts_lines: bool,
+}
+
+impl MapRequest {
+    pub(crate) fn apply_to_job(&self, subtasks: u32, options: &mut JobOptions) {
+        options.second_stage = (self.reducers > 0).then(|| subtasks - self.reducers);
+        options.declining_status = Some(FILE_MISSING_STATUS.into());
+    }
+}
+
+fn map_error(text: impl Into<String>) -> RequestError {
+    RequestError::Map(text.into())
+}
+
+impl MapOptions {
+    /// Returns the merge target that `--reduce` stands for, if that option is given.
+    pub(crate) fn reduce_target(&self) -> Result<Option<MergeTarget>, RequestError> {
+        let Some(reducer) = &self.reduce else { return Ok(None) };
+        if is_blank(reducer) {
+            return Err(map_error("--reduce is empty: give sum, count or a command"));
+        }
+        if reducer == COUNT_REDUCER && self.map.is_none() {
+            return Err(map_error(
+                "--reduce count counts on the nodes: give it with --map, at the job's start",
+            ));
+        }
+        Ok(self.reducers.is_none().then(|| MergeTarget::new(MergeKind::Reduce, reducer)))
+    }
+}
+
+fn is_built_in(reducer: &OsStr) -> bool {
+    reducer == COUNT_REDUCER || reducer == "sum"
+}
+
+/// Checks the merges that a resume gives a job in place of its own.
+pub(crate) fn check_new_merges(record: &JobRecord, new: &[MergeTarget]) -> Result<(), RequestError> {
+    let reducer_of = |merges: &[MergeTarget]| {
+        merges.iter().find(|it| it.kind == MergeKind::Reduce).map(|it| it.path.clone().into_os_string())
+    };
+    match (reducer_of(&record.options.merges), reducer_of(new)) {
+        (_, Some(_)) if record.options.second_stage.is_some() => {
+            Err(map_error("the reducer of a job with --reducers cannot be replaced: start the job anew"))
+        }
+        (Some(old), Some(new)) if is_built_in(&old) && !is_built_in(&new) => Err(map_error(
+            "the mappers have added up their lines for the built-in reducer, so no command can replace it: start the job anew",
+        )),
+        (Some(_), None) => {
+            crate::messages::print_message("--merge replaces the job's reducer, and gets the mappers' lines");
+            Ok(())
+        }
+        _ => Ok(()),
+    }
+}
+
+fn is_blank(command: &OsStr) -> bool {
+    command.as_bytes().trim_ascii().is_empty()
+}
+
+/// Rewrites a `--map` command line into that of an ordinary job, and returns the source of its subtasks.
+pub(crate) fn expand_map_options(cli: &mut DcrunArgs) -> Result<Option<SubtaskSource>, RequestError> {
+    let MapOptions { map, combine, reduce, piece, records, header, reader, sort, reducers, partitioner } =
+        &cli.map_options;
+    let Some(mapper) = map else {
+        return reduce
+            .as_ref()
+            .map_or(Ok(None), |_| Err(map_error("--reduce needs --map; --map cat passes lines on")));
+    };
+    if is_blank(mapper) || [combine, reader, partitioner].into_iter().flatten().any(|it| is_blank(it)) {
+        return Err(map_error("--map, --combine, --reader and --partitioner need a command"));
+    }
+    if reducers.is_some_and(|count| !(1..=REDUCERS_MAX).contains(&count)) {
+        return Err(map_error(format!("--reducers takes a number from 1 to {REDUCERS_MAX}")));
+    }
+    if sort.is_some() && reduce.is_none() && combine.is_none() {
+        return Err(map_error("--sort is for a reducer: --reduce cat prints the sorted lines"));
+    }
+    let records = match (records, reader) {
+        (Some(given), _) => RecordFormat::parse(given.as_bytes()).map_err(map_error)?,
+        (None, Some(_)) => RecordFormat::WholeFile,
+        (None, None) => RecordFormat::Lines(1),
+    };
+    if cli.kernel.is_empty() {
+        return Err(map_error("--map needs files: dcrun --map COMMAND [--reduce COMMAND] FILE..."));
+    }
+    let combiner = match (combine, reduce) {
+        (Some(_), Some(reducer)) if reducer == COUNT_REDUCER => {
+            return Err(map_error(
+                "--reduce count combines by itself: leave --combine out, or use --reduce sum",
+            ));
+        }
+        (Some(combiner), _) => combiner.clone(),
+        (None, Some(reducer)) if is_built_in(reducer) && partitioner.is_none() => reducer.clone(),
+        (None, _) => OsString::new(),
+    };
+    let bytes = |given: &String| {
+        let bytes = dc_model::syntax::size::parse(given).ok().filter(|bytes| *bytes > 0);
+        bytes.ok_or_else(|| {
+            map_error(format!("--piece {}: wanted a size such as 512K or 16M", given.escape_debug()))
+        })
+    };
+    let piece_bytes = piece.as_ref().map(bytes).transpose()?;
+    let words = [BASH_PATH, "-c", r#"eval "$DC_MAP_SCRIPT"; map_piece "$@""#, "map"].map(OsString::from);
+    let kernel = words.into_iter().chain([mapper.clone(), combiner]).collect();
+    if (reduce.is_none() || reducers.is_some()) && cli.merge.is_empty() {
+        cli.merge.push("concat:-".into());
+    }
+    let sorts_lines = *sort == Some(SortOrder::Line);
+    let settings = [
+        ("DC_MAP_READER", reader.clone()),
+        ("DC_MAP_SORT", sorts_lines.then(|| "line".into())),
+        ("DC_MAP_REDUCERS", reducers.map(|count| count.to_string().into())),
+        ("DC_MAP_PARTITIONER", partitioner.clone()),
+        ("DC_MAP_REDUCER", reducers.and(reduce.clone())),
+    ];
+    let request = MapRequest {
+        may_be_on_other_nodes: false,
+        piece_bytes,
+        records,
+        header_records: header.unwrap_or(0),
+        reducers: reducers.unwrap_or(0),
+        has_line_output: reduce.is_some() || combine.is_some(),
+        settings: settings.into_iter().filter_map(|(name, value)| Some((name, value?))).collect(),
+        sorts_lines,
+        files: std::mem::replace(&mut cli.kernel, kernel).into_iter().map(PathBuf::from).collect(),
+    };
+    cli.job_name.get_or_insert_with(|| "map".to_owned());
+    (cli.result, cli.input, cli.mpi) =
+        (Some(ResultSourceArg::Stdout), Some("none".into()), Some("none".to_owned()));
+    cli.after_dashes = true;
+    Ok(Some(SubtaskSource::Pieces(Box::new(request))))
+}
+
+/// The environment variable that carries `stages.sh` to the nodes. It keeps the script out of the command line shown in
+/// job lists.
+pub(crate) fn script_env_var(work: &SubtaskSource) -> Option<(OsString, OsString)> {
+    let SubtaskSource::Pieces(map) = work else { return None };
+    let program = std::env::current_exe().unwrap_or_default().to_string_lossy().replace('\'', r"'\''");
+    let sort = if map.sorts_lines { SORT_LINES } else { "" };
+    let has_line_input = map.has_line_output && map.records.ends_with_newline();
+    let [input, output] =
+        [has_line_input, map.has_line_output].map(|it| if it { "whole_lines" } else { "cat" });
+    let script = format!("{sort}end_input={input} end_output={output} dcrun='{program}'\n{STAGES_SCRIPT}");
+    Some(("DC_MAP_SCRIPT".into(), script.into()))
+}
+
+/// The program and arguments that sort standard input, and run this reducer on it.
+pub(crate) fn reduce_command(reducer: &OsStr, env: &[Vec<u8>]) -> Vec<Vec<u8>> {
+    let sorts_lines = env
+        .iter()
+        .any(|it| it.strip_prefix(b"DC_MAP_SCRIPT=").is_some_and(|it| it.starts_with(SORT_LINES.as_bytes())));
+    let script = format!("{}{STAGES_SCRIPT}reduce \"$1\"", if sorts_lines { SORT_LINES } else { "" });
+    [BASH_PATH.as_bytes(), b"-c", script.as_bytes(), b"reduce", reducer.as_bytes()]
+        .map(<[u8]>::to_vec)
+        .to_vec()
+}
+
+/// Explains the failure of a mapper whose file no node has.
+pub(crate) fn missing_file_message(
+    record: &JobRecord,
+    subtask: SubtaskId,
+    outcome: Outcome,
+) -> Option<String> {
+    let is_missing =
+        record.options.declining_status.is_some() && outcome == Outcome::Exited(FILE_MISSING_STATUS);
+    let subtask = record.subtasks.get(subtask).filter(|_| is_missing)?;
+    let name = subtask.args.iter().find_map(|it| it.strip_prefix(b"\0DC_MAP_FILE="))?;
+    Some(format!(
+        "{} is on no node that the job can use; check its name, or send it with --bcast",
+        escaped(OsStr::from_bytes(name))
+    ))
+}

@@ -1,0 +1,298 @@
+//! Prepares a new or resumed job for a scheduler. With `--continue`, the nodes keep its checkpoints and results in a
+//! shared directory and dcrun keeps the journal there, so it can be resumed without this scheduler and these nodes.
+
+use super::draft::{CheckedJobFiles, ExecutionSite, JobDraft, generate_job_uuid};
+use super::files::{broadcast, stdin};
+use super::resume::{
+    ResumeOutcome, ResumeOverrides, apply_run_options, check_domain_unchanged, has_costs, open_and_lock_job,
+    prepare_resumed_run, replay_job,
+};
+use super::{
+    ClusterOffer, JobSetupError, OwnedJobDirectory, PreparedJob, ProcessEnv, RunPrediction,
+    truncate_shared_outputs,
+};
+use crate::request::{NewJobRequest, RunOptions};
+use crate::script_step::tmpdir::follow_tmpdir;
+use dc_client::report::JobReportBuilder;
+use dc_job::job::{DurableJobState, Job, JobAction, JobPhase, JobSpec, SubtaskPhase};
+use dc_model::cluster::{NodeRequest, NodeRow};
+use dc_model::job::{JobRecord, OriginalStdin, OutputTarget, RunInputs, StreamOptions};
+use dc_model::wire::StarterHello;
+use dc_model::{Record, Topology, exit};
+use dc_spool::layout;
+use dc_spool::spool::{ResumedSpool, SpoolError, used_attempts};
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Path, PathBuf};
+
+/// A job that is ready to be submitted to a scheduler.
+#[derive(Debug)]
+pub struct PreparedClusterJob {
+    pub(crate) prepared: PreparedJob,
+    pub node_request: NodeRequest,
+    /// The encoded state to resume from; empty for a new job.
+    pub state: Vec<u8>,
+    /// The job's directory, shared by all nodes, if it has one.
+    pub(crate) home: Option<OwnedJobDirectory>,
+    /// The files to broadcast to the nodes, in record order.
+    pub files: Vec<PathBuf>,
+}
+
+impl PreparedClusterJob {
+    fn with_directory(mut self, home: OwnedJobDirectory) -> Self {
+        // Answers to items are logged by dcrun alone.
+        if self.prepared.record.options.items.is_none() {
+            self.prepared.inputs.shared_directory = home.spool.path().as_os_str().as_bytes().to_vec();
+        }
+        Self { home: Some(home), ..self }
+    }
+}
+
+/// Gives a job of `--elastic` whose size is not given further ranks, for nodes that join. Returns those that it begins with.
+///
+/// # Errors
+/// If no node suits the job.
+pub(crate) fn add_spare_ranks(job: &mut NewJobRequest, nodes: &[NodeRow]) -> Result<u32, JobSetupError> {
+    const RANKS_MIN: u32 = 256;
+    const GROWTH_MAX: u32 = 4;
+    let (request, cores) = (&job.nodes.node_request, job.options.cores.max(1));
+    let offered =
+        ClusterOffer::new(nodes, request)?.combined_topology(request.ranks_per_node, cores).cores.len()
+            as u32;
+    let first = job.ranks.unwrap_or((offered / cores).max(1));
+    if job.ranks.is_none() && request.nodes_max == 0 && request.only.is_empty() {
+        job.ranks = Some(first.saturating_mul(GROWTH_MAX).max(RANKS_MIN));
+    }
+    Ok(first)
+}
+
+/// Prepares a new job for submission to a scheduler. It gets a directory on this host only with `--continue`, or to
+/// store a domain read from a pipe.
+///
+/// # Errors
+/// If the request is invalid.
+pub(crate) fn prepare_new_cluster_job(
+    uuid: Option<dc_model::JobUuid>,
+    job: &NewJobRequest,
+    directory: Option<&Path>,
+    nodes: &[NodeRow],
+    run_options: &RunOptions,
+    at: &ProcessEnv,
+) -> Result<PreparedClusterJob, JobSetupError> {
+    let offer = ClusterOffer::new(nodes, &job.nodes.node_request)?;
+    let mut draft = JobDraft::new(
+        uuid.map_or_else(generate_job_uuid, Ok)?,
+        job,
+        CheckedJobFiles::for_run(job, run_options, at)?,
+        run_options,
+        at,
+        ExecutionSite::Cluster(&offer),
+    )?;
+    let record = &mut draft.record;
+    record.options.streams =
+        adapt_streams_for_detach(std::mem::take(&mut record.options.streams), job.nodes.detach);
+    let mut files = broadcast::add_files_to_record(&job.nodes.bcast, &at.cwd, record)?;
+    broadcast::use_copied_programs(record, &files);
+    let (source, kept_bytes) = draft.stdin_source(at)?;
+    let input = (stdin::relay_for_cluster(source)?, kept_bytes);
+    // Nodes are more likely to share the working directory than the user's home.
+    let for_map = (draft.record.options.second_stage.is_some() || !draft.piped_inputs.is_empty())
+        .then(|| PathBuf::from(format!("dc-map-{:.8}.job", draft.record.uuid.to_string())));
+    let is_logged = job.options.items.as_ref().is_some_and(|items| items.is_logged);
+    let has_home = run_options.continues || is_logged || for_map.is_some();
+    let home =
+        has_home.then(|| draft.create_directory(directory.or(for_map.as_deref()), &files, at)).transpose()?;
+    if let Some(home) = home.as_ref().filter(|_| for_map.is_some()) {
+        crate::map::inputs::mark_as_shared(home.spool.path())?;
+    }
+    // Else the merge would find that out, after all the work.
+    let results =
+        directory.filter(|_| !has_home && !draft.record.options.merges.is_empty()).map(|it| at.cwd.join(it));
+    if let Some(taken) =
+        results.filter(|path| path.read_dir().is_ok_and(|mut entries| entries.next().is_some()))
+    {
+        return Err(dc_spool::SpoolError::NotEmpty(taken).into());
+    }
+    if home.is_none() && draft.piped_domain.is_some() {
+        let OwnedJobDirectory { spool, .. } = draft.create_directory(directory, &[], at)?;
+        let path = spool.path().join(layout::DOMAIN_FILE);
+        if let Err(error) = broadcast::add_piped_domain(&path, &mut draft.record) {
+            let _ = spool.remove(); // Only what was just made is in it; the first error is the one to tell.
+            return Err(error);
+        }
+        files.push(path);
+    }
+    let node_request = draft.job.nodes.node_request.clone();
+    let prediction = RunPrediction::for_new_job(
+        &draft,
+        &offer.prediction_cores(&draft.record, &node_request),
+        run_options,
+        at,
+    );
+    if job.nodes.detach {
+        prediction.learning.iter().for_each(|learning| learning.expect_detached_times(&draft.record));
+    }
+    let mut prepared = draft.into_prepared(input, prediction, run_options);
+    let streams = StarterHello::from_record(&prepared.record, Path::new(""), &prepared.inputs).streams;
+    prepared.inputs.since_ns = truncate_shared_outputs(&streams, &prepared.record.cwd);
+    let job = PreparedClusterJob { prepared, node_request, state: Vec::new(), home: None, files };
+    Ok(home.into_iter().fold(job, PreparedClusterJob::with_directory))
+}
+
+/// Prepares to resume a job on a cluster, from a job directory that all nodes see.
+///
+/// # Errors
+/// If the job cannot be resumed. It is then unchanged.
+pub(crate) fn resume_from_directory(
+    directory: &Path,
+    changes: ResumeOverrides<'_>,
+    (nodes, request): (&[NodeRow], &NodeRequest),
+    run_options: &mut RunOptions,
+    at: &ProcessEnv,
+) -> Result<ResumeOutcome<PreparedClusterJob>, JobSetupError> {
+    let ResumedSpool { spool, job: record, replay } =
+        open_and_lock_job(directory, changes.merges, run_options, at)?;
+    let mut job = replay_job(cluster_job_spec(&record), &record, &replay, &spool)?;
+    let phase = job.durable().phase;
+    if phase == JobPhase::Ended(exit::OK) && changes.merges.is_empty() {
+        return Ok(ResumeOutcome::Succeeded { name: record.name });
+    }
+    let files = broadcast::ensure_broadcast_copies(spool.dir(), &record, changes.files)?;
+    let account = super::resume::past_runs::report_builder_from_journal(&record, &replay);
+    let prepared =
+        prepare_next_run(record, account, job.durable(), changes, (nodes, request), run_options, at)?;
+    // After the end of a run the journal has all attempts.
+    let is_complete = matches!(phase, JobPhase::Ended(_));
+    let used = if is_complete { Vec::new() } else { used_attempts(spool.dir()).map_err(SpoolError::File)? };
+    let (mut writer, mut actions) = (spool.start_next_epoch(&replay)?, Vec::new());
+    let state = job.hand_over(&used, &mut actions);
+    let records: Vec<(u64, Record)> = actions
+        .into_iter()
+        .filter_map(
+            |action| if let JobAction::Append { seq, record } = action { Some((seq, record)) } else { None },
+        )
+        .collect();
+    let written = writer.append(&records).and_then(|()| writer.sync());
+    written.map_err(|error| SpoolError::Journal { dir: spool.path().to_owned(), error })?;
+    let mut job = PreparedClusterJob { prepared, node_request: request.clone(), state, home: None, files };
+    records.iter().for_each(|(_, record)| job.prepared.account.on_record(record));
+    Ok(ResumeOutcome::Ready(job.with_directory(OwnedJobDirectory { spool, writer })))
+}
+
+/// Prepares the next run of a job from the record and state that the scheduler kept. The nodes already have its files.
+pub(crate) fn resume_from_scheduler_state(
+    (mut record, state): (JobRecord, DurableJobState),
+    changes: ResumeOverrides<'_>,
+    (nodes, request): (&[NodeRow], &NodeRequest),
+    run_options: &mut RunOptions,
+    at: &ProcessEnv,
+) -> Result<PreparedClusterJob, JobSetupError> {
+    // A script's variables of Slurm come from dcbatch, not from an outer job.
+    let is_script = record.options.array.is_some() || run_options.resumed_script.is_some();
+    let is_done = |phase| matches!(phase, SubtaskPhase::Computed | SubtaskPhase::Merging);
+    follow_tmpdir(&mut record, state.subtasks.iter().any(|subtask| is_done(subtask.phase)), at)?;
+    let of_script = is_script.then(|| record.env.clone());
+    apply_run_options(&mut record, changes.merges, run_options, at)?;
+    record.env = of_script.unwrap_or(record.env);
+    let account = report_builder_from_state(&record, &state, state.epoch.div_ceil(2));
+    let prepared = prepare_next_run(record, account, &state, changes, (nodes, request), run_options, at)?;
+    let state = Job::from_durable(cluster_job_spec(&prepared.record), state).into_resume_state();
+    Ok(PreparedClusterJob { prepared, node_request: request.clone(), state, home: None, files: Vec::new() })
+}
+
+/// Prepares to follow a job that another dcrun submitted. `before`: the state that the job resumed from.
+pub(crate) fn prepare_attach(
+    mut record: JobRecord,
+    inputs: RunInputs,
+    before: Option<&DurableJobState>,
+    run_options: &mut RunOptions,
+) -> Result<PreparedJob, JobSetupError> {
+    run_options.inherit_from_job(&record.options);
+    // Only the dcrun that reads the items dispatches them.
+    record.options.items = None;
+    // This dcrun does not know when the time limit started counting.
+    run_options.warning = None;
+    let merges_grid = record.options.merges.iter().any(|merge| merge.kind.is_grid());
+    Ok(PreparedJob {
+        domain: if merges_grid { check_domain_unchanged(&record, false)? } else { None },
+        has_costs: has_costs(&record),
+        account: match before {
+            Some(state) => report_builder_from_state(&record, state, state.epoch / 2),
+            None => JobReportBuilder::for_job(&record),
+        },
+        record,
+        inputs,
+        prediction: RunPrediction::default(),
+        stdin_buffer_bytes: 0,
+        warnings: Vec::new(),
+    })
+}
+
+/// The spec of a job whose ranks a scheduler places.
+#[must_use]
+pub(crate) fn cluster_job_spec(record: &JobRecord) -> JobSpec {
+    JobSpec::from_record(record, Topology { host: String::new(), cores: Vec::new(), numa: Vec::new() })
+}
+
+/// Builds the job's report figures from a saved state and the number of earlier runs. Each run but the first has two
+/// epochs: that of the hand-over to the scheduler, and the scheduler's.
+fn report_builder_from_state(record: &JobRecord, state: &DurableJobState, runs: u64) -> JobReportBuilder {
+    let mut account = JobReportBuilder::for_job(record);
+    account.restore_snapshot(state);
+    account.add_runs(runs);
+    account
+}
+
+fn prepare_next_run(
+    record: JobRecord,
+    account: JobReportBuilder,
+    state: &DurableJobState,
+    changes: ResumeOverrides<'_>,
+    (nodes, request): (&[NodeRow], &NodeRequest),
+    run_options: &RunOptions,
+    at: &ProcessEnv,
+) -> Result<PreparedJob, JobSetupError> {
+    let cores = ClusterOffer::new(nodes, request)?.prediction_cores(&record, request);
+    let mut prepared = prepare_resumed_run(record, account, (state, &cores), changes.force, run_options, at)?;
+    prepared.inputs.stdin = stdin::relay_for_cluster(prepared.inputs.stdin)?;
+    Ok(prepared)
+}
+
+/// Default output file pattern of a detached job, which may never have a dcrun to show its output.
+const DETACHED_OUTPUT_PATTERN: &[u8] = b"dc-%j.out";
+
+/// Sets the streams of a detached job, which can use neither dcrun's stdin nor its output.
+fn adapt_streams_for_detach(mut streams: StreamOptions, detach: bool) -> StreamOptions {
+    if detach {
+        streams.original_stdin = OriginalStdin::Nothing;
+        let file = || Some(OutputTarget::File(DETACHED_OUTPUT_PATTERN.to_vec()));
+        streams.stderr = streams.stderr.or_else(file);
+        if !streams.result_stdout {
+            streams.stdout = streams.stdout.or_else(file);
+        }
+    }
+    streams
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn detached_job_output_defaults_to_a_file() {
+        let of = |streams: StreamOptions| {
+            let built = super::adapt_streams_for_detach(streams, true);
+            (built.stdout, built.stderr)
+        };
+        let file = |name: &str| Some(OutputTarget::File(name.into()));
+        let given = StreamOptions::default;
+        assert_eq!(of(given()), (file("dc-%j.out"), file("dc-%j.out")));
+        assert_eq!(of(StreamOptions { stderr: file("e"), ..given() }), (file("dc-%j.out"), file("e")));
+        let nowhere = Some(OutputTarget::Nowhere);
+        assert_eq!(
+            of(StreamOptions { stdout: nowhere.clone(), stderr: nowhere.clone(), ..given() }),
+            (nowhere.clone(), nowhere)
+        );
+        assert_eq!(of(StreamOptions { result_stdout: true, ..given() }), (None, file("dc-%j.out")));
+        assert_eq!(super::adapt_streams_for_detach(given(), false), given());
+    }
+}

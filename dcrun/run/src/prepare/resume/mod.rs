@@ -1,0 +1,333 @@
+//! Resumes a job: finds and locks it, compares it with what it was, and cleans up after its last run.
+//!
+//! In order: the directory is locked and read, the journal is replayed, kernel and domain are compared with those of
+//! the first run, the last run's processes are killed, and a new journal segment is opened. No run writes into an
+//! earlier run's segment, so a torn tail is never overwritten.
+
+pub(super) mod edited_domain;
+pub(super) mod past_runs;
+pub(super) mod same_job;
+
+use super::files::{broadcast, merge_target, stdin};
+use super::plan::PredictionCores;
+use super::resources::machine::LocalMachine;
+use super::resources::{claim, fit};
+use super::{
+    JobSetupError, OwnedJobDirectory, PreparedJob, ProcessEnv, ReadyLocalJob, RunPrediction,
+    build_run_inputs, kernel, mpi, work,
+};
+use crate::request::{RequestError, RunOptions, Verbosity, check_merges, check_time_limit_warning};
+use crate::script_step::tmpdir::follow_tmpdir;
+use crate::signals::with_signals_unblocked;
+use dc_client::report::JobReportBuilder;
+use dc_client::user_name;
+use dc_domain::file::DomainFile;
+use dc_domain::{CellInterpretation, DomainSelection};
+use dc_job::job::{DurableJobState, Job, JobPhase, JobSpec};
+use dc_model::Record;
+use dc_model::job::{DomainKind, JobRecord, MergeTarget};
+use dc_model::wire::StarterHello;
+use dc_spool::journal::JobJournalReplay;
+use dc_spool::spool::{ResumedSpool, Spool, SpoolError};
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+/// The result of preparing a resume: a job to run, or one that has already succeeded.
+#[derive(Debug)]
+pub(crate) enum ResumeOutcome<T> {
+    Ready(T),
+    Succeeded { name: String },
+}
+
+/// What a resume's command line changes about the job.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ResumeOverrides<'a> {
+    /// Whether to accept a changed kernel or domain.
+    pub force: bool,
+    /// New merge targets, if any are given.
+    pub merges: &'a [MergeTarget],
+    /// The files of `--bcast`.
+    pub files: &'a [PathBuf],
+}
+
+/// Resumes a job on this machine.
+///
+/// # Errors
+/// If the job cannot be resumed. It is then unchanged.
+pub(crate) fn resume(
+    directory: &Path,
+    changes: ResumeOverrides<'_>,
+    run_options: &mut RunOptions,
+    at: &ProcessEnv,
+    machine: &mut LocalMachine,
+) -> Result<ResumeOutcome<ReadyLocalJob>, JobSetupError> {
+    let ResumedSpool { spool, job: record, replay } =
+        open_and_lock_job(directory, changes.merges, run_options, at)?;
+    let mut spec = JobSpec::from_record(&record, machine.topology()?);
+    fit::check_fits_machine(&mut spec, &record, machine.is_real_machine())?;
+    let inventory = fit::check_device_inventory(&record)?;
+    spec.devices = inventory.devices;
+    let claimed = claim::claim(&mut spec, &record, &inventory.host.gpus, at);
+    let job = replay_job(spec, &record, &replay, &spool)?;
+    // Results that were kept can be merged later.
+    if job.durable().phase == JobPhase::Ended(dc_model::exit::OK) && changes.merges.is_empty() {
+        return Ok(ResumeOutcome::Succeeded { name: record.name });
+    }
+    broadcast::ensure_broadcast_copies(spool.dir(), &record, changes.files)?;
+    let (account, cores) =
+        (past_runs::report_builder_from_journal(&record, &replay), PredictionCores::local(job.spec()));
+    let prepared =
+        prepare_resumed_run(record, account, (job.durable(), &cores), changes.force, run_options, at)?;
+    let record = &prepared.record;
+    if job.spec().is_gang() {
+        mpi::check_gang(job.spec())?;
+    }
+    // Ranks of a killed run may still be dying, or have escaped their starter's end.
+    dc_host::sweep::kill_job_processes(record.uuid)
+        .map_err(JobSetupError::system("kill the processes left by the job's last run"))?;
+    let starter = machine.take_or_launch_starter(record.options.ranks, record.uuid)?;
+    let writer = spool.start_next_epoch(&replay)?;
+    let mut hello = StarterHello::from_record(record, spool.path(), &prepared.inputs);
+    (hello.host, hello.broadcast_dir) = (inventory.host, broadcast::broadcast_dir(spool.dir(), record));
+    // If they equal the present limits, the starter has them already.
+    hello.limits = record.limits.clone().filter(|limits| *limits != at.limits);
+    let (job, home) =
+        (job.with_cost_model(prepared.prediction.initial_cost_model()), OwnedJobDirectory { spool, writer });
+    Ok(ResumeOutcome::Ready(ReadyLocalJob {
+        prepared,
+        job,
+        home,
+        starter,
+        hello,
+        named_spool: true,
+        claimed,
+    }))
+}
+
+/// Opens and locks the job in a directory, and applies this run's options to its record.
+pub(super) fn open_and_lock_job(
+    directory: &Path,
+    merges: &[MergeTarget],
+    run_options: &mut RunOptions,
+    at: &ProcessEnv,
+) -> Result<ResumedSpool, JobSetupError> {
+    let directory = at.cwd.join(directory);
+    check_owner(&directory)?;
+    let ResumedSpool { spool, job: mut record, replay } = Spool::resume(&directory)?;
+    let has_done_subtasks = replay.records.iter().any(|(_, record)| matches!(record, Record::Done { .. }));
+    follow_tmpdir(&mut record, has_done_subtasks, at)?;
+    if run_options.continues && (run_options.keep || record.options.keep) {
+        let note = with_signals_unblocked(|| edited_domain::apply_domain_edit(&spool, &mut record, &replay))?;
+        note.iter()
+            .filter(|_| run_options.verbosity > Verbosity::Quiet)
+            .for_each(|note| crate::messages::print_message(note));
+    }
+    apply_run_options(&mut record, merges, run_options, at)?;
+    Ok(ResumedSpool { spool, job: record, replay })
+}
+
+/// Applies this run's environment and options to a job's record.
+pub(super) fn apply_run_options(
+    record: &mut JobRecord,
+    merges: &[MergeTarget],
+    run_options: &mut RunOptions,
+    at: &ProcessEnv,
+) -> Result<(), JobSetupError> {
+    refresh_env(&mut record.env, run_options.continues || run_options.continues_in_rerun, at);
+    let warns_anew = run_options.warning.is_some();
+    run_options.inherit_from_job(&record.options);
+    if let Err(error) = check_time_limit_warning(run_options.warning, run_options.time_limit) {
+        if warns_anew {
+            return Err(JobSetupError::Request(error));
+        }
+        run_options.warning = None;
+        if run_options.verbosity > Verbosity::Quiet {
+            crate::messages::print_message(&format!("no signal is sent before the time limit: {error}"));
+        }
+    }
+    run_options.apply_to_job(&mut record.options);
+    if !merges.is_empty() {
+        crate::map::check_new_merges(record, merges).map_err(JobSetupError::Request)?;
+        record.options.merges = new_merge_targets(record, merges, run_options, at)?;
+    }
+    if run_options.partial {
+        record.options.failure.keep_going = true;
+        if record.options.merges.is_empty() {
+            return Err(JobSetupError::Request(RequestError::PartialWithoutMerge));
+        }
+    }
+    if let Some(fill) = &run_options.fill {
+        let mut grids = record.options.merges.iter_mut().filter(|merge| merge.kind.is_grid()).peekable();
+        grids.peek().ok_or(JobSetupError::NoGrid)?;
+        grids.for_each(|merge| merge.fill = Some(fill.clone()));
+    }
+    Ok(())
+}
+
+/// Rebuilds the job's state by replaying its journal.
+pub(super) fn replay_job(
+    spec: JobSpec,
+    record: &JobRecord,
+    replay: &JobJournalReplay,
+    spool: &Spool,
+) -> Result<Job, JobSetupError> {
+    Job::from_stored(spec, record, &replay.records)
+        .map_err(|error| JobSetupError::Replay { dir: spool.path().to_owned(), error })
+}
+
+/// Prepares the next run of a resumed job from its saved state, on these cores. Checks its merge targets, and that its
+/// kernel and domain are unchanged.
+pub(super) fn prepare_resumed_run(
+    mut record: JobRecord,
+    account: JobReportBuilder,
+    (state, cores): (&DurableJobState, &PredictionCores<'_>),
+    force: bool,
+    run_options: &RunOptions,
+    at: &ProcessEnv,
+) -> Result<PreparedJob, JobSetupError> {
+    merge_target::check_resolved_targets(
+        &record.options.merges,
+        &merge_target::files_of_resumed_job(&record, run_options, &at.cwd),
+    )?;
+    super::files::items::check_item_files(
+        &record.options,
+        merge_target::files_of_resumed_job(&record, run_options, &at.cwd),
+    )?;
+    with_signals_unblocked(|| check_kernel_unchanged(&mut record, force))?;
+    let launcher = record
+        .options
+        .mpi
+        .map(|family| mpi::launcher_for_resume(family, &record.kernel.path, at))
+        .transpose()?;
+    let domain = with_signals_unblocked(|| check_domain_unchanged(&record, force))?;
+    let input = stdin::rank_stdin_source(&record, true)?;
+    let has_checkpoints = state.gang.iter().chain(&state.subtasks).any(|entry| entry.checkpoints.is_some());
+    let failure = &record.options.failure;
+    let may_overwrite = failure.protects_files && !failure.has_restart_files && !has_checkpoints;
+    Ok(PreparedJob {
+        inputs: build_run_inputs(&record, run_options, launcher.as_ref(), input),
+        prediction: RunPrediction::for_resumed_job(&record, state, cores, at),
+        has_costs: has_costs(&record),
+        stdin_buffer_bytes: stdin::parse_buffer_bytes(at.var("DC_STDIN_KEEP"))?,
+        warnings: may_overwrite
+            .then(|| crate::ui::show::failure::RESUME_OVERWRITES_WARNING.to_owned())
+            .into_iter()
+            .collect(),
+        record,
+        domain,
+        account,
+    })
+}
+
+pub(super) fn has_costs(record: &JobRecord) -> bool {
+    record.domain.is_some() || record.subtasks.iter().any(|subtask| subtask.cells != 1)
+}
+
+/// Validates new merge targets for a resumed job.
+fn new_merge_targets(
+    record: &JobRecord,
+    merges: &[MergeTarget],
+    run_options: &RunOptions,
+    at: &ProcessEnv,
+) -> Result<Vec<MergeTarget>, JobSetupError> {
+    check_merges(merges, record.domain.is_some(), run_options.fill.is_some())
+        .map_err(JobSetupError::Request)?;
+    if record.options.streams.result_stdout && merges.iter().any(|merge| merge.kind.is_grid()) {
+        return Err(JobSetupError::Request(RequestError::ResultWithGridMerge));
+    }
+    if record.options.is_dynamic() {
+        super::draft::check_merges_of_dynamic_split(merges)?;
+    }
+    let used = merge_target::files_of_resumed_job(record, run_options, &at.cwd);
+    merge_target::resolve_and_check_targets(merges, run_options.fill.as_ref(), &at.cwd, &used)
+}
+
+/// Checks that this user owns the job's directory, before anything in it is opened. Another user who resumed the job
+/// would run the owner's kernel with rights that it was not given, and leave files that the owner cannot use.
+pub(super) fn check_owner(directory: &Path) -> Result<(), JobSetupError> {
+    let me = nix::unistd::geteuid();
+    for path in [directory.to_owned(), directory.join(dc_spool::layout::JOB_FILE)] {
+        // A missing or unreadable directory is reported when it is read.
+        let owner = std::fs::metadata(&path).map_or(me.as_raw(), |meta| meta.uid());
+        if owner != me.as_raw() {
+            return Err(JobSetupError::NotOwner {
+                dir: directory.to_owned(),
+                owner: user_name(owner.into()),
+            });
+        }
+    }
+    Ok(())
+}
+
+pub(super) fn check_kernel_unchanged(record: &mut JobRecord, force: bool) -> Result<(), JobSetupError> {
+    let path = record.kernel.path.clone();
+    let own_kernel = (!super::container::has_kernel_in_image(record)).then_some(&record.kernel);
+    if own_kernel.is_some() {
+        kernel::find_executable(path.as_os_str(), None, Path::new("/"))?;
+    }
+    for file in own_kernel.into_iter().chain(&record.programs) {
+        if !force
+            && !dc_sys::hash::identify_file(&file.path).map_err(SpoolError::File)?.has_same_content(file)
+        {
+            return Err(JobSetupError::KernelChanged { path: file.path.clone() });
+        }
+    }
+    Ok(())
+}
+
+/// Rereads the domain and checks that it is unchanged. Even with `--force` its shape must not change.
+pub(super) fn check_domain_unchanged(
+    record: &JobRecord,
+    force: bool,
+) -> Result<Option<DomainFile>, JobSetupError> {
+    let Some(identity) = &record.domain else { return Ok(None) };
+    let path = identity.file.path.clone();
+    let changed = |remedy| JobSetupError::DomainChanged { path: path.clone(), remedy };
+    if !dc_sys::hash::identify_file(&path).map_err(SpoolError::File)?.has_same_content(&identity.file)
+        && !force
+    {
+        return Err(changed("--force resumes anyway"));
+    }
+    let meaning = match identity.kind {
+        DomainKind::Mask => CellInterpretation::Mask,
+        DomainKind::Weights => CellInterpretation::Weights,
+    };
+    let selection = DomainSelection::parse(&identity.selection)
+        .map_err(|why| RequestError::Selection { given: path.clone(), why })
+        .map_err(JobSetupError::Request)?;
+    let found = work::read_domain(&path, meaning, selection)?;
+    if (found.domain.nx(), found.domain.ny()) != (identity.nx, identity.ny) {
+        return Err(changed("its grid has another shape now: restore the original file"));
+    }
+    Ok(Some(found))
+}
+
+/// Prefixes of the variables that belong to an enclosing batch job: its devices, directories and ids.
+const BATCH_JOB_VAR_PREFIXES: [&str; 8] = [
+    "SLURM_",
+    "PBS_",
+    "TMPDIR=",
+    "DC_TMPDIR=",
+    "CUDA_VISIBLE_DEVICES=",
+    "ROCR_VISIBLE_DEVICES=",
+    "ZE_AFFINITY_MASK=",
+    "GPU_DEVICE_",
+];
+
+/// Replaces the stored environment's batch job variables with those of this run. With `--continue`, replaces all
+/// variables except those that follow from the job's options.
+fn refresh_env(env: &mut Vec<Vec<u8>>, continues: bool, at: &ProcessEnv) {
+    let has_prefix = |var: &[u8], names: &[&str]| names.iter().any(|name| var.starts_with(name.as_bytes()));
+    let is_new = |var: &[u8]| match continues {
+        true => !has_prefix(var, &["PWD=", "DC_MAP_SCRIPT="]),
+        false => has_prefix(var, &BATCH_JOB_VAR_PREFIXES),
+    };
+    env.retain(|var| !is_new(var));
+    let vars = dc_client::environment::strip_outer_rank_variables(at.vars.iter().cloned()).vars;
+    env.extend(
+        vars.iter()
+            .map(|(name, value)| [name.as_bytes(), b"=", value.as_bytes()].concat())
+            .filter(|var| is_new(var)),
+    );
+}

@@ -1,0 +1,222 @@
+//! Checks that the job in the directory of `--continue` is the one that the command line describes.
+
+use super::check_owner;
+use crate::prepare::restart_files::recipe_options;
+use crate::prepare::work::{BuiltSubtasks, build_subtasks, is_mesh};
+use crate::prepare::{JobSetupError, LocalMachine, ProcessEnv, find_mpmd_programs, kernel};
+use crate::request::{NewJobRequest, SubtaskSource};
+use dc_domain::{DomainSelection, file};
+use dc_model::args::SubtaskArgEntry;
+use dc_model::job::{ItemOptions, JobRecord, JobSubtasks, MergeTarget};
+use dc_model::syntax::shell::quoted;
+use dc_spool::layout;
+use dc_spool::spool::Spool;
+use dc_sys::files::OpenDir;
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Path, PathBuf};
+
+/// A difference between the stored job and the command line: what differs, its stored value, and its value on the
+/// command line.
+type JobDifference = (&'static str, String, String);
+
+/// Refuses a stored job with another command, list, domain or merge target than `typed`. Numbers of ranks, and other
+/// options that change no result, may differ from run to run.
+pub(crate) fn check_same_job(
+    directory: &Path,
+    typed: &NewJobRequest,
+    at: &ProcessEnv,
+    machine: &mut LocalMachine,
+) -> Result<(), JobSetupError> {
+    let dir = at.cwd.join(directory);
+    check_owner(&dir)?;
+    // The resume reports a job that cannot be read.
+    let Some(mut record) = OpenDir::open(&dir).ok().and_then(|dir| dc_spool::job::load(&dir).ok()) else {
+        return Ok(());
+    };
+    crate::script_step::tmpdir::rename_tmpdir(&mut record, at);
+    let difference = command_difference(&record, typed, at, machine)
+        .or_else(|| image_difference(&record, typed))
+        .or_else(|| domain_difference(&record, typed, &at.cwd))
+        .or_else(|| recipe_input_difference(&record, typed, at))
+        .or_else(|| items_difference(&record, typed))
+        .or_else(|| merges_difference(&record, typed, &at.cwd));
+    let Some((what, stored, typed)) = difference else { return Ok(()) };
+    // Report a running job as running, rather than as different.
+    Spool::resume(&dir)?;
+    Err(JobSetupError::OtherJob { dir, what, stored, typed })
+}
+
+fn command_difference(
+    record: &JobRecord,
+    typed: &NewJobRequest,
+    at: &ProcessEnv,
+    machine: &mut LocalMachine,
+) -> Option<JobDifference> {
+    let mut job = typed.clone();
+    let built =
+        find_mpmd_programs(&mut job, at, false).ok().and_then(|()| rebuild_subtasks(job, &at.cwd, machine));
+    // Arguments after the shared ones are stored with the subtasks.
+    let shared = built.as_ref().map_or(record.argv.len(), |built| built.shared_words);
+    let words: Vec<&[u8]> = typed.kernel.iter().map(|word| word.as_bytes()).collect();
+    let stored: Vec<&[u8]> = record.argv.iter().map(Vec::as_slice).collect();
+    let is_same_program = words.first() == stored.first()
+        || kernel::find_executable(typed.kernel.first()?, at.var("PATH"), &at.cwd)
+            .is_ok_and(|path| is_same_file(&path, &record.kernel.path));
+    if !is_same_program || words.get(1..shared) != stored.get(1..) {
+        return Some(("other arguments", quoted_line(&stored), quoted_line(&words)));
+    }
+    let built = built?;
+    let (old, new) =
+        (distinct_subtask_arguments(&record.subtasks), distinct_subtask_arguments(&built.subtasks));
+    let at = (0..old.len().max(new.len())).find(|at| old.get(*at) != new.get(*at))?;
+    let is_map = matches!(typed.work, SubtaskSource::Pieces(_));
+    let whole = |own: Option<&Vec<SubtaskArgEntry<'_>>>| {
+        let Some(own) = own else { return "the end of the list".to_owned() };
+        let (mut variables, mut words) = (Vec::new(), if is_map { Vec::new() } else { stored.clone() });
+        for entry in own {
+            match *entry {
+                SubtaskArgEntry::Variable(variable) => variables.push(variable),
+                SubtaskArgEntry::Argument(word) => words.push(word),
+                SubtaskArgEntry::Program { .. } => {}
+            }
+        }
+        quoted_line(&[variables, words].concat())
+    };
+    let what =
+        if is_map { "a changed input or other options of --map" } else { "other arguments for a subtask" };
+    Some((what, whole(old.get(at)), whole(new.get(at))))
+}
+
+/// Rebuilds the subtasks of the command line's job, to compare their arguments. `None` if its subtask list cannot be
+/// read again.
+fn rebuild_subtasks(mut job: NewJobRequest, cwd: &Path, machine: &mut LocalMachine) -> Option<BuiltSubtasks> {
+    match &mut job.work {
+        SubtaskSource::List { file, .. } | SubtaskSource::Commands { file } => {
+            let path = cwd.join(&file);
+            (path.is_file() && !path.starts_with("/dev") && file != Path::new("-")).then_some(())?;
+        }
+        SubtaskSource::Pieces(map) => map.may_be_on_other_nodes = true,
+        SubtaskSource::Plain | SubtaskSource::Domain { .. } | SubtaskSource::Weights { .. } => {
+            job.work = SubtaskSource::Plain
+        }
+    }
+    (job.options.cores, job.auto_cores) = (1, false);
+    job.other_programs
+        .iter_mut()
+        .for_each(|part| (part.work, part.cores, part.auto_cores) = (SubtaskSource::Plain, 1, false));
+    build_subtasks(&job, cwd, &[], &mut || machine.topology()).ok()
+}
+
+/// The subtasks' own arguments and variables, without consecutive repeats, whose number depends on the ranks.
+fn distinct_subtask_arguments(subtasks: &JobSubtasks) -> Vec<Vec<SubtaskArgEntry<'_>>> {
+    // A program's path depends on `--bcast`; its name as typed is among the arguments. A halo depends on its block.
+    let counts = |entry: &SubtaskArgEntry<'_>| match entry {
+        SubtaskArgEntry::Program { .. } => false,
+        SubtaskArgEntry::Variable(variable) => !variable.starts_with(b"DC_HALO"),
+        SubtaskArgEntry::Argument(_) => true,
+    };
+    let mut all: Vec<Vec<_>> = subtasks
+        .iter()
+        .map(|it| it.args.iter().map(SubtaskArgEntry::from).filter(counts).collect())
+        .collect();
+    all.dedup();
+    all
+}
+
+fn image_difference(record: &JobRecord, typed: &NewJobRequest) -> Option<JobDifference> {
+    let [stored, given] = [&record.options, &typed.options]
+        .map(|options| options.node.container.as_ref().map_or("none".to_owned(), |it| quoted(&it.image)));
+    (stored != given).then_some(("another container", stored, given))
+}
+
+fn domain_difference(record: &JobRecord, typed: &NewJobRequest, cwd: &Path) -> Option<JobDifference> {
+    let SubtaskSource::Domain { file, selection, .. } = &typed.work else { return None };
+    let path = cwd.join(file);
+    let named = |path: &Path, selection: &str| match selection {
+        "" => quoted(path),
+        _ => format!("{} ({})", quoted(path), selection.escape_debug()),
+    };
+    let given = named(&path, &selection.to_string());
+    let Some(stored) = &record.domain else { return Some(("another domain", "none".to_owned(), given)) };
+    let mesh = is_mesh(stored).then(|| file::mesh_origin(&stored.file.path));
+    let is_copy = stored.file.path.ends_with(layout::DOMAIN_FILE)
+        && stored.file.path.with_file_name(layout::JOB_FILE).exists();
+    let (old_path, old_selection) = match &mesh {
+        Some(Some(origin)) => (Some(&origin.path), &origin.selection),
+        // A mesh from a pipe.
+        Some(None) => return None,
+        None => ((!is_copy).then_some(&stored.file.path), &stored.selection),
+    };
+    // The stored selection names the variable that dcrun has found by itself.
+    let is_selected = |old: DomainSelection| {
+        old == DomainSelection {
+            variable: selection.variable.clone().or(old.variable.clone()),
+            ..selection.clone()
+        }
+    };
+    let is_same = old_path.is_none_or(|old| is_same_file(&path, old))
+        && DomainSelection::parse(old_selection).is_ok_and(is_selected);
+    (!is_same).then(|| ("another domain", named(old_path.unwrap_or(&stored.file.path), old_selection), given))
+}
+
+/// A restart reads the input as its recipe rewrote it at the first run, and would miss an edit.
+fn recipe_input_difference(
+    record: &JobRecord,
+    typed: &NewJobRequest,
+    at: &ProcessEnv,
+) -> Option<JobDifference> {
+    let (stored, given) =
+        (record.options.node.restart_files.as_ref()?, recipe_options(typed, at)?.unwrap_or_default());
+    // The data may have been removed since: a restart does not read it.
+    if let Some((old, new)) = stored.data_file.as_ref().zip(given.data_file).filter(|(old, new)| *old != new)
+    {
+        return Some(("another input", quoted(old), quoted(&new)));
+    }
+    let (stored, given) = (stored.restart_input.as_ref()?, given.restart_input.unwrap_or_default());
+    let line = |text: &str, at| text.lines().nth(at).map_or("its end".to_owned(), |it: &str| quoted(it));
+    let at = stored.lines().zip(given.lines()).take_while(|(old, new)| old == new).count();
+    (*stored != given).then(|| ("another input", line(stored, at), line(&given, at)))
+}
+
+/// Compares the `--items` options of the stored job and the command line. The items themselves are compared with the
+/// answer log as they are read.
+fn items_difference(record: &JobRecord, typed: &NewJobRequest) -> Option<JobDifference> {
+    let words = |items: &Option<ItemOptions>| {
+        let Some(items) = items else { return "none".to_owned() };
+        let path = |path: &Option<PathBuf>| path.as_ref().map_or("-".to_owned(), quoted);
+        let frames = if items.is_framed { " --frames" } else { "" };
+        let unordered = if items.is_unordered { " --unordered" } else { "" };
+        format!("--items {}{frames}{unordered} --merge concat:{}", path(&items.input), path(&items.output))
+    };
+    let (stored, given) = (words(&record.options.items), words(&typed.options.items));
+    (stored != given).then_some(("other items", stored, given))
+}
+
+fn merges_difference(record: &JobRecord, typed: &NewJobRequest, cwd: &Path) -> Option<JobDifference> {
+    let target = |merge: &MergeTarget| match merge.kind {
+        kind if kind.is_command() => merge.path.clone(),
+        _ => cwd.join(&merge.path),
+    };
+    let (stored, given) = (&record.options.merges, &typed.options.merges);
+    let is_stored = |new: &MergeTarget| {
+        stored.iter().any(|old| old.kind == new.kind && is_same_file(&old.path, &target(new)))
+    };
+    let all = |merges: &[MergeTarget]| match merges {
+        [] => "none".to_owned(),
+        _ => merges.iter().map(|merge| quoted(&target(merge))).collect::<Vec<_>>().join(" "),
+    };
+    (!given.iter().all(is_stored)).then(|| ("another --merge", all(stored), all(given)))
+}
+
+/// Whether two paths name the same file. A merge target need not exist yet; then its directory is resolved instead.
+fn is_same_file(one: &Path, other: &Path) -> bool {
+    let real = |path: &Path| {
+        path.canonicalize().ok().or_else(|| Some(path.parent()?.canonicalize().ok()?.join(path.file_name()?)))
+    };
+    one == other || real(one).is_some_and(|one| Some(one) == real(other))
+}
+
+fn quoted_line(words: &[&[u8]]) -> String {
+    words.iter().map(|word| quoted(OsStr::from_bytes(word))).collect::<Vec<_>>().join(" ")
+}

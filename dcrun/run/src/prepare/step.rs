@@ -1,0 +1,98 @@
+//! Prepares the job for an srun step. Unlike dcrun's kernels, its program is neither hashed nor required to exist on
+//! this host.
+
+use super::cluster::PreparedClusterJob;
+use super::files::stdin;
+use super::mpi::{self, MpiLauncher};
+use super::{
+    JobSetupError, PreparedJob, ProcessEnv, RunPrediction, build_run_inputs, draft, kernel,
+    truncate_shared_outputs,
+};
+use crate::request::RunOptions;
+use dc_client::JobBuilder;
+use dc_client::report::JobReportBuilder;
+use dc_model::MpiFamily;
+use dc_model::cluster::NodeRequest;
+use dc_model::job::{JobOptions, JobSubtasks, NodeMpiHint, OutputOpenMode};
+use dc_model::wire::StarterHello;
+use std::ffi::OsString;
+use std::os::unix::ffi::OsStringExt;
+use std::path::{Path, PathBuf};
+
+pub struct SrunStepRequest {
+    pub name: String,
+    pub argv: Vec<OsString>,
+    pub cwd: PathBuf,
+    pub vars: Vec<(OsString, OsString)>,
+    /// The job options, including ranks, cores and streams.
+    pub options: JobOptions,
+    pub nodes: NodeRequest,
+}
+
+/// Finds the executable of an srun task. A name without a directory is looked for in PATH, then in the working
+/// directory.
+#[must_use]
+pub fn find_task_program(name: &OsString, cwd: &Path, at: &ProcessEnv) -> PathBuf {
+    kernel::find_executable(name, at.var("PATH"), cwd).unwrap_or_else(|_| cwd.join(name))
+}
+
+/// # Errors
+/// If the step's input cannot be read.
+pub fn prepare_step(
+    step: SrunStepRequest,
+    run_options: &RunOptions,
+    at: &ProcessEnv,
+) -> Result<PreparedClusterJob, JobSetupError> {
+    let SrunStepRequest { name, argv, cwd, vars, mut options, nodes } = step;
+    let path =
+        if options.has_container { PathBuf::from(&argv[0]) } else { find_task_program(&argv[0], &cwd, at) };
+    let (launcher, is_mpi) = match options.node.mpi {
+        NodeMpiHint::StepWithoutPmi => (
+            MpiLauncher {
+                family: MpiFamily::Pmi,
+                path: PathBuf::new(),
+                timeout: mpi::parse_mpi_timeout(None)?,
+            },
+            false,
+        ),
+        // This host's program of that name tells nothing about the image's.
+        _ if options.has_container => mpi::launcher_for_step(&argv, Path::new(""), at, &cwd)?,
+        _ => mpi::launcher_for_step(&argv, &path, at, &cwd)?,
+    };
+    options.mpi = Some(launcher.family);
+    // The other ranks of an MPI program would wait for one that has failed.
+    options.failure.keep_going = !is_mpi;
+    options.streams.original_stdin = stdin::detect_original_stdin(&options);
+    let subtasks = JobSubtasks::uniform(options.ranks, 1, options.cores).unwrap_or_default();
+    let argv = argv.into_iter().map(OsStringExt::into_vec).collect();
+    let record =
+        JobBuilder::new(draft::generate_job_uuid()?, dc_sys::hash::identify_bytes(&path, &[]), argv, cwd)
+            .name(Some(name))
+            .environment_and_limits(&vars, at.limits.clone())
+            .options(options)
+            .subtasks_and_domain(subtasks, None)
+            .build();
+    let mut inputs = build_run_inputs(
+        &record,
+        run_options,
+        Some(&launcher),
+        stdin::relay_for_cluster(stdin::rank_stdin_source(&record, false)?)?,
+    );
+    if record.options.node.open_mode != Some(OutputOpenMode::Append) {
+        inputs.since_ns = truncate_shared_outputs(
+            &StarterHello::from_record(&record, Path::new(""), &inputs).streams,
+            &record.cwd,
+        );
+    }
+    let prepared = PreparedJob {
+        account: JobReportBuilder::for_job(&record),
+        record,
+        inputs,
+        domain: None,
+        prediction: RunPrediction::default(),
+        has_costs: false,
+        stdin_buffer_bytes: stdin::DEFAULT_STDIN_BUFFER_BYTES,
+        warnings: Vec::new(),
+    };
+    Ok(PreparedClusterJob { prepared, node_request: nodes, state: Vec::new(), home: None, files: Vec::new() })
+}

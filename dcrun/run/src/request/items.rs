@@ -1,0 +1,71 @@
+//! Validates `--items`, `--frames` and `--unordered`.
+
+use super::{RequestError, RunOptions};
+use crate::cli::DcrunArgs;
+use dc_model::job::{ItemOptions, JobOptions, MergeKind, StdinOption};
+use std::path::{Path, PathBuf};
+
+const DEFAULT_WORKER_DEATHS_MAX: u32 = 3;
+/// How often a rank of an `--items` job may be restarted. A worker's death uses up no attempt; these restarts are for
+/// supervisors that are killed together with their workers.
+const ITEM_RANK_RESTARTS_MAX: u32 = 1000;
+
+/// Parses `--items` and its related options. The ranks are never MPI ranks, whatever the worker is.
+pub(super) fn parse_items_options(
+    cli: &mut DcrunArgs,
+    run_options: &RunOptions,
+) -> Result<Option<ItemOptions>, RequestError> {
+    let Some(input) = cli.items.take() else { return Ok(None) };
+    let refused = [
+        (
+            "-o",
+            cli.output.is_some(),
+            "redirect dcrun's output or give --merge concat:FILE; -e takes the workers' errors",
+        ),
+        ("-i", cli.input.is_some(), "a worker's standard input is its items"),
+        ("--result", cli.result.is_some(), "a worker's standard output is its answers"),
+        ("--partial", cli.partial, "the answers so far are on standard output unless --merge is given"),
+        (
+            "--detach",
+            cli.detach,
+            "dcrun itself reads the items and writes the answers; run it in a batch script",
+        ),
+        ("--subtask-time", cli.subtask_time.is_some(), "a worker runs as long as the job; give -t"),
+        ("--stall", cli.stall.seconds().is_some(), "a worker is silent while it waits for items"),
+        ("--mpi", cli.mpi.as_ref().is_some_and(|how| how != "none"), "workers are no MPI job"),
+    ];
+    if let Some((option, _, why)) = refused.into_iter().find(|(_, is_given, _)| *is_given) {
+        return Err(RequestError::NotWithItems { option, why });
+    }
+    cli.mpi = Some("none".to_owned());
+    let deaths_max = match cli.restarts.take() {
+        Some(given) => super::job::parse_restart_count(Some(&given))? + 1,
+        None => DEFAULT_WORKER_DEATHS_MAX,
+    };
+    let output = match &super::parse_merge_targets(cli)?[..] {
+        [] => None,
+        [merge] if merge.kind == MergeKind::Concat => Some(absolute_or_unchanged(&merge.path)),
+        _ => return Err(RequestError::NotWithItems { option: "this --merge", why: "give one concat:FILE" }),
+    };
+    cli.merge.clear();
+    Ok(Some(ItemOptions {
+        input: (input != Path::new("-")).then(|| absolute_or_unchanged(&input)),
+        output: output.filter(|path| path != Path::new("/dev/stdout")),
+        is_framed: cli.frames,
+        is_unordered: cli.unordered,
+        is_logged: cli.spool.is_some() || run_options.continues,
+        deaths_max,
+    }))
+}
+
+pub(super) fn apply_items_options(items: Option<ItemOptions>, options: &mut JobOptions) {
+    if items.is_some() {
+        (options.items, options.node.has_items) = (items, true);
+        (options.streams.stdin, options.failure.restarts) = (StdinOption::Nowhere, ITEM_RANK_RESTARTS_MAX);
+    }
+}
+
+/// Makes a path absolute. An empty path stays as it is, and is refused when it is opened.
+fn absolute_or_unchanged(path: &Path) -> PathBuf {
+    std::path::absolute(path).unwrap_or_else(|_| path.to_owned())
+}

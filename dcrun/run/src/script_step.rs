@@ -1,0 +1,206 @@
+//! A dcrun in a batch script goes on where it was stopped when the script runs again. The UUID of its job is derived
+//! from its script, its position there, its command line, its directory, its inputs and the variables that tell it from
+//! an earlier step of the same command, so that the next run finds it.
+
+mod calls;
+pub mod script_run;
+pub(crate) mod skip;
+mod slurm_record;
+pub(crate) mod tmpdir;
+
+use crate::prepare::{ProcessEnv, recipe_options, state_directory};
+use crate::request::{NewJobRequest, SubtaskSource};
+use dc_model::JobUuid;
+use dc_model::cluster::JobRow;
+use dc_model::exit;
+use dc_model::job::StdinOption;
+use dc_sys::files::OpenDir;
+use dc_sys::hash::{hash64, identify_file};
+use std::ffi::OsStr;
+use std::fs::File;
+use std::io::{Read, Write};
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::FileTypeExt;
+use std::path::{Path, PathBuf};
+use tmpdir::without_tmpdir_name;
+
+/// A larger input is known by its size and its time, not by its content.
+const HASHED_INPUT_BYTES_MAX: u64 = 16 << 20;
+/// The line that a step appends to the script's log at its end.
+const ENDED_LINE: &str = "ended";
+
+/// What an earlier run of the script has left for a step.
+#[derive(PartialEq, Eq, Debug)]
+pub(crate) enum EarlierStep {
+    Nothing,
+    /// The job with this number is the same step, and has not succeeded.
+    Same(u64),
+    /// This step has succeeded, and the job with this number was interrupted after it.
+    Succeeded(u64),
+    /// The job with this number was interrupted, but is another step.
+    Different(u64),
+}
+
+#[derive(Debug)]
+pub(crate) struct ScriptStep {
+    /// Lists the steps of this run of the script as they start and end.
+    log: PathBuf,
+    script_hash: u64,
+    step_hash: u64,
+    attempt: u32,
+    pub has_restart_files: bool,
+}
+
+impl ScriptStep {
+    /// Notes the start of a step. `None` outside a script, or if an input cannot be compared with that of a later run.
+    pub(crate) fn begin(job: &NewJobRequest, at: &ProcessEnv) -> Option<Self> {
+        if !is_in_script(at) || job.nodes.detach || job.options.items.is_some() {
+            return None;
+        }
+        let text = |name| at.var(name)?.to_str();
+        let (subtask, attempt) = (text("DC_SUBTASK")?, text("DC_ATTEMPT")?.parse().ok()?);
+        let script_hash = hash64(format!("{} {subtask}", text("DC_JOB_UUID")?).as_bytes());
+        let log = log_of_run("steps", at)?;
+        let inputs = input_fingerprints(job, &at.cwd)?;
+        let command = without_tmpdir_name(format!("{job:?} {:?}", at.cwd).as_bytes(), at);
+        let command = format!("{:016x}", hash64(&command));
+
+        let mut file = calls::open_and_lock(&log).ok()?;
+        let mut lines = String::new();
+        file.read_to_string(&mut lines).ok()?;
+        let variables: Vec<_> = hash_variables(at).iter().map(|hash| format!("{hash:016x}")).collect();
+        let prefix = format!("{command} with ");
+        let of_first = lines.lines().find_map(|line| line.strip_prefix(&prefix));
+        let parameters: Vec<_> =
+            variables.iter().filter(|it| of_first.is_some_and(|all| !all.contains(*it))).collect();
+        let first_line =
+            if of_first.is_none() { format!("{prefix}{}\n", variables.join(" ")) } else { String::new() };
+        file.write_all(format!("{first_line}{command}\n").as_bytes()).ok()?;
+        // Steps that start side by side do so in any order.
+        let position = [ENDED_LINE, &command].map(|line| lines.lines().filter(|it| *it == line).count());
+        let step = format!("{position:?} {command} {parameters:?} {inputs:?} {:?}", recipe_options(job, at));
+        let has_restart_files = job.recipe.is_some() || !job.restart_files.checkpoint_files.is_empty();
+        let step_hash = hash64(&without_tmpdir_name(step.as_bytes(), at));
+        Some(Self { log, script_hash, step_hash, attempt, has_restart_files })
+    }
+
+    pub(crate) fn is_in_rerun(&self) -> bool {
+        self.attempt > 1
+    }
+
+    /// The UUID of this step, if it starts anew.
+    pub(crate) fn uuid(&self) -> JobUuid {
+        self.uuid_in(self.attempt)
+    }
+
+    fn uuid_in(&self, attempt: u32) -> JobUuid {
+        let own = hash64(format!("{} {} {attempt}", self.script_hash, self.step_hash).as_bytes());
+        JobUuid((u128::from(own) << 64 | u128::from(self.script_hash)).to_be_bytes())
+    }
+
+    /// The directory that this step has left in an earlier run of its script, if it ran on the script's own cores.
+    pub(crate) fn find_earlier_directory(&self, at: &ProcessEnv) -> Option<PathBuf> {
+        let state =
+            state_directory(|name| at.var(name).map(OsStr::to_owned)).filter(|_| self.is_in_rerun())?;
+        let directories: Vec<_> = state.read_dir().ok()?.flatten().map(|it| it.path()).collect();
+        (1..self.attempt).rev().map(|attempt| self.uuid_in(attempt)).find_map(|uuid| {
+            let end = format!("-{:08x}", uuid.short_id());
+            let is_own = |path: &&PathBuf| {
+                let record = || dc_spool::job::load(&OpenDir::open(path).ok()?).ok();
+                path.as_os_str().as_bytes().ends_with(end.as_bytes())
+                    && record().is_some_and(|it| it.uuid == uuid)
+            };
+            directories.iter().find(is_own).cloned()
+        })
+    }
+
+    pub(crate) fn find_earlier(&self, jobs: &[JobRow]) -> EarlierStep {
+        let mut of_script: Vec<_> =
+            jobs.iter().filter(|it| it.uuid.0[8..] == self.script_hash.to_be_bytes()).collect();
+        of_script.sort_by_key(|it| std::cmp::Reverse(it.id));
+        let own: Vec<_> = (1..self.attempt).map(|attempt| self.uuid_in(attempt)).collect();
+        let interrupted = of_script.iter().find(|it| it.status > Some(exit::SIGNAL_BASE)).map(|it| it.id);
+        match of_script.iter().find(|it| own.contains(&it.uuid)) {
+            Some(same) if same.status == Some(exit::OK) => {
+                interrupted.filter(|id| *id > same.id).map_or(EarlierStep::Nothing, EarlierStep::Succeeded)
+            }
+            Some(same) => EarlierStep::Same(same.id),
+            None => interrupted.map_or(EarlierStep::Nothing, EarlierStep::Different),
+        }
+    }
+}
+
+impl Drop for ScriptStep {
+    fn drop(&mut self) {
+        // Without the line later steps have other positions, and at worst start anew.
+        let _ = File::options()
+            .append(true)
+            .open(&self.log)
+            .and_then(|mut it| it.write_all(format!("{ENDED_LINE}\n").as_bytes()));
+    }
+}
+
+/// Whether this process runs in a script or an array task of dc, and not in a task of its srun.
+fn is_in_script(at: &ProcessEnv) -> bool {
+    let is_in_job = at.var("DC_ARRAY_TASK_ID").is_some() || at.var("DC_ALLOCATION").is_some();
+    is_in_job && at.var("SLURM_STEP_ID").is_none()
+}
+
+/// A file for this run of the script. Its prefix has it removed with the job.
+fn log_of_run(name: &str, at: &ProcessEnv) -> Option<PathBuf> {
+    let subtask = at.var("DC_SUBTASK")?.to_str()?;
+    let attempt = at.var("DC_ATTEMPT")?.to_str()?;
+    Some(Path::new(at.var("DC_SPOOL")?).join(format!(".tmp-{name}-{subtask}-{attempt}")))
+}
+
+/// A hash of each variable that a script may have set as a parameter of its step.
+fn hash_variables(at: &ProcessEnv) -> Vec<u64> {
+    let is_parameter = |name: &OsStr| {
+        !["DC_", "SLURM_"].iter().any(|prefix| name.as_bytes().starts_with(prefix.as_bytes()))
+            && !["_", "OLDPWD", "SHLVL"].map(OsStr::new).contains(&name)
+    };
+    let variables = at.vars.iter().filter(|(name, _)| is_parameter(name));
+    let mut hashes: Vec<_> = variables
+        .map(|variable| hash64(&without_tmpdir_name(format!("{variable:?}").as_bytes(), at)))
+        .collect();
+    hashes.sort_unstable();
+    hashes
+}
+
+/// What shows a change of a regular file; `None` for anything else.
+pub(crate) fn file_fingerprint(path: &Path) -> Option<String> {
+    let found = path.metadata().ok().filter(std::fs::Metadata::is_file)?;
+    match found.len() {
+        0..=HASHED_INPUT_BYTES_MAX => Some(identify_file(path).ok()?.hash.to_string()),
+        len => Some(format!("{len} {:?}", found.modified().ok()?)),
+    }
+}
+
+/// The state of each file that the command line declares, and of standard input. `None` if one is a pipe.
+fn input_fingerprints(job: &NewJobRequest, cwd: &Path) -> Option<Vec<String>> {
+    let sources = std::iter::once(&job.work).chain(job.other_programs.iter().map(|it| &it.work));
+    let mut files: Vec<PathBuf> = sources
+        .flat_map(|work| match work {
+            SubtaskSource::Plain => Vec::new(),
+            SubtaskSource::Pieces(map) => map.files.clone(),
+            SubtaskSource::Domain { file, .. }
+            | SubtaskSource::List { file, .. }
+            | SubtaskSource::Commands { file }
+            | SubtaskSource::Weights { file } => vec![file.clone()],
+        })
+        .collect();
+    files.extend(job.nodes.bcast.iter().cloned());
+    files.push(match &job.options.streams.stdin {
+        StdinOption::File(name) => OsStr::from_bytes(name).into(),
+        _ => "-".into(),
+    });
+    let fingerprint = |file: PathBuf| {
+        let path = if file == Path::new("-") { "/dev/stdin".into() } else { cwd.join(file) };
+        if path.metadata().ok()?.file_type().is_char_device() {
+            Some(String::new())
+        } else {
+            file_fingerprint(&path)
+        }
+    };
+    files.into_iter().map(fingerprint).collect()
+}

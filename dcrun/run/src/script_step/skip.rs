@@ -1,0 +1,320 @@
+//! `--skip-if-done`: a step that has succeeded is skipped in the later runs of its script. dc's scheduler journals
+//! such steps; inside Slurm a file has them.
+
+use super::calls::{CallIdentity, CommandCalls, Settings, format_settings, parse_settings};
+use super::script_run::ScriptRun;
+use super::slurm_record::SlurmJobRecord;
+use super::tmpdir::{contains, without_tmpdir_name};
+use super::{hash_variables, input_fingerprints, log_of_run};
+use crate::messages;
+use crate::prepare::ProcessEnv;
+use crate::request::{NewJobRequest, RunOptions, Verbosity};
+use crate::signals::has_received;
+use dc_client::ClusterError;
+use dc_model::cluster::script_run::DoneStep;
+use dc_model::job::StdinOption;
+use dc_model::node::tmpdir::TMPDIR_VARIABLES;
+use dc_sys::hash::hash64;
+use nix::fcntl::{SpliceFFlags, tee};
+use nix::poll::{PollFd, PollFlags, poll};
+use nix::sys::signal::Signal;
+use std::ffi::OsString;
+use std::io::{self, Read};
+use std::os::fd::AsFd;
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::{FileTypeExt, MetadataExt};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+use thiserror::Error;
+
+/// How long the writer of a step's standard input gets to finish.
+const PIPE_WRITER_TIMEOUT_MS: u16 = 5000;
+
+#[derive(Debug, Error)]
+pub enum SkipError {
+    #[error("--skip-if-done cannot go with --detach: dcrun would not learn whether the job succeeds")]
+    Detached,
+    #[error("--skip-if-done: cannot ask which steps have succeeded: {0}")]
+    Scheduler(#[from] ClusterError),
+    #[error("--skip-if-done: cannot use the list of the script's steps: {0}")]
+    File(#[from] io::Error),
+}
+
+#[derive(Debug)]
+enum DoneStepStore {
+    Scheduler(Box<ScriptRun>),
+    Slurm(SlurmJobRecord),
+}
+
+/// What is recorded of a step that has succeeded, besides its command.
+#[derive(Debug)]
+struct StepDetails {
+    call: CallIdentity,
+    /// A hash of the declared inputs; 0 if they cannot be compared.
+    inputs: u64,
+    /// Identifies the temporary directory that the step has worked in; 0 if it named none.
+    tmpdir: u64,
+    has_left_temporary_files: bool,
+}
+
+impl StepDetails {
+    fn to_line(&self) -> String {
+        let Self { call, inputs, tmpdir, has_left_temporary_files } = self;
+        let settings = format_settings(&call.settings);
+        format!("{} {inputs} {tmpdir} {has_left_temporary_files} {settings}", call.position)
+    }
+
+    fn parse(line: &str) -> Option<Self> {
+        let mut words = line.splitn(5, ' ');
+        let position = words.next()?.parse().ok()?;
+        let inputs = words.next()?.parse().ok()?;
+        let tmpdir = words.next()?.parse().ok()?;
+        let has_left_temporary_files = words.next()?.parse().ok()?;
+        let call = CallIdentity { position, settings: parse_settings(words.next()?) };
+        Some(Self { call, inputs, tmpdir, has_left_temporary_files })
+    }
+}
+
+pub(crate) enum SkipDecision {
+    Skip,
+    /// The step runs, and later runs skip it if it succeeds.
+    RunAndRecord(SkippableStep),
+    /// There is no script that could run again.
+    Run,
+}
+
+#[derive(Debug)]
+pub(crate) struct SkippableStep {
+    store: DoneStepStore,
+    calls_log: PathBuf,
+    command: u64,
+    call: usize,
+    inputs: u64,
+    tmpdir: u64,
+    temporary_file_count: usize,
+    began: Instant,
+    /// When dcrun's own `--signal` is due at the earliest.
+    warning_after: Option<Duration>,
+}
+
+/// Decides about a step with `--skip-if-done`, and says why if it had succeeded. `job` is missing if a resume does not
+/// compare it.
+///
+/// # Errors
+/// If it is unknown whether the step has succeeded. To run it again could destroy results.
+pub(crate) fn decide(
+    kernel: &[OsString],
+    job: Option<&NewJobRequest>,
+    run_options: &RunOptions,
+    at: &ProcessEnv,
+) -> Result<SkipDecision, SkipError> {
+    if job.is_some_and(|job| job.nodes.detach) {
+        return Err(SkipError::Detached);
+    }
+    let (store, calls_log) = if let Some((script, log)) = ScriptRun::find(at).zip(log_of_run("calls", at)) {
+        (DoneStepStore::Scheduler(Box::new(script)), log)
+    } else if let Some(record) = SlurmJobRecord::open(at)? {
+        let log = record.calls_log();
+        (DoneStepStore::Slurm(record), log)
+    } else {
+        return Ok(SkipDecision::Run);
+    };
+    let reads_stdin = job
+        .is_none_or(|job| !matches!(job.options.streams.stdin, StdinOption::Nowhere | StdinOption::File(_)));
+    let Some(piped) = (if reads_stdin { peek_piped_input() } else { Some(Vec::new()) }) else {
+        messages::print_message(
+            "--skip-if-done has no effect: its standard input is a long or slow pipe; use a file",
+        );
+        return Ok(SkipDecision::Run);
+    };
+    let variables = named_variables(kernel, at);
+    let identity = format!("{kernel:?} {:?} {variables:?} {piped:?} {:?}", at.cwd, output_options());
+    let command = hash64(&without_tmpdir_name(identity.as_bytes(), at));
+    let calls = CommandCalls::add(&calls_log, command, &settings(at))?;
+    let lines = match &store {
+        DoneStepStore::Slurm(record) => record.done_steps(command)?,
+        DoneStepStore::Scheduler(script) => match script.state(Some(command)) {
+            Ok(state) => state.done_steps,
+            Err(ClusterError::Refused { text, .. }) => {
+                messages::print_message(&format!("--skip-if-done has no effect: {text}"));
+                return Ok(SkipDecision::Run);
+            }
+            Err(error) => return Err(error.into()),
+        },
+    };
+    let inputs = match job.and_then(|job| input_fingerprints(job, &at.cwd)) {
+        Some(fingerprints) => hash64(fingerprints.join("\n").as_bytes()),
+        None => 0,
+    };
+    let warning = run_options.time_limit.zip(run_options.warning);
+    let step = SkippableStep {
+        store,
+        calls_log,
+        command,
+        call: calls.last(),
+        inputs,
+        tmpdir: identify_used_tmpdir(at).unwrap_or(0),
+        temporary_file_count: count_temporary_files(at),
+        began: Instant::now(),
+        warning_after: warning
+            .map(|(limit, warning)| limit.saturating_sub(Duration::from_millis(warning.before_ms))),
+    };
+    let mut earlier = lines.iter().rev().filter_map(|line| StepDetails::parse(line));
+    let Some(done) = earlier.find(|done| calls.is_same(step.call, &done.call)) else {
+        return Ok(SkipDecision::RunAndRecord(step));
+    };
+    if let Some(why) = step.reason_to_repeat(&done) {
+        messages::print_message(&format!("this step had succeeded, and runs again: {why}"));
+        return Ok(SkipDecision::RunAndRecord(step));
+    }
+    let skipped = "this step is skipped: it has succeeded in an earlier run of the script";
+    if done.has_left_temporary_files {
+        messages::print_message(&format!("{skipped}; the files that it left in TMPDIR are gone"));
+    } else if is_output_collected() {
+        messages::print_message(&format!("{skipped}; its standard output is not written again"));
+    } else if run_options.verbosity > Verbosity::Quiet {
+        messages::print_message(skipped);
+    }
+    Ok(SkipDecision::Skip)
+}
+
+impl SkippableStep {
+    fn reason_to_repeat(&self, done: &StepDetails) -> Option<&'static str> {
+        if done.tmpdir != self.tmpdir {
+            Some("it worked in the TMPDIR of an earlier run")
+        } else if done.inputs != self.inputs && done.inputs != 0 && self.inputs != 0 {
+            Some("its input has changed")
+        } else {
+            None
+        }
+    }
+
+    /// Records the step's success, or says why a later run will repeat it.
+    pub(crate) fn on_succeeded(self, at: &ProcessEnv) {
+        // Many programs save at such a signal, and exit with status 0 before their work is done.
+        let was_signalled = has_received(Signal::SIGUSR1)
+            || has_received(Signal::SIGUSR2)
+            || self.warning_after.is_some_and(|after| self.began.elapsed() >= after);
+        let why = if was_signalled {
+            "it has got a signal, and may have stopped early".to_owned()
+        } else {
+            match self.record(at) {
+                Ok(()) => return,
+                Err(SkipError::Scheduler(error)) => error.to_string(),
+                Err(error) => error.to_string(),
+            }
+        };
+        messages::print_message(&format!("a later run of the script will not skip this step: {why}"));
+    }
+
+    fn record(&self, at: &ProcessEnv) -> Result<(), SkipError> {
+        let details = StepDetails {
+            // Calls that run side by side may have started since this one.
+            call: CommandCalls::read(&self.calls_log, self.command)?.identity(self.call),
+            inputs: self.inputs,
+            tmpdir: self.tmpdir,
+            has_left_temporary_files: count_temporary_files(at) > self.temporary_file_count,
+        };
+        let step = DoneStep { command: self.command, details: details.to_line() };
+        match &self.store {
+            DoneStepStore::Scheduler(script) => script.record_done_step(&step, self.began.elapsed())?,
+            DoneStepStore::Slurm(record) => record.add_done_step(&step)?,
+        }
+        Ok(())
+    }
+}
+
+/// The variables that the command line names as `$NAME` or `${NAME}`. They are arguments in all but form.
+fn named_variables<'a>(kernel: &[OsString], at: &'a ProcessEnv) -> Vec<&'a (OsString, OsString)> {
+    let mut names = Vec::new();
+    for word in kernel {
+        for after_dollar in word.as_bytes().split(|byte| *byte == b'$').skip(1) {
+            let text = after_dollar.strip_prefix(b"{").unwrap_or(after_dollar);
+            names.extend(text.split(|byte| !byte.is_ascii_alphanumeric() && *byte != b'_').next());
+        }
+    }
+    // These differ from run to run.
+    names.retain(|name| !name.starts_with(b"DC_") && !name.starts_with(b"SLURM") && *name != b"HOSTNAME");
+    let mut variables: Vec<_> = at.vars.iter().filter(|(name, _)| names.contains(&name.as_bytes())).collect();
+    variables.sort();
+    variables
+}
+
+/// dcrun's `-o` and `-e` with their files, as typed.
+fn output_options() -> Vec<OsString> {
+    let words: Vec<OsString> = std::env::args_os().collect();
+    let mut options = Vec::new();
+    for (at, word) in words.iter().enumerate() {
+        let bytes = word.as_bytes();
+        if matches!(bytes, b"-o" | b"-e" | b"--output" | b"--error") {
+            options.extend(words.get(at + 1).cloned());
+        } else if ["-o", "--output=", "--error="].iter().any(|name| bytes.starts_with(name.as_bytes())) {
+            options.push(word.clone());
+        }
+    }
+    options
+}
+
+/// The bytes of a pipe or here-document on standard input, which stay in it. `None` if its writer has not finished.
+fn peek_piped_input() -> Option<Vec<u8>> {
+    let stdin = io::stdin();
+    let mut bytes = Vec::new();
+    if !std::fs::metadata("/dev/stdin").is_ok_and(|found| found.file_type().is_fifo()) {
+        return Some(bytes);
+    }
+    // poll(2) reports a hangup whatever events are requested.
+    let mut hangup = [PollFd::new(stdin.as_fd(), PollFlags::empty())];
+    if poll(&mut hangup, PIPE_WRITER_TIMEOUT_MS) != Ok(1) {
+        return None;
+    }
+    let (mut reader, writer) = io::pipe().ok()?;
+    tee(&stdin, &writer, i32::MAX as usize, SpliceFFlags::SPLICE_F_NONBLOCK).ok()?;
+    drop(writer);
+    reader.read_to_end(&mut bytes).ok()?;
+    Some(bytes)
+}
+
+/// Whether standard output is a pipe or a file that the shell has just emptied, and not the script's own.
+fn is_output_collected() -> bool {
+    let Ok(output) = std::fs::metadata("/dev/stdout") else { return false };
+    let is_stderr = std::fs::metadata("/dev/stderr").is_ok_and(|errors| errors.ino() == output.ino());
+    output.file_type().is_fifo() && !is_stderr || output.is_file() && output.len() == 0
+}
+
+fn settings(at: &ProcessEnv) -> Settings {
+    let mut settings: Settings = hash_variables(at).into_iter().collect();
+    for word in std::env::args_os().enumerate() {
+        settings.insert(hash64(&without_tmpdir_name(format!("{word:?}").as_bytes(), at)));
+    }
+    settings
+}
+
+/// Identifies the temporary directory that the step's directory, command line or output is in. A directory that was
+/// made again under the same name is another one.
+fn identify_used_tmpdir(at: &ProcessEnv) -> Option<u64> {
+    let mut words: Vec<OsString> = std::env::args_os().skip(1).collect();
+    words.extend(std::fs::read_link("/proc/self/fd/1").map(OsString::from));
+    for name in TMPDIR_VARIABLES.into_iter().chain(["TMPDIR"]) {
+        let Some(tmpdir) = at.var(name).map(Path::new).filter(|path| path.is_absolute()) else { continue };
+        let is_named = |word: &OsString| {
+            let spellings = [format!("${name}"), format!("${{{name}"), tmpdir.display().to_string()];
+            spellings.iter().any(|spelling| contains(word.as_bytes(), spelling.as_bytes()))
+        };
+        let directory = if tmpdir.canonicalize().is_ok_and(|real| at.cwd.starts_with(real)) {
+            &at.cwd
+        } else if words.iter().any(is_named) {
+            tmpdir
+        } else {
+            continue;
+        };
+        let found = directory.metadata().ok()?;
+        return Some(hash64(format!("{directory:?} {} {:?}", found.ino(), found.created().ok()).as_bytes()));
+    }
+    None
+}
+
+/// The number of entries in the TMPDIR that dc has made for this run.
+fn count_temporary_files(at: &ProcessEnv) -> usize {
+    let entries = at.var(TMPDIR_VARIABLES[0]).and_then(|tmpdir| std::fs::read_dir(tmpdir).ok());
+    entries.map_or(0, Iterator::count)
+}

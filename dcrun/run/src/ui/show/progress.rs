@@ -1,0 +1,155 @@
+//! A job's progress, as numbers and as text.
+
+use super::format::{count_with_noun, format_count, format_duration, percent, plural};
+
+/// A snapshot of a job's progress.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(crate) struct JobProgress {
+    /// Whether each rank has one subtask.
+    pub has_one_subtask_per_rank: bool,
+    /// Whether the counts are of items (`--items`) rather than subtasks. A total of 0 then means unknown.
+    pub counts_items: bool,
+    pub done: u64,
+    pub total: u64,
+    pub running: u64,
+    /// Subtasks that failed permanently.
+    pub failed: u64,
+    /// Cells done, with those that running subtasks report.
+    pub cells_done: u64,
+    pub cells_total: u64,
+    /// Predicted time to the end, in ns, if there is a prediction.
+    pub left_ns: Option<u64>,
+    /// Time to the nearest time limit, in ns.
+    pub limit_ns: Option<u64>,
+    /// Failed attempts that were started again.
+    pub restarts: u64,
+    /// Time since the start of this run, in ns.
+    pub elapsed_ns: u64,
+}
+
+impl JobProgress {
+    /// The word for what the progress counts: "ranks", or "subtasks" if a rank runs several.
+    fn counted_noun(&self) -> &'static str {
+        if self.has_one_subtask_per_rank {
+            plural(self.total, "rank", "ranks")
+        } else {
+            plural(self.total, "subtask", "subtasks")
+        }
+    }
+
+    /// Whether cells carry more information than the number of subtasks.
+    fn has_cells(&self) -> bool {
+        self.cells_total != self.total
+    }
+
+    fn append_time_and_failures(&self, out: &mut String) {
+        if let Some(left) = self.left_ns.filter(|_| self.done < self.total) {
+            out.push_str(&format!(", about {} left", format_duration(left)));
+            if let Some(limit) = self.limit_ns.filter(|limit| *limit < left) {
+                out.push_str(&format!(", but the time limit is in {}", format_duration(limit)));
+            }
+        }
+        if self.restarts > 0 {
+            out.push_str(&format!(", {} {}", self.restarts, plural(self.restarts, "restart", "restarts")));
+        }
+        if self.failed > 0 {
+            out.push_str(&format!(", {} failed", self.failed));
+        }
+    }
+
+    fn items_line(&self) -> String {
+        let mut out = match self.total {
+            0 => format!("{} answered", count_with_noun(self.done, "item", "items")),
+            total => {
+                format!(
+                    "{} %, {} of {} items answered",
+                    percent(self.done, total),
+                    format_count(self.done),
+                    format_count(total)
+                )
+            }
+        };
+        self.append_time_and_failures(&mut out);
+        out
+    }
+
+    #[must_use]
+    pub(crate) fn progress_line(&self) -> String {
+        if self.counts_items {
+            return self.items_line();
+        }
+        let mut out = format!("{} of {} {} done", self.done, self.total, self.counted_noun());
+        if self.has_cells() {
+            let (done, total) = (self.cells_done, self.cells_total);
+            out.push_str(&format!(
+                ", {} of {} cells ({} %)",
+                format_count(done),
+                format_count(total),
+                percent(done, total)
+            ));
+        }
+        self.append_time_and_failures(&mut out);
+        out
+    }
+
+    /// The text shown beside the progress bar.
+    #[must_use]
+    pub(crate) fn bar_message(&self) -> String {
+        if self.counts_items {
+            return self.items_line();
+        }
+        let mut out = format!(
+            "{} %, {}/{} {}",
+            percent(self.cells_done, self.cells_total),
+            self.done,
+            self.total,
+            self.counted_noun()
+        );
+        if self.has_cells() {
+            out.push_str(&format!(
+                ", {}/{} cells",
+                format_count(self.cells_done),
+                format_count(self.cells_total)
+            ));
+        }
+        self.append_time_and_failures(&mut out);
+        out
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn progress_line_shows_only_known_figures() {
+        let mut p = JobProgress {
+            done: 1,
+            total: 4,
+            cells_done: 1,
+            cells_total: 4,
+            has_one_subtask_per_rank: true,
+            ..JobProgress::default()
+        };
+        assert_eq!(p.progress_line(), "1 of 4 ranks done");
+        p = JobProgress {
+            cells_done: 1_500,
+            cells_total: 3_000,
+            left_ns: Some(65_000_000_000),
+            restarts: 1,
+            ..p
+        };
+        assert_eq!(
+            p.progress_line(),
+            "1 of 4 ranks done, 1,500 of 3,000 cells (50 %), about 1:05 left, 1 restart"
+        );
+        assert_eq!(p.bar_message(), "50 %, 1/4 ranks, 1,500/3,000 cells, about 1:05 left, 1 restart");
+        let limited = |s: u64| JobProgress { limit_ns: Some(s * 1_000_000_000), ..p }.bar_message();
+        assert!(
+            limited(64).contains("1:05 left, but the time limit is in 1:04")
+                && limited(65) == p.bar_message()
+        );
+        p = JobProgress { has_one_subtask_per_rank: false, failed: 2, restarts: 0, done: 4, ..p };
+        assert_eq!(p.progress_line(), "4 of 4 subtasks done, 1,500 of 3,000 cells (50 %), 2 failed");
+    }
+}

@@ -1,0 +1,39 @@
+//! Slurm-compatible commands, implemented on dc. See dc-from-slurm(7).
+
+mod allocation;
+mod command_line;
+mod outage;
+mod query;
+mod salloc;
+mod sbatch;
+mod srun;
+mod x11;
+
+use std::process::ExitCode;
+
+/// What the Slurm commands print for `--version`. Programs that call them choose their options by this Slurm release.
+pub(crate) const SLURM_VERSION: &str = concat!("slurm 22.05.8 (dc ", env!("CARGO_PKG_VERSION"), ")");
+
+type CommandMain = fn() -> ExitCode;
+
+/// The name and main function of each Slurm command that dc provides.
+const SLURM_COMMANDS: &[(&str, CommandMain)] = &[
+    ("sacct", query::sacct),
+    ("sacctmgr", query::sacctmgr),
+    ("salloc", salloc::main),
+    ("sbatch", sbatch::main),
+    ("scancel", query::scancel),
+    ("scontrol", query::scontrol),
+    ("seff", query::seff),
+    ("sinfo", query::sinfo),
+    ("sprio", query::sprio),
+    ("squeue", query::squeue),
+    ("srun", srun::main),
+    ("sshare", query::sshare),
+    ("sstat", query::sstat),
+];
+
+/// Runs the Slurm command called `name`. Returns `None` if dc provides no such command.
+pub fn run_slurm_command_by_name(name: &str) -> Option<ExitCode> {
+    SLURM_COMMANDS.iter().find(|(known, _)| *known == name).map(|(_, main)| main())
+}

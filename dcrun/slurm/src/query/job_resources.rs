@@ -1,0 +1,79 @@
+//! The CPUs, tasks, memory and GPUs in a job's row: what a running script holds, and else what the job asks for.
+
+use super::job::SlurmJobRow;
+use super::values;
+use dc_model::cluster::query::detail::ResourceTotals;
+use dc_model::cluster::{MemoryRequest, ShapeRequest};
+
+impl SlurmJobRow {
+    pub(crate) fn shape(&self) -> Option<&ShapeRequest> {
+        self.detail.resource_request.shape.as_deref()
+    }
+
+    pub(crate) fn totals(&self) -> ResourceTotals {
+        if let Some(held) = &self.run.held {
+            return held.clone();
+        }
+        let nodes = self.node_count();
+        let mut totals = self.shape().map_or_else(
+            || {
+                let gres = self
+                    .detail
+                    .resources
+                    .iter()
+                    .map(|(name, count)| (name.to_owned(), count.saturating_mul(nodes)));
+                ResourceTotals { cpus: self.run.cores, gres: gres.collect(), ..ResourceTotals::default() }
+            },
+            |shape| shape.totals_on(nodes, self.run.cores),
+        );
+        if totals.mem_bytes == 0 {
+            totals.mem_bytes = self.detail.resource_request.scheduling.mem_bytes.saturating_mul(nodes.into());
+        }
+        totals
+    }
+
+    pub(crate) fn cpus_per_node_min(&self) -> u32 {
+        let Some(shape) = self.shape() else { return self.totals().cpus.div_ceil(self.node_count()) };
+        shape.cpus_per_task.max(1).saturating_mul(shape.tasks_per_node.max(1)).max(shape.cpus_per_node_min)
+    }
+
+    /// The job's number of tasks, and the CPUs per task.
+    pub(crate) fn task_counts(&self) -> Option<(u32, u32)> {
+        if let Some(shape) = self.shape() {
+            return Some((self.totals().tasks, shape.cpus_per_task.max(1)));
+        }
+        let (tasks, cores) = self.detail.files.as_ref()?.tasks?;
+        let default_tasks =
+            if super::job_fields::is_batch_script(self) { self.node_count() } else { self.detail.ranks };
+        Some((if tasks == 0 { default_tasks } else { tasks }, cores.max(1)))
+    }
+
+    /// The key under which scontrol shows the requested memory, and its bytes.
+    pub(crate) fn memory_request(&self) -> (&'static str, u64) {
+        match self.shape().map(|shape| shape.memory) {
+            Some(MemoryRequest::PerCpu(bytes)) => ("MinMemoryCPU", bytes),
+            Some(MemoryRequest::All) => ("MinMemoryNode", 0),
+            // The queue's default may have changed between submission and start.
+            Some(MemoryRequest::Default) if self.node_count() == 1 => {
+                ("MinMemoryNode", self.totals().mem_bytes)
+            }
+            _ => ("MinMemoryNode", self.detail.resource_request.scheduling.mem_bytes),
+        }
+    }
+
+    pub(crate) fn memory_field(&self) -> (&'static str, String) {
+        let (key, bytes) = self.memory_request();
+        (key, values::format_size(bytes, 'M', self.unit))
+    }
+
+    pub(crate) fn format_tres(&self) -> String {
+        let ResourceTotals { cpus, mem_bytes, gres, billing, .. } = self.totals();
+        values::format_tres(
+            cpus.into(),
+            mem_bytes,
+            self.node_count().into(),
+            billing.unwrap_or(self.run.cores.into()),
+            self.unit,
+        ) + &values::format_device_tres(gres.iter().map(|(name, count)| (&**name, *count)))
+    }
+}

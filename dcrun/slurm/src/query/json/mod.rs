@@ -1,0 +1,119 @@
+//! `--json` of Slurm's lists, with the keys and types of Slurm 25.05 (`data_parser/v0.0.43`). Keys that mean nothing in
+//! dc are left out.
+
+pub(crate) mod accounting;
+pub(crate) mod jobs;
+pub(crate) mod site;
+
+use super::values::{NULL_TEXT, look_up_user};
+use dc_cli::CliError;
+use dcrun_commands::CommandPrinter;
+use nix::sys::signal::Signal;
+use serde::Serialize;
+use serde_json::{Value, json};
+use std::cell::RefCell;
+
+/// Builds an object from `"path/to/key" => value` pairs.
+macro_rules! object {
+    ($($path:literal => $value:expr),* $(,)?) => {{
+        let mut object = serde_json::json!({});
+        $(*$path.split('/').fold(&mut object, |it, key| &mut it[key]) = serde_json::json!($value);)*
+        object
+    }};
+}
+use object;
+
+/// A number that Slurm may have unset.
+fn number(value: Option<impl Into<Value>>) -> Value {
+    json!({ "set": value.is_some(), "infinite": false, "number": value.map_or(0.into(), Into::<Value>::into) })
+}
+
+fn set(value: impl Into<Value>) -> Value {
+    number(Some(value))
+}
+
+fn unset() -> Value {
+    number(None::<u64>)
+}
+
+fn infinite() -> Value {
+    json!({ "set": false, "infinite": true, "number": 0 })
+}
+
+/// A time limit in minutes; 0 ms stands for none.
+fn limit_minutes(ms: u64) -> Value {
+    if ms == 0 { infinite() } else { set(ms.div_ceil(60_000)) }
+}
+
+/// A date in seconds since 1970, which is 0 if there is none.
+fn date(ms: u64) -> Value {
+    set(ms / 1000)
+}
+
+/// The text of a table's field, without Slurm's words for a missing one.
+fn text(field: String) -> String {
+    if [NULL_TEXT, "N/A", "n/a", "None assigned"].contains(&&*field) { String::new() } else { field }
+}
+
+/// An exit code from its text, `STATUS:SIGNAL`.
+fn exit_code(code: &str) -> Value {
+    let (status, signal) = code.split_once(':').unwrap_or_default();
+    let (status, signal): (u8, i32) = (status.parse().unwrap_or(0), signal.parse().unwrap_or(0));
+    let name = Signal::try_from(signal).map_or("", |it| it.as_str().trim_start_matches("SIG"));
+    object! {
+        "status" => [if signal > 0 { "SIGNALED" } else if status > 0 { "ERROR" } else { "SUCCESS" }],
+        "return_code" => number((signal == 0).then_some(status)),
+        "signal/id" => number((signal > 0).then_some(signal)),
+        "signal/name" => name,
+    }
+}
+
+/// Serializes the items of an iterator as they come, so that a long list is never in memory as JSON.
+struct StreamedList<I>(RefCell<I>);
+
+impl<I: Iterator<Item = Value>> Serialize for StreamedList<I> {
+    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_seq(&mut *self.0.borrow_mut())
+    }
+}
+
+pub(crate) fn print_list(
+    printer: &mut CommandPrinter<'_>,
+    cluster: &str,
+    key: &str,
+    items: impl Iterator<Item = Value>,
+) -> Result<u8, CliError> {
+    print_document(printer, cluster, key, &StreamedList(RefCell::new(items)))
+}
+
+/// Prints a whole document, with `content` under `key`.
+pub(crate) fn print_document(
+    printer: &mut CommandPrinter<'_>,
+    cluster: &str,
+    key: &str,
+    content: &impl Serialize,
+) -> Result<u8, CliError> {
+    #[derive(Serialize)]
+    struct Document<'a, T> {
+        #[serde(flatten)]
+        content: std::collections::BTreeMap<&'a str, &'a T>,
+        #[serde(flatten)]
+        rest: Value,
+    }
+    let user = look_up_user(nix::unistd::getuid().as_raw());
+    let rest = object! {
+        "last_update" => date(jiff::Timestamp::now().as_millisecond() as u64),
+        "meta/plugin/data_parser" => "data_parser/v0.0.43",
+        "meta/client/user" => user.name,
+        "meta/client/group" => user.group,
+        "meta/command" => std::env::args_os().map(|it| it.to_string_lossy().into_owned()).collect::<Vec<_>>(),
+        "meta/slurm/version" => json!({ "major": "25", "minor": "05", "micro": "0" }),
+        "meta/slurm/release" => "25.05.0",
+        "meta/slurm/cluster" => cluster,
+        "errors" => [0; 0],
+        "warnings" => [0; 0],
+    };
+    let document = Document { content: [(key, content)].into(), rest };
+    serde_json::to_writer_pretty(&mut *printer.out, &document).map_err(std::io::Error::from)?;
+    printer.print_raw("\n").map(|()| 0)
+}

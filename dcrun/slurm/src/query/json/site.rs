@@ -1,0 +1,175 @@
+//! Nodes, partitions, reservations, licenses and shares as sinfo, scontrol and sshare print them with `--json`.
+
+use super::super::node_fields::{SinfoNode, SinfoNodeGroup, format_gres};
+use super::super::show::{node_tres, node_tres_used, partition_tres, partitions_of};
+use super::super::values;
+use super::{date, infinite, limit_minutes, number, object, set, text, unset};
+use dc_model::cluster::{LicenseRow, MemoryRequest, NodeRow, ReservationRow, ShareRow};
+use serde_json::Value;
+
+fn node_state(node: &SinfoNode) -> Vec<String> {
+    node.complete_state().to_uppercase().split('+').map(str::to_owned).collect()
+}
+
+fn node_reason(node: &SinfoNode) -> String {
+    if node.is_out_of_service() { node.reason() } else { String::new() }
+}
+
+pub(crate) fn node(node: &SinfoNode, partitions: &[SinfoNodeGroup], cluster: &str) -> Value {
+    let (row, features) = (&node.row, node.features.split_terminator(',').collect::<Vec<_>>());
+    object! {
+        "active_features" => features,
+        "address" => node.address(),
+        "alloc_cpus" => row.cpus_used(),
+        "alloc_idle_cpus" => row.cpus().saturating_sub(row.cpus_used()),
+        "alloc_memory" => row.added.memory_used_bytes >> 20,
+        "boards" => 1,
+        "cluster_name" => cluster,
+        "cores" => row.cores,
+        "cpu_load" => row.load_centi,
+        "cpus" => row.cpus(),
+        "effective_cpus" => row.cpus(),
+        "features" => features,
+        "free_mem" => unset(),
+        "gres" => text(format_gres(&row.resources)),
+        "gres_used" => text(node.gres_used()),
+        "hostname" => row.name,
+        "name" => row.name,
+        "partitions" => partitions_of(node, partitions),
+        "real_memory" => row.memory_bytes >> 20,
+        "reason" => node_reason(node),
+        "sockets" => 1,
+        "state" => node_state(node),
+        "temporary_disk" => 0,
+        "threads" => row.cpus_per_core(),
+        "tres" => node_tres(row),
+        "tres_used" => node_tres_used(row),
+        "weight" => row.added.weight.max(1),
+    }
+}
+
+pub(crate) fn partition(it: &SinfoNodeGroup) -> Value {
+    let per_cpu =
+        |rule| number(if let MemoryRequest::PerCpu(bytes) = rule { Some(bytes >> 20) } else { None });
+    let per_node =
+        |rule| number(if let MemoryRequest::PerNode(bytes) = rule { Some(bytes >> 20) } else { None });
+    let [accounts, qos] = [&it.rules.access.accounts, &it.rules.access.qos]
+        .map(|list| list.as_deref().unwrap_or_default().join(","));
+    object! {
+        "accounts/allowed" => accounts,
+        "cluster" => it.setup.name,
+        "cpus/total" => it.counts_by_state(true)[3],
+        "defaults/partition_memory_per_cpu" => per_cpu(it.rules.memory_default),
+        "defaults/partition_memory_per_node" => per_node(it.rules.memory_default),
+        "defaults/time" => it.queue.time_default_ms.map_or_else(unset, limit_minutes),
+        "groups/allowed" => it.allowed_groups().unwrap_or_default(),
+        "maximums/cpus_per_node" => infinite(),
+        "maximums/nodes" => it.nodes_max().map_or_else(infinite, |most| number(Some(most))),
+        "maximums/partition_memory_per_cpu" => per_cpu(it.rules.memory_max),
+        "maximums/partition_memory_per_node" => per_node(it.rules.memory_max),
+        "maximums/time" => limit_minutes(it.queue.time_max_ms.unwrap_or(0)),
+        "minimums/nodes" => 0,
+        "name" => it.partition_name(),
+        "nodes/configured" => it.node_list(),
+        "nodes/total" => it.nodes.len(),
+        "partition/state" => [it.state().as_str().to_uppercase()],
+        "priority/job_factor" => it.queue.priority,
+        "priority/tier" => 1,
+        "qos/allowed" => qos,
+        "tres/configured" => partition_tres(it),
+    }
+}
+
+/// A group of equal nodes of the partition `whole`.
+pub(crate) fn node_group(group: &SinfoNodeGroup, whole: &SinfoNodeGroup) -> Value {
+    let range = |value: fn(&NodeRow) -> u64| {
+        let (minimum, maximum) = group.min_and_max(value);
+        object! { "minimum" => minimum, "maximum" => maximum }
+    };
+    let of_first =
+        |value: fn(&SinfoNode) -> String| group.nodes.first().map(|it| text(value(it))).unwrap_or_default();
+    let (nodes, cpus) = (group.counts_by_state(false), group.counts_by_state(true));
+    let names: Vec<_> = group.nodes.iter().map(|it| &it.row.name).collect();
+    object! {
+        "cluster" => group.setup.name,
+        "cores" => range(|row| row.cores.into()),
+        "cpus" => range(|row| row.cpus().into()),
+        "cpus/allocated" => cpus[0],
+        "cpus/idle" => cpus[1],
+        "cpus/other" => cpus[2],
+        "cpus/total" => cpus[3],
+        "cpus/load" => range(|row| row.load_centi.into()),
+        "disk" => range(|_| 0),
+        "features/active" => of_first(|it| it.features.clone()),
+        "features/total" => of_first(|it| it.features.clone()),
+        "gres/total" => of_first(|it| format_gres(&it.row.resources)),
+        "gres/used" => of_first(SinfoNode::gres_used),
+        "memory" => range(|row| row.memory_bytes >> 20),
+        "memory/allocated" => group.min_and_max(|row| row.added.memory_used_bytes >> 20).0,
+        "memory/free/minimum" => unset(),
+        "memory/free/maximum" => unset(),
+        "node/state" => group.nodes.first().map(|it| node_state(it)).unwrap_or_default(),
+        "nodes/addresses" => group.nodes.iter().map(|it| it.address()).collect::<Vec<_>>(),
+        "nodes/allocated" => nodes[0],
+        "nodes/hostnames" => names,
+        "nodes/idle" => nodes[1],
+        "nodes/nodes" => names,
+        "nodes/other" => nodes[2],
+        "nodes/total" => nodes[3],
+        "partition" => partition(whole),
+        "reason/description" => of_first(node_reason),
+        "sockets" => range(|_| 1),
+        "threads" => range(|row| row.cpus_per_core().into()),
+        "weight" => range(|row| row.added.weight.max(1).into()),
+    }
+}
+
+pub(crate) fn reservation(it: &ReservationRow) -> Value {
+    object! {
+        "accounts" => it.accounts.join(","),
+        "end_time" => date(it.until_ms),
+        "flags" => ["SPEC_NODES"],
+        "name" => it.name,
+        "node_count" => it.nodes.len(),
+        "node_list" => values::format_host_list(it.nodes.iter().map(String::as_str)),
+        "start_time" => date(it.from_ms),
+        "users" => it.users.join(","),
+    }
+}
+
+pub(crate) fn license(it: &LicenseRow) -> Value {
+    object! {
+        "LicenseName" => it.name,
+        "Total" => it.total,
+        "Used" => it.used,
+        "Free" => it.total.saturating_sub(it.used),
+        "Remote" => false,
+        "Reserved" => 0,
+    }
+}
+
+pub(crate) fn ping(place: &str, state: &str) -> Value {
+    object! { "hostname" => place, "pinged" => state, "responding" => state == "UP", "mode" => "primary", "primary" => true }
+}
+
+/// The shares of `rows`, which are among `all`.
+pub(crate) fn shares(rows: &[ShareRow], all: &[ShareRow], cluster: &str) -> Value {
+    let usage: u64 = all.iter().filter(|it| it.user.is_some()).map(|it| it.recent_ms).sum();
+    let share = |it: &ShareRow| {
+        let parent = if it.user.is_some() { &it.account } else { &it.parent };
+        object! {
+            "cluster" => cluster,
+            "fairshare/factor" => number(it.user.map(|(_, permille)| f64::from(permille) / 1e3)),
+            "name" => it.user.map_or_else(|| it.account.clone(), |(uid, _)| values::look_up_user(uid).name),
+            "parent" => values::text_or(parent, "root"),
+            "shares" => set(it.shares),
+            "type" => [if it.user.is_some() { "USER" } else { "ASSOCIATION" }],
+            "usage" => it.recent_ms / 1000,
+            "usage_normalized" => set(it.recent_ms as f64 / usage.max(1) as f64),
+        }
+    };
+    object! {
+        "shares" => rows.iter().map(share).collect::<Vec<_>>(),
+        "total_shares" => all.iter().map(|it| it.shares).sum::<u64>(),
+    }
+}

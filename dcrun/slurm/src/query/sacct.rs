@@ -1,0 +1,488 @@
+//! `sacct`: lists jobs from the accounting database, plus the pending jobs that it lacks.
+
+use super::ids::SlurmJobIdFilter;
+use super::job::{self, SlurmJobRow};
+use super::sacct_fields::{FIELDS_NEEDING_FILES, FIELDS_NEEDING_SCHEDULER, SACCT_FIELDS, SacctRow};
+use super::state::{COMPLETING, PENDING, RUNNING, SlurmJobState};
+use super::submission::JobSubmission;
+use super::table::{SlurmTable, SlurmTableStyle};
+use super::values::{self, SlurmSizeUnit};
+use super::{
+    SLURM_EXIT_ERROR, SlurmQueryArgs, comma_list_items, filter_accepts, json, partition_name, report_outage,
+};
+use clap::Parser;
+use dc_cli::CliError;
+use dc_client::SchedulerConnection;
+use dc_model::cluster::PolicyRequest;
+use dc_model::cluster::query::accounting::{AccountingEntry, AccountingQuery, NOT_ENDED_MS};
+use dc_model::cluster::query::detail::JobDetailFilter;
+use dc_model::job::Array;
+use dc_model::syntax::escape::escaped;
+use dcrun_commands::{CommandPrinter, acct, filter};
+use jiff::Zoned;
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+
+const DEFAULT_FIELDS: &str = "JobID,JobName,Partition,Account,AllocCPUS,State,ExitCode";
+const BRIEF_FIELDS: &str = "JobID,State,ExitCode";
+const LONG_FIELDS: &str = "JobID,JobIDRaw,JobName,Partition,MaxRSS,AveCPU,NTasks,AllocCPUS,Elapsed,State,ExitCode,ReqMem,\
+                    ReqTRES,AllocTRES";
+/// The value of the accounting field `kernel` for a batch script.
+pub(super) const SCRIPT_KERNEL: &str = "(script)";
+
+#[derive(Parser, Debug)]
+#[command(name = "sacct", about = "Lists past and present jobs of a dc cluster, as Slurm's sacct does")]
+pub(crate) struct SacctCli {
+    /// Jobs of these accounts
+    #[arg(short = 'A', long, value_name = "ACCOUNTS")]
+    accounts: Option<String>,
+    #[arg(short = 'L', long, hide = true)]
+    allclusters: bool,
+    /// Without steps
+    #[arg(short = 'X', long)]
+    allocations: bool,
+    /// Jobs of all users
+    #[arg(short, long)]
+    allusers: bool,
+    /// A line for each waiting task of an array
+    #[arg(long)]
+    array: bool,
+    /// The scripts of the jobs of -j instead
+    #[arg(short = 'B', long)]
+    batch_script: bool,
+    /// Id, state and exit code
+    #[arg(short, long)]
+    brief: bool,
+    /// Jobs that were submitted before this time
+    #[arg(short = 'E', long, value_name = "TIME")]
+    endtime: Option<String>,
+    /// Fields, such as JobID,State%20
+    #[arg(short = 'o', long, alias = "fields", value_name = "FIELDS")]
+    format: Vec<String>,
+    /// List the fields
+    #[arg(short = 'e', long)]
+    helpformat: bool,
+    /// These jobs, tasks such as 12_3, or steps such as 12.0
+    #[arg(short, long, value_name = "JOBS")]
+    jobs: Vec<String>,
+    /// One JSON document, as Slurm 25.05 prints it
+    #[arg(long)]
+    json: bool,
+    /// More fields
+    #[arg(short, long)]
+    long: bool,
+    /// Jobs of these names
+    #[arg(long, value_name = "NAMES")]
+    name: Option<String>,
+    /// Sizes in the units in which Slurm keeps them
+    #[arg(long)]
+    noconvert: bool,
+    /// Jobs that ran on one of these nodes
+    #[arg(short = 'N', long, value_name = "NODES")]
+    nodelist: Option<String>,
+    /// Jobs in these partitions
+    #[arg(short = 'r', long, value_name = "PARTITIONS")]
+    partition: Option<String>,
+    /// Jobs with one of these QOS
+    #[arg(short, long, value_name = "QOS")]
+    qos: Option<String>,
+    /// Jobs that had not ended before this time [default: midnight]
+    #[arg(short = 'S', long, value_name = "TIME")]
+    starttime: Option<String>,
+    /// Jobs that were in one of these states between -S and -E
+    #[arg(short, long, value_name = "STATES")]
+    state: Option<String>,
+    /// Sizes in this unit
+    #[arg(long, value_name = "UNIT", ignore_case = true, value_parser = ["K", "M", "G", "T", "P"])]
+    units: Option<String>,
+    /// Jobs of these users [default: your own]
+    #[arg(short, long, alias = "uid", value_name = "USERS")]
+    user: Option<String>,
+    /// Jobs with one of these wckeys
+    #[arg(short = 'W', long, value_name = "KEYS")]
+    wckeys: Option<String>,
+    #[command(flatten)]
+    style: SlurmTableStyle,
+    #[command(flatten)]
+    common: SlurmQueryArgs,
+}
+
+pub(crate) fn run(cli: SacctCli, printer: &mut CommandPrinter<'_>) -> Result<u8, CliError> {
+    let listed = list_jobs(&cli, printer);
+    report_outage(listed, printer, |_| {
+        let last = "sacct: error: Problem talking to the database: Connection refused";
+        (format!("{}\n{last}", cli.common.accounting_outage_message("sacct")), SLURM_EXIT_ERROR)
+    })
+}
+
+fn list_jobs(cli: &SacctCli, printer: &mut CommandPrinter<'_>) -> Result<u8, CliError> {
+    if cli.helpformat {
+        SlurmTable::write_names(printer.out, &SACCT_FIELDS)?;
+        return Ok(0);
+    }
+    let table = SlurmTable::parse(&cli.field_list(), &SACCT_FIELDS)?;
+    let ids = SlurmJobIdFilter::parse(&cli.jobs)
+        .map_err(|word| CliError::message(format!("Bad job/step specified: {}", escaped(word))))?;
+    if !cli.jobs.is_empty() && ids.job_ids().is_empty() {
+        return Err(CliError::message("-j wants numbers of jobs"));
+    }
+    if cli.batch_script && cli.jobs.is_empty() {
+        return Err(CliError::message("-B wants jobs: name them with -j"));
+    }
+    let states = cli.state.as_deref().map(SlurmJobState::parse_filter).transpose();
+    let states = states
+        .map_err(|word| CliError::message(format!("Invalid job state specified: {}", escaped(word))))?;
+    let nodes = filter::expand_hosts(&cli.nodelist)?;
+    let window = cli.time_window(&Zoned::now())?;
+    let is_own = cli.user.is_none() && cli.jobs.is_empty() && !nix::unistd::getuid().is_root();
+    let uids = if cli.allusers { None } else { filter::parse_users(cli.user.as_deref(), is_own)? };
+    let needs_files = cli.json || cli.batch_script || table.has_any_field(FIELDS_NEEDING_FILES);
+    let (mut connection, setup) = cli.common.connect()?;
+    let selection = JobDetailFilter {
+        uids: uids.into_iter().flatten().collect(),
+        names: comma_list_items(cli.name.as_deref()).map(str::to_owned).collect(),
+        include_files: needs_files && !connection.has_usage(),
+        ..JobDetailFilter::default()
+    };
+    let cluster: Rc<str> = setup.name.as_str().into();
+    // Query the scheduler before the accounting database, so that a job that starts in between is in one of the
+    // answers.
+    let open = job::fetch_job_rows(&mut connection, setup.clone(), selection.clone(), &ids)?;
+    let mut entries = fetch_accounted_jobs(&mut connection, &selection, &ids, window)?;
+    add_unstarted_jobs(&mut entries, &open);
+    let mut known: BTreeMap<u64, Rc<SlurmJobRow>> =
+        open.into_iter().map(|job| (job.detail.id, Rc::new(job))).collect();
+    if cli.json || table.has_any_field(FIELDS_NEEDING_SCHEDULER) || selection.include_files {
+        let ended = job::fetch_job_rows(
+            &mut connection,
+            setup,
+            JobDetailFilter { include_ended: true, ..selection },
+            &ids,
+        )?;
+        ended.into_iter().for_each(|job| _ = known.entry(job.detail.id).or_insert_with(|| Rc::new(job)));
+    }
+    let unit = match cli.units.as_deref().and_then(|given| given.chars().next()) {
+        Some(letter) => SlurmSizeUnit::Fixed(letter.to_ascii_uppercase()),
+        None if cli.noconvert => SlurmSizeUnit::Native,
+        None => SlurmSizeUnit::LargestExact,
+    };
+    let mut rows = Vec::new();
+    for mut entry in entries {
+        let Some(tasks) = ids.accepted_tasks(entry.id, Array::parse(&entry.tasks).ok()) else { continue };
+        let (id, job) = (entry.id, known.get(&entry.id).cloned());
+        let state = Some(SlurmJobState::from_dc_state(&entry.state, &entry.cause))
+            .filter(|state| *state != COMPLETING)
+            .unwrap_or(RUNNING);
+        if let Some(job) = job.as_ref().filter(|_| state == PENDING) {
+            entry = AccountingEntry { tasks: entry.tasks, restarts: entry.restarts, ..entry_from_job(job) };
+        }
+        if states
+            .as_ref()
+            .is_none_or(|states| states.iter().any(|it| was_in_state(*it, &entry, state, window)))
+            && entry.submitted_ms < window.1
+            && entry.ended_ms >= window.0
+            && (nodes.is_empty() || entry.nodelist.split(',').any(|node| nodes.iter().any(|it| it == node)))
+            && filter_accepts(cli.qos.as_deref(), &values::text_or(&entry.qos, PolicyRequest::DEFAULT_QOS))
+            && filter_accepts(cli.wckeys.as_deref(), &entry.wckey)
+            && filter_accepts(cli.accounts.as_deref(), &entry.account)
+            && partition_name(&entry.queue)
+                .split(',')
+                .any(|queue| filter_accepts(cli.partition.as_deref(), queue))
+        {
+            let row =
+                SacctRow { tasks, state, job, unit, ..SacctRow::of_running_job(entry, cluster.clone()) };
+            match &row.tasks {
+                Some(tasks) if cli.array || ids.selects_only_some_tasks(id) => rows.extend(
+                    tasks
+                        .indices()
+                        .map(|it| SacctRow { tasks: Array::from_indices(vec![it]).ok(), ..row.clone() }),
+                ),
+                _ => rows.push(row),
+            }
+        }
+    }
+    rows.sort_by_key(|row| (row.id, row.single_task_index().is_none(), row.single_task_index()));
+    if needs_files {
+        for rows in rows.chunk_by_mut(|a, b| a.id == b.id) {
+            let submission = JobSubmission::fetch(&mut connection, rows[0].id)?.map(Rc::new);
+            rows.iter_mut().for_each(|row| row.submission.clone_from(&submission));
+        }
+    }
+    if cli.batch_script {
+        rows.dedup_by_key(|row| row.id);
+        return rows.iter().try_for_each(|row| print_script(row, printer)).map(|()| 0);
+    }
+    let needs_steps = !cli.allocations || cli.json || table.has_any_field(&["TotalCPU"]);
+    let mut steps = if needs_steps { fetch_step_entries(&mut connection, &rows)? } else { BTreeMap::new() };
+    let is_shown = |row: &SacctRow| match &row.step {
+        Some(step) => !cli.allocations && ids.accepts_step(row.id, row.single_task_index(), step),
+        None => {
+            row.tasks.is_some() && row.single_task_index().is_none()
+                || ids.accepts_step(row.id, row.single_task_index(), "")
+        }
+    };
+    let jobs = rows.into_iter().map(|row| {
+        let steps = steps.remove(&(row.id, row.single_task_index())).unwrap_or_default();
+        expand_with_steps(row, steps)
+    });
+    if cli.json {
+        let jobs = jobs.filter(|rows| rows.iter().any(is_shown));
+        let job =
+            |rows: Vec<SacctRow>| json::accounting::job(&rows[0], rows[1..].iter().filter(|it| is_shown(it)));
+        return json::print_list(printer, &cluster, "jobs", jobs.map(job));
+    }
+    table.write_rows(printer.out, &cli.style, jobs.flatten().filter(is_shown))?;
+    Ok(0)
+}
+
+fn print_script(row: &SacctRow, printer: &mut CommandPrinter<'_>) -> Result<(), CliError> {
+    printer.print_raw(&format!("Batch Script for {}\n{}\n", row.id, "-".repeat(80)))?;
+    let script = row.submission.as_ref().and_then(|it| it.script.as_deref()).unwrap_or(b"NONE");
+    // An operator may be looking at another user's text.
+    if std::io::IsTerminal::is_terminal(&std::io::stdout()) {
+        let text = String::from_utf8_lossy(script).replace('\t', "        ");
+        text.lines().try_for_each(|line| printer.print_line(line))?;
+    } else {
+        printer.out.write_all(script)?;
+    }
+    printer.print_raw("\n")
+}
+
+/// Fetches the accounting entries of jobs and tasks, without steps and array totals.
+pub(super) fn fetch_accounted_jobs(
+    connection: &mut SchedulerConnection,
+    selection: &JobDetailFilter,
+    ids: &SlurmJobIdFilter,
+    window: (u64, u64),
+) -> Result<Vec<AccountingEntry>, CliError> {
+    let query = AccountingQuery {
+        ids: ids.job_ids(),
+        uids: selection.uids.iter().copied().map(u64::from).collect(),
+        names: selection.names.clone(),
+        without_steps: true,
+        start_key: [window.0, 0, 0],
+        until_ms: window.1,
+        ..AccountingQuery::default()
+    };
+    let mut entries = job::fetch_accounting_entries(connection, &query)?;
+    let arrays: BTreeSet<u64> = entries.iter().filter(|it| it.position > 0).map(|it| it.id).collect();
+    entries.retain(|it| {
+        it.position > 0 || !arrays.contains(&it.id) && (it.kernel != SCRIPT_KERNEL || it.subtasks <= 1)
+    });
+    Ok(entries)
+}
+
+/// Adds accounting entries for the jobs that have not started, which the accounting database lacks.
+fn add_unstarted_jobs(entries: &mut Vec<AccountingEntry>, open: &[SlurmJobRow]) {
+    let accounted_jobs: BTreeSet<u64> = entries.iter().map(|entry| entry.id).collect();
+    entries.extend(open.iter().filter(|job| !accounted_jobs.contains(&job.detail.id)).map(entry_from_job));
+}
+
+fn entry_from_job(job: &SlurmJobRow) -> AccountingEntry {
+    let (detail, scheduling) = (&job.detail, &job.detail.resource_request.scheduling);
+    let (policy, notes) =
+        (detail.resource_request.policy(), *detail.resource_request.annotations.clone().unwrap_or_default());
+    AccountingEntry {
+        id: detail.id,
+        uid: detail.uid.into(),
+        submitted_ms: detail.submitted_ms,
+        ended_ms: NOT_ENDED_MS,
+        limit_ms: detail.limit_ms,
+        cores: job.run.cores.into(),
+        asked_bytes: scheduling.mem_bytes,
+        name: detail.name.clone(),
+        user: values::look_up_user(detail.uid).name,
+        account: scheduling.account.clone(),
+        queue: scheduling.queue.clone(),
+        qos: policy.qos.clone(),
+        reservation: policy.reservation.clone(),
+        licenses: policy.licenses.to_string(),
+        features: policy.constraint.to_string(),
+        comment: notes.comment,
+        wckey: notes.wckey,
+        state: job.run.state.clone(),
+        tasks: job.run.tasks.as_ref().map(super::ids::format_task_list).unwrap_or_default(),
+        ..AccountingEntry::default()
+    }
+}
+
+pub(super) type StepEntriesByTask = BTreeMap<(u64, Option<u32>), Vec<AccountingEntry>>;
+
+/// Fetches the accounting entries of the steps of each job or array task, in order of their ids.
+pub(super) fn fetch_step_entries(
+    connection: &mut SchedulerConnection,
+    rows: &[SacctRow],
+) -> Result<StepEntriesByTask, CliError> {
+    let scripts = rows.iter().filter(|row| row.entry.kernel == SCRIPT_KERNEL && row.entry.started_ms > 0);
+    let ids: BTreeSet<u64> = scripts.map(|row| row.id).collect();
+    let mut steps = StepEntriesByTask::new();
+    if !ids.is_empty() {
+        // Position 0 leaves out the tasks of arrays.
+        let query = AccountingQuery {
+            ids: ids.into_iter().collect(),
+            positions: vec![0],
+            until_ms: NOT_ENDED_MS,
+            ..AccountingQuery::default()
+        };
+        let mut all = job::fetch_accounting_entries(connection, &query)?;
+        all.sort_by_key(|entry| entry.id);
+        for entry in all.into_iter().filter(|entry| entry.parent > 0) {
+            let task = entry.step.split_once('.').and_then(|(task, _)| task.parse().ok());
+            steps.entry((entry.parent, task)).or_default().push(entry);
+        }
+    }
+    Ok(steps)
+}
+
+/// The part of a job's entry that belongs to its script's node. Where that is unknown, all nodes count as equal.
+fn batch_step_entry(job: AccountingEntry) -> AccountingEntry {
+    let (nodelist, cpus, asked_bytes, gpus) = match job.batch_cpus {
+        0 => {
+            let first = job.nodelist.split(',').next().unwrap_or_default();
+            (
+                first.to_owned(),
+                job.cpu_count() / job.nodes.max(1),
+                job.asked_bytes,
+                job.gpus / job.nodes.max(1),
+            )
+        }
+        cpus => (job.batch_host.clone(), cpus, job.batch_bytes, job.batch_gpus),
+    };
+    let cores = (cpus * job.cores).div_ceil(job.cpu_count().max(1));
+    AccountingEntry {
+        name: "batch".to_owned(),
+        nodes: 1,
+        subtasks: 1,
+        cores,
+        cpus,
+        asked_bytes,
+        gpus,
+        nodelist,
+        ..job
+    }
+}
+
+/// Returns a job's row, followed by the rows of its script and its steps.
+pub(super) fn expand_with_steps(mut job: SacctRow, steps: Vec<AccountingEntry>) -> Vec<SacctRow> {
+    if job.entry.started_ms == 0 {
+        return vec![job];
+    }
+    let step = |name: String, entry: AccountingEntry| {
+        let state = Some(SlurmJobState::from_dc_state(&entry.state, &entry.cause))
+            .filter(|state| state.has_ended())
+            .unwrap_or(RUNNING);
+        SacctRow { step: Some(name), state, entry, ..job.clone() }
+    };
+    let own = job.entry.clone();
+    let mut rows = vec![match own.kernel == SCRIPT_KERNEL {
+        true => step("batch".to_owned(), batch_step_entry(own)),
+        false => step("0".to_owned(), own),
+    }];
+    let label = |entry: &AccountingEntry| {
+        job::step_label(entry.step.rsplit('.').next().and_then(|it| it.parse().ok()), entry.id)
+    };
+    rows.extend(steps.into_iter().map(|entry| step(label(&entry), entry)));
+    job.entry.cpu_ms = rows.iter().map(|row| row.entry.cpu_ms).sum();
+    rows.insert(0, job);
+    rows
+}
+
+/// Whether a job, currently in state `now`, was in state `wanted` at some time between `from` and `until`.
+fn was_in_state(
+    wanted: SlurmJobState,
+    entry: &AccountingEntry,
+    now: SlurmJobState,
+    (from, until): (u64, u64),
+) -> bool {
+    match wanted {
+        PENDING => {
+            now == PENDING
+                || entry.started_ms >= from
+                || entry.started_ms == 0 && entry.ended_ms >= from && entry.ended_ms != NOT_ENDED_MS
+        }
+        RUNNING => (1..until).contains(&entry.started_ms),
+        _ => now == wanted && (entry.ended_ms < until || until == NOT_ENDED_MS),
+    }
+}
+
+impl SacctCli {
+    fn field_list(&self) -> String {
+        let preset = [(self.brief, BRIEF_FIELDS), (self.long, LONG_FIELDS)]
+            .into_iter()
+            .filter(|it| it.0)
+            .map(|it| it.1);
+        let given: Vec<&str> = preset.chain(self.format.iter().map(String::as_str)).collect();
+        let default_fields = || {
+            std::env::var("SACCT_FORMAT")
+                .ok()
+                .filter(|it| !it.is_empty())
+                .unwrap_or(DEFAULT_FIELDS.to_owned())
+        };
+        if given.is_empty() { default_fields() } else { given.join(",") }
+    }
+
+    /// Returns the start and end of the time window that sacct lists, in ms. As in Slurm, the defaults depend on `-j`
+    /// and `-s`.
+    fn time_window(&self, now: &Zoned) -> Result<(u64, u64), CliError> {
+        let ms = |given: &str| {
+            let at = parse_slurm_time(given, now)
+                .ok_or_else(|| CliError::message(format!("Invalid time specification: {}", escaped(given))));
+            Ok::<u64, CliError>(at?.as_millisecond().try_into().unwrap_or(0))
+        };
+        let from = match self.starttime.as_deref() {
+            Some(given) => ms(given)?,
+            None if !self.jobs.is_empty() => 0,
+            None => ms(if self.state.is_some() { "now" } else { "today" })?,
+        };
+        let until =
+            match self.endtime.as_deref().or(self.starttime.as_deref().filter(|_| self.state.is_some())) {
+                // The scheduler's clock may be ahead of this host's.
+                None | Some("now") => NOT_ENDED_MS,
+                Some(given) => ms(given)? + 1000,
+            };
+        if until <= from {
+            return Err(CliError::message("Start time requested is after end time: give -S too"));
+        }
+        Ok((from, until))
+    }
+}
+
+/// Parses dcacct's time formats, and Slurm's `MMDD[YY]`, `MM/DD[/YY]`, `MM.DD[.YY]` and `DATE-HH:MM`.
+fn parse_slurm_time(given: &str, now: &Zoned) -> Option<jiff::Timestamp> {
+    let (day, clock) = given
+        .rsplit_once('-')
+        .filter(|(_, clock)| clock.contains(':') && !clock.contains('T'))
+        .unwrap_or((given, "00:00"));
+    let digits: String = day.chars().filter(|c| !"/.".contains(*c)).collect();
+    let day = match digits.len() {
+        4 | 6 if digits.bytes().all(|byte| byte.is_ascii_digit()) => {
+            let year = if digits.len() == 4 { now.year().to_string() } else { format!("20{}", &digits[4..]) };
+            format!("{year}-{}-{}", &digits[..2], &digits[2..4])
+        }
+        _ => day.to_owned(),
+    };
+    acct::parse_query_time(&format!("{day}T{clock}"), now).or_else(|| acct::parse_query_time(given, now))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sacct_accepts_slurm_date_formats() {
+        let now = "2026-10-24T15:30:00[UTC]".parse().unwrap();
+        for (given, wanted) in [
+            ("0305", "2026-03-05T00:00Z"),
+            ("03/05/25-08:10", "2025-03-05T08:10Z"),
+            ("03.05", "2026-03-05T00:00Z"),
+            ("2026-03-05-11:40", "2026-03-05T11:40Z"),
+            ("2026-03-05T11:00", "2026-03-05T11:00Z"),
+            ("2026-03-05", "2026-03-05T00:00Z"),
+            ("08:00", "2026-10-24T08:00Z"),
+            ("now-2days", "2026-10-22T15:30Z"),
+        ] {
+            assert_eq!(parse_slurm_time(given, &now), Some(wanted.parse().unwrap()), "{given}");
+        }
+        assert_eq!(parse_slurm_time("1345", &now), None);
+    }
+}

@@ -1,0 +1,339 @@
+//! `scancel`: cancels or signals jobs, array tasks and steps.
+
+use super::ids::SlurmJobIdFilter;
+use super::job::{self, SlurmJobRow};
+use super::state::{PENDING, SlurmJobState};
+use super::{
+    SLURM_EXIT_ERROR, SlurmQueryArgs, default_from_env, failed_call_message, print_unprefixed_error,
+    report_outage,
+};
+use crate::outage::{LONG_OUTAGE_TIMEOUT, OUTAGE_TIMEOUT};
+use clap::Parser;
+use dc_cli::CliError;
+use dc_client::{ClusterError, SchedulerConnection};
+use dc_model::SubtaskId;
+use dc_model::cluster::client::JobRef;
+use dc_model::cluster::query::detail::JobDetailFilter;
+use dc_model::cluster::{CancelOutcome, FromClient};
+use dc_model::job::Array;
+use dc_model::syntax::escape::escaped;
+use dcrun_commands::{CommandPrinter, cancel, filter};
+use std::collections::{BTreeMap, BTreeSet};
+
+const SIGKILL: u8 = 9;
+const PERMISSION_DENIED_MESSAGE: &str = "Access/permission denied";
+const INVALID_JOB_ID_MESSAGE: &str = "Invalid job id specified";
+
+#[derive(Parser, Debug)]
+#[command(name = "scancel", about = "Cancels or signals jobs of a dc cluster, as Slurm's scancel does")]
+pub(crate) struct ScancelCli {
+    /// Jobs, tasks such as 12_3 or 12_[3-9], and steps such as 12.0
+    #[arg(value_name = "JOB")]
+    jobs: Vec<String>,
+    /// Only jobs of this account
+    #[arg(short = 'A', long, value_name = "ACCOUNT")]
+    account: Option<String>,
+    /// Signal the script's shell instead of the steps
+    #[arg(short, long)]
+    batch: bool,
+    #[arg(long, hide = true)]
+    ctld: bool,
+    /// Signal the script with its children, and the steps
+    #[arg(short, long)]
+    full: bool,
+    /// Only your own jobs
+    #[arg(long)]
+    me: bool,
+    /// Only jobs of this name
+    #[arg(short, long, alias = "jobname", value_name = "NAME")]
+    name: Option<String>,
+    /// Only jobs that run on one of these nodes
+    #[arg(short = 'w', long, value_name = "NODES")]
+    nodelist: Option<String>,
+    /// Only jobs in this partition
+    #[arg(short, long, value_name = "PARTITION")]
+    partition: Option<String>,
+    /// Only jobs with this QOS
+    #[arg(short, long, value_name = "QOS")]
+    qos: Option<String>,
+    /// No message about jobs that have ended
+    #[arg(short = 'Q', long)]
+    quiet: bool,
+    /// Only jobs in this reservation
+    #[arg(short = 'R', long, value_name = "NAME")]
+    reservation: Option<String>,
+    /// Send this signal instead of cancelling
+    #[arg(short, long, value_name = "SIGNAL")]
+    signal: Option<String>,
+    /// Only jobs in this state
+    #[arg(short = 't', long, value_name = "STATE")]
+    state: Option<String>,
+    /// Only jobs of this user
+    #[arg(short, long, value_name = "USER")]
+    user: Option<String>,
+    /// Name each job
+    #[arg(short, long, action = clap::ArgAction::Count)]
+    verbose: u8,
+    /// Only jobs with this wckey
+    #[arg(long, value_name = "KEY")]
+    wckey: Option<String>,
+    #[command(flatten)]
+    common: SlurmQueryArgs,
+}
+
+/// Jobs that were not cancelled or signalled, each with the reason.
+type ScancelErrors = Vec<(String, String)>;
+
+pub(crate) fn run(mut cli: ScancelCli, printer: &mut CommandPrinter<'_>) -> Result<u8, CliError> {
+    cli.apply_env_defaults();
+    let ended = cancel_selected_jobs(&cli, printer);
+    report_outage(ended, printer, |outage| {
+        if !cli.has_only_job_ids() {
+            return failed_call_message("slurm_load_jobs error")(outage);
+        }
+        let words =
+            cli.jobs.iter().flat_map(|list| list.split_whitespace()).flat_map(filter::split_comma_list);
+        let line = |id| format!("scancel: error: Kill job error on job id {}: {outage}\n", escaped(id));
+        (words.map(line).collect(), outage.exit_status())
+    })
+}
+
+fn cancel_selected_jobs(cli: &ScancelCli, printer: &mut CommandPrinter<'_>) -> Result<u8, CliError> {
+    let ids = SlurmJobIdFilter::parse(&cli.jobs)
+        .map_err(|word| CliError::message(format!("Invalid job id {}", escaped(word))))?;
+    let signal = match cli
+        .signal
+        .as_deref()
+        .map(|given| dc_client::signal::parse_signal(given).ok_or(given))
+        .transpose()
+    {
+        Ok(signal) => signal,
+        Err(given) => return print_unprefixed_error(printer, &format!("Unknown job signal: {given}")),
+    };
+    let states = match cli.state.as_deref().map(SlurmJobState::parse_filter).transpose() {
+        Ok(states) => states,
+        Err(given) => {
+            return print_unprefixed_error(printer, &format!("Invalid job state specified: {given}"));
+        }
+    };
+    let uids = filter::parse_users(cli.user.as_deref(), cli.me);
+    let uids = uids.map_err(|why| CliError::message(format!("Invalid user name: {why}")))?;
+    let nodes = filter::expand_hosts(&cli.nodelist)?;
+    let filters = [
+        (&cli.account, 'a'),
+        (&cli.partition, 'P'),
+        (&cli.qos, 'q'),
+        (&cli.reservation, 'v'),
+        (&cli.wckey, 'w'),
+    ];
+    let has_filter = cli.has_filter();
+    let is_named = !ids.is_empty();
+    // `scancel --me "$UNSET"` must not cancel everything.
+    if !is_named && (!has_filter || !cli.jobs.is_empty()) {
+        return Err(CliError::message("No job identification provided"));
+    }
+    let (mut connection, setup) = cli.common.connect_within(Some(if cli.has_only_job_ids() {
+        OUTAGE_TIMEOUT
+    } else {
+        LONG_OUTAGE_TIMEOUT
+    }))?;
+    dcrun_run::signals::block_sigterm_inside_job();
+    let is_cancel = signal.is_none_or(|signal| signal == SIGKILL && !cli.batch);
+    let (mut errors, mut found) = (ScancelErrors::new(), BTreeSet::new());
+    for (ids, are_steps) in ids.split_off_steps().iter().zip([false, true]) {
+        if ids.is_empty() && (is_named || are_steps) {
+            continue;
+        }
+        let selection =
+            JobDetailFilter { names: cli.name.iter().cloned().collect(), ..JobDetailFilter::default() };
+        let mut jobs = job::fetch_job_rows(&mut connection, setup.clone(), selection, ids)?;
+        found.extend(jobs.iter().map(|job| job.detail.id));
+        jobs.retain(|job| {
+            uids.as_ref().is_none_or(|uids| uids.contains(&job.detail.uid))
+                && states.as_ref().is_none_or(|states| states.contains(&job.state))
+                && (cli.nodelist.is_none() || job.run.nodes.iter().any(|node| nodes.contains(node)))
+                && filters.iter().all(|(given, letter)| job.matches_filter(given.as_deref(), *letter))
+        });
+        if cli.verbose > 0 {
+            let verb = signal.map_or("Terminating".to_owned(), |signal| format!("Signal {signal} to"));
+            jobs.iter()
+                .try_for_each(|job| printer.print_error(&format!("{verb} job {}", job.display_id())))?;
+        }
+        errors.extend(match is_cancel && !are_steps {
+            true => cancel_jobs(&mut connection, &jobs, ids, states.as_deref(), cli.nodelist.is_some())?,
+            false => cli.signal_jobs(&mut connection, &jobs, ids, signal)?,
+        });
+    }
+    // Slurm reports no error for other users' jobs that are selected only by a filter.
+    errors.retain(|(_, why)| is_named || uids.is_some() || why != PERMISSION_DENIED_MESSAGE);
+    let mut status = if errors.is_empty() { 0 } else { SLURM_EXIT_ERROR };
+    if !cli.quiet && !has_filter && (!is_cancel || cli.verbose > 0) {
+        let missing = ids.job_ids().into_iter().filter(|id| !found.contains(id));
+        errors.extend(missing.map(|id| (id.to_string(), INVALID_JOB_ID_MESSAGE.to_owned())));
+        status = if is_cancel || errors.is_empty() { status } else { SLURM_EXIT_ERROR };
+    }
+    for (id, why) in errors {
+        printer.print_error(&format!("error: Kill job error on job id {id}: {why}"))?;
+    }
+    Ok(status)
+}
+
+fn record_refusal<T>(
+    errors: &mut ScancelErrors,
+    id: String,
+    answer: Result<T, ClusterError>,
+) -> Result<(), ClusterError> {
+    match answer {
+        Err(ClusterError::Refused { text, .. }) if text.contains(" may not ") => {
+            errors.push((id, PERMISSION_DENIED_MESSAGE.to_owned()))
+        }
+        Err(ClusterError::Refused { text, .. }) => errors.push((id, text)),
+        answer => drop(answer?),
+    }
+    Ok(())
+}
+
+/// Cancels jobs. If an array is selected by state or node, only its listed tasks are cancelled.
+fn cancel_jobs(
+    connection: &mut SchedulerConnection,
+    jobs: &[SlurmJobRow],
+    ids: &SlurmJobIdFilter,
+    states: Option<&[SlurmJobState]>,
+    by_nodes: bool,
+) -> Result<ScancelErrors, CliError> {
+    let (mut whole, mut arrays, mut errors) =
+        (BTreeMap::new(), BTreeMap::<u64, Vec<u32>>::new(), ScancelErrors::new());
+    for job in jobs {
+        let id = job.detail.id;
+        match &job.run.tasks {
+            Some(tasks) if states.is_some() || by_nodes || ids.selects_only_some_tasks(id) => {
+                arrays.entry(id).or_default().extend(tasks.indices());
+            }
+            _ => *whole.entry(id).or_default() |= job.state != PENDING,
+        }
+    }
+    // A job that has started since it was listed as waiting is spared.
+    let words = if states == Some(&[PENDING]) { vec!["waiting".to_owned()] } else { Vec::new() };
+    for (id, outcome) in cancel::cancel_in_safe_order(connection, whole, words)?.1 {
+        errors.extend(
+            (outcome == CancelOutcome::NotOwner)
+                .then(|| (id.to_string(), PERMISSION_DENIED_MESSAGE.to_owned())),
+        );
+    }
+    for (job, indices) in arrays {
+        let tasks = Array::from_indices(indices)?;
+        record_refusal(
+            &mut errors,
+            job.to_string(),
+            connection.request_text(|request| FromClient::CancelTasks { request, job, tasks }),
+        )?;
+    }
+    // A task that ended after it was listed is not an error.
+    errors.retain(|(_, why)| why == PERMISSION_DENIED_MESSAGE);
+    Ok(errors)
+}
+
+impl ScancelCli {
+    fn has_filter(&self) -> bool {
+        let Self { account, partition, qos, reservation, wckey, name, state, nodelist, user, .. } = self;
+        self.me
+            || [account, partition, qos, reservation, wckey, name, state, nodelist, user]
+                .iter()
+                .any(|it| it.is_some())
+    }
+
+    /// Whether the command line has only job ids (no filter, signal or step), so that Slurm's scancel would cancel
+    /// without listing the jobs first.
+    fn has_only_job_ids(&self) -> bool {
+        !self.has_filter() && self.signal.is_none() && self.jobs.iter().all(|list| !list.contains('.'))
+    }
+
+    fn apply_env_defaults(&mut self) {
+        default_from_env(&mut self.account, "SCANCEL_ACCOUNT");
+        default_from_env(&mut self.name, "SCANCEL_NAME");
+        default_from_env(&mut self.partition, "SCANCEL_PARTITION");
+        default_from_env(&mut self.qos, "SCANCEL_QOS");
+        default_from_env(&mut self.state, "SCANCEL_STATE");
+        default_from_env(&mut self.user, "SCANCEL_USER");
+        default_from_env(&mut self.wckey, "SCANCEL_WCKEY");
+        let is_set =
+            |name| std::env::var(name).is_ok_and(|it| ["1", "t", "true"].contains(&&*it.to_lowercase()));
+        self.batch |= is_set("SCANCEL_BATCH");
+        self.full |= is_set("SCANCEL_FULL");
+    }
+
+    /// Sends `signal` to the selected jobs' scripts and steps. Without a signal, cancels the steps.
+    fn signal_jobs(
+        &self,
+        connection: &mut SchedulerConnection,
+        jobs: &[SlurmJobRow],
+        ids: &SlurmJobIdFilter,
+        signal: Option<u8>,
+    ) -> Result<ScancelErrors, CliError> {
+        let mut errors = ScancelErrors::new();
+        if jobs.is_empty() {
+            return Ok(errors);
+        }
+        let mut steps = BTreeMap::<_, Vec<_>>::new();
+        for step in job::fetch_job_steps(connection, ids.job_ids())? {
+            if ids.accepts_step(step.job, step.task, &step.label) && (self.full || !self.batch) {
+                steps.entry((step.job, step.task)).or_default().push(step.detail.id);
+            }
+        }
+        for job in jobs {
+            let (id, task) = (job.detail.id, job.single_task_index());
+            if job.state == PENDING {
+                let is_named =
+                    ids.job_specs().any(|it| it.job == id && (it.tasks.is_some() || !job.detail.is_array));
+                errors.extend(is_named.then(|| (job.display_id(), "Job is pending execution".to_owned())));
+                continue;
+            }
+            let is_whole = ids.accepts_step(id, task, "");
+            let has_script = super::job_fields::is_batch_script(job);
+            let mut own = steps.remove(&(id, task)).unwrap_or_default();
+            if !ids.selects_only_some_tasks(id) {
+                own.extend(steps.remove(&(id, None)).unwrap_or_default());
+            }
+            let to_script = if is_whole {
+                self.batch || self.full || !has_script
+            } else {
+                ids.accepts_step(id, task, "batch")
+            };
+            if to_script {
+                let leaders_only = self.batch && !self.full;
+                let sent =
+                    connection.signal_job(id, task.map(SubtaskId), signal.unwrap_or(SIGKILL), leaders_only);
+                record_refusal(&mut errors, job.display_id(), sent)?;
+            } else if let Some((task, signal)) = task.zip(signal).filter(|_| is_whole) {
+                // The dcruns of a task may run inside its starter; this combination of flags reaches their ranks.
+                let sent = connection.request_text(|request| FromClient::Signal {
+                    request,
+                    job: JobRef::Id(id),
+                    signal,
+                    subtask: Some(SubtaskId(task)),
+                    leaders_only: false,
+                    wants_checkpoint: true,
+                });
+                record_refusal(&mut errors, job.display_id(), sent)?;
+            } else if !is_whole && own.is_empty() {
+                errors.push((job.display_id(), INVALID_JOB_ID_MESSAGE.to_owned()));
+            }
+            for step in own {
+                match signal {
+                    Some(signal) => record_refusal(
+                        &mut errors,
+                        job.display_id(),
+                        connection.signal_job(step, None, signal, false),
+                    )?,
+                    None if connection.cancel_jobs(vec![step], Vec::new())?.1
+                        == [(step, CancelOutcome::NotOwner)] =>
+                    {
+                        errors.push((job.display_id(), PERMISSION_DENIED_MESSAGE.to_owned()));
+                    }
+                    None => {}
+                }
+            }
+        }
+        Ok(errors)
+    }
+}

@@ -1,0 +1,79 @@
+//! `sshare`: lists the shares and recent usage of accounts and their users.
+
+use super::table::{SlurmTable, SlurmTableField, SlurmTableStyle, field};
+use super::{SlurmQueryArgs, filter_accepts, json, report_outage, values};
+use clap::Parser;
+use dc_cli::CliError;
+use dc_model::cluster::ShareRow;
+use dcrun_commands::{CommandPrinter, filter};
+
+/// sshare's exit status when the controller does not answer.
+const EXIT_NO_SHARES: u8 = 255;
+
+#[derive(Parser, Debug)]
+#[command(name = "sshare", about = "Lists the shares of a dc cluster, as Slurm's sshare does")]
+pub(crate) struct SshareCli {
+    /// These accounts
+    #[arg(short = 'A', long, value_name = "ACCOUNTS")]
+    accounts: Option<String>,
+    /// All users
+    #[arg(short, long)]
+    all: bool,
+    /// Fields, such as Account%30,FairShare
+    #[arg(short = 'o', long, value_name = "FIELDS", default_value = "all")]
+    format: String,
+    /// One JSON document, as Slurm 25.05 prints it
+    #[arg(long)]
+    json: bool,
+    /// These users [default: yourself]
+    #[arg(short, long, value_name = "USERS")]
+    users: Option<String>,
+    /// Only the lines of users
+    #[arg(short = 'U', long = "Users")]
+    only_users: bool,
+    #[command(flatten)]
+    style: SlurmTableStyle,
+    #[command(flatten)]
+    common: SlurmQueryArgs,
+}
+
+const SSHARE_FIELDS: &[SlurmTableField<ShareRow>] = &[
+    field("Account", -20, |it| it.account.clone()),
+    field("User", 10, |it| it.user.map(|(uid, _)| values::look_up_user(uid).name).unwrap_or_default()),
+    field("RawShares", 10, |it| it.shares.to_string()),
+    field("RawUsage", 11, |it| (it.recent_ms / 1000).to_string()),
+    field("FairShare", 10, |it| {
+        it.user.map(|(_, fair)| format!("{:.6}", f64::from(fair) / 1e3)).unwrap_or_default()
+    }),
+];
+
+pub(crate) fn run(cli: SshareCli, printer: &mut CommandPrinter<'_>) -> Result<u8, CliError> {
+    let listed = list_shares(&cli, printer);
+    report_outage(listed, printer, |outage| {
+        (format!("Couldn't get shares from controller: {outage}"), EXIT_NO_SHARES)
+    })
+}
+
+fn list_shares(cli: &SshareCli, printer: &mut CommandPrinter<'_>) -> Result<u8, CliError> {
+    let table = SlurmTable::parse(&cli.format, SSHARE_FIELDS)?;
+    let uids = filter::parse_users(cli.users.as_deref(), cli.users.is_none() && !cli.all)?;
+    let (mut connection, setup) = cli.common.connect()?;
+    let all = connection.queues_and_shares()?.1;
+    let mut rows = all.clone();
+    rows.retain(|row| {
+        filter_accepts(cli.accounts.as_deref(), &row.account)
+            && row
+                .user
+                .map_or(!cli.only_users, |(uid, _)| uids.as_ref().is_none_or(|uids| uids.contains(&uid)))
+    });
+    if cli.json {
+        return json::print_document(
+            printer,
+            &setup.name,
+            "shares",
+            &json::site::shares(&rows, &all, &setup.name),
+        );
+    }
+    table.write_rows(printer.out, &cli.style, rows)?;
+    Ok(0)
+}

@@ -1,0 +1,82 @@
+//! The options for resources that Slurm's commands have and dcbatch lacks.
+
+use clap::ArgMatches;
+use dc_model::GresCounts;
+use dc_model::node::gres::{GPU_KIND, split_gres_name};
+use dcrun_commands::batch::options::{BatchOptions, SlurmResourceOptions};
+use dcrun_commands::batch::shape::parse_count_option;
+
+/// The error is a one-line message.
+pub(crate) fn apply_resource_options(matches: &ArgMatches, options: &mut BatchOptions) -> Result<(), String> {
+    let value = |name: &str| matches.get_one::<String>(name).filter(|it| !it.is_empty()).cloned();
+    let flags = value("gres-flags").unwrap_or_default();
+    let oom_kill_step = matches.get_one::<String>("oom-kill-step").map(|given| match &given[..] {
+        "" | "1" => Ok(true),
+        "0" => Ok(false),
+        _ => Err(format!("--oom-kill-step={}: wanted 0 or 1", given.escape_debug())),
+    });
+    options.slurm_only = SlurmResourceOptions {
+        mincpus: value("mincpus"),
+        uses_min_nodes: matches.contains_id("use-min-nodes"),
+        overcommits: matches.contains_id("overcommit"),
+        spreads: matches.contains_id("spread-job"),
+        enforces_binding: flags.split(',').any(|flag| flag.eq_ignore_ascii_case("enforce-binding")),
+        oom_kill_step: oom_kill_step.transpose()?,
+        tres_per_task: value("tres-per-task"),
+        gres_per_task: GresCounts::NONE,
+    };
+    if let Some(given) = value("gpus-per-socket") {
+        let sockets = parse_count_option("--sockets-per-node", value("sockets-per-node").as_deref())?;
+        let sockets = sockets.ok_or("--gpus-per-socket needs --sockets-per-node")?;
+        let each = GresCounts::from_options(Some(&given), None)?;
+        options.gpus_per_node =
+            Some(each.map_counts(|it| it.saturating_mul(sockets)).to_string().replace("gpu:", ""));
+    }
+    if let Some(given) = value("tres-bind") {
+        let method = given.split('+').find_map(|item| item.trim_start_matches("gres/").strip_prefix("gpu:"));
+        let wrong = || format!("--tres-bind {}: wanted gres/gpu:METHOD", given.escape_debug());
+        options.gpu_bind = Some(method.ok_or_else(wrong)?.to_owned());
+    }
+    value("tres-per-task").map_or(Ok(()), |given| apply_tres_per_task(&given, options))
+}
+
+fn apply_tres_per_task(given: &str, options: &mut BatchOptions) -> Result<(), String> {
+    let wrong = |why: &str| format!("--tres-per-task {}: {why}", given.escape_debug());
+    for item in given.replace('=', ":").split(',') {
+        let gres = item.strip_prefix("gres/").or(item.strip_prefix("gres:")).and_then(GresCounts::parse);
+        let (option, count) = match (item.strip_prefix("cpu:"), gres.iter().flat_map(GresCounts::iter).next())
+        {
+            (Some(count), _) => (&mut options.cpus_per_task, count.to_owned()),
+            (_, Some((_, 0))) => continue,
+            (_, Some((name, count))) => match split_gres_name(name) {
+                (GPU_KIND, "") => (&mut options.gpus_per_task, count.to_string()),
+                (GPU_KIND, model) => (&mut options.gpus_per_task, format!("{model}:{count}")),
+                _ => {
+                    let all = &mut options.slurm_only.gres_per_task;
+                    *all = gres.clone().unwrap_or_default().plus(all);
+                    continue;
+                }
+            },
+            _ => return Err(wrong("wanted cpu=COUNT or gres/NAME[:TYPE]=COUNT, with commas between")),
+        };
+        if *option.get_or_insert_with(|| count.clone()) != count {
+            return Err(wrong("-c or --gpus-per-task gives another count"));
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn tres_per_task_stands_for_the_older_options() {
+        let mut it = BatchOptions::default();
+        apply_tres_per_task("cpu=4,gres/gpu:a100=2,gres/fpga:1", &mut it).unwrap();
+        assert_eq!([it.cpus_per_task.as_deref(), it.gpus_per_task.as_deref()], [Some("4"), Some("a100:2")]);
+        assert_eq!(it.slurm_only.gres_per_task.to_string(), "fpga:1");
+        assert!(apply_tres_per_task("cpu=2", &mut it).unwrap_err().contains("another count"));
+        assert!(apply_tres_per_task("mem=2", &mut it).unwrap_err().contains("wanted"));
+    }
+}

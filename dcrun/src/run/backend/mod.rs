@@ -1,5 +1,0 @@
-//! Where a job runs: on this machine, or under a scheduler.
-
-pub(crate) mod cluster;
-pub(crate) mod journal;
-pub(crate) mod local;
