@@ -63,7 +63,7 @@ pub use local::{
 };
 pub use names::{ClusterId, InvalidPeerName, NAME_BYTES_MAX, PeerName, PeerRole, RandomSourceError};
 pub use peers::{KeyRejection, PEERS_FILE_BYTES_MAX, PeersFile, PeersFileError, TrustedPeer, TrustedPeers};
-pub use peers_change::PeersChange;
+pub use peers_change::{PeersChange, PeersChangeError};
 pub use session::{
     FrameSendError, LinkError, LinkEvent, LinkSession, LinkSettings, NotLeaderReason, PeerIdentity,
 };

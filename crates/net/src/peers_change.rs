@@ -1,9 +1,10 @@
 //! Lists of peers, as the scheduler sends them to nodes: all trusted keys, or the changes.
 
-use crate::fingerprint::{KeyFingerprint, sha256};
+use crate::fingerprint::{BadFingerprint, KeyFingerprint, sha256};
 use crate::names::PeerRole;
 use crate::peers::{TrustedPeer, TrustedPeers, parse_peer_line};
 use crate::text::split_words;
+use thiserror::Error;
 
 /// The difference between two sets of peers. A changed line is in both lists.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
@@ -12,6 +13,16 @@ pub struct PeersChange {
     pub removed: Vec<String>,
     /// Lines of new or changed peers, in the format of the peers file.
     pub lines: Vec<String>,
+}
+
+/// Why a [`PeersChange`] cannot be applied.
+#[derive(Debug, Error)]
+pub enum PeersChangeError {
+    #[error(transparent)]
+    Fingerprint(#[from] BadFingerprint),
+    /// What is wrong with a peer's line.
+    #[error("{0}")]
+    Line(String),
 }
 
 impl TrustedPeers {
@@ -39,13 +50,14 @@ impl TrustedPeers {
         PeersChange { removed: removed.collect(), lines: lines.collect() }
     }
 
-    pub fn with_change(&self, change: &PeersChange) -> Result<Self, String> {
+    pub fn with_change(&self, change: &PeersChange) -> Result<Self, PeersChangeError> {
         let mut new = self.clone();
         for text in &change.removed {
-            new.by_key.remove(&KeyFingerprint::parse(text).map_err(|error| error.to_string())?);
+            new.by_key.remove(&KeyFingerprint::parse(text)?);
         }
         for line in &change.lines {
-            let peer = parse_peer_line(&split_words(line)).map_err(|(_, what)| what)?;
+            let peer =
+                parse_peer_line(&split_words(line)).map_err(|(_, what)| PeersChangeError::Line(what))?;
             new.by_key.insert(peer.fingerprint, peer);
         }
         Ok(new)

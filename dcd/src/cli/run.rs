@@ -17,7 +17,7 @@ pub(super) fn run(args: &NodeArgs) -> Result<u8, CliError> {
     let config = args.load_site_config()?;
     let node = args.node_config(&config)?;
     dc_net::switch_to_owner_of(&node.state)?;
-    HostCapabilities::detect().choose_kill_mode(node.kill).map_err(CliError::message)?;
+    HostCapabilities::detect().choose_kill_mode(node.kill)?;
     let source = topology::prepare_topology_source(&node.topology);
     let found = topology::discover_usable_cores(&source, node.cpus.as_ref())?;
     let mut settings =

@@ -64,7 +64,7 @@ impl TrustedKeys {
             Some(announced) => Arc::clone(announced),
             None => return Err("an update arrived before the full list of keys".to_owned()),
         };
-        state.announced = Some(Arc::new(old.with_change(change)?));
+        state.announced = Some(Arc::new(old.with_change(change).map_err(|error| error.to_string())?));
         state.close_untrusted();
         Ok(())
     }

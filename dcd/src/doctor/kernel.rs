@@ -15,7 +15,7 @@ pub(super) fn check_kill_mode(facts: &DoctorHostFacts) -> DoctorFinding {
     if let Err(why) = abilities.choose_kill_mode(facts.kill) {
         return DoctorFinding::bad(
             CHECK,
-            why,
+            why.to_string(),
             "set kill = \"auto\" for this node in dc.toml, or see below what is missing",
         );
     }

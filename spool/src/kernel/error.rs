@@ -3,7 +3,7 @@
 use super::{KernelEnvError, StandaloneSpoolError};
 use crate::checkpoint::CheckpointError;
 use crate::record_file::RecordFileError;
-use crate::result::{ResultFormat, ResultFormatError, ResultWriteError};
+use crate::result::{ResultDescriptionError, ResultFormat, ResultFormatError, ResultWriteError};
 use dc_domain::DomainError;
 use dc_model::{Attempt, GridBlock, Restart};
 use dc_sys::files::{FileError, escaped};
@@ -20,7 +20,7 @@ pub enum KernelError {
     #[error("{0}")]
     Standalone(#[from] StandaloneSpoolError),
     #[error("the variables of the result cannot be used: {0}")]
-    Description(String),
+    Description(ResultDescriptionError),
     #[error("{0}")]
     File(#[from] FileError),
     #[error("{0}")]

@@ -6,9 +6,38 @@ use dc_domain::netcdf::NetCdfAttribute;
 use dc_model::syntax::escape::escaped;
 use serde_json::Value;
 use std::io::Read;
+use thiserror::Error;
 
 const DESCRIPTION_MAGIC: &[u8; 8] = b"\x89dcVAR\x1a\n";
 const DESCRIPTION_JSON_BYTES_MAX: u32 = 16 << 20;
+
+/// Why a result's description is invalid.
+#[derive(Clone, PartialEq, Eq, Debug, Error)]
+pub enum ResultDescriptionError {
+    /// The text cannot be read, or is not JSON.
+    #[error("{0}")]
+    Unreadable(String),
+    #[error("names, attributes and coordinates take more than {DESCRIPTION_JSON_BYTES_MAX} bytes")]
+    TooLong,
+    #[error("there are no variables")]
+    NoVariables,
+    #[error("a cell has more than 4 GiB")]
+    CellTooLarge,
+    #[error("the layout is missing")]
+    NoLayout,
+    #[error("a variable has an unknown axis")]
+    UnknownAxis,
+    #[error("a variable has too many values in a cell")]
+    TooManyValues,
+    #[error("a variable has no type")]
+    NoType,
+    #[error("the values of {0} do not fit its axes")]
+    ConstantShape(String),
+    #[error("the axis {0} is empty, or lacks coordinates")]
+    EmptyAxis(String),
+    #[error("'{}' is not a name for NetCDF: it begins with a letter or digit, and has no /", escaped(.0))]
+    Name(String),
+}
 
 #[derive(Clone, PartialEq, Debug)]
 pub struct ResultDescription {
@@ -96,39 +125,34 @@ impl ResultDescription {
     }
 
     /// Reads the description at the beginning of a result's bytes; `None` if they have none.
-    ///
-    /// # Errors
-    /// A message that explains why the description is invalid.
-    pub fn read(mut bytes: impl Read) -> Result<Option<Self>, String> {
+    pub fn read(mut bytes: impl Read) -> Result<Option<Self>, ResultDescriptionError> {
         let (mut magic, mut len) = ([0; DESCRIPTION_MAGIC.len()], [0; 4]);
         if bytes.read_exact(&mut magic).is_err() || magic != *DESCRIPTION_MAGIC {
             return Ok(None);
         }
-        bytes.read_exact(&mut len).map_err(|error| error.to_string())?;
+        bytes.read_exact(&mut len).map_err(unreadable)?;
         let len = u32::from_le_bytes(len);
         if len > DESCRIPTION_JSON_BYTES_MAX {
-            return Err(format!(
-                "names, attributes and coordinates take more than {DESCRIPTION_JSON_BYTES_MAX} bytes"
-            ));
+            return Err(ResultDescriptionError::TooLong);
         }
         let mut text = vec![0; len as usize];
-        bytes.read_exact(&mut text).map_err(|error| error.to_string())?;
-        let all: Value = serde_json::from_slice(&text).map_err(|error| error.to_string())?;
+        bytes.read_exact(&mut text).map_err(unreadable)?;
+        let all: Value = serde_json::from_slice(&text).map_err(unreadable)?;
         let layout = all["layout"].as_str().and_then(Layout::parse).filter(|it| *it != Layout::Bytes);
         let axes: Vec<ResultAxis> = json_items(&all["axes"]).map(parse_axis).collect::<Result<_, _>>()?;
         let variables: Vec<ResultVariable> =
             json_items(&all["variables"]).map(|it| parse_variable(it, &axes)).collect::<Result<_, _>>()?;
         if variables.is_empty() {
-            return Err("there are no variables".to_owned());
+            return Err(ResultDescriptionError::NoVariables);
         }
         let len_bytes = DESCRIPTION_MAGIC.len() as u64 + 4 + u64::from(len);
         if variables.iter().map(|it| u128::from(it.values) * it.value_bytes() as u128).sum::<u128>()
             > u32::MAX.into()
         {
-            return Err("a cell has more than 4 GiB".to_owned());
+            return Err(ResultDescriptionError::CellTooLarge);
         }
         Ok(Some(Self {
-            layout: layout.ok_or("the layout is missing")?,
+            layout: layout.ok_or(ResultDescriptionError::NoLayout)?,
             variables,
             constants: json_items(&all["constants"])
                 .map(|it| parse_constant(it, &axes))
@@ -147,6 +171,10 @@ impl ResultDescription {
     }
 }
 
+fn unreadable(error: impl std::error::Error) -> ResultDescriptionError {
+    ResultDescriptionError::Unreadable(error.to_string())
+}
+
 fn json_items(value: &Value) -> impl Iterator<Item = &Value> {
     value.as_array().into_iter().flatten()
 }
@@ -156,35 +184,35 @@ fn json_texts(value: &Value) -> Vec<String> {
 }
 
 /// The indices of a variable's axes, and the product of their lengths.
-fn find_axes(of: &Value, all: &[ResultAxis]) -> Result<(Vec<usize>, u32), String> {
+fn find_axes(of: &Value, all: &[ResultAxis]) -> Result<(Vec<usize>, u32), ResultDescriptionError> {
     let axes = json_items(&of["axes"]).map(|name| all.iter().position(|axis| *name == axis.name));
-    let axes: Vec<usize> = axes.collect::<Option<_>>().ok_or("a variable has an unknown axis")?;
+    let axes: Vec<usize> = axes.collect::<Option<_>>().ok_or(ResultDescriptionError::UnknownAxis)?;
     let values = axes.iter().try_fold(1u32, |values, axis| values.checked_mul(all[*axis].length));
-    Ok((axes, values.ok_or("a variable has too many values in a cell")?))
+    Ok((axes, values.ok_or(ResultDescriptionError::TooManyValues)?))
 }
 
-fn parse_constant(of: &Value, all: &[ResultAxis]) -> Result<ResultConstant, String> {
+fn parse_constant(of: &Value, all: &[ResultAxis]) -> Result<ResultConstant, ResultDescriptionError> {
     let (name, (axes, values)) = (name(of["name"].as_str().unwrap_or_default())?, find_axes(of, all)?);
     let numbers: Vec<f64> = json_items(&of["values"]).map(|it| it.as_f64().unwrap_or(f64::NAN)).collect();
     let texts = json_texts(&of["texts"]);
     if numbers.len().max(texts.len()) != values as usize || numbers.len().min(texts.len()) > 0 {
-        return Err(format!("the values of {name} do not fit its axes"));
+        return Err(ResultDescriptionError::ConstantShape(name));
     }
     Ok(ResultConstant { name, axes, numbers, texts, attributes: parse_attributes(of)? })
 }
 
-fn parse_axis(of: &Value) -> Result<ResultAxis, String> {
+fn parse_axis(of: &Value) -> Result<ResultAxis, ResultDescriptionError> {
     let name = name(of["name"].as_str().unwrap_or_default())?;
     let length =
         of["length"].as_u64().and_then(|length| u32::try_from(length).ok()).filter(|length| *length > 0);
     let values: Vec<f64> = json_items(&of["values"]).filter_map(Value::as_f64).collect();
     let length = length.filter(|length| values.is_empty() || values.len() == *length as usize);
-    let length = length.ok_or_else(|| format!("the axis {name} is empty, or lacks coordinates"))?;
+    let length = length.ok_or_else(|| ResultDescriptionError::EmptyAxis(name.clone()))?;
     Ok(ResultAxis { name, length, values, attributes: parse_attributes(of)? })
 }
 
-fn parse_variable(of: &Value, all: &[ResultAxis]) -> Result<ResultVariable, String> {
-    let dtype = of["type"].as_str().and_then(Dtype::parse).ok_or("a variable has no type")?;
+fn parse_variable(of: &Value, all: &[ResultAxis]) -> Result<ResultVariable, ResultDescriptionError> {
+    let dtype = of["type"].as_str().and_then(Dtype::parse).ok_or(ResultDescriptionError::NoType)?;
     let (axes, values) = find_axes(of, all)?;
     let text_bytes = of["text_bytes"].as_u64().and_then(|bytes| u32::try_from(bytes).ok());
     let missing = of["missing"].as_u64().or(of["missing"].as_i64().map(i64::cast_unsigned));
@@ -199,7 +227,7 @@ fn parse_variable(of: &Value, all: &[ResultAxis]) -> Result<ResultVariable, Stri
     })
 }
 
-fn parse_attributes(of: &Value) -> Result<Vec<NetCdfAttribute>, String> {
+fn parse_attributes(of: &Value) -> Result<Vec<NetCdfAttribute>, ResultDescriptionError> {
     let one = |(key, value): (&String, &Value)| {
         Ok(match value.as_str() {
             Some(text) => NetCdfAttribute::from_text(&name(key)?, text),
@@ -210,16 +238,13 @@ fn parse_attributes(of: &Value) -> Result<Vec<NetCdfAttribute>, String> {
 }
 
 /// Checks that NetCDF allows the name, and that it is not reserved by the library.
-fn name(text: &str) -> Result<String, String> {
+fn name(text: &str) -> Result<String, ResultDescriptionError> {
     let is_name = text.starts_with(char::is_alphanumeric)
         && !text.ends_with(' ')
         && !text.contains(|c: char| c == '/' || c.is_control())
         && text.len() <= 250;
     match is_name {
         true => Ok(text.to_owned()),
-        false => Err(format!(
-            "'{}' is not a name for NetCDF: it begins with a letter or digit, and has no /",
-            escaped(text)
-        )),
+        false => Err(ResultDescriptionError::Name(text.to_owned())),
     }
 }

@@ -7,7 +7,9 @@ mod read;
 mod write;
 
 pub use dc_domain::dtype::{Dtype, Layout};
-pub use description::{ResultAxis, ResultConstant, ResultDescription, ResultVariable};
+pub use description::{
+    ResultAxis, ResultConstant, ResultDescription, ResultDescriptionError, ResultVariable,
+};
 pub use format::{ResultFormat, ResultFormatError};
 pub use read::{ResultPayloadStream, ResultReader};
 pub use write::ResultWriter;

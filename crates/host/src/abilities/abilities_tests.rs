@@ -70,7 +70,7 @@ fn configured_kill_mode_must_be_available() {
     assert!(best.choose_kill_mode(KillSetting::Cgroup1).is_err());
     let least = HostCapabilities::default();
     assert_eq!(least.choose_kill_mode(KillSetting::Auto), Ok(KillMode::Subreaper));
-    let error = least.choose_kill_mode(KillSetting::Cgroup2).unwrap_err();
+    let error = least.choose_kill_mode(KillSetting::Cgroup2).unwrap_err().to_string();
     assert!(error.contains("only \"subreaper\"") && error.contains("dcd doctor"), "{error}");
 }
 

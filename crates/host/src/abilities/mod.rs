@@ -7,6 +7,15 @@ pub use cgroup_probe::{CgroupProbe, CgroupV1Probe, CgroupV2Probe, probe_cgroups}
 
 use dc_config::KillSetting;
 use dc_model::cluster::node::{CgroupLimitSupport, KillMode};
+use thiserror::Error;
+
+/// The `kill` setting in dc.toml names a mode that this host does not support.
+#[derive(PartialEq, Eq, Debug, Error)]
+#[error("kill = \"{wanted}\" is not available here, only \"{found}\": dcd doctor says what is missing")]
+pub struct KillModeError {
+    wanted: &'static str,
+    found: &'static str,
+}
 
 /// The name of the memory cgroup controller. It and the next two set limits, and have the same names in cgroup v1 and
 /// v2.
@@ -55,10 +64,7 @@ impl HostCapabilities {
     }
 
     /// Chooses how ranks are killed, by the `kill` setting in dc.toml: the best available mode, or the named one.
-    ///
-    /// # Errors
-    /// If the host does not support the named mode. The error is a one-line message for users.
-    pub fn choose_kill_mode(&self, wanted: KillSetting) -> Result<KillMode, String> {
+    pub fn choose_kill_mode(&self, wanted: KillSetting) -> Result<KillMode, KillModeError> {
         let (named, word) = match wanted {
             KillSetting::Auto => return Ok(self.kill),
             KillSetting::Subreaper => (KillMode::Subreaper, "subreaper"),
@@ -74,9 +80,7 @@ impl HostCapabilities {
             KillMode::Cgroup1 => "cgroup1",
             KillMode::Cgroup2 => "cgroup2",
         };
-        Err(format!(
-            "kill = \"{word}\" is not available here, only \"{found}\": dcd doctor says what is missing"
-        ))
+        Err(KillModeError { wanted: word, found })
     }
 }
 

@@ -5,8 +5,17 @@ use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
+use thiserror::Error;
 
 const DIR_NAME_PREFIX: &str = "dc-";
+
+/// No place for temporary files has taken a private daemon's directory.
+#[derive(Debug, Error)]
+#[error("cannot make a directory ({}); set TMPDIR to a local one", .reasons.join("; "))]
+pub struct PrivateDaemonDirError {
+    /// The reason for each place that was tried.
+    reasons: Vec<String>,
+}
 
 /// A private daemon's locked temporary directory. Removed when it is dropped.
 #[derive(Debug)]
@@ -29,17 +38,19 @@ impl PrivateDaemonDir {
                 .map(drop)
                 .map_err(io::Error::other)
         })
+        .map_err(|error| error.to_string())
     }
 
     /// Creates a node's directory, which also holds the files of its jobs. TMPDIR is tried first.
-    ///
-    /// # Errors
-    /// A one-line message, with the reason for each directory that was tried.
-    pub fn for_jobs(tag: &str) -> Result<Self, String> {
+    pub fn for_jobs(tag: &str) -> Result<Self, PrivateDaemonDirError> {
         Self::make(tag, &tmp_dir_candidates(), |_| Ok(()))
     }
 
-    fn make(tag: &str, places: &[PathBuf], check: impl Fn(&Path) -> io::Result<()>) -> Result<Self, String> {
+    fn make(
+        tag: &str,
+        places: &[PathBuf],
+        check: impl Fn(&Path) -> io::Result<()>,
+    ) -> Result<Self, PrivateDaemonDirError> {
         let mut reasons = Vec::new();
         for place in places {
             match Self::make_in(place, tag).and_then(|dir| check(&dir.path).map(|()| dir)) {
@@ -47,7 +58,7 @@ impl PrivateDaemonDir {
                 Err(error) => reasons.push(format!("{}: {error}", escaped(place))),
             }
         }
-        Err(format!("cannot make a directory ({}); set TMPDIR to a local one", reasons.join("; ")))
+        Err(PrivateDaemonDirError { reasons })
     }
 
     fn make_in(place: &Path, tag: &str) -> io::Result<Self> {

@@ -11,6 +11,7 @@ use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixListener, UnixStream};
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
+use thiserror::Error;
 
 /// How often a client tries to connect to the allocation's scheduler: one that is ending closes the connection, and the
 /// next try starts a new one.
@@ -97,38 +98,50 @@ fn send_request(request: DiscoveryRequest) -> io::Result<(UnixStream, Vec<u8>)> 
     Ok((stream, bytes))
 }
 
+/// Why the daemons of a Slurm allocation do not start.
+#[derive(Debug, Error)]
+pub enum SchedulerStartError {
+    #[error("cannot connect to the scheduler: {0}")]
+    Connect(io::Error),
+    #[error("cannot run {}: {source}", program.display())]
+    Run { program: PathBuf, source: io::Error },
+    /// The reason that dcsched gives.
+    #[error("{0}")]
+    Failed(String),
+    #[error("dcsched has ended without an answer")]
+    NoAnswer,
+}
+
 /// Connects to the private scheduler of this Slurm allocation, and starts it first if necessary. It runs for as long as
 /// the connection is held.
-///
-/// # Errors
-/// One line that says why the daemons do not start.
-pub fn connect_or_start_scheduler() -> Result<(UnixStream, AllocationReady), String> {
+pub fn connect_or_start_scheduler() -> Result<(UnixStream, AllocationReady), SchedulerStartError> {
     for _ in 0..CONNECT_ATTEMPTS {
         match send_request(DiscoveryRequest::Use) {
             Ok((stream, bytes)) => {
                 match <DiscoveryFormat as ByteLayout<DiscoveryReply>>::from_bytes(&bytes) {
                     Ok(DiscoveryReply::AllocationReady(ready)) => return Ok((stream, ready)),
-                    Ok(DiscoveryReply::Failed(why)) => return Err(why),
+                    Ok(DiscoveryReply::Failed(why)) => return Err(SchedulerStartError::Failed(why)),
                     Err(_) => {}
                 }
             }
             Err(error) if error.kind() == ErrorKind::ConnectionRefused => start_scheduler()?,
-            Err(error) => return Err(format!("cannot connect to the scheduler: {error}")),
+            Err(error) => return Err(SchedulerStartError::Connect(error)),
         }
     }
-    Err("dcsched has ended without an answer".to_owned())
+    Err(SchedulerStartError::NoAnswer)
 }
 
 /// Starts dcsched. Returns once it has bound the socket and left this process's tree.
-fn start_scheduler() -> Result<(), String> {
+fn start_scheduler() -> Result<(), SchedulerStartError> {
     let program = super::find_dc_program("dcsched");
     let ended = Command::new(&program).args(["private", "keep"]).stdin(Stdio::null()).output();
-    let ended = ended.map_err(|error| format!("cannot run {}: {error}", program.display()))?;
+    let ended = ended.map_err(|source| SchedulerStartError::Run { program, source })?;
     let stderr_text = String::from_utf8_lossy(&ended.stderr);
     if ended.status.success() {
         Ok(())
     } else {
-        Err(stderr_text.lines().next().unwrap_or("dcsched has failed").to_owned())
+        let why = stderr_text.lines().next().unwrap_or("dcsched has failed");
+        Err(SchedulerStartError::Failed(why.to_owned()))
     }
 }
 

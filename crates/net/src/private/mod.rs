@@ -14,7 +14,7 @@ pub use boot::{
     NodeBootIdentity, NodeBootMessage, NodeBootReport, NodeLaunchOrigin, SIGTERM_DRAIN_REASON,
     digest_of_variable,
 };
-pub use dir::{PrivateDaemonDir, write_secret};
+pub use dir::{PrivateDaemonDir, PrivateDaemonDirError, write_secret};
 pub use reach::{connect_to_any, host_name, local_host_addresses};
 pub use tunnel::{AllowedTunnelPorts, StdioTunnel, TunnelSide};
 
