@@ -125,7 +125,10 @@ pub struct WebAccessPolicy {
 
 impl WebAccessPolicy {
     pub fn base_path(&self) -> &str {
-        self.url.as_ref().map_or("", |url| &url.base_path)
+        match &self.url {
+            Some(url) => &url.base_path,
+            None => "",
+        }
     }
 
     /// Whether a Host header is accepted. Any port is allowed, because a tunnel may use a different one.

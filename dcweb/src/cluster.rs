@@ -97,7 +97,7 @@ impl WebSchedulerClient {
         let mut connection =
             dialled.inspect_err(|error| shared.last_failure = Some((Instant::now(), error.clone())))?;
         let answer = question(&mut connection);
-        shared.connection = (!is_broken(&answer)).then_some(connection);
+        shared.connection = if is_broken(&answer) { None } else { Some(connection) };
         Ok(answer?)
     }
 

@@ -33,11 +33,11 @@ pub async fn guard_request(
 ) -> Response {
     let mut response =
         check_and_forward(&access, request, next).await.unwrap_or_else(IntoResponse::into_response);
-    let is_unauthorized = response.status() == StatusCode::UNAUTHORIZED;
-    for (name, value) in
-        SECURITY_HEADERS.into_iter().chain(is_unauthorized.then_some(("www-authenticate", "Bearer")))
-    {
+    for (name, value) in SECURITY_HEADERS {
         response.headers_mut().insert(name, HeaderValue::from_static(value));
+    }
+    if response.status() == StatusCode::UNAUTHORIZED {
+        response.headers_mut().insert("www-authenticate", HeaderValue::from_static("Bearer"));
     }
     response
 }
@@ -51,10 +51,15 @@ async fn check_and_forward(access: &WebAccessPolicy, request: Request, next: Nex
             "this Host is not served: use the link that dcweb printed, or name the proxy with --url or DC_WEB_URL",
         ));
     }
-    if text("origin").is_some_and(|origin| !access.allows_origin(origin, host)) {
+    if let Some(origin) = text("origin")
+        && !access.allows_origin(origin, host)
+    {
         return Err(HttpError::forbidden("requests from another Origin are not served"));
     }
-    let whole = head.uri.path_and_query().map_or("/", |it| it.as_str());
+    let whole = match head.uri.path_and_query() {
+        Some(path_and_query) => path_and_query.as_str(),
+        None => "/",
+    };
     let below = match whole.strip_prefix(access.base_path()) {
         Some("") => return Ok(Redirect::temporary(&format!("{whole}/")).into_response()),
         Some(below) if below.starts_with('/') => below,

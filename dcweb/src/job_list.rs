@@ -194,6 +194,14 @@ pub fn job_from_row(
     let request = detail.map(|detail| &*detail.resource_request);
     let run = detail.filter(|detail| !detail.is_array).and_then(|detail| detail.runs.first());
     let step = request.and_then(|request| request.step.as_ref());
+    let step = step.map(|step| match step.task {
+        Some(task) => format!("{task}.{}", step.number),
+        None => step.number.to_string(),
+    });
+    let restarts = match run {
+        Some(run) => run.restarts.into(),
+        None => 0,
+    };
     Job {
         key: row.id.to_string(),
         source: "cluster",
@@ -205,11 +213,9 @@ pub fn job_from_row(
         ended_unix_ms: run.map(|run| run.ended_ms).filter(|ms| *ms > 0),
         batch: is_script || detail.is_some_and(|detail| detail.is_array),
         interactive,
-        restarts: run.map_or(0, |run| run.restarts.into()),
+        restarts,
         parent: request.and_then(|request| request.allocation),
-        step: step.map(|step| {
-            step.task.map_or(String::new(), |task| format!("{task}.")) + &step.number.to_string()
-        }),
+        step,
         requested: detail.map(Requested::from_detail),
         used: None,
         actions,

@@ -53,9 +53,14 @@ impl Listings {
         };
         let Some(kept) = all.iter_mut().rev().filter(|it| it.filter == filter).find(is_meant) else {
             let gone = "this listing has expired, or had other filters: ask for the first page again";
-            return id.map_or(Ok(None), |_| Err(HttpError::not_found(gone)));
+            return match id {
+                Some(_) => Err(HttpError::not_found(gone)),
+                None => Ok(None),
+            };
         };
-        (kept.next_offset, kept.is_continued, kept.last_read) = (offset + limit, true, Instant::now());
+        kept.next_offset = offset + limit;
+        kept.is_continued = true;
+        kept.last_read = Instant::now();
         Ok(Some(Arc::clone(&kept.listing)))
     }
 

@@ -169,13 +169,21 @@ fn detail_from_job_log(past: &LoggedJob) -> JobDetail {
         Some(JobRunState::Failed) => "failed",
         _ => "interrupted",
     };
+    let status = match past.status {
+        None if state == "completed" => Some(0),
+        logged => logged,
+    };
+    let (subtasks, subtasks_done) = match past.progress {
+        Some(progress) => (progress.total as u32, progress.done as u32),
+        None => (0, 0),
+    };
     let fields = JobFields {
         name: past.name.clone().or_else(|| Some(record.as_ref()?.name.clone())).unwrap_or_else(program),
         state,
         reason: past.cause.clone(),
-        status: past.status.or((state == "completed").then_some(0)),
-        subtasks: past.progress.map_or(0, |progress| progress.total as u32),
-        subtasks_done: past.progress.map_or(0, |progress| progress.done as u32),
+        status,
+        subtasks,
+        subtasks_done,
         ran_ms: past.ended_unix_s.and_then(|ended| ms(ended.saturating_sub(past.started_unix_s))),
         ..JobFields::default()
     };
@@ -207,7 +215,9 @@ struct LocalJobCache {
 
 impl LocalJobCache {
     fn refresh_from_log(&mut self) {
-        if self.last_read.is_some_and(|last_read| last_read.elapsed() < REFRESH_INTERVAL) {
+        if let Some(last_read) = self.last_read
+            && last_read.elapsed() < REFRESH_INTERVAL
+        {
             return;
         }
         let host = nix::unistd::gethostname().unwrap_or_default();
@@ -220,7 +230,10 @@ impl LocalJobCache {
             if cache.is_none() && past.ended_unix_s.is_none() {
                 let _ = self.open_job(&past);
             }
-            let detail = cache.map_or_else(|| detail_from_job_log(&past), |(_, detail)| detail);
+            let detail = match cache {
+                Some((_, detail)) => detail,
+                None => detail_from_job_log(&past),
+            };
             self.logged.insert(past.uuid.clone(), (past, detail));
         }
         self.last_read = Some(Instant::now());

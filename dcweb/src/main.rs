@@ -103,7 +103,7 @@ fn run(cli: DcwebCli) -> Result<(), CliError> {
     check_listen_address(&listen, cli.site, url.is_some())?;
     let app = build_app(&cli)?;
     let token =
-        (!cli.site).then(|| WebAccessToken::load_or_generate(cli.token_file.as_deref())).transpose()?;
+        if cli.site { None } else { Some(WebAccessToken::load_or_generate(cli.token_file.as_deref())?) };
     let listener = WebListener::bind(&listen, cli.site)?;
     let url = url.map(|url| url.expand(&app.host, &listener.address)).transpose();
     let url = url.map_err(|why| CliError::message(format!("--url: {why}")))?;
@@ -162,12 +162,12 @@ fn build_app(cli: &DcwebCli) -> Result<WebApp, CliError> {
         let mode = if cli.export.is_some() { Mode::Export } else { Mode::Job };
         return Ok(WebApp::new(mode, Some(key), locals, None, false));
     }
-    let named = cli
-        .sched
-        .as_deref()
-        .map_or(SchedulerAddressSource::FromEnvOrConfig, SchedulerAddressSource::FromOption);
-    let (user_dirs, cwd) =
-        (dc_config::UserDirs::from_environment(), std::env::current_dir().unwrap_or_default());
+    let named = match &cli.sched {
+        Some(address) => SchedulerAddressSource::FromOption(address),
+        None => SchedulerAddressSource::FromEnvOrConfig,
+    };
+    let user_dirs = dc_config::UserDirs::from_environment();
+    let cwd = std::env::current_dir().unwrap_or_default();
     let target = SchedulerTarget::find(named, &user_dirs, |name| std::env::var_os(name), &cwd)?;
     let cluster = target.map(|target| WebSchedulerClient::new(target, cli.site));
     if cluster.is_none() && (cli.site || cli.allow_submit || cli.job.is_some()) {

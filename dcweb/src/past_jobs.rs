@@ -82,7 +82,9 @@ impl ForgottenJobs {
         if jobs.len() >= FORGOTTEN_JOBS_MAX {
             jobs.clear();
         }
-        jobs.extend((entry.ended_ms != NOT_ENDED_MS).then(|| (key, job.clone())));
+        if entry.ended_ms != NOT_ENDED_MS {
+            jobs.insert(key, job.clone());
+        }
         Ok(job)
     }
 }
@@ -142,8 +144,9 @@ pub fn state_of(entry: &AccountingEntry) -> &'static str {
 
 pub fn job_from_entry(cluster: &WebSchedulerClient, entry: &AccountingEntry) -> Job {
     let small = |number: u64| u32::try_from(number).unwrap_or(u32::MAX);
-    let known = |number: u64| (number > 0 && number < NOT_ENDED_MS).then_some(number);
-    let (is_completed, is_batch) = (entry.state == "completed", entry.kernel == "(script)");
+    let known = |number: u64| if number > 0 && number < NOT_ENDED_MS { Some(number) } else { None };
+    let is_completed = entry.state == "completed";
+    let is_batch = entry.kernel == "(script)";
     // A script, and each task of an array, is one cell.
     let tasks_done = if is_batch { entry.cells.min(entry.subtasks) } else { 0 };
     let fields = JobFields {

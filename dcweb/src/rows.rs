@@ -116,12 +116,18 @@ pub struct JobFigures {
 
 impl JobFigures {
     pub fn of(job: &Job) -> Self {
-        let (requested, used) = (job.requested.as_ref(), job.used.as_ref());
-        let cores =
-            requested.map(|it| it.cores).filter(|cores| *cores > 0).unwrap_or(job.fields.cores.into());
+        let requested = job.requested.as_ref();
+        let cores = match requested {
+            Some(requested) if requested.cores > 0 => requested.cores,
+            _ => job.fields.cores.into(),
+        };
+        let (used_cores_milli, peak_bytes) = match &job.used {
+            Some(used) => ((used.cores * 1000.0) as u64, used.compared_peak_bytes(requested)),
+            None => (0, 0),
+        };
         Self {
-            cores: (cores, used.map_or(0, |it| (it.cores * 1000.0) as u64)),
-            peak_bytes: used.map_or(0, |it| it.compared_peak_bytes(requested)),
+            cores: (cores, used_cores_milli),
+            peak_bytes,
             submitted_unix_ms: job.submitted_unix_ms,
             ran_ms: job.fields.ran_ms,
         }

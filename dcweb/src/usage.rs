@@ -121,7 +121,7 @@ impl Used {
             rank_peak_bytes: totals.rank_peak_bytes,
             read_bytes: totals.read_bytes,
             written_bytes: totals.written_bytes,
-            gpus: (totals.gpu_peak_bytes > 0).then(|| from_thousandths(current.gpus_milli)),
+            gpus: if totals.gpu_peak_bytes > 0 { Some(from_thousandths(current.gpus_milli)) } else { None },
             gpu_peak_bytes: totals.gpu_peak_bytes,
         }
     }
@@ -144,8 +144,11 @@ impl Used {
     /// The use of an ended job; `None` if it never ran.
     pub fn from_entry(entry: &AccountingEntry) -> Option<Self> {
         let totals = entry.usage_with_steps();
+        if totals.peak_bytes == 0 {
+            return None;
+        }
         let current = CurrentUsage::from_growth(totals, entry.elapsed_ms);
-        (totals.peak_bytes > 0).then(|| Self::while_running(Usage { totals, current }))
+        Some(Self::while_running(Usage { totals, current }))
     }
 }
 

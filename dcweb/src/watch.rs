@@ -61,11 +61,12 @@ impl JobWatchers {
 
 /// Makes a job's view from its history; `None` if it has not ended, or has no history.
 fn view_of_ended_job(cluster: &WebSchedulerClient, id: u64) -> Result<Option<WebJobView>> {
-    if fetch_history(cluster, id, false)?.is_none_or(|history| history.entry.ended_ms == NOT_ENDED_MS) {
-        return Ok(None);
+    match fetch_history(cluster, id, false)? {
+        Some(history) if history.entry.ended_ms != NOT_ENDED_MS => {}
+        _ => return Ok(None),
     }
-    fetch_history(cluster, id, true)?
-        .map_or(Ok(None), WebJobView::from_history)
+    let Some(history) = fetch_history(cluster, id, true)? else { return Ok(None) };
+    WebJobView::from_history(history)
         .map_err(|error| HttpError::internal(format!("the history of job {id} cannot be read: {error}")))
 }
 

@@ -77,7 +77,10 @@ impl MissingResult {
     }
 
     fn node_name<'a>(&self, nodes: &'a BTreeMap<u32, NodeRow>) -> &'a str {
-        self.candidate_nodes.first().and_then(|node| nodes.get(node)).map_or("a node", |row| &row.name)
+        match self.candidate_nodes.first().and_then(|node| nodes.get(node)) {
+            Some(row) => &row.name,
+            None => "a node",
+        }
     }
 }
 
@@ -91,9 +94,13 @@ impl ResultFetcher {
     ) -> Result<(), ResultDownloadError> {
         let results = ResultStore::open(dir, self.job)
             .map_err(|error| ResultDownloadError::Failed(error.to_string()))?;
-        let (started_at, all) = (Instant::now(), self.nodes.get().into_keys().collect::<Vec<_>>());
+        let started_at = Instant::now();
+        let all_nodes: Vec<_> = self.nodes.get().into_keys().collect();
         let missing = |result: &LocatedResult| {
-            let candidate_nodes = result.node.map_or_else(|| all.clone(), |node| vec![node]);
+            let candidate_nodes = match result.node {
+                Some(node) => vec![node],
+                None => all_nodes.clone(),
+            };
             (
                 result.subtask,
                 MissingResult {
@@ -106,7 +113,8 @@ impl ResultFetcher {
         let mut missing: BTreeMap<_, _> = wanted.iter().map(missing).collect();
         let mut has_searched = false;
         loop {
-            let (nodes, mut lost) = (self.nodes.get(), BTreeMap::new());
+            let nodes = self.nodes.get();
+            let mut lost = BTreeMap::new();
             let wanted: Vec<ResultToFetch> = missing.values().map(MissingResult::to_request).collect();
             let candidate_nodes = self.resolve_node_addresses(&nodes, &wanted, &mut missing);
             let fetched = fetch_results(
@@ -153,7 +161,10 @@ impl ResultFetcher {
         is_stopped: impl Fn() -> bool,
     ) -> Result<(), ResultDownloadError> {
         let nodes = self.nodes.get();
-        let first = missing.values().next().map_or("", |one| one.node_name(&nodes));
+        let first = match missing.values().next() {
+            Some(result) => result.node_name(&nodes),
+            None => "",
+        };
         let mut ring: Vec<&NodeRow> = nodes.values().filter(|row| row.state != NodeState::Lost).collect();
         ring.sort_by_key(|row| (*row.name <= *first, &row.name));
         for row in ring.into_iter().take_while(|_| !is_stopped()) {

@@ -85,7 +85,10 @@ pub fn run_inputs(record: &JobRecord, stdin: StdinSource) -> RunInputs {
 /// Returns a user's name, or the uid as text if it has none.
 #[must_use]
 pub fn user_name(uid: Uid) -> String {
-    User::from_uid(uid).ok().flatten().map_or_else(|| uid.to_string(), |user| user.name)
+    match User::from_uid(uid) {
+        Ok(Some(user)) => user.name,
+        Ok(None) | Err(_) => uid.to_string(),
+    }
 }
 
 /// Derives a job's name from its kernel's file name. Invalid characters become `_`.

@@ -33,7 +33,10 @@ impl NumberedJob {
     /// The name of the job or task without the step.
     #[must_use]
     pub fn script_name(&self) -> String {
-        self.task.map_or_else(|| self.id.to_string(), |task| format!("{}_{task}", self.id))
+        match self.task {
+            Some(task) => format!("{}_{task}", self.id),
+            None => self.id.to_string(),
+        }
     }
 
     /// The query for the accounting entries of the job with its tasks and steps.
@@ -46,8 +49,15 @@ impl NumberedJob {
     #[must_use]
     pub fn find_step(&self, entries: &[AccountingEntry]) -> Option<u64> {
         let step = self.step?;
-        let name = self.task.map_or_else(|| step.to_string(), |task| format!("{task}.{step}"));
-        entries.iter().filter(|it| it.parent == self.id && it.step == name).map(|it| it.id).max()
+        let name = match self.task {
+            Some(task) => format!("{task}.{step}"),
+            None => step.to_string(),
+        };
+        entries
+            .iter()
+            .filter(|entry| entry.parent == self.id && entry.step == name)
+            .map(|entry| entry.id)
+            .max()
     }
 }
 

@@ -25,9 +25,13 @@ impl JobState {
     /// unknown names; then the exit status decides.
     #[must_use]
     pub fn from_row(row: &JobRow) -> Self {
-        let by_status =
-            || row.status.map_or(Self::Running, |status| Self::Ended(JobEndState::from_exit_status(status)));
-        Self::all().find(|state| state.word() == row.state).unwrap_or_else(by_status)
+        if let Some(state) = Self::all().find(|state| state.word() == row.state) {
+            return state;
+        }
+        match row.status {
+            Some(status) => Self::Ended(JobEndState::from_exit_status(status)),
+            None => Self::Running,
+        }
     }
 
     /// The state's name in tables, JSON and options.

@@ -38,9 +38,10 @@ impl Description {
             Some(script) => join(&[vec![script.name], script.args].concat()),
             None => join(&record.argv),
         };
+        let command: String = command.chars().take(COMMAND_CHARS_MAX).collect();
         Self {
             kind: Some(JobKind::of(record, job.batch)),
-            command: (!command.is_empty()).then(|| command.chars().take(COMMAND_CHARS_MAX).collect()),
+            command: if command.is_empty() { None } else { Some(command) },
             working_directory: Some(record.cwd.components().as_path().display().to_string()),
             items: record.options.items.as_ref().map(Items::from_options),
         }
@@ -48,15 +49,18 @@ impl Description {
 
     /// What anyone may know of a job.
     pub fn from_row(job: &Job) -> Self {
-        let of_batch = match job.fields.subtasks {
-            _ if job.interactive => JobKind::Allocation,
-            ..=1 => JobKind::Script,
-            _ => JobKind::Array,
+        let kind = if job.batch {
+            match job.fields.subtasks {
+                _ if job.interactive => Some(JobKind::Allocation),
+                ..=1 => Some(JobKind::Script),
+                _ => Some(JobKind::Array),
+            }
+        } else if job.step.is_some() {
+            Some(JobKind::Step)
+        } else {
+            None
         };
-        Self {
-            kind: job.batch.then_some(of_batch).or(job.step.as_ref().map(|_| JobKind::Step)),
-            ..Self::default()
-        }
+        Self { kind, ..Self::default() }
     }
 
     pub fn is_allocation(&self) -> bool {

@@ -18,8 +18,12 @@ pub fn render_mask_png(identity: &DomainIdentity) -> Option<Vec<u8>> {
     };
     let selection = DomainSelection::parse(&identity.selection).ok()?;
     let found = dc_domain::file::read(&identity.file.path, meaning, selection).ok()?;
-    let domain = found.file.has_same_content(&identity.file).then_some(found.domain)?;
-    let (width, height) = (domain.nx().min(IMAGE_SIDE_MAX), domain.ny().min(IMAGE_SIDE_MAX));
+    if !found.file.has_same_content(&identity.file) {
+        return None;
+    }
+    let domain = found.domain;
+    let width = domain.nx().min(IMAGE_SIDE_MAX);
+    let height = domain.ny().min(IMAGE_SIDE_MAX);
     let edge = |index: u32, pixels: u32, cells: u32| {
         (u64::from(index) * u64::from(cells) / u64::from(pixels)) as u32
     };

@@ -90,7 +90,10 @@ impl WebJobView {
         resource_request: &ResourceRequest,
     ) -> Result<Self, DecodeError> {
         let spec = job_spec(&record).resuming_from(&resource_request.resume_state)?;
-        let step = resource_request.step.as_ref().map_or(0, |step| step.number);
+        let step = match &resource_request.step {
+            Some(step) => step.number,
+            None => 0,
+        };
         let mut view = Self { id: Some(id), step, ..Self::new(spec, record) };
         view.timeline_builder.is_partial = !resource_request.resume_state.is_empty();
         view.record_durable_nodes();
@@ -191,13 +194,16 @@ impl WebJobView {
             Record::Launched { subtask, attempt, rank, ref cpus, node } => {
                 let cores = self.replica.spec().needs[subtask.index()].cores;
                 // A scheduler sends a record at once, except in the first batch. A journal is only polled.
-                let seen = (self.id.is_some() && self.timeline_builder.is_live()).then(|| self.clock_ms());
+                let is_fresh = self.id.is_some() && self.timeline_builder.is_live();
+                let seen = if is_fresh { Some(self.clock_ms()) } else { None };
                 self.timeline_builder.on_launched((subtask, attempt, rank, node), cpus, cores, seen);
                 self.record_node(node);
             }
             Record::Measured { subtask, ended_ns, ran_ns, kept_ns, worked_ns, .. } => {
-                self.subtask_states[subtask.index()].outside_mpi =
-                    (worked_ns > 0).then(|| worked_ns as f64 / ran_ns.max(worked_ns) as f64);
+                self.subtask_states[subtask.index()].outside_mpi = match worked_ns {
+                    0 => None,
+                    _ => Some(worked_ns as f64 / ran_ns.max(worked_ns) as f64),
+                };
                 self.timeline_builder.on_measured(
                     subtask,
                     [ended_ns, ran_ns, kept_ns].map(ns_to_ms),
@@ -327,7 +333,7 @@ impl WebJobView {
 
     /// The host of a job that runs on one machine.
     pub fn host(&self) -> Option<&str> {
-        (self.nodes == [0] && !self.host.is_empty()).then_some(&self.host)
+        if self.nodes == [0] && !self.host.is_empty() { Some(&self.host) } else { None }
     }
 
     pub fn is_any_running(&self) -> bool {
@@ -352,7 +358,8 @@ impl WebJobView {
     pub fn status(&self) -> Option<u8> {
         match self.replica.durable().phase {
             JobPhase::Ended(status) => Some(status),
-            _ => self.has_succeeded.then_some(0),
+            _ if self.has_succeeded => Some(0),
+            _ => None,
         }
     }
 
@@ -420,7 +427,8 @@ impl WebJobView {
 
     /// Builds the job's details (state, progress and report) from its journal records.
     pub fn summary(&self) -> JobDetail {
-        let (durable, needs) = (self.replica.durable(), &self.replica.spec().needs);
+        let durable = self.replica.durable();
+        let needs = &self.replica.spec().needs;
         let progress = self.report_builder.progress(self.is_followed);
         let state = match (progress.state, durable.phase) {
             _ if self.status() == Some(0) => "completed",
@@ -434,7 +442,11 @@ impl WebJobView {
         let cells_done = done().fold(0, |sum: u64, index| sum.saturating_add(needs[index].cells));
         let cells = needs.iter().fold(0, |sum: u64, need| sum.saturating_add(need.cells));
         let (_, ran_ms) = self.timeline_builder.start_and_duration(self.clock_ms());
-        let left_ms = ran_ms * (cells - cells_done) as f64 / cells_done as f64;
+        let left_ms = if state == "running" && cells_done > 0 {
+            Some((ran_ms * (cells - cells_done) as f64 / cells_done as f64) as u64)
+        } else {
+            None
+        };
         let fields = JobFields {
             uuid: self.record.uuid.to_string(),
             name: self.record.name.clone(),
@@ -454,11 +466,15 @@ impl WebJobView {
             cells,
             cells_done,
             ran_ms: Some(ran_ms as u64),
-            left_ms: (state == "running" && cells_done > 0).then_some(left_ms as u64),
+            left_ms,
             ..JobFields::default()
         };
         let report = self.report_builder.report();
-        let job = Job { fields, restarts: report.as_ref().map_or(0, |it| it.restarts), ..Job::default() };
+        let restarts = match &report {
+            Some(report) => report.restarts,
+            None => 0,
+        };
+        let job = Job { fields, restarts, ..Job::default() };
         let report = report
             .filter(|_| !self.has_succeeded)
             .map(|report| Report::from_figures(&report, &self.record.subtasks));

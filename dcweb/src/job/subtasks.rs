@@ -131,7 +131,7 @@ impl WebJobView {
     fn subtask_node(&self, index: usize) -> Option<u32> {
         let entry = &self.replica.durable().subtasks[index];
         let waits = self.subtask_state(index) == SubtaskState::Split && self.status().is_none();
-        (entry.attempt.0 > 0 && !waits).then_some(entry.node)
+        if entry.attempt.0 == 0 || waits { None } else { Some(entry.node) }
     }
 
     fn ran_ms(&self, index: usize, now: f64) -> Option<f64> {
@@ -142,7 +142,10 @@ impl WebJobView {
     }
 
     fn subtask_name(&self, id: SubtaskId, subtask: &dc_model::Subtask) -> String {
-        subtask.display_name(self.task_index(id).map_or(id, SubtaskId))
+        match self.task_index(id) {
+            Some(task) => subtask.display_name(SubtaskId(task)),
+            None => subtask.display_name(id),
+        }
     }
 
     /// The index of the array task that a subtask is.
@@ -180,19 +183,27 @@ impl WebJobView {
             .record
             .domain
             .as_ref()
-            .filter(|it| it.ny > 1 && subtasks.iter().any(|it| it.block.is_some()));
-        let has_names = self.record.options.array.is_some() || subtasks.iter().any(|it| it.name.is_some());
-        let names =
-            || (0..).map(SubtaskId).zip(subtasks.iter()).map(|(id, it)| self.subtask_name(id, it)).collect();
+            .filter(|domain| domain.ny > 1 && subtasks.iter().any(|subtask| subtask.block.is_some()));
+        let has_names =
+            self.record.options.array.is_some() || subtasks.iter().any(|subtask| subtask.name.is_some());
+        let names = if has_names {
+            let numbered = (0..).map(SubtaskId).zip(subtasks.iter());
+            Some(numbered.map(|(id, subtask)| self.subtask_name(id, subtask)).collect())
+        } else {
+            None
+        };
+        let corners = |subtask: &dc_model::Subtask| match subtask.block {
+            Some(block) => block_corners(block),
+            None => [0; 4],
+        };
         Layout {
             count: subtasks.len(),
             width: domain.map(|domain| domain.nx),
             height: domain.map(|domain| domain.ny),
             mask: domain.is_some() && self.mask_png().is_some(),
             cells: subtasks.iter().map(|subtask| subtask.cells).collect(),
-            blocks: domain
-                .map(|_| subtasks.iter().flat_map(|it| it.block.map_or([0; 4], block_corners)).collect()),
-            names: has_names.then(names),
+            blocks: domain.map(|_| subtasks.iter().flat_map(corners).collect()),
+            names,
             tasks: self.record.options.array.as_ref().map(|array| array.indices().collect()),
         }
     }
@@ -202,14 +213,15 @@ impl WebJobView {
         let after = cursor.and_then(|cursor| cursor.strip_prefix(&prefix)?.parse().ok());
         let after = after.filter(|after| (self.all_changed_version..=self.version).contains(after));
         let entries = &self.replica.durable().subtasks;
-        let is_sent = |index: &usize| {
-            after.is_none_or(|after| {
+        let is_sent = |index: &usize| match after {
+            Some(after) => {
                 self.subtask_states[*index].changed_version > after
                     || entries[*index].phase == SubtaskPhase::Computing
-            })
+            }
+            None => true,
         };
-        let (now, nodes) =
-            (self.clock_ms(), self.nodes.iter().copied().zip(0..).collect::<HashMap<u32, i32>>());
+        let now = self.clock_ms();
+        let nodes: HashMap<u32, i32> = self.nodes.iter().copied().zip(0..).collect();
         let mut out = Columns { id: after.map(|_| Vec::new()), ..Columns::default() };
         let mut causes = Vec::new();
         for index in (0..entries.len()).filter(is_sent) {
@@ -220,14 +232,22 @@ impl WebJobView {
             out.lost.push(self.subtask_states[index].lost_attempts);
             out.ran_ms.push(self.ran_ms(index, now).unwrap_or(-1.0));
             out.cells_done.push(self.cells_done(index));
-            out.rank.push(self.subtask_node(index).map_or(-1, |_| entries[index].rank.0.into()));
+            out.rank.push(match self.subtask_node(index) {
+                Some(_) => entries[index].rank.0.into(),
+                None => -1,
+            });
             out.outside_mpi.push(self.subtask_states[index].outside_mpi.unwrap_or(-1.0));
-            out.cause.push(self.subtask_cause(index).map_or(-1, |cause| {
-                causes.iter().position(|known| *known == cause).unwrap_or_else(|| {
-                    causes.push(cause);
-                    causes.len() - 1
-                }) as i32
-            }));
+            let cause_index = match self.subtask_cause(index) {
+                Some(cause) => match causes.iter().position(|known| *known == cause) {
+                    Some(position) => position as i32,
+                    None => {
+                        causes.push(cause);
+                        causes.len() as i32 - 1
+                    }
+                },
+                None => -1,
+            };
+            out.cause.push(cause_index);
         }
         JobEvents {
             cursor: format!("{prefix}{}", self.version),
@@ -269,8 +289,9 @@ impl WebJobView {
     }
 
     pub fn subtask_row(&self, index: usize) -> Option<Subtask> {
-        let (id, entry, state) =
-            (SubtaskId(index as u32), &self.replica.durable().subtasks[index], self.subtask_state(index));
+        let id = SubtaskId(index as u32);
+        let entry = &self.replica.durable().subtasks[index];
+        let state = self.subtask_state(index);
         let subtask = self.record.subtasks.get(id)?;
         Some(Subtask {
             subtask: id.0,
@@ -282,7 +303,7 @@ impl WebJobView {
             cells_done: self.cells_done(index),
             attempt: entry.attempt.0,
             lost: self.subtask_states[index].lost_attempts,
-            rank: (state == SubtaskState::Computing).then_some(entry.rank.0),
+            rank: if state == SubtaskState::Computing { Some(entry.rank.0) } else { None },
             node: self.subtask_node(index).map(|node| self.node_name(node)).unwrap_or_default(),
             ran_ms: self.ran_ms(index, self.clock_ms()),
             block: subtask.block.map(|block| block_corners(block).into()),

@@ -116,7 +116,8 @@ pub fn round_to_microseconds(ms: f64) -> f64 {
 
 impl TimelineBuilder {
     pub fn new(is_gang: bool) -> Self {
-        Self { gang_bar_starts: is_gang.then(HashMap::new), ..Self::default() }
+        let gang_bar_starts = if is_gang { Some(HashMap::new()) } else { None };
+        Self { gang_bar_starts, ..Self::default() }
     }
 
     pub fn on_epoch(&mut self) {
@@ -210,7 +211,11 @@ impl TimelineBuilder {
         let attempt = running.attempt;
         let unmeasured = || {
             let start = self.estimated_start(&running);
-            let end = self.last_batch.map_or(self.last_end, |index| index + self.skew).max(start);
+            let latest = match self.last_batch {
+                Some(batch_time) => batch_time + self.skew,
+                None => self.last_end,
+            };
+            let end = latest.max(start);
             [end, end - start, 0.0]
         };
         let [mut end, ran, saved] = running.measured.unwrap_or_else(unmeasured);
@@ -220,8 +225,8 @@ impl TimelineBuilder {
             let top = stacked.entry((*row, attempt)).or_insert(end);
             (end, *top) = (*top, *top - ran);
         }
-        let (start, lost) =
-            (end - ran, if kind == TimelineBarKind::Done { 0.0 } else { (ran - saved).max(0.0) });
+        let start = end - ran;
+        let lost = if kind == TimelineBarKind::Done { 0.0 } else { (ran - saved).max(0.0) };
         let first = self.ended.len();
         self.ended.extend(running.rows.iter().map(|&row| TimelineBar {
             row,
@@ -235,7 +240,10 @@ impl TimelineBuilder {
         if kind == TimelineBarKind::Done {
             self.committed_bars.insert(subtask, first..self.ended.len());
         }
-        self.first_start = Some(self.first_start.map_or(start, |first| first.min(start)));
+        self.first_start = match self.first_start {
+            Some(first_start) => Some(first_start.min(start)),
+            None => Some(start),
+        };
         self.last_end = self.last_end.max(end);
         running.measured.map(|_| ran)
     }
@@ -255,7 +263,10 @@ impl TimelineBuilder {
     }
 
     fn estimated_start(&self, running: &RunningTimelineBar) -> f64 {
-        running.seen_at.map_or(running.earliest_start, |seen| running.earliest_start.max(seen + self.skew))
+        match running.seen_at {
+            Some(seen_at) => running.earliest_start.max(seen_at + self.skew),
+            None => running.earliest_start,
+        }
     }
 
     pub fn run_time_so_far(&self, subtask: SubtaskId, now: f64) -> Option<f64> {
@@ -273,11 +284,13 @@ impl TimelineBuilder {
 
     pub fn render(&self, window: TimelineWindow, now: f64, node_name: impl Fn(u32) -> String) -> Timeline {
         let (origin, all) = self.start_and_duration(now);
-        let (from, to) = (window.from_ms.unwrap_or(0.0), window.to_ms.unwrap_or(all));
+        let from = window.from_ms.unwrap_or(0.0);
+        let to = window.to_ms.unwrap_or(all);
         let pixel = (to - from) / f64::from(window.width.max(1));
         let (rows, order) = self.rows.in_display_order(node_name);
         let running = self.running.iter().flat_map(|(&subtask, running)| {
-            let (attempt, start) = (running.attempt, self.estimated_start(running).max(origin));
+            let attempt = running.attempt;
+            let start = self.estimated_start(running).max(origin);
             let end = (origin + all).max(start);
             running.rows.iter().map(move |&row| TimelineBar {
                 row,
@@ -293,8 +306,8 @@ impl TimelineBuilder {
         // For each row, its last bar, if the next narrow bar may be merged into it.
         let mut open: Vec<Option<usize>> = vec![None; order.len()];
         for bar in self.ended.iter().copied().chain(running) {
-            let (start, end) =
-                (round_to_microseconds(bar.start - origin), round_to_microseconds(bar.end - origin));
+            let start = round_to_microseconds(bar.start - origin);
+            let end = round_to_microseconds(bar.end - origin);
             if end < from || start > to {
                 continue;
             }
@@ -313,7 +326,7 @@ impl TimelineBuilder {
                 out.lost_ms[index] = round_to_microseconds(out.lost_ms[index] + bar.lost);
                 continue;
             }
-            open[bar.row as usize] = is_narrow.then_some(out.row.len());
+            open[bar.row as usize] = if is_narrow { Some(out.row.len()) } else { None };
             out.row.push(order[bar.row as usize]);
             out.start_ms.push(start);
             out.end_ms.push(end);

@@ -44,7 +44,8 @@ impl TimelineRows {
         let cores = cores.max(1) as usize;
         let is_pinned = (1..=cores * THREADS_PER_CORE_MAX).contains(&cpus.len());
         let preference = |row: &CoreRow| match (row.running > 0, row.rank == rank) {
-            (true, is_same_rank) => is_same_rank.then_some(0),
+            (true, true) => Some(0),
+            (true, false) => None,
             _ if is_pinned && row.cpus.intersects(cpus) => Some(1),
             _ if is_pinned && !row.cpus.is_empty() => None,
             (false, is_same_rank) => Some(if is_same_rank { 2 } else { 3 }),
@@ -76,14 +77,17 @@ impl TimelineRows {
 
     /// Returns the rows by node and CPU, and the position among them of each row that [`TimelineRows::take`] has given.
     pub fn in_display_order(&self, node_name: impl Fn(u32) -> String) -> (Vec<Row>, Vec<u32>) {
-        let (mut shown, mut positions) = (Vec::new(), vec![0; self.rows.len()]);
+        let mut shown = Vec::new();
+        let mut positions = vec![0; self.rows.len()];
         for (node, indices) in &self.of_node {
-            let (node, mut named) = (node_name(*node), BTreeSet::new());
+            let node = node_name(*node);
+            let mut named = BTreeSet::new();
             let place = |&at: &u32| {
                 let row = &self.rows[at as usize];
                 // The rows of an attempt with several cores have the same CPUs.
                 let cpu = row.cpus.iter().find(|cpu| named.insert(*cpu)).or(row.cpus.first());
-                (cpu.is_none(), cpu, (cpu.is_none() && row.has_one_rank).then_some(row.rank.0), at)
+                let rank = if cpu.is_none() && row.has_one_rank { Some(row.rank.0) } else { None };
+                (cpu.is_none(), cpu, rank, at)
             };
             for (_, cpu, rank, at) in indices.iter().map(place).collect::<BTreeSet<_>>() {
                 positions[at as usize] = shown.len() as u32;

@@ -34,7 +34,10 @@ pub fn respond(source: OutputSource, mut offset: u64) -> Result<Response> {
                     0 => Err(HttpError::not_found("the file was truncated")),
                     _ => Ok(piece),
                 });
-            offset = piece.as_ref().map_or(end, |piece| offset + piece.len() as u64);
+            offset = match &piece {
+                Ok(bytes) => offset + bytes.len() as u64,
+                Err(_) => end,
+            };
             if sender.blocking_send(piece.map(|piece| Frame::data(piece.into()))).is_err() {
                 break;
             }

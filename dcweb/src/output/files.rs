@@ -63,7 +63,10 @@ impl JobOutput {
     }
 
     fn files_of(&self, Launch { subtask, rank, node }: Launch, task: Option<u32>) -> Vec<(u64, PathBuf)> {
-        let (host, node_index) = self.nodes.get(&node).map_or(("", 0), |(name, index)| (name, *index));
+        let (host, node_index) = match self.nodes.get(&node) {
+            Some((name, index)) => (name.as_str(), *index),
+            None => ("", 0),
+        };
         let files =
             self.names.files_of(&OutputWriter { subtask, task, rank, host, node_index, user: &self.user });
         let index = |stream| 2 * u64::from(subtask.0) + u64::from(stream == OutputStream::Stderr);
@@ -82,18 +85,26 @@ impl JobOutput {
     /// Lists what the subtasks that have started, or these tasks among them, may have written.
     pub fn candidates(&self, tasks: Option<&Array>) -> Vec<OutputCandidate> {
         let is_per_subtask = self.is_per_subtask().contains(&true);
-        let (mut places, mut written, mut positions) = (HashSet::new(), HashSet::new(), HashMap::new());
+        let mut places = HashSet::new();
+        let mut written = HashSet::new();
+        let mut positions = HashMap::new();
         let mut all: Vec<OutputCandidate> = Vec::new();
         for &launch in &self.launches {
             let task = self.task_of(launch.subtask);
-            let is_selected = tasks.is_none_or(|tasks| task.and_then(|index| tasks.subtask(index)).is_some());
+            let is_selected = match (tasks, task) {
+                (Some(tasks), Some(index)) => tasks.subtask(index).is_some(),
+                (Some(_), None) => false,
+                (None, _) => true,
+            };
             if !is_selected || !(is_per_subtask || places.insert((launch.node, launch.rank))) {
                 continue;
             }
             for (index, path) in self.files_of(launch, task) {
                 let position = *positions.entry(path).or_insert(all.len());
                 all.resize_with(all.len().max(position + 1), || OutputCandidate(Vec::new()));
-                all[position].0.extend(written.insert((position, launch.node)).then_some(index));
+                if written.insert((position, launch.node)) {
+                    all[position].0.push(index);
+                }
             }
         }
         let holders =
@@ -104,17 +115,21 @@ impl JobOutput {
 
     /// Finds the file of a candidate, or one for each node that has written it on a disk of its own.
     pub fn existing_files(&self, candidate: &OutputCandidate) -> Result<Vec<OutputFile>> {
-        let (mut files, mut ids, mut failure) = (Vec::new(), Vec::new(), None);
+        let mut files = Vec::new();
+        let mut ids = Vec::new();
+        let mut failure = None;
         for &index in candidate.0.iter().take(NODES_OF_A_PATH_MAX) {
             let source = self.open(index)?;
             let Ok(Some((bytes, id))) = source.find().map_err(|error| failure = Some(error)) else {
                 continue;
             };
-            if id.is_some_and(|id| ids.iter().any(|known| id.is_same_file(*known))) {
+            if let Some(id) = id
+                && ids.iter().any(|known| id.is_same_file(*known))
+            {
                 continue;
             }
-            let (stream, subtask) = (index as usize % 2, u32::try_from(index / 2).ok());
-            let subtask = subtask.filter(|_| self.is_per_subtask()[stream]);
+            let stream = index as usize % 2;
+            let subtask = u32::try_from(index / 2).ok().filter(|_| self.is_per_subtask()[stream]);
             files.push(OutputFile {
                 index,
                 path: source.shown_path(),
@@ -127,11 +142,16 @@ impl JobOutput {
             });
             ids.extend(id);
             // A file system that nodes share has no disk.
-            if id.is_some_and(|id| id.disk == 0) {
+            if let Some(id) = id
+                && id.disk == 0
+            {
                 break;
             }
         }
-        failure.filter(|_| files.is_empty()).map_or(Ok(files), Err)
+        match failure {
+            Some(error) if files.is_empty() => Err(error),
+            _ => Ok(files),
+        }
     }
 
     /// Says where the output is, for a job of which none was found.
@@ -148,16 +168,17 @@ impl JobOutput {
     pub fn open(&self, index: u64) -> Result<OutputSource> {
         let held = || {
             let node = u32::try_from(index.checked_sub(FIRST_HELD_INDEX)?).ok()?;
-            self.nodes.contains_key(&node).then_some((node, OutputPlace::Held(self.uuid)))
+            if self.nodes.contains_key(&node) { Some((node, OutputPlace::Held(self.uuid))) } else { None }
         };
         let file = || {
             let subtask = SubtaskId(u32::try_from(index / 2).ok().filter(|id| *id < self.subtasks)?);
             let launch = match self.launches.binary_search_by_key(&subtask, |it| it.subtask) {
                 Ok(at) => self.launches[at],
                 // A subtask that waits may share its file with others.
-                Err(_) => {
-                    Launch { subtask, rank: Rank(0), node: self.launches.first().map_or(0, |it| it.node) }
-                }
+                Err(_) => match self.launches.first() {
+                    Some(first) => Launch { subtask, rank: Rank(0), node: first.node },
+                    None => Launch { subtask, rank: Rank(0), node: 0 },
+                },
             };
             let files = self.files_of(launch, self.task_of(launch.subtask));
             // A file that takes both streams is listed as that of standard output.

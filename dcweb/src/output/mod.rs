@@ -43,7 +43,10 @@ pub fn read_text(source: &OutputSource, offset: Option<u64>, limit: u64) -> Resu
     };
     let (before, mut piece) = read.split_at(read.len().min((offset - from) as usize));
     // A UTF-8 character that the limit cuts is left for the next read.
-    let cut = piece.utf8_chunks().last().map_or(0, |chunk| chunk.invalid().len());
+    let cut = match piece.utf8_chunks().last() {
+        Some(chunk) => chunk.invalid().len(),
+        None => 0,
+    };
     if cut < piece.len() && offset + (piece.len() as u64) < bytes {
         piece = &piece[..piece.len() - cut];
     }

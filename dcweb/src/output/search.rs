@@ -35,9 +35,13 @@ struct OutputMatch {
 /// Removes the control sequences that set colours and move the cursor.
 fn without_sequences(line: &str) -> String {
     let mut parts = line.split("\x1b[");
-    let first = parts.next().unwrap_or_default();
-    let rest = parts.map(|part| part.split_once(|c| matches!(c, '@'..='~')).map_or("", |(_, text)| text));
-    [first].into_iter().chain(rest).collect()
+    let mut plain = parts.next().unwrap_or_default().to_owned();
+    for part in parts {
+        if let Some((_, text)) = part.split_once(|c| matches!(c, '@'..='~')) {
+            plain.push_str(text);
+        }
+    }
+    plain
 }
 
 fn matching_text(line: &[u8], wanted: &str) -> Option<String> {
@@ -55,14 +59,17 @@ pub fn search(
     text: &str,
     mut offset: u64,
 ) -> Result<OutputMatches> {
-    let (wanted, started_at, mut found) = (text.to_lowercase(), Instant::now(), OutputMatches::default());
+    let wanted = text.to_lowercase();
+    let started_at = Instant::now();
+    let mut found = OutputMatches::default();
     loop {
         let piece = read(offset, PIECE_BYTES)?;
         let is_last = (piece.len() as u64) < PIECE_BYTES;
-        let whole_lines = piece.iter().rposition(|byte| *byte == b'\n').filter(|_| !is_last);
-        for line in
-            piece[..whole_lines.map_or(piece.len(), |at| at + 1)].split_inclusive(|byte| *byte == b'\n')
-        {
+        let whole_lines = match piece.iter().rposition(|byte| *byte == b'\n') {
+            Some(last_newline) if !is_last => &piece[..=last_newline],
+            _ => &piece[..],
+        };
+        for line in whole_lines.split_inclusive(|byte| *byte == b'\n') {
             if found.matches.len() == MATCHES_MAX {
                 return Ok(OutputMatches { next: Some(offset), ..found });
             }
@@ -74,8 +81,11 @@ pub fn search(
             found.lines += u64::from(line.ends_with(b"\n"));
             offset += line.len() as u64;
         }
-        if is_last || started_at.elapsed() > SEARCH_TIME_MAX {
-            return Ok(OutputMatches { next: (!is_last).then_some(offset), ..found });
+        if is_last {
+            return Ok(OutputMatches { next: None, ..found });
+        }
+        if started_at.elapsed() > SEARCH_TIME_MAX {
+            return Ok(OutputMatches { next: Some(offset), ..found });
         }
     }
 }

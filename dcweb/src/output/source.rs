@@ -49,14 +49,10 @@ impl OutputReader {
     }
 
     pub fn reaches(&self, node: u32) -> bool {
-        self.with_node(node, |_, row| Ok(row.is_some())).unwrap_or_default()
+        self.with_node(node, |_, row| row.is_some())
     }
 
-    fn with_node<T>(
-        &self,
-        node: u32,
-        read: impl FnOnce(&mut NodeOutputReader, Option<&NodeRow>) -> std::result::Result<T, String>,
-    ) -> std::result::Result<T, String> {
+    fn with_node<T>(&self, node: u32, read: impl FnOnce(&mut NodeOutputReader, Option<&NodeRow>) -> T) -> T {
         let ReaderState { reader, nodes, .. } = &mut *lock(&self.0);
         let reader = reader.get_or_insert_with(|| NodeOutputReader::new(None, geteuid().as_raw()));
         read(reader, nodes.iter().find(|row| row.number == node && !row.state.is_placeholder()))
@@ -100,10 +96,13 @@ impl OutputSource {
 
     fn held(&self, job: JobUuid) -> Result<&[u8]> {
         let read_all = |reader: &mut NodeOutputReader, node: Option<&NodeRow>| {
-            let (node, mut bytes, mut after) =
-                (node.ok_or("its node is not in the cluster")?, Vec::new(), None);
+            let node = node.ok_or_else(|| HttpError::not_found("its node is not in the cluster"))?;
+            let mut bytes = Vec::new();
+            let mut after = None;
             loop {
-                let held = reader.read_held(node, job, after)?;
+                let held = reader
+                    .read_held(node, job, after)
+                    .map_err(|error| HttpError::not_found(error.to_string()))?;
                 if held.has_gap {
                     bytes.extend(
                         format!("-- dcweb: {} has no copy of the output before this --\n", node.name).bytes(),
@@ -116,9 +115,7 @@ impl OutputSource {
                 after = held.end;
             }
         };
-        let held = self
-            .held
-            .get_or_init(|| self.reader.with_node(self.node, read_all).map_err(HttpError::not_found));
+        let held = self.held.get_or_init(|| self.reader.with_node(self.node, read_all));
         held.as_deref().map_err(HttpError::clone)
     }
 
@@ -137,7 +134,10 @@ impl OutputSource {
         let OutputPlace::File(path) = &self.place else { return None };
         let here =
             self.reader.with_node(self.node, |reader, _| reader.read_file(None, path, 0, 0)).ok()??;
-        let modified = here.piece.file.is_same_file(id).then(|| path.metadata().ok()?.modified().ok())??;
+        if !here.piece.file.is_same_file(id) {
+            return None;
+        }
+        let modified = path.metadata().ok()?.modified().ok()?;
         Some(modified.duration_since(UNIX_EPOCH).ok()?.as_millis() as u64)
     }
 

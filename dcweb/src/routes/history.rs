@@ -108,14 +108,16 @@ pub async fn job_use(app: SharedWebApp, Path(key): Path<Key>, Query(query): Quer
             return Ok(use_of_local_job(app.job_detail(&key.job)?.job));
         }
         let (cluster, history) = fetch_history(app, &key.job, query.task, false)?;
-        let (entry, efficiency) = (&history.entry, JobEfficiency::from_history(&history));
+        let entry = &history.entry;
+        let efficiency = JobEfficiency::from_history(&history);
         let end = JobEndState::ALL.into_iter().find(|end| end.as_str() == entry.state);
         let (used, nodes) = match end {
             Some(_) => (Used::from_entry(entry), Vec::new()),
-            None => (
-                (history.usage.totals.peak_bytes > 0).then(|| Used::while_running(history.usage)),
-                use_by_node(cluster, JobOrTask::of_entry(entry))?,
-            ),
+            None => {
+                let is_measured = history.usage.totals.peak_bytes > 0;
+                let used = if is_measured { Some(Used::while_running(history.usage)) } else { None };
+                (used, use_by_node(cluster, JobOrTask::of_entry(entry))?)
+            }
         };
         Ok(JobUse {
             requested: Requested::from_history(&history),
@@ -156,9 +158,10 @@ pub async fn job_history(app: SharedWebApp, Path(key): Path<Key>, Query(query): 
             app.restrict_to_mode(Job { requested, ..past_jobs::job_from_history(cluster, history.clone()) });
         let records = history.records.filter(|_| job.viewable);
         let record = records.and_then(|records| dc_spool::job::decode(&records.job_record).ok());
-        let description = record
-            .as_ref()
-            .map_or_else(|| Description::from_row(&job), |it| Description::from_record(it, &job));
+        let description = match &record {
+            Some(record) => Description::from_record(record, &job),
+            None => Description::from_row(&job),
+        };
         // The script and the files of an allocation are dc's own.
         let record = record.filter(|_| !description.is_allocation());
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();

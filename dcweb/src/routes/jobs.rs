@@ -158,7 +158,8 @@ fn select_jobs(app: &WebApp, filter: &Filter, visible: &VisibleJobs) -> Result<L
         JobState::all().map(JobState::word).chain(["interrupted", "active", "ended"]).collect();
     let states = parse_known_words("state", filter.state.as_deref(), &known)?;
     let sources = parse_known_words("source", filter.source.as_deref(), &["local", "cluster"])?;
-    let (user, queue) = (non_empty_filter(filter.user.as_ref()), non_empty_filter(filter.queue.as_ref()));
+    let user = non_empty_filter(filter.user.as_ref());
+    let queue = non_empty_filter(filter.queue.as_ref());
     let search = non_empty_filter(filter.search.as_ref()).map(str::to_lowercase);
 
     let needs_queues = queue.is_some() || matches!(filter.sort, Some(JobSort::Queue));
@@ -218,11 +219,9 @@ fn select_jobs(app: &WebApp, filter: &Filter, visible: &VisibleJobs) -> Result<L
     });
     let mut listed: Vec<_> = complete.chain(current).chain(forgotten).collect();
     let uids: HashSet<_> = listed.iter().map(|job| job.uid).collect();
-    let user_name = |uid| {
-        app.scheduler_client().map_or_else(
-            |_| dc_client::user_name(nix::unistd::Uid::from_raw(uid)),
-            |cluster| cluster.user_name(uid),
-        )
+    let user_name = |uid| match app.scheduler_client() {
+        Ok(cluster) => cluster.user_name(uid),
+        Err(_) => dc_client::user_name(nix::unistd::Uid::from_raw(uid)),
     };
     let users: HashMap<_, _> = uids.into_iter().map(|uid| (uid, user_name(uid))).collect();
     listed.retain(|job| {
@@ -230,14 +229,23 @@ fn select_jobs(app: &WebApp, filter: &Filter, visible: &VisibleJobs) -> Result<L
             JobKey::Cluster(id) => ("cluster", id),
             JobKey::Local(uuid) => ("local", uuid),
         };
-        (sources.is_empty() || sources.contains(&source))
-            && user.is_none_or(|user| user == users[&job.uid])
-            && queue.is_none_or(|queue| job.queues.split(',').any(|name| name == queue))
-            && search.as_ref().is_none_or(|text| {
-                job.name.to_lowercase().contains(text)
-                    || key.to_string().starts_with(text)
-                    || past[0].iter().any(|named| job.key == JobKey::Cluster(named.id))
-            })
+        if !sources.is_empty() && !sources.contains(&source) {
+            return false;
+        }
+        if let Some(user) = user
+            && user != users[&job.uid]
+        {
+            return false;
+        }
+        if let Some(queue) = queue
+            && !job.queues.split(',').any(|name| name == queue)
+        {
+            return false;
+        }
+        let Some(text) = &search else { return true };
+        job.name.to_lowercase().contains(text)
+            || key.to_string().starts_with(text)
+            || past[0].iter().any(|named| job.key == JobKey::Cluster(named.id))
     });
 
     let mut counts = BTreeMap::new();
@@ -277,7 +285,8 @@ fn sort_jobs(jobs: &mut [ListedJob<'_>], by: Option<JobSort>, users: &HashMap<u3
 }
 
 fn list_jobs(app: &WebApp, filter: &Filter) -> Result<Jobs> {
-    let (page, visible) = (filter.page()?, VisibleJobs::collect(app)?);
+    let page = filter.page()?;
+    let visible = VisibleJobs::collect(app)?;
     let Filter { state, user, queue, search, source, days, sort, descending, .. } = filter;
     let selection = format!("{:?}", (state, user, queue, search, source, days, sort, descending));
     let named = non_empty_filter(filter.listing.as_ref());
@@ -294,7 +303,8 @@ fn list_jobs(app: &WebApp, filter: &Filter) -> Result<Jobs> {
     let shown = || listing.jobs.iter().skip(page.offset).take(page.limit);
     let ids: Vec<_> =
         shown().filter_map(|key| if let JobKey::Cluster(id) = key { Some(*id) } else { None }).collect();
-    let (cluster, mut stale) = (app.scheduler_client().ok(), visible.stale.clone());
+    let cluster = app.scheduler_client().ok();
+    let mut stale = visible.stale.clone();
     let current = cluster.map(|cluster| job_list::fetch_jobs(cluster, &app.forgotten_jobs, &ids)).transpose();
     let mut current = current.map_err(|error| stale = Some(error.message)).ok().flatten().unwrap_or_default();
     let job = |key: &JobKey| match (key, cluster) {
@@ -304,10 +314,11 @@ fn list_jobs(app: &WebApp, filter: &Filter) -> Result<Jobs> {
         }),
         _ => visible.complete.iter().find(|job| key_of(job) == Some(*key)).cloned(),
     };
+    let has_several_pages = listing.jobs.len() > page.limit;
     Ok(Jobs {
         total: listing.jobs.len(),
         offset: page.offset,
-        listing: (listing.jobs.len() > page.limit).then(|| listing.id.clone()),
+        listing: if has_several_pages { Some(listing.id.clone()) } else { None },
         counts: listing.counts.clone(),
         stale,
         jobs: shown().filter_map(job).map(|job| app.restrict_to_mode(job)).collect(),

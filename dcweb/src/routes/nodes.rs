@@ -207,8 +207,10 @@ fn node_detail(cluster: &WebSchedulerClient, name: &str) -> Result<NodeDetail> {
     for (topology, core) in
         topology.iter().flat_map(|topology| topology.cores.iter().map(move |core| (topology, core)))
     {
-        let memory_bytes =
-            topology.numa.iter().find(|it| it.os_index == core.numa).map_or(0, |it| it.memory_bytes);
+        let memory_bytes = match topology.numa.iter().find(|domain| domain.os_index == core.numa) {
+            Some(domain) => domain.memory_bytes,
+            None => 0,
+        };
         let new = NumaDomain { numa: core.numa, package: core.package, memory_bytes, cores: Vec::new() };
         let pinned =
             running.iter().filter(|occupant| occupant.cpus.intersects(&core.cpus)).filter_map(work).collect();

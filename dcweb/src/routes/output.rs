@@ -56,19 +56,22 @@ pub async fn output_files(
     Query(query): Query<FilePage>,
 ) -> Response {
     respond_json(app, move |app| {
-        let (page, tasks) = (query.page()?, parse_tasks(query.task.as_ref())?);
+        let page = query.page()?;
+        let tasks = parse_tasks(query.task.as_ref())?;
         let output = own_output(app, &key.job)?;
         let candidates = output.candidates(tasks.as_ref());
-        let (total, mut files, mut missing) = (candidates.len(), Vec::new(), None);
+        let total = candidates.len();
+        let mut files = Vec::new();
+        let mut missing = None;
         for candidate in page.of(candidates) {
-            files.extend(
-                output
-                    .existing_files(&candidate)
-                    .map_err(|error| missing = Some(error.message))
-                    .unwrap_or_default(),
-            );
+            match output.existing_files(&candidate) {
+                Ok(existing) => files.extend(existing),
+                Err(error) => missing = Some(error.message),
+            }
         }
-        let missing = missing.or_else(|| files.is_empty().then(|| output.whereabouts().to_owned()));
+        if missing.is_none() && files.is_empty() {
+            missing = Some(output.whereabouts().to_owned());
+        }
         Ok(OutputFiles { total, offset: page.offset, files, missing })
     })
     .await

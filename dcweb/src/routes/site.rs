@@ -71,19 +71,25 @@ page!(Shares { shares: Share });
 #[utoipa::path(get, path = "/shares", params(Paging), responses((status = OK, body = Shares)))]
 pub async fn shares(app: SharedWebApp, Query(query): Query<Paging>) -> Response {
     respond_json(app, move |app| {
-        let (page, cluster) = (query.page()?, app.scheduler_client()?);
-        let (rows, site) = cluster.query(|it| Ok((it.queues_and_shares()?.1, it.site_policy()?)))?;
-        let row = |(at, it): (usize, ShareRow)| {
+        let page = query.page()?;
+        let cluster = app.scheduler_client()?;
+        let (rows, site) =
+            cluster.query(|connection| Ok((connection.queues_and_shares()?.1, connection.site_policy()?)))?;
+        let row = |(at, share): (usize, ShareRow)| {
+            let used_ms = match site.share_budgets.get(at) {
+                Some(budget) => budget.used.charge_ms,
+                None => share.total_ms,
+            };
             Some(Share {
-                account: it.account,
-                parent: it.parent,
-                user: it.user.map(|(uid, _)| cluster.user_name(uid)),
-                shares: it.shares,
-                factor: it.user.map(|(_, permille)| f64::from(permille) / 1000.0),
-                recent: it.recent_ms as f64 / 3.6e6,
-                total: it.total_ms as f64 / 3.6e6,
-                budget: it.budget,
-                used: site.share_budgets.get(at).map_or(it.total_ms, |it| it.used.charge_ms) as f64 / 3.6e6,
+                account: share.account,
+                parent: share.parent,
+                user: share.user.map(|(uid, _)| cluster.user_name(uid)),
+                shares: share.shares,
+                factor: share.user.map(|(_, permille)| f64::from(permille) / 1000.0),
+                recent: share.recent_ms as f64 / 3.6e6,
+                total: share.total_ms as f64 / 3.6e6,
+                budget: share.budget,
+                used: used_ms as f64 / 3.6e6,
             })
         };
         Ok(Shares::of(page, query.sorted(rows.into_iter().enumerate().filter_map(row))?, Some))

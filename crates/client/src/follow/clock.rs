@@ -50,7 +50,10 @@ impl JobClock {
         let ended_ns = ended_ns.saturating_add(self.offset_ns);
         self.last_ns = Some((ended_ns, now_ns));
         let started_ns = ended_ns.saturating_sub(ran_ns);
-        let first_ns = self.started_ns.map_or(started_ns, |first_ns| first_ns.min(started_ns));
+        let first_ns = match self.started_ns {
+            Some(earlier_ns) => earlier_ns.min(started_ns),
+            None => started_ns,
+        };
         self.started_ns = Some(first_ns);
         ended_ns - first_ns
     }

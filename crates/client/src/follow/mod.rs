@@ -60,7 +60,10 @@ impl SchedulerConnection {
         signals: &impl InterruptSource,
     ) -> Result<JobAttachment, ClusterError> {
         let answer = self.round_trip(|request| FromClient::Attach { request, job, after: 0 }, signals)?;
-        JobAttachment::from_answer(answer).map_or_else(|| self.unexpected_answer(), Ok)
+        match JobAttachment::from_answer(answer) {
+            Some(attachment) => Ok(attachment),
+            None => self.unexpected_answer(),
+        }
     }
 
     /// Subscribes to a job as an observer: like [`SchedulerConnection::attach`], but without any effect on the job.
@@ -74,10 +77,12 @@ impl SchedulerConnection {
             });
         }
         let answer = self.round_trip(|request| FromClient::Watch { request, job, after: 0 }, &())?;
-        JobAttachment::from_answer(answer).map_or_else(
-            || self.unexpected_answer(),
-            |it| Ok(JobAttachment { is_passive: true, keeps_scheduler_times: true, ..it }),
-        )
+        match JobAttachment::from_answer(answer) {
+            Some(attachment) => {
+                Ok(JobAttachment { is_passive: true, keeps_scheduler_times: true, ..attachment })
+            }
+            None => self.unexpected_answer(),
+        }
     }
 
     /// Subscribes to a job like [`SchedulerConnection::attach`], but the scheduler does not count this client as
@@ -91,8 +96,10 @@ impl SchedulerConnection {
             return self.attach(job, signals);
         }
         let answer = self.round_trip(|request| FromClient::Watch { request, job, after: 0 }, signals)?;
-        JobAttachment::from_answer(answer)
-            .map_or_else(|| self.unexpected_answer(), |it| Ok(JobAttachment { is_passive: true, ..it }))
+        match JobAttachment::from_answer(answer) {
+            Some(attachment) => Ok(JobAttachment { is_passive: true, ..attachment }),
+            None => self.unexpected_answer(),
+        }
     }
 }
 

@@ -54,7 +54,7 @@ pub(super) struct ReconnectingLink {
 }
 
 fn next_ping_time(target: &SchedulerTarget) -> Option<Instant> {
-    target.has_failover().then(|| Instant::now() + PING_AFTER_SILENCE)
+    if target.has_failover() { Some(Instant::now() + PING_AFTER_SILENCE) } else { None }
 }
 
 impl ReconnectingLink {
@@ -162,8 +162,9 @@ impl ReconnectingLink {
         if !error.is_transient() {
             return Some(SubscriptionError::Connection(error));
         }
-        let (since, last_error) = (Instant::now(), error.to_string());
-        let report_at = (!self.target.has_failover()).then(|| since + OUTAGE_REPORT_DELAY);
+        let since = Instant::now();
+        let last_error = error.to_string();
+        let report_at = if self.target.has_failover() { None } else { Some(since + OUTAGE_REPORT_DELAY) };
         self.outage = Some(SubscriptionOutage {
             since,
             last_error,
@@ -204,24 +205,34 @@ impl ReconnectingLink {
             }
             None => None,
         };
-        let lasted = outage.since.elapsed();
-        let is_over = self.has_reconnect_limit && lasted >= REQUEST_RETRY_TIMEOUT;
-        if let Some(failure) = failure.or_else(|| {
-            is_over.then(|| SubscriptionError::Unreachable { lasted, why: outage.last_error.clone() })
-        }) {
+        if let Some(failure) = failure {
             updates.push(SubscriptionUpdate::Failed(failure));
             return false;
         }
-        if outage.report_at.is_some_and(|due| due <= Instant::now())
-            && !std::mem::replace(&mut outage.is_reported, true)
+        let lasted = outage.since.elapsed();
+        if self.has_reconnect_limit && lasted >= REQUEST_RETRY_TIMEOUT {
+            let failure = SubscriptionError::Unreachable { lasted, why: outage.last_error };
+            updates.push(SubscriptionUpdate::Failed(failure));
+            return false;
+        }
+        if let Some(report_at) = outage.report_at
+            && report_at <= Instant::now()
+            && !outage.is_reported
         {
+            outage.is_reported = true;
             updates.push(SubscriptionUpdate::Disconnected(outage.last_error.clone()));
         }
-        if outage.next_dial.is_some_and(|due| due <= Instant::now()) {
-            let (target, dialled) = (Arc::clone(&self.target), self.connect_results.clone());
+        if let Some(dial_at) = outage.next_dial
+            && dial_at <= Instant::now()
+        {
+            let target = Arc::clone(&self.target);
+            let dialled = self.connect_results.clone();
             let thread = std::thread::Builder::new().name("dial".to_owned());
             let started = thread.spawn(move || dialled.push(SchedulerConnection::connect(&target)));
-            outage.next_dial = started.is_err().then(|| Instant::now() + outage.retry_delay);
+            outage.next_dial = match started {
+                Ok(_) => None,
+                Err(_) => Some(Instant::now() + outage.retry_delay),
+            };
         }
         self.outage = Some(outage);
         false

@@ -28,7 +28,10 @@ pub(super) struct ClusterJob {
 }
 
 fn step_number(request: &ResourceRequest) -> u32 {
-    request.step.as_ref().map_or(0, |step| step.number)
+    match &request.step {
+        Some(step) => step.number,
+        None => 0,
+    }
 }
 
 fn refuse_interactive(id: u64, request: &ResourceRequest) -> Result<(), LogError> {
@@ -76,13 +79,18 @@ pub(super) fn open_job(
     }
     let attached = connection.watch(job)?;
     refuse_interactive(attached.id, &attached.resource_request)?;
-    let (id, step) = (attached.id, step_number(&attached.resource_request));
+    let id = attached.id;
+    let step = step_number(&attached.resource_request);
     let record = attached.record().map_err(|error| connection.invalid_answer(error))?;
     let replica = new_replica(&record, &attached.resource_request, nodes)
         .map_err(|it| connection.invalid_answer(it))?;
     let subscription = JobSubscription::new(connection, Arc::new(target.clone()), record.uuid, attached)?;
     let progress = JobProgress::at_scheduler(subscription, id, replica).map_err(LogError::Records)?;
-    Ok(ClusterJob { id, uid: row.map_or_else(geteuid, |row| Uid::from_raw(row.uid)), step, record, progress })
+    let uid = match row {
+        Some(row) => Uid::from_raw(row.uid),
+        None => geteuid(),
+    };
+    Ok(ClusterJob { id, uid, step, record, progress })
 }
 
 fn from_history(
@@ -113,15 +121,20 @@ fn from_history(
     let mut progress =
         JobProgress::new(RecordSource::Nowhere, Some(replica.map_err(|it| connection.invalid_answer(it))?));
     let is_consistent = decisions.iter().all(|decision| progress.apply(decision).is_ok());
-    let last_seq = DurableJobState::decode(&mut ByteReader::new(&state)).map(|it| it.seq);
-    let has_state = last_seq.is_ok_and(|seq| progress.restore(seq, &state).is_ok());
+    let has_state = match DurableJobState::decode(&mut ByteReader::new(&state)) {
+        Ok(durable) => progress.restore(durable.seq, &state).is_ok(),
+        Err(_) => false,
+    };
     if (is_truncated || !is_consistent) && !has_state {
         match &record.options.array {
             Some(array) => progress.launches.extend(task_launches(connection, id, array, &names)?),
             None => progress.lacks_launches = true,
         }
     }
-    let uid = u32::try_from(entry.uid).map_or_else(|_| geteuid(), Uid::from_raw);
+    let uid = match u32::try_from(entry.uid) {
+        Ok(uid) => Uid::from_raw(uid),
+        Err(_) => geteuid(),
+    };
     Ok(ClusterJob { id, uid, step: step_number(&request), record, progress })
 }
 

@@ -83,14 +83,18 @@ impl OutputFiles {
         let source = &mut self.sources[index];
         let cursors = self.cursors.entry(source.path.clone()).or_default();
         let known = source.cursor.map(|at| &cursors[at]);
-        let (offset, limit) =
-            known.map_or((0, 0), |it| (it.offset - it.last_bytes.len() as u64, CHUNK_BYTES_MAX as u32));
-        let (round_end, name) = (source.round_end.take(), escaped(&source.path));
+        let (offset, limit) = match known {
+            Some(cursor) => (cursor.offset - cursor.last_bytes.len() as u64, CHUNK_BYTES_MAX as u32),
+            None => (0, 0),
+        };
+        let round_end = source.round_end.take();
+        let name = escaped(&source.path);
         let FoundPiece { piece, doubt } = match reader.read_file(node, &source.path, offset, limit) {
             Ok(Some(found)) => found,
             Ok(None) => {
                 let place = node.map(|node| format!(" on {}", node.name)).unwrap_or_default();
-                source.problem = (!source.is_optional).then(|| format!("{name} does not exist{place}"));
+                source.problem =
+                    if source.is_optional { None } else { Some(format!("{name} does not exist{place}")) };
                 return false;
             }
             Err(why) => {

@@ -9,7 +9,7 @@ mod nodes;
 mod progress;
 
 pub use names::{OutputNames, OutputStream, OutputWriter, StreamTarget};
-pub use nodes::{FoundPiece, NodeOutputReader};
+pub use nodes::{FoundPiece, NodeOutputError, NodeOutputReader};
 
 use crate::history::LoggedJob;
 use crate::nodes::SocketNodeConnector;
@@ -177,16 +177,22 @@ impl JobLog {
         let mut progress = JobProgress::new(source, Some(replica));
         let applied = record.current_journal(&records).try_for_each(|record| progress.apply(&record));
         applied.map_err(|_| LogError::Records("the job's journal contradicts itself".to_owned()))?;
-        let names =
-            past.and_then(|it| it.output.clone()).map_or_else(|| OutputNames::new(record, None, 0), |it| *it);
+        let names = match past.and_then(|past| past.output.clone()) {
+            Some(logged_names) => *logged_names,
+            None => OutputNames::new(record, None, 0),
+        };
         Ok(Self::on_one_machine(job, names, progress, (host, record.subtask_count_max())))
     }
 
     /// Opens the output of a job that has ended on this machine and has no directory; `None` if it wrote no files.
     #[must_use]
     pub fn of_past_job(past: &LoggedJob) -> Option<Self> {
-        let subtasks = past.progress.map_or(1, |it| u32::try_from(it.total).unwrap_or(u32::MAX));
-        let (names, progress) = (*past.output.clone()?, JobProgress::new(RecordSource::Nowhere, None));
+        let subtasks = match past.progress {
+            Some(progress) => u32::try_from(progress.total).unwrap_or(u32::MAX),
+            None => 1,
+        };
+        let names = *past.output.clone()?;
+        let progress = JobProgress::new(RecordSource::Nowhere, None);
         Some(Self::on_one_machine(
             JobUuid::parse(&past.uuid)?,
             names,
@@ -309,15 +315,23 @@ impl JobLog {
         let node = replica.node_or_placeholder(node);
         let gone =
             |what| format!("{what} went to the job's dcrun or srun, and {} has no copy of it", node.name);
-        let held = self.reader.read_held(&node, self.uuid, cursor.after);
-        cursor.is_being_fetched = held.as_ref().is_ok_and(|it| it.is_being_fetched);
-        cursor.problem = match &held {
-            Ok(held) => held.end.is_none().then(|| gone("output")),
-            Err(why) => Some(why.clone()),
+        let held = match self.reader.read_held(&node, self.uuid, cursor.after) {
+            Ok(held) => held,
+            Err(error) => {
+                cursor.is_being_fetched = false;
+                cursor.problem = Some(error.to_string());
+                return false;
+            }
         };
-        let Ok(held) = held else { return false };
+        cursor.is_being_fetched = held.is_being_fetched;
+        cursor.problem = match held.end {
+            Some(_) => None,
+            None => Some(gone("output")),
+        };
         cursor.after = held.end.or(cursor.after);
-        events.extend(held.has_gap.then(|| LogEvent::Missing(gone("earlier output"))));
+        if held.has_gap {
+            events.push(LogEvent::Missing(gone("earlier output")));
+        }
         let bytes: usize = held.frames.iter().map(|it| it.bytes.len()).sum();
         events.extend(held.frames.into_iter().map(|frame| LogEvent::Text {
             stream: if frame.is_stderr { OutputStream::Stderr } else { OutputStream::Stdout },
@@ -340,8 +354,11 @@ impl JobLog {
         let files = self.files.sources.iter().filter_map(|it| it.problem.clone());
         let mut all: Vec<_> = files.chain(self.held.values().filter_map(|it| it.problem.clone())).collect();
         all.dedup();
-        let cut = "the job's history lists only its first attempts: the files of later ones are not shown";
-        all.extend((self.progress.lacks_launches && !self.has_all_files()).then(|| cut.to_owned()));
+        if self.progress.lacks_launches && !self.has_all_files() {
+            let cut =
+                "the job's history lists only its first attempts: the files of later ones are not shown";
+            all.push(cut.to_owned());
+        }
         all
     }
 

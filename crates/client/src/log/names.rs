@@ -135,9 +135,12 @@ impl OutputNames {
             host: writer.host.split('.').next().unwrap_or_default().into(),
             node: writer.node_index,
         };
+        let subtask = match writer.task {
+            Some(task) => SubtaskId(task),
+            None => writer.subtask,
+        };
         let file = |(stream, pattern): (OutputStream, FilePattern)| {
-            let name =
-                pattern.expand(&values, writer.rank, writer.task.map_or(writer.subtask, SubtaskId)).ok()?;
+            let name = pattern.expand(&values, writer.rank, subtask).ok()?;
             Some((
                 stream,
                 PathBuf::from(self.cwd.clone()).join(OsStr::from_bytes(&name)).components().collect(),

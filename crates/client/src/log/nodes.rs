@@ -14,6 +14,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+use thiserror::Error;
 
 const CONNECT_TIMEOUT_NS: u64 = 5_000_000_000;
 const ANSWER_TIMEOUT_NS: u64 = 30_000_000_000;
@@ -31,8 +32,21 @@ pub struct FoundPiece {
     pub doubt: Option<String>,
 }
 
-/// Reads the output of one user's jobs from nodes, over connections that it keeps. Calls block. Errors are texts for
-/// the user.
+/// Why output cannot be read.
+#[derive(Debug, Error)]
+pub enum NodeOutputError {
+    /// A file on this host cannot be read.
+    #[error(transparent)]
+    Local(io::Error),
+    #[error("{node} cannot be asked: {why}")]
+    Unreachable { node: String, why: String },
+    #[error("{node} refuses: {why}")]
+    Refused { node: String, why: String },
+    #[error("{node} gives an unexpected answer")]
+    UnexpectedAnswer { node: String },
+}
+
+/// Reads the output of one user's jobs from nodes, over connections that it keeps. Calls block.
 pub struct NodeOutputReader {
     /// `None` for jobs on one machine.
     connector: Option<Arc<dyn NodeConnector>>,
@@ -55,16 +69,17 @@ impl NodeOutputReader {
         path: &Path,
         offset: u64,
         limit: u32,
-    ) -> Result<Option<FoundPiece>, String> {
+    ) -> Result<Option<FoundPiece>, NodeOutputError> {
         let here = || open_regular(path).and_then(|file| read_piece(&file, offset, limit));
         let Some(node) = node else {
             return match here() {
                 Ok(piece) => Ok(Some(FoundPiece { piece, doubt: None })),
                 Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-                Err(error) => Err(error.to_string()),
+                Err(error) => Err(NodeOutputError::Local(error)),
             };
         };
-        let (uid, name) = (self.uid, path.as_os_str().as_bytes().to_vec());
+        let uid = self.uid;
+        let name = path.as_os_str().as_bytes().to_vec();
         let why = match self.ask(node, &DataRequest::ReadFile { uid, path: name, offset, limit }) {
             Ok(DataReply::FilePiece(Some(piece))) => return Ok(Some(FoundPiece { piece, doubt: None })),
             Ok(DataReply::FilePiece(None)) => None,
@@ -75,7 +90,7 @@ impl NodeOutputReader {
             (Ok(piece), _) if piece.file.disk == 0 => Ok(Some(FoundPiece { piece, doubt: None })),
             // An empty file may be the one that dcrun makes when it submits a job.
             (Ok(piece), Some(why)) if piece.file_bytes > 0 => {
-                Ok(Some(FoundPiece { piece, doubt: Some(why) }))
+                Ok(Some(FoundPiece { piece, doubt: Some(why.to_string()) }))
             }
             (_, Some(why)) => Err(why),
             (_, None) => Ok(None),
@@ -88,14 +103,14 @@ impl NodeOutputReader {
         node: &NodeRow,
         job: JobUuid,
         after: Option<OutputPosition>,
-    ) -> Result<HeldOutput, String> {
+    ) -> Result<HeldOutput, NodeOutputError> {
         match self.ask(node, &DataRequest::ReadOutput { job, after })? {
             DataReply::HeldOutput(held) => Ok(held),
             _ => Err(unexpected_answer(node)),
         }
     }
 
-    fn ask(&mut self, node: &NodeRow, request: &DataRequest) -> Result<DataReply, String> {
+    fn ask(&mut self, node: &NodeRow, request: &DataRequest) -> Result<DataReply, NodeOutputError> {
         let exchange = |mut conn: LinkConn| {
             let mut line = BlockingConn::resumed(&mut conn);
             line.send(request)?;
@@ -106,18 +121,18 @@ impl NodeOutputReader {
         let (conn, reply) = match self.connections.remove(&node.number).map(exchange) {
             Some(Ok(answered)) => answered,
             _ => {
-                if let Some((_, why)) = self.unreachable.get(&node.number).filter(|it| Instant::now() < it.0)
+                if let Some((retry_at, why)) = self.unreachable.get(&node.number)
+                    && Instant::now() < *retry_at
                 {
-                    return Err(why.clone());
+                    return Err(NodeOutputError::Unreachable { node: node.name.clone(), why: why.clone() });
                 }
                 let began = Instant::now();
                 let answered =
-                    self.connect(node).and_then(|conn| exchange(conn).map_err(|it| it.to_string()));
+                    self.connect(node).and_then(|conn| exchange(conn).map_err(|error| error.to_string()));
                 answered.map_err(|why| {
-                    let why = format!("{} cannot be asked: {why}", node.name);
                     let pause = (began.elapsed() * RETRY_PAUSE_FACTOR).min(Duration::from_secs(60));
                     self.unreachable.insert(node.number, (Instant::now() + pause, why.clone()));
-                    why
+                    NodeOutputError::Unreachable { node: node.name.clone(), why }
                 })?
             }
         };
@@ -125,7 +140,7 @@ impl NodeOutputReader {
             self.connections.insert(node.number, conn);
         }
         match reply {
-            DataReply::Refused(why) => Err(format!("{} refuses: {why}", node.name)),
+            DataReply::Refused(why) => Err(NodeOutputError::Refused { node: node.name.clone(), why }),
             reply => Ok(reply),
         }
     }
@@ -144,6 +159,6 @@ impl NodeOutputReader {
     }
 }
 
-fn unexpected_answer(node: &NodeRow) -> String {
-    format!("{} gives an unexpected answer", node.name)
+fn unexpected_answer(node: &NodeRow) -> NodeOutputError {
+    NodeOutputError::UnexpectedAnswer { node: node.name.clone() }
 }

@@ -140,8 +140,11 @@ impl OutputSourceNode {
         self.is_unacknowledged = self.received_up_to.is_some();
         self.retry_at = now + self.retry_delay;
         self.retry_delay = (self.retry_delay * 2).min(NODE_RETRY_DELAY_MAX);
-        let since = self.failing.take().map_or(now, |(since, _)| since);
-        self.failing = (!is_slow).then(|| (since, why.to_owned()));
+        self.failing = match self.failing.take() {
+            _ if is_slow => None,
+            Some((since, _)) => Some((since, why.to_owned())),
+            None => Some((now, why.to_owned())),
+        };
     }
 
     /// Closes the connection to the node without counting a failure, either to free its descriptor for another node or
@@ -173,8 +176,11 @@ impl OutputSourceNode {
         let is_news = !self.has_reported_failure
             && *since + NODE_UNREACHABLE_TIMEOUT <= now
             && self.outstanding.expects_more();
-        self.has_reported_failure |= is_news;
-        is_news.then(|| why.clone())
+        if !is_news {
+            return None;
+        }
+        self.has_reported_failure = true;
+        Some(why.clone())
     }
 
     fn lost_output(&self, why: &str, is_still_on_node: bool) -> RemainingOutput {

@@ -138,8 +138,10 @@ impl<F: Fn(OutputReaderEvent)> JobOutputReader<F> {
                 let Some(node) = self.nodes.get_mut(&id) else { return };
                 match result {
                     Ok(mut stream) => {
-                        // The stream is not up yet, so this sends nothing and cannot fail.
-                        let _ = has_ended.then(|| stream.notify_job_ended());
+                        if has_ended {
+                            // The stream is not up yet, so this sends nothing and cannot fail.
+                            let _ = stream.notify_job_ended();
+                        }
                         node.connection = NodeStreamState::Up { stream, since: now, last_received: now };
                     }
                     Err(why) => node.on_connection_failed(&why.to_string(), false, now),
@@ -351,9 +353,10 @@ impl<F: Fn(OutputReaderEvent)> JobOutputReader<F> {
                 && (has_input || node.needs_connection())
         });
         let again = down.map(|node| node.retry_at.saturating_duration_since(now) + Duration::from_millis(1));
-        let tick =
-            (self.job_ended_at.is_some() || self.is_short_of_descriptors).then_some(TIMEOUT_CHECK_INTERVAL);
-        let left = again.chain(tick).min().unwrap_or(MAILBOX_RECHECK_INTERVAL).min(MAILBOX_RECHECK_INTERVAL);
+        let mut left = again.fold(MAILBOX_RECHECK_INTERVAL, Duration::min);
+        if self.job_ended_at.is_some() || self.is_short_of_descriptors {
+            left = left.min(TIMEOUT_CHECK_INTERVAL);
+        }
         // Errors such as EINTR are ignored: all inputs are checked next.
         let _ = poll(&mut fds, PollTimeout::try_from(left).unwrap_or(PollTimeout::ZERO));
         let flags = fds.iter().skip(others).map(|fd| fd.revents().unwrap_or(PollFlags::empty()));
@@ -403,9 +406,13 @@ impl<F: Fn(OutputReaderEvent)> JobOutputReader<F> {
             (node.failing, node.retry_delay) = (None, NODE_RETRY_DELAY_MIN);
             match event {
                 JobStreamEvent::OutputStart(at) => {
-                    let had =
-                        node.received_up_to.filter(|have| have.starter_incarnation == at.starter_incarnation);
-                    node.has_gap |= node.expects_all && at.offset > had.map_or(0, |have| have.offset);
+                    let received_bytes = match node.received_up_to {
+                        Some(received) if received.starter_incarnation == at.starter_incarnation => {
+                            received.offset
+                        }
+                        _ => 0,
+                    };
+                    node.has_gap |= node.expects_all && at.offset > received_bytes;
                     (node.received_up_to, node.is_taken_by_other_client, node.expects_all) =
                         (Some(at), false, true);
                 }

@@ -182,9 +182,10 @@ impl JobReportBuilder {
             }
             Record::Launched { subtask, rank, cpus, node, .. } => {
                 self.is_rebalancing = false;
-                let first = cpus.iter().next();
-                let place = first
-                    .map_or(AttemptLocation::Rank(rank.0), |cpu| AttemptLocation::Cpu { node: *node, cpu });
+                let place = match cpus.iter().next() {
+                    Some(cpu) => AttemptLocation::Cpu { node: *node, cpu },
+                    None => AttemptLocation::Rank(rank.0),
+                };
                 self.update_subtask(*subtask, |tally| {
                     *tally = SubtaskTally {
                         total_ns: tally.total_ns,
@@ -282,6 +283,10 @@ impl JobReportBuilder {
                 (Some(max_over_mean(self.rank_busy_ns())), worked_ns as f64 / ran_ns as f64)
             }
         };
+        let imbalance_ns = match self.wall_and_busiest_ns() {
+            Some((_, busiest_ns)) => busiest_ns.saturating_sub(self.mean_work_ns()),
+            None => 0,
+        };
         Some(JobRunReport {
             progress: self.progress(false),
             runs: self.runs,
@@ -306,9 +311,7 @@ impl JobReportBuilder {
             lost_ns: self.lost_ns,
             rebalances: self.rebalances,
             has_mpi_time: self.has_mpi_time,
-            imbalance_ns: self
-                .wall_and_busiest_ns()
-                .map_or(0, |(_, busiest_ns)| busiest_ns.saturating_sub(self.mean_work_ns())),
+            imbalance_ns,
             resized: self.resized,
             slowest: find_slowest_subtask(&self.finished_subtask_times())
                 .filter(|_| !self.is_dynamic && self.rebalances == 0),
@@ -359,8 +362,10 @@ impl JobReportBuilder {
         // Ranks that share a core can add up to more than the job's wall time.
         let alone = on_cores.into_values().filter(|ns| *ns <= self.wall_ns && self.usable <= self.cores);
         let busy_ns = self.rank_busy_ns().chain(alone).chain([self.mean_work_ns()]).max().unwrap_or(0);
-        (self.runs <= 1 && self.attempts_lost + self.rebalances == 0 && !self.has_missed_start())
-            .then_some((self.wall_ns, busy_ns))
+        if self.runs > 1 || self.attempts_lost + self.rebalances > 0 || self.has_missed_start() {
+            return None;
+        }
+        Some((self.wall_ns, busy_ns))
     }
 
     /// The work time of a core, on average.
@@ -390,15 +395,11 @@ impl JobReportBuilder {
     fn finished_subtask_times(&self) -> Vec<FinishedSubtaskTimes> {
         let times = self.work_times().map(|(subtask, tally, ran_ns)| {
             let (cells, cores) = self.needs[subtask.index()];
-            let expected_ns =
-                self.expected_ns.get(subtask.index()).filter(|_| self.expected_ns.len() == self.needs.len());
-            FinishedSubtaskTimes {
-                subtask,
-                cells: expected_ns.map_or(cells / u64::from(cores), |ns| ns / 1000),
-                ran_ns,
-                place: tally.place,
-                is_whole: !tally.is_resumed,
-            }
+            let cells = match self.expected_ns.get(subtask.index()) {
+                Some(expected_ns) if self.expected_ns.len() == self.needs.len() => expected_ns / 1000,
+                _ => cells / u64::from(cores),
+            };
+            FinishedSubtaskTimes { subtask, cells, ran_ns, place: tally.place, is_whole: !tally.is_resumed }
         });
         times.collect()
     }
@@ -408,8 +409,10 @@ impl JobReportBuilder {
     }
 
     fn core_ns_of(&self, subtask: SubtaskId, ns: u64) -> u64 {
-        let cores = self.needs.get(subtask.index()).map_or(1, |(_, cores)| *cores);
-        ns.saturating_mul(u64::from(cores))
+        match self.needs.get(subtask.index()) {
+            Some((_, cores)) => ns.saturating_mul(u64::from(*cores)),
+            None => ns,
+        }
     }
 
     /// Accounts for an attempt that ended without success. One that was granted but never launched has cost nothing.

@@ -227,32 +227,39 @@ impl JobEfficiency {
     }
 
     fn memory_advice(&self) -> Option<String> {
-        let (peak, needed) = (self.compared_peak_bytes(), self.needed_bytes());
+        let peak = self.compared_peak_bytes();
+        let needed = self.needed_bytes();
         let is_worth = match self.requested_bytes {
             0 => peak >= UNREQUESTED_BYTES_MIN,
             asked => needed <= asked / 3 * 2 || peak >= asked / 10 * 9,
         };
-        is_worth.then(|| self.memory_option(needed))
+        if is_worth { Some(self.memory_option(needed)) } else { None }
     }
 
     fn core_advice(&self) -> Option<String> {
         let busy_cores = self.requested_cores as f64 * self.cpu_ms as f64 / self.core_ms.max(1) as f64;
         let needed = ((busy_cores * 0.95).ceil() as u64).max(self.cores_min).max(1);
+        if self.elapsed_ms < LOAD_MS_MIN || needed * 2 > self.requested_cores {
+            return None;
+        }
         let each = if self.memory_scope == MemoryScope::Rank { " for each rank" } else { "" };
-        (self.elapsed_ms >= LOAD_MS_MIN && needed * 2 <= self.requested_cores).then(|| {
-            format!("{} instead of {}{each}", count_with_noun(needed, "core", "cores"), self.requested_cores)
-        })
+        Some(format!(
+            "{} instead of {}{each}",
+            count_with_noun(needed, "core", "cores"),
+            self.requested_cores
+        ))
     }
 
     fn gpu_advice(&self) -> Option<String> {
         let is_idle = self.gpu_peak_bytes > 0 && self.gpu_busy_ms == 0 && self.elapsed_ms >= LOAD_MS_MIN;
-        is_idle.then(|| "no GPU (it was idle in every sample)".to_owned())
+        if is_idle { Some("no GPU (it was idle in every sample)".to_owned()) } else { None }
     }
 
     fn time_advice(&self) -> Option<String> {
         let needed_ms = (self.elapsed_ms + self.elapsed_ms / 2).max(ADVISED_MINUTES_MIN * 60_000);
         let is_close = self.limit_ms > 0 && self.elapsed_ms >= self.limit_ms / 10 * 9;
-        (needed_ms <= self.limit_ms / 2 || is_close).then(|| time_option(needed_ms))
+        let is_far = needed_ms <= self.limit_ms / 2;
+        if is_far || is_close { Some(time_option(needed_ms)) } else { None }
     }
 }
 

@@ -117,10 +117,10 @@ impl SchedulerConnection {
 
     /// The longest time that may pass until the next [`SchedulerConnection::pump`].
     pub(crate) fn timeout(&self) -> Duration {
-        let left = |since: Instant| {
-            LEADER_SILENCE_TIMEOUT.saturating_sub(since.elapsed()).max(LEADER_CHECK_INTERVAL)
-        };
-        self.awaiting_since.map_or(Duration::MAX, left).min(Duration::from_secs(1))
+        let longest = Duration::from_secs(1);
+        let Some(since) = self.awaiting_since else { return longest };
+        let left = LEADER_SILENCE_TIMEOUT.saturating_sub(since.elapsed());
+        left.max(LEADER_CHECK_INTERVAL).min(longest)
     }
 
     fn check_for_new_leader(&mut self) -> Result<(), ClusterError> {
@@ -159,7 +159,10 @@ impl SchedulerConnection {
 
     /// The newest protocol version that the scheduler understands.
     pub fn version(&mut self) -> u16 {
-        self.conn.session().peer_versions().map_or(0, |versions| versions.newest)
+        match self.conn.session().peer_versions() {
+            Some(versions) => versions.newest,
+            None => 0,
+        }
     }
 
     /// Fails if the scheduler is too old to have batch scripts, queues and accounting.
@@ -203,7 +206,9 @@ impl SchedulerConnection {
     /// Fails when the connection has ended. Messages received before that are in `messages`.
     pub fn pump(&mut self, messages: &mut Vec<ToClient>) -> Result<(), ClusterError> {
         messages.append(&mut self.buffered_messages);
-        self.buffered_loss.take().map_or(Ok(()), Err)?;
+        if let Some(loss) = self.buffered_loss.take() {
+            return Err(loss);
+        }
         let now_ns = now_ns();
         let read = self.conn.on_readable(now_ns);
         let taken = self.decode_received(messages);

@@ -86,7 +86,10 @@ fn enrol(connection: &mut SchedulerConnection, target: &SchedulerTarget) -> Resu
         .map_err(|bad| ClusterError::Enrol(format!("the user's name {} is {bad}", user.escape_debug())))?;
     let failed = |error: EnrolError| ClusterError::Enrol(error.to_string());
     let key = read_or_create_key(&target.key).map_err(failed)?;
-    let known_cluster = PeersFile::open(&target.peers).map_or([0; 16], |file| file.peers().cluster().0);
+    let known_cluster = match PeersFile::open(&target.peers) {
+        Ok(file) => file.peers().cluster().0,
+        Err(_) => [0; 16],
+    };
     let KeyOwnershipClaim { public: public_key, signature } = KeyOwnershipClaim::sign(&key, &user);
     let asked = |request| EnrolRequest {
         request,

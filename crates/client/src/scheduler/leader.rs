@@ -27,7 +27,8 @@ pub(crate) fn connect_to_leader(
     outage_wait: Option<Duration>,
     interrupted: impl Fn() -> Option<u8>,
 ) -> Result<LeaderConnection, ClusterError> {
-    let (started_at, is_several) = (Instant::now(), dc_config::are_several_schedulers(places));
+    let started_at = Instant::now();
+    let is_several = dc_config::are_several_schedulers(places);
     let signal = std::cell::Cell::new(None);
     let is_stopped = || {
         signal.set(interrupted());
@@ -40,9 +41,10 @@ pub(crate) fn connect_to_leader(
             Duration::ZERO
         });
         let left = || longest.saturating_sub(started_at.elapsed());
-        let timeout = outage_wait.map_or(target.connect_timeout, |_| {
-            target.connect_timeout.min(left().max(LEADER_SILENCE_TIMEOUT))
-        });
+        let timeout = match outage_wait {
+            Some(_) => target.connect_timeout.min(left().max(LEADER_SILENCE_TIMEOUT)),
+            None => target.connect_timeout,
+        };
         let search = LeaderSearch {
             search_timeout: left(),
             timeout,

@@ -153,7 +153,10 @@ impl SchedulerConnection {
     pub fn list_subtasks(&mut self, job: JobRef) -> Result<Vec<SubtaskRow>, ClusterError> {
         let mut all: Vec<SubtaskRow> = Vec::new();
         loop {
-            let from = all.last().map_or(0, |row| row.subtask.0 + 1);
+            let from = match all.last() {
+                Some(last) => last.subtask.0 + 1,
+                None => 0,
+            };
             let question =
                 |request| FromClient::ListSubtasks { request, job, from, count_max: SUBTASKS_PER_REQUEST };
             let ToClient::Subtasks { subtasks, last, .. } = self.round_trip(question, &())? else {

@@ -25,7 +25,8 @@ pub(crate) fn node_with_usable_key(
     let name = PeerName::parse(named.as_deref().or(host.split('.').next())?).ok()?;
     let node = config.node_settings(&name, &host).ok()?;
     let owner = std::fs::metadata(&node.key).ok()?.uid();
-    (geteuid().is_root() || geteuid().as_raw() == owner).then_some(node)
+    let may_read_key = geteuid().is_root() || geteuid().as_raw() == owner;
+    if may_read_key { Some(node) } else { None }
 }
 
 /// Calls `read` as the owner of a node's key: nobody, not even root, trusts a key file of another user.

@@ -104,8 +104,13 @@ impl SchedulerConnection {
             question,
             Cancel { .. } | CancelTasks { .. } | Change { .. } | ListAllocationNodes { .. }
         );
-        let own_job = self.own_job.filter(|_| is_needed && self.version() >= dc_model::VERSION_7);
-        own_job.map_or(Ok(()), |(job, task)| self.send(&InJob { job, task }))
+        if let Some((job, task)) = self.own_job
+            && is_needed
+            && self.version() >= dc_model::VERSION_7
+        {
+            self.send(&InJob { job, task })?;
+        }
+        Ok(())
     }
 
     /// Sends an operator's order, and returns the scheduler's account of it.
@@ -187,7 +192,10 @@ impl SchedulerConnection {
         let retry_timeout =
             if target.is_in_job && !target.is_private { Duration::MAX } else { retry_timeout };
         loop {
-            let dialled = connection.take().map_or_else(|| Self::connect_interruptible(target, signals), Ok);
+            let dialled = match connection.take() {
+                Some(open) => Ok(open),
+                None => Self::connect_interruptible(target, signals),
+            };
             match dialled.and_then(|mut connection| ask(&mut connection).map(|answer| (connection, answer))) {
                 Ok(all) => return Ok(all),
                 Err(error) if error.is_transient() && started_at.elapsed() < retry_timeout => {

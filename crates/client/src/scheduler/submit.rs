@@ -137,7 +137,9 @@ impl<S: InterruptSource> InterruptSource for DelayedSignals<'_, S> {
             (Some(wake_fd), None) => {
                 let is_pending =
                     poll(&mut [PollFd::new(wake_fd, PollFlags::POLLIN)], PollTimeout::ZERO) == Ok(1);
-                self.pending_since.set(is_pending.then(Instant::now));
+                if is_pending {
+                    self.pending_since.set(Some(Instant::now()));
+                }
                 None
             }
             (_, Some(since)) if since.elapsed() < SIGNAL_HOLD_TIME => None,
