@@ -28,8 +28,10 @@ pub(crate) fn relative_begin_to_delay(given: &str, at_ns: u64) -> u64 {
 
 /// Converts a begin time to the form that a scheduler of this protocol version understands.
 pub fn encode_begin_for_version(begin_ns: u64, version: u16) -> u64 {
-    let delay_ns = begin_ns.checked_sub(Waits::RELATIVE_BEGIN_FLAG).filter(|_| version < VERSION_7);
-    delay_ns.map_or(begin_ns, |delay_ns| now_ns().saturating_add(delay_ns))
+    match begin_ns.checked_sub(Waits::RELATIVE_BEGIN_FLAG) {
+        Some(delay_ns) if version < VERSION_7 => now_ns().saturating_add(delay_ns),
+        _ => begin_ns,
+    }
 }
 
 fn now_ns() -> u64 {
@@ -40,7 +42,8 @@ fn parse_zoned_begin_time(given: &str, now: &Zoned) -> Option<Zoned> {
     if let Some(rest) = given.strip_prefix("now") {
         return match rest.strip_prefix('+') {
             Some(span) => now.checked_add(SignedDuration::from_secs(parse_duration_seconds(span)?)).ok(),
-            None => rest.is_empty().then(|| now.clone()),
+            None if rest.is_empty() => Some(now.clone()),
+            None => None,
         };
     }
     let zone = now.time_zone().clone();

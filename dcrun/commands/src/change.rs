@@ -5,13 +5,15 @@ use super::ctl::print_scheduler_answer;
 use super::{CliError, CommandPrinter, SchedulerArgs, begin_time, filter};
 use dc_client::SchedulerConnection;
 use dc_model::cluster::{
-    Change, FromClient, Hold, MemoryRequest, PolicyOptionTexts, SchedulingInfo, SizeChange, Waits,
+    Change, FromClient, Hold, MemoryRequest, PolicyChange, PolicyOptionTexts, PolicyRequest, SchedulingInfo,
+    SizeChange, Waits,
 };
 use dc_model::job::Array;
 use dc_model::syntax::timespec;
 use dc_model::{GresCounts, VERSION_6, VERSION_7};
 use dc_sys::files::escaped;
 use jiff::Zoned;
+use std::sync::Arc;
 
 pub(super) fn set_job_hold(
     sched: &SchedulerArgs,
@@ -28,7 +30,7 @@ pub(super) fn requeue_jobs(
     jobs: &[String],
     hold: bool,
 ) -> Result<u8, CliError> {
-    let held = hold.then_some(Hold::ByUser);
+    let held = if hold { Some(Hold::ByUser) } else { None };
     send_job_change(sched, printer, jobs, Change { requeue: true, held, ..Change::default() })
 }
 
@@ -141,23 +143,21 @@ pub fn parse_update_setting(mut change: Change, setting: &String) -> Result<Chan
                 change.policy.get_or_insert_default().queues = Some(policy.queues.clone());
             }
         }
-        key @ ("qos" | "reservation" | "reservationname" | "constraint" | "features" | "licenses") => {
-            let [qos, reservation, constraint, licenses] = [
-                &["qos"][..],
-                &["reservation", "reservationname"],
-                &["constraint", "features"],
-                &["licenses"],
-            ]
-            .map(|keys| keys.contains(&key).then_some(value));
-            let texts =
-                PolicyOptionTexts { qos, reservation, constraint, licenses, ..PolicyOptionTexts::default() };
-            let (read, policy) =
-                (texts.parse()?.1.unwrap_or_default(), change.policy.get_or_insert_default());
-            qos.inspect(|_| policy.qos = Some(read.qos.clone()));
-            reservation.inspect(|_| policy.reservation = Some(read.reservation.clone()));
-            constraint.inspect(|_| policy.constraint = Some(read.constraint.clone()));
-            licenses.inspect(|_| policy.licenses = Some(read.licenses.clone()));
-            change.ticket.get_or_insert_default();
+        "qos" => {
+            let given = parse_policy(PolicyOptionTexts { qos: Some(value), ..Default::default() })?;
+            changed_policy(&mut change).qos = Some(given.qos);
+        }
+        "reservation" | "reservationname" => {
+            let given = parse_policy(PolicyOptionTexts { reservation: Some(value), ..Default::default() })?;
+            changed_policy(&mut change).reservation = Some(given.reservation);
+        }
+        "constraint" | "features" => {
+            let given = parse_policy(PolicyOptionTexts { constraint: Some(value), ..Default::default() })?;
+            changed_policy(&mut change).constraint = Some(given.constraint);
+        }
+        "licenses" => {
+            let given = parse_policy(PolicyOptionTexts { licenses: Some(value), ..Default::default() })?;
+            changed_policy(&mut change).licenses = Some(given.licenses);
         }
         "account" => {
             change.ticket.get_or_insert_default().account =
@@ -179,6 +179,17 @@ pub fn parse_update_setting(mut change: Change, setting: &String) -> Result<Chan
     Ok(change)
 }
 
+fn parse_policy(texts: PolicyOptionTexts<'_>) -> Result<PolicyRequest, String> {
+    let (_, policy) = texts.parse()?;
+    Ok(Arc::unwrap_or_clone(policy.unwrap_or_default()))
+}
+
+/// The part of a change that holds its policy. Such a change has a ticket too.
+fn changed_policy(change: &mut Change) -> &mut PolicyChange {
+    change.ticket.get_or_insert_default();
+    change.policy.get_or_insert_default()
+}
+
 /// Parses a setting of a job's size, by dcbatch's name or Slurm's. Returns `None` for another key.
 fn parse_size_setting(size: &mut SizeChange, key: &str, value: &str) -> Option<Result<(), String>> {
     let count = || {
@@ -190,7 +201,7 @@ fn parse_size_setting(size: &mut SizeChange, key: &str, value: &str) -> Option<R
         Ok(Some(if bytes == 0 { MemoryRequest::All } else { per(bytes) }))
     };
     let hosts = || {
-        let lists = Vec::from_iter((!value.is_empty()).then(|| value.to_owned()));
+        let lists = if value.is_empty() { Vec::new() } else { vec![value.to_owned()] };
         let names =
             filter::expand_hosts(&lists).map_err(|_| "wanted a list of nodes such as n[1-4]".to_owned())?;
         Ok(Some(Vec::from_iter(names.into_iter().collect::<std::collections::BTreeSet<_>>())))

@@ -26,7 +26,10 @@ pub fn parse_users(given: Option<&str>, me: bool) -> Result<Option<BTreeSet<u32>
     if given.is_none() && !me {
         return Ok(None);
     }
-    let mut uids: BTreeSet<u32> = me.then(|| getuid().as_raw()).into_iter().collect();
+    let mut uids = BTreeSet::new();
+    if me {
+        uids.insert(getuid().as_raw());
+    }
     for name in given.unwrap_or_default().split(',').filter(|name| !name.is_empty()) {
         let uid = match (User::from_name(name), name.parse()) {
             (Ok(Some(user)), _) => user.uid.as_raw(),
@@ -45,8 +48,7 @@ pub fn parse_users(given: Option<&str>, me: bool) -> Result<Option<BTreeSet<u32>
 
 /// Returns a user's name, or the uid as text if the user is unknown.
 pub fn user_name(uid: u32) -> String {
-    let user = User::from_uid(Uid::from_raw(uid)).ok().flatten();
-    user.map_or_else(|| uid.to_string(), |user| user.name)
+    dc_client::user_name(Uid::from_raw(uid))
 }
 
 /// Parses a comma-separated list of job numbers.

@@ -56,10 +56,10 @@ impl SchedulerArgs {
     }
 
     fn find_scheduler_target(&self, user_dirs: &UserDirs) -> Result<Option<SchedulerTarget>, CliError> {
-        let named = self
-            .sched
-            .as_deref()
-            .map_or(SchedulerAddressSource::FromEnvOrConfig, SchedulerAddressSource::FromOption);
+        let named = match &self.sched {
+            Some(address) => SchedulerAddressSource::FromOption(address),
+            None => SchedulerAddressSource::FromEnvOrConfig,
+        };
         let cwd = std::env::current_dir().unwrap_or_else(|_| "/".into());
         let found = SchedulerTarget::find(named, user_dirs, |name| std::env::var_os(name), &cwd)?;
         Ok(found.map(|target| SchedulerTarget { outage_wait: self.outage_wait, ..target }))

@@ -137,7 +137,8 @@ impl<R> ListLayout<'_, R> {
 
     pub(crate) fn render(&self, rows: &[R]) -> Result<String, CliError> {
         let columns = &self.columns;
-        let header = self.has_header.then(|| columns.iter().map(|column| column.name.to_owned()).collect());
+        let names = columns.iter().map(|column| column.name.to_owned());
+        let header = if self.has_header { Some(names.collect()) } else { None };
         let cells = |row| {
             let texts = columns.iter().map(|column| escape_controls(&(column.format_cell)(row)).to_string());
             texts.collect::<Vec<_>>()

@@ -65,7 +65,10 @@ pub(super) fn hand_over_leadership(
                 return Ok(0);
             }
             Ok(leader) => {
-                let leader = leader.map_or("another member".to_owned(), |it| it.name);
+                let leader = match leader {
+                    Some(member) => member.name,
+                    None => "another member".to_owned(),
+                };
                 printer.print_error(&format!(
                     "{next} has not taken over, and {leader} leads: see the log of {next}"
                 ))?;

@@ -44,18 +44,24 @@ fn unless_zero(value: u64) -> Option<u64> {
 }
 
 fn gpus_of(totals: &ResourceTotals) -> u32 {
-    totals.gres.iter().find(|(kind, _)| kind == GPU_KIND).map_or(0, |(_, count)| *count)
+    match totals.gres.iter().find(|(kind, _)| kind == GPU_KIND) {
+        Some((_, count)) => *count,
+        None => 0,
+    }
 }
 
 fn request_of(job: &JobDetail) -> JobRequest {
-    let (request, run) = (&job.resource_request, job.runs.first().filter(|_| !job.is_array));
+    let request = &job.resource_request;
+    let run = job.runs.first().filter(|_| !job.is_array);
     let size = &request.scheduling;
     let is_script = job.is_array || request.own_allocation.is_some();
     let [cores, nodes] = request.cores_and_nodes(job.is_array, job.ranks);
     let parts = if is_script { nodes } else { job.ranks };
     let totals = request.shape.as_ref().map(|shape| shape.totals_on(nodes, cores));
-    let gpus =
-        totals.as_ref().map_or(job.resources.get(GPU_KIND).unwrap_or(0).saturating_mul(parts), gpus_of);
+    let gpus = match &totals {
+        Some(totals) => gpus_of(totals),
+        None => job.resources.get(GPU_KIND).unwrap_or(0).saturating_mul(parts),
+    };
     let memory_bytes = totals.and_then(|totals| unless_zero(totals.mem_bytes));
     let memory_bytes = memory_bytes.or(unless_zero(size.mem_bytes.saturating_mul(parts.into())));
     let held = || job.runs.iter().filter_map(|run| run.held.as_ref());

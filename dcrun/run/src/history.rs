@@ -84,6 +84,10 @@ impl HistoryWriter {
             command.push_str(if command.is_empty() { "" } else { " " });
             command.push_str(&word);
         }
+        let output = match id {
+            Some(_) => None,
+            None => Some(Box::new(OutputNames::new(record, None, 0).with_redirections())),
+        };
         log.append_line(&JobLogLine::Began {
             uuid: log.uuid.clone(),
             unix_s: now_unix_s(),
@@ -94,10 +98,7 @@ impl HistoryWriter {
             name: Some(record.name.clone()),
             id,
             pid: id.map(|_| std::process::id()),
-            output: id
-                .is_none()
-                .then(|| Box::new(OutputNames::new(record, None, 0).with_redirections()))
-                .filter(|it| it.has_files()),
+            output: output.filter(|names| names.has_files()),
         });
         Some(log)
     }
@@ -182,8 +183,10 @@ fn now_unix_s() -> i64 {
 
 #[must_use]
 pub fn local_host_name() -> String {
-    nix::unistd::gethostname()
-        .map_or_else(|_| "localhost".to_owned(), |name| name.to_string_lossy().into_owned())
+    match nix::unistd::gethostname() {
+        Ok(name) => name.to_string_lossy().into_owned(),
+        Err(_) => "localhost".to_owned(),
+    }
 }
 
 /// Returns the job that `choose` picks from the job history for dcrun's working directory.

@@ -21,11 +21,13 @@ pub(crate) fn print_job_plan(
     machine: &mut LocalMachine,
 ) -> Result<u8, DcrunError> {
     // Export formats and described machines cover a single host, so do not ask the cluster.
-    let offer = (format.is_none() && machine.require_real_machine().is_ok())
-        .then(|| find_cluster_offer(job, sched, run_options, at))
-        .flatten();
-    let is_resumable = run_options.continues || offer.as_ref().is_none_or(|(_, is_private)| !is_private);
-    let offer = offer.map(|(offer, _)| offer);
+    let asks_cluster = format.is_none() && machine.require_real_machine().is_ok();
+    let found = if asks_cluster { find_cluster_offer(job, sched, run_options, at) } else { None };
+    let (offer, is_private) = match found {
+        Some((offer, is_private)) => (Some(offer), is_private),
+        None => (None, false),
+    };
+    let is_resumable = run_options.continues || !is_private;
     let planned = prepare::plan_without_running(job, offer.as_ref(), run_options, at, machine)?;
     if let Some(format) = format {
         return exit_status_of_write(export::export_plan(format, job, &planned, at)?);

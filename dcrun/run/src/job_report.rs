@@ -62,9 +62,11 @@ impl MeasuredRun {
 
     #[must_use]
     pub(crate) fn lines(&self) -> Vec<String> {
-        let advice =
-            (!self.advice.is_empty()).then(|| format!("next time ask for {}", self.advice.join(", ")));
-        self.efficiency.usage_lines().into_iter().chain(advice).collect()
+        let mut lines = self.efficiency.usage_lines();
+        if !self.advice.is_empty() {
+            lines.push(format!("next time ask for {}", self.advice.join(", ")));
+        }
+        lines
     }
 }
 
@@ -241,10 +243,14 @@ fn report_of_history(mut history: JobHistory) -> FormattedReport {
     let because = if cause.is_empty() { String::new() } else { format!(": {cause}") };
     let heading =
         escape_controls(&format!("job {id} ({}): {}{because}", entry.name, entry.state)).to_string();
-    let resume_state = request.as_ref().map_or(&[][..], |it| &it.resume_state);
+    let resume_state: &[u8] = match &request {
+        Some(request) => &request.resume_state,
+        None => &[],
+    };
     let replayed = job.as_mut().and_then(|job| Some((replay(job, resume_state, state.is_none())?, job)));
-    let raised_bytes = replayed.as_ref().map_or(0, |(report, _)| report.resized.mem_most_bytes);
-    efficiency.requested_bytes = efficiency.requested_bytes.max(raised_bytes);
+    if let Some((report, _)) = &replayed {
+        efficiency.requested_bytes = efficiency.requested_bytes.max(report.resized.mem_most_bytes);
+    }
     let usage = MeasuredRun::new(efficiency, state);
     let Some((report, job)) = replayed else {
         let status = state.map(|_| entry.status);
@@ -259,8 +265,9 @@ fn report_of_history(mut history: JobHistory) -> FormattedReport {
         let json_line = events::encode_json_line(&event, None);
         return FormattedReport { lines: [heading].into_iter().chain(usage.lines()).collect(), json_line };
     };
-    let node_name = |node| {
-        job.nodes.iter().find(|it| it.0 == node).map_or_else(|| format!("node {node}"), |it| it.1.clone())
+    let node_name = |node| match job.nodes.iter().find(|(number, _)| *number == node) {
+        Some((_, name)) => name.clone(),
+        None => format!("node {node}"),
     };
     let mut formatted = FormattedReport::of_run(&job.record, &report, Some(&usage), &node_name);
     formatted.lines.insert(0, heading);

@@ -279,7 +279,10 @@ fn translate_foreign_option(given: &str) -> Result<Option<OptionTranslation>, La
         return Ok(Some(OptionTranslation::Renamed(format!("-K={value}"))));
     }
     let word = given.strip_prefix("--").or_else(|| given.strip_prefix('-')).unwrap_or_default();
-    let (name, value) = word.find('=').map_or((word, ""), |at| word.split_at(at));
+    let (name, value) = match word.find('=') {
+        Some(at) => word.split_at(at),
+        None => (word, ""),
+    };
     if let Some((_, own)) = OPTION_ALIASES.iter().find(|(theirs, _)| *theirs == name) {
         return Ok(Some(OptionTranslation::Renamed(format!("{own}{value}"))));
     }

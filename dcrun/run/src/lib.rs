@@ -93,7 +93,7 @@ fn try_main(started_at: Instant, overlap: OverlapHandler) -> Result<u8, DcrunErr
     let cli = pty::expand_pty_option(cli)?;
     trace::init_logging_from_env();
     let at = backend::cluster::without_pbs_threads(at?);
-    let kernel_to_skip = cli.skip_if_done.then(|| cli.kernel.clone());
+    let kernel_to_skip = if cli.skip_if_done { Some(cli.kernel.clone()) } else { None };
     let DcrunRequest { run_options, sched, mut task } =
         DcrunRequest::from_args(cli, at.var("DC_GRACE"), at.var(error::EXIT_ERROR_VAR))?;
     let is_plan = matches!(task, DcrunTask::Plan { .. });

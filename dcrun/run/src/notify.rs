@@ -31,8 +31,10 @@ impl NotifyCommand {
     /// Runs the `--notify` command. Its failure is reported, and does not change dcrun's exit status. `of_job` is the
     /// job's own status and end state, because dcrun may have failed after the job ended.
     pub(crate) fn run_and_report(self, status: u8, of_job: Option<(u8, JobEndState)>) {
-        let state =
-            of_job.filter(|it| it.0 == status).map_or(JobEndState::from_exit_status(status), |it| it.1);
+        let state = match of_job {
+            Some((job_status, job_state)) if job_status == status => job_state,
+            _ => JobEndState::from_exit_status(status),
+        };
         match signals::with_signals_unblocked(|| self.run_in_shell(status, state)) {
             Ok(Some(end)) if end.success() => {}
             Ok(Some(end)) => messages::print_message(&format!("the command of --notify failed: {end}")),

@@ -70,8 +70,10 @@ pub fn next_input_frames(keys: impl FnOnce() -> io::Result<Vec<u8>>) -> io::Resu
     let stdin = io::stdin();
     let mut has_keys = false;
     loop {
-        let size =
-            terminal_size::terminal_size_of(&stdin).map_or((0, 0), |(width, height)| (height.0, width.0));
+        let size = match terminal_size::terminal_size_of(&stdin) {
+            Some((width, height)) => (height.0, width.0),
+            None => (0, 0),
+        };
         match lock_terminal_state().as_mut() {
             None => return Ok(Vec::new()),
             Some(terminal) if terminal.window_size != Some(size) => {

@@ -116,16 +116,18 @@ impl ScriptStep {
 
     pub(crate) fn find_earlier(&self, jobs: &[JobRow]) -> EarlierStep {
         let mut of_script: Vec<_> =
-            jobs.iter().filter(|it| it.uuid.0[8..] == self.script_hash.to_be_bytes()).collect();
-        of_script.sort_by_key(|it| std::cmp::Reverse(it.id));
+            jobs.iter().filter(|job| job.uuid.0[8..] == self.script_hash.to_be_bytes()).collect();
+        of_script.sort_by_key(|job| std::cmp::Reverse(job.id));
         let own: Vec<_> = (1..self.attempt).map(|attempt| self.uuid_in(attempt)).collect();
-        let interrupted = of_script.iter().find(|it| it.status > Some(exit::SIGNAL_BASE)).map(|it| it.id);
-        match of_script.iter().find(|it| own.contains(&it.uuid)) {
-            Some(same) if same.status == Some(exit::OK) => {
-                interrupted.filter(|id| *id > same.id).map_or(EarlierStep::Nothing, EarlierStep::Succeeded)
+        let same = of_script.iter().find(|job| own.contains(&job.uuid));
+        let interrupted = of_script.iter().find(|job| job.status > Some(exit::SIGNAL_BASE));
+        match (same, interrupted) {
+            (Some(same), _) if same.status != Some(exit::OK) => EarlierStep::Same(same.id),
+            (Some(same), Some(interrupted)) if interrupted.id > same.id => {
+                EarlierStep::Succeeded(interrupted.id)
             }
-            Some(same) => EarlierStep::Same(same.id),
-            None => interrupted.map_or(EarlierStep::Nothing, EarlierStep::Different),
+            (None, Some(interrupted)) => EarlierStep::Different(interrupted.id),
+            _ => EarlierStep::Nothing,
         }
     }
 }

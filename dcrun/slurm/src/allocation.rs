@@ -74,7 +74,10 @@ pub(crate) fn find_scheduler_for_allocation(
         var,
         &process_env.cwd,
     )?;
-    let target = found.map_or_else(|| SchedulerArgs::default().scheduler_target(), Ok)?;
+    let target = match found {
+        Some(target) => target,
+        None => SchedulerArgs::default().scheduler_target()?,
+    };
     Ok(SchedulerTarget { outage_wait: Some(super::outage::OUTAGE_TIMEOUT), ..target })
 }
 
@@ -274,10 +277,16 @@ impl HeldAllocation {
         signals: &SignalReceiver,
     ) -> Result<Self, CliError> {
         let mut pending = PendingAllocation::submit(options, process_env, name, false)?;
-        let (id, mut has_waited) = (pending.id, false);
-        let notify = |text: &str| (!is_quiet).then(|| print_error_line(name, &format!("job {id} {text}")));
+        let id = pending.id;
+        let notify = |text: &str| {
+            if !is_quiet {
+                print_error_line(name, &format!("job {id} {text}"));
+            }
+        };
+        let mut has_waited = false;
         let variables = pending.wait_until_running(timeout_s, signals, || {
-            has_waited = notify("queued and waiting for resources").is_some()
+            notify("queued and waiting for resources");
+            has_waited = true;
         })?;
         if has_waited {
             notify("has been allocated resources");
@@ -295,5 +304,8 @@ impl HeldAllocation {
 /// Refuses the options for restart files, and `--stall`: neither a step nor an interactive job is ever restarted.
 pub(crate) fn refuse_restart_files(options: &BatchOptions) -> Result<(), CliError> {
     let given = options.restart_files.first_given().or(options.stall.seconds().map(|_| "--stall"));
-    given.map_or(Ok(()), |name| Err(slurm_error(format!("{name} is an option of sbatch and dcrun"))))
+    match given {
+        Some(name) => Err(slurm_error(format!("{name} is an option of sbatch and dcrun"))),
+        None => Ok(()),
+    }
 }

@@ -30,8 +30,11 @@ impl SchedulerOutage {
     /// Classifies a command's error as a scheduler outage. Returns `None` for any other error.
     pub(crate) fn from_error(failed: &CliError) -> Option<Self> {
         let error = as_cluster_error(failed)?;
+        if !error.is_transient() {
+            return None;
+        }
         let is_outcome_unknown = matches!(error, ClusterError::OutcomeUnknown(_));
-        error.is_transient().then(|| Self { is_silent: error.is_timeout(), is_outcome_unknown })
+        Some(Self { is_silent: error.is_timeout(), is_outcome_unknown })
     }
 
     /// Returns scancel's exit status for this outage: the low byte of Slurm's error number.
@@ -64,10 +67,9 @@ pub(crate) fn as_cluster_error(failed: &CliError) -> Option<&ClusterError> {
 
 /// Formats a failure, with Slurm's wording if it is an outage.
 pub(crate) fn failure_message(failed: &CliError) -> String {
-    match SchedulerOutage::from_error(failed) {
-        Some(outage) => outage
-            .unknown_outcome_warning()
-            .map_or(outage.to_string(), |caution| format!("{outage}\n{caution}")),
-        None => failed.to_string(),
+    let Some(outage) = SchedulerOutage::from_error(failed) else { return failed.to_string() };
+    match outage.unknown_outcome_warning() {
+        Some(caution) => format!("{outage}\n{caution}"),
+        None => outage.to_string(),
     }
 }

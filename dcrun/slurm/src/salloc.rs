@@ -66,11 +66,14 @@ fn run() -> Result<u8, CliError> {
     };
     let x11_nodes = X11Nodes::take_option(&mut matches)?;
     let mut cli = SallocCli::from_arg_matches(&matches)?;
-    let notify =
-        |text: String| (!matches.contains_id("quiet")).then(|| print_error_line(COMMAND_NAME, &text));
-    command_line::check_options(&matches, &mut cli.options)?
-        .iter()
-        .for_each(|text| _ = notify(format!("Warning: {text}")));
+    let notify = |text: String| {
+        if !matches.contains_id("quiet") {
+            print_error_line(COMMAND_NAME, &text);
+        }
+    };
+    for warning in command_line::check_options(&matches, &mut cli.options)? {
+        notify(format!("Warning: {warning}"));
+    }
     let options = &mut cli.options;
     if [&options.output, &options.error, &options.input, &options.export].into_iter().any(Option::is_some) {
         return Err(unsupported_error("-o, -e, -i or --export for salloc"));
@@ -82,10 +85,12 @@ fn run() -> Result<u8, CliError> {
     let on_end =
         on_end.transpose().map_err(|_| slurm_error("--kill-command: wanted a signal, such as TERM"))?;
     let program = cli.command.first().and_then(|program| Path::new(program).file_name());
-    options
-        .job_name
-        .get_or_insert_with(|| program.map_or("interactive".into(), |it| it.to_string_lossy().into_owned()));
-    let (signals, mut process_env) = (SignalReceiver::install()?, ProcessEnv::capture()?);
+    options.job_name.get_or_insert_with(|| match program {
+        Some(name) => name.to_string_lossy().into_owned(),
+        None => "interactive".to_owned(),
+    });
+    let signals = SignalReceiver::install()?;
+    let mut process_env = ProcessEnv::capture()?;
     if x11_nodes.is_some() {
         if cli.no_shell {
             return Err(slurm_error("--x11 does not go with --no-shell: give it to srun --jobid"));
@@ -99,10 +104,12 @@ fn run() -> Result<u8, CliError> {
         ));
     }
     let mut pending = PendingAllocation::submit(options, &process_env, COMMAND_NAME, cli.no_shell)?;
-    let (id, mut has_waited) = (pending.id, false);
+    let id = pending.id;
+    let mut has_waited = false;
     let mut variables = pending.wait_until_running(cli.immediate, &signals, || {
         notify(format!("Pending job allocation {id}"));
-        has_waited = notify(format!("job {id} queued and waiting for resources")).is_some();
+        notify(format!("job {id} queued and waiting for resources"));
+        has_waited = true;
     })?;
     if has_waited {
         notify(format!("job {id} has been allocated resources"));

@@ -40,7 +40,10 @@ impl X11Nodes {
 
     /// The variable for the commands of the job `id`.
     pub(crate) fn variable(self, id: u64) -> (OsString, OsString) {
-        let keyword = Self::KEYWORDS.iter().find(|(_, nodes)| *nodes == self).map_or("", |(word, _)| word);
+        let keyword = match Self::KEYWORDS.iter().find(|(_, nodes)| *nodes == self) {
+            Some((word, _)) => word,
+            None => "",
+        };
         (X11_VARIABLE.into(), format!("{id}:{keyword}").into())
     }
 }

@@ -85,7 +85,10 @@ pub(crate) const DEFAULT_SUM_COLUMNS: &str = "jobs,failed,corehours,cpuhours,los
 pub(crate) const OPTIONAL_SUM_COLUMNS: &[&str] = &["failed", "losthours", "savedhours"];
 
 pub(crate) fn cells_per_s(job: &AccountingEntry) -> Option<f64> {
-    (job.elapsed_ms > 0).then(|| job.cells as f64 * 1e3 / job.elapsed_ms as f64)
+    match job.elapsed_ms {
+        0 => None,
+        elapsed_ms => Some(job.cells as f64 * 1e3 / elapsed_ms as f64),
+    }
 }
 
 fn format_unless_zero(value: u64, show: fn(u64) -> String) -> String {

@@ -26,9 +26,15 @@ pub(crate) fn build_accounting_query(
             .ok_or_else(|| CliError::message(format!("{option} {}: {wanted}", escaped(given))))?;
         Ok::<u64, CliError>(at.as_millisecond().try_into().unwrap_or(0))
     };
-    let start = cli.starttime.as_deref().or((is_list && cli.endtime.is_none()).then_some("today"));
-    let from_ms = start.map_or(Ok(0), |given| ms("-S", given))?;
-    let until_ms = cli.endtime.as_deref().map_or(Ok(NOT_ENDED_MS), |given| ms("-E", given))?;
+    let from_ms = match &cli.starttime {
+        Some(given) => ms("-S", given)?,
+        None if is_list && cli.endtime.is_none() => ms("-S", "today")?,
+        None => 0,
+    };
+    let until_ms = match &cli.endtime {
+        Some(given) => ms("-E", given)?,
+        None => NOT_ENDED_MS,
+    };
     if until_ms <= from_ms {
         return Err(CliError::message("-E must be later than -S; a date alone is the start of that day"));
     }

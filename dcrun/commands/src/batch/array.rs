@@ -30,7 +30,8 @@ impl BatchArray {
             Some(path) => read_task_file(path).and_then(|bytes| parse_task_lines(&bytes)).map_err(wrong)?,
             None => (Array::parse(tasks).map_err(|error| wrong(error.to_string()))?, Vec::new()),
         };
-        Ok(Self { indices, concurrency_limit: (limit > 0).then_some(limit), line_variables })
+        let concurrency_limit = if limit > 0 { Some(limit) } else { None };
+        Ok(Self { indices, concurrency_limit, line_variables })
     }
 
     pub(crate) fn max_concurrent_tasks(&self) -> u32 {

@@ -154,7 +154,7 @@ pub fn submit_script(
     let from = record::SubmitContext {
         cwd: std::env::current_dir()?,
         vars,
-        scheduler: target.is_explicit.then(|| target.display_address()),
+        scheduler: if target.is_explicit { Some(target.display_address()) } else { None },
         config: dc_config::find_config_file(&user_dirs).map_err(ClusterError::from)?,
     };
     let mut request = BatchRequest::new(
@@ -187,7 +187,9 @@ pub fn submit_script(
             Some(shape) => (&**shape, &*text),
             None => text.split_once('\n').unwrap_or((&text, "")),
         };
-        warnings.extend((!warning.is_empty()).then(|| warning.to_owned()));
+        if !warning.is_empty() {
+            warnings.push(warning.to_owned());
+        }
         let summary = shape.to_owned() + &times.unwrap_or_default();
         return Ok(BatchSubmitResult { id: None, summary, warnings, target });
     }
@@ -217,11 +219,16 @@ fn downgrade_to_version_5(
         ("--wckey", options.wckey.is_some()),
     ];
     resource_request.annotations = None;
-    let mut lost = lost.into_iter().filter_map(|(option, is_lost)| is_lost.then_some(option)).peekable();
-    match lost.peek().filter(|_| options.is_slurm) {
-        Some(option) => Err(CliError::message(format!("{option}: {UPGRADE_HINT}"))),
-        None => Ok(lost.map(|option| format!("{option} is ignored: {UPGRADE_HINT}")).collect()),
+    let mut warnings = Vec::new();
+    for (option, is_lost) in lost {
+        if is_lost && options.is_slurm {
+            return Err(CliError::message(format!("{option}: {UPGRADE_HINT}")));
+        }
+        if is_lost {
+            warnings.push(format!("{option} is ignored: {UPGRADE_HINT}"));
+        }
     }
+    Ok(warnings)
 }
 
 #[cfg(test)]

@@ -207,8 +207,11 @@ impl BatchOptions {
 
     /// Whether processes get one hardware thread of each core.
     pub fn uses_one_thread_per_core(&self) -> bool {
-        let by_hint = self.hint.as_ref().is_some_and(|hint| hint != "multithread");
-        self.threads_per_core.as_ref().map_or(by_hint, |count| count == "1")
+        match (&self.threads_per_core, &self.hint) {
+            (Some(count), _) => count == "1",
+            (None, Some(hint)) => hint != "multithread",
+            (None, None) => false,
+        }
     }
 }
 
@@ -219,8 +222,10 @@ fn parse_hint_option(text: &str) -> Result<String, String> {
 }
 
 fn parse_annotation(text: &str) -> Result<String, String> {
-    let fits = text.len() <= ANNOTATION_BYTES_MAX;
-    fits.then(|| text.to_owned()).ok_or_else(|| format!("wanted {ANNOTATION_BYTES_MAX} bytes at most"))
+    if text.len() > ANNOTATION_BYTES_MAX {
+        return Err(format!("wanted {ANNOTATION_BYTES_MAX} bytes at most"));
+    }
+    Ok(text.to_owned())
 }
 
 /// Parses `--signal`. Slurm's `R:` flag lets a job overlap a reservation that may start late; dc has no such
@@ -258,7 +263,10 @@ fn find_option<'a>(command: &'a clap::Command, name: &str) -> Option<&'a clap::A
             arg.get_long().into_iter().chain(arg.get_all_aliases().unwrap_or_default()).any(fits)
         };
         let found: Vec<_> = command.get_arguments().filter(has).collect();
-        (found.len() == 1).then(|| found[0])
+        match found[..] {
+            [only] => Some(only),
+            _ => None,
+        }
     };
     with(&|known| known == long).or_else(|| with(&|known| known.starts_with(long)))
 }
@@ -268,7 +276,8 @@ pub(crate) fn filter_sbatch_options(
     words: Vec<String>,
     ignored: &mut Vec<String>,
 ) -> Result<Vec<String>, String> {
-    let (command, mut supported) = (BatchDirective::command(), Vec::new());
+    let command = BatchDirective::command();
+    let mut supported = Vec::new();
     let mut words = words.into_iter().peekable();
     while let Some(word) = words.next() {
         if !word.starts_with('-') || word.len() < 2 {
@@ -277,10 +286,10 @@ pub(crate) fn filter_sbatch_options(
         let (name, has_value) = match (word.starts_with("--"), word.split_once('=')) {
             (true, Some((name, _))) => (name, true),
             (true, None) => (word.as_str(), false),
-            (false, _) => {
-                let end = word.char_indices().nth(2).map_or(word.len(), |(at, _)| at);
-                (&word[..end], end < word.len())
-            }
+            (false, _) => match word.char_indices().nth(2) {
+                Some((value_at, _)) => (&word[..value_at], true),
+                None => (word.as_str(), false),
+            },
         };
         if let Some(arg) = find_option(&command, name) {
             let needs_value = arg.get_action().takes_values() && !arg.is_require_equals_set();
@@ -289,7 +298,10 @@ pub(crate) fn filter_sbatch_options(
             supported.extend(value);
         } else {
             let value = if has_value { None } else { words.next_if(|next| !next.starts_with('-')) };
-            ignored.push(value.map_or_else(|| word.clone(), |value| format!("{word} {value}")));
+            match value {
+                Some(value) => ignored.push(format!("{word} {value}")),
+                None => ignored.push(word),
+            }
         }
     }
     Ok(supported)

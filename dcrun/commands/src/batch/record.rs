@@ -154,7 +154,9 @@ pub(crate) fn build_job_record(
     if sets(&"HOSTNAME") {
         exports += "read -r HOSTNAME </proc/sys/kernel/hostname;";
     }
-    if equal_nodes.is_some_and(|it| it.needs_allocation(array)) {
+    if let Some(nodes) = equal_nodes
+        && nodes.needs_allocation(array)
+    {
         exports += "export DC_ALLOCATION=$DC_JOB_ID;";
     }
     if !OPENMP_VARIABLES.iter().any(sets) {
@@ -181,8 +183,10 @@ pub(crate) fn build_job_record(
         .map(|given| parse_output_option("-e", given, array.is_some()))
         .transpose()?;
     // On a whole node the core count is the node's own, so the script is not bound to cores.
-    let whole = equal_nodes.map_or(asked.shape.is_exclusive, |it| it.allocation.cores == 0);
-    let (cores, mem_bytes) = equal_nodes.map_or((1, 0), |it| (it.allocation.cores.max(1), it.mem_bytes));
+    let (whole, cores, mem_bytes) = match equal_nodes {
+        Some(nodes) => (nodes.allocation.cores == 0, nodes.allocation.cores.max(1), nodes.mem_bytes),
+        None => (asked.shape.is_exclusive, 1, 0),
+    };
     let uuid = new_uuid().map_err(|error| CliError::message(format!("cannot generate a job id: {error}")))?;
     let name = |arg: &OsString| arg.as_bytes().to_vec();
     // An image need not have bash.
@@ -196,16 +200,21 @@ pub(crate) fn build_job_record(
         .transpose()
         .map_err(|why| CliError::message(why.to_string()))?
         .map(|grace| grace.as_millis() as u64);
+    let ranks = match (array, equal_nodes) {
+        (Some(array), Some(nodes)) => nodes.max_concurrent_tasks(array),
+        (Some(array), None) => array.max_concurrent_tasks(),
+        (None, _) => 1,
+    };
+    let resources = match equal_nodes {
+        Some(nodes) if !nodes.needs_allocation(array) => nodes.allocation.resources.clone(),
+        _ => GresCounts::NONE,
+    };
     let job_options = JobOptions {
         grace_ms: grace_ms.unwrap_or(JobOptions::default().grace_ms),
-        ranks: array.map_or(1, |array| {
-            equal_nodes.map_or(array.max_concurrent_tasks(), |it| it.max_concurrent_tasks(array))
-        }),
+        ranks,
         array: array.map(|array| array.indices.clone()),
-        bind: whole.then_some(CpuBind::None),
-        resources: equal_nodes
-            .filter(|it| !it.needs_allocation(array))
-            .map_or(GresCounts::NONE, |it| it.allocation.resources.clone()),
+        bind: if whole { Some(CpuBind::None) } else { None },
+        resources,
         cores,
         streams: StreamOptions {
             stderr: Some(stderr.unwrap_or_else(|| stdout.clone())),

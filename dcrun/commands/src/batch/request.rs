@@ -45,8 +45,11 @@ impl BatchRequest {
         let mut asked = ScriptResources::from_options(options, nodes).map_err(CliError::message)?;
         asked.shape.retry_mem_permille =
             parse_retry_mem(options, &asked, version).map_err(CliError::message)?;
-        let equal_nodes = (version < dc_model::VERSION_7).then(|| EqualNodes::new(&asked, nodes));
-        let equal_nodes = equal_nodes.transpose().map_err(CliError::message)?;
+        let equal_nodes = if version < dc_model::VERSION_7 {
+            Some(EqualNodes::new(&asked, nodes).map_err(CliError::message)?)
+        } else {
+            None
+        };
         let time_min_ns = parse_time_min(options, asked.time_limit_ns).map_err(CliError::message)?;
         remove_outer_job_variables(&mut from.vars, options);
         let keeps_tmpdir = exports_tmpdir(&from.vars, options);
@@ -68,8 +71,10 @@ impl BatchRequest {
         let is_truncated = options.is_slurm
             && options.restart_files.first_given().is_none()
             && options.stall.seconds().is_none();
-        record.options.node.open_mode =
-            options.open_mode.or(is_truncated.then_some(OutputOpenMode::Truncate));
+        record.options.node.open_mode = match options.open_mode {
+            None if is_truncated => Some(OutputOpenMode::Truncate),
+            given => given,
+        };
         set_restart_files(&mut record, options, version).map_err(CliError::message)?;
         let container = options.container.resolve(None, &from.cwd).map_err(CliError::message)?;
         if container.is_some() && version < dc_model::VERSION_7 {
@@ -77,10 +82,8 @@ impl BatchRequest {
         }
         record.options.set_container(container);
         record.options.node.one_thread = options.uses_one_thread_per_core();
-        for (name, value) in srun_default_variables(options)
-            .into_iter()
-            .chain([(KEEP_TMPDIR_VARIABLE, keeps_tmpdir.then(|| "1".into()))])
-        {
+        let keep_tmpdir = (KEEP_TMPDIR_VARIABLE, flag_value(keeps_tmpdir));
+        for (name, value) in srun_default_variables(options).into_iter().chain([keep_tmpdir]) {
             let Some(value) = value else { continue };
             let name = format!("{name}=").into_bytes();
             record.env.retain(|var| !var.starts_with(&name));
@@ -198,17 +201,22 @@ fn job_annotations(script: &BatchScript, options: &BatchOptions) -> Option<Box<J
         mail_user: options.mail_user.clone().unwrap_or_default(),
         mail_on: options.mail_type.unwrap_or_default(),
     };
-    (job_notes != JobAnnotations::default()).then(|| Box::new(job_notes))
+    if job_notes == JobAnnotations::default() { None } else { Some(Box::new(job_notes)) }
+}
+
+/// The value of a variable that is set only if it is true.
+fn flag_value(is_on: bool) -> Option<String> {
+    if is_on { Some("1".to_owned()) } else { None }
 }
 
 /// Returns the `SLURM_*` environment variables through which srun inherits the batch script's options.
 fn srun_default_variables(options: &BatchOptions) -> [(&'static str, Option<String>); 12] {
     let megabytes = |given: &String| Some((dc_model::syntax::size::parse(given).ok()? >> 20).to_string());
     let [distribution, plane_size] = options.distribution_variables();
-    let one_thread = options.uses_one_thread_per_core().then(|| "1".to_owned());
+    let one_thread = flag_value(options.uses_one_thread_per_core());
     [
-        (dc_model::slurm::NO_KILL_VARIABLE, options.no_kill.filter(|is_on| *is_on).map(|_| "1".to_owned())),
-        ("SLURM_OVERCOMMIT", options.slurm_only.overcommits.then(|| "1".to_owned())),
+        (dc_model::slurm::NO_KILL_VARIABLE, flag_value(options.no_kill == Some(true))),
+        ("SLURM_OVERCOMMIT", flag_value(options.slurm_only.overcommits)),
         ("SLURM_HINT", options.hint.clone()),
         ("SLURM_THREADS_PER_CORE", options.threads_per_core.clone().or(one_thread)),
         ("SLURM_NTASKS_PER_CORE", options.ntasks_per_core.clone()),

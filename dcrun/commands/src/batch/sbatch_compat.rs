@@ -23,7 +23,10 @@ pub(crate) fn apply_export_option(given: &str, vars: &mut Vec<(OsString, OsStrin
         });
     }
     for item in items {
-        let (name, value) = item.split_once('=').map_or((item, None), |(name, value)| (name, Some(value)));
+        let (name, value) = match item.split_once('=') {
+            Some((name, value)) => (name, Some(value)),
+            None => (item, None),
+        };
         if !name.starts_with(|c: char| !c.is_ascii_digit()) || !name.chars().all(is_variable_name_char) {
             return Err(format!(
                 "--export {}: wanted ALL, NONE, NAME or NAME=VALUE; a value has no comma",

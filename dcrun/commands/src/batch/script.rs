@@ -34,8 +34,8 @@ pub enum DirectivePrefix {
 }
 
 fn script_name(file: Option<&Path>) -> String {
-    let name = file.map_or("stdin".as_ref(), |path| path.file_name().unwrap_or(path.as_os_str()));
-    name.to_string_lossy().into_owned()
+    let Some(path) = file else { return "stdin".to_owned() };
+    path.file_name().unwrap_or(path.as_os_str()).to_string_lossy().into_owned()
 }
 
 /// Reads a script from a file, or from standard input if there is none.
@@ -110,7 +110,8 @@ impl BatchScript {
             ));
         }
         let rest = rest.trim_ascii();
-        let interpreter = (program.to_vec(), (!rest.is_empty()).then(|| rest.to_vec()));
+        let argument = if rest.is_empty() { None } else { Some(rest.to_vec()) };
+        let interpreter = (program.to_vec(), argument);
         Ok(Self { name, path: String::new(), text, interpreter, is_wrapped: false })
     }
 
@@ -137,7 +138,10 @@ impl BatchScript {
                 let ends = |next: &u8| {
                     next.is_ascii_whitespace() || is_slurm && mark == DirectivePrefix::Sbatch && *next == b'-'
                 };
-                rest.first().is_none_or(ends).then_some((mark, rest))
+                match rest.first() {
+                    Some(next) if !ends(next) => None,
+                    _ => Some((mark, rest)),
+                }
             };
             let Some((mark, rest)) =
                 of(b"#DC", DirectivePrefix::Dc).or(of(b"#SBATCH", DirectivePrefix::Sbatch))

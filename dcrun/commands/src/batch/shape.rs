@@ -93,8 +93,11 @@ impl GresOptions {
             parse("--gres", &first)?,
         ];
         let mut typed =
-            counts.iter().map(|it| &it.1).filter(|it| it.iter().any(|(name, _)| name != GPU_KIND));
-        let type_mix = typed.next().cloned().map_or_else(|| GresCounts::from_options(Some("1"), None), Ok)?;
+            counts.iter().map(|(_, gpus)| gpus).filter(|gpus| gpus.iter().any(|(name, _)| name != GPU_KIND));
+        let type_mix = match typed.next() {
+            Some(first) => first.clone(),
+            None => GresCounts::from_options(Some("1"), None)?,
+        };
         if let Some(other) = typed.find(|it| it.map_counts(|_| 1) != type_mix.map_counts(|_| 1)) {
             let models: Vec<_> = other.of_kind(GPU_KIND).map(|it| it.0).collect();
             return Err(format!(

@@ -16,7 +16,7 @@ pub(crate) fn build_stored_job(
 ) -> Result<(ResourceRequest, Vec<u8>), CliError> {
     let script = BatchScript::parse("SHELL".to_owned(), text)?;
     let config = dc_config::find_config_file(&UserDirs::from_environment()).map_err(ClusterError::from)?;
-    let scheduler = target.is_explicit.then(|| target.display_address());
+    let scheduler = if target.is_explicit { Some(target.display_address()) } else { None };
     let from = record::SubmitContext { cwd: std::env::current_dir()?, vars, scheduler, config };
     let BatchRequest { record, resource_request, .. } =
         BatchRequest::new(&script, &[], options, cluster, from)?;

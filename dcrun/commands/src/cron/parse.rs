@@ -51,14 +51,17 @@ pub(crate) fn parse_cron_table(
 }
 
 fn split_first_word(text: &str) -> (&str, &str) {
-    text.split_once(char::is_whitespace).map_or((text, ""), |(word, rest)| (word, rest.trim_start()))
+    match text.split_once(char::is_whitespace) {
+        Some((word, rest)) => (word, rest.trim_start()),
+        None => (text, ""),
+    }
 }
 
 fn parse_assignment(line: &str) -> Option<(&str, &str)> {
     let (name, value) = line.split_once('=').map(|(name, value)| (name.trim_end(), value.trim_start()))?;
     let unquoted = ['"', '\''].into_iter().find_map(|quote| value.strip_prefix(quote)?.strip_suffix(quote));
     let is_name = !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
-    is_name.then_some((name, unquoted.unwrap_or(value)))
+    if is_name { Some((name, unquoted.unwrap_or(value))) } else { None }
 }
 
 impl CronTableParser {
@@ -94,10 +97,13 @@ impl CronTableParser {
 
     /// Consumes `--overlap` and `--catch-up`, and returns the remaining words for dcbatch's parser.
     fn extract_cron_options(&mut self, words: Vec<String>) -> Result<Vec<String>, String> {
-        let (mut words, mut others) = (words.into_iter(), Vec::new());
+        let mut words = words.into_iter();
+        let mut others = Vec::new();
         while let Some(word) = words.next() {
-            let (name, value) =
-                word.split_once('=').map_or((&*word, None), |(name, it)| (name, Some(it.to_owned())));
+            let (name, value) = match word.split_once('=') {
+                Some((name, value)) => (name, Some(value.to_owned())),
+                None => (word.as_str(), None),
+            };
             if !["--overlap", "--catch-up"].contains(&name) {
                 others.push(word);
                 continue;

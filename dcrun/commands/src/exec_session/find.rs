@@ -105,10 +105,10 @@ fn find_job_at_schedulers(
             connection.list_jobs(ids, false, &())?.into_iter().find(|row| is_it(row) && row.status.is_none());
         Ok::<_, CliError>(row.map(|row| (target, connection, row)))
     };
-    let configured = sched
-        .find_scheduler_target(&dc_config::UserDirs::from_environment())?
-        .map(with_private_scheduler_key)
-        .map_or(Ok(None), ask);
+    let configured = match sched.find_scheduler_target(&dc_config::UserDirs::from_environment())? {
+        Some(target) => ask(with_private_scheduler_key(target)),
+        None => Ok(None),
+    };
     let private = private_schedulers().into_iter().filter(|_| sched.sched.is_none());
     // Ignore errors: a socket may belong to another host, or to a scheduler that was killed.
     let private = private.filter_map(|target| ask(target).ok().flatten());

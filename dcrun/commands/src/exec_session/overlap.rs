@@ -44,11 +44,8 @@ fn check_overlap_options() -> Result<(), CliError> {
         let id = option.get_id().as_str();
         !OVERLAP_ALLOWED_OPTIONS.contains(&id) && given.value_source(id) == Some(ValueSource::CommandLine)
     });
-    other.and_then(clap::Arg::get_long).map_or(Ok(()), |name| {
-        Err(CliError::message(format!(
-            "--{name} does not go with --overlap, which takes -w, --pty and --sched"
-        )))
-    })
+    let Some(name) = other.and_then(clap::Arg::get_long) else { return Ok(()) };
+    Err(CliError::message(format!("--{name} does not go with --overlap, which takes -w, --pty and --sched")))
 }
 
 fn try_run_overlap(cli: DcrunArgs, signals: &SignalReceiver) -> Result<u8, CliError> {

@@ -20,8 +20,10 @@ pub(crate) fn run(
     printer: &mut CommandPrinter<'_>,
     job: Option<OsString>,
 ) -> Result<u8, CliError> {
-    let jobs =
-        job.map_or_else(|| find::find_jobs_started_here(sched), |word| find::find_named_jobs(sched, &word))?;
+    let jobs = match job {
+        Some(word) => find::find_named_jobs(sched, &word)?,
+        None => find::find_jobs_started_here(sched)?,
+    };
     let mut status = 0;
     for (index, job) in jobs.iter().enumerate() {
         let (tree, errors) = collect_backtraces(job);

@@ -102,7 +102,10 @@ fn at_schedulers(
     }
     let no_scheduler = "no such job has run on this machine, and no scheduler is named: dcrun --list lists jobs, \
         and DC_SCHED or --sched names a scheduler";
-    Err(first_error.map_or_else(|| failure(no_scheduler), to_cli_error))
+    match first_error {
+        Some(error) => Err(to_cli_error(error)),
+        None => Err(failure(no_scheduler)),
+    }
 }
 
 fn open_numbered(target: &SchedulerTarget, job: NumberedJob, waits: bool) -> Result<JobLog, LogError> {

@@ -104,7 +104,9 @@ impl LogPrinter<'_, '_> {
                 let name = escaped(&new.path);
                 return Err(failure(format!("{name} is also dclog's own output: redirect dclog elsewhere")));
             }
-            header.extend((state.is_within_line && self.names_files).then_some('\n'));
+            if state.is_within_line && self.names_files {
+                header.push('\n');
+            }
             if self.names_files && (has_several_files || new.node.is_some()) {
                 let node = new.node.as_ref().map(|node| format!("{}:", escaped(node))).unwrap_or_default();
                 header += &format!("==> {node}{} <==\n", escaped(&new.path));
@@ -171,7 +173,8 @@ fn unavailable_output(log: &JobLog) -> Option<&'static str> {
         (StreamTarget::File(_), StreamTarget::Dcrun) => {
             Some("the job's standard error went to its dcrun's terminal or pipe, and is not kept")
         }
-        _ => names.goes_to_dcrun().then_some(WENT_TO_DCRUN),
+        _ if names.goes_to_dcrun() => Some(WENT_TO_DCRUN),
+        _ => None,
     }
 }
 

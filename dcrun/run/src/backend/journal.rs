@@ -112,8 +112,10 @@ fn next_batch(shared: &SharedJournalQueue) -> Option<Vec<(u64, Record)>> {
         waiting = shared.changed.wait_timeout(waiting, left).unwrap_or_else(PoisonError::into_inner).0;
     }
     waiting.sync_now = false;
-    let batch = std::mem::take(&mut waiting.records);
-    (!batch.is_empty()).then_some(batch)
+    if waiting.records.is_empty() {
+        return None;
+    }
+    Some(std::mem::take(&mut waiting.records))
 }
 
 fn run_journal_thread<T: From<JournalThreadEvent>>(

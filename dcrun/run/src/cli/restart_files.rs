@@ -41,7 +41,8 @@ impl RestartFileArgs {
             ("--restart-with", self.restart_with.is_some()),
             ("--save-by", self.save_by.is_some()),
         ];
-        all.into_iter().find_map(|(name, is_given)| is_given.then_some(name))
+        let (name, _) = all.into_iter().find(|(_, is_given)| *is_given)?;
+        Some(name)
     }
 
     /// Checks the options, which override those of a recipe. The error is a one-line message.
@@ -51,9 +52,10 @@ impl RestartFileArgs {
             options.patterns.clone_from(&self.checkpoint_files);
         }
         if options.patterns.is_empty() {
-            return self
-                .first_given()
-                .map_or(Ok(None), |name| Err(format!("{name} needs --checkpoint-files")));
+            return match self.first_given() {
+                Some(option) => Err(format!("{option} needs --checkpoint-files")),
+                None => Ok(None),
+            };
         }
         for pattern in &options.patterns {
             FileGlob::check(pattern)
@@ -65,7 +67,9 @@ impl RestartFileArgs {
                 .map_err(|why| format!("--checkpoint-done {}: {why}", pattern.escape_debug()))?;
         }
         options.tests_restart = self.test_restart;
-        if self.restart_with.as_ref().is_some_and(|it| it.trim().is_empty()) {
+        if let Some(command) = &self.restart_with
+            && command.trim().is_empty()
+        {
             return Err("--restart-with: the command is empty".to_owned());
         }
         options.restart_command = self.restart_with.clone().or(options.restart_command);

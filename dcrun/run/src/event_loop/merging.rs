@@ -15,16 +15,19 @@ impl<B: Backend> RunLoop<B> {
     pub(super) fn start_merge(&mut self, only: Option<Vec<MergePart>>) {
         let files_max = self.backend.open_file_limits();
         let reporter = self.backend.reporter();
-        let (record, entries) = (&reporter.record, &reporter.job.durable().subtasks);
-        let (is_complete, mut parts) =
-            (only.is_none(), only.unwrap_or_else(|| merge_parts_of_job(record, entries)));
+        let record = &reporter.record;
+        let entries = &reporter.job.durable().subtasks;
+        let is_complete = only.is_none();
+        let mut parts = only.unwrap_or_else(|| merge_parts_of_job(record, entries));
         // Mappers before reducers have no results.
         parts.retain(|part| part.subtask.0 >= record.options.second_stage.unwrap_or(0));
-        let (job, sheet, targets) =
-            (record.uuid, table_for_job(record, entries), record.options.merges.clone());
-        let (blocks, command_context) =
-            (record.first_program_subtask_count(), reporter.merge_command_context(&self.hello, files_max));
-        let (stopper, mailbox) = (reporter.merge_stopper.clone(), reporter.mailbox.clone());
+        let job = record.uuid;
+        let sheet = table_for_job(record, entries);
+        let targets = record.options.merges.clone();
+        let blocks = record.first_program_subtask_count();
+        let command_context = reporter.merge_command_context(&self.hello, files_max);
+        let stopper = reporter.merge_stopper.clone();
+        let mailbox = reporter.mailbox.clone();
         // Another merge may follow one that has refused or lost results.
         let may_repeat = reporter.run_options.partial || reporter.job.should_name_nodes();
         let domain = if may_repeat { self.domain.clone() } else { self.domain.take() };
@@ -48,9 +51,10 @@ impl<B: Backend> RunLoop<B> {
         let work = move || {
             let end = match results {
                 ResultLocation::InJobDirectory(dir) => merge(dir),
-                ResultLocation::Fetched(fetch) => {
-                    fetch().map_or_else(|end| end, |spool| merge(spool.dir().clone()))
-                }
+                ResultLocation::Fetched(fetch) => match fetch() {
+                    Ok(spool) => merge(spool.dir().clone()),
+                    Err(end) => end,
+                },
             };
             thread_mailbox.push(ReporterMessage::Merged(end));
         };
@@ -75,7 +79,10 @@ impl<B: Backend> RunLoop<B> {
             MergeOutcome::Ended(result, refused) => {
                 reporter.report_merged(&result);
                 if refused.is_empty() {
-                    MergeVerdict::Merged(result.map_or_else(|failed| failed.status, |_| exit::OK))
+                    match result {
+                        Ok(_) => MergeVerdict::Merged(exit::OK),
+                        Err(failure) => MergeVerdict::Merged(failure.status),
+                    }
                 } else {
                     reporter.print(refused_results_message(&refused, self.is_resumable));
                     MergeVerdict::Refused(refused)

@@ -133,13 +133,21 @@ pub(crate) fn run_job_to_end<B: Backend>(
     } = prepared;
     let id = at_scheduler.as_ref().map(|(id, _)| *id);
     let spool = directory.clone().unwrap_or_default();
-    let begin_log = || HistoryWriter::record_start(&record, &spool, id.filter(|_| directory.is_none()), at);
-    let log = run_options.step.is_none().then(begin_log).flatten();
-    let _page = run_options.web.then(|| super::web::show(directory.as_deref(), at_scheduler.as_ref()));
-    let usage_recorder = (log.is_some() && id.is_none()).then(|| UsageRecorder::new(&record, slots, at));
+    let log = match run_options.step {
+        Some(_) => None,
+        None => HistoryWriter::record_start(&record, &spool, id.filter(|_| directory.is_none()), at),
+    };
+    let _page = if run_options.web {
+        Some(super::web::show(directory.as_deref(), at_scheduler.as_ref()))
+    } else {
+        None
+    };
+    let records_usage = log.is_some() && id.is_none();
+    let usage_recorder = if records_usage { Some(UsageRecorder::new(&record, slots, at)) } else { None };
     let notify = NotifyCommand::new(&run_options, &record, id);
     let is_stdin_missed = account.next_run() > 1 && is_stdin_missed(&record, &inputs.stdin);
-    let (stdin, predicted_ns) = ((inputs.stdin, stdin_buffer_bytes), prediction.predicted_ns);
+    let stdin = (inputs.stdin, stdin_buffer_bytes);
+    let predicted_ns = prediction.predicted_ns;
     let parts = reporter::ReporterSetup {
         record,
         job,
@@ -176,7 +184,8 @@ pub(crate) fn run_job_to_end<B: Backend>(
     let finish = run.run_until_finished();
     let notify = notify.filter(|_| matches!(finish, RunEnd::Job(_)));
     let reporter = run.backend.reporter();
-    let (requeues, of_job) = (reporter.is_requeue_due, reporter.job.end_state());
+    let requeues = reporter.is_requeue_due;
+    let of_job = reporter.job.end_state();
     let status = run.shut_down(finish);
     if requeues && status != exit::OK && requeue::should_requeue(&spool, at) {
         requeue::requeue_script(at);
@@ -214,13 +223,16 @@ impl<B: Backend> RunLoop<B> {
     /// Waits for input of any kind, or for the next deadline.
     fn wait_for_events(&mut self) {
         let reporter = self.backend.reporter();
-        let (now_ns, front_due_ns, mailbox) =
-            (reporter.now_ns(), reporter.next_deadline_ns(), reporter.mailbox.clone());
+        let now_ns = reporter.now_ns();
+        let front_due_ns = reporter.next_deadline_ns();
+        let mailbox = reporter.mailbox.clone();
         let mut fds =
             [mailbox.as_fd(), self.signals.as_fd()].map(|fd| PollFd::new(fd, PollFlags::POLLIN)).to_vec();
         let due_ns = self.backend.add_poll_fds(&mut fds).into_iter().chain(front_due_ns).min();
-        let left_ms = due_ns.map_or(u64::MAX, |due| due.saturating_sub(now_ns).div_ceil(1_000_000));
-        let wait_ms = left_ms.min(MAILBOX_RECHECK_INTERVAL.as_millis() as u64);
+        let mut wait_ms = MAILBOX_RECHECK_INTERVAL.as_millis() as u64;
+        if let Some(due_ns) = due_ns {
+            wait_ms = wait_ms.min(due_ns.saturating_sub(now_ns).div_ceil(1_000_000));
+        }
         // Errors such as EINTR are ignored: all inputs are checked next.
         let _ = poll(&mut fds, PollTimeout::from(u16::try_from(wait_ms).unwrap_or(u16::MAX)));
     }

@@ -28,14 +28,15 @@ pub(super) fn requeue_script(at: &ProcessEnv) {
 /// Whether the job in this directory should be requeued for another run. If its last runs made no progress, prints why
 /// not.
 pub(super) fn should_requeue(directory: &Path, at: &ProcessEnv) -> bool {
-    let runs = at.var(REQUEUE_RUNS_VAR).map_or(DEFAULT_REQUEUE_RUNS, |given| {
-        given.to_str().and_then(|text| text.parse().ok()).unwrap_or_else(|| {
-            messages::print_message(&format!(
+    let mut runs = DEFAULT_REQUEUE_RUNS;
+    if let Some(given) = at.var(REQUEUE_RUNS_VAR) {
+        match given.to_string_lossy().parse() {
+            Ok(number) => runs = number,
+            Err(_) => messages::print_message(&format!(
                 "{REQUEUE_RUNS_VAR} is not a number: {DEFAULT_REQUEUE_RUNS} is used"
-            ));
-            DEFAULT_REQUEUE_RUNS
-        })
-    });
+            )),
+        }
+    }
     if runs == 0 || has_progressed(directory, runs) != Some(false) {
         return true;
     }

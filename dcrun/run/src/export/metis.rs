@@ -23,15 +23,17 @@ pub(crate) fn write_partition(export: &PlanExport<'_>, out: &mut impl Write) -> 
 fn subtask_ranks(export: &PlanExport<'_>, format: &'static str) -> Result<Vec<u32>, PlanExportError> {
     let assignments = &export.plan.assignments;
     if let Some(id) = assignments.iter().position(Option::is_none).map(|at| SubtaskId(at as u32)) {
-        let name =
-            export.record.subtasks.get(id).map_or_else(|| id.to_string(), |subtask| subtask.display_name(id));
+        let name = match export.record.subtasks.get(id) {
+            Some(subtask) => subtask.display_name(id),
+            None => id.to_string(),
+        };
         return Err(PlanExportError::NoRank { name });
     }
     let ranks = export.record.options.ranks;
     let mut is_used = vec![false; ranks as usize];
     assignments.iter().flatten().for_each(|(rank, _)| is_used[*rank as usize] = true);
-    match (0..).zip(&is_used).find_map(|(rank, used)| (!used).then_some(rank)) {
-        Some(rank) => Err(PlanExportError::IdleRank { format, rank, ranks }),
+    match is_used.iter().position(|used| !used) {
+        Some(rank) => Err(PlanExportError::IdleRank { format, rank: rank as u32, ranks }),
         None => Ok(assignments.iter().flatten().map(|(rank, _)| *rank).collect()),
     }
 }

@@ -98,8 +98,8 @@ pub(crate) fn write_blank_list(export: &PlanExport<'_>, out: &mut impl Write) ->
     let (Some(domain), SubtaskSource::Domain { split, .. }) = (export.grid(), &export.job.work) else {
         return Err(refused("blank tiles need a grid: give --domain FILE".to_owned()));
     };
-    let (facets, given) =
-        (Facets::new(domain, &export.job.split_options.facets)?, &export.job.split_options.facets);
+    let given = &export.job.split_options.facets;
+    let facets = Facets::new(domain, given)?;
     let tile = match (*split, export.job.ranks) {
         (DomainSplit::Tiles { width, height }, _) => {
             Some((width, height)).filter(|tile| facets.fits(*tile)).ok_or_else(|| {
@@ -113,9 +113,13 @@ pub(crate) fn write_blank_list(export: &PlanExport<'_>, out: &mut impl Write) ->
     };
     let (width, height) = tile.map_err(refused)?;
     let wet = facets.wet_tiles((width, height));
-    let mut blank: Vec<usize> = (1..).zip(&wet).filter(|it| !it.1).map(|it| it.0).collect();
+    let mut blank: Vec<usize> =
+        (1..).zip(&wet).filter(|(_, is_wet)| !**is_wet).map(|(tile, _)| tile).collect();
     // All ranks have as many tiles, so some dry ones may have to stay.
-    let ranks = export.job.ranks.map_or(wet.len() - blank.len(), |ranks| ranks as usize);
+    let ranks = match export.job.ranks {
+        Some(ranks) => ranks as usize,
+        None => wet.len() - blank.len(),
+    };
     let computed = (wet.len() - blank.len()).next_multiple_of(ranks);
     let Some(blank_count) = wet.len().checked_sub(computed) else {
         return Err(refused(format!(

@@ -196,8 +196,9 @@ impl PlanExport<'_> {
     /// Returns a comment line with the path and hash of the file that the subtasks come from, so that a stale export is
     /// noticed.
     fn source_comment(&self) -> String {
-        self.source.map_or_else(String::new, |source| {
-            format!("# of {}, XXH3-128 {}\n", escaped(&source.path), source.hash)
-        })
+        match self.source {
+            Some(source) => format!("# of {}, XXH3-128 {}\n", escaped(&source.path), source.hash),
+            None => String::new(),
+        }
     }
 }

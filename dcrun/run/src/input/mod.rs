@@ -75,7 +75,10 @@ impl StdinForwarder {
         buffer_bytes_max: u64,
         read_callback: StdinReadCallback,
     ) -> Option<Self> {
-        matches!(source, StdinSource::Relay { .. }).then(|| Self {
+        if !matches!(source, StdinSource::Relay { .. }) {
+            return None;
+        }
+        Some(Self {
             source: source.clone(),
             buffer_bytes_max,
             pieces: VecDeque::new(),
@@ -261,7 +264,10 @@ fn run_stdin_thread(
         } else {
             read_stdin_once(room)
         };
-        let is_end = read.as_ref().map_or(true, Vec::is_empty);
+        let is_end = match &read {
+            Ok(bytes) => bytes.is_empty(),
+            Err(_) => true,
+        };
         read_callback(read);
         if is_end {
             return;

@@ -48,7 +48,7 @@ impl AnswerLogSegment {
         let Some(head) = self.read_record_header(at)? else { return Ok(None) };
         let mut answers = vec![0; head.bytes as usize];
         self.file.read_exact_at(&mut answers, at + RECORD_HEADER_BYTES as u64)?;
-        Ok(head.is_intact(&answers).then_some((head, answers)))
+        if head.is_intact(&answers) { Ok(Some((head, answers))) } else { Ok(None) }
     }
 
     fn find_record(&mut self, first: u64) -> Result<Option<(AnswerRecordHeader, Vec<u8>)>, FileError> {
@@ -151,11 +151,17 @@ impl AnswerLogWriter {
             )?;
             self.file.insert(file).append(&segment_header(self.job.0))?;
         }
-        self.file.as_mut().map_or(Ok(()), |file| file.append(records))
+        match &mut self.file {
+            Some(file) => file.append(records),
+            None => Ok(()),
+        }
     }
 
     pub(crate) fn sync(&self) -> Result<(), FileError> {
-        self.file.as_ref().map_or(Ok(()), AppendOnlyFile::sync)
+        match &self.file {
+            Some(file) => file.sync(),
+            None => Ok(()),
+        }
     }
 
     /// Removes the answer log segments of all runs.

@@ -116,11 +116,14 @@ impl ItemConnections {
 
     /// Starts due connection attempts. Drops and returns the nodes that have no ranks left.
     pub(crate) fn poll_timers(&mut self) -> Vec<ItemDisconnect> {
-        let (now, mut down) = (Instant::now(), Vec::new());
-        self.links.retain(|node, link| {
-            let is_over = link.closes_at.is_some_and(|ends| ends <= now);
-            down.extend(is_over.then_some(ItemDisconnect { node: *node, message: None }));
-            !is_over
+        let now = Instant::now();
+        let mut down = Vec::new();
+        self.links.retain(|node, link| match link.closes_at {
+            Some(closes_at) if closes_at <= now => {
+                down.push(ItemDisconnect { node: *node, message: None });
+                false
+            }
+            _ => true,
         });
         for link in self
             .links
@@ -128,7 +131,9 @@ impl ItemConnections {
             .filter(|link| matches!(link.state, ItemConnectionState::RetryAt(at) if at <= now))
         {
             link.state = ItemConnectionState::Dialling;
-            let (site, job, request) = (link.site.clone(), self.job, self.request.clone());
+            let site = link.site.clone();
+            let job = self.job;
+            let request = self.request.clone();
             let commands = self.commands.clone();
             let work = move || {
                 commands.push(ItemPumpCommand::Dialled(

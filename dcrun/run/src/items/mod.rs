@@ -175,7 +175,7 @@ impl ItemPumpHandle {
             (set_aside > 0, format!("{} set aside", format_count(set_aside))),
         ];
         let shown: Vec<String> =
-            parts.into_iter().filter_map(|(is_shown, text)| is_shown.then_some(text)).collect();
+            parts.into_iter().filter(|(is_shown, _)| *is_shown).map(|(_, text)| text).collect();
         if reporter.stdout_failed != Some(StopReason::BrokenPipe) {
             reporter.print_unless_quiet(shown.join(", "));
         }
@@ -205,7 +205,9 @@ pub(crate) fn cancel_orphaned_job(
 ) -> Result<(), ClusterError> {
     connection.cancel_jobs(vec![id], Vec::new())?;
     while connection.list_jobs(vec![id], false, signals)?.iter().any(|job| job.status.is_none()) {
-        signals.interrupted().map_or(Ok(()), |signal| Err(ClusterError::Signal(signal)))?;
+        if let Some(signal) = signals.interrupted() {
+            return Err(ClusterError::Signal(signal));
+        }
         std::thread::park_timeout(Duration::from_millis(50));
     }
     Ok(())
@@ -235,7 +237,7 @@ pub(crate) fn update_item_pump(backend: &mut impl Backend) {
         items.commands.push(ItemPumpCommand::SetNodes(sites));
     }
     // A node may be listed only after its first launch.
-    items.seq = (nodes == items.nodes).then(|| job.seq());
+    items.seq = if nodes == items.nodes { Some(job.seq()) } else { None };
 }
 
 pub(crate) fn on_pump_event(backend: &mut impl Backend, event: ItemPumpEvent) {

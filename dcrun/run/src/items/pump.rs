@@ -103,7 +103,10 @@ impl ItemPump {
         let ItemPumpSetup { job, options, mut log, run, console, notices, commands, item_progress, .. } =
             plan;
         let job::ItemOptions { input, output, is_framed, is_unordered, deaths_max, .. } = options;
-        let logged = log.as_mut().map_or(Ok(0), |log| log.scan(job)).map_err(|error| error.to_string())?;
+        let logged = match &mut log {
+            Some(log) => log.scan(job).map_err(|error| error.to_string())?,
+            None => 0,
+        };
         let is_resumed = run > 1;
         if is_resumed {
             let again = if input.is_none() { "; standard input must have all items again" } else { "" };
@@ -111,8 +114,9 @@ impl ItemPump {
                 format!("resuming: the log has {}{again}", count_with_noun(logged, "answer", "answers"));
             notices.push(ItemPumpEvent::Message(text).into());
         }
-        let (format, is_logged, written_bytes) =
-            (ItemFormat::from_framed(is_framed), log.is_some(), Arc::default());
+        let format = ItemFormat::from_framed(is_framed);
+        let is_logged = log.is_some();
+        let written_bytes = Arc::default();
         let appender = log.as_ref().map(|log| log.next_segment(job, run));
         let source = ItemReader::open(input.as_deref(), format, log, is_resumed)?;
         let (works, theirs) = channel();
@@ -243,11 +247,13 @@ impl ItemPump {
         let (nodes, mut fds): (Vec<u32>, Vec<_>) =
             self.links.connected().map(|(node, it)| (node, it.poll_interest())).unzip();
         fds.push(readable(self.commands.as_fd()));
-        fds.extend(self.dispatcher.needs_input().then(|| readable(self.source.as_fd())));
-        let left = self
-            .links
-            .next_deadline()
-            .map_or(MAILBOX_RECHECK_INTERVAL, |due| due.saturating_duration_since(Instant::now()));
+        if self.dispatcher.needs_input() {
+            fds.push(readable(self.source.as_fd()));
+        }
+        let left = match self.links.next_deadline() {
+            Some(due) => due.saturating_duration_since(Instant::now()),
+            None => MAILBOX_RECHECK_INTERVAL,
+        };
         // After an error nothing is ready.
         let _ = ppoll(&mut fds, Some(left.min(MAILBOX_RECHECK_INTERVAL).into()), None);
         let ready: Vec<bool> = fds.iter().map(|fd| fd.any() == Some(true)).collect();

@@ -45,7 +45,10 @@ impl ItemReader {
         log: Option<AnswerLog>,
         is_resumed: bool,
     ) -> Result<Self, String> {
-        let name = path.map_or_else(|| "standard input".to_owned(), |path| escaped(path).to_string());
+        let name = match path {
+            Some(path) => escaped(path).to_string(),
+            None => "standard input".to_owned(),
+        };
         let opened = match path {
             // A named pipe may have no writer yet.
             Some(path) => File::options().read(true).custom_flags(nix::libc::O_NONBLOCK).open(path),
@@ -101,7 +104,11 @@ impl ItemReader {
                 }
             },
         };
-        let cut = self.input.next_chunk(until.map_or(u64::MAX, |until| until - position));
+        let items_max = match until {
+            Some(until) => until - position,
+            None => u64::MAX,
+        };
+        let cut = self.input.next_chunk(items_max);
         let piece =
             cut.map_err(|error| format!("{} {error}, at {}", self.name, self.format.item_name(position)))?;
         match (piece, &mut self.replay) {
@@ -114,8 +121,8 @@ impl ItemReader {
                 let Some(replay) = self.replay.take_if(|_| until == Some(run.end())) else { return Ok(None) };
                 let AnswerRecordHeader { first, count, hash, .. } = replay.head;
                 if replay.hasher.digest() != hash {
-                    let (first, last) =
-                        (self.format.item_name(first), self.format.item_name(first + count - 1));
+                    let last = self.format.item_name(first + count - 1);
+                    let first = self.format.item_name(first);
                     let place = if count == 1 {
                         format!("at {first}")
                     } else {

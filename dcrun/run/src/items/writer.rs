@@ -118,7 +118,10 @@ impl AnswerWriter {
         let mut target = AnswerSink::open(self.output.as_deref(), &self.console)?;
         let mut sync_at: Option<Instant> = None;
         let end = loop {
-            let wait = sync_at.map_or(Duration::MAX, |at| at.saturating_duration_since(Instant::now()));
+            let wait = match sync_at {
+                Some(due) => due.saturating_duration_since(Instant::now()),
+                None => Duration::MAX,
+            };
             match commands.recv_timeout(wait) {
                 Ok(AnswerWriterCommand::Write { log, output, wakes }) => {
                     if let Some(appender) = self.log.as_mut().filter(|_| !log.is_empty()) {

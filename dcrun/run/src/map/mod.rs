@@ -102,7 +102,10 @@ pub(crate) struct MapRequest {
 
 impl MapRequest {
     pub(crate) fn apply_to_job(&self, subtasks: u32, options: &mut JobOptions) {
-        options.second_stage = (self.reducers > 0).then(|| subtasks - self.reducers);
+        options.second_stage = match self.reducers {
+            0 => None,
+            reducers => Some(subtasks - reducers),
+        };
         options.declining_status = Some(FILE_MISSING_STATUS.into());
     }
 }
@@ -123,7 +126,10 @@ impl MapOptions {
                 "--reduce count counts on the nodes: give it with --map, at the job's start",
             ));
         }
-        Ok(self.reducers.is_none().then(|| MergeTarget::new(MergeKind::Reduce, reducer)))
+        match self.reducers {
+            Some(_) => Ok(None),
+            None => Ok(Some(MergeTarget::new(MergeKind::Reduce, reducer))),
+        }
     }
 }
 
@@ -160,14 +166,17 @@ pub(crate) fn expand_map_options(cli: &mut DcrunArgs) -> Result<Option<SubtaskSo
     let MapOptions { map, combine, reduce, piece, records, header, reader, sort, reducers, partitioner } =
         &cli.map_options;
     let Some(mapper) = map else {
-        return reduce
-            .as_ref()
-            .map_or(Ok(None), |_| Err(map_error("--reduce needs --map; --map cat passes lines on")));
+        return match reduce {
+            Some(_) => Err(map_error("--reduce needs --map; --map cat passes lines on")),
+            None => Ok(None),
+        };
     };
     if is_blank(mapper) || [combine, reader, partitioner].into_iter().flatten().any(|it| is_blank(it)) {
         return Err(map_error("--map, --combine, --reader and --partitioner need a command"));
     }
-    if reducers.is_some_and(|count| !(1..=REDUCERS_MAX).contains(&count)) {
+    if let Some(count) = reducers
+        && !(1..=REDUCERS_MAX).contains(count)
+    {
         return Err(map_error(format!("--reducers takes a number from 1 to {REDUCERS_MAX}")));
     }
     if sort.is_some() && reduce.is_none() && combine.is_none() {
@@ -206,7 +215,7 @@ pub(crate) fn expand_map_options(cli: &mut DcrunArgs) -> Result<Option<SubtaskSo
     let sorts_lines = *sort == Some(SortOrder::Line);
     let settings = [
         ("DC_MAP_READER", reader.clone()),
-        ("DC_MAP_SORT", sorts_lines.then(|| "line".into())),
+        ("DC_MAP_SORT", if sorts_lines { Some("line".into()) } else { None }),
         ("DC_MAP_REDUCERS", reducers.map(|count| count.to_string().into())),
         ("DC_MAP_PARTITIONER", partitioner.clone()),
         ("DC_MAP_REDUCER", reducers.and(reduce.clone())),

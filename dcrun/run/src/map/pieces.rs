@@ -83,7 +83,8 @@ impl PieceCutter<'_> {
 
     /// The arguments are those of `map_piece` in stages.sh.
     fn add_input(&mut self, name: &Path, input: MapInput, cwd: &Path) -> io::Result<()> {
-        let (named, bytes) = ([("DC_MAP_FILE", name.as_os_str())], input.known_bytes());
+        let named = [("DC_MAP_FILE", name.as_os_str())];
+        let bytes = input.known_bytes();
         let (file, path, version) = match input {
             MapInput::File(meta) => (File::open(cwd.join(name))?, cwd.join(name), meta.mtime().to_string()),
             MapInput::Pipe { file, hash, .. } => {
@@ -116,10 +117,11 @@ impl PieceCutter<'_> {
         let (header, ranges) =
             format.cut(BufReader::new(file), bytes, self.map.header_records, self.piece_bytes)?;
         for (offset, length) in ranges {
-            let words =
-                [offset, length, bytes].map(|number| number.to_string()).into_iter().chain([version.clone()]);
-            let words =
-                words.chain((header > 0 && offset > 0).then(|| header.to_string())).map(String::into_bytes);
+            let mut words = vec![offset.to_string(), length.to_string(), bytes.to_string(), version.clone()];
+            if header > 0 && offset > 0 {
+                words.push(header.to_string());
+            }
+            let words = words.into_iter().map(String::into_bytes);
             let args = std::iter::once(path.as_os_str().as_bytes().to_vec()).chain(words).collect();
             self.add_subtask(length.saturating_mul(cost), &named, args);
         }

@@ -149,10 +149,11 @@ impl RecordFormat {
 fn ends_in_quotes(line: &[u8], mut is_quoted: bool) -> bool {
     let mut closed_at = None;
     for at in memchr::memchr_iter(b'"', line) {
-        let opens = at
-            .checked_sub(1)
-            .is_none_or(|before| b",;\t|".contains(&line[before]) || closed_at == Some(before));
-        closed_at = is_quoted.then_some(at);
+        let opens = match at.checked_sub(1) {
+            Some(before) => b",;\t|".contains(&line[before]) || closed_at == Some(before),
+            None => true,
+        };
+        closed_at = if is_quoted { Some(at) } else { None };
         is_quoted = !is_quoted && opens;
     }
     is_quoted

@@ -118,8 +118,11 @@ impl Shuffle {
         head.line.clear();
         let length = reader.read_until(b'\n', &mut head.line)?;
         let start = if self.is_partitioned { PARTITION_PREFIX_BYTES.min(length) } else { 0 };
-        let key_bytes = memchr::memchr(b'\t', &head.line[start..]).filter(|_| !self.sorts_lines);
-        head.compared = start..key_bytes.map_or(length.saturating_sub(1).max(start), |bytes| start + bytes);
+        let end = match memchr::memchr(b'\t', &head.line[start..]) {
+            Some(key_bytes) if !self.sorts_lines => start + key_bytes,
+            _ => length.saturating_sub(1).max(start),
+        };
+        head.compared = start..end;
         Ok(length > 0)
     }
 }
@@ -150,7 +153,10 @@ fn line_from(file: &mut BufReader<File>, offset: u64) -> io::Result<(u64, Option
         start += file.skip_until(b'\n')? as u64;
     }
     let mut line = Vec::new();
-    Ok((start, (file.read_until(b'\n', &mut line)? > 0).then_some(line)))
+    match file.read_until(b'\n', &mut line)? {
+        0 => Ok((start, None)),
+        _ => Ok((start, Some(line))),
+    }
 }
 
 /// Opens its file for each read, so that any number of files can be merged.

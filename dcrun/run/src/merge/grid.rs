@@ -59,7 +59,8 @@ impl ResultMerger {
             GridFormat::NetCdf(_) | GridFormat::GeoTiff(_) => {
                 Some(report.notes.join("; ")).filter(|it| !it.is_empty())
             }
-            GridFormat::Npy => (!has_extension(&target.path, "npy")).then(|| NPY_FORMAT_NOTE.to_owned()),
+            GridFormat::Npy if has_extension(&target.path, "npy") => None,
+            GridFormat::Npy => Some(NPY_FORMAT_NOTE.to_owned()),
             GridFormat::Raw | GridFormat::Pgm => grid_layout_note(format, &report),
         };
         Ok(MergedTarget::File(target.path.clone(), note))

@@ -220,9 +220,12 @@ impl ResultMerger {
         let ReductionReport { dtype, shape } = report;
         let shape: Vec<String> = shape.iter().map(u64::to_string).collect();
         let order = if dtype.bytes() > 1 { ", little-endian" } else { "" };
-        let note = match is_raw {
-            true => Some(format!("{} values of {dtype}{order}", shape.join(" x "))),
-            false => (!has_extension(path, "npy")).then(|| NPY_FORMAT_NOTE.to_owned()),
+        let note = if is_raw {
+            Some(format!("{} values of {dtype}{order}", shape.join(" x ")))
+        } else if has_extension(path, "npy") {
+            None
+        } else {
+            Some(NPY_FORMAT_NOTE.to_owned())
         };
         Ok(MergedTarget::File(path.to_owned(), note))
     }

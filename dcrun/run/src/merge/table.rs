@@ -15,7 +15,10 @@ const PARAM_VARIABLE_PREFIX: &[u8] = b"DC_PARAM_";
 #[must_use]
 pub(crate) fn table_for_job(record: &JobRecord, entries: &[DurableSubtaskState]) -> Option<TableMergeInput> {
     let has_table = record.options.merges.iter().any(|merge| merge.kind == MergeKind::Table);
-    let mut table = has_table.then(|| build_table(&record.subtasks, entries))?;
+    if !has_table {
+        return None;
+    }
+    let mut table = build_table(&record.subtasks, entries);
     table.rows.retain(|row| row.part.subtask.0 >= record.options.second_stage.unwrap_or(0));
     if record.options.balances_itself() {
         table.rows.sort_by_key(|row| row.part.block.map(|block| (block.y0, block.x0)));
@@ -35,16 +38,26 @@ fn build_table(subtasks: &JobSubtasks, entries: &[DurableSubtaskState]) -> Table
     // A `mem` parameter alone does not identify a row.
     let has_number = parameters.iter().all(|name| name.eq_ignore_ascii_case(b"mem"));
     let has_name = has_number || subtasks.iter().any(|subtask| subtask.name.is_some());
-    let number = has_number.then(|| b"subtask".to_vec());
-    let name = has_name.then(|| b"name".to_vec());
-    let columns: Vec<Vec<u8>> = number.into_iter().chain(name).chain(parameters.iter().cloned()).collect();
+    let mut columns = Vec::new();
+    if has_number {
+        columns.push(b"subtask".to_vec());
+    }
+    if has_name {
+        columns.push(b"name".to_vec());
+    }
+    columns.extend(parameters.iter().cloned());
     let rows = (0..).map(SubtaskId).zip(subtasks.iter().zip(entries)).map(|(id, (subtask, entry))| {
-        let number = has_number.then(|| id.to_string().into_bytes());
-        let name = has_name.then(|| subtask.name.as_deref().unwrap_or_default().as_bytes().to_vec());
-        let values = parameter_values(subtask).map(|(_, value)| value.to_vec());
+        let mut values = Vec::new();
+        if has_number {
+            values.push(id.to_string().into_bytes());
+        }
+        if has_name {
+            values.push(subtask.name.as_deref().unwrap_or_default().as_bytes().to_vec());
+        }
+        values.extend(parameter_values(subtask).map(|(_, value)| value.to_vec()));
         SubtaskTableRow {
             part: MergePart::new(id, subtask, entry.result.as_deref().map(|meta| (entry.attempt, *meta))),
-            values: number.into_iter().chain(name).chain(values).collect::<SubtaskArgs>(),
+            values: SubtaskArgs::from_iter(values),
             failed: failure_reason(subtask, entry),
         }
     });

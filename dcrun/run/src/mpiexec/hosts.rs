@@ -167,11 +167,11 @@ pub(crate) fn allocated_hosts(at: &ProcessEnv) -> Vec<HostSlots> {
         let names = hostlist::parse(at.var("SLURM_JOB_NODELIST")?.to_str()?, HOSTS_MAX).ok()?;
         let tasks =
             dc_model::slurm::parse_per_node_counts(at.var("SLURM_TASKS_PER_NODE")?.to_str()?, HOSTS_MAX)?;
-        let hosts = names
-            .iter()
-            .zip(&tasks)
-            .map(|(name, tasks)| HostSlots { name: name.clone(), slots: Some(*tasks) });
-        (names.len() == tasks.len()).then(|| hosts.collect())
+        if names.len() != tasks.len() {
+            return None;
+        }
+        let hosts = names.into_iter().zip(tasks).map(|(name, tasks)| HostSlots { name, slots: Some(tasks) });
+        Some(hosts.collect())
     };
     let of_pbs = || {
         let hosts = slots_of(&read_hostfile(pbs_node_file_path(at)?).ok()?, false).into_iter();

@@ -94,8 +94,10 @@ fn set_time_limit(
         .trim()
         .parse()
         .map_err(|_| invalid(format!("{name}={given}"), "give a whole number of seconds"))?;
-    cli.time = (seconds > 0).then(|| format!("{seconds}s"));
-    cli.mpiexec.grace = (seconds > 0).then_some(TIMEOUT_GRACE);
+    if seconds > 0 {
+        cli.time = Some(format!("{seconds}s"));
+        cli.mpiexec.grace = Some(TIMEOUT_GRACE);
+    }
     Ok(())
 }
 
@@ -112,15 +114,20 @@ fn set_binding(
     let MapBy { unit, ranks_each, cores, .. } = job.map_by;
     let has_cores = cores.is_some() || cli.cores.is_some();
     let (bind, distribution) = match unit {
-        Some(MapUnit::Socket) => (Some("socket"), ranks_each.is_none().then_some("cyclic")),
-        Some(MapUnit::Numa) => (Some("numa"), ranks_each.is_none().then_some("cyclic")),
+        Some(MapUnit::Socket) if ranks_each.is_some() => (Some("socket"), None),
+        Some(MapUnit::Socket) => (Some("socket"), Some("cyclic")),
+        Some(MapUnit::Numa) if ranks_each.is_some() => (Some("numa"), None),
+        Some(MapUnit::Numa) => (Some("numa"), Some("cyclic")),
         Some(MapUnit::Thread) => (Some("thread"), Some("block")),
         Some(MapUnit::Slot | MapUnit::Core) => (None, Some("block")),
         Some(MapUnit::Node) | None => (None, None),
     };
     let is_unbound = has_extra_threads && unit.is_none() && cores.is_none() && !has_own_work(cli);
-    let implied = bind.filter(|_| !has_cores || unit == Some(MapUnit::Thread));
-    let implied = implied.or(is_unbound.then_some("none")).map(str::to_owned);
+    let implied = match bind {
+        Some(bind) if !has_cores || unit == Some(MapUnit::Thread) => Some(bind.to_owned()),
+        _ if is_unbound => Some("none".to_owned()),
+        _ => None,
+    };
     cli.bind = cli.bind.take().or(job.bind_to.clone()).or(implied);
     cli.distribution = cli.distribution.take().or(distribution.map(str::to_owned));
     if job.reports_bindings {

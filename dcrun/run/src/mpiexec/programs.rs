@@ -108,7 +108,11 @@ pub(crate) fn has_more_threads_than_cores(
         let mut variables = inherited.iter().chain(&job.variables).chain(&program.variables);
         let (_, threads) = variables.rfind(|(name, _)| name == "OMP_NUM_THREADS")?;
         let threads: u32 = threads.to_str()?.split(',').next()?.trim().parse().ok()?;
-        Some(threads > program.cores.as_ref().or(cli.cores.as_ref()).map_or(Ok(1), |it| it.parse()).ok()?)
+        let cores = match program.cores.as_ref().or(cli.cores.as_ref()) {
+            Some(given) => given.parse().ok()?,
+            None => 1,
+        };
+        Some(threads > cores)
     };
     programs.iter().any(|program| has_more(program) == Some(true))
 }
@@ -137,7 +141,10 @@ pub(crate) fn set_environments(
         );
         set_variable(&mut at.vars, (name.into(), list));
     }
-    let base = cli.chdir.as_ref().map_or_else(|| at.cwd.clone(), |directory| at.cwd.join(directory));
+    let base = match &cli.chdir {
+        Some(directory) => at.cwd.join(directory),
+        None => at.cwd.clone(),
+    };
     for directory in programs.iter_mut().filter_map(|program| program.directory.as_mut()) {
         let path = base.join(&directory);
         let checked = std::fs::read_dir(&path).and_then(|_| path.canonicalize());
@@ -204,5 +211,5 @@ fn find_in_directory(name: &OsString, directory: Option<&Path>, at: &ProcessEnv)
         true => directory.is_some() && file.is_file(),
         false => file.is_file() && kernel::find_executable(name, at.var("PATH"), &at.cwd).is_err(),
     };
-    is_wanted.then(|| file.into())
+    if is_wanted { Some(file.into()) } else { None }
 }

@@ -67,9 +67,12 @@ type NodeSlots = (usize, u32);
 impl Site<'_> {
     fn find(&self, name: &str) -> Option<usize> {
         let position = |is_it: &dyn Fn(&str) -> bool| self.nodes.iter().position(|node| is_it(&node.name));
-        position(&|node| node == name)
-            .or_else(|| position(&|node| short_name(node) == short_name(name)))
-            .or_else(|| is_this_host(name).then(|| position(&is_this_host)).flatten())
+        let by_name =
+            position(&|node| node == name).or_else(|| position(&|node| short_name(node) == short_name(name)));
+        match by_name {
+            None if is_this_host(name) => position(&is_this_host),
+            found => found,
+        }
     }
 }
 
@@ -182,8 +185,10 @@ impl RankMap {
             return Err("-w or --exclude leaves a program none of its hosts: name others".to_owned());
         }
         if hosts.is_empty() {
-            let find =
-                |host: &HostSlots| Some((is_only_host.then_some(0).or(site.find(&host.name))?, host.slots));
+            let find = |host: &HostSlots| {
+                let node = if is_only_host { 0 } else { site.find(&host.name)? };
+                Some((node, host.slots))
+            };
             hosts.extend(self.allocated.iter().filter_map(find).filter(|(_, slots)| *slots != Some(0)));
         }
         if hosts.is_empty() && (site.is_local || self.per_host.is_some() && !site.request.only.is_empty()) {

@@ -79,8 +79,12 @@ pub(crate) fn prepare_new_cluster_job(
     at: &ProcessEnv,
 ) -> Result<PreparedClusterJob, JobSetupError> {
     let offer = ClusterOffer::new(nodes, &job.nodes.node_request)?;
+    let uuid = match uuid {
+        Some(uuid) => uuid,
+        None => generate_job_uuid()?,
+    };
     let mut draft = JobDraft::new(
-        uuid.map_or_else(generate_job_uuid, Ok)?,
+        uuid,
         job,
         CheckedJobFiles::for_run(job, run_options, at)?,
         run_options,
@@ -95,22 +99,32 @@ pub(crate) fn prepare_new_cluster_job(
     let (source, kept_bytes) = draft.stdin_source(at)?;
     let input = (stdin::relay_for_cluster(source)?, kept_bytes);
     // Nodes are more likely to share the working directory than the user's home.
-    let for_map = (draft.record.options.second_stage.is_some() || !draft.piped_inputs.is_empty())
-        .then(|| PathBuf::from(format!("dc-map-{:.8}.job", draft.record.uuid.to_string())));
+    let for_map = if draft.record.options.second_stage.is_some() || !draft.piped_inputs.is_empty() {
+        Some(PathBuf::from(format!("dc-map-{:.8}.job", draft.record.uuid.to_string())))
+    } else {
+        None
+    };
     let is_logged = job.options.items.as_ref().is_some_and(|items| items.is_logged);
     let has_home = run_options.continues || is_logged || for_map.is_some();
-    let home =
-        has_home.then(|| draft.create_directory(directory.or(for_map.as_deref()), &files, at)).transpose()?;
+    let home = if has_home {
+        Some(draft.create_directory(directory.or(for_map.as_deref()), &files, at)?)
+    } else {
+        None
+    };
     if let Some(home) = home.as_ref().filter(|_| for_map.is_some()) {
         crate::map::inputs::mark_as_shared(home.spool.path())?;
     }
     // Else the merge would find that out, after all the work.
-    let results =
-        directory.filter(|_| !has_home && !draft.record.options.merges.is_empty()).map(|it| at.cwd.join(it));
-    if let Some(taken) =
-        results.filter(|path| path.read_dir().is_ok_and(|mut entries| entries.next().is_some()))
+    if let Some(directory) = directory
+        && !has_home
+        && !draft.record.options.merges.is_empty()
     {
-        return Err(dc_spool::SpoolError::NotEmpty(taken).into());
+        let results = at.cwd.join(directory);
+        if let Ok(mut entries) = results.read_dir()
+            && entries.next().is_some()
+        {
+            return Err(dc_spool::SpoolError::NotEmpty(results).into());
+        }
     }
     if home.is_none() && draft.piped_domain.is_some() {
         let OwnedJobDirectory { spool, .. } = draft.create_directory(directory, &[], at)?;
@@ -190,7 +204,7 @@ pub(crate) fn resume_from_scheduler_state(
     let is_script = record.options.array.is_some() || run_options.resumed_script.is_some();
     let is_done = |phase| matches!(phase, SubtaskPhase::Computed | SubtaskPhase::Merging);
     follow_tmpdir(&mut record, state.subtasks.iter().any(|subtask| is_done(subtask.phase)), at)?;
-    let of_script = is_script.then(|| record.env.clone());
+    let of_script = if is_script { Some(record.env.clone()) } else { None };
     apply_run_options(&mut record, changes.merges, run_options, at)?;
     record.env = of_script.unwrap_or(record.env);
     let account = report_builder_from_state(&record, &state, state.epoch.div_ceil(2));

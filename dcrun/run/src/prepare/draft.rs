@@ -80,7 +80,10 @@ impl CheckedJobFiles {
     ) -> Result<Self, JobSetupError> {
         let path = find_kernel(job, at).ok();
         let kernel = path.as_ref().and_then(|path| hash::identify_file(path).ok());
-        let typed = job.kernel.first().map_or_else(|| PathBuf::from("job"), PathBuf::from);
+        let typed = match job.kernel.first() {
+            Some(name) => PathBuf::from(name),
+            None => PathBuf::from("job"),
+        };
         let cwd = rank_working_directory(job, at)?;
         let file = path.as_deref().unwrap_or(Path::new(""));
         let mut mpi = mpi::decide_command_launch(job, file, at, &cwd).unwrap_or_default();
@@ -342,7 +345,10 @@ pub(super) fn spans_nodes(job: &NewJobRequest) -> bool {
 }
 
 fn find_kernel(job: &NewJobRequest, at: &ProcessEnv) -> Result<PathBuf, JobSetupError> {
-    let name = job.kernel.first().map_or(OsStr::new(""), |name| name.as_os_str());
+    let name = match job.kernel.first() {
+        Some(name) => name.as_os_str(),
+        None => OsStr::new(""),
+    };
     kernel::check_arguments(job.kernel.get(1..).unwrap_or_default())?;
     Ok(container::find_program(job, name, at)?)
 }
@@ -411,10 +417,9 @@ fn openmp_mismatch_warning(environment: &InheritedEnvironment, job: &NewJobReque
         ));
     }
     let cores = job.options.cores;
-    (threads != cores.to_string()).then(|| {
-        format!(
-            "OMP_NUM_THREADS={threads} is left as you set it; a subtask has {} (-c)",
-            count_with_noun(u64::from(cores), "core", "cores")
-        )
-    })
+    if threads == cores.to_string() {
+        return None;
+    }
+    let cores = count_with_noun(u64::from(cores), "core", "cores");
+    Some(format!("OMP_NUM_THREADS={threads} is left as you set it; a subtask has {cores} (-c)"))
 }

@@ -107,10 +107,14 @@ impl KernelTimingStore {
         let dir = cost_directory(at);
         let kernel = hash_programs_and_scale(record, domain);
         let unit = CostUnit::from_record(record);
-        let (shape, old) = (describe_node_hardware(topology), hash_job_arguments(record));
+        let shape = describe_node_hardware(topology);
+        let old = hash_job_arguments(record);
         let arguments = unit.key(old);
-        let read = |kernel| dir.as_ref().map_or(Ok(None), |dir| dir.read(kernel));
-        let (found, read_error) = match read(kernel) {
+        let stored = match &dir {
+            Some(dir) => dir.read(kernel),
+            None => Ok(None),
+        };
+        let (found, read_error) = match stored {
             Ok(found) => (found, None),
             Err(error) => (None, Some(error)),
         };
@@ -268,14 +272,10 @@ fn closest_timings(cost: &KernelCost, unit: CostUnit, keys: &[CostKey]) -> Optio
             last_s = last_s.max(entry.last_s);
         }
         let observations = model.observations();
-        (observations > 0).then_some(KernelTimings {
-            model,
-            source,
-            observations,
-            last_s,
-            subtask_ns: Vec::new(),
-            extra_ns: 0,
-        })
+        if observations == 0 {
+            return None;
+        }
+        Some(KernelTimings { model, source, observations, last_s, subtask_ns: Vec::new(), extra_ns: 0 })
     })
 }
 

@@ -36,7 +36,10 @@ pub(crate) fn new(
     at: &ProcessEnv,
     machine: &mut LocalMachine,
 ) -> Result<ReadyLocalJob, JobSetupError> {
-    let uuid = uuid.map_or_else(generate_job_uuid, Ok)?;
+    let uuid = match uuid {
+        Some(uuid) => uuid,
+        None => generate_job_uuid()?,
+    };
     if job.work == SubtaskSource::Plain && job.options.items.is_none() {
         // If nothing else determines the number of ranks, the starter need not wait for the rest.
         machine.prelaunch_starter(job.ranks.unwrap_or(1), uuid)?;
@@ -134,14 +137,18 @@ pub(crate) fn plan_without_running(
 ) -> Result<PlannedJob, JobSetupError> {
     let checked = CheckedJobFiles::for_plan(job, run_options, at)?;
     let has_kernel = checked.has_kernel;
-    let site = offer.map_or(ExecutionSite::Local(machine), ExecutionSite::Cluster);
+    let site = match offer {
+        Some(offer) => ExecutionSite::Cluster(offer),
+        None => ExecutionSite::Local(machine),
+    };
     let JobDraft { job, record, domain, list, better_split, .. } =
         JobDraft::new(JobUuid([0; 16]), job, checked, run_options, at, site)?;
     if run_options.verbosity > Verbosity::Quiet {
         list_parsing_note(&job, &record).iter().for_each(|line| messages::print_message(line));
         domain.iter().for_each(|found| messages::print_message(&effective_share_note(&found.domain)));
     }
-    let (found, request) = (machine.discovery()?.clone(), &job.nodes.node_request);
+    let found = machine.discovery()?.clone();
+    let request = &job.nodes.node_request;
     let here;
     let cores = match offer {
         Some(offer) => offer.prediction_cores(&record, request),
@@ -150,14 +157,12 @@ pub(crate) fn plan_without_running(
             PredictionCores::local(&here)
         }
     };
-    let learning = has_kernel.then(|| {
-        KernelTimingStore::load(
-            &record,
-            domain.as_ref().map(|found| &found.domain),
-            &cores.timing_topology(),
-            at,
-        )
-    });
+    let learning = if has_kernel {
+        let domain = domain.as_ref().map(|found| &found.domain);
+        Some(KernelTimingStore::load(&record, domain, &cores.timing_topology(), at))
+    } else {
+        None
+    };
     let known = learning.as_ref().and_then(|learning| learning.timings.as_ref());
     let plan = match offer.is_none() && spans_nodes(&job) {
         true => predict_on_identical_nodes(cores.spec(), request, known)

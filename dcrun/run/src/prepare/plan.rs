@@ -145,7 +145,8 @@ impl<'a> PredictionCores<'a> {
         let is_on_one = spec.is_gang() && !spec.may_span_nodes();
         let nodes = &nodes[..nodes.len().min(if is_on_one { 1 } else { spec.options.ranks as usize })];
         let cores: Vec<u32> = nodes.iter().map(|node| node.cores.max(1)).collect();
-        let mut ranks_max = vec![(request.ranks_per_node > 0).then_some(request.ranks_per_node); nodes.len()];
+        let per_node = if request.ranks_per_node > 0 { Some(request.ranks_per_node) } else { None };
+        let mut ranks_max = vec![per_node; nodes.len()];
         if spec.options.oversubscribe {
             let wanted =
                 u64::from(spec.options.ranks) * u64::from(MaxSubtaskNeed::from_needs(&spec.needs).cores);
@@ -217,7 +218,7 @@ impl<'a> PredictionCores<'a> {
     /// earlier runs.
     #[must_use]
     pub(crate) fn predict(&self, better_split: Option<u32>, timings: Option<&KernelTimings>) -> JobPlan {
-        let gang = self.spec.is_gang().then(|| plan_gang_members(&self.spec, &self.node_shares)).flatten();
+        let gang = if self.spec.is_gang() { plan_gang_members(&self.spec, &self.node_shares) } else { None };
         self.predict_with_gang(gang.as_deref(), better_split, timings)
     }
 
@@ -301,10 +302,10 @@ impl RunPrediction {
         let domain = draft.domain.as_ref().map(|found| &found.domain);
         let mut learning = KernelTimingStore::load(&draft.record, domain, &cores.timing_topology(), at);
         learning.learnable =
-            LearnedSplitOptions::for_job(&draft.job).map(|it| (it, cores.concurrent_ranks()));
-        let (timings, is_shown) =
-            (learning.timings.as_ref(), run_options.json.is_some() || draft.job.work.has_costs());
-        let plan = is_shown.then(|| cores.predict(draft.better_split, timings));
+            LearnedSplitOptions::for_job(&draft.job).map(|options| (options, cores.concurrent_ranks()));
+        let timings = learning.timings.as_ref();
+        let is_shown = run_options.json.is_some() || draft.job.work.has_costs();
+        let plan = if is_shown { Some(cores.predict(draft.better_split, timings)) } else { None };
         let all = (0..draft.record.subtasks.len()).map(SubtaskId);
         let predicted_ns = match plan.as_ref().and_then(|plan| plan.forecast.as_ref()) {
             Some(forecast) if draft.record.options.is_dynamic() => {

@@ -291,8 +291,10 @@ fn build_from_domain(
     split: DomainSplit,
     topology: TopologyProvider<'_>,
 ) -> Result<BuiltSubtasks, JobSetupError> {
-    let piped_domain = std::fs::metadata(file).is_ok_and(|meta| !meta.is_file());
-    let piped_domain = piped_domain.then(|| with_signals_unblocked(|| read_user_file(file))).transpose()?;
+    let piped_domain = match std::fs::metadata(file) {
+        Ok(meta) if !meta.is_file() => Some(with_signals_unblocked(|| read_user_file(file))?),
+        _ => None,
+    };
     let mesh = file::read_mesh(file, piped_domain.as_deref(), meaning, selection)
         .map_err(domain_file_error(file))?;
     let mut ranks = || {
@@ -323,7 +325,7 @@ fn build_from_domain(
     };
     let (ranks, fitting) = ranks()?;
     let slots = slots_of((ranks, fitting));
-    let chunk = is_dynamic.then(|| chunks::followed_chunk(&found, slots)).flatten();
+    let chunk = if is_dynamic { chunks::followed_chunk(&found, slots) } else { None };
     let (pieces, better_split) =
         match chunk.and_then(|it| chunks::split_along_chunks(&found.domain, it, slots)) {
             Some(pieces) => (pieces, None),
@@ -389,7 +391,7 @@ fn better_block_count(splitter: &DomainSplitter<'_>, parts: u32, slots: u32) -> 
         return None;
     }
     let best = splitter.choose_block_count(slots);
-    (best.makespan < asked.makespan).then_some(best.block_count)
+    if best.makespan < asked.makespan { Some(best.block_count) } else { None }
 }
 
 /// Reads a domain, and identifies its file.

@@ -21,20 +21,23 @@ pub(crate) fn parse_restart_on(given: Option<&str>) -> Result<RestartCauseSet, R
 
 /// Parses the factor of `--retry-mem` or `--retry-time` into thousandths.
 pub fn parse_retry_factor(option: &'static str, given: &str) -> Result<u32, RequestError> {
-    let permille = given.parse::<f64>().map_or(0, |factor| (factor * 1000.0).round() as u32);
-    RetryGrowth::is_valid_factor(permille)
-        .then_some(permille)
-        .ok_or(RequestError::Factor { option, given: given.to_owned() })
+    if let Ok(factor) = given.parse::<f64>() {
+        let permille = (factor * 1000.0).round() as u32;
+        if RetryGrowth::is_valid_factor(permille) {
+            return Ok(permille);
+        }
+    }
+    Err(RequestError::Factor { option, given: given.to_owned() })
 }
 
 pub(crate) fn parse_retry_growth(cli: &DcrunArgs) -> Result<RetryGrowth, RequestError> {
-    let factor = |option, given: &Option<String>, default| {
-        given.as_ref().map_or(Ok(default), |it| parse_retry_factor(option, it))
-    };
-    let growth = RetryGrowth {
-        mem_permille: factor("--retry-mem", &cli.retry_mem, RetryGrowth::default().mem_permille)?,
-        time_permille: factor("--retry-time", &cli.retry_time, RetryGrowth::default().time_permille)?,
-    };
+    let mut growth = RetryGrowth::default();
+    if let Some(given) = &cli.retry_mem {
+        growth.mem_permille = parse_retry_factor("--retry-mem", given)?;
+    }
+    if let Some(given) = &cli.retry_time {
+        growth.time_permille = parse_retry_factor("--retry-time", given)?;
+    }
     // A subtask list may give the memory amounts.
     if growth.grows_memory() && cli.mem.is_none() && cli.mem_per_cpu.is_none() && cli.subtasks.is_none() {
         return Err(RequestError::RetryWithoutMemory);
@@ -67,11 +70,10 @@ pub fn parse_time_limit_warning(given: &str) -> Result<TimeLimitWarning, Request
         Some(rest) => (true, rest),
         None => (false, given),
     };
-    let (name, seconds) = rest.split_once('@').map_or((rest, None), |(name, s)| (name, Some(s)));
-    let before = match seconds {
-        None => DEFAULT_WARNING_LEAD,
-        Some(text) => match super::parse_digits(text) {
-            Some(seconds) if seconds <= WARNING_S_MAX => Duration::from_secs(seconds),
+    let (name, before) = match rest.split_once('@') {
+        None => (rest, DEFAULT_WARNING_LEAD),
+        Some((name, seconds)) => match super::parse_digits(seconds) {
+            Some(seconds) if seconds <= WARNING_S_MAX => (name, Duration::from_secs(seconds)),
             _ => return Err(bad()),
         },
     };

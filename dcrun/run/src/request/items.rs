@@ -49,7 +49,7 @@ pub(super) fn parse_items_options(
     };
     cli.merge.clear();
     Ok(Some(ItemOptions {
-        input: (input != Path::new("-")).then(|| absolute_or_unchanged(&input)),
+        input: if input == Path::new("-") { None } else { Some(absolute_or_unchanged(&input)) },
         output: output.filter(|path| path != Path::new("/dev/stdout")),
         is_framed: cli.frames,
         is_unordered: cli.unordered,

@@ -178,7 +178,7 @@ fn parse_merge_targets(cli: &DcrunArgs) -> Result<Vec<MergeTarget>, RequestError
 
 fn parse_digits(given: &str) -> Option<u64> {
     let plain = !given.is_empty() && given.bytes().all(|b| b.is_ascii_digit());
-    plain.then(|| given.parse().unwrap_or(u64::MAX))
+    if plain { Some(given.parse().unwrap_or(u64::MAX)) } else { None }
 }
 
 fn parse_count(

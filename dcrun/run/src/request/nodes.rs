@@ -48,7 +48,7 @@ pub(super) fn parse_scheduler_choice(cli: &DcrunArgs) -> Result<SchedulerChoice,
         _ if cli.local => SchedulerChoice::Local,
         (Some(address), _) => SchedulerChoice::Address(address.clone()),
         (None, Some(file)) => {
-            let (hosts_min, _) = cli.nodes.as_deref().map_or(Ok((0, 0)), parse_node_range)?;
+            let (hosts_min, _) = parse_nodes_option(cli)?;
             SchedulerChoice::Hostfile(HostfileRequest {
                 file: file.clone(),
                 listed: cli.hosts.listed.clone(),
@@ -61,23 +61,41 @@ pub(super) fn parse_scheduler_choice(cli: &DcrunArgs) -> Result<SchedulerChoice,
     })
 }
 
+/// The least and the most nodes of `-N`; zeros without it.
+fn parse_nodes_option(cli: &DcrunArgs) -> Result<(u32, u32), RequestError> {
+    match &cli.nodes {
+        Some(range) => parse_node_range(range),
+        None => Ok((0, 0)),
+    }
+}
+
 pub(super) fn nodes(cli: &DcrunArgs) -> Result<ClusterOptions, RequestError> {
-    let (nodes_min, nodes_max) = cli.nodes.as_deref().map_or(Ok((0, 0)), parse_node_range)?;
+    let (nodes_min, nodes_max) = parse_nodes_option(cli)?;
     let per_node = super::parse_count(
         "--ntasks-per-node",
         cli.ntasks_per_node.as_deref(),
         RequestError::InvalidCount { option: "--ntasks-per-node", given: "0".to_owned(), max: COUNT_MAX },
     )?;
+    let hosts = |option, given: &Option<String>| match given {
+        Some(list) => parse_host_list(option, list),
+        None => Ok(Vec::new()),
+    };
+    let only = hosts("-w", &cli.nodelist)?;
+    let except = hosts("-x", &cli.exclude)?;
+    let dependencies = match &cli.dependency {
+        Some(list) => parse_dependencies(list)?,
+        None => Waits::default(),
+    };
     Ok(ClusterOptions {
         node_request: NodeRequest {
             nodes_min,
             nodes_max,
             ranks_per_node: per_node.unwrap_or(0),
-            only: cli.nodelist.as_deref().map_or(Ok(Vec::new()), |list| parse_host_list("-w", list))?,
-            except: cli.exclude.as_deref().map_or(Ok(Vec::new()), |list| parse_host_list("-x", list))?,
+            only,
+            except,
             exclusive: cli.exclusive,
         },
-        dependencies: cli.dependency.as_deref().map_or(Ok(Waits::default()), parse_dependencies)?,
+        dependencies,
         detach: cli.detach,
         bcast: cli.bcast.clone(),
         site_option: [
@@ -104,8 +122,9 @@ pub(super) fn parse_min_max(given: &str) -> Option<(u32, u32)> {
     let number =
         |text: &str| parse_digits(text).filter(|n| (1..=u64::from(COUNT_MAX)).contains(n)).map(|n| n as u32);
     let (min, max) = given.split_once('-').unwrap_or((given, given));
-    let (min, max) = (number(min)?, number(max)?);
-    (min <= max).then_some((min, max))
+    let min = number(min)?;
+    let max = number(max)?;
+    if min <= max { Some((min, max)) } else { None }
 }
 
 fn parse_host_list(option: &'static str, given: &str) -> Result<Vec<String>, RequestError> {
@@ -129,9 +148,14 @@ fn parse_host_list(option: &'static str, given: &str) -> Result<Vec<String>, Req
 /// follows the others as far as possible.
 pub(crate) fn adapt_to_single_machine(job: &mut NewJobRequest, host: &str) -> Result<(), RequestError> {
     let ClusterOptions { node_request, dependencies, detach, bcast: _, site_option } = &job.nodes;
-    if let Some(option) =
-        detach.then_some("--detach").or((!dependencies.is_empty()).then_some("-d")).or(*site_option)
-    {
+    let cluster_option = if *detach {
+        Some("--detach")
+    } else if !dependencies.is_empty() {
+        Some("-d")
+    } else {
+        *site_option
+    };
+    if let Some(option) = cluster_option {
         return Err(RequestError::NeedsScheduler { option });
     }
     if node_request.nodes_min > 1 {

@@ -118,9 +118,10 @@ pub fn parse_run_options(cli: &DcrunArgs, grace: Option<&OsStr>) -> Result<RunOp
         (_, true) => Verbosity::Verbose,
         _ => Verbosity::Normal,
     };
-    if let Some(fill) = &cli.fill {
-        let is_number = fill.parse::<dc_merge::FillValue>().is_ok();
-        is_number.then_some(()).ok_or_else(|| RequestError::Fill { given: fill.clone() })?;
+    if let Some(fill) = &cli.fill
+        && fill.parse::<dc_merge::FillValue>().is_err()
+    {
+        return Err(RequestError::Fill { given: fill.clone() });
     }
     let time_limit = cli.time.as_deref().map(|given| parse_time_limit("-t", given)).transpose()?;
     let [queue, account, constraint, qos, reservation, licenses] =

@@ -58,7 +58,7 @@ pub(super) fn parse_column_renames(given: &str) -> Result<Vec<(String, String)>,
     let pair = |pair: &str| {
         let (ours, theirs) = pair.split_once('=').map(|(ours, theirs)| (ours.trim(), theirs.trim()))?;
         let is_known = ["name", "cells", "cores", "mem", "args"].contains(&ours);
-        (is_known && !theirs.is_empty()).then(|| (ours.to_owned(), theirs.to_owned()))
+        if is_known && !theirs.is_empty() { Some((ours.to_owned(), theirs.to_owned())) } else { None }
     };
     let pairs = given.split(',').map(pair).collect::<Option<_>>();
     pairs.ok_or_else(|| RequestError::Columns { given: given.to_owned() })
@@ -87,8 +87,10 @@ pub(super) fn parse_split_option(given: Option<&str>) -> Result<DomainSplit, Req
         None => Ok(DomainSplit::Default),
         Some("auto") => Ok(DomainSplit::Auto),
         Some(given) if given.contains('x') => parse_tiles(given),
-        given => Ok(parse_count("--split", given, RequestError::ZeroBlocks)?
-            .map_or(DomainSplit::Default, DomainSplit::Blocks)),
+        given => match parse_count("--split", given, RequestError::ZeroBlocks)? {
+            Some(count) => Ok(DomainSplit::Blocks(count)),
+            None => Ok(DomainSplit::Default),
+        },
     }
 }
 

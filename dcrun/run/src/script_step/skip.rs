@@ -315,6 +315,9 @@ fn identify_used_tmpdir(at: &ProcessEnv) -> Option<u64> {
 
 /// The number of entries in the TMPDIR that dc has made for this run.
 fn count_temporary_files(at: &ProcessEnv) -> usize {
-    let entries = at.var(TMPDIR_VARIABLES[0]).and_then(|tmpdir| std::fs::read_dir(tmpdir).ok());
-    entries.map_or(0, Iterator::count)
+    let Some(tmpdir) = at.var(TMPDIR_VARIABLES[0]) else { return 0 };
+    match std::fs::read_dir(tmpdir) {
+        Ok(entries) => entries.count(),
+        Err(_) => 0,
+    }
 }

@@ -12,7 +12,7 @@ use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::ffi::OsStringExt;
 use std::os::unix::net::{SocketAddr, UnixStream};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 /// The TCP port of display 0.
@@ -48,8 +48,10 @@ impl UserDisplay {
         let (host, number) = name.to_str().and_then(parse_display_name).ok_or_else(|| {
             format!("--x11: DISPLAY is {}; wanted a display such as :0 or localhost:10.0", escaped(name))
         })?;
-        let of_home = || Path::new(var("HOME").unwrap_or_default()).join(".Xauthority");
-        let authority = process_env.cwd.join(var("XAUTHORITY").map_or_else(of_home, PathBuf::from));
+        let authority = match var("XAUTHORITY") {
+            Some(file) => process_env.cwd.join(file),
+            None => process_env.cwd.join(var("HOME").unwrap_or_default()).join(".Xauthority"),
+        };
         let display = Self { host: host.to_owned(), number, authority };
         match display.connect() {
             Ok(_) => Ok(display),

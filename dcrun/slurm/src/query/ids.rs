@@ -18,8 +18,10 @@ pub(crate) struct SlurmJobSpec {
 
 impl SlurmJobSpec {
     pub(crate) fn parse(word: &str) -> Option<Self> {
-        let (rest, step) =
-            word.split_once('.').map_or((word, None), |(rest, step)| (rest, Some(step.to_owned())));
+        let (rest, step) = match word.split_once('.') {
+            Some((rest, step)) => (rest, Some(step.to_owned())),
+            None => (word, None),
+        };
         let (job, tasks) = match rest.split_once('_') {
             Some((job, "*")) => (job.parse().ok()?, None),
             Some((job, tasks)) => {
@@ -91,11 +93,15 @@ impl SlurmJobIdFilter {
 
     /// Returns those of a job's array `tasks` that the filter accepts, or `None` if it accepts nothing of the job.
     pub(crate) fn accepted_tasks(&self, job: u64, tasks: Option<Array>) -> Option<Option<Array>> {
-        let Some(ids) = self.0.get(&job) else { return self.0.is_empty().then_some(tasks) };
+        if self.0.is_empty() {
+            return Some(tasks);
+        }
+        let ids = self.0.get(&job)?;
         let Some(named) = ids.iter().map(|id| id.tasks.as_ref()).collect::<Option<Vec<_>>>() else {
             return Some(tasks);
         };
-        let (tasks, mut common) = (tasks?, Vec::new());
+        let tasks = tasks?;
+        let mut common = Vec::new();
         for named in named {
             let (few, many) = if named.count() < tasks.count() { (named, &tasks) } else { (&tasks, named) };
             common.extend(few.indices().filter(|index| many.subtask(*index).is_some()));

@@ -187,7 +187,10 @@ pub(crate) struct SlurmStepRow {
 /// Returns the part of a step's id after the dot: the step number for an srun, or `dcrun` plus the job id for a dcrun,
 /// which has no step number.
 pub(crate) fn step_label(number: Option<u32>, id: u64) -> String {
-    number.map_or_else(|| format!("dcrun{id}"), |number| number.to_string())
+    match number {
+        Some(number) => number.to_string(),
+        None => format!("dcrun{id}"),
+    }
 }
 
 /// Fetches the unfinished steps of these jobs, or of all jobs if `ids` is empty.
@@ -206,7 +209,10 @@ pub(crate) fn fetch_job_steps(
 }
 
 pub(crate) fn node_request(job: &JobDetail) -> &NodeRequest {
-    job.resource_request.own_allocation.as_ref().map_or(&job.resource_request.nodes, |holds| &holds.nodes)
+    match &job.resource_request.own_allocation {
+        Some(allocation) => &allocation.nodes,
+        None => &job.resource_request.nodes,
+    }
 }
 
 /// Returns the number of nodes that a job, or each task of an array, requests.
@@ -235,12 +241,10 @@ pub(crate) fn stream_path(
 ) -> String {
     let Ok(parsed) = FilePattern::parse(pattern(files).as_bytes()) else { return "/dev/null".to_owned() };
     let task = names.task;
-    let filled = parsed.expand(&names, Rank(0), SubtaskId(task.unwrap_or(0))).ok();
-    let filled = filled.filter(|_| task.is_some() || !is_array);
-    let name = filled.map_or_else(
-        || parsed.display_for_job(names.job),
-        |name| String::from_utf8_lossy(&name).into_owned(),
-    );
+    let name = match parsed.expand(&names, Rank(0), SubtaskId(task.unwrap_or(0))) {
+        Ok(name) if task.is_some() || !is_array => String::from_utf8_lossy(&name).into_owned(),
+        _ => parsed.display_for_job(names.job),
+    };
     std::path::Path::new(&files.cwd).join(name).to_string_lossy().into_owned()
 }
 
@@ -275,9 +279,12 @@ impl SlurmJobRow {
     /// Formats the row's array tasks, such as `3` or `3-9%2`.
     pub(crate) fn format_tasks(&self) -> Option<String> {
         let list = ids::format_task_list(self.run.tasks.as_ref()?);
-        let limit =
-            self.array_throttle().filter(|_| self.single_task_index().is_none() && !self.is_task_selection);
-        Some(limit.map_or_else(|| list.clone(), |limit| format!("{list}%{limit}")))
+        match self.array_throttle() {
+            Some(limit) if self.single_task_index().is_none() && !self.is_task_selection => {
+                Some(format!("{list}%{limit}"))
+            }
+            _ => Some(list),
+        }
     }
 
     /// Formats the job id, such as `12`, `12_3` or `12_[3-9%2]`.
@@ -335,11 +342,10 @@ impl SlurmJobRow {
     }
 
     pub(crate) fn first_node(&self) -> &str {
-        self.run
-            .nodes
-            .iter()
-            .min_by_key(|name| dc_model::syntax::hostlist::natural_sort_key(name))
-            .map_or("", String::as_str)
+        match self.run.nodes.iter().min_by_key(|name| dc_model::syntax::hostlist::natural_sort_key(name)) {
+            Some(name) => name,
+            None => "",
+        }
     }
 
     /// When the job started or may start, in ms since 1970; 0 if unknown.
@@ -347,7 +353,10 @@ impl SlurmJobRow {
         match self.run.started_ms {
             0 if self.state.has_ended() => self.run.ended_ms,
             0 if self.reason() == "BeginTime" => self.detail.begin_ms,
-            0 => self.expected.as_ref().map_or(0, |it| it.start_ms),
+            0 => match &self.expected {
+                Some(expected) => expected.start_ms,
+                None => 0,
+            },
             started => started,
         }
     }
@@ -376,24 +385,21 @@ impl SlurmJobRow {
 
     pub(crate) fn format_dependency(&self) -> String {
         let waits = &self.detail.resource_request.waits;
-        let singleton = (waits.is_singleton && self.reason() == "Dependency").then(|| "singleton".to_owned());
         let state_suffix = if self.reason() == NEVER_SATISFIED_REASON { "(failed)" } else { "(unfulfilled)" };
-        let all = waits.after.iter().map(ToString::to_string).chain(singleton);
-        values::text_or(
-            &all.map(|item| item + state_suffix).collect::<Vec<_>>().join(if waits.is_any {
-                "?"
-            } else {
-                ","
-            }),
-            values::NULL_TEXT,
-        )
+        let mut items: Vec<_> = waits.after.iter().map(|after| format!("{after}{state_suffix}")).collect();
+        if waits.is_singleton && self.reason() == "Dependency" {
+            items.push(format!("singleton{state_suffix}"));
+        }
+        let separator = if waits.is_any { "?" } else { "," };
+        values::text_or(&items.join(separator), values::NULL_TEXT)
     }
 
     pub(crate) fn stream_path(&self, pattern: fn(&JobRecordDetail) -> &String) -> String {
         let JobDetail { id, name, uid, is_array, files, .. } = &*self.detail;
         let names = pattern_values(*id, self.single_task_index(), name, *uid, self.first_node());
-        files
-            .as_ref()
-            .map_or(values::NULL_TEXT.to_owned(), |files| stream_path(files, pattern, names, *is_array))
+        match files {
+            Some(files) => stream_path(files, pattern, names, *is_array),
+            None => values::NULL_TEXT.to_owned(),
+        }
     }
 }

@@ -17,7 +17,10 @@ pub(crate) const FIELDS_NEEDING_STARTS: &[&str] = &["EndTime", "SchedNodes", "St
 const NOT_AVAILABLE: &str = "N/A";
 
 fn annotation_or_null(job: &SlurmJobRow, text: fn(&JobAnnotations) -> &String) -> String {
-    text_or(job.detail.resource_request.annotations.as_deref().map_or("", |notes| text(notes)), NULL_TEXT)
+    match &job.detail.resource_request.annotations {
+        Some(notes) => text_or(text(notes), NULL_TEXT),
+        None => NULL_TEXT.to_owned(),
+    }
 }
 
 fn always_zero(_: &SlurmJobRow) -> String {
@@ -38,7 +41,10 @@ pub(crate) fn format_job_gres(gres: Option<&GresCounts>) -> String {
 }
 
 fn format_gres_per_node(job: &SlurmJobRow) -> String {
-    format_job_gres(Some(job.shape().map_or(&job.detail.resources, |shape| &shape.gres_per_node)))
+    match job.shape() {
+        Some(shape) => format_job_gres(Some(&shape.gres_per_node)),
+        None => format_job_gres(Some(&job.detail.resources)),
+    }
 }
 
 fn format_required_nodes(job: &SlurmJobRow) -> String {
@@ -52,11 +58,17 @@ fn format_command(job: &SlurmJobRow) -> String {
     if is_batch_script(job) {
         return annotation_or_null(job, |notes| &notes.command);
     }
-    text_or(job.detail.files.as_ref().map_or("", |files| &files.program), NULL_TEXT)
+    match &job.detail.files {
+        Some(files) => text_or(&files.program, NULL_TEXT),
+        None => NULL_TEXT.to_owned(),
+    }
 }
 
 fn format_work_dir(job: &SlurmJobRow) -> String {
-    text_or(job.detail.files.as_ref().map_or("", |files| &files.cwd), NULL_TEXT)
+    match &job.detail.files {
+        Some(files) => text_or(&files.cwd, NULL_TEXT),
+        None => NULL_TEXT.to_owned(),
+    }
 }
 
 fn format_over_subscribe(job: &SlurmJobRow) -> String {

@@ -15,17 +15,14 @@ impl SlurmJobRow {
             return held.clone();
         }
         let nodes = self.node_count();
-        let mut totals = self.shape().map_or_else(
-            || {
-                let gres = self
-                    .detail
-                    .resources
-                    .iter()
-                    .map(|(name, count)| (name.to_owned(), count.saturating_mul(nodes)));
+        let mut totals = match self.shape() {
+            Some(shape) => shape.totals_on(nodes, self.run.cores),
+            None => {
+                let per_node = self.detail.resources.iter();
+                let gres = per_node.map(|(name, count)| (name.to_owned(), count.saturating_mul(nodes)));
                 ResourceTotals { cpus: self.run.cores, gres: gres.collect(), ..ResourceTotals::default() }
-            },
-            |shape| shape.totals_on(nodes, self.run.cores),
-        );
+            }
+        };
         if totals.mem_bytes == 0 {
             totals.mem_bytes = self.detail.resource_request.scheduling.mem_bytes.saturating_mul(nodes.into());
         }

@@ -160,10 +160,10 @@ impl SlurmQueryArgs {
 
     /// Returns Slurm's message for an unreachable accounting daemon. In dc, the scheduler does the accounting.
     fn accounting_outage_message(&self, name: &str) -> String {
-        let place = self
-            .sched
-            .scheduler_target()
-            .map_or_else(|_| "localhost".to_owned(), |target| target.display_address());
+        let place = match self.sched.scheduler_target() {
+            Ok(target) => target.display_address(),
+            Err(_) => "localhost".to_owned(),
+        };
         format!(
             "{name}: error: slurm_persist_conn_open_without_init: failed to open persistent connection to \
              host:{place}: Connection refused\n{name}: error: Sending PersistInit msg: Connection refused"

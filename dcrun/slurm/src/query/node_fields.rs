@@ -132,12 +132,12 @@ impl SinfoNode {
 
     /// Formats the state with its flag, such as `mixed+drain`.
     pub(crate) fn complete_state(&self) -> String {
-        let reboot = self.row.added.is_reboot_pending.then_some("reboot_requested");
-        self.state_flag()
-            .1
-            .into_iter()
-            .chain(reboot)
-            .fold(self.base_state().to_owned(), |base, flag| format!("{base}+{flag}"))
+        let mut parts = vec![self.base_state()];
+        parts.extend(self.state_flag().1);
+        if self.row.added.is_reboot_pending {
+            parts.push("reboot_requested");
+        }
+        parts.join("+")
     }
 
     pub(crate) fn is_out_of_service(&self) -> bool {
@@ -149,14 +149,17 @@ impl SinfoNode {
     }
 
     pub(crate) fn address(&self) -> String {
-        text_or(
-            self.row.address.rsplit_once(':').map_or("", |(host, _)| host.trim_matches(['[', ']'])),
-            &self.row.name,
-        )
+        match self.row.address.rsplit_once(':') {
+            Some((host, _)) => text_or(host.trim_matches(['[', ']']), &self.row.name),
+            None => self.row.name.clone(),
+        }
     }
 
     pub(crate) fn gres_used(&self) -> String {
-        let used = |name| self.row.resources_used.iter().find(|it| it.0 == name).map_or(0, |it| it.1);
+        let used = |name| match self.row.resources_used.iter().find(|(kind, _)| *kind == name) {
+            Some((_, count)) => count,
+            None => 0,
+        };
         let all = self.row.resources.iter().map(|(name, _)| format!("{name}:{}", used(name)));
         text_or(&all.collect::<Vec<_>>().join(","), NULL_TEXT)
     }
@@ -214,7 +217,10 @@ impl SinfoNodeGroup {
 
     /// Formats a value that all nodes of the group share.
     fn common_value(&self, text: fn(&SinfoNode) -> String) -> String {
-        self.nodes.first().map_or_else(|| "n/a".to_owned(), |node| text(node))
+        match self.nodes.first() {
+            Some(node) => text(node),
+            None => "n/a".to_owned(),
+        }
     }
 
     pub(crate) fn min_and_max(&self, value: fn(&NodeRow) -> u64) -> (u64, u64) {

@@ -43,8 +43,10 @@ pub(crate) struct SacctRow {
 
 impl SacctRow {
     pub(crate) fn eligible_ms(&self) -> u64 {
-        let of_entry = self.entry.submitted_ms.max(self.entry.eligible_ms);
-        self.job.as_ref().filter(|_| self.entry.started_ms == 0).map_or(of_entry, |job| job.eligible_ms())
+        match &self.job {
+            Some(job) if self.entry.started_ms == 0 => job.eligible_ms(),
+            _ => self.entry.submitted_ms.max(self.entry.eligible_ms),
+        }
     }
 
     /// The row of a running job or task of which only the accounting entry is known.

@@ -138,8 +138,12 @@ fn cancel_selected_jobs(cli: &ScancelCli, printer: &mut CommandPrinter<'_>) -> R
         LONG_OUTAGE_TIMEOUT
     }))?;
     dcrun_run::signals::block_sigterm_inside_job();
-    let is_cancel = signal.is_none_or(|signal| signal == SIGKILL && !cli.batch);
-    let (mut errors, mut found) = (ScancelErrors::new(), BTreeSet::new());
+    let is_cancel = match signal {
+        Some(signal) => signal == SIGKILL && !cli.batch,
+        None => true,
+    };
+    let mut errors = ScancelErrors::new();
+    let mut found = BTreeSet::new();
     for (ids, are_steps) in ids.split_off_steps().iter().zip([false, true]) {
         if ids.is_empty() && (is_named || are_steps) {
             continue;
@@ -155,7 +159,10 @@ fn cancel_selected_jobs(cli: &ScancelCli, printer: &mut CommandPrinter<'_>) -> R
                 && filters.iter().all(|(given, letter)| job.matches_filter(given.as_deref(), *letter))
         });
         if cli.verbose > 0 {
-            let verb = signal.map_or("Terminating".to_owned(), |signal| format!("Signal {signal} to"));
+            let verb = match signal {
+                Some(signal) => format!("Signal {signal} to"),
+                None => "Terminating".to_owned(),
+            };
             jobs.iter()
                 .try_for_each(|job| printer.print_error(&format!("{verb} job {}", job.display_id())))?;
         }
@@ -201,8 +208,9 @@ fn cancel_jobs(
     states: Option<&[SlurmJobState]>,
     by_nodes: bool,
 ) -> Result<ScancelErrors, CliError> {
-    let (mut whole, mut arrays, mut errors) =
-        (BTreeMap::new(), BTreeMap::<u64, Vec<u32>>::new(), ScancelErrors::new());
+    let mut whole = BTreeMap::new();
+    let mut arrays = BTreeMap::<u64, Vec<u32>>::new();
+    let mut errors = ScancelErrors::new();
     for job in jobs {
         let id = job.detail.id;
         match &job.run.tasks {
@@ -215,10 +223,9 @@ fn cancel_jobs(
     // A job that has started since it was listed as waiting is spared.
     let words = if states == Some(&[PENDING]) { vec!["waiting".to_owned()] } else { Vec::new() };
     for (id, outcome) in cancel::cancel_in_safe_order(connection, whole, words)?.1 {
-        errors.extend(
-            (outcome == CancelOutcome::NotOwner)
-                .then(|| (id.to_string(), PERMISSION_DENIED_MESSAGE.to_owned())),
-        );
+        if outcome == CancelOutcome::NotOwner {
+            errors.push((id.to_string(), PERMISSION_DENIED_MESSAGE.to_owned()));
+        }
     }
     for (job, indices) in arrays {
         let tasks = Array::from_indices(indices)?;
@@ -281,11 +288,15 @@ impl ScancelCli {
             }
         }
         for job in jobs {
-            let (id, task) = (job.detail.id, job.single_task_index());
+            let id = job.detail.id;
+            let task = job.single_task_index();
             if job.state == PENDING {
-                let is_named =
-                    ids.job_specs().any(|it| it.job == id && (it.tasks.is_some() || !job.detail.is_array));
-                errors.extend(is_named.then(|| (job.display_id(), "Job is pending execution".to_owned())));
+                let is_named = ids
+                    .job_specs()
+                    .any(|spec| spec.job == id && (spec.tasks.is_some() || !job.detail.is_array));
+                if is_named {
+                    errors.push((job.display_id(), "Job is pending execution".to_owned()));
+                }
                 continue;
             }
             let is_whole = ids.accepts_step(id, task, "");

@@ -134,7 +134,10 @@ pub(crate) fn run(cli: ScontrolCli, printer: &mut CommandPrinter<'_>) -> Result<
 /// each line.
 fn format_unchanged_job_errors(words: &[String], more: &str) -> String {
     let jobs = words.iter().flat_map(|list| filter::split_comma_list(list));
-    let jobs = jobs.map(|word| word.split_once('=').map_or(word, |(_, value)| value));
+    let jobs = jobs.map(|word| match word.split_once('=') {
+        Some((_, value)) => value,
+        None => word,
+    });
     jobs.map(|job| format!("{UNANSWERED_CHANGE_MESSAGE} for job {}\n{more}", escaped(job))).collect()
 }
 
@@ -162,7 +165,10 @@ fn show_hosts(entity: &str, given: Option<String>, printer: &mut CommandPrinter<
 /// `MINUTES:SECONDS`. Other values are returned unchanged.
 fn resolve_relative_limit(job: &SlurmJobRow, value: &str) -> Result<String, String> {
     let Some(span) = value.strip_prefix(['+', '-']) else { return Ok(value.to_owned()) };
-    let ms = timespec::parse(span).map_err(|error| error.to_string())?.map_or(0, |span| span.ms);
+    let ms = match timespec::parse(span).map_err(|error| error.to_string())? {
+        Some(span) => span.ms,
+        None => 0,
+    };
     let old = job.detail.limit_ms;
     match if value.starts_with('+') { old.saturating_add(ms) } else { old.saturating_sub(ms) } / 1000 {
         _ if old == 0 => Err("the job has no time limit to change".to_owned()),
@@ -213,7 +219,10 @@ impl ScontrolCli {
         let Some((first, rest)) = words.split_first() else {
             return print_unprefixed_error(printer, "too few arguments for keyword:show");
         };
-        let (word, named) = first.split_once('=').map_or((&**first, None), |(word, name)| (word, Some(name)));
+        let (word, named) = match first.split_once('=') {
+            Some((word, name)) => (word, Some(name)),
+            None => (first.as_str(), None),
+        };
         let Some(entity) = expand_keyword(word, SHOW_ENTITIES) else {
             return print_unprefixed_error(printer, &format!("invalid entity:{word} for keyword:show"));
         };
@@ -356,10 +365,12 @@ impl ScontrolCli {
             Ok((leader, _)) if target.has_failover() => leader.place().to_owned(),
             _ => target.display_address(),
         });
-        let (place, state) =
-            (place.as_deref().unwrap_or("localhost"), if answer.is_ok() { "UP" } else { "DOWN" });
+        let place = place.as_deref().unwrap_or("localhost");
+        let (cluster, state) = match &answer {
+            Ok((_, setup)) => (setup.name.as_str(), "UP"),
+            Err(_) => ("", "DOWN"),
+        };
         if self.json {
-            let cluster = answer.as_ref().map_or("", |(_, setup)| &setup.name);
             json::print_list(printer, cluster, "pings", std::iter::once(json::site::ping(place, state)))?;
         } else {
             printer.print_line(&format!("Slurmctld(primary) at {place} is {state}"))?;

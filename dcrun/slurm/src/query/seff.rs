@@ -35,9 +35,9 @@ pub(crate) fn run(cli: SeffCli, printer: &mut CommandPrinter<'_>) -> Result<u8, 
 }
 
 fn show(cli: &SeffCli, printer: &mut CommandPrinter<'_>) -> Result<u8, CliError> {
-    let of = SlurmJobSpec::parse(&cli.job).and_then(|it| {
-        let task = single_task_index(it.tasks.as_ref());
-        (task.is_some() || it.tasks.is_none()).then_some(JobOrTask { job: it.job, task })
+    let of = SlurmJobSpec::parse(&cli.job).and_then(|spec| match single_task_index(spec.tasks.as_ref()) {
+        None if spec.tasks.is_some() => None,
+        task => Some(JobOrTask { job: spec.job, task }),
     });
     let (mut connection, setup) = cli.common.connect()?;
     let history = of.map(|of| connection.job_history(of, false)).transpose()?.flatten();
@@ -57,11 +57,12 @@ fn percent(part: u64, whole: u64) -> String {
 }
 
 fn report_lines(of: JobOrTask, history: &JobHistory, cluster: &str) -> Vec<String> {
-    let (entry, used) = (&history.entry, JobEfficiency::from_history(history));
-    let state = Some(SlurmJobState::from_dc_state(&entry.state, &entry.cause))
-        .filter(|it| *it != COMPLETING)
-        .unwrap_or(RUNNING);
-    let (cpus, nodes) = (entry.cpu_count().max(1), entry.nodes.max(1));
+    let entry = &history.entry;
+    let used = JobEfficiency::from_history(history);
+    let state = SlurmJobState::from_dc_state(&entry.state, &entry.cause);
+    let state = if state == COMPLETING { RUNNING } else { state };
+    let cpus = entry.cpu_count().max(1);
+    let nodes = entry.nodes.max(1);
     let mut lines = vec![format!("Job ID: {}", slurm::job_id(of.job, of.task))];
     lines.extend(of.task.map(|task| format!("Array Job ID: {}_{task}", of.job)));
     let code = state.format_exit_code(entry.status as u8, entry.signal as u8);
@@ -84,7 +85,8 @@ fn report_lines(of: JobOrTask, history: &JobHistory, cluster: &str) -> Vec<Strin
     let held_ms =
         if holds_its_nodes { entry.elapsed_ms * cpus } else { used.core_ms * cpus / entry.cores.max(1) };
     let times = if holds_its_nodes { nodes } else { 1 };
-    let (peak, asked) = (used.compared_peak_bytes() * times, used.requested_bytes * times);
+    let peak = used.compared_peak_bytes() * times;
+    let asked = used.requested_bytes * times;
     let per_cpu = history.request.as_ref().and_then(|it| it.shape.as_ref()).and_then(|it| match it.memory {
         MemoryRequest::PerCpu(bytes) => Some(bytes),
         _ => None,
@@ -114,7 +116,9 @@ fn report_lines(of: JobOrTask, history: &JobHistory, cluster: &str) -> Vec<Strin
     match JobEndState::ALL.into_iter().find(|it| it.as_str() == entry.state) {
         Some(state) => {
             let advice = used.advice(state);
-            lines.extend((!advice.is_empty()).then(|| format!("Next time ask for: {}", advice.join(", "))));
+            if !advice.is_empty() {
+                lines.push(format!("Next time ask for: {}", advice.join(", ")));
+            }
         }
         None => lines.push("WARNING: Efficiency statistics may be misleading for RUNNING jobs.".to_owned()),
     }

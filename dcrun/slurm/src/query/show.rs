@@ -29,15 +29,22 @@ pub(crate) fn print_record(
 }
 
 pub(crate) fn job_record(job: &SlurmJobRow) -> ScontrolRecord {
-    let (detail, run, user) = (&job.detail, &job.run, look_up_user(job.detail.uid));
+    let detail = &job.detail;
+    let run = &job.run;
+    let user = look_up_user(detail.uid);
     let text = |letter| job.field_text(letter);
     let when = |ms| format_date(ms, "Unknown");
     let throttle =
         job.array_throttle().map(|limit| format!("ArrayTaskThrottle={limit} ")).unwrap_or_default();
     let array =
         job.format_tasks().map(|tasks| format!("ArrayJobId={} ArrayTaskId={tasks} {throttle}", detail.id));
-    let optional = |key: &str, value: String| {
-        (![NULL_TEXT, "n/a", "N/A"].contains(&&*value)).then(|| format!("{key}={value}"))
+    let optional = |key: &str, value: String| match value.as_str() {
+        NULL_TEXT | "n/a" | "N/A" => None,
+        _ => Some(format!("{key}={value}")),
+    };
+    let time_min = match detail.resource_request.time_min_ns {
+        Some(ns) => format_padded_clock(ns / 1_000_000),
+        None => "N/A".to_owned(),
     };
     let tasks = job.task_counts().map(|(tasks, cores)| format!(" NumTasks={tasks} CPUs/Task={cores}"));
     let (memory_key, memory) = job.memory_field();
@@ -59,13 +66,9 @@ pub(crate) fn job_record(job: &SlurmJobRow) -> ScontrolRecord {
             job.state.format_exit_code(run.status, run.signal)
         ),
         format!(
-            "RunTime={} TimeLimit={} TimeMin={}",
+            "RunTime={} TimeLimit={} TimeMin={time_min}",
             format_padded_clock(run.elapsed_ms),
             format_time_limit(detail.limit_ms, format_padded_clock),
-            detail
-                .resource_request
-                .time_min_ns
-                .map_or("N/A".to_owned(), |ns| format_padded_clock(ns / 1_000_000))
         ),
         format!("SubmitTime={} EligibleTime={}", when(detail.submitted_ms), when(job.eligible_ms())),
         format!("StartTime={} EndTime={} Deadline=N/A", when(job.start_ms()), when(job.end_ms())),
@@ -136,8 +139,11 @@ pub(crate) fn partition_tres(it: &SinfoNodeGroup) -> String {
 }
 
 pub(crate) fn node_record(node: &SinfoNode, partitions: &[SinfoNodeGroup]) -> ScontrolRecord {
-    let (row, features) = (&node.row, text_or(&node.features, NULL_TEXT));
-    let (name, cpus, added) = (&row.name, row.cpus(), row.added);
+    let row = &node.row;
+    let features = text_or(&node.features, NULL_TEXT);
+    let name = &row.name;
+    let cpus = row.cpus();
+    let added = row.added;
     let mut lines = vec![
         format!("NodeName={name} CoresPerSocket={}", row.cores),
         format!(
@@ -164,7 +170,9 @@ pub(crate) fn node_record(node: &SinfoNode, partitions: &[SinfoNodeGroup]) -> Sc
         format!("CfgTRES={}", node_tres(row)),
         format!("AllocTRES={}", node_tres_used(row)),
     ];
-    lines.extend(node.is_out_of_service().then(|| format!("Reason={}", node.reason())));
+    if node.is_out_of_service() {
+        lines.push(format!("Reason={}", node.reason()));
+    }
     lines
 }
 
@@ -177,33 +185,46 @@ fn memory_setting(rule: MemoryRequest) -> String {
     }
 }
 
-pub(crate) fn partition_record(it: &SinfoNodeGroup) -> ScontrolRecord {
-    let (queue, cores, count) = (&it.queue, it.counts_by_state(true)[3], it.nodes.len());
+pub(crate) fn partition_record(partition: &SinfoNodeGroup) -> ScontrolRecord {
+    let queue = &partition.queue;
+    let cores = partition.counts_by_state(true)[3];
+    let count = partition.nodes.len();
     let max = format_time_limit(queue.time_max_ms.unwrap_or(0), format_padded_clock);
-    let [accounts, qos] = [&it.rules.access.accounts, &it.rules.access.qos]
-        .map(|list| list.as_ref().map_or("ALL".to_owned(), |names| text_or(&names.join(","), NULL_TEXT)));
+    let [accounts, qos] =
+        [&partition.rules.access.accounts, &partition.rules.access.qos].map(|list| match list {
+            Some(names) => text_or(&names.join(","), NULL_TEXT),
+            None => "ALL".to_owned(),
+        });
     let [is_default, is_root_only] =
-        [it.is_default(), it.is_root_only()].map(|it| if it { "YES" } else { "NO" });
-    let groups = it.allowed_groups().unwrap_or("ALL".to_owned());
-    let nodes_max = it.nodes_max().map_or("UNLIMITED".to_owned(), |most| most.to_string());
+        [partition.is_default(), partition.is_root_only()].map(|is_set| if is_set { "YES" } else { "NO" });
+    let groups = partition.allowed_groups().unwrap_or("ALL".to_owned());
+    let nodes_max = match partition.nodes_max() {
+        Some(most) => most.to_string(),
+        None => "UNLIMITED".to_owned(),
+    };
+    let default_time = match queue.time_default_ms {
+        Some(ms) => format_padded_clock(ms),
+        None => "NONE".to_owned(),
+    };
     vec![
-        format!("PartitionName={}", it.partition_name()),
+        format!("PartitionName={}", partition.partition_name()),
         format!("AllowGroups={groups} AllowAccounts={accounts} AllowQos={qos}"),
         format!("AllocNodes=ALL Default={is_default} QoS=N/A"),
-        format!(
-            "DefaultTime={} Hidden=NO",
-            queue.time_default_ms.map_or("NONE".to_owned(), format_padded_clock)
-        ),
+        format!("DefaultTime={default_time} Hidden=NO"),
         format!("MaxNodes={nodes_max} MaxTime={max} MinNodes=0 LLN=NO MaxCPUsPerNode=UNLIMITED"),
-        format!("Nodes={}", text_or(&it.node_list(), NULL_TEXT)),
+        format!("Nodes={}", text_or(&partition.node_list(), NULL_TEXT)),
         format!(
             "PriorityJobFactor={} RootOnly={is_root_only} ReqResv=NO OverSubscribe={}",
             queue.priority,
-            it.oversubscribe()
+            partition.oversubscribe()
         ),
-        format!("State={} TotalCPUs={cores} TotalNodes={count}", it.state().as_str().to_uppercase()),
-        format!("Def{} Max{}", memory_setting(it.rules.memory_default), memory_setting(it.rules.memory_max)),
-        format!("TRES={}", partition_tres(it)),
+        format!("State={} TotalCPUs={cores} TotalNodes={count}", partition.state().as_str().to_uppercase()),
+        format!(
+            "Def{} Max{}",
+            memory_setting(partition.rules.memory_default),
+            memory_setting(partition.rules.memory_max)
+        ),
+        format!("TRES={}", partition_tres(partition)),
     ]
 }
 
@@ -260,11 +281,16 @@ pub(crate) fn print_reservation_table(
     if all.is_empty() {
         return printer.print_line(NO_RESERVATIONS_MESSAGE).map(|()| 0);
     }
-    let width = all.iter().map(|it| it.name.len()).fold(9, usize::max);
-    let header =
-        ("RESV_NAME", ["STATE", "START_TIME", "END_TIME", "DURATION", "NODELIST"].map(str::to_owned));
-    let rows = all.iter().map(|it| (it.name.as_str(), reservation_values(it)));
-    for (name, [state, start, end, duration, nodes]) in has_header.then_some(header).into_iter().chain(rows) {
+    let width = all.iter().map(|reservation| reservation.name.len()).fold(9, usize::max);
+    let mut rows = Vec::new();
+    if has_header {
+        rows.push((
+            "RESV_NAME",
+            ["STATE", "START_TIME", "END_TIME", "DURATION", "NODELIST"].map(str::to_owned),
+        ));
+    }
+    rows.extend(all.iter().map(|reservation| (reservation.name.as_str(), reservation_values(reservation))));
+    for (name, [state, start, end, duration, nodes]) in rows {
         printer.print_line(&format!(
             "{name:width$}  {state:>8}  {start:>19}  {end:>19}  {duration:>11}  {nodes}"
         ))?;

@@ -120,9 +120,15 @@ pub(crate) fn run(mut cli: SinfoCli, printer: &mut CommandPrinter<'_>) -> Result
 
 fn is_in_state(node: &SinfoNode, state: &str) -> bool {
     let (short, long) = SLURM_NODE_STATES[node.state_index()];
-    let base = SLURM_NODE_STATES.iter().find(|it| it.1 == node.base_state()).map_or("", |it| it.0);
-    let flag =
-        node.state_flag().1.map_or("", |flag| if flag == "not_responding" { "no_respond" } else { flag });
+    let base = match SLURM_NODE_STATES.iter().find(|(_, long)| *long == node.base_state()) {
+        Some((short, _)) => short,
+        None => "",
+    };
+    let flag = match node.state_flag().1 {
+        Some("not_responding") => "no_respond",
+        Some(flag) => flag,
+        None => "",
+    };
     [short, long, base, node.base_state(), flag].contains(&state)
         || node.base_state() == "mixed" && state.starts_with("alloc")
 }
@@ -186,8 +192,8 @@ impl SinfoCli {
             "#P,-t"
         };
         let sort = self.sort.as_deref().unwrap_or(default_sort);
-        let (in_file_order, sort) =
-            (sort.contains("#P"), SlurmSortKeys::parse(&sort.replace('#', ""), SINFO_FIELDS)?);
+        let in_file_order = sort.contains("#P");
+        let sort = SlurmSortKeys::parse(&sort.replace('#', ""), SINFO_FIELDS)?;
         let named: BTreeSet<String> = filter::expand_hosts(&self.nodes)?.into_iter().collect();
         partitions.retain(|it| filter_accepts(self.partition.as_deref(), it.partition_name()));
         for partition in &mut partitions {
@@ -202,9 +208,10 @@ impl SinfoCli {
         }
         let groups = sort.sort_rows(self.group_nodes(partitions, &format), |letter, group| match letter {
             'P' if in_file_order => Some(group.position as u64),
-            't' | 'T' => Some(
-                group.nodes.first().map_or(0, |node| (SLURM_NODE_STATES.len() - node.state_index()) as u64),
-            ),
+            't' | 'T' => match group.nodes.first() {
+                Some(node) => Some((SLURM_NODE_STATES.len() - node.state_index()) as u64),
+                None => Some(0),
+            },
             'l' => Some(group.queue.time_max_ms.unwrap_or(u64::MAX)),
             _ => None,
         });
@@ -218,10 +225,11 @@ impl SinfoCli {
                 printer.print_line(&values::timestamp_heading())?;
             }
             if self.common.clusters.is_some() {
-                printer.print_line(&format!(
-                    "CLUSTER: {}",
-                    groups.first().map_or("", |group| &group.setup.name)
-                ))?;
+                let cluster = match groups.first() {
+                    Some(group) => group.setup.name.as_str(),
+                    None => "",
+                };
+                printer.print_line(&format!("CLUSTER: {cluster}"))?;
             }
             format.write_header(printer.out)?;
         }
@@ -239,7 +247,9 @@ impl SinfoCli {
             |name| GROUPING_FIELDS.contains(&name) || self.exact && EXACT_GROUPING_FIELDS.contains(&name);
         let keys: Vec<_> =
             format.columns.iter().map(|it| it.field).filter(|field| splits(field.name)).collect();
-        let (mut groups, mut index_by_key, mut seen) = (Vec::new(), BTreeMap::new(), BTreeSet::new());
+        let mut groups: Vec<SinfoNodeGroup> = Vec::new();
+        let mut index_by_key = BTreeMap::new();
+        let mut seen = BTreeSet::new();
         for mut partition in partitions {
             let nodes = std::mem::take(&mut partition.nodes);
             if nodes.is_empty() && !self.each_node && format.has_any_field(&["Partition", "PartitionName"]) {
@@ -255,7 +265,8 @@ impl SinfoCli {
                 };
                 let is_new = seen.insert((at, node.row.name.clone()));
                 match groups.get_mut(at) {
-                    Some(group) => group.nodes.extend(is_new.then_some(node)),
+                    Some(group) if is_new => group.nodes.push(node),
+                    Some(_) => {}
                     None => groups.push(alone),
                 }
             }

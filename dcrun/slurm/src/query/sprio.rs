@@ -162,9 +162,10 @@ impl SprioCli {
             for name in
                 job.partitions().split(',').filter(|name| filter_accepts(self.partition.as_deref(), name))
             {
-                let queue = queues.iter().find(|it| partition_name(&it.name) == name);
-                let factors =
-                    PriorityFactors { queue: queue.map_or(factors.queue, |it| it.priority), ..factors };
+                let factors = match queues.iter().find(|queue| partition_name(&queue.name) == name) {
+                    Some(queue) => PriorityFactors { queue: queue.priority, ..factors },
+                    None => factors,
+                };
                 rows.push(SprioRow { job: Some((job.clone(), name.to_owned())), factors, weights });
             }
         }

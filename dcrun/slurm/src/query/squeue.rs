@@ -205,15 +205,18 @@ impl SqueueCli {
             DEFAULT_FORMAT
         };
         let format = self.output_format(default_format, SQUEUE_FIELDS, "job")?;
-        let sort = self.sort.as_deref().or(self.start.then_some("S"));
+        let sort = match self.sort.as_deref() {
+            None if self.start => Some("S"),
+            given => given,
+        };
         let sort = sort.map(|given| SlurmSortKeys::parse(given, SQUEUE_FIELDS)).transpose()?;
-        let states = self
-            .states
-            .as_deref()
-            .or(self.start.then_some(PENDING.short_name))
-            .map(SlurmJobState::parse_filter)
-            .transpose();
+        let states = match self.states.as_deref() {
+            None if self.start => Some(PENDING.short_name),
+            given => given,
+        };
         let states = states
+            .map(SlurmJobState::parse_filter)
+            .transpose()
             .map_err(|word| CliError::message(format!("Invalid job state specified: {}", escaped(word))))?;
         let is_single = ids.job_specs().count() == 1;
         let (mut connection, setup) =
@@ -232,7 +235,11 @@ impl SqueueCli {
             return print_unprefixed_error(printer, "slurm_load_jobs error: Invalid job id specified");
         }
         jobs.retain(|job| {
-            states.as_ref().map_or(!job.state.has_ended(), |states| states.contains(&job.state))
+            let has_wanted_state = match &states {
+                Some(states) => states.contains(&job.state),
+                None => !job.state.has_ended(),
+            };
+            has_wanted_state
                 && (nodes.is_empty() || job.run.nodes.iter().any(|node| nodes.contains(node)))
                 && job.matches_filter(self.account.as_deref(), 'a')
                 && job.matches_filter(self.partition.as_deref(), 'P')
@@ -289,7 +296,10 @@ impl SqueueCli {
                     .split(',')
                     .any(|queue| filter_accepts(self.partition.as_deref(), queue))
         });
-        let steps = sort.sort_rows(steps, |letter, step| (letter == 'M').then(|| first_run(step).elapsed_ms));
+        let steps = sort.sort_rows(steps, |letter, step| match letter {
+            'M' => Some(first_run(step).elapsed_ms),
+            _ => None,
+        });
         if self.json {
             return json::print_list(printer, &setup.name, "steps", steps.iter().map(json::jobs::step));
         }

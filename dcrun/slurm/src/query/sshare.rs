@@ -61,10 +61,12 @@ fn list_shares(cli: &SshareCli, printer: &mut CommandPrinter<'_>) -> Result<u8, 
     let all = connection.queues_and_shares()?.1;
     let mut rows = all.clone();
     rows.retain(|row| {
-        filter_accepts(cli.accounts.as_deref(), &row.account)
-            && row
-                .user
-                .map_or(!cli.only_users, |(uid, _)| uids.as_ref().is_none_or(|uids| uids.contains(&uid)))
+        let has_wanted_user = match (row.user, &uids) {
+            (Some((uid, _)), Some(uids)) => uids.contains(&uid),
+            (Some(_), None) => true,
+            (None, _) => !cli.only_users,
+        };
+        has_wanted_user && filter_accepts(cli.accounts.as_deref(), &row.account)
     });
     if cli.json {
         return json::print_document(

@@ -33,11 +33,13 @@ impl SacctRow {
 
     pub(crate) fn usage(&self, statistic: Statistic) -> StepUsage {
         let entry = &self.entry;
-        let (tasks, is_measured) = (entry.subtasks.max(1), entry.rank_peak_bytes > 0);
+        let tasks = entry.subtasks.max(1);
+        let is_measured = entry.rank_peak_bytes > 0;
         let of_sum = |sum: u64| match statistic {
             Total => Some(sum),
             Average => Some(sum / tasks),
-            Max | Min => (tasks == 1).then_some(sum),
+            Max | Min if tasks == 1 => Some(sum),
+            Max | Min => None,
         };
         // An entry of an earlier release has only the peak of the largest task.
         let largest = if is_measured { entry.rank_peak_bytes } else { entry.peak_bytes };
@@ -52,7 +54,8 @@ impl SacctRow {
             cpu_ms: of_sum(entry.cpu_ms),
             mem_bytes: match statistic {
                 Max => Some(largest),
-                Min => (tasks == 1).then_some(largest),
+                Min if tasks == 1 => Some(largest),
+                Min => None,
                 Average => Some(mean).filter(|_| is_measured || tasks == 1),
                 Total => Some(mean * at_once).filter(|_| is_measured || tasks == 1),
             },

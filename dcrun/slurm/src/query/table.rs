@@ -45,14 +45,17 @@ impl<R> SlurmTable<R> {
             return Ok(Self(fields.iter().map(|field| (field, field.width)).collect()));
         }
         let column = |item: &str| {
-            let (name, width) =
-                item.split_once('%').map_or((item, None), |(name, width)| (name, Some(width)));
-            let has_prefix = |field: &&SlurmTableField<R>| {
-                field.name.get(..name.len()).is_some_and(|it| it.eq_ignore_ascii_case(name))
+            let (name, width) = match item.split_once('%') {
+                Some((name, width)) => (name, Some(width.parse().ok()?)),
+                None => (item, None),
+            };
+            let has_prefix = |field: &&SlurmTableField<R>| match field.name.get(..name.len()) {
+                Some(prefix) => prefix.eq_ignore_ascii_case(name),
+                None => false,
             };
             let field =
                 fields.iter().filter(has_prefix).min_by_key(|field| field.name.len() != name.len())?;
-            Some((field, width.map_or(Some(field.width), |width| width.parse().ok())?))
+            Some((field, width.unwrap_or(field.width)))
         };
         let items = given.split([',', ' ']).filter(|item| !item.is_empty());
         let invalid = |item| CliError::message(format!("Invalid field requested: \"{}\"", escaped(item)));

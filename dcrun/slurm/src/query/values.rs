@@ -97,8 +97,9 @@ pub(crate) fn format_device_tres<'a>(counts: impl Iterator<Item = (&'a str, u32)
     let mut sums = std::collections::BTreeMap::<&str, u64>::new();
     for (name, count) in counts {
         let kind = dc_model::node::gres::split_gres_name(name).0;
-        for key in std::iter::once(kind).chain((kind != name).then_some(name)) {
-            *sums.entry(key).or_default() += u64::from(count);
+        *sums.entry(kind).or_default() += u64::from(count);
+        if name != kind {
+            *sums.entry(name).or_default() += u64::from(count);
         }
     }
     sums.iter().map(|(name, count)| format!(",gres/{name}={count}")).collect()
@@ -123,8 +124,14 @@ pub(crate) struct UserAndGroup {
 pub(crate) fn look_up_user(uid: u32) -> UserAndGroup {
     thread_local!(static USER_CACHE: RefCell<BTreeMap<u32, UserAndGroup>> = const { RefCell::new(BTreeMap::new()) });
     let look_up = || {
-        let gid = User::from_uid(Uid::from_raw(uid)).ok().flatten().map_or(uid, |user| user.gid.as_raw());
-        let group = Group::from_gid(gid.into()).ok().flatten().map_or_else(|| gid.to_string(), |it| it.name);
+        let gid = match User::from_uid(Uid::from_raw(uid)) {
+            Ok(Some(user)) => user.gid.as_raw(),
+            Ok(None) | Err(_) => uid,
+        };
+        let group = match Group::from_gid(gid.into()) {
+            Ok(Some(group)) => group.name,
+            Ok(None) | Err(_) => gid.to_string(),
+        };
         UserAndGroup { name: filter::user_name(uid), gid, group }
     };
     USER_CACHE.with_borrow_mut(|known| known.entry(uid).or_insert_with(look_up).clone())

@@ -14,7 +14,8 @@ pub(crate) fn exported_environment(
     own: Vec<(OsString, OsString)>,
 ) -> Vec<(OsString, OsString)> {
     let Some(given) = given.filter(|given| !given.eq_ignore_ascii_case("all")) else { return own };
-    let (items, own) = (split_export_list(given), ExportedVariables::from_iter(own));
+    let items = split_export_list(given);
+    let own = ExportedVariables::from_iter(own);
     let has = |word: &str| items.iter().any(|item| item.eq_ignore_ascii_case(word));
     let mut vars = own.clone();
     if !has("all") {
@@ -26,9 +27,11 @@ pub(crate) fn exported_environment(
         vars.extend(login);
     }
     for item in &items {
-        let (name, value) =
-            item.split_once('=').map_or((*item, None), |(name, value)| (name, Some(value.into())));
-        let value = value.or_else(|| own.get(OsStr::new(name)).cloned()).filter(|_| !name.is_empty());
+        let (name, value) = match item.split_once('=') {
+            Some((name, value)) => (name, Some(value.into())),
+            None => (*item, own.get(OsStr::new(item)).cloned()),
+        };
+        let value = value.filter(|_| !name.is_empty());
         vars.extend(value.map(|value| (name.into(), value)));
     }
     vars.insert("SLURM_EXPORT_ENV".into(), given.into());
@@ -50,8 +53,10 @@ pub(crate) fn split_export_list(list: &str) -> Vec<&str> {
 /// Returns the environment that the user's login shell sets up on this host; empty if the shell fails.
 fn login_shell_variables(own: &ExportedVariables) -> ExportedVariables {
     const ENV_START_MARKER: &[u8] = b"login";
-    let user = nix::unistd::User::from_uid(nix::unistd::getuid()).ok().flatten();
-    let shell = user.map_or("/bin/sh".into(), |user| user.shell);
+    let shell = match nix::unistd::User::from_uid(nix::unistd::getuid()) {
+        Ok(Some(user)) => user.shell,
+        Ok(None) | Err(_) => "/bin/sh".into(),
+    };
     let retained =
         own.iter().filter(|(name, _)| ["HOME", "USER", "LOGNAME"].iter().any(|retained| name == retained));
     let mut command = Command::new(&shell);

@@ -100,7 +100,9 @@ fn run(output: &mut CommandPrinter<'_>) -> Result<u8, CliError> {
     let mut vars =
         export::exported_environment(cli.options.export.take().as_deref(), batch::login_environment());
     let (name, value) = dc_model::node::gres::GPU_NUMBERS_REQUEST;
-    vars.extend(vars.iter().all(|it| it.0 != name).then(|| (name.into(), value.into())));
+    if vars.iter().all(|(exported, _)| exported != name) {
+        vars.push((name.into(), value.into()));
+    }
     let submitted = batch::submit_script(&cli, &script, vars);
     if let Some(outage) =
         submitted.as_ref().err().and_then(SchedulerOutage::from_error).filter(|_| cli.test_only)

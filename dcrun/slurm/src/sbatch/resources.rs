@@ -37,7 +37,10 @@ pub(crate) fn apply_resource_options(matches: &ArgMatches, options: &mut BatchOp
         let wrong = || format!("--tres-bind {}: wanted gres/gpu:METHOD", given.escape_debug());
         options.gpu_bind = Some(method.ok_or_else(wrong)?.to_owned());
     }
-    value("tres-per-task").map_or(Ok(()), |given| apply_tres_per_task(&given, options))
+    match value("tres-per-task") {
+        Some(given) => apply_tres_per_task(&given, options),
+        None => Ok(()),
+    }
 }
 
 fn apply_tres_per_task(given: &str, options: &mut BatchOptions) -> Result<(), String> {

@@ -41,8 +41,10 @@ pub(crate) fn translate_sbatch_options(
 /// Lowers `-N` to the number of tasks: in Slurm every node needs one.
 fn translate_node_count(options: &mut BatchOptions) -> Result<Option<String>, CliError> {
     let named = BTreeSet::from_iter(filter::expand_hosts(&options.nodelist)?).len() as u32;
-    let range = options.nodes.as_deref().map_or(Ok((1, u32::MAX)), parse_node_count_range);
-    let (min, max) = range.map_err(CliError::message)?;
+    let (min, max) = match &options.nodes {
+        Some(range) => parse_node_count_range(range).map_err(CliError::message)?,
+        None => (1, u32::MAX),
+    };
     let least = min.max(named.min(max));
     let tasks = options.ntasks.as_ref().and_then(|given| given.parse().ok());
     Ok(tasks.filter(|tasks| (1..least).contains(tasks)).map(|tasks| {
@@ -60,10 +62,11 @@ fn translate_file_pattern(given: &str, name: &str, is_array: bool) -> String {
     if given.contains('\\') {
         return literal(&given.replace('\\', ""));
     }
-    let (mut out, mut rest) = (String::new(), given);
+    let mut out = String::new();
+    let mut rest = given;
     while let Some((text, after)) = rest.split_once('%') {
         let (digits, after) = after.split_at(after.bytes().take_while(u8::is_ascii_digit).count());
-        let width = digits.parse().map_or(0, |width: usize| width.min(PAD_WIDTH_MAX));
+        let width = digits.parse::<usize>().unwrap_or(0).min(PAD_WIDTH_MAX);
         let filled = match after.chars().next() {
             Some('%') => Some("%%".to_owned()),
             Some('j' | 'J') => Some(format!("%{digits}{}", if is_array { 'i' } else { 'j' })),

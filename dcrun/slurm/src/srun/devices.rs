@@ -84,7 +84,8 @@ pub(crate) fn fill_step_request(
     plan: &SrunStepPlan,
     step_request: &mut StepRequest,
 ) -> Result<GresCounts, String> {
-    let (mut options, tasks) = (cli.options.clone(), plan.max_tasks_per_node());
+    let mut options = cli.options.clone();
+    let tasks = plan.max_tasks_per_node();
     let names_gpus = [&options.gres, &options.gpus, &options.gpus_per_node].into_iter().any(Option::is_some);
     if !names_gpus && !cli.external_launcher {
         options.gpus_per_task = options.gpus_per_task.or(job.gpus_per_task.clone());
@@ -117,7 +118,7 @@ pub(crate) fn fill_step_request(
         }
         given => given.or(per_task.map(|count| format!("per_task:{count}"))),
     };
-    step_request.resources = (names_gpus || per_task.is_some()).then_some(all);
+    step_request.resources = if names_gpus || per_task.is_some() { Some(all) } else { None };
     if let Some((given, gpus)) = binding.zip(gpus) {
         let wrong =
             || format!("--gpu-bind {}: not a binding of {tasks} tasks to {gpus} GPUs", given.escape_debug());
@@ -167,7 +168,10 @@ fn step_memory_limit(cli: &SrunCli, job: &EnclosingJob, cores: u64, gpus: u32) -
 
 /// Returns a GPU bit mask for each task of a node, according to `--gpu-bind`.
 fn gpu_bind_masks(given: &str, tasks: u32, gpus: u32) -> Option<Vec<u64>> {
-    let given = given.strip_prefix("verbose").map_or(given, |rest| rest.trim_start_matches(','));
+    let given = match given.strip_prefix("verbose") {
+        Some(rest) => rest.trim_start_matches(','),
+        None => given,
+    };
     let (kind, list) = given.split_once(':').unwrap_or((given, ""));
     let bits = |first: u32, count: u32| {
         (first..first.checked_add(count)?).try_fold(0, |all, bit| Some(all | 1u64.checked_shl(bit)?))

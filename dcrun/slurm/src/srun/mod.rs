@@ -41,9 +41,8 @@ pub(crate) fn main() -> ExitCode {
 
 fn run() -> Result<u8, CliError> {
     // Inside a job of a real Slurm, hand over to that Slurm's srun.
-    if let Some(real) = dc_cli::slurm::is_in_real_slurm_job()
-        .then(|| dc_cli::slurm::find_real_command(COMMAND_NAME))
-        .flatten()
+    if dc_cli::slurm::is_in_real_slurm_job()
+        && let Some(real) = dc_cli::slurm::find_real_command(COMMAND_NAME)
     {
         let why = std::process::Command::new(&real).args(std::env::args_os().skip(1)).exec();
         return Err(slurm_error(format!("{}: {why}", real.display())));

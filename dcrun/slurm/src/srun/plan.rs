@@ -68,7 +68,10 @@ impl SrunStepPlan {
             .flatten()
             .find_map(|cpus| Some((cpus, place_tasks(cli, job, &only, (&runs, plane), cpus)?)));
         let shared = only.iter().map(|node| node.cpus.max(1)).fold(asked.unwrap_or(1), u32::min);
-        let (least, shares_cores) = (placed.as_ref().map_or(shared, |it| it.0), placed.is_none());
+        let (least, shares_cores) = match &placed {
+            Some((cpus, _)) => (*cpus, false),
+            None => (shared, true),
+        };
         if let Some((_, found)) = placed {
             (only, runs) = found;
         }
@@ -178,10 +181,13 @@ fn listed_tasks<'a>(cli: &SrunCli, job: &'a EnclosingJob) -> Result<(Vec<&'a Job
         // In a job of `sbatch -m arbitrary -w`, the job's own tasks.
         names.extend(job.nodes.iter().flat_map(|node| vec![node.name.clone(); node.tasks as usize]));
     }
-    let tasks =
-        parse_count_option("-n", cli.options.ntasks.as_deref())?.map_or(names.len(), |it| it as usize);
-    let names = names.get(..tasks).filter(|it| !it.is_empty());
-    let (mut nodes, mut runs) = (Vec::<&JobNode>::new(), TaskRuns::new());
+    let tasks = match parse_count_option("-n", cli.options.ntasks.as_deref())? {
+        Some(count) => count as usize,
+        None => names.len(),
+    };
+    let names = names.get(..tasks).filter(|names| !names.is_empty());
+    let mut nodes = Vec::<&JobNode>::new();
+    let mut runs = TaskRuns::new();
     for name in
         names.ok_or("-m arbitrary needs a node for each task: list them with -w or in SLURM_HOSTFILE")?
     {
@@ -212,7 +218,10 @@ fn task_and_node_counts(cli: &SrunCli, job: &EnclosingJob) -> Result<(u32, u32, 
         return Err(format!("Only allocated {} nodes asked for {min}", job.nodes.len()));
     }
     let of_job = job.node_count.unwrap_or(left).min(left);
-    let (min, nodes) = asked.map_or((of_job, of_job), |(min, max)| (min, max.min(left).max(min)));
+    let (min, nodes) = match asked {
+        Some((min, max)) => (min, max.min(left).max(min)),
+        None => (of_job, of_job),
+    };
     if nodes == 0 {
         return Err(NODES_UNAVAILABLE_MESSAGE.to_owned());
     }
@@ -232,8 +241,10 @@ fn task_and_node_counts(cli: &SrunCli, job: &EnclosingJob) -> Result<(u32, u32, 
         Some(most) => Some(format!(
             "can't run {tasks} tasks on {nodes} nodes with --ntasks-per-node={most}, ignoring it"
         )),
-        None => (tasks < min)
-            .then(|| format!("can't run {tasks} processes on {min} nodes, setting nnodes to {tasks}")),
+        None if tasks < min => {
+            Some(format!("can't run {tasks} processes on {min} nodes, setting nnodes to {tasks}"))
+        }
+        None => None,
     };
     Ok((tasks, nodes.min(tasks), warning))
 }
@@ -308,10 +319,10 @@ fn parse_distribution(given: &str) -> Result<(u32, RankDistribution), String> {
         "cyclic" | "fcyclic" => RankDistribution::Cyclic,
         _ => return Err(wrong()),
     };
-    levels
-        .all(|level| ["block", "cyclic", "fcyclic", "*"].contains(&level))
-        .then_some((plane, within))
-        .ok_or_else(wrong)
+    if !levels.all(|level| ["block", "cyclic", "fcyclic", "*"].contains(&level)) {
+        return Err(wrong());
+    }
+    Ok((plane, within))
 }
 
 #[cfg(test)]

@@ -178,7 +178,10 @@ fn stream_options(cli: &SrunCli, id: u64, process_env: &ProcessEnv) -> Result<St
         _ => file(option, given).map(|pattern| Some(OutputTarget::File(pattern))),
     };
     let stdout = output("-o", options.output.as_deref().unwrap_or("all"))?;
-    let stderr = options.error.as_deref().map_or(Ok(stdout.clone()), |given| output("-e", given))?;
+    let stderr = match &options.error {
+        Some(given) => output("-e", given)?,
+        None => stdout.clone(),
+    };
     // Reading its terminal would stop a background process.
     let is_background = || tcgetpgrp(io::stdin()).is_ok_and(|group| group != getpgrp());
     let stdin = match options.input.as_deref().unwrap_or("all") {

@@ -61,8 +61,10 @@ pub(crate) fn task_environment(
     );
     vars.remove(std::ffi::OsStr::new("SLURM_GPUS_ON_NODE"));
     vars.remove(std::ffi::OsStr::new("SLURM_SHARDS_ON_NODE"));
-    let (options, each) = (&cli.options, listed_tasks_per_node(cli, plan));
-    let (tasks, nodes) = (plan.tasks.to_string(), plan.nodes.nodes_min.to_string());
+    let options = &cli.options;
+    let each = listed_tasks_per_node(cli, plan);
+    let tasks = plan.tasks.to_string();
+    let nodes = plan.nodes.nodes_min.to_string();
     let preserved_or = |name: &'static str, own: &String| {
         let preserved =
             process_env.var(name).filter(|_| cli.preserve_env).map(|it| it.to_string_lossy().into_owned());
@@ -85,7 +87,7 @@ pub(crate) fn task_environment(
         ("SLURM_GPUS_PER_TASK", options.gpus_per_task.clone()),
         ("SLURM_DISTRIBUTION", distribution.or(Some("block".to_owned()))),
         ("SLURM_DIST_PLANESIZE", plane_size),
-        ("SLURM_LABELIO", cli.label.then(|| "1".to_owned())),
+        ("SLURM_LABELIO", if cli.label { Some("1".to_owned()) } else { None }),
         ("SLURM_UMASK", Some(format!("{:04o}", process_env.limits.umask))),
         ("SLURM_NTASKS_PER_TRES", options.ntasks_per_gpu.map(|it| it.to_string())),
         ("SLURM_JOB_NAME", options.job_name.clone()),

@@ -285,17 +285,21 @@ impl Backend for ClusterBackend {
         if let Some(finish) = self.finish.take() {
             return Some(LoopAction::RunEnd(finish));
         }
-        (self.merging == ClusterMergeState::Due).then(|| {
-            self.merging = ClusterMergeState::Running;
-            LoopAction::Merge
-        })
+        if self.merging != ClusterMergeState::Due {
+            return None;
+        }
+        self.merging = ClusterMergeState::Running;
+        Some(LoopAction::Merge)
     }
 
     fn add_poll_fds<'a>(&'a self, fds: &mut Vec<PollFd<'a>>) -> Option<u64> {
         let (connection, timeout) = self.follower.poll_interest();
         fds.extend([connection, PollFd::new(self.mailbox.as_fd(), PollFlags::POLLIN)]);
         let due_ns = self.reporter.now_ns().saturating_add(timeout.as_nanos() as u64);
-        Some(self.early_gather.deadline_ns().map_or(due_ns, |gather_ns| gather_ns.min(due_ns)))
+        match self.early_gather.deadline_ns() {
+            Some(gather_ns) => Some(gather_ns.min(due_ns)),
+            None => Some(due_ns),
+        }
     }
 
     fn locate_results(&mut self, parts: &[MergePart]) -> ResultLocation {

@@ -63,8 +63,8 @@ impl EarlyGather {
 
     /// When [`EarlyGather::update`] has to be called, even if nothing happens to the job.
     pub(crate) fn deadline_ns(&self) -> Option<u64> {
-        (self.starts_left > 0 && (self.candidate.is_some() || self.is_check_deferred))
-            .then_some(self.next_check_ns)
+        let needs_check = self.candidate.is_some() || self.is_check_deferred;
+        if self.starts_left > 0 && needs_check { Some(self.next_check_ns) } else { None }
     }
 
     /// Hands the gather over; no other is started.
@@ -75,7 +75,8 @@ impl EarlyGather {
 
     /// Follows the gather, and starts one if the job's results will need it.
     pub(crate) fn update(&mut self, reporter: &Reporter) {
-        let (now_ns, subtasks) = (reporter.now_ns(), reporter.job.durable().subtasks.len() as u64);
+        let now_ns = reporter.now_ns();
+        let subtasks = reporter.job.durable().subtasks.len() as u64;
         self.is_check_deferred = now_ns < self.next_check_ns;
         if self.is_check_deferred {
             return;
@@ -85,7 +86,7 @@ impl EarlyGather {
         let may_start = self.starts_left > 0 && !matches!(self.gather, SleepingGather::Starting(_));
         let is_served = |nodes: &GatherNodes| matches!(&self.gather, SleepingGather::Submitted(job) if job.has_nodes(nodes));
         let wanted =
-            may_start.then(|| want_gather(reporter)).flatten().filter(|(nodes, _)| !is_served(nodes));
+            if may_start { want_gather(reporter).filter(|(nodes, _)| !is_served(nodes)) } else { None };
         match (wanted, self.candidate.take()) {
             (Some((nodes, choice)), Some(before)) if nodes == before => self.start(reporter, nodes, choice),
             (wanted, _) => self.candidate = wanted.map(|(nodes, _)| nodes),
@@ -94,11 +95,10 @@ impl EarlyGather {
 
     fn follow(&mut self) {
         self.gather = match std::mem::take(&mut self.gather) {
-            SleepingGather::Starting(thread) if thread.is_finished() => thread
-                .join()
-                .ok()
-                .flatten()
-                .map_or(SleepingGather::None, |job| SleepingGather::Submitted(job.into())),
+            SleepingGather::Starting(thread) if thread.is_finished() => match thread.join() {
+                Ok(Some(job)) => SleepingGather::Submitted(job.into()),
+                Ok(None) | Err(_) => SleepingGather::None,
+            },
             SleepingGather::Submitted(mut job) => match job.poll(0) {
                 Ok(None) => SleepingGather::Submitted(job),
                 Ok(Some(_)) | Err(_) => SleepingGather::None,
@@ -108,8 +108,9 @@ impl EarlyGather {
     }
 
     fn start(&mut self, reporter: &Reporter, nodes: GatherNodes, choice: GatherChoice) {
-        let (of, record, before) =
-            (self.of.clone(), reporter.record.clone(), std::mem::take(&mut self.gather));
+        let of = self.of.clone();
+        let record = reporter.record.clone();
+        let before = std::mem::take(&mut self.gather);
         let submit = move || {
             before.into_job().into_iter().for_each(GatherJob::stop);
             let gatherer = GatherProgram::find(&record, choice == GatherChoice::AnyMpi).ok()?;
@@ -117,8 +118,10 @@ impl EarlyGather {
             GatherJob::submit(&of, gatherer, nodes, true, &()).ok()
         };
         self.starts_left -= 1;
-        let thread = std::thread::Builder::new().name("gather".to_owned()).spawn(submit);
-        self.gather = thread.map_or(SleepingGather::None, SleepingGather::Starting);
+        self.gather = match std::thread::Builder::new().name("gather".to_owned()).spawn(submit) {
+            Ok(thread) => SleepingGather::Starting(thread),
+            Err(_) => SleepingGather::None,
+        };
     }
 }
 
@@ -129,18 +132,27 @@ fn want_gather(reporter: &Reporter) -> Option<(GatherNodes, GatherChoice)> {
     if job.phase != JobPhase::Running || !reporter.job.is_any_running() {
         return None;
     }
-    let (mut used, mut results, mut bytes) = (BTreeSet::new(), 0, 0u64);
-    for subtask in job.subtasks.iter().filter(|it| it.result.is_some() || it.phase == SubtaskPhase::Computing)
-    {
+    let mut used = BTreeSet::new();
+    let mut results = 0;
+    let mut bytes = 0u64;
+    for subtask in &job.subtasks {
+        if subtask.result.is_none() && subtask.phase != SubtaskPhase::Computing {
+            continue;
+        }
         used.insert(subtask.node);
         if let Some(result) = &subtask.result {
-            (results, bytes) = (results + 1, bytes.saturating_add(result.len));
+            results += 1;
+            bytes = bytes.saturating_add(result.len);
         }
     }
     let expected_bytes = (bytes / results.max(1)).saturating_mul(job.subtasks.len() as u64);
-    let (asked, is_mpi_job) = (reporter.run_options.gathers_by_mpi, reporter.record.options.mpi.is_some());
+    let asked = reporter.run_options.gathers_by_mpi;
+    let is_mpi_job = reporter.record.options.mpi.is_some();
     let choice = GatherChoice::new(asked, is_mpi_job, used.len() as u64, expected_bytes);
     let nodes = gather_nodes(&used, reporter.job.nodes());
     // Before the merge the scheduler allows a gather only beside the job's ranks.
-    (choice != GatherChoice::Direct && nodes.keys().eq(&used)).then_some((nodes, choice))
+    if choice == GatherChoice::Direct || !nodes.keys().eq(&used) {
+        return None;
+    }
+    Some((nodes, choice))
 }

@@ -16,11 +16,14 @@ pub(crate) fn idle_cores_warning(job: &NewJobRequest, at: &ProcessEnv) -> Option
     let ranks =
         job.ranks.filter(|_| job.options.cores == 1 && !job.auto_cores && job.other_programs.is_empty())?;
     let each = each.min(cores / ranks.max(1));
-    (each > 1).then(|| {
-        let idle = cores - ranks;
-        let s = if idle == 1 { "s" } else { "" };
-        format!("{idle} of the allocation's {cores} cores stay{s} idle: a rank has one core, whatever {asked_by} is; -c {each} gives it {each}")
-    })
+    if each <= 1 {
+        return None;
+    }
+    let idle = cores - ranks;
+    let s = if idle == 1 { "s" } else { "" };
+    Some(format!(
+        "{idle} of the allocation's {cores} cores stay{s} idle: a rank has one core, whatever {asked_by} is; -c {each} gives it {each}"
+    ))
 }
 
 /// Returns the Slurm allocation's number of cores, its cores per task, and the name of the Slurm option that requested
@@ -31,8 +34,10 @@ fn slurm_core_counts(at: &ProcessEnv) -> Option<(u32, u32, &'static str)> {
     // Slurm's CPUs are hardware threads on most machines that have these.
     let (cores, threads) = allocation::cores_and_threads().or_else(|| {
         let siblings = std::fs::read_to_string("/sys/devices/system/cpu/cpu0/topology/thread_siblings_list");
-        let of_core =
-            siblings.ok().and_then(|list| CpuSet::parse(list.trim())).map_or(1, |set| set.len().max(1));
+        let of_core = match siblings.ok().and_then(|list| CpuSet::parse(list.trim())) {
+            Some(threads) => threads.len().max(1),
+            None => 1,
+        };
         number("SLURM_CPUS_ON_NODE").map(|cpus| (cpus / of_core as u32, cpus))
     })?;
     Some((cores, cpus_each.saturating_mul(cores).checked_div(threads)?, "--cpus-per-task"))

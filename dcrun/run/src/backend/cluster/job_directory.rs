@@ -90,7 +90,8 @@ impl ClusterBackend {
 
     /// Keeps or removes the job's files. `status` is dcrun's exit status, or `None` if dcrun abandons the job.
     pub(super) fn keep_or_remove_files(&mut self, status: Option<u8>) -> RunExitSummary {
-        let (has_failed, keep) = (status != Some(exit::OK), self.reporter.run_options.keep);
+        let has_failed = status != Some(exit::OK);
+        let keep = self.reporter.run_options.keep;
         let mut advice = format!("resume with: {}", self.resume_command());
         let mut is_work_lost = false;
         let can_resume = match self.home.take() {
@@ -133,13 +134,14 @@ impl ClusterBackend {
                 can_resume
             }
         };
-        RunExitSummary {
-            status: status.unwrap_or(exit::DC_ERROR),
-            is_kept: can_resume || keep,
-            advice: can_resume
-                .then_some(advice)
-                .or_else(|| is_work_lost.then(|| NOT_RESUMABLE_MESSAGE.to_owned())),
-        }
+        let advice = if can_resume {
+            Some(advice)
+        } else if is_work_lost {
+            Some(NOT_RESUMABLE_MESSAGE.to_owned())
+        } else {
+            None
+        };
+        RunExitSummary { status: status.unwrap_or(exit::DC_ERROR), is_kept: can_resume || keep, advice }
     }
 
     /// Whether the scheduler holds results or checkpoints to resume from.

@@ -200,9 +200,11 @@ fn output_files_message(record: &JobRecord, id: u64) -> Option<String> {
     let mut names: Vec<String> = stdout.into_iter().chain(name(&streams.stderr)).collect();
     names.dedup();
     let names = names.iter().map(|name| name.escape_debug().to_string()).collect::<Vec<_>>().join(" and ");
+    if names.is_empty() {
+        return None;
+    }
     let cwd = record.cwd.display().to_string();
-    (!names.is_empty())
-        .then(|| format!("its ranks write into {names} in {}, on their nodes", cwd.escape_debug()))
+    Some(format!("its ranks write into {names} in {}, on their nodes", cwd.escape_debug()))
 }
 
 /// Follows a submitted job until it ends. `spool` is the job directory that the user named. Only the dcrun that
@@ -217,11 +219,15 @@ fn follow_job(
     let has_submitted = role == AttachRole::Owner;
     let SchedulerSession { target, connection, nodes } = scheduler;
     let PreparedClusterJob { mut prepared, state, home, .. } = job;
-    let (record, at) = (&prepared.record, session.at);
-    let default = || {
-        prepare::default_job_directory(&record.name, record.uuid, |name| at.var(name).map(OsStr::to_owned))
+    let record = &prepared.record;
+    let at = session.at;
+    let directory = match spool {
+        Some(directory) => Ok(at.cwd.join(directory)),
+        None => prepare::default_job_directory(&record.name, record.uuid, |name| {
+            at.var(name).map(OsStr::to_owned)
+        }),
     };
-    let results_dir = match spool.map_or_else(default, |directory| Ok(at.cwd.join(directory))) {
+    let results_dir = match directory {
         // Without a merge, no results are kept here.
         Err(_) if record.options.merges.is_empty() => PathBuf::new(),
         found => found?,
@@ -251,7 +257,9 @@ fn follow_job(
         .iter()
         .sum();
 
-    let (id, place, target) = (attached.id, connection.place().to_owned(), Arc::new(target));
+    let id = attached.id;
+    let place = connection.place().to_owned();
+    let target = Arc::new(target);
     let mailbox = Mailbox::new().map_err(JobSetupError::system("create an event queue"))?;
     let relay_mailbox = mailbox.clone();
     let relayed = move |at: &str| {
@@ -265,7 +273,8 @@ fn follow_job(
     let named_spool = spool.is_some();
     let is_shared =
         home.is_none() && role != AttachRole::StepWatcher && !prepared.inputs.shared_directory.is_empty();
-    let shared_directory = is_shared.then(|| OsStr::from_bytes(&prepared.inputs.shared_directory).into());
+    let shared_directory =
+        if is_shared { Some(OsStr::from_bytes(&prepared.inputs.shared_directory).into()) } else { None };
     let parts = ClusterBackendSetup {
         follower,
         target,

@@ -36,7 +36,7 @@ pub(crate) fn without_pbs_threads(mut at: ProcessEnv) -> ProcessEnv {
 pub(crate) fn set_slots_to_cores(file: &mut ParsedHostfile, at: &ProcessEnv) {
     // NCPUS is the threads of a rank where the job names them, and else all cores of a chunk: only PBS knows which.
     let is_unclear = threads_per_rank(at) > 1 && file.hosts.iter().any(|host| host.slots > Some(1));
-    let status = is_unclear.then(|| query_qstat(at)).flatten().unwrap_or_default();
+    let status = if is_unclear { query_qstat(at).unwrap_or_default() } else { String::new() };
     for host in &mut file.hosts {
         let ranks = host.slots.unwrap_or(1);
         let by_variables = match positive_env_number(at, "NCPUS") {
@@ -58,7 +58,10 @@ fn query_qstat(at: &ProcessEnv) -> Option<String> {
 fn host_cores(status: &str, host: &str) -> Option<u32> {
     let chunks = status.lines().find_map(|line| line.trim().strip_prefix("exec_host = "))?.split('+');
     let is_here = |chunk: &&str| chunk.split(['/', '.']).next() == host.split('.').next();
-    let cores = |chunk: &str| chunk.split_once('*').map_or(Some(1), |(_, cores)| cores.parse::<u32>().ok());
+    let cores = |chunk: &str| match chunk.split_once('*') {
+        Some((_, cores)) => cores.parse::<u32>().ok(),
+        None => Some(1),
+    };
     chunks.filter(is_here).try_fold(0u32, |sum, chunk| sum.checked_add(cores(chunk)?)).filter(|sum| *sum > 0)
 }
 

@@ -45,7 +45,10 @@ pub(crate) fn start_from_hostfile(
     job: Option<&NewJobRequest>,
     at: &ProcessEnv,
 ) -> Result<String, String> {
-    let file = hosts.listed.clone().map_or_else(|| read_hostfile(&at.cwd.join(&hosts.file)), Ok)?;
+    let file = match &hosts.listed {
+        Some(listed) => listed.clone(),
+        None => read_hostfile(&at.cwd.join(&hosts.file))?,
+    };
     let shown = hosts.file.display();
     for (word, line) in &file.ignored {
         messages::print_message(&format!("{shown}:{line}: {word} is ignored"));
@@ -99,7 +102,10 @@ fn total_cores(file: &ParsedHostfile) -> u32 {
 /// are reported when the job is prepared.
 fn required_host_paths(job: Option<&NewJobRequest>, at: &ProcessEnv) -> Vec<PathBuf> {
     let Some(job) = job else { return Vec::new() };
-    let directory = job.chdir.as_ref().map_or_else(|| at.cwd.clone(), |dir| at.cwd.join(dir));
+    let directory = match &job.chdir {
+        Some(directory) => at.cwd.join(directory),
+        None => at.cwd.clone(),
+    };
     let name = job
         .kernel
         .first()

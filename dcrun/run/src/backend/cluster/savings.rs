@@ -35,7 +35,10 @@ fn saved_core_time_permille(mut cells: Vec<u64>, domain: Option<&Domain>, slots:
     let work: u128 = cells.iter().copied().map(u128::from).sum();
     cells.sort_unstable();
     let saved = plain.saturating_sub(makespan(cells.into_iter().rev(), slots)) * u128::from(slots);
-    (saved * 1000).checked_div(work).map_or(0, |permille| permille.try_into().unwrap_or(u32::MAX))
+    match (saved * 1000).checked_div(work) {
+        Some(permille) => permille.try_into().unwrap_or(u32::MAX),
+        None => 0,
+    }
 }
 
 /// Cuts the domain into `count` blocks of equal area, in a grid as near to a square as possible, and returns their

@@ -30,11 +30,13 @@ pub(crate) fn no_spare_node_warning(record: &JobRecord, spec: &JobSpec, nodes: &
     }
     let needed: u64 =
         min_gang_shape(spec)?.ranks.iter().map(|(ranks, each)| u64::from(*ranks) * u64::from(*each)).sum();
-    (needed > cores().sum::<u64>() - cores().max()?).then(|| {
-        "the job cannot spare a node, so the loss of one ends it and its checkpoints: with -n MIN-MAX it goes on, and \
-         --continue DIR keeps them"
-            .to_owned()
-    })
+    let without_largest_node = cores().sum::<u64>() - cores().max()?;
+    if needed <= without_largest_node {
+        return None;
+    }
+    let warning = "the job cannot spare a node, so the loss of one ends it and its checkpoints: with -n MIN-MAX it goes on, \
+    and --continue DIR keeps them";
+    Some(warning.to_owned())
 }
 
 impl ClusterBackend {

@@ -46,8 +46,11 @@ pub(crate) fn find_scheduler_for_job(
 /// The socket of the scheduler of the Slurm allocation that this process is in, for the commands that show and
 /// cancel jobs.
 pub fn socket_of_allocation() -> Result<Option<String>, String> {
-    let ready = allocation::has_other_hosts().then(allocation::connect_or_start).transpose()?;
-    Ok(ready.map(|ready| ready.socket.to_string_lossy().into_owned()))
+    if !allocation::has_other_hosts() {
+        return Ok(None);
+    }
+    let ready = allocation::connect_or_start()?;
+    Ok(Some(ready.socket.to_string_lossy().into_owned()))
 }
 
 /// Marks a scheduler as private to this user. The client key is kept beside its socket, because the user's own key
@@ -81,9 +84,10 @@ fn find_scheduler_target(
         SchedulerChoice::Auto | SchedulerChoice::Persistent => {
             match look(SchedulerAddressSource::FromEnvOrConfig)? {
                 Some(target) => Ok(Some(target)),
-                None => allocation_scheduler_socket(job, sched, at)
-                    .map_err(ClusterError::Hosts)?
-                    .map_or(Ok(None), |it| own(&it)),
+                None => match allocation_scheduler_socket(job, sched, at).map_err(ClusterError::Hosts)? {
+                    Some(socket) => own(&socket),
+                    None => Ok(None),
+                },
             }
         }
     }

@@ -59,6 +59,9 @@ impl LocalBackend {
             // A time in the future, after a clock was set back, counts as just now.
             u64::try_from(written.elapsed().unwrap_or_default().as_nanos()).ok()
         });
-        ages_ns.min().map_or(0, |age_ns| ran_ns.saturating_sub(age_ns))
+        match ages_ns.min() {
+            Some(newest_age_ns) => ran_ns.saturating_sub(newest_age_ns),
+            None => 0,
+        }
     }
 }

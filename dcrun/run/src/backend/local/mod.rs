@@ -201,7 +201,11 @@ impl Backend for LocalBackend {
             return Some(LoopAction::RunEnd(RunEnd::Job(status)));
         }
         self.warn_of_neighbours_if_due();
-        std::mem::take(&mut self.is_merge_due).then_some(LoopAction::Merge)
+        if !self.is_merge_due {
+            return None;
+        }
+        self.is_merge_due = false;
+        Some(LoopAction::Merge)
     }
 
     fn add_poll_fds<'a>(&'a self, fds: &mut Vec<PollFd<'a>>) -> Option<u64> {

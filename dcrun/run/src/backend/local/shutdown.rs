@@ -37,8 +37,8 @@ impl LocalBackend {
         if is_kept && status == exit::OK {
             self.reporter.print_verbose(|| format!("the job's files are in {}", escaped(self.dir.path())));
         }
-        let advice =
-            (is_kept && status != exit::OK).then(|| format!("resume with: {}", self.resume_command()));
+        let can_resume = is_kept && status != exit::OK;
+        let advice = if can_resume { Some(format!("resume with: {}", self.resume_command())) } else { None };
         RunExitSummary { status, is_kept, advice }
     }
 
@@ -86,9 +86,9 @@ impl LocalBackend {
             );
             need.cells > 0 && (done || entry.newest_checkpoint().is_some())
         });
-        let holds_any = |name| {
-            let listed = self.dir.subdir(name).and_then(|dir| dir.list());
-            listed.map_or(true, |entries| !entries.is_empty())
+        let holds_any = |name| match self.dir.subdir(name).and_then(|dir| dir.list()) {
+            Ok(entries) => !entries.is_empty(),
+            Err(_) => true,
         };
         any_done || holds_any(layout::CHECKPOINT_DIR) || holds_any(layout::RESULT_DIR)
     }

@@ -124,8 +124,10 @@ pub(crate) fn ensure_broadcast_copies(
 
 /// The directory in which ranks on this machine find the `--bcast` files, if the job has any.
 pub(crate) fn broadcast_dir(job: &OpenDir, record: &JobRecord) -> Option<Vec<u8>> {
-    let has_files = !record.options.node.broadcast.is_empty();
-    has_files.then(|| job.path_of(layout::BCAST_DIR).as_os_str().as_bytes().to_vec())
+    if record.options.node.broadcast.is_empty() {
+        return None;
+    }
+    Some(job.path_of(layout::BCAST_DIR).as_os_str().as_bytes().to_vec())
 }
 
 /// Points MPMD programs that are also broadcast at their copies. A bare file name refers to the directory of the

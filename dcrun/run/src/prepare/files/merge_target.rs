@@ -161,7 +161,8 @@ pub(crate) fn files_of_resumed_job(record: &JobRecord, run_options: &RunOptions,
 
 /// Lists the files of the ranks' stdin, stdout and stderr whose names have no `%` placeholders.
 fn files_of_streams(streams: &StreamOptions, cwd: &Path) -> Vec<UsedFile> {
-    let file = |name: &[u8]| (!name.contains(&b'%')).then(|| cwd.join(OsStr::from_bytes(name)));
+    let file =
+        |name: &[u8]| if name.contains(&b'%') { None } else { Some(cwd.join(OsStr::from_bytes(name))) };
     let output = |to: &Option<OutputTarget>| match to {
         Some(OutputTarget::File(name)) => file(name),
         _ => None,

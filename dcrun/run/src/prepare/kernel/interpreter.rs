@@ -19,7 +19,10 @@ pub(crate) fn find_crlf_interpreter(script: &Path) -> Option<String> {
     // env(1) looks for its last word in the same way.
     let is_env = interpreter.rsplit('/').next() == Some("env");
     let name = if is_env { words.next_back()? } else { interpreter };
-    (name.ends_with('\r') && !Path::new(name).exists()).then(|| name.trim_end().to_owned())
+    if !name.ends_with('\r') || Path::new(name).exists() {
+        return None;
+    }
+    Some(name.trim_end().to_owned())
 }
 
 #[cfg(test)]

@@ -88,9 +88,9 @@ pub(crate) fn find_executable(
         let file = cwd.join(name);
         return check_executable(&file, name).map(|()| file);
     }
-    let path = path.map_or_else(|| OsString::from(DEFAULT_SEARCH_PATH), OsStr::to_owned);
+    let path = path.unwrap_or(OsStr::new(DEFAULT_SEARCH_PATH));
     let mut denied = None;
-    for directory in std::env::split_paths(&path) {
+    for directory in std::env::split_paths(path) {
         let file = cwd.join(directory).join(name);
         match check_executable(&file, file.as_os_str()) {
             Ok(()) if !name.is_empty() => return Ok(file),

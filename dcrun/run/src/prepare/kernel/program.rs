@@ -55,12 +55,15 @@ pub(crate) fn other_programs(job: &NewJobRequest, cwd: &Path) -> impl Iterator<I
 pub(crate) fn find_wrapped_program(argv: &[OsString], cwd: &Path) -> Option<PathBuf> {
     let mut code_letter = interpreter_code_option(argv.first()?);
     for arg in argv.get(1..).unwrap_or_default() {
-        if code_letter.is_some_and(|letter| is_code_option(arg, letter)) {
+        if let Some(letter) = code_letter
+            && is_code_option(arg, letter)
+        {
             return None;
         }
         let path = cwd.join(arg);
         if path.is_file() {
-            return (code_letter.is_some() || is_executable(&path)).then_some(path);
+            let is_program = code_letter.is_some() || is_executable(&path);
+            return if is_program { Some(path) } else { None };
         }
         code_letter = code_letter.or_else(|| interpreter_code_option(arg));
     }

@@ -54,7 +54,8 @@ pub(crate) fn apply_learned_times(
     if job.split_options.is_dynamic || is_mesh && job.split_options.is_learned {
         return Ok(applied);
     }
-    let times = times::has_distinct_subtasks(record).then(|| SubtaskTimesFile::for_job(record, at)).flatten();
+    let times =
+        if times::has_distinct_subtasks(record) { SubtaskTimesFile::for_job(record, at) } else { None };
     if job.split_options.is_learned && times.is_none() {
         return Err(JobSetupError::Cost(too_large_message("--split learned")));
     }
@@ -70,14 +71,17 @@ pub(crate) fn apply_learned_times(
         read => read.ok().flatten().unwrap_or_default(),
     };
     if measurements.has_failed_prediction {
-        let note = "--split learned: the last run was not as predicted; the blocks have equal cells";
-        applied.note = job.split_options.is_learned.then(|| note.to_owned());
+        if job.split_options.is_learned {
+            let note = "--split learned: the last run was not as predicted; the blocks have equal cells";
+            applied.note = Some(note.to_owned());
+        }
         return Ok(applied);
     }
     if measurements.runs.is_empty() {
-        let note =
-            "--split learned: this kernel was not measured on this domain yet; the blocks have equal cells";
-        applied.note = job.split_options.is_learned.then(|| note.to_owned());
+        if job.split_options.is_learned {
+            let note = "--split learned: this kernel was not measured on this domain yet; the blocks have equal cells";
+            applied.note = Some(note.to_owned());
+        }
         return Ok(applied);
     }
     let slots = concurrent_subtask_count(record, cores()?);
@@ -198,7 +202,8 @@ fn move_slow_block_to_other_core(
     let is_doubted = |run: &&Vec<dc_model::cost::RankTiming>| run.iter().any(|it| it.may_be_slow_core);
     let is_first_turn = measurements.runs.iter().rev().take_while(is_doubted).count() % 2 == 1;
     if is_first_turn == (order_by_cells(record)[0].index() == at) {
-        expected[at] = expected.iter().min().map_or(0, |least| least - least / 100);
+        let least = expected.iter().copied().min().unwrap_or(0);
+        expected[at] = least - least / 100;
     }
     true
 }

@@ -45,7 +45,11 @@ impl<'a> CellCosts<'a> {
 
     pub(super) fn of_grid(domain: &'a Domain, field: Option<&CostField>) -> Self {
         let measured = field.and_then(|field| cost_field::weighted_domain(domain, Some(field)));
-        Self { domain, costs: measured.map_or(Cow::Borrowed(domain), Cow::Owned), are_measured: true }
+        let costs = match measured {
+            Some(weighted) => Cow::Owned(weighted),
+            None => Cow::Borrowed(domain),
+        };
+        Self { domain, costs, are_measured: true }
     }
 
     pub(super) fn of_mesh(record: &JobRecord, domain: &'a Domain, dir: Option<&CostDir>) -> Self {
@@ -56,7 +60,11 @@ impl<'a> CellCosts<'a> {
             1,
             scaled_costs(&weights_in_mesh_order(domain), factors.as_deref()),
         );
-        Self { domain, costs: row.map_or(Cow::Borrowed(domain), Cow::Owned), are_measured: factors.is_some() }
+        let costs = match row {
+            Ok(row) => Cow::Owned(row),
+            Err(_) => Cow::Borrowed(domain),
+        };
+        Self { domain, costs, are_measured: factors.is_some() }
     }
 
     /// Each cell's cost, divided by `unit` and rounded up.

@@ -53,14 +53,14 @@ impl<'a> MeshCostFile<'a> {
         let parts: Vec<PartTime> = took.iter().filter_map(part).collect();
         let is_significant =
             parts.iter().map(|(_, ns)| ns / parts.len() as u64).sum::<u64>() >= MEAN_SUBTASK_NS_MIN;
-        let read = || {
-            file::read_mesh(&self.origin.path, None, CellInterpretation::Mask, &self.origin.selection())
-                .ok()?
-        };
-        let Some(mut mesh) =
-            is_significant.then(read).flatten().filter(|it| it.weights.len() == domain.nx() as usize)
-        else {
+        if !is_significant {
             return Ok(());
+        }
+        let read =
+            file::read_mesh(&self.origin.path, None, CellInterpretation::Mask, &self.origin.selection());
+        let mut mesh = match read {
+            Ok(Some(mesh)) if mesh.weights.len() == domain.nx() as usize => mesh,
+            _ => return Ok(()),
         };
         mesh.weights = weights_in_mesh_order(domain);
         let before = self.read(mesh.weights.len()).unwrap_or_else(|| vec![1; mesh.weights.len()]);
@@ -86,7 +86,10 @@ pub(super) fn weights_in_mesh_order(domain: &Domain) -> Vec<u32> {
 
 /// Multiplies weights by their factors, if there are any, and scales them to 16 bits. The same cells are effective.
 pub(crate) fn scaled_costs(weights: &[u32], factors: Option<&[u16]>) -> Vec<u16> {
-    let cost = |at: usize| u64::from(weights[at]) * u64::from(factors.map_or(1, |all| all[at]));
+    let cost = |at: usize| match factors {
+        Some(factors) => u64::from(weights[at]) * u64::from(factors[at]),
+        None => u64::from(weights[at]),
+    };
     let unit = (0..weights.len()).map(cost).fold(1, u64::max).div_ceil(u16::MAX.into());
     (0..weights.len()).map(|at| cost(at).div_ceil(unit) as u16).collect()
 }

@@ -118,12 +118,14 @@ impl KernelTimingStore {
                 }
                 None => measurements.add_run(run),
             }
-            (measurements.node_key, measurements.arguments_key, measurements.last_run_end_s) =
-                (node_speed_key(&self.shape), self.arguments, now_unix_s());
+            measurements.node_key = node_speed_key(&self.shape);
+            measurements.arguments_key = self.arguments;
+            measurements.last_run_end_s = now_unix_s();
             let spans = account.wall_and_busiest_ns();
-            measurements.extra_ns =
-                spans.map_or(measurements.extra_ns, |(wall_ns, busy_ns)| wall_ns.saturating_sub(busy_ns));
-            outcome.store_error = is_writable.then(|| times.write(&measurements).err()).flatten();
+            if let Some((wall_ns, busy_ns)) = spans {
+                measurements.extra_ns = wall_ns.saturating_sub(busy_ns);
+            }
+            outcome.store_error = if is_writable { times.write(&measurements).err() } else { None };
             let is_stored = is_writable && outcome.store_error.is_none() && self.dir.is_some();
             outcome.saving = domain.as_ref().zip(spans).filter(|_| is_stored).and_then(|(it, spans)| {
                 self.predict_learned_split_saving(&measurements, record, it, spans.0)
@@ -156,11 +158,10 @@ impl KernelTimingStore {
         let longest_ns = (longest_ns as f64 * slowdown) as u64;
         let predicted_ns =
             (longest_ns / u64::from(record.options.cores.max(1))).saturating_add(measurements.extra_ns);
-        is_significant_saving(wall_ns, predicted_ns).then(|| LearnedSplitSaving {
-            split,
-            predicted_ns,
-            saved_ns: wall_ns - predicted_ns,
-        })
+        if !is_significant_saving(wall_ns, predicted_ns) {
+            return None;
+        }
+        Some(LearnedSplitSaving { split, predicted_ns, saved_ns: wall_ns - predicted_ns })
     }
 }
 
@@ -193,7 +194,7 @@ pub(super) fn reread_domain(record: &JobRecord, meaning: CellInterpretation) -> 
         DomainSelection::parse(&grid.selection).ok()?
     };
     let found = work::read_domain(&grid.file.path, meaning, selection).ok()?;
-    found.file.has_same_content(&grid.file).then_some(found.domain)
+    if found.file.has_same_content(&grid.file) { Some(found.domain) } else { None }
 }
 
 /// Refuses a file for `--save-cost` that could not be written after the run, or is one of the job's own.

@@ -68,7 +68,10 @@ impl SubtaskTimesFile {
     }
 
     fn read_named(&self, name: ContentHash) -> Result<Option<KernelMeasurements>, CostStoreError> {
-        self.dir.as_ref().map_or(Ok(None), |dir| dir.read_times(name))
+        match &self.dir {
+            Some(dir) => dir.read_times(name),
+            None => Ok(None),
+        }
     }
 
     fn write_named(
@@ -76,7 +79,10 @@ impl SubtaskTimesFile {
         name: ContentHash,
         measurements: &KernelMeasurements,
     ) -> Result<(), CostStoreError> {
-        self.dir.as_ref().map_or(Ok(()), |dir| dir.write_times(name, measurements))
+        match &self.dir {
+            Some(dir) => dir.write_times(name, measurements),
+            None => Ok(()),
+        }
     }
 
     fn name_for_arguments(&self, arguments: u64) -> ContentHash {
@@ -198,9 +204,12 @@ fn predict_list(measurements: &KernelMeasurements, record: &JobRecord) -> Option
     };
     let all: Vec<(Option<u64>, u64)> = record.subtasks.iter().enumerate().map(find).collect();
     let found = || all.iter().filter_map(|(ns, cells)| Some(((*ns)? as f64, *cells as f64)));
-    let cell_ns = found().map(|it| it.0).sum::<f64>() / found().map(|it| it.1).sum::<f64>();
-    let times = all.iter().map(|(ns, cells)| ns.unwrap_or((cell_ns * *cells as f64) as u64));
-    (2 * found().count() >= all.iter().filter(|it| it.1 > 0).count()).then(|| times.collect())
+    let with_cells = all.iter().filter(|(_, cells)| *cells > 0).count();
+    if 2 * found().count() < with_cells {
+        return None;
+    }
+    let cell_ns = found().map(|(ns, _)| ns).sum::<f64>() / found().map(|(_, cells)| cells).sum::<f64>();
+    Some(all.iter().map(|(ns, cells)| ns.unwrap_or((cell_ns * *cells as f64) as u64)).collect())
 }
 
 pub(crate) fn node_key(node: &str) -> u64 {
@@ -208,7 +217,10 @@ pub(crate) fn node_key(node: &str) -> u64 {
 }
 
 pub(crate) fn empty_block_timing(node: &str, cpu: Option<u32>) -> RankTiming {
-    let core_key = cpu.map_or(0, |cpu| hash64(format!("{node} {cpu}").as_bytes()));
+    let core_key = match cpu {
+        Some(cpu) => hash64(format!("{node} {cpu}").as_bytes()),
+        None => 0,
+    };
     RankTiming { key: node_key(node), blocks: Vec::new(), ns: 0, core_key, may_be_slow_core: false }
 }
 

@@ -85,7 +85,8 @@ fn parse_runtime_call(argv: &[OsString]) -> Option<RuntimeCall<'_>> {
     let is_apptainer = matches!(name, "apptainer" | "singularity");
     let value_options = match name {
         "ch-run" => CHARLIECLOUD_VALUE_OPTIONS,
-        _ => is_apptainer.then_some(APPTAINER_VALUE_OPTIONS)?,
+        _ if is_apptainer => APPTAINER_VALUE_OPTIONS,
+        _ => return None,
     };
     let mut call = RuntimeCall {
         exec_words: vec![argv[0].clone()],
@@ -94,7 +95,9 @@ fn parse_runtime_call(argv: &[OsString]) -> Option<RuntimeCall<'_>> {
         shares_namespaces: false,
         cleaning_option: None,
     };
-    let (mut at, mut needs_verb, mut has_image) = (1, is_apptainer, false);
+    let mut at = 1;
+    let mut needs_verb = is_apptainer;
+    let mut has_image = false;
     while let Some(word) = argv.get(at).map(|word| word.to_string_lossy()) {
         let is_option = word.starts_with('-');
         // ch-run also takes options after the image.
@@ -113,8 +116,12 @@ fn parse_runtime_call(argv: &[OsString]) -> Option<RuntimeCall<'_>> {
         if SHARING_OPTIONS.contains(&option) {
             call.shares_namespaces = true;
         } else if needs_verb && !is_option {
-            (needs_verb, call.has_runscript) = (false, word == "run");
-            call.exec_words.push(matches!(&*word, "exec" | "run").then_some("exec")?.into());
+            if !matches!(&*word, "exec" | "run") {
+                return None;
+            }
+            needs_verb = false;
+            call.has_runscript = word == "run";
+            call.exec_words.push("exec".into());
         } else {
             if is_apptainer && ENVIRONMENT_CLEANING_OPTIONS.contains(&&*word) {
                 call.cleaning_option = Some(word.to_string());
@@ -123,16 +130,24 @@ fn parse_runtime_call(argv: &[OsString]) -> Option<RuntimeCall<'_>> {
             call.exec_words.extend_from_slice(words);
         }
     }
-    call.exec_words.extend((!is_apptainer).then(|| "--".into()));
-    has_image.then(|| RuntimeCall { command: &argv[at..], ..call })
+    if !has_image {
+        return None;
+    }
+    if !is_apptainer {
+        call.exec_words.push("--".into());
+    }
+    Some(RuntimeCall { command: &argv[at..], ..call })
 }
 
 /// The call that executing a SIF file stands for.
 fn parse_sif_call<'a>(argv: &'a [OsString], file: &Path, at: &ProcessEnv) -> Option<RuntimeCall<'a>> {
     let mut start = [0; SIF_FIRST_LINE.len()];
     std::fs::File::open(file).and_then(|mut file| file.read_exact(&mut start)).ok()?;
+    if start != SIF_FIRST_LINE {
+        return None;
+    }
     let find = |name: &str| kernel::find_executable(name.as_ref(), at.var("PATH"), &at.cwd).ok();
-    let runtime = (start == SIF_FIRST_LINE).then(|| find("apptainer").or_else(|| find("singularity")))??;
+    let runtime = find("apptainer").or_else(|| find("singularity"))?;
     Some(RuntimeCall {
         exec_words: vec![runtime.into(), "exec".into(), file.into()],
         command: argv.get(1..)?,
@@ -180,20 +195,18 @@ pub(crate) fn examine(
         }
         let mut command = job.kernel.clone();
         command[0] = container::find_program(job, &command[0], at).ok()?.into();
-        let run = || {
-            dc_starter::container::run_in_container(options, &probe_command(&command, false), &at.vars, cwd)
-        };
         // Ranks that cannot be examined here are started together, as by srun: that suits any program.
-        return Some(match (!options.is_image_remote()).then(run) {
-            Some(Ok(output)) => ContainedProgram {
+        let unexamined = ContainedProgram { is_mpi: is_plain && !is_alone, ..Default::default() };
+        if options.is_image_remote() {
+            return Some(unexamined);
+        }
+        let probe = probe_command(&command, false);
+        return Some(match dc_starter::container::run_in_container(options, &probe, &at.vars, cwd) {
+            Ok(output) => ContainedProgram {
                 is_mpi: shows_mpi(&String::from_utf8_lossy(&output)),
                 ..Default::default()
             },
-            failed => ContainedProgram {
-                is_mpi: is_plain && !is_alone,
-                error: failed.and_then(Result::err),
-                ..Default::default()
-            },
+            Err(error) => ContainedProgram { error: Some(error), ..unexamined },
         });
     }
     let mut call = parse_runtime_call(argv)

@@ -123,8 +123,10 @@ fn find_defined_symbol<'d, E: FileHeader<Endian = Endianness>, R: ReadRef<'d>>(
     };
     table.iter().find_map(|symbol| {
         let is_defined = symbol.st_shndx(endian) != elf::SHN_UNDEF && symbol.st_type() == elf::STT_FUNC;
-        let at = is_defined.then(|| symbol.st_name(endian) as usize)?;
-        let rest = strings.get(at..)?;
+        if !is_defined {
+            return None;
+        }
+        let rest = strings.get(symbol.st_name(endian) as usize..)?;
         let is_named = |name: &&str| rest.get(name.len()) == Some(&0) && rest.starts_with(name.as_bytes());
         names.iter().copied().find(is_named)
     })

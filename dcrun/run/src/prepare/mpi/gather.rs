@@ -52,7 +52,10 @@ impl GatherProgram {
             }
             why.get_or_insert(format!("the MPI library of dcgather-{} is not installed", family.keyword()));
         }
-        let name = own.map_or("dcgather".to_owned(), |own| format!("dcgather-{}", own.keyword()));
+        let name = match own {
+            Some(family) => format!("dcgather-{}", family.keyword()),
+            None => "dcgather".to_owned(),
+        };
         Err(why.unwrap_or(format!("{name} is not installed: make build builds it where it finds an mpicc")))
     }
 

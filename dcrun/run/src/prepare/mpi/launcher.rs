@@ -81,7 +81,8 @@ pub(crate) fn find_default_launcher(places: LauncherSearchPath<'_>) -> Option<(M
 
 fn executable_in(directory: &Path, name: &str) -> Option<PathBuf> {
     let file = directory.join(name);
-    (file.is_file() && access(&file, AccessFlags::X_OK).is_ok()).then_some(file)
+    let is_executable = file.is_file() && access(&file, AccessFlags::X_OK).is_ok();
+    if is_executable { Some(file) } else { None }
 }
 
 /// Identifies a launcher's MPI family from its `--version` output, with a timeout.

@@ -151,8 +151,10 @@ pub(crate) fn is_installed(name: &str) -> bool {
 /// Reads the dynamic loader's cache, which ldconfig(8) writes, as a map from library name to path. Empty if it cannot
 /// be read.
 fn read_ld_cache(path: &Path) -> BTreeMap<String, PathBuf> {
-    let is_small = std::fs::metadata(path).is_ok_and(|meta| meta.len() <= LD_CACHE_BYTES_MAX);
-    let bytes = is_small.then(|| std::fs::read(path).ok()).flatten().unwrap_or_default();
+    let bytes = match std::fs::metadata(path) {
+        Ok(meta) if meta.len() <= LD_CACHE_BYTES_MAX => std::fs::read(path).unwrap_or_default(),
+        _ => Vec::new(),
+    };
     parse_ld_cache(&bytes)
 }
 

@@ -322,11 +322,13 @@ pub(crate) fn decide_command_launch(
 ) -> Result<MpiLaunchDecision, MpiSetupError> {
     let (argv, program) = wrapped::strip_wrappers(&job.kernel, kernel, at.var("PATH"), cwd);
     let is_auto = job.mpi == MpiLaunchMode::Auto;
-    if let Some(contained) = is_auto.then(|| containers::examine(job, (argv, &program), at, cwd)).flatten() {
+    if is_auto && let Some(contained) = containers::examine(job, (argv, &program), at, cwd) {
         return decide_contained_launch(contained, at);
     }
-    let is_in_image = job.kernel.first().is_some_and(|name| container::is_in_image(job, name, at));
-    let program = if is_in_image { PathBuf::new() } else { program };
+    let program = match job.kernel.first() {
+        Some(name) if container::is_in_image(job, name, at) => PathBuf::new(),
+        _ => program,
+    };
     let asked = if is_auto && wrapped::runs_mpi4py(argv) { MpiLaunchMode::Native } else { job.mpi };
     decide_program_launch(asked, &program, at)
 }
@@ -489,10 +491,10 @@ pub(crate) fn describe_installed_mpis(program: Option<&Path>, at: &ProcessEnv) -
                 family,
                 launcher::LauncherSearchPath { library, path: at.var("PATH"), cwd: &at.cwd },
             );
-            let found = path.map_or_else(
-                || format!("not found (install {})", debian_package(family)),
-                |path| path.to_string_lossy().escape_debug().to_string(),
-            );
+            let found = match path {
+                Some(path) => path.to_string_lossy().escape_debug().to_string(),
+                None => format!("not found (install {})", debian_package(family)),
+            };
             format!("exec:{}  {}: {found}", family.keyword(), family.display_name())
         })
         .collect();

@@ -85,11 +85,10 @@ pub(crate) fn recognise(program: &Path, library_path: &str) -> DetectedMpi {
                     None => None,
                 };
             let by = format!("{by} linked in");
-            family.map_or(DetectedMpi::Foreign { by: by.clone() }, |family| DetectedMpi::Mpi {
-                family,
-                by,
-                library: None,
-            })
+            match family {
+                Some(family) => DetectedMpi::Mpi { family, by, library: None },
+                None => DetectedMpi::Foreign { by },
+            }
         }
     }
 }

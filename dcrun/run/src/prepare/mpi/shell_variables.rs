@@ -53,7 +53,10 @@ impl<'a> ShellVariableExpander<'a> {
                 }
                 None => (self.value(split_name(piece).0), split_name(piece).1),
             };
-            expanded.extend(value.map_or(["$", piece], |value| [value, rest]));
+            match value {
+                Some(value) => expanded.extend([value, rest]),
+                None => expanded.extend(["$", piece]),
+            }
         }
         expanded
     }

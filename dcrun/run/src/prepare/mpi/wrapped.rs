@@ -192,10 +192,13 @@ fn inner_script(word: &str, scripts: &[&Path], paths: ProgramSearchPaths<'_>) ->
             .filter(|file| file.is_file())
             .or_else(|| resolve_program_word(word, scripts, paths));
     }
-    let (file, mut begin) =
-        (word.contains('/').then(|| resolve_program_word(word, scripts, paths))??, [0; 2]);
+    if !word.contains('/') {
+        return None;
+    }
+    let file = resolve_program_word(word, scripts, paths)?;
+    let mut begin = [0; 2];
     File::open(&file).and_then(|mut file| file.read_exact(&mut begin)).ok()?;
-    (begin == *b"#!").then_some(file)
+    if begin == *b"#!" { Some(file) } else { None }
 }
 
 pub(crate) fn is_mpi_launcher(word: &str) -> bool {

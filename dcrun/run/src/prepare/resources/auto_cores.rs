@@ -13,9 +13,12 @@ pub(crate) fn uses_auto_cores(job: &NewJobRequest) -> bool {
 /// Distributes cores over the subtasks by cost. `nodes`: the cores of each node, in descending order.
 pub(crate) fn assign_cores(job: &NewJobRequest, built: &mut BuiltSubtasks, nodes: &[u32]) {
     let may_grow = |subtask: &Subtask| {
-        let part = args::program(subtask.args.iter()).0.checked_sub(1);
+        let has_auto_cores = match args::program(subtask.args.iter()).0.checked_sub(1) {
+            Some(other) => job.other_programs[other as usize].auto_cores,
+            None => job.auto_cores,
+        };
         // A line of a list may have cores of its own.
-        subtask.cores == 1 && part.map_or(job.auto_cores, |part| job.other_programs[part as usize].auto_cores)
+        subtask.cores == 1 && has_auto_cores
     };
     let claim = |subtask: &Subtask| RankCoreDemand {
         cells: subtask.cells,

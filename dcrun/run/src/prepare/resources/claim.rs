@@ -13,6 +13,7 @@ use dc_model::job::JobRecord;
 use dc_model::node::gres::GPU_KIND;
 use dc_model::wire::HostGpu;
 use dc_model::{CpuSet, GresDevice, JobUuid, SubtaskId};
+use std::borrow::Cow;
 use std::cmp::Reverse;
 
 #[derive(Debug)]
@@ -190,12 +191,11 @@ fn used_cores(spec: &JobSpec) -> (Vec<bool>, CpuSet) {
     }
     subtasks.sort_unstable_by_key(|subtask| Reverse((need(subtask).cells, need(subtask).cores)));
     // Memory is left out: it may delay subtasks, but does not change their cores.
-    let without_memory = spec.needs.iter().any(|need| need.mem_bytes > 0).then(|| {
-        let mut spec = spec.clone();
-        spec.needs.iter_mut().for_each(|need| need.mem_bytes = 0);
-        spec
-    });
-    let spec = without_memory.as_ref().unwrap_or(spec);
+    let mut spec = Cow::Borrowed(spec);
+    if spec.needs.iter().any(|need| need.mem_bytes > 0) {
+        spec.to_mut().needs.iter_mut().for_each(|need| need.mem_bytes = 0);
+    }
+    let spec = &*spec;
     let needs = &spec.needs;
     let mut allocator = SlotAllocator::new(spec);
     let work = OrderedSubtasks { order: &subtasks, needs };
@@ -212,7 +212,10 @@ fn used_cores(spec: &JobSpec) -> (Vec<bool>, CpuSet) {
     while let Some(first) = ready.first() {
         let slot = allocator.try_assign_next(&ready, work);
         // A subtask that finds no room is left out.
-        let place = slot.as_ref().map_or(first, |slot| slot.position);
+        let place = match &slot {
+            Some(slot) => slot.position,
+            None => first,
+        };
         ready.remove(place, part(&allocator, place));
         if let Some(SlotAssignment { placement, .. }) = slot {
             allocator.cores_of(&placement).for_each(|core| used[core as usize] = true);

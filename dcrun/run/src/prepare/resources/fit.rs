@@ -8,7 +8,7 @@ use dc_model::job::JobRecord;
 use dc_model::node::gres;
 use dc_model::syntax::size;
 use dc_model::wire::{EnforcedLimits, StarterHost};
-use dc_model::{CpuBind, CpuSet, GresCounts, Rank, Subtask, SubtaskId};
+use dc_model::{CpuBind, CpuSet, GresCounts, Rank, SubtaskId};
 use thiserror::Error;
 
 /// Why a job does not fit on this machine.
@@ -67,13 +67,11 @@ fn needs_memory(record: &JobRecord) -> bool {
 /// dcrun's own memory limit, for all ranks; `None` for another machine, or if no subtask gives its memory.
 #[must_use]
 pub(crate) fn memory_max_bytes(record: &JobRecord, is_here: bool) -> Option<u64> {
-    let least = || {
-        dc_host::memory_limit::own_memory_limit_bytes()
-            .into_iter()
-            .chain(crate::slurm_job::memory_bytes())
-            .min()
-    };
-    (is_here && needs_memory(record)).then(least).flatten()
+    if !is_here || !needs_memory(record) {
+        return None;
+    }
+    let own_limit = dc_host::memory_limit::own_memory_limit_bytes();
+    own_limit.into_iter().chain(crate::slurm_job::memory_bytes()).min()
 }
 
 fn parse_env_var<T: Default>(
@@ -131,8 +129,9 @@ pub(crate) fn check_fits_machine(
     is_here: bool,
 ) -> Result<(), MachineFitError> {
     spec.memory_max_bytes = memory_max_bytes(record, is_here);
-    let shown = |id: SubtaskId| {
-        record.subtasks.get(id).map_or_else(|| id.to_string(), |s: &Subtask| s.display_name(id))
+    let shown = |id: SubtaskId| match record.subtasks.get(id) {
+        Some(subtask) => subtask.display_name(id),
+        None => id.to_string(),
     };
     check_job_fits(spec).map_err(|problem| match problem {
         UnplaceableReason::Cores { subtask, wanted, allowed } => {

@@ -31,13 +31,19 @@ pub(crate) fn domain_identity(
         _ => None,
     };
     // Blocks of other programs are not of this domain.
-    let blocks = (run_options.continues && job.other_programs.is_empty())
-        .then(|| DomainBlocks { tile, versions: block_versions(&found.domain, subtasks, 0) });
+    let blocks = if run_options.continues && job.other_programs.is_empty() {
+        Some(DomainBlocks { tile, versions: block_versions(&found.domain, subtasks, 0) })
+    } else {
+        None
+    };
     DomainIdentity { blocks, ..found.identity() }
 }
 
 fn block_versions(domain: &Domain, subtasks: &JobSubtasks, since_seq: u64) -> Vec<BlockVersion> {
-    let hash = |subtask: &Subtask| subtask.block.map_or(0, |block| dc_domain::block_hash(domain, block));
+    let hash = |subtask: &Subtask| match subtask.block {
+        Some(block) => dc_domain::block_hash(domain, block),
+        None => 0,
+    };
     subtasks.iter().map(|subtask| BlockVersion { hash: hash(subtask), since_seq }).collect()
 }
 
@@ -49,19 +55,20 @@ pub(crate) fn apply_domain_edit(
     replay: &JobJournalReplay,
 ) -> Result<Option<String>, JobSetupError> {
     let Some(old) = record.domain.clone() else { return Ok(None) };
-    let mesh = crate::prepare::work::is_mesh(&old).then(|| file::mesh_origin(&old.file.path));
-    let is_edited = |mesh: &MeshOrigin| {
-        hash::identify_file(&mesh.path).is_ok_and(|file| file.hash.to_string() != mesh.hash)
-    };
-    if let Some(MeshOrigin { path, .. }) = mesh.flatten().filter(is_edited) {
+    if crate::prepare::work::is_mesh(&old)
+        && let Some(MeshOrigin { path, hash: old_hash, .. }) = file::mesh_origin(&old.file.path)
+        && let Ok(current) = hash::identify_file(&path)
+        && current.hash.to_string() != old_hash
+    {
         return Err(JobSetupError::DomainChanged {
             path,
             remedy: "remove the job's directory to split the mesh again",
         });
     }
     // A file that cannot be read is reported later, if the job still needs it.
-    if !hash::identify_file(&old.file.path).is_ok_and(|file| !file.has_same_content(&old.file)) {
-        return Ok(None);
+    match hash::identify_file(&old.file.path) {
+        Ok(current) if !current.has_same_content(&old.file) => {}
+        _ => return Ok(None),
     }
     let refuse = |remedy| JobSetupError::DomainChanged { path: old.file.path.clone(), remedy };
     if record.options.mpi.is_some() {
@@ -88,7 +95,10 @@ pub(crate) fn apply_domain_edit(
     record.subtasks = update_blocks(&record.subtasks, &found.domain, blocks.tile).ok_or_else(|| {
         refuse("it would have too many subtasks: remove the job's directory to split the domain again")
     })?;
-    let last_seq = replay.records.last().map_or(0, |(seq, _)| *seq);
+    let last_seq = match replay.records.last() {
+        Some((seq, _)) => *seq,
+        None => 0,
+    };
     let mut versions = block_versions(&found.domain, &record.subtasks, last_seq);
     let mut changed = Vec::new();
     for (id, version) in (0..).map(SubtaskId).zip(&mut versions) {
@@ -127,8 +137,13 @@ fn update_blocks(old: &JobSubtasks, domain: &Domain, tile: Option<(u32, u32)>) -
         }
         None => cover_remaining_cells(domain, &taken, largest.cells),
     };
-    let kept =
-        |it: &Subtask| Subtask { cells: it.block.map_or(0, |block| domain.cost_in(block)), ..it.clone() };
+    let kept = |subtask: &Subtask| {
+        let cells = match subtask.block {
+            Some(block) => domain.cost_in(block),
+            None => 0,
+        };
+        Subtask { cells, ..subtask.clone() }
+    };
     let new =
         |piece: &DomainBlock| Subtask { cells: piece.cells, block: Some(piece.block), ..largest.clone() };
     JobSubtasks::from_list(old.iter().map(kept).chain(added.iter().map(new)))

@@ -205,15 +205,16 @@ pub(super) fn prepare_resumed_run(
     let has_checkpoints = state.gang.iter().chain(&state.subtasks).any(|entry| entry.checkpoints.is_some());
     let failure = &record.options.failure;
     let may_overwrite = failure.protects_files && !failure.has_restart_files && !has_checkpoints;
+    let mut warnings = Vec::new();
+    if may_overwrite {
+        warnings.push(crate::ui::show::failure::RESUME_OVERWRITES_WARNING.to_owned());
+    }
     Ok(PreparedJob {
         inputs: build_run_inputs(&record, run_options, launcher.as_ref(), input),
         prediction: RunPrediction::for_resumed_job(&record, state, cores, at),
         has_costs: has_costs(&record),
         stdin_buffer_bytes: stdin::parse_buffer_bytes(at.var("DC_STDIN_KEEP"))?,
-        warnings: may_overwrite
-            .then(|| crate::ui::show::failure::RESUME_OVERWRITES_WARNING.to_owned())
-            .into_iter()
-            .collect(),
+        warnings,
         record,
         domain,
         account,
@@ -249,7 +250,8 @@ pub(super) fn check_owner(directory: &Path) -> Result<(), JobSetupError> {
     let me = nix::unistd::geteuid();
     for path in [directory.to_owned(), directory.join(dc_spool::layout::JOB_FILE)] {
         // A missing or unreadable directory is reported when it is read.
-        let owner = std::fs::metadata(&path).map_or(me.as_raw(), |meta| meta.uid());
+        let Ok(meta) = std::fs::metadata(&path) else { continue };
+        let owner = meta.uid();
         if owner != me.as_raw() {
             return Err(JobSetupError::NotOwner {
                 dir: directory.to_owned(),
@@ -262,7 +264,7 @@ pub(super) fn check_owner(directory: &Path) -> Result<(), JobSetupError> {
 
 pub(super) fn check_kernel_unchanged(record: &mut JobRecord, force: bool) -> Result<(), JobSetupError> {
     let path = record.kernel.path.clone();
-    let own_kernel = (!super::container::has_kernel_in_image(record)).then_some(&record.kernel);
+    let own_kernel = if super::container::has_kernel_in_image(record) { None } else { Some(&record.kernel) };
     if own_kernel.is_some() {
         kernel::find_executable(path.as_os_str(), None, Path::new("/"))?;
     }

@@ -57,7 +57,10 @@ fn command_difference(
     let built =
         find_mpmd_programs(&mut job, at, false).ok().and_then(|()| rebuild_subtasks(job, &at.cwd, machine));
     // Arguments after the shared ones are stored with the subtasks.
-    let shared = built.as_ref().map_or(record.argv.len(), |built| built.shared_words);
+    let shared = match &built {
+        Some(built) => built.shared_words,
+        None => record.argv.len(),
+    };
     let words: Vec<&[u8]> = typed.kernel.iter().map(|word| word.as_bytes()).collect();
     let stored: Vec<&[u8]> = record.argv.iter().map(Vec::as_slice).collect();
     let is_same_program = words.first() == stored.first()
@@ -67,13 +70,14 @@ fn command_difference(
         return Some(("other arguments", quoted_line(&stored), quoted_line(&words)));
     }
     let built = built?;
-    let (old, new) =
-        (distinct_subtask_arguments(&record.subtasks), distinct_subtask_arguments(&built.subtasks));
+    let old = distinct_subtask_arguments(&record.subtasks);
+    let new = distinct_subtask_arguments(&built.subtasks);
     let at = (0..old.len().max(new.len())).find(|at| old.get(*at) != new.get(*at))?;
     let is_map = matches!(typed.work, SubtaskSource::Pieces(_));
     let whole = |own: Option<&Vec<SubtaskArgEntry<'_>>>| {
         let Some(own) = own else { return "the end of the list".to_owned() };
-        let (mut variables, mut words) = (Vec::new(), if is_map { Vec::new() } else { stored.clone() });
+        let mut variables = Vec::new();
+        let mut words = if is_map { Vec::new() } else { stored.clone() };
         for entry in own {
             match *entry {
                 SubtaskArgEntry::Variable(variable) => variables.push(variable),
@@ -94,17 +98,22 @@ fn rebuild_subtasks(mut job: NewJobRequest, cwd: &Path, machine: &mut LocalMachi
     match &mut job.work {
         SubtaskSource::List { file, .. } | SubtaskSource::Commands { file } => {
             let path = cwd.join(&file);
-            (path.is_file() && !path.starts_with("/dev") && file != Path::new("-")).then_some(())?;
+            if !path.is_file() || path.starts_with("/dev") || file == Path::new("-") {
+                return None;
+            }
         }
         SubtaskSource::Pieces(map) => map.may_be_on_other_nodes = true,
         SubtaskSource::Plain | SubtaskSource::Domain { .. } | SubtaskSource::Weights { .. } => {
             job.work = SubtaskSource::Plain
         }
     }
-    (job.options.cores, job.auto_cores) = (1, false);
-    job.other_programs
-        .iter_mut()
-        .for_each(|part| (part.work, part.cores, part.auto_cores) = (SubtaskSource::Plain, 1, false));
+    job.options.cores = 1;
+    job.auto_cores = false;
+    for program in &mut job.other_programs {
+        program.work = SubtaskSource::Plain;
+        program.cores = 1;
+        program.auto_cores = false;
+    }
     build_subtasks(&job, cwd, &[], &mut || machine.topology()).ok()
 }
 
@@ -125,9 +134,11 @@ fn distinct_subtask_arguments(subtasks: &JobSubtasks) -> Vec<Vec<SubtaskArgEntry
 }
 
 fn image_difference(record: &JobRecord, typed: &NewJobRequest) -> Option<JobDifference> {
-    let [stored, given] = [&record.options, &typed.options]
-        .map(|options| options.node.container.as_ref().map_or("none".to_owned(), |it| quoted(&it.image)));
-    (stored != given).then_some(("another container", stored, given))
+    let [stored, given] = [&record.options, &typed.options].map(|options| match &options.node.container {
+        Some(container) => quoted(&container.image),
+        None => "none".to_owned(),
+    });
+    if stored == given { None } else { Some(("another container", stored, given)) }
 }
 
 fn domain_difference(record: &JobRecord, typed: &NewJobRequest, cwd: &Path) -> Option<JobDifference> {
@@ -139,14 +150,14 @@ fn domain_difference(record: &JobRecord, typed: &NewJobRequest, cwd: &Path) -> O
     };
     let given = named(&path, &selection.to_string());
     let Some(stored) = &record.domain else { return Some(("another domain", "none".to_owned(), given)) };
-    let mesh = is_mesh(stored).then(|| file::mesh_origin(&stored.file.path));
+    // A mesh from a pipe has no origin.
+    let mesh = if is_mesh(stored) { Some(file::mesh_origin(&stored.file.path)?) } else { None };
     let is_copy = stored.file.path.ends_with(layout::DOMAIN_FILE)
         && stored.file.path.with_file_name(layout::JOB_FILE).exists();
     let (old_path, old_selection) = match &mesh {
-        Some(Some(origin)) => (Some(&origin.path), &origin.selection),
-        // A mesh from a pipe.
-        Some(None) => return None,
-        None => ((!is_copy).then_some(&stored.file.path), &stored.selection),
+        Some(origin) => (Some(&origin.path), &origin.selection),
+        None if is_copy => (None, &stored.selection),
+        None => (Some(&stored.file.path), &stored.selection),
     };
     // The stored selection names the variable that dcrun has found by itself.
     let is_selected = |old: DomainSelection| {
@@ -155,9 +166,17 @@ fn domain_difference(record: &JobRecord, typed: &NewJobRequest, cwd: &Path) -> O
             ..selection.clone()
         }
     };
-    let is_same = old_path.is_none_or(|old| is_same_file(&path, old))
-        && DomainSelection::parse(old_selection).is_ok_and(is_selected);
-    (!is_same).then(|| ("another domain", named(old_path.unwrap_or(&stored.file.path), old_selection), given))
+    let has_same_path = match old_path {
+        Some(old_path) => is_same_file(&path, old_path),
+        None => true,
+    };
+    if has_same_path
+        && let Ok(old) = DomainSelection::parse(old_selection)
+        && is_selected(old)
+    {
+        return None;
+    }
+    Some(("another domain", named(old_path.unwrap_or(&stored.file.path), old_selection), given))
 }
 
 /// A restart reads the input as its recipe rewrote it at the first run, and would miss an edit.
@@ -166,17 +185,24 @@ fn recipe_input_difference(
     typed: &NewJobRequest,
     at: &ProcessEnv,
 ) -> Option<JobDifference> {
-    let (stored, given) =
-        (record.options.node.restart_files.as_ref()?, recipe_options(typed, at)?.unwrap_or_default());
+    let stored = record.options.node.restart_files.as_ref()?;
+    let given = recipe_options(typed, at)?.unwrap_or_default();
     // The data may have been removed since: a restart does not read it.
     if let Some((old, new)) = stored.data_file.as_ref().zip(given.data_file).filter(|(old, new)| *old != new)
     {
         return Some(("another input", quoted(old), quoted(&new)));
     }
-    let (stored, given) = (stored.restart_input.as_ref()?, given.restart_input.unwrap_or_default());
-    let line = |text: &str, at| text.lines().nth(at).map_or("its end".to_owned(), |it: &str| quoted(it));
+    let stored = stored.restart_input.as_ref()?;
+    let given = given.restart_input.unwrap_or_default();
+    if *stored == given {
+        return None;
+    }
+    let line = |text: &str, at| match text.lines().nth(at) {
+        Some(line) => quoted(line),
+        None => "its end".to_owned(),
+    };
     let at = stored.lines().zip(given.lines()).take_while(|(old, new)| old == new).count();
-    (*stored != given).then(|| ("another input", line(stored, at), line(&given, at)))
+    Some(("another input", line(stored, at), line(&given, at)))
 }
 
 /// Compares the `--items` options of the stored job and the command line. The items themselves are compared with the
@@ -184,13 +210,17 @@ fn recipe_input_difference(
 fn items_difference(record: &JobRecord, typed: &NewJobRequest) -> Option<JobDifference> {
     let words = |items: &Option<ItemOptions>| {
         let Some(items) = items else { return "none".to_owned() };
-        let path = |path: &Option<PathBuf>| path.as_ref().map_or("-".to_owned(), quoted);
+        let path = |path: &Option<PathBuf>| match path {
+            Some(path) => quoted(path),
+            None => "-".to_owned(),
+        };
         let frames = if items.is_framed { " --frames" } else { "" };
         let unordered = if items.is_unordered { " --unordered" } else { "" };
         format!("--items {}{frames}{unordered} --merge concat:{}", path(&items.input), path(&items.output))
     };
-    let (stored, given) = (words(&record.options.items), words(&typed.options.items));
-    (stored != given).then_some(("other items", stored, given))
+    let stored = words(&record.options.items);
+    let given = words(&typed.options.items);
+    if stored == given { None } else { Some(("other items", stored, given)) }
 }
 
 fn merges_difference(record: &JobRecord, typed: &NewJobRequest, cwd: &Path) -> Option<JobDifference> {
@@ -198,7 +228,8 @@ fn merges_difference(record: &JobRecord, typed: &NewJobRequest, cwd: &Path) -> O
         kind if kind.is_command() => merge.path.clone(),
         _ => cwd.join(&merge.path),
     };
-    let (stored, given) = (&record.options.merges, &typed.options.merges);
+    let stored = &record.options.merges;
+    let given = &typed.options.merges;
     let is_stored = |new: &MergeTarget| {
         stored.iter().any(|old| old.kind == new.kind && is_same_file(&old.path, &target(new)))
     };
@@ -206,7 +237,7 @@ fn merges_difference(record: &JobRecord, typed: &NewJobRequest, cwd: &Path) -> O
         [] => "none".to_owned(),
         _ => merges.iter().map(|merge| quoted(&target(merge))).collect::<Vec<_>>().join(" "),
     };
-    (!given.iter().all(is_stored)).then(|| ("another --merge", all(stored), all(given)))
+    if given.iter().all(is_stored) { None } else { Some(("another --merge", all(stored), all(given))) }
 }
 
 /// Whether two paths name the same file. A merge target need not exist yet; then its directory is resolved instead.

@@ -58,15 +58,16 @@ pub(crate) fn repeated_reads_note(
         let cuts = if is_dynamic { DYNAMIC_PARTS_PER_SIDE.min(to - from) - 1 } else { 0 };
         u64::from(to.div_ceil(step) - from / step + if step > 1 { cuts } else { 0 })
     };
-    let reads = |it: &DomainBlock| {
-        touched(it.block.x0, it.block.x1, width) * touched(it.block.y0, it.block.y1, height)
+    let reads = |DomainBlock { block, .. }: &DomainBlock| {
+        touched(block.x0, block.x1, width) * touched(block.y0, block.y1, height)
     };
     let chunks = u64::from(found.domain.nx().div_ceil(width)) * u64::from(found.domain.ny().div_ceil(height));
     let times = blocks.iter().map(reads).sum::<u64>() / chunks;
-    (times >= REPORTED_READS_MIN).then(|| {
-        format!(
-            "its chunks have {width} × {height} cells, so a kernel that reads its blocks' data reads the file about \
-             {times} times; store it in smaller chunks"
-        )
-    })
+    if times < REPORTED_READS_MIN {
+        return None;
+    }
+    Some(format!(
+        "its chunks have {width} × {height} cells, so a kernel that reads its blocks' data reads the file about \
+        {times} times; store it in smaller chunks"
+    ))
 }

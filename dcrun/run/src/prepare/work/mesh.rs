@@ -40,19 +40,27 @@ pub(super) fn build_from_mesh(
         DomainSplit::Default | DomainSplit::Auto => ranks,
         _ => return refused("a mesh is cut into a number of parts: give --split M, or leave it out"),
     };
-    let is_file = std::fs::metadata(file).is_ok_and(|meta| meta.is_file());
-    let hash =
-        is_file.then(|| dc_sys::hash::identify_file(file)).transpose().map_err(dc_spool::SpoolError::File)?;
-    let hash = hash.map(|it| it.hash.to_string()).unwrap_or_default();
-    let (selection, learns_cost) = (selection.to_string(), job.split_options.is_learned);
+    let hash = match std::fs::metadata(file) {
+        Ok(meta) if meta.is_file() => {
+            dc_sys::hash::identify_file(file).map_err(dc_spool::SpoolError::File)?.hash.to_string()
+        }
+        _ => String::new(),
+    };
+    let selection = selection.to_string();
+    let learns_cost = job.split_options.is_learned;
     let origin = MeshOrigin { path: file.to_owned(), selection, hash, learns_cost };
-    let measured = learns_cost.then(|| with_measured_costs(mesh, &origin, job)).flatten();
-    let (weighted, parts) = (measured.as_ref().unwrap_or(mesh), parts.min(mesh.effective_cells()));
+    let measured = if learns_cost { with_measured_costs(mesh, &origin, job) } else { None };
+    let weighted = measured.as_ref().unwrap_or(mesh);
+    let parts = parts.min(mesh.effective_cells());
     let part_of = match is_list {
         true => partition_list(weighted, parts),
         false => metis::partition_mesh(weighted, parts, job.split_options.is_contiguous).map_err(failed)?,
     };
-    let parts = PartitionedMesh::new(mesh, &part_of, &origin, job.halo.map_or(0, |it| it.width));
+    let halo_width = match job.halo {
+        Some(halo) => halo.width,
+        None => 0,
+    };
+    let parts = PartitionedMesh::new(mesh, &part_of, &origin, halo_width);
     let meaning = if mesh.weights.iter().all(|weight| *weight <= 1) {
         CellInterpretation::Mask
     } else {
@@ -78,10 +86,13 @@ pub(super) fn build_from_mesh(
             format!("{}: a mesh of {cells} in {count}; {cut} of its {edges} edges are cut", escaped(file))
         }
     }];
-    notes.extend(learns_cost.then(|| match measured {
-        Some(_) => "--split learned: the parts are cut by the times of earlier runs".to_owned(),
-        None => "--split learned: this command was not measured on these cells yet; the parts have equal cells".to_owned(),
-    }));
+    if learns_cost {
+        let note = match measured {
+            Some(_) => "the parts are cut by the times of earlier runs",
+            None => "this command was not measured on these cells yet; the parts have equal cells",
+        };
+        notes.push(format!("--split learned: {note}"));
+    }
     Ok(BuiltSubtasks {
         domain: Some(found),
         piped_domain: Some(parts.file),

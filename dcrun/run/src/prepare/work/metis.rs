@@ -56,7 +56,7 @@ pub(crate) fn partition_mesh(
     let mut options = [0i64; METIS_OPTION_COUNT];
     // SAFETY: there is room for the options in either width.
     unsafe { (api.METIS_SetDefaultOptions)(options.as_mut_ptr().cast()) };
-    let joined = is_contiguous.then(|| mesh.with_regions_joined()).flatten();
+    let joined = if is_contiguous { mesh.with_regions_joined() } else { None };
     let graph = joined.as_ref().unwrap_or(mesh);
     let found = if options[METIS_OPTION_COUNT - 1] == 0 {
         partition_kway::<u32>(&api, graph, parts, is_contiguous)

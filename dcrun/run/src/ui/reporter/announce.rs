@@ -103,7 +103,7 @@ impl Reporter {
             return;
         };
         let PlacedAttempt { subtask, attempt, rank, node } = rank_slot;
-        let host = job.should_name_nodes().then(|| job.node_name(node));
+        let host = if job.should_name_nodes() { Some(job.node_name(node)) } else { None };
         let on = || host.map(|host| format!(" on {host}")).unwrap_or_default();
         self.print_verbose(|| {
             let from = from.map(|from| format!(", from {from}")).unwrap_or_default();
@@ -151,7 +151,7 @@ impl Reporter {
             signal: events::terminating_signal(outcome),
             stopped,
             ran_ns,
-            node: job.should_name_nodes().then(|| job.node_name(node)),
+            node: if job.should_name_nodes() { Some(job.node_name(node)) } else { None },
         });
     }
 
@@ -163,11 +163,13 @@ impl Reporter {
         let job = &self.job;
         let AttemptFailureInfo { rank_slot, outcome, memory_short, checkpoint, advanced, retry } = *verdict;
         let PlacedAttempt { subtask, attempt, rank, node } = rank_slot;
-        let (durable, spec) = (job.durable(), job.spec());
+        let durable = job.durable();
+        let spec = job.spec();
         let entry = durable.gang.as_ref().or_else(|| durable.subtasks.get(subtask.index()));
-        let from =
-            entry.map_or(NextRestartPoint::Beginning, dc_job::job::DurableSubtaskState::next_restart_point);
-        let has_restarts = entry.is_some_and(|entry| entry.failures <= spec.options.failure.restarts);
+        let (from, has_restarts) = match entry {
+            Some(entry) => (entry.next_restart_point(), entry.failures <= spec.options.failure.restarts),
+            None => (NextRestartPoint::Beginning, false),
+        };
         let may_protect_files =
             spec.options.failure.protects_files || spec.options.failure.protects_launched_mpi;
         let then = match (retry, outcome) {
@@ -209,8 +211,8 @@ impl Reporter {
                 && !spec.options.failure.keep_going
                 && !job.all_running_attempts().is_empty(),
         };
-        let (restarts, raise) =
-            (matches!(then, AfterFailure::Restart(_)), durable.sizes.raised_limits(subtask));
+        let restarts = matches!(then, AfterFailure::Restart(_));
+        let raise = durable.sizes.raised_limits(subtask);
         match outcome {
             // Every rank fails for the same missing file, so print it once.
             Outcome::NotLaunched { stage, .. } if !stage.may_pass() => {
@@ -241,7 +243,7 @@ impl Reporter {
             out_of_memory: outcome == Outcome::OutOfMemory,
             checkpoint: checkpoint.map(Into::into),
             retry,
-            node: self.job.should_name_nodes().then(|| self.job.node_name(node)),
+            node: if self.job.should_name_nodes() { Some(self.job.node_name(node)) } else { None },
         });
         if let AfterFailure::Restart(next) = then {
             let from = match next {
@@ -318,7 +320,10 @@ impl Reporter {
 
     /// Converts subtask progress to what the user sees, which is items with `--items`.
     fn displayed_progress(&self, of_subtasks: JobProgress) -> JobProgress {
-        self.items.as_ref().map_or(of_subtasks, |items| items.progress(of_subtasks))
+        match &self.items {
+            Some(items) => items.progress(of_subtasks),
+            None => of_subtasks,
+        }
     }
 
     /// Shows the progress and emits its event, whichever is due.
@@ -358,13 +363,12 @@ impl Reporter {
     /// dcrun's exit status, when the job ended with `status` and all output is written.
     #[must_use]
     pub(crate) fn exit_status_after_output(&self, status: u8) -> u8 {
-        let stdout = self.stdout_failed.map(|reason| match reason {
-            StopReason::BrokenPipe => exit::BROKEN_PIPE,
-            _ => exit::DC_ERROR,
-        });
-        let own =
-            || self.items.as_ref().map_or(status, |items| items.final_exit_status(status, self.stop_reason));
-        stdout.filter(|_| status == exit::OK).unwrap_or_else(own)
+        match (self.stdout_failed, &self.items) {
+            (Some(StopReason::BrokenPipe), _) if status == exit::OK => exit::BROKEN_PIPE,
+            (Some(_), _) if status == exit::OK => exit::DC_ERROR,
+            (_, Some(items)) => items.final_exit_status(status, self.stop_reason),
+            (_, None) => status,
+        }
     }
 
     /// Applies `DC_EXIT_ERROR` to dcrun's own errors. A kernel's exit status is unchanged.
@@ -421,9 +425,14 @@ impl Reporter {
         let mut efficiency =
             self.usage.efficiency(gpus, report.wall_ns / 1_000_000, limit.as_millis() as u64);
         efficiency.requested_bytes = efficiency.requested_bytes.max(report.resized.mem_most_bytes);
-        let state =
-            self.job.end_state().map_or(dc_model::JobEndState::from_exit_status(status), |(_, state)| state);
-        (efficiency.peak_bytes > 0 && report.usable > 0).then(|| MeasuredRun::new(efficiency, Some(state)))
+        if efficiency.peak_bytes == 0 || report.usable == 0 {
+            return None;
+        }
+        let state = match self.job.end_state() {
+            Some((_, state)) => state,
+            None => dc_model::JobEndState::from_exit_status(status),
+        };
+        Some(MeasuredRun::new(efficiency, Some(state)))
     }
 
     /// Removes a job's directory and reports anything left behind.

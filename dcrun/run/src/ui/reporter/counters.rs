@@ -75,7 +75,9 @@ impl ProgressCounters {
             Record::Done { subtask, .. } => {
                 self.started_ns.remove(subtask);
                 self.done += 1;
-                self.cells_done += spec.needs.get(subtask.index()).map_or(0, |need| need.cells);
+                if let Some(need) = spec.needs.get(subtask.index()) {
+                    self.cells_done += need.cells;
+                }
             }
             Record::AttemptFailed { subtask, retry, .. } => {
                 self.started_ns.remove(subtask);
@@ -88,8 +90,9 @@ impl ProgressCounters {
             Record::Split(_) => self.total += 1,
             Record::ResultLost { subtask, .. } => {
                 self.done = self.done.saturating_sub(1);
-                let cells = spec.needs.get(subtask.index()).map_or(0, |need| need.cells);
-                self.cells_done = self.cells_done.saturating_sub(cells);
+                if let Some(need) = spec.needs.get(subtask.index()) {
+                    self.cells_done = self.cells_done.saturating_sub(need.cells);
+                }
             }
             _ => {}
         }
@@ -159,7 +162,8 @@ impl ProgressCounters {
         }
         let here = cells_done.saturating_sub(self.cells_before);
         let left = u128::from(self.cells_total.saturating_sub(cells_done)) * u128::from(now_ns);
-        (here > 0).then(|| u64::try_from(left / u128::from(here)).unwrap_or(u64::MAX))
+        let left_ns = left.checked_div(u128::from(here))?;
+        Some(u64::try_from(left_ns).unwrap_or(u64::MAX))
     }
 
     #[must_use]

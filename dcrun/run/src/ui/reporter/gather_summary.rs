@@ -46,10 +46,12 @@ impl Reporter {
         }
         let program = by_mpi.and_then(Result::ok).map(|program| program.to_string_lossy());
         self.print_verbose(|| {
-            let how =
-                program.as_deref().map_or("directly".to_owned(), |it| format!("by MPI ({})", escaped(it)));
-            let (results, nodes) =
-                (count_with_noun(results, "result", "results"), count_with_noun(nodes, "node", "nodes"));
+            let how = match program.as_deref() {
+                Some(program) => format!("by MPI ({})", escaped(program)),
+                None => "directly".to_owned(),
+            };
+            let results = count_with_noun(results, "result", "results");
+            let nodes = count_with_noun(nodes, "node", "nodes");
             format!(
                 "{results} of {} came from {nodes} {how} in {}",
                 count_with_noun(bytes, "byte", "bytes"),
@@ -57,7 +59,8 @@ impl Reporter {
             )
         });
         let how = if program.is_some() { "mpi" } else { "direct" };
-        let (program, why) = (program.as_deref(), by_mpi.and_then(Result::err).map(|it| &*it.why));
+        let program = program.as_deref();
+        let why = by_mpi.and_then(Result::err).map(|failure| &*failure.why);
         self.emit_event(|| JsonEvent::Gathered { how, results, bytes, nodes, program, why, took_ns });
     }
 }

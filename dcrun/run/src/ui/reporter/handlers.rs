@@ -60,10 +60,13 @@ impl Reporter {
                 crate::pty::restore_terminal();
                 let memory_short = self.on_attempt_ended(ended, *outcome, false);
                 self.held_notices.drain(..).for_each(|text| self.console.print_message(text));
-                let (subtask, attempt) = (*subtask, *attempt);
-                let unseen = PlacedAttempt { subtask, attempt, rank: dc_model::Rank(0), node: 0 };
+                let subtask = *subtask;
+                let rank_slot = match ended {
+                    Some(ended) => ended.placed,
+                    None => PlacedAttempt { subtask, attempt: *attempt, rank: dc_model::Rank(0), node: 0 },
+                };
                 self.report_attempt_failed(&AttemptFailureInfo {
-                    rank_slot: ended.map_or(unseen, |ended| ended.placed),
+                    rank_slot,
                     outcome: *outcome,
                     memory_short,
                     checkpoint: *checkpoint,
@@ -82,8 +85,8 @@ impl Reporter {
                 rest_block: crate::ui::events::block_to_json(split.rest.block),
             }),
             Record::Rebalanced(reason) => {
-                let (balance, gain) =
-                    (f64::from(reason.imbalance_permille) / 1000.0, f64::from(reason.gain_permille) / 1000.0);
+                let balance = f64::from(reason.imbalance_permille) / 1000.0;
+                let gain = f64::from(reason.gain_permille) / 1000.0;
                 self.print_unless_quiet(format!(
                     "balance {balance:.2} in time: the ranks restart from their checkpoints with the subtasks divided \
                      anew, to save about {:.0} %",
@@ -109,16 +112,22 @@ impl Reporter {
         stopped: bool,
     ) -> bool {
         let Some(ReplicaEndedAttempt { placed: rank_slot, ran_ns }) = ended else { return false };
-        let reported =
-            self.pending_ends.remove(&rank_slot.subtask).filter(|end| end.attempt == rank_slot.attempt);
-        let ending = AttemptEndInfo {
-            rank_slot,
-            outcome: reported.map_or(outcome, |end| end.outcome),
-            ran_ns: reported.map_or(ran_ns.unwrap_or(0), |end| end.ran_ns),
-            stopped: reported.map_or(stopped, |end| end.stopped),
-        };
-        self.report_attempt_ended(&ending);
-        reported.is_some_and(|end| end.memory_short)
+        match self.pending_ends.remove(&rank_slot.subtask) {
+            Some(reported) if reported.attempt == rank_slot.attempt => {
+                self.report_attempt_ended(&AttemptEndInfo {
+                    rank_slot,
+                    outcome: reported.outcome,
+                    ran_ns: reported.ran_ns,
+                    stopped: reported.stopped,
+                });
+                reported.memory_short
+            }
+            _ => {
+                let ran_ns = ran_ns.unwrap_or(0);
+                self.report_attempt_ended(&AttemptEndInfo { rank_slot, outcome, ran_ns, stopped });
+                false
+            }
+        }
     }
 
     fn on_attempt_abandoned(&mut self, ended: Option<ReplicaEndedAttempt>, why: GiveUp) {

@@ -29,8 +29,11 @@ impl LostCheckpointTracker {
         match *report {
             // Every node of the job may send this notice.
             FromStarter::Notice { ref text } if text.starts_with(NO_REPLICATION_NOTICE) => {
-                let is_first = !std::mem::replace(&mut self.has_warned_not_copied, true);
-                is_first.then(|| format!("{}: {text}", job.node_name(node)))
+                if self.has_warned_not_copied {
+                    return None;
+                }
+                self.has_warned_not_copied = true;
+                Some(format!("{}: {text}", job.node_name(node)))
             }
             FromStarter::Ended { subtask, outcome, checkpoint, .. } => {
                 let from = self.started_from.remove(&subtask);

@@ -148,7 +148,8 @@ impl Reporter {
         } = parts;
         job.durable().apply_splits_to(&mut record);
         let mailbox = Mailbox::new()?;
-        let (console_mailbox, read) = (mailbox.clone(), mailbox.clone());
+        let console_mailbox = mailbox.clone();
+        let read = mailbox.clone();
         let has_events = !matches!(events, console::EventSink::None);
         let style = match run_options.verbosity {
             Verbosity::Quiet => console::ProgressDisplay::None,
@@ -161,7 +162,7 @@ impl Reporter {
         };
         let ranks = record.options.ranks;
         let time_limit = time_limit::TimeLimitTracker::new(run_options.requeues);
-        let label = run_options.label.then_some(ranks);
+        let label = if run_options.label { Some(ranks) } else { None };
         let setup = console::ConsoleOptions { label, style, events, started_at };
         Ok(Self {
             console: ConsoleHandle::start(setup, move |what| {
@@ -291,7 +292,10 @@ impl Reporter {
             }
         };
         self.stdout_failed = Some(reason);
-        self.detach_status = self.detach_status.or(is_watcher.then_some(status));
-        (!is_watcher).then_some(reason)
+        if is_watcher {
+            self.detach_status.get_or_insert(status);
+            return None;
+        }
+        Some(reason)
     }
 }

@@ -57,14 +57,12 @@ impl ProgressTimers {
                 Some(PeriodicTimer { due_ns: 10 * NS_PER_S, period_ns: 30 * NS_PER_S, grows: true })
             }
         };
-        Self {
-            display,
-            event: has_events.then_some(PeriodicTimer {
-                due_ns: NS_PER_S,
-                period_ns: 5 * NS_PER_S,
-                grows: false,
-            }),
-        }
+        let event = if has_events {
+            Some(PeriodicTimer { due_ns: NS_PER_S, period_ns: 5 * NS_PER_S, grows: false })
+        } else {
+            None
+        };
+        Self { display, event }
     }
 
     /// The earlier deadline of the two timers.

@@ -124,7 +124,7 @@ impl Reporter {
         if self.step.task_outcomes.contains_key(&task) {
             return;
         }
-        self.step.task_outcomes.insert(task, (!is_victim).then_some(outcome));
+        self.step.task_outcomes.insert(task, if is_victim { None } else { Some(outcome) });
         self.step.first_end_ns.get_or_insert(now_ns);
         if outcome.is_success() {
             return;
@@ -252,7 +252,11 @@ impl Reporter {
         let worst =
             self.step.task_outcomes.values().flatten().map(|outcome| task_exit_status(*outcome)).max();
         let is_complete = self.step.task_outcomes.len() == self.record.options.ranks as usize;
-        Some(match (worst.map_or(exit::OK, |(_, status)| status), own) {
+        let worst_status = match worst {
+            Some((_, status)) => status,
+            None => exit::OK,
+        };
+        Some(match (worst_status, own) {
             (exit::OK, exit::DC_ERROR) => SLURM_ERROR_STATUS,
             (exit::OK, own) if own == exit::BROKEN_PIPE || !is_complete => own,
             (status, _) => status,

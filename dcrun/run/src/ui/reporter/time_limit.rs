@@ -55,7 +55,8 @@ impl TimeLimitTracker {
     pub(crate) fn new(requeues: bool) -> Self {
         let is_in_slurm = slurm_job::node_count().is_some() || slurm_job::time_left_from_env().is_some();
         let has_limit = is_in_slurm || requeues && dc_cli::slurm::is_in_dc_job();
-        Self { due_ns: has_limit.then_some(FIRST_TIME_LIMIT_CHECK_NS), ..Self::default() }
+        let due_ns = if has_limit { Some(FIRST_TIME_LIMIT_CHECK_NS) } else { None };
+        Self { due_ns, ..Self::default() }
     }
 
     /// Queries Slurm in a thread. If the thread cannot start, the next tick retries.
@@ -151,8 +152,11 @@ impl Reporter {
     /// The time that ranks get to write their last checkpoint before the Slurm job ends. The stop that follows gets the
     /// same time again.
     fn checkpoint_allowance_ns(&self) -> u64 {
-        saturating_ns(self.run_options.grace())
-            .min(self.time_limit.end_ns.map_or(u64::MAX, |end_ns| end_ns / 8))
+        let grace_ns = saturating_ns(self.run_options.grace());
+        match self.time_limit.end_ns {
+            Some(end_ns) => grace_ns.min(end_ns / 8),
+            None => grace_ns,
+        }
     }
 
     fn wind_down_advice(&mut self, now_ns: u64) -> WindDownAdvice {

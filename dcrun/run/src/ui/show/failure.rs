@@ -135,9 +135,10 @@ pub(crate) const RESUME_OVERWRITES_WARNING: &str =
 /// Returns a note that an exit status comes from the kernel, if it is one that dcrun also uses itself (124 to 127).
 #[must_use]
 pub(crate) fn kernel_status_note(status: u8, rank: Rank) -> Option<String> {
-    (124..=127)
-        .contains(&status)
-        .then(|| format!("status {status} comes from the kernel (rank {rank}), not from dcrun"))
+    match status {
+        124..=127 => Some(format!("status {status} comes from the kernel (rank {rank}), not from dcrun")),
+        _ => None,
+    }
 }
 
 #[cfg(test)]

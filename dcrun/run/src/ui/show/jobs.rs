@@ -11,7 +11,10 @@ use dc_model::syntax::shell::quoted;
 
 /// The name of a job's state.
 fn state_name(past: &LoggedJob) -> &'static str {
-    past.progress.map_or("unknown", |progress| progress.state.word())
+    match past.progress {
+        Some(progress) => progress.state.word(),
+        None => "unknown",
+    }
 }
 
 /// Returns a job's subtask counts, if they are known. Those of a cluster job are logged only at its end.
@@ -54,9 +57,10 @@ pub(crate) fn job_list_table(jobs: &[LoggedJob], now: &ListingTime) -> String {
 #[must_use]
 pub(crate) fn job_list_events(jobs: &[LoggedJob]) -> Vec<u8> {
     let line = |past: &LoggedJob| {
-        let spool = past.has_files.then(|| past.spool.to_string_lossy());
+        let spool = if past.has_files { Some(past.spool.to_string_lossy()) } else { None };
         let to_ms = |unix_s: i64| unix_s.max(0).cast_unsigned().saturating_mul(1000);
-        let (started_ms, ended_ms) = (to_ms(past.started_unix_s), past.ended_unix_s.map(to_ms));
+        let started_ms = to_ms(past.started_unix_s);
+        let ended_ms = past.ended_unix_s.map(to_ms);
         let event = JsonEvent::Past {
             uuid: &past.uuid,
             state: state_name(past),

@@ -24,13 +24,12 @@ fn overrun_text(predicted_ns: u64, limit_ns: Option<u64>, slurm_left_s: Option<u
     let own = limit_ns.map(|ns| (ns, "the time limit"));
     let slurm = slurm_left_s.map(|s| (s.saturating_mul(1_000_000_000), "the end of the Slurm job"));
     let (limit_ns, name) = own.into_iter().chain(slurm).min()?;
-    (predicted_ns > limit_ns).then(|| {
-        format!(
-            "predicted to take {}, but {name} comes after {}",
-            format_duration(predicted_ns),
-            format_duration(limit_ns)
-        )
-    })
+    if predicted_ns <= limit_ns {
+        return None;
+    }
+    let predicted = format_duration(predicted_ns);
+    let limit = format_duration(limit_ns);
+    Some(format!("predicted to take {predicted}, but {name} comes after {limit}"))
 }
 
 #[cfg(test)]

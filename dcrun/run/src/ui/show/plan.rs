@@ -51,12 +51,13 @@ pub(crate) fn write_plan_page(
         }
         map::draw(found, &packages, is_bound, canvas).iter().try_for_each(|line| writeln!(out, "{line}"))?;
     }
+    let seconds_heading = if plan.forecast.is_some() { format!("  {:>9}", "seconds") } else { String::new() };
     writeln!(
         out,
         "\n{:>8}  {:>12}{}  {:>5}  {:>7}  {:<23} name",
         "subtask",
         "cells",
-        plan.forecast.as_ref().map_or(String::new(), |_| format!("  {:>9}", "seconds")),
+        seconds_heading,
         "rank",
         if plan.nodes.is_empty() { "cpus" } else { "node" },
         "block"
@@ -71,10 +72,15 @@ pub(crate) fn write_plan_page(
             (None, Some(node)) if nodes > 1 => format!("{node}:{cpus}"),
             _ => cpus,
         };
-        let block = subtask.block.map_or_else(|| "-".to_owned(), |block| block.to_string());
+        let block = match subtask.block {
+            Some(block) => block.to_string(),
+            None => "-".to_owned(),
+        };
         let name = subtask.display_name(SubtaskId(id as u32));
-        let seconds =
-            predicted_ns(plan, id).map_or(String::new(), |ns| format!("  {:>9}", format_seconds(ns)));
+        let seconds = match predicted_ns(plan, id) {
+            Some(ns) => format!("  {:>9}", format_seconds(ns)),
+            None => String::new(),
+        };
         writeln!(out, "{id:>8}  {:>12}{seconds}  {rank:>5}  {cpus:>7}  {block:<23} {name}", subtask.cells)?;
     }
     writeln!(out)?;
@@ -168,8 +174,10 @@ pub(crate) fn plan_events<'a>(
         }),
     };
     let subtasks = record.subtasks.iter().zip(plan.assignments()).enumerate().map(|(id, (subtask, slot))| {
-        let (rank, cpus) =
-            slot.map_or((None, Vec::new()), |(rank, cpus)| (Some(rank), events::cpus_to_json(cpus)));
+        let (rank, cpus) = match slot {
+            Some((rank, cpus)) => (Some(rank), events::cpus_to_json(cpus)),
+            None => (None, Vec::new()),
+        };
         JsonEvent::Subtask {
             id: id as u32,
             name: subtask.display_name(SubtaskId(id as u32)),
@@ -223,8 +231,9 @@ fn loaded_packages_of_node<'a>(
     node: u32,
     found: &'a DiscoveredTopology,
 ) -> Vec<map::LoadedPackage<'a>> {
-    map::group_cores_by_package(found, plan, node, |subtask| {
-        record.subtasks.get(subtask).map_or(0, |subtask| subtask.cells)
+    map::group_cores_by_package(found, plan, node, |id| match record.subtasks.get(id) {
+        Some(subtask) => subtask.cells,
+        None => 0,
     })
 }
 

@@ -33,15 +33,18 @@ pub(crate) fn report_lines(
 /// Formats how the subtasks' memory and time limits were changed during the job: one line for each that changed.
 pub(crate) fn resized_limits_lines(resized: &RequestResizeSummary) -> impl Iterator<Item = String> {
     let line = |what: &str, raises: u64, most: String, later: Option<String>| {
-        let raised = (raises > 0)
-            .then(|| format!("{} got more, up to {most}", count_with_noun(raises, "retry", "retries")));
-        let later = later.map(|later| format!("later subtasks got {later}, based on what earlier ones used"));
-        let parts: Vec<String> = raised.into_iter().chain(later).collect();
-        (!parts.is_empty()).then(|| format!("{what}: {}", parts.join("; ")))
+        let mut parts = Vec::new();
+        if raises > 0 {
+            parts.push(format!("{} got more, up to {most}", count_with_noun(raises, "retry", "retries")));
+        }
+        if let Some(later) = later {
+            parts.push(format!("later subtasks got {later}, based on what earlier ones used"));
+        }
+        if parts.is_empty() { None } else { Some(format!("{what}: {}", parts.join("; "))) }
     };
-    let memory =
-        (resized.later_mem_factor > 0.0).then(|| format!("{} times their request", resized.later_mem_factor));
-    let time = (resized.later_time_s > 0).then(|| format!("{} s", resized.later_time_s));
+    let factor = resized.later_mem_factor;
+    let memory = if factor > 0.0 { Some(format!("{factor} times their request")) } else { None };
+    let time = if resized.later_time_s > 0 { Some(format!("{} s", resized.later_time_s)) } else { None };
     let memory = line("memory", resized.mem_raises, size::format_size(resized.mem_most_bytes), memory);
     memory.into_iter().chain(line("time", resized.time_raises, format!("{} s", resized.time_most_s), time))
 }

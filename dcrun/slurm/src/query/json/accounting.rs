@@ -16,7 +16,10 @@ const TRES_IDS: [(&str, u32); 6] =
 /// A resource such as `cpu` or `gres/gpu`, and its count.
 fn tres(key: &str, count: u64) -> Value {
     let (kind, name) = key.split_once('/').unwrap_or((key, ""));
-    let id = TRES_IDS.iter().find(|it| it.0 == key).map_or(0, |it| it.1);
+    let id = match TRES_IDS.iter().find(|(known, _)| *known == key) {
+        Some((_, id)) => *id,
+        None => 0,
+    };
     object! { "type" => kind, "name" => name, "id" => id, "count" => count }
 }
 

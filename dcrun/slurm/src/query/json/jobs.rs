@@ -15,25 +15,38 @@ fn devices(field: String) -> String {
 }
 
 pub(crate) fn job(job: &SlurmJobRow) -> Value {
-    let (detail, run, user) = (&job.detail, &job.run, values::look_up_user(job.detail.uid));
-    let (request, totals) = (&detail.resource_request, job.totals());
+    let detail = &job.detail;
+    let run = &job.run;
+    let user = values::look_up_user(detail.uid);
+    let request = &detail.resource_request;
+    let totals = job.totals();
     let field = |letter| text(job.field_text(letter));
-    let per_cpu = job
-        .shape()
-        .and_then(|it| if let MemoryRequest::PerCpu(bytes) = it.memory { Some(bytes) } else { None });
-    let per_node = (per_cpu.is_none()).then(|| job.memory_request().1 >> 20);
-    let (stdin, stdout, stderr) =
-        (job.stream_path(|it| &it.stdin), job.stream_path(|it| &it.stdout), job.stream_path(|it| &it.stderr));
-    let [stdin, stdout, stderr] = [stdin, stdout, stderr].map(text);
+    let (per_cpu, per_node) = match job.shape().map(|shape| &shape.memory) {
+        Some(MemoryRequest::PerCpu(bytes)) => (Some(*bytes), None),
+        _ => (None, Some(job.memory_request().1 >> 20)),
+    };
+    let stdin = text(job.stream_path(|files| &files.stdin));
+    let stdout = text(job.stream_path(|files| &files.stdout));
+    let stderr = text(job.stream_path(|files| &files.stderr));
+    let mail_user = match &request.annotations {
+        Some(notes) => notes.mail_user.as_str(),
+        None => "",
+    };
+    let tasks_per_node = match job.shape() {
+        Some(shape) => shape.tasks_per_node,
+        None => 0,
+    };
     let allocation = (0..).zip(&run.nodes).map(|(index, name)| object! { "index" => index, "name" => name });
-    let resources = (!run.nodes.is_empty()).then(|| {
+    let resources = if run.nodes.is_empty() {
+        serde_json::json!({})
+    } else {
         object! {
             "cpus" => totals.cpus,
             "nodes/count" => run.nodes.len(),
             "nodes/list" => job.node_list(),
             "nodes/allocation" => allocation.collect::<Vec<_>>(),
         }
-    });
+    };
     let code = exit_code(&job.state.format_exit_code(run.status, run.signal));
     object! {
         "account" => field('a'),
@@ -63,10 +76,10 @@ pub(crate) fn job(job: &SlurmJobRow) -> Value {
         "het_job_offset" => set(0),
         "hold" => request.waits.held != Hold::No,
         "job_id" => job.raw_id(),
-        "job_resources" => resources.unwrap_or_else(|| serde_json::json!({})),
+        "job_resources" => resources,
         "job_state" => [job.state.long_name],
         "licenses" => field('W'),
-        "mail_user" => request.annotations.as_ref().map_or("", |it| &it.mail_user),
+        "mail_user" => mail_user,
         "memory_per_cpu" => number(per_cpu.map(|bytes| bytes >> 20)),
         "memory_per_node" => number(per_node),
         "minimum_cpus_per_node" => set(job.cpus_per_node_min()),
@@ -93,9 +106,9 @@ pub(crate) fn job(job: &SlurmJobRow) -> Value {
         "stdout_expanded" => stdout,
         "submit_time" => date(detail.submitted_ms),
         "tasks" => number(job.task_counts().map(|it| it.0)),
-        "tasks_per_node" => set(job.shape().map_or(0, |it| it.tasks_per_node)),
+        "tasks_per_node" => set(tasks_per_node),
         "time_limit" => limit_minutes(detail.limit_ms),
-        "time_minimum" => set(request.time_min_ns.map_or(0, |ns| ns.div_ceil(60_000_000_000))),
+        "time_minimum" => set(request.time_min_ns.unwrap_or(0).div_ceil(60_000_000_000)),
         "tres_alloc_str" => if job.state == PENDING { String::new() } else { job.format_tres() },
         "tres_per_job" => devices(format_job_gres(job.shape().map(|it| &it.gpus))),
         "tres_per_node" => devices(job.field_text('b')),

@@ -25,7 +25,10 @@ use object;
 
 /// A number that Slurm may have unset.
 fn number(value: Option<impl Into<Value>>) -> Value {
-    json!({ "set": value.is_some(), "infinite": false, "number": value.map_or(0.into(), Into::<Value>::into) })
+    match value {
+        Some(value) => json!({ "set": true, "infinite": false, "number": Into::<Value>::into(value) }),
+        None => json!({ "set": false, "infinite": false, "number": 0 }),
+    }
 }
 
 fn set(value: impl Into<Value>) -> Value {
@@ -58,12 +61,16 @@ fn text(field: String) -> String {
 /// An exit code from its text, `STATUS:SIGNAL`.
 fn exit_code(code: &str) -> Value {
     let (status, signal) = code.split_once(':').unwrap_or_default();
-    let (status, signal): (u8, i32) = (status.parse().unwrap_or(0), signal.parse().unwrap_or(0));
-    let name = Signal::try_from(signal).map_or("", |it| it.as_str().trim_start_matches("SIG"));
+    let status: u8 = status.parse().unwrap_or(0);
+    let signal: i32 = signal.parse().unwrap_or(0);
+    let name = match Signal::try_from(signal) {
+        Ok(known) => known.as_str().trim_start_matches("SIG"),
+        Err(_) => "",
+    };
     object! {
         "status" => [if signal > 0 { "SIGNALED" } else if status > 0 { "ERROR" } else { "SUCCESS" }],
-        "return_code" => number((signal == 0).then_some(status)),
-        "signal/id" => number((signal > 0).then_some(signal)),
+        "return_code" => if signal == 0 { set(status) } else { unset() },
+        "signal/id" => if signal > 0 { set(signal) } else { unset() },
         "signal/name" => name,
     }
 }

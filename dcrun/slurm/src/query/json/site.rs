@@ -48,35 +48,43 @@ pub(crate) fn node(node: &SinfoNode, partitions: &[SinfoNodeGroup], cluster: &st
     }
 }
 
-pub(crate) fn partition(it: &SinfoNodeGroup) -> Value {
+pub(crate) fn partition(partition: &SinfoNodeGroup) -> Value {
     let per_cpu =
         |rule| number(if let MemoryRequest::PerCpu(bytes) = rule { Some(bytes >> 20) } else { None });
     let per_node =
         |rule| number(if let MemoryRequest::PerNode(bytes) = rule { Some(bytes >> 20) } else { None });
-    let [accounts, qos] = [&it.rules.access.accounts, &it.rules.access.qos]
+    let [accounts, qos] = [&partition.rules.access.accounts, &partition.rules.access.qos]
         .map(|list| list.as_deref().unwrap_or_default().join(","));
+    let default_time = match partition.queue.time_default_ms {
+        Some(ms) => limit_minutes(ms),
+        None => unset(),
+    };
+    let nodes_max = match partition.nodes_max() {
+        Some(most) => set(most),
+        None => infinite(),
+    };
     object! {
         "accounts/allowed" => accounts,
-        "cluster" => it.setup.name,
-        "cpus/total" => it.counts_by_state(true)[3],
-        "defaults/partition_memory_per_cpu" => per_cpu(it.rules.memory_default),
-        "defaults/partition_memory_per_node" => per_node(it.rules.memory_default),
-        "defaults/time" => it.queue.time_default_ms.map_or_else(unset, limit_minutes),
-        "groups/allowed" => it.allowed_groups().unwrap_or_default(),
+        "cluster" => partition.setup.name,
+        "cpus/total" => partition.counts_by_state(true)[3],
+        "defaults/partition_memory_per_cpu" => per_cpu(partition.rules.memory_default),
+        "defaults/partition_memory_per_node" => per_node(partition.rules.memory_default),
+        "defaults/time" => default_time,
+        "groups/allowed" => partition.allowed_groups().unwrap_or_default(),
         "maximums/cpus_per_node" => infinite(),
-        "maximums/nodes" => it.nodes_max().map_or_else(infinite, |most| number(Some(most))),
-        "maximums/partition_memory_per_cpu" => per_cpu(it.rules.memory_max),
-        "maximums/partition_memory_per_node" => per_node(it.rules.memory_max),
-        "maximums/time" => limit_minutes(it.queue.time_max_ms.unwrap_or(0)),
+        "maximums/nodes" => nodes_max,
+        "maximums/partition_memory_per_cpu" => per_cpu(partition.rules.memory_max),
+        "maximums/partition_memory_per_node" => per_node(partition.rules.memory_max),
+        "maximums/time" => limit_minutes(partition.queue.time_max_ms.unwrap_or(0)),
         "minimums/nodes" => 0,
-        "name" => it.partition_name(),
-        "nodes/configured" => it.node_list(),
-        "nodes/total" => it.nodes.len(),
-        "partition/state" => [it.state().as_str().to_uppercase()],
-        "priority/job_factor" => it.queue.priority,
+        "name" => partition.partition_name(),
+        "nodes/configured" => partition.node_list(),
+        "nodes/total" => partition.nodes.len(),
+        "partition/state" => [partition.state().as_str().to_uppercase()],
+        "priority/job_factor" => partition.queue.priority,
         "priority/tier" => 1,
         "qos/allowed" => qos,
-        "tres/configured" => partition_tres(it),
+        "tres/configured" => partition_tres(partition),
     }
 }
 
@@ -154,22 +162,25 @@ pub(crate) fn ping(place: &str, state: &str) -> Value {
 
 /// The shares of `rows`, which are among `all`.
 pub(crate) fn shares(rows: &[ShareRow], all: &[ShareRow], cluster: &str) -> Value {
-    let usage: u64 = all.iter().filter(|it| it.user.is_some()).map(|it| it.recent_ms).sum();
-    let share = |it: &ShareRow| {
-        let parent = if it.user.is_some() { &it.account } else { &it.parent };
+    let usage: u64 = all.iter().filter(|row| row.user.is_some()).map(|row| row.recent_ms).sum();
+    let share = |row: &ShareRow| {
+        let (name, parent, kind) = match row.user {
+            Some((uid, _)) => (values::look_up_user(uid).name, &row.account, "USER"),
+            None => (row.account.clone(), &row.parent, "ASSOCIATION"),
+        };
         object! {
             "cluster" => cluster,
-            "fairshare/factor" => number(it.user.map(|(_, permille)| f64::from(permille) / 1e3)),
-            "name" => it.user.map_or_else(|| it.account.clone(), |(uid, _)| values::look_up_user(uid).name),
+            "fairshare/factor" => number(row.user.map(|(_, permille)| f64::from(permille) / 1e3)),
+            "name" => name,
             "parent" => values::text_or(parent, "root"),
-            "shares" => set(it.shares),
-            "type" => [if it.user.is_some() { "USER" } else { "ASSOCIATION" }],
-            "usage" => it.recent_ms / 1000,
-            "usage_normalized" => set(it.recent_ms as f64 / usage.max(1) as f64),
+            "shares" => set(row.shares),
+            "type" => [kind],
+            "usage" => row.recent_ms / 1000,
+            "usage_normalized" => set(row.recent_ms as f64 / usage.max(1) as f64),
         }
     };
     object! {
         "shares" => rows.iter().map(share).collect::<Vec<_>>(),
-        "total_shares" => all.iter().map(|it| it.shares).sum::<u64>(),
+        "total_shares" => all.iter().map(|row| row.shares).sum::<u64>(),
     }
 }

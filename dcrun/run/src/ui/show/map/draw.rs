@@ -39,10 +39,14 @@ pub(crate) fn draw(
             packages.iter().flat_map(|package| picture.draw_package(package, detail)).collect();
         if lines.len() <= DRAWING_LINES_MAX || detail == MachineDrawingDetail::Packages {
             drawn = detail;
-            out.extend((!note.is_empty()).then(|| note.to_owned()));
+            if !note.is_empty() {
+                out.push(note.to_owned());
+            }
             let rest = lines.len().saturating_sub(DRAWING_LINES_MAX);
             out.extend(lines.into_iter().take(DRAWING_LINES_MAX));
-            out.extend((rest > 0).then(|| format!("and {rest} more packages")));
+            if rest > 0 {
+                out.push(format!("and {rest} more packages"));
+            }
             break;
         }
     }
@@ -273,8 +277,12 @@ fn core_entry_fields(group: &[LoadedCore<'_>]) -> [String; 4] {
     let Some(rank) = first.and_then(|loaded_core| loaded_core.rank) else {
         return [many(&cpus, "cpu", "cpus"), beside, "idle".to_owned(), String::new()];
     };
-    let more = first.map_or(0, |loaded_core| loaded_core.load.subtasks.len().saturating_sub(1));
-    let more = if more > 0 { format!(" +{}", format_count(more as u64)) } else { String::new() };
+    let more = match first {
+        Some(loaded_core) if loaded_core.load.subtasks.len() > 1 => {
+            format!(" +{}", format_count(loaded_core.load.subtasks.len() as u64 - 1))
+        }
+        _ => String::new(),
+    };
     let sum = total_planned_cells(group.iter());
     let sum = format!("{} {}", format_count(sum), plural(sum, "cell", "cells"));
     [many(&cpus, "cpu", "cpus"), beside, format!("rank {rank}{more}"), sum]
@@ -297,8 +305,10 @@ fn format_cpu_list(set: &CpuSet) -> String {
 }
 
 fn format_memory_node(node: &MemoryOnlyNode) -> String {
-    let kind =
-        node.kind.as_ref().map_or_else(|| "memory".to_owned(), |kind| kind.escape_default().to_string());
+    let kind = match &node.kind {
+        Some(kind) => kind.escape_default().to_string(),
+        None => "memory".to_owned(),
+    };
     format!("NUMA {}: {}{kind}", node.os_index, format_memory_prefix(node.memory_bytes).replace(", ", " "))
 }
 

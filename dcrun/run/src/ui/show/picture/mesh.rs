@@ -42,7 +42,10 @@ pub(crate) fn draw_mesh(
         let usual =
             distances.get(distances.len() / 2).copied().unwrap_or(spacing * scale * REACH_PER_DISTANCE);
         // A single neighbour may lie beyond the date line.
-        let usual = distances.first().map_or(usual, |least| usual.min(3.0 * least));
+        let usual = match distances.first() {
+            Some(least) => usual.min(3.0 * least),
+            None => usual,
+        };
         let reach = (REACH_PER_DISTANCE * usual).clamp(1.0, REACH_PIXELS_MAX);
         let around = |at: f64, side: usize| (at - reach) as usize..((at + reach + 1.0) as usize).min(side);
         for (x, y) in around(centre[1], height).flat_map(|y| around(centre[0], width).map(move |x| (x, y))) {
