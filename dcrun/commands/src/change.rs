@@ -40,8 +40,7 @@ pub(super) fn update_jobs(
     jobs: &[String],
     settings: &[String],
 ) -> Result<u8, CliError> {
-    let change =
-        settings.iter().try_fold(Change::default(), parse_update_setting).map_err(CliError::message)?;
+    let change = settings.iter().try_fold(Change::default(), parse_update_setting)?;
     send_job_change(sched, printer, jobs, change)
 }
 
@@ -106,8 +105,12 @@ pub fn require_change_support(connection: &mut SchedulerConnection, change: &Cha
     }
 }
 
-/// Parses one KEY=VALUE argument of `dcctl update` and adds it to `change`. The error is a one-line message.
-pub fn parse_update_setting(mut change: Change, setting: &String) -> Result<Change, String> {
+/// Parses one KEY=VALUE argument of `dcctl update` and adds it to `change`.
+pub fn parse_update_setting(change: Change, setting: &String) -> Result<Change, CliError> {
+    add_setting(change, setting).map_err(CliError::message)
+}
+
+fn add_setting(mut change: Change, setting: &String) -> Result<Change, String> {
     const KEYS_HINT: &str = "the keys are time, begin, dependency, name, priority, queue, account, qos, reservation, constraint, licenses, \
         nodes, tasks, tasks-per-node, cpus-per-task, mem, mem-per-cpu, mincpus, gres, nodelist, exclude and throttle";
     let (key, value) = setting

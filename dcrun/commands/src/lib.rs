@@ -81,11 +81,8 @@ impl SchedulerArgs {
         let user_dirs = UserDirs::from_environment();
         let target = match self.find_scheduler_target(&user_dirs)? {
             Some(target) => target,
-            None => Self {
-                sched: dcrun_run::backend::cluster::socket_of_allocation().map_err(CliError::message)?,
-                ..*self
-            }
-            .scheduler_target()?,
+            None => Self { sched: dcrun_run::backend::cluster::socket_of_allocation()?, ..*self }
+                .scheduler_target()?,
         };
         Ok(SchedulerConnection::connect(&target)?)
     }

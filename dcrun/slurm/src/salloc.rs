@@ -150,7 +150,7 @@ fn run() -> Result<u8, CliError> {
     status
         .signal()
         .iter()
-        .for_each(|signal| _ = notify(format!("Command terminated: {}", signal_text(*signal as u8))));
+        .for_each(|signal| notify(format!("Command terminated: {}", signal_text(*signal as u8))));
     Ok(status.code().or(status.signal().map(|signal| i32::from(exit::SIGNAL_BASE) + signal)).unwrap_or(1)
         as u8)
 }

@@ -134,10 +134,8 @@ pub fn submit_script(
     vars: Vec<(OsString, OsString)>,
 ) -> Result<BatchSubmitResult, CliError> {
     let options = &cli.options;
-    let (scheduling, policy) = options
-        .policy
-        .resolve(options.queue.as_deref(), options.account.as_deref())
-        .map_err(CliError::message)?;
+    let (scheduling, policy) =
+        options.policy.resolve(options.queue.as_deref(), options.account.as_deref())?;
     let user_dirs =
         UserDirs::from_variables(|name| vars.iter().find(|var| var.0 == name).map(|var| var.1.clone()));
     let lists = options.nodelist.iter().chain(&options.exclude);

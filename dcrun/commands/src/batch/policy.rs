@@ -1,5 +1,6 @@
 //! The options described in dc-queues(7): node features, QOS, reservations and licenses.
 
+use dc_cli::CliError;
 use dc_model::cluster::{PolicyOptionTexts, PolicyRequest, SchedulingInfo};
 use std::sync::Arc;
 
@@ -20,15 +21,16 @@ pub struct PolicyOptions {
 }
 
 impl PolicyOptions {
-    /// Builds a job's scheduling info and policy request from these options, `-p` and `-A`. The error is a one-line
-    /// message.
+    /// Builds a job's scheduling info and policy request from these options, `-p` and `-A`.
     pub fn resolve(
         &self,
         queue: Option<&str>,
         account: Option<&str>,
-    ) -> Result<(SchedulingInfo, Option<Arc<PolicyRequest>>), String> {
+    ) -> Result<(SchedulingInfo, Option<Arc<PolicyRequest>>), CliError> {
         let [constraint, qos, reservation, licenses] =
             [&self.constraint, &self.qos, &self.reservation, &self.licenses].map(Option::as_deref);
-        PolicyOptionTexts { queue, account, constraint, qos, reservation, licenses }.parse()
+        PolicyOptionTexts { queue, account, constraint, qos, reservation, licenses }
+            .parse()
+            .map_err(CliError::message)
     }
 }

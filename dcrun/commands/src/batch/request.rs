@@ -36,10 +36,8 @@ impl BatchRequest {
         (nodes, version): (&[NodeRow], u16),
         mut from: record::SubmitContext,
     ) -> Result<Self, CliError> {
-        let (scheduling, policy) = options
-            .policy
-            .resolve(options.queue.as_deref(), options.account.as_deref())
-            .map_err(CliError::message)?;
+        let (scheduling, policy) =
+            options.policy.resolve(options.queue.as_deref(), options.account.as_deref())?;
         let waits = parse_start_conditions(options).map_err(CliError::message)?;
         let array = options.array.as_deref().map(BatchArray::parse).transpose().map_err(CliError::message)?;
         let mut asked = ScriptResources::from_options(options, nodes).map_err(CliError::message)?;
@@ -75,8 +73,8 @@ impl BatchRequest {
             None if is_truncated => Some(OutputOpenMode::Truncate),
             given => given,
         };
-        set_restart_files(&mut record, options, version).map_err(CliError::message)?;
-        let container = options.container.resolve(None, &from.cwd).map_err(CliError::message)?;
+        set_restart_files(&mut record, options, version)?;
+        let container = options.container.resolve(None, &from.cwd)?;
         if container.is_some() && version < dc_model::VERSION_7 {
             return Err(CliError::message(dcrun_run::cli::container::CONTAINERS_NEED_UPGRADE));
         }
@@ -155,17 +153,18 @@ pub(crate) fn time_min_warning(options: &BatchOptions, version: u16) -> Option<S
     Some(format!("--time-min has no effect: {why}"))
 }
 
-fn set_restart_files(record: &mut JobRecord, options: &BatchOptions, version: u16) -> Result<(), String> {
+fn set_restart_files(record: &mut JobRecord, options: &BatchOptions, version: u16) -> Result<(), CliError> {
     let Some(mut files) = options.restart_files.resolve(Default::default())? else { return Ok(()) };
     restart_files::check_scheduler_version(&files, version)?;
     if files.tests_restart && options.no_requeue {
-        return Err("--test-restart runs the script again; remove --no-requeue".to_owned());
+        return Err(CliError::message("--test-restart runs the script again; remove --no-requeue"));
     }
     files.may_begin_again = options.requeue || options.stall.seconds().is_some();
     if record.subtasks.len() > 1 {
         restart_files::check_files_are_apart(&files, "%a")?;
     }
-    (record.options.failure.has_restart_files, record.options.node.restart_files) = (true, Some(files));
+    record.options.failure.has_restart_files = true;
+    record.options.node.restart_files = Some(files);
     Ok(())
 }
 

@@ -9,6 +9,7 @@ use std::ffi::OsStr;
 use std::fs::File;
 use std::io::{self, IsTerminal, Read};
 use std::path::Path;
+use thiserror::Error;
 
 /// The maximum number of bytes read from a batch script. The size limit for the script in a submitted job is lower.
 const SCRIPT_READ_BYTES_MAX: u64 = 1 << 20;
@@ -61,6 +62,15 @@ pub fn read_script(file: Option<&Path>) -> Result<Vec<u8>, CliError> {
         ))
     })?;
     Ok(text)
+}
+
+/// A mistake on a script's `#DC` or `#SBATCH` line.
+#[derive(Debug, Error)]
+#[error("{}, line {line}: {why}", escaped(.script))]
+pub struct DirectiveError {
+    script: String,
+    line: u32,
+    why: String,
 }
 
 impl BatchScript {
@@ -124,13 +134,12 @@ impl BatchScript {
         })
     }
 
-    /// Returns the words of the script's `#DC` and `#SBATCH` lines, after passing each line through `check`. An error
-    /// names the line.
+    /// Returns the words of the script's `#DC` and `#SBATCH` lines, after passing each line through `check`.
     pub fn directive_words(
         &self,
         is_slurm: bool,
         mut check: impl FnMut(DirectivePrefix, Vec<String>) -> Result<Vec<String>, String>,
-    ) -> Result<Vec<String>, String> {
+    ) -> Result<Vec<String>, DirectiveError> {
         let mut all = Vec::new();
         for (number, line) in self.leading_comment_lines(is_slurm) {
             let of = |text: &[u8], mark| {
@@ -148,7 +157,8 @@ impl BatchScript {
             else {
                 continue;
             };
-            let at = |why: &str| format!("{}, line {number}: {why}", escaped(&self.name));
+            let at =
+                |why: &str| DirectiveError { script: self.name.clone(), line: number, why: why.to_owned() };
             let words = split_words(&String::from_utf8_lossy(rest), is_slurm)
                 .ok_or_else(|| at("a quote is not closed"))?;
             if words.iter().any(|word| word.contains(char::REPLACEMENT_CHARACTER)) {
@@ -170,7 +180,7 @@ impl BatchScript {
             };
             options::parse(&words).map(|_| words)
         });
-        Ok((own.map_err(CliError::message)?, ignored))
+        Ok((own?, ignored))
     }
 }
 

@@ -7,6 +7,7 @@ use dc_model::cluster::{
 use dc_model::node::gres::{GPU_KIND, GresCounts, split_gres_name};
 use dc_model::syntax::{hostlist, size, timespec};
 use std::collections::{BTreeMap, BTreeSet};
+use thiserror::Error;
 
 /// The maximum number of tasks, cores or nodes of a script.
 pub(crate) const COUNT_MAX: u32 = 1 << 20;
@@ -22,32 +23,61 @@ pub(crate) struct ScriptResources {
     pub(crate) time_limit_ns: Option<u64>,
 }
 
-pub fn parse_count_option(option: &str, given: Option<&str>) -> Result<Option<u32>, String> {
+/// What is wrong with an option that asks for resources.
+#[derive(Debug, Error)]
+pub enum ResourceOptionError {
+    #[error("{option} {}: {why}", .given.escape_debug())]
+    Value { option: String, given: String, why: String },
+    /// Why a list of GPUs or other devices cannot be read; the text names the option.
+    #[error("{0}")]
+    Devices(String),
+    #[error("GPUs of type {0}: another option names another type of GPU")]
+    OtherGpuType(String),
+}
+
+impl ResourceOptionError {
+    fn value(option: &str, given: &str, why: impl ToString) -> Self {
+        Self::Value { option: option.to_owned(), given: given.to_owned(), why: why.to_string() }
+    }
+}
+
+/// The checks that combine options report their own mistakes as text, and pass these on with `?`.
+impl From<ResourceOptionError> for String {
+    fn from(error: ResourceOptionError) -> Self {
+        error.to_string()
+    }
+}
+
+pub fn parse_count_option(option: &str, given: Option<&str>) -> Result<Option<u32>, ResourceOptionError> {
     let Some(given) = given else { return Ok(None) };
-    let number = given.parse().ok().filter(|number| (1..=COUNT_MAX).contains(number));
-    let wrong = || format!("{option} {}: wanted a number from 1 to {COUNT_MAX}", given.escape_debug());
-    number.map(Some).ok_or_else(wrong)
+    match given.parse() {
+        Ok(number @ 1..=COUNT_MAX) => Ok(Some(number)),
+        _ => Err(ResourceOptionError::value(option, given, format!("wanted a number from 1 to {COUNT_MAX}"))),
+    }
 }
 
-pub fn parse_size_option(option: &str, given: Option<&str>) -> Result<Option<u64>, String> {
-    let read = |given: &str| {
-        size::parse(given).map_err(|error| format!("{option} {}: {error}", given.escape_debug()))
-    };
-    given.map(read).transpose()
+pub fn parse_size_option(option: &str, given: Option<&str>) -> Result<Option<u64>, ResourceOptionError> {
+    let Some(given) = given else { return Ok(None) };
+    let bytes = size::parse(given).map_err(|error| ResourceOptionError::value(option, given, error))?;
+    Ok(Some(bytes))
 }
 
-pub fn parse_node_count_range(given: &str) -> Result<(u32, u32), String> {
+pub fn parse_node_count_range(given: &str) -> Result<(u32, u32), ResourceOptionError> {
     let (min, max) = given.split_once('-').unwrap_or((given, given));
     match (parse_count_option("-N", Some(min)), parse_count_option("-N", Some(max))) {
         (Ok(Some(min)), Ok(Some(max))) if min <= max => Ok((min, max)),
-        _ => Err(format!("-N {}: wanted a number of nodes, or MIN-MAX", given.escape_debug())),
+        _ => Err(ResourceOptionError::value("-N", given, "wanted a number of nodes, or MIN-MAX")),
     }
 }
 
 /// Expands a list of nodes, with its repetitions. Unless `known` is empty, it must have all of them.
-pub fn parse_hosts(option: &str, given: Option<&str>, known: &[NodeRow]) -> Result<Vec<String>, String> {
+pub fn parse_hosts(
+    option: &str,
+    given: Option<&str>,
+    known: &[NodeRow],
+) -> Result<Vec<String>, ResourceOptionError> {
     let Some(given) = given else { return Ok(Vec::new()) };
-    let wrong = |why: String| format!("{option} {}: {why}", given.escape_debug());
+    let wrong = |why: String| ResourceOptionError::value(option, given, why);
     let names = hostlist::parse(given, HOSTS_MAX).map_err(|error| wrong(error.to_string()))?;
     let known: BTreeSet<&String> = known.iter().map(|node| &node.name).collect();
     let is_unknown =
@@ -69,10 +99,11 @@ pub struct GresOptions {
 }
 
 impl GresOptions {
-    pub fn parse(options: &BatchOptions) -> Result<Self, String> {
-        let listed = GresCounts::from_options(None, options.gres.as_deref())?;
+    pub fn parse(options: &BatchOptions) -> Result<Self, ResourceOptionError> {
+        let listed =
+            GresCounts::from_options(None, options.gres.as_deref()).map_err(ResourceOptionError::Devices)?;
         let parse = |option: &str, given: &Option<String>| {
-            let wrong = |why: String| why.replacen("--gpus", option, 1);
+            let wrong = |why: String| ResourceOptionError::Devices(why.replacen("--gpus", option, 1));
             match given.as_deref().map(|it| it.rsplit_once(':').unwrap_or(("", it))) {
                 // One count may be above that of any node.
                 Some((model, count)) if !model.contains(',') && count != "0" => {
@@ -96,14 +127,11 @@ impl GresOptions {
             counts.iter().map(|(_, gpus)| gpus).filter(|gpus| gpus.iter().any(|(name, _)| name != GPU_KIND));
         let type_mix = match typed.next() {
             Some(first) => first.clone(),
-            None => GresCounts::from_options(Some("1"), None)?,
+            None => GresCounts::from_options(Some("1"), None).map_err(ResourceOptionError::Devices)?,
         };
         if let Some(other) = typed.find(|it| it.map_counts(|_| 1) != type_mix.map_counts(|_| 1)) {
             let models: Vec<_> = other.of_kind(GPU_KIND).map(|it| it.0).collect();
-            return Err(format!(
-                "GPUs of type {}: another option names another type of GPU",
-                models.join(",")
-            ));
+            return Err(ResourceOptionError::OtherGpuType(models.join(",")));
         }
         Ok(Self {
             type_mix,

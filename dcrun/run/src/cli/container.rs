@@ -4,6 +4,7 @@
 use dc_model::job::{CONTAINER_VARIABLE, ContainerMount, ContainerOptions};
 use dc_sys::files::escaped;
 use std::path::{Path, PathBuf};
+use thiserror::Error;
 
 pub const CONTAINERS_NEED_UPGRADE: &str = "containers need an upgraded scheduler and nodes";
 /// A name with one of these endings is a file, and is never looked for in a registry.
@@ -56,6 +57,25 @@ pub struct ContainerArgs {
     pub(crate) container_save: Option<String>,
 }
 
+/// What is wrong with [`ContainerArgs`].
+#[derive(Clone, PartialEq, Eq, Debug, Error)]
+pub enum ContainerOptionError {
+    #[error("--container-save is not supported: build images with the runtime's own commands")]
+    Save,
+    #[error("--container-entrypoint is not supported: begin the command with the entry point")]
+    Entrypoint,
+    #[error("the options for a container need --container-image or --container-name")]
+    NoImage,
+    #[error("{option} {why}")]
+    Image { option: &'static str, why: String },
+    #[error("--container-name {}: wanted a name; :create and :exec are not supported", escaped(.0))]
+    Name(String),
+    #[error("--container-mounts {}: {why}", escaped(.given))]
+    Mount { given: String, why: String },
+    #[error("--container-env {}: wanted names of variables, without values", escaped(.0))]
+    Variable(String),
+}
+
 /// The container of the job or the allocation in which this process runs.
 pub fn inherited_container() -> Option<ContainerOptions> {
     ContainerOptions::decode(&std::env::var(CONTAINER_VARIABLE).ok()?)
@@ -98,29 +118,27 @@ impl ContainerArgs {
         }
     }
 
-    /// Checks the options. Without an image or a name they change the `inherited` container. The error is one line.
+    /// Checks the options. Without an image or a name they change the `inherited` container.
     pub fn resolve(
         &self,
         inherited: Option<ContainerOptions>,
         cwd: &Path,
-    ) -> Result<Option<ContainerOptions>, String> {
+    ) -> Result<Option<ContainerOptions>, ContainerOptionError> {
         if self.container_save.is_some() {
-            return Err(
-                "--container-save is not supported: build images with the runtime's own commands".to_owned()
-            );
+            return Err(ContainerOptionError::Save);
         }
         if self.container_entrypoint {
-            return Err(
-                "--container-entrypoint is not supported: begin the command with the entry point".to_owned()
-            );
+            return Err(ContainerOptionError::Entrypoint);
         }
         let image = match (&self.container, &self.container_image) {
-            (Some(given), _) => {
-                Some(parse_image(given, false, cwd).map_err(|why| format!("--container {why}"))?)
-            }
-            (_, Some(given)) => {
-                Some(parse_image(given, true, cwd).map_err(|why| format!("--container-image {why}"))?)
-            }
+            (Some(given), _) => Some(
+                parse_image(given, false, cwd)
+                    .map_err(|why| ContainerOptionError::Image { option: "--container", why })?,
+            ),
+            (_, Some(given)) => Some(
+                parse_image(given, true, cwd)
+                    .map_err(|why| ContainerOptionError::Image { option: "--container-image", why })?,
+            ),
             (None, None) => None,
         };
         let name = self.container_name.as_deref().map(parse_name).transpose()?;
@@ -130,9 +148,7 @@ impl ContainerArgs {
                 ContainerOptions { image: image.unwrap_or_default(), name, ..ContainerOptions::default() }
             }
             _ if self.is_given() => {
-                return Err(
-                    "the options for a container need --container-image or --container-name".to_owned()
-                );
+                return Err(ContainerOptionError::NoImage);
             }
             _ => return Ok(None),
         };
@@ -140,14 +156,11 @@ impl ContainerArgs {
             let mount = parse_mount(given, cwd);
             options
                 .mounts
-                .push(mount.map_err(|why| format!("--container-mounts {}: {why}", escaped(given)))?);
+                .push(mount.map_err(|why| ContainerOptionError::Mount { given: given.to_owned(), why })?);
         }
         for name in self.container_env.iter().flat_map(|list| list.split(',')) {
             if name.is_empty() || name.contains('=') {
-                return Err(format!(
-                    "--container-env {}: wanted names of variables, without values",
-                    escaped(name)
-                ));
+                return Err(ContainerOptionError::Variable(name.to_owned()));
             }
             options.kept_variables.push(name.to_owned());
         }
@@ -190,13 +203,10 @@ fn parse_image(given: &str, may_be_in_registry: bool, cwd: &Path) -> Result<Stri
     }
 }
 
-fn parse_name(given: &str) -> Result<String, String> {
+fn parse_name(given: &str) -> Result<String, ContainerOptionError> {
     match given.split_once(':').unwrap_or((given, "")) {
         (name, "" | "auto" | "no_exec") if !name.is_empty() => Ok(name.to_owned()),
-        _ => Err(format!(
-            "--container-name {}: wanted a name; :create and :exec are not supported",
-            escaped(given)
-        )),
+        _ => Err(ContainerOptionError::Name(given.to_owned())),
     }
 }
 
@@ -235,7 +245,10 @@ mod tests {
         let mut args = CommandLine::try_parse_from(words).unwrap().container;
         args.add_pyxis_variables(|name| name.ends_with("_ENV").then(|| "V".to_owned()));
         let job = ContainerOptions { image: "/job".to_owned(), is_writable: true, ..Default::default() };
-        args.resolve(Some(job), Path::new("/w")).map_or_else(|why| why, |options| options.unwrap().encode())
+        match args.resolve(Some(job), Path::new("/w")) {
+            Ok(options) => options.unwrap().encode(),
+            Err(error) => error.to_string(),
+        }
     }
 
     #[test]

@@ -3,6 +3,7 @@
 use dc_model::job::{RestartFileOptions, SaveMethod};
 use dc_starter::restart_files::FileGlob;
 use nix::libc::{SIGKILL, SIGSTOP};
+use thiserror::Error;
 
 /// dcbatch and sbatch took these for `--checkpoint-files` before another option began with them.
 const CHECKPOINT_FILES_ABBREVIATIONS: [&str; 9] =
@@ -31,6 +32,26 @@ pub struct RestartFileArgs {
     pub(crate) test_restart: bool,
 }
 
+/// What is wrong with [`RestartFileArgs`].
+#[derive(Debug, Error)]
+pub enum RestartFileOptionError {
+    #[error("{option} needs --checkpoint-files")]
+    NoFiles { option: &'static str },
+    #[error("{option} {}: {why}", .pattern.escape_debug())]
+    Pattern { option: &'static str, pattern: String, why: String },
+    #[error("--restart-with: the command is empty")]
+    EmptyCommand,
+    #[error("--save-by {}: wanted a signal that a program can catch, or a command", .0.escape_debug())]
+    SaveMethod(String),
+    #[error("{names} need an upgraded scheduler and nodes")]
+    NeedsUpgrade { names: &'static str },
+    #[error(
+        "--checkpoint-files {}: several independent tasks would share these files; put {placeholder} into the name",
+        .pattern.escape_debug()
+    )]
+    SharedFiles { pattern: String, placeholder: &'static str },
+}
+
 impl RestartFileArgs {
     /// The first of these options that is set.
     pub fn first_given(&self) -> Option<&'static str> {
@@ -45,32 +66,33 @@ impl RestartFileArgs {
         Some(name)
     }
 
-    /// Checks the options, which override those of a recipe. The error is a one-line message.
-    pub fn resolve(&self, recipe: RestartFileOptions) -> Result<Option<Box<RestartFileOptions>>, String> {
+    /// Checks the options, which override those of a recipe.
+    pub fn resolve(
+        &self,
+        recipe: RestartFileOptions,
+    ) -> Result<Option<Box<RestartFileOptions>>, RestartFileOptionError> {
         let mut options = recipe;
         if !self.checkpoint_files.is_empty() {
             options.patterns.clone_from(&self.checkpoint_files);
         }
         if options.patterns.is_empty() {
             return match self.first_given() {
-                Some(option) => Err(format!("{option} needs --checkpoint-files")),
+                Some(option) => Err(RestartFileOptionError::NoFiles { option }),
                 None => Ok(None),
             };
         }
         for pattern in &options.patterns {
-            FileGlob::check(pattern)
-                .map_err(|why| format!("--checkpoint-files {}: {why}", pattern.escape_debug()))?;
+            check_pattern("--checkpoint-files", pattern)?;
         }
         options.done_pattern = self.checkpoint_done.clone().or(options.done_pattern);
         if let Some(pattern) = &options.done_pattern {
-            FileGlob::check(pattern)
-                .map_err(|why| format!("--checkpoint-done {}: {why}", pattern.escape_debug()))?;
+            check_pattern("--checkpoint-done", pattern)?;
         }
         options.tests_restart = self.test_restart;
         if let Some(command) = &self.restart_with
             && command.trim().is_empty()
         {
-            return Err("--restart-with: the command is empty".to_owned());
+            return Err(RestartFileOptionError::EmptyCommand);
         }
         options.restart_command = self.restart_with.clone().or(options.restart_command);
         options.save_by = self.save_by.as_deref().map(parse_save_method).transpose()?.or(options.save_by);
@@ -78,8 +100,19 @@ impl RestartFileArgs {
     }
 }
 
-/// Refuses options that a scheduler of this protocol version would ignore. The error is a one-line message.
-pub fn check_scheduler_version(options: &RestartFileOptions, version: u16) -> Result<(), String> {
+fn check_pattern(option: &'static str, pattern: &str) -> Result<(), RestartFileOptionError> {
+    FileGlob::check(pattern).map_err(|why| RestartFileOptionError::Pattern {
+        option,
+        pattern: pattern.to_owned(),
+        why: why.to_string(),
+    })
+}
+
+/// Refuses options that a scheduler of this protocol version would ignore.
+pub fn check_scheduler_version(
+    options: &RestartFileOptions,
+    version: u16,
+) -> Result<(), RestartFileOptionError> {
     let names = if version < dc_model::VERSION_7 {
         "--checkpoint-files and --recipe"
     } else if version < dc_model::VERSION_8 && (options.done_pattern.is_some() || options.tests_restart) {
@@ -87,30 +120,27 @@ pub fn check_scheduler_version(options: &RestartFileOptions, version: u16) -> Re
     } else {
         return Ok(());
     };
-    Err(format!("{names} need an upgraded scheduler and nodes"))
+    Err(RestartFileOptionError::NeedsUpgrade { names })
 }
 
 /// Parses a signal's name or number; any other text is a command.
-pub(crate) fn parse_save_method(given: &str) -> Result<SaveMethod, String> {
+pub(crate) fn parse_save_method(given: &str) -> Result<SaveMethod, RestartFileOptionError> {
     let is_misspelt = given.starts_with("SIG")
         || given.trim().bytes().all(|byte| byte.is_ascii_digit() || byte.is_ascii_uppercase());
     match dc_client::signal::parse_signal(given) {
         Some(signal) if ![SIGKILL, SIGSTOP].contains(&signal.into()) => Ok(SaveMethod::Signal(signal)),
         None if !is_misspelt => Ok(SaveMethod::Command(given.to_owned())),
-        _ => Err(format!(
-            "--save-by {}: wanted a signal that a program can catch, or a command",
-            given.escape_debug()
-        )),
+        _ => Err(RestartFileOptionError::SaveMethod(given.to_owned())),
     }
 }
 
 /// Refuses patterns with which independent subtasks or tasks of an array would take each other's files.
-pub fn check_files_are_apart(options: &RestartFileOptions, placeholder: &str) -> Result<(), String> {
+pub fn check_files_are_apart(
+    options: &RestartFileOptions,
+    placeholder: &'static str,
+) -> Result<(), RestartFileOptionError> {
     match options.patterns.iter().find(|pattern| !FileGlob::is_per_subtask(pattern)) {
-        Some(pattern) => Err(format!(
-            "--checkpoint-files {}: several independent tasks would share these files; put {placeholder} into the name",
-            pattern.escape_debug()
-        )),
+        Some(pattern) => Err(RestartFileOptionError::SharedFiles { pattern: pattern.clone(), placeholder }),
         None => Ok(()),
     }
 }

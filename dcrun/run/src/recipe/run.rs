@@ -114,7 +114,10 @@ impl<'a> RecipeRun<'a> {
         }
         if let Some(template) = &recipe.save_by {
             let method = self.fill(template, shell::quoted::<str>)?;
-            options.save_by = Some(parse_save_method(&method).map_err(RecipeRefusal::BadSaveMethod)?);
+            options.save_by = Some(
+                parse_save_method(&method)
+                    .map_err(|error| RecipeRefusal::BadSaveMethod(error.to_string()))?,
+            );
         }
         if let Some(template) = &recipe.request_file {
             options.request_file = Some(self.fill(template, str::to_owned)?);

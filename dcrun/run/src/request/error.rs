@@ -1,5 +1,6 @@
 //! Errors in a syntactically valid command line. Each message is one line and says what to do.
 
+use crate::cli::container::ContainerOptionError;
 use dc_domain::DomainSelectionError;
 use std::path::PathBuf;
 use thiserror::Error;
@@ -20,7 +21,7 @@ pub enum RequestError {
     #[error("no kernel is given; say what to run: dcrun [OPTIONS] KERNEL [ARGS]...")]
     NoKernel,
     #[error("{0}")]
-    Container(String),
+    Container(ContainerOptionError),
     #[error("--pty {0}")]
     Pty(&'static str),
     #[error(

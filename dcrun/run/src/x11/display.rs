@@ -6,6 +6,7 @@ use dc_node_client::x11::{
 };
 use dc_sys::files::escaped;
 use nix::sys::socket::{MsgFlags, send};
+use std::ffi::OsString;
 use std::io::{self, Read};
 use std::net::{IpAddr, TcpStream, ToSocketAddrs};
 use std::os::fd::{AsRawFd, OwnedFd};
@@ -14,11 +15,26 @@ use std::os::unix::ffi::OsStringExt;
 use std::os::unix::net::{SocketAddr, UnixStream};
 use std::path::PathBuf;
 use std::time::Duration;
+use thiserror::Error;
 
 /// The TCP port of display 0.
 const FIRST_PORT: u16 = 6000;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const AUTHORITY_BYTES_MAX: u64 = 16 << 20;
+
+/// Why the user's display cannot be forwarded.
+#[derive(Debug, Error)]
+pub enum DisplayError {
+    #[error("--x11: DISPLAY is not set: log in with ssh -X or ssh -Y")]
+    NotSet,
+    #[error("--x11: DISPLAY is {}; wanted a display such as :0 or localhost:10.0", escaped(.0))]
+    Name(OsString),
+    #[error(
+        "--x11: cannot connect to display {}: {source}; correct DISPLAY, or log in again with ssh -X",
+        escaped(.name)
+    )]
+    Connect { name: OsString, source: io::Error },
+}
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct UserDisplay {
@@ -41,13 +57,12 @@ fn parse_display_name(name: &str) -> Option<(&str, u16)> {
 }
 
 impl UserDisplay {
-    /// Finds the display, and checks that it takes connections. The error is a line for the user.
-    pub fn find(process_env: &ProcessEnv) -> Result<Self, String> {
+    /// Finds the display, and checks that it takes connections.
+    pub fn find(process_env: &ProcessEnv) -> Result<Self, DisplayError> {
         let var = |name| process_env.var(name).filter(|value| !value.is_empty());
-        let name = var("DISPLAY").ok_or("--x11: DISPLAY is not set: log in with ssh -X or ssh -Y")?;
-        let (host, number) = name.to_str().and_then(parse_display_name).ok_or_else(|| {
-            format!("--x11: DISPLAY is {}; wanted a display such as :0 or localhost:10.0", escaped(name))
-        })?;
+        let name = var("DISPLAY").ok_or(DisplayError::NotSet)?;
+        let (host, number) =
+            name.to_str().and_then(parse_display_name).ok_or_else(|| DisplayError::Name(name.to_owned()))?;
         let authority = match var("XAUTHORITY") {
             Some(file) => process_env.cwd.join(file),
             None => process_env.cwd.join(var("HOME").unwrap_or_default()).join(".Xauthority"),
@@ -55,10 +70,7 @@ impl UserDisplay {
         let display = Self { host: host.to_owned(), number, authority };
         match display.connect() {
             Ok(_) => Ok(display),
-            Err(error) => Err(format!(
-                "--x11: cannot connect to display {}: {error}; correct DISPLAY, or log in again with ssh -X",
-                escaped(name)
-            )),
+            Err(source) => Err(DisplayError::Connect { name: name.to_owned(), source }),
         }
     }
 

@@ -3,7 +3,7 @@
 
 mod display;
 
-pub use display::UserDisplay;
+pub use display::{DisplayError, UserDisplay};
 
 use super::event_loop::Backend;
 use super::ui::reporter::Reporter;

@@ -501,6 +501,7 @@ impl ScontrolCli {
                     if key == "timelimit" { resolve_relative_limit(job, value)? } else { value.clone() };
                 let value = if key == "dependency" && value == "0" { "" } else { &value };
                 change::parse_update_setting(change, &format!("{key}={value}"))
+                    .map_err(|error| error.to_string())
             })
         });
         report_outage(ended, printer, |_| (format_unchanged_job_errors(&jobs, ""), SLURM_EXIT_ERROR))

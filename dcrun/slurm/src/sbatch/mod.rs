@@ -35,8 +35,8 @@ pub(crate) fn main() -> ExitCode {
     dc_cli::finish_command(COMMAND_NAME, &mut out, ended)
 }
 
-pub(super) fn slurm_error(text: impl AsRef<str>) -> CliError {
-    CliError::WithStatus(1, text.as_ref().lines().map(|line| format!("error: {line}\n")).collect())
+pub(super) fn slurm_error(text: impl std::fmt::Display) -> CliError {
+    CliError::WithStatus(1, text.to_string().lines().map(|line| format!("error: {line}\n")).collect())
 }
 
 pub(super) fn bad_option_error(text: impl std::fmt::Display) -> CliError {

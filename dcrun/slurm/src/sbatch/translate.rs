@@ -42,7 +42,7 @@ pub(crate) fn translate_sbatch_options(
 fn translate_node_count(options: &mut BatchOptions) -> Result<Option<String>, CliError> {
     let named = BTreeSet::from_iter(filter::expand_hosts(&options.nodelist)?).len() as u32;
     let (min, max) = match &options.nodes {
-        Some(range) => parse_node_count_range(range).map_err(CliError::message)?,
+        Some(range) => parse_node_count_range(range)?,
         None => (1, u32::MAX),
     };
     let least = min.max(named.min(max));

@@ -4,9 +4,14 @@
 use crate::slurm_job;
 use crate::{messages, signals};
 use dc_net::private::discovery;
-use dc_net::private::discovery::AllocationReady;
+use dc_net::private::discovery::{AllocationReady, SchedulerStartError};
 use std::os::unix::net::UnixStream;
 use std::sync::OnceLock;
+use thiserror::Error;
+
+#[derive(Debug, Error)]
+#[error("dc's daemons do not start in this allocation: {0}")]
+pub struct AllocationStartError(SchedulerStartError);
 
 /// The connection to the dc daemons in the Slurm allocation. They keep running as long as any process holds such a
 /// connection.
@@ -18,15 +23,12 @@ pub(crate) fn has_other_hosts() -> bool {
 }
 
 /// Connects to dc's scheduler in the Slurm allocation, starting it if necessary.
-///
-/// # Errors
-/// If the allocation's daemons do not start.
-pub(crate) fn connect_or_start() -> Result<&'static AllocationReady, String> {
+pub(crate) fn connect_or_start() -> Result<&'static AllocationReady, AllocationStartError> {
     if let Some((_, ready)) = ALLOCATION_CONNECTION.get() {
         return Ok(ready);
     }
     let entered = signals::with_signals_unblocked(discovery::connect_or_start_scheduler);
-    let entered = entered.map_err(|why| format!("dc's daemons do not start in this allocation: {why}"))?;
+    let entered = entered.map_err(AllocationStartError)?;
     Ok(&ALLOCATION_CONNECTION.get_or_init(|| entered).1)
 }
 

@@ -22,7 +22,8 @@ pub(crate) fn idle_cores_warning(job: &NewJobRequest, at: &ProcessEnv) -> Option
     let idle = cores - ranks;
     let s = if idle == 1 { "s" } else { "" };
     Some(format!(
-        "{idle} of the allocation's {cores} cores stay{s} idle: a rank has one core, whatever {asked_by} is; -c {each} gives it {each}"
+        "{idle} of the allocation's {cores} cores stay{s} idle: a rank has one core, whatever {asked_by} is; \
+         -c {each} gives it {each}"
     ))
 }
 

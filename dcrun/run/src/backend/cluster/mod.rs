@@ -21,6 +21,7 @@ mod stranded;
 mod submit;
 mod target;
 
+pub use allocation::AllocationStartError;
 pub(crate) use allocation::leave_allocation;
 pub(crate) use pbs::{node_file_path as pbs_node_file_path, without_pbs_threads};
 pub(crate) use private_cluster::{HostfileRequest, read_hostfile};

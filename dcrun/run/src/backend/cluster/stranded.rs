@@ -34,8 +34,8 @@ pub(crate) fn no_spare_node_warning(record: &JobRecord, spec: &JobSpec, nodes: &
     if needed <= without_largest_node {
         return None;
     }
-    let warning = "the job cannot spare a node, so the loss of one ends it and its checkpoints: with -n MIN-MAX it goes on, \
-    and --continue DIR keeps them";
+    let warning = "the job cannot spare a node, so the loss of one ends it and its checkpoints: with \
+                   -n MIN-MAX it goes on, and --continue DIR keeps them";
     Some(warning.to_owned())
 }
 

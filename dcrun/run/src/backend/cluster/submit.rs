@@ -325,8 +325,10 @@ fn send_submission(
     }
     if let Some(files) = &record.options.node.restart_files {
         let version = scheduler.connection.version();
-        check_scheduler_version(files, version)
-            .map_err(|text| ClusterError::Refused { exit_status: exit::DC_ERROR, text })?;
+        check_scheduler_version(files, version).map_err(|error| ClusterError::Refused {
+            exit_status: exit::DC_ERROR,
+            text: error.to_string(),
+        })?;
     }
     if let Some(text) = crate::cli::stall::needed_upgrade(&record.options, scheduler.connection.version()) {
         return Err(ClusterError::Refused { exit_status: exit::DC_ERROR, text }.into());

@@ -45,7 +45,7 @@ pub(crate) fn find_scheduler_for_job(
 
 /// The socket of the scheduler of the Slurm allocation that this process is in, for the commands that show and
 /// cancel jobs.
-pub fn socket_of_allocation() -> Result<Option<String>, String> {
+pub fn socket_of_allocation() -> Result<Option<String>, allocation::AllocationStartError> {
     if !allocation::has_other_hosts() {
         return Ok(None);
     }

@@ -68,6 +68,6 @@ pub(crate) fn repeated_reads_note(
     }
     Some(format!(
         "its chunks have {width} × {height} cells, so a kernel that reads its blocks' data reads the file about \
-        {times} times; store it in smaller chunks"
+         {times} times; store it in smaller chunks"
     ))
 }
