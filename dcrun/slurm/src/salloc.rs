@@ -147,10 +147,9 @@ fn run() -> Result<u8, CliError> {
     let status = ended.map_err(|why| {
         slurm_error(format!("Unable to exec command \"{}\": {why}", escaped(&cli.command[0])))
     })?;
-    status
-        .signal()
-        .iter()
-        .for_each(|signal| notify(format!("Command terminated: {}", signal_text(*signal as u8))));
+    if let Some(signal) = status.signal() {
+        notify(format!("Command terminated: {}", signal_text(signal as u8)));
+    }
     Ok(status.code().or(status.signal().map(|signal| i32::from(exit::SIGNAL_BASE) + signal)).unwrap_or(1)
         as u8)
 }

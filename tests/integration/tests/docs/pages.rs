@@ -600,8 +600,7 @@ fn files_named_in_documents_exist() {
 /// Each event with its fields, from the enum's variants in the code, under their JSON names.
 fn events_in_code() -> BTreeMap<String, WordSet> {
     let code = read("dcrun/run/src/ui/events.rs");
-    let body =
-        code.split("pub enum JsonEvent<'a> {").nth(1).and_then(|rest| rest.split("\n}").next()).unwrap();
+    let body = code.split("enum JsonEvent<'a> {").nth(1).and_then(|rest| rest.split("\n}").next()).unwrap();
     let mut events: BTreeMap<String, WordSet> = BTreeMap::new();
     let mut last = String::new();
     for line in body.lines() {
