@@ -30,6 +30,6 @@ pub fn main() -> ExitCode {
         Some(arg) if arg == entry::ENTRY_ROLE_ARG => entry::main(args),
         Some(arg) if arg == SERVE_ROLE_ARG => super::serve(args),
         Some(arg) if arg == SWEEP_ROLE_ARG => sweep_helper::main(args),
-        _ => super::serve_dcrun(),
+        _ => crate::event_loop::serve_dcrun(),
     }
 }

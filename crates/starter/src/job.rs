@@ -3,23 +3,26 @@
 use crate::checkpoint::lookups::HelperMailbox;
 use crate::checkpoint::pruner::{CheckpointPruner, GangCheckpointSets};
 use crate::checkpoint::safe_sets::SafeSetAgreement;
+use crate::container::JobContainer;
 use crate::launch::env::RankEnvironment;
 use crate::launch::python_path;
 use crate::stdio::files::{StreamFiles, uses_only_dcrun_pipes};
-use dc_host::launch::ProcessLaunchError;
+use dc_host::launch::{ProcessLaunchError, ProcessLaunchPlan};
 use dc_host::limits;
 use dc_host::process::syscalls::cpu_affinity;
 use dc_host::process::tag;
-use dc_model::wire::{OutputSink, StarterHello, StreamPlan};
-use dc_model::{JobUuid, LaunchStage, SubtaskId};
-use dc_spool::progress::ProgressSlots;
+use dc_model::job::RestartFileOptions;
+use dc_model::wire::{AttemptLaunch, OutputSink, StarterHello, StreamPlan};
+use dc_model::{CpuSet, JobUuid, LaunchStage, Rank, SubtaskId};
+use dc_spool::progress::{ProgressSlots, SlotProgress};
 use dc_spool::result::ResultStore;
 use dc_sys::files::OpenDir;
 use nix::errno::Errno;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
+use nix::sys::signal::SigSet;
 use nix::unistd::Pid;
-use std::ffi::{CString, NulError, OsString};
-use std::os::fd::OwnedFd;
+use std::ffi::{CStr, CString, NulError, OsString};
+use std::os::fd::{BorrowedFd, OwnedFd};
 use std::os::unix::ffi::OsStringExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -27,6 +30,8 @@ use std::time::Duration;
 /// A job's description, prepared for launching ranks.
 #[derive(Debug)]
 pub struct StarterJob {
+    /// The description as it was received.
+    pub hello: StarterHello,
     pub uuid: JobUuid,
     pub spool: PathBuf,
     pub program: CString,
@@ -34,7 +39,15 @@ pub struct StarterJob {
     /// The directory each rank must still enter; `None` when the starter is in it, and ranks with it.
     pub cwd: Option<CString>,
     pub env: RankEnvironment,
-    broadcast_dir: Option<Vec<u8>>,
+    pub container: Option<JobContainer>,
+    /// The signal mask with which ranks start.
+    rank_mask: SigSet,
+    /// Whether ranks are bound to their CPUs. If not, the CPUs only appear in their environment.
+    pub binds_cpus: bool,
+    /// The empty set, which leaves a process unbound.
+    no_cpus: CpuSet,
+    /// Where the job's helper threads report to the event loop.
+    pub helper_events: HelperMailbox,
     /// The time between an attempt's stop signal and SIGKILL.
     pub grace: Duration,
     /// How long processes that a rank leaves behind may work.
@@ -54,6 +67,7 @@ pub struct StarterJob {
     pub files: StreamFiles,
     /// The subtasks of a gang.
     pub gang_subtasks: Vec<SubtaskId>,
+    gang_count: u64,
     /// Whether the ranks' work is reported for `--rebalance`.
     pub rebalances: bool,
     /// See [`GangCheckpointSets::awaits_copies`].
@@ -70,7 +84,14 @@ impl StarterJob {
     ///
     /// # Errors
     /// When a string holds a zero byte.
-    pub fn new(hello: &StarterHello, progress: OwnedFd, missing: &mut Vec<String>) -> Result<Self, NulError> {
+    pub fn new(
+        hello: &StarterHello,
+        progress: OwnedFd,
+        rank_mask: SigSet,
+        binds_cpus: bool,
+        helper_events: HelperMailbox,
+        missing: &mut Vec<String>,
+    ) -> Result<Self, NulError> {
         if let Some(limits) = &hello.limits {
             missing.extend(limits::apply_limits(limits, hello.placement.is_some()));
         }
@@ -106,12 +127,17 @@ impl StarterJob {
         let rank_nofile_limits = raise_nofile_limit(hello.rank_slots(), &hello.streams, false);
         let (program, argv) = super::items::rank_command(hello)?;
         Ok(Self {
+            hello: hello.clone(),
             uuid: hello.job,
             program,
             argv,
-            cwd: (!entered).then_some(cwd),
+            cwd: if entered { None } else { Some(cwd) },
             env,
-            broadcast_dir: hello.broadcast_dir.clone(),
+            container: None,
+            rank_mask,
+            binds_cpus,
+            no_cpus: CpuSet::new(),
+            helper_events,
             grace: Duration::from_millis(hello.grace_ms),
             leftover_grace: Duration::from_millis(hello.grace_ms.max(hello.host.linger_ms)),
             rank_nofile_limits,
@@ -122,6 +148,7 @@ impl StarterJob {
             progress_slots: slots.ok(),
             results: try_open_results(&spool, hello.job, missing),
             gang_subtasks: Vec::new(),
+            gang_count: 0,
             rebalances: hello.options.rebalance,
             awaits_copies: false,
             needs_agreement: false,
@@ -129,6 +156,57 @@ impl StarterJob {
             pruner: CheckpointPruner::NotStarted,
             spool,
         })
+    }
+
+    /// Whether the job is a batch script, or an array of them.
+    pub fn is_script(&self) -> bool {
+        self.hello.host.is_script
+    }
+
+    pub fn restart_file_options(&self) -> Option<&RestartFileOptions> {
+        self.hello.options.restart_files.as_deref()
+    }
+
+    pub fn container_keeper(&self) -> Option<Pid> {
+        self.container.as_ref()?.keeper()
+    }
+
+    /// What a rank has last written to its progress slot.
+    pub fn progress(&self, rank: Rank) -> Option<SlotProgress> {
+        self.progress_slots.as_ref()?.read(rank)
+    }
+
+    /// Makes the rank's dcspool library report that a checkpoint is due.
+    pub fn request_checkpoint(&self, launch: &AttemptLaunch) {
+        if let Some(slots) = &self.progress_slots {
+            slots.request_checkpoint(launch.rank, launch.subtask, launch.attempt);
+        }
+    }
+
+    /// The plan for a process with the job's environment, directory and limits, but without CPUs or a control group of
+    /// its own. Its standard output and error go to `output`.
+    pub fn unbound_plan<'a>(
+        &'a self,
+        program: &'a CStr,
+        argv: &'a [CString],
+        output: BorrowedFd<'a>,
+    ) -> ProcessLaunchPlan<'a> {
+        ProcessLaunchPlan {
+            program,
+            argv: [argv, &[]],
+            env: [self.env.shared_vars(), &[]],
+            pid_variable: None,
+            cwd: self.cwd.as_deref(),
+            cgroup_join_files: &[],
+            cpus: &self.no_cpus,
+            numa: None,
+            stdin: None,
+            stdout: output,
+            stderr: output,
+            signal_mask: &self.rank_mask,
+            files_max: self.rank_nofile_limits,
+            pmi: None,
+        }
     }
 
     /// The job's spool path and UUID.
@@ -142,7 +220,7 @@ impl StarterJob {
     /// # Errors
     /// When the path holds a zero byte.
     pub fn resolve_program(&self, path: &[u8]) -> Result<CString, NulError> {
-        match self.broadcast_dir.as_deref().filter(|_| !path.contains(&b'/')) {
+        match self.hello.broadcast_dir.as_deref().filter(|_| !path.contains(&b'/')) {
             Some(copies) => CString::new([copies, b"/", path].concat()),
             None => CString::new(path),
         }
@@ -156,14 +234,21 @@ impl StarterJob {
     }
 
     /// Starts the pruner thread, because checkpoints exist or soon may.
-    pub fn start_pruner(&mut self, helper_events: HelperMailbox) {
+    pub fn start_pruner(&mut self) {
         if matches!(self.pruner, CheckpointPruner::NotStarted)
             && self.needs_agreement == self.agreement.is_some()
         {
-            let (subtasks, agreement) = (self.gang_subtasks.clone(), self.agreement.clone());
+            let subtasks = self.gang_subtasks.clone();
+            let agreement = self.agreement.clone();
             let sets = GangCheckpointSets { subtasks, awaits_copies: self.awaits_copies, agreement };
-            self.pruner.start(&self.spool, self.uuid, sets, helper_events);
+            self.pruner.start(&self.spool, self.uuid, sets, self.helper_events.clone());
         }
+    }
+
+    /// A number that no earlier gang of the job has on this node.
+    pub fn next_gang_serial(&mut self) -> u64 {
+        self.gang_count += 1;
+        self.gang_count
     }
 
     /// Sets the local subtasks of a starting gang, which may change after the loss of a node. `nodes` is the gang's
@@ -172,8 +257,8 @@ impl StarterJob {
         // Only a job's directory on a node has the starter's socket.
         let is_on_node = nodes.is_some() && self.spool.join(super::client::SOCKET_FILE).exists();
         let has_other_nodes = nodes > Some(1);
-        (self.needs_agreement, self.awaits_copies) =
-            (is_on_node || has_other_nodes, is_on_node && has_other_nodes);
+        self.needs_agreement = is_on_node || has_other_nodes;
+        self.awaits_copies = is_on_node && has_other_nodes;
         if self.needs_agreement || subtasks != self.gang_subtasks {
             self.gang_subtasks = subtasks.to_vec();
             self.pruner.stop();
@@ -181,7 +266,7 @@ impl StarterJob {
     }
 
     pub fn start_checkpoint_agreement(&mut self, agreement: SafeSetAgreement) {
-        self.agreement = self.needs_agreement.then_some(agreement);
+        self.agreement = if self.needs_agreement { Some(agreement) } else { None };
     }
 
     /// Stops pruning until the next gang has chosen its checkpoint set: any set may be the only one that all nodes
@@ -219,13 +304,13 @@ fn fds_needed(ranks: u32, streams: &StreamPlan, is_gang: bool) -> u64 {
 }
 
 fn ranks_at_once_max(streams: &StreamPlan) -> usize {
-    let soft = getrlimit(Resource::RLIMIT_NOFILE).map_or(u64::MAX, |(soft, _)| soft);
+    let (soft, _) = getrlimit(Resource::RLIMIT_NOFILE).unwrap_or((u64::MAX, u64::MAX));
     usize::try_from(soft.saturating_sub(STARTER_FDS_MAX) / fds_per_rank(streams)).unwrap_or(usize::MAX).max(1)
 }
 
 /// How many results may be syncing at once, given the limit on open files.
 fn syncing_results_max(ranks: u32, streams: &StreamPlan) -> usize {
-    let soft = getrlimit(Resource::RLIMIT_NOFILE).map_or(0, |(soft, _)| soft);
+    let (soft, _) = getrlimit(Resource::RLIMIT_NOFILE).unwrap_or_default();
     let room = soft.saturating_sub(fds_needed(ranks, streams, false)) / RESULT_FDS_MAX;
     usize::try_from(room.min(SYNCING_RESULTS_MAX)).unwrap_or(0)
 }

@@ -61,10 +61,11 @@ impl StarterTimers {
     /// Removes and returns the next timer that is due.
     pub fn pop_due(&mut self, now: Instant) -> Option<StarterTimer> {
         let Reverse((at, timer)) = *self.heap.peek()?;
-        (at <= now).then(|| {
-            self.heap.pop();
-            timer
-        })
+        if at > now {
+            return None;
+        }
+        self.heap.pop();
+        Some(timer)
     }
 
     /// Removes and returns the timers of running attempts, so that they do not fire while the job is paused.

@@ -1,18 +1,28 @@
 //! Decides which launches are accepted: each attempt once; a newer attempt replaces an older one of the same
 //! subtask; none while too many reports are unacknowledged; none without a lease.
 
-use super::table::{AttemptEndReport, end_message};
-use crate::Starter;
-use crate::control::connection::attempt_summary;
-use crate::control::socket::ClientGone;
+use super::table::{AttemptEndReport, AttemptKey, AttemptTable, end_message};
+use crate::control::connection::{ClientRefused, attempt_summary};
+use crate::control::socket::ControlSocket;
 use dc_model::wire::{AttemptLaunch, GangLaunch, StarterAttemptPhase};
-use dc_model::{Attempt, Outcome, SubtaskId};
+use dc_model::{Attempt, SubtaskId};
 use nix::libc::SIGKILL;
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeMap, HashMap, VecDeque};
 
 /// Maximum number of launches that may be deferred until the starter's reports are acknowledged. A client that sends
 /// more is disconnected.
 const DEFERRED_LAUNCHES_MAX: usize = 32 << 10;
+
+/// What the event loop has to do about a launch.
+#[derive(Debug)]
+pub(crate) enum Admission {
+    /// The launch is rejected or deferred.
+    Nothing,
+    Start(Box<AttemptLaunch>),
+    StartGang(Box<GangLaunch>),
+    /// Kill these older attempts, for whose end the launch waits.
+    KillOlder(Vec<AttemptKey>),
+}
 
 #[derive(Debug, Default)]
 pub(crate) struct LaunchAdmission {
@@ -32,172 +42,179 @@ impl LaunchAdmission {
         let gang = self.deferred_gang.iter().flat_map(|gang| gang.ranks.iter().flatten());
         self.deferred.iter().chain(self.blocked_by_older.values()).map(|launch| &**launch).chain(gang)
     }
-}
 
-impl Starter {
-    /// Accepts, defers or rejects a request to launch an attempt; returns the launch if it is to be started at once.
-    pub(crate) fn admit_launch(
+    /// Accepts, defers or rejects a request to launch an attempt. `has_lease` is asked only about a new attempt.
+    pub fn admit_launch(
         &mut self,
         launch: Box<AttemptLaunch>,
-    ) -> Result<Option<Box<AttemptLaunch>>, ClientGone> {
-        let is_full = self.control.is_full();
-        if is_full && self.admission.deferred.len() >= DEFERRED_LAUNCHES_MAX {
-            return Err(self.reject_client("too many launches while reports are unacknowledged"));
+        mut has_lease: impl FnMut() -> bool,
+        table: &AttemptTable,
+        control: &mut ControlSocket,
+    ) -> Result<Admission, ClientRefused> {
+        let is_full = control.is_full();
+        if is_full && self.deferred.len() >= DEFERRED_LAUNCHES_MAX {
+            return Err(ClientRefused::new("too many launches while reports are unacknowledged"));
         }
-        if !self.accept_attempt(&launch) {
-            return Ok(None);
+        if !self.accept_attempt(&launch, &mut has_lease, control) {
+            return Ok(Admission::Nothing);
         }
         // Launches keep their order.
-        if is_full || !self.admission.deferred.is_empty() {
-            self.admission.deferred.push_back(launch);
-            return Ok(None);
+        if is_full || !self.deferred.is_empty() {
+            self.deferred.push_back(launch);
+            return Ok(Admission::Nothing);
         }
-        Ok(self.supersede_older_attempt(launch))
+        Ok(self.supersede_older_attempt(launch, table, control))
     }
 
     /// Records a launch's attempt number; returns whether the attempt is new and the starter's lease is valid.
-    fn accept_attempt(&mut self, launch: &AttemptLaunch) -> bool {
+    fn accept_attempt(
+        &mut self,
+        launch: &AttemptLaunch,
+        has_lease: &mut impl FnMut() -> bool,
+        control: &mut ControlSocket,
+    ) -> bool {
         let AttemptLaunch { subtask, attempt, .. } = *launch;
-        let fence = self.admission.highest_attempts.entry(subtask).or_insert(Attempt(0));
-        if attempt <= *fence {
-            self.control.resend_end_report(subtask, attempt);
+        let highest = self.highest_attempts.entry(subtask).or_insert(Attempt(0));
+        if attempt <= *highest {
+            control.resend_end_report(subtask, attempt);
             return false;
         }
-        *fence = attempt;
-        if !self.use_lease_for_launch() {
-            self.report_unlaunched(launch, SIGKILL as u8);
+        *highest = attempt;
+        if !has_lease() {
+            report_unlaunched(launch, SIGKILL as u8, control);
             return false;
         }
         true
     }
 
-    /// Returns the launch if its subtask has no older live attempt. Otherwise kills that attempt, and keeps the launch
-    /// until it has ended.
-    fn supersede_older_attempt(&mut self, launch: Box<AttemptLaunch>) -> Option<Box<AttemptLaunch>> {
-        let Some(older) = self.table.find_by_subtask(launch.subtask) else { return Some(launch) };
-        let replaced = self.admission.blocked_by_older.insert(launch.subtask, launch);
-        if let Some(replaced) = replaced {
-            self.report_unlaunched(&replaced, SIGKILL as u8);
+    /// Starts the launch if its subtask has no older live attempt. Otherwise keeps the launch until that has ended.
+    fn supersede_older_attempt(
+        &mut self,
+        launch: Box<AttemptLaunch>,
+        table: &AttemptTable,
+        control: &mut ControlSocket,
+    ) -> Admission {
+        let Some(older) = table.find_by_subtask(launch.subtask) else { return Admission::Start(launch) };
+        if let Some(replaced) = self.blocked_by_older.insert(launch.subtask, launch) {
+            report_unlaunched(&replaced, SIGKILL as u8, control);
         }
-        self.stop_with_signal(older, SIGKILL as u8);
-        None
+        Admission::KillOlder(vec![older])
     }
 
-    /// Accepts, defers or rejects a request to launch a gang; returns the gang if it is to be started at once.
-    pub(crate) fn admit_gang(
+    /// Accepts, defers or rejects a request to launch a gang.
+    pub fn admit_gang(
         &mut self,
         gang: Box<GangLaunch>,
-    ) -> Result<Option<Box<GangLaunch>>, ClientGone> {
-        if self.job.is_none() {
-            return Err(self.reject_client("a gang was to be launched before the job was known"));
-        }
+        mut has_lease: impl FnMut() -> bool,
+        table: &AttemptTable,
+        control: &mut ControlSocket,
+    ) -> Admission {
         // A gang is launched completely or not at all.
-        let (accepted, known): (Vec<_>, Vec<_>) =
-            gang.ranks.iter().flatten().partition(|launch| self.accept_attempt(launch));
-        if !known.is_empty() {
-            accepted.into_iter().for_each(|launch| self.report_unlaunched(launch, SIGKILL as u8));
-            return Ok(None);
+        let (accepted, rejected): (Vec<_>, Vec<_>) =
+            launches_of(&gang).partition(|launch| self.accept_attempt(launch, &mut has_lease, control));
+        if !rejected.is_empty() {
+            for launch in accepted {
+                report_unlaunched(launch, SIGKILL as u8, control);
+            }
+            return Admission::Nothing;
         }
-        let busy: Vec<_> = gang
-            .ranks
-            .iter()
-            .flatten()
-            .filter_map(|launch| self.table.find_by_subtask(launch.subtask))
-            .collect();
-        let is_late = self.control.is_full() || !busy.is_empty();
-        if !is_late {
-            return Ok(Some(gang));
+        let older: Vec<_> =
+            launches_of(&gang).filter_map(|launch| table.find_by_subtask(launch.subtask)).collect();
+        if !control.is_full() && older.is_empty() {
+            return Admission::StartGang(gang);
         }
-        let replaced = self.admission.deferred_gang.replace(gang);
-        for launch in replaced.iter().flat_map(|gang| gang.ranks.iter().flatten()) {
-            self.report_unlaunched(launch, SIGKILL as u8);
-        }
-        for key in busy {
-            self.stop_with_signal(key, SIGKILL as u8);
-        }
-        Ok(None)
+        self.cancel_gang(SIGKILL as u8, control);
+        self.deferred_gang = Some(gang);
+        Admission::KillOlder(older)
     }
 
     /// Queues the launch that waited for an older attempt of this subtask to end.
-    pub(crate) fn on_subtask_free(&mut self, subtask: SubtaskId) {
-        if let Some(launch) = self.admission.blocked_by_older.remove(&subtask) {
-            self.admission.deferred.push_back(launch);
+    pub fn on_subtask_free(&mut self, subtask: SubtaskId) {
+        if let Some(launch) = self.blocked_by_older.remove(&subtask) {
+            self.deferred.push_back(launch);
         }
     }
 
     /// Pops the next deferred launch, unless too many reports are unacknowledged.
-    pub(crate) fn next_deferred_launch(&mut self) -> Option<Box<AttemptLaunch>> {
-        while !self.control.is_full() {
-            let launch = self.admission.deferred.pop_front()?;
-            if let Some(launch) = self.supersede_older_attempt(launch) {
-                return Some(launch);
-            }
+    pub fn next_deferred_launch(
+        &mut self,
+        table: &AttemptTable,
+        control: &mut ControlSocket,
+    ) -> Option<Admission> {
+        if control.is_full() {
+            return None;
         }
-        None
+        let launch = self.deferred.pop_front()?;
+        Some(self.supersede_older_attempt(launch, table, control))
     }
 
     /// Takes the deferred gang, if it can start.
-    pub(crate) fn next_deferred_gang(&mut self) -> Option<Box<GangLaunch>> {
-        let gang = self.admission.deferred_gang.as_ref()?;
-        let is_busy =
-            gang.ranks.iter().flatten().any(|launch| self.table.find_by_subtask(launch.subtask).is_some());
-        if is_busy || self.control.is_full() {
+    pub fn next_deferred_gang(
+        &mut self,
+        table: &AttemptTable,
+        control: &ControlSocket,
+    ) -> Option<Box<GangLaunch>> {
+        let gang = self.deferred_gang.as_ref()?;
+        let is_busy = launches_of(gang).any(|launch| table.find_by_subtask(launch.subtask).is_some());
+        if is_busy || control.is_full() {
             return None;
         }
-        self.admission.deferred_gang.take()
+        self.deferred_gang.take()
     }
 
     /// Stops an attempt that is not launched yet; returns whether there was one.
-    pub(crate) fn cancel_deferred_launch(
+    pub fn cancel(
         &mut self,
         subtask: SubtaskId,
         attempt: Attempt,
         signal: u8,
+        control: &mut ControlSocket,
     ) -> bool {
-        let is_it = |launch: &AttemptLaunch| (launch.subtask, launch.attempt) == (subtask, attempt);
-        if let Some(at) = self.admission.deferred.iter().position(|launch| is_it(launch)) {
-            if let Some(launch) = self.admission.deferred.remove(at) {
-                self.report_unlaunched(&launch, signal);
-            }
+        let is_meant = |launch: &AttemptLaunch| launch.subtask == subtask && launch.attempt == attempt;
+        if let Some(at) = self.deferred.iter().position(|launch| is_meant(launch)) {
+            report_unlaunched(&self.deferred[at], signal, control);
+            self.deferred.remove(at);
             return true;
         }
-        if self.admission.blocked_by_older.get(&subtask).is_some_and(|launch| is_it(launch)) {
-            if let Some(launch) = self.admission.blocked_by_older.remove(&subtask) {
-                self.report_unlaunched(&launch, signal);
-            }
+        if let Some(launch) = self.blocked_by_older.get(&subtask)
+            && is_meant(launch)
+        {
+            report_unlaunched(launch, signal, control);
+            self.blocked_by_older.remove(&subtask);
             return true;
         }
-        let in_gang =
-            self.admission.deferred_gang.as_ref().is_some_and(|gang| gang.ranks.iter().flatten().any(is_it));
-        if in_gang {
-            let gang = self.admission.deferred_gang.take();
-            for launch in gang.iter().flat_map(|gang| gang.ranks.iter().flatten()) {
-                self.report_unlaunched(launch, signal);
-            }
+        if let Some(gang) = &self.deferred_gang
+            && launches_of(gang).any(is_meant)
+        {
+            self.cancel_gang(signal, control);
+            return true;
         }
-        in_gang
+        false
     }
 
     /// Drops all waiting launches, and reports them as ended.
-    pub(crate) fn cancel_all_deferred(&mut self) {
-        let late = std::mem::take(&mut self.admission.deferred);
-        let behind: std::collections::BTreeMap<_, _> =
-            std::mem::take(&mut self.admission.blocked_by_older).into_iter().collect();
-        let gang = self.admission.deferred_gang.take();
-        for launch in late.iter().chain(behind.values()) {
-            self.report_unlaunched(launch, SIGKILL as u8);
+    pub fn cancel_all(&mut self, control: &mut ControlSocket) {
+        let deferred = std::mem::take(&mut self.deferred);
+        let blocked: BTreeMap<_, _> = std::mem::take(&mut self.blocked_by_older).into_iter().collect();
+        for launch in deferred.iter().chain(blocked.values()) {
+            report_unlaunched(launch, SIGKILL as u8, control);
         }
-        for launch in gang.iter().flat_map(|gang| gang.ranks.iter().flatten()) {
-            self.report_unlaunched(launch, SIGKILL as u8);
-        }
+        self.cancel_gang(SIGKILL as u8, control);
     }
 
-    fn report_unlaunched(&mut self, launch: &AttemptLaunch, signal: u8) {
-        let report =
-            AttemptEndReport { stopped: true, ..AttemptEndReport::from_outcome(Outcome::Signalled(signal)) };
-        self.control.send_end_report(
-            &end_message(launch, &report),
-            attempt_summary(launch, StarterAttemptPhase::Ended, None),
-        );
+    fn cancel_gang(&mut self, signal: u8, control: &mut ControlSocket) {
+        let Some(gang) = self.deferred_gang.take() else { return };
+        for launch in launches_of(&gang) {
+            report_unlaunched(launch, signal, control);
+        }
     }
+}
+
+fn launches_of(gang: &GangLaunch) -> impl Iterator<Item = &AttemptLaunch> {
+    gang.ranks.iter().flatten()
+}
+
+fn report_unlaunched(launch: &AttemptLaunch, signal: u8, control: &mut ControlSocket) {
+    let message = end_message(launch, &AttemptEndReport::stopped_by(signal));
+    control.send_end_report(&message, attempt_summary(launch, StarterAttemptPhase::Ended, None));
 }

@@ -2,22 +2,27 @@
 //! program behind a shell that died of the signal meant for both. They get a grace period, and are then killed and
 //! reported.
 
-use super::orphans::OrphanContext;
+use super::orphans::{OrphanContext, OrphanTracker};
 use super::pipe_readers::find_pipe_readers;
+use super::processes::ProcessFinder;
 use super::state_machine::{AttemptEvent, AttemptState};
-use super::table::{AttemptEntry, AttemptKey};
-use crate::Starter;
-use crate::timers::StarterTimer;
+use super::table::{AttemptKey, AttemptTable};
+use super::unkillable::KilledProcesses;
+use crate::control::socket::ControlSocket;
+use crate::gang::LocalGang;
+use crate::job::StarterJob;
+use crate::timers::{StarterTimer, StarterTimers};
+use crate::usage::AttemptMeter;
+use dc_host::launch::ProcessLauncher;
 use dc_host::process::activity::ProcessActivity;
-use dc_host::process::syscalls::{signal_group, signal_process};
+use dc_host::process::syscalls::signal_process;
 use dc_host::process::tree;
-use dc_host::process::usage::ProcessTreeUsage;
 use dc_model::LaunchStage;
-use dc_model::usage::UsageTotals;
+use dc_model::wire::FromStarter;
 use dc_sys::files::escaped;
 use nix::errno::Errno;
 use nix::libc::{SIGCONT, SIGINT, SIGKILL};
-use nix::unistd::{Pid, getpgid};
+use nix::unistd::Pid;
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::time::{Duration, Instant};
@@ -48,282 +53,372 @@ impl LeftoverActivity {
     /// The time since the main process ended, if the last check has found no work that the attempt would lose.
     #[must_use]
     pub fn age_if_not_busy(&self) -> Option<Duration> {
-        (self.last_checked > self.since && !self.was_busy).then(|| self.since.elapsed())
+        if self.last_checked > self.since && !self.was_busy { Some(self.since.elapsed()) } else { None }
     }
 
     pub fn shift_by_pause(&mut self, pause: Duration) {
         self.since += pause;
         self.last_checked += pause;
     }
+
+    fn schedule_check(&self, key: AttemptKey, now: Instant, job: &StarterJob, timers: &mut StarterTimers) {
+        let at = (now + LEFTOVER_CHECK_INTERVAL).min(self.since + leftover_grace(job));
+        timers.set(at, StarterTimer::CheckLeftovers(key));
+    }
 }
 
-impl Starter {
-    /// The starter's children that belong to an attempt.
-    pub(crate) fn attempt_processes(&mut self, key: AttemptKey) -> Vec<Pid> {
-        let leader = self.table.get(key).and_then(|entry| Some(entry.process?.pid));
-        let leader = leader.filter(|pid| self.table.find_by_pid(*pid) == Some(key));
-        leader.into_iter().chain(self.leftover_pids(key)).collect()
+/// What follows from a check of an attempt's leftover processes.
+#[derive(Clone, Copy, Debug)]
+pub enum LeftoverVerdict {
+    /// The processes are busy, and the attempt was to be stopped with this signal.
+    Stop(u8),
+    Event(AttemptEvent),
+    /// The script's processes have become busy or idle, which decides whether its exit status belongs on disk.
+    SaveEndReports,
+}
+
+/// Tracks the processes that outlive their rank or their SIGKILL, and tells the user of them.
+#[derive(Debug)]
+pub struct LeftoverProcesses {
+    orphans: OrphanTracker,
+    killed: KilledProcesses,
+    /// How many notices about idle leftover processes were sent.
+    notice_count: u32,
+}
+
+impl LeftoverProcesses {
+    /// Must be called by the process's first thread, as [`OrphanTracker::new`] explains.
+    pub fn new() -> Self {
+        Self { orphans: OrphanTracker::new(), killed: KilledProcesses::default(), notice_count: 0 }
     }
 
-    /// Records the usage of an attempt whose processes are about to be signalled. A shell that dies does not wait for
-    /// its children, and killed leftovers may be reaped after the attempt's end.
-    pub(crate) fn sample_usage(&mut self, key: AttemptKey) {
-        let roots = self.attempt_processes(key);
-        let usage = ProcessActivity::measure(&roots).usage();
-        let io = ProcessTreeUsage::measure(&roots).totals;
-        if let Some(entry) = self.table.get_mut(key) {
-            let totals = UsageTotals { cpu_us: usage.cpu_us, rank_peak_bytes: usage.peak_bytes, ..io };
-            entry.meter.on_measured(totals.plus(entry.reaped_usage(&roots)));
+    pub fn finder<'a>(&'a mut self, job: &StarterJob, gang: Option<&'a LocalGang>) -> ProcessFinder<'a> {
+        ProcessFinder::new(&mut self.orphans, job, gang)
+    }
+
+    /// Requests a scan for orphans, because a process has ended.
+    pub fn request_scan(&mut self) {
+        self.orphans.request_scan();
+    }
+
+    /// Returns whether a scan was requested since the last call.
+    pub fn take_scan_request(&mut self) -> bool {
+        self.orphans.take_scan_request()
+    }
+
+    pub fn are_all_reaped(&mut self) -> bool {
+        self.orphans.is_empty()
+    }
+
+    /// Reaps the main process of an attempt whose other processes still run, and goes on tracking its group.
+    pub fn reap_main_process(
+        &mut self,
+        key: AttemptKey,
+        table: &mut AttemptTable,
+        launcher: &mut ProcessLauncher,
+    ) {
+        let Some(entry) = table.get_mut(key) else { return };
+        let Some(process) = entry.process else { return };
+        entry.reap_main_process(process.pid);
+        table.track_leftover_group(process.pid);
+        launcher.release_context(process.pid);
+        self.orphans.request_scan();
+    }
+
+    /// Reaps an orphan that has ended, and adds its usage to its attempt's.
+    pub fn reap_orphan(&mut self, pid: Pid, table: &mut AttemptTable) {
+        let owner = self.orphans.owner_of_zombie(pid, table);
+        let usage = AttemptMeter::reap_other_process(pid);
+        if let Some(entry) = owner.and_then(|key| table.get_mut(key)) {
+            entry.meter.add(usage);
         }
-    }
-
-    fn leftover_pids(&mut self, key: AttemptKey) -> Vec<Pid> {
-        let kin = OrphanContext {
-            table: &self.table,
-            job: self.job.as_ref().map(|job| job.uuid),
-            launcher: self.gang.as_ref().and_then(crate::gang::LocalGang::launcher),
-            container: self.container.as_ref().and_then(crate::container::JobContainer::keeper),
-        };
-        [self.orphans.owned_by(key, kin), self.spawned_pids(key)].concat()
+        self.orphans.forget(pid);
     }
 
     /// Reassigns orphans when a persistent worker moves from one attempt to the next.
-    pub(crate) fn transfer_orphans(&mut self, from: AttemptKey, to: AttemptKey) {
-        let kin = OrphanContext {
-            table: &self.table,
-            job: self.job.as_ref().map(|job| job.uuid),
-            launcher: None,
-            container: None,
+    pub fn transfer_orphans(
+        &mut self,
+        from: AttemptKey,
+        to: AttemptKey,
+        job: &StarterJob,
+        table: &AttemptTable,
+    ) {
+        let context = OrphanContext { table, job: Some(job.uuid), launcher: None, container: None };
+        self.orphans.reassign_orphans(from, to, context);
+    }
+
+    pub fn kill_orphans_of_ended_attempts(
+        &mut self,
+        job: &StarterJob,
+        gang: Option<&LocalGang>,
+        table: &AttemptTable,
+        timers: &mut StarterTimers,
+    ) {
+        let context = OrphanContext {
+            table,
+            job: Some(job.uuid),
+            launcher: gang.and_then(LocalGang::launcher_pid),
+            container: job.container_keeper(),
         };
-        self.orphans.reassign_orphans(from, to, kin);
+        if self.orphans.kill_orphans_of_ended_attempts(context) {
+            self.on_killed(timers);
+        }
     }
 
-    /// Whether leftover processes of an ended attempt are to be waited for.
-    pub(crate) fn has_leftovers_to_await(&mut self, key: AttemptKey) -> bool {
-        let is_waited_for = self.table.get(key).is_some_and(|entry| {
-            matches!(entry.state, AttemptState::Launching | AttemptState::Running | AttemptState::Stopping)
-        });
-        // SIGCONT only lets a rank finish after another one has failed.
-        let is_signalled = |entry: &AttemptEntry| {
-            entry.state == AttemptState::Stopping && i32::from(entry.stop_signal) != SIGCONT
+    /// Schedules a look at whether processes that have got SIGKILL do end.
+    pub fn on_killed(&mut self, timers: &mut StarterTimers) {
+        self.killed.on_killed(timers);
+    }
+
+    /// Returns a report for each process that has outlived its SIGKILL.
+    pub fn check_killed(
+        &mut self,
+        job: &StarterJob,
+        table: &AttemptTable,
+        timers: &mut StarterTimers,
+    ) -> Vec<FromStarter> {
+        let job_id = match &job.hello.placement {
+            Some(placement) => placement.job,
+            None => 0,
         };
-        if !is_waited_for || !self.is_gang_member(key) || self.table.get(key).is_some_and(is_signalled) {
-            return is_waited_for && !self.leftover_pids(key).is_empty();
-        }
-        if self.spawned_pids(key).is_empty() {
-            return self.keep_only_pipe_readers(key);
-        }
-        // Spawned processes are not waited for after their rank's own failure.
-        let has_failed = self.table.get(key).is_some_and(|entry| {
-            !entry.state.is_stopped_by_dc() && entry.report.is_some_and(|report| !report.outcome.is_success())
-        });
-        !has_failed
+        self.killed.check(job_id, table, timers)
     }
 
-    /// An attempt's leftover processes and their descendants: those that read a pipe, and the others.
-    fn split_off_pipe_readers(&mut self, key: AttemptKey) -> (Vec<Pid>, Vec<Pid>) {
-        let (mut roots, mut processes) = (Vec::new(), Vec::new());
-        // A process that ends during the snapshot leaves children that the snapshot lacks.
-        for _ in 0..SNAPSHOT_TRIES_MAX {
-            let current = self.leftover_pids(key);
-            if current == roots {
-                break;
-            }
-            (processes, roots) = (tree::snapshot_with_pipes(&current), current);
+    /// Lists idle leftover processes for the user. They fail the attempt if they hold its result open.
+    pub fn report_idle(
+        &mut self,
+        key: AttemptKey,
+        is_result_open: bool,
+        job: &StarterJob,
+        gang: Option<&LocalGang>,
+        table: &mut AttemptTable,
+        control: &mut ControlSocket,
+    ) {
+        let mut finder = ProcessFinder::new(&mut self.orphans, job, gang);
+        // A process that has detached itself was not meant to write the result.
+        if is_result_open && finder.has_leftovers_in_group(table, key) {
+            mark_attempt_failed(table, key, LaunchStage::Result, Errno::EPIPE);
+            let what = "idle, with standard output (the result) still open, and";
+            let then = "the result may be truncated: the attempt has failed";
+            return report(&mut finder, table, key, what, then, control);
         }
-        let is_reader = find_pipe_readers(&processes, self.table.get(key).and_then(|entry| entry.stdin_pipe));
-        let with = |wanted| {
-            processes.iter().zip(&is_reader).filter(|it| *it.1 == wanted).map(|it| it.0.pid).collect()
-        };
-        (with(true), with(false))
-    }
-
-    /// Returns whether any leftover process reads a pipe. If so it kills the others, which may hold that pipe open.
-    fn keep_only_pipe_readers(&mut self, key: AttemptKey) -> bool {
-        let (readers, others) = self.split_off_pipe_readers(key);
-        if !readers.is_empty() {
-            others.into_iter().for_each(|pid| _ = signal_process(pid, SIGKILL as u8));
-        }
-        !readers.is_empty()
-    }
-
-    /// Checks for new orphans, and for attempts that have no processes left. Called after processes have ended.
-    pub(crate) fn scan_orphans(&mut self) {
-        for key in self.table.keys_with_leftovers() {
-            let left = self.leftover_pids(key);
-            let was_interrupted = self.table.get(key).is_some_and(|entry| {
-                entry.state == AttemptState::Leaving && i32::from(entry.stop_signal) == SIGINT
-            });
-            if left.is_empty() {
-                self.on_attempt_event(key, AttemptEvent::Exited);
-            } else if was_interrupted && left.iter().all(|pid| ignores_sigint(*pid)) {
-                // All leftovers ignore SIGINT: waiting for half of the grace period would gain nothing.
-                self.on_attempt_event(key, AttemptEvent::HalfGraceOver);
-            }
-        }
-        let kin = OrphanContext {
-            table: &self.table,
-            job: self.job.as_ref().map(|job| job.uuid),
-            launcher: self.gang.as_ref().and_then(crate::gang::LocalGang::launcher),
-            container: self.container.as_ref().and_then(crate::container::JobContainer::keeper),
-        };
-        if self.orphans.kill_orphans_of_ended_attempts(kin) {
-            self.killed.on_killed(&mut self.timers);
-        }
-    }
-
-    pub(crate) fn reap_main_process(&mut self, key: AttemptKey) {
-        let Some(pid) = self.table.get(key).and_then(|entry| Some(entry.process?.pid)) else { return };
-        self.table.get_mut(key).into_iter().for_each(|entry| entry.reap_main_process(pid));
-        self.table.track_leftover_group(pid);
-        self.launcher.release_context(pid);
-        self.orphans.request_scan();
-        let successor = self.table.get(key).and_then(|entry| entry.successor);
-        if successor
-            .and_then(|key| self.table.get(key))
-            .is_some_and(|entry| entry.state == AttemptState::Held)
-        {
-            self.unblocked_attempts.extend(self.table.take_successor(key));
-        }
-    }
-
-    pub(crate) fn watch_leftovers(&mut self, key: AttemptKey) {
-        let work = ProcessActivity::measure(&self.leftover_pids(key));
-        let now = Instant::now();
-        if let Some(entry) = self.table.get_mut(key) {
-            entry.leftovers = Some(LeftoverActivity { since: now, last_checked: now, work, was_busy: false });
-        }
-        self.schedule_leftover_check(key, now);
-    }
-
-    fn leftover_grace(&self) -> Duration {
-        self.job
-            .as_ref()
-            .map_or(LEFTOVER_CHECK_INTERVAL, |job| job.leftover_grace)
-            .max(LEFTOVER_CHECK_INTERVAL_MIN)
-    }
-
-    fn schedule_leftover_check(&mut self, key: AttemptKey, now: Instant) {
-        let Some(left) = self.table.get(key).and_then(|entry| entry.leftovers.as_ref()) else { return };
-        let at = (now + LEFTOVER_CHECK_INTERVAL).min(left.since + self.leftover_grace());
-        self.timers.set(at, StarterTimer::CheckLeftovers(key));
-    }
-
-    /// Checks whether leftover processes are still busy, and whether their grace period has passed.
-    pub(crate) fn check_leftovers(&mut self, key: AttemptKey, now: Instant) {
-        if self.table.get(key).is_none_or(|entry| entry.state != AttemptState::Lingering) {
+        if self.notice_count >= LEFTOVER_NOTICES_MAX {
             return;
         }
-        let work = ProcessActivity::measure(&self.leftover_pids(key));
-        let (is_untimed, grace) =
-            (self.is_frozen || !self.spawned_pids(key).is_empty(), self.leftover_grace());
-        let stop = self.table.get(key).map(|entry| entry.stop_signal).filter(|signal| *signal != 0);
-        // What is left of a gang's rank is a filter with output still to deliver, even if it waits for something.
-        let is_filter = stop.is_none() && self.is_gang_member(key);
-        let Some(left) = self.table.get_mut(key).and_then(|entry| entry.leftovers.as_mut()) else { return };
-        let is_active = is_filter || work.has_changed(&left.work);
-        let workers = is_filter || work.has_worked_since(&left.work, now - left.last_checked);
-        let was_saved = left.age_if_not_busy().is_some();
-        (left.last_checked, left.work, left.was_busy) = (now, work, workers);
-        if let Some(signal) = stop {
-            return if workers {
-                self.stop_with_signal(key, signal)
-            } else {
-                self.on_attempt_event(key, AttemptEvent::Idle)
-            };
+        self.notice_count += 1;
+        let (readers, _) = split_off_pipe_readers(&mut finder, table, key);
+        let then =
+            if readers.is_empty() { "the attempt's exit status is unchanged" } else { KILLED_READER_NOTICE };
+        report(&mut finder, table, key, "idle, and", then, control);
+        if !readers.is_empty() {
+            let remark = format!("the script has left idle processes behind, which are killed: {then}");
+            table.write_to_script_stderr(key, &remark);
         }
-        if is_untimed {
-            // Frozen processes cannot work, and spawned ones belong to the job: the time starts again.
-            left.since = now;
-        } else if !is_active || now >= left.since + grace {
-            return self
-                .on_attempt_event(key, if workers { AttemptEvent::Overdue } else { AttemptEvent::Idle });
-        }
-        if was_saved != left.age_if_not_busy().is_some() && self.is_script() {
-            self.write_end_reports();
-        }
-        self.schedule_leftover_check(key, now);
-    }
-
-    /// Whether leftover processes have worked since their last check, or in the interval before it.
-    pub(crate) fn are_leftovers_busy(&mut self, key: AttemptKey) -> bool {
-        let work = ProcessActivity::measure(&self.leftover_pids(key));
-        let left = self.table.get(key).and_then(|entry| entry.leftovers.as_ref());
-        left.is_some_and(|left| left.was_busy || work.has_worked_since(&left.work, LEFTOVER_CHECK_INTERVAL))
-    }
-
-    fn has_leftovers_in_group(&mut self, key: AttemptKey) -> bool {
-        let group = self.table.get(key).and_then(|entry| Some(entry.process?.pid));
-        self.leftover_pids(key).into_iter().any(|pid| getpgid(Some(pid)).ok() == group)
-    }
-
-    /// Signals the process group of an attempt's leftover processes, but only while a member of it is not reaped: until
-    /// then its number cannot be reused.
-    pub(crate) fn signal_leftovers(&mut self, key: AttemptKey, signals: &[u8]) {
-        let Some(group) = self.table.get(key).and_then(|entry| Some(entry.process?.pid)) else { return };
-        if self.has_leftovers_in_group(key) {
-            for signal in signals {
-                let _ = signal_group(group, *signal);
-            }
+        if self.notice_count == LEFTOVER_NOTICES_MAX {
+            control.send_notice("other subtasks that leave idle processes behind are not reported");
         }
     }
+}
 
-    pub(crate) fn report_idle_leftovers(&mut self, key: AttemptKey) {
-        // A process that has detached itself was not meant to write the result.
-        if self.drains.is_result_open(key) && self.has_leftovers_in_group(key) {
-            self.mark_attempt_failed(key, LaunchStage::Result, Errno::EPIPE);
-            let what = "idle, with standard output (the result) still open, and";
-            return self.report_leftovers(key, what, "the result may be truncated: the attempt has failed");
+/// Whether leftover processes of an ended attempt are to be waited for.
+pub fn are_awaited(finder: &mut ProcessFinder<'_>, table: &AttemptTable, key: AttemptKey) -> bool {
+    let Some(entry) = table.get(key) else { return false };
+    if !matches!(entry.state, AttemptState::Launching | AttemptState::Running | AttemptState::Stopping) {
+        return false;
+    }
+    // SIGCONT only lets a rank finish after another one has failed.
+    let is_signalled = entry.state == AttemptState::Stopping && i32::from(entry.stop_signal) != SIGCONT;
+    if is_signalled || !finder.is_gang_member(key) {
+        return !finder.leftovers(table, key).is_empty();
+    }
+    if finder.spawned(key).is_empty() {
+        return keep_only_pipe_readers(finder, table, key);
+    }
+    // Spawned processes are not waited for after their rank's own failure.
+    let has_failed = entry.report.is_some() && !entry.has_succeeded();
+    entry.state.is_stopped_by_dc() || !has_failed
+}
+
+/// An attempt's leftover processes and their descendants: those that read a pipe, and the others.
+fn split_off_pipe_readers(
+    finder: &mut ProcessFinder<'_>,
+    table: &AttemptTable,
+    key: AttemptKey,
+) -> (Vec<Pid>, Vec<Pid>) {
+    let mut roots = Vec::new();
+    let mut processes = Vec::new();
+    // A process that ends during the snapshot leaves children that the snapshot lacks.
+    for _ in 0..SNAPSHOT_TRIES_MAX {
+        let current = finder.leftovers(table, key);
+        if current == roots {
+            break;
         }
-        if self.leftover_notice_count < LEFTOVER_NOTICES_MAX {
-            self.leftover_notice_count += 1;
-            let has_reader = !self.split_off_pipe_readers(key).0.is_empty();
-            let then =
-                if has_reader { KILLED_READER_NOTICE } else { "the attempt's exit status is unchanged" };
-            self.report_leftovers(key, "idle, and", then);
-            if has_reader {
-                self.write_to_script_stderr(
-                    key,
-                    &format!("the script has left idle processes behind, which are killed: {then}"),
-                );
-            }
-            if self.leftover_notice_count == LEFTOVER_NOTICES_MAX {
-                self.control.send_notice("other subtasks that leave idle processes behind are not reported");
-            }
+        processes = tree::snapshot_with_pipes(&current);
+        roots = current;
+    }
+    let stdin = table.get(key).and_then(|entry| entry.stdin_pipe);
+    let mut readers = Vec::new();
+    let mut others = Vec::new();
+    for (process, is_reader) in processes.iter().zip(find_pipe_readers(&processes, stdin)) {
+        if is_reader {
+            readers.push(process.pid);
+        } else {
+            others.push(process.pid);
         }
     }
+    (readers, others)
+}
 
-    pub(crate) fn report_overdue_leftovers(&mut self, key: AttemptKey) {
-        self.mark_attempt_failed(key, LaunchStage::Output, Errno::ETIME);
-        let what = format!("still running {} s later, and", self.leftover_grace().as_secs_f64());
-        self.report_leftovers(key, &what, "the attempt has failed");
-        let remark = "the script has left busy processes behind, which are killed, so it has failed: end it with `wait`";
-        self.write_to_script_stderr(key, remark);
+/// Returns whether any leftover process reads a pipe. If so it kills the others, which may hold that pipe open.
+fn keep_only_pipe_readers(finder: &mut ProcessFinder<'_>, table: &AttemptTable, key: AttemptKey) -> bool {
+    let (readers, others) = split_off_pipe_readers(finder, table, key);
+    if readers.is_empty() {
+        return false;
     }
-
-    fn report_leftovers(&mut self, key: AttemptKey, what: &str, then: &str) {
-        let left = self.leftover_pids(key);
-        let Some(launch) = self.table.get(key).map(|entry| &entry.launch) else { return };
-        let (subtask, rank, count) = (launch.subtask, launch.rank, left.len());
-        let mut names: Vec<String> =
-            left.iter().take(PROCESSES_PER_NOTICE_MAX).map(|pid| describe_process(*pid)).collect();
-        if count > PROCESSES_PER_NOTICE_MAX {
-            names.push(format!("{} more", count - PROCESSES_PER_NOTICE_MAX));
-        }
-        let (processes, were) = if count == 1 { ("process", "was") } else { ("processes", "were") };
-        self.control.send_notice(format!(
-            "subtask {subtask} (rank {rank}) left {count} {processes} behind, which {were} {what} {were} killed: {}; \
-             {then}; `wait` in a script waits for what it has started",
-            names.join(", ")
-        ));
+    for pid in others {
+        let _ = signal_process(pid, SIGKILL as u8);
     }
+    true
+}
 
-    fn mark_attempt_failed(&mut self, key: AttemptKey, stage: LaunchStage, errno: Errno) {
-        if let Some(entry) = self.table.get_mut(key)
-            && entry.report.is_some_and(|report| report.outcome.is_success())
-        {
-            entry.forced_failure.get_or_insert((stage, errno as i32));
-        }
+/// The event, if any, for an attempt with leftover processes after some process has ended.
+pub fn scan(finder: &mut ProcessFinder<'_>, table: &AttemptTable, key: AttemptKey) -> Option<AttemptEvent> {
+    let left = finder.leftovers(table, key);
+    if left.is_empty() {
+        return Some(AttemptEvent::Exited);
+    }
+    let entry = table.get(key)?;
+    let was_interrupted = entry.state == AttemptState::Leaving && i32::from(entry.stop_signal) == SIGINT;
+    if was_interrupted && left.into_iter().all(ignores_sigint) {
+        // All leftovers ignore SIGINT: waiting for half of the grace period would gain nothing.
+        return Some(AttemptEvent::HalfGraceOver);
+    }
+    None
+}
+
+/// Begins to check the leftover processes of an attempt.
+pub fn watch(
+    finder: &mut ProcessFinder<'_>,
+    table: &mut AttemptTable,
+    key: AttemptKey,
+    job: &StarterJob,
+    timers: &mut StarterTimers,
+) {
+    let work = ProcessActivity::measure(&finder.leftovers(table, key));
+    let now = Instant::now();
+    let Some(entry) = table.get_mut(key) else { return };
+    let activity = LeftoverActivity { since: now, last_checked: now, work, was_busy: false };
+    activity.schedule_check(key, now, job, timers);
+    entry.leftovers = Some(activity);
+}
+
+fn leftover_grace(job: &StarterJob) -> Duration {
+    job.leftover_grace.max(LEFTOVER_CHECK_INTERVAL_MIN)
+}
+
+/// Checks whether leftover processes are still busy, and whether their grace period has passed.
+pub fn check(
+    finder: &mut ProcessFinder<'_>,
+    table: &mut AttemptTable,
+    key: AttemptKey,
+    now: Instant,
+    job: &StarterJob,
+    timers: &mut StarterTimers,
+) -> Option<LeftoverVerdict> {
+    if table.state(key) != AttemptState::Lingering {
+        return None;
+    }
+    let work = ProcessActivity::measure(&finder.leftovers(table, key));
+    let is_untimed = table.is_frozen() || !finder.spawned(key).is_empty();
+    let entry = table.get_mut(key)?;
+    let is_to_stop = entry.stop_signal != 0;
+    // What is left of a gang's rank is a filter with output still to deliver, even if it waits for something.
+    let is_filter = !is_to_stop && finder.is_gang_member(key);
+    let left = entry.leftovers.as_mut()?;
+    let is_active = is_filter || work.has_changed(&left.work);
+    let is_busy = is_filter || work.has_worked_since(&left.work, now - left.last_checked);
+    let was_saved = left.age_if_not_busy().is_some();
+    left.last_checked = now;
+    left.work = work;
+    left.was_busy = is_busy;
+    if is_to_stop && is_busy {
+        return Some(LeftoverVerdict::Stop(entry.stop_signal));
+    }
+    if is_to_stop {
+        return Some(LeftoverVerdict::Event(AttemptEvent::Idle));
+    }
+    if is_untimed {
+        // Frozen processes cannot work, and spawned ones belong to the job: the time starts again.
+        left.since = now;
+    } else if !is_active || now >= left.since + leftover_grace(job) {
+        return Some(LeftoverVerdict::Event(if is_busy {
+            AttemptEvent::Overdue
+        } else {
+            AttemptEvent::Idle
+        }));
+    }
+    left.schedule_check(key, now, job, timers);
+    if job.is_script() && was_saved != left.age_if_not_busy().is_some() {
+        return Some(LeftoverVerdict::SaveEndReports);
+    }
+    None
+}
+
+/// Whether leftover processes have worked since their last check, or in the interval before it.
+pub fn are_busy(finder: &mut ProcessFinder<'_>, table: &AttemptTable, key: AttemptKey) -> bool {
+    let work = ProcessActivity::measure(&finder.leftovers(table, key));
+    let Some(left) = table.get(key).and_then(|entry| entry.leftovers.as_ref()) else { return false };
+    left.was_busy || work.has_worked_since(&left.work, LEFTOVER_CHECK_INTERVAL)
+}
+
+/// Lists the busy leftover processes for the user, and fails the attempt.
+pub fn report_overdue(
+    finder: &mut ProcessFinder<'_>,
+    table: &mut AttemptTable,
+    key: AttemptKey,
+    job: &StarterJob,
+    control: &mut ControlSocket,
+) {
+    mark_attempt_failed(table, key, LaunchStage::Output, Errno::ETIME);
+    let what = format!("still running {} s later, and", leftover_grace(job).as_secs_f64());
+    report(finder, table, key, &what, "the attempt has failed", control);
+    let remark =
+        "the script has left busy processes behind, which are killed, so it has failed: end it with `wait`";
+    table.write_to_script_stderr(key, remark);
+}
+
+fn report(
+    finder: &mut ProcessFinder<'_>,
+    table: &AttemptTable,
+    key: AttemptKey,
+    what: &str,
+    then: &str,
+    control: &mut ControlSocket,
+) {
+    let left = finder.leftovers(table, key);
+    let Some(entry) = table.get(key) else { return };
+    let subtask = entry.launch.subtask;
+    let rank = entry.launch.rank;
+    let count = left.len();
+    let mut names: Vec<String> =
+        left.into_iter().take(PROCESSES_PER_NOTICE_MAX).map(describe_process).collect();
+    if count > PROCESSES_PER_NOTICE_MAX {
+        names.push(format!("{} more", count - PROCESSES_PER_NOTICE_MAX));
+    }
+    let processes = if count == 1 { "process" } else { "processes" };
+    let were = if count == 1 { "was" } else { "were" };
+    control.send_notice(format!(
+        "subtask {subtask} (rank {rank}) left {count} {processes} behind, which {were} {what} {were} killed: {}; \
+         {then}; `wait` in a script waits for what it has started",
+        names.join(", ")
+    ));
+}
+
+fn mark_attempt_failed(table: &mut AttemptTable, key: AttemptKey, stage: LaunchStage, errno: Errno) {
+    if let Some(entry) = table.get_mut(key)
+        && entry.has_succeeded()
+    {
+        entry.forced_failure.get_or_insert((stage, errno as i32));
     }
 }
 
@@ -332,7 +427,7 @@ fn ignores_sigint(pid: Pid) -> bool {
     let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
     let ignored =
         status.lines().find_map(|line| u64::from_str_radix(line.strip_prefix("SigIgn:")?.trim(), 16).ok());
-    ignored.is_some_and(|ignored| ignored & 1 << (SIGINT - 1) != 0)
+    ignored.unwrap_or(0) & 1 << (SIGINT - 1) != 0
 }
 
 pub(super) fn describe_process(pid: Pid) -> String {

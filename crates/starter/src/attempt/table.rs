@@ -1,7 +1,9 @@
 //! The table of live attempts, indexed by key, process and subtask.
 
-use super::state_machine::AttemptState;
+use super::outcome::launch_failure;
+use super::state_machine::{AttemptAction, AttemptEvent, AttemptState, transition};
 use crate::stdio::pipes::StreamKey;
+use dc_host::launch::ProcessLaunchError;
 use dc_model::wire::{
     AttemptLaunch, AttemptUsage, FileFootprint, FromStarter, StarterAttempt, StarterAttemptPhase,
 };
@@ -9,6 +11,8 @@ use dc_model::{Attempt, LaunchStage, Outcome, Restart, ResultMeta, SubtaskId};
 use nix::unistd::Pid;
 use slotmap::{SlotMap, new_key_type};
 use std::collections::HashMap;
+use std::ffi::CString;
+use std::io::Write;
 use std::time::{Duration, Instant};
 
 use super::leftovers::LeftoverActivity;
@@ -54,6 +58,12 @@ impl AttemptEndReport {
             memory_short: false,
             usage: Default::default(),
         }
+    }
+
+    /// The report of an attempt that dc has stopped with this signal, and of which nothing else is known.
+    #[must_use]
+    pub fn stopped_by(signal: u8) -> Self {
+        Self { stopped: true, ..Self::from_outcome(Outcome::Signalled(signal)) }
     }
 }
 
@@ -119,6 +129,73 @@ pub struct AttemptEntry {
 }
 
 impl AttemptEntry {
+    /// Applies an event to the attempt's state machine; returns the resulting actions.
+    pub fn apply_event(&mut self, event: AttemptEvent) -> &'static [AttemptAction] {
+        let was = self.state;
+        let (state, actions) = transition(was, event);
+        if state == was {
+            return actions;
+        }
+        self.state = state;
+        self.was_killed |= matches!(event, AttemptEvent::Kill | AttemptEvent::GraceOver);
+        let Some(report) = &mut self.report else { return actions };
+        report.stopped |= match event {
+            AttemptEvent::Exited | AttemptEvent::Left | AttemptEvent::GraceOver => was.is_stopped_by_dc(),
+            event => event == AttemptEvent::Kill,
+        };
+        // Stopped for running too long: this counts as the attempt's own failure.
+        report.stopped &= !self.is_over_time_limit;
+        if was == AttemptState::Lingering
+            && event == AttemptEvent::Exited
+            && let Some(process) = self.process
+        {
+            // The leftover processes count towards the attempt's run time.
+            report.ran_ns = u64::try_from(process.started_at.elapsed().as_nanos()).unwrap_or(u64::MAX);
+        }
+        actions
+    }
+
+    /// The main process, until its end is seen.
+    #[must_use]
+    pub fn running_process(&self) -> Option<RankProcess> {
+        match self.report {
+            Some(_) => None,
+            None => self.process,
+        }
+    }
+
+    /// Whether the main process has ended with status 0.
+    #[must_use]
+    pub fn has_succeeded(&self) -> bool {
+        matches!(self.report, Some(report) if report.outcome.is_success())
+    }
+
+    /// Whether dc had signalled the attempt before it ended.
+    #[must_use]
+    pub fn was_stopped(&self) -> bool {
+        matches!(self.report, Some(report) if report.stopped)
+    }
+
+    /// The files by which a process enters the attempt's control groups.
+    #[must_use]
+    pub fn cgroup_join_files(&self) -> &[CString] {
+        match &self.cgroup {
+            Some(group) => &group.join_files,
+            None => &[],
+        }
+    }
+
+    /// Marks the attempt's start as reported, and returns the `Started` message for dcrun.
+    pub fn report_start(&mut self, pid: Pid) -> FromStarter {
+        self.is_start_reported = true;
+        FromStarter::Started {
+            subtask: self.launch.subtask,
+            attempt: self.launch.attempt,
+            pid: pid.as_raw().unsigned_abs(),
+            from: self.restart_checkpoint.as_ref().map(|origin| origin.from),
+        }
+    }
+
     /// What the attempt has used, as far as that is measured.
     #[must_use]
     pub fn usage_totals(&self) -> UsageTotals {
@@ -133,14 +210,20 @@ impl AttemptEntry {
     /// The usage of the attempt's reaped processes. `roots` are the starter's children that are left of it.
     #[must_use]
     pub fn reaped_usage(&self, roots: &[Pid]) -> UsageTotals {
-        let main = self.report.filter(|_| self.process.is_some_and(|it| !roots.contains(&it.pid)));
-        let cpu_us = main.map_or(0, |report| report.usage.cpu_us);
+        let cpu_us = match (self.process, self.report) {
+            (Some(process), Some(report)) if !roots.contains(&process.pid) => report.usage.cpu_us,
+            _ => 0,
+        };
         self.meter.reaped().plus(UsageTotals { cpu_us, ..UsageTotals::default() })
     }
 
     /// Reaps the main process, which has ended.
     pub fn reap_main_process(&mut self, pid: Pid) {
-        self.meter.reap_main_process(pid, self.report.map_or(0, |report| report.ran_ns));
+        let ran_ns = match self.report {
+            Some(report) => report.ran_ns,
+            None => 0,
+        };
+        self.meter.reap_main_process(pid, ran_ns);
     }
 
     /// The `Ended` message for dcrun, once the attempt has ended.
@@ -148,7 +231,8 @@ impl AttemptEntry {
     pub fn end_message(&self) -> Option<FromStarter> {
         let mut report = self.report?;
         let totals = self.usage_totals();
-        (report.usage.cpu_us, report.usage.peak_bytes) = (totals.cpu_us, totals.rank_peak_bytes);
+        report.usage.cpu_us = totals.cpu_us;
+        report.usage.peak_bytes = totals.rank_peak_bytes;
         if self.meter.is_detailed(report.ran_ns) || totals.gpu_us > 0 {
             report.usage.measured = totals;
         }
@@ -202,6 +286,10 @@ pub struct AttemptTable {
     by_subtask: HashMap<SubtaskId, AttemptKey>,
     local_ranks: LocalRankAllocator,
     serial: u64,
+    /// Ranks are stopped by SIGSTOP, because dcrun is stopped by its terminal or an operator has suspended the job.
+    is_frozen: bool,
+    /// The start of the current pause of the ranks.
+    paused_at: Option<Instant>,
 }
 
 impl AttemptTable {
@@ -263,6 +351,99 @@ impl AttemptTable {
         self.entries.get_mut(key)
     }
 
+    /// The state of an attempt; one that has left the table is over.
+    #[must_use]
+    pub fn state(&self, key: AttemptKey) -> AttemptState {
+        match self.get(key) {
+            Some(entry) => entry.state,
+            None => AttemptState::Over,
+        }
+    }
+
+    #[must_use]
+    pub fn process(&self, key: AttemptKey) -> Option<RankProcess> {
+        self.get(key)?.process
+    }
+
+    /// The pid of an attempt's main process, unless that is reaped: then the pid may belong to another process.
+    #[must_use]
+    pub fn unreaped_pid(&self, key: AttemptKey) -> Option<Pid> {
+        let pid = self.process(key)?.pid;
+        if self.find_by_pid(pid) == Some(key) { Some(pid) } else { None }
+    }
+
+    pub fn set_report(&mut self, key: AttemptKey, report: AttemptEndReport) {
+        if let Some(entry) = self.get_mut(key) {
+            entry.report = Some(report);
+        }
+    }
+
+    /// Records why an attempt's process could not be created; returns the event that ends the attempt.
+    pub fn record_launch_failure(&mut self, key: AttemptKey, refused: ProcessLaunchError) -> AttemptEvent {
+        self.set_report(key, AttemptEndReport::from_outcome(launch_failure(refused)));
+        AttemptEvent::Refused
+    }
+
+    pub fn set_stop_signal(&mut self, key: AttemptKey, signal: u8) {
+        if let Some(entry) = self.get_mut(key) {
+            entry.stop_signal = signal;
+        }
+    }
+
+    /// Records the outcome of a gang's attempt that will not start, so that [`AttemptEvent::Refused`] ends it. Returns
+    /// false if the attempt has a process after all.
+    pub fn record_unstarted(&mut self, key: AttemptKey, outcome: Outcome, stopped: bool) -> bool {
+        let Some(entry) = self.get_mut(key).filter(|entry| entry.process.is_none()) else { return false };
+        if matches!(entry.state, AttemptState::Following | AttemptState::Picking) {
+            entry.state = AttemptState::Launching;
+        }
+        entry.report = Some(AttemptEndReport { stopped, ..AttemptEndReport::from_outcome(outcome) });
+        true
+    }
+
+    /// Writes a message of dc to the standard error of a script that runs.
+    pub fn write_to_script_stderr(&self, key: AttemptKey, text: &str) {
+        if let Some(mut stderr) = self.get(key).and_then(|entry| entry.stderr.as_ref()) {
+            // A failed write is harmless: the job's state and the accounting record the same fact.
+            let _ = stderr.write_all(format!("dc: {text}\n").as_bytes());
+        }
+    }
+
+    #[must_use]
+    pub fn is_frozen(&self) -> bool {
+        self.is_frozen
+    }
+
+    pub fn set_frozen(&mut self, is_frozen: bool) {
+        self.is_frozen = is_frozen;
+    }
+
+    /// The current time for the ranks' clocks, which stop during a pause.
+    #[must_use]
+    pub fn rank_clock(&self) -> Instant {
+        self.paused_at.unwrap_or_else(Instant::now)
+    }
+
+    pub fn stop_clocks(&mut self) {
+        self.paused_at = Some(Instant::now());
+    }
+
+    /// Shifts the ranks' clocks past the pause; returns its length.
+    pub fn restart_clocks(&mut self) -> Duration {
+        let Some(paused_at) = self.paused_at.take() else { return Duration::ZERO };
+        let length = paused_at.elapsed();
+        for entry in self.entries.values_mut() {
+            entry.paused += length;
+            if let Some(process) = &mut entry.process {
+                process.started_at += length;
+            }
+            if let Some(leftovers) = &mut entry.leftovers {
+                leftovers.shift_by_pause(length);
+            }
+        }
+        length
+    }
+
     pub fn set_process(&mut self, key: AttemptKey, process: RankProcess) {
         if let Some(entry) = self.entries.get_mut(key) {
             entry.process = Some(process);
@@ -310,7 +491,7 @@ impl AttemptTable {
     #[must_use]
     pub fn find_attempt(&self, subtask: SubtaskId, attempt: Attempt) -> Option<AttemptKey> {
         let key = *self.by_subtask.get(&subtask)?;
-        (self.entries.get(key)?.launch.attempt == attempt).then_some(key)
+        if self.entries.get(key)?.launch.attempt == attempt { Some(key) } else { None }
     }
 
     /// Finds the subtask's live attempt, whatever its number.
@@ -328,11 +509,14 @@ impl AttemptTable {
     /// if none waits.
     #[must_use]
     pub fn last_successor(&self, key: AttemptKey) -> AttemptKey {
-        let behind = |key: &AttemptKey| {
-            let successor = self.entries.get(*key)?.successor?;
-            self.entries.get(successor).is_some_and(|entry| entry.state.holds_cores()).then_some(successor)
-        };
-        std::iter::successors(Some(key), behind).last().unwrap_or(key)
+        let mut last = key;
+        while let Some(entry) = self.get(last)
+            && let Some(successor) = entry.successor
+            && self.state(successor).holds_cores()
+        {
+            last = successor;
+        }
+        last
     }
 
     /// Makes an attempt wait for the end of another.
@@ -349,19 +533,20 @@ impl AttemptTable {
     /// predecessor, the successor waits for that one instead.
     pub fn take_successor(&mut self, key: AttemptKey) -> Option<AttemptKey> {
         let entry = self.entries.get_mut(key)?;
-        let (ahead, successor) = (entry.predecessor, entry.successor.take()?);
-        let still_waits = |ahead: &AttemptKey| {
-            self.entries
-                .get(*ahead)
-                .is_some_and(|entry| entry.successor == Some(key) && entry.state.holds_cores())
-        };
-        match ahead.filter(still_waits) {
-            Some(ahead) => {
-                self.link_successor(ahead, successor);
-                None
-            }
-            None => Some(successor),
+        let successor = entry.successor.take()?;
+        if let Some(ahead) = entry.predecessor
+            && self.waits_for(key, ahead)
+        {
+            self.link_successor(ahead, successor);
+            return None;
         }
+        Some(successor)
+    }
+
+    /// Whether an attempt is the successor of `ahead`, and that still has its rank slot and cores.
+    #[must_use]
+    pub fn waits_for(&self, key: AttemptKey, ahead: AttemptKey) -> bool {
+        matches!(self.get(ahead), Some(entry) if entry.successor == Some(key) && entry.state.holds_cores())
     }
 
     /// Whether any attempt up to this serial has a process, or leftover processes that are waited for.

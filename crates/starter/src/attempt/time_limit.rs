@@ -1,64 +1,61 @@
 //! Enforces an attempt's time limit. An attempt that exceeds it is stopped and counts as failed, however it ends.
 
-use super::state_machine::{AttemptEvent, AttemptState};
-use super::table::AttemptKey;
-use crate::Starter;
-use crate::timers::StarterTimer;
+use super::state_machine::AttemptState;
+use super::table::{AttemptEntry, AttemptKey, AttemptTable};
+use crate::job::StarterJob;
+use crate::timers::{StarterTimer, StarterTimers};
 use dc_model::{LaunchStage, Outcome};
 use nix::libc::SIGTERM;
 use std::time::{Duration, Instant};
 
-impl Starter {
-    /// Sets the time limit timer of an attempt that has started.
-    pub(crate) fn arm_time_limit(&mut self, key: AttemptKey) {
-        if let Some(left) = self.time_left(key) {
-            self.timers.set(Instant::now() + left, StarterTimer::TimeLimit(key));
-        }
+/// Sets the time limit timer of an attempt that has started.
+pub fn arm(table: &AttemptTable, key: AttemptKey, timers: &mut StarterTimers) {
+    if let Some(left) = time_left(table, key) {
+        timers.set(Instant::now() + left, StarterTimer::TimeLimit(key));
     }
+}
 
-    pub(super) fn time_left(&self, key: AttemptKey) -> Option<Duration> {
-        let entry = self.table.get(key)?;
-        let ran = self.rank_clock().saturating_duration_since(entry.process?.started_at);
-        Some(Duration::from_secs(entry.launch.resources.time_limit_s?.into()).saturating_sub(ran))
-    }
+pub fn time_left(table: &AttemptTable, key: AttemptKey) -> Option<Duration> {
+    let entry = table.get(key)?;
+    let limit = Duration::from_secs(entry.launch.resources.time_limit_s?.into());
+    let ran = table.rank_clock().saturating_duration_since(entry.process?.started_at);
+    Some(limit.saturating_sub(ran))
+}
 
-    pub(crate) fn on_time_limit_changed(&mut self, seconds: u32) {
-        for key in self.table.keys() {
-            let Some(entry) = self.table.get_mut(key).filter(|entry| !entry.is_over_time_limit) else {
-                continue;
-            };
-            entry.launch.resources.time_limit_s = Some(seconds).filter(|seconds| *seconds > 0);
-            self.arm_time_limit(key);
-        }
+/// Gives all attempts a new time limit; 0 means none.
+pub fn change(table: &mut AttemptTable, seconds: u32, timers: &mut StarterTimers) {
+    for key in table.keys() {
+        let Some(entry) = table.get_mut(key).filter(|entry| !entry.is_over_time_limit) else { continue };
+        entry.launch.resources.time_limit_s = if seconds > 0 { Some(seconds) } else { None };
+        arm(table, key, timers);
     }
+}
 
-    /// Stops an attempt at its time limit, unless it has ended by itself meanwhile.
-    pub(crate) fn on_time_limit_reached(&mut self, key: AttemptKey) {
-        // The limit may have been raised, or the attempt paused.
-        if self.time_left(key) != Some(Duration::ZERO) {
-            return self.arm_time_limit(key);
-        }
-        self.reap_exited_children();
-        if self.is_lingering_script(key) && !self.are_leftovers_busy(key) {
-            return self.on_attempt_event(key, AttemptEvent::Idle);
-        }
-        // An array task's limit is set by the site, so it also applies to the task's busy leftover processes.
-        let (is_task, outcome) = (self.is_script(), self.timeout_outcome(key));
-        let is_limited =
-            |state| state == AttemptState::Running || is_task && state == AttemptState::Lingering;
-        let Some(entry) = self.table.get_mut(key).filter(|entry| is_limited(entry.state)) else { return };
-        if let Some((report, process)) = entry.report.as_mut().zip(entry.process) {
-            (report.outcome, report.ran_ns) = (outcome, process.started_at.elapsed().as_nanos() as u64);
-        }
-        entry.is_over_time_limit = true;
-        entry.stop_signal = SIGTERM as u8;
-        self.write_to_script_stderr(key, "the task has reached its time limit (-t), and is stopped");
-        self.on_attempt_event(key, AttemptEvent::Stop);
+/// Records that an attempt has reached its time limit. Returns whether it is to be stopped: it may have ended by itself
+/// meanwhile.
+pub fn mark_exceeded(job: &StarterJob, table: &mut AttemptTable, key: AttemptKey) -> bool {
+    let Some(entry) = table.get_mut(key) else { return false };
+    // An array task's limit is set by the site, so it also applies to the task's busy leftover processes.
+    let is_limited =
+        entry.state == AttemptState::Running || job.is_script() && entry.state == AttemptState::Lingering;
+    if !is_limited {
+        return false;
     }
+    let outcome = timeout_outcome(entry);
+    if let Some(report) = &mut entry.report
+        && let Some(process) = entry.process
+    {
+        report.outcome = outcome;
+        report.ran_ns = process.started_at.elapsed().as_nanos() as u64;
+    }
+    entry.is_over_time_limit = true;
+    entry.stop_signal = SIGTERM as u8;
+    table.write_to_script_stderr(key, "the task has reached its time limit (-t), and is stopped");
+    true
+}
 
-    /// The outcome of an attempt that exceeded its time limit, whatever its exit status.
-    pub(crate) fn timeout_outcome(&self, key: AttemptKey) -> Outcome {
-        let seconds = self.table.get(key).and_then(|entry| entry.launch.resources.time_limit_s).unwrap_or(0);
-        Outcome::NotLaunched { stage: LaunchStage::Time, errno: i32::try_from(seconds).unwrap_or(i32::MAX) }
-    }
+/// The outcome of an attempt that exceeded its time limit, whatever its exit status.
+pub fn timeout_outcome(entry: &AttemptEntry) -> Outcome {
+    let seconds = entry.launch.resources.time_limit_s.unwrap_or(0);
+    Outcome::NotLaunched { stage: LaunchStage::Time, errno: i32::try_from(seconds).unwrap_or(i32::MAX) }
 }

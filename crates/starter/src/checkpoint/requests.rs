@@ -1,11 +1,10 @@
 //! Requests for a checkpoint that the scheduler waits for, before it stops a preempted attempt.
 
-use crate::Starter;
 use crate::attempt::state_machine::AttemptState;
-use crate::attempt::table::AttemptKey;
-use crate::timers::StarterTimer;
-use dc_model::wire::{AttemptLaunch, FromStarter};
-use dc_model::{Attempt, SubtaskId};
+use crate::attempt::table::{AttemptKey, AttemptTable};
+use crate::job::StarterJob;
+use crate::timers::{StarterTimer, StarterTimers};
+use dc_model::wire::FromStarter;
 use dc_spool::progress::SlotProgress;
 use std::time::{Duration, Instant};
 
@@ -21,54 +20,66 @@ pub struct PendingCheckpointRequest {
     until: Instant,
 }
 
-impl Starter {
-    pub(crate) fn on_checkpoint_requested(&mut self, subtask: SubtaskId, attempt: Attempt, within_ms: u64) {
-        let Some(key) = self.table.find_attempt(subtask, attempt) else { return };
-        // A rank saves each of its subtasks, and the first one answers for all.
-        let sharers = self.attempts_sharing_rank(key).unwrap_or(std::slice::from_ref(&key));
-        let (is_first, count) = (sharers.first() == Some(&key), sharers.len() as u64);
-        let saving = self.read_progress(key).filter(|it| is_first && within_ms > 0 && it.uses_checkpoints());
-        let until = Instant::now().checked_add(Duration::from_millis(within_ms));
-        self.table.get_mut(key).into_iter().for_each(|entry| entry.grace_end = until);
-        if self.table.get(key).is_some_and(|entry| entry.state.is_stopped_by_dc()) {
-            // The earliest timer counts, so this only shortens a running grace period.
-            self.set_grace_timer(key, Instant::now());
+impl PendingCheckpointRequest {
+    /// Asks a rank for a checkpoint; `None` if it writes none. `subtasks` is the number of the rank's subtasks, each of
+    /// which it saves.
+    pub fn start(
+        key: AttemptKey,
+        subtasks: u64,
+        until: Instant,
+        has_gang: bool,
+        job: &StarterJob,
+        table: &AttemptTable,
+    ) -> Option<Self> {
+        let progress = read_progress(key, has_gang, job, table)?;
+        if !progress.uses_checkpoints() {
+            return None;
         }
-        if is_first && within_ms > 0 && self.request_restart_files(key, Duration::from_millis(within_ms)) {
-            return;
-        }
-        let saving = saving.filter(|_| self.restart_file_options().is_none());
-        let (Some(progress), Some(until), Some(entry)) = (saving, until, self.table.get(key)) else {
-            return self.control.send(&FromStarter::Saved { subtask, attempt, has_checkpoint: false });
-        };
-        if let Some(slots) = self.job.as_ref().and_then(|job| job.progress_slots.as_ref()) {
-            slots.request_checkpoint(entry.launch.rank, subtask, attempt);
-        }
+        job.request_checkpoint(&table.get(key)?.launch);
         // A rank that is saving already answers with the end of that.
-        let checkpoints = (progress.checkpoints / count).saturating_add(1).saturating_mul(count);
-        self.poll_checkpoint_request(PendingCheckpointRequest { key, checkpoints, until }, Instant::now());
+        let checkpoints = (progress.checkpoints / subtasks).saturating_add(1).saturating_mul(subtasks);
+        Some(Self { key, checkpoints, until })
     }
 
-    pub(crate) fn poll_checkpoint_request(&mut self, request: PendingCheckpointRequest, now: Instant) {
-        let Some(entry) = self.table.get(request.key) else { return };
-        let AttemptLaunch { subtask, attempt, .. } = *entry.launch;
-        if self.read_progress(request.key).is_some_and(|it| it.checkpoints >= request.checkpoints) {
-            self.send_work_report();
-            self.control.send(&FromStarter::Saved { subtask, attempt, has_checkpoint: true });
-        } else if now < request.until {
-            self.timers.set(now + CHECKPOINT_POLL_INTERVAL, StarterTimer::CheckCheckpoint(request));
+    /// Returns the answer for the scheduler if the request is fulfilled. If not, sets the timer of the next poll.
+    pub fn poll(
+        self,
+        now: Instant,
+        has_gang: bool,
+        job: &StarterJob,
+        table: &AttemptTable,
+        timers: &mut StarterTimers,
+    ) -> Option<FromStarter> {
+        let launch = &table.get(self.key)?.launch;
+        if let Some(progress) = read_progress(self.key, has_gang, job, table)
+            && progress.checkpoints >= self.checkpoints
+        {
+            return Some(FromStarter::Saved {
+                subtask: launch.subtask,
+                attempt: launch.attempt,
+                has_checkpoint: true,
+            });
         }
+        if now < self.until {
+            timers.set(now + CHECKPOINT_POLL_INTERVAL, StarterTimer::CheckCheckpoint(self));
+        }
+        None
     }
+}
 
-    /// Reads a running attempt's progress slot. In a gang the slot may name another subtask of the rank.
-    fn read_progress(&self, key: AttemptKey) -> Option<SlotProgress> {
-        let entry = self
-            .table
-            .get(key)
-            .filter(|entry| matches!(entry.state, AttemptState::Running | AttemptState::Lingering))?;
-        let AttemptLaunch { subtask, attempt, rank, .. } = *entry.launch;
-        let progress = self.job.as_ref()?.progress_slots.as_ref()?.read(rank)?;
-        (progress.attempt == attempt && (progress.subtask == subtask || self.gang.is_some()))
-            .then_some(progress)
+/// Reads a running attempt's progress slot. In a gang the slot may name another subtask of the rank.
+fn read_progress(
+    key: AttemptKey,
+    has_gang: bool,
+    job: &StarterJob,
+    table: &AttemptTable,
+) -> Option<SlotProgress> {
+    let entry = table.get(key)?;
+    if !matches!(entry.state, AttemptState::Running | AttemptState::Lingering) {
+        return None;
     }
+    let launch = &entry.launch;
+    let progress = job.progress(launch.rank)?;
+    let is_own = progress.attempt == launch.attempt && (progress.subtask == launch.subtask || has_gang);
+    if is_own { Some(progress) } else { None }
 }

@@ -18,7 +18,6 @@ pub(crate) use setuid::SetuidWarning;
 
 use crate::STARTER_ROLE_ARG;
 use crate::items::SUPERVISOR_ROLE_ARG;
-use crate::job::StarterJob;
 use crate::launch::tmpdir::{create_private_dir, create_shared_dir, remove_tree};
 use crate::stdio::pty::PTY_ROLE_ARG;
 use dc_host::launch::{ProcessLaunchError, ProcessLaunchPlan, ProcessLauncher};
@@ -150,12 +149,13 @@ impl JobContainer {
         self.keeper
     }
 
-    /// Starts the keeper, unless it runs. `tmpdir` has the variables of a script's temporary directory.
+    /// Starts the keeper, unless it runs. It gets the ranks' environment, directory and limit on open files.
     pub fn start(
         &mut self,
         launcher: &mut ProcessLauncher,
-        job: &StarterJob,
-        tmpdir: &[CString],
+        env: [&[CString]; 2],
+        cwd: Option<&CStr>,
+        files_max: Option<(u64, u64)>,
     ) -> Result<(), ProcessLaunchError> {
         if self.keeper.is_some_and(|pid| matches!(peek_exited_child(WaitTarget::Pid(pid)), Ok(None))) {
             return Ok(());
@@ -170,9 +170,9 @@ impl JobContainer {
         let launched = launcher.launch(&ProcessLaunchPlan {
             program: &starter_executable(),
             argv: [&[c"dc-starter".into()], &argv],
-            env: [job.env.shared_vars(), tmpdir],
+            env,
             pid_variable: None,
-            cwd: job.cwd.as_deref(),
+            cwd,
             cgroup_join_files: &[],
             cpus: &CpuSet::new(),
             numa: None,
@@ -180,7 +180,7 @@ impl JobContainer {
             stdout: nowhere.as_fd(),
             stderr: nowhere.as_fd(),
             signal_mask: &SigSet::empty(),
-            files_max: job.rank_nofile_limits,
+            files_max,
             pmi: None,
         })?;
         self.keeper = Some(launched.pid);

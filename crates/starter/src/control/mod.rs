@@ -3,6 +3,5 @@
 pub(super) mod batching;
 pub(super) mod connection;
 pub(super) mod inherited_fds;
-pub(super) mod messages;
 pub(super) mod report_log;
 pub(super) mod socket;

@@ -27,9 +27,10 @@ pub struct ControlSocket {
     fd_to_send: Option<OwnedFd>,
     /// The newest protocol version of the client that sent the job.
     client_version: u16,
+    has_received_bye: bool,
 }
 
-/// The client is gone, or broke the protocol: its connection is closed.
+/// The client is gone: its connection is closed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ClientGone;
 
@@ -45,6 +46,7 @@ impl ControlSocket {
             ledger: ReportLog::default(),
             fd_to_send: None,
             client_version: 0,
+            has_received_bye: false,
         }
     }
 
@@ -79,6 +81,16 @@ impl ControlSocket {
         self.client_version
     }
 
+    pub fn on_bye(&mut self) {
+        self.has_received_bye = true;
+    }
+
+    /// Whether a client has said that it sends no more launches.
+    #[must_use]
+    pub fn has_received_bye(&self) -> bool {
+        self.has_received_bye
+    }
+
     /// Queues a message.
     pub fn send(&mut self, message: &FromStarter) {
         self.enqueue(message, None);
@@ -90,7 +102,8 @@ impl ControlSocket {
     }
 
     fn enqueue(&mut self, message: &FromStarter, ended: Option<StarterAttempt>) {
-        let kept = ReportLog::needs_ack(message).then(|| self.ledger.append(message, ended));
+        let kept =
+            if ReportLog::needs_ack(message) { Some(self.ledger.append(message, ended)) } else { None };
         if self.socket.is_none() {
             return;
         }
@@ -171,7 +184,8 @@ impl ControlSocket {
         self.socket = Some(socket);
         self.frames = frames;
         state.attempts.extend(self.ledger.unacked_ended_attempts().cloned());
-        (state.acked_seq, state.next_seq) = (self.ledger.acked_seq(), self.ledger.next_seq());
+        state.acked_seq = self.ledger.acked_seq();
+        state.next_seq = self.ledger.next_seq();
         state.attempts.sort_by_key(|known| (known.subtask, known.attempt));
         FromStarter::State(Box::new(state)).encode(&mut self.send_buffer);
         self.batching.add(true);
@@ -202,9 +216,13 @@ impl ControlSocket {
         self.batching.clear();
     }
 
-    /// Passes this descriptor along with the next bytes sent.
-    pub fn attach_fd(&mut self, fd: OwnedFd) {
-        self.fd_to_send = self.socket.is_some().then_some(fd);
+    /// Passes a copy of this descriptor along with the next bytes sent.
+    pub fn attach_fd(&mut self, fd: &OwnedFd) {
+        if self.socket.is_some()
+            && let Ok(copy) = fd.try_clone()
+        {
+            self.fd_to_send = Some(copy);
+        }
     }
 
     /// Handles the acknowledgement of all reports up to `seq`.

@@ -16,12 +16,15 @@ mod x11;
 
 pub(super) use helper::main;
 
-use super::{STARTER_ROLE_ARG, Starter, transfer};
+use super::{STARTER_ROLE_ARG, transfer};
+use crate::attempt::table::AttemptTable;
+use crate::gang::LocalGang;
+use crate::job::StarterJob;
 use crate::launch::env::RankEnvironment;
 use dc_host::cgroup::ranks::RankCgroup;
-use dc_host::launch::ProcessLaunchPlan;
+use dc_host::launch::ProcessLauncher;
 use dc_model::wire::{AttemptLaunch, StarterHello};
-use dc_model::{CpuSet, JobUuid, Rank, SubtaskId};
+use dc_model::{JobUuid, Rank, SubtaskId};
 use dc_net::LinkConn;
 use nix::sys::socket::{getsockopt, sockopt::PeerCredentials};
 use nix::unistd::{Pid, geteuid};
@@ -76,6 +79,71 @@ impl ExecSessions {
     pub(super) fn forget(&mut self, pid: Pid) {
         self.groups.remove(&pid);
     }
+
+    /// Listens for exec sessions on a single machine. The job runs even if that fails.
+    pub(super) fn listen(&mut self, job: JobUuid) {
+        let listener = socket_address(job).and_then(|address| UnixListener::bind_addr(&address)).ok();
+        self.listener = listener.filter(|listener| listener.set_nonblocking(true).is_ok());
+    }
+
+    /// Accepts a connection from the job's user or from root.
+    pub(super) fn accept(&mut self) -> Option<UnixStream> {
+        match self.listener.as_ref()?.accept() {
+            Ok((socket, _)) => {
+                let peer = getsockopt(&socket, PeerCredentials).ok()?;
+                if [0, geteuid().as_raw()].contains(&peer.uid()) { Some(socket) } else { None }
+            }
+            Err(error) => {
+                // Without a free descriptor the listener would stay readable, and the loop would spin.
+                if error.raw_os_error() == Some(nix::libc::EMFILE) {
+                    self.listener = None;
+                }
+                None
+            }
+        }
+    }
+
+    /// Launches the helper that serves a connection, in the control group `group`.
+    pub(super) fn launch_helper(
+        &mut self,
+        socket: &UnixStream,
+        target: &SessionTarget,
+        group: Option<RankCgroup>,
+        job: &StarterJob,
+        launcher: &mut ProcessLauncher,
+    ) -> io::Result<()> {
+        let argv = target.helper_argv()?;
+        let mut variables = Vec::new();
+        if let Some(all) = &target.resources {
+            variables = job.env.launch_vars(all, 0, None)?;
+            variables.retain(|variable| {
+                NODE_WIDE_VAR_PREFIXES.iter().any(|name| variable.to_bytes().starts_with(name.as_bytes()))
+            });
+            variables.extend(job.env.gpus.vars(all, group.as_ref()));
+        }
+        let null = File::options().write(true).open("/dev/null")?;
+        let mut plan = job.unbound_plan(c"/proc/self/exe", &argv, null.as_fd());
+        plan.env[1] = &variables;
+        plan.cwd = None;
+        plan.stdin = Some(socket.as_fd());
+        if let Some(group) = &group {
+            plan.cgroup_join_files = &group.join_files;
+        }
+        if let Some(all) = &target.resources
+            && job.binds_cpus
+        {
+            plan.cpus = &all.cpus;
+        }
+        if let Some(display) = &self.display {
+            plan.stdout = display.listener();
+        }
+        let launched =
+            launcher.launch(&plan).map_err(|refused| io::Error::from_raw_os_error(refused.errno))?;
+        if let Some(group) = group {
+            self.groups.insert(launched.pid, group);
+        }
+        Ok(())
+    }
 }
 
 fn socket_name(job: JobUuid) -> String {
@@ -111,113 +179,64 @@ pub fn connect(job: JobUuid, runs_command: bool) -> io::Result<Option<LinkConn>>
     transfer::client_connection(socket).map(Some).map_err(io::Error::other)
 }
 
-impl Starter {
-    /// Listens for exec sessions. The job runs even if that fails.
-    pub(super) fn listen_for_exec_sessions(&mut self, job: JobUuid) {
-        if !self.is_serving() {
-            let listener = socket_address(job).and_then(|address| UnixListener::bind_addr(&address)).ok();
-            self.exec_sessions.listener = listener.filter(|listener| listener.set_nonblocking(true).is_ok());
-        }
-    }
-
-    pub(super) fn accept_exec_session(&mut self) {
-        let may = |socket: &UnixStream| {
-            getsockopt(socket, PeerCredentials)
-                .is_ok_and(|peer| [0, geteuid().as_raw()].contains(&peer.uid()))
-        };
-        match self.exec_sessions.listener.as_ref().map(UnixListener::accept) {
-            Some(Ok((socket, _))) if may(&socket) => self.on_exec_session(&socket),
-            // Without a free descriptor the listener would stay readable, and the loop would spin.
-            Some(Err(error)) if error.raw_os_error() == Some(nix::libc::EMFILE) => {
-                self.exec_sessions.listener = None
-            }
-            _ => {}
-        }
-    }
-
-    pub(super) fn on_exec_session(&mut self, socket: &UnixStream) {
-        if let Err(error) = self.launch_exec_session_helper(socket, None) {
-            self.control
-                .send_notice(format!("cannot start a process for dcctl stacks, --overlap or --x11: {error}"));
-        }
-    }
-
-    /// Returns a launch that combines the cores, memory and devices of all ranks on this node: the memory is that of
-    /// the largest.
-    fn combined_rank_resources(&self) -> Option<AttemptLaunch> {
-        let mut launches = self.table.values().map(|entry| &entry.launch);
-        let mut all = AttemptLaunch::clone(launches.next()?);
-        for launch in launches {
-            let (sum, more) = (&mut all.resources, &launch.resources);
-            all.cpus = all.cpus.union(&launch.cpus);
-            sum.allowed_cpus = sum.allowed_cpus.union(&more.allowed_cpus);
-            sum.mem_bytes = sum.mem_bytes.max(more.mem_bytes);
-            sum.devices.extend(more.devices.iter().cloned());
-        }
-        all.resources.devices.sort_by(|a, b| (&a.kind, a.index).cmp(&(&b.kind, b.index)));
-        all.resources.devices.dedup();
-        Some(all)
-    }
-
+/// What the helper of an exec session is told of the job's ranks on this node.
+#[derive(Debug)]
+pub(super) struct SessionTarget {
+    /// The resources of all ranks together; `None` if the job has no cores here.
+    pub resources: Option<AttemptLaunch>,
     /// The running processes with their rank and subtask. Those of MPI_Comm_spawn count for the rank whose cores they
     /// use.
-    fn running_processes(&self) -> BTreeSet<(Rank, SubtaskId, Pid)> {
-        let mut running = BTreeSet::new();
-        for key in self.table.keys() {
-            let Some(entry) = self.table.get(key).filter(|it| it.is_start_reported && it.state.holds_cores())
-            else {
+    pub processes: BTreeSet<(Rank, SubtaskId, Pid)>,
+}
+
+impl SessionTarget {
+    /// With `only`, the helper knows no other subtask.
+    pub(super) fn new(table: &AttemptTable, gang: Option<&LocalGang>, only: Option<SubtaskId>) -> Self {
+        let mut processes = BTreeSet::new();
+        for key in table.keys() {
+            let Some(entry) = table.get(key) else { continue };
+            let AttemptLaunch { rank, subtask, .. } = *entry.launch;
+            let is_wanted = only.is_none() || only == Some(subtask);
+            if !is_wanted || !entry.is_start_reported || !entry.state.holds_cores() {
                 continue;
-            };
-            let pids = entry.process.map(|process| process.pid).into_iter().chain(self.spawned_pids(key));
-            running.extend(pids.map(|pid| (entry.launch.rank, entry.launch.subtask, pid)));
+            }
+            if let Some(process) = entry.process {
+                processes.insert((rank, subtask, process.pid));
+            }
+            if let Some(gang) = gang {
+                processes.extend(gang.spawned_pids(key).into_iter().map(|pid| (rank, subtask, pid)));
+            }
         }
-        running
+        Self { resources: combined_rank_resources(table), processes }
     }
 
-    /// With `only`, the helper knows no other subtask.
-    pub(super) fn launch_exec_session_helper(
-        &mut self,
-        socket: &UnixStream,
-        only: Option<SubtaskId>,
-    ) -> io::Result<()> {
-        let all = self.combined_rank_resources();
-        let Some(job) = &self.job else { return Ok(()) };
-        // The helper's arguments: whether the job has cores here, and RANK:SUBTASK:PID of each process.
-        let mut running = self.running_processes();
-        running.retain(|(_, subtask, _)| only.is_none_or(|only| only == *subtask));
-        let args = ["dc-starter", STARTER_ROLE_ARG, EXEC_SESSION_ROLE_ARG].map(str::to_owned).into_iter();
-        let args = args.chain([all.is_some().to_string()]);
-        let args = args.chain(running.iter().map(|(rank, subtask, pid)| format!("{rank}:{subtask}:{pid}")));
-        let argv = args.map(CString::new).collect::<Result<Vec<_>, _>>()?;
-        let mut own =
-            all.as_ref().map(|all| job.env.launch_vars(all, 0, None)).transpose()?.unwrap_or_default();
-        own.retain(|variable| {
-            NODE_WIDE_VAR_PREFIXES.iter().any(|name| variable.to_bytes().starts_with(name.as_bytes()))
-        });
-        let confined = self.confinement.as_mut().zip(all.as_ref());
-        // Like a rank, the helper runs without a cgroup if none can be created.
-        let group =
-            confined.and_then(|(it, all)| it.cgroup_for_exec_session(all, running.len().max(1) as u64).ok());
-        own.extend(all.iter().flat_map(|all| job.env.gpus.vars(all, group.as_ref())));
-        let (null, unbound) = (File::options().write(true).open("/dev/null")?, CpuSet::new());
-        let launched = self.launcher.launch(&ProcessLaunchPlan {
-            program: c"/proc/self/exe",
-            argv: [&argv, &[]],
-            env: [job.env.shared_vars(), &own],
-            pid_variable: None,
-            cwd: None,
-            cgroup_join_files: group.as_ref().map_or(&[], |group| &group.join_files),
-            cpus: all.as_ref().filter(|_| self.binds_cpus).map_or(&unbound, |all| &all.cpus),
-            numa: None,
-            stdin: Some(socket.as_fd()),
-            stdout: self.exec_sessions.display.as_ref().map_or(null.as_fd(), ForwardedDisplay::listener),
-            stderr: null.as_fd(),
-            signal_mask: &self.rank_mask,
-            files_max: job.rank_nofile_limits,
-            pmi: None,
-        });
-        let pid = launched.map_err(|refused| io::Error::from_raw_os_error(refused.errno))?.pid;
-        self.exec_sessions.groups.extend(group.map(|group| (pid, group)));
-        Ok(())
+    /// The helper's arguments: whether the job has cores here, and RANK:SUBTASK:PID of each process.
+    fn helper_argv(&self) -> io::Result<Vec<CString>> {
+        let mut argv = Vec::new();
+        for word in ["dc-starter", STARTER_ROLE_ARG, EXEC_SESSION_ROLE_ARG] {
+            argv.push(CString::new(word)?);
+        }
+        argv.push(CString::new(self.resources.is_some().to_string())?);
+        for (rank, subtask, pid) in &self.processes {
+            argv.push(CString::new(format!("{rank}:{subtask}:{pid}"))?);
+        }
+        Ok(argv)
     }
+}
+
+/// Returns a launch that combines the cores, memory and devices of all ranks on this node: the memory is that of the
+/// largest.
+fn combined_rank_resources(table: &AttemptTable) -> Option<AttemptLaunch> {
+    let mut launches = table.values().map(|entry| &entry.launch);
+    let mut all = AttemptLaunch::clone(launches.next()?);
+    for launch in launches {
+        all.cpus = all.cpus.union(&launch.cpus);
+        let sum = &mut all.resources;
+        sum.allowed_cpus = sum.allowed_cpus.union(&launch.resources.allowed_cpus);
+        sum.mem_bytes = sum.mem_bytes.max(launch.resources.mem_bytes);
+        sum.devices.extend(launch.resources.devices.iter().cloned());
+    }
+    all.resources.devices.sort_by(|a, b| (&a.kind, a.index).cmp(&(&b.kind, b.index)));
+    all.resources.devices.dedup();
+    Some(all)
 }

@@ -1,12 +1,11 @@
 //! This node's contributions to the fences (exchanges) between a gang's nodes. Any message may be lost, so a
 //! contribution is resent until it is answered, and kept for nodes that missed the answer.
 
-use super::{GangDeadline, Starter};
-use crate::timers::StarterTimer;
+use crate::control::socket::ControlSocket;
 use dc_model::Attempt;
 use dc_model::wire::{FromStarter, MpiFence, MpiFenceId};
 use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// Time without an answer after which a node resends its contribution to an MPI fence. Starts at the first value and
 /// doubles up to the second.
@@ -33,9 +32,19 @@ pub struct FenceContributions {
 }
 
 impl FenceContributions {
-    fn start_fence(&mut self, attempt: Attempt, group: u64, nodes: u32, bytes: Vec<u8>) -> MpiFenceId {
+    pub(super) fn start_fence(
+        &mut self,
+        attempt: Attempt,
+        group: u64,
+        nodes: u32,
+        bytes: Vec<u8>,
+    ) -> MpiFenceId {
         let last = self.pending.get(&group).map(|pending| &pending.part).or(self.answered.get(&group));
-        let id = MpiFenceId { attempt, group, number: last.map_or(1, |last| last.id.number + 1) };
+        let number = match last {
+            Some(last) => last.id.number + 1,
+            None => 1,
+        };
+        let id = MpiFenceId { attempt, group, number };
         let part = MpiFence { accepts_chunks: true, ..MpiFence::unchunked(id, nodes, bytes) };
         self.pending.insert(
             group,
@@ -60,17 +69,19 @@ impl FenceContributions {
 
     /// Decides whether to send this node's contribution to a fence, at its start and at each resend deadline. Returns
     /// the contribution, if it must be sent, and the time to the next deadline.
-    fn on_deadline(&mut self, id: MpiFenceId) -> Option<(Option<MpiFence>, Duration)> {
+    pub(super) fn on_deadline(&mut self, id: MpiFenceId) -> Option<(Option<MpiFence>, Duration)> {
         let pending = self.pending(id)?;
         let wait = pending.resend_interval;
         pending.resend_interval = FENCE_RESEND_INTERVALS[1].min(wait * 2);
-        let is_silent = !std::mem::take(&mut pending.is_arriving);
-        Some((is_silent.then(|| pending.part.clone()), wait))
+        if std::mem::take(&mut pending.is_arriving) {
+            return Some((None, wait));
+        }
+        Some((Some(pending.part.clone()), wait))
     }
 
     /// Adds a chunk of a fence's answer, and returns the whole answer after the last one. After a gap, chunks are
     /// dropped until they restart from the beginning.
-    fn on_answer_chunk(&mut self, piece: MpiFence) -> Option<MpiFence> {
+    pub fn on_answer_chunk(&mut self, piece: MpiFence) -> Option<MpiFence> {
         let pending = self.pending(piece.id)?;
         if piece.bytes_before == 0 {
             pending.answer.clear();
@@ -80,64 +91,42 @@ impl FenceContributions {
         }
         pending.answer.extend_from_slice(&piece.bytes);
         pending.is_arriving = true;
-        (piece.bytes_after == 0)
-            .then(|| MpiFence::unchunked(piece.id, piece.nodes, std::mem::take(&mut pending.answer)))
+        if piece.bytes_after > 0 {
+            return None;
+        }
+        Some(MpiFence::unchunked(piece.id, piece.nodes, std::mem::take(&mut pending.answer)))
     }
 
     /// Marks a fence as answered; returns whether this node was waiting for the answer.
-    pub(super) fn on_answer(&mut self, id: MpiFenceId) -> bool {
+    pub fn on_answer(&mut self, id: MpiFenceId) -> bool {
         let is_awaited = self.pending(id).is_some();
         if is_awaited {
             self.answered.extend(self.pending.remove(&id.group).map(|pending| (id.group, pending.part)));
         }
         is_awaited
     }
+
+    /// Sends a contribution again, because another node has missed the answer.
+    pub fn resend(&self, id: MpiFenceId, control: &mut ControlSocket) {
+        if let Some(part) = self.get(id) {
+            control.send(&FromStarter::Fence(part.clone()));
+        }
+    }
+
+    /// Handles the scheduler's refusal of a fence. Returns whether this node was waiting for it, so that its ranks have
+    /// to be killed.
+    pub fn on_too_large(&mut self, id: MpiFenceId, control: &mut ControlSocket) -> bool {
+        let is_awaited = self.on_answer(id);
+        if is_awaited {
+            control.send_notice(oversized_fence_notice(MpiFence::BYTES_MAX, ""));
+        }
+        is_awaited
+    }
 }
 
-impl Starter {
-    pub(super) fn start_fence(&mut self, group: u64, nodes: Option<u32>, bytes: Vec<u8>) {
-        let Some(native) = self.gang.as_ref().and_then(|gang| gang.native.as_ref()) else { return };
-        if bytes.len() > MpiFence::NODE_BYTES_MAX {
-            return self.fail_oversized_fence(MpiFence::NODE_BYTES_MAX, " on one node");
-        }
-        let id =
-            self.fence_parts.start_fence(native.attempt, group, nodes.unwrap_or(native.node_count), bytes);
-        self.send_fence_contribution(id);
-    }
-
-    pub(super) fn send_fence_contribution(&mut self, id: MpiFenceId) {
-        if let (Some(gang), Some((part, wait))) = (&self.gang, self.fence_parts.on_deadline(id)) {
-            part.into_iter().for_each(|part| self.control.send(&FromStarter::Fence(part)));
-            self.timers
-                .set(Instant::now() + wait, StarterTimer::Gang(gang.serial, GangDeadline::FenceRetry(id)));
-        }
-    }
-
-    pub(crate) fn on_fence_answer_chunk(&mut self, piece: MpiFence) {
-        if let Some(answer) = self.fence_parts.on_answer_chunk(piece) {
-            self.on_fenced(&answer);
-        }
-    }
-
-    pub(crate) fn on_fence_wanted(&mut self, id: MpiFenceId) {
-        if let Some(part) = self.fence_parts.get(id) {
-            self.control.send(&FromStarter::Fence(part.clone()));
-        }
-    }
-
-    pub(crate) fn on_fence_too_large(&mut self, id: MpiFenceId) {
-        if self.fence_parts.on_answer(id) {
-            self.fail_oversized_fence(MpiFence::BYTES_MAX, "");
-        }
-    }
-
-    fn fail_oversized_fence(&mut self, bytes_max: usize, place: &str) {
-        let mib = bytes_max >> 20;
-        self.control.send_notice(format!(
-            "the MPI ranks are killed: their addresses exceed {mib} MiB{place}; use fewer ranks"
-        ));
-        self.kill_ranks();
-    }
+pub(super) fn oversized_fence_notice(bytes_max: usize, place: &str) -> String {
+    let mib = bytes_max >> 20;
+    format!("the MPI ranks are killed: their addresses exceed {mib} MiB{place}; use fewer ranks")
 }
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
 //! The services of a gang that span its nodes: published names, spawns, addresses on demand. All nodes keep the same
 //! state by applying the same rounds: in each, every node sends a [`ServiceRoundContribution`] and receives those of all. No
-//! I/O; `requests` runs the rounds and carries out their effects.
+//! I/O; `native::requests` runs the rounds and carries out their effects.
 
 use crate::pmix::protocol::{Member, MpiServiceReply, MpiServiceRequest, MpiSpawnRequest, MpiWireFormat};
 use dc_model::layouts;

@@ -1,170 +1,150 @@
 //! Ranks under an MPI's own launcher. The launcher starts a shim for each rank, which connects to the starter; the
 //! kernels start when all shims are connected.
 
-use super::{GangStage, Starter, launch_failure, memfd_with_content};
+use super::ranks::GangStage;
+use super::{GangAction, GangEffects, LocalGang, launcher_error, launcher_failure, memfd_with_content};
+use crate::attempt::outcome::launch_failure;
 use crate::attempt::state_machine::AttemptEvent;
-use crate::attempt::table::AttemptKey;
+use crate::attempt::table::AttemptTable;
 use crate::shim::protocol::{FromShim, LAUNCH_MESSAGE, REAP_MESSAGE, ShimLaunchSpec};
-use dc_host::launch::ProcessLaunchError;
-use dc_host::process::syscalls::ProcessTermination;
-use dc_model::wire::AttemptUsage;
-use dc_model::{LaunchStage, Outcome};
+use dc_host::launch::{ProcessLaunchError, ProcessLaunchPlan};
 use nix::errno::Errno;
 use std::ffi::CString;
 use std::os::fd::{AsFd, OwnedFd};
 
-impl Starter {
-    pub(super) fn on_shim_message(&mut self, connection: usize, message: FromShim) {
-        let Some(gang) = &mut self.gang else { return };
-        match (message, gang.slot_of_connection(connection)) {
-            (FromShim::Hello { token, rank, size }, None) => {
-                let count = gang.slots.len();
-                let is_ours = token == gang.listener.token && gang.stage == GangStage::Assembling;
-                let free = gang.slots.get_mut(rank as usize).filter(|slot| slot.shim.is_none());
-                match free.filter(|_| is_ours && (size == 0 || size as usize == count)) {
-                    Some(slot) => slot.shim = Some(connection),
-                    None => return gang.listener.close(connection),
-                }
-                if gang.slots.iter().all(|slot| slot.shim.is_some()) {
-                    gang.stage = GangStage::Running;
-                    self.start_kernels();
+/// What a shim is sent to start its kernel.
+#[derive(Debug)]
+pub struct ShimLaunch {
+    spec: ShimLaunchSpec,
+    /// The kernel's standard output and error, and its standard input if it has one.
+    streams: Vec<OwnedFd>,
+}
+
+impl ShimLaunch {
+    /// `list_variable` is an additional variable, or empty.
+    pub fn from_plan(
+        plan: &ProcessLaunchPlan<'_>,
+        list_variable: Vec<u8>,
+    ) -> Result<Self, ProcessLaunchError> {
+        let mut env = to_bytes(plan.env[1]);
+        if !list_variable.is_empty() {
+            env.push(list_variable);
+        }
+        let mut argv = to_bytes(plan.argv[0]);
+        argv.extend(to_bytes(plan.argv[1]));
+        let spec = ShimLaunchSpec {
+            program: plan.program.to_bytes().to_vec(),
+            argv,
+            env,
+            cwd: plan.cwd.map(|cwd| cwd.to_bytes().to_vec()),
+            cpus: plan.cpus.clone(),
+            numa: plan.numa,
+            groups: to_bytes(plan.cgroup_join_files),
+            files_max: plan.files_max,
+        };
+        let mut streams = Vec::new();
+        for stream in [Some(plan.stdout), Some(plan.stderr), plan.stdin].into_iter().flatten() {
+            match stream.try_clone_to_owned() {
+                Ok(copy) => streams.push(copy),
+                Err(error) => {
+                    let errno = error.raw_os_error().unwrap_or(nix::libc::EMFILE);
+                    return Err(launcher_error(Errno::from_raw(errno)));
                 }
             }
-            (FromShim::Started(launched), Some(slot)) => self.on_kernel_started(slot, &launched),
-            (FromShim::Refused(ProcessLaunchError { stage, errno }), Some(slot)) => {
-                self.end_unstarted_rank(slot, Outcome::NotLaunched { stage, errno }, false);
-                self.close_shim(connection);
+        }
+        Ok(Self { spec, streams })
+    }
+}
+
+fn to_bytes(strings: &[CString]) -> Vec<Vec<u8>> {
+    strings.iter().map(|string| string.to_bytes().to_vec()).collect()
+}
+
+impl LocalGang {
+    pub(super) fn on_shim_message(
+        &mut self,
+        connection: usize,
+        message: FromShim,
+        effects: &mut GangEffects<'_>,
+    ) {
+        let ranks = &mut self.ranks;
+        match (message, ranks.slot_of_connection(connection)) {
+            (FromShim::Hello { token, rank, size }, None) => {
+                let count = ranks.slots.len();
+                let is_ours = token == ranks.listener.token && ranks.stage == GangStage::Assembling;
+                let is_size_right = size == 0 || size as usize == count;
+                match ranks.slots.get_mut(rank as usize) {
+                    Some(slot) if slot.shim.is_none() && is_ours && is_size_right => {
+                        slot.shim = Some(connection)
+                    }
+                    _ => return ranks.listener.close(connection),
+                }
+                if ranks.slots.iter().all(|slot| slot.shim.is_some()) {
+                    ranks.on_assembled(effects);
+                }
+            }
+            (FromShim::Started(launched), Some(slot)) => {
+                effects.actions.push(GangAction::KernelStarted { slot, launched })
+            }
+            (FromShim::Refused(error), Some(slot)) => {
+                self.end_unstarted_rank(slot, launch_failure(error), false, effects);
+                self.ranks.listener.close(connection);
             }
             (FromShim::Ended(end, usage), Some(slot)) => {
-                let lead_key = gang.slots[slot].keys.first().copied();
-                self.on_kernel_ended(slot, end, usage);
-                if !lead_key.is_some_and(|lead_key| self.is_kept_by_leftovers(lead_key)) {
-                    self.release_shim(slot);
+                if let Some(key) = ranks.slots[slot].lead_key()
+                    && let Some(entry) = effects.table.get(key)
+                    && entry.running_process().is_some()
+                {
+                    effects.actions.push(GangAction::KernelEnded { key, end, usage });
                 }
+                effects.actions.push(GangAction::ReleaseShim { slot });
             }
-            _ => self.on_shim_gone(connection),
+            _ => self.on_shim_gone(connection, effects),
         }
+    }
+
+    /// Tells a shim to start its kernel.
+    pub fn send_to_shim(&self, connection: usize, launch: &ShimLaunch) -> nix::Result<()> {
+        let file = memfd_with_content(&launch.spec.encode())?;
+        let mut fds = vec![file.as_fd()];
+        fds.extend(launch.streams.iter().map(AsFd::as_fd));
+        self.ranks.listener.send(connection, LAUNCH_MESSAGE, &fds)
     }
 
     /// Lets a rank's shim reap its kernel, kill what is left of that, and exit.
-    pub(super) fn release_shim(&self, slot: usize) {
-        if let Some(gang) = &self.gang
-            && let Some(connection) = gang.slots[slot].shim
-        {
-            let _ = gang.listener.send(connection, REAP_MESSAGE, &[]);
+    pub fn release_shim(&self, slot: usize) {
+        if let Some(connection) = self.ranks.slots[slot].shim {
+            let _ = self.ranks.listener.send(connection, REAP_MESSAGE, &[]);
         }
     }
 
-    fn close_shim(&mut self, connection: usize) {
-        if let Some(gang) = &mut self.gang {
-            gang.listener.close(connection);
-        }
-    }
-
-    /// Tells a shim to start its kernel; `extra` is an additional variable, or empty.
-    pub(super) fn launch_via_shim(
-        &mut self,
-        connection: usize,
-        slot: usize,
-        lead_key: AttemptKey,
-        extra: Vec<u8>,
-    ) -> Result<(), ProcessLaunchError> {
-        let gone = |errno: Errno| ProcessLaunchError { stage: LaunchStage::Launcher, errno: errno as i32 };
-        let mut orders = None;
-        let mut files: Vec<OwnedFd> = Vec::new();
-        let made = self.prepare_and_launch(lead_key, |_, plan| {
-            let bytes = |list: &[&[CString]; 2]| -> Vec<Vec<u8>> {
-                list.iter().flat_map(|part| part.iter()).map(|item| item.to_bytes().to_vec()).collect()
-            };
-            let mut env = bytes(&[&[], plan.env[1]]);
-            if !extra.is_empty() {
-                env.push(extra);
-            }
-            orders = Some(ShimLaunchSpec {
-                program: plan.program.to_bytes().to_vec(),
-                argv: bytes(&plan.argv),
-                env,
-                cwd: plan.cwd.map(|cwd| cwd.to_bytes().to_vec()),
-                cpus: plan.cpus.clone(),
-                numa: plan.numa,
-                groups: bytes(&[plan.cgroup_join_files, &[]]),
-                files_max: plan.files_max,
-            });
-            for stream in [Some(plan.stdout), Some(plan.stderr), plan.stdin].into_iter().flatten() {
-                let copy = stream.try_clone_to_owned();
-                files.push(copy.map_err(|e| gone(e.raw_os_error().map_or(Errno::EMFILE, Errno::from_raw)))?);
-            }
-            Ok(())
-        })?;
-        if let Some(entry) = self.table.get_mut(lead_key) {
-            entry.direct_files = made.stdio.direct_files;
-        }
-        let streams = made.stdio.streams;
-        let sent = memfd_with_content(&orders.unwrap_or_default().encode()).and_then(|file| {
-            let mut fds = vec![file.as_fd()];
-            fds.extend(files.iter().map(AsFd::as_fd));
-            self.gang.as_ref().ok_or(Errno::ECHILD)?.listener.send(connection, LAUNCH_MESSAGE, &fds)
-        });
-        match sent {
-            Ok(()) => {
-                if let Some(gang) = &mut self.gang {
-                    gang.slots[slot].streams = streams;
-                }
-                self.request_first_input(lead_key);
-                Ok(())
-            }
-            Err(errno) => {
-                self.discard_stdio(lead_key, streams);
-                Err(gone(errno))
-            }
-        }
-    }
-
-    /// Handles a kernel's end, as reported by its shim, or noticed as a child's exit after the shim was killed.
-    fn on_kernel_ended(&mut self, slot: usize, end: ProcessTermination, usage: AttemptUsage) {
-        let Some(gang) = &self.gang else { return };
-        let keys = gang.slots[slot].keys.clone();
-        if let Some(lead_key) = keys.first()
-            && self
-                .table
-                .get(*lead_key)
-                .is_some_and(|entry| entry.process.is_some() && entry.report.is_none())
-        {
-            self.on_rank_exited(*lead_key, end, usage);
+    pub fn release_shim_unless_kept(&self, slot: usize, table: &AttemptTable) {
+        match self.ranks.slots[slot].lead_key() {
+            Some(key) if self.is_kept_by_leftovers(key, table) => {}
+            _ => self.release_shim(slot),
         }
     }
 
     /// Handles a shim that disconnected without reporting an end: it was killed, and its kernel with it.
-    pub(super) fn on_shim_gone(&mut self, connection: usize) {
-        let Some(gang) = &mut self.gang else { return };
-        gang.listener.close(connection);
-        let Some(slot) = gang.slot_of_connection(connection) else { return };
-        if gang.slots[slot].is_over {
+    pub(super) fn on_shim_gone(&mut self, connection: usize, effects: &mut GangEffects<'_>) {
+        self.ranks.listener.close(connection);
+        let Some(slot) = self.ranks.slot_of_connection(connection) else { return };
+        let rank = &self.ranks.slots[slot];
+        if rank.is_over {
             return;
         }
-        match gang.stage {
-            GangStage::Assembling => {
-                gang.has_launcher_failed = true;
-                self.fail_gang(launch_failure(LaunchStage::Launcher, Errno::ECONNRESET), false);
-            }
-            GangStage::Running => {
-                let keys = gang.slots[slot].keys.clone();
-                let has_process = keys
-                    .first()
-                    .and_then(|lead_key| self.table.get(*lead_key))
-                    .is_some_and(|e| e.process.is_some());
-                if has_process {
-                    // The attempts count as stopped. The kernel's end is noticed as that of a child.
-                    keys.iter().rev().for_each(|key| self.on_attempt_event(*key, AttemptEvent::Kill));
-                    self.reap_exited_children();
-                } else {
-                    self.end_unstarted_rank(
-                        slot,
-                        launch_failure(LaunchStage::Launcher, Errno::ECONNRESET),
-                        false,
-                    );
+        let process = rank.lead(effects.table).and_then(|entry| entry.process);
+        let failure = launcher_failure(Errno::ECONNRESET);
+        match self.ranks.stage {
+            GangStage::Assembling => self.fail(failure, false, effects),
+            GangStage::Running if process.is_some() => {
+                // The attempts count as stopped. The kernel's end is noticed as that of a child.
+                for key in rank.keys.iter().rev() {
+                    effects.actions.push(GangAction::Attempt(*key, AttemptEvent::Kill));
                 }
+                effects.actions.push(GangAction::ReapChildren);
             }
+            GangStage::Running => self.end_unstarted_rank(slot, failure, false, effects),
             GangStage::Picking | GangStage::Over => {}
         }
     }

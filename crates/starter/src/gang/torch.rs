@@ -2,10 +2,7 @@
 //! exchange before any rank starts.
 
 use super::interfaces::is_host_only;
-use super::{ExchangeWaiter, GangStage};
-use crate::Starter;
 use crate::attempt::table::{AttemptKey, AttemptTable};
-use dc_model::Outcome;
 use dc_model::codec::{ByteReader, ByteWriter, DecodeError};
 use dc_model::node::gres::GresDevice;
 use dc_model::wire::StarterHello;
@@ -18,7 +15,7 @@ use nix::sys::socket::{
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddrV6};
 use std::os::fd::{AsRawFd, OwnedFd};
 
-const TORCH_FENCE_GROUP: u64 = u64::MAX - 8;
+pub(super) const TORCH_FENCE_GROUP: u64 = u64::MAX - 8;
 
 /// An IPv4 address of this host.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -83,7 +80,7 @@ impl TorchRendezvous {
     }
 
     /// This node's contribution to the exchange.
-    fn offer(&mut self, has_rank_0: bool) -> nix::Result<Vec<u8>> {
+    pub fn offer(&mut self, has_rank_0: bool) -> nix::Result<Vec<u8>> {
         let mut port = 0;
         if has_rank_0 {
             let (reservation, reserved) = reserve_port()?;
@@ -103,7 +100,7 @@ impl TorchRendezvous {
     }
 
     /// Without an address that all nodes are known to reach, the name of rank 0's host must do, as under torchrun.
-    fn on_exchanged(&mut self, bytes: &[u8]) -> Result<(), DecodeError> {
+    pub fn on_exchanged(&mut self, bytes: &[u8]) -> Result<(), DecodeError> {
         let offers = decode_offers(bytes)?;
         let master = offers.iter().find(|offer| offer.port != 0).ok_or(DecodeError::Invalid("port"))?;
         self.master_port = master.port;
@@ -154,28 +151,6 @@ impl TorchRendezvous {
         }
         defaults
     }
-}
-
-/// Begins the exchange of an assembling gang.
-pub(super) fn start_rendezvous(starter: &mut Starter) -> Result<(), Outcome> {
-    let Some(native) = starter.native_gang() else { return Ok(()) };
-    let has_rank_0 = native.job_pmi_server().slot_of_rank(0).is_some();
-    let node_count = native.node_count;
-    let Some(torch) = &mut native.torch else { return Ok(()) };
-    let offer = torch.offer(has_rank_0).map_err(super::launcher_failure)?;
-    starter.start_exchange(ExchangeWaiter::Torch, TORCH_FENCE_GROUP, node_count, offer);
-    Ok(())
-}
-
-/// Starts the ranks once all nodes have answered, unless the gang was stopped meanwhile.
-pub(super) fn finish_rendezvous(starter: &mut Starter, offers: &[u8]) {
-    let Some(gang) = starter.gang.as_mut().filter(|gang| gang.stage == GangStage::Assembling) else { return };
-    let Some(torch) = gang.native.as_mut().and_then(|native| native.torch.as_mut()) else { return };
-    if let Err(error) = torch.on_exchanged(offers) {
-        return starter.on_bad_exchange(error);
-    }
-    gang.stage = GangStage::Running;
-    starter.start_kernels();
 }
 
 /// Gives each of these attempts the GPUs of all. A program selects its own by `LOCAL_RANK`, and NCCL opens those of its

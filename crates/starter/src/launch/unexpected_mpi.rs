@@ -1,11 +1,13 @@
 //! Warns about plain ranks that load an MPI library after their start: each of them is then rank 0 of 1. Only the
 //! node's first attempt is checked, at growing intervals, so that many short subtasks cost nothing.
 
-use crate::Starter;
-use crate::attempt::table::AttemptKey;
-use crate::timers::StarterTimer;
+use crate::attempt::table::{AttemptEntry, AttemptKey, AttemptTable};
+use crate::control::socket::ControlSocket;
+use crate::job::StarterJob;
+use crate::timers::{StarterTimer, StarterTimers};
 use dc_host::process::children::descendants;
 use dc_model::job::NodeMpiHint;
+use nix::unistd::Pid;
 use std::time::{Duration, Instant};
 
 pub const UNEXPECTED_MPI_NOTICE: &str = "the ranks load an MPI, and each of them is rank 0 of 1 here: --mpi=native starts them as one \
@@ -16,39 +18,48 @@ const MPI_LIBRARIES: [&str; 4] = ["/libmpi.so", "/libmpich.so", "/libmpi_abi.so"
 /// Programs that start MPI jobs of their own.
 const MPI_LAUNCHERS: [&str; 7] = ["mpirun", "mpiexec", "orterun", "prterun", "srun", "dcrun", "dcmpiexec"];
 
-impl Starter {
-    pub(crate) fn watch_for_mpi(&mut self, key: AttemptKey) {
-        let is_wanted = self.hello.as_ref().is_some_and(|hello| hello.options.mpi == NodeMpiHint::Unexpected);
-        if is_wanted && !std::mem::replace(&mut self.has_watched_for_mpi, true) {
-            self.timers
-                .set(Instant::now() + FIRST_MPI_LIBRARY_CHECK_DELAY, StarterTimer::CheckMpiLibraries(key));
+#[derive(Default, Debug)]
+pub struct MpiLibraryWatch {
+    has_started: bool,
+}
+
+impl MpiLibraryWatch {
+    pub fn on_attempt_started(&mut self, key: AttemptKey, job: &StarterJob, timers: &mut StarterTimers) {
+        if job.hello.options.mpi == NodeMpiHint::Unexpected && !self.has_started {
+            self.has_started = true;
+            timers.set(Instant::now() + FIRST_MPI_LIBRARY_CHECK_DELAY, StarterTimer::CheckMpiLibraries(key));
         }
     }
+}
 
-    pub(crate) fn check_for_mpi_library(&mut self, key: AttemptKey, now: Instant) {
-        let running = self.table.get(key).filter(|entry| entry.report.is_none());
-        let Some(process) = running.and_then(|entry| entry.process) else { return };
-        let pids = [vec![process.pid], descendants(process.pid)].concat();
-        let read = |pid, file| {
-            String::from_utf8_lossy(&std::fs::read(format!("/proc/{pid}/{file}")).unwrap_or_default())
-                .into_owned()
-        };
-        if pids
-            .iter()
-            .map(|pid| read(*pid, "comm"))
-            .any(|name| MPI_LAUNCHERS.iter().any(|it| name.starts_with(it)))
-        {
+pub fn check_for_mpi_library(
+    table: &AttemptTable,
+    key: AttemptKey,
+    now: Instant,
+    control: &mut ControlSocket,
+    timers: &mut StarterTimers,
+) {
+    let Some(process) = table.get(key).and_then(AttemptEntry::running_process) else { return };
+    let mut pids = vec![process.pid];
+    pids.extend(descendants(process.pid));
+    for pid in &pids {
+        let name = read_proc_file(*pid, "comm");
+        if MPI_LAUNCHERS.iter().any(|launcher| name.starts_with(launcher)) {
             return;
         }
-        if pids
-            .iter()
-            .map(|pid| read(*pid, "maps"))
-            .any(|maps| MPI_LIBRARIES.iter().any(|it| maps.contains(it)))
-        {
-            return self.control.send_notice(UNEXPECTED_MPI_NOTICE);
-        }
-        let interval = (now.saturating_duration_since(process.started_at) / 4)
-            .clamp(FIRST_MPI_LIBRARY_CHECK_DELAY, MPI_LIBRARY_CHECK_INTERVAL_MAX);
-        self.timers.set(now + interval, StarterTimer::CheckMpiLibraries(key));
     }
+    for pid in &pids {
+        let maps = read_proc_file(*pid, "maps");
+        if MPI_LIBRARIES.iter().any(|library| maps.contains(library)) {
+            return control.send_notice(UNEXPECTED_MPI_NOTICE);
+        }
+    }
+    let age = now.saturating_duration_since(process.started_at);
+    let interval = (age / 4).clamp(FIRST_MPI_LIBRARY_CHECK_DELAY, MPI_LIBRARY_CHECK_INTERVAL_MAX);
+    timers.set(now + interval, StarterTimer::CheckMpiLibraries(key));
+}
+
+fn read_proc_file(pid: Pid, file: &str) -> String {
+    let bytes = std::fs::read(format!("/proc/{pid}/{file}")).unwrap_or_default();
+    String::from_utf8_lossy(&bytes).into_owned()
 }

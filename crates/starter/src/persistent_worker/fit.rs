@@ -1,7 +1,8 @@
 //! Checks whether a process can take over another subtask without losing input or output.
 
-use crate::Starter;
-use crate::attempt::table::AttemptKey;
+use crate::attempt::processes::ProcessFinder;
+use crate::attempt::table::{AttemptKey, AttemptTable};
+use crate::job::StarterJob;
 use crate::stdio::setup::RankStdio;
 use dc_host::process::children::descendants;
 use dc_model::args::SubtaskArgEntry;
@@ -13,7 +14,7 @@ use std::path::Path;
 use thiserror::Error;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Error)]
-pub(super) enum WorkerReuseObstacle {
+pub enum WorkerReuseObstacle {
     #[error("the kernel was started by another program; end a wrapper script with `exec KERNEL`")]
     Wrapper,
     #[error("it has other arguments; columns of a table (DC_PARAM_) can change within a process")]
@@ -74,39 +75,48 @@ fn command_line(launch: &AttemptLaunch) -> impl Iterator<Item = SubtaskArgEntry<
         .filter(|entry| !matches!(entry, SubtaskArgEntry::Variable(_)))
 }
 
-impl Starter {
-    pub(super) fn has_input(&self, key: AttemptKey) -> bool {
-        let both = self.job.as_ref().zip(self.table.get(key));
-        both.is_some_and(|(job, entry)| job.files.plan().stdin.has_input_for(entry.launch.subtask))
-    }
+pub(super) fn has_input(launch: &AttemptLaunch, job: &StarterJob) -> bool {
+    job.files.plan().stdin.has_input_for(launch.subtask)
+}
 
-    /// Why the process of an attempt cannot take any other subtask.
-    pub(super) fn process_reuse_obstacle(&mut self, key: AttemptKey) -> Option<WorkerReuseObstacle> {
-        let entry = self.table.get(key)?;
-        let (pid, outputs) = (entry.process?.pid, entry.outputs);
-        let reads_nothing =
-            || std::fs::read_link(format!("/proc/{pid}/fd/0")).is_ok_and(|it| it == Path::new("/dev/null"));
-        if OutputFileIds::from_process(pid) != outputs || !(self.has_input(key) || reads_nothing()) {
-            return Some(WorkerReuseObstacle::Redirected);
-        }
-        let roots = self.attempt_processes(key).into_iter();
-        let mut others =
-            roots.flat_map(|root| [vec![root], descendants(root)].concat()).filter(|it| *it != pid);
-        (outputs.are_open_in(pid, &["1", "2"]) || others.any(|other| outputs.are_open_in(other, &[])))
-            .then_some(WorkerReuseObstacle::Shared)
+/// Why the process of an attempt cannot take any other subtask.
+pub fn process_reuse_obstacle(
+    finder: &mut ProcessFinder<'_>,
+    job: &StarterJob,
+    table: &AttemptTable,
+    key: AttemptKey,
+) -> Option<WorkerReuseObstacle> {
+    let entry = table.get(key)?;
+    let pid = entry.process?.pid;
+    let outputs = entry.outputs;
+    let reads_nothing =
+        || std::fs::read_link(format!("/proc/{pid}/fd/0")).unwrap_or_default() == Path::new("/dev/null");
+    if OutputFileIds::from_process(pid) != outputs || !(has_input(&entry.launch, job) || reads_nothing()) {
+        return Some(WorkerReuseObstacle::Redirected);
     }
+    let roots = finder.processes(table, key);
+    if outputs.are_open_in(pid, &["1", "2"]) {
+        return Some(WorkerReuseObstacle::Shared);
+    }
+    for root in roots {
+        for other in [root].into_iter().chain(descendants(root)) {
+            if other != pid && outputs.are_open_in(other, &[]) {
+                return Some(WorkerReuseObstacle::Shared);
+            }
+        }
+    }
+    None
+}
 
-    /// Why an attempt cannot run in the process of its predecessor `ahead`. A successor always has its predecessor's
-    /// cores, memory and devices.
-    pub(super) fn successor_reuse_obstacle(
-        &self,
-        ahead: AttemptKey,
-        key: AttemptKey,
-    ) -> Option<WorkerReuseObstacle> {
-        let (old, new) = (&self.table.get(ahead)?.launch, &self.table.get(key)?.launch);
-        if !command_line(old).eq(command_line(new)) {
-            return Some(WorkerReuseObstacle::Arguments);
-        }
-        self.has_input(key).then_some(WorkerReuseObstacle::Input)
+/// Why a launch cannot run in the process of its predecessor. A successor always has its predecessor's cores, memory
+/// and devices.
+pub(super) fn successor_reuse_obstacle(
+    predecessor: &AttemptLaunch,
+    launch: &AttemptLaunch,
+    job: &StarterJob,
+) -> Option<WorkerReuseObstacle> {
+    if !command_line(predecessor).eq(command_line(launch)) {
+        return Some(WorkerReuseObstacle::Arguments);
     }
+    if has_input(launch, job) { Some(WorkerReuseObstacle::Input) } else { None }
 }

@@ -4,20 +4,22 @@
 
 mod fit;
 
-pub(super) use fit::OutputFileIds;
+pub(super) use fit::{OutputFileIds, WorkerReuseObstacle, process_reuse_obstacle};
 
-use super::Starter;
-use super::timers::StarterTimer;
-use crate::attempt::state_machine::{AttemptEvent, AttemptState};
-use crate::attempt::table::{AttemptEndReport, AttemptKey, RankProcess};
-use dc_host::launch::ProcessLaunchError;
+use crate::attempt::signals::kill_process_group;
+use crate::attempt::state_machine::AttemptState;
+use crate::attempt::table::{AttemptEndReport, AttemptKey, AttemptTable, RankProcess};
+use crate::control::socket::ControlSocket;
+use crate::job::StarterJob;
+use crate::stdio::setup::RankStdio;
+use crate::timers::{StarterTimer, StarterTimers};
+use crate::usage::AttemptMeter;
 use dc_host::process::syscalls::own_received_fd;
 use dc_model::wire::{AttemptLaunch, AttemptUsage, FromStarter};
 use dc_model::{JobUuid, Outcome};
 use dc_spool::kernel::next::{
     NEXT_ANSWER_BYTES_MAX, SubtaskDoneMessage, encode_env_changes, next_subtask_socket_name,
 };
-use fit::WorkerReuseObstacle;
 use nix::errno::Errno;
 use nix::sys::epoll::{Epoll, EpollCreateFlags, EpollEvent, EpollFlags, EpollTimeout};
 use nix::sys::socket::{
@@ -47,6 +49,71 @@ struct PersistentWorker {
     variables: Vec<CString>,
     /// Set while the worker waits in `dc_next`: since when, and its resource usage.
     done: Option<(Instant, SubtaskDoneMessage)>,
+}
+
+/// A socket of the persistent workers that is readable.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum ReadyWorkerSocket {
+    Listener,
+    Worker(Pid),
+}
+
+/// Whether an attempt can run in the process of its predecessor.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum WorkerReuse {
+    /// The predecessor's process is gone, or there is no predecessor.
+    NoProcess,
+    /// The predecessor's process does not wait in `dc_next`.
+    Busy,
+    /// The process of this predecessor waits, but cannot take the attempt.
+    Unfit(AttemptKey),
+    /// The process of this predecessor can take the attempt.
+    Fit(AttemptKey),
+}
+
+/// The answer to a worker's call of `dc_next`, before it is sent.
+#[derive(Debug)]
+pub(super) struct WorkerHandover {
+    pid: Pid,
+    /// The attempt that the worker has finished, and the one that it takes over.
+    from: AttemptKey,
+    to: AttemptKey,
+    variables: Vec<CString>,
+    /// The changes to the worker's environment, encoded.
+    answer: Vec<u8>,
+    requested_at: Instant,
+    done: SubtaskDoneMessage,
+}
+
+impl WorkerHandover {
+    /// Ends the finished attempt, and gives its process and control group to the next one.
+    pub(super) fn move_process(self, stdio: RankStdio, table: &mut AttemptTable) {
+        let mut cgroup = None;
+        let mut meter = AttemptMeter::default();
+        if let Some(entry) = table.get_mut(self.from)
+            && let Some(process) = entry.process
+        {
+            let ran = self.requested_at.saturating_duration_since(process.started_at);
+            let SubtaskDoneMessage { cpu_us, peak_bytes, .. } = self.done;
+            entry.report = Some(AttemptEndReport {
+                ran_ns: u64::try_from(ran.as_nanos()).unwrap_or(u64::MAX),
+                usage: AttemptUsage { cpu_us, peak_bytes, ..AttemptUsage::default() },
+                ..AttemptEndReport::from_outcome(Outcome::Exited(0))
+            });
+            cgroup = entry.cgroup.take();
+            meter = entry.meter.for_next_subtask(cpu_us);
+        }
+        table.set_process(
+            self.to,
+            RankProcess { pid: self.pid, started_at: Instant::now(), streams: stdio.streams },
+        );
+        if let Some(entry) = table.get_mut(self.to) {
+            entry.outputs = OutputFileIds::from_stdio(&stdio);
+            entry.direct_files = stdio.direct_files;
+            entry.cgroup = cgroup;
+            entry.meter = meter;
+        }
+    }
 }
 
 #[derive(Debug, Default)]
@@ -82,226 +149,176 @@ impl PersistentWorkers {
 
     /// Shuts a connection down, so that `dc_next` returns 0. Closing is not enough: a prelaunched child may have a copy
     /// of the socket.
-    pub(super) fn close(&mut self, pid: Pid) {
+    fn close(&mut self, pid: Pid) {
         if let (Some(worker), Some((epoll, _))) = (self.by_pid.remove(&pid), &self.sockets) {
             let _ = epoll.delete(&worker.socket);
             let _ = nix::sys::socket::shutdown(worker.socket.as_raw_fd(), nix::sys::socket::Shutdown::Both);
         }
     }
-}
 
-impl Starter {
-    pub(super) fn on_workers_ready(&mut self) {
-        let Some((epoll, _)) = &self.persistent_workers.sockets else { return };
-        let mut events = [EpollEvent::empty(); EPOLL_EVENTS_MAX];
-        let ready = epoll.wait(&mut events, EpollTimeout::ZERO).unwrap_or(0);
-        for event in &events[..ready] {
-            match event.data() {
-                LISTENER_TOKEN => self.accept_worker(),
-                pid => self.read_worker_request(Pid::from_raw(pid as i32)),
-            }
+    /// Makes `dc_next` return 0 in an attempt's process, now or at its next call.
+    pub(super) fn dismiss(&mut self, table: &AttemptTable, key: AttemptKey) {
+        if let Some(pid) = table.unreaped_pid(key) {
+            self.close(pid);
         }
     }
 
-    fn accept_worker(&mut self) {
-        let Some((_, listener)) = &self.persistent_workers.sockets else { return };
+    pub(super) fn ready_sockets(&self) -> impl Iterator<Item = ReadyWorkerSocket> + use<> {
+        let mut events = [EpollEvent::empty(); EPOLL_EVENTS_MAX];
+        let ready = match &self.sockets {
+            Some((epoll, _)) => epoll.wait(&mut events, EpollTimeout::ZERO).unwrap_or(0),
+            None => 0,
+        };
+        events.into_iter().take(ready).map(|event| match event.data() {
+            LISTENER_TOKEN => ReadyWorkerSocket::Listener,
+            pid => ReadyWorkerSocket::Worker(Pid::from_raw(pid as i32)),
+        })
+    }
+
+    /// Accepts the connection of a process of the job's user.
+    pub(super) fn accept(&mut self, control: &mut ControlSocket) -> Option<(Pid, OwnedFd)> {
+        let (_, listener) = self.sockets.as_ref()?;
         let socket = match accept4(listener.as_raw_fd(), SOCKET_FLAGS) {
             Ok(fd) => own_received_fd(fd),
             Err(Errno::EMFILE | Errno::ENFILE) => {
                 // The listener would stay readable, and the loop would spin.
-                self.persistent_workers
-                    .by_pid
-                    .keys()
-                    .copied()
-                    .collect::<Vec<_>>()
-                    .into_iter()
-                    .for_each(|pid| self.persistent_workers.close(pid));
-                self.persistent_workers.sockets = None;
-                return self.report_reuse_obstacle(WorkerReuseObstacle::Descriptors);
+                let pids: Vec<Pid> = self.by_pid.keys().copied().collect();
+                for pid in pids {
+                    self.close(pid);
+                }
+                self.sockets = None;
+                self.report_obstacle(WorkerReuseObstacle::Descriptors, control);
+                return None;
             }
-            Err(_) => return,
+            Err(_) => return None,
         };
-        let peer = getsockopt(&socket, PeerCredentials).ok().filter(|peer| peer.uid() == geteuid().as_raw());
-        // The ranks of a gang have all their subtasks from the start.
-        let Some(peer) = peer.filter(|_| self.gang.is_none()) else { return };
-        let pid = Pid::from_raw(peer.pid());
-        let Some(key) = self.table.find_by_pid(pid) else {
-            return self.report_reuse_obstacle(WorkerReuseObstacle::Wrapper);
-        };
-        if let Some((job, hello)) = self.job.as_mut().zip(self.hello.as_ref()) {
-            job.raise_nofile_for_sockets(hello.ranks);
+        let peer = getsockopt(&socket, PeerCredentials).ok()?;
+        if peer.uid() != geteuid().as_raw() {
+            return None;
         }
-        // The exec of a prelaunched process may not have been noticed yet.
-        self.on_attempt_event(key, AttemptEvent::Freed);
-        self.poll_pending_execs();
-        let (Ok(strings), Some((epoll, _))) =
-            (self.launch_args_and_env(key, key), &self.persistent_workers.sockets)
-        else {
-            return;
-        };
-        if epoll
-            .add(&socket, EpollEvent::new(EpollFlags::EPOLLIN, pid.as_raw().unsigned_abs().into()))
-            .is_ok()
-        {
-            self.persistent_workers.close(pid);
-            self.persistent_workers
-                .by_pid
-                .insert(pid, PersistentWorker { socket, variables: strings.variables, done: None });
+        Some((Pid::from_raw(peer.pid()), socket))
+    }
+
+    /// Adds a rank that has connected; `variables` are those of its subtask.
+    pub(super) fn add(&mut self, pid: Pid, socket: OwnedFd, variables: Vec<CString>) {
+        let Some((epoll, _)) = &self.sockets else { return };
+        let token = pid.as_raw().unsigned_abs().into();
+        if epoll.add(&socket, EpollEvent::new(EpollFlags::EPOLLIN, token)).is_ok() {
+            self.close(pid);
+            self.by_pid.insert(pid, PersistentWorker { socket, variables, done: None });
         }
     }
 
-    fn read_worker_request(&mut self, pid: Pid) {
-        let now = self.rank_clock();
-        let Some(worker) = self.persistent_workers.by_pid.get_mut(&pid) else { return };
+    /// Reads from a worker. Returns its attempt if it has finished that, and waits for the next.
+    pub(super) fn read_request(&mut self, pid: Pid, table: &AttemptTable) -> Option<AttemptKey> {
+        let now = table.rank_clock();
+        let worker = self.by_pid.get_mut(&pid)?;
         let mut bytes = [0; SubtaskDoneMessage::BYTES];
-        let key = self
-            .table
-            .find_by_pid(pid)
-            .filter(|key| self.table.get(*key).is_some_and(|it| it.state == AttemptState::Running));
-        match (recv(worker.socket.as_raw_fd(), &mut bytes, MsgFlags::MSG_DONTWAIT), key) {
-            (Err(Errno::EAGAIN | Errno::EINTR), _) => {}
-            (Ok(SubtaskDoneMessage::BYTES), Some(key)) if worker.done.is_none() => {
+        let running = table.find_by_pid(pid).filter(|key| table.state(*key) == AttemptState::Running);
+        match recv(worker.socket.as_raw_fd(), &mut bytes, MsgFlags::MSG_DONTWAIT) {
+            Err(Errno::EAGAIN | Errno::EINTR) => None,
+            Ok(SubtaskDoneMessage::BYTES) if running.is_some() && worker.done.is_none() => {
                 worker.done = Some((now, SubtaskDoneMessage::decode(bytes)));
-                self.on_next_requested(key);
+                running
             }
-            _ => self.persistent_workers.close(pid),
-        }
-    }
-
-    /// Handles a worker that has finished its subtask and waits for the next.
-    fn on_next_requested(&mut self, key: AttemptKey) {
-        if let Some(obstacle) = self.process_reuse_obstacle(key) {
-            self.report_reuse_obstacle(obstacle);
-            return self.dismiss_worker(key);
-        }
-        let (Some(entry), Some(job)) = (self.table.get(key), &mut self.job) else { return };
-        let AttemptLaunch { subtask, attempt, rank, .. } = *entry.launch;
-        // The next subtask overwrites the progress slot.
-        if job.progress_slots.as_ref().and_then(|slots| slots.read(rank)).is_some_and(|it| it.checkpoints > 0)
-        {
-            job.start_pruner(self.lookups.helper_events.clone());
-        }
-        if !self.offer_successor(key) {
-            self.control.send(&FromStarter::Vacated { subtask, attempt, is_persistent: true });
-            self.timers.set(Instant::now() + NEXT_SUBTASK_TIMEOUT, StarterTimer::WorkerWaitTimeout(key));
+            _ => {
+                self.close(pid);
+                None
+            }
         }
     }
 
     /// The pid of an attempt's process, if that waits in `dc_next`.
-    fn waiting_pid(&self, key: AttemptKey) -> Option<Pid> {
-        let pid = self.table.get(key).filter(|entry| entry.state == AttemptState::Running)?.process?.pid;
-        self.persistent_workers.by_pid.get(&pid)?.done.map(|_| pid)
+    pub(super) fn waiting_pid(&self, table: &AttemptTable, key: AttemptKey) -> Option<Pid> {
+        let pid = table.get(key).filter(|entry| entry.state == AttemptState::Running)?.process?.pid;
+        self.by_pid.get(&pid)?.done.map(|_| pid)
     }
 
-    /// Starts an attempt's successor, if it has one and the attempt's process waits in `dc_next`. Returns whether that
-    /// is so.
-    pub(super) fn offer_successor(&mut self, key: AttemptKey) -> bool {
-        let successor = self.waiting_pid(key).and_then(|_| self.table.get(key)?.successor);
-        let Some((successor, entry)) = successor.and_then(|key| Some((key, self.table.get(key)?))) else {
-            return false;
-        };
-        if let (AttemptState::Held, Some(held)) = (entry.state, entry.process) {
-            // The prelaunched process can have resumed only if the waiting process has died.
-            if !self.launcher.try_revoke(held.pid) {
-                return true;
-            }
-            self.kill_prelaunched(successor);
-            self.on_attempt_event(successor, AttemptEvent::Unmade);
-        }
-        self.on_attempt_event(successor, AttemptEvent::Freed);
-        true
-    }
-
-    /// Makes `dc_next` return 0 in an attempt's process, now or at its next call.
-    pub(super) fn dismiss_worker(&mut self, key: AttemptKey) {
-        let pid = self.table.get(key).and_then(|entry| Some(entry.process?.pid));
-        pid.filter(|pid| self.table.find_by_pid(*pid) == Some(key))
-            .into_iter()
-            .for_each(|pid| self.persistent_workers.close(pid));
-    }
-
-    /// Hands an attempt to its predecessor's process, which waits in `dc_next`. Returns `None` if that process is gone.
-    pub(super) fn launch_in_predecessor(&mut self, key: AttemptKey) -> Option<AttemptEvent> {
-        let ahead = self.table.get(key)?.predecessor?;
-        self.table.get(ahead).filter(|entry| entry.successor == Some(key) && entry.state.holds_cores())?;
-        let Some(pid) = self.waiting_pid(ahead) else { return Some(AttemptEvent::Early) };
-        let event = match self.successor_reuse_obstacle(ahead, key) {
-            // The one subtask that gets dcrun's own input is not worth a message.
-            Some(WorkerReuseObstacle::Input) if !self.has_input(ahead) => AttemptEvent::Early,
-            Some(obstacle) => {
-                self.report_reuse_obstacle(obstacle);
-                AttemptEvent::Early
-            }
-            None => self
-                .hand_attempt_to_worker(pid, ahead, key)
-                .unwrap_or_else(|refused| self.record_launch_failure(key, refused)),
-        };
-        self.dismiss_worker(ahead);
-        Some(event)
-    }
-
-    /// Sends a waiting process the variables and streams of the attempt `key`, and ends the attempt `ahead`.
-    fn hand_attempt_to_worker(
+    /// Decides whether an attempt runs in its predecessor's process, and tells the user why not.
+    pub(super) fn check_reuse(
         &mut self,
-        pid: Pid,
-        ahead: AttemptKey,
         key: AttemptKey,
-    ) -> Result<AttemptEvent, ProcessLaunchError> {
-        let variables = self.launch_args_and_env(key, ahead)?.variables;
-        let Some(PersistentWorker { variables: old, done: Some((requested_at, done)), .. }) =
-            self.persistent_workers.by_pid.get(&pid)
-        else {
-            return Ok(AttemptEvent::Early);
+        job: &StarterJob,
+        table: &AttemptTable,
+        control: &mut ControlSocket,
+    ) -> WorkerReuse {
+        let Some(entry) = table.get(key) else { return WorkerReuse::NoProcess };
+        let Some(ahead) = entry.predecessor.filter(|ahead| table.waits_for(key, *ahead)) else {
+            return WorkerReuse::NoProcess;
         };
-        let (answer, requested_at, done) = (encode_env_changes(old, &variables), *requested_at, *done);
-        if answer.len() > NEXT_ANSWER_BYTES_MAX {
-            return Ok(AttemptEvent::Early);
+        let Some(predecessor) = table.get(ahead) else { return WorkerReuse::NoProcess };
+        if self.waiting_pid(table, ahead).is_none() {
+            return WorkerReuse::Busy;
         }
-        let ends = self.set_up_stdio(key)?;
-        let Some(worker) = self.persistent_workers.by_pid.get_mut(&pid) else {
-            return Ok(AttemptEvent::Early);
-        };
-        let streams = [ends.stdout().as_raw_fd(), ends.stderr().as_raw_fd()];
-        let (rights, flags) =
-            ([ControlMessage::ScmRights(&streams)], MsgFlags::MSG_NOSIGNAL | MsgFlags::MSG_DONTWAIT);
-        let sent = sendmsg::<()>(worker.socket.as_raw_fd(), &[IoSlice::new(&answer)], &rights, flags, None);
-        (worker.variables, worker.done) = (variables, None);
+        match fit::successor_reuse_obstacle(&predecessor.launch, &entry.launch, job) {
+            None => return WorkerReuse::Fit(ahead),
+            // The one subtask that gets dcrun's own input is not worth a message.
+            Some(WorkerReuseObstacle::Input) if !fit::has_input(&predecessor.launch, job) => {}
+            Some(obstacle) => self.report_obstacle(obstacle, control),
+        }
+        WorkerReuse::Unfit(ahead)
+    }
+
+    /// Prepares to hand the attempt `to`, which has these variables, to the waiting process of `from`. Returns `None`
+    /// if they do not fit into the answer.
+    pub(super) fn prepare_handover(
+        &self,
+        from: AttemptKey,
+        to: AttemptKey,
+        variables: Vec<CString>,
+        table: &AttemptTable,
+    ) -> Option<WorkerHandover> {
+        let pid = table.process(from)?.pid;
+        let worker = self.by_pid.get(&pid)?;
+        let (requested_at, done) = worker.done?;
+        let answer = encode_env_changes(&worker.variables, &variables);
+        if answer.len() > NEXT_ANSWER_BYTES_MAX {
+            return None;
+        }
+        Some(WorkerHandover { pid, from, to, variables, answer, requested_at, done })
+    }
+
+    /// Sends a waiting process the variables and streams of its next attempt.
+    pub(super) fn send_handover(
+        &mut self,
+        handover: &mut WorkerHandover,
+        stdio: &RankStdio,
+        table: &AttemptTable,
+    ) {
+        let Some(worker) = self.by_pid.get_mut(&handover.pid) else { return };
+        let streams = [stdio.stdout().as_raw_fd(), stdio.stderr().as_raw_fd()];
+        let rights = [ControlMessage::ScmRights(&streams)];
+        let flags = MsgFlags::MSG_NOSIGNAL | MsgFlags::MSG_DONTWAIT;
+        let sent =
+            sendmsg::<()>(worker.socket.as_raw_fd(), &[IoSlice::new(&handover.answer)], &rights, flags, None);
+        worker.variables = std::mem::take(&mut handover.variables);
+        worker.done = None;
         if sent.is_err() {
             // The streams are already open, so the attempt must start too. It fails by the signal, and is retried.
-            self.kill_process_group(ahead);
+            kill_process_group(table, handover.from);
         }
-        // Processes that the kernel has left running stay with it.
-        self.transfer_orphans(ahead, key);
-        let inherited = self.table.get_mut(ahead).and_then(|entry| {
-            let ran = requested_at.saturating_duration_since(entry.process?.started_at);
-            let usage =
-                AttemptUsage { cpu_us: done.cpu_us, peak_bytes: done.peak_bytes, ..AttemptUsage::default() };
-            let ran_ns = u64::try_from(ran.as_nanos()).unwrap_or(u64::MAX);
-            entry.report = Some(AttemptEndReport {
-                ran_ns,
-                usage,
-                ..AttemptEndReport::from_outcome(Outcome::Exited(0))
-            });
-            Some((entry.cgroup.take(), entry.meter.for_next_subtask(done.cpu_us)))
-        });
-        self.table.set_process(key, RankProcess { pid, started_at: Instant::now(), streams: ends.streams });
-        if let Some(entry) = self.table.get_mut(key) {
-            (entry.outputs, entry.direct_files) =
-                (OutputFileIds::from_stdio(&ends), ends.direct_files.clone());
-            (entry.cgroup, entry.meter) = inherited.unwrap_or_default();
-        }
-        drop(ends);
-        self.on_attempt_event(ahead, AttemptEvent::Passed);
-        Ok(AttemptEvent::Started)
     }
 
     /// Reports, once for each reason, why a process cannot be reused.
-    fn report_reuse_obstacle(&mut self, obstacle: WorkerReuseObstacle) {
-        if !self.persistent_workers.reported_obstacles.contains(&obstacle) {
-            self.persistent_workers.reported_obstacles.push(obstacle);
-            self.control.send_notice(format!(
+    pub(super) fn report_obstacle(&mut self, obstacle: WorkerReuseObstacle, control: &mut ControlSocket) {
+        if !self.reported_obstacles.contains(&obstacle) {
+            self.reported_obstacles.push(obstacle);
+            control.send_notice(format!(
                 "dc_next() returns 0, and the next subtask gets a new process: {obstacle}"
             ));
         }
     }
+}
+
+/// Asks the scheduler for a successor of an attempt whose process waits in `dc_next`.
+pub(super) fn request_successor(
+    table: &AttemptTable,
+    key: AttemptKey,
+    control: &mut ControlSocket,
+    timers: &mut StarterTimers,
+) {
+    let Some(entry) = table.get(key) else { return };
+    let AttemptLaunch { subtask, attempt, .. } = *entry.launch;
+    control.send(&FromStarter::Vacated { subtask, attempt, is_persistent: true });
+    timers.set(Instant::now() + NEXT_SUBTASK_TIMEOUT, StarterTimer::WorkerWaitTimeout(key));
 }

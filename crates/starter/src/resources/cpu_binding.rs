@@ -1,10 +1,11 @@
 //! Checks whether ranks still run on the CPUs they were bound to: a kernel, or its MPI, may bind itself anew.
 //! Checked a second after the launch, then from time to time; reported once per attempt.
 
-use crate::Starter;
-use crate::attempt::table::AttemptKey;
-use crate::timers::StarterTimer;
-use dc_host::launch::ProcessLaunchError;
+use crate::attempt::table::{AttemptKey, AttemptTable, RankProcess};
+use crate::control::socket::ControlSocket;
+use crate::job::StarterJob;
+use crate::timers::{StarterTimer, StarterTimers};
+use dc_host::launch::{LaunchedProcess, ProcessLaunchError};
 use dc_host::process::syscalls::cpu_affinity;
 use dc_model::wire::{AttemptLaunch, FromStarter};
 use dc_model::{CpuSet, LaunchStage};
@@ -20,72 +21,101 @@ const BINDING_CHECK_JITTER_MS: u64 = 5000;
 
 /// Returns the first hardware thread of each core among `cpus`. `siblings` maps a CPU to all CPUs of its core.
 fn first_thread_per_core(cpus: &CpuSet, siblings: impl Fn(u32) -> Option<CpuSet>) -> CpuSet {
-    cpus.iter()
-        .filter(|cpu| siblings(*cpu).is_none_or(|core| core.intersection(cpus).iter().all(|it| it >= *cpu)))
-        .collect()
+    let is_first = |cpu: &u32| match siblings(*cpu) {
+        Some(core) => core.intersection(cpus).iter().all(|sibling| sibling >= *cpu),
+        None => true,
+    };
+    cpus.iter().filter(is_first).collect()
 }
 
-impl Starter {
-    /// Narrows a launch's CPUs for `--hint=nomultithread`. The other threads of its cores stay idle.
-    pub(crate) fn narrow_to_one_thread(&self, launch: &mut AttemptLaunch) {
-        if self.binds_cpus && self.hello.as_ref().is_some_and(|hello| hello.options.one_thread) {
-            let siblings = |cpu| {
-                let file = format!("/sys/devices/system/cpu/cpu{cpu}/topology/thread_siblings_list");
-                CpuSet::parse(std::fs::read_to_string(file).ok()?.trim())
-            };
-            launch.cpus = first_thread_per_core(&launch.cpus, siblings);
-        }
+/// Narrows a launch's CPUs for `--hint=nomultithread`. The other threads of its cores stay idle.
+pub fn narrow_to_one_thread(launch: &mut AttemptLaunch, job: &StarterJob) {
+    if job.binds_cpus && job.hello.options.one_thread {
+        let siblings = |cpu| {
+            let file = format!("/sys/devices/system/cpu/cpu{cpu}/topology/thread_siblings_list");
+            CpuSet::parse(std::fs::read_to_string(file).ok()?.trim())
+        };
+        launch.cpus = first_thread_per_core(&launch.cpus, siblings);
     }
+}
 
-    /// Schedules the first binding check of a launched attempt.
-    pub(crate) fn schedule_binding_check(&mut self, key: AttemptKey) {
-        if let Some(process) = self.table.get(key).and_then(|entry| entry.process) {
-            self.timers.set(process.started_at + FIRST_BINDING_CHECK_DELAY, StarterTimer::CheckBinding(key));
-        }
+/// Reports problems found during the launch: a refused NUMA policy, or a different CPU binding.
+pub fn on_launched(
+    table: &mut AttemptTable,
+    key: AttemptKey,
+    launched: &LaunchedProcess,
+    job: &mut StarterJob,
+    control: &mut ControlSocket,
+) {
+    let Some(entry) = table.get_mut(key) else { return };
+    if let Some(errno) = launched.mempolicy_errno {
+        // The system's answer is the same for all ranks: reported once, and not tried again.
+        job.prefers_memory = false;
+        let why = std::io::Error::from_raw_os_error(errno);
+        control.send_notice(format!("cannot set the ranks' NUMA memory policy: {why}"));
     }
+    if let Some(found) = &launched.bound_cpus
+        && *found != entry.launch.cpus
+    {
+        report_change(&entry.launch, found.clone(), control);
+        // The actual CPUs become the binding, so that the difference is reported only once.
+        entry.launch.cpus = found.clone();
+    }
+}
 
-    /// Handles a failed launch whose CPUs are all gone (removed from the cpuset, or offline) by binding it to all
-    /// allowed CPUs. Returns whether to retry.
-    pub(crate) fn rebind_if_cpus_gone(&mut self, key: AttemptKey, refused: ProcessLaunchError) -> bool {
-        let is_gone = refused.stage == LaunchStage::Affinity && refused.errno == Errno::EINVAL as i32;
-        let Some(entry) = self.table.get_mut(key).filter(|_| is_gone) else { return false };
-        let launch = &mut entry.launch;
-        let allowed = cpu_affinity(Pid::from_raw(0)).unwrap_or_default();
-        if allowed.is_empty() || allowed.intersects(&launch.cpus) {
-            return false;
-        }
-        launch.numa = None;
-        let requested = std::mem::replace(&mut launch.cpus, allowed.clone());
-        let (subtask, rank) = (launch.subtask, launch.rank);
-        self.control.send(&FromStarter::BindingChanged { subtask, rank, wanted: requested, found: allowed });
-        true
-    }
+fn report_change(launch: &AttemptLaunch, found: CpuSet, control: &mut ControlSocket) {
+    let wanted = launch.cpus.clone();
+    control.send(&FromStarter::BindingChanged { subtask: launch.subtask, rank: launch.rank, wanted, found });
+}
 
-    /// Checks a rank's binding, and reports a difference.
-    pub(crate) fn check_binding(&mut self, key: AttemptKey, now: Instant) {
-        let Some(entry) = self.table.get(key) else { return };
-        let (Some(process), None) = (entry.process, &entry.report) else { return };
-        if let Some(job) = &mut self.job {
-            // A rank that runs this long may write checkpoints.
-            job.start_pruner(self.lookups.helper_events.clone());
-        }
-        if entry.launch.cpus.is_empty() || !self.binds_cpus {
-            return;
-        }
-        let launch = &entry.launch;
-        if let Some(found) = changed_affinity(process.pid, launch) {
-            self.control.send(&FromStarter::BindingChanged {
-                subtask: launch.subtask,
-                rank: launch.rank,
-                wanted: launch.cpus.clone(),
-                found,
-            });
-            return;
-        }
-        let spread =
-            Duration::from_millis(u64::from(launch.rank.0).wrapping_mul(997) % BINDING_CHECK_JITTER_MS);
-        self.timers.set(now + BINDING_CHECK_INTERVAL + spread, StarterTimer::CheckBinding(key));
+/// Handles a failed launch whose CPUs are all gone (removed from the cpuset, or offline) by binding it to all allowed
+/// CPUs. Returns whether to retry.
+pub fn rebind_if_cpus_gone(
+    table: &mut AttemptTable,
+    key: AttemptKey,
+    refused: ProcessLaunchError,
+    control: &mut ControlSocket,
+) -> bool {
+    if refused.stage != LaunchStage::Affinity || refused.errno != Errno::EINVAL as i32 {
+        return false;
     }
+    let Some(entry) = table.get_mut(key) else { return false };
+    let allowed = cpu_affinity(Pid::from_raw(0)).unwrap_or_default();
+    if allowed.is_empty() || allowed.intersects(&entry.launch.cpus) {
+        return false;
+    }
+    report_change(&entry.launch, allowed.clone(), control);
+    entry.launch.numa = None;
+    entry.launch.cpus = allowed;
+    true
+}
+
+pub fn schedule_first_check(key: AttemptKey, process: RankProcess, timers: &mut StarterTimers) {
+    timers.set(process.started_at + FIRST_BINDING_CHECK_DELAY, StarterTimer::CheckBinding(key));
+}
+
+/// Checks a rank's binding, and reports a difference.
+pub fn check(
+    table: &AttemptTable,
+    key: AttemptKey,
+    now: Instant,
+    job: &mut StarterJob,
+    control: &mut ControlSocket,
+    timers: &mut StarterTimers,
+) {
+    let Some(entry) = table.get(key) else { return };
+    let Some(process) = entry.running_process() else { return };
+    // A rank that runs this long may write checkpoints.
+    job.start_pruner();
+    let launch = &entry.launch;
+    if launch.cpus.is_empty() || !job.binds_cpus {
+        return;
+    }
+    if let Some(found) = changed_affinity(process.pid, launch) {
+        return report_change(launch, found, control);
+    }
+    let spread = Duration::from_millis(u64::from(launch.rank.0).wrapping_mul(997) % BINDING_CHECK_JITTER_MS);
+    timers.set(now + BINDING_CHECK_INTERVAL + spread, StarterTimer::CheckBinding(key));
 }
 
 /// Returns the CPUs on which a process's threads may run, if they differ from its binding. A runtime may pin each
@@ -100,7 +130,8 @@ fn changed_affinity(pid: Pid, launch: &AttemptLaunch) -> Option<CpuSet> {
     let found = sets.iter().fold(CpuSet::new(), |all, set| all.union(set));
     let narrowed = sets.len() >= launch.cores as usize && found.len() < launch.cores as usize;
     // A process that is just ending has no threads.
-    (!sets.is_empty() && (narrowed || !found.is_subset(&launch.cpus))).then_some(found)
+    let has_changed = !sets.is_empty() && (narrowed || !found.is_subset(&launch.cpus));
+    if has_changed { Some(found) } else { None }
 }
 
 #[cfg(test)]

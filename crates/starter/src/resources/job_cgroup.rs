@@ -1,11 +1,11 @@
 //! The control group for everything the starter launches. Moving processes into it stalls the whole system
 //! for a moment, so that it is done only when a job has lasted for a while, or at once if the user wants it.
 
-use crate::Starter;
-use crate::timers::StarterTimer;
+use super::JobCgroups;
+use crate::timers::{StarterTimer, StarterTimers};
 use dc_host::cgroup::group::{CGROUP_VARIABLE, JobCgroup};
 use dc_host::process::children;
-use dc_model::wire::FromStarter;
+use dc_model::JobUuid;
 use nix::unistd::Pid;
 use std::collections::HashSet;
 use std::os::unix::ffi::OsStrExt;
@@ -16,35 +16,36 @@ const CGROUP_CREATION_DELAY: Duration = Duration::from_secs(1);
 /// Maximum number of passes that move newly found processes into the job's cgroup.
 const CGROUP_MIGRATION_ROUNDS_MAX: usize = 64;
 
-impl Starter {
-    /// Schedules the creation of the job's cgroup. Called once the job is known.
-    pub(crate) fn schedule_job_cgroup(&mut self) {
+impl JobCgroups {
+    /// Schedules the creation of the job's cgroup. Returns whether the user wants it at once instead.
+    pub fn schedule_creation(&self, timers: &mut StarterTimers) -> bool {
         // A process is in one group of a hierarchy: the ranks' own groups take the place of this one.
-        if self.confinement.as_ref().is_some_and(|confinement| confinement.groups.is_v2()) {
-            return;
+        if let Some(confinement) = &self.confinement
+            && confinement.is_v2()
+        {
+            return false;
         }
         match std::env::var_os(CGROUP_VARIABLE).as_deref().and_then(|value| value.to_str()) {
             Some("0") => {}
-            Some("1") => self.enter_job_cgroup(),
+            Some("1") => return true,
             _ if crate::inside_slurm::is_in_slurm_cgroup() => {}
-            _ => self.timers.set(Instant::now() + CGROUP_CREATION_DELAY, StarterTimer::CreateCgroup),
+            _ => timers.set(Instant::now() + CGROUP_CREATION_DELAY, StarterTimer::CreateCgroup),
         }
+        false
     }
 
-    /// Creates the job's cgroup and moves all of the job's processes into it, the starter first.
-    pub(crate) fn enter_job_cgroup(&mut self) {
-        let Some(job) = &self.job else { return };
-        let made = match &self.serve {
-            Some(serve) => JobCgroup::create_for_starter(job.uuid, serve.starter_inc),
-            None => JobCgroup::create(job.uuid),
+    /// Creates the job's cgroup and moves all of the job's processes into it, the starter first. Returns its directory.
+    /// `starter_inc` is that of a serving starter.
+    pub fn enter_job_cgroup(&mut self, job: JobUuid, starter_inc: Option<u64>) -> Option<Vec<u8>> {
+        let group = match starter_inc {
+            Some(starter_inc) => JobCgroup::create_for_starter(job, starter_inc)?,
+            None => JobCgroup::create(job)?,
         };
-        let Some(group) = made else { return };
         let me = nix::unistd::getpid();
         if group.add_process(me).is_err() {
             group.remove();
-            return;
+            return None;
         }
-        let dir = group.dir().as_os_str().as_bytes().to_vec();
         let mut taken = HashSet::new();
         for _ in 0..CGROUP_MIGRATION_ROUNDS_MAX {
             let unmoved: Vec<Pid> =
@@ -52,20 +53,23 @@ impl Starter {
             if unmoved.is_empty() {
                 break;
             }
-            // Fails if the process has ended meanwhile.
-            unmoved.into_iter().for_each(|pid| drop(group.add_process(pid)));
+            for pid in unmoved {
+                // This fails if the process has ended meanwhile.
+                let _ = group.add_process(pid);
+            }
         }
-        // Recorded only when all processes are in the cgroup: cleanup that finds this record looks nowhere else.
-        if let Some(serve) = &self.serve {
-            serve.record_cgroup(&dir);
-        }
-        self.control.send(&FromStarter::CgroupCreated { dir });
-        self.group = Some(group);
+        let dir = group.dir().as_os_str().as_bytes().to_vec();
+        self.whole_job = Some(group);
+        Some(dir)
+    }
+
+    pub fn job_cgroup(&self) -> Option<&JobCgroup> {
+        self.whole_job.as_ref()
     }
 
     /// Removes the job's cgroup when the starter exits, if dcrun is not there to do it.
-    pub(crate) fn remove_job_cgroup(&mut self) {
-        let Some(group) = self.group.take() else { return };
+    pub fn remove_job_cgroup(&mut self) {
+        let Some(group) = self.whole_job.take() else { return };
         if group.leave().is_ok() {
             let _ = group.kill();
         }

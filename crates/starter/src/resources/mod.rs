@@ -1,6 +1,18 @@
 //! CPU binding, control groups and detection of OOM kills.
 
 pub(super) mod cpu_binding;
-pub(super) mod job_cgroup;
+mod job_cgroup;
 pub(super) mod oom;
-pub(super) mod rank_cgroups;
+mod rank_cgroups;
+
+use dc_host::cgroup::group::JobCgroup;
+use rank_cgroups::RankConfinement;
+
+/// The control groups of a job on this node.
+#[derive(Default, Debug)]
+pub struct JobCgroups {
+    /// The control group of everything the starter launches, once it is created.
+    whole_job: Option<JobCgroup>,
+    /// The groups of single ranks, where the host enforces their limits.
+    confinement: Option<RankConfinement>,
+}

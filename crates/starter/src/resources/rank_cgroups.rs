@@ -1,7 +1,8 @@
 //! Gives each attempt a control group with its limits, where the host enforces them.
 
-use crate::Starter;
-use crate::attempt::table::AttemptKey;
+use super::JobCgroups;
+use crate::attempt::table::AttemptEntry;
+use crate::control::socket::ControlSocket;
 use dc_host::cgroup::parents;
 use dc_host::cgroup::parents::DEVICES_CONTROLLER;
 use dc_host::cgroup::ranks::{RankCgroup, RankCgroupLimits, RankCgroupPool};
@@ -10,15 +11,15 @@ use dc_model::JobUuid;
 use dc_model::job::Array;
 use dc_model::node::gres::gpu_indices;
 use dc_model::wire::{AttemptLaunch, EnforcedLimits, ScriptMemory, StarterHello, StarterHost};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 /// Minimum memory limit of an exec session's cgroup: what a debugger needs, however little the ranks have.
 const DEBUGGER_MEM_BYTES_MIN: u64 = 512 << 20;
 
 #[derive(Debug)]
 pub struct RankConfinement {
-    pub groups: RankCgroupPool,
-    pub host: StarterHost,
+    groups: RankCgroupPool,
+    host: StarterHost,
     /// The job and its directory, if it is a script or an array.
     script: Option<(JobUuid, PathBuf)>,
     has_failed: bool,
@@ -31,20 +32,13 @@ impl RankConfinement {
         if self.host.enforced.memory && own > 0 { own } else { self.host.step_bytes }
     }
 
-    /// Creates a cgroup for an extra process next to `count` ranks, whose combined resources are `all`.
-    pub(crate) fn cgroup_for_exec_session(
-        &mut self,
-        all: &AttemptLaunch,
-        count: u64,
-    ) -> std::io::Result<RankCgroup> {
-        let limits = self.limits(all);
-        let shared = limits.mem_bytes.saturating_mul(count);
-        let mem_bytes = if shared == 0 { 0 } else { shared.max(DEBUGGER_MEM_BYTES_MIN) };
-        self.groups.acquire(RankCgroupLimits { mem_bytes, script: None, ..limits })
+    pub fn is_v2(&self) -> bool {
+        self.groups.is_v2()
     }
 
     fn limits(&self, launch: &AttemptLaunch) -> RankCgroupLimits {
-        let (own, bytes) = (gpu_indices(&launch.resources.devices), self.mem_bytes(launch));
+        let own = gpu_indices(&launch.resources.devices);
+        let bytes = self.mem_bytes(launch);
         let denied = self.host.gpu_file_access(&own).into_iter().filter(|(_, is_allowed)| !is_allowed);
         let script = self.script.as_ref().filter(|_| bytes > 0 || !own.is_empty()).map(|(script, dir)| {
             let task = launch.args.last().and_then(|entry| Array::index_from_entry(entry));
@@ -61,91 +55,113 @@ impl RankConfinement {
     }
 }
 
-impl Starter {
-    /// Determines where the ranks' cgroups can be created. Called once the job is known.
-    pub(crate) fn init_confinement(&mut self, hello: &StarterHello) {
-        let requested = EnforcedLimits { scripts: hello.host.step_bytes > 0, ..hello.host.enforced };
-        if requested == EnforcedLimits::default()
-            && (hello.host.gpus.is_empty() || !hello.host.enforced.scripts)
-        {
+impl JobCgroups {
+    /// Determines where the ranks' cgroups can be created. `job_dir` is that of a serving starter.
+    pub fn init_confinement(
+        &mut self,
+        hello: &StarterHello,
+        job_dir: Option<&Path>,
+        control: &mut ControlSocket,
+    ) {
+        let host = &hello.host;
+        let requested = EnforcedLimits { scripts: host.step_bytes > 0, ..host.enforced };
+        if requested == EnforcedLimits::default() && (host.gpus.is_empty() || !host.enforced.scripts) {
             return;
         }
         let mut controllers = parents::controllers_for_limits(requested);
         // Only root may deny devices.
-        controllers.extend(
-            hello.host.gpus.first().filter(|_| nix::unistd::geteuid().is_root()).map(|_| DEVICES_CONTROLLER),
-        );
-        let mut homes =
-            parents::prepare_parent_cgroups(&controllers, self.serve.is_none().then(nix::unistd::getppid));
-        let had = parents::enforceable_limits(&homes, requested);
-        let lacks_memory = (had.memory, had.scripts) != (requested.memory, requested.scripts);
-        for (what, _) in
-            [("cores", had.cores != requested.cores), ("memory", lacks_memory)].iter().filter(|it| it.1)
-        {
-            self.control.send_notice(format!(
-                "ranks are not limited to their {what}: no control group can be \
-                 made for that; see ENFORCEMENT in dc-placement(7)"
-            ));
+        if !host.gpus.is_empty() && nix::unistd::geteuid().is_root() {
+            controllers.push(DEVICES_CONTROLLER);
         }
-        if hello.host.is_script && !hello.host.gpus.is_empty() {
+        let dcrun = if job_dir.is_none() { Some(nix::unistd::getppid()) } else { None };
+        let mut homes = parents::prepare_parent_cgroups(&controllers, dcrun);
+        let enforceable = parents::enforceable_limits(&homes, requested);
+        let mut report_unlimited = |what| {
+            control.send_notice(format!(
+                "ranks are not limited to their {what}: no control group can be made for that; see ENFORCEMENT in \
+                 dc-placement(7)"
+            ))
+        };
+        if enforceable.cores != requested.cores {
+            report_unlimited("cores");
+        }
+        if enforceable.memory != requested.memory || enforceable.scripts != requested.scripts {
+            report_unlimited("memory");
+        }
+        if host.is_script && !host.gpus.is_empty() {
             homes.extend(parents::dc_exec_device_parents(hello.job, &homes));
         }
-        let dir = self.serve.as_ref().map(|serve| serve.dir.as_path());
-        let mut groups = RankCgroupPool::new(homes, hello.job, dir);
-        let shared = hello.host.script_memory.zip(dir).map(|(memory, dir)| ScriptCgroup::new(memory, dir));
-        if had.scripts
-            && let Err(error) = groups.set_joint_memory_limit(hello.host.step_bytes, shared.as_ref())
+        let mut groups = RankCgroupPool::new(homes, hello.job, job_dir);
+        let shared = host.script_memory.zip(job_dir).map(|(memory, dir)| ScriptCgroup::new(memory, dir));
+        if enforceable.scripts
+            && let Err(error) = groups.set_joint_memory_limit(host.step_bytes, shared.as_ref())
         {
-            self.control
+            control
                 .send_notice(format!("the script's --mem limits each rank, and not all together: {error}"));
         }
-        self.confinement = Some(RankConfinement {
-            groups,
-            host: hello.host.clone(),
-            script: dir.filter(|_| hello.host.is_script).map(|dir| (hello.job, dir.to_owned())),
-            has_failed: false,
-        });
+        let script = match job_dir {
+            Some(dir) if host.is_script => Some((hello.job, dir.to_owned())),
+            _ => None,
+        };
+        self.confinement = Some(RankConfinement { groups, host: host.clone(), script, has_failed: false });
+    }
+
+    pub fn set_gpus(&mut self, host: &StarterHost) {
+        if let Some(confinement) = &mut self.confinement {
+            confinement.host.copy_gpus_from(host);
+        }
     }
 
     /// Acquires the cgroup for the attempt's process. On failure the process runs without one.
-    pub(crate) fn assign_cgroup(&mut self, key: AttemptKey) {
-        let (Some(confinement), Some(entry)) = (&mut self.confinement, self.table.get_mut(key)) else {
-            return;
-        };
+    pub fn assign(&mut self, entry: &mut AttemptEntry, control: &mut ControlSocket) {
+        let Some(confinement) = &mut self.confinement else { return };
         let group = confinement.groups.acquire(confinement.limits(&entry.launch));
-        if let Err(error) = &group
-            && !std::mem::replace(&mut confinement.has_failed, true)
-        {
-            self.control
-                .send_notice(format!("rank {} runs without a control group: {error}", entry.launch.rank));
-        }
-        if let Some(errno) = group.as_ref().ok().and_then(|group| group.devices_error)
-            && !std::mem::replace(&mut confinement.has_failed, true)
-        {
-            self.control
-                .send_notice(format!("ranks can open other GPUs than their own: bpf: {}", errno.desc()));
+        let failure = match &group {
+            _ if confinement.has_failed => None,
+            Err(error) => Some(format!("rank {} runs without a control group: {error}", entry.launch.rank)),
+            Ok(group) => group
+                .devices_error
+                .map(|errno| format!("ranks can open other GPUs than their own: bpf: {}", errno.desc())),
+        };
+        if let Some(notice) = failure {
+            confinement.has_failed = true;
+            control.send_notice(notice);
         }
         entry.cgroup = group.ok();
     }
 
     /// Releases the cgroup of an attempt whose processes have ended.
-    pub(crate) fn release_cgroup(&mut self, key: AttemptKey) {
-        let (Some(confinement), Some(entry)) = (&mut self.confinement, self.table.get_mut(key)) else {
-            return;
-        };
-        if let Some(group) =
-            entry.cgroup.take().filter(|_| entry.report.is_some_and(|it| it.outcome.is_success()))
+    pub fn release(&mut self, entry: &mut AttemptEntry) {
+        if let Some(confinement) = &mut self.confinement
+            && let Some(group) = entry.cgroup.take()
+            && entry.has_succeeded()
         {
             confinement.groups.release(group);
         }
     }
 
-    /// Whether the attempt has a memory limit, which rules out prelaunching: until exec the process shares the
+    /// Creates a cgroup for an extra process next to `count` ranks, whose combined resources are `all`. Like a rank,
+    /// that process runs without a cgroup if none can be created.
+    pub fn for_exec_session(&mut self, all: &AttemptLaunch, count: u64) -> Option<RankCgroup> {
+        let confinement = self.confinement.as_mut()?;
+        let limits = confinement.limits(all);
+        let shared = limits.mem_bytes.saturating_mul(count);
+        let mem_bytes = if shared == 0 { 0 } else { shared.max(DEBUGGER_MEM_BYTES_MIN) };
+        confinement.groups.acquire(RankCgroupLimits { mem_bytes, script: None, ..limits }).ok()
+    }
+
+    /// Whether the launch has a memory limit, which rules out prelaunching: until exec the process shares the
     /// starter's memory, so an OOM kill in its cgroup would kill the starter too.
-    pub(crate) fn has_memory_limit(&self, key: AttemptKey) -> bool {
-        self.confinement
-            .as_ref()
-            .zip(self.table.get(key))
-            .is_some_and(|(it, entry)| it.mem_bytes(&entry.launch) > 0)
+    pub fn has_memory_limit(&self, launch: &AttemptLaunch) -> bool {
+        match &self.confinement {
+            Some(confinement) => confinement.mem_bytes(launch) > 0,
+            None => false,
+        }
+    }
+
+    pub fn remove_rank_cgroups(&mut self) {
+        if let Some(confinement) = self.confinement.take() {
+            confinement.groups.remove();
+        }
     }
 }

@@ -7,19 +7,23 @@
 use super::ServingState;
 use super::lease::StarterLease;
 use super::listener::{LEASE_TIMER_TOKEN, StarterListenError, StarterListener};
+use crate::attempt::reaper::Reaper;
 use crate::client::{FIRST_LEASE_OPTION, RECORD_BINDINGS_OPTION, SERVE_ROLE_ARG};
 use crate::control::inherited_fds::PROGRESS_FD;
-use crate::{ControlSocket, OutputSocket, Starter};
+use crate::control::socket::ControlSocket;
+use crate::event_loop::Starter;
+use crate::stdio::output_socket::OutputSocket;
 use dc_host::process::syscalls::{ProcessTermination, WaitTarget, close_fds_from, reap, reap_blocking};
 use dc_model::exit;
 use dc_spool::layout;
+use dc_spool::progress::ProgressSlots;
 use nix::errno::Errno;
 use nix::fcntl::{FcntlArg, OFlag, fcntl};
-use nix::unistd::{ForkResult, dup2_stderr, dup2_stdin, dup2_stdout, fork, pipe2, read, setsid, write};
+use nix::unistd::{ForkResult, dup2_stderr, dup2_stdin, dup2_stdout, dup3, fork, pipe2, read, setsid, write};
 use std::ffi::OsString;
 use std::fs::{DirBuilder, File};
 use std::io::{self, Read, Write};
-use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
+use std::os::fd::{AsFd, AsRawFd, FromRawFd, OwnedFd};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -52,13 +56,13 @@ fn parse(mut args: impl Iterator<Item = OsString>) -> Result<ServeArgs, ServeSta
     let dir = PathBuf::from(args.next().filter(|dir| !dir.is_empty()).ok_or(ServeStartupError::Usage)?);
     let mut arg = args.next();
     let mut first_lease = FIRST_LEASE_DEFAULT;
-    if arg.as_ref().is_some_and(|arg| arg == FIRST_LEASE_OPTION) {
+    if arg == Some(FIRST_LEASE_OPTION.into()) {
         let ms = args.next().and_then(|ms| ms.to_str()?.parse().ok());
         let ms = ms.filter(|ms| (1..=FIRST_LEASE_MS_MAX).contains(ms));
         first_lease = Duration::from_millis(ms.ok_or(ServeStartupError::Usage)?);
         arg = args.next();
     }
-    let binds = arg.as_ref().is_none_or(|arg| arg != RECORD_BINDINGS_OPTION);
+    let binds = arg != Some(RECORD_BINDINGS_OPTION.into());
     if !binds {
         arg = args.next();
     }
@@ -139,6 +143,11 @@ fn reserve_progress_fd() -> nix::Result<OwnedFd> {
     if fd.as_raw_fd() == PROGRESS_FD { Ok(fd) } else { Err(Errno::EBUSY) }
 }
 
+/// Creates the ranks' progress file at the descriptor that was reserved for it. A private starter inherits its file.
+pub fn create_progress_file(ranks: u32, reserved: &mut OwnedFd) -> io::Result<()> {
+    Ok(dup3(ProgressSlots::create(ranks)?.as_fd(), reserved, OFlag::O_CLOEXEC)?)
+}
+
 fn create_starter(request: &ServeArgs, progress: OwnedFd) -> Result<Starter, ServeStartupError> {
     let dir =
         std::path::absolute(&request.dir).map_err(|e| ServeStartupError::Os("finding its directory", e))?;
@@ -147,15 +156,14 @@ fn create_starter(request: &ServeArgs, progress: OwnedFd) -> Result<Starter, Ser
     // The working directory must not keep a file system from being unmounted.
     let _ = std::env::set_current_dir("/");
     let starter_inc = random_incarnation().map_err(|e| ServeStartupError::Os("reading /dev/urandom", e))?;
-    let (control, output) = (ControlSocket::new(None), OutputSocket::new(None, starter_inc));
-    let mut starter =
-        Starter::new(control, output, progress).map_err(|e| ServeStartupError::Os("the beginning", e))?;
-    // After the starter has blocked signals, so that the lease's threads receive none.
+    let reaper = Reaper::new().map_err(os_error("the beginning"))?;
+    // After the reaper has blocked signals, so that the lease's threads receive none.
     let lease = StarterLease::new_provisional(request.first_lease).map_err(os_error("timerfd"))?;
     listener.watch(lease.timer(), LEASE_TIMER_TOKEN).map_err(os_error("epoll"))?;
-    starter.binds_cpus = request.binds;
-    starter.serve = Some(Box::new(ServingState::new(dir, listener, lease, starter_inc)));
-    Ok(starter)
+    let serve = ServingState::new(dir, listener, lease, request.binds);
+    let output = OutputSocket::new(None, starter_inc);
+    Starter::new(reaper, ControlSocket::new(None), output, progress, Some(serve))
+        .map_err(|error| ServeStartupError::Os("the beginning", error))
 }
 
 /// Creates the job's subdirectories, which a dcd that runs as another user could not.

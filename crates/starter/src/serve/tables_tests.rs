@@ -1,6 +1,7 @@
 //! Compares the code with the tables of docs/design/starter-states.md about a serving starter.
 
-use super::{connection, lease};
+use super::lease;
+use crate::control::connection;
 
 const STATES_DOC: &str = include_str!("../../../../docs/design/starter-states.md");
 

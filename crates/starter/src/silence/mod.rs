@@ -8,10 +8,13 @@ mod probe;
 mod process;
 mod stacks;
 
-use crate::Starter;
+use crate::attempt::processes::ProcessFinder;
 use crate::attempt::state_machine::AttemptState;
-use crate::attempt::table::AttemptKey;
+use crate::attempt::table::{AttemptKey, AttemptTable};
 use crate::checkpoint::lookups::{HelperEvent, HelperMailbox};
+use crate::control::socket::ControlSocket;
+use crate::job::StarterJob;
+use crate::stdio::rank_io::RankIo;
 use crate::timers::{StarterTimer, StarterTimers};
 use dc_model::wire::{
     FromStarter, NodeStacks, SilenceReport, StallOrder, StarterHello, WatchedRanks, WatchedState,
@@ -122,7 +125,10 @@ impl SilenceWatch {
             });
             self.thread = thread.ok().map(|_| sender);
         }
-        self.thread.as_ref().is_some_and(|thread| thread.send(targets).is_ok())
+        match &self.thread {
+            Some(thread) => thread.send(targets).is_ok(),
+            None => false,
+        }
     }
 
     /// Advances the clocks by the findings of one look, and returns the reports.
@@ -148,15 +154,79 @@ impl SilenceWatch {
         });
         reports
     }
+
+    /// Begins a look at all running attempts.
+    pub fn look_for_life(
+        &mut self,
+        finder: &mut ProcessFinder<'_>,
+        io: &RankIo,
+        job: &StarterJob,
+        table: &AttemptTable,
+        control: &mut ControlSocket,
+        timers: &mut StarterTimers,
+    ) {
+        let mut targets = Vec::new();
+        for (ranks, keys) in running_attempts(table, finder.has_gang()) {
+            let marks = output_and_progress(&keys, io, job, table);
+            let is_held_up = table.is_frozen()
+                || io.socket().is_full()
+                || keys.iter().any(|key| io.drains().is_writing(*key));
+            let clock = self.clocks.entry(ranks).or_default();
+            let has_own_output = std::mem::take(&mut clock.has_own_output) || clock.awaits_own_output;
+            let has_new_marks = std::mem::replace(&mut clock.marks, marks) != marks;
+            if has_new_marks && !std::mem::take(&mut clock.awaits_own_output) {
+                self.findings.push((ranks, Finding::Life));
+            } else if is_held_up {
+                self.findings.push((ranks, Finding::Waiting));
+            } else {
+                let mut target =
+                    ProbeTarget { ranks, roots: Vec::new(), input_pipes: Vec::new(), has_own_output };
+                for key in keys {
+                    target.roots.extend(finder.processes(table, key));
+                    target.roots.extend(finder.spawned(key));
+                    target.input_pipes.extend(table.get(key).and_then(|entry| entry.stdin_pipe));
+                }
+                targets.push(target);
+            }
+        }
+        if targets.is_empty() || !self.start_probe(targets, &job.helper_events) {
+            self.on_probed(ProbeResult::default(), job, table, control, timers);
+        }
+    }
+
+    /// Ends a look: reports its findings, and schedules the next one.
+    pub fn on_probed(
+        &mut self,
+        result: ProbeResult,
+        job: &StarterJob,
+        table: &AttemptTable,
+        control: &mut ControlSocket,
+        timers: &mut StarterTimers,
+    ) {
+        let reports = self.finish_look(result.findings);
+        // Reports must not pile up while dcd does not read, and an older dcd cannot read them.
+        let is_heard = !control.is_backed_up() && control.client_version() >= dc_model::VERSION_8;
+        if is_heard && !reports.is_empty() {
+            control.send(&FromStarter::Silences(reports));
+        }
+        self.next_look = None;
+        if !table.is_empty() || !self.clocks.is_empty() {
+            let interval = Duration::from_millis(job.hello.host.silence_look_ms.into());
+            self.schedule(interval.max(result.cost * INTERVAL_PER_CPU_TIME_MIN), timers);
+        }
+    }
 }
 
 /// The running attempts, by the ranks that they are watched with.
-fn running_attempts(starter: &Starter) -> BTreeMap<WatchedRanks, Vec<AttemptKey>> {
+pub(crate) fn running_attempts(
+    table: &AttemptTable,
+    has_gang: bool,
+) -> BTreeMap<WatchedRanks, Vec<AttemptKey>> {
     let mut groups: BTreeMap<WatchedRanks, Vec<AttemptKey>> = BTreeMap::new();
-    for key in starter.table.keys() {
-        let Some(entry) = starter.table.get(key) else { continue };
+    for key in table.keys() {
+        let Some(entry) = table.get(key) else { continue };
         if entry.state == AttemptState::Running && entry.process.is_some() {
-            let subtask = if starter.gang.is_some() { None } else { Some(entry.launch.subtask) };
+            let subtask = if has_gang { None } else { Some(entry.launch.subtask) };
             groups.entry(WatchedRanks { subtask, attempt: entry.launch.attempt }).or_default().push(key);
         }
     }
@@ -164,76 +234,17 @@ fn running_attempts(starter: &Starter) -> BTreeMap<WatchedRanks, Vec<AttemptKey>
 }
 
 /// A hash that changes when these attempts write output that passes the starter, report progress or checkpoints, or end.
-fn output_and_progress(starter: &Starter, keys: &[AttemptKey]) -> u64 {
+fn output_and_progress(keys: &[AttemptKey], io: &RankIo, job: &StarterJob, table: &AttemptTable) -> u64 {
     let mut hasher = DefaultHasher::new();
-    let slots = starter.job.as_ref().and_then(|job| job.progress_slots.as_ref());
     for key in keys {
-        let Some(entry) = starter.table.get(*key) else { continue };
+        let Some(entry) = table.get(*key) else { continue };
         for stream in entry.process.iter().flat_map(|process| process.streams).flatten() {
-            starter.streams.bytes_read(stream).hash(&mut hasher);
+            io.pipes().bytes_read(stream).hash(&mut hasher);
         }
-        starter.drains.chunks_written(*key).hash(&mut hasher);
-        if let Some(progress) = slots.and_then(|slots| slots.read(entry.launch.rank)) {
+        io.drains().chunks_written(*key).hash(&mut hasher);
+        if let Some(progress) = job.progress(entry.launch.rank) {
             (progress.subtask.0, progress.cells, progress.step, progress.checkpoints).hash(&mut hasher);
         }
     }
     hasher.finish()
-}
-
-/// Begins a look at all running attempts.
-pub(crate) fn look_for_life(starter: &mut Starter) {
-    let mut targets = Vec::new();
-    for (ranks, keys) in running_attempts(starter) {
-        let marks = output_and_progress(starter, &keys);
-        let is_held_up = starter.is_frozen
-            || starter.output.is_full()
-            || keys.iter().any(|key| starter.drains.is_writing(*key));
-        let clock = starter.silence.clocks.entry(ranks).or_default();
-        let has_own_output = std::mem::take(&mut clock.has_own_output) || clock.awaits_own_output;
-        let has_new_marks = std::mem::replace(&mut clock.marks, marks) != marks;
-        if has_new_marks && !std::mem::take(&mut clock.awaits_own_output) {
-            starter.silence.findings.push((ranks, Finding::Life));
-        } else if is_held_up {
-            starter.silence.findings.push((ranks, Finding::Waiting));
-        } else {
-            let mut target =
-                ProbeTarget { ranks, roots: Vec::new(), input_pipes: Vec::new(), has_own_output };
-            for key in keys {
-                target.roots.extend(starter.attempt_processes(key));
-                target.roots.extend(starter.spawned_pids(key));
-                target.input_pipes.extend(starter.table.get(key).and_then(|entry| entry.stdin_pipe));
-            }
-            targets.push(target);
-        }
-    }
-    if targets.is_empty() || !starter.silence.start_probe(targets, &starter.lookups.helper_events) {
-        on_probed(starter, ProbeResult::default());
-    }
-}
-
-fn on_probed(starter: &mut Starter, result: ProbeResult) {
-    let reports = starter.silence.finish_look(result.findings);
-    // Reports must not pile up while dcd does not read, and an older dcd cannot read them.
-    let is_heard = !starter.control.is_backed_up() && starter.control.client_version() >= dc_model::VERSION_8;
-    if is_heard && !reports.is_empty() {
-        starter.control.send(&FromStarter::Silences(reports));
-    }
-    starter.silence.next_look = None;
-    let Some(hello) = &starter.hello else { return };
-    if !starter.table.is_empty() || !starter.silence.clocks.is_empty() {
-        let interval = Duration::from_millis(hello.host.silence_look_ms.into());
-        starter.silence.schedule(interval.max(result.cost * INTERVAL_PER_CPU_TIME_MIN), &mut starter.timers);
-    }
-}
-
-pub(crate) fn on_event(starter: &mut Starter, event: SilenceEvent) {
-    match event {
-        SilenceEvent::Probed(result) => on_probed(starter, result),
-        SilenceEvent::StacksTaken(ranks, stacks) => {
-            starter.control.send(&FromStarter::Stacks { ranks, stacks })
-        }
-        SilenceEvent::StacksSaved(ranks, order, place) => {
-            orders::kill_stalled(starter, ranks, &order, &place)
-        }
-    }
 }

@@ -1,15 +1,14 @@
 //! Carries out the orders of the judge: lines for the user, stacks, and the end of stalled ranks.
 
-use super::{SilenceEvent, running_attempts, stacks};
-use crate::Starter;
-use crate::attempt::table::{AttemptEntry, AttemptKey};
+use super::{SilenceEvent, SilenceWatch, stacks};
+use crate::attempt::table::{AttemptEntry, AttemptKey, AttemptTable};
 use crate::checkpoint::lookups::HelperEvent;
+use crate::control::socket::ControlSocket;
+use crate::job::StarterJob;
 use dc_host::process::syscalls::pipe_identity;
-use dc_host::sweep::kill_tree;
-use dc_model::LaunchStage;
 use dc_model::job::NodeMpiHint;
-use dc_model::wire::{FromStarter, NodeStacks, OutputSink, SilenceOrder, StallOrder, WatchedRanks};
-use nix::libc::{O_NONBLOCK, SIGKILL};
+use dc_model::wire::{OutputSink, StallOrder, WatchedRanks};
+use nix::libc::O_NONBLOCK;
 use std::ffi::OsStr;
 use std::fs::File;
 use std::io::{self, Write};
@@ -26,48 +25,87 @@ pub fn is_silence_notice(notice: &str) -> bool {
         .any(|words| notice.contains(words))
 }
 
-pub(crate) fn on_order(starter: &mut Starter, ranks: WatchedRanks, order: SilenceOrder) {
-    let Some(keys) = running_attempts(starter).remove(&ranks) else { return };
-    match order {
-        SilenceOrder::Say { text, is_detached } => say(starter, ranks, keys[0], text, is_detached),
-        SilenceOrder::TakeStacks => {
-            if let Some(clock) = starter.silence.clocks.get_mut(&ranks) {
-                clock.is_examined = !clock.silent.is_zero();
-            }
-            if let Err(error) = start_taking_stacks(starter, ranks) {
-                let stacks = NodeStacks { stacks: Vec::new(), error: format!("cannot take stacks: {error}") };
-                starter.control.send(&FromStarter::Stacks { ranks, stacks });
-            }
-        }
-        SilenceOrder::Stall(order) => start_saving_stacks(starter, ranks, order),
-    }
+/// A line for the user about silent ranks.
+#[derive(Debug)]
+pub(crate) struct SilenceLine {
+    pub ranks: WatchedRanks,
+    /// The attempt whose standard error may get the line.
+    pub key: AttemptKey,
+    pub text: String,
+    /// Whether no dcrun shows the job's notices.
+    pub is_detached: bool,
 }
 
-fn say(starter: &mut Starter, ranks: WatchedRanks, key: AttemptKey, text: String, is_detached: bool) {
-    let is_script = starter.is_script();
-    let has_file =
-        starter.hello.as_ref().is_some_and(|hello| matches!(hello.streams.stderr, OutputSink::File(_)));
-    let mut went_through_pipe = false;
-    if is_script {
-        starter.write_to_script_stderr(key, &text);
-        let stderr = starter.table.get(key).and_then(|entry| entry.stderr.as_ref());
-        if let Some(Ok(metadata)) = stderr.map(File::metadata) {
-            went_through_pipe = metadata.file_type().is_fifo();
+impl SilenceWatch {
+    pub fn say(
+        &mut self,
+        line: SilenceLine,
+        job: &StarterJob,
+        table: &AttemptTable,
+        control: &mut ControlSocket,
+    ) {
+        let SilenceLine { ranks, key, text, is_detached } = line;
+        let mut went_through_pipe = false;
+        if job.is_script() {
+            table.write_to_script_stderr(key, &text);
+            let stderr = table.get(key).and_then(|entry| entry.stderr.as_ref());
+            if let Some(Ok(metadata)) = stderr.map(File::metadata) {
+                went_through_pipe = metadata.file_type().is_fifo();
+            }
+        } else {
+            if is_detached
+                && matches!(job.hello.streams.stderr, OutputSink::File(_))
+                && let Some(entry) = table.get(key)
+            {
+                // dcqueue and the job's report tell the same if this fails.
+                went_through_pipe =
+                    write_to_stderr_file(entry, format!("dc: {text}\n").as_bytes()).unwrap_or(false);
+            }
+            control.send_notice(text);
         }
-    } else {
-        if is_detached
-            && has_file
-            && let Some(entry) = starter.table.get(key)
-        {
-            // dcqueue and the job's report tell the same if this fails.
-            went_through_pipe =
-                write_to_stderr_file(entry, format!("dc: {text}\n").as_bytes()).unwrap_or(false);
+        if let Some(clock) = self.clocks.get_mut(&ranks) {
+            clock.has_own_output = job.is_script() || is_detached;
+            clock.awaits_own_output = went_through_pipe;
         }
-        starter.control.send_notice(text);
     }
-    if let Some(clock) = starter.silence.clocks.get_mut(&ranks) {
-        clock.has_own_output = is_script || is_detached;
-        clock.awaits_own_output = went_through_pipe;
+
+    pub fn on_stacks_wanted(&mut self, ranks: WatchedRanks) {
+        if let Some(clock) = self.clocks.get_mut(&ranks) {
+            clock.is_examined = !clock.silent.is_zero();
+        }
+    }
+
+    /// Decides on stalled ranks, whose running attempts are `keys`, once their stacks are saved in `place`. Returns the
+    /// line for the user, and whether the attempt that gets it is to be killed.
+    pub fn judge_stall(
+        &self,
+        ranks: WatchedRanks,
+        keys: &[AttemptKey],
+        order: &StallOrder,
+        place: &str,
+        job: &StarterJob,
+        table: &AttemptTable,
+    ) -> (SilenceLine, bool) {
+        let mut line =
+            SilenceLine { ranks, key: keys[0], text: place.to_owned(), is_detached: order.is_detached };
+        let is_still_silent = matches!(self.clocks.get(&ranks), Some(clock) if clock.is_examined);
+        if table.is_frozen() || !is_still_silent {
+            line.text = format!("nothing is killed, since the silence has ended; {place}");
+            return (line, false);
+        }
+        if let Some(named) = table.find_attempt(order.subtask, ranks.attempt)
+            && keys.contains(&named)
+        {
+            line.key = named;
+        }
+        if !order.finding.is_empty() {
+            line.text = format!("{}; {place}", order.finding);
+        }
+        if job.is_script() {
+            line.text +=
+                if order.requeues { "; the script runs again" } else { "; the script does not run again" };
+        }
+        (line, true)
     }
 }
 
@@ -85,66 +123,37 @@ fn write_to_stderr_file(entry: &AttemptEntry, line: &[u8]) -> io::Result<bool> {
     Ok(false)
 }
 
-/// Asks a helper for the stacks, as `dcctl stacks` does.
-fn start_taking_stacks(starter: &mut Starter, ranks: WatchedRanks) -> io::Result<()> {
-    let Some(hello) = &starter.hello else { return Ok(()) };
-    let job = hello.job;
-    let are_world_ranks = ranks.subtask.is_none() && hello.options.mpi != NodeMpiHint::StepWithoutPmi;
-    let (own_end, helpers_end) = UnixStream::pair()?;
-    starter.launch_exec_session_helper(&helpers_end, ranks.subtask)?;
-    let events = starter.lookups.helper_events.clone();
+/// Asks the helper of an exec session for the stacks, as `dcctl stacks` does. [`SilenceEvent::StacksTaken`] follows.
+pub(crate) fn start_taking_stacks(
+    helper: UnixStream,
+    ranks: WatchedRanks,
+    job: &StarterJob,
+) -> io::Result<()> {
+    let uuid = job.uuid;
+    let are_world_ranks = ranks.subtask.is_none() && job.hello.options.mpi != NodeMpiHint::StepWithoutPmi;
+    let events = job.helper_events.clone();
     std::thread::Builder::new().name("stacks".to_owned()).spawn(move || {
-        let stacks = stacks::fetch(own_end, job, are_world_ranks);
+        let stacks = stacks::fetch(helper, uuid, are_world_ranks);
         events.push(HelperEvent::Silence(SilenceEvent::StacksTaken(ranks, stacks)));
     })?;
     Ok(())
 }
 
-fn start_saving_stacks(starter: &mut Starter, ranks: WatchedRanks, order: Box<StallOrder>) {
-    let Some(hello) = &starter.hello else { return };
-    let directory = PathBuf::from(OsStr::from_bytes(&hello.cwd));
-    let job = match &hello.placement {
+/// Starts the thread that saves the stacks of stalled ranks. [`SilenceEvent::StacksSaved`] follows.
+pub(crate) fn start_saving_stacks(
+    ranks: WatchedRanks,
+    order: Box<StallOrder>,
+    job: &StarterJob,
+) -> io::Result<()> {
+    let directory = PathBuf::from(OsStr::from_bytes(&job.hello.cwd));
+    let job_name = match &job.hello.placement {
         Some(placement) => placement.job.to_string(),
-        None => format!("{:08x}", hello.job.short_id()),
+        None => format!("{:08x}", job.uuid.short_id()),
     };
-    let events = starter.lookups.helper_events.clone();
-    let saved_order = order.clone();
-    let saver = std::thread::Builder::new().name("stacks".to_owned()).spawn(move || {
-        let place = stacks::save(&directory, &job, &saved_order.stacks);
-        events.push(HelperEvent::Silence(SilenceEvent::StacksSaved(ranks, saved_order, place)));
-    });
-    if let Err(error) = saver {
-        kill_stalled(starter, ranks, &order, &format!("the stacks are not saved: {error}"));
-    }
-}
-
-/// Kills without a grace period: a program that hangs cannot save, and half a save is worse than none. The scheduler
-/// or dcrun then stops the other ranks of a gang, or the steps of a script.
-pub(super) fn kill_stalled(starter: &mut Starter, ranks: WatchedRanks, order: &StallOrder, place: &str) {
-    starter.reap_exited_children();
-    let Some(keys) = running_attempts(starter).remove(&ranks) else { return };
-    let is_still_silent = starter.silence.clocks.get(&ranks).is_some_and(|clock| clock.is_examined);
-    if starter.is_frozen || !is_still_silent {
-        let text = format!("nothing is killed, since the silence has ended; {place}");
-        return say(starter, ranks, keys[0], text, order.is_detached);
-    }
-    let named = starter.table.find_attempt(order.subtask, ranks.attempt);
-    let key = named.filter(|key| keys.contains(key)).unwrap_or(keys[0]);
-    let mut text = place.to_owned();
-    if !order.finding.is_empty() {
-        text = format!("{}; {text}", order.finding);
-    }
-    if starter.is_script() {
-        text += if order.requeues { "; the script runs again" } else { "; the script does not run again" };
-    }
-    say(starter, ranks, key, text, order.is_detached);
-    let processes = starter.attempt_processes(key);
-    if order.requeues {
-        starter.stop_with_signal(key, SIGKILL as u8);
-    } else if let Some(entry) = starter.table.get_mut(key) {
-        entry.forced_failure = Some((LaunchStage::Stall, order.stall_s.cast_signed()));
-    }
-    for pid in processes {
-        kill_tree(pid);
-    }
+    let events = job.helper_events.clone();
+    std::thread::Builder::new().name("stacks".to_owned()).spawn(move || {
+        let place = stacks::save(&directory, &job_name, &order.stacks);
+        events.push(HelperEvent::Silence(SilenceEvent::StacksSaved(ranks, order, place)));
+    })?;
+    Ok(())
 }

@@ -8,6 +8,7 @@ pub(super) mod lines;
 pub(super) mod output_socket;
 pub(super) mod pipes;
 pub mod pty;
+pub(super) mod rank_io;
 pub(super) mod setup;
 pub(super) mod shared_file;
 pub(super) mod stdin_feeds;

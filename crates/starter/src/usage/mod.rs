@@ -7,10 +7,14 @@ mod meter;
 pub use measure::SampleResult;
 pub use meter::AttemptMeter;
 
-use crate::Starter;
+use crate::attempt::processes::ProcessFinder;
 use crate::attempt::table::{AttemptEntry, AttemptKey, AttemptTable};
 use crate::checkpoint::lookups::{HelperEvent, HelperMailbox};
+use crate::control::socket::ControlSocket;
+use crate::job::StarterJob;
 use dc_host::devices::usage::GpuMeter;
+use dc_host::process::activity::ProcessActivity;
+use dc_host::process::usage::ProcessTreeUsage;
 use dc_model::node::gres::GPU_KIND;
 use dc_model::usage::{CurrentUsage, Usage, UsageSample, UsageTotals};
 use dc_model::wire::{FromStarter, StarterHost};
@@ -138,6 +142,35 @@ impl UsageSampler {
         due
     }
 
+    /// Has a sample taken of each group whose time has come.
+    pub(crate) fn request_due_samples(
+        &mut self,
+        now: Instant,
+        finder: &mut ProcessFinder<'_>,
+        job: &StarterJob,
+        table: &AttemptTable,
+    ) {
+        for script in self.take_due_groups(now) {
+            let mut entries = Vec::new();
+            let mut attempts = Vec::new();
+            for (key, entry) in running_members(table, script) {
+                let roots = finder.processes(table, key);
+                let reaped = entry.reaped_usage(&roots);
+                attempts.push(AttemptProcesses { key, roots, reaped, memory_stat: entry.memory_stat_file() });
+                entries.push(entry);
+            }
+            let request = SampleRequest {
+                script,
+                attempts,
+                gpus: gpus_of(entries.iter().copied(), &job.hello.host),
+                are_gpus_amd: job.hello.host.are_gpus_amd,
+                cores: entries.iter().map(|entry| entry.launch.cores).sum(),
+                shared_pages: SharedPageEstimate::default(),
+            };
+            self.request_sample(request, &job.helper_events);
+        }
+    }
+
     /// If no thread can be started, the attempts' ends are all that is measured.
     fn request_sample(&mut self, mut request: SampleRequest, events: &HelperMailbox) {
         if self.thread.is_none() {
@@ -167,7 +200,7 @@ impl UsageSampler {
             entry.memory_stat_file().iter().for_each(|file| entry.meter.watch_cgroup(file));
         }
         let interval_ms = now.saturating_duration_since(group.sampled_at).as_millis() as u64;
-        let members = || running_members(table, script).filter_map(|key| table.get(key));
+        let members = || running_members(table, script).map(|(_, entry)| entry);
         let counters = members().map(AttemptEntry::usage_totals).fold(group.ended, UsageTotals::plus);
         let totals = group.totals.max(UsageTotals {
             gpu_us: group.totals.gpu_us + current.gpus_milli * interval_ms,
@@ -191,9 +224,17 @@ impl UsageSampler {
     }
 }
 
-fn running_members(table: &AttemptTable, script: Option<AttemptKey>) -> impl Iterator<Item = AttemptKey> {
-    let keys = script.map_or_else(|| table.keys(), |key| vec![key]);
-    keys.into_iter().filter(|key| table.get(*key).is_some_and(|entry| entry.is_start_reported))
+fn running_members(
+    table: &AttemptTable,
+    script: Option<AttemptKey>,
+) -> impl Iterator<Item = (AttemptKey, &AttemptEntry)> {
+    let keys = match script {
+        Some(key) => vec![key],
+        None => table.keys(),
+    };
+    keys.into_iter()
+        .filter_map(|key| Some((key, table.get(key)?)))
+        .filter(|(_, entry)| entry.is_start_reported)
 }
 
 /// The GPUs of these attempts, each with whether they have only shards of it.
@@ -210,36 +251,26 @@ fn gpus_of<'a>(
         .collect()
 }
 
-impl Starter {
-    /// Drops the sample while dcd does not read, so that none pile up.
-    pub(crate) fn report_sample(&mut self, sample: Option<UsageSample>) {
-        let is_wanted = self.hello.as_ref().is_some_and(|hello| hello.host.reports_usage);
-        if let Some(sample) = sample.filter(|_| is_wanted && !self.control.is_backed_up()) {
-            self.control.send(&FromStarter::Usage(sample));
-        }
+/// Sends a sample to dcd. It is dropped while dcd does not read, so that none pile up.
+pub(crate) fn report_sample(sample: UsageSample, job: &StarterJob, control: &mut ControlSocket) {
+    if job.hello.host.reports_usage && !control.is_backed_up() {
+        control.send(&FromStarter::Usage(sample));
     }
+}
 
-    pub(crate) fn request_due_samples(&mut self, now: Instant) {
-        for script in self.sampler.take_due_groups(now) {
-            let keys: Vec<_> = running_members(&self.table, script).collect();
-            let attempts = keys.iter().filter_map(|key| {
-                let (roots, entry) = (self.attempt_processes(*key), self.table.get(*key)?);
-                let (reaped, memory_stat) = (entry.reaped_usage(&roots), entry.memory_stat_file());
-                Some(AttemptProcesses { key: *key, roots, reaped, memory_stat })
-            });
-            let attempts = attempts.collect();
-            let Some(host) = self.hello.as_ref().map(|hello| &hello.host) else { return };
-            let entries = || keys.iter().filter_map(|key| self.table.get(*key));
-            let request = SampleRequest {
-                script,
-                attempts,
-                gpus: gpus_of(entries(), host),
-                are_gpus_amd: host.are_gpus_amd,
-                cores: entries().map(|entry| entry.launch.cores).sum(),
-                shared_pages: SharedPageEstimate::default(),
-            };
-            self.sampler.request_sample(request, &self.lookups.helper_events);
-        }
+/// Records the usage of an attempt whose processes are about to be signalled. A shell that dies does not wait for its
+/// children, and killed leftovers may be reaped after the attempt's end.
+pub(crate) fn measure_before_signal(
+    finder: &mut ProcessFinder<'_>,
+    table: &mut AttemptTable,
+    key: AttemptKey,
+) {
+    let roots = finder.processes(table, key);
+    let usage = ProcessActivity::measure(&roots).usage();
+    let io = ProcessTreeUsage::measure(&roots).totals;
+    if let Some(entry) = table.get_mut(key) {
+        let totals = UsageTotals { cpu_us: usage.cpu_us, rank_peak_bytes: usage.peak_bytes, ..io };
+        entry.meter.on_measured(totals.plus(entry.reaped_usage(&roots)));
     }
 }
 

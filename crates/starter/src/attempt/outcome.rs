@@ -1,0 +1,89 @@
+//! Completes the end report of an attempt whose processes have ended: its outcome, progress and result.
+
+use super::state_machine::AttemptEvent;
+use super::table::{AttemptEntry, AttemptKey};
+use crate::checkpoint::lookups::CheckpointLookups;
+use crate::control::socket::ControlSocket;
+use crate::job::StarterJob;
+use dc_host::launch::ProcessLaunchError;
+use dc_host::process::syscalls::ProcessTermination;
+use dc_model::wire::AttemptLaunch;
+use dc_model::{LaunchStage, Outcome, Restart};
+use std::time::Duration;
+
+pub fn exit_outcome(end: ProcessTermination) -> Outcome {
+    match end {
+        ProcessTermination::Exited(status) => Outcome::Exited(status),
+        ProcessTermination::Signalled(signal) => Outcome::Signalled(signal),
+    }
+}
+
+pub fn launch_failure(error: ProcessLaunchError) -> Outcome {
+    Outcome::NotLaunched { stage: error.stage, errno: error.errno }
+}
+
+/// Collects an ended attempt's progress (in memory) and result (one system call if there is none). Returns the event
+/// that follows, unless a helper thread has to look up a checkpoint first.
+pub fn collect(
+    key: AttemptKey,
+    entry: &mut AttemptEntry,
+    job: &mut StarterJob,
+    lookups: &mut CheckpointLookups,
+    control: &mut ControlSocket,
+) -> Option<AttemptEvent> {
+    let AttemptLaunch { subtask, attempt, rank, .. } = *entry.launch;
+    let own_files = std::mem::take(&mut entry.direct_files);
+    let report = entry.report.as_mut()?;
+    if let Some(error) = own_files.iter().find_map(|file| file.check_disk_space().err()) {
+        // An attempt that failed by itself keeps its outcome: the full disk may be why it failed.
+        if report.outcome.is_success() {
+            entry.forced_failure.get_or_insert((LaunchStage::Output, error.errno as i32));
+        }
+        control.send_notice(error.text);
+    }
+    if let Some((stage, errno)) = entry.forced_failure
+        && !report.stopped
+    {
+        report.outcome = Outcome::NotLaunched { stage, errno };
+    }
+    let is_of_gang = !job.gang_subtasks.is_empty();
+    if is_of_gang && let Some(slots) = &job.progress_slots {
+        report.usage.worked_ns = match slots.worked_ns_so_far(rank, attempt) {
+            Some(so_far) if report.stopped => so_far,
+            _ => slots.worked_ns(rank, attempt),
+        };
+    }
+    if let Some(progress) = job.progress(rank)
+        && progress.subtask == subtask
+        && progress.attempt == attempt
+    {
+        report.progress_cells = progress.cells;
+        if progress.checkpoints > 0 {
+            job.start_pruner();
+        }
+    }
+    if !report.outcome.is_success() {
+        lookups.request_last_checkpoint(job.spool_and_uuid(), key, (subtask, attempt), is_of_gang);
+        return None;
+    }
+    if let Some(results) = &job.results {
+        match results.meta(subtask, attempt) {
+            Ok(result) => report.result = result,
+            Err(error) => {
+                control.send_notice(format!("subtask {subtask}: its result cannot be used: {error}"))
+            }
+        }
+    }
+    job.pruner.on_subtask_idle(subtask);
+    Some(AttemptEvent::Found)
+}
+
+/// Adds the last checkpoint of an attempt that has not succeeded, which was written `age` ago.
+pub fn set_last_checkpoint(entry: &mut AttemptEntry, checkpoint: Option<Restart>, age: Option<Duration>) {
+    let Some(report) = &mut entry.report else { return };
+    report.checkpoint = checkpoint;
+    report.usage.checkpointed_ns = match age {
+        Some(age) => report.ran_ns.saturating_sub(age.as_nanos() as u64),
+        None => 0,
+    };
+}

@@ -1,0 +1,12 @@
+//! The rules about restart files, without I/O. `saves` groups files, `completeness` says what a save lacks, `generations`
+//! and `progress` follow the saves of a running program, and `choice` decides what a restart goes on from.
+
+pub(super) mod choice;
+mod completeness;
+mod file_history;
+pub(super) mod generations;
+pub(super) mod numbers;
+pub(super) mod progress;
+pub(super) mod saves;
+#[cfg(test)]
+mod test_files;

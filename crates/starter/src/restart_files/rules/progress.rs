@@ -1,0 +1,397 @@
+//! Judges how far a running program has come with one save. No I/O. docs/design/restart-files.md has the rules.
+
+use super::completeness::{Defect, SaveComparison};
+use super::file_history::{FileHistory, REST};
+use super::numbers::form;
+use super::saves::{Generation, Save, SaveRules};
+use crate::restart_files::files::glob::MatchedFile;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+/// The rest of files with fixed names, if none is shorter than in the last generation.
+const SHORT_REST: Duration = Duration::from_millis(200);
+/// A longer time between two files of a save is no pause in it: the later one may be an evaluation.
+const PAUSE_MAX: Duration = Duration::from_secs(30);
+/// After so many saves without a generation, the program saves faster than its files can rest, and the files that it has
+/// not written are constant.
+pub const SAVES_WITHOUT_REST: usize = 3;
+
+/// A request to save, or a stop signal.
+#[derive(Clone, Copy, Debug)]
+pub struct SaveRequest {
+    pub at: Duration,
+    /// The time until the program is killed, if its stop waits for the save.
+    pub grace: Option<Duration>,
+    /// Whether it came in the middle of a save, which an exit may then cut short.
+    pub interrupts_save: bool,
+}
+
+/// How the program has ended, if it was not killed.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum ProgramExit {
+    /// With status 0, or as the signal that it got demands.
+    Clean,
+    WithError,
+}
+
+/// A file that has changed since the last generation, and is no log.
+#[derive(Clone, Copy, Debug)]
+pub struct WrittenFile<'a> {
+    pub file: &'a MatchedFile,
+    pub history: &'a FileHistory,
+    /// Whether a generation of this attempt has a name of this form, so that the program is known to close the file.
+    pub is_known: bool,
+}
+
+impl WrittenFile<'_> {
+    /// Whether a named file had data earlier in this attempt, stored or not, and has none.
+    fn is_emptied(&self) -> bool {
+        self.file.is_named && self.file.stamp.len == 0 && self.history.replaced_ns.is_some()
+    }
+}
+
+#[derive(Debug)]
+pub struct SaveProgress<'a> {
+    rules: &'a SaveRules,
+    save: &'a Save<'a>,
+    comparison: SaveComparison<'a>,
+    written: Vec<WrittenFile<'a>>,
+    last: Option<&'a Generation>,
+    request: Option<SaveRequest>,
+}
+
+impl<'a> SaveProgress<'a> {
+    pub fn new(
+        rules: &'a SaveRules,
+        save: &'a Save<'a>,
+        written: Vec<WrittenFile<'a>>,
+        last: Option<&'a Generation>,
+        request: Option<SaveRequest>,
+    ) -> Self {
+        Self { rules, save, comparison: SaveComparison::new(rules, save, last), written, last, request }
+    }
+
+    fn changed_at(&self) -> Duration {
+        self.written.iter().filter_map(|written| written.history.changed_at).max().unwrap_or_default()
+    }
+
+    /// Whether the job has a generation of its own. What an earlier job has left may be an initial state of another form.
+    fn has_own_last(&self) -> bool {
+        self.last.is_some_and(|last| !last.is_from_earlier_job())
+    }
+
+    fn stop_grace(&self) -> Option<Duration> {
+        self.request?.grace
+    }
+
+    pub fn is_answer(&self) -> bool {
+        self.request.is_some_and(|request| request.at <= self.changed_at())
+    }
+
+    /// Whether the save has data, is closed, and has no defect.
+    pub fn may_be_whole(&self) -> bool {
+        let is_open = self.written.iter().any(|written| written.history.is_open);
+        !is_open
+            && self.save.has_bytes()
+            && self.comparison.defect().is_none()
+            && !self.is_partly_overwritten()
+    }
+
+    /// Whether the program has begun to overwrite a save, and has yet to write its marker or the file of some rank.
+    fn is_partly_overwritten(&self) -> bool {
+        let replaced = self.written.iter().filter(|written| written.history.replaced_ns.is_some());
+        let Some(newest) = replaced.max_by_key(|written| written.file.stamp.modified_ns) else {
+            return false;
+        };
+        if self.rules.has_marker {
+            let is_of_save = self.save.step.is_some() || self.comparison.is_large(newest.file);
+            return is_of_save && !self.written.iter().any(|written| written.file.is_marker);
+        }
+        let Some(replaced_ns) =
+            newest.history.replaced_ns.filter(|_| newest.file.rank.is_some() && self.save.is_plain())
+        else {
+            return false;
+        };
+        // A file that is about as old as the version which another rank has replaced is of that earlier save.
+        let limit_ns = replaced_ns + (newest.file.stamp.modified_ns - replaced_ns) / 8;
+        let mut of_ranks = self.save.files.iter().filter(|file| file.pattern == newest.file.pattern);
+        of_ranks.any(|file| file.stamp.modified_ns < limit_ns)
+    }
+
+    /// Whether the program has written a file that can be a restart file.
+    pub fn has_restart_file(&self) -> bool {
+        self.written.iter().any(|WrittenFile { file, history, is_known }| {
+            let may_be_log = history.is_open || history.is_appended();
+            !file.is_empty_directory && (file.is_named || *is_known || !may_be_log)
+        })
+    }
+
+    /// Whether the save's names are all that it can have.
+    fn has_fixed_names(&self) -> bool {
+        let is_fixed =
+            |file: &&MatchedFile| file.is_named || file.rank.is_some() || self.rules.names_checkpoint;
+        self.save.is_plain() && self.save.files.iter().all(is_fixed)
+    }
+
+    /// Whether the program has overwritten a large file several times since the last generation.
+    pub fn has_overwritten_often(&self) -> bool {
+        self.written.iter().any(|WrittenFile { file, history, .. }| {
+            history.writes as usize >= SAVES_WITHOUT_REST && self.comparison.is_large(file)
+        })
+    }
+
+    /// Whether the program has saved several times since the last generation, in place or into numbered directories.
+    pub fn has_saved_often(&self) -> bool {
+        if self.has_overwritten_often() {
+            return true;
+        }
+        let mut directories: BTreeMap<String, BTreeSet<&str>> = BTreeMap::new();
+        for WrittenFile { file, .. } in &self.written {
+            if let Some(directory) = file.numbered_directory()
+                && self.save.step.is_none()
+                && !self.comparison.is_overwritten(file)
+            {
+                directories.entry(form(directory)).or_default().insert(directory);
+            }
+        }
+        let count_min = SAVES_WITHOUT_REST.max(self.rules.ranks as usize + 1);
+        directories.values().any(|of_one_form| of_one_form.len() >= count_min)
+    }
+
+    /// The time from which the save is whole if it stays as it is; `None` if it never is.
+    pub fn due_time(&self) -> Option<Duration> {
+        if self.rules.is_saved_by_exit || !self.may_be_whole() {
+            return None;
+        }
+        let changed_at = self.changed_at();
+        if self.rules.has_marker {
+            let has_new_marker =
+                self.save.all_files().any(|file| file.is_marker && !self.comparison.is_unchanged(file));
+            if has_new_marker && !self.comparison.has_fewer_files() {
+                return Some(changed_at);
+            }
+            // Other ranks may add their files to a numbered save after its marker.
+            return if has_new_marker || self.save.step.is_some() { Some(changed_at + REST) } else { None };
+        }
+        if self.lacks_files() || !self.has_restart_file() && self.last.is_some() {
+            return None;
+        }
+        let Some(SaveRequest { at, grace: Some(grace), .. }) = self.request else {
+            return Some(changed_at + self.rest());
+        };
+        // The program is stopped once this save is stored. Without an earlier one nothing says how many files it gets.
+        if self.comparison.has_earlier_size() {
+            return Some(changed_at + self.rest().min(grace / 3));
+        }
+        let due = changed_at + (grace / 3).max(2 * self.longest_pause());
+        if self.has_own_last() || self.has_fixed_names() {
+            Some(due)
+        } else {
+            Some(due.max(at + grace * 9 / 10))
+        }
+    }
+
+    /// Whether the save that a program has left at its exit is whole.
+    pub fn is_whole_at_exit(&self, now: Duration, exit: ProgramExit) -> bool {
+        let defect = self.comparison.defect();
+        if self.rules.is_saved_by_exit {
+            return self.is_answer() && defect != Some(Defect::LacksPattern);
+        }
+        if defect.is_some()
+            || self.is_partly_overwritten()
+            || !self.save.has_bytes()
+            || !self.has_restart_file() && !self.is_answer()
+        {
+            return false;
+        }
+        let is_own_answer = self.is_answer() && self.request.is_some_and(|request| !request.interrupts_save);
+        if is_own_answer && (exit == ProgramExit::Clean || !self.has_own_last()) {
+            return true;
+        }
+        let is_comparable = self.rules.has_marker || self.has_own_last() || self.has_fixed_names();
+        is_comparable && !self.is_being_written(now) && (self.rules.has_marker || !self.lacks_files())
+    }
+
+    /// Whether the save lacks files that the last one had.
+    fn lacks_files(&self) -> bool {
+        if !self.has_own_last() || self.has_saved_often() {
+            return false;
+        }
+        self.comparison.has_fewer_files() || !self.files_to_follow().is_empty()
+    }
+
+    fn files_to_follow(&self) -> Vec<(&'a MatchedFile, i128)> {
+        let written: Vec<_> = self.written.iter().map(|written| written.file).collect();
+        self.comparison.files_to_follow(&written)
+    }
+
+    /// How long a closed save without a marker must be unchanged.
+    fn rest(&self) -> Duration {
+        let is_shorter = |written: &WrittenFile<'_>| match self.comparison.earlier_len(written.file) {
+            Some(len) => written.file.stamp.len < len,
+            None => true,
+        };
+        let is_in_pieces = |written: &WrittenFile<'_>| written.history.is_written_in_pieces;
+        let has_piece = self.written.iter().any(|written| is_in_pieces(written) && is_shorter(written));
+        // A save is known to have all its files once the program writes each of them again.
+        let is_repeated =
+            self.written.iter().all(|written| written.history.writes > 1) || self.has_saved_often();
+        let rewritten = self.written.iter().filter(|written| written.history.writes > 1);
+        match rewritten.filter_map(|written| written.history.changed_at).min() {
+            Some(_) if !has_piece && self.written.len() == 1 && self.has_saved_often() => Duration::ZERO,
+            // The files may be of two saves. They then rest for less time than lies between them.
+            Some(first_at) if !has_piece && is_repeated => {
+                let least = if self.has_saved_often() { SHORT_REST / 4 } else { SHORT_REST };
+                (self.changed_at() - first_at).max(least)
+            }
+            _ if self.has_fixed_names()
+                && !self.written.iter().any(|written| is_shorter(written) || is_in_pieces(written)) =>
+            {
+                SHORT_REST
+            }
+            _ if self.comparison.has_earlier_size() => REST,
+            _ => REST.max(2 * self.longest_pause()),
+        }
+    }
+
+    /// The longest time between two files of the save.
+    fn longest_pause(&self) -> Duration {
+        let mut times: Vec<i128> =
+            self.comparison.new_files().iter().map(|file| file.stamp.modified_ns).collect();
+        times.sort_unstable();
+        let pause_ns = times.windows(2).map(|pair| pair[1] - pair[0]).max().unwrap_or(0);
+        duration(pause_ns).min(PAUSE_MAX)
+    }
+
+    /// Whether there is evidence that the program is in the middle of the save.
+    pub fn is_being_written(&self, now: Duration) -> bool {
+        let has_open_file = self.written.iter().any(|written| self.is_open_for_save(written));
+        match self.comparison.defect() {
+            _ if self.rules.is_saved_by_exit => false,
+            _ if self.is_partly_overwritten() => true,
+            Some(Defect::NoMarker) => has_open_file || self.has_large_new_file(),
+            None if self.rules.has_marker => {
+                let has_new_marker = self.written.iter().any(|written| written.file.is_marker);
+                let is_marker_open =
+                    self.written.iter().any(|written| written.file.is_marker && written.history.is_open);
+                is_marker_open || has_open_file && !has_new_marker && self.save.step.is_none()
+            }
+            _ if has_open_file || self.written.iter().any(WrittenFile::is_emptied) => true,
+            Some(_) => self.last.is_some() || now < self.changed_at() + REST,
+            None => self.is_incomplete(now),
+        }
+    }
+
+    /// Whether the program has written more than a small file that it rewrites between its saves.
+    fn has_large_new_file(&self) -> bool {
+        let is_large = |written: &WrittenFile<'_>| self.comparison.is_large(written.file);
+        let has_new_name =
+            self.comparison.new_files().iter().any(|file| !self.comparison.is_overwritten(file));
+        has_new_name || self.has_restart_file() && self.written.iter().any(is_large)
+    }
+
+    /// Whether a file is open, and is known to be part of a save.
+    fn is_open_for_save(&self, written: &WrittenFile<'_>) -> bool {
+        let WrittenFile { file, history, is_known } = *written;
+        let earlier_len = self.comparison.earlier_len(file);
+        // The program may have closed the file between the last search and its end.
+        let may_be_closed = match earlier_len {
+            Some(len) if history.was_searched => file.stamp.len == len && history.shortest_len < len,
+            Some(len) => file.stamp.len >= len - len / 16 && history.shortest_len < file.stamp.len,
+            None => !history.was_searched,
+        };
+        if !history.is_open || may_be_closed {
+            return false;
+        }
+        if is_known {
+            return true;
+        }
+        let was_stored = earlier_len.is_some() && self.has_own_last() && !history.has_only_grown;
+        !history.is_held_open && (file.is_named || self.save.step.is_some() || was_stored)
+    }
+
+    /// Whether a closed save without a marker has less than the last one, and has not rested.
+    fn is_incomplete(&self, now: Duration) -> bool {
+        let quiet = now.saturating_sub(self.changed_at());
+        let pause = 2 * self.longest_pause();
+        if let Some(grace) = self.stop_grace().filter(|_| self.is_answer()) {
+            let may_get_more = !self.has_fixed_names() && !self.has_own_last();
+            if self.lacks_files() || may_get_more && quiet < pause.max(REST.min(grace / 3)) {
+                return true;
+            }
+        }
+        let has_less =
+            self.comparison.has_fewer_files() || self.written.iter().any(|written| self.is_cut(written));
+        has_less && quiet < pause.max(REST) || self.awaits_next_file(quiet)
+    }
+
+    /// Whether a file is short, and nothing shows that the program has finished it.
+    fn is_cut(&self, written: &WrittenFile<'_>) -> bool {
+        let WrittenFile { file, history, .. } = *written;
+        let Some(earlier_len) = self.comparison.earlier_len(file) else { return false };
+        if history.is_open {
+            return false;
+        }
+        if history.was_closed_between_pieces {
+            return file.stamp.len < earlier_len;
+        }
+        !history.was_seen_closed && file.stamp.len < earlier_len - earlier_len / 4
+    }
+
+    /// Whether the last save went on with a file that this one has yet to overwrite. Files that lay further apart than
+    /// the saves do are written in turn, and do not count.
+    fn awaits_next_file(&self, quiet: Duration) -> bool {
+        if self.has_saved_often() || !self.has_restart_file() {
+            return false;
+        }
+        let begun_ns =
+            self.written.iter().map(|written| written.file.stamp.modified_ns).min().unwrap_or_default();
+        self.files_to_follow().into_iter().any(|(next, after_ns)| {
+            let is_of_one_save = 2 * after_ns < begun_ns - next.stamp.modified_ns;
+            // The user has declared that a save needs a match of each pattern.
+            let is_declared = self.written.iter().all(|written| written.file.pattern != next.pattern);
+            is_of_one_save && (is_declared || quiet < 2 * duration(after_ns) + SHORT_REST)
+        })
+    }
+
+    /// Whether a stop signal could cut the save short.
+    pub fn may_be_cut_by_stop(&self, now: Duration) -> bool {
+        if self.is_being_written(now) {
+            return true;
+        }
+        let is_known =
+            self.rules.has_marker || self.rules.is_saved_by_exit || self.comparison.has_earlier_size();
+        let is_recent = |written: &WrittenFile<'_>| {
+            let is_log = !written.file.is_named && (written.history.is_appended() || written.history.is_open);
+            !is_log
+                && !written.history.is_held_open
+                && written.history.changed_at.is_some_and(|at| now < at + self.rest())
+        };
+        !is_known && !self.has_saved_often() && self.written.iter().any(is_recent)
+    }
+
+    /// The files that a restart must not find if the save stays unfinished.
+    pub fn unfinished_files(&self) -> Vec<MatchedFile> {
+        let new_files = self.comparison.new_files();
+        let new_paths: BTreeSet<&str> = new_files.iter().map(|file| file.path.as_str()).collect();
+        let is_partly_overwritten = self.is_partly_overwritten();
+        let mut files = Vec::new();
+        for written in &self.written {
+            let is_first_save = new_paths.is_empty() && self.last.is_none() && !written.history.is_open;
+            let is_overwrite = written.history.replaced_ns.is_some() && is_partly_overwritten;
+            if new_paths.contains(&*written.file.path)
+                || is_first_save
+                || written.is_emptied()
+                || is_overwrite
+                || self.is_open_for_save(written)
+            {
+                files.push(written.file.clone());
+            }
+        }
+        files
+    }
+}
+
+fn duration(ns: i128) -> Duration {
+    Duration::from_nanos(u64::try_from(ns).unwrap_or(u64::MAX / 2))
+}

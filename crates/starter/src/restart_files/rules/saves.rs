@@ -1,0 +1,340 @@
+//! Decides by their names which restart files belong to one save. No I/O.
+
+use super::file_history::REST;
+use super::numbers::{self, form};
+use crate::restart_files::files::glob::MatchedFile;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// What a job's options say about its saves.
+#[derive(Clone, Default, Debug)]
+pub struct SaveRules {
+    /// For each pattern, whether it has `%t`.
+    pub is_per_rank: Vec<bool>,
+    pub ranks: u32,
+    /// Whether the program is told the name of its file. Names that differ in letters are then alternatives.
+    pub names_checkpoint: bool,
+    /// Whether `--checkpoint-done` names the last file of each save.
+    pub has_marker: bool,
+    pub is_saved_by_exit: bool,
+    /// Whether the numbers in names count the parts of one save, and not steps.
+    pub numbers_are_parts: bool,
+}
+
+impl SaveRules {
+    /// Does without a marker that the program did not write for the last whole save of this job, nor since.
+    pub fn drop_unused_marker(&mut self, listing: &[MatchedFile], whole: Option<&Generation>) {
+        let Some(whole) = whole.filter(|whole| !whole.is_from_earlier_job()) else { return };
+        let marker_ns = newest_time(listing.iter().chain(&whole.files).filter(|file| file.is_marker));
+        let named_ns = newest_time(whole.files.iter().filter(|file| file.is_named && file.pattern == 0));
+        self.has_marker &= marker_ns > i128::MIN && marker_ns + REST.as_nanos() as i128 >= named_ns;
+    }
+}
+
+/// A whole save.
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub struct Generation {
+    pub files: Vec<MatchedFile>,
+    /// The value of `{checkpoint}`: one for all ranks, or one for each. The files that a job finds at its first start
+    /// have none.
+    pub names: Vec<String>,
+}
+
+impl Generation {
+    /// Takes each file once, and no empty directory.
+    pub fn from_files<'a>(files: impl IntoIterator<Item = &'a MatchedFile>, names: Vec<String>) -> Self {
+        let mut by_path = BTreeMap::new();
+        for file in files.into_iter().filter(|file| !file.is_empty_directory) {
+            by_path.entry(&file.path).or_insert(file);
+        }
+        Self { files: by_path.into_values().cloned().collect(), names }
+    }
+
+    pub fn is_from_earlier_job(&self) -> bool {
+        self.names.is_empty()
+    }
+
+    pub fn modified_ns(&self) -> i128 {
+        newest_time(&self.files)
+    }
+
+    /// When the program made this save, if it is one of this job's.
+    pub fn made_ns(&self, rules: &SaveRules) -> Option<i128> {
+        let saves = find_saves(&self.files, rules);
+        saves.first().filter(|_| !self.is_from_earlier_job()).map(Save::made_ns)
+    }
+
+    pub fn by_path(&self) -> BTreeMap<&str, &MatchedFile> {
+        self.files.iter().map(|file| (file.path.as_str(), file)).collect()
+    }
+
+    /// The forms of the numbered entries in the generation's directories.
+    pub fn entry_forms(&self) -> BTreeSet<String> {
+        self.files.iter().filter_map(MatchedFile::numbered_entry).map(form).collect()
+    }
+}
+
+/// The files of one save, whole or not.
+#[derive(Default, Debug)]
+pub struct Save<'a> {
+    pub step: Option<f64>,
+    pub files: Vec<&'a MatchedFile>,
+    /// The files without a step that stand beside a numbered save, such as `latest` or a log.
+    pub companions: Vec<&'a MatchedFile>,
+    /// The matches of the first pattern, by the rank that their names have or seem to have.
+    pub matches_by_rank: BTreeMap<u64, &'a str>,
+}
+
+impl<'a> Save<'a> {
+    pub fn modified_ns(&self) -> i128 {
+        newest_time(self.files.iter().copied())
+    }
+
+    /// When the program made the save. A file that is added to an old one, such as an evaluation, does not make it new.
+    pub fn made_ns(&self) -> i128 {
+        if self.step.is_none() || self.files.is_empty() {
+            return self.modified_ns();
+        }
+        let mut times: Vec<i128> = self.files.iter().map(|file| file.stamp.modified_ns).collect();
+        times.sort_unstable();
+        times[(times.len() - 1) / 2]
+    }
+
+    pub fn all_files(&self) -> impl Iterator<Item = &'a MatchedFile> + '_ {
+        self.files.iter().chain(&self.companions).copied()
+    }
+
+    pub fn has_bytes(&self) -> bool {
+        self.files.iter().any(|file| file.stamp.len > 0)
+    }
+
+    /// Whether the patterns match each of the files, and not a directory that can get more.
+    pub fn is_plain(&self) -> bool {
+        self.files.iter().all(|file| file.path == file.matched && !file.is_empty_directory)
+    }
+
+    /// The newest match of the first pattern.
+    pub fn name(&self) -> &'a str {
+        let matches = self.files.iter().filter(|file| file.pattern == 0);
+        match matches.max_by_key(|file| file.stamp.modified_ns) {
+            Some(file) => &file.matched,
+            None => "",
+        }
+    }
+
+    /// The values of `{checkpoint}`.
+    pub fn names(&self, rules: &SaveRules, earlier: Option<&Generation>) -> Vec<String> {
+        let has_all_ranks = self.matches_by_rank.len() >= rules.ranks as usize;
+        if has_all_ranks && (rules.is_per_rank[0] || self.step.is_some() || self.is_written_together(earlier))
+        {
+            return self.matches_by_rank.values().map(|name| (*name).to_owned()).collect();
+        }
+        vec![self.name().to_owned()]
+    }
+
+    /// Tells `state.0` and `state.1` of two ranks from two files that one rank writes in turn.
+    fn is_written_together(&self, earlier: Option<&Generation>) -> bool {
+        const FIRST_SAVE_NS_MAX: i128 = 250_000_000;
+        let oldest = self.files.iter().map(|file| file.stamp.modified_ns).min().unwrap_or_default();
+        let duration = self.modified_ns() - oldest;
+        match earlier {
+            Some(earlier) if earlier.names.len() > 1 => true,
+            Some(earlier) => 2 * duration < oldest - earlier.modified_ns(),
+            None => duration < FIRST_SAVE_NS_MAX * self.files.len() as i128,
+        }
+    }
+}
+
+pub fn newest_time<'a>(files: impl IntoIterator<Item = &'a MatchedFile>) -> i128 {
+    files.into_iter().map(|file| file.stamp.modified_ns).max().unwrap_or(i128::MIN)
+}
+
+/// What the variable part of a file's name stands for.
+#[derive(Clone, Copy, Default, Debug)]
+struct NameNumbers {
+    rank: Option<u64>,
+    step: Option<f64>,
+}
+
+/// Groups files into saves by the step in their names, the newest save first.
+pub fn find_saves<'a>(files: &'a [MatchedFile], rules: &SaveRules) -> Vec<Save<'a>> {
+    let numbers = read_names(files, rules);
+    let is_numbered = files.iter().zip(&numbers).any(|(file, name)| file.pattern == 0 && name.step.is_some());
+    let mut saves: BTreeMap<(Option<u64>, String), Save<'a>> = BTreeMap::new();
+    let has_alternatives = rules.names_checkpoint || is_pair_in_turn(files);
+    let mut others: BTreeMap<Option<u64>, Vec<&MatchedFile>> = BTreeMap::new();
+    for (file, name) in files.iter().zip(numbers) {
+        let step = if is_numbered { name.step } else { None };
+        let key = step.map(f64::to_bits);
+        let is_companion = is_numbered && step.is_none() && !rules.names_checkpoint;
+        if file.pattern > 0 || is_companion {
+            others.entry(key).or_default().push(file);
+            continue;
+        }
+        let letters = if has_alternatives { form(&file.variable_text) } else { String::new() };
+        let save = saves.entry((key, letters)).or_default();
+        save.step = step;
+        save.files.push(file);
+        if let Some(rank) = name.rank {
+            save.matches_by_rank.insert(rank, &file.matched);
+        }
+    }
+    for ((key, _), save) in &mut saves {
+        save.files.extend(others.get(key).into_iter().flatten());
+        if key.is_some() {
+            save.companions.extend(others.get(&None).into_iter().flatten());
+        }
+    }
+    let mut saves: Vec<Save<'a>> = saves.into_values().rev().collect();
+    saves.sort_by_cached_key(|save| Reverse(save.made_ns()));
+    if rules.is_saved_by_exit && !saves.is_empty() {
+        return vec![Save { files: files.iter().collect(), ..Save::default() }];
+    }
+    saves
+}
+
+/// Whether the first pattern has two matches that differ in nothing but `a` and `b`, the usual names of two files that
+/// are written in turn.
+fn is_pair_in_turn(files: &[MatchedFile]) -> bool {
+    let names: BTreeSet<&str> =
+        files.iter().filter(|file| file.pattern == 0).map(|file| &*file.matched).collect();
+    let [first, second] = Vec::from_iter(names)[..] else { return false };
+    let differences: Vec<_> = first.bytes().zip(second.bytes()).filter(|(one, other)| one != other).collect();
+    first.len() == second.len() && matches!(differences[..], [(b'a', b'b') | (b'A', b'B')])
+}
+
+/// Finds the rank and the step of each file. Names of one pattern and one form have them in the same places.
+fn read_names(files: &[MatchedFile], rules: &SaveRules) -> Vec<NameNumbers> {
+    let mut classes: BTreeMap<(usize, String), Vec<usize>> = BTreeMap::new();
+    for (index, file) in files.iter().enumerate() {
+        classes.entry((file.pattern, form(&file.variable_text))).or_default().push(index);
+    }
+    let mut found = vec![NameNumbers::default(); files.len()];
+    for indexes in classes.values() {
+        let class: Vec<&MatchedFile> = indexes.iter().map(|index| &files[*index]).collect();
+        let rank_at = find_rank_position(&class, rules.ranks);
+        let split: Vec<_> = class.iter().map(|file| split_off_rank(file, rank_at)).collect();
+        let texts: Vec<&str> = split.iter().map(|(_, rest)| rest.as_str()).collect();
+        let step_at = find_step_position(&texts);
+        for (index, (rank, rest)) in indexes.iter().zip(&split) {
+            found[*index].rank = *rank;
+            if let Some(at) = step_at
+                && !rules.numbers_are_parts
+            {
+                found[*index].step = numbers::numbers(rest).get(at).map(|number| numbers::value(number));
+            }
+        }
+    }
+    found
+}
+
+/// Returns a file's rank, and the variable text without it. `position` counts runs of digits.
+fn split_off_rank(file: &MatchedFile, position: Option<usize>) -> (Option<u64>, String) {
+    let mut text = file.variable_text.clone();
+    let run = position.and_then(|at| numbers::digit_runs(&text).get(at).cloned());
+    let Some(run) = run else { return (file.rank.map(u64::from), text) };
+    let rank = text[run.clone()].parse().ok();
+    text.replace_range(run, "/");
+    (rank, text)
+}
+
+/// Which run of digits is the rank in a pattern without `%t`: one that counts from 0 and stays below the number of ranks.
+fn find_rank_position(class: &[&MatchedFile], ranks: u32) -> Option<usize> {
+    if ranks < 2 || class[0].rank.is_some() {
+        return None;
+    }
+    let mut values: Vec<BTreeSet<u64>> = Vec::new();
+    let mut is_part_of_number: Vec<bool> = Vec::new();
+    for file in class {
+        let text = &file.variable_text;
+        let whole_numbers = numbers::number_places(text);
+        for (at, run) in numbers::digit_runs(text).into_iter().enumerate() {
+            if at == values.len() {
+                values.push(BTreeSet::new());
+                is_part_of_number.push(false);
+            }
+            is_part_of_number[at] |= !whole_numbers.contains(&run);
+            values[at].insert(text[run].parse().unwrap_or(u64::MAX));
+        }
+    }
+    let is_rank = |at: &usize| {
+        let is_in_range = values[*at].contains(&0) && values[*at].last() < Some(&u64::from(ranks));
+        is_in_range && (!is_part_of_number[*at] || has_save_of_all_ranks(class, *at, ranks))
+    };
+    (0..values.len()).filter(is_rank).max_by_key(|at| values[*at].len())
+}
+
+/// Tells `100.0` and `100.1`, a step with two ranks, from the times `0.5`, `1.0` and `1.5`: the files of all ranks
+/// differ only in the rank, and no other file was written between them.
+fn has_save_of_all_ranks(class: &[&MatchedFile], position: usize, ranks: u32) -> bool {
+    let mut by_rest: BTreeMap<String, BTreeMap<Option<u64>, i128>> = BTreeMap::new();
+    for file in class {
+        let (rank, rest) = split_off_rank(file, Some(position));
+        by_rest.entry(rest).or_default().insert(rank, file.stamp.modified_ns);
+    }
+    by_rest.iter().any(|(rest, times)| {
+        let first = times.values().min();
+        let last = times.values().max();
+        let mut others =
+            by_rest.iter().filter(|(other, _)| *other != rest).flat_map(|(_, times)| times.values());
+        times.len() == ranks as usize && !others.any(|time| first < Some(time) && Some(time) < last)
+    })
+}
+
+/// Which number is the step: a decimal one that varies, or else the one that gets largest.
+fn find_step_position(texts: &[&str]) -> Option<usize> {
+    let mut columns: Vec<BTreeSet<&str>> = Vec::new();
+    for text in texts {
+        for (at, number) in numbers::numbers(text).into_iter().enumerate() {
+            if at == columns.len() {
+                columns.push(BTreeSet::new());
+            }
+            columns[at].insert(number);
+        }
+    }
+    let is_time =
+        |column: &BTreeSet<&str>| column.len() > 1 && column.iter().any(|number| number.contains('.'));
+    if let Some(at) = columns.iter().position(is_time) {
+        return Some(at);
+    }
+    // The bits of floating-point numbers that are not negative have the order of their values.
+    let largest = |at: &usize| columns[*at].iter().map(|number| numbers::value(number).to_bits()).max();
+    (0..columns.len()).rev().max_by_key(largest)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::test_files::TestFiles;
+    use super::*;
+
+    /// The saves among files that were written in this order, the newest first.
+    fn saves(options: &str, paths: &str) -> Vec<String> {
+        let mut files = TestFiles::new(options);
+        for (at, path) in (0..).zip(paths.split(' ')) {
+            files.write(path, 1, at * 10);
+        }
+        let listing = files.list();
+        let paths = |save: &Save<'_>| save.files.iter().map(|file| &*file.path).collect::<Vec<_>>().join(" ");
+        find_saves(&listing, &files.rules()).iter().map(paths).collect()
+    }
+
+    #[test]
+    fn steps_may_have_a_decimal_point() {
+        assert_eq!(saves("[0-9]*", "0.5/U 0.75/U 1/U 1.5/U"), ["1.5/U", "1/U", "0.75/U", "0.5/U"]);
+        assert_eq!(saves("[0-9]*", "1e-05/U 2e-05/U 0.0001/U"), ["0.0001/U", "2e-05/U", "1e-05/U"]);
+        assert_eq!(saves("t* ranks=2", "t0.5 t1.0 t1.5"), ["t1.5", "t1.0", "t0.5"]);
+        assert_eq!(saves("p%t/* ranks=2", "p0/0.5 p1/0.5 p0/1.5"), ["p0/1.5", "p0/0.5 p1/0.5"]);
+        assert_eq!(saves("lr*", "lr0.01-100 lr0.01-200"), ["lr0.01-200", "lr0.01-100"]);
+    }
+
+    #[test]
+    fn a_rank_beside_a_step_is_no_decimal_number() {
+        assert_eq!(saves("s.* ranks=2", "s.10.1 s.10.0 s.20.0"), ["s.20.0", "s.10.0 s.10.1"]);
+        assert_eq!(saves("s.* ranks=2", "s.0.10 s.1.10 s.0.20"), ["s.0.20", "s.0.10 s.1.10"]);
+    }
+
+    #[test]
+    fn wildcards_in_a_row_stand_for_one_number() {
+        assert_eq!(saves("r.[0-9]* told", "r.1000 r.2000"), ["r.2000", "r.1000"]);
+    }
+}

@@ -1,0 +1,295 @@
+//! What a watcher's thread knows of its attempt, and its messages to the event loop and to the gang's other nodes.
+
+use super::held_shells::HeldShells;
+use super::restore::StartPoint;
+use crate::attempt::table::AttemptKey;
+use crate::checkpoint::lookups::{HelperEvent, HelperMailbox};
+use crate::restart_files::files::writers;
+use crate::restart_files::rules::progress::ProgramExit;
+use dc_model::codec::{ByteFormat, ByteLayout, ByteReader, ByteWriter};
+use nix::unistd::Pid;
+use std::sync::mpsc::{Receiver, RecvTimeoutError};
+use std::time::{Duration, Instant};
+
+/// How often a waiting thread looks whether its time is over.
+const WAIT_INTERVAL: Duration = Duration::from_millis(200);
+
+#[derive(Debug)]
+pub enum ToWatcher {
+    Started(Pid),
+    Ended(RankEnd),
+    /// The program was asked to save, and these shells are suspended meanwhile.
+    Asked(Vec<HeldShells>),
+    /// The program is to be stopped, and is killed after this time unless it has saved.
+    StopAwaitsSave(Duration),
+    /// The program gets its stop signal.
+    Signalled,
+    /// The contributions of all nodes to the last exchange.
+    Exchanged(Vec<u8>),
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum RankEnd {
+    /// The rank has done its work, or never ran.
+    Finished,
+    /// The rank has ended on request or at its stop signal, and the others do so too.
+    Exited(ProgramExit),
+    /// The rank was killed from outside.
+    Killed,
+    /// The rank has failed, or dc has killed it.
+    Failed,
+}
+
+#[derive(Debug)]
+pub enum WatcherEvent {
+    /// The ranks may start. The error is a line for the user.
+    Ready(Result<StartPoint, String>),
+    Notice(String),
+    Exchange(Vec<u8>),
+    SaveIsDue,
+    /// The program inside these shells has exited on request.
+    ProgramExited(HeldShells),
+    /// Whether a stop signal could cut a save short.
+    Saving(bool),
+    Stored {
+        step: u64,
+    },
+    /// The program has saved since the last request.
+    Answered,
+    Test(TestOrder),
+    /// The thread ends. The program `has_restart_files` if a restart would not be one from the beginning.
+    Finished {
+        has_restart_files: bool,
+    },
+}
+
+/// The steps of `--test-restart`.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub enum TestOrder {
+    #[default]
+    None,
+    /// The next end of a rank belongs to the test. All nodes learn this before one kills its ranks.
+    Prepare,
+    Kill,
+    /// The user has been told the result.
+    Done,
+}
+
+/// The leader's message to the other nodes of a gang.
+#[derive(Default, Debug)]
+pub struct LeaderMessage {
+    pub asks_to_save: bool,
+    pub is_last: bool,
+    /// The files of a generation, or none.
+    pub paths: Vec<String>,
+    pub names: Vec<String>,
+    pub step: u64,
+    pub is_answer: bool,
+    pub is_saving: bool,
+    pub test: TestOrder,
+    pub start: StartKind,
+}
+
+/// In the first message of a restart: what the ranks start from. The message has the names.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub enum StartKind {
+    #[default]
+    Unspecified,
+    Beginning,
+    Files,
+    Refused,
+}
+
+struct LeaderFormat;
+impl ByteFormat for LeaderFormat {}
+
+dc_model::layouts! { LeaderFormat;
+    struct LeaderMessage { asks_to_save, is_last, paths, names, step, is_answer; is_saving, test, start }
+    enum TestOrder: u8, "step of a test" { 0 => None, 1 => Prepare, 2 => Kill, 3 => Done }
+    enum StartKind: u8, "start" { 0 => Unspecified, 1 => Beginning, 2 => Files, 3 => Refused }
+}
+
+/// A node's answer to the announcement of a generation.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Vote {
+    RankHasEnded = 0,
+    Closed = 1,
+    Open = 2,
+}
+
+/// A request to the program that the thread has yet to handle.
+#[derive(Clone, Copy, Debug)]
+pub struct NewRequest {
+    pub at: Instant,
+    /// The time until the program is killed, if its stop waits for the save.
+    pub grace: Option<Duration>,
+}
+
+#[derive(Debug)]
+pub struct AttemptLink {
+    key: AttemptKey,
+    inbox: Receiver<ToWatcher>,
+    events: HelperMailbox,
+    has_other_nodes: bool,
+    grace: Duration,
+    rank_pids: Vec<Pid>,
+    exits: Vec<ProgramExit>,
+    /// How the attempt has ended, and when. The first rank that does not exit in order ends it.
+    end: Option<(RankEnd, Instant)>,
+    asked_at: Option<Instant>,
+    new_request: Option<NewRequest>,
+    held_shells: Vec<HeldShells>,
+    exchanged: Option<Vec<u8>>,
+}
+
+impl AttemptLink {
+    pub fn new(
+        key: AttemptKey,
+        inbox: Receiver<ToWatcher>,
+        events: HelperMailbox,
+        has_other_nodes: bool,
+        grace: Duration,
+    ) -> Self {
+        Self {
+            key,
+            inbox,
+            events,
+            has_other_nodes,
+            grace,
+            rank_pids: Vec::new(),
+            exits: Vec::new(),
+            end: None,
+            asked_at: None,
+            new_request: None,
+            held_shells: Vec::new(),
+            exchanged: None,
+        }
+    }
+
+    pub fn send(&self, event: WatcherEvent) {
+        self.events.push(HelperEvent::RestartFiles(self.key, event));
+    }
+
+    pub fn notify(&self, text: String) {
+        self.send(WatcherEvent::Notice(text));
+    }
+
+    /// Handles the messages that come until the first one or the timeout.
+    pub fn receive(&mut self, mut timeout: Duration) {
+        loop {
+            match self.inbox.recv_timeout(std::mem::take(&mut timeout)) {
+                Ok(message) => self.on_message(message),
+                Err(RecvTimeoutError::Timeout) => return,
+                Err(RecvTimeoutError::Disconnected) => return self.on_rank_ended(RankEnd::Killed),
+            }
+        }
+    }
+
+    fn on_message(&mut self, message: ToWatcher) {
+        let now = Instant::now();
+        match message {
+            ToWatcher::Started(pid) => self.rank_pids.push(pid),
+            ToWatcher::Ended(end) => self.on_rank_ended(end),
+            ToWatcher::Asked(shells) => {
+                self.asked_at = Some(now);
+                self.new_request = Some(NewRequest { at: now, grace: None });
+                self.held_shells.extend(shells);
+            }
+            ToWatcher::StopAwaitsSave(grace) => {
+                self.new_request = Some(NewRequest { at: self.asked_at.unwrap_or(now), grace: Some(grace) });
+            }
+            ToWatcher::Signalled => self.new_request = Some(NewRequest { at: now, grace: Some(self.grace) }),
+            ToWatcher::Exchanged(bytes) => self.exchanged = Some(bytes),
+        }
+    }
+
+    fn on_rank_ended(&mut self, mut end: RankEnd) {
+        if let RankEnd::Exited(exit) = end {
+            self.exits.push(exit);
+            if self.exits.len() < self.rank_pids.len() {
+                return;
+            }
+            if self.exits.contains(&ProgramExit::WithError) {
+                end = RankEnd::Exited(ProgramExit::WithError);
+            }
+        }
+        self.end.get_or_insert((end, Instant::now()));
+    }
+
+    pub fn end(&self) -> Option<RankEnd> {
+        self.end.map(|(end, _)| end)
+    }
+
+    pub fn asked_at(&self) -> Option<Instant> {
+        self.asked_at
+    }
+
+    pub fn take_new_request(&mut self) -> Option<NewRequest> {
+        self.new_request.take()
+    }
+
+    pub fn held_shells(&mut self) -> &mut Vec<HeldShells> {
+        &mut self.held_shells
+    }
+
+    /// Whether all ranks of this node run. The end of one closes its files, whatever their state.
+    pub fn are_ranks_running(&mut self) -> bool {
+        self.receive(Duration::ZERO);
+        self.end.is_none() && !self.rank_pids.iter().any(|pid| writers::is_exiting(*pid))
+    }
+
+    /// Waits for a condition. `None` once the other nodes cannot be expected to answer.
+    pub fn wait_until<T>(&mut self, mut ready: impl FnMut(&mut Self) -> Option<T>) -> Option<T> {
+        loop {
+            if let Some(found) = ready(self) {
+                return Some(found);
+            }
+            match self.end {
+                Some((RankEnd::Exited(_), ended_at)) if ended_at.elapsed() <= self.grace => {}
+                Some(_) => return None,
+                None => {}
+            }
+            self.receive(WAIT_INTERVAL);
+        }
+    }
+
+    /// An all-gather between the gang's nodes.
+    fn exchange(&mut self, bytes: Vec<u8>) -> Option<Vec<u8>> {
+        if !self.has_other_nodes {
+            return Some(bytes);
+        }
+        self.send(WatcherEvent::Exchange(bytes));
+        self.wait_until(|link| link.exchanged.take())
+    }
+
+    pub fn announce(&mut self, message: &LeaderMessage) -> Option<()> {
+        let mut writer = ByteWriter::new();
+        LeaderFormat::put(message, &mut writer);
+        self.exchange(writer.bytes).map(drop)
+    }
+
+    /// Says that this node waits for the leader's next message.
+    pub fn start_listening(&self) {
+        self.send(WatcherEvent::Exchange(Vec::new()));
+    }
+
+    /// Waits for the message that this node listens for. The leader of an earlier release may send an empty one.
+    pub fn next_message(&mut self, timeout: Option<Duration>) -> Option<LeaderMessage> {
+        let begun = Instant::now();
+        let bytes = self.wait_until(|link| match link.exchanged.take() {
+            None if timeout.is_none_or(|timeout| begun.elapsed() < timeout) => None,
+            found => Some(found),
+        })??;
+        Some(LeaderFormat::get(&mut ByteReader::new(&bytes)).unwrap_or_default())
+    }
+
+    /// Combines the votes of all nodes.
+    pub fn vote(&mut self, own: Vote) -> Option<Vote> {
+        let votes = self.exchange(vec![own as u8])?;
+        if votes.contains(&(Vote::Open as u8)) {
+            return Some(Vote::Open);
+        }
+        let is_closed = votes.iter().all(|vote| *vote == Vote::Closed as u8);
+        Some(if is_closed { Vote::Closed } else { Vote::RankHasEnded })
+    }
+}

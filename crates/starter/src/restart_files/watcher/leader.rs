@@ -1,0 +1,448 @@
+//! The watcher on the node of rank 0: it prepares the restart, lists the files while the program runs, and stores its
+//! saves.
+
+use super::WatcherSetup;
+use super::attempt_link::{AttemptLink, LeaderMessage, RankEnd, StartKind, TestOrder, Vote, WatcherEvent};
+use super::held_shells::{HeldShells, ProgramState};
+use super::restart_test::RestartTest;
+use super::restore::{PreparedRestart, StartPoint, prepare_restart};
+use super::store::{GenerationStore, StoreOutcome};
+use crate::restart_files::files::aside::MovedFiles;
+use crate::restart_files::files::file_starts::FileStarts;
+use crate::restart_files::files::glob::FilePatterns;
+use crate::restart_files::files::note::{NoteFile, RestartNote};
+use crate::restart_files::files::opened::OpenedFiles;
+use crate::restart_files::files::writers::WriterSearch;
+use crate::restart_files::rules::generations::{GenerationTracker, Verdict};
+use crate::restart_files::rules::progress::ProgramExit;
+use crate::restart_files::rules::saves::{Generation, SaveRules, find_saves};
+use crate::restart_files::watches::{asks_to_terminate, exit_time_after_save};
+use dc_spool::checkpoint::StoredFiles;
+use dc_sys::files::escaped;
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+/// The least and the most time between two listings. It grows while no file changes.
+const LISTING_INTERVALS: [Duration; 2] = [Duration::from_millis(50), Duration::from_secs(1)];
+/// The time between two listings while a save is being written. The last one before a failure tells what was open.
+const INTERVAL_DURING_SAVE: Duration = Duration::from_millis(10);
+/// Listings, and searches for writers, each take at most one part in so many of the time.
+const COST_RATIO: u32 = 10;
+
+/// Runs the leader to the attempt's end. Returns whether a restart would find restart files.
+pub fn lead(setup: &WatcherSetup, link: &mut AttemptLink) -> bool {
+    let options = &setup.options;
+    let patterns = match FilePatterns::parse(&options.patterns, options.done_pattern.as_deref()) {
+        Ok(patterns) => patterns,
+        Err(error) => return refuse(setup, link, Err(error.to_string())),
+    };
+    let rules = SaveRules {
+        is_per_rank: patterns.is_per_rank(),
+        ranks: setup.ranks,
+        names_checkpoint: options.names_checkpoint(),
+        has_marker: options.done_pattern.is_some(),
+        is_saved_by_exit: options.is_saved_by_exit,
+        numbers_are_parts: false,
+    };
+    let note = NoteFile::open(&setup.cwd, setup.job, setup.subtasks[0]);
+    let mut restart = PreparedRestart::default();
+    if setup.is_restart() {
+        restart = match prepare_restart(setup, &patterns, &rules, note.content()) {
+            Ok(restart) => restart,
+            Err(error) => return refuse(setup, link, Err(error.to_string())),
+        };
+        restart.notices.drain(..).for_each(|text| link.notify(text));
+        if restart.start == StartPoint::Refused {
+            return refuse(setup, link, Ok(StartPoint::Refused));
+        }
+    }
+    let start = restart.start.clone();
+    let mut leader = Leader::new(setup, link, patterns, rules, note, restart);
+    leader.remove_request_file();
+    if leader.start_ranks(start).is_some() {
+        leader.watch();
+    }
+    leader.finish()
+}
+
+/// Lets no rank of any node run its program.
+fn refuse(setup: &WatcherSetup, link: &mut AttemptLink, start: Result<StartPoint, String>) -> bool {
+    if setup.is_restart() {
+        link.announce(&LeaderMessage { start: StartKind::Refused, ..LeaderMessage::default() });
+    }
+    link.send(WatcherEvent::Ready(start));
+    true
+}
+
+struct Leader<'a> {
+    setup: &'a WatcherSetup,
+    link: &'a mut AttemptLink,
+    patterns: FilePatterns,
+    tracker: GenerationTracker,
+    starts: FileStarts,
+    writers: WriterSearch,
+    /// The files whose writers the next search looks for.
+    unsearched: BTreeSet<String>,
+    next_search_at: Instant,
+    /// How long the search in this round has taken.
+    search_time: Duration,
+    store: GenerationStore<'a>,
+    note: NoteFile,
+    test: RestartTest,
+    fallback_moves: Option<MovedFiles>,
+    /// The newest files from before a first attempt.
+    inherited: Option<Generation>,
+    /// Whether the attempt goes on from a save, or has stored one.
+    has_save: bool,
+    step: u64,
+    started_at: Instant,
+    changed_at: Instant,
+    /// When a generation was last stored or asked for.
+    saved_at: Instant,
+    /// What the event loop and the other nodes were last told.
+    is_saving: bool,
+    has_reported_marker: bool,
+}
+
+impl<'a> Leader<'a> {
+    fn new(
+        setup: &'a WatcherSetup,
+        link: &'a mut AttemptLink,
+        patterns: FilePatterns,
+        rules: SaveRules,
+        note: NoteFile,
+        restart: PreparedRestart,
+    ) -> Self {
+        let listing = patterns.list(&setup.cwd);
+        let mut inherited = None;
+        if !setup.is_restart()
+            && let Some(newest) = find_saves(&listing, &rules).first()
+        {
+            inherited = Some(Generation::from_files(newest.all_files(), Vec::new()))
+                .filter(|found| !found.files.is_empty());
+        }
+        let now = Instant::now();
+        Self {
+            test: RestartTest::new(setup, restart.generation.as_ref(), &rules),
+            has_save: restart
+                .generation
+                .as_ref()
+                .is_some_and(|save| !save.is_from_earlier_job() || !rules.names_checkpoint),
+            tracker: GenerationTracker::new(rules, listing, restart.generation.or_else(|| inherited.clone())),
+            starts: FileStarts::default(),
+            writers: WriterSearch::new(&setup.cwd),
+            unsearched: BTreeSet::new(),
+            next_search_at: now,
+            search_time: Duration::ZERO,
+            store: GenerationStore::new(setup),
+            fallback_moves: restart.fallback_moves,
+            step: setup.origin_step(),
+            setup,
+            link,
+            patterns,
+            note,
+            inherited,
+            started_at: now,
+            changed_at: now,
+            saved_at: now,
+            is_saving: false,
+            has_reported_marker: false,
+        }
+    }
+
+    fn now(&self) -> Duration {
+        self.started_at.elapsed()
+    }
+
+    fn remove_request_file(&self) {
+        if let Some(file) = &self.setup.options.request_file {
+            let _ = std::fs::remove_file(self.setup.cwd.join(file)); // Usually there is none.
+        }
+    }
+
+    /// Whether the program has ended by itself, without seeing the request to save.
+    fn is_request_unread(&self) -> bool {
+        match &self.setup.options.request_file {
+            Some(file) => self.setup.options.removes_request_file && self.setup.cwd.join(file).exists(),
+            None => false,
+        }
+    }
+
+    /// Tells the other nodes what a restart goes on from. A first attempt stores the files that an earlier job has left as
+    /// step 0, because this job may overwrite them.
+    fn start_ranks(&mut self, start: StartPoint) -> Option<()> {
+        self.write_note(&Verdict::default(), false);
+        if self.setup.is_restart() {
+            let message = match &start {
+                StartPoint::Files(names) => {
+                    LeaderMessage { start: StartKind::Files, names: names.clone(), ..Default::default() }
+                }
+                _ => LeaderMessage { start: StartKind::Beginning, ..Default::default() },
+            };
+            self.link.announce(&message)?;
+        }
+        if let Some(inherited) = self.inherited.take() {
+            self.store_on_all_nodes(&inherited, LeaderMessage::default())?;
+        }
+        self.link.send(WatcherEvent::Ready(Ok(start)));
+        Some(())
+    }
+
+    /// Watches the files until the attempt ends, or the other nodes no longer answer.
+    fn watch(&mut self) -> Option<()> {
+        let mut cost = Duration::ZERO;
+        loop {
+            let quiet = self.changed_at.max(self.link.asked_at().unwrap_or(self.changed_at)).elapsed();
+            let least = if self.is_saving { INTERVAL_DURING_SAVE } else { LISTING_INTERVALS[0] };
+            self.link.receive((quiet / 50).clamp(least, LISTING_INTERVALS[1]).max(cost * COST_RATIO));
+            if self.link.end().is_some() {
+                return Some(());
+            }
+            let begun = Instant::now();
+            let states: Vec<_> = self.link.held_shells().iter().map(HeldShells::program_state).collect();
+            let is_running = self.look(states.contains(&ProgramState::Exited));
+            self.release_shells(states);
+            let mut verdict = self.tracker.judge(self.now(), None);
+            cost = begun.elapsed().saturating_sub(std::mem::take(&mut self.search_time));
+            if let Some(generation) = verdict.whole.take().filter(|_| is_running) {
+                if self.store_generation(generation, false)? == StoreOutcome::Failed {
+                    cost = begun.elapsed().max(LISTING_INTERVALS[0]);
+                }
+                verdict = self.tracker.judge(self.now(), None);
+            }
+            self.write_note(&verdict, false);
+            self.report_saving(verdict.is_saving)?;
+            self.report_absent_marker();
+            self.ask_if_due()?;
+        }
+    }
+
+    /// Lists the files and searches for their writers. Returns whether that search has covered all changes, and all
+    /// ranks of this node ran meanwhile.
+    fn look(&mut self, has_program_exited: bool) -> bool {
+        self.note_request();
+        if self.setup.options.is_saved_by_exit && !has_program_exited {
+            return true;
+        }
+        let may_be_open = self.list();
+        self.unsearched.extend(may_be_open);
+        if self.unsearched.is_empty() {
+            return self.link.are_ranks_running();
+        }
+        // A search of all processes is slow on a busy node. Listings go on meanwhile, so that they miss no save.
+        let begun = Instant::now();
+        if begun < self.next_search_at {
+            return false;
+        }
+        let mut searched = Vec::from_iter(std::mem::take(&mut self.unsearched));
+        let writers = self.writers.find(&searched);
+        self.search_time = begun.elapsed();
+        self.next_search_at = begun + self.search_time * COST_RATIO;
+        let is_running = self.link.are_ranks_running();
+        // The kernel closes the files of a killed process too, so only a living program shows that a file is finished.
+        searched.retain(|path| writers.open.contains(path) || is_running && !writers.ended.contains(path));
+        let is_sure = !self.setup.has_other_nodes && !self.setup.has_unseen_writers;
+        self.tracker.on_searched(&searched, &writers.open, is_sure);
+        is_running
+    }
+
+    fn note_request(&mut self) {
+        if let Some(request) = self.link.take_new_request() {
+            self.tracker.on_asked(request.at.saturating_duration_since(self.started_at), request.grace);
+        }
+    }
+
+    /// Returns the files that may be open.
+    fn list(&mut self) -> Vec<String> {
+        let mut listing = self.patterns.list(&self.setup.cwd);
+        // The test would take dc's own reads for the program's.
+        if !self.test.watches_reads() {
+            self.starts.find_new_starts(&self.setup.cwd, &mut listing);
+        }
+        let may_be_open = self.tracker.on_listing(self.now(), listing);
+        if let Some(changed_at) = self.tracker.changed_at() {
+            self.changed_at = self.started_at + changed_at;
+        }
+        may_be_open
+    }
+
+    /// Ends the held shells whose program has exited on request, and lets those go on whose program does not.
+    /// `states` are from before the last listing, so that it has the files of the programs that have exited.
+    fn release_shells(&mut self, states: Vec<ProgramState>) {
+        let Some(asked_at) = self.link.asked_at() else { return };
+        let is_terminated = asks_to_terminate(&self.setup.options);
+        let has_gone_on =
+            self.saved_at > asked_at && self.saved_at.elapsed() > exit_time_after_save(self.setup.grace);
+        let may_exit = is_terminated || !has_gone_on && asked_at.elapsed() < self.setup.grace;
+        // Shells that came after the states were read are judged next time.
+        let judged: Vec<_> = self.link.held_shells().drain(..states.len()).collect();
+        for (held, state) in judged.into_iter().zip(states) {
+            match state {
+                ProgramState::Running if may_exit => self.link.held_shells().push(held),
+                ProgramState::Exited if is_terminated || self.changed_at >= asked_at => {
+                    self.link.send(WatcherEvent::ProgramExited(held));
+                }
+                _ => {}
+            }
+        }
+    }
+
+    /// Announces a generation, and stores it if no node has its files open.
+    fn store_on_all_nodes(
+        &mut self,
+        generation: &Generation,
+        mut message: LeaderMessage,
+    ) -> Option<StoreOutcome> {
+        let mut fixed = generation.files.clone();
+        fixed.retain(|file| !self.tracker.logs().contains(&file.path));
+        let opened = OpenedFiles::new(&self.setup.cwd, &fixed);
+        message.paths = fixed.into_iter().map(|file| file.path).collect();
+        message.names = generation.names.clone();
+        message.is_saving = self.is_saving;
+        if message.paths.is_empty() {
+            return Some(StoreOutcome::Overwritten);
+        }
+        self.link.announce(&message)?;
+        match self.link.vote(Vote::Closed)? {
+            Vote::Closed => {}
+            Vote::Open => {
+                self.tracker.on_open_elsewhere(generation);
+                return Some(StoreOutcome::Overwritten);
+            }
+            Vote::RankHasEnded => return Some(StoreOutcome::Overwritten),
+        }
+        // The other nodes have used the number, whatever happens here.
+        let is_number_used = self.setup.has_other_nodes;
+        let paths = generation.files.iter().map(|file| file.path.clone()).collect();
+        let outcome =
+            self.store.store(message.step, StoredFiles { paths, names: message.names }, &opened, self.link);
+        if is_number_used || outcome == StoreOutcome::Stored {
+            self.step = message.step;
+        }
+        Some(outcome)
+    }
+
+    fn store_generation(&mut self, generation: Generation, is_last: bool) -> Option<StoreOutcome> {
+        let is_answer = self.tracker.is_answer(&generation);
+        let test_result = self.test.on_next_save(&generation);
+        if let Some(text) = test_result {
+            self.link.notify(text);
+            self.link.send(WatcherEvent::Test(TestOrder::Done));
+        }
+        let message = LeaderMessage { is_last, step: self.step + 1, is_answer, ..LeaderMessage::default() };
+        let outcome = self.store_on_all_nodes(&generation, message)?;
+        if is_answer && outcome != StoreOutcome::Overwritten {
+            self.link.send(WatcherEvent::Answered);
+        }
+        if outcome != StoreOutcome::Stored {
+            return Some(outcome);
+        }
+        self.saved_at = Instant::now();
+        self.has_save = true;
+        self.fallback_moves = None;
+        self.tracker.on_stored(generation);
+        if self.test.on_stored() && !is_last {
+            for order in [TestOrder::Prepare, TestOrder::Kill] {
+                self.link.announce(&LeaderMessage { test: order, ..LeaderMessage::default() })?;
+                self.link.send(WatcherEvent::Test(order));
+            }
+        }
+        Some(outcome)
+    }
+
+    /// Writes what a restart has to know. With `is_final` the attempt has ended.
+    fn write_note(&mut self, verdict: &Verdict, is_final: bool) {
+        let mut note = RestartNote::default();
+        note.set_unfinished(
+            &verdict.unfinished,
+            is_final && self.setup.ranks == 1 && !self.setup.has_unseen_writers,
+        );
+        note.has_overwritten_save = verdict.has_overwritten_save;
+        note.has_saved = is_final && verdict.has_finished_save;
+        if self.setup.options.names_checkpoint() {
+            note.first_save_ns = match self.note.content().first_save_ns {
+                0 => u64::try_from(verdict.first_save_ns.unwrap_or(0)).unwrap_or(0),
+                earlier => earlier,
+            };
+        }
+        // Without the note a restart tries the program's own files first.
+        let _ = self.note.write(note);
+    }
+
+    fn report_saving(&mut self, is_saving: bool) -> Option<()> {
+        if std::mem::replace(&mut self.is_saving, is_saving) == is_saving {
+            return Some(());
+        }
+        self.link.send(WatcherEvent::Saving(is_saving));
+        self.link.announce(&LeaderMessage { is_saving, ..LeaderMessage::default() })
+    }
+
+    fn report_absent_marker(&mut self) {
+        if let Some(marker) = &self.setup.options.done_pattern
+            && self.tracker.lacks_marker()
+            && !std::mem::replace(&mut self.has_reported_marker, true)
+        {
+            let marker = escaped(marker);
+            self.link.notify(format!(
+                "the program has saved several times without writing {marker}; check --checkpoint-done"
+            ));
+        }
+    }
+
+    fn ask_if_due(&mut self) -> Option<()> {
+        let Some(interval) = self.test.save_interval(self.setup) else { return Some(()) };
+        // A second request would hide that the program is exiting because of the first.
+        let is_first_answer = self.link.asked_at().is_some() && self.step == self.setup.origin_step() + 1;
+        let pause = if is_first_answer { exit_time_after_save(self.setup.grace) } else { Duration::ZERO };
+        if self.saved_at.elapsed() > interval.max(pause) && !self.is_saving {
+            self.saved_at = Instant::now();
+            self.link.announce(&LeaderMessage { asks_to_save: true, ..LeaderMessage::default() })?;
+            self.link.send(WatcherEvent::SaveIsDue);
+        }
+        Some(())
+    }
+
+    /// Handles the attempt's end. Returns whether a restart would find restart files.
+    fn finish(mut self) -> bool {
+        let end = self.link.end().unwrap_or(RankEnd::Killed);
+        let mut verdict = Verdict::default();
+        if end != RankEnd::Finished && !self.is_request_unread() {
+            self.note_request();
+            self.list();
+            let exit = match end {
+                RankEnd::Exited(exit) => Some(exit),
+                _ => None,
+            };
+            verdict = self.tracker.judge(self.now(), exit);
+        }
+        let has_restart_files = self.has_save || verdict.first_save_ns.is_some();
+        if let RankEnd::Exited(_) = end {
+            let generation = verdict.whole.take();
+            // A note that the save is being written must not outlive it, also if the copy is cut short.
+            self.write_note(&verdict, true);
+            if verdict.has_answered {
+                self.link.send(WatcherEvent::Answered);
+            }
+            match generation {
+                Some(generation) => {
+                    if self.store_generation(generation, true) == Some(StoreOutcome::Stored) {
+                        verdict = self.tracker.judge(self.now(), None);
+                    }
+                }
+                None => _ = self.link.announce(&LeaderMessage { is_last: true, ..LeaderMessage::default() }),
+            }
+        }
+        let has_failed = matches!(end, RankEnd::Failed | RankEnd::Exited(ProgramExit::WithError));
+        if let Some(moves) =
+            self.fallback_moves.take().filter(|_| has_failed && verdict.first_save_ns.is_none())
+        {
+            moves.move_back().into_iter().for_each(|text| self.link.notify(text));
+        }
+        match end {
+            RankEnd::Finished => drop(self.note.write(RestartNote::default())),
+            _ => self.write_note(&verdict, true),
+        }
+        self.remove_request_file();
+        has_restart_files
+    }
+}

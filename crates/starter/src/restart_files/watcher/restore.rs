@@ -1,0 +1,258 @@
+//! Prepares the files for a restart as `choice` decides, and builds the command that goes on from them.
+
+use super::WatcherSetup;
+use crate::restart_files::files::aside::{MoveError, MovedFiles};
+use crate::restart_files::files::glob::{FilePatterns, FileStamp, MatchedFile};
+use crate::restart_files::files::note::RestartNote;
+use crate::restart_files::rules::choice::{
+    FailedRestart, Reason, RestartChoice, RestartFacts, RestartPoint, choose_restart,
+};
+use crate::restart_files::rules::saves::{Generation, SaveRules};
+use dc_model::job::{CHECKPOINT_PLACEHOLDER, COMMAND_PLACEHOLDER, INPUT_PLACEHOLDER};
+use dc_spool::checkpoint::{CheckpointError, CheckpointReader, StoredFile, StoredGeneration, StoredLink};
+use dc_sys::files::{FileError, FileOp, escaped};
+use std::fs;
+use std::path::Path;
+
+/// In the notice that a job has discarded its saves.
+pub const BEGINS_AGAIN_NOTICE: &str = "starts again from the beginning";
+/// In the notice that a job has no save left, and may not begin again.
+pub const NO_RESTART_NOTICE: &str = "cannot be restarted";
+
+#[derive(Debug, thiserror::Error)]
+pub enum RestoreError {
+    #[error(transparent)]
+    Checkpoint(#[from] CheckpointError),
+    #[error(transparent)]
+    Move(#[from] MoveError),
+}
+
+/// What the ranks start from.
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub enum StartPoint {
+    #[default]
+    Beginning,
+    /// Restart files, with the values of `{checkpoint}`. Those of an earlier job have none.
+    Files(Vec<String>),
+    Refused,
+}
+
+/// The result of preparing a restart.
+#[derive(Default, Debug)]
+pub struct PreparedRestart {
+    pub start: StartPoint,
+    /// The save that the program goes on from.
+    pub generation: Option<Generation>,
+    pub notices: Vec<String>,
+    /// The moves of a fall back after a failed restart. They are undone if this restart fails too.
+    pub fallback_moves: Option<MovedFiles>,
+}
+
+/// A generation in the job's spool.
+struct StoredCheckpoint {
+    reader: CheckpointReader,
+    contents: StoredGeneration,
+    generation: Generation,
+}
+
+pub fn prepare_restart(
+    setup: &WatcherSetup,
+    patterns: &FilePatterns,
+    rules: &SaveRules,
+    note: &RestartNote,
+) -> Result<PreparedRestart, RestoreError> {
+    let stored = StoredCheckpoint::open(setup, patterns)?;
+    let mut listing = patterns.list(&setup.cwd);
+    if rules.names_checkpoint && stored.is_none() {
+        listing.retain(|file| {
+            note.first_save_ns > 0 && i128::from(note.first_save_ns) <= file.stamp.modified_ns
+        });
+    }
+    let failed_restart = match setup.resume_before {
+        Some(_) if note.has_saved => None,
+        Some(before) if before.attempt >= setup.attempt => Some(FailedRestart::OwnFiles),
+        Some(_) => Some(FailedRestart::StoredGeneration),
+        None => None,
+    };
+    let choice = choose_restart(RestartFacts {
+        rules,
+        listing: &listing,
+        stored: stored.as_ref().map(|stored| &stored.generation),
+        unfinished: &note.unfinished_paths(&listing),
+        has_overwritten_save: note.has_overwritten_save,
+        failed_restart,
+        may_begin_again: setup.options.may_begin_again,
+    });
+    let mut moves = MovedFiles::new(&setup.cwd);
+    let done = match stored.as_ref().filter(|_| choice.point == RestartPoint::Stored) {
+        Some(stored) => stored.put_back(&setup.cwd, &listing, &choice, &mut moves),
+        None => moves.move_listed(&listing, &choice.aside).map_err(RestoreError::from),
+    };
+    if let Err(error) = done {
+        moves.move_back();
+        return Err(error);
+    }
+    let step = setup.origin.as_ref().map(|(from, _)| from.step);
+    let mut notices =
+        Vec::from_iter(describe(&choice, stored.as_ref().map(|stored| &stored.generation).zip(step)));
+    notices.extend(moves.notice());
+    let generation = match choice.point {
+        RestartPoint::Nowhere => {
+            return Ok(PreparedRestart { start: StartPoint::Refused, notices, ..Default::default() });
+        }
+        RestartPoint::Own(generation) => Some(generation),
+        RestartPoint::Stored => stored.map(|stored| stored.generation),
+        RestartPoint::Beginning => None,
+    };
+    let start = match &generation {
+        Some(generation) => StartPoint::Files(generation.names.clone()),
+        None => StartPoint::Beginning,
+    };
+    let fallback_moves = if choice.reason == Some(Reason::RestartFailed) { Some(moves) } else { None };
+    Ok(PreparedRestart { start, generation, notices, fallback_moves })
+}
+
+/// Tells the user what the program goes on from, and why. `stored` is a generation with its number.
+fn describe(choice: &RestartChoice, stored: Option<(&Generation, u64)>) -> Option<String> {
+    let why = match &choice.reason {
+        Some(Reason::Missing { path }) => format!(": {} is missing or older", escaped(path)),
+        Some(Reason::Unfinished { name, defect }) => format!(": {} {}", escaped(name), defect.text()),
+        Some(Reason::RestartFailed) => ": the last restart has failed".to_owned(),
+        None => String::new(),
+    };
+    let inherited =
+        format!("{BEGINS_AGAIN_NOTICE}, with the restart files that it found at its first start{why}");
+    Some(match (&choice.point, stored) {
+        (RestartPoint::Own(own), _) => match own.names.first() {
+            Some(name) => format!("goes on from {}{why}", escaped(name)),
+            None => inherited,
+        },
+        (RestartPoint::Stored, Some((stored, step))) => match stored.names.first() {
+            Some(name) => {
+                format!("goes on from {}, generation {step} of its restart files{why}", escaped(name))
+            }
+            None => inherited,
+        },
+        (RestartPoint::Nowhere, _) => format!(
+            "{NO_RESTART_NOTICE}{why}, and no earlier save is stored; to start from the beginning remove it and resume, \
+             or give --restarts"
+        ),
+        _ if choice.reason.is_none() => return None,
+        _ => format!("{BEGINS_AGAIN_NOTICE}{why}"),
+    })
+}
+
+impl StoredCheckpoint {
+    fn open(setup: &WatcherSetup, patterns: &FilePatterns) -> Result<Option<Self>, CheckpointError> {
+        let Some(reader) = setup.open_origin()? else { return Ok(None) };
+        let mut contents = reader.stored_generation()?;
+        if let Some(tmpdir) = &setup.tmpdir {
+            move_into_tmpdir(&mut contents, tmpdir);
+        }
+        let mut files = Vec::new();
+        for file in &contents.files {
+            let stamp = FileStamp { inode: 0, len: file.len, modified_ns: file.modified_ns.into() };
+            // A pattern with the job's number or the node's name may have another value by now.
+            let unmatched = || MatchedFile {
+                path: file.path.clone(),
+                matched: file.path.clone(),
+                stamp,
+                ..Default::default()
+            };
+            files.push(patterns.match_path(&file.path, stamp).unwrap_or_else(unmatched));
+        }
+        let generation = Generation { files, names: contents.names.clone() };
+        Ok(Some(Self { reader, contents, generation }))
+    }
+
+    /// Puts the files back. What is in their way moves aside.
+    fn put_back(
+        &self,
+        cwd: &Path,
+        listing: &[MatchedFile],
+        choice: &RestartChoice,
+        moves: &mut MovedFiles,
+    ) -> Result<(), RestoreError> {
+        for link in &self.contents.links {
+            self.put_link_back(cwd, link, moves)?;
+        }
+        moves.move_listed(listing, &choice.aside)?;
+        for (file, matched) in self.contents.files.iter().zip(&self.generation.files) {
+            let path = cwd.join(&file.path);
+            if self.is_in_place(file, matched, &path) {
+                continue;
+            }
+            let place = match self.contents.links.iter().find(|link| link.path == file.path) {
+                Some(link) => Path::new(&link.path).with_file_name(&link.target),
+                None => file.path.clone().into(),
+            };
+            moves.move_one(&place)?;
+            self.reader.restore_file(file, &path)?;
+            moves.on_copy_made(&place);
+        }
+        Ok(())
+    }
+
+    /// Whether the file is the stored one, or a log that has grown since.
+    fn is_in_place(&self, file: &StoredFile, matched: &MatchedFile, path: &Path) -> bool {
+        let Ok(found) = path.metadata() else { return false };
+        let stamp = FileStamp::from(&found);
+        let may_be_log = !matched.is_named && !matched.has_numbered_match();
+        let is_same_version = stamp.len == file.len && stamp.modified_ns == matched.stamp.modified_ns;
+        // Only the bytes tell, since a damaged file may have kept its time.
+        (is_same_version || may_be_log && stamp.len > file.len && file.len > 0)
+            && self.reader.is_start_of(file, path)
+    }
+
+    /// Makes a link point where it did. The files would otherwise be written into those of a later save.
+    fn put_link_back(
+        &self,
+        cwd: &Path,
+        link: &StoredLink,
+        moves: &mut MovedFiles,
+    ) -> Result<(), RestoreError> {
+        let path = cwd.join(&link.path);
+        let unwritable = |error| CheckpointError::from(FileError::io(FileOp::Write, &path, error));
+        let parent = path.parent().unwrap_or(&path);
+        fs::create_dir_all(parent).map_err(unwritable)?;
+        if path.read_link().ok().as_deref() != Some(link.target.as_ref()) {
+            moves.move_one(link.path.as_ref())?;
+            std::os::unix::fs::symlink(&link.target, &path).map_err(unwritable)?;
+            moves.on_copy_made(link.path.as_ref());
+        }
+        if !self.contents.files.iter().any(|file| file.path == link.path) {
+            return Ok(fs::create_dir_all(parent.join(&link.target)).map_err(unwritable)?);
+        }
+        let target = parent.join(&link.target);
+        Ok(fs::create_dir_all(target.parent().unwrap_or(parent)).map_err(unwritable)?)
+    }
+}
+
+/// Replaces the TMPDIR of any run of a script, `BASE/dc-JOB-UUID/RUN`, by that of this run at the start of each path.
+fn move_into_tmpdir(contents: &mut StoredGeneration, tmpdir: &str) {
+    // A resumed script has another number, and the same UUID.
+    let Some(job) = tmpdir.rsplit('/').nth(1).filter(|name| name.starts_with("dc-")) else { return };
+    let uuid = job.rsplit('-').next().unwrap_or(job);
+    let end_of_job = format!("-{uuid}/");
+    let files = contents.files.iter_mut().map(|file| &mut file.path);
+    let links = contents.links.iter_mut().flat_map(|link| [&mut link.path, &mut link.target]);
+    for path in contents.names.iter_mut().chain(files).chain(links) {
+        if let Some((_, from_run)) = path.split_once(&end_of_job)
+            && let Some((_, inside)) = from_run.split_once('/')
+        {
+            *path = format!("{tmpdir}/{inside}");
+        }
+    }
+}
+
+/// Fills in a restart command for `sh -c`, whose arguments are the command line of the first attempt.
+pub fn shell_command(template: &str, checkpoint: &str, input: &str) -> String {
+    let is_plain =
+        checkpoint.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_-+=./:,@%".contains(&byte));
+    let quoted =
+        if is_plain { checkpoint.to_owned() } else { format!("'{}'", checkpoint.replace('\'', r"'\''")) };
+    template
+        .replace(COMMAND_PLACEHOLDER, "\"$@\"")
+        .replace(INPUT_PLACEHOLDER, input)
+        .replace(CHECKPOINT_PLACEHOLDER, &quoted)
+}

@@ -1,0 +1,290 @@
+//! The event loop's state of the attempts whose restart files are watched. Their launch waits for the restore
+//! (`start`), their stop signal for the program to save (`saving`), and their end report for the last generation to be
+//! stored (`end`).
+
+mod end;
+mod saving;
+mod start;
+
+use crate::attempt::table::{AttemptKey, AttemptTable};
+use crate::control::socket::ControlSocket;
+use crate::job::StarterJob;
+use crate::restart_files::watcher::attempt_link::{RankEnd, TestOrder, ToWatcher, WatcherEvent};
+use crate::restart_files::watcher::restart_test::{TEST_NOTICE, TestStage};
+use crate::restart_files::watcher::restore::{self, BEGINS_AGAIN_NOTICE, StartPoint};
+use dc_model::job::{RestartFileOptions, SaveMethod};
+use dc_model::{Rank, exit};
+use nix::libc::{SIGINT, SIGTERM};
+use nix::unistd::Pid;
+use std::collections::{BTreeMap, BTreeSet};
+use std::os::fd::{AsRawFd, OwnedFd};
+use std::sync::mpsc::Sender;
+use std::time::{Duration, Instant};
+
+/// A program that has saved on request is not asked again for so long, and gets at least so long to exit.
+const JUST_SAVED: Duration = Duration::from_secs(2);
+
+/// A program that exits within this time of saving on request has stopped because of the request.
+pub fn exit_time_after_save(grace: Duration) -> Duration {
+    JUST_SAVED.max(grace / 2)
+}
+
+/// One attempt, or the ranks of a gang on this node.
+#[derive(Default, Debug)]
+struct RestartFileWatch {
+    keys: Vec<AttemptKey>,
+    is_leader: bool,
+    /// The ranks on all nodes.
+    ranks: u32,
+    has_other_nodes: bool,
+    grace: Duration,
+    /// `None` once the thread has finished.
+    watcher: Option<Sender<ToWatcher>>,
+    has_restore_failed: bool,
+    start: StartPoint,
+    /// Put before the notices of an independent subtask.
+    subject: String,
+    /// The lines for a script's standard error, until it has one.
+    early_script_lines: Option<Vec<String>>,
+    /// Whether this is a script's rerun from the beginning.
+    begins_again: bool,
+    test: TestStage,
+    /// Whether a stop signal could cut a save short.
+    is_saving: bool,
+    /// Whether a restart would find restart files.
+    has_restart_files: bool,
+    /// The recipe's rewritten input, which `{input}` in the command names.
+    input: Option<OwnedFd>,
+    asked_at: Option<Instant>,
+    /// When the last request to save was fulfilled.
+    answered_at: Option<Instant>,
+    /// Whether the program has fulfilled an earlier request.
+    has_answered_before: bool,
+    /// Whether the program is known to go on after saving, so that its exit is its own.
+    outlives_requests: bool,
+    /// Whether dc has ended the shells around a program that had exited on request.
+    has_ended_shells: bool,
+    /// The attempts whose stop signal waits for the program to save.
+    deferred_stops: BTreeSet<AttemptKey>,
+    /// The attempts that owe the scheduler an answer to its request to save.
+    unanswered: BTreeSet<AttemptKey>,
+    /// The attempts whose end the thread knows, and whether the program may have exited because it was asked to save.
+    ends: BTreeMap<AttemptKey, bool>,
+    /// Whether the user has been told what the attempt's end means.
+    has_explained_end: bool,
+}
+
+impl RestartFileWatch {
+    fn send(&self, message: ToWatcher) {
+        // A thread that has finished needs no message.
+        if let Some(watcher) = &self.watcher {
+            let _ = watcher.send(message);
+        }
+    }
+
+    fn is_awaiting_save(&self) -> bool {
+        self.asked_at.is_some() && self.answered_at.is_none() && self.watcher.is_some()
+    }
+
+    fn has_just_saved(&self) -> bool {
+        matches!(self.answered_at, Some(at) if at.elapsed() < JUST_SAVED)
+    }
+
+    fn on_asked(&mut self) {
+        self.has_answered_before |= self.answered_at.is_some();
+        self.asked_at = Some(Instant::now());
+        self.answered_at = None;
+    }
+
+    fn on_answered(&mut self) {
+        if self.asked_at.is_some() && self.answered_at.is_none() {
+            self.outlives_requests |= self.has_answered_before;
+            self.answered_at = Some(Instant::now());
+        }
+    }
+
+    /// Whether the program is not known to go on after saving.
+    fn may_exit_after_saving(&mut self, options: &RestartFileOptions) -> bool {
+        if let Some(at) = self.answered_at {
+            self.outlives_requests |= at.elapsed() >= exit_time_after_save(self.grace);
+        }
+        !self.outlives_requests || asks_to_terminate(options) || options.is_saved_by_exit
+    }
+
+    /// Whether an exit at this moment may be the program's response to a request to save.
+    fn may_exit_on_request(&mut self, options: &RestartFileOptions) -> bool {
+        self.has_ended_shells || self.asked_at.is_some() && self.may_exit_after_saving(options)
+    }
+
+    /// Tells the user something, also in a script's standard error.
+    fn notify(&mut self, text: String, table: &AttemptTable, control: &mut ControlSocket) {
+        let notice = format!("{}{text}", self.subject);
+        self.begins_again |= self.early_script_lines.is_some() && text.contains(BEGINS_AGAIN_NOTICE);
+        match &mut self.early_script_lines {
+            Some(lines) => lines.push(text),
+            None => table.write_to_script_stderr(self.keys[0], &text),
+        }
+        control.send_notice(notice);
+    }
+
+    /// The shell command with which a rank restarts; `None`: its own command line.
+    fn restart_command(&self, options: &RestartFileOptions, rank: Rank) -> Option<String> {
+        let names = match &self.start {
+            StartPoint::Beginning => return None,
+            StartPoint::Files(names) => names,
+            StartPoint::Refused => return Some(format!("exit {}", exit::DC_ERROR)),
+        };
+        let name = names.get(rank.0 as usize).or(names.first())?;
+        let input =
+            self.input.as_ref().map(|file| format!("/proc/{}/fd/{}", std::process::id(), file.as_raw_fd()));
+        Some(restore::shell_command(options.restart_command.as_ref()?, name, &input.unwrap_or_default()))
+    }
+}
+
+/// Whether the request to save is a signal that ends a program.
+pub fn asks_to_terminate(options: &RestartFileOptions) -> bool {
+    matches!(options.save_by, Some(SaveMethod::Signal(signal)) if [SIGTERM, SIGINT].contains(&signal.into()))
+}
+
+/// What the event loop has to do after an event of a watcher.
+#[derive(Debug)]
+pub enum WatchAction {
+    /// Launch this attempt, or its gang: the files are restored.
+    Launch(AttemptKey),
+    /// Exchange these bytes with the gang's other nodes.
+    Exchange(Vec<u8>),
+    AskToSave(AttemptKey),
+    EndWaitForSave(AttemptKey),
+    Kill(Vec<AttemptKey>),
+    /// The watcher of these attempts has ended, so that nothing waits for it.
+    Finish(Vec<AttemptKey>),
+}
+
+#[derive(Default, Debug)]
+pub struct RestartFileWatches {
+    /// By the first of their attempts.
+    watches: BTreeMap<AttemptKey, RestartFileWatch>,
+    first_keys: BTreeMap<AttemptKey, AttemptKey>,
+    /// The running commands of `--save-by`.
+    save_commands: BTreeMap<Pid, AttemptKey>,
+}
+
+impl RestartFileWatches {
+    fn add(&mut self, watch: RestartFileWatch) {
+        self.first_keys.extend(watch.keys.iter().map(|key| (*key, watch.keys[0])));
+        self.watches.insert(watch.keys[0], watch);
+    }
+
+    fn get(&self, key: AttemptKey) -> Option<&RestartFileWatch> {
+        self.watches.get(self.first_keys.get(&key)?)
+    }
+
+    fn get_mut(&mut self, key: AttemptKey) -> Option<&mut RestartFileWatch> {
+        self.watches.get_mut(self.first_keys.get(&key)?)
+    }
+
+    /// Handles an event of the watcher whose first attempt is `first_key`. `is_first_run` says whether that is the first
+    /// run of a script.
+    pub fn on_event(
+        &mut self,
+        first_key: AttemptKey,
+        event: WatcherEvent,
+        is_first_run: bool,
+        job: &mut StarterJob,
+        table: &mut AttemptTable,
+        control: &mut ControlSocket,
+    ) -> Option<WatchAction> {
+        let watch = self.watches.get_mut(&first_key)?;
+        let key = watch.keys[0];
+        match event {
+            WatcherEvent::Ready(start) => {
+                watch.on_files_restored(start, job.is_script() && !is_first_run, job, table, control);
+                return Some(WatchAction::Launch(key));
+            }
+            WatcherEvent::Notice(text) => watch.notify(text, table, control),
+            WatcherEvent::Exchange(bytes) => return Some(WatchAction::Exchange(bytes)),
+            WatcherEvent::SaveIsDue => return Some(WatchAction::AskToSave(key)),
+            WatcherEvent::ProgramExited(shells) => {
+                watch.has_ended_shells = true;
+                shells.terminate();
+            }
+            WatcherEvent::Saving(is_saving) => {
+                let was_saving = std::mem::replace(&mut watch.is_saving, is_saving);
+                if was_saving && !is_saving && !watch.is_awaiting_save() {
+                    return Some(WatchAction::EndWaitForSave(key));
+                }
+            }
+            WatcherEvent::Stored { step } => {
+                watch.has_restart_files = true;
+                report_stored_files(&watch.keys, step, job, table);
+            }
+            WatcherEvent::Answered => {
+                watch.on_answered();
+                return Some(WatchAction::EndWaitForSave(key));
+            }
+            WatcherEvent::Test(TestOrder::Prepare) => {
+                watch.test = TestStage::Killing;
+                if watch.is_leader {
+                    let text = format!(
+                        "{TEST_NOTICE}the first generation is stored; the program is killed and restarted"
+                    );
+                    watch.notify(text, table, control);
+                }
+            }
+            WatcherEvent::Test(TestOrder::Kill) => return Some(WatchAction::Kill(watch.keys.clone())),
+            WatcherEvent::Test(TestOrder::Done | TestOrder::None) => watch.test = TestStage::Off,
+            WatcherEvent::Finished { has_restart_files } => {
+                watch.watcher = None;
+                watch.is_saving = false;
+                watch.has_restart_files |= has_restart_files;
+                return Some(WatchAction::Finish(watch.keys.clone()));
+            }
+        }
+        None
+    }
+
+    pub fn is_any_running(&self) -> bool {
+        self.watches.values().any(|watch| watch.watcher.is_some())
+    }
+
+    /// Forgets an attempt whose end is reported. One that never had a process ends the thread too.
+    pub fn remove(&mut self, key: AttemptKey) {
+        let Some(first) = self.first_keys.remove(&key) else { return };
+        let Some(watch) = self.watches.get_mut(&first) else { return };
+        watch.keys.retain(|other| *other != key);
+        watch.send(ToWatcher::Ended(RankEnd::Killed));
+        if watch.keys.is_empty() {
+            self.watches.remove(&first);
+        }
+    }
+
+    /// Hands the answer of an exchange between a gang's nodes to its thread.
+    pub fn on_exchanged(&self, bytes: &[u8]) {
+        for watch in self.watches.values() {
+            watch.send(ToWatcher::Exchanged(bytes.to_vec()));
+        }
+    }
+
+    /// Returns the lines for a script's standard error that had to wait for its start.
+    pub fn on_started(&mut self, key: AttemptKey, pid: Pid) -> Vec<String> {
+        let Some(watch) = self.get_mut(key) else { return Vec::new() };
+        watch.send(ToWatcher::Started(pid));
+        watch.early_script_lines.take().unwrap_or_default()
+    }
+
+    /// Tells the watcher that the program gets its stop signal, to which it may answer with a save.
+    pub fn on_signalled(&self, key: AttemptKey) {
+        if let Some(watch) = self.get(key).filter(|watch| !watch.is_awaiting_save()) {
+            watch.send(ToWatcher::Signalled);
+        }
+    }
+}
+
+/// Shows a stored generation in the progress slots, as a kernel shows its checkpoints.
+fn report_stored_files(keys: &[AttemptKey], step: u64, job: &mut StarterJob, table: &AttemptTable) {
+    job.start_pruner();
+    let Some(slots) = &job.progress_slots else { return };
+    for entry in keys.iter().filter_map(|key| table.get(*key)) {
+        slots.report_checkpoint(entry.launch.rank, entry.launch.subtask, entry.launch.attempt, step);
+    }
+}
