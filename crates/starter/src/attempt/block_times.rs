@@ -22,8 +22,10 @@ impl BlockTimeLog {
             let value = hello.env.iter().find_map(|it| it.strip_prefix(name.as_bytes())?.strip_prefix(b"="));
             value.map(|it| OsStr::from_bytes(it).to_owned())
         };
-        self.has_failed =
-            CostDir::of_user(variable).is_none_or(|dir| dir.add_detached_time(hello.job, &time).is_err());
+        self.has_failed = match CostDir::of_user(variable) {
+            Some(dir) => dir.add_detached_time(hello.job, &time).is_err(),
+            None => true,
+        };
     }
 }
 

@@ -72,16 +72,19 @@ impl OrphanTracker {
         match self.known.get(&pid) {
             Some(OrphanOwner::Attempt(key)) => Some(*key),
             Some(OrphanOwner::Nobody) => None,
-            _ => getpgid(Some(pid))
-                .ok()
-                .and_then(|group| table.find_by_group(group))
-                .or_else(|| (table.len() == 1).then(|| table.keys().pop()).flatten()),
+            _ => match getpgid(Some(pid)).ok().and_then(|group| table.find_by_group(group)) {
+                None if table.len() == 1 => table.keys().pop(),
+                by_group => by_group,
+            },
         }
     }
 
     /// Whether all orphans are reaped.
     pub fn is_empty(&mut self) -> bool {
-        self.children.read().is_ok_and(|children| children.is_empty())
+        match self.children.read() {
+            Ok(children) => children.is_empty(),
+            Err(_) => false,
+        }
     }
 
     /// The live orphans of an attempt.
@@ -109,9 +112,7 @@ impl OrphanTracker {
         let mut has_killed = false;
         for (pid, owner) in self.current_orphans(context) {
             let should_kill = match owner {
-                OrphanOwner::Attempt(key) => {
-                    context.table.get(key).is_none_or(|entry| !entry.state.holds_cores())
-                }
+                OrphanOwner::Attempt(key) => !context.table.state(key).holds_cores(),
                 OrphanOwner::Nobody => true,
                 OrphanOwner::LaunchedUpTo(serial) => !context.table.has_process_up_to(serial),
             };
@@ -165,7 +166,10 @@ fn find_orphan_owner(pid: Pid, context: OrphanContext<'_>) -> OrphanOwner {
         Some(tag::ProcessJobTag { job, subtask: Some(subtask), attempt: Some(attempt) })
             if Some(job) == context.job =>
         {
-            context.table.find_attempt(subtask, attempt).map_or(OrphanOwner::Nobody, OrphanOwner::Attempt)
+            match context.table.find_attempt(subtask, attempt) {
+                Some(key) => OrphanOwner::Attempt(key),
+                None => OrphanOwner::Nobody,
+            }
         }
         _ => OrphanOwner::LaunchedUpTo(context.table.newest_serial()),
     }

@@ -19,7 +19,8 @@ pub fn find_pipe_readers(tree: &[TreeProcess], stdin: Option<PipeId>) -> Vec<boo
         // A daemon wakes itself by a pipe, but a shell that was just forked has yet to close the other end.
         let is_own = |pipe| below.contains(pipe) || !process.is_shell && process.write_pipes.contains(pipe);
         let reads = process.read_pipes.iter().any(|pipe| Some(*pipe) != stdin && !is_own(pipe));
-        readers.push(reads || process.parent.is_some_and(|parent| readers[parent]));
+        let is_below_reader = matches!(process.parent, Some(parent) if readers[parent]);
+        readers.push(reads || is_below_reader);
     }
     readers
 }

@@ -49,9 +49,11 @@ impl StopPlan {
         let is_filter = |at: usize| BUFFERING_FILTER_PROGRAMS.contains(&&*tree[at].name);
         let survives = |at: usize| tree[at].survives_signal && !is_filter(at);
         let ancestors = |at: usize| std::iter::successors(tree[at].parent, |at| tree[*at].parent);
-        let (mut is_launcher, mut has_children) = (vec![false; tree.len()], vec![false; tree.len()]);
+        let mut is_launcher = vec![false; tree.len()];
+        let mut has_children = vec![false; tree.len()];
         for at in tree.iter().filter_map(|process| process.parent) {
-            (is_launcher[at], has_children[at]) = (is_mpi_launcher(&tree[at].name), true);
+            is_launcher[at] = is_mpi_launcher(&tree[at].name);
+            has_children[at] = true;
         }
         // `cat FIFO` reads a pipe that is not its standard input. A parent that does so collects its child's output.
         let is_fed_by = |at: usize, writer: &TreeProcess| {
@@ -124,7 +126,8 @@ impl StopPlan {
                 .filter_map(|writer| std::iter::successors(Some(writer), filter).take(tree.len()).last());
             let outputs: Vec<_> = lasts.filter_map(|last| tree[last].stdout_pipe).collect();
             let collects = |at: usize| {
-                let feeds = tree[program].stdin_pipe.is_some_and(|pipe| tree[at].write_pipes.contains(&pipe));
+                let feeds =
+                    matches!(tree[program].stdin_pipe, Some(pipe) if tree[at].write_pipes.contains(&pipe));
                 !survives(at) && !feeds && outputs.iter().any(|pipe| tree[at].read_pipes.contains(pipe))
             };
             let wrappers = ancestors(program).filter(|at| {

@@ -26,7 +26,8 @@ impl KilledProcesses {
 
     /// Returns a report for each process that was stuck at the last check too.
     pub fn check(&mut self, job: u64, table: &AttemptTable, timers: &mut StarterTimers) -> Vec<FromStarter> {
-        let (before, now) = (std::mem::take(&mut self.stuck_since), Instant::now());
+        let before = std::mem::take(&mut self.stuck_since);
+        let now = Instant::now();
         let stuck = children::descendants(getpid()).into_iter().filter(|pid| tree::has_sigkill_pending(*pid));
         self.stuck_since = stuck.map(|pid| (pid, before.get(&pid).copied().unwrap_or(now))).collect();
         self.is_timer_set = false;

@@ -130,7 +130,8 @@ impl CheckpointLookups {
     fn submit_query(&mut self, (spool, job): (&Path, JobUuid), query: CheckpointQuery) {
         if self.queries.is_none() {
             let (send, receive) = channel();
-            let (spool, helper_events) = (spool.to_owned(), self.helper_events.clone());
+            let spool = spool.to_owned();
+            let helper_events = self.helper_events.clone();
             let thread = std::thread::Builder::new().name("lookups".to_owned());
             if thread.spawn(move || run_lookup_thread(&spool, job, &receive, &helper_events)).is_ok() {
                 self.queries = Some(send);

@@ -74,7 +74,9 @@ impl GangCheckpointSets {
 
     /// How many recent sets to keep: where copies are awaited, those within [`CHECKPOINT_COPY_LAG`] of the newest, and one more.
     fn recent_sets_to_keep(&self, spool: &Path, checkpoints: &CheckpointStore) -> usize {
-        if self.agreement.as_ref().is_some_and(SafeSetAgreement::is_comparing_newest_sets) {
+        if let Some(agreement) = &self.agreement
+            && agreement.is_comparing_newest_sets()
+        {
             return RECENT_CHECKPOINT_SETS_MAX;
         }
         let Some(first) = self.subtasks.first().filter(|_| self.awaits_copies) else {
@@ -201,7 +203,8 @@ impl PrunerThread {
                 .push(HelperEvent::Notice(format!("checkpoints cannot be watched: {e}; polling instead"))),
         }
         self.watch_all_subtask_dirs();
-        let (mut reported, mut is_last) = (false, false);
+        let mut reported = false;
+        let mut is_last = false;
         loop {
             if let Err(e) = self.prune()
                 && !reported
@@ -304,7 +307,11 @@ impl PrunerThread {
 
     fn on_events(&mut self) {
         loop {
-            match self.inotify.as_ref().map_or(Err(Errno::EAGAIN), Inotify::read_events) {
+            let events = match &self.inotify {
+                Some(inotify) => inotify.read_events(),
+                None => Err(Errno::EAGAIN),
+            };
+            match events {
                 Ok(events) => events.into_iter().for_each(|event| self.on_event(&event)),
                 Err(Errno::EINTR) => {}
                 Err(_) => return,

@@ -34,7 +34,8 @@ impl SafeSetContribution {
 
     /// Decodes concatenated contributions.
     pub fn decode_all(bytes: &[u8]) -> Result<Vec<Self>, DecodeError> {
-        let (r, mut parts) = (&mut ByteReader::new(bytes), Vec::new());
+        let r = &mut ByteReader::new(bytes);
+        let mut parts = Vec::new();
         while !r.rest().is_empty() {
             parts.push(SafeSetFormat::get(r)?);
         }
@@ -66,7 +67,11 @@ impl SafeSetAgreement {
     /// Starts the agreement for an attempt of a gang. `from` is the checkpoint set from which the attempt restarts.
     #[must_use]
     pub fn new(attempt: Attempt, from: Option<Restart>) -> Self {
-        Self { attempt, safe: from, phase: from.map_or(SafeSetPhase::Waiting(None), SafeSetPhase::Resumed) }
+        let phase = match from {
+            Some(set) => SafeSetPhase::Resumed(set),
+            None => SafeSetPhase::Waiting(None),
+        };
+        Self { attempt, safe: from, phase }
     }
 
     /// Returns this node's contribution to the next exchange, if one is due. `sets` are the complete local sets, oldest

@@ -129,7 +129,12 @@ impl StarterControlClient {
                     }
                     FromStarter::decode(kind, body)
                 }
-                Ok(None) => return self.connection.disconnect_reason().map_or(Ok(None), Err),
+                Ok(None) => {
+                    return match self.connection.disconnect_reason() {
+                        Some(reason) => Err(reason),
+                        None => Ok(None),
+                    };
+                }
                 Err(e) => Err(e),
             };
             let message =
@@ -137,7 +142,10 @@ impl StarterControlClient {
             match message {
                 FromStarter::State(state) => {
                     let same = self.cursor.filter(|cursor| cursor.starter_inc == state.starter_incarnation);
-                    let seq = same.map_or(state.acked_seq, |cursor| cursor.seq.max(state.acked_seq));
+                    let seq = match same {
+                        Some(cursor) => cursor.seq.max(state.acked_seq),
+                        None => state.acked_seq,
+                    };
                     self.cursor = Some(ReportCursor { starter_inc: state.starter_incarnation, seq });
                     self.seen_seq = Some(0);
                     if let Some(update) = self.gpus.as_mut().and_then(|gpus| gpus.on_state(&state)) {

@@ -272,7 +272,7 @@ impl DcExecClient {
     }
 
     fn io_error(&self, error: &io::Error) -> DcExecClientError {
-        self.os_error(error.raw_os_error().map_or(Errno::EIO, Errno::from_raw))
+        self.os_error(Errno::from_raw(error.raw_os_error().unwrap_or(nix::libc::EIO)))
     }
 
     fn escaped_path(&self) -> String {

@@ -52,7 +52,8 @@ impl GpuAccessController {
             ToStarter::Launch(launch) => vec![&**launch],
             ToStarter::Gang(gang) => gang.ranks.iter().flatten().collect(),
             ToStarter::Hello(hello) => {
-                (self.is_script, self.is_step) = (hello.host.is_script, hello.options.mpi.is_step());
+                self.is_script = hello.host.is_script;
+                self.is_step = hello.options.mpi.is_step();
                 return None;
             }
             _ => return None,
@@ -76,7 +77,13 @@ impl GpuAccessController {
             let group =
                 task.map(|_| ScriptCgroup::new(ScriptMemory { script, task_key, bytes: 0 }, &self.job_dir));
             let allowed = match group {
-                Some(group) => self.allow_only(&own, Some(&group)).then_some(&*own),
+                Some(group) => {
+                    if self.allow_only(&own, Some(&group)) {
+                        Some(&*own)
+                    } else {
+                        None
+                    }
+                }
                 None => Some(&*of_job),
             };
             launch.args.insert(0, allowed_gpus_entry(allowed));
@@ -91,14 +98,16 @@ impl GpuAccessController {
         let running = state.attempts.iter().filter(|known| known.phase != StarterAttemptPhase::Ended);
         self.gpus_by_attempt =
             running.map(|known| ((known.subtask, known.attempt), gpu_indices(&known.devices))).collect();
-        (self.is_script, self.is_step) = (state.is_script, state.is_step);
+        self.is_script = state.is_script;
+        self.is_step = state.is_step;
         self.deny_unused_gpus();
         Some(ToStarter::Gpus(Box::new(self.host.clone())))
     }
 
     pub(super) fn on_report(&mut self, report: &FromStarter) {
         if let FromStarter::Ended { subtask, attempt, .. } = report
-            && self.gpus_by_attempt.remove(&(*subtask, *attempt)).is_some_and(|gpus| !gpus.is_empty())
+            && let Some(gpus) = self.gpus_by_attempt.remove(&(*subtask, *attempt))
+            && !gpus.is_empty()
         {
             self.deny_unused_gpus();
         }
@@ -120,10 +129,10 @@ impl GpuAccessController {
         if needs_uuids && self.host.gpus.iter().any(HostGpu::is_known_by_number) {
             own = (0..self.host.gpus.len() as u32).collect();
         }
-        if self.applied.as_ref().is_none_or(|(gpus, _)| *gpus != own) {
+        if self.applied.as_ref().map(|(gpus, _)| gpus) != Some(&own) {
             self.applied = Some((own.clone(), self.allow_only(&own, None)));
         }
-        self.applied.as_ref()?.1.then_some(own)
+        if self.applied.as_ref()?.1 { Some(own) } else { None }
     }
 
     fn allow_only(&self, gpus: &[u32], task: Option<&ScriptCgroup>) -> bool {

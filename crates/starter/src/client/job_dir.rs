@@ -93,8 +93,11 @@ impl NodeJobDir {
     /// Creates the controller of the job's GPUs, if the host has any.
     #[must_use]
     pub fn gpu_access_controller(&self, host: StarterHost) -> Option<GpuAccessController> {
-        (!host.gpus.is_empty())
-            .then(|| GpuAccessController::new(self.privileged.clone(), self.dir.clone(), host))
+        if host.gpus.is_empty() {
+            None
+        } else {
+            Some(GpuAccessController::new(self.privileged.clone(), self.dir.clone(), host))
+        }
     }
 
     /// Creates another user's directory and starts the starter in it. `None` if the job is this user's own.

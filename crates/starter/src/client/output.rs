@@ -90,7 +90,12 @@ impl StarterOutputReader {
     pub fn next_event(&mut self) -> Result<Option<StarterOutputEvent>, StarterDisconnect> {
         let next = match self.connection.frames.next_frame() {
             Ok(Some((kind, body))) => decode_event(&mut self.next_offset, kind, body),
-            Ok(None) => return self.connection.disconnect_reason().map_or(Ok(None), Err),
+            Ok(None) => {
+                return match self.connection.disconnect_reason() {
+                    Some(reason) => Err(reason),
+                    None => Ok(None),
+                };
+            }
             Err(e) => Err(StarterDisconnect::Unreadable(e)),
         };
         next.map(Some).map_err(|why| self.connection.mark_disconnected(why))

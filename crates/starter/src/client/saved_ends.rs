@@ -24,7 +24,9 @@ pub fn save(dir: &Path, ends: impl Iterator<Item = FromStarter>) -> Result<(), F
 pub fn load(job_dir: &NodeJobDir) -> Vec<FromStarter> {
     let Ok(file) = job_dir.open_in_job(END_REPORTS_FILE) else { return Vec::new() };
     let age = file.metadata().ok().and_then(|it| it.modified().ok()?.elapsed().ok()).unwrap_or_default();
-    let (mut bytes, mut frames, mut ends) = (Vec::new(), FrameBuffer::default(), Vec::new());
+    let mut bytes = Vec::new();
+    let mut frames = FrameBuffer::default();
+    let mut ends = Vec::new();
     // After an error, the complete frames before it count.
     let _ = file.take(END_REPORTS_FILE_BYTES_MAX).read_to_end(&mut bytes);
     frames.push(&bytes);

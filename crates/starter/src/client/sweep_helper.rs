@@ -28,15 +28,17 @@ pub(crate) fn liveness_from_status(status: u8) -> Option<StarterLiveness> {
 pub fn main(mut args: impl Iterator<Item = OsString>) -> ExitCode {
     let dir = args.next().map(PathBuf::from);
     let job = args.next().and_then(|job| JobUuid::parse(job.to_str()?));
-    let does_kill = args.next().is_some_and(|word| word == KILL_ARG);
+    let does_kill = args.next().unwrap_or_default() == KILL_ARG;
     let (Some(dir), Some(job)) = (dir, job) else {
         let _ = writeln!(io::stderr(), "usage: dc-starter sweep DIRECTORY JOB [kill]");
         return ExitCode::from(exit::DC_ERROR);
     };
     match check_or_kill(&dir, job, does_kill) {
         Ok(life) => {
-            let status =
-                LIVENESS_BY_EXIT_STATUS.iter().find(|row| row.1 == life).map_or(exit::DC_ERROR, |row| row.0);
+            let status = match LIVENESS_BY_EXIT_STATUS.iter().find(|row| row.1 == life) {
+                Some(row) => row.0,
+                None => exit::DC_ERROR,
+            };
             ExitCode::from(status)
         }
         Err(error) => {

@@ -36,7 +36,10 @@ pub(super) fn add_args(
         add_nvidia_driver(runtime, files);
     }
     let (uid, gid) = if plan.options.remaps_root { (0, 0) } else { (geteuid().as_raw(), getegid().as_raw()) };
-    let user = nix::unistd::User::from_uid(geteuid()).ok().flatten().map_or("user".to_owned(), |it| it.name);
+    let user = match nix::unistd::User::from_uid(geteuid()) {
+        Ok(Some(user)) => user.name,
+        _ => "user".to_owned(),
+    };
     enter_own_namespaces().map_err(|error| format!("Charliecloud needs user namespaces: {error}"))?;
     let image = mount_if_squashfs(runtime, plan)?;
     let root = mount_overlay(&image, plan, &files.mounts).map_err(|error| {
@@ -64,7 +67,9 @@ pub(super) fn add_args(
     add("--".into());
     // ch-run would mount TMPDIR as /tmp, and needs USER.
     command.vars.push(("TMPDIR".into(), "/tmp".into()));
-    command.vars.extend(std::env::var_os("USER").is_none().then(|| ("USER".into(), user.into())));
+    if std::env::var_os("USER").is_none() {
+        command.vars.push(("USER".into(), user.into()));
+    }
     Ok(())
 }
 
@@ -85,7 +90,8 @@ fn add_nvidia_driver(runtime: &ContainerRuntime, files: &mut ContainerFiles) {
 
 /// The user is root in them, so that squashfuse may mount.
 fn enter_own_namespaces() -> io::Result<()> {
-    let (uid, gid) = (geteuid(), getegid());
+    let uid = geteuid();
+    let gid = getegid();
     unshare(CloneFlags::CLONE_NEWUSER | CloneFlags::CLONE_NEWNS)?;
     fs::write("/proc/self/setgroups", "deny")?;
     fs::write("/proc/self/uid_map", format!("0 {uid} 1"))?;
@@ -97,7 +103,8 @@ fn mount_if_squashfs(runtime: &ContainerRuntime, plan: &ContainerPlan<'_>) -> Re
     if plan.image.is_dir() {
         return Ok(plan.image.clone());
     }
-    let (mut magic, point) = ([0; 4], plan.directory.join("image"));
+    let mut magic = [0; 4];
+    let point = plan.directory.join("image");
     if File::open(&plan.image).and_then(|mut file| file.read_exact(&mut magic)).is_err()
         || magic != SQUASHFS_MAGIC
     {

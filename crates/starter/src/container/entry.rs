@@ -107,7 +107,10 @@ fn execute(answer: &KeeperAnswer, starter: &OsStr, program: &OsStr, argv: Vec<Os
         );
     }
     let exec = |file: &OsStr| {
-        let name = argv.first().map_or(file, OsString::as_os_str);
+        let name = match argv.first() {
+            Some(name) => name.as_os_str(),
+            None => file,
+        };
         Command::new(file).arg0(name).args(argv.iter().skip(1)).envs(&vars).exec()
     };
     let mut error = exec(program);
@@ -151,7 +154,8 @@ fn changed_variables(
 /// If the text names a file as a descriptor of the starter, which cannot be opened from another user namespace: opens it
 /// for the program, and returns the text with its new name.
 fn inherit_starter_file(text: &OsStr, starter: &OsStr) -> Option<OsString> {
-    let (text, prefix) = (text.as_bytes(), [b"/proc/", starter.as_bytes(), b"/fd/"].concat());
+    let text = text.as_bytes();
+    let prefix = [b"/proc/", starter.as_bytes(), b"/fd/"].concat();
     let start = text.windows(prefix.len()).position(|part| part == prefix)?;
     let digits = text[start + prefix.len()..].iter().take_while(|byte| byte.is_ascii_digit()).count();
     let end = start + prefix.len() + digits;

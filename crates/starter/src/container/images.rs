@@ -80,7 +80,7 @@ impl ImageStore {
         if options.is_writable {
             fs::create_dir_all(changes.join("upper")).map_err(|error| self.describe(&error))?;
         }
-        Ok(changes.exists().then_some(changes))
+        Ok(if changes.exists() { Some(changes) } else { None })
     }
 
     /// The image as the runtime takes it. A site's command fetches images itself.
@@ -89,7 +89,8 @@ impl ImageStore {
         runtime: &ContainerRuntime,
         options: &ContainerOptions,
     ) -> Result<PathBuf, String> {
-        let (image, path) = (options.image.as_str(), Path::new(&options.image));
+        let image = options.image.as_str();
+        let path = Path::new(&options.image);
         if !options.is_image_remote() {
             File::open(path).map_err(|error| format!("cannot read the image {}: {error}", escaped(image)))?;
         }
@@ -128,7 +129,8 @@ impl ImageStore {
         make: impl FnOnce(&Path) -> Result<Vec<u8>, String>,
     ) -> Result<PathBuf, String> {
         let name = format!("{:016x}.{format}", hash64(image.as_bytes()));
-        let (path, new) = (self.path.join(&name), self.path.join(format!("new-{name}")));
+        let path = self.path.join(&name);
+        let new = self.path.join(format!("new-{name}"));
         let lock = self.lock_file(&name).map_err(|error| self.describe(&error))?;
         lock.lock().map_err(|error| self.describe(&error))?;
         if !path.exists() {
@@ -144,5 +146,5 @@ impl ImageStore {
 fn only_subdirectory(directory: &Path) -> Option<PathBuf> {
     let mut entries = fs::read_dir(directory).ok()?.flatten();
     let first = entries.next()?.path();
-    (entries.next().is_none() && first.join("bin").is_dir()).then_some(first)
+    if entries.next().is_none() && first.join("bin").is_dir() { Some(first) } else { None }
 }

@@ -105,19 +105,20 @@ pub(crate) fn main(args: impl Iterator<Item = OsString>) -> ExitCode {
         return ExitCode::FAILURE;
     };
     let running = start(&args);
-    let mut answer = running.as_ref().map_or_else(
-        |why| {
+    let mut answer = match running.as_ref() {
+        Ok(running) => running.answer.clone(),
+        Err(why) => {
             let host = nix::unistd::gethostname().unwrap_or_default();
             KeeperAnswer {
                 error: Some(format!("no container on {}: {why}", escaped(&host))),
                 ..Default::default()
             }
-        },
-        |running| running.answer.clone(),
-    );
+        }
+    };
     for mut entry in listener.incoming().flatten() {
         // Anybody can reach an abstract socket.
-        let is_users = getsockopt(&entry, PeerCredentials).is_ok_and(|peer| peer.uid() == geteuid().as_raw());
+        let is_users =
+            matches!(getsockopt(&entry, PeerCredentials), Ok(peer) if peer.uid() == geteuid().as_raw());
         if !is_users || entry.write_all(&answer.encode()).is_err() {
             continue;
         }
@@ -167,7 +168,10 @@ fn start(args: &KeeperArgs) -> Result<RunningContainer, String> {
         line.ends_with(READY_LINE.as_bytes())
     });
     if !is_ready {
-        let status = child.wait().map_or_else(|error| error.to_string(), |status| status.to_string());
+        let status = match child.wait() {
+            Ok(status) => status.to_string(),
+            Err(error) => error.to_string(),
+        };
         let said = last_error_line(&fs::read(&log_path).unwrap_or_default()).unwrap_or(status);
         let advice = setuid::advice_for_runtime(&runtime.program, &said).map(|it| format!("; {it}"));
         return Err(format!(

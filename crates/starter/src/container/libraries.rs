@@ -24,7 +24,7 @@ pub(super) fn library_mounts(dcrun: &Path) -> Vec<BindMount> {
         let (name, found) = line.trim().split_once(" => ")?;
         let is_glibc = GLIBC_NAMES.contains(&name.split('.').next()?) || name.contains('/');
         let path = PathBuf::from(found.rsplit_once(" (")?.0);
-        (!is_glibc).then(|| (name.to_owned(), path))
+        if is_glibc { None } else { Some((name.to_owned(), path)) }
     };
     let files = listed.lines().filter_map(library).chain([("dcrun".to_owned(), dcrun.to_owned())]);
     let mount = |(name, source)| BindMount {

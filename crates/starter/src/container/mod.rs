@@ -90,7 +90,7 @@ impl Drop for ContainerDirectory {
 /// Removes the container's directory that a killed starter has left.
 pub(crate) fn remove_leftover_directory(job_dir: &Path) {
     let is_ours = |path: &PathBuf| {
-        path.file_name().is_some_and(|name| name.as_bytes().starts_with(DIRECTORY_PREFIX.as_bytes()))
+        path.file_name().unwrap_or_default().as_bytes().starts_with(DIRECTORY_PREFIX.as_bytes())
     };
     let link = job_dir.join(DIRECTORY_LINK);
     std::fs::read_link(&link).into_iter().filter(is_ours).for_each(|path| remove_tree(&path));
@@ -157,7 +157,9 @@ impl JobContainer {
         cwd: Option<&CStr>,
         files_max: Option<(u64, u64)>,
     ) -> Result<(), ProcessLaunchError> {
-        if self.keeper.is_some_and(|pid| matches!(peek_exited_child(WaitTarget::Pid(pid)), Ok(None))) {
+        if let Some(pid) = self.keeper
+            && matches!(peek_exited_child(WaitTarget::Pid(pid)), Ok(None))
+        {
             return Ok(());
         }
         let failed = |error: io::Error| ProcessLaunchError {
@@ -259,5 +261,5 @@ pub fn run_in_container(
     let output = output.map_err(failed)?;
     let said = String::from_utf8_lossy(&output.stderr);
     let line = said.lines().last().unwrap_or("the container does not start");
-    output.status.success().then_some(output.stdout).ok_or_else(|| line.trim_start_matches("dc: ").to_owned())
+    if output.status.success() { Ok(output.stdout) } else { Err(line.trim_start_matches("dc: ").to_owned()) }
 }

@@ -122,7 +122,8 @@ impl ContainerRuntime {
 
     /// Runs one of the runtime's tools to its end, and returns its output.
     pub fn run_tool(&self, name: impl AsRef<Path>, args: &[&OsStr]) -> Result<Vec<u8>, String> {
-        let (path, shown) = (self.search_path(), escaped(name.as_ref()));
+        let path = self.search_path();
+        let shown = escaped(name.as_ref());
         let tool =
             find_program(&name, Some(&path)).ok_or_else(|| format!("{shown} is not in PATH: install it"))?;
         let mut command = Command::new(tool);

@@ -10,13 +10,17 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 fn is_setuid(path: &Path) -> bool {
-    path.metadata().is_ok_and(|meta| meta.mode() & nix::libc::S_ISUID != 0)
+    match path.metadata() {
+        Ok(meta) => meta.mode() & nix::libc::S_ISUID != 0,
+        Err(_) => false,
+    }
 }
 
 /// The setuid program of an installation of Apptainer or Singularity.
 fn setuid_starter(runtime: &Path) -> Option<PathBuf> {
     let runtime = runtime.canonicalize().ok()?;
-    let (prefix, name) = (runtime.ancestors().nth(2)?, runtime.file_name()?);
+    let prefix = runtime.ancestors().nth(2)?;
+    let name = runtime.file_name()?;
     let multiarch = format!("lib/{}-linux-gnu", std::env::consts::ARCH);
     let places = ["libexec", "lib", "lib64", &multiarch];
     places

@@ -24,10 +24,10 @@ impl SendBatching {
     /// Whether the queued bytes must be sent at once. Bytes left from an earlier flush are always due.
     #[must_use]
     pub fn is_due(&self, now: Instant) -> bool {
-        self.urgent
-            || self
-                .queued_since
-                .is_none_or(|queued_since| now.saturating_duration_since(queued_since) >= BATCH_DELAY_MAX)
+        match self.queued_since {
+            Some(since) => self.urgent || now.saturating_duration_since(since) >= BATCH_DELAY_MAX,
+            None => true,
+        }
     }
 
     /// Time until the queued bytes are due, if nothing urgent is added.

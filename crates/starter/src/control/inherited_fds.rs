@@ -52,7 +52,8 @@ impl InheritedFds {
         // SAFETY: open, checked above, and owned by nobody else in this new process.
         let [control, output, progress] =
             [CONTROL_FD, OUTPUT_FD, PROGRESS_FD].map(|fd| unsafe { OwnedFd::from_raw_fd(fd) });
-        let (control, output) = (UnixStream::from(control), UnixStream::from(output));
+        let control = UnixStream::from(control);
+        let output = UnixStream::from(output);
         control.set_nonblocking(true)?;
         output.set_nonblocking(true)?;
         Ok(Self { control, output, progress })

@@ -72,7 +72,7 @@ impl ReportLog {
         self.unacked.push_back(UnackedReport {
             frame,
             ended,
-            natural_end: is_own_end.then(|| (report.clone(), Instant::now())),
+            natural_end: if is_own_end { Some((report.clone(), Instant::now())) } else { None },
         });
         self.unacked.back().map(|kept| &kept.frame[..])
     }
@@ -122,7 +122,7 @@ impl ReportLog {
             }
         }
         let can_say = self.dropped_notices > 0 && !self.is_full();
-        Ok(can_say.then(|| std::mem::take(&mut self.dropped_notices)))
+        Ok(if can_say { Some(std::mem::take(&mut self.dropped_notices)) } else { None })
     }
 
     /// The frames of all unacknowledged reports, in order.

@@ -1,5 +1,6 @@
-//! The starter's event loop. [`Starter`] owns the components, hands each event to those that it concerns, and carries out
-//! what they ask for. Only this folder sees all of them; rules and state of a single subject belong in its component.
+//! The starter's event loop. [`Starter`] owns the components, hands each event to those that it concerns, and carries
+//! out what they ask for. Only this folder sees all of them: the rules and the state of a single subject belong in its
+//! component.
 
 mod attempts;
 mod children;

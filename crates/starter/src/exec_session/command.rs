@@ -70,7 +70,8 @@ fn relay_streams(
     let mut stdin = PipeWriteEnd::new(child.stdin.take().map(Into::into));
     let mut stdout = PipeReadEnd(child.stdout.take().map(Into::into));
     let mut stderr = PipeReadEnd(child.stderr.take().map(Into::into));
-    let (mut status, mut is_free) = (None, true);
+    let mut status = None;
+    let mut is_free = true;
     loop {
         while let Some(message) = line.try_receive()? {
             match message {
@@ -112,7 +113,10 @@ fn relay_streams(
             let code = child.wait().ok().and_then(|it| {
                 it.code().or_else(|| it.signal().map(|signal| i32::from(exit::SIGNAL_BASE) + signal))
             });
-            status = Some(code.map_or(exit::DC_ERROR, |code| code as u8));
+            status = Some(match code {
+                Some(code) => code as u8,
+                None => exit::DC_ERROR,
+            });
             // Leftover processes may hold the output open.
             let _ = kill_descendants(&[]);
         }

@@ -89,7 +89,7 @@ pub(super) fn run_debugger(mut command: Command, target: Pid) -> io::Result<Outp
         Err(io::Error::other(format!("no answer within {} s", DEBUGGER_TIMEOUT.as_secs())))
     });
     // A debugger that was killed, also for lack of memory, may leave its SIGSTOP behind.
-    if !was_stopped && !output.as_ref().is_ok_and(|output| output.status.code().is_some()) {
+    if !was_stopped && !matches!(&output, Ok(output) if output.status.code().is_some()) {
         let _ = signal_process(target, SIGCONT as u8);
     }
     output
@@ -150,7 +150,10 @@ fn parse_gdb(text: &str) -> Vec<ThreadStack> {
             (_, Some((call, module))) => (call, format!(" in {}", file_name(module))),
             _ => (frame, String::new()),
         };
-        let function = call.rsplit_once(" (").map_or(call, |(function, _)| function);
+        let function = match call.rsplit_once(" (") {
+            Some((function, _)) => function,
+            None => call,
+        };
         thread.frames.push(format!("{}{place}", function.trim()));
     }
     threads

@@ -34,13 +34,13 @@ fn parse_target_process(word: OsString) -> Option<SessionTargetProcess> {
 
 pub(crate) fn main(mut args: impl Iterator<Item = OsString>) -> ExitCode {
     let _ = nix::sys::prctl::set_name(c"dc-visit");
-    let has_cores = args.next().is_some_and(|word| word == "true");
+    let has_cores = args.next().unwrap_or_default() == "true";
     // Subtasks of a gang may share a process.
     let mut seen = HashSet::new();
     let ranks: Vec<SessionTargetProcess> =
         args.filter_map(parse_target_process).filter(|member| seen.insert(member.pid)).collect();
     // The client notices an error by the end of the connection.
-    ExitCode::from(serve_exec_session(has_cores, &ranks).map_or(exit::DC_ERROR, |()| exit::OK))
+    ExitCode::from(if serve_exec_session(has_cores, &ranks).is_ok() { exit::OK } else { exit::DC_ERROR })
 }
 
 fn serve_exec_session(has_cores: bool, ranks: &[SessionTargetProcess]) -> Result<(), BlockingConnError> {

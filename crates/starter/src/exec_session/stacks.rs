@@ -27,13 +27,19 @@ pub(super) fn send_backtraces(
     ranks: &[SessionTargetProcess],
 ) -> Result<DataReply, BlockingConnError> {
     let debugger = StackDebugger::find();
-    let (members, next) = (with_descendants(ranks), AtomicUsize::new(0));
-    let cores = std::thread::available_parallelism().map_or(1, usize::from);
+    let members = with_descendants(ranks);
+    let next = AtomicUsize::new(0);
+    let cores = match std::thread::available_parallelism() {
+        Ok(cores) => usize::from(cores),
+        Err(_) => 1,
+    };
     // If the client disconnects, running debuggers may finish: a killed one could leave its process stopped.
     std::thread::scope(|scope| {
         let (sender, received) = channel();
         for sender in std::iter::repeat_n(sender, cores.min(DEBUGGERS_MAX)) {
-            let (members, next, debugger) = (&members, &next, debugger.as_ref());
+            let members = &members;
+            let next = &next;
+            let debugger = debugger.as_ref();
             let work = move || {
                 while let Some(member) = members.get(next.fetch_add(1, Ordering::Relaxed))
                     && sender.send(backtraces(debugger, *member)).is_ok()
@@ -113,7 +119,9 @@ fn backtraces(
         Err(error) => (BTreeSet::from([(true, Vec::new())]), explain_attach_error(pid, error)),
     };
     let backtrace = |(is_main, frames)| {
-        let (pid, program, error) = (pid.as_raw().cast_unsigned(), program.clone(), error.clone());
+        let pid = pid.as_raw().cast_unsigned();
+        let program = program.clone();
+        let error = error.clone();
         ThreadBacktrace { rank, subtask, pid, program, is_main, frames, error }
     };
     let mut found: Vec<ThreadBacktrace> = stacks.into_iter().map(backtrace).collect();
@@ -138,7 +146,9 @@ fn explain_attach_error(pid: Pid, error: String) -> String {
     }
     let status = read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
     let tracer = status.lines().find_map(|line| line.strip_prefix("TracerPid:"));
-    if tracer.is_some_and(|tracer| tracer.trim() != "0") {
+    if let Some(tracer) = tracer
+        && tracer.trim() != "0"
+    {
         return "another debugger is attached".to_owned();
     }
     match read_to_string("/proc/sys/kernel/yama/ptrace_scope").unwrap_or_default().trim() {

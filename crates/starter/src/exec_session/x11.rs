@@ -132,14 +132,15 @@ impl InheritedDisplay {
         };
         let Some(prefix) = client.setup.first_chunk().filter(|_| client.setup.len() >= SETUP_HEADER_BYTES)
         else {
-            return may_send_more.then_some(client);
+            return if may_send_more { Some(client) } else { None };
         };
         let wanted = setup_message(prefix, &self.cookie);
         // The two lengths say whether the message has a cookie; bytes of padding may have any value.
-        let (lengths, cookie_at) = (prefix.len()..prefix.len() + 4, wanted.len() - self.cookie.len());
+        let lengths = prefix.len()..prefix.len() + 4;
+        let cookie_at = wanted.len() - self.cookie.len();
         let has_cookie = client.setup[lengths.clone()] == wanted[lengths];
         if has_cookie && client.setup.len() < wanted.len() {
-            return may_send_more.then_some(client);
+            return if may_send_more { Some(client) } else { None };
         }
         // The time of the comparison must not show how much of the cookie is right.
         let pairs = client.setup.iter().zip(&wanted).skip(cookie_at);

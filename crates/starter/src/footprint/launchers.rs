@@ -47,7 +47,8 @@ impl MpiLauncherWatch {
         now: Instant,
     ) -> Option<FromStarter> {
         let cpu_before = cpu_time();
-        let (mut youngest, mut report) = (None::<Duration>, None);
+        let mut youngest = None::<Duration>;
+        let mut report = None;
         for entry in table.values_mut().filter(|entry| entry.report.is_none()) {
             let Some(process) = entry.process else { continue };
             let age = now.saturating_duration_since(process.started_at);
@@ -63,7 +64,7 @@ impl MpiLauncherWatch {
                     attempt: entry.launch.attempt,
                 });
             }
-            youngest = Some(youngest.map_or(age, |youngest| youngest.min(age)));
+            youngest = Some(youngest.unwrap_or(age).min(age));
         }
         self.has_timer = youngest.is_some();
         if let Some(age) = youngest {

@@ -74,8 +74,11 @@ impl ChangedFileSearch {
         // Files get their times from the coarse clock.
         let now = clock_gettime(ClockId::CLOCK_REALTIME_COARSE);
         Self {
-            since: now.map_or((0, 0), |now| (now.tv_sec(), now.tv_nsec())),
-            directory: directory.map_or(".".as_ref(), |path| OsStr::from_bytes(path.to_bytes())).into(),
+            since: match now {
+                Ok(now) => (now.tv_sec(), now.tv_nsec()),
+                Err(_) => (0, 0),
+            },
+            directory: OsStr::from_bytes(directory.unwrap_or(c".").to_bytes()).into(),
             spool: spool.to_owned(),
             argument_paths: Vec::new(),
             streams: HashSet::new(),
@@ -140,7 +143,7 @@ impl ChangedFileSearch {
     /// A lower bound of the written bytes that Linux has counted for the ranks' stdout and stderr files: their new
     /// pages.
     fn stream_bytes(&self, mounts: &UncountedMounts) -> u64 {
-        let page = sysconf(SysconfVar::PAGE_SIZE).ok().flatten().map_or(1, |bytes| bytes as u64);
+        let page = sysconf(SysconfVar::PAGE_SIZE).ok().flatten().unwrap_or(1) as u64;
         let in_memory: Vec<_> =
             mounts.in_memory.iter().filter_map(|it| Some(fs::metadata(it).ok()?.dev())).collect();
         let new_bytes = |(path, first_len): &(PathBuf, u64)| {
@@ -163,7 +166,7 @@ impl FilesOpenForWriting {
     fn scan() -> Self {
         let mut open = Self::default();
         for pid in children::all_pids().unwrap_or_default() {
-            let is_dc = fs::read(format!("/proc/{pid}/comm")).is_ok_and(|name| name.starts_with(b"dc"));
+            let is_dc = fs::read(format!("/proc/{pid}/comm")).unwrap_or_default().starts_with(b"dc");
             for path in tree::writing_descriptors(pid).filter_map(|link| fs::read_link(link).ok()) {
                 if is_dc && path.as_os_str().as_bytes().ends_with(b"lock") {
                     open.dc_directories.extend(path.parent().map(Path::to_owned));
@@ -195,7 +198,8 @@ impl ChangedFileWalk<'_> {
         else {
             return !is_public;
         };
-        let (device, user) = (meta.dev(), geteuid().as_raw());
+        let device = meta.dev();
+        let user = geteuid().as_raw();
         let mut open = vec![(root.clone(), meta)];
         while let Some((path, meta)) = open.pop() {
             let counts = !is_public || meta.is_file() && meta.uid() == user;
@@ -231,9 +235,10 @@ impl ChangedFileWalk<'_> {
     fn has_changes_at(&mut self, path: &Path) -> bool {
         match path.exists() {
             true => self.has_changes_under(path, false),
-            false => {
-                path.parent().and_then(|parent| parent.metadata().ok()).is_some_and(|it| self.is_changed(&it))
-            }
+            false => match path.parent().and_then(|parent| parent.metadata().ok()) {
+                Some(parent) => self.is_changed(&parent),
+                None => false,
+            },
         }
     }
 

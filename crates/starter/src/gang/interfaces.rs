@@ -19,7 +19,8 @@ impl MpiInterfaces {
     pub fn find() -> Option<Self> {
         let is_usable = |it: &InterfaceAddress| {
             let address = it.address.as_ref().and_then(|address| address.as_sockaddr_in());
-            it.flags.contains(InterfaceFlags::IFF_UP) && address.is_some_and(|it| !it.ip().is_loopback())
+            it.flags.contains(InterfaceFlags::IFF_UP)
+                && matches!(address, Some(address) if !address.ip().is_loopback())
         };
         Self::from_names(getifaddrs().ok()?.filter(is_usable).map(|it| it.interface_name), speed_of)
     }
@@ -36,7 +37,7 @@ pub(super) fn is_host_only(name: &str) -> bool {
     // Docker's networks are `br-` and twelve digits; other bridges with that prefix may be real networks.
     let is_dockers = |id: &str| id.len() == 12 && id.bytes().all(|digit| digit.is_ascii_hexdigit());
     HOST_ONLY_INTERFACE_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
-        || name.strip_prefix("br-").is_some_and(is_dockers)
+        || matches!(name.strip_prefix("br-"), Some(id) if is_dockers(id))
 }
 
 pub(super) fn speed_of(name: &str) -> Option<u32> {

@@ -118,7 +118,10 @@ pub fn without_misleading_vars(variables: &[CString]) -> Vec<CString> {
 /// has too little space.
 pub fn create_private_directory(job: JobUuid, node: u32, ranks: usize) -> io::Result<PathBuf> {
     let shared = Path::new("/dev/shm");
-    let free_bytes = statvfs(shared).map_or(0, |space| space.blocks_available() * space.fragment_size());
+    let free_bytes = match statvfs(shared) {
+        Ok(space) => space.blocks_available() * space.fragment_size(),
+        Err(_) => 0,
+    };
     let has_room = free_bytes >= SHM_BASE_BYTES + ranks as u64 * SHM_PER_RANK_BYTES;
     let base = if has_room { shared.to_owned() } else { std::env::temp_dir() };
     // Two nodes of a cluster may be on one host.

@@ -49,7 +49,7 @@ impl GangListener {
     pub fn open(ranks: usize) -> nix::Result<Self> {
         let mut random = [0; 2 * SHIM_TOKEN_BYTES];
         let drawn = File::open("/dev/urandom").and_then(|mut file| file.read_exact(&mut random));
-        drawn.map_err(|e| e.raw_os_error().map_or(Errno::EIO, Errno::from_raw))?;
+        drawn.map_err(|error| Errno::from_raw(error.raw_os_error().unwrap_or(nix::libc::EIO)))?;
         let (token, rest) = random.split_first_chunk::<SHIM_TOKEN_BYTES>().ok_or(Errno::EIO)?;
         let name = format!("dc-gang-{}", hex(rest));
         let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
@@ -133,7 +133,7 @@ impl GangListener {
         while let Ok(fd) = accept4(listener.as_raw_fd(), flags) {
             let connection = dc_host::process::syscalls::own_received_fd(fd);
             let peer = getsockopt(&connection, sockopt::PeerCredentials);
-            if !peer.is_ok_and(|peer| peer.uid() == nix::unistd::geteuid().as_raw()) {
+            if !matches!(peer, Ok(peer) if peer.uid() == nix::unistd::geteuid().as_raw()) {
                 continue;
             }
             let event = EpollEvent::new(EpollFlags::EPOLLIN, self.connections.len() as u64);

@@ -101,7 +101,10 @@ fn parameters_in_files(context: &OpenMpiContext<'_>) -> BTreeSet<String> {
     // Distributions exclude networks by default, which is no choice against dc's.
     let is_choice = |(name, value): &(String, String)| {
         let excluded = value.strip_prefix('^').filter(|_| TRANSPORT_MCA_PARAMS.contains(&name.as_str()));
-        !excluded.is_some_and(|all| all.split(',').all(|it| NETWORK_COMPONENTS.contains(&it.trim())))
+        match excluded {
+            Some(names) => !names.split(',').all(|name| NETWORK_COMPONENTS.contains(&name.trim())),
+            None => true,
+        }
     };
     let of_sites = installed.flat_map(|file| read_parameters(&file)).filter(is_choice);
     of_sites.chain(users.flat_map(|file| read_parameters(&file))).map(|(name, _)| name).collect()
@@ -110,7 +113,7 @@ fn parameters_in_files(context: &OpenMpiContext<'_>) -> BTreeSet<String> {
 /// The names and values in a parameter file, whose lines are `NAME = VALUE` or `--mca NAME VALUE`.
 #[must_use]
 pub fn read_parameters(file: &Path) -> Vec<(String, String)> {
-    let bytes = file.is_file().then(|| std::fs::read(file).ok()).flatten().unwrap_or_default();
+    let bytes = if file.is_file() { std::fs::read(file).unwrap_or_default() } else { Vec::new() };
     let mut found = Vec::new();
     for line in String::from_utf8_lossy(&bytes).lines().filter_map(|line| line.split('#').next()) {
         let words: Vec<&str> = line.split_whitespace().collect();

@@ -1,6 +1,6 @@
 //! The services of a gang that span its nodes: published names, spawns, addresses on demand. All nodes keep the same
-//! state by applying the same rounds: in each, every node sends a [`ServiceRoundContribution`] and receives those of all. No
-//! I/O; `native::requests` runs the rounds and carries out their effects.
+//! state by applying the same rounds: in each, every node sends a [`ServiceRoundContribution`] and receives those of
+//! all. No I/O; `native::requests` runs the rounds and carries out their effects.
 
 use crate::pmix::protocol::{Member, MpiServiceReply, MpiServiceRequest, MpiSpawnRequest, MpiWireFormat};
 use dc_model::layouts;
@@ -168,7 +168,9 @@ impl GangServices {
             MpiServiceRequest::MpiSpawnRequest(spawn) => effects.push(self.place_spawn(ticket, spawn, parts)),
             MpiServiceRequest::Addresses(of) => {
                 let tickets = self.fetches.entry(of).or_default();
-                effects.extend(tickets.is_empty().then_some(MpiServiceEffect::Fetch(of)));
+                if tickets.is_empty() {
+                    effects.push(MpiServiceEffect::Fetch(of));
+                }
                 tickets.push(ticket);
             }
         }
@@ -191,19 +193,23 @@ impl GangServices {
         let requested: u64 = spawn.programs.iter().map(|program| u64::from(program.count)).sum();
         let sum =
             |of: fn(&ServiceRoundContribution) -> u32| parts.iter().map(|part| u64::from(of(part))).sum();
-        let (spare, free) = (sum(|part| part.spare), sum(|part| part.free));
+        let spare = sum(|part| part.spare);
+        let free = sum(|part| part.free);
         if requested == 0
             || requested > if self.may_oversubscribe { SPAWNED_PROCESSES_MAX.max(free) } else { free }
         {
             return MpiServiceEffect::NotEnoughCores { ticket, requested, spare, free };
         }
         let first = parts.iter().position(|part| part.node == ticket.node).unwrap_or(0);
-        let (count, mut shared, mut nodes) = (parts.len(), requested.saturating_sub(free), Vec::new());
+        let count = parts.len();
+        let mut shared = requested.saturating_sub(free);
+        let mut nodes = Vec::new();
         for step in 0..count {
             let part = &mut parts[(first + step) % count];
             let own = u64::from(part.free).min(requested - nodes.len() as u64);
             let extra = shared.div_ceil((count - step) as u64);
-            (part.free, shared) = (part.free - own as u32, shared - extra);
+            part.free -= own as u32;
+            shared -= extra;
             nodes.extend(std::iter::repeat_n(part.node, (own + extra) as usize));
         }
         self.last_world += 1;

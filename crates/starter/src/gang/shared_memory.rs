@@ -12,13 +12,18 @@ const SHM_FILE_PREFIXES: [&str; 3] = ["mpich_shar_tmp", "mpich_shm_", "ucx_shm_p
 
 /// Removes this user's MPI shared memory files that were written since the given time and that no process uses.
 pub fn remove_unused_shm_files(directory: &Path, started: SystemTime) {
-    let is_new =
-        |meta: Metadata| meta.uid() == geteuid().as_raw() && meta.modified().is_ok_and(|at| at >= started);
+    let is_new = |meta: Metadata| {
+        meta.uid() == geteuid().as_raw() && matches!(meta.modified(), Ok(at) if at >= started)
+    };
     for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
         let is_mpis = SHM_FILE_PREFIXES
             .iter()
             .any(|prefix| entry.file_name().as_bytes().starts_with(prefix.as_bytes()));
-        if is_mpis && entry.metadata().is_ok_and(is_new) && !is_open_or_mapped(&entry.path()) {
+        if is_mpis
+            && let Ok(meta) = entry.metadata()
+            && is_new(meta)
+            && !is_open_or_mapped(&entry.path())
+        {
             let _ = fs::remove_file(entry.path()); // Another gang's starter may have been faster.
         }
     }
@@ -30,14 +35,16 @@ fn is_open_or_mapped(path: &Path) -> bool {
     let name = path.as_os_str().as_bytes();
     let has_open = |pid: Pid| {
         let mut descriptors = fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten();
-        descriptors.any(|fd| fs::read_link(fd.path()).is_ok_and(|file| file == path))
+        descriptors.any(|fd| matches!(fs::read_link(fd.path()), Ok(file) if file == path))
     };
     let has_mapped = |pid: Pid| {
-        fs::read(format!("/proc/{pid}/maps"))
-            .is_ok_and(|maps| maps.windows(name.len()).any(|piece| piece == name))
+        let maps = fs::read(format!("/proc/{pid}/maps")).unwrap_or_default();
+        maps.windows(name.len()).any(|piece| piece == name)
     };
-    dc_host::process::children::all_pids()
-        .map_or(true, |pids| pids.into_iter().any(|pid| has_open(pid) || has_mapped(pid)))
+    match dc_host::process::children::all_pids() {
+        Ok(pids) => pids.into_iter().any(|pid| has_open(pid) || has_mapped(pid)),
+        Err(_) => true,
+    }
 }
 
 #[cfg(test)]

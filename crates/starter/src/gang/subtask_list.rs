@@ -12,7 +12,10 @@ use std::os::unix::ffi::OsStrExt;
 /// Formats one subtask's line of `DC_SUBTASK_FILE`: number, cells, block or `-`, checkpoint or `-`, then its arguments,
 /// with tabs between.
 pub fn subtask_line(launch: &AttemptLaunch, origin: Option<&RestartCheckpoint>) -> Vec<u8> {
-    let block = launch.block.map_or("-".to_owned(), |block| block.to_string());
+    let block = match launch.block {
+        Some(block) => block.to_string(),
+        None => "-".to_owned(),
+    };
     let mut subtask_line = format!("{}\t{}\t{block}\t", launch.subtask, launch.cells).into_bytes();
     match origin {
         Some(origin) => append_escaped_field(origin.path.as_os_str().as_bytes(), &mut subtask_line),
@@ -37,7 +40,7 @@ pub fn watch_reads(file: &OwnedFd) {
 }
 
 pub fn is_unread(file: &OwnedFd) -> bool {
-    fstat(file).is_ok_and(|it| it.st_atime == 0)
+    matches!(fstat(file), Ok(stat) if stat.st_atime == 0)
 }
 
 fn append_escaped_field(text: &[u8], subtask_line: &mut Vec<u8>) {

@@ -23,7 +23,7 @@ fn process_activity(pid: Pid) -> WorkerActivity {
         let stat = fs::read(thread.path().join("stat")).unwrap_or_default();
         // The state follows the name, which is in parentheses.
         let state = stat.iter().rposition(|byte| *byte == b')').and_then(|at| stat.get(at + 2));
-        state.is_some_and(|state| !b"SZXI".contains(state))
+        matches!(state, Some(state) if !b"SZXI".contains(state))
     };
     if fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten().any(is_busy) {
         return WorkerActivity::Busy;

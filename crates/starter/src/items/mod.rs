@@ -65,5 +65,5 @@ pub(super) fn listen_for_supervisors(job: impl Display) -> io::Result<UnixListen
 /// The peer's pid, if the peer is this user's process: anybody can reach an abstract socket.
 fn same_user_peer(socket: &UnixStream) -> Option<Pid> {
     let peer = getsockopt(socket, PeerCredentials).ok()?;
-    (peer.uid() == geteuid().as_raw()).then(|| Pid::from_raw(peer.pid()))
+    if peer.uid() == geteuid().as_raw() { Some(Pid::from_raw(peer.pid())) } else { None }
 }

@@ -64,7 +64,8 @@ pub(crate) fn run_node_dispatcher(
             .wait([dcrun_link.poll_interest(), PollFd::new(listener.as_fd(), PollFlags::POLLIN)])
             .into_iter();
         let mut next = || ready.next().unwrap_or(false);
-        let (is_dcrun_ready, has_arrival) = (next(), next());
+        let is_dcrun_ready = next();
+        let has_arrival = next();
         for id in table.slots.keys().copied().collect::<Vec<_>>() {
             table.on_slot_ready(id, [next(), next(), next()]);
         }
@@ -177,14 +178,20 @@ impl NodeDispatcherLoop {
     /// supervisor is gone too.
     fn on_worker_ended(&mut self, id: u32, report: Option<u32>) {
         // Read only what is in the pipe at this point: a leftover process may keep writing.
-        let mut left = self.slots.get(&id).map_or(0, WorkerSlot::readable_bytes);
+        let mut left = match self.slots.get(&id) {
+            Some(slot) => slot.readable_bytes(),
+            None => 0,
+        };
         while left > 0 {
-            left = self.read_worker_output(id).map_or(0, |count| left.saturating_sub(count));
+            left = match self.read_worker_output(id) {
+                Some(count) => left.saturating_sub(count),
+                None => 0,
+            };
         }
         if let Some(end) = self.slots.get_mut(&id).and_then(|slot| slot.close_ended_worker(report)) {
             self.step(NodeDispatcherEvent::Ended(id, end));
         }
-        if report.is_none_or(|report| report == RANK_STOPPED_REPORT) && self.slots.remove(&id).is_some() {
+        if matches!(report, None | Some(RANK_STOPPED_REPORT)) && self.slots.remove(&id).is_some() {
             self.out.orders.retain(|(to, _)| *to != id);
             self.step(NodeDispatcherEvent::Left(id));
         }
@@ -197,7 +204,9 @@ impl NodeDispatcherLoop {
                 .dispatcher
                 .next_drain_poll(*id, last_poll_ns)
                 .filter(|watch| watch.due_ns <= self.now_ns);
-            if watch.is_some_and(|watch| slot.is_drained(watch, self.now_ns)) {
+            if let Some(watch) = watch
+                && slot.is_drained(watch, self.now_ns)
+            {
                 self.dispatcher.step(
                     self.now_ns,
                     NodeDispatcherEvent::Drained { worker: *id, last_poll_ns },
@@ -210,7 +219,8 @@ impl NodeDispatcherLoop {
 
 /// Adds another process's CPUs to this process's CPU affinity.
 fn add_cpu_affinity_of(other: Pid) -> nix::Result<()> {
-    let (mut own, peer_end) = (sched_getaffinity(Pid::from_raw(0))?, sched_getaffinity(other)?);
+    let mut own = sched_getaffinity(Pid::from_raw(0))?;
+    let peer_end = sched_getaffinity(other)?;
     (0..CpuSet::count()).filter(|cpu| peer_end.is_set(*cpu) == Ok(true)).try_for_each(|cpu| own.set(cpu))?;
     sched_setaffinity(Pid::from_raw(0), &own)
 }

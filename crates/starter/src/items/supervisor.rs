@@ -67,7 +67,8 @@ pub(crate) fn run_supervisor(args: impl Iterator<Item = OsString>) -> ExitCode {
     let _ = nix::sys::prctl::set_name(c"dc-keeper");
     let result = WorkerSupervisor::new(args).map_err(supervisor_error).and_then(|mut supervisor| {
         loop {
-            let (dispatcher, term) = (connect_to_node_dispatcher()?, SigSet::from(Signal::SIGTERM));
+            let dispatcher = connect_to_node_dispatcher()?;
+            let term = SigSet::from(Signal::SIGTERM);
             term.thread_block().map_err(supervisor_error)?;
             let is_released = supervisor.serve(&dispatcher);
             term.thread_unblock().map_err(supervisor_error)?;
@@ -81,13 +82,13 @@ pub(crate) fn run_supervisor(args: impl Iterator<Item = OsString>) -> ExitCode {
 }
 
 fn exit_code(result: Result<(), SupervisorFailure>) -> ExitCode {
-    result.map_or_else(
-        |(status, text)| {
+    match result {
+        Ok(()) => ExitCode::SUCCESS,
+        Err((status, text)) => {
             dc_cli::print_error_line("dcrun", &text);
             ExitCode::from(status)
-        },
-        |()| ExitCode::SUCCESS,
-    )
+        }
+    }
 }
 
 fn supervisor_error(error: impl std::fmt::Display) -> SupervisorFailure {
@@ -187,7 +188,8 @@ impl WorkerSupervisor {
 
     /// Starts a program with these as its first descriptors.
     fn spawn(&self, program: &OsStr, argv: &[CString], fds: &[&OwnedFd]) -> nix::Result<Pid> {
-        let (mut files, mut attributes) = (PosixSpawnFileActions::init()?, PosixSpawnAttr::init()?);
+        let mut files = PosixSpawnFileActions::init()?;
+        let mut attributes = PosixSpawnAttr::init()?;
         (0..).zip(fds).try_for_each(|(number, fd)| files.add_dup2(fd.as_raw_fd(), number))?;
         attributes.set_sigmask(&self.mask)?;
         // Restore SIGPIPE, which Rust's runtime ignores.
@@ -230,7 +232,9 @@ fn terminate_by_sigterm(mut dispatcher: &UnixStream, is_from_starter: bool) {
 
 /// Receives the node dispatcher's next command with its descriptors; `None` at the end of the connection.
 fn receive_command(dispatcher: &UnixStream) -> Option<(u8, Vec<OwnedFd>)> {
-    let (mut word, mut space, mut fds) = ([0], cmsg_space!([RawFd; 2]), Vec::new());
+    let mut word = [0];
+    let mut space = cmsg_space!([RawFd; 2]);
+    let mut fds = Vec::new();
     let mut slices = [IoSliceMut::new(&mut word)];
     let flags = MsgFlags::MSG_CMSG_CLOEXEC;
     let message = recvmsg::<UnixAddr>(dispatcher.as_raw_fd(), &mut slices, Some(&mut space), flags).ok()?;
@@ -239,5 +243,5 @@ fn receive_command(dispatcher: &UnixStream) -> Option<(u8, Vec<OwnedFd>)> {
             fds.extend(received.into_iter().map(own_received_fd));
         }
     }
-    (message.bytes == 1).then(|| (word[0], fds))
+    if message.bytes == 1 { Some((word[0], fds)) } else { None }
 }

@@ -112,7 +112,8 @@ impl WorkerSlot {
     }
 
     fn send_command(&self, word: u8, fds: &[RawFd]) -> nix::Result<()> {
-        let (rights, flags) = ([ControlMessage::ScmRights(fds)], MsgFlags::MSG_NOSIGNAL);
+        let rights = [ControlMessage::ScmRights(fds)];
+        let flags = MsgFlags::MSG_NOSIGNAL;
         let rights = if fds.is_empty() { &[][..] } else { &rights };
         match sendmsg::<UnixAddr>(self.supervisor.as_raw_fd(), &[IoSlice::new(&[word])], rights, flags, None)
         {
@@ -153,7 +154,10 @@ impl WorkerSlot {
         let unread = |pipes: &WorkerPipes| {
             pipes.unwritten.front().len() + bytes_readable(&pipes.peer_end).unwrap_or(0)
         };
-        self.pipes.as_ref().map_or(0, unread)
+        match self.pipes.as_ref() {
+            Some(pipes) => unread(pipes),
+            None => 0,
+        }
     }
 
     /// Closes the pipes of a worker that has ended, and returns how it ended. `report` is the exit report of its
@@ -189,8 +193,9 @@ impl WorkerSlot {
             WorkerActivity::Busy => false,
             WorkerActivity::Idle => true,
             WorkerActivity::Sleeping => {
-                pipes.always_sleeps |= pipes.offered_ns.is_some_and(|at| at == watch.since_ns);
-                pipes.offered_ns = (now_ns - watch.since_ns > WORKER_SLEEP_NS_MAX).then_some(now_ns);
+                pipes.always_sleeps |= pipes.offered_ns == Some(watch.since_ns);
+                pipes.offered_ns =
+                    if now_ns - watch.since_ns > WORKER_SLEEP_NS_MAX { Some(now_ns) } else { None };
                 pipes.always_sleeps || pipes.offered_ns.is_some()
             }
         };

@@ -57,7 +57,7 @@ pub(crate) fn tasks_per_node_vars(counts: impl IntoIterator<Item = u32>) -> Vec<
 /// The node and rank count variables of other launchers, with exact values for a rank of an MPI job, whose nodes are
 /// all known. `nodes` holds the node of each rank.
 pub(crate) fn gang_vars(node: u32, local: u32, nodes: &[u32]) -> Vec<String> {
-    let mut counts = vec![0; nodes.iter().max().map_or(1, |last| *last as usize + 1)];
+    let mut counts = vec![0; nodes.iter().copied().max().unwrap_or(0) as usize + 1];
     nodes.iter().for_each(|node| counts[*node as usize] += 1);
     let here = counts.get(node as usize).copied().unwrap_or(0);
     let of_node = LOCAL_SIZE_VARS.into_iter().map(|name| (name, here)).chain([(NODE_ID_VAR, node)]);
@@ -74,7 +74,7 @@ pub(crate) fn cpu_binding_vars<'a>(cpus_by_task: impl Iterator<Item = &'a CpuSet
     let masks: Vec<_> = cpus_by_task.filter(|cpus| !cpus.is_empty()).map(CpuSet::to_mask).collect();
     let list = masks.join(",").to_uppercase().replace('X', "x");
     let kind = if masks.is_empty() { "none" } else { "mask_cpu:" };
-    let list = (list.len() <= CPU_MASK_LIST_BYTES_MAX).then_some(("LIST", &list[..]));
+    let list = if list.len() <= CPU_MASK_LIST_BYTES_MAX { Some(("LIST", &list[..])) } else { None };
     let vars = [("VERBOSE", "quiet"), ("TYPE", kind)].into_iter().chain(list);
     vars.map(|(name, value)| format!("SLURM_CPU_BIND_{name}={value}")).collect()
 }

@@ -76,7 +76,8 @@ impl RankEnvironment {
     /// # Errors
     /// When a string holds a zero byte.
     pub fn new(hello: &StarterHello, host: &str, pid: u32, allowed_cpus: CpuSet) -> Result<Self, NulError> {
-        let (compat, env) = (hello.options.compat_env, hello.rank_environment());
+        let compat = hello.options.compat_env;
+        let env = hello.rank_environment();
         let is_own = |var: &&Vec<u8>| {
             let name = var.split(|b| *b == b'=').next().unwrap_or_default();
             PER_SUBTASK_VARS.iter().any(|own| own.as_bytes() == name)
@@ -157,7 +158,7 @@ impl RankEnvironment {
     /// Sets the variables with the local and the total rank count: an MPI job may restart with another size.
     pub fn set_rank_count(&mut self, ranks: u32) {
         for var in &mut self.shared {
-            let name = var.to_str().ok().and_then(|text| text.split_once('=')).map_or("", |(name, _)| name);
+            let (name, _) = var.to_str().unwrap_or_default().split_once('=').unwrap_or_default();
             let is_count = matches!(name, "DC_NTASKS" | "DC_LOCAL_NTASKS")
                 || self.compat && compat_env::is_rank_count_var(name);
             if let (true, Ok(new)) = (is_count, CString::new(format!("{name}={ranks}"))) {
@@ -243,8 +244,10 @@ impl RankEnvironment {
                 .into_iter()
                 .try_for_each(&mut set)?;
         }
-        let is_users =
-            |entry: &Vec<u8>| entry.strip_prefix(&[VARIABLE_ENTRY_PREFIX]).is_some_and(sets_openmp);
+        let is_users = |entry: &Vec<u8>| match entry.strip_prefix(&[VARIABLE_ENTRY_PREFIX]) {
+            Some(variable) => sets_openmp(variable),
+            None => false,
+        };
         if self.openmp != OpenMpSetup::Unchanged && !launch.args.iter().any(is_users) {
             set(format!("OMP_NUM_THREADS={}", launch.cores.max(1)))?;
             if bound {

@@ -51,12 +51,12 @@ impl GpuEnvironment {
     pub fn vars(&self, launch: &AttemptLaunch, group: Option<&RankCgroup>) -> Vec<CString> {
         let host = &self.host;
         let mut own = gpu_indices(&launch.resources.devices);
-        own.retain(|index| host.gpus.get(*index as usize).is_some_and(|gpu| !gpu.id.is_empty()));
+        own.retain(|index| matches!(host.gpus.get(*index as usize), Some(gpu) if !gpu.id.is_empty()));
         if own.is_empty() && !host.hides_gpus {
             return self.user_vars.clone();
         }
         let allowed = match variable_value(&launch.args, ALLOWED_GPUS_VARIABLE) {
-            _ if group.is_some_and(|it| it.denies_devices) => own.clone(),
+            _ if matches!(group, Some(group) if group.denies_devices) => own.clone(),
             // Without its own group a task of an array is outside the one that dc-exec has made.
             Some(_) if group.is_none() && host.is_script => Vec::new(),
             Some(list) => list.split(',').filter_map(|it| it.parse().ok()).collect(),
@@ -72,11 +72,14 @@ impl GpuEnvironment {
         let of_user = |name| self.user_vars.iter().find_map(|var| env_var_value(var, name));
         let lacks_uuid = gpus().any(|gpu| gpu.is_known_by_number());
         let wants_numbers = lacks_uuid || self.is_of_slurm && !host.prefers_gpu_uuids && !own.is_empty();
-        let numbers = wants_numbers.then(|| self.numbers(own, allowed)).flatten();
-        let list = numbers.as_ref().map_or_else(|| join(gpus().map(|gpu| &gpu.id)), join);
+        let numbers = if wants_numbers { self.numbers(own, allowed) } else { None };
+        let list = match numbers.as_ref() {
+            Some(numbers) => join(numbers),
+            None => join(gpus().map(|gpu| &gpu.id)),
+        };
         let mut vars = vec![(gpu_selector_variable(host.are_gpus_amd), list.clone())];
         // CUDA's own order is by speed.
-        let order = (numbers.is_some() && !host.are_gpus_amd).then_some("PCI_BUS_ID");
+        let order = if numbers.is_some() && !host.are_gpus_amd { Some("PCI_BUS_ID") } else { None };
         vars.extend(order.or(of_user(ORDER_VARIABLE)).map(|it| (ORDER_VARIABLE, it.to_owned())));
         if self.is_of_slurm && (numbers.is_some() || lacks_uuid) {
             // AMD's runtime applies these on top of its own variable.
@@ -91,7 +94,11 @@ impl GpuEnvironment {
             let outer = of_user(INTEL_SELECTOR_VARIABLE).map(|mask| mask.split(',').collect::<Vec<_>>());
             let outer = outer.filter(|all| all.len() == host.gpus.len());
             let mask = outer.map(|all| join(own.iter().map(|index| all[*index as usize])));
-            vars.extend(mask.or(lacks_uuid.then_some(list)).map(|it| (INTEL_SELECTOR_VARIABLE, it)));
+            match mask {
+                Some(mask) => vars.push((INTEL_SELECTOR_VARIABLE, mask)),
+                None if lacks_uuid => vars.push((INTEL_SELECTOR_VARIABLE, list)),
+                None => {}
+            }
         }
         vars
     }

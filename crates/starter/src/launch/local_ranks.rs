@@ -36,7 +36,9 @@ impl LocalRankAllocator {
         if *attempts == 0 {
             let sharers = self.share_counts.entry(*number).or_insert(1);
             *sharers -= 1;
-            self.free.extend((*sharers == 0).then_some(*number));
+            if *sharers == 0 {
+                self.free.insert(*number);
+            }
             self.by_rank.remove(&rank);
         }
     }

@@ -18,8 +18,10 @@ pub fn dcspool_module_dir(program: &Path) -> Option<PathBuf> {
 pub fn append_to_pythonpath(vars: &mut Vec<CString>, module_dir: &Path) {
     let module_dir = module_dir.as_os_str().as_bytes();
     let at = vars.iter().position(|var| var.as_bytes().starts_with(PYTHONPATH_PREFIX));
-    let mut path =
-        at.map_or_else(Vec::new, |at| vars.swap_remove(at).into_bytes().split_off(PYTHONPATH_PREFIX.len()));
+    let mut path = match at {
+        Some(at) => vars.swap_remove(at).into_bytes().split_off(PYTHONPATH_PREFIX.len()),
+        None => Vec::new(),
+    };
     if !path.split(|byte| *byte == b':').any(|given| given == module_dir) {
         // An empty entry would mean the working directory.
         path.extend(if path.is_empty() { &b""[..] } else { b":" });

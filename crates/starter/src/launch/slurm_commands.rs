@@ -19,8 +19,9 @@ fn commands_dir_for_program(program: &Path, spool: &Path) -> io::Result<PathBuf>
     let mut installed = program.ancestors().skip(2).take(2).map(|prefix| prefix.join("libexec/dc/slurm"));
     let dcrun = program.with_file_name("dcrun");
     // A build tree may be below the prefix of another installation.
-    let is_own = |found: &PathBuf| {
-        found.join("srun").canonicalize().is_ok_and(|target| target == dcrun || !dcrun.exists())
+    let is_own = |found: &PathBuf| match found.join("srun").canonicalize() {
+        Ok(target) => target == dcrun || !dcrun.exists(),
+        Err(_) => false,
     };
     if let Some(found) = installed.find(is_own) {
         return Ok(found);
@@ -42,10 +43,10 @@ fn commands_dir_for_program(program: &Path, spool: &Path) -> io::Result<PathBuf>
 pub fn prepend_to_path(vars: &mut Vec<CString>, commands_dir: &Path) {
     let commands_dir = commands_dir.as_os_str().as_bytes();
     let at = vars.iter().position(|var| var.as_bytes().starts_with(PATH_PREFIX));
-    let path = at.map_or_else(
-        || PATH_DEFAULT.to_vec(),
-        |at| vars.remove(at).into_bytes().split_off(PATH_PREFIX.len()),
-    );
+    let path = match at {
+        Some(at) => vars.remove(at).into_bytes().split_off(PATH_PREFIX.len()),
+        None => PATH_DEFAULT.to_vec(),
+    };
     let others = path.split(|byte| *byte == b':');
     let others = others
         .filter(|other| *other != commands_dir && !other.ends_with(layout::SLURM_COMMANDS_DIR.as_bytes()));

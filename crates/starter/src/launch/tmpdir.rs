@@ -54,7 +54,10 @@ pub(crate) fn create_private_dir(dir: &Path) -> io::Result<bool> {
 }
 
 fn is_owned_by_user(dir: &Path) -> bool {
-    fs::symlink_metadata(dir).is_ok_and(|it| it.is_dir() && it.uid() == nix::unistd::geteuid().as_raw())
+    match fs::symlink_metadata(dir) {
+        Ok(meta) => meta.is_dir() && meta.uid() == nix::unistd::geteuid().as_raw(),
+        Err(_) => false,
+    }
 }
 
 /// Creates the TMPDIR of a script's run, unless it exists, and enters it in this node's list.
@@ -81,7 +84,11 @@ pub(crate) fn remove_tree(dir: &Path) {
     while let Some(dir) = dirs.pop() {
         if is_owned_by_user(&dir) && fs::set_permissions(&dir, Permissions::from_mode(0o700)).is_ok() {
             let entries = fs::read_dir(&dir).into_iter().flatten().flatten();
-            dirs.extend(entries.filter(|it| it.file_type().is_ok_and(|it| it.is_dir())).map(|it| it.path()));
+            dirs.extend(
+                entries
+                    .filter(|entry| matches!(entry.file_type(), Ok(kind) if kind.is_dir()))
+                    .map(|entry| entry.path()),
+            );
         }
     }
     let _ = fs::remove_dir_all(dir);
@@ -89,9 +96,9 @@ pub(crate) fn remove_tree(dir: &Path) {
 
 /// Returns those of the two possible paths of a node's TMPDIR list that exist, in a directory of this user.
 fn existing_lists(list: &Path) -> impl Iterator<Item = PathBuf> {
-    with_fallback(list)
-        .into_iter()
-        .filter(|list| list.parent().is_some_and(is_owned_by_user) && is_owned_by_user(list))
+    with_fallback(list).into_iter().filter(|list| {
+        matches!(list.parent(), Some(parent) if is_owned_by_user(parent)) && is_owned_by_user(list)
+    })
 }
 
 /// Removes the temporary directories that the job with this directory has on this node.
@@ -127,7 +134,8 @@ impl ScriptTmpDirs {
 
     /// The environment variables that are set to an attempt's temporary directory.
     pub fn variable_names(&self) -> impl Iterator<Item = &'static str> {
-        TMPDIR_VARIABLES.into_iter().chain((!self.keeps_tmpdir).then_some("TMPDIR"))
+        let tmpdir = if self.keeps_tmpdir { None } else { Some("TMPDIR") };
+        TMPDIR_VARIABLES.into_iter().chain(tmpdir)
     }
 
     /// Creates the temporary directory of a script's attempt.
@@ -154,7 +162,10 @@ impl ScriptTmpDirs {
 
 pub fn run_name(launch: &AttemptLaunch) -> String {
     let index = launch.args.last().and_then(|entry| Array::index_from_entry(entry));
-    index.map_or(launch.attempt.to_string(), |index| format!("{index}.{}", launch.attempt))
+    match index {
+        Some(index) => format!("{index}.{}", launch.attempt),
+        None => launch.attempt.to_string(),
+    }
 }
 
 /// Creates the TMPDIR that a step inherited from its script; returns the variables that name it.
@@ -175,8 +186,8 @@ pub fn create_step_tmpdir(hello: &StarterHello) -> io::Result<Vec<(&'static str,
 
 /// Creates a directory that a script and its steps share on this node until the script's job ends. `None` for other jobs.
 pub fn create_shared_dir(hello: &StarterHello, prefix: &str) -> Option<PathBuf> {
-    let (place, variable) =
-        (hello.placement.as_ref()?, |name| env_value(&hello.env, name).map(path_from_bytes));
+    let place = hello.placement.as_ref()?;
+    let variable = |name| env_value(&hello.env, name).map(path_from_bytes);
     let top = match hello.host.is_script {
         true => job_tmpdir(env_value(&hello.env, "TMPDIR"), place.job, hello.job),
         false => {

@@ -94,7 +94,10 @@ pub fn send_to_starter(message: &FromPmixServer) {
 }
 
 fn nspace() -> &'static str {
-    SHARED.get().map_or("", |shared| &shared.nspace)
+    match SHARED.get() {
+        Some(shared) => &shared.nspace,
+        None => "",
+    }
 }
 
 fn to_world_member(who: &PmixProc) -> Option<Member> {
@@ -177,7 +180,8 @@ extern "C" fn on_connect(
 ) -> c_int {
     // SAFETY: libpmix passes `count` processes.
     let Some(members) = to_world_members(unsafe { slice_or_empty(procs, count) }) else { return NOT_FOUND };
-    let (name, bytes) = ("connect".to_owned(), Vec::new());
+    let name = "connect".to_owned();
+    let bytes = Vec::new();
     start_call(PmixCompletion::Done(done), callback_data, |ticket| FromPmixServer::Collective {
         ticket,
         name,
@@ -223,9 +227,12 @@ extern "C" fn on_addresses_wanted(
     done: PmixModexCallback,
     callback_data: *mut c_void,
 ) -> c_int {
-    to_world_member(of).map_or(NOT_FOUND, |of| {
-        send_service_request(PmixCompletion::Bytes(done), callback_data, MpiServiceRequest::Addresses(of))
-    })
+    match to_world_member(of) {
+        Some(of) => {
+            send_service_request(PmixCompletion::Bytes(done), callback_data, MpiServiceRequest::Addresses(of))
+        }
+        None => NOT_FOUND,
+    }
 }
 
 /// Publishes a name; the stored value starts with its type. MPI libraries publish one name at a time.
@@ -242,7 +249,8 @@ extern "C" fn on_publish(
     let (Some(info), None) = (names.next(), names.next()) else { return NOT_SUPPORTED };
     // SAFETY: the values are the library's; a persistence is one byte.
     let (bytes, is_once) = unsafe {
-        let is_once = find_info(infos, "pmix.persist").is_some_and(|it| it.data.byte == PERSIST_FIRST_READ);
+        let is_once =
+            matches!(find_info(infos, "pmix.persist"), Some(info) if info.data.byte == PERSIST_FIRST_READ);
         (info.value.bytes(), is_once)
     };
     let Some(bytes) = bytes else { return NOT_SUPPORTED };
@@ -311,8 +319,10 @@ extern "C" fn on_spawn(
             programs: slice_or_empty(apps, count).iter().map(program).collect(),
             values: Vec::new(),
             // Since version 5 Open MPI names itself "ompi5".
-            strands_others: text(slice_or_empty(infos, info_count), "pmix.pers")
-                .is_none_or(|name| name == b"ompi"),
+            strands_others: match text(slice_or_empty(infos, info_count), "pmix.pers") {
+                Some(name) => name == b"ompi",
+                None => true,
+            },
         }
     };
     send_service_request(
@@ -334,7 +344,9 @@ fn lend_to_libpmix<T>(value: Box<T>) -> (Option<super::abi::PmixReleaseCallback>
 /// Decodes the nodes' contributions to constructing a PMIx group: returns the first node's proposal for the group's
 /// number, and the data of all nodes.
 fn decode_group(parts: &[u8]) -> Result<(u64, Vec<u8>), DecodeError> {
-    let (r, mut number, mut data) = (&mut ByteReader::new(parts), None, Vec::new());
+    let r = &mut ByteReader::new(parts);
+    let mut number = None;
+    let mut data = Vec::new();
     while !r.rest().is_empty() {
         number.get_or_insert(r.u64()?);
         data.extend_from_slice(r.bytes()?);
@@ -360,13 +372,15 @@ pub fn complete_call(ticket: u32, reply: MpiServiceReply) {
             done(status, if status == SUCCESS { first.nspace.as_ptr() } else { null() }, callback_data)
         }
         PmixCompletion::Bytes(done) => {
-            let (start, len) = (bytes.as_ptr(), bytes.len());
+            let start = bytes.as_ptr();
+            let len = bytes.len();
             let (release, lent) = lend_to_libpmix(Box::new(bytes));
             done(status, if len == 0 { null() } else { start }, len, callback_data, release, lent);
         }
         PmixCompletion::Lookup(done, _) if bytes.is_empty() => done(status, null(), 0, callback_data),
         PmixCompletion::Lookup(done, name) => {
-            let (kind, len) = (u16::from(bytes.remove(0)), bytes.len());
+            let kind = u16::from(bytes.remove(0));
+            let len = bytes.len();
             bytes.push(0);
             // A string has its pointer in the same place.
             let value = PmixValue::new(if kind == STRING { STRING } else { BYTES }, |data| {
@@ -390,7 +404,8 @@ pub fn complete_call(ticket: u32, reply: MpiServiceReply) {
                 let bytes = PmixByteObject { start: data.as_ptr(), len: data.len() };
                 infos.push(PmixInfo::new(GROUP_ENDPOINT_DATA_KEY, BYTES, |it| it.bytes = bytes));
             }
-            let (start, count) = (infos.as_ptr(), infos.len());
+            let start = infos.as_ptr();
+            let count = infos.len();
             let (release, lent) = lend_to_libpmix(Box::new((infos, members, procs)));
             done(SUCCESS, start, count, callback_data, release, lent);
         }

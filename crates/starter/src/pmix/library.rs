@@ -73,7 +73,8 @@ fn check_pmix_status(what: &str, status: c_int) -> Result<(), String> {
 
 /// Encodes a list of hosts, or of their ranks, in libpmix's format.
 fn encode_list(generate: PmixGenerateFn, list: &[u8]) -> Result<CString, String> {
-    let (text, mut made) = (c_string(list)?, null_mut());
+    let text = c_string(list)?;
+    let mut made = null_mut();
     // SAFETY: the function takes a C string, and makes one.
     let made = unsafe {
         check_pmix_status("PMIx_generate", generate(text.as_ptr(), &raw mut made))?;
@@ -97,8 +98,10 @@ fn load_libpmix(own: &[u8]) -> Result<LoadedLibrary, String> {
         }
     }
     let name = LIBPMIX_SONAME.to_string_lossy();
-    Err(refusal
-        .map_or(format!("{name} is not installed"), |reason| format!("{name} cannot be loaded: {reason}")))
+    Err(match refusal {
+        Some(reason) => format!("{name} cannot be loaded: {reason}"),
+        None => format!("{name} is not installed"),
+    })
 }
 
 impl PmixLibrary {
@@ -108,14 +111,17 @@ impl PmixLibrary {
         let find =
             |name: &CStr| library.symbol(name).ok_or(format!("libpmix has no {}", name.to_string_lossy()));
         let directory = c_string(job.directory.as_os_str().as_bytes())?;
-        let host = c_string(job.hosts.get(job.node as usize).map_or(&b"localhost"[..], |host| host))?;
+        let host = match job.hosts.get(job.node as usize) {
+            Some(host) => c_string(&host[..])?,
+            None => c_string(&b"localhost"[..])?,
+        };
         // SAFETY: the types are those of the library's headers; strings and structs outlive the calls that take them.
         unsafe {
             let version: PmixVersionFn = std::mem::transmute(find(c"PMIx_Get_version")?);
             let version = CStr::from_ptr(version()).to_string_lossy().into_owned();
             let major =
                 version.split(|c: char| !c.is_ascii_digit()).find_map(|word| word.parse::<u32>().ok());
-            if major.is_none_or(|major| major < LIBPMIX_VERSION_MIN) {
+            if major.unwrap_or(0) < LIBPMIX_VERSION_MIN {
                 return Err(format!(
                     "libpmix says that it is {version}, and dc needs version {LIBPMIX_VERSION_MIN} or later"
                 ));
@@ -182,7 +188,8 @@ impl PmixLibrary {
             arrays.iter().map(|array| PmixInfo::new("pmix.pdata", DATA_ARRAY, |data| data.array = array)),
         );
         let process = |rank| PmixProc::new(&self.job.nspace, Member { world: world.number, rank });
-        let (first, here) = (process(0), world.here.len() as c_int);
+        let first = process(0);
+        let here = world.here.len() as c_int;
         // SAFETY: strings and structs outlive the call.
         let status = unsafe {
             (self.register_world)(first.nspace.as_ptr(), here, infos.as_ptr(), infos.len(), None, null_mut())

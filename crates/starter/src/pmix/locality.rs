@@ -21,7 +21,8 @@ pub fn locality_string(root: &Path, cpus: &CpuSet) -> Option<String> {
     let directory = |cpu: u32| root.join(format!("cpu{cpu}"));
     let mut levels = Vec::new();
     for (name, file) in TOPOLOGY_LEVELS {
-        let (mut objects, mut covered) = (CpuSet::new(), CpuSet::new());
+        let mut objects = CpuSet::new();
+        let mut covered = CpuSet::new();
         for cpu in cpus.iter() {
             if !covered.contains(cpu)
                 && let Ok(text) = std::fs::read_to_string(directory(cpu).join(file))
@@ -44,7 +45,7 @@ pub fn locality_string(root: &Path, cpus: &CpuSet) -> Option<String> {
     levels.extend([("HT", cpus.clone()), ("NM", domains)]);
     let known = levels.iter().filter(|(_, objects)| !objects.is_empty());
     let words: Vec<String> = known.map(|(name, objects)| format!("{name}{objects}")).collect();
-    (!words.is_empty()).then(|| words.join(":"))
+    if words.is_empty() { None } else { Some(words.join(":")) }
 }
 
 #[cfg(test)]

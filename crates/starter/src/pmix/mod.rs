@@ -23,8 +23,10 @@ const SOCKET_READ_BYTES: usize = 64 << 10;
 /// The entry point when the first argument is [`protocol::PMIX_ROLE_ARG`].
 #[must_use]
 pub fn main() -> ExitCode {
-    serve(&UnixStream::from(own_received_fd(PMI_FD)))
-        .map_or(ExitCode::from(dc_model::exit::DC_ERROR), |()| ExitCode::SUCCESS)
+    match serve(&UnixStream::from(own_received_fd(PMI_FD))) {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(_) => ExitCode::from(dc_model::exit::DC_ERROR),
+    }
 }
 
 fn serve(socket: &UnixStream) -> std::io::Result<()> {
@@ -54,8 +56,9 @@ fn serve(socket: &UnixStream) -> std::io::Result<()> {
 /// otherwise deadlock.
 fn start_reader(mut socket: UnixStream) -> std::io::Result<Receiver<ToPmixServer>> {
     let (sender, messages) = channel();
-    let (mut frames, mut bytes, mut message) =
-        (FrameBuffer::default(), vec![0; SOCKET_READ_BYTES], Vec::new());
+    let mut frames = FrameBuffer::default();
+    let mut bytes = vec![0; SOCKET_READ_BYTES];
+    let mut message = Vec::new();
     std::thread::Builder::new().spawn(move || -> Option<()> {
         loop {
             match socket.read(&mut bytes) {

@@ -189,7 +189,8 @@ pub fn encode<T>(message: &T) -> Vec<u8>
 where
     MpiWireFormat: ByteLayout<T>,
 {
-    let (mut whole, mut out) = (ByteWriter::new(), Vec::new());
+    let mut whole = ByteWriter::new();
+    let mut out = Vec::new();
     MpiWireFormat::put(message, &mut whole);
     let mut pieces = whole.bytes.chunks(FRAME_BYTES_MAX - 1).peekable();
     while let Some(piece) = pieces.next() {

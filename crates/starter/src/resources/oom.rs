@@ -95,9 +95,10 @@ impl OomDetector {
             self.logged_victims.iter().position(|logged_victim| *logged_victim == pid.as_raw())
         });
         let in_group = match &mut self.group {
-            Some((path, count)) => {
-                read_oom_kill_count(path).is_some_and(|now| count.has_increased(now, since))
-            }
+            Some((path, count)) => match read_oom_kill_count(path) {
+                Some(now) => count.has_increased(now, since),
+                None => false,
+            },
             None => false,
         };
         // A log that names only other processes is counter-evidence; one that names none may have lost lines.

@@ -130,7 +130,8 @@ impl StarterLease {
             TimerFd::new(ClockId::CLOCK_BOOTTIME, TimerFlags::TFD_CLOEXEC | TimerFlags::TFD_NONBLOCK)?;
         let expiry_ns = boottime_ns().saturating_add(nanoseconds(first));
         let suspension = SuspensionDetector::watch().map_err(|_| nix::errno::Errno::EAGAIN)?;
-        let (state, watchdog) = (StarterLeaseState::Awaited, LeaseWatchdog::start(suspension.clone())?);
+        let state = StarterLeaseState::Awaited;
+        let watchdog = LeaseWatchdog::start(suspension.clone())?;
         let lease = Self {
             state,
             timer,
@@ -194,7 +195,7 @@ impl StarterLease {
     /// suspended, the timer is rearmed instead.
     pub fn take_timer_expiry(&mut self) -> bool {
         let mut count = [0; 8];
-        let has_fired = nix::unistd::read(&self.timer, &mut count).is_ok_and(|bytes| bytes == count.len());
+        let has_fired = nix::unistd::read(&self.timer, &mut count) == Ok(count.len());
         if has_fired
             && !self.is_over()
             && let Some(until_ns) = self.suspension.extension_until_ns()
@@ -214,7 +215,8 @@ impl StarterLease {
         let is_new = until_ns > self.received_expiry_ns
             && (until_ns > now_ns || self.state == StarterLeaseState::Awaited);
         if is_new {
-            (self.received_expiry_ns, self.expiry_ns) = (until_ns, until_ns);
+            self.received_expiry_ns = until_ns;
+            self.expiry_ns = until_ns;
             self.length = Duration::from_nanos(until_ns.saturating_sub(now_ns));
             self.suspension.set_lease_length(nanoseconds(self.length));
         }

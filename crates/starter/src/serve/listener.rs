@@ -149,11 +149,12 @@ impl StarterListener {
             Err(_) => return,
         };
         let may = |uid: u32| uid == 0 || uid == geteuid().as_raw();
-        if !getsockopt(&fd, PeerCredentials).is_ok_and(|peer| may(peer.uid())) {
+        if !matches!(getsockopt(&fd, PeerCredentials), Ok(peer) if may(peer.uid())) {
             return;
         }
         self.tokens += 1;
-        let (token, socket) = (self.tokens, UnixStream::from(fd));
+        let token = self.tokens;
+        let socket = UnixStream::from(fd);
         if self.epoll.add(&socket, EpollEvent::new(EpollFlags::EPOLLIN, token)).is_err() {
             return;
         }

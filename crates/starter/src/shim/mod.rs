@@ -160,7 +160,8 @@ fn receive_launch_spec(starter: &OwnedFd) -> nix::Result<Option<(ShimLaunchSpec,
             other => break other?,
         }
     };
-    let (bytes, mut fds) = (message.bytes, Vec::new());
+    let bytes = message.bytes;
+    let mut fds = Vec::new();
     for control in message.cmsgs()? {
         if let ControlMessageOwned::ScmRights(received) = control {
             fds.extend(received.into_iter().map(dc_host::process::syscalls::own_received_fd));
@@ -187,7 +188,8 @@ fn launch_kernel(
     };
     let program = CString::new(&spec.program[..]).map_err(no_string)?;
     let cwd = spec.cwd.as_ref().map(|cwd| CString::new(&cwd[..])).transpose().map_err(no_string)?;
-    let (argv, own) = (strings(&spec.argv)?, strings(&spec.env)?);
+    let argv = strings(&spec.argv)?;
+    let own = strings(&spec.env)?;
     let inherited = inherited_env(&spec.env);
     let null = File::open("/dev/null");
     let no_file = |e: std::io::Error| ProcessLaunchError {

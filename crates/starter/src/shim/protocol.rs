@@ -111,8 +111,8 @@ impl FromShim {
                 let cpus = CpuSet::decode(r)?;
                 Self::Started(LaunchedProcess {
                     pid: Pid::from_raw(pid),
-                    mempolicy_errno: (memory != 0).then_some(memory),
-                    bound_cpus: is_bound.then_some(cpus),
+                    mempolicy_errno: if memory != 0 { Some(memory) } else { None },
+                    bound_cpus: if is_bound { Some(cpus) } else { None },
                 })
             }
             3 => Self::Refused(ProcessLaunchError {
@@ -157,21 +157,27 @@ impl ShimLaunchSpec {
         let mut list = || -> Result<Vec<Vec<u8>>, DecodeError> {
             (0..r.count(4)?).map(|_| r.bytes().map(<[u8]>::to_vec)).collect()
         };
-        let (argv, env, groups) = (list()?, list()?, list()?);
-        let (has_cwd, cwd) = (r.bool()?, r.bytes()?.to_vec());
+        let argv = list()?;
+        let env = list()?;
+        let groups = list()?;
+        let has_cwd = r.bool()?;
+        let cwd = r.bytes()?.to_vec();
         let cpus = CpuSet::decode(r)?;
-        let (has_numa, numa) = (r.bool()?, r.u32()?);
-        let (has_files, soft, hard) = (r.bool()?, r.u64()?, r.u64()?);
+        let has_numa = r.bool()?;
+        let numa = r.u32()?;
+        let has_files = r.bool()?;
+        let soft = r.u64()?;
+        let hard = r.u64()?;
         r.expect_end()?;
         Ok(Self {
             program,
             argv,
             env,
-            cwd: has_cwd.then_some(cwd),
+            cwd: if has_cwd { Some(cwd) } else { None },
             cpus,
-            numa: has_numa.then_some(numa),
+            numa: if has_numa { Some(numa) } else { None },
             groups,
-            files_max: has_files.then_some((soft, hard)),
+            files_max: if has_files { Some((soft, hard)) } else { None },
         })
     }
 }

@@ -37,7 +37,9 @@ pub(super) fn files_of_process(pid: Pid) -> Vec<(u64, bool)> {
     let maps = fs::read(format!("/proc/{pid}/maps")).unwrap_or_default();
     files.extend(String::from_utf8_lossy(&maps).lines().filter_map(|line| {
         let mut fields = line.split_ascii_whitespace().skip(1);
-        let (mode, inode, path) = (fields.next()?, fields.nth(2)?, fields.next()?);
+        let mode = fields.next()?;
+        let inode = fields.nth(2)?;
+        let path = fields.next()?;
         Some((inode.parse().ok().filter(|_| Path::new(path).starts_with(SHM_DIR))?, mode == "rw-s"))
     }));
     files
@@ -45,8 +47,10 @@ pub(super) fn files_of_process(pid: Pid) -> Vec<(u64, bool)> {
 
 /// The inodes that this user's processes use, except these; `None` if processes cannot be listed.
 pub(super) fn inodes_in_use(except: &[Pid]) -> Option<BTreeSet<u64>> {
-    let is_users =
-        |pid: &Pid| fs::metadata(format!("/proc/{pid}")).is_ok_and(|it| it.uid() == geteuid().as_raw());
+    let is_users = |pid: &Pid| match fs::metadata(format!("/proc/{pid}")) {
+        Ok(meta) => meta.uid() == geteuid().as_raw(),
+        Err(_) => false,
+    };
     let others = children::all_pids().ok()?.into_iter().filter(|pid| !except.contains(pid)).filter(is_users);
     Some(others.flat_map(files_of_process).map(|it| it.0).collect())
 }
@@ -60,8 +64,12 @@ pub(super) fn new_files_of_descendants(
     let oldest = (since - CLOCK_TICK).max(SystemTime::now() - AGE_MAX);
     let recent = fs::read_dir(SHM_DIR).into_iter().flatten().flatten().filter_map(|entry| {
         let found = entry.metadata().ok().filter(|it| it.is_file() && it.uid() == geteuid().as_raw())?;
-        let is_recent = found.created().or_else(|_| found.modified()).is_ok_and(|at| at >= oldest);
-        (is_recent && !entry.file_name().as_bytes().starts_with(b".")).then(|| (entry.path(), found.ino()))
+        let is_recent = matches!(found.created().or_else(|_| found.modified()), Ok(at) if at >= oldest);
+        if is_recent && !entry.file_name().as_bytes().starts_with(b".") {
+            Some((entry.path(), found.ino()))
+        } else {
+            None
+        }
     });
     let before = std::mem::replace(judged, recent.collect());
     let mut new: Vec<_> = judged.difference(&before).cloned().collect();
@@ -81,7 +89,7 @@ pub(super) fn new_files_of_descendants(
     }
     if !own.is_empty() {
         let of_others = inodes_in_use(&children::descendants(getpid()));
-        own.retain(|(file, _)| of_others.as_ref().is_some_and(|used| !used.contains(&file.inode)));
+        own.retain(|(file, _)| matches!(of_others.as_ref(), Some(used) if !used.contains(&file.inode)));
     }
     own
 }

@@ -21,7 +21,7 @@ pub(super) struct ShmFile {
 impl ShmFile {
     /// Whether the name still belongs to the listed file.
     fn exists(&self) -> bool {
-        fs::symlink_metadata(&self.path).is_ok_and(|it| it.ino() == self.inode)
+        matches!(fs::symlink_metadata(&self.path), Ok(meta) if meta.ino() == self.inode)
     }
 }
 
@@ -59,7 +59,10 @@ impl ShmFileOwner {
     /// The list, unless it is missing or another user has made one under its name.
     fn trusted_list(&self) -> Option<PathBuf> {
         let is_own = |it: fs::Metadata| it.is_dir() && it.uid() == geteuid().as_raw();
-        Some(self.list_path()).filter(|list| fs::symlink_metadata(list).is_ok_and(is_own))
+        Some(self.list_path()).filter(|list| match fs::symlink_metadata(list) {
+            Ok(meta) => is_own(meta),
+            Err(_) => false,
+        })
     }
 
     /// The links of the list, each with its run and its file.
@@ -94,10 +97,16 @@ pub fn remove_shm_files(job: JobUuid, run: Option<&str>) {
     let owner = ShmFileOwner::whole_job(job);
     let Some(list) = owner.trusted_list() else { return };
     let mut entries = owner.entries();
-    entries.retain(|it| run.is_none_or(|run| run == it.1));
-    let in_use = entries.iter().any(|it| it.2.exists()).then(|| creator::inodes_in_use(&[])).flatten();
+    if let Some(run) = run {
+        entries.retain(|entry| run == entry.1);
+    }
+    let has_files = entries.iter().any(|(_, _, file)| file.exists());
+    let in_use = if has_files { creator::inodes_in_use(&[]) } else { None };
     for (link, _, file) in entries {
-        if file.exists() && in_use.as_ref().is_some_and(|used| !used.contains(&file.inode)) {
+        if file.exists()
+            && let Some(used) = &in_use
+            && !used.contains(&file.inode)
+        {
             let _ = fs::remove_file(&file.path);
         }
         if run.is_none() || !file.exists() {

@@ -41,7 +41,7 @@ impl ShmFileWatch {
     /// script.
     pub fn start(hello: &StarterHello) -> Option<Self> {
         let of_script = ShmFileOwner::from_environment(hello.env.iter().map(Vec::as_slice));
-        let own = (!hello.options.mpi.is_step()).then(|| ShmFileOwner::whole_job(hello.job));
+        let own = if hello.options.mpi.is_step() { None } else { Some(ShmFileOwner::whole_job(hello.job)) };
         let owner = of_script.filter(|_| !hello.host.is_script).or(own)?;
         let dir = File::open(SHM_DIR).ok()?;
         signal_next_creation(dir.as_fd()).ok()?;
@@ -50,7 +50,9 @@ impl ShmFileWatch {
 
     pub fn on_sigio(&mut self) {
         if let Some(WatchState::Idle(dir)) = self.state.take_if(|it| matches!(it, WatchState::Idle(_))) {
-            let ((send, signals), owner, since) = (channel(), self.owner.clone(), self.since);
+            let (send, signals) = channel();
+            let owner = self.owner.clone();
+            let since = self.since;
             let search = move || {
                 let mut judged = BTreeSet::new();
                 for () in signals {
@@ -63,7 +65,7 @@ impl ShmFileWatch {
                 }
             };
             let thread = std::thread::Builder::new().name("shm".to_owned()).spawn(search);
-            self.state = thread.is_ok().then_some(WatchState::Searching(send));
+            self.state = if thread.is_ok() { Some(WatchState::Searching(send)) } else { None };
         }
         if let Some(WatchState::Searching(thread)) = &self.state {
             let _ = thread.send(());

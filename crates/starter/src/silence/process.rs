@@ -84,7 +84,10 @@ pub(super) fn awaits_input(pid: Pid, pipes: &[PipeId]) -> bool {
     !pipes.is_empty()
         && read_proc_file(format!("/proc/{pid}/syscall"))
             .starts_with(&format!("{} 0x0 ", nix::libc::SYS_read))
-        && pipe_identity(Path::new(&format!("/proc/{pid}/fd/0"))).is_some_and(|pipe| pipes.contains(&pipe))
+        && match pipe_identity(Path::new(&format!("/proc/{pid}/fd/0"))) {
+            Some(pipe) => pipes.contains(&pipe),
+            None => false,
+        }
 }
 
 /// Whether the process is one of dc's commands, such as srun, or a starter.

@@ -108,7 +108,10 @@ impl OutputDrains {
         let wakeup = Arc::new(EventFd::from_flags(EfdFlags::EFD_CLOEXEC | EfdFlags::EFD_NONBLOCK)?);
         let (sender, commits) = channel();
         let pipe = Arc::new(pipe);
-        let result_pipe = matches!(target, DrainTarget::Result(..)).then(|| Arc::downgrade(&pipe));
+        let result_pipe = match target {
+            DrainTarget::Result(..) => Some(Arc::downgrade(&pipe)),
+            DrainTarget::File(..) => None,
+        };
         let activity = Arc::new(DrainActivity::default());
         let drain = DrainThread {
             activity: Arc::clone(&activity),
@@ -119,7 +122,7 @@ impl OutputDrains {
             attempt: launch.attempt,
             rank: launch.rank,
             stderr,
-            lines: (!unbuffered).then(LineSplitter::default),
+            lines: if unbuffered { None } else { Some(LineSplitter::default()) },
             remaining_bytes: None,
             is_truncated: false,
         };
@@ -148,9 +151,8 @@ impl OutputDrains {
     /// Returns whether an ended attempt may release its cores before its result is synced. If too many have, it is
     /// queued for [`OutputDrains::next_early_release`].
     pub fn try_release_early(&mut self, key: AttemptKey) -> bool {
-        let has_result =
-            |(_, held): &(usize, Vec<DrainHandle>)| held.iter().any(|held| held.result_pipe.is_some());
-        if !self.handles.get(&key).is_some_and(has_result) {
+        let Some((_, handles)) = self.handles.get(&key) else { return false };
+        if handles.iter().all(|handle| handle.result_pipe.is_none()) {
             return false;
         }
         if self.released_early.len() >= self.early_releases_max {
@@ -236,7 +238,8 @@ impl OutputDrains {
         let mut is_new = false;
         for held in held.iter_mut().filter(|held| !held.is_woken) {
             let _ = held.wakeup.write(1);
-            (held.is_woken, is_new) = (true, true);
+            held.is_woken = true;
+            is_new = true;
         }
         is_new
     }
@@ -298,7 +301,9 @@ impl DrainThread {
                 if poll(&mut fds, PollTimeout::NONE).is_err() {
                     continue;
                 }
-                if fds[1].revents().is_some_and(|events| events.contains(PollFlags::POLLIN)) {
+                if let Some(events) = fds[1].revents()
+                    && events.contains(PollFlags::POLLIN)
+                {
                     // What is in the pipe by this time still counts as the rank's output.
                     self.remaining_bytes = Some(bytes_readable(&self.pipe).unwrap_or(0));
                 }

@@ -76,7 +76,10 @@ impl SharedFileLock {
             return Ok(0);
         }
         if self.len != Some(stat.st_size) {
-            let is_open = self.reader.as_ref().is_some_and(|file| lacks_final_newline(file, stat.st_size));
+            let is_open = match self.reader.as_ref() {
+                Some(file) => lacks_final_newline(file, stat.st_size),
+                None => false,
+            };
             *cursor = if is_open { LineCursor::Ended } else { LineCursor::Start };
         }
         Ok(stat.st_size)

@@ -180,10 +180,10 @@ impl StreamFiles {
         let index = launch.args.last().and_then(|entry| Array::index_from_entry(entry));
         // The scheduler numbers a step and its nodes.
         let number = |name| dc_model::args::variable_value(&launch.args, name)?.parse().ok();
-        let (step, node) =
-            (number("SLURM_STEP_ID").unwrap_or(0), number("SLURM_NODEID").unwrap_or(self.names.node));
+        let step = number("SLURM_STEP_ID").unwrap_or(0);
+        let node = number("SLURM_NODEID").unwrap_or(self.names.node);
         let names = PatternValues { task: index, step, node, ..self.names.clone() };
-        let filled = pattern.expand(&names, launch.rank, index.map_or(launch.subtask, SubtaskId));
+        let filled = pattern.expand(&names, launch.rank, SubtaskId(index.unwrap_or(launch.subtask.0)));
         filled.map_err(|unfit| StreamFileError { text: unfit.to_string(), errno: Errno::EINVAL })
     }
 
@@ -251,8 +251,11 @@ impl StreamFiles {
             && !is_first_run
             && (!is_first_attempt || (is_new && is_node_private && !self.plan.is_first_open));
         let own = self.is_direct(pattern);
-        let mark =
-            marks.then(|| format!("-- dcrun: subtask {}, attempt {} --\n", launch.subtask, launch.attempt));
+        let mark = if marks {
+            Some(format!("-- dcrun: subtask {}, attempt {} --\n", launch.subtask, launch.attempt))
+        } else {
+            None
+        };
         let opened = match own {
             true => OpenedOutput::Direct(Arc::new(open_direct(&name, old, mark.as_deref())?)),
             false => OpenedOutput::Shared(
@@ -280,17 +283,19 @@ impl StreamFiles {
         }
         let fd = open_for_writing(name, old == TruncatePolicy::Truncate)?;
         set_blocking(&fd, name)?;
-        let is_regular = fstat(&fd).is_ok_and(|stat| file_type(stat.st_mode) == SFlag::S_IFREG);
-        let file_lock = (!is_node_private && is_regular).then(|| {
+        let is_regular = matches!(fstat(&fd), Ok(stat) if file_type(stat.st_mode) == SFlag::S_IFREG);
+        let file_lock = if !is_node_private && is_regular {
             let since_ns = if let TruncatePolicy::TruncateIfOlder(since_ns) = old { since_ns } else { 0 };
-            SharedFileLock::new(
+            Some(SharedFileLock::new(
                 reopen_for_reading(&fd, name),
                 since_ns,
                 Arc::clone(&self.is_lock_error_reported),
-            )
-        });
+            ))
+        } else {
+            None
+        };
         let cursor = if file_lock.is_some() { LineCursor::Start } else { line_cursor_at_file_end(&fd, name) };
-        let label = self.plan.label.then(|| super::label::label_width(self.ranks));
+        let label = if self.plan.label { Some(super::label::label_width(self.ranks)) } else { None };
         let file = Arc::new(SharedOutputFile::new(name, label, fd, cursor, file_lock));
         self.shared.retain(|_, file| file.strong_count() > 0);
         self.shared.insert(name.to_vec(), Arc::downgrade(&file));
@@ -305,7 +310,7 @@ impl StreamFiles {
                 open_for_reading(&name, 0).map(Some)
             }
             (StdinSource::FileAt { path, offset, only }, _)
-                if only.is_none_or(|only| only == launch.subtask) =>
+                if only.is_none() || *only == Some(launch.subtask) =>
             {
                 open_for_reading(path, *offset).map(Some)
             }
@@ -355,7 +360,8 @@ fn open_direct(
 ) -> Result<DirectOutputFile, StreamFileError> {
     let fd = open_for_writing(name, old == TruncatePolicy::Truncate)?;
     if let TruncatePolicy::TruncateIfOlder(since_ns) = old
-        && fstat(&fd).is_ok_and(|stat| is_modified_before(&stat, since_ns))
+        && let Ok(stat) = fstat(&fd)
+        && is_modified_before(&stat, since_ns)
     {
         ftruncate(&fd, 0).map_err(|errno| StreamFileError::new("write", name, errno))?;
     }
@@ -379,11 +385,11 @@ pub(crate) fn is_modified_before(stat: &FileStat, since_ns: u64) -> bool {
 }
 
 fn line_cursor_at_file_end(fd: &OwnedFd, name: &[u8]) -> LineCursor {
-    let len = fstat(fd)
-        .ok()
-        .filter(|stat| file_type(stat.st_mode) == SFlag::S_IFREG)
-        .map_or(0, |stat| stat.st_size);
-    match len > 0 && reopen_for_reading(fd, name).is_some_and(|file| lacks_final_newline(&file, len)) {
+    let len = match fstat(fd) {
+        Ok(stat) if file_type(stat.st_mode) == SFlag::S_IFREG => stat.st_size,
+        _ => 0,
+    };
+    match len > 0 && matches!(reopen_for_reading(fd, name), Some(file) if lacks_final_newline(&file, len)) {
         true => LineCursor::Ended,
         false => LineCursor::Start,
     }
@@ -392,8 +398,9 @@ fn line_cursor_at_file_end(fd: &OwnedFd, name: &[u8]) -> LineCursor {
 /// Opens the same file for reading; `None` if the name belongs to another file by now.
 fn reopen_for_reading(fd: &OwnedFd, name: &[u8]) -> Option<File> {
     let file = open(path_from_bytes(name), STREAM_FILE_OPEN_FLAGS | OFlag::O_RDONLY, Mode::empty()).ok()?;
-    let (own, found) = (fstat(fd).ok()?, fstat(&file).ok()?);
-    ((own.st_dev, own.st_ino) == (found.st_dev, found.st_ino)).then(|| file.into())
+    let own = fstat(fd).ok()?;
+    let found = fstat(&file).ok()?;
+    if own.st_dev == found.st_dev && own.st_ino == found.st_ino { Some(file.into()) } else { None }
 }
 
 fn open_for_reading(name: &[u8], offset: u64) -> Result<OwnedFd, StreamFileError> {

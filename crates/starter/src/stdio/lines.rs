@@ -63,7 +63,10 @@ impl LineSplitter {
 fn split_into_chunks(mut whole: &[u8], piece: &mut impl FnMut(&[u8])) {
     while !whole.is_empty() {
         let window = &whole[..whole.len().min(LINE_BYTES_MAX)];
-        let cut = window.iter().rposition(|b| *b == b'\n').map_or(window.len(), |at| at + 1);
+        let cut = match window.iter().rposition(|b| *b == b'\n') {
+            Some(at) => at + 1,
+            None => window.len(),
+        };
         let (head, rest) = whole.split_at(cut);
         piece(head);
         whole = rest;

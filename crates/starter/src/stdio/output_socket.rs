@@ -220,9 +220,10 @@ impl OutputSocket {
             .ok_or(OutputProtocolError("the offset is beyond the end of the output"))?;
         let mut at = self.delivered;
         while at < until {
-            let len = self.buffer[at..]
-                .first_chunk::<FRAME_LENGTH_FIELD_BYTES>()
-                .map_or(0, |len| u32::from_le_bytes(*len));
+            let len = match self.buffer[at..].first_chunk::<FRAME_LENGTH_FIELD_BYTES>() {
+                Some(len) => u32::from_le_bytes(*len),
+                None => 0,
+            };
             at += FRAME_LENGTH_FIELD_BYTES + len as usize;
         }
         if at != until {

@@ -35,7 +35,10 @@ pub fn pty_shell_command() -> String {
 
 /// Whether the job is a user's session at a terminal.
 pub(crate) fn is_pty_job(hello: &dc_model::wire::StarterHello) -> bool {
-    hello.argv.get(2).is_some_and(|command| command.ends_with(pty_shell_command().as_bytes()))
+    match hello.argv.get(2) {
+        Some(command) => command.ends_with(pty_shell_command().as_bytes()),
+        None => false,
+    }
 }
 
 #[must_use]
@@ -89,7 +92,9 @@ pub(crate) fn main(mut args: impl Iterator<Item = OsString>) -> ExitCode {
 /// Starts the user's program on a new pseudo-terminal; returns its process, and the master side of the terminal.
 fn spawn_on_pty(mut command: Command) -> io::Result<(Child, File)> {
     // A new attempt would be sent all input again, and would repeat every command that was typed.
-    if std::env::var_os("DC_ATTEMPT").is_some_and(|attempt| attempt != "1") {
+    if let Some(attempt) = std::env::var_os("DC_ATTEMPT")
+        && attempt != "1"
+    {
         return Err(io::Error::other("the session was interrupted, and is not repeated"));
     }
     let pair = openpty(None, None)?;
@@ -100,14 +105,16 @@ fn spawn_on_pty(mut command: Command) -> io::Result<(Child, File)> {
     forward_input_frame(&terminal)?;
     command.stdin(pair.slave.try_clone()?).stdout(pair.slave.try_clone()?).stderr(pair.slave);
     make_session_leader(&mut command);
-    let (child, keys) = (command.spawn()?, terminal.try_clone()?);
+    let child = command.spawn()?;
+    let keys = terminal.try_clone()?;
     std::thread::Builder::new().spawn(move || while forward_input_frame(&keys).is_ok() {})?;
     Ok((child, terminal))
 }
 
 /// Copies the terminal's output until the program has ended; returns its status.
 fn show(mut child: Child, mut terminal: &File) -> io::Result<u8> {
-    let (mut bytes, mut reads_left) = ([0; 4096], READS_AFTER_EXIT_MAX);
+    let mut bytes = [0; 4096];
+    let mut reads_left = READS_AFTER_EXIT_MAX;
     while reads_left > 0 {
         let has_ended = child.try_wait()?.is_some();
         reads_left -= u32::from(has_ended);
@@ -121,7 +128,8 @@ fn show(mut child: Child, mut terminal: &File) -> io::Result<u8> {
         }
     }
     let status = child.wait()?;
-    Ok(status
-        .code()
-        .map_or_else(|| exit::SIGNAL_BASE + status.signal().unwrap_or(0) as u8, |code| code as u8))
+    Ok(match status.code() {
+        Some(code) => code as u8,
+        None => exit::SIGNAL_BASE + status.signal().unwrap_or(0) as u8,
+    })
 }

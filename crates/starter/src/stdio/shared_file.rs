@@ -41,9 +41,7 @@ impl SharedOutputFile {
     /// Prepares for a stream's first output: removes an earlier job's content, even if no rank ever writes. Then
     /// terminates any unfinished line and writes dc's marker line.
     pub fn start_stream(&self, mark: Option<&str>) -> Result<(), StreamFileError> {
-        if mark.is_none()
-            && !self.inner().file_lock.as_ref().is_some_and(SharedFileLock::may_have_stale_content)
-        {
+        if mark.is_none() && !matches!(&self.inner().file_lock, Some(lock) if lock.may_have_stale_content()) {
             return Ok(());
         }
         self.write(|cursor, out, _| {

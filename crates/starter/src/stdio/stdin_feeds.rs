@@ -59,8 +59,8 @@ impl StdinPipe {
     fn wait_writable(&self) -> Option<()> {
         let mut fds = [PollFd::new(self.write_end.as_fd(), PollFlags::POLLOUT)];
         while let Err(Errno::EINTR) = poll(&mut fds, PollTimeout::NONE) {}
-        let is_closed = fds[0].revents().is_none_or(|found| found.contains(PollFlags::POLLERR));
-        (!is_closed).then_some(())
+        let is_closed = fds[0].revents()?.contains(PollFlags::POLLERR);
+        if is_closed { None } else { Some(()) }
     }
 
     /// How many bytes the rank has read.

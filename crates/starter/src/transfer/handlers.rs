@@ -63,7 +63,8 @@ pub fn read_in_pieces(
     file: &dc_sys::files::ReadOnlyFile,
     store: PieceSink<'_>,
 ) -> Result<(), BlockingConnError> {
-    let (mut at, end) = (0, file.len_bytes());
+    let mut at = 0;
+    let end = file.len_bytes();
     while at < end {
         let left = usize::try_from(end - at).unwrap_or(usize::MAX);
         let mut piece = vec![0; left.min(CHUNK_BYTES_MAX)];

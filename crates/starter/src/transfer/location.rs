@@ -174,7 +174,9 @@ impl CheckpointLocation<'_> {
                 incoming.finish().map_err(refusal_error)
             }
             Self::Remote(job, line) => {
-                let (job, from, retained) = (*job, String::new(), Vec::new());
+                let job = *job;
+                let from = String::new();
+                let retained = Vec::new();
                 upload_file(
                     line,
                     &DataRequest::PutCopy {

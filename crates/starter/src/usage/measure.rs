@@ -66,7 +66,10 @@ fn thread_cpu_time() -> Duration {
 impl SharedPageEstimate {
     fn update(&mut self, pids: &[Pid], resident_bytes: u64, cores: u32) {
         let has_grown = resident_bytes > self.highest_counted_bytes + self.highest_counted_bytes / 4;
-        if !has_grown && self.recount_at.is_some_and(|at| Instant::now() < at) {
+        if !has_grown
+            && let Some(at) = self.recount_at
+            && Instant::now() < at
+        {
             return;
         }
         let before = thread_cpu_time();
@@ -80,7 +83,11 @@ impl SharedPageEstimate {
     fn unshared_bytes(&self, resident_bytes: u64, largest_process_bytes: u64) -> u64 {
         let (resident, proportional) = self.counted;
         let scaled = (u128::from(resident_bytes) * u128::from(proportional)).checked_div(resident.into());
-        scaled.map_or(resident_bytes, |bytes| bytes as u64).max(largest_process_bytes)
+        let bytes = match scaled {
+            Some(bytes) => bytes as u64,
+            None => resident_bytes,
+        };
+        bytes.max(largest_process_bytes)
     }
 }
 
@@ -94,8 +101,10 @@ pub(super) fn take_sample(request: SampleRequest, gpu_meter: &GpuMeter) -> Sampl
         })
         .collect();
     let pids: Vec<Pid> = trees.iter().flat_map(|(tree, _)| &tree.pids).copied().collect();
-    let of_gpu =
-        |(gpu, is_shared): &(HostGpu, bool)| gpu_meter.measure(gpu, are_gpus_amd, is_shared.then_some(&pids));
+    let of_gpu = |(gpu, is_shared): &(HostGpu, bool)| {
+        let own_pids = if *is_shared { Some(&pids[..]) } else { None };
+        gpu_meter.measure(gpu, are_gpus_amd, own_pids)
+    };
     let of_gpus = gpus.iter().map(of_gpu).fold(CurrentUsage::default(), CurrentUsage::plus);
     let cost = thread_cpu_time().saturating_sub(before);
 

@@ -69,8 +69,10 @@ impl AttemptMeter {
 
     pub fn reap_main_process(&mut self, pid: Pid, ran_ns: u64) {
         if self.sampled.rank_peak_bytes > 0 {
-            self.inherited_peak_bytes =
-                getrusage(UsageWho::RUSAGE_SELF).map_or(0, |it| it.max_rss().unsigned_abs() << 10);
+            self.inherited_peak_bytes = match getrusage(UsageWho::RUSAGE_SELF) {
+                Ok(usage) => usage.max_rss().unsigned_abs() << 10,
+                Err(_) => 0,
+            };
         }
         if self.is_detailed(ran_ns) {
             self.add(reap_and_count_io(pid));

@@ -78,7 +78,9 @@ pub struct UsageSampler {
 
 impl UsageSampler {
     pub(crate) fn on_attempt_started(&mut self, script: Option<AttemptKey>) {
-        if self.groups.get(&script).is_some_and(|group| group.due.is_some() || group.is_sampling) {
+        if let Some(group) = self.groups.get(&script)
+            && (group.due.is_some() || group.is_sampling)
+        {
             return;
         }
         let now = Instant::now();
@@ -92,13 +94,14 @@ impl UsageSampler {
             ended: UsageTotals::default(),
             shared_pages: SharedPageEstimate::default(),
         });
-        (group.started_at, group.sampled_at) = (now, now);
+        group.started_at = now;
+        group.sampled_at = now;
         self.schedule(script, next_sample_time(now, INTERVAL_MIN));
     }
 
     fn schedule(&mut self, script: Option<AttemptKey>, due: Instant) {
         self.groups.entry(script).and_modify(|group| group.due = Some(due));
-        self.next_due = Some(self.next_due.map_or(due, |next| next.min(due)));
+        self.next_due = Some(self.next_due.unwrap_or(due).min(due));
     }
 
     /// Adds to an ended attempt's meter what only its group knows: the node's peak, and the GPUs' usage.
@@ -114,12 +117,15 @@ impl UsageSampler {
 
     /// Covers the time since the last sample of a job's ranks, once all have ended.
     pub(crate) fn final_sample(&mut self) -> Option<UsageSample> {
-        let group = self.groups.get_mut(&None).filter(|it| it.current.mem_bytes > 0 && !it.is_sampling)?;
-        let interval = Some(group.sampled_at.elapsed()).filter(|it| *it >= INTERVAL_MIN)?;
-        let (totals, interval_ms) = (group.totals.max(group.ended), interval.as_millis() as u64);
+        let group =
+            self.groups.get_mut(&None).filter(|group| group.current.mem_bytes > 0 && !group.is_sampling)?;
+        let interval = Some(group.sampled_at.elapsed()).filter(|elapsed| *elapsed >= INTERVAL_MIN)?;
+        let totals = group.totals.max(group.ended);
+        let interval_ms = interval.as_millis() as u64;
         let CurrentUsage { mem_bytes, gpu_bytes, .. } = std::mem::take(&mut group.current);
         let rates = CurrentUsage::from_growth(totals.since(group.totals), interval_ms);
-        (group.totals, group.sampled_at) = (totals, group.sampled_at + interval);
+        group.totals = totals;
+        group.sampled_at += interval;
         let usage = Usage { totals, current: CurrentUsage { mem_bytes, gpu_bytes, ..rates } };
         Some(UsageSample { script: None, interval_ms, usage })
     }
@@ -130,13 +136,13 @@ impl UsageSampler {
     }
 
     fn take_due_groups(&mut self, now: Instant) -> Vec<Option<AttemptKey>> {
-        if self.next_due.is_none_or(|due| now < due) {
+        if !matches!(self.next_due, Some(due) if due <= now) {
             return Vec::new();
         }
         let due = self
             .groups
             .iter_mut()
-            .filter_map(|(script, it)| it.due.take_if(|due| *due <= now).map(|_| *script));
+            .filter_map(|(script, group)| group.due.take_if(|due| *due <= now).map(|_| *script));
         let due = due.collect();
         self.next_due = self.groups.values().filter_map(|group| group.due).min();
         due
@@ -174,16 +180,22 @@ impl UsageSampler {
     /// If no thread can be started, the attempts' ends are all that is measured.
     fn request_sample(&mut self, mut request: SampleRequest, events: &HelperMailbox) {
         if self.thread.is_none() {
-            let ((send, requests), events) = (channel(), events.clone());
+            let (send, requests) = channel();
+            let events = events.clone();
             let thread = std::thread::Builder::new().name("sampler".to_owned()).spawn(move || {
                 let gpus = GpuMeter::default();
-                requests.iter().for_each(|it| events.push(HelperEvent::Sampled(take_sample(it, &gpus))));
+                for request in requests {
+                    events.push(HelperEvent::Sampled(take_sample(request, &gpus)));
+                }
             });
-            self.thread = thread.is_ok().then_some(send);
+            self.thread = if thread.is_ok() { Some(send) } else { None };
         }
         let Some(group) = self.groups.get_mut(&request.script) else { return };
         request.shared_pages = group.shared_pages;
-        group.is_sampling = self.thread.as_ref().is_some_and(|thread| thread.send(request).is_ok());
+        group.is_sampling = match self.thread.as_ref() {
+            Some(thread) => thread.send(request).is_ok(),
+            None => false,
+        };
     }
 
     /// Updates the attempts' meters, and returns the sample for the scheduler.
@@ -193,7 +205,8 @@ impl UsageSampler {
         table: &mut AttemptTable,
     ) -> Option<UsageSample> {
         let SampleResult { script, attempts, current, shared_pages, cost } = result;
-        let (group, now) = (self.groups.get_mut(&script)?, Instant::now());
+        let group = self.groups.get_mut(&script)?;
+        let now = Instant::now();
         for (key, totals) in attempts {
             let Some(entry) = table.get_mut(key) else { continue };
             entry.meter.on_measured(totals);
@@ -210,8 +223,10 @@ impl UsageSampler {
         });
         let rates = CurrentUsage::from_growth(totals.since(group.totals), interval_ms);
         let current = CurrentUsage { mem_bytes: current.mem_bytes, gpu_bytes: current.gpu_bytes, ..rates };
-        (group.totals, group.sampled_at, group.shared_pages, group.is_sampling) =
-            (totals, now, shared_pages, false);
+        group.totals = totals;
+        group.sampled_at = now;
+        group.shared_pages = shared_pages;
+        group.is_sampling = false;
         group.current = current;
         let cores = members().map(|entry| entry.launch.cores).sum();
         // After the last attempt, one more sample reports that nothing runs.
@@ -219,7 +234,8 @@ impl UsageSampler {
             let interval = sample_interval(now.saturating_duration_since(group.started_at), cost, cores);
             self.schedule(script, next_sample_time(now, interval));
         }
-        let script = script.and_then(|key| table.get(key)).map(|it| (it.launch.subtask, it.launch.attempt));
+        let script =
+            script.and_then(|key| table.get(key)).map(|entry| (entry.launch.subtask, entry.launch.attempt));
         Some(UsageSample { script, interval_ms, usage: Usage { totals, current } })
     }
 }
@@ -244,7 +260,7 @@ fn gpus_of<'a>(
 ) -> Vec<(dc_model::wire::HostGpu, bool)> {
     let devices = entries.flat_map(|entry| &entry.launch.resources.devices);
     let shared: BTreeMap<u32, bool> =
-        devices.filter_map(|it| Some((it.gpu_index()?, it.kind != GPU_KIND))).collect();
+        devices.filter_map(|device| Some((device.gpu_index()?, device.kind != GPU_KIND))).collect();
     shared
         .into_iter()
         .filter_map(|(index, shared)| Some((host.gpus.get(index as usize)?.clone(), shared)))

@@ -167,7 +167,10 @@ impl PmiServer {
 
     #[must_use]
     pub fn phase(&self, slot: usize) -> MpiRankPhase {
-        self.clients.get(slot).map_or(MpiRankPhase::BeforeInit, |client| client.phase)
+        match self.clients.get(slot) {
+            Some(client) => client.phase,
+            None => MpiRankPhase::BeforeInit,
+        }
     }
 
     /// The code with which a rank has called MPI_Abort.
@@ -180,7 +183,11 @@ impl PmiServer {
     #[must_use]
     pub fn pmi_env_vars(&self, slot: usize) -> Vec<String> {
         let own = [format!("PMI_RANK={}", self.ranks[slot]), format!("PMI_SIZE={}", self.rank_nodes.len())];
-        own.into_iter().chain(self.is_spawned.then(|| "PMI_SPAWNED=1".to_owned())).collect()
+        let mut variables = Vec::from(own);
+        if self.is_spawned {
+            variables.push("PMI_SPAWNED=1".to_owned());
+        }
+        variables
     }
 
     /// Handles bytes that a rank has sent. `None`: they are not valid PMI-1.
@@ -335,7 +342,7 @@ impl PmiServer {
     }
 
     fn node_count(&self) -> u32 {
-        self.rank_nodes.iter().max().map_or(1, |last| last + 1)
+        self.rank_nodes.iter().max().unwrap_or(&0) + 1
     }
 
     fn fence_action(&mut self, group: u64, nodes: u32) -> PmiAction {
@@ -357,7 +364,8 @@ impl PmiServer {
         let r = &mut ByteReader::new(bytes);
         while !r.rest().is_empty() {
             let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-            let (key, value) = (text(r.bytes()?), text(r.bytes()?));
+            let key = text(r.bytes()?);
+            let value = text(r.bytes()?);
             self.store.insert(key, value);
         }
         self.release_barrier(group, actions);

@@ -63,14 +63,15 @@ impl PmiSpawnParser {
         if line == b"endcmd" {
             self.spawn.programs.push(std::mem::take(&mut self.program));
             let is_whole = self.spawn.programs.len() >= self.programs;
-            let spawn = is_whole.then(|| std::mem::take(&mut self.spawn));
+            let spawn = if is_whole { Some(std::mem::take(&mut self.spawn)) } else { None };
             return spawn.map(|spawn| {
                 if self.bytes > SPAWN_REQUEST_BYTES_MAX { MpiSpawnRequest::default() } else { spawn }
             });
         }
         let at =
             line.iter().position(|byte| *byte == b'=').filter(|_| self.bytes <= SPAWN_REQUEST_BYTES_MAX)?;
-        let (name, value) = (std::str::from_utf8(&line[..at]).ok()?, line[at + 1..].to_vec());
+        let name = std::str::from_utf8(&line[..at]).ok()?;
+        let value = line[at + 1..].to_vec();
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         match (name.trim_end_matches(|c: char| c.is_ascii_digit()), &self.key[..]) {
             ("execname", _) => self.program.name = value,

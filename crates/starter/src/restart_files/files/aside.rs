@@ -57,7 +57,9 @@ impl MovedFiles {
         for file in listing.iter().filter(|file| paths.contains(&file.path)) {
             // A link that was put back may lead to another file than the listed one.
             let found = self.cwd.join(&file.path).metadata();
-            if found.is_ok_and(|found| FileStamp::from(&found).inode == file.stamp.inode) {
+            if let Ok(found) = found
+                && FileStamp::from(&found).inode == file.stamp.inode
+            {
                 names.insert(
                     directory(file).filter(|name| !staying.contains(name)).unwrap_or(file.path.clone()),
                 );

@@ -26,7 +26,8 @@ impl FileStarts {
                 Some((stamp, start)) if stamp == file.stamp => start,
                 earlier => {
                     let start = read_start(&cwd.join(&file.path));
-                    file.has_new_start = earlier.is_some_and(|(_, earlier)| !start.starts_with(&earlier));
+                    file.has_new_start =
+                        matches!(earlier, Some((_, earlier)) if !start.starts_with(&earlier));
                     start
                 }
             };

@@ -1,4 +1,5 @@
-//! Access to a program's restart files: it lists, opens and moves them, finds their writers, and keeps dc's note beside them.
+//! Access to a program's restart files: it lists, opens and moves them, finds their writers, and keeps dc's
+//! note beside them.
 
 pub(super) mod aside;
 pub(super) mod file_starts;

@@ -21,23 +21,30 @@ impl OpenedFiles {
     /// Opens files of the directory `cwd`, except those behind a link: the link may be stored with a newer target.
     pub fn new(cwd: &Path, listed: &[MatchedFile]) -> Self {
         let has_link = |path: &str| {
-            Path::new(path).ancestors().any(|it| it.file_name().is_some() && cwd.join(it).is_symlink())
+            Path::new(path).ancestors().any(|part| part.file_name().is_some() && cwd.join(part).is_symlink())
         };
         let open = |file: &MatchedFile| Some((file.path.clone(), File::open(cwd.join(&file.path)).ok()?));
-        let by_path = listed.iter().take(OPEN_FILES_MAX).filter(|it| !has_link(&it.path)).filter_map(open);
+        let by_path =
+            listed.iter().take(OPEN_FILES_MAX).filter(|file| !has_link(&file.path)).filter_map(open);
         Self { cwd: cwd.to_owned(), listed: listed.to_vec(), by_path: by_path.collect() }
     }
 
     pub fn open(&self, path: &str) -> io::Result<File> {
-        self.by_path.get(path).map_or_else(|| File::open(self.cwd.join(path)), File::try_clone)
+        match self.by_path.get(path) {
+            Some(file) => file.try_clone(),
+            None => File::open(self.cwd.join(path)),
+        }
     }
 
     /// Whether all files are as they were listed.
     pub fn are_unchanged(&self) -> bool {
         self.listed.iter().all(|file| {
             let opened = self.by_path.get(&file.path);
-            let found = opened.map_or_else(|| self.cwd.join(&file.path).metadata(), File::metadata);
-            found.is_ok_and(|it| FileStamp::from(&it) == file.stamp)
+            let found = match opened {
+                Some(opened) => opened.metadata(),
+                None => self.cwd.join(&file.path).metadata(),
+            };
+            matches!(found, Ok(meta) if FileStamp::from(&meta) == file.stamp)
         })
     }
 }

@@ -81,7 +81,9 @@ fn files_written_by(pid: Pid) -> Vec<PathBuf> {
     let Ok(descriptors) = fs::read_dir(format!("/proc/{pid}/fd")) else { return files };
     for descriptor in descriptors.flatten() {
         // The mode of such a link is that of the descriptor.
-        if descriptor.metadata().is_ok_and(|link| link.permissions().mode() & 0o200 != 0) {
+        if let Ok(link) = descriptor.metadata()
+            && link.permissions().mode() & 0o200 != 0
+        {
             files.extend(descriptor.path().read_link());
         }
     }
@@ -106,8 +108,11 @@ fn stat_field(pid: Pid, at: usize) -> Option<String> {
 pub fn is_exiting(pid: Pid) -> bool {
     const FLAGS_STAT_FIELD: usize = 6;
     const PF_EXITING: u64 = 4;
-    let flags = stat_field(pid, FLAGS_STAT_FIELD).and_then(|it| it.parse::<u64>().ok());
-    flags.is_none_or(|flags| flags & PF_EXITING != 0)
+    let flags = stat_field(pid, FLAGS_STAT_FIELD).and_then(|field| field.parse::<u64>().ok());
+    match flags {
+        Some(flags) => flags & PF_EXITING != 0,
+        None => true,
+    }
 }
 
 /// The status of a process that has ended and is not reaped, as waitpid(2) gives it.

@@ -88,7 +88,7 @@ pub fn choose_restart(facts: RestartFacts<'_>) -> RestartChoice {
         }
     }
     // If several saves are there and none is what the patterns describe, the patterns are wrong and the saves are not.
-    let has_own_stored = facts.stored.is_some_and(|stored| !stored.is_from_earlier_job());
+    let has_own_stored = matches!(facts.stored, Some(stored) if !stored.is_from_earlier_job());
     if saves.len() > 1 && !has_own_stored && !facts.rules.names_checkpoint && !saves[0].is_plain() {
         return RestartChoice { point: own_files(facts, &saves[0]), reason: None, aside: BTreeSet::new() };
     }
@@ -275,7 +275,9 @@ fn own_files(facts: RestartFacts<'_>, save: &Save<'_>) -> RestartPoint {
 fn find_missing_file(listing: &[MatchedFile], stored: &Generation) -> Option<Reason> {
     let mut missing = stored.by_path();
     for file in listing {
-        if missing.get(&*file.path).is_some_and(|wanted| wanted.stamp.modified_ns <= file.stamp.modified_ns) {
+        if let Some(wanted) = missing.get(&*file.path)
+            && wanted.stamp.modified_ns <= file.stamp.modified_ns
+        {
             missing.remove(&*file.path);
         }
     }

@@ -145,7 +145,7 @@ impl GenerationTracker {
         let progress = self.progress(newest);
         let is_whole = match exit {
             Some(exit) => progress.is_whole_at_exit(now, exit),
-            None => progress.due_time().is_some_and(|due| due <= now),
+            None => matches!(progress.due_time(), Some(due) if due <= now),
         };
         let has_restart_file = progress.has_restart_file();
         let mut verdict =
@@ -228,7 +228,7 @@ impl GenerationTracker {
                 logs.insert(file.path.clone());
             }
         }
-        self.logs.retain(|path| self.files.get(path).is_some_and(|history| history.is_open));
+        self.logs.retain(|path| matches!(self.files.get(path), Some(history) if history.is_open));
         self.logs.extend(logs);
         self.listing.retain(|file| !(self.logs.contains(&file.path) && self.files[&file.path].is_open));
     }

@@ -1,5 +1,5 @@
-//! The rules about restart files, without I/O. `saves` groups files, `completeness` says what a save lacks, `generations`
-//! and `progress` follow the saves of a running program, and `choice` decides what a restart goes on from.
+//! The rules about restart files, without I/O. `saves` groups files, `completeness` says what a save lacks,
+//! `generations` and `progress` follow the saves of a running program, and `choice` decides what a restart goes on from.
 
 pub(super) mod choice;
 mod completeness;

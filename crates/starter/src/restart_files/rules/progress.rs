@@ -77,7 +77,7 @@ impl<'a> SaveProgress<'a> {
 
     /// Whether the job has a generation of its own. What an earlier job has left may be an initial state of another form.
     fn has_own_last(&self) -> bool {
-        self.last.is_some_and(|last| !last.is_from_earlier_job())
+        matches!(self.last, Some(last) if !last.is_from_earlier_job())
     }
 
     fn stop_grace(&self) -> Option<Duration> {
@@ -85,7 +85,7 @@ impl<'a> SaveProgress<'a> {
     }
 
     pub fn is_answer(&self) -> bool {
-        self.request.is_some_and(|request| request.at <= self.changed_at())
+        matches!(self.request, Some(request) if request.at <= self.changed_at())
     }
 
     /// Whether the save has data, is closed, and has no defect.
@@ -204,7 +204,8 @@ impl<'a> SaveProgress<'a> {
         {
             return false;
         }
-        let is_own_answer = self.is_answer() && self.request.is_some_and(|request| !request.interrupts_save);
+        let is_own_answer =
+            self.is_answer() && matches!(self.request, Some(request) if !request.interrupts_save);
         if is_own_answer && (exit == ProgramExit::Clean || !self.has_own_last()) {
             return true;
         }
@@ -365,7 +366,7 @@ impl<'a> SaveProgress<'a> {
             let is_log = !written.file.is_named && (written.history.is_appended() || written.history.is_open);
             !is_log
                 && !written.history.is_held_open
-                && written.history.changed_at.is_some_and(|at| now < at + self.rest())
+                && matches!(written.history.changed_at, Some(at) if now < at + self.rest())
         };
         !is_known && !self.has_saved_often() && self.written.iter().any(is_recent)
     }

@@ -277,7 +277,7 @@ impl AttemptLink {
     pub fn next_message(&mut self, timeout: Option<Duration>) -> Option<LeaderMessage> {
         let begun = Instant::now();
         let bytes = self.wait_until(|link| match link.exchanged.take() {
-            None if timeout.is_none_or(|timeout| begun.elapsed() < timeout) => None,
+            None if begun.elapsed() < timeout.unwrap_or(Duration::MAX) => None,
             found => Some(found),
         })??;
         Some(LeaderFormat::get(&mut ByteReader::new(&bytes)).unwrap_or_default())

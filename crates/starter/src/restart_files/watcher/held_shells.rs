@@ -29,14 +29,16 @@ impl HeldShells {
         // A shell that collects output would block the program.
         let collects_output = |shell: &TreeProcess| {
             let mut read = shell.read_pipes.iter().chain(&shell.stdin_pipe);
-            read.any(|pipe| tree.iter().any(|it| it.write_pipes.contains(pipe)))
+            read.any(|pipe| tree.iter().any(|process| process.write_pipes.contains(pipe)))
         };
-        let (mut shells, mut programs) = (BTreeSet::new(), BTreeSet::new());
+        let mut shells = BTreeSet::new();
+        let mut programs = BTreeSet::new();
         for catcher in catchers {
-            for child in std::iter::successors(Some(&tree[*catcher]), |it| Some(&tree[it.parent?])) {
+            for child in std::iter::successors(Some(&tree[*catcher]), |process| Some(&tree[process.parent?]))
+            {
                 let parent = child.parent.map(|at| &tree[at]);
-                if let Some(shell) =
-                    parent.filter(|it| it.is_shell && !it.survives_signal && !collects_output(it))
+                if let Some(shell) = parent
+                    .filter(|parent| parent.is_shell && !parent.survives_signal && !collects_output(parent))
                 {
                     shells.insert(shell.pid);
                     programs.insert(child.pid);
@@ -45,7 +47,7 @@ impl HeldShells {
         }
         let held = Self { programs: &programs - &shells, shells };
         held.signal(SIGSTOP);
-        (!held.programs.is_empty()).then_some(held)
+        if held.programs.is_empty() { None } else { Some(held) }
     }
 
     /// A suspended shell reaps no children, so their status can be read.

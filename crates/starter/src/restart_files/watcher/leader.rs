@@ -124,10 +124,10 @@ impl<'a> Leader<'a> {
         let now = Instant::now();
         Self {
             test: RestartTest::new(setup, restart.generation.as_ref(), &rules),
-            has_save: restart
-                .generation
-                .as_ref()
-                .is_some_and(|save| !save.is_from_earlier_job() || !rules.names_checkpoint),
+            has_save: match restart.generation.as_ref() {
+                Some(save) => !save.is_from_earlier_job() || !rules.names_checkpoint,
+                None => false,
+            },
             tracker: GenerationTracker::new(rules, listing, restart.generation.or_else(|| inherited.clone())),
             starts: FileStarts::default(),
             writers: WriterSearch::new(&setup.cwd),
