@@ -68,10 +68,10 @@ enum StarterExitReason {
 #[derive(Debug)]
 pub struct Starter {
     // Components get the fields of this first group as arguments.
+    control: ControlSocket,
     /// Set by the first `Hello`. There are no attempts before that.
     job: Option<StarterJob>,
     table: AttemptTable,
-    control: ControlSocket,
     timers: StarterTimers,
     launcher: ProcessLauncher,
     /// The progress file. Stays open because ranks open it through this process's /proc entry.
@@ -105,7 +105,7 @@ pub fn serve_dcrun() -> ExitCode {
     let starter = InheritedFds::take().and_then(|InheritedFds { control, output, progress }| {
         let control = ControlSocket::new(Some(control));
         let output = OutputSocket::new(Some(output), 0);
-        Starter::new(Reaper::new()?, control, output, progress, None)
+        Starter::new(control, output, progress)
     });
     match starter {
         Ok(starter) => {
@@ -123,21 +123,16 @@ pub fn serve_dcrun() -> ExitCode {
 }
 
 impl Starter {
-    pub fn new(
-        reaper: Reaper,
-        control: ControlSocket,
-        output: OutputSocket,
-        progress: OwnedFd,
-        serve: Option<ServingState>,
-    ) -> io::Result<Self> {
+    pub fn new(control: ControlSocket, output: OutputSocket, progress: OwnedFd) -> io::Result<Self> {
+        let reaper = Reaper::new()?;
         Ok(Self {
+            control,
             job: None,
             table: AttemptTable::default(),
-            control,
             timers: StarterTimers::default(),
             launcher: ProcessLauncher::new()?,
             progress,
-            serve: serve.map(Box::new),
+            serve: None,
             admission: LaunchAdmission::default(),
             pending: PendingLaunches::default(),
             io: RankIo::new(output)?,
@@ -157,6 +152,11 @@ impl Starter {
             mpi_libraries: MpiLibraryWatch::default(),
             block_times: BlockTimeLog::default(),
         })
+    }
+
+    /// Makes this a starter that outlives its clients.
+    pub fn start_serving(&mut self, serve: ServingState) {
+        self.serve = Some(Box::new(serve));
     }
 
     /// Runs the event loop in a thread of its own, which is the parent of everything it launches. Orphans are

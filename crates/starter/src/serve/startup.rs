@@ -7,7 +7,6 @@
 use super::ServingState;
 use super::lease::StarterLease;
 use super::listener::{LEASE_TIMER_TOKEN, StarterListenError, StarterListener};
-use crate::attempt::reaper::Reaper;
 use crate::client::{FIRST_LEASE_OPTION, RECORD_BINDINGS_OPTION, SERVE_ROLE_ARG};
 use crate::control::inherited_fds::PROGRESS_FD;
 use crate::control::socket::ControlSocket;
@@ -156,14 +155,14 @@ fn create_starter(request: &ServeArgs, progress: OwnedFd) -> Result<Starter, Ser
     // The working directory must not keep a file system from being unmounted.
     let _ = std::env::set_current_dir("/");
     let starter_inc = random_incarnation().map_err(|e| ServeStartupError::Os("reading /dev/urandom", e))?;
-    let reaper = Reaper::new().map_err(os_error("the beginning"))?;
-    // After the reaper has blocked signals, so that the lease's threads receive none.
+    let output = OutputSocket::new(None, starter_inc);
+    let mut starter = Starter::new(ControlSocket::new(None), output, progress)
+        .map_err(|error| ServeStartupError::Os("the beginning", error))?;
+    // After the starter has blocked signals, so that the lease's threads receive none.
     let lease = StarterLease::new_provisional(request.first_lease).map_err(os_error("timerfd"))?;
     listener.watch(lease.timer(), LEASE_TIMER_TOKEN).map_err(os_error("epoll"))?;
-    let serve = ServingState::new(dir, listener, lease, request.binds);
-    let output = OutputSocket::new(None, starter_inc);
-    Starter::new(reaper, ControlSocket::new(None), output, progress, Some(serve))
-        .map_err(|error| ServeStartupError::Os("the beginning", error))
+    starter.start_serving(ServingState::new(dir, listener, lease, request.binds));
+    Ok(starter)
 }
 
 /// Creates the job's subdirectories, which a dcd that runs as another user could not.
