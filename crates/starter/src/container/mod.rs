@@ -18,7 +18,6 @@ pub(crate) use setuid::SetuidWarning;
 
 use crate::STARTER_ROLE_ARG;
 use crate::items::SUPERVISOR_ROLE_ARG;
-use crate::job::StarterJob;
 use crate::launch::tmpdir::{create_private_dir, create_shared_dir, remove_tree};
 use crate::stdio::pty::PTY_ROLE_ARG;
 use dc_host::launch::{ProcessLaunchError, ProcessLaunchPlan, ProcessLauncher};
@@ -91,7 +90,7 @@ impl Drop for ContainerDirectory {
 /// Removes the container's directory that a killed starter has left.
 pub(crate) fn remove_leftover_directory(job_dir: &Path) {
     let is_ours = |path: &PathBuf| {
-        path.file_name().is_some_and(|name| name.as_bytes().starts_with(DIRECTORY_PREFIX.as_bytes()))
+        path.file_name().unwrap_or_default().as_bytes().starts_with(DIRECTORY_PREFIX.as_bytes())
     };
     let link = job_dir.join(DIRECTORY_LINK);
     std::fs::read_link(&link).into_iter().filter(is_ours).for_each(|path| remove_tree(&path));
@@ -150,14 +149,17 @@ impl JobContainer {
         self.keeper
     }
 
-    /// Starts the keeper, unless it runs. `tmpdir` has the variables of a script's temporary directory.
+    /// Starts the keeper, unless it runs. It gets the ranks' environment, directory and limit on open files.
     pub fn start(
         &mut self,
         launcher: &mut ProcessLauncher,
-        job: &StarterJob,
-        tmpdir: &[CString],
+        env: [&[CString]; 2],
+        cwd: Option<&CStr>,
+        files_max: Option<(u64, u64)>,
     ) -> Result<(), ProcessLaunchError> {
-        if self.keeper.is_some_and(|pid| matches!(peek_exited_child(WaitTarget::Pid(pid)), Ok(None))) {
+        if let Some(pid) = self.keeper
+            && matches!(peek_exited_child(WaitTarget::Pid(pid)), Ok(None))
+        {
             return Ok(());
         }
         let failed = |error: io::Error| ProcessLaunchError {
@@ -170,9 +172,9 @@ impl JobContainer {
         let launched = launcher.launch(&ProcessLaunchPlan {
             program: &starter_executable(),
             argv: [&[c"dc-starter".into()], &argv],
-            env: [job.env.shared_vars(), tmpdir],
+            env,
             pid_variable: None,
-            cwd: job.cwd.as_deref(),
+            cwd,
             cgroup_join_files: &[],
             cpus: &CpuSet::new(),
             numa: None,
@@ -180,7 +182,7 @@ impl JobContainer {
             stdout: nowhere.as_fd(),
             stderr: nowhere.as_fd(),
             signal_mask: &SigSet::empty(),
-            files_max: job.rank_nofile_limits,
+            files_max,
             pmi: None,
         })?;
         self.keeper = Some(launched.pid);
@@ -259,5 +261,5 @@ pub fn run_in_container(
     let output = output.map_err(failed)?;
     let said = String::from_utf8_lossy(&output.stderr);
     let line = said.lines().last().unwrap_or("the container does not start");
-    output.status.success().then_some(output.stdout).ok_or_else(|| line.trim_start_matches("dc: ").to_owned())
+    if output.status.success() { Ok(output.stdout) } else { Err(line.trim_start_matches("dc: ").to_owned()) }
 }
