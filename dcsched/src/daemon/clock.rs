@@ -16,10 +16,10 @@ pub const CLOCK_RECORD_RESOLUTION_NS: u64 = 10_000_000;
 
 fn read_clock_ns(clock: ClockId) -> u64 {
     // This never fails on Linux.
-    clock_gettime(clock).map_or(0, |at| {
-        let (s, ns) = (u64::try_from(at.tv_sec()).unwrap_or(0), u64::try_from(at.tv_nsec()).unwrap_or(0));
-        s.saturating_mul(1_000_000_000).saturating_add(ns)
-    })
+    let Ok(time) = clock_gettime(clock) else { return 0 };
+    let seconds = u64::try_from(time.tv_sec()).unwrap_or(0);
+    let ns = u64::try_from(time.tv_nsec()).unwrap_or(0);
+    seconds.saturating_mul(1_000_000_000).saturating_add(ns)
 }
 
 /// The current time on the scheduler's time axis, in ns.
@@ -90,9 +90,10 @@ pub fn tick_from_unix_ns(unix_ns: u64) -> Tick {
 /// Converts a request's `--begin` time, a date or a delay, to a scheduler tick.
 #[must_use]
 pub fn tick_from_begin_time(begin_ns: u64) -> Tick {
-    begin_ns
-        .checked_sub(Waits::RELATIVE_BEGIN_FLAG)
-        .map_or_else(|| tick_from_unix_ns(begin_ns), |delay_ns| now().saturating_add(delay_ns))
+    match begin_ns.checked_sub(Waits::RELATIVE_BEGIN_FLAG) {
+        Some(delay_ns) => now().saturating_add(delay_ns),
+        None => tick_from_unix_ns(begin_ns),
+    }
 }
 
 /// Continues the journal's time axis (boot ID and offset) if the host has not rebooted. After a reboot, the time since
@@ -106,13 +107,14 @@ pub fn init_time_axis(
     let text = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
     let boot = JobUuid::parse(text.trim()).unwrap_or(JobUuid([0; 16])).0;
     set_date_offset(recorded_offset_ns(last_recorded));
-    let from_wall_clock = || {
-        let guess = tick_from_unix_ns(read_clock_ns(ClockId::CLOCK_REALTIME))
-            .max(last_recorded.tick.saturating_add(2 * CLOCK_RECORD_RESOLUTION_NS));
-        guess.saturating_sub(ns_since_boot())
+    let offset_ns = match known {
+        Some((known_boot, offset_ns)) if known_boot == boot => offset_ns,
+        _ => {
+            let guess = tick_from_unix_ns(read_clock_ns(ClockId::CLOCK_REALTIME))
+                .max(last_recorded.tick.saturating_add(2 * CLOCK_RECORD_RESOLUTION_NS));
+            guess.saturating_sub(ns_since_boot())
+        }
     };
-    let offset_ns =
-        known.filter(|(of, _)| *of == boot).map_or_else(from_wall_clock, |(_, offset_ns)| offset_ns);
     let offset_ns = offset_ns.max(now_min.saturating_sub(ns_since_boot()));
     TIME_AXIS_OFFSET_NS.store(offset_ns, Ordering::Relaxed);
     (boot, offset_ns)

@@ -3,14 +3,18 @@
 //!
 //! The decisions of one iteration share one sync, and its orders for a node are sent together.
 
-use super::net::connections::{ConnectionId, FIRST_CONNECTION_POLL_TOKEN, ParkedRequest};
+use super::net::connections::{ConnectionId, FIRST_CONNECTION_POLL_TOKEN, IncomingEvent};
 use super::net::listeners::{FIRST_TLS_PORT_POLL_TOKEN, LOCAL_SOCKET_POLL_TOKEN};
 use super::net::poller::{PollEvent, PollInterest};
+use super::requests::caller::HandlerError;
+use super::services::cron;
 use super::signals::SignalAction;
-use super::{Daemon, DaemonError, clock};
-use dc_model::cluster::{FromClient, FromNode};
-use dc_net::{JoinRequest, LinkEvent, PeerIdentity};
+use super::subscriptions::SubscriptionSource;
+use super::{Daemon, DaemonError, DaemonLeadership, clock};
+use dc_model::cluster::FromClient;
 use dcsched_core::cluster::ClusterEvent;
+use nix::errno::Errno;
+use std::os::fd::AsFd;
 use tracing::{debug, info};
 
 const JOURNAL_POLL_TOKEN: u64 = 0;
@@ -33,27 +37,20 @@ const SUBMISSIONS_PER_ITERATION_MAX: usize = 8;
 /// Limit on the job submissions per connection and loop iteration while only one user is connected; replaces
 /// [`SUBMISSIONS_PER_ITERATION_MAX`].
 const SOLE_USER_SUBMISSIONS_PER_ITERATION_MAX: usize = 32;
-/// The first message kind that clients send; lower kinds come from nodes.
-const FIRST_CLIENT_MESSAGE_KIND: u8 = 0x40;
-
-/// A decoded event from a connection.
-enum IncomingEvent {
-    Authenticated(PeerIdentity),
-    Node(FromNode),
-    Client(FromClient),
-    Join(JoinRequest),
-    Ended(String),
-}
-
 pub(super) enum LoopControl {
     Continue,
     Exit,
 }
 
+fn epoll_error(errno: Errno) -> DaemonError {
+    DaemonError::System(format!("epoll: {}", errno.desc()))
+}
+
 impl Daemon {
     /// Runs the event loop until a signal or a hand-over of the leadership ends it.
     pub(crate) fn serve(&mut self) -> Result<(), DaemonError> {
-        let (mut ready, mut last_iteration) = (Vec::new(), clock::now());
+        let mut ready = Vec::new();
+        let mut last_iteration = clock::now();
         while matches!(self.poll_once(&mut ready, &mut last_iteration, u64::MAX)?, LoopControl::Continue) {}
         Ok(())
     }
@@ -66,19 +63,26 @@ impl Daemon {
         wait_ns_max: u64,
     ) -> Result<LoopControl, DaemonError> {
         // Fence pieces are written at the end of the next iteration.
-        let has_pieces = self.send_fence_pieces();
-        let wait = if self.connections_with_input.is_empty() && !has_pieces {
-            self.time_to_next_deadline()
-        } else {
-            Some(0)
-        };
-        self.poller
-            .wait(wait.map(|ns| ns.min(wait_ns_max)), ready)
-            .map_err(|errno| DaemonError::System(format!("epoll: {}", errno.desc())))?;
+        let has_pieces = self.links.send_fence_pieces(&mut self.connections);
+        let has_work = has_pieces || self.connections.has_unread_input();
+        let wait_ns = if has_work { 0 } else { self.time_to_next_deadline().min(wait_ns_max) };
+        self.connections.wait(wait_ns, ready).map_err(epoll_error)?;
         self.ensure_leader_lease()?;
         let last = std::mem::replace(last_iteration, clock::now());
         self.check_for_stall(last_iteration.saturating_sub(last))?;
         self.run_iteration(ready)
+    }
+
+    /// With fail-over, blocks until the leader's lease is valid. Called before anything leaves the process.
+    fn ensure_leader_lease(&mut self) -> Result<(), DaemonError> {
+        match &mut self.leadership {
+            Some(leadership) => leadership.ensure_lease(&mut self.journal),
+            None => Ok(()),
+        }
+    }
+
+    fn is_handing_over(&self) -> bool {
+        matches!(&self.leadership, Some(leadership) if leadership.is_handing_over())
     }
 
     /// Detects a long gap between two iterations, which means that this process or its host was suspended.
@@ -90,83 +94,76 @@ impl Daemon {
         self.step_core(ClusterEvent::Stalled)?;
         if gap_ns > core.lease_ns {
             // The nodes have hung up, and will repeat their unread reports with the true times.
-            self.force_nodes_to_reregister("the scheduler was stalled for a whole lease: register again");
+            let why = "the scheduler was stalled for a whole lease: register again";
+            self.links.force_nodes_to_reregister(&mut self.connections, why);
             self.close_marked_connections()?;
         }
         Ok(())
     }
 
-    /// Time until the next deadline; `None` without one.
-    fn time_to_next_deadline(&self) -> Option<u64> {
+    fn time_to_next_deadline(&self) -> u64 {
         let now = clock::now();
-        let life = self.subscribers.connections().next().map(|_| self.keep_alive_due);
-        let due = [
+        let deadlines = [
             self.core.next_deadline(),
-            Some(self.queues.calendar_due),
+            Some(self.calendar_due),
             self.groups.next_due(now),
-            Some(now + self.settings.core.lease_ns / 4),
             self.warnings.due(),
             self.connections.next_deadline(),
             self.providers.next_poll_due(),
             self.accounting.next_write_due(),
-            self.next_alarm_check_due(),
-            self.next_internal_submission_due(),
+            self.alarms.next_check_due(&self.settings),
+            cron::next_internal_submission_due(&self.journal, self.are_cron_runs_paused()),
             self.listeners.resume_due(),
-            life,
-            self.key_check_due(),
-            self.address_broadcast_due,
+            self.subscriptions.keep_alive_due(),
+            self.keys.check_due(&self.listeners),
+            self.links.address_broadcast_due(),
             self.node_reconnect_deadline(),
-            self.heartbeat_due(),
+            self.leadership.as_ref().map(DaemonLeadership::lease_check_due),
         ];
-        let due = due.into_iter().flatten().min()?;
-        Some(due.saturating_sub(now))
+        // A longer wait would look like a stall.
+        let latest = now + self.settings.core.lease_ns / 4;
+        let due = deadlines.into_iter().flatten().fold(latest, u64::min);
+        due.saturating_sub(now)
     }
 
     fn run_iteration(&mut self, ready: &[PollEvent]) -> Result<LoopControl, DaemonError> {
-        let mut flow = LoopControl::Continue;
+        let mut is_told_to_exit = false;
         self.update_cluster_date()?;
-        for it in ready {
-            match it.token {
+        for event in ready {
+            match event.token {
                 JOURNAL_POLL_TOKEN => self.on_journal_progress()?,
                 VALIDATOR_POLL_TOKEN => self.on_validation_results()?,
                 SUBMIT_FILTER_POLL_TOKEN => self.on_filter_outcomes()?,
-                ACCOUNTING_POLL_TOKEN => self.on_accounting_results()?,
+                ACCOUNTING_POLL_TOKEN => {
+                    self.accounting.on_results(&mut self.journal, &mut self.connections)?
+                }
                 GROUPS_POLL_TOKEN => self.on_group_answers()?,
                 METRICS_POLL_TOKEN => self.serve_monitoring_requests(),
                 PRIVATE_SCHEDULER_POLL_TOKEN => {}
-                SIGNALS_POLL_TOKEN => {
-                    while let Some(signal_action) = self.signals.next_action() {
-                        match signal_action {
-                            SignalAction::Shutdown => {
-                                self.leadership
-                                    .iter()
-                                    .for_each(super::DaemonLeadership::on_shutdown_requested);
-                                flow = LoopControl::Exit;
-                            }
-                            SignalAction::Reload => drop(self.reload()),
-                        }
+                SIGNALS_POLL_TOKEN => is_told_to_exit |= self.handle_signals(),
+                LOCAL_SOCKET_POLL_TOKEN => {
+                    let limits = self.settings.connection_limits;
+                    self.listeners.accept_local(&mut self.connections, self.journal.epoch(), limits);
+                }
+                token if token < FIRST_CONNECTION_POLL_TOKEN => {
+                    let port = (token - FIRST_TLS_PORT_POLL_TOKEN) as usize;
+                    self.listeners.accept_tls(&mut self.connections, self.journal.epoch(), port);
+                }
+                connection => {
+                    if self.connections.on_ready(*event, self.journal.backpressure()) {
+                        self.process_messages(connection)?;
                     }
                 }
-                LOCAL_SOCKET_POLL_TOKEN => self.accept_local(),
-                port if port < FIRST_CONNECTION_POLL_TOKEN => {
-                    self.accept_tls((port - FIRST_TLS_PORT_POLL_TOKEN) as usize)
-                }
-                connection => self.on_connection_ready(connection, *it)?,
             }
         }
-        for connection in std::mem::take(&mut self.connections_with_input) {
+        for connection in self.connections.take_with_unread_input() {
             self.process_messages(connection)?;
         }
         let now = clock::now();
-        while let Some(connection) = self.connections.take_expired(now) {
-            let ticked = self.connections.get_mut(connection).map(|it| it.conn.on_tick(now));
-            if let Some(Err(error)) = ticked {
-                self.close_later(connection, error.to_string());
-            }
-        }
+        self.connections.run_due_timers(now);
         self.refresh_policy_if_due()?;
-        self.refresh_groups_if_due(now);
-        if self.core.next_deadline().is_some_and(|due| due <= now) {
+        self.groups.refresh_if_due(&self.core, &self.journal.aux_state().cron, now);
+        if matches!(self.core.next_deadline(), Some(due) if due <= now) {
             self.step_core(ClusterEvent::Deadline)?;
         }
         self.send_due_warnings();
@@ -176,16 +173,34 @@ impl Daemon {
         self.submit_due_cron_runs()?;
         self.submit_notifications()?;
         self.serve_alarms()?;
-        self.refuse_for_outdated_nodes()?;
-        self.finish_iteration()?;
-        if matches!(flow, LoopControl::Continue) {
-            self.hand_over_if_unfit();
+        while let Some(refusal) = self.links.take_refusal_of_outdated_node() {
+            self.step_core(refusal)?;
         }
-        Ok(if self.leadership.as_ref().is_some_and(super::DaemonLeadership::is_handing_over) {
-            LoopControl::Exit
-        } else {
-            flow
-        })
+        self.finish_iteration()?;
+        if is_told_to_exit {
+            return Ok(LoopControl::Exit);
+        }
+        if let Some(leadership) = &mut self.leadership {
+            leadership.hand_over_if_unfit(&self.core, &self.journal, |node| self.links.is_connected(node));
+        }
+        Ok(if self.is_handing_over() { LoopControl::Exit } else { LoopControl::Continue })
+    }
+
+    /// Handles the pending signals. Returns whether one of them ends the daemon.
+    fn handle_signals(&mut self) -> bool {
+        let mut is_told_to_exit = false;
+        while let Some(signal_action) = self.signals.next_action() {
+            match signal_action {
+                SignalAction::Shutdown => {
+                    if let Some(leadership) = &self.leadership {
+                        leadership.on_shutdown_requested();
+                    }
+                    is_told_to_exit = true;
+                }
+                SignalAction::Reload => drop(self.reload()),
+            }
+        }
+        is_told_to_exit
     }
 
     /// Ends a loop iteration: syncs all its decisions together, then sends what is due.
@@ -194,44 +209,59 @@ impl Daemon {
         self.ensure_leader_lease()?;
         self.poll_key_changes()?;
         self.close_marked_connections()?;
-        self.flush_all_starter_outboxes();
-        self.send_durable_mails();
-        self.update_subscribers();
-        self.send_merge_requests();
-        self.send_keep_alives();
-        self.broadcast_addresses_if_due();
+        self.links.flush_all_starter_outboxes(&mut self.connections, &self.journal);
+        self.mails.send_durable_mails(&self.journal);
+        let changed_nodes = self.subscriptions.take_changed_nodes();
+        let rows = self.node_listing().rows_of(changed_nodes);
+        let source =
+            SubscriptionSource { core: &self.core, job_cache: &self.job_cache, journal: &self.journal };
+        self.subscriptions.publish(&mut self.connections, source, rows);
+        self.links.broadcast_addresses_if_due(&mut self.connections, &self.core, &self.listeners);
         let now = clock::now();
-        let backpressure = self.journal.backpressure();
-        let settled = self.connections.flush_touched_connections(&self.poller, backpressure, now);
-        self.connections_to_close.extend(settled.ended);
-        self.connections_with_input.extend(settled.resumed);
+        self.connections.flush(self.journal.backpressure(), now);
         self.close_marked_connections()?;
         self.journal.sync();
-        self.flush_accounting_if_due();
-        self.listeners.resume_if_due(&self.poller, now);
+        self.accounting.write_if_due(&self.journal, self.settings.history_bytes_max);
+        self.listeners.resume_if_due(self.connections.poller(), now);
         if std::mem::take(&mut self.needs_heap_trim) {
             super::heap::trim_heap();
         }
         self.huge_pages.collapse_new_pages();
-        if self.journal.needs_snapshot() {
-            let state = self.aux_state.append_to_snapshot(self.core.snapshot());
-            debug!(bytes = state.len(), "a snapshot begins");
-            self.journal.snapshot(state)?;
+        Ok(self.journal.snapshot_if_due(&self.core)?)
+    }
+
+    fn close_marked_connections(&mut self) -> Result<(), DaemonError> {
+        while let Some((connection, why)) = self.connections.take_next_to_close() {
+            self.close_connection(connection, why.as_deref())?;
         }
         Ok(())
     }
 
-    fn close_marked_connections(&mut self) -> Result<(), DaemonError> {
-        while !self.connections_to_close.is_empty() {
-            for (connection, why) in std::mem::take(&mut self.connections_to_close) {
-                self.close_connection(connection, why)?;
+    /// Closes a connection, and tells the core which node or subscriber has gone with it.
+    pub(super) fn close_connection(
+        &mut self,
+        connection: ConnectionId,
+        why: Option<&str>,
+    ) -> Result<(), DaemonError> {
+        let Some(closed) = self.connections.close(connection, why) else { return Ok(()) };
+        if let Some(node) = closed.node()
+            && let Some(event) = self.links.on_connection_closed(&self.core, node, connection, why)
+        {
+            self.step_core(event)?;
+        }
+        drop(closed);
+        for (job, was_merging) in self.subscriptions.on_connection_closed(connection) {
+            let count = self.subscriptions.attached_count(job);
+            self.step_core(ClusterEvent::SubscriberCount { job, count })?;
+            if was_merging {
+                self.subscriptions.assign_merge(job);
             }
         }
         Ok(())
     }
 
     pub(super) fn on_journal_progress(&mut self) -> Result<(), DaemonError> {
-        let held = self.journal.backpressure();
+        let earlier_backpressure = self.journal.backpressure();
         let update = self.journal.on_progress()?;
         if let Some(has_space) = update.has_space {
             self.step_core(ClusterEvent::DiskSpace { has_space })?;
@@ -239,75 +269,38 @@ impl Daemon {
         if let Some(seq) = update.durable_decision {
             self.step_core(ClusterEvent::Durable { seq })?;
         }
-        self.send_durable_replies();
-        self.send_durable_join_replies();
-        if self.journal.backpressure() < held {
-            // Touch each connection, so that `flush_touched_connections` updates its poll interest.
-            for connection in self.connections.ids() {
-                self.connections.get_mut(connection);
-                self.connections_with_input.insert(connection);
-            }
+        self.connections.send_durable_replies(&self.journal);
+        if let Some(leadership) = &mut self.leadership {
+            leadership.send_durable_join_replies(&mut self.connections, &self.journal);
+        }
+        if self.journal.backpressure() < earlier_backpressure {
+            self.connections.resume_reading();
         }
         Ok(())
     }
 
-    /// Retries submissions that waited for room in the journal.
+    /// Retries requests that waited for room in the journal, for nodes or for their user's groups.
     fn retry_parked_requests(&mut self) -> Result<(), DaemonError> {
-        let is_alone = self.queues.has_one_connected_user();
-        for connection in std::mem::take(&mut self.parked) {
-            let Some(it) = self.connections.get(connection) else { continue };
-            if it
-                .principal
-                .and_then(|principal| principal.uid())
-                .is_some_and(|uid| !self.journal.has_capacity_for(uid, is_alone))
-                || matches!(&it.parked, Some(ParkedRequest::Request(request)) if self.must_wait_for_nodes(connection, request))
+        let is_alone = self.connections.has_one_connected_user();
+        for connection in self.connections.take_parked() {
+            let Some(peer) = self.connections.get(connection) else { continue };
+            let lacks_room = matches!(peer.uid(), Some(uid) if !self.journal.has_capacity_for(uid, is_alone));
+            if lacks_room
+                || matches!(peer.parked_request(), Some(request) if self.must_wait_for_nodes(connection, request))
             {
-                self.parked.push_back(connection);
-                continue;
+                self.connections.keep_parked(connection);
+            } else if let Some(message) = self.connections.unpark(connection) {
+                self.handle_incoming_event(connection, IncomingEvent::Client(message))?;
+                self.connections.mark_unread_input(connection);
             }
-            let parked = self.connections.get_mut(connection).and_then(|it| it.parked.take());
-            let Some(ParkedRequest::Request(message)) = parked else { continue };
-            if let Err(why) = self.on_client_message(connection, *message)? {
-                self.close_later(connection, why);
-            }
-            self.connections_with_input.insert(connection);
         }
         Ok(())
-    }
-
-    fn on_connection_ready(&mut self, connection: ConnectionId, ready: PollEvent) -> Result<(), DaemonError> {
-        let now = clock::now();
-        let Some(it) = self.connections.get_mut(connection) else { return Ok(()) };
-        let mut failed = None;
-        if ready.write
-            && let Err(error) = it.conn.on_writable(now)
-        {
-            failed = Some(error);
-        }
-        if ready.read && failed.is_none() {
-            if it.parked.is_some() || it.is_throttled || it.is_read_paused(self.journal.backpressure()) {
-                if ready.is_closed {
-                    // Requests without an answer were not acknowledged: they may be dropped.
-                    self.close_later(connection, "the connection was lost");
-                }
-                return Ok(());
-            }
-            // Otherwise there is buffered input that was not taken yet; that comes first.
-            if it.conn.want_read() {
-                failed = it.conn.on_readable(now).err();
-            }
-        }
-        if let Some(error) = failed {
-            self.close_later(connection, error.to_string());
-            return Ok(());
-        }
-        if ready.read { self.process_messages(connection) } else { Ok(()) }
     }
 
     /// Processes a bounded number of a connection's messages.
     fn process_messages(&mut self, connection: ConnectionId) -> Result<(), DaemonError> {
         let mut submissions = 0;
-        let submissions_max = if self.queues.has_one_connected_user() {
+        let submissions_max = if self.connections.has_one_connected_user() {
             SOLE_USER_SUBMISSIONS_PER_ITERATION_MAX
         } else {
             SUBMISSIONS_PER_ITERATION_MAX
@@ -316,133 +309,88 @@ impl Daemon {
             if submissions == submissions_max {
                 break;
             }
-            let backpressure = self.journal.backpressure();
-            let Some(it) = self.connections.get_mut(connection).filter(|it| !it.is_read_paused(backpressure))
-            else {
+            let Some(incoming) = self.connections.next_event(connection, self.journal.backpressure()) else {
                 return Ok(());
             };
-            if it.has_too_many_unread_replies() {
-                it.is_throttled = true;
+            if matches!(incoming, IncomingEvent::Client(FromClient::Submit { .. })) {
+                submissions += 1;
+            }
+            if !self.handle_incoming_event(connection, incoming)? {
                 return Ok(());
             }
-            match self.next_message(connection) {
-                Ok(None) => return Ok(()),
-                Err(why) => {
-                    self.close_later(connection, why);
-                    return Ok(());
-                }
-                Ok(Some(incoming)) => {
-                    submissions +=
-                        usize::from(matches!(incoming, IncomingEvent::Client(FromClient::Submit { .. })));
-                    if let Err(why) = self.on_incoming_event(connection, incoming)? {
-                        self.close_later(connection, why);
-                        return Ok(());
-                    }
-                }
-            }
         }
-        self.connections_with_input.insert(connection);
+        self.connections.mark_unread_input(connection);
         Ok(())
     }
 
-    /// Decodes a connection's next message. The session rules have already checked its kind, sender and length.
-    fn next_message(&mut self, connection: ConnectionId) -> Result<Option<IncomingEvent>, String> {
-        let Some(it) = self.connections.get_mut(connection) else { return Ok(None) };
-        if it.parked.is_some() {
-            return Ok(None);
-        }
-        let incoming = match it.conn.next_event().map_err(|error| error.to_string())? {
-            None => return Ok(None),
-            Some(LinkEvent::Up(identity)) => IncomingEvent::Authenticated(identity.clone()),
-            Some(LinkEvent::Frame { kind, body }) if kind < FIRST_CLIENT_MESSAGE_KIND => IncomingEvent::Node(
-                FromNode::decode(kind, body)
-                    .map_err(|error| malformed_message_text(kind, &error.to_string()))?,
-            ),
-            Some(LinkEvent::Frame { kind, body }) => IncomingEvent::Client(
-                FromClient::decode(kind, body)
-                    .map_err(|error| malformed_message_text(kind, &error.to_string()))?,
-            ),
-            Some(LinkEvent::Join(request)) => IncomingEvent::Join(request),
-            Some(LinkEvent::Joined(_)) => return Err("it sent an unexpected reply".to_owned()),
-            Some(LinkEvent::Ended { text }) => IncomingEvent::Ended(text),
-        };
-        Ok(Some(incoming))
-    }
-
-    fn on_incoming_event(
+    /// Handles one event of a connection. Returns false if the event is refused, which closes the connection.
+    fn handle_incoming_event(
         &mut self,
         connection: ConnectionId,
         incoming: IncomingEvent,
-    ) -> Result<Result<(), String>, DaemonError> {
-        match incoming {
-            IncomingEvent::Authenticated(identity) => Ok(self.on_authenticated(connection, &identity)),
+    ) -> Result<bool, DaemonError> {
+        let handled = match incoming {
+            IncomingEvent::Authenticated(identity) => self
+                .connections
+                .on_authenticated(connection, &identity, &self.settings)
+                .map_err(HandlerError::Refused),
             IncomingEvent::Node(message) => self.on_node_message(connection, message),
             IncomingEvent::Client(message) => self.on_client_message(connection, message),
             IncomingEvent::Join(request) => {
-                self.on_join_request(connection, &request)?;
-                Ok(Ok(()))
+                self.on_join_request(connection, &request).map_err(HandlerError::Fatal)
             }
             IncomingEvent::Ended(text) => {
                 debug!(connection, "it has ended the connection: {text}");
-                self.connections_to_close.push((connection, None));
-                Ok(Ok(()))
+                self.connections.on_ended_by_peer(connection);
+                Ok(())
             }
+        };
+        match handled {
+            Ok(()) => Ok(true),
+            Err(HandlerError::Refused(why)) => {
+                self.connections.close_later(connection, why);
+                Ok(false)
+            }
+            Err(HandlerError::Fatal(error)) => Err(error),
         }
     }
 
     /// Registers the journal, the signals, the helper threads and the listeners with the poller.
-    pub(super) fn register_descriptors(&mut self) -> Result<(), DaemonError> {
-        let system = |errno: nix::errno::Errno| DaemonError::System(format!("epoll: {}", errno.desc()));
-        self.poller.add(self.journal.ready_fd(), JOURNAL_POLL_TOKEN, PollInterest::READ).map_err(system)?;
-        self.poller.add(&self.signals, SIGNALS_POLL_TOKEN, PollInterest::READ).map_err(system)?;
-        self.poller
-            .add(self.validator.ready_fd(), VALIDATOR_POLL_TOKEN, PollInterest::READ)
-            .map_err(system)?;
-        self.poller
-            .add(self.submit_filter.ready_fd(), SUBMIT_FILTER_POLL_TOKEN, PollInterest::READ)
-            .map_err(system)?;
-        self.poller
-            .add(self.accounting.ready_fd(), ACCOUNTING_POLL_TOKEN, PollInterest::READ)
-            .map_err(system)?;
-        self.poller.add(self.groups.ready_fd(), GROUPS_POLL_TOKEN, PollInterest::READ).map_err(system)?;
+    pub(super) fn register_descriptors(&self) -> Result<(), DaemonError> {
+        let poller = self.connections.poller();
+        let mut descriptors = vec![
+            (self.journal.ready_fd(), JOURNAL_POLL_TOKEN),
+            (self.signals.as_fd(), SIGNALS_POLL_TOKEN),
+            (self.submissions.ready_fd(), VALIDATOR_POLL_TOKEN),
+            (self.submit_filter.ready_fd(), SUBMIT_FILTER_POLL_TOKEN),
+            (self.accounting.ready_fd(), ACCOUNTING_POLL_TOKEN),
+            (self.groups.ready_fd(), GROUPS_POLL_TOKEN),
+        ];
         if let Some(fd) = self.metrics.ready_fd() {
-            self.poller.add(fd, METRICS_POLL_TOKEN, PollInterest::READ).map_err(system)?;
+            descriptors.push((fd, METRICS_POLL_TOKEN));
         }
-        self.listeners.register_with(&self.poller).map_err(system)
-    }
-
-    /// Logs the addresses that the daemon listens at.
-    pub(super) fn log_listeners(&self) {
-        info!("listens at {}", self.listeners.local.path().display());
-        if let Some(tls) = &self.listeners.tls {
-            let ports = tls.acceptors.iter().filter_map(|acceptor| acceptor.local_addr().ok());
-            ports.for_each(|address| info!(key = %tls.fingerprint(), "listens at {address}"));
+        for (fd, token) in descriptors {
+            poller.add(fd, token, PollInterest::READ).map_err(epoll_error)?;
         }
+        self.listeners.register_with(poller).map_err(epoll_error)
     }
 
     /// Shuts down cleanly: all decisions go to disk; ranks continue, and nodes reconnect to the next
     /// scheduler.
     pub(crate) fn shut_down(mut self) -> Result<(), DaemonError> {
-        let hands_over = self.leadership.as_ref().is_some_and(super::DaemonLeadership::is_handing_over);
-        if !hands_over {
+        if !self.is_handing_over() {
             info!("dcsched exits: ranks keep running, nodes wait for the next dcsched");
         }
         // A leader's record would count only once etcd has it.
         if self.leadership.is_none() {
             self.step_core(ClusterEvent::ShuttingDown)?;
         }
-        for connection in self.connections.ids() {
-            if let Some(mut it) = self.connections.remove(connection) {
-                it.conn.session().close("the scheduler is shutting down; it may come back");
-                let _ = it.conn.on_writable(clock::now());
-            }
-        }
+        self.connections.close_all("the scheduler is shutting down; it may come back");
         drop(self.listeners);
         self.journal.close()?;
-        self.leadership.map_or(Ok(()), super::DaemonLeadership::release_leadership)
+        match self.leadership {
+            Some(leadership) => leadership.release_leadership(),
+            None => Ok(()),
+        }
     }
-}
-
-fn malformed_message_text(kind: u8, why: &str) -> String {
-    format!("its message of kind {kind:#04x} cannot be read: {why}")
 }

@@ -31,7 +31,8 @@ impl HugePageCollapser {
         };
         let page_bytes = read("hpage_pmd_size").trim().parse().unwrap_or(0);
         let is_wanted = page_bytes > 0 && read("enabled").contains("[madvise]");
-        Self { collapsed_until: is_wanted.then(|| heap_end(page_bytes) + page_bytes), page_bytes }
+        let collapsed_until = if is_wanted { Some(heap_end(page_bytes) + page_bytes) } else { None };
+        Self { collapsed_until, page_bytes }
     }
 
     /// Collapses the heap's new pages in a background thread. Makes no system call unless the heap has grown enough.

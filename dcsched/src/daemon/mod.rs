@@ -1,13 +1,15 @@
 //! The scheduler daemon: an event loop around the cluster core. Connections, the journal and signals supply the events.
 //! The core makes all decisions; the daemon journals them first and sends them afterwards.
 //!
-//! `event_loop` is the loop; `nodes` and `requests` handle messages from nodes and clients; `actions` carries out the
-//! core's actions; `journal` makes decisions durable.
+//! [`Daemon`] has only the loop (`event_loop`, `reload`) and hands each message or action to its components
+//! (`dispatch`). A component keeps its state private, and never gets the daemon. It reads what it is given, writes to
+//! the connections or the journal if it is given those, and returns the events that it has for the core.
 
-mod actions;
+mod accounting;
 mod alarms;
 pub(crate) mod clock;
 mod clock_skew;
+mod dispatch;
 mod event_loop;
 mod full_disk;
 mod groups;
@@ -27,6 +29,7 @@ mod signals;
 mod startup;
 mod submit_filter;
 mod subscriptions;
+mod text;
 
 pub use heap::HugePageCollapser;
 pub use journal::aux_state::AuxiliaryJournalState;
@@ -46,22 +49,31 @@ pub(crate) use settings::cluster_id;
 pub(crate) use signals::{DaemonSignals, SignalAction};
 pub(crate) use startup::{DaemonStartup, OpenedSchedulerState, load_config, store_options};
 
+use accounting::Accounting;
+use alarms::AlarmMonitor;
+use clock_skew::ClockSkewMonitor;
 use dc_config::SiteConfig;
-use dc_model::{JobUuid, SubtaskId, Tick};
-use dcsched_core::cluster::{Cluster, ClusterAction, ClusterEvent, JobId, NodeId};
+use dc_job::silence::SilenceJudge;
+use dc_model::Tick;
+use dcsched_core::cluster::{Cluster, ClusterAction, ClusterEvent};
 use dcsched_store::StoreError;
+use groups::GroupLookups;
 use journal::SchedulerJournal;
-use net::connections::{ConnectionId, ConnectionTable};
+use net::connections::Connections;
 use net::listeners::SchedulerListeners;
-use nodes::NodeRuntimeInfo;
-use nodes::node_lists::SentNodeLists;
+use net::peers::KeyDistribution;
+use nodes::NodeLinks;
+use providers::NodeProviders;
 use query::job_cache::JobCache;
-use query::progress::RankProgressTable;
-use requests::background_validation::BackgroundValidator;
+use query::progress::RunningAttempts;
+use query::starts::StartForecast;
+use requests::submit::Submissions;
+use services::cron::CronLateness;
+use services::mail::MailQueue;
 use services::time_limit_warnings::TimeLimitWarnings;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::path::PathBuf;
-use subscriptions::registry::SubscriberRegistry;
+use submit_filter::SubmitFilter;
+use subscriptions::Subscriptions;
 use thiserror::Error;
 
 /// Command-line options of the daemon.
@@ -109,102 +121,42 @@ impl From<StoreError> for DaemonError {
     }
 }
 
-/// A request that the core is deciding, and the connection that waits for the reply.
-#[derive(Clone, PartialEq, Eq, Debug)]
-struct PendingClientRequest {
-    connection: ConnectionId,
-    request: u64,
-    remarks: requests::submission::SubmissionRemarks,
-}
-
-/// A reply that is held back until its decision is durable.
-#[derive(Debug)]
-struct DeferredReply {
-    mark: u64,
-    connection: ConnectionId,
-    kind: u8,
-    body: Vec<u8>,
-}
-
 pub struct Daemon {
     options: DaemonOptions,
     config: SiteConfig,
     settings: DaemonSettings,
     core: Cluster,
+    /// The buffer for the core's actions, kept so that a step does not allocate.
+    actions: Vec<ClusterAction>,
+    /// When the core is next given the policy, with its calendar of queue hours and maintenance windows.
+    calendar_due: Tick,
     journal: SchedulerJournal,
     /// This head's state as leader; `None` without fail-over.
     leadership: Option<DaemonLeadership>,
-    poller: EventPoller,
     signals: DaemonSignals,
     listeners: SchedulerListeners,
-    connections: ConnectionTable,
-    /// When the nodes are next sent each other's addresses.
-    address_broadcast_due: Option<u64>,
-    keys: net::peers::KeyDistribution,
-    /// The connection of each node.
-    node_connections: BTreeMap<NodeId, ConnectionId>,
-    /// Connections of nodes that wait for their id, by node name.
-    registering: BTreeMap<String, ConnectionId>,
-    node_facts: BTreeMap<NodeId, NodeRuntimeInfo>,
-    /// The newest report of each starter that was forwarded, so that none is forwarded twice.
-    last_forwarded_reports: BTreeMap<(JobUuid, NodeId, u64), u64>,
+    keys: KeyDistribution,
+    connections: Connections,
+    links: NodeLinks,
+    subscriptions: Subscriptions,
+    submissions: Submissions,
+    submit_filter: SubmitFilter,
     job_cache: JobCache,
-    queues: requests::queues::QueuePolicyState,
-    groups: groups::GroupLookups,
-    subscribers: SubscriberRegistry,
-    congested_subscribers: BTreeSet<(ConnectionId, JobId)>,
-    start_forecast: query::starts::StartForecast,
-    /// Subscribers that will be asked to merge a job's results once they have been sent all earlier decisions.
-    pending_merge_requests: BTreeSet<(ConnectionId, JobId, JobUuid)>,
-    pending_requests: BTreeMap<u64, PendingClientRequest>,
-    last_request: u64,
-    deferred_replies: VecDeque<DeferredReply>,
-    /// Frames for starters, sent together at the end of the loop iteration.
-    starter_outbox: BTreeMap<(NodeId, JobUuid), Vec<u8>>,
-    /// The nodes where a job has a starter.
-    starter_nodes: BTreeMap<JobId, BTreeSet<NodeId>>,
-    /// For each starter, the list of the job's nodes that it was sent.
-    sent_node_lists: SentNodeLists,
-    fences: nodes::fences::MpiFences,
-    silences: dc_job::silence::SilenceJudge,
-    providers: providers::NodeProviders,
-    /// Progress of running attempts, as their ranks report it.
-    progress: RankProgressTable,
-    /// Jobs whose ranks are to be warned before their time limit.
+    attempts: RunningAttempts,
+    start_forecast: StartForecast,
+    accounting: Accounting,
+    groups: GroupLookups,
+    silences: SilenceJudge,
+    providers: NodeProviders,
     warnings: TimeLimitWarnings,
-    mails: services::mail::MailQueue,
-    alarms: alarms::AlarmMonitor,
-    clocks: clock_skew::ClockSkewMonitor,
-    cron_lateness: services::cron::CronLateness,
-    /// Nodes on which a job's starter was not launched, because their version lacks the named option.
-    outdated_nodes: Vec<(NodeId, JobUuid, &'static str)>,
-    /// Start times of the running attempts.
-    attempt_start_times: BTreeMap<(JobId, SubtaskId), Tick>,
-    /// Jobs suspended by a signal: ranks that start later are suspended too.
-    suspended_jobs: BTreeSet<JobId>,
-    /// Jobs continued after a suspension. A node that registers again may have missed the signal.
-    continued_jobs: BTreeSet<JobId>,
-    /// Connections with unread input left from the last loop iteration.
-    connections_with_input: BTreeSet<ConnectionId>,
-    /// Connections to close at the end of the loop iteration, with the reason.
-    connections_to_close: Vec<(ConnectionId, Option<String>)>,
-    /// Connections whose submissions wait for space in the journal.
-    parked: VecDeque<ConnectionId>,
-    validator: BackgroundValidator,
-    submit_filter: submit_filter::SubmitFilter,
-    aux_state: journal::aux_state::AuxiliaryJournalState,
-    accounting: services::accounting::AccountingWorker,
-    usage: dcsched_accounting::monitor::UsageMonitor,
-    metrics: services::metrics::MetricsServer,
-    /// The reason for refusal, if the job that the scheduler has just submitted on a user's behalf was refused.
-    internal_submit_error: Option<String>,
-    actions: Vec<ClusterAction>,
-    refusal_log_limiter: net::lifecycle::LogRateLimiter,
-    keep_alive_due: u64,
+    mails: MailQueue,
+    alarms: AlarmMonitor,
+    clocks: ClockSkewMonitor,
+    cron_lateness: CronLateness,
+    metrics: MetricsServer,
     /// A large job ended in this loop iteration, so its memory can be returned to the system.
     needs_heap_trim: bool,
     huge_pages: HugePageCollapser,
-    own_uid: u32,
 }
 
 impl Daemon {
@@ -214,12 +166,7 @@ impl Daemon {
         self.core.step(clock::now(), event, &mut actions);
         let done = actions.drain(..).try_for_each(|action| self.perform_action(action));
         self.actions = actions;
-        (self.accounting.reported_usage, self.accounting.reported_run) = Default::default();
+        self.accounting.forget_reported_end();
         done
-    }
-
-    /// Schedules a connection to be closed at the end of the loop iteration.
-    fn close_later(&mut self, connection: ConnectionId, why: impl Into<String>) {
-        self.connections_to_close.push((connection, Some(why.into())));
     }
 }

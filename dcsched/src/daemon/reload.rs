@@ -1,9 +1,40 @@
 //! Reads the configuration and the peers file again. Settings that may change at run time are applied; the
 //! others are reported.
 
-use super::{Daemon, settings, startup};
-use dc_config::{ConfigDiff, EffectiveSetting};
+use super::requests::queues;
+use super::{Daemon, DaemonSettings, startup};
+use dc_config::{ConfigDiff, EffectiveSetting, SiteConfig};
 use tracing::{info, warn};
+
+/// The tables of dc.toml whose changes are reported by their keys.
+const SCHEDULER_TABLES: [&str; 5] = ["scheduler.", "cluster.", "priority.", "limits.", "alarms."];
+
+fn scheduler_entries(config: &SiteConfig) -> Vec<EffectiveSetting> {
+    let mut entries = config.entries.clone();
+    entries.retain(|entry| SCHEDULER_TABLES.iter().any(|table| entry.name().starts_with(table)));
+    entries
+}
+
+/// Returns the lines that say what has changed, and what takes a restart.
+fn describe_changes(diff: &ConfigDiff, old: &SiteConfig, new: &SiteConfig) -> Vec<String> {
+    let mut lines = Vec::new();
+    if !diff.live.is_empty() {
+        lines.push(format!("changed: {}", diff.live.join(" ")));
+    }
+    if !diff.needs_restart.is_empty() {
+        lines.push(format!("takes effect when dcsched is started again: {}", diff.needs_restart.join(" ")));
+    }
+    if new.providers != old.providers || new.command_providers != old.command_providers {
+        lines.push("takes effect when dcsched is started again: [[provider]]".to_owned());
+    }
+    lines
+}
+
+fn read_configuration(options: &super::DaemonOptions) -> Result<(SiteConfig, DaemonSettings), String> {
+    let config = startup::load_config(options).map_err(|error| error.to_string())?;
+    let settings = DaemonSettings::from_config(&config)?;
+    Ok((config, settings))
+}
 
 impl Daemon {
     /// Reloads the configuration and the peers file, and returns a report of the changes. A file that cannot be read
@@ -26,19 +57,9 @@ impl Daemon {
         if is_good { Ok(text) } else { Err(text) }
     }
 
-    /// Reads the configuration, and logs only what has changed.
-    pub(super) fn reload_quietly(&mut self) {
-        let mut lines = Vec::new();
-        self.reload_configuration(&mut lines);
-        lines.iter().for_each(|line| info!("reload: {line}"));
-    }
-
-    /// Reloads dc.toml. Returns false, and changes nothing, if the file is invalid.
-    fn reload_configuration(&mut self, lines: &mut Vec<String>) -> bool {
-        let read = startup::load_config(&self.options).map_err(|error| error.to_string());
-        let read =
-            read.and_then(|config| settings::DaemonSettings::from_config(&config).map(|new| (config, new)));
-        let (config, new) = match read {
+    /// Reloads dc.toml, and adds its report to `lines`. Returns false, and changes nothing, if the file is invalid.
+    pub(super) fn reload_configuration(&mut self, lines: &mut Vec<String>) -> bool {
+        let (config, new) = match read_configuration(&self.options) {
             Ok(read) => read,
             Err(error) => {
                 lines.extend(error.lines().map(str::to_owned));
@@ -46,16 +67,8 @@ impl Daemon {
                 return false;
             }
         };
-        let is_scheduler_setting = |entry: &&EffectiveSetting| {
-            ["scheduler.", "cluster.", "priority.", "limits.", "alarms."]
-                .iter()
-                .any(|table| entry.name().starts_with(table))
-        };
-        let ours: Vec<EffectiveSetting> =
-            config.entries.iter().filter(is_scheduler_setting).cloned().collect();
-        let in_force: Vec<EffectiveSetting> =
-            self.config.entries.iter().filter(is_scheduler_setting).cloned().collect();
-        let mut diff = ConfigDiff::between(&in_force, &ours);
+        let mut in_force = scheduler_entries(&self.config);
+        let mut diff = ConfigDiff::between(&in_force, &scheduler_entries(&config));
         diff.live.extend(self.config.policy.changed_tables(&config.policy));
         if new.site_policy.policy.features != self.settings.site_policy.policy.features {
             diff.live.push("features".to_owned());
@@ -63,61 +76,45 @@ impl Daemon {
         if new.site_policy.policy.node_weights != self.settings.site_policy.policy.node_weights {
             diff.live.push("weight".to_owned());
         }
-        self.config.policy = config.policy.clone();
-        if !diff.live.is_empty() {
-            lines.push(format!("changed: {}", diff.live.join(" ")));
-        }
-        if !diff.needs_restart.is_empty() {
-            lines.push(format!(
-                "takes effect when dcsched is started again: {}",
-                diff.needs_restart.join(" ")
-            ));
-        }
-        if config.providers != self.config.providers
-            || config.command_providers != self.config.command_providers
-        {
-            lines.push("takes effect when dcsched is started again: [[provider]]".to_owned());
-        }
-        let lease = (self.settings.lease_ms(), self.settings.core.lease_terms);
+        lines.extend(describe_changes(&diff, &self.config, &config));
+        let has_new_lease = new.lease_ms() != self.settings.lease_ms()
+            || new.core.lease_terms != self.settings.core.lease_terms;
+        self.config.policy = config.policy;
         self.settings.reload(&new);
-        self.queues.calendar_due = 0;
+        self.calendar_due = 0;
         self.alarms.schedule_immediate_check();
-        // A journal that has failed also ends the daemon when its progress is read.
-        lines.extend(
-            self.refresh_policy_if_due()
-                .and_then(|()| self.reprice_running_jobs())
-                .err()
-                .map(|error| error.to_string()),
-        );
-        match self.groups.set_names(config.policy.group_names()) {
-            true => lines.push(
+        let mut applied = self.refresh_policy_if_due();
+        if applied.is_ok() {
+            applied = self.accounting.reprice_running_jobs(&self.core, &self.job_cache, &mut self.journal);
+        }
+        if let Err(error) = applied {
+            // A journal that has failed also ends the daemon when its progress is read.
+            lines.push(error.to_string());
+        }
+        if self.groups.set_names(self.config.policy.group_names()) {
+            lines.push(
                 "new groups are being looked up: the log names unknown ones, and jobs that are held"
                     .to_owned(),
-            ),
-            false => lines.extend(self.held_job_warnings()),
+            );
+        } else {
+            lines.extend(queues::held_job_warnings(&self.core));
         }
-        lines.extend(self.unknown_user_warnings());
-        lines.extend(self.unknown_node_warning());
+        lines.extend(queues::unknown_user_warnings(&self.settings.site_policy));
+        lines.extend(queues::unknown_node_warning(&self.core, &self.settings.site_policy));
         self.core.set_config(self.settings.core);
         if let Some(tls) = &self.listeners.tls {
             tls.set_limits(self.settings.connection_limits);
         }
         // Settings that need a restart are reported at each reload until they are in force.
-        let waiting = in_force.into_iter().filter(|entry| diff.needs_restart.contains(&entry.name()));
-        let taken =
-            config.entries.iter().filter(|entry| !diff.needs_restart.contains(&entry.name())).cloned();
-        self.config.entries = waiting.chain(taken).collect();
-        if (self.settings.lease_ms(), self.settings.core.lease_terms) != lease {
-            self.force_nodes_to_reregister("the lease has changed: register again");
+        let needs_restart = |entry: &EffectiveSetting| diff.needs_restart.contains(&entry.name());
+        in_force.retain(needs_restart);
+        in_force.extend(config.entries.into_iter().filter(|entry| !needs_restart(entry)));
+        self.config.entries = in_force;
+        if has_new_lease {
+            self.links
+                .force_nodes_to_reregister(&mut self.connections, "the lease has changed: register again");
         }
         true
-    }
-
-    /// Disconnects all nodes so that they register again. Running work continues.
-    pub(super) fn force_nodes_to_reregister(&mut self, why: &str) {
-        for connection in self.node_connections.values().copied().collect::<Vec<_>>() {
-            self.close_later(connection, why);
-        }
     }
 
     fn reload_peers(&mut self, lines: &mut Vec<String>) -> bool {

@@ -25,6 +25,8 @@ pub struct DaemonSettings {
     pub socket: PathBuf,
     /// One user runs all of the cluster, and all jobs are of that user.
     pub is_single_user: bool,
+    /// The user that dcsched runs as, who is an operator like root.
+    pub own_uid: u32,
     pub state: PathBuf,
     pub key: PathBuf,
     pub peers: PathBuf,
@@ -62,8 +64,8 @@ fn saturating_usize(count: u64) -> usize {
 impl DaemonSettings {
     /// Reads the settings from dc.toml. Names of hosts to listen at are resolved here.
     pub fn from_config(config: &SiteConfig) -> Result<Self, String> {
-        let it = &config.scheduler;
-        let listen = match &it.listen {
+        let scheduler = &config.scheduler;
+        let listen = match &scheduler.listen {
             None => Vec::new(),
             Some(at) => {
                 let numeric = at.socket_addresses();
@@ -78,58 +80,63 @@ impl DaemonSettings {
                 }
             }
         };
+        let mut heartbeat_max_ms = HEARTBEAT_MAX_MS;
+        if let Some(failover) = &config.failover {
+            let timing = FailoverTiming { takeover_ns: duration_ns(failover.takeover) };
+            heartbeat_max_ms = heartbeat_max_ms.min(timing.heartbeat_ns() / 1_000_000);
+        }
         let defaults = ConnectionLimits::default();
         Ok(Self {
             name: config.cluster.name.clone(),
             listen,
-            socket: it.socket.clone(),
-            is_single_user: it.users == SocketUsers::Own,
-            state: it.state.clone(),
-            key: it.key.clone(),
-            peers: it.peers.clone(),
-            tokens: it.tokens.clone(),
-            accounting_db: it.accounting_db.clone(),
-            history_bytes_max: it.history_bytes_max,
-            metrics: it.metrics.clone(),
-            mailer: MailTransport::from_config(it),
+            socket: scheduler.socket.clone(),
+            is_single_user: scheduler.users == SocketUsers::Own,
+            own_uid: nix::unistd::geteuid().as_raw(),
+            state: scheduler.state.clone(),
+            key: scheduler.key.clone(),
+            peers: scheduler.peers.clone(),
+            tokens: scheduler.tokens.clone(),
+            accounting_db: scheduler.accounting_db.clone(),
+            history_bytes_max: scheduler.history_bytes_max,
+            metrics: scheduler.metrics.clone(),
+            mailer: MailTransport::from_config(scheduler),
             alarms: config.alarms.clone(),
-            submit_filter: (it.submit_filter.clone())
-                .map(|path| SubmitFilterProgram { path, timeout: it.submit_filter_timeout }),
-            job_tmp_dir: it.job_tmp_dir.clone(),
-            min_job_age: it.min_job_age.min(it.ended_jobs_keep),
-            grace_max_ms: duration_ns(it.grace_max) / 1_000_000,
+            submit_filter: (scheduler.submit_filter.clone())
+                .map(|path| SubmitFilterProgram { path, timeout: scheduler.submit_filter_timeout }),
+            job_tmp_dir: scheduler.job_tmp_dir.clone(),
+            min_job_age: scheduler.min_job_age.min(scheduler.ended_jobs_keep),
+            grace_max_ms: duration_ns(scheduler.grace_max) / 1_000_000,
             site_policy: SitePolicy::from_config(config),
             core: cluster::ClusterConfig {
-                lease_ns: duration_ns(it.lease),
+                lease_ns: duration_ns(scheduler.lease),
                 // Three heartbeats.
-                silence_ns: (duration_ns(it.lease) / 2).min(3 * HEARTBEAT_MAX_MS * 1_000_000),
+                silence_ns: (duration_ns(scheduler.lease) / 2).min(3 * HEARTBEAT_MAX_MS * 1_000_000),
                 is_suspendable: std::env::var_os(dc_model::cluster::SUSPENDABLE_VARIABLE).is_some(),
                 lease_terms: dc_model::lease::LeaseTerms {
-                    on_expiry: it.on_lease_end,
-                    outage_max_ns: duration_ns(it.outage_max),
+                    on_expiry: scheduler.on_lease_end,
+                    outage_max_ns: duration_ns(scheduler.outage_max),
                 },
-                client_lost_ns: duration_ns(it.client_lost),
-                ended_jobs_max: saturating_usize(it.ended_jobs_max),
-                ended_bytes_max: it.ended_jobs_bytes_max,
-                ended_retention_ns: duration_ns(it.ended_jobs_keep),
-                jobs_max: saturating_usize(it.jobs_max),
-                reboot_timeout_ns: duration_ns(it.reboot_timeout),
-                allows_mpi_gather: it.allows_mpi_gather,
+                client_lost_ns: duration_ns(scheduler.client_lost),
+                ended_jobs_max: saturating_usize(scheduler.ended_jobs_max),
+                ended_bytes_max: scheduler.ended_jobs_bytes_max,
+                ended_retention_ns: duration_ns(scheduler.ended_jobs_keep),
+                jobs_max: saturating_usize(scheduler.jobs_max),
+                reboot_timeout_ns: duration_ns(scheduler.reboot_timeout),
+                allows_mpi_gather: scheduler.allows_mpi_gather,
                 ..cluster::ClusterConfig::default()
             },
-            submit_bytes_max: saturating_usize(it.submit_bytes_max).min(SUBMIT_BYTES_MAX),
-            subtasks_max: it.subtasks_max,
-            heartbeat_max_ms: config.failover.as_ref().map_or(HEARTBEAT_MAX_MS, |it| {
-                (FailoverTiming { takeover_ns: duration_ns(it.takeover) }.heartbeat_ns() / 1_000_000)
-                    .min(HEARTBEAT_MAX_MS)
-            }),
+            submit_bytes_max: saturating_usize(scheduler.submit_bytes_max).min(SUBMIT_BYTES_MAX),
+            subtasks_max: scheduler.subtasks_max,
+            heartbeat_max_ms,
             connection_limits: ConnectionLimits {
-                connections_max: saturating_usize(it.connections_max),
-                per_user_max: saturating_usize(it.connections_from_one_max),
-                unauthenticated_max: defaults.unauthenticated_max.min(saturating_usize(it.connections_max)),
+                connections_max: saturating_usize(scheduler.connections_max),
+                per_user_max: saturating_usize(scheduler.connections_from_one_max),
+                unauthenticated_max: defaults
+                    .unauthenticated_max
+                    .min(saturating_usize(scheduler.connections_max)),
                 unauthenticated_per_address_max: defaults
                     .unauthenticated_per_address_max
-                    .min(saturating_usize(it.connections_from_one_max)),
+                    .min(saturating_usize(scheduler.connections_from_one_max)),
             },
         })
     }

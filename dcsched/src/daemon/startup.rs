@@ -1,14 +1,17 @@
 //! Starts a daemon from a configuration: the state directory is opened and replayed, then connections are
 //! accepted.
 
+use super::accounting::Accounting;
+use super::alarms::AlarmMonitor;
+use super::groups::GroupLookups;
 use super::journal::SchedulerJournal;
-use super::net::connections::ConnectionTable;
+use super::net::connections::Connections;
 use super::net::listeners::SchedulerListeners;
-use super::net::poller::EventPoller;
-use super::query::job_cache::JobCache;
-use super::requests::background_validation::BackgroundValidator;
+use super::providers::NodeProviders;
+use super::requests::queues;
+use super::requests::submit::Submissions;
 use super::signals::DaemonSignals;
-use super::subscriptions::registry::SubscriberRegistry;
+use super::submit_filter::SubmitFilter;
 use super::{
     Daemon, DaemonError, DaemonLeadership, DaemonOptions, DaemonSettings, JournalReplay, MetricsServer,
     settings,
@@ -17,7 +20,6 @@ use dc_config::{SiteConfig, UserDirs};
 use dcsched_core::cluster::ClusterEvent;
 use dcsched_store::{JournalStore, RecoveredState, StoreError, StoreOptions};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Instant;
@@ -130,7 +132,8 @@ impl DaemonStartup {
         let config = load_config(&options)?;
         let settings = DaemonSettings::from_config(&config).map_err(DaemonError::Startup)?;
         raise_open_file_limit(&settings);
-        let (huge_pages, started) = (super::HugePageCollapser::from_current_heap_end(), Instant::now());
+        let huge_pages = super::HugePageCollapser::from_current_heap_end();
+        let started = Instant::now();
         Ok(Self { options, config, settings, signals, huge_pages, started })
     }
 
@@ -158,13 +161,11 @@ impl DaemonStartup {
             &recovered.state,
             &recovered.records,
         )?;
-        let (snapshot_bytes, axis) = (
-            recovered.state.len() as u64,
-            super::clock::init_time_axis(replay.core.time_axis(), replay.aux_state.ledger.clock(), 0),
-        );
+        let snapshot_bytes = recovered.state.len() as u64;
+        let axis = super::clock::init_time_axis(replay.core.time_axis(), replay.aux_state.ledger.clock(), 0);
         drop(recovered);
-        let (metrics, read_ms) =
-            (MetricsServer::start(settings).map_err(DaemonError::Startup)?, self.elapsed_ms());
+        let metrics = MetricsServer::start(settings).map_err(DaemonError::Startup)?;
+        let read_ms = self.elapsed_ms();
         self.into_daemon(OpenedSchedulerState {
             store,
             replay,
@@ -188,93 +189,72 @@ impl DaemonStartup {
             leadership,
         } = opened;
         let JournalReplay { mut core, aux_state, .. } = replay;
-        let (cluster, epoch) = (store.cluster(), store.epoch());
+        let cluster = store.cluster();
+        let epoch = store.epoch();
         // Only this run's epoch record is on disk beyond the replayed ones.
         let last_record = store.progress().durable_seq;
         core.set_last_seq(last_record);
-        let journal = SchedulerJournal::new(store, last_record, snapshot_bytes);
+        let journal = SchedulerJournal::new(store, aux_state, last_record, snapshot_bytes);
         let listeners = SchedulerListeners::open(&settings, settings::cluster_id(cluster))
             .map_err(DaemonError::Startup)?;
         super::providers::commands::add_command_providers(&config.command_providers, &mut core);
-        let providers =
-            super::providers::NodeProviders::new(&config.providers, &cluster.to_string(), &mut core);
-        let poller = EventPoller::new().map_err(system_error)?;
-        let groups = super::groups::GroupLookups::new(config.policy.group_names()).map_err(system_error)?;
+        let providers = NodeProviders::new(&config.providers, &cluster.to_string(), &mut core);
+        let connections = Connections::new().map_err(system_error)?;
+        let groups = GroupLookups::new(config.policy.group_names()).map_err(system_error)?;
         let mut daemon = Daemon {
             options,
             config,
             core,
+            actions: Vec::new(),
+            calendar_due: 0,
             journal,
             leadership,
-            poller,
             signals,
             listeners,
-            connections: ConnectionTable::default(),
-            node_connections: BTreeMap::new(),
-            address_broadcast_due: None,
-            keys: super::net::peers::KeyDistribution::default(),
-            registering: BTreeMap::new(),
-            node_facts: BTreeMap::new(),
-            last_forwarded_reports: BTreeMap::new(),
-            job_cache: JobCache::default(),
-            queues: super::requests::queues::QueuePolicyState::default(),
-            groups,
-            subscribers: SubscriberRegistry::default(),
-            congested_subscribers: BTreeSet::new(),
+            keys: Default::default(),
+            connections,
+            links: Default::default(),
+            subscriptions: Default::default(),
+            job_cache: Default::default(),
+            attempts: Default::default(),
             start_forecast: Default::default(),
-            pending_merge_requests: BTreeSet::new(),
-            pending_requests: BTreeMap::new(),
-            last_request: 0,
-            deferred_replies: VecDeque::new(),
-            starter_outbox: BTreeMap::new(),
-            starter_nodes: BTreeMap::new(),
-            sent_node_lists: super::nodes::node_lists::SentNodeLists::default(),
+            groups,
+            silences: Default::default(),
             providers,
-            fences: super::nodes::fences::MpiFences::default(),
-            silences: dc_job::silence::SilenceJudge::default(),
-            progress: super::query::progress::RankProgressTable::default(),
-            warnings: super::services::time_limit_warnings::TimeLimitWarnings::default(),
-            mails: super::services::mail::MailQueue::default(),
-            alarms: super::alarms::AlarmMonitor::new(&settings),
-            clocks: super::clock_skew::ClockSkewMonitor::default(),
-            cron_lateness: super::services::cron::CronLateness::default(),
-            outdated_nodes: Vec::new(),
-            attempt_start_times: BTreeMap::new(),
-            continued_jobs: Default::default(),
-            suspended_jobs: BTreeSet::new(),
-            connections_with_input: BTreeSet::new(),
-            connections_to_close: Vec::new(),
-            parked: VecDeque::new(),
-            submit_filter: super::submit_filter::SubmitFilter::new().map_err(system_error)?,
-            validator: BackgroundValidator::start().map_err(system_error)?,
-            aux_state,
-            accounting: super::services::accounting::AccountingWorker::start(settings.accounting_db.clone())
-                .map_err(system_error)?,
-            usage: Default::default(),
+            warnings: Default::default(),
+            mails: Default::default(),
+            alarms: AlarmMonitor::new(&settings),
+            clocks: Default::default(),
+            cron_lateness: Default::default(),
+            submit_filter: SubmitFilter::new().map_err(system_error)?,
+            submissions: Submissions::start().map_err(system_error)?,
+            accounting: Accounting::start(settings.accounting_db.clone()).map_err(system_error)?,
             metrics,
-            internal_submit_error: None,
-            actions: Vec::new(),
-            refusal_log_limiter: super::net::lifecycle::LogRateLimiter::default(),
-            keep_alive_due: 0,
             needs_heap_trim: false,
             huge_pages,
-            own_uid: nix::unistd::geteuid().as_raw(),
             settings,
         };
-        daemon.unknown_user_warnings().iter().for_each(|line| warn!("{line}"));
+        for line in queues::unknown_user_warnings(&daemon.settings.site_policy) {
+            warn!("{line}");
+        }
         daemon.refresh_policy_if_due()?;
-        let is_guessed = daemon.core.time_axis().is_some_and(|(known, _)| known != boot);
-        daemon.step_core(ClusterEvent::Resumed { last: daemon.aux_state.ledger.clock().tick, is_guessed })?;
+        let is_guessed = matches!(daemon.core.time_axis(), Some((known, _)) if known != boot);
+        let last = daemon.journal.aux_state().ledger.clock().tick;
+        daemon.step_core(ClusterEvent::Resumed { last, is_guessed })?;
         daemon.step_core(ClusterEvent::Start)?;
         daemon.step_core(ClusterEvent::TimeAxis { boot, offset_ns })?;
-        daemon.reprice_running_jobs()?;
+        daemon.accounting.reprice_running_jobs(&daemon.core, &daemon.job_cache, &mut daemon.journal)?;
         // Finds out whether the disk is full already.
         daemon.on_journal_progress()?;
         daemon.update_cluster_date()?;
         daemon.job_cache.rebuild(&daemon.core);
         if daemon.leadership.is_some() {
             // dc.toml may have changed while this member was a standby.
-            daemon.reload_quietly();
+            let mut changes = Vec::new();
+            daemon.reload_configuration(&mut changes);
+            for line in changes {
+                info!("reload: {line}");
+            }
             daemon.journal_key_changes()?;
         }
         info!(
@@ -288,7 +268,7 @@ impl DaemonStartup {
             daemon.settings.state.display()
         );
         daemon.register_descriptors()?;
-        daemon.log_listeners();
+        daemon.listeners.log_addresses();
         Ok(daemon)
     }
 }

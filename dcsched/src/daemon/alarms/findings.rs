@@ -1,13 +1,17 @@
 //! The conditions of dc-alarms(7), from the core's views and what hosts report. The metrics use the same facts.
 
-use super::super::clock_skew::format_clock_skew;
-use super::super::settings::duration_ns;
-use super::super::{Daemon, clock};
+use super::AlarmCheck;
+use crate::daemon::clock_skew::{ClockSkewMonitor, format_clock_skew};
+use crate::daemon::journal::SchedulerJournal;
+use crate::daemon::nodes::NodeLinks;
+use crate::daemon::providers::NodeProviders;
+use crate::daemon::settings::duration_ns;
+use crate::daemon::{DaemonLeadership, clock};
 use dc_model::TimeSpec;
 use dc_model::cluster::NodeState;
 use dc_model::cluster::query::members::{FailoverMemberRow, HeadHostStatus};
 use dcsched_core::alarm::{AlarmCondition, AlarmKey, HealthFinding};
-use dcsched_core::cluster::NodeView;
+use dcsched_core::cluster::{Cluster, NodeView};
 use dcsched_core::wall_clock::CLOCK_TOLERANCE_NS;
 use std::collections::BTreeMap;
 
@@ -42,14 +46,38 @@ fn check_clock_error(ahead_ns: Option<i64>) -> Option<HealthFinding> {
     })
 }
 
-impl Daemon {
+/// The name that alarms and metrics give this head.
+pub fn leader_name(members: &[FailoverMemberRow]) -> &str {
+    match members.iter().find(|member| member.is_leader) {
+        Some(leader) => &leader.name,
+        None => "scheduler",
+    }
+}
+
+/// What the conditions of the alarms are read from.
+pub struct HealthView<'a> {
+    pub core: &'a Cluster,
+    pub journal: &'a SchedulerJournal,
+    pub links: &'a NodeLinks,
+    pub providers: &'a NodeProviders,
+    pub clocks: &'a ClockSkewMonitor,
+    pub leadership: Option<&'a DaemonLeadership>,
+    /// The disks and the last backup of this head.
+    pub host: HeadHostStatus,
+}
+
+impl HealthView<'_> {
+    /// The fail-over members. Empty without fail-over, and until etcd has been read.
+    pub fn failover_members(&self) -> Vec<FailoverMemberRow> {
+        self.leadership.map(DaemonLeadership::members).unwrap_or_default()
+    }
     /// The nodes that no provider supplies. Providers' nodes come and go by design.
-    pub(in crate::daemon) fn permanent_nodes(&self) -> impl Iterator<Item = NodeView<'_>> {
+    pub fn permanent_nodes(&self) -> impl Iterator<Item = NodeView<'_>> {
         self.core.nodes().filter(|node| !self.providers.supplies_node(node.name()))
     }
 
     /// Whether a node is lost without being drained, switched off, rebooted or in maintenance.
-    pub(in crate::daemon) fn is_unexpectedly_lost(&self, node: &NodeView<'_>) -> bool {
+    pub fn is_unexpectedly_lost(&self, node: &NodeView<'_>) -> bool {
         node.state == NodeState::Lost
             && node.drain_reason().is_none()
             && self.core.shown_node_state(node.id).is_none()
@@ -57,20 +85,17 @@ impl Daemon {
     }
 
     /// How full a connected node's spool is; 0: unknown.
-    pub(in crate::daemon) fn spool_percent(&self, node: &NodeView<'_>) -> u8 {
-        self.node_facts.get(&node.id).filter(|_| node.is_connected()).map_or(0, |facts| facts.spool_percent)
-    }
-
-    pub(in crate::daemon) fn host_status(&self) -> HeadHostStatus {
-        let watch =
-            || crate::host_status::start_host_sampler(&self.settings.state, &self.settings.accounting_db);
-        self.alarms.host_sampler.get_or_init(watch).latest().unwrap_or_default()
+    pub fn spool_percent(&self, node: &NodeView<'_>) -> u8 {
+        match self.links.facts(node.id) {
+            Some(facts) if node.is_connected() => facts.spool_percent,
+            _ => 0,
+        }
     }
 
     /// Returns the time of the last successful backup on any head, in seconds since 1970; 0 if none is known.
-    pub(in crate::daemon) fn last_backup_s(&self) -> u64 {
+    pub fn last_backup_s(&self) -> u64 {
         let latest = clock::unix_ms() / 1000 + CLOCK_SKEW_MAX_S;
-        let known = [self.aux_state.alarms.backup.taken_s, self.host_status().backup_s];
+        let known = [self.journal.aux_state().alarms.backup.taken_s, self.host.backup_s];
         // A backup of a member that is far behind has an old state.
         let current = self.failover_members().into_iter().filter(|member| member.lag_ms <= BACKUP_LAG_MS_MAX);
         current
@@ -81,26 +106,30 @@ impl Daemon {
             .unwrap_or(0)
     }
 
-    pub(super) fn evaluate_alarm_conditions(
+    pub fn evaluate_alarm_conditions(
         &self,
         limits: &dc_config::AlarmSettings,
-        members: &[FailoverMemberRow],
+        check: &AlarmCheck,
     ) -> BTreeMap<AlarmKey, HealthFinding> {
+        let members = &check.members;
         let mut all = BTreeMap::new();
         let mut add = |condition, subject: &dyn std::fmt::Display, finding: Option<HealthFinding>| {
             all.extend(finding.map(|finding| ((condition, subject.to_string()), finding)));
         };
-        let errors = self.clock_errors();
+        let errors = self.clocks.clock_errors(self.core);
         for node in self.permanent_nodes() {
-            let ahead_ns = errors.as_ref().map(|it| it.nodes_ns.get(&node.id).copied().unwrap_or(0));
+            let ahead_ns = errors.as_ref().map(|errors| errors.nodes_ns.get(&node.id).copied().unwrap_or(0));
             add(
                 AlarmCondition::ClockWrong,
                 &format_args!("{}:node", node.name()),
                 check_clock_error(ahead_ns),
             );
-            let lost = match self.is_unexpectedly_lost(&node) {
-                true => Some(HealthFinding::Bad("its lease has ended".to_owned())),
-                false => (!node.is_connected()).then_some(HealthFinding::Unclear),
+            let lost = if self.is_unexpectedly_lost(&node) {
+                Some(HealthFinding::Bad("its lease has ended".to_owned()))
+            } else if node.is_connected() {
+                None
+            } else {
+                Some(HealthFinding::Unclear)
             };
             add(AlarmCondition::NodeLost, &node.name(), lost);
             let reason = node
@@ -114,10 +143,13 @@ impl Daemon {
             let spool = check_disk_usage(limits, self.spool_percent(&node), "its jobs' files");
             add(AlarmCondition::DiskFull, &format_args!("{}:spool", node.name()), spool);
         }
-        let leader =
-            members.iter().find(|member| member.is_leader).map_or("scheduler", |member| &member.name);
-        let mut hosts = vec![(leader, self.host_status())];
-        add(AlarmCondition::ClockWrong, &leader, check_clock_error(errors.as_ref().map(|it| it.host_ns)));
+        let leader = leader_name(members);
+        let mut hosts = vec![(leader, self.host)];
+        add(
+            AlarmCondition::ClockWrong,
+            &leader,
+            check_clock_error(errors.as_ref().map(|errors| errors.host_ns)),
+        );
         for member in members.iter().filter(|member| !member.is_leader) {
             let limit_ms = duration_ns(limits.standby_lag) / 1_000_000;
             let text = || {
@@ -134,8 +166,10 @@ impl Daemon {
                 HealthFinding::from_thresholds(member.lag_ms, limit_ms / 2, limit_ms, text),
             );
             let of_date_ns = member.host.clock_ahead_s.saturating_mul(1_000_000_000);
-            let ahead_ns =
-                errors.as_ref().filter(|_| !member.is_lost).map(|it| it.date_ns.saturating_add(of_date_ns));
+            let ahead_ns = errors
+                .as_ref()
+                .filter(|_| !member.is_lost)
+                .map(|errors| errors.date_ns.saturating_add(of_date_ns));
             add(AlarmCondition::ClockWrong, &member.name, check_clock_error(ahead_ns));
             hosts.push((&member.name, if member.is_lost { HeadHostStatus::default() } else { member.host }));
         }
@@ -151,12 +185,15 @@ impl Daemon {
                 check_disk_usage(limits, host.accounting_percent, "the books"),
             );
         }
-        let previous = self.previous_leader().filter(|_| !self.alarms.is_takeover_handled);
-        add(
-            AlarmCondition::NewLeader,
-            &leader,
-            previous.map(|name| HealthFinding::Bad(format!("it has taken over from {name}"))),
-        );
+        if !check.is_takeover_handled
+            && let Some(previous) = self.leadership.and_then(DaemonLeadership::previous_leader)
+        {
+            add(
+                AlarmCondition::NewLeader,
+                &leader,
+                Some(HealthFinding::Bad(format!("it has taken over from {previous}"))),
+            );
+        }
         add(AlarmCondition::BackupOld, &CLUSTER_SUBJECT, self.check_backup_age(limits.backup_age.as_secs()));
         add(
             AlarmCondition::IdleCores,
@@ -167,18 +204,19 @@ impl Daemon {
     }
 
     fn check_backup_age(&self, limit_s: u64) -> Option<HealthFinding> {
-        let backup = self.aux_state.alarms.backup;
+        let backup = self.journal.aux_state().alarms.backup;
         let since_s = if backup.taken_s > 0 { backup.taken_s } else { backup.watched_s };
         let age_s = (clock::unix_ms() / 1000).saturating_sub(since_s);
-        (limit_s > 0 && age_s > limit_s).then(|| {
-            HealthFinding::Bad(match backup.taken_s {
-                0 => "no backup has succeeded: see journalctl -u dcsched-backup".to_owned(),
-                _ => format!(
-                    "the last good backup is {} old: see journalctl -u dcsched-backup",
-                    timespec_from_seconds(age_s)
-                ),
-            })
-        })
+        if limit_s == 0 || age_s <= limit_s {
+            return None;
+        }
+        Some(HealthFinding::Bad(match backup.taken_s {
+            0 => "no backup has succeeded: see journalctl -u dcsched-backup".to_owned(),
+            _ => format!(
+                "the last good backup is {} old: see journalctl -u dcsched-backup",
+                timespec_from_seconds(age_s)
+            ),
+        }))
     }
 
     fn check_idle_cores(&self, limit_ns: u64) -> Option<HealthFinding> {
@@ -191,7 +229,8 @@ impl Daemon {
         }
         let stuck = self.core.find_stuck_job(clock::now())?;
         HealthFinding::from_thresholds(stuck.waited_ns, 0, limit_ns, || {
-            let (job, waited) = (stuck.job, timespec_from_seconds(stuck.waited_ns / 1_000_000_000));
+            let job = stuck.job;
+            let waited = timespec_from_seconds(stuck.waited_ns / 1_000_000_000);
             format!(
                 "job {job} has waited for {waited} beside {} idle cores: {}",
                 stuck.idle_cores,

@@ -32,10 +32,11 @@ fn none_if_unknown<T>(found: Result<Option<T>, Errno>) -> Result<Option<T>, Errn
 
 impl DirectoryClient {
     pub fn answer(&mut self, question: GroupQuestion) -> GroupAnswer {
-        let has_failed = self.gids.values().any(Result::is_err);
-        if let Some(names) =
-            question.names.or_else(|| has_failed.then(|| self.gids.keys().cloned().collect()))
-        {
+        let mut names = question.names;
+        if names.is_none() && self.gids.values().any(Result::is_err) {
+            names = Some(self.gids.keys().cloned().collect());
+        }
+        if let Some(names) = names {
             self.gids = names.into_iter().map(|name| (name.clone(), self.look_up_gid(&name))).collect();
         }
         question.uids.into_iter().map(|uid| (uid, self.look_up_user(uid))).collect()
@@ -45,7 +46,7 @@ impl DirectoryClient {
         if let Ok(number) = name.parse() {
             return Ok(Some(Gid::from_raw(number)));
         }
-        let gid = none_if_unknown(Group::from_name(name)).map(|group| group.map(|it| it.gid));
+        let gid = none_if_unknown(Group::from_name(name)).map(|group| group.map(|group| group.gid));
         match &gid {
             _ if self.gids.get(name) == Some(&gid) => {}
             Ok(Some(_)) => {}

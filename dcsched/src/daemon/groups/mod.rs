@@ -4,11 +4,13 @@
 mod directory;
 pub mod records;
 
+use super::clock;
 use super::net::authorization::Principal;
-use super::{Daemon, DaemonError, clock};
+use crate::cron::tables::CronTables;
 use dc_model::Tick;
 use dc_model::cluster::{FromClient, SchedulerQuery};
 use dc_sys::mailbox::Mailbox;
+use dcsched_core::cluster::Cluster;
 use directory::{DirectoryClient, GroupAnswer, GroupQuestion};
 use records::UserGroupTable;
 use std::collections::{BTreeMap, BTreeSet};
@@ -67,7 +69,9 @@ impl GroupLookups {
     /// Takes the groups of a reloaded dc.toml, and has all users looked up again. Returns whether a group is new.
     pub fn set_names(&mut self, names: BTreeSet<String>) -> bool {
         let has_new = !names.is_subset(&self.names);
-        (self.names, self.are_names_due, self.refresh_due) = (names, true, 0);
+        self.names = names;
+        self.are_names_due = true;
+        self.refresh_due = 0;
         self.is_open_question_stale = self.open_since.is_some();
         self.recent.clear();
         has_new
@@ -79,33 +83,77 @@ impl GroupLookups {
 
     /// The time of the next refresh, or at which waiting requests may go on.
     pub fn next_due(&self, now: Tick) -> Option<Tick> {
-        let waits =
-            [KNOWN_USER_WAIT_NS, NEW_USER_WAIT_NS].map(|wait| self.open_since.map(|since| since + wait));
-        let ends = waits.into_iter().flatten().filter(|end| *end > now);
-        ends.chain((!self.names.is_empty()).then_some(self.refresh_due)).min()
+        let refresh_due = if self.names.is_empty() { None } else { Some(self.refresh_due) };
+        let Some(since) = self.open_since else { return refresh_due };
+        let wait_ends = [since + KNOWN_USER_WAIT_NS, since + NEW_USER_WAIT_NS];
+        wait_ends.into_iter().filter(|end| *end > now).chain(refresh_due).min()
+    }
+
+    /// Whether a request waits until its user's groups have been looked up. `known` has the last known groups.
+    pub fn must_request_wait(
+        &mut self,
+        known: &UserGroupTable,
+        principal: Principal,
+        request: &FromClient,
+    ) -> bool {
+        match user_to_admit(principal, request) {
+            Some(uid) => self.must_wait_for(uid, known.groups_of(uid).is_some(), clock::now()),
+            None => false,
+        }
+    }
+
+    /// Refuses a user's job while the user's groups are unknown: without them it might get another account or queue.
+    pub fn check_groups_are_known(&self, known: &UserGroupTable, uid: u32) -> Result<(), &'static str> {
+        if self.has_answer_for(uid) || known.groups_of(uid).is_some() {
+            return Ok(());
+        }
+        Err(
+            "the scheduler cannot look up your groups: its directory service does not answer; try again later",
+        )
+    }
+
+    /// Has the users of all jobs and crontabs looked up, at intervals.
+    pub fn refresh_if_due(&mut self, core: &Cluster, crontabs: &CronTables, now: Tick) {
+        if self.names.is_empty() || now < self.refresh_due {
+            return;
+        }
+        let of_jobs = core.jobs().filter_map(|id| Some(core.job(id)?.uid()));
+        let uids = of_jobs.chain(crontabs.entries().map(|(uid, ..)| uid)).collect();
+        self.refresh(uids, now);
+    }
+
+    /// Takes the directory's answer, and returns the users whose groups differ from the `known` ones.
+    pub fn take_changed_groups(&mut self, known: &UserGroupTable) -> Vec<(u32, BTreeSet<String>)> {
+        let mut changed = self.take_answer(clock::now());
+        changed.retain(|(uid, groups)| known.groups_of(*uid) != Some(groups));
+        changed
     }
 
     /// Has a user looked up unless that was just done, and returns whether the user's request waits for the answer.
     fn must_wait_for(&mut self, uid: u32, is_known: bool, now: Tick) -> bool {
-        if self.names.is_empty() || self.recent.get(&uid).is_some_and(|it| now < it.ended + ANSWER_LIFE_NS) {
+        if self.names.is_empty()
+            || matches!(self.recent.get(&uid), Some(lookup) if now < lookup.ended + ANSWER_LIFE_NS)
+        {
             return false;
         }
         self.wanted.insert(uid);
         self.ask(now);
         let wait = if is_known { KNOWN_USER_WAIT_NS } else { NEW_USER_WAIT_NS };
-        self.open_since.is_some_and(|since| now < since + wait)
+        matches!(self.open_since, Some(since) if now < since + wait)
     }
 
     fn refresh(&mut self, uids: BTreeSet<u32>, now: Tick) {
-        if let Some(silence_ns) = self.open_since.map(|since| now - since).filter(|it| *it > NEW_USER_WAIT_NS)
+        if let Some(since) = self.open_since
+            && now - since > NEW_USER_WAIT_NS
         {
-            let seconds = silence_ns / SECOND_NS;
+            let seconds = (now - since) / SECOND_NS;
             warn!(
                 "the directory service has not answered for {seconds} s: users keep their last known groups"
             );
         }
-        (self.refresh_due, self.are_names_due) = (now + REFRESH_INTERVAL_NS, true);
-        self.recent.retain(|_, it| now < it.ended + ANSWER_LIFE_NS);
+        self.refresh_due = now + REFRESH_INTERVAL_NS;
+        self.are_names_due = true;
+        self.recent.retain(|_, lookup| now < lookup.ended + ANSWER_LIFE_NS);
         self.wanted.extend(uids);
         self.ask(now);
     }
@@ -120,13 +168,14 @@ impl GroupLookups {
                 self.start_thread().inspect_err(|error| warn!("cannot look up groups: {error}")).ok();
         }
         let Some(questions) = &self.questions else { return };
-        let names = std::mem::take(&mut self.are_names_due).then(|| self.names.clone());
+        let names = if std::mem::take(&mut self.are_names_due) { Some(self.names.clone()) } else { None };
         let question = GroupQuestion { uids: std::mem::take(&mut self.wanted), names };
         self.open_since = questions.send(question).ok().map(|()| now);
     }
 
     fn start_thread(&self) -> std::io::Result<Sender<GroupQuestion>> {
-        let ((questions, asked), answers) = (channel(), self.answers.clone());
+        let (questions, asked) = channel();
+        let answers = self.answers.clone();
         let mut directory = DirectoryClient::default();
         let serve = move || asked.into_iter().for_each(|question| answers.push(directory.answer(question)));
         std::thread::Builder::new().name("groups".to_owned()).spawn(serve)?;
@@ -150,7 +199,7 @@ impl GroupLookups {
     }
 
     fn has_answer_for(&self, uid: u32) -> bool {
-        self.names.is_empty() || self.recent.get(&uid).is_some_and(|it| !it.has_failed)
+        self.names.is_empty() || matches!(self.recent.get(&uid), Some(lookup) if !lookup.has_failed)
     }
 }
 
@@ -164,47 +213,6 @@ fn user_to_admit(principal: Principal, request: &FromClient) -> Option<u32> {
         | FromClient::Query { query: Nodes(_) | NodesFor(..) | TestSubmit { .. }, .. } => principal.uid(),
         FromClient::Query { query: ClusterInfo { uid }, .. } => principal.uid().and(Some(*uid)),
         _ => None,
-    }
-}
-
-impl Daemon {
-    pub(super) fn must_wait_for_groups(&mut self, principal: Principal, request: &FromClient) -> bool {
-        user_to_admit(principal, request).is_some_and(|uid| {
-            self.groups.must_wait_for(uid, self.aux_state.groups.groups_of(uid).is_some(), clock::now())
-        })
-    }
-
-    /// Why a user's job cannot be admitted: without the groups it might get another account or queue.
-    pub(super) fn unknown_groups_reason(&self, uid: u32) -> Option<String> {
-        let is_known = self.groups.has_answer_for(uid) || self.aux_state.groups.groups_of(uid).is_some();
-        (!is_known).then(|| {
-            "the scheduler cannot look up your groups: its directory service does not answer; try again later".to_owned()
-        })
-    }
-
-    pub(super) fn refresh_groups_if_due(&mut self, now: Tick) {
-        if self.groups.names.is_empty() || now < self.groups.refresh_due {
-            return;
-        }
-        let of_jobs = self.core.jobs().filter_map(|id| Some(self.core.job(id)?.uid()));
-        let uids = of_jobs.chain(self.aux_state.cron.entries().map(|(uid, ..)| uid)).collect();
-        self.groups.refresh(uids, now);
-    }
-
-    /// Journals the groups that have changed, and gives the core the policy that follows.
-    pub(super) fn on_group_answers(&mut self) -> Result<(), DaemonError> {
-        let mut changed = self.groups.take_answer(clock::now());
-        changed.retain(|(uid, groups)| self.aux_state.groups.groups_of(*uid) != Some(groups));
-        if changed.is_empty() {
-            return Ok(());
-        }
-        changed
-            .iter()
-            .try_for_each(|(uid, groups)| self.append_aux_record(UserGroupTable::record(*uid, groups)))?;
-        self.queues.calendar_due = 0;
-        self.refresh_policy_if_due()?;
-        self.held_job_warnings().iter().for_each(|line| warn!("{line}"));
-        Ok(())
     }
 }
 

@@ -2,11 +2,10 @@
 //! are interleaved with the decisions in the journal, and its bytes follow the core's in a snapshot.
 
 use crate::cron::tables::{self, CronTables};
+use crate::daemon::accounting::{UnwrittenJobs, request_for_history};
 use crate::daemon::alarms::records as alarms;
 use crate::daemon::alarms::records::DurableAlarmState;
 use crate::daemon::groups::records::{USER_GROUPS_RECORD_TYPE, UserGroupTable};
-use crate::daemon::query::history::request_for_history;
-use crate::daemon::services::accounting::UnwrittenJobs;
 use crate::daemon::services::notify;
 use crate::daemon::services::notify::PendingNotifications;
 use dc_model::SegmentedBuffer;
@@ -36,7 +35,8 @@ pub fn aux_record_name(kind: u16) -> Option<&'static str> {
         alarms::BACKUP_TIMES_RECORD_TYPE => Some("backup"),
         crate::failover::keys::KEY_FILE_CHANGE_RECORD_TYPE => Some("keys"),
         _ if record::HISTORY_RECORD_KINDS.contains(&kind) => Some("history"),
-        _ => record::ACCOUNTING_RECORD_KINDS.contains(&kind).then_some("books"),
+        _ if record::ACCOUNTING_RECORD_KINDS.contains(&kind) => Some("books"),
+        _ => None,
     }
 }
 
@@ -143,7 +143,8 @@ impl AuxiliaryJournalState {
         let histories = if version > 2 { StoredFormat::get(r)? } else { JobHistories::default() };
         let mut groups = UserGroupTable::default();
         if version > 3 {
-            (groups, ledger.released_ms) = (UserGroupTable::decode(r)?, StoredFormat::get(r)?);
+            groups = UserGroupTable::decode(r)?;
+            ledger.released_ms = StoredFormat::get(r)?;
         }
         let aux_state = Self {
             ledger,
@@ -155,20 +156,6 @@ impl AuxiliaryJournalState {
         };
         r.expect_end()?;
         Ok((core, aux_state))
-    }
-}
-
-impl crate::daemon::Daemon {
-    /// Applies an auxiliary record as a replay would, and appends it to the journal.
-    pub(crate) fn append_aux_record(
-        &mut self,
-        (kind, payload): (u16, Vec<u8>),
-    ) -> Result<(), crate::daemon::DaemonError> {
-        let applied = self.aux_state.on_record(kind, &payload);
-        applied.map_err(|error| {
-            crate::daemon::DaemonError::System(format!("its own record of type {kind} {error}"))
-        })?;
-        Ok(self.journal.append_aux(kind, payload)?)
     }
 }
 

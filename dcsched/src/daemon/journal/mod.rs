@@ -8,12 +8,16 @@ pub(super) mod aux_state;
 pub mod records;
 pub(super) mod replay;
 
-use dc_model::SegmentedBuffer;
+use super::DaemonError;
+use super::services::notify::PendingNotifications;
+use aux_state::AuxiliaryJournalState;
 use dc_model::cluster::{ClusterRecord, SchedulerPosition};
+use dcsched_accounting::history::JobHistories;
+use dcsched_core::cluster::Cluster;
 use dcsched_store::{AppendError, AppendPriority, JournalStore, SnapshotError, StoreError, StoreProgress};
 use std::collections::{BTreeMap, VecDeque};
 use std::os::fd::BorrowedFd;
-use tracing::{info, warn};
+use tracing::{debug, info, warn};
 
 /// A snapshot is due when the records to replay reach [`SNAPSHOT_TAIL_FACTOR`] times the size of the state, clamped to
 /// these bounds, and never before they reach the size of the state.
@@ -68,10 +72,12 @@ pub struct JournalUpdate {
 #[derive(Debug)]
 pub struct SchedulerJournal {
     store: JournalStore,
+    /// The state outside the core that the records so far amount to.
+    aux_state: AuxiliaryJournalState,
     /// The journal position at which this run of dcsched started.
     start: SchedulerPosition,
     /// A node has seen records that this journal lacks.
-    pub is_old_copy: bool,
+    is_old_copy: bool,
     /// Records that the store has not taken yet, in order.
     queued: VecDeque<QueuedJournalRecord>,
     queued_bytes: usize,
@@ -96,10 +102,16 @@ pub struct SchedulerJournal {
 impl SchedulerJournal {
     /// Wraps an open journal store. `last_record` is the number of the store's last record.
     #[must_use]
-    pub fn new(store: JournalStore, last_record: u64, snapshot_bytes: u64) -> Self {
+    pub fn new(
+        store: JournalStore,
+        aux_state: AuxiliaryJournalState,
+        last_record: u64,
+        snapshot_bytes: u64,
+    ) -> Self {
         let history = u128::from_le_bytes(store.cluster().0) as u64;
         Self {
             store,
+            aux_state,
             start: SchedulerPosition { history, run: super::clock::now(), record: last_record },
             is_old_copy: false,
             queued: VecDeque::new(),
@@ -134,17 +146,46 @@ impl SchedulerJournal {
         self.start
     }
 
-    /// Appends a decision of the scheduler core to the journal, as one or more records.
-    pub fn append(&mut self, decision: u64, record: &ClusterRecord) -> Result<(), StoreError> {
+    #[must_use]
+    pub fn aux_state(&self) -> &AuxiliaryJournalState {
+        &self.aux_state
+    }
+
+    /// The jobs' histories, whose measurements change between two records.
+    pub fn histories_mut(&mut self) -> &mut JobHistories {
+        &mut self.aux_state.histories
+    }
+
+    /// The pending notifications, whose times of submission are not journalled.
+    pub(super) fn notifications_mut(&mut self) -> &mut PendingNotifications {
+        &mut self.aux_state.notifications
+    }
+
+    /// Whether a node has seen records that this journal lacks.
+    #[must_use]
+    pub fn is_old_copy(&self) -> bool {
+        self.is_old_copy
+    }
+
+    pub fn mark_as_old_copy(&mut self) {
+        self.is_old_copy = true;
+    }
+
+    /// Applies a decision of `core` to the auxiliary state, and appends it to the journal as one or more records.
+    pub fn append(
+        &mut self,
+        decision: u64,
+        record: &ClusterRecord,
+        core: &Cluster,
+    ) -> Result<(), StoreError> {
+        self.aux_state.on_decision(record);
+        self.aux_state.add_to_history(record, core);
         let records = records::encode(record);
         let last = records.len().saturating_sub(1);
-        for (i, (kind, payload)) in records.into_iter().enumerate() {
+        for (index, (kind, payload)) in records.into_iter().enumerate() {
             self.queued_bytes += payload.len();
-            self.queued.push_back(QueuedJournalRecord {
-                kind,
-                payload,
-                completes: (i == last).then_some(decision),
-            });
+            let completes = if index == last { Some(decision) } else { None };
+            self.queued.push_back(QueuedJournalRecord { kind, payload, completes });
         }
         if let ClusterRecord::Submitted { uid, .. } = record {
             let mark = self.last_appended_record();
@@ -155,11 +196,14 @@ impl SchedulerJournal {
         self.flush_queued()
     }
 
-    /// Appends an auxiliary record: one that is no decision of the core.
-    pub fn append_aux(&mut self, kind: u16, payload: Vec<u8>) -> Result<(), StoreError> {
+    /// Applies an auxiliary record, one that is no decision of the core, as a replay would, and appends it.
+    pub fn append_aux_record(&mut self, (kind, payload): (u16, Vec<u8>)) -> Result<(), DaemonError> {
+        if let Err(error) = self.aux_state.on_record(kind, &payload) {
+            return Err(DaemonError::System(format!("its own record of type {kind} {error}")));
+        }
         self.queued_bytes += payload.len();
         self.queued.push_back(QueuedJournalRecord { kind, payload, completes: None });
-        self.flush_queued()
+        Ok(self.flush_queued()?)
     }
 
     /// The number of the last record that was appended.
@@ -254,7 +298,8 @@ impl SchedulerJournal {
     pub fn has_capacity_for(&self, uid: u32, is_alone: bool) -> bool {
         let share = if is_alone { SOLE_USER_UNSYNCED_JOBS_MAX } else { UNSYNCED_JOBS_MAX };
         let oldest = self.submission_marks.get(&uid).and_then(|marks| marks.get(share - 1));
-        self.has_capacity() && oldest.is_none_or(|mark| self.is_durable(*mark))
+        let has_used_share = matches!(oldest, Some(mark) if !self.is_durable(*mark));
+        self.has_capacity() && !has_used_share
     }
 
     /// Starts one sync for all appended records. Called once per loop iteration.
@@ -325,15 +370,14 @@ impl SchedulerJournal {
         Ok(update)
     }
 
-    /// Whether a snapshot is due. If so, pass the state to [`SchedulerJournal::snapshot`].
-    #[must_use]
-    pub fn needs_snapshot(&self) -> bool {
+    /// Starts writing a snapshot, which covers all decisions so far, if one is due.
+    pub fn snapshot_if_due(&mut self, core: &Cluster) -> Result<(), StoreError> {
         let is_idle = !self.is_making_snapshot && !self.is_full && self.queued.is_empty();
-        is_idle && is_snapshot_due(self.tail_bytes, self.snapshot_bytes)
-    }
-
-    /// Starts writing a snapshot of the state, which covers all decisions so far.
-    pub fn snapshot(&mut self, state: SegmentedBuffer) -> Result<(), StoreError> {
+        if !is_idle || !is_snapshot_due(self.tail_bytes, self.snapshot_bytes) {
+            return Ok(());
+        }
+        let state = self.aux_state.append_to_snapshot(core.snapshot());
+        debug!(bytes = state.len(), "a snapshot begins");
         self.snapshot_bytes = state.len() as u64;
         match self.store.snapshot(state, self.last_record) {
             Ok(()) => self.is_making_snapshot = true,

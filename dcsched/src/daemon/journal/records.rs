@@ -170,7 +170,8 @@ impl DecisionAssembler {
     }
 
     fn clear(&mut self) {
-        (self.pieces, self.count) = (Vec::new(), 0);
+        self.pieces = Vec::new();
+        self.count = 0;
     }
 }
 
@@ -258,7 +259,7 @@ pub fn describe_journal_record(kind: u16, payload: &[u8]) -> RecordDescription {
             "preempted",
             vec![
                 ("job", json!(job)),
-                ("subtask", json!(subtask.map(|it| it.0))),
+                ("subtask", json!(subtask.map(|subtask| subtask.0))),
                 ("by", json!(by)),
                 ("lost_ms", json!(lost_ms)),
             ],
@@ -323,12 +324,14 @@ pub fn describe_journal_record(kind: u16, payload: &[u8]) -> RecordDescription {
                 ("resources", json!(GresCounts::from_devices(&devices).to_string())),
             ];
             fields.extend(
-                share.iter().flat_map(|it| [("tasks", json!(it.tasks)), ("mem_bytes", json!(it.mem_bytes))]),
+                share
+                    .iter()
+                    .flat_map(|share| [("tasks", json!(share.tasks)), ("mem_bytes", json!(share.mem_bytes))]),
             );
             named("allocation-holds", fields)
         }
         Ok(ClusterRecord::TaskHolds { job, subtask, holdings }) => {
-            let nodes: Vec<u32> = holdings.iter().map(|it| it.node).collect();
+            let nodes: Vec<u32> = holdings.iter().map(|holding| holding.node).collect();
             named(
                 "task-holds",
                 vec![("job", json!(job)), ("subtask", json!(subtask.0)), ("nodes", json!(nodes))],

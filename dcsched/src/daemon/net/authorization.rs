@@ -117,7 +117,7 @@ pub fn is_authorized(own: u32, principal: Principal, permission: Permission, own
             Principal::SubmitHost if permission == Permission::List => true,
             // A submit host enrols keys of ordinary users only.
             Principal::SubmitHost => {
-                permission == Permission::Enrol && owner.is_some_and(|uid| !is_operator(uid))
+                permission == Permission::Enrol && matches!(owner, Some(uid) if !is_operator(uid))
             }
             // Hooks look at the cluster with their node's key.
             _ => matches!(permission, Permission::Register | Permission::List),

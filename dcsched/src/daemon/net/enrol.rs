@@ -1,123 +1,112 @@
 //! Enrolment: adds a user's key to the peers file without a token. The kernel, a submit host or a node identifies the
 //! user.
 
-use super::authorization;
-use super::authorization::{Permission, Principal};
-use super::connections::ConnectionId;
-use crate::daemon::{Daemon, DaemonError};
+use super::authorization::{self, Permission, Principal};
+use super::listeners::SchedulerListeners;
+use crate::daemon::DaemonSettings;
 use dc_model::cluster::{EnrolRequest, ToClient};
 use dc_net::{KeyOwnershipClaim, PeerName, UnixSeconds};
 use dc_sys::files::escaped;
+use dcsched_core::cluster::{Cluster, JobId, NodeId};
 use nix::unistd::{Uid, User};
 use tracing::{info, warn};
 
-impl Daemon {
-    /// Handles a request to add a user's key to the peers file.
-    pub(crate) fn on_enrol(
-        &mut self,
-        connection: ConnectionId,
-        principal: Principal,
-        enrolment: &EnrolRequest,
-    ) -> Result<(), DaemonError> {
-        match self.enrol_key(connection, principal, enrolment) {
-            Ok(answer) => self.reply_after_key_replication(connection, &answer),
-            Err(why) => {
-                let from = self.connections.get(connection).map_or_else(String::new, |it| it.from.clone());
-                self.log_refused_connection(&from, &format!("a key is not recorded: {why}"));
-                self.refuse_request(connection, enrolment.request, &why);
-                Ok(())
-            }
-        }
-    }
+/// Each removal of a job's key waits for the disk, so only a few are made at a time.
+const KEY_REMOVALS_PER_CALL_MAX: usize = 32;
 
-    /// Checks that `job` belongs to user `uid` and runs on the node that asks to enrol the user's key. Returns that
-    /// node's id, or 0 for a request from this host.
-    fn check_job_runs_on_enrolling_node(
-        &self,
-        connection: ConnectionId,
-        principal: Principal,
-        job: u64,
-        uid: u32,
-    ) -> Result<u32, String> {
-        let is_users = self.core.job(job).is_some_and(|view| view.status().is_none() && view.uid() == uid);
-        let has_job = |node: &u32| self.starter_nodes.get(&job).is_some_and(|nodes| nodes.contains(node));
-        let node = match principal {
-            Principal::Node => self
-                .connections
-                .get(connection)
-                .and_then(|it| self.core.node_by_name(it.key_name.as_ref()?))
-                .filter(has_job),
-            Principal::Local(_) => Some(0),
-            Principal::Remote(_) | Principal::SubmitHost => None,
+/// A request to enrol a key that has been authorized.
+pub struct AuthorizedEnrolment {
+    user: PeerName,
+    /// The job for whose duration the key counts, and the node that vouches for it; 0 stands for this host.
+    job_and_node: Option<(JobId, NodeId)>,
+}
+
+pub struct RecordedKey {
+    pub is_new: bool,
+    pub reply: ToClient,
+}
+
+/// Checks that `principal` may enrol the key. `node_of_job` is the node of the connection's key, if the request names a
+/// job that has a starter there.
+pub fn authorize_enrolment(
+    core: &Cluster,
+    settings: &DaemonSettings,
+    mut principal: Principal,
+    node_of_job: Option<NodeId>,
+    enrolment: &EnrolRequest,
+) -> Result<AuthorizedEnrolment, String> {
+    let user = resolve_user(principal, &enrolment.user)?;
+    let uid = user.uid.as_raw();
+    let mut job_and_node = None;
+    if let Some(job) = enrolment.job {
+        let is_running_for_user =
+            matches!(core.job(job), Some(view) if view.status().is_none() && view.uid() == uid);
+        let node = match (principal, node_of_job) {
+            (Principal::Node, Some(node)) if is_running_for_user => node,
+            (Principal::Local(_), _) if is_running_for_user => 0,
+            _ => return Err(format!("user {uid} has no running job {job} on this node")),
         };
-        node.filter(|_| is_users).ok_or_else(|| format!("user {uid} has no running job {job} on this node"))
-    }
-
-    /// Removes the keys of jobs that have ended. Each removal waits for the disk, so a call makes only a few.
-    pub(crate) fn remove_job_keys(&mut self) {
-        const REMOVALS_PER_CALL_MAX: usize = 32;
-        let Some(tls) = &mut self.listeners.tls else { return };
-        let has_ended = |job| self.core.job(job).is_none_or(|view| view.status().is_some());
-        for peer in tls
-            .peers
-            .peers()
-            .iter()
-            .filter(|peer| peer.job().is_some_and(has_ended))
-            .take(REMOVALS_PER_CALL_MAX)
-        {
-            if let Err(error) = tls.peers.try_remove(peer.fingerprint) {
-                return warn!("the key of an ended job is not removed: {error}");
-            }
-        }
-    }
-
-    fn enrol_key(
-        &mut self,
-        connection: ConnectionId,
-        principal: Principal,
-        enrolment: &EnrolRequest,
-    ) -> Result<ToClient, String> {
-        let user = resolve_user(principal, &enrolment.user)?;
-        let uid = user.uid.as_raw();
-        let node = enrolment
-            .job
-            .map(|job| self.check_job_runs_on_enrolling_node(connection, principal, job, uid))
-            .transpose()?;
-        let principal = match (principal, node) {
+        job_and_node = Some((job, node));
+        if principal == Principal::Node {
             // For the user of one of its jobs, a node has the rights of a submit host.
-            (Principal::Node, Some(_)) if !self.settings.is_single_user => Principal::SubmitHost,
-            (Principal::Node, Some(_)) => Principal::Local(self.own_uid),
-            _ => principal,
-        };
-        if !authorization::is_authorized(self.own_uid, principal, Permission::Enrol, Some(uid)) {
-            let name = escaped(&user.name);
-            return Err(format!(
-                "user {name} can only be added by a token: dcsched token --role client --owner {name}, then dcd join --client"
-            ));
+            principal = if settings.is_single_user {
+                Principal::Local(settings.own_uid)
+            } else {
+                Principal::SubmitHost
+            };
         }
-        let name = PeerName::parse(&user.name).map_err(|bad| {
-            format!("user {} cannot have a key in the peers file: the name is {bad}", escaped(&user.name))
-        })?;
-        let tls =
-            self.listeners.tls.as_mut().ok_or("this scheduler has no TLS port (listen in dc.toml(5))")?;
+    }
+    let name = escaped(&user.name);
+    if !authorization::is_authorized(settings.own_uid, principal, Permission::Enrol, Some(uid)) {
+        return Err(format!(
+            "user {name} can only be added by a token: dcsched token --role client --owner {name}, then dcd join --client"
+        ));
+    }
+    let user = PeerName::parse(&user.name)
+        .map_err(|bad| format!("user {name} cannot have a key in the peers file: the name is {bad}"))?;
+    Ok(AuthorizedEnrolment { user, job_and_node })
+}
+
+impl SchedulerListeners {
+    /// Adds a user's key to the peers file.
+    pub fn record_key(
+        &mut self,
+        authorized: &AuthorizedEnrolment,
+        enrolment: &EnrolRequest,
+    ) -> Result<RecordedKey, String> {
+        let tls = self.tls.as_mut().ok_or("this scheduler has no TLS port (listen in dc.toml(5))")?;
         let cluster = tls.peers.peers().cluster().0;
         let claim = KeyOwnershipClaim { public: enrolment.public_key, signature: enrolment.signature };
-        let is_new = match enrolment.job.zip(node) {
-            Some((job, node)) => claim.record_for_job(&name, job, node, &mut tls.peers),
-            None => claim.record_for_user(
-                &name,
-                enrolment.known_cluster == cluster,
-                &mut tls.peers,
-                UnixSeconds::now(),
-            ),
+        let user = &authorized.user;
+        let recorded = match authorized.job_and_node {
+            Some((job, node)) => claim.record_for_job(user, job, node, &mut tls.peers),
+            None => {
+                let knows_cluster = enrolment.known_cluster == cluster;
+                claim.record_for_user(user, knows_cluster, &mut tls.peers, UnixSeconds::now())
+            }
         };
-        let scheduler = tls.fingerprint().0;
-        if is_new.map_err(|error| error.to_string())? {
-            info!(user = user.name, "a key of this user is recorded");
-            // Nodes must know the key before the user's command connects to them.
-            self.on_keys_changed();
+        let is_new = recorded.map_err(|error| error.to_string())?;
+        if is_new {
+            info!(user = user.as_str(), "a key of this user is recorded");
         }
-        Ok(ToClient::Enrolled { request: enrolment.request, cluster, scheduler })
+        let reply =
+            ToClient::Enrolled { request: enrolment.request, cluster, scheduler: tls.fingerprint().0 };
+        Ok(RecordedKey { is_new, reply })
+    }
+
+    /// Removes keys of jobs that have ended.
+    pub fn remove_job_keys(&mut self, core: &Cluster) {
+        let Some(tls) = &mut self.tls else { return };
+        let is_unfinished = |job| matches!(core.job(job), Some(view) if view.status().is_none());
+        let peers = tls.peers.peers();
+        let of_ended_jobs =
+            peers.iter().filter(|peer| matches!(peer.job(), Some(job) if !is_unfinished(job)));
+        for peer in of_ended_jobs.take(KEY_REMOVALS_PER_CALL_MAX) {
+            if let Err(error) = tls.peers.try_remove(peer.fingerprint) {
+                warn!("the key of an ended job is not removed: {error}");
+                return;
+            }
+        }
     }
 }
 

@@ -8,13 +8,14 @@ use dc_model::cluster::client::{ENROL_KIND, FROM_CLIENT_KINDS, LIST_NODES_KIND, 
 use dc_model::cluster::{MessageKindSpec, node::FROM_NODE_KINDS};
 use dc_net::{
     ClusterId, ConnectionLimiter, ConnectionLimits, FrameRule, FrameRules, FrameSender, FrameSenderSet,
-    JoinError, JoinGrant, JoinRequest, KeyAdmission, KeyPair, LocalListener, PeerName, PeerRole, PeersFile,
-    PeersFileError, TlsAcceptor, TlsEndpoint, TokensFile, TrustedPeers, UnixSeconds,
+    JoinError, JoinGrant, JoinRequest, KeyAdmission, KeyFingerprint, KeyPair, LocalListener, PeerName,
+    PeerRole, PeersFile, PeersFileError, TlsAcceptor, TlsEndpoint, TokensFile, TrustedPeers, UnixSeconds,
 };
 use nix::errno::Errno;
 use std::net::TcpListener;
 use std::os::fd::{AsFd, BorrowedFd};
 use std::sync::Arc;
+use tracing::{info, warn};
 
 /// Limit on bytes queued for one connection: the longest message, and room for answers behind it.
 pub const OUTBOX_BYTES_MAX: usize = 20 << 20;
@@ -133,7 +134,7 @@ impl SchedulerListeners {
     /// Resumes accepting connections at the listeners whose pause is over.
     pub fn resume_if_due(&mut self, poller: &EventPoller, now_ns: u64) {
         for kind in [ListenerKind::Local, ListenerKind::Tls] {
-            let is_over = self.paused_until[kind as usize].is_some_and(|until| now_ns >= until);
+            let is_over = matches!(self.paused_until[kind as usize], Some(until) if now_ns >= until);
             if is_over && self.set_interest(poller, kind, PollInterest::READ) {
                 self.paused_until[kind as usize] = None;
             }
@@ -144,6 +145,64 @@ impl SchedulerListeners {
     #[must_use]
     pub fn resume_due(&self) -> Option<u64> {
         self.paused_until.into_iter().flatten().min()
+    }
+
+    pub fn log_addresses(&self) {
+        info!("listens at {}", self.local.path().display());
+        let Some(tls) = &self.tls else { return };
+        for acceptor in &tls.acceptors {
+            if let Ok(address) = acceptor.local_addr() {
+                info!(key = %tls.fingerprint(), "listens at {address}");
+            }
+        }
+    }
+
+    /// The TLS port; 0 if there is none.
+    pub fn tls_port(&self) -> u16 {
+        let Some(tls) = &self.tls else { return 0 };
+        for acceptor in &tls.acceptors {
+            if let Ok(address) = acceptor.local_addr() {
+                return address.port();
+            }
+        }
+        0
+    }
+
+    /// Reloads the peers file if another process has replaced it. A read error is logged only once, and the previous
+    /// peers stay in force.
+    pub fn reload_peers_file(&mut self) {
+        let Some(tls) = &mut self.tls else { return };
+        let error = tls.peers.reload_if_changed().err().map(|error| error.to_string());
+        if error != tls.error
+            && let Some(error) = &error
+        {
+            warn!("the peers file was not reloaded: {error}");
+        }
+        tls.error = error;
+    }
+
+    /// The content of a node's peers file.
+    pub fn node_peers_file_text(&self) -> String {
+        let Some(tls) = &self.tls else { return String::new() };
+        let peers = tls.peers.peers();
+        let mut text = format!("cluster {}\n", peers.cluster());
+        for peer in peers.iter().filter(|peer| peer.role == PeerRole::Scheduler) {
+            text += &format!("{peer}\n");
+        }
+        text
+    }
+
+    /// The fingerprint that identifies a node's port to others: its `authenticated` key or, for a node on the Unix
+    /// socket, the key for its name in the peers file. `None` if that key is no longer trusted.
+    pub fn node_fingerprint(&self, name: &str, authenticated: &str) -> Option<String> {
+        let peers = self.tls.as_ref()?.peers.peers();
+        let key = if authenticated.is_empty() {
+            peers.find_by_name(PeerRole::Node, &PeerName::parse(name).ok()?)?.fingerprint
+        } else {
+            KeyFingerprint::parse(authenticated).ok()?
+        };
+        peers.check_key(key, &[PeerRole::Node], UnixSeconds::now()).ok()?;
+        Some(if authenticated.is_empty() { key.to_string() } else { authenticated.to_owned() })
     }
 }
 
@@ -184,7 +243,7 @@ impl TlsListener {
     }
 
     #[must_use]
-    pub fn fingerprint(&self) -> dc_net::KeyFingerprint {
+    pub fn fingerprint(&self) -> KeyFingerprint {
         self.endpoint.fingerprint()
     }
 
@@ -193,22 +252,13 @@ impl TlsListener {
         self.limiter.set_limits(caps);
     }
 
-    /// Reloads the peers file if another process has replaced it. A read error is returned only once, and the previous
-    /// peers stay in force.
-    pub fn reload_peers_if_changed(&mut self) -> Result<(), String> {
-        let last_error = self.peers.reload_if_changed().err().map(|error| error.to_string());
-        if last_error == self.error {
-            return Ok(());
-        }
-        self.error.clone_from(&last_error);
-        last_error.map_or(Ok(()), |error| Err(format!("the peers file was not reloaded: {error}")))
-    }
-
     /// Returns the trusted peers if the peers file has changed or a key has expired since the last call.
     pub fn take_changed_peers(&mut self) -> Option<Arc<TrustedPeers>> {
-        let (peers, now) = (self.peers.peers(), UnixSeconds::now());
-        let (old, end) = &self.effective_peers;
-        if Arc::ptr_eq(old, &peers) && end.is_none_or(|end| now < end) {
+        let peers = self.peers.peers();
+        let now = UnixSeconds::now();
+        let (old, next_expiry) = &self.effective_peers;
+        let has_expired_key = matches!(next_expiry, Some(expiry) if *expiry <= now);
+        if Arc::ptr_eq(old, &peers) && !has_expired_key {
             return None;
         }
         self.effective_peers = (Arc::clone(&peers), next_key_expiry(&peers, now));

@@ -4,11 +4,13 @@
 //! Fences are not journalled. A node without a reply repeats its part; the other nodes are then asked for theirs, and
 //! the exchange completes again (docs/design/starter-states.md). Large replies are sent in pieces by [`LargeFenceReplies`].
 
+use super::NodeLinks;
 use super::large_fences::{FENCE_PIECE_BYTES, LargeFenceReplies};
-use crate::daemon::{Daemon, clock};
+use crate::daemon::clock;
+use crate::daemon::net::connections::Connections;
 use dc_model::wire::{MpiFence, MpiFenceId, ToStarter};
 use dc_model::{JobUuid, Tick};
-use dcsched_core::cluster::NodeId;
+use dcsched_core::cluster::{Cluster, NodeId};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Minimum time between two requests for the missing contributions to an MPI fence, however many nodes wait.
@@ -24,7 +26,7 @@ struct FenceExchange {
 pub struct MpiFences {
     /// The incomplete exchanges.
     jobs: BTreeMap<JobUuid, BTreeMap<MpiFenceId, FenceExchange>>,
-    pub large_replies: LargeFenceReplies,
+    large_replies: LargeFenceReplies,
 }
 
 impl MpiFences {
@@ -46,7 +48,9 @@ impl MpiFences {
         if self.large_replies.resend(job, node, &part) {
             return None;
         }
-        let (id, count, open) = (part.id, part.nodes, self.jobs.entry(job).or_default());
+        let id = part.id;
+        let count = part.nodes;
+        let open = self.jobs.entry(job).or_default();
         let exchange = open.entry(id).or_default();
         if exchange.parts.insert(node, part).is_some() && now >= exchange.next_request {
             exchange.next_request = now + FENCE_REQUEST_INTERVAL_NS;
@@ -77,18 +81,30 @@ impl MpiFences {
     }
 }
 
-impl Daemon {
-    pub(crate) fn on_fence(&mut self, node: NodeId, job: JobUuid, part: MpiFence) {
-        let Some(nodes) = self.core.job_by_uuid(job).and_then(|id| self.starter_nodes.get(&id)) else {
-            return;
-        };
-        if let Some((message, receivers)) =
-            self.fences.on_fence_contribution(clock::now(), job, nodes, node, part)
+impl NodeLinks {
+    pub fn on_fence(
+        &mut self,
+        connections: &mut Connections,
+        core: &Cluster,
+        node: NodeId,
+        job: JobUuid,
+        part: MpiFence,
+    ) {
+        if let Some(id) = core.job_by_uuid(job)
+            && let Some(nodes) = self.starter_nodes.get(&id)
+            && let Some((message, receivers)) =
+                self.fences.on_fence_contribution(clock::now(), job, nodes, node, part)
         {
-            for node in receivers {
-                self.queue_for_starter(node, job, &message);
+            for receiver in receivers {
+                self.queue_for_starter(connections, receiver, job, &message);
             }
         }
+    }
+
+    /// Queues the next piece of a large MPI fence reply for each node whose socket has drained. Returns whether any
+    /// piece was queued.
+    pub fn send_fence_pieces(&mut self, connections: &mut Connections) -> bool {
+        self.fences.large_replies.send_pieces(connections, &self.node_connections)
     }
 }
 

@@ -2,8 +2,8 @@
 //! socket has taken all other messages. So memory does not grow with the nodes, and lease renewals pass between the
 //! pieces.
 
-use crate::daemon::net::connections::ConnectionId;
-use crate::daemon::{Daemon, clock};
+use crate::daemon::clock;
+use crate::daemon::net::connections::{ConnectionId, Connections};
 use dc_model::cluster::ToNode;
 use dc_model::wire::{MpiFence, MpiFenceId, ToStarter};
 use dc_model::{JobUuid, Tick};
@@ -34,7 +34,8 @@ impl FenceDelivery {
     }
 
     fn next_piece(&mut self, answer: &MpiFence) -> MpiFence {
-        let (before, length) = (self.sent_bytes, answer.bytes.len());
+        let before = self.sent_bytes;
+        let length = answer.bytes.len();
         self.sent_bytes = length.min(before + self.piece_bytes);
         self.queued_bytes = self.sent_bytes - before;
         let piece =
@@ -71,21 +72,21 @@ impl LargeFenceReplies {
     pub fn forget(&mut self, job: JobUuid, is_over: impl Fn(MpiFenceId) -> bool) {
         self.0.retain(|answer| answer.job != job || !is_over(answer.whole.id));
     }
-}
 
-impl Daemon {
-    /// Queues the next piece of a large MPI fence reply for each node whose socket has drained. Returns whether any
-    /// piece was queued.
-    pub(crate) fn send_fence_pieces(&mut self) -> bool {
-        let (LargeFenceReplies(mut answers), now) =
-            (std::mem::take(&mut self.fences.large_replies), clock::now());
+    /// Queues the next piece for each node whose socket has drained. Returns whether any piece was queued.
+    pub fn send_pieces(
+        &mut self,
+        connections: &mut Connections,
+        node_connections: &BTreeMap<NodeId, ConnectionId>,
+    ) -> bool {
+        let now = clock::now();
         let mut queued_bytes = 0;
-        for answer in answers.iter_mut().filter(|answer| !answer.deliveries.is_empty()) {
+        for answer in self.0.iter_mut().filter(|answer| !answer.deliveries.is_empty()) {
             answer.last_used = now;
             answer.deliveries.retain(|node, delivery| {
                 // After a lost connection the node asks again.
-                let Some(&connection) = self.node_connections.get(node) else { return false };
-                if self.connections.get(connection).is_some_and(|connection| connection.is_drained()) {
+                let Some(&connection) = node_connections.get(node) else { return false };
+                if connections.is_drained(connection) {
                     delivery.queued_bytes = 0;
                 }
                 let is_done = delivery.sent_bytes == answer.whole.bytes.len() && delivery.queued_bytes == 0;
@@ -94,22 +95,21 @@ impl Daemon {
             queued_bytes += answer.deliveries.values().map(|delivery| delivery.queued_bytes).sum::<usize>();
         }
         let mut has_sent = false;
-        for LargeFenceReply { job, whole, deliveries, .. } in &mut answers {
-            for (node, delivery) in deliveries {
-                let connection = delivery.connection.and_then(|connection| self.connections.get(connection));
+        for LargeFenceReply { job, whole, deliveries, .. } in &mut self.0 {
+            for delivery in deliveries.values_mut() {
                 if queued_bytes < QUEUED_FENCE_BYTES_MAX
-                    && connection.is_some_and(|connection| connection.is_drained())
+                    && let Some(connection) = delivery.connection
+                    && connections.is_drained(connection)
                 {
                     let mut frames = Vec::new();
                     ToStarter::FenceComplete(delivery.next_piece(whole)).encode(&mut frames);
-                    self.send_to_node(*node, &ToNode::StarterFrames { job: *job, frames });
+                    connections.send_to_node(connection, &ToNode::StarterFrames { job: *job, frames });
                     queued_bytes += delivery.queued_bytes;
                     has_sent = true;
                 }
             }
         }
-        answers.retain(|answer| now < answer.last_used + FENCE_REPLY_RETENTION_NS);
-        self.fences.large_replies = LargeFenceReplies(answers);
+        self.0.retain(|answer| now < answer.last_used + FENCE_REPLY_RETENTION_NS);
         has_sent
     }
 }

@@ -1,12 +1,13 @@
 //! Sends starters their position in the job: the job id, their node's index, and the other nodes as they join. The
 //! order of nodes belongs to the job's state; this file only tracks what each starter was sent.
 
-use crate::daemon::Daemon;
+use super::NodeLinks;
+use crate::daemon::net::connections::Connections;
 use dc_job::core_pool::CpuBind;
 use dc_job::job::launch_order;
 use dc_model::JobUuid;
 use dc_model::wire::{StarterPlacement, ToStarter};
-use dcsched_core::cluster::{JobId, NodeId};
+use dcsched_core::cluster::{Cluster, JobId, NodeId};
 use std::collections::BTreeMap;
 
 #[derive(Debug, Default)]
@@ -26,70 +27,72 @@ impl SentNodeLists {
 
     pub fn on_ended(&mut self, job: JobId) {
         self.cores_min.remove(&job);
-        let sent: Vec<_> =
-            self.known_node_counts.range((job, 0)..=(job, NodeId::MAX)).map(|(key, _)| *key).collect();
-        sent.iter().for_each(|key| {
-            self.known_node_counts.remove(key);
-        });
+        while let Some((&starter, _)) = self.known_node_counts.range((job, 0)..=(job, NodeId::MAX)).next() {
+            self.known_node_counts.remove(&starter);
+        }
     }
 }
 
-impl Daemon {
+fn node_name_bytes(core: &Cluster, nodes: &[NodeId]) -> Vec<Vec<u8>> {
+    let name = |node: &NodeId| match core.node(*node) {
+        Some(view) => view.name().as_bytes().to_vec(),
+        None => Vec::new(),
+    };
+    nodes.iter().map(name).collect()
+}
+
+impl NodeLinks {
     /// Computes what a new starter is told about its place in the job: the job id, its node's name and index, and the
     /// most ranks it may run.
-    pub(crate) fn starter_placement(&mut self, node: NodeId, id: JobId) -> Option<StarterPlacement> {
+    pub fn starter_placement(&mut self, core: &Cluster, node: NodeId, id: JobId) -> Option<StarterPlacement> {
         self.sent_node_lists.reset_starter(id, node);
-        let threads = self.node_facts.get(&node).map_or(0, |facts| facts.threads);
-        let (view, node_view) = (self.core.job(id)?, self.core.node(node)?);
+        let view = core.job(id)?;
+        let node_view = core.node(node)?;
         let job = view.job()?;
         let spec = job.spec();
-        let place = |index, ranks_max| StarterPlacement {
-            job: id,
-            host: node_view.name().as_bytes().to_vec(),
-            node: index,
-            ranks_max,
-        };
+        let host = node_view.name().as_bytes().to_vec();
         if spec.is_gang() {
             // The launch of a gang says where its ranks are.
-            return Some(place(0, spec.options.ranks));
+            return Some(StarterPlacement { job: id, host, node: 0, ranks_max: spec.options.ranks });
         }
-        let cores_min = *self
-            .sent_node_lists
-            .cores_min
-            .entry(id)
-            .or_insert_with(|| spec.needs.iter().map(|need| need.cores).min().unwrap_or(1).max(1));
-        let units =
-            if matches!(spec.bind(), CpuBind::Thread) { threads } else { node_view.total_and_used_cores().0 };
+        let fewest_cores = || spec.needs.iter().map(|need| need.cores).min().unwrap_or(1).max(1);
+        let cores_min = *self.sent_node_lists.cores_min.entry(id).or_insert_with(fewest_cores);
+        let units = match spec.bind() {
+            CpuBind::Thread => self.threads(node),
+            _ => node_view.total_and_used_cores().0,
+        };
         let per_node = match view.resource_request().nodes.ranks_per_node {
             0 => u32::MAX,
             count => count,
         };
         let ranks_max = (units / cores_min).min(per_node).min(spec.options.ranks).max(1);
-        Some(place(job.durable().node_index(node).unwrap_or(0), ranks_max))
+        Some(StarterPlacement { job: id, host, node: job.durable().node_index(node).unwrap_or(0), ranks_max })
     }
 
     /// Sends a starter the names of the nodes that joined its job since its last launch. Call before a launch.
-    pub(crate) fn send_job_nodes(&mut self, node: NodeId, id: JobId) {
-        let Some(view) = self.core.job(id) else { return };
+    pub fn send_job_nodes(&mut self, connections: &mut Connections, core: &Cluster, node: NodeId, id: JobId) {
+        let Some(view) = core.job(id) else { return };
         let Some(job) = view.job().filter(|job| !job.spec().is_gang()) else { return };
         let nodes = &job.durable().nodes;
         let sent = self.sent_node_lists.known_node_counts.entry((id, node)).or_insert(0);
-        let Some(new_nodes) = nodes.get(*sent as usize..).filter(|new_nodes| !new_nodes.is_empty()) else {
+        if *sent as usize >= nodes.len() {
             return;
-        };
-        let (first, uuid) = (std::mem::replace(sent, nodes.len() as u32), view.uuid());
-        let names = self.node_name_bytes(new_nodes);
-        self.queue_for_starter(node, uuid, &ToStarter::Nodes { first, names });
+        }
+        let first = std::mem::replace(sent, nodes.len() as u32);
+        let names = node_name_bytes(core, &nodes[first as usize..]);
+        self.queue_for_starter(connections, node, view.uuid(), &ToStarter::Nodes { first, names });
     }
 
     /// Sends a starter the names of a gang's nodes, before the gang is launched. `nodes` has the node of each rank.
-    pub(crate) fn send_gang_nodes(&mut self, node: NodeId, job: JobUuid, nodes: &[NodeId]) {
-        let names = self.node_name_bytes(&launch_order::distinct_nodes(nodes));
-        self.queue_for_starter(node, job, &ToStarter::Nodes { first: 0, names });
-    }
-
-    fn node_name_bytes(&self, nodes: &[NodeId]) -> Vec<Vec<u8>> {
-        let name = |id: &NodeId| self.core.node(*id).map(|view| view.name().as_bytes().to_vec());
-        nodes.iter().map(|id| name(id).unwrap_or_default()).collect()
+    pub fn send_gang_nodes(
+        &mut self,
+        connections: &mut Connections,
+        core: &Cluster,
+        node: NodeId,
+        job: JobUuid,
+        nodes: &[NodeId],
+    ) {
+        let names = node_name_bytes(core, &launch_order::distinct_nodes(nodes));
+        self.queue_for_starter(connections, node, job, &ToStarter::Nodes { first: 0, names });
     }
 }

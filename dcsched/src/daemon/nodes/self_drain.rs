@@ -1,11 +1,11 @@
 //! Nodes that drain and resume themselves. A drained node keeps its first reason, unless the new one is harder to get
 //! rid of. So a node never resumes by itself while an operator or another cause wants it drained.
 
-use crate::daemon::requests::dispatch::sanitize_line;
-use crate::daemon::{Daemon, DaemonError};
+use super::{NodeLinks, node_name};
+use crate::daemon::text::sanitize_line;
 use dc_model::cluster::NodeCheck;
 use dc_model::cluster::occupancy::OccupancyReport;
-use dcsched_core::cluster::{ClusterEvent, NodeId};
+use dcsched_core::cluster::{Cluster, ClusterEvent, NodeId};
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum DrainEnd {
@@ -40,13 +40,19 @@ pub struct MissingHardware(Option<String>);
 
 impl MissingHardware {
     pub fn from_report(text: &str) -> Self {
-        Self((!text.is_empty()).then(|| sanitize_line(&NodeCheck::Hardware.drain_reason(text))))
+        if text.is_empty() {
+            return Self(None);
+        }
+        Self(Some(sanitize_line(&NodeCheck::Hardware.drain_reason(text))))
     }
 
     /// The event that drains or resumes the node, if one is needed.
-    pub fn drain_event(&self, node: NodeId, drain_reason: Option<&str>) -> Option<ClusterEvent> {
-        let is_own = |reason| NodeCheck::of_drain_reason(reason) == Some(NodeCheck::Hardware);
-        (drain_reason != self.0.as_deref() && drain_reason.is_none_or(is_own)).then(|| ClusterEvent::Drain {
+    fn drain_event(&self, node: NodeId, drain_reason: Option<&str>) -> Option<ClusterEvent> {
+        let has_other_cause = matches!(drain_reason, Some(reason) if NodeCheck::of_drain_reason(reason) != Some(NodeCheck::Hardware));
+        if has_other_cause || drain_reason == self.0.as_deref() {
+            return None;
+        }
+        Some(ClusterEvent::Drain {
             node,
             drain: self.0.is_some(),
             reason: self.0.clone().unwrap_or_default(),
@@ -54,39 +60,52 @@ impl MissingHardware {
     }
 }
 
-impl Daemon {
-    pub(super) fn on_node_unhealthy(&mut self, node: NodeId, reason: &str) -> Result<(), DaemonError> {
-        let (old, reason) =
-            (self.core.node(node).and_then(|view| view.drain_reason()), sanitize_line(reason));
-        if old.is_some_and(|old| DrainEnd::of_reason(old) >= DrainEnd::of_reason(&reason)) {
-            return Ok(());
-        }
-        self.step_core(ClusterEvent::Drain { node, drain: true, reason })
+fn drain_reason_of(core: &Cluster, node: NodeId) -> Option<&str> {
+    core.node(node)?.drain_reason()
+}
+
+/// The event that drains a node which has found itself unhealthy, unless its present reason is to stay.
+pub fn drain_of_unhealthy_node(core: &Cluster, node: NodeId, reason: &str) -> Option<ClusterEvent> {
+    let reason = sanitize_line(reason);
+    match drain_reason_of(core, node) {
+        Some(old) if DrainEnd::of_reason(old) >= DrainEnd::of_reason(&reason) => None,
+        _ => Some(ClusterEvent::Drain { node, drain: true, reason }),
+    }
+}
+
+/// The event that drains a node whose report has a failed prolog or epilog.
+pub fn drain_after_failed_hook(
+    core: &Cluster,
+    node: NodeId,
+    report: &OccupancyReport,
+) -> Option<ClusterEvent> {
+    let states = match report {
+        OccupancyReport::List(all) => all.iter().map(|(_, state)| state).collect(),
+        OccupancyReport::Changed { state, .. } => vec![state],
+    };
+    let failed = states.into_iter().find(|state| !state.failure.is_empty())?;
+    drain_of_unhealthy_node(core, node, &failed.failure)
+}
+
+impl NodeLinks {
+    /// The event that drains a node which has registered with missing hardware, or resumes one that has it again.
+    pub fn drain_for_hardware(&self, core: &Cluster, node: NodeId) -> Option<ClusterEvent> {
+        self.facts(node)?.missing_hardware.drain_event(node, drain_reason_of(core, node))
     }
 
-    pub(super) fn on_checks_passed(&mut self, node: NodeId, health_resume: bool) -> Result<(), DaemonError> {
-        let check = self.core.node(node).and_then(|view| NodeCheck::of_drain_reason(view.drain_reason()?));
-        if !check.is_some_and(|it| it != NodeCheck::Hardware && (health_resume || it.always_resumes())) {
-            return Ok(());
-        }
-        tracing::info!(node = self.node_name(node), "resumes: its checks pass");
-        let missing = self.node_facts.get(&node).and_then(|it| it.missing_hardware.drain_event(node, None));
-        self.step_core(missing.unwrap_or(ClusterEvent::Drain { node, drain: false, reason: String::new() }))
-    }
-
-    /// A failed prolog or epilog drains the node before the core learns that it has ended.
-    pub(super) fn on_occupancy_report(
-        &mut self,
+    /// The event that ends the drain by a check, after the node's checks have passed.
+    pub fn resume_after_checks(
+        &self,
+        core: &Cluster,
         node: NodeId,
-        report: OccupancyReport,
-    ) -> Result<(), DaemonError> {
-        let states = match &report {
-            OccupancyReport::List(all) => all.iter().map(|it| &it.1).collect(),
-            OccupancyReport::Changed { state, .. } => vec![state],
-        };
-        if let Some(failed) = states.into_iter().find(|state| !state.failure.is_empty()) {
-            self.on_node_unhealthy(node, &failed.failure)?;
+        health_resume: bool,
+    ) -> Option<ClusterEvent> {
+        let check = NodeCheck::of_drain_reason(drain_reason_of(core, node)?)?;
+        if check == NodeCheck::Hardware || !(health_resume || check.always_resumes()) {
+            return None;
         }
-        self.step_core(ClusterEvent::Occupancy { node, report })
+        tracing::info!(node = node_name(core, node), "resumes: its checks pass");
+        let missing = self.facts(node).and_then(|facts| facts.missing_hardware.drain_event(node, None));
+        Some(missing.unwrap_or(ClusterEvent::Drain { node, drain: false, reason: String::new() }))
     }
 }

@@ -1,10 +1,12 @@
-//! Tells the [`SilenceJudge`] what the cluster knows of a job, and sends its orders to the starters.
+//! Tells the [`SilenceJudge`] what the cluster knows of a job, and returns its orders for the starters.
 
-use crate::daemon::{Daemon, clock};
+use super::node_name;
+use crate::daemon::clock;
+use crate::daemon::query::job_cache::JobCache;
 use dc_job::silence::{JobPart, PartOrder, PartStacks, SilenceJudge, WatchedUnit, look_interval_ms};
 use dc_model::JobUuid;
-use dc_model::wire::{FromStarter, ToStarter};
-use dcsched_core::cluster::{Cluster, JobId, JobView, NodeId};
+use dc_model::wire::FromStarter;
+use dcsched_core::cluster::{Cluster, JobView, NodeId};
 use std::collections::BTreeMap;
 
 /// How often a job's starters look for signs of life; 0 for a job that may be idle by its nature.
@@ -36,7 +38,7 @@ fn script_of<'a>(core: &'a Cluster, view: &JobView<'_>) -> Option<JobView<'a>> {
 fn counts_for_script_only(core: &Cluster, view: &JobView<'_>) -> bool {
     let Some(step) = &view.resource_request().step else { return false };
     let is_in_batch_script =
-        script_of(core, view).is_some_and(|script| !script.resource_request().is_interactive());
+        matches!(script_of(core, view), Some(script) if !script.resource_request().is_interactive());
     step.overlaps || is_in_batch_script
 }
 
@@ -81,33 +83,33 @@ fn unit_led_by(
     Some(unit)
 }
 
-/// Handles a starter's `Silences` or `Stacks`.
-pub(super) fn on_report(daemon: &mut Daemon, node: NodeId, uuid: JobUuid, report: FromStarter) {
-    let Some(id) = daemon.core.job_by_uuid(uuid) else { return };
-    for (part, order) in judge_report(daemon, node, id, report) {
-        let Some(uuid) = daemon.core.job(part.job).map(|view| view.uuid()) else { continue };
-        daemon.queue_for_starter(part.node, uuid, &ToStarter::Silence { ranks: part.ranks, order });
-    }
-}
-
-fn judge_report(daemon: &mut Daemon, node: NodeId, job: JobId, report: FromStarter) -> Vec<PartOrder> {
-    let Some(view) = daemon.core.job(job).filter(|view| view.ended_at().is_none()) else { return Vec::new() };
+/// Gives the judge a starter's `Silences` or `Stacks`, and returns its orders.
+pub fn judge_report(
+    judge: &mut SilenceJudge,
+    core: &Cluster,
+    job_cache: &JobCache,
+    node: NodeId,
+    uuid: JobUuid,
+    report: FromStarter,
+) -> Vec<PartOrder> {
+    let Some(job) = core.job_by_uuid(uuid) else { return Vec::new() };
+    let Some(view) = core.job(job).filter(|view| view.ended_at().is_none()) else { return Vec::new() };
     let now_ms = clock::now() / 1_000_000;
     match report {
         FromStarter::Silences(reports) => {
-            let steps = steps_by_task(&daemon.core, &view);
+            let steps = steps_by_task(core, &view);
             let mut orders = Vec::new();
             for report in reports {
                 let part = JobPart { job, ranks: report.ranks, node };
-                let unit = unit_led_by(&daemon.core, &view, part, &steps);
-                orders.extend(daemon.silences.on_report(now_ms, part, report, unit));
+                let unit = unit_led_by(core, &view, part, &steps);
+                orders.extend(judge.on_report(now_ms, part, report, unit));
             }
             orders
         }
         FromStarter::Stacks { ranks, stacks } => {
-            let title = format!("job {job} ({})", daemon.job_cache.name(view.uuid()));
-            let stacks = PartStacks { title, host: daemon.node_name(node), stacks };
-            daemon.silences.on_stacks(now_ms, JobPart { job, ranks, node }, &stacks)
+            let title = format!("job {job} ({})", job_cache.name(view.uuid()));
+            let stacks = PartStacks { title, host: node_name(core, node), stacks };
+            judge.on_stacks(now_ms, JobPart { job, ranks, node }, &stacks)
         }
         _ => Vec::new(),
     }

@@ -57,7 +57,10 @@ pub fn stderr_lines(stream: impl Read) -> impl Iterator<Item = String> {
     let next = move || {
         let mut line = Vec::new();
         let count = (&mut stream).take(LINE_BYTES_MAX).read_until(b'\n', &mut line).ok()?;
-        (count > 0).then(|| String::from_utf8_lossy(&line).trim().to_owned())
+        if count == 0 {
+            return None;
+        }
+        Some(String::from_utf8_lossy(&line).trim().to_owned())
     };
     std::iter::from_fn(next).filter(|line| !line.is_empty())
 }
@@ -95,8 +98,11 @@ impl LaunchAgent {
             let tunnel = self.tunnel.clone();
             spawn_detached("tunnel", move || tunnel.serve(BufReader::new(output)))?;
         }
-        let (last, (reading, read)) = (Arc::new(Mutex::new(silent)), channel::<()>());
-        let (last_line, reports, errors) = (Arc::clone(&last), events.clone(), self.child.stderr.take());
+        let last = Arc::new(Mutex::new(silent));
+        let (reading, read) = channel::<()>();
+        let last_line = Arc::clone(&last);
+        let reports = events.clone();
+        let errors = self.child.stderr.take();
         spawn_detached("agent", move || {
             let _reading: Sender<()> = reading;
             for line in errors.into_iter().flat_map(stderr_lines) {
@@ -107,7 +113,8 @@ impl LaunchAgent {
                 }
             }
         })?;
-        let (pid, has_ended) = (Pid::from_raw(self.child.id() as i32), Arc::clone(&self.has_ended));
+        let pid = Pid::from_raw(self.child.id() as i32);
+        let has_ended = Arc::clone(&self.has_ended);
         spawn_detached("agent", move || {
             // Only `kill` reaps the agent, so that its pid cannot be reused before then.
             let _ = waitid(Id::Pid(pid), WaitPidFlag::WEXITED | WaitPidFlag::WNOWAIT);

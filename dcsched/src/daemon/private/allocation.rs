@@ -79,7 +79,7 @@ fn read(var: &dyn Fn(&str) -> Option<String>) -> Result<Vec<SlurmJobComponent>, 
 fn expand_node_counts(text: &str) -> impl Iterator<Item = u32> {
     let entry = |entry: &str| {
         let (count, times) =
-            entry.strip_suffix(')').and_then(|it| it.split_once("(x")).unwrap_or((entry, "1"));
+            entry.strip_suffix(')').and_then(|rest| rest.split_once("(x")).unwrap_or((entry, "1"));
         Some(std::iter::repeat_n(count.parse().ok()?, times.parse().ok()?))
     };
     text.split(',').map_while(entry).flatten().take(NODES_MAX)
@@ -95,8 +95,9 @@ fn sum_gpu_counts<'a>(entries: impl Iterator<Item = &'a str>) -> u32 {
 fn gpus_by_node(details: &str, job: &str) -> BTreeMap<String, u32> {
     let entry = |line: &str| {
         let (list, rest) = line.trim_start().strip_prefix("Nodes=")?.split_once(' ')?;
-        let resources = rest.split_once("GRES=")?.1.split(',').filter(|it| it.starts_with("gpu:"));
-        let gpus = sum_gpu_counts(resources.filter_map(|it| it.split('(').next()));
+        let resources =
+            rest.split_once("GRES=")?.1.split(',').filter(|resource| resource.starts_with("gpu:"));
+        let gpus = sum_gpu_counts(resources.filter_map(|resource| resource.split('(').next()));
         Some(hostlist::parse(list, NODES_MAX).ok()?.into_iter().map(move |name| (name, gpus)))
     };
     job_detail_lines(details, job).filter_map(entry).flatten().collect()
@@ -114,13 +115,13 @@ pub fn is_slurm_job_preempted() -> bool {
     let job = std::env::var("SLURM_JOB_ID").unwrap_or_default();
     let details = slurm_command_output("scontrol", &["show", "job", &job]);
     let mut words = job_detail_lines(&details, &job).flat_map(str::split_whitespace);
-    words.any(|word| word.strip_prefix("PreemptTime=").is_some_and(|time| time != "None"))
+    words.any(|word| word.starts_with("PreemptTime=") && word != "PreemptTime=None")
 }
 
 /// The output of one of Slurm's commands; empty if it fails.
 fn slurm_command_output(program: &str, args: &[&str]) -> String {
     let output = dc_cli::slurm::real_command(program).args(args).stdin(Stdio::null()).output();
-    output.map(|it| String::from_utf8_lossy(&it.stdout).into_owned()).unwrap_or_default()
+    output.map(|output| String::from_utf8_lossy(&output.stdout).into_owned()).unwrap_or_default()
 }
 
 impl SlurmJobComponent {
@@ -160,10 +161,11 @@ impl SlurmJobComponent {
     /// Splits the nodes into groups with equal GPU counts, if srun must be given that count. Queries Slurm's controller
     /// in that case.
     pub fn split_by_gpu_count(self) -> Vec<Self> {
-        let details = self
-            .has_shared_gpus
-            .then(|| slurm_command_output("scontrol", &["--details", "show", "job", &self.job]));
-        self.split_by_job_details(&details.unwrap_or_default())
+        if !self.has_shared_gpus {
+            return vec![self];
+        }
+        let details = slurm_command_output("scontrol", &["--details", "show", "job", &self.job]);
+        self.split_by_job_details(&details)
     }
 
     fn split_by_job_details(self, details: &str) -> Vec<Self> {
@@ -192,7 +194,8 @@ impl SlurmJobComponent {
     /// Builds the srun command that starts one dcd on each of these nodes. `is_suspendable` means that the scheduler is
     /// suspended together with the nodes.
     pub fn srun_command(&self, is_suspendable: bool) -> Command {
-        let (mut srun, count) = (dc_cli::slurm::real_command("srun"), self.nodes.len().to_string());
+        let mut srun = dc_cli::slurm::real_command("srun");
+        let count = self.nodes.len().to_string();
         // Without both -N and -n, srun ignores --ntasks-per-node.
         srun.args(["-Q", "-J", "dc", "-N", &count, "-n", &count, "--ntasks-per-node=1"]);
         // All of the job's cores and memory, beside the user's own steps.
@@ -224,7 +227,9 @@ impl SlurmJobComponent {
         }
         // A subtask that runs out of memory must not end every dcd. Slurm before 24.11 would refuse --oom-kill-step.
         srun.env("SLURM_OOM_KILL_STEP", "0");
-        srun.envs(is_suspendable.then_some((SUSPENDABLE_VARIABLE, "1")));
+        if is_suspendable {
+            srun.env(SUSPENDABLE_VARIABLE, "1");
+        }
         srun
     }
 

@@ -1,5 +1,6 @@
 //! The directory of a private scheduler: its configuration, its keys and its log.
 
+use super::super::net::listeners::SchedulerListeners;
 use super::super::{Daemon, DaemonOptions, settings, startup};
 use dc_net::private::{
     NodeBootIdentity, NodeBootMessage, NodeLaunchOrigin, local_host_addresses, write_secret,
@@ -35,8 +36,8 @@ fn write_scheduler_files(
     let cluster = settings::cluster_id(dcsched_store::init(&dir.join("state"))?);
     let mut peers = format!("cluster {cluster}\n");
     let trust = |role, name: &str, peers: &mut String| {
-        let (key, name) =
-            (KeyPair::generate()?, PeerName::parse(name).map_err(|bad| format!("{name:?} is {bad}"))?);
+        let key = KeyPair::generate()?;
+        let name = PeerName::parse(name).map_err(|bad| format!("{name:?} is {bad}"))?;
         *peers += &format!(
             "{}\n",
             TrustedPeer { fingerprint: key.fingerprint(), role, name, not_after: None, owner: None }
@@ -60,35 +61,18 @@ fn write_scheduler_files(
     Ok(write_secret(&dir.join("dc.toml"), &toml)?)
 }
 
-impl Daemon {
-    /// The TLS port; 0 if there is none.
-    pub(super) fn tls_port(&self) -> u16 {
-        let mut acceptors = self.listeners.tls.iter().flat_map(|tls| &tls.acceptors);
-        acceptors.find_map(|it| it.local_addr().ok()).map_or(0, |address| address.port())
-    }
-
-    /// The content of a node's peers file.
-    pub(in crate::daemon) fn node_peers_file_text(&self) -> String {
-        let Some(peers) = self.listeners.tls.as_ref().map(|tls| tls.peers.peers()) else {
-            return String::new();
-        };
-        let schedulers = peers.iter().filter(|peer| peer.role == PeerRole::Scheduler);
-        schedulers.fold(format!("cluster {}\n", peers.cluster()), |text, peer| format!("{text}{peer}\n"))
-    }
-
-    pub(super) fn boot_message(
-        &self,
-        identities: Vec<NodeBootIdentity>,
-        origin: NodeLaunchOrigin,
-    ) -> NodeBootMessage {
-        let (port, peers) = (self.tls_port(), self.node_peers_file_text());
-        NodeBootMessage {
-            hosts: local_host_addresses(),
-            port,
-            peers,
-            identities,
-            toml: String::new(),
-            origin,
-        }
+/// Builds the message from which these nodes learn how to reach the scheduler.
+pub fn boot_message(
+    listeners: &SchedulerListeners,
+    identities: Vec<NodeBootIdentity>,
+    origin: NodeLaunchOrigin,
+) -> NodeBootMessage {
+    NodeBootMessage {
+        hosts: local_host_addresses(),
+        port: listeners.tls_port(),
+        peers: listeners.node_peers_file_text(),
+        identities,
+        toml: String::new(),
+        origin,
     }
 }

@@ -85,14 +85,14 @@ pub fn serve_hosts(plan: &HostClusterPlan) -> Result<bool, String> {
         boot_files_dir: None,
         streams,
     };
-    let (served, private) = match cluster.open() {
-        Ok(mut private) => {
-            (cluster.start_nodes(&private).and_then(|()| cluster.serve(&mut private)), Some(private))
-        }
-        Err(why) => (Err(why), None),
-    };
-    served.as_ref().err().into_iter().for_each(|why| cluster.reply_to_dcrun(why));
-    if served.is_err() {
+    let mut private = None;
+    let served = cluster.open().and_then(|opened| {
+        let private = private.insert(opened);
+        cluster.start_nodes(private)?;
+        cluster.serve(private)
+    });
+    if let Err(why) = &served {
+        cluster.reply_to_dcrun(why);
         // dcrun waits for this end, and agents that have not answered never end.
         cluster.agent_pool.exit_timeout = Duration::from_secs(2);
     }
@@ -111,7 +111,10 @@ fn create_shared_dir() -> Result<TempDir, String> {
     let state =
         UserDirs::from_environment().state_home.and_then(|home| make("hosts.", &home.join("dc")).ok());
     let of_job = || std::path::absolute(std::env::var_os("PBS_O_WORKDIR").unwrap_or_else(|| ".".into()));
-    state.map_or_else(|| make(".dc-hosts.", &of_job()?), Ok).map_err(|error| {
+    if let Some(dir) = state {
+        return Ok(dir);
+    }
+    of_job().and_then(|dir| make(".dc-hosts.", &dir)).map_err(|error| {
         format!("cannot make a directory for the nodes' keys: {error}; set XDG_STATE_HOME to one that all hosts share")
     })
 }
@@ -146,7 +149,7 @@ impl HostCluster<'_> {
             nodes.iter_mut().map(|node| &mut node.identity).collect(),
             false,
         )?;
-        self.ports.allow(daemon.tls_port());
+        self.ports.allow(daemon.listeners.tls_port());
         PrivateScheduler::new(daemon, dir, nodes, &self.agent_pool)
     }
 
@@ -155,11 +158,12 @@ impl HostCluster<'_> {
         let (program, options) = words.split_first().ok_or("the agent is empty")?;
         let kind = Path::new(program).file_name().and_then(|name| name.to_str());
         // PBS gives its tasks no standard input.
-        self.boot_files_dir =
-            matches!(kind, Some("pbsdsh" | "pbs_tmrsh")).then(create_shared_dir).transpose()?;
+        if matches!(kind, Some("pbsdsh" | "pbs_tmrsh")) {
+            self.boot_files_dir = Some(create_shared_dir()?);
+        }
         let user = (
             geteuid().as_raw(),
-            User::from_uid(geteuid()).ok().flatten().map(|it| it.name).unwrap_or_default(),
+            User::from_uid(geteuid()).ok().flatten().map(|user| user.name).unwrap_or_default(),
         );
         let script = agent::dcd_bootstrap_script();
         for (index, (host, node)) in self.plan.hosts.iter().zip(&private.nodes).enumerate() {
@@ -168,7 +172,8 @@ impl HostCluster<'_> {
                 user: user.clone(),
                 required_paths: self.plan.required_paths.clone(),
             };
-            let boot = private.daemon.boot_message(vec![node.identity.clone()], origin).to_line();
+            let boot =
+                files::boot_message(&private.daemon.listeners, vec![node.identity.clone()], origin).to_line();
             let mut command = Command::new(program);
             match kind {
                 Some("pbsdsh") => command.args(options).args(["-n", &host.index.to_string(), "--"]),
@@ -217,7 +222,7 @@ impl HostCluster<'_> {
                         self.routes.insert(host, route);
                     }
                     PrivateSchedulerEvent::ProbeFinished(gap) => {
-                        private.daemon.address_broadcast_due = Some(private.last_iteration);
+                        private.daemon.links.schedule_address_broadcast_at(private.last_iteration);
                         let socket = private.daemon.settings.socket.display();
                         self.reply_to_dcrun(
                             &gap.into_iter()
@@ -239,7 +244,7 @@ impl HostCluster<'_> {
                 }
             }
             // A node that registers announces its own address again, which replaces the route.
-            if private.daemon.address_broadcast_due.is_some() {
+            if private.daemon.links.address_broadcast_due().is_some() {
                 self.apply_routes(private);
             }
         }
@@ -248,12 +253,12 @@ impl HostCluster<'_> {
 
     /// Looks for a route to a newly registered node, in a background thread.
     fn start_route_search(&mut self, private: &mut PrivateScheduler, host: usize) -> Result<(), String> {
-        let announced =
-            private.registered_node(host).and_then(|view| private.daemon.node_facts.get(&view.id));
+        let announced = private.registered_node(host).and_then(|view| private.daemon.links.facts(view.id));
         let announced = announced.map(|facts| facts.address.clone()).unwrap_or_default();
-        let (name, tunnel) =
-            (private.nodes[host].identity.name.clone(), self.agent_pool.agents[host].tunnel.clone());
-        let (ports, events) = (self.ports.clone(), self.agent_pool.events.clone());
+        let name = private.nodes[host].identity.name.clone();
+        let tunnel = self.agent_pool.agents[host].tunnel.clone();
+        let ports = self.ports.clone();
+        let events = self.agent_pool.events.clone();
         private.nodes[host].state = ExpectedNodeState::Routing;
         let find = move || {
             events.push(PrivateSchedulerEvent::RouteFound(
@@ -267,12 +272,8 @@ impl HostCluster<'_> {
     fn apply_routes(&self, private: &mut PrivateScheduler) {
         for (host, route) in &self.routes {
             let Some(node) = private.registered_node(*host).map(|view| view.id) else { continue };
-            let address = route.address.to_string();
-            if let Some(facts) =
-                private.daemon.node_facts.get_mut(&node).filter(|facts| facts.address != address)
-            {
-                facts.address = address;
-                private.daemon.subscribers.changed_nodes.insert(node);
+            if private.daemon.links.set_address(node, route.address.to_string()) {
+                private.daemon.subscriptions.on_node_changed(node);
             }
         }
     }
@@ -287,7 +288,7 @@ impl HostCluster<'_> {
                 let drain = ClusterEvent::Drain {
                     node,
                     drain: true,
-                    reason: crate::daemon::requests::dispatch::sanitize_line(&why),
+                    reason: crate::daemon::text::sanitize_line(&why),
                 };
                 private.daemon.step_core(drain).map_err(|failed| failed.to_string())?;
             }
@@ -310,8 +311,8 @@ impl HostCluster<'_> {
                 route.clone(),
             )
         };
-        let (ring, events): (Vec<_>, _) =
-            (self.routes.iter().map(member).collect(), self.agent_pool.events.clone());
+        let ring: Vec<_> = self.routes.iter().map(member).collect();
+        let events = self.agent_pool.events.clone();
         let probe =
             move || events.push(PrivateSchedulerEvent::ProbeFinished(routes::find_unreachable_pair(&ring)));
         spawn_detached("probe", probe).map_err(|error| format!("cannot start a thread: {error}"))

@@ -86,7 +86,8 @@ impl LaunchAgentPool {
     /// Stops the launch agents, and so their nodes. Returns the helper threads' events that arrived meanwhile.
     fn stop_agents(&mut self) -> Vec<PrivateSchedulerEvent> {
         self.agents.iter().for_each(|agent| agent.tunnel.close());
-        let (end, mut events) = (Instant::now() + self.exit_timeout, Vec::new());
+        let end = Instant::now() + self.exit_timeout;
+        let mut events = Vec::new();
         while !self.have_all_ended() && Instant::now() < end {
             events.extend(self.events.take_within(end - Instant::now()));
         }
@@ -145,7 +146,8 @@ impl PrivateScheduler {
         agent_pool: &LaunchAgentPool,
     ) -> Result<Self, String> {
         daemon
-            .poller
+            .connections
+            .poller()
             .add(&agent_pool.events, PRIVATE_SCHEDULER_POLL_TOKEN, PollInterest::READ)
             .map_err(|errno| errno.to_string())?;
         daemon.core.set_host_order(nodes.iter().map(|node| node.identity.name.clone()));
@@ -180,7 +182,7 @@ impl PrivateScheduler {
     }
 
     fn is_shutdown_grace_over(&self) -> bool {
-        self.ending_since.is_some_and(|since| self.last_iteration > since + SHUTDOWN_GRACE_S * SECOND_NS)
+        matches!(self.ending_since, Some(since) if self.last_iteration > since + SHUTDOWN_GRACE_S * SECOND_NS)
     }
 
     /// The node of this index, if it has registered.
@@ -194,7 +196,7 @@ impl PrivateScheduler {
     fn newly_registered_nodes(&self) -> Vec<usize> {
         let is_new = |index: &usize| {
             self.nodes[*index].state == ExpectedNodeState::Starting
-                && self.registered_node(*index).is_some_and(|view| self.daemon.core.is_node_ready(view.id))
+                && matches!(self.registered_node(*index), Some(view) if self.daemon.core.is_node_ready(view.id))
         };
         (0..self.nodes.len()).filter(is_new).collect()
     }

@@ -16,17 +16,20 @@ pub fn run_provider_nodes(prefix: &str) -> Result<(), String> {
     let mut boot = NodeBootMessage::read(&mut io::stdin().lock())?;
     let Some(component) = allocation::read_slurm_job_components()?.into_iter().next() else { return Ok(()) };
     for (index, (identity, (host, _))) in boot.identities.iter_mut().zip(&component.nodes).enumerate() {
-        (identity.host, identity.name) = (host.clone(), format!("{prefix}{index}"));
+        identity.host.clone_from(host);
+        identity.name = format!("{prefix}{index}");
     }
     boot.origin = component.node_launch_origin(true);
     // srun must be no descendant of the batch script: at SIGTERM it would kill the nodes.
-    let (srun, mut shell) = (component.srun_command(false), Command::new("/bin/sh"));
+    let srun = component.srun_command(false);
+    let mut shell = Command::new("/bin/sh");
     shell.args(["-c", "exec 3<&0; \"$@\" <&3 3<&- &", "sh"]).arg(srun.get_program()).args(srun.get_args());
     for (name, _) in srun.get_envs() {
         shell.env_remove(name);
     }
     let mut child = agent::spawn_with_signals_unblocked(shell.stdout(Stdio::null()))?;
-    let (mut input, errors) = (child.stdin.take(), child.stderr.take());
+    let mut input = child.stdin.take();
+    let errors = child.stderr.take();
     let _ = child.wait();
     // If srun does not read its input, it prints the reason.
     let _ = input.as_mut().map(|input| input.write_all(boot.to_line().as_bytes()));
@@ -37,5 +40,8 @@ pub fn run_provider_nodes(prefix: &str) -> Result<(), String> {
             None => dc_cli::print_error_line("dcsched", &line),
         }
     }
-    failure.map_or(Ok(()), Err)
+    match failure {
+        Some(why) => Err(why),
+        None => Ok(()),
+    }
 }

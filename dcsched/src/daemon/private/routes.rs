@@ -27,7 +27,8 @@ pub fn find_route_to_node(
     ports: &AllowedTunnelPorts,
 ) -> Result<NodeRoute, String> {
     let announced = HostPort::parse(announced).map_err(|why| format!("its address is {why}"))?;
-    let (mut hosts, port) = (vec![name.to_owned(), announced.host], announced.port);
+    let port = announced.port;
+    let mut hosts = vec![name.to_owned(), announced.host];
     let mut direct = connect_to_any(&hosts, port, StdioTunnel::PROBE_TIMEOUT);
     if direct.is_none() && !tunnel.is_up(StdioTunnel::PROBE_TIMEOUT) {
         direct = connect_to_any(&hosts, port, CONNECT_TIMEOUT);
@@ -61,9 +62,11 @@ pub fn find_unreachable_pair(ring: &[(String, StdioTunnel, NodeRoute)]) -> Optio
     let pairs = pairs.filter(|((_, tunnel, _), _)| tunnel.is_up(Duration::ZERO)).take(PROBING_HOSTS_MAX);
     std::thread::scope(|scope| {
         let probes = pairs.flat_map(|((from, tunnel, _), (to, _, route))| {
-            let is_cut = move || tunnel.probe(&route.hosts, route.port) == Some(false);
-            std::thread::Builder::new()
-                .spawn_scoped(scope, move || is_cut().then(|| format!("{from} cannot connect to {to}")))
+            let probe = move || match tunnel.probe(&route.hosts, route.port) {
+                Some(false) => Some(format!("{from} cannot connect to {to}")),
+                Some(true) | None => None,
+            };
+            std::thread::Builder::new().spawn_scoped(scope, probe)
         });
         probes.collect::<Vec<_>>().into_iter().find_map(|probe| probe.join().ok()?)
     })

@@ -17,9 +17,16 @@ impl PrivateScheduler {
     ) -> Result<AllocationReady, String> {
         let socket = self.daemon.settings.socket.clone();
         let mut ready = AllocationReady { socket, warnings: Vec::new(), cores: 0, threads: 0 };
-        let (mut up, mut missing_cpus, mut failure) = (0, 0u32, None);
-        let (mut idle_cpus, mut example, mut gpus, mut all_gpus) = (0u32, None, 0u32, 0u32);
-        let cpus = allocated.iter().flat_map(|it| it.nodes.iter().map(|(_, cpus)| (*cpus, it.hides_threads)));
+        let mut up = 0;
+        let mut missing_cpus = 0u32;
+        let mut failure = None;
+        let mut idle_cpus = 0u32;
+        let mut example = None;
+        let mut gpus = 0u32;
+        let mut all_gpus = 0u32;
+        let cpus = allocated
+            .iter()
+            .flat_map(|component| component.nodes.iter().map(|(_, cpus)| (*cpus, component.hides_threads)));
         for (index, (node, (cpus, hides_threads))) in self.nodes.iter().zip(cpus).enumerate() {
             let view = self.registered_node(index).filter(|_| node.state == ExpectedNodeState::Up);
             let Some(view) = view else {
@@ -29,7 +36,7 @@ impl PrivateScheduler {
                 missing_cpus = missing_cpus.saturating_add(cpus);
                 continue;
             };
-            let threads = self.daemon.node_facts.get(&view.id).map_or(0, |facts| facts.threads);
+            let threads = self.daemon.links.threads(view.id);
             up += 1;
             ready.cores = ready.cores.saturating_add(view.total_and_used_cores().0);
             ready.threads = ready.threads.saturating_add(threads);
@@ -48,7 +55,7 @@ impl PrivateScheduler {
                 "only {up} of the allocation's {all} nodes are used, and {missing_cpus} CPUs stay idle: {why}"
             ));
         } else {
-            all_gpus = allocated.iter().fold(0, |sum, it| sum.saturating_add(it.gpus));
+            all_gpus = allocated.iter().fold(0, |sum, component| sum.saturating_add(component.gpus));
         }
         ready.warnings.extend(example.map(|example| {
             format!(

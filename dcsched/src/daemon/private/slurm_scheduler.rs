@@ -125,7 +125,8 @@ fn start_scheduler_and_nodes(
     agent_pool: &mut LaunchAgentPool,
     allocated: &[SlurmJobComponent],
 ) -> Result<PrivateScheduler, String> {
-    let (mut nodes, mut names) = (Vec::new(), BTreeSet::new());
+    let mut nodes = Vec::new();
+    let mut names = BTreeSet::new();
     for (agent, component) in allocated.iter().enumerate() {
         // srun takes longest, so it goes first.
         agent_pool.agents.push(LaunchAgent::start(
@@ -164,7 +165,12 @@ impl PrivateScheduler {
         let identities =
             self.nodes.iter().filter(|node| node.agent == agent).map(|node| node.identity.clone());
         agent_pool.agents[agent].write_stdin(
-            self.daemon.boot_message(identities.collect(), component.node_launch_origin(false)).to_line(),
+            files::boot_message(
+                &self.daemon.listeners,
+                identities.collect(),
+                component.node_launch_origin(false),
+            )
+            .to_line(),
         )
     }
 
@@ -177,9 +183,12 @@ impl PrivateScheduler {
     ) -> Result<(), String> {
         let ready = self.wait_for_nodes(agent_pool, &allocated, users)?;
         let answer = DiscoveryReply::AllocationReady(ready);
-        let (mut used, mut looked, mut last_job) = (self.last_iteration, self.last_iteration, 0);
-        let (mut is_terminated, mut awaits_slurm) = (false, false);
-        self.daemon.address_broadcast_due = Some(self.last_iteration);
+        let mut used = self.last_iteration;
+        let mut looked = self.last_iteration;
+        let mut last_job = 0;
+        let mut is_terminated = false;
+        let mut awaits_slurm = false;
+        self.daemon.links.schedule_address_broadcast_at(self.last_iteration);
         while users.awaiting_shutdown.is_empty() {
             // The next command starts new daemons.
             if self.ending_since.is_none() {
@@ -187,7 +196,8 @@ impl PrivateScheduler {
             }
             let core = &self.daemon.core;
             if !users.served.is_empty() || core.unfinished_job_count() > 0 || core.last_job_id() != last_job {
-                (used, last_job) = (self.last_iteration, core.last_job_id());
+                used = self.last_iteration;
+                last_job = core.last_job_id();
             }
             // Commands that were signalled need the scheduler to stop their jobs.
             let has_ended = self.ending_since.is_some() && users.served.is_empty()
@@ -208,7 +218,8 @@ impl PrivateScheduler {
                     // Slurm does not requeue a job that ends by itself in its grace time.
                     PrivateSchedulerEvent::Terminated { is_preempted: true } => {}
                     PrivateSchedulerEvent::Terminated { is_preempted: false } => {
-                        (awaits_slurm, self.ending_since) = (false, Some(self.last_iteration));
+                        awaits_slurm = false;
+                        self.ending_since = Some(self.last_iteration);
                         self.stop_jobs();
                     }
                     other => users.on_event(other),
@@ -276,13 +287,13 @@ impl PrivateScheduler {
         component: &SlurmJobComponent,
         why: &str,
     ) -> Result<(), String> {
-        let (mut left, is_its) = (component.clone(), |node: &ExpectedNode| node.agent == agent);
+        let mut left = component.clone();
         if !(self.has_no_node_reported(agent) && left.drop_lost_nodes()) {
             self.on_agent_ended(agent, why);
             return Ok(());
         }
         let is_lost = |node: &&mut ExpectedNode| {
-            is_its(node) && left.nodes.iter().all(|(host, _)| *host != node.identity.host)
+            node.agent == agent && left.nodes.iter().all(|(host, _)| *host != node.identity.host)
         };
         self.nodes.iter_mut().filter(is_lost).for_each(|node| node.mark_failed("the job has lost this node"));
         let again = LaunchAgent::start(
@@ -297,8 +308,10 @@ impl PrivateScheduler {
     }
 
     fn is_idle(&self, used: &mut Tick) -> bool {
-        let is_held =
-            || File::open(self.dir.path().join(USERS_LOCK_FILE)).is_ok_and(|file| file.try_lock().is_err());
+        let is_held = || match File::open(self.dir.path().join(USERS_LOCK_FILE)) {
+            Ok(file) => file.try_lock().is_err(),
+            Err(_) => false,
+        };
         if self.last_iteration > *used + IDLE_TIMEOUT_S * SECOND_NS && is_held() {
             *used = self.last_iteration;
         }
@@ -325,7 +338,7 @@ impl PrivateScheduler {
     fn stop_jobs(&mut self) {
         let core = &self.daemon.core;
         let runs = |job: &u64| {
-            core.job(*job).is_some_and(|view| matches!(view.phase(), JobPhase::New | JobPhase::Running))
+            matches!(core.job(*job).map(|view| view.phase()), Some(JobPhase::New | JobPhase::Running))
         };
         for job in core.jobs().filter(runs).collect::<Vec<_>>() {
             // A journal that has failed ends the next turn.

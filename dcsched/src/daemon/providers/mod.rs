@@ -1,16 +1,17 @@
-//! Nodes on demand: carries out what [`Provider`] decides. Slurm's commands run in a thread, one at a time.
+//! Nodes on demand: carries out what [`ProviderPlanner`] decides. Slurm's commands run in a thread, one at a time.
 
 pub(super) mod commands;
 mod keys;
 mod show;
 mod slurm;
 
+use super::net::listeners::SchedulerListeners;
 use super::settings::duration_ns;
-use super::{Daemon, DaemonError, clock};
+use dc_config::SiteConfig;
 use dc_model::Tick;
 use dc_model::cluster::NodeState;
 use dc_net::KeyFingerprint;
-use dcsched_core::cluster::{Cluster, ClusterEvent, NodeId};
+use dcsched_core::cluster::{Cluster, NodeId};
 use dcsched_core::provider::{
     LoanUsage, NodeLoan, ProviderNodeDemand, ProviderOrder, ProviderPlanner, ProviderRules,
 };
@@ -80,7 +81,7 @@ impl NodeProviders {
     }
 
     pub fn next_poll_due(&self) -> Option<Tick> {
-        (!self.sources.is_empty()).then_some(self.due)
+        if self.sources.is_empty() { None } else { Some(self.due) }
     }
 
     /// Looks up an on-demand node by name. Returns its provider, the id of its Slurm job, and the state of that job
@@ -96,7 +97,11 @@ impl NodeProviders {
     }
 
     fn is_node_retired(&self, node: &str) -> bool {
-        self.lookup_node(node).is_some_and(|(.., loan)| loan.is_none_or(|loan| loan.is_returned))
+        match self.lookup_node(node) {
+            Some((.., Some(loan))) => loan.is_returned,
+            Some((.., None)) => true,
+            None => false,
+        }
     }
 
     fn spawn_command(&mut self, call: impl FnOnce() -> SlurmCommandResult + Send + 'static) {
@@ -110,82 +115,25 @@ impl NodeProviders {
         warn!(provider = source.config.name, "{why}");
         source.core.on_failed(now, why);
     }
-}
-
-impl Daemon {
-    /// Runs the due work of the providers of on-demand nodes: handles the results of Slurm commands, and requests,
-    /// lists or gives back nodes.
-    pub(super) fn serve_providers(&mut self) -> Result<(), DaemonError> {
-        let now = clock::now();
-        if self.providers.next_poll_due().is_none_or(|due| due > now) {
-            return Ok(());
-        }
-        if let Some(Ok(answer)) =
-            self.providers.running_command.take_if(|call| call.is_finished()).map(JoinHandle::join)
-        {
-            self.on_slurm_answer(now, answer);
-        }
-        self.update_provider_usage(now);
-        if self.providers.running_command.is_none() && self.providers.list_error.is_none() {
-            self.decide_for_providers(now);
-            self.retire_nodes()?;
-        }
-        let providers = &mut self.providers;
-        let needs_list = providers.list_error.is_some()
-            || providers.sources.iter().any(|source| !source.core.loans().is_empty());
-        if providers.running_command.is_none() && needs_list && providers.list_due <= now {
-            providers.list_due = now
-                + providers.sources.iter().map(|source| duration_ns(source.config.poll)).min().unwrap_or(0);
-            let names: Vec<String> = providers.sources.iter().map(|source| source.job_name.clone()).collect();
-            providers.spawn_command(move || SlurmCommandResult::Listed(slurm::list_slurm_jobs(&names)));
-        }
-        providers.due = now
-            + if providers.running_command.is_some() {
-                SLURM_COMMAND_POLL_INTERVAL_NS
-            } else {
-                PROVIDER_POLL_INTERVAL_NS
-            };
-        Ok(())
-    }
-
-    /// Passes the nodes' usage to their providers, and the nodes' end times to the core.
-    pub(super) fn update_provider_usage(&mut self, now: Tick) {
-        if self.providers.sources.is_empty() {
-            return;
-        }
-        let mut usages = BTreeMap::<u64, LoanUsage>::new();
-        for node in self.core.nodes() {
-            let Some((_, id, _)) = self.providers.lookup_node(node.name()) else { continue };
-            let usage = usages.entry(id).or_default();
-            usage.connected += u32::from(node.is_connected());
-            usage.busy += u32::from(self.core.is_node_busy(node.id));
-            usage.done += node.subtasks_done();
-        }
-        for source in &mut self.providers.sources {
-            source.core.on_loan_usage(now, |id| usages.get(&id).copied().unwrap_or_default());
-        }
-        let ends = self
-            .core
-            .nodes()
-            .filter_map(|node| Some((node.id, self.providers.lookup_node(node.name())?.2?.ends_at?)));
-        self.core.set_node_expiries(now, ends.collect());
-    }
-
-    fn on_slurm_answer(&mut self, now: Tick, answer: SlurmCommandResult) {
+    /// Handles the result of the Slurm command, if that has finished.
+    pub fn collect_slurm_answer(&mut self, listeners: &mut SchedulerListeners, now: Tick) {
+        let Some(finished) = self.running_command.take_if(|call| call.is_finished()) else { return };
+        let Ok(answer) = finished.join() else { return };
         match answer {
             SlurmCommandResult::Listed(Ok(mut list)) => {
-                self.providers.list_error = None;
-                for source in &mut self.providers.sources {
+                self.list_error = None;
+                for source in &mut self.sources {
                     source.core.on_loans_listed(now, list.remove(&source.job_name).unwrap_or_default());
                 }
             }
             SlurmCommandResult::Listed(Err(why)) => {
-                if self.providers.list_error.replace(why.clone()).is_none_or(|before| before != why) {
+                if self.list_error.as_ref() != Some(&why) {
                     warn!("{why}");
                 }
+                self.list_error = Some(why);
             }
             SlurmCommandResult::Submitted(index, Ok(job), keys) => {
-                let source = &mut self.providers.sources[index];
+                let source = &mut self.sources[index];
                 info!(
                     provider = source.config.name,
                     slurm_job = job,
@@ -193,33 +141,64 @@ impl Daemon {
                     "nodes are requested"
                 );
                 source.core.on_submitted(now, job, keys.len() as u32);
-                if let Err(why) = self.trust_nodes(index, job, keys) {
-                    self.providers.record_provider_failure(now, index, why);
+                if let Err(why) = keys::trust_nodes(listeners, &source.config.name, job, keys) {
+                    self.record_provider_failure(now, index, why);
                 }
             }
             SlurmCommandResult::Submitted(index, Err(why), _) => {
                 // After a timeout the job may exist all the same.
-                self.providers.list_error = Some(why.clone());
-                self.providers.record_provider_failure(now, index, why);
+                self.list_error = Some(why.clone());
+                self.record_provider_failure(now, index, why);
             }
-            SlurmCommandResult::DryRun(index, Err(why)) => {
-                self.providers.record_provider_failure(now, index, why)
-            }
+            SlurmCommandResult::DryRun(index, Err(why)) => self.record_provider_failure(now, index, why),
             SlurmCommandResult::Cancelled(Err(why)) => warn!("{why}"),
             SlurmCommandResult::DryRun(_, Ok(())) | SlurmCommandResult::Cancelled(Ok(())) => {}
         }
     }
 
+    /// Passes the nodes' usage to their providers. Returns when each node's Slurm job ends; `None` without providers.
+    pub fn update_usage(&mut self, core: &Cluster, now: Tick) -> Option<BTreeMap<NodeId, Tick>> {
+        if self.sources.is_empty() {
+            return None;
+        }
+        let mut usages = BTreeMap::<u64, LoanUsage>::new();
+        for node in core.nodes() {
+            let Some((_, id, _)) = self.lookup_node(node.name()) else { continue };
+            let usage = usages.entry(id).or_default();
+            usage.connected += u32::from(node.is_connected());
+            usage.busy += u32::from(core.is_node_busy(node.id));
+            usage.done += node.subtasks_done();
+        }
+        for source in &mut self.sources {
+            source.core.on_loan_usage(now, |id| usages.get(&id).copied().unwrap_or_default());
+        }
+        let mut ends = BTreeMap::new();
+        for node in core.nodes() {
+            if let Some((.., Some(loan))) = self.lookup_node(node.name())
+                && let Some(end) = loan.ends_at
+            {
+                ends.insert(node.id, end);
+            }
+        }
+        Some(ends)
+    }
+
+    /// Whether Slurm's jobs are known, and no command runs that may change them.
+    pub fn can_decide(&self) -> bool {
+        self.running_command.is_none() && self.list_error.is_none()
+    }
+
     /// Lets each provider decide whether to request or give back nodes, and starts at most one Slurm command.
-    fn decide_for_providers(&mut self, now: Tick) {
-        let mut demands = self.core.node_demands(now);
-        for index in 0..self.providers.sources.len() {
-            let source = &mut self.providers.sources[index];
+    pub fn decide(&mut self, core: &Cluster, config: &SiteConfig, listeners: &SchedulerListeners, now: Tick) {
+        let mut demands = core.node_demands(now);
+        for index in 0..self.sources.len() {
+            let source = &mut self.sources[index];
             if !std::mem::replace(&mut source.has_done_dry_run, true) {
                 let options = slurm::sbatch_options(&source.config, &source.job_name, 1);
-                return self.providers.spawn_command(move || {
+                self.spawn_command(move || {
                     SlurmCommandResult::DryRun(index, slurm::sbatch_test_only(options))
                 });
+                return;
             }
             let rules = source.core.rules;
             let wanted: Vec<ProviderNodeDemand> =
@@ -227,22 +206,22 @@ impl Daemon {
             match source.core.next_order(now, &wanted) {
                 Some(ProviderOrder::Cancel { loan }) => {
                     info!(provider = source.config.name, slurm_job = loan, "nodes are given back");
-                    return self
-                        .providers
-                        .spawn_command(move || SlurmCommandResult::Cancelled(slurm::cancel_slurm_job(loan)));
+                    self.spawn_command(move || SlurmCommandResult::Cancelled(slurm::cancel_slurm_job(loan)));
+                    return;
                 }
                 Some(ProviderOrder::Submit { nodes }) => {
                     let options = slurm::sbatch_options(&source.config, &source.job_name, nodes);
-                    return match self.batch_script_with_node_keys(index, nodes) {
-                        Ok((script, keys)) => self.providers.spawn_command(move || {
+                    match keys::batch_script_with_node_keys(config, listeners, &source.config.name, nodes) {
+                        Ok((script, keys)) => self.spawn_command(move || {
                             SlurmCommandResult::Submitted(
                                 index,
                                 slurm::submit_slurm_job(&options, &script),
                                 keys,
                             )
                         }),
-                        Err(why) => self.providers.record_provider_failure(now, index, why),
-                    };
+                        Err(why) => self.record_provider_failure(now, index, why),
+                    }
+                    return;
                 }
                 None if source.core.can_supply_nodes() => {
                     demands.retain(|demand| rules.nodes_for_demand(demand).is_err())
@@ -252,23 +231,25 @@ impl Daemon {
         }
     }
 
-    /// Drains the nodes whose Slurm jobs are over and revokes their keys. Forgets the nodes once their leases have
-    /// ended.
-    fn retire_nodes(&mut self) -> Result<(), DaemonError> {
-        let over = self.core.nodes().filter(|node| self.providers.is_node_retired(node.name()));
-        for (node, state) in over.map(|node| (node.id, node.state)).collect::<Vec<(NodeId, NodeState)>>() {
-            if state == NodeState::Lost {
-                self.node_facts.remove(&node);
-                self.step_core(ClusterEvent::ForgetNode { node })?;
-            } else {
-                self.step_core(ClusterEvent::Drain {
-                    node,
-                    drain: true,
-                    reason: "its Slurm job ends".to_owned(),
-                })?;
-            }
+    /// The nodes whose Slurm jobs are over.
+    pub fn retired_nodes(&self, core: &Cluster) -> Vec<(NodeId, NodeState)> {
+        let retired = core.nodes().filter(|node| self.is_node_retired(node.name()));
+        retired.map(|node| (node.id, node.state)).collect()
+    }
+
+    /// Has Slurm's jobs listed if that is due, and sets the time of the next poll.
+    pub fn schedule_next_poll(&mut self, now: Tick) {
+        let needs_list =
+            self.list_error.is_some() || self.sources.iter().any(|source| !source.core.loans().is_empty());
+        if self.running_command.is_none() && needs_list && self.list_due <= now {
+            let interval_ns = self.sources.iter().map(|source| duration_ns(source.config.poll)).min();
+            self.list_due = now + interval_ns.unwrap_or(0);
+            let names: Vec<String> = self.sources.iter().map(|source| source.job_name.clone()).collect();
+            self.spawn_command(move || SlurmCommandResult::Listed(slurm::list_slurm_jobs(&names)));
         }
-        self.revoke_retired_node_keys();
-        Ok(())
+        self.due = match self.running_command {
+            Some(_) => now + SLURM_COMMAND_POLL_INTERVAL_NS,
+            None => now + PROVIDER_POLL_INTERVAL_NS,
+        };
     }
 }

@@ -1,10 +1,10 @@
 //! Nodes on demand in dcinfo and in `dcctl explain`.
 
 use super::{NodeProviders, ProviderInstance, slurm};
-use crate::daemon::query::rows::truncate_text;
-use crate::daemon::{Daemon, clock};
+use crate::daemon::clock;
+use crate::daemon::text::truncate_text;
 use dc_model::cluster::{NodeRow, NodeState};
-use dcsched_core::cluster::JobId;
+use dcsched_core::cluster::{Cluster, JobId};
 use dcsched_core::provider::NodeLoan;
 
 fn describe_slurm_job(id: u64, loan: &NodeLoan) -> String {
@@ -20,7 +20,8 @@ impl NodeProviders {
     }
 
     fn describe_provider(&self, source: &ProviderInstance) -> String {
-        let (name, most) = (&source.config.name, source.config.nodes_max);
+        let name = &source.config.name;
+        let most = source.config.nodes_max;
         let mut text = format!(
             "provider {name} has asked for {} of {most} nodes: {}\n",
             most - source.core.remaining_nodes(),
@@ -50,13 +51,10 @@ impl NodeProviders {
             .or_else(|| named(what.split_once('+')?.0));
         source.map(|source| self.describe_provider(source))
     }
-}
-
-impl Daemon {
     /// Returns a listing row for each on-demand node that has been requested from Slurm, or could be.
-    pub(in crate::daemon) fn future_node_rows(&self) -> Vec<NodeRow> {
+    pub fn future_node_rows(&self, core: &Cluster) -> Vec<NodeRow> {
         let mut rows = Vec::new();
-        for source in &self.providers.sources {
+        for source in &self.sources {
             let dc_config::ProviderSettings { ref name, cores, memory_bytes, mut nodes_max, .. } =
                 source.config;
             let row = |name, state, reason: &str| NodeRow {
@@ -70,13 +68,13 @@ impl Daemon {
             for (id, loan) in source.core.loans().iter().filter(|(_, loan)| !loan.is_returned) {
                 let names =
                     (0..loan.listed.nodes.min(nodes_max)).map(|index| slurm::node_name(name, *id, index));
-                let absent = names.filter(|name| self.core.node_by_name(name).is_none());
+                let absent = names.filter(|name| core.node_by_name(name).is_none());
                 rows.extend(
                     absent.map(|name| row(name, NodeState::Requested, &describe_slurm_job(*id, loan))),
                 );
                 nodes_max = nodes_max.saturating_sub(loan.listed.nodes);
             }
-            let reason = self.providers.provider_status_reason(source);
+            let reason = self.provider_status_reason(source);
             rows.extend(
                 (1..=nodes_max).map(|index| row(format!("{name}+{index}"), NodeState::OnDemand, reason)),
             );
@@ -85,13 +83,12 @@ impl Daemon {
     }
 
     /// Explains what each provider does for a job that lacks cores.
-    pub(in crate::daemon) fn explain_node_demand(&self, job: JobId) -> String {
-        let Some(demand) = self.core.node_demand_of(clock::now(), job) else { return String::new() };
-        let lines =
-            self.providers.sources.iter().map(|source| match source.core.rules.nodes_for_demand(&demand) {
-                Ok(_) => self.providers.describe_provider(source),
-                Err(why) => format!("provider {} is not asked: {why}\n", source.config.name),
-            });
+    pub fn explain_node_demand(&self, core: &Cluster, job: JobId) -> String {
+        let Some(demand) = core.node_demand_of(clock::now(), job) else { return String::new() };
+        let lines = self.sources.iter().map(|source| match source.core.rules.nodes_for_demand(&demand) {
+            Ok(_) => self.describe_provider(source),
+            Err(why) => format!("provider {} is not asked: {why}\n", source.config.name),
+        });
         lines.collect()
     }
 }

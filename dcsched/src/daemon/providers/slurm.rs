@@ -1,5 +1,6 @@
 //! Runs Slurm's commands and parses their output. Each call blocks.
 
+use crate::daemon::text::sanitize_line;
 use dc_model::syntax::timespec::parse_squeue_time_left;
 use dcsched_core::provider::{LoanListing, LoanPhase};
 use std::collections::BTreeMap;
@@ -15,9 +16,9 @@ fn run_slurm_command(program: &str, args: &[String], input: &str) -> Result<Stri
     let mut command = dc_cli::slurm::real_command(program);
     // Filter variables would hide jobs, which would then count as ended.
     let filters = std::env::vars_os().map(|(name, _)| name);
-    for name in
-        filters.filter(|name| ["SQUEUE_", "SCANCEL_"].iter().any(|it| name.to_string_lossy().starts_with(it)))
-    {
+    for name in filters.filter(|name| {
+        ["SQUEUE_", "SCANCEL_"].iter().any(|prefix| name.to_string_lossy().starts_with(prefix))
+    }) {
         command.env_remove(name);
     }
     command.args(args).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
@@ -31,7 +32,7 @@ fn run_slurm_command(program: &str, args: &[String], input: &str) -> Result<Stri
         return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
     }
     let printed = String::from_utf8_lossy(&output.stderr);
-    Err(crate::daemon::requests::dispatch::sanitize_line(&format!(
+    Err(sanitize_line(&format!(
         "{program} has failed ({}): {}",
         output.status,
         printed.trim().replace('\n', "; ")
@@ -105,7 +106,7 @@ fn parse_squeue_output(text: &str) -> Result<SlurmJobList, String> {
         };
         let (job, nodes) = job.parse().ok().zip(nodes.parse().ok()).ok_or_else(unreadable)?;
         let reason = if reason == "None" { String::new() } else { format!(" ({reason})") };
-        let state_text = crate::daemon::requests::dispatch::sanitize_line(&(state.to_lowercase() + &reason));
+        let state_text = sanitize_line(&(state.to_lowercase() + &reason));
         let left_ns = parse_squeue_time_left(left).map(crate::daemon::settings::duration_ns);
         job_list.entry(name.to_owned()).or_default().insert(
             job,

@@ -1,10 +1,10 @@
 //! Why a job has failed, in one line: its node's message, or how its first failed subtask ended.
 
-use crate::daemon::Daemon;
+use crate::daemon::nodes::node_name;
 use dc_job::job::SubtaskPhase;
 use dc_model::{LaunchStage, Outcome, SubtaskId, exit};
 use dc_sys::files::escaped;
-use dcsched_core::cluster::{JobId, JobView};
+use dcsched_core::cluster::{Cluster, JobView};
 use std::io::Error;
 
 /// How an array's task has failed.
@@ -12,71 +12,62 @@ pub(crate) fn task_failure(outcome: Outcome) -> String {
     outcome.to_string().replace("--subtask-time", "-t")
 }
 
-impl Daemon {
-    /// Returns why a job failed. Empty if it has not ended, has succeeded, or was stopped without a failure.
-    pub(crate) fn failure_reason(&mut self, id: JobId) -> String {
-        let Some(view) = self.core.job(id) else { return String::new() };
-        let Some(status) = view.status().filter(|status| *status != exit::OK) else { return String::new() };
-        if let Some(line) = self.job_cache.failure_reasons.get(&id) {
-            return line.clone();
-        }
-        let line = self.cause_of_failure(&view, status);
-        self.job_cache.failure_reasons.insert(id, line.clone());
-        line
+/// Returns why a job has ended with this status; empty for a success or a stop without a failure. The end need not be
+/// on disk.
+pub(crate) fn cause_of_failure(core: &Cluster, view: &JobView<'_>, status: u8) -> String {
+    if status == exit::OK || !view.end_reason().is_empty() {
+        return view.end_reason().to_owned();
     }
+    match first_failure(core, view, status) {
+        Some(line) => line,
+        None if status == exit::DC_ERROR => {
+            "its dcrun has stopped it after an error, and has printed the cause".to_owned()
+        }
+        None => String::new(),
+    }
+}
 
-    /// Like [`Self::failure_reason`], for a job whose end may not be on disk.
-    pub(crate) fn cause_of_failure(&self, view: &JobView<'_>, status: u8) -> String {
-        if status == exit::OK || !view.end_reason().is_empty() {
-            return view.end_reason().to_owned();
+/// Describes the first failed subtask that has the job's status, or else the first of all.
+fn first_failure(core: &Cluster, view: &JobView<'_>, status: u8) -> Option<String> {
+    let archived = view.archived().and_then(|archived| archived.decode().ok());
+    let durable = archived.as_ref().or(view.job().map(|job| job.durable()))?;
+    let failed = (0u32..).zip(&durable.subtasks).filter(|(_, entry)| entry.phase == SubtaskPhase::Failed);
+    let (subtask, entry) = failed
+        .clone()
+        .min_by_key(|(_, entry)| entry.last_outcome.map(Outcome::exit_status) != Some(status))?;
+    let outcome = entry.last_outcome.or_else(|| durable.gang.as_ref()?.last_outcome)?;
+    let record = dc_spool::job::decode(&view.record()).ok()?;
+    let how = match outcome {
+        Outcome::NotLaunched { stage: LaunchStage::Exec, errno } => {
+            format!(
+                "cannot execute {}: {}",
+                escaped(record.program_of(SubtaskId(subtask))),
+                Error::from_raw_os_error(errno)
+            )
         }
-        let by_command = || "its dcrun has stopped it after an error, and has printed the cause".to_owned();
-        self.first_failure(view, status)
-            .or_else(|| (status == exit::DC_ERROR).then(by_command))
-            .unwrap_or_default()
-    }
-
-    /// Describes the first failed subtask that has the job's status, or else the first of all.
-    fn first_failure(&self, view: &JobView<'_>, status: u8) -> Option<String> {
-        let archived = view.archived().and_then(|it| it.decode().ok());
-        let durable = archived.as_ref().or(view.job().map(|job| job.durable()))?;
-        let failed = (0u32..).zip(&durable.subtasks).filter(|(_, entry)| entry.phase == SubtaskPhase::Failed);
-        let (subtask, entry) =
-            failed.clone().min_by_key(|(_, it)| it.last_outcome.map(Outcome::exit_status) != Some(status))?;
-        let outcome = entry.last_outcome.or_else(|| durable.gang.as_ref()?.last_outcome)?;
-        let record = dc_spool::job::decode(&view.record()).ok()?;
-        let how = match outcome {
-            Outcome::NotLaunched { stage: LaunchStage::Exec, errno } => {
-                format!(
-                    "cannot execute {}: {}",
-                    escaped(record.program_of(SubtaskId(subtask))),
-                    Error::from_raw_os_error(errno)
-                )
-            }
-            Outcome::NotLaunched { stage: LaunchStage::Directory, errno } => {
-                format!("cannot enter {}: {}", escaped(&record.cwd), Error::from_raw_os_error(errno))
-            }
-            // Only a batch script has --no-requeue from its user.
-            Outcome::NODE_FAILED if !view.resource_request().detached => "the node failed".to_owned(),
-            Outcome::Signalled(_) => format!("killed by {outcome}"),
-            Outcome::Exited(exit::NOT_FOUND) if view.is_script() || record.options.array.is_some() => {
-                format!("{outcome}, as for a command that is not found")
-            }
-            outcome => outcome.to_string(),
-        };
-        let others = match failed.count() - 1 {
-            0 => String::new(),
-            1 => "; 1 more has failed".to_owned(),
-            others => format!("; {others} more have failed"),
-        };
-        if let Some(index) = record.options.array.and_then(|array| array.index(SubtaskId(subtask))) {
-            let how = how.replace("--subtask-time", "-t");
-            return Some(match entry.node {
-                0 => format!("task {index} was cancelled{others}"),
-                node => format!("task {index} on {}: {how}{others}", self.node_name(node)),
-            });
+        Outcome::NotLaunched { stage: LaunchStage::Directory, errno } => {
+            format!("cannot enter {}: {}", escaped(&record.cwd), Error::from_raw_os_error(errno))
         }
-        let what = if view.is_script() { "the script".to_owned() } else { format!("subtask {subtask}") };
-        Some(format!("{what} on {}: {how}{others}", self.node_name(entry.node)))
+        // Only a batch script has --no-requeue from its user.
+        Outcome::NODE_FAILED if !view.resource_request().detached => "the node failed".to_owned(),
+        Outcome::Signalled(_) => format!("killed by {outcome}"),
+        Outcome::Exited(exit::NOT_FOUND) if view.is_script() || record.options.array.is_some() => {
+            format!("{outcome}, as for a command that is not found")
+        }
+        outcome => outcome.to_string(),
+    };
+    let others = match failed.count() - 1 {
+        0 => String::new(),
+        1 => "; 1 more has failed".to_owned(),
+        others => format!("; {others} more have failed"),
+    };
+    if let Some(index) = record.options.array.and_then(|array| array.index(SubtaskId(subtask))) {
+        let how = how.replace("--subtask-time", "-t");
+        return Some(match entry.node {
+            0 => format!("task {index} was cancelled{others}"),
+            node => format!("task {index} on {}: {how}{others}", node_name(core, node)),
+        });
     }
+    let what = if view.is_script() { "the script".to_owned() } else { format!("subtask {subtask}") };
+    Some(format!("{what} on {}: {how}{others}", node_name(core, entry.node)))
 }

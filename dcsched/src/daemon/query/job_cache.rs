@@ -1,11 +1,13 @@
 //! The daemon's cache of job data outside the core: decoded records for launches, and names for listings. All of it can
-//! be rebuilt.
+//! be rebuilt, so what is computed on the first request is kept even through a shared reference.
 
+use super::failure_reason::cause_of_failure;
 use dc_job::job::{DurableSubtaskState, SubtaskPhase};
 use dc_model::job::RunInputs;
 use dc_model::job::{Array, JobRecord};
 use dc_model::{JobUuid, Record, SubtaskId};
 use dcsched_core::cluster::{Cluster, JobId, JobView, NodeId, is_large_job};
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -61,20 +63,16 @@ pub struct JobCache {
     names: BTreeMap<JobUuid, String>,
     /// UUIDs of ended jobs.
     uuids: BTreeMap<JobId, JobUuid>,
-    decoded: BTreeMap<JobId, Arc<DecodedJob>>,
+    decoded: RefCell<BTreeMap<JobId, Arc<DecodedJob>>>,
     job_sizes: BTreeMap<JobId, JobSize>,
-    completions: BTreeMap<JobId, JobCompletion>,
-    pub arrays: BTreeMap<JobId, Array>,
+    completions: RefCell<BTreeMap<JobId, JobCompletion>>,
+    arrays: BTreeMap<JobId, Array>,
     /// Reasons of failed jobs, looked up on the first request.
-    pub failure_reasons: BTreeMap<JobId, String>,
+    failure_reasons: RefCell<BTreeMap<JobId, String>>,
     /// The nodes that have had a starter, for jobs whose starters since submission are all known.
     past_starter_nodes: BTreeMap<JobId, BTreeSet<NodeId>>,
-    /// For each job, the journal record that must be durable before its launches are sent. Launches of reruns and
-    /// `--no-requeue` jobs wait, because a launch that a crash erased would be repeated. So do those of tasks with
-    /// an allocation, which are killed if a crash erases its record.
-    pub launch_marks: BTreeMap<JobUuid, u64>,
     /// Subtasks of all jobs that have not ended.
-    pub live_subtask_count: u64,
+    live_subtask_count: u64,
 }
 
 impl JobCache {
@@ -87,7 +85,7 @@ impl JobCache {
         self.live_subtask_count += u64::from(job_size.subtasks);
         if is_large_job(job_size.subtasks as usize) {
             // Kept decoded: decoding takes long, and the job starts at once.
-            self.decoded.insert(job, Arc::new(decoded));
+            self.decoded.get_mut().insert(job, Arc::new(decoded));
         }
     }
 
@@ -105,8 +103,8 @@ impl JobCache {
                 continue;
             }
             self.live_subtask_count += u64::from(job_size.subtasks);
-            let entries = view.job().map(|job| &job.durable().subtasks);
-            if entries.is_none_or(|entries| entries.iter().all(|entry| entry.attempt.0 == 0)) {
+            let has_attempts = matches!(view.job(), Some(job) if job.durable().subtasks.iter().any(|entry| entry.attempt.0 > 0));
+            if !has_attempts {
                 self.past_starter_nodes.insert(id, BTreeSet::new());
             }
         }
@@ -114,28 +112,84 @@ impl JobCache {
 
     pub fn on_renamed(&mut self, job: JobId, uuid: JobUuid, name: String) {
         self.names.insert(uuid, name);
-        self.decoded.remove(&job);
+        self.decoded.get_mut().remove(&job);
     }
 
     /// Records that a job gets a starter on a node. Returns true if that is certainly the first time.
     pub fn record_starter_node(&mut self, job: JobId, node: NodeId) -> bool {
-        self.past_starter_nodes.get_mut(&job).is_some_and(|nodes| nodes.insert(node))
+        match self.past_starter_nodes.get_mut(&job) {
+            Some(nodes) => nodes.insert(node),
+            None => false,
+        }
     }
 
-    pub fn decoded_job(&mut self, core: &Cluster, job: JobId) -> Option<Arc<DecodedJob>> {
-        if let Some(decoded) = self.decoded.get_mut(&job) {
-            let running = decoded.record.options.is_dynamic().then(|| core.job(job)?.job()).flatten();
-            running.iter().for_each(|it| it.durable().apply_splits_to(&mut Arc::make_mut(decoded).record));
+    #[must_use]
+    pub fn live_subtask_count(&self) -> u64 {
+        self.live_subtask_count
+    }
+
+    /// The indices of a job's tasks, if it is an array.
+    #[must_use]
+    pub fn array(&self, job: JobId) -> Option<&Array> {
+        self.arrays.get(&job)
+    }
+
+    #[must_use]
+    pub fn is_array(&self, job: JobId) -> bool {
+        self.arrays.contains_key(&job)
+    }
+
+    /// The number by which users know a subtask: its array index, or else its id.
+    #[must_use]
+    pub fn user_subtask_number(&self, job: JobId, subtask: SubtaskId) -> SubtaskId {
+        match self.array(job).and_then(|array| array.index(subtask)) {
+            Some(index) => SubtaskId(index),
+            None => subtask,
+        }
+    }
+
+    /// Converts the number by which users know a subtask to its id; the inverse of [`Self::user_subtask_number`].
+    #[must_use]
+    pub fn subtask_from_user_number(&self, job: JobId, shown: SubtaskId) -> Option<SubtaskId> {
+        match self.array(job) {
+            Some(array) => array.subtask(shown.0),
+            None => Some(shown),
+        }
+    }
+
+    /// Returns why a job failed. Empty if it has not ended, has succeeded, or was stopped without a failure.
+    pub fn failure_reason(&self, core: &Cluster, id: JobId) -> String {
+        let Some(view) = core.job(id) else { return String::new() };
+        let Some(status) = view.status().filter(|status| *status != dc_model::exit::OK) else {
+            return String::new();
+        };
+        self.failure_reasons
+            .borrow_mut()
+            .entry(id)
+            .or_insert_with(|| cause_of_failure(core, &view, status))
+            .clone()
+    }
+
+    pub fn decoded_job(&self, core: &Cluster, job: JobId) -> Option<Arc<DecodedJob>> {
+        let mut cached = self.decoded.borrow_mut();
+        if let Some(decoded) = cached.get_mut(&job) {
+            if decoded.record.options.is_dynamic()
+                && let Some(running) = core.job(job).and_then(|view| view.job())
+            {
+                running.durable().apply_splits_to(&mut Arc::make_mut(decoded).record);
+            }
             return Some(Arc::clone(decoded));
         }
         let view = core.job(job)?;
         let mut record = dc_spool::job::decode(&view.record()).ok()?;
-        view.job().iter().for_each(|it| it.durable().apply_splits_to(&mut record));
+        if let Some(running) = view.job() {
+            running.durable().apply_splits_to(&mut record);
+        }
         let inputs = RunInputs::decode(&view.resource_request().inputs).ok()?;
         let decoded = Arc::new(DecodedJob { record, inputs });
         // Ended jobs are not cached: a whole queue may be cancelled at once.
         if view.ended_at().is_none() {
-            self.decoded.insert(job, Arc::clone(&decoded));
+            cached.insert(job, Arc::clone(&decoded));
         }
         Some(decoded)
     }
@@ -157,17 +211,18 @@ impl JobCache {
 
     #[must_use]
     pub fn name(&self, uuid: JobUuid) -> &str {
-        self.names.get(&uuid).map_or("", String::as_str)
+        self.names.get(&uuid).map(String::as_str).unwrap_or_default()
     }
 
     /// Returns how many of a job's subtasks and cells are done. They are counted once, then updated by
     /// [`JobCache::on_record`].
-    pub fn completion(&mut self, view: &JobView<'_>) -> JobCompletion {
-        let (id, job_size) = (view.id, self.job_size(view.id));
+    pub fn completion(&self, view: &JobView<'_>) -> JobCompletion {
+        let id = view.id;
+        let job_size = self.job_size(id);
+        let mut completions = self.completions.borrow_mut();
         if let Some(job) = view.job() {
             let cells = || job.spec().needs.iter().map(|need| need.cells);
-            return *self
-                .completions
+            return *completions
                 .entry(id)
                 .or_insert_with(|| JobCompletion::from_entries(cells(), &job.durable().subtasks));
         }
@@ -179,11 +234,11 @@ impl JobCache {
                 cells_done: job_size.cells,
                 cells: job_size.cells,
             },
-            Some(past) => *self.completions.entry(id).or_insert_with(|| {
-                let (record, durable) = (dc_spool::job::decode_resource_needs(&view.record()), past.decode());
-                let (Ok(mut record), Ok(durable)) = (record, durable) else {
+            Some(past) => *completions.entry(id).or_insert_with(|| {
+                let Ok(mut record) = dc_spool::job::decode_resource_needs(&view.record()) else {
                     return JobCompletion::default();
                 };
+                let Ok(durable) = past.decode() else { return JobCompletion::default() };
                 durable.apply_splits_to(&mut record);
                 JobCompletion::from_entries(
                     record.subtasks.iter().map(|subtask| subtask.cells),
@@ -194,17 +249,21 @@ impl JobCache {
     }
 
     /// Updates a job's cached completion after a decision.
-    pub fn on_record(&mut self, id: JobId, record: &Record, cells: impl FnOnce(SubtaskId) -> u64) {
+    pub fn on_record(&mut self, core: &Cluster, id: JobId, record: &Record) {
         match record {
             Record::Done { subtask, .. } => {
-                if let Some(completion) = self.completions.get_mut(&id) {
+                if let Some(completion) = self.completions.get_mut().get_mut(&id) {
                     completion.done += 1;
-                    completion.cells_done += cells(*subtask);
+                    if let Some(job) = core.job(id).and_then(|view| view.job())
+                        && let Some(need) = job.spec().needs.get(subtask.index())
+                    {
+                        completion.cells_done += need.cells;
+                    }
                 }
             }
             // Finished subtasks may not count any more: count again when asked.
             Record::Epoch { .. } | Record::GivenUp { .. } | Record::ResultLost { .. } => {
-                self.completions.remove(&id);
+                self.completions.get_mut().remove(&id);
             }
             _ => {}
         }
@@ -212,15 +271,15 @@ impl JobCache {
 
     pub fn on_ended(&mut self, id: JobId, uuid: JobUuid, subtasks: u64) {
         self.uuids.insert(id, uuid);
-        self.decoded.remove(&id);
+        self.decoded.get_mut().remove(&id);
         self.past_starter_nodes.remove(&id);
         self.live_subtask_count = self.live_subtask_count.saturating_sub(subtasks);
     }
 
     pub fn on_forgotten(&mut self, id: JobId) {
-        self.decoded.remove(&id);
-        self.completions.remove(&id);
-        self.failure_reasons.remove(&id);
+        self.decoded.get_mut().remove(&id);
+        self.completions.get_mut().remove(&id);
+        self.failure_reasons.get_mut().remove(&id);
         self.job_sizes.remove(&id);
         self.arrays.remove(&id);
         if let Some(uuid) = self.uuids.remove(&id) {

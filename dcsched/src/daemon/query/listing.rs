@@ -1,153 +1,91 @@
-//! Answers requests for lists of nodes, jobs and subtasks, split into messages of bounded length.
+//! Answers requests for lists of jobs and subtasks, split into messages of bounded length.
 
-use crate::daemon::Daemon;
-use crate::daemon::net::authorization::{Permission, Principal};
-use crate::daemon::net::connections::ConnectionId;
+use super::job_cache::JobCache;
+use super::progress::RunningAttempts;
+use crate::daemon::nodes::NodeLinks;
+use dc_job::silence::SilenceJudge;
 use dc_model::SubtaskId;
-use dc_model::cluster::client::JobRef;
+use dc_model::cluster::ToClient;
 use dc_model::cluster::query::cores::{CoreOccupant, NodeCores};
-use dc_model::cluster::{NodeRow, ToClient};
-use dcsched_core::cluster::{JobId, NodeId};
+use dcsched_accounting::ledger::UsageLedger;
+use dcsched_core::cluster::{Cluster, JobId, JobView, NodeId};
 
-const ROWS_PER_MESSAGE_MAX: usize = 4096;
+pub const ROWS_PER_MESSAGE_MAX: usize = 4096;
 const SUBTASK_ROWS_PER_MESSAGE_MAX: u32 = 32_768;
 /// Maximum number of pending jobs in a listing whose reason for waiting is looked up. For the others the long queue is
 /// shown as the reason.
 const PENDING_REASON_LOOKUPS_MAX: usize = 1000;
 
-impl Daemon {
-    pub(crate) fn list_nodes(&mut self, connection: ConnectionId, principal: Principal, request: u64) {
-        if self.authorize_or_refuse(connection, principal, request, Permission::List, None) {
-            let nodes = [self.node_rows(), self.future_node_rows()].concat();
-            self.send_to_client(connection, &ToClient::Nodes { request, nodes });
-        }
-    }
+/// What the rows and details of jobs are built from.
+pub struct JobListing<'a> {
+    pub core: &'a Cluster,
+    pub job_cache: &'a JobCache,
+    pub attempts: &'a RunningAttempts,
+    pub silences: &'a SilenceJudge,
+    pub links: &'a NodeLinks,
+    pub ledger: &'a UsageLedger,
+}
 
-    pub(crate) fn node_core_usage(&self, node: NodeId) -> NodeCores {
-        let occupant = |&(job, subtask): &(JobId, SubtaskId)| {
-            let running = self.core.job(job)?.job()?.running(subtask)?;
-            let is_here = running.placement.node == node && running.predecessor.is_none();
-            let subtask = self.user_subtask_number(job, subtask);
-            is_here.then(|| CoreOccupant { job, subtask, cpus: running.placement.cpus.clone() })
-        };
+impl JobListing<'_> {
+    pub fn node_core_usage(&self, node: NodeId) -> NodeCores {
+        let mut occupants = Vec::new();
+        for (job, subtask) in self.attempts.started() {
+            if let Some(view) = self.core.job(job)
+                && let Some(running) = view.job().and_then(|job| job.running(subtask))
+                && running.placement.node == node
+                && running.predecessor.is_none()
+            {
+                let subtask = self.job_cache.user_subtask_number(job, subtask);
+                occupants.push(CoreOccupant { job, subtask, cpus: running.placement.cpus.clone() });
+            }
+        }
         NodeCores {
             topology: self.core.node(node).and_then(|view| view.topology().cloned()),
-            running: self.attempt_start_times.keys().filter_map(occupant).collect(),
+            running: occupants,
         }
     }
 
-    /// Sends a client the nodes of an allocation, each with the number of cores that the allocation holds there.
-    pub(crate) fn list_allocation_nodes(
-        &mut self,
-        connection: ConnectionId,
-        principal: Principal,
-        request: u64,
-        allocation: u64,
-    ) {
-        if !self.authorize_or_refuse(connection, principal, request, Permission::List, None) {
-            return;
+    /// The jobs that a request for these `ids` lists; without any it asks for all.
+    pub fn listed_jobs(&self, mut ids: Vec<JobId>, with_ended: bool) -> Vec<JobId> {
+        if ids.is_empty() {
+            ids.extend(self.core.jobs());
         }
-        let task = self.connections.get(connection).and_then(|it| it.in_job?.1);
-        let held = self
-            .core
-            .allocation_cores(allocation)
-            .filter(|(node, _)| self.core.task_has_node(allocation, task, *node));
-        let row = |(node, cores)| Some(NodeRow { cores, ..self.node_row(node)? });
-        let mut nodes: Vec<NodeRow> = held.filter_map(row).collect();
-        if self.core.job(allocation).is_some_and(|view| view.resource_request().has_task_allocations()) {
-            let first = self.core.placement_of(allocation, task).map_or(0, |at| at.node);
-            let own = self.core.nodes_of_script(allocation, task, first).into_iter().filter(|_| first != 0);
-            nodes = match task {
-                Some(_) => own.map(|it| (it.node, it.cores)).filter_map(row).collect(),
-                // srun names no task.
-                None => self
-                    .node_rows()
-                    .into_iter()
-                    .filter(|row| row.state != dc_model::cluster::NodeState::Lost)
-                    .collect(),
-            };
-        } else if self
-            .core
-            .job(allocation)
-            .is_some_and(|view| view.resource_request().own_allocation.is_none())
-        {
-            // The steps of an array's tasks may be on any node.
-            nodes = self.node_rows();
-        } else if nodes.is_empty() && self.core.allocation_cpus(allocation).is_none() {
-            self.refuse_request(
-                connection,
-                request,
-                &format!("there is no allocation {allocation} any more: its script has ended; unset DC_ALLOCATION to submit a job of its own"),
-            );
-            return;
-        }
-        self.send_to_client(connection, &ToClient::Nodes { request, nodes });
+        ids.retain(|id| matches!(self.core.job(*id), Some(view) if with_ended || view.status().is_none()));
+        ids
     }
 
-    pub(crate) fn list_jobs(
-        &mut self,
-        connection: ConnectionId,
-        principal: Principal,
-        request: u64,
-        ids: &[u64],
-        ended: bool,
-    ) {
-        if !self.authorize_or_refuse(connection, principal, request, Permission::List, None) {
-            return;
+    /// Builds the message with the rows of the `listed` jobs from position `first` on.
+    pub fn job_page(&self, request: u64, version: u16, listed: &[JobId], first: usize) -> ToClient {
+        let mut jobs = Vec::new();
+        for (position, id) in listed.iter().enumerate().skip(first).take(ROWS_PER_MESSAGE_MAX) {
+            jobs.extend(self.job_row(*id, position < PENDING_REASON_LOOKUPS_MAX));
         }
-        let asked: Vec<JobId> = if ids.is_empty() { self.core.jobs().collect() } else { ids.to_vec() };
-        let is_asked = |id: &JobId| self.core.job(*id).is_some_and(|view| ended || view.status().is_none());
-        let asked: Vec<JobId> = asked.into_iter().filter(is_asked).collect();
-        let mut left = asked.len();
-        if left == 0 {
-            self.send_to_client(
-                connection,
-                &ToClient::Jobs { request, jobs: Vec::new(), last: true, requested: Vec::new() },
-            );
+        let mut requested = Vec::new();
+        if version >= dc_model::VERSION_7 {
+            requested.extend(jobs.iter().map(|job| job.requested));
         }
-        for (i, chunk) in asked.chunks(ROWS_PER_MESSAGE_MAX).enumerate() {
-            let rows = chunk.iter().enumerate();
-            let jobs: Vec<_> = rows
-                .filter_map(|(j, id)| {
-                    self.job_row(*id, i * ROWS_PER_MESSAGE_MAX + j < PENDING_REASON_LOOKUPS_MAX)
-                })
-                .collect();
-            left -= chunk.len();
-            let has_requests = self.protocol_version(connection) >= dc_model::VERSION_7;
-            let requested = jobs.iter().filter(|_| has_requests).map(|job| job.requested).collect();
-            self.send_to_client(connection, &ToClient::Jobs { request, jobs, last: left == 0, requested });
-        }
+        ToClient::Jobs { request, jobs, last: first + ROWS_PER_MESSAGE_MAX >= listed.len(), requested }
     }
 
-    pub(crate) fn list_subtasks(
-        &mut self,
-        connection: ConnectionId,
-        principal: Principal,
-        request: u64,
-        which: JobRef,
-        (from, count_max): (u32, u32),
-    ) {
-        let Some(id) = self.find_job_or_refuse(connection, request, which) else { return };
-        if !self.authorize_or_refuse(connection, principal, request, Permission::List, Some(id)) {
-            return;
-        }
-        let all = self.core.job(id).map_or(0, |view| self.job_cache.subtask_count(&view));
-        let view = self.core.job(id);
-        let (has_started, has_ended) = (
-            view.is_some_and(|view| view.job().is_some()),
-            view.is_some_and(|view| view.archived().is_some()),
-        );
-        let from = self.job_cache.arrays.get(&id).map_or(from, |array| array.count_below(from));
-        let end = from.saturating_add(count_max.min(SUBTASK_ROWS_PER_MESSAGE_MAX)).min(all);
-        let subtasks = (from..end).map(SubtaskId);
-        let mut subtasks = if has_ended {
-            self.ended_subtask_rows(id, subtasks)
-        } else if has_started {
-            subtasks.filter_map(|subtask| self.subtask_row(id, subtask)).collect()
-        } else {
-            subtasks.filter_map(|subtask| self.pending_subtask_row(id, subtask)).collect()
+    /// Builds the message with a job's subtasks from the one that users know by the number `from`.
+    pub fn subtask_page(&self, request: u64, view: &JobView<'_>, from: u32, count_max: u32) -> ToClient {
+        let all = self.job_cache.subtask_count(view);
+        let first = match self.job_cache.array(view.id) {
+            Some(array) => array.count_below(from),
+            None => from,
         };
-        subtasks.iter_mut().for_each(|row| row.subtask = self.user_subtask_number(id, row.subtask));
-        self.send_to_client(connection, &ToClient::Subtasks { request, subtasks, last: end >= all });
+        let end = first.saturating_add(count_max.min(SUBTASK_ROWS_PER_MESSAGE_MAX)).min(all);
+        let ids = (first..end).map(SubtaskId);
+        let mut subtasks = if view.archived().is_some() {
+            self.ended_subtask_rows(view, ids).unwrap_or_default()
+        } else if view.job().is_some() {
+            ids.filter_map(|subtask| self.subtask_row(view, subtask)).collect()
+        } else {
+            ids.filter_map(|subtask| self.pending_subtask_row(view.id, subtask)).collect()
+        };
+        for row in &mut subtasks {
+            row.subtask = self.job_cache.user_subtask_number(view.id, row.subtask);
+        }
+        ToClient::Subtasks { request, subtasks, last: end >= all }
     }
 }

@@ -2,10 +2,10 @@
 
 pub(super) mod details;
 pub(super) mod failure_reason;
-pub(super) mod history;
 pub(super) mod job_cache;
 pub(super) mod listing;
+pub(super) mod node_rows;
 pub(super) mod progress;
 pub(super) mod rows;
+pub(super) mod site;
 pub(super) mod starts;
-pub(super) mod usage;

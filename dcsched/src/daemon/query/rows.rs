@@ -1,24 +1,17 @@
-//! Builds the rows of node, job and subtask listings from the core's views and the daemon's own data.
+//! Builds the rows of job and subtask listings from the core's views and the daemon's own data.
 
+use super::listing::JobListing;
+use crate::daemon::clock;
+use crate::daemon::nodes::node_name;
 use crate::daemon::nodes::silence::describe_silence;
-use crate::daemon::{Daemon, clock};
+use crate::daemon::text::truncate_text;
 use dc_job::job::{JobPhase, SubtaskPhase};
 use dc_model::SubtaskId;
-use dc_model::cluster::{JobRow, NodeRow, SubtaskRow};
-use dcsched_core::cluster::{JobId, JobView, NodeId, NodeView};
-
-const TEXT_BYTES_MAX: usize = 1000;
+use dc_model::cluster::{JobRow, SubtaskRow};
+use dcsched_core::cluster::{JobId, JobView};
 
 fn ns_to_ms(ns: u64) -> u64 {
     ns / 1_000_000
-}
-
-pub(crate) fn truncate_text(text: &str) -> String {
-    let mut end = text.len().min(TEXT_BYTES_MAX);
-    while !text.is_char_boundary(end) {
-        end -= 1;
-    }
-    text.get(..end).unwrap_or_default().to_owned()
 }
 
 pub(crate) fn job_state_name(view: &JobView<'_>) -> &'static str {
@@ -39,70 +32,20 @@ fn extrapolate_remaining_ms(ran_ms: u64, done: u64, left: u64) -> Option<u64> {
     Some(u64::try_from(left_ms).unwrap_or(u64::MAX))
 }
 
-impl Daemon {
-    pub(crate) fn node_rows(&self) -> Vec<NodeRow> {
-        self.core.nodes().map(|view| self.row_of_node(&view)).collect()
-    }
-
-    pub(crate) fn node_row(&self, node: NodeId) -> Option<NodeRow> {
-        self.core.node(node).map(|view| self.row_of_node(&view))
-    }
-
-    fn row_of_node(&self, view: &NodeView<'_>) -> NodeRow {
-        let facts = self.node_facts.get(&view.id).cloned().unwrap_or_default();
-        let (cores, cores_used) = view.total_and_used_cores();
-        let (heartbeats, heard) = view.heartbeats();
-        let (resources, resources_used) = view.resources();
-        let policy = &self.settings.site_policy.policy;
-        let remark = self
-            .core
-            .node_control_text(view.id)
-            .or_else(|| self.core.maintenance_texts(view.id).next())
-            .or_else(|| self.providers.describe_node_origin(view.name()));
-        NodeRow {
-            added: dc_model::cluster::NodeRowAdditions {
-                memory_used_bytes: view.memory_used_bytes(),
-                threads_per_core: view
-                    .size()
-                    .filter(|_| policy.counts_threads)
-                    .map_or(0, |size| size.threads_per_core),
-                weight: policy.node_weights.of(view.name()),
-                shown_state: self.core.shown_node_state(view.id),
-                is_reboot_pending: self.core.is_reboot_pending(view.id),
-            },
-            number: view.id,
-            name: view.name().to_owned(),
-            state: view.state,
-            reason: truncate_text(view.closed_reason().or(remark.as_deref()).unwrap_or_default()),
-            fingerprint: self.node_fingerprint(view.name(), &facts),
-            address: facts.address,
-            cores,
-            cores_used,
-            memory_bytes: view.memory_bytes(),
-            ranks: if view.is_connected() { facts.ranks } else { 0 },
-            done: view.subtasks_done(),
-            heartbeats,
-            silent_ms: heard.map_or(0, |heard| ns_to_ms(clock::now().saturating_sub(heard))),
-            load_centi: facts.load_centi,
-            speed_permille: view.speed_permille(),
-            enforced: facts.enforced,
-            resources,
-            resources_used,
-        }
-    }
-
+impl JobListing<'_> {
     /// Builds a job's row for a listing. Its reason for waiting is looked up only if `with_reason` is set.
-    pub(crate) fn job_row(&mut self, id: JobId, with_reason: bool) -> Option<JobRow> {
-        let silence = describe_silence(&self.silences, &self.core.job(id)?);
-        let reason = match self.core.job(id)?.status() {
-            Some(_) => truncate_text(&self.failure_reason(id)),
+    pub(super) fn job_row(&self, id: JobId, with_reason: bool) -> Option<JobRow> {
+        let view = self.core.job(id)?;
+        let silence = describe_silence(self.silences, &view);
+        let reason = match view.status() {
+            Some(_) => truncate_text(&self.job_cache.failure_reason(self.core, id)),
             None if !silence.is_empty() => silence,
             None if with_reason => truncate_text(&self.core.pending_reason_text(id)),
             None => String::new(),
         };
-        let view = self.core.job(id)?;
         let job = view.job();
-        let (cores, nodes) = view.cores_and_nodes();
+        let is_array = self.job_cache.is_array(id);
+        let (mut cores, mut nodes) = view.cores_and_nodes();
         let tally = self.job_cache.completion(&view);
         let outline = self.job_cache.job_size(id);
         let phase = view.phase();
@@ -111,7 +54,7 @@ impl Daemon {
             let until = view.run_time_end(clock::now());
             ns_to_ms(until.saturating_sub(at))
         });
-        let cells_done = tally.cells_done.saturating_add(self.progress.job_cells_done(id));
+        let cells_done = tally.cells_done.saturating_add(self.attempts.job_cells_done(id));
         let left_ms = if cores == 0 || has_ended {
             None
         } else {
@@ -121,11 +64,11 @@ impl Daemon {
                 .map(|ns| ns_to_ms(ns / u64::from(cores)))
                 .or_else(|| extrapolate_remaining_ms(ran_ms?, cells_done, left))
         };
-        let held = self.core.allocation_cores(id).map(|(_, cores)| cores);
-        let (cores, nodes) = match held.fold((0, 0), |(sum, count), cores| (sum + cores, count + 1)) {
-            (_, 0) => (cores, nodes),
-            held => held,
-        };
+        let held: Vec<u32> = self.core.allocation_cores(id).map(|(_, cores)| cores).collect();
+        if !held.is_empty() {
+            cores = held.iter().sum();
+            nodes = held.len() as u32;
+        }
         Some(JobRow {
             id,
             uuid: view.uuid(),
@@ -134,16 +77,13 @@ impl Daemon {
             state: job_state_name(&view).to_owned(),
             reason,
             status: view.status(),
-            ranks: view
-                .resource_request()
-                .ranks_max
-                .filter(|_| self.job_cache.arrays.contains_key(&id))
-                .unwrap_or(outline.ranks),
+            ranks: match view.resource_request().ranks_max {
+                Some(throttle) if is_array => throttle,
+                _ => outline.ranks,
+            },
             cores,
             nodes,
-            requested: view
-                .resource_request()
-                .cores_and_nodes(self.job_cache.arrays.contains_key(&id), outline.ranks),
+            requested: view.resource_request().cores_and_nodes(is_array, outline.ranks),
             subtasks: self.job_cache.subtask_count(&view),
             subtasks_done: tally.done,
             cells: tally.cells,
@@ -154,8 +94,8 @@ impl Daemon {
     }
 
     /// The row of one subtask of a job that has not started.
-    pub(crate) fn pending_subtask_row(&mut self, id: JobId, subtask: SubtaskId) -> Option<SubtaskRow> {
-        let described = self.job_cache.decoded_job(&self.core, id)?;
+    pub(super) fn pending_subtask_row(&self, id: JobId, subtask: SubtaskId) -> Option<SubtaskRow> {
+        let described = self.job_cache.decoded_job(self.core, id)?;
         let cells = described.record.subtasks.get(subtask)?.cells;
         Some(SubtaskRow {
             subtask,
@@ -171,22 +111,17 @@ impl Daemon {
     }
 
     /// The rows of an ended job's subtasks. The job's state is decoded once for all of them.
-    pub(crate) fn ended_subtask_rows(
+    pub(super) fn ended_subtask_rows(
         &self,
-        id: JobId,
+        view: &JobView<'_>,
         subtasks: impl Iterator<Item = SubtaskId>,
-    ) -> Vec<SubtaskRow> {
-        let view = self.core.job(id);
-        let past = view.and_then(|view| Some((view.archived()?.decode().ok()?, view.record())));
-        let Some((durable, Ok(mut record))) =
-            past.map(|(state, bytes)| (state, dc_spool::job::decode(&bytes)))
-        else {
-            return Vec::new();
-        };
+    ) -> Option<Vec<SubtaskRow>> {
+        let durable = view.archived()?.decode().ok()?;
+        let mut record = dc_spool::job::decode(&view.record()).ok()?;
         durable.apply_splits_to(&mut record);
         let row = |subtask: SubtaskId| {
-            let (entry, cells) =
-                (durable.subtasks.get(subtask.index())?, record.subtasks.get(subtask)?.cells);
+            let entry = durable.subtasks.get(subtask.index())?;
+            let cells = record.subtasks.get(subtask)?.cells;
             let is_done = matches!(
                 entry.phase,
                 SubtaskPhase::Computed | SubtaskPhase::Merging | SubtaskPhase::Completed
@@ -202,28 +137,28 @@ impl Daemon {
                 cells_done: if is_done { cells } else { 0 },
                 attempt: entry.attempt,
                 rank: None,
-                node: if entry.node == 0 { String::new() } else { self.node_name(entry.node) },
+                node: if entry.node == 0 { String::new() } else { node_name(self.core, entry.node) },
                 ran_ms: None,
                 left_ms: None,
             })
         };
-        subtasks.filter_map(row).collect()
+        Some(subtasks.filter_map(row).collect())
     }
 
     /// The row of one subtask of a job that has started and not ended.
-    pub(crate) fn subtask_row(&self, id: JobId, subtask: SubtaskId) -> Option<SubtaskRow> {
-        let view = self.core.job(id)?;
+    pub(super) fn subtask_row(&self, view: &JobView<'_>, subtask: SubtaskId) -> Option<SubtaskRow> {
+        let id = view.id;
         let job = view.job()?;
         let entry = job.durable().subtasks.get(subtask.index())?;
         let need = job.spec().needs.get(subtask.index())?;
         let running = job.running(subtask).filter(|running| running.predecessor.is_none());
         let is_done =
             matches!(entry.phase, SubtaskPhase::Computed | SubtaskPhase::Merging | SubtaskPhase::Completed);
-        let node = if entry.node == 0 { String::new() } else { self.node_name(entry.node) };
-        let ran_ns = self.attempt_start_times.get(&(id, subtask)).filter(|_| running.is_some());
-        let ran_ms = ran_ns.map(|at| ns_to_ms(clock::now().saturating_sub(*at)));
+        let node = if entry.node == 0 { String::new() } else { node_name(self.core, entry.node) };
+        let started = running.and(self.attempts.start_time(id, subtask));
+        let ran_ms = started.map(|started| ns_to_ms(clock::now().saturating_sub(started)));
         let reported_cells =
-            running.and_then(|running| self.progress.cells_done(id, subtask, running.attempt));
+            running.and_then(|running| self.attempts.cells_done(id, subtask, running.attempt));
         let left = need.cells.saturating_sub(reported_cells.unwrap_or(0));
         let predicted = job.cost_model().predict_ns(left / u64::from(need.cores.max(1))).map(ns_to_ms);
         let left_ms = ran_ms.and_then(|ran| match reported_cells {

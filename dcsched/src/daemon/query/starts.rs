@@ -2,9 +2,10 @@
 //! for it take a bounded share of the scheduler's time.
 
 use crate::daemon::clock;
+use crate::daemon::nodes::node_name;
 use dc_model::Tick;
 use dc_model::cluster::query::pending::ExpectedStart;
-use dcsched_core::cluster::{Cluster, ForecastStart, NodeId, forecast_starts};
+use dcsched_core::cluster::{Cluster, ForecastStart, forecast_starts};
 
 /// A forecast is reused for this many times as long as it took.
 const REUSE_FACTOR: u64 = 100;
@@ -30,12 +31,13 @@ impl StartForecast {
         }
     }
 
-    pub fn rows(&self, node_name: impl Fn(NodeId) -> String) -> Vec<ExpectedStart> {
-        let (now, unix_ms) = (clock::now(), clock::unix_ms());
-        let row = |it: &ForecastStart| ExpectedStart {
-            job: it.job,
-            start_ms: unix_ms + it.start.saturating_sub(now) / 1_000_000,
-            nodes: it.nodes.iter().copied().map(&node_name).collect(),
+    pub fn rows(&self, core: &Cluster) -> Vec<ExpectedStart> {
+        let now = clock::now();
+        let unix_ms = clock::unix_ms();
+        let row = |forecast: &ForecastStart| ExpectedStart {
+            job: forecast.job,
+            start_ms: unix_ms + forecast.start.saturating_sub(now) / 1_000_000,
+            nodes: forecast.nodes.iter().map(|node| node_name(core, *node)).collect(),
         };
         self.starts.iter().map(row).collect()
     }

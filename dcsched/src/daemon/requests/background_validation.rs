@@ -2,15 +2,14 @@
 //! subtasks. Only the submitting client waits. Submissions are handled one at a time, to bound memory.
 
 use super::submission::{self, RawSubmission, SubmissionLimits, ValidatedSubmission};
-use crate::daemon::net::connections::ConnectionId;
+use crate::daemon::net::connections::WaitingClient;
 use dc_sys::mailbox::Mailbox;
 use std::os::fd::{AsFd, BorrowedFd};
 use std::sync::mpsc::{Sender, channel};
 
 #[derive(Debug)]
 struct ValidationTask {
-    connection: ConnectionId,
-    request: u64,
+    client: WaitingClient,
     limits: SubmissionLimits,
     sent: RawSubmission,
     /// Whether the job was submitted before, so that the limits on subtasks do not apply.
@@ -19,9 +18,7 @@ struct ValidationTask {
 
 #[derive(Debug)]
 pub struct ValidationResult {
-    pub connection: ConnectionId,
-    /// The client's request id.
-    pub request: u64,
+    pub client: WaitingClient,
     /// The checked submission, or why it is refused.
     pub checked: Result<Box<ValidatedSubmission>, String>,
 }
@@ -37,12 +34,12 @@ impl BackgroundValidator {
     pub fn start() -> std::io::Result<Self> {
         let (work, works) = channel::<ValidationTask>();
         let done = Mailbox::from_thread("submissions", move |post| {
-            for ValidationTask { connection, request, limits, sent, is_resubmission } in works {
+            for ValidationTask { client, limits, sent, is_resubmission } in works {
                 let record = dc_spool::job::decode(&sent.record);
                 // The limit on subtasks is checked again when the result comes back.
                 let checked =
                     submission::validate_submission(limits, sent, record, |_| is_resubmission).map(Box::new);
-                post.push(ValidationResult { connection, request, checked });
+                post.push(ValidationResult { client, checked });
             }
         })?;
         Ok(Self { work, done })
@@ -50,14 +47,13 @@ impl BackgroundValidator {
 
     pub fn enqueue(
         &self,
-        connection: ConnectionId,
-        request: u64,
+        client: WaitingClient,
         limits: SubmissionLimits,
         sent: RawSubmission,
         is_resubmission: bool,
     ) {
         // Cannot fail: the thread lives as long as the validator.
-        let _ = self.work.send(ValidationTask { connection, request, limits, sent, is_resubmission });
+        let _ = self.work.send(ValidationTask { client, limits, sent, is_resubmission });
     }
 
     /// Returns a descriptor that is readable when the validation of a submission has finished.

@@ -1,91 +1,78 @@
 //! The requests of commands in a batch script about that script: its state, and the record of its finished steps.
 
-use crate::daemon::net::authorization::{Permission, Principal};
-use crate::daemon::net::connections::ConnectionId;
-use crate::daemon::{Daemon, DaemonError, clock};
+use super::caller::{Caller, Reply};
+use crate::daemon::clock;
+use crate::daemon::net::authorization::Permission;
+use crate::daemon::services::time_limit_warnings::{TimeLimitWarnings, start_and_time_limit};
 use dc_model::cluster::ToClient;
 use dc_model::cluster::script_run::{DoneStep, ScriptRunState};
 use dc_model::{JobUuid, SubtaskId};
-use dcsched_core::cluster::{ClusterEvent, JobId};
+use dcsched_accounting::ledger::UsageLedger;
+use dcsched_core::cluster::{Cluster, ClusterEvent, JobView};
 
-impl Daemon {
-    /// Finds a script that has not ended and that the client may control, or refuses the request.
-    fn find_script_or_refuse(
-        &mut self,
-        connection: ConnectionId,
-        principal: Principal,
-        request: u64,
-        (job, subtask): (JobUuid, SubtaskId),
-    ) -> Option<JobId> {
-        let view = self.core.job_by_uuid(job).and_then(|id| self.core.job(id));
-        let script = view.filter(|view| {
-            let subtask_count = view.job().map_or(0, |job| job.spec().needs.len());
-            view.is_script() && view.status().is_none() && subtask.index() < subtask_count
-        });
-        let Some(id) = script.map(|view| view.id) else {
-            self.refuse_request(connection, request, "the scheduler runs no such script");
-            return None;
-        };
-        self.authorize_or_refuse(connection, principal, request, Permission::Stop, Some(id)).then_some(id)
+/// Finds a script that has not ended and that the client may control.
+pub fn authorized_script(
+    core: &Cluster,
+    caller: Caller,
+    job: JobUuid,
+    subtask: SubtaskId,
+) -> Result<JobView<'_>, String> {
+    if let Some(id) = core.job_by_uuid(job)
+        && let Some(view) = core.job(id)
+        && view.is_script()
+        && view.status().is_none()
+        && matches!(view.job(), Some(job) if subtask.index() < job.spec().needs.len())
+    {
+        caller.require(Permission::Stop, Some(view.uid()))?;
+        return Ok(view);
     }
+    Err("the scheduler runs no such script".to_owned())
+}
 
-    pub(crate) fn on_script_run_query(
-        &mut self,
-        connection: ConnectionId,
-        principal: Principal,
-        request: u64,
-        script @ (_, subtask): (JobUuid, SubtaskId),
-        command: Option<u64>,
-    ) {
-        let Some(id) = self.find_script_or_refuse(connection, principal, request, script) else { return };
-        let Some(view) = self.core.job(id) else { return };
-        let history = view.step_history();
-        let done = history.done_steps(subtask).iter().filter(|step| Some(step.command) == command);
-        let mut state = ScriptRunState {
-            done_steps: done.map(|step| step.details.clone()).collect(),
-            ..ScriptRunState::default()
-        };
-        if let Some(running) = view.job().and_then(|job| job.running(subtask)) {
-            state.is_restarting = history.restarted_attempts(subtask).contains(&running.attempt);
-        }
-        if let Some((started, limit_ns)) = self.start_and_time_limit(id, subtask)
-            && !self.core.continues_after_gap(id)
-        {
-            state.time_left_ns = Some(started.saturating_add(limit_ns).saturating_sub(clock::now()));
-        }
-        self.reply_when_durable(connection, &ToClient::ScriptRun { request, state });
+pub fn on_script_run_query(
+    core: &Cluster,
+    ledger: &UsageLedger,
+    caller: Caller,
+    script: &JobView<'_>,
+    subtask: SubtaskId,
+    command: Option<u64>,
+) -> Reply {
+    let history = script.step_history();
+    let done = history.done_steps(subtask).iter().filter(|step| Some(step.command) == command);
+    let mut state = ScriptRunState {
+        done_steps: done.map(|step| step.details.clone()).collect(),
+        ..ScriptRunState::default()
+    };
+    if let Some(running) = script.job().and_then(|job| job.running(subtask)) {
+        state.is_restarting = history.restarted_attempts(subtask).contains(&running.attempt);
     }
+    if let Some((started, limit_ns)) = start_and_time_limit(script, ledger, subtask)
+        && !core.continues_after_gap(script.id)
+    {
+        state.time_left_ns = Some(started.saturating_add(limit_ns).saturating_sub(clock::now()));
+    }
+    Reply::WhenDurable(ToClient::ScriptRun { request: caller.request, state })
+}
 
-    pub(crate) fn on_step_done(
-        &mut self,
-        connection: ConnectionId,
-        principal: Principal,
-        request: u64,
-        script @ (_, subtask): (JobUuid, SubtaskId),
-        step: DoneStep,
-        ran_ns: u64,
-    ) -> Result<(), DaemonError> {
-        let Some(id) = self.find_script_or_refuse(connection, principal, request, script) else {
-            return Ok(());
-        };
-        let Some(history) = self.core.job(id).map(|view| view.step_history()) else { return Ok(()) };
-        // A client repeats a request whose answer it has missed.
-        if !history.done_steps(subtask).contains(&step) {
-            if self.warnings.has_signalled_steps_since(id, subtask, clock::now().saturating_sub(ran_ns)) {
-                self.refuse_request(
-                    connection,
-                    request,
-                    "it has got the job's --signal, and may have stopped early",
-                );
-                return Ok(());
-            }
-            if !history.has_room_for(subtask, &step) {
-                self.refuse_request(connection, request, "the script has too many finished steps");
-                return Ok(());
-            }
-            self.step_core(ClusterEvent::StepDone { job: id, subtask, step })?;
-        }
-        self.reply_when_durable(connection, &ToClient::Text { request, text: String::new() });
-        Ok(())
+pub fn on_step_done(
+    warnings: &TimeLimitWarnings,
+    caller: Caller,
+    script: &JobView<'_>,
+    subtask: SubtaskId,
+    step: DoneStep,
+    ran_ns: u64,
+) -> Result<Reply, &'static str> {
+    let history = script.step_history();
+    let reply = caller.text(String::new());
+    // A client repeats a request whose answer it has missed.
+    if history.done_steps(subtask).contains(&step) {
+        return Ok(Reply::WhenDurable(reply));
     }
+    if warnings.has_signalled_steps_since(script.id, subtask, clock::now().saturating_sub(ran_ns)) {
+        return Err("it has got the job's --signal, and may have stopped early");
+    }
+    if !history.has_room_for(subtask, &step) {
+        return Err("the script has too many finished steps");
+    }
+    Ok(Reply::AfterEvents(vec![ClusterEvent::StepDone { job: script.id, subtask, step }], reply))
 }

@@ -1,39 +1,35 @@
 //! Scripts that cancel or requeue themselves. The command's answer can reach such a script before the signal does, and
 //! its exit must not undo what it has asked for.
 
-use crate::daemon::net::connections::ConnectionId;
-use crate::daemon::{Daemon, DaemonError};
 use dc_model::{SubtaskId, VERSION_7};
-use dcsched_core::cluster::{ClusterEvent, JobId};
+use dcsched_core::cluster::{Cluster, ClusterEvent, JobId};
 
-impl Daemon {
-    /// If the client runs inside the job script that it asks to stop, records that the script is stopping itself. Call
-    /// before a client's request stops a job or some of its tasks.
-    pub(crate) fn record_self_stop(
-        &mut self,
-        connection: ConnectionId,
-        job: JobId,
-        tasks: Option<&[SubtaskId]>,
-    ) -> Result<(), DaemonError> {
-        if !self.core.job(job).is_some_and(|view| view.is_script() && view.job().is_some()) {
-            return Ok(());
-        }
-        let caller = match self.protocol_version(connection) {
-            // An older command does not say where it runs, so it may be any of the stopped scripts.
-            ..VERSION_7 => Some((job, None)),
-            _ => self
-                .connections
-                .get(connection)
-                .and_then(|it| it.in_job)
-                .and_then(|(id, task)| self.core.script_of(id, task)),
-        };
-        let subtasks = match (caller.filter(|(script, _)| *script == job), tasks) {
-            (None, _) => Vec::new(),
-            (Some((_, own)), None) => vec![own],
-            (Some((_, own)), Some(tasks)) => {
-                tasks.iter().copied().filter(|task| own.is_none_or(|own| own == *task)).map(Some).collect()
-            }
-        };
-        subtasks.into_iter().try_for_each(|subtask| self.step_core(ClusterEvent::StopKnown { job, subtask }))
+/// Returns the events which record that a script is stopping itself, if a client asks to stop the job or the `tasks`
+/// that it runs in. `version` is the client's protocol version, and `in_job` the job and task that it claims to run in.
+pub fn self_stop_events(
+    core: &Cluster,
+    version: u16,
+    in_job: Option<(JobId, Option<u32>)>,
+    job: JobId,
+    tasks: Option<&[SubtaskId]>,
+) -> Vec<ClusterEvent> {
+    if !matches!(core.job(job), Some(view) if view.is_script() && view.job().is_some()) {
+        return Vec::new();
     }
+    // An older command does not say where it runs, so it may be any of the stopped scripts.
+    let mut own_task = None;
+    if version >= VERSION_7 {
+        match in_job.and_then(|(id, task)| core.script_of(id, task)) {
+            Some((script, task)) if script == job => own_task = task,
+            _ => return Vec::new(),
+        }
+    }
+    let Some(tasks) = tasks else { return vec![ClusterEvent::StopKnown { job, subtask: own_task }] };
+    let mut events = Vec::new();
+    for &task in tasks {
+        if own_task.is_none() || own_task == Some(task) {
+            events.push(ClusterEvent::StopKnown { job, subtask: Some(task) });
+        }
+    }
+    events
 }

@@ -1,7 +1,7 @@
 //! Accounts and QOS may be named in any case, as in Slurm. Requests get dc.toml's spelling when they arrive.
 
 use dc_config::policy::PolicySettings;
-use dc_model::cluster::{FromClient, PolicyRequest, ResourceRequest, SchedulerQuery};
+use dc_model::cluster::{FromClient, ResourceRequest, SchedulerQuery};
 use std::sync::Arc;
 
 /// The name that differs from `given` only in case, unless one is equal to it.
@@ -13,20 +13,25 @@ fn other_spelling<'a>(given: &str, mut names: impl Iterator<Item = &'a String> +
 }
 
 fn correct_account(name: &mut String, site: &PolicySettings) {
-    other_spelling(name, site.accounts.iter().map(|it| &it.name)).into_iter().for_each(|it| *name = it);
+    if let Some(spelling) = other_spelling(name, site.accounts.iter().map(|account| &account.name)) {
+        *name = spelling;
+    }
 }
 
 fn correct_qos(name: &mut String, site: &PolicySettings) {
-    other_spelling(name, site.qos.iter().map(|it| &it.name)).into_iter().for_each(|it| *name = it);
+    if let Some(spelling) = other_spelling(name, site.qos.iter().map(|qos| &qos.name)) {
+        *name = spelling;
+    }
 }
 
 fn correct_job(request: &mut ResourceRequest, site: &PolicySettings) {
     correct_account(&mut request.scheduling.account, site);
-    let policy: Option<&mut PolicyRequest> = request.policy.as_mut().map(Arc::make_mut);
-    policy.into_iter().for_each(|it| correct_qos(&mut it.qos, site));
+    if let Some(policy) = &mut request.policy {
+        correct_qos(&mut Arc::make_mut(policy).qos, site);
+    }
 }
 
-pub(super) fn correct_case_of_names(message: &mut FromClient, site: &PolicySettings) {
+pub fn correct_case_of_names(message: &mut FromClient, site: &PolicySettings) {
     use SchedulerQuery::{Nodes, NodesFor, TestSubmit};
     match message {
         FromClient::Submit { resource_request, .. }
@@ -39,8 +44,14 @@ pub(super) fn correct_case_of_names(message: &mut FromClient, site: &PolicySetti
             correct_qos(&mut policy.qos, site);
         }
         FromClient::Change { change, .. } => {
-            change.ticket.iter_mut().for_each(|it| correct_account(&mut it.account, site));
-            change.policy.iter_mut().flat_map(|it| &mut it.qos).for_each(|name| correct_qos(name, site));
+            if let Some(scheduling) = &mut change.ticket {
+                correct_account(&mut scheduling.account, site);
+            }
+            if let Some(policy) = &mut change.policy
+                && let Some(name) = &mut policy.qos
+            {
+                correct_qos(name, site);
+            }
         }
         _ => {}
     }

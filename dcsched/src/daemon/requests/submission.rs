@@ -55,7 +55,11 @@ pub struct SubmissionRemarks {
 
 impl SubmissionRemarks {
     pub fn add_warning(&mut self, warning: Option<String>) {
-        self.warning = self.warning.take().into_iter().chain(warning).reduce(|a, b| a + "; " + &b);
+        let Some(warning) = warning else { return };
+        self.warning = match self.warning.take() {
+            Some(earlier) => Some(format!("{earlier}; {warning}")),
+            None => Some(warning),
+        };
     }
 }
 
@@ -95,7 +99,9 @@ impl QueueNeeds {
             None if subtask.mem_bytes == 0 => Subtask { mem_bytes: default_bytes(&subtask), ..subtask },
             None => subtask,
         };
-        if self.of_array_task.is_none() && record.subtasks.iter().take(1).all(|it| default_bytes(it) == 0) {
+        if self.of_array_task.is_none()
+            && record.subtasks.iter().take(1).all(|first| default_bytes(first) == 0)
+        {
             return false;
         }
         record.subtasks = std::mem::take(&mut record.subtasks).map(change);
@@ -118,9 +124,13 @@ pub struct ValidatedSubmission {
 /// Decodes a job record, unless it is large in bytes or subtasks.
 #[must_use]
 pub fn decode_job_record_if_small(bytes: &[u8]) -> Option<Result<JobRecord, HeaderError>> {
-    let record = (bytes.len() <= INLINE_DECODE_BYTES_MAX).then(|| dc_spool::job::decode(bytes))?;
-    let is_large = record.as_ref().is_ok_and(|record| is_large_job(record.subtasks.len() as usize));
-    (!is_large).then_some(record)
+    if bytes.len() > INLINE_DECODE_BYTES_MAX {
+        return None;
+    }
+    match dc_spool::job::decode(bytes) {
+        Ok(record) if is_large_job(record.subtasks.len() as usize) => None,
+        decoded => Some(decoded),
+    }
 }
 
 /// The UUID of a job record, from its header alone.
@@ -188,7 +198,8 @@ pub fn validate_submission(
 ) -> Result<ValidatedSubmission, String> {
     let RawSubmission { uid, key, wants: mut resource_request, record: mut bytes, needs, remarks } = sent;
     if bytes.len() > limits.bytes_max {
-        let (has, most) = (size::format_size(bytes.len() as u64), size::format_size(limits.bytes_max as u64));
+        let has = size::format_size(bytes.len() as u64);
+        let most = size::format_size(limits.bytes_max as u64);
         return Err(format!(
             "the job's subtasks, arguments and environment take {has}, and this scheduler takes {most}: submit the list \
              in parts, have the kernel read long arguments from a file by its DC_SUBTASK, or ask for a higher \
@@ -235,7 +246,8 @@ pub fn validate_submission(
     let spec = spec_from_record(&resource_request, &record)
         .ok_or("the job's saved state is invalid, so it cannot be resumed")?;
     resource_request.scheduling.kernel = super::queues::runtime_estimate_key(uid, &resource_request, &record);
-    let (uuid, decoded) = (record.uuid, DecodedSubmission::from_spec(spec));
+    let uuid = record.uuid;
+    let decoded = DecodedSubmission::from_spec(spec);
     let submission = JobSubmission { uuid, key, uid, resource_request, record: Arc::from(bytes), decoded };
     Ok(ValidatedSubmission { submission, described: DecodedJob { record, inputs }, remarks })
 }
@@ -329,10 +341,14 @@ pub fn encode_starter_hello(
     }
     match memory {
         ScriptMemoryLimit::None => {}
-        ScriptMemoryLimit::Own => (hello.host.enforced.scripts, hello.host.is_script) = (true, true),
+        ScriptMemoryLimit::Own => {
+            hello.host.enforced.scripts = true;
+            hello.host.is_script = true;
+        }
         ScriptMemoryLimit::OfParent(shared, own) => {
-            hello.host.step_bytes = [shared.bytes, own].into_iter().filter(|it| *it > 0).min().unwrap_or(0);
-            hello.host.script_memory = Some(shared).filter(|it| it.bytes > 0);
+            hello.host.step_bytes =
+                [shared.bytes, own].into_iter().filter(|bytes| *bytes > 0).min().unwrap_or(0);
+            hello.host.script_memory = if shared.bytes > 0 { Some(shared) } else { None };
         }
     }
     if hello.host.is_script && tmpdir::env_value(&hello.env, "TMPDIR").is_none() {
@@ -341,8 +357,10 @@ pub fn encode_starter_hello(
     hello.limits = record.limits.clone();
     hello.host.reports_usage = true;
     hello.host.silence_look_ms = silence_look_ms;
-    let tasks = record.options.array.as_ref().map_or(0, dc_model::job::Array::count);
-    hello.host.throttled_tasks = if tasks > hello.ranks { tasks } else { 0 };
+    hello.host.throttled_tasks = match &record.options.array {
+        Some(array) if array.count() > hello.ranks => array.count(),
+        _ => 0,
+    };
     let mut frame = Vec::new();
     dc_model::wire::ToStarter::Hello(Box::new(hello)).encode(&mut frame);
     frame

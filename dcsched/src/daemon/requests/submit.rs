@@ -1,191 +1,200 @@
 //! Job submission. Small jobs are validated in the event loop, large ones in the background. All wait while the disk is
 //! behind.
 
-use super::background_validation::ValidationResult;
-use super::submission;
-use super::submission::{RawSubmission, ValidatedSubmission};
-use crate::daemon::net::authorization::{Permission, Principal};
-use crate::daemon::net::connections::{ConnectionId, ParkedRequest};
-use crate::daemon::submit_filter::{FilterSubject, WaitingClient};
-use crate::daemon::{Daemon, DaemonError, PendingClientRequest, clock};
+use super::background_validation::{BackgroundValidator, ValidationResult};
+use super::submission::{self, RawSubmission, SubmissionLimits, SubmissionRemarks, ValidatedSubmission};
+use crate::daemon::DaemonSettings;
+use crate::daemon::journal::SchedulerJournal;
+use crate::daemon::net::connections::{Connections, WaitingClient};
+use crate::daemon::query::job_cache::JobCache;
+use crate::daemon::services::mail::mail_warning;
 use dc_model::JobUuid;
-use dc_model::cluster::{FromClient, ResourceRequest};
-use dc_model::job::JobRecord;
-use dcsched_core::cluster::{ClusterEvent, JobId};
-use tracing::debug;
+use dc_model::cluster::client::WARNING_REQUEST_ID;
+use dc_model::cluster::{ResourceRequest, ToClient};
+use dc_model::job::JobOptions;
+use dcsched_core::cluster::{ClientRequestId, Cluster, JobId};
+use std::collections::BTreeMap;
+use std::os::fd::BorrowedFd;
 
-/// The connection id used when the scheduler itself submits a job for a user.
-pub(crate) const INTERNAL_CONNECTION: ConnectionId = 0;
+/// A submission that the core is deciding, and the client that waits for the reply.
+#[derive(Debug)]
+struct PendingClientRequest {
+    client: WaitingClient,
+    remarks: SubmissionRemarks,
+}
 
-impl Daemon {
-    pub(crate) fn on_submit(
-        &mut self,
-        connection: ConnectionId,
-        principal: Principal,
-        request: u64,
-        key: [u8; 16],
-        mut resource_request: Box<ResourceRequest>,
-        record: Vec<u8>,
-    ) -> Result<(), DaemonError> {
-        if !self.authorize_or_refuse(connection, principal, request, Permission::Submit, None) {
-            return Ok(());
+/// The submissions that are being validated or decided.
+#[derive(Debug)]
+pub struct Submissions {
+    pending_requests: BTreeMap<ClientRequestId, PendingClientRequest>,
+    last_request: ClientRequestId,
+    validator: BackgroundValidator,
+}
+
+pub fn submission_limits(
+    core: &Cluster,
+    settings: &DaemonSettings,
+    job_cache: &JobCache,
+    uid: u32,
+    wants: &ResourceRequest,
+) -> SubmissionLimits {
+    SubmissionLimits {
+        bytes_max: settings.submit_bytes_max,
+        task_time_s: core.default_time_ns(uid, wants).map(|ns| (ns / 1_000_000_000) as u32),
+        subtasks_left: settings.subtasks_max.saturating_sub(job_cache.live_subtask_count()),
+        user_subtasks_max: settings.site_policy.policy.user_limits.subtasks,
+    }
+}
+
+/// Returns a warning if a job's grace period exceeds the site's limit, which its starters are given instead. The
+/// default period never warns.
+pub fn grace_warning(options: &JobOptions, grace_max_ms: u64) -> Option<String> {
+    if options.grace_ms <= grace_max_ms || options.grace_ms == JobOptions::default().grace_ms {
+        return None;
+    }
+    let asked_s = options.grace_ms as f64 / 1000.0;
+    let most_s = grace_max_ms as f64 / 1000.0;
+    Some(format!(
+        "DC_GRACE is {asked_s} s, but this cluster kills a stopped job after {most_s} s (grace_max in dc.toml): \
+         use --signal to be warned earlier"
+    ))
+}
+
+/// Answers `--test-only`: checks a job as its submission would, and returns the text of the reply or of the refusal.
+pub fn test_submission(
+    core: &mut Cluster,
+    settings: &DaemonSettings,
+    job_cache: &JobCache,
+    mut sent: RawSubmission,
+) -> Result<String, String> {
+    let remarks = sent.remarks.clone();
+    sent.apply_queue_defaults(core);
+    let limits = submission_limits(core, settings, job_cache, sent.uid, &sent.wants);
+    let mut text = match dry_run_submission(core, limits, sent) {
+        Ok(text) => text.unwrap_or_default(),
+        Err(why) => return Err(why + &remarks.refusal_suffix),
+    };
+    if let Some(warning) = remarks.warning {
+        // The warnings are the last line, which may be empty.
+        if !text.is_empty() && !text.ends_with('\n') {
+            text += "; ";
         }
-        let Some(uid) = principal.uid() else { return Ok(()) };
-        if self.journal.is_old_copy {
-            self.refuse_request(
-                connection,
-                request,
-                crate::daemon::nodes::journal_position::OLD_COPY_MESSAGE,
-            );
-            return Ok(());
-        }
-        if let Some(why) = self.etcd_log_full_reason().or_else(|| self.unknown_groups_reason(uid)) {
-            self.refuse_request(connection, request, &why);
-            return Ok(());
-        }
-        if self.journal.is_full() && !self.journal.has_capacity() {
-            self.refuse_request(
-                connection,
-                request,
-                "the scheduler's disk is full: no new jobs are taken until there is space; try again later",
-            );
-            return Ok(());
-        }
-        if !self.journal.has_capacity_for(uid, self.queues.has_one_connected_user()) {
-            self.park_request(connection, FromClient::Submit { request, key, resource_request, record });
-            return Ok(());
-        }
-        (resource_request.waits.is_requeued, resource_request.waits.awaits_resume) = (false, false);
-        if let Some(begin_ns) = &mut resource_request.waits.begin_ns {
-            *begin_ns = clock::tick_from_begin_time(*begin_ns);
-        }
-        let sent = RawSubmission::new(uid, key, resource_request, record);
-        if self.needs_submit_filter(&sent) {
-            self.send_to_submit_filter(
-                uid,
-                FilterSubject::Submission(WaitingClient { connection, request }, sent),
-            );
-            return Ok(());
-        }
-        self.validate_and_submit(connection, request, sent)
+        text += &warning;
+    }
+    Ok(text)
+}
+
+fn dry_run_submission(
+    core: &mut Cluster,
+    limits: SubmissionLimits,
+    sent: RawSubmission,
+) -> Result<Option<String>, String> {
+    let record = dc_spool::job::decode(&sent.record);
+    if matches!(&record, Ok(record) if record.subtasks.len() > 1) {
+        return Err("only a batch script can be checked with --test-only".to_owned());
+    }
+    // One task stands for the array; the scheduling info has the number of tasks.
+    submission::check_subtask_count(sent.wants.scheduling.subtasks.into(), limits)?;
+    let checked = submission::validate_submission(limits, sent, record, |_| false)?;
+    core.dry_run_submission(checked.submission)
+}
+
+impl Submissions {
+    pub fn start() -> std::io::Result<Self> {
+        Ok(Self {
+            pending_requests: BTreeMap::new(),
+            last_request: 0,
+            validator: BackgroundValidator::start()?,
+        })
     }
 
-    pub(crate) fn validate_and_submit(
-        &mut self,
-        connection: ConnectionId,
-        request: u64,
-        mut sent: RawSubmission,
-    ) -> Result<(), DaemonError> {
-        sent.apply_queue_defaults(&self.core);
-        let limits = self.submission_limits(sent.uid, &sent.wants);
-        let is_known = |uuid: JobUuid| self.core.job_by_uuid(uuid).is_some();
-        let Some(record) = submission::decode_job_record_if_small(&sent.record) else {
-            if let Some(it) = self.connections.get_mut(connection) {
-                it.parked = Some(ParkedRequest::InWorker);
-                let is_known = submission::peek_job_uuid(&sent.record).is_some_and(is_known);
-                self.validator.enqueue(connection, request, limits, sent, is_known);
-            }
-            return Ok(());
-        };
-        match submission::validate_submission(limits, sent, record, is_known) {
-            Ok(checked) => self.submit_validated(connection, request, checked),
-            Err(why) => {
-                self.refuse_request(connection, request, &why);
-                Ok(())
-            }
-        }
+    /// Returns a descriptor that is readable when [`Self::take_validation_results`] has some.
+    pub fn ready_fd(&self) -> BorrowedFd<'_> {
+        self.validator.ready_fd()
     }
 
-    /// Submits a stored job under a new UUID, with the checks and limits of its user's own submissions. Returns the job
-    /// id, or the reason for refusal.
-    pub(crate) fn submit_on_behalf_of(
-        &mut self,
-        uid: u32,
-        key: [[u8; 8]; 2],
-        wants: ResourceRequest,
-        record: &[u8],
-    ) -> Result<Result<JobId, String>, DaemonError> {
-        let key = std::array::from_fn(|at| key.as_flattened()[at]);
-        if let Some(job) = self.core.job_by_key(uid, key) {
-            return Ok(Ok(job));
-        }
-        let mut uuid = JobUuid([0; 16]);
-        getrandom::fill(&mut uuid.0).map_err(|error| DaemonError::System(format!("getrandom: {error}")))?;
-        let decoded = dc_spool::job::decode(record).map(|record| JobRecord { uuid, ..record });
-        let record = decoded.as_ref().map(dc_spool::job::encode).unwrap_or_default();
-        let mut sent = RawSubmission::new(uid, key, Box::new(wants), record);
-        sent.apply_queue_defaults(&self.core);
-        match submission::validate_submission(self.submission_limits(uid, &sent.wants), sent, decoded, |_| {
-            false
-        }) {
-            Ok(checked) => self.submit_validated(INTERNAL_CONNECTION, 0, checked)?,
-            Err(why) => return Ok(Err(why)),
-        }
-        Ok(self.core.job_by_key(uid, key).ok_or(self.internal_submit_error.take().unwrap_or_default()))
-    }
-
-    pub(crate) fn submission_limits(
+    /// Validates a small submission. A large one goes to the background with its connection parked, and `None` is
+    /// returned. An error is the text of the refusal.
+    pub fn validate(
         &self,
-        uid: u32,
-        wants: &ResourceRequest,
-    ) -> submission::SubmissionLimits {
-        let default_ns = self.core.default_time_ns(uid, wants);
-        submission::SubmissionLimits {
-            bytes_max: self.settings.submit_bytes_max,
-            task_time_s: default_ns.map(|ns| (ns / 1_000_000_000) as u32),
-            subtasks_left: self.settings.subtasks_max.saturating_sub(self.job_cache.live_subtask_count),
-            user_subtasks_max: self.settings.site_policy.policy.user_limits.subtasks,
+        connections: &mut Connections,
+        core: &Cluster,
+        client: WaitingClient,
+        limits: SubmissionLimits,
+        sent: RawSubmission,
+    ) -> Result<Option<ValidatedSubmission>, String> {
+        let is_known = |uuid: JobUuid| core.job_by_uuid(uuid).is_some();
+        if let Some(record) = submission::decode_job_record_if_small(&sent.record) {
+            return submission::validate_submission(limits, sent, record, is_known).map(Some);
         }
+        if connections.park_for_worker(client.connection) {
+            let is_resubmission =
+                matches!(submission::peek_job_uuid(&sent.record), Some(uuid) if is_known(uuid));
+            self.validator.enqueue(client, limits, sent, is_resubmission);
+        }
+        Ok(None)
     }
 
-    /// Submits the large jobs whose background validation has finished.
-    pub(crate) fn on_validation_results(&mut self) -> Result<(), DaemonError> {
-        for ValidationResult { connection, request, checked } in self.validator.take_results() {
-            // A client that has disconnected got no reply, and will submit again.
-            let Some(it) = self.connections.get_mut(connection) else { continue };
-            it.parked = None;
-            self.connections_with_input.insert(connection);
-            let checked = checked.and_then(|checked| {
-                let is_known = self.core.job_by_uuid(checked.submission.uuid).is_some();
-                let subtasks = u64::from(checked.described.record.subtasks.len());
-                if !is_known {
-                    submission::check_subtask_count(
-                        subtasks,
-                        self.submission_limits(checked.submission.uid, &checked.submission.resource_request),
-                    )?;
-                }
-                Ok(checked)
-            });
-            match checked {
-                Ok(checked) => self.submit_validated(connection, request, *checked)?,
-                Err(why) => self.refuse_request(connection, request, &why),
-            }
-        }
-        Ok(())
+    pub fn take_validation_results(&self) -> Vec<ValidationResult> {
+        self.validator.take_results()
     }
 
-    fn submit_validated(
+    /// Returns the id under which the core is to get a submission. The scheduler's own submissions have no `client`.
+    pub fn add_pending(
         &mut self,
-        connection: ConnectionId,
-        request: u64,
-        checked: ValidatedSubmission,
-    ) -> Result<(), DaemonError> {
-        let ValidatedSubmission { submission, described, mut remarks } = checked;
+        client: Option<WaitingClient>,
+        remarks: SubmissionRemarks,
+    ) -> ClientRequestId {
         self.last_request += 1;
-        let own = self.last_request;
-        remarks.add_warning(self.grace_warning(&described.record.options));
-        self.pending_requests.insert(own, PendingClientRequest { connection, request, remarks });
-        let (uuid, uid) = (submission.uuid, submission.uid);
-        let was_known = self.core.job_by_uuid(uuid);
-        if was_known.is_some() {
-            self.broadcast_addresses_now();
+        if let Some(client) = client {
+            self.pending_requests.insert(self.last_request, PendingClientRequest { client, remarks });
         }
-        self.step_core(ClusterEvent::Submit { request: own, job: Box::new(submission) })?;
-        // A job that is resumed has its UUID under a new number.
-        if let Some(job) = self.core.job_by_uuid(uuid).filter(|job| Some(*job) != was_known) {
-            debug!(job, %uuid, uid, subtasks = described.record.subtasks.len(), "submitted");
-            self.job_cache.on_job_accepted(job, described);
+        self.last_request
+    }
+
+    /// Tells a client that its job is accepted. It is warned first if the job will not end in time or will get no mail.
+    pub fn on_accepted(
+        &mut self,
+        connections: &mut Connections,
+        core: &Cluster,
+        settings: &DaemonSettings,
+        request: ClientRequestId,
+        job: JobId,
+        uuid: JobUuid,
+    ) {
+        let Some(PendingClientRequest { client, remarks }) = self.pending_requests.remove(&request) else {
+            return;
+        };
+        let mut warnings = Vec::new();
+        if let Some(view) = core.job(job) {
+            warnings.extend(core.time_limit_warning(view.resource_request()));
+            warnings.extend(mail_warning(settings, &view));
         }
-        Ok(())
+        warnings.extend(remarks.warning);
+        if !warnings.is_empty() {
+            let warning = ToClient::Text { request: WARNING_REQUEST_ID, text: warnings.join("; ") };
+            connections.send_to_client(client.connection, &warning);
+        }
+        connections.send_to_client(
+            client.connection,
+            &ToClient::Accepted { request: client.request, id: job, uuid },
+        );
+    }
+
+    pub fn on_refused(
+        &mut self,
+        connections: &mut Connections,
+        journal: &SchedulerJournal,
+        request: ClientRequestId,
+        status: u8,
+        text: String,
+    ) {
+        let Some(PendingClientRequest { client, remarks }) = self.pending_requests.remove(&request) else {
+            return;
+        };
+        let refusal =
+            ToClient::Refused { request: client.request, status, text: text + &remarks.refusal_suffix };
+        // A script learns of its stop from the refusal of a step, so that stop must be on disk.
+        connections.reply_when_durable(journal, client.connection, &refusal);
     }
 }

@@ -74,12 +74,17 @@ pub fn start_monitoring_http_server(
 }
 
 fn wait_readable(fd: &impl AsFd, timeout: PollTimeout) -> Option<()> {
-    (poll(&mut [PollFd::new(fd.as_fd(), PollFlags::POLLIN)], timeout) == Ok(1)).then_some(())
+    match poll(&mut [PollFd::new(fd.as_fd(), PollFlags::POLLIN)], timeout) {
+        Ok(1) => Some(()),
+        _ => None,
+    }
 }
 
 /// Reads an HTTP request and returns its method and path; `None` if it is malformed or times out.
 fn read_request(stream: &mut File) -> Option<(String, String)> {
-    let (mut bytes, mut len, started) = ([0; REQUEST_BYTES_MAX], 0, Instant::now());
+    let mut bytes = [0; REQUEST_BYTES_MAX];
+    let mut len = 0;
+    let started = Instant::now();
     loop {
         wait_readable(stream, HTTP_TIMEOUT.checked_sub(started.elapsed())?.try_into().ok()?)?;
         len += stream.read(&mut bytes[len..]).ok().filter(|read| *read > 0)?;

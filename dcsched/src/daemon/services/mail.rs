@@ -2,13 +2,15 @@
 //! on disk, and is not repeated after a restart.
 
 use super::site_command::{BackgroundTaskQueue, SiteCommand};
-use crate::daemon::Daemon;
+use crate::daemon::DaemonSettings;
+use crate::daemon::journal::SchedulerJournal;
+use crate::daemon::query::job_cache::JobCache;
 use crate::smtp;
 use dc_config::HostPort;
 use dc_model::cluster::{ClusterRecord, MailEvents, is_mail_address};
 use dc_model::syntax::escape::escape_controls;
 use dc_model::{JobEndState, Record, SubtaskId, exit};
-use dcsched_core::cluster::{JobId, UNMET_DEPENDENCY_PREFIX};
+use dcsched_core::cluster::{Cluster, JobId, JobView, UNMET_DEPENDENCY_PREFIX};
 use nix::unistd::{Uid, User};
 use std::collections::VecDeque;
 use std::path::PathBuf;
@@ -32,7 +34,7 @@ impl MailTransport {
 }
 
 #[derive(Debug)]
-struct JobMail {
+pub struct JobMail {
     mailer: MailTransport,
     job: JobId,
     uid: u32,
@@ -47,7 +49,7 @@ struct JobMail {
 pub struct MailQueue {
     /// Mails whose events are not durable yet, each with the event's journal mark.
     awaiting_sync: VecDeque<(u64, JobMail)>,
-    pub runner: BackgroundTaskQueue,
+    runner: BackgroundTaskQueue,
 }
 
 fn split_addresses(list: &str) -> impl Iterator<Item = &str> {
@@ -77,108 +79,138 @@ impl JobMail {
     }
 }
 
-impl Daemon {
-    pub(crate) fn mail_events(&self, job: JobId) -> MailEvents {
-        self.core
-            .job(job)
-            .and_then(|view| view.resource_request().annotations.as_ref())
-            .map_or(MailEvents::NONE, |notes| notes.mail_on)
-    }
-
-    /// Returns a warning if a job will not get the mails that its `--mail-type` asks for.
-    pub(crate) fn mail_warning(&self, job: JobId) -> Option<String> {
-        let notes = self
-            .core
-            .job(job)?
-            .resource_request()
-            .annotations
-            .as_ref()
-            .filter(|notes| notes.mail_on != MailEvents::NONE)?;
-        if self.settings.mailer.is_none() {
-            return Some(
-                "no mail will be sent: the cluster's dc.toml has no mail_server and no mail_command"
-                    .to_owned(),
-            );
-        }
-        let wrong =
-            split_addresses(&notes.mail_user).find(|to| !notes.mail_user.is_empty() && !is_mail_address(to));
-        wrong.map(|to| format!("no mail will be sent: --mail-user {} is not an address", escape_controls(to)))
-    }
-
-    /// Queues the mail that a decision triggers, if any. Call after the decision is appended.
-    pub(crate) fn queue_mail_for_decision(&mut self, decision: &ClusterRecord) {
-        use ClusterRecord::{Interrupted, Job, JobBegan, Requeued};
-        let (Job { job, .. } | JobBegan { job, .. } | Interrupted { job, .. } | Requeued { job }) = *decision
-        else {
-            return;
-        };
-        let on = if self.settings.mailer.is_some() { self.mail_events(job) } else { MailEvents::NONE };
-        let Some(view) = self.core.job(job).filter(|_| on != MailEvents::NONE) else { return };
-        let is_array = self.job_cache.arrays.contains_key(&job);
-        let of_tasks = is_array && on.contains(MailEvents::ARRAY_TASKS);
-        let ended = |state: JobEndState, status: u8| {
-            let is_wanted = on.contains(MailEvents::END)
-                || status != exit::OK && on.contains(MailEvents::FAIL)
-                || state == JobEndState::Timeout && on.contains(MailEvents::TIME_LIMIT)
-                || view.end_reason().starts_with(UNMET_DEPENDENCY_PREFIX)
-                    && on.contains(MailEvents::INVALID_DEPEND);
-            let word = if status == exit::OK { "Ended" } else { "Failed" };
-            is_wanted.then(|| format!("{word}, {}, ExitCode {status}", state.as_str().to_uppercase()))
-        };
-        let started = || on.contains(MailEvents::BEGIN).then(|| "Began".to_owned());
-        let requeued = || on.contains(MailEvents::REQUEUE).then(|| "Requeued".to_owned());
-        let (task, event) = match *decision {
-            JobBegan { .. } if !of_tasks => (None, started()),
-            Requeued { .. } if is_array && !of_tasks => (None, requeued()),
-            Interrupted { subtask, .. } if !is_array || of_tasks => (of_tasks.then_some(subtask), requeued()),
-            Job { record: Record::Ended { status }, .. } => (None, ended(view.end_state(status), status)),
-            Job { record: Record::Launched { subtask, .. }, .. } if of_tasks => (Some(subtask), started()),
-            Job { record: Record::Done { subtask, .. }, .. } if of_tasks => {
-                (Some(subtask), ended(JobEndState::Completed, exit::OK))
-            }
-            Job { record: Record::AttemptFailed { subtask, outcome, retry: false, .. }, .. } if of_tasks => {
-                (Some(subtask), ended(JobEndState::from_outcome(outcome, true), outcome.exit_status()))
-            }
-            _ => return,
-        };
-        if let Some(event) = event {
-            self.queue_mail(job, task, &event);
-        }
-    }
-
-    /// Queues a mail about a job, or a task of it.
-    pub(crate) fn queue_mail(&mut self, job: JobId, task: Option<SubtaskId>, event: &str) {
-        let (Some(mailer), Some(described), Some(view)) =
-            (self.settings.mailer.clone(), self.job_cache.decoded_job(&self.core, job), self.core.job(job))
-        else {
-            return;
-        };
-        let id =
-            task.map_or(job.to_string(), |task| format!("{job}_{}", self.user_subtask_number(job, task)));
-        let name: String = described.record.name.chars().take(NAME_CHARS_MAX).collect();
-        // Mail filters and programs that were written for Slurm look for these words.
-        let subject = format!("dc Job_id={id} Name={} {event}", escape_controls(&name));
-        let mut body = format!("{subject}\nCluster: {}\n", self.settings.name);
-        if !view.end_reason().is_empty() {
-            body += &format!("Reason: {}\n", escape_controls(view.end_reason()));
-        }
-        let to = view
-            .resource_request()
-            .annotations
-            .as_ref()
-            .map(|notes| notes.mail_user.clone())
-            .unwrap_or_default();
-        let mail = JobMail { mailer, job, uid: view.uid(), to, subject, body };
-        self.mails.awaiting_sync.push_back((self.journal.last_appended_record(), mail));
+impl MailQueue {
+    /// Queues a mail about the journal's last record.
+    pub fn push(&mut self, journal: &SchedulerJournal, mail: JobMail) {
+        self.awaiting_sync.push_back((journal.last_appended_record(), mail));
     }
 
     /// Passes the job mails whose events are durable in the journal to the background thread that sends them.
-    pub(crate) fn send_durable_mails(&mut self) {
-        let MailQueue { awaiting_sync, runner } = &mut self.mails;
-        while awaiting_sync.front().is_some_and(|(mark, _)| self.journal.is_durable(*mark))
-            && let Some((_, mail)) = awaiting_sync.pop_front()
+    pub fn send_durable_mails(&mut self, journal: &SchedulerJournal) {
+        while matches!(self.awaiting_sync.front(), Some((mark, _)) if journal.is_durable(*mark))
+            && let Some((_, mail)) = self.awaiting_sync.pop_front()
         {
-            runner.push(format!("a mail was not sent for job {}", mail.job), || mail.send());
+            self.runner.push(format!("a mail was not sent for job {}", mail.job), || mail.send());
         }
     }
+
+    /// The number of mails that could not be sent.
+    pub fn failures(&self) -> u64 {
+        self.runner.failures()
+    }
+}
+
+pub fn mail_events(view: &JobView<'_>) -> MailEvents {
+    match &view.resource_request().annotations {
+        Some(annotations) => annotations.mail_on,
+        None => MailEvents::NONE,
+    }
+}
+
+/// Returns a warning if a job will not get the mails that its `--mail-type` asks for.
+pub fn mail_warning(settings: &DaemonSettings, view: &JobView<'_>) -> Option<String> {
+    let annotations = view.resource_request().annotations.as_ref()?;
+    if annotations.mail_on == MailEvents::NONE {
+        return None;
+    }
+    if settings.mailer.is_none() {
+        return Some(
+            "no mail will be sent: the cluster's dc.toml has no mail_server and no mail_command".to_owned(),
+        );
+    }
+    if annotations.mail_user.is_empty() {
+        return None;
+    }
+    let wrong = split_addresses(&annotations.mail_user).find(|to| !is_mail_address(to))?;
+    Some(format!("no mail will be sent: --mail-user {} is not an address", escape_controls(wrong)))
+}
+
+/// The words for the end of a job or task in a mail's subject, if its user wants that mail.
+fn end_event(view: &JobView<'_>, state: JobEndState, status: u8) -> Option<String> {
+    let wanted = mail_events(view);
+    let is_wanted = wanted.contains(MailEvents::END)
+        || status != exit::OK && wanted.contains(MailEvents::FAIL)
+        || state == JobEndState::Timeout && wanted.contains(MailEvents::TIME_LIMIT)
+        || view.end_reason().starts_with(UNMET_DEPENDENCY_PREFIX)
+            && wanted.contains(MailEvents::INVALID_DEPEND);
+    if !is_wanted {
+        return None;
+    }
+    let word = if status == exit::OK { "Ended" } else { "Failed" };
+    Some(format!("{word}, {}, ExitCode {status}", state.as_str().to_uppercase()))
+}
+
+/// Builds the mail that a decision triggers, if any.
+pub fn mail_for_decision(
+    core: &Cluster,
+    job_cache: &JobCache,
+    settings: &DaemonSettings,
+    decision: &ClusterRecord,
+) -> Option<JobMail> {
+    use ClusterRecord::{Interrupted, Job, JobBegan, Requeued};
+    let (Job { job, .. } | JobBegan { job, .. } | Interrupted { job, .. } | Requeued { job }) = *decision
+    else {
+        return None;
+    };
+    settings.mailer.as_ref()?;
+    let view = core.job(job)?;
+    let wanted = mail_events(&view);
+    if wanted == MailEvents::NONE {
+        return None;
+    }
+    let is_array = job_cache.is_array(job);
+    let of_tasks = is_array && wanted.contains(MailEvents::ARRAY_TASKS);
+    let of_begin = wanted.contains(MailEvents::BEGIN);
+    let of_requeue = wanted.contains(MailEvents::REQUEUE);
+    let mail = |task: Option<SubtaskId>, event: &str| job_mail(core, job_cache, settings, job, task, event);
+    match *decision {
+        JobBegan { .. } if of_begin && !of_tasks => mail(None, "Began"),
+        Requeued { .. } if of_requeue && is_array && !of_tasks => mail(None, "Requeued"),
+        Interrupted { .. } if of_requeue && !is_array => mail(None, "Requeued"),
+        Interrupted { subtask, .. } if of_requeue && of_tasks => mail(Some(subtask), "Requeued"),
+        Job { record: Record::Ended { status }, .. } => {
+            mail(None, &end_event(&view, view.end_state(status), status)?)
+        }
+        Job { record: Record::Launched { subtask, .. }, .. } if of_begin && of_tasks => {
+            mail(Some(subtask), "Began")
+        }
+        Job { record: Record::Done { subtask, .. }, .. } if of_tasks => {
+            mail(Some(subtask), &end_event(&view, JobEndState::Completed, exit::OK)?)
+        }
+        Job { record: Record::AttemptFailed { subtask, outcome, retry: false, .. }, .. } if of_tasks => mail(
+            Some(subtask),
+            &end_event(&view, JobEndState::from_outcome(outcome, true), outcome.exit_status())?,
+        ),
+        _ => None,
+    }
+}
+
+/// Builds a mail about a job, or a task of it. `None` if the site sends no mails.
+pub fn job_mail(
+    core: &Cluster,
+    job_cache: &JobCache,
+    settings: &DaemonSettings,
+    job: JobId,
+    task: Option<SubtaskId>,
+    event: &str,
+) -> Option<JobMail> {
+    let mailer = settings.mailer.clone()?;
+    let described = job_cache.decoded_job(core, job)?;
+    let view = core.job(job)?;
+    let id = match task {
+        Some(task) => format!("{job}_{}", job_cache.user_subtask_number(job, task)),
+        None => job.to_string(),
+    };
+    let name: String = described.record.name.chars().take(NAME_CHARS_MAX).collect();
+    // Mail filters and programs that were written for Slurm look for these words.
+    let subject = format!("dc Job_id={id} Name={} {event}", escape_controls(&name));
+    let mut body = format!("{subject}\nCluster: {}\n", settings.name);
+    if !view.end_reason().is_empty() {
+        body += &format!("Reason: {}\n", escape_controls(view.end_reason()));
+    }
+    let to = match &view.resource_request().annotations {
+        Some(annotations) => annotations.mail_user.clone(),
+        None => String::new(),
+    };
+    Some(JobMail { mailer, job, uid: view.uid(), to, subject, body })
 }

@@ -1,16 +1,18 @@
 //! The pages `/metrics`, in OpenMetrics text, and `/health`; dcsched(8) lists both.
 
 use super::http::{self, MonitoringPage, MonitoringRequest};
+use crate::daemon::accounting::Accounting;
+use crate::daemon::alarms::findings::{HealthView, leader_name};
 use crate::daemon::journal::JournalBackpressure;
 use crate::daemon::query::rows;
-use crate::daemon::{Daemon, DaemonSettings, clock};
+use crate::daemon::{DaemonSettings, clock};
 use dc_model::JobEndState;
 use dc_model::cluster::NodeState;
 use dc_model::cluster::query::members::HeadHostStatus;
 use dc_model::node::gres::GPU_KIND;
 use dc_model::usage::CurrentUsage;
 use dc_sys::mailbox::Mailbox;
-use dcsched_core::cluster::NodeView;
+use dcsched_core::cluster::{Cluster, NodeView};
 use std::collections::BTreeMap;
 use std::fmt::{Display, Write as _};
 use std::os::fd::{AsFd, BorrowedFd};
@@ -89,8 +91,8 @@ fn write_metric_family<'a, V: Display>(
     label: &str,
     samples: impl IntoIterator<Item = (&'a str, V)>,
 ) {
-    let (metric_family, kind) =
-        name.strip_suffix("_total").map_or((name, "gauge"), |metric_family| (metric_family, "counter"));
+    let metric_family = name.strip_suffix("_total").unwrap_or(name);
+    let kind = if name.ends_with("_total") { "counter" } else { "gauge" };
     let _ = writeln!(text, "# TYPE dc_{metric_family} {kind}\n# HELP dc_{metric_family} {help}.");
     for (of, value) in samples {
         let of = of.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n");
@@ -101,7 +103,7 @@ fn write_metric_family<'a, V: Display>(
 
 /// Converts a disk usage in percent to a ratio. Returns `None` for 0 percent, which stands for unknown.
 fn used_ratio(percent: u8) -> Option<f64> {
-    (percent > 0).then(|| f64::from(percent) / 100.0)
+    if percent > 0 { Some(f64::from(percent) / 100.0) } else { None }
 }
 
 fn write_disk_metrics(text: &mut String, host: HeadHostStatus) {
@@ -110,82 +112,114 @@ fn write_disk_metrics(text: &mut String, host: HeadHostStatus) {
     write_metric_family(text, "disk_used_ratio", "Used share of this scheduler's disks", "disk", disks);
 }
 
-impl Daemon {
-    pub(crate) fn serve_monitoring_requests(&self) {
-        for MonitoringRequest { page, answer } in self.metrics.requests.iter().flat_map(Mailbox::take) {
+/// What a leader's pages show beside the facts of the alarms.
+pub(in crate::daemon) struct LeaderFigures<'a> {
+    pub accounting: &'a Accounting,
+    /// Subtasks of all jobs that have not ended.
+    pub subtasks: u64,
+    pub connections: usize,
+    pub alarm_failures: u64,
+    pub mail_failures: u64,
+}
+
+fn health(view: &HealthView<'_>, figures: &LeaderFigures<'_>) -> Result<(), String> {
+    if view.journal.is_full() {
+        return Err("the journal's disk is full".to_owned());
+    }
+    if view.journal.backpressure() != JournalBackpressure::Off {
+        return Err("the journal's disk does not keep up".to_owned());
+    }
+    match figures.accounting.last_write_error() {
+        Some(error) => Err(error.to_owned()),
+        None => Ok(()),
+    }
+}
+
+impl MetricsServer {
+    /// Answers the waiting `/metrics` and `/health` requests of a running daemon.
+    pub(in crate::daemon) fn answer_as_leader(&self, view: &HealthView<'_>, figures: &LeaderFigures<'_>) {
+        for MonitoringRequest { page, answer } in self.requests.iter().flat_map(Mailbox::take) {
             let _ = answer.send(match page {
-                MonitoringPage::Metrics => Ok(self.metrics_text()),
-                MonitoringPage::Health => self.health().map(|()| "ok\n".to_owned()),
+                MonitoringPage::Metrics => Ok(self.metrics_text(view, figures)),
+                MonitoringPage::Health => health(view, figures).map(|()| "ok\n".to_owned()),
             });
         }
     }
 
-    fn health(&self) -> Result<(), String> {
-        if self.journal.is_full() {
-            return Err("the journal's disk is full".to_owned());
-        }
-        if self.journal.backpressure() != JournalBackpressure::Off {
-            return Err("the journal's disk does not keep up".to_owned());
-        }
-        self.accounting.last_write_error.clone().map_or(Ok(()), Err)
-    }
-
     /// Renders `/metrics`. The cost grows with the nodes, the running jobs and a bounded number of pending jobs.
-    fn metrics_text(&self) -> String {
-        let begun = self.aux_state.ledger.started_jobs().filter_map(|id| self.core.job(id));
-        let running = begun.filter(|view| rows::job_state_name(view) != "waiting").count() as u64;
-        let waiting = (self.core.unfinished_job_count() as u64).saturating_sub(running);
-        let mut nodes: BTreeMap<_, u64> =
-            NodeState::ALL.iter().filter(|it| !it.is_placeholder()).map(|it| (it.as_str(), 0)).collect();
-        let (mut used, mut idle, mut unavailable) = (0, 0, 0);
-        for node in self.core.nodes() {
-            *nodes.entry(self.core.shown_node_state(node.id).unwrap_or(node.state).as_str()).or_default() +=
-                1;
+    fn metrics_text(&self, view: &HealthView<'_>, figures: &LeaderFigures<'_>) -> String {
+        let core = view.core;
+        let aux_state = view.journal.aux_state();
+        let begun = aux_state.ledger.started_jobs().filter_map(|id| core.job(id));
+        let running = begun.filter(|job| rows::job_state_name(job) != "waiting").count() as u64;
+        let waiting = (core.unfinished_job_count() as u64).saturating_sub(running);
+        let mut nodes: BTreeMap<_, u64> = NodeState::ALL
+            .iter()
+            .filter(|state| !state.is_placeholder())
+            .map(|state| (state.as_str(), 0))
+            .collect();
+        let mut used = 0;
+        let mut idle = 0;
+        let mut unavailable = 0;
+        for node in core.nodes() {
+            let state = core.shown_node_state(node.id).unwrap_or(node.state);
+            *nodes.entry(state.as_str()).or_default() += 1;
             let (all, taken) = node.total_and_used_cores();
             used += u64::from(taken);
-            *(if node.state == NodeState::Up { &mut idle } else { &mut unavailable }) +=
-                u64::from(all - taken);
+            if node.state == NodeState::Up {
+                idle += u64::from(all - taken);
+            } else {
+                unavailable += u64::from(all - taken);
+            }
         }
         let one = |value: u64| vec![("", value)];
         let families = [
-            ("healthy", HEALTHY_HELP, one(self.health().is_ok().into())),
-            ("start_time_seconds", "Start of this dcsched, since 1970", one(self.metrics.started_s)),
+            ("healthy", HEALTHY_HELP, one(health(view, figures).is_ok().into())),
+            ("start_time_seconds", "Start of this dcsched, since 1970", one(self.started_s)),
             ("jobs", "Jobs that have not ended", vec![("running", running), ("waiting", waiting)]),
             (
                 "jobs_ended_total",
                 "Jobs ended since the start",
-                self.metrics.ended_job_counts.clone().into_iter().collect(),
+                self.ended_job_counts.clone().into_iter().collect(),
             ),
-            ("subtasks", "Subtasks of jobs that have not ended", one(self.job_cache.live_subtask_count)),
+            ("subtasks", "Subtasks of jobs that have not ended", one(figures.subtasks)),
             ("nodes", "Known nodes", nodes.into_iter().collect()),
             (
                 "cores",
                 "Cores of known nodes",
                 vec![("used", used), ("idle", idle), ("unavailable", unavailable)],
             ),
-            ("connections", "Connections of nodes and commands", one(self.connections.ids().len() as u64)),
-            ("journal_records_total", "Records of the journal", one(self.journal.last_appended_record())),
+            ("connections", "Connections of nodes and commands", one(figures.connections as u64)),
+            ("journal_records_total", "Records of the journal", one(view.journal.last_appended_record())),
             (
                 "books_pending_jobs",
                 "Ended jobs that the database lacks",
-                one(self.aux_state.ledger.unwritten_entries().len() as u64),
+                one(aux_state.ledger.unwritten_entries().len() as u64),
             ),
-            ("cron_entries", "Entries of all cron tables", one(self.aux_state.cron.entries().count() as u64)),
+            ("cron_entries", "Entries of all cron tables", one(aux_state.cron.entries().count() as u64)),
         ];
         let mut text = String::new();
         for (name, help, samples) in families {
             write_metric_family(&mut text, name, help, "state", samples);
         }
-        self.write_usage_metrics(&mut text);
-        self.write_alarm_metrics(&mut text);
-        if let Some(leading) = &self.leadership {
+        write_usage_metrics(&mut text, core, figures.accounting);
+        write_alarm_metrics(&mut text, view);
+        let failures = [("alarm", figures.alarm_failures), ("mail", figures.mail_failures)];
+        write_metric_family(
+            &mut text,
+            "command_failures_total",
+            "Failed runs of the site's commands",
+            "command",
+            failures,
+        );
+        if let Some(leading) = view.leadership {
             write_role_metrics(&mut text, true, true);
             write_metric_family(
                 &mut text,
                 "epoch",
                 "Grows with each new leader",
                 "",
-                [("", self.journal.epoch())],
+                [("", view.journal.epoch())],
             );
             write_metric_family(
                 &mut text,
@@ -194,109 +228,94 @@ impl Daemon {
                 "",
                 [("", leading.etcd_log_bytes())],
             );
-            let members = self.failover_members();
-            let lags = members.iter().map(|it| (it.name.as_str(), it.lag_ms as f64 / 1000.0));
+            let members = leading.members();
+            let lags = members.iter().map(|member| (member.name.as_str(), member.lag_ms as f64 / 1000.0));
             write_metric_family(&mut text, "member_lag_seconds", "Age of a member's state", "member", lags);
         }
         text + "# EOF\n"
     }
+}
 
-    /// Writes what the jobs on each node use, beside what they hold there.
-    fn write_usage_metrics(&self, text: &mut String) {
-        type Figure = fn(&NodeView<'_>, CurrentUsage) -> f64;
-        let families: [(&str, &str, Figure); 9] = [
-            ("node_cores_allocated", "Cores that jobs hold", |node, _| node.total_and_used_cores().1.into()),
-            ("node_cores_busy", "Cores that jobs keep busy", |_, it| it.cores_milli as f64 / 1000.0),
-            ("node_memory_allocated_bytes", "Memory that jobs hold", |node, _| {
-                node.memory_used_bytes() as f64
-            }),
-            ("node_memory_used_bytes", "Memory that jobs use", |_, it| it.mem_bytes as f64),
-            ("node_gpus_allocated", "GPUs that jobs hold", |node, _| {
-                node.resources().1.get(GPU_KIND).unwrap_or(0).into()
-            }),
-            ("node_gpus_busy", "GPUs that jobs keep busy", |_, it| it.gpus_milli as f64 / 1000.0),
-            ("node_gpu_memory_used_bytes", "GPU memory that jobs use", |_, it| it.gpu_bytes as f64),
-            ("node_read_bytes_per_second", "What jobs read", |_, it| it.read_bytes_per_s as f64),
-            ("node_written_bytes_per_second", "What jobs write", |_, it| it.written_bytes_per_s as f64),
-        ];
-        let with_usage =
-            |node: NodeView<'_>| self.usage.node_usage(node.id).map(|it| it.0).unwrap_or_default();
-        let nodes: Vec<_> = self.core.nodes().map(|node| (node, with_usage(node))).collect();
-        for (name, help, figure) in families {
-            write_metric_family(
-                text,
-                name,
-                help,
-                "node",
-                nodes.iter().map(|(node, usage)| (node.name(), figure(node, *usage))),
-            );
-        }
-    }
-
-    /// Writes the measurements behind the conditions of dc-alarms(7).
-    fn write_alarm_metrics(&self, text: &mut String) {
-        let (mut lost, mut drained, mut spools) = (Vec::new(), Vec::new(), Vec::new());
-        for node in self.permanent_nodes() {
-            lost.extend(self.is_unexpectedly_lost(&node).then_some((node.name(), 1)));
-            drained.extend(node.drain_reason().map(|_| (node.name(), 1)));
-            spools.extend(used_ratio(self.spool_percent(&node)).map(|ratio| (node.name(), ratio)));
-        }
+/// Writes what the jobs on each node use, beside what they hold there.
+fn write_usage_metrics(text: &mut String, core: &Cluster, accounting: &Accounting) {
+    type Figure = fn(&NodeView<'_>, CurrentUsage) -> f64;
+    let families: [(&str, &str, Figure); 9] = [
+        ("node_cores_allocated", "Cores that jobs hold", |node, _| node.total_and_used_cores().1.into()),
+        ("node_cores_busy", "Cores that jobs keep busy", |_, usage| usage.cores_milli as f64 / 1000.0),
+        ("node_memory_allocated_bytes", "Memory that jobs hold", |node, _| node.memory_used_bytes() as f64),
+        ("node_memory_used_bytes", "Memory that jobs use", |_, usage| usage.mem_bytes as f64),
+        ("node_gpus_allocated", "GPUs that jobs hold", |node, _| {
+            node.resources().1.get(GPU_KIND).unwrap_or(0).into()
+        }),
+        ("node_gpus_busy", "GPUs that jobs keep busy", |_, usage| usage.gpus_milli as f64 / 1000.0),
+        ("node_gpu_memory_used_bytes", "GPU memory that jobs use", |_, usage| usage.gpu_bytes as f64),
+        ("node_read_bytes_per_second", "What jobs read", |_, usage| usage.read_bytes_per_s as f64),
+        ("node_written_bytes_per_second", "What jobs write", |_, usage| usage.written_bytes_per_s as f64),
+    ];
+    let nodes: Vec<_> = core.nodes().map(|node| (node, accounting.current_node_usage(node.id))).collect();
+    for (name, help, figure) in families {
         write_metric_family(
             text,
-            "node_lost",
-            "1 for a lost node that is neither drained nor in maintenance",
+            name,
+            help,
             "node",
-            lost,
-        );
-        write_metric_family(text, "node_drained", "1 for a drained node", "node", drained);
-        write_metric_family(
-            text,
-            "node_disk_used_ratio",
-            "Used share of the disk of a node's spool",
-            "node",
-            spools,
-        );
-        write_disk_metrics(text, self.host_status());
-        if let Some(errors) = self.clock_errors() {
-            let (seconds, members) = (|ns: i64| (ns as f64 / 1e9).round() as i64, self.failover_members());
-            let standbys = members.iter().filter(|it| !it.is_leader && !it.is_lost);
-            let leader = members.iter().find(|it| it.is_leader).map_or("scheduler", |it| &it.name);
-            let heads =
-                standbys.map(|it| (it.name.as_str(), it.host.clock_ahead_s + seconds(errors.date_ns)));
-            let help = "How far a scheduler's clock is ahead of the cluster's time";
-            write_metric_family(
-                text,
-                "clock_error_seconds",
-                help,
-                "member",
-                heads.chain([(leader, seconds(errors.host_ns))]),
-            );
-            let nodes = self
-                .permanent_nodes()
-                .filter_map(|node| Some((node.name(), *errors.nodes_ns.get(&node.id)?)));
-            let wrong = nodes.filter(|(_, ns)| !dcsched_core::wall_clock::clocks_agree(*ns, 0));
-            let help = "The same for a node whose clock is wrong";
-            write_metric_family(
-                text,
-                "node_clock_error_seconds",
-                help,
-                "node",
-                wrong.map(|(name, ns)| (name, seconds(ns))),
-            );
-        }
-        let help = "Start of the last good backup, since 1970; 0 if none is known";
-        write_metric_family(text, "backup_time_seconds", help, "", [("", self.last_backup_s())]);
-        let waited_s =
-            self.core.find_stuck_job(clock::now()).map_or(0, |stuck| stuck.waited_ns / 1_000_000_000);
-        let help = "Longest wait beside idle cores that no rule and no other job explains";
-        write_metric_family(text, "idle_wait_seconds", help, "", [("", waited_s)]);
-        let failures = [("alarm", self.alarms.runner.failures()), ("mail", self.mails.runner.failures())];
-        write_metric_family(
-            text,
-            "command_failures_total",
-            "Failed runs of the site's commands",
-            "command",
-            failures,
+            nodes.iter().map(|(node, usage)| (node.name(), figure(node, *usage))),
         );
     }
+}
+
+/// Writes the measurements behind the conditions of dc-alarms(7).
+fn write_alarm_metrics(text: &mut String, view: &HealthView<'_>) {
+    let mut lost = Vec::new();
+    let mut drained = Vec::new();
+    let mut spools = Vec::new();
+    for node in view.permanent_nodes() {
+        if view.is_unexpectedly_lost(&node) {
+            lost.push((node.name(), 1));
+        }
+        if node.drain_reason().is_some() {
+            drained.push((node.name(), 1));
+        }
+        if let Some(ratio) = used_ratio(view.spool_percent(&node)) {
+            spools.push((node.name(), ratio));
+        }
+    }
+    let help = "1 for a lost node that is neither drained nor in maintenance";
+    write_metric_family(text, "node_lost", help, "node", lost);
+    write_metric_family(text, "node_drained", "1 for a drained node", "node", drained);
+    let help = "Used share of the disk of a node's spool";
+    write_metric_family(text, "node_disk_used_ratio", help, "node", spools);
+    write_disk_metrics(text, view.host);
+    write_clock_metrics(text, view);
+    let help = "Start of the last good backup, since 1970; 0 if none is known";
+    write_metric_family(text, "backup_time_seconds", help, "", [("", view.last_backup_s())]);
+    let waited_s = match view.core.find_stuck_job(clock::now()) {
+        Some(stuck) => stuck.waited_ns / 1_000_000_000,
+        None => 0,
+    };
+    let help = "Longest wait beside idle cores that no rule and no other job explains";
+    write_metric_family(text, "idle_wait_seconds", help, "", [("", waited_s)]);
+}
+
+fn write_clock_metrics(text: &mut String, view: &HealthView<'_>) {
+    let Some(errors) = view.clocks.clock_errors(view.core) else { return };
+    let seconds = |ns: i64| (ns as f64 / 1e9).round() as i64;
+    let members = view.failover_members();
+    let mut heads = Vec::new();
+    for standby in members.iter().filter(|member| !member.is_leader && !member.is_lost) {
+        heads.push((standby.name.as_str(), standby.host.clock_ahead_s + seconds(errors.date_ns)));
+    }
+    heads.push((leader_name(&members), seconds(errors.host_ns)));
+    let help = "How far a scheduler's clock is ahead of the cluster's time";
+    write_metric_family(text, "clock_error_seconds", help, "member", heads);
+    let mut wrong = Vec::new();
+    for node in view.permanent_nodes() {
+        if let Some(&ahead_ns) = errors.nodes_ns.get(&node.id)
+            && !dcsched_core::wall_clock::clocks_agree(ahead_ns, 0)
+        {
+            wrong.push((node.name(), seconds(ahead_ns)));
+        }
+    }
+    let help = "The same for a node whose clock is wrong";
+    write_metric_family(text, "node_clock_error_seconds", help, "node", wrong);
 }

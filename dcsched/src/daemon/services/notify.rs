@@ -1,7 +1,9 @@
 //! `--notify` of scripts and detached jobs. The scheduler runs no command: it submits a job of the same user.
 //! That submission is journalled ahead of the job's end, so a kill of dcsched neither loses nor repeats it.
 
-use crate::daemon::{Daemon, DaemonError, clock};
+use crate::daemon::journal::SchedulerJournal;
+use crate::daemon::query::job_cache::JobCache;
+use crate::daemon::{DaemonError, clock};
 use dc_model::cluster::{ClusterRecord, ResourceRequest};
 use dc_model::codec::{ByteReader, ByteWriter, DecodeError};
 use dc_model::job::{
@@ -9,7 +11,7 @@ use dc_model::job::{
     StreamOptions,
 };
 use dc_model::{JobEndState, Record, RestartCauseSet, Tick, notify};
-use dcsched_core::cluster::JobId;
+use dcsched_core::cluster::{Cluster, JobId, JobView};
 use std::collections::{BTreeMap, BTreeSet};
 use tracing::warn;
 
@@ -18,7 +20,6 @@ pub const NOTIFICATION_RECORD_TYPE: u16 = 63;
 /// If the job that runs a `--notify` command is refused, it is submitted again at this interval for an hour.
 const NOTIFY_RETRY_INTERVAL_NS: u64 = 10_000_000_000;
 const NOTIFY_SUBMIT_TRIES_MAX: u32 = 360;
-const SUBMISSIONS_PER_ITERATION_MAX: usize = 64;
 /// Limit on the environment that a `--notify` command inherits. Further variables are left out, so that the
 /// notification fits into one journal record.
 const ENV_BYTES_MAX: usize = 512 << 10;
@@ -42,10 +43,43 @@ pub fn encode_notification_record(
 }
 
 #[derive(Clone, Debug)]
-struct NotifyJob {
-    uid: u32,
-    wants: ResourceRequest,
-    record: Vec<u8>,
+pub struct NotifyJob {
+    pub uid: u32,
+    pub wants: ResourceRequest,
+    pub record: Vec<u8>,
+}
+
+/// A notification whose job is to be submitted.
+#[derive(Clone, Copy)]
+pub struct DueNotification {
+    /// The job that has ended.
+    job: JobId,
+    refusals: u32,
+}
+
+impl DueNotification {
+    /// The key of the submission, by which a replay knows that the notification is done.
+    pub fn key(self) -> [u8; 16] {
+        let mut key = [0; 16];
+        key[..8].copy_from_slice(notify::NOTIFY_KEY_PREFIX);
+        key[8..].copy_from_slice(&self.job.to_le_bytes());
+        key
+    }
+
+    /// Has a refused submission tried again later, or gives it up.
+    pub fn on_refused(self, journal: &mut SchedulerJournal, uid: u32, why: &str) -> Result<(), DaemonError> {
+        let Self { job, refusals } = self;
+        if refusals < NOTIFY_SUBMIT_TRIES_MAX {
+            journal.notifications_mut().submit_queue.insert((
+                clock::now() + NOTIFY_RETRY_INTERVAL_NS,
+                job,
+                refusals + 1,
+            ));
+            return Ok(());
+        }
+        warn!(job, uid, "its --notify command was refused for an hour, and will not run: {why}");
+        journal.append_aux_record((NOTIFICATION_RECORD_TYPE, job.to_le_bytes().to_vec()))
+    }
 }
 
 #[derive(Default, Debug)]
@@ -64,7 +98,8 @@ impl PendingNotifications {
         let job = r.u64()?;
         self.by_job.remove(&job);
         if !r.rest().is_empty() {
-            let (uid, wants) = (r.u32()?, ResourceRequest::from_bytes(r.bytes()?)?);
+            let uid = r.u32()?;
+            let wants = ResourceRequest::from_bytes(r.bytes()?)?;
             self.announced = Some((job, NotifyJob { uid, wants, record: r.rest().to_vec() }));
         }
         Ok(())
@@ -74,16 +109,13 @@ impl PendingNotifications {
         let announced = self.announced.take();
         match decision {
             ClusterRecord::Job { job, record: Record::Ended { .. } } => {
-                self.add(announced.filter(|it| it.0 == *job))
+                self.add(announced.filter(|(announced_job, _)| announced_job == job))
             }
             ClusterRecord::Submitted { key, uid, .. } => {
                 if let Some(job) = key
                     .strip_prefix(notify::NOTIFY_KEY_PREFIX)
                     .and_then(|job| ByteReader::new(job).u64().ok())
-                    && self
-                        .by_job
-                        .get(&job)
-                        .is_some_and(|pending_notification| pending_notification.uid == *uid)
+                    && matches!(self.by_job.get(&job), Some(pending) if pending.uid == *uid)
                 {
                     self.by_job.remove(&job);
                 }
@@ -101,11 +133,26 @@ impl PendingNotifications {
         self.submit_queue.first().map(|(due, ..)| *due)
     }
 
+    /// Takes the next notification off the schedule, if it is due.
+    pub fn take_due(&mut self) -> Option<DueNotification> {
+        if self.next_submission_due()? > clock::now() {
+            return None;
+        }
+        let (_, job, refusals) = self.submit_queue.pop_first()?;
+        Some(DueNotification { job, refusals })
+    }
+
+    /// The job that runs a notification's command; `None` if it has been submitted.
+    pub fn job_of(&self, due: DueNotification) -> Option<NotifyJob> {
+        self.by_job.get(&due.job).cloned()
+    }
+
     pub fn encode(&self, w: &mut ByteWriter) {
         w.u32(self.by_job.len() as u32);
-        self.by_job.iter().for_each(|(job, it)| {
-            w.bytes(&encode_notification_record(*job, it.uid, &it.wants, &it.record).1)
-        });
+        for (job, pending) in &self.by_job {
+            let (_, payload) = encode_notification_record(*job, pending.uid, &pending.wants, &pending.record);
+            w.bytes(&payload);
+        }
     }
 
     pub fn decode(r: &mut ByteReader<'_>) -> Result<Self, DecodeError> {
@@ -158,68 +205,31 @@ fn notify_job_record(
     }
 }
 
-impl Daemon {
-    /// Journals a job's `--notify` command, if it has one. Call before the job's end is appended.
-    pub(crate) fn journal_notification(
-        &mut self,
-        job: JobId,
-        status: u8,
-        state: JobEndState,
-    ) -> Result<(), DaemonError> {
-        let described =
-            self.job_cache.decoded_job(&self.core, job).filter(|it| !it.inputs.notify_command.is_empty());
-        let (Some(described), Some(view)) = (described, self.core.job(job)) else { return Ok(()) };
-        let wants = ResourceRequest {
-            detached: true,
-            time_limit_ns: Some(notify::NOTIFY_TIME_LIMIT_S * 1_000_000_000),
-            inputs: RunInputs::default().encode(),
-            scheduling: view.resource_request().scheduling.clone(),
-            ..ResourceRequest::default()
-        };
-        let record = dc_spool::job::encode(&notify_job_record(
-            job,
-            &described.record,
-            &described.inputs.notify_command,
-            status,
-            state,
-        ));
-        self.append_aux_record(encode_notification_record(job, view.uid(), &wants, &record))
+/// Journals a job's `--notify` command, if it has one. Call before the job's end is appended.
+pub fn journal_notification(
+    journal: &mut SchedulerJournal,
+    core: &Cluster,
+    job_cache: &JobCache,
+    view: &JobView<'_>,
+    status: u8,
+) -> Result<(), DaemonError> {
+    let Some(described) = job_cache.decoded_job(core, view.id) else { return Ok(()) };
+    let command = &described.inputs.notify_command;
+    if command.is_empty() {
+        return Ok(());
     }
-
-    pub(crate) fn submit_notifications(&mut self) -> Result<(), DaemonError> {
-        for _ in 0..SUBMISSIONS_PER_ITERATION_MAX {
-            let pending_notification = &mut self.aux_state.notifications;
-            if !self.journal.can_accept_jobs()
-                || pending_notification.next_submission_due().is_none_or(|due| due > clock::now())
-            {
-                break;
-            }
-            let Some((_, job, tries)) = pending_notification.submit_queue.pop_first() else { break };
-            let Some(NotifyJob { uid, mut wants, record }) = pending_notification.by_job.get(&job).cloned()
-            else {
-                continue;
-            };
-            self.core.clamp_time_limit(uid, &mut wants);
-            match self.submit_on_behalf_of(
-                uid,
-                [*notify::NOTIFY_KEY_PREFIX, job.to_le_bytes()],
-                wants,
-                &record,
-            )? {
-                Ok(_) => {}
-                Err(_) if tries < NOTIFY_SUBMIT_TRIES_MAX => {
-                    self.aux_state.notifications.submit_queue.insert((
-                        clock::now() + NOTIFY_RETRY_INTERVAL_NS,
-                        job,
-                        tries + 1,
-                    ));
-                }
-                Err(why) => {
-                    warn!(job, uid, "its --notify command was refused for an hour, and will not run: {why}");
-                    self.append_aux_record((NOTIFICATION_RECORD_TYPE, job.to_le_bytes().to_vec()))?;
-                }
-            }
-        }
-        Ok(())
-    }
+    let wants = ResourceRequest {
+        detached: true,
+        time_limit_ns: Some(notify::NOTIFY_TIME_LIMIT_S * 1_000_000_000),
+        inputs: RunInputs::default().encode(),
+        scheduling: view.resource_request().scheduling.clone(),
+        ..ResourceRequest::default()
+    };
+    let record = notify_job_record(view.id, &described.record, command, status, view.end_state(status));
+    journal.append_aux_record(encode_notification_record(
+        view.id,
+        view.uid(),
+        &wants,
+        &dc_spool::job::encode(&record),
+    ))
 }

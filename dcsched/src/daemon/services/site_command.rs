@@ -63,7 +63,8 @@ impl SiteCommand {
         let env = own.chain(self.env.iter().map(|(name, value)| (name.into(), value.into())));
         let env = env.map(|(name, value)| CString::new([name.as_bytes(), b"=", value.as_bytes()].concat()));
         let words = self.argv.iter().map(|word| CString::new(word.as_bytes()));
-        let (words, env) = (words.collect::<Result<Vec<_>, _>>()?, env.collect::<Result<Vec<_>, _>>()?);
+        let words = words.collect::<Result<Vec<_>, _>>()?;
+        let env = env.collect::<Result<Vec<_>, _>>()?;
         let program = words.first().ok_or(Errno::ENOENT)?;
         Ok(posix_spawn(program.as_c_str(), &actions, &attributes, &words, &env)?)
     }
@@ -196,11 +197,13 @@ impl BackgroundTaskQueue {
     }
 
     fn start(&self) -> Option<SyncSender<BackgroundTask>> {
-        let ((sender, tasks), counts) =
-            (sync_channel::<BackgroundTask>(QUEUED_TASKS_MAX), Arc::clone(&self.counts));
+        let (sender, tasks) = sync_channel::<BackgroundTask>(QUEUED_TASKS_MAX);
+        let counts = Arc::clone(&self.counts);
         let run_all = move || {
             for (failure, work) in tasks {
-                let ((done, wait), what, shared) = (sync_channel(1), failure.clone(), Arc::clone(&counts));
+                let (done, wait) = sync_channel(1);
+                let what = failure.clone();
+                let shared = Arc::clone(&counts);
                 let run = move || {
                     shared.on_end(&what, work());
                     let _ = done.send(());

@@ -1,12 +1,15 @@
 //! Warnings before a time limit: `--signal`, and mails. The scheduler sends them, since its clock enforces the limit
 //! whether or not a client is attached.
 
-use crate::daemon::{Daemon, clock};
+use super::mail::mail_events;
+use crate::daemon::clock;
+use crate::daemon::query::job_cache::JobCache;
 use dc_model::cluster::MailEvents;
 use dc_model::job::TimeLimitWarning;
 use dc_model::wire::ToStarter;
 use dc_model::{SubtaskId, Tick};
-use dcsched_core::cluster::JobId;
+use dcsched_accounting::ledger::UsageLedger;
+use dcsched_core::cluster::{Cluster, JobId, JobView};
 use std::collections::{BTreeMap, BTreeSet};
 use tracing::info;
 
@@ -16,7 +19,7 @@ const SECOND_NS: u64 = 1_000_000_000;
 const SCRIPT_STARTUP_NS: u64 = 30 * SECOND_NS;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-enum TimeLimitWarningKind {
+pub enum TimeLimitWarningKind {
     Signal,
     /// A mail at this percentage of the limit.
     Mail(u64),
@@ -50,7 +53,9 @@ impl TimeLimitWarnings {
         {
             self.planned.remove(&key);
             self.steps_signalled.remove(&(job, key.1));
-            due.map(|due| self.due.remove(&(due, key)));
+            if let Some(due) = due {
+                self.due.remove(&(due, key));
+            }
         }
     }
 
@@ -63,7 +68,7 @@ impl TimeLimitWarnings {
     }
 
     /// Takes a signal that is sent ahead of its time off the schedule. Returns `false` if it has been sent already.
-    fn take_signal(&mut self, job: JobId, task: Option<SubtaskId>) -> bool {
+    pub fn take_signal(&mut self, job: JobId, task: Option<SubtaskId>) -> bool {
         let key = (job, task, TimeLimitWarningKind::Signal);
         match self.planned.insert(key, None) {
             Some(None) => return false,
@@ -81,133 +86,121 @@ impl TimeLimitWarnings {
             None => {}
         }
         self.planned.remove(&key);
-        self.planned.extend(due.map(|due| (key, Some(due))));
-        self.due.extend(due.map(|due| (due, key)));
-    }
-}
-
-impl Daemon {
-    fn wants_time_limit_warnings(&self, job: JobId) -> bool {
-        let machine = self.core.job(job).and_then(|view| view.job());
-        machine.is_some_and(|it| {
-            it.spec().options.failure.warning.is_some() || self.mail_events(job) != MailEvents::NONE
-        })
-    }
-
-    /// When the time limit of a running attempt began to count, and its length in ns.
-    pub(crate) fn start_and_time_limit(&self, job: JobId, subtask: SubtaskId) -> Option<(Tick, u64)> {
-        let view = self.core.job(job)?;
-        let options = &view.job()?.spec().options;
-        if options.array.is_none() || view.time_limit_ns().is_some() {
-            return view.first_launch().zip(view.time_limit_ns());
+        if let Some(due) = due {
+            self.planned.insert(key, Some(due));
+            self.due.insert((due, key));
         }
-        let started = self.aux_state.ledger.running_attempt(job, subtask)?.since;
-        Some((started, u64::from(options.failure.subtask_time_s?) * SECOND_NS))
     }
 
     /// Schedules the signal and the mails that warn a running attempt before its time limit.
-    pub(crate) fn plan_time_limit_warnings(&mut self, job: JobId, subtask: SubtaskId) {
-        let Some((view, machine)) = self.core.job(job).and_then(|view| Some((view, view.job()?))) else {
-            return;
-        };
-        let (options, mail_on) = (&machine.spec().options, self.mail_events(job));
-        if !self.wants_time_limit_warnings(job) {
-            return;
-        }
-        let task = Some(subtask).filter(|_| options.array.is_some() && view.time_limit_ns().is_none());
-        let run = self.start_and_time_limit(job, subtask);
+    pub fn plan_for_attempt(&mut self, core: &Cluster, ledger: &UsageLedger, job: JobId, subtask: SubtaskId) {
+        let Some(view) = core.job(job).filter(wants_warnings) else { return };
+        let Some(machine) = view.job() else { return };
+        let options = &machine.spec().options;
+        let has_limit_per_task = options.array.is_some() && view.time_limit_ns().is_none();
+        let task = if has_limit_per_task { Some(subtask) } else { None };
+        let run = start_and_time_limit(&view, ledger, subtask);
         if let Some(warning) = options.failure.warning {
             let due = run.map(|(started, limit_ns)| {
-                let ns = limit_ns.saturating_sub(warning.before_ms.saturating_mul(1_000_000));
-                started.saturating_add(if ns == 0 && view.is_script() {
-                    SCRIPT_STARTUP_NS.min(limit_ns / 2)
-                } else {
-                    ns
-                })
-            });
-            self.warnings.plan((job, task, TimeLimitWarningKind::Signal), due);
-        }
-        let sends_mails = task.is_none() || mail_on.contains(MailEvents::ARRAY_TASKS);
-        for (percent, _) in MailEvents::TIME_LIMIT_PERCENT_EVENTS
-            .into_iter()
-            .filter(|(_, on)| sends_mails && mail_on.contains(*on))
-        {
-            let due = run.map(|(started, limit_ns)| started.saturating_add(limit_ns / 100 * percent));
-            // An earlier scheduler may have sent those that are overdue.
-            self.warnings.plan(
-                (job, task, TimeLimitWarningKind::Mail(percent)),
-                due.filter(|due| *due > clock::now()),
-            );
-        }
-    }
-
-    /// Schedules the time-limit warnings again for a job that ran before this scheduler started, or whose deadline has
-    /// moved.
-    pub(crate) fn replan_time_limit_warnings(&mut self, job: JobId) {
-        let Some(machine) =
-            self.core.job(job).and_then(|view| view.job()).filter(|_| self.wants_time_limit_warnings(job))
-        else {
-            return;
-        };
-        let running = match machine.spec().options.array {
-            Some(_) => machine.all_running().iter().map(|running| running.subtask).collect(),
-            None => vec![SubtaskId(0)],
-        };
-        running.into_iter().for_each(|subtask| self.plan_time_limit_warnings(job, subtask));
-    }
-
-    pub(crate) fn send_due_warnings(&mut self) {
-        let now = clock::now();
-        while self.warnings.due().is_some_and(|due| due <= now)
-            && let Some((_, key @ (job, task, kind))) = self.warnings.due.pop_first()
-        {
-            if kind == TimeLimitWarningKind::Signal && self.core.may_be_stalled(now, job) {
-                self.warnings.plan(key, Some(now + SECOND_NS / 4));
-                continue;
-            }
-            self.warnings.planned.insert(key, None);
-            if self.core.continues_after_gap(job) {
-                continue;
-            }
-            match kind {
-                TimeLimitWarningKind::Signal => self.send_user_signal(job, task),
-                TimeLimitWarningKind::Mail(percent) => {
-                    self.queue_mail(job, task, &format!("Reached {percent}% of time limit"))
+                let mut delay_ns = limit_ns.saturating_sub(warning.before_ms.saturating_mul(1_000_000));
+                if delay_ns == 0 && view.is_script() {
+                    delay_ns = SCRIPT_STARTUP_NS.min(limit_ns / 2);
                 }
+                started.saturating_add(delay_ns)
+            });
+            self.plan((job, task, TimeLimitWarningKind::Signal), due);
+        }
+        let wanted = mail_events(&view);
+        if has_limit_per_task && !wanted.contains(MailEvents::ARRAY_TASKS) {
+            return;
+        }
+        for (percent, event) in MailEvents::TIME_LIMIT_PERCENT_EVENTS {
+            if wanted.contains(event) {
+                let due = run.map(|(started, limit_ns)| started.saturating_add(limit_ns / 100 * percent));
+                // An earlier scheduler may have sent those that are overdue.
+                self.plan(
+                    (job, task, TimeLimitWarningKind::Mail(percent)),
+                    due.filter(|due| *due > clock::now()),
+                );
             }
         }
     }
 
-    /// Sends a preempted job or subtask its `--signal`. As in Slurm, a run gets that signal only once.
-    pub(crate) fn send_user_signal_once(&mut self, job: JobId, task: Option<SubtaskId>) {
-        if self.warnings.take_signal(job, task) {
-            self.send_user_signal(job, task);
+    /// Schedules the warnings again for a job that ran before this scheduler started, or whose deadline has moved.
+    pub fn plan_for_job(&mut self, core: &Cluster, ledger: &UsageLedger, job: JobId) {
+        let Some(view) = core.job(job).filter(wants_warnings) else { return };
+        let Some(machine) = view.job() else { return };
+        if machine.spec().options.array.is_none() {
+            self.plan_for_attempt(core, ledger, job, SubtaskId(0));
+            return;
+        }
+        for running in machine.all_running() {
+            self.plan_for_attempt(core, ledger, job, running.subtask);
         }
     }
 
-    /// Sends a job its `--signal`. Without the prefix `B:`, a job script's signal goes to its
-    /// steps. An array task without an allocation runs its dcruns itself: its starter finds their ranks.
-    fn send_user_signal(&mut self, job: JobId, task: Option<SubtaskId>) {
-        let Some((view, machine)) = self.core.job(job).and_then(|view| Some((view, view.job()?))) else {
-            return;
-        };
-        let Some(TimeLimitWarning { signal, leaders_only, .. }) = machine.spec().options.failure.warning
-        else {
-            return;
-        };
+    /// Takes the next warning that is to be sent now.
+    pub fn take_due(&mut self, core: &Cluster, now: Tick) -> Option<TimeLimitWarningKey> {
+        while self.due()? <= now {
+            let (_, key @ (job, _, kind)) = self.due.pop_first()?;
+            if kind == TimeLimitWarningKind::Signal && core.may_be_stalled(now, job) {
+                self.plan(key, Some(now + SECOND_NS / 4));
+                continue;
+            }
+            self.planned.insert(key, None);
+            if !core.continues_after_gap(job) {
+                return Some(key);
+            }
+        }
+        None
+    }
+
+    /// Returns the messages that give a job its `--signal`, each with the job whose starters get it. Without the prefix
+    /// `B:`, a job script's signal goes to its steps. An array task without an allocation runs its dcruns itself: its
+    /// starter finds their ranks.
+    pub fn user_signals(
+        &mut self,
+        core: &Cluster,
+        job_cache: &JobCache,
+        job: JobId,
+        task: Option<SubtaskId>,
+    ) -> Vec<(JobId, ToStarter)> {
+        let Some(view) = core.job(job) else { return Vec::new() };
+        let warning = view.job().and_then(|machine| machine.spec().options.failure.warning);
+        let Some(TimeLimitWarning { signal, leaders_only, .. }) = warning else { return Vec::new() };
         let message = |only| ToStarter::Signal { signal, only, leaders_only, wants_checkpoint: true };
-        let is_own = leaders_only
-            || view.resource_request().own_allocation.is_none()
-                && !view.resource_request().has_task_allocations();
+        let mut signals = Vec::new();
         if view.is_script() && !leaders_only {
-            self.warnings.steps_signalled.insert((job, task), clock::now());
-            for step in self.core.steps_of(job, task.map(|task| self.user_subtask_number(job, task).0)) {
-                self.send_to_job_starters(step, &message(None));
+            self.steps_signalled.insert((job, task), clock::now());
+            let index = task.map(|task| job_cache.user_subtask_number(job, task).0);
+            for step in core.steps_of(job, index) {
+                signals.push((step, message(None)));
             }
         }
-        if is_own {
-            self.send_to_job_starters(job, &message(task));
+        let request = view.resource_request();
+        if leaders_only || request.own_allocation.is_none() && !request.has_task_allocations() {
+            signals.push((job, message(task)));
         }
         info!(job, signal, "the job is near its time limit, or preempted: signalling it");
+        signals
     }
+}
+
+fn wants_warnings(view: &JobView<'_>) -> bool {
+    let has_signal = matches!(view.job(), Some(job) if job.spec().options.failure.warning.is_some());
+    has_signal || mail_events(view) != MailEvents::NONE
+}
+
+/// When the time limit of a running attempt began to count, and its length in ns.
+pub fn start_and_time_limit(
+    view: &JobView<'_>,
+    ledger: &UsageLedger,
+    subtask: SubtaskId,
+) -> Option<(Tick, u64)> {
+    let options = &view.job()?.spec().options;
+    if options.array.is_none() || view.time_limit_ns().is_some() {
+        return view.first_launch().zip(view.time_limit_ns());
+    }
+    let started = ledger.running_attempt(view.id, subtask)?.since;
+    Some((started, u64::from(options.failure.subtask_time_s?) * SECOND_NS))
 }

@@ -30,7 +30,11 @@ pub struct FilterAnswer {
 }
 
 fn text_of(value: &Value) -> Result<&str, String> {
-    value.as_str().or(value.is_null().then_some("")).ok_or_else(|| "wanted a string".to_owned())
+    match value {
+        Value::String(text) => Ok(text),
+        Value::Null => Ok(""),
+        _ => Err("wanted a string".to_owned()),
+    }
 }
 
 fn parse_memory(bytes: &Value, per: &Value) -> Result<MemoryRequest, String> {
@@ -61,7 +65,8 @@ impl FilterAnswer {
         for (name, value) in fields.iter().filter(|(_, value)| !value.is_null()) {
             match (name.as_str(), value) {
                 ("refuse", Value::String(text)) => answer.refusal = Some(text.clone()),
-                ("warn", Value::String(text)) => answer.warning = (!text.is_empty()).then(|| text.clone()),
+                ("warn", Value::String(text)) if text.is_empty() => {}
+                ("warn", Value::String(text)) => answer.warning = Some(text.clone()),
                 ("set", Value::Object(set)) => {
                     // The filter's hold differs from the user's own, which the user could release.
                     let is_new = |(name, value): &(&String, &Value)| {
@@ -83,7 +88,8 @@ impl FilterAnswer {
 
     fn set_field(&mut self, name: &str, value: &Value, [bytes, per]: [&Value; 2]) -> Result<(), String> {
         let none = PolicyOptionTexts::default();
-        let policy = |texts: PolicyOptionTexts<'_>| texts.parse().map(|it| it.1.unwrap_or_default());
+        let policy =
+            |texts: PolicyOptionTexts<'_>| texts.parse().map(|(_, policy)| policy.unwrap_or_default());
         match name {
             "queue" => {
                 let (scheduling, list) =
@@ -112,9 +118,9 @@ impl FilterAnswer {
                 return Err(format!("wanted at most {ANNOTATION_BYTES_MAX} bytes"));
             }
             "comment" => self.comment = Some(text_of(value)?.to_owned()),
+            "time_s" if value.is_null() => self.time_s = Some(0),
             "time_s" => {
-                let seconds =
-                    value.as_u64().or(value.is_null().then_some(0)).and_then(|it| it.try_into().ok());
+                let seconds = value.as_u64().and_then(|seconds| seconds.try_into().ok());
                 self.time_s = Some(seconds.ok_or("wanted a whole number of seconds")?);
             }
             "memory_bytes" | "memory_per" => self.memory = Some(parse_memory(bytes, per)?),
@@ -141,7 +147,7 @@ impl FilterAnswer {
         self.account.iter().for_each(|name| scheduling.account.clone_from(name));
         let change = Change {
             held: self.held,
-            time_limit_ns: self.time_s.filter(|_| !is_array).map(|it| u64::from(it) * SECOND_NS),
+            time_limit_ns: self.time_s.filter(|_| !is_array).map(|seconds| u64::from(seconds) * SECOND_NS),
             ticket: Some(scheduling),
             policy: Some(Box::new(self.policy.clone())),
             memory: self.memory,
@@ -180,7 +186,8 @@ impl FilterAnswer {
             self.account.iter().for_each(|name| scheduling.account.clone_from(name));
         }
         if has_policy {
-            let (own, asked) = (self.policy.clone(), *change.policy.take().unwrap_or_default());
+            let own = self.policy.clone();
+            let asked = *change.policy.take().unwrap_or_default();
             change.policy = Some(Box::new(PolicyChange {
                 constraint: own.constraint.or(asked.constraint),
                 qos: own.qos.or(asked.qos),
@@ -190,8 +197,12 @@ impl FilterAnswer {
                 ..asked
             }));
         }
-        change.time_limit_ns = self.time_s.map(|it| u64::from(it) * SECOND_NS).or(change.time_limit_ns);
-        let memory = change.size.as_mut().map_or(&mut change.memory, |size| &mut size.memory);
+        change.time_limit_ns =
+            self.time_s.map(|seconds| u64::from(seconds) * SECOND_NS).or(change.time_limit_ns);
+        let memory = match &mut change.size {
+            Some(size) => &mut size.memory,
+            None => &mut change.memory,
+        };
         *memory = self.memory.or(*memory);
         // An update must not lift an operator's hold.
         change.held = self.held.filter(|held| *held != Hold::No).or(change.held);

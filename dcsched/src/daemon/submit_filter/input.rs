@@ -13,16 +13,20 @@ const SECOND_NS: u64 = 1_000_000_000;
 /// The fields that are the same for a submission and an update. Looks up the user, which may block.
 pub fn describe_action(action: &str, uid: u32) -> Value {
     let user = User::from_uid(Uid::from_raw(uid)).ok().flatten();
-    let gids = user.as_ref().and_then(|it| getgrouplist(&CString::new(&*it.name).ok()?, it.gid).ok());
-    let group_name = |gid| Group::from_gid(gid).ok().flatten().map_or_else(|| gid.to_string(), |it| it.name);
+    let gids = user.as_ref().and_then(|user| getgrouplist(&CString::new(&*user.name).ok()?, user.gid).ok());
+    let group_name = |gid| match Group::from_gid(gid) {
+        Ok(Some(group)) => group.name,
+        _ => gid.to_string(),
+    };
     let groups: Vec<_> = gids.into_iter().flatten().map(group_name).collect();
-    json!({ "v": 1, "action": action, "uid": uid, "user": user.map(|it| it.name), "groups": groups })
+    json!({ "v": 1, "action": action, "uid": uid, "user": user.map(|user| user.name), "groups": groups })
 }
 
 pub fn describe_job(request: &ResourceRequest, record: &JobRecord) -> Value {
-    let text = |text: &str| (!text.is_empty()).then(|| text.to_owned());
-    let words = |all: &[Vec<u8>]| all.iter().map(|it| String::from_utf8_lossy(it).into_owned()).collect();
-    let (policy, notes) = (request.policy(), request.annotations.clone().unwrap_or_default());
+    let text = |text: &str| if text.is_empty() { None } else { Some(text.to_owned()) };
+    let words = |all: &[Vec<u8>]| all.iter().map(|word| String::from_utf8_lossy(word).into_owned()).collect();
+    let policy = request.policy();
+    let notes = request.annotations.clone().unwrap_or_default();
     let queue = text(&policy.queues.join(",")).or_else(|| text(&request.scheduling.queue));
     let is_interactive = request.is_interactive();
     let script = record.submitted_script();
@@ -38,16 +42,19 @@ pub fn describe_job(request: &ResourceRequest, record: &JobRecord) -> Value {
     // A test of an array has only its first task.
     let tasks = record.subtasks.len().max(request.scheduling.subtasks);
     let array = record.options.array.as_ref();
-    let throttle =
-        request.ranks_max.map_or(record.options.ranks, |most| if most == 0 { tasks } else { most });
+    let throttle = match request.ranks_max {
+        None => record.options.ranks,
+        Some(0) => tasks,
+        Some(most) => most,
+    };
     let nodes = request.node_request();
-    let required = request.shape.iter().flat_map(|it| &it.required_nodes).map(|it| &it.name);
+    let required = request.shape.iter().flat_map(|shape| &shape.required_nodes).map(|node| &node.name);
     let mut job = json!({
         "kind": kind,
         "name": record.name,
         "directory": record.work_dir(is_interactive),
-        "script": script.filter(|_| !is_interactive).map(|it| String::from_utf8_lossy(&it.text).into_owned()),
-        "command": (!is_interactive).then_some(command),
+        "script": script.filter(|_| !is_interactive).map(|script| String::from_utf8_lossy(&script.text).into_owned()),
+        "command": if is_interactive { None } else { Some(command) },
         "queue": queue,
         "account": text(&request.scheduling.account),
         "qos": text(&policy.qos),
@@ -74,14 +81,21 @@ fn time_limit_s(request: &ResourceRequest, record: &JobRecord) -> Option<u64> {
         let seconds = request.task_time_s.or(record.options.failure.subtask_time_s);
         return seconds.filter(|seconds| *seconds > 0).map(u64::from);
     }
-    let limit_ns = request.own_allocation.as_ref().map_or(request.time_limit_ns, |it| it.time_limit_ns);
+    let limit_ns = match &request.own_allocation {
+        Some(allocation) => allocation.time_limit_ns,
+        None => request.time_limit_ns,
+    };
     limit_ns.map(|ns| ns.div_ceil(SECOND_NS))
 }
 
 /// Expresses the ranks of a job that has no shape as the tasks of one.
 fn shape_of_ranks(request: &ResourceRequest, record: &JobRecord) -> ShapeRequest {
-    let (cores, mem_bytes) =
-        record.subtasks.iter().fold((1, 0), |most, it| (it.cores.max(most.0), it.mem_bytes.max(most.1)));
+    let mut cores = 1;
+    let mut mem_bytes = 0;
+    for subtask in record.subtasks.iter() {
+        cores = subtask.cores.max(cores);
+        mem_bytes = subtask.mem_bytes.max(mem_bytes);
+    }
     if let Some(allocation) = &request.own_allocation {
         return ShapeRequest::from_equal_nodes(allocation, mem_bytes);
     }
@@ -112,7 +126,8 @@ fn describe_size(request: &ResourceRequest, record: &JobRecord) -> Value {
         MemoryRequest::PerGpu(_) => Some("gpu"),
     };
     let is_gpu = |name: &str| dc_model::node::gres::split_gres_name(name).0 == GPU_KIND;
-    let gpus: u64 = totals.gres.iter().filter(|it| is_gpu(&it.0)).map(|it| u64::from(it.1)).sum();
+    let gpus: u64 =
+        totals.gres.iter().filter(|(name, _)| is_gpu(name)).map(|(_, count)| u64::from(*count)).sum();
     let gres: Map<_, _> = totals.gres.into_iter().map(|(name, count)| (name, count.into())).collect();
     json!({
         "nodes": nodes,

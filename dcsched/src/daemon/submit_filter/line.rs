@@ -1,12 +1,10 @@
 //! The requests that wait for the submit filter, and the threads that run it. A user's requests run one at a time and in
 //! order, so that a flood delays only its sender.
 
-use super::answer::FilterAnswer;
-use super::run::{JobBeforeUpdate, SubmitFilterProgram};
-use crate::daemon::net::authorization::Principal;
-use crate::daemon::net::connections::ConnectionId;
+use super::run::SubmitFilterProgram;
+use super::update::JobUpdate;
+use crate::daemon::net::connections::WaitingClient;
 use crate::daemon::requests::submission::RawSubmission;
-use dc_model::cluster::Change;
 use dc_sys::mailbox::Mailbox;
 use std::collections::{BTreeSet, VecDeque};
 use std::os::fd::{AsFd, BorrowedFd};
@@ -15,21 +13,6 @@ use std::time::{Duration, Instant};
 const RUNNING_FILTERS_MAX: usize = 8;
 /// A request gets its answer within this time. Commands wait 30 s.
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(25);
-
-#[derive(Clone, Copy, Debug)]
-pub struct WaitingClient {
-    pub connection: ConnectionId,
-    pub request: u64,
-}
-
-#[derive(Debug)]
-pub struct JobUpdate {
-    pub principal: Principal,
-    pub change: Box<Change>,
-    pub jobs: Vec<JobBeforeUpdate>,
-    /// The filter's answer for each job.
-    pub answers: Vec<FilterAnswer>,
-}
 
 #[derive(Debug)]
 pub enum FilterSubject {
@@ -77,7 +60,7 @@ impl FilterRequest {
                     );
                 }
                 let answer = program.check_update(job, &update.change, self.uid);
-                update.answers.push(answer.map_err(|why| format!("job {}: {why}", job.id))?);
+                update.answers.insert(job.id, answer.map_err(|why| format!("job {}: {why}", job.id))?);
                 Ok(())
             }),
         }
@@ -112,16 +95,21 @@ impl FilterLine {
         is_wanted: impl Fn(&FilterRequest) -> bool,
     ) {
         while self.running_uids.len() < RUNNING_FILTERS_MAX
-            && let Some(at) = self.waiting.iter().position(|it| !self.running_uids.contains(&it.uid))
+            && let Some(at) =
+                self.waiting.iter().position(|request| !self.running_uids.contains(&request.uid))
         {
             let Some(request) = self.waiting.remove(at).filter(&is_wanted) else { continue };
             self.running_uids.insert(request.uid);
-            let (program, outcomes) = (program.cloned(), self.outcomes.clone());
+            let program = program.cloned();
+            let outcomes = self.outcomes.clone();
             // The request follows the thread's start, so that it can be answered if that fails.
             let (sender, receiver) = std::sync::mpsc::channel::<FilterRequest>();
             let started = std::thread::Builder::new().name("submit filter".to_owned()).spawn(move || {
                 let Ok(mut request) = receiver.recv() else { return };
-                let verdict = program.map_or(Ok(()), |program| request.run(&program));
+                let verdict = match program {
+                    Some(program) => request.run(&program),
+                    None => Ok(()),
+                };
                 outcomes.push((request, verdict));
             });
             match started {

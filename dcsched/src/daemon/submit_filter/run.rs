@@ -3,9 +3,9 @@
 
 use super::answer::FilterAnswer;
 use super::input::{describe_action, describe_job};
-use crate::daemon::requests::dispatch::sanitize_line;
 use crate::daemon::requests::submission::RawSubmission;
 use crate::daemon::services::site_command::SiteCommand;
+use crate::daemon::text::sanitize_line;
 use dc_model::cluster::{Change, ResourceRequest, SchedulingInfo};
 use dc_model::job::JobRecord;
 use dcsched_core::cluster::JobId;
@@ -80,7 +80,8 @@ impl SubmitFilterProgram {
     ) -> Result<FilterAnswer, String> {
         let mut record = decode_record(&job.record)?;
         let mut input = describe_action("update", job.uid);
-        (input["id"], input["by_uid"]) = (job.id.into(), by_uid.into());
+        input["id"] = job.id.into();
+        input["by_uid"] = by_uid.into();
         input["before"] = describe_job(&job.request, &record);
         let request = updated_request(&job.request, change, record.options.array.is_some());
         change.name.iter().for_each(|name| record.name.clone_from(name));
@@ -97,14 +98,14 @@ impl SubmitFilterProgram {
 /// Applies a change as a client has sent it: an empty name keeps the job's, and an array's time limit is that of its
 /// tasks.
 fn updated_request(old: &ResourceRequest, change: &Change, is_array: bool) -> ResourceRequest {
-    let (mut request, mut change) = (old.clone(), change.clone());
+    let mut request = old.clone();
+    let mut change = change.clone();
     if let Some(named) = change.ticket.take() {
         if !named.queue.is_empty() {
             change.policy.get_or_insert_default().queues.get_or_insert_default();
         }
-        let [queue, account] =
-            [(named.queue, &old.scheduling.queue), (named.account, &old.scheduling.account)]
-                .map(|(new, old)| if new.is_empty() { old.clone() } else { new });
+        let queue = if named.queue.is_empty() { old.scheduling.queue.clone() } else { named.queue };
+        let account = if named.account.is_empty() { old.scheduling.account.clone() } else { named.account };
         change.ticket = Some(SchedulingInfo { queue, account, ..old.scheduling.clone() });
     }
     let task_ns = change.time_limit_ns.take_if(|_| is_array);

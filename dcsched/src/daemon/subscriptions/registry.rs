@@ -6,7 +6,7 @@ use super::subscriber::{JobSubscriber, RECORD_OVERHEAD_BYTES};
 use crate::daemon::net::connections::ConnectionId;
 use dc_model::cluster::client::EncodedRecord;
 use dc_model::{JobUuid, Record};
-use dcsched_core::cluster::{JobId, NodeId};
+use dcsched_core::cluster::JobId;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// Number of a job's newest decisions kept for subscribers that reconnect.
@@ -30,8 +30,6 @@ pub struct SubscriberRegistry {
     jobs: BTreeMap<JobId, JobSubscriptions>,
     jobs_by_connection: BTreeMap<ConnectionId, BTreeSet<JobId>>,
     dirty: BTreeSet<(ConnectionId, JobId)>,
-    /// Nodes whose rows are to be sent to subscribers.
-    pub changed_nodes: BTreeSet<NodeId>,
 }
 
 /// How a reconnecting subscriber is brought up to date.
@@ -60,7 +58,8 @@ impl SubscriberRegistry {
         }
         if subscriptions.last_seq + 1 != seq {
             // A gap after a restart: earlier decisions are only in the state.
-            (subscriptions.history, subscriptions.history_bytes) = (VecDeque::new(), 0);
+            subscriptions.history = VecDeque::new();
+            subscriptions.history_bytes = 0;
         }
         subscriptions.last_seq = seq;
         subscriptions.history_bytes += bytes.payload.len() + RECORD_OVERHEAD_BYTES;
@@ -87,7 +86,8 @@ impl SubscriberRegistry {
     pub fn on_ended(&mut self, job: JobId, status: u8) {
         let Some(subscriptions) = self.jobs.get_mut(&job) else { return };
         subscriptions.merge = None;
-        (subscriptions.history, subscriptions.history_bytes) = (VecDeque::new(), 0);
+        subscriptions.history = VecDeque::new();
+        subscriptions.history_bytes = 0;
         for (connection, subscriber) in &mut subscriptions.subscribers {
             subscriber.exit_status = Some(status);
             self.dirty.insert((*connection, job));
@@ -113,14 +113,13 @@ impl SubscriberRegistry {
         let by_records =
             after <= seq && (missing == 0 || (subscriptions.last_seq == seq && after + 1 >= first));
         if by_records {
-            (subscriber.sent_seq, subscriber.acked_seq) = (after, after);
+            subscriber.sent_seq = after;
+            subscriber.acked_seq = after;
             let skip =
                 subscriptions.history.len().saturating_sub(usize::try_from(missing).unwrap_or(usize::MAX));
-            subscriptions.history.iter().skip(skip).take(usize::try_from(missing).unwrap_or(0)).for_each(
-                |record| {
-                    subscriber.push(record);
-                },
-            );
+            for record in subscriptions.history.iter().skip(skip) {
+                subscriber.push(record);
+            }
         } else {
             let ready_at = subscriber.ready_at;
             subscriber.on_state_sent(seq, ready_at);
@@ -157,11 +156,9 @@ impl SubscriberRegistry {
     /// durable journal record.
     #[must_use]
     pub fn is_behind(&self, connection: ConnectionId, job: JobId, durable: u64) -> bool {
-        let subscriber =
-            self.jobs.get(&job).and_then(|subscriptions| subscriptions.subscribers.get(&connection));
-        subscriber.is_some_and(|subscriber| {
-            subscriber.needs_full_state || !subscriber.backlog.is_empty() || subscriber.ready_at > durable
-        })
+        let Some(subscriptions) = self.jobs.get(&job) else { return false };
+        let Some(subscriber) = subscriptions.subscribers.get(&connection) else { return false };
+        subscriber.needs_full_state || !subscriber.backlog.is_empty() || subscriber.ready_at > durable
     }
 
     /// Number of clients attached to a job, not counting passive watchers.
@@ -185,18 +182,24 @@ impl SubscriberRegistry {
 
     #[must_use]
     pub fn jobs_of(&self, connection: ConnectionId) -> Vec<JobId> {
-        self.jobs_by_connection.get(&connection).map_or_else(Vec::new, |jobs| jobs.iter().copied().collect())
+        match self.jobs_by_connection.get(&connection) {
+            Some(jobs) => jobs.iter().copied().collect(),
+            None => Vec::new(),
+        }
     }
 
     /// Removes a connection. Returns the jobs that it was attached to, each with whether it had been asked to merge.
     pub fn remove_connection(&mut self, connection: ConnectionId) -> Vec<(JobId, bool)> {
-        let jobs = self.jobs_by_connection.remove(&connection).unwrap_or_default();
-        let detach = |job| {
-            let is_passive = self.get_mut(connection, job).is_some_and(|subscriber| subscriber.is_passive);
+        let mut attached = Vec::new();
+        for job in self.jobs_by_connection.remove(&connection).unwrap_or_default() {
+            let is_passive =
+                matches!(self.get_mut(connection, job), Some(subscriber) if subscriber.is_passive);
             let was_merging = self.detach(connection, job);
-            (!is_passive).then_some((job, was_merging))
-        };
-        jobs.into_iter().filter_map(detach).collect()
+            if !is_passive {
+                attached.push((job, was_merging));
+            }
+        }
+        attached
     }
 
     fn detach(&mut self, connection: ConnectionId, job: JobId) -> bool {
@@ -219,9 +222,10 @@ impl SubscriberRegistry {
                 self.jobs_by_connection.remove(&connection);
             }
         }
-        if self.jobs.get(&job).is_some_and(|subscriptions| {
-            subscriptions.subscribers.is_empty() && subscriptions.history.is_empty()
-        }) {
+        if let Some(subscriptions) = self.jobs.get(&job)
+            && subscriptions.subscribers.is_empty()
+            && subscriptions.history.is_empty()
+        {
             self.jobs.remove(&job);
         }
     }
@@ -245,10 +249,10 @@ impl SubscriberRegistry {
 
     /// Clears a job's merge request if it was assigned to this connection, and returns whether it was.
     pub fn finish_merge(&mut self, connection: ConnectionId, job: JobId) -> bool {
-        let Some(subscriptions) = self.jobs.get_mut(&job).filter(|it| it.merge == Some(Some(connection)))
-        else {
+        let Some(subscriptions) = self.jobs.get_mut(&job) else { return false };
+        if subscriptions.merge != Some(Some(connection)) {
             return false;
-        };
+        }
         subscriptions.merge = None;
         true
     }
@@ -264,7 +268,7 @@ impl SubscriberRegistry {
     }
 
     pub fn forget_job(&mut self, job: JobId) {
-        if self.jobs.get(&job).is_some_and(|subscriptions| subscriptions.subscribers.is_empty()) {
+        if matches!(self.jobs.get(&job), Some(subscriptions) if subscriptions.subscribers.is_empty()) {
             self.jobs.remove(&job);
         }
     }

@@ -81,7 +81,9 @@ impl JobSubscriber {
     }
 
     fn drop_backlog(&mut self) {
-        (self.backlog, self.backlog_bytes, self.needs_full_state) = (VecDeque::new(), 0, true);
+        self.backlog = VecDeque::new();
+        self.backlog_bytes = 0;
+        self.needs_full_state = true;
     }
 
     /// Whether the subscriber has acknowledged enough to be sent more.
@@ -92,8 +94,11 @@ impl JobSubscriber {
 
     /// Records that the job's state as of decision `seq` was sent.
     pub fn on_state_sent(&mut self, seq: u64, ready_at: u64) {
-        (self.sent_seq, self.acked_seq, self.needs_full_state) = (seq, seq, false);
-        (self.ready_at, self.announced_durable_seq) = (ready_at, 0);
+        self.sent_seq = seq;
+        self.acked_seq = seq;
+        self.needs_full_state = false;
+        self.ready_at = ready_at;
+        self.announced_durable_seq = 0;
     }
 
     /// Records the acknowledgement of all decisions up to `seq`.

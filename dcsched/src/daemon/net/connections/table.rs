@@ -1,8 +1,8 @@
 //! Open connections: the peer of each, its poll interest, and its next deadline.
 
-use super::authorization::Principal;
-use super::poller::{EventPoller, PollInterest};
 use crate::daemon::journal::JournalBackpressure;
+use crate::daemon::net::authorization::Principal;
+use crate::daemon::net::poller::{EventPoller, PollInterest};
 use dc_model::cluster::node::NodeIncarnation;
 use dc_net::{FrameSendError, LinkConn};
 use dcsched_core::cluster::NodeId;
@@ -116,6 +116,28 @@ impl PeerConnection {
         match self.peer_kind {
             PeerKind::Node(node, _) => Some(node),
             _ => None,
+        }
+    }
+
+    /// The user that the peer acts for, if any.
+    #[must_use]
+    pub fn uid(&self) -> Option<u32> {
+        self.principal?.uid()
+    }
+
+    #[must_use]
+    pub fn parked_request(&self) -> Option<&dc_model::cluster::FromClient> {
+        match &self.parked {
+            Some(ParkedRequest::Request(request)) => Some(request),
+            Some(ParkedRequest::InWorker) | None => None,
+        }
+    }
+
+    /// The newest protocol version of the peer; 0 before its greeting.
+    pub fn protocol_version(&mut self) -> u16 {
+        match self.conn.session().peer_versions() {
+            Some(versions) => versions.newest,
+            None => 0,
         }
     }
 
@@ -245,10 +267,21 @@ impl ConnectionTable {
         self.all.keys().copied().collect()
     }
 
-    /// Counts the Unix socket connections: in total, and of this user.
     #[must_use]
-    pub fn local_connection_counts(&self, uid: u32) -> (usize, usize) {
-        (self.by_uid.values().sum(), self.by_uid.get(&uid).copied().unwrap_or(0))
+    pub fn count(&self) -> usize {
+        self.all.len()
+    }
+
+    /// Counts the Unix socket connections of all users.
+    #[must_use]
+    pub fn local_count(&self) -> usize {
+        self.by_uid.values().sum()
+    }
+
+    /// Counts the Unix socket connections of one user.
+    #[must_use]
+    pub fn local_count_of(&self, uid: u32) -> usize {
+        self.by_uid.get(&uid).copied().unwrap_or(0)
     }
 
     /// Sends a message; on an error the connection has to be closed.
@@ -259,7 +292,10 @@ impl ConnectionTable {
         body: Vec<u8>,
         now_ns: u64,
     ) -> Result<(), BacklogOverflow> {
-        self.get_mut(id).map_or(Ok(()), |connection| connection.send(kind, body, now_ns))
+        match self.get_mut(id) {
+            Some(connection) => connection.send(kind, body, now_ns),
+            None => Ok(()),
+        }
     }
 
     /// The earliest deadline of a connection.
@@ -317,7 +353,7 @@ impl ConnectionTable {
             // A deadline that moved to a later time is found when the earlier timer fires.
             let deadline = connection.conn.deadline_ns();
             if let Some(at) = deadline
-                && connection.timer.is_none_or(|timer| at < timer)
+                && !matches!(connection.timer, Some(timer) if timer <= at)
             {
                 if let Some(timer) = connection.timer.replace(at) {
                     self.timers.remove(&(timer, id));

@@ -1,14 +1,13 @@
 //! Accounting entries of array tasks: one for each task that ran, and lists of indices for the others.
 
-use super::usage::format_node_list;
-use crate::daemon::query::failure_reason::task_failure;
-use crate::daemon::{Daemon, DaemonError, clock};
-use dc_job::job::{JobPhase, SubtaskPhase};
+use super::entries::{EntryBuilder, format_node_list};
+use crate::daemon::clock;
+use crate::daemon::nodes::node_names_of_task;
+use dc_job::job::SubtaskPhase;
 use dc_model::cluster::query::accounting::{AccountingEntry, NOT_ENDED_MS};
 use dc_model::job::Array;
-use dc_model::{JobEndState, Outcome, Record, SubtaskId, exit};
-use dcsched_accounting::record::AccountingRecord;
-use dcsched_core::cluster::{JobId, JobMeter, NodeId};
+use dc_model::{JobEndState, Outcome, SubtaskId};
+use dcsched_core::cluster::JobMeter;
 
 /// Maximum number of ranges of array indices in one accounting entry. Each takes up to 33 bytes of its text.
 const RANGES_PER_ENTRY_MAX: usize = 30;
@@ -41,7 +40,7 @@ fn empty_task_entry(array: &AccountingEntry, first: u32, tasks: String) -> Accou
     }
 }
 
-fn with_outcome(task: AccountingEntry, outcome: Outcome, ended_ms: u64) -> AccountingEntry {
+pub(super) fn with_outcome(task: AccountingEntry, outcome: Outcome, ended_ms: u64) -> AccountingEntry {
     let state = JobEndState::from_outcome(outcome, true).as_str().to_owned();
     let signal = if let Outcome::Signalled(signal) = outcome { signal.into() } else { 0 };
     AccountingEntry { status: outcome.exit_status().into(), signal, state, ended_ms, ..task }
@@ -58,61 +57,29 @@ fn index_list_entries(array: &AccountingEntry, indices: Vec<u32>) -> Vec<Account
         .collect()
 }
 
-impl Daemon {
-    /// Journals the accounting entry of an array task if this decision ends its last attempt.
-    pub(crate) fn account_task_end(&mut self, job: JobId, record: &Record) -> Result<(), DaemonError> {
-        let is_ending = || self.core.job(job).is_some_and(|view| view.phase() != JobPhase::Running);
-        let (subtask, outcome) = match *record {
-            _ if !self.job_cache.arrays.contains_key(&job) => return Ok(()),
-            Record::Done { subtask, .. } => (subtask, Some(Outcome::Exited(exit::OK))),
-            Record::AttemptFailed { subtask, outcome, retry, .. } => (subtask, (!retry).then_some(outcome)),
-            Record::GivenUp { subtask, .. } => (subtask, is_ending().then_some(Outcome::CANCELLED)),
-            _ => return Ok(()),
-        };
-        if self.aux_state.ledger.running_attempt(job, subtask).is_none() {
-            return Ok(());
-        }
-        let ended_ms = clock::unix_ms().saturating_sub(self.accounting.reported_usage.age_ns / 1_000_000);
-        let mut task = self.accounting_entry(job).and_then(|array| {
-            Some(with_outcome(self.running_task_entry(&array, subtask)?, outcome?, ended_ms))
-        });
-        if let Some(task) =
-            task.as_mut().filter(|it| it.preemptions > 0 && it.status == u64::from(exit::CANCELLED))
-            && self.core.job(job).is_some_and(|view| view.resource_request().no_requeue)
-        {
-            JobEndState::Preempted.as_str().clone_into(&mut task.state);
-        }
-        if let Some((task, outcome)) = task.as_ref().zip(outcome) {
-            let has_failed = !outcome.is_success() && outcome != Outcome::CANCELLED;
-            self.close_history(task, if has_failed { task_failure(outcome) } else { String::new() })?;
-        }
-        // An empty record replaces one whose decision was cut off the journal.
-        self.append_aux_record(AccountingRecord::Closing(task.into_iter().collect()).encode())
-    }
-
-    /// The nodes of an array's task whose script runs on `first`, beginning with that one.
-    pub(crate) fn node_names_of_task(&self, (array, index): (JobId, u32), first: NodeId) -> Vec<String> {
-        let others = self.core.nodes_of_script(array, Some(index), first).into_iter().map(|it| it.node);
-        let others = others.filter(|node| *node != first);
-        std::iter::once(first).chain(others).map(|node| self.node_name(node)).collect()
-    }
-
-    fn running_task_entry(&self, array: &AccountingEntry, subtask: SubtaskId) -> Option<AccountingEntry> {
+impl EntryBuilder<'_> {
+    pub(super) fn running_task_entry(
+        &self,
+        array: &AccountingEntry,
+        subtask: SubtaskId,
+    ) -> Option<AccountingEntry> {
         let running = self.aux_state.ledger.running_attempt(array.id, subtask)?;
         let view = self.core.job(array.id)?;
         let job = view.job()?;
         let options = &job.spec().options;
         let index = options.array.as_ref()?.index(subtask)?;
         let node = job.durable().subtasks.get(subtask.index())?.node;
-        let (cores, used) = (u64::from(options.cores.max(1)), running.used.unwrap_or_default());
+        let used = running.used.unwrap_or_default();
         let age_ms = clock::now().saturating_sub(running.since) / 1_000_000;
-        let elapsed_ms = running.used.map_or(age_ms, |used| used.core_us / cores / 1000);
+        let elapsed_ms = match running.used {
+            Some(used) => used.core_us / u64::from(options.cores.max(1)) / 1000,
+            None => age_ms,
+        };
         let uncounted_ms =
-            self.accounting.reported_usage.age_ns.saturating_add(self.accounting.reported_usage.paused_ns)
-                / 1_000_000;
-        let held = JobMeter::new(&self.core, array.id).of_subtask(subtask)?;
+            self.reported.usage.age_ns.saturating_add(self.reported.usage.paused_ns) / 1_000_000;
+        let held = JobMeter::new(self.core, array.id).of_subtask(subtask)?;
         let cores = held.cores;
-        let names = if node == 0 { Vec::new() } else { self.node_names_of_task((array.id, index), node) };
+        let names = if node == 0 { Vec::new() } else { node_names_of_task(self.core, array.id, index, node) };
         let entry = AccountingEntry {
             mem_bytes: held.mem_bytes,
             gpus: held.gpus_milli / 1000,
@@ -127,8 +94,11 @@ impl Daemon {
             nodes: names.len().max(1) as u64,
             nodelist: format_node_list(names),
             subtasks: 1,
-            restarts: view.interruption(subtask).map_or(0, |lost| lost.reruns.into()),
-            preemptions: view.preemptions().subtasks.get(&subtask).map_or(0, |count| (*count).into()),
+            restarts: match view.interruption(subtask) {
+                Some(interruption) => interruption.reruns.into(),
+                None => 0,
+            },
+            preemptions: view.preemptions().subtasks.get(&subtask).copied().unwrap_or(0).into(),
             cpu_ms: used.cpu_us / 1000,
             peak_bytes: used.peak_bytes,
             core_ms: elapsed_ms.saturating_mul(cores),
@@ -140,14 +110,20 @@ impl Daemon {
 
     /// Builds accounting entries for the array tasks that have no final entry: those that run, wait, or were cancelled
     /// while waiting.
-    pub(crate) fn provisional_task_entries(&self, array: &AccountingEntry) -> Vec<AccountingEntry> {
-        let Some(indices) = self.job_cache.arrays.get(&array.id) else { return Vec::new() };
+    pub(super) fn provisional_task_entries(&self, array: &AccountingEntry) -> Vec<AccountingEntry> {
+        let Some(indices) = self.job_cache.array(array.id) else { return Vec::new() };
         let states = self.core.job(array.id).and_then(|view| view.job()).map(|job| &job.durable().subtasks);
-        let (mut entries, mut waiting, mut cancelled) = (Vec::new(), Vec::new(), Vec::new());
+        let mut entries = Vec::new();
+        let mut waiting = Vec::new();
+        let mut cancelled = Vec::new();
         for (subtask, index) in (0..).map(SubtaskId).zip(indices.indices()) {
             let state = states.and_then(|states| states.get(subtask.index()));
             let outcome = state.and_then(|state| state.last_outcome);
-            match state.map_or(SubtaskPhase::Waiting, |state| state.phase) {
+            let phase = match state {
+                Some(state) => state.phase,
+                None => SubtaskPhase::Waiting,
+            };
+            match phase {
                 SubtaskPhase::Computed | SubtaskPhase::Merging | SubtaskPhase::Completed => {}
                 SubtaskPhase::Failed if outcome != Some(Outcome::CANCELLED) => {}
                 SubtaskPhase::Computing => entries.extend(self.running_task_entry(array, subtask)),

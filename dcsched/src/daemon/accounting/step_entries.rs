@@ -1,6 +1,6 @@
 //! The memory and GPUs in the accounting entry of an srun step. A step that names none has its script's.
 
-use crate::daemon::Daemon;
+use super::entries::EntryBuilder;
 use dc_model::GresCounts;
 use dc_model::cluster::query::accounting::AccountingEntry;
 use dc_model::node::gres::GPU_KIND;
@@ -10,7 +10,7 @@ fn requested_gpus(request: &GresCounts) -> u64 {
     request.get(GPU_KIND).unwrap_or(0).into()
 }
 
-impl Daemon {
+impl EntryBuilder<'_> {
     /// Other jobs' entries are returned unchanged.
     pub(super) fn with_step_resources(&self, entry: AccountingEntry, view: &JobView<'_>) -> AccountingEntry {
         let request = view.resource_request();
@@ -18,16 +18,19 @@ impl Daemon {
         let nodes: Vec<NodeId> = self.aux_state.ledger.nodes_used_by(view.id).collect();
         let Some(first) = nodes.first() else { return entry };
         let mut of_script = self.core.nodes_of_script(script, step.task, *first);
-        of_script.retain(|it| nodes.binary_search(&it.node).is_ok());
-        let by_node = request.step_layout.as_ref().map_or(&[][..], |layout| &layout.resources);
+        of_script.retain(|held| nodes.binary_search(&held.node).is_ok());
+        let by_node = match &request.step_layout {
+            Some(layout) => &layout.resources[..],
+            None => &[],
+        };
         let gpus = match &step.resources {
             Some(_) if !by_node.is_empty() => by_node.iter().map(requested_gpus).sum(),
             Some(each) => requested_gpus(each) * entry.nodes,
             None if entry.gpus > 0 => entry.gpus,
-            None => of_script.iter().map(|it| u64::from(it.gpu_count())).sum(),
+            None => of_script.iter().map(|held| u64::from(held.gpu_count())).sum(),
         };
         let mem_bytes = match step.mem_bytes {
-            0 => of_script.iter().map(|it| it.mem_bytes).sum(),
+            0 => of_script.iter().map(|held| held.mem_bytes).sum(),
             each => each.saturating_mul(entry.nodes),
         };
         AccountingEntry { gpus, mem_bytes, ..entry }

@@ -1,0 +1,106 @@
+//! What jobs have used. [`Accounting`] journals the records from which the ledger follows, keeps the nodes' measurements,
+//! and has a thread write ended jobs to the database and answer dcacct. The ledger itself is part of the journal's
+//! auxiliary state, since a replay rebuilds it.
+
+mod entries;
+mod history;
+mod measurements;
+mod recorder;
+mod step_entries;
+mod task_entries;
+mod usage;
+mod worker;
+
+pub use history::request_for_history;
+pub(crate) use worker::UnwrittenJobs;
+
+use super::DaemonError;
+use super::journal::SchedulerJournal;
+use super::journal::aux_state::AuxiliaryJournalState;
+use super::query::job_cache::JobCache;
+use dc_model::Outcome;
+use dc_model::cluster::ClusterRecord;
+use dc_model::wire::AttemptUsage;
+use dcsched_accounting::monitor::UsageMonitor;
+use dcsched_core::cluster::{Cluster, NodeId};
+use entries::EntryBuilder;
+use recorder::DecisionRecorder;
+use std::path::PathBuf;
+use worker::AccountingWorker;
+
+/// What a starter has said about the ended attempt whose report the core is handling.
+#[derive(Default)]
+struct ReportedEnd {
+    usage: AttemptUsage,
+    /// The attempt's outcome, and its run time in ns.
+    run: Option<(Outcome, u64)>,
+}
+
+pub struct Accounting {
+    worker: AccountingWorker,
+    usage: UsageMonitor,
+    reported: ReportedEnd,
+}
+
+impl Accounting {
+    /// Starts the thread for the database at `path`.
+    pub fn start(path: PathBuf) -> std::io::Result<Self> {
+        Ok(Self {
+            worker: AccountingWorker::start(path)?,
+            usage: UsageMonitor::default(),
+            reported: ReportedEnd::default(),
+        })
+    }
+
+    /// Keeps a starter's figures for the decisions of the core's present step.
+    pub fn note_reported_end(&mut self, usage: AttemptUsage, outcome: Outcome, ran_ns: u64) {
+        self.reported = ReportedEnd { usage, run: Some((outcome, ran_ns)) };
+    }
+
+    pub fn forget_reported_end(&mut self) {
+        self.reported = ReportedEnd::default();
+    }
+
+    pub fn on_node_forgotten(&mut self, node: NodeId) {
+        self.usage.on_node_forgotten(node);
+    }
+
+    /// Journals the accounting records for a decision. Call before the decision is appended.
+    pub fn account_for_decision(
+        &mut self,
+        core: &Cluster,
+        job_cache: &JobCache,
+        journal: &mut SchedulerJournal,
+        decision: &ClusterRecord,
+    ) -> Result<(), DaemonError> {
+        self.recorder(core, job_cache, journal).account_for_decision(decision)
+    }
+
+    /// Applies the queues' weights, which may have changed, to what jobs hold from here on.
+    pub fn reprice_running_jobs(
+        &mut self,
+        core: &Cluster,
+        job_cache: &JobCache,
+        journal: &mut SchedulerJournal,
+    ) -> Result<(), DaemonError> {
+        self.recorder(core, job_cache, journal).reprice_running_jobs()
+    }
+
+    fn recorder<'a>(
+        &'a mut self,
+        core: &'a Cluster,
+        job_cache: &'a JobCache,
+        journal: &'a mut SchedulerJournal,
+    ) -> DecisionRecorder<'a> {
+        DecisionRecorder { core, job_cache, journal, usage: &mut self.usage, reported: &mut self.reported }
+    }
+
+    pub fn entry_builder<'a>(
+        &'a self,
+        core: &'a Cluster,
+        job_cache: &'a JobCache,
+        aux_state: &'a AuxiliaryJournalState,
+    ) -> EntryBuilder<'a> {
+        EntryBuilder { core, job_cache, aux_state, usage: &self.usage, reported: &self.reported }
+    }
+}

@@ -1,0 +1,271 @@
+//! Journals accounting records ahead of the decisions that they belong to.
+
+use super::ReportedEnd;
+use super::entries::{EntryBuilder, pays_for_idle_cores};
+use super::task_entries::with_outcome;
+use crate::daemon::journal::SchedulerJournal;
+use crate::daemon::query::failure_reason::{cause_of_failure, task_failure};
+use crate::daemon::query::job_cache::JobCache;
+use crate::daemon::{DaemonError, clock};
+use dc_job::job::JobPhase;
+use dc_model::cluster::query::accounting::AccountingEntry;
+use dc_model::cluster::{BilledResources, ClusterRecord};
+use dc_model::wire::AttemptUsage;
+use dc_model::{JobEndState, Outcome, Record, SubtaskId, exit};
+use dcsched_accounting::ledger::UsageLedger;
+use dcsched_accounting::monitor::UsageMonitor;
+use dcsched_accounting::record::{AccountingRecord, ResourcesUsed, TickAndUnixTime};
+use dcsched_core::cluster::{Cluster, JobId, JobMeter, JobView};
+
+const SIGKILL: u8 = 9;
+
+/// What the records for one decision are made from, and where they go.
+pub(super) struct DecisionRecorder<'a> {
+    pub core: &'a Cluster,
+    pub job_cache: &'a JobCache,
+    pub journal: &'a mut SchedulerJournal,
+    pub usage: &'a mut UsageMonitor,
+    pub reported: &'a mut ReportedEnd,
+}
+
+impl DecisionRecorder<'_> {
+    fn ledger(&self) -> &UsageLedger {
+        &self.journal.aux_state().ledger
+    }
+
+    pub fn entries(&self) -> EntryBuilder<'_> {
+        EntryBuilder {
+            core: self.core,
+            job_cache: self.job_cache,
+            aux_state: self.journal.aux_state(),
+            usage: self.usage,
+            reported: self.reported,
+        }
+    }
+
+    fn append(&mut self, record: AccountingRecord) -> Result<(), DaemonError> {
+        self.journal.append_aux_record(record.encode())
+    }
+
+    pub fn account_for_decision(&mut self, decision: &ClusterRecord) -> Result<(), DaemonError> {
+        match *decision {
+            ClusterRecord::Submitted { .. }
+            | ClusterRecord::JobBegan { .. }
+            | ClusterRecord::JobOver { .. }
+            | ClusterRecord::Paused { .. }
+            | ClusterRecord::NodeDown { .. }
+            | ClusterRecord::Preempted { .. }
+            | ClusterRecord::MoveNoted { .. }
+            | ClusterRecord::WaitOver { .. }
+            | ClusterRecord::Changed { .. }
+            | ClusterRecord::Requeued { .. } => self.record_clock(),
+            ClusterRecord::AllocationBegan { allocation, .. } if self.core.job(allocation).is_some() => {
+                self.record_allocation(allocation)
+            }
+            ClusterRecord::TaskHolds { job, .. } if matches!(self.core.job(job), Some(view) if view.status().is_none()) => {
+                self.record_allocation(job)
+            }
+            // A running script loses a node, or gets a replacement.
+            ClusterRecord::AllocationDrops { allocation, .. }
+            | ClusterRecord::AllocationHolds { allocation, .. }
+                if self.ledger().is_running(allocation) =>
+            {
+                self.record_allocation(allocation)
+            }
+            ClusterRecord::Job { job, ref record } => {
+                self.account_for_job_record(job, record)?;
+                self.account_task_end(job, record)
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn account_for_job_record(&mut self, job: JobId, record: &Record) -> Result<(), DaemonError> {
+        match *record {
+            Record::Launched { .. } => self.record_clock(),
+            Record::Node { cores, .. } if matches!(self.core.job(job), Some(view) if view.resource_request().nodes.exclusive) =>
+            {
+                self.record_held_cores(job, cores)?;
+                self.record_billing(job, JobMeter::new(self.core, job).held())
+            }
+            Record::Measured { subtask, ran_ns, kept_ns: checkpointed_ns, .. } => {
+                let reported = self.take_reported_usage();
+                self.record_attempt_usage(job, subtask, ran_ns, AttemptUsage { checkpointed_ns, ..reported })
+            }
+            Record::GivenUp { subtask, .. } | Record::AttemptFailed { subtask, .. } => {
+                self.record_unmeasured_attempt(job, subtask)
+            }
+            Record::Ended { status } => match self.core.job(job) {
+                Some(view) => self.record_job_end(&view, status),
+                None => Ok(()),
+            },
+            _ => Ok(()),
+        }
+    }
+
+    /// Attempts that were lost, cancelled or timed out are not measured: the clock gives their run time.
+    fn record_unmeasured_attempt(&mut self, job: JobId, subtask: SubtaskId) -> Result<(), DaemonError> {
+        let since = match self.ledger().running_attempt(job, subtask) {
+            Some(running) if running.used.is_none() => running.since,
+            _ => return Ok(()),
+        };
+        let reported = self.take_reported_usage();
+        let by_clock_ns = clock::now().saturating_sub(reported.age_ns).saturating_sub(since);
+        let ran_ns = match self.reported.run {
+            _ if self.shares_rank(job, subtask) => 0,
+            // A killed attempt has left no processes, and the end of a lease may have killed it long ago.
+            Some((Outcome::Signalled(SIGKILL), ran_ns)) => ran_ns.min(by_clock_ns),
+            _ => by_clock_ns,
+        };
+        self.record_attempt_usage(job, subtask, ran_ns, reported)
+    }
+
+    fn record_job_end(&mut self, view: &JobView<'_>, status: u8) -> Result<(), DaemonError> {
+        let Some(entry) = self.entries().final_accounting_entry(view, status) else { return Ok(()) };
+        let mut entries = self.entries().provisional_task_entries(&entry);
+        self.close_history(&entry, cause_of_failure(self.core, view, status))?;
+        entries.push(entry);
+        self.append(AccountingRecord::Closing(entries))
+    }
+
+    /// Journals the accounting entry of an array task if this decision ends its last attempt.
+    fn account_task_end(&mut self, job: JobId, record: &Record) -> Result<(), DaemonError> {
+        if !self.job_cache.is_array(job) {
+            return Ok(());
+        }
+        let is_ending = || matches!(self.core.job(job), Some(view) if view.phase() != JobPhase::Running);
+        let (subtask, outcome) = match *record {
+            Record::Done { subtask, .. } => (subtask, Some(Outcome::Exited(exit::OK))),
+            Record::AttemptFailed { subtask, outcome, retry: false, .. } => (subtask, Some(outcome)),
+            Record::GivenUp { subtask, .. } if is_ending() => (subtask, Some(Outcome::CANCELLED)),
+            Record::AttemptFailed { subtask, .. } | Record::GivenUp { subtask, .. } => (subtask, None),
+            _ => return Ok(()),
+        };
+        if self.ledger().running_attempt(job, subtask).is_none() {
+            return Ok(());
+        }
+        let mut entries = Vec::new();
+        if let Some(outcome) = outcome
+            && let Some(task) = self.final_task_entry(job, subtask, outcome)
+        {
+            let has_failed = !outcome.is_success() && outcome != Outcome::CANCELLED;
+            self.close_history(&task, if has_failed { task_failure(outcome) } else { String::new() })?;
+            entries.push(task);
+        }
+        // An empty record replaces one whose decision was cut off the journal.
+        self.append(AccountingRecord::Closing(entries))
+    }
+
+    fn final_task_entry(&self, job: JobId, subtask: SubtaskId, outcome: Outcome) -> Option<AccountingEntry> {
+        let ended_ms = clock::unix_ms().saturating_sub(self.reported.usage.age_ns / 1_000_000);
+        let entries = self.entries();
+        let array = entries.accounting_entry(job)?;
+        let mut task = with_outcome(entries.running_task_entry(&array, subtask)?, outcome, ended_ms);
+        if task.preemptions > 0
+            && task.status == u64::from(exit::CANCELLED)
+            && self.core.job(job)?.resource_request().no_requeue
+        {
+            JobEndState::Preempted.as_str().clone_into(&mut task.state);
+        }
+        Some(task)
+    }
+
+    /// Takes the usage that a starter reported for an ended attempt. CPU time and memory are then reset, since they
+    /// count for one attempt only.
+    fn take_reported_usage(&mut self) -> AttemptUsage {
+        let reported = self.reported.usage;
+        self.reported.usage = AttemptUsage {
+            cpu_us: 0,
+            peak_bytes: 0,
+            checkpointed_ns: 0,
+            measured: Default::default(),
+            ..reported
+        };
+        reported
+    }
+
+    fn record_clock(&mut self) -> Result<(), DaemonError> {
+        let tick = clock::now();
+        if tick.abs_diff(self.ledger().clock().tick) < clock::CLOCK_RECORD_RESOLUTION_NS {
+            return Ok(());
+        }
+        self.append(AccountingRecord::Clock(TickAndUnixTime { tick, unix_ms: clock::unix_ms_at_tick(tick) }))
+    }
+
+    fn record_held_cores(&mut self, job: JobId, cores: u32) -> Result<(), DaemonError> {
+        self.record_clock()?;
+        self.append(AccountingRecord::Holds { job, cores })
+    }
+
+    fn record_allocation(&mut self, job: JobId) -> Result<(), DaemonError> {
+        let held = JobMeter::new(self.core, job).held();
+        self.record_held_cores(job, held.cores as u32)?;
+        self.record_billing(job, held)
+    }
+
+    fn record_billing(&mut self, job: JobId, resources: BilledResources) -> Result<(), DaemonError> {
+        if resources.cores == 0
+            || matches!(self.ledger().bills.get(&job), Some(bill) if bill.current == resources)
+        {
+            return Ok(());
+        }
+        self.record_clock()?;
+        self.append(AccountingRecord::Billed { job, resources })
+    }
+
+    pub fn reprice_running_jobs(&mut self) -> Result<(), DaemonError> {
+        let started: Vec<JobId> = self.ledger().started_jobs().collect();
+        for job in started {
+            let Some(view) = self.core.job(job).filter(pays_for_idle_cores) else { continue };
+            let meter = JobMeter::new(self.core, job);
+            let held = match self.ledger().bills.get(&job) {
+                Some(bill) => bill.current,
+                None if view.resource_request().own_allocation.is_none() => continue,
+                // An earlier release has started the script, on equal nodes.
+                None => {
+                    let AccountingEntry { cores, nodes, .. } = self.ledger().accounting_entry(job, 0, 0);
+                    let mem_bytes = view.resource_request().scheduling.mem_bytes.saturating_mul(nodes);
+                    BilledResources { cores, mem_bytes, ..meter.held() }
+                }
+            };
+            self.record_billing(job, meter.weights.bill(held.cores, held.mem_bytes, held.gpus_milli))?;
+        }
+        Ok(())
+    }
+
+    /// Whether a subtask shares its MPI rank with an earlier one, which is charged for the rank's process.
+    fn shares_rank(&self, id: JobId, subtask: SubtaskId) -> bool {
+        matches!(self.core.job(id).and_then(|view| view.job()), Some(job) if job.spec().is_gang())
+            && matches!(self.ledger().running_attempt(id, subtask), Some(running) if running.shares_rank)
+    }
+
+    fn record_attempt_usage(
+        &mut self,
+        job: JobId,
+        subtask: SubtaskId,
+        ran_ns: u64,
+        usage: AttemptUsage,
+    ) -> Result<(), DaemonError> {
+        let process = if self.shares_rank(job, subtask) { AttemptUsage::default() } else { usage };
+        let Some(view) = self.core.job(job) else { return Ok(()) };
+        self.measure_ended_attempt(&view, subtask, process);
+        let Some(spec) = view.job().map(|job| job.spec()) else { return Ok(()) };
+        let Some(need) = spec.needs.get(subtask.index()) else { return Ok(()) };
+        let core_us = |ns: u64| (ns / 1000).saturating_mul(u64::from(need.cores.max(1)));
+        let used = ResourcesUsed {
+            core_us: core_us(ran_ns),
+            lost_us: core_us(ran_ns.saturating_sub(usage.checkpointed_ns)),
+            cpu_us: process.cpu_us,
+            peak_bytes: process.peak_bytes,
+            cells: need.cells,
+        };
+        let meter = JobMeter::new(self.core, job);
+        let needs_bill = meter.weights != Default::default()
+            || !spec.options.resources.is_empty()
+            || self.ledger().bills.contains_key(&job);
+        if needs_bill && !pays_for_idle_cores(&view) {
+            self.record_billing(job, meter.of_subtask(subtask).unwrap_or_default())?;
+        }
+        self.append(AccountingRecord::Used { job, subtask, used })
+    }
+}

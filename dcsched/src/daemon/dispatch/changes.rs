@@ -1,0 +1,234 @@
+//! Requests that cancel, signal or change jobs, or drain nodes, and take more than one step of the core.
+
+use crate::daemon::net::authorization::Permission;
+use crate::daemon::nodes::node_name;
+use crate::daemon::nodes::self_drain::requested_drain_reason;
+use crate::daemon::requests::caller::{Caller, HandlerError, Reply};
+use crate::daemon::requests::{array_tasks, change, operator, self_stop, stop};
+use crate::daemon::submit_filter::{self, FilterSubject, JobUpdate, UpdateAnswers};
+use crate::daemon::{Daemon, DaemonError};
+use dc_model::SubtaskId;
+use dc_model::cluster::client::JobRef;
+use dc_model::cluster::{CancelOutcome, Change, Hold, ToClient};
+use dc_model::format::count_with_noun;
+use dc_model::job::Array;
+use dc_model::wire::ToStarter;
+use dcsched_core::cluster::{ClusterEvent, ControlEvent, JobId};
+use std::time::Instant;
+use tracing::info;
+
+impl Daemon {
+    /// Records it if a script is stopping itself. Call before a client's request stops a job or some of its tasks.
+    fn record_self_stop(
+        &mut self,
+        caller: Caller,
+        job: JobId,
+        tasks: Option<&[SubtaskId]>,
+    ) -> Result<(), DaemonError> {
+        let version = self.connections.protocol_version(caller.connection);
+        let in_job = self.connections.enclosing_job(caller.connection);
+        for event in self_stop::self_stop_events(&self.core, version, in_job, job, tasks) {
+            self.step_core(event)?;
+        }
+        Ok(())
+    }
+
+    /// Cancels all matching jobs together: one decision, and one sync for all.
+    pub(super) fn on_cancel(
+        &mut self,
+        caller: Caller,
+        jobs: &[JobId],
+        states: &[String],
+    ) -> Result<Reply, DaemonError> {
+        let mut outcomes = Vec::new();
+        let mut stopped = Vec::new();
+        for &job in jobs {
+            let outcome = stop::cancel_outcome(&self.core, caller, job, states);
+            if outcome == CancelOutcome::Stopping {
+                stopped.push(job);
+            }
+            outcomes.push((job, outcome));
+        }
+        let uid = caller.principal.uid();
+        info!(jobs = stopped.len(), first = stopped.first(), uid, "cancel");
+        for &job in &stopped {
+            self.record_self_stop(caller, job, None)?;
+        }
+        self.step_core(ClusterEvent::Cancel { jobs: stopped })?;
+        Ok(Reply::WhenDurable(ToClient::Cancelled {
+            request: caller.request,
+            uid: uid.unwrap_or_default(),
+            jobs: outcomes,
+        }))
+    }
+
+    pub(super) fn on_cancel_tasks(
+        &mut self,
+        caller: Caller,
+        job: JobId,
+        tasks: &Array,
+    ) -> Result<Reply, HandlerError> {
+        let view = caller.authorized_job(&self.core, JobRef::Id(job), Permission::Stop)?;
+        let subtasks = array_tasks::unfinished_tasks(&view, self.job_cache.array(job), tasks)?;
+        info!(job, tasks = subtasks.len(), uid = caller.principal.uid(), "cancel");
+        let text = match subtasks.len() {
+            1 => format!("1 task of job {job} is cancelled"),
+            count => format!("{count} tasks of job {job} are cancelled"),
+        };
+        self.record_self_stop(caller, job, Some(&subtasks))?;
+        self.step_core(ClusterEvent::CancelTasks { job, subtasks })?;
+        Ok(Reply::WhenDurable(caller.text(text)))
+    }
+
+    /// Sends a signal to a job's ranks, or to the subtask that users know by the number `shown`.
+    pub(super) fn on_signal(
+        &mut self,
+        caller: Caller,
+        which: JobRef,
+        shown: Option<SubtaskId>,
+        signal: u8,
+        leaders_only: bool,
+        wants_checkpoint: bool,
+    ) -> Result<Reply, String> {
+        let view = stop::job_to_signal(&self.core, caller, which, signal)?;
+        let job = view.id;
+        let only = shown.and_then(|shown| self.job_cache.subtask_from_user_number(job, shown));
+        let message = ToStarter::Signal { signal, only, leaders_only, wants_checkpoint };
+        let text = if let Some(shown) = shown {
+            let Some(node) = only.and_then(|subtask| stop::node_of_subtask(&view, subtask)) else {
+                return Err(format!("subtask {shown} does not run now: dcqueue -s {job} shows which do"));
+            };
+            self.queue_for_starter(node, view.uuid(), &message);
+            format!(
+                "signal {signal} is sent to subtask {shown} of job {job} on {}",
+                node_name(&self.core, node)
+            )
+        } else {
+            self.links.note_signal(job, signal);
+            match self.links.queue_for_job_starters(&mut self.connections, &self.core, job, &message) {
+                0 => format!("signal {signal} reaches no process: job {job} does not run"),
+                nodes => format!(
+                    "signal {signal} is sent to job {job} on {}",
+                    count_with_noun(nodes as u64, "node", "nodes")
+                ),
+            }
+        };
+        Ok(Reply::Now(caller.text(text)))
+    }
+
+    /// Handles a client's change of jobs, after the submit filter if it concerns what they ask for.
+    pub(super) fn on_change_request(
+        &mut self,
+        caller: Caller,
+        jobs: &[JobId],
+        change: Box<Change>,
+    ) -> Result<Reply, HandlerError> {
+        if self.settings.submit_filter.is_some()
+            && submit_filter::concerns_filter(&self.job_cache, jobs, &change)
+        {
+            return self.filter_update(caller, jobs, change, Instant::now());
+        }
+        self.change_jobs(caller, jobs, *change, &UpdateAnswers::default())
+    }
+
+    fn filter_update(
+        &mut self,
+        caller: Caller,
+        jobs: &[JobId],
+        change: Box<Change>,
+        arrived: Instant,
+    ) -> Result<Reply, HandlerError> {
+        let update = JobUpdate::new(&self.core, caller, jobs, change)?;
+        if let Some(uid) = caller.principal.uid() {
+            self.send_to_submit_filter(uid, arrived, FilterSubject::Update(caller.client(), update));
+        }
+        Ok(Reply::None)
+    }
+
+    /// Carries out an update that the submit filter has accepted.
+    pub(super) fn finish_update(
+        &mut self,
+        update: JobUpdate,
+        arrived: Instant,
+    ) -> Result<Reply, HandlerError> {
+        let jobs = update.job_ids();
+        if !update.are_jobs_unchanged(&self.core) {
+            // Two updates may each be acceptable, and their sum not.
+            return self.filter_update(update.caller, &jobs, update.change, arrived);
+        }
+        self.change_jobs(update.caller, &jobs, *update.change, &update.answers)
+    }
+
+    fn change_jobs(
+        &mut self,
+        caller: Caller,
+        jobs: &[JobId],
+        change: Change,
+        answers: &UpdateAnswers,
+    ) -> Result<Reply, HandlerError> {
+        let changes = change::check_changes(&mut self.core, &self.job_cache, caller, jobs, change, answers)?;
+        let mut lines = answers.warnings();
+        for (job, mut change) in changes {
+            let owner = self.core.job(job).map(|view| view.uid());
+            if change.held == Some(Hold::ByUser) && owner != caller.principal.uid() {
+                change.held = Some(Hold::ByOperator);
+            }
+            info!(job, uid = caller.principal.uid(), ?change, "change");
+            let requeued_tasks = change::requeued_tasks(&self.core, job, &change);
+            lines.push(change::describe_change(&self.core, job, &change, requeued_tasks.as_deref()));
+            if change.requeue {
+                self.record_self_stop(caller, job, requeued_tasks.as_deref())?;
+            }
+            let new_name = change.name.clone();
+            self.step_core(ClusterEvent::Change { job, change: Box::new(change) })?;
+            self.links.send_task_time_limit(&mut self.connections, &self.core, job);
+            if let Some(name) = new_name
+                && let Some(view) = self.core.job(job)
+            {
+                self.job_cache.on_renamed(job, view.uuid(), name);
+            }
+        }
+        Ok(Reply::WhenDurable(caller.text(lines.join("\n"))))
+    }
+
+    pub(super) fn on_drain_nodes(
+        &mut self,
+        caller: Caller,
+        names: &[String],
+        drain: bool,
+        reason: &str,
+        moves_jobs: bool,
+    ) -> Result<Reply, HandlerError> {
+        let own_node = self.connections.name_of_node_key(caller.connection);
+        let is_from_node = own_node.is_some();
+        let mut nodes = operator::authorized_nodes(&self.core, caller, own_node, names)?;
+        let reason = requested_drain_reason(reason);
+        for (name, node) in names.iter().zip(&nodes) {
+            info!(
+                node = name,
+                uid = caller.principal.uid(),
+                reason,
+                "{}",
+                if drain { "drain" } else { "resume" }
+            );
+            self.step_core(ClusterEvent::Drain { node: *node, drain, reason: reason.clone() })?;
+        }
+        let text = if drain && moves_jobs {
+            // All nodes are drained first, so that no job counts on another node of the list.
+            self.step_core(ClusterEvent::MoveJobs { nodes: nodes.clone() })?;
+            operator::move_reply_text(&self.core, names, &nodes)
+        } else if drain {
+            operator::drain_reply_text(names)
+        } else {
+            let mut text = operator::resume_reply_text(&self.core, names, &nodes);
+            nodes.retain(|node| self.core.is_reboot_pending(*node));
+            // A health check that resumes its node knows nothing of a reboot.
+            if !is_from_node && let Some(line) = operator::nodes_line(&self.core, "\nnot rebooted", &nodes) {
+                self.step_core(ClusterEvent::Control(ControlEvent::CancelReboot { nodes }))?;
+                text += &line;
+            }
+            text
+        };
+        Ok(Reply::WhenDurable(caller.text(text)))
+    }
+}

@@ -1,0 +1,142 @@
+//! Opens starters and launches ranks. A launch is the last of several messages to its node, and needs the earlier ones.
+
+use crate::daemon::Daemon;
+use crate::daemon::nodes::{launch, notices, preemption, slurm_variables};
+use dc_job::job::GangMember;
+use dc_job::job::launch_order::gang_launch_order;
+use dc_model::cluster::ToNode;
+use dc_model::job::JobRecord;
+use dc_model::wire::{AttemptLaunch, ToStarter};
+use dc_model::{Attempt, Restart, SubtaskId};
+use dcsched_core::cluster::{JobId, NodeId};
+use tracing::{debug, error, warn};
+
+impl Daemon {
+    /// Has a node start a starter for a job.
+    pub(super) fn open_starter(&mut self, node: NodeId, job: JobId) {
+        let Some(described) = self.job_cache.decoded_job(&self.core, job) else {
+            error!(job, "its record cannot be read any more");
+            return;
+        };
+        if let Some(option) = launch::option_unknown_to(self.links.version(node), &described.record) {
+            self.links.note_outdated_node(node, described.record.uuid, option);
+            return;
+        }
+        let is_first = self.job_cache.record_starter_node(job, node);
+        let place = self.links.starter_placement(&self.core, node, job);
+        let Some(view) = self.core.job(job) else { return };
+        let open = launch::open_message(&self.core, &self.settings, &view, &described, node, is_first, place);
+        self.links.open_starter(&mut self.connections, node, job, view.uuid(), &open);
+        // Subscribers must know the node before a decision names it.
+        self.subscriptions.on_node_changed(node);
+    }
+
+    pub(super) fn launch_attempt(
+        &mut self,
+        node: NodeId,
+        job: JobId,
+        record: &JobRecord,
+        mut order: AttemptLaunch,
+    ) {
+        let AttemptLaunch { subtask, attempt, .. } = order;
+        let Some(view) = self.core.job(job) else { return };
+        launch::apply_task_time_limit(&view, &mut order);
+        if launch::launch_waits_for_journal(&view, subtask) {
+            self.links.hold_frames_until_durable(&self.journal, record.uuid);
+        }
+        launch::limit_to_memory_max(&self.core, job, node, &mut order);
+        slurm_variables::add_script_variables(
+            &self.core,
+            &self.settings.name,
+            &view,
+            node,
+            record,
+            &mut order,
+        );
+        if let Some(notice) = notices::rerun_notice(&self.core, &view, node, subtask, attempt) {
+            self.queue_for_starter(node, record.uuid, &notice);
+        }
+        self.prepare_restart(node, job, subtask, attempt, true);
+        debug!(job, %subtask, %attempt, node, "launch");
+        self.warnings.plan_for_attempt(&self.core, &self.journal.aux_state().ledger, job, subtask);
+        self.links.send_job_nodes(&mut self.connections, &self.core, node, job);
+        self.links.send_addresses_before_restart(
+            &mut self.connections,
+            &self.core,
+            &self.listeners,
+            node,
+            attempt,
+        );
+        self.queue_for_starter(node, record.uuid, &ToStarter::Launch(Box::new(order)));
+    }
+
+    /// Launches the `members` of a gang that run on `node`. `nodes` has the node of each rank.
+    pub(super) fn launch_gang(
+        &mut self,
+        node: NodeId,
+        job: JobId,
+        attempt: Attempt,
+        members: &[GangMember],
+        nodes: &[NodeId],
+        before: Option<Restart>,
+    ) {
+        let Some(described) = self.job_cache.decoded_job(&self.core, job) else { return };
+        let record = &described.record;
+        let Some(launcher) = &described.inputs.launcher else {
+            warn!(job, "an MPI job without a launcher");
+            return;
+        };
+        let mut gang = gang_launch_order(record, launcher, attempt, members, nodes, before);
+        for order in gang.ranks.iter_mut().flatten() {
+            launch::limit_to_memory_max(&self.core, job, node, order);
+        }
+        slurm_variables::add_step_variables(&self.core, job, node, nodes, record, &mut gang);
+        if record.options.is_step {
+            // A restarted scheduler treats a step as unstarted if its launch is not in the journal.
+            self.links.hold_frames_until_durable(&self.journal, record.uuid);
+        }
+        if !launch::fits_into_frame(job, &gang) {
+            return;
+        }
+        debug!(job, %attempt, node, ranks = gang.ranks.len(), "launch a gang");
+        self.replan_time_limit_warnings(job);
+        if let Some(first) = gang.ranks.iter().flatten().next() {
+            self.prepare_restart(node, job, first.subtask, attempt, first.rank.0 == 0);
+        }
+        self.links.send_gang_nodes(&mut self.connections, &self.core, node, record.uuid, nodes);
+        self.links.send_addresses_before_restart(
+            &mut self.connections,
+            &self.core,
+            &self.listeners,
+            node,
+            attempt,
+        );
+        self.queue_for_starter(node, record.uuid, &ToStarter::Gang(Box::new(gang)));
+    }
+
+    /// Has the node fetch checkpoints before a preempted, moved or rebalanced subtask or MPI job is launched there. With
+    /// `prints_notice` this subtask writes the notice to a detached job's output.
+    fn prepare_restart(
+        &mut self,
+        node: NodeId,
+        job: JobId,
+        subtask: SubtaskId,
+        attempt: Attempt,
+        prints_notice: bool,
+    ) {
+        let Some(view) = self.core.job(job) else { return };
+        if !preemption::needs_checkpoints_fetched(&self.core, &view, subtask, attempt) {
+            return;
+        }
+        let uuid = view.uuid();
+        if prints_notice
+            && let Some(notice) = preemption::continuation_notice(&self.core, &view, node, subtask, attempt)
+        {
+            self.queue_for_starter(node, uuid, &notice);
+        }
+        if self.links.version(node) >= dc_model::VERSION_6 {
+            self.links.broadcast_addresses_now(&mut self.connections, &self.core, &self.listeners);
+            self.send_to_node(node, &ToNode::FetchCheckpoints { job: uuid });
+        }
+    }
+}

@@ -1,0 +1,245 @@
+//! Where jobs have starters, the frames that are queued for them, and which of their reports are new.
+
+use super::NodeLinks;
+use crate::daemon::journal::SchedulerJournal;
+use crate::daemon::net::connections::Connections;
+use dc_model::JobUuid;
+use dc_model::cluster::ToNode;
+use dc_model::wire::{FrameBuffer, FromStarter, ToStarter};
+use dcsched_core::cluster::{Cluster, ClusterEvent, JobId, NodeId};
+use std::ops::RangeInclusive;
+use tracing::error;
+
+/// The frames queued for one starter are sent before the end of the loop iteration once they exceed this many bytes.
+const STARTER_BATCH_BYTES: usize = 1 << 20;
+/// The longest frame that a starter accepts.
+pub(super) const FRAME_BYTES_MAX: usize = (15 << 20) - 64;
+const SIGSTOP: u8 = 19;
+const SIGCONT: u8 = 18;
+
+fn signal_for_all_ranks(signal: u8) -> ToStarter {
+    ToStarter::Signal { signal, only: None, leaders_only: false, wants_checkpoint: false }
+}
+
+/// Decodes a starter's report, which must fill the frame.
+pub fn decode_starter_report(frame: &[u8]) -> Result<FromStarter, String> {
+    let mut buffer = FrameBuffer::default();
+    buffer.push(frame);
+    let report = match buffer.next_frame().map_err(|error| error.to_string())? {
+        Some((kind, body)) => FromStarter::decode(kind, body).map_err(|error| error.to_string())?,
+        None => return Err("the frame is truncated".to_owned()),
+    };
+    if buffer.has_partial_frame() { Err("extra bytes follow the frame".to_owned()) } else { Ok(report) }
+}
+
+impl NodeLinks {
+    pub fn has_starter(&self, job: JobId, node: NodeId) -> bool {
+        matches!(self.starter_nodes.get(&job), Some(nodes) if nodes.contains(&node))
+    }
+
+    /// Whether a job that has not ended has been on any node since this scheduler started.
+    pub fn has_reached_a_node(&self, job: JobId) -> bool {
+        self.starter_nodes.contains_key(&job)
+    }
+
+    /// Has a node start a starter for a job. `open` is the message for that.
+    pub fn open_starter(
+        &mut self,
+        connections: &mut Connections,
+        node: NodeId,
+        job: JobId,
+        uuid: JobUuid,
+        open: &ToNode,
+    ) {
+        self.flush_starter_outbox(connections, node, uuid);
+        self.send_to_node(connections, node, open);
+        self.starter_nodes.entry(job).or_default().insert(node);
+        if self.suspended_jobs.contains(&job) {
+            self.queue_for_starter(connections, node, uuid, &signal_for_all_ranks(SIGSTOP));
+        }
+    }
+
+    /// Notes that a job's starter is not opened, because the node's dcd is too old for this option.
+    pub fn note_outdated_node(&mut self, node: NodeId, job: JobUuid, option: &'static str) {
+        self.outdated_nodes.push((node, job, option));
+    }
+
+    /// Returns the event by which an outdated node refuses a job, so that the job moves to other nodes or fails.
+    pub fn take_refusal_of_outdated_node(&mut self) -> Option<ClusterEvent> {
+        let (node, job, option) = self.outdated_nodes.pop()?;
+        Some(ClusterEvent::NodeRefusedJob {
+            node,
+            job,
+            why: format!("its dcd must be upgraded for {option}"),
+        })
+    }
+
+    /// Notes a starter that a node has listed after its registration, and that may have missed messages.
+    pub fn on_starter_listed(&mut self, job: JobId, node: NodeId) {
+        self.starter_nodes.entry(job).or_default().insert(node);
+        self.sent_node_lists.reset_starter(job, node);
+    }
+
+    /// Tells a node to end a job's starter, and with `remove` to delete the job's directory.
+    pub fn close_starter(
+        &mut self,
+        connections: &mut Connections,
+        core: &Cluster,
+        node: NodeId,
+        job: JobUuid,
+        remove: bool,
+    ) {
+        self.flush_starter_outbox(connections, node, job);
+        self.remove_starter_node(core, node, job);
+        self.send_to_node(connections, node, &ToNode::Close { job, remove });
+    }
+
+    /// Forgets a starter that has ended, or that could not be started.
+    pub fn forget_starter(&mut self, core: &Cluster, node: NodeId, job: JobUuid) {
+        self.forget_forwarded_reports((job, node, 0)..=(job, node, u64::MAX));
+        self.remove_starter_node(core, node, job);
+        self.starter_outbox.remove(&(node, job));
+    }
+
+    fn remove_starter_node(&mut self, core: &Cluster, node: NodeId, job: JobUuid) {
+        if let Some(id) = core.job_by_uuid(job)
+            && let Some(nodes) = self.starter_nodes.get_mut(&id)
+        {
+            nodes.remove(&node);
+        }
+    }
+
+    pub fn on_job_ended(&mut self, job: JobId, uuid: JobUuid) {
+        self.suspended_jobs.remove(&job);
+        self.starter_nodes.remove(&job);
+        self.sent_node_lists.on_ended(job);
+        self.fences.on_ended(uuid);
+        self.forget_forwarded_reports((uuid, 0, 0)..=(uuid, NodeId::MAX, u64::MAX));
+    }
+
+    fn forget_forwarded_reports(&mut self, starters: RangeInclusive<(JobUuid, NodeId, u64)>) {
+        while let Some((&starter, _)) = self.last_forwarded_reports.range(starters.clone()).next() {
+            self.last_forwarded_reports.remove(&starter);
+        }
+    }
+
+    /// Notes the number of a starter's report. Returns false for a repeated report, which subscribers have seen.
+    pub fn note_report(
+        &mut self,
+        core: &Cluster,
+        node: NodeId,
+        job: JobUuid,
+        starter: u64,
+        seq: u64,
+    ) -> bool {
+        let newest = self.last_forwarded_reports.get(&(job, node, starter)).copied().unwrap_or(0);
+        if seq > newest
+            && let Some(id) = core.job_by_uuid(job)
+            && matches!(core.job(id), Some(view) if view.status().is_none())
+        {
+            self.last_forwarded_reports.insert((job, node, starter), seq);
+        }
+        seq == 0 || seq > newest
+    }
+
+    /// Queues a frame for a starter, to be sent at the end of the loop iteration.
+    pub fn queue_for_starter(
+        &mut self,
+        connections: &mut Connections,
+        node: NodeId,
+        job: JobUuid,
+        message: &ToStarter,
+    ) {
+        if !self.is_connected(node) || !message.is_supported_by(self.version(node)) {
+            return;
+        }
+        let mut frame = Vec::new();
+        message.encode(&mut frame);
+        if frame.len() > FRAME_BYTES_MAX {
+            error!(%job, bytes = frame.len(), "a message to a node is too long to send");
+            return;
+        }
+        if let Some(waiting) = self.starter_outbox.get(&(node, job))
+            && waiting.len() + frame.len() > STARTER_BATCH_BYTES
+        {
+            self.flush_starter_outbox(connections, node, job);
+        }
+        self.starter_outbox.entry((node, job)).or_default().extend_from_slice(&frame);
+    }
+
+    /// Queues a frame for all starters of a job. Returns the number of nodes.
+    pub fn queue_for_job_starters(
+        &mut self,
+        connections: &mut Connections,
+        core: &Cluster,
+        job: JobId,
+        message: &ToStarter,
+    ) -> usize {
+        let Some(view) = core.job(job) else { return 0 };
+        let nodes = self.starter_nodes.get(&job).cloned().unwrap_or_default();
+        for node in &nodes {
+            self.queue_for_starter(connections, *node, view.uuid(), message);
+        }
+        nodes.len()
+    }
+
+    /// Passes a changed time limit on to an array's running tasks.
+    pub fn send_task_time_limit(&mut self, connections: &mut Connections, core: &Cluster, job: JobId) {
+        if let Some(view) = core.job(job)
+            && let Some(seconds) = view.resource_request().task_time_s
+        {
+            self.queue_for_job_starters(connections, core, job, &ToStarter::TimeLimit { seconds });
+        }
+    }
+
+    /// Keeps a job's queued frames back until the last record of the journal is durable.
+    pub fn hold_frames_until_durable(&mut self, journal: &SchedulerJournal, job: JobUuid) {
+        self.launch_marks.insert(job, journal.last_appended_record());
+    }
+
+    /// Sends the queued frames of one starter.
+    pub fn flush_starter_outbox(&mut self, connections: &mut Connections, node: NodeId, job: JobUuid) {
+        if let Some(frames) = self.starter_outbox.remove(&(node, job)) {
+            self.send_to_node(connections, node, &ToNode::StarterFrames { job, frames });
+        }
+    }
+
+    /// Sends the queued frames of all starters, except those that wait for the journal.
+    pub fn flush_all_starter_outboxes(&mut self, connections: &mut Connections, journal: &SchedulerJournal) {
+        self.launch_marks.retain(|_, mark| !journal.is_durable(*mark));
+        for ((node, job), frames) in std::mem::take(&mut self.starter_outbox) {
+            if self.launch_marks.contains_key(&job) {
+                self.starter_outbox.insert((node, job), frames);
+            } else {
+                self.send_to_node(connections, node, &ToNode::StarterFrames { job, frames });
+            }
+        }
+    }
+
+    /// Remembers a SIGSTOP or SIGCONT for a whole job, for starters that come later or have missed it.
+    pub fn note_signal(&mut self, job: JobId, signal: u8) {
+        if signal == SIGSTOP {
+            self.suspended_jobs.insert(job);
+        } else if signal == SIGCONT && self.suspended_jobs.remove(&job) {
+            self.continued_jobs.retain(|continued| self.starter_nodes.contains_key(continued));
+            self.continued_jobs.insert(job);
+        }
+    }
+
+    pub fn is_suspended_by_signal(&self, job: JobId) -> bool {
+        self.suspended_jobs.contains(&job)
+    }
+
+    /// Repeats the last SIGSTOP or SIGCONT of each job for a node that has registered.
+    pub fn resend_suspend_signals(&mut self, connections: &mut Connections, core: &Cluster, node: NodeId) {
+        let signalled: Vec<JobId> = self.suspended_jobs.union(&self.continued_jobs).copied().collect();
+        for job in signalled {
+            if self.has_starter(job, node)
+                && let Some(view) = core.job(job)
+            {
+                let signal = if self.suspended_jobs.contains(&job) { SIGSTOP } else { SIGCONT };
+                self.queue_for_starter(connections, node, view.uuid(), &signal_for_all_ranks(signal));
+            }
+        }
+    }
+}

@@ -1,0 +1,79 @@
+//! Answers queries for the cluster's settings, queues and reservations.
+
+use crate::daemon::{DaemonSettings, clock};
+use dc_config::policy::{PolicySettings, QosSettings, QueueSettings};
+use dc_model::cluster::query::detail::ClusterInfo;
+use dc_model::cluster::{QueueAccessRow, ReservationRow, SchedulingInfo, SiteStatus};
+use dc_model::job::SUBTASKS_MAX;
+use dc_model::syntax::hostlist;
+use dcsched_core::cluster::{Cluster, JobId};
+use jiff::tz::TimeZone;
+
+pub fn site_status(core: &Cluster, policy: &PolicySettings) -> SiteStatus {
+    let mut site = SiteStatus { reservations: reservation_rows(core, policy), ..core.site_info() };
+    for (rules, queue) in site.queue_rules.iter_mut().zip(&policy.queues) {
+        rules.access = queue_access(queue, &policy.qos);
+    }
+    site
+}
+
+fn queue_access(queue: &QueueSettings, all_qos: &[QosSettings]) -> QueueAccessRow {
+    let mut admitted = Vec::new();
+    for qos in all_qos {
+        match &qos.queues {
+            Some(queues) if !queues.contains(&queue.name) => {}
+            _ => admitted.push(qos.name.clone()),
+        }
+    }
+    QueueAccessRow {
+        users: queue.users.clone(),
+        accounts: queue.accounts.clone(),
+        qos: if admitted.len() < all_qos.len() { Some(admitted) } else { None },
+    }
+}
+
+fn reservation_rows(core: &Cluster, policy: &PolicySettings) -> Vec<ReservationRow> {
+    let zone = TimeZone::system();
+    let unix_ms = |time| match zone.to_timestamp(time) {
+        Ok(timestamp) => timestamp.as_millisecond().max(0) as u64,
+        Err(_) => u64::MAX,
+    };
+    let mut rows = Vec::new();
+    for (index, reservation) in policy.reservations.iter().enumerate() {
+        rows.push(ReservationRow {
+            name: reservation.name.clone(),
+            nodes: hostlist::parse(&reservation.nodes, dc_config::NODES_MAX).unwrap_or_default(),
+            from_ms: unix_ms(reservation.from),
+            until_ms: unix_ms(reservation.until),
+            users: reservation.users.clone().unwrap_or_else(|| vec!["all".to_owned()]),
+            accounts: reservation.accounts.clone().unwrap_or_default(),
+            jobs: core.reservation_job_count(index),
+        });
+    }
+    rows
+}
+
+/// Returns a job's queue names and account name for listings. A list of queues that is too long for a label is cut to
+/// its first queue.
+pub fn queue_and_account_labels(core: &Cluster, id: JobId) -> Option<[String; 2]> {
+    let scheduling = &core.job(id)?.resource_request().scheduling;
+    let mut queues = core.queue_label(id);
+    if SchedulingInfo::from_names(Some(&queues), None).is_err() {
+        queues.clone_from(&scheduling.queue);
+    }
+    Some([queues, scheduling.account.clone()])
+}
+
+pub fn cluster_info_for_user(core: &Cluster, settings: &DaemonSettings, uid: u32) -> ClusterInfo {
+    ClusterInfo {
+        name: settings.name.clone(),
+        min_job_age_ms: settings.min_job_age.as_millis() as u64,
+        lease_ms: settings.lease_ms(),
+        jobs_max: settings.core.jobs_max as u64,
+        tasks_max: settings.subtasks_max.min(SUBTASKS_MAX.into()),
+        accounts: core.accounts_of_user(uid),
+        queue: core.default_queue(uid),
+        now_ms: clock::unix_ms(),
+        refuses_mpi_gather: !settings.core.allows_mpi_gather,
+    }
+}
