@@ -12,10 +12,14 @@ const LAST_BACKUP_FILE: &str = "backed-up";
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 
 pub fn start_host_sampler(state: &Path, books: &Path) -> BackgroundSampler<HeadHostStatus> {
-    let (state, books) = (state.to_owned(), books.to_owned());
+    let state = state.to_owned();
+    let books = books.to_owned();
     BackgroundSampler::start(SAMPLE_INTERVAL, move || HeadHostStatus {
         state_percent: disk_used_percent(&state),
-        accounting_percent: books.parent().map_or(0, disk_used_percent),
+        accounting_percent: match books.parent() {
+            Some(dir) => disk_used_percent(dir),
+            None => 0,
+        },
         backup_s: last_backup_s(&state).unwrap_or(0),
         clock_ahead_s: 0,
     })

@@ -36,7 +36,10 @@ pub struct SitePolicy {
 }
 
 fn to_allow_list<T: Ord>(items: Option<impl IntoIterator<Item = T>>) -> AllowList<T> {
-    items.map_or(AllowList::All, |items| AllowList::Only(items.into_iter().collect()))
+    match items {
+        Some(items) => AllowList::Only(items.into_iter().collect()),
+        None => AllowList::All,
+    }
 }
 
 fn node_allow_list(list: Option<&str>) -> AllowList<String> {
@@ -47,7 +50,9 @@ fn node_allow_list(list: Option<&str>) -> AllowList<String> {
 fn user_ids(names: &[String], unknown: &mut BTreeSet<String>) -> BTreeSet<u32> {
     let uid = |name: &String| {
         let uid = name.parse().ok().or_else(|| Some(User::from_name(name).ok()??.uid.as_raw()));
-        unknown.extend(uid.is_none().then(|| name.clone()));
+        if uid.is_none() {
+            unknown.insert(name.clone());
+        }
         uid
     };
     names.iter().filter(|name| group_name(name).is_none()).filter_map(uid).collect()
@@ -71,7 +76,9 @@ fn first_day_of(period: BudgetPeriod, day: Date) -> Date {
 impl SitePolicy {
     #[must_use]
     pub fn from_config(config: &SiteConfig) -> Self {
-        let (order, scheduler, mut unknown) = (&config.policy, &config.scheduler, BTreeSet::new());
+        let order = &config.policy;
+        let scheduler = &config.scheduler;
+        let mut unknown = BTreeSet::new();
         let limits = |jobs, cores, gpus| JobLimits { jobs, cores, gpus, ..JobLimits::default() };
         let queues = order.queues.iter().map(|it| QueuePolicy {
             name: it.name.clone(),
@@ -104,10 +111,16 @@ impl SitePolicy {
             preempt_after_ns: it.preempt_after.unwrap_or(0) * NS_PER_MS,
             sends_signal_at_preemption: it.preempt_signal,
         });
-        let queues = queues.chain(order.queues.is_empty().then(QueuePolicy::default)).collect();
+        let mut queues: Vec<_> = queues.collect();
+        if queues.is_empty() {
+            queues.push(QueuePolicy::default());
+        }
         let accounts = order.accounts.iter().map(|it| AccountPolicy {
             name: it.name.clone(),
-            parent: it.parent.map_or(0, |at| at + 1),
+            parent: match it.parent {
+                Some(index) => index + 1,
+                None => 0,
+            },
             users: user_allow_list(it.users.as_deref(), &mut unknown),
             default_for: user_ids(&it.default_for, &mut unknown),
             shares: it.shares,
@@ -144,7 +157,7 @@ impl SitePolicy {
         });
         let (usual, own) = config.node_features();
         let (usual_weight, weights) = config.node_weights();
-        let auto = |value: u64| (scheduler.users != SocketUsers::Own).then_some(value);
+        let auto = |value: u64| if scheduler.users == SocketUsers::Own { None } else { Some(value) };
         let policy = SchedulingPolicy {
             queues,
             accounts,
@@ -183,8 +196,8 @@ impl SitePolicy {
             ..SchedulingPolicy::default()
         };
         let maintenance = order.maintenance.iter().map(|it| {
-            let (nodes, exempt_users) =
-                (node_allow_list(it.nodes.as_deref()), user_allow_list(it.users.as_deref(), &mut unknown));
+            let nodes = node_allow_list(it.nodes.as_deref());
+            let exempt_users = user_allow_list(it.users.as_deref(), &mut unknown);
             let notice_ns = it.notice * NS_PER_MS;
             (
                 it.from..it.until,

@@ -51,7 +51,8 @@ fn build_scheduler_client(config: &SiteConfig) -> Result<OneShotSchedulerClient,
             "dc.toml does not say where the scheduler is reached from other hosts: listen in [scheduler]",
         ));
     }
-    let (key, peers) = (config.submit.key.clone(), config.submit.peers.clone());
+    let key = config.submit.key.clone();
+    let peers = config.submit.peers.clone();
     let how = "; first run dcd keygen --submit, and follow its instructions";
     KeyPair::read(&key).map_err(|error| EnrolmentProxyError(format!("{error}{how}")))?;
     PeersFile::open(&peers).map_err(|error| EnrolmentProxyError(format!("{error}{how}")))?;

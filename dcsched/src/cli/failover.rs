@@ -85,7 +85,8 @@ fn print_status(member: &mut FailoverMember, out: &mut dyn Write) -> Result<u8, 
     writeln!(out, "{:<width$}  {:<7}  {:>12}  {:>8}  VERSION", "NAME", "ROLE", "RECORD", "BEHIND")?;
     for it in &rows {
         let role = if it.is_leader && !leads { "lost" } else { it.role() };
-        let (name, version) = (escaped(&it.name).to_string(), escaped(&it.version));
+        let name = escaped(&it.name).to_string();
+        let version = escaped(&it.version);
         writeln!(
             out,
             "{name:<width$}  {role:<7}  {:>12}  {:>8}  {version}",

@@ -82,10 +82,10 @@ fn parse_node_names(list: &str) -> Result<Vec<PeerName>, CliError> {
 }
 
 fn current_user() -> String {
-    nix::unistd::User::from_uid(nix::unistd::geteuid())
-        .ok()
-        .flatten()
-        .map_or_else(String::new, |current_user| current_user.name)
+    match nix::unistd::User::from_uid(nix::unistd::geteuid()) {
+        Ok(Some(user)) => user.name,
+        _ => String::new(),
+    }
 }
 
 /// Prints how to add nodes with join tokens.

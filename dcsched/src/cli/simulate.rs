@@ -62,7 +62,8 @@ pub fn read_text(input: impl Read) -> Result<String, String> {
 
 /// Opens a file, which may be a pipe, and returns whether it is an export of sacct.
 fn open_workload(path: &Path) -> std::io::Result<(bool, impl Read + use<>)> {
-    let (mut file, mut head) = (File::open(path)?, Vec::new());
+    let mut file = File::open(path)?;
+    let mut head = Vec::new();
     (&mut file).take(FORMAT_PROBE_BYTES).read_to_end(&mut head)?;
     Ok((looks_like_export(&head), Cursor::new(head).chain(file)))
 }

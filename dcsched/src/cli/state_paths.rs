@@ -51,7 +51,9 @@ impl StatePaths {
     /// Returns the default paths inside a state directory.
     pub fn in_dir(state: &Path) -> Self {
         let at = |name: &str| state.join(name);
-        let (key, peers, tokens) = (at("key"), at("peers"), at("tokens"));
+        let key = at("key");
+        let peers = at("peers");
+        let tokens = at("tokens");
         Self {
             state: state.to_owned(),
             key,

@@ -29,8 +29,8 @@ pub struct TokenArgs {
 /// Creates a join token. Prints only the token to standard output, and its description to standard error.
 pub fn run(args: &TokenArgs, out: &mut dyn Write) -> Result<u8, CliError> {
     let place = args.place.resolve_as_owner()?;
-    let (role, owner) =
-        (trust::parse_peer_role(&args.role)?, args.owner.as_deref().map(trust::parse_peer_name).transpose()?);
+    let role = trust::parse_peer_role(&args.role)?;
+    let owner = args.owner.as_deref().map(trust::parse_peer_name).transpose()?;
     if role == dc_net::PeerRole::Submit {
         let why = "a submit host cannot join by a token: run dcd keygen --submit there, and follow its instructions";
         return Err(CliError::message(why));
@@ -54,7 +54,9 @@ pub fn run(args: &TokenArgs, out: &mut dyn Write) -> Result<u8, CliError> {
         "valid once, until {expires}; keep it secret: whoever uses it first joins the cluster"
     ));
     print_notice(&format!("on the {role}'s host: dcd join{client} TOKEN --scheduler HOST:PORT"));
-    if place.access.is_some_and(|says| !says.is_listening) {
+    if let Some(access) = place.access
+        && !access.is_listening
+    {
         print_notice("joining is not possible: dc.toml has no listen in [scheduler]");
     }
     Ok(exit::OK)

@@ -68,7 +68,9 @@ pub fn trust_key(args: &TrustArgs, out: &mut dyn Write) -> Result<u8, CliError> 
         owner: args.owner.as_deref().map(parse_peer_name).transpose()?,
     };
     check_key_owner(&place, peer.role, peer.owner.as_ref())?;
-    let (line, role, name) = (peer.to_string(), peer.role, peer.name.clone());
+    let line = peer.to_string();
+    let role = peer.role;
+    let name = peer.name.clone();
     let mut peers = PeersFile::open(&place.peers)?;
     change_keys_via_leader(&place, || Ok(peers.try_add(peer)?))?;
     writeln!(out, "trusted: {line}")?;
@@ -125,7 +127,8 @@ pub fn untrust_key(args: &UntrustArgs, out: &mut dyn Write) -> Result<u8, CliErr
     let key = match &args.who[..] {
         [key] => parse_fingerprint(key)?,
         [role_text, name_text, ..] => {
-            let (role, name) = (parse_peer_role(role_text)?, parse_peer_name(name_text)?);
+            let role = parse_peer_role(role_text)?;
+            let name = parse_peer_name(name_text)?;
             let peers = file.peers();
             let peer = peers.find_by_name(role, &name);
             peer.map(|peer| peer.fingerprint).ok_or_else(|| {
@@ -150,7 +153,10 @@ pub fn print_peers(args: &PeersArgs, out: &mut dyn Write) -> Result<u8, CliError
     rows.sort_by(|a, b| (a.role, &a.name).cmp(&(b.role, &b.name)));
     if args.json {
         for peer in rows {
-            let text = |text: Option<String>| text.map_or("null".to_owned(), |text| format!("\"{text}\""));
+            let text = |text: Option<String>| match text {
+                Some(text) => format!("\"{text}\""),
+                None => "null".to_owned(),
+            };
             // Names, times and fingerprints have no letter that JSON escapes.
             writeln!(
                 out,
@@ -168,9 +174,18 @@ pub fn print_peers(args: &PeersArgs, out: &mut dyn Write) -> Result<u8, CliError
     let width = rows.iter().map(|peer| peer.name.as_str().len()).max().unwrap_or(0).max("NAME".len());
     writeln!(out, "{:<9}  {:<width$}  {:<67}  {:<20}  OWNER", "ROLE", "NAME", "FINGERPRINT", "NOT AFTER")?;
     for peer in rows {
-        let end = peer.not_after.map_or("-".to_owned(), |at| at.to_string());
-        let owner = peer.owner.as_ref().map_or("-", PeerName::as_str);
-        let expired = if peer.not_after.is_some_and(|at| now >= at) { "  expired" } else { "" };
+        let end = match peer.not_after {
+            Some(end) => end.to_string(),
+            None => "-".to_owned(),
+        };
+        let owner = match &peer.owner {
+            Some(owner) => owner.as_str(),
+            None => "-",
+        };
+        let expired = match peer.not_after {
+            Some(end) if now >= end => "  expired",
+            _ => "",
+        };
         writeln!(
             out,
             "{:<9}  {:<width$}  {:<67}  {end:<20}  {owner}{expired}",

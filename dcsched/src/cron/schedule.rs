@@ -85,20 +85,24 @@ fn split_weekday_if_day_step(text: &str) -> Option<(String, &str)> {
     let weekday = weekday.strip_prefix('+').unwrap_or(weekday);
     let days = [day, weekday];
     let has_step = days.iter().any(|field| field.starts_with('*')) && !days.contains(&"*");
-    has_step.then(|| ([minute, hour, day, month].join(" "), weekday))
+    if has_step { Some(([minute, hour, day, month].join(" "), weekday)) } else { None }
 }
 
 /// Converts a new cron schedule to the form in which it is stored: where cronie requires both day fields to match,
 /// croner's `+` is added to say so. Schedules that were stored without it keep their meaning.
 pub fn to_stored_form(text: &str) -> String {
-    split_weekday_if_day_step(text)
-        .map_or_else(|| text.to_owned(), |(front, weekday)| format!("{front} +{weekday}"))
+    match split_weekday_if_day_step(text) {
+        Some((front, weekday)) => format!("{front} +{weekday}"),
+        None => text.to_owned(),
+    }
 }
 
 /// Removes the `+` that [`to_stored_form`] adds.
 pub fn to_display_form(text: &str) -> String {
-    split_weekday_if_day_step(text)
-        .map_or_else(|| text.to_owned(), |(front, weekday)| format!("{front} {weekday}"))
+    match split_weekday_if_day_step(text) {
+        Some((front, weekday)) => format!("{front} {weekday}"),
+        None => text.to_owned(),
+    }
 }
 
 /// Adapts jiff's `Zoned` to croner, whose own adapter is for another major version of jiff.

@@ -103,7 +103,9 @@ impl CronTables {
 
     pub fn apply_ran_record(&mut self, payload: &[u8]) -> Result<(), DecodeError> {
         let r = &mut ByteReader::new(payload);
-        let (uid, index, past) = (r.u32()?, r.u32()? as usize, StoredFormat::get(r)?);
+        let uid = r.u32()?;
+        let index = r.u32()? as usize;
+        let past = StoredFormat::get(r)?;
         let found = self
             .by_user
             .get_mut(&uid)
@@ -160,8 +162,10 @@ impl CronTables {
             {
                 let ahead_s = history.until_s.saturating_sub(now_s);
                 let has_run = || {
-                    let is_fixed =
-                        CronSchedule::parse(&entry.schedule, &entry.zone).is_ok_and(|it| it.is_fixed_time());
+                    let is_fixed = match CronSchedule::parse(&entry.schedule, &entry.zone) {
+                        Ok(schedule) => schedule.is_fixed_time(),
+                        Err(_) => false,
+                    };
                     is_fixed && history.job > 0 && history.note.is_empty() && ahead_s < CLOCK_CORRECTION_MIN_S
                 };
                 if ahead_s >= dcsched_core::wall_clock::CLOCK_TOLERANCE_NS / 1_000_000_000 && !has_run() {

@@ -29,19 +29,23 @@ impl HistoryCompactor {
 
     /// Compacts etcd's history if that is due and allowed. `revision` is etcd's current revision.
     pub fn maybe_compact(&mut self, log: &mut EtcdLog, revision: u64, now: Tick) -> Result<(), EtcdLogError> {
-        if self.policy == CompactionPolicy::Never || self.next.is_some_and(|(_, due)| now < due) {
+        if self.policy == CompactionPolicy::Never || matches!(self.next, Some((_, due)) if now < due) {
             return Ok(());
         }
         let earlier = self.next.replace((revision, now + COMPACT_INTERVAL_NS));
         if self.policy == CompactionPolicy::Auto {
-            let first = earlier.map_or(revision, |(earlier, _)| earlier.min(revision));
+            let first = match earlier {
+                Some((earlier, _)) => earlier.min(revision),
+                None => revision,
+            };
             let revisions: Vec<_> = (first..=revision).rev().take(REVISIONS_SEARCHED_MAX).collect();
             let mut found = revisions.chunks(REVISIONS_PER_SEARCH_MAX).map(|some| log.find_non_dc_key(some));
             self.record_search(found.find_map(Result::transpose).transpose()?, now);
         }
-        earlier
-            .filter(|_| self.foreign_key_seen.is_none())
-            .map_or(Ok(()), |(revision, _)| log.compact(revision))
+        match earlier {
+            Some((revision, _)) if self.foreign_key_seen.is_none() => log.compact(revision),
+            _ => Ok(()),
+        }
     }
 
     fn record_search(&mut self, foreign_key: Option<String>, now: Tick) {

@@ -14,8 +14,12 @@ const ETCD_REQUEST_TRIES: usize = 6;
 
 /// Retries a failing etcd request.
 pub fn retry_etcd_request<T>(mut request: impl FnMut() -> Result<T, EtcdLogError>) -> Result<T, String> {
-    let answer = (1..ETCD_REQUEST_TRIES).find_map(|_| request().ok()).map_or_else(request, Ok);
-    answer.map_err(|error| error.message_with_remedy())
+    for _ in 1..ETCD_REQUEST_TRIES {
+        if let Ok(answer) = request() {
+            return Ok(answer);
+        }
+    }
+    request().map_err(|error| error.message_with_remedy())
 }
 
 fn ended_log_head(member: &FailoverMember, own: LocalJournalState) -> LogHead {
@@ -41,8 +45,8 @@ pub fn turn_off_failover(mut member: FailoverMember, settings: &DaemonSettings) 
     // If etcd stays full, the write below says so.
     let _ = member.log.disarm_alarm_if_space_is_free();
     let is_ended_here = head.as_ref() == Some(&ended_log_head(&member, copy.local_journal_state()));
-    let is_off = is_ended_here
-        || (!copy.local_journal_state().is_member && head.is_none_or(|head| head.term == LeaderTerm::Ended));
+    let has_live_log = matches!(head, Some(head) if head.term != LeaderTerm::Ended);
+    let is_off = is_ended_here || (!copy.local_journal_state().is_member && !has_live_log);
     let mut follower = LogFollower::new(member, copy)?;
     if !is_off {
         let old = wait_until_no_leader(&mut follower)?;
@@ -77,11 +81,17 @@ fn wait_until_no_leader(follower: &mut LogFollower) -> Result<Option<LogHead>, D
             LogPollOutcome::NoAnswer(error) => error.message_with_remedy(),
             LogPollOutcome::Behind | LogPollOutcome::UpToDate => {
                 has_caught_up = true;
-                let leader = follower.standby.head().map_or("a member", |head| &head.member);
+                let leader = match follower.standby.head() {
+                    Some(head) => &head.member,
+                    None => "a member",
+                };
                 format!("{leader} leads: stop all dcscheds first")
             }
         };
-        let takeover_ns = follower.standby.head().map_or(0, |head| head.takeover_ns).max(timing.takeover_ns);
+        let takeover_ns = match follower.standby.head() {
+            Some(head) => head.takeover_ns.max(timing.takeover_ns),
+            None => timing.takeover_ns,
+        };
         if clock::ns_since_boot() - caught_up > 2 * takeover_ns {
             return Err(DaemonError::Startup(last_error));
         }
@@ -97,10 +107,14 @@ pub fn force_failover_off(
     settings: &DaemonSettings,
 ) -> Result<(u64, Option<String>), DaemonError> {
     let mut copy = StandbyState::open(settings)?;
-    let (own, record) = (copy.local_journal_state(), copy.local_journal_state().position.record);
+    let own = copy.local_journal_state();
+    let record = copy.local_journal_state().position.record;
     let found = retry_etcd_request(|| member.log.read_overview());
     let old = found.as_ref().ok().and_then(|it| it.head.as_ref());
-    if old.is_some_and(|head| head.cluster != own.cluster && head.term != LeaderTerm::Ended) {
+    if let Some(head) = old
+        && head.cluster != own.cluster
+        && head.term != LeaderTerm::Ended
+    {
         return Err(DaemonError::Startup(
             "etcd has the log of another cluster with this name: change cluster.name".to_owned(),
         ));

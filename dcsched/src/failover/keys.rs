@@ -52,7 +52,7 @@ impl KeyFileChange {
         };
         let lines = old.filter(|old| !old.is_empty()).and_then(|old| {
             let change = Self::Lines { file, removed: lacking(old, new), added: lacking(new, old) };
-            (change.applied_to(old) == new).then_some(change)
+            if change.applied_to(old) == new { Some(change) } else { None }
         });
         lines.unwrap_or_else(|| Self::Whole { file, text: new.to_owned() })
     }
@@ -112,8 +112,8 @@ pub struct ReplicatedKeyFiles {
 
 impl ReplicatedKeyFiles {
     pub fn open(settings: &DaemonSettings) -> Result<Self, UntrustedFileError> {
-        let (peers, tokens) =
-            (ReplicatedTextFile::peers(&settings.peers)?, ReplicatedTextFile::tokens(&settings.tokens)?);
+        let peers = ReplicatedTextFile::peers(&settings.peers)?;
+        let tokens = ReplicatedTextFile::tokens(&settings.tokens)?;
         Ok(Self { peers, tokens, journalled_texts: [None, None], pieces: KeyChangeAssembler::default() })
     }
 

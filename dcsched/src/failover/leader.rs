@@ -59,7 +59,8 @@ impl FailoverLeader {
             blocked_by: None,
             kept_bytes: 0,
         };
-        let (log, status) = (Mutex::new(member.log.clone()), Mutex::new(status));
+        let log = Mutex::new(member.log.clone());
+        let status = Mutex::new(status);
         Arc::new(Self { timing: member.timing, log, status, status_changed: Condvar::new() })
     }
 
@@ -103,7 +104,7 @@ impl FailoverLeader {
             ..old.after_commit(records.len() as u64, log_entry_bytes(&records), clock::now())
         };
         let span = CommitSpan::new(Some(&old), old.end.position, &new);
-        let entry = (!records.is_empty()).then_some(EtcdLogEntry { span, records });
+        let entry = if records.is_empty() { None } else { Some(EtcdLogEntry { span, records }) };
         let sent = clock::ns_since_boot();
         let result = self.retry_commit(sent, || log.commit(Some(&old), &new, entry.as_ref()));
         let status = &mut *self.status();
@@ -146,7 +147,8 @@ pub struct EtcdMirror(pub Arc<FailoverLeader>);
 
 impl JournalMirror for EtcdMirror {
     fn commit(&mut self, records: &mut dyn Iterator<Item = (u16, &[u8])>) -> Result<(), String> {
-        let (mut part, mut bytes) = (Vec::new(), 0);
+        let mut part = Vec::new();
+        let mut bytes = 0;
         for (kind, payload) in records {
             let framed = payload.len() + 6;
             if bytes > 0 && bytes + framed > COMMIT_BYTES_MAX {

@@ -163,7 +163,9 @@ impl EtcdLog {
         limit: u32,
         bytes: u64,
     ) -> Result<(Option<LogHead>, Vec<EtcdLogEntry>), EtcdLogError> {
-        let (head, from, to) = (self.key("head"), self.entry_key(after + 1), self.entry_key(u64::MAX));
+        let head = self.key("head");
+        let from = self.entry_key(after + 1);
+        let to = self.entry_key(u64::MAX);
         let ops = [TxnOp::Get(&head), TxnOp::List { from: &from, to: &to, limit }];
         let reply = self.etcd.txn(None, &ops, &[], self.timeout_for(bytes))?;
         Ok((decode_values(&reply, 0)?.pop(), decode_values(&reply, 1)?))
@@ -179,13 +181,18 @@ impl EtcdLog {
     ) -> Result<HeadSwapOutcome, EtcdLogError> {
         let put = entry.map(|entry| (self.entry_key(entry.span.end.position.record), encode(entry)));
         let op = put.as_ref().map(|(key, value)| TxnOp::Put(key, value));
-        self.swap_head(old, new, op.as_slice(), put.as_ref().map_or(0, |(_, value)| value.len() as u64))
+        let bytes = match &put {
+            Some((_, value)) => value.len() as u64,
+            None => 0,
+        };
+        self.swap_head(old, new, op.as_slice(), bytes)
     }
 
     /// Atomically replaces the log's head in etcd if it is still `old`, and deletes the cluster's other keys.
     pub fn clear(&mut self, old: Option<&LogHead>, new: &LogHead) -> Result<HeadSwapOutcome, EtcdLogError> {
         // All other keys sort after the head's.
-        let (from, to) = (self.key("log/"), self.key(KEY_RANGE_END));
+        let from = self.key("log/");
+        let to = self.key(KEY_RANGE_END);
         self.swap_head(old, new, &[TxnOp::Delete { from: &from, to: &to }], 10 << 20)
     }
 
@@ -196,7 +203,9 @@ impl EtcdLog {
         also: &[TxnOp<'_>],
         bytes: u64,
     ) -> Result<HeadSwapOutcome, EtcdLogError> {
-        let (key, old, value) = (self.key("head"), old.map(encode), encode(new));
+        let key = self.key("head");
+        let old = old.map(encode);
+        let value = encode(new);
         let then = [&[TxnOp::Put(&key, &value)], also].concat();
         let guard = TxnGuard { key: &key, value: old.as_deref() };
         let reply = self.etcd.txn(Some(guard), &then, &[TxnOp::Get(&key)], self.timeout_for(bytes))?;
@@ -208,7 +217,8 @@ impl EtcdLog {
     }
 
     pub fn publish_report(&mut self, report: &FailoverMemberReport) -> Result<(), EtcdLogError> {
-        let (key, value) = (self.report_key(&report.member), encode(report));
+        let key = self.report_key(&report.member);
+        let value = encode(report);
         self.etcd.txn(None, &[TxnOp::Put(&key, &value)], &[], self.timeout)?;
         Ok(())
     }
@@ -220,8 +230,10 @@ impl EtcdLog {
     }
 
     pub fn read_overview(&mut self) -> Result<EtcdLogOverview, EtcdLogError> {
-        let (head, steps) = (self.key("head"), self.key("steps"));
-        let (from, to) = (self.report_key(""), self.report_key(KEY_RANGE_END));
+        let head = self.key("head");
+        let steps = self.key("steps");
+        let from = self.report_key("");
+        let to = self.report_key(KEY_RANGE_END);
         let ops = [TxnOp::Get(&head), TxnOp::List { from: &from, to: &to, limit: 0 }, TxnOp::Get(&steps)];
         let reply = self.etcd.txn(None, &ops, &[], self.timeout)?;
         Ok(EtcdLogOverview {
@@ -240,9 +252,12 @@ impl EtcdLog {
         new: &Vec<LogPoint>,
         up_to: Option<u64>,
     ) -> Result<(), EtcdLogError> {
-        let (key, was, value) = (self.key("steps"), encode(old), encode(new));
-        let (from, to) = (self.entry_key(0), self.entry_key(up_to.unwrap_or(0) + 1));
-        let guard = TxnGuard { key: &key, value: (!old.is_empty()).then_some(&was[..]) };
+        let key = self.key("steps");
+        let was = encode(old);
+        let value = encode(new);
+        let from = self.entry_key(0);
+        let to = self.entry_key(up_to.unwrap_or(0) + 1);
+        let guard = TxnGuard { key: &key, value: if old.is_empty() { None } else { Some(&was[..]) } };
         let ops = [TxnOp::Put(&key, &value), TxnOp::Delete { from: &from, to: &to }];
         self.etcd.txn(Some(guard), &ops, &[], self.timeout)?;
         Ok(())

@@ -101,15 +101,13 @@ impl LogFollower {
                 if span.end.position.record - span.before.record != records.len() as u64 {
                     return Err(self.fault_to_error(&StandbyFault::Diverged));
                 }
-                (own.position, own.run_id) = (span.end.position, span.run_id);
+                own.position = span.end.position;
+                own.run_id = span.run_id;
             }
             self.copy.append(of_epoch, skipped as usize)?;
         }
-        if self
-            .confirmed_end
-            .replace(last.span.end)
-            .is_none_or(|old| old.position.epoch != own.position.epoch)
-        {
+        let old_epoch = self.confirmed_end.replace(last.span.end).map(|old| old.position.epoch);
+        if old_epoch != Some(own.position.epoch) {
             self.report_due = 0;
         }
         let bytes: u64 = entries.iter().map(|entry| log_entry_bytes(&entry.records)).sum();
@@ -140,7 +138,8 @@ impl LogFollower {
         &mut self,
         old: Option<&LogHead>,
     ) -> Result<Result<Option<LeadershipClaim>, EtcdLogError>, DaemonError> {
-        let (own, sent) = (self.copy.local_journal_state(), clock::ns_since_boot());
+        let own = self.copy.local_journal_state();
+        let sent = clock::ns_since_boot();
         let recorded_clock = self.copy.replay.aux_state.ledger.clock();
         let axis = clock::init_time_axis(
             self.copy.replay.core.time_axis(),
@@ -156,7 +155,13 @@ impl LogFollower {
         head.end.bytes += log_entry_bytes(&records);
         let entry = EtcdLogEntry { span: CommitSpan::new(self.standby.head(), own.position, &head), records };
         let mut commit = || self.member.log.commit(old, &head, Some(&entry));
-        match (1..LEADERSHIP_CLAIM_TRIES).find_map(|_| commit().ok()).map_or_else(commit, Ok) {
+        let mut outcome = commit();
+        for _ in 1..LEADERSHIP_CLAIM_TRIES {
+            if outcome.is_err() {
+                outcome = commit();
+            }
+        }
+        match outcome {
             Ok(HeadSwapOutcome::Done) => {
                 self.copy.append(&[entry], 0)?;
                 Ok(Ok(Some(LeadershipClaim { head, sent, axis })))

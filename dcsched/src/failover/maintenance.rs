@@ -66,12 +66,13 @@ impl LogMaintainer {
         self.log_members(&members, retention.blocked_by.as_deref());
         {
             let status = &mut *self.leader.status();
-            let before = retention
-                .steps
-                .first()
-                .map_or(0, |step| step.bytes.saturating_sub(LogRetentionLimits::DEFAULT.step_bytes));
+            let before = match retention.steps.first() {
+                Some(step) => step.bytes.saturating_sub(LogRetentionLimits::DEFAULT.step_bytes),
+                None => 0,
+            };
             status.kept_bytes = head.end.bytes.saturating_sub(before);
-            (status.members, status.blocked_by) = (members, retention.blocked_by);
+            status.members = members;
+            status.blocked_by = retention.blocked_by;
         }
         if retention.steps != steps {
             self.member.log.trim(&steps, &retention.steps, retention.delete_through)?;

@@ -30,7 +30,10 @@ impl FailoverMember {
         config: &SiteConfig,
         failover: &FailoverSettings,
     ) -> Result<Self, String> {
-        let name = failover.name.clone().map_or_else(host_name, Ok)?;
+        let name = match &failover.name {
+            Some(name) => name.clone(),
+            None => host_name()?,
+        };
         let credentials =
             EtcdCredentials { ca: &failover.ca, certificate: &failover.certificate, key: &failover.key };
         let etcd = EtcdClient::new(etcd_endpoints_nearest_first(failover, &name), &credentials)
@@ -57,7 +60,8 @@ impl FailoverMember {
         last_seen_tick: Tick,
         clock_ahead_s: i64,
     ) -> Result<(), EtcdLogError> {
-        let (member, version) = (self.name.clone(), env!("CARGO_PKG_VERSION").to_owned());
+        let member = self.name.clone();
+        let version = env!("CARGO_PKG_VERSION").to_owned();
         let host = HeadHostStatus { clock_ahead_s, ..self.host.latest().unwrap_or_default() };
         self.log.publish_report(&FailoverMemberReport {
             member,

@@ -90,8 +90,13 @@ pub(crate) fn run(mut start: DaemonStartup, failover: &FailoverSettings) -> Resu
     };
     // The daemon is not dropped before the step down: that would wait for its disk.
     let mut daemon = None;
-    let served = start.into_daemon(opened).and_then(|it| daemon.insert(it).serve());
-    match served.and_then(|()| daemon.take().map_or(Ok(()), crate::daemon::Daemon::shut_down)) {
+    let mut served = start.into_daemon(opened).and_then(|started| daemon.insert(started).serve());
+    if served.is_ok()
+        && let Some(daemon) = daemon.take()
+    {
+        served = daemon.shut_down();
+    }
+    match served {
         Err(DaemonError::StepsDown(why)) if leader.status().is_ending => {
             warn!("exits: {why}");
             Ok(())

@@ -108,8 +108,8 @@ impl<'a> StandbyLoop<'a> {
         self.follower.report_position_if_due();
         self.follower.copy.maybe_snapshot();
         let Some(head) = self.follower.standby.head() else { return };
-        let (name, record) =
-            (&self.follower.member.name, self.follower.copy.local_journal_state().position.record);
+        let name = &self.follower.member.name;
+        let record = self.follower.copy.local_journal_state().position.record;
         let leader = match &head.term {
             LeaderTerm::Released { to } if !to.is_empty() => to,
             _ => &head.member,
@@ -167,7 +167,8 @@ impl<'a> StandbyLoop<'a> {
 
     /// Disarms etcd's space alarm if possible. Returns whether etcd accepts writes again.
     fn try_disarm_space_alarm(&mut self) -> bool {
-        let (member, now) = (&mut self.follower.member, clock::ns_since_boot());
+        let member = &mut self.follower.member;
+        let now = clock::ns_since_boot();
         if now < self.disarm_due {
             return false;
         }

@@ -98,7 +98,9 @@ impl StandbyListenerLoop {
             return false;
         }
         let SchedulerListeners { local, tls, session, .. } = &mut self.listeners;
-        let (now, mut new, mut is_well) = (now_ns(), Vec::new(), true);
+        let now = now_ns();
+        let mut new = Vec::new();
+        let mut is_well = true;
         match local.accept() {
             Ok(Some((stream, who))) => {
                 new.push(LinkConn::new(

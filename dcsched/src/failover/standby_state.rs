@@ -62,7 +62,10 @@ impl StandbyState {
         let (epoch, record) = self.replica.last_position();
         let position = JournalPosition { epoch, record };
         let membership = self.replica.membership();
-        let run_id = membership.filter(|it| it.epoch == epoch).map_or(0, |it| it.run);
+        let run_id = match membership {
+            Some(membership) if membership.epoch == epoch => membership.run,
+            _ => 0,
+        };
         LocalJournalState {
             cluster: self.replica.cluster().0,
             position,
@@ -107,9 +110,10 @@ impl StandbyState {
     /// If the record says that the leader has written ended jobs to its accounting database, writes the same jobs to
     /// this standby's.
     fn mirror_accounting_write(&self, kind: u16, payload: &[u8]) -> Result<(), DaemonError> {
-        let Some(Ok(AccountingRecord::Booked { count })) =
-            record::ACCOUNTING_RECORD_KINDS.contains(&kind).then(|| AccountingRecord::decode(kind, payload))
-        else {
+        if !record::ACCOUNTING_RECORD_KINDS.contains(&kind) {
+            return Ok(());
+        }
+        let Ok(AccountingRecord::Booked { count }) = AccountingRecord::decode(kind, payload) else {
             return Ok(());
         };
         let closed = self.replay.aux_state.unwritten_jobs(count as usize, self.history_bytes_max);

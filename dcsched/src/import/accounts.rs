@@ -23,7 +23,8 @@ impl AccountingEnforcement {
     pub fn new(conf: &SlurmConf<'_>, dump: &AccountingDump) -> Self {
         let enforce = conf.global_or("AccountingStorageEnforce", "none");
         let has = |words| enforce.has(words) || enforce.has("all");
-        let (limits, qos) = (has("limits limit safe 2"), has("qos"));
+        let limits = has("limits limit safe 2");
+        let qos = has("qos");
         let associations = limits || qos || has("associations wckeys 1");
         if has("safe") {
             enforce.lost("safe: dc starts jobs as long as any of a budget is left, and lets them finish.");
@@ -142,8 +143,8 @@ impl<'a> AccountTree<'a> {
 
     /// The accounts that a partition admits; `None` for all.
     pub fn admitted_by(self, partition: &SettingList) -> Option<Vec<&'a str>> {
-        let (allowed, denied) =
-            (partition.get("AllowAccounts").filter(|it| !it.is("ALL")), partition.get("DenyAccounts"));
+        let allowed = partition.get("AllowAccounts").filter(|it| !it.is("ALL"));
+        let denied = partition.get("DenyAccounts");
         let setting = allowed.or(denied)?;
         if self.all.len() < 2 {
             setting.lost(
@@ -208,25 +209,31 @@ impl<'a> AccountTree<'a> {
     }
 
     pub fn tables(self, conf: &SlurmConf<'_>) -> Vec<TomlTable> {
-        let order: Vec<_> = (1..self.all.len()).chain(self.has_root_table().then_some(0)).collect();
-        let (mut first_accounts, mut tables) = (BTreeMap::new(), Vec::new());
+        let mut order: Vec<_> = (1..self.all.len()).collect();
+        if self.has_root_table() {
+            order.push(0);
+        }
+        let mut first_accounts = BTreeMap::new();
+        let mut tables = Vec::new();
         for user in self.all.iter().flat_map(|it| &it.users).filter(|it| it.name.value == ROOT_USER) {
             user.settings.mark_read();
             user.name.lost("dc runs no jobs as root.");
         }
         for at in order {
-            let (account, mut table) = (&self.all[at], TomlTable::named("[[accounts]]", &self.all[at].name));
+            let account = &self.all[at];
+            let mut table = TomlTable::named("[[accounts]]", &self.all[at].name);
             table.text("parent", account.parent.filter(|at| *at > 0).map(|at| &self.all[at].name));
-            let (mut users, mut default_for) = (BTreeSet::new(), BTreeSet::new());
+            let mut users = BTreeSet::new();
+            let mut default_for = BTreeSet::new();
             for NamedSettings { name, settings } in
                 account.users.iter().filter(|it| it.name.value != ROOT_USER)
             {
                 users.insert(&name.value);
                 // Without default_for a user's first account is the default.
                 let is_first = *first_accounts.entry(&name.value).or_insert(at) == at;
-                default_for.extend(
-                    (settings.has("DefaultAccount", &account.name) && !is_first).then_some(&name.value),
-                );
+                if settings.has("DefaultAccount", &account.name) && !is_first {
+                    default_for.insert(&name.value);
+                }
             }
             match account.name == ROOT_ACCOUNT && !self.enforcement.associations {
                 true => table.text("users", Some("all")),
@@ -283,7 +290,13 @@ impl<'a> AccountTree<'a> {
 
 fn remark_on_user_shares(account: &SlurmAccount) {
     let shares = account.users.iter().map(|it| it.settings.get("Fairshare Shares"));
-    let values: BTreeSet<_> = shares.clone().map(|it| it.map_or("1", |it| &it.value)).collect();
+    let mut values = BTreeSet::new();
+    for setting in shares.clone() {
+        values.insert(match setting {
+            Some(setting) => setting.value.as_str(),
+            None => "1",
+        });
+    }
     for shares in shares.flatten().filter(|it| it.is(SHARES_OF_PARENT) || values.len() > 1 && !it.is("1")) {
         shares.lost("The users of an account have one share each. Give this user an account below it.");
     }

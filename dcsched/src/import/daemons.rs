@@ -31,7 +31,10 @@ pub fn cluster_table(conf: &SlurmConf<'_>) -> TomlTable {
 fn head_host(conf: &SlurmConf<'_>) -> String {
     let mut hosts = conf.global.all("SlurmctldHost");
     hosts.extend(conf.global.get("ControlMachine"));
-    let first = hosts.first().map_or("", |it| &it.value);
+    let first = match hosts.first() {
+        Some(host) => host.value.as_str(),
+        None => "",
+    };
     let backups =
         hosts.iter().enumerate().filter(|(at, it)| *at > 0 || it.value.contains(',')).map(|it| *it.1);
     for backup in backups.chain(conf.global.all("BackupController BackupAddr")) {
@@ -40,7 +43,10 @@ fn head_host(conf: &SlurmConf<'_>) -> String {
     }
     let first = first.split(',').next().unwrap_or_default().trim_end_matches(')');
     let address = conf.global.get("ControlAddr").and_then(|it| it.items().next());
-    let host = address.unwrap_or(first.split_once('(').map_or(first, |it| it.1));
+    let host = match (address, first.split_once('(')) {
+        (Some(address), _) | (None, Some((_, address))) => address,
+        (None, None) => first,
+    };
     if host.contains(':') { format!("[{host}]") } else { host.to_owned() }
 }
 
@@ -61,11 +67,14 @@ fn add_mail(conf: &SlurmConf<'_>, table: &mut TomlTable) {
 }
 
 pub fn scheduler_table(conf: &SlurmConf<'_>, resources: ResourceRules) -> TomlTable {
-    let (global, mut table) = (&conf.global, TomlTable::new("[scheduler]"));
+    let global = &conf.global;
+    let mut table = TomlTable::new("[scheduler]");
     table.text("address", Some(format!("{}:{SCHEDULER_PORT}", head_host(conf))));
     table.text("listen", Some(format!("*:{SCHEDULER_PORT}")));
     table.text("users", Some("everyone"));
-    table.text("cpu", resources.counts_threads.then_some("thread"));
+    if resources.counts_threads {
+        table.text("cpu", Some("thread"));
+    }
     table.time(
         "lease",
         global.number("SlurmdTimeout").map(|it| if it == 0 { HOUR_S } else { it.min(HOUR_S) }),
@@ -119,7 +128,11 @@ fn add_hook<'a>(
         return None;
     }
     table.text(key, Some(&program.value));
-    if conf.global.get("SlurmdUser").is_none_or(|user| user.is("root 0")) {
+    let runs_as_root = match conf.global.get("SlurmdUser") {
+        Some(user) => user.is("root 0"),
+        None => true,
+    };
+    if runs_as_root {
         program.to_do(&format!(
             "Slurm runs this as root. dc does so if /etc/dc/exec.conf on each node has this line; see dc-exec(8).\n\
              root_hook = {}",
@@ -130,14 +143,17 @@ fn add_hook<'a>(
 }
 
 pub fn node_table(conf: &SlurmConf<'_>, resources: ResourceRules, dc_exec: &Path) -> TomlTable {
-    let (global, mut table) = (&conf.global, TomlTable::new("[node]"));
+    let global = &conf.global;
+    let mut table = TomlTable::new("[node]");
     table.text("exec", Some(dc_exec.to_string_lossy().replace('%', "%%")));
     table.text("listen", Some(format!("*:{NODE_PORT}")));
     table.text("enforce", Some(resources.enforced_limits()));
     let hooks = [("Prolog", "prolog"), ("Epilog", "epilog")].map(|keys| add_hook(conf, &mut table, keys));
     // Slurm's default is no limit, and an hour is dc's longest.
     let timeout_s = global.positive("PrologEpilogTimeout PrologTimeout EpilogTimeout").unwrap_or(HOUR_S);
-    table.time("hook_timeout", hooks.iter().any(Option::is_some).then_some(timeout_s.min(HOUR_S)));
+    if hooks.iter().any(Option::is_some) {
+        table.time("hook_timeout", Some(timeout_s.min(HOUR_S)));
+    }
     match global.get("RebootProgram") {
         Some(program) if global.mentions("SlurmctldParameters", "reboot_from_controller") => {
             program.lost("dc reboots from the node. Set reboot in [node], and name it as root_hook in /etc/dc/exec.conf.")
@@ -153,7 +169,9 @@ pub fn node_table(conf: &SlurmConf<'_>, resources: ResourceRules, dc_exec: &Path
             if let Some(check) = add_hook(conf, &mut table, ("HealthCheckProgram", "health")) {
                 table.time("health_interval", Some(interval_s.min(DAY_S)));
                 // NHC resumes the nodes that it has drained.
-                table.plain("health_resume", program_name(check).starts_with("nhc").then_some(true));
+                if program_name(check).starts_with("nhc") {
+                    table.plain("health_resume", Some(true));
+                }
                 check.to_do(
                     "dc drains a node whose check ends with another status than 0; Slurm ignores the status.",
                 );

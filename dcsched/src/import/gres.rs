@@ -50,7 +50,7 @@ impl NodeGres {
     }
 
     pub fn text(&self) -> Option<String> {
-        (!self.0.is_empty()).then(|| self.0.to_string())
+        if self.0.is_empty() { None } else { Some(self.0.to_string()) }
     }
 
     pub fn has_gpus(&self) -> bool {
@@ -77,7 +77,8 @@ fn compare_line<'a>(
     own: &BTreeSet<usize>,
 ) -> Option<&'a SlurmSetting> {
     let name = line.get("Name")?;
-    let (kind, files) = (name.value.to_lowercase(), line.get("File Files MultipleFiles"));
+    let kind = name.value.to_lowercase();
+    let files = line.get("File Files MultipleFiles");
     line.all("Type Count");
     if kind == "mps" {
         name.lost(MPS_REMARK);
@@ -94,7 +95,10 @@ fn compare_line<'a>(
 pub fn compare_gres_conf(conf: &SlurmConf<'_>, nodes: &SlurmNodes<'_>) {
     let mut cards: Vec<Vec<(u32, &SlurmSetting)>> = vec![Vec::new(); nodes.all.len()];
     for line in &conf.gres_lines {
-        let own = line.get("NodeName").map_or_else(|| (0..nodes.all.len()).collect(), |it| nodes.select(it));
+        let own = match line.get("NodeName") {
+            Some(names) => nodes.select(names),
+            None => (0..nodes.all.len()).collect(),
+        };
         let Some(files) = compare_line(line, nodes, &own) else { continue };
         let numbers = card_numbers(files);
         own.into_iter().for_each(|at| cards[at].extend(numbers.iter().map(|number| (*number, files))));

@@ -45,8 +45,9 @@ pub struct SlurmNode<'a> {
 /// Returns a node's unit of CPUs, its CPUs for each core, and its cores.
 fn read_cpus(settings: &SettingList) -> (SlurmCpuUnit, u64, u64) {
     let number = |keys| settings.positive(keys).map(|it| it.min(1 << 15));
-    let (cpus, cores_per_socket, threads) =
-        (number("CPUs Procs"), number("CoresPerSocket"), number("ThreadsPerCore"));
+    let cpus = number("CPUs Procs");
+    let cores_per_socket = number("CoresPerSocket");
+    let threads = number("ThreadsPerCore");
     let boards = number("Boards").unwrap_or(1);
     let sockets =
         [number("Sockets"), number("SocketsPerBoard").map(|it| it * boards)].into_iter().flatten().last();
@@ -57,7 +58,10 @@ fn read_cpus(settings: &SettingList) -> (SlurmCpuUnit, u64, u64) {
         }
         1 => (SlurmCpuUnit::Either, 1, cpus.unwrap_or(cores)),
         _ if sockets.is_some() && cpus == Some(cores) => (SlurmCpuUnit::Core, 1, cores),
-        threads => (SlurmCpuUnit::Thread, threads, cpus.map_or(cores, |it| it.div_ceil(threads))),
+        threads => match cpus {
+            Some(cpus) => (SlurmCpuUnit::Thread, threads, cpus.div_ceil(threads)),
+            None => (SlurmCpuUnit::Thread, threads, cores),
+        },
     }
 }
 
@@ -84,7 +88,8 @@ fn remark_on_state(settings: &SettingList) {
 }
 
 fn read_node_line(line: &NamedSettings) -> Vec<SlurmNode<'_>> {
-    let (settings, names) = (&line.settings, line.name.hosts());
+    let settings = &line.settings;
+    let names = line.name.hosts();
     let (cpu_unit, cpus_per_core, cores) = read_cpus(settings);
     let reserved_mb = settings.number("MemSpecLimit").unwrap_or(0);
     let memory_mb = settings.number("RealMemory").map(|it| it.saturating_sub(reserved_mb));
@@ -120,8 +125,10 @@ fn read_node_line(line: &NamedSettings) -> Vec<SlurmNode<'_>> {
     }
     let node = |(at, name): (usize, String)| {
         let address = addresses.get(at).or(addresses.first()).filter(|it| **it != name);
-        let address =
-            address.map(|it| it.strip_prefix(&name).map_or_else(|| it.clone(), |rest| format!("%n{rest}")));
+        let address = address.map(|address| match address.strip_prefix(&name) {
+            Some(rest) => format!("%n{rest}"),
+            None => address.clone(),
+        });
         SlurmNode { name, address, ..alike.clone() }
     };
     names.into_iter().enumerate().map(node).collect()
@@ -131,7 +138,10 @@ fn read_node_line(line: &NamedSettings) -> Vec<SlurmNode<'_>> {
 pub fn usual_cpus_per_core<'a>(nodes: impl IntoIterator<Item = &'a SlurmNode<'a>>) -> u64 {
     let mut counts = BTreeMap::new();
     nodes.into_iter().for_each(|node| *counts.entry(node.cpus_per_core).or_insert(0) += 1);
-    counts.into_iter().max_by_key(|it| it.1).map_or(1, |it| it.0)
+    match counts.into_iter().max_by_key(|(_, count)| *count) {
+        Some((most_common, _)) => most_common,
+        None => 1,
+    }
 }
 
 /// Groups names by their tables, in the order in which the tables first occur, and returns each group's host list.
@@ -193,7 +203,8 @@ impl<'a> SlurmNodes<'a> {
 
     /// Like [`Self::select`], for a part of a value.
     pub fn select_in(&self, setting: &SlurmSetting, list: &str) -> BTreeSet<usize> {
-        let (mut found, mut unknown) = (BTreeSet::new(), Vec::new());
+        let mut found = BTreeSet::new();
+        let mut unknown = Vec::new();
         for name in setting.hosts_in(list) {
             match (self.index_by_name.get(&name), self.sets.get(&*name)) {
                 (Some(at), _) => found.extend([at]),
@@ -222,7 +233,9 @@ impl<'a> SlurmNodes<'a> {
             table.text("memory", node.memory_bytes.map(format_size));
             table.text("resources", node.gres.text());
             table.list_if_any("features", &node.features);
-            table.count("weight", (weights.len() > 1).then(|| weight(node.weight)));
+            if weights.len() > 1 {
+                table.count("weight", Some(weight(node.weight)));
+            }
             (&*node.name, table)
         });
         let named = |(names, keys): (String, TomlTable)| {

@@ -37,9 +37,11 @@ impl SlurmPartition<'_> {
 
 /// The partitions that have nodes, the default first.
 pub fn read_partitions<'a>(conf: &'a SlurmConf<'_>, nodes: &'a SlurmNodes<'a>) -> Vec<SlurmPartition<'a>> {
-    let (mut all, mut default) = (Vec::new(), 0);
+    let mut all = Vec::new();
+    let mut default = 0;
     for line in conf.lines("PartitionName") {
-        let (name, settings) = (&*line.name, &line.settings);
+        let name = &*line.name;
+        let settings = &line.settings;
         let node_indices = settings.get("Nodes").map(|it| nodes.select(it)).unwrap_or_default();
         let has_all_nodes = settings.has("Nodes", "ALL");
         if node_indices.is_empty() && !has_all_nodes {
@@ -87,9 +89,12 @@ impl QueueConverter<'_> {
     }
 
     fn table(&self, partition: &SlurmPartition<'_>, all: &[SlurmPartition<'_>]) -> TomlTable {
-        let (settings, mut table) = (partition.settings, TomlTable::named("[[queues]]", partition.name()));
+        let settings = partition.settings;
+        let mut table = TomlTable::named("[[queues]]", partition.name());
         let names = partition.nodes.iter().map(|it| &it.name);
-        table.text("nodes", (!partition.has_all_nodes).then(|| hostlist::compress(names)));
+        if !partition.has_all_nodes {
+            table.text("nodes", Some(hostlist::compress(names)));
+        }
         match settings.get("State").filter(|it| !it.is("up")) {
             Some(state) if !state.is("down drain inactive") => {
                 state.invalid("wanted UP, DOWN, DRAIN or INACTIVE")
@@ -110,7 +115,9 @@ impl QueueConverter<'_> {
             settings.time_s("MaxTime").into_iter().chain(qos.and_then(|it| self.qos.time_max_s(it))).min();
         table.time(
             "time_default",
-            settings.time_s("DefaultTime").filter(|it| time_max_s.is_none_or(|max| *it < max)),
+            settings
+                .time_s("DefaultTime")
+                .filter(|default_s| !matches!(time_max_s, Some(max_s) if max_s <= *default_s)),
         );
         table.time("time_max", time_max_s);
         self.add_nodes_and_cores(partition, &mut table);
@@ -131,8 +138,11 @@ impl QueueConverter<'_> {
         if let Some(sharing) = sharing.filter(|it| !it.is("no exclusive yes:1 force:1")) {
             sharing.lost("dc gives no core to two jobs.");
         }
-        let has_whole_nodes = self.resources.has_whole_nodes || sharing.is_some_and(|it| it.is("exclusive"));
-        table.text("allocate", has_whole_nodes.then_some("nodes"));
+        let has_whole_nodes =
+            self.resources.has_whole_nodes || matches!(sharing, Some(sharing) if sharing.is("exclusive"));
+        if has_whole_nodes {
+            table.text("allocate", Some("nodes"));
+        }
         table.count("nodes_max", partition.settings.positive("MaxNodes"));
         let per_gpu = self.inherited(partition, "DefCpuPerGPU");
         let Some((setting, cpus)) = per_gpu.and_then(|it| Some((it, it.positive()?))) else { return };
@@ -150,7 +160,8 @@ impl QueueConverter<'_> {
             let is_unset = |it: &SlurmSetting| it.is("0") && it.key.to_lowercase().ends_with("node");
             let own = partition.settings.get(keys).filter(|it| !is_unset(it));
             let setting = own.or(self.conf.global.get(keys))?;
-            let (bytes, key) = (setting.positive()? << 20, setting.key.to_lowercase());
+            let bytes = setting.positive()? << 20;
+            let key = setting.key.to_lowercase();
             let kinds = [("cpu", PerCpu(bytes)), ("gpu", PerGpu(bytes)), ("node", PerNode(bytes))];
             kinds.into_iter().find(|it| key.ends_with(it.0)).map(|it| (setting, it.1))
         };
@@ -160,7 +171,8 @@ impl QueueConverter<'_> {
                 (Some(plain), Some(of_gpu)) => {
                     let (kept, other) =
                         if gpu_nodes == partition.nodes.len() { (of_gpu, plain) } else { (plain, of_gpu) };
-                    let (name, key) = (partition.name(), &kept.0.key);
+                    let name = partition.name();
+                    let key = &kept.0.key;
                     other
                         .0
                         .lost(&format!("A queue has one default of memory, and {name} has that of {key}."));
@@ -177,8 +189,8 @@ impl QueueConverter<'_> {
             (Some((_, PerCpu(bytes))), Some(PerCpu(most))) => Some(PerCpu(bytes.min(most))),
             (Some((_, PerNode(bytes))), Some(PerNode(most))) => Some(PerNode(bytes.min(most))),
             (Some((_, rule)), _) => Some(rule),
-            (None, Some(max)) => self.resources.counts_memory.then_some(max),
-            (None, None) => self.resources.counts_memory.then_some(All),
+            (None, max) if self.resources.counts_memory => Some(max.unwrap_or(All)),
+            (None, _) => None,
         };
         if default == Some(All) && !self.resources.has_whole_nodes {
             partition.name.to_do(
@@ -192,7 +204,9 @@ impl QueueConverter<'_> {
 
     /// Charges count Slurm's CPUs, so that budgets keep their numbers.
     fn add_prices(&self, partition: &SlurmPartition<'_>, table: &mut TomlTable) {
-        let (mut per_cpu, mut per_gib, mut per_gpu) = (1.0, None, None);
+        let mut per_cpu = 1.0;
+        let mut per_gib = None;
+        let mut per_gpu = None;
         if let Some(weights) = partition.settings.get("TRESBillingWeights") {
             per_cpu = 0.0;
             for item in weights.items() {
@@ -233,7 +247,7 @@ impl QueueConverter<'_> {
         let preempts = |high: &SlurmPartition<'_>, low: &SlurmPartition<'_>| {
             high.tier > low.tier
                 && !high.node_indices.is_disjoint(&low.node_indices)
-                && self.inherited(low, "PreemptMode").is_some_and(|it| it.has("cancel requeue suspend"))
+                && matches!(self.inherited(low, "PreemptMode"), Some(mode) if mode.has("cancel requeue suspend"))
         };
         let victims: Vec<_> =
             all.iter().filter(|it| preempts(partition, it)).map(SlurmPartition::name).collect();
@@ -252,6 +266,8 @@ impl QueueConverter<'_> {
             parameters
                 .lose_items_except("send_user_signal", "dc chooses victims by the work that they lose.");
         }
-        table.plain("preempt_signal", sends_signal.then_some(true));
+        if sends_signal {
+            table.plain("preempt_signal", Some(true));
+        }
     }
 }

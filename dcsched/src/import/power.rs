@@ -59,7 +59,8 @@ pub fn power_tables(
             let longest = own.map(value).max_by_key(|it| it.unwrap_or(u64::MAX));
             longest.or(conf.global.get(key).map(value)).flatten()
         };
-        let (node, mut table) = (&nodes.all[at], TomlTable::new("[[provider]]"));
+        let node = &nodes.all[at];
+        let mut table = TomlTable::new("[[provider]]");
         table.text("start", Some(&start?.value));
         table.text("stop", Some(&stop?.value));
         table.text("start_failed", start_failed.map(|it| &it.value));

@@ -44,7 +44,7 @@ impl PriorityWeights {
         let [age, size, fair_share, of_partition, of_qos] = WEIGHT_KEYS.map(weight);
         let age = if age + size + fair_share + of_partition + of_qos == 0.0 { AGE_ONLY_WEIGHT } else { age };
         let unit_and_most = |weight: f64, factors: BTreeSet<u64>, flags| {
-            let highest = factors.last().map_or(1.0, |it| (*it).max(1) as f64);
+            let highest = factors.last().copied().unwrap_or(1).max(1) as f64;
             let unit = if conf.global.mentions("PriorityFlags", flags) { weight } else { weight / highest };
             if factors.len() > 1 { (unit, unit * highest) } else { (0.0, 0.0) }
         };
@@ -84,7 +84,8 @@ impl PriorityWeights {
     }
 
     pub fn priority_table(&self, conf: &SlurmConf<'_>) -> TomlTable {
-        let (global, mut table) = (&conf.global, TomlTable::new("[priority]"));
+        let global = &conf.global;
+        let mut table = TomlTable::new("[priority]");
         if !self.is_multifactor {
             WEIGHT_KEYS.into_iter().for_each(|key| global.needless(key));
         }

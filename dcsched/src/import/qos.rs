@@ -63,14 +63,21 @@ fn add_access(name: &str, all: &[QosAccess<'_>], accounts: AccountTree<'_>, tabl
     let is_by_user = |it: &&QosAccess<'_>| users.contains(it.user);
     let needs_users = without.iter().any(is_by_account);
     let needs_accounts = if needs_users { without.iter().any(is_by_user) } else { !without.is_empty() };
-    table.list("users", needs_users.then_some(&users));
-    table.list("accounts", needs_accounts.then(|| accounts.names(&listed)));
+    if needs_users {
+        table.list("users", Some(&users));
+    }
+    if needs_accounts {
+        table.list("accounts", Some(accounts.names(&listed)));
+    }
     !without.iter().any(|it| is_by_account(it) && is_by_user(it))
 }
 
 fn partition_admits(partition: &SlurmPartition<'_>, name: &str) -> bool {
     let is_denied = partition.settings.has("DenyQos", name);
-    partition.settings.get("AllowQos").filter(|it| !it.is("ALL")).map_or(!is_denied, |it| it.has(name))
+    match partition.settings.get("AllowQos") {
+        Some(allowed) if !allowed.is("ALL") => allowed.has(name),
+        _ => !is_denied,
+    }
 }
 
 #[derive(Clone, Copy)]
@@ -166,7 +173,9 @@ impl<'a> QosDefinitions<'a> {
             }
             let queues: Vec<_> =
                 partitions.iter().filter(|it| partition_admits(it, name)).map(SlurmPartition::name).collect();
-            table.list("queues", (queues.len() < partitions.len()).then_some(queues));
+            if queues.len() < partitions.len() {
+                table.list("queues", Some(queues));
+            }
             match self.find(name) {
                 Some(qos) => {
                     table.count("priority", weights.of_qos(&qos.settings));

@@ -28,11 +28,14 @@ fn describe(setting: &SlurmSetting) -> String {
 
 /// The texts of one kind of remark in the order of the files, each with the settings that have it.
 fn remarks_of_kind(settings: &[Rc<SlurmSetting>], kind: RemarkKind) -> Vec<(String, Vec<&SlurmSetting>)> {
-    let (mut groups, mut places) = (Vec::<(String, Vec<_>)>::new(), BTreeMap::new());
+    let mut groups = Vec::<(String, Vec<_>)>::new();
+    let mut places = BTreeMap::new();
     for setting in settings {
         for (_, text) in setting.remarks().into_iter().filter(|it| it.0 == kind) {
             let at = *places.entry(text.clone()).or_insert(groups.len());
-            groups.extend((at == groups.len()).then(|| (text, Vec::new())));
+            if at == groups.len() {
+                groups.push((text, Vec::new()));
+            }
             groups[at].1.push(setting.as_ref());
         }
     }
@@ -60,7 +63,9 @@ pub fn opening_comments(slurm_conf: &Path, settings: &[Rc<SlurmSetting>]) -> Str
     );
     for (kind, title) in [(RemarkKind::ToDo, "TO DO"), (RemarkKind::Lost, "NOT CARRIED OVER")] {
         let remarks = remarks_of_kind(settings, kind);
-        text.extend((!remarks.is_empty()).then(|| format!("\n# {title}\n")));
+        if !remarks.is_empty() {
+            text += &format!("\n# {title}\n");
+        }
         for (why, settings) in remarks {
             text += "#\n";
             text.extend(settings.into_iter().map(|it| format!("# {}\n", describe(it))));
@@ -91,11 +96,12 @@ pub fn summary(tables: &[TomlTable], settings: &[Rc<SlurmSetting>]) -> Vec<Strin
     let mut lines = vec![format!("imported {}", counts.join(", "))];
     for (kind, title) in [(RemarkKind::ToDo, "to do"), (RemarkKind::Lost, "not carried over")] {
         let keys = distinct_keys(remarks_of_kind(settings, kind).into_iter().flat_map(|it| it.1));
-        lines.extend((!keys.is_empty()).then(|| format!("{title}: {}", keys.join(" "))));
+        if !keys.is_empty() {
+            lines.push(format!("{title}: {}", keys.join(" ")));
+        }
     }
-    lines.extend(
-        (lines.len() > 1)
-            .then(|| "the comments at the top of the output say where, why, and what to do".to_owned()),
-    );
+    if lines.len() > 1 {
+        lines.push("the comments at the top of the output say where, why, and what to do".to_owned());
+    }
     lines
 }

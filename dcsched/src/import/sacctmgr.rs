@@ -42,11 +42,13 @@ impl AccountingDump {
 
 /// Splits `'name':Key=Value:Key='a:b'` into its fields, without quotes.
 fn split_fields(text: &str) -> Option<Vec<String>> {
-    let (mut fields, mut field, mut quote) = (Vec::new(), String::new(), None);
+    let mut fields = Vec::new();
+    let mut field = String::new();
+    let mut quote = None;
     for (at, char) in text.char_indices() {
         // Times and types of GPUs have colons without quotes: 1:00:00, gres/gpu:a100=2.
         let is_in_value = || {
-            field.rsplit([',', '=']).next().is_some_and(|it| it.starts_with("gres/"))
+            field.rsplit([',', '=']).next().unwrap_or_default().starts_with("gres/")
                 || text[at + 1..].starts_with(|it: char| it.is_ascii_digit())
         };
         match char {
@@ -58,13 +60,14 @@ fn split_fields(text: &str) -> Option<Vec<String>> {
         }
     }
     fields.push(field);
-    quote.is_none().then_some(fields)
+    if quote.is_none() { Some(fields) } else { None }
 }
 
 /// Reads a line such as `User - 'ann':Fairshare=1`. The setting of its name has the title as its key.
 fn read_dump_line(line: &str, place: (&Rc<str>, Option<usize>), log: &SettingLog) -> Option<NamedSettings> {
     let (title, rest) = line.split_once('-')?;
-    let (fields, mut settings) = (split_fields(rest.trim())?, SettingList::default());
+    let fields = split_fields(rest.trim())?;
+    let mut settings = SettingList::default();
     let (name, fields) = fields.split_first().filter(|it| !it.0.trim().is_empty())?;
     let name = log.add(place, title.trim(), name.trim());
     for field in fields.iter().filter(|it| !it.trim().is_empty()) {
@@ -81,8 +84,9 @@ pub fn read_dump(path: &Path, log: &SettingLog) -> Result<AccountingDump, String
     const HINT: &str = "--accounts takes the file that `sacctmgr dump CLUSTER file=FILE` writes";
     let (file, text) = read_text(path)?;
     let root = SlurmAccount { name: ROOT_ACCOUNT.to_owned(), ..SlurmAccount::default() };
-    let (mut dump, mut parent, mut has_cluster) =
-        (AccountingDump { accounts: vec![root], qos: Vec::new() }, 0, false);
+    let mut dump = AccountingDump { accounts: vec![root], qos: Vec::new() };
+    let mut parent = 0;
+    let mut has_cluster = false;
     for (number, line) in (1..).zip(text.lines().map(str::trim)) {
         if line.is_empty() || line.starts_with('#') {
             continue;

@@ -195,11 +195,11 @@ impl SettingList {
     }
 
     pub fn is_yes(&self, keys: &str) -> bool {
-        self.get(keys).is_some_and(SlurmSetting::is_yes)
+        matches!(self.get(keys), Some(setting) if setting.is_yes())
     }
 
     pub fn has(&self, keys: &str, words: &str) -> bool {
-        self.get(keys).is_some_and(|it| it.has(words))
+        matches!(self.get(keys), Some(setting) if setting.has(words))
     }
 
     /// Like [`Self::get`], but leaves the setting unread.
@@ -214,7 +214,7 @@ impl SettingList {
 
     /// Like [`Self::has`], but leaves the setting unread.
     pub fn mentions(&self, keys: &str, words: &str) -> bool {
-        self.peek(keys).is_some_and(|it| it.has(words))
+        matches!(self.peek(keys), Some(setting) if setting.has(words))
     }
 
     pub fn needless(&self, keys: &str) {

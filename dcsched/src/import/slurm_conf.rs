@@ -27,7 +27,8 @@ const OTHER_FILES: [(&str, &str); 5] = [
 
 /// Returns a file's name for messages, and its text.
 pub fn read_text(path: &Path) -> Result<(Rc<str>, String), String> {
-    let (name, mut bytes) = (escaped(path).to_string(), Vec::new());
+    let name = escaped(path).to_string();
+    let mut bytes = Vec::new();
     let read = File::open(path).and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes));
     read.map_err(|error| format!("cannot read {name}: {error}"))?;
     if bytes.contains(&0) {
@@ -45,9 +46,12 @@ pub fn read_text(path: &Path) -> Result<(Rc<str>, String), String> {
 
 /// The lines without comments, each joined with its continuations, and with the number of its first line.
 fn logical_lines(text: &str) -> Vec<(usize, String)> {
-    let (mut lines, mut is_continued) = (Vec::<(usize, String)>::new(), false);
+    let mut lines = Vec::<(usize, String)>::new();
+    let mut is_continued = false;
     for (number, line) in (1..).zip(text.lines()) {
-        let (mut plain, mut chars, mut continues) = (String::new(), line.chars(), false);
+        let mut plain = String::new();
+        let mut chars = line.chars();
+        let mut continues = false;
         while let Some(char) = chars.next().filter(|it| *it != '#') {
             if char != '\\' {
                 plain.push(char);
@@ -73,13 +77,14 @@ fn logical_lines(text: &str) -> Vec<(usize, String)> {
 /// Splits the first `Key=Value` from a line, and returns the key, the value and the rest.
 fn split_setting(line: &str) -> Option<(&str, &str, &str)> {
     let (key, rest) = line.split_once('=')?;
-    let (key, rest) = (key.trim(), rest.trim_start());
+    let key = key.trim();
+    let rest = rest.trim_start();
     let (value, rest) = match rest.strip_prefix('"') {
         Some(quoted) => quoted.split_once('"')?,
         None => rest.split_once(char::is_whitespace).unwrap_or((rest, "")),
     };
     let is_key = !key.is_empty() && key.chars().all(|it| it.is_ascii_alphanumeric() || "_.".contains(it));
-    is_key.then_some((key, value, rest.trim_start()))
+    if is_key { Some((key, value, rest.trim_start())) } else { None }
 }
 
 /// Reads one file with those that it includes.
@@ -98,7 +103,8 @@ impl ConfFileReader<'_> {
     fn read_file(&mut self, path: &Path, (file, text): (Rc<str>, String)) -> Result<(), String> {
         self.open_files.push(path.canonicalize().unwrap_or_default());
         for (number, line) in logical_lines(&text) {
-            let (line, at_line) = (line.trim(), |why| format!("{file}:{number}: {why}"));
+            let line = line.trim();
+            let at_line = |why| format!("{file}:{number}: {why}");
             match line.split_once(char::is_whitespace).filter(|(word, _)| is_among(word, "include")) {
                 Some((_, pattern)) => {
                     for path in self.included_paths(pattern.trim()).map_err(at_line)? {
@@ -128,7 +134,9 @@ impl ConfFileReader<'_> {
             settings.push(self.log.add(place, key, value));
             line = rest;
         }
-        self.lines.extend((!settings.is_empty()).then_some(SettingList(settings)));
+        if !settings.is_empty() {
+            self.lines.push(SettingList(settings));
+        }
         Ok(())
     }
 
@@ -155,7 +163,9 @@ impl ConfFileReader<'_> {
 
     fn read_included(&mut self, path: &Path) -> Result<(Rc<str>, String), String> {
         self.file_count += 1;
-        if path.canonicalize().is_ok_and(|it| self.open_files.contains(&it)) {
+        if let Ok(real_path) = path.canonicalize()
+            && self.open_files.contains(&real_path)
+        {
             return Err(format!("{} includes itself: remove this line", escaped(path)));
         }
         if self.file_count > INCLUDED_FILES_MAX {
@@ -209,8 +219,8 @@ impl<'a> SlurmConf<'a> {
         }
         for (name, why) in OTHER_FILES {
             let path = directory.join(name);
-            if read_text(&path)
-                .is_ok_and(|(_, text)| logical_lines(&text).iter().any(|it| !it.1.trim().is_empty()))
+            if let Ok((_, text)) = read_text(&path)
+                && logical_lines(&text).iter().any(|(_, line)| !line.trim().is_empty())
             {
                 log.add((&escaped(&path).to_string().into(), None), name, "").lost(why);
             }

@@ -92,7 +92,9 @@ impl TomlTable {
 
     /// Adds a list whose default is the empty one.
     pub fn list_if_any(&mut self, key: &str, items: &[impl AsRef<str>]) {
-        self.list(key, (!items.is_empty()).then_some(items));
+        if !items.is_empty() {
+            self.list(key, Some(items));
+        }
     }
 }
 

@@ -73,10 +73,12 @@ impl ForwarderLoop {
                     self.register_new_pairs();
                     continue;
                 }
-                let (id, side) = (one.token / 2, (one.token % 2) as usize);
+                let id = one.token / 2;
+                let side = (one.token % 2) as usize;
                 // The other side of a pair that ended in this turn may still have an event.
                 if let Some(registered) = self.pairs.get_mut(&id) {
-                    let (read, write) = (one.read || one.is_closed, one.write || one.is_closed);
+                    let read = one.read || one.is_closed;
+                    let write = one.write || one.is_closed;
                     registered.pair.on_ready(side, read, write, &mut self.scratch);
                     self.update_interest(id);
                 }
@@ -106,7 +108,8 @@ impl ForwarderLoop {
         }
         for side in 0..2 {
             let wanted = Some(registered.pair.interest(side)).filter(|it| it.read || it.write);
-            let (socket, token) = (registered.pair.socket_of_side(side), id * 2 + side as u64);
+            let socket = registered.pair.socket_of_side(side);
+            let token = id * 2 + side as u64;
             let changed = match (registered.interests[side], wanted) {
                 (before, after) if before == after => Ok(()),
                 (None, Some(interest)) => self.poller.add(socket, token, interest),

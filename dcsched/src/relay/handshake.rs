@@ -108,8 +108,10 @@ impl RelayHandshake {
             match self.conn.next_event().map_err(|error| error.to_string())? {
                 Some(LinkEvent::Up(PeerIdentity::Peer(peer))) => {
                     who = format!("{} {}", peer.role, peer.name);
-                    let one =
-                        peer.owner.as_ref().map_or_else(|| who.clone(), |owner| format!("user {owner}"));
+                    let one = match &peer.owner {
+                        Some(owner) => format!("user {owner}"),
+                        None => who.clone(),
+                    };
                     self.conn.count_for_user(&one).map_err(|error| error.to_string())?;
                 }
                 Some(LinkEvent::Frame { kind, body }) => {
@@ -132,7 +134,7 @@ impl RelayHandshake {
         let mut flags = PollFlags::empty();
         flags.set(PollFlags::POLLIN, self.conn.want_read());
         flags.set(PollFlags::POLLOUT, self.conn.want_write());
-        let until_ns = self.conn.deadline_ns().map_or(end_ns, |at| at.min(end_ns));
+        let until_ns = self.conn.deadline_ns().unwrap_or(end_ns).min(end_ns);
         let ready = poll_fd_until(self.conn.as_fd(), flags, until_ns);
         let now = crate::daemon::now();
         if ready.intersects(PollFlags::POLLOUT | PollFlags::POLLERR) {
@@ -193,5 +195,8 @@ fn connect_one(to: SocketAddr, end_ns: u64) -> io::Result<TcpStream> {
             return Err(io::ErrorKind::TimedOut.into());
         }
     }
-    socket.take_error()?.map_or(Ok(socket), Err)
+    match socket.take_error()? {
+        Some(error) => Err(error),
+        None => Ok(socket),
+    }
 }

@@ -111,7 +111,8 @@ fn listen_addresses(
 }
 
 fn listen(at: &[SocketAddr], limiter: &ConnectionLimiter) -> Result<Vec<TlsAcceptor>, RelayServerError> {
-    let (mut acceptors, mut last) = (Vec::new(), None);
+    let mut acceptors = Vec::new();
+    let mut last = None;
     for address in at {
         match TcpListener::bind(address).and_then(|listener| TlsAcceptor::new(listener, limiter.clone())) {
             Ok(acceptor) => acceptors.push(acceptor),
@@ -222,7 +223,8 @@ impl RelayServer {
                 let now = crate::daemon::now();
                 match acceptor.accept(&self.endpoint, &admission, &settings, now, UnixSeconds::now()) {
                     Ok(Some((conn, from))) => {
-                        let (nodes, forwarder) = (Arc::clone(&self.nodes), Arc::clone(&self.forwarder));
+                        let nodes = Arc::clone(&self.nodes);
+                        let forwarder = Arc::clone(&self.forwarder);
                         RelayHandshake { conn, from, nodes, forwarder }.spawn(&self.handshakes);
                     }
                     Ok(None) => break,

@@ -44,12 +44,16 @@ impl RelayNodeDirectory {
         // The lock is held while asking: the others wait for the answer.
         let mut cache = self.cache.lock().unwrap_or_else(PoisonError::into_inner);
         let now = crate::daemon::now();
-        let is_old = |at: Option<u64>, after: u64| at.is_none_or(|at| now.saturating_sub(at) >= after);
+        let is_old = |at: Option<u64>, after: u64| match at {
+            Some(at) => now.saturating_sub(at) >= after,
+            None => true,
+        };
         let needs_refresh = is_old(cache.refreshed_ns, CACHE_TTL_NS) || !cache.addresses.contains(address);
         if needs_refresh && is_old(cache.queried_ns, QUERY_INTERVAL_NS_MIN) {
             match self.query_scheduler() {
                 Ok(addresses) => {
-                    (cache.addresses, cache.refreshed_ns) = (addresses, Some(crate::daemon::now()))
+                    cache.addresses = addresses;
+                    cache.refreshed_ns = Some(crate::daemon::now());
                 }
                 Err(why) => warn!("cannot get node addresses from the scheduler: {why}"),
             }

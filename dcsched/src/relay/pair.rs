@@ -60,7 +60,8 @@ impl RelayedSocketPair {
     /// Returns the epoll interest in one of the two sockets. If it is empty, the socket must leave the poll set: a
     /// hang-up is always reported.
     pub fn interest(&self, side: usize) -> PollInterest {
-        let (out, into) = (&self.directions[side], &self.directions[1 - side]);
+        let out = &self.directions[side];
+        let into = &self.directions[1 - side];
         PollInterest {
             read: !out.is_source_closed && out.backlog.is_empty(),
             write: !into.backlog.is_empty(),
@@ -134,7 +135,8 @@ impl RelayDirection {
             }
         }
         // Frees the memory: only a slow receiver has a backlog.
-        (self.backlog, self.start) = (Vec::new(), 0);
+        self.backlog = Vec::new();
+        self.start = 0;
         true
     }
 
@@ -158,7 +160,8 @@ impl RelayDirection {
     }
 
     fn on_receiver_gone(&mut self) {
-        (self.is_receiver_gone, self.is_finished) = (true, true);
+        self.is_receiver_gone = true;
+        self.is_finished = true;
     }
 }
 

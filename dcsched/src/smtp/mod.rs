@@ -160,7 +160,8 @@ impl SmtpSession {
         let from = if user.contains('@') { user } else { format!("{user}@{}", self.domain) };
         self.expect_reply(&format!("HELO {host}"), '2', "this host")?;
         self.expect_reply(&format!("MAIL FROM:<{from}>"), '2', &format!("the sender {from}"))?;
-        let (mut accepted, mut refused) = (Vec::new(), Vec::new());
+        let mut accepted = Vec::new();
+        let mut refused = Vec::new();
         for to in message.to {
             match self.add_recipient(to) {
                 Ok(to) => accepted.push(to),

@@ -107,7 +107,10 @@ fn create_archive_file(path: &Path, place: &StatePaths) -> Result<Option<AtomicF
     }
     let real = Path::new(".").join(AtomicFile::resolve_symlinks(path)?);
     let dir = real.parent().and_then(|dir| dir.canonicalize().ok());
-    if dir.zip(place.state.canonicalize().ok()).is_some_and(|(dir, state)| dir.starts_with(state)) {
+    if let Some(dir) = dir
+        && let Ok(state) = place.state.canonicalize()
+        && dir.starts_with(state)
+    {
         return Err(CliError::message(format!(
             "{} is in the state directory: name a file elsewhere",
             escaped(path)
@@ -131,7 +134,8 @@ fn copy_to_staging(place: &StatePaths, staging_dir: &Path) -> Result<Vec<String>
             &staging_dir.join(ACCOUNTING_DB_FILE),
         )
         .map_err(|error| {
-            let (from, to) = (escaped(&place.accounting_db), escaped(staging_dir));
+            let from = escaped(&place.accounting_db);
+            let to = escaped(staging_dir);
             CliError::message(format!(
                 "cannot copy {from} to {to}: {error}; check that file, and the space in TMPDIR"
             ))
@@ -184,7 +188,9 @@ pub fn copy_file(from: &Path, to: &Path) -> Result<(), FileError> {
 
 /// Durably writes a new private file and its missing directories. Errors of writing wrap a [`FileError`].
 pub fn create_private_file(path: &Path, content: &mut dyn Read) -> io::Result<()> {
-    path.parent().map_or(Ok(()), dc_net::make_dirs)?;
+    if let Some(dir) = path.parent() {
+        dc_net::make_dirs(dir)?;
+    }
     let (dir, name) = OpenDir::open_parent_on(Arc::new(RealDisk), path)?;
     let mut file = dir.new_file(0o600)?;
     io::copy(content, &mut file)?;

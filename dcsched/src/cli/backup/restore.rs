@@ -124,9 +124,10 @@ fn open_archive(path: &Path) -> Result<(String, Box<dyn Read>), CliError> {
 fn is_scheduler_reachable(address: &dc_config::ServiceEndpoint) -> bool {
     match address {
         dc_config::ServiceEndpoint::Unix(path) => UnixStream::connect(path).is_ok(),
-        dc_config::ServiceEndpoint::Tcp(at) => (at.host.as_str(), at.port)
-            .to_socket_addrs()
-            .is_ok_and(|mut all| all.any(|it| TcpStream::connect_timeout(&it, CONNECT_TIMEOUT).is_ok())),
+        dc_config::ServiceEndpoint::Tcp(at) => {
+            let mut addresses = (at.host.as_str(), at.port).to_socket_addrs().into_iter().flatten();
+            addresses.any(|address| TcpStream::connect_timeout(&address, CONNECT_TIMEOUT).is_ok())
+        }
     }
 }
 
@@ -153,7 +154,8 @@ fn record_restore(
     taken_s: u64,
 ) -> Result<String, CliError> {
     let VerifiedState { store, core, aux_state, last_job } = verified;
-    let (cluster, now_s) = (store.cluster(), wait_for_next_second());
+    let cluster = store.cluster();
+    let now_s = wait_for_next_second();
     let epoch_min = u32::try_from(now_s)
         .map_err(|_| CliError::message("this host's clock is past the year 2106: set it, then restore"))?;
     if taken_s > now_s {

@@ -82,7 +82,8 @@ impl<'a> UnpackedBackup<'a> {
     /// Returns the paths that the scheduler will use. Files that survived outside the state directory are newer than
     /// the archive's, and are kept.
     pub fn effective_paths(&self) -> Result<StatePaths, FileError> {
-        let (mut files, place) = (StatePaths::in_dir(self.staging_dir.path()), self.place);
+        let mut files = StatePaths::in_dir(self.staging_dir.path());
+        let place = self.place;
         for (file, own) in [
             (&mut files.key, &place.key),
             (&mut files.peers, &place.peers),
@@ -98,7 +99,8 @@ impl<'a> UnpackedBackup<'a> {
     /// Moves the unpacked files into place and returns warnings. Only a standby gets the join tokens, since the etcd
     /// log records which were used.
     pub fn install(mut self, is_standby: bool) -> Result<Vec<String>, FileError> {
-        let (place, mut warnings) = (self.place, Vec::new());
+        let place = self.place;
+        let mut warnings = Vec::new();
         for name in list_file_names(&self.staging_dir)? {
             let to = match &*name {
                 LOCK_FILE | CLUSTER_FILE => continue,
@@ -117,7 +119,8 @@ impl<'a> UnpackedBackup<'a> {
             }
             self.install_file(&name, &to)?;
             if name == CONFIG_FILE
-                && place.config.as_ref().is_some_and(|it| fs::read(it).ok() != fs::read(&to).ok())
+                && let Some(config) = &place.config
+                && fs::read(config).ok() != fs::read(&to).ok()
             {
                 warnings.push(format!("the backup was taken with another dc.toml: compare {}", escaped(&to)));
             }

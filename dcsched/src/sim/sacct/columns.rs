@@ -154,7 +154,8 @@ impl SacctHeader {
         let extra = extra.ok_or_else(wrong_count)?;
         // `owners` has, for each extra delimiter, an index in `free_text_positions`.
         let split = |owners: &[usize]| {
-            let (mut from, mut next) = (0, 0);
+            let mut from = 0;
+            let mut next = 0;
             let field = |position| {
                 next += 1 + owners.iter().filter(|it| self.free_text_positions[**it] == position).count();
                 let start = std::mem::replace(&mut from, ends[next - 1] + 1);
@@ -170,7 +171,8 @@ impl SacctHeader {
             let at = owners.iter().rposition(|it| it + 1 < columns)?;
             Some([&owners[..at], &vec![owners[at] + 1; extra - at]].concat())
         };
-        let ways = std::iter::successors((columns > 0).then(|| vec![0; extra]), next_owners);
+        let first_way = if columns > 0 { Some(vec![0; extra]) } else { None };
+        let ways = std::iter::successors(first_way, next_owners);
         let is_plausible = |it: &SacctFields<'_>| {
             it.get(Constraints).is_empty()
                 || it.get(Constraints).split(self.delimiter).all(|it| !it.is_empty())
@@ -183,7 +185,10 @@ impl SacctHeader {
 impl<'a> SacctFields<'a> {
     /// The text of a column; empty if the export lacks it.
     pub fn get(&self, column: SacctColumn) -> &'a str {
-        self.header.positions[column as usize].map_or("", |at| self.fields[at])
+        match self.header.positions[column as usize] {
+            Some(position) => self.fields[position],
+            None => "",
+        }
     }
 
     /// Parses a column. An error names it and its text.

@@ -77,9 +77,13 @@ fn parse_line(fields: &SacctFields<'_>, zone: &TimeZone) -> Result<ExportLine, S
         latest = time.unwrap_or(latest);
         Ok::<_, String>(time)
     };
-    let (submit, eligible, start, end) = (date(Submit)?, date(Eligible)?, date(Start)?, date(End)?);
+    let submit = date(Submit)?;
+    let eligible = date(Eligible)?;
+    let start = date(Start)?;
+    let end = date(End)?;
     let elapsed = |column| fields.parse(column, |text| parse_duration(text, 1));
-    let (elapsed, state) = (elapsed(Elapsed)?.or(elapsed(ElapsedRaw)?), fields.get(State));
+    let elapsed = elapsed(Elapsed)?.or(elapsed(ElapsedRaw)?);
+    let state = fields.get(State);
     let run_time_s = elapsed.or(start.zip(end).map(|(start, end)| end.saturating_sub(start)));
     // Older releases of Slurm give a job that is cancelled while it waits a start, and a waiting one its expected start.
     let has_no_nodes = fields.get(NodeList) == "None assigned"
@@ -88,7 +92,10 @@ fn parse_line(fields: &SacctFields<'_>, zone: &TimeZone) -> Result<ExportLine, S
     let Some(start) = start.filter(|_| !has_no_nodes) else {
         let tasks = tasks.trim_matches(['[', ']']);
         let (tasks, throttle) = tasks.split_once('%').unwrap_or((tasks, ""));
-        let count = Array::parse(tasks).map_or(1, |it| it.count().into());
+        let count = match Array::parse(tasks) {
+            Ok(array) => array.count().into(),
+            Err(_) => 1,
+        };
         let throttle = throttle.parse().ok().filter(|it| *it > 0).map(|it| (number, it));
         return Ok(ExportLine::NeverStarted { count, end: end.filter(|_| state != "PENDING"), throttle });
     };
@@ -110,9 +117,11 @@ fn parse_line(fields: &SacctFields<'_>, zone: &TimeZone) -> Result<ExportLine, S
 impl SacctExport {
     /// Reads an export whose times are local to `zone`. An error names the line.
     pub fn read(mut input: impl BufRead, zone: &TimeZone) -> Result<Self, String> {
-        let (mut export, mut first_end) = (Self::default(), u64::MAX);
-        let (mut header, mut cluster, mut requests) =
-            (None::<(String, SacctHeader)>, String::new(), BTreeMap::new());
+        let mut export = Self::default();
+        let mut first_end = u64::MAX;
+        let mut header = None::<(String, SacctHeader)>;
+        let mut cluster = String::new();
+        let mut requests = BTreeMap::new();
         let mut bytes = Vec::new();
         for number in 1u64.. {
             let wrong = |why: String| format!("line {number}: {why}");
@@ -154,7 +163,8 @@ impl SacctExport {
                     end
                 }
                 ExportLine::Started(job, request) => {
-                    let (next, end) = (requests.len() as u32, job.run_time_s.map(|it| job.start + it));
+                    let next = requests.len() as u32;
+                    let end = job.run_time_s.map(|it| job.start + it);
                     export.until = export.until.max(job.start);
                     export
                         .jobs
@@ -162,8 +172,8 @@ impl SacctExport {
                     end
                 }
             };
-            (first_end, export.until) =
-                (first_end.min(end.unwrap_or(u64::MAX)), export.until.max(end.unwrap_or(0)));
+            first_end = first_end.min(end.unwrap_or(u64::MAX));
+            export.until = export.until.max(end.unwrap_or(0));
             if !cluster.is_empty() && of_cluster != cluster {
                 return Err(wrong(
                     "the job is of a second cluster: export one at a time, with sacct -M".to_owned(),
@@ -190,7 +200,10 @@ impl SacctExport {
         if self.jobs.iter().all(|job| job.start < from) {
             return Err("all its jobs start before --from: give an earlier time".to_owned());
         }
-        self.from = from.max(self.jobs.first().map_or(0, |job| job.eligible));
+        self.from = match self.jobs.first() {
+            Some(first) => from.max(first.eligible),
+            None => from,
+        };
         Ok(())
     }
 

@@ -46,9 +46,14 @@ fn devices_of(resources: &GresCounts) -> Vec<GresDevice> {
 
 /// Parses Slurm's `gpu:a100:4(S:0-1),fpga:1`. What dc cannot count, such as `tmp:800G`, is left out.
 fn parse_slurm_gres(text: &str) -> GresCounts {
-    let outside: String = text.split('(').map(|part| part.split_once(')').map_or(part, |it| it.1)).collect();
-    let is_countable =
-        |item: &&str| item.rsplit(':').next().is_some_and(|count| count.parse::<u32>().is_ok());
+    let mut outside = String::new();
+    for part in text.split('(') {
+        outside += match part.split_once(')') {
+            Some((_, behind)) => behind,
+            None => part,
+        };
+    }
+    let is_countable = |item: &&str| item.rsplit(':').next().unwrap_or_default().parse::<u32>().is_ok();
     let items = outside.split(',').filter(is_countable).filter_map(GresCounts::parse);
     items.fold(GresCounts::NONE, |all, item| all.plus(&item))
 }
@@ -79,7 +84,10 @@ fn size_from_slurm<'a>(value: impl Fn(&str) -> Option<&'a str>) -> Result<NodeSi
     };
     // Slurm's CPUs are the cores at a site that has given their number for a node with threads.
     let all_cpus = number(&["CPUTot"])?.unwrap_or(cpus);
-    let counts_cores = sockets.zip(per_socket).is_some_and(|(a, b)| a.saturating_mul(b) >= all_cpus);
+    let counts_cores = match (sockets, per_socket) {
+        (Some(sockets), Some(per_socket)) => sockets.saturating_mul(per_socket) >= all_cpus,
+        _ => false,
+    };
     let threads_per_core = threads.filter(|_| !counts_cores).unwrap_or(1).clamp(1, cpus.max(1));
     let mebibytes = number(&["RealMemory", "MEMORY"])?
         .unwrap_or(0)
@@ -174,10 +182,13 @@ fn synthetic_cores(description: &str) -> Option<(u32, u32)> {
         let (kind, count) = word.split_once(':').unwrap_or(("", word));
         Some((kind, count.parse::<u32>().ok()?))
     });
-    let (mut cores, mut cpus) = (None, 1u32);
+    let mut cores = None;
+    let mut cpus = 1u32;
     for (kind, count) in levels {
         cpus = cpus.saturating_mul(count);
-        cores = cores.or(kind.eq_ignore_ascii_case("core").then_some(cpus));
+        if cores.is_none() && kind.eq_ignore_ascii_case("core") {
+            cores = Some(cpus);
+        }
     }
     let cores = cores.unwrap_or(cpus);
     Some((cores, cpus.checked_div(cores)?))
@@ -220,7 +231,9 @@ impl SiteNodes {
             .collect();
         let mut names: Vec<_> = names.into_iter().collect();
         names.sort_by_key(|name| hostlist::natural_sort_key(name));
-        let (mut sizes, mut without_cores, mut without_memory) = (Vec::new(), Vec::new(), Vec::new());
+        let mut sizes = Vec::new();
+        let mut without_cores = Vec::new();
+        let mut without_memory = Vec::new();
         for name in names {
             match configured_size(config, name, listed.get(name))? {
                 NodeSize { cores: 0, .. } => without_cores.push(name),

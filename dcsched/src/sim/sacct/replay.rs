@@ -76,8 +76,8 @@ struct ExportReplay<'a> {
 }
 
 fn topology_of(size: &NodeSize) -> Topology {
-    let (mut topology, threads) =
-        (crate::sim::site::node_topology(size.cores, size.mem_bytes), size.threads_per_core);
+    let mut topology = crate::sim::site::node_topology(size.cores, size.mem_bytes);
+    let threads = size.threads_per_core;
     for core in &mut topology.cores {
         core.cpus = (core.logical * threads..(core.logical + 1) * threads).collect::<CpuSet>();
     }
@@ -102,7 +102,10 @@ pub fn replay_export(
     zone: &TimeZone,
 ) -> ReplayOutcome {
     let users = ExportedUsers::new(&export.requests);
-    let origin = export.jobs.first().map_or(0, |job| job.eligible);
+    let origin = match export.jobs.first() {
+        Some(first) => first.eligible,
+        None => 0,
+    };
     let mut replay = ExportReplay {
         policy: SitePolicy::from_config(&users.with_uids(config)),
         site: SimSite::for_job_records(usize::try_from(config.scheduler.jobs_max).unwrap_or(usize::MAX)),
@@ -131,7 +134,8 @@ fn submissions(export: &SacctExport) -> Vec<(u64, Range<usize>)> {
         [a, b].iter().all(|it| it.number.1.is_some() && !export.is_running_at_first(it))
             && (a.number.0, a.eligible, a.request) == (b.number.0, b.eligible, b.request)
     };
-    let (mut all, mut next) = (Vec::new(), 0);
+    let mut all = Vec::new();
+    let mut next = 0;
     for jobs in export.jobs.chunk_by(is_same_array) {
         let time = if export.is_running_at_first(&jobs[0]) { jobs[0].start } else { jobs[0].eligible };
         all.push((time, next..next + jobs.len()));
@@ -153,7 +157,8 @@ impl ExportReplay<'_> {
             self.outcome.capacity.cpus += f64::from(size.cores * threads);
             self.outcome.capacity.gpus += size.devices.iter().filter(|it| it.kind == GPU_KIND).count() as f64;
         }
-        (self.outcome.nodes, self.outcome.notes) = (nodes.sizes.len(), nodes.notes.clone());
+        self.outcome.nodes = nodes.sizes.len();
+        self.outcome.notes = nodes.notes.clone();
     }
 
     /// Runs the site up to a time, renews its calendar each day, and notes the runs that have ended.
@@ -178,15 +183,22 @@ impl ExportReplay<'_> {
     }
 
     fn submit(&mut self, indices: Range<usize>) {
-        let (export, job) = (self.export, &self.export.jobs[indices.start]);
-        let nodes = export.is_running_at_first(job).then(|| hostlist::parse(&job.node_list, NODES_MAX).ok());
-        let accepted =
-            export.request_of(job).shapes(&nodes.flatten().unwrap_or_default()).and_then(|shapes| {
-                shapes
-                    .into_iter()
-                    .try_fold(String::new(), |_, shape| self.submit_shape(&indices, shape).err())
-                    .map_or(Ok(()), Err)
-            });
+        let export = self.export;
+        let job = &self.export.jobs[indices.start];
+        let mut nodes = Vec::new();
+        if export.is_running_at_first(job) {
+            nodes = hostlist::parse(&job.node_list, NODES_MAX).unwrap_or_default();
+        }
+        let accepted = export.request_of(job).shapes(&nodes).and_then(|shapes| {
+            let mut refusal = String::new();
+            for shape in shapes {
+                match self.submit_shape(&indices, shape) {
+                    Ok(_) => return Ok(()),
+                    Err(why) => refusal = why,
+                }
+            }
+            Err(refusal)
+        });
         if let Err(why) = accepted {
             self.outcome.refused.entry(why).or_default().extend(indices);
         }
@@ -221,7 +233,7 @@ impl ExportReplay<'_> {
         let mut request = ResourceRequest {
             detached: true,
             inputs: RunInputs::default().encode(),
-            own_allocation: (!is_array).then(|| allocation.into()),
+            own_allocation: if is_array { None } else { Some(allocation.into()) },
             shape: Some(shape.into()),
             scheduling,
             policy,
@@ -229,7 +241,7 @@ impl ExportReplay<'_> {
         };
         // Jobs that the export lacks have kept this one waiting.
         let is_early = job.eligible < self.export.from && !self.export.is_running_at_first(job);
-        request.waits.begin_ns = is_early.then(|| self.tick(self.export.from));
+        request.waits.begin_ns = if is_early { Some(self.tick(self.export.from)) } else { None };
         Ok(request)
     }
 
@@ -240,9 +252,10 @@ impl ExportReplay<'_> {
 
     /// Builds the record of a script. Jobs with the same name and time limit count as runs of the same script.
     fn job_record(&self, indices: &Range<usize>) -> JobRecord {
-        let (job, count) = (&self.export.jobs[indices.start], indices.len() as u32);
+        let job = &self.export.jobs[indices.start];
+        let count = indices.len() as u32;
         let limit_s = self.export.request_of(job).time_limit_s;
-        let array = (count > 1).then(|| Array::parse(&format!("1-{count}")).ok()).flatten();
+        let array = if count > 1 { Array::parse(&format!("1-{count}")).ok() } else { None };
         let failure = FailurePolicy {
             restarts: 0,
             restart_on: RestartCauseSet::NONE,
@@ -250,7 +263,10 @@ impl ExportReplay<'_> {
             subtask_time_s: limit_s.filter(|_| array.is_some()).map(|seconds| seconds as u32),
             ..FailurePolicy::default()
         };
-        let ranks = self.export.throttles.get(&job.number.0).map_or(count, |most| count.min(*most));
+        let ranks = match self.export.throttles.get(&job.number.0) {
+            Some(throttle) => count.min(*throttle),
+            None => count,
+        };
         JobRecord {
             uuid: uuid_of(indices.start),
             name: String::new(),
@@ -267,10 +283,12 @@ impl ExportReplay<'_> {
     }
 
     fn submit_shape(&mut self, indices: &Range<usize>, shape: ShapeRequest) -> Result<(), String> {
-        let (export, jobs) = (self.export, &self.export.jobs[indices.clone()]);
-        let (asked, record) = (export.request_of(&jobs[0]), self.job_record(indices));
-        let (uid, request) =
-            (self.users.uid_of(asked), self.resource_request(&jobs[0], shape, jobs.len() > 1)?);
+        let export = self.export;
+        let jobs = &self.export.jobs[indices.clone()];
+        let asked = export.request_of(&jobs[0]);
+        let record = self.job_record(indices);
+        let uid = self.users.uid_of(asked);
+        let request = self.resource_request(&jobs[0], shape, jobs.len() > 1)?;
         let mut sent =
             RawSubmission::new(uid, record.uuid.0, Box::new(request), dc_spool::job::encode(&record));
         sent.apply_queue_defaults(&self.site.core);
@@ -298,7 +316,8 @@ impl ExportReplay<'_> {
 
     fn finish(mut self) -> ReplayOutcome {
         let usual_tick_ns = self.policy.policy.tick_ns;
-        let (mut idle_days, last_day) = (0, self.origin + REPLAY_DAYS_MAX * DAY_S);
+        let mut idle_days = 0;
+        let last_day = self.origin + REPLAY_DAYS_MAX * DAY_S;
         while self.site.core.unfinished_job_count() > 0
             && idle_days < IDLE_DAYS_MAX
             && self.next_calendar < last_day

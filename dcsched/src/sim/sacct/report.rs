@@ -56,9 +56,11 @@ impl WaitGroup<'_> {
             (Some(least), Some(most)) if least == most => least.to_string(),
             (Some(least), Some(most)) => format!("{least}-{most}"),
         };
-        let queue = self
-            .queue
-            .map_or("(all)".to_owned(), |name| escape_controls(if name.is_empty() { "-" } else { name }));
+        let queue = match self.queue {
+            Some("") => "-".to_owned(),
+            Some(name) => escape_controls(name),
+            None => "(all)".to_owned(),
+        };
         let times = self.waits.iter().flat_map(|it| [it.median, it.p90, it.mean.round() as u64]);
         [queue, cpus, self.jobs.to_string()]
             .into_iter()
@@ -81,7 +83,8 @@ impl<'a> WaitReport<'a> {
     /// Compares the jobs that start in all replays.
     #[must_use]
     pub fn new(export: &'a SacctExport, replays: &'a [(String, ReplayOutcome)]) -> Self {
-        let (mut members, mut recorded_seconds) = (BTreeMap::<_, Vec<usize>>::new(), CpusAndGpus::default());
+        let mut members = BTreeMap::<_, Vec<usize>>::new();
+        let mut recorded_seconds = CpusAndGpus::default();
         for (index, job) in export.jobs.iter().enumerate() {
             recorded_seconds.add_run(export, job, job.start..job.start + export.run_time_s(job));
             if export.is_running_at_first(job) || replays.iter().any(|it| it.1.starts[index].is_none()) {
@@ -115,7 +118,10 @@ impl<'a> WaitReport<'a> {
     }
 
     fn compared_count(&self) -> usize {
-        self.groups.first().map_or(0, |all| all.jobs)
+        match self.groups.first() {
+            Some(all) => all.jobs,
+            None => 0,
+        }
     }
 
     /// The shares of the CPUs and of the GPUs that jobs held: as recorded, then in each replay.
@@ -124,7 +130,9 @@ impl<'a> WaitReport<'a> {
         let recorded = self.replays.first().map(|it| (self.recorded_seconds, it.1.capacity));
         let all =
             recorded.into_iter().chain(self.replays.iter().map(|it| (it.1.used_seconds, it.1.capacity)));
-        let share = |used: f64, count: f64| (count * seconds > 0.0).then(|| used / (count * seconds));
+        let share = |used: f64, count: f64| {
+            if count * seconds > 0.0 { Some(used / (count * seconds)) } else { None }
+        };
         all.map(|(used, has)| [share(used.cpus, has.cpus), share(used.gpus, has.gpus)]).collect()
     }
 
@@ -260,7 +268,8 @@ impl<'a> WaitReport<'a> {
     }
 
     fn reason_lines(&self, heading: &str, jobs: &'a BTreeMap<String, Vec<usize>>) -> String {
-        let (reasons, count) = (self.reasons(jobs), jobs.values().map(Vec::len).sum::<usize>() as u64);
+        let reasons = self.reasons(jobs);
+        let count = jobs.values().map(Vec::len).sum::<usize>() as u64;
         if count == 0 {
             return String::new();
         }

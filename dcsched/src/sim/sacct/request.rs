@@ -82,7 +82,9 @@ impl TresList {
                     };
                     let name = format!("{}:{}", kind.to_ascii_lowercase(), normalize_device_type(model));
                     let count = parse_amount(count, 1).ok_or(WANTED)?.min(COUNT_MAX.into()) as u32;
-                    list.gres.extend((count > 0).then(|| (name.trim_end_matches(':').to_owned(), count)));
+                    if count > 0 {
+                        list.gres.insert(name.trim_end_matches(':').to_owned(), count);
+                    }
                 }
             }
         }
@@ -132,8 +134,8 @@ fn parse_requested_memory(text: &str, cpus: u32, nodes: u32) -> Result<u64, &'st
 
 impl ExportedRequest {
     pub fn from_fields(fields: &SacctFields<'_>) -> Result<Self, String> {
-        let (asked, had) =
-            (fields.parse(ReqTres, TresList::parse)?, fields.parse(AllocTres, TresList::parse)?);
+        let asked = fields.parse(ReqTres, TresList::parse)?;
+        let had = fields.parse(AllocTres, TresList::parse)?;
         let first_count = |listed: u32, columns: &[SacctColumn]| {
             columns.iter().try_fold(listed, |found, it| {
                 if found > 0 { Ok(found) } else { fields.parse(*it, parse_count) }

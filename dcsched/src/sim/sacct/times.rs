@@ -40,7 +40,7 @@ pub fn parse_duration(text: &str, unit_s: u64) -> Result<Option<u64>, &'static s
     let seconds = match text.parse::<u64>() {
         Ok(count) => count.saturating_mul(unit_s),
         Err(_) if !text.contains(':') => return Err(WANTED),
-        Err(_) => text.parse::<TimeLimit>().map_err(|_| WANTED)?.duration().map_or(0, |it| it.as_secs()),
+        Err(_) => text.parse::<TimeLimit>().map_err(|_| WANTED)?.duration().unwrap_or_default().as_secs(),
     };
     Ok(Some(seconds.min(DURATION_MAX_S)))
 }

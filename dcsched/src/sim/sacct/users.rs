@@ -37,8 +37,10 @@ impl<'a> ExportedUsers<'a> {
         let Some(name) = item.strip_prefix('@') else {
             return self.by_name.get(item).map(|it| it.0).into_iter().collect();
         };
-        let group =
-            name.parse::<u32>().map_or_else(|_| Group::from_name(name), |gid| Group::from_gid(gid.into()));
+        let group = match name.parse::<u32>() {
+            Ok(gid) => Group::from_gid(gid.into()),
+            Err(_) => Group::from_name(name),
+        };
         let Ok(Some(group)) = group else { return Vec::new() };
         let listed = group.mem.iter().filter_map(|name| self.by_name.get(&**name));
         listed

@@ -7,8 +7,11 @@ use std::collections::{BTreeSet, VecDeque};
 /// The start of each job, in seconds.
 pub fn start_times(trace: &WorkloadTrace, backfills: bool) -> Vec<u64> {
     let jobs = &trace.jobs;
-    let (mut start_times, mut free, mut next) = (vec![0; jobs.len()], trace.processors, 0);
-    let (mut waiting, mut running) = (VecDeque::new(), BTreeSet::<(u64, usize)>::new());
+    let mut start_times = vec![0; jobs.len()];
+    let mut free = trace.processors;
+    let mut next = 0;
+    let mut waiting = VecDeque::new();
+    let mut running = BTreeSet::<(u64, usize)>::new();
     while let Some(now) =
         running.first().map(|it| it.0).into_iter().chain(jobs.get(next).map(|it| it.submitted)).min()
     {
@@ -16,7 +19,7 @@ pub fn start_times(trace: &WorkloadTrace, backfills: bool) -> Vec<u64> {
             running.pop_first();
             free += jobs[job].processors;
         }
-        while jobs.get(next).is_some_and(|job| job.submitted == now) {
+        while next < jobs.len() && jobs[next].submitted == now {
             waiting.push_back(next);
             next += 1;
         }
@@ -38,7 +41,8 @@ pub fn start_times(trace: &WorkloadTrace, backfills: bool) -> Vec<u64> {
                 Some((_, spare)) if job.processors <= *spare => *spare -= job.processors,
                 Some(_) => return true,
             }
-            (start_times[at], free) = (now, free - job.processors);
+            start_times[at] = now;
+            free -= job.processors;
             running.insert((now + job.run_time, at));
             false
         });
@@ -51,7 +55,8 @@ fn backfill_reservation(mut ends: Vec<(u64, u32)>, mut free: u32, needed: u32) -
     let mut start = 0;
     for (end, processors) in ends {
         if free < needed || end == start {
-            (start, free) = (end, free + processors);
+            start = end;
+            free += processors;
         }
     }
     (start, free - needed)

@@ -54,11 +54,14 @@ pub struct SimKernels {
 
 impl SimKernels {
     pub(super) fn add(&mut self, job: JobUuid, saving: SimCheckpointing) {
-        self.saving.extend((saving != SimCheckpointing::default()).then_some((job, saving)));
+        if saving != SimCheckpointing::default() {
+            self.saving.insert(job, saving);
+        }
     }
 
     pub(super) fn ignores_signal(&self, job: JobUuid, signal: u8) -> bool {
-        i32::from(signal) != nix::libc::SIGKILL && self.saving.get(&job).is_some_and(|it| it.needs_sigkill)
+        i32::from(signal) != nix::libc::SIGKILL
+            && matches!(self.saving.get(&job), Some(saving) if saving.needs_sigkill)
     }
 
     pub(super) fn due(&self) -> Option<Tick> {
@@ -72,11 +75,14 @@ impl SimKernels {
         which: SiteAttemptKey,
         takes_ns: u64,
     ) -> (u64, SimAttemptProgress) {
-        let (saving, saved_work_ns) =
-            (self.saving.get(&which.0), self.saved_work_ns.get(&(which.0, which.1)));
-        let restore_ns = saving.zip(saved_work_ns).map_or(0, |(saving, _)| saving.restore_ns);
-        let (from, left_ns) =
-            (now + restore_ns, takes_ns.saturating_sub(saved_work_ns.copied().unwrap_or(0)));
+        let saving = self.saving.get(&which.0);
+        let saved_work_ns = self.saved_work_ns.get(&(which.0, which.1));
+        let restore_ns = match saving {
+            Some(saving) if saved_work_ns.is_some() => saving.restore_ns,
+            _ => 0,
+        };
+        let from = now + restore_ns;
+        let left_ns = takes_ns.saturating_sub(saved_work_ns.copied().unwrap_or(0));
         self.next.extend(saving.map(|_| (from, which, SimKernelEvent::Started)));
         (
             restore_ns.saturating_add(left_ns),
@@ -131,7 +137,8 @@ impl SimSite {
         if matches!(next, SimKernelEvent::Periodic | SimKernelEvent::Answer(true))
             && progress.from <= self.now
         {
-            (progress.saved_ns, progress.checkpoints) = (self.now - progress.from, progress.checkpoints + 1);
+            progress.saved_ns = self.now - progress.from;
+            progress.checkpoints += 1;
         }
         if let SimKernelEvent::Answer(has_checkpoint) = next {
             let report = Box::new(FromStarter::Saved { subtask, attempt, has_checkpoint });

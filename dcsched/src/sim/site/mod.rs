@@ -83,8 +83,10 @@ impl SiteJobWorkload {
 
     fn decode(record: &[u8]) -> Option<Self> {
         let mut r = ByteReader::new(record);
-        let (subtasks, cores, cells, run_time_ns) =
-            (r.u32().ok()?, r.u32().ok()?, r.u64().ok()?, r.u64().ok()?);
+        let subtasks = r.u32().ok()?;
+        let cores = r.u32().ok()?;
+        let cells = r.u64().ok()?;
+        let run_time_ns = r.u64().ok()?;
         Some(Self {
             subtasks,
             cores,
@@ -105,13 +107,13 @@ impl SiteJobWorkload {
         let need = SubtaskNeed { cells: self.cells, cores: self.cores, mem_bytes: self.mem_bytes };
         let topology = Topology { host: String::new(), cores: Vec::new(), numa: Vec::new() };
         let plain = JobSpec::with_defaults(vec![need; self.subtasks as usize], self.subtasks);
-        JobSpec { topology, releases_cores: true, ..plain }
-            .with_options(|it| it.mpi = self.is_mpi.then_some(MpiFamily::Pmi))
-            .with_options(|it| it.ranks_min = (self.ranks_min > 0).then_some(self.ranks_min))
-            .with_options(|it| {
-                it.array = self.is_array.then(|| Array::parse(&format!("1-{}", self.subtasks)).ok()).flatten()
-            })
-            .with_options(|it| it.resources = GresCounts::from_devices(&gpu_devices(self.gpus)))
+        JobSpec { topology, releases_cores: true, ..plain }.with_options(|options| {
+            options.mpi = if self.is_mpi { Some(MpiFamily::Pmi) } else { None };
+            options.ranks_min = if self.ranks_min > 0 { Some(self.ranks_min) } else { None };
+            options.array =
+                if self.is_array { Array::parse(&format!("1-{}", self.subtasks)).ok() } else { None };
+            options.resources = GresCounts::from_devices(&gpu_devices(self.gpus));
+        })
     }
 }
 
@@ -137,9 +139,8 @@ fn spec_of(_: &ResourceRequest, record: &[u8]) -> Option<JobSpec> {
 /// Builds the resource request of a batch script. A `cores` of 0 asks for whole nodes.
 #[must_use]
 pub fn script_request(nodes_min: u32, cores: u32, time_limit_ns: Option<u64>) -> ResourceRequest {
-    let mut holds = AllocationRequest::default();
-    (holds.nodes, holds.cores, holds.time_limit_ns) =
-        (NodeRequest { nodes_min, ..NodeRequest::default() }, cores, time_limit_ns);
+    let nodes = NodeRequest { nodes_min, ..NodeRequest::default() };
+    let holds = AllocationRequest { nodes, cores, time_limit_ns, ..AllocationRequest::default() };
     ResourceRequest { own_allocation: Some(holds.into()), ..ResourceRequest::default() }
 }
 
@@ -252,9 +253,11 @@ impl SimSite {
         let own_allocation = request.own_allocation.filter(|_| array_tasks.is_none());
         let mut request = ResourceRequest { shape: Some(shape.into()), own_allocation, ..request };
         let mut work = SiteJobWorkload::single_subtask(run_time_ns);
-        (work.is_array, work.subtasks) = (array_tasks.is_some(), array_tasks.unwrap_or(1));
+        work.is_array = array_tasks.is_some();
+        work.subtasks = array_tasks.unwrap_or(1);
         if let Some(need) = self.core.complete_shape(UID, &mut request) {
-            (work.cores, work.mem_bytes) = (need.cores, need.mem_bytes);
+            work.cores = need.cores;
+            work.mem_bytes = need.mem_bytes;
         }
         self.submit(UID, request, work)
     }
@@ -282,8 +285,8 @@ impl SimSite {
     ) -> Result<JobId, String> {
         self.submissions += 1;
         let key = u128::from(self.submissions).to_be_bytes();
-        let (uuid, resource_request) =
-            (JobUuid(key), Box::new(ResourceRequest { detached: true, ..resource_request }));
+        let uuid = JobUuid(key);
+        let resource_request = Box::new(ResourceRequest { detached: true, ..resource_request });
         self.kernels.add(uuid, work.saving);
         self.forced_outcomes.extend(work.forced_outcome.map(|outcome| (uuid, outcome)));
         let job = JobSubmission {
@@ -310,10 +313,13 @@ impl SimSite {
             let before = self.core.last_seq();
             self.core.step(self.now, event, &mut out);
             out.drain(..).for_each(|action| self.perform(action));
-            let durable =
-                (self.core.last_seq() > before).then(|| ClusterEvent::Durable { seq: self.core.last_seq() });
-            let Some(next) = durable.or_else(|| self.pending_start_reports.pop_front()) else { return };
-            event = next;
+            event = if self.core.last_seq() > before {
+                ClusterEvent::Durable { seq: self.core.last_seq() }
+            } else if let Some(report) = self.pending_start_reports.pop_front() {
+                report
+            } else {
+                return;
+            };
         }
     }
 
@@ -367,8 +373,10 @@ impl SimSite {
         let (run_time_ns, progress) =
             self.kernels.launch(self.now, (view.uuid(), subtask, attempt), work.time_ns);
         let forced_outcome = self.forced_outcomes.get(&view.uuid());
-        let (run_time_ns, outcome) =
-            forced_outcome.map_or((run_time_ns, Outcome::Exited(work.fails.into())), |it| (0, *it));
+        let (run_time_ns, outcome) = match forced_outcome {
+            Some(forced) => (0, *forced),
+            None => (run_time_ns, Outcome::Exited(work.fails.into())),
+        };
         if self.core.is_preemption_enabled() && !outcome.is_start_failure() {
             let report = Box::new(FromStarter::Started { subtask, attempt, pid: 1, from: None });
             self.pending_start_reports.push_back(ClusterEvent::StarterReport {

@@ -35,7 +35,8 @@ pub fn synthetic_month(seed: u64, processors: u32) -> String {
     let programs: Vec<_> =
         (0..USER_COUNT * PROGRAMS_PER_USER).map(|_| random_program(random, processors)).collect();
     let mut left = u64::from(processors) * DAYS_IN_TRACE * 24 * HOUR_S * LOAD_PERCENT / 100;
-    let (mut jobs, mut session) = (Vec::new(), 0);
+    let mut jobs = Vec::new();
+    let mut session = 0;
     while left > 0 || session < USER_COUNT {
         // First one job of each user, then sessions, most of them from a few users.
         let (user, count) = match session {
@@ -54,7 +55,9 @@ pub fn synthetic_month(seed: u64, processors: u32) -> String {
             let is_good = random.chance(900);
             let takes =
                 if is_good { usual * random.between(70, 130) / 100 } else { random.between(1, usual) };
-            let (status, user, number) = (u8::from(is_good), user + 1, number + 1);
+            let status = u8::from(is_good);
+            let user = user + 1;
+            let number = number + 1;
             jobs.push((at, format!("{takes} {width} -1 -1 {width} {limit} -1 {status} {user} -1 {number}")));
             left = left.saturating_sub(takes * width);
             at += random.between(1, 1200);

@@ -34,8 +34,8 @@ pub struct ReplayStatistics {
 impl ReplayStatistics {
     #[must_use]
     pub fn from_starts(trace: &WorkloadTrace, start_times: &[u64]) -> Self {
-        let (mut sum, count) =
-            (Self { mean_wait: 0.0, longest_wait: 0, slowdown: 0.0 }, start_times.len() as f64);
+        let mut sum = Self { mean_wait: 0.0, longest_wait: 0, slowdown: 0.0 };
+        let count = start_times.len() as f64;
         for (job, start) in trace.jobs.iter().zip(start_times) {
             let wait = start - job.submitted;
             sum.mean_wait += wait as f64 / count;
@@ -59,7 +59,8 @@ pub fn start_times(
             Ok(baseline::start_times(trace, scheduler == ReplayScheduler::Easy))
         }
         ReplayScheduler::DcByLimits | ReplayScheduler::Dc => {
-            let (learns, queues) = (scheduler == ReplayScheduler::Dc, SchedulingPolicy::default().queues);
+            let learns = scheduler == ReplayScheduler::Dc;
+            let queues = SchedulingPolicy::default().queues;
             Ok(replay(trace, learns, policy, queues, |_, _, _| SimCheckpointing::default())?.1)
         }
     }
@@ -87,7 +88,8 @@ pub(super) fn replay(
     let SchedulingPolicy { accounts, user_limits, .. } = SchedulingPolicy::default();
     let policy =
         SchedulingPolicy { queues, accounts, user_limits, tick_ns: 3600 * SECOND_NS, ..policy.clone() };
-    let (mut site, mut kernels) = (SimSite::default(), BTreeMap::new());
+    let mut site = SimSite::default();
+    let mut kernels = BTreeMap::new();
     site.step(ClusterEvent::Policy(Box::new((policy, SiteCalendar::default()))));
     site.add_nodes(nodes, 1, &[]);
     for (at, job) in trace.jobs.iter().enumerate() {

@@ -28,7 +28,8 @@ pub struct WorkloadTrace {
 
 /// Parses a trace. An error names the line.
 pub fn parse(text: &str) -> Result<WorkloadTrace, String> {
-    let (mut trace, mut nodes) = (WorkloadTrace::default(), 0);
+    let mut trace = WorkloadTrace::default();
+    let mut nodes = 0;
     let text = text.trim_start_matches('\u{feff}').replace("\r\n", "\n");
     for (number, line) in (1..).zip(text.split(['\n', '\r'])) {
         let (line, comment) = line.split_once(';').unwrap_or((line, ""));
@@ -67,7 +68,10 @@ fn parse_job(line: &str) -> Result<Option<TraceJob>, String> {
     }
     let processors = if had >= 1.0 { had } else { asked } as u32;
     let has_run = submitted >= 0.0 && run_time >= 1.0 && processors > 0 && !(2.0..=4.0).contains(&status);
-    Ok(has_run.then_some(TraceJob {
+    if !has_run {
+        return Ok(None);
+    }
+    Ok(Some(TraceJob {
         submitted: submitted as u64,
         run_time: run_time as u64,
         time_limit: time_limit.max(run_time) as u64,
