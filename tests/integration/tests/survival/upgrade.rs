@@ -97,9 +97,8 @@ fn jobs_survive_upgrade_with_nodes_first() {
 fn stall_waits_for_the_upgrade() {
     let plan = ClusterSpec { release_dir: Some(released_dir()), ..ClusterSpec::new(3, 1).lease_ms(30_000) };
     let Some(mut cluster) = TestCluster::start("--stall and an old release", plan) else { return };
-    let start = |cluster: &TestCluster| {
-        cluster.command(0, built_path("dcrun")).args("--stall 1h touch ran").start()
-    };
+    let start =
+        |cluster: &TestCluster| cluster.command(0, built_path("dcrun")).args("--stall 1h touch ran").start();
     let refusal = start(&cluster).finish().assert_status(125).stderr;
     assert!(refusal.contains("the scheduler must be upgraded for --stall"), "{refusal}");
     upgrade_scheduler(&mut cluster);
