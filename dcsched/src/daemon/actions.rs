@@ -60,6 +60,7 @@ impl Daemon {
             ClusterAction::Allocated { allocation, .. } => debug!(allocation, "allocation stored"),
             ClusterAction::AllocationGranted { allocation } => info!(allocation, "allocation granted"),
             ClusterAction::AllocationEnded { allocation } => info!(allocation, "allocation ended"),
+            ClusterAction::LookupFailed(failed) => error!("internal error, please report it: {failed}"),
             ClusterAction::WelcomeNode { name, node } => self.send_welcome(&name, node),
             ClusterAction::Disconnect { node } => {
                 if let Some(connection) = self.node_connections.get(&node).copied() {

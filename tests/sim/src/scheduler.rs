@@ -207,6 +207,7 @@ impl ClusterSimulation {
                     (self.jobs[at].id, self.jobs[at].status) = (Some(job), Some(status));
                 }
             }
+            ClusterAction::LookupFailed(failed) => self.checker.fail(ClusterViolation::LookupFailed(failed)),
             ClusterAction::Refused { request, .. } => self.on_refused(request),
             // No simulated job has a merge.
             ClusterAction::Merge { .. }

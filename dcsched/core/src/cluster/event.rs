@@ -438,4 +438,6 @@ pub enum ClusterAction {
         job: JobId,
         status: u8,
     },
+    /// A job or node that must exist does not, which is a bug. The state machine has skipped what needed it.
+    LookupFailed(super::FailedLookup),
 }

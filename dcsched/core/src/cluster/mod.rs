@@ -7,6 +7,7 @@
 //! register, and cores are assigned anew after a restart.
 
 mod admission;
+mod allocations;
 mod control;
 mod event;
 mod jobs;
@@ -18,6 +19,7 @@ mod preemption;
 mod priority;
 mod query;
 mod request;
+mod run;
 mod scheduling;
 mod shape;
 mod state;
@@ -30,13 +32,13 @@ pub use admission::change::RenameJobFn;
 pub use admission::dependencies::JobNameFn;
 pub use admission::dependencies::UNMET_DEPENDENCY_PREFIX;
 pub use admission::undecoded::DecodeSpecFn;
+pub use allocations::holdings::ScriptNode;
 pub use control::ControlEvent;
 pub use event::{
     AllocationSubmission, ClientRequestId, ClusterAction, ClusterEvent, DecodedSubmission, JobSubmission,
     NodeRegistration, is_large_job,
 };
 pub use jobs::ended::ShortenRecordFn;
-pub use jobs::holdings::ScriptNode;
 pub use nodes::duplicate::DuplicateNode;
 pub use power::{PowerRules, ProviderCommand};
 pub use priority::budgets::BudgetPeriodStart;
@@ -47,6 +49,7 @@ pub use priority::policy::{
 };
 pub use priority::qos::QosPolicy;
 pub use query::Status;
+pub use run::{JobKind, RunId, Target};
 
 pub use query::status::PendingReason;
 pub use query::view::{JobView, NodeView};
@@ -58,10 +61,10 @@ pub use shape::{ArrayTaskNeed, ShapeRules};
 pub use state::durable::ClusterReplayError;
 pub use state::incidents::{PreemptionHistory, ScriptInterruption};
 pub use state::script_steps::ScriptStepHistory;
-pub use tables::{Admission, Allocations, Jobs, Nodes, Placement, Queues, SiteRules};
+pub use tables::{Admission, Allocations, FailedLookup, Jobs, Nodes, Placement, Queues, SiteRules};
 
 use admission::submit;
-use jobs::allocation;
+use allocations::allocation;
 use jobs::apply;
 use jobs::ended;
 use jobs::file_protection;
@@ -224,7 +227,10 @@ impl Cluster {
         );
         match event {
             ClusterEvent::Start => self.on_start(now, out),
-            ClusterEvent::ShuttingDown => return fair_share::save_all_usage(&mut self.tables, out),
+            ClusterEvent::ShuttingDown => {
+                fair_share::save_all_usage(&mut self.tables, out);
+                return self.tables.report_failed_lookups(out);
+            }
             ClusterEvent::Deadline => {}
             ClusterEvent::Resumed { last, is_guessed } => {
                 self.downtime.on_resumed(last.min(now));
@@ -278,7 +284,7 @@ impl Cluster {
                 let requests = allocation::free_allocation(
                     &mut self.tables,
                     allocation,
-                    jobs::allocation::STOPPED_BY_SIGTERM,
+                    allocation::STOPPED_BY_SIGTERM,
                     out,
                 );
                 self.perform(now, requests, out);
@@ -292,19 +298,19 @@ impl Cluster {
                 self.perform(now, requests, out);
             }
             ClusterEvent::Stop { job, reason } => {
-                self.perform(now, [Request::RevokeGrace((job, None))], out);
+                self.perform(now, [Request::RevokeGrace(Target::whole(job))], out);
                 self.stop_job(now, job, reason, String::new(), out);
             }
             ClusterEvent::Cancel { jobs } => {
                 for job in jobs {
-                    self.perform(now, [Request::RevokeGrace((job, None))], out);
-                    self.stop_job(now, job, jobs::allocation::STOPPED_BY_SIGTERM, String::new(), out);
+                    self.perform(now, [Request::RevokeGrace(Target::whole(job))], out);
+                    self.stop_job(now, job, allocation::STOPPED_BY_SIGTERM, String::new(), out);
                 }
             }
             ClusterEvent::CancelTasks { job, subtasks } => {
                 self.perform(
                     now,
-                    subtasks.iter().map(|subtask| Request::RevokeGrace((job, Some(*subtask)))),
+                    subtasks.iter().map(|subtask| Request::RevokeGrace(Target::subtask(job, *subtask))),
                     out,
                 );
                 let requests = stop_notes::cancel_tasks(&mut self.tables, job, subtasks, out);
@@ -394,6 +400,7 @@ impl Cluster {
             self.tables.journal.request_sync_of(awaited_seq, out);
         }
         self.tables.journal.start_timing_sync(now);
+        self.tables.report_failed_lookups(out);
     }
 
     /// When the next [`ClusterEvent::Deadline`] is needed, if no other event comes first.

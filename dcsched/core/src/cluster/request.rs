@@ -1,11 +1,12 @@
 //! What components and table operations ask of the cluster, and how it is done. They return requests instead of calling
 //! each other, and the cluster performs each request completely before the next.
 
-use super::preemption::claims::{VictimCause, VictimKey};
+use super::preemption::claims::VictimCause;
 use super::{Cluster, ClusterAction, JobId, NodeId, ProviderCommand};
+use crate::cluster::Target;
 use crate::cluster::admission::submit;
+use crate::cluster::allocations::allocation;
 use crate::cluster::control::down;
-use crate::cluster::jobs::allocation;
 use crate::cluster::moves;
 use crate::cluster::preemption::claims;
 use crate::cluster::preemption::preemptor;
@@ -58,15 +59,15 @@ pub(crate) enum Request {
     EndAllocationIfEmpty(JobId),
     /// Asks work to save, and stops it when it has or its grace period is over.
     AddVictim {
-        key: VictimKey,
+        key: Target,
         nodes: BTreeSet<NodeId>,
         cause: VictimCause,
         grace_end: Tick,
     },
     /// Takes the grace period of a preemption or a move from cancelled work.
-    RevokeGrace(VictimKey),
+    RevokeGrace(Target),
     RecordMove {
-        key: VictimKey,
+        key: Target,
         cause: MoveCause,
     },
     RecordControl(ControlRecord),
@@ -146,16 +147,16 @@ impl Cluster {
                 allocation::maybe_end_allocation(&mut self.tables, job, out)
             }
             Request::AddVictim { key, nodes, cause, grace_end } => {
-                if key.1.is_none() && !self.preemption.victims().contains_key(&key) {
+                if key.subtask.is_none() && !self.preemption.victims().contains_key(&key) {
                     // Suspended processes could not save.
-                    self.end_suspension(now, key.0, out);
+                    self.end_suspension(now, key.job, out);
                 }
                 self.preemption.add_victim(&mut self.tables.effects(out), key, nodes, cause, grace_end);
             }
             Request::RevokeGrace(key) => claims::revoke_preempt_grace(
                 &self.tables,
                 key,
-                self.moves.may_be_moving(&self.tables, key.0),
+                self.moves.may_be_moving(&self.tables, key.job),
                 out,
             ),
             Request::RecordMove { key, cause } => moves::record_move(&mut self.tables, now, key, cause, out),

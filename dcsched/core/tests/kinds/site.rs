@@ -257,6 +257,7 @@ impl Site {
                 self.connect_client(job);
             }
             ClusterAction::Refused { text, .. } => panic!("the submission is refused: {text}"),
+            ClusterAction::LookupFailed(failed) => panic!("{failed}"),
             ClusterAction::WelcomeNode { name, node } => {
                 self.nodes.entry(node).or_insert_with(|| Node::new(node, name)).list();
             }

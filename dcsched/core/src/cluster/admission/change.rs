@@ -4,10 +4,10 @@ use crate::cluster::Admission;
 use crate::cluster::Jobs;
 use crate::cluster::admission::resize;
 use crate::cluster::admission::transfer;
+use crate::cluster::allocations::allocation;
+use crate::cluster::allocations::allocation::STOPPED_BY_SIGTERM;
 use crate::cluster::control::held_tasks;
-use crate::cluster::jobs::allocation;
-use crate::cluster::jobs::allocation::STOPPED_BY_SIGTERM;
-use crate::cluster::{Cluster, ClusterAction, JobId};
+use crate::cluster::{Cluster, ClusterAction, JobId, JobKind};
 use dc_job::job::{JobEvent, JobPhase};
 use dc_model::cluster::{Change, ClusterRecord, Hold};
 use dc_model::job::Array;
@@ -89,9 +89,7 @@ impl Admission<'_> {
                 "job {id} is running, and only a waiting job can be changed in this way: dcctl requeue {id} stops and requeues it"
             ));
         }
-        if change.requeue
-            && self.tables.jobs().get(id).is_some_and(|view| view.resource_request().is_interactive())
-        {
+        if change.requeue && self.tables.jobs().kind(id) == Some(JobKind::Interactive) {
             return Err(format!(
                 "job {id} belongs to an srun or salloc, which cannot run again: cancel it instead"
             ));
@@ -210,9 +208,7 @@ impl Cluster {
     /// its cores are free then.
     pub(crate) fn try_requeue(&mut self, now: Tick, id: JobId, out: &mut Vec<ClusterAction>) -> bool {
         self.ensure_job_decoded(now, id, out);
-        let mut inside =
-            self.tables.allocations.live.get(&id).map(|held| held.jobs.clone()).unwrap_or_default();
-        inside.remove(&id);
+        let inside: Vec<JobId> = self.tables.allocations().inner_jobs(id).collect();
         let Some(live) = self.tables.jobs.live.get(&id) else { return false };
         let Some(job) = live.job.as_ref().filter(|job| job.durable().phase == JobPhase::Running) else {
             return false;

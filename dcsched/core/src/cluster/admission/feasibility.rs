@@ -2,7 +2,7 @@
 
 use crate::cluster::Admission;
 use crate::cluster::query::wording::{count, there_are};
-use crate::cluster::{AllowList, DecodedSubmission, JobId, JobSubmission, NodeId};
+use crate::cluster::{AllowList, DecodedSubmission, JobId, JobSubmission, NodeId, RunId};
 use dc_job::job::{JobSpec, MaxSubtaskNeed};
 use dc_model::cluster::MemoryRequest;
 use dc_model::syntax::size::format_size;
@@ -115,22 +115,11 @@ impl Admission<'_> {
 
     fn unconstrained_nodes(self, job: &JobSubmission, queue: usize) -> EligibleNodes {
         if let Some(id) = job.resource_request.allocation {
-            let held = self
-                .tables
-                .durable
-                .allocations
-                .get(&id)
-                .map(|held| held.cpus_by_node.len() + held.missing_node_count());
-            let task = job.resource_request.array_task;
-            let node_count = match self.tables.allocations().task_allocation(id, task) {
-                Some(task) => task.holdings.len(),
-                None => held.map_or(usize::MAX, |held| {
-                    held / task.map_or(1, |_| self.tables.allocations().array_lane_count(id) as usize)
-                }),
-            };
+            let run = RunId::new(id, job.resource_request.array_task);
+            let node_count = self.tables.allocations().node_count_of_run(run).unwrap_or(usize::MAX);
             return EligibleNodes {
                 only: None,
-                sizes: self.tables.allocations().allocation_node_sizes(id, task),
+                sizes: self.tables.allocations().allocation_node_sizes(run),
                 node_count,
                 scope_text: " of its allocation",
             };
@@ -177,9 +166,7 @@ impl Admission<'_> {
                     continue;
                 }
                 Some(id) => {
-                    let of_task = self.tables.allocations().task_allocation(id, task).map(|task| &task.pools);
-                    let pool =
-                        of_task.or_else(|| Some(&self.tables.allocations.live.get(&id)?.pools))?.get(node)?;
+                    let pool = self.tables.allocations().of_run(RunId::new(id, task))?.pools().get(node)?;
                     (pool.carved_core_count(), pool.memory_bytes())
                 }
                 None if !self.tables.rules().queue_has_node(queue, *node) => continue,

@@ -2,6 +2,7 @@
 
 use crate::cluster::Admission;
 use crate::cluster::JobId;
+use crate::cluster::JobKind;
 use crate::cluster::Jobs;
 use crate::cluster::Tables;
 use crate::cluster::request::Request;
@@ -31,7 +32,7 @@ impl Admission<'_> {
         let request = view.resource_request();
         let has_running_tasks = view.job().is_some_and(|job| !job.is_idle()) || view.cores_and_nodes().0 > 0;
         Err(match &request.shape {
-            _ if request.is_interactive() => {
+            _ if self.tables.jobs().kind(id) == Some(JobKind::Interactive) => {
                 format!("job {id} belongs to an srun or salloc: cancel it, and ask for the new size")
             }
             None => format!(

@@ -2,7 +2,7 @@
 
 use crate::cluster::Tables;
 use crate::cluster::admission::admit;
-use crate::cluster::jobs::allocation::LiveAllocation;
+
 use crate::cluster::jobs::ended;
 use crate::cluster::jobs::gather;
 use crate::cluster::nodes::outage::TIME_LIMIT_DEFERRAL_NS;
@@ -10,7 +10,7 @@ use crate::cluster::preemption::stop_notes;
 use crate::cluster::request::Request;
 use crate::cluster::state::durable::JobEntry;
 use crate::cluster::{
-    ClientRequestId, Cluster, ClusterAction, DecodedSubmission, JobId, JobSubmission, NodeId,
+    ClientRequestId, Cluster, ClusterAction, DecodedSubmission, JobId, JobKind, JobSubmission, NodeId,
 };
 use dc_job::job::{Job, JobEvent, JobPhase};
 use dc_model::cluster::ClusterRecord;
@@ -24,7 +24,7 @@ pub(crate) fn on_subscriber_count(tables: &mut Tables, now: Tick, id: JobId, cou
     if tables.jobs.live.get(&id).is_none_or(|live| live.ended_at.is_some()) {
         return;
     }
-    tables.pass.is_due |= entry.resource_request.is_interactive();
+    tables.pass.is_due |= entry.kind == JobKind::Interactive;
     tables.update_job_deadline(id, |live| {
         let had_subscriber = live.subscriber_count > 0;
         live.subscriber_count = count;
@@ -77,7 +77,7 @@ pub(crate) fn on_orphan_deadline(tables: &mut Tables, now: Tick, id: JobId) -> V
     if later.is_none() {
         // The placeholder of an interactive job ignores SIGHUP.
         let (reason, command) = match tables.jobs().is_client_absent(id) {
-            true => (crate::cluster::jobs::allocation::STOPPED_BY_SIGTERM, "srun or salloc"),
+            true => (crate::cluster::allocations::allocation::STOPPED_BY_SIGTERM, "srun or salloc"),
             false => (StopReason::Signal(SIGHUP), "dcrun"),
         };
         let s = tables.config.client_lost_ns / 1_000_000_000;
@@ -170,7 +170,10 @@ impl Cluster {
             ));
             return;
         }
-        let is_in_array = job.resource_request.allocation.is_some_and(|id| self.tables.jobs().is_array(id))
+        let is_in_array = job
+            .resource_request
+            .allocation
+            .is_some_and(|id| self.tables.jobs().decoded_kind(id) == Some(JobKind::Array))
             && job.resource_request.step.is_none();
         job.resource_request.array_task = job.resource_request.array_task.filter(|_| is_in_array);
         let mut gather = None;
@@ -233,12 +236,14 @@ impl Cluster {
         };
         let JobSubmission { uuid, key, uid, resource_request, record: bytes, decoded } = job;
         let stored = self.tables.durable.record_bases.store(uid, bytes);
+        let kind = self.tables.durable.kind_of(&resource_request);
         self.tables.durable.insert_job(
             id,
             JobEntry {
                 uuid,
                 key,
                 uid,
+                kind,
                 resource_request,
                 record: stored,
                 incidents: None,
@@ -247,8 +252,9 @@ impl Cluster {
                 replayed: None,
             },
         );
+        self.tables.durable.complete_kind(id, decoded.spec());
         if self.tables.durable.create_script_allocation(id) {
-            self.tables.allocations.live.insert(id, LiveAllocation::default());
+            self.tables.allocations.add_own(id);
         }
         if let Some((of, pools)) = gather {
             gather::add_gather(&mut self.tables, of, id, pools);

@@ -78,6 +78,7 @@ impl Cluster {
         self.tables.jobs.live.entry(id).and_modify(|live| live.needs_cores = false);
         let spec = self.tables.jobs().spec_of(id).map(Cow::into_owned);
         let (Some(spec), Some(live)) = (spec, self.tables.jobs.live.get_mut(&id)) else { return };
+        self.tables.durable.complete_kind(id, &spec);
         live.set_job(Job::new(spec));
         self.step_job(now, id, JobEvent::Begin, out);
     }

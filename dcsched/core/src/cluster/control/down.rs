@@ -2,11 +2,11 @@
 //! grace period.
 
 use crate::cluster::Tables;
-use crate::cluster::jobs::allocation;
+use crate::cluster::allocations::allocation;
 use crate::cluster::preemption::stop_notes;
 use crate::cluster::preemption::victims;
 use crate::cluster::request::Request;
-use crate::cluster::{ClusterAction, JobId, NodeId};
+use crate::cluster::{ClusterAction, JobId, JobKind, NodeId};
 use dc_job::job::JobEvent;
 use dc_model::cluster::control::ControlRecord;
 use dc_model::{StopReason, SubtaskId};
@@ -31,11 +31,11 @@ pub(super) fn stop_job_on_down_nodes(
         return requests;
     }
     let mut subtasks = Vec::new();
-    for ((_, subtask), nodes) in victims::possible_victims_of_job(tables, id) {
+    for (target, nodes) in victims::possible_victims_of_job(tables, id) {
         let Some(node) = nodes.intersection(&tables.durable.control.down).next().copied() else {
             continue;
         };
-        match subtask {
+        match target.subtask {
             Some(subtask) => subtasks.push(subtask),
             None => {
                 requests.extend(stop_job_of_down_node(tables, id, node));
@@ -52,7 +52,7 @@ fn stop_job_of_down_node(tables: &mut Tables, id: JobId, node: NodeId) -> Vec<Re
         requests.extend(stop_steps_on_down_node(tables, id, node));
         return requests;
     }
-    let is_interactive = tables.jobs().get(id).is_some_and(|view| view.resource_request().is_interactive());
+    let is_interactive = tables.jobs().kind(id) == Some(JobKind::Interactive);
     if !is_interactive && !tables.jobs().is_rerun_forbidden(id) {
         requests.push(Request::RequeueJob(id));
         return requests;
@@ -71,7 +71,7 @@ fn outlives_node(tables: &Tables, id: JobId, node: NodeId) -> bool {
     let host = script.and_then(|job| job.running(SubtaskId(0))).map(|running| running.placement.node);
     host.is_some_and(|host| !tables.durable.control.down.contains(&host))
         && tables.jobs().allocation_cpus(id).is_some_and(|held| held.contains_key(&node))
-        && !tables.jobs().is_array(id)
+        && tables.jobs().decoded_kind(id) != Some(JobKind::Array)
 }
 
 /// Takes a down node from a script as soon as its steps there have ended, before the next step can get it.
@@ -88,7 +88,7 @@ pub(super) fn drop_down_nodes_of_scripts(tables: &mut Tables, out: &mut Vec<Clus
 
 fn stop_steps_on_down_node(tables: &mut Tables, id: JobId, node: NodeId) -> Vec<Request> {
     let mut requests = Vec::new();
-    for step in tables.allocations.live.get(&id).map(|held| held.jobs.clone()).unwrap_or_default() {
+    for step in tables.allocations().jobs_in(id).collect::<Vec<_>>() {
         let is_there = tables.jobs.live.get(&step).is_some_and(|live| live.node_shares.cores_on(node) > 0);
         if is_there && !tables.jobs().is_being_stopped(step) {
             let why = format!("an operator has set {} down", tables.nodes().node_name(node));

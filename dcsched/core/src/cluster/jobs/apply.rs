@@ -4,14 +4,14 @@
 use crate::cluster::Jobs;
 use crate::cluster::Nodes;
 use crate::cluster::Tables;
-use crate::cluster::jobs::allocation;
+use crate::cluster::allocations::allocation;
+use crate::cluster::allocations::task_allocations;
 use crate::cluster::jobs::ended;
 use crate::cluster::jobs::gather;
 use crate::cluster::jobs::resume;
 use crate::cluster::jobs::script;
 use crate::cluster::jobs::step;
 use crate::cluster::jobs::step_failure;
-use crate::cluster::jobs::task_allocations;
 use crate::cluster::nodes::outage;
 use crate::cluster::nodes::reconcile;
 use crate::cluster::occupancy::begin;
@@ -19,7 +19,7 @@ use crate::cluster::occupancy::end;
 use crate::cluster::priority::fair_share;
 use crate::cluster::state::durable::ReplayedJobState;
 use crate::cluster::state::live_job::LiveJob;
-use crate::cluster::{Cluster, ClusterAction, JobId, NodeId};
+use crate::cluster::{Cluster, ClusterAction, JobId, JobKind, NodeId};
 use dc_job::job::{ArchivedJobState, Job, JobAction, JobEvent, JobPhase, JobRules};
 use dc_model::cluster::ClusterRecord;
 use dc_model::{GiveUp, Tick};
@@ -70,7 +70,7 @@ impl Tables {
             out.push(ClusterAction::OpenStarter { node, job: id });
             // The script's starter removes the TMPDIR that its steps use on this node.
             let continues = |script: &JobId| {
-                self.jobs().get(*script).is_some_and(|it| it.is_script() && it.job().is_some())
+                self.jobs().get(*script).is_some_and(|it| it.kind().runs_script() && it.job().is_some())
             };
             let script = self
                 .durable
@@ -127,8 +127,8 @@ fn release_cores(tables: &mut Tables, id: JobId, number: u32, released: &[u32]) 
     }
     tables.update_free_node(released.node);
     // The cores of a script's own pool are of use to no other job.
-    tables.pass.is_due |= !tables.allocations.live.contains_key(&id)
-        || tables.jobs().is_array(id)
+    tables.pass.is_due |= !tables.allocations.has_own(id)
+        || tables.jobs().decoded_kind(id) == Some(JobKind::Array)
         || tables.jobs.pending.contains(&id);
 }
 
@@ -186,7 +186,7 @@ impl Cluster {
         let Some(job) = live.job.as_mut() else { return };
         job.set_held_subtasks(self.tables.durable.control.held_tasks.get(&id));
         job.set_rules(JobRules {
-            is_script: entry.resource_request.own_allocation.is_some() || job.spec().options.array.is_some(),
+            is_script: entry.kind.runs_script(),
             no_requeue: entry.resource_request.no_requeue && !can_move,
             no_kill: entry.resource_request.no_kill,
             requeues_script,
@@ -513,7 +513,10 @@ impl Cluster {
             return;
         };
         let replayed = match replayed {
-            ReplayedJobState::Unfinished(open) => ArchivedJobState::from_durable(&open.1).ok_or(open),
+            ReplayedJobState::Unfinished(open) => {
+                self.tables.durable.complete_kind(id, &open.0);
+                ArchivedJobState::from_durable(&open.1).ok_or(open)
+            }
             ReplayedJobState::Archived(past) => Ok(past),
         };
         let (spec, durable) = match replayed {

@@ -7,7 +7,8 @@ use crate::cluster::Allocations;
 use crate::cluster::Jobs;
 use crate::cluster::Tables;
 use crate::cluster::admission::multi_queue::edit_policy_request;
-use crate::cluster::{ClusterAction, JobId, NodeId};
+use crate::cluster::allocations::AllocationView;
+use crate::cluster::{ClusterAction, JobId, JobKind, NodeId, RunId};
 use dc_job::job::Job;
 use dc_model::cluster::{Change, ClusterRecord, PolicyChange, ResourceRequest, SchedulingInfo};
 use dc_model::layouts;
@@ -85,7 +86,8 @@ impl<'a> Allocations<'a> {
 
     fn lane_positions(self, id: JobId) -> Option<&'a ArrayLanePositions> {
         let positions = &self.tables.durable.allocations.get(&id)?.positions;
-        (!positions.is_empty() && self.tables.jobs().is_array(id)).then_some(positions)
+        (!positions.is_empty() && self.tables.jobs().decoded_kind(id) == Some(JobKind::Array))
+            .then_some(positions)
     }
 
     pub(crate) fn has_array_lanes(self, id: JobId) -> bool {
@@ -103,13 +105,8 @@ impl<'a> Allocations<'a> {
         })
     }
 
-    /// Whether a node of an allocation belongs to the array task with this index. True for all nodes if `task` is
-    /// `None`.
-    #[must_use]
-    pub fn task_has_node(self, id: JobId, task: Option<u32>, node: NodeId) -> bool {
-        if let Some(own) = self.task_allocation(id, task) {
-            return own.holdings.iter().any(|it| it.node == node);
-        }
+    /// Whether a node is in the lane of the array task with this index. True for all nodes if `task` is `None`.
+    pub(crate) fn is_in_lane_of_task(self, id: JobId, task: Option<u32>, node: NodeId) -> bool {
         let first = task.and_then(|_| {
             let job = self.tables.jobs().decoded_job(id)?;
             Some(job.durable().subtasks.get(script_subtask(job, task)?.index())?.node)
@@ -133,9 +130,7 @@ impl<'a> Allocations<'a> {
 
     /// The jobs that a task has submitted and that have not ended, without its srun steps.
     pub(crate) fn jobs_of_task(self, array: JobId, index: u32) -> impl Iterator<Item = JobId> + 'a {
-        let inside = self.tables.allocations.live.get(&array).into_iter().flat_map(|live| &live.jobs);
-        let inside =
-            inside.chain(self.task_allocation(array, Some(index)).into_iter().flat_map(|task| &task.jobs));
+        let inside = self.of_run(RunId::new(array, Some(index))).into_iter().flat_map(AllocationView::jobs);
         inside.copied().filter(move |id| self.tables.jobs().array_task_of(*id) == Some(index))
     }
 

@@ -1,10 +1,11 @@
 //! Gathers that have started while their job computes, and sleep until its merge. Such a gather has no time limit of its
 //! own: it may stay as long as its job has cores on all its nodes, and keeps no other job from them.
 
-use super::allocation::STOPPED_BY_SIGTERM;
 use crate::cluster::Jobs;
 use crate::cluster::Nodes;
 use crate::cluster::Tables;
+use crate::cluster::allocations::PoolCopy;
+use crate::cluster::allocations::allocation::STOPPED_BY_SIGTERM;
 use crate::cluster::priority::policy::SECOND_NS;
 use crate::cluster::request::Request;
 use crate::cluster::{JobId, NodeId};
@@ -52,7 +53,7 @@ impl<'a> Nodes<'a> {
     /// The jobs on a node that count for `--exclusive`.
     pub(crate) fn jobs_sharing_node(self, node: NodeId) -> impl Iterator<Item = JobId> + 'a {
         let all = self.tables.nodes.live.get(&node).into_iter().flat_map(|node| node.jobs.iter().copied());
-        all.filter(|id| !self.tables.allocations.early_gathers.stays.contains_key(id))
+        all.filter(|id| !self.tables.early_gathers.stays.contains_key(id))
     }
 
     /// The job that has a node to itself, if there is one.
@@ -65,15 +66,15 @@ impl<'a> Nodes<'a> {
 /// Stops the early gathers that may stay no longer. Their dcruns start others, or fetch the results directly.
 pub(crate) fn check_early_gathers(tables: &mut Tables, now: Tick) -> Vec<Request> {
     let mut requests = Vec::new();
-    if tables.allocations.early_gathers.stays.is_empty() {
+    if tables.early_gathers.stays.is_empty() {
         return requests;
     }
-    if now < tables.allocations.early_gathers.next_check {
-        tables.pass.schedule_pass_at(tables.allocations.early_gathers.next_check);
+    if now < tables.early_gathers.next_check {
+        tables.pass.schedule_pass_at(tables.early_gathers.next_check);
         return requests;
     }
-    tables.allocations.early_gathers.next_check = now.saturating_add(CHECK_INTERVAL_NS);
-    for (id, stay) in tables.allocations.early_gathers.stays.clone() {
+    tables.early_gathers.next_check = now.saturating_add(CHECK_INTERVAL_NS);
+    for (id, stay) in tables.early_gathers.stays.clone() {
         let Some(of) = tables.jobs().allocation_of(id).filter(|_| !tables.jobs().is_being_stopped(id)) else {
             continue;
         };
@@ -82,7 +83,7 @@ pub(crate) fn check_early_gathers(tables: &mut Tables, now: Tick) -> Vec<Request
                 if let Stay::AfterRanks { until } | Stay::ForMerge { until } = stay {
                     tables.pass.schedule_pass_at(until);
                 }
-                tables.allocations.early_gathers.stays.insert(id, stay);
+                tables.early_gathers.stays.insert(id, stay);
             }
             Err(why) => {
                 requests.push(Request::StopJob { job: id, reason: STOPPED_BY_SIGTERM, why: why });
@@ -95,7 +96,7 @@ pub(crate) fn check_early_gathers(tables: &mut Tables, now: Tick) -> Vec<Request
 /// For how long the early gather of job `of` may stay from here on, or why it has to go.
 fn next_stay(tables: &Tables, now: Tick, of: JobId, stay: Stay) -> Result<Stay, String> {
     let nodes =
-        tables.allocations.gathers.get(&of).into_iter().flat_map(|gather| gather.pools.keys().copied());
+        tables.allocations.copy(PoolCopy::GatherOf(of)).into_iter().flat_map(|pools| pools.keys().copied());
     let left: Vec<NodeId> = nodes.filter(|node| !tables.jobs().has_cores_on(of, *node)).collect();
     let is_merging = tables.jobs().get(of).is_some_and(|job| job.waits_for_merge());
     let has_cores = tables.jobs.live.get(&of).is_some_and(|live| live.node_shares.cores() > 0);

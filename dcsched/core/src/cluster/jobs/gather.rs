@@ -2,11 +2,12 @@
 //! allocation. It shares one core of each node with whatever runs there, as a direct fetch does, and so waits for no
 //! other job. `early_gather.rs` is about those that start before the merge. docs/design/cluster-states.md has the rules.
 
-use super::allocation::STOPPED_BY_SIGTERM;
 use crate::cluster::Admission;
 use crate::cluster::Allocations;
 use crate::cluster::Nodes;
 use crate::cluster::Tables;
+use crate::cluster::allocations::allocation::STOPPED_BY_SIGTERM;
+use crate::cluster::allocations::{NodePools, PoolCopy};
 use crate::cluster::priority::policy::SECOND_NS;
 use crate::cluster::request::Request;
 use crate::cluster::{JobId, JobSubmission, NodeId};
@@ -22,7 +23,7 @@ pub(super) const SWITCHED_OFF: &str = "this cluster has switched it off (gather 
 #[derive(Debug)]
 pub(crate) struct GatherJob {
     pub id: JobId,
-    pub pools: BTreeMap<NodeId, NodeCorePool>,
+
     /// Whether it was submitted before the merge was due. Only such a gather can be followed by another.
     is_early: bool,
 }
@@ -62,7 +63,7 @@ impl Allocations<'_> {
         self.tables
             .jobs()
             .allocation_of(id)
-            .and_then(|of| self.tables.allocations.gathers.get(&of))
+            .and_then(|of| self.tables.gathers.get(&of))
             .is_some_and(|gather| gather.id == id)
     }
 
@@ -84,11 +85,7 @@ impl Allocations<'_> {
 impl Admission<'_> {
     /// Admits the gather job that collects the results of job `of`, and sets its time limit. Returns its core pools by
     /// node, or why it cannot start at once.
-    pub(crate) fn admit_gather(
-        self,
-        of: JobId,
-        job: &mut JobSubmission,
-    ) -> Result<BTreeMap<NodeId, NodeCorePool>, String> {
+    pub(crate) fn admit_gather(self, of: JobId, job: &mut JobSubmission) -> Result<NodePools, String> {
         let merging =
             self.tables.jobs().get(of).filter(|view| view.uid() == job.uid).and_then(|view| view.job());
         let merging = merging.ok_or_else(|| format!("job {of} is another user's"))?;
@@ -96,8 +93,7 @@ impl Admission<'_> {
             return Err(SWITCHED_OFF.to_owned());
         }
         let has_ended = |id| self.tables.jobs().get(id).is_none_or(|job| job.ended_at().is_some());
-        if self.tables.allocations.gathers.get(&of).is_some_and(|last| !last.is_early || !has_ended(last.id))
-        {
+        if self.tables.gathers.get(&of).is_some_and(|last| !last.is_early || !has_ended(last.id)) {
             return Err(format!("job {of} has had a gather already"));
         }
         let (spec, request) = (job.decoded.spec(), &job.resource_request);
@@ -152,19 +148,22 @@ impl Admission<'_> {
     }
 }
 
-pub(crate) fn add_gather(tables: &mut Tables, of: JobId, id: JobId, pools: BTreeMap<NodeId, NodeCorePool>) {
+pub(crate) fn add_gather(tables: &mut Tables, of: JobId, id: JobId, pools: NodePools) {
     let is_early = tables.jobs().get(of).is_some_and(|job| !job.waits_for_merge());
     if is_early {
-        tables.allocations.early_gathers.add(id);
+        tables.early_gathers.add(id);
     }
-    tables.allocations.gathers.insert(of, GatherJob { id, pools, is_early });
+    tables.gathers.insert(of, GatherJob { id, is_early });
+    tables.allocations.remove_copy(PoolCopy::GatherOf(of));
+    tables.allocations.extend_copy(PoolCopy::GatherOf(of), pools);
 }
 
 /// Stops the gather of a job that has ended, or forgets that job if it was an early gather.
 pub(crate) fn end_gather(tables: &mut Tables, of: JobId) -> Vec<Request> {
     let mut requests = Vec::new();
-    tables.allocations.early_gathers.remove(of);
-    let gather = tables.allocations.gathers.remove(&of).map(|gather| gather.id);
+    tables.early_gathers.remove(of);
+    tables.allocations.remove_copy(PoolCopy::GatherOf(of));
+    let gather = tables.gathers.remove(&of).map(|gather| gather.id);
     if let Some(id) = gather.filter(|id| tables.jobs().get(*id).is_some_and(|job| job.ended_at().is_none())) {
         requests.push(Request::StopJob {
             job: id,

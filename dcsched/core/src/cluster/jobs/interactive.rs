@@ -3,14 +3,14 @@
 
 use crate::cluster::Allocations;
 use crate::cluster::JobId;
+use crate::cluster::JobKind;
 use crate::cluster::Jobs;
 use dc_model::SubtaskId;
 
 impl Jobs<'_> {
     /// Whether no client is connected to an interactive job. The job then gets no nodes and preempts nobody.
     pub(crate) fn is_client_absent(self, id: JobId) -> bool {
-        self.get(id)
-            .is_some_and(|view| view.resource_request().is_interactive() && view.subscriber_count() == 0)
+        self.get(id).is_some_and(|view| view.kind() == JobKind::Interactive && view.subscriber_count() == 0)
     }
 
     /// Whether an interactive job's client was connected and is gone. After a restart of the scheduler it may just be
@@ -56,6 +56,6 @@ impl Allocations<'_> {
             .durable
             .jobs
             .get(&id)
-            .is_some_and(|entry| entry.resource_request.no_kill && entry.resource_request.is_interactive())
+            .is_some_and(|entry| entry.resource_request.no_kill && entry.kind == JobKind::Interactive)
     }
 }

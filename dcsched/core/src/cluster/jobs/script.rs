@@ -3,20 +3,16 @@
 use crate::cluster::Allocations;
 use crate::cluster::Jobs;
 use crate::cluster::Tables;
-use crate::cluster::jobs::allocation;
+use crate::cluster::allocations::allocation;
 use crate::cluster::jobs::step_failure;
 use crate::cluster::request::Request;
-use crate::cluster::{Cluster, ClusterAction, JobId, NodeId};
+use crate::cluster::{Cluster, ClusterAction, JobId, JobKind, NodeId};
 use dc_job::job::{JobEvent, JobPhase};
 use dc_model::cluster::ClusterRecord;
 use dc_model::cluster::node::HeldAttempt;
 use dc_model::{Attempt, Outcome, StopReason, SubtaskId, Tick, exit};
 
 impl Jobs<'_> {
-    pub(crate) fn is_array(self, id: JobId) -> bool {
-        self.get(id).and_then(|view| view.job()).is_some_and(|job| job.spec().options.array.is_some())
-    }
-
     pub(crate) fn is_script(self, id: JobId) -> bool {
         self.get(id).is_some_and(|view| view.is_script())
     }
@@ -31,7 +27,7 @@ impl Jobs<'_> {
     ) -> Outcome {
         let incidents = self.durable.jobs.get(&id).map(|it| it.incidents());
         let lacked_memory = incidents.is_some_and(|it| match it.tasks_out_of_memory.is_empty() {
-            true => it.has_step_out_of_memory && !self.is_array(id),
+            true => it.has_step_out_of_memory && self.decoded_kind(id) != Some(JobKind::Array),
             false => {
                 let task =
                     self.get(id).and_then(|view| view.job()?.spec().options.array.as_ref()?.index(subtask));
@@ -39,7 +35,9 @@ impl Jobs<'_> {
             }
         });
         match outcome {
-            Outcome::CANCELLED if self.is_array(id) => Outcome::Exited(exit::CANCELLED),
+            Outcome::CANCELLED if self.decoded_kind(id) == Some(JobKind::Array) => {
+                Outcome::Exited(exit::CANCELLED)
+            }
             Outcome::Exited(_) if lacked_memory => Outcome::OutOfMemory,
             outcome => outcome,
         }
@@ -48,7 +46,8 @@ impl Jobs<'_> {
     /// Whether a script that is no array was interrupted, and has not been launched again.
     pub(crate) fn awaits_rerun(self, id: JobId) -> bool {
         let Some(entry) = self.durable.jobs.get(&id) else { return false };
-        entry.incidents().interruptions.values().any(|it| it.attempt.is_some()) && !self.is_array(id)
+        entry.incidents().interruptions.values().any(|it| it.attempt.is_some())
+            && self.decoded_kind(id) != Some(JobKind::Array)
     }
 }
 
@@ -66,7 +65,7 @@ impl Allocations<'_> {
         let is_bad = |node: &NodeId| {
             !self.tables.nodes().is_node_in_service(*node) || self.tables.nodes().has_node_refused(*node, id)
         };
-        let has_had_its_turn = || match self.tables.jobs().is_array(id) {
+        let has_had_its_turn = || match self.tables.jobs().decoded_kind(id) == Some(JobKind::Array) {
             true => {
                 held.cpus_by_node.keys().any(|node| self.tables.rules().is_forbidden_by_policy(id, *node))
                     || self.could_add_lanes(id)

@@ -7,11 +7,13 @@ use crate::cluster::Admission;
 use crate::cluster::Allocations;
 use crate::cluster::Jobs;
 use crate::cluster::Tables;
+use crate::cluster::allocations::PoolCopy;
+use crate::cluster::allocations::allocation::STOPPED_BY_SIGTERM;
 use crate::cluster::jobs::step_failure;
 use crate::cluster::request::Request;
 use crate::cluster::scheduling::placement;
 use crate::cluster::scheduling::placement::PlacementResult;
-use crate::cluster::{ClusterAction, JobId, JobSubmission, NodeId};
+use crate::cluster::{ClusterAction, JobId, JobSubmission, NodeId, RunId};
 use dc_job::core_pool::RankPlacement;
 use dc_job::job::{Job, JobEvent};
 use dc_job::node_pool::NodeCorePool;
@@ -25,33 +27,28 @@ use std::sync::Arc;
 const STOPPED_BY_SIGKILL: StopReason = StopReason::Signal(9);
 const NODE_CONFIG_UNAVAILABLE: &str = "Requested node configuration is not available";
 
-/// A script's job, and the index of its task if it is an array.
-pub(crate) type ScriptTaskKey = (JobId, Option<u32>);
-/// Key of a step's core pools: the script, and the step if the pools are its own.
-type StepPoolsKey = (ScriptTaskKey, Option<JobId>);
-
 #[derive(Default, Debug)]
 pub(crate) struct StepTracker {
     /// The steps that have not ended.
-    unfinished: BTreeSet<(ScriptTaskKey, JobId)>,
+    unfinished: BTreeSet<(RunId, JobId)>,
     /// How many steps each script has had.
-    counts: BTreeMap<ScriptTaskKey, u32>,
-    pub pools: BTreeMap<StepPoolsKey, BTreeMap<NodeId, NodeCorePool>>,
+    counts: BTreeMap<RunId, u32>,
 }
 
 impl StepTracker {
     /// The srun steps of a script or task that have not ended.
-    pub fn steps_of_run(&self, script: ScriptTaskKey) -> impl Iterator<Item = JobId> + '_ {
+    pub fn steps_of_run(&self, script: RunId) -> impl Iterator<Item = JobId> + '_ {
         self.unfinished.range((script, 0)..=(script, JobId::MAX)).map(|(_, step)| *step)
     }
 
+    /// The srun steps of a script, or of all tasks of an array, that have not ended.
+    fn steps_of_job(&self, script: JobId) -> impl Iterator<Item = JobId> + '_ {
+        let (first, last) = RunId::all_of(script).into_inner();
+        self.unfinished.range((first, 0)..=(last, JobId::MAX)).map(|(_, step)| *step)
+    }
+
     pub fn has_steps_of(&self, script: JobId) -> bool {
-        !self.unfinished.is_empty()
-            && self
-                .unfinished
-                .range(((script, None), 0)..=((script, Some(u32::MAX)), JobId::MAX))
-                .next()
-                .is_some()
+        !self.unfinished.is_empty() && self.steps_of_job(script).next().is_some()
     }
 }
 
@@ -65,19 +62,16 @@ pub(crate) fn script_subtask(script: &Job, task: Option<u32>) -> Option<SubtaskI
 }
 
 impl<'a> Jobs<'a> {
-    pub(crate) fn step_request_of(
-        self,
-        id: JobId,
-    ) -> Option<(ScriptTaskKey, &'a ResourceRequest, &'a StepRequest)> {
+    pub(crate) fn step_request_of(self, id: JobId) -> Option<(RunId, &'a ResourceRequest, &'a StepRequest)> {
         let request = &self.durable.jobs.get(&id)?.resource_request;
         let step = request.step.as_deref()?;
-        Some(((request.allocation?, step.task), request, step))
+        Some((RunId::new(request.allocation?, step.task), request, step))
     }
 
     /// The node and cores on which a running script, or the array task with this index, is placed.
     #[must_use]
     pub fn placement_of(self, script: JobId, task: Option<u32>) -> Option<&'a RankPlacement> {
-        let job = self.get(script).filter(|view| view.is_script())?.job()?;
+        let job = self.get(script).filter(|view| view.kind().runs_script())?.job()?;
         Some(&job.running(script_subtask(job, task)?)?.placement)
     }
 
@@ -96,11 +90,11 @@ impl<'a> Allocations<'a> {
     /// are left out.
     #[must_use]
     pub fn steps_of(self, script: JobId, task: Option<u32>) -> Vec<JobId> {
-        let range = ((script, task), 0)..=((script, task.or(Some(u32::MAX))), JobId::MAX);
-        let mut ids: BTreeSet<JobId> =
-            self.tables.allocations.steps.unfinished.range(range).map(|(_, id)| *id).collect();
-        let held = self.tables.allocations.live.get(&script).into_iter().flat_map(|live| &live.jobs);
-        let held = held.chain(self.tables.allocations.tasks.of_array(script).flat_map(|task| &task.jobs));
+        let mut ids: BTreeSet<JobId> = match task {
+            Some(_) => self.tables.steps.steps_of_run(RunId::new(script, task)).collect(),
+            None => self.tables.steps.steps_of_job(script).collect(),
+        };
+        let held = self.of_job(script).flat_map(|allocation| allocation.jobs());
         let is_of_other =
             |id: JobId| task.zip(self.tables.jobs().array_task_of(id)).is_some_and(|(task, its)| its != task);
         ids.extend(held.filter(|id| {
@@ -118,21 +112,20 @@ impl<'a> Allocations<'a> {
             let subtask = script_subtask(job, task)?;
             Some(job.is_unreported(subtask, job.durable().subtasks.get(subtask.index())?.attempt))
         };
-        self.tables
-            .jobs()
-            .allocation_cpus(script)
-            .is_some_and(|holds| holds.keys().any(|node| self.tables.nodes.unreported.contains(node)))
-            || self.task_allocation(script, task).is_some_and(|task| {
-                task.holdings.iter().any(|it| self.tables.nodes.unreported.contains(&it.node))
-            })
-            || is_unknown() == Some(true)
-            || self.is_moving_placeholder(script)
+        if let Some(allocation) = self.of_run(RunId::new(script, task))
+            && allocation.holdings().any(|held| self.tables.nodes.unreported.contains(&held.node))
+        {
+            return true;
+        }
+        is_unknown() == Some(true) || self.is_moving_placeholder(script)
     }
 
     /// The CPUs of a step on one of its nodes, in whole cores as Slurm counts them.
     #[must_use]
     pub fn step_cpus_on(self, id: JobId, node: NodeId) -> u32 {
-        let Some(((script, _), request, _)) = self.tables.jobs().step_request_of(id) else { return 0 };
+        let Some((RunId { job: script, .. }, request, _)) = self.tables.jobs().step_request_of(id) else {
+            return 0;
+        };
         let units = match request.step_layout.as_ref().is_some_and(|it| it.takes_all_cores) {
             true => self.core_pool_for_job(id, node).map_or(0, NodeCorePool::carved_core_count),
             false => self.tables.jobs().cores_on(id, node),
@@ -161,16 +154,14 @@ impl<'a> Allocations<'a> {
         request: &'a ResourceRequest,
         step: &'a StepRequest,
     ) -> impl Iterator<Item = (NodeId, NodeCorePool)> + 'a {
-        let task = self.task_allocation(script, step.task);
+        let allocation = self.of_run(RunId::new(script, step.task));
         self.step_nodes(request).filter_map(move |node| {
-            let (cpus, devices) = match (self.tables.durable.allocations.get(&script), task) {
-                (Some(held), _) => {
-                    (held.cpus_by_node.get(&node)?, held.devices.get(&node).map_or(&[][..], |all| all))
+            let (cpus, devices) = match allocation {
+                Some(allocation) => {
+                    let held = allocation.holding(node)?;
+                    (held.cpus, held.devices)
                 }
-                (None, Some(task)) => {
-                    task.holdings.iter().find(|it| it.node == node).map(|it| (&it.cpus, &it.devices[..]))?
-                }
-                (None, None) => (&step.cpus, &step.devices[..]),
+                None => (&step.cpus, &step.devices[..]),
             };
             let all = &self.tables.nodes.live.get(&node).filter(|it| it.cores.core_count() > 0)?.cores;
             Some(match self.tables.jobs().shape_of(script).is_some_and(|shape| shape.counts_threads) {
@@ -180,33 +171,32 @@ impl<'a> Allocations<'a> {
         })
     }
 
-    /// The key of a step's own core pools; `None` if the job uses the pools of its allocation.
-    pub(crate) fn step_pools_key(self, id: JobId) -> Option<StepPoolsKey> {
-        if self.tables.allocations.steps.unfinished.is_empty() {
+    /// The copy of its script's cores that a step uses; `None` if the job uses the pools of its allocation.
+    pub(crate) fn pool_copy_of_step(self, id: JobId) -> Option<PoolCopy> {
+        if self.tables.steps.unfinished.is_empty() {
             return None;
         }
-        let (script, _, step) = self.tables.jobs().step_request_of(id)?;
-        // The steps of a script that counts threads have pools of threads.
-        let holds =
-            self.tables.durable.jobs.get(&script.0).map(|entry| &entry.resource_request).is_some_and(|it| {
-                (it.own_allocation.is_some() || it.has_task_allocations())
-                    && it.shape.as_ref().is_none_or(|shape| !shape.counts_threads)
-            });
-        (step.overlaps || !holds).then_some((script, step.overlaps.then_some(id)))
+        let (run, _, step) = self.tables.jobs().step_request_of(id)?;
+        if step.overlaps {
+            return Some(PoolCopy::OverlappingStep(id));
+        }
+        if let Some(script) = self.tables.durable.jobs.get(&run.job) {
+            let request = &script.resource_request;
+            // The steps of a script that counts threads have pools of threads.
+            let counts_threads = matches!(&request.shape, Some(shape) if shape.counts_threads);
+            if (request.own_allocation.is_some() || request.has_task_allocations()) && !counts_threads {
+                return None;
+            }
+        }
+        Some(PoolCopy::Steps(run))
     }
 
     /// Whether the jobs in a script have different pools.
     pub(crate) fn has_steps_with_pools(self, script: JobId) -> bool {
-        if self.tables.allocations.tasks.has_any_of(script) {
+        if self.tables.allocations.has_any_of_tasks(script) {
             return true;
         }
-        let mut steps = self
-            .tables
-            .allocations
-            .steps
-            .unfinished
-            .range(((script, None), 0)..=((script, Some(u32::MAX)), JobId::MAX));
-        steps.any(|(_, id)| self.step_pools_key(*id).is_some())
+        self.tables.steps.steps_of_job(script).any(|id| self.pool_copy_of_step(id).is_some())
     }
 
     pub(crate) fn devices_of_step(self, id: JobId, node: NodeId) -> Vec<GresDevice> {
@@ -266,22 +256,20 @@ impl Admission<'_> {
             .placement_of(id, step.task)
             .filter(|_| is_own && !self.tables.jobs().is_being_requeued(id));
         let at = at.ok_or("Job/step already completing or completed")?;
-        step.number = self.tables.allocations.steps.counts.get(&(id, step.task)).copied().unwrap_or(0);
-        (step.cpus, step.devices) = match self.tables.durable.allocations.contains_key(&id)
-            || self.tables.jobs().has_task_allocations(id)
-        {
-            true => Default::default(),
-            false => (at.cpus.clone(), at.devices.clone()),
-        };
+        let run = RunId::new(id, step.task);
+        step.number = self.tables.steps.counts.get(&run).copied().unwrap_or(0);
+        if self.tables.allocations().uses_allocations(id) {
+            step.cpus = Default::default();
+            step.devices = Vec::new();
+        } else {
+            step.cpus = at.cpus.clone();
+            step.devices = at.devices.clone();
+        }
         request.no_kill &= self.tables.jobs().get(id).is_some_and(|script| script.resource_request().no_kill);
         let own = self.tables.allocations().nodes_of_script(id, step.task, at.node);
         let is_own = |name: &String| own.iter().any(|it| self.tables.nodes().node_name(it.node) == name);
-        let has_lost_node = self.tables.durable.allocations.get(&id).is_some_and(|held| held.has_lost_node)
-            || self
-                .tables
-                .allocations()
-                .task_allocation(id, step.task)
-                .is_some_and(|task| task.pools.len() < task.holdings.len());
+        let has_lost_node =
+            matches!(self.tables.allocations().of_run(run), Some(held) if held.has_lost_node());
         // The script's variables still name a lost node. `place_step` decides if the step can do without it.
         let names_lost_node = has_lost_node && !request.nodes.only.iter().all(is_own);
         request.nodes.only.retain(|name| names_lost_node || is_own(name));
@@ -305,16 +293,15 @@ impl Admission<'_> {
 
 /// Creates a step's own core pools on the nodes that have registered.
 pub(crate) fn create_step_pools(tables: &mut Tables, id: JobId) {
-    let (Some(key), Some(((script, _), request, step))) =
-        (tables.allocations().step_pools_key(id), tables.jobs().step_request_of(id))
-    else {
+    let Some(copy) = tables.allocations().pool_copy_of_step(id) else { return };
+    let Some((run, request, step)) = tables.jobs().step_request_of(id) else { return };
+    if let Some(pools) = tables.allocations.copy(copy)
+        && pools.len() >= request.nodes.only.len()
+    {
         return;
-    };
-    if tables.allocations.steps.pools.get(&key).is_none_or(|pools| pools.len() < request.nodes.only.len()) {
-        let idle: Vec<_> = tables.allocations().idle_script_pools(script, request, step).collect();
-        let pools = tables.allocations.steps.pools.entry(key).or_default();
-        idle.into_iter().for_each(|(node, pool)| _ = pools.entry(node).or_insert(pool));
     }
+    let idle: Vec<_> = tables.allocations().idle_script_pools(run.job, request, step).collect();
+    tables.allocations.extend_copy(copy, idle);
 }
 
 /// Gives a step all its cores, or none.
@@ -325,7 +312,8 @@ pub(crate) fn place_step(
     out: &mut Vec<ClusterAction>,
 ) -> (PlacementResult, Vec<Request>) {
     let spec = tables.jobs.live.get(&id).and_then(|live| live.job.as_deref()).map(|job| job.spec());
-    let (Some(((script, task), request, step)), Some(spec)) = (tables.jobs().step_request_of(id), spec)
+    let (Some((RunId { job: script, task }, request, step)), Some(spec)) =
+        (tables.jobs().step_request_of(id), spec)
     else {
         return (PlacementResult::NoFit, Vec::new());
     };
@@ -465,7 +453,7 @@ fn take_step_cores(
 
 pub(crate) fn register_step(tables: &mut Tables, id: JobId) {
     if let Some((script, ..)) = tables.jobs().step_request_of(id) {
-        tables.allocations.steps.unfinished.insert((script, id));
+        tables.steps.unfinished.insert((script, id));
         reserve_step_number(tables, id);
     }
 }
@@ -474,8 +462,8 @@ pub(crate) fn register_step(tables: &mut Tables, id: JobId) {
 pub(crate) fn reserve_step_number(tables: &mut Tables, id: JobId) {
     let Some((script, _, step)) = tables.jobs().step_request_of(id) else { return };
     let next = step.number.saturating_add(1);
-    if tables.durable.jobs.get(&script.0).is_some_and(|entry| entry.end.is_none()) {
-        let count = tables.allocations.steps.counts.entry(script).or_default();
+    if tables.durable.jobs.get(&script.job).is_some_and(|entry| entry.end.is_none()) {
+        let count = tables.steps.counts.entry(script).or_default();
         *count = next.max(*count);
     }
 }
@@ -484,15 +472,14 @@ pub(crate) fn reserve_step_number(tables: &mut Tables, id: JobId) {
 pub(crate) fn clean_up_steps(tables: &mut Tables, id: JobId) -> Vec<Request> {
     let mut requests = Vec::new();
     if let Some((script, ..)) = tables.jobs().step_request_of(id) {
-        tables.allocations.steps.unfinished.remove(&(script, id));
-        tables.allocations.steps.pools.remove(&(script, Some(id)));
-        if tables.allocations.steps.steps_of_run(script).next().is_none() {
-            tables.allocations.steps.pools.remove(&(script, None));
-            requests.extend(step_failure::allow_lost_task_rerun(tables, script.0));
+        tables.steps.unfinished.remove(&(script, id));
+        tables.allocations.remove_copy(PoolCopy::OverlappingStep(id));
+        if tables.steps.steps_of_run(script).next().is_none() {
+            tables.allocations.remove_copy(PoolCopy::Steps(script));
+            requests.extend(step_failure::allow_lost_task_rerun(tables, script.job));
         }
     }
-    let counted =
-        tables.allocations.steps.counts.range((id, None)..=(id, Some(u32::MAX))).map(|(script, _)| *script);
+    let counted = tables.steps.counts.range(RunId::all_of(id)).map(|(script, _)| *script);
     for script in counted.collect::<Vec<_>>() {
         requests.extend(end_steps(tables, script, STOPPED_BY_SIGKILL));
     }
@@ -505,32 +492,30 @@ pub(crate) fn stop_steps_of_task(tables: &mut Tables, id: JobId, record: &Record
     if let Record::Done { subtask, .. }
     | Record::AttemptFailed { subtask, .. }
     | Record::GivenUp { subtask, .. } = record
-        && (!tables.allocations.steps.counts.is_empty()
-            || tables.allocations.live.contains_key(&id)
-            || tables.allocations.tasks.has_any_of(id))
+        && (!tables.steps.counts.is_empty() || tables.allocations.has_any(id))
         && let Some(array) = tables.jobs().get(id).and_then(|view| view.job()?.spec().options.array.as_ref())
     {
         // No task is launched beside the steps of a lost run, and an allocation keeps their cores.
-        let has_time = matches!(record, Record::GivenUp { .. })
-            && (tables.jobs().allocation_cpus(id).is_some() || tables.allocations.tasks.has_any_of(id));
-        let reason = if has_time { super::allocation::STOPPED_BY_SIGTERM } else { STOPPED_BY_SIGKILL };
-        requests.extend(end_steps(tables, (id, array.index(*subtask)), reason));
+        let has_time = matches!(record, Record::GivenUp { .. }) && tables.allocations.has_any(id);
+        let reason = if has_time { STOPPED_BY_SIGTERM } else { STOPPED_BY_SIGKILL };
+        requests.extend(end_steps(tables, RunId::new(id, array.index(*subtask)), reason));
     }
     requests
 }
 
-fn end_steps(tables: &mut Tables, (id, task): ScriptTaskKey, reason: StopReason) -> Vec<Request> {
+fn end_steps(tables: &mut Tables, run: RunId, reason: StopReason) -> Vec<Request> {
     let mut requests = Vec::new();
-    tables.allocations.steps.counts.remove(&(id, task));
+    let id = run.job;
+    tables.steps.counts.remove(&run);
     // An allocation stops its jobs itself.
-    let Some(index) = task else { return requests };
+    let Some(index) = run.task else { return requests };
     // A rerun waits only for the steps of srun.
     let others = tables.allocations().jobs_of_task(id, index).map(|job| (job, STOPPED_BY_SIGKILL));
-    let steps = tables.allocations.steps.steps_of_run((id, task)).map(|step| (step, reason));
+    let steps = tables.steps.steps_of_run(run).map(|step| (step, reason));
     for (step, reason) in steps.chain(others).collect::<Vec<_>>() {
         requests.push(Request::StopJob {
             job: step,
-            reason: reason,
+            reason,
             why: format!("its task of array {id} has ended"),
         });
     }

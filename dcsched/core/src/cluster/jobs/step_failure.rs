@@ -4,9 +4,10 @@
 use crate::cluster::Allocations;
 use crate::cluster::Jobs;
 use crate::cluster::Tables;
+use crate::cluster::allocations::allocation::STOPPED_BY_SIGTERM;
 use crate::cluster::preemption::stop_notes;
 use crate::cluster::request::Request;
-use crate::cluster::{Cluster, ClusterAction, JobId, JobView, NodeId};
+use crate::cluster::{Cluster, ClusterAction, JobId, JobKind, JobView, NodeId, RunId};
 use dc_job::job::{JobAction, JobPhase};
 use dc_model::cluster::ClusterRecord;
 use dc_model::job::FailurePolicy;
@@ -72,7 +73,7 @@ impl DeferredScriptEnds {
         report: &FromStarter,
     ) -> Vec<Request> {
         let FromStarter::Ended { subtask, attempt, stopped: false, .. } = *report else { return Vec::new() };
-        let steps = if tables.allocations.steps.has_steps_of(id) {
+        let steps = if tables.steps.has_steps_of(id) {
             tables.allocations().steps_possibly_lost(id, subtask, node)
         } else {
             Vec::new()
@@ -90,7 +91,7 @@ impl DeferredScriptEnds {
         self.0.insert((id, subtask), DeferredScriptEnd { node, received: now, report: report.clone() });
         let stop = |job| Request::StopJob {
             job,
-            reason: super::allocation::STOPPED_BY_SIGTERM,
+            reason: STOPPED_BY_SIGTERM,
             why: format!("its script {id} has ended"),
         };
         steps.into_iter().map(stop).collect()
@@ -116,7 +117,7 @@ impl DeferredScriptEnds {
 impl Jobs<'_> {
     /// Whether a job is a step whose script is stopped and requeued if the step loses tasks.
     pub(crate) fn does_step_loss_requeue_script(self, step: JobId) -> bool {
-        let script = self.step_request_of(step).and_then(|((script, _), ..)| self.durable.jobs.get(&script));
+        let script = self.step_request_of(step).and_then(|(run, ..)| self.durable.jobs.get(&run.job));
         script.is_some_and(|script| !script.resource_request.no_kill)
     }
 
@@ -139,14 +140,14 @@ impl Allocations<'_> {
     /// Whether a lost run of an array's task has steps that are not over. No task is launched until they are, so a
     /// step never meets a later run than its own.
     pub(crate) fn has_steps_of_lost_run(self, id: JobId) -> bool {
-        if !self.tables.allocations.steps.has_steps_of(id) {
+        if !self.tables.steps.has_steps_of(id) {
             return false;
         }
         let array = self.tables.jobs().get(id).and_then(|view| view.job()?.spec().options.array.as_ref());
         let (Some(array), Some(entry)) = (array, self.tables.durable.jobs.get(&id)) else { return false };
         let mut lost = entry.incidents().interruptions.iter().filter(|(_, it)| it.attempt.is_some());
         lost.any(|(subtask, _)| {
-            self.tables.allocations.steps.steps_of_run((id, array.index(*subtask))).next().is_some()
+            self.tables.steps.steps_of_run(RunId::new(id, array.index(*subtask))).next().is_some()
         })
     }
 
@@ -168,7 +169,7 @@ impl Allocations<'_> {
             let job = self.tables.jobs().get(*step).and_then(|view| view.job()).filter(|job| !job.is_idle());
             job.is_some_and(|job| overlaps || job.durable().nodes.iter().any(|other| *other != node))
         };
-        self.tables.allocations.steps.steps_of_run((script, task)).filter(is_uncertain).collect()
+        self.tables.steps.steps_of_run(RunId::new(script, task)).filter(is_uncertain).collect()
     }
 }
 
@@ -181,7 +182,7 @@ pub(crate) fn maybe_restart_script(
     out: &mut Vec<ClusterAction>,
 ) -> Vec<Request> {
     let mut requests = Vec::new();
-    let Some(((id, task), ..)) = tables.jobs().step_request_of(step) else { return requests };
+    let Some((RunId { job: id, task }, ..)) = tables.jobs().step_request_of(step) else { return requests };
     let Some((subtask, attempt)) = tables.jobs().current_script_run(id, task) else { return requests };
     let Some(script) = tables.jobs().get(id) else { return requests };
     let is_ending = tables.jobs().is_being_stopped(step)
@@ -204,7 +205,7 @@ pub(crate) fn interrupt_script(
     node: NodeId,
     out: &mut Vec<ClusterAction>,
 ) -> bool {
-    let Some(((id, task), ..)) = tables.jobs().step_request_of(step) else { return false };
+    let Some((RunId { job: id, task }, ..)) = tables.jobs().step_request_of(step) else { return false };
     if tables.jobs().is_being_stopped(id) && tables.jobs().does_step_loss_requeue_script(step) {
         // The script may have ended before the signal of its stop, but without this step's work.
         let subtask = tables.jobs().script_of(step, task).and_then(|(_, subtask)| subtask);
@@ -259,7 +260,9 @@ fn invalidate_late_end(
 pub(crate) fn allow_lost_task_rerun(tables: &mut Tables, id: JobId) -> Vec<Request> {
     let mut requests = Vec::new();
     let entry = tables.durable.jobs.get(&id);
-    if entry.is_some_and(|entry| !entry.incidents().interruptions.is_empty()) && tables.jobs().is_array(id) {
+    if entry.is_some_and(|entry| !entry.incidents().interruptions.is_empty())
+        && tables.jobs().decoded_kind(id) == Some(JobKind::Array)
+    {
         requests.push(Request::RefreshJob(id));
     }
     requests

@@ -5,7 +5,7 @@ use crate::cluster::Tables;
 use crate::cluster::moves;
 use crate::cluster::preemption::claims::Victims;
 use crate::cluster::priority::multifactor::PriorityKey;
-use crate::cluster::{ClusterAction, JobId};
+use crate::cluster::{ClusterAction, JobId, Target};
 use dc_model::cluster::MoveNote;
 
 impl Queues<'_> {
@@ -36,7 +36,7 @@ pub(crate) fn record_arrivals(tables: &mut Tables, victims: &Victims, out: &mut 
         let is_on_its_way = tables.queues().is_ahead_of_queue(id)
             || tables.jobs().is_being_requeued(id)
             || tables.jobs.unreconciled.contains(&id)
-            || victims.range((id, None)..(id + 1, None)).next().is_some();
+            || victims.range(Target::all_of(id)).next().is_some();
         if !is_on_its_way {
             if tables.durable.jobs.contains_key(&id) {
                 moves::record_move_note(tables, id, MoveNote::Arrived, out);

@@ -7,13 +7,13 @@ use crate::cluster::Nodes;
 use crate::cluster::Tables;
 use crate::cluster::moves::saving;
 use crate::cluster::preemption::claims::Victims;
-use crate::cluster::preemption::claims::{PreemptionVictim, VictimCause, VictimKey};
+use crate::cluster::preemption::claims::{PreemptionVictim, VictimCause};
 use crate::cluster::preemption::victims;
 use crate::cluster::priority::policy::SECOND_NS;
 use crate::cluster::request::Request;
 use crate::cluster::scheduling::gang::check_gang_layout;
 use crate::cluster::shape::ShapeDemand;
-use crate::cluster::{JobId, JobView, NodeId};
+use crate::cluster::{JobId, JobKind, JobView, NodeId, Target};
 use dc_job::job::Job;
 use dc_model::Tick;
 use dc_model::cluster::{ClusterRecord, MoveCause, NodeRequest};
@@ -27,7 +27,7 @@ const CHECK_INTERVAL_NS: u64 = SECOND_NS;
 pub(crate) struct MovingDrains {
     nodes: BTreeSet<NodeId>,
     /// Work that was asked to save and has no checkpoint. It is not asked again before it has written one.
-    unsaved: BTreeSet<VictimKey>,
+    unsaved: BTreeSet<Target>,
     next_check: Tick,
 }
 
@@ -76,7 +76,7 @@ impl StayReason {
 
 /// A job or subtask with cores on a node that jobs are to leave.
 struct DrainedWork {
-    key: VictimKey,
+    key: Target,
     nodes: BTreeSet<NodeId>,
     stays: Option<StayReason>,
 }
@@ -140,7 +140,7 @@ impl MovingDrains {
                 continue;
             }
             for DrainedWork { key, nodes, stays } in self.drained_work(effects, id) {
-                if stays.is_none() && ![key, (id, None)].iter().any(|it| victims.contains_key(it)) {
+                if stays.is_none() && ![key, Target::whole(id)].iter().any(|it| victims.contains_key(it)) {
                     let grace_end = now.saturating_add(effects.queues().move_grace_ns(id));
                     requests.push(Request::AddVictim {
                         key,
@@ -158,7 +158,7 @@ impl MovingDrains {
     pub(super) fn confirm_move_off_node(
         &mut self,
         tables: &Tables,
-        key: VictimKey,
+        key: Target,
         victim: &PreemptionVictim,
     ) -> bool {
         if !victim.nodes.iter().any(|node| tables.nodes().are_jobs_leaving(*node)) {
@@ -170,7 +170,7 @@ impl MovingDrains {
         if saving::save_evidence(tables, key) < SaveEvidence::HasSaved {
             self.unsaved.insert(key);
         }
-        self.reason_not_to_stop(tables, key).is_none() && fits_on_other_nodes(tables, key.0)
+        self.reason_not_to_stop(tables, key).is_none() && fits_on_other_nodes(tables, key.job)
     }
 
     fn drained_work(&self, tables: &Tables, id: JobId) -> Vec<DrainedWork> {
@@ -187,10 +187,14 @@ impl MovingDrains {
         all
     }
 
-    fn reason_not_to_stop(&self, tables: &Tables, key @ (id, _): VictimKey) -> Option<StayReason> {
+    fn reason_not_to_stop(
+        &self,
+        tables: &Tables,
+        key @ Target { job: id, .. }: Target,
+    ) -> Option<StayReason> {
         let begins_anew = |step: &JobId| !tables.jobs().continues_from_checkpoints(*step);
         Some(match saving::save_evidence(tables, key) {
-            _ if tables.jobs().get(id).is_none_or(|view| view.resource_request().is_interactive()) => {
+            _ if tables.jobs().get(id).is_none_or(|view| view.kind() == JobKind::Interactive) => {
                 StayReason::Interactive
             }
             _ if tables.jobs().is_rerun_forbidden(id) => StayReason::NoRequeue,
@@ -225,12 +229,12 @@ impl MovingDrains {
         }
         let mut counts = BTreeMap::new();
         for DrainedWork { key, stays, .. } in self.drained_work(tables, id) {
-            *counts.entry((key.1.is_some(), stays)).or_insert(0) += 1;
+            *counts.entry((key.subtask.is_some(), stays)).or_insert(0) += 1;
         }
         if !counts.is_empty() && tables.jobs().get(id).is_some() && tables.jobs().is_being_stopped(id) {
             return vec![format!("job {id} is being stopped")];
         }
-        let part = if tables.jobs().is_array(id) { "task" } else { "subtask" };
+        let part = if tables.jobs().decoded_kind(id) == Some(JobKind::Array) { "task" } else { "subtask" };
         let line = |((is_part, stays), count): ((bool, Option<StayReason>), usize)| {
             let (who, s) = match (is_part, count) {
                 (false, _) => (format!("job {id}"), "s"),

@@ -12,7 +12,7 @@ use crate::cluster::query::status::display_duration;
 use crate::cluster::request::Request;
 use crate::cluster::scheduling::eligibility::JobEligibility;
 use crate::cluster::scheduling::placement::PlacementResult;
-use crate::cluster::{Cluster, ClusterAction, JobId};
+use crate::cluster::{Cluster, ClusterAction, JobId, JobKind, Target};
 use dc_model::Tick;
 use dc_model::cluster::{MoveCause, MoveNote};
 use std::collections::BTreeSet;
@@ -33,9 +33,9 @@ impl Jobs<'_> {
 fn gap_lengths_ns(tables: &Tables, now: Tick, eligibility: &JobEligibility) -> Vec<u64> {
     let id = eligibility.priority_key.id;
     let time_min_ns = tables.durable.jobs.get(&id).and_then(|entry| entry.resource_request.time_min_ns);
-    let Some(time_min_ns) =
-        time_min_ns.filter(|_| !tables.jobs().is_job_running(id) && !tables.jobs().is_array(id))
-    else {
+    let Some(time_min_ns) = time_min_ns.filter(|_| {
+        !tables.jobs().is_job_running(id) && tables.jobs().decoded_kind(id) != Some(JobKind::Array)
+    }) else {
         return Vec::new();
     };
     let reserved = tables.pass.backfill_reservations.iter().filter(|it| it.job != id).map(|it| it.start);
@@ -57,9 +57,9 @@ pub(crate) fn maybe_record_can_save(tables: &mut Tables, job_or_step: JobId, out
         return;
     }
     // One subtask is enough: the others would lose no more than at a time limit.
-    let mut evidence = saving::attempts_save_evidence(tables, (id, None))
+    let mut evidence = saving::attempts_save_evidence(tables, Target::whole(id))
         .into_iter()
-        .chain([saving::save_evidence(tables, (id, None))]);
+        .chain([saving::save_evidence(tables, Target::whole(id))]);
     if evidence.any(|it| it > SaveEvidence::None) {
         moves::record_move_note(tables, id, MoveNote::CanSave, out);
         tables.pass.is_due = true;
@@ -99,7 +99,7 @@ pub(crate) fn check_gap_end(
     {
         let nodes = tables.allocations().nodes_in_use(id).into_iter().map(|(node, _)| node).collect();
         let cause = VictimCause::Move(MoveCause::GapEnd);
-        requests.push(Request::AddVictim { key: (id, None), nodes, cause, grace_end: end });
+        requests.push(Request::AddVictim { key: Target::whole(id), nodes, cause, grace_end: end });
     }
     requests
 }

@@ -11,8 +11,8 @@ use crate::cluster::Jobs;
 use crate::cluster::Queues;
 use crate::cluster::Tables;
 use crate::cluster::moves::drain::MovingDrains;
-use crate::cluster::preemption::claims::{PreemptionVictim, VictimKey};
-use crate::cluster::{ClusterAction, JobId};
+use crate::cluster::preemption::claims::PreemptionVictim;
+use crate::cluster::{ClusterAction, JobId, Target};
 use dc_model::Tick;
 use dc_model::cluster::{ClusterRecord, MoveCause, MoveNote};
 use history::MoveHistory;
@@ -35,13 +35,13 @@ impl MovingDrains {
     pub(crate) fn confirm_move(
         &mut self,
         tables: &Tables,
-        key: VictimKey,
+        key: Target,
         victim: &PreemptionVictim,
         cause: MoveCause,
     ) -> bool {
         match cause {
             MoveCause::Drain => self.confirm_move_off_node(tables, key, victim),
-            MoveCause::GapEnd => tables.jobs().continues_after_gap(key.0),
+            MoveCause::GapEnd => tables.jobs().continues_after_gap(key.job),
         }
     }
 
@@ -92,7 +92,7 @@ fn record_move_note(tables: &mut Tables, job: JobId, note: MoveNote, out: &mut V
 pub(crate) fn record_move(
     tables: &mut Tables,
     now: Tick,
-    (id, subtask): VictimKey,
+    Target { job: id, subtask }: Target,
     cause: MoveCause,
     out: &mut Vec<ClusterAction>,
 ) {

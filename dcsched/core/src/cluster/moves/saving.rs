@@ -2,7 +2,7 @@
 
 use crate::cluster::JobId;
 use crate::cluster::Tables;
-use crate::cluster::preemption::claims::VictimKey;
+use crate::cluster::Target;
 use crate::cluster::preemption::unsaved_work;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -16,9 +16,9 @@ pub(crate) enum SaveEvidence {
 
 /// What is known of a job or a subtask. A script saves if it does so itself, or if all its running steps do and
 /// would continue.
-pub(super) fn save_evidence(tables: &Tables, key @ (id, subtask): VictimKey) -> SaveEvidence {
+pub(super) fn save_evidence(tables: &Tables, key @ Target { job: id, subtask }: Target) -> SaveEvidence {
     let of_step = |step: JobId| match tables.jobs().continues_from_checkpoints(step) {
-        true => save_evidence(tables, (step, None)),
+        true => save_evidence(tables, Target::whole(step)),
         false => SaveEvidence::None,
     };
     let steps = if subtask.is_none() { tables.allocations().running_steps(id) } else { Vec::new() };
@@ -30,10 +30,13 @@ pub(super) fn save_evidence(tables: &Tables, key @ (id, subtask): VictimKey) -> 
 }
 
 /// What is known of each running attempt of a job or a subtask, without its steps.
-pub(super) fn attempts_save_evidence(tables: &Tables, (id, subtask): VictimKey) -> Vec<SaveEvidence> {
+pub(super) fn attempts_save_evidence(
+    tables: &Tables,
+    Target { job: id, subtask }: Target,
+) -> Vec<SaveEvidence> {
     let Some(job) = tables.jobs().get(id).and_then(|view| view.job()) else { return Vec::new() };
     let has_restart_files = job.spec().options.failure.has_restart_files;
-    let evidence = |subtask| match unsaved_work::checkpoint_progress(tables, (id, Some(subtask))) {
+    let evidence = |subtask| match unsaved_work::checkpoint_progress(tables, Target::subtask(id, subtask)) {
         progress if progress.has_saved => SaveEvidence::HasSaved,
         progress if progress.polls_for_checkpoints || has_restart_files => SaveEvidence::Expected,
         _ => SaveEvidence::None,

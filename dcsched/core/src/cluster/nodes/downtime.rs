@@ -5,7 +5,7 @@ use super::outage::TIME_LIMIT_DEFERRAL_NS;
 use crate::cluster::Effects;
 use crate::cluster::Tables;
 use crate::cluster::priority::limits::JobLoad;
-use crate::cluster::{JobId, NodeId};
+use crate::cluster::{JobId, JobKind, NodeId};
 use dc_job::job::JobPhase;
 use dc_model::Tick;
 use dc_model::cluster::ClusterRecord;
@@ -365,8 +365,10 @@ fn stalled_since(tables: &Tables, id: JobId, node: NodeId, since: Tick) -> Optio
 
 /// Since when all steps of a script have been stalled; `None` if it has no steps or one of them continued.
 fn steps_stalled_since(tables: &Tables, id: JobId, node: NodeId, since: Tick) -> Option<Tick> {
-    let jobs = &tables.allocations.live.get(&id).filter(|_| !tables.jobs().is_array(id))?.jobs;
-    let mut steps = jobs.iter().filter(|step| **step != id).peekable();
+    if tables.jobs().decoded_kind(id) == Some(JobKind::Array) {
+        return None;
+    }
+    let mut steps = tables.allocations().inner_jobs(id).peekable();
     steps.peek()?;
-    steps.try_fold(since, |latest, step| Some(latest.max(stalled_since(tables, *step, node, since)?)))
+    steps.try_fold(since, |latest, step| Some(latest.max(stalled_since(tables, step, node, since)?)))
 }

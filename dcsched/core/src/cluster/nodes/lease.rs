@@ -7,7 +7,7 @@
 //! A lease belongs to a node, so one heartbeat serves all its jobs. dcd passes the lease on to each starter.
 
 use crate::cluster::Tables;
-use crate::cluster::jobs::allocation;
+use crate::cluster::allocations::node_cores;
 use crate::cluster::nodes::reconcile;
 use crate::cluster::occupancy::listing;
 use crate::cluster::request::Request;
@@ -146,9 +146,9 @@ impl Cluster {
         for job in jobs {
             self.lose_node_shares(now, job, id, dc_model::GiveUp::NodeLost, out);
         }
-        allocation::drop_allocation_cores(&mut self.tables, id);
+        node_cores::drop_node(&mut self.tables, id);
         for occupant in self.tables.occupancies.finish_listing(id) {
-            self.dependencies.recheck_held_job(&self.tables, occupant.0);
+            self.dependencies.recheck_held_job(&self.tables, occupant.job);
             self.held_launches.release_launches(&mut self.tables.effects(out), occupant);
         }
         let holders =

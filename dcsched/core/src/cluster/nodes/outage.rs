@@ -5,7 +5,7 @@ use crate::cluster::Nodes;
 use crate::cluster::Tables;
 use crate::cluster::nodes::downtime::JobDowntimes;
 use crate::cluster::priority::limits::JobLoad;
-use crate::cluster::{ClusterAction, JobId, NodeId};
+use crate::cluster::{ClusterAction, JobId, JobKind, NodeId};
 use dc_job::job::JobPhase;
 use dc_model::Tick;
 use dc_model::cluster::ClusterRecord;
@@ -48,7 +48,7 @@ impl JobDowntimes {
         pause: Range<Tick>,
     ) {
         if self.credit_time(effects, now, id, pause, effects.queues().charged_load(id)) {
-            for step in effects.allocations.live.get(&id).map(|held| held.jobs.clone()).unwrap_or_default() {
+            for step in effects.allocations().jobs_in(id).collect::<Vec<_>>() {
                 effects.restart_orphan_deadline(now, step);
             }
         }
@@ -161,7 +161,7 @@ pub(crate) fn credit_delayed_launch(tables: &mut Tables, now: Tick, id: JobId, o
     let started_at = tables.durable.allocations.get(&id).and_then(|held| held.started_at);
     let ns = started_at.map_or(0, |started_at| now.saturating_sub(started_at));
     if ns >= TIME_LIMIT_DEFERRAL_NS
-        && !tables.jobs().is_array(id)
+        && tables.jobs().decoded_kind(id) != Some(JobKind::Array)
         && !tables.allocations().has_moved_placeholder(id)
     {
         tables.commit_record(ClusterRecord::Paused { job: id, until: now, ns }, out);

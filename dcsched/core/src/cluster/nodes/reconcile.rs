@@ -4,13 +4,14 @@
 use super::start_failure::{UNSTARTED_OUTCOME, abandoned_end_event};
 use crate::cluster::Jobs;
 use crate::cluster::Tables;
+use crate::cluster::allocations::allocation;
+use crate::cluster::allocations::node_cores;
+use crate::cluster::allocations::task_allocations;
 use crate::cluster::control::queues;
 use crate::cluster::control::suspend;
-use crate::cluster::jobs::allocation;
 use crate::cluster::jobs::gather;
 use crate::cluster::jobs::script;
 use crate::cluster::jobs::step;
-use crate::cluster::jobs::task_allocations;
 use crate::cluster::moves;
 use crate::cluster::occupancy::listing;
 use crate::cluster::priority::queue_index;
@@ -68,7 +69,7 @@ fn on_node_cores_set(tables: &mut Tables, id: NodeId, out: &mut Vec<ClusterActio
         tables.commit_record(ClusterRecord::NodeSized { node: id, size }, out);
     }
     tables.update_node_tier(id);
-    allocation::restore_allocation_cores(tables, id);
+    node_cores::restore_node(tables, id);
     requests.push(Request::UpdateNode(id));
     requests
 }
@@ -117,7 +118,7 @@ fn adopt_attempts(
             free.into_iter().filter(|core| !all.contains(core)).take(wanted as usize).collect()
         } else {
             // A script with a shape is bound to all its cores on the node, and its job needs only one.
-            let most = if tables.allocations.live.contains_key(&id) { wanted as usize } else { usize::MAX };
+            let most = if tables.allocations.has_own(id) { wanted as usize } else { usize::MAX };
             pool.cores_with_cpus(&held.cpus).into_iter().take(most).collect::<Vec<_>>()
         };
         let is_possible = !cores.is_empty() && pool.are_free(&cores);
@@ -207,7 +208,7 @@ fn repeat_lost_gang_launch(
 /// not just the launch.
 pub(crate) fn record_launch_arrived(tables: &mut Tables, id: JobId, subtask: SubtaskId, attempt: Attempt) {
     let Some((view, job)) = tables.jobs().get(id).and_then(|view| Some((view, view.job()?))) else { return };
-    if (view.is_script() || job.spec().is_gang()) && job.accepts_reports_of(subtask, attempt) {
+    if (view.kind().runs_script() || job.spec().is_gang()) && job.accepts_reports_of(subtask, attempt) {
         tables.jobs.live.entry(id).and_modify(|live| _ = live.started_attempts.insert(subtask, attempt));
     }
 }
@@ -323,19 +324,14 @@ impl Cluster {
         self.moves.recover_moves(&self.tables);
         queues::update_stopped_queues(&mut self.tables, out);
         self.power.recover_power_saving(&mut self.tables.effects(out));
-        self.tables.allocations.tasks = super::super::jobs::task_allocations::TaskAllocations::recover(
-            &self.tables.durable.task_holdings,
-        );
+        task_allocations::recover_task_allocations(&mut self.tables);
         for id in self.tables.durable.jobs.keys().copied().collect::<Vec<_>>() {
             self.recover_job(now, id, out);
         }
         self.resume_freeing_allocations(now, out);
-        self.tables
-            .allocations
-            .tasks
-            .arrays()
-            .into_iter()
-            .for_each(|array| self.release_task_allocations(now, array, out));
+        for array in task_allocations::arrays_with_allocations(&self.tables) {
+            self.release_task_allocations(now, array, out);
+        }
         let requests = gather::stop_gathers(&mut self.tables);
         self.perform(now, requests, out);
         queue_index::rebuild_queue_index(&mut self.tables, out);
@@ -385,7 +381,7 @@ impl Cluster {
             }
         }
         if is_changed {
-            allocation::drop_allocation_cores(&mut self.tables, id);
+            node_cores::drop_node(&mut self.tables, id);
         }
         if let Some(live) = self.tables.nodes.live.get_mut(&id) {
             live.register(now, &registration, self.tables.config.lease_ns);
@@ -396,7 +392,7 @@ impl Cluster {
         // The lease must be durable before anything is launched on the node.
         record_longest_lease(&mut self.tables, out);
         let home = registration.incarnation.state_dir_id;
-        let node_record = self.tables.durable.nodes.get(&id);
+        let node_record = self.tables.nodes().require_record(id);
         let (is_up, is_at_home) = node_record.map_or((false, false), |node_record| {
             (node_record.is_up, node_record.state_dir_id == Some(home))
         });

@@ -374,7 +374,7 @@ impl Cluster {
             self.notify_node_usability(now, node, out);
             self.tables.pass.is_due = true;
         }
-        for array in std::mem::take(&mut self.tables.allocations.tasks.awaiting_sync) {
+        for array in self.tables.allocations.take_arrays_awaiting_sync() {
             self.release_task_allocations(now, array, out);
         }
     }

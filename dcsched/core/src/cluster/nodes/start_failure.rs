@@ -4,7 +4,7 @@
 use crate::cluster::Placement;
 use crate::cluster::Tables;
 use crate::cluster::admission::submit;
-use crate::cluster::jobs::allocation;
+use crate::cluster::allocations::allocation;
 use crate::cluster::preemption::preemptor;
 use crate::cluster::request::Request;
 use crate::cluster::shape::ShapeDemand;
@@ -58,21 +58,21 @@ impl Placement<'_> {
     /// The cores of a node that a job could use when it is idle; `None` if it does not suit the job.
     fn suitable_cores(self, id: JobId, node: NodeId) -> Option<u64> {
         let request = self.tables.durable.jobs.get(&id)?.resource_request.node_request();
-        let (most, is_step) =
-            (self.tables.jobs.live.get(&id)?.job.as_ref()?.max_need(), self.tables.jobs().is_step(id));
-        let pool = if is_step {
+        let most = self.tables.jobs().decoded_job(id)?.max_need();
+        let is_inside = self.tables.jobs().outer_job(id).is_some();
+        let pool = if is_inside {
             self.tables.allocations().core_pool_for_job(id, node)?
         } else {
             &self.tables.nodes.live.get(&node)?.cores
         };
-        let cores = if is_step { pool.carved_core_count() } else { pool.core_count() };
+        let cores = if is_inside { pool.carved_core_count() } else { pool.core_count() };
         let is_in_queue = || {
             self.tables
                 .queue_index
                 .subqueue_of(id)
                 .is_none_or(|subqueue| self.tables.rules().queue_has_node(subqueue.queue, node))
         };
-        let is_open = if is_step {
+        let is_open = if is_inside {
             self.tables.allocations().is_allowed_by_lanes(id, node)
         } else {
             self.tables.nodes().is_node_in_service(node) && is_in_queue()
@@ -283,12 +283,9 @@ impl Cluster {
             );
         }
         self.lose_starter(now, id, node, out);
-        if let Some(script) = self
-            .tables
-            .jobs()
-            .allocation_of(id)
-            .filter(|_| self.tables.jobs().is_step(id) && !self.tables.nodes().is_node_in_service(node))
-        {
+        if let Some(script) = self.tables.jobs().allocation_of(id).filter(|_| {
+            self.tables.jobs().outer_job(id).is_some() && !self.tables.nodes().is_node_in_service(node)
+        }) {
             allocation::request_replacement_node(&mut self.tables, script, node, out);
         }
     }

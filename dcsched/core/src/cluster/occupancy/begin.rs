@@ -1,9 +1,9 @@
 //! When occupancies begin: that of an allocation when it gets a node, any other with the first launch there.
 
-use super::Occupant;
 use super::table::{LiveOccupancy, OccupancyKey};
 use crate::cluster::Tables;
-use crate::cluster::{JobId, NodeId};
+use crate::cluster::allocations::AllocationView;
+use crate::cluster::{JobId, JobKind, NodeId, RunId};
 use dc_job::core_pool::RankPlacement;
 use dc_job::node_pool::NodeCorePool;
 use dc_model::cluster::occupancy::Occupancy;
@@ -27,9 +27,9 @@ impl OccupiedPart {
 }
 
 pub(crate) fn occupy_for_allocation(tables: &mut Tables, id: JobId, node: NodeId) {
-    let pool = tables.allocations.live.get(&id).and_then(|live| live.pools.get(&node));
+    let pool = tables.allocations().own(id).and_then(|allocation| allocation.pools().get(&node));
     if let Some(pool) = pool.filter(|_| tables.occupancies.is_tracked(node)) {
-        occupy(tables, (id, None), node, OccupiedPart::from_pool(pool, None), true);
+        occupy(tables, RunId::of_job(id), node, OccupiedPart::from_pool(pool, None), true);
     }
 }
 
@@ -40,8 +40,8 @@ pub(crate) fn occupy_for_launch(
     attempt: (SubtaskId, Attempt),
     at: &RankPlacement,
 ) {
-    if let Some(task) = tables.allocations.tasks.of_subtask(id, attempt.0) {
-        let pools = task.pools.iter().filter(|(node, _)| tables.occupancies.is_tracked(**node));
+    if let Some(task) = tables.allocations().of_subtask(id, attempt.0) {
+        let pools = task.pools().iter().filter(|(node, _)| tables.occupancies.is_tracked(**node));
         let parts = pools.map(|(node, pool)| (*node, OccupiedPart::from_pool(pool, Some(attempt))));
         for (node, part) in parts.collect::<Vec<_>>() {
             occupy(tables, tables.allocations().occupant_of(id, attempt.0), node, part, true);
@@ -49,7 +49,7 @@ pub(crate) fn occupy_for_launch(
     } else if tables.occupancies.is_tracked(at.node) && tables.jobs().allocation_of(id).is_none() {
         let occupant = tables.allocations().occupant_of(id, attempt.0);
         let share = tables.jobs.live.get(&id).and_then(|live| live.node_shares.get(at.node_share));
-        if occupant.1.is_some() {
+        if occupant.task.is_some() {
             occupy(tables, occupant, at.node, part_of_task(tables, id, attempt, at), true);
         } else if share.is_some_and(|share| share.last_launch.is_none()) {
             occupy(tables, occupant, at.node, part_of_shares(tables, id, at.node), true);
@@ -90,29 +90,39 @@ fn part_of_shares(tables: &Tables, id: JobId, node: NodeId) -> OccupiedPart {
 }
 
 /// All occupants of a node, by what jobs hold and run there.
-pub(super) fn occupants_of_node(tables: &Tables, node: NodeId) -> Vec<(Occupant, OccupiedPart)> {
+pub(super) fn occupants_of_node(tables: &Tables, node: NodeId) -> Vec<(RunId, OccupiedPart)> {
     let mut all = Vec::new();
     for &id in tables.nodes.live.get(&node).into_iter().flat_map(|it| &it.jobs) {
         let job = tables.jobs().get(id).and_then(|view| view.job());
-        if let Some(held) = tables.allocations.live.get(&id) {
-            all.extend(held.pools.get(&node).map(|pool| ((id, None), OccupiedPart::from_pool(pool, None))));
-        } else if tables.allocations.tasks.has_any_of(id) {
-            all.extend(tables.allocations.tasks.of_array(id).filter_map(|task| {
-                let (subtask, pool) = (task.subtask?, task.pools.get(&node)?);
-                let attempt = job?.durable().subtasks.get(subtask.index())?.attempt;
-                let part = OccupiedPart::from_pool(pool, Some((subtask, attempt)));
-                Some((tables.allocations().occupant_of(id, subtask), part))
-            }));
-        } else if tables.jobs().is_array(id) {
+        if tables.allocations.has_any(id) {
+            for allocation in tables.allocations().of_job(id) {
+                all.extend(occupant_of_allocation(tables, allocation, node));
+            }
+        } else if tables.jobs().decoded_kind(id) == Some(JobKind::Array) {
             all.extend(tables.jobs().expected_attempts_on(id, node).into_iter().filter_map(|attempt| {
                 let part = part_of_task(tables, id, attempt, &job?.running(attempt.0)?.placement);
                 Some((tables.allocations().occupant_of(id, attempt.0), part))
             }));
         } else if tables.jobs().allocation_of(id).is_none() && has_launched_on(tables, id, node) {
-            all.push(((id, None), part_of_shares(tables, id, node)));
+            all.push((RunId::of_job(id), part_of_shares(tables, id, node)));
         }
     }
     all
+}
+
+fn occupant_of_allocation(
+    tables: &Tables,
+    allocation: AllocationView<'_>,
+    node: NodeId,
+) -> Option<(RunId, OccupiedPart)> {
+    let pool = allocation.pools().get(&node)?;
+    let target = allocation.target()?;
+    let Some(subtask) = target.subtask else {
+        return Some((RunId::of_job(target.job), OccupiedPart::from_pool(pool, None)));
+    };
+    let attempt = tables.jobs().decoded_job(target.job)?.durable().subtasks.get(subtask.index())?.attempt;
+    let occupant = tables.allocations().occupant_of(target.job, subtask);
+    Some((occupant, OccupiedPart::from_pool(pool, Some((subtask, attempt)))))
 }
 
 fn has_launched_on(tables: &Tables, id: JobId, node: NodeId) -> bool {
@@ -123,12 +133,12 @@ fn has_launched_on(tables: &Tables, id: JobId, node: NodeId) -> bool {
 
 pub(super) fn occupy(
     tables: &mut Tables,
-    occupant: Occupant,
+    occupant: RunId,
     node: NodeId,
     part: OccupiedPart,
     needs_prolog: bool,
 ) {
-    if occupant.1.is_some() {
+    if occupant.task.is_some() {
         end_replaced_tasks(tables, occupant, node, &part);
     }
     let known = tables.occupancies.current_on(occupant, node);
@@ -150,7 +160,7 @@ pub(super) fn occupy(
 
 fn add_occupancy(
     tables: &mut Tables,
-    (job, task): Occupant,
+    RunId { job, task }: RunId,
     node: NodeId,
     needs_prolog: bool,
 ) -> Option<OccupancyKey> {
@@ -175,8 +185,8 @@ pub(super) fn forget_idle_starter(tables: &mut Tables, id: JobId, node: NodeId) 
 }
 
 /// Ends the occupancies of runs of tasks whose place a new run takes without their cores being given back.
-fn end_replaced_tasks(tables: &mut Tables, occupant: Occupant, node: NodeId, part: &OccupiedPart) {
-    let job = tables.jobs().get(occupant.0).and_then(|view| view.job());
+fn end_replaced_tasks(tables: &mut Tables, occupant: RunId, node: NodeId, part: &OccupiedPart) {
+    let job = tables.jobs().get(occupant.job).and_then(|view| view.job());
     let is_replaced = |key: &OccupancyKey| {
         let Some(old) = tables.occupancies.get(*key) else { return false };
         let Some((subtask, attempt)) = old.attempt.filter(|_| old.attempt != part.attempt) else {
@@ -185,7 +195,7 @@ fn end_replaced_tasks(tables: &mut Tables, occupant: Occupant, node: NodeId, par
         let runs = job.and_then(|job| job.running(subtask)).is_some_and(|it| it.attempt == attempt);
         !runs && (old.occupant() == occupant || part.cores.iter().any(|core| old.held.contains(core)))
     };
-    let mut replaced = tables.occupancies.current_of_job(occupant.0, node);
+    let mut replaced = tables.occupancies.current_of_job(occupant.job, node);
     replaced.retain(is_replaced);
     replaced.into_iter().for_each(|key| tables.occupancies.mark_left(key));
 }

@@ -4,7 +4,7 @@ use super::table::OccupancyKey;
 use crate::cluster::Tables;
 use crate::cluster::occupancy::begin;
 use crate::cluster::request::Request;
-use crate::cluster::{ClusterAction, JobId, NodeId};
+use crate::cluster::{ClusterAction, JobId, NodeId, RunId};
 use dc_job::cost::mul_div;
 use dc_model::cluster::occupancy::{JobWaitStatus, OccupancyOrder, OccupancyRecord};
 use dc_model::{Outcome, SubtaskId, exit};
@@ -65,7 +65,7 @@ pub(crate) fn record_status_for_epilogs(
     for key in tables.occupancies.current(occupant).map(|it| it.0).collect::<Vec<_>>() {
         let Some(live) = tables.occupancies.get_mut(key) else { continue };
         let status = live.status.get_or_insert_default();
-        if occupant.0 != id {
+        if occupant.job != id {
             status.of_steps = status.of_steps.max(new);
         } else if new != 0 || live.failed_subtask == Some(subtask) {
             (status.own, live.failed_subtask) = (new, Some(subtask));
@@ -96,7 +96,7 @@ pub(crate) fn send_occupancy_orders(tables: &mut Tables, out: &mut Vec<ClusterAc
 
 fn send_occupancy_begin(tables: &mut Tables, key: OccupancyKey, out: &mut Vec<ClusterAction>) {
     let Some(live) = tables.occupancies.get(key) else { return };
-    let is_of_script = tables.jobs().is_script(live.occupant().0);
+    let is_of_script = tables.jobs().is_script(live.occupant().job);
     if is_of_script && !live.is_known_to_node && tables.occupancies.has_due_epilog(live.occupant()) {
         // A task's next run waits for all epilogs of its last, which may remove a shared directory.
         tables.occupancies.unsent_begins.insert(key);
@@ -110,7 +110,8 @@ fn send_occupancy_begin(tables: &mut Tables, key: OccupancyKey, out: &mut Vec<Cl
 
 fn send_occupancy_end(tables: &mut Tables, key @ (node, number): OccupancyKey, out: &mut Vec<ClusterAction>) {
     let Some(live) = tables.occupancies.get(key) else { return };
-    let ((id, task), uuid) = (live.occupant(), live.description.uuid);
+    let RunId { job: id, task } = live.occupant();
+    let uuid = live.description.uuid;
     if task.is_some() && has_jobs_of_task_on(tables, id, task, node) {
         tables.occupancies.unsent_ends.insert(key);
         return;
@@ -169,7 +170,7 @@ fn forget_occupancy(
     let mut requests = Vec::new();
     let Some(live) = tables.occupancies.remove(key) else { return requests };
     tables.nodes.live.entry(node).and_modify(|it| it.cores.release(&live.kept.0, live.kept.1));
-    requests.push(Request::RecheckHeldJob(live.occupant().0));
+    requests.push(Request::RecheckHeldJob(live.occupant().job));
     tables.update_free_node(node);
     tables.pass.is_due = true;
     out.push(ClusterAction::Occupancy { node, order: OccupancyOrder::Forget { number } });

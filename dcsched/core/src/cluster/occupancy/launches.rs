@@ -1,15 +1,14 @@
 //! Launches that wait for prologs. A script, a task and a gang wait for those of all their nodes.
 
-use super::Occupant;
 use crate::cluster::Effects;
 use crate::cluster::Nodes;
 use crate::cluster::Tables;
-use crate::cluster::jobs::allocation;
+use crate::cluster::allocations::allocation;
 use crate::cluster::nodes::start_failure;
 use crate::cluster::nodes::start_failure::{UNSTARTED_OUTCOME, abandoned_end_event};
 use crate::cluster::occupancy::end;
 use crate::cluster::preemption::preemptor;
-use crate::cluster::{Cluster, ClusterAction, JobId, NodeId};
+use crate::cluster::{Cluster, ClusterAction, JobId, JobKind, NodeId, RunId};
 use dc_model::cluster::occupancy::OccupancyPhase;
 use dc_model::{Attempt, StopReason, SubtaskId, Tick};
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,13 +23,13 @@ struct HeldOrder {
 
 #[derive(Default, Debug)]
 pub(crate) struct HeldLaunches {
-    orders: BTreeMap<(Occupant, NodeId), Vec<HeldOrder>>,
+    orders: BTreeMap<(RunId, NodeId), Vec<HeldOrder>>,
     /// Attempts of scripts that were stopped before their launch was sent.
     withdrawn: Vec<(JobId, (SubtaskId, Attempt))>,
 }
 
 impl HeldLaunches {
-    fn nodes_of(&self, occupant: Occupant) -> Vec<NodeId> {
+    fn nodes_of(&self, occupant: RunId) -> Vec<NodeId> {
         self.orders.range((occupant, 0)..=(occupant, NodeId::MAX)).map(|(key, _)| key.1).collect()
     }
 
@@ -47,7 +46,7 @@ impl HeldLaunches {
     /// the other jobs that waited for this node.
     fn drop_for_failed_prolog(
         &mut self,
-        occupant: Occupant,
+        occupant: RunId,
         node: NodeId,
         is_script: bool,
     ) -> (Vec<(SubtaskId, Attempt)>, BTreeSet<JobId>) {
@@ -55,7 +54,8 @@ impl HeldLaunches {
         let mut others = BTreeSet::new();
         for ((_, at), held) in self.orders.range_mut((occupant, 0)..=(occupant, NodeId::MAX)) {
             scripts.extend(
-                held.extract_if(.., |order| order.job == occupant.0 && is_script).map(|order| order.attempt),
+                held.extract_if(.., |order| order.job == occupant.job && is_script)
+                    .map(|order| order.attempt),
             );
             others.extend(held.extract_if(.., |_| *at == node).map(|order| order.job));
         }
@@ -114,7 +114,7 @@ impl HeldLaunches {
         }
     }
 
-    pub(crate) fn release_launches(&mut self, effects: &mut Effects<'_>, occupant: Occupant) {
+    pub(crate) fn release_launches(&mut self, effects: &mut Effects<'_>, occupant: RunId) {
         for node in self.nodes_of(occupant) {
             let first = self.orders[&(occupant, node)].first();
             if first.is_some_and(|it| awaits_prolog(effects, it.job, occupant, node)) {
@@ -134,7 +134,7 @@ impl HeldLaunches {
     /// Sends the launches that waited for the end of a job's suspension.
     pub(crate) fn release_launches_of_job(&mut self, effects: &mut Effects<'_>, id: JobId) {
         let keys = self.orders.keys();
-        let occupants: BTreeSet<_> = keys.map(|key| key.0).filter(|occupant| occupant.0 == id).collect();
+        let occupants: BTreeSet<_> = keys.map(|key| key.0).filter(|occupant| occupant.job == id).collect();
         occupants.into_iter().for_each(|occupant| self.release_launches(effects, occupant));
     }
 }
@@ -153,13 +153,13 @@ impl Nodes<'_> {
 }
 
 /// A job that was suspended during its prolog stays unlaunched.
-fn awaits_prolog(tables: &Tables, job: JobId, occupant: Occupant, node: NodeId) -> bool {
+fn awaits_prolog(tables: &Tables, job: JobId, occupant: RunId, node: NodeId) -> bool {
     if tables.jobs().is_suspended(job) {
         return true;
     }
     let is_gang =
         || tables.jobs().get(job).and_then(|view| view.job()).is_some_and(|job| job.spec().is_gang());
-    if job == occupant.0 && (tables.jobs().is_script(job) || is_gang()) {
+    if job == occupant.job && (tables.jobs().is_script(job) || is_gang()) {
         return tables.occupancies.current(occupant).any(|(_, it)| it.phase == OccupancyPhase::Prolog);
     }
     let own = tables.occupancies.current_on(occupant, node).and_then(|key| tables.occupancies.get(key));
@@ -180,7 +180,7 @@ impl Cluster {
         &mut self,
         now: Tick,
         node: NodeId,
-        occupant @ (id, _): Occupant,
+        occupant @ RunId { job: id, .. }: RunId,
         why: &str,
         out: &mut Vec<ClusterAction>,
     ) {
@@ -204,8 +204,10 @@ impl Cluster {
             allocation::request_replacement_node(&mut self.tables, id, node, out);
         }
         // An srun or salloc has already got its list of nodes.
-        let request = self.tables.jobs().get(id).map(|view| view.resource_request());
-        let must_end = request.is_some_and(|it| it.is_interactive() && !(it.no_kill && runs));
+        let must_end = match self.tables.jobs().require(id) {
+            Some(view) => view.kind() == JobKind::Interactive && !(view.resource_request().no_kill && runs),
+            None => false,
+        };
         let ends = scripts.into_iter().map(|attempt| abandoned_end_event(attempt, UNSTARTED_OUTCOME));
         self.step_job_with_events(
             now,

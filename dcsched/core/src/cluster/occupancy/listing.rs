@@ -5,7 +5,7 @@ use super::table::OccupancyKey;
 use crate::cluster::Tables;
 use crate::cluster::occupancy::begin;
 use crate::cluster::occupancy::end;
-use crate::cluster::{Cluster, ClusterAction, NodeId};
+use crate::cluster::{Cluster, ClusterAction, NodeId, RunId};
 use dc_model::Tick;
 use dc_model::cluster::occupancy::OccupancyPhase;
 
@@ -67,10 +67,10 @@ impl Cluster {
                 self.tables.occupancies.mark_left(key);
             }
             let has_starter =
-                self.tables.nodes.live.get(&node).is_some_and(|it| it.starter_jobs.contains(&occupant.0));
+                self.tables.nodes.live.get(&node).is_some_and(|it| it.starter_jobs.contains(&occupant.job));
             // The starter of an earlier run may still be there.
             let had_occupancy =
-                self.tables.occupancies.on_node(node).any(|(_, it)| it.occupant().0 == occupant.0);
+                self.tables.occupancies.on_node(node).any(|(_, it)| it.occupant().job == occupant.job);
             begin::occupy(&mut self.tables, occupant, node, part, !has_starter || had_occupancy);
         }
         for key in listed {
@@ -89,7 +89,7 @@ impl Cluster {
                 _ => {}
             }
         }
-        for occupant @ (id, _) in occupants {
+        for occupant @ RunId { job: id, .. } in occupants {
             if self.tables.nodes().node_of_earlier_epilog(id).is_some()
                 && self.tables.jobs().get(id).is_some_and(|it| it.status().is_none())
             {

@@ -16,11 +16,9 @@ pub(crate) use table::OccupancyTable;
 use super::{Cluster, ClusterAction, JobId, NodeId};
 use crate::cluster::Allocations;
 use crate::cluster::Nodes;
+use crate::cluster::RunId;
 use dc_model::cluster::occupancy::{OccupancyPhase, OccupancyReport, OccupancyState};
 use dc_model::{SubtaskId, Tick};
-
-/// Whose occupancy it is: a job, and the index of its task if it is an array.
-type Occupant = (JobId, Option<u32>);
 
 impl Nodes<'_> {
     /// The tasks of a job, or the job itself, whose epilogs are due or running, each with its node.
@@ -29,13 +27,13 @@ impl Nodes<'_> {
             .occupancies
             .of_job(id)
             .filter(|(_, it)| it.has_left)
-            .map(|(key, it)| (it.occupant().1, key.0))
+            .map(|(key, it)| (it.occupant().task, key.0))
     }
 
     /// A node on which the epilog of a requeued script is yet to end. Until then the script gets no nodes.
     pub(crate) fn node_of_earlier_epilog(self, id: JobId) -> Option<NodeId> {
         let is_waiting = || {
-            self.tables.allocations.live.get(&id).is_some_and(|held| held.pools.is_empty())
+            matches!(self.tables.allocations().own(id), Some(held) if held.pools().is_empty())
                 && !self.tables.jobs().is_job_running(id)
         };
         let mut nodes = self.completing_nodes(id).filter(|(task, _)| task.is_none());
@@ -44,7 +42,7 @@ impl Nodes<'_> {
 
     /// The jobs whose epilogs are due or running on a node.
     pub(crate) fn completing_jobs(self, node: NodeId) -> impl Iterator<Item = JobId> {
-        self.tables.occupancies.on_node(node).filter(|(_, it)| it.has_left).map(|(_, it)| it.occupant().0)
+        self.tables.occupancies.on_node(node).filter(|(_, it)| it.has_left).map(|(_, it)| it.occupant().job)
     }
 
     /// Whether no job has cores of a node, and no epilog is due there.
@@ -63,13 +61,15 @@ impl Nodes<'_> {
 
 impl Allocations<'_> {
     /// The occupant for which a job's subtask runs.
-    fn occupant_of(self, id: JobId, subtask: SubtaskId) -> Occupant {
-        let Some(view) = self.tables.jobs().get(id) else { return (id, None) };
+    fn occupant_of(self, id: JobId, subtask: SubtaskId) -> RunId {
+        let Some(view) = self.tables.jobs().require(id) else { return RunId::of_job(id) };
         let request = view.resource_request();
         match self.tables.jobs().allocation_of(id) {
-            Some(outer) if self.tables.allocations.live.contains_key(&outer) => (outer, None),
-            Some(outer) => (outer, request.parent_task()),
-            None => (id, view.job().and_then(|job| job.spec().options.array.as_ref()?.index(subtask))),
+            Some(outer) if self.tables.allocations.has_own(outer) => RunId::of_job(outer),
+            Some(outer) => RunId::new(outer, request.parent_task()),
+            None => {
+                RunId::new(id, view.job().and_then(|job| job.spec().options.array.as_ref()?.index(subtask)))
+            }
         }
     }
 }

@@ -1,7 +1,6 @@
 //! The occupancies of all nodes, by node and by job.
 
-use super::Occupant;
-use crate::cluster::{JobId, NodeId};
+use crate::cluster::{JobId, NodeId, RunId};
 use dc_model::cluster::occupancy::{JobWaitStatus, Occupancy, OccupancyPhase, OccupancyState};
 use dc_model::{Attempt, SubtaskId, Tick};
 use std::collections::{BTreeMap, BTreeSet};
@@ -50,8 +49,8 @@ impl LiveOccupancy {
         }
     }
 
-    pub fn occupant(&self) -> Occupant {
-        (self.description.job, self.description.task)
+    pub fn occupant(&self) -> RunId {
+        RunId::new(self.description.job, self.description.task)
     }
 
     pub fn set_state(&mut self, state: &OccupancyState) {
@@ -63,7 +62,7 @@ impl LiveOccupancy {
 #[derive(Default, Debug)]
 pub(crate) struct OccupancyTable {
     all: BTreeMap<OccupancyKey, LiveOccupancy>,
-    by_occupant: BTreeSet<(Occupant, OccupancyKey)>,
+    by_occupant: BTreeSet<(RunId, OccupancyKey)>,
     /// The nodes that have asked for occupancies, each with whether it has finished registering.
     nodes: BTreeMap<NodeId, bool>,
     last_number: u64,
@@ -121,23 +120,23 @@ impl OccupancyTable {
     }
 
     pub(super) fn of_job(&self, id: JobId) -> impl Iterator<Item = (OccupancyKey, &LiveOccupancy)> {
-        let all = self.by_occupant.range(((id, None), (0, 0))..).take_while(move |it| it.0.0 == id);
+        let all = self.by_occupant.range((RunId::of_job(id), (0, 0))..).take_while(move |it| it.0.job == id);
         all.map(|(_, key)| (*key, &self.all[key]))
     }
 
     /// The occupancies that an occupant has not left.
-    pub(super) fn current(&self, occupant: Occupant) -> impl Iterator<Item = (OccupancyKey, &LiveOccupancy)> {
+    pub(super) fn current(&self, occupant: RunId) -> impl Iterator<Item = (OccupancyKey, &LiveOccupancy)> {
         let all = self.by_occupant.range((occupant, (0, 0))..=(occupant, (NodeId::MAX, u64::MAX)));
         all.map(|(_, key)| (*key, &self.all[key])).filter(|(_, it)| !it.has_left)
     }
 
     /// Whether an occupant has left a node whose epilog is yet to end.
-    pub(super) fn has_due_epilog(&self, occupant: Occupant) -> bool {
+    pub(super) fn has_due_epilog(&self, occupant: RunId) -> bool {
         let mut all = self.by_occupant.range((occupant, (0, 0))..=(occupant, (NodeId::MAX, u64::MAX)));
         all.any(|(_, key)| self.all[key].has_left && self.is_tracked(key.0))
     }
 
-    pub(super) fn current_on(&self, occupant: Occupant, node: NodeId) -> Option<OccupancyKey> {
+    pub(super) fn current_on(&self, occupant: RunId, node: NodeId) -> Option<OccupancyKey> {
         let all = self.by_occupant.range((occupant, (node, 0))..=(occupant, (node, u64::MAX)));
         all.map(|(_, key)| *key).find(|key| !self.all[key].has_left)
     }
@@ -145,7 +144,7 @@ impl OccupancyTable {
     /// The occupancies of a node that a job or its tasks have not left.
     pub(super) fn current_of_job(&self, id: JobId, node: NodeId) -> Vec<OccupancyKey> {
         self.on_node(node)
-            .filter(|(_, it)| it.occupant().0 == id && !it.has_left)
+            .filter(|(_, it)| it.occupant().job == id && !it.has_left)
             .map(|(key, _)| key)
             .collect()
     }
@@ -183,7 +182,7 @@ impl OccupancyTable {
     }
 
     /// Drops the occupancies that a node has not listed, and tracks it if it has sent a list. Returns their occupants.
-    pub fn finish_listing(&mut self, node: NodeId) -> Vec<Occupant> {
+    pub fn finish_listing(&mut self, node: NodeId) -> Vec<RunId> {
         self.nodes.entry(node).and_modify(|is_tracked| *is_tracked = true);
         let unlisted: Vec<_> = self.on_node(node).filter(|(_, it)| !it.is_listed).map(|it| it.0).collect();
         unlisted.into_iter().filter_map(|key| Some(self.remove(key)?.occupant())).collect()

@@ -10,14 +10,14 @@ use crate::cluster::Jobs;
 use crate::cluster::Placement;
 use crate::cluster::Queues;
 use crate::cluster::Tables;
-use crate::cluster::jobs::allocation::STOPPED_BY_SIGTERM;
-use crate::cluster::jobs::task_allocations::TaskAllocation;
+use crate::cluster::allocations::AllocationView;
+use crate::cluster::allocations::allocation::STOPPED_BY_SIGTERM;
 use crate::cluster::preemption::unsaved_work;
 use crate::cluster::priority::limits::LimitedResource;
 use crate::cluster::priority::multifactor::PriorityKey;
 use crate::cluster::request::Request;
 use crate::cluster::state::resource_amount::ResourceAmount;
-use crate::cluster::{Cluster, ClusterAction, JobId, NodeId};
+use crate::cluster::{Cluster, ClusterAction, JobId, NodeId, Target};
 use dc_job::job::{JobAction, JobEvent, JobPhase, RunningAttempt};
 use dc_model::cluster::{ClusterRecord, MoveCause, StopNote};
 use dc_model::{Attempt, Outcome, SubtaskId, Tick};
@@ -30,13 +30,10 @@ const SIGKILL_DELAY_NS: u64 = 10 * crate::cluster::priority::policy::SECOND_NS;
 /// The time to save for a move, in ns, in a queue that gives none for a preemption.
 const FALLBACK_MOVE_GRACE_NS: u64 = 120 * crate::cluster::priority::policy::SECOND_NS;
 
-/// A preemption victim: a whole job, or one subtask of a job that continues.
-pub(crate) type VictimKey = (JobId, Option<SubtaskId>);
-
 /// Says whether a victim that was asked to save for a move is still to be stopped.
-type ConfirmMove<'a> = &'a mut dyn FnMut(&Tables, VictimKey, &PreemptionVictim, MoveCause) -> bool;
+type ConfirmMove<'a> = &'a mut dyn FnMut(&Tables, Target, &PreemptionVictim, MoveCause) -> bool;
 
-pub(crate) type Victims = BTreeMap<VictimKey, PreemptionVictim>;
+pub(crate) type Victims = BTreeMap<Target, PreemptionVictim>;
 
 #[derive(Default, Debug)]
 pub(crate) struct PreemptionState {
@@ -57,7 +54,7 @@ pub(crate) struct PreemptionClaim {
     /// The number of running jobs or array tasks that the preempting job adds when it starts on the claimed cores.
     pub runs: u64,
     /// The victims whose cores the preempting job counts on; some may have been chosen by another job.
-    pub victims: BTreeSet<VictimKey>,
+    pub victims: BTreeSet<Target>,
     pub stop_group: VictimStopGroup,
 }
 
@@ -150,7 +147,7 @@ impl PreemptionState {
     /// The jobs that launch nothing on a node, because subtasks of theirs are victims there.
     fn withdrawn_nodes(&self) -> BTreeSet<(JobId, NodeId)> {
         let mut withdrawn = BTreeSet::new();
-        for (&(id, subtask), victim) in &self.victims {
+        for (&Target { job: id, subtask }, victim) in &self.victims {
             if subtask.is_some() {
                 withdrawn.extend(victim.nodes.iter().map(|node| (id, *node)));
             }
@@ -184,7 +181,7 @@ impl PreemptionState {
     pub(crate) fn add_victim(
         &mut self,
         effects: &mut Effects<'_>,
-        key: VictimKey,
+        key: Target,
         nodes: BTreeSet<NodeId>,
         cause: VictimCause,
         grace_end: Tick,
@@ -193,11 +190,11 @@ impl PreemptionState {
             (victim.cause, victim.grace_end) = (cause, victim.grace_end.min(grace_end));
             return;
         }
-        let (id, now) = (key.0, effects.queue_index.now);
+        let (id, now) = (key.job, effects.queue_index.now);
 
         let grace_ns = grace_end.saturating_sub(now);
         let mut attempts = effects.allocations().victim_attempts(key);
-        let attempt = key.1.and(attempts.first().map(|(_, it)| it.attempt));
+        let attempt = key.subtask.and(attempts.first().map(|(_, it)| it.attempt));
         let stage = if effects.jobs().is_being_stopped(id) {
             VictimStage::Stopping
         } else {
@@ -242,7 +239,9 @@ impl PreemptionState {
         attempt: Attempt,
         has_checkpoint: bool,
     ) {
-        for key in [(job, Some(subtask)), (effects.jobs().allocation_of(job).unwrap_or(job), None)] {
+        for key in
+            [Target::subtask(job, subtask), Target::whole(effects.jobs().allocation_of(job).unwrap_or(job))]
+        {
             let Some(victim) = self.victims.get_mut(&key) else { continue };
             if victim.unanswered.get(&(job, subtask)) == Some(&attempt) {
                 victim.unanswered.remove(&(job, subtask));
@@ -278,7 +277,7 @@ impl PreemptionState {
     }
 
     /// All victims, each with whether it waits for others even if it is ready to stop.
-    fn victims_with_waits(&self, tables: &Tables) -> Vec<(VictimKey, bool)> {
+    fn victims_with_waits(&self, tables: &Tables) -> Vec<(Target, bool)> {
         let mut saving: BTreeMap<JobId, (VictimStopGroup, BTreeSet<NodeId>)> = BTreeMap::new();
         for claim in &tables.pass.claims {
             let mut nodes = BTreeSet::new();
@@ -306,7 +305,7 @@ impl PreemptionState {
         &mut self,
         effects: &mut Effects<'_>,
         now: Tick,
-        key @ (id, subtask): VictimKey,
+        key @ Target { job: id, subtask }: Target,
         victim: &mut PreemptionVictim,
     ) {
         let Some(by) = victim.preemptor() else { return };
@@ -345,9 +344,9 @@ impl PreemptionState {
     }
 
     /// The victims that were sent their `--signal` and include this subtask. They are stopped before its end is recorded.
-    pub(crate) fn signalled_victims(&self, id: JobId, subtask: SubtaskId) -> Vec<VictimKey> {
+    pub(crate) fn signalled_victims(&self, id: JobId, subtask: SubtaskId) -> Vec<Target> {
         let mut keys = Vec::new();
-        for key in [(id, Some(subtask)), (id, None)] {
+        for key in [Target::subtask(id, subtask), Target::whole(id)] {
             if let Some(victim) = self.victims.get(&key)
                 && victim.is_signalled
                 && victim.stage == VictimStage::Checkpointing
@@ -358,7 +357,7 @@ impl PreemptionState {
         keys
     }
 
-    fn stop_victim_if_ready(&mut self, effects: &mut Effects<'_>, now: Tick, key: VictimKey) -> Vec<Request> {
+    fn stop_victim_if_ready(&mut self, effects: &mut Effects<'_>, now: Tick, key: Target) -> Vec<Request> {
         let Some(victim) = self.victims.get_mut(&key) else { return Vec::new() };
         let (VictimStage::Checkpointing, Some(since)) = (victim.stage, victim.ready_since) else {
             return Vec::new();
@@ -382,7 +381,7 @@ impl PreemptionState {
         &mut self,
         effects: &mut Effects<'_>,
         now: Tick,
-        key: VictimKey,
+        key: Target,
     ) -> Vec<Request> {
         let Some(victim) = self.victims.get_mut(&key) else { return Vec::new() };
         if !has_victim_cores(effects, key, victim) {
@@ -397,8 +396,8 @@ impl PreemptionState {
             VictimStage::Stopping => {
                 victim.stage = VictimStage::Killing;
                 // A task that is still a victim for its allocation may already run again elsewhere.
-                let is_running = match key.1.zip(victim.attempt) {
-                    Some((subtask, attempt)) => effects.jobs().is_attempt_running(key.0, subtask, attempt),
+                let is_running = match key.subtask.zip(victim.attempt) {
+                    Some((subtask, attempt)) => effects.jobs().is_attempt_running(key.job, subtask, attempt),
                     None => true,
                 };
                 if is_running {
@@ -410,13 +409,8 @@ impl PreemptionState {
         Vec::new()
     }
 
-    pub(crate) fn stop_victim(
-        &mut self,
-        effects: &mut Effects<'_>,
-        now: Tick,
-        key: VictimKey,
-    ) -> Vec<Request> {
-        let (id, subtask) = key;
+    pub(crate) fn stop_victim(&mut self, effects: &mut Effects<'_>, now: Tick, key: Target) -> Vec<Request> {
+        let Target { job: id, subtask } = key;
         let mut requests = Vec::new();
         let Some(victim) = self.victims.get_mut(&key) else { return requests };
         victim.stage = VictimStage::Stopping;
@@ -448,7 +442,7 @@ impl PreemptionState {
         requests
     }
 
-    fn on_victim_gone(&mut self, tables: &Tables, (id, subtask): VictimKey) -> Vec<Request> {
+    fn on_victim_gone(&mut self, tables: &Tables, Target { job: id, subtask }: Target) -> Vec<Request> {
         let mut requests = Vec::new();
         let Some(view) = tables.jobs().get(id).filter(|_| !tables.jobs().is_being_stopped(id)) else {
             return requests;
@@ -501,7 +495,7 @@ impl Jobs<'_> {
 
 impl Allocations<'_> {
     /// The running attempts of a preemption victim, with their jobs.
-    pub(crate) fn victim_attempts(self, (id, subtask): VictimKey) -> Vec<(JobId, RunningAttempt)> {
+    pub(crate) fn victim_attempts(self, Target { job: id, subtask }: Target) -> Vec<(JobId, RunningAttempt)> {
         let job = |id: JobId| self.tables.jobs.live.get(&id).and_then(|live| live.job.as_deref());
         if let Some(subtask) = subtask {
             return job(id)
@@ -510,18 +504,11 @@ impl Allocations<'_> {
                 .into_iter()
                 .collect();
         }
-        let steps = self
-            .tables
-            .allocations
-            .live
-            .get(&id)
-            .into_iter()
-            .flat_map(|held| &held.jobs)
-            .filter(|step| **step != id);
+
         let of = |id: JobId| {
             job(id).into_iter().flat_map(|job| job.attempts_launched_in(|_| true)).map(move |it| (id, it))
         };
-        std::iter::once(id).chain(steps.copied()).flat_map(of).collect()
+        std::iter::once(id).chain(self.inner_jobs(id)).flat_map(of).collect()
     }
 }
 
@@ -665,11 +652,11 @@ fn checkpoint_requests(
 /// they may have been spared, or preempted before the scheduler restarted.
 pub(crate) fn revoke_preempt_grace(
     tables: &Tables,
-    key: VictimKey,
+    key: Target,
     may_be_moving: bool,
     out: &mut Vec<ClusterAction>,
 ) {
-    if tables.queue_index.has_preemption() && tables.queues().preempt_grace_ns(key.0) > 0 || may_be_moving {
+    if tables.queue_index.has_preemption() && tables.queues().preempt_grace_ns(key.job) > 0 || may_be_moving {
         out.extend(checkpoint_requests(tables, tables.allocations().victim_attempts(key), 0));
     }
 }
@@ -679,7 +666,7 @@ pub(crate) fn revoke_preempt_grace(
 fn update_checkpointing_victim(
     tables: &Tables,
     now: Tick,
-    key: VictimKey,
+    key: Target,
     victim: &mut PreemptionVictim,
     confirm_move: ConfirmMove<'_>,
 ) -> bool {
@@ -690,7 +677,7 @@ fn update_checkpointing_victim(
         .unanswered
         .retain(|(job, subtask), attempt| tables.jobs().is_attempt_running(*job, *subtask, *attempt));
     let has_saved = victim.unanswered.is_empty() && !victim.is_signalled;
-    if has_saved || now >= victim.grace_end || tables.jobs().is_being_stopped(key.0) {
+    if has_saved || now >= victim.grace_end || tables.jobs().is_being_stopped(key.job) {
         victim.ready_since.get_or_insert(now);
     }
     if victim.is_signalled {
@@ -721,38 +708,42 @@ pub(crate) fn do_other_ranks_save(tables: &Tables, id: JobId, subtask: SubtaskId
 }
 
 /// Whether a preemption victim still has its cores.
-fn has_victim_cores(tables: &Tables, (id, subtask): VictimKey, victim: &PreemptionVictim) -> bool {
+fn has_victim_cores(tables: &Tables, Target { job: id, subtask }: Target, victim: &PreemptionVictim) -> bool {
     if let Some(subtask) = subtask {
         // A stopped task's allocation outlasts its script. Without a victim the claim would end before it is met.
-        let is_its = |task: &TaskAllocation| {
-            task.is_ending() && task.holdings.iter().any(|it| victim.nodes.contains(&it.node))
+        let is_its = |allocation: AllocationView<'_>| {
+            allocation.is_ending() && allocation.holdings().any(|held| victim.nodes.contains(&held.node))
         };
         return victim.attempt.is_some_and(|attempt| tables.jobs().is_attempt_running(id, subtask, attempt))
-            || victim.stage != VictimStage::Checkpointing
-                && tables.allocations.tasks.of_array(id).any(is_its);
+            || victim.stage != VictimStage::Checkpointing && tables.allocations().of_job(id).any(is_its);
     }
     let has_cores = tables.allocations().allocation_cores(id).next().is_some()
         || tables.jobs.live.get(&id).is_some_and(|it| !it.node_shares.is_empty());
     has_cores && (victim.stage == VictimStage::Checkpointing || tables.jobs().is_being_stopped(id))
 }
 
-fn preemption_record(tables: &Tables, now: Tick, key @ (id, subtask): VictimKey, by: JobId) -> ClusterRecord {
+fn preemption_record(
+    tables: &Tables,
+    now: Tick,
+    key @ Target { job: id, subtask }: Target,
+    by: JobId,
+) -> ClusterRecord {
     let lost_ms = unsaved_work::unsaved_core_ms(tables, key, u64::MAX);
     let attempt = subtask.and_then(|subtask| Some(tables.jobs().get(id)?.job()?.running(subtask)?.attempt));
     ClusterRecord::Preempted { job: id, subtask, by, at: now, lost_ms, attempt }
 }
 
-fn signal_victim(tables: &Tables, key: VictimKey, signal: u8) -> Vec<Request> {
+fn signal_victim(tables: &Tables, key: Target, signal: u8) -> Vec<Request> {
     let mut requests = Vec::new();
     let mut stopped = BTreeSet::new();
     for (job, RunningAttempt { subtask, attempt, placement, .. }) in tables.allocations().victim_attempts(key)
     {
-        if job != key.0 && !tables.jobs().is_being_stopped(job) && stopped.insert(job) {
+        if job != key.job && !tables.jobs().is_being_stopped(job) && stopped.insert(job) {
             // The step would start its killed ranks again.
             requests.push(Request::StopJob {
                 job: job,
                 reason: STOPPED_BY_SIGTERM,
-                why: format!("its script {} was preempted or moved", key.0),
+                why: format!("its script {} was preempted or moved", key.job),
             });
         }
         requests.push(Request::ApplyJobAction {

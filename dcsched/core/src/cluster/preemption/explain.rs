@@ -3,6 +3,7 @@
 use super::claims::VictimStage;
 use crate::cluster::JobId;
 use crate::cluster::Tables;
+use crate::cluster::Target;
 use crate::cluster::preemption::claims::PreemptionState;
 use crate::cluster::preemption::unsaved_work;
 use crate::cluster::query::status::display_duration;
@@ -36,7 +37,7 @@ impl PreemptionState {
         });
         Some(format!(
             "preempts {}: waits for the work there {what}",
-            format_job_list(&victims.map(|(key, _)| key.0).collect())
+            format_job_list(&victims.map(|(key, _)| key.job).collect())
         ))
     }
 
@@ -44,7 +45,7 @@ impl PreemptionState {
     pub(crate) fn explain_preemption(&self, tables: &Tables, id: JobId) -> String {
         let Some(view) = tables.jobs().get(id) else { return String::new() };
         let mut text = String::new();
-        let victims = self.victims().range((id, None)..(id + 1, None));
+        let victims = self.victims().range(Target::all_of(id));
         for (stages, what) in [
             (&[VictimStage::Checkpointing][..], "asked to save"),
             (&[VictimStage::Stopping, VictimStage::Killing], "being stopped"),
@@ -55,7 +56,7 @@ impl PreemptionState {
                 .collect();
             let who = match these[..] {
                 [] => continue,
-                [((_, None), _)] => "it is".to_owned(),
+                [(Target { subtask: None, .. }, _)] => "it is".to_owned(),
                 [_] => "one of its subtasks is".to_owned(),
                 _ => format!("{} of its subtasks are", these.len()),
             };
@@ -94,8 +95,9 @@ impl PreemptionState {
         let queues: Vec<_> = queues.map(|it| &*it.name).collect();
         if !queues.is_empty() {
             let steps = tables.allocations().running_steps(id);
-            let is_asking =
-                |id: &JobId| unsaved_work::checkpoint_progress(tables, (*id, None)).polls_for_checkpoints;
+            let is_asking = |id: &JobId| {
+                unsaved_work::checkpoint_progress(tables, Target::whole(*id)).polls_for_checkpoints
+            };
             let saves = if tables.jobs().is_rerun_forbidden(id) {
                 "it would not run again (--no-requeue)"
             } else if tables.jobs().protects_files(id) {
@@ -107,8 +109,11 @@ impl PreemptionState {
             } else {
                 "it is not known to save on request"
             };
-            let unsaved =
-                core_time_in_whole_seconds(unsaved_work::unsaved_core_ms(tables, (id, None), u64::MAX));
+            let unsaved = core_time_in_whole_seconds(unsaved_work::unsaved_core_ms(
+                tables,
+                Target::whole(id),
+                u64::MAX,
+            ));
             text += &format!(
                 "queue {} may preempt it: {saves}; unsaved core time: {unsaved}\n",
                 queues.join(" or ")

@@ -60,7 +60,7 @@ impl Jobs<'_> {
     pub fn script_of(self, id: JobId, task: Option<u32>) -> Option<(JobId, Option<SubtaskId>)> {
         let request = self.get(id)?.resource_request();
         let task = request.step.as_ref().map_or(request.array_task.or(task), |step| step.task);
-        let script = self.get(request.allocation.unwrap_or(id)).filter(|view| view.is_script())?;
+        let script = self.get(request.allocation.unwrap_or(id)).filter(|view| view.kind().runs_script())?;
         let array = script.job()?.spec().options.array.as_ref();
         Some((script.id, array.zip(task).and_then(|(array, index)| array.subtask(index))))
     }
@@ -74,7 +74,7 @@ pub(crate) fn record_stop_known(
     only: Option<SubtaskId>,
     out: &mut Vec<ClusterAction>,
 ) {
-    let Some(view) = tables.jobs().get(id).filter(|view| view.is_script()) else { return };
+    let Some(view) = tables.jobs().get(id).filter(|view| view.kind().runs_script()) else { return };
     let Some(job) = view.job() else { return };
     let entries = &job.durable().subtasks;
     let subtasks = only.map_or(0..entries.len(), |it| it.index()..it.index() + 1);

@@ -1,11 +1,11 @@
 //! The work that a stop would lose: core time since the last checkpoints. Nodes report counts of checkpoints with their
 //! heartbeats, and the scheduler records when a count rises. The data is only a hint.
 
-use super::claims::VictimKey;
 use crate::cluster::Allocations;
 use crate::cluster::JobId;
 use crate::cluster::Jobs;
 use crate::cluster::Tables;
+use crate::cluster::Target;
 use dc_model::cluster::RankProgress;
 use dc_model::job::RunInputs;
 use dc_model::{Record, SubtaskId, Tick};
@@ -72,18 +72,9 @@ impl Jobs<'_> {
 impl Allocations<'_> {
     /// The steps of a script that have cores.
     pub(crate) fn running_steps(self, id: JobId) -> Vec<JobId> {
-        let has_cores = |step: &JobId| {
-            *step != id && self.tables.jobs.live.get(step).is_some_and(|it| !it.node_shares.is_empty())
-        };
-        self.tables
-            .allocations
-            .live
-            .get(&id)
-            .into_iter()
-            .flat_map(|held| &held.jobs)
-            .copied()
-            .filter(has_cores)
-            .collect()
+        let has_cores =
+            |step: &JobId| self.tables.jobs.live.get(step).is_some_and(|it| !it.node_shares.is_empty());
+        self.inner_jobs(id).filter(has_cores).collect()
     }
 }
 
@@ -125,7 +116,10 @@ pub(crate) fn on_checkpoint_counts(
 
 /// The checkpoint progress of a preemption victim. For a whole job that is its newest checkpoint, since MPI ranks
 /// checkpoint together.
-pub(crate) fn checkpoint_progress(tables: &Tables, (id, subtask): VictimKey) -> CheckpointProgress {
+pub(crate) fn checkpoint_progress(
+    tables: &Tables,
+    Target { job: id, subtask }: Target,
+) -> CheckpointProgress {
     let range = (id, subtask.unwrap_or(SubtaskId(0)))..=(id, subtask.unwrap_or(SubtaskId(u32::MAX)));
     let marks = tables.jobs.checkpoints.0.range(range).map(|(_, mark)| *mark);
     marks
@@ -135,24 +129,28 @@ pub(crate) fn checkpoint_progress(tables: &Tables, (id, subtask): VictimKey) -> 
 
 /// Core time of a job or a subtask since its last checkpoint. A kernel that checkpoints on request counts
 /// `grace_ns` at most.
-pub(crate) fn unsaved_core_ms(tables: &Tables, key @ (id, subtask): VictimKey, grace_ns: u64) -> u64 {
+pub(crate) fn unsaved_core_ms(
+    tables: &Tables,
+    key @ Target { job: id, subtask }: Target,
+    grace_ns: u64,
+) -> u64 {
     let Some(live) = tables.jobs.live.get(&id) else { return 0 };
     let steps = tables.allocations().running_steps(id);
     if !steps.is_empty() && steps.iter().all(|step| tables.jobs().continues_from_checkpoints(*step)) {
         return steps
             .into_iter()
-            .map(|step| unsaved_core_ms(tables, (step, None), grace_ns))
+            .map(|step| unsaved_core_ms(tables, Target::whole(step), grace_ns))
             .fold(0, u64::saturating_add);
     }
     let cores = match (live.job.as_deref(), subtask) {
         (Some(job), Some(subtask)) => {
             job.spec().needs.get(subtask.index()).map_or(1, |need| need.cores.max(1))
         }
-        (Some(job), None) if !job.spec().is_gang() && !tables.allocations.live.contains_key(&id) => {
+        (Some(job), None) if !job.spec().is_gang() && !tables.allocations.has_own(id) => {
             let each = job
                 .all_running()
                 .into_iter()
-                .map(|it| unsaved_core_ms(tables, (id, Some(it.subtask)), grace_ns));
+                .map(|it| unsaved_core_ms(tables, Target::subtask(id, it.subtask), grace_ns));
             return each.fold(0, u64::saturating_add);
         }
         _ => live

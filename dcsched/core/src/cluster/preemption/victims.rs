@@ -1,7 +1,7 @@
 //! Chooses the victims of a waiting job: the cheapest running work whose cores let it start, and none that it could do
 //! without. The cost of a victim is the core time that it would lose.
 
-use super::claims::{PreemptionClaim, VictimCause, VictimKey, VictimStage, VictimStopGroup};
+use super::claims::{PreemptionClaim, VictimCause, VictimStage, VictimStopGroup};
 use super::preemptor::PreemptionScope;
 use super::what_if::{ReleasableCores, TrialPlacement, placed_cores};
 use crate::cluster::Queues;
@@ -14,7 +14,7 @@ use crate::cluster::priority::limits::LimitedResource;
 use crate::cluster::priority::multifactor::PriorityKey;
 use crate::cluster::request::Request;
 use crate::cluster::scheduling::licenses;
-use crate::cluster::{JobId, NodeId};
+use crate::cluster::{JobId, NodeId, Target};
 use dc_job::cost::mul_div;
 use dc_job::job::{Job, RunningAttempt};
 use dc_model::CpuBind;
@@ -29,7 +29,7 @@ const VICTIM_SPARING_TRIALS_MAX: usize = 64;
 /// Running work that can only be preempted as a whole, because it releases its cores together.
 #[derive(Debug)]
 struct PreemptibleUnit {
-    keys: Vec<VictimKey>,
+    keys: Vec<Target>,
     pieces: Vec<ReleasableCores>,
     cost_ms: u64,
 }
@@ -70,7 +70,7 @@ pub(crate) fn preempt_for_job(
         // Capacity that becomes free within the grace period is worth waiting for, unless victims would meanwhile
         // stop for a job that loses their cores to this one.
         let grace_ns =
-            chosen.iter().map(|unit| tables.queues().preempt_grace_ns(unit.keys[0].0)).max().unwrap_or(0);
+            chosen.iter().map(|unit| tables.queues().preempt_grace_ns(unit.keys[0].job)).max().unwrap_or(0);
         let (now, patience) = (
             tables.queue_index.now,
             tables.queues().eligible_since(priority_key.id).saturating_add(grace_ns),
@@ -88,8 +88,7 @@ pub(crate) fn preempt_for_job(
     };
     let is_whole =
         tables.jobs().get(priority_key.id).and_then(|view| view.job()).is_none_or(|job| job.spec().is_gang())
-            || tables.durable.allocations.contains_key(&priority_key.id)
-            || tables.jobs().has_task_allocations(priority_key.id);
+            || tables.allocations().uses_allocations(priority_key.id);
     if scope == PreemptionScope::OneStart && !is_whole {
         // Taken from the victims for the whole job, so that the later ones do not make it needless.
         (chosen, claimed) = minimal_victims(tables, priority_key.id, 1, &leaving, &chosen);
@@ -106,7 +105,10 @@ pub(crate) fn preempt_for_job(
                     key: *key,
                     nodes: unit.pieces.iter().map(|piece| piece.node).collect(),
                     cause: VictimCause::Preemptor(priority_key.id),
-                    grace_end: tables.queue_index.now.saturating_add(tables.queues().preempt_grace_ns(key.0)),
+                    grace_end: tables
+                        .queue_index
+                        .now
+                        .saturating_add(tables.queues().preempt_grace_ns(key.job)),
                 });
             }
         }
@@ -238,14 +240,14 @@ fn preemptible_units(
         };
         let (may_preempt, is_leaving) =
             (queues[queue].preempts.contains(&subqueue.queue), tables.jobs().is_being_stopped(id));
-        let has_victims = victims.range((id, None)..(id + 1, None)).next().is_some();
+        let has_victims = victims.range(Target::all_of(id)).next().is_some();
         if !may_preempt && !has_victims {
             continue;
         }
         for mut unit in preemptible_units_of_job(tables, id) {
             // A victim that is still checkpointing may be spared, and only a queue that preempts it could stop it
             // then.
-            let goes = |key: &VictimKey| {
+            let goes = |key: &Target| {
                 victims.get(key).is_some_and(|it| may_preempt || it.stage != VictimStage::Checkpointing)
             };
             if is_leaving || unit.keys.iter().all(goes) {
@@ -253,7 +255,7 @@ fn preemptible_units(
                 continue;
             }
             let launched = unit.keys.iter().map(|key| {
-                key.1.map_or(tables.queues().time_limit_start(id), |_| {
+                key.subtask.map_or(tables.queues().time_limit_start(id), |_| {
                     unsaved_work::checkpoint_progress(tables, *key).launched_at
                 })
             });
@@ -284,7 +286,7 @@ fn preemptible_units(
 }
 
 /// The parts of a job that can be stopped on their own, each with its nodes.
-pub(crate) fn possible_victims_of_job(tables: &Tables, id: JobId) -> Vec<(VictimKey, BTreeSet<NodeId>)> {
+pub(crate) fn possible_victims_of_job(tables: &Tables, id: JobId) -> Vec<(Target, BTreeSet<NodeId>)> {
     let with_nodes = |PreemptibleUnit { keys, pieces, .. }| {
         keys.into_iter().map(move |key| (key, pieces.iter().map(|piece| piece.node).collect()))
     };
@@ -303,34 +305,39 @@ fn preemptible_units_of_job(tables: &Tables, id: JobId) -> Vec<PreemptibleUnit> 
         has_memory_per_core,
         cores,
     };
-    if let Some(held) = tables.allocations.live.get(&id) {
-        let pieces = held
-            .pools
-            .iter()
-            .map(|(node, it)| piece(*node, 0, it.carved_cores().to_vec(), it.memory_bytes()));
-        return vec![unit(vec![(id, None)], pieces.collect())];
+    if tables.allocations().uses_allocations(id) {
+        let mut units = Vec::new();
+        for allocation in tables.allocations().of_job(id) {
+            let Some(target) = allocation.target() else { continue };
+            if let Some(subtask) = target.subtask
+                && tables.jobs().decoded_job(id).and_then(|job| job.running(subtask)).is_none()
+            {
+                continue;
+            }
+            let mut pieces = Vec::new();
+            for (node, pool) in allocation.pools() {
+                pieces.push(piece(
+                    *node,
+                    allocation.number(),
+                    pool.carved_cores().to_vec(),
+                    pool.memory_bytes(),
+                ));
+            }
+            units.push(unit(vec![target], pieces));
+        }
+        return units;
     }
     let Some((live, job)) = tables.jobs.live.get(&id).and_then(|live| Some((live, live.job.as_deref()?)))
     else {
         return Vec::new();
     };
-    if tables.jobs().has_task_allocations(id) {
-        let of_task = |(number, task): (u32, &crate::cluster::jobs::task_allocations::TaskAllocation)| {
-            let subtask = task.subtask.filter(|subtask| job.running(*subtask).is_some())?;
-            let pieces = task
-                .pools
-                .iter()
-                .map(|(node, it)| piece(*node, number, it.carved_cores().to_vec(), it.memory_bytes()));
-            Some(unit(vec![(id, Some(subtask))], pieces.collect()))
-        };
-        return tables.allocations.tasks.entries_of(id).filter_map(of_task).collect();
-    }
+
     let node_shares = live
         .node_shares
         .iter()
         .map(|(number, it)| (it, piece(it.node, number, it.held_cores(), it.memory_bytes)));
     if job.spec().is_gang() {
-        return vec![unit(vec![(id, None)], node_shares.map(|(_, piece)| piece).collect())];
+        return vec![unit(vec![Target::whole(id)], node_shares.map(|(_, piece)| piece).collect())];
     }
     let mut by_part: BTreeMap<u32, Vec<RunningAttempt>> = BTreeMap::new();
     job.attempts_launched_in(|_| true)
@@ -339,7 +346,7 @@ fn preemptible_units_of_job(tables: &Tables, id: JobId) -> Vec<PreemptibleUnit> 
     let mut units = Vec::new();
     for (node_share, whole) in node_shares {
         let Some(running) = by_part.get(&whole.node_share.0) else { continue };
-        let key = |it: &RunningAttempt| (id, Some(it.subtask));
+        let key = |it: &RunningAttempt| Target::subtask(id, it.subtask);
         if tables.jobs().is_exclusive(id) || !have_own_cores(job, running, whole.cores.len()) {
             units.push(unit(running.iter().map(key).collect(), vec![whole]));
             continue;

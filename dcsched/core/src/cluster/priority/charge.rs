@@ -3,14 +3,13 @@
 use super::held_resources::count_gpus;
 use super::policy::SchedulingPolicy;
 use crate::cluster::Tables;
-use crate::cluster::jobs::task_allocations::TaskAllocation;
+use crate::cluster::allocations::{AllocationView, Holding};
 use crate::cluster::{JobId, NodeId};
 use dc_job::cost::mul_div;
 use dc_job::node_pool::NodeCorePool;
 use dc_model::cluster::{BilledResources, ChargeWeights, NodeSize, ResourceRequest};
 use dc_model::node::gres::{GPU_KIND, SHARD_KIND};
-use dc_model::{CpuSet, GresCounts, GresDevice, SubtaskId};
-use std::collections::BTreeMap;
+use dc_model::{GresCounts, GresDevice, SubtaskId};
 
 /// How fast an association's usage grows, in thousandths: of cores, of GPUs, and of cores in fair share.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
@@ -83,11 +82,9 @@ impl<'a> JobMeter<'a> {
     #[must_use]
     pub fn held(self) -> BilledResources {
         let Self { tables, id, weights } = self;
-        if tables.allocations.live.contains_key(&id) {
-            return self.bill_sum(self.of_allocation().map(|(_, amounts)| amounts));
-        }
-        if tables.allocations.tasks.has_any_of(id) {
-            return self.bill_sum(tables.allocations.tasks.of_array(id).flat_map(|task| self.of_task(task)));
+        if tables.allocations.has_any(id) {
+            let nodes = tables.allocations().of_job(id).flat_map(|allocation| self.of_allocation(allocation));
+            return self.bill_sum(nodes.map(|(_, amounts)| amounts));
         }
         let Some(shares) = tables.jobs.live.get(&id).map(|live| &live.node_shares) else {
             return BilledResources::default();
@@ -101,16 +98,16 @@ impl<'a> JobMeter<'a> {
         let Self { tables, id, weights } = self;
         let job = tables.jobs.live.get(&id)?.job.as_ref()?;
         let (spec, first) = (job.spec(), job.durable().subtasks.get(subtask.index())?.node);
-        if let Some(task) = tables.allocations.tasks.of_subtask(id, subtask) {
+        if let Some(task) = tables.allocations().of_subtask(id, subtask) {
             // A task is accounted for at its end, which may be the loss of a node.
-            let all = task.holdings.iter().map(|it| match task.pools.get(&it.node) {
-                Some(pool) => self.of_pool(it.node, pool),
-                None => self.as_journalled(it.node, (&it.cpus, it.share.mem_bytes, &it.devices)),
+            let all = task.holdings().map(|held| match task.pools().get(&held.node) {
+                Some(pool) => self.of_pool(held.node, pool),
+                None => self.as_journalled(held),
             });
             return Some(self.bill_sum(all));
         }
-        let lane =
-            self.of_allocation().filter(|(node, _)| tables.allocations().are_in_same_lane(id, first, *node));
+        let nodes = tables.allocations().own(id).into_iter().flat_map(|own| self.of_allocation(own));
+        let lane = nodes.filter(|(node, _)| tables.allocations().are_in_same_lane(id, first, *node));
         if let held @ BilledResources { cores: 1.., .. } = self.bill_sum(lane.map(|(_, amounts)| amounts)) {
             return Some(held);
         }
@@ -134,40 +131,16 @@ impl<'a> JobMeter<'a> {
         self.weights.bill(cores, bytes, gpus)
     }
 
-    fn of_allocation(self) -> impl Iterator<Item = (NodeId, HeldAmounts)> {
-        let both = self
-            .tables
-            .allocations
-            .live
-            .get(&self.id)
-            .and_then(|live| Some((live, self.tables.durable.allocations.get(&self.id)?)));
-        both.into_iter().flat_map(move |(live, held)| {
-            held.cpus_by_node.iter().map(move |(node, cpus)| {
-                let mem_bytes = held.shares.get(node).map_or(0, |share| share.mem_bytes);
-                let devices = held.devices.get(node).map_or(&[][..], Vec::as_slice);
-                (*node, self.on_node(*node, &live.pools, (cpus, mem_bytes, devices)))
-            })
-        })
-    }
-
-    fn of_task(self, task: &TaskAllocation) -> impl Iterator<Item = HeldAmounts> {
-        task.holdings
-            .iter()
-            .map(move |it| self.on_node(it.node, &task.pools, (&it.cpus, it.share.mem_bytes, &it.devices)))
-    }
-
     /// A node that has not reported since the scheduler's start has no pool, but is still held.
-    fn on_node(
-        self,
-        node: NodeId,
-        pools: &BTreeMap<NodeId, NodeCorePool>,
-        journalled: (&CpuSet, u64, &[GresDevice]),
-    ) -> HeldAmounts {
-        match pools.get(&node) {
-            Some(pool) => self.of_pool(node, pool),
-            None if self.tables.nodes.unreported.contains(&node) => self.as_journalled(node, journalled),
-            None => [0; 3],
-        }
+    fn of_allocation(self, allocation: AllocationView<'a>) -> impl Iterator<Item = (NodeId, HeldAmounts)> {
+        allocation.holdings().map(move |held| {
+            let amounts = match allocation.pools().get(&held.node) {
+                Some(pool) => self.of_pool(held.node, pool),
+                None if self.tables.nodes.unreported.contains(&held.node) => self.as_journalled(held),
+                None => [0; 3],
+            };
+            (held.node, amounts)
+        })
     }
 
     fn of_pool(self, node: NodeId, pool: &NodeCorePool) -> HeldAmounts {
@@ -175,14 +148,10 @@ impl<'a> JobMeter<'a> {
         [pool.carved_core_count().into(), pool.memory_bytes(), gpus]
     }
 
-    fn as_journalled(
-        self,
-        node: NodeId,
-        (cpus, mem_bytes, devices): (&CpuSet, u64, &[GresDevice]),
-    ) -> HeldAmounts {
+    fn as_journalled(self, Holding { node, cpus, devices, share }: Holding<'_>) -> HeldAmounts {
         let size = self.tables.nodes().node_size(node);
         let threads = size.map_or(1, |size| size.threads_per_core.max(1));
-        [(cpus.len() as u64).div_ceil(threads.into()), mem_bytes, gpus_milli(devices, size)]
+        [(cpus.len() as u64).div_ceil(threads.into()), share.mem_bytes, gpus_milli(devices, size)]
     }
 }
 

@@ -5,7 +5,7 @@ use super::limits::LimitedResource;
 use crate::cluster::Admission;
 use crate::cluster::Allocations;
 use crate::cluster::Queues;
-use crate::cluster::{JobId, JobSubmission, NodeId};
+use crate::cluster::{JobId, JobKind, JobSubmission, NodeId};
 use dc_job::job::Job;
 use dc_model::node::gres::GPU_KIND;
 use dc_model::{GresCounts, GresDevice};
@@ -25,8 +25,8 @@ impl Allocations<'_> {
         if let Some(holds) = self.tables.jobs().allocation_cpus(id) {
             return if holds.is_empty() { 0 } else { self.array_lane_count(id).into() };
         }
-        if self.tables.allocations.tasks.has_any_of(id) {
-            return self.tables.allocations.tasks.of_array(id).count() as u64;
+        if self.tables.allocations.has_any_of_tasks(id) {
+            return self.of_job(id).count() as u64;
         }
         let Some(live) = self.tables.jobs.live.get(&id).filter(|live| !live.node_shares.is_empty()) else {
             return 0;
@@ -43,14 +43,15 @@ impl Allocations<'_> {
     /// The GPUs that a job has, or its allocation.
     #[must_use]
     pub fn gpus_held(self, id: JobId) -> u64 {
-        match self.tables.durable.allocations.get(&id) {
-            Some(held) => held.devices.values().map(|devices| count_gpus(devices)).sum(),
-            None => {
-                let of_tasks = self.tables.allocations.tasks.of_array(id).flat_map(|task| &task.holdings);
-                of_tasks.map(|it| count_gpus(&it.devices)).sum::<u64>()
-                    + self.tables.jobs.live.get(&id).map_or(0, |live| live.node_shares.gpus())
-            }
+        let holdings = self.of_job(id).flat_map(|allocation| allocation.holdings());
+        let mut gpus = holdings.map(|held| count_gpus(held.devices)).sum();
+        // A script's node share is a part of its allocation.
+        if !self.tables.allocations.has_own(id)
+            && let Some(live) = self.tables.jobs.live.get(&id)
+        {
+            gpus += live.node_shares.gpus();
         }
+        gpus
     }
 }
 
@@ -74,7 +75,7 @@ impl Admission<'_> {
 impl Queues<'_> {
     /// Whether a job is an array whose tasks get their cores one by one.
     pub(crate) fn is_scheduled_per_task(self, id: JobId) -> bool {
-        self.tables.jobs().is_array(id) && !self.tables.allocations.live.contains_key(&id)
+        self.tables.jobs().decoded_kind(id) == Some(JobKind::Array) && !self.tables.allocations.has_own(id)
     }
 
     /// The least amount of cores, GPUs or runs that a job must be allowed to add in order to start anything now.

@@ -7,7 +7,7 @@ use crate::cluster::Tables;
 use crate::cluster::scheduling::releases::ExpectedRelease;
 use crate::cluster::state::live_job::LiveJob;
 use crate::cluster::state::resource_amount::ResourceAmount;
-use crate::cluster::{ClusterAction, JobId};
+use crate::cluster::{ClusterAction, JobId, Target};
 use dc_job::cost::mul_div;
 use dc_model::Tick;
 use dc_model::cluster::{ClusterRecord, ResourceRequest, SchedulingInfo};
@@ -134,25 +134,23 @@ impl<'a> Queues<'a> {
                     self.job_duration(id, cores).with_margin().expected_end(started_at, now)
                 }
             };
-            if let Some(held) = self.tables.allocations.live.get(&id) {
-                let end = whole(u64::MAX, self.time_limit_start(id));
-                all.extend(
-                    held.pools
-                        .iter()
-                        .map(|(node, pool)| release(*node, end, ResourceAmount::from_carved_pool(pool))),
-                );
-            } else if self.tables.allocations.tasks.has_any_of(id) {
-                let (length, shares) =
-                    (self.subtask_duration(id), self.tables.jobs.live.get(&id).map(|live| &live.node_shares));
-                for task in self.tables.allocations.tasks.of_array(id) {
-                    let share = shares.zip(task.script_share).and_then(|(shares, number)| shares.get(number));
-                    let end = share
-                        .map_or(now + 1, |share| length.expected_end(share.last_launch.unwrap_or(now), now));
-                    all.extend(
-                        task.pools
-                            .iter()
-                            .map(|(node, pool)| release(*node, end, ResourceAmount::from_carved_pool(pool))),
-                    );
+            if self.tables.allocations.has_any(id) {
+                let mut task_length = None;
+                for allocation in self.tables.allocations().of_job(id) {
+                    let end = if allocation.target() == Some(Target::whole(id)) {
+                        whole(u64::MAX, self.time_limit_start(id))
+                    } else if let Some(number) = allocation.script_share()
+                        && let Some(live) = self.tables.jobs.require_live(id)
+                        && let Some(share) = live.node_shares.get(number)
+                    {
+                        let length = task_length.get_or_insert_with(|| self.subtask_duration(id));
+                        length.expected_end(share.last_launch.unwrap_or(now), now)
+                    } else {
+                        now + 1
+                    };
+                    for (node, pool) in allocation.pools() {
+                        all.push(release(*node, end, ResourceAmount::from_carved_pool(pool)));
+                    }
                 }
             } else if let Some((live, entry)) = self.tables.jobs.live.get(&id).zip(entry) {
                 let subtask =

@@ -312,8 +312,7 @@ impl Queues<'_> {
     /// What a job counts against limits and fair share. Cores within an allocation count for the allocation alone.
     fn load_of_job(self, id: JobId, queue: usize) -> JobLoad {
         let (entry, meter) = (self.tables.durable.jobs.get(&id), JobMeter::in_queue(self.tables, id, queue));
-        let has_allocation =
-            self.tables.allocations.live.contains_key(&id) || self.tables.allocations.tasks.has_any_of(id);
+        let has_allocation = self.tables.allocations.has_any(id);
         let held @ BilledResources { cores, .. } =
             match self.tables.jobs.live.get(&id).filter(|live| live.ended_at.is_none()) {
                 _ if has_allocation => meter.held(),
@@ -334,7 +333,7 @@ impl Queues<'_> {
         let stored = entry.map_or_else(JobLoad::default, |entry| {
             JobLoad::from_request(&entry.resource_request, entry.record.len())
         });
-        let holds = cores > 0 || self.tables.allocations.live.contains_key(&id);
+        let holds = cores > 0 || self.tables.allocations.has_own(id);
         let (gpus, runs) = if holds {
             (self.tables.allocations().gpus_held(id), self.tables.allocations().runs_held(id))
         } else {

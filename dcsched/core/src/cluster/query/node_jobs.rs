@@ -70,33 +70,31 @@ fn scripts_on_node(tables: &Tables, view: &JobView<'_>, node: NodeId) -> Vec<Job
         let (uid, cpus, gpus) = (view.uid(), cpus.clone(), gpu_indices(devices));
         JobOnNode { id, task, run, uid, cpus, gpus, mem_bytes: 0, script_memory }
     };
-    if let Some(held) = tables.durable.allocations.get(&id) {
-        let devices = held.devices.get(&node).map_or(&[][..], Vec::as_slice);
-        let cpus = held.cpus_by_node.get(&node).into_iter();
-        return cpus.map(|cpus| describe(None, view.rerun_count() as u32, cpus, devices)).collect();
-    }
-    let Some(job) = view.job() else { return Vec::new() };
+
     let of_task = |subtask: SubtaskId, cpus: &CpuSet, devices: &[GresDevice]| {
+        let job = view.job()?;
         let index = job.spec().options.array.as_ref()?.index(subtask)?;
         Some(describe(Some(index), job.durable().subtasks.get(subtask.index())?.attempt.0, cpus, devices))
     };
-    let mut tasks: Vec<JobOnNode> = if tables.jobs().has_task_allocations(id) {
-        let running = tables.allocations.tasks.of_array(id).filter(|task| !task.is_ending());
-        running
-            .filter_map(|task| {
-                let held = task.holdings.iter().find(|it| it.node == node)?;
-                of_task(task.subtask?, &held.cpus, &held.devices)
-            })
-            .collect()
-    } else {
-        let running = shares_on_node(tables, id, node).flat_map(|number| job.running_in_share(number));
-        running
-            .filter_map(|it| {
-                let at = &it.placement;
-                of_task(it.subtask, &at.cpus.union(&at.allowed_cpus), &at.devices)
-            })
-            .collect()
-    };
+    let mut tasks = Vec::new();
+    if tables.allocations().uses_allocations(id) {
+        for allocation in tables.allocations().of_job(id) {
+            if let Some(held) = allocation.holding(node)
+                && let Some(target) = allocation.target()
+                && !allocation.is_ending()
+            {
+                match target.subtask {
+                    Some(subtask) => tasks.extend(of_task(subtask, held.cpus, held.devices)),
+                    None => tasks.push(describe(None, view.rerun_count() as u32, held.cpus, held.devices)),
+                }
+            }
+        }
+    } else if let Some(job) = view.job() {
+        for running in shares_on_node(tables, id, node).flat_map(|number| job.running_in_share(number)) {
+            let at = &running.placement;
+            tasks.extend(of_task(running.subtask, &at.cpus.union(&at.allowed_cpus), &at.devices));
+        }
+    }
     tasks.sort_by_key(|it| it.task);
     tasks
 }

@@ -1,12 +1,11 @@
 //! Read-only views of jobs and nodes, for the daemon.
 
-use crate::cluster::Allocations;
 use crate::cluster::Jobs;
 use crate::cluster::Nodes;
 use crate::cluster::state::durable::{JobEntry, NodeRecord};
 use crate::cluster::state::live_job::{JobStateRef, LiveJob};
 use crate::cluster::state::live_node::LiveNode;
-use crate::cluster::{Cluster, JobId, NodeId};
+use crate::cluster::{Cluster, JobId, JobKind, NodeId};
 use dc_job::job::{ArchivedJobState, Job, JobPhase};
 use dc_model::cluster::node::NodeIncarnation;
 use dc_model::cluster::{NodeState, ResourceRequest};
@@ -46,11 +45,21 @@ impl<'a> JobView<'a> {
         self.entry.record.bytes()
     }
 
-    /// Whether the job is a batch script, or a decoded array that has not ended.
+    /// After a restart, an array with neither a shape nor lanes is known as one only once it has been decoded.
+    #[must_use]
+    pub fn kind(&self) -> JobKind {
+        self.entry.kind
+    }
+
+    /// As [`JobKind::runs_script`], but false for an array without an allocation of its own that is undecoded or has
+    /// ended.
     #[must_use]
     pub fn is_script(&self) -> bool {
-        self.resource_request().own_allocation.is_some()
-            || self.job().is_some_and(|job| job.spec().options.array.is_some())
+        match self.kind() {
+            JobKind::Script | JobKind::Interactive => true,
+            JobKind::Array => self.job().is_some() || self.resource_request().own_allocation.is_some(),
+            JobKind::Step | JobKind::Nested | JobKind::Gather | JobKind::Direct => false,
+        }
     }
 
     #[must_use]
@@ -327,6 +336,16 @@ impl<'a> Jobs<'a> {
         })
     }
 
+    pub(crate) fn kind(self, id: JobId) -> Option<JobKind> {
+        Some(self.durable.jobs.get(&id)?.kind)
+    }
+
+    /// The kind of a job that has its state machine; `None` while it is undecoded, and once it has ended.
+    pub(crate) fn decoded_kind(self, id: JobId) -> Option<JobKind> {
+        self.decoded_job(id)?;
+        self.kind(id)
+    }
+
     /// A job's request and encoded record. Unlike [`Self::job`], this also works during a replay.
     #[must_use]
     pub fn submitted_job(self, id: JobId) -> Option<(&'a ResourceRequest, Cow<'a, [u8]>)> {
@@ -424,21 +443,6 @@ impl<'a> Nodes<'a> {
     /// A node's name, for messages.
     pub(crate) fn node_name(self, node: NodeId) -> &'a str {
         self.tables.durable.nodes.get(&node).map_or("a node", |node_record| &node_record.name)
-    }
-}
-
-impl<'a> Allocations<'a> {
-    /// The nodes that an allocation has, or those of an array's tasks, and how many cores of each.
-    pub fn allocation_cores(self, allocation: JobId) -> impl Iterator<Item = (NodeId, u32)> + 'a {
-        let live = self.tables.allocations.live.get(&allocation);
-        let mut of_tasks = BTreeMap::new();
-        for (node, pool) in self.tables.allocations.tasks.of_array(allocation).flat_map(|task| &task.pools) {
-            *of_tasks.entry(*node).or_insert(0) += pool.carved_core_count();
-        }
-        live.into_iter()
-            .flat_map(|live| &live.pools)
-            .map(|(node, cores)| (*node, cores.carved_core_count()))
-            .chain(of_tasks)
     }
 }
 

@@ -13,7 +13,7 @@ use crate::cluster::priority::predict::DurationEstimate;
 use crate::cluster::priority::queue_index::Subqueue;
 use crate::cluster::scheduling::licenses;
 use crate::cluster::state::resource_amount::ResourceAmount;
-use crate::cluster::{JobId, NodeId};
+use crate::cluster::{JobId, JobKind, NodeId};
 use dc_model::{GresCounts, Tick};
 use std::collections::BTreeSet;
 
@@ -91,7 +91,7 @@ impl<'a> SiteRules<'a> {
                 .queues()
                 .subtask_duration(id)
                 .limit_ns
-                .filter(|_| self.tables.jobs().is_array(id));
+                .filter(|_| self.tables.jobs().decoded_kind(id) == Some(JobKind::Array));
             let limit_ns = of_task.or(crate::cluster::priority::predict::time_limit_ns(request));
             // The limit of an undecoded array was checked at its submission.
             if limit_ns.is_some() || self.tables.jobs.live.get(&id).is_some_and(|live| live.job.is_some()) {
@@ -251,10 +251,10 @@ impl<'a> SiteRules<'a> {
     pub(crate) fn must_yield_cores(self, id: JobId, node: NodeId) -> bool {
         (self.tables.queues().job_ahead_of(id).is_some() || self.is_forbidden_by_policy(id, node))
             && self.tables.jobs().can_yield_cores(id)
-            || self.tables.allocations.tasks.has_any_of(id)
+            || self.tables.allocations.has_any_of_tasks(id)
             || self.tables.occupancies.is_tracked(node)
                 && self.tables.jobs().allocation_of(id).is_none()
-                && self.tables.jobs().is_array(id)
+                && self.tables.jobs().decoded_kind(id) == Some(JobKind::Array)
     }
 
     /// Whether the site's rules would refuse a job the cores that it has on a node.

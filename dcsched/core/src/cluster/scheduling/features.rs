@@ -79,8 +79,7 @@ impl<'a> SiteRules<'a> {
         self.tables.queue_index.policy.features.all.first()?;
         let constraint = &self.tables.durable.jobs.get(&id)?.resource_request.policy.as_ref()?.constraint;
         // A script stays on the nodes that it holds.
-        let is_placed =
-            self.tables.allocations.live.contains_key(&id) && !self.tables.jobs().is_waiting_for_nodes(id);
+        let is_placed = self.tables.allocations.has_own(id) && !self.tables.jobs().is_waiting_for_nodes(id);
         (!constraint.is_empty() && !is_placed).then_some(constraint)
     }
 

@@ -8,7 +8,7 @@ use crate::cluster::Placement;
 use crate::cluster::Tables;
 use crate::cluster::priority::multifactor::{PriorityKey, PriorityWalk};
 use crate::cluster::state::resource_amount::ResourceAmount;
-use crate::cluster::{JobId, NodeId};
+use crate::cluster::{JobId, JobKind, NodeId};
 use dc_job::job::GangShape;
 use dc_model::Tick;
 use std::collections::{BTreeMap, BTreeSet};
@@ -76,7 +76,7 @@ impl Forecast<'_> {
     /// Plans a job, or as many tasks of an array as may start.
     fn plan_job(&mut self, priority_key: PriorityKey) -> Option<ForecastStart> {
         let (tables, id) = (self.tables, priority_key.id);
-        let is_array = tables.jobs().is_array(id);
+        let is_array = tables.jobs().decoded_kind(id) == Some(JobKind::Array);
         let has_started = tables.queue_index.jobs_with_cores.contains(&id) && !is_array;
         // The hours of a queue are known in advance; when another rule lets go is not.
         if has_started || tables.rules().blocking_rule(id).is_some_and(|rule| rule.code != "PartitionDown") {
@@ -164,7 +164,7 @@ impl Forecast<'_> {
 /// The least that a job needs in order to start.
 fn least_request(tables: &Tables, id: JobId) -> Option<BackfillRequest<'_>> {
     let request = tables.jobs().node_request_of(id)?;
-    if tables.durable.allocations.contains_key(&id) || tables.jobs().has_task_allocations(id) {
+    if tables.allocations().uses_allocations(id) {
         let mut demand = tables.placement().shape_demand(id)?;
         demand.request.prefers_most_nodes = false;
         let (nodes_min, is_exclusive) = (demand.request.nodes_min as usize, demand.request.is_exclusive);

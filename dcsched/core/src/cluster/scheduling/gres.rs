@@ -8,7 +8,7 @@ use crate::cluster::Tables;
 use crate::cluster::query::wording::there_are;
 use crate::cluster::request::Request;
 use crate::cluster::scheduling::placement;
-use crate::cluster::{JobId, JobSubmission, NodeId};
+use crate::cluster::{JobId, JobSubmission, NodeId, RunId};
 use dc_job::core_pool::RankPlacement;
 use dc_job::job::{CoreDemand, Job, JobSpec};
 use dc_job::node_pool::NodeCorePool;
@@ -43,7 +43,7 @@ impl Admission<'_> {
         }
         let allocation = request
             .allocation
-            .and_then(|id| self.tables.allocations().holdings_of(id, request.parent_task()));
+            .and_then(|id| self.tables.allocations().of_run(RunId::new(id, request.parent_task())));
         let needs_all_cores = spec.is_gang() && !spec.options.oversubscribe;
         let rank_cores =
             needs_all_cores.then(|| spec.needs.iter().map(|need| need.cores).min()).flatten().unwrap_or(0);
@@ -56,9 +56,9 @@ impl Admission<'_> {
         let mut slots = Vec::new();
         match &allocation {
             Some(held) => slots.extend(
-                held.iter()
+                held.holdings()
                     .filter(|it| may_use(it.node))
-                    .map(|it| room(&it.devices, it.cpus.len() as u32 / threads(it.node))),
+                    .map(|it| room(it.devices, it.cpus.len() as u32 / threads(it.node))),
             ),
             None => {
                 for id in self.tables.durable.nodes.keys().filter(|id| may_use(**id)) {

@@ -22,7 +22,7 @@ impl HostOrder {
 impl<'a> Placement<'a> {
     /// Whether a job's nodes are those of a host file or of the script that it runs in.
     pub(super) fn has_ordered_nodes(self, id: JobId) -> bool {
-        !self.tables.nodes.host_order.0.is_empty() || self.tables.jobs().is_step(id)
+        !self.tables.nodes.host_order.0.is_empty() || self.tables.jobs().outer_job(id).is_some()
     }
 
     /// The sort key of ordered nodes. A script's nodes are listed by name.

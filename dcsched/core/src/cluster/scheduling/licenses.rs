@@ -106,7 +106,7 @@ impl<'a> SiteRules<'a> {
     fn are_licenses_uncertain(self, licenses: &[usize]) -> bool {
         let may_hold = |id: &JobId| {
             // The cores of an allocation are on disk, so its licenses are counted.
-            !self.tables.allocations.live.contains_key(id)
+            !self.tables.allocations.has_own(*id)
                 && self
                     .tables
                     .queue_index

@@ -149,7 +149,7 @@ impl Cluster {
                 .allocation_pools(id, allocation)
                 .is_some_and(|pools| pools.values().any(|it| it.free_count() > 0));
             // A step may have no pools because its nodes are lost, and then has to fail.
-            let is_served = has_room || self.tables.allocations().step_pools_key(id).is_some();
+            let is_served = has_room || self.tables.allocations().pool_copy_of_step(id).is_some();
             if is_served && self.schedule_job(now, id, &mut scan_budget, out) != PlacementResult::Placed {
                 skipped += 1;
             }

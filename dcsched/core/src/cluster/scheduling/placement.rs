@@ -8,7 +8,7 @@ use crate::cluster::Nodes;
 use crate::cluster::Placement;
 use crate::cluster::Tables;
 use crate::cluster::admission::multi_queue;
-use crate::cluster::jobs::allocation;
+use crate::cluster::allocations::allocation;
 use crate::cluster::jobs::step;
 use crate::cluster::priority::charge::gpus_milli;
 use crate::cluster::priority::held_resources::count_gpus;
@@ -134,26 +134,12 @@ impl Placement<'_> {
         if entry.started_at.is_some() || live.is_some_and(|live| !live.node_shares.is_empty()) {
             return 1;
         }
-        if let Some(task) = self.tables.allocations.tasks.of_inner_job(id) {
-            return asked.min(
-                task.holdings
-                    .iter()
-                    .filter(|it| self.tables.durable.nodes.get(&it.node).is_some_and(|it| it.is_up))
-                    .count()
-                    .max(1) as u32,
-            );
+        if let Some(outer) = entry.resource_request.allocation
+            && let Some(left) = self.tables.allocations().nodes_left_for(id, outer)
+        {
+            return asked.min(left.max(1) as u32);
         }
-        let script =
-            entry.resource_request.allocation.and_then(|id| self.tables.durable.allocations.get(&id));
-        script.filter(|held| held.has_lost_node).map_or(asked, |held| {
-            asked.min(
-                held.cpus_by_node
-                    .keys()
-                    .filter(|node| self.tables.allocations().is_allowed_by_lanes(id, **node))
-                    .count()
-                    .max(1) as u32,
-            )
-        })
+        asked
     }
 
     /// How many cores of a node a job could have now.

@@ -7,7 +7,7 @@ use crate::cluster::jobs::array_lanes::{ArrayLanePositions, set_array_lanes};
 use crate::cluster::moves::history::MoveHistory;
 use crate::cluster::preemption::preemptor::PreemptorState;
 use crate::cluster::preemption::stop_notes::AttemptStopNotes;
-use crate::cluster::{JobId, NodeId, RenameJobFn};
+use crate::cluster::{JobId, JobKind, NodeId, RenameJobFn};
 use dc_job::job::{self, JobSpec};
 use dc_model::cluster::control::ControlRecord;
 use dc_model::cluster::{
@@ -41,6 +41,7 @@ pub(crate) struct JobEntry {
     pub uuid: JobUuid,
     pub key: [u8; 16],
     pub uid: u32,
+    pub kind: JobKind,
     pub resource_request: Box<ResourceRequest>,
     /// The encoded job record as submitted; without its submitted lists once the job has ended.
     pub record: StoredJobRecord,
@@ -253,6 +254,7 @@ impl DurableClusterState {
                     uuid: *uuid,
                     key: *key,
                     uid: *uid,
+                    kind: self.kind_of(resource_request),
                     resource_request: resource_request.clone(),
                     record: self.record_bases.store(*uid, record.clone()),
                     incidents: None,
@@ -543,6 +545,21 @@ impl DurableClusterState {
             let name = |node: NodeId| self.nodes.get(&node).map_or("", |node_record| &node_record.name);
             held.positions
                 .assign_missing_positions(held.cpus_by_node.keys().map(|node| (*node, name(*node))));
+        }
+    }
+
+    /// The kind of a job that is about to be inserted, as far as its request shows it.
+    pub fn kind_of(&self, request: &ResourceRequest) -> JobKind {
+        let outer = request.allocation.and_then(|outer| self.jobs.get(&outer));
+        JobKind::of_request(request, outer.map(|outer| outer.resource_request.as_ref()))
+    }
+
+    /// Notes that a job is an array, if its spec says so.
+    pub fn complete_kind(&mut self, id: JobId, spec: &JobSpec) {
+        if spec.options.array.is_some()
+            && let Some(entry) = self.jobs.get_mut(&id)
+        {
+            entry.kind = JobKind::Array;
         }
     }
 

@@ -160,7 +160,7 @@ impl Nodes<'_> {
                 && self.tables.jobs().allocation_of(job).is_some_and(|outer| outer != job)
         };
         self.is_node_usable(id)
-            || self.is_node_ready(id) && (self.tables.jobs().is_step(job) || delays_reboot())
+            || self.is_node_ready(id) && (self.tables.jobs().outer_job(job).is_some() || delays_reboot())
     }
 
     /// Whether a node that has registered can be given work: it has listed what it runs, and its record is on disk.

@@ -147,9 +147,21 @@ impl Cluster {
             if id > last.0 {
                 return Err(DecodeError::Invalid("number of a job"));
             }
+            let kind = durable.kind_of(&resource_request);
             durable.insert_job(
                 id,
-                JobEntry { uuid, key, uid, resource_request, record, incidents, started_at, end, replayed },
+                JobEntry {
+                    uuid,
+                    key,
+                    uid,
+                    kind,
+                    resource_request,
+                    record,
+                    incidents,
+                    started_at,
+                    end,
+                    replayed,
+                },
             );
         }
         if version > SNAPSHOT_VERSION_1 {

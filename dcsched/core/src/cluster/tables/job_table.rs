@@ -1,5 +1,6 @@
 //! The live half of all jobs, and the sets that index them. The durable half is in the journalled state.
 
+use super::lookups::FailedLookups;
 use crate::cluster::moves::history::MovedJobs;
 use crate::cluster::preemption::unsaved_work::CheckpointProgressMap;
 use crate::cluster::priority::queue_index::PendingJobSet;
@@ -28,4 +29,5 @@ pub(crate) struct JobTable {
     pub moved: MovedJobs,
     pub decode_spec: Option<DecodeSpecFn>,
     pub shorten_record: Option<ShortenRecordFn>,
+    pub(super) failed_lookups: FailedLookups,
 }

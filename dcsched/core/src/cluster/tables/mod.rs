@@ -4,22 +4,28 @@
 mod effects;
 mod job_table;
 mod journal;
+mod lookups;
 mod node_registry;
 mod views;
 
 pub(crate) use effects::Effects;
 pub(crate) use journal::{AfterSync, JournalCursor};
+pub use lookups::FailedLookup;
 pub use views::{Admission, Allocations, Jobs, Nodes, Placement, Queues, SiteRules};
 
-use super::jobs::allocation::AllocationTable;
+use super::allocations::AllocationTable;
+use super::jobs::early_gather::EarlyGathers;
+use super::jobs::gather::GatherJob;
+use super::jobs::step::StepTracker;
 use super::occupancy::OccupancyTable;
 use super::priority::queue_index::QueueIndex;
 use super::scheduling::pass_state::PassState;
 use super::state::durable::DurableClusterState;
-use super::{ClusterAction, ClusterConfig};
+use super::{ClusterAction, ClusterConfig, JobId};
 use dc_model::cluster::ClusterRecord;
 use job_table::JobTable;
 use node_registry::NodeRegistry;
+use std::collections::BTreeMap;
 
 #[derive(Default, Debug)]
 pub(crate) struct Tables {
@@ -29,6 +35,10 @@ pub(crate) struct Tables {
     pub jobs: JobTable,
     pub nodes: NodeRegistry,
     pub allocations: AllocationTable,
+    pub steps: StepTracker,
+    /// Gather jobs, keyed by the job whose results they collect.
+    pub gathers: BTreeMap<JobId, GatherJob>,
+    pub early_gathers: EarlyGathers,
     pub occupancies: OccupancyTable,
     pub queue_index: QueueIndex,
     pub pass: PassState,

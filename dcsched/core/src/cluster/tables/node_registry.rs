@@ -1,5 +1,6 @@
 //! The live half of all nodes: their connections, cores and leases. The durable half is in the journalled state.
 
+use super::lookups::FailedLookups;
 use crate::cluster::NodeId;
 use crate::cluster::nodes::lease::NodeLeases;
 use crate::cluster::nodes::on_demand::OnDemandNodes;
@@ -17,4 +18,5 @@ pub(crate) struct NodeRegistry {
     pub leases: NodeLeases,
     pub host_order: HostOrder,
     pub on_demand: OnDemandNodes,
+    pub(super) failed_lookups: FailedLookups,
 }

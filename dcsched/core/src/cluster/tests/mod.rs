@@ -88,6 +88,7 @@ impl TestCluster {
                     let what = (*node, *attempt, placement.cpus.clone(), *rank);
                     self.launched.insert((*job, *subtask), what);
                 }
+                ClusterAction::LookupFailed(failed) => panic!("{failed}"),
                 _ => {}
             }
         }

@@ -1,50 +1,18 @@
-//! Allocations that users ask for: cores, memory and devices on several nodes, held until they are released
-//! or their time limit ends, whether anything runs there or not. An allocation gets all its nodes at once, or
-//! nothing. Jobs that are submitted into it take their cores from it, one after another or at the same time;
-//! every other job takes them from the cluster. docs/design/cluster-states.md has the table.
+//! The life of a script's allocation, which gets all its nodes at once or nothing, and is held until the script or its
+//! time limit ends. A journal of an earlier release may also have allocations without a script.
 
-use crate::cluster::Admission;
-use crate::cluster::Allocations;
-use crate::cluster::Jobs;
-use crate::cluster::Tables;
+use super::node_cores;
+use super::table::AllocationKey;
 use crate::cluster::jobs::step;
-use crate::cluster::jobs::task_allocations;
-use crate::cluster::occupancy::begin;
-use crate::cluster::occupancy::end;
 use crate::cluster::request::Request;
 use crate::cluster::scheduling::backfill;
-use crate::cluster::scheduling::eligibility;
-use crate::cluster::state::resource_amount::ResourceAmount;
-use crate::cluster::{AllocationSubmission, ClientRequestId, Cluster, ClusterAction, JobId, NodeId};
-use dc_job::node_pool::NodeCorePool;
+use crate::cluster::{Admission, Allocations, Jobs, Tables};
+use crate::cluster::{AllocationSubmission, ClientRequestId, Cluster, ClusterAction, JobId, NodeId, RunId};
 use dc_model::cluster::{AllocationRequest, ClusterRecord, NodeHolding, ResourceRequest};
-use dc_model::{CpuSet, GresDevice, StopReason, Tick, exit};
-use std::collections::{BTreeMap, BTreeSet};
+use dc_model::{StopReason, Tick, exit};
 
 /// Stop reason for the jobs of a released allocation: as by SIGTERM.
 pub(crate) const STOPPED_BY_SIGTERM: StopReason = StopReason::Signal(15);
-
-/// Live state of an allocation.
-#[derive(Clone, Default, Debug)]
-pub(crate) struct LiveAllocation {
-    /// The allocation's core pool on each node. Lost nodes have no entry.
-    pub pools: BTreeMap<NodeId, NodeCorePool>,
-    /// A second pool of the same cores for the allocation's script, so that the script's cores stay free for its steps.
-    script_pools: BTreeMap<NodeId, NodeCorePool>,
-    /// Unfinished jobs in the allocation.
-    pub jobs: BTreeSet<JobId>,
-}
-
-/// The live state of all that runs inside scripts.
-#[derive(Default, Debug)]
-pub(crate) struct AllocationTable {
-    pub live: BTreeMap<JobId, LiveAllocation>,
-    pub tasks: super::task_allocations::TaskAllocations,
-    pub steps: super::step::StepTracker,
-    /// Gather jobs, keyed by the job whose results they collect.
-    pub gathers: BTreeMap<JobId, super::gather::GatherJob>,
-    pub early_gathers: super::early_gather::EarlyGathers,
-}
 
 impl Jobs<'_> {
     /// The allocation that a job runs in. A script's allocation has the script's job number.
@@ -53,9 +21,9 @@ impl Jobs<'_> {
         if request.own_allocation.is_some() { Some(id) } else { request.allocation }
     }
 
-    /// Whether a job runs in a script's allocation.
-    pub(crate) fn is_step(self, id: JobId) -> bool {
-        self.allocation_of(id).is_some_and(|outer| outer != id && self.durable.jobs.contains_key(&outer))
+    /// The other job in which a job runs: the script or array of a step or a nested job, or the job of a gather.
+    pub(crate) fn outer_job(self, id: JobId) -> Option<JobId> {
+        self.allocation_of(id).filter(|outer| *outer != id && self.durable.jobs.contains_key(outer))
     }
 
     /// Whether `id` is an allocation that waits for nodes.
@@ -73,52 +41,7 @@ impl Jobs<'_> {
     }
 }
 
-impl<'a> Allocations<'a> {
-    /// The core pools, by node, from which a job in an allocation takes its cores.
-    pub(crate) fn allocation_pools(
-        self,
-        id: JobId,
-        allocation: JobId,
-    ) -> Option<&'a BTreeMap<NodeId, NodeCorePool>> {
-        if let Some(own) = self.step_pools_key(id) {
-            return self.tables.allocations.steps.pools.get(&own);
-        }
-        if let Some(task) = self.tables.allocations.tasks.of_inner_job(id) {
-            return Some(&task.pools);
-        }
-        let Some(live) = self.tables.allocations.live.get(&allocation) else {
-            return self.tables.allocations.gathers.get(&allocation).map(|gather| &gather.pools);
-        };
-        Some(if id == allocation { &live.script_pools } else { &live.pools })
-    }
-
-    /// Cores and memory in bytes that an allocation holds on each of its nodes, or on those of an array's task; empty
-    /// while one of its nodes is away.
-    pub(crate) fn allocation_node_sizes(self, allocation: JobId, task: Option<u32>) -> Vec<(u32, u64)> {
-        if let Some(task) = self.task_allocation(allocation, task) {
-            let pools = task.pools.values().filter(|_| task.pools.len() == task.holdings.len());
-            return pools.map(|cores| (cores.carved_core_count(), cores.memory_bytes())).collect();
-        }
-        let held = self
-            .tables
-            .durable
-            .allocations
-            .get(&allocation)
-            .map_or(0, |held| held.cpus_by_node.len() + held.missing_node_count());
-        let live = self.tables.allocations.live.get(&allocation).filter(|live| live.pools.len() == held);
-        let pools = live.into_iter().flat_map(|live| &live.pools);
-        let pools = pools.filter(|(node, _)| self.task_has_node(allocation, task, **node));
-        pools.map(|(_, cores)| (cores.carved_core_count(), cores.memory_bytes())).collect()
-    }
-
-    /// The pool on a node that a job takes cores from: its allocation's, or the node's own.
-    pub(crate) fn core_pool_for_job(self, id: JobId, node: NodeId) -> Option<&'a NodeCorePool> {
-        match self.tables.jobs().allocation_of(id) {
-            Some(allocation) => self.allocation_pools(id, allocation)?.get(&node),
-            None => self.tables.nodes.live.get(&node).map(|node| &node.cores),
-        }
-    }
-
+impl Allocations<'_> {
     /// Whether a job takes its cores from an allocation. False for a script whose own allocation still waits for nodes.
     pub(crate) fn is_inside_allocation(self, id: JobId) -> bool {
         self.tables.jobs().allocation_of(id).is_some_and(|allocation| {
@@ -181,40 +104,10 @@ impl Admission<'_> {
 }
 
 impl Tables {
-    pub(crate) fn core_pool_for_job_mut(&mut self, id: JobId, node: NodeId) -> Option<&mut NodeCorePool> {
-        if let Some(own) = self.allocations().step_pools_key(id) {
-            return self.allocations.steps.pools.get_mut(&own)?.get_mut(&node);
-        }
-        if self.allocations.tasks.of_inner_job(id).is_some() {
-            return self.allocations.tasks.of_inner_job_mut(id)?.pools.get_mut(&node);
-        }
-        match self.jobs().allocation_of(id) {
-            // The core of a task's script is one of the task's allocation.
-            None if self.jobs().has_task_allocations(id) => None,
-            Some(allocation) => {
-                let Some(live) = self.allocations.live.get_mut(&allocation) else {
-                    return self.allocations.gathers.get_mut(&allocation)?.pools.get_mut(&node);
-                };
-                if id == allocation { &mut live.script_pools } else { &mut live.pools }.get_mut(&node)
-            }
-            None => self.nodes.live.get_mut(&node).map(|node| &mut node.cores),
-        }
-    }
-
     pub(crate) fn set_allocation_deadline(&mut self, id: JobId) {
         let Some(allocation) = self.durable.allocations.get(&id).filter(|it| !it.is_freed) else { return };
         if let Some(due) = allocation.time_limit_deadline() {
             self.jobs.deadlines.insert((due, id));
-        }
-    }
-
-    /// Removes a job from a node on which it has no cores left.
-    pub(crate) fn remove_job_from_node(&mut self, id: JobId, node: NodeId) {
-        let holds = self.allocations().allocation_cores_on(id, node) > 0;
-        let Some(node) = self.nodes.live.get_mut(&node) else { return };
-        node.stop_signals.remove(&id);
-        if !holds {
-            node.jobs.remove(&id);
         }
     }
 }
@@ -251,7 +144,7 @@ pub(crate) fn on_allocate(
     let allocation = tables.durable.last_job + 1;
     tables.commit_record(ClusterRecord::Allocation { allocation, key, uid, resource_request }, out);
 
-    tables.allocations.live.insert(allocation, LiveAllocation::default());
+    tables.allocations.add_own(allocation);
     tables.jobs.pending.insert(allocation);
     tables.pass.is_due = true;
     tables.journal.request_sync(out);
@@ -295,7 +188,7 @@ pub(crate) fn place_allocation(
             ClusterRecord::AllocationHolds { allocation: id, node, cpus, devices, share: Some(share) },
             out,
         );
-        carve_allocation_cores(tables, id, node);
+        node_cores::carve(tables, AllocationKey::own(id), node);
     }
     dequeue_allocation(tables, id);
     tables.journal.request_sync(out);
@@ -317,96 +210,6 @@ fn dequeue_allocation(tables: &mut Tables, id: JobId) {
     }
 }
 
-/// Takes the cores that an allocation holds out of the node's pool.
-fn carve_allocation_cores(tables: &mut Tables, id: JobId, node_id: NodeId) {
-    let Some(held) = tables.durable.allocations.get(&id) else { return };
-    let Some(cpus) = held.cpus_by_node.get(&node_id).cloned() else { return };
-    if tables.allocations.live.get(&id).is_none_or(|live| live.pools.contains_key(&node_id)) {
-        return;
-    }
-    let devices = held.devices.get(&node_id).cloned().unwrap_or_default();
-    let mem_bytes = held.shares.get(&node_id).map(|share| share.mem_bytes).or_else(|| {
-        // An earlier release held the cores' share, and let the script use what it had asked for.
-        let pool = &tables.nodes.live.get(&node_id)?.cores;
-        let asked =
-            tables.durable.jobs.get(&id).map_or(0, |entry| entry.resource_request.scheduling.mem_bytes);
-        Some(pool.memory_share(pool.cores_with_cpus(&cpus).len() as u32).max(asked))
-    });
-    let Some(carved) = carve_from_node(tables, id, node_id, (&cpus, devices, mem_bytes.unwrap_or(0))) else {
-        return;
-    };
-    let (Some(live), Some(node)) = (tables.allocations.live.get_mut(&id), tables.nodes.live.get(&node_id))
-    else {
-        return;
-    };
-    if tables.durable.jobs.contains_key(&id) {
-        // The script's memory is a limit, and is not counted a second time.
-        live.script_pools.insert(node_id, carved.with_memory(node.cores.memory_bytes()));
-    }
-    live.pools.insert(node_id, carved);
-    begin::occupy_for_allocation(tables, id, node_id);
-}
-
-/// Returns an allocation's cores to a node, if it has any there.
-fn release_allocation_node(tables: &mut Tables, id: JobId, node: NodeId) {
-    let Some(live) = tables.allocations.live.get_mut(&id) else { return };
-    live.script_pools.remove(&node);
-    let Some(pool) = live.pools.remove(&node) else { return };
-    end::give_back_to_node(tables, id, node, pool.carved_cores(), pool.memory_bytes());
-    tables.nodes.live.entry(node).and_modify(|there| _ = there.jobs.remove(&id));
-    tables.jobs.pending.mark_changed(id);
-    tables.update_free_node(node);
-}
-
-/// Takes CPUs, devices and memory out of a node's pool, and returns them as a pool of their own.
-pub(crate) fn carve_from_node(
-    tables: &mut Tables,
-    id: JobId,
-    node_id: NodeId,
-    (cpus, devices, mem_bytes): (&CpuSet, Vec<GresDevice>, u64),
-) -> Option<NodeCorePool> {
-    let node = tables.nodes.live.get_mut(&node_id)?;
-    let mut cores = node.cores.cores_with_cpus(cpus);
-    cores.retain(|core| node.cores.are_free(&[*core]));
-    if cores.is_empty() {
-        return None;
-    }
-    node.cores.device_pool.assign_with_cores(&cores, devices);
-    let carved = node.cores.carve_with_memory(&cores, mem_bytes);
-    node.jobs.insert(id);
-    tables.jobs.pending.mark_changed(id);
-    eligibility::track_taken_resources(tables, node_id, &ResourceAmount::from_carved_pool(&carved));
-    tables.update_free_node(node_id);
-    Some(carved)
-}
-
-/// Gives allocations back their cores on a node that has just registered with all cores free, before any job can
-/// take them.
-pub(crate) fn restore_allocation_cores(tables: &mut Tables, node: NodeId) {
-    let holders = tables.durable.allocations.iter().filter(|(_, held)| held.cpus_by_node.contains_key(&node));
-    for id in holders.map(|(id, _)| *id).collect::<Vec<_>>() {
-        carve_allocation_cores(tables, id, node);
-    }
-    task_allocations::restore_task_cores(tables, node);
-    tables.pass.is_due = true;
-}
-
-/// Drops allocations' cores on a node that is lost or whose cores have changed. Jobs have already lost their shares
-/// there.
-pub(crate) fn drop_allocation_cores(tables: &mut Tables, node_id: NodeId) {
-    let holders = tables.allocations.live.iter().filter(|(_, live)| live.pools.contains_key(&node_id));
-    for id in holders.map(|(id, _)| *id).collect::<Vec<_>>() {
-        release_allocation_node(tables, id, node_id);
-    }
-    let Some(node) = tables.nodes.live.get_mut(&node_id) else { return };
-    for (array, pool) in tables.allocations.tasks.take_pools_on(node_id) {
-        node.cores.merge_carved_pool(&pool);
-        node.jobs.remove(&array);
-        tables.jobs.pending.mark_changed(array);
-    }
-    tables.update_free_node(node_id);
-}
-
 /// Makes a script's allocation wait for another node in place of a failed one, unless one of its jobs still runs
 /// there.
 pub(crate) fn request_replacement_node(
@@ -415,13 +218,12 @@ pub(crate) fn request_replacement_node(
     node: NodeId,
     out: &mut Vec<ClusterAction>,
 ) {
-    let is_held = tables.jobs().allocation_cpus(id).is_some_and(|holds| holds.contains_key(&node));
-    let is_there =
-        |job: &JobId| tables.jobs.live.get(job).is_some_and(|live| live.node_shares.cores_on(node) > 0);
-    if !is_held || tables.allocations.live.get(&id).is_none_or(|live| live.jobs.iter().any(is_there)) {
+    let Some(allocation) = tables.allocations().own(id) else { return };
+    let is_in_use = allocation.jobs().iter().any(|job| tables.jobs().cores_on(*job, node) > 0);
+    if allocation.holding(node).is_none() || is_in_use {
         return;
     }
-    release_allocation_node(tables, id, node);
+    node_cores::release_node(tables, id, node);
     tables.commit_record(ClusterRecord::AllocationDrops { allocation: id, node }, out);
     tables.jobs.pending.insert(id);
     tables.queue_index.incomplete_allocations.insert(id);
@@ -433,7 +235,7 @@ pub(crate) fn request_replacement_node(
 /// registers.
 pub(crate) fn recover_allocations(tables: &mut Tables) {
     for id in tables.durable.allocations.keys().copied().collect::<Vec<_>>() {
-        tables.allocations.live.insert(id, LiveAllocation::default());
+        tables.allocations.add_own(id);
         tables.set_allocation_deadline(id);
         if tables.jobs().is_waiting_for_nodes(id) {
             tables.jobs.pending.insert(id);
@@ -486,15 +288,14 @@ pub(crate) fn free_allocation(
     requests
 }
 
-fn stop_allocation(tables: &mut Tables, id: JobId, reason: StopReason) -> Vec<Request> {
+fn stop_allocation(tables: &Tables, id: JobId, reason: StopReason) -> Vec<Request> {
     let mut requests = Vec::new();
-    let jobs = tables.allocations.live.get(&id).map_or_else(BTreeSet::new, |live| live.jobs.clone());
-    for job in jobs {
+    for job in tables.allocations().jobs_in(id) {
         let why = match reason {
             StopReason::TimeLimit if job == id => "stopped at its time limit (-t)".to_owned(),
             _ => format!("its allocation {id} has ended"),
         };
-        requests.push(Request::StopJob { job: job, reason: reason, why: why });
+        requests.push(Request::StopJob { job, reason, why });
     }
     requests.push(Request::EndAllocationIfEmpty(id));
     requests
@@ -503,20 +304,25 @@ fn stop_allocation(tables: &mut Tables, id: JobId, reason: StopReason) -> Vec<Re
 /// Adds a job to its allocation, which lasts until all its jobs have ended.
 pub(crate) fn enter_allocation(tables: &mut Tables, job: JobId) {
     step::register_step(tables, job);
-    task_allocations::enter_task_allocation(tables, job);
-    let allocation = tables.jobs().allocation_of(job);
-    if let Some(live) = allocation.and_then(|id| tables.allocations.live.get_mut(&id)) {
-        live.jobs.insert(job);
+    let Some(entry) = tables.jobs().require_entry(job) else { return };
+    let request = &entry.resource_request;
+    if let Some(outer) = request.allocation
+        && let Some(task) = tables.allocations().of_task(RunId::new(outer, request.parent_task()))
+    {
+        tables.allocations.enter(task.key, job);
+    }
+    if let Some(id) = tables.jobs().allocation_of(job) {
+        tables.allocations.enter(AllocationKey::own(id), job);
     }
 }
 
 pub(crate) fn maybe_end_allocation(tables: &mut Tables, id: JobId, out: &mut Vec<ClusterAction>) {
     let is_freed = tables.durable.allocations.get(&id).is_some_and(|allocation| allocation.is_freed);
-    if !is_freed || tables.allocations.live.get(&id).is_some_and(|live| !live.jobs.is_empty()) {
+    if !is_freed || tables.allocations().jobs_in(id).next().is_some() {
         return;
     }
     release_allocation_cores(tables, id);
-    tables.allocations.live.remove(&id);
+    tables.allocations.remove(AllocationKey::own(id));
     tables.commit_record(ClusterRecord::AllocationEnded { allocation: id }, out);
     out.push(ClusterAction::AllocationEnded { allocation: id });
 }
@@ -531,11 +337,11 @@ pub(crate) fn release_allocation_cores(tables: &mut Tables, id: JobId) {
     {
         tables.jobs.deadlines.remove(&(due, id));
     }
-    let Some(live) = tables.allocations.live.get_mut(&id) else { return };
+    let Some(live) = tables.allocations.get_mut(AllocationKey::own(id)) else { return };
     live.script_pools.clear();
     tables.jobs.pending.mark_changed(id);
     for node in live.pools.keys().copied().collect::<Vec<_>>() {
-        release_allocation_node(tables, id, node);
+        node_cores::release_node(tables, id, node);
     }
     tables.pass.is_due = true;
 }
@@ -557,7 +363,7 @@ impl Cluster {
             } else {
                 STOPPED_BY_SIGTERM
             };
-            let requests = stop_allocation(&mut self.tables, id, reason);
+            let requests = stop_allocation(&self.tables, id, reason);
             self.perform(now, requests, out);
         }
     }
@@ -566,12 +372,15 @@ impl Cluster {
     pub(crate) fn leave_allocation(&mut self, now: Tick, job: JobId, out: &mut Vec<ClusterAction>) {
         let requests = step::clean_up_steps(&mut self.tables, job);
         self.perform(now, requests, out);
-        let array = task_allocations::leave_task_allocation(&mut self.tables, job);
-        self.release_task_allocations(now, array, out);
-        let Some(id) = self.tables.jobs().allocation_of(job) else { return };
-        if let Some(live) = self.tables.allocations.live.get_mut(&id) {
-            live.jobs.remove(&job);
+        match self.tables.allocations.key_of_parent_task(job) {
+            Some(task) => {
+                self.tables.allocations.leave(task, job);
+                self.release_task_allocations(now, task.job, out);
+            }
+            None => self.release_task_allocations(now, job, out),
         }
+        let Some(id) = self.tables.jobs().allocation_of(job) else { return };
+        self.tables.allocations.leave(AllocationKey::own(id), job);
         self.dependencies.recheck_held_job(&self.tables, id);
         if id == job {
             let requests = free_allocation(&mut self.tables, id, STOPPED_BY_SIGTERM, out);

@@ -4,10 +4,11 @@ use crate::cluster::Allocations;
 use crate::cluster::Jobs;
 use crate::cluster::Nodes;
 use crate::cluster::priority::held_resources::count_gpus;
-use crate::cluster::{JobId, NodeId};
+use crate::cluster::{JobId, NodeId, RunId};
 use dc_model::GresDevice;
-use dc_model::cluster::{HoldingShare, MemoryRequest, NodeHolding, ShapeRequest};
+use dc_model::cluster::{HoldingShare, MemoryRequest, ShapeRequest};
 use dc_model::syntax::hostlist;
+use std::collections::BTreeMap;
 
 /// One node of a running script or task.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -55,46 +56,92 @@ impl Nodes<'_> {
     }
 }
 
-impl Allocations<'_> {
-    /// The journalled holdings of an allocation, or of an array's task; `None` if it has no allocation.
-    pub(crate) fn holdings_of(self, script: JobId, task: Option<u32>) -> Option<Vec<NodeHolding>> {
-        if let Some(task) = self.task_allocation(script, task) {
-            return Some(task.holdings.clone());
+impl<'a> Allocations<'a> {
+    /// The nodes that an allocation has, or those of an array's tasks, and how many cores of each.
+    pub fn allocation_cores(self, id: JobId) -> impl Iterator<Item = (NodeId, u32)> + 'a {
+        let mut cores = BTreeMap::new();
+        for (_, allocation) in self.tables.allocations.of_job(id) {
+            for (node, pool) in &allocation.pools {
+                *cores.entry(*node).or_insert(0) += pool.carved_core_count();
+            }
         }
-        let held = self.tables.durable.allocations.get(&script)?;
-        let holding = |(&node, cpus): (&NodeId, &dc_model::CpuSet)| NodeHolding {
-            node,
-            cpus: cpus.clone(),
-            devices: held.devices.get(&node).cloned().unwrap_or_default(),
-            share: held.shares.get(&node).copied().unwrap_or_default(),
-        };
-        Some(held.cpus_by_node.iter().map(holding).collect())
+        cores.into_iter()
+    }
+
+    /// Cores and memory in bytes that a script or task holds on each of its nodes; empty while one of them is away.
+    pub(crate) fn allocation_node_sizes(self, run: RunId) -> Vec<(u32, u64)> {
+        let mut sizes = Vec::new();
+        if let Some(allocation) = self.of_run(run)
+            && allocation.pools().len() == allocation.node_count()
+        {
+            for (node, pool) in allocation.pools() {
+                if self.task_has_node(run.job, run.task, *node) {
+                    sizes.push((pool.carved_core_count(), pool.memory_bytes()));
+                }
+            }
+        }
+        sizes
+    }
+
+    /// How many nodes a script or task holds or waits for. A task in a lane has its part of the array's nodes.
+    pub(crate) fn node_count_of_run(self, run: RunId) -> Option<usize> {
+        let allocation = self.of_run(run)?;
+        if allocation.key.is_own() && run.task.is_some() {
+            return Some(allocation.node_count() / self.array_lane_count(run.job) as usize);
+        }
+        Some(allocation.node_count())
+    }
+
+    /// How many nodes are left for a job that was submitted into `outer`; `None` if no loss limits it.
+    pub(crate) fn nodes_left_for(self, id: JobId, outer: JobId) -> Option<usize> {
+        if let Some(key) = self.tables.allocations.key_of_parent_task(id)
+            && let Some(allocation) = self.by_key(key)
+        {
+            let is_up = |node| matches!(self.tables.durable.nodes.get(&node), Some(record) if record.is_up);
+            return Some(allocation.holdings().filter(|held| is_up(held.node)).count());
+        }
+        let allocation = self.own(outer)?;
+        if !allocation.has_lost_node() {
+            return None;
+        }
+        Some(allocation.holdings().filter(|held| self.is_allowed_by_lanes(id, held.node)).count())
+    }
+
+    /// Whether a node of an allocation belongs to the array task with this index. True for all nodes if `task` is
+    /// `None`.
+    #[must_use]
+    pub fn task_has_node(self, id: JobId, task: Option<u32>, node: NodeId) -> bool {
+        match self.of_task(RunId::new(id, task)) {
+            Some(allocation) => allocation.holding(node).is_some(),
+            None => self.is_in_lane_of_task(id, task, node),
+        }
     }
 
     /// The CPUs that a running script or task has on one of its nodes; empty if it is not bound to CPUs.
     #[must_use]
     pub fn bound_cpus_of_script(self, script: JobId, task: Option<u32>, node: NodeId) -> dc_model::CpuSet {
         let Some(own) = self.tables.jobs().placement_of(script, task) else { return Default::default() };
-        let holdings = self.task_allocation(script, task).into_iter().flat_map(|task| &task.holdings);
-        let elsewhere = holdings.filter(|_| !own.cpus.is_empty()).find(|it| it.node == node);
-        elsewhere.map_or(&own.cpus, |it| &it.cpus).clone()
+        if !own.cpus.is_empty()
+            && let Some(allocation) = self.of_task(RunId::new(script, task))
+            && let Some(held) = allocation.holding(node)
+        {
+            return held.cpus.clone();
+        }
+        own.cpus.clone()
     }
 
     /// The cores of a node that a job holds for its allocation, or for those of its tasks.
     pub(crate) fn allocation_cores_on(self, id: JobId, node: NodeId) -> u32 {
-        let own = self.tables.allocations.live.get(&id).and_then(|live| live.pools.get(&node));
-        let of_tasks = self.tables.allocations.tasks.of_array(id).filter_map(|task| task.pools.get(&node));
-        own.into_iter().chain(of_tasks).map(|pool| pool.carved_core_count()).sum()
+        let pools =
+            self.tables.allocations.of_job(id).filter_map(|(_, allocation)| allocation.pools.get(&node));
+        pools.map(|pool| pool.carved_core_count()).sum()
     }
 
     /// The limit on the memory of a running script or task, and of all jobs in it, on one of its nodes; 0: none.
     #[must_use]
     pub fn script_memory_limit(self, script: JobId, task: Option<u32>, node: NodeId) -> u64 {
-        let share = match self.task_allocation(script, task) {
-            Some(task) => task.holdings.iter().find(|it| it.node == node).map(|it| &it.share),
-            None => self.tables.durable.allocations.get(&script).and_then(|held| held.shares.get(&node)),
-        };
-        match self.memory_limit_of(script, share) {
+        let held = self.of_run(RunId::new(script, task)).and_then(|allocation| allocation.holding(node));
+        match self.memory_limit_of(script, held.as_ref().map(|held| &held.share)) {
             0 if self.tables.queues().shape_rules_of(script).memory_max != MemoryRequest::Default => {
                 let own = self.nodes_of_script(script, task, node).into_iter().find(|it| it.node == node);
                 own.and_then(|it| self.queue_memory_max(script, node, it.cores, count_gpus(&it.devices)))
@@ -155,7 +202,7 @@ impl Allocations<'_> {
                 devices,
             }
         };
-        let Some(holdings) = self.holdings_of(script, task) else {
+        let Some(allocation) = self.of_run(RunId::new(script, task)) else {
             let whole =
                 self.tables.nodes().node_size(node).filter(|_| view.resource_request().nodes.exclusive);
             let devices = self
@@ -166,15 +213,19 @@ impl Allocations<'_> {
                 .unwrap_or_default();
             return vec![describe(node, whole.map_or(need.cores, |size| size.cores), None, devices)];
         };
-        let pools = match self.task_allocation(script, task) {
-            Some(task) => Some(&task.pools),
-            None => self.tables.allocations.live.get(&script).map(|live| &live.pools),
-        };
-        let own = holdings.into_iter().filter(|it| self.are_in_same_lane(script, node, it.node));
-        let of_holding = |it: NodeHolding| {
-            Some(describe(it.node, pools?.get(&it.node)?.carved_core_count(), Some(&it.share), it.devices))
-        };
-        let mut own: Vec<_> = own.filter_map(of_holding).collect();
+        let mut own = Vec::new();
+        for held in allocation.holdings() {
+            if let Some(pool) = allocation.pools().get(&held.node)
+                && self.are_in_same_lane(script, node, held.node)
+            {
+                own.push(describe(
+                    held.node,
+                    pool.carved_core_count(),
+                    Some(&held.share),
+                    held.devices.to_vec(),
+                ));
+            }
+        }
         own.sort_by_key(|it| {
             (it.node != node, hostlist::natural_sort_key(self.tables.nodes().node_name(it.node)))
         });

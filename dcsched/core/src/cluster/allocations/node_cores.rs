@@ -1,0 +1,122 @@
+//! Takes an allocation's cores out of a node's pool, and gives them back.
+
+use super::table::{Allocation, AllocationKey};
+use crate::cluster::occupancy::{begin, end};
+use crate::cluster::scheduling::eligibility;
+use crate::cluster::state::resource_amount::ResourceAmount;
+use crate::cluster::{JobId, NodeId, Tables};
+use dc_job::node_pool::NodeCorePool;
+
+/// Gives an allocation a pool of what it holds on a node, unless it has one.
+pub(super) fn carve(tables: &mut Tables, key: AllocationKey, node: NodeId) {
+    let Some(pool) = take_from_node(tables, key, node) else { return };
+    tables.jobs.pending.mark_changed(key.job);
+    eligibility::track_taken_resources(tables, node, &ResourceAmount::from_carved_pool(&pool));
+    tables.update_free_node(node);
+    let Some(allocation) = tables.allocations.get_mut(key) else { return };
+    if key.is_own()
+        && tables.durable.jobs.contains_key(&key.job)
+        && let Some(live_node) = tables.nodes.require_live(node)
+    {
+        // The script's memory is a limit, and is not counted a second time.
+        allocation.script_pools.insert(node, pool.with_memory(live_node.cores.memory_bytes()));
+    }
+    allocation.pools.insert(node, pool);
+    // A task's occupancy begins with its launch, when the task is known.
+    if key.is_own() {
+        begin::occupy_for_allocation(tables, key.job, node);
+    }
+}
+
+fn take_from_node(tables: &mut Tables, key: AllocationKey, node: NodeId) -> Option<NodeCorePool> {
+    let allocation = tables.allocations().by_key(key)?;
+    if allocation.pools().contains_key(&node) {
+        return None;
+    }
+    let held = allocation.holding(node)?;
+    let whole = &tables.nodes.live.get(&node)?.cores;
+    let mut cores = whole.cores_with_cpus(held.cpus);
+    let mem_bytes = match allocation.entry {
+        // An earlier release held the cores' share, and let the script use what it had asked for.
+        Some(entry) if !entry.shares.contains_key(&node) => {
+            let asked = match tables.durable.jobs.get(&key.job) {
+                Some(script) => script.resource_request.scheduling.mem_bytes,
+                None => 0,
+            };
+            whole.memory_share(cores.len() as u32).max(asked)
+        }
+        _ => held.share.mem_bytes,
+    };
+    cores.retain(|core| whole.are_free(&[*core]));
+    if cores.is_empty() {
+        return None;
+    }
+    let devices = held.devices.to_vec();
+    let live_node = tables.nodes.require_live_mut(node)?;
+    live_node.cores.device_pool.assign_with_cores(&cores, devices);
+    live_node.jobs.insert(key.job);
+    Some(live_node.cores.carve_with_memory(&cores, mem_bytes))
+}
+
+/// Returns the cores of a job's own allocation to a node, if it has any there.
+pub(super) fn release_node(tables: &mut Tables, id: JobId, node: NodeId) {
+    let Some(allocation) = tables.allocations.get_mut(AllocationKey::own(id)) else { return };
+    allocation.script_pools.remove(&node);
+    let Some(pool) = allocation.pools.remove(&node) else { return };
+    end::give_back_to_node(tables, id, node, pool.carved_cores(), pool.memory_bytes());
+    if let Some(live_node) = tables.nodes.require_live_mut(node) {
+        live_node.jobs.remove(&id);
+    }
+    tables.jobs.pending.mark_changed(id);
+    tables.update_free_node(node);
+}
+
+/// Gives allocations back their cores on a node that has just registered with all cores free, before any job can
+/// take them.
+pub(crate) fn restore_node(tables: &mut Tables, node: NodeId) {
+    let mut keys = Vec::new();
+    for (id, entry) in &tables.durable.allocations {
+        if entry.cpus_by_node.contains_key(&node) {
+            keys.push(AllocationKey::own(*id));
+        }
+    }
+    keys.extend(tables.allocations.task_keys());
+    for key in keys {
+        carve(tables, key, node);
+    }
+    tables.pass.is_due = true;
+}
+
+/// Drops allocations' cores on a node that is lost or whose cores have changed. Jobs have already lost their shares
+/// there.
+pub(crate) fn drop_node(tables: &mut Tables, node: NodeId) {
+    let is_there = |(_, allocation): &(AllocationKey, &Allocation)| allocation.pools.contains_key(&node);
+    let keys = tables.allocations.iter().filter(is_there).map(|(key, _)| key);
+    let (own_keys, task_keys): (Vec<_>, Vec<_>) = keys.partition(|key| key.is_own());
+    for key in own_keys {
+        release_node(tables, key.job, node);
+    }
+    let Some(live_node) = tables.nodes.live.get_mut(&node) else { return };
+    for key in task_keys {
+        if let Some(allocation) = tables.allocations.get_mut(key)
+            && let Some(pool) = allocation.pools.remove(&node)
+        {
+            live_node.cores.merge_carved_pool(&pool);
+            live_node.jobs.remove(&key.job);
+            tables.jobs.pending.mark_changed(key.job);
+        }
+    }
+    tables.update_free_node(node);
+}
+
+impl Tables {
+    /// Removes a job from a node on which it has no cores left.
+    pub(crate) fn remove_job_from_node(&mut self, id: JobId, node: NodeId) {
+        let holds = self.allocations().allocation_cores_on(id, node) > 0;
+        let Some(node) = self.nodes.live.get_mut(&node) else { return };
+        node.stop_signals.remove(&id);
+        if !holds {
+            node.jobs.remove(&id);
+        }
+    }
+}

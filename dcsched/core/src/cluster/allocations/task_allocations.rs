@@ -1,0 +1,219 @@
+//! Arrays whose tasks each get an allocation of their own, of any shape. The array's state machine sees one core of each
+//! allocation as a node share, launches a task there, and releases the share when the task ends. The allocation lasts
+//! until the task's steps and other jobs have ended too. docs/design/cluster-states.md has the table.
+
+use super::allocation::STOPPED_BY_SIGTERM;
+use super::node_cores;
+use super::table::AllocationKey;
+use super::view::AllocationView;
+use crate::cluster::occupancy::end;
+use crate::cluster::request::Request;
+use crate::cluster::scheduling::backfill;
+use crate::cluster::scheduling::placement::PlacementResult;
+use crate::cluster::state::node_shares::NodeShare;
+use crate::cluster::{Cluster, ClusterAction, JobId, Jobs, NodeId, Tables, Target};
+use dc_job::core_pool::RankPlacement;
+use dc_job::job::JobEvent;
+use dc_job::slots::NodeShareSpec;
+use dc_model::cluster::ClusterRecord;
+use dc_model::cluster::node::HeldAttempt;
+use dc_model::syntax::hostlist;
+use dc_model::{JobUuid, SubtaskId, Tick};
+use std::collections::BTreeSet;
+
+const SIGKILL: u8 = 9;
+
+impl Jobs<'_> {
+    pub(crate) fn has_task_allocations(self, id: JobId) -> bool {
+        self.durable.jobs.get(&id).is_some_and(|entry| entry.resource_request.has_task_allocations())
+    }
+}
+
+/// Restores the allocations that the journal has. They get their cores on a node when it registers.
+pub(crate) fn recover_task_allocations(tables: &mut Tables) {
+    for (&(array, subtask), holdings) in &tables.durable.task_holdings {
+        let key = tables.allocations.add_task(array, holdings.clone());
+        tables.allocations.bind(key, subtask);
+    }
+}
+
+pub(crate) fn arrays_with_allocations(tables: &Tables) -> BTreeSet<JobId> {
+    tables.allocations.task_keys().map(|key| key.job).collect()
+}
+
+/// Adds the node share for a task's script to its array. Returns the share's number and the events for the array.
+fn add_script_share(tables: &mut Tables, now: Tick, key: AllocationKey) -> Option<(u32, Vec<JobEvent>)> {
+    let allocation = tables.allocations.get_mut(key)?;
+    let task = allocation.task.as_mut()?;
+    let node = task.holdings.first()?.node;
+    let pool = allocation.pools.get(&node)?;
+    let core = pool.carved_cores().get(..1)?;
+    let topology = pool.sub_topology(core)?;
+    let live = tables.jobs.require_live_mut(key.job)?;
+    let node_share = live.node_shares.add(NodeShare::new(node, core, 0, 0));
+    task.script_share = Some(node_share);
+    live.first_cores_at.get_or_insert(now);
+    live.peak_cores = live.peak_cores.max(live.node_shares.cores());
+    let spec = NodeShareSpec { node_share, node, ..NodeShareSpec::whole_machine(&topology, None) };
+    let window =
+        live.grant_window.set_slots(live.node_shares.cores()).map(|grants| JobEvent::GrantWindow { grants });
+    Some((node_share, [JobEvent::NodeShareJoined(Box::new(spec))].into_iter().chain(window).collect()))
+}
+
+/// Journals the allocation in which a task is launched, and widens the placement of its script to what the
+/// allocation has on that node.
+pub(crate) fn on_task_launch(
+    tables: &mut Tables,
+    (array, subtask): (JobId, SubtaskId),
+    placement: &mut RankPlacement,
+    out: &mut Vec<ClusterAction>,
+) {
+    let is_its = |allocation: &AllocationView<'_>| allocation.script_share() == Some(placement.node_share);
+    let Some(allocation) = tables.allocations().of_job(array).find(is_its) else { return };
+    let holdings = allocation.task_holdings().to_vec();
+    let cpus = if placement.cpus.is_empty() { &mut placement.allowed_cpus } else { &mut placement.cpus };
+    *cpus = holdings[0].cpus.clone();
+    placement.devices = holdings[0].devices.clone();
+    placement.numa = None;
+    placement.threads = match allocation.pools().get(&placement.node) {
+        Some(pool) => pool.carved_core_count(),
+        None => 1,
+    };
+    if let Some(subtask) = tables.allocations.bind(allocation.key, subtask) {
+        tables.commit_record(ClusterRecord::TaskHolds { job: array, subtask, holdings: Vec::new() }, out);
+    }
+    tables.commit_record(ClusterRecord::TaskHolds { job: array, subtask, holdings }, out);
+    tables.journal.request_sync(out);
+}
+
+/// Takes up a task that has run since before the scheduler's restart. Without its allocation it is killed.
+pub(crate) fn adopt_task(
+    tables: &mut Tables,
+    now: Tick,
+    array: JobId,
+    (node, uuid): (NodeId, JobUuid),
+    &HeldAttempt { subtask, attempt, rank, .. }: &HeldAttempt,
+    out: &mut Vec<ClusterAction>,
+) -> Vec<Request> {
+    let mut requests = Vec::new();
+    let joined = match tables.allocations().of_subtask(array, subtask) {
+        Some(allocation) if allocation.task_holdings()[0].node == node => {
+            add_script_share(tables, now, allocation.key)
+        }
+        _ => None,
+    };
+    let Some((node_share, mut events)) = joined else {
+        out.push(ClusterAction::Stop { node, job: uuid, subtask, attempt, signal: SIGKILL });
+        return requests;
+    };
+    events.push(JobEvent::NodeWithdrawn { node, is_withdrawn: true });
+    events.push(JobEvent::Adopted { subtask, attempt, rank, node_share, cores: vec![0] });
+    requests.push(Request::RecordJobStart(array));
+    requests.push(Request::step(array, events));
+    requests.push(Request::RecordSuccessfulStart(array));
+    requests
+}
+
+/// Whether the script of a task runs in its allocation, or may still be reported after a restart.
+fn has_script(tables: &Tables, allocation: AllocationView<'_>) -> bool {
+    let Some(live) = tables.jobs.live.get(&allocation.key.job) else { return false };
+    if live.ended_at.is_some() {
+        return false;
+    }
+    if let Some(share) = allocation.script_share() {
+        return live.node_shares.node_of(share).is_some();
+    }
+    if let Some(job) = &live.job
+        && let Some(Target { subtask: Some(subtask), .. }) = allocation.target()
+        && let Some(entry) = job.durable().subtasks.get(subtask.index())
+    {
+        return job.is_unreported(subtask, entry.attempt);
+    }
+    false
+}
+
+fn end_task_allocation(tables: &mut Tables, key: AllocationKey, out: &mut Vec<ClusterAction>) {
+    let array = key.job;
+    let Some(allocation) = tables.allocations.remove(key) else { return };
+    if let Some(task) = &allocation.task
+        && let Some(subtask) = task.subtask
+    {
+        tables.commit_record(ClusterRecord::TaskHolds { job: array, subtask, holdings: Vec::new() }, out);
+    }
+    for (node, pool) in allocation.pools {
+        end::give_back_to_node(tables, array, node, pool.carved_cores(), pool.memory_bytes());
+        if tables.allocations().allocation_cores_on(array, node) == 0 {
+            tables.remove_job_from_node(array, node);
+        }
+        tables.update_free_node(node);
+    }
+    tables.jobs.pending.mark_changed(array);
+    tables.pass.is_due = true;
+}
+
+impl Cluster {
+    /// Gives an allocation to as many of an array's waiting tasks as fit, and reserves nodes for the next.
+    pub(crate) fn place_array_tasks(
+        &mut self,
+        now: Tick,
+        id: JobId,
+        scan_budget: &mut u32,
+        out: &mut Vec<ClusterAction>,
+    ) -> PlacementResult {
+        let Some(demand) = self.tables.placement().shape_demand(id) else { return PlacementResult::NoFit };
+        let Some(live) = self.tables.jobs.require_live(id) else { return PlacementResult::NoFit };
+        let waiting = live.core_demand().cores;
+        for placed in 0..waiting.min(self.tables.pass.eligibility.map_or(u64::MAX, |it| it.runs_left)) {
+            let Some(shape) = self.tables.placement().shape_on_free_nodes(id, &demand, scan_budget) else {
+                backfill::reserve_shape_for_backfill(&mut self.tables, id, demand);
+                return if placed > 0 { PlacementResult::Placed } else { PlacementResult::NeedsReservation };
+            };
+            let mut holdings = self.tables.placement().pick_holdings(id, &demand, &shape);
+            holdings.sort_by_key(|it| hostlist::natural_sort_key(self.tables.nodes().node_name(it.node)));
+            let key = self.tables.allocations.add_task(id, holdings);
+            for part in &shape {
+                node_cores::carve(&mut self.tables, key, part.node);
+            }
+            let joined = add_script_share(&mut self.tables, now, key);
+            self.step_job_with_events(now, id, joined.into_iter().flat_map(|(_, events)| events), out);
+        }
+        PlacementResult::Placed
+    }
+
+    /// Ends the allocations of an array's tasks in which nothing runs any more.
+    pub(crate) fn release_task_allocations(&mut self, now: Tick, array: JobId, out: &mut Vec<ClusterAction>) {
+        if !self.tables.allocations.has_any_of_tasks(array) {
+            return;
+        }
+        let mut over = Vec::new();
+        for allocation in self.tables.allocations().of_job(array) {
+            if !has_script(&self.tables, allocation) {
+                over.push((allocation.key, allocation.jobs().clone()));
+            }
+        }
+        for (key, jobs) in over {
+            // The stop of an earlier task's job may have ended this allocation.
+            let Some(task) = self.tables.allocations.task_mut(key) else { continue };
+            if task.subtask.is_some()
+                && !self.tables.journal.is_durable(*task.end_seq.get_or_insert(self.tables.journal.seq()))
+            {
+                self.tables.allocations.await_sync(array);
+                self.tables.journal.request_sync(out);
+            } else if jobs.is_empty() {
+                end_task_allocation(&mut self.tables, key, out);
+            }
+            // Most were stopped with the record of their task's end.
+            for job in jobs {
+                if !self.tables.jobs().is_being_stopped(job) {
+                    self.stop_job(
+                        now,
+                        job,
+                        STOPPED_BY_SIGTERM,
+                        format!("its task of array {array} has ended"),
+                        out,
+                    );
+                }
+            }
+        }
+    }
+}

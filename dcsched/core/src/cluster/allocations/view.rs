@@ -1,0 +1,167 @@
+//! Finds allocations, and reads them alike, whether they are a script's or a task's.
+
+use super::table::{Allocation, AllocationKey, NodePools};
+use crate::cluster::jobs::step::script_subtask;
+use crate::cluster::state::durable::AllocationEntry;
+use crate::cluster::{Allocations, JobId, NodeId, RunId, Target};
+use dc_model::cluster::{HoldingShare, NodeHolding};
+use dc_model::{CpuSet, GresDevice, SubtaskId};
+use std::collections::BTreeSet;
+
+/// What an allocation holds on a node, also while that node is away.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Holding<'a> {
+    pub node: NodeId,
+    pub cpus: &'a CpuSet,
+    pub devices: &'a [GresDevice],
+    pub share: HoldingShare,
+}
+
+impl<'a> Holding<'a> {
+    fn of_task(held: &'a NodeHolding) -> Self {
+        Self { node: held.node, cpus: &held.cpus, devices: &held.devices, share: held.share }
+    }
+
+    fn of_entry(entry: &'a AllocationEntry, node: NodeId, cpus: &'a CpuSet) -> Self {
+        let devices = entry.devices.get(&node).map(Vec::as_slice).unwrap_or_default();
+        let share = entry.shares.get(&node).copied().unwrap_or_default();
+        Self { node, cpus, devices, share }
+    }
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct AllocationView<'a> {
+    pub(super) key: AllocationKey,
+    live: &'a Allocation,
+    /// The journalled half of a job's own allocation.
+    pub(super) entry: Option<&'a AllocationEntry>,
+}
+
+impl<'a> AllocationView<'a> {
+    /// Tells the allocations of one job apart.
+    pub fn number(self) -> u32 {
+        self.key.number
+    }
+
+    /// The job or task that runs in the allocation; `None` while it waits for a task.
+    pub fn target(self) -> Option<Target> {
+        match &self.live.task {
+            Some(task) => Some(Target::subtask(self.key.job, task.subtask?)),
+            None => Some(Target::whole(self.key.job)),
+        }
+    }
+
+    pub fn pools(self) -> &'a NodePools {
+        &self.live.pools
+    }
+
+    /// The unfinished jobs in the allocation, including the job whose own it is.
+    pub fn jobs(self) -> &'a BTreeSet<JobId> {
+        &self.live.jobs
+    }
+
+    pub fn holdings(self) -> impl Iterator<Item = Holding<'a>> {
+        let of_entry = self.entry.into_iter().flat_map(|entry| {
+            entry.cpus_by_node.iter().map(move |(node, cpus)| Holding::of_entry(entry, *node, cpus))
+        });
+        of_entry.chain(self.task_holdings().iter().map(Holding::of_task))
+    }
+
+    pub fn holding(self, node: NodeId) -> Option<Holding<'a>> {
+        match self.entry {
+            Some(entry) => Some(Holding::of_entry(entry, node, entry.cpus_by_node.get(&node)?)),
+            None => self.holdings().find(|held| held.node == node),
+        }
+    }
+
+    /// The nodes that the allocation holds or waits for.
+    pub fn node_count(self) -> usize {
+        match self.entry {
+            Some(entry) => entry.cpus_by_node.len() + entry.missing_node_count(),
+            None => self.task_holdings().len(),
+        }
+    }
+
+    /// Whether the script's variables name a node that the allocation cannot use.
+    pub fn has_lost_node(self) -> bool {
+        match self.entry {
+            Some(entry) => entry.has_lost_node,
+            None => self.pools().len() < self.node_count(),
+        }
+    }
+
+    /// Whether its task has ended, and the allocation only waits for the journal or for the task's jobs.
+    pub fn is_ending(self) -> bool {
+        match &self.live.task {
+            Some(task) => task.end_seq.is_some(),
+            None => false,
+        }
+    }
+
+    /// The array's node share in which a task's script runs.
+    pub fn script_share(self) -> Option<u32> {
+        self.live.task.as_ref()?.script_share
+    }
+
+    pub(super) fn task_holdings(self) -> &'a [NodeHolding] {
+        match &self.live.task {
+            Some(task) => &task.holdings,
+            None => &[],
+        }
+    }
+}
+
+impl<'a> Allocations<'a> {
+    fn view(self, key: AllocationKey, live: &'a Allocation) -> AllocationView<'a> {
+        let entry = if key.is_own() { self.tables.durable.allocations.get(&key.job) } else { None };
+        AllocationView { key, live, entry }
+    }
+
+    pub(super) fn by_key(self, key: AllocationKey) -> Option<AllocationView<'a>> {
+        Some(self.view(key, self.tables.allocations.get(key)?))
+    }
+
+    /// The allocation that is for all of a job.
+    pub(crate) fn own(self, id: JobId) -> Option<AllocationView<'a>> {
+        self.by_key(AllocationKey::own(id))
+    }
+
+    /// A job's own allocation, or those of its tasks.
+    pub(crate) fn of_job(self, id: JobId) -> impl Iterator<Item = AllocationView<'a>> {
+        self.tables.allocations.of_job(id).map(move |(key, live)| self.view(key, live))
+    }
+
+    /// The allocation in which a script or task runs.
+    pub(crate) fn of_run(self, run: RunId) -> Option<AllocationView<'a>> {
+        self.of_task(run).or_else(|| self.own(run.job))
+    }
+
+    /// The allocation that is for this subtask alone.
+    pub(crate) fn of_subtask(self, array: JobId, subtask: SubtaskId) -> Option<AllocationView<'a>> {
+        self.by_key(self.tables.allocations.key_of_subtask(array, subtask)?)
+    }
+
+    pub(super) fn of_task(self, run: RunId) -> Option<AllocationView<'a>> {
+        if !self.tables.allocations.has_bound_tasks() {
+            return None;
+        }
+        let subtask = script_subtask(self.tables.jobs().decoded_job(run.job)?, run.task)?;
+        self.of_subtask(run.job, subtask)
+    }
+
+    /// The unfinished jobs in a job's own allocation, including that job.
+    pub(crate) fn jobs_in(self, id: JobId) -> impl Iterator<Item = JobId> + 'a {
+        let own = self.tables.allocations.get(AllocationKey::own(id));
+        own.into_iter().flat_map(|own| own.jobs.iter().copied())
+    }
+
+    /// The unfinished jobs that were submitted into a job's own allocation.
+    pub(crate) fn inner_jobs(self, id: JobId) -> impl Iterator<Item = JobId> + 'a {
+        self.jobs_in(id).filter(move |inner| *inner != id)
+    }
+
+    /// Whether a job, or each of its tasks, starts by getting an allocation.
+    pub(crate) fn uses_allocations(self, id: JobId) -> bool {
+        self.tables.durable.allocations.contains_key(&id) || self.tables.jobs().has_task_allocations(id)
+    }
+}
