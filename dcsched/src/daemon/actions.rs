@@ -57,7 +57,6 @@ impl Daemon {
                     self.reply_when_durable(asked.connection, &message);
                 }
             }
-            ClusterAction::Allocated { allocation, .. } => debug!(allocation, "allocation stored"),
             ClusterAction::AllocationGranted { allocation } => info!(allocation, "allocation granted"),
             ClusterAction::AllocationEnded { allocation } => info!(allocation, "allocation ended"),
             ClusterAction::LookupFailed(failed) => error!("internal error, please report it: {failed}"),

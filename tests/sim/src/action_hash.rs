@@ -72,7 +72,6 @@ fn put_action(writer: &mut ByteWriter, action: &ClusterAction) {
         ClusterAction::LookupFailed(_) => {}
         ClusterAction::Accepted { request, job, uuid } => put!(writer, &4u8, request, job, uuid),
         ClusterAction::Refused { request, status, text } => put!(writer, &5u8, request, status, text),
-        ClusterAction::Allocated { request, allocation } => put!(writer, &6u8, request, allocation),
         ClusterAction::AllocationGranted { allocation } => put!(writer, &7u8, allocation),
         ClusterAction::AllocationEnded { allocation } => put!(writer, &8u8, allocation),
         ClusterAction::WelcomeNode { name, node } => put!(writer, &9u8, name, node),

@@ -71,7 +71,14 @@ impl SimJournal {
                 {
                     held = cpus.clone();
                 }
-                ClusterRecord::AllocationEnded { allocation: of } if *of == allocation => {
+                ClusterRecord::AllocationDrops { allocation: of, node: on }
+                    if (*of, *on) == (allocation, node) =>
+                {
+                    held = CpuSet::new()
+                }
+                ClusterRecord::AllocationEnded { allocation: of } | ClusterRecord::Requeued { job: of }
+                    if *of == allocation =>
+                {
                     held = CpuSet::new()
                 }
                 _ => {}

@@ -1,7 +1,6 @@
 //! One simulation run: events in order, until all jobs have ended or a checker has found a violation.
 
 use crate::action_hash::ActionHash;
-use crate::allocations::{SimAllocation, random_allocations};
 use crate::checker::InvariantChecker;
 use crate::disk::SimJournal;
 use crate::faults::{FaultRates, PlantedClusterBug};
@@ -33,8 +32,6 @@ pub enum SimEvent {
     PowerOn(usize),
     WakeUp(usize),
     Submit(usize),
-    Allocate(usize),
-    Free(usize),
     /// An opportunity for a fault.
     FaultChance,
     /// A crash that is aimed at a launch, an end or a close on this node.
@@ -89,7 +86,6 @@ pub struct ClusterSimulation {
     pub jobs: Vec<SimJob>,
     /// When a job was last seen unfinished.
     pub last_busy_at: Tick,
-    pub allocations: Vec<SimAllocation>,
     pub checker: InvariantChecker,
     pub action_hash: ActionHash,
     pub is_trace: bool,
@@ -158,7 +154,6 @@ impl ClusterSimulation {
             crate::preempt::make_some_urgent(&mut random, &mut jobs);
         }
         Self {
-            allocations: random_allocations(&mut random, &cores, &mut jobs),
             links: vec![None; nodes.len()],
             nodes,
             jobs,
@@ -191,10 +186,7 @@ impl ClusterSimulation {
         }
         // A job can avoid a bad node only once the others have registered.
         let first = if self.faults.loses_nodes() { 0 } else { 8 * SECOND };
-        for event in (0..self.jobs.len())
-            .map(SimEvent::Submit)
-            .chain((0..self.allocations.len()).map(SimEvent::Allocate))
-        {
+        for event in (0..self.jobs.len()).map(SimEvent::Submit) {
             self.queue.schedule_after(self.random.between(first, 30 * SECOND), event);
         }
     }
@@ -246,8 +238,6 @@ impl ClusterSimulation {
             SimEvent::PowerOn(at) => self.power_on(at),
             SimEvent::WakeUp(at) => self.resume_node(at),
             SimEvent::Submit(at) => self.submit(at),
-            SimEvent::Allocate(at) => self.allocate(at),
-            SimEvent::Free(at) => self.free_allocation(at),
             SimEvent::FaultChance => self.maybe_inject_fault(),
             SimEvent::Crash(at) => self.crash(at),
             SimEvent::Inspect => {

@@ -119,7 +119,6 @@ impl ClusterSimulation {
                     self.jobs[at].id = Some(job);
                 }
             }
-            ClusterAction::Allocated { request, allocation } => self.on_allocated(request, allocation),
             ClusterAction::WelcomeNode { node, .. } => {
                 self.node_indices.insert(node, self.registering);
                 let lease_ms = LEASE / MS;

@@ -21,7 +21,7 @@ impl ClusterSimulation {
             return;
         }
         self.queue.schedule_after(5 * SECOND, SimEvent::Submit(at));
-        if self.scheduler.is_none() || self.waits_for_allocation(at) {
+        if self.scheduler.is_none() {
             return;
         }
         if let Some((when, other)) = self.jobs[at].dependency {

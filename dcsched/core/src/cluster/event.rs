@@ -5,7 +5,7 @@ use dc_job::core_pool::RankPlacement;
 use dc_job::job::{Job, JobSpec};
 use dc_model::cluster::node::{HeldAttempt, NodeIncarnation};
 use dc_model::cluster::occupancy::{OccupancyOrder, OccupancyReport};
-use dc_model::cluster::{AllocationRequest, Change, ClusterRecord, ResourceRequest};
+use dc_model::cluster::{Change, ClusterRecord, ResourceRequest};
 use dc_model::wire::FromStarter;
 use dc_model::{Attempt, JobUuid, Rank, Restart, StopReason, SubtaskId, Topology};
 use std::sync::Arc;
@@ -77,15 +77,6 @@ impl DecodedSubmission {
 pub fn is_large_job(subtasks: usize) -> bool {
     const SMALL_JOB_SUBTASKS_MAX: usize = 10_000;
     subtasks > SMALL_JOB_SUBTASKS_MAX
-}
-
-/// A client's request for an allocation.
-#[derive(Clone, Debug)]
-pub struct AllocationSubmission {
-    /// Idempotency key: a repeated request with the same key gets the same allocation.
-    pub key: [u8; 16],
-    pub uid: u32,
-    pub request: Arc<AllocationRequest>,
 }
 
 #[derive(Clone, Debug)]
@@ -176,15 +167,6 @@ pub enum ClusterEvent {
     Submit {
         request: ClientRequestId,
         job: Box<JobSubmission>,
-    },
-    /// An allocation is requested, possibly again because its client missed the answer.
-    Allocate {
-        request: ClientRequestId,
-        allocation: Box<AllocationSubmission>,
-    },
-    /// An allocation is released, and its jobs are stopped.
-    FreeAllocation {
-        allocation: JobId,
     },
     /// The number of clients subscribed to a job has changed.
     SubscriberCount {
@@ -297,18 +279,13 @@ pub enum ClusterAction {
         /// The job's UUID; for a repeated key, that of the existing job.
         uuid: JobUuid,
     },
-    /// A job or an allocation is refused.
+    /// A job is refused.
     Refused {
         request: ClientRequestId,
         /// Exit status for a client that made only this request.
         status: u8,
         /// The error message, in one line: what is wrong, and what to do.
         text: String,
-    },
-    /// A requested allocation is durable. It may still have to wait for its cores.
-    Allocated {
-        request: ClientRequestId,
-        allocation: JobId,
     },
     /// An allocation has all its cores.
     AllocationGranted {

@@ -35,8 +35,8 @@ pub use admission::undecoded::DecodeSpecFn;
 pub use allocations::holdings::ScriptNode;
 pub use control::ControlEvent;
 pub use event::{
-    AllocationSubmission, ClientRequestId, ClusterAction, ClusterEvent, DecodedSubmission, JobSubmission,
-    NodeRegistration, is_large_job,
+    ClientRequestId, ClusterAction, ClusterEvent, DecodedSubmission, JobSubmission, NodeRegistration,
+    is_large_job,
 };
 pub use jobs::ended::ShortenRecordFn;
 pub use nodes::duplicate::DuplicateNode;
@@ -164,7 +164,6 @@ pub struct Cluster {
     deferred_ends: jobs::step_failure::DeferredScriptEnds,
     acks: nodes::acks::PendingReportAcks,
     unsynced_submissions: AfterSync<(ClientRequestId, JobId)>,
-    unsynced_allocations: AfterSync<(ClientRequestId, JobId)>,
     /// Decisions of jobs, each with its sequence number within its job.
     unsynced_decisions: AfterSync<(JobId, u64)>,
     unsynced_node_ups: AfterSync<NodeId>,
@@ -275,20 +274,6 @@ impl Cluster {
                 self.on_node_refused_job(now, node, job, why, out)
             }
             ClusterEvent::Submit { request, job } => self.on_submit(now, request, *job, out),
-            ClusterEvent::Allocate { request, allocation } => {
-                if let Some(id) = allocation::on_allocate(&mut self.tables, request, *allocation, out) {
-                    self.unsynced_allocations.push(self.tables.journal.seq(), (request, id));
-                }
-            }
-            ClusterEvent::FreeAllocation { allocation } => {
-                let requests = allocation::free_allocation(
-                    &mut self.tables,
-                    allocation,
-                    allocation::STOPPED_BY_SIGTERM,
-                    out,
-                );
-                self.perform(now, requests, out);
-            }
             ClusterEvent::SubscriberCount { job, count } => {
                 if count > 0 {
                     stop_notes::on_step_subscribed(&mut self.tables, job, out);

@@ -109,3 +109,7 @@ impl Target {
         Self::whole(job)..=Self::subtask(job, SubtaskId(u32::MAX))
     }
 }
+
+#[cfg(test)]
+#[path = "run_tests.rs"]
+mod tests;

@@ -7,9 +7,9 @@ use crate::cluster::jobs::step;
 use crate::cluster::request::Request;
 use crate::cluster::scheduling::backfill;
 use crate::cluster::{Admission, Allocations, Jobs, Tables};
-use crate::cluster::{AllocationSubmission, ClientRequestId, Cluster, ClusterAction, JobId, NodeId, RunId};
-use dc_model::cluster::{AllocationRequest, ClusterRecord, NodeHolding, ResourceRequest};
-use dc_model::{StopReason, Tick, exit};
+use crate::cluster::{Cluster, ClusterAction, JobId, NodeId, RunId};
+use dc_model::cluster::{ClusterRecord, NodeHolding};
+use dc_model::{StopReason, Tick};
 
 /// Stop reason for the jobs of a released allocation: as by SIGTERM.
 pub(crate) const STOPPED_BY_SIGTERM: StopReason = StopReason::Signal(15);
@@ -110,45 +110,6 @@ impl Tables {
             self.jobs.deadlines.insert((due, id));
         }
     }
-}
-
-/// Creates an allocation, or answers with the existing allocation that has the same idempotency key.
-pub(crate) fn on_allocate(
-    tables: &mut Tables,
-    request: ClientRequestId,
-    asked: AllocationSubmission,
-    out: &mut Vec<ClusterAction>,
-) -> Option<JobId> {
-    let AllocationSubmission { key, uid, request: resource_request } = asked;
-    let mut known = tables.durable.allocations.iter();
-    if let Some((id, _)) = known.find(|(_, allocation)| (allocation.uid, allocation.key) == (uid, key)) {
-        return Some(*id);
-    }
-    let refused = |text: String| ClusterAction::Refused { request, status: exit::DC_ERROR, text };
-    if !tables.journal.has_disk_space() {
-        out.push(refused("the scheduler's disk is full: try again later".to_owned()));
-        return None;
-    }
-    // It may wait for nodes to join, but one of those that are known must be large enough.
-    let mut one_node = AllocationRequest::clone(&resource_request);
-    one_node.nodes.nodes_min = 1;
-    let as_job = ResourceRequest { own_allocation: Some(one_node.into()), ..ResourceRequest::default() };
-    if let Some(Err(text)) = tables
-        .admission()
-        .submitted_demand(&as_job, 0)
-        .map(|it| tables.admission().shape_on_idle_nodes(&as_job, &it, 0))
-    {
-        out.push(refused(text));
-        return None;
-    }
-    let allocation = tables.durable.last_job + 1;
-    tables.commit_record(ClusterRecord::Allocation { allocation, key, uid, resource_request }, out);
-
-    tables.allocations.add_own(allocation);
-    tables.jobs.pending.insert(allocation);
-    tables.pass.is_due = true;
-    tables.journal.request_sync(out);
-    Some(allocation)
 }
 
 /// Gives an allocation all its nodes if they are free at once, else reserves nodes for it. Returns whether it got

@@ -4,29 +4,19 @@ use super::*;
 use crate::cluster::ClusterEvent;
 use crate::cluster::tests::{SECOND, TestCluster, documented_table, listed_attempt, spec};
 use dc_model::cluster::{AllocationRequest, ClusterRecord, NodeRequest, ResourceRequest};
-use dc_model::{JobUuid, Outcome, SubtaskId};
+use dc_model::{JobUuid, Outcome, SubtaskId, exit};
 
 fn node_request(count: u32) -> NodeRequest {
     NodeRequest { nodes_min: count, ..NodeRequest::default() }
 }
 
-/// Requests an allocation of `count` nodes with `cores` cores each; returns its number.
-fn allocate(world: &mut TestCluster, key: u8, count: u32, cores: u32, time_limit_s: Option<u64>) -> JobId {
-    let time_limit_ns = time_limit_s.map(|s| s * SECOND);
-    let resource_request = std::sync::Arc::new(AllocationRequest {
-        nodes: node_request(count),
-        cores,
-        time_limit_ns,
-        resources: Default::default(),
-    });
-    let allocation = Box::new(AllocationSubmission { key: [key; 16], uid: 1000, request: resource_request });
-    world.step(ClusterEvent::Allocate { request: u64::from(key), allocation });
+/// Cancels a script, and ends its run if it has one.
+fn cancel_script(world: &mut TestCluster, script: JobId) {
+    world.step(ClusterEvent::Cancel { jobs: vec![script] });
     world.sync();
-    let allocated_id = |action: &ClusterAction| match action {
-        ClusterAction::Allocated { request, allocation } if *request == u64::from(key) => Some(*allocation),
-        _ => None,
-    };
-    world.actions.iter().rev().find_map(allocated_id).unwrap()
+    if !world.nodes_of(script).is_empty() {
+        world.end_attempt(script, 0, Outcome::Signalled(15));
+    }
 }
 
 fn submit_into(world: &mut TestCluster, key: u8, cores: &[u8], allocation: JobId) -> JobId {
@@ -48,7 +38,7 @@ fn finish_on_node(world: &mut TestCluster, job: JobId, node: NodeId) {
 fn allocation_holds_idle_cores_and_runs_jobs_on_them() {
     let mut world = TestCluster::new();
     let (a, b) = (world.add_node("a", 4), world.add_node("b", 4));
-    let allocation = allocate(&mut world, 1, 2, 3, None);
+    let allocation = submit_script(&mut world, 1, 2, 3, None);
     assert!(world.actions.contains(&ClusterAction::AllocationGranted { allocation }));
     let outside = world.submit(2, &[1; 6]);
     assert_eq!(world.nodes_of(outside), [a, b], "a core of each node is left");
@@ -59,8 +49,7 @@ fn allocation_holds_idle_cores_and_runs_jobs_on_them() {
     assert_eq!(world.nodes_of(second).len(), 3, "one after another");
     assert_eq!(world.nodes_of(outside).len(), 2, "nothing of it is given to others");
     world.take_actions();
-    world.step(ClusterEvent::FreeAllocation { allocation });
-    world.sync();
+    cancel_script(&mut world, allocation);
     assert!(
         !world.take_actions().contains(&ClusterAction::AllocationEnded { allocation }),
         "its job is being stopped"
@@ -77,7 +66,7 @@ fn allocation_is_all_or_nothing_and_not_starved_by_small_jobs() {
     let (a, b) = (world.add_node("a", 2), world.add_node("b", 2));
     let before = world.submit(1, &[1; 3]);
     assert_eq!(world.nodes_of(before), [a, a, b]);
-    let allocation = allocate(&mut world, 2, 1, 2, None);
+    let allocation = submit_script(&mut world, 2, 1, 2, None);
     // One core is free, on the node reserved for backfill, and no job gets it.
     let small = world.submit(3, &[1; 2]);
     assert_eq!(world.nodes_of(small), []);
@@ -108,10 +97,17 @@ fn exclusive_job_is_not_starved_by_later_jobs() {
 }
 
 #[test]
-fn allocation_survives_scheduler_restart_and_node_loss() {
-    let mut before = TestCluster::new();
+fn stored_allocation_without_a_script_survives_restart_and_node_loss() {
+    let allocation = 1;
+    let request = AllocationRequest {
+        nodes: node_request(1),
+        time_limit_ns: Some(100 * SECOND),
+        ..AllocationRequest::default()
+    };
+    let record =
+        ClusterRecord::Allocation { allocation, key: [1; 16], uid: 1000, resource_request: request.into() };
+    let mut before = TestCluster::from_journal(vec![record], 0);
     before.add_node("a", 2);
-    let allocation = allocate(&mut before, 1, 1, 0, Some(100));
     let job = submit_into(&mut before, 2, &[1], allocation);
     let mut world = TestCluster::from_journal(before.records, 5 * SECOND);
     let outside =
@@ -361,8 +357,8 @@ fn script_survives_scheduler_restart() {
 fn snapshot_preserves_allocations() {
     let mut world = TestCluster::new();
     world.add_node("a", 2);
-    allocate(&mut world, 1, 1, 1, Some(5));
-    allocate(&mut world, 2, 1, 2, None);
+    submit_script(&mut world, 1, 1, 1, Some(5));
+    submit_script(&mut world, 2, 1, 2, None);
     submit_script(&mut world, 3, 1, 1, Some(5));
     let bytes = world.cluster.snapshot().to_vec();
     let again =
@@ -374,11 +370,11 @@ fn snapshot_preserves_allocations() {
 fn job_in_another_users_allocation_is_refused() {
     let mut world = TestCluster::new();
     world.add_node("a", 2);
-    let request = AllocationRequest::default().into();
-    let allocation = Box::new(AllocationSubmission { key: [1; 16], uid: 7, request });
-    world.step(ClusterEvent::Allocate { request: 1, allocation });
-    world.sync();
-    assert_eq!(submit_into(&mut world, 2, &[1], 1), 0);
+    let script = submit_script(&mut world, 1, 1, 2, None);
+    world.cluster.tables.durable.allocations.get_mut(&script).unwrap().uid = 7;
+    assert_eq!(submit_into(&mut world, 2, &[1], script), 0);
+    let is_refusal = |action: &ClusterAction| matches!(action, ClusterAction::Refused { text, .. } if text.contains("is another user's"));
+    assert!(world.actions.iter().any(is_refusal));
 }
 
 fn allocation_state(world: &TestCluster, id: JobId) -> &'static str {
@@ -411,8 +407,17 @@ fn allocation_transitions_match_documented_table() {
         assert_eq!(row.len(), 3);
         for (what, to) in row {
             let mut world = TestCluster::new();
-            let (a, b) = (world.add_node("a", 2), world.add_node("b", if from == "waiting" { 1 } else { 2 }));
-            let allocation = allocate(&mut world, 1, 2, 2, None);
+            let a = world.add_node("a", 2);
+            let b = world.add_node("b", 2);
+            if from == "waiting" {
+                let nodes = NodeRequest { only: vec!["b".to_owned()], ..NodeRequest::default() };
+                world.submit_with(
+                    9,
+                    &[1],
+                    ResourceRequest { nodes, detached: true, ..ResourceRequest::default() },
+                );
+            }
+            let allocation = submit_script(&mut world, 1, 2, 2, None);
             let mut third = b;
             match from.as_str() {
                 "waiting" | "held" => {}
@@ -422,7 +427,7 @@ fn allocation_transitions_match_documented_table() {
                 }
                 "ending" => {
                     submit_into(&mut world, 2, &[1], allocation);
-                    world.step(ClusterEvent::FreeAllocation { allocation });
+                    cancel_script(&mut world, allocation);
                 }
                 other => panic!("a state {other}"),
             }
@@ -430,7 +435,7 @@ fn allocation_transitions_match_documented_table() {
             match what.as_str() {
                 "nodes have room" => drop(world.add_node("d", 4)),
                 "a node of it is forgotten" => lose_and_forget_node(&mut world, third, a),
-                "is freed" => world.step(ClusterEvent::FreeAllocation { allocation }),
+                "is freed" => cancel_script(&mut world, allocation),
                 other => panic!("an event {other}"),
             }
             assert_eq!(allocation_state(&world, allocation), to, "{from}, {what}");

@@ -351,9 +351,6 @@ impl Cluster {
                 out.push(ClusterAction::Accepted { request, job, uuid: entry.uuid });
             }
         }
-        while let Some((request, allocation)) = self.unsynced_allocations.pop_durable(&self.tables.journal) {
-            out.push(ClusterAction::Allocated { request, allocation });
-        }
         self.acks.on_durable(&mut self.tables.effects(out));
         let mut jobs: BTreeMap<JobId, u64> = BTreeMap::new();
         while let Some((id, job_seq)) = self.unsynced_decisions.pop_durable(&self.tables.journal) {
