@@ -82,7 +82,7 @@ pub(crate) fn on_orphan_deadline(tables: &mut Tables, now: Tick, id: JobId) -> V
         };
         let s = tables.config.client_lost_ns / 1_000_000_000;
         let why = format!("no {command} has followed it for {s} s (client_lost in dc.toml)");
-        requests.push(Request::StopJob { job: id, reason: reason, why: why });
+        requests.push(Request::StopJob { job: id, reason, why });
     }
     requests
 }

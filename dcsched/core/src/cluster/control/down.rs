@@ -60,7 +60,7 @@ fn stop_job_of_down_node(tables: &mut Tables, id: JobId, node: NodeId) -> Vec<Re
     tables.jobs.live.entry(id).and_modify(|live| live.faults_mut().is_node_down = true);
     let why =
         format!("an operator has set {} down, and the job cannot run again", tables.nodes().node_name(node));
-    requests.push(Request::StopJob { job: id, reason: StopReason::Error, why: why });
+    requests.push(Request::StopJob { job: id, reason: StopReason::Error, why });
     requests
 }
 
@@ -92,7 +92,7 @@ fn stop_steps_on_down_node(tables: &mut Tables, id: JobId, node: NodeId) -> Vec<
         let is_there = tables.jobs.live.get(&step).is_some_and(|live| live.node_shares.cores_on(node) > 0);
         if is_there && !tables.jobs().is_being_stopped(step) {
             let why = format!("an operator has set {} down", tables.nodes().node_name(node));
-            requests.push(Request::StopJob { job: step, reason: StopReason::Error, why: why });
+            requests.push(Request::StopJob { job: step, reason: StopReason::Error, why });
         }
     }
     requests

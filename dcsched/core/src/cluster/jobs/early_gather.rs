@@ -86,7 +86,7 @@ pub(crate) fn check_early_gathers(tables: &mut Tables, now: Tick) -> Vec<Request
                 tables.early_gathers.stays.insert(id, stay);
             }
             Err(why) => {
-                requests.push(Request::StopJob { job: id, reason: STOPPED_BY_SIGTERM, why: why });
+                requests.push(Request::StopJob { job: id, reason: STOPPED_BY_SIGTERM, why });
             }
         }
     }

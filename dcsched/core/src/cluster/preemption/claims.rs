@@ -741,13 +741,13 @@ fn signal_victim(tables: &Tables, key: Target, signal: u8) -> Vec<Request> {
         if job != key.job && !tables.jobs().is_being_stopped(job) && stopped.insert(job) {
             // The step would start its killed ranks again.
             requests.push(Request::StopJob {
-                job: job,
+                job,
                 reason: STOPPED_BY_SIGTERM,
                 why: format!("its script {} was preempted or moved", key.job),
             });
         }
         requests.push(Request::ApplyJobAction {
-            job: job,
+            job,
             action: JobAction::Stop { subtask, attempt, node_share: placement.node_share, signal },
         });
     }
