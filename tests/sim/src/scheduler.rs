@@ -119,7 +119,6 @@ impl ClusterSimulation {
                     self.jobs[at].id = Some(job);
                 }
             }
-            ClusterAction::Allocated { request, allocation } => self.on_allocated(request, allocation),
             ClusterAction::WelcomeNode { node, .. } => {
                 self.node_indices.insert(node, self.registering);
                 let lease_ms = LEASE / MS;
@@ -207,6 +206,7 @@ impl ClusterSimulation {
                     (self.jobs[at].id, self.jobs[at].status) = (Some(job), Some(status));
                 }
             }
+            ClusterAction::LookupFailed(failed) => self.checker.fail(ClusterViolation::LookupFailed(failed)),
             ClusterAction::Refused { request, .. } => self.on_refused(request),
             // No simulated job has a merge.
             ClusterAction::Merge { .. }

@@ -67,9 +67,9 @@ impl Daemon {
             ClusterAction::Refused { request, status, text } => {
                 self.submissions.on_refused(&mut self.connections, &self.journal, request, status, text);
             }
-            ClusterAction::Allocated { allocation, .. } => debug!(allocation, "allocation stored"),
             ClusterAction::AllocationGranted { allocation } => info!(allocation, "allocation granted"),
             ClusterAction::AllocationEnded { allocation } => info!(allocation, "allocation ended"),
+            ClusterAction::LookupFailed(failed) => tracing::error!("internal error, please report it: {failed}"),
             ClusterAction::WelcomeNode { name, node } => {
                 let epoch = self.journal.epoch();
                 if let Some(digest) =
