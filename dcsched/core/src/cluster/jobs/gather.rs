@@ -142,6 +142,7 @@ impl Cluster {
         let gathers = self.durable.jobs.iter().filter(|(_, entry)| {
             entry.end.is_none()
                 && entry.resource_request.step.is_none()
+                && entry.resource_request.array_task.is_none()
                 && entry
                     .resource_request
                     .allocation
