@@ -95,7 +95,7 @@ impl Cluster {
         Some((self.time_limit_start(id).saturating_add(length_ns), length_ns))
     }
 
-    pub(super) fn move_jobs_at_gap_ends(&mut self, now: Tick, out: &mut Vec<ClusterAction>) {
+    pub(crate) fn move_jobs_at_gap_ends(&mut self, now: Tick, out: &mut Vec<ClusterAction>) {
         for id in self.moves.jobs_in_gaps.clone() {
             if self.move_history(id).gap.is_none()
                 || self.job(id).is_none_or(|view| view.ended_at().is_some())

@@ -54,6 +54,8 @@ impl Cluster {
             self.schedule_in_allocations(now, out);
             self.schedule_subqueues(now, out);
             self.record_arrivals(out);
+            // A job that this pass has launched in a gap needs a deadline for its checkpoint.
+            self.move_jobs_at_gap_ends(now, out);
             self.advance_preemption_victims(now, out);
         }
     }
