@@ -200,7 +200,7 @@ impl Cluster {
                     live.last_end = live.last_end.max(last_run);
                     self.reported_end = Some(live.last_end);
                 }
-                self.send_node_memory_limit(now, id, outcome, out);
+                self.send_node_memory_limit(now, id, node, outcome, out);
                 let was_launched = outcome.has_run_time();
                 let (checkpointed_ns, worked_ns) = (usage.checkpointed_ns, usage.worked_ns);
                 let measured = JobEvent::Measured { subtask, attempt, ran_ns, checkpointed_ns, worked_ns };
@@ -252,6 +252,7 @@ impl Cluster {
         &mut self,
         now: Tick,
         id: JobId,
+        reporter: NodeId,
         outcome: dc_model::Outcome,
         out: &mut Vec<ClusterAction>,
     ) {
@@ -259,13 +260,19 @@ impl Cluster {
         let Some(job) = live.job.as_ref().filter(|job| job.needs_node_memory(outcome)) else { return };
         let Some(entry) = self.durable.jobs.get(&id) else { return };
         let memory = |node: NodeId| {
+            // After a restart of the scheduler, only the journal has the size of a node that has not registered.
+            if self.unreported_nodes.contains(&node) && self.allocation_of(id).is_none() {
+                let size = self.node_size(node).filter(|size| size.cores >= job.max_need().cores)?;
+                return Some(size.mem_bytes);
+            }
             self.core_pool_for_job(id, node)
                 .filter(|pool| pool.core_count() >= job.max_need().cores)
                 .map(|pool| pool.memory_bytes())
         };
         let may_use = |node: &NodeId| {
-            live.node_shares.cores_on(*node) > 0
-                || self.is_node_usable(*node)
+            *node == reporter
+                || live.node_shares.cores_on(*node) > 0
+                || self.is_node_in_service(*node)
                     && self.is_node_eligible(id, &entry.resource_request.nodes, *node)
         };
         let bytes = match job.spec().is_gang() {
