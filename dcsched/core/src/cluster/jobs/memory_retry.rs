@@ -31,7 +31,9 @@ impl Cluster {
         let view = self.job(id).filter(|it| it.phase() == JobPhase::Running && !it.is_cancelled(subtask));
         let shape = view.and_then(|it| it.resource_request().shape.clone());
         let Some(shape) = shape.filter(|it| it.retry_mem_permille > 1000) else { return false };
-        let had_less = self.jobs[&id].faults().memory_retries.raised_at.is_some_and(|at| began < at);
+        // `began` is only as exact as the node's clock, and a script has no run that overlaps a raise.
+        let had_less = self.is_array(id)
+            && self.jobs[&id].faults().memory_retries.raised_at.is_some_and(|at| began < at);
         if !had_less {
             let Some(change) = self.largest_memory_change(id, shape.memory, shape.retry_mem_permille) else {
                 return false;
