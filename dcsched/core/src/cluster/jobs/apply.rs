@@ -140,6 +140,9 @@ impl Cluster {
                 let Some(first) = members.first() else { return };
                 let subtask = first.subtasks.first().copied().unwrap_or(dc_model::SubtaskId(0));
                 self.occupy_for_launch(id, (subtask, attempt), &first.placement);
+                if first.rank.0 == 0 {
+                    self.occupy_for_gang(id, &nodes);
+                }
                 let Some(node) = self.prepare_launch(now, id, first.placement.node_share, out) else {
                     return;
                 };

@@ -52,6 +52,21 @@ impl Cluster {
         }
     }
 
+    /// Begins the occupancies of all nodes of a gang, so that its first launch waits for their prologs too.
+    pub(crate) fn occupy_for_gang(&mut self, id: JobId, nodes: &[NodeId]) {
+        if self.allocation_of(id).is_some() {
+            return;
+        }
+        for &node in nodes {
+            if self.occupancies.is_tracked(node) && self.occupancies.current_on((id, None), node).is_none() {
+                let part = self.part_of_shares(id, node);
+                if !part.cores.is_empty() {
+                    self.occupy((id, None), node, part, true);
+                }
+            }
+        }
+    }
+
     /// What a task without an allocation has of its array's node share.
     fn part_of_task(&self, array: JobId, attempt: (SubtaskId, Attempt), at: &RankPlacement) -> OccupiedPart {
         let share = self.jobs.get(&array).and_then(|live| live.node_shares.get(at.node_share));
