@@ -3,6 +3,7 @@
 use super::Occupant;
 use crate::cluster::nodes::start_failure::{UNSTARTED_OUTCOME, abandoned_end_event};
 use crate::cluster::{Cluster, ClusterAction, JobId, NodeId};
+use dc_job::job::JobEvent;
 use dc_model::cluster::occupancy::OccupancyPhase;
 use dc_model::{Attempt, StopReason, SubtaskId, Tick};
 use std::collections::{BTreeMap, BTreeSet};
@@ -114,12 +115,26 @@ impl Cluster {
             for HeldOrder { job, attempt, action } in
                 self.held_launches.orders.remove(&(occupant, node)).unwrap_or_default()
             {
-                if self.is_attempt_current(job, attempt) {
+                if job == occupant.0 && self.has_lost_node_in_prolog(occupant) {
+                    self.held_launches.withdrawn.push((job, attempt));
+                } else if self.is_attempt_current(job, attempt) {
                     self.open_starters(job, node, out);
                     out.push(action);
                 }
             }
         }
+    }
+
+    /// Whether a node of a batch script or task was lost while its launch waited. It starts on all its nodes or not at
+    /// all.
+    fn has_lost_node_in_prolog(&self, (id, task): Occupant) -> bool {
+        if !self.is_script(id) || self.durable.jobs[&id].resource_request.is_interactive() {
+            return false;
+        }
+        let is_short =
+            matches!(self.durable.allocations.get(&id), Some(held) if held.missing_node_count() > 0);
+        let is_up = |node: NodeId| matches!(self.durable.nodes.get(&node), Some(known) if known.is_up);
+        is_short || self.holdings_of(id, task).iter().flatten().any(|holding| !is_up(holding.node))
     }
 
     /// Sends the launches that waited for the end of a job's suspension.
@@ -182,7 +197,12 @@ impl Cluster {
     /// Ends the attempts whose launches were withdrawn, and the occupancies that waited for the journal.
     pub(crate) fn advance_occupancies(&mut self, now: Tick, out: &mut Vec<ClusterAction>) {
         while let Some((id, attempt)) = self.held_launches.withdrawn.pop() {
-            self.step_job(now, id, abandoned_end_event(attempt, UNSTARTED_OUTCOME), out);
+            let mut events = vec![abandoned_end_event(attempt, UNSTARTED_OUTCOME)];
+            // The task's allocation ends with it, as after a reported end: it may have lost a node.
+            if let Some(task) = self.task_allocations.of_subtask(id, attempt.0) {
+                events.push(JobEvent::Yield(task.holdings.first().map(|holding| holding.node)));
+            }
+            self.step_job_with_events(now, id, events, out);
         }
         self.forget_drained_occupancies(out);
     }
