@@ -136,6 +136,14 @@ impl Cluster {
             };
             if self.has_lost_placeholder(id) {
                 self.stop_job(now, id, StopReason::Error, "all its nodes have failed".to_owned(), out);
+            } else if view.resource_request().is_interactive()
+                && view.phase() == JobPhase::Running
+                && !self.jobs[&id].is_held_back
+                && matches!(view.job(), Some(job) if job.is_idle() && job.waiting_count() > 0)
+            {
+                // An srun or salloc cannot be requeued, and would keep its nodes without ever starting.
+                let why = "one of its nodes has failed or was drained before it could start".to_owned();
+                self.stop_job(now, id, StopReason::Error, why, out);
             } else if view.job().is_none_or(|job| job.is_idle()) {
                 self.on_change(now, id, Box::new(Change { requeue: true, ..Change::default() }), out);
                 self.resolve_dependencies(now, out);
