@@ -107,8 +107,11 @@ impl Cluster {
         }
     }
 
-    /// Whether no job has cores on a node, an epilog to run, or ends that it has yet to report.
+    /// Whether no job has cores on a node, an epilog to run, or ends that the journal lacks.
     pub(crate) fn is_node_empty(&self, node: NodeId) -> bool {
+        if self.acks.are_held_on(node) {
+            return false;
+        }
         self.nodes.get(&node).is_none_or(|it| self.is_node_idle(node) && it.outstanding_ends.is_empty())
     }
 

@@ -22,6 +22,12 @@ impl PendingReportAcks {
     pub fn last_seq(&self) -> Option<u64> {
         self.waiting.back().map(|(seq, ..)| *seq)
     }
+
+    /// Whether a starter on this node keeps ends of a gang's ranks for a scheduler that restarts.
+    pub fn are_held_on(&self, node: NodeId) -> bool {
+        let on_node = (node, JobUuid([0; 16]), 0)..=(node, JobUuid([u8::MAX; 16]), u64::MAX);
+        self.held_for_gangs.values().any(|starters| starters.range(on_node.clone()).next().is_some())
+    }
 }
 
 impl Cluster {
