@@ -3,6 +3,7 @@
 //!
 //! Work may be repeated only with an *excuse*: a fault that has hit that very attempt, or another rank of its gang.
 
+use crate::features::gathers::GatherTrace;
 use crate::random_jobs::{SimJob, job_index};
 use crate::violation::{ClusterViolation, SimAttemptKey};
 use crate::work::SimJobKind;
@@ -15,9 +16,13 @@ pub struct AttemptTrace {
     /// Index of the attempt's node in the simulation; `node_id` is its number in the journal.
     pub node: usize,
     pub node_id: u32,
-    cpus: CpuSet,
+    pub cpus: CpuSet,
+    /// The limit on the attempt's memory; 0: none.
+    pub mem_bytes: u64,
     /// When the attempt's launch was first ordered.
     pub ordered_at: Tick,
+    /// The launch waits in the scheduler for a prolog.
+    pub is_held: bool,
     pub has_started: bool,
     pub has_failed_to_start: bool,
     /// The attempt's exit status, if it has run to its end.
@@ -26,7 +31,15 @@ pub struct AttemptTrace {
     has_lost_cores: bool,
     /// A user has requeued the attempt's job.
     pub is_requeued: bool,
+    /// The attempt was stopped for a preemption or a move.
     pub is_preempted: bool,
+    pub has_saved: bool,
+    /// Since when the attempt could leave its drained node.
+    pub due_to_move_since: Option<Tick>,
+    /// The attempt, or a task of one of its steps, was killed for lack of memory.
+    pub is_out_of_memory: bool,
+    /// The number of the occupancy in which a script has started.
+    pub occupancy: Option<u64>,
     /// The nodes that a script's variables name.
     pub script_nodes: Vec<String>,
     pub has_lost_node: bool,
@@ -52,6 +65,8 @@ pub struct InvariantChecker {
     job_indices: BTreeMap<u64, usize>,
     /// Node names by node number. A forgotten node comes back under a new number.
     node_names: BTreeMap<u32, String>,
+    pub jobs_with_failed_prolog: BTreeSet<usize>,
+    pub gathers: BTreeMap<usize, GatherTrace>,
     pub counts: BTreeMap<&'static str, u32>,
     pub violation: Option<ClusterViolation>,
 }
@@ -82,6 +97,10 @@ impl InvariantChecker {
         self.attempts.range((job, SubtaskId(0), Attempt(0))..(job + 1, SubtaskId(0), Attempt(0)))
     }
 
+    pub fn running_attempts(&self) -> Vec<SimAttemptKey> {
+        self.running.iter().copied().collect()
+    }
+
     /// Marks the attempts that a fault has hit, which may therefore be repeated.
     pub fn excuse_attempts(&mut self, is_hit: impl Fn(SimAttemptKey, &AttemptTrace) -> bool) {
         for (key, run) in &mut self.attempts {
@@ -99,6 +118,7 @@ impl InvariantChecker {
     ) {
         let run = self.attempt_mut(key);
         (run.node, run.node_id, run.cpus) = (node, number, cpus.clone());
+        run.is_held = false;
         if run.ordered_at == 0 {
             run.ordered_at = now;
         }
@@ -126,10 +146,11 @@ impl InvariantChecker {
         };
         let may_repeat = match job.work.kind {
             SimJobKind::Gang => job.request.step.is_none() && self.attempts_of_job(key.0).any(is_broken),
+            _ if run.is_out_of_memory => true,
             _ if run.is_stopped_for_step || run.is_cut_short() => true,
             _ => run.is_excused && run.reported_at_seq.is_none(),
         };
-        let is_forbidden = job.request.no_requeue && !run.is_requeued;
+        let is_forbidden = job.request.no_requeue && !run.is_requeued && !job.has_movable_placeholder();
         let loss = if run.exit_status.is_some() {
             ClusterViolation::Recomputed
         } else {
@@ -158,9 +179,15 @@ impl InvariantChecker {
             return Some(ClusterViolation::TwoAttempts(key));
         }
         for (step, script) in [(key, other), (other, key)] {
-            // A script shares its CPUs with its steps.
-            if let Some((_, attempt)) = jobs[step.0].parent_run.filter(|(job, _)| *job == script.0) {
-                return (attempt != script.2).then_some(ClusterViolation::StepOutlived(step));
+            // A script shares its CPUs with its steps, and a gather shares those of any job.
+            match jobs[step.0].parent_run {
+                Some(run) if run == script => return None,
+                Some(run) if run.0 == script.0 && jobs[run.0].has_movable_placeholder() => return None,
+                Some(run) if run.0 == script.0 && run.1 == script.1 => {
+                    return Some(ClusterViolation::StepOutlived(step));
+                }
+                _ if jobs[step.0].gather.is_some() => return None,
+                _ => {}
             }
         }
         let (a, b) = (&self.attempts[&key], &self.attempts[&other]);

@@ -1,6 +1,8 @@
 //! Checks at the end of a run: every job ends, with a status that the simulated faults explain, and no starter remains.
 
 use crate::checker::AttemptTrace;
+use crate::features::gaps::GapHistory;
+use crate::features::gathers;
 use crate::random_jobs::{SimJob, job_index};
 use crate::run::{ClusterSimulation, FAULTS_END, LEASE, SECOND};
 use crate::violation::ClusterViolation;
@@ -11,6 +13,8 @@ use dc_starter::rules::REPORT_RETENTION_LEASES;
 
 /// Jobs that have not ended by then are stuck.
 const STUCK_AFTER: Tick = FAULTS_END + 3600 * SECOND;
+/// The last epilogs end within this time, though each may wait for a prolog and for other epilogs.
+const HOOKS_END_WITHIN: Tick = 10 * LEASE;
 
 impl ClusterSimulation {
     /// Runs the final checks if all jobs have ended. Returns whether the run is over.
@@ -29,6 +33,17 @@ impl ClusterSimulation {
         let quiet = self.last_busy_at.max(self.faults_end);
         let mut is_clean = true;
         for (at, node) in self.nodes.iter().enumerate() {
+            let mut occupancies = node.machine.hooks.iter().flat_map(|hooks| hooks.occupancies());
+            if let Some(entry) = occupancies.next()
+                && let Some(link) = &node.link
+                && !link.has_fault
+                && self.links[at] == Some(link.number)
+            {
+                is_clean = false;
+                let job = job_index(entry.record.occupancy.uuid);
+                let due = quiet.max(link.since) + HOOKS_END_WITHIN;
+                self.checker.require(now < due, ClusterViolation::OccupancyRemains { node: at, job });
+            }
             let Some(job) = node.machine.starters.keys().next() else { continue };
             is_clean = false;
             // Without a scheduler, a starter has to end by its own timers.
@@ -50,6 +65,10 @@ impl ClusterSimulation {
         let job = &self.jobs[at];
         let Some(status) = job.status else { return };
         self.checker.count(match job.work.kind {
+            _ if job.gather.is_some() && status == 0 => "gathers completed",
+            _ if job.gather.is_some() => "gathers stopped",
+            _ if job.request.is_interactive() => "interactive jobs",
+            _ if job.request.parent_task().is_some() => "steps of tasks",
             _ if job.work.launcher == SimSubmitCommand::Mpirun => "mpirun steps",
             _ if job.request.step.is_some() => "srun steps",
             _ if job.parent_run.is_some() => "steps",
@@ -80,9 +99,7 @@ impl ClusterSimulation {
             When::AfterNotOk => self.jobs[other].status == Some(0),
             When::After | When::AfterAny => false,
         });
-        let is_orphan = job.parent_run.is_some_and(|(script, attempt)| {
-            self.checker.attempts[&(script, SubtaskId(0), attempt)].is_excused
-        });
+        let is_orphan = job.parent_run.is_some_and(|script| self.checker.attempts[&script].is_excused);
         // The journal has no time for a launch. A lost launch may have preceded any reboot since the job started, or
         // since its submission if a pause has shifted that start.
         let was_paused = self
@@ -106,13 +123,25 @@ impl ClusterSimulation {
                 .is_none_or(|it| it.task_count_on(it.nodes_min).max(it.cpus_per_task) <= 1)
             && job.request.own_allocation.as_ref().is_none_or(|holds| holds.nodes.nodes_min == 1);
         let must_move = is_narrow && job.request.detached && !self.faults.loses_nodes();
+        let is_in_gap =
+            matches!(job.id, Some(id) if GapHistory::of(&self.disk.records, id).length_ns.is_some());
+        // The wait for a prolog counts towards the time limit.
+        let may_time_out = is_in_gap || self.faults.features.hooks && job.request.time_min_ns.is_none();
+        let features = self.faults.features;
+        let may_lose_nodes = features.moves || features.hooks || !self.faults.is_undisturbed();
+        let has_lost_its_nodes = self.checker.jobs_with_failed_prolog.contains(&at)
+            || may_lose_nodes && status == exit::DC_ERROR && !runs().any(|run| run.has_started)
+            || job.request.no_kill && runs().any(|run| run.is_excused);
         runs().any(|run| run.exit_status == Some(status))
+            || status == exit::TIME_LIMIT && may_time_out
+            || status == exit::OUT_OF_MEMORY && runs().any(|run| run.is_out_of_memory)
+            || status == exit::CANCELLED && job.client.dies_at.is_some()
+            || job.request.is_interactive() && has_lost_its_nodes
+            || gathers::may_fail(job, self.faults.is_undisturbed())
             || is_unmet && [exit::DC_ERROR, exit::CANCELLED].contains(&status)
             || is_orphan
             || job.request.step.is_some()
-                && job.parent_run.is_some_and(|(script, attempt)| {
-                    self.has_fault_hit_steps((script, SubtaskId(0), attempt))
-                })
+                && job.parent_run.is_some_and(|script| self.has_fault_hit_steps(script))
             || job.request.no_requeue && status == exit::CANCELLED && runs().any(|run| run.is_preempted)
             || is_interrupted && status == Outcome::NODE_FAILED.exit_status()
             || !must_move && runs().any(|run| run.has_failed_to_start)

@@ -1,5 +1,7 @@
 //! Faults of a cluster, their frequency, and planted bugs that the checkers must find.
 
+use crate::features::SimFeatures;
+use crate::features::hooks::NodeHooks;
 use crate::node::SimNodeEvent;
 use crate::run::{ClusterSimulation, LEASE, MS, SECOND, SimEvent, SimSchedulerEvent};
 use crate::starter::SimStarter;
@@ -51,6 +53,7 @@ pub struct FaultRates {
     pub wrong_clocks: u32,
     /// Some jobs are in a queue that preempts the others.
     pub preempts: bool,
+    pub features: SimFeatures,
 }
 
 impl FaultRates {
@@ -75,6 +78,7 @@ impl FaultRates {
         harsh_lease_terms: 0,
         wrong_clocks: 0,
         preempts: false,
+        features: SimFeatures { bare_allocations: true, ..SimFeatures::NONE },
     };
 
     /// Only the scheduler fails, and ranks are paused: no attempt may be lost.
@@ -109,7 +113,19 @@ impl FaultRates {
         harsh_lease_terms: 300,
         wrong_clocks: 0,
         preempts: false,
+        features: SimFeatures { bare_allocations: true, ..SimFeatures::NONE },
     };
+
+    /// These faults in a cluster with other features.
+    #[must_use]
+    pub const fn with(self, features: SimFeatures) -> Self {
+        Self { features, ..self }
+    }
+
+    /// Whether the scheduler and all nodes work all the time, so that checks can set deadlines.
+    pub(crate) fn is_undisturbed(self) -> bool {
+        !self.loses_nodes() && self.scheduler_killed + self.bad_node + self.operated == 0 && !self.preempts
+    }
 
     /// Whether the scheduler can have a reason to declare a node lost.
     pub(crate) fn loses_nodes(self) -> bool {
@@ -153,6 +169,18 @@ pub enum PlantedClusterBug {
     ByeIgnored,
     /// Submissions lose `--no-requeue`.
     NoRequeueDropped,
+    /// Nodes report the end of a prolog when it starts.
+    PrologNotAwaited,
+    /// Nodes report the end of an epilog when it starts.
+    EpilogNotAwaited,
+    /// Submissions of scripts allow moves, whatever their owners have typed.
+    MovesAlwaysAllowed,
+    /// Submissions have a shorter `--time-min` than their owners have typed.
+    TimeMinShortened,
+    /// Submissions lose `--retry-mem`.
+    RetryMemDropped,
+    /// The scheduler takes a merge for done as soon as it has asked for it.
+    MergeNotAwaited,
 }
 
 /// A function that injects a fault at the node with this index.
@@ -373,6 +401,12 @@ impl ClusterSimulation {
         self.stall_link(at, true, true);
         let node = &mut self.nodes[at];
         (node.has_power, node.agent, node.link) = (false, None, None);
+        if let Some(hooks) = &mut node.machine.hooks {
+            hooks.on_power_off(self.queue.now);
+            if is_diskless {
+                *hooks = NodeHooks::default();
+            }
+        }
         if is_diskless {
             node.state_dir_id = self.random.next_u64();
             node.machine.directories.clear();

@@ -1,8 +1,10 @@
 //! A node as dcd's agent sees it: jobs' directories, starters, and the sockets to them.
 
+use crate::features::hooks::NodeHooks;
 use crate::starter::SimStarter;
 use dc_model::JobUuid;
-use dc_model::cluster::FromNode;
+use dc_model::cluster::occupancy::OccupancyOrder;
+use dc_model::cluster::{FromNode, ToNode};
 use dc_model::wire::{FromStarter, StarterHello, ToStarter};
 use dc_starter::client::dc_exec_client::DcExecClient;
 use dc_starter::client::{NodeJobDir, StarterConnectError, StarterControlEvent, StarterDisconnect};
@@ -77,6 +79,7 @@ pub enum SimAgentRequest {
     Send(FromNode),
     HangUp(String),
     Work(SimDcdTask),
+    Occupancy(OccupancyOrder),
 }
 
 #[derive(Default, Debug)]
@@ -86,6 +89,8 @@ pub struct SimMachine {
     pub epoch_seen: u32,
     pub directories: BTreeMap<JobUuid, SimJobDirectory>,
     pub starters: BTreeMap<JobUuid, SimStarter>,
+    /// `None` if the node has neither a prolog nor an epilog.
+    pub hooks: Option<NodeHooks>,
     /// What the agent has asked for during the current event.
     pub requests: Vec<SimAgentRequest>,
 }
@@ -160,5 +165,30 @@ impl AgentHost for SimMachine {
 
     fn clean_up(&mut self, cleanup: StarterCleanup) {
         self.requests.push(SimAgentRequest::Work(SimDcdTask::CleanUp(cleanup)));
+    }
+
+    fn store_announcement(&mut self, message: ToNode) -> Result<(), String> {
+        if let ToNode::Occupancy(order) = message {
+            self.requests.push(SimAgentRequest::Occupancy(order));
+        }
+        Ok(())
+    }
+
+    fn on_close(&mut self, job: JobUuid, _: bool) {
+        if let Some(hooks) = &mut self.hooks
+            && self.starters.contains_key(&job)
+        {
+            hooks.on_closing(job);
+        }
+    }
+
+    fn on_job_gone(&mut self, job: JobUuid) {
+        if let Some(hooks) = &mut self.hooks {
+            hooks.on_closed(job);
+        }
+    }
+
+    fn on_welcome(&mut self, _: u64) -> Option<FromNode> {
+        Some(FromNode::Occupancy(self.hooks.as_ref()?.list()))
     }
 }

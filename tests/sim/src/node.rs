@@ -1,14 +1,17 @@
 //! A simulated node's events, which drive dcd's real agent and the starter models.
 
 use crate::faults::PlantedClusterBug;
+use crate::features::hooks::HookEvent;
+use crate::features::{hook_checks, memory, moves};
 use crate::link::{SimConnection, UplinkMessage};
 use crate::machine::{SimAgentRequest, SimDcdTask, SimMachine};
 use crate::random_jobs::job_index;
 use crate::run::{ClusterSimulation, LEASE, MS, SECOND, SimEvent};
 use crate::starter::{SimStarter, SimStarterContext};
 use crate::violation::ClusterViolation;
-use dc_model::cluster::ToNode;
 use dc_model::cluster::node::NodeIncarnation;
+use dc_model::cluster::occupancy::{OccupancyPhase, OccupancyReport, OccupancyState};
+use dc_model::cluster::{FromNode, ToNode};
 use dc_model::wire::FromStarter;
 use dc_model::{JobUuid, Tick, Topology};
 use dcd::daemon::agent::{InheritedStarter, NodeAgent};
@@ -25,6 +28,7 @@ pub enum SimWakeup {
     Dcd,
     DcdReads(JobUuid),
     Starter(JobUuid),
+    Hooks,
 }
 
 #[derive(Clone, Debug)]
@@ -172,6 +176,7 @@ impl ClusterSimulation {
             _ => {}
         }
         self.finish_agent_turn(at);
+        self.advance_hooks(at);
         self.plan_wakeups(at);
     }
 
@@ -189,6 +194,9 @@ impl ClusterSimulation {
                 false => InheritedStarter::Absent(directory.load_ends(clock)),
             };
             agent.recover_job(machine, job_dir, starter, clock);
+        }
+        if let Some(hooks) = &mut machine.hooks {
+            hooks.on_dcd_started(self.queue.now);
         }
         node.agent = Some(agent);
     }
@@ -290,7 +298,23 @@ impl ClusterSimulation {
         }
         for request in std::mem::take(&mut node.machine.requests) {
             match request {
-                SimAgentRequest::Send(message) => self.send_to_scheduler(at, UplinkMessage::Message(message)),
+                SimAgentRequest::Send(message) => {
+                    let mut progress = Vec::new();
+                    if matches!(message, FromNode::Heartbeat { .. }) {
+                        for starter in self.nodes[at].machine.starters.values() {
+                            progress.extend(moves::progress_of(starter, &self.jobs, &self.checker));
+                        }
+                    }
+                    self.send_to_scheduler(at, UplinkMessage::Message(message));
+                    for message in progress {
+                        self.send_to_scheduler(at, UplinkMessage::Message(message));
+                    }
+                }
+                SimAgentRequest::Occupancy(order) => {
+                    if let Some(hooks) = &mut self.nodes[at].machine.hooks {
+                        hooks.on_order(order, self.queue.now);
+                    }
+                }
                 SimAgentRequest::Work(task) => self.queue.schedule_after(
                     5 * latency(&mut self.random),
                     SimEvent::Node(at, SimNodeEvent::Work(start, task)),
@@ -308,6 +332,35 @@ impl ClusterSimulation {
         }
     }
 
+    /// Lets dcd start the hooks that are due, and report those that have ended.
+    fn advance_hooks(&mut self, at: usize) {
+        let now = self.queue.now;
+        let SimNode { agent: Some(agent), machine, .. } = &mut self.nodes[at] else { return };
+        let Some(hooks) = &mut machine.hooks else { return };
+        let is_accepted = agent.is_accepted();
+        for event in hooks.advance(now, &machine.starters, &mut self.random, now < self.faults_end) {
+            self.trace(&(at, &event));
+            hook_checks::check_event(&mut self.checker, &self.jobs, at, &event, now);
+            let early_report = |number, phase| OccupancyReport::Changed {
+                number,
+                state: OccupancyState { phase, failure: String::new() },
+            };
+            let report = match (event, self.planted_bug) {
+                (HookEvent::Report(report), _) => report,
+                (HookEvent::PrologStarted(occupancy, _), PlantedClusterBug::PrologNotAwaited) => {
+                    early_report(occupancy.number, OccupancyPhase::Running)
+                }
+                (HookEvent::EpilogStarted(occupancy, _), PlantedClusterBug::EpilogNotAwaited) => {
+                    early_report(occupancy.number, OccupancyPhase::Done)
+                }
+                _ => continue,
+            };
+            if is_accepted {
+                self.send_to_scheduler(at, UplinkMessage::Message(FromNode::Occupancy(report)));
+            }
+        }
+    }
+
     /// Plans the next turn of each process of a node.
     pub fn plan_wakeups(&mut self, at: usize) {
         let (now, node, random) = (self.queue.now, &mut self.nodes[at], &mut self.random);
@@ -319,6 +372,11 @@ impl ClusterSimulation {
             if node.link.is_none() && !node.planned_wakeups.contains_key(&SimWakeup::Dial) {
                 wakes.push((SimWakeup::Dial, random.between(node.backoff / 2, node.backoff)));
                 node.backoff = (2 * node.backoff).min(LEASE / 10);
+            }
+            if let Some(hooks) = &node.machine.hooks
+                && let Some(due) = hooks.next_deadline(&node.machine.starters)
+            {
+                wakes.push((SimWakeup::Hooks, due.saturating_sub(now)));
             }
             for (job, socket) in agent.starter_channels() {
                 if socket.is_closed() || !socket.0.borrow().to_dcd.is_empty() {
@@ -352,6 +410,9 @@ impl ClusterSimulation {
         let node = &mut self.nodes[at];
         let mut cx = SimStarterContext {
             clock: node.clock(self.queue.now),
+            now: self.queue.now,
+            memory_bytes: memory::memory_of(node),
+            hooks: node.machine.hooks.as_ref(),
             slowness_permille: node.slowness_permille,
             starts_fail: node.defect == Some(SimNodeDefect::StartsFail),
             rank_killed: self.faults.rank_killed,

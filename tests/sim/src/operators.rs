@@ -63,6 +63,9 @@ impl ClusterSimulation {
         self.hang_up(at);
         let node = &mut self.nodes[at];
         (node.has_power, node.agent) = (false, None);
+        if let Some(hooks) = &mut node.machine.hooks {
+            hooks.on_power_off(self.queue.now);
+        }
         self.schedule_within(4 * LEASE, SimEvent::PowerOn(at));
     }
 }

@@ -1,11 +1,15 @@
 //! The scheduler's orders to starters: batched for each starter, as dcsched does.
 
+use crate::features::{gathers, memory, moves};
 use crate::random_jobs::{job_index, job_uuid};
 use crate::run::ClusterSimulation;
 use crate::violation::SimAttemptKey;
+use dc_job::core_pool::RankPlacement;
 use dc_model::cluster::ToNode;
-use dc_model::wire::{AttemptLaunch, FrameBuffer, FromStarter, OpenMpSetup, StarterHello, ToStarter};
-use dc_model::{CpuSet, JobUuid, Rank};
+use dc_model::wire::{
+    AttemptLaunch, FrameBuffer, FromStarter, LaunchResources, OpenMpSetup, StarterHello, ToStarter,
+};
+use dc_model::{JobUuid, Rank};
 use dcsched_core::cluster::Cluster;
 
 pub fn read_report(frame: &[u8]) -> Option<FromStarter> {
@@ -48,11 +52,21 @@ impl ClusterSimulation {
         id: u64,
         key: SimAttemptKey,
         rank: Rank,
-        cpus: &CpuSet,
+        placement: &RankPlacement,
     ) -> AttemptLaunch {
         let (job, subtask, attempt) = key;
+        let cpus = &placement.cpus;
+        let mut mem_bytes = 0;
+        if let Some((world, checker)) = self.observe() {
+            moves::check_launch(&world, checker, key, node);
+            gathers::check_launch(&world, checker, key, node);
+            mem_bytes = memory::limit_of_launch(&world, checker, id, key, placement);
+        }
+        self.checker.attempt_mut(key).mem_bytes = mem_bytes;
         self.check_allocation_cpus(node, id, cpus);
-        self.check_launch_allowed(id, key);
+        if !self.checker.attempt_mut(key).is_held {
+            self.check_launch_allowed(id, key);
+        }
         self.check_script_nodes(node, id, key);
         self.checker.on_launch_ordered(key, self.node_indices[&node], node, cpus, self.queue.now);
         let is_rerun =
@@ -74,7 +88,7 @@ impl ClusterSimulation {
             cpus: cpus.clone(),
             cores: need.cores,
             numa: None,
-            resources: Default::default(),
+            resources: LaunchResources { mem_bytes, ..LaunchResources::default() },
             cells: need.cells,
             block: None,
             args: Vec::new(),

@@ -9,19 +9,16 @@ use crate::work::SimJobKind;
 use dc_model::cluster::{ClusterRecord, StopNote};
 use dc_model::{Attempt, Outcome, Record, SubtaskId};
 use dcsched::sim::SimRng;
-use dcsched_core::cluster::{ClusterEvent, QueuePolicy, SchedulingPolicy, SiteCalendar};
+use dcsched_core::cluster::{QueuePolicy, SchedulingPolicy};
 
 const URGENT_QUEUE: &str = "urgent";
 
-pub fn preemption_policy_event() -> ClusterEvent {
+pub fn preemption_policy() -> SchedulingPolicy {
     let queues = vec![
         QueuePolicy { name: "main".to_owned(), preempt_grace_ns: 2 * SECOND, ..QueuePolicy::default() },
         QueuePolicy { name: URGENT_QUEUE.to_owned(), preempts: vec![0], ..QueuePolicy::default() },
     ];
-    ClusterEvent::Policy(Box::new((
-        SchedulingPolicy { queues, ..SchedulingPolicy::default() },
-        SiteCalendar::default(),
-    )))
+    SchedulingPolicy { queues, ..SchedulingPolicy::default() }
 }
 
 pub fn make_some_urgent(random: &mut SimRng, jobs: &mut [SimJob]) {
@@ -46,8 +43,11 @@ impl SimStarter {
         signal: u8,
         cx: &mut SimStarterContext,
     ) -> bool {
-        let may_end =
-            signal != SIGKILL && self.paused_since().is_none() && cx.jobs[self.job].work.kind.is_script();
+        let job = &cx.jobs[self.job];
+        let may_end = signal != SIGKILL
+            && self.paused_since().is_none()
+            && job.work.kind.is_script()
+            && job.client.dies_at.is_none();
         let Some(process) = self.processes.get_mut(&subtask).filter(|it| it.launch.attempt == attempt) else {
             return false;
         };
@@ -66,10 +66,9 @@ impl ClusterSimulation {
     /// [`ClusterViolation::Recomputed`] checks that it never runs again.
     pub fn check_own_ends(&mut self, at: usize, status: u8) {
         let (job, mut counts, mut violations) = (&self.jobs[at], Vec::new(), Vec::new());
-        let stopped = self
-            .checker
-            .attempts_of_job(at)
-            .filter(|(_, run)| (run.is_preempted || run.is_requeued) && !run.is_stopped_for_step);
+        let stopped = self.checker.attempts_of_job(at).filter(|(_, run)| {
+            (run.is_preempted || run.is_requeued) && !run.is_stopped_for_step && !run.is_out_of_memory
+        });
         for (&key, run) in
             stopped.filter(|(_, run)| job.work.kind.is_script() && run.reported_at_seq.is_some())
         {
@@ -121,8 +120,11 @@ impl ClusterSimulation {
         else {
             return;
         };
-        let Some(at) = self.job_index_of(*job).filter(|_| self.faults.preempts) else { return };
-        let script = self.jobs[at].parent_run.map(|(script, _)| script);
+        if !self.faults.preempts && !self.faults.features.moves_jobs() {
+            return;
+        }
+        let Some(at) = self.job_index_of(*job) else { return };
+        let script = self.jobs[at].parent_run;
         match record {
             ClusterRecord::Preempted { subtask, by, .. } => {
                 let is_urgent = |at: usize| self.jobs[at].request.scheduling.queue == URGENT_QUEUE;
@@ -142,7 +144,8 @@ impl ClusterSimulation {
             ClusterRecord::Job {
                 record: Record::AttemptFailed { subtask, attempt, outcome, .. }, ..
             } => {
-                let is_own = matches!(outcome, Outcome::Exited(_)) || self.jobs[at].request.no_requeue;
+                let is_own = matches!(outcome, Outcome::Exited(_) | Outcome::OutOfMemory)
+                    || self.jobs[at].request.no_requeue;
                 let is_counted = !is_own
                     && self
                         .checker

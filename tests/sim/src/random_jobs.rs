@@ -1,10 +1,14 @@
 //! Random jobs. `cores` are those of each node, the largest first.
 
+use crate::features::clients::SimClient;
+use crate::features::gathers::{SimGather, SimMerge};
+use crate::features::moves::SimSaving;
 use crate::run::{MS, SECOND};
+use crate::violation::SimAttemptKey;
 use crate::work::{SimJobKind, SimSubmitCommand, SimWorkload};
 use dc_job::job::SubtaskNeed;
 use dc_model::cluster::{AllocationRequest, Hold, NodeRequest, ResourceRequest, ShapeRequest, When};
-use dc_model::{Attempt, JobUuid, Tick};
+use dc_model::{JobUuid, Tick};
 use dcsched::sim::SimRng;
 
 /// A job as its simulated user sees it.
@@ -17,7 +21,7 @@ pub struct SimJob {
     /// Each run of this script submits this many steps, one after another.
     pub steps_per_run: u32,
     /// The run of a script that has submitted this step.
-    pub parent_run: Option<(usize, Attempt)>,
+    pub parent_run: Option<SimAttemptKey>,
     /// The exit status of the job's first subtask.
     pub exit_status: u8,
     pub submitted: Option<Tick>,
@@ -26,6 +30,13 @@ pub struct SimJob {
     pub status: Option<u8>,
     /// A step that was refused, or whose script has died before the scheduler stored the submission.
     pub is_abandoned: bool,
+    pub saving: SimSaving,
+    /// With less memory than this a rank is killed. In a script with steps, the tasks of its sruns are.
+    pub needed_bytes: u64,
+    /// Set if the job is a gather.
+    pub gather: Option<SimGather>,
+    pub merge: SimMerge,
+    pub client: SimClient,
 }
 
 impl SimJob {
@@ -42,7 +53,38 @@ impl SimJob {
             id: None,
             status: None,
             is_abandoned: false,
+            saving: SimSaving::Unannounced,
+            needed_bytes: 0,
+            gather: None,
+            merge: SimMerge::default(),
+            client: SimClient::default(),
         }
+    }
+
+    /// Whether the job is an interactive one that outlasts the node of its placeholder.
+    pub fn has_movable_placeholder(&self) -> bool {
+        self.request.is_interactive() && self.request.no_kill
+    }
+
+    /// The nodes that each run of a script or task has, and the cores on each.
+    pub fn nodes_and_cores(&self) -> Option<(u32, u32)> {
+        match (&self.request.own_allocation, &self.request.shape) {
+            (Some(allocation), _) => Some((allocation.nodes.nodes_min, allocation.cores)),
+            (None, Some(shape)) => Some((shape.nodes_min, shape.tasks_per_node)),
+            (None, None) => None,
+        }
+    }
+
+    pub fn give_script_shape(&mut self) {
+        let Some((nodes, cores)) = self.nodes_and_cores() else { return };
+        self.work.needs[0].cores = 1;
+        self.request.shape = Some(equal_shape(nodes as usize, cores).into());
+    }
+
+    pub fn give_tasks_allocations(&mut self, random: &mut SimRng, cores: &[u64]) {
+        let count = random.between(1, cores.len().min(3) as u64) as usize;
+        let shape = equal_shape(count, random.between(1, cores[count - 1]) as u32);
+        self.request.shape = Some(ShapeRequest { has_task_allocations: true, ..shape }.into());
     }
 
     pub fn is_finished(&self) -> bool {
@@ -72,6 +114,8 @@ pub fn random_work(random: &mut SimRng, kind: SimJobKind, subtasks_max: u64) -> 
         ranks: ranks as u32,
         ranks_min: ranks_min as u32,
         needs,
+        retry_mem_permille: 1000,
+        has_merge: false,
     }
 }
 
@@ -121,13 +165,11 @@ pub fn random_job(random: &mut SimRng, at: usize, cores: &[u64], has_limits: boo
             ..AllocationRequest::default()
         }));
         if random.chance(500) {
-            job.request.shape = Some(equal_shape(count, std::mem::replace(&mut need.cores, 1)).into());
+            job.give_script_shape();
         }
     }
     if kind == SimJobKind::Array && random.chance(400) {
-        let count = random.between(1, cores.len().min(3) as u64) as usize;
-        let shape = equal_shape(count, random.between(1, cores[count - 1]) as u32);
-        job.request.shape = Some(ShapeRequest { has_task_allocations: true, ..shape }.into());
+        job.give_tasks_allocations(random, cores);
     }
     if kind.is_script() {
         (job.request.detached, job.request.no_requeue) = (true, random.chance(300));

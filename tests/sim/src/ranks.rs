@@ -1,13 +1,14 @@
 //! A model of a starter's ranks: their launches, stops and ends.
 
 use crate::faults::PlantedClusterBug;
+use crate::features::{gathers, hook_checks, memory};
 use crate::run::{MS, SECOND, SIGKILL};
 use crate::starter::{SimStarter, SimStarterContext};
 use crate::steps::{has_mpirun_aborted, random_step};
 use crate::violation::SimAttemptKey;
 use crate::work::SimSubmitCommand;
 use dc_model::wire::{AttemptLaunch, FromStarter, StarterAttempt, StarterAttemptPhase};
-use dc_model::{Attempt, LaunchStage, Outcome, ResultMeta, SubtaskId, Tick};
+use dc_model::{Attempt, LaunchStage, Outcome, ResultMeta, SubtaskId, Tick, exit};
 
 /// A script's end is saved if it is not acknowledged within this time.
 const SAVE_END_AFTER: Tick = 20 * MS;
@@ -17,6 +18,7 @@ pub struct SimProcess {
     pub launch: AttemptLaunch,
     /// When the process ends; `None` while it waits for the end of another attempt.
     pub ends_at: Option<Tick>,
+    started_at: Tick,
     /// The signal by which dc stops the process.
     signal: Option<u8>,
     /// The step that this script waits for.
@@ -26,15 +28,11 @@ pub struct SimProcess {
 
 impl SimProcess {
     /// Lets a script submit its next step; returns whether it has one.
-    fn submit_next_step(
-        &mut self,
-        key @ (script, _, attempt): SimAttemptKey,
-        cx: &mut SimStarterContext,
-    ) -> bool {
+    fn submit_next_step(&mut self, key: SimAttemptKey, cx: &mut SimStarterContext) -> bool {
         let Some(left) = self.steps_left.checked_sub(1) else { return false };
         (self.step, self.steps_left) = (Some(cx.jobs.len()), left);
         let nodes = &cx.checker.attempt_mut(key).script_nodes;
-        cx.jobs.push(random_step(cx.random, &cx.jobs[script], (script, attempt), nodes));
+        cx.jobs.push(random_step(cx.random, &cx.jobs[key.0], key, nodes));
         true
     }
 
@@ -100,6 +98,7 @@ impl SimStarter {
             SimProcess {
                 launch,
                 ends_at: None,
+                started_at: 0,
                 signal: None,
                 step: None,
                 steps_left: cx.jobs[self.job].steps_per_run,
@@ -124,7 +123,12 @@ impl SimStarter {
             );
         }
         process.ends_at = Some(cx.clock + process.launch.cells * MS * cx.slowness_permille / 1000);
+        process.started_at = cx.clock;
         cx.checker.on_start(key, cx.jobs);
+        memory::check_start(cx.checker, cx.jobs, key, cx.memory_bytes);
+        if let Some(hooks) = cx.hooks {
+            hook_checks::check_start(hooks, cx.checker, cx.jobs, key, &process.launch.cpus, cx.now);
+        }
         process.submit_next_step(key, cx);
         self.send_report(FromStarter::Started { subtask, attempt, pid: 1, from: None }, None);
     }
@@ -158,9 +162,22 @@ impl SimStarter {
             let Some(process) = self.processes.get_mut(&subtask) else { continue };
             let outcome = if let Some(signal) = process.signal {
                 Outcome::Signalled(signal)
-            } else if process.is_waiting_for_step(key, cx) {
+            } else if process.is_waiting_for_step(key, cx)
+                || cx.jobs[job].client.dies_at.is_some()
+                || gathers::is_asleep(cx.jobs, job)
+            {
                 process.ends_at = Some(cx.clock + 2 * SECOND);
                 continue;
+            } else if process.launch.resources.mem_bytes < cx.jobs[job].needed_bytes
+                && cx.jobs[job].steps_per_run == 0
+            {
+                cx.checker.attempt_mut(key).exit_status = Some(exit::OUT_OF_MEMORY);
+                cx.checker.attempt_mut(key).is_out_of_memory = true;
+                if let Some(script) = cx.jobs[job].parent_run {
+                    cx.checker.count("steps' tasks out of memory");
+                    cx.checker.attempt_mut(script).is_out_of_memory = true;
+                }
+                Outcome::OutOfMemory
             } else if !cx.jobs[job].work.kind.is_script()
                 && cx.jobs[job].work.launcher == SimSubmitCommand::Dc
                 && cx.random.chance(cx.rank_killed)
@@ -184,17 +201,18 @@ impl SimStarter {
     }
 
     fn end_process(&mut self, subtask: SubtaskId, outcome: Outcome, cx: &mut SimStarterContext) {
-        let Some(SimProcess { launch, ends_at, signal, .. }) = self.processes.remove(&subtask) else {
+        let Some(SimProcess { launch, ends_at, started_at, signal, .. }) = self.processes.remove(&subtask)
+        else {
             return;
         };
         cx.checker.on_halted((self.job, subtask, launch.attempt));
-        self.report_end(
-            &launch,
-            outcome,
-            signal.is_some(),
-            ends_at.map_or(0, |_| launch.cells.max(1) * MS),
-            cx,
-        );
+        let ran_ns = match ends_at {
+            None => 0,
+            // `--retry-mem` tells from the run time whether a run began before the last raise.
+            Some(_) if cx.jobs[self.job].needed_bytes > 0 => (cx.clock - started_at).max(1),
+            Some(_) => launch.cells.max(1) * MS,
+        };
+        self.report_end(&launch, outcome, signal.is_some(), ran_ns, cx);
         let successor = self
             .processes
             .iter_mut()

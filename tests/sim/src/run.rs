@@ -5,17 +5,21 @@ use crate::allocations::{SimAllocation, random_allocations};
 use crate::checker::InvariantChecker;
 use crate::disk::SimJournal;
 use crate::faults::{FaultRates, PlantedClusterBug};
+use crate::features::hooks::NodeHooks;
+use crate::features::{self, clients, gaps};
 use crate::link::UplinkMessage;
 use crate::node::{SimNode, SimNodeDefect, SimNodeEvent};
 use crate::queue::VirtualTimeQueue;
 use crate::random_jobs::{SimJob, random_job};
 use crate::scheduler::SimScheduler;
+use crate::view::WorldView;
 use crate::violation::ClusterViolation;
 use dc_model::Tick;
 use dc_model::lease::{LeaseExpiryAction, LeaseTerms};
 use dcsched::sim::SimRng;
 use dcsched_core::cluster::{ClusterConfig, ClusterEvent};
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 pub const MS: Tick = 1_000_000;
 pub const SECOND: Tick = 1000 * MS;
@@ -90,6 +94,7 @@ pub struct ClusterSimulation {
     /// When a job was last seen unfinished.
     pub last_busy_at: Tick,
     pub allocations: Vec<SimAllocation>,
+    pub maintenances: Vec<Range<Tick>>,
     pub checker: InvariantChecker,
     pub action_hash: ActionHash,
     pub is_trace: bool,
@@ -131,7 +136,11 @@ impl ClusterSimulation {
         let mut config = ClusterConfig {
             lease_ns: LEASE,
             lease_terms,
-            client_lost_ns: 86_400 * SECOND,
+            client_lost_ns: if faults.features.has_clients() {
+                clients::CLIENT_LOST
+            } else {
+                86_400 * SECOND
+            },
             decode_ahead_jobs: 2,
             ..ClusterConfig::default()
         };
@@ -157,8 +166,23 @@ impl ClusterSimulation {
         if faults.preempts {
             crate::preempt::make_some_urgent(&mut random, &mut jobs);
         }
+        let features = faults.features;
+        for job in &mut jobs {
+            features.add_options(&mut random, job, &cores);
+        }
+        for node in &mut nodes {
+            if features.hooks && random.chance(800) {
+                node.machine.hooks = Some(NodeHooks::default());
+            }
+        }
+        let maintenances = if features.gaps { gaps::random_maintenances(&mut random) } else { Vec::new() };
+        let mut allocations = Vec::new();
+        if features.bare_allocations {
+            allocations = random_allocations(&mut random, &cores, &mut jobs);
+        }
         Self {
-            allocations: random_allocations(&mut random, &cores, &mut jobs),
+            allocations,
+            maintenances,
             links: vec![None; nodes.len()],
             nodes,
             jobs,
@@ -254,9 +278,30 @@ impl ClusterSimulation {
                 self.release_some_held_jobs();
                 self.maybe_start_queue();
                 self.repair_nodes();
+                self.use_features();
+                if let Some((world, checker)) = self.observe() {
+                    features::check_state(&world, checker);
+                }
                 self.queue.schedule_after(2 * SECOND, SimEvent::Inspect);
             }
         }
+    }
+
+    /// What a check may read, and the checker that it reports to. `None` while no scheduler runs.
+    pub fn observe(&mut self) -> Option<(WorldView<'_>, &mut InvariantChecker)> {
+        let world = WorldView {
+            now: self.queue.now,
+            faults: self.faults,
+            epoch: self.epoch,
+            jobs: &self.jobs,
+            nodes: &self.nodes,
+            links: &self.links,
+            node_indices: &self.node_indices,
+            records: &self.disk.records,
+            maintenances: &self.maintenances,
+            cluster: &self.scheduler.as_ref()?.cluster,
+        };
+        Some((world, &mut self.checker))
     }
 
     pub fn node_id_of(&self, at: usize) -> Option<u32> {

@@ -2,15 +2,20 @@
 
 use crate::disk::replay_journal;
 use crate::faults::{OPERATOR_DRAIN_REASON, PlantedClusterBug};
+use crate::features::hooks::HOOK_FAILURE;
+use crate::features::{self, gaps, gathers, hook_checks};
 use crate::link::UplinkMessage;
 use crate::orders::read_report;
 use crate::random_jobs::{job_index, job_uuid};
 use crate::run::{ClusterSimulation, LEASE, MS, SimEvent, SimSchedulerEvent};
 use crate::violation::ClusterViolation;
-use dc_model::cluster::{ClusterRecord, FromNode, ToNode};
+use dc_model::cluster::occupancy::{OccupancyOrder, OccupancyReport, OccupancyState};
+use dc_model::cluster::{ClusterRecord, FromNode, MoveNote, ToNode};
 use dc_model::wire::{AttemptLaunch, FromStarter, GangLaunch, ToStarter};
 use dc_model::{JobUuid, MpiFamily, Tick};
-use dcsched_core::cluster::{Cluster, ClusterAction, ClusterEvent, NodeRegistration};
+use dcsched_core::cluster::{
+    Cluster, ClusterAction, ClusterEvent, NodeRegistration, SchedulingPolicy, SiteCalendar,
+};
 use std::collections::BTreeMap;
 
 #[derive(Debug)]
@@ -23,6 +28,25 @@ pub struct SimScheduler {
     pub orders: BTreeMap<(u32, JobUuid), Vec<u8>>,
     /// The orders of a rerun, a requeued job or a job with `--no-requeue` wait until this many records are durable.
     pub held_until_durable: BTreeMap<JobUuid, usize>,
+    /// The number of the record that has drained a node for a failed hook, by node and occupancy.
+    pub hook_drains: BTreeMap<(u32, u64), usize>,
+}
+
+/// The numbers of the occupancies that a node reports as failed.
+fn failed_occupancies(report: &OccupancyReport) -> Vec<u64> {
+    let states: Vec<(u64, &OccupancyState)> = match report {
+        OccupancyReport::List(all) => {
+            all.iter().map(|(occupancy, state)| (occupancy.number, state)).collect()
+        }
+        OccupancyReport::Changed { number, state } => vec![(*number, state)],
+    };
+    let mut numbers = Vec::new();
+    for (number, state) in states {
+        if !state.failure.is_empty() {
+            numbers.push(number);
+        }
+    }
+    numbers
 }
 
 impl ClusterSimulation {
@@ -44,11 +68,19 @@ impl ClusterSimulation {
             due: Tick::MAX,
             orders: BTreeMap::new(),
             held_until_durable: BTreeMap::new(),
+            hook_drains: BTreeMap::new(),
         });
         self.node_indices.clear();
         self.set_head_clock();
-        if self.faults.preempts {
-            self.step(crate::preempt::preemption_policy_event());
+        if self.faults.preempts || self.faults.features.gaps {
+            let policy = if self.faults.preempts {
+                crate::preempt::preemption_policy()
+            } else {
+                SchedulingPolicy::default()
+            };
+            let maintenance = self.maintenances.iter().map(gaps::maintenance_window).collect();
+            let calendar = SiteCalendar { maintenance, ..SiteCalendar::default() };
+            self.step(ClusterEvent::Policy(Box::new((policy, calendar))));
         }
         self.step(ClusterEvent::Start);
         // Clients attach again, and learn of jobs that have ended.
@@ -71,13 +103,22 @@ impl ClusterSimulation {
         }
         self.check_gangs(&actions);
         let mut to_disconnect = Vec::new();
+        let mut to_merge = Vec::new();
         for action in actions {
             self.trace(&action);
+            if let (ClusterAction::Merge { job }, PlantedClusterBug::MergeNotAwaited) =
+                (&action, self.planted_bug)
+            {
+                to_merge.push(*job);
+            }
             self.perform_action(action, &mut to_disconnect);
         }
         self.send_all_orders();
         self.plan_turn();
         to_disconnect.into_iter().for_each(|at| self.disconnect(at));
+        for job in to_merge {
+            self.step(ClusterEvent::MergeEnded { job, status: 0 });
+        }
     }
 
     /// Plans the core's next deadline and the next sync.
@@ -147,7 +188,7 @@ impl ClusterSimulation {
                 ..
             } => {
                 let Some(at) = self.job_index_of(job) else { return };
-                let launch = self.checked_launch(node, job, (at, subtask, attempt), rank, &placement.cpus);
+                let launch = self.checked_launch(node, job, (at, subtask, attempt), rank, &placement);
                 self.queue_order(
                     node,
                     job_uuid(at),
@@ -156,16 +197,13 @@ impl ClusterSimulation {
             }
             ClusterAction::LaunchGang { node, job, attempt, members, nodes, .. } => {
                 let Some(at) = self.job_index_of(job) else { return };
+                if let Some((world, checker)) = self.observe() {
+                    hook_checks::check_launch(&world, checker, (at, members[0].subtasks[0], attempt), &nodes);
+                }
                 let mut ranks = Vec::new();
                 for member in members {
                     let launch = |subtask| {
-                        self.checked_launch(
-                            node,
-                            job,
-                            (at, subtask, attempt),
-                            member.rank,
-                            &member.placement.cpus,
-                        )
+                        self.checked_launch(node, job, (at, subtask, attempt), member.rank, &member.placement)
                     };
                     ranks.push(member.subtasks.into_iter().map(launch).collect());
                 }
@@ -182,7 +220,17 @@ impl ClusterSimulation {
             ClusterAction::Stop { node, job, subtask, attempt, signal } => {
                 self.queue_order(node, job, &ToStarter::Stop { subtask, attempt, signal })
             }
-            ClusterAction::Occupancy { .. } => unreachable!("no simulated node lists occupancies"),
+            ClusterAction::Occupancy { node, order } => {
+                let mut drain_seq = 0;
+                if let (OccupancyOrder::Forget { number }, Some(scheduler)) = (&order, &mut self.scheduler) {
+                    drain_seq = scheduler.hook_drains.remove(&(node, *number)).unwrap_or(0);
+                }
+                let is_drain_durable = drain_seq <= self.disk.durable_count;
+                if let Some((world, checker)) = self.observe() {
+                    hook_checks::check_order(&world, checker, node, &order, is_drain_durable);
+                }
+                self.send_to_node(node, ToNode::Occupancy(order));
+            }
             ClusterAction::SendUserSignal { .. } => unreachable!("no simulated queue has preempt_signal"),
             ClusterAction::DismissWorker { .. } => unreachable!("no simulated kernel calls dc_next"),
             ClusterAction::Suspend { .. } | ClusterAction::RunProvider { .. } => {
@@ -208,9 +256,12 @@ impl ClusterSimulation {
                 }
             }
             ClusterAction::Refused { request, .. } => self.on_refused(request),
-            // No simulated job has a merge.
-            ClusterAction::Merge { .. }
-            | ClusterAction::Sync
+            ClusterAction::Merge { job } => {
+                if let Some(at) = self.job_index_of(job) {
+                    gathers::check_merge_request(&mut self.checker, &self.jobs, at);
+                }
+            }
+            ClusterAction::Sync
             | ClusterAction::DeferredEnd { .. }
             | ClusterAction::AllocationGranted { .. }
             | ClusterAction::AllocationEnded { .. }
@@ -227,6 +278,7 @@ impl ClusterSimulation {
             ClusterRecord::Job { job, record: dc_model::Record::Stopping { .. } }
                 if self.job_index_of(*job).is_some_and(|at| self.jobs[at].request.step.is_none()) => {}
             ClusterRecord::Requeued { job }
+            | ClusterRecord::MoveNoted { job, note: MoveNote::GapTaken { .. } | MoveNote::Stopped { .. } }
             | ClusterRecord::Job { job, record: dc_model::Record::Stopping { .. } } => {
                 if let (Some(at), Some(scheduler)) = (self.job_index_of(*job), &mut self.scheduler) {
                     scheduler.held_until_durable.insert(job_uuid(at), self.disk.records.len() + 1);
@@ -235,7 +287,9 @@ impl ClusterSimulation {
             ClusterRecord::NodeLost { node } if self.faults.loses_nodes() => {
                 self.checker.excuse_attempts(|_, run| run.node_id == *node)
             }
-            ClusterRecord::NodeDrain { node, drain: true, reason } if reason != OPERATOR_DRAIN_REASON => {
+            ClusterRecord::NodeDrain { node, drain: true, reason }
+                if ![OPERATOR_DRAIN_REASON, HOOK_FAILURE].contains(&reason.as_str()) =>
+            {
                 let is_bad =
                     self.checker.attempts.values().any(|run| run.node_id == *node && run.has_failed_to_start);
                 self.checker.count("bad nodes drained");
@@ -246,6 +300,12 @@ impl ClusterSimulation {
         self.check_time_limit(&record);
         self.check_preemption(&record);
         self.check_steps(&record);
+        if let Some((world, checker)) = self.observe() {
+            features::check_record(&world, checker, &record);
+            if let Some((id, key)) = hook_checks::note_held_launch(&world, checker, &record) {
+                self.check_launch_allowed(id, key);
+            }
+        }
         self.checker.on_record_appended(&record, &self.jobs);
         self.disk.records.push(record);
     }
@@ -256,7 +316,10 @@ impl ClusterSimulation {
         for action in actions {
             if let ClusterAction::LaunchGang { job, attempt, members, nodes, .. } = action {
                 let key = self.job_index_of(*job).map(|at| (at, members[0].subtasks[0], *attempt));
-                if key.and_then(|key| self.checker.attempts.get(&key)).is_some_and(|run| !run.has_started) {
+                if key
+                    .and_then(|key| self.checker.attempts.get(&key))
+                    .is_some_and(|run| !run.has_started && !run.is_held)
+                {
                     self.checker.count("lost launches repeated");
                     continue;
                 }
@@ -264,8 +327,15 @@ impl ClusterSimulation {
                 count.0 += members.len();
             }
         }
-        if let Some(((job, _), _)) = launched.iter().find(|(_, (count, all))| count != all) {
-            self.checker.fail(ClusterViolation::PartialGangLaunch(*job));
+        for ((job, _), (count, all)) in launched {
+            let Some(at) = self.job_index_of(job) else { continue };
+            // A launch that waits for a prolog is dropped if that fails, or if its node is lost. The ranks of a step or
+            // a gather wait only for the prolog of their own node.
+            let may_be_held = self.faults.features.hooks
+                && (self.checker.jobs_with_failed_prolog.contains(&at)
+                    || self.jobs[at].request.allocation.is_some()
+                    || !self.faults.is_undisturbed());
+            self.checker.require(count == all || may_be_held, ClusterViolation::PartialGangLaunch(job));
         }
     }
 
@@ -352,13 +422,34 @@ impl ClusterSimulation {
             FromNode::CannotOpen { job, why, .. } => {
                 self.step(ClusterEvent::NodeRefusedJob { node, job, why })
             }
+            FromNode::Occupancy(report) => {
+                // The daemon drains the node before the core learns of a failure.
+                let failed = failed_occupancies(&report);
+                let Some(scheduler) = &mut self.scheduler else { return };
+                let is_in_service =
+                    matches!(scheduler.cluster.node(node), Some(view) if view.drain_reason().is_none());
+                if is_in_service && !failed.is_empty() {
+                    for number in failed {
+                        scheduler.hook_drains.insert((node, number), self.disk.records.len() + 1);
+                    }
+                    self.checker.count("nodes drained for a hook");
+                    self.step(ClusterEvent::Drain { node, drain: true, reason: HOOK_FAILURE.to_owned() });
+                }
+                if matches!(&report, OccupancyReport::List(all) if !all.is_empty()) {
+                    self.checker.count("registrations with occupancies");
+                }
+                self.step(ClusterEvent::Occupancy { node, report });
+            }
+            FromNode::Progress { job, ranks, polls_for_checkpoints } => {
+                let Some(scheduler) = &self.scheduler else { return };
+                let Some(job) = scheduler.cluster.job_by_uuid(job) else { return };
+                self.step(ClusterEvent::Checkpoints { job, progress: ranks, polls_for_checkpoints });
+            }
             FromNode::Register(_)
             | FromNode::Unhealthy { .. }
             | FromNode::RebootFailed { .. }
             | FromNode::ListJobs { .. }
-            | FromNode::ChecksPassed { .. }
-            | FromNode::Occupancy(_)
-            | FromNode::Progress { .. } => {}
+            | FromNode::ChecksPassed { .. } => {}
         }
     }
 }

@@ -2,6 +2,7 @@
 
 use crate::checker::InvariantChecker;
 use crate::faults::PlantedClusterBug;
+use crate::features::hooks::NodeHooks;
 use crate::machine::{SimJobDirectory, SimSocket};
 use crate::orders::read_report;
 use crate::random_jobs::{SimJob, job_uuid};
@@ -22,6 +23,10 @@ const FIRST_LEASE: Tick = 30 * SECOND;
 pub struct SimStarterContext<'a> {
     /// The node's time.
     pub clock: Tick,
+    /// The true time.
+    pub now: Tick,
+    pub memory_bytes: u64,
+    pub hooks: Option<&'a NodeHooks>,
     pub slowness_permille: u64,
     pub starts_fail: bool,
     pub rank_killed: u32,
@@ -202,13 +207,13 @@ impl SimStarter {
             ToStarter::Stop { subtask, attempt, signal }
                 if self.maybe_end_before_signal(subtask, attempt, signal, cx) => {}
             ToStarter::Stop { subtask, attempt, signal } => self.stop(subtask, attempt, signal, cx),
-            // Some kernels checkpoint at once, and the others never answer.
-            ToStarter::Save { subtask, attempt, .. } if cx.random.chance(700) => {
-                self.send(StarterControlEvent::Transient(FromStarter::Saved {
-                    subtask,
-                    attempt,
-                    has_checkpoint: true,
-                }));
+            ToStarter::Save { subtask, attempt, .. } => {
+                let Some(has_checkpoint) = cx.jobs[self.job].saving.answer(cx.random) else { return };
+                if let Some(run) = cx.checker.attempts.get_mut(&(self.job, subtask, attempt)) {
+                    run.has_saved |= has_checkpoint;
+                }
+                let report = FromStarter::Saved { subtask, attempt, has_checkpoint };
+                self.send(StarterControlEvent::Transient(report));
             }
             ToStarter::Ack { seq } => {
                 let unacknowledged: Vec<_> = self

@@ -2,26 +2,24 @@
 //! scripts do, so only the scheduler can keep it from completing without its work.
 
 use crate::checker::{AttemptTrace, InvariantChecker};
+use crate::features::hook_checks;
+use crate::features::moves::SimSaving;
 use crate::random_jobs::{SimJob, random_work};
 use crate::run::{ClusterSimulation, LEASE};
 use crate::violation::{ClusterViolation, SimAttemptKey};
 use crate::work::{SimJobKind, SimSubmitCommand, SimWorkload};
 use dc_job::job::SubtaskNeed;
 use dc_model::cluster::{ClusterRecord, NodeRequest, StepRequest};
-use dc_model::{Attempt, Record, SubtaskId};
+use dc_model::{Record, StopReason, SubtaskId};
 use dcsched::sim::SimRng;
 
 /// The limit on reruns of a script, as in docs/design/cluster-states.md.
 const RERUNS_MAX: u32 = 8;
 
 /// Creates a random step for this run of a script, whose variables name `nodes`.
-pub fn random_step(
-    random: &mut SimRng,
-    script: &SimJob,
-    run: (usize, Attempt),
-    mut nodes: &[String],
-) -> SimJob {
-    let cores = script.request.own_allocation.as_ref().map_or(1, |holds| holds.cores);
+pub fn random_step(random: &mut SimRng, script: &SimJob, run: SimAttemptKey, mut nodes: &[String]) -> SimJob {
+    let (_, cores) = script.nodes_and_cores().unwrap_or((1, 1));
+    let task = if script.work.kind == SimJobKind::Array { Some(run.1.0) } else { None };
     let all = nodes.len() as u32;
     let (launcher, count, tasks, cores_each) = match random.below(10) {
         0..3 => {
@@ -30,10 +28,14 @@ pub fn random_step(
             } else {
                 (SimJobKind::Plain, 4)
             };
-            return SimJob {
-                parent_run: Some(run),
-                ..SimJob::new(script.uid, random_work(random, kind, most))
-            };
+            let mut step = SimJob::new(script.uid, random_work(random, kind, most));
+            step.parent_run = Some(run);
+            step.request.array_task = task;
+            if script.saving == SimSaving::InSteps {
+                step.saving = SimSaving::AtOnce;
+                step.request.continues_in_rerun = true;
+            }
+            return step;
         }
         3..5 => {
             // Open MPI starts no daemon on the script's own node.
@@ -50,14 +52,15 @@ pub fn random_step(
     };
     let need = |_| SubtaskNeed { cells: random.between(1, 10_000), cores: cores_each, mem_bytes: 0 };
     let needs = (0..tasks).map(need).collect();
-    let work = SimWorkload { kind: SimJobKind::Gang, launcher, ranks: tasks, ranks_min: tasks, needs };
+    let work = SimWorkload::gang(launcher, needs);
     let mut step = SimJob { parent_run: Some(run), ..SimJob::new(script.uid, work) };
     step.exit_status = if random.chance(100) { 3 } else { 0 };
+    step.needed_bytes = script.needed_bytes;
     step.request.no_kill = random.chance(300);
     step.request.nodes = NodeRequest { nodes_min: count, only: nodes.to_vec(), ..NodeRequest::default() };
     let plane = u32::from(random.chance(200));
     step.request.step = Some(
-        StepRequest { overlaps: launcher == SimSubmitCommand::Mpirun, plane, ..StepRequest::default() }
+        StepRequest { task, overlaps: launcher == SimSubmitCommand::Mpirun, plane, ..StepRequest::default() }
             .into(),
     );
     step
@@ -73,9 +76,8 @@ pub fn has_mpirun_aborted(checker: &InvariantChecker, jobs: &[SimJob], step: usi
 
 impl ClusterSimulation {
     /// The srun and mpirun steps of a script's run.
-    fn slurm_steps(&self, (script, _, attempt): SimAttemptKey) -> impl Iterator<Item = (usize, &SimJob)> {
-        let is_its =
-            move |job: &SimJob| job.parent_run == Some((script, attempt)) && job.request.step.is_some();
+    fn slurm_steps(&self, run: SimAttemptKey) -> impl Iterator<Item = (usize, &SimJob)> {
+        let is_its = move |job: &SimJob| job.parent_run == Some(run) && job.request.step.is_some();
         self.jobs.iter().enumerate().filter(move |(_, job)| is_its(job))
     }
 
@@ -85,24 +87,32 @@ impl ClusterSimulation {
 
     /// Records the nodes that a script's variables name, and checks that they are as many as it requested.
     pub fn check_script_nodes(&mut self, node: u32, id: u64, key: SimAttemptKey) {
-        let (Some(scheduler), Some(holds)) = (&self.scheduler, &self.jobs[key.0].request.own_allocation)
-        else {
-            return;
-        };
-        let cluster = &scheduler.cluster;
-        let nodes =
-            cluster.nodes_of_script(id, None, node).into_iter().filter_map(|it| cluster.node(it.node));
-        let names: Vec<_> = nodes.map(|node| node.name().to_owned()).collect();
-        self.checker
-            .require(names.len() == holds.nodes.nodes_min as usize, ClusterViolation::NodesMissing(key));
-        self.checker.attempt_mut(key).script_nodes = names;
+        let Some((world, checker)) = self.observe() else { return };
+        let job = &world.jobs[key.0];
+        let Some((node_count, _)) = job.nodes_and_cores() else { return };
+        let task = if job.work.kind == SimJobKind::Array { Some(key.1.0) } else { None };
+        let mut numbers = Vec::new();
+        let mut names = Vec::new();
+        for held in world.cluster.nodes_of_script(id, task, node) {
+            let Some(view) = world.cluster.node(held.node) else { continue };
+            numbers.push(held.node);
+            names.push(view.name().to_owned());
+        }
+        // An salloc has got its list of nodes before the prologs, and before its placeholder moves.
+        let may_be_short = job.request.is_interactive() && (world.faults.features.hooks || key.2.0 > 1);
+        let is_whole = names.len() == node_count as usize || may_be_short;
+        checker.require(is_whole, ClusterViolation::NodesMissing(key));
+        checker.attempt_mut(key).script_nodes = names;
+        hook_checks::check_launch(&world, checker, key, &numbers);
     }
 
-    /// srun fails when its step is refused. Other commands are repeated.
+    /// srun fails when its step is refused, and dcrun does without its gather. Other commands are repeated.
     pub fn on_refused(&mut self, request: u64) {
-        if let Some(step) = self.jobs.get_mut(request as usize).filter(|job| job.request.step.is_some()) {
-            step.is_abandoned = true;
+        let Some(job) = self.jobs.get_mut(request as usize) else { return };
+        if job.gather.is_some() {
+            self.checker.count("gathers refused");
         }
+        job.is_abandoned |= job.request.step.is_some() || job.gather.is_some();
     }
 
     pub fn check_steps(&mut self, record: &ClusterRecord) {
@@ -130,10 +140,15 @@ impl ClusterSimulation {
                     .for_each(|run| run.has_lost_node |= has_it(&run.script_nodes));
             }
             ClusterRecord::Job { job, record: Record::Done { subtask, attempt, .. } } => {
-                if let Some(at) =
-                    self.job_index_of(job).filter(|at| self.jobs[*at].work.kind == SimJobKind::Script)
-                {
+                if let Some(at) = self.job_index_of(job).filter(|at| self.jobs[*at].work.kind.is_script()) {
                     self.check_work_done((at, subtask, attempt));
+                }
+            }
+            // The steps of a job that is stopped for good end with it.
+            ClusterRecord::Job { job, record: Record::Stopping { reason } } => {
+                let Some(at) = self.job_index_of(job) else { return };
+                if reason == StopReason::TimeLimit || self.jobs[at].request.is_interactive() {
+                    self.checker.excuse_attempts(|key, _| key.0 == at);
                 }
             }
             _ => {}

@@ -2,13 +2,16 @@
 //! obeyed.
 
 use crate::faults::PlantedClusterBug;
+use crate::features::{clients, gathers, moves};
 use crate::random_jobs::job_uuid;
 use crate::run::{ClusterSimulation, SECOND, SimEvent};
+use crate::scheduler::SimScheduler;
 use crate::violation::{ClusterViolation, SimAttemptKey};
 use crate::work::SimJobKind;
 use dc_model::Record;
-use dc_model::cluster::{After, Change, ClusterRecord, Hold, ResourceRequest, When};
+use dc_model::cluster::{After, Change, ClusterRecord, Hold, When};
 use dcsched_core::cluster::{ClusterEvent, DecodedSubmission, JobSubmission};
+use std::sync::Arc;
 
 impl ClusterSimulation {
     fn job_id_of(&self, job: usize) -> Option<u64> {
@@ -28,7 +31,7 @@ impl ClusterSimulation {
             let Some(job) = self.jobs[other].id else { return };
             self.jobs[at].request.waits.after = vec![After::new(when, job)];
         }
-        if let Some((script, _)) = self.jobs[at].parent_run {
+        if let Some((script, ..)) = self.jobs[at].parent_run {
             let mut starters = self
                 .nodes
                 .iter()
@@ -52,16 +55,63 @@ impl ClusterSimulation {
         }
         let job = &mut self.jobs[at];
         job.submitted.get_or_insert(self.queue.now);
-        let no_requeue = job.request.no_requeue && self.planted_bug != PlantedClusterBug::NoRequeueDropped;
+        let mut request = job.request.clone();
+        match (self.planted_bug, &mut request.shape) {
+            (PlantedClusterBug::NoRequeueDropped, _) => request.no_requeue = false,
+            (PlantedClusterBug::MovesAlwaysAllowed, _) => request.allows_moves = true,
+            (PlantedClusterBug::TimeMinShortened, _) => {
+                request.time_min_ns = request.time_min_ns.min(Some(1))
+            }
+            (PlantedClusterBug::RetryMemDropped, Some(shape)) => Arc::make_mut(shape).retry_mem_permille = 0,
+            _ => {}
+        }
         let submission = JobSubmission {
             uuid: job_uuid(at),
             key: job_uuid(at).0,
             uid: job.uid,
-            resource_request: Box::new(ResourceRequest { no_requeue, ..job.request.clone() }),
+            resource_request: Box::new(request),
             record: job.work.encode().into(),
             decoded: DecodedSubmission::from_spec(job.work.spec()),
         };
         self.step(ClusterEvent::Submit { request: at as u64, job: Box::new(submission) });
+    }
+
+    /// Lets the commands that follow jobs, and the operators who move jobs and resume nodes, take a turn.
+    pub fn use_features(&mut self) {
+        let Some(SimScheduler { cluster, .. }) = &self.scheduler else { return };
+        let features = self.faults.features;
+        let now = self.queue.now;
+        let mut events = Vec::new();
+        if features.has_clients() {
+            events.extend(clients::update_subscriptions(&mut self.jobs, cluster, self.epoch, now));
+        }
+        if features.moves || features.hooks {
+            events.extend(moves::random_resumes(&mut self.random, cluster));
+        }
+        if features.moves && now < self.faults_end {
+            events.extend(moves::random_drains(&mut self.random, cluster));
+        }
+        let known = self.jobs.len();
+        for at in 0..known {
+            if self.jobs[at].work.has_merge && !self.jobs[at].is_finished() {
+                let random = &mut self.random;
+                events.extend(gathers::run_dcrun(
+                    random,
+                    &mut self.jobs,
+                    at,
+                    &self.nodes,
+                    cluster,
+                    &self.checker,
+                ));
+            }
+        }
+        for gather in known..self.jobs.len() {
+            self.schedule_within(SECOND, SimEvent::Submit(gather));
+        }
+        for event in events {
+            self.trace(&event);
+            self.step(event);
+        }
     }
 
     /// Holds or requeues some job, or both.
@@ -70,6 +120,7 @@ impl ClusterSimulation {
         let requeue = self.random.chance(600);
         let held = (!requeue || self.random.chance(300)).then_some(Hold::ByUser);
         if self.jobs[at].parent_run.is_some()
+            || self.jobs[at].gather.is_some()
             || !self.change(at, Change { requeue, held, ..Change::default() })
         {
             return;

@@ -66,6 +66,71 @@ pub enum ClusterViolation {
     UnexplainedFailure(usize, u8),
     /// The job of this number was stopped at a time limit that it had not reached.
     TimedOutEarly(u64),
+    /// The attempt started on CPUs for which no prolog of its job had succeeded, or after the epilog.
+    StartedWithoutProlog(SimAttemptKey),
+    /// This run of a script had the prolog of an earlier run.
+    PrologShared(SimAttemptKey),
+    /// A script or a gang was launched before the prolog had ended on one of its nodes.
+    LaunchedBeforePrologs(SimAttemptKey),
+    /// The epilog of the attempt's job started while the attempt ran.
+    EpilogBesideRank(SimAttemptKey),
+    /// A job got CPUs whose last job's epilog had not ended.
+    CpusTakenBeforeEpilog {
+        node: usize,
+        job: usize,
+    },
+    /// A script's next run began before the epilog of its last had ended on this node.
+    RerunBeforeEpilog {
+        node: usize,
+        job: usize,
+    },
+    /// The scheduler had a node forget an occupancy before its epilog had ended.
+    EpilogSkipped {
+        node: usize,
+        job: usize,
+    },
+    /// The scheduler had this node forget a failed hook before the drain was on disk.
+    HookFailureForgotten(usize),
+    /// An epilog on this node was told another status than its script's.
+    WrongEpilogStatus(usize),
+    /// This node has no hooks, and got an order for them.
+    OrderWithoutHooks(usize),
+    /// A node still has an occupancy after all jobs have ended.
+    OccupancyRemains {
+        node: usize,
+        job: usize,
+    },
+    /// A job was stopped for a move that nobody has ordered or allowed.
+    WronglyMoved(usize),
+    /// A job was moved off a node without a checkpoint.
+    MovedUnsaved(usize),
+    /// The attempt stayed on a drained node, although it could move.
+    NotMoved(SimAttemptKey),
+    LaunchedOnDrainedNode(SimAttemptKey),
+    /// A job got a gap that is too short, or that reaches into a maintenance.
+    WrongGap(usize),
+    /// At the end of its gap, a job that saves was ended, or another one was requeued.
+    WrongGapEnd(usize),
+    WrongTimeLimit(usize),
+    RanIntoMaintenance(usize),
+    /// The attempts on the node of this one have more memory than the node.
+    MemoryOverbooked(SimAttemptKey),
+    /// The attempt has no more memory than the last one, which had too little.
+    MemoryNotRaised(SimAttemptKey),
+    /// A job's memory was raised without a cause, or by more than its factor.
+    WrongRaise(usize),
+    /// The attempt counts as out of memory, although it was not, or could have run again with more.
+    WronglyOutOfMemory(SimAttemptKey),
+    /// A gather was accepted or launched against the rules.
+    WrongGather(usize),
+    /// A gather has not started at once, or has not been stopped in time.
+    GatherOverdue(usize),
+    /// A job's merge was asked for before its results were on disk, or the job succeeded without it.
+    WrongMerge(usize),
+    /// An interactive job got nodes while its command was not connected.
+    NodesWithoutClient(usize),
+    /// An interactive job was cancelled before its command had been gone for `client_lost`.
+    CancelledEarly(usize),
     /// Replaying the journal gives another state than the live one.
     ReplayDiffers,
     /// The journal does not replay.

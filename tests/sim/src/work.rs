@@ -2,7 +2,7 @@
 
 use dc_job::job::{JobSpec, SubtaskNeed};
 use dc_model::codec::{ByteReader, ByteWriter};
-use dc_model::job::Array;
+use dc_model::job::{Array, MergeTarget};
 use dc_model::{MpiFamily, RankDistribution, RestartCauseSet};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -28,6 +28,8 @@ pub enum SimSubmitCommand {
     SrunMpi,
     /// mpirun, whose step has one daemon on each node.
     Mpirun,
+    /// dcrun, for the gather of its job's results.
+    Gather,
 }
 
 #[derive(Clone, Debug)]
@@ -39,17 +41,37 @@ pub struct SimWorkload {
     pub ranks_min: u32,
     /// The subtasks' needs. A cell takes a millisecond on a normal node.
     pub needs: Vec<SubtaskNeed>,
+    /// dcrun's `--retry-mem`, in thousandths.
+    pub retry_mem_permille: u32,
+    pub has_merge: bool,
 }
 
 impl SimWorkload {
+    /// An MPI job with one rank for each subtask.
+    pub fn gang(launcher: SimSubmitCommand, needs: Vec<SubtaskNeed>) -> Self {
+        let ranks = needs.len() as u32;
+        Self {
+            kind: SimJobKind::Gang,
+            launcher,
+            ranks,
+            ranks_min: ranks,
+            needs,
+            retry_mem_permille: 1000,
+            has_merge: false,
+        }
+    }
+
     pub fn encode(&self) -> Vec<u8> {
         let mut w = ByteWriter::new();
         [self.kind as u32, self.launcher as u32, self.ranks, self.ranks_min]
             .into_iter()
             .for_each(|value| w.u32(value));
+        w.u32(self.retry_mem_permille);
+        w.u8(u8::from(self.has_merge));
         for need in &self.needs {
             w.u64(need.cells);
             w.u32(need.cores);
+            w.u64(need.mem_bytes);
         }
         w.bytes
     }
@@ -63,11 +85,16 @@ impl SimWorkload {
             SimSubmitCommand::Srun,
             SimSubmitCommand::SrunMpi,
             SimSubmitCommand::Mpirun,
+            SimSubmitCommand::Gather,
         ];
         let launcher = *launchers.get(r.u32().ok()? as usize)?;
         let (ranks, ranks_min) = (r.u32().ok()?, r.u32().ok()?);
-        let need = || Some(SubtaskNeed { cells: r.u64().ok()?, cores: r.u32().ok()?, mem_bytes: 0 });
-        Some(Self { kind, launcher, ranks, ranks_min, needs: std::iter::from_fn(need).collect() })
+        let retry_mem_permille = r.u32().ok()?;
+        let has_merge = r.bool().ok()?;
+        let need =
+            || Some(SubtaskNeed { cells: r.u64().ok()?, cores: r.u32().ok()?, mem_bytes: r.u64().ok()? });
+        let needs = std::iter::from_fn(need).collect();
+        Some(Self { kind, launcher, ranks, ranks_min, needs, retry_mem_permille, has_merge })
     }
 
     pub fn spec(&self) -> JobSpec {
@@ -77,10 +104,16 @@ impl SimWorkload {
         spec.releases_cores = true;
         let options = &mut spec.options;
         options.failure.restarts = 20;
+        options.failure.growth.mem_permille = self.retry_mem_permille;
+        if self.has_merge {
+            options.merges.push(MergeTarget::concat("/all"));
+        }
         if self.kind.is_script() {
             (options.failure.restarts, options.failure.restart_on) = (0, RestartCauseSet::NONE);
         }
-        if self.launcher != SimSubmitCommand::Dc {
+        if self.launcher == SimSubmitCommand::Gather {
+            options.failure.restarts = 0;
+        } else if self.launcher != SimSubmitCommand::Dc {
             (options.is_step, options.failure.restarts) = (true, 0);
             options.distribution = RankDistribution::Block;
             options.failure.keep_going = self.launcher != SimSubmitCommand::SrunMpi;

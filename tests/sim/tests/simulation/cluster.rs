@@ -7,6 +7,15 @@ use std::ops::Range;
 
 /// Runs the seeds, and requires that each of `expected` has occurred.
 fn check_seeds(name: &str, seeds: Range<u64>, faults: FaultRates, expected: &[&str]) {
+    let counts = run_seeds(name, seeds.clone(), faults);
+    let runs = seeds.count();
+    for what in expected {
+        assert!(runs < 30 || counts.contains_key(what), "no {what}");
+    }
+}
+
+/// Requires that no seed violates an invariant. Returns how often each kind of job, fault and recovery has occurred.
+pub fn run_seeds(name: &str, seeds: Range<u64>, faults: FaultRates) -> BTreeMap<&'static str, u32> {
     let (mut counts, mut failures) = (BTreeMap::<_, u32>::new(), Vec::new());
     for seed in seeds.clone() {
         let Ok(report) =
@@ -22,9 +31,7 @@ fn check_seeds(name: &str, seeds: Range<u64>, faults: FaultRates, expected: &[&s
     let seen: Vec<_> = counts.iter().map(|(what, count)| format!("{count} {what}")).collect();
     println!("trust: {runs} simulated clusters {name}: {}", seen.join(", "));
     assert!(failures.is_empty(), "clusters {name}:\n{}", failures.join("\n"));
-    for what in expected {
-        assert!(runs < 30 || counts.contains_key(what), "no {what}");
-    }
+    counts
 }
 
 #[test]

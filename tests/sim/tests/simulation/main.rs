@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used, clippy::expect_used)] // A test fails by a panic.
 
 mod cluster;
+mod cluster_features;
 mod one_machine;
 mod recording;
 
