@@ -1,33 +1,160 @@
-//! The hashes of the actions that the scheduler's core takes in each kind of simulated cluster.
+//! The recorded actions of the scheduler's core. A change that is to keep the core's behaviour must reproduce them.
+//!
+//! `DC_RECORDING=all` checks all seeds instead of a sample, and `DC_RECORDING=rewrite` records them anew.
 
+use super::cluster_features::{CLIENTS, EVERYTHING, GAPS, HOOKS, MEMORY, MOVES};
 use super::seeds;
-use dc_sim::{FaultRates, PlantedClusterBug, run_simulation};
+use dc_sim::{FaultRates, PlantedClusterBug, SimFeatures, run_simulation};
+use std::fmt::Write;
 
-const KINDS: [(&str, FaultRates); 11] = [
-    ("no-faults", FaultRates::NONE),
-    ("outages", FaultRates::OUTAGES),
-    ("restarts", FaultRates::RESTARTS),
-    ("bad-node", FaultRates::BAD_NODE),
-    ("all-faults", FaultRates::ALL),
-    ("clocks-outages", FaultRates { wrong_clocks: 500, ..FaultRates::OUTAGES }),
-    ("clocks-all", FaultRates { wrong_clocks: 500, ..FaultRates::ALL }),
-    ("preemption-outages", FaultRates { preempts: true, ..FaultRates::OUTAGES }),
-    ("preemption-all", FaultRates { preempts: true, ..FaultRates::ALL }),
-    ("operators-outages", FaultRates { operated: 200, ..FaultRates::OUTAGES }),
-    ("operators-all", FaultRates { operated: 200, ..FaultRates::ALL }),
+const RECORDING_PATH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/recorded-actions.txt");
+const HEADER: &str = "# kind of cluster, first seed, hashes of ten seeds. See docs/fault-tests.md.\n";
+const SEEDS_OF_A_KIND: u64 = 80;
+const SEEDS_OF_A_LINE: u64 = 10;
+const SAMPLED_SEEDS_OF_A_KIND: u64 = 1;
+
+const PLAIN: SimFeatures = SimFeatures::NONE;
+
+const KINDS: [(&str, FaultRates); 25] = [
+    ("no-faults", FaultRates::NONE.with(PLAIN)),
+    ("outages", FaultRates::OUTAGES.with(PLAIN)),
+    ("restarts", FaultRates::RESTARTS.with(PLAIN)),
+    ("bad-node", FaultRates::BAD_NODE.with(PLAIN)),
+    ("all-faults", FaultRates::ALL.with(PLAIN)),
+    ("clocks-outages", FaultRates { wrong_clocks: 500, ..FaultRates::OUTAGES.with(PLAIN) }),
+    ("clocks-faults", FaultRates { wrong_clocks: 500, ..FaultRates::ALL.with(PLAIN) }),
+    ("preemption-outages", FaultRates { preempts: true, ..FaultRates::OUTAGES.with(PLAIN) }),
+    ("preemption-faults", FaultRates { preempts: true, ..FaultRates::ALL.with(PLAIN) }),
+    ("operators-outages", FaultRates { operated: 200, ..FaultRates::OUTAGES.with(PLAIN) }),
+    ("operators-faults", FaultRates { operated: 200, ..FaultRates::ALL.with(PLAIN) }),
+    ("hooks", FaultRates::NONE.with(HOOKS)),
+    ("hooks-restarts", FaultRates::RESTARTS.with(HOOKS)),
+    ("hooks-faults", FaultRates::ALL.with(HOOKS)),
+    ("moves", FaultRates::NONE.with(MOVES)),
+    ("moves-faults", FaultRates::ALL.with(MOVES)),
+    ("gaps", FaultRates::NONE.with(GAPS)),
+    ("gaps-faults", FaultRates::ALL.with(GAPS)),
+    ("memory-restarts", FaultRates::RESTARTS.with(MEMORY)),
+    ("memory-faults", FaultRates::ALL.with(MEMORY)),
+    ("clients", FaultRates::NONE.with(CLIENTS)),
+    ("clients-faults", FaultRates::ALL.with(CLIENTS)),
+    ("features", FaultRates::NONE.with(SimFeatures::ALL)),
+    ("features-outages", FaultRates::OUTAGES.with(SimFeatures::ALL)),
+    ("everything", EVERYTHING),
 ];
+
+/// The hash of a seed's actions as it is recorded, or what has gone wrong.
+fn run_seed(faults: FaultRates, seed: u64) -> Result<String, String> {
+    let Ok(report) = std::panic::catch_unwind(|| run_simulation(seed, faults, PlantedClusterBug::Nothing))
+    else {
+        return Err("a panic".to_owned());
+    };
+    match report.violation {
+        Some(violation) => Err(format!("{violation:?}")),
+        None => Ok(format!("{:08x}", report.action_hash as u32)),
+    }
+}
+
+fn rewrite_recording() {
+    let mut text = HEADER.to_owned();
+    for (kind, faults) in KINDS {
+        for first in (0..SEEDS_OF_A_KIND).step_by(SEEDS_OF_A_LINE as usize) {
+            write!(text, "{kind} {first}").unwrap();
+            for seed in first..first + SEEDS_OF_A_LINE {
+                match run_seed(faults, seed) {
+                    Ok(hash) => write!(text, " {hash}").unwrap(),
+                    Err(why) => panic!("DC_KIND={kind} DC_SEED={seed}: {why}"),
+                }
+            }
+            text.push('\n');
+        }
+    }
+    std::fs::write(RECORDING_PATH, text).unwrap();
+}
+
+/// The recorded hashes of a kind, by seed.
+fn recorded_hashes<'a>(recording: &'a str, kind: &str) -> Vec<&'a str> {
+    let mut hashes = Vec::new();
+    for line in recording.lines() {
+        let words: Vec<&str> = line.split(' ').collect();
+        if words[0] == kind {
+            assert_eq!(words[1], hashes.len().to_string(), "the lines of {kind} are out of order");
+            hashes.extend(&words[2..]);
+        }
+    }
+    assert_eq!(hashes.len() as u64, SEEDS_OF_A_KIND, "the recording lacks seeds of {kind}");
+    hashes
+}
+
+#[test]
+fn seeds_give_the_recorded_actions() {
+    let seed_count = match std::env::var("DC_RECORDING").as_deref() {
+        Ok("rewrite") => return rewrite_recording(),
+        Ok("all") => SEEDS_OF_A_KIND,
+        Ok(other) => panic!("DC_RECORDING is all or rewrite, not {other}"),
+        Err(_) => SAMPLED_SEEDS_OF_A_KIND,
+    };
+    let recording = std::fs::read_to_string(RECORDING_PATH).unwrap();
+    let mut differences = Vec::new();
+    for (kind, faults) in KINDS {
+        let hashes = recorded_hashes(&recording, kind);
+        for seed in 0..seed_count {
+            match run_seed(faults, seed) {
+                Ok(hash) if hash == hashes[seed as usize] => {}
+                Ok(_) => differences.push(format!("DC_KIND={kind} DC_SEED={seed}: other actions")),
+                Err(why) => differences.push(format!("DC_KIND={kind} DC_SEED={seed}: {why}")),
+            }
+        }
+    }
+    let runs = seed_count * KINDS.len() as u64;
+    println!("trust: recorded actions of the core: {runs} simulated clusters, {} differ", differences.len());
+    assert!(
+        differences.is_empty(),
+        "{}\nTo see where a seed departs, run this with its two variables, here and at the last good commit:\n    \
+         DC_TRACE=1 cargo test -p dc-sim --test simulation -- --ignored --nocapture print_hashes\n\
+         If the change is intended, run this test with DC_RECORDING=rewrite.",
+        differences.join("\n")
+    );
+}
+
+/// Each of these seeds has found a bug in the core.
+#[test]
+fn seeds_of_mended_bugs_pass() {
+    let mended = [
+        ("memory-restarts", 13, "a restart stops no dcrun in the task of an array"),
+        ("memory-restarts", 7, "an attempt that ran out of memory during an outage gets more"),
+        ("memory-restarts", 3, "each rerun of a script gets more memory"),
+        ("gaps", 22, "a job that is launched as it gets its gap is stopped at the gap's end"),
+        ("hooks-restarts", 3, "a gang waits for the prologs of all its nodes"),
+        ("hooks-faults", 25, "a task that loses a node during its prologs is not launched"),
+        ("everything", 39, "that task gets another allocation"),
+        ("everything", 66, "an interactive job ends if its node cannot start it"),
+        ("operators-outages", 28, "a node is not rebooted while it keeps the ends of a gang's ranks"),
+    ];
+    for (kind, seed, promise) in mended {
+        let (_, faults) = KINDS.into_iter().find(|(name, _)| *name == kind).unwrap();
+        if let Err(why) = run_seed(faults, seed) {
+            panic!("{promise}: DC_KIND={kind} DC_SEED={seed}: {why}");
+        }
+    }
+}
 
 /// Prints `kind seed hash` for each seed, of the kind in `DC_KIND` or of all kinds.
 #[test]
+#[ignore = "a tool to compare and trace seeds"]
 fn print_hashes() {
     let wanted = std::env::var("DC_KIND").ok();
-    for (kind, faults) in KINDS {
-        if wanted.is_some() && wanted.as_deref() != Some(kind) {
-            continue;
-        }
+    let mut kinds = KINDS.to_vec();
+    if let Some(wanted) = &wanted {
+        kinds.retain(|(kind, _)| kind == wanted);
+        assert!(!kinds.is_empty(), "there is no kind {wanted}");
+    }
+    for (kind, faults) in kinds {
         for seed in seeds(1) {
-            let report = run_simulation(seed, faults, PlantedClusterBug::Nothing);
-            println!("{kind} {seed} {:016x}", report.action_hash);
+            match run_seed(faults, seed) {
+                Ok(hash) => println!("{kind} {seed} {hash}"),
+                Err(why) => println!("{kind} {seed} FAILED: {why}"),
+            }
         }
     }
 }
