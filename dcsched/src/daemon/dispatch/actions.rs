@@ -69,7 +69,9 @@ impl Daemon {
             }
             ClusterAction::AllocationGranted { allocation } => info!(allocation, "allocation granted"),
             ClusterAction::AllocationEnded { allocation } => info!(allocation, "allocation ended"),
-            ClusterAction::LookupFailed(failed) => tracing::error!("internal error, please report it: {failed}"),
+            ClusterAction::LookupFailed(failed) => {
+                tracing::error!("internal error, please report it: {failed}")
+            }
             ClusterAction::WelcomeNode { name, node } => {
                 let epoch = self.journal.epoch();
                 if let Some(digest) =

@@ -66,8 +66,11 @@ impl Nodes<'_> {
         is_ordered && !self.tables.nodes.unreported.contains(&node) && self.is_node_empty(node)
     }
 
-    /// Whether no job has cores on a node, an epilog to run, or ends that it has yet to report.
+    /// Whether no job has cores on a node, an epilog to run, or ends that the journal lacks.
     pub(crate) fn is_node_empty(self, node: NodeId) -> bool {
+        if self.tables.nodes.held_reports.has_node(node) {
+            return false;
+        }
         self.tables
             .nodes
             .live

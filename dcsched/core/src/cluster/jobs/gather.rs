@@ -181,6 +181,7 @@ pub(crate) fn stop_gathers(tables: &mut Tables) -> Vec<Request> {
     let gathers = tables.durable.jobs.iter().filter(|(_, entry)| {
         entry.end.is_none()
             && entry.resource_request.step.is_none()
+            && entry.resource_request.array_task.is_none()
             && entry
                 .resource_request
                 .allocation

@@ -33,7 +33,9 @@ pub(crate) fn retry_with_more_memory(
         tables.jobs().get(id).filter(|it| it.phase() == JobPhase::Running && !it.is_cancelled(subtask));
     let shape = view.and_then(|it| it.resource_request().shape.clone());
     let Some(shape) = shape.filter(|it| it.retry_mem_permille > 1000) else { return false };
-    let had_less = tables.jobs.live[&id].faults().memory_retries.raised_at.is_some_and(|at| began < at);
+    // `began` is only as exact as the node's clock, and a script has no run that overlaps a raise.
+    let had_less = tables.jobs().decoded_kind(id) == Some(crate::cluster::JobKind::Array)
+        && tables.jobs.live[&id].faults().memory_retries.raised_at.is_some_and(|at| began < at);
     if !had_less {
         let Some(change) = largest_memory_change(tables, id, shape.memory, shape.retry_mem_permille) else {
             return false;

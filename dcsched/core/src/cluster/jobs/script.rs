@@ -153,6 +153,14 @@ impl Cluster {
             };
             if self.tables.allocations().has_lost_placeholder(id) {
                 self.stop_job(now, id, StopReason::Error, "all its nodes have failed".to_owned(), out);
+            } else if view.kind() == JobKind::Interactive
+                && view.phase() == JobPhase::Running
+                && !self.tables.jobs().is_held_back(id)
+                && matches!(view.job(), Some(job) if job.is_idle() && job.waiting_count() > 0)
+            {
+                // An srun or salloc cannot be requeued, and would keep its nodes without ever starting.
+                let why = "one of its nodes has failed or was drained before it could start".to_owned();
+                self.stop_job(now, id, StopReason::Error, why, out);
             } else if view.job().is_none_or(|job| job.is_idle()) {
                 self.perform(now, [Request::RequeueJob(id)], out);
             } else if view.phase() == JobPhase::Running {

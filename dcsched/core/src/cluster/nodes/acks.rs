@@ -11,9 +11,6 @@ type StarterKey = (NodeId, JobUuid, u64);
 #[derive(Default, Debug)]
 pub(crate) struct PendingReportAcks {
     waiting: AfterSync<(StarterKey, u64)>,
-    /// The last report of each starter of a gang whose first ranks have ended. The starters keep these ends
-    /// for a scheduler that restarts before the last rank's end.
-    held_for_gangs: BTreeMap<JobId, BTreeMap<StarterKey, u64>>,
 }
 
 impl PendingReportAcks {
@@ -29,20 +26,6 @@ impl PendingReportAcks {
         }
     }
 
-    pub fn hold(&mut self, job: JobId, starter: StarterKey, number: u64) {
-        self.held_for_gangs.entry(job).or_default().insert(starter, number);
-    }
-
-    pub fn is_holding(&self, job: JobId) -> bool {
-        self.held_for_gangs.contains_key(&job)
-    }
-
-    pub fn release(&mut self, effects: &mut Effects<'_>, job: JobId) {
-        for (starter, number) in self.held_for_gangs.remove(&job).unwrap_or_default() {
-            self.acknowledge(effects, starter, number);
-        }
-    }
-
     /// Acknowledges the newest report of each starter whose decisions have become durable.
     pub fn on_durable(&mut self, effects: &mut Effects<'_>) {
         let mut newest = BTreeMap::new();
@@ -52,6 +35,30 @@ impl PendingReportAcks {
         for (starter, number) in newest {
             effects.emit(acknowledgement(starter, number));
         }
+    }
+}
+
+/// The last report of each starter of a gang whose first ranks have ended. The starters keep these ends for a scheduler
+/// that restarts before the last rank's end.
+#[derive(Default, Debug)]
+pub(crate) struct HeldReports(BTreeMap<JobId, BTreeMap<StarterKey, u64>>);
+
+impl HeldReports {
+    pub fn hold(&mut self, job: JobId, starter: StarterKey, number: u64) {
+        self.0.entry(job).or_default().insert(starter, number);
+    }
+
+    pub fn has_job(&self, job: JobId) -> bool {
+        self.0.contains_key(&job)
+    }
+
+    pub fn has_node(&self, node: NodeId) -> bool {
+        let on_node = (node, JobUuid([0; 16]), 0)..=(node, JobUuid([u8::MAX; 16]), u64::MAX);
+        self.0.values().any(|starters| starters.range(on_node.clone()).next().is_some())
+    }
+
+    pub fn release(&mut self, job: JobId) -> BTreeMap<StarterKey, u64> {
+        self.0.remove(&job).unwrap_or_default()
     }
 }
 

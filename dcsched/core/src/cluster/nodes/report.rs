@@ -19,12 +19,22 @@ use std::collections::BTreeMap;
 
 /// Sends a job the limit to which its memory requests can grow: the largest node that it may use, or for a gang the
 /// smallest that it is on.
-fn send_node_memory_limit(tables: &mut Tables, id: JobId, outcome: dc_model::Outcome) -> Vec<Request> {
+fn send_node_memory_limit(
+    tables: &Tables,
+    id: JobId,
+    reporter: NodeId,
+    outcome: dc_model::Outcome,
+) -> Vec<Request> {
     let mut requests = Vec::new();
     let Some(live) = tables.jobs.live.get(&id) else { return requests };
     let Some(job) = live.job.as_ref().filter(|job| job.needs_node_memory(outcome)) else { return requests };
     let Some(entry) = tables.durable.jobs.get(&id) else { return requests };
     let memory = |node: NodeId| {
+        // After a restart of the scheduler, only the journal has the size of a node that has not registered.
+        if tables.nodes.unreported.contains(&node) && tables.jobs().allocation_of(id).is_none() {
+            let size = tables.nodes().node_size(node).filter(|size| size.cores >= job.max_need().cores)?;
+            return Some(size.mem_bytes);
+        }
         tables
             .allocations()
             .core_pool_for_job(id, node)
@@ -32,8 +42,9 @@ fn send_node_memory_limit(tables: &mut Tables, id: JobId, outcome: dc_model::Out
             .map(|pool| pool.memory_bytes())
     };
     let may_use = |node: &NodeId| {
-        live.node_shares.cores_on(*node) > 0
-            || tables.nodes().is_node_usable(*node)
+        *node == reporter
+            || live.node_shares.cores_on(*node) > 0
+            || tables.nodes().is_node_in_service(*node)
                 && tables.placement().is_node_eligible(id, &entry.resource_request.nodes, *node)
     };
     let bytes = match job.spec().is_gang() {
@@ -92,15 +103,19 @@ impl Cluster {
             return;
         }
         match id.filter(|id| self.deferred_ends.has_unrecorded_ends(&self.tables, *id)) {
-            Some(id) => self.acks.hold(id, (node, uuid, starter), number),
+            Some(id) => self.tables.nodes.held_reports.hold(id, (node, uuid, starter), number),
             None => self.acks.acknowledge(&mut self.tables.effects(out), (node, uuid, starter), number),
         }
     }
 
     /// Acknowledges the held-back starter reports of a gang once the gang's end is recorded.
     pub(crate) fn acknowledge_gang_reports(&mut self, id: JobId, out: &mut Vec<ClusterAction>) {
-        if self.acks.is_holding(id) && !self.deferred_ends.has_unrecorded_ends(&self.tables, id) {
-            self.acks.release(&mut self.tables.effects(out), id);
+        if self.tables.nodes.held_reports.has_job(id)
+            && !self.deferred_ends.has_unrecorded_ends(&self.tables, id)
+        {
+            for (starter, number) in self.tables.nodes.held_reports.release(id) {
+                self.acks.acknowledge(&mut self.tables.effects(out), starter, number);
+            }
         }
     }
 
@@ -294,7 +309,7 @@ impl Cluster {
                     live.last_end = live.last_end.max(last_run);
                     self.reported_end = Some(live.last_end);
                 }
-                let requests = send_node_memory_limit(&mut self.tables, id, outcome);
+                let requests = send_node_memory_limit(&self.tables, id, node, outcome);
                 self.perform(now, requests, out);
                 let was_launched = outcome.has_run_time();
                 let (checkpointed_ns, worked_ns) = (usage.checkpointed_ns, usage.worked_ns);

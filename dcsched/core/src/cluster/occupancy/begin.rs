@@ -57,6 +57,22 @@ pub(crate) fn occupy_for_launch(
     }
 }
 
+/// Begins the occupancies of all nodes of a gang, so that its first launch waits for their prologs too.
+pub(crate) fn occupy_for_gang(tables: &mut Tables, id: JobId, nodes: &[NodeId]) {
+    if tables.jobs().allocation_of(id).is_some() {
+        return;
+    }
+    let occupant = RunId::of_job(id);
+    for &node in nodes {
+        if tables.occupancies.is_tracked(node) && tables.occupancies.current_on(occupant, node).is_none() {
+            let part = part_of_shares(tables, id, node);
+            if !part.cores.is_empty() {
+                occupy(tables, occupant, node, part, true);
+            }
+        }
+    }
+}
+
 /// What a task without an allocation has of its array's node share.
 fn part_of_task(
     tables: &Tables,

@@ -123,7 +123,9 @@ impl HeldLaunches {
             for HeldOrder { job, attempt, action } in
                 self.orders.remove(&(occupant, node)).unwrap_or_default()
             {
-                if is_attempt_current(effects, job, attempt) {
+                if job == occupant.job && has_lost_node_in_prolog(effects, occupant) {
+                    self.withdrawn.push((job, attempt));
+                } else if is_attempt_current(effects, job, attempt) {
                     effects.open_starters(job, node);
                     effects.emit(action);
                 }
@@ -164,6 +166,17 @@ fn awaits_prolog(tables: &Tables, job: JobId, occupant: RunId, node: NodeId) -> 
     }
     let own = tables.occupancies.current_on(occupant, node).and_then(|key| tables.occupancies.get(key));
     own.is_some_and(|it| it.phase == OccupancyPhase::Prolog)
+}
+
+/// Whether a node of a batch script or task was lost while its launch waited. It starts on all its nodes or not at all.
+fn has_lost_node_in_prolog(tables: &Tables, run: RunId) -> bool {
+    let Some(view) = tables.jobs().get(run.job) else { return false };
+    if !view.is_script() || view.kind() == JobKind::Interactive {
+        return false;
+    }
+    let Some(allocation) = tables.allocations().of_run(run) else { return false };
+    let is_up = |node: NodeId| matches!(tables.durable.nodes.get(&node), Some(known) if known.is_up);
+    tables.jobs().is_waiting_for_nodes(run.job) || allocation.holdings().any(|holding| !is_up(holding.node))
 }
 
 fn is_attempt_current(tables: &Tables, id: JobId, (subtask, attempt): (SubtaskId, Attempt)) -> bool {
@@ -230,7 +243,12 @@ impl Cluster {
     /// Ends the attempts whose launches were withdrawn, and the occupancies that waited for the journal.
     pub(crate) fn advance_occupancies(&mut self, now: Tick, out: &mut Vec<ClusterAction>) {
         while let Some((id, attempt)) = self.held_launches.pop_withdrawn() {
-            self.step_job(now, id, abandoned_end_event(attempt, UNSTARTED_OUTCOME), out);
+            let mut events = vec![abandoned_end_event(attempt, UNSTARTED_OUTCOME)];
+            // The task's allocation ends with it, as after a reported end: it may have lost a node.
+            if let Some(task) = self.tables.allocations().of_subtask(id, attempt.0) {
+                events.push(dc_job::job::JobEvent::Yield(task.holdings().next().map(|holding| holding.node)));
+            }
+            self.step_job_with_events(now, id, events, out);
         }
         let requests = end::forget_drained_occupancies(&mut self.tables, out);
         self.perform(now, requests, out);

@@ -105,10 +105,7 @@ impl Cluster {
         queue_index::refresh_priorities(&mut self.tables);
         self.tables.pass.check_deadline(now);
         if self.tables.pass.is_due && self.tables.journal.has_disk_space() {
-            for id in self.tables.jobs.moved.jobs_in_gaps() {
-                let requests = gaps::check_gap_end(&mut self.tables, now, id, out);
-                self.perform(now, requests, out);
-            }
+            self.move_jobs_at_gap_ends(now, out);
             let requests = self.moves.move_jobs_off_drained_nodes(
                 &mut self.tables.effects(out),
                 now,
@@ -130,7 +127,16 @@ impl Cluster {
             self.schedule_in_allocations(now, out);
             self.schedule_subqueues(now, out);
             ahead::record_arrivals(&mut self.tables, self.preemption.victims(), out);
+            // A job that this pass has launched in a gap needs a deadline for its checkpoint.
+            self.move_jobs_at_gap_ends(now, out);
             self.advance_preemption_victims(now, out);
+        }
+    }
+
+    fn move_jobs_at_gap_ends(&mut self, now: Tick, out: &mut Vec<ClusterAction>) {
+        for id in self.tables.jobs.moved.jobs_in_gaps() {
+            let requests = gaps::check_gap_end(&mut self.tables, now, id, out);
+            self.perform(now, requests, out);
         }
     }
 

@@ -2,6 +2,7 @@
 
 use super::lookups::FailedLookups;
 use crate::cluster::NodeId;
+use crate::cluster::nodes::acks::HeldReports;
 use crate::cluster::nodes::lease::NodeLeases;
 use crate::cluster::nodes::on_demand::OnDemandNodes;
 use crate::cluster::scheduling::free_nodes::FreeNodes;
@@ -16,6 +17,7 @@ pub(crate) struct NodeRegistry {
     /// Nodes that may still run attempts launched before the scheduler's restart.
     pub unreported: BTreeSet<NodeId>,
     pub leases: NodeLeases,
+    pub held_reports: HeldReports,
     pub host_order: HostOrder,
     pub on_demand: OnDemandNodes,
     pub(super) failed_lookups: FailedLookups,
