@@ -1,5 +1,6 @@
 //! The manual pages, the tutorial and the installation steps, typed as they are written.
 
+mod architecture;
 mod fortran;
 mod help;
 mod installs;
