@@ -81,7 +81,10 @@ pub fn check_record(world: &WorldView, checker: &mut InvariantChecker, record: &
     }
     match record {
         ClusterRecord::AllocationHolds { .. } => {
-            let has_begun = |record: &ClusterRecord| matches!(record, ClusterRecord::AllocationBegan { allocation, .. } if *allocation == id);
+            let has_begun = |record: &ClusterRecord| match record {
+                ClusterRecord::AllocationBegan { allocation, .. } => *allocation == id,
+                _ => false,
+            };
             let is_right = job.client.epoch == Some(world.epoch) || world.records.iter().any(has_begun);
             checker.require(is_right, ClusterViolation::NodesWithoutClient(at));
         }
