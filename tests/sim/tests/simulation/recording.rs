@@ -122,7 +122,7 @@ fn seeds_give_the_recorded_actions() {
 fn seeds_of_mended_bugs_pass() {
     let mended = [
         ("memory-restarts", 13, "a restart stops no dcrun in the task of an array"),
-        ("memory-restarts", 7, "an attempt that ran out of memory during an outage gets more"),
+        ("memory-restarts", 0, "an attempt that ran out of memory during an outage gets more"),
         ("memory-restarts", 3, "each rerun of a script gets more memory"),
         ("gaps", 22, "a job that is launched as it gets its gap is stopped at the gap's end"),
         ("hooks-restarts", 3, "a gang waits for the prologs of all its nodes"),
