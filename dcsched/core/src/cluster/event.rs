@@ -1,13 +1,14 @@
 //! Events and actions of the cluster's state machine.
 
-use super::{JobId, NodeId};
+use super::{ControlEvent, FailedLookup, JobId, NodeId, ProviderCommand, SchedulingPolicy, SiteCalendar};
 use dc_job::core_pool::RankPlacement;
-use dc_job::job::{Job, JobSpec};
+use dc_job::job::{GangMember, Job, JobSpec};
 use dc_model::cluster::node::{HeldAttempt, NodeIncarnation};
 use dc_model::cluster::occupancy::{OccupancyOrder, OccupancyReport};
-use dc_model::cluster::{Change, ClusterRecord, ResourceRequest};
-use dc_model::wire::FromStarter;
-use dc_model::{Attempt, JobUuid, Rank, Restart, StopReason, SubtaskId, Topology};
+use dc_model::cluster::script_run::DoneStep;
+use dc_model::cluster::{Change, ClusterRecord, RankProgress, ResourceRequest};
+use dc_model::wire::{AttemptUsage, FromStarter};
+use dc_model::{Attempt, GresDevice, JobUuid, Outcome, Rank, Restart, StopReason, SubtaskId, Tick, Topology};
 use std::sync::Arc;
 
 /// The daemon's number for a client's request, repeated in the answer.
@@ -26,7 +27,7 @@ pub struct NodeRegistration {
     pub speed_permille: u32,
     /// The most memory that all ranks together may have, in bytes; 0 means all memory of the node's NUMA domains.
     pub memory_max_bytes: u64,
-    pub devices: Vec<dc_model::GresDevice>,
+    pub devices: Vec<GresDevice>,
 }
 
 /// A job as it is submitted.
@@ -87,21 +88,21 @@ pub enum ClusterEvent {
     ShuttingDown,
     /// Precedes [`ClusterEvent::Start`]: the previous scheduler is known to have run until `last`.
     Resumed {
-        last: dc_model::Tick,
+        last: Tick,
         /// The time since `last` is estimated from this host's time of day.
         is_guessed: bool,
     },
     /// A connected node reports when it booted.
     Booted {
         node: NodeId,
-        at: dc_model::Tick,
+        at: Tick,
     },
     /// The time returned by [`super::Cluster::next_deadline`] has come.
     Deadline,
     /// The scheduler's process has not run for a large part of a lease, so silence says nothing about the nodes.
     Stalled,
     /// Sets the site's scheduling policy and calendar. May come before [`ClusterEvent::Start`].
-    Policy(Box<(super::SchedulingPolicy, super::SiteCalendar)>),
+    Policy(Box<(SchedulingPolicy, SiteCalendar)>),
     /// All journal records up to this sequence number are durable.
     Durable {
         seq: u64,
@@ -111,7 +112,7 @@ pub enum ClusterEvent {
     DiskSpace {
         has_space: bool,
     },
-    /// A node registered. Ignored if [`Nodes::duplicate_node`] rejects it.
+    /// A node registered. Ignored if [`super::Nodes::duplicate_node`] rejects it.
     Registered(Box<NodeRegistration>),
     /// A registering node lists its attempts of one job.
     AttemptsListed {
@@ -191,7 +192,7 @@ pub enum ClusterEvent {
         job: JobId,
         subtask: Option<SubtaskId>,
     },
-    /// Change or requeue a job. Ignored if [`Admission::check_change`] refuses the change.
+    /// Change or requeue a job. Ignored if [`super::Admission::check_change`] refuses the change.
     Change {
         job: JobId,
         change: Box<Change>,
@@ -199,7 +200,7 @@ pub enum ClusterEvent {
     /// Reports how many checkpoints a job's ranks have written, for the choice of preemption victims.
     Checkpoints {
         job: JobId,
-        progress: Vec<dc_model::cluster::RankProgress>,
+        progress: Vec<RankProgress>,
         /// Whether the job's kernel polls dc to learn when a checkpoint is due.
         polls_for_checkpoints: bool,
     },
@@ -212,7 +213,7 @@ pub enum ClusterEvent {
     StepDone {
         job: JobId,
         subtask: SubtaskId,
-        step: dc_model::cluster::script_run::DoneStep,
+        step: DoneStep,
     },
     /// A job's run ends after this time: subtasks that are predicted to take longer do not start.
     Horizon {
@@ -245,7 +246,7 @@ pub enum ClusterEvent {
     MoveJobs {
         nodes: Vec<NodeId>,
     },
-    Control(super::ControlEvent),
+    Control(ControlEvent),
     /// Remove a node for good. Ignored unless the node is lost.
     ForgetNode {
         node: NodeId,
@@ -258,8 +259,8 @@ pub enum ClusterAction {
     /// Announces the deferred end of a job script, which an earlier event has reported. The journal records of that end
     /// follow.
     DeferredEnd {
-        usage: dc_model::wire::AttemptUsage,
-        outcome: dc_model::Outcome,
+        usage: AttemptUsage,
+        outcome: Outcome,
         ran_ns: u64,
     },
     /// Append this record to the journal. The daemon also sends a job's decisions to its subscribers.
@@ -338,7 +339,7 @@ pub enum ClusterAction {
         /// The attempt number of all the gang's subtasks.
         attempt: Attempt,
         /// The gang's ranks on this node, in rank order.
-        members: Vec<dc_job::job::GangMember>,
+        members: Vec<GangMember>,
         /// The node of every rank of the gang, on all nodes.
         nodes: Vec<u32>,
         /// Restart only from sets of checkpoints older than this.
@@ -384,7 +385,7 @@ pub enum ClusterAction {
     /// Run a program of the provider of the kind "command" with this index.
     RunProvider {
         provider: usize,
-        command: super::ProviderCommand,
+        command: ProviderCommand,
         nodes: Vec<NodeId>,
     },
     /// Acknowledge a starter's reports up to this number: they are on disk, or need not be.
@@ -416,5 +417,5 @@ pub enum ClusterAction {
         status: u8,
     },
     /// A job or node that must exist does not, which is a bug. The state machine has skipped what needed it.
-    LookupFailed(super::FailedLookup),
+    LookupFailed(FailedLookup),
 }

@@ -8,6 +8,7 @@
 
 mod admission;
 mod allocations;
+mod config;
 mod control;
 mod event;
 mod jobs;
@@ -29,10 +30,10 @@ mod tables;
 mod tests;
 
 pub use admission::change::RenameJobFn;
-pub use admission::dependencies::JobNameFn;
-pub use admission::dependencies::UNMET_DEPENDENCY_PREFIX;
+pub use admission::dependencies::{JobNameFn, UNMET_DEPENDENCY_PREFIX};
 pub use admission::undecoded::DecodeSpecFn;
 pub use allocations::holdings::ScriptNode;
+pub use config::ClusterConfig;
 pub use control::ControlEvent;
 pub use event::{
     ClientRequestId, ClusterAction, ClusterEvent, DecodedSubmission, JobSubmission, NodeRegistration,
@@ -49,10 +50,9 @@ pub use priority::policy::{
 };
 pub use priority::qos::QosPolicy;
 pub use query::Status;
-pub use run::{JobKind, RunId, Target};
-
 pub use query::status::PendingReason;
 pub use query::view::{JobView, NodeView};
+pub use run::{JobKind, RunId, Target};
 pub use scheduling::features::NodeFeatures;
 pub use scheduling::forecast::ForecastStart;
 pub use scheduling::licenses::SiteLicense;
@@ -63,92 +63,30 @@ pub use state::incidents::{PreemptionHistory, ScriptInterruption};
 pub use state::script_steps::ScriptStepHistory;
 pub use tables::{Admission, Allocations, FailedLookup, Jobs, Nodes, Placement, Queues, SiteRules};
 
-use admission::submit;
-use allocations::allocation;
-use jobs::apply;
-use jobs::ended;
-use jobs::file_protection;
-use moves::gaps;
-use nodes::duplicate;
-use nodes::lease;
-use nodes::outage;
-use occupancy::end;
-use preemption::stop_notes;
-use preemption::unsaved_work;
-use priority::fair_share;
-use priority::queue_index;
-use request::Request;
-use scheduling::operator_reservations;
-use state::time_axis;
-use tables::{AfterSync, Effects, Tables};
-
 use admission::dependencies::DependencyTracker;
-use dc_job::job::JobSpec;
+use admission::submit;
+use allocations::allocation::{self, STOPPED_BY_SIGTERM};
+use dc_job::job::{JobAction, JobEvent, JobSpec};
 use dc_model::Tick;
 use dc_model::cluster::{ClusterRecord, ResourceRequest};
-
+use jobs::{deadlines, ended, file_protection, starters};
+use moves::gaps;
+use nodes::{duplicate, lease, outage};
+use occupancy::end;
+use preemption::{stop_notes, unsaved_work};
+use priority::{fair_share, queue_index};
+use request::Request;
+use scheduling::operator_reservations;
 use state::durable::DurableClusterState;
 use state::live_node::LiveNode;
+use state::time_axis;
+use tables::{AfterSync, Effects, Tables};
 
 /// A job's number, as users see it and the journal stores it. Never reused.
 pub type JobId = u64;
 
 /// A node's number in the journal and in a job's decisions. Never reused; 0 means no node.
 pub type NodeId = u32;
-
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct ClusterConfig {
-    /// Length of a lease: how long a node may run without contact, in ns.
-    pub lease_ns: u64,
-    pub lease_terms: dc_model::lease::LeaseTerms,
-    /// How much slower a node's clock may run than the scheduler's, in thousandths.
-    pub drift_permille: u32,
-    /// Extra time after a lease and its drift before a lost node's work is reassigned, in ns.
-    pub lease_margin_ns: u64,
-    /// After a node has been silent for this many ns, or for a lease if that is shorter, it may be down, and its jobs'
-    /// time limits are deferred.
-    pub silence_ns: u64,
-    /// All nodes may be suspended together: while all are silent, none is lost.
-    pub is_suspendable: bool,
-    /// How long a job that is not detached waits for its client to reconnect, in ns.
-    pub client_lost_ns: u64,
-    /// Maximum number of ended jobs that are remembered.
-    pub ended_jobs_max: usize,
-    /// Maximum memory for ended jobs, in bytes.
-    pub ended_bytes_max: u64,
-    /// How long an ended job is remembered, in ns.
-    pub ended_retention_ns: u64,
-    /// Maximum number of unfinished jobs.
-    pub jobs_max: usize,
-    /// Number of pending jobs that are decoded before there are cores for them.
-    pub decode_ahead_jobs: usize,
-    /// Whether a job may have a gather.
-    pub allows_mpi_gather: bool,
-    /// How long a node may take to reboot, in ns.
-    pub reboot_timeout_ns: u64,
-}
-
-impl Default for ClusterConfig {
-    fn default() -> Self {
-        const SECOND: u64 = 1_000_000_000;
-        Self {
-            lease_ns: 60 * SECOND,
-            lease_terms: Default::default(),
-            drift_permille: 1,
-            lease_margin_ns: 2 * SECOND,
-            silence_ns: u64::MAX,
-            is_suspendable: false,
-            client_lost_ns: 60 * SECOND,
-            ended_jobs_max: 10_000,
-            ended_bytes_max: 64 << 20,
-            ended_retention_ns: 3600 * SECOND,
-            jobs_max: 1_000_000,
-            decode_ahead_jobs: 64,
-            allows_mpi_gather: true,
-            reboot_timeout_ns: 1200 * SECOND,
-        }
-    }
-}
 
 /// The scheduler's state machine for all jobs and nodes.
 #[derive(Default, Debug)]
@@ -172,7 +110,7 @@ pub struct Cluster {
     next_node_check: Tick,
     /// While a report of ended attempts is handled: the latest end time among the attempts of its job.
     reported_end: Option<Tick>,
-    scratch_actions: Vec<dc_job::job::JobAction>,
+    scratch_actions: Vec<JobAction>,
 }
 
 impl Cluster {
@@ -216,7 +154,10 @@ impl Cluster {
             event,
             ClusterEvent::Start | ClusterEvent::Registered(_) | ClusterEvent::Heartbeat { .. }
         );
-        let is_refused = matches!(&event, ClusterEvent::Registered(it) if self.tables.nodes().duplicate_node(it, now).is_some());
+        let is_refused = match &event {
+            ClusterEvent::Registered(node) => self.tables.nodes().duplicate_node(node, now).is_some(),
+            _ => false,
+        };
         if is_contact && self.tables.nodes().is_scheduler_isolated(now) {
             outage::on_outage_over(&mut self.tables, now);
         }
@@ -224,12 +165,30 @@ impl Cluster {
             event,
             ClusterEvent::Start | ClusterEvent::Registered(_) | ClusterEvent::ForgetNode { .. }
         );
+        let is_last = matches!(event, ClusterEvent::ShuttingDown);
+        self.dispatch(now, event, out);
+        if is_last {
+            return self.tables.report_failed_lookups(out);
+        }
+        if is_refused {
+            self.tables.nodes.leases.on_refused_contact(now);
+        } else if is_contact {
+            self.tables.nodes.leases.on_contact(now);
+        }
+        if changes_nodes {
+            self.tables.queue_index.queue_sizes.take();
+        }
+        if self.has_started {
+            self.after_event(now, out);
+        }
+        self.tables.journal.start_timing_sync(now);
+        self.tables.report_failed_lookups(out);
+    }
+
+    fn dispatch(&mut self, now: Tick, event: ClusterEvent, out: &mut Vec<ClusterAction>) {
         match event {
             ClusterEvent::Start => self.on_start(now, out),
-            ClusterEvent::ShuttingDown => {
-                fair_share::save_all_usage(&mut self.tables, out);
-                return self.tables.report_failed_lookups(out);
-            }
+            ClusterEvent::ShuttingDown => fair_share::save_all_usage(&mut self.tables, out),
             ClusterEvent::Deadline => {}
             ClusterEvent::Resumed { last, is_guessed } => {
                 self.downtime.on_resumed(last.min(now));
@@ -268,7 +227,7 @@ impl Cluster {
                 self.on_starter_closed(now, node, job, asked, out);
             }
             ClusterEvent::UnusedDirectory { node, job } => {
-                apply::on_unused_directory(&mut self.tables, node, job, out)
+                starters::on_unused_directory(&mut self.tables, node, job, out)
             }
             ClusterEvent::NodeRefusedJob { node, job, why } => {
                 self.on_node_refused_job(now, node, job, why, out)
@@ -278,9 +237,9 @@ impl Cluster {
                 if count > 0 {
                     stop_notes::on_step_subscribed(&mut self.tables, job, out);
                 }
-                submit::on_subscriber_count(&mut self.tables, now, job, count);
-                let requests = submit::abandon_merge(&mut self.tables, job);
-                self.perform(now, requests, out);
+                deadlines::on_subscriber_count(&mut self.tables, now, job, count);
+                let request = submit::abandon_merge(self.tables.jobs(), job);
+                self.perform(now, request, out);
             }
             ClusterEvent::Stop { job, reason } => {
                 self.perform(now, [Request::RevokeGrace(Target::whole(job))], out);
@@ -289,34 +248,28 @@ impl Cluster {
             ClusterEvent::Cancel { jobs } => {
                 for job in jobs {
                     self.perform(now, [Request::RevokeGrace(Target::whole(job))], out);
-                    self.stop_job(now, job, allocation::STOPPED_BY_SIGTERM, String::new(), out);
+                    self.stop_job(now, job, STOPPED_BY_SIGTERM, String::new(), out);
                 }
             }
             ClusterEvent::CancelTasks { job, subtasks } => {
-                self.perform(
-                    now,
-                    subtasks.iter().map(|subtask| Request::RevokeGrace(Target::subtask(job, *subtask))),
-                    out,
-                );
+                for subtask in &subtasks {
+                    self.perform(now, [Request::RevokeGrace(Target::subtask(job, *subtask))], out);
+                }
                 let requests = stop_notes::cancel_tasks(&mut self.tables, job, subtasks, out);
                 self.perform(now, requests, out);
             }
             ClusterEvent::StepDone { job, subtask, step } => {
-                self.tables
-                    .commit_record(dc_model::cluster::ClusterRecord::StepDone { job, subtask, step }, out);
+                self.tables.commit_record(ClusterRecord::StepDone { job, subtask, step }, out);
             }
             ClusterEvent::StopKnown { job, subtask } => {
                 stop_notes::record_stop_known(&mut self.tables, job, subtask, out)
             }
             ClusterEvent::Change { job, change } => self.on_change(now, job, change, out),
             ClusterEvent::Checkpoints { job, progress, polls_for_checkpoints } => {
-                let requests = file_protection::record_use_of_checkpoints(
-                    &mut self.tables,
-                    job,
-                    &progress,
-                    polls_for_checkpoints,
-                );
-                self.perform(now, requests, out);
+                let jobs = self.tables.jobs();
+                let request =
+                    file_protection::record_use_of_checkpoints(jobs, job, &progress, polls_for_checkpoints);
+                self.perform(now, request, out);
                 let has_news = unsaved_work::on_checkpoint_counts(
                     &mut self.tables,
                     now,
@@ -333,16 +286,16 @@ impl Cluster {
                 }
             }
             ClusterEvent::Horizon { job, left_ns } => {
-                self.step_job(now, job, dc_job::job::JobEvent::Horizon { left_ns }, out);
+                self.step_job(now, job, JobEvent::Horizon { left_ns }, out);
             }
             ClusterEvent::ResultsRefused { job, subtasks } => {
-                self.step_job(now, job, dc_job::job::JobEvent::ResultsRefused { subtasks }, out);
+                self.step_job(now, job, JobEvent::ResultsRefused { subtasks }, out);
             }
             ClusterEvent::ResultsLost { job, subtasks } => {
-                self.step_job(now, job, dc_job::job::JobEvent::ResultsLost { subtasks }, out);
+                self.step_job(now, job, JobEvent::ResultsLost { subtasks }, out);
             }
             ClusterEvent::MergeEnded { job, status } => {
-                self.step_job(now, job, dc_job::job::JobEvent::MergeEnded { status }, out);
+                self.step_job(now, job, JobEvent::MergeEnded { status }, out);
             }
             ClusterEvent::Drain { node, drain, reason } => {
                 let requests = submit::on_drain(&mut self.tables, node, drain, reason, out);
@@ -354,87 +307,70 @@ impl Cluster {
             ClusterEvent::Control(event) => self.on_control(now, event, out),
             ClusterEvent::ForgetNode { node } => duplicate::on_forget_node(&mut self.tables, node, out),
         }
-        if is_refused {
-            self.tables.nodes.leases.on_refused_contact(now);
-        } else if is_contact {
-            self.tables.nodes.leases.on_contact(now);
+    }
+
+    /// Does what is due after any event: deadlines, dependencies, a scheduling pass, and the sync that answers wait for.
+    fn after_event(&mut self, now: Tick, out: &mut Vec<ClusterAction>) {
+        self.on_deadlines(now, out);
+        self.process_deferred_ends(now, out);
+        if time_axis::accepts_outage_estimate(&self.tables, self.power.has_providers()) {
+            self.close_axis_gap(now, 0, out);
         }
-        if changes_nodes {
-            self.tables.queue_index.queue_sizes.take();
-        }
-        if self.has_started {
-            self.on_deadlines(now, out);
-            self.process_deferred_ends(now, out);
-            if time_axis::accepts_outage_estimate(&self.tables, self.power.has_providers()) {
-                self.close_axis_gap(now, 0, out);
-            }
-            self.downtime.update_stalls(&mut self.tables.effects(out), now);
-            let requests = operator_reservations::stop_jobs_of_ended_reservations(&mut self.tables, now);
-            self.perform(now, requests, out);
-            self.advance_occupancies(now, out);
-            // Dependent jobs must see how a job ended before that job is forgotten.
-            self.resolve_aftercorr(now, out);
-            self.resolve_dependencies(now, out);
-            self.move_scripts_off_bad_nodes(now, out);
-            ended::expire_ended_jobs(&mut self.tables, now, out);
-            self.check_controlled_nodes(now, out);
-            self.run_scheduling_pass(now, out);
-            let requests = end::send_occupancy_orders(&mut self.tables, out);
-            self.perform(now, requests, out);
-            let awaited_seq = self.unsynced_submissions.last_seq().max(self.acks.last_seq());
-            self.tables.journal.request_sync_of(awaited_seq, out);
-        }
-        self.tables.journal.start_timing_sync(now);
-        self.tables.report_failed_lookups(out);
+        self.downtime.update_stalls(&mut self.tables.effects(out), now);
+        let requests = operator_reservations::stop_jobs_of_ended_reservations(&mut self.tables, now);
+        self.perform(now, requests, out);
+        self.advance_occupancies(now, out);
+        // Dependent jobs must see how a job ended before that job is forgotten.
+        self.resolve_aftercorr(now, out);
+        self.resolve_dependencies(now, out);
+        self.move_scripts_off_bad_nodes(now, out);
+        ended::expire_ended_jobs(&mut self.tables, now, out);
+        self.check_controlled_nodes(now, out);
+        self.run_scheduling_pass(now, out);
+        let requests = end::send_occupancy_orders(&mut self.tables, out);
+        self.perform(now, requests, out);
+        let awaited_seq = self.unsynced_submissions.last_seq().max(self.acks.last_seq());
+        self.tables.journal.request_sync_of(awaited_seq, out);
     }
 
     /// When the next [`ClusterEvent::Deadline`] is needed, if no other event comes first.
     #[must_use]
     pub fn next_deadline(&self) -> Option<Tick> {
-        let ended = self
-            .tables
-            .jobs
-            .ended
-            .first()
-            .map(|(since, _)| since.saturating_add(self.tables.config.ended_retention_ns));
-        let [ended, begin] = [ended, self.dependencies.next_start_time()]
-            .map(|due| due.filter(|_| !self.tables.jobs().is_outage_length_estimated()));
-        [
-            self.tables.nodes.leases.next_expiry(),
-            self.tables.jobs.deadlines.first().map(|(due, _)| *due),
-            self.tables.queue_index.next_deadline(),
-            ended,
-            begin,
-        ]
-        .into_iter()
-        .chain([
-            self.tables.pass.next_deadline(),
+        let tables = &self.tables;
+        let first_end = tables.jobs.ended.first();
+        let mut expiry = first_end.map(|(since, _)| since.saturating_add(tables.config.ended_retention_ns));
+        let mut start_time = self.dependencies.next_start_time();
+        if (expiry.is_some() || start_time.is_some()) && tables.jobs().is_outage_length_estimated() {
+            expiry = None;
+            start_time = None;
+        }
+        let deadlines = [
+            tables.nodes.leases.next_expiry(),
+            tables.jobs.deadlines.first().map(|(due, _)| *due),
+            tables.queue_index.next_deadline(),
+            expiry,
+            start_time,
+            tables.pass.next_deadline(),
             self.downtime.next_deadline(),
             self.node_check_due(),
             self.held_launches.next_deadline(),
-        ])
-        .flatten()
-        .chain(self.tables.rules().next_reservation_end().map(|(end, _)| end))
-        .min()
+            tables.rules().next_reservation_end().map(|(end, _)| end),
+        ];
+        deadlines.into_iter().flatten().min()
     }
 
     fn on_deadlines(&mut self, now: Tick, out: &mut Vec<ClusterAction>) {
         while let Some(node) = self.tables.nodes.leases.pop_expired(now) {
             if self.tables.nodes().should_extend_expired_leases(now) {
-                self.tables.nodes.leases.grant_lease(
-                    now,
-                    node,
-                    self.tables.config.lease_ns,
-                    &self.tables.config,
-                );
+                let config = &self.tables.config;
+                self.tables.nodes.leases.grant_lease(now, node, config.lease_ns, config);
             } else {
                 self.on_lease_ended(now, node, out);
             }
         }
-        while let Some((due, job)) = self.tables.jobs.deadlines.first().copied() {
-            if due > now {
-                break;
-            }
+        while let Some(&(due, job)) = self.tables.jobs.deadlines.first()
+            && due <= now
+        {
             self.tables.jobs.deadlines.remove(&(due, job));
             let is_uncertain = self.downtime.is_run_time_uncertain(&self.tables, now, job);
             let has_allocation = self.tables.durable.allocations.contains_key(&job);
@@ -443,13 +379,14 @@ impl Cluster {
                     allocation::on_allocation_deadline(&mut self.tables, now, job, is_uncertain, out);
                 self.perform(now, requests, out);
             } else {
-                let requests = submit::on_time_limit_deadline(&mut self.tables, now, job, is_uncertain);
-                self.perform(now, requests, out);
+                let request = deadlines::on_time_limit_deadline(&mut self.tables, now, job, is_uncertain);
+                self.perform(now, request, out);
             }
-            let requests = submit::on_orphan_deadline(&mut self.tables, now, job);
-            self.perform(now, requests, out);
+            let request = deadlines::on_orphan_deadline(&mut self.tables, now, job);
+            self.perform(now, request, out);
             if !has_allocation
-                && let Some(due) = self.tables.jobs.live.get(&job).and_then(|live| live.next_deadline())
+                && let Some(live) = self.tables.jobs.live.get(&job)
+                && let Some(due) = live.next_deadline()
             {
                 self.tables.jobs.deadlines.insert((due, job));
             }

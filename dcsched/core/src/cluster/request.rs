@@ -1,16 +1,12 @@
 //! What components and table operations ask of the cluster, and how it is done. They return requests instead of calling
 //! each other, and the cluster performs each request completely before the next.
 
-use super::preemption::claims::VictimCause;
-use super::{Cluster, ClusterAction, JobId, NodeId, ProviderCommand};
-use crate::cluster::Target;
-use crate::cluster::admission::submit;
-use crate::cluster::allocations::allocation;
-use crate::cluster::control::down;
-use crate::cluster::moves;
-use crate::cluster::preemption::claims;
-use crate::cluster::preemption::preemptor;
-use crate::cluster::preemption::stop_notes;
+use super::admission::submit;
+use super::allocations::allocation;
+use super::control::down;
+use super::preemption::claims::{self, VictimCause};
+use super::preemption::{preemptor, stop_notes};
+use super::{Cluster, ClusterAction, JobId, NodeId, ProviderCommand, Target, moves};
 use dc_job::job::{JobAction, JobEvent};
 use dc_model::cluster::control::{ControlRecord, NodeReboot};
 use dc_model::cluster::{Change, MoveCause};
@@ -153,12 +149,10 @@ impl Cluster {
                 }
                 self.preemption.add_victim(&mut self.tables.effects(out), key, nodes, cause, grace_end);
             }
-            Request::RevokeGrace(key) => claims::revoke_preempt_grace(
-                &self.tables,
-                key,
-                self.moves.may_be_moving(&self.tables, key.job),
-                out,
-            ),
+            Request::RevokeGrace(key) => {
+                let may_be_moving = self.moves.may_be_moving(&self.tables, key.job);
+                claims::revoke_preempt_grace(&self.tables, key, may_be_moving, out);
+            }
             Request::RecordMove { key, cause } => moves::record_move(&mut self.tables, now, key, cause, out),
             Request::RecordControl(record) => self.tables.record_control(record, out),
             Request::UpdateNode(node) => {

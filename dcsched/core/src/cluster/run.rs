@@ -28,7 +28,7 @@ impl JobKind {
     /// neither a shape nor lanes shows only in its spec, and is not recognised here.
     pub(crate) fn of_request(request: &ResourceRequest, outer: Option<&ResourceRequest>) -> Self {
         let has_allocation = request.own_allocation.is_some();
-        if request.policy().array_lanes > 0 || request.shape.is_some() && !has_allocation {
+        if request.policy().array_lanes > 0 || (request.shape.is_some() && !has_allocation) {
             return Self::Array;
         }
         if request.is_interactive() {

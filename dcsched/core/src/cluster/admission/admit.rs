@@ -1,34 +1,18 @@
 //! Admission of a job to a queue, an account and a QOS: defaults are filled in, permissions and limits checked.
 
+use super::multi_queue;
 use super::multi_queue::edit_policy_request;
-use crate::cluster::Admission;
-use crate::cluster::Queues;
-use crate::cluster::Tables;
-use crate::cluster::admission::multi_queue;
 use crate::cluster::priority::charge::asks_for_shards;
 use crate::cluster::priority::limits::JobLoad;
-use crate::cluster::priority::policy::{AccountPolicy, QueuePolicy, SECOND_NS, SchedulingPolicy};
-use crate::cluster::priority::predict::{cells_on_busiest_core, time_limit_ns};
-use crate::cluster::query::status::display_duration;
-use crate::cluster::shape::{ShapeDemand, describe_shape};
+use crate::cluster::priority::policy::{QueuePolicy, SECOND_NS, SchedulingPolicy};
+use crate::cluster::shape::describe_shape;
 use crate::cluster::state::durable::JobEntry;
-use crate::cluster::{Cluster, JobId, JobSubmission, NodeId};
+use crate::cluster::{Admission, Cluster, JobId, JobSubmission, NodeId, Queues, Tables};
 use dc_model::cluster::{PolicyRequest, ResourceRequest, SchedulingInfo};
 use dc_model::job::JobOptions;
+use std::sync::Arc;
 
 impl SchedulingPolicy {
-    /// The longest time limit, in ns, that the account, the queue and the QOS allow a job with this user and resource request.
-    fn time_max_ns(&self, uid: u32, request: &ResourceRequest) -> Option<u64> {
-        let account = self.choose_account(uid, &request.scheduling.account).ok()?;
-        let queue = self.choose_queue(uid, account, &request.scheduling.queue).ok()?;
-        let qos = self.choose_qos((uid, account, queue), request.policy()).ok()?;
-        let of_qos = qos.and_then(|at| self.qos[at].time_max_ns);
-        [self.accounts[account].time_max_ns, self.queues[queue].time_max_ns, of_qos]
-            .into_iter()
-            .flatten()
-            .min()
-    }
-
     /// The accounts that list a user, the default first.
     pub(crate) fn accessible_accounts(&self, uid: u32) -> impl Iterator<Item = usize> {
         let own = (1..self.accounts.len()).filter(move |at| self.accounts[*at].users.contains(&uid));
@@ -37,39 +21,32 @@ impl SchedulingPolicy {
     }
 
     /// Returns the named account, or the user's default. At a site without accounts a name is only a label.
-    fn choose_account(&self, uid: u32, name: &str) -> Result<usize, String> {
-        let accessible = || self.accessible_accounts(uid);
-        let chosen = match name.is_empty() {
-            true => accessible().next(),
-            false => self.find_account(name).filter(|at| self.accounts[*at].users.contains(&uid)),
+    pub(super) fn choose_account(&self, uid: u32, name: &str) -> Result<usize, String> {
+        let chosen = if name.is_empty() {
+            self.accessible_accounts(uid).next()
+        } else {
+            self.find_account(name).filter(|account| self.accounts[*account].users.contains(&uid))
         };
-        match chosen {
-            Some(at) => Ok(at),
-            None if self.accounts.len() == 1 => Ok(0),
-            None => Err(no_access_message(
-                "-A",
-                name,
-                ("account", "accounts"),
-                accessible().map(|at| &*self.accounts[at].name).collect(),
-            )),
+        if let Some(account) = chosen {
+            return Ok(account);
         }
+        if self.accounts.len() == 1 {
+            return Ok(0);
+        }
+        let accessible = self.accessible_accounts(uid).map(|account| &*self.accounts[account].name);
+        Err(no_access_message("-A", name, ("account", "accounts"), accessible.collect()))
     }
 
     /// Returns the named queue, or the first one that admits the user and account.
-    fn choose_queue(&self, uid: u32, account: usize, name: &str) -> Result<usize, String> {
-        let admits = |at: &usize| {
-            self.lists_admit_user(&self.queues[*at].users, &self.queues[*at].accounts, uid, account)
-        };
-        let accessible = || (0..self.queues.len()).filter(admits);
-        let chosen = accessible().find(|at| name.is_empty() || ["", name].contains(&&*self.queues[*at].name));
-        chosen.ok_or_else(|| {
-            no_access_message(
-                "-p",
-                name,
-                ("queue", "queues"),
-                accessible().map(|at| &*self.queues[at].name).collect(),
-            )
-        })
+    pub(super) fn choose_queue(&self, uid: u32, account: usize, name: &str) -> Result<usize, String> {
+        let admits = |queue: &QueuePolicy| self.lists_admit_user(&queue.users, &queue.accounts, uid, account);
+        for (at, queue) in self.queues.iter().enumerate() {
+            if admits(queue) && (name.is_empty() || queue.name.is_empty() || queue.name == name) {
+                return Ok(at);
+            }
+        }
+        let accessible = self.queues.iter().filter(|queue| admits(queue)).map(|queue| &*queue.name);
+        Err(no_access_message("-p", name, ("queue", "queues"), accessible.collect()))
     }
 
     /// Why the site cannot provide a job's reservation, licenses or features, and the `dcctl update` key that changes
@@ -80,14 +57,14 @@ impl SchedulingPolicy {
         account: usize,
         request: &PolicyRequest,
     ) -> Option<(String, &'static str)> {
-        let feature = || {
-            self.features
-                .unknown_feature(&request.constraint)
-                .map(|name| format!("no node has the feature {name}"))
-        };
-        (self.reservation_refusal_reason(uid, account, request).map(|why| (why, "reservation=NAME")))
-            .or_else(|| self.license_refusal_reason(request).map(|why| (why, "licenses=LIST")))
-            .or_else(|| feature().map(|why| (why, "constraint=FEATURES")))
+        if let Some(why) = self.reservation_refusal_reason(uid, account, request) {
+            return Some((why, "reservation=NAME"));
+        }
+        if let Some(why) = self.license_refusal_reason(request) {
+            return Some((why, "licenses=LIST"));
+        }
+        let feature = self.features.unknown_feature(&request.constraint)?;
+        Some((format!("no node has the feature {feature}"), "constraint=FEATURES"))
     }
 }
 
@@ -105,30 +82,10 @@ pub(crate) fn no_access_message(
     format!("{option} {name}: you have access to no {what} of this name; use one of: {names}")
 }
 
-impl AccountPolicy {
-    pub(crate) fn check_time_limit(&self, limit_ns: Option<u64>) -> Result<(), String> {
-        let Some(max) = self.time_max_ns.filter(|max| limit_ns.is_none_or(|ns| ns > *max)) else {
-            return Ok(());
-        };
-        Err(format!(
-            "account {} allows a time limit of {} (time_max in dc.toml): lower -t, or choose another account with -A",
-            self.name,
-            display_duration(max)
-        ))
-    }
-}
-
-impl QueuePolicy {
-    pub(crate) fn check_time_limit(&self, limit_ns: Option<u64>) -> Result<(), String> {
-        let Some(max) = self.time_max_ns.filter(|max| limit_ns.is_none_or(|ns| ns > *max)) else {
-            return Ok(());
-        };
-        Err(format!(
-            "queue {} allows a time limit of {} (time_max in dc.toml): lower -t, or choose another queue with -p",
-            self.name,
-            display_duration(max)
-        ))
-    }
+/// Says why a stored job cannot use an account, a queue or a QOS.
+fn closed_text(what: &str, name: &str, exists: bool) -> String {
+    let why = if exists { "is not open to the job's user" } else { "is not in dc.toml" };
+    format!("{what} {name} {why}")
 }
 
 impl<'a> Admission<'a> {
@@ -136,7 +93,8 @@ impl<'a> Admission<'a> {
     /// one-line message.
     pub(crate) fn queue_for_user(self, uid: u32, named: &SchedulingInfo) -> Result<&'a QueuePolicy, String> {
         let policy = &self.tables.queue_index.policy;
-        let queue = policy.choose_queue(uid, policy.choose_account(uid, &named.account)?, &named.queue)?;
+        let account = policy.choose_account(uid, &named.account)?;
+        let queue = policy.choose_queue(uid, account, &named.queue)?;
         Ok(&policy.queues[queue])
     }
 
@@ -149,9 +107,16 @@ impl<'a> Admission<'a> {
     ) -> Result<Vec<usize>, String> {
         let policy = &self.tables.queue_index.policy;
         let account = policy.choose_account(uid, &named.account)?;
-        let open = request.queues.iter().filter_map(|name| policy.choose_queue(uid, account, name).ok());
-        let open: Vec<usize> = open.collect();
-        Ok(if open.is_empty() { vec![policy.choose_queue(uid, account, &named.queue)?] } else { open })
+        let mut queues = Vec::new();
+        for name in &request.queues {
+            if let Ok(queue) = policy.choose_queue(uid, account, name) {
+                queues.push(queue);
+            }
+        }
+        if queues.is_empty() {
+            queues.push(policy.choose_queue(uid, account, &named.queue)?);
+        }
+        Ok(queues)
     }
 
     pub(crate) fn first_admitting_queue(self, uid: u32, request: &ResourceRequest) -> Option<usize> {
@@ -165,26 +130,13 @@ impl<'a> Admission<'a> {
         named: &SchedulingInfo,
         request: &'a PolicyRequest,
     ) -> Result<impl Fn(&String) -> bool + use<'a>, String> {
-        let (policy, queues) = (&self.tables.queue_index.policy, self.admitting_queues(uid, named, request)?);
+        let policy = &self.tables.queue_index.policy;
+        let queues = self.admitting_queues(uid, named, request)?;
         Ok(move |node: &String| {
             queues.iter().any(|queue| policy.queues[*queue].nodes.contains(node))
                 && (0..request.constraint.alternative_count())
                     .any(|choice| policy.allows_node(request, choice, node))
         })
-    }
-
-    /// The time limit that a user's job would get without `-t`, in the first of its queues.
-    #[must_use]
-    pub fn default_time_ns(self, uid: u32, request: &ResourceRequest) -> Option<u64> {
-        let (policy, queue) = (
-            &self.tables.queue_index.policy,
-            self.admitting_queues(uid, &request.scheduling, request.policy()).ok()?[0],
-        );
-        let account = policy.choose_account(uid, &request.scheduling.account).ok()?;
-        policy.default_time_ns(
-            (account, queue),
-            policy.choose_qos((uid, account, queue), request.policy()).ok().flatten(),
-        )
     }
 
     /// Why the site's policy no longer admits a job. The job is held for as long as that lasts.
@@ -197,145 +149,112 @@ impl<'a> Admission<'a> {
     /// that would lift the hold.
     #[must_use]
     pub fn policy_hold_with_update_keys(self, id: JobId) -> Option<(String, &'static str)> {
-        let entry = self
-            .tables
-            .durable
-            .jobs
-            .get(&id)
-            .filter(|entry| entry.end.is_none() && entry.resource_request.allocation.is_none())?;
-        self.queue_refusal_reason(entry, &entry.resource_request.scheduling.queue)
-            .filter(|_| self.candidate_queues(id).is_empty())
+        let entry = self.tables.durable.jobs.get(&id)?;
+        if entry.end.is_some() || entry.resource_request.allocation.is_some() {
+            return None;
+        }
+        let refusal = self.queue_refusal_reason(entry, &entry.resource_request.scheduling.queue)?;
+        if !self.candidate_queues(id).is_empty() {
+            return None;
+        }
+        Some(refusal)
     }
 
     /// Why a stored job would not be admitted to a queue.
-    pub(crate) fn queue_refusal_reason(
+    pub(super) fn queue_refusal_reason(
         self,
         entry: &JobEntry,
-        queue: &str,
+        queue_name: &str,
     ) -> Option<(String, &'static str)> {
         const UPDATE_KEYS: &str = "queue=NAME or account=NAME";
-        let (policy, uid, asked, name) = (
-            &self.tables.queue_index.policy,
-            entry.uid,
-            entry.resource_request.policy(),
-            &entry.resource_request.scheduling.account,
-        );
-        let closed = |what, name: &str, exists| {
-            format!(
-                "{what} {name} {}",
-                if exists { "is not open to the job's user" } else { "is not in dc.toml" }
-            )
-        };
-        let account = match policy.choose_account(uid, name) {
-            Ok(account) => account,
-            Err(_) if name.is_empty() => {
+        let policy = &self.tables.queue_index.policy;
+        let request = &entry.resource_request;
+        let account_name = &request.scheduling.account;
+        let Ok(account) = policy.choose_account(entry.uid, account_name) else {
+            if account_name.is_empty() {
                 return Some(("its user has access to no account".to_owned(), UPDATE_KEYS));
             }
-            Err(_) => {
-                return Some((closed("account", name, policy.find_account(name).is_some()), UPDATE_KEYS));
-            }
+            let exists = policy.find_account(account_name).is_some();
+            return Some((closed_text("account", account_name, exists), UPDATE_KEYS));
         };
         // A job that was submitted before queues were configured belongs to the first queue.
-        let name = if queue.is_empty() { &policy.queues[0].name } else { queue };
-        let Ok(queue) = policy.choose_queue(uid, account, name) else {
-            return Some((closed("queue", name, policy.find_queue(name).is_some()), UPDATE_KEYS));
+        let queue_name = if queue_name.is_empty() { &policy.queues[0].name } else { queue_name };
+        let Ok(queue) = policy.choose_queue(entry.uid, account, queue_name) else {
+            let exists = policy.find_queue(queue_name).is_some();
+            return Some((closed_text("queue", queue_name, exists), UPDATE_KEYS));
         };
-        if !asked.qos.is_empty() && policy.choose_qos((uid, account, queue), asked).is_err() {
-            return Some((closed("QOS", &asked.qos, policy.qos_of(asked).is_some()), "qos=NAME"));
+        let asked = request.policy();
+        if !asked.qos.is_empty() && policy.choose_qos((entry.uid, account, queue), asked).is_err() {
+            let exists = policy.qos_of(asked).is_some();
+            return Some((closed_text("QOS", &asked.qos, exists), "qos=NAME"));
         }
-        entry
-            .resource_request
-            .policy
-            .as_ref()
-            .and_then(|asked| policy.unavailable_resource_reason(uid, account, asked))
+        policy.unavailable_resource_reason(entry.uid, account, request.policy.as_ref()?)
     }
 
     /// Gives a step the queue, account, QOS, reservation and licenses of its allocation. The step keeps its own
     /// constraint.
     fn inherit_allocation_policy(self, outer: JobId, request: &mut ResourceRequest) -> Result<(), String> {
-        let none = ResourceRequest::default();
-        let outer = self.tables.durable.jobs.get(&outer).map_or(&none, |entry| &entry.resource_request);
-        (request.scheduling.queue, request.scheduling.account) =
-            (outer.scheduling.queue.clone(), outer.scheduling.account.clone());
+        // An allocation of an earlier release may have no job.
+        let outer: &ResourceRequest = match self.tables.durable.jobs.get(&outer) {
+            Some(entry) => &entry.resource_request,
+            None => &ResourceRequest::default(),
+        };
+        request.scheduling.queue = outer.scheduling.queue.clone();
+        request.scheduling.account = outer.scheduling.account.clone();
         let Some(asked) = request.policy.take() else { return Ok(()) };
-        if let Some((name, _)) =
-            asked.licenses.iter().find(|(name, count)| outer.policy().licenses.count(name) < *count)
-        {
-            return Err(format!(
-                "--licenses: its allocation holds too few of {name}: ask for them with the script"
-            ));
+        for (name, count) in asked.licenses.iter() {
+            if outer.policy().licenses.count(name) < count {
+                return Err(format!(
+                    "--licenses: its allocation holds too few of {name}: ask for them with the script"
+                ));
+            }
         }
         if let Some(name) = self.tables.queue_index.policy.features.unknown_feature(&asked.constraint) {
             return Err(format!("no node has the feature {name}: dcinfo -o name,features lists them"));
         }
-        edit_policy_request(request, |it| it.constraint = asked.constraint.clone());
+        edit_policy_request(request, |policy| policy.constraint = asked.constraint.clone());
         Ok(())
     }
 
-    /// The cores, GPUs and runs that a job needs at its start, to check against the site's limits.
-    pub(crate) fn load_at_start(self, job: &JobSubmission, queue: usize) -> JobLoad {
-        JobLoad {
-            cores: job.resource_request.scheduling.cores_min.into(),
-            gpus: self.gpus_at_start(job, queue),
-            runs: job.resource_request.policy().array_lanes.max(1).into(),
-            ..JobLoad::from_request(&job.resource_request, job.record.len())
-        }
-    }
-
-    /// Lowers the time limit of a job that dc submits for a user to what the site allows.
-    pub fn clamp_time_limit(self, uid: u32, request: &mut ResourceRequest) {
-        let max = self.tables.queue_index.policy.time_max_ns(uid, request);
-        request.time_limit_ns = request.time_limit_ns.into_iter().chain(max).min();
-    }
-
     /// Fills in a job's account, queue, QOS and default time limit, and checks them. Returns the queue's index.
-    pub(crate) fn apply_queue_policy(
+    pub(super) fn apply_queue_policy(
         self,
         uid: u32,
         request: &mut ResourceRequest,
         options: &JobOptions,
     ) -> Result<usize, String> {
-        let (policy, scheduling) = (&self.tables.queue_index.policy, &mut request.scheduling);
+        let policy = &self.tables.queue_index.policy;
+        let scheduling = &mut request.scheduling;
         let account = policy.choose_account(uid, &scheduling.account)?;
-        let at = policy.choose_queue(uid, account, &scheduling.queue)?;
-        let queue = &policy.queues[at];
-        for (label, name) in
-            [(&mut scheduling.account, &policy.accounts[account].name), (&mut scheduling.queue, &queue.name)]
-        {
-            if label.is_empty() {
-                label.clone_from(name);
-            }
+        let queue = policy.choose_queue(uid, account, &scheduling.queue)?;
+        if scheduling.account.is_empty() {
+            scheduling.account.clone_from(&policy.accounts[account].name);
         }
-        let qos = policy.choose_qos((uid, account, at), request.policy())?;
-        if let Some(name) =
-            qos.map(|qos| &policy.qos[qos].name).filter(|name| *name != request.policy().qos_name())
+        if scheduling.queue.is_empty() {
+            scheduling.queue.clone_from(&policy.queues[queue].name);
+        }
+        let qos = policy.choose_qos((uid, account, queue), request.policy())?;
+        if let Some(qos) = qos
+            && policy.qos[qos].name != request.policy().qos_name()
         {
-            edit_policy_request(request, |it| it.qos.clone_from(name));
+            edit_policy_request(request, |asked| asked.qos.clone_from(&policy.qos[qos].name));
         }
         self.check_policy_request(uid, account, request.policy())?;
-        let (nodes, limit) = match request.own_allocation.as_mut().map(std::sync::Arc::make_mut) {
-            Some(holds) => (&holds.nodes, &mut holds.time_limit_ns),
-            None => (&request.nodes, &mut request.time_limit_ns),
-        };
-        let required = request.shape.iter().flat_map(|shape| &shape.required_nodes).map(|it| &it.name);
-        if let Some(name) = nodes.only.iter().chain(required).find(|name| !queue.nodes.contains(name)) {
-            return Err(format!(
-                "-w: queue {} has no node {}: dcctl queues lists its nodes",
-                queue.name,
-                name.escape_debug()
-            ));
-        }
-        if let Some(task_s) = request
-            .task_time_s
-            .or(options.failure.subtask_time_s)
-            .filter(|s| *s > 0 && options.array.is_some())
+        check_named_nodes(&policy.queues[queue], request)?;
+        if options.array.is_some()
+            && let Some(task_s) = request.task_time_s.or(options.failure.subtask_time_s)
+            && task_s > 0
         {
-            return policy
-                .check_time_limit((account, at), qos, Some(u64::from(task_s) * SECOND_NS))
-                .map(|()| at);
+            policy.check_time_limit((account, queue), qos, Some(u64::from(task_s) * SECOND_NS))?;
+            return Ok(queue);
         }
-        *limit = limit.or(policy.default_time_ns((account, at), qos));
-        policy.check_time_limit((account, at), qos, *limit).map(|()| at)
+        let limit_ns = match &mut request.own_allocation {
+            Some(allocation) => &mut Arc::make_mut(allocation).time_limit_ns,
+            None => &mut request.time_limit_ns,
+        };
+        *limit_ns = limit_ns.or(policy.default_time_ns((account, queue), qos));
+        policy.check_time_limit((account, queue), qos, *limit_ns)?;
+        Ok(queue)
     }
 
     fn check_policy_request(self, uid: u32, account: usize, request: &PolicyRequest) -> Result<(), String> {
@@ -348,145 +267,65 @@ impl<'a> Admission<'a> {
             };
             return Err(format!("{why}: see {list}"));
         }
-        match policy.reservation_of(request).filter(|at| {
-            self.tables.queue_index.calendar.reservation_window(*at).end <= self.tables.queue_index.now
-        }) {
-            Some(_) => Err(format!("reservation {} is over: see dcctl reservations", request.reservation)),
-            None => Ok(()),
+        let index = &self.tables.queue_index;
+        if let Some(reservation) = policy.reservation_of(request)
+            && index.calendar.reservation_window(reservation).end <= index.now
+        {
+            return Err(format!("reservation {} is over: see dcctl reservations", request.reservation));
         }
-    }
-
-    /// Writes the job's size into its scheduling info.
-    pub(crate) fn fill_job_size(self, job: &mut JobSubmission, queue: usize) {
-        let lanes = job.resource_request.policy().array_lanes_or(job.decoded.spec().options.ranks);
-        let (spec, ResourceRequest { scheduling, nodes, ranks_max, .. }) =
-            (job.decoded.spec(), &mut *job.resource_request);
-        let (mut widest, mut all) = (1, 0u32);
-        scheduling.subtasks = spec.needs.len() as u32;
-        (scheduling.cells, scheduling.longest, scheduling.mem_bytes) = (0, 0, 0);
-        for need in &spec.needs {
-            (widest, all) = (need.cores.max(widest), all.saturating_add(need.cores));
-            let per_core = need.cells.div_ceil(need.cores.max(1).into());
-            scheduling.cells = scheduling.cells.saturating_add(per_core.saturating_mul(need.cores.into()));
-            scheduling.longest = scheduling.longest.max(per_core);
-            scheduling.mem_bytes = scheduling.mem_bytes.max(need.mem_bytes);
-        }
-        let whole_node = self.tables.queues().queue_size(queue).smallest_node_cores;
-        scheduling.cores = all.min(widest.saturating_mul(
-            ranks_max.filter(|_| spec.options.items.is_some()).unwrap_or(spec.options.ranks),
-        ));
-        let each = if nodes.exclusive { whole_node.max(widest) } else { widest };
-        let at_once = if spec.is_gang() && !spec.options.oversubscribe { scheduling.cores } else { 0 };
-        scheduling.cores_min = each.saturating_mul(nodes.nodes_min.max(1)).max(at_once);
-        let throttle = job.resource_request.ranks_max.filter(|_| spec.options.array.is_some());
-        let at_once = if job.resource_request.own_allocation.is_some() {
-            1
-        } else {
-            throttle.unwrap_or(spec.options.ranks)
-        };
-        self.fill_size_of_shape(&mut job.resource_request, queue, (lanes, at_once));
-    }
-
-    /// Writes the size of a script's expected shape into its scheduling info and its allocation. The shape is for
-    /// `lanes` runs of the script, and the job may have `at_once` of them.
-    fn fill_size_of_shape(self, request: &mut ResourceRequest, queue: usize, (lanes, at_once): (u32, u32)) {
-        let Some(demand) = self.submitted_demand(request, queue) else { return };
-        let shape = self.expected_shape(request, &demand, queue);
-        let cores = shape.iter().fold(0u32, |sum, it| sum.saturating_add(it.cores));
-        let scheduling = &mut request.scheduling;
-        (scheduling.cores_min, scheduling.cores) = (cores, cores.saturating_mul(at_once));
-        // Each run of the script counts as one cell on each of its cores.
-        let runs = if request.own_allocation.is_some() { lanes } else { 1 };
-        scheduling.cells = u64::from(scheduling.subtasks) * u64::from(cores / runs);
-        if request.shape.is_none() {
-            return;
-        }
-        scheduling.mem_bytes = shape.iter().map(|it| it.mem_bytes).max().unwrap_or(0);
-        if let Some(holds) = request.own_allocation.as_mut().map(std::sync::Arc::make_mut) {
-            let widest = shape.iter().max_by_key(|it| it.cores);
-            holds.nodes.nodes_min = shape.len() as u32;
-            holds.cores = widest.filter(|_| !demand.request.is_exclusive).map_or(0, |it| it.cores);
-            holds.resources = widest.map(|it| it.gres.clone()).unwrap_or_default();
-        } else {
-            request.nodes.nodes_min = shape.len() as u32;
-        }
-    }
-
-    /// Checks a waiting job's new time limit against its account, QOS and queues, one of which has to allow it. `ns` is 0 for no
-    /// limit.
-    pub(crate) fn check_time_limit(self, id: JobId, ns: u64) -> Result<(), String> {
-        let check = |subqueue: &crate::cluster::priority::queue_index::Subqueue| {
-            self.tables.queue_index.policy.check_time_limit(
-                self.tables.queue_index.account_and_queue(subqueue),
-                subqueue.class.qos,
-                Some(ns).filter(|ns| *ns > 0),
-            )
-        };
-        self.tables
-            .queue_index
-            .subqueues_of(id)
-            .map(check)
-            .reduce(|first, next| next.or(first))
-            .unwrap_or(Ok(()))
-    }
-
-    /// A warning for a job that is predicted to outlast its time limit even on all cores of its queue.
-    #[must_use]
-    pub fn time_limit_warning(self, request: &ResourceRequest) -> Option<String> {
-        let (scheduling, limit_ns) = (&request.scheduling, time_limit_ns(request)?);
-        let on = |cores| {
-            self.tables
-                .durable
-                .history
-                .predict_ns(scheduling.kernel, cells_on_busiest_core(scheduling, cores))
-                .filter(|ns| *ns > limit_ns)
-        };
-        on(1)?;
-        let cores = self
-            .tables
-            .queues()
-            .queue_size(self.tables.queue_index.policy.find_queue(&scheduling.queue).unwrap_or(0))
-            .cores;
-        let (needs, limit) =
-            (display_duration(on(if cores > 0 { cores } else { u64::MAX })?), display_duration(limit_ns));
-        Some(format!(
-            "judging by its earlier runs the job needs {needs}, and its time limit is {limit}: \
-             raise -t"
-        ))
+        Ok(())
     }
 }
 
 impl<'a> Queues<'a> {
     pub(crate) fn nodes_in_queue(self, queue: usize) -> impl Iterator<Item = NodeId> + 'a {
-        self.tables
-            .durable
-            .nodes
-            .keys()
-            .copied()
-            .filter(move |node| self.tables.rules().queue_has_node(queue, *node))
+        let rules = self.tables.rules();
+        self.tables.durable.nodes.keys().copied().filter(move |node| rules.queue_has_node(queue, *node))
     }
+}
+
+/// Refuses a job that names a node outside of its queue.
+fn check_named_nodes(queue: &QueuePolicy, request: &ResourceRequest) -> Result<(), String> {
+    let nodes = match &request.own_allocation {
+        Some(allocation) => &allocation.nodes,
+        None => &request.nodes,
+    };
+    let required = request.shape.iter().flat_map(|shape| &shape.required_nodes).map(|node| &node.name);
+    for name in nodes.only.iter().chain(required) {
+        if !queue.nodes.contains(name) {
+            return Err(format!(
+                "-w: queue {} has no node {}: dcctl queues lists its nodes",
+                queue.name,
+                name.escape_debug()
+            ));
+        }
+    }
+    Ok(())
 }
 
 /// Admits a submitted job under the site's policy and completes its scheduling info and time limit, or refuses the
 /// job.
-pub(crate) fn admit_job(tables: &mut Tables, job: &mut JobSubmission) -> Result<(), String> {
-    // Only a job change sets priority and task time, after its own checks.
-    (job.resource_request.priority, job.resource_request.task_time_s) = (0, None);
+pub(super) fn admit_job(tables: &mut Tables, job: &mut JobSubmission) -> Result<(), String> {
     let options = &job.decoded.spec().options;
-    job.resource_request.ranks_max.take_if(|_| options.items.is_none());
-    let has_lanes =
-        options.array.is_some() && options.ranks > 1 && job.resource_request.own_allocation.is_some();
-    let request = &job.resource_request;
-    let is_script =
-        request.own_allocation.is_some() != options.array.is_some() && request.allocation.is_none();
+    let request = &mut *job.resource_request;
+    // Only a job change sets priority and task time, after its own checks.
+    request.priority = 0;
+    request.task_time_s = None;
+    if options.items.is_none() {
+        request.ranks_max = None;
+    }
+    let is_array = options.array.is_some();
+    let has_allocation = request.own_allocation.is_some();
+    let is_script = has_allocation != is_array && request.allocation.is_none();
     if request.shape.is_some() && !is_script {
         return Err("only a script or an array can ask for a shape".to_owned());
     }
-    let lanes = if has_lanes { options.ranks } else { 0 };
-    edit_policy_request(&mut job.resource_request, |it| {
-        (it.has_default_time, it.array_lanes) = (false, lanes)
+    let has_lanes = is_array && options.ranks > 1 && has_allocation;
+    edit_policy_request(request, |policy| {
+        policy.has_default_time = false;
+        policy.array_lanes = if has_lanes { options.ranks } else { 0 };
     });
-    if job.resource_request.allocation.is_none() || job.resource_request.own_allocation.is_some() {
+    if request.allocation.is_none() || has_allocation {
         multi_queue::retain_admitting_queues(tables, job, |tables, job| {
             admit_to_named_queue(tables, job)?;
             tables.admission().check_job_fits(job)
@@ -497,32 +336,30 @@ pub(crate) fn admit_job(tables: &mut Tables, job: &mut JobSubmission) -> Result<
 
 /// Admits a job to the one queue that its scheduling info names.
 fn admit_to_named_queue(tables: &mut Tables, job: &mut JobSubmission) -> Result<(), String> {
-    let outer = job.resource_request.allocation.filter(|_| job.resource_request.own_allocation.is_none());
-    match outer {
-        Some(outer) => tables.admission().inherit_allocation_policy(outer, &mut job.resource_request)?,
-        None => {
-            _ = tables.admission().apply_queue_policy(
-                job.uid,
-                &mut job.resource_request,
-                &job.decoded.spec().options,
-            )?
-        }
+    let request = &mut *job.resource_request;
+    let outer = if request.own_allocation.is_none() { request.allocation } else { None };
+    if let Some(outer) = outer {
+        tables.admission().inherit_allocation_policy(outer, request)?;
+    } else {
+        tables.admission().apply_queue_policy(job.uid, request, &job.decoded.spec().options)?;
     }
-    let subqueue = tables.queue_index.ensure_subqueue(job.uid, &job.resource_request);
-    let subqueue = &tables.queue_index.subqueues[subqueue];
-    job.resource_request.scheduling.submitted = tables.queue_index.now;
-    tables.admission().fill_job_size(job, subqueue.queue);
-    let load = tables.admission().load_at_start(job, subqueue.queue);
+    let subqueue = tables.queue_index.ensure_subqueue(job.uid, request);
+    let index = &tables.queue_index;
+    let admission = tables.admission();
+    let subqueue = &index.subqueues[subqueue];
+    request.scheduling.submitted = index.now;
+    admission.fill_job_size(job, subqueue.queue);
+    let load = admission.load_at_start(job, subqueue.queue);
     if outer.is_some() {
-        return tables.queue_index.check_limits(&[subqueue.step_limit_counter], JobLoad::default(), load);
+        return index.check_limits(&[subqueue.step_limit_counter], JobLoad::default(), load);
     }
-    tables.admission().check_queue_accepts_jobs(subqueue.queue)?;
+    admission.check_queue_accepts_jobs(subqueue.queue)?;
     let of_rank = Some(&job.decoded.spec().options.resources);
     let needs_gpus = || load.gpus > 0 || asks_for_shards(&job.resource_request, of_rank);
-    if let Some(budget) = tables.queue_index.exhausted_budget(subqueue, needs_gpus).map(|it| it.text) {
-        return Err(format!("{budget}: ask an operator for more, or choose another account with -A"));
+    if let Some(budget) = index.exhausted_budget(subqueue, needs_gpus) {
+        return Err(format!("{}: ask an operator for more, or choose another account with -A", budget.text));
     }
-    tables.queue_index.check_limits(&subqueue.limit_counters, JobLoad::default(), load)
+    index.check_limits(&subqueue.limit_counters, JobLoad::default(), load)
 }
 
 impl Cluster {
@@ -530,22 +367,16 @@ impl Cluster {
     /// after a line that describes its shape if it has one.
     pub fn dry_run_submission(&mut self, mut job: JobSubmission) -> Result<Option<String>, String> {
         admit_job(&mut self.tables, &mut job)?;
-        self.tables.admission().check_job_fits(&job)?;
-        let warning = self.tables.admission().time_limit_warning(&job.resource_request);
+        let admission = self.tables.admission();
+        admission.check_job_fits(&job)?;
         let request = &mut *job.resource_request;
-        let Some(shape) = request.shape.as_mut().map(std::sync::Arc::make_mut) else { return Ok(warning) };
-        shape.has_task_allocations = true;
+        let warning = admission.time_limit_warning(request);
+        let Some(shape) = &mut request.shape else { return Ok(warning) };
+        Arc::make_mut(shape).has_task_allocations = true;
         let queue = self.tables.queue_index.policy.find_queue(&request.scheduling.queue).unwrap_or(0);
-        let describe = |it: ShapeDemand| {
-            describe_shape(
-                &self.tables.admission().expected_shape(request, &it, queue),
-                it.request.is_exclusive,
-            )
-        };
-        Ok(self
-            .tables
-            .admission()
-            .submitted_demand(request, queue)
-            .map(|it| format!("{}\n{}", describe(it), warning.unwrap_or_default())))
+        let Some(demand) = admission.submitted_demand(request, queue) else { return Ok(None) };
+        let nodes = admission.expected_shape(request, &demand, queue);
+        let description = describe_shape(&nodes, demand.request.is_exclusive);
+        Ok(Some(format!("{description}\n{}", warning.unwrap_or_default())))
     }
 }

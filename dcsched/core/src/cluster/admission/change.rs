@@ -1,13 +1,11 @@
 //! Changes of single jobs: hold, release, update and requeue.
 
-use crate::cluster::Admission;
-use crate::cluster::Jobs;
-use crate::cluster::admission::resize;
-use crate::cluster::admission::transfer;
+use super::{resize, transfer};
 use crate::cluster::allocations::allocation;
 use crate::cluster::allocations::allocation::STOPPED_BY_SIGTERM;
 use crate::cluster::control::held_tasks;
-use crate::cluster::{Cluster, ClusterAction, JobId, JobKind};
+use crate::cluster::priority::policy::SECOND_NS;
+use crate::cluster::{Admission, Cluster, ClusterAction, JobId, JobKind, Jobs};
 use dc_job::job::{JobEvent, JobPhase};
 use dc_model::cluster::{Change, ClusterRecord, Hold};
 use dc_model::job::Array;
@@ -20,102 +18,136 @@ impl Jobs<'_> {
     /// Whether a job is running: it has had cores since it was last queued.
     #[must_use]
     pub fn is_job_running(self, id: JobId) -> bool {
-        let has_started = self.durable.allocations.get(&id).is_some_and(|held| held.started_at.is_some())
-            || self.get(id).is_some_and(|view| view.first_launch().is_some() || view.cores_and_nodes().0 > 0);
+        let mut has_started =
+            matches!(self.durable.allocations.get(&id), Some(held) if held.started_at.is_some());
+        if !has_started && let Some(view) = self.get(id) {
+            let (cores, _) = view.cores_and_nodes();
+            has_started = view.first_launch().is_some() || cores > 0;
+        }
         has_started && !self.is_being_requeued(id)
     }
 
     /// Returns the running tasks of an array job among these indices. Only they can be requeued.
     #[must_use]
     pub fn running_tasks(self, id: JobId, tasks: &Array) -> Vec<SubtaskId> {
-        let Some(job) = self.get(id).and_then(|view| view.job()) else { return Vec::new() };
-        let index = |subtask| job.spec().options.array.as_ref()?.index(subtask);
-        let running = job.all_running().into_iter().map(|running| running.subtask);
-        running
-            .filter(|it| job.can_requeue(*it) && index(*it).and_then(|it| tasks.subtask(it)).is_some())
-            .collect()
+        let Some(job) = self.decoded_job(id) else { return Vec::new() };
+        let Some(array) = &job.spec().options.array else { return Vec::new() };
+        let mut subtasks = Vec::new();
+        for running in job.all_running() {
+            if job.can_requeue(running.subtask)
+                && let Some(index) = array.index(running.subtask)
+                && tasks.subtask(index).is_some()
+            {
+                subtasks.push(running.subtask);
+            }
+        }
+        subtasks
     }
 
     /// Whether a job is being stopped in order to be requeued.
     pub(crate) fn is_being_requeued(self, id: JobId) -> bool {
-        self.durable.jobs.get(&id).is_some_and(|entry| entry.resource_request.waits.is_requeued)
+        matches!(self.durable.jobs.get(&id), Some(entry) if entry.resource_request.waits.is_requeued)
     }
 }
 
 impl Admission<'_> {
     /// Checks that a job can be held, released, updated or requeued as `change` asks. An error is a one-line message.
     pub fn check_change(self, id: JobId, change: &Change) -> Result<(), String> {
-        let Some(live) = self.tables.jobs.live.get(&id) else {
+        let jobs = self.tables.jobs();
+        let Some(view) = jobs.get(id) else {
             return Err(format!("there is no job {id}"));
         };
-        if live.ended_at.is_some() {
+        if !jobs.is_unfinished(id) {
             return Err(format!("job {id} has ended, and cannot be changed: submit it again"));
         }
-        let phase = live.state().map_or(JobPhase::New, |state| state.phase());
-        if !matches!(phase, JobPhase::New | JobPhase::Running) {
+        if !matches!(view.phase(), JobPhase::New | JobPhase::Running) {
             return Err(format!("job {id} is ending, and cannot be changed any more"));
         }
-        if let ranks_max @ Some(most) = change.ranks_max {
-            self.rank_limit(id, most)?;
-            if change.tasks.is_some()
-                && self.tables.jobs().spec_of(id).is_some_and(|spec| spec.options.array.is_some())
-            {
-                return Err(format!("a throttle is that of the whole array: name it, as {id}"));
-            }
-            let is_alone = *change == Change { ranks_max, tasks: change.tasks.clone(), ..Change::default() };
-            return if is_alone {
-                Ok(())
-            } else {
-                Err("the throttle is changed by itself: give the other settings in a second command"
-                    .to_owned())
-            };
+        if let Some(ranks_max) = change.ranks_max {
+            return self.check_throttle_change(id, change, ranks_max);
         }
         if let Some(tasks) = &change.tasks {
             return self.check_task_change(id, change, tasks);
         }
-        change.size.iter().try_for_each(|_| self.check_size_change(id))?;
-        let is_job_running = self.tables.jobs().is_job_running(id);
-        // A restore from backup holds running jobs of any kind.
-        let may_hold = self.tables.jobs().is_script(id) || live.is_held_back;
-        let needs_waiting = change.held.is_some() && !may_hold
-            || change.ticket.is_some()
-                && self.policy_hold_reason(id).is_none()
-                && !self.resizes_waiting_tasks(id, change)
-            || change.begin_ns.is_some()
-            || change.others.is_some()
-            || change.name.is_some();
-        if is_job_running && needs_waiting && !change.requeue {
+        if change.size.is_some() {
+            self.check_size_change(id)?;
+        }
+        let is_running = jobs.is_job_running(id);
+        if self.needs_waiting_job(id, change) && is_running && !change.requeue {
             return Err(format!(
                 "job {id} is running, and only a waiting job can be changed in this way: dcctl requeue {id} stops and requeues it"
             ));
         }
-        if change.requeue && self.tables.jobs().kind(id) == Some(JobKind::Interactive) {
+        if change.requeue && view.kind() == JobKind::Interactive {
             return Err(format!(
                 "job {id} belongs to an srun or salloc, which cannot run again: cancel it instead"
             ));
         }
-        if !is_job_running && change.requeue {
+        if change.requeue && !is_running {
             return Err(format!("job {id} waits already: only a job that runs can be requeued"));
         }
-        change
-            .time_limit_ns
-            .or(change.task_time_s.map(|seconds| u64::from(seconds) * 1_000_000_000))
-            .filter(|_| change.ticket.is_none() && (!is_job_running || change.requeue))
-            .map_or(Ok(()), |ns| self.check_time_limit(id, ns))?;
-        self.check_dependencies(change.others.as_ref().map_or(&[], |others| &others.after), id)
+        let task_time_ns = change.task_time_s.map(|seconds| u64::from(seconds) * SECOND_NS);
+        if let Some(limit_ns) = change.time_limit_ns.or(task_time_ns)
+            && change.ticket.is_none()
+            && (!is_running || change.requeue)
+        {
+            self.check_time_limit(id, limit_ns)?;
+        }
+        match &change.others {
+            Some(others) => self.check_dependencies(&others.after, id),
+            None => Ok(()),
+        }
+    }
+
+    /// Whether this change can only be made to a job that waits.
+    fn needs_waiting_job(self, id: JobId, change: &Change) -> bool {
+        let jobs = self.tables.jobs();
+        // A restore from backup holds running jobs of any kind.
+        let may_hold = jobs.is_script(id) || jobs.is_held_back(id);
+        if change.held.is_some() && !may_hold {
+            return true;
+        }
+        if change.ticket.is_some()
+            && self.policy_hold_reason(id).is_none()
+            && !self.resizes_waiting_tasks(id, change)
+        {
+            return true;
+        }
+        change.begin_ns.is_some() || change.others.is_some() || change.name.is_some()
+    }
+
+    fn check_throttle_change(self, id: JobId, change: &Change, ranks_max: u32) -> Result<(), String> {
+        self.rank_limit(id, ranks_max)?;
+        if change.tasks.is_some()
+            && let Some(spec) = self.tables.jobs().spec_of(id)
+            && spec.options.array.is_some()
+        {
+            return Err(format!("a throttle is that of the whole array: name it, as {id}"));
+        }
+        let alone = Change { ranks_max: Some(ranks_max), tasks: change.tasks.clone(), ..Change::default() };
+        if *change != alone {
+            return Err(
+                "the throttle is changed by itself: give the other settings in a second command".to_owned()
+            );
+        }
+        Ok(())
     }
 
     fn check_task_change(self, id: JobId, change: &Change, tasks: &Array) -> Result<(), String> {
         let Change { requeue, held, .. } = *change;
-        if *change != (Change { requeue, held, tasks: Some(tasks.clone()), ..Change::default() }) {
-            Err(format!(
+        let allowed = Change { requeue, held, tasks: Some(tasks.clone()), ..Change::default() };
+        if *change != allowed {
+            return Err(format!(
                 "single tasks can only be held, released, requeued or cancelled: name the whole array, as {id}"
-            ))
-        } else if requeue && self.tables.jobs().running_tasks(id, tasks).is_empty() {
-            Err(format!("no such task of job {id} runs: dcqueue -s {id} lists them"))
-        } else {
-            held.map_or(Ok(()), |_| self.check_task_hold(id, tasks))
+            ));
         }
+        if requeue && self.tables.jobs().running_tasks(id, tasks).is_empty() {
+            return Err(format!("no such task of job {id} runs: dcqueue -s {id} lists them"));
+        }
+        if held.is_some() {
+            self.check_task_hold(id, tasks)?;
+        }
+        Ok(())
     }
 }
 
@@ -138,17 +170,16 @@ impl Cluster {
         if self.tables.admission().check_change(id, &change).is_err() {
             return;
         }
-        if let Some(most) = change.ranks_max {
-            change.ranks_max = self.tables.admission().rank_limit(id, most).ok();
-            let count = self
-                .tables
-                .jobs()
-                .get(id)
-                .and_then(|view| view.job())
-                .map_or(0, |job| job.spec().needs.len());
-            let released = change.tasks.take();
-            let subtasks = released.iter().flat_map(Array::indices).take(count).map(SubtaskId);
-            let subtasks = subtasks.filter(|it| it.index() < count).collect();
+        if let Some(ranks_max) = change.ranks_max {
+            change.ranks_max = self.tables.admission().rank_limit(id, ranks_max).ok();
+            let mut subtasks = Vec::new();
+            if let Some(released) = change.tasks.take()
+                && let Some(job) = self.tables.jobs().decoded_job(id)
+            {
+                let count = job.spec().needs.len();
+                let named = released.indices().take(count).map(SubtaskId);
+                subtasks.extend(named.filter(|subtask| subtask.index() < count));
+            }
             self.tables.commit_record(ClusterRecord::Changed { job: id, change }, out);
             return self.step_job(now, id, JobEvent::Requeue { subtasks }, out);
         }
@@ -181,14 +212,14 @@ impl Cluster {
         if change.priority.is_some() {
             self.tables.remove_from_queue_index(id, out);
         }
-        let (is_resized, had_plain_tasks) =
-            (change.size.is_some(), self.tables.jobs().is_array_of_subtasks(id));
+        let is_resized = change.size.is_some();
+        let had_plain_tasks = self.tables.jobs().is_array_of_subtasks(id);
         self.tables.commit_record(ClusterRecord::Changed { job: id, change }, out);
         if is_resized {
             self.tables.pass.drop_backfill_reservations(id);
             if had_plain_tasks {
-                let requests = resize::rebuild_resized_array(&mut self.tables, id);
-                self.perform(now, requests, out);
+                let request = resize::rebuild_resized_array(&mut self.tables, id);
+                self.perform(now, request, out);
             }
         }
         self.hold_back_if_waiting(id);
@@ -199,20 +230,21 @@ impl Cluster {
 
     /// Lets a decoded job act on its changed rules, such as a hold.
     pub(crate) fn refresh_job_rules(&mut self, now: Tick, id: JobId, out: &mut Vec<ClusterAction>) {
-        if self.tables.jobs.live.get(&id).is_some_and(|live| live.job.is_some()) {
+        if self.tables.jobs().decoded_job(id).is_some() {
             self.step_job_with_events(now, id, [], out);
         }
     }
 
     /// Stops a requeued job's attempts and the jobs in its own allocation. Returns whether all of them have ended;
     /// its cores are free then.
-    pub(crate) fn try_requeue(&mut self, now: Tick, id: JobId, out: &mut Vec<ClusterAction>) -> bool {
+    pub(super) fn try_requeue(&mut self, now: Tick, id: JobId, out: &mut Vec<ClusterAction>) -> bool {
         self.ensure_job_decoded(now, id, out);
         let inside: Vec<JobId> = self.tables.allocations().inner_jobs(id).collect();
-        let Some(live) = self.tables.jobs.live.get(&id) else { return false };
-        let Some(job) = live.job.as_ref().filter(|job| job.durable().phase == JobPhase::Running) else {
+        let Some(live) = self.tables.jobs.require_live(id) else { return false };
+        let Some(job) = &live.job else { return false };
+        if job.durable().phase != JobPhase::Running {
             return false;
-        };
+        }
         if !job.is_paused() {
             self.end_suspension(now, id, out);
             self.step_job(now, id, JobEvent::Paused(true), out);

@@ -3,12 +3,11 @@
 //! the reason. A job waits only for jobs with lower numbers, so two never wait for each other. docs/design/cluster-states.md
 //! has the table.
 
-use crate::cluster::Admission;
-use crate::cluster::Effects;
-use crate::cluster::Jobs;
-use crate::cluster::Tables;
-use crate::cluster::admission::aftercorr;
-use crate::cluster::{Cluster, ClusterAction, JobId};
+use super::aftercorr;
+use super::aftercorr::AftercorrTracker;
+use crate::cluster::priority::policy::SECOND_NS;
+use crate::cluster::request::Request;
+use crate::cluster::{Cluster, ClusterAction, Effects, JobId, Jobs, Tables};
 use dc_job::job::SubtaskPhase;
 use dc_model::cluster::{After, ClusterRecord, Hold, When};
 use dc_model::{StopReason, Tick, TimeSpec, exit};
@@ -19,8 +18,9 @@ pub type JobNameFn = fn(&[u8]) -> Option<String>;
 
 /// Prefix of the end reason of a job whose dependency can never be met.
 pub const UNMET_DEPENDENCY_PREFIX: &str = "dependency ";
-const MINUTE_NS: u64 = 60_000_000_000;
+const MINUTE_NS: u64 = 60 * SECOND_NS;
 
+/// A job's user, name and number.
 type SingletonKey = (u32, String, JobId);
 
 #[derive(Clone, Default, Debug)]
@@ -41,14 +41,7 @@ pub(crate) struct DependencyTracker {
     start_times: BTreeSet<(Tick, JobId)>,
     /// When the dependencies were last checked.
     checked_at: Tick,
-    pub(super) aftercorr: super::aftercorr::AftercorrTracker,
-}
-
-impl DependencyTracker {
-    /// The next start time of a held-back job.
-    pub fn next_start_time(&self) -> Option<Tick> {
-        self.start_times.first().map(|(due, _)| *due)
-    }
+    pub(super) aftercorr: AftercorrTracker,
 }
 
 /// Whether a dependency on another job is met.
@@ -61,14 +54,33 @@ enum DependencyStatus {
     Never(String),
 }
 
+/// How far a job or task has got that another job waits for.
+#[derive(Clone, Copy)]
+struct Progress {
+    /// When it started, or ended without starting.
+    started_at: Option<Tick>,
+    has_ended: bool,
+    /// The exit status after its end, if that is still known.
+    status: Option<u8>,
+}
+
 impl DependencyTracker {
+    /// The next start time of a held-back job.
+    pub fn next_start_time(&self) -> Option<Tick> {
+        self.start_times.first().map(|(due, _)| *due)
+    }
+
     /// Indexes a job's name, and what it waits for if it is held back.
     fn track_job(&mut self, tables: &Tables, id: JobId) {
-        let named = self.singleton_key(tables, id);
-        self.jobs_by_name.extend(named);
+        if let Some(key) = self.singleton_key(tables, id) {
+            self.jobs_by_name.insert(key);
+        }
         self.track_aftercorr(tables, id);
-        let Some(view) = tables.jobs().get(id).filter(|_| tables.jobs().is_held_back(id)) else { return };
-        let waits = &view.resource_request().waits;
+        if !tables.jobs().is_held_back(id) {
+            return;
+        }
+        let Some(entry) = tables.jobs().require_entry(id) else { return };
+        let waits = &entry.resource_request.waits;
         for after in &waits.after {
             self.dependents.entry(after.job).or_default().insert(id);
             if let Some(index) = after.task {
@@ -89,43 +101,53 @@ impl DependencyTracker {
     }
 
     /// Removes a job from the index of names, before it is renamed or when it ends.
-    pub(crate) fn remove_from_name_index(&mut self, tables: &Tables, id: JobId) {
-        if let Some(named) = self.singleton_key(tables, id).filter(|named| self.jobs_by_name.remove(named)) {
-            // Only the first job of a name can have become free to start.
-            self.to_check.extend(self.first_job_with_name(&named));
+    pub(super) fn remove_from_name_index(&mut self, tables: &Tables, id: JobId) {
+        let Some(key) = self.singleton_key(tables, id) else { return };
+        let was_indexed = self.jobs_by_name.remove(&key);
+        // Only the first job of a name can have become free to start.
+        if was_indexed && let Some(first) = self.first_job_with_name(&key) {
+            self.to_check.insert(first);
         }
     }
 
     /// The user and job name by which `singleton` dependencies compare a job; `None` for a job in another job's
     /// allocation.
     fn singleton_key(&self, tables: &Tables, id: JobId) -> Option<SingletonKey> {
-        let entry =
-            tables.durable.jobs.get(&id).filter(|entry| entry.resource_request.allocation.is_none())?;
-        Some((entry.uid, (self.read_job_name?)(&entry.record.bytes())?, id))
+        let entry = tables.durable.jobs.get(&id)?;
+        if entry.resource_request.allocation.is_some() {
+            return None;
+        }
+        let read_job_name = self.read_job_name?;
+        let name = read_job_name(&entry.record.bytes())?;
+        Some((entry.uid, name, id))
     }
 
     /// Queues checks of the jobs that depend on a job that has started.
     pub(crate) fn notify_dependents_of_start(&mut self, id: JobId) {
-        let waiting = self;
-        waiting.to_check.extend(waiting.dependents.get(&id).into_iter().flatten());
+        if let Some(dependents) = self.dependents.get(&id) {
+            self.to_check.extend(dependents);
+        }
     }
 
     /// Queues checks of the jobs that depend on an array task that has started or ended.
-    pub(crate) fn notify_dependents_of_task(&mut self, id: JobId, index: u32) {
+    pub(super) fn notify_dependents_of_task(&mut self, id: JobId, index: u32) {
         let jobs = self.task_dependents.range((id, index, 0)..=(id, index, JobId::MAX));
         self.to_check.extend(jobs.map(|(.., job)| *job));
     }
 
     /// Queues checks of the jobs that depend on a job that has ended.
     pub(crate) fn notify_dependents_of_end(&mut self, tables: &Tables, id: JobId) {
-        let DependencyTracker { task_dependents, task_start_times, .. } = self;
-        while let Some(key) = task_dependents.range((id, 0, 0)..(id + 1, 0, 0)).next().copied() {
-            task_dependents.remove(&key);
+        let of_job = (id, 0, 0)..(id + 1, 0, 0);
+        while let Some(&key) = self.task_dependents.range(of_job.clone()).next() {
+            self.task_dependents.remove(&key);
         }
-        while let Some((&key, _)) = task_start_times.range((id, 0, 0)..(id + 1, 0, 0)).next() {
-            task_start_times.remove(&key);
+        let of_job = (id, 0, 0)..(id + 1, 0, 0);
+        while let Some((&key, _)) = self.task_start_times.range(of_job.clone()).next() {
+            self.task_start_times.remove(&key);
         }
-        self.to_check.extend(self.dependents.remove(&id).into_iter().flatten());
+        if let Some(dependents) = self.dependents.remove(&id) {
+            self.to_check.extend(dependents);
+        }
         self.remove_from_name_index(tables, id);
         self.on_aftercorr_target_ended(id);
     }
@@ -150,7 +172,7 @@ impl DependencyTracker {
     fn next_job_to_check(&mut self, tables: &Tables) -> Option<JobId> {
         loop {
             let id = self.to_check.pop_first()?;
-            if tables.jobs().is_held_back(id) && tables.jobs.live[&id].ended_at.is_none() {
+            if tables.jobs().is_held_back(id) && tables.jobs().is_unfinished(id) {
                 return Some(id);
             }
         }
@@ -158,10 +180,8 @@ impl DependencyTracker {
 
     /// Records the dependencies of a job that are met, and sets the timers of those with a delay.
     fn record_met_dependencies(&mut self, effects: &mut Effects<'_>, now: Tick, id: JobId) {
-        let Some(waits) = effects.durable.jobs.get(&id).map(|entry| entry.resource_request.waits.clone())
-        else {
-            return;
-        };
+        let Some(entry) = effects.jobs().require_entry(id) else { return };
+        let waits = entry.resource_request.waits.clone();
         let is_over =
             waits.is_any && waits.is_singleton && self.earlier_job_with_same_name(effects, id).is_none();
         for after in waits.after {
@@ -186,67 +206,79 @@ impl DependencyTracker {
     /// Why the dependencies of a job can never be met.
     pub(crate) fn unsatisfiable_dependency(&self, tables: &Tables, id: JobId) -> Option<String> {
         let waits = &tables.durable.jobs.get(&id)?.resource_request.waits;
-        let mut reasons = waits.after.iter().map(|after| match self.dependency_status(tables, id, *after) {
-            DependencyStatus::Never(why) => Some(why),
-            _ => None,
-        });
-        match waits.is_any {
-            true if waits.is_singleton => None,
-            true => reasons.collect::<Option<Vec<_>>>()?.pop(),
-            false => reasons.find_map(|why| why),
+        if waits.is_any && waits.is_singleton {
+            return None;
         }
+        let mut last_reason = None;
+        for after in &waits.after {
+            match self.dependency_status(tables, id, *after) {
+                DependencyStatus::Never(why) if waits.is_any => last_reason = Some(why),
+                DependencyStatus::Never(why) => return Some(why),
+                _ if waits.is_any => return None,
+                _ => {}
+            }
+        }
+        last_reason
     }
 
     fn dependency_status(&self, tables: &Tables, id: JobId, after: After) -> DependencyStatus {
-        let (started_at, ended) = self.dependency_progress(tables, id, after);
-        match (after.when, ended) {
-            (When::After, _) => {
-                match started_at.map(|at| at.saturating_add(u64::from(after.delay_min) * MINUTE_NS)) {
-                    Some(due) if after.delay_min > 0 && due > self.checked_at => DependencyStatus::MetAt(due),
-                    Some(_) => DependencyStatus::Met,
-                    None => DependencyStatus::NotYet,
-                }
-            }
-            (_, None) => DependencyStatus::NotYet,
-            (When::AfterAny, _) | (When::AfterOk | When::AfterCorr, Some(Some(exit::OK))) => {
-                DependencyStatus::Met
-            }
-            (When::AfterNotOk, Some(Some(status))) if status != exit::OK => DependencyStatus::Met,
-            (_, Some(status)) => {
-                let how =
-                    status.map_or("a status that is no longer kept".to_owned(), |it| format!("status {it}"));
-                DependencyStatus::Never(format!(
-                    "{UNMET_DEPENDENCY_PREFIX}{after} cannot be met: job {} has ended with {how}",
-                    after.target_label()
-                ))
-            }
+        let Progress { started_at, has_ended, status } = self.dependency_progress(tables, id, after);
+        let is_met = match after.when {
+            When::After => return self.status_after_start(started_at, after),
+            _ if !has_ended => return DependencyStatus::NotYet,
+            When::AfterAny => true,
+            When::AfterOk | When::AfterCorr => status == Some(exit::OK),
+            When::AfterNotOk => status.is_some() && status != Some(exit::OK),
+        };
+        if is_met {
+            return DependencyStatus::Met;
+        }
+        let how = match status {
+            Some(status) => format!("status {status}"),
+            None => "a status that is no longer kept".to_owned(),
+        };
+        DependencyStatus::Never(format!(
+            "{UNMET_DEPENDENCY_PREFIX}{after} cannot be met: job {} has ended with {how}",
+            after.target_label()
+        ))
+    }
+
+    /// The status of a dependency on another job's start.
+    fn status_after_start(&self, started_at: Option<Tick>, after: After) -> DependencyStatus {
+        let Some(started_at) = started_at else { return DependencyStatus::NotYet };
+        let due = started_at.saturating_add(u64::from(after.delay_min) * MINUTE_NS);
+        if after.delay_min > 0 && due > self.checked_at {
+            DependencyStatus::MetAt(due)
+        } else {
+            DependencyStatus::Met
         }
     }
 
-    /// Returns how far the job or task that `id` waits for has got: when it started, or ended without starting; and,
-    /// once it has ended, its exit status if that is still known.
-    fn dependency_progress(
-        &self,
-        tables: &Tables,
-        id: JobId,
-        after: After,
-    ) -> (Option<Tick>, Option<Option<u8>>) {
-        let Some(view) = tables.jobs().get(after.job) else { return (Some(0), Some(None)) };
-        let over = tables.jobs.live.get(&after.job).and_then(|live| live.ended_at);
-        let ended = over.map(|_| view.status());
-        let Some(index) = after.task else { return (view.first_launch().or(over), ended) };
-        let checked_at = self.task_start_times.get(&(id, after.job, index)).copied();
-        let started_at = checked_at.or(over).or(Some(self.checked_at));
-        match aftercorr::aftercorr_target(tables, after.job)
-            .task_state(index)
-            .map(|task| (task.phase, task.last_outcome))
-        {
+    /// Returns how far the job or task that `id` waits for has got.
+    fn dependency_progress(&self, tables: &Tables, id: JobId, after: After) -> Progress {
+        let jobs = tables.jobs();
+        let Some(view) = jobs.get(after.job) else {
+            // The job has ended and is forgotten.
+            return Progress { started_at: Some(0), has_ended: true, status: None };
+        };
+        let ended_at = tables.jobs.live.get(&after.job).and_then(|live| live.ended_at);
+        let of_job = Progress {
+            started_at: view.first_launch().or(ended_at),
+            has_ended: ended_at.is_some(),
+            status: view.status(),
+        };
+        let Some(index) = after.task else { return of_job };
+        let seen_at = self.task_start_times.get(&(id, after.job, index)).copied().or(ended_at);
+        let started_at = Some(seen_at.unwrap_or(self.checked_at));
+        let ended_with = |status| Progress { started_at, has_ended: true, status: Some(status) };
+        let target = aftercorr::aftercorr_target(jobs, after.job);
+        match target.task_state(index).map(|task| (task.phase, task.last_outcome)) {
             Some((SubtaskPhase::Computed | SubtaskPhase::Merging | SubtaskPhase::Completed, _)) => {
-                (started_at, Some(Some(exit::OK)))
+                ended_with(exit::OK)
             }
-            Some((SubtaskPhase::Failed, Some(last))) => (started_at, Some(Some(last.exit_status()))),
-            Some((SubtaskPhase::Computing, _)) => (started_at, ended),
-            _ => (checked_at.or(over), ended),
+            Some((SubtaskPhase::Failed, Some(outcome))) => ended_with(outcome.exit_status()),
+            Some((SubtaskPhase::Computing, _)) => Progress { started_at, ..of_job },
+            _ => Progress { started_at: seen_at, ..of_job },
         }
     }
 
@@ -279,12 +311,13 @@ impl DependencyTracker {
         if let Some((why, keys)) = tables.admission().policy_hold_with_update_keys(id) {
             return Some(format!("held: {why}; dcctl update {id} {keys} moves it"));
         }
-        if let Some(why) = waits.stays.then(|| self.unsatisfiable_dependency(tables, id)).flatten() {
+        if waits.stays
+            && let Some(why) = self.unsatisfiable_dependency(tables, id)
+        {
             return Some(why);
         }
-        if let Some(after) =
-            waits.after.iter().find(|after| !aftercorr::is_per_task_dependency(tables, id, after))
-        {
+        let holds_whole_job = |after: &&After| !aftercorr::is_per_task_dependency(tables.jobs(), id, after);
+        if let Some(after) = waits.after.iter().find(holds_whole_job) {
             let others = match waits.after.len() - 1 {
                 0 => String::new(),
                 count if waits.is_any => format!(", or for one of {count} more"),
@@ -292,65 +325,20 @@ impl DependencyTracker {
             };
             return Some(format!("waits for job {} ({after}){others}", after.target_label()));
         }
-        if let Some(first) = waits.is_singleton.then(|| self.earlier_job_with_same_name(tables, id)).flatten()
+        if waits.is_singleton
+            && let Some(first) = self.earlier_job_with_same_name(tables, id)
         {
             return Some(format!("waits for job {first}, which has the same name (singleton)"));
         }
         let left_ns = waits.begin_ns?.checked_sub(self.checked_at).filter(|left| *left > 0)?;
-        let left = TimeSpec { ms: left_ns.div_ceil(1_000_000_000) * 1000 };
+        let left = TimeSpec { ms: left_ns.div_ceil(SECOND_NS) * 1000 };
         Some(format!("waits for its start time (--begin), in {left}"))
     }
 }
 
 impl Jobs<'_> {
     pub(crate) fn is_held_back(self, id: JobId) -> bool {
-        self.jobs.live.get(&id).is_some_and(|live| live.is_held_back)
-    }
-}
-
-impl Admission<'_> {
-    /// Refuses a dependency on a job that never existed, whose end is forgotten, or that was submitted later.
-    pub(crate) fn check_dependencies(self, after: &[After], id: JobId) -> Result<(), String> {
-        for after in after {
-            let other = after.job;
-            // A task that has its grant cannot be blocked.
-            if after.when == When::AfterCorr && self.tables.jobs.live.contains_key(&id) {
-                return Err(format!(
-                    "{after}: this can only be set at submission; cancel job {id} and submit it again"
-                ));
-            }
-            if other == 0 || other > self.tables.durable.last_job {
-                return Err(format!(
-                    "{after}: there is no job {other}; dcqueue -a lists those that can be waited for"
-                ));
-            }
-            if other >= id {
-                return Err(format!("{after}: job {id} can only wait for jobs with lower numbers"));
-            }
-            if after.task.is_some_and(|index| self.is_task_missing(other, index)) {
-                return Err(format!("{after}: there is no task {}", after.target_label()));
-            }
-            let is_any = matches!(after.when, When::After | When::AfterAny);
-            if !is_any && !self.tables.jobs.live.contains_key(&other) {
-                return Err(format!(
-                    "{after}: the exit status of job {other} is no longer kept (ended_jobs_keep in \
-                     dc.toml); afterany:{other} works without it"
-                ));
-            }
-        }
-        Ok(())
-    }
-
-    /// Whether the job is known and has no array task with this index.
-    fn is_task_missing(self, id: JobId, index: u32) -> bool {
-        let Some(entry) = self.tables.durable.jobs.get(&id) else { return false };
-        let has = |spec: &dc_job::job::JobSpec| {
-            spec.options.array.as_ref().is_some_and(|it| it.subtask(index).is_some())
-        };
-        let decoded = self.tables.jobs().get(id).and_then(|view| view.job()).map(|job| has(job.spec()));
-        decoded.or_else(|| {
-            Some(has(&self.tables.jobs.decode_spec?(&entry.resource_request, &entry.record.bytes())?))
-        }) == Some(false)
+        matches!(self.jobs.live.get(&id), Some(live) if live.is_held_back)
     }
 }
 
@@ -358,14 +346,13 @@ impl Admission<'_> {
 fn hold_back_job(tables: &mut Tables, id: JobId) -> bool {
     let is_blocked = tables.admission().policy_hold_reason(id).is_some()
         || tables.nodes().node_of_earlier_epilog(id).is_some();
-    let (Some(entry), Some(live)) = (tables.durable.jobs.get(&id), tables.jobs.live.get_mut(&id)) else {
-        return false;
-    };
+    let Some(entry) = tables.durable.jobs.get(&id) else { return false };
+    let Some(live) = tables.jobs.live.get_mut(&id) else { return false };
     let waits = &entry.resource_request.waits;
     live.is_held_back |= waits.is_requeued
         || is_blocked
         || waits.held != Hold::No
-        || !waits.is_empty() && entry.started_at.is_none();
+        || (!waits.is_empty() && entry.started_at.is_none());
     if !live.is_held_back {
         return false;
     }
@@ -373,6 +360,17 @@ fn hold_back_job(tables: &mut Tables, id: JobId) -> bool {
     tables.jobs.undecoded.remove(&id);
     tables.jobs.pending.remove(&id);
     true
+}
+
+/// Puts a held-back job into the queue.
+fn release_held_job(tables: &mut Tables, id: JobId) -> Option<Request> {
+    let live = tables.jobs.require_live_mut(id)?;
+    live.is_held_back = false;
+    if live.job.is_some() {
+        return Some(Request::RefreshJob(id));
+    }
+    tables.enqueue_undecoded_job(id);
+    None
 }
 
 impl Cluster {
@@ -400,27 +398,19 @@ impl Cluster {
                 continue;
             }
             self.dependencies.record_met_dependencies(&mut self.tables.effects(out), now, id);
-            let stays = self.tables.durable.jobs[&id].resource_request.waits.stays;
-            if let Some(why) = self.dependencies.unsatisfiable_dependency(&self.tables, id).filter(|_| !stays)
+            let Some(entry) = self.tables.jobs().require_entry(id) else { continue };
+            if !entry.resource_request.waits.stays
+                && let Some(why) = self.dependencies.unsatisfiable_dependency(&self.tables, id)
             {
                 self.stop_job(now, id, StopReason::Error, why, out);
             } else if self.dependencies.held_back_reason(&self.tables, id).is_none() {
-                self.release_held_job(now, id, out);
+                let request = release_held_job(&mut self.tables, id);
+                self.perform(now, request, out);
+                let jobs = self.tables.jobs();
+                if jobs.is_waiting_for_nodes(id) && jobs.is_job_running(id) {
+                    self.tables.jobs.pending.insert(id);
+                }
             }
-        }
-    }
-
-    /// Puts a held-back job into the queue.
-    fn release_held_job(&mut self, now: Tick, id: JobId, out: &mut Vec<ClusterAction>) {
-        let Some(live) = self.tables.jobs.live.get_mut(&id) else { return };
-        live.is_held_back = false;
-        if live.job.is_none() {
-            self.tables.enqueue_undecoded_job(id);
-        } else {
-            self.refresh_job_rules(now, id, out);
-        }
-        if self.tables.jobs().is_waiting_for_nodes(id) && self.tables.jobs().is_job_running(id) {
-            self.tables.jobs.pending.insert(id);
         }
     }
 }

@@ -1,10 +1,11 @@
 //! Refuses a job that can never run on the nodes that its queue, constraint and reservation allow.
 
-use crate::cluster::Admission;
 use crate::cluster::query::wording::{count, there_are};
-use crate::cluster::{AllowList, DecodedSubmission, JobId, JobSubmission, NodeId, RunId};
+use crate::cluster::scheduling::gang::check_gang_layout;
+use crate::cluster::{Admission, AllowList, DecodedSubmission, JobId, JobSubmission, NodeId, RunId};
 use dc_job::job::{JobSpec, MaxSubtaskNeed};
-use dc_model::cluster::MemoryRequest;
+use dc_model::cluster::{MemoryRequest, ResourceRequest};
+use dc_model::node::gres::GPU_KIND;
 use dc_model::syntax::size::format_size;
 use std::collections::BTreeSet;
 
@@ -21,35 +22,22 @@ struct EligibleNodes {
 
 impl Admission<'_> {
     /// Refuses a job that can never run: nodes are known, and none of them is large enough.
-    pub(crate) fn check_job_fits(self, job: &JobSubmission) -> Result<(), String> {
-        if job.resource_request.step.is_some() {
+    pub(super) fn check_job_fits(self, job: &JobSubmission) -> Result<(), String> {
+        let request = &*job.resource_request;
+        if request.step.is_some() {
             // `admit_step` has checked it against its script's CPUs.
             return Ok(());
         }
-        let is_unknown = |name: &&String| !self.tables.durable.node_by_name.contains_key(*name);
-        let held = job.resource_request.own_allocation.iter().flat_map(|holds| &holds.nodes.only);
-        let only = job.resource_request.nodes.only.iter();
-        let required =
-            job.resource_request.shape.iter().flat_map(|shape| &shape.required_nodes).map(|it| &it.name);
-        if let Some(name) = only
-            .chain(held)
-            .chain(required)
-            .find(is_unknown)
-            .filter(|_| !self.tables.durable.nodes.is_empty())
-        {
-            return Err(format!("no node is called {name}: dcinfo lists them"));
-        }
-        let (asked, queue) = (
-            job.resource_request.policy(),
-            self.tables.queue_index.policy.find_queue(&job.resource_request.scheduling.queue).unwrap_or(0),
-        );
-        if let Some(demand) = self.submitted_demand(&job.resource_request, queue) {
-            self.shape_on_idle_nodes(&job.resource_request, &demand, queue)?;
+        self.check_node_names(request)?;
+        let policy = &self.tables.queue_index.policy;
+        let queue = policy.find_queue(&request.scheduling.queue).unwrap_or(0);
+        if let Some(demand) = self.submitted_demand(request, queue) {
+            self.shape_on_idle_nodes(request, &demand, queue)?;
             return self.check_providers_can_serve(job, job.decoded.spec(), queue);
         }
-        let default = self.tables.queue_index.policy.queues[queue].shape_rules.memory_default;
-        if job.resource_request.shape.is_some()
-            && job.resource_request.scheduling.mem_bytes == 0
+        let default = policy.queues[queue].shape_rules.memory_default;
+        if request.shape.is_some()
+            && request.scheduling.mem_bytes == 0
             && matches!(default, MemoryRequest::PerCpu(1..) | MemoryRequest::PerNode(1..))
         {
             return Err(
@@ -57,135 +45,160 @@ impl Admission<'_> {
                     .to_owned(),
             );
         }
-        if job.resource_request.allocation.is_none() {
+        if request.allocation.is_none() {
             self.check_subtask_memory(job.decoded.spec(), usize::MAX, queue)?;
         }
+        let asked = request.policy();
         if asked.constraint.is_empty() && asked.reservation.is_empty() && asked.queues.is_empty() {
             return self.check_fits_nodes(job, queue, self.unconstrained_nodes(job, queue));
         }
-        let check = |choice| match self.constrained_nodes(job, queue, choice) {
-            Some(eligible_nodes) if eligible_nodes.node_count == 0 => Err(format!(
+        let mut first_refusal = Ok(());
+        for choice in 0..asked.constraint.alternative_count() {
+            let checked = self.check_fits_alternative(job, queue, choice);
+            if checked.is_ok() {
+                return Ok(());
+            }
+            if first_refusal.is_ok() {
+                first_refusal = checked;
+            }
+        }
+        first_refusal
+    }
+
+    /// Refuses a job that names an unknown node, unless no node is known yet.
+    fn check_node_names(self, request: &ResourceRequest) -> Result<(), String> {
+        let durable = &self.tables.durable;
+        if durable.nodes.is_empty() {
+            return Ok(());
+        }
+        let of_allocation = request.own_allocation.iter().flat_map(|allocation| &allocation.nodes.only);
+        let required = request.shape.iter().flat_map(|shape| &shape.required_nodes).map(|node| &node.name);
+        for name in request.nodes.only.iter().chain(of_allocation).chain(required) {
+            if !durable.node_by_name.contains_key(name) {
+                return Err(format!("no node is called {name}: dcinfo lists them"));
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks a job against the nodes of alternative number `choice` of its constraint.
+    fn check_fits_alternative(self, job: &JobSubmission, queue: usize, choice: usize) -> Result<(), String> {
+        let Some(eligible_nodes) = self.constrained_nodes(job, queue, choice) else { return Ok(()) };
+        if eligible_nodes.node_count == 0 {
+            return Err(format!(
                 "there is no node for it{}: see dcinfo -o name,features, dcctl queues and dcctl reservations",
                 eligible_nodes.scope_text
-            )),
-            Some(eligible_nodes) => self.check_fits_nodes(job, queue, eligible_nodes),
-            None => Ok(()),
-        };
-        (0..asked.constraint.alternative_count())
-            .map(check)
-            .reduce(|first, next| next.or(first))
-            .unwrap_or(Ok(()))
+            ));
+        }
+        self.check_fits_nodes(job, queue, eligible_nodes)
     }
 
     /// Fails if the tasks of an array without allocations need more memory than a queue allows.
     pub(crate) fn check_array_memory(self, id: JobId, queue: usize) -> Result<(), String> {
-        let has_max =
-            self.tables.queue_index.policy.queues[queue].shape_rules.memory_max != MemoryRequest::Default;
-        let array = (has_max && self.tables.jobs().is_array_of_subtasks(id))
-            .then(|| self.tables.jobs().get(id)?.job())
-            .flatten();
+        let jobs = self.tables.jobs();
+        let memory_max = self.tables.queue_index.policy.queues[queue].shape_rules.memory_max;
+        if memory_max == MemoryRequest::Default || !jobs.is_array_of_subtasks(id) {
+            return Ok(());
+        }
+        let Some(job) = jobs.decoded_job(id) else { return Ok(()) };
         // All tasks need the same.
-        array.map_or(Ok(()), |job| self.check_subtask_memory(job.spec(), 1, queue))
+        self.check_subtask_memory(job.spec(), 1, queue)
     }
 
     /// Fails if one of a job's first `count` subtasks asks for more memory than a queue allows.
     fn check_subtask_memory(self, spec: &JobSpec, count: usize, queue: usize) -> Result<(), String> {
-        let gpus = spec.options.resources.get(dc_model::node::gres::GPU_KIND).unwrap_or(1);
-        let (policy, sizes) =
-            (&self.tables.queue_index.policy, &self.tables.queues().queue_size(queue).distinct_sizes);
-        let threads = sizes.keys().filter(|_| policy.counts_threads).map(|size| size.threads_per_core).max();
-        let allowed = |cores: u32| {
-            let cpus = u64::from(cores) * u64::from(threads.unwrap_or(1));
-            policy.queues[queue].shape_rules.memory_max_bytes(cpus, gpus.into()).unwrap_or(u64::MAX)
+        let policy = &self.tables.queue_index.policy;
+        let gpus = spec.options.resources.get(GPU_KIND).unwrap_or(1);
+        let sizes = &self.tables.queues().queue_size(queue).distinct_sizes;
+        let cpus_per_core = if policy.counts_threads {
+            sizes.keys().map(|size| size.threads_per_core).max().unwrap_or(1)
+        } else {
+            1
         };
-        match spec
-            .needs
-            .iter()
-            .take(count)
-            .find(|need| need.mem_bytes > 0 && need.mem_bytes > allowed(need.cores))
-        {
-            Some(need) => Err(format!(
-                "a subtask asks for {}, and its queue allows it {} (memory_max in dc.toml): lower --mem, or choose another queue with -p",
-                format_size(need.mem_bytes),
-                format_size(allowed(need.cores))
-            )),
-            None => Ok(()),
+        for need in spec.needs.iter().take(count) {
+            let cpus = u64::from(need.cores) * u64::from(cpus_per_core);
+            if need.mem_bytes > 0
+                && let Some(allowed_bytes) =
+                    policy.queues[queue].shape_rules.memory_max_bytes(cpus, gpus.into())
+                && need.mem_bytes > allowed_bytes
+            {
+                return Err(format!(
+                    "a subtask asks for {}, and its queue allows it {} (memory_max in dc.toml): lower --mem, or choose another queue with -p",
+                    format_size(need.mem_bytes),
+                    format_size(allowed_bytes)
+                ));
+            }
         }
+        Ok(())
     }
 
     fn unconstrained_nodes(self, job: &JobSubmission, queue: usize) -> EligibleNodes {
         if let Some(id) = job.resource_request.allocation {
+            let allocations = self.tables.allocations();
             let run = RunId::new(id, job.resource_request.array_task);
-            let node_count = self.tables.allocations().node_count_of_run(run).unwrap_or(usize::MAX);
             return EligibleNodes {
                 only: None,
-                sizes: self.tables.allocations().allocation_node_sizes(run),
-                node_count,
+                sizes: allocations.allocation_node_sizes(run),
+                node_count: allocations.node_count_of_run(run).unwrap_or(usize::MAX),
                 scope_text: " of its allocation",
             };
         }
-        let (extent, on_demand) =
-            (self.tables.queues().queue_size(queue), self.tables.rules().on_demand_node_sizes(queue));
-        let scope_text = if self.tables.queue_index.policy.queues[queue].nodes == AllowList::All {
-            ""
-        } else {
-            " of its queue"
-        };
+        let queue_size = self.tables.queues().queue_size(queue);
+        let on_demand = self.tables.rules().on_demand_node_sizes(queue);
+        let has_all_nodes = self.tables.queue_index.policy.queues[queue].nodes == AllowList::All;
         EligibleNodes {
             only: None,
-            sizes: [&extent.node_sizes, on_demand].concat(),
-            node_count: extent.node_count + on_demand.len(),
-            scope_text,
+            sizes: [&queue_size.node_sizes, on_demand].concat(),
+            node_count: queue_size.node_count + on_demand.len(),
+            scope_text: if has_all_nodes { "" } else { " of its queue" },
         }
     }
 
     /// Returns the nodes that match alternative number `choice` of a job's constraint and are within its reservation.
     /// `None` if their sizes are unknown.
     fn constrained_nodes(self, job: &JobSubmission, queue: usize, choice: usize) -> Option<EligibleNodes> {
-        let (asked, policy) = (job.resource_request.policy(), &self.tables.queue_index.policy);
-        let outer = job.resource_request.allocation;
+        let request = &job.resource_request;
+        let asked = request.policy();
+        let policy = &self.tables.queue_index.policy;
+        let allocations = self.tables.allocations();
+        let rules = self.tables.rules();
+        let mut only = BTreeSet::new();
+        let mut sizes = Vec::new();
+        for (&node, record) in &self.tables.durable.nodes {
+            if !request.nodes.allows_node(&record.name) || !policy.allows_node(asked, choice, &record.name) {
+                continue;
+            }
+            if let Some(outer) = request.allocation {
+                let task = request.array_task;
+                if !allocations.task_has_node(outer, task, node)
+                    || !allocations.script_holds_node(outer, node)
+                {
+                    continue;
+                }
+                let pool = allocations.of_run(RunId::new(outer, task))?.pools().get(&node)?;
+                sizes.push((pool.carved_core_count(), pool.memory_bytes()));
+            } else {
+                if !rules.queue_has_node(queue, node) {
+                    continue;
+                }
+                let size = record.size.as_ref()?;
+                sizes.push((size.cores, size.mem_bytes));
+            }
+            only.insert(node);
+        }
+        let may_grow = request.allocation.is_none() && request.nodes.only.is_empty();
+        if may_grow && policy.allows_new_nodes(asked) {
+            sizes.extend(rules.on_demand_node_sizes(queue));
+        }
+        if sizes.is_empty() && may_grow && rules.may_suitable_node_join(asked, choice, queue) {
+            return None;
+        }
         let scope_text = match (asked.constraint.is_empty(), asked.reservation.is_empty()) {
             (false, true) => " within its --constraint",
             (true, false) => " within its reservation",
             (true, true) => " in its queue",
             (false, false) => " within its --constraint and reservation",
         };
-        let (request, mut only, mut sizes) = (&job.resource_request.nodes, BTreeSet::new(), Vec::new());
-        for (node, node_record) in &self.tables.durable.nodes {
-            if !request.allows_node(&node_record.name)
-                || !policy.allows_node(asked, choice, &node_record.name)
-            {
-                continue;
-            }
-            let task = job.resource_request.array_task;
-            let size = match outer {
-                Some(id)
-                    if !self.tables.allocations().task_has_node(id, task, *node)
-                        || !self.tables.allocations().script_holds_node(id, *node) =>
-                {
-                    continue;
-                }
-                Some(id) => {
-                    let pool = self.tables.allocations().of_run(RunId::new(id, task))?.pools().get(node)?;
-                    (pool.carved_core_count(), pool.memory_bytes())
-                }
-                None if !self.tables.rules().queue_has_node(queue, *node) => continue,
-                None => node_record.size.as_ref().map(|size| (size.cores, size.mem_bytes))?,
-            };
-            sizes.push(size);
-            only.insert(*node);
-        }
-        let may_grow = outer.is_none() && request.only.is_empty();
-        sizes.extend(
-            self.tables
-                .rules()
-                .on_demand_node_sizes(queue)
-                .iter()
-                .filter(|_| may_grow && policy.allows_new_nodes(asked)),
-        );
-        if sizes.is_empty() && may_grow && self.tables.rules().may_suitable_node_join(asked, choice, queue) {
-            return None;
-        }
         Some(EligibleNodes { only: Some(only), node_count: sizes.len(), sizes, scope_text })
     }
 
@@ -195,14 +208,15 @@ impl Admission<'_> {
         queue: usize,
         eligible_nodes: EligibleNodes,
     ) -> Result<(), String> {
-        let (EligibleNodes { only, sizes, node_count, scope_text }, request) =
-            (eligible_nodes, &job.resource_request.nodes);
+        let EligibleNodes { only, mut sizes, node_count, scope_text } = eligible_nodes;
+        let request = &job.resource_request.nodes;
         if sizes.is_empty() {
             return Ok(());
         }
-        let (spec, most) = match &job.decoded {
-            DecodedSubmission::Small(spec) => (&**spec, MaxSubtaskNeed::from_needs(&spec.needs)),
-            DecodedSubmission::Large(job) => (job.spec(), job.max_need()),
+        let spec = job.decoded.spec();
+        let most = match &job.decoded {
+            DecodedSubmission::Small(spec) => MaxSubtaskNeed::from_needs(&spec.needs),
+            DecodedSubmission::Large(job) => job.max_need(),
         };
         let is_step = job.resource_request.allocation.is_some();
         self.check_gres_fits(job, spec, |node| match &only {
@@ -216,21 +230,22 @@ impl Admission<'_> {
         let cores = if is_on_one { most.cores.saturating_mul(spec.ranks_min()) } else { most.cores };
         let largest = sizes.iter().map(|(cores, _)| *cores).max().unwrap_or(0);
         if cores > largest {
-            let what = match spec.is_gang() {
-                true => "an MPI kernel's ranks run on one node",
-                false => "a subtask runs on one node",
+            let what = if spec.is_gang() {
+                "an MPI kernel's ranks run on one node"
+            } else {
+                "a subtask runs on one node"
             };
             return Err(format!(
                 "it needs {} on a node, and the largest{scope_text} has {largest}: {what}; ask for fewer",
                 count(cores, "core")
             ));
         }
-        let (memory, there) = (most.mem_bytes, sizes.iter().map(|(_, memory)| *memory).max().unwrap_or(0));
-        if memory > there {
+        let largest_bytes = sizes.iter().map(|(_, mem_bytes)| *mem_bytes).max().unwrap_or(0);
+        if most.mem_bytes > largest_bytes {
             return Err(format!(
                 "a subtask asks for {} of memory, and the largest node{scope_text} has {}: lower --mem",
-                format_size(memory),
-                format_size(there)
+                format_size(most.mem_bytes),
+                format_size(largest_bytes)
             ));
         }
         if request.nodes_min as usize > node_count {
@@ -241,17 +256,10 @@ impl Admission<'_> {
             ));
         }
         if spec.is_gang() {
-            let sizes = if is_step || only.is_some() {
-                sizes
-            } else {
-                self.allowed_node_sizes(queue, request, (largest, there))
-            };
-            crate::cluster::scheduling::gang::check_gang_layout(
-                spec,
-                &job.resource_request.nodes,
-                sizes,
-                scope_text,
-            )?;
+            if !is_step && only.is_none() {
+                sizes = self.allowed_node_sizes(queue, request, (largest, largest_bytes));
+            }
+            check_gang_layout(spec, request, sizes, scope_text)?;
         }
         self.check_providers_can_serve(job, spec, queue)
     }

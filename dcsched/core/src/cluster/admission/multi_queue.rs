@@ -1,12 +1,9 @@
 //! Jobs that name several queues. Such a job is pending in a subqueue of each until it gets cores. Its scheduling info
 //! then names the queue that gave them, and it belongs to that one alone until it is requeued.
 
-use crate::cluster::Admission;
-use crate::cluster::Jobs;
-use crate::cluster::Tables;
 use crate::cluster::priority::predict::time_limit_ns;
 use crate::cluster::scheduling::eligibility::JobEligibility;
-use crate::cluster::{ClusterAction, JobId, JobSubmission};
+use crate::cluster::{Admission, ClusterAction, JobId, JobSubmission, Jobs, Tables};
 use dc_model::Tick;
 use dc_model::cluster::{Change, ClusterRecord, PolicyRequest, ResourceRequest, SchedulingInfo};
 
@@ -22,13 +19,20 @@ pub(crate) fn edit_policy_request(request: &mut ResourceRequest, change: impl Fn
 impl Jobs<'_> {
     /// Whether a job names several queues, and has had no cores since it last waited.
     pub(crate) fn is_queue_undecided(self, id: JobId) -> bool {
-        self.durable.jobs.get(&id).is_some_and(|entry| {
-            !entry.resource_request.policy().queues.is_empty()
-                && entry.started_at.is_none()
-                && entry.end.is_none()
-                && self.allocation_cpus(id).is_none_or(|holds| holds.is_empty())
-                && self.jobs.live.get(&id).is_none_or(|live| live.node_shares.is_empty())
-        })
+        let Some(entry) = self.durable.jobs.get(&id) else { return false };
+        if entry.resource_request.policy().queues.is_empty()
+            || entry.started_at.is_some()
+            || entry.end.is_some()
+        {
+            return false;
+        }
+        if matches!(self.allocation_cpus(id), Some(held) if !held.is_empty()) {
+            return false;
+        }
+        match self.jobs.live.get(&id) {
+            Some(live) => live.node_shares.is_empty(),
+            None => true,
+        }
     }
 
     /// The queue name to show for a job. A job that names several queues shows all, separated by commas, until it has
@@ -47,24 +51,24 @@ impl Jobs<'_> {
 impl Admission<'_> {
     /// The queues that admit a multi-queue job that has not started, in the job's order.
     pub(crate) fn candidate_queues(self, id: JobId) -> Vec<usize> {
-        let Some(entry) =
-            self.tables.durable.jobs.get(&id).filter(|_| self.tables.jobs().is_queue_undecided(id))
-        else {
+        let jobs = self.tables.jobs();
+        if !jobs.is_queue_undecided(id) {
             return Vec::new();
-        };
-        let names = entry
-            .resource_request
-            .policy()
-            .queues
-            .iter()
-            .filter(|name| self.queue_refusal_reason(entry, name).is_none());
-        names.filter_map(|name| self.tables.queue_index.policy.find_queue(name)).collect()
+        }
+        let Some(entry) = jobs.require_entry(id) else { return Vec::new() };
+        let mut queues = Vec::new();
+        for name in &entry.resource_request.policy().queues {
+            if self.queue_refusal_reason(entry, name).is_none() {
+                queues.extend(self.tables.queue_index.policy.find_queue(name));
+            }
+        }
+        queues
     }
 }
 
 /// Reduces a job's queues to those that pass `check`, and names the first in its scheduling info. If none passes,
 /// returns the first queue's error.
-pub(crate) fn retain_admitting_queues(
+pub(super) fn retain_admitting_queues(
     tables: &mut Tables,
     job: &mut JobSubmission,
     check: fn(&mut Tables, &mut JobSubmission) -> Result<(), String>,
@@ -72,30 +76,35 @@ pub(crate) fn retain_admitting_queues(
     if job.resource_request.policy().queues.is_empty() {
         return Ok(());
     }
-    let (asked, policy) = (job.resource_request.clone(), &tables.queue_index.policy);
+    let asked = job.resource_request.clone();
+    let policy = &tables.queue_index.policy;
     let mut names = asked.policy().queues.clone();
     if policy.queues[0].name.is_empty() {
         // Without queues the first name is the job's label.
         names.truncate(1);
     } else if let Some(unknown) = names.iter().find(|name| policy.find_queue(name).is_none()) {
-        return tables
-            .admission()
-            .queue_for_user(job.uid, &SchedulingInfo { queue: unknown.clone(), ..asked.scheduling.clone() })
-            .map(drop);
+        let named = SchedulingInfo { queue: unknown.clone(), ..asked.scheduling.clone() };
+        tables.admission().queue_for_user(job.uid, &named)?;
+        return Ok(());
     }
-    let mut refusal = None;
-    names.retain(|name| {
-        job.resource_request.scheduling.queue.clone_from(name);
-        let checked = check(tables, job).map_err(|why| _ = refusal.get_or_insert(why));
+    let mut admitting = Vec::new();
+    let mut first_refusal = None;
+    for name in names {
+        job.resource_request.scheduling.queue.clone_from(&name);
+        match check(tables, job) {
+            Ok(()) => admitting.push(name),
+            Err(why) if first_refusal.is_none() => first_refusal = Some(why),
+            Err(_) => {}
+        }
         job.resource_request.clone_from(&asked);
-        checked.is_ok()
-    });
-    job.resource_request.scheduling.queue =
-        names.first().cloned().ok_or_else(|| refusal.unwrap_or_default())?;
+    }
+    let Some(first) = admitting.first() else { return Err(first_refusal.unwrap_or_default()) };
+    job.resource_request.scheduling.queue = first.clone();
+    let has_choice = admitting.len() > 1;
     let has_default_time = time_limit_ns(&asked).is_none() && job.decoded.spec().options.array.is_none();
-    edit_policy_request(&mut job.resource_request, |it| {
-        (it.has_default_time, it.queues) =
-            if names.len() > 1 { (has_default_time, names) } else { Default::default() }
+    edit_policy_request(&mut job.resource_request, |policy| {
+        policy.has_default_time = has_choice && has_default_time;
+        policy.queues = if has_choice { admitting } else { Vec::new() };
     });
     Ok(())
 }
@@ -107,8 +116,10 @@ pub(crate) fn record_chosen_queue(
     eligibility: &JobEligibility,
     out: &mut Vec<ClusterAction>,
 ) {
-    let (id, policy) = (eligibility.priority_key.id, &tables.queue_index.policy);
-    let Some(request) = tables.durable.jobs.get(&id).map(|entry| &entry.resource_request) else { return };
+    let id = eligibility.priority_key.id;
+    let policy = &tables.queue_index.policy;
+    let Some(entry) = tables.jobs().require_entry(id) else { return };
+    let request = &entry.resource_request;
     let account = policy.find_account(&request.scheduling.account).unwrap_or(0);
     let default_ns = policy.default_time_ns((account, eligibility.queue), policy.qos_of(request.policy()));
     let change = Change {
@@ -116,7 +127,7 @@ pub(crate) fn record_chosen_queue(
             queue: policy.queues[eligibility.queue].name.clone(),
             ..request.scheduling.clone()
         }),
-        time_limit_ns: request.policy().has_default_time.then(|| default_ns.unwrap_or(0)),
+        time_limit_ns: if request.policy().has_default_time { Some(default_ns.unwrap_or(0)) } else { None },
         ..Change::default()
     };
     tables.commit_record(ClusterRecord::Changed { job: id, change: Box::new(change) }, out);

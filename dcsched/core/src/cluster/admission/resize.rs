@@ -1,11 +1,7 @@
 //! A new size of a waiting script or array, and a new throttle of an array.
 
-use crate::cluster::Admission;
-use crate::cluster::JobId;
-use crate::cluster::JobKind;
-use crate::cluster::Jobs;
-use crate::cluster::Tables;
 use crate::cluster::request::Request;
+use crate::cluster::{Admission, JobId, JobKind, Jobs, Tables};
 use dc_job::job::{Job, JobEvent, JobSpec, SubtaskNeed};
 use dc_model::cluster::Change;
 
@@ -28,28 +24,35 @@ impl Jobs<'_> {
 
 impl Admission<'_> {
     pub(super) fn check_size_change(self, id: JobId) -> Result<(), String> {
-        let view = self.tables.jobs().get(id).ok_or_else(|| format!("there is no job {id}"))?;
-        let request = view.resource_request();
-        let has_running_tasks = view.job().is_some_and(|job| !job.is_idle()) || view.cores_and_nodes().0 > 0;
-        Err(match &request.shape {
-            _ if self.tables.jobs().kind(id) == Some(JobKind::Interactive) => {
-                format!("job {id} belongs to an srun or salloc: cancel it, and ask for the new size")
-            }
-            None => format!(
+        let jobs = self.tables.jobs();
+        let Some(view) = jobs.get(id) else { return Err(format!("there is no job {id}")) };
+        if view.kind() == JobKind::Interactive {
+            return Err(format!(
+                "job {id} belongs to an srun or salloc: cancel it, and ask for the new size"
+            ));
+        }
+        if view.resource_request().shape.is_none() {
+            return Err(format!(
                 "only a script or an array can change its size, and job {id} is neither: submit it again"
-            ),
-            Some(_) if self.tables.jobs().is_array_of_subtasks(id) && has_running_tasks => {
-                format!("tasks of job {id} run: dcctl hold {id}, and change its size when they have ended")
-            }
-            Some(_) => return Ok(()),
-        })
+            ));
+        }
+        if jobs.is_array_of_subtasks(id) && (jobs.has_active_attempts(id) || jobs.has_cores(id)) {
+            return Err(format!(
+                "tasks of job {id} run: dcctl hold {id}, and change its size when they have ended"
+            ));
+        }
+        Ok(())
     }
 
     /// Whether a change leaves an array's running tasks as they are, and concerns only the size of those that wait.
     pub(super) fn resizes_waiting_tasks(self, id: JobId, change: &Change) -> bool {
+        let is_transfer = match &change.ticket {
+            Some(named) => !named.queue.is_empty() || !named.account.is_empty(),
+            None => false,
+        };
         change.size.is_some()
             && change.policy.is_none()
-            && change.ticket.as_ref().is_none_or(|it| it.queue.is_empty() && it.account.is_empty())
+            && !is_transfer
             && self.tables.jobs().allocation_of(id).is_none()
     }
 
@@ -68,14 +71,11 @@ impl Admission<'_> {
 }
 
 /// Rebuilds the state machine of an idle array whose tasks were plain subtasks, as a restart would.
-pub(super) fn rebuild_resized_array(tables: &mut Tables, id: JobId) -> Vec<Request> {
-    let mut requests = Vec::new();
-    let Some(job) = tables.jobs().get(id).and_then(|view| view.job()) else { return requests };
-    let job =
-        Job::from_durable(tables.jobs().with_present_size(id, job.spec().clone()), job.durable().clone());
-    if let Some(live) = tables.jobs.live.get_mut(&id) {
-        live.set_job(job);
-    }
-    requests.push(Request::step(id, [JobEvent::Recover, JobEvent::AbandonUnreported { node: None }]));
-    requests
+pub(super) fn rebuild_resized_array(tables: &mut Tables, id: JobId) -> Option<Request> {
+    let jobs = tables.jobs();
+    let old = jobs.decoded_job(id)?;
+    let spec = jobs.with_present_size(id, old.spec().clone());
+    let job = Job::from_durable(spec, old.durable().clone());
+    tables.jobs.require_live_mut(id)?.set_job(job);
+    Some(Request::step(id, [JobEvent::Recover, JobEvent::AbandonUnreported { node: None }]))
 }

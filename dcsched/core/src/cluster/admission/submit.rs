@@ -1,101 +1,28 @@
-//! Submissions, subscribers, deadlines and stops of jobs; draining of nodes.
+//! What users and operators ask for: submissions and stops of jobs, and drains of nodes.
 
-use crate::cluster::Tables;
-use crate::cluster::admission::admit;
-
-use crate::cluster::jobs::ended;
-use crate::cluster::jobs::gather;
-use crate::cluster::nodes::outage::TIME_LIMIT_DEFERRAL_NS;
+use super::admit;
+use crate::cluster::allocations::NodePools;
+use crate::cluster::jobs::{ended, gather};
 use crate::cluster::preemption::stop_notes;
 use crate::cluster::request::Request;
 use crate::cluster::state::durable::JobEntry;
 use crate::cluster::{
-    ClientRequestId, Cluster, ClusterAction, DecodedSubmission, JobId, JobKind, JobSubmission, NodeId,
+    ClientRequestId, Cluster, ClusterAction, DecodedSubmission, JobId, JobKind, JobSubmission, Jobs, NodeId,
+    Tables,
 };
 use dc_job::job::{Job, JobEvent, JobPhase};
 use dc_model::cluster::ClusterRecord;
-use dc_model::{StopReason, Tick, exit};
-
-/// Updates how many clients subscribe to a job. After the last one leaves, a job that is not detached waits for a
-/// while before it is stopped.
-pub(crate) fn on_subscriber_count(tables: &mut Tables, now: Tick, id: JobId, count: u32) {
-    let Some(entry) = tables.durable.jobs.get(&id) else { return };
-    let (detached, lost) = (entry.resource_request.detached, tables.config.client_lost_ns);
-    if tables.jobs.live.get(&id).is_none_or(|live| live.ended_at.is_some()) {
-        return;
-    }
-    tables.pass.is_due |= entry.kind == JobKind::Interactive;
-    tables.update_job_deadline(id, |live| {
-        let had_subscriber = live.subscriber_count > 0;
-        live.subscriber_count = count;
-        live.had_subscriber |= had_subscriber;
-        if count > 0 || detached {
-            live.orphan_deadline = None;
-        } else if had_subscriber || live.orphan_deadline.is_none() {
-            live.orphan_deadline = Some(now.saturating_add(lost));
-        }
-    });
-}
-
-/// Stops a job at its time limit. While its run time is uncertain, the limit is checked again later.
-pub(crate) fn on_time_limit_deadline(
-    tables: &mut Tables,
-    now: Tick,
-    id: JobId,
-    is_uncertain: bool,
-) -> Vec<Request> {
-    let mut requests = Vec::new();
-    if tables.jobs.live.get(&id).and_then(|live| live.time_limit_deadline).is_some_and(|due| due <= now) {
-        let later = is_uncertain.then_some(now + TIME_LIMIT_DEFERRAL_NS);
-        tables.update_job_deadline(id, |live| live.time_limit_deadline = later);
-        // A job that only waits for its user to come and merge holds no cores.
-        let is_unwatched = tables.jobs.live.get(&id).is_some_and(|live| live.subscriber_count == 0);
-        let awaits_merge = is_unwatched
-            && tables.jobs().get(id).is_some_and(|view| view.phase() == dc_job::job::JobPhase::Merging);
-        if later.is_none() && !awaits_merge && !tables.jobs().continues_after_gap(id) {
-            requests.push(Request::StopJob { job: id, reason: StopReason::TimeLimit, why: String::new() });
-        }
-    }
-    requests
-}
-
-/// Stops a job whose client has been gone for too long.
-pub(crate) fn on_orphan_deadline(tables: &mut Tables, now: Tick, id: JobId) -> Vec<Request> {
-    let mut requests = Vec::new();
-    const SIGHUP: u8 = 1;
-    if tables.jobs.live.get(&id).and_then(|live| live.orphan_deadline).is_none_or(|due| due > now) {
-        return requests;
-    }
-    // A step's dcrun is paused with its script.
-    let may_be_cut_off = tables.nodes().is_scheduler_isolated(now)
-        || tables
-            .jobs()
-            .allocation_of(id)
-            .is_some_and(|script| script != id && tables.nodes().may_be_paused(now, script));
-    let later = may_be_cut_off.then(|| now + tables.config.client_lost_ns.max(TIME_LIMIT_DEFERRAL_NS));
-    tables.update_job_deadline(id, |live| live.orphan_deadline = later);
-    if later.is_none() {
-        // The placeholder of an interactive job ignores SIGHUP.
-        let (reason, command) = match tables.jobs().is_client_absent(id) {
-            true => (crate::cluster::allocations::allocation::STOPPED_BY_SIGTERM, "srun or salloc"),
-            false => (StopReason::Signal(SIGHUP), "dcrun"),
-        };
-        let s = tables.config.client_lost_ns / 1_000_000_000;
-        let why = format!("no {command} has followed it for {s} s (client_lost in dc.toml)");
-        requests.push(Request::StopJob { job: id, reason, why });
-    }
-    requests
-}
+use dc_model::cluster::script_run::DoneStep;
+use dc_model::{JobUuid, StopReason, SubtaskId, Tick, exit};
 
 /// Ends the merge of a job that is being stopped, if no client is doing that merge.
-pub(crate) fn abandon_merge(tables: &mut Tables, id: JobId) -> Vec<Request> {
-    let mut requests = Vec::new();
-    let unfollowed =
-        tables.jobs().get(id).filter(|view| view.waits_for_merge() && view.subscriber_count() == 0);
-    if unfollowed.is_some_and(|view| matches!(view.phase(), JobPhase::Stopping(_))) {
-        requests.push(Request::step(id, [JobEvent::MergeEnded { status: exit::DC_ERROR }]));
+pub(crate) fn abandon_merge(jobs: Jobs<'_>, id: JobId) -> Option<Request> {
+    let view = jobs.get(id)?;
+    if view.waits_for_merge() && view.subscriber_count() == 0 && matches!(view.phase(), JobPhase::Stopping(_))
+    {
+        return Some(Request::step(id, [JobEvent::MergeEnded { status: exit::DC_ERROR }]));
     }
-    requests
+    None
 }
 
 /// Records that the disk is full, or has space again.
@@ -112,25 +39,143 @@ pub(crate) fn on_drain(
     reason: String,
     out: &mut Vec<ClusterAction>,
 ) -> Vec<Request> {
-    let mut requests = Vec::new();
-    let Some(node_record) = tables.durable.nodes.get(&node) else { return requests };
+    let Some(record) = tables.durable.nodes.get(&node) else { return Vec::new() };
     if !drain {
         // Whatever made the node refuse jobs may have been repaired.
-        tables.jobs.live.values_mut().filter_map(|live| live.faults.as_mut()).for_each(|faults| {
-            faults.refused_by.remove(&node);
-            faults.suspect_nodes.remove(&node);
-        });
-        tables.nodes.live.entry(node).and_modify(|there| there.blamed_by.clear());
+        for live in tables.jobs.live.values_mut() {
+            if let Some(faults) = &mut live.faults {
+                faults.refused_by.remove(&node);
+                faults.suspect_nodes.remove(&node);
+            }
+        }
+        if let Some(live_node) = tables.nodes.live.get_mut(&node) {
+            live_node.blamed_by.clear();
+        }
         tables.pass.is_due = true;
     }
-    if node_record.drain_reason.as_ref() == drain.then_some(&reason) {
-        return requests;
+    let new_reason = if drain { Some(&reason) } else { None };
+    if record.drain_reason.as_ref() == new_reason {
+        return Vec::new();
     }
     tables.commit_record(ClusterRecord::NodeDrain { node, drain, reason }, out);
-
-    requests.push(Request::UpdateNode(node));
     tables.pass.is_due = true;
-    requests
+    vec![Request::UpdateNode(node)]
+}
+
+/// What a submitted gather needs in order to start.
+struct AdmittedGather {
+    /// The job whose results it collects.
+    of: JobId,
+    pools: NodePools,
+}
+
+/// Checks and completes a new job. An error is the message of its refusal.
+fn admit_submission(
+    tables: &mut Tables,
+    job: &mut JobSubmission,
+    out: &mut Vec<ClusterAction>,
+) -> Result<Option<AdmittedGather>, String> {
+    if !tables.journal.has_disk_space() {
+        return Err(
+            "the scheduler's disk is full: no new jobs are taken until there is space; try again later"
+                .to_owned(),
+        );
+    }
+    // Steps are exempt from the limit: a running script would continue without the work of a refused srun.
+    let is_step = job.resource_request.step.is_some();
+    if !is_step && tables.durable.jobs.len() - tables.jobs.ended.len() >= tables.config.jobs_max {
+        return Err(
+            "the scheduler has as many jobs as it takes (jobs_max in dc.toml): try again later".to_owned()
+        );
+    }
+    let outer = job.resource_request.allocation;
+    let outer_kind = outer.and_then(|outer| tables.jobs().decoded_kind(outer));
+    if is_step || outer_kind != Some(JobKind::Array) {
+        job.resource_request.array_task = None;
+    }
+    let admitted = admit_to_outer_job(tables, job);
+    if admitted.is_err()
+        && let Some(script) = outer
+    {
+        stop_notes::record_step_denied(tables, job.uid, script, job.resource_request.parent_task(), out);
+    }
+    let gather = admitted?;
+    tables.admission().check_dependencies(&job.resource_request.waits.after, JobId::MAX)?;
+    admit::admit_job(tables, job)?;
+    tables.admission().check_job_fits(job)?;
+    if job.resource_request.resume_state.is_empty() && tables.durable.job_by_uuid.contains_key(&job.uuid) {
+        return Err(
+            "a job with this uuid was already submitted with another key: submit it as a new job".to_owned()
+        );
+    }
+    Ok(gather)
+}
+
+/// Checks a step, a gather or a nested job against the job that it is submitted into.
+fn admit_to_outer_job(tables: &Tables, job: &mut JobSubmission) -> Result<Option<AdmittedGather>, String> {
+    let admission = tables.admission();
+    if job.resource_request.step.is_some() || job.decoded.spec().options.is_step {
+        admission.admit_step(job)?;
+        return Ok(None);
+    }
+    let Some(outer) = job.resource_request.allocation else { return Ok(None) };
+    if tables.allocations().takes_gather(outer) {
+        let pools = admission.admit_gather(outer, job)?;
+        return Ok(Some(AdmittedGather { of: outer, pools }));
+    }
+    admission.check_allocation_accepts_jobs(outer, job.uid)?;
+    admission.check_parent_task(&job.resource_request)?;
+    Ok(None)
+}
+
+/// The finished steps of the job with this UUID, which a job that resumes it skips.
+fn done_steps_of_previous_run(jobs: Jobs<'_>, uuid: JobUuid) -> Vec<(SubtaskId, DoneStep)> {
+    let Some(&previous) = jobs.durable.job_by_uuid.get(&uuid) else { return Vec::new() };
+    let Some(entry) = jobs.require_entry(previous) else { return Vec::new() };
+    entry.incidents().steps.all_done_steps()
+}
+
+/// Enters an admitted job in the durable state and the journal. Returns its spec.
+fn store_job(
+    tables: &mut Tables,
+    id: JobId,
+    job: JobSubmission,
+    gather: Option<AdmittedGather>,
+    out: &mut Vec<ClusterAction>,
+) -> DecodedSubmission {
+    let JobSubmission { uuid, key, uid, resource_request, record, decoded } = job;
+    let submitted = ClusterRecord::Submitted {
+        job: id,
+        uuid,
+        key,
+        uid,
+        resource_request: resource_request.clone(),
+        record: record.clone(),
+    };
+    let record = tables.durable.record_bases.store(uid, record);
+    let kind = tables.durable.kind_of(&resource_request);
+    let entry = JobEntry {
+        uuid,
+        key,
+        uid,
+        kind,
+        resource_request,
+        record,
+        incidents: None,
+        started_at: None,
+        end: None,
+        replayed: None,
+    };
+    tables.durable.insert_job(id, entry);
+    tables.durable.complete_kind(id, decoded.spec());
+    if tables.durable.create_script_allocation(id) {
+        tables.allocations.add_own(id);
+    }
+    if let Some(AdmittedGather { of, pools }) = gather {
+        gather::add_gather(tables, of, id, pools);
+    }
+    tables.journal.append(submitted, 0, out);
+    decoded
 }
 
 impl Cluster {
@@ -142,124 +187,30 @@ impl Cluster {
         mut job: JobSubmission,
         out: &mut Vec<ClusterAction>,
     ) {
-        if let Some(id) = self.tables.durable.job_by_key.get(&(job.uid, job.key)).copied() {
-            match self.unsynced_submissions.seq_of(|(_, job)| *job == id) {
-                Some(seq) => self.unsynced_submissions.push(seq, (request, id)),
-                None => out.push(ClusterAction::Accepted {
-                    request,
-                    job: id,
-                    uuid: self.tables.durable.jobs[&id].uuid,
-                }),
+        if let Some(id) = self.tables.jobs().job_by_key(job.uid, job.key) {
+            if let Some(seq) = self.unsynced_submissions.seq_of(|(_, job)| *job == id) {
+                self.unsynced_submissions.push(seq, (request, id));
+            } else if let Some(entry) = self.tables.jobs().require_entry(id) {
+                out.push(ClusterAction::Accepted { request, job: id, uuid: entry.uuid });
             }
             return;
         }
-        let refused =
-            |text: &str| ClusterAction::Refused { request, status: exit::DC_ERROR, text: text.to_owned() };
-        if !self.tables.journal.has_disk_space() {
-            out.push(refused(
-                "the scheduler's disk is full: no new jobs are taken until there is space; try again later",
-            ));
-            return;
-        }
-        // Steps are exempt from the limit: a running script would continue without the work of a refused srun.
-        if job.resource_request.step.is_none()
-            && self.tables.durable.jobs.len() - self.tables.jobs.ended.len() >= self.tables.config.jobs_max
-        {
-            out.push(refused(
-                "the scheduler has as many jobs as it takes (jobs_max in dc.toml): try again later",
-            ));
-            return;
-        }
-        let is_in_array = job
-            .resource_request
-            .allocation
-            .is_some_and(|id| self.tables.jobs().decoded_kind(id) == Some(JobKind::Array))
-            && job.resource_request.step.is_none();
-        job.resource_request.array_task = job.resource_request.array_task.filter(|_| is_in_array);
-        let mut gather = None;
-        let allocation = match job.resource_request.allocation {
-            _ if job.resource_request.step.is_some() || job.decoded.spec().options.is_step => {
-                self.tables.admission().admit_step(&mut job)
+        let gather = match admit_submission(&mut self.tables, &mut job, out) {
+            Ok(gather) => gather,
+            Err(text) => {
+                out.push(ClusterAction::Refused { request, status: exit::DC_ERROR, text });
+                return;
             }
-            Some(of) if self.tables.allocations().takes_gather(of) => {
-                self.tables.admission().admit_gather(of, &mut job).map(|pools| gather = Some((of, pools)))
-            }
-            Some(id) => self
-                .tables
-                .admission()
-                .check_allocation_accepts_jobs(id, job.uid)
-                .and_then(|()| self.tables.admission().check_parent_task(&job.resource_request)),
-            None => Ok(()),
         };
-        if let Some(script) = job.resource_request.allocation.filter(|_| allocation.is_err()) {
-            stop_notes::record_step_denied(
-                &mut self.tables,
-                job.uid,
-                script,
-                job.resource_request.parent_task(),
-                out,
-            );
-        }
-        let waits =
-            || self.tables.admission().check_dependencies(&job.resource_request.waits.after, JobId::MAX);
-        let admitted =
-            allocation.and_then(|()| waits()).and_then(|()| admit::admit_job(&mut self.tables, &mut job));
-        if let Err(text) = admitted.and_then(|()| self.tables.admission().check_job_fits(&job)) {
-            out.push(ClusterAction::Refused { request, status: exit::DC_ERROR, text });
-            return;
-        }
-        if job.resource_request.resume_state.is_empty()
-            && self.tables.durable.job_by_uuid.contains_key(&job.uuid)
-        {
-            out.push(refused(
-                "a job with this uuid was already submitted with another key: submit it as a new job",
-            ));
-            return;
-        }
-        let done_steps = match self.tables.durable.job_by_uuid.get(&job.uuid) {
-            Some(resumed) => self.tables.durable.jobs[resumed].incidents().steps.all_done_steps(),
-            None => Vec::new(),
-        };
+        let done_steps = done_steps_of_previous_run(self.tables.jobs(), job.uuid);
         if let Err(id) = ended::forget_previous_run(&mut self.tables, job.uuid, job.uid, out) {
             let text = format!("the same job has not ended yet: dcrun --attach {id} follows it");
             out.push(ClusterAction::Refused { request, status: exit::ALREADY_RUNNING, text });
             return;
         }
-        let (id, waits) = (self.tables.durable.last_job + 1, !job.resource_request.waits.is_empty());
-        let record = ClusterRecord::Submitted {
-            job: id,
-            uuid: job.uuid,
-            key: job.key,
-            uid: job.uid,
-            resource_request: job.resource_request.clone(),
-            record: job.record.clone(),
-        };
-        let JobSubmission { uuid, key, uid, resource_request, record: bytes, decoded } = job;
-        let stored = self.tables.durable.record_bases.store(uid, bytes);
-        let kind = self.tables.durable.kind_of(&resource_request);
-        self.tables.durable.insert_job(
-            id,
-            JobEntry {
-                uuid,
-                key,
-                uid,
-                kind,
-                resource_request,
-                record: stored,
-                incidents: None,
-                started_at: None,
-                end: None,
-                replayed: None,
-            },
-        );
-        self.tables.durable.complete_kind(id, decoded.spec());
-        if self.tables.durable.create_script_allocation(id) {
-            self.tables.allocations.add_own(id);
-        }
-        if let Some((of, pools)) = gather {
-            gather::add_gather(&mut self.tables, of, id, pools);
-        }
-        self.tables.journal.append(record, 0, out);
+        let id = self.tables.durable.last_job + 1;
+        let waits = !job.resource_request.waits.is_empty();
+        let decoded = store_job(&mut self.tables, id, job, gather, out);
         for (subtask, step) in done_steps {
             self.tables.commit_record(ClusterRecord::StepDone { job: id, subtask, step }, out);
         }
@@ -282,15 +233,16 @@ impl Cluster {
         why: String,
         out: &mut Vec<ClusterAction>,
     ) {
-        if let Some(live) = self.tables.jobs.live.get_mut(&id)
-            && live.state().is_none_or(|state| state.phase() == JobPhase::Running)
-        {
-            live.faults_mut().failure_reason = why;
+        if let Some(live) = self.tables.jobs.live.get_mut(&id) {
+            let phase = live.state().map(|state| state.phase());
+            if matches!(phase, None | Some(JobPhase::Running)) {
+                live.faults_mut().failure_reason = why;
+            }
         }
         self.end_suspension(now, id, out);
         stop_notes::on_step_stopping(&mut self.tables, id, out);
         self.step_job(now, id, JobEvent::Stop { reason }, out);
-        let requests = abandon_merge(&mut self.tables, id);
-        self.perform(now, requests, out);
+        let request = abandon_merge(self.tables.jobs(), id);
+        self.perform(now, request, out);
     }
 }

@@ -1,19 +1,18 @@
 //! Moves a waiting job to another queue, account, QOS or reservation, with the checks of a submission there.
 
+use super::multi_queue;
 use super::multi_queue::edit_policy_request;
-use crate::cluster::Admission;
-use crate::cluster::Tables;
-use crate::cluster::admission::multi_queue;
 use crate::cluster::jobs::array_lanes::set_array_lanes;
 use crate::cluster::priority::limits::JobLoad;
 use crate::cluster::priority::predict::time_limit_ns;
-use crate::cluster::{Cluster, ClusterAction, DecodedSubmission, JobId, JobSubmission};
+use crate::cluster::{Admission, Cluster, ClusterAction, DecodedSubmission, JobId, JobSubmission, Tables};
 use dc_model::cluster::{Change, ExpectedShape, PolicyChange, SchedulingInfo};
 use std::collections::BTreeMap;
 
 impl Admission<'_> {
     fn readmit_job(self, job: &mut JobSubmission) -> Result<(), String> {
-        let (options, limit_ns) = (&job.decoded.spec().options, time_limit_ns(&job.resource_request));
+        let options = &job.decoded.spec().options;
+        let limit_ns = time_limit_ns(&job.resource_request);
         let queue = self.apply_queue_policy(job.uid, &mut job.resource_request, options)?;
         if options.array.is_some() && time_limit_ns(&job.resource_request) != limit_ns {
             return Err(format!(
@@ -27,15 +26,14 @@ impl Admission<'_> {
 }
 
 /// Completes a change of queue or account for the journal, and takes the job out of its subqueue.
-pub(crate) fn transfer_job(
+pub(super) fn transfer_job(
     tables: &mut Tables,
     id: JobId,
     change: &mut Change,
     out: &mut Vec<ClusterAction>,
 ) -> Result<(), String> {
-    let Some(old) = tables.durable.jobs.get(&id).map(|entry| &entry.resource_request) else {
-        return Ok(());
-    };
+    let Some(entry) = tables.jobs().require_entry(id) else { return Ok(()) };
+    let old = &entry.resource_request;
     let had_policy = old.policy.is_some();
     let Some(named) = &change.ticket else {
         if change.time_limit_ns.is_some() && old.policy().has_default_time {
@@ -46,10 +44,15 @@ pub(crate) fn transfer_job(
         return Ok(());
     };
     let request = changed_job_as_submission(tables, id, change, named)?.resource_request;
-    change.policy = (had_policy || request.policy.is_some())
-        .then(|| Box::new(PolicyChange::replacing_all(request.policy())));
+    change.policy = if had_policy || request.policy.is_some() {
+        Some(Box::new(PolicyChange::replacing_all(request.policy())))
+    } else {
+        None
+    };
     change.time_limit_ns = Some(time_limit_ns(&request).unwrap_or(0));
-    change.size.iter_mut().for_each(|size| size.expected = Some(ExpectedShape::of(&request)));
+    if let Some(size) = &mut change.size {
+        size.expected = Some(ExpectedShape::of(&request));
+    }
     change.ticket = Some(request.scheduling);
     tables.remove_from_queue_index(id, out);
     Ok(())
@@ -63,26 +66,35 @@ pub(crate) fn changed_job_as_submission(
     named: &SchedulingInfo,
 ) -> Result<JobSubmission, String> {
     let entry = tables.durable.jobs.get(&id).ok_or("there is no such job")?;
-    if let Some(outer) = tables.jobs().allocation_of(id).filter(|outer| *outer != id) {
+    if let Some(outer) = tables.jobs().allocation_of(id)
+        && outer != id
+    {
         return Err(format!(
             "it has the queue and account of its allocation {outer}: change that job instead"
         ));
     }
     let spec = tables.jobs().spec_of(id).ok_or("its record cannot be read")?.into_owned();
-    let (mut resource_request, old) = (entry.resource_request.clone(), &entry.resource_request.scheduling);
+    let mut resource_request = entry.resource_request.clone();
     // The new queue has to admit the job's own time limit, and not the length of its gap.
-    entry.incidents().moves.gap.iter().for_each(|gap| gap.change_at_end().apply(&mut resource_request));
+    if let Some(gap) = &entry.incidents().moves.gap {
+        gap.change_at_end().apply(&mut resource_request);
+    }
     change.apply(&mut resource_request);
-    let [queue, account] = [(&named.queue, &old.queue), (&named.account, &old.account)]
-        .map(|(new, old)| if new.is_empty() { old } else { new }.clone());
-    resource_request.scheduling = SchedulingInfo { queue, account, ..old.clone() };
+    resource_request.scheduling = entry.resource_request.scheduling.clone();
+    if !named.queue.is_empty() {
+        resource_request.scheduling.queue.clone_from(&named.queue);
+    }
+    if !named.account.is_empty() {
+        resource_request.scheduling.account.clone_from(&named.account);
+    }
     let before = entry.resource_request.policy();
-    edit_policy_request(&mut resource_request, |it| {
+    let lists_queues = matches!(&change.policy, Some(policy) if policy.queues.is_some());
+    edit_policy_request(&mut resource_request, |policy| {
         // Only the scheduler sets `has_default_time` and `array_lanes`.
-        (it.has_default_time, it.array_lanes) = (false, before.array_lanes);
-        let has_list = change.policy.as_ref().is_some_and(|policy| policy.queues.is_some());
-        if !named.queue.is_empty() && !has_list {
-            it.queues.clear();
+        policy.has_default_time = false;
+        policy.array_lanes = before.array_lanes;
+        if !named.queue.is_empty() && !lists_queues {
+            policy.queues.clear();
         }
     });
     if !tables.jobs().is_job_running(id) {
@@ -92,19 +104,19 @@ pub(crate) fn changed_job_as_submission(
     if before.has_default_time && change.time_limit_ns.is_none() {
         Change { time_limit_ns: Some(0), ..Change::default() }.apply(&mut resource_request);
     }
-    let (record, decoded_job) = (entry.record.bytes().into(), DecodedSubmission::Small(Box::new(spec)));
     let mut job = JobSubmission {
         uuid: entry.uuid,
         key: entry.key,
         uid: entry.uid,
         resource_request,
-        record,
-        decoded: decoded_job,
+        record: entry.record.bytes().into(),
+        decoded: DecodedSubmission::Small(Box::new(spec)),
     };
     multi_queue::retain_admitting_queues(tables, &mut job, |tables, job| {
         tables.admission().readmit_job(job)
     })?;
-    tables.admission().readmit_job(&mut job).map(|()| job)
+    tables.admission().readmit_job(&mut job)?;
+    Ok(job)
 }
 
 /// Checks a moved job against the limits that did not apply to it before. `arrived` holds, by limit counter, the
@@ -118,36 +130,28 @@ fn check_destination_limits(
 ) -> Result<(), String> {
     let load = JobLoad::from_request(&job.resource_request, job.record.len());
     let subqueue = tables.queue_index.ensure_subqueue(job.uid, &job.resource_request);
-    let subqueue = &tables.queue_index.subqueues[subqueue];
-    if tables.queue_index.subqueues_of(id).all(|old| old.queue != subqueue.queue) {
-        tables.admission().check_queue_accepts_jobs(subqueue.queue)?;
+    let index = &tables.queue_index;
+    let admission = tables.admission();
+    let subqueue = &index.subqueues[subqueue];
+    if index.subqueues_of(id).all(|old| old.queue != subqueue.queue) {
+        admission.check_queue_accepts_jobs(subqueue.queue)?;
     }
     if is_resized {
-        let size = JobLoad {
-            jobs: 0,
-            subtasks: 0,
-            bytes: 0,
-            ..tables.admission().load_at_start(job, subqueue.queue)
-        };
-        tables.queue_index.check_limits(&subqueue.limit_counters, JobLoad::default(), size)?;
+        let size = JobLoad { jobs: 0, subtasks: 0, bytes: 0, ..admission.load_at_start(job, subqueue.queue) };
+        index.check_limits(&subqueue.limit_counters, JobLoad::default(), size)?;
     }
-    for at in subqueue
-        .limit_counters
-        .iter()
-        .filter(|at| tables.queue_index.subqueues_of(id).all(|old| !old.limit_counters.contains(at)))
-    {
-        let before = arrived.entry(*at).or_default();
-        tables.queue_index.check_limits(
-            &[*at],
-            *before,
-            tables.admission().load_at_start(job, subqueue.queue),
-        )?;
+    for counter in subqueue.limit_counters.iter() {
+        if index.subqueues_of(id).any(|old| old.limit_counters.contains(counter)) {
+            continue;
+        }
+        let before = arrived.entry(*counter).or_default();
+        index.check_limits(&[*counter], *before, admission.load_at_start(job, subqueue.queue))?;
         before.replace(JobLoad::default(), load);
     }
-    tables
-        .queue_index
-        .exhausted_budget(subqueue, || tables.queues().needs_gpus(id))
-        .map_or(Ok(()), |it| Err(it.text))
+    match index.exhausted_budget(subqueue, || tables.queues().needs_gpus(id)) {
+        Some(budget) => Err(budget.text),
+        None => Ok(()),
+    }
 }
 
 impl Cluster {
@@ -155,12 +159,13 @@ impl Cluster {
     /// one-line message.
     pub fn check_transfers(&mut self, changes: &[(JobId, Change)]) -> Result<(), String> {
         let mut arrived = BTreeMap::new();
-        changes.iter().try_for_each(|(id, change)| {
-            let Some(named) = &change.ticket else { return Ok(()) };
-            let checked = changed_job_as_submission(&mut self.tables, *id, change, named).and_then(|job| {
-                check_destination_limits(&mut self.tables, *id, &job, change.size.is_some(), &mut arrived)
-            });
-            checked.map_err(|why| format!("job {id}: {why}"))
-        })
+        for (id, change) in changes {
+            let Some(named) = &change.ticket else { continue };
+            let refusal = |why: String| format!("job {id}: {why}");
+            let job = changed_job_as_submission(&mut self.tables, *id, change, named).map_err(refusal)?;
+            check_destination_limits(&mut self.tables, *id, &job, change.size.is_some(), &mut arrived)
+                .map_err(refusal)?;
+        }
+        Ok(())
     }
 }

@@ -1,10 +1,7 @@
 //! Queued jobs are stored as their submitted bytes; a job's state machine is created when it is close to being
 //! scheduled. So a hundred thousand queued jobs take little memory, no records, and no time at a scheduler restart.
 
-use crate::cluster::Jobs;
-use crate::cluster::Tables;
-use crate::cluster::state::live_job::LiveJob;
-use crate::cluster::{Cluster, ClusterAction, JobId};
+use crate::cluster::{Cluster, ClusterAction, JobId, Jobs, Tables};
 use dc_job::job::{Job, JobEvent, JobSpec};
 use dc_model::Tick;
 use dc_model::cluster::ResourceRequest;
@@ -20,24 +17,27 @@ const DECODE_AHEAD_SUBTASKS_MAX: usize = 10_000;
 impl<'a> Jobs<'a> {
     /// Whether a small submitted job may stay undecoded. A job with nothing to compute may not: it ends at once, unless
     /// it waits for other jobs.
-    pub(crate) fn can_stay_undecoded(self, spec: &JobSpec, waits: bool) -> bool {
+    pub(super) fn can_stay_undecoded(self, spec: &JobSpec, waits: bool) -> bool {
         self.jobs.decode_spec.is_some() && (waits || spec.needs.iter().any(|need| need.cells > 0))
     }
 
-    /// The spec of a job that has not ended, which is decoded for the caller if need be.
+    /// The spec of a job, which is decoded for the caller if need be.
     pub(crate) fn spec_of(self, id: JobId) -> Option<Cow<'a, JobSpec>> {
-        if let Some(job) = self.jobs.live.get(&id).and_then(|live| live.job.as_ref()) {
+        if let Some(job) = self.decoded_job(id) {
             return Some(Cow::Borrowed(job.spec()));
         }
         let entry = self.durable.jobs.get(&id)?;
-        let spec = self.jobs.decode_spec?(&entry.resource_request, &entry.record.bytes())?;
+        let decode_spec = self.jobs.decode_spec?;
+        let spec = decode_spec(&entry.resource_request, &entry.record.bytes())?;
         Some(Cow::Owned(self.with_present_size(id, spec)))
     }
 }
 
 impl Tables {
     pub(crate) fn enqueue_undecoded_job(&mut self, id: JobId) {
-        self.jobs.live.entry(id).and_modify(|live| live.needs_cores = true);
+        if let Some(live) = self.jobs.require_live_mut(id) {
+            live.needs_cores = true;
+        }
         self.jobs.undecoded.insert(id);
         self.jobs.pending.insert(id);
     }
@@ -61,23 +61,27 @@ impl Cluster {
             && let Some(id) = self.tables.jobs.undecoded.first().copied()
         {
             self.ensure_job_decoded(now, id, out);
-            let job = self.tables.jobs.live.get(&id).and_then(|live| live.job.as_ref());
-            subtasks += job.map_or(0, |job| job.spec().needs.len());
+            if let Some(job) = self.tables.jobs().decoded_job(id) {
+                subtasks += job.spec().needs.len();
+            }
         }
     }
 
     /// Decodes a queued job and starts its state machine, because its turn is near or an event came for it.
     pub(crate) fn ensure_job_decoded(&mut self, now: Tick, id: JobId, out: &mut Vec<ClusterAction>) {
-        let waits = |live: &LiveJob| live.is_held_back && live.job.is_none() && live.ended_at.is_none();
-        if !self.tables.jobs.undecoded.remove(&id)
-            && !self.tables.jobs.live.get(&id).is_some_and(|live| waits(live))
-        {
-            return;
+        let jobs = &mut self.tables.jobs;
+        if !jobs.undecoded.remove(&id) {
+            // A held-back job is not in the queue, and may be undecoded too.
+            let Some(live) = jobs.live.get(&id) else { return };
+            if !live.is_held_back || live.job.is_some() || live.ended_at.is_some() {
+                return;
+            }
         }
-        self.tables.jobs.pending.remove(&id);
-        self.tables.jobs.live.entry(id).and_modify(|live| live.needs_cores = false);
+        jobs.pending.remove(&id);
         let spec = self.tables.jobs().spec_of(id).map(Cow::into_owned);
-        let (Some(spec), Some(live)) = (spec, self.tables.jobs.live.get_mut(&id)) else { return };
+        let Some(live) = self.tables.jobs.require_live_mut(id) else { return };
+        live.needs_cores = false;
+        let Some(spec) = spec else { return };
         self.tables.durable.complete_kind(id, &spec);
         live.set_job(Job::new(spec));
         self.step_job(now, id, JobEvent::Begin, out);

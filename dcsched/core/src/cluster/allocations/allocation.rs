@@ -4,10 +4,10 @@
 use super::node_cores;
 use super::table::AllocationKey;
 use crate::cluster::jobs::step;
+use crate::cluster::nodes::outage::TIME_LIMIT_DEFERRAL_NS;
 use crate::cluster::request::Request;
 use crate::cluster::scheduling::backfill;
-use crate::cluster::{Admission, Allocations, Jobs, Tables};
-use crate::cluster::{Cluster, ClusterAction, JobId, NodeId, RunId};
+use crate::cluster::{Admission, Allocations, Cluster, ClusterAction, JobId, Jobs, NodeId, RunId, Tables};
 use dc_model::cluster::{ClusterRecord, NodeHolding};
 use dc_model::{StopReason, Tick};
 
@@ -28,43 +28,41 @@ impl Jobs<'_> {
 
     /// Whether `id` is an allocation that waits for nodes.
     pub(crate) fn is_waiting_for_nodes(self, id: JobId) -> bool {
-        self.durable.allocations.get(&id).is_some_and(|allocation| allocation.missing_node_count() > 0)
+        matches!(self.durable.allocations.get(&id), Some(allocation) if allocation.missing_node_count() > 0)
     }
 
     /// The memory that a script needs on each node, or another job for one subtask.
     pub(crate) fn requested_memory_bytes(self, id: JobId) -> u64 {
-        let decoded =
-            self.jobs.live.get(&id).filter(|live| live.job.is_some() && !self.is_waiting_for_nodes(id));
-        let submitted =
-            || self.durable.jobs.get(&id).map_or(0, |entry| entry.resource_request.scheduling.mem_bytes);
-        decoded.map_or_else(submitted, |live| live.mem_bytes_max)
+        if let Some(live) = self.jobs.live.get(&id)
+            && live.job.is_some()
+            && !self.is_waiting_for_nodes(id)
+        {
+            return live.mem_bytes_max;
+        }
+        match self.durable.jobs.get(&id) {
+            Some(entry) => entry.resource_request.scheduling.mem_bytes,
+            None => 0,
+        }
     }
 }
 
 impl Allocations<'_> {
     /// Whether a job takes its cores from an allocation. False for a script whose own allocation still waits for nodes.
     pub(crate) fn is_inside_allocation(self, id: JobId) -> bool {
-        self.tables.jobs().allocation_of(id).is_some_and(|allocation| {
-            allocation != id || !self.tables.jobs().is_waiting_for_nodes(id) || self.is_moving_placeholder(id)
-        })
+        let jobs = self.tables.jobs();
+        let Some(allocation) = jobs.allocation_of(id) else { return false };
+        allocation != id || !jobs.is_waiting_for_nodes(id) || self.is_moving_placeholder(id)
     }
 
     /// Whether `id` is a running allocation that has lost nodes.
     pub(crate) fn needs_replacement_node(self, id: JobId) -> bool {
-        self.tables
-            .durable
-            .allocations
-            .get(&id)
-            .is_some_and(|it| it.started_at.is_some() && it.missing_node_count() > 0)
+        let Some(allocation) = self.tables.durable.allocations.get(&id) else { return false };
+        allocation.started_at.is_some() && allocation.missing_node_count() > 0
     }
 
     fn is_past_time_limit(self, now: Tick, id: JobId) -> bool {
-        self.tables
-            .durable
-            .allocations
-            .get(&id)
-            .and_then(|held| held.time_limit_deadline())
-            .is_some_and(|due| due <= now)
+        let Some(allocation) = self.tables.durable.allocations.get(&id) else { return false };
+        matches!(allocation.time_limit_deadline(), Some(due) if due <= now)
     }
 }
 
@@ -72,41 +70,37 @@ impl Admission<'_> {
     /// Checks that the allocation exists, belongs to this user and is not being freed. A script that awaits its rerun
     /// accepts no job either: a late job of its last run would run beside the next.
     pub(crate) fn check_allocation_accepts_jobs(self, id: JobId, uid: u32) -> Result<(), String> {
-        // After a crash of the scheduler, a rerun may have started without a record of its launch.
-        let is_between_runs = || {
-            self.tables.jobs().awaits_rerun(id)
-                && self.tables.jobs().get(id).and_then(|view| view.job()).is_none_or(|job| job.is_idle())
+        let jobs = self.tables.jobs();
+        let accepts_jobs = match self.tables.durable.allocations.get(&id) {
+            Some(allocation) if allocation.uid != uid => {
+                return Err(format!(
+                    "allocation {id} is another user's: unset DC_ALLOCATION to submit a job of its own"
+                ));
+            }
+            Some(allocation) => {
+                // After a crash of the scheduler, a rerun may have started without a record of its launch.
+                let is_between_runs = jobs.awaits_rerun(id) && !jobs.has_active_attempts(id);
+                !allocation.is_freed && !jobs.is_being_requeued(id) && !is_between_runs
+            }
+            None => {
+                matches!(jobs.get(id), Some(array) if array.uid() == uid) && jobs.has_task_allocations(id)
+            }
         };
-        match self.tables.durable.allocations.get(&id) {
-            Some(allocation) if allocation.uid != uid => Err(format!(
-                "allocation {id} is another user's: unset DC_ALLOCATION to submit a job of its own"
-            )),
-            Some(allocation)
-                if !allocation.is_freed
-                    && !self.tables.jobs().is_being_requeued(id)
-                    && !is_between_runs() =>
-            {
-                Ok(())
-            }
-            None if self
-                .tables
-                .jobs()
-                .get(id)
-                .is_some_and(|it| it.uid() == uid && it.resource_request().has_task_allocations()) =>
-            {
-                Ok(())
-            }
-            _ => Err(format!(
+        if !accepts_jobs {
+            return Err(format!(
                 "there is no allocation {id} any more: its script has ended; unset DC_ALLOCATION to submit a job of its own"
-            )),
+            ));
         }
+        Ok(())
     }
 }
 
 impl Tables {
     pub(crate) fn set_allocation_deadline(&mut self, id: JobId) {
-        let Some(allocation) = self.durable.allocations.get(&id).filter(|it| !it.is_freed) else { return };
-        if let Some(due) = allocation.time_limit_deadline() {
+        if let Some(allocation) = self.durable.allocations.get(&id)
+            && !allocation.is_freed
+            && let Some(due) = allocation.time_limit_deadline()
+        {
             self.jobs.deadlines.insert((due, id));
         }
     }
@@ -122,29 +116,29 @@ pub(crate) fn place_allocation(
     out: &mut Vec<ClusterAction>,
 ) -> bool {
     let Some(allocation) = tables.durable.allocations.get(&id) else { return true };
-    let (count, has_started) = (allocation.missing_node_count(), allocation.started_at.is_some());
-    if count == 0 || tables.durable.jobs.get(&id).is_some_and(|script| script.end.is_some()) {
+    let has_started = allocation.started_at.is_some();
+    let node_count = allocation.node_count() as u32;
+    let held_count = allocation.cpus_by_node.len() as u32;
+    if allocation.missing_node_count() == 0
+        || matches!(tables.durable.jobs.get(&id), Some(script) if script.end.is_some())
+    {
         dequeue_allocation(tables, id);
         return true;
     }
     if tables.jobs().has_lost_client(id) {
         return false;
     }
-    let node_count = has_started.then(|| allocation.node_count() as u32);
     let Some(demand) = tables.placement().shape_demand(id) else { return false };
-    let shape = tables
-        .placement()
-        .shape_on_free_nodes(id, &demand, scan_budget)
-        .filter(|_| !tables.jobs().is_client_absent(id));
-    let Some(shape) = shape else {
-        backfill::reserve_shape_for_backfill(tables, id, demand);
-        return false;
+    let shape = match tables.placement().shape_on_free_nodes(id, &demand, scan_budget) {
+        Some(shape) if !tables.jobs().is_client_absent(id) => shape,
+        _ => {
+            backfill::reserve_shape_for_backfill(tables, id, demand);
+            return false;
+        }
     };
-    let had = tables.jobs().allocation_cpus(id).map_or(0, |held| held.len() as u32);
-    for NodeHolding { node, cpus, devices, mut share } in
-        tables.placement().pick_holdings(id, &demand, &shape)
-    {
-        share.node_count = node_count.unwrap_or(had + share.node_count);
+    let holdings = tables.placement().pick_holdings(id, &demand, &shape);
+    for NodeHolding { node, cpus, devices, mut share } in holdings {
+        share.node_count = if has_started { node_count } else { held_count + share.node_count };
         tables.commit_record(
             ClusterRecord::AllocationHolds { allocation: id, node, cpus, devices, share: Some(share) },
             out,
@@ -166,7 +160,8 @@ pub(crate) fn place_allocation(
 
 /// Takes an allocation out of the pending jobs, unless its script still needs cores.
 fn dequeue_allocation(tables: &mut Tables, id: JobId) {
-    if tables.jobs.live.get(&id).is_none_or(|live| !live.needs_cores) {
+    let needs_cores = matches!(tables.jobs.live.get(&id), Some(live) if live.needs_cores);
+    if !needs_cores {
         tables.jobs.pending.remove(&id);
     }
 }
@@ -195,7 +190,8 @@ pub(crate) fn request_replacement_node(
 /// Restores allocations from the journal after a scheduler restart. They get their cores on a node when it
 /// registers.
 pub(crate) fn recover_allocations(tables: &mut Tables) {
-    for id in tables.durable.allocations.keys().copied().collect::<Vec<_>>() {
+    let ids: Vec<JobId> = tables.durable.allocations.keys().copied().collect();
+    for id in ids {
         tables.allocations.add_own(id);
         tables.set_allocation_deadline(id);
         if tables.jobs().is_waiting_for_nodes(id) {
@@ -216,19 +212,19 @@ pub(crate) fn on_allocation_deadline(
     is_uncertain: bool,
     out: &mut Vec<ClusterAction>,
 ) -> Vec<Request> {
-    let mut requests = Vec::new();
+    let jobs = tables.jobs();
     if !tables.allocations().is_past_time_limit(now, id)
-        || tables.jobs().is_being_requeued(id)
-        || tables.jobs().continues_after_gap(id)
+        || jobs.is_being_requeued(id)
+        || jobs.continues_after_gap(id)
     {
-        return requests;
+        return Vec::new();
     }
-    if is_uncertain || tables.jobs().get(id).is_some_and(|it| it.job().is_none_or(|job| job.is_idle())) {
-        tables.jobs.deadlines.insert((now + crate::cluster::nodes::outage::TIME_LIMIT_DEFERRAL_NS, id));
-    } else {
-        requests.extend(free_allocation(tables, id, StopReason::TimeLimit, out));
+    let has_idle_script = jobs.get(id).is_some() && !jobs.has_active_attempts(id);
+    if is_uncertain || has_idle_script {
+        tables.jobs.deadlines.insert((now + TIME_LIMIT_DEFERRAL_NS, id));
+        return Vec::new();
     }
-    requests
+    free_allocation(tables, id, StopReason::TimeLimit, out)
 }
 
 /// Ends an allocation that is released or over its time limit: its jobs are stopped for this reason, and
@@ -239,14 +235,13 @@ pub(crate) fn free_allocation(
     reason: StopReason,
     out: &mut Vec<ClusterAction>,
 ) -> Vec<Request> {
-    let mut requests = Vec::new();
-    if tables.durable.allocations.get(&id).is_none_or(|allocation| allocation.is_freed) {
-        return requests;
+    let Some(allocation) = tables.durable.allocations.get(&id) else { return Vec::new() };
+    if allocation.is_freed {
+        return Vec::new();
     }
     tables.commit_record(ClusterRecord::AllocationFreed { allocation: id }, out);
     tables.jobs.pending.remove(&id);
-    requests.extend(stop_allocation(tables, id, reason));
-    requests
+    stop_allocation(tables, id, reason)
 }
 
 fn stop_allocation(tables: &Tables, id: JobId, reason: StopReason) -> Vec<Request> {
@@ -278,8 +273,8 @@ pub(crate) fn enter_allocation(tables: &mut Tables, job: JobId) {
 }
 
 pub(crate) fn maybe_end_allocation(tables: &mut Tables, id: JobId, out: &mut Vec<ClusterAction>) {
-    let is_freed = tables.durable.allocations.get(&id).is_some_and(|allocation| allocation.is_freed);
-    if !is_freed || tables.allocations().jobs_in(id).next().is_some() {
+    let Some(allocation) = tables.durable.allocations.get(&id) else { return };
+    if !allocation.is_freed || tables.allocations().jobs_in(id).next().is_some() {
         return;
     }
     release_allocation_cores(tables, id);
@@ -290,18 +285,16 @@ pub(crate) fn maybe_end_allocation(tables: &mut Tables, id: JobId, out: &mut Vec
 
 /// Returns an allocation's cores to their nodes, and removes its deadline.
 pub(crate) fn release_allocation_cores(tables: &mut Tables, id: JobId) {
-    if let Some(due) = tables
-        .durable
-        .allocations
-        .get(&id)
-        .and_then(crate::cluster::state::durable::AllocationEntry::time_limit_deadline)
+    if let Some(allocation) = tables.durable.allocations.get(&id)
+        && let Some(due) = allocation.time_limit_deadline()
     {
         tables.jobs.deadlines.remove(&(due, id));
     }
     let Some(live) = tables.allocations.get_mut(AllocationKey::own(id)) else { return };
     live.script_pools.clear();
     tables.jobs.pending.mark_changed(id);
-    for node in live.pools.keys().copied().collect::<Vec<_>>() {
+    let nodes: Vec<NodeId> = live.pools.keys().copied().collect();
+    for node in nodes {
         node_cores::release_node(tables, id, node);
     }
     tables.pass.is_due = true;
@@ -312,13 +305,16 @@ impl Cluster {
     /// has ended.
     pub(crate) fn resume_freeing_allocations(&mut self, now: Tick, out: &mut Vec<ClusterAction>) {
         let has_ended =
-            |id: &JobId| self.tables.jobs.live.get(id).is_some_and(|live| live.ended_at.is_some());
-        for id in self.tables.durable.allocations.keys().copied().filter(has_ended).collect::<Vec<_>>() {
+            |id: &JobId| matches!(self.tables.jobs.live.get(id), Some(live) if live.ended_at.is_some());
+        let of_ended_jobs: Vec<JobId> =
+            self.tables.durable.allocations.keys().copied().filter(has_ended).collect();
+        for id in of_ended_jobs {
             let requests = free_allocation(&mut self.tables, id, STOPPED_BY_SIGTERM, out);
             self.perform(now, requests, out);
         }
         let freed = self.tables.durable.allocations.iter().filter(|(_, allocation)| allocation.is_freed);
-        for id in freed.map(|(id, _)| *id).collect::<Vec<_>>() {
+        let freed: Vec<JobId> = freed.map(|(id, _)| *id).collect();
+        for id in freed {
             let reason = if self.tables.allocations().is_past_time_limit(now, id) {
                 StopReason::TimeLimit
             } else {

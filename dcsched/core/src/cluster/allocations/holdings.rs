@@ -1,13 +1,10 @@
 //! What a running script or task of an array holds on each of its nodes.
 
-use crate::cluster::Allocations;
-use crate::cluster::Jobs;
-use crate::cluster::Nodes;
 use crate::cluster::priority::held_resources::count_gpus;
-use crate::cluster::{JobId, NodeId, RunId};
-use dc_model::GresDevice;
+use crate::cluster::{Allocations, JobId, JobView, Jobs, NodeId, Nodes, RunId};
 use dc_model::cluster::{HoldingShare, MemoryRequest, ShapeRequest};
 use dc_model::syntax::hostlist;
+use dc_model::{CpuSet, GresDevice};
 use std::collections::BTreeMap;
 
 /// One node of a running script or task.
@@ -39,10 +36,9 @@ impl<'a> Jobs<'a> {
 
     /// Whether a job is an array of scripts whose tasks need no allocations of their own.
     pub(crate) fn is_array_of_subtasks(self, id: JobId) -> bool {
-        self.durable.jobs.get(&id).map(|entry| &entry.resource_request).is_some_and(|request| {
-            request.own_allocation.is_none()
-                && request.shape.as_ref().is_some_and(|it| !it.has_task_allocations)
-        })
+        let Some(entry) = self.durable.jobs.get(&id) else { return false };
+        let Some(shape) = &entry.resource_request.shape else { return false };
+        entry.resource_request.own_allocation.is_none() && !shape.has_task_allocations
     }
 }
 
@@ -50,9 +46,10 @@ impl Nodes<'_> {
     /// The CPUs that a core of this node counts as at the site.
     #[must_use]
     pub fn cpus_per_core(self, node: NodeId) -> u32 {
-        self.node_size(node)
-            .filter(|_| self.tables.queue_index.policy.counts_threads)
-            .map_or(1, |size| size.threads_per_core)
+        match self.node_size(node) {
+            Some(size) if self.tables.queue_index.policy.counts_threads => size.threads_per_core,
+            _ => 1,
+        }
     }
 }
 
@@ -119,8 +116,8 @@ impl<'a> Allocations<'a> {
 
     /// The CPUs that a running script or task has on one of its nodes; empty if it is not bound to CPUs.
     #[must_use]
-    pub fn bound_cpus_of_script(self, script: JobId, task: Option<u32>, node: NodeId) -> dc_model::CpuSet {
-        let Some(own) = self.tables.jobs().placement_of(script, task) else { return Default::default() };
+    pub fn bound_cpus_of_script(self, script: JobId, task: Option<u32>, node: NodeId) -> CpuSet {
+        let Some(own) = self.tables.jobs().placement_of(script, task) else { return CpuSet::default() };
         if !own.cpus.is_empty()
             && let Some(allocation) = self.of_task(RunId::new(script, task))
             && let Some(held) = allocation.holding(node)
@@ -141,24 +138,22 @@ impl<'a> Allocations<'a> {
     #[must_use]
     pub fn script_memory_limit(self, script: JobId, task: Option<u32>, node: NodeId) -> u64 {
         let held = self.of_run(RunId::new(script, task)).and_then(|allocation| allocation.holding(node));
-        match self.memory_limit_of(script, held.as_ref().map(|held| &held.share)) {
-            0 if self.tables.queues().shape_rules_of(script).memory_max != MemoryRequest::Default => {
-                let own = self.nodes_of_script(script, task, node).into_iter().find(|it| it.node == node);
-                own.and_then(|it| self.queue_memory_max(script, node, it.cores, count_gpus(&it.devices)))
-                    .unwrap_or(0)
-            }
-            bytes => bytes,
+        let limit_bytes = self.memory_limit_of(script, held.as_ref().map(|held| &held.share));
+        if limit_bytes > 0 || self.tables.queues().shape_rules_of(script).memory_max == MemoryRequest::Default
+        {
+            return limit_bytes;
         }
+        let nodes = self.nodes_of_script(script, task, node);
+        let Some(own) = nodes.iter().find(|own| own.node == node) else { return 0 };
+        self.queue_memory_max(script, node, own.cores, count_gpus(&own.devices)).unwrap_or(0)
     }
 
     /// The most memory that a job's queue allows with these cores and GPUs of a node. It is the limit of a job that has
     /// no request.
     #[must_use]
     pub fn queue_memory_max(self, id: JobId, node: NodeId, cores: u32, gpus: u64) -> Option<u64> {
-        self.tables
-            .queues()
-            .shape_rules_of(id)
-            .memory_max_bytes(u64::from(cores) * u64::from(self.tables.nodes().cpus_per_core(node)), gpus)
+        let cpus = u64::from(cores) * u64::from(self.tables.nodes().cpus_per_core(node));
+        self.tables.queues().shape_rules_of(id).memory_max_bytes(cpus, gpus)
     }
 
     /// The memory that a job without a request gets in its queue.
@@ -168,67 +163,77 @@ impl<'a> Allocations<'a> {
     }
 
     fn memory_limit_of(self, script: JobId, share: Option<&HoldingShare>) -> u64 {
-        match share.filter(|share| share.is_memory_limit) {
-            Some(share) => share.mem_bytes,
-            None => self
-                .tables
-                .jobs()
-                .get(script)
-                .and_then(|view| view.job())
-                .map_or(0, |job| job.max_need().mem_bytes),
+        if let Some(share) = share
+            && share.is_memory_limit
+        {
+            return share.mem_bytes;
+        }
+        match self.tables.jobs().decoded_job(script) {
+            Some(job) => job.max_need().mem_bytes,
+            None => 0,
         }
     }
 
     /// The nodes of a script, or of the array's task with this index, which runs on `node`. That node is the first.
     #[must_use]
     pub fn nodes_of_script(self, script: JobId, task: Option<u32>, node: NodeId) -> Vec<ScriptNode> {
-        let Some(view) = self.tables.jobs().get(script) else { return Vec::new() };
-        let Some(need) = view.job().map(|job| job.max_need()) else { return Vec::new() };
-        let shape = view.resource_request().shape.as_deref();
-        let describe = |node: NodeId, cores: u32, share: Option<&HoldingShare>, devices| {
-            let threads =
-                self.tables.nodes().node_size(node).filter(|_| shape.is_some_and(|it| it.counts_threads));
-            let cpus = cores * threads.map_or(1, |size| size.threads_per_core);
-            let asked = shape.map(|it| it.task_count_on(1));
-            let tasks = share.map(|share| share.tasks).or(asked).unwrap_or(1).max(1);
-            let allocated_cpus = cpus.max(cores * self.tables.nodes().cpus_per_core(node));
-            ScriptNode {
-                node,
-                cores,
-                cpus,
-                allocated_cpus,
-                tasks,
-                mem_bytes: self.memory_limit_of(script, share),
-                devices,
-            }
-        };
+        let jobs = self.tables.jobs();
+        let nodes = self.tables.nodes();
+        let Some(view) = jobs.get(script) else { return Vec::new() };
+        let Some(job) = view.job() else { return Vec::new() };
         let Some(allocation) = self.of_run(RunId::new(script, task)) else {
-            let whole =
-                self.tables.nodes().node_size(node).filter(|_| view.resource_request().nodes.exclusive);
-            let devices = self
-                .tables
-                .jobs()
-                .placement_of(script, task)
-                .map(|at| at.devices.clone())
-                .unwrap_or_default();
-            return vec![describe(node, whole.map_or(need.cores, |size| size.cores), None, devices)];
+            let cores = match nodes.node_size(node) {
+                Some(size) if view.resource_request().nodes.exclusive => size.cores,
+                _ => job.max_need().cores,
+            };
+            let devices = match jobs.placement_of(script, task) {
+                Some(placement) => placement.devices.clone(),
+                None => Vec::new(),
+            };
+            return vec![self.script_node(view, node, cores, None, devices)];
         };
         let mut own = Vec::new();
         for held in allocation.holdings() {
             if let Some(pool) = allocation.pools().get(&held.node)
                 && self.are_in_same_lane(script, node, held.node)
             {
-                own.push(describe(
-                    held.node,
-                    pool.carved_core_count(),
-                    Some(&held.share),
-                    held.devices.to_vec(),
-                ));
+                let cores = pool.carved_core_count();
+                own.push(self.script_node(view, held.node, cores, Some(&held.share), held.devices.to_vec()));
             }
         }
-        own.sort_by_key(|it| {
-            (it.node != node, hostlist::natural_sort_key(self.tables.nodes().node_name(it.node)))
-        });
+        own.sort_by_key(|held| (held.node != node, hostlist::natural_sort_key(nodes.node_name(held.node))));
         own
+    }
+
+    /// Describes one node of a script. `share` is `None` for a task without an allocation.
+    fn script_node(
+        self,
+        script: JobView<'_>,
+        node: NodeId,
+        cores: u32,
+        share: Option<&HoldingShare>,
+        devices: Vec<GresDevice>,
+    ) -> ScriptNode {
+        let nodes = self.tables.nodes();
+        let shape = script.resource_request().shape.as_deref();
+        let counts_threads = matches!(shape, Some(shape) if shape.counts_threads);
+        let cpus = match nodes.node_size(node) {
+            Some(size) if counts_threads => cores * size.threads_per_core,
+            _ => cores,
+        };
+        let tasks = match (share, shape) {
+            (Some(share), _) => share.tasks,
+            (None, Some(shape)) => shape.task_count_on(1),
+            (None, None) => 1,
+        };
+        ScriptNode {
+            node,
+            cores,
+            cpus,
+            allocated_cpus: cpus.max(cores * nodes.cpus_per_core(node)),
+            tasks: tasks.max(1),
+            mem_bytes: self.memory_limit_of(script.id, share),
+            devices,
+        }
     }
 }

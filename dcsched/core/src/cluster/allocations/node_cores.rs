@@ -113,10 +113,10 @@ impl Tables {
     /// Removes a job from a node on which it has no cores left.
     pub(crate) fn remove_job_from_node(&mut self, id: JobId, node: NodeId) {
         let holds = self.allocations().allocation_cores_on(id, node) > 0;
-        let Some(node) = self.nodes.live.get_mut(&node) else { return };
-        node.stop_signals.remove(&id);
+        let Some(live_node) = self.nodes.live.get_mut(&node) else { return };
+        live_node.stop_signals.remove(&id);
         if !holds {
-            node.jobs.remove(&id);
+            live_node.jobs.remove(&id);
         }
     }
 }

@@ -25,7 +25,7 @@ const SIGKILL: u8 = 9;
 
 impl Jobs<'_> {
     pub(crate) fn has_task_allocations(self, id: JobId) -> bool {
-        self.durable.jobs.get(&id).is_some_and(|entry| entry.resource_request.has_task_allocations())
+        matches!(self.durable.jobs.get(&id), Some(entry) if entry.resource_request.has_task_allocations())
     }
 }
 
@@ -55,25 +55,32 @@ fn add_script_share(tables: &mut Tables, now: Tick, key: AllocationKey) -> Optio
     live.first_cores_at.get_or_insert(now);
     live.peak_cores = live.peak_cores.max(live.node_shares.cores());
     let spec = NodeShareSpec { node_share, node, ..NodeShareSpec::whole_machine(&topology, None) };
-    let window =
-        live.grant_window.set_slots(live.node_shares.cores()).map(|grants| JobEvent::GrantWindow { grants });
-    Some((node_share, [JobEvent::NodeShareJoined(Box::new(spec))].into_iter().chain(window).collect()))
+    let mut events = vec![JobEvent::NodeShareJoined(Box::new(spec))];
+    if let Some(grants) = live.grant_window.set_slots(live.node_shares.cores()) {
+        events.push(JobEvent::GrantWindow { grants });
+    }
+    Some((node_share, events))
 }
 
 /// Journals the allocation in which a task is launched, and widens the placement of its script to what the
 /// allocation has on that node.
 pub(crate) fn on_task_launch(
     tables: &mut Tables,
-    (array, subtask): (JobId, SubtaskId),
+    array: JobId,
+    subtask: SubtaskId,
     placement: &mut RankPlacement,
     out: &mut Vec<ClusterAction>,
 ) {
     let is_its = |allocation: &AllocationView<'_>| allocation.script_share() == Some(placement.node_share);
     let Some(allocation) = tables.allocations().of_job(array).find(is_its) else { return };
     let holdings = allocation.task_holdings().to_vec();
-    let cpus = if placement.cpus.is_empty() { &mut placement.allowed_cpus } else { &mut placement.cpus };
-    *cpus = holdings[0].cpus.clone();
-    placement.devices = holdings[0].devices.clone();
+    let Some(of_script) = holdings.first() else { return };
+    if placement.cpus.is_empty() {
+        placement.allowed_cpus = of_script.cpus.clone();
+    } else {
+        placement.cpus = of_script.cpus.clone();
+    }
+    placement.devices = of_script.devices.clone();
     placement.numa = None;
     placement.threads = match allocation.pools().get(&placement.node) {
         Some(pool) => pool.carved_core_count(),
@@ -95,23 +102,20 @@ pub(crate) fn adopt_task(
     &HeldAttempt { subtask, attempt, rank, .. }: &HeldAttempt,
     out: &mut Vec<ClusterAction>,
 ) -> Vec<Request> {
-    let mut requests = Vec::new();
-    let joined = match tables.allocations().of_subtask(array, subtask) {
-        Some(allocation) if allocation.task_holdings()[0].node == node => {
-            add_script_share(tables, now, allocation.key)
-        }
-        _ => None,
-    };
+    let mut joined = None;
+    if let Some(allocation) = tables.allocations().of_subtask(array, subtask)
+        && let Some(of_script) = allocation.task_holdings().first()
+        && of_script.node == node
+    {
+        joined = add_script_share(tables, now, allocation.key);
+    }
     let Some((node_share, mut events)) = joined else {
         out.push(ClusterAction::Stop { node, job: uuid, subtask, attempt, signal: SIGKILL });
-        return requests;
+        return Vec::new();
     };
     events.push(JobEvent::NodeWithdrawn { node, is_withdrawn: true });
     events.push(JobEvent::Adopted { subtask, attempt, rank, node_share, cores: vec![0] });
-    requests.push(Request::RecordJobStart(array));
-    requests.push(Request::step(array, events));
-    requests.push(Request::RecordSuccessfulStart(array));
-    requests
+    vec![Request::RecordJobStart(array), Request::step(array, events), Request::RecordSuccessfulStart(array)]
 }
 
 /// Whether the script of a task runs in its allocation, or may still be reported after a restart.
@@ -163,19 +167,26 @@ impl Cluster {
         let Some(demand) = self.tables.placement().shape_demand(id) else { return PlacementResult::NoFit };
         let Some(live) = self.tables.jobs.require_live(id) else { return PlacementResult::NoFit };
         let waiting = live.core_demand().cores;
-        for placed in 0..waiting.min(self.tables.pass.eligibility.map_or(u64::MAX, |it| it.runs_left)) {
+        let allowed = match &self.tables.pass.eligibility {
+            Some(eligibility) => waiting.min(eligibility.runs_left),
+            None => waiting,
+        };
+        for placed in 0..allowed {
             let Some(shape) = self.tables.placement().shape_on_free_nodes(id, &demand, scan_budget) else {
                 backfill::reserve_shape_for_backfill(&mut self.tables, id, demand);
                 return if placed > 0 { PlacementResult::Placed } else { PlacementResult::NeedsReservation };
             };
             let mut holdings = self.tables.placement().pick_holdings(id, &demand, &shape);
-            holdings.sort_by_key(|it| hostlist::natural_sort_key(self.tables.nodes().node_name(it.node)));
+            holdings.sort_by_key(|held| hostlist::natural_sort_key(self.tables.nodes().node_name(held.node)));
             let key = self.tables.allocations.add_task(id, holdings);
             for part in &shape {
                 node_cores::carve(&mut self.tables, key, part.node);
             }
-            let joined = add_script_share(&mut self.tables, now, key);
-            self.step_job_with_events(now, id, joined.into_iter().flat_map(|(_, events)| events), out);
+            let events = match add_script_share(&mut self.tables, now, key) {
+                Some((_, events)) => events,
+                None => Vec::new(),
+            };
+            self.step_job_with_events(now, id, events, out);
         }
         PlacementResult::Placed
     }
@@ -194,9 +205,12 @@ impl Cluster {
         for (key, jobs) in over {
             // The stop of an earlier task's job may have ended this allocation.
             let Some(task) = self.tables.allocations.task_mut(key) else { continue };
-            if task.subtask.is_some()
-                && !self.tables.journal.is_durable(*task.end_seq.get_or_insert(self.tables.journal.seq()))
-            {
+            let mut awaits_sync = false;
+            if task.subtask.is_some() {
+                let end_seq = *task.end_seq.get_or_insert(self.tables.journal.seq());
+                awaits_sync = !self.tables.journal.is_durable(end_seq);
+            }
+            if awaits_sync {
                 self.tables.allocations.await_sync(array);
                 self.tables.journal.request_sync(out);
             } else if jobs.is_empty() {
@@ -205,13 +219,8 @@ impl Cluster {
             // Most were stopped with the record of their task's end.
             for job in jobs {
                 if !self.tables.jobs().is_being_stopped(job) {
-                    self.stop_job(
-                        now,
-                        job,
-                        STOPPED_BY_SIGTERM,
-                        format!("its task of array {array} has ended"),
-                        out,
-                    );
+                    let why = format!("its task of array {array} has ended");
+                    self.stop_job(now, job, STOPPED_BY_SIGTERM, why, out);
                 }
             }
         }

@@ -1,14 +1,12 @@
 //! Gathers that have started while their job computes, and sleep until its merge. Such a gather has no time limit of its
 //! own: it may stay as long as its job has cores on all its nodes, and keeps no other job from them.
 
-use crate::cluster::Jobs;
-use crate::cluster::Nodes;
-use crate::cluster::Tables;
+use super::gather::SWITCHED_OFF;
 use crate::cluster::allocations::PoolCopy;
 use crate::cluster::allocations::allocation::STOPPED_BY_SIGTERM;
 use crate::cluster::priority::policy::SECOND_NS;
 use crate::cluster::request::Request;
-use crate::cluster::{JobId, NodeId};
+use crate::cluster::{JobId, NodeId, Nodes, Tables};
 use dc_model::Tick;
 use std::collections::BTreeMap;
 
@@ -43,12 +41,6 @@ impl EarlyGathers {
     }
 }
 
-impl Jobs<'_> {
-    pub(super) fn has_cores_on(self, id: JobId, node: NodeId) -> bool {
-        self.jobs.live.get(&id).is_some_and(|live| live.node_shares.cores_on(node) > 0)
-    }
-}
-
 impl<'a> Nodes<'a> {
     /// The jobs on a node that count for `--exclusive`.
     pub(crate) fn jobs_sharing_node(self, node: NodeId) -> impl Iterator<Item = JobId> + 'a {
@@ -59,7 +51,11 @@ impl<'a> Nodes<'a> {
     /// The job that has a node to itself, if there is one.
     pub(crate) fn sole_job_on(self, node: NodeId) -> Option<JobId> {
         let mut jobs = self.jobs_sharing_node(node);
-        jobs.next().filter(|_| jobs.next().is_none())
+        let first = jobs.next()?;
+        if jobs.next().is_some() {
+            return None;
+        }
+        Some(first)
     }
 }
 
@@ -75,9 +71,10 @@ pub(crate) fn check_early_gathers(tables: &mut Tables, now: Tick) -> Vec<Request
     }
     tables.early_gathers.next_check = now.saturating_add(CHECK_INTERVAL_NS);
     for (id, stay) in tables.early_gathers.stays.clone() {
-        let Some(of) = tables.jobs().allocation_of(id).filter(|_| !tables.jobs().is_being_stopped(id)) else {
+        let Some(of) = tables.jobs().allocation_of(id) else { continue };
+        if tables.jobs().is_being_stopped(id) {
             continue;
-        };
+        }
         match next_stay(tables, now, of, stay) {
             Ok(stay) => {
                 if let Stay::AfterRanks { until } | Stay::ForMerge { until } = stay {
@@ -95,13 +92,15 @@ pub(crate) fn check_early_gathers(tables: &mut Tables, now: Tick) -> Vec<Request
 
 /// For how long the early gather of job `of` may stay from here on, or why it has to go.
 fn next_stay(tables: &Tables, now: Tick, of: JobId, stay: Stay) -> Result<Stay, String> {
-    let nodes =
-        tables.allocations.copy(PoolCopy::GatherOf(of)).into_iter().flat_map(|pools| pools.keys().copied());
-    let left: Vec<NodeId> = nodes.filter(|node| !tables.jobs().has_cores_on(of, *node)).collect();
-    let is_merging = tables.jobs().get(of).is_some_and(|job| job.waits_for_merge());
-    let has_cores = tables.jobs.live.get(&of).is_some_and(|live| live.node_shares.cores() > 0);
+    let jobs = tables.jobs();
+    // These are the gather's nodes that its job has left.
+    let mut left = Vec::new();
+    if let Some(pools) = tables.allocations.copy(PoolCopy::GatherOf(of)) {
+        left.extend(pools.keys().copied().filter(|node| jobs.cores_on(of, *node) == 0));
+    }
+    let is_merging = matches!(jobs.get(of), Some(view) if view.waits_for_merge());
     if !tables.config.allows_mpi_gather {
-        return Err(super::gather::SWITCHED_OFF.to_owned());
+        return Err(SWITCHED_OFF.to_owned());
     }
     if left.iter().any(|node| tables.nodes().is_exclusive_to_other(of, *node)) {
         return Err("one of its nodes runs an exclusive job".to_owned());
@@ -109,7 +108,7 @@ fn next_stay(tables: &Tables, now: Tick, of: JobId, stay: Stay) -> Result<Stay, 
     if !is_merging && left.iter().any(|node| !tables.nodes().is_node_in_service(*node)) {
         return Err("one of its nodes is lost or drained".to_owned());
     }
-    if !is_merging && !has_cores && tables.jobs.pending.contains(&of) {
+    if !is_merging && !jobs.has_cores(of) && tables.jobs.pending.contains(&of) {
         return Err(format!("job {of} waits for cores"));
     }
     let limit = || now.saturating_add(tables.allocations().gather_time_limit_ns(of));

@@ -1,12 +1,12 @@
 //! Ended jobs: the reason for the end, what is archived, and for how long.
 
-use crate::cluster::Tables;
-use crate::cluster::jobs::file_protection;
-use crate::cluster::jobs::resume;
+use super::{file_protection, resume};
+use crate::cluster::occupancy::end;
 use crate::cluster::preemption::stop_notes;
 use crate::cluster::priority::predict;
 use crate::cluster::state::durable::ReplayedJobState;
-use crate::cluster::{Cluster, ClusterAction, JobId, NodeId};
+use crate::cluster::state::job_records::StoredJobRecord;
+use crate::cluster::{Cluster, ClusterAction, JobId, Jobs, NodeId, Tables};
 use dc_job::job::{ArchivedJobState, SubtaskPhase};
 use dc_model::cluster::ClusterRecord;
 use dc_model::{JobEndState, JobUuid, LaunchStage, Outcome, Tick, exit};
@@ -21,7 +21,8 @@ const JOB_OVERHEAD_BYTES: u64 = 1024;
 pub(crate) fn record_failure_reason(tables: &mut Tables, node: NodeId, id: JobId, outcome: Outcome) {
     use LaunchStage::{Files, Input, Launcher, Output, Result};
     let name = tables.nodes().node_name(node).to_owned();
-    let Some(faults) = tables.jobs.live.get_mut(&id).and_then(|live| live.faults.as_mut()) else { return };
+    let Some(live) = tables.jobs.live.get_mut(&id) else { return };
+    let Some(faults) = &mut live.faults else { return };
     let notice = std::mem::take(&mut faults.last_notice);
     let is_of_streams =
         matches!(outcome, Outcome::NotLaunched { stage: Files | Input | Output | Result | Launcher, .. });
@@ -30,7 +31,7 @@ pub(crate) fn record_failure_reason(tables: &mut Tables, node: NodeId, id: JobId
 }
 
 /// Records the time and reason of a job's end; the decision itself is the next record.
-pub(crate) fn record_job_end(
+pub(super) fn record_job_end(
     tables: &mut Tables,
     now: Tick,
     id: JobId,
@@ -39,88 +40,145 @@ pub(crate) fn record_job_end(
 ) {
     const REASON_CHARS_MAX: usize = 500;
 
-    if tables.jobs().get(id).and_then(|view| view.job()).is_some_and(|job| job.has_finished_all()) {
+    if let Some(job) = tables.jobs().decoded_job(id)
+        && job.has_finished_all()
+    {
         stop_notes::record_ended_before_preemption(tables, id, None, out);
     }
-    let state = tables.jobs().get(id).and_then(|view| view.job()).map(|job| job.end_state(status));
-    let is_preempted =
-        status != exit::OK && tables.jobs().is_rerun_forbidden(id) && tables.jobs().is_preempted_script(id);
-    let is_preempted = is_preempted || file_protection::preemptor_that_ended_job(tables, id).is_some();
-    let state = if is_preempted { Some(JobEndState::Preempted) } else { state };
-    let is_node_down =
-        status != exit::OK && tables.jobs.live.get(&id).is_some_and(|live| live.faults().is_node_down);
-    let state = if is_node_down { Some(JobEndState::NodeFailed) } else { state };
-    let state = state.filter(|state| *state != JobEndState::from_exit_status(status));
+    // The state is journalled only if the exit status does not imply it.
+    let state =
+        end_state_of(tables, id, status).filter(|state| *state != JobEndState::from_exit_status(status));
+    let mut reason = String::new();
     if status == exit::OK {
         predict::record_kernel_timing(tables, now, id, out);
-    }
-    let reason = if status == exit::OK { String::new() } else { failure_reason_of(tables, id, status) };
-    let reason = reason.chars().take(REASON_CHARS_MAX).collect();
-    if status != exit::OK {
+    } else {
+        reason = failure_reason_of(tables, id, status).chars().take(REASON_CHARS_MAX).collect();
         resume::keep_files_for_resume(tables, id, out);
     }
     tables.commit_record(ClusterRecord::JobOver { job: id, at: now, reason, state }, out);
 }
 
+fn end_state_of(tables: &Tables, id: JobId, status: u8) -> Option<JobEndState> {
+    let jobs = tables.jobs();
+    let live = tables.jobs.require_live(id)?;
+    let has_failed = status != exit::OK;
+    if has_failed && live.faults().is_node_down {
+        return Some(JobEndState::NodeFailed);
+    }
+    let is_preempted_script = has_failed && jobs.is_rerun_forbidden(id) && jobs.is_preempted_script(id);
+    if is_preempted_script || file_protection::preemptor_that_ended_job(tables, id).is_some() {
+        return Some(JobEndState::Preempted);
+    }
+    Some(live.job.as_ref()?.end_state(status))
+}
+
 fn failure_reason_of(tables: &Tables, id: JobId, status: u8) -> String {
-    let Some(live) = tables.jobs.live.get(&id) else { return String::new() };
-    let mut entries = live.job.iter().flat_map(|job| &job.durable().subtasks);
-    match live.faults().refused_by.first_key_value() {
-        Some((node, (_, why)))
-            if status == exit::DC_ERROR
-                && live.faults().failure_reason.is_empty()
-                && !entries.any(|entry| entry.phase == SubtaskPhase::Failed) =>
+    let Some(live) = tables.jobs.require_live(id) else { return String::new() };
+    let faults = live.faults();
+    if status == exit::DC_ERROR {
+        let mut subtasks = live.job.iter().flat_map(|job| &job.durable().subtasks);
+        if let Some((node, (_, why))) = faults.refused_by.first_key_value()
+            && faults.failure_reason.is_empty()
+            && !subtasks.any(|subtask| subtask.phase == SubtaskPhase::Failed)
         {
-            format!("{} cannot run it: {why}", tables.nodes().node_name(*node))
+            return format!("{} cannot run it: {why}", tables.nodes().node_name(*node));
         }
-        _ if status == exit::DC_ERROR
-            && live.job.as_ref().is_some_and(|job| job.has_lost_too_many_starters()) =>
+        if let Some(job) = &live.job
+            && job.has_lost_too_many_starters()
         {
-            "its starter died repeatedly: see the log of dcd on its nodes".to_owned()
+            return "its starter died repeatedly: see the log of dcd on its nodes".to_owned();
         }
-        _ => file_protection::denied_rerun_text(tables, id)
-            .unwrap_or_else(|| live.faults().failure_reason.clone()),
+    }
+    match file_protection::denied_rerun_text(tables, id) {
+        Some(text) => text,
+        None => faults.failure_reason.clone(),
+    }
+}
+
+/// Archives a job whose end is durable, closes its starters, and releases its cores.
+pub(super) fn finish_job(
+    tables: &mut Tables,
+    now: Tick,
+    id: JobId,
+    status: u8,
+    out: &mut Vec<ClusterAction>,
+) {
+    tables.update_job_deadline(id, |live| {
+        live.orphan_deadline = None;
+        live.time_limit_deadline = None;
+    });
+    tables.jobs.pending.remove(&id);
+    tables.jobs.unreconciled.remove(&id);
+    let Some(entry) = tables.jobs().require_entry(id) else { return };
+    let uuid = entry.uuid;
+    let remove = !entry.keeps_files();
+    let was_resumed = !entry.resource_request.resume_state.is_empty();
+    let Some(live) = tables.jobs.require_live_mut(id) else { return };
+    let past = live.job.as_ref().and_then(|job| ArchivedJobState::from_durable(job.durable()));
+    let mut nodes = std::mem::take(&mut live.starter_nodes);
+    if let Some(faults) = &mut live.faults {
+        nodes.append(&mut faults.leftover_dir_nodes);
+    }
+    archive_job(tables, now, id, past);
+    out.push(ClusterAction::Ended { job: id, status });
+    if was_resumed && remove {
+        nodes.extend(tables.jobs().nodes_with_files(id));
+    }
+    for node in nodes {
+        if let Some(live_node) = tables.nodes.live.get_mut(&node) {
+            live_node.starter_jobs.remove(&id);
+        }
+        out.push(ClusterAction::CloseStarter { node, job: uuid, remove });
+    }
+    let Some(live) = tables.jobs.require_live_mut(id) else { return };
+    for share in live.node_shares.take_all() {
+        end::give_back_share(tables, id, share.node, &share.held_cores(), share.memory_bytes);
+        tables.remove_job_from_node(id, share.node);
+        tables.update_free_node(share.node);
     }
 }
 
 /// Archives a job that has ended: its short record and its final state are kept.
-pub(crate) fn archive_job(tables: &mut Tables, now: Tick, id: JobId, past: Option<ArchivedJobState>) {
-    let Some(entry) = tables.durable.jobs.get(&id) else { return };
-    let at = entry.end.as_ref().map_or(now, |over| over.at.min(now));
+pub(super) fn archive_job(tables: &mut Tables, now: Tick, id: JobId, past: Option<ArchivedJobState>) {
+    let Some(entry) = tables.jobs().require_entry(id) else { return };
+    let at = match &entry.end {
+        Some(end) => end.at.min(now),
+        None => now,
+    };
     shorten_job_record(tables, id, past.as_ref());
-    if let Some(live) = tables.jobs.live.get_mut(&id) {
+    if let Some(live) = tables.jobs.require_live_mut(id) {
         live.set_ended(at, past);
     }
     tables.jobs.ended.insert((at, id));
-    tables.jobs.ended_bytes += archived_job_bytes(tables, id);
+    tables.jobs.ended_bytes += archived_job_bytes(tables.jobs(), id);
 }
 
 /// Shortens an ended job's record by dropping the lists that were submitted with it, unless a resume needs them.
 fn shorten_job_record(tables: &mut Tables, id: JobId, past: Option<&ArchivedJobState>) {
     let Some(entry) = tables.durable.jobs.get_mut(&id) else { return };
-    let is_resumable = past.is_some_and(|past| entry.is_resumable(past));
-    if let Some(short) =
-        tables.jobs.shorten_record.filter(|_| !is_resumable).and_then(|of| of(&entry.record.bytes()))
+    if matches!(past, Some(past) if entry.is_resumable(past)) {
+        return;
+    }
+    if let Some(shorten_record) = tables.jobs.shorten_record
+        && let Some(short) = shorten_record(&entry.record.bytes())
     {
-        entry.record = crate::cluster::state::job_records::StoredJobRecord::without_delta(short.into());
+        entry.record = StoredJobRecord::without_delta(short.into());
         tables.durable.record_bases.drop_unused_bases(entry.uid);
     }
 }
 
 /// Memory kept for a job that has ended, in bytes.
-fn archived_job_bytes(tables: &Tables, id: JobId) -> u64 {
-    let entry = tables
-        .durable
-        .jobs
-        .get(&id)
-        .map_or(0, |entry| entry.record.len() + entry.resource_request.inputs.len());
-    let past = tables
-        .jobs
-        .live
-        .get(&id)
-        .and_then(|live| live.archived.as_ref())
-        .map_or(0, |past| past.bytes().len());
-    (entry + past) as u64 + JOB_OVERHEAD_BYTES
+fn archived_job_bytes(jobs: Jobs<'_>, id: JobId) -> u64 {
+    let mut bytes = 0;
+    if let Some(entry) = jobs.require_entry(id) {
+        bytes += entry.record.len() + entry.resource_request.inputs.len();
+    }
+    if let Some(live) = jobs.jobs.require_live(id)
+        && let Some(past) = &live.archived
+    {
+        bytes += past.bytes().len();
+    }
+    bytes as u64 + JOB_OVERHEAD_BYTES
 }
 
 /// Forgets ended jobs that are too old, or while there are too many or they take too much memory; the
@@ -145,13 +203,13 @@ pub(crate) fn expire_ended_jobs(tables: &mut Tables, now: Tick, out: &mut Vec<Cl
             tables.jobs.ended.insert((now, id));
             continue;
         }
-        resume::remove_kept_files(tables, id, out);
+        resume::remove_kept_files(tables.jobs(), id, out);
         forget_job(tables, since, id, out);
     }
 }
 
 fn forget_job(tables: &mut Tables, since: Tick, id: JobId, out: &mut Vec<ClusterAction>) {
-    tables.jobs.ended_bytes -= archived_job_bytes(tables, id);
+    tables.jobs.ended_bytes -= archived_job_bytes(tables.jobs(), id);
     tables.jobs.ended.remove(&(since, id));
     tables.jobs.live.remove(&id);
     tables.commit_record(ClusterRecord::Forgotten { job: id }, out);
@@ -168,9 +226,10 @@ pub(crate) fn forget_previous_run(
     out: &mut Vec<ClusterAction>,
 ) -> Result<(), JobId> {
     let Some(id) = tables.durable.job_by_uuid.get(&uuid).copied() else { return Ok(()) };
-    let is_its = tables.durable.jobs.get(&id).is_some_and(|entry| entry.uid == uid);
-    let ended = tables.jobs.ended.iter().find(|(_, ended)| *ended == id && is_its).copied();
-    let (since, _) = ended.ok_or(id)?;
+    if !matches!(tables.jobs().require_entry(id), Some(entry) if entry.uid == uid) {
+        return Err(id);
+    }
+    let Some(&(since, _)) = tables.jobs.ended.iter().find(|(_, ended)| *ended == id) else { return Err(id) };
     forget_job(tables, since, id, out);
     Ok(())
 }
@@ -188,7 +247,8 @@ impl Cluster {
     pub fn shrink_replayed_job(&mut self, id: JobId) {
         let Some(entry) = self.tables.durable.jobs.get_mut(&id) else { return };
         let Some(ReplayedJobState::Unfinished(open)) = &entry.replayed else { return };
-        let Some(past) = ArchivedJobState::from_durable(&open.1) else { return };
+        let (_, state) = &**open;
+        let Some(past) = ArchivedJobState::from_durable(state) else { return };
         entry.replayed = Some(ReplayedJobState::Archived(past.clone()));
         shorten_job_record(&mut self.tables, id, Some(&past));
     }

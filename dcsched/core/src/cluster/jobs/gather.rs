@@ -2,15 +2,11 @@
 //! allocation. It shares one core of each node with whatever runs there, as a direct fetch does, and so waits for no
 //! other job. `early_gather.rs` is about those that start before the merge. docs/design/cluster-states.md has the rules.
 
-use crate::cluster::Admission;
-use crate::cluster::Allocations;
-use crate::cluster::Nodes;
-use crate::cluster::Tables;
 use crate::cluster::allocations::allocation::STOPPED_BY_SIGTERM;
 use crate::cluster::allocations::{NodePools, PoolCopy};
 use crate::cluster::priority::policy::SECOND_NS;
 use crate::cluster::request::Request;
-use crate::cluster::{JobId, JobSubmission, NodeId};
+use crate::cluster::{Admission, Allocations, JobId, JobSubmission, Jobs, NodeId, Nodes, Tables};
 use dc_job::node_pool::NodeCorePool;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,7 +19,6 @@ pub(super) const SWITCHED_OFF: &str = "this cluster has switched it off (gather 
 #[derive(Debug)]
 pub(crate) struct GatherJob {
     pub id: JobId,
-
     /// Whether it was submitted before the merge was due. Only such a gather can be followed by another.
     is_early: bool,
 }
@@ -31,53 +26,55 @@ pub(crate) struct GatherJob {
 impl Nodes<'_> {
     /// Whether another job, or another allocation than this job's, has the node exclusively.
     pub(super) fn is_exclusive_to_other(self, id: JobId, node: NodeId) -> bool {
-        let is_alone = |other: &JobId| match self.tables.durable.allocations.get(other) {
-            Some(allocation) => allocation.request.nodes.exclusive,
-            None => {
-                self.tables.jobs().is_exclusive(*other)
-                    && !self.tables.allocations().is_inside_allocation(*other)
+        let jobs = self.tables.jobs();
+        let Some(live_node) = self.tables.nodes.live.get(&node) else { return false };
+        let own_allocation = jobs.allocation_of(id);
+        for &other in &live_node.jobs {
+            if other == id || Some(other) == own_allocation {
+                continue;
             }
-        };
-        let is_other =
-            |other: &&JobId| **other != id && Some(**other) != self.tables.jobs().allocation_of(id);
-        self.tables.nodes.live.get(&node).is_some_and(|node| node.jobs.iter().filter(is_other).any(is_alone))
+            let is_exclusive = match self.tables.durable.allocations.get(&other) {
+                Some(allocation) => allocation.request.nodes.exclusive,
+                None => jobs.is_exclusive(other) && !self.tables.allocations().is_inside_allocation(other),
+            };
+            if is_exclusive {
+                return true;
+            }
+        }
+        false
     }
 }
 
 impl Allocations<'_> {
     /// Whether job `id` has a merge ahead, so that a job submitted into it is a gather.
     pub(crate) fn takes_gather(self, id: JobId) -> bool {
-        let Some(view) =
-            self.tables.jobs().get(id).filter(|_| !self.tables.durable.allocations.contains_key(&id))
-        else {
+        let jobs = self.tables.jobs();
+        let Some(view) = jobs.get(id) else { return false };
+        if self.tables.durable.allocations.contains_key(&id) {
             return false;
-        };
-        view.waits_for_merge()
-            || !self.tables.jobs().is_being_stopped(id)
-                && view.job().is_some_and(|job| job.spec().has_merge())
+        }
+        if view.waits_for_merge() {
+            return true;
+        }
+        !jobs.is_being_stopped(id) && matches!(view.job(), Some(job) if job.spec().has_merge())
     }
 
     /// Whether job `id` is the gather of a job that has not ended.
     #[must_use]
     pub fn is_gather(self, id: JobId) -> bool {
-        self.tables
-            .jobs()
-            .allocation_of(id)
-            .and_then(|of| self.tables.gathers.get(&of))
-            .is_some_and(|gather| gather.id == id)
+        let Some(of) = self.tables.jobs().allocation_of(id) else { return false };
+        matches!(self.tables.gathers.get(&of), Some(gather) if gather.id == id)
     }
 
     /// How long a gather may take for the results that job `of` has so far, in ns.
     pub(super) fn gather_time_limit_ns(self, of: JobId) -> u64 {
-        let subtasks = self
-            .tables
-            .jobs()
-            .get(of)
-            .and_then(|view| view.job())
-            .into_iter()
-            .flat_map(|job| &job.durable().subtasks);
-        let bytes =
-            subtasks.filter_map(|it| it.result.as_ref()).fold(0, |sum: u64, it| sum.saturating_add(it.len));
+        let Some(job) = self.tables.jobs().decoded_job(of) else { return GATHER_BASE_TIME_NS };
+        let mut bytes = 0u64;
+        for subtask in &job.durable().subtasks {
+            if let Some(result) = &subtask.result {
+                bytes = bytes.saturating_add(result.len);
+            }
+        }
         GATHER_BASE_TIME_NS.saturating_add((bytes / GATHER_BYTES_PER_S_MIN).saturating_mul(SECOND_NS))
     }
 }
@@ -86,17 +83,21 @@ impl Admission<'_> {
     /// Admits the gather job that collects the results of job `of`, and sets its time limit. Returns its core pools by
     /// node, or why it cannot start at once.
     pub(crate) fn admit_gather(self, of: JobId, job: &mut JobSubmission) -> Result<NodePools, String> {
-        let merging =
-            self.tables.jobs().get(of).filter(|view| view.uid() == job.uid).and_then(|view| view.job());
-        let merging = merging.ok_or_else(|| format!("job {of} is another user's"))?;
+        let jobs = self.tables.jobs();
+        let own = jobs.get(of).filter(|view| view.uid() == job.uid);
+        let Some(merging) = own.and_then(|view| view.job()) else {
+            return Err(format!("job {of} is another user's"));
+        };
         if !self.tables.config.allows_mpi_gather {
             return Err(SWITCHED_OFF.to_owned());
         }
-        let has_ended = |id| self.tables.jobs().get(id).is_none_or(|job| job.ended_at().is_some());
-        if self.tables.gathers.get(&of).is_some_and(|last| !last.is_early || !has_ended(last.id)) {
+        if let Some(last) = self.tables.gathers.get(&of)
+            && (!last.is_early || is_before_its_end(jobs, last.id))
+        {
             return Err(format!("job {of} has had a gather already"));
         }
-        let (spec, request) = (job.decoded.spec(), &job.resource_request);
+        let spec = job.decoded.spec();
+        let request = &mut *job.resource_request;
         let is_gather = spec.may_span_nodes()
             && !spec.has_merge()
             && spec.needs.len() == request.nodes.only.len()
@@ -107,49 +108,67 @@ impl Admission<'_> {
         if !is_gather {
             return Err(format!("job {of} is no allocation: only the gather of its results runs in it"));
         }
-        let is_early = self.tables.jobs().get(of).is_some_and(|job| !job.waits_for_merge());
-        let with_results: BTreeSet<NodeId> =
-            merging.durable().subtasks.iter().filter(|it| it.result.is_some()).map(|it| it.node).collect();
+        let is_early = is_before_merge(jobs, of);
         let mut pools = BTreeMap::new();
         for name in &request.nodes.only {
-            let refused = |why: &str| format!("node {} {why}", name.escape_debug());
-            let node = self
-                .tables
-                .nodes()
-                .node_by_name(name)
-                .filter(|node| self.tables.nodes().is_node_ready(*node));
-            let node = node.ok_or_else(|| refused("does not answer"))?;
-            if self.tables.nodes().is_exclusive_to_other(of, node) {
-                return Err(refused("runs an exclusive job"));
-            }
-            if is_early && !self.tables.jobs().has_cores_on(of, node) {
-                return Err(refused("runs no rank of the job"));
-            }
-            let pool = self
-                .tables
-                .allocations()
-                .core_pool_for_job(of, node)
-                .filter(|_| self.tables.rules().is_node_in_job_queue(of, node))
-                .and_then(NodeCorePool::shared_single_core_pool);
-            pools.insert(node, pool.ok_or_else(|| refused("is not open to the job"))?);
+            match self.gather_pool(of, name, is_early) {
+                Ok((node, pool)) => pools.insert(node, pool),
+                Err(why) => return Err(format!("node {} {why}", name.escape_debug())),
+            };
         }
+        let with_results = merging.durable().subtasks.iter().filter(|subtask| subtask.result.is_some());
+        let result_nodes: BTreeSet<NodeId> = with_results.map(|subtask| subtask.node).collect();
+        let other_node_count = pools.keys().filter(|node| !result_nodes.contains(node)).count();
         // One node without results is allowed: the one that receives them.
-        if pools.len() < spec.needs.len()
-            || !is_early && pools.keys().filter(|node| !with_results.contains(node)).count() > 1
-        {
+        if pools.len() < spec.needs.len() || (!is_early && other_node_count > 1) {
             return Err(format!("a gather has one rank on each node with results of job {of}"));
         }
         if !is_early {
-            let (most_ns, limit_ns) =
-                (self.tables.allocations().gather_time_limit_ns(of), &mut job.resource_request.time_limit_ns);
-            *limit_ns = Some(limit_ns.map_or(most_ns, |ns| ns.min(most_ns)));
+            let max_ns = self.tables.allocations().gather_time_limit_ns(of);
+            request.time_limit_ns = Some(request.time_limit_ns.unwrap_or(max_ns).min(max_ns));
         }
         Ok(pools)
     }
+
+    /// Returns the named node and the pool that the gather of job `of` gets there, or what is wrong with that node.
+    fn gather_pool(
+        self,
+        of: JobId,
+        name: &str,
+        is_early: bool,
+    ) -> Result<(NodeId, NodeCorePool), &'static str> {
+        let nodes = self.tables.nodes();
+        let node = match nodes.node_by_name(name) {
+            Some(node) if nodes.is_node_ready(node) => node,
+            _ => return Err("does not answer"),
+        };
+        if nodes.is_exclusive_to_other(of, node) {
+            return Err("runs an exclusive job");
+        }
+        if is_early && self.tables.jobs().cores_on(of, node) == 0 {
+            return Err("runs no rank of the job");
+        }
+        if let Some(pool) = self.tables.allocations().core_pool_for_job(of, node)
+            && self.tables.rules().is_node_in_job_queue(of, node)
+            && let Some(shared) = pool.shared_single_core_pool()
+        {
+            return Ok((node, shared));
+        }
+        Err("is not open to the job")
+    }
+}
+
+fn is_before_merge(jobs: Jobs<'_>, id: JobId) -> bool {
+    matches!(jobs.get(id), Some(view) if !view.waits_for_merge())
+}
+
+/// Whether a job is known, and its end is not even recorded.
+fn is_before_its_end(jobs: Jobs<'_>, id: JobId) -> bool {
+    matches!(jobs.get(id), Some(view) if view.ended_at().is_none())
 }
 
 pub(crate) fn add_gather(tables: &mut Tables, of: JobId, id: JobId, pools: NodePools) {
-    let is_early = tables.jobs().get(of).is_some_and(|job| !job.waits_for_merge());
+    let is_early = is_before_merge(tables.jobs(), of);
     if is_early {
         tables.early_gathers.add(id);
     }
@@ -159,40 +178,31 @@ pub(crate) fn add_gather(tables: &mut Tables, of: JobId, id: JobId, pools: NodeP
 }
 
 /// Stops the gather of a job that has ended, or forgets that job if it was an early gather.
-pub(crate) fn end_gather(tables: &mut Tables, of: JobId) -> Vec<Request> {
-    let mut requests = Vec::new();
+pub(super) fn end_gather(tables: &mut Tables, of: JobId) -> Option<Request> {
     tables.early_gathers.remove(of);
     tables.allocations.remove_copy(PoolCopy::GatherOf(of));
-    let gather = tables.gathers.remove(&of).map(|gather| gather.id);
-    if let Some(id) = gather.filter(|id| tables.jobs().get(*id).is_some_and(|job| job.ended_at().is_none())) {
-        requests.push(Request::StopJob {
-            job: id,
-            reason: STOPPED_BY_SIGTERM,
-            why: format!("job {of} has ended"),
-        });
+    let gather = tables.gathers.remove(&of)?;
+    if !is_before_its_end(tables.jobs(), gather.id) {
+        return None;
     }
-    requests
+    Some(Request::StopJob { job: gather.id, reason: STOPPED_BY_SIGTERM, why: format!("job {of} has ended") })
 }
 
 /// Stops all gather jobs after a scheduler restart, which leaves them without cores. Their dcruns then fetch the
 /// results directly.
 pub(crate) fn stop_gathers(tables: &mut Tables) -> Vec<Request> {
     let mut requests = Vec::new();
-    let gathers = tables.durable.jobs.iter().filter(|(_, entry)| {
-        entry.end.is_none()
-            && entry.resource_request.step.is_none()
-            && entry.resource_request.array_task.is_none()
-            && entry
-                .resource_request
-                .allocation
-                .is_some_and(|of| !tables.durable.allocations.contains_key(&of))
-    });
-    for id in gathers.map(|(id, _)| *id).collect::<Vec<_>>() {
-        requests.push(Request::StopJob {
-            job: id,
-            reason: STOPPED_BY_SIGTERM,
-            why: "the scheduler was restarted".to_owned(),
-        });
+    for (&job, entry) in &tables.durable.jobs {
+        let request = &entry.resource_request;
+        if entry.end.is_none()
+            && request.step.is_none()
+            && request.array_task.is_none()
+            && let Some(of) = request.allocation
+            && !tables.durable.allocations.contains_key(&of)
+        {
+            let why = "the scheduler was restarted".to_owned();
+            requests.push(Request::StopJob { job, reason: STOPPED_BY_SIGTERM, why });
+        }
     }
     requests
 }

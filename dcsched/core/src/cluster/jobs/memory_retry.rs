@@ -1,11 +1,10 @@
 //! `--retry-mem` of batch scripts: a run that is out of memory counts as interrupted, and the job's request is raised.
 //! An array has one request, so its later tasks get more too.
 
-use crate::cluster::Tables;
 use crate::cluster::admission::transfer;
-use crate::cluster::{ClusterAction, JobId};
+use crate::cluster::{ClusterAction, JobId, JobKind, Tables};
 use dc_job::job::JobPhase;
-use dc_model::cluster::{Change, ClusterRecord, SchedulingInfo};
+use dc_model::cluster::{Change, ClusterRecord, MemoryRequest, SchedulingInfo};
 use dc_model::{Attempt, SubtaskId, Tick};
 use std::collections::BTreeMap;
 
@@ -29,23 +28,31 @@ pub(crate) fn retry_with_more_memory(
     (subtask, attempt): (SubtaskId, Attempt),
     out: &mut Vec<ClusterAction>,
 ) -> bool {
-    let view =
-        tables.jobs().get(id).filter(|it| it.phase() == JobPhase::Running && !it.is_cancelled(subtask));
-    let shape = view.and_then(|it| it.resource_request().shape.clone());
-    let Some(shape) = shape.filter(|it| it.retry_mem_permille > 1000) else { return false };
+    let Some(view) = tables.jobs().get(id) else { return false };
+    if view.phase() != JobPhase::Running || view.is_cancelled(subtask) {
+        return false;
+    }
+    let Some(shape) = &view.resource_request().shape else { return false };
+    let memory = shape.memory;
+    let permille = shape.retry_mem_permille;
+    if permille <= 1000 {
+        return false;
+    }
+    let Some(live) = tables.jobs.require_live(id) else { return false };
     // `began` is only as exact as the node's clock, and a script has no run that overlaps a raise.
-    let had_less = tables.jobs().decoded_kind(id) == Some(crate::cluster::JobKind::Array)
-        && tables.jobs.live[&id].faults().memory_retries.raised_at.is_some_and(|at| began < at);
+    let had_less = tables.jobs().decoded_kind(id) == Some(JobKind::Array)
+        && matches!(live.faults().memory_retries.raised_at, Some(raised_at) if began < raised_at);
     if !had_less {
-        let Some(change) = largest_memory_change(tables, id, shape.memory, shape.retry_mem_permille) else {
-            return false;
-        };
+        let Some(change) = largest_memory_change(tables, id, memory, permille) else { return false };
         tables.commit_record(ClusterRecord::Changed { job: id, change: Box::new(change) }, out);
-        tables.pass.previous_backfill.retain(|it| it.job != id);
+        tables.pass.previous_backfill.retain(|reservation| reservation.job != id);
         tables.jobs.pending.mark_changed(id);
     }
-    if let Some(retries) = tables.jobs.live.get_mut(&id).map(|live| &mut live.faults_mut().memory_retries) {
-        retries.raised_at = retries.raised_at.filter(|_| had_less).or(Some(now));
+    if let Some(live) = tables.jobs.require_live_mut(id) {
+        let retries = &mut live.faults_mut().memory_retries;
+        if !had_less {
+            retries.raised_at = Some(now);
+        }
         retries.attempts.insert(subtask, attempt);
     }
     true
@@ -55,24 +62,26 @@ pub(crate) fn retry_with_more_memory(
 fn largest_memory_change(
     tables: &mut Tables,
     id: JobId,
-    memory: dc_model::cluster::MemoryRequest,
+    memory: MemoryRequest,
     permille: u32,
 ) -> Option<Change> {
     let had_mib = memory.bytes()? >> 20;
-    let (mut fits, mut too_much) =
-        (had_mib, had_mib.saturating_mul(permille.into()).div_ceil(1000).saturating_add(1));
-    let (mut mib, mut largest) = (too_much - 1, None);
-    while mib > fits {
+    let mut fitting_mib = had_mib;
+    let mut refused_mib = had_mib.saturating_mul(permille.into()).div_ceil(1000).saturating_add(1);
+    let mut largest = None;
+    // The search tries the full amount first, and then bisects.
+    let mut mib = refused_mib - 1;
+    while mib > fitting_mib {
         let memory = Some(memory.with_bytes(mib.saturating_mul(1 << 20)));
         let change = Change { memory, ..Change::default() };
         match transfer::changed_job_as_submission(tables, id, &change, &SchedulingInfo::default()) {
             Ok(job) => {
-                (fits, largest) =
-                    (mib, Some(Change { ticket: Some(job.resource_request.scheduling), ..change }))
+                fitting_mib = mib;
+                largest = Some(Change { ticket: Some(job.resource_request.scheduling), ..change });
             }
-            Err(_) => too_much = mib,
+            Err(_) => refused_mib = mib,
         }
-        mib = fits.midpoint(too_much);
+        mib = fitting_mib.midpoint(refused_mib);
     }
     largest
 }

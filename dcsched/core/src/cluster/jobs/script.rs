@@ -1,12 +1,10 @@
 //! Batch scripts whose nodes fail: late ends, reruns, and moves to other nodes. docs/design/cluster-states.md has the table.
 
-use crate::cluster::Allocations;
-use crate::cluster::Jobs;
-use crate::cluster::Tables;
+use super::step_failure;
 use crate::cluster::allocations::allocation;
-use crate::cluster::jobs::step_failure;
 use crate::cluster::request::Request;
-use crate::cluster::{Cluster, ClusterAction, JobId, JobKind, NodeId};
+use crate::cluster::state::durable::AllocationEntry;
+use crate::cluster::{Allocations, Cluster, ClusterAction, JobId, JobKind, Jobs, NodeId, Tables};
 use dc_job::job::{JobEvent, JobPhase};
 use dc_model::cluster::ClusterRecord;
 use dc_model::cluster::node::HeldAttempt;
@@ -14,84 +12,90 @@ use dc_model::{Attempt, Outcome, StopReason, SubtaskId, Tick, exit};
 
 impl Jobs<'_> {
     pub(crate) fn is_script(self, id: JobId) -> bool {
-        self.get(id).is_some_and(|view| view.is_script())
+        matches!(self.get(id), Some(view) if view.is_script())
     }
 
     /// Returns the outcome to record for an attempt that has ended without being stopped by dc.
     pub(crate) fn effective_outcome(
         self,
         id: JobId,
-        subtask: dc_model::SubtaskId,
+        subtask: SubtaskId,
         began: Tick,
         outcome: Outcome,
     ) -> Outcome {
-        let incidents = self.durable.jobs.get(&id).map(|it| it.incidents());
-        let lacked_memory = incidents.is_some_and(|it| match it.tasks_out_of_memory.is_empty() {
-            true => it.has_step_out_of_memory && self.decoded_kind(id) != Some(JobKind::Array),
-            false => {
-                let task =
-                    self.get(id).and_then(|view| view.job()?.spec().options.array.as_ref()?.index(subtask));
-                task.and_then(|task| it.tasks_out_of_memory.get(&task)).is_some_and(|at| *at > began)
-            }
-        });
         match outcome {
             Outcome::CANCELLED if self.decoded_kind(id) == Some(JobKind::Array) => {
                 Outcome::Exited(exit::CANCELLED)
             }
-            Outcome::Exited(_) if lacked_memory => Outcome::OutOfMemory,
+            Outcome::Exited(_) if self.had_step_out_of_memory(id, subtask, began) => Outcome::OutOfMemory,
             outcome => outcome,
         }
+    }
+
+    /// Whether a step of a script, or of the run of a task that `began` then, has run out of memory.
+    fn had_step_out_of_memory(self, id: JobId, subtask: SubtaskId, began: Tick) -> bool {
+        let Some(entry) = self.durable.jobs.get(&id) else { return false };
+        let incidents = entry.incidents();
+        if incidents.tasks_out_of_memory.is_empty() {
+            return incidents.has_step_out_of_memory && self.decoded_kind(id) != Some(JobKind::Array);
+        }
+        let Some(array) = self.decoded_array(id) else { return false };
+        let Some(task) = array.index(subtask) else { return false };
+        matches!(incidents.tasks_out_of_memory.get(&task), Some(at) if *at > began)
     }
 
     /// Whether a script that is no array was interrupted, and has not been launched again.
     pub(crate) fn awaits_rerun(self, id: JobId) -> bool {
         let Some(entry) = self.durable.jobs.get(&id) else { return false };
-        entry.incidents().interruptions.values().any(|it| it.attempt.is_some())
+        entry.incidents().interruptions.values().any(|interruption| interruption.attempt.is_some())
             && self.decoded_kind(id) != Some(JobKind::Array)
     }
 }
 
 impl Allocations<'_> {
     /// Whether a script may not start on the nodes that it holds, and has to wait for nodes again.
-    pub(crate) fn must_change_nodes(self, id: JobId) -> bool {
-        let Some(held) = self.tables.durable.allocations.get(&id).filter(|held| held.started_at.is_some())
-        else {
+    pub(super) fn must_change_nodes(self, id: JobId) -> bool {
+        let Some(held) = self.tables.durable.allocations.get(&id) else { return false };
+        if held.started_at.is_none() {
             return false;
-        };
-        let (Some(entry), Some(live)) = (self.tables.durable.jobs.get(&id), self.tables.jobs.live.get(&id))
-        else {
-            return false;
-        };
-        let is_bad = |node: &NodeId| {
-            !self.tables.nodes().is_node_in_service(*node) || self.tables.nodes().has_node_refused(*node, id)
-        };
-        let has_had_its_turn = || match self.tables.jobs().decoded_kind(id) == Some(JobKind::Array) {
-            true => {
-                held.cpus_by_node.keys().any(|node| self.tables.rules().is_forbidden_by_policy(id, *node))
-                    || self.could_add_lanes(id)
-            }
-            false => self.tables.jobs().awaits_rerun(id),
-        };
+        }
+        // An allocation of an earlier release may have no job.
+        let Some(entry) = self.tables.durable.jobs.get(&id) else { return false };
+        let Some(live) = self.tables.jobs.live.get(&id) else { return false };
+        let nodes = self.tables.nodes();
+        let is_bad = |node: &NodeId| !nodes.is_node_in_service(*node) || nodes.has_node_refused(*node, id);
         let is_unfit = live.is_held_back
             || held.missing_node_count() > 0
             || held.cpus_by_node.keys().any(is_bad)
-            || entry.started_at.is_some() && has_had_its_turn();
+            || (entry.started_at.is_some() && self.has_had_its_turn(id, held));
         is_unfit && !self.is_moving_placeholder(id)
     }
 
+    /// Whether a started script or array has to wait for nodes again before its next launch, though its nodes work.
+    fn has_had_its_turn(self, id: JobId, held: &AllocationEntry) -> bool {
+        let jobs = self.tables.jobs();
+        if jobs.decoded_kind(id) != Some(JobKind::Array) {
+            return jobs.awaits_rerun(id);
+        }
+        let rules = self.tables.rules();
+        held.cpus_by_node.keys().any(|node| rules.is_forbidden_by_policy(id, *node))
+            || self.could_add_lanes(id)
+    }
+
     /// Whether a node that a script holds is not ready. A script starts on all its nodes or not at all.
-    pub(crate) fn has_unready_node(self, id: JobId) -> bool {
-        self.tables
-            .jobs()
-            .allocation_cpus(id)
-            .is_some_and(|holds| !holds.keys().all(|node| self.tables.nodes().is_node_ready(*node)))
-            && !self.is_moving_placeholder(id)
+    pub(super) fn has_unready_node(self, id: JobId) -> bool {
+        let Some(held) = self.tables.jobs().allocation_cpus(id) else { return false };
+        let nodes = self.tables.nodes();
+        held.keys().any(|node| !nodes.is_node_ready(*node)) && !self.is_moving_placeholder(id)
     }
 
     /// Whether a script's allocation still includes this node. True for an array without an allocation, whose tasks
     /// hold the nodes that they run on.
     pub(crate) fn script_holds_node(self, script: JobId, node: NodeId) -> bool {
-        self.tables.jobs().allocation_cpus(script).is_none_or(|holds| holds.contains_key(&node))
+        match self.tables.jobs().allocation_cpus(script) {
+            Some(held) => held.contains_key(&node),
+            None => true,
+        }
     }
 }
 
@@ -103,40 +107,60 @@ pub(crate) fn reinstate_attempts(
     id: JobId,
     held: &[HeldAttempt],
 ) -> Vec<Request> {
-    let mut requests = Vec::new();
-    let Some(view) = tables.jobs().get(id).filter(|view| view.is_script()) else { return requests };
-    let is_latest = |held: &&HeldAttempt| {
-        // Without a recorded interruption, the attempt's launch record was lost in a crash of the scheduler.
-        held.ended
-            && view
-                .interruption(held.subtask)
-                .is_none_or(|it| it.attempt.is_some_and(|lost| lost <= held.attempt))
-    };
-    let event = |held: &HeldAttempt| JobEvent::Reinstated {
-        subtask: held.subtask,
-        attempt: held.attempt,
-        node,
-        is_last_sent: view.interruption(held.subtask).is_some(),
-    };
-    let events: Vec<_> = held.iter().rev().filter(is_latest).map(event).collect();
-    if !events.is_empty() {
-        tables.jobs.unreconciled.insert(id);
-        requests.push(Request::step(id, events));
+    let Some(view) = tables.jobs().get(id) else { return Vec::new() };
+    if !view.is_script() {
+        return Vec::new();
     }
-    requests
+    let mut events = Vec::new();
+    for &HeldAttempt { subtask, attempt, ended, .. } in held.iter().rev() {
+        if !ended {
+            continue;
+        }
+        let interruption = view.interruption(subtask);
+        let is_latest = match interruption {
+            Some(interruption) => matches!(interruption.attempt, Some(lost) if lost <= attempt),
+            // Without a recorded interruption, the attempt's launch record was lost in a crash of the scheduler.
+            None => true,
+        };
+        if is_latest {
+            events.push(JobEvent::Reinstated {
+                subtask,
+                attempt,
+                node,
+                is_last_sent: interruption.is_some(),
+            });
+        }
+    }
+    if events.is_empty() {
+        return Vec::new();
+    }
+    tables.jobs.unreconciled.insert(id);
+    vec![Request::StepJob { job: id, events }]
 }
 
-pub(crate) fn record_rerun_if_interrupted(
+pub(super) fn record_rerun_if_interrupted(
     tables: &mut Tables,
     id: JobId,
     subtask: SubtaskId,
     attempt: Attempt,
     out: &mut Vec<ClusterAction>,
 ) {
-    let lost =
-        tables.durable.jobs.get(&id).and_then(|it| it.incidents().interruptions.get(&subtask)?.attempt);
-    if lost.is_some_and(|lost| lost < attempt) {
+    if let Some(entry) = tables.jobs().require_entry(id)
+        && let Some(interruption) = entry.incidents().interruptions.get(&subtask)
+        && let Some(lost) = interruption.attempt
+        && lost < attempt
+    {
         tables.commit_record(ClusterRecord::Rerun { job: id, subtask }, out);
+    }
+}
+
+/// Makes a running script wait for other nodes in place of those that are lost.
+fn replace_lost_nodes(tables: &mut Tables, id: JobId, out: &mut Vec<ClusterAction>) {
+    let Some(held) = tables.jobs().allocation_cpus(id) else { return };
+    let is_lost = |node: &NodeId| matches!(tables.durable.nodes.get(node), Some(record) if !record.is_up);
+    let lost: Vec<NodeId> = held.keys().copied().filter(is_lost).collect();
+    for node in lost {
+        allocation::request_replacement_node(tables, id, node, out);
     }
 }
 
@@ -144,38 +168,27 @@ impl Cluster {
     /// Requeues scripts that must move, and replaces the lost nodes of those that run on.
     pub(crate) fn move_scripts_off_bad_nodes(&mut self, now: Tick, out: &mut Vec<ClusterAction>) {
         while let Some(id) = self.tables.jobs.scripts_to_check.pop_first() {
-            let requests = step_failure::stop_interrupted_runs(&mut self.tables, id);
+            let requests = step_failure::stop_interrupted_runs(&self.tables, id);
             self.perform(now, requests, out);
-            let Some(view) = self.tables.jobs().get(id).filter(|_| {
-                self.tables.allocations().must_change_nodes(id) && !self.tables.jobs().is_being_requeued(id)
-            }) else {
+            let jobs = self.tables.jobs();
+            let Some(view) = jobs.get(id) else { continue };
+            if !self.tables.allocations().must_change_nodes(id) || jobs.is_being_requeued(id) {
                 continue;
-            };
+            }
             if self.tables.allocations().has_lost_placeholder(id) {
                 self.stop_job(now, id, StopReason::Error, "all its nodes have failed".to_owned(), out);
             } else if view.kind() == JobKind::Interactive
                 && view.phase() == JobPhase::Running
-                && !self.tables.jobs().is_held_back(id)
+                && !jobs.is_held_back(id)
                 && matches!(view.job(), Some(job) if job.is_idle() && job.waiting_count() > 0)
             {
                 // An srun or salloc cannot be requeued, and would keep its nodes without ever starting.
                 let why = "one of its nodes has failed or was drained before it could start".to_owned();
                 self.stop_job(now, id, StopReason::Error, why, out);
-            } else if view.job().is_none_or(|job| job.is_idle()) {
+            } else if !jobs.has_active_attempts(id) {
                 self.perform(now, [Request::RequeueJob(id)], out);
             } else if view.phase() == JobPhase::Running {
-                let held = self
-                    .tables
-                    .jobs()
-                    .allocation_cpus(id)
-                    .into_iter()
-                    .flat_map(|holds| holds.keys().copied());
-                let is_lost = |node: &NodeId| {
-                    self.tables.durable.nodes.get(node).is_some_and(|node_record| !node_record.is_up)
-                };
-                for node in held.filter(is_lost).collect::<Vec<_>>() {
-                    allocation::request_replacement_node(&mut self.tables, id, node, out);
-                }
+                replace_lost_nodes(&mut self.tables, id, out);
             }
         }
     }

@@ -2,30 +2,25 @@
 //! from the script's allocation. One that overlaps has a copy of that pool, and the steps of an array's task without an
 //! allocation share a copy of the task's cores. docs/design/cluster-states.md has the rules.
 
+use super::step_cores::take_step_cores;
 use super::step_demand::StepDemand;
-use crate::cluster::Admission;
-use crate::cluster::Allocations;
-use crate::cluster::Jobs;
-use crate::cluster::Tables;
+use super::step_failure;
 use crate::cluster::allocations::PoolCopy;
 use crate::cluster::allocations::allocation::STOPPED_BY_SIGTERM;
-use crate::cluster::jobs::step_failure;
 use crate::cluster::request::Request;
-use crate::cluster::scheduling::placement;
 use crate::cluster::scheduling::placement::PlacementResult;
-use crate::cluster::{ClusterAction, JobId, JobSubmission, NodeId, RunId};
+use crate::cluster::{Allocations, ClusterAction, JobId, Jobs, NodeId, RunId, Tables};
 use dc_job::core_pool::RankPlacement;
+use dc_job::job::launch_order::distinct_nodes;
 use dc_job::job::{Job, JobEvent};
-use dc_job::node_pool::NodeCorePool;
 use dc_model::cluster::{ResourceRequest, StepRequest};
-use dc_model::{CpuBind, GresDevice, Record, StopReason, SubtaskId, Tick, task_layout};
+use dc_model::{Record, StopReason, SubtaskId, Tick, task_layout};
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
 /// Stop reason for the steps of an ended array task: as by SIGKILL. The task's cores go to other jobs at its end, so
 /// its steps get no grace period.
 const STOPPED_BY_SIGKILL: StopReason = StopReason::Signal(9);
-const NODE_CONFIG_UNAVAILABLE: &str = "Requested node configuration is not available";
+pub(super) const NODE_CONFIG_UNAVAILABLE: &str = "Requested node configuration is not available";
 
 #[derive(Default, Debug)]
 pub(crate) struct StepTracker {
@@ -45,6 +40,11 @@ impl StepTracker {
     fn steps_of_job(&self, script: JobId) -> impl Iterator<Item = JobId> + '_ {
         let (first, last) = RunId::all_of(script).into_inner();
         self.unfinished.range((first, 0)..=(last, JobId::MAX)).map(|(_, step)| *step)
+    }
+
+    /// The number that the next step of a script or task gets.
+    pub(super) fn next_number(&self, run: RunId) -> u32 {
+        self.counts.get(&run).copied().unwrap_or(0)
     }
 
     pub fn has_steps_of(&self, script: JobId) -> bool {
@@ -71,21 +71,22 @@ impl<'a> Jobs<'a> {
     /// The node and cores on which a running script, or the array task with this index, is placed.
     #[must_use]
     pub fn placement_of(self, script: JobId, task: Option<u32>) -> Option<&'a RankPlacement> {
-        let job = self.get(script).filter(|view| view.kind().runs_script())?.job()?;
-        Some(&job.running(script_subtask(job, task)?)?.placement)
-    }
-
-    pub(crate) fn cores_on(self, id: JobId, node: NodeId) -> u32 {
-        self.jobs.live.get(&id).map_or(0, |live| live.node_shares.cores_on(node))
+        let view = self.get(script)?;
+        if !view.kind().runs_script() {
+            return None;
+        }
+        let job = view.job()?;
+        let subtask = script_subtask(job, task)?;
+        Some(&job.running(subtask)?.placement)
     }
 
     /// Whether a step has devices that all its tasks on a node share.
     pub(crate) fn step_shares_devices(self, id: JobId) -> bool {
-        self.step_request_of(id).is_some_and(|(.., step)| step.resources.is_some())
+        matches!(self.step_request_of(id), Some((.., step)) if step.resources.is_some())
     }
 }
 
-impl<'a> Allocations<'a> {
+impl Allocations<'_> {
     /// Returns the unfinished steps and other jobs that run in a script. With `task`, those of the array's other tasks
     /// are left out.
     #[must_use]
@@ -94,12 +95,16 @@ impl<'a> Allocations<'a> {
             Some(_) => self.tables.steps.steps_of_run(RunId::new(script, task)).collect(),
             None => self.tables.steps.steps_of_job(script).collect(),
         };
-        let held = self.of_job(script).flat_map(|allocation| allocation.jobs());
-        let is_of_other =
-            |id: JobId| task.zip(self.tables.jobs().array_task_of(id)).is_some_and(|(task, its)| its != task);
-        ids.extend(held.filter(|id| {
-            **id != script && self.tables.jobs().step_request_of(**id).is_none() && !is_of_other(**id)
-        }));
+        let jobs = self.tables.jobs();
+        for &id in self.of_job(script).flat_map(|allocation| allocation.jobs()) {
+            if id == script || jobs.step_request_of(id).is_some() {
+                continue;
+            }
+            let own_task = jobs.array_task_of(id);
+            if task.is_none() || own_task.is_none() || own_task == task {
+                ids.insert(id);
+            }
+        }
         ids.into_iter().collect()
     }
 
@@ -107,68 +112,19 @@ impl<'a> Allocations<'a> {
     /// placeholder is moving. Its steps cannot be judged until then.
     #[must_use]
     pub fn is_script_unreported(self, script: JobId, task: Option<u32>) -> bool {
-        let is_unknown = || {
-            let job = self.tables.jobs().get(script)?.job()?;
-            let subtask = script_subtask(job, task)?;
-            Some(job.is_unreported(subtask, job.durable().subtasks.get(subtask.index())?.attempt))
-        };
         if let Some(allocation) = self.of_run(RunId::new(script, task))
             && allocation.holdings().any(|held| self.tables.nodes.unreported.contains(&held.node))
         {
             return true;
         }
-        is_unknown() == Some(true) || self.is_moving_placeholder(script)
-    }
-
-    /// The CPUs of a step on one of its nodes, in whole cores as Slurm counts them.
-    #[must_use]
-    pub fn step_cpus_on(self, id: JobId, node: NodeId) -> u32 {
-        let Some((RunId { job: script, .. }, request, _)) = self.tables.jobs().step_request_of(id) else {
-            return 0;
-        };
-        let units = match request.step_layout.as_ref().is_some_and(|it| it.takes_all_cores) {
-            true => self.core_pool_for_job(id, node).map_or(0, NodeCorePool::carved_core_count),
-            false => self.tables.jobs().cores_on(id, node),
-        };
-        match self.tables.jobs().shape_of(script).is_some_and(|shape| shape.counts_threads) {
-            true => units.next_multiple_of(self.tables.nodes().cpus_per_core(node)),
-            false => units * self.tables.nodes().cpus_per_core(node),
+        if let Some(job) = self.tables.jobs().decoded_job(script)
+            && let Some(subtask) = script_subtask(job, task)
+            && let Some(state) = job.durable().subtasks.get(subtask.index())
+            && job.is_unreported(subtask, state.attempt)
+        {
+            return true;
         }
-    }
-
-    /// The nodes that a step may use, in its order.
-    fn step_nodes(self, request: &'a ResourceRequest) -> impl Iterator<Item = NodeId> + 'a {
-        let mut visited = BTreeSet::new();
-        request
-            .nodes
-            .only
-            .iter()
-            .filter_map(|name| self.tables.nodes().node_by_name(name))
-            .filter(move |node| visited.insert(*node))
-    }
-
-    /// Returns copies of the script's core pools on the nodes that a step requests, with all cores free.
-    fn idle_script_pools(
-        self,
-        script: JobId,
-        request: &'a ResourceRequest,
-        step: &'a StepRequest,
-    ) -> impl Iterator<Item = (NodeId, NodeCorePool)> + 'a {
-        let allocation = self.of_run(RunId::new(script, step.task));
-        self.step_nodes(request).filter_map(move |node| {
-            let (cpus, devices) = match allocation {
-                Some(allocation) => {
-                    let held = allocation.holding(node)?;
-                    (held.cpus, held.devices)
-                }
-                None => (&step.cpus, &step.devices[..]),
-            };
-            let all = &self.tables.nodes.live.get(&node).filter(|it| it.cores.core_count() > 0)?.cores;
-            Some(match self.tables.jobs().shape_of(script).is_some_and(|shape| shape.counts_threads) {
-                true => (node, all.by_thread().shared_pool(cpus, devices)),
-                false => (node, all.shared_pool(cpus, devices)),
-            })
-        })
+        self.is_moving_placeholder(script)
     }
 
     /// The copy of its script's cores that a step uses; `None` if the job uses the pools of its allocation.
@@ -198,97 +154,6 @@ impl<'a> Allocations<'a> {
         }
         self.tables.steps.steps_of_job(script).any(|id| self.pool_copy_of_step(id).is_some())
     }
-
-    pub(crate) fn devices_of_step(self, id: JobId, node: NodeId) -> Vec<GresDevice> {
-        let (Some(live), Some(pool)) = (self.tables.jobs.live.get(&id), self.core_pool_for_job(id, node))
-        else {
-            return Vec::new();
-        };
-        let node_shares = live.node_shares.iter().filter(|(_, node_share)| node_share.node == node);
-        node_shares
-            .flat_map(|(_, node_share)| pool.device_pool.devices_of_cores(&node_share.held_cores()))
-            .collect()
-    }
-}
-
-impl Admission<'_> {
-    /// Whether the submission of an srun step or of a task's job has to wait, as it would be refused for a transient
-    /// reason.
-    #[must_use]
-    pub fn must_step_wait(self, request: &ResourceRequest) -> bool {
-        let step = request.allocation.zip(request.step.as_ref());
-        step.is_some_and(|(script, step)| {
-            !self.tables.journal.has_disk_space()
-                || self.tables.allocations().is_script_unreported(script, step.task)
-        }) || request
-            .allocation
-            .zip(request.array_task)
-            .is_some_and(|(array, task)| self.tables.allocations().is_script_unreported(array, Some(task)))
-    }
-
-    /// Admits a submitted step and gives it its number. Refuses a step that would not fit into its script's cores even
-    /// if all were free.
-    pub(crate) fn admit_step(self, job: &mut JobSubmission) -> Result<(), String> {
-        let (spec, request) = (job.decoded.spec(), &mut *job.resource_request);
-        let is_step = spec.options.is_step
-            && spec.may_span_nodes()
-            && spec.needs.len() == spec.options.ranks as usize
-            && (1..=spec.options.ranks).contains(&request.nodes.nodes_min)
-            && request
-                .step_layout
-                .as_ref()
-                .is_none_or(|it| it.is_valid_for(spec.options.ranks, request.nodes.nodes_min))
-            && request.shape.is_none()
-            && request.own_allocation.is_none();
-        let (Some(id), Some(mut step), true) =
-            (request.allocation, request.step.as_deref().cloned(), is_step)
-        else {
-            return Err("it is not a valid step of a script".to_owned());
-        };
-        let is_own = self
-            .tables
-            .jobs()
-            .get(id)
-            .is_some_and(|view| view.uid() == job.uid && view.phase() == dc_job::job::JobPhase::Running);
-        let at = self
-            .tables
-            .jobs()
-            .placement_of(id, step.task)
-            .filter(|_| is_own && !self.tables.jobs().is_being_requeued(id));
-        let at = at.ok_or("Job/step already completing or completed")?;
-        let run = RunId::new(id, step.task);
-        step.number = self.tables.steps.counts.get(&run).copied().unwrap_or(0);
-        if self.tables.allocations().uses_allocations(id) {
-            step.cpus = Default::default();
-            step.devices = Vec::new();
-        } else {
-            step.cpus = at.cpus.clone();
-            step.devices = at.devices.clone();
-        }
-        request.no_kill &= self.tables.jobs().get(id).is_some_and(|script| script.resource_request().no_kill);
-        let own = self.tables.allocations().nodes_of_script(id, step.task, at.node);
-        let is_own = |name: &String| own.iter().any(|it| self.tables.nodes().node_name(it.node) == name);
-        let has_lost_node =
-            matches!(self.tables.allocations().of_run(run), Some(held) if held.has_lost_node());
-        // The script's variables still name a lost node. `place_step` decides if the step can do without it.
-        let names_lost_node = has_lost_node && !request.nodes.only.iter().all(is_own);
-        request.nodes.only.retain(|name| names_lost_node || is_own(name));
-        let idle: Vec<_> = self.tables.allocations().idle_script_pools(id, request, &step).collect();
-        if let CpuBind::Fixed(masks) = spec.bind() {
-            let has_all = |pool: &NodeCorePool| {
-                let cpus = pool.cpus_of(&pool.pick_free_cores(pool.free_count()));
-                masks.iter().all(|mask| mask.intersection(&cpus) == *mask)
-            };
-            if !idle.iter().all(|(_, pool)| has_all(pool)) {
-                return Err("CPU binding outside of job step allocation".to_owned());
-            }
-        }
-        if !names_lost_node && !StepDemand::as_requested(spec, request, &step).fits(&idle) {
-            return Err(NODE_CONFIG_UNAVAILABLE.to_owned());
-        }
-        request.step = Some(Arc::new(step));
-        Ok(())
-    }
 }
 
 /// Creates a step's own core pools on the nodes that have registered.
@@ -311,58 +176,64 @@ pub(crate) fn place_step(
     id: JobId,
     out: &mut Vec<ClusterAction>,
 ) -> (PlacementResult, Vec<Request>) {
-    let spec = tables.jobs.live.get(&id).and_then(|live| live.job.as_deref()).map(|job| job.spec());
-    let (Some((RunId { job: script, task }, request, step)), Some(spec)) =
-        (tables.jobs().step_request_of(id), spec)
-    else {
+    let allocations = tables.allocations();
+    let nodes = tables.nodes();
+    let Some((run, request, step)) = tables.jobs().step_request_of(id) else {
         return (PlacementResult::NoFit, Vec::new());
     };
-    let demand = StepDemand::as_requested(spec, request, step);
-    let is_left = |node: &NodeId| {
-        tables.durable.nodes.get(node).is_some_and(|visited| visited.is_up)
-            && tables.allocations().script_holds_node(script, *node)
-            && tables.allocations().task_has_node(script, task, *node)
-            && !tables.nodes().has_node_refused(*node, id)
-    };
-    let left: BTreeSet<NodeId> = tables.allocations().step_nodes(request).filter(is_left).collect();
-    let ready = || {
-        tables
-            .allocations()
-            .step_nodes(request)
-            .filter(|node| left.contains(node) && tables.nodes().is_node_usable_for(id, *node))
-    };
-    let pools = || ready().filter_map(|node| Some((node, tables.allocations().core_pool_for_job(id, node)?)));
-    let mut shifted = None;
-    let chosen = demand.choose_nodes(pools()).or_else(|| {
-        shifted
-            .insert(StepDemand::shifted(spec, request, step, pools().map(|it| it.1))?)
-            .choose_nodes(pools())
-    });
-    let Some(chosen) = chosen else {
-        let is_whole =
-            |name: &String| tables.nodes().node_by_name(name).is_some_and(|node| left.contains(&node));
-        let is_whole = request.nodes.only.iter().all(is_whole);
-        // Admission has checked the fit, unless the script had lost a node.
-        let is_checked =
-            is_whole && tables.durable.allocations.get(&script).is_none_or(|held| !held.has_lost_node);
-        let may_fit = || {
-            let idle = tables
-                .allocations()
-                .idle_script_pools(script, request, step)
-                .filter(|(node, _)| left.contains(node));
-            let idle: Vec<_> = idle.collect();
-            // After a restart a node's size is unknown until it has registered.
-            idle.len() < left.len() || demand.fits(&idle)
-        };
-        if left.len() >= demand.nodes.len() && (is_checked || may_fit()) {
-            return (PlacementResult::NeedsReservation, Vec::new());
+    let Some(job) = tables.jobs().decoded_job(id) else { return (PlacementResult::NoFit, Vec::new()) };
+    let demand = StepDemand::as_requested(job.spec(), request, step);
+    let is_left = |node: &NodeId| is_node_left_for_step(tables, id, run, *node);
+    let left: BTreeSet<NodeId> = allocations.step_nodes(request).filter(is_left).collect();
+    let usable_pool = |node: NodeId| {
+        if !left.contains(&node) || !nodes.is_node_usable_for(id, node) {
+            return None;
         }
-        // A forgotten node has no number, so 0 stands for it.
-        let lost = tables.allocations().step_nodes(request).find(|node| !left.contains(node)).unwrap_or(0);
-        return (PlacementResult::Placed, fail_waiting_step(tables, id, (!is_whole).then_some(lost), out));
+        Some((node, allocations.core_pool_for_job(id, node)?))
     };
-    let events = take_step_cores(tables, now, id, &shifted.unwrap_or(demand), |at| chosen.get(at).copied());
-    (PlacementResult::Placed, vec![Request::step(id, events)])
+    let pools = || allocations.step_nodes(request).filter_map(usable_pool);
+    let mut chosen = demand.choose_nodes(pools());
+    let mut shifted = None;
+    if chosen.is_none() {
+        shifted = StepDemand::shifted(job.spec(), request, step, pools().map(|(_, pool)| pool));
+        if let Some(shifted) = &shifted {
+            chosen = shifted.choose_nodes(pools());
+        }
+    }
+    if let Some(chosen) = chosen {
+        let demand = shifted.unwrap_or(demand);
+        let events = take_step_cores(tables, now, id, &demand, |at| chosen.get(at).copied());
+        return (PlacementResult::Placed, vec![Request::StepJob { job: id, events }]);
+    }
+    let is_name_left = |name: &String| matches!(nodes.node_by_name(name), Some(node) if left.contains(&node));
+    let has_all_nodes = request.nodes.only.iter().all(is_name_left);
+    let had_lost_node = matches!(tables.durable.allocations.get(&run.job), Some(held) if held.has_lost_node);
+    // Admission has checked the fit, unless the script had lost a node.
+    let is_checked = has_all_nodes && !had_lost_node;
+    let may_fit = || {
+        let idle = allocations.idle_script_pools(run.job, request, step);
+        let idle: Vec<_> = idle.filter(|(node, _)| left.contains(node)).collect();
+        // After a restart a node's size is unknown until it has registered.
+        idle.len() < left.len() || demand.fits(&idle)
+    };
+    if left.len() >= demand.nodes.len() && (is_checked || may_fit()) {
+        return (PlacementResult::NeedsReservation, Vec::new());
+    }
+    let mut lost = None;
+    if !has_all_nodes {
+        // A forgotten node has no number, so 0 stands for it.
+        lost = Some(allocations.step_nodes(request).find(|node| !left.contains(node)).unwrap_or(0));
+    }
+    (PlacementResult::Placed, fail_waiting_step(tables, id, lost, out))
+}
+
+/// Whether a node that a step names is up, is still its script's, and has not refused the step.
+fn is_node_left_for_step(tables: &Tables, step: JobId, run: RunId, node: NodeId) -> bool {
+    let allocations = tables.allocations();
+    matches!(tables.durable.nodes.get(&node), Some(record) if record.is_up)
+        && allocations.script_holds_node(run.job, node)
+        && allocations.task_has_node(run.job, run.task, node)
+        && !tables.nodes().has_node_refused(node, step)
 }
 
 /// Fails a waiting step that can never start: because its script has lost node `lost`, or, without one, because the
@@ -374,7 +245,8 @@ fn fail_waiting_step(
     out: &mut Vec<ClusterAction>,
 ) -> Vec<Request> {
     let mut requests = Vec::new();
-    if let (Some(lost), Some(script)) = (lost, tables.jobs().allocation_of(id))
+    if let Some(lost) = lost
+        && let Some(script) = tables.jobs().allocation_of(id)
         && step_failure::interrupt_script(tables, id, lost, out)
     {
         // The signal has to reach the script before its srun fails.
@@ -395,60 +267,13 @@ pub(crate) fn recover_step_cores(
     nodes: &[NodeId],
 ) -> Vec<JobEvent> {
     create_step_pools(tables, id);
-    let spec = tables.jobs().get(id).and_then(|view| view.job()).map(Job::spec);
-    let (Some((_, request, step)), Some(spec)) = (tables.jobs().step_request_of(id), spec) else {
-        return Vec::new();
-    };
-    let demand = StepDemand::with_runs(spec, request, step, task_layout::runs_on_nodes(nodes));
-    let own = dc_job::job::launch_order::distinct_nodes(nodes).iter().position(|it| *it == node);
-    let cores =
-        own.and_then(|at| demand.cores_taken_from(at, tables.allocations().core_pool_for_job(id, node)?));
-    take_step_cores(tables, now, id, &demand, |at| {
-        cores.filter(|_| own == Some(at)).map(|cores| (node, cores))
-    })
-}
-
-/// Takes a step's cores on each of its nodes, and returns the events that tell the job. `chosen` returns the node
-/// and the number of cores for an index among the nodes of `demand`.
-fn take_step_cores(
-    tables: &mut Tables,
-    now: Tick,
-    id: JobId,
-    demand: &StepDemand,
-    chosen: impl Fn(usize) -> Option<(NodeId, u32)>,
-) -> Vec<JobEvent> {
-    let Some((.., step)) = tables.jobs().step_request_of(id) else { return Vec::new() };
-    let (turn, is_shared) = (if step.overlaps { step.number } else { 0 }, step.resources.is_some());
-    let (mut events, mut served) = (Vec::new(), BTreeSet::new());
-    // Ranks get their slots in the order of the node shares, so each run of tasks is one node share.
-    for &(at, tasks) in &demand.runs {
-        let Some(((node, all), share)) = chosen(at as usize).zip(demand.nodes.get(at as usize)) else {
-            continue;
-        };
-        let count = (u64::from(all) * u64::from(tasks) / u64::from(share.tasks)).max(1) as u32;
-        let Some(pool) = tables.core_pool_for_job_mut(id, node).filter(|pool| pool.free_count() >= count)
-        else {
-            continue;
-        };
-        let (cores, devices) = match (&share.devices.0, is_shared && !served.insert(at)) {
-            (each, false) if !each.is_empty() => {
-                pool.pick_with_devices(count, each, if is_shared { 1 } else { tasks })
-            }
-            _ if turn > 0 => (pick_cores_round_robin(pool, count, turn), Vec::new()),
-            _ => (pool.pick_free_cores(count), Vec::new()),
-        };
-        pool.device_pool.assign_with_cores(&cores, devices);
-        for mut event in placement::take_node_share(tables, now, id, node, &cores, 0)
-            .into_iter()
-            .flat_map(|node_share| node_share.1)
-        {
-            if let JobEvent::NodeShareJoined(node_share) = &mut event {
-                node_share.ranks_max = Some(tasks);
-            }
-            events.push(event);
-        }
-    }
-    events
+    let Some((_, request, step)) = tables.jobs().step_request_of(id) else { return Vec::new() };
+    let Some(job) = tables.jobs().decoded_job(id) else { return Vec::new() };
+    let demand = StepDemand::with_runs(job.spec(), request, step, task_layout::runs_on_nodes(nodes));
+    let Some(own) = distinct_nodes(nodes).iter().position(|other| *other == node) else { return Vec::new() };
+    let Some(pool) = tables.allocations().core_pool_for_job(id, node) else { return Vec::new() };
+    let Some(cores) = demand.cores_taken_from(own, pool) else { return Vec::new() };
+    take_step_cores(tables, now, id, &demand, |at| if at == own { Some((node, cores)) } else { None })
 }
 
 pub(crate) fn register_step(tables: &mut Tables, id: JobId) {
@@ -459,10 +284,10 @@ pub(crate) fn register_step(tables: &mut Tables, id: JobId) {
 }
 
 /// Keeps a step's number from being used again while its script runs.
-pub(crate) fn reserve_step_number(tables: &mut Tables, id: JobId) {
+pub(super) fn reserve_step_number(tables: &mut Tables, id: JobId) {
     let Some((script, _, step)) = tables.jobs().step_request_of(id) else { return };
     let next = step.number.saturating_add(1);
-    if tables.durable.jobs.get(&script.job).is_some_and(|entry| entry.end.is_none()) {
+    if matches!(tables.durable.jobs.get(&script.job), Some(entry) if entry.end.is_none()) {
         let count = tables.steps.counts.entry(script).or_default();
         *count = next.max(*count);
     }
@@ -476,58 +301,48 @@ pub(crate) fn clean_up_steps(tables: &mut Tables, id: JobId) -> Vec<Request> {
         tables.allocations.remove_copy(PoolCopy::OverlappingStep(id));
         if tables.steps.steps_of_run(script).next().is_none() {
             tables.allocations.remove_copy(PoolCopy::Steps(script));
-            requests.extend(step_failure::allow_lost_task_rerun(tables, script.job));
+            requests.extend(step_failure::allow_lost_task_rerun(tables.jobs(), script.job));
         }
     }
-    let counted = tables.steps.counts.range(RunId::all_of(id)).map(|(script, _)| *script);
-    for script in counted.collect::<Vec<_>>() {
+    let counted: Vec<RunId> =
+        tables.steps.counts.range(RunId::all_of(id)).map(|(script, _)| *script).collect();
+    for script in counted {
         requests.extend(end_steps(tables, script, STOPPED_BY_SIGKILL));
     }
     requests
 }
 
 /// Kills the steps and other jobs of an array task if this journal record ends the task's attempt.
-pub(crate) fn stop_steps_of_task(tables: &mut Tables, id: JobId, record: &Record) -> Vec<Request> {
-    let mut requests = Vec::new();
-    if let Record::Done { subtask, .. }
+pub(super) fn stop_steps_of_task(tables: &mut Tables, id: JobId, record: &Record) -> Vec<Request> {
+    let (Record::Done { subtask, .. }
     | Record::AttemptFailed { subtask, .. }
-    | Record::GivenUp { subtask, .. } = record
-        && (!tables.steps.counts.is_empty() || tables.allocations.has_any(id))
-        && let Some(array) = tables.jobs().get(id).and_then(|view| view.job()?.spec().options.array.as_ref())
-    {
-        // No task is launched beside the steps of a lost run, and an allocation keeps their cores.
-        let has_time = matches!(record, Record::GivenUp { .. }) && tables.allocations.has_any(id);
-        let reason = if has_time { STOPPED_BY_SIGTERM } else { STOPPED_BY_SIGKILL };
-        requests.extend(end_steps(tables, RunId::new(id, array.index(*subtask)), reason));
+    | Record::GivenUp { subtask, .. }) = record
+    else {
+        return Vec::new();
+    };
+    if tables.steps.counts.is_empty() && !tables.allocations.has_any(id) {
+        return Vec::new();
     }
-    requests
+    let Some(array) = tables.jobs().decoded_array(id) else { return Vec::new() };
+    let run = RunId::new(id, array.index(*subtask));
+    // No task is launched beside the steps of a lost run, and an allocation keeps their cores.
+    let has_time = matches!(record, Record::GivenUp { .. }) && tables.allocations.has_any(id);
+    let reason = if has_time { STOPPED_BY_SIGTERM } else { STOPPED_BY_SIGKILL };
+    end_steps(tables, run, reason)
 }
 
 fn end_steps(tables: &mut Tables, run: RunId, reason: StopReason) -> Vec<Request> {
-    let mut requests = Vec::new();
-    let id = run.job;
     tables.steps.counts.remove(&run);
     // An allocation stops its jobs itself.
-    let Some(index) = run.task else { return requests };
+    let Some(index) = run.task else { return Vec::new() };
+    let why = || format!("its task of array {} has ended", run.job);
+    let mut requests = Vec::new();
+    for job in tables.steps.steps_of_run(run) {
+        requests.push(Request::StopJob { job, reason, why: why() });
+    }
     // A rerun waits only for the steps of srun.
-    let others = tables.allocations().jobs_of_task(id, index).map(|job| (job, STOPPED_BY_SIGKILL));
-    let steps = tables.steps.steps_of_run(run).map(|step| (step, reason));
-    for (step, reason) in steps.chain(others).collect::<Vec<_>>() {
-        requests.push(Request::StopJob {
-            job: step,
-            reason,
-            why: format!("its task of array {id} has ended"),
-        });
+    for job in tables.allocations().jobs_of_task(run.job, index) {
+        requests.push(Request::StopJob { job, reason: STOPPED_BY_SIGKILL, why: why() });
     }
     requests
-}
-
-/// Picks cores for an overlapping step. Successive steps start at different cores.
-fn pick_cores_round_robin(pool: &NodeCorePool, count: u32, turn: u32) -> Vec<u32> {
-    let mut free = pool.pick_free_cores(pool.free_count());
-    let first = turn as usize * count as usize % free.len();
-    free.rotate_left(first);
-    free.truncate(count as usize);
-    free.sort_unstable();
-    free
 }

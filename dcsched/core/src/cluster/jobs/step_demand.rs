@@ -4,8 +4,8 @@ use crate::cluster::NodeId;
 use dc_job::job::{JobSpec, MaxSubtaskNeed};
 use dc_job::node_pool::NodeCorePool;
 use dc_model::cluster::{ResourceRequest, StepRequest};
-use dc_model::task_layout::{self, TaskRuns};
-use dc_model::{CpuBind, GresCounts, slurm};
+use dc_model::task_layout::TaskRuns;
+use dc_model::{CpuBind, GresCounts, slurm, task_layout};
 
 pub(super) struct StepDemand {
     pub runs: TaskRuns,
@@ -17,14 +17,17 @@ pub(super) struct StepDemand {
 pub(super) struct StepNodeDemand {
     pub tasks: u32,
     cores: u32,
-    /// The devices that the step needs on the node, and how many times: once for each task, or once for all.
-    pub devices: (GresCounts, u32),
+    pub devices: GresCounts,
+    /// How many times the step needs those devices on the node: once for each task, or once for all.
+    device_sets: u32,
 }
 
 impl StepDemand {
     pub fn as_requested(spec: &JobSpec, request: &ResourceRequest, step: &StepRequest) -> Self {
-        let even = || slurm::task_runs(spec.options.ranks, request.nodes.nodes_min, step.plane);
-        let runs = request.step_layout.as_ref().map_or_else(even, |layout| layout.task_runs.clone());
+        let runs = match &request.step_layout {
+            Some(layout) => layout.task_runs.clone(),
+            None => slurm::task_runs(spec.options.ranks, request.nodes.nodes_min, step.plane),
+        };
         Self::with_runs(spec, request, step, runs)
     }
 
@@ -35,57 +38,63 @@ impl StepDemand {
         step: &StepRequest,
         pools: impl Iterator<Item = &'a NodeCorePool>,
     ) -> Option<Self> {
-        let (options, nodes) = (&spec.options, request.nodes.nodes_min);
-        request
-            .step_layout
-            .as_ref()
-            .filter(|layout| layout.may_shift_tasks && (2..options.ranks).contains(&nodes))?;
-        let each = MaxSubtaskNeed::from_needs(&spec.needs).cores.max(1);
-        let room = pools.map(|pool| {
-            options.resources.times_fitting_in(&pool.device_pool.free).min(pool.free_count() / each)
-        });
-        let (_, runs) = task_layout::deal_to_largest(
-            options.ranks,
-            &room.collect::<Vec<_>>(),
-            nodes as usize,
-            step.plane,
-        )?;
+        let options = &spec.options;
+        let node_count = request.nodes.nodes_min;
+        let layout = request.step_layout.as_ref()?;
+        if !layout.may_shift_tasks || !(2..options.ranks).contains(&node_count) {
+            return None;
+        }
+        let cores_per_task = MaxSubtaskNeed::from_needs(&spec.needs).cores.max(1);
+        let mut room = Vec::new();
+        for pool in pools {
+            let by_devices = options.resources.times_fitting_in(&pool.device_pool.free);
+            room.push(by_devices.min(pool.free_count() / cores_per_task));
+        }
+        let (_, runs) = task_layout::deal_to_largest(options.ranks, &room, node_count as usize, step.plane)?;
         Some(Self::with_runs(spec, request, step, runs))
     }
 
     pub fn with_runs(spec: &JobSpec, request: &ResourceRequest, step: &StepRequest, runs: TaskRuns) -> Self {
-        let (each, layout) = (MaxSubtaskNeed::from_needs(&spec.needs).cores, request.step_layout.as_deref());
-        let node = |(at, tasks): (usize, u32)| {
-            let shared = layout.and_then(|it| it.resources.get(at)).or(step.resources.as_ref());
-            StepNodeDemand {
+        let cores_per_task = MaxSubtaskNeed::from_needs(&spec.needs).cores;
+        let layout = request.step_layout.as_deref();
+        // CPUs by number may be any of the script's.
+        let names_cpus = matches!(spec.bind(), CpuBind::Fixed(_));
+        let tasks_per_node = slurm::tasks_per_node(&runs);
+        let mut nodes = Vec::with_capacity(tasks_per_node.len());
+        for (at, tasks) in tasks_per_node.into_iter().enumerate() {
+            let shared = layout.and_then(|layout| layout.resources.get(at)).or(step.resources.as_ref());
+            nodes.push(StepNodeDemand {
                 tasks,
-                // CPUs by number may be any of the script's.
-                cores: if matches!(spec.bind(), CpuBind::Fixed(_)) {
-                    u32::MAX
-                } else {
-                    tasks.saturating_mul(each)
-                },
-                devices: shared
-                    .map_or_else(|| (spec.options.resources.clone(), tasks), |all| (all.clone(), 1)),
-            }
-        };
+                cores: if names_cpus { u32::MAX } else { tasks.saturating_mul(cores_per_task) },
+                devices: shared.unwrap_or(&spec.options.resources).clone(),
+                device_sets: if shared.is_some() { 1 } else { tasks },
+            });
+        }
         Self {
-            nodes: slurm::tasks_per_node(&runs).into_iter().enumerate().map(node).collect(),
+            nodes,
             runs,
             may_overcommit: spec.options.oversubscribe,
-            takes_all_cores: layout.is_some_and(|it| it.takes_all_cores),
+            takes_all_cores: matches!(layout, Some(layout) if layout.takes_all_cores),
         }
     }
 
     /// The number of cores that the step's node with this index would take from a pool; `None` unless those cores and
     /// its devices are free.
     pub fn cores_taken_from(&self, at: usize, pool: &NodeCorePool) -> Option<u32> {
-        let (StepNodeDemand { cores, devices: (devices, times), .. }, all) =
-            (self.nodes.get(at)?, pool.carved_core_count());
-        let cores = if self.may_overcommit { all.min(*cores) } else { *cores };
-        let cores = if self.takes_all_cores { cores.max(all) } else { cores };
-        (pool.free_count() >= cores && devices.times_fitting_in(&pool.device_pool.free) >= *times)
-            .then_some(cores)
+        let on_node = self.nodes.get(at)?;
+        let mut cores = on_node.cores;
+        if self.may_overcommit {
+            cores = cores.min(pool.carved_core_count());
+        }
+        if self.takes_all_cores {
+            cores = cores.max(pool.carved_core_count());
+        }
+        if pool.free_count() < cores
+            || on_node.devices.times_fitting_in(&pool.device_pool.free) < on_node.device_sets
+        {
+            return None;
+        }
+        Some(cores)
     }
 
     /// Gives each of the step's nodes in turn the next of `pools` that fits it. Returns the nodes, with the number of
@@ -94,8 +103,14 @@ impl StepDemand {
         &self,
         mut pools: impl Iterator<Item = (NodeId, &'a NodeCorePool)>,
     ) -> Option<Vec<(NodeId, u32)>> {
-        let first = |at| pools.find_map(|(node, pool)| Some((node, self.cores_taken_from(at, pool)?)));
-        (0..self.nodes.len()).map(first).collect()
+        let mut chosen = Vec::new();
+        while chosen.len() < self.nodes.len() {
+            let (node, pool) = pools.next()?;
+            if let Some(cores) = self.cores_taken_from(chosen.len(), pool) {
+                chosen.push((node, cores));
+            }
+        }
+        Some(chosen)
     }
 
     pub fn fits(&self, pools: &[(NodeId, NodeCorePool)]) -> bool {

@@ -1,13 +1,13 @@
 //! Scripts whose srun steps lose tasks with a node, or by a signal if the script has restart files. Such a run of the
 //! script is stopped, and counts as interrupted whatever its status. docs/design/cluster-states.md has the table.
 
-use crate::cluster::Allocations;
-use crate::cluster::Jobs;
-use crate::cluster::Tables;
+use super::step::script_subtask;
 use crate::cluster::allocations::allocation::STOPPED_BY_SIGTERM;
 use crate::cluster::preemption::stop_notes;
 use crate::cluster::request::Request;
-use crate::cluster::{Cluster, ClusterAction, JobId, JobKind, JobView, NodeId, RunId};
+use crate::cluster::{
+    Allocations, Cluster, ClusterAction, JobId, JobKind, JobView, Jobs, NodeId, RunId, Tables,
+};
 use dc_job::job::{JobAction, JobPhase};
 use dc_model::cluster::ClusterRecord;
 use dc_model::job::FailurePolicy;
@@ -23,24 +23,15 @@ const SCRIPT_RERUNS_MAX: u32 = 8;
 /// End reports of scripts that are held back because the scripts' steps still have tasks on other nodes. mpirun exits
 /// as soon as one of its nodes dies, long before that node's lease ends.
 #[derive(Default, Debug)]
-pub(crate) struct DeferredScriptEnds(BTreeMap<(JobId, SubtaskId), DeferredScriptEnd>);
+pub(crate) struct DeferredScriptEnds {
+    ends: BTreeMap<(JobId, SubtaskId), DeferredScriptEnd>,
+}
 
 #[derive(Clone, Debug)]
 struct DeferredScriptEnd {
     node: NodeId,
     received: Tick,
     report: FromStarter,
-}
-
-impl DeferredScriptEnds {
-    fn remove(&mut self, script: JobId, subtask: SubtaskId) {
-        self.0.remove(&(script, subtask));
-    }
-
-    fn has_job(&self, script: JobId) -> bool {
-        !self.0.is_empty()
-            && self.0.range((script, SubtaskId(0))..=(script, SubtaskId(u32::MAX))).next().is_some()
-    }
 }
 
 /// Whether a script restarts after a task of one of its srun steps has ended in this way.
@@ -50,7 +41,7 @@ fn restarts_after_task_end(script: &JobView<'_>, subtask: SubtaskId, outcome: Ou
     let request = script.resource_request();
     let is_killed = match outcome {
         // `--retry-mem` runs the script again by its own rule.
-        Outcome::OutOfMemory => request.shape.as_ref().is_none_or(|shape| shape.retry_mem_permille == 0),
+        Outcome::OutOfMemory => !matches!(&request.shape, Some(shape) if shape.retry_mem_permille > 0),
         // A task that dies of its own `--signal` would do so in each run.
         _ => outcome.signal().is_some() && outcome.signal() != policy.warning.map(|warning| warning.signal),
     };
@@ -73,22 +64,19 @@ impl DeferredScriptEnds {
         report: &FromStarter,
     ) -> Vec<Request> {
         let FromStarter::Ended { subtask, attempt, stopped: false, .. } = *report else { return Vec::new() };
-        let steps = if tables.steps.has_steps_of(id) {
-            tables.allocations().steps_possibly_lost(id, subtask, node)
-        } else {
-            Vec::new()
-        };
-        let is_current = || {
-            tables
-                .jobs()
-                .get(id)
-                .and_then(|view| view.job())
-                .is_some_and(|job| job.accepts_reports_of(subtask, attempt))
-        };
-        if steps.is_empty() || !is_current() {
+        if !tables.steps.has_steps_of(id) {
             return Vec::new();
         }
-        self.0.insert((id, subtask), DeferredScriptEnd { node, received: now, report: report.clone() });
+        let steps = tables.allocations().steps_possibly_lost(id, subtask, node);
+        if steps.is_empty() {
+            return Vec::new();
+        }
+        let is_current =
+            matches!(tables.jobs().decoded_job(id), Some(job) if job.accepts_reports_of(subtask, attempt));
+        if !is_current {
+            return Vec::new();
+        }
+        self.ends.insert((id, subtask), DeferredScriptEnd { node, received: now, report: report.clone() });
         let stop = |job| Request::StopJob {
             job,
             reason: STOPPED_BY_SIGTERM,
@@ -100,7 +88,7 @@ impl DeferredScriptEnds {
     /// The deferred ends of scripts whose steps are over.
     fn due_script_ends(&self, tables: &Tables) -> Vec<((JobId, SubtaskId), DeferredScriptEnd)> {
         let mut due = Vec::new();
-        for (&(id, subtask), end) in &self.0 {
+        for (&(id, subtask), end) in &self.ends {
             if tables.allocations().steps_possibly_lost(id, subtask, end.node).is_empty() {
                 due.push(((id, subtask), end.clone()));
             }
@@ -110,66 +98,82 @@ impl DeferredScriptEnds {
 
     /// Whether a job has reported ends that the journal lacks, so that its starters must keep their reports.
     pub(crate) fn has_unrecorded_ends(&self, tables: &Tables, id: JobId) -> bool {
-        tables.jobs().decoded_job(id).is_some_and(|job| job.has_unrecorded_ends()) || self.has_job(id)
+        if matches!(tables.jobs().decoded_job(id), Some(job) if job.has_unrecorded_ends()) {
+            return true;
+        }
+        let of_job = (id, SubtaskId(0))..=(id, SubtaskId(u32::MAX));
+        !self.ends.is_empty() && self.ends.range(of_job).next().is_some()
+    }
+
+    fn remove(&mut self, script: JobId, subtask: SubtaskId) {
+        self.ends.remove(&(script, subtask));
     }
 }
 
 impl Jobs<'_> {
     /// Whether a job is a step whose script is stopped and requeued if the step loses tasks.
-    pub(crate) fn does_step_loss_requeue_script(self, step: JobId) -> bool {
-        let script = self.step_request_of(step).and_then(|(run, ..)| self.durable.jobs.get(&run.job));
-        script.is_some_and(|script| !script.resource_request.no_kill)
+    pub(super) fn does_step_loss_requeue_script(self, step: JobId) -> bool {
+        let Some((run, ..)) = self.step_request_of(step) else { return false };
+        matches!(self.durable.jobs.get(&run.job), Some(script) if !script.resource_request.no_kill)
     }
 
     /// The attempt of a script or task that runs, or may run, and is not being ended.
     fn current_script_run(self, script: JobId, task: Option<u32>) -> Option<(SubtaskId, Attempt)> {
-        let job = self.get(script).filter(|view| view.phase() == JobPhase::Running)?.job()?;
-        let subtask = super::step::script_subtask(job, task)?;
+        let view = self.get(script)?;
+        if view.phase() != JobPhase::Running {
+            return None;
+        }
+        let job = view.job()?;
+        let subtask = script_subtask(job, task)?;
         let attempt = job.durable().subtasks.get(subtask.index())?.attempt;
-        (job.accepts_reports_of(subtask, attempt) && !self.is_being_requeued(script))
-            .then_some((subtask, attempt))
+        if !job.accepts_reports_of(subtask, attempt) || self.is_being_requeued(script) {
+            return None;
+        }
+        Some((subtask, attempt))
     }
 
     /// Whether this run of a script has lost a step.
     pub(crate) fn has_lost_step(self, script: JobId, subtask: SubtaskId, attempt: Attempt) -> bool {
-        self.get(script).is_some_and(|view| view.node_of_lost_step(subtask, attempt).is_some())
+        matches!(self.get(script), Some(view) if view.node_of_lost_step(subtask, attempt).is_some())
     }
 }
 
 impl Allocations<'_> {
     /// Whether a lost run of an array's task has steps that are not over. No task is launched until they are, so a
     /// step never meets a later run than its own.
-    pub(crate) fn has_steps_of_lost_run(self, id: JobId) -> bool {
-        if !self.tables.steps.has_steps_of(id) {
+    pub(super) fn has_steps_of_lost_run(self, id: JobId) -> bool {
+        let jobs = self.tables.jobs();
+        let steps = &self.tables.steps;
+        if !steps.has_steps_of(id) {
             return false;
         }
-        let array = self.tables.jobs().get(id).and_then(|view| view.job()?.spec().options.array.as_ref());
-        let (Some(array), Some(entry)) = (array, self.tables.durable.jobs.get(&id)) else { return false };
-        let mut lost = entry.incidents().interruptions.iter().filter(|(_, it)| it.attempt.is_some());
-        lost.any(|(subtask, _)| {
-            self.tables.steps.steps_of_run(RunId::new(id, array.index(*subtask))).next().is_some()
+        let Some(array) = jobs.decoded_array(id) else { return false };
+        let Some(entry) = jobs.require_entry(id) else { return false };
+        entry.incidents().interruptions.iter().any(|(subtask, interruption)| {
+            interruption.attempt.is_some()
+                && steps.steps_of_run(RunId::new(id, array.index(*subtask))).next().is_some()
         })
     }
 
     /// The running steps of a script's task that may be lost unnoticed: those with tasks on other nodes than `node`,
     /// and those of mpirun, which overlap.
     fn steps_possibly_lost(self, script: JobId, subtask: SubtaskId, node: NodeId) -> Vec<JobId> {
-        let Some(job) = self
-            .tables
-            .jobs()
-            .get(script)
-            .filter(|view| !view.resource_request().no_kill)
-            .and_then(|view| view.job())
-        else {
+        let jobs = self.tables.jobs();
+        let Some(view) = jobs.get(script) else { return Vec::new() };
+        if view.resource_request().no_kill {
             return Vec::new();
-        };
+        }
+        let Some(job) = view.job() else { return Vec::new() };
         let task = job.spec().options.array.as_ref().and_then(|array| array.index(subtask));
-        let is_uncertain = |step: &JobId| {
-            let overlaps = self.tables.jobs().step_request_of(*step).is_some_and(|(.., step)| step.overlaps);
-            let job = self.tables.jobs().get(*step).and_then(|view| view.job()).filter(|job| !job.is_idle());
-            job.is_some_and(|job| overlaps || job.durable().nodes.iter().any(|other| *other != node))
-        };
-        self.tables.steps.steps_of_run(RunId::new(script, task)).filter(is_uncertain).collect()
+        let mut uncertain = Vec::new();
+        for id in self.tables.steps.steps_of_run(RunId::new(script, task)) {
+            let Some(step) = jobs.decoded_job(id) else { continue };
+            let overlaps = matches!(jobs.step_request_of(id), Some((.., request)) if request.overlaps);
+            if !step.is_idle() && (overlaps || step.durable().nodes.iter().any(|other| *other != node)) {
+                uncertain.push(id);
+            }
+        }
+        uncertain
     }
 }
 
@@ -181,25 +185,25 @@ pub(crate) fn maybe_restart_script(
     outcome: Outcome,
     out: &mut Vec<ClusterAction>,
 ) -> Vec<Request> {
-    let mut requests = Vec::new();
-    let Some((RunId { job: id, task }, ..)) = tables.jobs().step_request_of(step) else { return requests };
-    let Some((subtask, attempt)) = tables.jobs().current_script_run(id, task) else { return requests };
-    let Some(script) = tables.jobs().get(id) else { return requests };
-    let is_ending = tables.jobs().is_being_stopped(step)
+    let jobs = tables.jobs();
+    let Some((RunId { job: id, task }, ..)) = jobs.step_request_of(step) else { return Vec::new() };
+    let Some((subtask, attempt)) = jobs.current_script_run(id, task) else { return Vec::new() };
+    let Some(script) = jobs.require(id) else { return Vec::new() };
+    let is_ending = jobs.is_being_stopped(step)
         || script.is_cancelled(subtask)
-        || tables.jobs().has_lost_step(id, subtask, attempt)
-        || tables.jobs().attempt_knows_of_stop(id, subtask, attempt);
-    if !is_ending && restarts_after_task_end(&script, subtask, outcome) {
-        tables.commit_record(ClusterRecord::StepKilled { job: id, subtask, attempt, node }, out);
-        tables.jobs.scripts_to_check.insert(id);
-        requests.extend(stop_interrupted_runs(tables, id));
+        || jobs.has_lost_step(id, subtask, attempt)
+        || jobs.attempt_knows_of_stop(id, subtask, attempt);
+    if is_ending || !restarts_after_task_end(&script, subtask, outcome) {
+        return Vec::new();
     }
-    requests
+    tables.commit_record(ClusterRecord::StepKilled { job: id, subtask, attempt, node }, out);
+    tables.jobs.scripts_to_check.insert(id);
+    stop_interrupted_runs(tables, id)
 }
 
 /// Interrupts the script of a step that has lost tasks on `node`, or cannot start without that node. Returns
 /// whether the script is being stopped because of the loss.
-pub(crate) fn interrupt_script(
+pub(super) fn interrupt_script(
     tables: &mut Tables,
     step: JobId,
     node: NodeId,
@@ -218,18 +222,24 @@ pub(crate) fn interrupt_script(
     if tables.jobs().has_lost_step(id, subtask, attempt) {
         return true;
     }
-    let Some(script) = tables.jobs().get(id) else { return false };
+    let Some(script) = tables.jobs().require(id) else { return false };
+    if script.resource_request().no_kill {
+        return false;
+    }
     let is_lost =
         !tables.nodes().is_node_in_service(node) || !tables.allocations().script_holds_node(id, node);
-    let reruns = script.interruption(subtask).map_or(0, |it| it.reruns);
-    if script.resource_request().no_kill
-        || !is_lost && (reruns >= SCRIPT_RERUNS_MAX || tables.nodes().has_node_refused(node, step))
-    {
+    let reruns = match script.interruption(subtask) {
+        Some(interruption) => interruption.reruns,
+        None => 0,
+    };
+    if !is_lost && (reruns >= SCRIPT_RERUNS_MAX || tables.nodes().has_node_refused(node, step)) {
         return false;
     }
     tables.commit_record(ClusterRecord::StepLost { job: id, subtask, attempt, node }, out);
     let why = format!("its step {step} has lost node {}", tables.nodes().node_name(node));
-    tables.jobs.live.entry(id).and_modify(|live| live.faults_mut().failure_reason = why);
+    if let Some(live) = tables.jobs.require_live_mut(id) {
+        live.faults_mut().failure_reason = why;
+    }
     tables.jobs.scripts_to_check.insert(id);
     true
 }
@@ -243,53 +253,49 @@ fn invalidate_late_end(
     node: NodeId,
     out: &mut Vec<ClusterAction>,
 ) {
-    let script = tables
-        .jobs()
-        .get(id)
-        .filter(|view| view.phase() == JobPhase::Running && !view.resource_request().no_kill);
-    let lost = script.and_then(|view| {
-        let subtask = super::step::script_subtask(view.job()?, task)?;
-        Some((subtask, view.interruption(subtask)?.attempt?))
-    });
-    if let Some((subtask, attempt)) = lost.filter(|lost| !tables.jobs().has_lost_step(id, lost.0, lost.1)) {
+    let Some(script) = tables.jobs().get(id) else { return };
+    if script.phase() != JobPhase::Running || script.resource_request().no_kill {
+        return;
+    }
+    if let Some(job) = script.job()
+        && let Some(subtask) = script_subtask(job, task)
+        && let Some(interruption) = script.interruption(subtask)
+        && let Some(attempt) = interruption.attempt
+        && !tables.jobs().has_lost_step(id, subtask, attempt)
+    {
         tables.commit_record(ClusterRecord::StepLost { job: id, subtask, attempt, node }, out);
     }
 }
 
 /// Lets an array rerun a lost task, after the last step of a script or task has ended.
-pub(crate) fn allow_lost_task_rerun(tables: &mut Tables, id: JobId) -> Vec<Request> {
-    let mut requests = Vec::new();
-    let entry = tables.durable.jobs.get(&id);
-    if entry.is_some_and(|entry| !entry.incidents().interruptions.is_empty())
-        && tables.jobs().decoded_kind(id) == Some(JobKind::Array)
-    {
-        requests.push(Request::RefreshJob(id));
+pub(super) fn allow_lost_task_rerun(jobs: Jobs<'_>, id: JobId) -> Option<Request> {
+    let entry = jobs.durable.jobs.get(&id)?;
+    if entry.incidents().interruptions.is_empty() || jobs.decoded_kind(id) != Some(JobKind::Array) {
+        return None;
     }
-    requests
+    Some(Request::RefreshJob(id))
 }
 
 /// Sends SIGTERM, once each, to the runs of a script that have lost a step. After a scheduler restart such a run
 /// may be adopted only later.
-pub(crate) fn stop_interrupted_runs(tables: &mut Tables, id: JobId) -> Vec<Request> {
+pub(super) fn stop_interrupted_runs(tables: &Tables, id: JobId) -> Vec<Request> {
+    let Some(job) = tables.jobs().decoded_job(id) else { return Vec::new() };
+    let Some(entry) = tables.jobs().require_entry(id) else { return Vec::new() };
     let mut requests = Vec::new();
-    let (Some(entry), Some(job)) =
-        (tables.durable.jobs.get(&id), tables.jobs().get(id).and_then(|view| view.job()))
-    else {
-        return requests;
-    };
-    let stop = |(&subtask, &(attempt, _)): (&SubtaskId, &(Attempt, NodeId))| {
-        let at = &job.running(subtask).filter(|running| running.attempt == attempt)?.placement;
-        let stops = tables.nodes.live.get(&at.node)?.stop_signals.get(&id);
-        let is_stopped = stops.is_some_and(|stops| stops.contains_key(&(subtask, attempt)));
-        (!is_stopped).then_some(JobAction::Stop {
-            subtask,
-            attempt,
-            node_share: at.node_share,
-            signal: SIGTERM,
-        })
-    };
-    for stop in entry.incidents().lost_steps.iter().filter_map(stop).collect::<Vec<_>>() {
-        requests.push(Request::ApplyJobAction { job: id, action: stop });
+    for (&subtask, &(attempt, _)) in &entry.incidents().lost_steps {
+        let Some(running) = job.running(subtask) else { continue };
+        if running.attempt != attempt {
+            continue;
+        }
+        let placement = &running.placement;
+        let Some(live_node) = tables.nodes.live.get(&placement.node) else { continue };
+        let is_stopped =
+            matches!(live_node.stop_signals.get(&id), Some(stops) if stops.contains_key(&(subtask, attempt)));
+        if !is_stopped {
+            let action =
+                JobAction::Stop { subtask, attempt, node_share: placement.node_share, signal: SIGTERM };
+            requests.push(Request::ApplyJobAction { job: id, action });
+        }
     }
     requests
 }

@@ -1,0 +1,89 @@
+//! The size of a submitted job, as limits, priorities and predictions count it.
+
+use crate::cluster::priority::limits::JobLoad;
+use crate::cluster::{Admission, JobSubmission};
+use dc_model::cluster::ResourceRequest;
+use dc_model::job::JobOptions;
+use std::sync::Arc;
+
+impl Admission<'_> {
+    /// The cores, GPUs and runs that a job needs at its start, to check against the site's limits.
+    pub(super) fn load_at_start(self, job: &JobSubmission, queue: usize) -> JobLoad {
+        let request = &job.resource_request;
+        JobLoad {
+            cores: request.scheduling.cores_min.into(),
+            gpus: self.gpus_at_start(job, queue),
+            runs: request.policy().array_lanes.max(1).into(),
+            ..JobLoad::from_request(request, job.record.len())
+        }
+    }
+
+    /// Writes the job's size into its scheduling info.
+    pub(super) fn fill_job_size(self, job: &mut JobSubmission, queue: usize) {
+        let spec = job.decoded.spec();
+        let options = &spec.options;
+        let request = &mut *job.resource_request;
+        let scheduling = &mut request.scheduling;
+        scheduling.subtasks = spec.needs.len() as u32;
+        scheduling.cells = 0;
+        scheduling.longest = 0;
+        scheduling.mem_bytes = 0;
+        let mut widest_cores = 1;
+        let mut all_cores = 0u32;
+        for need in &spec.needs {
+            widest_cores = need.cores.max(widest_cores);
+            all_cores = all_cores.saturating_add(need.cores);
+            let per_core = need.cells.div_ceil(need.cores.max(1).into());
+            scheduling.cells = scheduling.cells.saturating_add(per_core.saturating_mul(need.cores.into()));
+            scheduling.longest = scheduling.longest.max(per_core);
+            scheduling.mem_bytes = scheduling.mem_bytes.max(need.mem_bytes);
+        }
+        let ranks = match request.ranks_max {
+            Some(ranks_max) if options.items.is_some() => ranks_max,
+            _ => options.ranks,
+        };
+        scheduling.cores = all_cores.min(widest_cores.saturating_mul(ranks));
+        let whole_node = self.tables.queues().queue_size(queue).smallest_node_cores;
+        let cores_per_node =
+            if request.nodes.exclusive { whole_node.max(widest_cores) } else { widest_cores };
+        scheduling.cores_min = cores_per_node.saturating_mul(request.nodes.nodes_min.max(1));
+        if spec.is_gang() && !options.oversubscribe {
+            scheduling.cores_min = scheduling.cores_min.max(scheduling.cores);
+        }
+        self.fill_size_of_shape(request, options, queue);
+    }
+
+    /// Writes the size of a script's expected shape into its scheduling info and its allocation.
+    fn fill_size_of_shape(self, request: &mut ResourceRequest, options: &JobOptions, queue: usize) {
+        let Some(demand) = self.submitted_demand(request, queue) else { return };
+        let shape = self.expected_shape(request, &demand, queue);
+        let cores = shape.iter().fold(0u32, |sum, node| sum.saturating_add(node.cores));
+        let has_allocation = request.own_allocation.is_some();
+        let runs_per_shape = if has_allocation { request.policy().array_lanes_or(options.ranks) } else { 1 };
+        let shapes_at_once = match request.ranks_max {
+            _ if has_allocation => 1,
+            Some(throttle) if options.array.is_some() => throttle,
+            _ => options.ranks,
+        };
+        let scheduling = &mut request.scheduling;
+        scheduling.cores_min = cores;
+        scheduling.cores = cores.saturating_mul(shapes_at_once);
+        // Each run of the script counts as one cell on each of its cores.
+        scheduling.cells = u64::from(scheduling.subtasks) * u64::from(cores / runs_per_shape);
+        if request.shape.is_none() {
+            return;
+        }
+        scheduling.mem_bytes = shape.iter().map(|node| node.mem_bytes).max().unwrap_or(0);
+        let Some(allocation) = request.own_allocation.as_mut().map(Arc::make_mut) else {
+            request.nodes.nodes_min = shape.len() as u32;
+            return;
+        };
+        let widest = shape.iter().max_by_key(|node| node.cores);
+        allocation.nodes.nodes_min = shape.len() as u32;
+        allocation.cores = match widest {
+            Some(node) if !demand.request.is_exclusive => node.cores,
+            _ => 0,
+        };
+        allocation.resources = widest.map(|node| node.gres.clone()).unwrap_or_default();
+    }
+}

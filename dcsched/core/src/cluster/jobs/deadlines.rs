@@ -1,0 +1,130 @@
+//! A job's two deadlines: its time limit, and the time by which a client must follow it.
+
+use crate::cluster::allocations::allocation::STOPPED_BY_SIGTERM;
+use crate::cluster::nodes::outage::TIME_LIMIT_DEFERRAL_NS;
+use crate::cluster::priority::policy::SECOND_NS;
+use crate::cluster::request::Request;
+use crate::cluster::state::live_job::LiveJob;
+use crate::cluster::{JobId, JobKind, Tables};
+use dc_job::job::JobPhase;
+use dc_model::{StopReason, Tick};
+
+const STOPPED_BY_SIGHUP: StopReason = StopReason::Signal(1);
+
+impl Tables {
+    /// Changes one of a job's deadlines.
+    pub(crate) fn update_job_deadline(&mut self, id: JobId, change: impl FnOnce(&mut LiveJob)) {
+        let Some(live) = self.jobs.live.get_mut(&id) else { return };
+        let before = live.next_deadline();
+        change(live);
+        let after = live.next_deadline();
+        if before == after {
+            return;
+        }
+        if let Some(due) = before {
+            self.jobs.deadlines.remove(&(due, id));
+        }
+        if let Some(due) = after {
+            self.jobs.deadlines.insert((due, id));
+        }
+        // The time limit of the job's allocation may have shared the removed entry.
+        self.set_allocation_deadline(id);
+    }
+
+    /// Sets the time limit deadline of a started job. Time without a running scheduler counts, unless the job was
+    /// paused.
+    pub(crate) fn set_time_limit_deadline(&mut self, now: Tick, id: JobId) {
+        let Some(entry) = self.durable.jobs.get(&id) else { return };
+        let due = match (entry.started_at, entry.resource_request.time_limit_ns) {
+            (Some(started_at), Some(limit_ns)) => Some(started_at.min(now).saturating_add(limit_ns)),
+            _ => None,
+        };
+        self.update_job_deadline(id, |live| live.time_limit_deadline = due);
+    }
+
+    /// Sets the deadline by which a client must subscribe to a job that is not detached.
+    pub(super) fn set_orphan_deadline(&mut self, now: Tick, id: JobId) {
+        let Some(entry) = self.jobs().require_entry(id) else { return };
+        let is_detached = entry.resource_request.detached;
+        let due = if is_detached { None } else { Some(now.saturating_add(self.config.client_lost_ns)) };
+        self.update_job_deadline(id, |live| live.orphan_deadline = due);
+    }
+}
+
+/// Updates how many clients subscribe to a job. After the last one leaves, a job that is not detached waits for a
+/// while before it is stopped.
+pub(crate) fn on_subscriber_count(tables: &mut Tables, now: Tick, id: JobId, count: u32) {
+    let Some(entry) = tables.durable.jobs.get(&id) else { return };
+    if !tables.jobs().is_unfinished(id) {
+        return;
+    }
+    let is_detached = entry.resource_request.detached;
+    let due = now.saturating_add(tables.config.client_lost_ns);
+    tables.pass.is_due |= entry.kind == JobKind::Interactive;
+    tables.update_job_deadline(id, |live| {
+        let had_subscriber = live.subscriber_count > 0;
+        live.subscriber_count = count;
+        live.had_subscriber |= had_subscriber;
+        if count > 0 || is_detached {
+            live.orphan_deadline = None;
+        } else if had_subscriber || live.orphan_deadline.is_none() {
+            live.orphan_deadline = Some(due);
+        }
+    });
+}
+
+/// Stops a job at its time limit. While its run time is uncertain, the limit is checked again later.
+pub(crate) fn on_time_limit_deadline(
+    tables: &mut Tables,
+    now: Tick,
+    id: JobId,
+    is_uncertain: bool,
+) -> Option<Request> {
+    let due = tables.jobs.live.get(&id)?.time_limit_deadline?;
+    if due > now {
+        return None;
+    }
+    if is_uncertain {
+        tables.update_job_deadline(id, |live| live.time_limit_deadline = Some(now + TIME_LIMIT_DEFERRAL_NS));
+        return None;
+    }
+    tables.update_job_deadline(id, |live| live.time_limit_deadline = None);
+    let view = tables.jobs().require(id)?;
+    // A job that only waits for its user to come and merge holds no cores.
+    let awaits_merge = view.subscriber_count() == 0 && view.phase() == JobPhase::Merging;
+    if awaits_merge || tables.jobs().continues_after_gap(id) {
+        return None;
+    }
+    Some(Request::StopJob { job: id, reason: StopReason::TimeLimit, why: String::new() })
+}
+
+/// Stops a job whose client has been gone for too long.
+pub(crate) fn on_orphan_deadline(tables: &mut Tables, now: Tick, id: JobId) -> Option<Request> {
+    let due = tables.jobs.live.get(&id)?.orphan_deadline?;
+    if due > now {
+        return None;
+    }
+    let lost_ns = tables.config.client_lost_ns;
+    if may_client_be_cut_off(tables, now, id) {
+        let later = now + lost_ns.max(TIME_LIMIT_DEFERRAL_NS);
+        tables.update_job_deadline(id, |live| live.orphan_deadline = Some(later));
+        return None;
+    }
+    tables.update_job_deadline(id, |live| live.orphan_deadline = None);
+    // The placeholder of an interactive job ignores SIGHUP.
+    let is_interactive = tables.jobs().is_client_absent(id);
+    let reason = if is_interactive { STOPPED_BY_SIGTERM } else { STOPPED_BY_SIGHUP };
+    let command = if is_interactive { "srun or salloc" } else { "dcrun" };
+    let lost_s = lost_ns / SECOND_NS;
+    let why = format!("no {command} has followed it for {lost_s} s (client_lost in dc.toml)");
+    Some(Request::StopJob { job: id, reason, why })
+}
+
+fn may_client_be_cut_off(tables: &Tables, now: Tick, id: JobId) -> bool {
+    if tables.nodes().is_scheduler_isolated(now) {
+        return true;
+    }
+    // A step's dcrun is paused with its script.
+    let Some(script) = tables.jobs().allocation_of(id) else { return false };
+    script != id && tables.nodes().may_be_paused(now, script)
+}

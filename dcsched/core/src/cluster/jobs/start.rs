@@ -1,0 +1,72 @@
+//! Gives a job its live state, after its submission or after the replay of the journal.
+
+use super::{ended, step};
+use crate::cluster::allocations::allocation;
+use crate::cluster::priority::limits::JobLoad;
+use crate::cluster::state::durable::ReplayedJobState;
+use crate::cluster::state::live_job::LiveJob;
+use crate::cluster::{Cluster, ClusterAction, JobId, Tables};
+use dc_job::job::{ArchivedJobState, Job, JobEvent, JobPhase};
+use dc_model::Tick;
+
+fn recover_ended_job(tables: &mut Tables, now: Tick, id: JobId, past: ArchivedJobState) {
+    tables.jobs.live.insert(id, LiveJob::undecoded());
+    step::reserve_step_number(tables, id);
+    ended::archive_job(tables, now, id, Some(past));
+}
+
+impl Cluster {
+    pub(crate) fn start_job(&mut self, now: Tick, id: JobId, job: Job, out: &mut Vec<ClusterAction>) {
+        self.tables.jobs.live.insert(id, LiveJob::new(job));
+        allocation::enter_allocation(&mut self.tables, id);
+        self.hold_back_if_waiting(id);
+        self.tables.set_orphan_deadline(now, id);
+        self.step_job(now, id, JobEvent::Begin, out);
+    }
+
+    /// Adds a job to the queue without decoding it: it stays stored as its submitted bytes.
+    pub(crate) fn add_undecoded_job(&mut self, now: Tick, id: JobId) {
+        if self.tables.jobs.decode_spec.is_none() {
+            return;
+        }
+        self.tables.jobs.live.insert(id, LiveJob::undecoded());
+        allocation::enter_allocation(&mut self.tables, id);
+        self.tables.set_orphan_deadline(now, id);
+        if !self.hold_back_if_waiting(id) {
+            self.tables.enqueue_undecoded_job(id);
+        }
+    }
+
+    /// Recovers a job after replay: a job without decisions is queued, an unfinished one continues, an ended one is
+    /// archived.
+    pub(crate) fn recover_job(&mut self, now: Tick, id: JobId, out: &mut Vec<ClusterAction>) {
+        let replayed = self.tables.durable.jobs.get_mut(&id).and_then(|entry| entry.replayed.take());
+        let (spec, durable) = match replayed {
+            None => return self.add_undecoded_job(now, id),
+            Some(ReplayedJobState::Archived(past)) => {
+                return recover_ended_job(&mut self.tables, now, id, past);
+            }
+            Some(ReplayedJobState::Unfinished(open)) => *open,
+        };
+        self.tables.durable.complete_kind(id, &spec);
+        if let Some(past) = ArchivedJobState::from_durable(&durable) {
+            return recover_ended_job(&mut self.tables, now, id, past);
+        }
+        let phase = durable.phase;
+        let job = Job::from_durable(self.tables.jobs().with_present_size(id, spec), durable);
+        if phase == JobPhase::New {
+            return self.start_job(now, id, job, out);
+        }
+        self.tables.jobs.live.insert(id, LiveJob::new(job));
+        allocation::enter_allocation(&mut self.tables, id);
+        self.hold_back_if_waiting(id);
+        self.tables.set_orphan_deadline(now, id);
+        self.tables.set_time_limit_deadline(now, id);
+        self.tables.jobs.unreconciled.insert(id);
+        let since = self.downtime.previous_scheduler_seen(now);
+        self.downtime.suspect_stall(&self.tables, id, since, JobLoad::default());
+        let Some(entry) = self.tables.jobs().require_entry(id) else { return };
+        let subtasks = entry.incidents().stops.cancelled_subtasks();
+        self.step_job_with_events(now, id, [JobEvent::Recover, JobEvent::Cancel { subtasks }], out);
+    }
+}

@@ -1,0 +1,153 @@
+//! A job on one node: its starter, its directory, and what the job learns when it cannot use the node any more.
+
+use crate::cluster::nodes::reconcile;
+use crate::cluster::occupancy::end;
+use crate::cluster::{Cluster, ClusterAction, JobId, Jobs, NodeId, Nodes, Tables};
+use dc_job::job::JobEvent;
+use dc_model::{GiveUp, JobUuid, Tick};
+
+impl Jobs<'_> {
+    /// Returns the unfinished job with this UUID. If there is none, the error says whether nodes should remove the
+    /// job's directories.
+    pub(crate) fn unfinished_job_by_uuid(self, uuid: JobUuid) -> Result<JobId, bool> {
+        if let Some(&id) = self.durable.job_by_uuid.get(&uuid) {
+            if self.is_unfinished(id) {
+                return Ok(id);
+            }
+            if let Some(entry) = self.require_entry(id) {
+                return Err(!entry.keeps_files());
+            }
+        }
+        // After a restore, an unknown job may be younger than the backup.
+        Err(self.durable.last_job_at_restore == 0)
+    }
+}
+
+impl Nodes<'_> {
+    /// The event that tells a job whether it may launch on a node.
+    pub(crate) fn node_usability_event(self, id: JobId, node: NodeId) -> JobEvent {
+        JobEvent::NodeWithdrawn {
+            node,
+            is_withdrawn: !self.is_node_usable_for(id, node) || self.has_node_refused(node, id),
+        }
+    }
+}
+
+impl Tables {
+    /// Requests a starter on a node if the job has none there.
+    pub(crate) fn open_starters(&mut self, id: JobId, node: NodeId, out: &mut Vec<ClusterAction>) {
+        if !self.set_has_starter(id, node, true) {
+            return;
+        }
+        out.push(ClusterAction::OpenStarter { node, job: id });
+        // The script's starter removes the TMPDIR that its steps use on this node.
+        let Some(entry) = self.jobs().require_entry(id) else { return };
+        let Some(script) = entry.resource_request.allocation else { return };
+        let Some(kind) = self.jobs().decoded_kind(script) else { return };
+        if kind.runs_script() && self.set_has_starter(script, node, true) {
+            out.push(ClusterAction::OpenStarter { node, job: script });
+        }
+    }
+}
+
+/// Remembers a job's directory on a node in which no starter has run, so that it is removed when the job ends.
+/// Launches that were in transit are repeated once the node has reported its attempts.
+pub(crate) fn on_unused_directory(
+    tables: &mut Tables,
+    node: NodeId,
+    uuid: JobUuid,
+    out: &mut Vec<ClusterAction>,
+) {
+    match tables.jobs().unfinished_job_by_uuid(uuid) {
+        Ok(id) => note_leftover_directory(tables, id, node),
+        Err(remove) => out.push(ClusterAction::CloseStarter { node, job: uuid, remove }),
+    }
+}
+
+fn note_leftover_directory(tables: &mut Tables, id: JobId, node: NodeId) {
+    if let Some(live) = tables.jobs.require_live_mut(id) {
+        live.faults_mut().leftover_dir_nodes.insert(node);
+    }
+}
+
+impl Cluster {
+    /// Handles the end of a job's starter on a node.
+    pub(crate) fn on_starter_closed(
+        &mut self,
+        now: Tick,
+        node: NodeId,
+        uuid: JobUuid,
+        asked: bool,
+        out: &mut Vec<ClusterAction>,
+    ) {
+        if asked {
+            return;
+        }
+        match self.tables.jobs().unfinished_job_by_uuid(uuid) {
+            Ok(id) if self.tables.nodes().is_before_first_launch(id, node) => {}
+            Ok(id) => {
+                note_leftover_directory(&mut self.tables, id, node);
+                // A node that is just back may have lost the starter at any time of its absence.
+                if let Some(live_node) = self.tables.nodes.live.get(&node)
+                    && let Some(since) = live_node.away_since
+                {
+                    self.downtime.credit_lost_attempts(&mut self.tables.effects(out), now, id, node, since);
+                }
+                self.lose_starter(now, id, node, out);
+            }
+            // The node still has the directory of a job that has ended.
+            Err(remove) => out.push(ClusterAction::CloseStarter { node, job: uuid, remove }),
+        }
+    }
+
+    pub(crate) fn lose_starter(&mut self, now: Tick, id: JobId, node: NodeId, out: &mut Vec<ClusterAction>) {
+        self.lose_node_shares(now, id, node, GiveUp::StarterLost, out);
+        let requests = reconcile::abandon_unreported_attempts(&mut self.tables, id, Some(node));
+        self.perform(now, requests, out);
+    }
+
+    /// Removes a job's cores on a node, and abandons all attempts that it ran there.
+    pub(crate) fn lose_node_shares(
+        &mut self,
+        now: Tick,
+        id: JobId,
+        node: NodeId,
+        mut why: GiveUp,
+        out: &mut Vec<ClusterAction>,
+    ) {
+        self.tables.set_has_starter(id, node, false);
+        let Some(live) = self.tables.jobs.live.get_mut(&id) else { return };
+        let mut events = Vec::new();
+        for (number, share) in live.node_shares.remove_on_node(node) {
+            end::give_back_share(&mut self.tables, id, node, &share.held_cores(), share.memory_bytes);
+            events.push(JobEvent::NodeShareLost { node_share: number, why });
+            // A starter is lost only once, however many node shares it had.
+            why = GiveUp::NodeLost;
+        }
+        self.tables.update_free_node(node);
+        // All events at once: the job must not launch in one lost node share because another is gone.
+        self.step_job_with_events(now, id, events, out);
+        self.tables.remove_job_from_node(id, node);
+        if let Some(live_node) = self.tables.nodes.live.get_mut(&node) {
+            live_node.outstanding_ends.remove(&id);
+        }
+        self.tables.pass.is_due = true;
+    }
+
+    /// If a node has become usable or unusable for new work, notifies the jobs that have cores there.
+    pub(crate) fn notify_node_usability(&mut self, now: Tick, node: NodeId, out: &mut Vec<ClusterAction>) {
+        self.tables.update_free_node(node);
+        let nodes = self.tables.nodes();
+        let usability = (nodes.is_node_ready(node), nodes.is_node_usable(node));
+        let Some(live) = self.tables.nodes.live.get_mut(&node) else { return };
+        if live.notified_usability == usability {
+            return;
+        }
+        live.notified_usability = usability;
+        let ids: Vec<JobId> = live.jobs.iter().copied().collect();
+        for id in ids {
+            self.step_job(now, id, self.tables.nodes().node_usability_event(id, node), out);
+        }
+        self.tables.pass.is_due = true;
+    }
+}

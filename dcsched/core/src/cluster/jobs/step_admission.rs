@@ -1,0 +1,100 @@
+//! The checks of a submitted step against its script.
+
+use super::step::NODE_CONFIG_UNAVAILABLE;
+use super::step_demand::StepDemand;
+use crate::cluster::{Admission, JobSubmission, RunId};
+use dc_job::job::{JobPhase, JobSpec};
+use dc_model::cluster::{ResourceRequest, StepRequest};
+use dc_model::{CpuBind, CpuSet};
+use std::sync::Arc;
+
+const SCRIPT_IS_OVER: &str = "Job/step already completing or completed";
+
+/// Returns the script or task of a well-formed step, and a copy of the step's request.
+fn valid_step(spec: &JobSpec, request: &ResourceRequest) -> Option<(RunId, StepRequest)> {
+    let ranks = spec.options.ranks;
+    let is_step = spec.options.is_step
+        && spec.may_span_nodes()
+        && spec.needs.len() == ranks as usize
+        && (1..=ranks).contains(&request.nodes.nodes_min)
+        && request.shape.is_none()
+        && request.own_allocation.is_none();
+    if !is_step {
+        return None;
+    }
+    if let Some(layout) = &request.step_layout
+        && !layout.is_valid_for(ranks, request.nodes.nodes_min)
+    {
+        return None;
+    }
+    let step = request.step.as_deref()?;
+    Some((RunId::new(request.allocation?, step.task), step.clone()))
+}
+
+impl Admission<'_> {
+    /// Whether the submission of an srun step or of a task's job has to wait, as it would be refused for a transient
+    /// reason.
+    #[must_use]
+    pub fn must_step_wait(self, request: &ResourceRequest) -> bool {
+        let allocations = self.tables.allocations();
+        let Some(script) = request.allocation else { return false };
+        if let Some(step) = &request.step
+            && (!self.tables.journal.has_disk_space() || allocations.is_script_unreported(script, step.task))
+        {
+            return true;
+        }
+        request.array_task.is_some() && allocations.is_script_unreported(script, request.array_task)
+    }
+
+    /// Admits a submitted step and gives it its number. Refuses a step that would not fit into its script's cores even
+    /// if all were free.
+    pub(crate) fn admit_step(self, job: &mut JobSubmission) -> Result<(), String> {
+        let jobs = self.tables.jobs();
+        let allocations = self.tables.allocations();
+        let spec = job.decoded.spec();
+        let request = &mut *job.resource_request;
+        let Some((run, mut step)) = valid_step(spec, request) else {
+            return Err("it is not a valid step of a script".to_owned());
+        };
+        let script = match jobs.get(run.job) {
+            Some(script) if script.uid() == job.uid && script.phase() == JobPhase::Running => script,
+            _ => return Err(SCRIPT_IS_OVER.to_owned()),
+        };
+        let placement = match jobs.placement_of(run.job, run.task) {
+            Some(placement) if !jobs.is_being_requeued(run.job) => placement,
+            _ => return Err(SCRIPT_IS_OVER.to_owned()),
+        };
+        step.number = self.tables.steps.next_number(run);
+        if allocations.uses_allocations(run.job) {
+            step.cpus = CpuSet::default();
+            step.devices = Vec::new();
+        } else {
+            step.cpus = placement.cpus.clone();
+            step.devices = placement.devices.clone();
+        }
+        request.no_kill &= script.resource_request().no_kill;
+        let own_nodes = allocations.nodes_of_script(run.job, run.task, placement.node);
+        let is_own =
+            |name: &String| own_nodes.iter().any(|own| self.tables.nodes().node_name(own.node) == name);
+        let has_lost_node = matches!(allocations.of_run(run), Some(held) if held.has_lost_node());
+        // The script's variables still name a lost node. `place_step` decides if the step can do without it.
+        let names_lost_node = has_lost_node && !request.nodes.only.iter().all(is_own);
+        if !names_lost_node {
+            request.nodes.only.retain(is_own);
+        }
+        let idle: Vec<_> = allocations.idle_script_pools(run.job, request, &step).collect();
+        if let CpuBind::Fixed(masks) = spec.bind() {
+            for (_, pool) in &idle {
+                let cpus = pool.cpus_of(&pool.pick_free_cores(pool.free_count()));
+                if masks.iter().any(|mask| mask.intersection(&cpus) != *mask) {
+                    return Err("CPU binding outside of job step allocation".to_owned());
+                }
+            }
+        }
+        if !names_lost_node && !StepDemand::as_requested(spec, request, &step).fits(&idle) {
+            return Err(NODE_CONFIG_UNAVAILABLE.to_owned());
+        }
+        request.step = Some(Arc::new(step));
+        Ok(())
+    }
+}
