@@ -1,23 +1,31 @@
 //! Nodes that an operator has set down: they are drained, and their jobs fare as after the loss of a node, but get their
 //! grace period.
 
-use crate::cluster::Tables;
 use crate::cluster::allocations::allocation;
-use crate::cluster::preemption::stop_notes;
-use crate::cluster::preemption::victims;
+use crate::cluster::preemption::{stop_notes, victims};
 use crate::cluster::request::Request;
-use crate::cluster::{ClusterAction, JobId, JobKind, NodeId};
+use crate::cluster::{ClusterAction, JobId, JobKind, NodeId, Tables};
 use dc_job::job::JobEvent;
 use dc_model::cluster::control::ControlRecord;
 use dc_model::{StopReason, SubtaskId};
 
 pub(crate) fn set_node_down(tables: &Tables, node: NodeId, reason: String) -> Vec<Request> {
-    let mut requests = Vec::new();
-    requests.push(Request::DrainNode { node, reason });
+    let mut requests = vec![Request::DrainNode { node, reason }];
     if tables.durable.nodes.contains_key(&node) && !tables.durable.control.down.contains(&node) {
         requests.push(Request::RecordControl(ControlRecord::NodeDown { node }));
     }
     requests
+}
+
+pub(super) fn has_jobs_on_down_nodes(tables: &Tables) -> bool {
+    for node in &tables.durable.control.down {
+        if let Some(live) = tables.nodes.live.get(node)
+            && !live.jobs.is_empty()
+        {
+            return true;
+        }
+    }
+    false
 }
 
 /// Stops what a job runs on nodes that are down, also if a node has reported it only after a restart of the scheduler.
@@ -37,48 +45,54 @@ pub(super) fn stop_job_on_down_nodes(
         };
         match target.subtask {
             Some(subtask) => subtasks.push(subtask),
-            None => {
-                requests.extend(stop_job_of_down_node(tables, id, node));
+            None if outlives_node(tables, id, node) => {
+                requests.extend(stop_steps_on_down_node(tables, id, node))
             }
+            None => requests.push(stop_job_of_down_node(tables, id, node)),
         }
     }
     requests.extend(stop_subtasks_of_down_node(tables, id, subtasks, out));
     requests
 }
 
-fn stop_job_of_down_node(tables: &mut Tables, id: JobId, node: NodeId) -> Vec<Request> {
-    let mut requests = Vec::new();
-    if outlives_node(tables, id, node) {
-        requests.extend(stop_steps_on_down_node(tables, id, node));
-        return requests;
-    }
+fn stop_job_of_down_node(tables: &mut Tables, id: JobId, node: NodeId) -> Request {
     let is_interactive = tables.jobs().kind(id) == Some(JobKind::Interactive);
     if !is_interactive && !tables.jobs().is_rerun_forbidden(id) {
-        requests.push(Request::RequeueJob(id));
-        return requests;
+        return Request::RequeueJob(id);
     }
-    tables.jobs.live.entry(id).and_modify(|live| live.faults_mut().is_node_down = true);
+    if let Some(live) = tables.jobs.require_live_mut(id) {
+        live.faults_mut().is_node_down = true;
+    }
     let why =
         format!("an operator has set {} down, and the job cannot run again", tables.nodes().node_name(node));
-    requests.push(Request::StopJob { job: id, reason: StopReason::Error, why });
-    requests
+    Request::StopJob { job: id, reason: StopReason::Error, why }
 }
 
 /// Whether a job is a script with `--no-kill` that runs on a node which is not down.
 fn outlives_node(tables: &Tables, id: JobId, node: NodeId) -> bool {
-    let script =
-        tables.jobs().get(id).filter(|view| view.resource_request().no_kill).and_then(|view| view.job());
-    let host = script.and_then(|job| job.running(SubtaskId(0))).map(|running| running.placement.node);
-    host.is_some_and(|host| !tables.durable.control.down.contains(&host))
-        && tables.jobs().allocation_cpus(id).is_some_and(|held| held.contains_key(&node))
-        && tables.jobs().decoded_kind(id) != Some(JobKind::Array)
+    let jobs = tables.jobs();
+    let Some(view) = jobs.get(id) else { return false };
+    if !view.resource_request().no_kill {
+        return false;
+    }
+    let Some(job) = view.job() else { return false };
+    let Some(script) = job.running(SubtaskId(0)) else { return false };
+    if tables.durable.control.down.contains(&script.placement.node) {
+        return false;
+    }
+    let Some(held) = jobs.allocation_cpus(id) else { return false };
+    held.contains_key(&node) && view.kind() != JobKind::Array
 }
 
 /// Takes a down node from a script as soon as its steps there have ended, before the next step can get it.
 pub(super) fn drop_down_nodes_of_scripts(tables: &mut Tables, out: &mut Vec<ClusterAction>) {
-    let down =
-        tables.durable.control.down.iter().filter_map(|node| Some((*node, tables.nodes.live.get(node)?)));
-    let held: Vec<_> = down.flat_map(|(node, live)| live.jobs.iter().map(move |id| (*id, node))).collect();
+    let mut held = Vec::new();
+    for &node in &tables.durable.control.down {
+        let Some(live) = tables.nodes.live.get(&node) else { continue };
+        for &id in &live.jobs {
+            held.push((id, node));
+        }
+    }
     for (id, node) in held {
         if outlives_node(tables, id, node) && !tables.jobs().is_being_stopped(id) {
             allocation::request_replacement_node(tables, id, node, out);
@@ -86,11 +100,11 @@ pub(super) fn drop_down_nodes_of_scripts(tables: &mut Tables, out: &mut Vec<Clus
     }
 }
 
-fn stop_steps_on_down_node(tables: &mut Tables, id: JobId, node: NodeId) -> Vec<Request> {
+fn stop_steps_on_down_node(tables: &Tables, id: JobId, node: NodeId) -> Vec<Request> {
+    let jobs = tables.jobs();
     let mut requests = Vec::new();
-    for step in tables.allocations().jobs_in(id).collect::<Vec<_>>() {
-        let is_there = tables.jobs.live.get(&step).is_some_and(|live| live.node_shares.cores_on(node) > 0);
-        if is_there && !tables.jobs().is_being_stopped(step) {
+    for step in tables.allocations().jobs_in(id) {
+        if jobs.cores_on(step, node) > 0 && !jobs.is_being_stopped(step) {
             let why = format!("an operator has set {} down", tables.nodes().node_name(node));
             requests.push(Request::StopJob { job: step, reason: StopReason::Error, why });
         }
@@ -104,18 +118,16 @@ fn stop_subtasks_of_down_node(
     mut subtasks: Vec<SubtaskId>,
     out: &mut Vec<ClusterAction>,
 ) -> Vec<Request> {
-    let mut requests = Vec::new();
-    let Some(job) = tables.jobs().get(id).and_then(|view| view.job()) else { return requests };
-    subtasks.retain(|it| {
-        job.can_requeue(*it) && job.running(*it).is_some_and(|run| !job.is_requeued(*it, run.attempt))
+    let Some(job) = tables.jobs().decoded_job(id) else { return Vec::new() };
+    subtasks.retain(|&subtask| match job.running(subtask) {
+        Some(running) => job.can_requeue(subtask) && !job.is_requeued(subtask, running.attempt),
+        None => false,
     });
     if subtasks.is_empty() {
-        return requests;
-    }
-    if tables.jobs().is_rerun_forbidden(id) {
-        requests.extend(stop_notes::cancel_tasks(tables, id, subtasks, out));
+        Vec::new()
+    } else if tables.jobs().is_rerun_forbidden(id) {
+        stop_notes::cancel_tasks(tables, id, subtasks, out)
     } else {
-        requests.push(Request::step(id, [JobEvent::Requeue { subtasks }]));
+        vec![Request::step(id, [JobEvent::Requeue { subtasks }])]
     }
-    requests
 }

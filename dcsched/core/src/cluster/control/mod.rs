@@ -7,11 +7,8 @@ pub(super) mod reboot;
 pub(super) mod state;
 pub(super) mod suspend;
 
-use crate::cluster::Nodes;
-use crate::cluster::Status;
-use crate::cluster::Tables;
 use crate::cluster::priority::policy::SECOND_NS;
-use crate::cluster::{Cluster, ClusterAction, JobId, NodeId};
+use crate::cluster::{Cluster, ClusterAction, JobId, NodeId, Nodes, Status, Tables};
 use dc_model::Tick;
 use dc_model::cluster::control::{ControlRecord, PowerState, QueueState, RebootOptions, RebootStage};
 use dc_model::cluster::{ClusterRecord, NodeState};
@@ -44,12 +41,12 @@ pub enum ControlEvent {
         node: NodeId,
         reason: String,
     },
-    /// Ignored if [`Admission::check_suspension`] refuses it.
+    /// Ignored if [`crate::cluster::Admission::check_suspension`] refuses it.
     Suspend {
         job: JobId,
         is_suspended: bool,
     },
-    /// Ignored if [`PowerSaving::check_power_order`] refuses it.
+    /// Ignored if `PowerSaving::check_power_order` refuses it.
     SetPower {
         nodes: Vec<NodeId>,
         is_on: bool,
@@ -61,8 +58,7 @@ impl Nodes<'_> {
     /// lease has to be waited for.
     pub(crate) fn is_node_going_down(self, node: NodeId) -> bool {
         let control = &self.tables.durable.control;
-        let is_ordered = control.power_of(node) == PowerState::Stopping
-            || matches!(control.reboot_stage(node), Some(RebootStage::Rebooting(_)));
+        let is_ordered = control.power_of(node) == PowerState::Stopping || control.is_rebooting(node);
         is_ordered && !self.tables.nodes.unreported.contains(&node) && self.is_node_empty(node)
     }
 
@@ -71,11 +67,10 @@ impl Nodes<'_> {
         if self.tables.nodes.held_reports.has_node(node) {
             return false;
         }
-        self.tables
-            .nodes
-            .live
-            .get(&node)
-            .is_none_or(|it| self.is_node_idle(node) && it.outstanding_ends.is_empty())
+        match self.tables.nodes.live.get(&node) {
+            Some(live) => self.is_node_idle(node) && live.outstanding_ends.is_empty(),
+            None => true,
+        }
     }
 
     /// Whether a node that takes no work is expected to do so again without an operator.
@@ -83,18 +78,26 @@ impl Nodes<'_> {
         let control = &self.tables.durable.control;
         let is_away = control.power_of(node) != PowerState::On
             || matches!(control.reboot_stage(node), Some(RebootStage::Draining | RebootStage::Rebooting(_)));
-        is_away && self.tables.durable.nodes.get(&node).is_some_and(|it| it.drain_reason.is_none())
+        if !is_away {
+            return false;
+        }
+        match self.tables.durable.nodes.get(&node) {
+            Some(record) => record.drain_reason.is_none(),
+            None => false,
+        }
     }
 
     /// A node's state in lists, where it differs from [`Nodes::node_state`].
     #[must_use]
     pub fn shown_node_state(self, node: NodeId) -> Option<NodeState> {
         let control = &self.tables.durable.control;
-        if matches!(control.reboot_stage(node), Some(RebootStage::Rebooting(_))) {
+        if control.is_rebooting(node) {
             return Some(NodeState::Rebooting);
         }
+        if control.down.contains(&node) {
+            return Some(NodeState::Down);
+        }
         match control.power_of(node) {
-            _ if control.down.contains(&node) => Some(NodeState::Down),
             PowerState::On => None,
             _ if !self.will_node_return(node) => Some(NodeState::Drained),
             PowerState::Stopping => Some(NodeState::OnDemand),
@@ -137,8 +140,8 @@ impl Cluster {
             }
             ControlEvent::CancelReboot { nodes } => {
                 for node in nodes {
-                    let requests = self.reboot_timers.cancel_reboots(&self.tables, node);
-                    self.perform(now, requests, out);
+                    let request = self.reboot_timers.cancel_reboot(&self.tables, node);
+                    self.perform(now, request, out);
                 }
             }
             ControlEvent::RebootFailed { node, reason } => {
@@ -160,14 +163,14 @@ impl Cluster {
     }
 
     pub(crate) fn node_check_due(&self) -> Option<Tick> {
-        let control = &self.tables.durable.control;
-        let has_work = !control.reboots.is_empty()
+        let has_work = !self.tables.durable.control.reboots.is_empty()
             || self.power.has_providers()
-            || control
-                .down
-                .iter()
-                .any(|node| self.tables.nodes.live.get(node).is_some_and(|it| !it.jobs.is_empty()));
-        (has_work && self.tables.journal.has_disk_space() && self.has_started).then_some(self.next_node_check)
+            || down::has_jobs_on_down_nodes(&self.tables);
+        if has_work && self.tables.journal.has_disk_space() && self.has_started {
+            Some(self.next_node_check)
+        } else {
+            None
+        }
     }
 
     /// Moves the nodes on that are down, reboot or have a provider.

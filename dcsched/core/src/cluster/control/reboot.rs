@@ -1,12 +1,9 @@
 //! `dcctl reboot`: a few nodes at a time are drained, and rebooted once they are empty.
 
-use crate::cluster::Effects;
-use crate::cluster::Nodes;
-use crate::cluster::Tables;
 use crate::cluster::priority::policy::SECOND_NS;
 use crate::cluster::query::status::display_duration;
 use crate::cluster::request::Request;
-use crate::cluster::{ClusterAction, NodeId};
+use crate::cluster::{ClusterAction, Effects, NodeId, Nodes, Tables};
 use dc_model::Tick;
 use dc_model::cluster::control::{
     NodeReboot, PowerState, RebootMode, RebootNextState, RebootOptions, RebootStage,
@@ -28,34 +25,35 @@ pub(crate) struct RebootTimers {
 }
 
 impl RebootTimers {
-    pub(super) fn cancel_reboots(&mut self, tables: &Tables, node: NodeId) -> Vec<Request> {
-        let mut requests = Vec::new();
-        if !matches!(tables.nodes().reboot_stage(node), Some(RebootStage::Rebooting(_))) {
-            requests.extend(self.set_reboot_stage(tables, node, None));
+    pub(super) fn cancel_reboot(&mut self, tables: &Tables, node: NodeId) -> Option<Request> {
+        if tables.durable.control.is_rebooting(node) {
+            return None;
         }
-        requests
+        self.set_reboot_stage(tables, node, None)
     }
 
+    /// Returns `None` if the node has no reboot.
     fn set_reboot_stage(
         &mut self,
         tables: &Tables,
         node: NodeId,
         stage: Option<RebootStage>,
-    ) -> Vec<Request> {
-        let mut requests = Vec::new();
-        let Some(options) = tables.durable.control.reboots.get(&node).map(|it| it.options.clone()) else {
-            return requests;
-        };
+    ) -> Option<Request> {
+        let options = tables.durable.control.reboots.get(&node)?.options.clone();
         let reboot = stage.map(|stage| NodeReboot { stage, options });
         self.since.remove(&node);
-        requests.push(Request::SetReboot { node, reboot });
-        requests
+        Some(Request::SetReboot { node, reboot })
     }
 
     pub(super) fn fail_reboot(&mut self, tables: &Tables, node: NodeId, reason: &str) -> Vec<Request> {
         let mut requests = Vec::new();
         let Some(RebootStage::Rebooting(boot)) = tables.nodes().reboot_stage(node) else { return requests };
-        if tables.durable.nodes[&node].drain_reason.as_ref().is_none_or(|it| it.starts_with(FAILURE_PREFIX)) {
+        let Some(record) = tables.nodes().require_record(node) else { return requests };
+        let may_set_reason = match &record.drain_reason {
+            Some(earlier) => earlier.starts_with(FAILURE_PREFIX),
+            None => true,
+        };
+        if may_set_reason {
             requests.push(Request::DrainNode { node, reason: format!("{FAILURE_PREFIX}{reason}") });
         }
         requests.extend(self.set_reboot_stage(tables, node, Some(RebootStage::Failed(boot))));
@@ -64,51 +62,53 @@ impl RebootTimers {
 
     /// Moves a node's reboot to its next stage, if that is due.
     pub(super) fn advance_reboot(&mut self, tables: &Tables, now: Tick, node: NodeId) -> Vec<Request> {
-        let mut requests = Vec::new();
-        let Some(stage) = tables.nodes().reboot_stage(node) else { return requests };
+        let Some(stage) = tables.nodes().reboot_stage(node) else { return Vec::new() };
         let boot = boot_of_ready_node(tables, node);
         let power = tables.durable.control.power_of(node);
         match stage {
             RebootStage::Rebooting(old) | RebootStage::Failed(old) if boot.is_some() && boot != Some(old) => {
-                requests.extend(self.finish_reboot(tables, node));
+                self.finish_reboot(tables, node)
             }
             // The node boots when it is next started.
             RebootStage::Queued if matches!(power, PowerState::Off | PowerState::Starting) => {
-                requests.extend(self.finish_reboot(tables, node));
+                self.finish_reboot(tables, node)
             }
-            RebootStage::Queued | RebootStage::Failed(_) => {}
-            RebootStage::Draining if !tables.durable.nodes[&node].is_up => {
-                requests.extend(self.set_reboot_stage(tables, node, Some(RebootStage::Queued)));
-            }
+            RebootStage::Queued | RebootStage::Failed(_) => Vec::new(),
             RebootStage::Draining => {
-                requests.extend(self.reboot_if_empty(tables, now, node, boot));
+                let Some(record) = tables.nodes().require_record(node) else { return Vec::new() };
+                if record.is_up {
+                    self.reboot_if_empty(tables, now, node, boot)
+                } else {
+                    Vec::from_iter(self.set_reboot_stage(tables, node, Some(RebootStage::Queued)))
+                }
             }
             RebootStage::Rebooting(_) => {
                 let since = *self.since.entry(node).or_insert(now);
                 let timeout_ns = tables.config.reboot_timeout_ns;
-                if now.saturating_sub(since) >= timeout_ns {
-                    let timeout = display_duration(timeout_ns);
-                    let why = format!("no new boot within {timeout} (reboot_timeout in dc.toml)");
-                    requests.extend(self.fail_reboot(tables, node, &why));
+                if now.saturating_sub(since) < timeout_ns {
+                    return Vec::new();
                 }
+                let timeout = display_duration(timeout_ns);
+                let why = format!("no new boot within {timeout} (reboot_timeout in dc.toml)");
+                self.fail_reboot(tables, node, &why)
             }
         }
-        requests
     }
 
     fn finish_reboot(&mut self, tables: &Tables, node: NodeId) -> Vec<Request> {
         let mut requests = Vec::new();
-        let RebootOptions { next_state, reason, .. } = tables.durable.control.reboots[&node].options.clone();
-        let drained_for = tables.durable.nodes[&node].drain_reason.as_ref();
+        let Some(reboot) = tables.durable.control.reboots.get(&node) else { return requests };
+        let Some(record) = tables.nodes().require_record(node) else { return requests };
+        let RebootOptions { next_state, reason, .. } = reboot.options.clone();
         if next_state == RebootNextState::Down {
             let reason = if reason.is_empty() { "rebooted".to_owned() } else { reason };
             requests.push(Request::SetNodeDown { node, reason });
-        } else if drained_for
-            .is_some_and(|it| next_state == RebootNextState::Resume || it.starts_with(FAILURE_PREFIX))
+        } else if let Some(drained_for) = &record.drain_reason
+            && (next_state == RebootNextState::Resume || drained_for.starts_with(FAILURE_PREFIX))
         {
             requests.push(Request::ResumeNode(node));
             // The resume itself ends a failed reboot.
-            if matches!(tables.nodes().reboot_stage(node), Some(RebootStage::Failed(_))) {
+            if matches!(reboot.stage, RebootStage::Failed(_)) {
                 return requests;
             }
         }
@@ -124,22 +124,15 @@ impl RebootTimers {
         boot: Option<[u8; 16]>,
     ) -> Vec<Request> {
         let mut requests = Vec::new();
-        let Some(boot) =
-            boot.filter(|_| tables.nodes().is_node_empty(node) && tables.nodes.unreported.is_empty())
-        else {
-            self.since.remove(&node);
-            return requests;
+        let boot = match boot {
+            Some(boot) if tables.nodes().is_node_empty(node) && tables.nodes.unreported.is_empty() => boot,
+            _ => {
+                self.since.remove(&node);
+                return requests;
+            }
         };
         let since = *self.since.entry(node).or_insert(now);
-        let is_rebooting =
-            |other: &NodeId| matches!(tables.nodes().reboot_stage(*other), Some(RebootStage::Rebooting(_)));
-        // The checkpoints that other nodes have left here need a node that stays up.
-        let is_last =
-            tables.durable.control.reboots.keys().any(is_rebooting)
-                && !tables.nodes.live.keys().any(|other| {
-                    *other != node && tables.nodes().is_node_ready(*other) && !is_rebooting(other)
-                });
-        if now.saturating_sub(since) >= EMPTY_NS_MIN && !is_last {
+        if now.saturating_sub(since) >= EMPTY_NS_MIN && !is_last_node_up(tables, node) {
             requests.extend(self.set_reboot_stage(tables, node, Some(RebootStage::Rebooting(boot))));
             self.since.insert(node, now);
             requests.push(Request::SendReboot(node));
@@ -153,23 +146,24 @@ impl RebootTimers {
         tables: &Tables,
         staying_work: impl Fn(NodeId) -> usize,
     ) -> Vec<Request> {
-        let mut requests = Vec::new();
-        let reboots = &tables.durable.control.reboots;
-        let mut taken = reboots.values().filter(|it| it.stage != RebootStage::Queued).count() as u32;
-        let is_next = |(node, it): &(&NodeId, &NodeReboot)| {
-            it.stage == RebootStage::Queued
-                && taken < it.options.at_once
-                && tables.nodes().is_node_ready(**node)
-                && tables.durable.control.power_of(**node) == PowerState::On
-                && (it.options.mode != RebootMode::WhenIdle || tables.nodes().is_node_empty(**node))
-        };
-        let with_cost = |(node, it): (&NodeId, &NodeReboot)| {
-            let used =
-                tables.nodes.live[node].cores.core_count() - tables.nodes.live[node].cores.free_count();
-            (staying_work(*node), used, *node, it.options.at_once)
-        };
-        let mut queued: Vec<_> = reboots.iter().filter(is_next).map(with_cost).collect();
+        let nodes = tables.nodes();
+        let control = &tables.durable.control;
+        let mut taken =
+            control.reboots.values().filter(|reboot| reboot.stage != RebootStage::Queued).count() as u32;
+        let mut queued = Vec::new();
+        for (&node, reboot) in &control.reboots {
+            let is_next = reboot.stage == RebootStage::Queued
+                && taken < reboot.options.at_once
+                && nodes.is_node_ready(node)
+                && control.power_of(node) == PowerState::On
+                && (reboot.options.mode != RebootMode::WhenIdle || nodes.is_node_empty(node));
+            if is_next && let Some(live) = tables.nodes.require_live(node) {
+                let used_cores = live.cores.core_count() - live.cores.free_count();
+                queued.push((staying_work(node), used_cores, node, reboot.options.at_once));
+            }
+        }
         queued.sort_unstable();
+        let mut requests = Vec::new();
         for (.., node, at_once) in queued {
             if taken < at_once {
                 taken += 1;
@@ -209,8 +203,8 @@ impl Nodes<'_> {
     }
 
     pub(crate) fn is_emptied_for_reboot(self, node: NodeId) -> bool {
-        let reboot = self.tables.durable.control.reboots.get(&node);
-        reboot.is_some_and(|it| it.stage == RebootStage::Draining && it.options.mode == RebootMode::Move)
+        let Some(reboot) = self.tables.durable.control.reboots.get(&node) else { return false };
+        reboot.stage == RebootStage::Draining && reboot.options.mode == RebootMode::Move
     }
 }
 
@@ -218,8 +212,10 @@ pub(super) fn order_reboots(tables: &Tables, nodes: &[NodeId], options: &RebootO
     let mut requests = Vec::new();
     let at_once = options.turns_for(nodes.len() as u32);
     for &node in nodes {
+        if !tables.durable.nodes.contains_key(&node) {
+            continue;
+        }
         let stage = match tables.durable.control.reboot_stage(node) {
-            _ if !tables.durable.nodes.contains_key(&node) => continue,
             Some(stage @ (RebootStage::Draining | RebootStage::Rebooting(_))) => stage,
             _ => RebootStage::Queued,
         };
@@ -231,28 +227,32 @@ pub(super) fn order_reboots(tables: &Tables, nodes: &[NodeId], options: &RebootO
 
 /// The boot ID of a node that is connected, and has listed what it runs.
 fn boot_of_ready_node(tables: &Tables, node: NodeId) -> Option<[u8; 16]> {
-    tables
-        .nodes
-        .live
-        .get(&node)
-        .filter(|_| tables.nodes().is_node_ready(node))
-        .map(|live| live.incarnation.boot_id)
+    let live = tables.nodes.live.get(&node)?;
+    if tables.nodes().is_node_ready(node) { Some(live.incarnation.boot_id) } else { None }
+}
+
+/// Whether other nodes are rebooting and no other is ready. The checkpoints that they have left here need a node that
+/// stays up.
+fn is_last_node_up(tables: &Tables, node: NodeId) -> bool {
+    let control = &tables.durable.control;
+    if !control.reboots.keys().any(|other| control.is_rebooting(*other)) {
+        return false;
+    }
+    let stays_up =
+        |other: NodeId| other != node && tables.nodes().is_node_ready(other) && !control.is_rebooting(other);
+    !tables.nodes.live.keys().copied().any(stays_up)
 }
 
 /// Whether a node still runs the boot that its reboot is to end.
 fn is_in_boot_to_end(tables: &Tables, node: NodeId) -> bool {
-    match tables.nodes.live.get(&node) {
-        Some(live) => {
-            tables.nodes().reboot_stage(node) == Some(RebootStage::Rebooting(live.incarnation.boot_id))
-        }
-        None => false,
-    }
+    let Some(live) = tables.nodes.live.get(&node) else { return false };
+    tables.nodes().reboot_stage(node) == Some(RebootStage::Rebooting(live.incarnation.boot_id))
 }
 
 pub(super) fn reboot_text(tables: &Tables, node: NodeId) -> Option<String> {
-    let NodeReboot { stage, options } = tables.durable.control.reboots.get(&node)?;
-    let failed =
-        || tables.durable.control.reboots.iter().find(|(_, it)| matches!(it.stage, RebootStage::Failed(_)));
+    let reboots = &tables.durable.control.reboots;
+    let NodeReboot { stage, options } = reboots.get(&node)?;
+    let failed = || reboots.iter().find(|(_, reboot)| matches!(reboot.stage, RebootStage::Failed(_)));
     let text = match stage {
         RebootStage::Queued if options.mode == RebootMode::WhenIdle => "reboots when it is idle".to_owned(),
         RebootStage::Queued => match failed() {

@@ -36,16 +36,25 @@ impl ControlState {
     pub fn apply(&mut self, record: &ControlRecord) {
         match record {
             ControlRecord::QueueState { queue, set } => set_entry(&mut self.queues, queue.clone(), *set),
-            ControlRecord::NodeDown { node } => _ = self.down.insert(*node),
-            ControlRecord::Reboot { node, reboot } => set_entry(&mut self.reboots, *node, reboot.clone()),
-            ControlRecord::Power { node, state } => {
-                set_entry(&mut self.power, *node, Some(*state).filter(|it| *it != PowerState::On))
+            ControlRecord::NodeDown { node } => {
+                self.down.insert(*node);
             }
-            ControlRecord::Suspended { job, since } => _ = self.suspended.insert(*job, *since),
+            ControlRecord::Reboot { node, reboot } => set_entry(&mut self.reboots, *node, reboot.clone()),
+            ControlRecord::Power { node, state: PowerState::On } => {
+                self.power.remove(node);
+            }
+            ControlRecord::Power { node, state } => {
+                self.power.insert(*node, *state);
+            }
+            ControlRecord::Suspended { job, since } => {
+                self.suspended.insert(*job, *since);
+            }
             ControlRecord::TasksHeld { job, subtasks, held } => {
                 let tasks = Arc::make_mut(self.held_tasks.entry(*job).or_default());
-                let held = Some(*held).filter(|it| *it != Hold::No);
-                subtasks.iter().for_each(|subtask| set_entry(tasks, *subtask, held));
+                let hold = if *held == Hold::No { None } else { Some(*held) };
+                for subtask in subtasks {
+                    set_entry(tasks, *subtask, hold);
+                }
             }
         }
     }
@@ -70,7 +79,16 @@ impl ControlState {
     }
 
     pub fn reboot_stage(&self, node: NodeId) -> Option<RebootStage> {
-        self.reboots.get(&node).map(|it| it.stage)
+        Some(self.reboots.get(&node)?.stage)
+    }
+
+    pub fn is_rebooting(&self, node: NodeId) -> bool {
+        matches!(self.reboot_stage(node), Some(RebootStage::Rebooting(_)))
+    }
+
+    /// Whether a node has a reboot that waits no longer for its turn.
+    pub fn has_reboot_begun(&self, node: NodeId) -> bool {
+        !matches!(self.reboot_stage(node), None | Some(RebootStage::Queued))
     }
 
     pub fn power_of(&self, node: NodeId) -> PowerState {
@@ -79,12 +97,14 @@ impl ControlState {
 
     /// Whether a reboot or a stop keeps new work off a node.
     pub fn closes_node(&self, node: NodeId) -> bool {
-        self.reboot_stage(node).is_some_and(|stage| stage != RebootStage::Queued)
-            || self.power_of(node) == PowerState::Stopping
+        self.has_reboot_begun(node) || self.power_of(node) == PowerState::Stopping
     }
 
     /// Since when a job, or the script that it runs in, is suspended.
     pub fn suspended_since(&self, job: JobId, allocation: Option<JobId>) -> Option<Tick> {
-        [job].into_iter().chain(allocation).find_map(|id| *self.suspended.get(&id)?)
+        if let Some(Some(since)) = self.suspended.get(&job) {
+            return Some(*since);
+        }
+        *self.suspended.get(&allocation?)?
     }
 }

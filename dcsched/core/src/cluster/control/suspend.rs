@@ -1,10 +1,7 @@
 //! Jobs that an operator has suspended. They keep their cores, launch nothing, and their run time stands still.
 
-use crate::cluster::Admission;
-use crate::cluster::Jobs;
-use crate::cluster::Tables;
 use crate::cluster::request::Request;
-use crate::cluster::{Cluster, ClusterAction, JobId, NodeId};
+use crate::cluster::{Admission, Cluster, ClusterAction, JobId, Jobs, NodeId, Tables};
 use dc_model::Tick;
 use dc_model::cluster::control::ControlRecord;
 
@@ -12,39 +9,46 @@ impl Jobs<'_> {
     /// Whether a job, or the script that it runs in, is suspended.
     #[must_use]
     pub fn is_suspended(self, id: JobId) -> bool {
-        !self.durable.control.suspended.is_empty()
-            && self.get(id).is_some_and(|it| it.suspended_since().is_some())
+        if self.durable.control.suspended.is_empty() {
+            return false;
+        }
+        let Some(view) = self.get(id) else { return false };
+        view.suspended_since().is_some()
     }
 
     /// A job, and the unfinished jobs in its allocation or in its tasks.
     fn jobs_suspended_with(self, id: JobId) -> Vec<JobId> {
-        let later = self.durable.jobs.range(id..).filter(|(_, entry)| entry.end.is_none());
-        later
-            .filter(|(job, entry)| **job == id || entry.resource_request.allocation == Some(id))
-            .map(|it| *it.0)
-            .collect()
+        let mut jobs = Vec::new();
+        for (&job, entry) in self.durable.jobs.range(id..) {
+            if entry.end.is_none() && (job == id || entry.resource_request.allocation == Some(id)) {
+                jobs.push(job);
+            }
+        }
+        jobs
     }
 }
 
 impl Admission<'_> {
     /// Checks that a job can be suspended, or continued. An error is a one-line message.
     pub fn check_suspension(self, id: JobId, is_suspended: bool) -> Result<(), String> {
-        let view = self.tables.jobs().get(id).ok_or_else(|| format!("there is no job {id}"))?;
-        Err(match view.resource_request().allocation {
-            _ if view.status().is_some() => format!("job {id} has ended"),
-            Some(outer) => format!("job {id} runs inside job {outer}: name that one"),
-            None if !is_suspended && view.first_launch().is_none() => {
-                format!("job {id} does not run: dcctl release {id} ends a hold")
-            }
-            None if !is_suspended => return Ok(()),
-            None if self.tables.jobs().is_being_stopped(id) => {
-                format!("job {id} is ending, and cannot be suspended")
-            }
-            None if view.first_launch().is_none() => {
-                format!("job {id} does not run: dcctl hold {id} keeps it from starting")
-            }
-            None => return Ok(()),
-        })
+        let jobs = self.tables.jobs();
+        let Some(view) = jobs.get(id) else { return Err(format!("there is no job {id}")) };
+        if view.status().is_some() {
+            return Err(format!("job {id} has ended"));
+        }
+        if let Some(outer) = view.resource_request().allocation {
+            return Err(format!("job {id} runs inside job {outer}: name that one"));
+        }
+        if is_suspended && jobs.is_being_stopped(id) {
+            return Err(format!("job {id} is ending, and cannot be suspended"));
+        }
+        if view.first_launch().is_some() {
+            Ok(())
+        } else if is_suspended {
+            Err(format!("job {id} does not run: dcctl hold {id} keeps it from starting"))
+        } else {
+            Err(format!("job {id} does not run: dcctl release {id} ends a hold"))
+        }
     }
 }
 
@@ -56,13 +60,17 @@ pub(super) fn on_suspend(
     out: &mut Vec<ClusterAction>,
 ) -> Vec<Request> {
     let mut requests = Vec::new();
-    if !is_suspended {
-        requests.push(Request::EndSuspension(id));
-        requests.extend(tables.jobs().jobs_suspended_with(id).into_iter().map(Request::RefreshJob));
-    } else if !tables.jobs().is_suspended(id) && tables.admission().check_suspension(id, true).is_ok() {
+    if is_suspended {
+        if tables.jobs().is_suspended(id) || tables.admission().check_suspension(id, true).is_err() {
+            return requests;
+        }
         tables.record_control(ControlRecord::Suspended { job: id, since: Some(now) }, out);
         order_suspension(tables, id, true, out);
-        requests.extend(tables.jobs().jobs_suspended_with(id).into_iter().map(Request::RefreshJob));
+    } else {
+        requests.push(Request::EndSuspension(id));
+    }
+    for job in tables.jobs().jobs_suspended_with(id) {
+        requests.push(Request::RefreshJob(job));
     }
     requests
 }
@@ -74,20 +82,19 @@ fn order_suspension(tables: &Tables, id: JobId, is_suspended: bool, out: &mut Ve
         jobs.reverse();
     }
     for id in jobs {
-        let (Some(live), Some(entry)) = (tables.jobs.live.get(&id), tables.durable.jobs.get(&id)) else {
-            continue;
-        };
-        let order = |node: &NodeId| ClusterAction::Suspend { node: *node, job: entry.uuid, is_suspended };
-        out.extend(live.starter_nodes.iter().map(order));
+        let Some(live) = tables.jobs.live.get(&id) else { continue };
+        let Some(entry) = tables.jobs().require_entry(id) else { continue };
+        for &node in &live.starter_nodes {
+            out.push(ClusterAction::Suspend { node, job: entry.uuid, is_suspended });
+        }
     }
 }
 
 /// Repeats the last order for a job's starter, whose node has registered.
 pub(crate) fn repeat_suspension(tables: &Tables, node: NodeId, id: JobId, out: &mut Vec<ClusterAction>) {
     let Some(entry) = tables.durable.jobs.get(&id) else { return };
-    if let Some(since) =
-        tables.durable.control.suspended.get(&entry.resource_request.allocation.unwrap_or(id))
-    {
+    let outer = entry.resource_request.allocation.unwrap_or(id);
+    if let Some(since) = tables.durable.control.suspended.get(&outer) {
         out.push(ClusterAction::Suspend { node, job: entry.uuid, is_suspended: since.is_some() });
     }
 }
