@@ -3,13 +3,11 @@
 
 mod plan;
 
-use crate::cluster::Effects;
-use crate::cluster::Tables;
 use crate::cluster::query::status::display_duration;
 use crate::cluster::request::Request;
-use crate::cluster::{Cluster, ClusterAction, JobId, NodeId};
+use crate::cluster::{Cluster, ClusterAction, Effects, JobId, NodeId, Tables};
 use dc_model::Tick;
-use dc_model::cluster::control::{ControlRecord, PowerState, RebootStage};
+use dc_model::cluster::control::{ControlRecord, PowerState};
 use dc_model::cluster::{ClusterRecord, NodeSize};
 use dc_model::syntax::hostlist;
 use std::collections::{BTreeMap, BTreeSet};
@@ -39,13 +37,20 @@ pub enum ProviderCommand {
     Stop,
 }
 
+#[derive(Clone, Copy, Debug)]
+struct PowerTimer {
+    /// Since when the node is in its state, or idle.
+    since: Tick,
+    /// How many subtasks the node had done then.
+    subtasks_done: u64,
+}
+
 /// What is not journalled about power saving. A restarted scheduler starts its timers again.
 #[derive(Default, Debug)]
 pub(crate) struct PowerSaving {
     providers: Vec<PowerRules>,
     provider_of: BTreeMap<String, usize>,
-    /// Since when a node is in its state, or idle; and how many subtasks it had done then.
-    since: BTreeMap<NodeId, (Tick, u64)>,
+    timers: BTreeMap<NodeId, PowerTimer>,
     /// The nodes that are not up and that waiting jobs need, by job.
     awaited: BTreeMap<JobId, BTreeSet<NodeId>>,
     /// Commands by provider, which run once the journal's record `unsent_seq` is durable.
@@ -115,31 +120,29 @@ impl PowerSaving {
     pub(crate) fn recover_power_saving(&mut self, effects: &mut Effects<'_>) {
         for (name, provider) in self.provider_of.clone() {
             let Some(size) = self.providers[provider].size.clone() else { continue };
-            let node = effects.nodes().node_by_name(&name).unwrap_or_else(|| {
-                let node = effects.durable.last_node + 1;
-                effects.commit(ClusterRecord::NodeSeen { node, name });
-                effects.commit(ClusterRecord::Control {
-                    record: ControlRecord::Power { node, state: PowerState::Off },
-                });
-                node
-            });
-            let known = &effects.durable.nodes[&node];
+            let node = match effects.nodes().node_by_name(&name) {
+                Some(node) => node,
+                None => {
+                    let node = effects.durable.last_node + 1;
+                    effects.commit(ClusterRecord::NodeSeen { node, name });
+                    record_power_state(effects, node, PowerState::Off);
+                    node
+                }
+            };
+            let Some(known) = effects.nodes().require_record(node) else { continue };
             if known.state_dir_id.is_none() && !known.is_up && known.size.as_ref() != Some(&size) {
                 effects.commit(ClusterRecord::NodeSized { node, size });
             }
         }
         for (node, state) in effects.durable.control.power.clone() {
-            match (self.provider_of(effects, node), state) {
-                (None, _) => effects.commit(ClusterRecord::Control {
-                    record: ControlRecord::Power { node, state: PowerState::On },
-                }),
-                (Some(provider), PowerState::Starting) => {
-                    self.queue_command(effects, provider, ProviderCommand::Start, node);
-                }
-                (Some(provider), PowerState::Stopping) => {
-                    self.queue_command(effects, provider, ProviderCommand::Stop, node);
-                }
-                _ => {}
+            let Some(provider) = self.provider_of(effects, node) else {
+                record_power_state(effects, node, PowerState::On);
+                continue;
+            };
+            match state {
+                PowerState::Starting => self.queue_command(effects, provider, ProviderCommand::Start, node),
+                PowerState::Stopping => self.queue_command(effects, provider, ProviderCommand::Stop, node),
+                PowerState::On | PowerState::Off => {}
             }
         }
     }
@@ -176,25 +179,28 @@ impl PowerSaving {
         node: NodeId,
         is_wanted: bool,
     ) -> Vec<Request> {
-        let mut requests = Vec::new();
-        let Some(provider) = self.provider_of(tables, node) else { return requests };
+        let Some(provider) = self.provider_of(tables, node) else { return Vec::new() };
         let state = tables.durable.control.power_of(node);
-        let done = tables.nodes.live.get(&node).map_or(0, |live| live.subtasks_done);
+        let subtasks_done = match tables.nodes.live.get(&node) {
+            Some(live) => live.subtasks_done,
+            None => 0,
+        };
+        let restarted = PowerTimer { since: now, subtasks_done };
         let is_busy = state == PowerState::On && must_stay_on(tables, node);
-        let since = self.since.entry(node).or_insert((now, done));
-        if is_busy || since.1 != done {
-            *since = (now, done);
+        let timer = self.timers.entry(node).or_insert(restarted);
+        if is_busy || timer.subtasks_done != subtasks_done {
+            *timer = restarted;
         }
         let facts = PowerFacts {
-            elapsed_ns: now.saturating_sub(since.0),
+            elapsed_ns: now.saturating_sub(timer.since),
             is_running: tables.nodes().is_node_ready(node) && !tables.nodes().is_node_silent(now, node),
             is_wanted,
         };
-        if let Some((next, commands)) = self.providers[provider].transition(state, facts) {
-            self.since.insert(node, (now, done));
-            requests.extend(self.set_power_state(tables, (node, provider), next, commands));
-        }
-        requests
+        let Some((next, commands)) = self.providers[provider].transition(state, facts) else {
+            return Vec::new();
+        };
+        self.timers.insert(node, restarted);
+        self.set_power_state(tables, node, provider, next, commands)
     }
 
     /// Remembers the planned nodes that take no work yet, for the jobs' pending reasons.
@@ -212,47 +218,48 @@ impl PowerSaving {
 
     /// Checks that an operator can have a node started or stopped. An error is a one-line message.
     pub(crate) fn check_power_order(&self, tables: &Tables, node: NodeId, is_on: bool) -> Result<(), String> {
-        let why = match tables.durable.control.power_of(node) {
-            _ if self.provider_of(tables, node).is_none() => {
-                "has no provider of the kind \"command\": see dc-power(7)"
-            }
-            PowerState::Stopping if is_on => "is being stopped: try again after stop_timeout",
-            PowerState::On if !is_on && is_needed_by_jobs(tables, node) => {
-                "has jobs, or their files: drain it or set it down, and try again when they have left"
-            }
-            _ if !is_on && matches!(tables.nodes().reboot_stage(node), Some(RebootStage::Rebooting(_))) => {
-                "is rebooting: try again when it is back"
-            }
-            _ => return Ok(()),
+        let control = &tables.durable.control;
+        let state = control.power_of(node);
+        let why = if self.provider_of(tables, node).is_none() {
+            "has no provider of the kind \"command\": see dc-power(7)"
+        } else if is_on && state == PowerState::Stopping {
+            "is being stopped: try again after stop_timeout"
+        } else if !is_on && state == PowerState::On && is_needed_by_jobs(tables, node) {
+            "has jobs, or their files: drain it or set it down, and try again when they have left"
+        } else if !is_on && control.is_rebooting(node) {
+            "is rebooting: try again when it is back"
+        } else {
+            return Ok(());
         };
         Err(format!("{} {why}", tables.nodes().node_name(node)))
     }
 
     pub(crate) fn on_power_order(&mut self, tables: &Tables, node: NodeId, is_on: bool) -> Vec<Request> {
-        let mut requests = Vec::new();
-        let provider =
-            self.provider_of(tables, node).filter(|_| self.check_power_order(tables, node, is_on).is_ok());
-        let Some(provider) = provider else { return requests };
-        let (next, command) = match (tables.durable.control.power_of(node), is_on) {
-            (PowerState::Off, true) => (PowerState::Starting, ProviderCommand::Start),
-            (PowerState::On | PowerState::Starting, false) => (PowerState::Stopping, ProviderCommand::Stop),
-            _ => return requests,
+        let Some(provider) = self.provider_of(tables, node) else { return Vec::new() };
+        if self.check_power_order(tables, node, is_on).is_err() {
+            return Vec::new();
+        }
+        let (next, command) = match tables.durable.control.power_of(node) {
+            PowerState::Off if is_on => (PowerState::Starting, ProviderCommand::Start),
+            PowerState::On | PowerState::Starting if !is_on => (PowerState::Stopping, ProviderCommand::Stop),
+            _ => return Vec::new(),
         };
-        self.since.remove(&node);
-        requests.extend(self.set_power_state(tables, (node, provider), next, &[command]));
-        requests
+        self.timers.remove(&node);
+        self.set_power_state(tables, node, provider, next, &[command])
     }
 
     fn set_power_state(
         &self,
         tables: &Tables,
-        (node, provider): (NodeId, usize),
+        node: NodeId,
+        provider: usize,
         state: PowerState,
         commands: &[ProviderCommand],
     ) -> Vec<Request> {
         let mut requests = Vec::new();
         if commands.contains(&ProviderCommand::StartFailed)
-            && tables.durable.nodes[&node].drain_reason.is_none()
+            && let Some(record) = tables.nodes().require_record(node)
+            && record.drain_reason.is_none()
         {
             let PowerRules { name, start_timeout_ns, .. } = &self.providers[provider];
             let timeout = display_duration(*start_timeout_ns);
@@ -282,14 +289,14 @@ impl PowerSaving {
         };
         let PowerRules { name, size, .. } = &self.providers[self.provider_of(tables, node)?];
         let cpus = |size: &NodeSize| size.cores * size.threads_per_core.max(1);
-        Some(match tables.nodes().node_size(node).map(cpus).zip(size.as_ref().map(cpus)) {
-            Some((found, declared)) if found < declared => {
-                format!(
-                    "{state} (provider {name}); it has {found} of the {declared} CPUs that dc.toml gives it"
-                )
-            }
-            _ => format!("{state} (provider {name})"),
-        })
+        let mut text = format!("{state} (provider {name})");
+        if let Some(found) = tables.nodes().node_size(node).map(cpus)
+            && let Some(declared) = size.as_ref().map(cpus)
+            && found < declared
+        {
+            text += &format!("; it has {found} of the {declared} CPUs that dc.toml gives it");
+        }
+        Some(text)
     }
 
     /// The pending reason of a job for which nodes are being started.
@@ -303,24 +310,41 @@ impl PowerSaving {
 
 /// Whether a node has jobs, or files of jobs that have not ended.
 fn is_needed_by_jobs(tables: &Tables, node: NodeId) -> bool {
-    // Scripts write their output to files. Other jobs leave output and results with their starters.
-    let has_files = |id: &JobId| {
-        !tables.jobs().is_script(*id) || tables.jobs.live.get(id).is_some_and(|it| it.has_checkpoints)
-    };
-    !tables.nodes().is_node_empty(node)
-        || tables.nodes.unreported.contains(&node)
-        || tables.nodes.live.get(&node).is_some_and(|live| live.starter_jobs.iter().any(has_files))
+    if !tables.nodes().is_node_empty(node) || tables.nodes.unreported.contains(&node) {
+        return true;
+    }
+    let Some(live) = tables.nodes.live.get(&node) else { return false };
+    for &id in &live.starter_jobs {
+        // Scripts write their output to files. Other jobs leave output and results with their starters.
+        if !tables.jobs().is_script(id) {
+            return true;
+        }
+        if let Some(script) = tables.jobs.require_live(id)
+            && script.has_checkpoints
+        {
+            return true;
+        }
+    }
+    false
 }
 
 /// Whether a node stays on, for jobs or for an operator.
 fn must_stay_on(tables: &Tables, node: NodeId) -> bool {
-    is_needed_by_jobs(tables, node)
-        || tables.durable.nodes[&node]
-            .drain_reason
-            .as_ref()
-            .is_some_and(|reason| !reason.starts_with(START_FAILURE_PREFIX))
-        || tables.nodes().reboot_stage(node).is_some_and(|stage| stage != RebootStage::Queued)
+    if is_needed_by_jobs(tables, node) {
+        return true;
+    }
+    if let Some(record) = tables.nodes().require_record(node)
+        && let Some(reason) = &record.drain_reason
+        && !reason.starts_with(START_FAILURE_PREFIX)
+    {
+        return true;
+    }
+    tables.durable.control.has_reboot_begun(node)
         || tables.nodes().is_in_maintenance(node, tables.queue_index.now)
+}
+
+fn record_power_state(effects: &mut Effects<'_>, node: NodeId, state: PowerState) {
+    effects.commit(ClusterRecord::Control { record: ControlRecord::Power { node, state } });
 }
 
 impl Cluster {

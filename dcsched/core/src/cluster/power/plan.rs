@@ -1,17 +1,16 @@
 //! Which nodes the waiting jobs need. In the order of their priorities the jobs are placed, on paper, on what is free,
 //! then on the nodes that are being started, and then on those that are off.
 
-use crate::cluster::Tables;
 use crate::cluster::power::PowerSaving;
 use crate::cluster::priority::limits::LimitedResource;
 use crate::cluster::priority::multifactor::{PriorityKey, PriorityWalk};
 use crate::cluster::scheduling::free_nodes::NodeTier;
 use crate::cluster::shape::{NodeOffer, NodeShape, ShapeDemand, ShapeLimits, ShapeRules, choose_shape};
 use crate::cluster::state::resource_amount::ResourceAmount;
-use crate::cluster::{JobId, NodeId};
+use crate::cluster::{JobId, NodeId, Tables};
 use dc_job::job::MaxSubtaskNeed;
 use dc_model::cluster::control::PowerState;
-use dc_model::cluster::{MemoryRequest, ShapeRequest};
+use dc_model::cluster::{MemoryRequest, NodeSize, ShapeRequest};
 use dc_model::{GresCounts, Tick};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -57,26 +56,24 @@ impl PowerSaving {
         if tables.queue_index.heads.is_empty() || !tables.durable.nodes.keys().any(has_choice) {
             return planned;
         }
-        let (mut plan, mut walk) = (NodePlan::new(tables, self, now), PriorityWalk::new(tables));
+        let index = &tables.queue_index;
+        let mut plan = NodePlan::new(tables, self, now);
+        let mut walk = PriorityWalk::new(tables);
         for _ in 0..PLANNED_JOBS_MAX {
-            let Some(key) =
-                walk.next(tables).filter(|_| plan.scans < NODE_SCANS_MAX && !plan.rooms.is_empty())
-            else {
+            let Some(key) = walk.next(tables) else { break };
+            if plan.scans >= NODE_SCANS_MAX || plan.rooms.is_empty() {
                 break;
-            };
+            }
             // A rule that blocks one job mostly blocks its whole subqueue, which must not use up the plan.
             let rule = tables.rules().blocking_rule(key.id);
-            let is_open = tables
-                .queue_index
-                .calendar
-                .queue_opens_at(tables.queue_index.subqueues[key.subqueue].queue, now)
-                <= now;
+            let is_open = index.calendar.queue_opens_at(index.subqueues[key.subqueue].queue, now) <= now;
             if is_open
                 && rule.is_none()
                 && !planned.contains_key(&key.id)
                 && !tables.jobs.unreconciled.contains(&key.id)
+                && let Some(nodes) = plan.place_job(key)
             {
-                planned.extend(plan.place_job(key).map(|nodes| (key.id, nodes)));
+                planned.insert(key.id, nodes);
             }
             if is_open && (rule.is_none() || tables.queues().needs_gpus(key.id)) {
                 walk.continue_subqueue(tables, key);
@@ -87,15 +84,20 @@ impl PowerSaving {
 }
 
 fn node_demand(tables: &Tables, id: JobId) -> Option<NodeDemand> {
-    let (request, live) = (&tables.durable.jobs.get(&id)?.resource_request, tables.jobs.live.get(&id)?);
+    let request = &tables.durable.jobs.get(&id)?.resource_request;
+    let live = tables.jobs.live.get(&id)?;
     let mut shape = tables.placement().shape_demand(id);
-    shape.iter_mut().for_each(|it| it.request.prefers_most_nodes = false);
+    if let Some(shape) = &mut shape {
+        shape.request.prefers_most_nodes = false;
+    }
     if request.own_allocation.is_some() {
         return Some(NodeDemand { shape: shape?, count: 1, is_divisible: false, runs: 1 });
     }
     let spec = tables.jobs().spec_of(id)?;
-    let need =
-        live.job.as_ref().map_or_else(|| MaxSubtaskNeed::from_needs(&spec.needs), |job| job.max_need());
+    let need = match &live.job {
+        Some(job) => job.max_need(),
+        None => MaxSubtaskNeed::from_needs(&spec.needs),
+    };
     let waiting = match &live.job {
         Some(job) => job.core_demand().cores.div_ceil(job.core_demand().piece.max(1).into()),
         None => u64::from(request.ranks_max.unwrap_or(spec.options.ranks)).min(spec.needs.len() as u64),
@@ -104,7 +106,12 @@ fn node_demand(tables: &Tables, id: JobId) -> Option<NodeDemand> {
     if let Some(shape) = shape {
         return Some(NodeDemand { shape, count: waiting, is_divisible: false, runs });
     }
-    let (nodes, cores, is_gang) = (&request.nodes, need.cores.max(1), spec.is_gang());
+    if waiting == 0 {
+        return None;
+    }
+    let nodes = &request.nodes;
+    let cores = need.cores.max(1);
+    let is_gang = spec.is_gang();
     let of_ranks = ShapeRequest {
         nodes_min: tables.placement().nodes_needed(id),
         nodes_max: if is_gang && !spec.may_span_nodes() { 1 } else { nodes.nodes_max },
@@ -121,48 +128,48 @@ fn node_demand(tables: &Tables, id: JobId) -> Option<NodeDemand> {
         ..ShapeRequest::default()
     };
     let shape = ShapeDemand::new(of_ranks, ShapeRules::default());
-    (waiting > 0).then_some(NodeDemand { shape, count: 1, is_divisible: !is_gang, runs })
+    Some(NodeDemand { shape, count: 1, is_divisible: !is_gang, runs })
+}
+
+fn whole_node(size: &NodeSize) -> ResourceAmount {
+    ResourceAmount::from_devices(size.cores, size.mem_bytes, &size.devices)
 }
 
 impl<'a> NodePlan<'a> {
     fn new(tables: &'a Tables, power: &'a PowerSaving, now: Tick) -> Self {
-        let free = tables.nodes.free.iter().map(|it| {
-            let pool = &tables.nodes.live[&it.node].cores;
-            (
-                it.node,
-                ResourceAmount::from_devices(
-                    pool.free_count(),
-                    pool.memory_free_bytes(),
-                    &pool.device_pool.free,
-                ),
-            )
-        });
+        let nodes = tables.nodes();
+        let policy = &tables.queue_index.policy;
+        let mut rooms = VecDeque::new();
+        for free in tables.nodes.free.iter() {
+            let Some(live) = tables.nodes.require_live(free.node) else { continue };
+            let pool = &live.cores;
+            let room = ResourceAmount::from_devices(
+                pool.free_count(),
+                pool.memory_free_bytes(),
+                &pool.device_pool.free,
+            );
+            rooms.push_back((free.node, room));
+        }
         let mut away = Vec::new();
         for (&node, &state) in &tables.durable.control.power {
-            let is_coming = tables.nodes().will_node_return(node) && !tables.nodes().is_node_usable(node);
-            let Some(size) = tables.nodes().node_size(node).filter(|_| is_coming) else { continue };
-            let delay =
-                [PowerState::Starting, PowerState::Off].iter().position(|it| *it == state).unwrap_or(2);
-            let tier = NodeTier::new(
-                tables.queue_index.policy.node_weights.of(tables.nodes().node_name(node)),
-                size,
-            );
+            if !nodes.will_node_return(node) || nodes.is_node_usable(node) {
+                continue;
+            }
+            let Some(size) = nodes.node_size(node) else { continue };
+            let delay = match state {
+                PowerState::Starting => 0,
+                PowerState::Off => 1,
+                PowerState::Stopping | PowerState::On => 2,
+            };
+            let tier = NodeTier::new(policy.node_weights.of(nodes.node_name(node)), size);
             away.push((delay, tier, node, size));
         }
         away.sort_unstable();
-        let away = away
-            .into_iter()
-            .map(|(.., node, it)| (node, ResourceAmount::from_devices(it.cores, it.mem_bytes, &it.devices)));
-        let reservations_left = tables.queue_index.policy.backfill_depth.max(1);
-        Self {
-            tables,
-            power,
-            now,
-            rooms: free.chain(away).collect(),
-            loads: BTreeMap::new(),
-            scans: 0,
-            reservations_left,
+        for (.., node, size) in away {
+            rooms.push_back((node, whole_node(size)));
         }
+        let reservations_left = policy.backfill_depth.max(1);
+        Self { tables, power, now, rooms, loads: BTreeMap::new(), scans: 0, reservations_left }
     }
 
     fn place_job(&mut self, key: PriorityKey) -> Option<BTreeSet<NodeId>> {
@@ -170,7 +177,8 @@ impl<'a> NodePlan<'a> {
         let mut nodes = BTreeSet::new();
         while demand.count > 0 && self.scans < NODE_SCANS_MAX {
             let [cores, gpus, runs] = self.limits_left(key);
-            let (limits, mut shape) = (ShapeLimits { cores, gpus }, Vec::new());
+            let limits = ShapeLimits { cores, gpus };
+            let mut shape = Vec::new();
             if demand.is_divisible {
                 shape = self.spread_subtasks(key, &demand, [cores, gpus, runs]);
             } else if runs >= demand.runs {
@@ -182,9 +190,9 @@ impl<'a> NodePlan<'a> {
             if shape.is_empty() {
                 break;
             }
-            let tasks = shape.iter().map(|it| u64::from(it.tasks)).sum::<u64>();
+            let tasks = shape.iter().map(|part| u64::from(part.tasks)).sum::<u64>();
             self.take(key, &shape, if demand.is_divisible { tasks * demand.runs } else { demand.runs });
-            nodes.extend(shape.iter().map(|it| it.node));
+            nodes.extend(shape.iter().map(|part| part.node));
             demand.count -= 1;
         }
         Some(nodes)
@@ -192,35 +200,53 @@ impl<'a> NodePlan<'a> {
 
     /// The cores, GPUs and runs that the site's limits leave to a job.
     fn limits_left(&self, key: PriorityKey) -> [u64; 3] {
+        LimitedResource::ALL.map(|kind| self.limit_left(key, kind))
+    }
+
+    fn limit_left(&self, key: PriorityKey, kind: LimitedResource) -> u64 {
         let index = &self.tables.queue_index;
-        LimitedResource::ALL.map(|kind| {
-            let left = |at: &usize| {
-                let (max, used) = index.limit_counters[*at].limit_and_usage(kind)?;
-                Some(max.saturating_sub(used + self.loads.get(at).map_or(0, |load| load[kind as usize])))
+        let mut left = u64::MAX;
+        for counter in &index.subqueues[key.subqueue].limit_counters {
+            let Some((max, used)) = index.limit_counters[*counter].limit_and_usage(kind) else { continue };
+            let planned = match self.loads.get(counter) {
+                Some(load) => load[kind as usize],
+                None => 0,
             };
-            index.subqueues[key.subqueue].limit_counters.iter().filter_map(left).min().unwrap_or(u64::MAX)
-        })
+            left = left.min(max.saturating_sub(used + planned));
+        }
+        left
     }
 
     fn may_use(&self, key: PriorityKey, node: NodeId) -> bool {
-        let (tables, id) = (self.tables, key.id);
-        let has_waited = || match self.power.provider_of(tables, node) {
-            Some(provider) if tables.durable.control.power_of(node) == PowerState::Off => {
-                tables.queues().eligible_since(id).saturating_add(self.power.providers[provider].wait_ns)
-                    <= self.now
-            }
-            _ => true,
-        };
-        tables.rules().subqueue_has_node(&tables.queue_index.subqueues[key.subqueue], node)
-            && tables
-                .jobs()
-                .node_request_of(id)
-                .is_some_and(|request| request.allows_node(tables.nodes().node_name(node)))
-            && tables.jobs().allocation_cpus(id).is_none_or(|held| !held.contains_key(&node))
-            && tables.rules().meets_constraint(id, node)
+        let tables = self.tables;
+        let rules = tables.rules();
+        let id = key.id;
+        if !rules.subqueue_has_node(&tables.queue_index.subqueues[key.subqueue], node) {
+            return false;
+        }
+        let Some(request) = tables.jobs().node_request_of(id) else { return false };
+        if !request.allows_node(tables.nodes().node_name(node)) {
+            return false;
+        }
+        if let Some(held) = tables.jobs().allocation_cpus(id)
+            && held.contains_key(&node)
+        {
+            return false;
+        }
+        rules.meets_constraint(id, node)
             && !tables.nodes().has_node_refused(node, id)
-            && tables.rules().blocking_maintenance(id, node).is_none()
-            && has_waited()
+            && rules.blocking_maintenance(id, node).is_none()
+            && self.has_waited_for(id, node)
+    }
+
+    /// Whether a job has waited long enough to have this node started, if it is off.
+    fn has_waited_for(&self, id: JobId, node: NodeId) -> bool {
+        let Some(provider) = self.power.provider_of(self.tables, node) else { return true };
+        if self.tables.durable.control.power_of(node) != PowerState::Off {
+            return true;
+        }
+        let wait_ns = self.power.providers[provider].wait_ns;
+        self.tables.queues().eligible_since(id).saturating_add(wait_ns) <= self.now
     }
 
     /// What is left for a job of the node at this place in `rooms`.
@@ -230,13 +256,12 @@ impl<'a> NodePlan<'a> {
         let whole = demand.offer_without_devices(*node, self.tables.nodes().node_size(*node)?);
         let fit_count = |asked: &GresCounts| ResourceAmount::new(0, 0, asked).fit_count(room);
         let offer = demand.reduced_offer(whole, (room.cores, room.mem_bytes), fit_count);
-        let is_exclusively_held = self
-            .tables
-            .nodes()
-            .sole_job_on(*node)
-            .is_some_and(|other| self.tables.jobs().is_exclusive(other));
-        (demand.capacity(&offer).is_some() && !is_exclusively_held && self.may_use(key, *node))
-            .then_some(offer)
+        if let Some(other) = self.tables.nodes().sole_job_on(*node)
+            && self.tables.jobs().is_exclusive(other)
+        {
+            return None;
+        }
+        if demand.capacity(&offer).is_some() && self.may_use(key, *node) { Some(offer) } else { None }
     }
 
     /// Chooses a shape among the first nodes that are enough for it.
@@ -246,7 +271,8 @@ impl<'a> NodePlan<'a> {
         demand: &ShapeDemand,
         limits: ShapeLimits,
     ) -> Option<Vec<NodeShape>> {
-        let (mut offers, mut enough) = (Vec::new(), demand.request.nodes_min as usize);
+        let mut offers = Vec::new();
+        let mut enough = demand.request.nodes_min as usize;
         for at in 0..self.rooms.len() {
             offers.extend(self.offer(key, demand, at));
             if offers.len() >= enough || at + 1 == self.rooms.len() {
@@ -267,14 +293,18 @@ impl<'a> NodePlan<'a> {
         demand: &NodeDemand,
         [cores, gpus, runs]: [u64; 3],
     ) -> Vec<NodeShape> {
-        let (shape, request) = (&demand.shape, &demand.shape.request);
+        let shape = &demand.shape;
+        let request = &shape.request;
         let by_limits =
             [(cores, request.cpus_per_task.into()), (gpus, shape.gpu_count(1, 0)), (runs, demand.runs)];
-        let mut left = by_limits
-            .into_iter()
-            .filter_map(|(left, each)| left.checked_div(each))
-            .fold(request.tasks.into(), u64::min) as u32;
-        let held = self.tables.jobs.live.get(&key.id).map_or(0, |live| live.node_shares.node_count());
+        let mut left = request.tasks;
+        for (limit, per_task) in by_limits {
+            if let Some(allowed) = limit.checked_div(per_task) {
+                left = allowed.min(left.into()) as u32;
+            }
+        }
+        let Some(live) = self.tables.jobs.require_live(key.id) else { return Vec::new() };
+        let held = live.node_shares.node_count();
         let nodes_max =
             if request.nodes_max == 0 { u32::MAX } else { request.nodes_max.saturating_sub(held) };
         let mut nodes = Vec::new();
@@ -285,10 +315,11 @@ impl<'a> NodePlan<'a> {
             let Some(offer) = self.offer(key, shape, at) else { continue };
             // Each of the nodes that the job needs at its start gets a subtask.
             let for_others = request.nodes_min.saturating_sub(nodes.len() as u32 + 1);
-            let tasks = shape
-                .capacity(&offer)
-                .map_or(0, |room| room.tasks)
-                .min(left.saturating_sub(for_others).max(1));
+            let fitting = match shape.capacity(&offer) {
+                Some(room) => room.tasks,
+                None => 0,
+            };
+            let tasks = fitting.min(left.saturating_sub(for_others).max(1));
             let (cores, mem_bytes) = shape.need(&offer, tasks, 0);
             let cores = if request.is_exclusive { offer.cores } else { cores as u32 };
             nodes.push(NodeShape {
@@ -313,43 +344,51 @@ impl<'a> NodePlan<'a> {
         limits: ShapeLimits,
     ) -> Option<BTreeSet<NodeId>> {
         self.reservations_left = self.reservations_left.checked_sub(1)?;
-        let tables = self.tables;
-        let (mut up, away): (Vec<_>, Vec<_>) =
-            tables.durable.nodes.keys().copied().partition(|it| tables.nodes().is_node_usable(*it));
-        up.sort_by_key(|node| tables.nodes().is_node_empty(*node));
-        let mut away: Vec<_> = away.into_iter().filter(|it| tables.nodes().will_node_return(*it)).collect();
-        away.sort_by_key(|node| tables.durable.control.power_of(*node) != PowerState::Starting);
-        let whole = |node: NodeId| {
-            tables
-                .nodes()
-                .node_size(node)
-                .map(|it| (node, ResourceAmount::from_devices(it.cores, it.mem_bytes, &it.devices)))
-        };
-        let rooms =
-            std::mem::replace(&mut self.rooms, up.into_iter().chain(away).filter_map(whole).collect());
+        let nodes = self.tables.nodes();
+        let mut up = Vec::new();
+        let mut away = Vec::new();
+        for &node in self.tables.durable.nodes.keys() {
+            if nodes.is_node_usable(node) {
+                up.push(node);
+            } else if nodes.will_node_return(node) {
+                away.push(node);
+            }
+        }
+        up.sort_by_key(|node| nodes.is_node_empty(*node));
+        away.sort_by_key(|node| self.tables.durable.control.power_of(*node) != PowerState::Starting);
+        let mut whole_nodes = VecDeque::new();
+        for node in up.into_iter().chain(away) {
+            if let Some(size) = nodes.node_size(node) {
+                whole_nodes.push_back((node, whole_node(size)));
+            }
+        }
+        let rooms = std::mem::replace(&mut self.rooms, whole_nodes);
         let shape = self.choose_first_nodes(key, demand, limits);
         self.rooms = rooms;
-        Some(shape?.iter().map(|it| it.node).collect())
+        Some(shape?.iter().map(|part| part.node).collect())
     }
 
     fn take(&mut self, key: PriorityKey, shape: &[NodeShape], runs: u64) {
-        let mut taken: BTreeMap<_, _> = shape.iter().map(|it| (it.node, it)).collect();
+        let mut taken: BTreeMap<_, _> = shape.iter().map(|part| (part.node, part)).collect();
         let mut at = 0;
         while !taken.is_empty() && at < self.rooms.len() {
             let (node, room) = &mut self.rooms[at];
-            taken
-                .remove(node)
-                .inspect(|it| room.subtract(&ResourceAmount::new(it.cores, it.mem_bytes, &it.gres)));
+            if let Some(part) = taken.remove(node) {
+                room.subtract(&ResourceAmount::new(part.cores, part.mem_bytes, &part.gres));
+            }
             if room.cores == 0 {
                 self.rooms.remove(at);
             } else {
                 at += 1;
             }
         }
-        let load =
-            [shape.iter().map(|it| u64::from(it.cores)).sum(), shape.iter().map(|it| it.gpus).sum(), runs];
+        let cores: u64 = shape.iter().map(|part| u64::from(part.cores)).sum();
+        let gpus: u64 = shape.iter().map(|part| part.gpus).sum();
         for counter in &self.tables.queue_index.subqueues[key.subqueue].limit_counters {
-            self.loads.entry(*counter).or_default().iter_mut().zip(load).for_each(|(sum, more)| *sum += more);
+            let [planned_cores, planned_gpus, planned_runs] = self.loads.entry(*counter).or_default();
+            *planned_cores += cores;
+            *planned_gpus += gpus;
+            *planned_runs += runs;
         }
     }
 }
