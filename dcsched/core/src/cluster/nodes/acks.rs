@@ -41,24 +41,26 @@ impl PendingReportAcks {
 /// The last report of each starter of a gang whose first ranks have ended. The starters keep these ends for a scheduler
 /// that restarts before the last rank's end.
 #[derive(Default, Debug)]
-pub(crate) struct HeldReports(BTreeMap<JobId, BTreeMap<StarterKey, u64>>);
+pub(crate) struct HeldReports {
+    by_job: BTreeMap<JobId, BTreeMap<StarterKey, u64>>,
+}
 
 impl HeldReports {
     pub fn hold(&mut self, job: JobId, starter: StarterKey, number: u64) {
-        self.0.entry(job).or_default().insert(starter, number);
+        self.by_job.entry(job).or_default().insert(starter, number);
     }
 
     pub fn has_job(&self, job: JobId) -> bool {
-        self.0.contains_key(&job)
+        self.by_job.contains_key(&job)
     }
 
     pub fn has_node(&self, node: NodeId) -> bool {
         let on_node = (node, JobUuid([0; 16]), 0)..=(node, JobUuid([u8::MAX; 16]), u64::MAX);
-        self.0.values().any(|starters| starters.range(on_node.clone()).next().is_some())
+        self.by_job.values().any(|starters| starters.range(on_node.clone()).next().is_some())
     }
 
     pub fn release(&mut self, job: JobId) -> BTreeMap<StarterKey, u64> {
-        self.0.remove(&job).unwrap_or_default()
+        self.by_job.remove(&job).unwrap_or_default()
     }
 }
 

@@ -2,13 +2,12 @@
 //! neither against the time limit nor as usage. docs/design/time-states.md has the tables.
 
 use super::outage::TIME_LIMIT_DEFERRAL_NS;
-use crate::cluster::Effects;
-use crate::cluster::Tables;
 use crate::cluster::priority::limits::JobLoad;
-use crate::cluster::{JobId, JobKind, NodeId};
-use dc_job::job::JobPhase;
-use dc_model::Tick;
+use crate::cluster::state::live_job::LiveJob;
+use crate::cluster::{Effects, JobId, JobKind, NodeId, Tables};
+use dc_job::job::{Job, JobPhase};
 use dc_model::cluster::ClusterRecord;
+use dc_model::{SubtaskId, Tick};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
@@ -76,8 +75,9 @@ impl JobDowntimes {
     }
 
     /// Whether a job has a stall, a period without a running attempt, that may still be taken off its run time.
-    pub fn has_stall(&self, id: JobId) -> bool {
-        self.jobs.get(&id).is_some_and(|faulted| faulted.stall.is_some())
+    pub(super) fn has_stall(&self, id: JobId) -> bool {
+        let Some(faulted) = self.jobs.get(&id) else { return false };
+        faulted.stall.is_some()
     }
 
     fn stall_mut(&mut self, id: JobId) -> Option<&mut JobStall> {
@@ -85,32 +85,38 @@ impl JobDowntimes {
     }
 
     pub fn on_launch(&mut self, now: Tick, id: JobId) {
-        self.stall_mut(id).map(|it| it.until.get_or_insert(now));
+        if let Some(stall) = self.stall_mut(id) {
+            stall.until.get_or_insert(now);
+        }
     }
 
     /// Ends a job's stall without credit: a node reported an attempt that survived its absence. A starter reports
     /// pauses itself.
-    pub fn on_attempt_survived(&mut self, id: JobId) {
-        self.jobs.entry(id).and_modify(|faulted| faulted.stall = None);
+    pub(super) fn on_attempt_survived(&mut self, id: JobId) {
+        if let Some(faulted) = self.jobs.get_mut(&id) {
+            faulted.stall = None;
+        }
     }
 
-    pub fn on_credit(&mut self, id: JobId, time: Range<Tick>) {
+    pub(super) fn on_credit(&mut self, id: JobId, time: Range<Tick>) {
         let credits = &mut self.jobs.entry(id).or_default().credits;
-        match credits.last_mut().filter(|last| last.end == time.start) {
-            Some(last) => last.end = time.end,
-            None => credits.push(time),
+        match credits.last_mut() {
+            Some(last) if last.end == time.start => last.end = time.end,
+            _ => credits.push(time),
         }
         credits.drain(..credits.len().saturating_sub(TIME_CREDITS_MAX));
         self.changed.insert(id);
     }
 
     fn is_credited_until(&self, id: JobId, until: Tick) -> bool {
-        self.jobs.get(&id).and_then(|faulted| faulted.credits.last()).is_some_and(|last| last.end == until)
+        let Some(faulted) = self.jobs.get(&id) else { return false };
+        let Some(last) = faulted.credits.last() else { return false };
+        last.end == until
     }
 
     fn credited_ns(&self, id: JobId, since: Tick) -> u64 {
-        let credits = self.jobs.get(&id).into_iter().flat_map(|faulted| &faulted.credits);
-        credits.map(|time| time.end.saturating_sub(time.start.max(since))).sum()
+        let Some(faulted) = self.jobs.get(&id) else { return 0 };
+        faulted.credits.iter().map(|time| time.end.saturating_sub(time.start.max(since))).sum()
     }
 
     /// Shifts the stored times after a correction of the time axis.
@@ -120,35 +126,35 @@ impl JobDowntimes {
             stall.since = correct(stall.since);
         }
     }
-}
 
-impl JobDowntimes {
     /// When a node was last known to work. After a scheduler restart, until the node is heard, that is when the
     /// previous scheduler last ran.
     pub(crate) fn last_node_contact(&self, tables: &Tables, now: Tick, node: NodeId) -> Tick {
-        let heard = tables.nodes.live.get(&node).map(|live| live.last_heard).filter(|heard| *heard > 0);
-        heard.or(self.previous_scheduler_seen).unwrap_or(now)
+        match tables.nodes.live.get(&node) {
+            Some(live) if live.last_heard > 0 => live.last_heard,
+            _ => self.previous_scheduler_seen(now),
+        }
     }
 
     /// Whether a job may be stalled by a fault, so that its run time does not advance. No time limit warning is sent
     /// then.
     #[must_use]
     pub(crate) fn may_be_stalled(&self, tables: &Tables, now: Tick, id: JobId) -> bool {
-        let opened =
-            tables.jobs.live.get(&id).map(|live| &live.starter_nodes).filter(|opened| !opened.is_empty());
-        self.has_stall(id)
-            || tables.jobs().is_suspended(id)
-            || opened
-                .is_some_and(|opened| opened.iter().all(|node| tables.nodes().is_node_silent(now, *node)))
+        if self.has_stall(id) || tables.jobs().is_suspended(id) {
+            return true;
+        }
+        let Some(live) = tables.jobs.live.get(&id) else { return false };
+        !live.starter_nodes.is_empty()
+            && live.starter_nodes.iter().all(|node| tables.nodes().is_node_silent(now, *node))
     }
 
     /// Assumes that nothing of a job has run since this time, until its nodes report otherwise.
     pub(crate) fn suspect_stall(&mut self, tables: &Tables, id: JobId, since: Tick, load: JobLoad) {
-        let Some(seq) =
-            tables.jobs().get(id).filter(|view| view.first_launch().is_some()).map(|view| view.seq())
-        else {
+        let Some(view) = tables.jobs().get(id) else { return };
+        if view.first_launch().is_none() {
             return;
-        };
+        }
+        let seq = view.seq();
         let faulted = self.jobs.entry(id).or_default();
         let stall = faulted.stall.get_or_insert(JobStall { since, until: None, seq, load });
         stall.since = stall.since.max(since);
@@ -157,14 +163,12 @@ impl JobDowntimes {
 
     /// Handles a node that registers again. Jobs that had only silent nodes may have run out of work meanwhile.
     pub(crate) fn on_node_reconnected(&mut self, tables: &Tables, now: Tick, node: NodeId, since: Tick) {
-        for id in tables.nodes.live.get(&node).map(|live| live.jobs.clone()).unwrap_or_default() {
-            let is_away = |other: NodeId| other == node || tables.nodes().is_node_silent(now, other);
-            if tables
-                .jobs
-                .live
-                .get(&id)
-                .is_some_and(|live| live.node_shares.iter().all(|(_, node_share)| is_away(node_share.node)))
-            {
+        let Some(live_node) = tables.nodes.live.get(&node) else { return };
+        let is_away = |other: NodeId| other == node || tables.nodes().is_node_silent(now, other);
+        for &id in &live_node.jobs {
+            // An allocation of an earlier release has no job.
+            let Some(live) = tables.jobs.live.get(&id) else { continue };
+            if live.node_shares.iter().all(|(_, node_share)| is_away(node_share.node)) {
                 self.suspect_stall(tables, id, since, tables.queues().charged_load(id));
             }
         }
@@ -186,8 +190,13 @@ impl JobDowntimes {
         let earliest = entry.resource_request.scheduling.submitted.saturating_add(ran_ns).min(now);
         let reported = now.saturating_sub(age_ns.unwrap_or(0)).max(earliest);
         let Some(stall) = self.stall_mut(id) else { return reported };
-        let end = age_ns.map_or(started_at.saturating_add(ran_ns), |_| reported).max(stall.since).min(now);
-        if stall.until.is_none_or(|until| end.saturating_sub(ran_ns) < until) {
+        let end = if age_ns.is_some() { reported } else { started_at.saturating_add(ran_ns) };
+        let end = end.max(stall.since).min(now);
+        let began_before_next_launch = match stall.until {
+            Some(until) => end.saturating_sub(ran_ns) < until,
+            None => true,
+        };
+        if began_before_next_launch {
             stall.since = stall.since.max(end);
         }
         end
@@ -203,25 +212,24 @@ impl JobDowntimes {
         node: NodeId,
         since: Tick,
     ) {
-        let (Some(entry), Some(live)) = (effects.durable.jobs.get(&id), effects.jobs.live.get(&id)) else {
-            return;
-        };
-        let (Some(job), Some(started_at), None) = (&live.job, entry.started_at, &entry.end) else { return };
-        let has_cores = live.node_shares.cores_on(node) > 0;
-        let running = if has_cores {
-            job.attempts_launched_in(|node_share| live.node_shares.node_of(node_share) == Some(node))
-        } else {
-            Vec::new()
-        };
-        let unknown = job.unreported_attempts_on(node).into_iter().map(|(subtask, _)| subtask);
-        let mut subtasks: Vec<_> = running.iter().map(|it| it.subtask).chain(unknown).collect();
-        // The steps of an interactive job run on without its placeholder.
-        subtasks.retain(|_| !effects.allocations().can_move_placeholder(id));
-        let holds = effects.jobs().allocation_cpus(id).filter(|holds| holds.contains_key(&node));
-        if subtasks.is_empty() && holds.is_none() {
+        // An allocation of an earlier release has no job.
+        let Some(entry) = effects.durable.jobs.get(&id) else { return };
+        let Some(live) = effects.jobs.live.get(&id) else { return };
+        let Some(job) = &live.job else { return };
+        let Some(started_at) = entry.started_at else { return };
+        if entry.end.is_some() {
             return;
         }
-        let nodes = holds.map_or(live.node_shares.node_count(), |holds| holds.len() as u32).max(1);
+        let mut subtasks = subtasks_on_node(live, job, node);
+        // The steps of an interactive job run on without its placeholder.
+        if !subtasks.is_empty() && effects.allocations().can_move_placeholder(id) {
+            subtasks.clear();
+        }
+        let node_count = match effects.jobs().allocation_cpus(id) {
+            Some(holds) if holds.contains_key(&node) => holds.len() as u32,
+            _ if subtasks.is_empty() => return,
+            _ => live.node_shares.node_count(),
+        };
         let held =
             effects.allocations().allocation_cores(id).find(|(of, _)| *of == node).map(|(_, cores)| cores);
         let cores = u64::from(held.unwrap_or(live.node_shares.cores_on(node)));
@@ -236,7 +244,9 @@ impl JobDowntimes {
             stall.since = stall.since.max(since);
         }
         if let Some(stalled_from) = stalled_from {
-            if self.stall_mut(id).is_some_and(|it| it.until.is_some()) {
+            if let Some(stall) = self.stall_mut(id)
+                && stall.until.is_some()
+            {
                 self.end_stall(effects, now, id);
             }
             self.credit_time(effects, now, id, stalled_from..now, load);
@@ -244,13 +254,9 @@ impl JobDowntimes {
         self.jobs.entry(id).or_default();
         let ns = now.saturating_sub(since).saturating_sub(self.credited_ns(id, since));
         if ns > 0 {
-            effects.commit(ClusterRecord::NodeDown {
-                job: id,
-                ns,
-                nodes,
-                subtasks,
-                cores: held.unwrap_or(0),
-            });
+            let nodes = node_count.max(1);
+            let cores = held.unwrap_or(0);
+            effects.commit(ClusterRecord::NodeDown { job: id, ns, nodes, subtasks, cores });
             effects.refund_usage(id, share, now.saturating_sub(ns)..now);
         }
     }
@@ -265,12 +271,11 @@ impl JobDowntimes {
         node: NodeId,
         since: Tick,
     ) {
-        let has_unknown = effects
-            .jobs()
-            .get(id)
-            .and_then(|view| view.job())
-            .is_some_and(|job| !job.unreported_attempts_on(node).is_empty());
-        if has_unknown || effects.jobs.live.get(&id).is_some_and(|live| live.node_shares.cores_on(node) > 0) {
+        let has_unknown = match effects.jobs().decoded_job(id) {
+            Some(job) => !job.unreported_attempts_on(node).is_empty(),
+            None => false,
+        };
+        if has_unknown || effects.jobs().cores_on(id, node) > 0 {
             self.credit_downtime(effects, now, id, node, since);
         }
     }
@@ -278,28 +283,37 @@ impl JobDowntimes {
     /// Ends a job's stall and takes it off the job's run time. The stall lasts until `end`, unless a launch has ended
     /// it earlier.
     pub(crate) fn end_stall(&mut self, effects: &mut Effects<'_>, end: Tick, id: JobId) {
-        let Some(stall) = self.jobs.get_mut(&id).and_then(|faulted| faulted.stall.take()) else {
-            return;
-        };
+        let Some(faulted) = self.jobs.get_mut(&id) else { return };
+        let Some(stall) = faulted.stall.take() else { return };
         let time = stall.since..stall.until.unwrap_or(end);
         // The last piece of a long wait may be short.
         let is_long =
             time.end.saturating_sub(time.start) >= STALL_NS_MIN || self.is_credited_until(id, time.start);
-        let Some(view) = effects.jobs().get(id).filter(|_| is_long) else { return };
         // Only a gather's time limit ends its wait for a lost node.
-        let is_gather = effects.allocations().is_gather(id);
-        let has_survivor =
-            view.job().is_some_and(|job| job.all_running().iter().any(|it| it.launch_seq <= stall.seq));
-        if !is_gather && !has_survivor {
+        if !is_long || effects.allocations().is_gather(id) {
+            return;
+        }
+        let Some(view) = effects.jobs().get(id) else { return };
+        let has_survivor = match view.job() {
+            Some(job) => job.all_running().iter().any(|running| running.launch_seq <= stall.seq),
+            None => false,
+        };
+        if !has_survivor {
             self.credit_time(effects, effects.queue_index.now, id, time, stall.load);
         }
     }
 
     /// Starts and ends the stalls of jobs that were hit by faults.
     pub(crate) fn update_stalls(&mut self, effects: &mut Effects<'_>, now: Tick) {
-        if self.next_check.take_if(|due| *due <= now).is_some() {
-            let JobDowntimes { jobs, changed, .. } = self;
-            changed.extend(jobs.iter().filter(|(_, faulted)| faulted.stall.is_some()).map(|(id, _)| *id));
+        if let Some(due) = self.next_check
+            && due <= now
+        {
+            self.next_check = None;
+            for (&id, faulted) in &self.jobs {
+                if faulted.stall.is_some() {
+                    self.changed.insert(id);
+                }
+            }
         }
         if self.changed.is_empty() {
             return;
@@ -307,18 +321,21 @@ impl JobDowntimes {
         for id in std::mem::take(&mut self.changed) {
             self.update_stall(effects, now, id);
             if self.has_stall(id) {
-                self.next_check.get_or_insert(
-                    now.saturating_add(TIME_LIMIT_DEFERRAL_NS.max(effects.config.lease_ns / 12)),
-                );
+                let interval_ns = TIME_LIMIT_DEFERRAL_NS.max(effects.config.lease_ns / 12);
+                self.next_check.get_or_insert(now.saturating_add(interval_ns));
             }
         }
         self.changed.clear();
     }
 
     fn update_stall(&mut self, effects: &mut Effects<'_>, now: Tick, id: JobId) {
-        let view =
-            effects.jobs().get(id).filter(|view| view.first_launch().is_some() && view.ended_at().is_none());
-        let Some((view, job)) = view.and_then(|view| Some((view, view.job()?))) else {
+        let (view, job) = if let Some(view) = effects.jobs().get(id)
+            && let Some(job) = view.job()
+            && view.first_launch().is_some()
+            && view.ended_at().is_none()
+        {
+            (view, job)
+        } else {
             self.jobs.remove(&id);
             return;
         };
@@ -350,17 +367,21 @@ impl JobDowntimes {
 /// Returns since when a job has only waited for `node`, which went down at `since`; `None` if the job continued
 /// without that node.
 fn stalled_since(tables: &Tables, id: JobId, node: NodeId, since: Tick) -> Option<Tick> {
-    let live = tables.jobs.live.get(&id).filter(|_| !tables.allocations().can_move_placeholder(id))?;
-    let job = live.job.as_ref()?;
-    let there =
-        job.attempts_launched_in(|node_share| live.node_shares.node_of(node_share) == Some(node)).len()
-            + job.unreported_attempts_on(node).len();
-    match there {
-        0 => None,
-        // The other ranks of an MPI job only wait for the lost ones; those of a step with --no-kill run on.
-        _ if job.spec().is_gang() && !tables.durable.jobs.get(&id)?.resource_request.no_kill => Some(since),
-        _ => (job.launched_count() == there).then(|| since.max(live.last_end)),
+    let live = tables.jobs.live.get(&id)?;
+    if tables.allocations().can_move_placeholder(id) {
+        return None;
     }
+    let job = live.job.as_ref()?;
+    let launched = job.attempts_launched_in(|node_share| live.node_shares.node_of(node_share) == Some(node));
+    let there = launched.len() + job.unreported_attempts_on(node).len();
+    if there == 0 {
+        return None;
+    }
+    // The other ranks of an MPI job only wait for the lost ones; those of a step with --no-kill run on.
+    if job.spec().is_gang() && !tables.jobs().require_entry(id)?.resource_request.no_kill {
+        return Some(since);
+    }
+    if job.launched_count() == there { Some(since.max(live.last_end)) } else { None }
 }
 
 /// Since when all steps of a script have been stalled; `None` if it has no steps or one of them continued.
@@ -368,7 +389,26 @@ fn steps_stalled_since(tables: &Tables, id: JobId, node: NodeId, since: Tick) ->
     if tables.jobs().decoded_kind(id) == Some(JobKind::Array) {
         return None;
     }
-    let mut steps = tables.allocations().inner_jobs(id).peekable();
-    steps.peek()?;
-    steps.try_fold(since, |latest, step| Some(latest.max(stalled_since(tables, step, node, since)?)))
+    let mut latest = None;
+    for step in tables.allocations().inner_jobs(id) {
+        let of_step = stalled_since(tables, step, node, since)?;
+        latest = Some(of_step.max(latest.unwrap_or(since)));
+    }
+    latest
+}
+
+/// The subtasks of a job that run on a node, or may have run there since before the scheduler's restart.
+fn subtasks_on_node(live: &LiveJob, job: &Job, node: NodeId) -> Vec<SubtaskId> {
+    let mut subtasks = Vec::new();
+    if live.node_shares.cores_on(node) > 0 {
+        for running in
+            job.attempts_launched_in(|node_share| live.node_shares.node_of(node_share) == Some(node))
+        {
+            subtasks.push(running.subtask);
+        }
+    }
+    for (subtask, _) in job.unreported_attempts_on(node) {
+        subtasks.push(subtask);
+    }
+    subtasks
 }

@@ -1,9 +1,7 @@
 //! Two dcds may use one node name, through cloned images or equal host names. The second is rejected as long as the
 //! first may run something, so that no work is launched twice.
 
-use crate::cluster::Nodes;
-use crate::cluster::Tables;
-use crate::cluster::{ClusterAction, NodeId, NodeRegistration};
+use crate::cluster::{ClusterAction, NodeId, NodeRegistration, Nodes, Tables};
 use dc_model::Tick;
 use dc_model::cluster::ClusterRecord;
 
@@ -24,33 +22,42 @@ impl Nodes<'_> {
     pub fn duplicate_node(self, registration: &NodeRegistration, now: Tick) -> Option<DuplicateNode> {
         let id = *self.tables.durable.node_by_name.get(&registration.name)?;
         self.tables.nodes.leases.expiry_of(id)?;
-        let (home, known) =
-            (self.tables.durable.nodes.get(&id)?.state_dir_id?, self.tables.nodes.live.get(&id)?);
-        let (new, old) = (&registration.incarnation, &known.incarnation);
+        let home = self.require_record(id)?.state_dir_id?;
+        let known = self.tables.nodes.require_live(id)?;
+        let new = &registration.incarnation;
+        let old = &known.incarnation;
         let is_older = new.start_count < old.start_count;
         let is_beside = old.start_count > 0
             && new.boot_id != old.boot_id
             && known.last_heard > now.saturating_sub(registration.uptime_ns);
         let is_other = new.state_dir_id != home || is_older || is_beside;
-        is_other.then_some(if known.connection.is_some() {
-            DuplicateNode::IsConnected
+        if !is_other {
+            None
+        } else if known.connection.is_some() {
+            Some(DuplicateNode::IsConnected)
         } else {
-            DuplicateNode::HasLease
-        })
+            Some(DuplicateNode::HasLease)
+        }
     }
 }
 
 /// Removes a lost node for good. No job has cores there; results stored there are lost to unfinished
 /// jobs.
 pub(crate) fn on_forget_node(tables: &mut Tables, id: NodeId, out: &mut Vec<ClusterAction>) {
-    if tables.durable.nodes.get(&id).is_none_or(|node_record| node_record.is_up) {
+    let Some(node_record) = tables.durable.nodes.get(&id) else { return };
+    if node_record.is_up {
         return;
     }
-    let holders = tables.durable.allocations.iter().filter(|(_, held)| held.cpus_by_node.contains_key(&id));
-    holders.for_each(|(id, _)| tables.jobs.pending.insert(*id));
+    for (&holder, held) in &tables.durable.allocations {
+        if held.cpus_by_node.contains_key(&id) {
+            tables.jobs.pending.insert(holder);
+        }
+    }
     tables.pass.is_due = true;
     tables.commit_record(ClusterRecord::NodeForgotten { node: id }, out);
-    if let Some(room) = tables.nodes.live.remove(&id).and_then(|node| node.free_node_key) {
-        tables.nodes.free.remove(&room);
+    if let Some(live) = tables.nodes.live.remove(&id)
+        && let Some(key) = live.free_node_key
+    {
+        tables.nodes.free.remove(&key);
     }
 }

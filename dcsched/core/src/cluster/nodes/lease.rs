@@ -6,14 +6,13 @@
 //!
 //! A lease belongs to a node, so one heartbeat serves all its jobs. dcd passes the lease on to each starter.
 
-use crate::cluster::Tables;
 use crate::cluster::allocations::node_cores;
-use crate::cluster::nodes::reconcile;
+use crate::cluster::nodes::registration;
 use crate::cluster::occupancy::listing;
 use crate::cluster::request::Request;
-use crate::cluster::{Cluster, ClusterAction, ClusterConfig, NodeId};
-use dc_model::Tick;
+use crate::cluster::{Cluster, ClusterAction, ClusterConfig, NodeId, Tables};
 use dc_model::cluster::ClusterRecord;
+use dc_model::{GiveUp, Tick};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The nodes' leases: for each node, when its work is reassigned unless a heartbeat comes first.
@@ -23,8 +22,9 @@ pub(crate) struct NodeLeases {
     expiry_of: BTreeMap<NodeId, Tick>,
     /// When any lease was granted last.
     last_granted: Tick,
-    /// When any node was heard last, and how many had a lease then.
-    last_contact: (Tick, usize),
+    /// When any node was heard last.
+    last_contact: Tick,
+    leases_at_last_contact: usize,
 }
 
 impl NodeLeases {
@@ -34,7 +34,10 @@ impl NodeLeases {
 
     /// Removes and returns a node whose lease has certainly ended.
     pub fn pop_expired(&mut self, now: Tick) -> Option<NodeId> {
-        let (due, node) = self.by_expiry.first().copied().filter(|(due, _)| *due <= now)?;
+        let (due, node) = *self.by_expiry.first()?;
+        if now < due {
+            return None;
+        }
         self.by_expiry.remove(&(due, node));
         self.expiry_of.remove(&node);
         Some(node)
@@ -67,17 +70,19 @@ impl NodeLeases {
     }
 
     pub fn on_contact(&mut self, now: Tick) {
-        self.last_contact = (now, self.expiry_of.len());
+        self.last_contact = now;
+        self.leases_at_last_contact = self.expiry_of.len();
     }
 
     /// Notes that a dcd has reached the scheduler and was refused. The silence of the others is then their own fault.
     pub fn on_refused_contact(&mut self, now: Tick) {
-        self.last_contact = (now, 0);
+        self.last_contact = now;
+        self.leases_at_last_contact = 0;
     }
 
     /// The time in ns since any node was heard; `None` unless several nodes had a lease then.
     pub fn common_silence_ns(&self, now: Tick) -> Option<u64> {
-        (self.last_contact.1 > 1).then(|| now.saturating_sub(self.last_contact.0))
+        if self.leases_at_last_contact > 1 { Some(now.saturating_sub(self.last_contact)) } else { None }
     }
 
     pub fn revoke_lease(&mut self, node: NodeId) {
@@ -100,38 +105,35 @@ pub(crate) fn on_heartbeat(
     number: u64,
     out: &mut Vec<ClusterAction>,
 ) -> Vec<Request> {
-    let mut requests = Vec::new();
-    let Some(node) = tables.nodes.live.get_mut(&id) else { return requests };
-    let Some(link) = node.connection.as_mut() else { return requests };
+    let Some(node) = tables.nodes.live.get_mut(&id) else { return Vec::new() };
+    let Some(link) = node.connection.as_mut() else { return Vec::new() };
     link.heartbeats += 1;
     node.last_heard = now;
     // A shorter lease from a changed configuration applies only to nodes that register after the change.
     let lease_ns = node.lease_ns.max(tables.config.lease_ns);
     tables.nodes.leases.grant_lease(now, id, lease_ns, &tables.config);
     out.push(ClusterAction::RenewLease { node: id, number });
-    requests.extend(reconcile::maybe_change_topology(tables, id, out));
-    requests
+    Vec::from_iter(registration::maybe_change_topology(tables, id, out))
 }
 
 /// Handles a lost connection: nothing new starts on the node. Running work continues until the lease ends.
 pub(crate) fn on_node_disconnected(tables: &mut Tables, id: NodeId) -> Vec<Request> {
-    let mut requests = Vec::new();
-    if let Some(node) = tables.nodes.live.get_mut(&id) {
-        node.connection = None;
-        requests.push(Request::UpdateNode(id));
-        requests.push(Request::LoseNodeIfGoingDown(id));
-    }
-    requests
+    let Some(node) = tables.nodes.live.get_mut(&id) else { return Vec::new() };
+    node.connection = None;
+    vec![Request::UpdateNode(id), Request::LoseNodeIfGoingDown(id)]
 }
 
 impl Cluster {
     /// Marks a node as lost at the end of its lease, and reassigns its work.
     pub(crate) fn on_lease_ended(&mut self, now: Tick, id: NodeId, out: &mut Vec<ClusterAction>) {
-        if self.tables.durable.nodes.get(&id).is_some_and(|node_record| node_record.is_up) {
+        if let Some(node_record) = self.tables.durable.nodes.get(&id)
+            && node_record.is_up
+        {
             self.tables.commit_record(ClusterRecord::NodeLost { node: id }, out);
         }
         listing::suspend_occupancies(&mut self.tables, id);
         self.held_launches.drop_node(id);
+        // A node that a provider has failed to start has never registered.
         let Some(node) = self.tables.nodes.live.get_mut(&id) else { return };
         if node.connection.take().is_some() {
             out.push(ClusterAction::Disconnect { node: id });
@@ -144,16 +146,18 @@ impl Cluster {
             self.downtime.credit_downtime(&mut self.tables.effects(out), now, job, id, since);
         }
         for job in jobs {
-            self.lose_node_shares(now, job, id, dc_model::GiveUp::NodeLost, out);
+            self.lose_node_shares(now, job, id, GiveUp::NodeLost, out);
         }
         node_cores::drop_node(&mut self.tables, id);
         for occupant in self.tables.occupancies.finish_listing(id) {
             self.dependencies.recheck_held_job(&self.tables, occupant.job);
             self.held_launches.release_launches(&mut self.tables.effects(out), occupant);
         }
-        let holders =
-            self.tables.durable.allocations.iter().filter(|(_, held)| held.cpus_by_node.contains_key(&id));
-        self.tables.jobs.scripts_to_check.extend(holders.map(|(script, _)| script));
+        for (&script, held) in &self.tables.durable.allocations {
+            if held.cpus_by_node.contains_key(&id) {
+                self.tables.jobs.scripts_to_check.insert(script);
+            }
+        }
         self.tables.update_free_node(id);
         self.mark_node_reported(now, id, out);
     }

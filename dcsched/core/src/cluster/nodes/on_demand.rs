@@ -1,12 +1,10 @@
 //! The cluster's side of nodes on demand: what pending jobs need, and how long such nodes stay.
 
-use crate::cluster::Admission;
-use crate::cluster::Nodes;
-use crate::cluster::Placement;
-use crate::cluster::{Cluster, JobId, JobSubmission, NodeId};
+use crate::cluster::{Admission, Cluster, JobId, JobSubmission, NodeId, Nodes, Placement, Tables};
 use crate::provider::{ProviderJobDemand, ProviderRules};
 use dc_job::job::{JobSpec, MaxSubtaskNeed};
 use dc_model::Tick;
+use dc_model::cluster::ResourceRequest;
 use std::collections::BTreeMap;
 
 /// Maximum number of pending jobs whose demand for on-demand nodes is computed. The others count once these have
@@ -26,39 +24,26 @@ pub(crate) struct OnDemandNodes {
 impl Nodes<'_> {
     pub(crate) fn does_node_outlast_job(self, node: NodeId, id: JobId) -> bool {
         let OnDemandNodes { expiries, updated_at, .. } = &self.tables.nodes.on_demand;
-        expiries.get(&node).is_none_or(|expiries| {
-            self.tables.allocations().is_inside_allocation(id)
-                || self.time_needed_ns(*updated_at, id) <= expiries.saturating_sub(*updated_at)
-        })
+        let Some(expiry) = expiries.get(&node) else { return true };
+        self.tables.allocations().is_inside_allocation(id)
+            || self.time_needed_ns(*updated_at, id) <= expiry.saturating_sub(*updated_at)
     }
 
     fn time_needed_ns(self, now: Tick, id: JobId) -> u64 {
         let Some(entry) = self.tables.durable.jobs.get(&id) else { return 0 };
-        let limit_ns = entry
-            .resource_request
-            .own_allocation
-            .as_ref()
-            .and_then(|holds| holds.time_limit_ns)
-            .or(entry.resource_request.time_limit_ns);
-        limit_ns
-            .unwrap_or(0)
-            .saturating_sub(entry.started_at.map_or(0, |started_at| now.saturating_sub(started_at)))
+        let ran_ns = now.saturating_sub(entry.started_at.unwrap_or(now));
+        requested_time_ns(&entry.resource_request).saturating_sub(ran_ns)
     }
 
     /// Whether a node has cores in use, or results that a merge will fetch.
     #[must_use]
     pub fn is_node_busy(self, node: NodeId) -> bool {
-        let merges = |id: &JobId| {
-            self.tables
-                .jobs
-                .live
-                .get(id)
-                .and_then(|live| live.job.as_ref())
-                .is_some_and(|job| job.spec().has_merge())
+        let Some(live) = self.tables.nodes.live.get(&node) else { return false };
+        let merges = |id: &JobId| match self.tables.jobs().decoded_job(*id) {
+            Some(job) => job.spec().has_merge(),
+            None => false,
         };
-        self.tables.nodes.live.get(&node).is_some_and(|node| {
-            node.cores.free_count() < node.cores.core_count() || node.starter_jobs.iter().any(merges)
-        })
+        live.cores.free_count() < live.cores.core_count() || live.starter_jobs.iter().any(merges)
     }
 }
 
@@ -71,52 +56,48 @@ impl Admission<'_> {
         queue: usize,
     ) -> Result<(), String> {
         let holds = job.resource_request.own_allocation.as_ref();
-        if self.tables.rules().on_demand_node_sizes(queue).is_empty()
-            || holds.is_none() && job.resource_request.allocation.is_some()
-        {
+        let is_inside_allocation = holds.is_none() && job.resource_request.allocation.is_some();
+        if self.tables.rules().on_demand_node_sizes(queue).is_empty() || is_inside_allocation {
             return Ok(());
         }
-        let request = holds.map_or(&job.resource_request.nodes, |holds| &holds.nodes);
-        let limit_ns = holds.and_then(|holds| holds.time_limit_ns).or(job.resource_request.time_limit_ns);
-        let demand = ProviderJobDemand {
-            time_ns: limit_ns.unwrap_or(0),
+        let request = match holds {
+            Some(holds) => &holds.nodes,
+            None => &job.resource_request.nodes,
+        };
+        let mut demand = ProviderJobDemand {
+            time_ns: requested_time_ns(&job.resource_request),
             nodes_min: request.nodes_min,
             ..ProviderJobDemand::default()
         };
-        let demand = match holds {
-            Some(holds) => ProviderJobDemand { pieces: 1, cores: holds.cores, ..demand },
-            None => demand_of_all_ranks(
-                spec,
-                MaxSubtaskNeed::from_needs(&spec.needs),
-                ProviderJobDemand { per_node: request.ranks_per_node, ..demand },
-            ),
-        };
-        // A node that has not registered since a restart may have any size.
-        let could_help = |id: NodeId| {
-            let cores = self
-                .tables
-                .nodes
-                .live
-                .get(&id)
-                .map(|node| &node.cores)
-                .filter(|cores| cores.core_count() > 0);
-            !self.tables.nodes.on_demand.expiries.contains_key(&id)
-                && cores
-                    .is_none_or(|it| it.core_count() >= demand.cores && it.memory_bytes() >= demand.mem_bytes)
-        };
-        if self.tables.queues().nodes_in_queue(queue).any(could_help) {
+        if let Some(holds) = holds {
+            demand.pieces = 1;
+            demand.cores = holds.cores;
+        } else {
+            demand.per_node = request.ranks_per_node;
+            demand = demand_of_all_ranks(spec, MaxSubtaskNeed::from_needs(&spec.needs), demand);
+        }
+        if self
+            .tables
+            .queues()
+            .nodes_in_queue(queue)
+            .any(|node| could_permanent_node_help(self.tables, node, &demand))
+        {
             return Ok(());
         }
-        if let Some(name) =
-            request.only.iter().find(|name| !self.tables.durable.node_by_name.contains_key(*name))
-        {
-            return Err(format!(
-                "no node is called {name}, and a provider cannot be asked for a certain one"
-            ));
+        for name in &request.only {
+            if !self.tables.durable.node_by_name.contains_key(name) {
+                return Err(format!(
+                    "no node is called {name}, and a provider cannot be asked for a certain one"
+                ));
+            }
         }
-        let reasons =
-            self.tables.nodes.on_demand.providers.iter().map(|rules| rules.nodes_for_demand(&demand).err());
-        let Some(mut reasons) = reasons.collect::<Option<Vec<_>>>() else { return Ok(()) };
+        let mut reasons = Vec::new();
+        for rules in &self.tables.nodes.on_demand.providers {
+            match rules.nodes_for_demand(&demand) {
+                Ok(_) => return Ok(()),
+                Err(reason) => reasons.push(reason),
+            }
+        }
         reasons.dedup();
         Err(format!("no provider can serve it: {}; see [[provider]] in dc.toml", reasons.join(", or ")))
     }
@@ -126,25 +107,28 @@ impl Placement<'_> {
     /// Returns what the first pending jobs need of on-demand nodes.
     #[must_use]
     pub fn node_demands(self, now: Tick) -> Vec<ProviderJobDemand> {
-        self.tables
-            .jobs
-            .pending
-            .iter()
-            .take(PROVIDER_DEMAND_JOBS_MAX)
-            .filter(|id| self.tables.rules().may_use_new_node(**id))
-            .filter_map(|id| self.node_demand_of(now, *id))
-            .collect()
+        let mut demands = Vec::new();
+        for &id in self.tables.jobs.pending.iter().take(PROVIDER_DEMAND_JOBS_MAX) {
+            if self.tables.rules().may_use_new_node(id) {
+                demands.extend(self.node_demand_of(now, id));
+            }
+        }
+        demands
     }
 
     /// Returns what a pending job needs of on-demand nodes, if a new node could help it.
     #[must_use]
     pub fn node_demand_of(self, now: Tick, id: JobId) -> Option<ProviderJobDemand> {
-        let (entry, live) = (
-            self.tables.durable.jobs.get(&id)?,
-            self.tables.jobs.live.get(&id).filter(|_| self.tables.jobs.pending.contains(&id))?,
-        );
+        let entry = self.tables.durable.jobs.get(&id)?;
+        let live = self.tables.jobs.live.get(&id)?;
+        if !self.tables.jobs.pending.contains(&id) {
+            return None;
+        }
         let held = self.tables.durable.allocations.get(&id);
-        let request = held.map_or(&entry.resource_request.nodes, |held| &held.request.nodes);
+        let request = match held {
+            Some(held) => &held.request.nodes,
+            None => &entry.resource_request.nodes,
+        };
         if !request.only.is_empty() || held.is_none() && self.tables.allocations().is_inside_allocation(id) {
             return None;
         }
@@ -154,61 +138,56 @@ impl Placement<'_> {
             ..ProviderJobDemand::default()
         };
         if let Some(held) = held {
-            let (pieces, cores) = (held.missing_node_count() as u64, held.request.cores);
+            let pieces = held.missing_node_count() as u64;
+            if pieces == 0 {
+                return None;
+            }
+            let cores = held.request.cores;
             demand.is_exclusive |= cores == 0;
-            return (pieces > 0).then_some(ProviderJobDemand {
-                pieces,
-                pieces_min: pieces,
-                cores,
-                per_node: 1,
-                ..demand
-            });
+            return Some(ProviderJobDemand { pieces, pieces_min: pieces, cores, per_node: 1, ..demand });
         }
         if entry.resource_request.has_task_allocations() {
-            let (nodes, scheduling) = (request.nodes_min.max(1), &entry.resource_request.scheduling);
-            let (pieces_min, cores) = (u64::from(nodes), scheduling.cores_min.div_ceil(nodes));
+            let nodes_min = request.nodes_min.max(1);
+            let cores = entry.resource_request.scheduling.cores_min.div_ceil(nodes_min);
+            let pieces_min = u64::from(nodes_min);
             let pieces = pieces_min * live.core_demand().cores.max(1);
-            return Some(ProviderJobDemand { pieces, pieces_min, cores, nodes_min: nodes, ..demand });
+            return Some(ProviderJobDemand { pieces, pieces_min, cores, nodes_min, ..demand });
         }
         demand.per_node = request.ranks_per_node;
         demand.nodes_min =
             if live.node_shares.is_empty() { request.nodes_min.min(self.nodes_needed(id)) } else { 0 };
-        demand.nodes_max =
-            (request.nodes_max > 0).then(|| request.nodes_max.saturating_sub(live.node_shares.node_count()));
-        Some(match &live.job {
-            Some(job) if job.spec().is_gang() => demand_of_all_ranks(job.spec(), job.max_need(), demand),
-            Some(job) => {
-                let core_demand = job.core_demand();
-                let pieces = core_demand.cores.div_ceil(u64::from(core_demand.piece.max(1)));
-                ProviderJobDemand {
-                    pieces,
-                    cores: core_demand.piece,
-                    mem_bytes: live.mem_bytes_max,
-                    ..demand
-                }
-            }
-            None => {
-                let spec = self.tables.jobs.decode_spec?(&entry.resource_request, &entry.record.bytes())?;
-                demand_of_all_ranks(&spec, MaxSubtaskNeed::from_needs(&spec.needs), demand)
-            }
-        })
+        demand.nodes_max = match request.nodes_max {
+            0 => None,
+            nodes_max => Some(nodes_max.saturating_sub(live.node_shares.node_count())),
+        };
+        let Some(job) = &live.job else {
+            let decode_spec = self.tables.jobs.decode_spec?;
+            let spec = decode_spec(&entry.resource_request, &entry.record.bytes())?;
+            return Some(demand_of_all_ranks(&spec, MaxSubtaskNeed::from_needs(&spec.needs), demand));
+        };
+        if job.spec().is_gang() {
+            return Some(demand_of_all_ranks(job.spec(), job.max_need(), demand));
+        }
+        let core_demand = job.core_demand();
+        let pieces = core_demand.cores.div_ceil(u64::from(core_demand.piece.max(1)));
+        Some(ProviderJobDemand { pieces, cores: core_demand.piece, mem_bytes: live.mem_bytes_max, ..demand })
     }
 }
 
 impl Cluster {
     /// Registers a provider of on-demand nodes, so that jobs that need its nodes are accepted.
     pub fn add_provider(&mut self, rules: &ProviderRules) {
-        self.tables.nodes.on_demand.providers.push(*rules);
-        self.tables
-            .nodes
-            .on_demand
-            .sizes
-            .extend(std::iter::repeat_n((rules.cores, rules.memory_bytes), rules.nodes_max as usize));
+        let on_demand = &mut self.tables.nodes.on_demand;
+        on_demand.providers.push(*rules);
+        for _ in 0..rules.nodes_max {
+            on_demand.sizes.push((rules.cores, rules.memory_bytes));
+        }
     }
 
     /// Sets when on-demand nodes expire. A job with a time limit gets only nodes that outlast it.
     pub fn set_node_expiries(&mut self, now: Tick, ends: BTreeMap<NodeId, Tick>) {
-        (self.tables.nodes.on_demand.updated_at, self.tables.nodes.on_demand.expiries) = (now, ends);
+        self.tables.nodes.on_demand.updated_at = now;
+        self.tables.nodes.on_demand.expiries = ends;
     }
 }
 
@@ -221,4 +200,27 @@ fn demand_of_all_ranks(
     let pieces_min = if spec.is_gang() { pieces.min(u64::from(spec.ranks_min())) } else { 1 };
     let nodes_max = if spec.is_gang() && !spec.may_span_nodes() { Some(1) } else { demand.nodes_max };
     ProviderJobDemand { pieces, pieces_min, cores, mem_bytes, nodes_max, ..demand }
+}
+
+/// The time limit of a job's allocation, or else its own; 0 if it has none.
+fn requested_time_ns(request: &ResourceRequest) -> u64 {
+    if let Some(holds) = &request.own_allocation
+        && let Some(limit_ns) = holds.time_limit_ns
+    {
+        return limit_ns;
+    }
+    request.time_limit_ns.unwrap_or(0)
+}
+
+fn could_permanent_node_help(tables: &Tables, node: NodeId, demand: &ProviderJobDemand) -> bool {
+    if tables.nodes.on_demand.expiries.contains_key(&node) {
+        return false;
+    }
+    match tables.nodes.live.get(&node) {
+        Some(live) if live.cores.core_count() > 0 => {
+            live.cores.core_count() >= demand.cores && live.cores.memory_bytes() >= demand.mem_bytes
+        }
+        // A node that has not registered since a restart may have any size.
+        _ => true,
+    }
 }

@@ -1,11 +1,8 @@
 //! Time during an outage: pauses of ranks are credited, and deadlines wait for the nodes' reports.
 
-use crate::cluster::Effects;
-use crate::cluster::Nodes;
-use crate::cluster::Tables;
 use crate::cluster::nodes::downtime::JobDowntimes;
 use crate::cluster::priority::limits::JobLoad;
-use crate::cluster::{ClusterAction, JobId, JobKind, NodeId};
+use crate::cluster::{ClusterAction, Effects, JobId, JobKind, NodeId, Nodes, Tables};
 use dc_job::job::JobPhase;
 use dc_model::Tick;
 use dc_model::cluster::ClusterRecord;
@@ -27,15 +24,15 @@ impl JobDowntimes {
         id: JobId,
         (length_ns, age_ns): (u64, u64),
     ) {
-        let has_cores = effects.jobs.live.get(&id).is_some_and(|live| live.node_shares.cores_on(node) > 0);
-        if !has_cores && !effects.jobs.unreconciled.contains(&id) {
+        if effects.jobs().cores_on(id, node) == 0 && !effects.jobs.unreconciled.contains(&id) {
             return;
         }
         let until = now.saturating_sub(age_ns);
         let pause = until.saturating_sub(length_ns)..until;
         if effects.jobs().is_outage_length_estimated() {
             // A credit now would exempt the job from the correction of the estimated outage.
-            return self.deferred_pauses.push((id, pause));
+            self.deferred_pauses.push((id, pause));
+            return;
         }
         self.credit_pause(effects, now, id, pause);
     }
@@ -77,7 +74,8 @@ impl JobDowntimes {
         else {
             return false;
         };
-        let (since, until) = (time.start.max(started_at).max(entry.incidents().paused_until), time.end);
+        let since = time.start.max(started_at).max(entry.incidents().paused_until);
+        let until = time.end;
         let ns = until.saturating_sub(since);
         if ns < PAUSE_MIN_NS {
             return false;
@@ -99,22 +97,27 @@ impl JobDowntimes {
 impl Nodes<'_> {
     /// Whether a node may be down without the scheduler knowing.
     pub(crate) fn is_node_silent(self, now: Tick, node: NodeId) -> bool {
-        self.tables.nodes.live.get(&node).is_some_and(|node| {
-            node.connection.is_none()
-                || now.saturating_sub(node.last_heard) > node.lease_ns.min(self.tables.config.silence_ns)
-        })
+        let Some(live) = self.tables.nodes.live.get(&node) else { return false };
+        let allowed_ns = live.lease_ns.min(self.tables.config.silence_ns);
+        live.connection.is_none() || now.saturating_sub(live.last_heard) > allowed_ns
     }
 
     /// Whether the job may be paused, dead or done without the scheduler knowing.
     pub(crate) fn is_awaiting_node_reports(self, now: Tick, id: JobId) -> bool {
-        let is_unreported = |node: &crate::cluster::LiveNode| {
-            !node.has_listed_attempts() || node.outstanding_ends.contains_key(&id)
-        };
-        let is_away = |node: &NodeId| {
-            self.is_node_silent(now, *node) || self.tables.nodes.live.get(node).is_some_and(is_unreported)
-        };
-        self.tables.jobs.unreconciled.contains(&id)
-            || self.tables.jobs.live.get(&id).is_some_and(|live| live.starter_nodes.iter().any(is_away))
+        if self.tables.jobs.unreconciled.contains(&id) {
+            return true;
+        }
+        let Some(live) = self.tables.jobs.live.get(&id) else { return false };
+        for &node in &live.starter_nodes {
+            let Some(live_node) = self.tables.nodes.live.get(&node) else { continue };
+            if self.is_node_silent(now, node)
+                || !live_node.has_listed_attempts()
+                || live_node.outstanding_ends.contains_key(&id)
+            {
+                return true;
+            }
+        }
+        false
     }
 
     /// Whether the job is suspended, or may be paused without the scheduler knowing.
@@ -125,41 +128,46 @@ impl Nodes<'_> {
 
     /// Whether several nodes have fallen silent and none is heard: the fault is then more likely the scheduler's.
     pub(crate) fn is_scheduler_isolated(self, now: Tick) -> bool {
-        let (terms, lease_ns) = (self.tables.config.lease_terms, self.tables.config.lease_ns);
-        let silence = lease_ns / 2..lease_ns.saturating_add(terms.outage_max_ns);
+        let terms = self.tables.config.lease_terms;
+        let lease_ns = self.tables.config.lease_ns;
+        let Some(silence_ns) = self.tables.nodes.leases.common_silence_ns(now) else { return false };
         terms.keeps_ranks()
-            && self.tables.nodes.leases.common_silence_ns(now).is_some_and(|ns| silence.contains(&ns))
+            && lease_ns / 2 <= silence_ns
+            && silence_ns < lease_ns.saturating_add(terms.outage_max_ns)
     }
 
     /// Whether expired leases are extended because the scheduler seems isolated while jobs run. Idle nodes stay up too:
     /// a restarted scheduler needs several silent nodes to see that it is still isolated.
     pub(crate) fn should_extend_expired_leases(self, now: Tick) -> bool {
-        let runs =
-            |id: &JobId| self.tables.jobs().get(*id).is_some_and(|job| job.phase() == JobPhase::Running);
-        self.is_scheduler_isolated(now)
-            && self
-                .tables
-                .nodes
-                .live
-                .values()
-                .flat_map(|node| &node.jobs)
-                .chain(&self.tables.jobs.unreconciled)
-                .any(runs)
+        if !self.is_scheduler_isolated(now) {
+            return false;
+        }
+        let runs = |id: &JobId| match self.tables.jobs().get(*id) {
+            Some(view) => view.phase() == JobPhase::Running,
+            None => false,
+        };
+        let mut on_nodes = self.tables.nodes.live.values().flat_map(|node| &node.jobs);
+        on_nodes.any(runs) || self.tables.jobs.unreconciled.iter().any(runs)
     }
 }
 
 impl Tables {
     pub(crate) fn restart_orphan_deadline(&mut self, now: Tick, id: JobId) {
         let due = now.saturating_add(self.config.client_lost_ns);
-        self.update_job_deadline(id, |live| live.orphan_deadline = live.orphan_deadline.and(Some(due)));
+        self.update_job_deadline(id, |live| {
+            if let Some(deadline) = &mut live.orphan_deadline {
+                *deadline = due;
+            }
+        });
     }
 }
 
 /// Credits a script for the time between the start of its allocation and its launch. Its time limit counts from the
 /// launch, which an outage may have delayed or lost.
 pub(crate) fn credit_delayed_launch(tables: &mut Tables, now: Tick, id: JobId, out: &mut Vec<ClusterAction>) {
-    let started_at = tables.durable.allocations.get(&id).and_then(|held| held.started_at);
-    let ns = started_at.map_or(0, |started_at| now.saturating_sub(started_at));
+    let Some(held) = tables.durable.allocations.get(&id) else { return };
+    let Some(started_at) = held.started_at else { return };
+    let ns = now.saturating_sub(started_at);
     if ns >= TIME_LIMIT_DEFERRAL_NS
         && tables.jobs().decoded_kind(id) != Some(JobKind::Array)
         && !tables.allocations().has_moved_placeholder(id)

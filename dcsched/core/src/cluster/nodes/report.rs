@@ -1,84 +1,16 @@
 //! Starters' reports. A report is acknowledged once the decisions based on it are on disk.
 
-use crate::cluster::Tables;
-use crate::cluster::jobs::ended;
-use crate::cluster::jobs::memory_retry;
+use super::attempt_end::AttemptEnd;
 use crate::cluster::jobs::step_failure;
-use crate::cluster::nodes::reconcile;
-use crate::cluster::nodes::start_failure;
-use crate::cluster::occupancy::end;
-use crate::cluster::preemption::claims;
-use crate::cluster::preemption::preemptor;
-use crate::cluster::preemption::stop_notes;
-use crate::cluster::request::Request;
-use crate::cluster::{Cluster, ClusterAction, JobId, NodeId};
+use crate::cluster::nodes::{reconcile, start_failure};
+use crate::cluster::{Cluster, ClusterAction, JobId, NodeId, Tables};
+
+use crate::cluster::preemption::{claims, preemptor};
+
 use dc_job::job::JobEvent;
 use dc_model::wire::{FileFootprint, FromStarter};
 use dc_model::{JobUuid, Tick};
 use std::collections::BTreeMap;
-
-/// Sends a job the limit to which its memory requests can grow: the largest node that it may use, or for a gang the
-/// smallest that it is on.
-fn send_node_memory_limit(
-    tables: &Tables,
-    id: JobId,
-    reporter: NodeId,
-    outcome: dc_model::Outcome,
-) -> Vec<Request> {
-    let mut requests = Vec::new();
-    let Some(live) = tables.jobs.live.get(&id) else { return requests };
-    let Some(job) = live.job.as_ref().filter(|job| job.needs_node_memory(outcome)) else { return requests };
-    let Some(entry) = tables.durable.jobs.get(&id) else { return requests };
-    let memory = |node: NodeId| {
-        // After a restart of the scheduler, only the journal has the size of a node that has not registered.
-        if tables.nodes.unreported.contains(&node) && tables.jobs().allocation_of(id).is_none() {
-            let size = tables.nodes().node_size(node).filter(|size| size.cores >= job.max_need().cores)?;
-            return Some(size.mem_bytes);
-        }
-        tables
-            .allocations()
-            .core_pool_for_job(id, node)
-            .filter(|pool| pool.core_count() >= job.max_need().cores)
-            .map(|pool| pool.memory_bytes())
-    };
-    let may_use = |node: &NodeId| {
-        *node == reporter
-            || live.node_shares.cores_on(*node) > 0
-            || tables.nodes().is_node_in_service(*node)
-                && tables.placement().is_node_eligible(id, &entry.resource_request.nodes, *node)
-    };
-    let bytes = match job.spec().is_gang() {
-        true => live.node_shares.iter().filter_map(|(_, node_share)| memory(node_share.node)).min(),
-        false => tables.nodes.live.keys().copied().filter(may_use).filter_map(memory).max(),
-    };
-    requests.push(Request::step(id, bytes.map(|bytes| JobEvent::NodeMemory { bytes })));
-    requests
-}
-
-/// Measures a node's speed by an attempt's run time, if the job's other attempts give an expected time.
-fn measure_node_speed(
-    tables: &mut Tables,
-    node: NodeId,
-    id: JobId,
-    subtask: dc_model::SubtaskId,
-    ran_ns: u64,
-) {
-    let (Some(live), Some(node)) = (tables.jobs.live.get(&id), tables.nodes.live.get_mut(&node)) else {
-        return;
-    };
-    node.subtasks_done += 1;
-    let Some(job) = &live.job else { return };
-    let Some(need) = job.spec().needs.get(subtask.index()) else { return };
-    // A node's few blocks may just be costly ones.
-    let (options, subtasks) = (&job.spec().options, job.spec().needs.len());
-    if need.cells > 1 && (options.is_dynamic() || subtasks < 4 * options.ranks as usize) {
-        return;
-    }
-    let cells = need.cells / u64::from(need.cores.max(1));
-    if let Some(usual_ns) = job.cost_model().predict_ns(cells) {
-        node.add_speed_sample(ran_ns, usual_ns);
-    }
-}
 
 impl Cluster {
     /// Passes a starter's report to the job.
@@ -102,9 +34,12 @@ impl Cluster {
         if number == 0 {
             return;
         }
-        match id.filter(|id| self.deferred_ends.has_unrecorded_ends(&self.tables, *id)) {
-            Some(id) => self.tables.nodes.held_reports.hold(id, (node, uuid, starter), number),
-            None => self.acks.acknowledge(&mut self.tables.effects(out), (node, uuid, starter), number),
+        if let Some(id) = id
+            && self.deferred_ends.has_unrecorded_ends(&self.tables, id)
+        {
+            self.tables.nodes.held_reports.hold(id, (node, uuid, starter), number);
+        } else {
+            self.acks.acknowledge(&mut self.tables.effects(out), (node, uuid, starter), number);
         }
     }
 
@@ -140,15 +75,11 @@ impl Cluster {
                 }
             }
             FromStarter::Saved { subtask, attempt, has_checkpoint } => {
-                self.preemption.on_checkpoint_reply(
-                    &mut self.tables.effects(out),
-                    id,
-                    subtask,
-                    attempt,
-                    has_checkpoint,
-                );
-                let job = self.tables.jobs.live.get(&id).and_then(|live| live.job.as_ref());
-                if job.is_some_and(|job| job.spec().options.rebalances()) {
+                let effects = &mut self.tables.effects(out);
+                self.preemption.on_checkpoint_reply(effects, id, subtask, attempt, has_checkpoint);
+                if let Some(job) = self.tables.jobs().decoded_job(id)
+                    && job.spec().options.rebalances()
+                {
                     self.step_job(now, id, JobEvent::Saved { subtask, attempt, has_checkpoint }, out);
                 }
             }
@@ -159,21 +90,14 @@ impl Cluster {
                 let footprint = FileFootprint::LaunchedMpi;
                 self.step_job(now, id, JobEvent::Footprint { subtask, attempt, footprint }, out);
             }
-            FromStarter::Paused { length_ns, age_ns } => self.downtime.on_pause_reported(
-                &mut self.tables.effects(out),
-                now,
-                node,
-                id,
-                (length_ns, age_ns),
-            ),
+            FromStarter::Paused { length_ns, age_ns } => {
+                let effects = &mut self.tables.effects(out);
+                self.downtime.on_pause_reported(effects, now, node, id, (length_ns, age_ns));
+            }
             FromStarter::Vacated { subtask, attempt, is_persistent: true } => {
-                let yields = JobEvent::Yield(self.tables.rules().must_yield_cores(id, node).then_some(node));
-                self.step_job_with_events(
-                    now,
-                    id,
-                    [yields, JobEvent::NextRequested { subtask, attempt }],
-                    out,
-                );
+                let events =
+                    [yield_event(&self.tables, id, node), JobEvent::NextRequested { subtask, attempt }];
+                self.step_job_with_events(now, id, events, out);
             }
             // Cores cannot leave a job before the end of their subtask is reported.
             FromStarter::Vacated { subtask, attempt, .. }
@@ -193,17 +117,11 @@ impl Cluster {
                 usage,
                 ..
             } => {
+                let mut end = AttemptEnd { id, node, subtask, attempt, outcome, ran_ns, stopped, usage };
                 // Most jobs have no incidents, and need none of the look-ups that concern those.
-                let has_incidents =
-                    self.tables.durable.jobs.get(&id).is_some_and(|entry| entry.incidents.is_some());
-                let needs_checks = has_incidents || !outcome.is_success();
-                let is_heard = needs_checks
-                    && self
-                        .tables
-                        .jobs()
-                        .get(id)
-                        .and_then(|view| view.job())
-                        .is_some_and(|job| job.accepts_reports_of(subtask, attempt));
+                let has_incidents = end.has_job_incidents(&self.tables);
+                let is_heard = (has_incidents || !outcome.is_success())
+                    && self.tables.jobs().is_attempt_current(id, subtask, attempt);
                 if is_heard && !stopped {
                     preemptor::bar_preemption_on_start_failure(
                         &mut self.tables,
@@ -217,41 +135,26 @@ impl Cluster {
                         step_failure::maybe_restart_script(&mut self.tables, id, node, outcome, out);
                     self.perform(now, requests, out);
                 }
+
                 let mut is_retried = false;
                 if !stopped && outcome.is_start_failure() {
-                    let (waits, requests) = start_failure::retry_start_on_other_node(
-                        &mut self.tables,
-                        node,
-                        id,
-                        (subtask, attempt),
-                        outcome,
-                    );
-                    self.perform(now, requests, out);
-                    is_retried = waits;
+                    let retry = start_failure::retry_start_on_other_node(&mut self.tables, &end);
+                    is_retried = retry.waits;
+                    self.perform(now, retry.request, out);
                 }
                 if !stopped && !is_retried && is_heard {
-                    let retry = start_failure::retry_declined_on_other_node(
-                        &mut self.tables,
-                        node,
-                        id,
-                        (subtask, attempt),
-                        outcome,
-                    );
-                    is_retried = retry.is_some();
-                    self.perform(now, retry, out);
+                    let request = start_failure::retry_declined_on_other_node(&mut self.tables, &end);
+                    is_retried = request.is_some();
+                    self.perform(now, request, out);
                 }
                 if is_retried {
                     let requests = reconcile::on_end_reported(&mut self.tables, node, id, (subtask, attempt));
                     self.perform(now, requests, out);
                     return;
                 }
-                let last_run = self.downtime.record_last_run(
-                    &self.tables,
-                    now,
-                    id,
-                    ran_ns,
-                    (!stopped).then_some(usage.age_ns),
-                );
+
+                let age_ns = if stopped { None } else { Some(usage.age_ns) };
+                let last_run = self.downtime.record_last_run(&self.tables, now, id, ran_ns, age_ns);
                 let mut others_save = false;
                 if is_heard {
                     for key in self.preemption.signalled_victims(id, subtask) {
@@ -264,92 +167,32 @@ impl Cluster {
                         self.tables.pass.is_due = true;
                     }
                 }
-                let stopped = stopped
-                    || has_incidents
-                        && !others_save
-                        && (self.tables.jobs().attempt_knows_of_stop(id, subtask, attempt)
-                            || self.tables.jobs().has_lost_step(id, subtask, attempt));
-                if is_heard && !stopped {
-                    stop_notes::record_ended_before_preemption(
-                        &mut self.tables,
-                        id,
-                        Some((subtask, attempt)),
-                        out,
-                    );
+                if !stopped && has_incidents && !others_save {
+                    end.stopped = end.counts_as_stop(&self.tables);
                 }
-                let exited = outcome;
-                let began =
-                    [usage.age_ns, usage.paused_ns, ran_ns].into_iter().fold(now, Tick::saturating_sub);
-                let outcome = match stopped {
-                    true if ran_ns == 0 && self.tables.jobs().is_script(id) => {
-                        super::start_failure::UNSTARTED_OUTCOME
-                    }
-                    true => outcome,
-                    false => self.tables.jobs().effective_outcome(id, subtask, began, outcome),
-                };
-                let stopped = stopped
-                    || is_heard
-                        && outcome == dc_model::Outcome::OutOfMemory
-                        && memory_retry::retry_with_more_memory(
-                            &mut self.tables,
-                            (now, began),
-                            id,
-                            (subtask, attempt),
-                            out,
-                        );
-                end::record_status_for_epilogs(&mut self.tables, id, subtask, exited);
-                if outcome.is_success() && !stopped {
-                    measure_node_speed(&mut self.tables, node, id, subtask, ran_ns);
-                } else if !stopped {
-                    ended::record_failure_reason(&mut self.tables, node, id, outcome);
-                }
+                end.settle_outcome(&mut self.tables, now, is_heard, out);
+
                 if let Some(live) = self.tables.jobs.live.get_mut(&id) {
                     live.has_checkpoints |= checkpoint.is_some();
                     live.started_attempts.remove(&subtask);
                     live.last_end = live.last_end.max(last_run);
                     self.reported_end = Some(live.last_end);
                 }
-                let requests = send_node_memory_limit(&self.tables, id, node, outcome);
-                self.perform(now, requests, out);
-                let was_launched = outcome.has_run_time();
-                let (checkpointed_ns, worked_ns) = (usage.checkpointed_ns, usage.worked_ns);
-                let measured = JobEvent::Measured { subtask, attempt, ran_ns, checkpointed_ns, worked_ns };
-                let ended = JobEvent::Ended {
-                    subtask,
-                    attempt,
-                    outcome,
-                    ran_ns,
-                    stopped,
-                    checkpoint,
-                    progress_cells,
-                    result,
-                };
-                let peak = (outcome.is_success() && !stopped).then_some(JobEvent::PeakMemory {
-                    subtask,
-                    attempt,
-                    bytes: usage.peak_bytes,
-                });
+                self.perform(now, end.node_memory_limit(&self.tables), out);
                 if usage.footprint != FileFootprint::default() {
-                    self.step_job(
-                        now,
-                        id,
-                        JobEvent::Footprint { subtask, attempt, footprint: usage.footprint },
-                        out,
-                    );
+                    let footprint = usage.footprint;
+                    self.step_job(now, id, JobEvent::Footprint { subtask, attempt, footprint }, out);
                 }
-                let yields = JobEvent::Yield(self.tables.rules().must_yield_cores(id, node).then_some(node));
-                self.step_job_with_events(
-                    now,
-                    id,
-                    was_launched.then_some(measured).into_iter().chain(peak).chain([ended, yields]),
-                    out,
-                );
+                let ended = end.job_events(checkpoint, progress_cells, result);
+                let yields = yield_event(&self.tables, id, node);
+                self.step_job_with_events(now, id, ended.chain([yields]), out);
                 self.reported_end = None;
                 let requests = reconcile::on_end_reported(&mut self.tables, node, id, (subtask, attempt));
                 self.perform(now, requests, out);
             }
             FromStarter::Notice { text } => {
-                if let Some(live) = self.tables.jobs.live.get_mut(&id).filter(|live| live.ended_at.is_none())
+                if let Some(live) = self.tables.jobs.live.get_mut(&id)
+                    && live.ended_at.is_none()
                 {
                     live.faults_mut().last_notice = text;
                 }
@@ -373,13 +216,12 @@ impl Cluster {
         }
         for (job, seq) in jobs {
             out.push(ClusterAction::JobDurable { job, seq });
-            let window = self
-                .tables
-                .jobs
-                .live
-                .get_mut(&job)
-                .and_then(|live| live.grant_window.on_sync(now, self.tables.journal.last_sync_ns()));
-            let window = window.map(|grants| JobEvent::GrantWindow { grants });
+            let mut window = None;
+            if let Some(live) = self.tables.jobs.live.get_mut(&job)
+                && let Some(grants) = live.grant_window.on_sync(now, self.tables.journal.last_sync_ns())
+            {
+                window = Some(JobEvent::GrantWindow { grants });
+            }
             self.step_job_with_events(now, job, window.into_iter().chain([JobEvent::Durable { seq }]), out);
         }
         while let Some(node) = self.unsynced_node_ups.pop_durable(&self.tables.journal) {
@@ -389,5 +231,14 @@ impl Cluster {
         for array in self.tables.allocations.take_arrays_awaiting_sync() {
             self.release_task_allocations(now, array, out);
         }
+    }
+}
+
+/// Tells a job whether it must give up the cores that become free on a node.
+fn yield_event(tables: &Tables, id: JobId, node: NodeId) -> JobEvent {
+    if tables.rules().must_yield_cores(id, node) {
+        JobEvent::Yield(Some(node))
+    } else {
+        JobEvent::Yield(None)
     }
 }

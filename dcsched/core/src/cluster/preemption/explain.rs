@@ -1,12 +1,11 @@
 //! Explanations of a preemption, for both the preempting job and its victims.
 
 use super::claims::VictimStage;
-use crate::cluster::JobId;
-use crate::cluster::Tables;
-use crate::cluster::Target;
 use crate::cluster::preemption::claims::PreemptionState;
 use crate::cluster::preemption::unsaved_work;
 use crate::cluster::query::status::display_duration;
+use crate::cluster::{JobId, Tables, Target};
+use dc_model::TimeSpec;
 use std::collections::BTreeSet;
 
 /// The most job numbers that one line of a preemption's explanation lists.
@@ -25,104 +24,108 @@ impl PreemptionState {
     /// The pending reason of a preempting job that waits for its victims to checkpoint or stop.
     pub(crate) fn preemption_wait_text(&self, tables: &Tables, id: JobId) -> Option<String> {
         let claim = tables.pass.claim_of(id)?;
-        let victims = self.victims().iter();
-        let victims = victims.filter(|(_, it)| it.nodes.iter().any(|node| claim.claimed.contains_key(node)));
-        let saving = victims
-            .clone()
-            .filter(|(_, it)| it.stage == VictimStage::Checkpointing)
-            .map(|(_, it)| it.grace_end)
-            .max();
-        let what = saving.map_or("to stop".to_owned(), |end| {
-            format!("to save, for {} at most", display_duration(end.saturating_sub(tables.queue_index.now)))
-        });
-        Some(format!(
-            "preempts {}: waits for the work there {what}",
-            format_job_list(&victims.map(|(key, _)| key.job).collect())
-        ))
+        let mut jobs = BTreeSet::new();
+        let mut last_grace_end = None;
+        for (key, victim) in self.victims() {
+            if !victim.nodes.iter().any(|node| claim.claimed.contains_key(node)) {
+                continue;
+            }
+            jobs.insert(key.job);
+            if victim.stage == VictimStage::Checkpointing {
+                last_grace_end = last_grace_end.max(Some(victim.grace_end));
+            }
+        }
+        let what = match last_grace_end {
+            Some(end) => {
+                let left = display_duration(end.saturating_sub(tables.queue_index.now));
+                format!("to save, for {left} at most")
+            }
+            None => "to stop".to_owned(),
+        };
+        Some(format!("preempts {}: waits for the work there {what}", format_job_list(&jobs)))
     }
 
     /// Describes past, current and possible preemptions of a job, in several lines.
     pub(crate) fn explain_preemption(&self, tables: &Tables, id: JobId) -> String {
         let Some(view) = tables.jobs().get(id) else { return String::new() };
-        let mut text = String::new();
-        let victims = self.victims().range(Target::all_of(id));
-        for (stages, what) in [
-            (&[VictimStage::Checkpointing][..], "asked to save"),
-            (&[VictimStage::Stopping, VictimStage::Killing], "being stopped"),
-        ] {
-            let these: Vec<_> = victims
-                .clone()
-                .filter(|(_, it)| stages.contains(&it.stage) && it.preemptor().is_some())
-                .collect();
-            let who = match these[..] {
-                [] => continue,
-                [(Target { subtask: None, .. }, _)] => "it is".to_owned(),
-                [_] => "one of its subtasks is".to_owned(),
-                _ => format!("{} of its subtasks are", these.len()),
-            };
-            text += &format!(
-                "{who} {what}, to make room for {}\n",
-                format_job_list(&these.iter().filter_map(|(_, it)| it.preemptor()).collect())
-            );
+        let mut lines = Vec::new();
+        lines.extend(self.victims_text(id, &[VictimStage::Checkpointing], "asked to save"));
+        lines.extend(self.victims_text(id, &[VictimStage::Stopping, VictimStage::Killing], "being stopped"));
+        let (cores, _) = view.cores_and_nodes();
+        if cores > 0 {
+            lines.extend(self.preemption_wait_text(tables, id));
         }
-        text.extend(
-            self.preemption_wait_text(tables, id)
-                .filter(|_| view.cores_and_nodes().0 > 0)
-                .map(|line| line + "\n"),
-        );
         if tables.jobs().is_barred_from_preempting(id) && view.ended_at().is_none() {
-            text += "it has failed to start after a preemption, and preempts nothing more\n";
+            lines.push("it has failed to start after a preemption, and preempts nothing more".to_owned());
         }
-        let (past, now) = (view.preemptions(), tables.queue_index.now);
+        let past = view.preemptions();
         if past.count > 0 {
             let times =
                 if past.count == 1 { "once,".to_owned() } else { format!("{} times, last", past.count) };
-            let (ago, lost) =
-                (display_duration(now.saturating_sub(past.at)), core_time_in_whole_seconds(past.lost_ms));
-            text += &format!(
-                "it was preempted {times} by job {}, {ago} ago; unsaved core time: {lost}\n",
-                past.by
-            );
+            let by = past.by;
+            let ago = display_duration(tables.queue_index.now.saturating_sub(past.at));
+            let lost = core_time_in_whole_seconds(past.lost_ms);
+            lines.push(format!("it was preempted {times} by job {by}, {ago} ago; unsaved core time: {lost}"));
         }
-        let line =
-            tables.queue_index.subqueue_of(id).filter(|_| tables.queue_index.jobs_with_cores.contains(&id));
-        let queues = tables
-            .queue_index
-            .policy
-            .queues
-            .iter()
-            .filter(|it| line.is_some_and(|line| it.preempts.contains(&line.queue)));
-        let queues: Vec<_> = queues.map(|it| &*it.name).collect();
-        if !queues.is_empty() {
-            let steps = tables.allocations().running_steps(id);
-            let is_asking = |id: &JobId| {
-                unsaved_work::checkpoint_progress(tables, Target::whole(*id)).polls_for_checkpoints
-            };
-            let saves = if tables.jobs().is_rerun_forbidden(id) {
-                "it would not run again (--no-requeue)"
-            } else if tables.jobs().protects_files(id) {
-                "it would not run again if it has written files (--restarts)"
-            } else if steps.iter().any(|step| !tables.jobs().continues_from_checkpoints(*step)) {
-                "some of its steps would begin anew"
-            } else if is_asking(&id) || !steps.is_empty() && steps.iter().all(is_asking) {
-                "it saves on request"
-            } else {
-                "it is not known to save on request"
-            };
-            let unsaved = core_time_in_whole_seconds(unsaved_work::unsaved_core_ms(
-                tables,
-                Target::whole(id),
-                u64::MAX,
-            ));
-            text += &format!(
-                "queue {} may preempt it: {saves}; unsaved core time: {unsaved}\n",
-                queues.join(" or ")
-            );
+        lines.extend(possible_preemption_text(tables, id));
+        lines.into_iter().map(|line| line + "\n").collect()
+    }
+
+    /// Says which parts of a job are in these stages of a preemption, and for which jobs.
+    fn victims_text(&self, id: JobId, stages: &[VictimStage], what: &str) -> Option<String> {
+        let mut keys = Vec::new();
+        let mut preemptors = BTreeSet::new();
+        for (key, victim) in self.victims().range(Target::all_of(id)) {
+            if stages.contains(&victim.stage)
+                && let Some(by) = victim.preemptor()
+            {
+                keys.push(key);
+                preemptors.insert(by);
+            }
         }
-        text
+        let who = match keys[..] {
+            [] => return None,
+            [Target { subtask: None, .. }] => "it is".to_owned(),
+            [_] => "one of its subtasks is".to_owned(),
+            _ => format!("{} of its subtasks are", keys.len()),
+        };
+        Some(format!("{who} {what}, to make room for {}", format_job_list(&preemptors)))
     }
 }
 
-fn core_time_in_whole_seconds(ms: u64) -> dc_model::TimeSpec {
-    dc_model::TimeSpec { ms: ms / 1000 * 1000 }
+fn core_time_in_whole_seconds(ms: u64) -> TimeSpec {
+    TimeSpec { ms: ms / 1000 * 1000 }
+}
+
+/// Says which queues may preempt a running job, and what it would lose.
+fn possible_preemption_text(tables: &Tables, id: JobId) -> Option<String> {
+    let index = &tables.queue_index;
+    let subqueue = index.subqueue_of(id)?;
+    let mut queues = Vec::new();
+    for queue in &index.policy.queues {
+        if queue.preempts.contains(&subqueue.queue) {
+            queues.push(queue.name.as_str());
+        }
+    }
+    if queues.is_empty() || !index.jobs_with_cores.contains(&id) {
+        return None;
+    }
+    let jobs = tables.jobs();
+    let steps = tables.allocations().running_steps(id);
+    let is_asking =
+        |id: &JobId| unsaved_work::checkpoint_progress(tables, Target::whole(*id)).polls_for_checkpoints;
+    let saves = if jobs.is_rerun_forbidden(id) {
+        "it would not run again (--no-requeue)"
+    } else if jobs.protects_files(id) {
+        "it would not run again if it has written files (--restarts)"
+    } else if steps.iter().any(|step| !jobs.continues_from_checkpoints(*step)) {
+        "some of its steps would begin anew"
+    } else if is_asking(&id) || !steps.is_empty() && steps.iter().all(is_asking) {
+        "it saves on request"
+    } else {
+        "it is not known to save on request"
+    };
+    let unsaved_ms = unsaved_work::unsaved_core_ms(tables, Target::whole(id), u64::MAX);
+    let unsaved = core_time_in_whole_seconds(unsaved_ms);
+    Some(format!("queue {} may preempt it: {saves}; unsaved core time: {unsaved}", queues.join(" or ")))
 }

@@ -1,9 +1,11 @@
 //! Stopping running work to make room for jobs of a more urgent queue.
 
 pub(super) mod claims;
-pub(super) mod explain;
+mod explain;
 pub(super) mod preemptor;
 pub(super) mod stop_notes;
+mod stopping;
+mod units;
 pub(super) mod unsaved_work;
 pub(super) mod victims;
-pub(super) mod what_if;
+mod what_if;

@@ -1,12 +1,9 @@
 //! How far a waiting job may preempt. A job must show that it can start before it stops more than one start needs, and
 //! one that fails to start after a preemption stops nothing more. docs/design/preemption-states.md has the table.
 
-use crate::cluster::Effects;
-use crate::cluster::Jobs;
-use crate::cluster::Tables;
 use crate::cluster::preemption::claims::PreemptionState;
 use crate::cluster::priority::policy::SECOND_NS;
-use crate::cluster::{ClusterAction, JobId};
+use crate::cluster::{ClusterAction, Effects, JobId, Jobs, Tables};
 use dc_model::cluster::ClusterRecord;
 use dc_model::stored::StoredFormat;
 use dc_model::{Outcome, SubtaskId, Tick, layouts, notify};
@@ -43,9 +40,9 @@ pub(crate) enum PreemptionScope {
 
 impl PreemptionState {
     pub(crate) fn preemption_scope(&mut self, effects: &mut Effects<'_>, id: JobId) -> PreemptionScope {
-        let (Some(entry), Some(live)) = (effects.durable.jobs.get(&id), effects.jobs.live.get(&id)) else {
-            return PreemptionScope::Nothing;
-        };
+        // An allocation of an earlier release has no job.
+        let Some(entry) = effects.durable.jobs.get(&id) else { return PreemptionScope::Nothing };
+        let Some(live) = effects.jobs.live.get(&id) else { return PreemptionScope::Nothing };
         if entry.key.starts_with(notify::NOTIFY_KEY_PREFIX) || effects.jobs().is_barred_from_preempting(id) {
             return PreemptionScope::Nothing;
         }
@@ -53,8 +50,9 @@ impl PreemptionState {
             Some(from) if from <= effects.queue_index.now => PreemptionScope::All,
             _ if live.node_shares.is_empty() => PreemptionScope::OneStart,
             from => {
-                self.queues_awaiting_proof
-                    .extend(effects.queue_index.subqueue_of(id).map(|subqueue| subqueue.queue));
+                if let Some(subqueue) = effects.queue_index.subqueue_of(id) {
+                    self.queues_awaiting_proof.insert(subqueue.queue);
+                }
                 if let Some(from) = from {
                     effects.request_pass_at(from);
                 }
@@ -66,7 +64,10 @@ impl PreemptionState {
 
 impl Jobs<'_> {
     fn preemptor_state(self, id: JobId) -> PreemptorState {
-        self.durable.jobs.get(&id).map_or_else(Default::default, |entry| entry.incidents().preemptor)
+        match self.durable.jobs.get(&id) {
+            Some(entry) => entry.incidents().preemptor,
+            None => PreemptorState::Unused,
+        }
     }
 
     pub(crate) fn is_barred_from_preempting(self, id: JobId) -> bool {
@@ -76,16 +77,20 @@ impl Jobs<'_> {
     /// Whether a job has preempted others and then failed to start anywhere. Such a job does not wait for busy nodes to
     /// fail there too.
     pub(crate) fn has_preempted_in_vain(self, id: JobId) -> bool {
-        self.is_barred_from_preempting(id)
-            && self.jobs.live.get(&id).is_some_and(|it| it.start_proven_at.is_none())
+        if !self.is_barred_from_preempting(id) {
+            return false;
+        }
+        let Some(live) = self.jobs.live.get(&id) else { return false };
+        live.start_proven_at.is_none()
     }
 }
 
 /// Records that an attempt has started, or was found running after a restart.
 pub(crate) fn record_successful_start(tables: &mut Tables, now: Tick, id: JobId) {
-    let Some(live) = tables.jobs.live.get_mut(&id).filter(|live| live.start_proven_at.is_none()) else {
+    let Some(live) = tables.jobs.live.get_mut(&id) else { return };
+    if live.start_proven_at.is_some() {
         return;
-    };
+    }
     live.start_proven_at = Some(now + PROVEN_START_DELAY_NS);
     if live.needs_cores && tables.queue_index.has_preemption() {
         tables.pass.schedule_pass_at(now + PROVEN_START_DELAY_NS);
@@ -100,10 +105,12 @@ pub(crate) fn lift_preemption_bar(
     out: &mut Vec<ClusterAction>,
 ) {
     let PreemptorState::Barred { subtask } = tables.jobs().preemptor_state(id) else { return };
-    // One rank says nothing of the other nodes of an MPI job.
-    let is_gang =
-        || tables.jobs().get(id).and_then(|view| view.job()).is_some_and(|job| job.spec().is_gang());
-    if subtask.map_or_else(|| !is_gang(), |failed| failed == started) {
+    let is_cleared = match subtask {
+        Some(failed) => failed == started,
+        // One rank says nothing of the other nodes of an MPI job.
+        None => !tables.jobs().is_decoded_gang(id),
+    };
+    if is_cleared {
         tables.commit_record(ClusterRecord::PreemptionBar { job: id, subtask, is_barred: false }, out);
         tables.pass.is_due = true;
     }
@@ -119,9 +126,13 @@ pub(crate) fn bar_preemption_on_start_failure(
     out: &mut Vec<ClusterAction>,
 ) {
     let Some(live) = tables.jobs.live.get_mut(&id) else { return };
-    let is_not_executed = EXEC_FAILURE_OUTCOMES.contains(&outcome)
-        && live.start_proven_at.take_if(|from| now < *from).is_some();
-    if is_not_executed || outcome.is_start_failure() {
+    if EXEC_FAILURE_OUTCOMES.contains(&outcome)
+        && let Some(proven_at) = live.start_proven_at
+        && now < proven_at
+    {
+        live.start_proven_at = None;
+        bar_from_preempting(tables, id, Some(subtask), out);
+    } else if outcome.is_start_failure() {
         bar_from_preempting(tables, id, Some(subtask), out);
     }
 }
@@ -134,8 +145,8 @@ pub(crate) fn bar_from_preempting(
     subtask: Option<SubtaskId>,
     out: &mut Vec<ClusterAction>,
 ) {
-    let continues = tables.jobs().get(id).is_some_and(|view| view.ended_at().is_none());
-    if continues && tables.jobs().preemptor_state(id) == PreemptorState::HasPreempted {
+    let Some(view) = tables.jobs().get(id) else { return };
+    if view.ended_at().is_none() && tables.jobs().preemptor_state(id) == PreemptorState::HasPreempted {
         tables.commit_record(ClusterRecord::PreemptionBar { job: id, subtask, is_barred: true }, out);
         // Victims that are still checkpointing are spared.
         tables.pass.drop_claim(id);

@@ -2,10 +2,8 @@
 //! attempt keeps its own status, whatever the scheduler has ordered meanwhile. The exception is a script that has
 //! learned of its stop from the scheduler. docs/design/preemption-states.md has the table.
 
-use crate::cluster::Jobs;
-use crate::cluster::Tables;
 use crate::cluster::request::Request;
-use crate::cluster::{ClusterAction, JobId};
+use crate::cluster::{ClusterAction, JobId, Jobs, Tables};
 use dc_job::job::{JobEvent, JobPhase, SubtaskPhase};
 use dc_model::cluster::{ClusterRecord, StopNote};
 use dc_model::stored::StoredFormat;
@@ -48,10 +46,8 @@ impl AttemptStopNotes {
 
 impl Jobs<'_> {
     pub(crate) fn attempt_knows_of_stop(self, id: JobId, subtask: SubtaskId, attempt: Attempt) -> bool {
-        self.durable
-            .jobs
-            .get(&id)
-            .is_some_and(|entry| entry.incidents().stops.is_stop_known(subtask, attempt))
+        let Some(entry) = self.durable.jobs.get(&id) else { return false };
+        entry.incidents().stops.is_stop_known(subtask, attempt)
     }
 
     /// Returns the script that a job runs in, or the job itself if it is a script. For an array, also the subtask of
@@ -59,10 +55,21 @@ impl Jobs<'_> {
     #[must_use]
     pub fn script_of(self, id: JobId, task: Option<u32>) -> Option<(JobId, Option<SubtaskId>)> {
         let request = self.get(id)?.resource_request();
-        let task = request.step.as_ref().map_or(request.array_task.or(task), |step| step.task);
-        let script = self.get(request.allocation.unwrap_or(id)).filter(|view| view.kind().runs_script())?;
-        let array = script.job()?.spec().options.array.as_ref();
-        Some((script.id, array.zip(task).and_then(|(array, index)| array.subtask(index))))
+        let task = match &request.step {
+            Some(step) => step.task,
+            None => request.array_task.or(task),
+        };
+        let script = self.get(request.allocation.unwrap_or(id))?;
+        if !script.kind().runs_script() {
+            return None;
+        }
+        let mut subtask = None;
+        if let Some(array) = &script.job()?.spec().options.array
+            && let Some(index) = task
+        {
+            subtask = array.subtask(index);
+        }
+        Some((script.id, subtask))
     }
 }
 
@@ -74,21 +81,27 @@ pub(crate) fn record_stop_known(
     only: Option<SubtaskId>,
     out: &mut Vec<ClusterAction>,
 ) {
-    let Some(view) = tables.jobs().get(id).filter(|view| view.kind().runs_script()) else { return };
+    let Some(view) = tables.jobs().get(id) else { return };
     let Some(job) = view.job() else { return };
+    if !view.kind().runs_script() {
+        return;
+    }
     let entries = &job.durable().subtasks;
-    let subtasks = only.map_or(0..entries.len(), |it| it.index()..it.index() + 1);
-    let runs = |at: usize| {
-        let (subtask, entry) = (SubtaskId(at as u32), entries.get(at)?);
-        let may_run = entry.phase == SubtaskPhase::Computing || job.is_unreported(subtask, entry.attempt);
-        (may_run && !tables.jobs().attempt_knows_of_stop(id, subtask, entry.attempt))
-            .then_some((subtask, entry.attempt))
+    let indices = match only {
+        Some(subtask) => subtask.index()..subtask.index() + 1,
+        None => 0..entries.len(),
     };
-    for (subtask, attempt) in subtasks.filter_map(runs).collect::<Vec<_>>() {
-        tables.commit_record(
-            ClusterRecord::StopNoted { job: id, note: StopNote::Known { subtask, attempt } },
-            out,
-        );
+    let mut notes = Vec::new();
+    for index in indices {
+        let Some(entry) = entries.get(index) else { continue };
+        let subtask = SubtaskId(index as u32);
+        let may_run = entry.phase == SubtaskPhase::Computing || job.is_unreported(subtask, entry.attempt);
+        if may_run && !tables.jobs().attempt_knows_of_stop(id, subtask, entry.attempt) {
+            notes.push(StopNote::Known { subtask, attempt: entry.attempt });
+        }
+    }
+    for note in notes {
+        tables.commit_record(ClusterRecord::StopNoted { job: id, note }, out);
     }
 }
 
@@ -102,9 +115,8 @@ pub(crate) fn record_step_denied(
     out: &mut Vec<ClusterAction>,
 ) {
     let Some((script, subtask)) = tables.jobs().script_of(id, task) else { return };
-    if tables.jobs().is_being_stopped(script)
-        && tables.jobs().get(script).is_some_and(|view| view.uid() == uid)
-    {
+    let Some(view) = tables.jobs().require(script) else { return };
+    if view.uid() == uid && tables.jobs().is_being_stopped(script) {
         record_stop_known(tables, script, subtask, out);
     }
 }
@@ -112,12 +124,13 @@ pub(crate) fn record_step_denied(
 /// Records that a step is denied to its script; call before any job is stopped. A step whose client is gone passes
 /// nothing on to its script.
 pub(crate) fn on_step_stopping(tables: &mut Tables, id: JobId, out: &mut Vec<ClusterAction>) {
-    let Some(view) = tables.jobs().get(id).filter(|view| view.resource_request().allocation.is_some()) else {
+    let Some(view) = tables.jobs().get(id) else { return };
+    if view.resource_request().allocation.is_none() {
         return;
-    };
-    let is_abandoned = view.subscriber_count() == 0
-        && tables.jobs.live[&id].had_subscriber
-        && !view.resource_request().detached;
+    }
+    let Some(live) = tables.jobs.require_live(id) else { return };
+    let is_abandoned =
+        view.subscriber_count() == 0 && live.had_subscriber && !view.resource_request().detached;
     if !is_abandoned && !matches!(view.phase(), JobPhase::Stopping(_) | JobPhase::Ended(_)) {
         record_step_denied(tables, view.uid(), id, None, out);
     }
@@ -126,9 +139,10 @@ pub(crate) fn on_step_stopping(tables: &mut Tables, id: JobId, out: &mut Vec<Clu
 /// Records that a stopped or failed step is denied to its script when a client subscribes to it. The client of an
 /// abandoned step may have come back.
 pub(crate) fn on_step_subscribed(tables: &mut Tables, id: JobId, out: &mut Vec<ClusterAction>) {
-    let Some(view) = tables.jobs().get(id).filter(|view| view.resource_request().allocation.is_some()) else {
+    let Some(view) = tables.jobs().get(id) else { return };
+    if view.resource_request().allocation.is_none() {
         return;
-    };
+    }
     if matches!(view.phase(), JobPhase::Stopping(_) | JobPhase::Ended(1..)) {
         record_step_denied(tables, view.uid(), id, None, out);
     }
@@ -142,18 +156,23 @@ pub(crate) fn cancel_tasks(
     subtasks: Vec<SubtaskId>,
     out: &mut Vec<ClusterAction>,
 ) -> Vec<Request> {
-    let mut requests = Vec::new();
-    let view = tables.jobs().get(id).filter(|view| view.phase() == JobPhase::Running);
-    let note = |subtask: &SubtaskId| {
-        let entry = view?.job()?.durable().subtasks.get(subtask.index())?;
-        (entry.phase == SubtaskPhase::Computing)
-            .then_some(StopNote::Cancelled { subtask: *subtask, attempt: entry.attempt })
-    };
-    for note in subtasks.iter().filter_map(note).collect::<Vec<_>>() {
+    let mut notes = Vec::new();
+    if let Some(view) = tables.jobs().get(id)
+        && let Some(job) = view.job()
+        && view.phase() == JobPhase::Running
+    {
+        for &subtask in &subtasks {
+            if let Some(entry) = job.durable().subtasks.get(subtask.index())
+                && entry.phase == SubtaskPhase::Computing
+            {
+                notes.push(StopNote::Cancelled { subtask, attempt: entry.attempt });
+            }
+        }
+    }
+    for note in notes {
         tables.commit_record(ClusterRecord::StopNoted { job: id, note }, out);
     }
-    requests.push(Request::step(id, [JobEvent::Cancel { subtasks }]));
-    requests
+    vec![Request::step(id, [JobEvent::Cancel { subtasks }])]
 }
 
 /// Takes a preemption out of the counts if its victim has ended by itself. `of` is `None` if the victim is the
@@ -164,7 +183,8 @@ pub(crate) fn record_ended_before_preemption(
     of: Option<(SubtaskId, Attempt)>,
     out: &mut Vec<ClusterAction>,
 ) {
-    if tables.jobs().get(id).is_some_and(|view| view.preemptions().is_preemption_open(of)) {
+    let Some(view) = tables.jobs().get(id) else { return };
+    if view.preemptions().is_preemption_open(of) {
         let note = StopNote::EndedFirst { subtask: of.map(|(subtask, _)| subtask) };
         tables.commit_record(ClusterRecord::StopNoted { job: id, note }, out);
     }

@@ -3,21 +3,18 @@
 
 use super::claims::{PreemptionClaim, VictimCause, VictimStage, VictimStopGroup};
 use super::preemptor::PreemptionScope;
+use super::units::{PreemptibleUnit, preemptible_units_of_job};
 use super::what_if::{ReleasableCores, TrialPlacement, placed_cores};
-use crate::cluster::Queues;
-use crate::cluster::Tables;
-use crate::cluster::preemption::claims;
 use crate::cluster::preemption::claims::Victims;
-use crate::cluster::preemption::unsaved_work;
-use crate::cluster::preemption::what_if;
+use crate::cluster::preemption::{claims, unsaved_work, what_if};
 use crate::cluster::priority::limits::LimitedResource;
 use crate::cluster::priority::multifactor::PriorityKey;
 use crate::cluster::request::Request;
 use crate::cluster::scheduling::licenses;
-use crate::cluster::{JobId, NodeId, Target};
+use crate::cluster::{JobId, JobView, NodeId, Queues, Tables, Target};
 use dc_job::cost::mul_div;
-use dc_job::job::{Job, RunningAttempt};
-use dc_model::CpuBind;
+use dc_model::Tick;
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Added to the preemption cost of a script that cannot run again, in core-ms, so that it is the last choice of victim.
@@ -26,12 +23,16 @@ const NO_RERUN_PENALTY_MS: u64 = 1 << 48;
 /// without them.
 const VICTIM_SPARING_TRIALS_MAX: usize = 64;
 
-/// Running work that can only be preempted as a whole, because it releases its cores together.
-#[derive(Debug)]
-struct PreemptibleUnit {
-    keys: Vec<Target>,
-    pieces: Vec<ReleasableCores>,
-    cost_ms: u64,
+/// Victims, and where the job would run once they are gone.
+struct VictimPlan<'a> {
+    chosen: Vec<&'a PreemptibleUnit>,
+    slots: TrialPlacement,
+}
+
+impl VictimPlan<'_> {
+    fn cost_ms(&self) -> u128 {
+        self.chosen.iter().map(|unit| u128::from(unit.cost_ms)).sum()
+    }
 }
 
 fn releasable_cores_of<'a>(
@@ -44,10 +45,8 @@ fn releasable_cores_of<'a>(
 impl Queues<'_> {
     /// Whether this queue may preempt another queue in which jobs currently have cores.
     pub(crate) fn could_preempt(self, queue: usize) -> bool {
-        self.tables.queue_index.policy.queues[queue]
-            .preempts
-            .iter()
-            .any(|other| self.tables.queue_index.load_of_queue(*other).cores > 0)
+        let index = &self.tables.queue_index;
+        index.policy.queues[queue].preempts.iter().any(|other| index.load_of_queue(*other).cores > 0)
     }
 }
 
@@ -60,87 +59,102 @@ pub(crate) fn preempt_for_job(
     scope: PreemptionScope,
     examined: &mut usize,
 ) -> Option<Vec<Request>> {
+    let id = priority_key.id;
     // The job's own backfill reservation is no obstacle to it.
-    let own = tables.pass.backfill_reservations.iter().position(|it| it.job == priority_key.id);
-    let own = own.map(|at| tables.pass.backfill_reservations.remove(at));
-    let (leaving, units) =
-        preemptible_units(tables, known, tables.queue_index.subqueues[priority_key.subqueue].queue);
+    let reservations = &mut tables.pass.backfill_reservations;
+    let own = reservations.iter().position(|reservation| reservation.job == id);
+    let own = own.map(|at| reservations.remove(at));
+    let queue = tables.queue_index.subqueues[priority_key.subqueue].queue;
+    let (leaving, units) = preemptible_units(tables, known, queue);
     *examined += tables.queue_index.jobs_with_cores.len() + leaving.len() + units.len();
-    let plan = choose_victims(tables, priority_key.id, &leaving, &units).filter(|(chosen, claimed)| {
-        // Capacity that becomes free within the grace period is worth waiting for, unless victims would meanwhile
-        // stop for a job that loses their cores to this one.
-        let grace_ns =
-            chosen.iter().map(|unit| tables.queues().preempt_grace_ns(unit.keys[0].job)).max().unwrap_or(0);
-        let (now, patience) = (
-            tables.queue_index.now,
-            tables.queues().eligible_since(priority_key.id).saturating_add(grace_ns),
-        );
-        let waits = own.as_ref().is_some_and(|it| now < it.start && it.start <= patience)
-            && !claimed.keys().any(|node| tables.placement().overrides_claim_on(*node));
-        if waits {
-            tables.pass.schedule_pass_at(patience);
-        }
-        !waits
-    });
-    let Some((mut chosen, mut claimed)) = plan else {
+    let Some(mut plan) = choose_victims(tables, id, &leaving, &units) else {
         tables.pass.backfill_reservations.extend(own);
         return None;
     };
-    let is_whole =
-        tables.jobs().get(priority_key.id).and_then(|view| view.job()).is_none_or(|job| job.spec().is_gang())
-            || tables.allocations().uses_allocations(priority_key.id);
-    if scope == PreemptionScope::OneStart && !is_whole {
-        // Taken from the victims for the whole job, so that the later ones do not make it needless.
-        (chosen, claimed) = minimal_victims(tables, priority_key.id, 1, &leaving, &chosen);
+    if let Some(reservation) = &own
+        && let Some(until) = waits_for_reservation_until(tables, id, &plan, reservation.start)
+    {
+        tables.pass.schedule_pass_at(until);
+        tables.pass.backfill_reservations.extend(own);
+        return None;
     }
-    let is_in_the_way =
-        |unit: &&PreemptibleUnit| unit.pieces.iter().any(|piece| claimed.contains_key(&piece.node));
+    let is_whole = match tables.jobs().decoded_job(id) {
+        Some(job) => job.spec().is_gang() || tables.allocations().uses_allocations(id),
+        None => true,
+    };
+    if scope == PreemptionScope::OneStart && !is_whole {
+        // These are taken from the victims for the whole job, so that the later ones do not make them needless.
+        plan = minimal_victims(tables, id, 1, &leaving, &plan.chosen);
+    }
+    let VictimPlan { chosen, slots } = plan;
     let mut requests = Vec::new();
     let mut victims = BTreeSet::new();
-    for unit in leaving.iter().filter(is_in_the_way).chain(chosen) {
+    let in_the_way = leaving.iter().filter(|unit| unit.is_on_nodes_of(&slots));
+    for unit in in_the_way.chain(chosen) {
         victims.extend(&unit.keys);
-        for key in &unit.keys {
-            if !known.contains_key(key) {
-                requests.push(Request::AddVictim {
-                    key: *key,
-                    nodes: unit.pieces.iter().map(|piece| piece.node).collect(),
-                    cause: VictimCause::Preemptor(priority_key.id),
-                    grace_end: tables
-                        .queue_index
-                        .now
-                        .saturating_add(tables.queues().preempt_grace_ns(key.job)),
-                });
+        for &key in &unit.keys {
+            if !known.contains_key(&key) {
+                let cause = VictimCause::Preemptor(id);
+                let grace_ns = tables.queues().preempt_grace_ns(key.job);
+                let grace_end = tables.queue_index.now.saturating_add(grace_ns);
+                requests.push(Request::AddVictim { key, nodes: unit.nodes(), cause, grace_end });
             }
         }
     }
-    let runs = match tables
-        .jobs
-        .live
-        .get(&priority_key.id)
-        .filter(|_| tables.queues().is_scheduled_per_task(priority_key.id))
-    {
-        Some(_) if tables.jobs().has_task_allocations(priority_key.id) => 1,
-        Some(live) => placed_cores(&claimed) / u64::from(live.core_demand().piece.max(1)),
-        None => tables.queues().min_amount_to_start(priority_key.id, LimitedResource::Runs),
-    };
-    let stop_group = if placed_cores(&claimed) > 1 {
-        victim_stop_group(tables, priority_key.id)
-    } else {
-        VictimStopGroup::None
-    };
-    claimed.keys().for_each(|node| claims::override_preemption_claims(tables, *node));
-    let claimed = claimed.into_iter().map(|(node, (takes, _))| (node, takes)).collect();
+    let cores = placed_cores(&slots);
+    let runs = claimed_runs(tables, id, cores);
+    let stop_group = if cores > 1 { victim_stop_group(tables, id) } else { VictimStopGroup::None };
+    let mut claimed = BTreeMap::new();
+    for (node, slot) in slots {
+        claims::override_preemption_claims(tables, node);
+        claimed.insert(node, slot.takes);
+    }
     tables.pass.claims.push(PreemptionClaim { priority_key, claimed, runs, victims, stop_group });
-    licenses::claim_licenses(tables, priority_key.id, 0);
+    licenses::claim_licenses(tables, id, 0);
     Some(requests)
 }
 
+/// Until when a job waits for its backfill reservation instead of preempting; `None` if it does not wait. Capacity that
+/// becomes free within the grace period is worth waiting for, unless victims would meanwhile stop for a job that loses
+/// their cores to this one.
+fn waits_for_reservation_until(
+    tables: &Tables,
+    id: JobId,
+    plan: &VictimPlan<'_>,
+    reserved_start: Tick,
+) -> Option<Tick> {
+    let queues = tables.queues();
+    let mut grace_ns = 0;
+    for unit in &plan.chosen {
+        grace_ns = grace_ns.max(queues.preempt_grace_ns(unit.keys[0].job));
+    }
+    let until = queues.eligible_since(id).saturating_add(grace_ns);
+    let waits = tables.queue_index.now < reserved_start
+        && reserved_start <= until
+        && !plan.slots.keys().any(|node| tables.placement().overrides_claim_on(*node));
+    if waits { Some(until) } else { None }
+}
+
+/// The number of running jobs or array tasks that a job adds when it starts on this many cores.
+fn claimed_runs(tables: &Tables, id: JobId, cores: u64) -> u64 {
+    if let Some(live) = tables.jobs.live.get(&id)
+        && tables.queues().is_scheduled_per_task(id)
+    {
+        if tables.jobs().has_task_allocations(id) {
+            return 1;
+        }
+        return cores / u64::from(live.core_demand().piece.max(1));
+    }
+    tables.queues().min_amount_to_start(id, LimitedResource::Runs)
+}
+
 fn victim_stop_group(tables: &Tables, id: JobId) -> VictimStopGroup {
-    let Some((view, job)) = tables.jobs().get(id).and_then(|view| Some((view, view.job()?))) else {
-        return VictimStopGroup::All;
-    };
-    let (request, most) = (view.resource_request(), job.max_need());
-    let needs_nodes = request.nodes.nodes_min > 1 && view.cores_and_nodes().0 == 0;
+    let Some(view) = tables.jobs().get(id) else { return VictimStopGroup::All };
+    let Some(job) = view.job() else { return VictimStopGroup::All };
+    let request = view.resource_request();
+    let most = job.max_need();
+    let (cores, _) = view.cores_and_nodes();
+    let needs_nodes = request.nodes.nodes_min > 1 && cores == 0;
     if request.own_allocation.is_some()
         || request.has_task_allocations()
         || job.spec().is_gang()
@@ -163,27 +177,24 @@ fn choose_victims<'a>(
     id: JobId,
     leaving: &[PreemptibleUnit],
     units: &'a [PreemptibleUnit],
-) -> Option<(Vec<&'a PreemptibleUnit>, TrialPlacement)> {
+) -> Option<VictimPlan<'a>> {
     let mut sorted: Vec<&PreemptibleUnit> = units.iter().collect();
+    let with_all = what_if::simulate_placement(tables, id, releasable_cores_of(leaving, &sorted));
+    let with_none = what_if::simulate_placement(tables, id, std::iter::empty());
     // A job of independent subtasks takes as many cores as it can get.
-    let wanted =
-        placed_cores(&what_if::simulate_placement(tables, id, releasable_cores_of(leaving, &sorted)));
-    if wanted <= placed_cores(&what_if::simulate_placement(tables, id, std::iter::empty())) {
+    let wanted = placed_cores(&with_all);
+    if wanted <= placed_cores(&with_none) {
         return None;
     }
-    let by_cost = |unit: &PreemptibleUnit| unit.cost_ms;
-    let by_cost_of_a_core = |unit: &PreemptibleUnit| {
-        let cores: usize = unit.pieces.iter().map(|piece| piece.cores.len()).sum();
-        unit.cost_ms / wanted.min(cores as u64).max(1)
-    };
-    let plans = [&by_cost as &dyn Fn(&PreemptibleUnit) -> u64, &by_cost_of_a_core].map(|order| {
-        // Among equals the youngest job goes first.
-        sorted.sort_by_key(|unit| (order(unit), std::cmp::Reverse(unit.keys[0])));
-        minimal_victims(tables, id, wanted, leaving, &sorted)
+    // Among equals the youngest job goes first.
+    sorted.sort_by_key(|unit| (unit.cost_ms, Reverse(unit.keys[0])));
+    let by_cost = minimal_victims(tables, id, wanted, leaving, &sorted);
+    sorted.sort_by_key(|unit| {
+        let useful_cores = wanted.min(unit.core_count()).max(1);
+        (unit.cost_ms / useful_cores, Reverse(unit.keys[0]))
     });
-    plans
-        .into_iter()
-        .min_by_key(|(chosen, _)| chosen.iter().map(|unit| u128::from(unit.cost_ms)).sum::<u128>())
+    let by_cost_of_a_core = minimal_victims(tables, id, wanted, leaving, &sorted);
+    if by_cost_of_a_core.cost_ms() < by_cost.cost_ms() { Some(by_cost_of_a_core) } else { Some(by_cost) }
 }
 
 /// Chooses as victims the first units of `sorted` that free `wanted` cores, without those that turn out not to be
@@ -194,26 +205,36 @@ fn minimal_victims<'a>(
     wanted: u64,
     leaving: &[PreemptibleUnit],
     sorted: &[&'a PreemptibleUnit],
-) -> (Vec<&'a PreemptibleUnit>, TrialPlacement) {
+) -> VictimPlan<'a> {
     let mut trial = |chosen: &[&PreemptibleUnit]| {
-        Some(what_if::simulate_placement(tables, id, releasable_cores_of(leaving, chosen)))
-            .filter(|slots| placed_cores(slots) >= wanted)
+        let slots = what_if::simulate_placement(tables, id, releasable_cores_of(leaving, chosen));
+        if placed_cores(&slots) >= wanted { Some(slots) } else { None }
     };
-    let (mut too_few, mut enough) = (0, 0);
+    let mut too_few = 0;
+    let mut enough = 0;
     while enough < sorted.len() && trial(&sorted[..enough]).is_none() {
-        (too_few, enough) = (enough, (2 * enough + 1).min(sorted.len()));
+        too_few = enough;
+        enough = (2 * enough + 1).min(sorted.len());
     }
     while too_few + 1 < enough {
         let middle = too_few.midpoint(enough);
-        *(if trial(&sorted[..middle]).is_some() { &mut enough } else { &mut too_few }) = middle;
+        if trial(&sorted[..middle]).is_some() {
+            enough = middle;
+        } else {
+            too_few = middle;
+        }
     }
     let mut chosen = sorted[..enough].to_vec();
     let mut slots = trial(&chosen).unwrap_or_default();
     // Spare cores say nothing of memory and devices, so a trial confirms each guess.
-    let is_there = |unit: &&PreemptibleUnit| unit.pieces.iter().any(|piece| slots.contains_key(&piece.node));
-    let guesses = [drop_unneeded_units(&chosen, &slots), chosen.iter().copied().filter(is_there).collect()];
-    if let Some(fewer) = guesses.into_iter().find_map(|fewer| trial(&fewer).map(|slots| (fewer, slots))) {
-        (chosen, slots) = fewer;
+    let needed = drop_unneeded_units(&chosen, &slots);
+    let on_used_nodes = chosen.iter().copied().filter(|unit| unit.is_on_nodes_of(&slots)).collect();
+    for fewer in [needed, on_used_nodes] {
+        if let Some(found) = trial(&fewer) {
+            chosen = fewer;
+            slots = found;
+            break;
+        }
     }
     for at in (0..chosen.len()).rev().take(VICTIM_SPARING_TRIALS_MAX) {
         let unit = chosen.remove(at);
@@ -222,7 +243,7 @@ fn minimal_victims<'a>(
             None => chosen.insert(at, unit),
         }
     }
-    (chosen, slots)
+    VictimPlan { chosen, slots }
 }
 
 /// Returns the running work whose cores a queue's jobs can get: first what is being stopped anyway, then what they
@@ -232,140 +253,86 @@ fn preemptible_units(
     victims: &Victims,
     queue: usize,
 ) -> (Vec<PreemptibleUnit>, Vec<PreemptibleUnit>) {
-    let (mut leaving, mut units, mut too_young) = (Vec::new(), Vec::new(), None);
-    let queues = &tables.queue_index.policy.queues;
-    for &id in &tables.queue_index.jobs_with_cores {
-        let (Some(subqueue), Some(view)) = (tables.queue_index.subqueue_of(id), tables.jobs().get(id)) else {
-            continue;
-        };
-        let (may_preempt, is_leaving) =
-            (queues[queue].preempts.contains(&subqueue.queue), tables.jobs().is_being_stopped(id));
+    let mut leaving = Vec::new();
+    let mut units = Vec::new();
+    // The first time at which work that is too young may be preempted.
+    let mut next_pass: Option<Tick> = None;
+    let index = &tables.queue_index;
+    for &id in &index.jobs_with_cores {
+        let Some(subqueue) = index.subqueue_of(id) else { continue };
+        let may_preempt = index.policy.queues[queue].preempts.contains(&subqueue.queue);
         let has_victims = victims.range(Target::all_of(id)).next().is_some();
         if !may_preempt && !has_victims {
             continue;
         }
+        // An allocation of an earlier release has no job.
+        let Some(view) = tables.jobs().get(id) else { continue };
+        let is_leaving = tables.jobs().is_being_stopped(id);
+        // A victim that is still checkpointing may be spared, and only a queue that preempts it could stop it then.
+        let goes = |key: &Target| match victims.get(key) {
+            Some(victim) => may_preempt || victim.stage != VictimStage::Checkpointing,
+            None => false,
+        };
         for mut unit in preemptible_units_of_job(tables, id) {
-            // A victim that is still checkpointing may be spared, and only a queue that preempts it could stop it
-            // then.
-            let goes = |key: &Target| {
-                victims.get(key).is_some_and(|it| may_preempt || it.stage != VictimStage::Checkpointing)
-            };
             if is_leaving || unit.keys.iter().all(goes) {
                 leaving.push(unit);
                 continue;
             }
-            let launched = unit.keys.iter().map(|key| {
-                key.subtask.map_or(tables.queues().time_limit_start(id), |_| {
-                    unsaved_work::checkpoint_progress(tables, *key).launched_at
-                })
-            });
-            let from = launched.max().unwrap_or(0).saturating_add(queues[subqueue.queue].preempt_after_ns);
-            if from > tables.queue_index.now {
-                too_young = Some(from.min(too_young.unwrap_or(from)));
+            let protected_ns = index.policy.queues[subqueue.queue].preempt_after_ns;
+            let from = last_launch(tables, &unit).saturating_add(protected_ns);
+            if from > index.now {
+                next_pass = Some(from.min(next_pass.unwrap_or(from)));
             } else if may_preempt && unit.pieces.iter().all(|piece| tables.nodes().is_node_ready(piece.node))
             {
-                // Earlier losses count double, or a job that starts anew each time would always be the cheapest.
-                let cores: usize = unit.pieces.iter().map(|piece| piece.cores.len()).sum();
-                let all = tables.queue_index.jobs.get(&id).map_or(1, |member| member.load.cores);
-                let before_ms = mul_div(view.preemptions().lost_ms, 2 * cores as u64, all);
-                let now_ms = unit.keys.iter().map(|key| {
-                    unsaved_work::unsaved_core_ms(tables, *key, tables.queues().preempt_grace_ns(id))
-                });
-                let fatal_ms = if tables.jobs().is_rerun_forbidden(id) || tables.jobs().protects_files(id) {
-                    NO_RERUN_PENALTY_MS
-                } else {
-                    0
-                };
-                unit.cost_ms = now_ms.chain([before_ms, fatal_ms]).fold(0, u64::saturating_add);
+                unit.cost_ms = preemption_cost_ms(tables, view, &unit);
                 units.push(unit);
             }
         }
     }
-    too_young.into_iter().for_each(|at| tables.pass.schedule_pass_at(at));
+    if let Some(at) = next_pass {
+        tables.pass.schedule_pass_at(at);
+    }
     (leaving, units)
+}
+
+fn last_launch(tables: &Tables, unit: &PreemptibleUnit) -> Tick {
+    let mut last = 0;
+    for &key in &unit.keys {
+        let launched_at = match key.subtask {
+            Some(_) => unsaved_work::checkpoint_progress(tables, key).launched_at,
+            None => tables.queues().time_limit_start(key.job),
+        };
+        last = last.max(launched_at);
+    }
+    last
+}
+
+fn preemption_cost_ms(tables: &Tables, view: JobView<'_>, unit: &PreemptibleUnit) -> u64 {
+    let id = view.id;
+    let grace_ns = tables.queues().preempt_grace_ns(id);
+    let unsaved_ms = unsaved_work::total_unsaved_core_ms(tables, unit.keys.iter().copied(), grace_ns);
+    let cores_of_job = match tables.queue_index.jobs.get(&id) {
+        Some(member) => member.load.cores,
+        None => 1,
+    };
+    // Earlier losses count double, or a job that starts anew each time would always be the cheapest.
+    let earlier_ms = mul_div(view.preemptions().lost_ms, 2 * unit.core_count(), cores_of_job);
+    let cost_ms = unsaved_ms.saturating_add(earlier_ms);
+    if tables.jobs().is_rerun_forbidden(id) || tables.jobs().protects_files(id) {
+        return cost_ms.saturating_add(NO_RERUN_PENALTY_MS);
+    }
+    cost_ms
 }
 
 /// The parts of a job that can be stopped on their own, each with its nodes.
 pub(crate) fn possible_victims_of_job(tables: &Tables, id: JobId) -> Vec<(Target, BTreeSet<NodeId>)> {
-    let with_nodes = |PreemptibleUnit { keys, pieces, .. }| {
-        keys.into_iter().map(move |key| (key, pieces.iter().map(|piece| piece.node).collect()))
-    };
-    preemptible_units_of_job(tables, id).into_iter().flat_map(with_nodes).collect()
-}
-
-/// Splits a job into preemptible units. A script or an MPI job is one unit. Independent subtasks are one each, or
-/// one per node share where they share cores.
-fn preemptible_units_of_job(tables: &Tables, id: JobId) -> Vec<PreemptibleUnit> {
-    let unit = |keys, pieces| PreemptibleUnit { keys, pieces, cost_ms: 0 };
-    let has_memory_per_core = tables.jobs().is_array_of_subtasks(id);
-    let piece = |node, number, cores: Vec<u32>, mem_bytes| ReleasableCores {
-        job: id,
-        node,
-        node_share: (number, cores.len(), mem_bytes),
-        has_memory_per_core,
-        cores,
-    };
-    if tables.allocations().uses_allocations(id) {
-        let mut units = Vec::new();
-        for allocation in tables.allocations().of_job(id) {
-            let Some(target) = allocation.target() else { continue };
-            if let Some(subtask) = target.subtask
-                && tables.jobs().decoded_job(id).and_then(|job| job.running(subtask)).is_none()
-            {
-                continue;
-            }
-            let mut pieces = Vec::new();
-            for (node, pool) in allocation.pools() {
-                pieces.push(piece(
-                    *node,
-                    allocation.number(),
-                    pool.carved_cores().to_vec(),
-                    pool.memory_bytes(),
-                ));
-            }
-            units.push(unit(vec![target], pieces));
-        }
-        return units;
-    }
-    let Some((live, job)) = tables.jobs.live.get(&id).and_then(|live| Some((live, live.job.as_deref()?)))
-    else {
-        return Vec::new();
-    };
-
-    let node_shares = live
-        .node_shares
-        .iter()
-        .map(|(number, it)| (it, piece(it.node, number, it.held_cores(), it.memory_bytes)));
-    if job.spec().is_gang() {
-        return vec![unit(vec![Target::whole(id)], node_shares.map(|(_, piece)| piece).collect())];
-    }
-    let mut by_part: BTreeMap<u32, Vec<RunningAttempt>> = BTreeMap::new();
-    job.attempts_launched_in(|_| true)
-        .into_iter()
-        .for_each(|it| by_part.entry(it.placement.node_share).or_default().push(it));
-    let mut units = Vec::new();
-    for (node_share, whole) in node_shares {
-        let Some(running) = by_part.get(&whole.node_share.0) else { continue };
-        let key = |it: &RunningAttempt| Target::subtask(id, it.subtask);
-        if tables.jobs().is_exclusive(id) || !have_own_cores(job, running, whole.cores.len()) {
-            units.push(unit(running.iter().map(key).collect(), vec![whole]));
-            continue;
-        }
-        for it in running {
-            let cores =
-                it.placement.cores.iter().filter_map(|index| node_share.node_core_index(*index)).collect();
-            units.push(unit(vec![key(it)], vec![ReleasableCores { cores, ..whole }]));
+    let mut victims = Vec::new();
+    for unit in preemptible_units_of_job(tables, id) {
+        for &key in &unit.keys {
+            victims.push((key, unit.nodes()));
         }
     }
-    units
-}
-
-/// Whether these attempts use all cores of their node share, and each would release its own.
-fn have_own_cores(job: &Job, running: &[RunningAttempt], cores: usize) -> bool {
-    let used = || running.iter().flat_map(|it| &it.placement.cores);
-    *job.spec().bind() == CpuBind::Core
-        && used().count() == cores
-        && used().collect::<BTreeSet<_>>().len() == cores
+    victims
 }
 
 /// Removes from the chosen preemption victims the most expensive ones whose cores the job would not take.
@@ -373,16 +340,24 @@ fn drop_unneeded_units<'a>(
     chosen: &[&'a PreemptibleUnit],
     slots: &TrialPlacement,
 ) -> Vec<&'a PreemptibleUnit> {
-    let mut spare: BTreeMap<_, _> = slots.iter().map(|(node, (_, spare))| (*node, *spare as usize)).collect();
-    let mut is_needed = |unit: &&PreemptibleUnit| {
-        let is_needed =
-            unit.pieces.iter().any(|it| spare.get(&it.node).is_some_and(|left| *left < it.cores.len()));
-        for piece in unit.pieces.iter().filter(|_| !is_needed) {
-            spare.entry(piece.node).and_modify(|left| *left = left.saturating_sub(piece.cores.len()));
+    let mut spare: BTreeMap<_, _> =
+        slots.iter().map(|(node, slot)| (*node, slot.spare_cores as usize)).collect();
+    let mut needed = Vec::new();
+    for &unit in chosen.iter().rev() {
+        let is_taken = |piece: &ReleasableCores| match spare.get(&piece.node) {
+            Some(left) => *left < piece.cores.len(),
+            None => false,
+        };
+        if unit.pieces.iter().any(is_taken) {
+            needed.push(unit);
+            continue;
         }
-        is_needed
-    };
-    let mut needed: Vec<_> = chosen.iter().rev().copied().filter(&mut is_needed).collect();
+        for piece in &unit.pieces {
+            if let Some(left) = spare.get_mut(&piece.node) {
+                *left = left.saturating_sub(piece.cores.len());
+            }
+        }
+    }
     needed.reverse();
     needed
 }

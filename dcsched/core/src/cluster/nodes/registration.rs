@@ -1,0 +1,123 @@
+//! A node's registration: its number, its cores and its lease. `reconcile.rs` matches what it runs.
+
+use crate::cluster::allocations::node_cores;
+use crate::cluster::occupancy::listing;
+use crate::cluster::request::Request;
+use crate::cluster::state::live_node::LiveNode;
+use crate::cluster::state::time_axis;
+use crate::cluster::{Cluster, ClusterAction, NodeId, NodeRegistration, Tables};
+use dc_model::cluster::ClusterRecord;
+use dc_model::{GiveUp, Tick};
+
+impl Cluster {
+    /// Handles a node's registration. The node has not yet listed what it runs.
+    pub(crate) fn on_node_registered(
+        &mut self,
+        now: Tick,
+        registration: NodeRegistration,
+        out: &mut Vec<ClusterAction>,
+    ) {
+        if self.tables.nodes().duplicate_node(&registration, now).is_some() {
+            return;
+        }
+        let id = find_or_add_node(&mut self.tables, &registration.name, out);
+        if let Some(error_ns) = time_axis::measure_outage(&self.tables, now, id, &registration) {
+            self.close_axis_gap(now, error_ns, out);
+        }
+        listing::suspend_occupancies(&mut self.tables, id);
+        self.held_launches.drop_node(id);
+        let away_since = self.downtime.last_node_contact(&self.tables, now, id);
+        self.downtime.on_node_reconnected(&self.tables, now, id, away_since);
+        let live = self.tables.nodes.live.entry(id).or_insert_with(LiveNode::unregistered);
+        let is_rebooted = live.is_rebooted(&registration);
+        let is_changed = is_rebooted && !live.cores.has_same_cores(&registration.topology);
+        if is_rebooted {
+            // Changed cores cannot be matched with the old ones. After a reboot all that ran there is dead, but the
+            // node may have saved the ends of scripts.
+            for job in live.jobs.iter().copied().collect::<Vec<_>>() {
+                if is_changed || !self.tables.jobs().is_script(job) {
+                    self.downtime.credit_downtime(&mut self.tables.effects(out), now, job, id, away_since);
+                    self.lose_node_shares(now, job, id, GiveUp::NodeLost, out);
+                }
+            }
+        }
+        if is_changed {
+            node_cores::drop_node(&mut self.tables, id);
+        }
+        if let Some(live) = self.tables.nodes.require_live_mut(id) {
+            live.register(now, &registration, self.tables.config.lease_ns);
+            live.away_since.get_or_insert(away_since);
+        }
+        let request = on_node_cores_set(&mut self.tables, id, out);
+        self.perform(now, [request], out);
+        // The lease must be durable before anything is launched on the node.
+        record_longest_lease(&mut self.tables, out);
+        let home = registration.incarnation.state_dir_id;
+        let Some(node_record) = self.tables.nodes().require_record(id) else { return };
+        let is_up = node_record.is_up;
+        let is_at_home = node_record.state_dir_id == Some(home);
+        if !is_at_home {
+            self.tables.commit_record(ClusterRecord::NodeHome { node: id, home }, out);
+        }
+        if !is_up {
+            self.tables.commit_record(ClusterRecord::NodeUp { node: id }, out);
+        }
+        if !is_up || !is_at_home {
+            let seq = self.tables.journal.seq();
+            if let Some(live) = self.tables.nodes.require_live_mut(id) {
+                live.up_seq = seq;
+            }
+            self.unsynced_node_ups.push(seq, id);
+            self.tables.journal.request_sync(out);
+        }
+        self.tables.nodes.leases.grant_lease(now, id, self.tables.config.lease_ns, &self.tables.config);
+        out.push(ClusterAction::WelcomeNode { name: registration.name, node: id });
+    }
+}
+
+fn find_or_add_node(tables: &mut Tables, name: &str, out: &mut Vec<ClusterAction>) -> NodeId {
+    if let Some(node) = tables.durable.node_by_name.get(name) {
+        return *node;
+    }
+    let node = tables.durable.last_node + 1;
+    tables.commit_record(ClusterRecord::NodeSeen { node, name: name.to_owned() }, out);
+    node
+}
+
+/// Gives a node the cores that it has reported, once no job has any of the old ones.
+pub(super) fn maybe_change_topology(
+    tables: &mut Tables,
+    id: NodeId,
+    out: &mut Vec<ClusterAction>,
+) -> Option<Request> {
+    if !tables.nodes().is_node_idle(id) {
+        return None;
+    }
+    let live = tables.nodes.require_live_mut(id)?;
+    let (topology, memory_bytes) = *live.next_topology.take()?;
+    live.cores.set_topology(&topology, memory_bytes);
+    tables.queue_index.queue_sizes.take();
+    Some(on_node_cores_set(tables, id, out))
+}
+
+fn on_node_cores_set(tables: &mut Tables, id: NodeId, out: &mut Vec<ClusterAction>) -> Request {
+    if let Some(live) = tables.nodes.require_live(id) {
+        let size = live.cores.size();
+        if tables.nodes().node_size(id) != Some(&size) {
+            tables.commit_record(ClusterRecord::NodeSized { node: id, size }, out);
+        }
+    }
+    tables.update_node_tier(id);
+    node_cores::restore_node(tables, id);
+    Request::UpdateNode(id)
+}
+
+/// Journals the longest lease that a node may hold, if it has changed.
+fn record_longest_lease(tables: &mut Tables, out: &mut Vec<ClusterAction>) {
+    let held = tables.nodes.live.values().map(|node| node.lease_ns);
+    let of_before = if tables.nodes.unreported.is_empty() { 0 } else { tables.durable.lease_ns };
+    let lease_ns = held.max().unwrap_or(0).max(of_before).max(tables.config.lease_ns);
+    if lease_ns != tables.durable.lease_ns {
+        tables.commit_record(ClusterRecord::LeaseTold { lease_ns }, out);
+    }
+}

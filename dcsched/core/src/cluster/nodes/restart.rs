@@ -1,0 +1,76 @@
+//! The scheduler's start after the replay of its journal.
+
+use super::reconcile;
+use crate::cluster::allocations::{allocation, task_allocations};
+use crate::cluster::control::queues;
+use crate::cluster::jobs::gather;
+use crate::cluster::priority::queue_index;
+use crate::cluster::state::live_node::LiveNode;
+use crate::cluster::{Cluster, ClusterAction, Tables, moves};
+use dc_model::Tick;
+use dc_model::cluster::ClusterRecord;
+
+impl Cluster {
+    /// Starts the scheduler after replay: recovers all jobs, and waits up to a lease for the nodes that were up.
+    pub(crate) fn on_start(&mut self, now: Tick, out: &mut Vec<ClusterAction>) {
+        self.has_started = true;
+        self.downtime.on_start(now);
+        await_nodes_that_were_up(&mut self.tables, now);
+        mend_torn_allocations(&mut self.tables, now, out);
+        allocation::recover_allocations(&mut self.tables);
+        moves::recover_moved_jobs(&mut self.tables);
+        self.moves.recover_moves(&self.tables);
+        queues::update_stopped_queues(&mut self.tables, out);
+        self.power.recover_power_saving(&mut self.tables.effects(out));
+        task_allocations::recover_task_allocations(&mut self.tables);
+        for id in self.tables.durable.jobs.keys().copied().collect::<Vec<_>>() {
+            self.recover_job(now, id, out);
+        }
+        self.resume_freeing_allocations(now, out);
+        for array in task_allocations::arrays_with_allocations(&self.tables) {
+            self.release_task_allocations(now, array, out);
+        }
+        let requests = gather::stop_gathers(&mut self.tables);
+        self.perform(now, requests, out);
+        queue_index::rebuild_queue_index(&mut self.tables, out);
+        for id in self.tables.jobs.unreconciled.clone() {
+            let requests = reconcile::abandon_unreported_attempts(&mut self.tables, id, None);
+            self.perform(now, requests, out);
+        }
+    }
+}
+
+fn await_nodes_that_were_up(tables: &mut Tables, now: Tick) {
+    // Leases from before the restart may be longer than the configured one.
+    let lease_ns = tables.durable.lease_ns.max(tables.config.lease_ns);
+    for (&id, node_record) in &tables.durable.nodes {
+        if node_record.is_up {
+            tables.nodes.live.insert(id, LiveNode::unregistered());
+            tables.nodes.unreported.insert(id);
+            tables.nodes.leases.grant_lease(now, id, lease_ns, &tables.config);
+        }
+    }
+}
+
+/// Completes or undoes the allocations of which a crash has kept only some records.
+fn mend_torn_allocations(tables: &mut Tables, now: Tick, out: &mut Vec<ClusterAction>) {
+    let mut starts = Vec::new();
+    let mut drops = Vec::new();
+    for (&allocation, held) in &tables.durable.allocations {
+        if held.started_at.is_some() {
+            continue;
+        }
+        if !held.is_freed && !held.cpus_by_node.is_empty() && held.missing_node_count() == 0 {
+            // Only the record of the start is lost.
+            starts.push(ClusterRecord::AllocationBegan { allocation, at: now });
+        } else if held.shape_nodes.is_some() {
+            // The missing cores may not be free any more, so the shape is chosen anew.
+            for &node in held.cpus_by_node.keys() {
+                drops.push(ClusterRecord::AllocationDrops { allocation, node });
+            }
+        }
+    }
+    for record in starts.into_iter().chain(drops) {
+        tables.commit_record(record, out);
+    }
+}

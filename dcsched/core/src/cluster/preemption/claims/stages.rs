@@ -1,0 +1,360 @@
+//! A victim's way through checkpointing, stopping and killing. docs/design/preemption-states.md has the table.
+
+use super::{
+    PreemptionClaim, PreemptionState, PreemptionVictim, SIGKILL_DELAY_NS, VictimCause, VictimStage,
+    VictimStopGroup, checkpoint_requests,
+};
+use crate::cluster::allocations::AllocationView;
+use crate::cluster::allocations::allocation::STOPPED_BY_SIGTERM;
+use crate::cluster::preemption::unsaved_work;
+use crate::cluster::request::Request;
+use crate::cluster::{Cluster, ClusterAction, Effects, JobId, NodeId, Tables, Target};
+use dc_job::job::{JobAction, JobEvent, RunningAttempt};
+use dc_model::Tick;
+use dc_model::cluster::{ClusterRecord, MoveCause, StopNote};
+use std::collections::{BTreeMap, BTreeSet};
+
+const SIGKILL: u8 = 9;
+const SIGTERM: u8 = 15;
+
+/// Says whether a victim that was asked to save for a move is still to be stopped.
+type ConfirmMove<'a> = &'a mut dyn FnMut(&Tables, Target, &PreemptionVictim, MoveCause) -> bool;
+
+impl Cluster {
+    /// Moves each preemption victim on through checkpointing, stopping and killing, by the table in
+    /// docs/design/preemption-states.md.
+    pub(crate) fn advance_preemption_victims(&mut self, now: Tick, out: &mut Vec<ClusterAction>) {
+        self.tables.pass.check_deadline(now);
+        if !self.tables.pass.is_due
+            || self.preemption.victims().is_empty() && self.tables.pass.withdrawn.is_empty()
+        {
+            return;
+        }
+        let mut confirm_move = |tables: &Tables, key, victim: &PreemptionVictim, cause| {
+            self.moves.confirm_move(tables, key, victim, cause)
+        };
+        self.preemption.update_checkpointing_victims(&mut self.tables.effects(out), now, &mut confirm_move);
+        for (key, waits) in self.preemption.victims_with_waits(&self.tables) {
+            if !waits {
+                let requests = self.preemption.stop_victim_if_ready(&mut self.tables.effects(out), now, key);
+                self.perform(now, requests, out);
+            }
+            let requests = self.preemption.advance_preemption_victim(&mut self.tables.effects(out), now, key);
+            self.perform(now, requests, out);
+        }
+        let withdrawn = self.preemption.withdrawn_nodes();
+        let before = std::mem::replace(&mut self.tables.pass.withdrawn, withdrawn.clone());
+        for &(id, node) in withdrawn.difference(&before) {
+            self.step_job(now, id, JobEvent::NodeWithdrawn { node, is_withdrawn: true }, out);
+        }
+        for &(id, node) in before.difference(&withdrawn) {
+            self.step_job(now, id, self.tables.nodes().node_usability_event(id, node), out);
+        }
+    }
+}
+
+impl PreemptionState {
+    /// Spares the checkpointing victims that nobody needs, and sends the others their `--signal` where that is due.
+    fn update_checkpointing_victims(
+        &mut self,
+        effects: &mut Effects<'_>,
+        now: Tick,
+        confirm_move: ConfirmMove<'_>,
+    ) {
+        let mut victims = std::mem::take(&mut self.victims);
+        victims.retain(|key, victim| {
+            if victim.stage != VictimStage::Checkpointing {
+                return true;
+            }
+            let is_needed = update_checkpointing_victim(effects, now, *key, victim, confirm_move);
+            if is_needed {
+                self.maybe_send_user_signal(effects, now, *key, victim);
+            }
+            is_needed
+        });
+        self.victims = victims;
+    }
+
+    /// Preempts a victim by its `--signal`, if its queue says so. The program may then exit with any status.
+    fn maybe_send_user_signal(
+        &mut self,
+        effects: &mut Effects<'_>,
+        now: Tick,
+        key: Target,
+        victim: &mut PreemptionVictim,
+    ) {
+        let Target { job: id, subtask } = key;
+        let Some(by) = victim.preemptor() else { return };
+        let Some(subqueue) = effects.queue_index.subqueue_of(id) else { return };
+        let is_due = !victim.is_signalled
+            && effects.queue_index.policy.queues[subqueue.queue].sends_signal_at_preemption
+            && has_user_signal(effects, id)
+            && !effects.jobs().is_being_stopped(id)
+            && !self.may_claim_be_overridden(effects, by);
+        if !is_due {
+            return;
+        }
+        let mut own = effects.allocations().victim_attempts(key);
+        own.retain(|(job, _)| *job == id);
+        if own.is_empty() {
+            return;
+        }
+        let grace_ns = effects.queues().preempt_grace_ns(id);
+        victim.is_signalled = true;
+        victim.grace_end = now.saturating_add(grace_ns);
+        victim.ready_since = if grace_ns == 0 { Some(now) } else { None };
+        // A scheduler that has restarted since the signal does not repeat it.
+        own.retain(|(_, running)| {
+            !effects.jobs().attempt_knows_of_stop(id, running.subtask, running.attempt)
+        });
+        if own.is_empty() {
+            return;
+        }
+        for (_, RunningAttempt { subtask, attempt, .. }) in own {
+            let note = StopNote::Known { subtask, attempt };
+            effects.commit(ClusterRecord::StopNoted { job: id, note });
+        }
+        let record = preemption_record(effects, now, key, by);
+        effects.commit(record);
+        effects.emit(ClusterAction::SendUserSignal { job: id, subtask });
+    }
+
+    /// Whether a more urgent job, which could take over the cores that this job has claimed by preemption, is about to
+    /// search for more victims.
+    fn may_claim_be_overridden(&self, tables: &Tables, id: JobId) -> bool {
+        let Some(subqueue) = tables.queue_index.subqueue_of(id) else { return false };
+        self.queues_awaiting_proof
+            .iter()
+            .any(|queue| tables.queue_index.policy.queues[*queue].preempts.contains(&subqueue.queue))
+    }
+
+    /// All victims, each with whether it waits for others even if it is ready to stop.
+    fn victims_with_waits(&self, tables: &Tables) -> Vec<(Target, bool)> {
+        let mut saving: BTreeMap<JobId, (VictimStopGroup, BTreeSet<NodeId>)> = BTreeMap::new();
+        for claim in &tables.pass.claims {
+            let mut nodes = BTreeSet::new();
+            for victim in claim.victims.iter().filter_map(|key| self.victims.get(key)) {
+                if victim.stage == VictimStage::Checkpointing && !victim.is_ready() {
+                    nodes.extend(&victim.nodes);
+                }
+            }
+            saving.insert(claim.priority_key.id, (claim.stop_group, nodes));
+        }
+        let waits = |victim: &PreemptionVictim| {
+            let Some(by) = victim.preemptor() else { return false };
+            let awaits_group = match saving.get(&by) {
+                None | Some((VictimStopGroup::None, _)) => false,
+                Some((VictimStopGroup::PerNode, nodes)) => !nodes.is_disjoint(&victim.nodes),
+                Some((VictimStopGroup::All, nodes)) => !nodes.is_empty(),
+            };
+            awaits_group || self.may_claim_be_overridden(tables, by)
+        };
+        self.victims.iter().map(|(key, victim)| (*key, waits(victim))).collect()
+    }
+
+    fn stop_victim_if_ready(&mut self, effects: &mut Effects<'_>, now: Tick, key: Target) -> Vec<Request> {
+        let Some(victim) = self.victims.get_mut(&key) else { return Vec::new() };
+        let (VictimStage::Checkpointing, Some(since)) = (victim.stage, victim.ready_since) else {
+            return Vec::new();
+        };
+        // The wait for other victims does not count against this one's grace period.
+        victim.grace_end = victim.grace_end.saturating_add(now - since);
+        if since < now && now < victim.grace_end {
+            let attempts = effects.allocations().victim_attempts(key);
+            for request in checkpoint_requests(effects, attempts, victim.grace_end - now) {
+                effects.emit(request);
+            }
+        }
+        self.stop_victim(effects, now, key)
+    }
+
+    pub(crate) fn stop_victim(&mut self, effects: &mut Effects<'_>, now: Tick, key: Target) -> Vec<Request> {
+        let Target { job: id, subtask } = key;
+        let mut requests = Vec::new();
+        let Some(victim) = self.victims.get_mut(&key) else { return requests };
+        victim.stage = VictimStage::Stopping;
+        victim.grace_end = victim.grace_end.max(now + SIGKILL_DELAY_NS);
+        if effects.jobs().is_being_stopped(id) {
+            return requests;
+        }
+        match victim.cause {
+            VictimCause::Preemptor(_) if victim.is_signalled => {}
+            VictimCause::Preemptor(by) => {
+                let record = preemption_record(effects, now, key, by);
+                effects.commit(record);
+            }
+            VictimCause::Move(cause) => requests.push(Request::RecordMove { key, cause }),
+        }
+        requests.push(Request::UpdateTimeLimit(id));
+        let ended_by = if effects.jobs().is_rerun_forbidden(id) { victim.preemptor() } else { None };
+        match (subtask, ended_by) {
+            (Some(subtask), Some(_)) => {
+                requests.push(Request::CancelTasks { job: id, subtasks: vec![subtask] })
+            }
+            (Some(_), None) => requests.extend(signal_victim(effects, key, SIGTERM)),
+            (None, Some(by)) => {
+                let why = format!("preempted by job {by}, and not run again (--no-requeue)");
+                requests.push(Request::StopJob { job: id, reason: STOPPED_BY_SIGTERM, why });
+            }
+            (None, None) => requests.push(Request::RequeueJob(id)),
+        }
+        requests
+    }
+
+    /// Forgets a victim that has lost its cores, and kills one whose time to stop is over.
+    fn advance_preemption_victim(
+        &mut self,
+        effects: &mut Effects<'_>,
+        now: Tick,
+        key: Target,
+    ) -> Vec<Request> {
+        let Some(victim) = self.victims.get_mut(&key) else { return Vec::new() };
+        if !has_victim_cores(effects, key, victim) {
+            let was_stopped = victim.stage != VictimStage::Checkpointing;
+            self.victims.remove(&key);
+            return if was_stopped { Vec::from_iter(self.on_victim_gone(effects, key)) } else { Vec::new() };
+        }
+        match victim.stage {
+            VictimStage::Checkpointing if victim.is_ready() => {}
+            VictimStage::Checkpointing => effects.request_pass_at(victim.grace_end),
+            VictimStage::Stopping if now < victim.grace_end => effects.request_pass_at(victim.grace_end),
+            VictimStage::Stopping => {
+                victim.stage = VictimStage::Killing;
+                // A task that is still a victim for its allocation may already run again elsewhere.
+                let is_running = match key.subtask.zip(victim.attempt) {
+                    Some((subtask, attempt)) => effects.jobs().is_attempt_running(key.job, subtask, attempt),
+                    None => true,
+                };
+                if is_running {
+                    return signal_victim(effects, key, SIGKILL);
+                }
+            }
+            VictimStage::Killing => {}
+        }
+        Vec::new()
+    }
+
+    fn on_victim_gone(&mut self, tables: &Tables, key: Target) -> Option<Request> {
+        let id = key.job;
+        if tables.jobs().is_being_stopped(id) {
+            return None;
+        }
+        let view = tables.jobs().require(id)?;
+        let (cores, _) = view.cores_and_nodes();
+        if key.subtask.is_some() && view.resource_request().time_limit_ns.is_some() && cores == 0 {
+            // The job's time limit must not run out while it waits.
+            return Some(Request::RequeueJob(id));
+        }
+        let spec = view.job()?.spec();
+        if spec.is_gang() && spec.ranks_min() < spec.options.ranks {
+            self.shrunk_gangs.push(id);
+        }
+        None
+    }
+
+    /// The jobs that launch nothing on a node, because subtasks of theirs are victims there.
+    fn withdrawn_nodes(&self) -> BTreeSet<(JobId, NodeId)> {
+        let mut withdrawn = BTreeSet::new();
+        for (&Target { job: id, subtask }, victim) in &self.victims {
+            if subtask.is_some() {
+                withdrawn.extend(victim.nodes.iter().map(|node| (id, *node)));
+            }
+        }
+        withdrawn
+    }
+}
+
+/// Records when a checkpointing preemption victim is ready to stop. Returns whether it still moves, or a
+/// preempting job still needs its cores.
+fn update_checkpointing_victim(
+    tables: &Tables,
+    now: Tick,
+    key: Target,
+    victim: &mut PreemptionVictim,
+    confirm_move: ConfirmMove<'_>,
+) -> bool {
+    if !has_victim_cores(tables, key, victim) {
+        return false;
+    }
+    victim
+        .unanswered
+        .retain(|(job, subtask), attempt| tables.jobs().is_attempt_running(*job, *subtask, *attempt));
+    let has_saved = victim.unanswered.is_empty() && !victim.is_signalled;
+    if has_saved || now >= victim.grace_end || tables.jobs().is_being_stopped(key.job) {
+        victim.ready_since.get_or_insert(now);
+    }
+    if victim.is_signalled {
+        return true;
+    }
+    if let VictimCause::Move(cause) = victim.cause
+        && confirm_move(tables, key, victim, cause)
+    {
+        return true;
+    }
+    let needs_it = |claim: &&PreemptionClaim| {
+        claim.victims.contains(&key)
+            && tables.queues().is_still_pending(claim.priority_key)
+            && victim.nodes.iter().any(|node| claim.claimed.contains_key(node))
+    };
+    let Some(claim) = tables.pass.claims.iter().find(needs_it) else { return false };
+    victim.cause = VictimCause::Preemptor(claim.priority_key.id);
+    true
+}
+
+/// Whether a preemption victim still has its cores.
+fn has_victim_cores(tables: &Tables, Target { job: id, subtask }: Target, victim: &PreemptionVictim) -> bool {
+    let jobs = tables.jobs();
+    let is_stopped = victim.stage != VictimStage::Checkpointing;
+    if let Some(subtask) = subtask {
+        if let Some(attempt) = victim.attempt
+            && jobs.is_attempt_running(id, subtask, attempt)
+        {
+            return true;
+        }
+        // A stopped task's allocation outlasts its script. Without a victim the claim would end before it is met.
+        let is_its = |allocation: AllocationView<'_>| {
+            allocation.is_ending() && allocation.holdings().any(|held| victim.nodes.contains(&held.node))
+        };
+        return is_stopped && tables.allocations().of_job(id).any(is_its);
+    }
+    let has_cores = tables.allocations().allocation_cores(id).next().is_some() || jobs.has_node_shares(id);
+    has_cores && (!is_stopped || jobs.is_being_stopped(id))
+}
+
+fn has_user_signal(tables: &Tables, id: JobId) -> bool {
+    let Some(spec) = tables.jobs().spec_of(id) else { return false };
+    spec.options.failure.warning.is_some()
+}
+
+fn preemption_record(tables: &Tables, now: Tick, key: Target, by: JobId) -> ClusterRecord {
+    let lost_ms = unsaved_work::unsaved_core_ms(tables, key, u64::MAX);
+    let mut attempt = None;
+    if let Some(subtask) = key.subtask
+        && let Some(job) = tables.jobs().decoded_job(key.job)
+        && let Some(running) = job.running(subtask)
+    {
+        attempt = Some(running.attempt);
+    }
+    ClusterRecord::Preempted { job: key.job, subtask: key.subtask, by, at: now, lost_ms, attempt }
+}
+
+fn signal_victim(tables: &Tables, key: Target, signal: u8) -> Vec<Request> {
+    let mut requests = Vec::new();
+    let mut stopped = BTreeSet::new();
+    for (job, RunningAttempt { subtask, attempt, placement, .. }) in tables.allocations().victim_attempts(key)
+    {
+        if job != key.job && !tables.jobs().is_being_stopped(job) && stopped.insert(job) {
+            // The step would start its killed ranks again.
+            requests.push(Request::StopJob {
+                job,
+                reason: STOPPED_BY_SIGTERM,
+                why: format!("its script {} was preempted or moved", key.job),
+            });
+        }
+        requests.push(Request::ApplyJobAction {
+            job,
+            action: JobAction::Stop { subtask, attempt, node_share: placement.node_share, signal },
+        });
+    }
+    requests
+}

@@ -1,0 +1,90 @@
+//! What the tables say about running work that is to be stopped: its attempts, its grace period, and whether it runs again.
+
+use crate::cluster::priority::multifactor::PriorityKey;
+use crate::cluster::priority::policy::SECOND_NS;
+use crate::cluster::{Allocations, JobId, Jobs, Queues, Target};
+use dc_job::job::{JobPhase, RunningAttempt};
+
+/// The time to save for a move, in ns, in a queue that gives none for a preemption.
+const FALLBACK_MOVE_GRACE_NS: u64 = 120 * SECOND_NS;
+
+impl Jobs<'_> {
+    /// Whether a job is being stopped, for whatever reason.
+    pub(crate) fn is_being_stopped(self, id: JobId) -> bool {
+        if self.is_being_requeued(id) {
+            return true;
+        }
+        let Some(view) = self.get(id) else { return true };
+        !matches!(view.phase(), JobPhase::New | JobPhase::Running)
+    }
+
+    /// Whether a script or a task would end by its preemption, because it must not run twice.
+    pub(crate) fn is_rerun_forbidden(self, id: JobId) -> bool {
+        let Some(view) = self.get(id) else { return false };
+        view.is_script() && view.resource_request().no_requeue && view.first_launch().is_some()
+    }
+
+    /// Whether a script is being stopped by its preemption.
+    pub(crate) fn is_preempted_script(self, id: JobId) -> bool {
+        let Some(entry) = self.durable.jobs.get(&id) else { return false };
+        let Some(started_at) = entry.started_at else { return false };
+        let preempted = &entry.incidents().preemptions;
+        preempted.count > 0
+            && entry.resource_request.own_allocation.is_some()
+            && started_at <= preempted.at
+            && self.is_being_stopped(id)
+    }
+
+    pub(super) fn has_node_shares(self, id: JobId) -> bool {
+        let Some(live) = self.jobs.live.get(&id) else { return false };
+        !live.node_shares.is_empty()
+    }
+}
+
+impl Allocations<'_> {
+    /// The running attempts of a preemption victim, with their jobs.
+    pub(crate) fn victim_attempts(self, Target { job: id, subtask }: Target) -> Vec<(JobId, RunningAttempt)> {
+        let jobs = self.tables.jobs();
+        let mut attempts = Vec::new();
+        if let Some(subtask) = subtask {
+            if let Some(job) = jobs.decoded_job(id)
+                && let Some(running) = job.running(subtask)
+            {
+                attempts.push((id, running.clone()));
+            }
+            return attempts;
+        }
+        for member in std::iter::once(id).chain(self.inner_jobs(id)) {
+            let Some(job) = jobs.decoded_job(member) else { continue };
+            for running in job.attempts_launched_in(|_| true) {
+                attempts.push((member, running));
+            }
+        }
+        attempts
+    }
+}
+
+impl Queues<'_> {
+    /// Whether any queue preempts another.
+    #[must_use]
+    pub fn is_preemption_enabled(self) -> bool {
+        self.tables.queue_index.has_preemption()
+    }
+
+    pub(crate) fn preempt_grace_ns(self, id: JobId) -> u64 {
+        let index = &self.tables.queue_index;
+        let Some(subqueue) = index.subqueue_of(id) else { return 0 };
+        index.policy.queues[subqueue.queue].preempt_grace_ns
+    }
+
+    pub(crate) fn move_grace_ns(self, id: JobId) -> u64 {
+        match self.preempt_grace_ns(id) {
+            0 => FALLBACK_MOVE_GRACE_NS,
+            grace_ns => grace_ns,
+        }
+    }
+
+    pub(crate) fn is_still_pending(self, priority_key: PriorityKey) -> bool {
+        self.tables.queue_index.subqueues[priority_key.subqueue].pending.contains(&priority_key.id)
+    }
+}
