@@ -1,11 +1,8 @@
 //! A job that has left a drained node has a turn ahead of the queue, until it has its cores again.
 
-use crate::cluster::Queues;
-use crate::cluster::Tables;
-use crate::cluster::moves;
 use crate::cluster::preemption::claims::Victims;
 use crate::cluster::priority::multifactor::PriorityKey;
-use crate::cluster::{ClusterAction, JobId, Target};
+use crate::cluster::{ClusterAction, JobId, Queues, Tables, Target, moves};
 use dc_model::cluster::MoveNote;
 
 impl Queues<'_> {
@@ -16,17 +13,21 @@ impl Queues<'_> {
     }
 
     pub(super) fn is_ahead_of_queue(self, id: JobId) -> bool {
-        self.tables.queue_index.subqueue_of(id).is_some_and(|subqueue| subqueue.pending.contains(&id))
-            && self.cores_due_after_move(id) > 0
+        let Some(subqueue) = self.tables.queue_index.subqueue_of(id) else { return false };
+        subqueue.pending.contains(&id) && self.cores_due_after_move(id) > 0
     }
 
     /// The most cores that a job may take ahead of the queue: a job of many subtasks gets back only what it has left.
     pub(crate) fn cores_due_after_move(self, id: JobId) -> u64 {
         let Some(ahead) = self.tables.jobs().move_history(id).ahead else { return 0 };
-        match ahead.cores.map_or(u64::MAX, |before| before.saturating_sub(self.counted_cores(id))) {
-            0 => 0,
-            cores => cores.max(self.tables.rules().min_cores_to_start(id)),
+        let missing = match ahead.cores {
+            Some(before) => before.saturating_sub(self.counted_cores(id)),
+            None => u64::MAX,
+        };
+        if missing == 0 {
+            return 0;
         }
+        missing.max(self.tables.rules().min_cores_to_start(id))
     }
 }
 

@@ -2,18 +2,14 @@
 //! resumed, so work that stays moves later if its reason goes away.
 
 use super::saving::SaveEvidence;
-use crate::cluster::Effects;
-use crate::cluster::Nodes;
-use crate::cluster::Tables;
 use crate::cluster::moves::saving;
-use crate::cluster::preemption::claims::Victims;
-use crate::cluster::preemption::claims::{PreemptionVictim, VictimCause};
+use crate::cluster::preemption::claims::{PreemptionVictim, VictimCause, Victims};
 use crate::cluster::preemption::victims;
 use crate::cluster::priority::policy::SECOND_NS;
 use crate::cluster::request::Request;
 use crate::cluster::scheduling::gang::check_gang_layout;
 use crate::cluster::shape::ShapeDemand;
-use crate::cluster::{JobId, JobKind, JobView, NodeId, Target};
+use crate::cluster::{Effects, JobId, JobKind, JobView, NodeId, Nodes, Tables, Target};
 use dc_job::job::Job;
 use dc_model::Tick;
 use dc_model::cluster::{ClusterRecord, MoveCause, NodeRequest};
@@ -85,7 +81,10 @@ struct DrainedWork {
 /// last two also show in the request of a client that is too old to say so.
 fn would_rerun_unasked(view: &JobView<'_>) -> bool {
     let request = view.resource_request();
-    let has_restart_files = view.job().is_some_and(|job| job.spec().options.failure.has_restart_files);
+    let has_restart_files = match view.job() {
+        Some(job) => job.spec().options.failure.has_restart_files,
+        None => false,
+    };
     view.is_script() && !request.allows_moves && request.time_min_ns.is_none() && !has_restart_files
 }
 
@@ -93,10 +92,10 @@ impl MovingDrains {
     /// Orders jobs off those of the nodes that are drained.
     pub(crate) fn on_move_jobs(&mut self, effects: &mut Effects<'_>, nodes: &[NodeId]) {
         for &node in nodes {
-            let Some(node_record) = effects.durable.nodes.get(&node).filter(|it| it.drain_reason.is_some())
-            else {
+            let Some(node_record) = effects.durable.nodes.get(&node) else { continue };
+            if node_record.drain_reason.is_none() {
                 continue;
-            };
+            }
             if !node_record.moves_jobs {
                 effects.commit(ClusterRecord::MoveOrdered { node });
             }
@@ -107,13 +106,15 @@ impl MovingDrains {
 
     /// How many jobs or subtasks on a node would stay there if the others moved.
     pub(crate) fn work_that_cannot_move(&self, tables: &Tables, node: NodeId) -> usize {
-        let all = tables
-            .nodes()
-            .jobs_on([node].iter())
-            .into_iter()
-            .flat_map(|id| victims::possible_victims_of_job(tables, id));
-        all.filter(|(key, nodes)| nodes.contains(&node) && self.reason_not_to_stop(tables, *key).is_some())
-            .count()
+        let mut count = 0;
+        for id in tables.nodes().jobs_on([node].iter()) {
+            for (key, nodes) in victims::possible_victims_of_job(tables, id) {
+                if nodes.contains(&node) && self.reason_not_to_stop(tables, key).is_some() {
+                    count += 1;
+                }
+            }
+        }
+        count
     }
 
     pub(crate) fn move_jobs_off_drained_nodes(
@@ -123,8 +124,7 @@ impl MovingDrains {
         victims: &Victims,
     ) -> Vec<Request> {
         let mut requests = Vec::new();
-        let nodes = std::mem::take(&mut self.nodes);
-        self.nodes = nodes.into_iter().filter(|node| effects.nodes().are_jobs_leaving(*node)).collect();
+        self.nodes.retain(|node| effects.nodes().are_jobs_leaving(*node));
         let jobs = effects.nodes().jobs_on(self.nodes.iter());
         if jobs.is_empty() {
             return requests;
@@ -140,15 +140,12 @@ impl MovingDrains {
                 continue;
             }
             for DrainedWork { key, nodes, stays } in self.drained_work(effects, id) {
-                if stays.is_none() && ![key, Target::whole(id)].iter().any(|it| victims.contains_key(it)) {
-                    let grace_end = now.saturating_add(effects.queues().move_grace_ns(id));
-                    requests.push(Request::AddVictim {
-                        key,
-                        nodes,
-                        cause: VictimCause::Move(MoveCause::Drain),
-                        grace_end,
-                    });
+                if stays.is_some() || victims.contains_key(&key) || victims.contains_key(&Target::whole(id)) {
+                    continue;
                 }
+                let cause = VictimCause::Move(MoveCause::Drain);
+                let grace_end = now.saturating_add(effects.queues().move_grace_ns(id));
+                requests.push(Request::AddVictim { key, nodes, cause, grace_end });
             }
         }
         requests
@@ -174,53 +171,66 @@ impl MovingDrains {
     }
 
     fn drained_work(&self, tables: &Tables, id: JobId) -> Vec<DrainedWork> {
-        let (mut all, mut fits) = (Vec::new(), None);
+        let mut all = Vec::new();
+        let mut known_fit = None;
         for (key, nodes) in victims::possible_victims_of_job(tables, id) {
-            if nodes.iter().any(|node| tables.nodes().are_jobs_leaving(*node)) {
-                let stays = self.reason_not_to_stop(tables, key).or_else(|| {
-                    (!*fits.get_or_insert_with(|| fits_on_other_nodes(tables, id)))
-                        .then_some(StayReason::FitsNowhere)
-                });
-                all.push(DrainedWork { key, nodes, stays });
+            if !nodes.iter().any(|node| tables.nodes().are_jobs_leaving(*node)) {
+                continue;
             }
+            let mut stays = self.reason_not_to_stop(tables, key);
+            if stays.is_none() {
+                let fits = *known_fit.get_or_insert_with(|| fits_on_other_nodes(tables, id));
+                if !fits {
+                    stays = Some(StayReason::FitsNowhere);
+                }
+            }
+            all.push(DrainedWork { key, nodes, stays });
         }
         all
     }
 
-    fn reason_not_to_stop(
-        &self,
-        tables: &Tables,
-        key @ Target { job: id, .. }: Target,
-    ) -> Option<StayReason> {
-        let begins_anew = |step: &JobId| !tables.jobs().continues_from_checkpoints(*step);
-        Some(match saving::save_evidence(tables, key) {
-            _ if tables.jobs().get(id).is_none_or(|view| view.kind() == JobKind::Interactive) => {
-                StayReason::Interactive
+    fn reason_not_to_stop(&self, tables: &Tables, key: Target) -> Option<StayReason> {
+        let jobs = tables.jobs();
+        let id = key.job;
+        // An allocation of an earlier release has no job.
+        let Some(view) = jobs.get(id) else { return Some(StayReason::Interactive) };
+        if view.kind() == JobKind::Interactive {
+            return Some(StayReason::Interactive);
+        }
+        if jobs.is_rerun_forbidden(id) {
+            return Some(StayReason::NoRequeue);
+        }
+        if jobs.is_held_back(id) {
+            return Some(StayReason::Held);
+        }
+        if jobs.is_suspended(id) {
+            return Some(StayReason::Suspended);
+        }
+        let evidence = saving::save_evidence(tables, key);
+        if evidence == SaveEvidence::None {
+            let steps = tables.allocations().running_steps(id);
+            if steps.iter().any(|step| !jobs.continues_from_checkpoints(*step)) {
+                return Some(StayReason::StepsBeginAnew);
             }
-            _ if tables.jobs().is_rerun_forbidden(id) => StayReason::NoRequeue,
-            _ if tables.jobs.live.get(&id).is_some_and(|live| live.is_held_back) => StayReason::Held,
-            _ if tables.jobs().is_suspended(id) => StayReason::Suspended,
-            SaveEvidence::None if tables.allocations().running_steps(id).iter().any(begins_anew) => {
-                StayReason::StepsBeginAnew
-            }
-            SaveEvidence::None => StayReason::CannotSave,
-            _ if tables.jobs().get(id).is_some_and(|view| would_rerun_unasked(&view)) => {
-                StayReason::RerunNotAllowed
-            }
-            SaveEvidence::Expected if self.unsaved.contains(&key) => StayReason::HasNotSaved,
-            SaveEvidence::Expected | SaveEvidence::HasSaved => return None,
-        })
+            return Some(StayReason::CannotSave);
+        }
+        if would_rerun_unasked(&view) {
+            return Some(StayReason::RerunNotAllowed);
+        }
+        if evidence == SaveEvidence::Expected && self.unsaved.contains(&key) {
+            return Some(StayReason::HasNotSaved);
+        }
+        None
     }
 
     /// For each job on these drained nodes, whether it moves, or why it stays.
     #[must_use]
     pub(crate) fn drain_outcomes(&self, tables: &Tables, nodes: &[NodeId]) -> Vec<String> {
-        tables
-            .nodes()
-            .jobs_on(nodes.iter())
-            .into_iter()
-            .flat_map(|id| self.drain_outcome_lines(tables, id))
-            .collect()
+        let mut lines = Vec::new();
+        for id in tables.nodes().jobs_on(nodes.iter()) {
+            lines.extend(self.drain_outcome_lines(tables, id));
+        }
+        lines
     }
 
     pub(super) fn drain_outcome_lines(&self, tables: &Tables, id: JobId) -> Vec<String> {
@@ -229,70 +239,87 @@ impl MovingDrains {
         }
         let mut counts = BTreeMap::new();
         for DrainedWork { key, stays, .. } in self.drained_work(tables, id) {
-            *counts.entry((key.subtask.is_some(), stays)).or_insert(0) += 1;
+            *counts.entry((key.subtask.is_some(), stays)).or_insert(0_usize) += 1;
         }
-        if !counts.is_empty() && tables.jobs().get(id).is_some() && tables.jobs().is_being_stopped(id) {
+        let jobs = tables.jobs();
+        if !counts.is_empty() && jobs.get(id).is_some() && jobs.is_being_stopped(id) {
             return vec![format!("job {id} is being stopped")];
         }
-        let part = if tables.jobs().decoded_kind(id) == Some(JobKind::Array) { "task" } else { "subtask" };
-        let line = |((is_part, stays), count): ((bool, Option<StayReason>), usize)| {
-            let (who, s) = match (is_part, count) {
-                (false, _) => (format!("job {id}"), "s"),
-                (true, 1) => (format!("1 {part} of job {id}"), "s"),
-                (true, _) => (format!("{count} {part}s of job {id}"), ""),
+        let part = if jobs.decoded_kind(id) == Some(JobKind::Array) { "task" } else { "subtask" };
+        let mut lines = Vec::new();
+        for ((is_part, stays), count) in counts {
+            let is_plural = is_part && count > 1;
+            let who = if is_plural {
+                format!("{count} {part}s of job {id}")
+            } else if is_part {
+                format!("1 {part} of job {id}")
+            } else {
+                format!("job {id}")
             };
-            match stays {
-                Some(why) => format!("{who} stay{s}: {}", why.text()),
-                None => format!("{who} save{s} and move{s}"),
-            }
-        };
-        counts.into_iter().map(line).collect()
+            let ending = if is_plural { "" } else { "s" };
+            lines.push(match stays {
+                Some(why) => format!("{who} stay{ending}: {}", why.text()),
+                None => format!("{who} save{ending} and move{ending}"),
+            });
+        }
+        lines
     }
 
     pub(crate) fn explain_moves_off_node(&self, tables: &Tables, node: NodeId) -> String {
         if !tables.nodes().are_jobs_leaving(node) {
             return String::new();
         }
-        let lines = ["jobs that can save move to other nodes".to_owned()].into_iter();
-        lines.chain(self.drain_outcomes(tables, &[node])).map(|line| line + "\n").collect()
+        let mut text = "jobs that can save move to other nodes\n".to_owned();
+        for line in self.drain_outcomes(tables, &[node]) {
+            text += &line;
+            text += "\n";
+        }
+        text
     }
 }
 
 impl<'a> Nodes<'a> {
     pub(super) fn are_jobs_leaving(self, node: NodeId) -> bool {
-        self.tables.durable.nodes.get(&node).is_some_and(|node_record| node_record.moves_jobs)
-            || self.is_emptied_for_reboot(node)
+        match self.tables.durable.nodes.get(&node) {
+            Some(node_record) if node_record.moves_jobs => true,
+            _ => self.is_emptied_for_reboot(node),
+        }
     }
 
     /// The jobs and allocations with cores on these nodes, without the jobs inside them.
     pub(crate) fn jobs_on(self, nodes: impl Iterator<Item = &'a NodeId>) -> BTreeSet<JobId> {
-        let jobs = nodes
-            .filter_map(|node| self.tables.nodes.live.get(node))
-            .flat_map(|live| live.jobs.iter().copied());
-        jobs.filter(|id| self.tables.jobs().allocation_of(*id).is_none_or(|outer| outer == *id)).collect()
+        let mut jobs = BTreeSet::new();
+        for node in nodes {
+            let Some(live) = self.tables.nodes.live.get(node) else { continue };
+            for &id in &live.jobs {
+                if self.tables.jobs().allocation_of(id).unwrap_or(id) == id {
+                    jobs.insert(id);
+                }
+            }
+        }
+        jobs
     }
 }
 
 /// Whether a job could start on the nodes that are in service or will return to it, if they were idle.
 fn fits_on_other_nodes(tables: &Tables, id: JobId) -> bool {
-    let (Some(request), Some(job)) =
-        (tables.jobs().node_request_of(id), tables.jobs().get(id).and_then(|view| view.job()))
-    else {
-        return false;
+    let Some(request) = tables.jobs().node_request_of(id) else { return false };
+    let Some(job) = tables.jobs().decoded_job(id) else { return false };
+    let nodes = tables.nodes();
+    let is_open = |&node: &NodeId| {
+        (nodes.is_node_usable(node) || nodes.will_node_return(node))
+            && request.allows_node(nodes.node_name(node))
+            && !nodes.has_node_refused(node, id)
+            && !tables.rules().is_forbidden_by_policy(id, node)
+            && nodes.does_node_outlast_job(node, id)
     };
-    let is_open = |node: &NodeId| {
-        (tables.nodes().is_node_usable(*node) || tables.nodes().will_node_return(*node))
-            && request.allows_node(tables.nodes().node_name(*node))
-            && !tables.nodes().has_node_refused(*node, id)
-            && !tables.rules().is_forbidden_by_policy(id, *node)
-            && tables.nodes().does_node_outlast_job(*node, id)
-    };
-    let nodes = tables.durable.nodes.keys().copied().filter(is_open);
+    let open = tables.durable.nodes.keys().copied().filter(is_open);
     match tables.placement().whole_shape_request(id) {
-        Some(shape) => tables
-            .placement()
-            .fits_on_idle(&ShapeDemand::new(shape, tables.queues().shape_rules_of(id)), nodes),
-        None => do_ranks_fit_on_idle(tables, job, request, nodes),
+        Some(shape) => {
+            let demand = ShapeDemand::new(shape, tables.queues().shape_rules_of(id));
+            tables.placement().fits_on_idle(&demand, open)
+        }
+        None => do_ranks_fit_on_idle(tables, job, request, open),
     }
 }
 
@@ -303,23 +330,23 @@ fn do_ranks_fit_on_idle(
     request: &NodeRequest,
     nodes: impl Iterator<Item = NodeId>,
 ) -> bool {
-    let (spec, need) = (job.spec(), job.max_need());
+    let spec = job.spec();
+    let need = job.max_need();
     let ranks_on_a_node = if spec.is_gang() && !spec.may_span_nodes() { spec.ranks_min() } else { 1 };
-    let size = |node: NodeId| {
-        let size = tables.nodes().node_size(node)?;
+    let mut sizes = Vec::new();
+    for node in nodes {
+        let Some(size) = tables.nodes().node_size(node) else { continue };
         let by_devices = spec.options.resources.times_fitting_in(&size.devices);
         let cores = size.cores.min(by_devices.saturating_mul(need.cores.max(1)));
         let has_room = (spec.options.oversubscribe || cores >= need.cores.saturating_mul(ranks_on_a_node))
             && by_devices >= ranks_on_a_node
             && size.mem_bytes >= need.mem_bytes.saturating_mul(ranks_on_a_node.into());
-        has_room.then_some((cores, size.mem_bytes))
-    };
-    let sizes: Vec<_> = nodes.filter_map(size).collect();
-    match spec.is_gang() {
-        true => {
-            sizes.len() >= request.nodes_min.max(1) as usize
-                && check_gang_layout(spec, request, sizes, "").is_ok()
+        if has_room {
+            sizes.push((cores, size.mem_bytes));
         }
-        false => !sizes.is_empty(),
     }
+    if !spec.is_gang() {
+        return !sizes.is_empty();
+    }
+    sizes.len() >= request.nodes_min.max(1) as usize && check_gang_layout(spec, request, sizes, "").is_ok()
 }

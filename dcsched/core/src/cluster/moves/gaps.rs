@@ -2,9 +2,6 @@
 //! length becomes its time limit. A job that can save is requeued before that limit, with the rest of its time.
 
 use super::saving::SaveEvidence;
-use crate::cluster::Jobs;
-use crate::cluster::Tables;
-use crate::cluster::moves;
 use crate::cluster::moves::saving;
 use crate::cluster::preemption::claims::VictimCause;
 use crate::cluster::priority::predict::DurationEstimate;
@@ -12,7 +9,7 @@ use crate::cluster::query::status::display_duration;
 use crate::cluster::request::Request;
 use crate::cluster::scheduling::eligibility::JobEligibility;
 use crate::cluster::scheduling::placement::PlacementResult;
-use crate::cluster::{Cluster, ClusterAction, JobId, JobKind, Target};
+use crate::cluster::{Cluster, ClusterAction, JobId, JobKind, Jobs, Tables, Target, moves};
 use dc_model::Tick;
 use dc_model::cluster::{MoveCause, MoveNote};
 use std::collections::BTreeSet;
@@ -32,18 +29,23 @@ impl Jobs<'_> {
 /// The times until others need nodes that are long enough for a job and shorter than its limit, the longest first.
 fn gap_lengths_ns(tables: &Tables, now: Tick, eligibility: &JobEligibility) -> Vec<u64> {
     let id = eligibility.priority_key.id;
-    let time_min_ns = tables.durable.jobs.get(&id).and_then(|entry| entry.resource_request.time_min_ns);
-    let Some(time_min_ns) = time_min_ns.filter(|_| {
-        !tables.jobs().is_job_running(id) && tables.jobs().decoded_kind(id) != Some(JobKind::Array)
-    }) else {
+    let jobs = tables.jobs();
+    let Some(entry) = tables.durable.jobs.get(&id) else { return Vec::new() };
+    let Some(time_min_ns) = entry.resource_request.time_min_ns else { return Vec::new() };
+    if jobs.is_job_running(id) || jobs.decoded_kind(id) == Some(JobKind::Array) {
         return Vec::new();
-    };
-    let reserved = tables.pass.backfill_reservations.iter().filter(|it| it.job != id).map(|it| it.start);
-    let closed = tables.queue_index.calendar.maintenance.iter().map(|it| it.during.start);
+    }
+    let of_others = tables.pass.backfill_reservations.iter().filter(|reservation| reservation.job != id);
+    let reserved = of_others.map(|reservation| reservation.start);
+    let closed = tables.queue_index.calendar.maintenance.iter().map(|window| window.during.start);
     let useful = time_min_ns.max(1)..eligibility.duration.limit_ns.unwrap_or(u64::MAX);
-    let ends = reserved.chain(closed).filter(|at| *at < Tick::MAX);
-    let lengths: BTreeSet<_> =
-        ends.map(|at| at.saturating_sub(now)).filter(|ns| useful.contains(ns)).collect();
+    let mut lengths = BTreeSet::new();
+    for end in reserved.chain(closed) {
+        let length_ns = end.saturating_sub(now);
+        if end < Tick::MAX && useful.contains(&length_ns) {
+            lengths.insert(length_ns);
+        }
+    }
     // What fits in a gap fits in a shorter one, so the shortest must be among those tried.
     lengths.into_iter().take(GAPS_TRIED_MAX).rev().collect()
 }
@@ -57,10 +59,10 @@ pub(crate) fn maybe_record_can_save(tables: &mut Tables, job_or_step: JobId, out
         return;
     }
     // One subtask is enough: the others would lose no more than at a time limit.
-    let mut evidence = saving::attempts_save_evidence(tables, Target::whole(id))
-        .into_iter()
-        .chain([saving::save_evidence(tables, Target::whole(id))]);
-    if evidence.any(|it| it > SaveEvidence::None) {
+    let of_attempts = saving::attempts_save_evidence(tables, Target::whole(id));
+    if of_attempts.iter().any(|evidence| *evidence > SaveEvidence::None)
+        || saving::save_evidence(tables, Target::whole(id)) > SaveEvidence::None
+    {
         moves::record_move_note(tables, id, MoveNote::CanSave, out);
         tables.pass.is_due = true;
     }
@@ -68,9 +70,13 @@ pub(crate) fn maybe_record_can_save(tables: &mut Tables, job_or_step: JobId, out
 
 /// When the gap of a job ends, and its length; `None` before the job's first launch.
 fn gap_end_and_length(tables: &Tables, id: JobId) -> Option<(Tick, u64)> {
-    let view = tables.jobs().get(id).filter(|view| view.first_launch().is_some())?;
-    let length_ns = tables.jobs().move_history(id).gap.and(view.time_limit_ns())?;
-    Some((tables.queues().time_limit_start(id).saturating_add(length_ns), length_ns))
+    let view = tables.jobs().get(id)?;
+    if view.first_launch().is_none() || tables.jobs().move_history(id).gap.is_none() {
+        return None;
+    }
+    let length_ns = view.time_limit_ns()?;
+    let end = tables.queues().time_limit_start(id).saturating_add(length_ns);
+    Some((end, length_ns))
 }
 
 /// Has a job save if the end of its gap is near.
@@ -81,9 +87,11 @@ pub(crate) fn check_gap_end(
     out: &mut Vec<ClusterAction>,
 ) -> Vec<Request> {
     let mut requests = Vec::new();
-    if tables.jobs().move_history(id).gap.is_none()
-        || tables.jobs().get(id).is_none_or(|view| view.ended_at().is_some())
-    {
+    let is_in_gap = match tables.jobs().get(id) {
+        Some(view) => view.ended_at().is_none() && tables.jobs().move_history(id).gap.is_some(),
+        None => false,
+    };
+    if !is_in_gap {
         tables.jobs.moved.in_gaps.remove(&id);
         return requests;
     }
@@ -105,14 +113,20 @@ pub(crate) fn check_gap_end(
 }
 
 pub(super) fn gap_text(tables: &Tables, id: JobId) -> Option<String> {
-    let (end, _) = gap_end_and_length(tables, id).filter(|_| !tables.jobs().is_being_stopped(id))?;
-    let then = match tables.jobs().continues_after_gap(id) {
-        true => "it saves before, and continues later",
-        false if tables.jobs().is_rerun_forbidden(id) => "that is its time limit (--no-requeue)",
-        false => "that is its time limit, since it is not known to save",
+    let jobs = tables.jobs();
+    let (end, _) = gap_end_and_length(tables, id)?;
+    if jobs.is_being_stopped(id) {
+        return None;
+    }
+    let at_end = if jobs.continues_after_gap(id) {
+        "it saves before, and continues later"
+    } else if jobs.is_rerun_forbidden(id) {
+        "that is its time limit (--no-requeue)"
+    } else {
+        "that is its time limit, since it is not known to save"
     };
     let left = display_duration(end.saturating_sub(tables.queue_index.now));
-    Some(format!("it runs in a gap (--time-min) that ends in {left}: {then}"))
+    Some(format!("it runs in a gap (--time-min) that ends in {left}: {at_end}"))
 }
 
 impl Cluster {

@@ -1,10 +1,12 @@
 //! The durable facts about a job's moves, and how each record changes them.
 
+use crate::cluster::JobId;
 use crate::cluster::priority::predict::time_limit_ns;
 use crate::cluster::state::durable::JobEntry;
 use dc_model::cluster::{Change, MoveCause, MoveNote};
 use dc_model::layouts;
 use dc_model::stored::StoredFormat;
+use std::collections::BTreeSet;
 
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub(crate) struct MoveHistory {
@@ -37,16 +39,16 @@ layouts! { StoredFormat;
 /// Indexes the jobs whose [`MoveHistory`] needs attention.
 #[derive(Default, Debug)]
 pub(crate) struct MovedJobs {
-    pub(super) ahead: std::collections::BTreeSet<crate::cluster::JobId>,
-    pub(super) in_gaps: std::collections::BTreeSet<crate::cluster::JobId>,
+    pub(super) ahead: BTreeSet<JobId>,
+    pub(super) in_gaps: BTreeSet<JobId>,
 }
 
 impl MovedJobs {
-    pub fn jobs_in_gaps(&self) -> Vec<crate::cluster::JobId> {
+    pub fn jobs_in_gaps(&self) -> Vec<JobId> {
         self.in_gaps.iter().copied().collect()
     }
 
-    pub(super) fn index(&mut self, id: crate::cluster::JobId, history: &MoveHistory) {
+    pub(super) fn index(&mut self, id: JobId, history: &MoveHistory) {
         if history.ahead.is_some() {
             self.ahead.insert(id);
         }
@@ -69,7 +71,8 @@ impl TakenGap {
 impl JobEntry {
     /// Returns the change of the job's time limit that follows from the note.
     pub(crate) fn apply_move_note(&mut self, note: MoveNote) -> Option<Change> {
-        let (limit_ns, started_at) = (time_limit_ns(&self.resource_request), self.started_at);
+        let limit_ns = time_limit_ns(&self.resource_request);
+        let started_at = self.started_at;
         let history = &mut self.incidents.get_or_insert_default().moves;
         match note {
             MoveNote::GapTaken { length_ns } => {
@@ -86,10 +89,12 @@ impl JobEntry {
             }
             MoveNote::Stopped { cause: MoveCause::Drain, subtask, at, cores } => {
                 history.count += 1;
-                let most = history.ahead.and_then(|it| it.cores).unwrap_or(0).max(cores);
-                history.ahead = Some(AheadOfQueue { cores: subtask.map(|_| most) });
                 if subtask.is_some() {
+                    let before = history.ahead.and_then(|ahead| ahead.cores).unwrap_or(0);
+                    history.ahead = Some(AheadOfQueue { cores: Some(before.max(cores)) });
                     self.restart_time_limit(at);
+                } else {
+                    history.ahead = Some(AheadOfQueue { cores: None });
                 }
             }
             MoveNote::Arrived => history.ahead = None,

@@ -7,12 +7,9 @@ pub(super) mod gaps;
 pub(super) mod history;
 pub(super) mod saving;
 
-use crate::cluster::Jobs;
-use crate::cluster::Queues;
-use crate::cluster::Tables;
 use crate::cluster::moves::drain::MovingDrains;
 use crate::cluster::preemption::claims::PreemptionVictim;
-use crate::cluster::{ClusterAction, JobId, Target};
+use crate::cluster::{ClusterAction, JobId, Jobs, Queues, Tables, Target};
 use dc_model::Tick;
 use dc_model::cluster::{ClusterRecord, MoveCause, MoveNote};
 use history::MoveHistory;
@@ -48,45 +45,52 @@ impl MovingDrains {
     /// Describes a job's past and coming moves, in several lines.
     pub(crate) fn explain_moves(&self, tables: &Tables, id: JobId) -> String {
         let history = tables.jobs().move_history(id);
-        let past = match history.count {
-            0 => None,
-            1 => Some("it has moved once".to_owned()),
-            count => Some(format!("it has moved {count} times")),
-        };
-        let ahead = history.ahead.filter(|_| tables.queues().is_ahead_of_queue(id));
-        let ahead = ahead.map(|_| "it is ahead of the queue: it has left a drained node".to_owned());
-        let lines = self
-            .drain_outcome_lines(tables, id)
-            .into_iter()
-            .chain(gaps::gap_text(tables, id))
-            .chain(past)
-            .chain(ahead);
-        lines.map(|line| line + "\n").collect()
+        let mut lines = self.drain_outcome_lines(tables, id);
+        lines.extend(gaps::gap_text(tables, id));
+        match history.count {
+            0 => {}
+            1 => lines.push("it has moved once".to_owned()),
+            count => lines.push(format!("it has moved {count} times")),
+        }
+        if history.ahead.is_some() && tables.queues().is_ahead_of_queue(id) {
+            lines.push("it is ahead of the queue: it has left a drained node".to_owned());
+        }
+        lines.into_iter().map(|line| line + "\n").collect()
     }
 }
 
 impl<'a> Jobs<'a> {
     fn move_history(self, id: JobId) -> &'a MoveHistory {
-        self.durable.jobs.get(&id).map_or(&MoveHistory::NONE, |entry| &entry.incidents().moves)
+        match self.durable.jobs.get(&id) {
+            Some(entry) => &entry.incidents().moves,
+            None => &MoveHistory::NONE,
+        }
     }
 }
 
 impl Queues<'_> {
     /// The cores that count against a job's limits.
     fn counted_cores(self, id: JobId) -> u64 {
-        self.tables.queue_index.jobs.get(&id).map_or(0, |member| member.load.cores)
+        match self.tables.queue_index.jobs.get(&id) {
+            Some(member) => member.load.cores,
+            None => 0,
+        }
     }
 }
 
 pub(crate) fn recover_moved_jobs(tables: &mut Tables) {
-    for (id, entry) in tables.durable.jobs.iter().filter(|(_, entry)| entry.end.is_none()) {
-        tables.jobs.moved.index(*id, &entry.incidents().moves);
+    for (&id, entry) in &tables.durable.jobs {
+        if entry.end.is_none() {
+            tables.jobs.moved.index(id, &entry.incidents().moves);
+        }
     }
 }
 
 fn record_move_note(tables: &mut Tables, job: JobId, note: MoveNote, out: &mut Vec<ClusterAction>) {
     tables.commit_record(ClusterRecord::MoveNoted { job, note }, out);
-    tables.jobs.moved.index(job, &tables.durable.jobs[&job].incidents().moves);
+    let Some(entry) = tables.jobs().require_entry(job) else { return };
+    let history = entry.incidents().moves.clone();
+    tables.jobs.moved.index(job, &history);
 }
 
 pub(crate) fn record_move(

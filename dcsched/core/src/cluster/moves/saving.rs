@@ -1,9 +1,7 @@
 //! Whether running work would continue from a checkpoint if it were stopped.
 
-use crate::cluster::JobId;
-use crate::cluster::Tables;
-use crate::cluster::Target;
 use crate::cluster::preemption::unsaved_work;
+use crate::cluster::{JobId, Tables, Target};
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum SaveEvidence {
@@ -16,33 +14,42 @@ pub(crate) enum SaveEvidence {
 
 /// What is known of a job or a subtask. A script saves if it does so itself, or if all its running steps do and
 /// would continue.
-pub(super) fn save_evidence(tables: &Tables, key @ Target { job: id, subtask }: Target) -> SaveEvidence {
-    let of_step = |step: JobId| match tables.jobs().continues_from_checkpoints(step) {
-        true => save_evidence(tables, Target::whole(step)),
-        false => SaveEvidence::None,
-    };
-    let steps = if subtask.is_none() { tables.allocations().running_steps(id) } else { Vec::new() };
-    let own = attempts_save_evidence(tables, key);
+pub(super) fn save_evidence(tables: &Tables, key: Target) -> SaveEvidence {
+    let jobs = tables.jobs();
+    let of_attempts = attempts_save_evidence(tables, key).into_iter();
     // The ranks of an MPI job save together, and the first of a node may answer for all.
-    let is_gang = tables.jobs().get(id).and_then(|view| view.job()).is_some_and(|job| job.spec().is_gang());
-    let own = if is_gang { own.into_iter().max() } else { own.into_iter().min() };
-    own.max(steps.into_iter().map(of_step).min()).unwrap_or(SaveEvidence::None)
+    let own = if jobs.is_decoded_gang(key.job) { of_attempts.max() } else { of_attempts.min() };
+    let own = own.unwrap_or(SaveEvidence::None);
+    if key.subtask.is_some() {
+        return own;
+    }
+    let of_step = |step: JobId| {
+        if jobs.continues_from_checkpoints(step) {
+            save_evidence(tables, Target::whole(step))
+        } else {
+            SaveEvidence::None
+        }
+    };
+    let of_steps = tables.allocations().running_steps(key.job).into_iter().map(of_step).min();
+    own.max(of_steps.unwrap_or(SaveEvidence::None))
 }
 
 /// What is known of each running attempt of a job or a subtask, without its steps.
-pub(super) fn attempts_save_evidence(
-    tables: &Tables,
-    Target { job: id, subtask }: Target,
-) -> Vec<SaveEvidence> {
-    let Some(job) = tables.jobs().get(id).and_then(|view| view.job()) else { return Vec::new() };
+pub(super) fn attempts_save_evidence(tables: &Tables, key: Target) -> Vec<SaveEvidence> {
+    let Some(job) = tables.jobs().decoded_job(key.job) else { return Vec::new() };
     let has_restart_files = job.spec().options.failure.has_restart_files;
-    let evidence = |subtask| match unsaved_work::checkpoint_progress(tables, Target::subtask(id, subtask)) {
-        progress if progress.has_saved => SaveEvidence::HasSaved,
-        progress if progress.polls_for_checkpoints || has_restart_files => SaveEvidence::Expected,
-        _ => SaveEvidence::None,
+    let evidence = |subtask| {
+        let progress = unsaved_work::checkpoint_progress(tables, Target::subtask(key.job, subtask));
+        if progress.has_saved {
+            SaveEvidence::HasSaved
+        } else if progress.polls_for_checkpoints || has_restart_files {
+            SaveEvidence::Expected
+        } else {
+            SaveEvidence::None
+        }
     };
-    match subtask {
+    match key.subtask {
         Some(subtask) => vec![evidence(subtask)],
-        None => job.all_running().into_iter().map(|it| evidence(it.subtask)).collect(),
+        None => job.all_running().into_iter().map(|running| evidence(running.subtask)).collect(),
     }
 }
