@@ -1,9 +1,8 @@
 //! When occupancies begin: that of an allocation when it gets a node, any other with the first launch there.
 
 use super::table::{LiveOccupancy, OccupancyKey};
-use crate::cluster::Tables;
 use crate::cluster::allocations::AllocationView;
-use crate::cluster::{JobId, JobKind, NodeId, RunId};
+use crate::cluster::{JobId, JobKind, NodeId, RunId, Tables};
 use dc_job::core_pool::RankPlacement;
 use dc_job::node_pool::NodeCorePool;
 use dc_model::cluster::occupancy::Occupancy;
@@ -21,14 +20,26 @@ pub(super) struct OccupiedPart {
 
 impl OccupiedPart {
     fn from_pool(pool: &NodeCorePool, attempt: Option<(SubtaskId, Attempt)>) -> Self {
-        let (cores, devices) = (pool.carved_cores().to_vec(), pool.device_pool.all.clone());
-        Self { cores, devices, mem_bytes: pool.memory_bytes(), attempt }
+        Self {
+            cores: pool.carved_cores().to_vec(),
+            devices: pool.device_pool.all.clone(),
+            mem_bytes: pool.memory_bytes(),
+            attempt,
+        }
+    }
+
+    pub fn cpus(&self, tables: &Tables, node: NodeId) -> CpuSet {
+        match tables.nodes.require_live(node) {
+            Some(live) => live.cores.cpus_of(&self.cores),
+            None => CpuSet::new(),
+        }
     }
 }
 
 pub(crate) fn occupy_for_allocation(tables: &mut Tables, id: JobId, node: NodeId) {
-    let pool = tables.allocations().own(id).and_then(|allocation| allocation.pools().get(&node));
-    if let Some(pool) = pool.filter(|_| tables.occupancies.is_tracked(node)) {
+    let Some(allocation) = tables.allocations().own(id) else { return };
+    let Some(pool) = allocation.pools().get(&node) else { return };
+    if tables.occupancies.is_tracked(node) {
         occupy(tables, RunId::of_job(id), node, OccupiedPart::from_pool(pool, None), true);
     }
 }
@@ -40,20 +51,30 @@ pub(crate) fn occupy_for_launch(
     attempt: (SubtaskId, Attempt),
     at: &RankPlacement,
 ) {
-    if let Some(task) = tables.allocations().of_subtask(id, attempt.0) {
-        let pools = task.pools().iter().filter(|(node, _)| tables.occupancies.is_tracked(**node));
-        let parts = pools.map(|(node, pool)| (*node, OccupiedPart::from_pool(pool, Some(attempt))));
-        for (node, part) in parts.collect::<Vec<_>>() {
-            occupy(tables, tables.allocations().occupant_of(id, attempt.0), node, part, true);
+    let (subtask, _) = attempt;
+    if let Some(task) = tables.allocations().of_subtask(id, subtask) {
+        let mut parts = Vec::new();
+        for (&node, pool) in task.pools() {
+            if tables.occupancies.is_tracked(node) {
+                parts.push((node, OccupiedPart::from_pool(pool, Some(attempt))));
+            }
         }
-    } else if tables.occupancies.is_tracked(at.node) && tables.jobs().allocation_of(id).is_none() {
-        let occupant = tables.allocations().occupant_of(id, attempt.0);
-        let share = tables.jobs.live.get(&id).and_then(|live| live.node_shares.get(at.node_share));
-        if occupant.task.is_some() {
-            occupy(tables, occupant, at.node, part_of_task(tables, id, attempt, at), true);
-        } else if share.is_some_and(|share| share.last_launch.is_none()) {
-            occupy(tables, occupant, at.node, part_of_shares(tables, id, at.node), true);
+        for (node, part) in parts {
+            occupy(tables, tables.allocations().occupant_of(id, subtask), node, part, true);
         }
+        return;
+    }
+    if !tables.occupancies.is_tracked(at.node) || tables.jobs().allocation_of(id).is_some() {
+        return;
+    }
+    let occupant = tables.allocations().occupant_of(id, subtask);
+    if occupant.task.is_some() {
+        occupy(tables, occupant, at.node, part_of_task(tables, id, attempt, at), true);
+    } else if let Some(live) = tables.jobs.require_live(id)
+        && let Some(share) = live.node_shares.get(at.node_share)
+        && share.last_launch.is_none()
+    {
+        occupy(tables, occupant, at.node, part_of_shares(tables, id, at.node), true);
     }
 }
 
@@ -80,13 +101,13 @@ fn part_of_task(
     attempt: (SubtaskId, Attempt),
     at: &RankPlacement,
 ) -> OccupiedPart {
-    let share = tables.jobs.live.get(&array).and_then(|live| live.node_shares.get(at.node_share));
-    let Some((share, node)) = share.zip(tables.nodes.live.get(&at.node)) else {
-        return OccupiedPart::default();
-    };
-    let cores: Vec<u32> = match at.cpus.is_empty() {
-        true => at.cores.iter().filter_map(|core| share.node_core_index(*core)).collect(),
-        false => node.cores.cores_with_cpus(&at.cpus),
+    let Some(live) = tables.jobs.require_live(array) else { return OccupiedPart::default() };
+    let Some(share) = live.node_shares.get(at.node_share) else { return OccupiedPart::default() };
+    let Some(node) = tables.nodes.require_live(at.node) else { return OccupiedPart::default() };
+    let cores: Vec<u32> = if at.cpus.is_empty() {
+        at.cores.iter().filter_map(|core| share.node_core_index(*core)).collect()
+    } else {
+        node.cores.cores_with_cpus(&at.cpus)
     };
     let mem_bytes = share.memory_bytes / u64::from(share.core_count.max(1)) * cores.len() as u64;
     OccupiedPart { cores, devices: at.devices.clone(), mem_bytes, attempt: Some(attempt) }
@@ -94,11 +115,15 @@ fn part_of_task(
 
 fn part_of_shares(tables: &Tables, id: JobId, node: NodeId) -> OccupiedPart {
     let mut part = OccupiedPart::default();
-    let shares = tables.jobs.live.get(&id).into_iter().flat_map(|live| live.node_shares.iter());
-    for (_, share) in shares.filter(|(_, share)| share.node == node) {
+    let Some(live) = tables.jobs.require_live(id) else { return part };
+    for (_, share) in live.node_shares.iter() {
+        if share.node != node {
+            continue;
+        }
         let cores = share.held_cores();
-        let devices = tables.nodes.live.get(&node).map(|it| it.cores.device_pool.devices_of_cores(&cores));
-        part.devices.extend(devices.into_iter().flatten());
+        if let Some(live_node) = tables.nodes.require_live(node) {
+            part.devices.extend(live_node.cores.device_pool.devices_of_cores(&cores));
+        }
         part.cores.extend(cores);
         part.mem_bytes += share.memory_bytes;
     }
@@ -107,19 +132,23 @@ fn part_of_shares(tables: &Tables, id: JobId, node: NodeId) -> OccupiedPart {
 
 /// All occupants of a node, by what jobs hold and run there.
 pub(super) fn occupants_of_node(tables: &Tables, node: NodeId) -> Vec<(RunId, OccupiedPart)> {
+    let jobs = tables.jobs();
     let mut all = Vec::new();
-    for &id in tables.nodes.live.get(&node).into_iter().flat_map(|it| &it.jobs) {
-        let job = tables.jobs().get(id).and_then(|view| view.job());
+    let Some(live) = tables.nodes.require_live(node) else { return all };
+    for &id in &live.jobs {
         if tables.allocations.has_any(id) {
             for allocation in tables.allocations().of_job(id) {
                 all.extend(occupant_of_allocation(tables, allocation, node));
             }
-        } else if tables.jobs().decoded_kind(id) == Some(JobKind::Array) {
-            all.extend(tables.jobs().expected_attempts_on(id, node).into_iter().filter_map(|attempt| {
-                let part = part_of_task(tables, id, attempt, &job?.running(attempt.0)?.placement);
-                Some((tables.allocations().occupant_of(id, attempt.0), part))
-            }));
-        } else if tables.jobs().allocation_of(id).is_none() && has_launched_on(tables, id, node) {
+        } else if let Some(job) = jobs.decoded_job(id)
+            && jobs.kind(id) == Some(JobKind::Array)
+        {
+            for (subtask, attempt) in jobs.expected_attempts_on(id, node) {
+                let Some(running) = job.running(subtask) else { continue };
+                let part = part_of_task(tables, id, (subtask, attempt), &running.placement);
+                all.push((tables.allocations().occupant_of(id, subtask), part));
+            }
+        } else if jobs.allocation_of(id).is_none() && has_launched_on(tables, id, node) {
             all.push((RunId::of_job(id), part_of_shares(tables, id, node)));
         }
     }
@@ -142,8 +171,8 @@ fn occupant_of_allocation(
 }
 
 fn has_launched_on(tables: &Tables, id: JobId, node: NodeId) -> bool {
-    let mut shares = tables.jobs.live.get(&id).into_iter().flat_map(|live| live.node_shares.iter());
-    shares.any(|(_, share)| share.node == node && share.last_launch.is_some())
+    let Some(live) = tables.jobs.live.get(&id) else { return false };
+    live.node_shares.iter().any(|(_, share)| share.node == node && share.last_launch.is_some())
         || !tables.jobs().expected_attempts_on(id, node).is_empty()
 }
 
@@ -159,13 +188,13 @@ pub(super) fn occupy(
     }
     let known = tables.occupancies.current_on(occupant, node);
     let Some(key) = known.or_else(|| add_occupancy(tables, occupant, node, needs_prolog)) else { return };
-    let cpus = tables.nodes.live.get(&node).map(|it| it.cores.cpus_of(&part.cores)).unwrap_or_default();
+    let cpus = part.cpus(tables, node);
     let Some(live) = tables.occupancies.get_mut(key) else { return };
     let before = live.description.clone();
     live.held.extend(part.cores);
     live.attempt = part.attempt;
     live.description.cpus = before.cpus.union(&cpus);
-    live.description.mem_bytes = before.mem_bytes.max(part.mem_bytes.saturating_add(live.kept.1));
+    live.description.mem_bytes = before.mem_bytes.max(part.mem_bytes.saturating_add(live.kept.mem_bytes));
     live.description.devices.extend(part.devices);
     live.description.devices.sort();
     live.description.devices.dedup();
@@ -180,7 +209,10 @@ fn add_occupancy(
     node: NodeId,
     needs_prolog: bool,
 ) -> Option<OccupancyKey> {
-    let (uuid, uid) = tables.jobs().get(job).map(|view| (view.uuid(), view.uid()))?;
+    // An allocation of an earlier release has no job.
+    let view = tables.jobs().get(job)?;
+    let uuid = view.uuid();
+    let uid = view.uid();
     let number = tables.occupancies.next_number(tables.queue_index.now);
     let description =
         Occupancy { number, job, uuid, task, uid, cpus: CpuSet::new(), devices: Vec::new(), mem_bytes: 0 };
@@ -194,24 +226,22 @@ fn add_occupancy(
 /// Makes the next launch of a job on a node ask for a starter again. Returns whether the job had one.
 pub(super) fn forget_idle_starter(tables: &mut Tables, id: JobId, node: NodeId) -> bool {
     let had_starter = tables.set_has_starter(id, node, false);
-    if had_starter {
-        tables.jobs.live.entry(id).and_modify(|live| _ = live.faults_mut().leftover_dir_nodes.insert(node));
+    if had_starter && let Some(live) = tables.jobs.live.get_mut(&id) {
+        live.faults_mut().leftover_dir_nodes.insert(node);
     }
     had_starter
 }
 
 /// Ends the occupancies of runs of tasks whose place a new run takes without their cores being given back.
 fn end_replaced_tasks(tables: &mut Tables, occupant: RunId, node: NodeId, part: &OccupiedPart) {
-    let job = tables.jobs().get(occupant.job).and_then(|view| view.job());
-    let is_replaced = |key: &OccupancyKey| {
-        let Some(old) = tables.occupancies.get(*key) else { return false };
-        let Some((subtask, attempt)) = old.attempt.filter(|_| old.attempt != part.attempt) else {
-            return false;
-        };
-        let runs = job.and_then(|job| job.running(subtask)).is_some_and(|it| it.attempt == attempt);
-        !runs && (old.occupant() == occupant || part.cores.iter().any(|core| old.held.contains(core)))
-    };
-    let mut replaced = tables.occupancies.current_of_job(occupant.job, node);
-    replaced.retain(is_replaced);
-    replaced.into_iter().for_each(|key| tables.occupancies.mark_left(key));
+    for key in tables.occupancies.current_of_job(occupant.job, node) {
+        let Some(old) = tables.occupancies.get(key) else { continue };
+        let Some((subtask, attempt)) = old.attempt else { continue };
+        if old.attempt == part.attempt || tables.jobs().is_attempt_running(occupant.job, subtask, attempt) {
+            continue;
+        }
+        if old.occupant() == occupant || part.cores.iter().any(|core| old.held.contains(core)) {
+            tables.occupancies.mark_left(key);
+        }
+    }
 }

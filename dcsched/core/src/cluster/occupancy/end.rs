@@ -1,10 +1,9 @@
 //! When occupancies end, and what is kept from other jobs until then.
 
 use super::table::OccupancyKey;
-use crate::cluster::Tables;
 use crate::cluster::occupancy::begin;
 use crate::cluster::request::Request;
-use crate::cluster::{ClusterAction, JobId, NodeId, RunId};
+use crate::cluster::{ClusterAction, JobId, NodeId, RunId, Tables};
 use dc_job::cost::mul_div;
 use dc_model::cluster::occupancy::{JobWaitStatus, OccupancyOrder, OccupancyRecord};
 use dc_model::{Outcome, SubtaskId, exit};
@@ -30,25 +29,30 @@ pub(crate) fn give_back_share(tables: &mut Tables, id: JobId, node: NodeId, core
 
 /// Frees what a job had of a node's own pool. What belongs to an occupancy is kept until that is over.
 pub(crate) fn give_back_to_node(tables: &mut Tables, id: JobId, node: NodeId, cores: &[u32], mem_bytes: u64) {
-    let Some(pool) = tables.nodes.live.get_mut(&node).map(|it| &mut it.cores) else { return };
+    // The node may have been forgotten.
+    let Some(live_node) = tables.nodes.live.get_mut(&node) else { return };
     if !tables.occupancies.is_tracked(node) {
-        return pool.release(cores, mem_bytes);
+        live_node.cores.release(cores, mem_bytes);
+        return;
     }
-    let (mut rest, mut rest_bytes) = (cores.to_vec(), mem_bytes);
+    let mut rest = cores.to_vec();
+    let mut rest_bytes = mem_bytes;
     for key in tables.occupancies.current_of_job(id, node) {
         let Some(live) = tables.occupancies.get_mut(key) else { continue };
         let count = rest.len() as u64;
         let own: Vec<u32> = rest.extract_if(.., |core| live.held.contains(core)).collect();
         let bytes = if own.is_empty() { 0 } else { mul_div(rest_bytes, own.len() as u64, count) };
         rest_bytes -= bytes;
-        live.kept.0.extend(own);
-        live.kept.1 += bytes;
-        cores.iter().for_each(|core| _ = live.held.remove(core));
+        live.kept.cores.extend(own);
+        live.kept.mem_bytes += bytes;
+        for core in cores {
+            live.held.remove(core);
+        }
         if live.held.is_empty() {
             tables.occupancies.mark_left(key);
         }
     }
-    pool.release(&rest, rest_bytes);
+    live_node.cores.release(&rest, rest_bytes);
 }
 
 /// Notes the end of an attempt for the epilogs. A job's status is that of its last subtask that has failed for good.
@@ -61,14 +65,17 @@ pub(crate) fn record_status_for_epilogs(
     if tables.occupancies.is_empty() {
         return;
     }
-    let (occupant, new) = (tables.allocations().occupant_of(id, subtask), wait_status(outcome));
-    for key in tables.occupancies.current(occupant).map(|it| it.0).collect::<Vec<_>>() {
+    let occupant = tables.allocations().occupant_of(id, subtask);
+    let new = wait_status(outcome);
+    let keys: Vec<_> = tables.occupancies.current(occupant).map(|(key, _)| key).collect();
+    for key in keys {
         let Some(live) = tables.occupancies.get_mut(key) else { continue };
         let status = live.status.get_or_insert_default();
         if occupant.job != id {
             status.of_steps = status.of_steps.max(new);
         } else if new != 0 || live.failed_subtask == Some(subtask) {
-            (status.own, live.failed_subtask) = (new, Some(subtask));
+            status.own = new;
+            live.failed_subtask = Some(subtask);
         }
     }
 }
@@ -80,7 +87,10 @@ pub(crate) fn send_occupancy_orders(tables: &mut Tables, out: &mut Vec<ClusterAc
     let begins = std::mem::take(&mut tables.occupancies.unsent_begins);
     let ends = std::mem::take(&mut tables.occupancies.unsent_ends);
     for &key in begins.union(&ends) {
-        if ends.contains(&key) && tables.occupancies.get(key).is_some_and(|it| !it.is_known_to_node) {
+        if ends.contains(&key)
+            && let Some(live) = tables.occupancies.get(key)
+            && !live.is_known_to_node
+        {
             requests.extend(forget_occupancy(tables, key, out));
             continue;
         }
@@ -102,13 +112,21 @@ fn send_occupancy_begin(tables: &mut Tables, key: OccupancyKey, out: &mut Vec<Cl
         tables.occupancies.unsent_begins.insert(key);
         return;
     }
-    let (occupancy, needs_prolog) = (live.description.clone(), live.needs_prolog);
-    tables.occupancies.get_mut(key).into_iter().for_each(|it| it.is_known_to_node = true);
-    let record = OccupancyRecord { occupancy, needs_prolog, variables: Vec::new(), end: None };
-    out.push(ClusterAction::Occupancy { node: key.0, order: OccupancyOrder::Begin(Box::new(record)) });
+    let record = OccupancyRecord {
+        occupancy: live.description.clone(),
+        needs_prolog: live.needs_prolog,
+        variables: Vec::new(),
+        end: None,
+    };
+    if let Some(live) = tables.occupancies.get_mut(key) {
+        live.is_known_to_node = true;
+    }
+    let (node, _) = key;
+    out.push(ClusterAction::Occupancy { node, order: OccupancyOrder::Begin(Box::new(record)) });
 }
 
-fn send_occupancy_end(tables: &mut Tables, key @ (node, number): OccupancyKey, out: &mut Vec<ClusterAction>) {
+fn send_occupancy_end(tables: &mut Tables, key: OccupancyKey, out: &mut Vec<ClusterAction>) {
+    let (node, number) = key;
     let Some(live) = tables.occupancies.get(key) else { return };
     let RunId { job: id, task } = live.occupant();
     let uuid = live.description.uuid;
@@ -116,8 +134,13 @@ fn send_occupancy_end(tables: &mut Tables, key @ (node, number): OccupancyKey, o
         tables.occupancies.unsent_ends.insert(key);
         return;
     }
-    let of_job = tables.jobs().get(id).filter(|_| task.is_none()).and_then(|view| view.status());
-    let own = of_job.map_or(0, |status| u16::from(status) << 8);
+    let mut own = 0;
+    if task.is_none()
+        && let Some(view) = tables.jobs().get(id)
+        && let Some(status) = view.status()
+    {
+        own = u16::from(status) << 8;
+    }
     let status = live.status.unwrap_or(JobWaitStatus { own, of_steps: 0 });
     // An epilog may kill all processes of the user. The starter of another job may still have output to deliver.
     if tables.jobs().is_script(id)
@@ -131,11 +154,15 @@ fn send_occupancy_end(tables: &mut Tables, key @ (node, number): OccupancyKey, o
 
 /// Whether steps of a task's ended run are still being killed on a node.
 fn has_jobs_of_task_on(tables: &Tables, array: JobId, task: Option<u32>, node: NodeId) -> bool {
-    let is_of_task = |id: &JobId| {
-        let request = tables.jobs().get(*id).map(|view| view.resource_request());
-        request.is_some_and(|it| it.allocation == Some(array) && it.parent_task() == task)
-    };
-    tables.nodes.live.get(&node).is_some_and(|it| it.starter_jobs.iter().any(is_of_task))
+    let Some(live) = tables.nodes.live.get(&node) else { return false };
+    for &id in &live.starter_jobs {
+        let Some(view) = tables.jobs().get(id) else { continue };
+        let request = view.resource_request();
+        if request.allocation == Some(array) && request.parent_task() == task {
+            return true;
+        }
+    }
+    false
 }
 
 /// The node keeps a failure until its drain is durable, and would report it to a restarted scheduler.
@@ -143,15 +170,14 @@ pub(super) fn on_epilog_ended(
     tables: &mut Tables,
     key: OccupancyKey,
     out: &mut Vec<ClusterAction>,
-) -> Vec<Request> {
-    let mut requests = Vec::new();
-    if tables.occupancies.get(key).is_some_and(|it| it.has_failed) && !tables.journal.is_all_durable() {
+) -> Option<Request> {
+    let live = tables.occupancies.get(key)?;
+    if live.has_failed && !tables.journal.is_all_durable() {
         tables.occupancies.awaiting_drain.push(tables.journal.seq(), key);
         tables.journal.request_sync(out);
-    } else {
-        requests.extend(forget_occupancy(tables, key, out));
+        return None;
     }
-    requests
+    forget_occupancy(tables, key, out)
 }
 
 pub(super) fn forget_drained_occupancies(tables: &mut Tables, out: &mut Vec<ClusterAction>) -> Vec<Request> {
@@ -162,17 +188,14 @@ pub(super) fn forget_drained_occupancies(tables: &mut Tables, out: &mut Vec<Clus
     requests
 }
 
-fn forget_occupancy(
-    tables: &mut Tables,
-    key @ (node, number): OccupancyKey,
-    out: &mut Vec<ClusterAction>,
-) -> Vec<Request> {
-    let mut requests = Vec::new();
-    let Some(live) = tables.occupancies.remove(key) else { return requests };
-    tables.nodes.live.entry(node).and_modify(|it| it.cores.release(&live.kept.0, live.kept.1));
-    requests.push(Request::RecheckHeldJob(live.occupant().job));
+fn forget_occupancy(tables: &mut Tables, key: OccupancyKey, out: &mut Vec<ClusterAction>) -> Option<Request> {
+    let (node, number) = key;
+    let live = tables.occupancies.remove(key)?;
+    if let Some(live_node) = tables.nodes.live.get_mut(&node) {
+        live_node.cores.release(&live.kept.cores, live.kept.mem_bytes);
+    }
     tables.update_free_node(node);
     tables.pass.is_due = true;
     out.push(ClusterAction::Occupancy { node, order: OccupancyOrder::Forget { number } });
-    requests
+    Some(Request::RecheckHeldJob(live.occupant().job))
 }

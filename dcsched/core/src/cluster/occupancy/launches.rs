@@ -1,14 +1,12 @@
 //! Launches that wait for prologs. A script, a task and a gang wait for those of all their nodes.
 
-use crate::cluster::Effects;
-use crate::cluster::Nodes;
-use crate::cluster::Tables;
 use crate::cluster::allocations::allocation;
 use crate::cluster::nodes::start_failure;
 use crate::cluster::nodes::start_failure::{UNSTARTED_OUTCOME, abandoned_end_event};
 use crate::cluster::occupancy::end;
 use crate::cluster::preemption::preemptor;
-use crate::cluster::{Cluster, ClusterAction, JobId, JobKind, NodeId, RunId};
+use crate::cluster::{Cluster, ClusterAction, Effects, JobId, JobKind, NodeId, Nodes, RunId, Tables};
+use dc_job::job::JobEvent;
 use dc_model::cluster::occupancy::OccupancyPhase;
 use dc_model::{Attempt, StopReason, SubtaskId, Tick};
 use std::collections::{BTreeMap, BTreeSet};
@@ -30,12 +28,12 @@ pub(crate) struct HeldLaunches {
 
 impl HeldLaunches {
     fn nodes_of(&self, occupant: RunId) -> Vec<NodeId> {
-        self.orders.range((occupant, 0)..=(occupant, NodeId::MAX)).map(|(key, _)| key.1).collect()
+        self.orders.range((occupant, 0)..=(occupant, NodeId::MAX)).map(|((_, node), _)| *node).collect()
     }
 
     /// A scheduling pass may withdraw launches after their turn in its step.
     pub fn next_deadline(&self) -> Option<Tick> {
-        (!self.withdrawn.is_empty()).then_some(0)
+        if self.withdrawn.is_empty() { None } else { Some(0) }
     }
 
     pub fn pop_withdrawn(&mut self) -> Option<(JobId, (SubtaskId, Attempt))> {
@@ -53,21 +51,24 @@ impl HeldLaunches {
         let mut scripts = Vec::new();
         let mut others = BTreeSet::new();
         for ((_, at), held) in self.orders.range_mut((occupant, 0)..=(occupant, NodeId::MAX)) {
-            scripts.extend(
-                held.extract_if(.., |order| order.job == occupant.job && is_script)
-                    .map(|order| order.attempt),
-            );
-            others.extend(held.extract_if(.., |_| *at == node).map(|order| order.job));
+            if is_script {
+                for order in held.extract_if(.., |order| order.job == occupant.job) {
+                    scripts.push(order.attempt);
+                }
+            }
+            if *at == node {
+                for order in held.drain(..) {
+                    others.insert(order.job);
+                }
+            }
         }
         (scripts, others)
     }
 
     pub fn drop_node(&mut self, node: NodeId) {
-        self.orders.retain(|key, _| key.1 != node);
+        self.orders.retain(|(_, other), _| *other != node);
     }
-}
 
-impl HeldLaunches {
     /// Sends a launch to its node, or holds it until the prologs have ended. `attempt` is that of any of its ranks.
     pub(crate) fn send_launch(
         &mut self,
@@ -77,10 +78,12 @@ impl HeldLaunches {
         action: ClusterAction,
     ) {
         if !effects.occupancies.is_empty() {
-            let occupant = effects.allocations().occupant_of(job, attempt.0);
+            let (subtask, _) = attempt;
+            let occupant = effects.allocations().occupant_of(job, subtask);
             if awaits_prolog(effects, job, occupant, node) {
                 let held = self.orders.entry((occupant, node)).or_default();
-                return held.push(HeldOrder { job, attempt, action });
+                held.push(HeldOrder { job, attempt, action });
+                return;
             }
         }
         effects.open_starters(job, node);
@@ -96,38 +99,45 @@ impl HeldLaunches {
         action: ClusterAction,
     ) {
         if self.orders.is_empty() {
-            return effects.emit(action);
+            effects.emit(action);
+            return;
         }
-        let (key, is_script) =
-            ((effects.allocations().occupant_of(job, attempt.0), node), effects.jobs().is_script(job));
-        let held = self.orders.get_mut(&key).filter(|held| held.iter().any(|it| it.job == job));
-        match held {
-            None => effects.emit(action),
-            Some(held) if is_script => {
-                held.retain(|it| it.job != job);
-                if held.is_empty() {
-                    self.orders.remove(&key);
-                }
-                self.withdrawn.push((job, attempt));
+        let (subtask, _) = attempt;
+        let key = (effects.allocations().occupant_of(job, subtask), node);
+        let held = match self.orders.get_mut(&key) {
+            Some(held) if held.iter().any(|order| order.job == job) => held,
+            _ => {
+                effects.emit(action);
+                return;
             }
-            Some(held) => held.push(HeldOrder { job, attempt, action }),
+        };
+        if effects.jobs().is_script(job) {
+            held.retain(|order| order.job != job);
+            if held.is_empty() {
+                self.orders.remove(&key);
+            }
+            self.withdrawn.push((job, attempt));
+        } else {
+            held.push(HeldOrder { job, attempt, action });
         }
     }
 
     pub(crate) fn release_launches(&mut self, effects: &mut Effects<'_>, occupant: RunId) {
         for node in self.nodes_of(occupant) {
-            let first = self.orders[&(occupant, node)].first();
-            if first.is_some_and(|it| awaits_prolog(effects, it.job, occupant, node)) {
+            let key = (occupant, node);
+            if let Some(held) = self.orders.get(&key)
+                && let Some(first) = held.first()
+                && awaits_prolog(effects, first.job, occupant, node)
+            {
                 continue;
             }
-            for HeldOrder { job, attempt, action } in
-                self.orders.remove(&(occupant, node)).unwrap_or_default()
-            {
-                if job == occupant.job && has_lost_node_in_prolog(effects, occupant) {
-                    self.withdrawn.push((job, attempt));
-                } else if is_attempt_current(effects, job, attempt) {
-                    effects.open_starters(job, node);
-                    effects.emit(action);
+            for order in self.orders.remove(&key).unwrap_or_default() {
+                let (subtask, attempt) = order.attempt;
+                if order.job == occupant.job && has_lost_node_in_prolog(effects, occupant) {
+                    self.withdrawn.push((order.job, order.attempt));
+                } else if effects.jobs().is_attempt_current(order.job, subtask, attempt) {
+                    effects.open_starters(order.job, node);
+                    effects.emit(order.action);
                 }
             }
         }
@@ -135,37 +145,41 @@ impl HeldLaunches {
 
     /// Sends the launches that waited for the end of a job's suspension.
     pub(crate) fn release_launches_of_job(&mut self, effects: &mut Effects<'_>, id: JobId) {
-        let keys = self.orders.keys();
-        let occupants: BTreeSet<_> = keys.map(|key| key.0).filter(|occupant| occupant.job == id).collect();
-        occupants.into_iter().for_each(|occupant| self.release_launches(effects, occupant));
+        let mut occupants = BTreeSet::new();
+        for (occupant, _) in self.orders.keys() {
+            if occupant.job == id {
+                occupants.insert(*occupant);
+            }
+        }
+        for occupant in occupants {
+            self.release_launches(effects, occupant);
+        }
     }
 }
 
 impl Nodes<'_> {
     /// Whether nothing of a job can have been launched on a node since its last epilog there.
     pub(crate) fn is_before_first_launch(self, id: JobId, node: NodeId) -> bool {
-        !self.tables.occupancies.current_of_job(id, node).is_empty()
-            && self
-                .tables
-                .nodes
-                .live
-                .get(&node)
-                .is_some_and(|it| it.has_listed_attempts() && !it.starter_jobs.contains(&id))
+        if self.tables.occupancies.current_of_job(id, node).is_empty() {
+            return false;
+        }
+        let Some(live) = self.tables.nodes.live.get(&node) else { return false };
+        live.has_listed_attempts() && !live.starter_jobs.contains(&id)
     }
 }
 
 /// A job that was suspended during its prolog stays unlaunched.
 fn awaits_prolog(tables: &Tables, job: JobId, occupant: RunId, node: NodeId) -> bool {
-    if tables.jobs().is_suspended(job) {
+    let jobs = tables.jobs();
+    if jobs.is_suspended(job) {
         return true;
     }
-    let is_gang =
-        || tables.jobs().get(job).and_then(|view| view.job()).is_some_and(|job| job.spec().is_gang());
-    if job == occupant.job && (tables.jobs().is_script(job) || is_gang()) {
-        return tables.occupancies.current(occupant).any(|(_, it)| it.phase == OccupancyPhase::Prolog);
+    if job == occupant.job && (jobs.is_script(job) || jobs.is_decoded_gang(job)) {
+        return tables.occupancies.current(occupant).any(|(_, live)| live.phase == OccupancyPhase::Prolog);
     }
-    let own = tables.occupancies.current_on(occupant, node).and_then(|key| tables.occupancies.get(key));
-    own.is_some_and(|it| it.phase == OccupancyPhase::Prolog)
+    let Some(key) = tables.occupancies.current_on(occupant, node) else { return false };
+    let Some(own) = tables.occupancies.get(key) else { return false };
+    own.phase == OccupancyPhase::Prolog
 }
 
 /// Whether a node of a batch script or task was lost while its launch waited. It starts on all its nodes or not at all.
@@ -179,40 +193,35 @@ fn has_lost_node_in_prolog(tables: &Tables, run: RunId) -> bool {
     tables.jobs().is_waiting_for_nodes(run.job) || allocation.holdings().any(|holding| !is_up(holding.node))
 }
 
-fn is_attempt_current(tables: &Tables, id: JobId, (subtask, attempt): (SubtaskId, Attempt)) -> bool {
-    tables
-        .jobs()
-        .get(id)
-        .and_then(|view| view.job())
-        .is_some_and(|job| job.accepts_reports_of(subtask, attempt))
-}
-
 impl Cluster {
     /// Takes a node from the jobs that waited for its prolog. The daemon has drained it.
     pub(super) fn on_prolog_failed(
         &mut self,
         now: Tick,
         node: NodeId,
-        occupant @ RunId { job: id, .. }: RunId,
+        occupant: RunId,
         why: &str,
         out: &mut Vec<ClusterAction>,
     ) {
+        let id = occupant.job;
         let is_script = self.tables.jobs().is_script(id);
         let (scripts, others) = self.held_launches.drop_for_failed_prolog(occupant, node, is_script);
         // The ranks of a gang on other nodes are stopped by the loss of this one.
         self.held_launches.release_launches(&mut self.tables.effects(out), occupant);
-        for uuid in
-            others.into_iter().filter_map(|job| Some(self.tables.jobs().get(job)?.uuid())).collect::<Vec<_>>()
-        {
-            self.on_node_refused_job(now, node, uuid, why.to_owned(), out);
+        for other in others {
+            // The job may have been forgotten while its launch waited.
+            let Some(view) = self.tables.jobs().get(other) else { continue };
+            self.on_node_refused_job(now, node, view.uuid(), why.to_owned(), out);
         }
         if !is_script {
             return;
         }
         start_failure::exclude_node(&mut self.tables, id, node, None, why.to_owned());
         preemptor::bar_from_preempting(&mut self.tables, id, None, out);
-        let runs = scripts.is_empty()
-            && self.tables.jobs().get(id).and_then(|view| view.job()).is_some_and(|job| !job.is_idle());
+        let runs = match self.tables.jobs().decoded_job(id) {
+            Some(job) => scripts.is_empty() && !job.is_idle(),
+            None => false,
+        };
         if runs {
             allocation::request_replacement_node(&mut self.tables, id, node, out);
         }
@@ -221,32 +230,26 @@ impl Cluster {
             Some(view) => view.kind() == JobKind::Interactive && !(view.resource_request().no_kill && runs),
             None => false,
         };
-        let ends = scripts.into_iter().map(|attempt| abandoned_end_event(attempt, UNSTARTED_OUTCOME));
-        self.step_job_with_events(
-            now,
-            id,
-            [self.tables.nodes().node_usability_event(id, node)].into_iter().chain(ends),
-            out,
-        );
+        let events = start_failure::unstarted_events(&self.tables, id, node, scripts);
+        self.step_job_with_events(now, id, events, out);
         if must_end {
-            self.tables.jobs.live.entry(id).and_modify(|live| live.faults_mut().is_node_down = true);
-            self.stop_job(
-                now,
-                id,
-                StopReason::Error,
-                format!("{}: {why}", self.tables.nodes().node_name(node)),
-                out,
-            );
+            if let Some(live) = self.tables.jobs.live.get_mut(&id) {
+                live.faults_mut().is_node_down = true;
+            }
+            let why = format!("{}: {why}", self.tables.nodes().node_name(node));
+            self.stop_job(now, id, StopReason::Error, why, out);
         }
     }
 
     /// Ends the attempts whose launches were withdrawn, and the occupancies that waited for the journal.
     pub(crate) fn advance_occupancies(&mut self, now: Tick, out: &mut Vec<ClusterAction>) {
         while let Some((id, attempt)) = self.held_launches.pop_withdrawn() {
+            let (subtask, _) = attempt;
             let mut events = vec![abandoned_end_event(attempt, UNSTARTED_OUTCOME)];
             // The task's allocation ends with it, as after a reported end: it may have lost a node.
-            if let Some(task) = self.tables.allocations().of_subtask(id, attempt.0) {
-                events.push(dc_job::job::JobEvent::Yield(task.holdings().next().map(|holding| holding.node)));
+            if let Some(task) = self.tables.allocations().of_subtask(id, subtask) {
+                let node = task.holdings().next().map(|holding| holding.node);
+                events.push(JobEvent::Yield(node));
             }
             self.step_job_with_events(now, id, events, out);
         }

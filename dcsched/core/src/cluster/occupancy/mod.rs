@@ -13,49 +13,42 @@ mod tests;
 pub(crate) use launches::HeldLaunches;
 pub(crate) use table::OccupancyTable;
 
-use super::{Cluster, ClusterAction, JobId, NodeId};
-use crate::cluster::Allocations;
-use crate::cluster::Nodes;
-use crate::cluster::RunId;
+use crate::cluster::{Allocations, Cluster, ClusterAction, JobId, NodeId, Nodes, RunId};
 use dc_model::cluster::occupancy::{OccupancyPhase, OccupancyReport, OccupancyState};
 use dc_model::{SubtaskId, Tick};
 
 impl Nodes<'_> {
     /// The tasks of a job, or the job itself, whose epilogs are due or running, each with its node.
     pub fn completing_nodes(self, id: JobId) -> impl Iterator<Item = (Option<u32>, NodeId)> {
-        self.tables
-            .occupancies
-            .of_job(id)
-            .filter(|(_, it)| it.has_left)
-            .map(|(key, it)| (it.occupant().task, key.0))
+        let left = self.tables.occupancies.of_job(id).filter(|(_, live)| live.has_left);
+        left.map(|((node, _), live)| (live.occupant().task, node))
     }
 
     /// A node on which the epilog of a requeued script is yet to end. Until then the script gets no nodes.
     pub(crate) fn node_of_earlier_epilog(self, id: JobId) -> Option<NodeId> {
-        let is_waiting = || {
-            matches!(self.tables.allocations().own(id), Some(held) if held.pools().is_empty())
-                && !self.tables.jobs().is_job_running(id)
-        };
-        let mut nodes = self.completing_nodes(id).filter(|(task, _)| task.is_none());
-        nodes.next().filter(|_| is_waiting()).map(|(_, node)| node)
+        let (_, node) = self.completing_nodes(id).find(|(task, _)| task.is_none())?;
+        let allocation = self.tables.allocations().own(id)?;
+        let is_waiting = allocation.pools().is_empty() && !self.tables.jobs().is_job_running(id);
+        if is_waiting { Some(node) } else { None }
     }
 
     /// The jobs whose epilogs are due or running on a node.
     pub(crate) fn completing_jobs(self, node: NodeId) -> impl Iterator<Item = JobId> {
-        self.tables.occupancies.on_node(node).filter(|(_, it)| it.has_left).map(|(_, it)| it.occupant().job)
+        let left = self.tables.occupancies.on_node(node).filter(|(_, live)| live.has_left);
+        left.map(|(_, live)| live.occupant().job)
     }
 
     /// Whether no job has cores of a node, and no epilog is due there.
     #[must_use]
     pub fn is_node_idle(self, node: NodeId) -> bool {
-        self.tables.nodes.live.get(&node).is_some_and(|it| it.jobs.is_empty())
-            && self.tables.occupancies.on_node(node).next().is_none()
+        let Some(live) = self.tables.nodes.live.get(&node) else { return false };
+        live.jobs.is_empty() && self.tables.occupancies.on_node(node).next().is_none()
     }
 
     /// Whether the job has an occupancy of the node, so that the node's hooks may ask about it.
     #[must_use]
     pub fn occupies_node(self, id: JobId, node: NodeId) -> bool {
-        self.tables.occupancies.of_job(id).any(|(key, _)| key.0 == node)
+        self.tables.occupancies.of_job(id).any(|((occupied, _), _)| occupied == node)
     }
 }
 
@@ -68,7 +61,9 @@ impl Allocations<'_> {
             Some(outer) if self.tables.allocations.has_own(outer) => RunId::of_job(outer),
             Some(outer) => RunId::new(outer, request.parent_task()),
             None => {
-                RunId::new(id, view.job().and_then(|job| job.spec().options.array.as_ref()?.index(subtask)))
+                let Some(job) = view.job() else { return RunId::of_job(id) };
+                let Some(array) = &job.spec().options.array else { return RunId::of_job(id) };
+                RunId::new(id, array.index(subtask))
             }
         }
     }
@@ -83,9 +78,13 @@ impl Cluster {
         out: &mut Vec<ClusterAction>,
     ) {
         match report {
-            OccupancyReport::List(_)
-                if self.tables.nodes.live.get(&node).is_none_or(|it| it.has_listed_attempts()) => {}
-            OccupancyReport::List(all) => self.tables.occupancies.on_listed(node, all),
+            OccupancyReport::List(all) => {
+                if let Some(live) = self.tables.nodes.live.get(&node)
+                    && !live.has_listed_attempts()
+                {
+                    self.tables.occupancies.on_listed(node, all);
+                }
+            }
             OccupancyReport::Changed { number, state } => {
                 self.on_occupancy_changed(now, (node, number), &state, out)
             }
@@ -101,7 +100,8 @@ impl Cluster {
     ) {
         let Some(live) = self.tables.occupancies.get_mut((node, number)) else { return };
         live.set_state(state);
-        let (occupant, phase) = (live.occupant(), live.phase);
+        let occupant = live.occupant();
+        let phase = live.phase;
         if !self.tables.occupancies.is_tracked(node) {
             return;
         }
@@ -111,8 +111,8 @@ impl Cluster {
             }
             OccupancyPhase::Running => self.on_prolog_failed(now, node, occupant, &state.failure, out),
             OccupancyPhase::Done => {
-                let requests = end::on_epilog_ended(&mut self.tables, (node, number), out);
-                self.perform(now, requests, out);
+                let request = end::on_epilog_ended(&mut self.tables, (node, number), out);
+                self.perform(now, request, out);
             }
             OccupancyPhase::Prolog | OccupancyPhase::Epilog => {}
         }

@@ -1,5 +1,6 @@
 //! The occupancies of all nodes, by node and by job.
 
+use crate::cluster::tables::AfterSync;
 use crate::cluster::{JobId, NodeId, RunId};
 use dc_model::cluster::occupancy::{JobWaitStatus, Occupancy, OccupancyPhase, OccupancyState};
 use dc_model::{Attempt, SubtaskId, Tick};
@@ -7,6 +8,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// A node, and the number of an occupancy there.
 pub(super) type OccupancyKey = (NodeId, u64);
+
+/// The cores and memory that a job has given back, which stay taken in the node's pool.
+#[derive(Default, Debug)]
+pub(super) struct KeptResources {
+    pub cores: Vec<u32>,
+    pub mem_bytes: u64,
+}
 
 #[derive(Debug)]
 pub(super) struct LiveOccupancy {
@@ -19,8 +27,7 @@ pub(super) struct LiveOccupancy {
     pub has_left: bool,
     /// The cores that the job has.
     pub held: BTreeSet<u32>,
-    /// The cores and memory that the job has given back, which stay taken in the node's pool.
-    pub kept: (Vec<u32>, u64),
+    pub kept: KeptResources,
     /// The attempt of an array's task.
     pub attempt: Option<(SubtaskId, Attempt)>,
     pub status: Option<JobWaitStatus>,
@@ -40,7 +47,7 @@ impl LiveOccupancy {
             has_failed: false,
             has_left: false,
             held: BTreeSet::new(),
-            kept: (Vec::new(), 0),
+            kept: KeptResources::default(),
             attempt: None,
             status: None,
             failed_subtask: None,
@@ -54,7 +61,8 @@ impl LiveOccupancy {
     }
 
     pub fn set_state(&mut self, state: &OccupancyState) {
-        (self.phase, self.has_failed) = (state.phase, !state.failure.is_empty());
+        self.phase = state.phase;
+        self.has_failed = !state.failure.is_empty();
         self.has_left |= state.phase >= OccupancyPhase::Epilog;
     }
 }
@@ -70,7 +78,7 @@ pub(crate) struct OccupancyTable {
     pub(super) unsent_begins: BTreeSet<OccupancyKey>,
     pub(super) unsent_ends: BTreeSet<OccupancyKey>,
     /// Failed occupancies, which last until their node's drain is durable.
-    pub(super) awaiting_drain: crate::cluster::tables::AfterSync<OccupancyKey>,
+    pub(super) awaiting_drain: AfterSync<OccupancyKey>,
 }
 
 impl OccupancyTable {
@@ -84,7 +92,7 @@ impl OccupancyTable {
     }
 
     pub fn has_kept_cores(&self, node: NodeId) -> bool {
-        self.on_node(node).any(|(_, it)| !it.kept.0.is_empty())
+        self.on_node(node).any(|(_, live)| !live.kept.cores.is_empty())
     }
 
     /// Time only moves forward, also across restarts, so no earlier scheduler has used the number.
@@ -95,7 +103,7 @@ impl OccupancyTable {
 
     pub(super) fn insert(&mut self, node: NodeId, live: LiveOccupancy) -> OccupancyKey {
         let key = (node, live.description.number);
-        self.last_number = self.last_number.max(key.1);
+        self.last_number = self.last_number.max(live.description.number);
         self.by_occupant.insert((live.occupant(), key));
         self.all.insert(key, live);
         key
@@ -120,20 +128,21 @@ impl OccupancyTable {
     }
 
     pub(super) fn of_job(&self, id: JobId) -> impl Iterator<Item = (OccupancyKey, &LiveOccupancy)> {
-        let all = self.by_occupant.range((RunId::of_job(id), (0, 0))..).take_while(move |it| it.0.job == id);
-        all.map(|(_, key)| (*key, &self.all[key]))
+        let later = self.by_occupant.range((RunId::of_job(id), (0, 0))..);
+        let own = later.take_while(move |(occupant, _)| occupant.job == id);
+        own.map(|(_, key)| (*key, &self.all[key]))
     }
 
     /// The occupancies that an occupant has not left.
     pub(super) fn current(&self, occupant: RunId) -> impl Iterator<Item = (OccupancyKey, &LiveOccupancy)> {
         let all = self.by_occupant.range((occupant, (0, 0))..=(occupant, (NodeId::MAX, u64::MAX)));
-        all.map(|(_, key)| (*key, &self.all[key])).filter(|(_, it)| !it.has_left)
+        all.map(|(_, key)| (*key, &self.all[key])).filter(|(_, live)| !live.has_left)
     }
 
     /// Whether an occupant has left a node whose epilog is yet to end.
     pub(super) fn has_due_epilog(&self, occupant: RunId) -> bool {
         let mut all = self.by_occupant.range((occupant, (0, 0))..=(occupant, (NodeId::MAX, u64::MAX)));
-        all.any(|(_, key)| self.all[key].has_left && self.is_tracked(key.0))
+        all.any(|&(_, (node, number))| self.all[&(node, number)].has_left && self.is_tracked(node))
     }
 
     pub(super) fn current_on(&self, occupant: RunId, node: NodeId) -> Option<OccupancyKey> {
@@ -143,28 +152,36 @@ impl OccupancyTable {
 
     /// The occupancies of a node that a job or its tasks have not left.
     pub(super) fn current_of_job(&self, id: JobId, node: NodeId) -> Vec<OccupancyKey> {
-        self.on_node(node)
-            .filter(|(_, it)| it.occupant().job == id && !it.has_left)
-            .map(|(key, _)| key)
-            .collect()
+        let mut keys = Vec::new();
+        for (key, live) in self.on_node(node) {
+            if live.occupant().job == id && !live.has_left {
+                keys.push(key);
+            }
+        }
+        keys
     }
 
     pub(super) fn mark_left(&mut self, key: OccupancyKey) {
-        self.all.entry(key).and_modify(|live| (live.has_left, live.held) = (true, BTreeSet::new()));
+        if let Some(live) = self.all.get_mut(&key) {
+            live.has_left = true;
+            live.held.clear();
+        }
         self.unsent_ends.insert(key);
     }
 
     /// Stops tracking a node until it has registered again. Returns the cores and memory that were kept there.
-    pub(super) fn suspend_node(&mut self, node: NodeId) -> Vec<(Vec<u32>, u64)> {
+    pub(super) fn suspend_node(&mut self, node: NodeId) -> Vec<KeptResources> {
         self.nodes.remove(&node);
-        self.unsent_begins.retain(|key| key.0 != node);
-        self.unsent_ends.retain(|key| key.0 != node);
-        self.awaiting_drain.retain(|key| key.0 != node);
-        let suspend = |(_, live): (_, &mut LiveOccupancy)| {
-            (live.is_listed, live.held) = (false, BTreeSet::new());
-            std::mem::take(&mut live.kept)
-        };
-        self.all.range_mut((node, 0)..=(node, u64::MAX)).map(suspend).collect()
+        self.unsent_begins.retain(|(other, _)| *other != node);
+        self.unsent_ends.retain(|(other, _)| *other != node);
+        self.awaiting_drain.retain(|(other, _)| *other != node);
+        let mut kept = Vec::new();
+        for (_, live) in self.all.range_mut((node, 0)..=(node, u64::MAX)) {
+            live.is_listed = false;
+            live.held.clear();
+            kept.push(std::mem::take(&mut live.kept));
+        }
+        kept
     }
 
     pub(super) fn on_listed(&mut self, node: NodeId, listed: Vec<(Occupancy, OccupancyState)>) {
@@ -173,8 +190,9 @@ impl OccupancyTable {
             let known = self.remove((node, description.number));
             let mut live = LiveOccupancy { is_known_to_node: true, ..LiveOccupancy::new(description, true) };
             if let Some(known) = known {
-                (live.has_left, live.status, live.failed_subtask) =
-                    (known.has_left, known.status, known.failed_subtask);
+                live.has_left = known.has_left;
+                live.status = known.status;
+                live.failed_subtask = known.failed_subtask;
             }
             live.set_state(&state);
             self.insert(node, live);
@@ -183,8 +201,26 @@ impl OccupancyTable {
 
     /// Drops the occupancies that a node has not listed, and tracks it if it has sent a list. Returns their occupants.
     pub fn finish_listing(&mut self, node: NodeId) -> Vec<RunId> {
-        self.nodes.entry(node).and_modify(|is_tracked| *is_tracked = true);
-        let unlisted: Vec<_> = self.on_node(node).filter(|(_, it)| !it.is_listed).map(|it| it.0).collect();
-        unlisted.into_iter().filter_map(|key| Some(self.remove(key)?.occupant())).collect()
+        if let Some(is_tracked) = self.nodes.get_mut(&node) {
+            *is_tracked = true;
+        }
+        let mut unlisted = Vec::new();
+        let mut occupants = Vec::new();
+        for (key, live) in self.on_node(node) {
+            if !live.is_listed {
+                unlisted.push(key);
+                occupants.push(live.occupant());
+            }
+        }
+        for key in unlisted {
+            self.remove(key);
+        }
+        occupants
+    }
+
+    /// Whether an occupant has a newer occupancy of the same node, which it has not left.
+    pub(super) fn has_successor(&self, occupant: RunId, (node, number): OccupancyKey) -> bool {
+        self.current(occupant)
+            .any(|((other_node, other_number), _)| other_node == node && other_number > number)
     }
 }
