@@ -3,12 +3,16 @@
 use crate::run::ClusterSimulation;
 use crate::violation::ClusterViolation;
 use dc_model::CpuSet;
+use dcsched_core::cluster::JobKind;
 
 impl ClusterSimulation {
-    /// Ranks of a job must use only the CPUs that its allocation holds.
+    /// Ranks of a job must use only the CPUs that its allocation holds. Only a gather shares its cores.
     pub fn check_allocation_cpus(&mut self, node: u32, job: u64, cpus: &CpuSet) {
         let Some(scheduler) = &self.scheduler else { return };
         let jobs = scheduler.cluster.jobs();
+        if matches!(jobs.get(job), Some(view) if view.kind() == JobKind::Gather) {
+            return;
+        }
         let outer = jobs.get(job).and_then(|view| view.resource_request().allocation);
         for script in jobs.all().filter(|id| jobs.allocation_cpus(*id).is_some()) {
             let held = self.disk.allocation_cpus(script, node);
