@@ -5,8 +5,8 @@ use crate::cluster::NodeId;
 use crate::cluster::jobs::memory_retry::MemoryRetries;
 use dc_job::grant_window::GrantWindow;
 use dc_job::job::{ArchivedJobState, CoreDemand, DurableJobState, Job, JobPhase};
-use dc_model::Tick;
 use dc_model::cluster::node::NodeIncarnation;
+use dc_model::{Attempt, SubtaskId, Tick};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A job's durable state: of its state machine, or archived after its end.
@@ -41,7 +41,7 @@ pub(crate) struct JobNodeFaults {
     pub refused_by: BTreeMap<NodeId, (NodeIncarnation, String)>,
     /// Nodes on which the job failed to start but that are not yet proven bad, with the subtask that failed there;
     /// `None` for the whole job.
-    pub suspect_nodes: BTreeMap<NodeId, Option<dc_model::SubtaskId>>,
+    pub suspect_nodes: BTreeMap<NodeId, Option<SubtaskId>>,
     /// The last notice from a node about the job, for users.
     pub last_notice: String,
     /// The reason to report should the job fail: why a rank could not be launched.
@@ -64,7 +64,7 @@ pub(crate) struct LiveJob {
     /// The job has failed to start on every node that was tried.
     pub is_at_fault: bool,
     /// The running attempts of a script or gang that are known to have reached their nodes.
-    pub started_attempts: BTreeMap<dc_model::SubtaskId, dc_model::Attempt>,
+    pub started_attempts: BTreeMap<SubtaskId, Attempt>,
     /// Time of the latest reported end of an attempt.
     pub last_end: Tick,
     /// The job is in the set of pending jobs, which could use more cores.
@@ -157,18 +157,30 @@ impl LiveJob {
     /// Drops the state machine of a job that has ended, and keeps its archived state.
     pub fn set_ended(&mut self, now: Tick, past: Option<ArchivedJobState>) {
         self.status = past.as_ref().map(|past| past.status);
-        (self.ended_at, self.job, self.archived) = (Some(now), None, past);
+        self.ended_at = Some(now);
+        self.job = None;
+        self.archived = past;
     }
 
     /// The job's durable state; `None` while it is undecoded.
     pub fn state(&self) -> Option<JobStateRef<'_>> {
-        let open = self.job.as_ref().map(|job| JobStateRef::Unfinished(job.durable()));
-        open.or_else(|| self.archived.as_ref().map(JobStateRef::Archived))
+        match &self.job {
+            Some(job) => Some(JobStateRef::Unfinished(job.durable())),
+            None => self.archived.as_ref().map(JobStateRef::Archived),
+        }
     }
 
     /// How many more cores the job could use; none while it is undecoded.
     pub fn core_demand(&self) -> CoreDemand {
-        self.job.as_ref().map_or_else(CoreDemand::default, |job| job.core_demand())
+        match &self.job {
+            Some(job) => job.core_demand(),
+            None => CoreDemand::default(),
+        }
+    }
+
+    /// Whether the job is decoded, and its ranks run at once.
+    pub fn is_gang(&self) -> bool {
+        matches!(&self.job, Some(job) if job.spec().is_gang())
     }
 
     /// The earlier of the job's time limit and its orphan deadline.

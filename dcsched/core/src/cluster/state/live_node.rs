@@ -1,9 +1,8 @@
 //! A node's live state: its connection, its cores, and which jobs have them.
 
-use crate::cluster::Nodes;
-use crate::cluster::Tables;
 use crate::cluster::scheduling::free_nodes::{FreeNode, NodeTier};
-use crate::cluster::{JobId, NodeId, NodeRegistration};
+use crate::cluster::tables::JournalCursor;
+use crate::cluster::{JobId, NodeId, NodeRegistration, Nodes, Tables};
 use dc_job::node_pool::NodeCorePool;
 use dc_model::cluster::NodeState;
 use dc_model::cluster::control::RebootStage;
@@ -44,7 +43,7 @@ pub(crate) struct LiveNode {
     /// Other cores and the memory limit that a restarted dcd has reported. Running jobs have the old cores, so the node
     /// drains first.
     pub next_topology: Option<Box<(Topology, u64)>>,
-    /// The node's entry in `Cluster::free_nodes`.
+    /// The node's entry in `NodeRegistry::free`.
     pub free_node_key: Option<FreeNode>,
     pub tier: NodeTier,
     pub speed_permille: u32,
@@ -57,8 +56,10 @@ pub(crate) struct LiveNode {
     /// The last signal sent to each attempt. Stored because the order may be lost with a connection.
     pub stop_signals: BTreeMap<JobId, BTreeMap<(SubtaskId, Attempt), u8>>,
     pub subtasks_done: u64,
-    /// Total run time of the node's attempts, and their expected time on a typical node, in ns. The ratio is its speed.
-    pub speed_samples_ns: (u128, u128),
+    /// Total run time of the node's attempts, in ns.
+    sampled_took_ns: u128,
+    /// The expected time of those attempts on a typical node, in ns. The ratio of the two is the node's speed.
+    sampled_usual_ns: u128,
 }
 
 impl LiveNode {
@@ -82,36 +83,38 @@ impl LiveNode {
             outstanding_ends: BTreeMap::new(),
             stop_signals: BTreeMap::new(),
             subtasks_done: 0,
-            speed_samples_ns: (0, 0),
+            sampled_took_ns: 0,
+            sampled_usual_ns: 0,
         }
     }
 
-    fn is_ready(&self, journal: &crate::cluster::tables::JournalCursor) -> bool {
+    fn is_ready(&self, journal: &JournalCursor) -> bool {
         self.has_listed_attempts() && journal.is_durable(self.up_seq)
     }
 
     pub fn has_listed_attempts(&self) -> bool {
-        self.connection.as_ref().is_some_and(|link| link.is_listing_complete)
+        matches!(&self.connection, Some(connection) if connection.is_listing_complete)
     }
 
     /// The node's speed, in thousandths of a typical node's: measured once there is enough data, else as configured.
     pub fn effective_speed_permille(&self) -> u32 {
         const SPEED_SAMPLE_NS_MIN: u128 = 1_000_000_000;
-        let (took, usual) = self.speed_samples_ns;
-        if took < SPEED_SAMPLE_NS_MIN {
+        if self.sampled_took_ns < SPEED_SAMPLE_NS_MIN {
             return self.speed_permille.max(1);
         }
-        u32::try_from(usual * 1000 / took).unwrap_or(u32::MAX).clamp(50, 20_000)
+        let permille = self.sampled_usual_ns * 1000 / self.sampled_took_ns;
+        u32::try_from(permille).unwrap_or(u32::MAX).clamp(50, 20_000)
     }
 
     /// Updates the node's measured speed with an attempt's run time and its expected time on a typical node. Old
     /// measurements fade.
     pub fn add_speed_sample(&mut self, took_ns: u64, usual_ns: u64) {
         const SPEED_WINDOW_NS: u128 = 600_000_000_000;
-        self.speed_samples_ns.0 += u128::from(took_ns);
-        self.speed_samples_ns.1 += u128::from(usual_ns);
-        if self.speed_samples_ns.0 > SPEED_WINDOW_NS {
-            self.speed_samples_ns = (self.speed_samples_ns.0 / 2, self.speed_samples_ns.1 / 2);
+        self.sampled_took_ns += u128::from(took_ns);
+        self.sampled_usual_ns += u128::from(usual_ns);
+        if self.sampled_took_ns > SPEED_WINDOW_NS {
+            self.sampled_took_ns /= 2;
+            self.sampled_usual_ns /= 2;
         }
     }
 
@@ -125,8 +128,10 @@ impl LiveNode {
         self.incarnation = registration.incarnation;
         let NodeRegistration { topology, memory_max_bytes, .. } = registration;
         let must_drain = !is_rebooted && !self.jobs.is_empty() && !self.cores.has_same_cores(topology);
-        self.next_topology = must_drain.then(|| Box::new((topology.clone(), *memory_max_bytes)));
-        if !must_drain {
+        if must_drain {
+            self.next_topology = Some(Box::new((topology.clone(), *memory_max_bytes)));
+        } else {
+            self.next_topology = None;
             self.cores.set_topology(topology, *memory_max_bytes);
         }
         self.cores.device_pool.set_devices(&registration.devices);
@@ -147,47 +152,54 @@ impl LiveNode {
 impl Nodes<'_> {
     /// Whether new work may start on a node.
     pub(crate) fn is_node_usable(self, id: NodeId) -> bool {
-        let is_open = |node: &LiveNode| node.is_ready(&self.tables.journal) && node.next_topology.is_none();
-        self.tables.nodes.live.get(&id).is_some_and(is_open) && self.is_node_in_service(id)
+        let Some(node) = self.tables.nodes.live.get(&id) else { return false };
+        node.is_ready(&self.tables.journal) && node.next_topology.is_none() && self.is_node_in_service(id)
     }
 
     /// Whether a job may start work on a node. Steps may also start on a draining node: their script would never end
     /// without them. Before a reboot, which no operator has to end, that holds for all jobs in an allocation.
     pub(crate) fn is_node_usable_for(self, job: JobId, id: NodeId) -> bool {
-        let delays_reboot = || {
-            self.reboot_stage(id) == Some(RebootStage::Draining)
-                && self.tables.durable.nodes[&id].drain_reason.is_none()
-                && self.tables.jobs().allocation_of(job).is_some_and(|outer| outer != job)
-        };
-        self.is_node_usable(id)
-            || self.is_node_ready(id) && (self.tables.jobs().outer_job(job).is_some() || delays_reboot())
+        if self.is_node_usable(id) {
+            return true;
+        }
+        if !self.is_node_ready(id) {
+            return false;
+        }
+        let jobs = self.tables.jobs();
+        if jobs.outer_job(job).is_some() {
+            return true;
+        }
+        if self.reboot_stage(id) != Some(RebootStage::Draining) {
+            return false;
+        }
+        let Some(node_record) = self.require_record(id) else { return false };
+        node_record.drain_reason.is_none() && matches!(jobs.allocation_of(job), Some(outer) if outer != job)
     }
 
     /// Whether a node that has registered can be given work: it has listed what it runs, and its record is on disk.
     #[must_use]
     pub fn is_node_ready(self, id: NodeId) -> bool {
-        self.tables.nodes.live.get(&id).is_some_and(|node| node.is_ready(&self.tables.journal))
+        let Some(node) = self.tables.nodes.live.get(&id) else { return false };
+        node.is_ready(&self.tables.journal)
     }
 
     /// Whether a node is neither lost nor drained, and is not about to go down.
     pub(crate) fn is_node_in_service(self, id: NodeId) -> bool {
-        self.tables
-            .durable
-            .nodes
-            .get(&id)
-            .is_some_and(|node_record| node_record.is_up && node_record.drain_reason.is_none())
-            && !self.tables.durable.control.closes_node(id)
+        let durable = &self.tables.durable;
+        let Some(node_record) = durable.nodes.get(&id) else { return false };
+        node_record.is_up && node_record.drain_reason.is_none() && !durable.control.closes_node(id)
     }
 
     /// The node's state as shown to users.
     pub(crate) fn node_state(self, id: NodeId) -> NodeState {
         let Some(node_record) = self.tables.durable.nodes.get(&id) else { return NodeState::Lost };
-        let live = self.tables.nodes.live.get(&id);
         if !node_record.is_up {
-            NodeState::Lost
-        } else if live.is_none_or(|node| node.connection.is_none()) {
+            return NodeState::Lost;
+        }
+        let Some(live) = self.tables.nodes.live.get(&id) else { return NodeState::Suspect };
+        if live.connection.is_none() {
             NodeState::Suspect
-        } else if self.is_node_in_service(id) && live.is_some_and(|node| node.next_topology.is_none()) {
+        } else if self.is_node_in_service(id) && live.next_topology.is_none() {
             NodeState::Up
         } else if self.is_node_idle(id) {
             NodeState::Drained
@@ -200,15 +212,14 @@ impl Nodes<'_> {
 impl Tables {
     /// Records whether a job has a starter on a node. Returns whether that has changed.
     pub(crate) fn set_has_starter(&mut self, id: JobId, node: NodeId, is_opened: bool) -> bool {
-        let (Some(live), Some(node_now)) = (self.jobs.live.get_mut(&id), self.nodes.live.get_mut(&node))
-        else {
-            return false;
-        };
+        // A node may report a starter of a job that has been forgotten.
+        let Some(live) = self.jobs.live.get_mut(&id) else { return false };
+        let Some(live_node) = self.nodes.live.get_mut(&node) else { return false };
         if is_opened {
-            node_now.starter_jobs.insert(id);
+            live_node.starter_jobs.insert(id);
             live.starter_nodes.insert(node)
         } else {
-            node_now.starter_jobs.remove(&id);
+            live_node.starter_jobs.remove(&id);
             live.starter_nodes.remove(&node)
         }
     }

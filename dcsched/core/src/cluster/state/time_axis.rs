@@ -2,12 +2,9 @@
 //! long no scheduler ran; the uptime of a node that stayed up measures it. docs/design/time-states.md has the table.
 
 use super::durable::DurableClusterState;
-use crate::cluster::Jobs;
-use crate::cluster::Nodes;
-use crate::cluster::Tables;
 use crate::cluster::priority::queue_index;
 use crate::cluster::request::Request;
-use crate::cluster::{Cluster, ClusterAction, NodeId, NodeRegistration};
+use crate::cluster::{Cluster, ClusterAction, Jobs, NodeId, NodeRegistration, Nodes, Tables};
 use dc_model::cluster::{ClusterRecord, correct_for_axis_gap};
 use dc_model::stored::StoredFormat;
 use dc_model::{Tick, layouts};
@@ -42,23 +39,29 @@ impl DurableClusterState {
         }
         let correct = |at: &mut Tick| *at = correct_for_axis_gap(*at, until, error_ns);
         // The next outage may come before any node has reported its boot time again.
-        self.axis_check
-            .boots
-            .values_mut()
-            .for_each(|(_, booted)| *booted = booted.saturating_add_signed(error_ns));
+        for (_, booted) in self.axis_check.boots.values_mut() {
+            *booted = booted.saturating_add_signed(error_ns);
+        }
+        // A job that was credited with the outage has had the error removed with it.
         for (id, held) in &mut self.allocations {
-            if self.jobs.get(id).is_none_or(|entry| entry.incidents().paused_until < until) {
-                held.started_at.iter_mut().for_each(correct);
+            let was_credited =
+                matches!(self.jobs.get(id), Some(entry) if entry.incidents().paused_until >= until);
+            if !was_credited && let Some(started_at) = &mut held.started_at {
+                correct(started_at);
             }
         }
         for entry in self.jobs.values_mut() {
-            // A job that was credited with the outage has had the error removed with it.
-            if entry.incidents().paused_until < until {
-                entry.started_at.iter_mut().for_each(correct);
+            let was_credited = entry.incidents().paused_until >= until;
+            if !was_credited && let Some(started_at) = &mut entry.started_at {
+                correct(started_at);
             }
-            entry.end.iter_mut().for_each(|over| correct(&mut over.at));
+            if let Some(end) = &mut entry.end {
+                correct(&mut end.at);
+            }
             correct(&mut entry.resource_request.scheduling.submitted);
-            if let Some(begin) = entry.resource_request.waits.begin_ns.as_mut().filter(|begin| **begin > 0) {
+            if let Some(begin) = &mut entry.resource_request.waits.begin_ns
+                && *begin > 0
+            {
                 *begin = begin.saturating_add_signed(error_ns);
             }
             if let Some(incidents) = &mut entry.incidents {
@@ -66,8 +69,12 @@ impl DurableClusterState {
                 correct(&mut incidents.preemptions.at);
             }
         }
-        self.control.suspended.values_mut().flatten().for_each(correct);
-        self.history.consumed.values_mut().for_each(|consumed| correct(&mut consumed.at));
+        for since in self.control.suspended.values_mut().flatten() {
+            correct(since);
+        }
+        for consumed in self.history.consumed.values_mut() {
+            correct(&mut consumed.at);
+        }
     }
 }
 
@@ -81,7 +88,10 @@ impl Jobs<'_> {
 
     /// The latest time that has certainly passed, even if the last outage's length is an estimate.
     pub(crate) fn confirmed_time(self, now: Tick) -> Tick {
-        self.durable.axis_check.gap.map_or(now, |(from, _)| from)
+        match self.durable.axis_check.gap {
+            Some((from, _)) => from,
+            None => now,
+        }
     }
 }
 
@@ -109,10 +119,17 @@ pub(crate) fn on_scheduler_resumed(
 }
 
 pub(crate) fn on_node_booted(tables: &mut Tables, node: NodeId, at: Tick, out: &mut Vec<ClusterAction>) {
-    let Some(live) = tables.nodes.live.get(&node).filter(|live| live.connection.is_some()) else { return };
-    let (boot, noted) = (live.incarnation.boot_id, tables.durable.axis_check.boots.get(&node));
-    let is_noted =
-        noted.is_some_and(|noted| noted.0 == boot && noted.1.abs_diff(at) <= BOOT_TIME_DRIFT_NS_MAX);
+    let Some(live) = tables.nodes.live.get(&node) else { return };
+    if live.connection.is_none() {
+        return;
+    }
+    let boot = live.incarnation.boot_id;
+    let is_noted = match tables.durable.axis_check.boots.get(&node) {
+        Some((noted_boot, noted_at)) => {
+            *noted_boot == boot && noted_at.abs_diff(at) <= BOOT_TIME_DRIFT_NS_MAX
+        }
+        None => false,
+    };
     if !is_noted && tables.journal.has_disk_space() && !tables.jobs().is_outage_length_estimated() {
         tables.commit_record(ClusterRecord::NodeBooted { node, boot, at }, out);
     }
@@ -127,7 +144,10 @@ pub(crate) fn measure_outage(
     registration: &NodeRegistration,
 ) -> Option<i64> {
     let TimeAxisCheck { boots, gap: Some((from, until)) } = &tables.durable.axis_check else { return None };
-    let (_, booted) = boots.get(&node).filter(|(boot, _)| *boot == registration.incarnation.boot_id)?;
+    let (boot, booted) = boots.get(&node)?;
+    if *boot != registration.incarnation.boot_id {
+        return None;
+    }
     let error_ns = now.wrapping_sub(booted.saturating_add(registration.uptime_ns)).cast_signed();
     // An outage cannot be negative: the clock of such a node has stood still, as in a stopped virtual machine.
     if error_ns > until.saturating_sub(*from).saturating_add(GAP_ERROR_NS_MIN).cast_signed() {
@@ -148,21 +168,26 @@ pub(crate) fn accepts_outage_estimate(tables: &Tables, has_power_providers: bool
 }
 
 fn correct_live_times(tables: &mut Tables, now: Tick, until: Tick, error_ns: i64) -> Vec<Request> {
-    let mut requests = Vec::new();
     let correct = |at| correct_for_axis_gap(at, until, error_ns);
-
     tables.jobs.ended = tables.jobs.ended.iter().map(|(at, id)| (correct(*at), *id)).collect();
-    tables.jobs.live.values_mut().for_each(|live| live.ended_at = live.ended_at.map(correct));
-    let open = tables.durable.jobs.iter().filter(|(_, entry)| entry.end.is_none());
-    let timed =
-        open.filter(|(_, entry)| entry.started_at.is_some() || !entry.resource_request.waits.is_empty());
-    for id in timed.map(|(id, _)| *id).collect::<Vec<_>>() {
+    for live in tables.jobs.live.values_mut() {
+        live.ended_at = live.ended_at.map(correct);
+    }
+    let mut timed_jobs = Vec::new();
+    for (id, entry) in &tables.durable.jobs {
+        if entry.end.is_none() && (entry.started_at.is_some() || !entry.resource_request.waits.is_empty()) {
+            timed_jobs.push(*id);
+        }
+    }
+    let mut requests = Vec::new();
+    for id in timed_jobs {
         tables.set_time_limit_deadline(now, id);
-        if tables.jobs.live.get(&id).is_some_and(|live| live.is_held_back) {
+        if tables.jobs().is_held_back(id) {
             requests.push(Request::HoldBackIfWaiting(id));
         }
     }
-    for id in tables.durable.allocations.keys().copied().collect::<Vec<_>>() {
+    let allocations: Vec<_> = tables.durable.allocations.keys().copied().collect();
+    for id in allocations {
         tables.set_allocation_deadline(id);
     }
     requests

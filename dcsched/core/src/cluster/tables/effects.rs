@@ -5,8 +5,8 @@ use super::Tables;
 use crate::cluster::priority::fair_share;
 use crate::cluster::priority::limits::JobLoad;
 use crate::cluster::{ClusterAction, JobId, NodeId};
-use dc_model::Tick;
 use dc_model::cluster::ClusterRecord;
+use dc_model::{SubtaskId, Tick};
 use std::ops::{Deref, Range};
 
 /// The tables can be read through it, and show each change at once.
@@ -71,7 +71,7 @@ impl Effects<'_> {
         self.tables.restart_orphan_deadline(now, job);
     }
 
-    pub fn record_checkpoint(&mut self, job: JobId, subtask: dc_model::SubtaskId) {
+    pub fn record_checkpoint(&mut self, job: JobId, subtask: SubtaskId) {
         self.tables.jobs.checkpoints.on_checkpoint((job, subtask), self.tables.queue_index.now);
     }
 }
