@@ -2,7 +2,7 @@
 //! that each association had at its start.
 
 use super::fair_share::{HOUR_MS, UsageAssociation};
-use super::policy::SiteCalendar;
+use super::policy::{AccountPolicy, SiteCalendar};
 use super::queue_index::{QueueIndex, Subqueue};
 use crate::cluster::PendingReason;
 use crate::cluster::state::history::UsageHistory;
@@ -18,17 +18,30 @@ pub struct BudgetPeriodStart {
 
 impl SiteCalendar {
     fn first_day_of(&self, period: BudgetPeriod, now: Tick) -> Option<u32> {
-        Some(self.budget_periods.get(&period)?.iter().take_while(|it| it.at <= now).last()?.first_day)
+        let starts = self.budget_periods.get(&period)?;
+        let current = starts.iter().take_while(|start| start.at <= now).last()?;
+        Some(current.first_day)
     }
 
     /// The record for a period that has begun, and that the journal lacks.
-    pub(crate) fn unrecorded_period(&self, history: &UsageHistory, now: Tick) -> Option<ClusterRecord> {
-        self.budget_periods.keys().find_map(|&period| {
-            let first_day = self.first_day_of(period, now)?;
-            let is_new = history.periods.get(&period).is_none_or(|it| it.first_day != first_day);
-            is_new.then_some(ClusterRecord::PeriodBegan { period, first_day })
-        })
+    pub(super) fn unrecorded_period(&self, history: &UsageHistory, now: Tick) -> Option<ClusterRecord> {
+        for &period in self.budget_periods.keys() {
+            let Some(first_day) = self.first_day_of(period, now) else { continue };
+            let recorded_day = history.periods.get(&period).map(|start| start.first_day);
+            if recorded_day != Some(first_day) {
+                return Some(ClusterRecord::PeriodBegan { period, first_day });
+            }
+        }
+        None
     }
+}
+
+fn exhausted_budget_text(account: &AccountPolicy, hours: u64, unit: &str, key: &str) -> String {
+    let period = match account.budget_period {
+        Some(period) => format!(" of this {}", period.as_str()),
+        None => String::new(),
+    };
+    format!("account {} has used its {hours} {unit}-hours{period} (accounts.{key} in dc.toml)", account.name)
 }
 
 impl QueueIndex {
@@ -42,7 +55,8 @@ impl QueueIndex {
         let total = association.total_usage(self.now);
         let Some(period) = period else { return total };
         let first_day = self.calendar.first_day_of(period, self.now);
-        let Some(start) = history.periods.get(&period).filter(|it| Some(it.first_day) == first_day) else {
+        let Some(start) = history.periods.get(&period).filter(|start| Some(start.first_day) == first_day)
+        else {
             return BudgetUsage::default();
         };
         let key = (self.policy.accounts[association.account].name.clone(), association.uid);
@@ -53,7 +67,7 @@ impl QueueIndex {
         }
     }
 
-    pub(crate) fn compute_budget_usage(&mut self, history: &UsageHistory) {
+    pub(super) fn compute_budget_usage(&mut self, history: &UsageHistory) {
         let mut sums = vec![BudgetUsage::default(); self.policy.accounts.len()];
         for association in &self.associations {
             for at in self.policy.account_ancestry(association.account) {
@@ -71,25 +85,24 @@ impl QueueIndex {
         subqueue: &Subqueue,
         needs_gpus: impl Fn() -> bool,
     ) -> Option<PendingReason> {
-        self.policy.account_ancestry(self.associations[subqueue.association].account).find_map(|at| {
-            let (account, used) = (&self.policy.accounts[at], self.budget_usage.get(at)?);
-            let is_free = self.policy.queues[subqueue.queue].charge_weights.is_free();
-            let (hours, unit, key, code) = match (account.budget, account.gpu_budget) {
-                (Some(hours), _) if used.charge_ms / HOUR_MS >= hours && !is_free => {
-                    (hours, "core", "budget", "AssocGrpCPUMinutesLimit")
-                }
-                (_, Some(hours)) if used.gpu_ms / HOUR_MS >= hours && needs_gpus() => {
-                    (hours, "GPU", "gpu_budget", "AssocGrpGRESMinutes")
-                }
-                _ => return None,
-            };
-            let period =
-                account.budget_period.map(|it| format!(" of this {}", it.as_str())).unwrap_or_default();
-            let text = format!(
-                "account {} has used its {hours} {unit}-hours{period} (accounts.{key} in dc.toml)",
-                account.name
-            );
-            Some(PendingReason { code, text })
-        })
+        for at in self.policy.account_ancestry(self.associations[subqueue.association].account) {
+            let account = &self.policy.accounts[at];
+            let Some(used) = self.budget_usage.get(at) else { continue };
+            if let Some(hours) = account.budget
+                && used.charge_ms / HOUR_MS >= hours
+                && !self.policy.queues[subqueue.queue].charge_weights.is_free()
+            {
+                let text = exhausted_budget_text(account, hours, "core", "budget");
+                return Some(PendingReason { code: "AssocGrpCPUMinutesLimit", text });
+            }
+            if let Some(hours) = account.gpu_budget
+                && used.gpu_ms / HOUR_MS >= hours
+                && needs_gpus()
+            {
+                let text = exhausted_budget_text(account, hours, "GPU", "gpu_budget");
+                return Some(PendingReason { code: "AssocGrpGRESMinutes", text });
+            }
+        }
+        None
     }
 }

@@ -2,9 +2,8 @@
 
 use super::held_resources::count_gpus;
 use super::policy::SchedulingPolicy;
-use crate::cluster::Tables;
 use crate::cluster::allocations::{AllocationView, Holding};
-use crate::cluster::{JobId, NodeId};
+use crate::cluster::{Allocations, JobId, NodeId, Tables};
 use dc_job::cost::mul_div;
 use dc_job::node_pool::NodeCorePool;
 use dc_model::cluster::{BilledResources, ChargeWeights, NodeSize, ResourceRequest};
@@ -33,23 +32,38 @@ fn count_shards(devices: &[GresDevice]) -> u64 {
 
 /// The thousandths of GPUs that so many of a node's shards are.
 fn shards_as_gpus_milli(shards: u64, size: Option<&NodeSize>) -> u64 {
-    size.filter(|_| shards > 0)
-        .map_or(0, |size| mul_div(1000 * count_gpus(&size.devices), shards, count_shards(&size.devices)))
+    match size {
+        Some(size) if shards > 0 => {
+            mul_div(1000 * count_gpus(&size.devices), shards, count_shards(&size.devices))
+        }
+        _ => 0,
+    }
 }
 
 /// The thousandths of GPUs that these devices of a node are. A whole node's GPUs come with their shards, which add
 /// nothing.
 pub(crate) fn gpus_milli(devices: &[GresDevice], size: Option<&NodeSize>) -> u64 {
-    let is_whole = |index| devices.iter().any(|it| it.kind == GPU_KIND && it.gpu_index() == index);
-    let shards = devices.iter().filter(|it| it.kind == SHARD_KIND && !is_whole(it.gpu_index())).count();
+    let is_whole =
+        |index| devices.iter().any(|device| device.kind == GPU_KIND && device.gpu_index() == index);
+    let shards =
+        devices.iter().filter(|device| device.kind == SHARD_KIND && !is_whole(device.gpu_index())).count();
     1000 * count_gpus(devices) + shards_as_gpus_milli(shards as u64, size)
 }
 
 /// Whether a job asks for shards. `of_rank`: the devices for each of its ranks.
 pub(crate) fn asks_for_shards(request: &ResourceRequest, of_rank: Option<&GresCounts>) -> bool {
-    let of_shape = request.shape.iter().flat_map(|it| [&it.gres_per_node, &it.gres_per_task]);
-    let of_allocation = request.own_allocation.iter().map(|it| &it.resources);
-    of_shape.chain(of_allocation).chain(of_rank).any(|it| it.get(SHARD_KIND).is_some())
+    let has_shards = |counts: &GresCounts| counts.get(SHARD_KIND).is_some();
+    if let Some(shape) = &request.shape
+        && (has_shards(&shape.gres_per_node) || has_shards(&shape.gres_per_task))
+    {
+        return true;
+    }
+    if let Some(allocation) = &request.own_allocation
+        && has_shards(&allocation.resources)
+    {
+        return true;
+    }
+    matches!(of_rank, Some(counts) if has_shards(counts))
 }
 
 /// Reads what one job holds, and prices it by the job's queue.
@@ -63,7 +77,7 @@ pub struct JobMeter<'a> {
 /// Cores, bytes, and thousandths of GPUs.
 type HeldAmounts = [u64; 3];
 
-impl<'a> crate::cluster::Allocations<'a> {
+impl<'a> Allocations<'a> {
     #[must_use]
     pub fn meter(self, id: JobId) -> JobMeter<'a> {
         let policy = &self.tables.queue_index.policy;
@@ -74,7 +88,7 @@ impl<'a> crate::cluster::Allocations<'a> {
 }
 
 impl<'a> JobMeter<'a> {
-    pub(crate) fn in_queue(tables: &'a Tables, id: JobId, queue: usize) -> Self {
+    pub(super) fn in_queue(tables: &'a Tables, id: JobId, queue: usize) -> Self {
         Self { tables, id, weights: tables.queue_index.policy.queues[queue].charge_weights }
     }
 
@@ -86,9 +100,8 @@ impl<'a> JobMeter<'a> {
             let nodes = tables.allocations().of_job(id).flat_map(|allocation| self.of_allocation(allocation));
             return self.bill_sum(nodes.map(|(_, amounts)| amounts));
         }
-        let Some(shares) = tables.jobs.live.get(&id).map(|live| &live.node_shares) else {
-            return BilledResources::default();
-        };
+        let Some(live) = tables.jobs.live.get(&id) else { return BilledResources::default() };
+        let shares = &live.node_shares;
         weights.bill(shares.cores().into(), shares.memory_bytes(), shares.gpus_milli())
     }
 
@@ -96,8 +109,9 @@ impl<'a> JobMeter<'a> {
     #[must_use]
     pub fn of_subtask(self, subtask: SubtaskId) -> Option<BilledResources> {
         let Self { tables, id, weights } = self;
-        let job = tables.jobs.live.get(&id)?.job.as_ref()?;
-        let (spec, first) = (job.spec(), job.durable().subtasks.get(subtask.index())?.node);
+        let job = tables.jobs().decoded_job(id)?;
+        let spec = job.spec();
+        let first = job.durable().subtasks.get(subtask.index())?.node;
         if let Some(task) = tables.allocations().of_subtask(id, subtask) {
             // A task is accounted for at its end, which may be the loss of a node.
             let all = task.holdings().map(|held| match task.pools().get(&held.node) {
@@ -108,12 +122,13 @@ impl<'a> JobMeter<'a> {
         }
         let nodes = tables.allocations().own(id).into_iter().flat_map(|own| self.of_allocation(own));
         let lane = nodes.filter(|(node, _)| tables.allocations().are_in_same_lane(id, first, *node));
-        if let held @ BilledResources { cores: 1.., .. } = self.bill_sum(lane.map(|(_, amounts)| amounts)) {
+        let held = self.bill_sum(lane.map(|(_, amounts)| amounts));
+        if held.cores > 0 {
             return Some(held);
         }
         let need = spec.needs.get(subtask.index())?;
-        let [gpus, shards] =
-            [GPU_KIND, SHARD_KIND].map(|kind| u64::from(spec.options.resources.get(kind).unwrap_or(0)));
+        let gpus = u64::from(spec.options.resources.get(GPU_KIND).unwrap_or(0));
+        let shards = u64::from(spec.options.resources.get(SHARD_KIND).unwrap_or(0));
         let gpus_milli = 1000 * gpus + shards_as_gpus_milli(shards, tables.nodes().node_size(first));
         let mem_bytes = match tables.nodes().node_size(first) {
             Some(size) if need.mem_bytes == 0 && tables.jobs().is_array_of_subtasks(id) => {
@@ -126,9 +141,15 @@ impl<'a> JobMeter<'a> {
     }
 
     fn bill_sum(self, nodes: impl Iterator<Item = HeldAmounts>) -> BilledResources {
-        let [cores, bytes, gpus] =
-            nodes.fold([0; 3], |sum, it| [0, 1, 2].map(|at| it[at].saturating_add(sum[at])));
-        self.weights.bill(cores, bytes, gpus)
+        let mut all_cores: u64 = 0;
+        let mut all_bytes: u64 = 0;
+        let mut all_gpus_milli: u64 = 0;
+        for [cores, bytes, gpus_milli] in nodes {
+            all_cores = all_cores.saturating_add(cores);
+            all_bytes = all_bytes.saturating_add(bytes);
+            all_gpus_milli = all_gpus_milli.saturating_add(gpus_milli);
+        }
+        self.weights.bill(all_cores, all_bytes, all_gpus_milli)
     }
 
     /// A node that has not reported since the scheduler's start has no pool, but is still held.
@@ -150,7 +171,10 @@ impl<'a> JobMeter<'a> {
 
     fn as_journalled(self, Holding { node, cpus, devices, share }: Holding<'_>) -> HeldAmounts {
         let size = self.tables.nodes().node_size(node);
-        let threads = size.map_or(1, |size| size.threads_per_core.max(1));
+        let threads = match size {
+            Some(size) => size.threads_per_core.max(1),
+            None => 1,
+        };
         [(cpus.len() as u64).div_ceil(threads.into()), share.mem_bytes, gpus_milli(devices, size)]
     }
 }

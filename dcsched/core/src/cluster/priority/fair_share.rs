@@ -2,9 +2,7 @@
 
 use super::limits::JobLoad;
 use super::queue_index::QueueIndex;
-use crate::cluster::ClusterAction;
-use crate::cluster::Queues;
-use crate::cluster::Tables;
+use crate::cluster::{ClusterAction, JobId, Queues, Tables};
 use dc_model::Tick;
 use dc_model::cluster::{AccountUsage, BudgetUsage, ClusterRecord};
 use std::ops::Range;
@@ -48,7 +46,8 @@ impl UsageAssociation {
     }
 
     pub fn update_load(&mut self, now: Tick, old: JobLoad, new: JobLoad) {
-        (self.unsaved, self.since) = (self.unsaved(now), now);
+        self.unsaved = self.unsaved(now);
+        self.since = now;
         self.load.replace(old, new);
     }
 
@@ -77,7 +76,7 @@ fn apply_half_life_decay(value: u64, age_ns: u64, half_life_ns: u64) -> u64 {
 
 impl QueueIndex {
     /// Finds or creates an association, and returns its index.
-    pub(crate) fn ensure_association(&mut self, account: usize, uid: u32) -> usize {
+    pub(super) fn ensure_association(&mut self, account: usize, uid: u32) -> usize {
         *self.association_by_key.entry((account, uid)).or_insert_with(|| {
             self.refreshed_at = None;
             self.associations.push(UsageAssociation { uid, account, ..UsageAssociation::default() });
@@ -87,7 +86,7 @@ impl QueueIndex {
 
     /// Computes each association's fair-share factor. Associations are sorted by recent usage per share, from the top
     /// of the account tree down; the factor is the fraction of other associations with jobs that do not come earlier.
-    pub(crate) fn compute_fair_shares(&mut self) {
+    pub(super) fn compute_fair_shares(&mut self) {
         let policy = &self.policy;
         self.account_usage_ms = vec![(0, 0); policy.accounts.len()];
         let mut paths = Vec::with_capacity(self.associations.len());
@@ -103,10 +102,8 @@ impl QueueIndex {
         let mut active = Vec::new();
         for (association, path) in self.associations.iter().zip(&mut paths) {
             for account in policy.account_ancestry(association.account) {
-                path.insert(
-                    0,
-                    self.account_usage_ms[account].0.div_ceil(policy.accounts[account].shares.max(1)),
-                );
+                let (recent_ms, _) = self.account_usage_ms[account];
+                path.insert(0, recent_ms.div_ceil(policy.accounts[account].shares.max(1)));
             }
             // Without usage, the depth in the tree makes no difference.
             while path.pop_if(|last| *last == 0).is_some() {}
@@ -125,18 +122,22 @@ impl QueueIndex {
 
 impl Queues<'_> {
     /// The load of a job that its association is being charged for.
-    pub(crate) fn charged_load(self, id: crate::cluster::JobId) -> JobLoad {
-        self.tables.queue_index.jobs.get(&id).map_or_else(JobLoad::default, |member| member.load)
+    pub(crate) fn charged_load(self, id: JobId) -> JobLoad {
+        match self.tables.queue_index.jobs.get(&id) {
+            Some(indexed) => indexed.load,
+            None => JobLoad::default(),
+        }
     }
 }
 
-pub(crate) fn load_usage(tables: &mut Tables) {
-    for (key @ (account, uid), consumed) in &tables.durable.history.consumed {
-        let Some(account) = tables.queue_index.policy.find_account(account) else { continue };
-        let association = tables.queue_index.ensure_association(account, *uid);
-        tables.queue_index.associations[association].saved_usage = *consumed;
-        tables.queue_index.associations[association].saved_gpu_ms =
-            tables.durable.history.gpu_ms.get(key).copied().unwrap_or(0);
+pub(super) fn load_usage(tables: &mut Tables) {
+    let index = &mut tables.queue_index;
+    let history = &tables.durable.history;
+    for (key @ (account, uid), consumed) in &history.consumed {
+        let Some(account) = index.policy.find_account(account) else { continue };
+        let at = index.ensure_association(account, *uid);
+        index.associations[at].saved_usage = *consumed;
+        index.associations[at].saved_gpu_ms = history.gpu_ms.get(key).copied().unwrap_or(0);
     }
 }
 
@@ -151,18 +152,23 @@ pub(crate) fn save_usage(tables: &mut Tables, association: usize, out: &mut Vec<
 /// Refunds to a job's association the usage that was charged for `load` during `time`.
 pub(crate) fn refund_usage(
     tables: &mut Tables,
-    id: crate::cluster::JobId,
+    id: JobId,
     load: JobLoad,
     time: Range<Tick>,
     out: &mut Vec<ClusterAction>,
 ) {
+    let Some(live) = tables.jobs.live.get(&id) else { return };
     // Cores are charged from the time at which this scheduler process assigned them.
-    let given = tables.jobs.live.get(&id).and_then(|live| live.first_cores_at);
-    let ns = given.map_or(0, |given| time.end.saturating_sub(time.start.max(given)));
-    if let Some(member) = tables.queue_index.jobs.get(&id).filter(|_| ns > 0 && load.cores > 0) {
-        let refund_ms = load.rates.0.map(|rate| (u128::from(rate) * u128::from(ns) / USAGE_PER_MS) as u64);
-        record_charge(tables, tables.queue_index.subqueues[member.subqueue].association, refund_ms, out);
+    let Some(given_at) = live.first_cores_at else { return };
+    let ns = time.end.saturating_sub(time.start.max(given_at));
+    if ns == 0 || load.cores == 0 {
+        return;
     }
+    // A job that has ended is in no subqueue.
+    let Some(subqueue) = tables.queue_index.subqueue_of(id) else { return };
+    let association = subqueue.association;
+    let refund_ms = load.rates.0.map(|rate| (u128::from(rate) * u128::from(ns) / USAGE_PER_MS) as u64);
+    record_charge(tables, association, refund_ms, out);
 }
 
 fn record_charge(
@@ -176,15 +182,20 @@ fn record_charge(
     let mut consumed = association.usage_at(*now, policy.half_life_ns);
     let gpu_ms = association.total_usage(*now).gpu_ms.saturating_sub(refund_gpu_ms);
     consumed.recent_ms = consumed.recent_ms.saturating_sub(refund_fair_share_ms);
-    association.saved_gpu_ms = gpu_ms;
     consumed.total_ms = consumed.total_ms.saturating_sub(refund_ms);
-    (association.saved_usage, association.unsaved, association.since) = (consumed, [0; 3], *now);
-    let (account, uid) = (policy.accounts[association.account].name.clone(), association.uid);
+    association.saved_usage = consumed;
+    association.saved_gpu_ms = gpu_ms;
+    association.unsaved = [0; 3];
+    association.since = *now;
+    let account = policy.accounts[association.account].name.clone();
+    let uid = association.uid;
     tables.commit_record(ClusterRecord::Charged { account, uid, consumed, gpu_ms }, out);
 }
 
 pub(crate) fn save_all_usage(tables: &mut Tables, out: &mut Vec<ClusterAction>) {
-    (0..tables.queue_index.associations.len()).for_each(|association| save_usage(tables, association, out));
+    for association in 0..tables.queue_index.associations.len() {
+        save_usage(tables, association, out);
+    }
 }
 
 #[cfg(test)]

@@ -35,7 +35,11 @@ impl LimitedResource {
 
     /// The resource's name in messages, and in keys of dc.toml.
     fn unit_and_config_key(self) -> (&'static str, &'static str) {
-        [("core", "cores"), ("GPU", "gpus"), ("running job", "running")][self as usize]
+        match self {
+            Self::Cores => ("core", "cores"),
+            Self::Gpus => ("GPU", "gpus"),
+            Self::Runs => ("running job", "running"),
+        }
     }
 }
 
@@ -115,8 +119,9 @@ impl LimitCounter {
 
 impl QueueIndex {
     /// Finds or creates the counter of the load within a limit's scope, and returns its index.
-    pub(crate) fn counter_for_scope(&mut self, scope: LimitScope) -> usize {
-        let (policy, half) = (&self.policy, |max: Option<u64>| max.map(|max| max.div_ceil(2)));
+    pub(super) fn counter_for_scope(&mut self, scope: LimitScope) -> usize {
+        let policy = &self.policy;
+        let half = |max: Option<u64>| max.map(|max| max.div_ceil(2));
         *self.counter_by_scope.entry(scope).or_insert_with(|| {
             let limits = match scope {
                 LimitScope::User(_) => policy.user_limits,
@@ -140,15 +145,16 @@ impl QueueIndex {
     }
 
     pub(crate) fn load_of_scope(&self, scope: LimitScope) -> JobLoad {
-        self.counter_by_scope.get(&scope).map_or_else(JobLoad::default, |at| self.limit_counters[*at].load)
+        match self.counter_by_scope.get(&scope) {
+            Some(at) => self.limit_counters[*at].load,
+            None => JobLoad::default(),
+        }
     }
 
     pub(crate) fn load_of_queue(&self, queue: usize) -> JobLoad {
         let mut sum = JobLoad::default();
-        for (_, at) in self
-            .counter_by_scope
-            .range(LimitScope::AccountInQueue(queue, 0)..LimitScope::AccountInQueue(queue + 1, 0))
-        {
+        let accounts = LimitScope::AccountInQueue(queue, 0)..LimitScope::AccountInQueue(queue + 1, 0);
+        for (_, at) in self.counter_by_scope.range(accounts) {
             sum.replace(JobLoad::default(), self.limit_counters[*at].load);
         }
         sum
@@ -194,7 +200,7 @@ impl QueueIndex {
     ) -> Result<(), String> {
         for LimitCounter { scope, limits, load } in limit_counters.iter().map(|at| &self.limit_counters[*at])
         {
-            for (what, max, has, more) in [
+            for ((unit, key), max, has, more) in [
                 (("job", "jobs"), limits.jobs, load.jobs + uncounted.jobs, job.jobs),
                 (("subtask", "subtasks"), limits.subtasks, load.subtasks + uncounted.subtasks, job.subtasks),
                 (("byte", "bytes"), limits.bytes, load.bytes + uncounted.bytes, job.bytes),
@@ -203,9 +209,9 @@ impl QueueIndex {
                 (LimitedResource::Runs.unit_and_config_key(), limits.runs, 0, job.runs),
             ] {
                 let Some(max) = max.filter(|max| has + more > *max) else { continue };
-                let limit = self.limit_text(*scope, what, max);
+                let limit = self.limit_text(*scope, (unit, key), max);
                 return Err(if more > max {
-                    format!("the job needs {}, and {limit}: submit a smaller one", count(more, what.0))
+                    format!("the job needs {}, and {limit}: submit a smaller one", count(more, unit))
                 } else {
                     format!("{limit}, and {} in use: submit the job when others have ended", count_is(has))
                 });
@@ -220,18 +226,18 @@ impl QueueIndex {
         limit_counters: &[usize],
         least: impl Fn(LimitedResource) -> u64,
     ) -> Option<PendingReason> {
-        let mut all = limit_counters
-            .iter()
-            .flat_map(|at| LimitedResource::ALL.map(|kind| (&self.limit_counters[*at], kind)));
-        all.find_map(|(counter, kind)| {
-            let (max, used) = counter
-                .limit_and_usage(kind)
-                .filter(|(max, used)| max.saturating_sub(*used) < least(kind))?;
-            let limit = self.limit_text(counter.scope, kind.unit_and_config_key(), max);
-            Some(PendingReason {
-                code: counter.slurm_reason_code(kind),
-                text: format!("{limit}, and {} in use", count_is(used)),
-            })
-        })
+        for at in limit_counters {
+            let counter = &self.limit_counters[*at];
+            for kind in LimitedResource::ALL {
+                if let Some((max, used)) = counter.limit_and_usage(kind)
+                    && max.saturating_sub(used) < least(kind)
+                {
+                    let limit = self.limit_text(counter.scope, kind.unit_and_config_key(), max);
+                    let text = format!("{limit}, and {} in use", count_is(used));
+                    return Some(PendingReason { code: counter.slurm_reason_code(kind), text });
+                }
+            }
+        }
+        None
     }
 }

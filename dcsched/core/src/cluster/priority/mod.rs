@@ -11,3 +11,4 @@ pub(super) mod predict;
 pub(super) mod qos;
 pub(super) mod queue_index;
 pub(super) mod queue_size;
+mod reindex;

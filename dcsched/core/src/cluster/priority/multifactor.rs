@@ -3,9 +3,7 @@
 use super::policy::{DAY_NS, SECOND_NS};
 use super::predict::DurationEstimate;
 use super::queue_index::Subqueue;
-use crate::cluster::JobId;
-use crate::cluster::Queues;
-use crate::cluster::Tables;
+use crate::cluster::{JobId, Queues, Tables};
 use dc_job::cost::mul_div;
 use dc_model::Tick;
 use dc_model::cluster::query::pending::PriorityFactors;
@@ -63,11 +61,19 @@ impl PriorityWalk {
     }
 
     pub fn next(&mut self, tables: &Tables) -> Option<PriorityKey> {
-        let after = (self.last_head.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded);
-        let head = tables.queue_index.heads.range(after).find(|head| !self.visited.contains(&head.subqueue));
-        let Some(head) = head.filter(|head| self.successors.first().is_none_or(|next| *head < next)) else {
+        let after = match self.last_head {
+            Some(last) => Bound::Excluded(last),
+            None => Bound::Unbounded,
+        };
+        let mut later_heads = tables.queue_index.heads.range((after, Bound::Unbounded));
+        let Some(head) = later_heads.find(|head| !self.visited.contains(&head.subqueue)) else {
             return self.successors.pop_first();
         };
+        if let Some(successor) = self.successors.first()
+            && successor <= head
+        {
+            return self.successors.pop_first();
+        }
         self.visited.insert(head.subqueue);
         self.last_head = Some(*head);
         self.last_head
@@ -86,28 +92,25 @@ impl PriorityWalk {
 impl Queues<'_> {
     /// Since when a job has waited for nothing but cores.
     pub(crate) fn eligible_since(self, id: JobId) -> Tick {
-        let request = self.tables.durable.jobs.get(&id).map(|entry| &entry.resource_request);
-        let since = self.tables.queue_index.jobs.get(&id).map_or(0, |member| member.waiting_since);
-        request.map_or(self.tables.queue_index.now, |request| {
-            since.max(request.scheduling.submitted).max(request.waits.begin_ns.unwrap_or(0))
-        })
+        let index = &self.tables.queue_index;
+        // An allocation of an earlier release has no job.
+        let Some(entry) = self.tables.durable.jobs.get(&id) else { return index.now };
+        let request = &entry.resource_request;
+        index.waiting_since(id).max(request.scheduling.submitted).max(request.waits.begin_ns.unwrap_or(0))
     }
 
     pub(crate) fn age_ns(self, id: JobId, subqueue: &Subqueue) -> u64 {
-        let since = self
-            .eligible_since(id)
-            .max(subqueue.last_start_times.get(AGING_JOBS_MAX - 1).copied().unwrap_or(0));
-        let waited_ns =
-            self.tables.queue_index.refreshed_at.unwrap_or(self.tables.queue_index.now).saturating_sub(since);
-        waited_ns.min(self.tables.queue_index.policy.age_max_ns)
+        let index = &self.tables.queue_index;
+        let aging_since = subqueue.last_start_times.get(AGING_JOBS_MAX - 1).copied().unwrap_or(0);
+        let since = self.eligible_since(id).max(aging_since);
+        let waited_ns = index.refreshed_at.unwrap_or(index.now).saturating_sub(since);
+        waited_ns.min(index.policy.age_max_ns)
     }
 
     /// A job's duration if it had its queue to itself.
     pub(crate) fn best_case_duration(self, id: JobId, subqueue: &Subqueue) -> DurationEstimate {
-        self.job_duration(
-            id,
-            Some(self.queue_size(subqueue.queue).cores).filter(|cores| *cores > 0).unwrap_or(u64::MAX),
-        )
+        let cores = self.queue_size(subqueue.queue).cores;
+        self.job_duration(id, if cores > 0 { cores } else { u64::MAX })
     }
 
     /// A job's size factor in its priority, which favours short jobs and wide jobs. Short jobs first lower the mean
@@ -118,16 +121,16 @@ impl Queues<'_> {
             mul_div(expected_ns, subqueue.pending.len().div_ceil(AGING_JOBS_MAX).max(1) as u64, SHORT_JOB_NS);
         // The fourth power gives the logarithm in quarters.
         let quarters = units.clamp(1, 1 << SIZE_FACTOR_DOUBLINGS).pow(4).ilog2();
-        let (weight, all) =
-            (self.tables.queue_index.policy.size_weight, self.queue_size(subqueue.queue).cores);
-        let short = mul_div(
-            weight,
-            (4 * SIZE_FACTOR_DOUBLINGS - quarters).into(),
-            (4 * SIZE_FACTOR_DOUBLINGS).into(),
-        );
-        let cores =
-            self.tables.durable.jobs.get(&id).map_or(1, |entry| entry.resource_request.scheduling.cores_min);
-        (2 * short + mul_div(weight, all.min(cores.into()), all)) / 3
+        let quarters_max = 4 * SIZE_FACTOR_DOUBLINGS;
+        let weight = self.tables.queue_index.policy.size_weight;
+        let short = mul_div(weight, (quarters_max - quarters).into(), quarters_max.into());
+        let cores = match self.tables.durable.jobs.get(&id) {
+            Some(entry) => entry.resource_request.scheduling.cores_min,
+            None => 1,
+        };
+        let queue_cores = self.queue_size(subqueue.queue).cores;
+        let wide = mul_div(weight, queue_cores.min(cores.into()), queue_cores);
+        (2 * short + wide) / 3
     }
 
     /// The most that each factor of a priority can be. An operator's boost counts as it is.
@@ -138,25 +141,27 @@ impl Queues<'_> {
             age: policy.age_weight,
             size: policy.size_weight,
             fair_share: policy.share_weight,
-            queue: policy.queues.iter().map(|it| it.priority).max().unwrap_or(0),
-            qos: policy.qos.iter().map(|it| it.priority).max().unwrap_or(0),
+            queue: policy.queues.iter().map(|queue| queue.priority).max().unwrap_or(0),
+            qos: policy.qos.iter().map(|qos| qos.priority).max().unwrap_or(0),
             boost: 1,
         }
     }
 
     #[must_use]
     pub fn priority_factors(self, id: JobId) -> Option<PriorityFactors> {
-        let (subqueue, policy) = (self.tables.queue_index.subqueue_of(id)?, &self.tables.queue_index.policy);
+        let index = &self.tables.queue_index;
+        let policy = &index.policy;
+        let subqueue = index.subqueue_of(id)?;
+        let fair_share_permille = index.associations[subqueue.association].fair_share_permille;
         Some(PriorityFactors {
             age: mul_div(policy.age_weight, self.age_ns(id, subqueue), policy.age_max_ns),
             size: self.size_factor(id, subqueue),
-            fair_share: mul_div(
-                policy.share_weight,
-                self.tables.queue_index.associations[subqueue.association].fair_share_permille,
-                1000,
-            ),
+            fair_share: mul_div(policy.share_weight, fair_share_permille, 1000),
             queue: policy.queues[subqueue.queue].priority,
-            qos: subqueue.class.qos.map_or(0, |qos| policy.qos[qos].priority),
+            qos: match subqueue.class.qos {
+                Some(qos) => policy.qos[qos].priority,
+                None => 0,
+            },
             boost: subqueue.priority_boost.into(),
         })
     }
@@ -166,38 +171,29 @@ impl Queues<'_> {
     }
 
     /// A job's sort key in one of its subqueues. Only the queue's factor differs between them.
-    pub(crate) fn priority_key_in(self, id: JobId, at: usize) -> Option<PriorityKey> {
-        let (member, subqueue) =
-            (self.tables.queue_index.jobs.get(&id)?, &self.tables.queue_index.subqueues[at]);
+    pub(super) fn priority_key_in(self, id: JobId, at: usize) -> Option<PriorityKey> {
+        let index = &self.tables.queue_index;
+        let indexed = index.jobs.get(&id)?;
+        let subqueue = &index.subqueues[at];
+        let mut since = subqueue.head_since;
         // A head that can never run must not keep the rest of its subqueue from becoming overdue.
-        let since = match subqueue.pending.first() == Some(&id) {
-            true => subqueue.head_since,
-            false => subqueue
-                .head_since
-                .max(subqueue.last_start_times.front().copied().unwrap_or(0))
-                .max(self.eligible_since(id)),
+        if subqueue.pending.first() != Some(&id) {
+            let last_start = subqueue.last_start_times.front().copied().unwrap_or(0);
+            since = since.max(last_start).max(self.eligible_since(id));
+        }
+        let has_run = indexed.load.cores > 0 && !self.tables.jobs().is_waiting_for_nodes(id);
+        let is_overdue = !has_run && index.now.saturating_sub(since) >= index.policy.overdue_ns;
+        let mut factors = self.priority_factors(id)?;
+        factors.queue = index.policy.queues[subqueue.queue].priority;
+        let queue_preference = match index.other_subqueues(id).iter().position(|other| *other == at) {
+            Some(position) => position + 1,
+            None => 0,
         };
-        let has_run = member.load.cores > 0 && !self.tables.jobs().is_waiting_for_nodes(id);
-        let is_overdue = !has_run
-            && self.tables.queue_index.now.saturating_sub(since) >= self.tables.queue_index.policy.overdue_ns;
-        let overdue_since = if is_overdue { since } else { Tick::MAX };
-        let priority_factors = PriorityFactors {
-            queue: self.tables.queue_index.policy.queues[subqueue.queue].priority,
-            ..self.priority_factors(id)?
-        };
-        let queue_preference = self
-            .tables
-            .queue_index
-            .other_subqueues(id)
-            .iter()
-            .position(|other| *other == at)
-            .map_or(0, |nth| nth + 1);
-        let preemption_tier = self.tables.queue_index.preemption_tier(subqueue.queue);
         Some(PriorityKey {
-            preemption_tier,
+            preemption_tier: index.preemption_tier(subqueue.queue),
             is_regular_turn: true,
-            overdue_since,
-            priority: Reverse(priority_factors.sum()),
+            overdue_since: if is_overdue { since } else { Tick::MAX },
+            priority: Reverse(factors.sum()),
             id,
             queue_preference,
             subqueue: at,
@@ -206,17 +202,19 @@ impl Queues<'_> {
 
     /// A pending job that is scheduled before this one.
     pub(crate) fn job_ahead_of(self, id: JobId) -> Option<JobId> {
-        let subqueue = self.tables.queue_index.jobs.get(&id)?.subqueue;
-        if let Some(moved) = self.turns_ahead_of_queue().min().filter(|it| Some(*it) < self.priority_key(id))
+        let index = &self.tables.queue_index;
+        let subqueue = index.jobs.get(&id)?.subqueue;
+        let is_ahead = |other: PriorityKey| matches!(self.priority_key(id), Some(own) if other < own);
+        if let Some(moved) = self.turns_ahead_of_queue().min()
+            && is_ahead(moved)
         {
-            return (moved.id != id).then_some(moved.id);
+            return if moved.id == id { None } else { Some(moved.id) };
         }
-        let other =
-            self.tables.queue_index.heads.iter().find(|head| head.subqueue != subqueue && head.id != id);
-        let other =
-            other.filter(|head| self.priority_key(id).is_some_and(|own| **head < own)).map(|head| head.id);
-        other.or_else(|| {
-            self.tables.queue_index.subqueues[subqueue].pending.first().copied().filter(|first| *first < id)
-        })
+        if let Some(head) = index.heads.iter().find(|head| head.subqueue != subqueue && head.id != id)
+            && is_ahead(*head)
+        {
+            return Some(head.id);
+        }
+        index.subqueues[subqueue].pending.first().copied().filter(|first| *first < id)
     }
 }

@@ -1,8 +1,11 @@
 //! A site's scheduling policy, as dc-queues(7) describes it. The daemon resolves user names and times of day; the core
 //! sees only numbers and points on its own time axis.
 
-use crate::cluster::{BudgetPeriodStart, NodeFeatures, OperatorReservation, QosPolicy, SiteLicense};
+use crate::cluster::{
+    BudgetPeriodStart, NodeFeatures, OperatorReservation, QosPolicy, ShapeRules, SiteLicense,
+};
 use dc_model::Tick;
+use dc_model::cluster::control::QueueState;
 use dc_model::cluster::{BudgetPeriod, ChargeWeights};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -91,7 +94,7 @@ impl SchedulingPolicy {
     ) -> bool {
         users.contains(&uid)
             && (*accounts == AllowList::All
-                || self.account_ancestry(account).any(|it| accounts.contains(&self.accounts[it].name)))
+                || self.account_ancestry(account).any(|at| accounts.contains(&self.accounts[at].name)))
     }
 
     /// An account and its ancestors, without the root.
@@ -145,14 +148,18 @@ impl<T: Ord> AllowList<T> {
 
     /// The items that are named; none for [`AllowList::All`].
     pub fn listed(&self) -> impl Iterator<Item = &T> {
-        if let Self::Only(items) = self { Some(items) } else { None }.into_iter().flatten()
+        let items = match self {
+            Self::All => None,
+            Self::Only(items) => Some(items),
+        };
+        items.into_iter().flatten()
     }
 }
 
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct QueuePolicy {
     pub name: String,
-    pub state: dc_model::cluster::control::QueueState,
+    pub state: QueueState,
     pub nodes: AllowList<String>,
     pub users: AllowList<u32>,
     /// Admitted accounts, including their descendants.
@@ -160,7 +167,7 @@ pub struct QueuePolicy {
     pub priority: u64,
     pub time_default_ns: Option<u64>,
     pub time_max_ns: Option<u64>,
-    pub shape_rules: crate::cluster::ShapeRules,
+    pub shape_rules: ShapeRules,
     pub charge_weights: ChargeWeights,
     /// Indices of the queues that this queue preempts. They form no cycle.
     pub preempts: Vec<usize>,
@@ -246,18 +253,20 @@ impl SiteCalendar {
             return Tick::MAX;
         }
         let Some(Some(windows)) = self.open_windows.get(queue) else { return at };
-        windows.iter().find(|window| window.end > at).map_or(Tick::MAX, |window| window.start.max(at))
+        match windows.iter().find(|window| window.end > at) {
+            Some(window) => window.start.max(at),
+            None => Tick::MAX,
+        }
     }
 
     /// The next time at which a queue opens, a reservation or period starts, or a reservation or maintenance ends.
-    pub(crate) fn next_opening(&self, now: Tick) -> Option<Tick> {
-        let queues = self.open_windows.iter().flatten().flatten().map(|window| window.start);
-        let begins = self.maintenance.iter().filter_map(|it| it.reservation.map(|_| it.during.start));
-        queues
-            .chain(begins)
-            .chain(self.budget_periods.values().flatten().map(|it| it.at))
-            .chain(self.maintenance.iter().map(|it| it.during.end))
-            .filter(|at| *at > now)
-            .min()
+    pub(super) fn next_opening(&self, now: Tick) -> Option<Tick> {
+        let queue_starts = self.open_windows.iter().flatten().flatten().map(|window| window.start);
+        let reservations = self.maintenance.iter().filter(|window| window.reservation.is_some());
+        let reservation_starts = reservations.map(|window| window.during.start);
+        let period_starts = self.budget_periods.values().flatten().map(|start| start.at);
+        let ends = self.maintenance.iter().map(|window| window.during.end);
+        let times = queue_starts.chain(reservation_starts).chain(period_starts).chain(ends);
+        times.filter(|at| *at > now).min()
     }
 }

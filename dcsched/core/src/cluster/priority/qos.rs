@@ -1,6 +1,7 @@
 //! Qualities of service: a priority and limits that a job chooses apart from its queue.
 
 use super::policy::{AllowList, JobLimits, SchedulingPolicy};
+use super::predict::shorter;
 use crate::cluster::admission::admit::no_access_message;
 use crate::cluster::query::status::display_duration;
 use dc_model::cluster::PolicyRequest;
@@ -21,14 +22,17 @@ pub struct QosPolicy {
 
 impl QosPolicy {
     pub(crate) fn check_time_limit(&self, limit_ns: Option<u64>) -> Result<(), String> {
-        match self.time_max_ns.filter(|max| limit_ns.is_none_or(|ns| ns > *max)) {
-            None => Ok(()),
-            Some(max) => Err(format!(
-                "QOS {} allows a time limit of {} (time_max in dc.toml): lower -t, or choose another with --qos",
-                self.name,
-                display_duration(max)
-            )),
+        let Some(max_ns) = self.time_max_ns else { return Ok(()) };
+        if let Some(ns) = limit_ns
+            && ns <= max_ns
+        {
+            return Ok(());
         }
+        Err(format!(
+            "QOS {} allows a time limit of {} (time_max in dc.toml): lower -t, or choose another with --qos",
+            self.name,
+            display_duration(max_ns)
+        ))
     }
 }
 
@@ -52,23 +56,29 @@ impl SchedulingPolicy {
         }
         let is_open =
             |at: &usize| self.lists_admit_user(&self.qos[*at].users, &self.qos[*at].accounts, uid, account);
-        let (queue, own) = (&self.queues[queue].name, (0..self.qos.len()).filter(is_open));
+        let queue = &self.queues[queue].name;
         let is_valid = |at: &usize| self.qos[*at].queues.contains(queue);
-        let fallback = || own.clone().find(is_valid).filter(|_| request.qos.is_empty());
-        if let Some(chosen) = named.filter(is_open).filter(is_valid).or_else(fallback) {
-            return Ok(Some(chosen));
+        let named = named.filter(is_open);
+        if let Some(at) = named
+            && is_valid(&at)
+        {
+            return Ok(Some(at));
+        }
+        let open = (0..self.qos.len()).filter(is_open);
+        if request.qos.is_empty()
+            && let Some(at) = open.clone().find(is_valid)
+        {
+            return Ok(Some(at));
         }
         let name = request.qos_name();
-        Err(match named.filter(is_open) {
-            Some(_) => format!("QOS {name} is not valid in queue {queue}: choose another with --qos or -p"),
-            None => {
-                let mut names: Vec<_> = own.map(|at| &*self.qos[at].name).collect();
-                names.extend(
-                    self.qos_of(&PolicyRequest::default()).is_none().then_some(PolicyRequest::DEFAULT_QOS),
-                );
-                no_access_message("--qos", name, ("QOS", "qos"), names)
-            }
-        })
+        if named.is_some() {
+            return Err(format!("QOS {name} is not valid in queue {queue}: choose another with --qos or -p"));
+        }
+        let mut names: Vec<_> = open.map(|at| &*self.qos[at].name).collect();
+        if self.qos_of(&PolicyRequest::default()).is_none() {
+            names.push(PolicyRequest::DEFAULT_QOS);
+        }
+        Err(no_access_message("--qos", name, ("QOS", "qos"), names))
     }
 
     /// The time limit of a job without `-t`.
@@ -78,10 +88,8 @@ impl SchedulingPolicy {
         qos: Option<usize>,
     ) -> Option<u64> {
         let of_qos = qos.and_then(|at| self.qos[at].time_max_ns);
-        [self.queues[queue].time_default_ns, self.accounts[account].time_max_ns, of_qos]
-            .into_iter()
-            .flatten()
-            .min()
+        let max_ns = shorter(self.accounts[account].time_max_ns, of_qos);
+        shorter(self.queues[queue].time_default_ns, max_ns)
     }
 
     /// Checks a time limit against an account, a queue and a QOS.
@@ -93,6 +101,9 @@ impl SchedulingPolicy {
     ) -> Result<(), String> {
         self.queues[queue].check_time_limit(ns)?;
         self.accounts[account].check_time_limit(ns)?;
-        qos.map_or(Ok(()), |at| self.qos[at].check_time_limit(ns))
+        match qos {
+            Some(at) => self.qos[at].check_time_limit(ns),
+            None => Ok(()),
+        }
     }
 }

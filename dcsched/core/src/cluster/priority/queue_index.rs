@@ -4,22 +4,18 @@
 //!
 //! The index is derived state: other code marks a job as changed, and [`Tables::update_queue_index`] reads it again.
 
-use super::charge::{JobMeter, UsageRates};
+use super::fair_share;
 use super::fair_share::UsageAssociation;
 use super::limits::{JobLoad, LimitCounter, LimitScope};
 use super::multifactor::{AGING_JOBS_MAX, PriorityKey};
-use super::policy::{SECOND_NS, SchedulingPolicy, SiteCalendar};
+use super::policy::{JobLimits, SECOND_NS, SchedulingPolicy, SiteCalendar};
 use super::queue_size::QueueSize;
-use crate::cluster::Queues;
-use crate::cluster::Tables;
 use crate::cluster::control::queues;
-use crate::cluster::priority::fair_share;
 use crate::cluster::request::Request;
-use crate::cluster::scheduling::licenses;
 use crate::cluster::scheduling::licenses::LicenseUsage;
-use crate::cluster::{ClusterAction, JobId};
+use crate::cluster::{ClusterAction, JobId, Tables};
 use dc_model::Tick;
-use dc_model::cluster::{BilledResources, BudgetUsage, ResourceRequest};
+use dc_model::cluster::{BudgetUsage, ResourceRequest};
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -31,7 +27,7 @@ pub(crate) const SKIPPED_JOBS_MAX: usize = 256;
 #[derive(Default, Debug)]
 pub(crate) struct PendingJobSet {
     all: BTreeSet<JobId>,
-    changed: Vec<JobId>,
+    pub(super) changed: Vec<JobId>,
 }
 
 impl PendingJobSet {
@@ -97,7 +93,7 @@ pub(crate) struct Subqueue {
 
 /// Where a job waits for cores.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum QueuePosition {
+pub(super) enum QueuePosition {
     NotPending,
     /// The job first waits for a release, a start time or other jobs.
     HeldBack,
@@ -112,10 +108,10 @@ pub(crate) struct IndexedJob {
     pub load: JobLoad,
     /// When the job last got cores or ceased to be held back; 0 if never.
     pub waiting_since: Tick,
-    is_step: bool,
+    pub(super) is_step: bool,
     /// Whether the job is pending in the subqueues of several queues; `None` if it names only one queue.
-    is_queue_undecided: Option<bool>,
-    position: QueuePosition,
+    pub(super) is_queue_undecided: Option<bool>,
+    pub(super) position: QueuePosition,
 }
 
 #[derive(Default, Debug)]
@@ -130,7 +126,7 @@ pub(crate) struct QueueIndex {
     pub jobs: BTreeMap<JobId, IndexedJob>,
     pub subqueues: Vec<Subqueue>,
     /// The further subqueues of multi-queue jobs that have not started yet.
-    other_subqueues: BTreeMap<JobId, Vec<usize>>,
+    pub(super) other_subqueues: BTreeMap<JobId, Vec<usize>>,
     /// Subqueue indices by association, queue, boost and class.
     subqueue_by_key: BTreeMap<(usize, usize, u32, SubqueueClass), usize>,
     pub associations: Vec<UsageAssociation>,
@@ -187,25 +183,38 @@ impl QueueIndex {
     }
 
     pub fn next_deadline(&self) -> Option<Tick> {
-        if self.heads.is_empty() {
-            return (!self.jobs_with_cores.is_empty()).then_some(self.next_tick);
+        if !self.heads.is_empty() {
+            Some(self.next_tick.min(self.next_pass))
+        } else if !self.jobs_with_cores.is_empty() {
+            Some(self.next_tick)
+        } else {
+            None
         }
-        Some(self.next_tick.min(self.next_pass))
     }
 
     pub fn subqueue_of(&self, id: JobId) -> Option<&Subqueue> {
         self.jobs.get(&id).map(|member| &self.subqueues[member.subqueue])
     }
 
+    /// When a job last got cores or ceased to be held back; 0 if never.
+    pub fn waiting_since(&self, id: JobId) -> Tick {
+        match self.jobs.get(&id) {
+            Some(indexed) => indexed.waiting_since,
+            None => 0,
+        }
+    }
+
     pub fn other_subqueues(&self, id: JobId) -> &[usize] {
-        self.other_subqueues.get(&id).map_or(&[], |subqueues| subqueues)
+        match self.other_subqueues.get(&id) {
+            Some(subqueues) => subqueues,
+            None => &[],
+        }
     }
 
     /// A job's subqueue in each of its queues.
     pub fn subqueues_of(&self, id: JobId) -> impl Iterator<Item = &Subqueue> {
-        self.subqueue_of(id)
-            .into_iter()
-            .chain(self.other_subqueues(id).iter().map(|subqueue| &self.subqueues[*subqueue]))
+        let others = self.other_subqueues(id).iter().map(|at| &self.subqueues[*at]);
+        self.subqueue_of(id).into_iter().chain(others)
     }
 
     /// Finds or creates the subqueue for a user's job, and returns its index. An unknown queue stands for the first, an
@@ -218,13 +227,15 @@ impl QueueIndex {
         (self.associations[subqueue.association].account, subqueue.queue)
     }
 
-    fn ensure_subqueue_in(&mut self, queue: usize, uid: u32, request: &ResourceRequest) -> usize {
-        let (account, priority_boost) =
-            (self.policy.find_account(&request.scheduling.account).unwrap_or(0), request.priority);
-        let (association, asked) = (self.ensure_association(account, uid), request.policy());
+    pub(super) fn ensure_subqueue_in(&mut self, queue: usize, uid: u32, request: &ResourceRequest) -> usize {
+        let account = self.policy.find_account(&request.scheduling.account).unwrap_or(0);
+        let association = self.ensure_association(account, uid);
+        let priority_boost = request.priority;
+        let asked = request.policy();
         let mut licenses: Vec<_> = self.policy.licenses_of(asked).map(|(license, _)| license).collect();
         licenses.sort_unstable();
-        let (qos, reservation) = (self.policy.qos_of(asked), self.policy.reservation_of(asked));
+        let qos = self.policy.qos_of(asked);
+        let reservation = self.policy.reservation_of(asked);
         let key = (association, queue, priority_boost, SubqueueClass { qos, reservation, licenses });
         if let Some(subqueue) = self.subqueue_by_key.get(&key) {
             return *subqueue;
@@ -235,16 +246,22 @@ impl QueueIndex {
             LimitScope::AccountInQueue(queue, account),
         ];
         scopes.extend(self.policy.account_ancestry(account).map(LimitScope::Account));
-        let has_user_limits = self.policy.accounts[account].per_user != Default::default();
-        scopes.extend(has_user_limits.then_some(LimitScope::UserInAccount(account, uid)));
-        scopes
-            .extend(qos.into_iter().flat_map(|qos| [LimitScope::UserInQos(qos, uid), LimitScope::Qos(qos)]));
-        scopes.extend(reservation.map(LimitScope::Reservation));
+        if self.policy.accounts[account].per_user != JobLimits::default() {
+            scopes.push(LimitScope::UserInAccount(account, uid));
+        }
+        if let Some(qos) = qos {
+            scopes.push(LimitScope::UserInQos(qos, uid));
+            scopes.push(LimitScope::Qos(qos));
+        }
+        if let Some(reservation) = reservation {
+            scopes.push(LimitScope::Reservation(reservation));
+        }
+        let (.., class) = &key;
         let subqueue = Subqueue {
             association,
             queue,
             priority_boost,
-            class: key.3.clone(),
+            class: class.clone(),
             limit_counters: scopes.into_iter().map(|scope| self.counter_for_scope(scope)).collect(),
             step_limit_counter: self.counter_for_scope(LimitScope::Steps(uid)),
             pending: BTreeSet::new(),
@@ -257,7 +274,7 @@ impl QueueIndex {
         self.subqueues.len() - 1
     }
 
-    fn update_load(&mut self, id: JobId, old: &IndexedJob, load: JobLoad) {
+    pub(super) fn update_load(&mut self, id: JobId, old: &IndexedJob, load: JobLoad) {
         for other in self.other_subqueues.get(&id).into_iter().flatten() {
             let own = &self.subqueues[old.subqueue].limit_counters;
             for counter in
@@ -267,16 +284,21 @@ impl QueueIndex {
             }
         }
         let subqueue = &mut self.subqueues[old.subqueue];
-        match subqueue.class.reservation.filter(|_| load.runs != old.load.runs) {
-            Some(at) if load.runs == 0 => _ = self.jobs_in_reservations.remove(&(at, id)),
-            Some(at) if old.load.runs == 0 => _ = self.jobs_in_reservations.insert((at, id)),
-            _ => {}
+        if let Some(at) = subqueue.class.reservation
+            && load.runs != old.load.runs
+        {
+            if load.runs == 0 {
+                self.jobs_in_reservations.remove(&(at, id));
+            } else if old.load.runs == 0 {
+                self.jobs_in_reservations.insert((at, id));
+            }
         }
-        for counter in if old.is_step {
+        let counters = if old.is_step {
             std::slice::from_ref(&subqueue.step_limit_counter)
         } else {
             &subqueue.limit_counters
-        } {
+        };
+        for counter in counters {
             self.limit_counters[*counter].load.replace(old.load, load);
         }
         self.associations[subqueue.association].update_load(self.now, old.load, load);
@@ -289,10 +311,14 @@ impl QueueIndex {
         }
     }
 
-    fn set_queue_position(&mut self, id: JobId, old: &IndexedJob, position: QueuePosition) {
+    pub(super) fn set_queue_position(&mut self, id: JobId, old: &IndexedJob, position: QueuePosition) {
         for other in self.other_subqueues.get(&id).into_iter().flatten() {
             let pending = &mut self.subqueues[*other].pending;
-            _ = if position == QueuePosition::InSubqueue { pending.insert(id) } else { pending.remove(&id) };
+            if position == QueuePosition::InSubqueue {
+                pending.insert(id);
+            } else {
+                pending.remove(&id);
+            }
         }
         let pending = &mut self.subqueues[old.subqueue].pending;
         match old.position {
@@ -305,60 +331,6 @@ impl QueueIndex {
             QueuePosition::InSubqueue => pending.insert(id),
             QueuePosition::InAllocation(allocation) => self.pending_in_allocations.insert((allocation, id)),
         };
-    }
-}
-
-impl Queues<'_> {
-    /// What a job counts against limits and fair share. Cores within an allocation count for the allocation alone.
-    fn load_of_job(self, id: JobId, queue: usize) -> JobLoad {
-        let (entry, meter) = (self.tables.durable.jobs.get(&id), JobMeter::in_queue(self.tables, id, queue));
-        let has_allocation = self.tables.allocations.has_any(id);
-        let held @ BilledResources { cores, .. } =
-            match self.tables.jobs.live.get(&id).filter(|live| live.ended_at.is_none()) {
-                _ if has_allocation => meter.held(),
-                None => return JobLoad::default(),
-                Some(_) if entry.is_some_and(|entry| entry.resource_request.allocation.is_some()) => {
-                    BilledResources::default()
-                }
-                Some(_) => meter.held(),
-            };
-        let mut rates = UsageRates::new(held, meter.weights, &self.tables.queue_index.policy);
-        if has_allocation && !self.tables.nodes.unreported.is_empty() {
-            // Nodes that may be down count against limits, but are not charged.
-            rates = rates.part(
-                self.tables.allocations().allocation_cores(id).map(|(_, cores)| u64::from(cores)).sum(),
-                cores,
-            );
-        }
-        let stored = entry.map_or_else(JobLoad::default, |entry| {
-            JobLoad::from_request(&entry.resource_request, entry.record.len())
-        });
-        let holds = cores > 0 || self.tables.allocations.has_own(id);
-        let (gpus, runs) = if holds {
-            (self.tables.allocations().gpus_held(id), self.tables.allocations().runs_held(id))
-        } else {
-            (0, 0)
-        };
-        JobLoad { jobs: 1, cores, gpus, runs, rates, ..stored }
-    }
-}
-
-impl Tables {
-    /// Brings the queue index up to date with all jobs that are marked as changed.
-    pub(crate) fn update_queue_index(&mut self, out: &mut Vec<ClusterAction>) {
-        while let Some(id) = self.jobs.pending.changed.pop() {
-            self.pass.expected_releases.take_if(|it| !it.mark_changed(id));
-            reindex_job(self, id, out);
-        }
-    }
-
-    /// Removes a job from the queue index. The next [`Tables::update_queue_index`] adds it again by its scheduling
-    /// info.
-    pub(crate) fn remove_from_queue_index(&mut self, id: JobId, out: &mut Vec<ClusterAction>) {
-        if let Some(old) = self.queue_index.jobs.get(&id).copied() {
-            update_indexed_job(self, id, old, JobLoad::default(), QueuePosition::NotPending, out);
-        }
-        self.jobs.pending.mark_changed(id);
     }
 }
 
@@ -382,23 +354,21 @@ pub(crate) fn on_policy_changed(
             incomplete_allocations,
             ..QueueIndex::default()
         };
-        tables
-            .nodes
-            .live
-            .keys()
-            .copied()
-            .collect::<Vec<_>>()
-            .into_iter()
-            .for_each(|node| tables.update_node_tier(node));
+        let nodes: Vec<_> = tables.nodes.live.keys().copied().collect();
+        for node in nodes {
+            tables.update_node_tier(node);
+        }
         rebuild_queue_index(tables, out);
-        for id in tables.queue_index.jobs.keys().copied().collect::<Vec<_>>() {
+        let jobs: Vec<_> = tables.queue_index.jobs.keys().copied().collect();
+        for id in jobs {
             if tables.admission().policy_hold_reason(id).is_some() {
                 requests.push(Request::HoldBackIfWaiting(id));
             }
             requests.push(Request::RecheckHeldJob(id));
         }
     }
-    (tables.queue_index.calendar, tables.queue_index.next_pass) = (calendar, 0);
+    tables.queue_index.calendar = calendar;
+    tables.queue_index.next_pass = 0;
     queues::update_stopped_queues(tables, out);
     requests
 }
@@ -424,7 +394,8 @@ pub(crate) fn advance_queue_clock(tables: &mut Tables, now: Tick, out: &mut Vec<
     {
         fair_share::save_all_usage(tables, out);
         tables.commit_record(record, out);
-        (tables.queue_index.refreshed_at, tables.pass.is_due) = (None, true);
+        tables.queue_index.refreshed_at = None;
+        tables.pass.is_due = true;
     }
     if now >= tables.queue_index.next_tick {
         tables.queue_index.next_tick = now.saturating_add(tables.queue_index.policy.tick_ns);
@@ -441,7 +412,9 @@ pub(crate) fn refresh_priorities(tables: &mut Tables) {
         tables.queue_index.next_pass = tables.queue_index.calendar.next_opening(now).unwrap_or(Tick::MAX);
         tables.pass.is_due = true;
     }
-    if tables.queue_index.refreshed_at.is_some_and(|at| now.saturating_sub(at) < SECOND_NS) {
+    if let Some(at) = tables.queue_index.refreshed_at
+        && now.saturating_sub(at) < SECOND_NS
+    {
         return;
     }
     tables.queue_index.refreshed_at = Some(now);
@@ -452,118 +425,11 @@ pub(crate) fn refresh_priorities(tables: &mut Tables) {
     }
 }
 
-fn update_subqueue_head(tables: &mut Tables, subqueue: usize) {
-    let head = tables.queue_index.subqueues[subqueue]
-        .pending
-        .first()
-        .and_then(|id| tables.queues().priority_key_in(*id, subqueue));
+pub(super) fn update_subqueue_head(tables: &mut Tables, subqueue: usize) {
+    let first = tables.queue_index.subqueues[subqueue].pending.first();
+    let head = first.and_then(|id| tables.queues().priority_key_in(*id, subqueue));
     if let Some(old) = std::mem::replace(&mut tables.queue_index.subqueues[subqueue].head, head) {
         tables.queue_index.heads.remove(&old);
     }
     tables.queue_index.heads.extend(head);
-}
-
-fn reindex_job(tables: &mut Tables, id: JobId, out: &mut Vec<ClusterAction>) {
-    let mut known = tables.queue_index.jobs.get(&id).copied();
-    if let Some(old) = known
-        .filter(|old| old.is_queue_undecided.is_some_and(|was| was != tables.jobs().is_queue_undecided(id)))
-    {
-        update_indexed_job(tables, id, old, JobLoad::default(), QueuePosition::NotPending, out);
-        known = new_indexed_job(tables, id).map(|new| IndexedJob { waiting_since: old.waiting_since, ..new });
-    }
-    let Some(old) = known.or_else(|| new_indexed_job(tables, id)) else { return };
-    let load = tables.queues().load_of_job(id, tables.queue_index.subqueues[old.subqueue].queue);
-    let position = match tables.jobs.pending.all.contains(&id) && load.jobs > 0 {
-        false if load.jobs > 0 && tables.jobs.live.get(&id).is_some_and(|live| live.is_held_back) => {
-            QueuePosition::HeldBack
-        }
-        false => QueuePosition::NotPending,
-        true => tables
-            .jobs()
-            .allocation_of(id)
-            .filter(|_| tables.allocations().is_inside_allocation(id))
-            .map_or(QueuePosition::InSubqueue, QueuePosition::InAllocation),
-    };
-    if (load, position) != (old.load, old.position) {
-        update_indexed_job(tables, id, old, load, position, out);
-    }
-}
-
-fn update_indexed_job(
-    tables: &mut Tables,
-    id: JobId,
-    old: IndexedJob,
-    load: JobLoad,
-    position: QueuePosition,
-    out: &mut Vec<ClusterAction>,
-) {
-    tables.queue_index.update_load(id, &old, load);
-    tables.queue_index.set_queue_position(id, &old, position);
-    if load.runs != old.load.runs && !tables.queue_index.subqueues[old.subqueue].class.licenses.is_empty() {
-        licenses::update_license_usage(tables, id, load.runs);
-    }
-    if load.jobs > 0 {
-        let waits_anew = load.cores > old.load.cores || old.position == QueuePosition::HeldBack;
-        let waiting_since = if waits_anew { tables.queue_index.now } else { old.waiting_since };
-        tables.queue_index.jobs.insert(id, IndexedJob { load, position, waiting_since, ..old });
-    } else {
-        tables.queue_index.jobs.remove(&id);
-        fair_share::save_usage(tables, tables.queue_index.subqueues[old.subqueue].association, out);
-    }
-    for at in [old.subqueue].into_iter().chain(tables.queue_index.other_subqueues(id).to_vec()) {
-        let subqueue = &mut tables.queue_index.subqueues[at];
-        // No pass reaches the end of a long subqueue.
-        let is_far = subqueue.pending.len() > 2 * SKIPPED_JOBS_MAX && subqueue.pending.last() == Some(&id);
-        // A job that leaves the subqueue without cores may have held others back.
-        tables.pass.is_due |=
-            position != old.position && !is_far && (position != QueuePosition::NotPending || load.cores == 0);
-        let (first, head) = (subqueue.pending.first().copied(), subqueue.head.map(|head| head.id));
-        if first != head || (first == Some(id) && load.cores != old.load.cores) {
-            subqueue.head_since = tables.queue_index.now;
-            update_subqueue_head(tables, at);
-        }
-    }
-    if load.jobs == 0 {
-        tables.queue_index.other_subqueues.remove(&id);
-    }
-}
-
-fn new_indexed_job(tables: &mut Tables, id: JobId) -> Option<IndexedJob> {
-    let mut is_queue_undecided = None;
-    let (subqueue, is_step) = match tables.durable.jobs.get(&id) {
-        Some(entry) => {
-            is_queue_undecided = (!entry.resource_request.policy().queues.is_empty())
-                .then(|| tables.jobs().is_queue_undecided(id));
-            let queues = is_queue_undecided
-                .map(|_| tables.admission().candidate_queues(id))
-                .unwrap_or_default()
-                .into_iter();
-            let mut subqueues = queues.map(|queue| {
-                tables.queue_index.ensure_subqueue_in(queue, entry.uid, &entry.resource_request)
-            });
-            let (first, others) = (subqueues.next(), subqueues.collect::<Vec<_>>());
-            tables.queue_index.other_subqueues.extend((!others.is_empty()).then_some((id, others)));
-            let is_step = tables.jobs().allocation_of(id).is_some_and(|it| it != id);
-            (
-                first.unwrap_or_else(|| {
-                    tables.queue_index.ensure_subqueue(entry.uid, &entry.resource_request)
-                }),
-                is_step,
-            )
-        }
-        None => (
-            tables
-                .queue_index
-                .ensure_subqueue(tables.durable.allocations.get(&id)?.uid, &ResourceRequest::default()),
-            false,
-        ),
-    };
-    Some(IndexedJob {
-        subqueue,
-        load: JobLoad::default(),
-        waiting_since: 0,
-        is_step,
-        is_queue_undecided,
-        position: QueuePosition::NotPending,
-    })
 }

@@ -20,24 +20,23 @@ pub(crate) struct QueueSize {
 
 impl<'a> Queues<'a> {
     pub(crate) fn queue_size(self, queue: usize) -> &'a QueueSize {
-        let all = || {
-            (0..self.tables.queue_index.policy.queues.len())
-                .map(|queue| self.compute_queue_size(queue))
-                .collect()
-        };
-        &self.tables.queue_index.queue_sizes.get_or_init(all)[queue]
+        let index = &self.tables.queue_index;
+        let compute_all =
+            || (0..index.policy.queues.len()).map(|queue| self.compute_queue_size(queue)).collect();
+        &index.queue_sizes.get_or_init(compute_all)[queue]
     }
 
     fn compute_queue_size(self, queue: usize) -> QueueSize {
-        let (mut node_sizes, mut counts) = (Vec::new(), BTreeMap::new());
+        let mut node_sizes = Vec::new();
+        let mut counts = BTreeMap::new();
         for size in self.nodes_in_queue(queue).filter_map(|id| self.tables.nodes().node_size(id)) {
             node_sizes.push((size.cores, size.mem_bytes));
             *counts.entry(size).or_insert(0) += 1;
         }
         QueueSize {
             node_count: self.nodes_in_queue(queue).count(),
-            cores: node_sizes.iter().map(|it| u64::from(it.0)).sum(),
-            smallest_node_cores: node_sizes.iter().map(|it| it.0).min().unwrap_or(1),
+            cores: node_sizes.iter().map(|(cores, _)| u64::from(*cores)).sum(),
+            smallest_node_cores: node_sizes.iter().map(|(cores, _)| *cores).min().unwrap_or(1),
             distinct_sizes: counts.into_iter().map(|(size, count)| (size.clone(), count)).collect(),
             node_sizes,
         }
