@@ -2,10 +2,8 @@
 
 use super::need::or_unlimited;
 use super::{NodeOffer, NodeShape, ShapeDemand, ShapeLimits, choose_shape};
-use crate::cluster::Admission;
-use crate::cluster::Nodes;
 use crate::cluster::query::wording::{count, there_are};
-use crate::cluster::{JobId, NodeId};
+use crate::cluster::{Admission, AllowList, JobId, NodeId, Nodes};
 use dc_model::GresCounts;
 use dc_model::cluster::{MemoryRequest, NodeSize, ResourceRequest, ShapeRequest};
 use dc_model::syntax::size::format_size;
@@ -30,13 +28,12 @@ struct IdleOffers {
 
 /// Describes a shape, such as "14 tasks would get 2 nodes with 14 cores in all".
 pub(crate) fn describe_shape(shape: &[NodeShape], is_exclusive: bool) -> String {
-    let tasks = count(shape.iter().map(|it| it.tasks).sum::<u32>(), "task");
-    let all = shape.iter().fold(GresCounts::NONE, |all, it| all.plus(&it.gres));
-    let is_equal =
-        shape.windows(2).all(|it| (is_exclusive || it[0].cores == it[1].cores) && it[0].gres == it[1].gres);
-    let (cores, gres, scope) = match shape.first().filter(|_| is_equal) {
-        Some(first) => (first.cores, &first.gres, "each"),
-        None => (shape.iter().map(|it| it.cores).sum(), &all, "in all"),
+    let tasks = count(shape.iter().map(|part| part.tasks).sum::<u32>(), "task");
+    let all_gres = shape.iter().fold(GresCounts::NONE, |all, part| all.plus(&part.gres));
+    let are_equal = |a: &NodeShape, b: &NodeShape| (is_exclusive || a.cores == b.cores) && a.gres == b.gres;
+    let (cores, gres, scope) = match shape.first() {
+        Some(first) if shape.iter().all(|part| are_equal(first, part)) => (first.cores, &first.gres, "each"),
+        _ => (shape.iter().map(|part| part.cores).sum(), &all_gres, "in all"),
     };
     let cores = if is_exclusive { "all cores".to_owned() } else { count(cores, "core") };
     let gres = if gres.is_empty() { String::new() } else { format!(" and {gres}") };
@@ -51,24 +48,28 @@ impl ShapeDemand {
         let tasks = request.task_count_on(request.nodes_min);
         let mut parts =
             vec![format!("{} of {}", count(tasks, "task"), count(request.cpus_per_task.max(1), cpu))];
-        let of = |gres: &GresCounts, scope: &str| (!gres.is_empty()).then(|| format!("{gres}{scope}"));
-        parts.extend(of(&request.gres_per_node, " on a node"));
-        parts.extend(of(&request.gres_per_task, " for a task"));
-        parts.extend(of(&request.gpus, ""));
-        parts.extend(
-            (request.cpus_per_gpu > 0).then(|| format!("{} for a GPU", count(request.cpus_per_gpu, cpu))),
-        );
-        parts.extend(
-            (request.cpus_per_node_min > 0)
-                .then(|| format!("{} on a node", count(request.cpus_per_node_min, cpu))),
-        );
-        parts.extend(match request.memory {
-            MemoryRequest::PerNode(bytes) => Some(format!("{} on a node", format_size(bytes))),
-            MemoryRequest::PerCpu(bytes) => Some(format!("{} for a {cpu}", format_size(bytes))),
-            MemoryRequest::PerGpu(bytes) => Some(format!("{} for a GPU", format_size(bytes))),
-            MemoryRequest::All => Some("all memory".to_owned()),
-            MemoryRequest::Default => None,
-        });
+        for (gres, scope) in [
+            (&request.gres_per_node, " on a node"),
+            (&request.gres_per_task, " for a task"),
+            (&request.gpus, ""),
+        ] {
+            if !gres.is_empty() {
+                parts.push(format!("{gres}{scope}"));
+            }
+        }
+        if request.cpus_per_gpu > 0 {
+            parts.push(format!("{} for a GPU", count(request.cpus_per_gpu, cpu)));
+        }
+        if request.cpus_per_node_min > 0 {
+            parts.push(format!("{} on a node", count(request.cpus_per_node_min, cpu)));
+        }
+        match request.memory {
+            MemoryRequest::PerNode(bytes) => parts.push(format!("{} on a node", format_size(bytes))),
+            MemoryRequest::PerCpu(bytes) => parts.push(format!("{} for a {cpu}", format_size(bytes))),
+            MemoryRequest::PerGpu(bytes) => parts.push(format!("{} for a GPU", format_size(bytes))),
+            MemoryRequest::All => parts.push("all memory".to_owned()),
+            MemoryRequest::Default => {}
+        }
         let nodes = match (request.nodes_min, request.nodes_max) {
             (1, 0) => String::new(),
             (least, most) if least == most => format!(" on {}", count(least, "node")),
@@ -91,14 +92,15 @@ impl ShapeDemand {
         if fits(self.without_memory_max()) {
             return Some(("MaxMemPerLimit", self.memory_max_text()));
         }
-        fits(self.without_queue_nodes_max()).then(|| {
+        if fits(self.without_queue_nodes_max()) {
             let text = format!(
                 "{}: its queue allows a job {} (nodes_max in dc.toml); ask for less, or choose another queue with -p",
                 self.describe(),
                 count(self.queue_nodes_max(), "node")
             );
-            ("PartitionNodeLimit", text)
-        })
+            return Some(("PartitionNodeLimit", text));
+        }
+        None
     }
 
     /// Why no shape was found on these idle nodes.
@@ -118,21 +120,22 @@ impl ShapeDemand {
                 there_are(offers.len() as u64)
             );
         }
-        let required: Vec<_> = offers.iter().filter(|it| it.required_tasks.is_some()).cloned().collect();
+        let required: Vec<_> =
+            offers.iter().filter(|offer| offer.required_tasks.is_some()).cloned().collect();
         let nodes_max =
             or_unlimited(request.nodes_max).min(request.tasks.max(request.nodes_min).max(self.gpu_total));
         let (offers, scope) =
             if required.len() >= nodes_max as usize { (&required[..], " (-w)") } else { (offers, scope) };
         let most = |of: fn(&NodeOffer) -> u64| offers.iter().map(of).max().unwrap_or(0);
-        let gpus = count(most(|it| it.all_gpus.into()), "GPU");
+        let gpus = count(most(|offer| offer.all_gpus.into()), "GPU");
         let gpus = if request.has_gres() { format!(" and {gpus}") } else { String::new() };
         format!(
             "{} {} not fit: it may use {}{scope}, with up to {} and {}{gpus}; ask for less, or {HINT}",
             self.describe(),
             if request.task_count_on(request.nodes_min) == 1 { "does" } else { "do" },
             count(offers.len() as u64, "node"),
-            count(most(|it| it.all_cores.into()), "core"),
-            format_size(most(|it| it.all_mem_bytes)),
+            count(most(|offer| offer.all_cores.into()), "core"),
+            format_size(most(|offer| offer.all_mem_bytes)),
         )
     }
 }
@@ -159,63 +162,73 @@ impl Admission<'_> {
     /// `is_abridged`, equal nodes are left out beyond the number that the job could use.
     fn idle_offers(
         self,
-        (request, demand): (&ResourceRequest, &ShapeDemand),
-        (queue, choice): (usize, usize),
+        request: &ResourceRequest,
+        demand: &ShapeDemand,
+        queue: usize,
+        choice: usize,
         is_abridged: bool,
     ) -> IdleOffers {
-        let (nodes, asked, policy) =
-            (request.node_request(), request.policy(), &self.tables.queue_index.policy);
-        let (all, shape) = (self.tables.queues().queue_size(queue), &demand.request);
+        let tables = self.tables;
+        let policy = &tables.queue_index.policy;
+        let nodes = request.node_request();
+        let asked = request.policy();
+        let queue_size = tables.queues().queue_size(queue);
+        let shape = &demand.request;
         let is_plain = nodes.only.is_empty()
             && nodes.except.is_empty()
             && shape.required_nodes.is_empty()
             && !shape.binds_cores_to_gpus
             && asked.constraint.is_empty()
             && asked.reservation.is_empty();
-        let most = shape.nodes_min.max(shape.tasks).max(shape.gpu_total());
-        let most = if is_abridged { most as usize } else { usize::MAX };
-        let (mut offers, mut is_open) = (Vec::new(), false);
+        let mut offers = Vec::new();
+        let mut is_open = false;
         if is_plain {
-            for (size, count) in &all.distinct_sizes {
-                offers.extend(std::iter::repeat_n(demand.idle_offer(0, size), most.min(*count)));
+            let usable_count = shape.nodes_min.max(shape.tasks).max(shape.gpu_total()) as usize;
+            for (size, &count) in &queue_size.distinct_sizes {
+                let count = if is_abridged { count.min(usable_count) } else { count };
+                offers.extend(std::iter::repeat_n(demand.idle_offer(0, size), count));
             }
-            is_open = all.node_sizes.len() < all.node_count;
-        }
-        for node in self.tables.queues().nodes_in_queue(queue).take(if is_plain { 0 } else { usize::MAX }) {
-            let name = self.tables.nodes().node_name(node);
-            if nodes.allows_node(name) && policy.allows_node(asked, choice, name) {
-                let mut offer = self.tables.nodes().node_size(node).map(|size| demand.idle_offer(node, size));
-                let live = self
-                    .tables
-                    .nodes
-                    .live
-                    .get(&node)
-                    .filter(|it| shape.binds_cores_to_gpus && it.cores.core_count() > 0);
-                if let Some((offer, live)) = offer.as_mut().zip(live) {
-                    let idle = live.cores.shared_pool(&Default::default(), &live.cores.device_pool.all);
-                    demand.bind_offer(offer, &idle);
+            is_open = queue_size.node_sizes.len() < queue_size.node_count;
+        } else {
+            for node in tables.queues().nodes_in_queue(queue) {
+                let name = tables.nodes().node_name(node);
+                if nodes.allows_node(name) && policy.allows_node(asked, choice, name) {
+                    match self.idle_offer_of_node(demand, node) {
+                        Some(offer) => offers.push(offer),
+                        None => is_open = true,
+                    }
                 }
-                is_open |= offer.is_none();
-                offers.extend(offer);
             }
         }
         let may_grow = nodes.only.is_empty();
-        let on_demand = self
-            .tables
-            .rules()
-            .on_demand_node_sizes(queue)
-            .iter()
-            .filter(|_| may_grow && policy.allows_new_nodes(asked));
-        offers.extend(on_demand.map(|&(cores, mem_bytes)| {
-            demand.idle_offer(0, &NodeSize { cores, threads_per_core: 1, mem_bytes, devices: Vec::new() })
-        }));
-        is_open |= offers.is_empty()
-            && (all.node_count == 0 && is_plain
-                || may_grow && self.tables.rules().may_suitable_node_join(asked, choice, queue));
-        is_open |= self.tables.durable.nodes.is_empty() && offers.is_empty();
-        self.tables.placement().mark_required_offers(demand, &mut offers);
-        offers.sort_by_key(|it| (it.all_gpus, it.all_cores));
+        let on_demand_sizes = tables.rules().on_demand_node_sizes(queue);
+        if may_grow && !on_demand_sizes.is_empty() && policy.allows_new_nodes(asked) {
+            for &(cores, mem_bytes) in on_demand_sizes {
+                let size = NodeSize { cores, threads_per_core: 1, mem_bytes, devices: Vec::new() };
+                offers.push(demand.idle_offer(0, &size));
+            }
+        }
+        if offers.is_empty() {
+            is_open |= queue_size.node_count == 0 && is_plain
+                || may_grow && tables.rules().may_suitable_node_join(asked, choice, queue)
+                || tables.durable.nodes.is_empty();
+        }
+        tables.placement().mark_required_offers(demand, &mut offers);
+        offers.sort_by_key(|offer| (offer.all_gpus, offer.all_cores));
         IdleOffers { offers, is_open }
+    }
+
+    /// What a job could have of a node if that were idle; `None` if the node's size is unknown.
+    fn idle_offer_of_node(self, demand: &ShapeDemand, node: NodeId) -> Option<NodeOffer> {
+        let mut offer = demand.idle_offer(node, self.tables.nodes().node_size(node)?);
+        if demand.request.binds_cores_to_gpus
+            && let Some(live) = self.tables.nodes.live.get(&node)
+            && live.cores.core_count() > 0
+        {
+            let idle = live.cores.shared_pool(&Default::default(), &live.cores.device_pool.all);
+            demand.bind_offer(&mut offer, &idle);
+        }
+        Some(offer)
     }
 
     /// The shape with the fewest nodes that a job would get in a queue of idle nodes. `None` if that depends on nodes
@@ -226,43 +239,45 @@ impl Admission<'_> {
         demand: &ShapeDemand,
         queue: usize,
     ) -> Result<Option<Vec<NodeShape>>, String> {
-        let (asked, policy) = (request.policy(), &self.tables.queue_index.policy.queues[queue]);
+        let asked = request.policy();
+        let policy = &self.tables.queue_index.policy.queues[queue];
         let mut fewest = demand.clone();
         fewest.request.prefers_most_nodes = false;
         let mut is_open = false;
         for choice in 0..asked.constraint.alternative_count() {
-            let idle = self.idle_offers((request, demand), (queue, choice), true);
+            let idle = self.idle_offers(request, demand, queue, choice, true);
             if let Some(shape) = choose_shape(&fewest, &idle.offers, ShapeLimits::NONE) {
                 return Ok(Some(shape));
             }
             is_open |= idle.is_open;
         }
+        if is_open {
+            return Ok(None);
+        }
         let scope = match (asked.constraint.is_empty(), asked.reservation.is_empty()) {
             (false, true) => " within its --constraint",
             (true, false) => " within its reservation",
             (false, false) => " within its --constraint and reservation",
-            (true, true) if policy.nodes == crate::cluster::AllowList::All => "",
+            (true, true) if policy.nodes == AllowList::All => "",
             (true, true) => " of its queue",
         };
-        let refusal =
-            || demand.refusal(&self.idle_offers((request, demand), (queue, 0), false).offers, scope);
-        if is_open { Ok(None) } else { Err(refusal()) }
+        let offers = self.idle_offers(request, demand, queue, 0, false).offers;
+        Err(demand.refusal(&offers, scope))
     }
 
     /// Why a job waits, if it lacks nothing but a higher `memory_max` or `nodes_max`, which was lowered after its submission.
     pub(crate) fn lowered_maximum_reason(self, id: JobId) -> Option<(&'static str, String)> {
         let queue = self.tables.queue_index.subqueue_of(id)?.queue;
         let rules = self.tables.queues().shape_rules_of(id);
-        if (rules.memory_max, rules.nodes_max) == (MemoryRequest::Default, 0)
-            || self.tables.allocations().is_inside_allocation(id)
-        {
+        let has_maximum = rules.memory_max != MemoryRequest::Default || rules.nodes_max > 0;
+        if !has_maximum || self.tables.allocations().is_inside_allocation(id) {
             return None;
         }
         let Some(demand) = self.tables.placement().shape_demand(id) else {
             return self.check_array_memory(id, queue).err().map(|text| ("MaxMemPerLimit", text));
         };
         let request = &self.tables.durable.jobs.get(&id)?.resource_request;
-        let offers = self.idle_offers((request, &demand), (queue, 0), true).offers;
+        let offers = self.idle_offers(request, &demand, queue, 0, true).offers;
         let fits = choose_shape(&demand, &offers, ShapeLimits::NONE).is_some();
         if fits { None } else { demand.broken_rule(&offers) }
     }
@@ -274,27 +289,33 @@ impl Admission<'_> {
         demand: &ShapeDemand,
         queue: usize,
     ) -> Vec<NodeShape> {
-        self.shape_on_idle_nodes(request, demand, queue).ok().flatten().unwrap_or_else(|| {
-            // Equal nodes stand for those that are unknown.
-            let (shape, size) = (&demand.request, NodeSize::default());
-            let gpus = shape.gpu_total().div_ceil(shape.nodes_min);
-            let tasks = match shape.tasks {
-                0 => shape.tasks_per_node.max(gpus.saturating_mul(shape.tasks_per_gpu)).max(1),
-                tasks => tasks.div_ceil(shape.nodes_min),
-            };
-            let (cores, mem_bytes) = demand.need(&demand.idle_offer(0, &size), tasks, gpus);
-            let (cores, gres) = (u32::try_from(cores).unwrap_or(u32::MAX), demand.gres(tasks, gpus));
-            let node =
-                NodeShape { node: 0, tasks, cores, mem_bytes, gres, gpus: demand.gpu_count(tasks, gpus) };
-            vec![node; (shape.nodes_min as usize).min(UNKNOWN_NODES_MAX)]
-        })
+        if let Ok(Some(shape)) = self.shape_on_idle_nodes(request, demand, queue) {
+            return shape;
+        }
+        // Equal nodes stand for those that are unknown.
+        let shape = &demand.request;
+        let gpus = shape.gpu_total().div_ceil(shape.nodes_min);
+        let tasks = match shape.tasks {
+            0 => shape.tasks_per_node.max(gpus.saturating_mul(shape.tasks_per_gpu)).max(1),
+            tasks => tasks.div_ceil(shape.nodes_min),
+        };
+        let (cores, mem_bytes) = demand.need(&demand.idle_offer(0, &NodeSize::default()), tasks, gpus);
+        let node = NodeShape {
+            node: 0,
+            tasks,
+            cores: u32::try_from(cores).unwrap_or(u32::MAX),
+            mem_bytes,
+            gres: demand.gres(tasks, gpus),
+            gpus: demand.gpu_count(tasks, gpus),
+        };
+        vec![node; (shape.nodes_min as usize).min(UNKNOWN_NODES_MAX)]
     }
 
     /// Completes a submitted request by the site's rules. For an array whose tasks need the same of any one node,
     /// returns what each needs: they run as plain subtasks. Any other array gets an allocation for each task.
     pub fn complete_shape(self, uid: u32, request: &mut ResourceRequest) -> Option<ArrayTaskNeed> {
-        let (is_array, has_one_queue) =
-            (request.own_allocation.is_none(), request.policy().queues.is_empty());
+        let is_array = request.own_allocation.is_none();
+        let has_one_queue = request.policy().queues.is_empty();
         let shape = Arc::make_mut(request.shape.as_mut()?);
         shape.counts_threads &= self.tables.queue_index.policy.counts_threads;
         shape.has_task_allocations = is_array;
@@ -306,9 +327,10 @@ impl Admission<'_> {
         let needs_allocation = shape.has_gres();
         // Tasks that are plain subtasks keep the memory that they were submitted with.
         let needs_allocation = needs_allocation || shape.retry_mem_permille > 0;
-        let queue = self
-            .first_admitting_queue(uid, request)
-            .filter(|_| is_array && has_one_queue && !may_span_nodes && !needs_allocation)?;
+        if !is_array || !has_one_queue || may_span_nodes || needs_allocation {
+            return None;
+        }
+        let queue = self.first_admitting_queue(uid, request)?;
         let demand = self.submitted_demand(request, queue)?;
         // Whole nodes and all memory need an allocation too. The queue's rules may give them.
         if demand.request.is_exclusive || demand.request.memory == MemoryRequest::All {
@@ -335,9 +357,9 @@ impl Admission<'_> {
     pub fn default_subtask_memory(self, uid: u32, request: &ResourceRequest) -> MemoryRequest {
         let is_plain =
             request.allocation.is_none() && request.own_allocation.is_none() && request.shape.is_none();
-        let queue = is_plain.then(|| self.first_admitting_queue(uid, request)).flatten();
-        queue.map_or_else(Default::default, |queue| {
-            self.tables.queue_index.policy.queues[queue].shape_rules.memory_default
-        })
+        if is_plain && let Some(queue) = self.first_admitting_queue(uid, request) {
+            return self.tables.queue_index.policy.queues[queue].shape_rules.memory_default;
+        }
+        MemoryRequest::Default
     }
 }

@@ -4,6 +4,7 @@ use super::need::{NodeCapacity, NodeOffer, ShapeDemand, or_unlimited};
 use crate::cluster::NodeId;
 use dc_model::GresCounts;
 use std::cmp::Reverse;
+use std::collections::BTreeMap;
 
 /// What a job gets of one node.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -28,6 +29,16 @@ pub(crate) struct ShapeLimits {
 
 impl ShapeLimits {
     pub const NONE: Self = Self { cores: u64::MAX, gpus: u64::MAX };
+
+    pub(super) fn is_unlimited(self) -> bool {
+        self.cores == u64::MAX && self.gpus == u64::MAX
+    }
+
+    pub(super) fn allows(self, shape: &[NodeShape]) -> bool {
+        let cores: u64 = shape.iter().map(|part| u64::from(part.cores)).sum();
+        let gpus: u64 = shape.iter().map(|part| part.gpus).sum();
+        cores <= self.cores && gpus <= self.gpus
+    }
 }
 
 #[derive(Clone, Copy)]
@@ -40,6 +51,10 @@ struct Candidate<'a> {
 
 /// Tasks and GPUs: those that a job needs in all, or those that some nodes have room for.
 type Totals = [i64; 2];
+
+/// The positions in [`Totals`].
+const TASKS: usize = 0;
+const GPUS: usize = 1;
 
 impl Candidate<'_> {
     fn room(&self) -> Totals {
@@ -67,10 +82,15 @@ pub(crate) fn choose_shape(
             || u64::from(offer.all_cores) * nodes <= limits.cores
                 && u64::from(offer.all_gpus) * nodes <= limits.gpus
     };
-    let candidate = |(rank, offer)| Some(Candidate { rank, offer, capacity: demand.capacity(offer)? });
-    let candidates: Vec<_> =
-        offers.iter().enumerate().filter(|it| is_allowed(it.1)).filter_map(candidate).collect();
-    if candidates.iter().filter(|it| it.is_required()).count() < request.required_nodes.len() {
+    let mut candidates = Vec::new();
+    for (rank, offer) in offers.iter().enumerate() {
+        if is_allowed(offer)
+            && let Some(capacity) = demand.capacity(offer)
+        {
+            candidates.push(Candidate { rank, offer, capacity });
+        }
+    }
+    if candidates.iter().filter(|candidate| candidate.is_required()).count() < request.required_nodes.len() {
         return None;
     }
     // Each node needs a task, and one of the GPUs in total.
@@ -78,17 +98,22 @@ pub(crate) fn choose_shape(
         [request.nodes_max, demand.queue_nodes_max(), request.tasks, demand.gpu_total].map(or_unlimited);
     let nodes_max = (nodes_max.into_iter().min().unwrap_or(0) as usize).min(candidates.len());
     let wanted = [request.tasks.into(), demand.gpu_total.into()];
-    let mut tiers: Vec<_> = candidates.iter().map(|it| it.offer.tier).collect();
+    let mut tiers: Vec<_> = candidates.iter().map(|candidate| candidate.offer.tier).collect();
     tiers.sort_unstable();
     tiers.dedup();
     let with_at_least = |least: usize| {
-        tiers.iter().find_map(|tier| {
-            let within = candidates.iter().filter(|it| it.offer.tier <= *tier || it.is_required());
-            let shape = divide(demand, &select_nodes(within.copied().collect(), least, nodes_max, wanted)?)?;
-            let [cores, gpus] =
-                shape.iter().fold([0, 0], |sum, it| [sum[0] + u64::from(it.cores), sum[1] + it.gpus]);
-            (cores <= limits.cores && gpus <= limits.gpus).then_some(shape)
-        })
+        for tier in &tiers {
+            let within = candidates
+                .iter()
+                .filter(|candidate| candidate.offer.tier <= *tier || candidate.is_required());
+            if let Some(nodes) = select_nodes(within.copied().collect(), least, nodes_max, wanted)
+                && let Some(shape) = divide(demand, &nodes)
+                && limits.allows(&shape)
+            {
+                return Some(shape);
+            }
+        }
+        None
     };
     let mut best = with_at_least(nodes_min)?;
     // Only a limit keeps a job from the most nodes.
@@ -115,46 +140,61 @@ fn select_nodes(
     let most = most.min(all.len());
     // The fewest nodes for the tasks, and for the GPUs, each taken alone.
     let mut count = least;
-    for at in [0, 1] {
-        all.sort_by_key(|it| {
-            (!it.is_required(), Reverse(it.room()[at]), Reverse(it.room()[1 - at]), it.rank)
+    for (first, second) in [(TASKS, GPUS), (GPUS, TASKS)] {
+        all.sort_by_key(|node| {
+            (!node.is_required(), Reverse(node.room()[first]), Reverse(node.room()[second]), node.rank)
         });
         let mut sum = 0;
-        let is_enough = |it: &Candidate<'_>| {
-            sum += it.room()[at];
-            sum >= wanted[at]
+        let is_enough = |node: &Candidate<'_>| {
+            sum += node.room()[first];
+            sum >= wanted[first]
         };
         count = count.max(all.iter().position(is_enough)? + 1);
     }
-    // The order is by GPUs, so only tasks can be lacking.
-    let (mut chosen, mut others, mut spare) = (count..=most).find_map(|count| {
-        let (mut chosen, mut others) = (all[..count].to_vec(), all[count..].to_vec());
-        let mut spare = wanted.map(|it| -it);
-        chosen.iter().for_each(|it| spare = [spare[0] + it.room()[0], spare[1] + it.room()[1]]);
-        while spare[0] < 0 {
-            let (gone, new) = best_trade_for_tasks(&chosen, &others, spare[1])?;
-            spare = spare_after_swap(spare, &chosen[gone], &others[new]);
-            std::mem::swap(&mut chosen[gone], &mut others[new]);
-        }
-        Some((chosen, others, spare))
-    })?;
-    others.sort_by_key(|it| it.rank);
-    for node in chosen.iter_mut().rev().filter(|it| !it.is_required()) {
+    let Selection { mut chosen, mut others, mut spare } =
+        (count..=most).find_map(|count| select_exactly(&all, count, wanted))?;
+    others.sort_by_key(|candidate| candidate.rank);
+    for node in chosen.iter_mut().rev().filter(|candidate| !candidate.is_required()) {
         let mut better = others.iter().take_while(|other| other.rank < node.rank);
         if let Some(at) =
-            better.position(|other| spare_after_swap(spare, node, other).iter().all(|it| *it >= 0))
+            better.position(|other| spare_after_swap(spare, node, other).iter().all(|left| *left >= 0))
         {
             spare = spare_after_swap(spare, node, &others[at]);
             let gone = std::mem::replace(node, others.remove(at));
             others.insert(others.partition_point(|other| other.rank < gone.rank), gone);
         }
     }
-    chosen.sort_by_key(|it| it.rank);
+    chosen.sort_by_key(|candidate| candidate.rank);
     Some(chosen)
 }
 
+struct Selection<'a> {
+    chosen: Vec<Candidate<'a>>,
+    others: Vec<Candidate<'a>>,
+    /// The room of the chosen nodes beyond what the job needs.
+    spare: Totals,
+}
+
+/// Selects the first `count` candidates, and swaps some for others until the tasks fit. The candidates are ordered by
+/// GPUs, so only tasks can be lacking.
+fn select_exactly<'a>(all: &[Candidate<'a>], count: usize, wanted: Totals) -> Option<Selection<'a>> {
+    let mut chosen = all[..count].to_vec();
+    let mut others = all[count..].to_vec();
+    let mut spare = [-wanted[TASKS], -wanted[GPUS]];
+    for node in &chosen {
+        spare[TASKS] += node.room()[TASKS];
+        spare[GPUS] += node.room()[GPUS];
+    }
+    while spare[TASKS] < 0 {
+        let (gone, new) = best_trade_for_tasks(&chosen, &others, spare[GPUS])?;
+        spare = spare_after_swap(spare, &chosen[gone], &others[new]);
+        std::mem::swap(&mut chosen[gone], &mut others[new]);
+    }
+    Some(Selection { chosen, others, spare })
+}
+
 fn spare_after_swap(spare: Totals, gone: &Candidate<'_>, new: &Candidate<'_>) -> Totals {
-    [0, 1].map(|at| spare[at] - gone.room()[at] + new.room()[at])
+    [TASKS, GPUS].map(|at| spare[at] - gone.room()[at] + new.room()[at])
 }
 
 /// The indices of the chosen and the other node whose swap gains the most tasks, and loses no more than `spare_gpus`.
@@ -164,60 +204,83 @@ fn best_trade_for_tasks(
     spare_gpus: i64,
 ) -> Option<(usize, usize)> {
     // Of the nodes with equally many GPUs, only the one with the fewest tasks can be the best to give up.
-    let mut weakest = std::collections::BTreeMap::new();
-    for (at, it) in chosen.iter().enumerate().filter(|(_, it)| !it.is_required()) {
-        let known = weakest.entry(it.capacity.gpus).or_insert(at);
-        *known = if it.capacity.tasks < chosen[*known].capacity.tasks { at } else { *known };
+    let mut weakest = BTreeMap::new();
+    for (at, node) in chosen.iter().enumerate().filter(|(_, node)| !node.is_required()) {
+        let known = weakest.entry(node.capacity.gpus).or_insert(at);
+        if node.capacity.tasks < chosen[*known].capacity.tasks {
+            *known = at;
+        }
     }
-    let swaps = weakest.into_values().flat_map(|gone| (0..others.len()).map(move |new| (gone, new)));
-    let gains = swaps
-        .map(|(gone, new)| (spare_after_swap([0, spare_gpus], &chosen[gone], &others[new]), (gone, new)));
-    gains.filter(|([tasks, gpus], _)| *tasks > 0 && *gpus >= 0).max().map(|(_, swap)| swap)
+    let mut best = None;
+    for gone in weakest.into_values() {
+        for (new, other) in others.iter().enumerate() {
+            let [gained_tasks, gpus_left] = spare_after_swap([0, spare_gpus], &chosen[gone], other);
+            if gained_tasks > 0 && gpus_left >= 0 {
+                best = best.max(Some((gained_tasks, gpus_left, gone, new)));
+            }
+        }
+    }
+    let (_, _, gone, new) = best?;
+    Some((gone, new))
 }
 
 /// Divides a job's tasks and GPUs between its nodes.
 fn divide(demand: &ShapeDemand, nodes: &[Candidate<'_>]) -> Option<Vec<NodeShape>> {
     let request = &demand.request;
-    let gpu_bounds: Vec<_> = nodes.iter().map(|it| (it.capacity.gpus.min(1), it.capacity.gpus)).collect();
+    let gpu_bounds: Vec<_> =
+        nodes.iter().map(|node| (node.capacity.gpus.min(1), node.capacity.gpus)).collect();
     // GPUs in total go where tasks have room, and tasks follow them, so that each task has its part of them.
     let gpus_per_task = demand.gpu_total.div_ceil(request.tasks.max(1));
-    let for_tasks = |((least, most), it): (&(u32, u32), &Candidate<'_>)| {
-        (*least, it.capacity.tasks.saturating_mul(gpus_per_task).min(*most))
+    let for_tasks = |((least, most), node): (&(u32, u32), &Candidate<'_>)| {
+        (*least, node.capacity.tasks.saturating_mul(gpus_per_task).min(*most))
     };
     let gpus = spread_within(gpu_bounds.iter().zip(nodes).map(for_tasks), &gpu_bounds, demand.gpu_total);
-    let bounds = |it: &Candidate<'_>| (it.offer.required_tasks.unwrap_or(0).max(1), it.capacity.tasks);
+    let bounds = |node: &Candidate<'_>| (node.offer.required_tasks.unwrap_or(0).max(1), node.capacity.tasks);
     let bounds: Vec<_> = nodes.iter().map(bounds).collect();
     let tasks = match request.tasks {
         _ if request.tasks_per_gpu > 0 && demand.gpu_total > 0 => {
             gpus.iter().map(|gpus| gpus * request.tasks_per_gpu).collect()
         }
-        0 => bounds.iter().map(|it| it.1).collect(),
+        0 => bounds.iter().map(|(_, most)| *most).collect(),
         tasks if demand.gpu_total > 0 => {
             let part =
                 |gpus: &u32| (u64::from(tasks) * u64::from(*gpus) / u64::from(demand.gpu_total)) as u32;
-            let by_gpus = bounds.iter().zip(&gpus).map(|(it, gpus)| (part(gpus).min(it.1).max(it.0), it.1));
+            let by_gpus = bounds
+                .iter()
+                .zip(&gpus)
+                .map(|(&(least, most), gpus)| (part(gpus).min(most).max(least), most));
             spread_within(by_gpus, &bounds, tasks)
         }
         tasks if request.spreads_tasks => spread_evenly(&bounds, tasks),
         tasks => fill_in_turn(&bounds, tasks),
     };
-    let shape = |((node, tasks), gpus): ((&Candidate<'_>, u32), u32)| {
-        let (offer, (cores, mem_bytes)) = (node.offer, demand.need(node.offer, tasks, gpus));
-        let (cores, mem_bytes, counted_gpus) = match request.is_exclusive {
-            true => (offer.all_cores, demand.exclusive_memory(offer, mem_bytes), offer.all_gpus.into()),
-            false => (cores as u32, mem_bytes, demand.gpu_count(tasks, gpus)),
-        };
-        let gres = demand.gres(tasks, gpus);
-        demand.fits(offer, tasks, gpus).then_some(NodeShape {
-            node: offer.node,
-            tasks,
-            cores,
-            mem_bytes,
-            gres,
-            gpus: counted_gpus,
-        })
+    let mut shape = Vec::with_capacity(nodes.len());
+    for ((node, tasks), gpus) in nodes.iter().zip(tasks).zip(gpus) {
+        shape.push(shape_on_node(demand, node.offer, tasks, gpus)?);
+    }
+    Some(shape)
+}
+
+/// What a job gets of a node for these tasks and GPUs of the total; `None` if they do not fit.
+fn shape_on_node(demand: &ShapeDemand, offer: &NodeOffer, tasks: u32, gpus: u32) -> Option<NodeShape> {
+    if !demand.fits(offer, tasks, gpus) {
+        return None;
+    }
+    let (cores, mem_bytes) = demand.need(offer, tasks, gpus);
+    let mut shape = NodeShape {
+        node: offer.node,
+        tasks,
+        cores: cores as u32,
+        mem_bytes,
+        gres: demand.gres(tasks, gpus),
+        gpus: demand.gpu_count(tasks, gpus),
     };
-    nodes.iter().zip(tasks).zip(gpus).map(shape).collect()
+    if demand.request.is_exclusive {
+        shape.cores = offer.all_cores;
+        shape.mem_bytes = demand.exclusive_memory(offer, mem_bytes);
+        shape.gpus = offer.all_gpus.into();
+    }
+    Some(shape)
 }
 
 /// Spreads `total` within the preferred bounds if they allow it, and else within the required ones.
@@ -237,7 +300,8 @@ fn spread_within(
 /// Divides `total` as equally as each node's least and most allow. The first nodes get the remainder.
 fn spread_evenly(bounds: &[(u32, u32)], total: u32) -> Vec<u32> {
     let at_level = |level: u32| bounds.iter().map(move |(least, most)| level.min(*most).max(*least));
-    let (mut level, mut high) = (0, bounds.iter().map(|it| it.1).max().unwrap_or(0));
+    let mut level = 0;
+    let mut high = bounds.iter().map(|(_, most)| *most).max().unwrap_or(0);
     while level < high {
         let middle = high - (high - level) / 2;
         if at_level(middle).map(u64::from).sum::<u64>() <= total.into() {
@@ -252,11 +316,12 @@ fn spread_evenly(bounds: &[(u32, u32)], total: u32) -> Vec<u32> {
 
 /// Gives each node its least, and the rest of `total` to one node after another.
 fn fill_in_turn(bounds: &[(u32, u32)], total: u32) -> Vec<u32> {
-    let mut left = bounds.iter().fold(total, |left, it| left.saturating_sub(it.0));
-    let fill = |(least, most): &(u32, u32)| {
+    let mut left = bounds.iter().fold(total, |left, (least, _)| left.saturating_sub(*least));
+    let mut counts = Vec::with_capacity(bounds.len());
+    for (least, most) in bounds {
         let more = most.saturating_sub(*least).min(left);
         left -= more;
-        least + more
-    };
-    bounds.iter().map(fill).collect()
+        counts.push(least + more);
+    }
+    counts
 }

@@ -11,4 +11,4 @@ pub use admission::ArrayTaskNeed;
 pub(crate) use admission::describe_shape;
 pub(crate) use choose::{NodeShape, ShapeLimits, choose_shape};
 pub use need::ShapeRules;
-pub(crate) use need::{NodeOffer, ShapeDemand};
+pub(crate) use need::{NodeOffer, ShapeDemand, or_unlimited};

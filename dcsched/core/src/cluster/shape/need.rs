@@ -1,6 +1,7 @@
 //! What a number of tasks and GPUs needs on one node, and how many of them a node has room for.
 
 use crate::cluster::NodeId;
+use crate::cluster::priority::held_resources::count_gpus;
 use crate::cluster::scheduling::free_nodes::NodeTier;
 use dc_model::GresCounts;
 use dc_model::cluster::{MemoryRequest, NodeSize, ShapeRequest};
@@ -73,7 +74,8 @@ pub(crate) struct NodeCapacity {
 
 impl ShapeDemand {
     pub fn new(mut request: ShapeRequest, rules: ShapeRules) -> Self {
-        let gpus = [&request.gres_per_node, &request.gres_per_task, &request.gpus].map(|it| it.get(GPU_KIND));
+        let gpus = [&request.gres_per_node, &request.gres_per_task, &request.gpus]
+            .map(|counts| counts.get(GPU_KIND));
         let is_usable = gpus != [None; 3] || !matches!(rules.memory_default, MemoryRequest::PerGpu(_));
         if request.memory == MemoryRequest::Default && is_usable {
             request.memory = rules.memory_default;
@@ -119,7 +121,7 @@ impl ShapeDemand {
             mem_bytes: size.mem_bytes,
             all_cores: size.cores,
             all_mem_bytes: size.mem_bytes,
-            all_gpus: crate::cluster::priority::held_resources::count_gpus(&size.devices) as u32,
+            all_gpus: count_gpus(&size.devices) as u32,
             cpus_per_core: if self.request.counts_threads { size.threads_per_core.max(1) } else { 1 },
             device_fits: [u32::MAX; 3],
             cores_near_gpus: None,
@@ -138,9 +140,13 @@ impl ShapeDemand {
         let fits = |at: usize| {
             if asked[at].is_empty() { u32::MAX } else { fit_count(asked[at]).min(offer.device_fits[at]) }
         };
-        let (cores, mem_bytes, device_fits) =
-            (cores.min(offer.cores), mem_bytes.min(offer.mem_bytes), [0, 1, 2].map(fits));
-        NodeOffer { cores, mem_bytes, device_fits, ..offer }
+        let device_fits = [0, 1, 2].map(fits);
+        NodeOffer {
+            cores: cores.min(offer.cores),
+            mem_bytes: mem_bytes.min(offer.mem_bytes),
+            device_fits,
+            ..offer
+        }
     }
 
     /// The devices of a node that has these tasks, and these GPUs of the total.
@@ -157,16 +163,16 @@ impl ShapeDemand {
     /// The cores, and the memory in bytes, that these tasks and GPUs of the total need on a node. The memory is 0 if
     /// none was requested.
     pub fn need(&self, offer: &NodeOffer, tasks: u32, gpus: u32) -> (u64, u64) {
-        let (request, per_core) = (&self.request, u64::from(offer.cpus_per_core));
+        let request = &self.request;
+        let per_core = u64::from(offer.cpus_per_core);
         let gpus = self.gpu_count(tasks, gpus);
         let cpus_per_gpu = match (request.cpus_per_gpu, request.cpus_per_task) {
             (0, 0) => u64::from(self.rules.cores_per_gpu) * per_core,
             (cpus, _) => cpus.into(),
         };
-        let cpus = (if request.overcommits { 1 } else { u64::from(tasks) }
-            * u64::from(request.cpus_per_task.max(1)))
-        .max(gpus.saturating_mul(cpus_per_gpu))
-        .max(request.cpus_per_node_min.into());
+        let counted_tasks = if request.overcommits { 1 } else { u64::from(tasks) };
+        let cpus_of_tasks = counted_tasks * u64::from(request.cpus_per_task.max(1));
+        let cpus = cpus_of_tasks.max(gpus.saturating_mul(cpus_per_gpu)).max(request.cpus_per_node_min.into());
         let cores = cpus.div_ceil(per_core);
         let mem_bytes = match request.memory {
             MemoryRequest::Default => 0,
@@ -187,7 +193,8 @@ impl ShapeDemand {
 
     /// The memory of a whole node's job. What it asks for each CPU or GPU counts for all of them, as far as the node has it.
     pub fn exclusive_memory(&self, offer: &NodeOffer, needed_bytes: u64) -> u64 {
-        let (cores, gpus) = (u64::from(offer.all_cores), u64::from(offer.all_gpus));
+        let cores = u64::from(offer.all_cores);
+        let gpus = u64::from(offer.all_gpus);
         let for_all = match self.request.memory {
             MemoryRequest::PerCpu(bytes) => bytes.saturating_mul(cores * u64::from(offer.cpus_per_core)),
             MemoryRequest::PerGpu(bytes) => bytes.saturating_mul(gpus),
@@ -204,16 +211,19 @@ impl ShapeDemand {
     }
 
     pub fn fits(&self, offer: &NodeOffer, tasks: u32, gpus: u32) -> bool {
-        let ((cores, mem_bytes), all_gpus) = (self.need(offer, tasks, gpus), self.gpu_count(tasks, gpus));
-        let near =
-            offer.cores_near_gpus.as_ref().map(|near| near.iter().take(all_gpus as usize).sum::<u32>());
-        cores <= offer.cores.min(near.unwrap_or(u32::MAX)).into()
-            && mem_bytes <= offer.mem_bytes.min(self.memory_max(offer, cores, all_gpus))
+        let (cores, mem_bytes) = self.need(offer, tasks, gpus);
+        let all_gpus = self.gpu_count(tasks, gpus);
+        let mut cores_max = offer.cores;
+        if let Some(near) = &offer.cores_near_gpus {
+            cores_max = cores_max.min(near.iter().take(all_gpus as usize).sum());
+        }
+        cores <= cores_max.into() && mem_bytes <= offer.mem_bytes.min(self.memory_max(offer, cores, all_gpus))
     }
 
     /// The room for the job on a node; `None` if the node cannot be one of the job's.
     pub fn capacity(&self, offer: &NodeOffer) -> Option<NodeCapacity> {
-        let (request, [nodes, by_devices, gpus]) = (&self.request, offer.device_fits);
+        let request = &self.request;
+        let [nodes, by_devices, gpus] = offer.device_fits;
         // A job without a request would use memory that is promised to others.
         let lacks_memory = offer.mem_bytes == 0 && offer.all_mem_bytes > 0;
         if nodes == 0 || lacks_memory || request.is_exclusive && offer.cores < offer.all_cores {
@@ -239,7 +249,8 @@ impl ShapeDemand {
     }
 }
 
-pub(super) fn or_unlimited(count: u32) -> u32 {
+/// A maximum for which 0 stands for any number.
+pub(crate) fn or_unlimited(count: u32) -> u32 {
     if count == 0 { u32::MAX } else { count }
 }
 
@@ -248,7 +259,8 @@ fn largest(least: u32, most: u32, fits: impl Fn(u32) -> bool) -> Option<u32> {
     if least > most || !fits(least) {
         return None;
     }
-    let (mut low, mut high) = (least, most);
+    let mut low = least;
+    let mut high = most;
     while low < high {
         let middle = high - (high - low) / 2;
         if fits(middle) { low = middle } else { high = middle - 1 }
