@@ -1,23 +1,22 @@
 //! Explanations for users: why a job waits, and why a node is in its state.
 
 use super::wording::count;
-use crate::cluster::Status;
-use crate::cluster::Tables;
 use crate::cluster::admission::aftercorr;
 use crate::cluster::shape::ShapeDemand;
-use crate::cluster::{JobId, NodeId};
+use crate::cluster::state::live_job::LiveJob;
+use crate::cluster::{JobId, NodeId, Status, Tables};
 use dc_job::job::JobPhase;
-use dc_model::cluster::{MemoryRequest, NodeState};
+use dc_model::cluster::{MemoryRequest, NodeRequest, NodeState, ResourceRequest};
+use dc_model::syntax::size::format_size;
 
 impl Status<'_> {
     /// Explains to the user why a job is not running; empty where there is nothing to say.
     #[must_use]
     pub fn pending_reason_text(self, id: JobId) -> String {
-        let (Some(live), Some(entry)) = (self.tables.jobs.live.get(&id), self.tables.durable.jobs.get(&id))
-        else {
-            return String::new();
-        };
-        if live.ended_at.is_none() && self.tables.jobs().is_suspended(id) {
+        let tables = self.tables;
+        let Some(live) = tables.jobs.live.get(&id) else { return String::new() };
+        let Some(entry) = tables.durable.jobs.get(&id) else { return String::new() };
+        if live.ended_at.is_none() && tables.jobs().is_suspended(id) {
             let outer = entry.resource_request.allocation.unwrap_or(id);
             return format!("suspended: an operator's dcctl continue {outer} lets it go on");
         }
@@ -25,147 +24,44 @@ impl Status<'_> {
             return String::new();
         }
         if live.is_held_back {
-            return self.dependencies.held_back_reason(self.tables, id).unwrap_or_default();
+            return self.dependencies.held_back_reason(tables, id).unwrap_or_default();
         }
         if live.is_merge_requested {
             return format!("its results wait to be merged: dcrun --attach {id} does that");
         }
-        if self.tables.jobs.unreconciled.contains(&id) {
-            let names: Vec<_> = self
-                .tables
-                .nodes
-                .unreported
-                .iter()
-                .filter_map(|id| self.tables.durable.nodes.get(id))
-                .map(|node_record| &*node_record.name)
-                .collect();
+        if tables.jobs.unreconciled.contains(&id) {
+            let records = tables.nodes.unreported.iter().filter_map(|node| tables.durable.nodes.get(node));
+            let names: Vec<_> = records.map(|node_record| &*node_record.name).collect();
             return format!(
                 "the scheduler has restarted, and waits for these nodes to report what runs there: {}",
                 names.join(" ")
             );
         }
-        if !self.tables.journal.has_disk_space() {
+        if !tables.journal.has_disk_space() {
             return "the scheduler's disk is full: nothing new is started until there is space".to_owned();
         }
-        if let Some(claim) = self.preemption.preemption_wait_text(self.tables, id) {
+        if let Some(claim) = self.preemption.preemption_wait_text(tables, id) {
             return claim;
         }
-        if let Some(rule) = self.tables.rules().blocking_rule_text(id) {
+        if let Some(rule) = tables.rules().blocking_rule_text(id) {
             return rule;
         }
-        if let Some(nodes) = self.power.awaited_nodes_text(self.tables, id) {
+        if let Some(nodes) = self.power.awaited_nodes_text(tables, id) {
             return nodes;
         }
-        if self.tables.jobs.undecoded.contains(&id)
-            && self.tables.rules().backfill_reservation_text(id).is_none()
-            && self.tables.durable.nodes.keys().any(|node| self.tables.nodes().is_node_usable(*node))
-            && let Some(first) = self.tables.queues().job_ahead_of(id)
+        if tables.jobs.undecoded.contains(&id)
+            && tables.pass.backfill_of(id).is_none()
+            && tables.durable.nodes.keys().any(|node| tables.nodes().is_node_usable(*node))
+            && let Some(first) = tables.queues().job_ahead_of(id)
         {
             return format!("waits for its turn: job {first} and others are before it");
         }
-        let demand = live.core_demand();
-        if demand.cores == 0 && live.job.is_some() {
-            return aftercorr::aftercorr_wait_text(self.tables, id)
-                .or_else(|| self.tables.jobs().held_tasks_text(id))
-                .unwrap_or_default();
+        if live.core_demand().cores == 0 && live.job.is_some() {
+            let text =
+                aftercorr::aftercorr_wait_text(tables, id).or_else(|| tables.jobs().held_tasks_text(id));
+            return text.unwrap_or_default();
         }
-        let usable: Vec<NodeId> = self
-            .tables
-            .durable
-            .nodes
-            .keys()
-            .copied()
-            .filter(|node| self.tables.nodes().is_node_usable_for(id, *node))
-            .collect();
-        if usable.is_empty()
-            && self.tables.durable.nodes.keys().any(|node| self.tables.nodes().will_node_return(*node))
-        {
-            let queue = self
-                .tables
-                .queue_index
-                .jobs
-                .get(&id)
-                .map(|it| self.tables.queue_index.subqueues[it.subqueue].queue);
-            let fit = |(demand, queue)| {
-                self.tables.admission().shape_on_idle_nodes(&entry.resource_request, &demand, queue).err()
-            };
-            let refusal = self.tables.placement().shape_demand(id).zip(queue).and_then(fit);
-            return refusal
-                .unwrap_or("waits for nodes that are off or reboot: dcinfo shows their states".to_owned());
-        }
-        if usable.is_empty() {
-            return "no node is up: dcinfo shows their states; dcd must run on each".to_owned();
-        }
-        let held =
-            self.tables.durable.allocations.get(&id).filter(|allocation| allocation.missing_node_count() > 0);
-        let request = held.map_or(&entry.resource_request.nodes, |allocation| &allocation.request.nodes);
-        let is_asked_for = |id: &&NodeId| request.allows_node(self.tables.nodes().node_name(**id));
-        let mut eligible: Vec<_> = usable
-            .iter()
-            .filter(is_asked_for)
-            .filter(|node| {
-                self.tables.rules().is_node_in_job_queue(id, **node)
-                    && self.tables.rules().meets_constraint(id, **node)
-            })
-            .collect();
-        if eligible.is_empty() {
-            return "none of the nodes that it may use is up: dcinfo shows why; dccancel it, or wait for them".to_owned();
-        }
-        eligible.retain(|node| !self.tables.nodes().has_node_refused(**node, id));
-        if eligible.is_empty()
-            && let Some((node, (_, why))) = live.faults().refused_by.first_key_value()
-        {
-            return format!("{} cannot run it: {why}", self.tables.nodes().node_name(*node));
-        }
-        if let Some((_, reason)) = self.tables.admission().lowered_maximum_reason(id) {
-            return reason;
-        }
-        if let Some(demand) = self
-            .tables
-            .placement()
-            .shape_demand(id)
-            .filter(|_| !self.tables.allocations().is_inside_allocation(id))
-        {
-            let ahead = || Some(format!("; job {} is before it", self.tables.queues().job_ahead_of(id)?));
-            let entry = self.tables.rules().backfill_reservation_text(id).or_else(ahead).unwrap_or_default();
-            return format!("waits for {}{entry}", shape_shortage_text(self.tables, &demand, &eligible));
-        }
-        if let Some(reason) = self
-            .tables
-            .placement()
-            .gres_shortage_text(id, &eligible)
-            .or_else(|| memory_shortage_text(self.tables, id, &eligible))
-        {
-            return reason + &self.tables.rules().backfill_reservation_text(id).unwrap_or_default();
-        }
-        let has_room = |id: &&&NodeId| {
-            self.tables.nodes.live.get(**id).is_some_and(|node| node.cores.free_count() >= demand.piece)
-        };
-        let free = eligible.iter().filter(has_room).count();
-        let entry = self
-            .tables
-            .rules()
-            .backfill_reservation_text(id)
-            .or_else(|| Some(format!("; job {} is before it", self.tables.queues().job_ahead_of(id)?)));
-        if live.job.as_ref().is_some_and(|job| job.spec().is_gang()) {
-            return format!("waits for {} at once{}", count(demand.cores, "core"), entry.unwrap_or_default());
-        }
-        let needed = request.nodes_min.min(self.tables.placement().nodes_needed(id));
-        if needed as usize > free {
-            return format!(
-                "waits for {} with {}; {free} {} that",
-                count(needed, "node"),
-                count(demand.piece.max(1), "free core"),
-                if free == 1 { "has" } else { "have" }
-            );
-        }
-        if free == 0 {
-            return format!("waits for {} on a node", count(demand.piece.max(1), "free core"));
-        }
-        match self.tables.queues().job_ahead_of(id) {
-            Some(first) => format!("waits for its turn: job {first} is before it"),
-            None => "waits for cores".to_owned(),
-        }
+        node_wait_text(tables, id, live, &entry.resource_request)
     }
 
     /// Describes a job's state, cores and pending reason in several lines.
@@ -231,9 +127,11 @@ impl Status<'_> {
             NodeState::Draining | NodeState::Drained if node.closed_reason().is_none() => {}
             NodeState::Draining | NodeState::Drained | NodeState::Down => {
                 let reason =
-                    node.closed_reason().filter(|it| !it.is_empty()).unwrap_or("no reason was given");
+                    node.closed_reason().filter(|reason| !reason.is_empty()).unwrap_or("no reason was given");
                 text += &format!("nothing new starts there: {reason}\n");
-                text.extend(node.drain_reason().map(|_| format!("dcctl resume {} ends that\n", node.name())));
+                if node.drain_reason().is_some() {
+                    text += &format!("dcctl resume {} ends that\n", node.name());
+                }
             }
             NodeState::Suspect => {
                 text += "it is not connected; what runs there goes on until its lease ends\n"
@@ -246,29 +144,121 @@ impl Status<'_> {
         text += &self.tables.rules().explain_node_reservations(id);
         for job in node.jobs() {
             if let Some(live) = self.tables.jobs.live.get(&job) {
-                let cores = self
-                    .tables
-                    .allocations()
-                    .allocation_cores(job)
-                    .find(|it| it.0 == id)
-                    .map_or(live.node_shares.cores_on(id), |it| it.1);
+                let cores =
+                    match self.tables.allocations().allocation_cores(job).find(|(node, _)| *node == id) {
+                        Some((_, cores)) => cores,
+                        None => live.node_shares.cores_on(id),
+                    };
                 text += &format!("job {job} has {} there\n", count(cores, "core"));
             }
         }
-        text.extend(
-            self.tables
-                .nodes()
-                .completing_jobs(id)
-                .map(|job| format!("job {job} keeps its cores until its epilog ends\n")),
-        );
+        for job in self.tables.nodes().completing_jobs(id) {
+            text += &format!("job {job} keeps its cores until its epilog ends\n");
+        }
         text + &self.moves.explain_moves_off_node(self.tables, id)
     }
 }
 
+/// Why a job that no rule blocks gets no nodes.
+fn node_wait_text(tables: &Tables, id: JobId, live: &LiveJob, resource_request: &ResourceRequest) -> String {
+    let nodes = tables.nodes();
+    let all = tables.durable.nodes.keys().copied();
+    let mut eligible: Vec<NodeId> = all.filter(|node| nodes.is_node_usable_for(id, *node)).collect();
+    if eligible.is_empty() {
+        return no_usable_node_text(tables, id, resource_request);
+    }
+    let request = match tables.durable.allocations.get(&id) {
+        Some(held) if held.missing_node_count() > 0 => &held.request.nodes,
+        _ => &resource_request.nodes,
+    };
+    eligible.retain(|node| {
+        request.allows_node(nodes.node_name(*node))
+            && tables.rules().is_node_in_job_queue(id, *node)
+            && tables.rules().meets_constraint(id, *node)
+    });
+    if eligible.is_empty() {
+        return "none of the nodes that it may use is up: dcinfo shows why; dccancel it, or wait for them"
+            .to_owned();
+    }
+    eligible.retain(|node| !nodes.has_node_refused(*node, id));
+    if eligible.is_empty()
+        && let Some((node, (_, why))) = live.faults().refused_by.first_key_value()
+    {
+        return format!("{} cannot run it: {why}", nodes.node_name(*node));
+    }
+    if let Some((_, reason)) = tables.admission().lowered_maximum_reason(id) {
+        return reason;
+    }
+    if let Some(demand) = tables.placement().shape_demand(id)
+        && !tables.allocations().is_inside_allocation(id)
+    {
+        let shortage = shape_shortage_text(tables, &demand, &eligible);
+        return format!("waits for {shortage}{}", turn_suffix(tables, id));
+    }
+    let shortage = tables.placement().gres_shortage_text(id, &eligible);
+    if let Some(reason) = shortage.or_else(|| memory_shortage_text(tables, id, &eligible)) {
+        return reason + &tables.rules().backfill_reservation_text(id).unwrap_or_default();
+    }
+    core_shortage_text(tables, id, live, request, &eligible)
+}
+
+fn no_usable_node_text(tables: &Tables, id: JobId, request: &ResourceRequest) -> String {
+    if !tables.durable.nodes.keys().any(|node| tables.nodes().will_node_return(*node)) {
+        return "no node is up: dcinfo shows their states; dcd must run on each".to_owned();
+    }
+    if let Some(demand) = tables.placement().shape_demand(id)
+        && let Some(subqueue) = tables.queue_index.subqueue_of(id)
+        && let Err(refusal) = tables.admission().shape_on_idle_nodes(request, &demand, subqueue.queue)
+    {
+        return refusal;
+    }
+    "waits for nodes that are off or reboot: dcinfo shows their states".to_owned()
+}
+
+/// A suffix for a job's pending reason: its backfill reservation, or else a job that is before it.
+fn turn_suffix(tables: &Tables, id: JobId) -> String {
+    if let Some(text) = tables.rules().backfill_reservation_text(id) {
+        return text;
+    }
+    match tables.queues().job_ahead_of(id) {
+        Some(first) => format!("; job {first} is before it"),
+        None => String::new(),
+    }
+}
+
+/// The pending reason of a job that lacks only cores on these nodes.
+fn core_shortage_text(
+    tables: &Tables,
+    id: JobId,
+    live: &LiveJob,
+    request: &NodeRequest,
+    nodes: &[NodeId],
+) -> String {
+    let demand = live.core_demand();
+    if live.is_gang() {
+        return format!("waits for {} at once{}", count(demand.cores, "core"), turn_suffix(tables, id));
+    }
+    let live_nodes = nodes.iter().filter_map(|node| tables.nodes.live.get(node));
+    let free = live_nodes.filter(|node| node.cores.free_count() >= demand.piece).count();
+    let needed = request.nodes_min.min(tables.placement().nodes_needed(id));
+    let piece = count(demand.piece.max(1), "free core");
+    if needed as usize > free {
+        let verb = if free == 1 { "has" } else { "have" };
+        return format!("waits for {} with {piece}; {free} {verb} that", count(needed, "node"));
+    }
+    if free == 0 {
+        return format!("waits for {piece} on a node");
+    }
+    match tables.queues().job_ahead_of(id) {
+        Some(first) => format!("waits for its turn: job {first} is before it"),
+        None => "waits for cores".to_owned(),
+    }
+}
+
 /// What a waiting script lacks on these nodes.
-fn shape_shortage_text(tables: &Tables, demand: &ShapeDemand, nodes: &[&NodeId]) -> String {
+fn shape_shortage_text(tables: &Tables, demand: &ShapeDemand, nodes: &[NodeId]) -> String {
     let request = &demand.request;
-    let pools = || nodes.iter().filter_map(|node| tables.nodes.live.get(node)).map(|it| &it.cores);
+    let pools = || nodes.iter().filter_map(|node| tables.nodes.live.get(node)).map(|live| &live.cores);
     let gres = demand.gres(1, request.gpu_total());
     let free: Vec<_> = pools().flat_map(|pool| pool.device_pool.free.iter().cloned()).collect();
     let has_gres = match request.gpu_total() {
@@ -279,7 +269,7 @@ fn shape_shortage_text(tables: &Tables, demand: &ShapeDemand, nodes: &[&NodeId])
     match request.memory {
         _ if !has_gres => format!("resources: {gres}"),
         MemoryRequest::PerNode(bytes) if pools().all(|pool| pool.memory_free_bytes() < bytes) => {
-            format!("{} of memory on a node", dc_model::syntax::size::format_size(bytes))
+            format!("{} of memory on a node", format_size(bytes))
         }
         _ if request.is_exclusive && is_equal => {
             format!("{} with all cores free", count(request.nodes_min, "node"))
@@ -298,13 +288,12 @@ fn shape_shortage_text(tables: &Tables, demand: &ShapeDemand, nodes: &[&NodeId])
 }
 
 /// The pending reason of a job if none of these nodes has enough free memory.
-fn memory_shortage_text(tables: &Tables, id: JobId, nodes: &[&NodeId]) -> Option<String> {
-    let most = nodes
-        .iter()
-        .filter_map(|node| tables.nodes.live.get(node))
-        .map(|it| it.cores.memory_free_bytes())
-        .max()?;
+fn memory_shortage_text(tables: &Tables, id: JobId, nodes: &[NodeId]) -> Option<String> {
+    let live_nodes = nodes.iter().filter_map(|node| tables.nodes.live.get(node));
+    let most = live_nodes.map(|live| live.cores.memory_free_bytes()).max()?;
     let bytes = tables.jobs().requested_memory_bytes(id);
-    (bytes > most && !tables.allocations().is_inside_allocation(id))
-        .then(|| format!("waits for {} of memory on a node", dc_model::syntax::size::format_size(bytes)))
+    if bytes <= most || tables.allocations().is_inside_allocation(id) {
+        return None;
+    }
+    Some(format!("waits for {} of memory on a node", format_size(bytes)))
 }

@@ -2,7 +2,9 @@
 
 pub(super) mod explain;
 pub(super) mod node_jobs;
+mod node_view;
 pub(super) mod reason_code;
+mod site_rows;
 pub(super) mod status;
 pub(super) mod stuck;
 pub(super) mod view;

@@ -1,8 +1,6 @@
 //! Which jobs have resources of a node, and what they have there.
 
-use crate::cluster::Nodes;
-use crate::cluster::Tables;
-use crate::cluster::{JobId, JobView, NodeId};
+use crate::cluster::{JobId, JobView, NodeId, Nodes, Tables};
 use dc_model::cluster::node_jobs::JobOnNode;
 use dc_model::node::gres::gpu_indices;
 use dc_model::wire::ScriptMemory;
@@ -13,16 +11,27 @@ impl Nodes<'_> {
     #[must_use]
     pub fn jobs_on_node(self, node: NodeId) -> Vec<JobOnNode> {
         let tables = self.tables;
-        let ids = tables.nodes.live.get(&node).into_iter().flat_map(|live| &live.jobs);
-        let outermost = ids.filter(|id| tables.jobs().allocation_of(**id).is_none_or(|outer| outer == **id));
-        let mut views: Vec<_> = outermost.filter_map(|id| tables.jobs().get(*id)).collect();
-        views.retain(|view| view.status().is_none());
+        let Some(live) = tables.nodes.live.get(&node) else { return Vec::new() };
+        let mut views = Vec::new();
+        for &id in &live.jobs {
+            let is_outermost = tables.jobs().allocation_of(id).unwrap_or(id) == id;
+            if is_outermost
+                && let Some(view) = tables.jobs().get(id)
+                && view.status().is_none()
+            {
+                views.push(view);
+            }
+        }
         views.sort_by_key(|view| (view.first_launch().is_none(), view.first_launch()));
-        let of_job = |view: &JobView<'_>| match view.is_script() {
-            true => scripts_on_node(tables, view, node),
-            false => Vec::from_iter(ranks_on_node(tables, view, node)),
-        };
-        views.iter().flat_map(of_job).collect()
+        let mut jobs = Vec::new();
+        for view in &views {
+            if view.is_script() {
+                jobs.extend(scripts_on_node(tables, view, node));
+            } else {
+                jobs.extend(ranks_on_node(tables, view, node));
+            }
+        }
+        jobs
     }
 }
 
@@ -32,14 +41,19 @@ fn shares_on_node(tables: &Tables, id: JobId, node: NodeId) -> impl Iterator<Ite
 }
 
 fn ranks_on_node(tables: &Tables, view: &JobView<'_>, node: NodeId) -> Option<JobOnNode> {
-    let (job, pool) = (view.job()?, &tables.nodes.live.get(&node)?.cores);
-    let shares = &tables.jobs.live.get(&view.id)?.node_shares;
-    let (mut cores, mut devices, mut mem_bytes) = (Vec::new(), Vec::new(), 0);
+    let job = view.job()?;
+    let pool = &tables.nodes.require_live(node)?.cores;
+    let shares = &tables.jobs.require_live(view.id)?.node_shares;
+    let mut cores = Vec::new();
+    let mut devices = Vec::new();
+    let mut mem_bytes = 0;
     for number in shares_on_node(tables, view.id, node) {
         let share = shares.get(number)?;
         cores.extend(share.held_cores());
         mem_bytes += share.memory_bytes;
-        devices.extend(job.running_in_share(number).flat_map(|it| it.placement.devices.iter().cloned()));
+        devices.extend(
+            job.running_in_share(number).flat_map(|running| running.placement.devices.iter().cloned()),
+        );
     }
     let gpus = gpu_indices(&devices);
     if job.max_need().mem_bytes == 0 {
@@ -49,14 +63,10 @@ fn ranks_on_node(tables: &Tables, view: &JobView<'_>, node: NodeId) -> Option<Jo
             .unwrap_or(0);
     }
     let cpus = pool.cpus_of(&cores);
-    (!cpus.is_empty()).then(|| JobOnNode {
-        id: view.id,
-        uid: view.uid(),
-        cpus,
-        gpus,
-        mem_bytes,
-        ..JobOnNode::default()
-    })
+    if cpus.is_empty() {
+        return None;
+    }
+    Some(JobOnNode { id: view.id, uid: view.uid(), cpus, gpus, mem_bytes, ..JobOnNode::default() })
 }
 
 /// A script's allocation, or the tasks of an array.
@@ -67,8 +77,16 @@ fn scripts_on_node(tables: &Tables, view: &JobView<'_>, node: NodeId) -> Vec<Job
         let task_key = task.map(|index| ScriptMemory::task_key(index, &bound()));
         let bytes = tables.allocations().script_memory_limit(id, task, node);
         let script_memory = Some(ScriptMemory { script: view.uuid(), task_key, bytes });
-        let (uid, cpus, gpus) = (view.uid(), cpus.clone(), gpu_indices(devices));
-        JobOnNode { id, task, run, uid, cpus, gpus, mem_bytes: 0, script_memory }
+        JobOnNode {
+            id,
+            task,
+            run,
+            uid: view.uid(),
+            cpus: cpus.clone(),
+            gpus: gpu_indices(devices),
+            mem_bytes: 0,
+            script_memory,
+        }
     };
 
     let of_task = |subtask: SubtaskId, cpus: &CpuSet, devices: &[GresDevice]| {
@@ -95,6 +113,6 @@ fn scripts_on_node(tables: &Tables, view: &JobView<'_>, node: NodeId) -> Vec<Job
             tasks.extend(of_task(running.subtask, &at.cpus.union(&at.allowed_cpus), &at.devices));
         }
     }
-    tasks.sort_by_key(|it| it.task);
+    tasks.sort_by_key(|script| script.task);
     tasks
 }

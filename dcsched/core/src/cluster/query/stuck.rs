@@ -1,10 +1,9 @@
 //! Finds jobs that wait beside idle cores, although neither a rule nor other jobs explain it.
 
-use crate::cluster::Nodes;
-use crate::cluster::SiteRules;
 use crate::cluster::priority::limits::LimitedResource;
 use crate::cluster::priority::queue_index::Subqueue;
-use crate::cluster::{JobId, NodeId};
+use crate::cluster::shape::ShapeDemand;
+use crate::cluster::{JobId, NodeId, Nodes, SiteRules, Tables};
 use dc_model::Tick;
 
 /// How many pending jobs of each subqueue the search for stuck jobs examines. Later ones come to the front in time.
@@ -20,13 +19,51 @@ pub struct StuckJob {
     pub idle_cores: u64,
 }
 
+/// The least that a job needs of its nodes in order to start.
+struct StartNeed {
+    /// Takes the place of the other fields for a script.
+    shape: Option<ShapeDemand>,
+    nodes: u32,
+    cores: u64,
+    cores_per_node: u32,
+    bytes_per_node: u64,
+}
+
+impl StartNeed {
+    /// Whether these nodes would be enough if they were idle. `scans` counts the nodes that are examined.
+    fn is_met_by(&self, tables: &Tables, nodes: impl Iterator<Item = NodeId>, scans: &mut usize) -> bool {
+        let nodes = nodes.inspect(|_| *scans += 1);
+        if let Some(demand) = &self.shape {
+            return tables.placement().fits_on_idle(demand, nodes);
+        }
+        let mut node_count = 0;
+        let mut core_count: u64 = 0;
+        for node in nodes {
+            let (cores, mem_bytes) = match tables.nodes().node_size(node) {
+                Some(size) => (size.cores, size.mem_bytes),
+                None => (u32::MAX, u64::MAX),
+            };
+            if cores >= self.cores_per_node && mem_bytes >= self.bytes_per_node {
+                node_count += 1;
+                core_count = core_count.saturating_add(cores.into());
+            }
+            if node_count >= self.nodes && core_count >= self.cores {
+                return true;
+            }
+        }
+        false
+    }
+}
+
 impl Nodes<'_> {
     /// Whether a maintenance of dc.toml is in progress on a node.
     #[must_use]
     pub fn is_in_maintenance(self, node: NodeId, now: Tick) -> bool {
-        let mut all =
-            self.tables.queue_index.calendar.maintenance.iter().filter(|it| it.reservation.is_none());
-        all.any(|it| it.during.contains(&now) && it.nodes.contains(&self.node_name(node).to_owned()))
+        self.tables.queue_index.calendar.maintenance.iter().any(|window| {
+            window.reservation.is_none()
+                && window.during.contains(&now)
+                && window.nodes.contains(&self.node_name(node).to_owned())
+        })
     }
 }
 
@@ -35,152 +72,107 @@ impl SiteRules<'_> {
     /// bounded, and starts with the highest priority.
     #[must_use]
     pub fn find_stuck_job(self, now: Tick) -> Option<StuckJob> {
-        self.tables.queue_index.heads.first()?;
-        let is_open =
-            |node: NodeId| !self.tables.nodes().is_in_maintenance(node, now) && !self.is_reserved_now(node);
-        let idle_cores =
-            self.tables.nodes.free.iter().filter(|it| is_open(it.node)).map(|it| u64::from(it.cores())).sum();
-        let (mut scans, mut longest) = (0, None);
-        for head in self.tables.queue_index.heads.iter().filter(|_| idle_cores > 0) {
-            let subqueue = &self.tables.queue_index.subqueues[head.subqueue];
-            let has_no_cores = |id: &&JobId| {
-                self.tables.jobs.live.get(id).is_some_and(|live| live.node_shares.is_empty())
-                    && self.tables.allocations().allocation_cores(**id).next().is_none()
-            };
-            for id in subqueue.pending.iter().filter(has_no_cores).take(STUCK_SEARCH_JOBS_PER_SUBQUEUE) {
+        let tables = self.tables;
+        let index = &tables.queue_index;
+        if index.heads.is_empty() {
+            return None;
+        }
+        let mut idle_cores = 0;
+        for free in tables.nodes.free.iter() {
+            if !tables.nodes().is_in_maintenance(free.node, now) && !self.is_reserved_now(free.node) {
+                idle_cores += u64::from(free.cores());
+            }
+        }
+        if idle_cores == 0 {
+            return None;
+        }
+        let has_no_cores = |id: &JobId| {
+            let Some(live) = tables.jobs.live.get(id) else { return false };
+            live.node_shares.is_empty() && tables.allocations().allocation_cores(*id).next().is_none()
+        };
+        let mut scans = 0;
+        let mut longest = None;
+        for head in &index.heads {
+            let subqueue = &index.subqueues[head.subqueue];
+            for id in
+                subqueue.pending.iter().copied().filter(has_no_cores).take(STUCK_SEARCH_JOBS_PER_SUBQUEUE)
+            {
                 scans += 1;
                 if scans > STUCK_SCANS_MAX {
                     break;
                 }
-                if self.is_job_stuck(*id, subqueue, &mut scans) {
-                    let submitted = self
-                        .tables
-                        .durable
-                        .jobs
-                        .get(id)
-                        .map_or(now, |entry| entry.resource_request.scheduling.submitted);
-                    let since = self
-                        .tables
-                        .queue_index
-                        .jobs
-                        .get(id)
-                        .map_or(0, |member| member.waiting_since)
-                        .max(submitted);
-                    longest = longest.max(Some((now.saturating_sub(since), *id)));
+                if self.is_job_stuck(id, subqueue, &mut scans)
+                    && let Some(entry) = tables.jobs().require_entry(id)
+                {
+                    let since = index.waiting_since(id).max(entry.resource_request.scheduling.submitted);
+                    longest = longest.max(Some((now.saturating_sub(since), id)));
                 }
             }
         }
-        longest.map(|(waited_ns, job)| StuckJob { job, waited_ns, idle_cores })
+        let (waited_ns, job) = longest?;
+        Some(StuckJob { job, waited_ns, idle_cores })
     }
 
     /// Whether the end of other jobs would not help a job: too few nodes can run it, or enough of them are idle
     /// already.
     fn is_job_stuck(self, id: JobId, subqueue: &Subqueue, scans: &mut usize) -> bool {
-        let Some(entry) = self.tables.durable.jobs.get(&id).filter(|_| self.blocking_rule(id).is_none())
-        else {
+        let tables = self.tables;
+        let nodes = tables.nodes();
+        let Some(entry) = tables.jobs().require_entry(id) else { return false };
+        let Some(live) = tables.jobs.require_live(id) else { return false };
+        if self.blocking_rule(id).is_some() {
             return false;
-        };
-        if !self.tables.journal.has_disk_space() || self.tables.jobs.unreconciled.contains(&id) {
+        }
+        if !tables.journal.has_disk_space() || tables.jobs.unreconciled.contains(&id) {
             return true;
         }
-        let (request, demand) =
-            (entry.resource_request.node_request(), self.tables.placement().shape_demand(id));
-        let is_gang = self
-            .tables
-            .jobs
-            .live
-            .get(&id)
-            .and_then(|live| live.job.as_ref())
-            .is_some_and(|job| job.spec().is_gang());
-        let piece = self
-            .tables
-            .jobs
-            .live
-            .get(&id)
-            .filter(|_| !is_gang)
-            .map_or(1, |live| live.core_demand().piece.max(1));
-        let (nodes_min, cores_min, bytes) = (
-            self.tables.placement().nodes_needed(id),
-            self.min_cores_to_start(id),
-            self.tables.jobs().requested_memory_bytes(id),
-        );
-        let is_open = |node: NodeId| {
-            self.tables.nodes().is_node_usable(node)
-                && self.tables.placement().is_node_eligible(id, request, node)
+        let request = entry.resource_request.node_request();
+        let need = StartNeed {
+            shape: tables.placement().shape_demand(id),
+            nodes: tables.placement().nodes_needed(id),
+            cores: self.min_cores_to_start(id),
+            cores_per_node: if live.is_gang() { 1 } else { live.core_demand().piece.max(1) },
+            bytes_per_node: tables.jobs().requested_memory_bytes(id),
         };
-        let mut are_enough = |nodes: &mut dyn Iterator<Item = NodeId>| {
-            let mut nodes = nodes.inspect(|_| *scans += 1);
-            if let Some(demand) = &demand {
-                return self.tables.placement().fits_on_idle(demand, nodes);
-            }
-            let (mut count, mut sum) = (0, 0_u64);
-            nodes.any(|node| {
-                let size = self
-                    .tables
-                    .nodes()
-                    .node_size(node)
-                    .map_or((u32::MAX, u64::MAX), |size| (size.cores, size.mem_bytes));
-                if size.0 >= piece && size.1 >= bytes {
-                    (count, sum) = (count + 1, sum.saturating_add(size.0.into()));
-                }
-                count >= nodes_min && sum >= cores_min
-            })
+        let is_open = |node: NodeId| {
+            nodes.is_node_usable(node) && tables.placement().is_node_eligible(id, request, node)
         };
         // A node in maintenance is expected back, like one that reboots or is off.
         let will_return = |node: NodeId| {
-            (self.tables.nodes().is_in_maintenance(node, self.tables.queue_index.now)
-                || self.tables.nodes().will_node_return(node))
-                && request.allows_node(self.tables.nodes().node_name(node))
+            (nodes.is_in_maintenance(node, tables.queue_index.now) || nodes.will_node_return(node))
+                && request.allows_node(nodes.node_name(node))
                 && self.is_node_in_job_queue(id, node)
         };
-        if !are_enough(
-            &mut self
-                .tables
-                .durable
-                .nodes
-                .keys()
-                .copied()
-                .filter(|node| is_open(*node) || will_return(*node)),
-        ) {
-            return self.tables.nodes.on_demand.sizes.is_empty() || !self.may_use_new_node(id);
+        let possible =
+            tables.durable.nodes.keys().copied().filter(|node| is_open(*node) || will_return(*node));
+        if !need.is_met_by(tables, possible, scans) {
+            return tables.nodes.on_demand.sizes.is_empty() || !self.may_use_new_node(id);
         }
         // Under a shared limit or license a job also yields to earlier ones. MPI jobs and `[a|b]` need more than a sum of cores.
         let is_limited = |at: &usize| {
-            LimitedResource::ALL
-                .iter()
-                .any(|kind| self.tables.queue_index.limit_counters[*at].limit_and_usage(*kind).is_some())
+            let counter = &tables.queue_index.limit_counters[*at];
+            LimitedResource::ALL.iter().any(|kind| counter.limit_and_usage(*kind).is_some())
         };
         if subqueue.limit_counters.iter().any(is_limited)
-            || is_gang
+            || live.is_gang()
             || !subqueue.class.licenses.is_empty()
             || entry.resource_request.policy().constraint.alternative_count() > 1
         {
             return false;
         }
-        let is_idle = |node: NodeId| {
-            self.tables
-                .nodes
-                .live
-                .get(&node)
-                .is_some_and(|it| it.jobs.is_empty() && it.cores.free_count() == it.cores.core_count())
-                && !self
-                    .tables
-                    .pass
-                    .backfill_reservations
-                    .iter()
-                    .any(|it| it.job != id && it.nodes.contains_key(&node))
-                && self.tables.placement().unclaimed_node_resources(id, node).is_none()
-                && self.blocking_maintenance(id, node).is_none()
-        };
-        are_enough(
-            &mut self
-                .tables
-                .nodes
-                .free
-                .iter()
-                .map(|it| it.node)
-                .filter(|node| is_idle(*node) && is_open(*node)),
-        )
+        let free = tables.nodes.free.iter().map(|free| free.node);
+        need.is_met_by(tables, free.filter(|node| self.is_idle_for(id, *node) && is_open(*node)), scans)
+    }
+
+    /// Whether a node is idle, and neither promised to another job nor closed to this one.
+    fn is_idle_for(self, id: JobId, node: NodeId) -> bool {
+        let Some(live) = self.tables.nodes.require_live(node) else { return false };
+        let mut reservations = self.tables.pass.backfill_reservations.iter();
+        live.jobs.is_empty()
+            && live.cores.free_count() == live.cores.core_count()
+            && !reservations.any(|other| other.job != id && other.nodes.contains_key(&node))
+            && self.tables.placement().unclaimed_node_resources(id, node).is_none()
+            && self.blocking_maintenance(id, node).is_none()
     }
 }
 

@@ -2,10 +2,9 @@
 //! memory, so devices are counted only on demand.
 
 use super::free_nodes::NodeTier;
-use crate::cluster::Tables;
 use crate::cluster::shape::{NodeOffer, ShapeDemand};
 use crate::cluster::state::resource_amount::ResourceAmount;
-use crate::cluster::{LiveNode, NodeId};
+use crate::cluster::{LiveNode, NodeId, Tables};
 use dc_job::node_pool::NodeCorePool;
 use dc_model::Tick;
 use std::cell::RefCell;
@@ -24,7 +23,13 @@ pub(super) struct BackfillCandidate<'a> {
     pub was_reserved: bool,
     busy: Vec<HeldUntil<'a>>,
     /// The last result of [`Self::useful_offer_at`], and the times for which it holds.
-    last_offer: RefCell<(Range<Tick>, Option<Box<NodeOffer>>)>,
+    last_offer: RefCell<CachedOffer>,
+}
+
+#[derive(Default)]
+struct CachedOffer {
+    during: Range<Tick>,
+    offer: Option<Box<NodeOffer>>,
 }
 
 pub(super) fn capacity_of(pool: &NodeCorePool) -> ResourceAmount {
@@ -34,13 +39,23 @@ pub(super) fn capacity_of(pool: &NodeCorePool) -> ResourceAmount {
 impl<'a> BackfillCandidate<'a> {
     pub fn new(
         tables: &'a Tables,
-        (node, live): (NodeId, &'a LiveNode),
+        node: NodeId,
+        live: &'a LiveNode,
         was_reserved: bool,
         busy: Vec<HeldUntil<'a>>,
     ) -> Self {
-        let (pool, tier, last_offer) = (&live.cores, live.tier, RefCell::default());
-        let (cores, free_cores) = (pool.core_count(), pool.free_count());
-        Self { tables, pool, node, tier, cores, free_cores, was_reserved, busy, last_offer }
+        let pool = &live.cores;
+        Self {
+            tables,
+            pool,
+            node,
+            tier: live.tier,
+            cores: pool.core_count(),
+            free_cores: pool.free_count(),
+            was_reserved,
+            busy,
+            last_offer: RefCell::default(),
+        }
     }
 
     pub fn capacity(&self) -> ResourceAmount {
@@ -49,7 +64,7 @@ impl<'a> BackfillCandidate<'a> {
 
     /// The times at which resources become free.
     pub fn ends(&self) -> impl Iterator<Item = Tick> {
-        self.busy.iter().map(|it| it.0)
+        self.busy.iter().map(|(end, _)| *end)
     }
 
     pub fn close_until(&mut self, until: Tick) {
@@ -58,14 +73,23 @@ impl<'a> BackfillCandidate<'a> {
     }
 
     fn held_at(&self, at: Tick) -> impl Iterator<Item = Option<&ResourceAmount>> {
-        self.busy.iter().filter(move |it| it.0 > at).map(|it| it.1)
+        self.busy.iter().filter(move |(end, _)| *end > at).map(|(_, amount)| *amount)
     }
 
-    pub fn free_cores_and_bytes_at(&self, at: Tick) -> (u32, u64) {
-        let free = self.held_at(at).try_fold((self.cores, self.pool.memory_bytes()), |free, held| {
-            Some((free.0.saturating_sub(held?.cores), free.1.saturating_sub(held?.mem_bytes)))
-        });
-        free.unwrap_or_default()
+    fn free_cores_and_bytes_at(&self, at: Tick) -> (u32, u64) {
+        let mut cores = self.cores;
+        let mut mem_bytes = self.pool.memory_bytes();
+        for held in self.held_at(at) {
+            let Some(held) = held else { return (0, 0) };
+            cores = cores.saturating_sub(held.cores);
+            mem_bytes = mem_bytes.saturating_sub(held.mem_bytes);
+        }
+        (cores, mem_bytes)
+    }
+
+    pub fn free_cores_at(&self, at: Tick) -> u32 {
+        let (cores, _) = self.free_cores_and_bytes_at(at);
+        cores
     }
 
     pub fn free_resources_at(&self, at: Tick) -> ResourceAmount {
@@ -95,32 +119,40 @@ impl<'a> BackfillCandidate<'a> {
         is_one_task
             && self.free_cores == 0
             && self.busy.len() > 1
-            && self.busy.iter().all(|it| it.1.and_then(makes_room).is_some())
+            && self.busy.iter().all(|(_, held)| held.and_then(makes_room).is_some())
     }
 
     /// What a shape could have of the node at a time, if that is of use to it.
     pub fn useful_offer_at(&self, demand: &ShapeDemand, at: Tick) -> Option<NodeOffer> {
         let mut last = self.last_offer.borrow_mut();
-        if !last.0.contains(&at) {
-            let (from, until) = self.ends().fold((0, Tick::MAX), |(from, until), end| {
-                if end <= at { (end.max(from), until) } else { (from, end.min(until)) }
-            });
-            *last = (from..until, self.compute_offer(demand, at).map(Box::new));
+        if !last.during.contains(&at) {
+            let mut during = 0..Tick::MAX;
+            for end in self.ends() {
+                if end <= at {
+                    during.start = during.start.max(end);
+                } else {
+                    during.end = during.end.min(end);
+                }
+            }
+            *last = CachedOffer { during, offer: self.compute_offer(demand, at).map(Box::new) };
         }
-        last.1.as_deref().cloned()
+        last.offer.as_deref().cloned()
     }
 
     fn compute_offer(&self, demand: &ShapeDemand, at: Tick) -> Option<NodeOffer> {
-        let free =
-            Some(self.free_cores_and_bytes_at(at)).filter(|it| demand.may_fit(it.0, it.1, self.pool))?;
-        let idle = demand.idle_offer(self.node, self.tables.nodes().node_size(self.node)?);
-        let required = demand
-            .request
-            .required_nodes
-            .iter()
-            .find(|it| it.name == self.tables.nodes().node_name(self.node));
-        let idle = NodeOffer { tier: self.tier, required_tasks: required.map(|it| it.tasks), ..idle };
+        let (cores, mem_bytes) = self.free_cores_and_bytes_at(at);
+        if !demand.may_fit(cores, mem_bytes, self.pool) {
+            return None;
+        }
+        let nodes = self.tables.nodes();
+        let mut idle = demand.idle_offer(self.node, nodes.node_size(self.node)?);
+        let required =
+            demand.request.required_nodes.iter().find(|required| required.name == nodes.node_name(self.node));
+        idle.tier = self.tier;
+        idle.required_tasks = required.map(|required| required.tasks);
         let fit_count = |asked: &_| ResourceAmount::new(0, 0, asked).fit_count(&self.free_resources_at(at));
-        Some(demand.reduced_offer(idle, free, fit_count)).filter(|offer| demand.capacity(offer).is_some())
+        let offer = demand.reduced_offer(idle, (cores, mem_bytes), fit_count);
+        demand.capacity(&offer)?;
+        Some(offer)
     }
 }

@@ -1,10 +1,8 @@
 //! Features of nodes, and the nodes that a job's constraint and reservation allow.
 
 use super::eligibility::JobEligibility;
-use crate::cluster::SiteRules;
-use crate::cluster::Tables;
 use crate::cluster::priority::policy::SchedulingPolicy;
-use crate::cluster::{JobId, NodeId};
+use crate::cluster::{JobId, NodeId, SiteRules, Tables};
 use dc_model::cluster::{Constraint, PolicyRequest};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -29,13 +27,16 @@ impl NodeFeatures {
     #[must_use]
     pub fn new(default_features: Vec<String>, by_node: BTreeMap<String, Arc<[String]>>) -> Self {
         let all: BTreeSet<&String> =
-            by_node.values().flat_map(|it| it.iter()).chain(&default_features).collect();
+            by_node.values().flat_map(|features| features.iter()).chain(&default_features).collect();
         Self { all: all.into_iter().cloned().collect(), by_node, default_features }
     }
 
     #[must_use]
     pub fn for_node(&self, node: &str) -> &[String] {
-        self.by_node.get(node).map_or(&self.default_features, |features| features)
+        match self.by_node.get(node) {
+            Some(features) => features,
+            None => &self.default_features,
+        }
     }
 
     /// Returns a feature that a constraint names and no node has.
@@ -47,9 +48,12 @@ impl NodeFeatures {
 impl SchedulingPolicy {
     /// Whether a node is within a job's reservation and matches alternative number `choice` of its constraint.
     pub(crate) fn allows_node(&self, request: &PolicyRequest, choice: usize, node: &str) -> bool {
-        self.reservation_of(request)
-            .is_none_or(|at| self.operator_reservations[at].nodes.contains(&node.to_owned()))
-            && request.constraint.is_met(choice, self.features.for_node(node))
+        if let Some(at) = self.reservation_of(request)
+            && !self.operator_reservations[at].nodes.contains(&node.to_owned())
+        {
+            return false;
+        }
+        request.constraint.is_met(choice, self.features.for_node(node))
     }
 
     /// Whether a job's reservation and constraint allow the nodes that providers add.
@@ -68,19 +72,27 @@ impl<'a> SiteRules<'a> {
                 && policy.queues[queue].nodes.contains(name)
                 && policy.allows_node(request, choice, name)
         };
-        let reserved = policy.reservation_of(request).map(|at| &policy.operator_reservations[at].nodes);
-        policy.features.by_node.keys().chain(reserved.into_iter().flat_map(|it| it.listed())).any(suits)
-            || self.tables.queues().queue_size(queue).node_count == 0
-                && request.constraint.is_met(choice, &policy.features.default_features)
+        if policy.features.by_node.keys().any(suits) {
+            return true;
+        }
+        if let Some(at) = policy.reservation_of(request)
+            && policy.operator_reservations[at].nodes.listed().any(suits)
+        {
+            return true;
+        }
+        self.tables.queues().queue_size(queue).node_count == 0
+            && request.constraint.is_met(choice, &policy.features.default_features)
     }
 
     fn active_constraint(self, id: JobId) -> Option<&'a Constraint> {
         // A job that names a feature is held at a site without any.
-        self.tables.queue_index.policy.features.all.first()?;
+        if self.tables.queue_index.policy.features.all.is_empty() {
+            return None;
+        }
         let constraint = &self.tables.durable.jobs.get(&id)?.resource_request.policy.as_ref()?.constraint;
         // A script stays on the nodes that it holds.
         let is_placed = self.tables.allocations.has_own(id) && !self.tables.jobs().is_waiting_for_nodes(id);
-        (!constraint.is_empty() && !is_placed).then_some(constraint)
+        if constraint.is_empty() || is_placed { None } else { Some(constraint) }
     }
 
     fn features_of(self, node: NodeId) -> &'a [String] {
@@ -89,54 +101,51 @@ impl<'a> SiteRules<'a> {
 
     /// The terms of a job's `[a|b]` constraint that match all nodes it has. Empty if its nodes need not match one term.
     pub(crate) fn constraint_choices(self, id: JobId) -> Vec<usize> {
-        let Some(constraint) = self
-            .active_constraint(id)
-            .filter(|it| it.alternative_count() > 1 && !self.tables.queues().is_scheduled_per_task(id))
-        else {
+        let Some(constraint) = self.active_constraint(id) else { return Vec::new() };
+        if constraint.alternative_count() <= 1 || self.tables.queues().is_scheduled_per_task(id) {
             return Vec::new();
-        };
-        let nodes: BTreeSet<NodeId> = match self.tables.jobs().allocation_cpus(id) {
-            Some(holds) => holds.keys().copied().collect(),
-            None => self
-                .tables
-                .jobs
-                .live
-                .get(&id)
-                .iter()
-                .flat_map(|live| live.node_shares.iter())
-                .map(|it| it.1.node)
-                .collect(),
-        };
+        }
+        let mut nodes: BTreeSet<NodeId> = BTreeSet::new();
+        if let Some(cpus_by_node) = self.tables.jobs().allocation_cpus(id) {
+            nodes.extend(cpus_by_node.keys());
+        } else if let Some(live) = self.tables.jobs.require_live(id) {
+            nodes.extend(live.node_shares.iter().map(|(_, share)| share.node));
+        }
         let agrees =
             |choice: &usize| nodes.iter().all(|node| constraint.is_met(*choice, self.features_of(*node)));
         (0..constraint.alternative_count()).filter(agrees).collect()
     }
 
     pub(crate) fn meets_constraint(self, id: JobId, node: NodeId) -> bool {
-        self.active_constraint(id).is_none_or(|constraint| match self.tables.pass.constraint_choice {
+        let Some(constraint) = self.active_constraint(id) else { return true };
+        match self.tables.pass.constraint_choice {
             Some((job, choice)) if job == id => constraint.is_met(choice, self.features_of(node)),
             _ => constraint.is_met_by_any_alternative(self.features_of(node)),
-        })
+        }
     }
 }
 
 /// Skips the search for nodes if constraints and reservations leave the job being scheduled no free core. A backlog
 /// for a few nodes would otherwise examine all idle ones, for each of its jobs in each pass.
-pub(crate) fn block_if_no_free_core(tables: &mut Tables, request: Option<&PolicyRequest>) {
+pub(super) fn block_if_no_free_core(tables: &mut Tables, request: Option<&PolicyRequest>) {
     let Some(eligibility) = tables.pass.eligibility else { return };
     let none = Constraint::NONE;
-    let constraint = request.map_or(&none, |request| &request.constraint);
-    let is_same = |it: &ExhaustedNodeSet| {
-        (it.queue, it.reservation) == (eligibility.queue, eligibility.reservation)
-            && it.constraint == *constraint
+    let constraint = match request {
+        Some(request) => &request.constraint,
+        None => &none,
+    };
+    let is_same = |set: &ExhaustedNodeSet| {
+        set.queue == eligibility.queue
+            && set.reservation == eligibility.reservation
+            && set.constraint == *constraint
     };
     if !tables.pass.exhausted_node_sets.iter().any(is_same) {
+        let rules = tables.rules();
+        let subqueue = &tables.queue_index.subqueues[eligibility.priority_key.subqueue];
         let is_open = |node: NodeId| {
-            tables
-                .rules()
-                .subqueue_has_node(&tables.queue_index.subqueues[eligibility.priority_key.subqueue], node)
-                && constraint.is_met_by_any_alternative(tables.rules().features_of(node))
-                && (eligibility.reservation.is_some() || !tables.rules().is_reserved_now(node))
+            rules.subqueue_has_node(subqueue, node)
+                && constraint.is_met_by_any_alternative(rules.features_of(node))
+                && (eligibility.reservation.is_some() || !rules.is_reserved_now(node))
         };
         if tables.nodes.free.iter().any(|room| is_open(room.node)) {
             return;

@@ -1,14 +1,13 @@
 //! Predicts when pending jobs will start, for users. It gives each job in priority order the earliest place that
 //! backfill would reserve for it, but for many more jobs, and decides nothing.
 
-use super::backfill::{BackfillRequest, WholeJobRequest};
+use super::backfill::WholeJobRequest;
+use super::backfill_request::BackfillRequest;
 use super::eligibility::JobEligibility;
 use super::releases::ExpectedReleases;
-use crate::cluster::Placement;
-use crate::cluster::Tables;
 use crate::cluster::priority::multifactor::{PriorityKey, PriorityWalk};
 use crate::cluster::state::resource_amount::ResourceAmount;
-use crate::cluster::{JobId, JobKind, NodeId};
+use crate::cluster::{JobId, JobKind, NodeId, Placement, Tables};
 use dc_job::job::GangShape;
 use dc_model::Tick;
 use std::collections::{BTreeMap, BTreeSet};
@@ -50,7 +49,9 @@ impl Placement<'_> {
         releases.update(tables);
         let mut forecast =
             Forecast { tables, releases, planned: BTreeMap::new(), examined_jobs: 0, examined_items: 0 };
-        let (mut walk, mut seen, mut starts) = (PriorityWalk::new(tables), BTreeSet::new(), Vec::new());
+        let mut walk = PriorityWalk::new(tables);
+        let mut seen = BTreeSet::new();
+        let mut starts = Vec::new();
         while forecast.may_go_on()
             && let Some(key) = walk.next(tables)
         {
@@ -75,11 +76,17 @@ impl Forecast<'_> {
 
     /// Plans a job, or as many tasks of an array as may start.
     fn plan_job(&mut self, priority_key: PriorityKey) -> Option<ForecastStart> {
-        let (tables, id) = (self.tables, priority_key.id);
+        let tables = self.tables;
+        let id = priority_key.id;
         let is_array = tables.jobs().decoded_kind(id) == Some(JobKind::Array);
         let has_started = tables.queue_index.jobs_with_cores.contains(&id) && !is_array;
+        if has_started {
+            return None;
+        }
         // The hours of a queue are known in advance; when another rule lets go is not.
-        if has_started || tables.rules().blocking_rule(id).is_some_and(|rule| rule.code != "PartitionDown") {
+        if let Some(rule) = tables.rules().blocking_rule(id)
+            && rule.code != "PartitionDown"
+        {
             return None;
         }
         let subqueue = &tables.queue_index.subqueues[priority_key.subqueue];
@@ -100,8 +107,12 @@ impl Forecast<'_> {
         };
         let request = least_request(tables, id)?;
         let first = self.place(&eligibility, &request)?;
-        let demand = tables.jobs.live.get(&id).map(|live| live.core_demand()).filter(|_| is_array);
-        for _ in 1..demand.map_or(1, |it| it.cores / u64::from(it.piece.max(1))) {
+        if !is_array {
+            return Some(first);
+        }
+        let demand = tables.jobs.require_live(id)?.core_demand();
+        let task_count = demand.cores / u64::from(demand.piece.max(1));
+        for _ in 1..task_count {
             self.examined_jobs += 1;
             if !self.may_go_on() || self.place(&eligibility, &request).is_none() {
                 break;
@@ -116,24 +127,24 @@ impl Forecast<'_> {
         eligibility: &JobEligibility,
         request: &BackfillRequest<'_>,
     ) -> Option<ForecastStart> {
-        let end_after =
-            |start: Tick| eligibility.duration.expected_ns().map_or(Tick::MAX, |ns| start.saturating_add(ns));
+        let duration = eligibility.duration;
         // A job that ends before a planned one starts does not wait for it. Two horizons are tried for that.
-        let mut horizon = end_after(self.tables.queue_index.now);
-        let mut found = self.earliest_place(eligibility, request, horizon)?;
+        let mut horizon = duration.end_if_started_at(self.tables.queue_index.now);
+        let (mut start, mut shares) = self.earliest_place(eligibility, request, horizon)?;
         for is_last in [false, true] {
-            let end = end_after(found.0);
-            let is_in_the_way = |it: &PlannedShare| (horizon..end).contains(&it.start);
-            if !found.1.iter().filter_map(|(node, _)| self.planned.get(node)).flatten().any(is_in_the_way) {
+            let end = duration.end_if_started_at(start);
+            let mut planned_there = shares.iter().filter_map(|(node, _)| self.planned.get(node)).flatten();
+            if !planned_there.any(|planned| (horizon..end).contains(&planned.start)) {
                 break;
             }
             horizon = if is_last { Tick::MAX } else { end };
-            found = self.earliest_place(eligibility, request, horizon)?;
+            (start, shares) = self.earliest_place(eligibility, request, horizon)?;
         }
-        let (start, shares) = found;
-        let nodes = shares.iter().map(|(node, _)| *node).collect();
+        let end = duration.end_if_started_at(start);
+        let mut nodes = Vec::with_capacity(shares.len());
         for (node, amount) in shares {
-            self.planned.entry(node).or_default().push(PlannedShare { start, end: end_after(start), amount });
+            nodes.push(node);
+            self.planned.entry(node).or_default().push(PlannedShare { start, end, amount });
         }
         Some(ForecastStart { job: eligibility.priority_key.id, start, nodes })
     }
@@ -147,45 +158,58 @@ impl Forecast<'_> {
     ) -> Option<(Tick, Vec<(NodeId, ResourceAmount)>)> {
         let planned_on = |node| {
             let shares = self.planned.get(&node).into_iter().flatten();
-            shares.filter(move |it| it.start < horizon).map(|it| (it.end, &it.amount))
+            shares.filter(move |share| share.start < horizon).map(|share| (share.end, &share.amount))
         };
         let id = eligibility.priority_key.id;
-        let mut candidates =
-            self.tables.placement().backfill_candidates(id, request, &self.releases, planned_on);
-        self.examined_items +=
-            self.tables.nodes.live.len() + candidates.iter().map(|it| it.ends().count()).sum::<usize>();
-        candidates.sort_by_key(|it| it.tier);
-        let start = self.tables.placement().earliest_backfill_start(eligibility, request, &mut candidates)?;
-        let shares = request.fit_on_nodes_at(&candidates, start).filter(|_| start < Tick::MAX)?;
+        let placement = self.tables.placement();
+        let mut candidates = placement.backfill_candidates(id, request, &self.releases, planned_on);
+        let end_count: usize = candidates.iter().map(|candidate| candidate.ends().count()).sum();
+        self.examined_items += self.tables.nodes.live.len() + end_count;
+        candidates.sort_by_key(|candidate| candidate.tier);
+        let start = placement.earliest_backfill_start(eligibility, request, &mut candidates)?;
+        if start == Tick::MAX {
+            return None;
+        }
+        let shares = request.fit_on_nodes_at(&candidates, start)?;
         Some((start, shares.into_iter().map(|(candidate, amount)| (candidate.node, amount)).collect()))
     }
 }
 
 /// The least that a job needs in order to start.
 fn least_request(tables: &Tables, id: JobId) -> Option<BackfillRequest<'_>> {
+    let placement = tables.placement();
     let request = tables.jobs().node_request_of(id)?;
     if tables.allocations().uses_allocations(id) {
-        let mut demand = tables.placement().shape_demand(id)?;
+        let mut demand = placement.shape_demand(id)?;
         demand.request.prefers_most_nodes = false;
-        let (nodes_min, is_exclusive) = (demand.request.nodes_min as usize, demand.request.is_exclusive);
-        let whole = WholeJobRequest { nodes_min, is_exclusive, ..WholeJobRequest::default() };
-        return Some(tables.placement().backfill_request(id, request, whole, Some(demand)));
+        return Some(placement.backfill_request(
+            id,
+            request,
+            WholeJobRequest::for_shape(&demand),
+            Some(demand),
+        ));
     }
-    let (nodes_min, is_exclusive) = (tables.placement().nodes_needed(id).max(1), request.exclusive);
-    let scheduling = &tables.durable.jobs.get(&id)?.resource_request.scheduling;
-    let (ranks, cores_per_node) = match tables.jobs.live.get(&id).and_then(|live| live.job.as_ref()) {
-        Some(job) => {
-            match job.min_shape().or_else(|| job.multi_node_shape()).filter(|_| job.spec().is_gang()) {
-                Some(ranks) => (ranks.clone(), ranks.min_cores_per_rank()),
-                None => (GangShape::default(), job.core_demand().piece),
-            }
-        }
-        // Of a job that is not decoded, only the sum of its cores is known.
-        None => {
-            let ranks = vec![(scheduling.cores_min.max(nodes_min), 1)];
-            (GangShape { ranks, mem_bytes: scheduling.mem_bytes, extra_ranks_per_core: 0 }, 1)
-        }
+    let nodes_min = placement.nodes_needed(id).max(1);
+    let scheduling = &tables.jobs().require_entry(id)?.resource_request.scheduling;
+    let mut whole = WholeJobRequest {
+        nodes_min: nodes_min as usize,
+        is_exclusive: request.exclusive,
+        ..WholeJobRequest::default()
     };
-    let whole = WholeJobRequest { nodes_min: nodes_min as usize, cores_per_node, ranks, is_exclusive };
-    Some(tables.placement().backfill_request(id, request, whole, None))
+    if let Some(job) = tables.jobs().decoded_job(id) {
+        if job.spec().is_gang()
+            && let Some(ranks) = job.min_shape().or_else(|| job.multi_node_shape())
+        {
+            whole.cores_per_node = ranks.min_cores_per_rank();
+            whole.ranks = ranks;
+        } else {
+            whole.cores_per_node = job.core_demand().piece;
+        }
+    } else {
+        // Of a job that is not decoded, only the sum of its cores is known.
+        let ranks = vec![(scheduling.cores_min.max(nodes_min), 1)];
+        whole.cores_per_node = 1;
+        whole.ranks = GangShape { ranks, mem_bytes: scheduling.mem_bytes, extra_ranks_per_core: 0 };
+    }
+    Some(placement.backfill_request(id, request, whole, None))
 }

@@ -1,12 +1,11 @@
 //! Nodes with free cores, in the order in which they are offered. The order is kept as cores change, so that
 //! giving one core does not sort a thousand nodes.
 
-use crate::cluster::Placement;
-use crate::cluster::Tables;
 use crate::cluster::priority::held_resources::count_gpus;
-use crate::cluster::{JobId, NodeId};
+use crate::cluster::{JobId, NodeId, Placement, Tables};
 use dc_job::job::CoreDemand;
 use dc_model::cluster::{NodeRequest, NodeSize};
+use dc_model::syntax::hostlist::natural_sort_key;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -29,7 +28,10 @@ pub(crate) struct NodeTier {
 impl NodeTier {
     pub fn new(weight: u32, size: &NodeSize) -> Self {
         let classes = size.mem_bytes / u64::from(size.cores.max(1)) / MEMORY_CLASS_BYTES;
-        let memory_class = classes.checked_ilog2().map_or(0, |log| log as u8 + 1);
+        let memory_class = match classes.checked_ilog2() {
+            Some(log) => log as u8 + 1,
+            None => 0,
+        };
         Self { weight, has_gpus: count_gpus(&size.devices) > 0, memory_class, awaits_reboot: false }
     }
 }
@@ -49,6 +51,11 @@ impl FreeNode {
     pub fn cores(&self) -> u32 {
         self.free.0
     }
+
+    /// The key of the node's group in [`FreeNodes`].
+    fn group(self) -> (NodeTier, Reverse<u32>) {
+        (self.tier, self.free)
+    }
 }
 
 /// The usable nodes with at least one free core.
@@ -64,13 +71,13 @@ impl FreeNodes {
     }
 
     fn insert(&mut self, node: FreeNode) {
-        self.groups.entry((node.tier, node.free)).or_default().insert(node);
+        self.groups.entry(node.group()).or_default().insert(node);
     }
 
     pub fn remove(&mut self, node: &FreeNode) {
-        let key = (node.tier, node.free);
-        if self.groups.get_mut(&key).is_some_and(|group| group.remove(node) && group.is_empty()) {
-            self.groups.remove(&key);
+        let Some(group) = self.groups.get_mut(&node.group()) else { return };
+        if group.remove(node) && group.is_empty() {
+            self.groups.remove(&node.group());
         }
     }
 
@@ -79,10 +86,12 @@ impl FreeNodes {
     }
 
     pub fn tiers(&self) -> impl Iterator<Item = NodeTier> {
-        let next = |tier: &NodeTier| {
-            Some(self.groups.range((Bound::Excluded((*tier, Reverse(0))), Bound::Unbounded)).next()?.0.0)
-        };
-        std::iter::successors(self.groups.keys().next().map(|key| key.0), next)
+        let first = self.groups.keys().next().map(|(tier, _)| *tier);
+        std::iter::successors(first, |tier| {
+            let last_group = (*tier, Reverse(0));
+            let ((next, _), _) = self.groups.range((Bound::Excluded(last_group), Bound::Unbounded)).next()?;
+            Some(*next)
+        })
     }
 
     fn groups_with(
@@ -95,15 +104,20 @@ impl FreeNodes {
 
     /// The number of nodes with at least so many free cores, and the sum of their free cores.
     pub fn count_with(&self, cores: u32) -> (usize, u64) {
-        let large = self.groups.iter().filter(|((_, free), _)| free.0 >= cores);
-        large.fold((0, 0), |(nodes, sum), ((_, free), group)| {
-            (nodes + group.len(), sum + u64::from(free.0) * group.len() as u64)
-        })
+        let mut node_count = 0;
+        let mut core_count = 0;
+        for (&(_, Reverse(free)), group) in &self.groups {
+            if free >= cores {
+                node_count += group.len();
+                core_count += u64::from(free) * group.len() as u64;
+            }
+        }
+        (node_count, core_count)
     }
 
     /// The nodes of a tier with at least so many free cores, those with the fewest first.
     pub fn tightest_first(&self, tier: NodeTier, cores: u32) -> impl Iterator<Item = NodeId> {
-        self.groups_with(tier, cores).rev().flatten().map(|it| it.node)
+        self.groups_with(tier, cores).rev().flatten().map(|free| free.node)
     }
 }
 
@@ -129,33 +143,55 @@ impl Placement<'_> {
         offer: NodeOfferMode,
         scan_budget: &mut u32,
     ) -> Vec<NodeId> {
-        if self.tables.pass.eligibility.is_some_and(|eligibility| !eligibility.can_start_now) {
+        if let Some(eligibility) = &self.tables.pass.eligibility
+            && !eligibility.can_start_now
+        {
             return Vec::new();
         }
         let piece = demand.piece.max(1);
-        let mut fits = |node: NodeId| {
-            *scan_budget = scan_budget.saturating_sub(1);
-            self.free_cores_for(id, node) >= piece
-                && self.can_use_node(id, request, node)
-                && self.available_cores(id, request, node, demand) > 0
-        };
         let free = &self.tables.nodes.free;
         if offer == NodeOfferMode::BestFit && self.tables.jobs().allocation_of(id).is_none() {
-            let mut all = free.tiers().flat_map(|tier| free.tightest_first(tier, piece));
-            return all.find(|node| fits(*node)).into_iter().collect();
+            for node in free.tiers().flat_map(|tier| free.tightest_first(tier, piece)) {
+                *scan_budget = scan_budget.saturating_sub(1);
+                if self.has_room_for_piece(id, request, demand, node) {
+                    return vec![node];
+                }
+            }
+            return Vec::new();
         }
-        let named = self.restricted_free_nodes(id, request);
-        let tiers = free.tiers().take_while(|_| named.is_none());
-        let all = tiers.flat_map(|tier| free.groups_with(tier, piece).flatten());
+        if let Some(restricted) = self.restricted_free_nodes(id, request) {
+            let large = restricted.iter().filter(|free| free.cores() >= piece);
+            return self.nodes_with_room(id, request, demand, offer, large, scan_budget);
+        }
+        let large = free.tiers().flat_map(|tier| free.groups_with(tier, piece).flatten());
+        self.nodes_with_room(id, request, demand, offer, large, scan_budget)
+    }
+
+    fn has_room_for_piece(self, id: JobId, request: &NodeRequest, demand: CoreDemand, node: NodeId) -> bool {
+        self.free_cores_for(id, node) >= demand.piece.max(1)
+            && self.can_use_node(id, request, node)
+            && self.available_cores(id, request, node, demand) > 0
+    }
+
+    fn nodes_with_room<'n>(
+        self,
+        id: JobId,
+        request: &NodeRequest,
+        demand: CoreDemand,
+        offer: NodeOfferMode,
+        candidates: impl Iterator<Item = &'n FreeNode>,
+        scan_budget: &mut u32,
+    ) -> Vec<NodeId> {
         let mut nodes = Vec::new();
         let mut cores: u64 = 0;
-        for it in named.iter().flatten().filter(|it| it.cores() >= piece).chain(all) {
+        for candidate in candidates {
             if offer == NodeOfferMode::Enough && cores >= demand.cores {
                 break;
             }
-            if fits(it.node) {
-                cores += u64::from(self.available_cores(id, request, it.node, demand));
-                nodes.push(it.node);
+            *scan_budget = scan_budget.saturating_sub(1);
+            if self.has_room_for_piece(id, request, demand, candidate.node) {
+                cores += u64::from(self.available_cores(id, request, candidate.node, demand));
+                nodes.push(candidate.node);
             }
         }
         nodes
@@ -165,30 +201,7 @@ impl Placement<'_> {
     /// restriction.
     fn restricted_free_nodes(self, id: JobId, request: &NodeRequest) -> Option<Vec<FreeNode>> {
         if let Some(allocation) = self.tables.jobs().allocation_of(id) {
-            let cores = self.tables.allocations().allocation_pools(id, allocation);
-            let key = |(&node, cores): (&NodeId, &dc_job::node_pool::NodeCorePool)| {
-                let speed = Reverse(
-                    self.tables.nodes.live.get(&node).map_or(0, |node| node.effective_speed_permille()),
-                );
-                FreeNode {
-                    tier: NodeTier::default(),
-                    free: Reverse(cores.free_count()),
-                    speed,
-                    position: 0,
-                    node,
-                }
-            };
-            let mut free_nodes: Vec<_> = cores.into_iter().flatten().map(key).collect();
-            free_nodes.retain(|it| it.cores() > 0 && self.tables.nodes().is_node_usable_for(id, it.node));
-            if id != allocation {
-                free_nodes.sort_unstable();
-            } else {
-                // A script runs on the first node of its list.
-                free_nodes.sort_by_key(|it| {
-                    dc_model::syntax::hostlist::natural_sort_key(self.tables.nodes().node_name(it.node))
-                });
-            }
-            return Some(free_nodes);
+            return Some(self.free_nodes_of_allocation(id, allocation));
         }
         if request.only.is_empty() {
             return None;
@@ -200,38 +213,75 @@ impl Placement<'_> {
         free_nodes.dedup();
         Some(free_nodes)
     }
+
+    fn free_nodes_of_allocation(self, id: JobId, allocation: JobId) -> Vec<FreeNode> {
+        let nodes = self.tables.nodes();
+        let Some(pools) = self.tables.allocations().allocation_pools(id, allocation) else {
+            return Vec::new();
+        };
+        let mut free_nodes = Vec::with_capacity(pools.len());
+        for (&node, pool) in pools {
+            let free = pool.free_count();
+            if free > 0
+                && nodes.is_node_usable_for(id, node)
+                && let Some(live) = self.tables.nodes.require_live(node)
+            {
+                let speed = Reverse(live.effective_speed_permille());
+                free_nodes.push(FreeNode {
+                    tier: NodeTier::default(),
+                    free: Reverse(free),
+                    speed,
+                    position: 0,
+                    node,
+                });
+            }
+        }
+        if id == allocation {
+            // A script runs on the first node of its list.
+            free_nodes.sort_by_key(|free| natural_sort_key(nodes.node_name(free.node)));
+        } else {
+            free_nodes.sort_unstable();
+        }
+        free_nodes
+    }
 }
 
 impl Tables {
     /// Updates a node's entry among the free nodes, after its free cores may have changed.
     pub(crate) fn update_free_node(&mut self, id: NodeId) {
-        let (is_usable, position) =
-            (self.nodes().is_node_usable(id), self.nodes.host_order.position(self.nodes().node_name(id)));
+        let is_usable = self.nodes().is_node_usable(id);
+        let position = self.nodes.host_order.position(self.nodes().node_name(id));
+        // A node that has not registered has no free cores.
         let Some(node) = self.nodes.live.get_mut(&id) else { return };
-        let (free, speed) = (Reverse(node.cores.free_count()), Reverse(node.effective_speed_permille()));
-        let key = (is_usable && free.0 > 0).then_some(FreeNode {
-            tier: node.tier,
-            free,
-            speed,
-            position,
-            node: id,
-        });
+        let free = node.cores.free_count();
+        let mut key = None;
+        if is_usable && free > 0 {
+            let speed = Reverse(node.effective_speed_permille());
+            key = Some(FreeNode { tier: node.tier, free: Reverse(free), speed, position, node: id });
+        }
         // A change of the measured speed alone takes effect with the next change of free cores.
-        if node.free_node_key.map(|it| (it.tier, it.free)) == key.map(|it| (it.tier, it.free)) {
+        if node.free_node_key.map(FreeNode::group) == key.map(FreeNode::group) {
             return;
         }
         if let Some(old) = std::mem::replace(&mut node.free_node_key, key) {
             self.nodes.free.remove(&old);
         }
-        key.into_iter().for_each(|key| self.nodes.free.insert(key));
+        if let Some(new) = key {
+            self.nodes.free.insert(new);
+        }
     }
 
     /// Sets a node's tier from its size and the site's weights.
     pub(crate) fn update_node_tier(&mut self, id: NodeId) {
         let weight = self.queue_index.policy.node_weights.of(self.nodes().node_name(id));
-        let tier = self.nodes().node_size(id).map(|size| NodeTier::new(weight, size)).unwrap_or_default();
-        let tier = NodeTier { awaits_reboot: self.durable.control.reboots.contains_key(&id), ..tier };
-        self.nodes.live.entry(id).and_modify(|node| node.tier = tier);
+        let mut tier = match self.nodes().node_size(id) {
+            Some(size) => NodeTier::new(weight, size),
+            None => NodeTier::default(),
+        };
+        tier.awaits_reboot = self.durable.control.reboots.contains_key(&id);
+        if let Some(node) = self.nodes.live.get_mut(&id) {
+            node.tier = tier;
+        }
         self.update_free_node(id);
     }
 }

@@ -4,17 +4,13 @@
 use super::backfill::WholeJobRequest;
 use super::free_nodes::NodeOfferMode;
 use super::placement::PlacementResult;
-use crate::cluster::Admission;
-use crate::cluster::Placement;
-use crate::cluster::Tables;
+use super::{backfill, gres, placement};
 use crate::cluster::query::wording::count;
 use crate::cluster::request::Request;
-use crate::cluster::scheduling::backfill;
-use crate::cluster::scheduling::gres;
-use crate::cluster::scheduling::placement;
-use crate::cluster::{JobId, NodeId};
+use crate::cluster::shape::or_unlimited;
+use crate::cluster::{Admission, JobId, NodeId, Placement, Tables};
 use dc_job::auto_cores::max_ranks_on_node;
-use dc_job::job::{CoreDemand, GangShape, JobEvent, JobSpec, min_gang_shape};
+use dc_job::job::{CoreDemand, GangShape, Job, JobEvent, JobSpec, min_gang_shape};
 use dc_model::Tick;
 use dc_model::cluster::NodeRequest;
 
@@ -26,9 +22,10 @@ pub(crate) fn check_gang_layout(
     sizes: Vec<(u32, u64)>,
     scope_text: &str,
 ) -> Result<(), String> {
-    let [nodes_max, per_node] =
-        [request.nodes_max, request.ranks_per_node].map(|most| if most == 0 { u32::MAX } else { most });
-    let (ranks, nodes) = (spec.options.ranks, request.nodes_min);
+    let nodes_max = or_unlimited(request.nodes_max);
+    let per_node = or_unlimited(request.ranks_per_node);
+    let ranks = spec.options.ranks;
+    let nodes = request.nodes_min;
     if !spec.may_span_nodes() && (nodes > 1 || per_node < ranks) {
         return Err("an MPI's own launcher starts all ranks on one node: leave out -N and --ntasks-per-node, or give \
                     --mpi=native".to_owned());
@@ -39,16 +36,21 @@ pub(crate) fn check_gang_layout(
             count(ranks, "MPI rank")
         ));
     }
-    let Some(mut left) = Some(spec).filter(|spec| spec.may_span_nodes()).and_then(min_gang_shape) else {
+    if !spec.may_span_nodes() {
         return Ok(());
-    };
+    }
+    let Some(mut left) = min_gang_shape(spec) else { return Ok(()) };
     let ranks = left.rank_count();
     left.extra_ranks_per_core = if spec.options.oversubscribe { ranks } else { 0 };
-    let capacity = |(cores, memory): (u32, u64)| {
-        let most = per_node.min(left.oversubscribed_capacity(cores) / left.min_cores_per_rank().max(1));
-        (memory.checked_div(left.mem_bytes).map_or(most, |fitting| fitting.min(most.into()) as u32), cores)
-    };
-    let mut capacities: Vec<_> = sizes.into_iter().map(capacity).collect();
+    let mut capacities = Vec::with_capacity(sizes.len());
+    for (cores, mem_bytes) in sizes {
+        let mut ranks_max =
+            per_node.min(left.oversubscribed_capacity(cores) / left.min_cores_per_rank().max(1));
+        if let Some(fitting) = mem_bytes.checked_div(left.mem_bytes) {
+            ranks_max = fitting.min(ranks_max.into()) as u32;
+        }
+        capacities.push((ranks_max, cores));
+    }
     capacities.sort_unstable();
     for (ranks_max, cores) in capacities.into_iter().rev().take(nodes_max as usize) {
         left.place_ranks(cores, ranks_max);
@@ -63,12 +65,17 @@ pub(crate) fn check_gang_layout(
         (!request.except.is_empty(), "-x"),
         (left.mem_bytes > 0, "--mem"),
     ];
-    let limits: Vec<_> = limits.into_iter().filter_map(|(is_set, option)| is_set.then_some(option)).collect();
+    let limits: Vec<_> = limits.into_iter().filter(|(is_set, _)| *is_set).map(|(_, option)| option).collect();
     let with = if limits.is_empty() { String::new() } else { format!(" with its {}", limits.join(" and ")) };
     Err(format!(
         "its {ranks} MPI ranks run at once, and all nodes{scope_text} have room for {}{with}: lower -n",
         ranks - left.rank_count()
     ))
+}
+
+/// The number of ranks in a result of [`Placement::distribute_ranks`].
+fn placed_ranks(slots: &[(NodeId, u32, u32)]) -> u32 {
+    slots.iter().map(|(_, ranks, _)| ranks).sum()
 }
 
 impl Admission<'_> {
@@ -79,24 +86,20 @@ impl Admission<'_> {
         request: &NodeRequest,
         unknown_size: (u32, u64),
     ) -> Vec<(u32, u64)> {
-        let size =
-            |id| self.tables.nodes().node_size(id).map_or(unknown_size, |size| (size.cores, size.mem_bytes));
-        let nodes = self
-            .tables
-            .queues()
-            .nodes_in_queue(queue)
-            .filter(|id| request.allows_node(&self.tables.durable.nodes[id].name));
-        nodes
-            .map(size)
-            .chain(
-                self.tables
-                    .rules()
-                    .on_demand_node_sizes(queue)
-                    .iter()
-                    .copied()
-                    .filter(|_| request.only.is_empty()),
-            )
-            .collect()
+        let mut sizes = Vec::new();
+        for node in self.tables.queues().nodes_in_queue(queue) {
+            let Some(node_record) = self.tables.nodes().require_record(node) else { continue };
+            if request.allows_node(&node_record.name) {
+                sizes.push(match &node_record.size {
+                    Some(size) => (size.cores, size.mem_bytes),
+                    None => unknown_size,
+                });
+            }
+        }
+        if request.only.is_empty() {
+            sizes.extend(self.tables.rules().on_demand_node_sizes(queue));
+        }
+        sizes
     }
 }
 
@@ -117,8 +120,8 @@ impl Placement<'_> {
             return false;
         }
         let slots = self.distribute_ranks(id, request, ranks.clone(), scan_budget);
-        slots.iter().map(|slot| slot.1).sum::<u32>() == ranks.rank_count()
-            && slots.iter().all(|slot| tier(&slot.0) < tier(&node))
+        placed_ranks(&slots) == ranks.rank_count()
+            && slots.iter().all(|(other, ..)| tier(other) < tier(&node))
     }
 
     /// Returns the oversubscribed shape and node request of a gang whose ranks may share cores, if its eligible nodes
@@ -128,24 +131,27 @@ impl Placement<'_> {
         id: JobId,
         request: &NodeRequest,
     ) -> Option<(GangShape, NodeRequest)> {
-        let job =
-            self.tables.jobs.live.get(&id)?.job.as_ref().filter(|job| job.spec().options.oversubscribe)?;
+        let job = self.tables.jobs().decoded_job(id)?;
+        if !job.spec().options.oversubscribe {
+            return None;
+        }
         let nodes_max = if job.spec().may_span_nodes() { request.nodes_max } else { 1 };
-        let may_use = |node: &&NodeId| {
-            self.tables.nodes().is_node_usable_for(id, **node) && self.is_node_eligible(id, request, **node)
-        };
-        let pools = self
-            .tables
-            .nodes
-            .live
-            .keys()
-            .filter(may_use)
-            .filter_map(|node| self.tables.allocations().core_pool_for_job(id, *node));
-        let mut cores: Vec<u32> = pools.map(|pool| pool.own_core_count()).collect();
+        let mut cores = Vec::new();
+        for &node in self.tables.nodes.live.keys() {
+            if self.tables.nodes().is_node_usable_for(id, node)
+                && self.is_node_eligible(id, request, node)
+                && let Some(pool) = self.tables.allocations().core_pool_for_job(id, node)
+            {
+                cores.push(pool.own_core_count());
+            }
+        }
         cores.sort_unstable_by(|a, b| b.cmp(a));
-        cores.truncate(if nodes_max == 0 { usize::MAX } else { nodes_max as usize });
+        cores.truncate(or_unlimited(nodes_max) as usize);
         let spread = job.gang_shape()?.oversubscribed_to_fit(&cores, request);
-        (spread.extra_ranks_per_core > 0).then(|| (spread, NodeRequest { nodes_max, ..request.clone() }))
+        if spread.extra_ranks_per_core == 0 {
+            return None;
+        }
+        Some((spread, NodeRequest { nodes_max, ..request.clone() }))
     }
 
     /// Distributes a gang's ranks over free nodes, and returns each node with its rank and core counts. Places fewer
@@ -162,7 +168,7 @@ impl Placement<'_> {
         }
         let in_order = self.nodes_from_first_host(id, request, &left, scan_budget);
         let slots = self.fill_nodes(id, request, left.clone(), in_order);
-        if slots.iter().map(|slot| slot.1).sum::<u32>() == left.rank_count() {
+        if placed_ranks(&slots) == left.rank_count() {
             return slots;
         }
         let piece = left.min_cores_per_rank();
@@ -183,9 +189,12 @@ impl Placement<'_> {
     /// How many ranks a node's free memory and devices suffice for.
     pub(super) fn ranks_fitting_besides_cores(self, id: JobId, node: NodeId, mem_bytes: u64) -> u32 {
         let Some(pool) = self.tables.allocations().core_pool_for_job(id, node) else { return 0 };
-        let by_memory = pool.memory_free_bytes().checked_div(mem_bytes).and_then(|it| u32::try_from(it).ok());
+        let by_memory = match pool.memory_free_bytes().checked_div(mem_bytes) {
+            Some(fitting) => u32::try_from(fitting).unwrap_or(u32::MAX),
+            None => u32::MAX,
+        };
         let by_spare = self.ranks_fitting_spare(id, node, mem_bytes, 1);
-        by_memory.unwrap_or(u32::MAX).min(by_spare).min(self.ranks_fitting_free_gres(id, pool))
+        by_memory.min(by_spare).min(self.ranks_fitting_free_gres(id, pool))
     }
 
     /// Gives each of these nodes in turn as many of a gang's ranks as it can take.
@@ -216,94 +225,107 @@ impl Placement<'_> {
         }
         slots
     }
+
+    /// The node that takes a whole gang, unless the gang's ranks belong on several. `spread` is its shape if it may
+    /// span nodes.
+    fn single_node_for_gang(
+        self,
+        id: JobId,
+        request: &NodeRequest,
+        demand: CoreDemand,
+        spread: Option<&GangShape>,
+        has_layout: bool,
+        scan_budget: &mut u32,
+    ) -> Option<NodeId> {
+        if let Some(spread) = spread {
+            let starts_on_first_host =
+                !self.nodes_from_first_host(id, request, spread, scan_budget).is_empty();
+            if starts_on_first_host || spread.rank_count() > or_unlimited(request.ranks_per_node) {
+                return None;
+            }
+        }
+        if request.nodes_min > 1 || has_layout {
+            return None;
+        }
+        let node = *self.offered_nodes(id, request, demand, NodeOfferMode::BestFit, scan_budget).first()?;
+        if let Some(spread) = spread
+            && self.fits_below_tier_of(node, id, request, spread, scan_budget)
+        {
+            return None;
+        }
+        Some(node)
+    }
+
+    /// Like [`Self::distribute_ranks`], but shrinks `spread` to the ranks that fit, as far as the job can run with
+    /// fewer. Empty if that is not enough.
+    fn distribute_or_shrink(
+        self,
+        id: JobId,
+        request: &NodeRequest,
+        spread: &mut GangShape,
+        scan_budget: &mut u32,
+    ) -> Vec<(NodeId, u32, u32)> {
+        loop {
+            let slots = self.distribute_ranks(id, request, spread.clone(), scan_budget);
+            let found = placed_ranks(&slots);
+            if found == spread.rank_count() {
+                return slots;
+            }
+            match self.tables.jobs().decoded_job(id).and_then(|job| job.shape_with_ranks(found)) {
+                Some(fewer) => *spread = fewer,
+                None => return Vec::new(),
+            }
+        }
+    }
 }
 
-pub(crate) fn place_gang(
+pub(super) fn place_gang(
     tables: &mut Tables,
     now: Tick,
     id: JobId,
     request: &NodeRequest,
     demand: CoreDemand,
     scan_budget: &mut u32,
-) -> (PlacementResult, Vec<Request>) {
+) -> (PlacementResult, Option<Request>) {
     let shared = tables.placement().oversubscribed_layout(id, request);
     let (spread, request) = match &shared {
         Some((spread, request)) => (Some(spread.clone()), request),
-        None => (tables.jobs.live.get(&id).and_then(|live| live.job.as_ref()?.multi_node_shape()), request),
+        None => (tables.jobs().decoded_job(id).and_then(Job::multi_node_shape), request),
     };
     let layout =
         spread.as_ref().and_then(|spread| tables.placement().ranks_by_layout(id, spread.rank_count()));
-    let starts_on_first_host = spread.as_ref().is_some_and(|spread| {
-        !tables.placement().nodes_from_first_host(id, request, spread, scan_budget).is_empty()
-    });
-    let is_for_one = request.nodes_min <= 1
-        && layout.is_none()
-        && !starts_on_first_host
-        && spread.as_ref().is_none_or(|spread| {
-            request.ranks_per_node == 0 || spread.rank_count() <= request.ranks_per_node
-        });
-    if is_for_one
-        && let Some(node) =
-            tables.placement().offered_nodes(id, request, demand, NodeOfferMode::BestFit, scan_budget).first()
-        && !spread.as_ref().is_some_and(|spread| {
-            tables.placement().fits_below_tier_of(*node, id, request, spread, scan_budget)
-        })
-    {
-        let node = *node;
-        let (_, requests) = placement::assign_cores(tables, now, id, node, demand.piece, request, demand);
-        return (PlacementResult::Placed, requests);
+    let single_node = tables.placement().single_node_for_gang(
+        id,
+        request,
+        demand,
+        spread.as_ref(),
+        layout.is_some(),
+        scan_budget,
+    );
+    if let Some(node) = single_node {
+        let (_, step) = placement::assign_cores(tables, now, id, node, demand.piece, request, demand);
+        return (PlacementResult::Placed, step);
     }
     let Some(mut spread) = spread else {
-        let cores_per_node = if request.exclusive { 1 } else { demand.piece };
-        let whole = WholeJobRequest {
-            nodes_min: 1,
-            cores_per_node,
-            ranks: GangShape::default(),
-            is_exclusive: request.exclusive,
-        };
-        backfill::reserve_for_backfill(tables, id, request, whole);
-        return (PlacementResult::NeedsReservation, Vec::new());
+        backfill::reserve_for_backfill(tables, id, request, WholeJobRequest::for_pieces(1, request, demand));
+        return (PlacementResult::NeedsReservation, None);
     };
-    let nodes_min = loop {
-        let nodes_min = tables.placement().distribute_ranks(id, request, spread.clone(), scan_budget);
-        let found = nodes_min.iter().map(|(_, ranks, _)| ranks).sum();
-        if found == spread.rank_count() {
-            break nodes_min;
-        }
-        let job = tables.jobs.live.get(&id).and_then(|live| live.job.as_ref());
-        match job.and_then(|job| job.shape_with_ranks(found)) {
-            Some(fewer) => spread = fewer,
-            None => break Vec::new(),
-        }
-    };
-    let mem_bytes = spread.mem_bytes;
-    if nodes_min.is_empty() {
-        let least = tables.jobs.live.get(&id).and_then(|live| live.job.as_ref()?.min_shape());
-        let ranks = least.filter(|_| spread.extra_ranks_per_core == 0).unwrap_or(spread);
-        let (nodes_min, cores_per_node) = (request.nodes_min.max(1) as usize, ranks.min_cores_per_rank());
-        backfill::reserve_for_backfill(
-            tables,
-            id,
-            request,
-            WholeJobRequest { nodes_min, cores_per_node, ranks, is_exclusive: request.exclusive },
-        );
-        return (PlacementResult::NeedsReservation, Vec::new());
+    let slots = tables.placement().distribute_or_shrink(id, request, &mut spread, scan_budget);
+    if slots.is_empty() {
+        reserve_for_fewest_ranks(tables, id, request, spread);
+        return (PlacementResult::NeedsReservation, None);
     }
     let mut events = Vec::new();
-    for (at, (node, ranks, cores_per_node)) in nodes_min.into_iter().enumerate() {
+    for (at, (node, ranks, cores)) in slots.into_iter().enumerate() {
         let Some(pool) = tables.allocations().core_pool_for_job(id, node) else { continue };
-        let cores_per_node = gres::pick_share_cores(
-            tables,
-            id,
-            node,
-            if request.exclusive { pool.free_count() } else { cores_per_node },
-            ranks,
-        );
-        let memory_bytes = u64::from(ranks).saturating_mul(mem_bytes);
-        for mut event in placement::take_node_share(tables, now, id, node, &cores_per_node, memory_bytes)
-            .into_iter()
-            .flat_map(|node_share| node_share.1)
-        {
+        let core_count = if request.exclusive { pool.free_count() } else { cores };
+        let cores = gres::pick_share_cores(tables, id, node, core_count, ranks);
+        let memory_bytes = u64::from(ranks).saturating_mul(spread.mem_bytes);
+        let Some((_, share_events)) = placement::take_node_share(tables, now, id, node, &cores, memory_bytes)
+        else {
+            continue;
+        };
+        for mut event in share_events {
             if let JobEvent::NodeShareJoined(node_share) = &mut event {
                 // A whole node may have room for the ranks of the others too.
                 node_share.ranks_max = Some(ranks);
@@ -316,5 +338,21 @@ pub(crate) fn place_gang(
             events.push(event);
         }
     }
-    (PlacementResult::Placed, vec![Request::step(id, events)])
+    (PlacementResult::Placed, Some(Request::step(id, events)))
+}
+
+/// Makes a backfill reservation for the fewest ranks that a gang can run with.
+fn reserve_for_fewest_ranks(tables: &mut Tables, id: JobId, request: &NodeRequest, mut ranks: GangShape) {
+    if ranks.extra_ranks_per_core == 0
+        && let Some(fewest) = tables.jobs().decoded_job(id).and_then(Job::min_shape)
+    {
+        ranks = fewest;
+    }
+    let whole = WholeJobRequest {
+        nodes_min: request.nodes_min.max(1) as usize,
+        cores_per_node: ranks.min_cores_per_rank(),
+        ranks,
+        is_exclusive: request.exclusive,
+    };
+    backfill::reserve_for_backfill(tables, id, request, whole);
 }

@@ -1,31 +1,27 @@
 //! How jobs and allocations get counted resources (GRES), such as GPUs. A plain job gets a node share for each rank, so
 //! that a rank's devices are free again as soon as its cores are.
 
-use crate::cluster::Admission;
-use crate::cluster::Jobs;
-use crate::cluster::Placement;
-use crate::cluster::Tables;
+use super::placement;
 use crate::cluster::query::wording::there_are;
 use crate::cluster::request::Request;
-use crate::cluster::scheduling::placement;
-use crate::cluster::{JobId, JobSubmission, NodeId, RunId};
+use crate::cluster::{Admission, JobId, JobSubmission, Jobs, NodeId, Placement, RunId, Tables};
 use dc_job::core_pool::RankPlacement;
 use dc_job::job::{CoreDemand, Job, JobSpec};
 use dc_job::node_pool::NodeCorePool;
-use dc_model::{CpuSet, GresCounts, Tick};
+use dc_model::{CpuSet, GresCounts, GresDevice, Tick};
 
 impl<'a> Jobs<'a> {
     /// The job, if its ranks ask for counted resources.
     pub(crate) fn job_with_gres(self, id: JobId) -> Option<&'a Job> {
-        self.jobs.live.get(&id)?.job.as_deref().filter(|job| !job.spec().options.resources.is_empty())
+        self.decoded_job(id).filter(|job| !job.spec().options.resources.is_empty())
     }
 
     /// The counted resources that must be free on a node for one rank of a job. Allocations have a shape instead.
     pub(crate) fn gres_request(self, id: JobId) -> Option<&'a GresCounts> {
-        match self.durable.allocations.get(&id) {
-            Some(_) => None,
-            None => self.job_with_gres(id).map(|job| &job.spec().options.resources),
+        if self.durable.allocations.contains_key(&id) {
+            return None;
         }
+        Some(&self.job_with_gres(id)?.spec().options.resources)
     }
 }
 
@@ -37,42 +33,45 @@ impl Admission<'_> {
         spec: &JobSpec,
         may_use: impl Fn(NodeId) -> bool,
     ) -> Result<(), String> {
-        let (each, request) = (&spec.options.resources, &job.resource_request);
+        let each = &spec.options.resources;
+        let request = &job.resource_request;
         if each.is_empty() {
             return Ok(());
         }
         let allocation = request
             .allocation
             .and_then(|id| self.tables.allocations().of_run(RunId::new(id, request.parent_task())));
-        let needs_all_cores = spec.is_gang() && !spec.options.oversubscribe;
-        let rank_cores =
-            needs_all_cores.then(|| spec.needs.iter().map(|need| need.cores).min()).flatten().unwrap_or(0);
+        let mut rank_cores = 0;
+        if spec.is_gang() && !spec.options.oversubscribe {
+            rank_cores = spec.needs.iter().map(|need| need.cores).min().unwrap_or(0);
+        }
         // Devices are of use only beside cores.
-        let room = |devices: &[dc_model::GresDevice], cores: u32| {
+        let room = |devices: &[GresDevice], cores: u32| {
             each.times_fitting_in(devices).min(cores.checked_div(rank_cores).unwrap_or(u32::MAX).max(1))
         };
-        let threads =
-            |node| self.tables.nodes().node_size(node).map_or(1, |size| size.threads_per_core.max(1));
         let mut slots = Vec::new();
-        match &allocation {
-            Some(held) => slots.extend(
-                held.holdings()
-                    .filter(|it| may_use(it.node))
-                    .map(|it| room(it.devices, it.cpus.len() as u32 / threads(it.node))),
-            ),
-            None => {
-                for id in self.tables.durable.nodes.keys().filter(|id| may_use(**id)) {
-                    let Some(size) = self.tables.nodes().node_size(*id) else { return Ok(()) };
-                    slots.push(room(&size.devices, size.cores));
-                }
+        if let Some(allocation) = &allocation {
+            for held in allocation.holdings().filter(|held| may_use(held.node)) {
+                let threads = match self.tables.nodes().node_size(held.node) {
+                    Some(size) => size.threads_per_core.max(1),
+                    None => 1,
+                };
+                slots.push(room(held.devices, held.cpus.len() as u32 / threads));
+            }
+        } else {
+            for node in self.tables.durable.nodes.keys().filter(|node| may_use(**node)) {
+                let Some(size) = self.tables.nodes().node_size(*node) else { return Ok(()) };
+                slots.push(room(&size.devices, size.cores));
             }
         }
-        let request = &request.nodes;
         slots.retain(|slots| *slots > 0);
         let of = if allocation.is_some() { "of its allocation" } else { "that it may use" };
-        let nodes = request.nodes_min.max(1) as usize;
-        let room =
-            slots.iter().copied().fold(0, if spec.may_span_nodes() { u32::saturating_add } else { u32::max });
+        let nodes = request.nodes.nodes_min.max(1) as usize;
+        let room = if spec.may_span_nodes() {
+            slots.iter().copied().fold(0, u32::saturating_add)
+        } else {
+            slots.iter().copied().max().unwrap_or(0)
+        };
         let shortage = match slots.len() {
             0 => format!("no node {of} has {each}"),
             found if found < nodes => {
@@ -93,54 +92,46 @@ impl Admission<'_> {
 impl Placement<'_> {
     /// Whether a node has the counted resources that a job requests, free or not.
     pub(crate) fn has_requested_gres(self, id: JobId, node: NodeId) -> bool {
-        let has = |each: &GresCounts| {
-            self.tables
-                .nodes
-                .live
-                .get(&node)
-                .is_some_and(|node| each.times_fitting_in(&node.cores.device_pool.all) > 0)
-        };
-        self.tables.jobs().gres_request(id).is_none_or(has)
+        let Some(each) = self.tables.jobs().gres_request(id) else { return true };
+        let Some(live) = self.tables.nodes.live.get(&node) else { return false };
+        each.times_fitting_in(&live.cores.device_pool.all) > 0
     }
 
     /// How many ranks of a job the free devices of a pool are enough for.
-    pub(crate) fn ranks_fitting_free_gres(self, id: JobId, pool: &NodeCorePool) -> u32 {
-        self.tables
-            .jobs()
-            .gres_request(id)
-            .map_or(u32::MAX, |each| each.times_fitting_in(&pool.device_pool.free))
+    pub(super) fn ranks_fitting_free_gres(self, id: JobId, pool: &NodeCorePool) -> u32 {
+        match self.tables.jobs().gres_request(id) {
+            Some(each) => each.times_fitting_in(&pool.device_pool.free),
+            None => u32::MAX,
+        }
     }
 
     /// For a job with devices, the number of ranks in the smallest unit of cores that it can take: all ranks if the
     /// demand is a whole gang's, else 1.
-    pub(crate) fn ranks_per_piece(self, id: JobId, demand: CoreDemand) -> u32 {
-        self.tables
-            .jobs()
-            .job_with_gres(id)
-            .filter(|job| job.core_demand() == demand)
-            .and_then(Job::gang_size)
-            .unwrap_or(1)
-            .max(1)
+    pub(super) fn ranks_per_piece(self, id: JobId, demand: CoreDemand) -> u32 {
+        match self.tables.jobs().job_with_gres(id) {
+            Some(job) if job.core_demand() == demand => job.gang_size().unwrap_or(1).max(1),
+            _ => 1,
+        }
     }
 
     /// Widens a rank's placement inside an allocation: a rank that asks for no devices shares all those on its node,
     /// and the script may use all cores.
     pub(crate) fn widen_placement_in_allocation(self, id: JobId, placement: &mut RankPlacement) {
-        let Some(allocation) = self.tables.jobs().allocation_of(id) else { return };
-        if allocation == id && self.tables.jobs().shape_of(id).is_some() && !placement.cpus.is_empty() {
-            let cpus = self.tables.jobs().allocation_cpus(id).and_then(|all| all.get(&placement.node));
+        let jobs = self.tables.jobs();
+        let allocations = self.tables.allocations();
+        let Some(allocation) = jobs.allocation_of(id) else { return };
+        if allocation == id && jobs.shape_of(id).is_some() && !placement.cpus.is_empty() {
+            let cpus = jobs.allocation_cpus(id).and_then(|all| all.get(&placement.node));
             placement.cpus = cpus.cloned().unwrap_or_default();
-            (placement.threads, placement.numa) =
-                (self.tables.allocations().allocation_cores_on(id, placement.node), None);
+            placement.threads = allocations.allocation_cores_on(id, placement.node);
+            placement.numa = None;
         }
-        if self.tables.jobs().step_shares_devices(id) {
-            return placement.devices = self.tables.allocations().devices_of_step(id, placement.node);
+        if jobs.step_shares_devices(id) {
+            placement.devices = allocations.devices_of_step(id, placement.node);
+            return;
         }
-        if let Some(pool) = self
-            .tables
-            .allocations()
-            .core_pool_for_job(id, placement.node)
-            .filter(|_| placement.devices.is_empty())
+        if placement.devices.is_empty()
+            && let Some(pool) = allocations.core_pool_for_job(id, placement.node)
         {
             placement.devices.clone_from(&pool.device_pool.all);
         }
@@ -150,27 +141,27 @@ impl Placement<'_> {
     }
 
     /// The pending reason of a job if none of these nodes has its counted resources free.
-    pub(crate) fn gres_shortage_text(self, id: JobId, nodes: &[&NodeId]) -> Option<String> {
+    pub(crate) fn gres_shortage_text(self, id: JobId, nodes: &[NodeId]) -> Option<String> {
+        let allocations = self.tables.allocations();
         let each = self.tables.jobs().gres_request(id)?;
-        let pool = |node: &&NodeId| {
-            if self.tables.allocations().is_inside_allocation(id) {
-                self.tables.allocations().core_pool_for_job(id, **node)
+        let mut ranks: u32 = 0;
+        for node in nodes {
+            let pool = if allocations.is_inside_allocation(id) {
+                allocations.core_pool_for_job(id, *node)
             } else {
-                self.tables.nodes.live.get(node).map(|node| &node.cores)
+                self.tables.nodes.live.get(node).map(|live| &live.cores)
+            };
+            if let Some(pool) = pool {
+                ranks = ranks.saturating_add(self.ranks_fitting_free_gres(id, pool));
             }
-        };
-        let ranks = nodes
-            .iter()
-            .filter_map(pool)
-            .map(|pool| self.ranks_fitting_free_gres(id, pool))
-            .fold(0, u32::saturating_add);
-        (ranks < self.tables.jobs().job_with_gres(id).and_then(Job::gang_size).unwrap_or(1))
-            .then(|| format!("waits for resources: {each}"))
+        }
+        let needed = self.tables.jobs().job_with_gres(id).and_then(Job::gang_size).unwrap_or(1);
+        if ranks < needed { Some(format!("waits for resources: {each}")) } else { None }
     }
 }
 
 /// Picks cores for a node share, and takes the devices for this many ranks. The caller takes the cores.
-pub(crate) fn pick_share_cores(
+pub(super) fn pick_share_cores(
     tables: &mut Tables,
     id: JobId,
     node: NodeId,
@@ -185,22 +176,23 @@ pub(crate) fn pick_share_cores(
 }
 
 /// Gives a job with counted resources `count` cores of a node, as one node share for each piece of its demand.
-pub(crate) fn assign_gres_shares(
+pub(super) fn assign_gres_shares(
     tables: &mut Tables,
     now: Tick,
     id: JobId,
     node: NodeId,
     count: u32,
     demand: CoreDemand,
-) -> Vec<Request> {
-    let mut requests = Vec::new();
-    let (piece, ranks) = (demand.piece.max(1), tables.placement().ranks_per_piece(id, demand));
+) -> Request {
+    let piece = demand.piece.max(1);
+    let ranks = tables.placement().ranks_per_piece(id, demand);
     let mut events = Vec::new();
     for _ in 0..count / piece {
         let cores = pick_share_cores(tables, id, node, piece, ranks);
         let node_share = placement::take_node_share(tables, now, id, node, &cores, demand.piece_mem_bytes);
-        events.extend(node_share.into_iter().flat_map(|(_, events)| events));
+        if let Some((_, share_events)) = node_share {
+            events.extend(share_events);
+        }
     }
-    requests.push(Request::step(id, events));
-    requests
+    Request::step(id, events)
 }

@@ -2,6 +2,7 @@
 
 pub(super) mod backfill;
 mod backfill_candidate;
+mod backfill_request;
 pub(super) mod eligibility;
 pub(super) mod features;
 pub(super) mod forecast;
@@ -10,8 +11,10 @@ pub(super) mod gang;
 pub(super) mod gres;
 pub(super) mod host_order;
 pub(super) mod licenses;
+mod node_fit;
 pub(super) mod operator_reservations;
 pub(super) mod pass;
 pub(super) mod pass_state;
 pub(super) mod placement;
 pub(crate) mod releases;
+mod site_rules;

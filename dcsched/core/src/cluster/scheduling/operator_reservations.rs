@@ -2,11 +2,9 @@
 //! all other jobs a reservation is a `MaintenanceWindow`. `backfill.rs` has the reservations that a scheduling pass
 //! makes.
 
-use crate::cluster::JobId;
-use crate::cluster::SiteRules;
-use crate::cluster::Tables;
 use crate::cluster::priority::policy::{AllowList, SchedulingPolicy, SiteCalendar};
 use crate::cluster::request::Request;
+use crate::cluster::{JobId, SiteRules, Tables};
 use dc_model::cluster::PolicyRequest;
 use dc_model::{StopReason, Tick};
 use std::ops::Range;
@@ -22,7 +20,7 @@ pub struct OperatorReservation {
 
 impl SchedulingPolicy {
     pub(crate) fn reservation_of(&self, request: &PolicyRequest) -> Option<usize> {
-        self.operator_reservations.iter().position(|it| it.name == request.reservation)
+        self.operator_reservations.iter().position(|reservation| reservation.name == request.reservation)
     }
 
     /// Why a job may not use the reservation that it names.
@@ -32,20 +30,28 @@ impl SchedulingPolicy {
         account: usize,
         request: &PolicyRequest,
     ) -> Option<String> {
-        let name = Some(&request.reservation).filter(|name| !name.is_empty())?;
-        let Some(it) = self.reservation_of(request).map(|at| &self.operator_reservations[at]) else {
+        let name = &request.reservation;
+        if name.is_empty() {
+            return None;
+        }
+        let Some(at) = self.reservation_of(request) else {
             return Some(format!("reservation {name} is not in dc.toml"));
         };
-        (!self.lists_admit_user(&it.users, &it.accounts, uid, account))
-            .then(|| format!("reservation {name} is not open to the job's user or account"))
+        let reservation = &self.operator_reservations[at];
+        if self.lists_admit_user(&reservation.users, &reservation.accounts, uid, account) {
+            return None;
+        }
+        Some(format!("reservation {name} is not open to the job's user or account"))
     }
 }
 
 impl SiteCalendar {
     /// The period of the operator's reservation with this index; `0..0` if it is long over.
     pub(crate) fn reservation_window(&self, reservation: usize) -> Range<Tick> {
-        let found = self.maintenance.iter().find(|it| it.reservation == Some(reservation));
-        found.map_or(0..0, |it| it.during.clone())
+        match self.maintenance.iter().find(|window| window.reservation == Some(reservation)) {
+            Some(window) => window.during.clone(),
+            None => 0..0,
+        }
     }
 }
 
@@ -53,7 +59,7 @@ impl SiteRules<'_> {
     /// The reservation that ends first among those in which jobs run, and when.
     pub(crate) fn next_reservation_end(self) -> Option<(Tick, usize)> {
         let running = &self.tables.queue_index.jobs_in_reservations;
-        let first_from = |at: usize| running.range((at, 0)..).next().map(|it| it.0);
+        let first_from = |at: usize| running.range((at, 0)..).next().map(|(reservation, _)| *reservation);
         std::iter::successors(first_from(0), |at| first_from(at + 1))
             .map(|at| (self.tables.queue_index.calendar.reservation_window(at).end, at))
             .min()
@@ -63,7 +69,9 @@ impl SiteRules<'_> {
 /// Stops the jobs of reservations that are over, as at a time limit.
 pub(crate) fn stop_jobs_of_ended_reservations(tables: &mut Tables, now: Tick) -> Vec<Request> {
     let mut requests = Vec::new();
-    while let Some((_, at)) = tables.rules().next_reservation_end().filter(|(end, _)| *end <= now) {
+    while let Some((end, at)) = tables.rules().next_reservation_end()
+        && end <= now
+    {
         let why = format!(
             "stopped at the end of reservation {}",
             tables.queue_index.policy.operator_reservations[at].name

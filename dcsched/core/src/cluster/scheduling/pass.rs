@@ -1,24 +1,18 @@
 //! The scheduling pass over the pending jobs: first those in allocations, then those of the cluster in priority order,
 //! for as long as a core is free or could be freed by preemption.
 
-use super::eligibility::BlockedScope;
+use super::eligibility::{BlockedScope, JobEligibility};
 use super::placement::PlacementResult;
-use crate::cluster::Tables;
-use crate::cluster::jobs::array_lanes;
-use crate::cluster::jobs::early_gather;
-use crate::cluster::jobs::step;
-use crate::cluster::moves::ahead;
-use crate::cluster::moves::gaps;
-use crate::cluster::preemption::claims;
+use super::{eligibility, licenses};
+use crate::cluster::jobs::{array_lanes, early_gather, step};
+use crate::cluster::moves::{ahead, gaps};
 use crate::cluster::preemption::preemptor::PreemptionScope;
-use crate::cluster::preemption::victims;
+use crate::cluster::preemption::{claims, victims};
 use crate::cluster::priority::limits::LimitedResource;
 use crate::cluster::priority::multifactor::{PriorityKey, PriorityWalk};
 use crate::cluster::priority::queue_index;
 use crate::cluster::priority::queue_index::SKIPPED_JOBS_MAX;
-use crate::cluster::scheduling::eligibility;
-use crate::cluster::scheduling::licenses;
-use crate::cluster::{Cluster, ClusterAction, JobId};
+use crate::cluster::{Cluster, ClusterAction, JobId, Tables};
 use dc_model::Tick;
 use std::collections::BTreeSet;
 
@@ -51,30 +45,40 @@ fn set_eligibility(
     awaited: &mut BTreeSet<(usize, LimitedResource)>,
 ) -> Result<(), BlockedScope> {
     let mut eligibility = eligibility::check_eligibility(tables, priority_key, awaited)?;
-    let (subqueues, claims) = (&tables.queue_index.subqueues, &tables.pass.claims);
-    let before =
-        &claims[..claims.iter().position(|it| it.priority_key.id == priority_key.id).unwrap_or(claims.len())];
-    let left = [&mut eligibility.cores_left, &mut eligibility.gpus_left, &mut eligibility.runs_left];
-    for (kind, left) in LimitedResource::ALL.into_iter().zip(left).filter(|_| !before.is_empty()) {
-        for at in &subqueues[priority_key.subqueue].limit_counters {
-            let Some((max, used)) = tables.queue_index.limit_counters[*at].limit_and_usage(kind) else {
-                continue;
-            };
-            let sharing = before
-                .iter()
-                .filter(|claim| subqueues[claim.priority_key.subqueue].limit_counters.contains(at));
-            *left =
-                max.saturating_sub(used + sharing.map(|claim| claim.amount_of(kind)).sum::<u64>()).min(*left);
+    subtract_earlier_claims(tables, &mut eligibility)?;
+    if !priority_key.is_regular_turn {
+        let cores_due = tables.queues().cores_due_after_move(priority_key.id);
+        eligibility.cores_left = eligibility.cores_left.min(cores_due);
+    }
+    tables.pass.eligibility = Some(eligibility);
+    Ok(())
+}
+
+/// Lowers what a job's limits allow by the older claims of preemptors that share those limits.
+fn subtract_earlier_claims(tables: &Tables, eligibility: &mut JobEligibility) -> Result<(), BlockedScope> {
+    let index = &tables.queue_index;
+    let priority_key = eligibility.priority_key;
+    let claims = &tables.pass.claims;
+    let own = claims.iter().position(|claim| claim.priority_key.id == priority_key.id);
+    let earlier = &claims[..own.unwrap_or(claims.len())];
+    if earlier.is_empty() {
+        return Ok(());
+    }
+    let amounts = [&mut eligibility.cores_left, &mut eligibility.gpus_left, &mut eligibility.runs_left];
+    for (kind, left) in LimitedResource::ALL.into_iter().zip(amounts) {
+        for at in &index.subqueues[priority_key.subqueue].limit_counters {
+            let Some((max, mut used)) = index.limit_counters[*at].limit_and_usage(kind) else { continue };
+            for claim in earlier {
+                if index.subqueues[claim.priority_key.subqueue].limit_counters.contains(at) {
+                    used += claim.amount_of(kind);
+                }
+            }
+            *left = max.saturating_sub(used).min(*left);
             if *left < tables.queues().min_amount_to_start(priority_key.id, kind) {
                 return Err(BlockedScope::Job);
             }
         }
     }
-    if !priority_key.is_regular_turn {
-        eligibility.cores_left =
-            eligibility.cores_left.min(tables.queues().cores_due_after_move(priority_key.id));
-    }
-    tables.pass.eligibility = Some(eligibility);
     Ok(())
 }
 
@@ -83,14 +87,10 @@ fn start_victim_search(tables: &mut Tables, now: Tick, next_search: Tick) -> Vic
     if !tables.queue_index.has_preemption() || !tables.nodes.unreported.is_empty() {
         return VictimSearch::default();
     }
-    let waiting: BTreeSet<_> = tables
-        .queue_index
-        .heads
-        .iter()
-        .map(|head| tables.queue_index.subqueues[head.subqueue].queue)
-        .collect();
+    let index = &tables.queue_index;
     let mut queues: BTreeSet<_> =
-        waiting.into_iter().filter(|queue| tables.queues().could_preempt(*queue)).collect();
+        index.heads.iter().map(|head| index.subqueues[head.subqueue].queue).collect();
+    queues.retain(|queue| tables.queues().could_preempt(*queue));
     if !queues.is_empty() && now < next_search {
         tables.pass.schedule_pass_at(next_search);
         queues.clear();
@@ -141,19 +141,21 @@ impl Cluster {
     }
 
     fn schedule_in_allocations(&mut self, now: Tick, out: &mut Vec<ClusterAction>) {
-        let (mut from, mut skipped, mut scan_budget) = ((0, 0), 0, u32::MAX);
-        while let Some((allocation, id)) =
-            self.tables.queue_index.pending_in_allocations.range(from..).next().copied()
+        let mut last_allocation = 0;
+        let mut next_job = 0;
+        let mut skipped = 0;
+        let mut scan_budget = u32::MAX;
+        while let Some(&(allocation, id)) =
+            self.tables.queue_index.pending_in_allocations.range((last_allocation, next_job)..).next()
         {
-            if allocation != from.0 {
+            if allocation != last_allocation {
                 skipped = 0;
             }
             step::create_step_pools(&mut self.tables, id);
-            let has_room = self
-                .tables
-                .allocations()
-                .allocation_pools(id, allocation)
-                .is_some_and(|pools| pools.values().any(|it| it.free_count() > 0));
+            let has_room = match self.tables.allocations().allocation_pools(id, allocation) {
+                Some(pools) => pools.values().any(|pool| pool.free_count() > 0),
+                None => false,
+            };
             // A step may have no pools because its nodes are lost, and then has to fail.
             let is_served = has_room || self.tables.allocations().pool_copy_of_step(id).is_some();
             if is_served && self.schedule_job(now, id, &mut scan_budget, out) != PlacementResult::Placed {
@@ -162,7 +164,8 @@ impl Cluster {
             // A script has pools of its own; so have some steps. All other jobs of an allocation share theirs.
             let has_others = id == allocation || self.tables.allocations().has_steps_with_pools(allocation);
             let continues = (has_room || has_others) && skipped <= SKIPPED_JOBS_MAX;
-            from = (allocation, if continues { id + 1 } else { JobId::MAX });
+            last_allocation = allocation;
+            next_job = if continues { id + 1 } else { JobId::MAX };
         }
         self.tables.update_queue_index(out);
     }
@@ -171,12 +174,14 @@ impl Cluster {
         self.tables.pass.previous_backfill = std::mem::take(&mut self.tables.pass.backfill_reservations);
         self.tables.queue_index.license_usage.claims.clear();
         self.tables.pass.exhausted_node_sets.clear();
-        let (mut skipped, mut scan_budget) = (0, NODE_SCANS_PER_PASS_MAX);
+        let mut skipped = 0;
+        let mut scan_budget = NODE_SCANS_PER_PASS_MAX;
         let proving = self.preemption.take_queues_awaiting_proof();
         self.schedule_preemptors(now, out);
         self.schedule_replacement_nodes(now, out);
         let mut search = start_victim_search(&mut self.tables, now, self.preemption.next_search());
-        let (mut walk, mut awaited) = (PriorityWalk::new(&self.tables), BTreeSet::new());
+        let mut walk = PriorityWalk::new(&self.tables);
+        let mut awaited = BTreeSet::new();
         while (!self.tables.nodes.free.is_empty() || !search.queues.is_empty())
             && let Some(priority_key) = walk.next(&self.tables)
         {
@@ -233,7 +238,8 @@ impl Cluster {
         let eligibility = self.tables.pass.eligibility;
         let mut served = self.schedule_job(now, priority_key.id, scan_budget, out);
         if served != PlacementResult::Placed
-            && eligibility.is_some_and(|it| self.try_start_in_gap(now, it, scan_budget, out))
+            && let Some(eligibility) = eligibility
+            && self.try_start_in_gap(now, eligibility, scan_budget, out)
         {
             served = PlacementResult::Placed;
         }
@@ -245,39 +251,36 @@ impl Cluster {
     /// Schedules the jobs that have preempted before all others. Preempted MPI jobs that can continue with fewer ranks
     /// come next, and so keep the rest of their cores.
     fn schedule_preemptors(&mut self, now: Tick, out: &mut Vec<ClusterAction>) {
-        let claims: Vec<PriorityKey> =
+        let mut turns: Vec<PriorityKey> =
             self.tables.pass.claims.iter().map(|claim| claim.priority_key).collect();
-        let shrunk = self.preemption.take_shrunk_gangs();
-        for priority_key in claims
-            .into_iter()
-            .chain(shrunk.into_iter().filter_map(|id| self.tables.queues().priority_key(id)))
-            .collect::<Vec<_>>()
-        {
-            let had = self.tables.placement().cores_on_claimed_nodes(priority_key.id);
-            let mut may_start = self.tables.queues().is_still_pending(priority_key)
+        for id in self.preemption.take_shrunk_gangs() {
+            turns.extend(self.tables.queues().priority_key(id));
+        }
+        for priority_key in turns {
+            let id = priority_key.id;
+            let had = self.tables.placement().cores_on_claimed_nodes(id);
+            let mut scan_budget = NODE_SCANS_PER_PASS_MAX;
+            let was_eligible = self.tables.queues().is_still_pending(priority_key)
                 && self
-                    .schedule_if_eligible(
-                        now,
-                        priority_key,
-                        &mut BTreeSet::new(),
-                        &mut { NODE_SCANS_PER_PASS_MAX },
-                        out,
-                    )
+                    .schedule_if_eligible(now, priority_key, &mut BTreeSet::new(), &mut scan_budget, out)
                     .is_ok();
             // The job may have reached a limit with the cores that it just got.
-            may_start =
-                may_start && set_eligibility(&mut self.tables, priority_key, &mut BTreeSet::new()).is_ok();
+            let may_start =
+                was_eligible && set_eligibility(&mut self.tables, priority_key, &mut BTreeSet::new()).is_ok();
             self.tables.pass.eligibility = None;
-            claims::reduce_preemption_claim(&mut self.tables, priority_key.id, &had);
-            self.tables.pass.drop_backfill_reservations(priority_key.id);
-            let claim = self.tables.pass.claim_of(priority_key.id);
-            let is_unmet = claim.is_some_and(|claim| !claim.claimed.is_empty());
-            let is_pending = claim.is_some_and(|claim| self.preemption.is_claim_pending(&self.tables, claim));
+            claims::reduce_preemption_claim(&mut self.tables, id, &had);
+            self.tables.pass.drop_backfill_reservations(id);
+            let mut is_unmet = false;
+            let mut is_pending = false;
+            if let Some(claim) = self.tables.pass.claim_of(id) {
+                is_unmet = !claim.claimed.is_empty();
+                is_pending = self.preemption.is_claim_pending(&self.tables, claim);
+            }
             let continues = may_start && self.tables.queues().is_still_pending(priority_key);
             if continues && is_pending {
-                licenses::claim_licenses(&mut self.tables, priority_key.id, 0);
+                licenses::claim_licenses(&mut self.tables, id, 0);
             } else {
-                self.tables.pass.drop_claim(priority_key.id);
+                self.tables.pass.drop_claim(id);
                 // Victims that are still checkpointing are spared.
                 self.tables.pass.is_due |= is_pending;
                 // The job's victims have stopped in vain if another job reserves their nodes first.
@@ -291,22 +294,15 @@ impl Cluster {
     /// Offers free nodes to running scripts that have lost some, before waiting jobs reserve them. Such a job may wait
     /// for the end of the script, whose step waits for the node.
     fn schedule_replacement_nodes(&mut self, now: Tick, out: &mut Vec<ClusterAction>) {
-        for id in self.tables.queue_index.incomplete_allocations.iter().copied().collect::<Vec<_>>() {
+        let incomplete: Vec<JobId> = self.tables.queue_index.incomplete_allocations.iter().copied().collect();
+        for id in incomplete {
             if !self.tables.allocations().needs_replacement_node(id) {
                 self.tables.queue_index.incomplete_allocations.remove(&id);
-            } else if let Some(priority_key) = self
-                .tables
-                .queues()
-                .priority_key(id)
-                .filter(|priority_key| self.tables.queues().is_still_pending(*priority_key))
+            } else if let Some(priority_key) = self.tables.queues().priority_key(id)
+                && self.tables.queues().is_still_pending(priority_key)
             {
-                _ = self.schedule_if_eligible(
-                    now,
-                    priority_key,
-                    &mut BTreeSet::new(),
-                    &mut { NODE_SCANS_PER_PASS_MAX },
-                    out,
-                );
+                let mut scan_budget = NODE_SCANS_PER_PASS_MAX;
+                _ = self.schedule_if_eligible(now, priority_key, &mut BTreeSet::new(), &mut scan_budget, out);
                 // The script makes backfill reservations only in its regular turn.
                 self.tables.pass.drop_backfill_reservations(id);
             }

@@ -55,6 +55,14 @@ impl PassState {
         self.claims.retain(|claim| claim.priority_key.id != id);
     }
 
+    pub fn backfill_of(&self, id: JobId) -> Option<&BackfillReservation> {
+        self.backfill_reservations.iter().find(|reservation| reservation.job == id)
+    }
+
+    pub(super) fn previous_backfill_of(&self, id: JobId) -> Option<&BackfillReservation> {
+        self.previous_backfill.iter().find(|reservation| reservation.job == id)
+    }
+
     pub fn drop_backfill_reservations(&mut self, id: JobId) {
         self.backfill_reservations.retain(|reservation| reservation.job != id);
     }

@@ -1,8 +1,7 @@
 //! When running jobs are expected to free their resources. The list is kept from pass to pass.
 
-use crate::cluster::Tables;
 use crate::cluster::state::resource_amount::ResourceAmount;
-use crate::cluster::{JobId, NodeId};
+use crate::cluster::{JobId, NodeId, Tables};
 use dc_model::Tick;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -43,23 +42,27 @@ impl ExpectedReleases {
     }
 
     pub fn update(&mut self, tables: &Tables) {
-        let (running, now) = (&tables.queue_index.jobs_with_cores, tables.queue_index.now);
-        let (mut changed, mut releases) = (std::mem::take(&mut self.changed), Vec::new());
+        let running = &tables.queue_index.jobs_with_cores;
+        let now = tables.queue_index.now;
+        let mut changed = std::mem::take(&mut self.changed);
         if running.len() <= ALWAYS_RENEWED_JOBS_MAX {
             changed.extend(running);
-        } else if std::mem::replace(&mut self.renewed_at, now) != now {
+        } else if self.renewed_at != now {
+            self.renewed_at = now;
             let mut in_turn = running.range(self.next_renewed..).chain(running.range(..self.next_renewed));
             changed.extend(in_turn.by_ref().take(RENEWED_JOBS_MAX));
             self.next_renewed = in_turn.next().copied().unwrap_or(0);
         }
         for id in &changed {
             for node in self.nodes_by_job.remove(id).unwrap_or_default() {
-                self.by_node.entry(node).and_modify(|there| there.retain(|it| it.job != *id));
+                if let Some(there) = self.by_node.get_mut(&node) {
+                    there.retain(|release| release.job != *id);
+                }
             }
         }
-        tables
-            .queues()
-            .add_expected_releases(changed.iter().filter(|id| running.contains(id)), &mut releases);
+        let mut releases = Vec::new();
+        let changed_running = changed.iter().filter(|id| running.contains(id));
+        tables.queues().add_expected_releases(changed_running, &mut releases);
         for release in releases {
             self.nodes_by_job.entry(release.job).or_default().push(release.node);
             self.by_node.entry(release.node).or_default().push(release);
@@ -67,6 +70,9 @@ impl ExpectedReleases {
     }
 
     pub fn on_node(&self, node: NodeId) -> &[ExpectedRelease] {
-        self.by_node.get(&node).map_or(&[], Vec::as_slice)
+        match self.by_node.get(&node) {
+            Some(releases) => releases,
+            None => &[],
+        }
     }
 }

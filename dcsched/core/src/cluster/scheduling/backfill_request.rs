@@ -1,0 +1,172 @@
+//! What a pending job needs of the nodes that backfill could reserve, and how it fits on them at a given time.
+
+use super::backfill::WholeJobRequest;
+use super::backfill_candidate::{BackfillCandidate, capacity_of};
+use super::releases::ExpectedReleases;
+use crate::cluster::shape::{NodeOffer, ShapeDemand, ShapeLimits, choose_shape};
+use crate::cluster::state::resource_amount::ResourceAmount;
+use crate::cluster::{JobId, NodeId, Placement};
+use dc_job::node_pool::NodeCorePool;
+use dc_model::Tick;
+use dc_model::cluster::NodeRequest;
+
+/// What a pending job needs, as input for computing its backfill reservation.
+pub(super) struct BackfillRequest<'a> {
+    pub request: &'a NodeRequest,
+    pub whole: WholeJobRequest,
+    /// Memory and devices for each of [`WholeJobRequest::ranks`]; without ranks, for each node.
+    pub per_rank: ResourceAmount,
+    /// Takes the place of the two above for a script.
+    pub shape: Option<ShapeDemand>,
+}
+
+/// Fits a shape onto the candidate nodes at time `at`, like [`BackfillRequest::fit_on_nodes_at`].
+fn fit_shape_at<'a>(
+    demand: &ShapeDemand,
+    candidates: &'a [BackfillCandidate<'a>],
+    at: Tick,
+) -> Option<Vec<(&'a BackfillCandidate<'a>, ResourceAmount)>> {
+    // The offers are numbered by their candidates' positions, not by their nodes.
+    let mut offers = Vec::new();
+    for (index, candidate) in (0..).zip(candidates) {
+        if let Some(offer) = candidate.useful_offer_at(demand, at) {
+            offers.push(NodeOffer { node: index, ..offer });
+        }
+    }
+    let shape = choose_shape(demand, &offers, ShapeLimits::NONE)?;
+    let mut slots = Vec::with_capacity(shape.len());
+    for part in shape {
+        let candidate = &candidates[part.node as usize];
+        let amount = if demand.request.is_exclusive {
+            candidate.capacity()
+        } else {
+            // A job without a request needs some memory too.
+            ResourceAmount::new(part.cores, part.mem_bytes.max(1), &part.gres)
+        };
+        slots.push((candidate, amount));
+    }
+    Some(slots)
+}
+
+impl BackfillRequest<'_> {
+    /// Fits the job onto the first candidate nodes that have capacity at time `at`. Returns what it would take of each,
+    /// or `None` if they are not enough.
+    pub fn fit_on_nodes_at<'a>(
+        &self,
+        candidates: &'a [BackfillCandidate<'a>],
+        at: Tick,
+    ) -> Option<Vec<(&'a BackfillCandidate<'a>, ResourceAmount)>> {
+        let Self { request, whole, per_rank, shape } = self;
+        if let Some(demand) = shape {
+            return fit_shape_at(demand, candidates, at);
+        }
+        let mut left = whole.ranks.clone();
+        let mut slots = Vec::new();
+        let per_node = if request.ranks_per_node > 0 { request.ranks_per_node } else { u32::MAX };
+        let ranks_max = per_node.min(left.rank_count().div_ceil(whole.nodes_min.max(1) as u32));
+        let ranks_min = left.rank_count().checked_div(request.nodes_max).unwrap_or(1).max(1);
+        for candidate in candidates {
+            let all = candidate.cores;
+            let least = if whole.is_exclusive {
+                all
+            } else {
+                whole.cores_per_node.saturating_mul(ranks_min).clamp(1, all)
+            };
+            if candidate.free_cores_at(at) < least {
+                continue;
+            }
+            let free = candidate.free_resources_at(at);
+            let fitting = per_rank.fit_count(&free);
+            if fitting < ranks_min.min(per_rank.fit_count(&candidate.capacity())) {
+                continue;
+            }
+            let (ranks, cores) = left.place_ranks(free.cores, ranks_max.min(fitting));
+            let reserved_amount = if whole.is_exclusive {
+                free
+            } else {
+                per_rank.for_ranks(ranks.max(1), cores.max(whole.cores_per_node))
+            };
+            slots.push((candidate, reserved_amount));
+            if slots.len() >= whole.nodes_min && left.ranks.is_empty() {
+                return Some(slots);
+            }
+        }
+        None
+    }
+
+    /// Whether a node would be of use to the job if it were idle.
+    fn suits(&self, pool: &NodeCorePool) -> bool {
+        if pool.core_count() < self.whole.cores_per_node.max(1) {
+            return false;
+        }
+        match &self.shape {
+            Some(demand) if demand.request.has_gres() && pool.device_pool.all.is_empty() => false,
+            Some(demand) => demand.may_fit(pool.core_count(), pool.memory_bytes(), pool),
+            None => self.per_rank.fit_count(&capacity_of(pool)) > 0,
+        }
+    }
+}
+
+impl<'a> Placement<'a> {
+    pub(super) fn backfill_request(
+        self,
+        id: JobId,
+        request: &'a NodeRequest,
+        whole: WholeJobRequest,
+        shape: Option<ShapeDemand>,
+    ) -> BackfillRequest<'a> {
+        let jobs = self.tables.jobs();
+        let per_rank = if shape.is_some() {
+            ResourceAmount::default()
+        } else if whole.ranks.rank_count() > 0 {
+            self.needed_resources(id, whole.ranks.mem_bytes, 1)
+        } else if let Some(job) = jobs.decoded_job(id)
+            && job.spec().is_gang()
+        {
+            let demand = job.core_demand();
+            self.needed_resources(id, demand.piece_mem_bytes, self.ranks_per_piece(id, demand))
+        } else {
+            self.needed_resources(id, jobs.requested_memory_bytes(id), 1)
+        };
+        BackfillRequest { request, whole, per_rank, shape }
+    }
+
+    /// The nodes that a job could use. `reserved_on` gives what jobs before it will hold of a node, and until when.
+    pub(super) fn backfill_candidates<R: Iterator<Item = (Tick, &'a ResourceAmount)>>(
+        self,
+        id: JobId,
+        backfill_request: &BackfillRequest<'_>,
+        releases: &'a ExpectedReleases,
+        reserved_on: impl Fn(NodeId) -> R,
+    ) -> Vec<BackfillCandidate<'a>> {
+        let tables = self.tables;
+        let is_eligible = self.node_eligibility(id, backfill_request.request);
+        let mut nodes = Vec::new();
+        for (&node, live) in &tables.nodes.live {
+            if backfill_request.suits(&live.cores) && tables.nodes().is_node_usable(node) && is_eligible(node)
+            {
+                nodes.push((node, live));
+            }
+        }
+        if nodes.len() < backfill_request.whole.nodes_min {
+            return Vec::new();
+        }
+        let previous = tables.pass.previous_backfill_of(id);
+        let mut candidates = Vec::with_capacity(nodes.len());
+        for (node, live) in nodes {
+            let running = releases.on_node(node);
+            let mut busy = Vec::with_capacity(running.len() + tables.pass.backfill_reservations.len());
+            for release in running {
+                let has_whole_node = release.is_exclusive && tables.nodes().sole_job_on(node).is_some();
+                let amount = if has_whole_node { None } else { Some(&release.amount) };
+                busy.push((release.end.max(tables.queue_index.now + 1), amount));
+            }
+            for (end, amount) in reserved_on(node) {
+                busy.push((end, Some(amount)));
+            }
+            let was_reserved = matches!(previous, Some(previous) if previous.nodes.contains_key(&node));
+            candidates.push(BackfillCandidate::new(tables, node, live, was_reserved, busy));
+        }
+        candidates
+    }
+}

@@ -1,0 +1,248 @@
+//! What a job's queue, its reservation and maintenance allow it: on which nodes it may run, and for how long.
+
+use super::eligibility::JobEligibility;
+use crate::cluster::priority::policy::AllowList;
+use crate::cluster::priority::predict::{DurationEstimate, shorter, time_limit_ns};
+use crate::cluster::priority::queue_index::Subqueue;
+use crate::cluster::{JobId, JobKind, MaintenanceWindow, NodeId, SiteRules};
+use dc_model::Tick;
+
+impl<'a> SiteRules<'a> {
+    /// The fewest cores that a job can take now.
+    pub(crate) fn min_cores_to_start(self, id: JobId) -> u64 {
+        let entry = self.tables.durable.jobs.get(&id);
+        if let Some(held) = self.tables.durable.allocations.get(&id) {
+            let node_count = held.node_count() as u64;
+            let all = match entry {
+                Some(entry) => u64::from(entry.resource_request.scheduling.cores_min),
+                // An allocation of an earlier release has no job.
+                None => u64::from(held.request.cores.max(1)) * node_count,
+            };
+            return all * held.missing_node_count() as u64 / node_count;
+        }
+        if let Some(entry) = entry
+            && entry.resource_request.has_task_allocations()
+        {
+            return entry.resource_request.scheduling.cores_min.into();
+        }
+        let Some(live) = self.tables.jobs.live.get(&id) else { return 1 };
+        if live.is_gang() {
+            return live.core_demand().cores;
+        }
+        u64::from(live.core_demand().piece.max(1)) * u64::from(self.tables.placement().nodes_needed(id))
+    }
+
+    /// How long a job would hold its cores if it started in this subqueue's queue; see [`SiteRules::core_holding_duration`].
+    /// `None` if the job has started in another of its queues during this pass, or its time limit is too long for this
+    /// one.
+    pub(super) fn duration_in_subqueue(self, id: JobId, subqueue: &Subqueue) -> Option<DurationEstimate> {
+        let index = &self.tables.queue_index;
+        let jobs = self.tables.jobs();
+        let mut length = self.core_holding_duration(id);
+        let Some(entry) = self.tables.durable.jobs.get(&id) else { return Some(length) };
+        let request = &entry.resource_request;
+        if request.policy().queues.is_empty() {
+            return Some(length);
+        }
+        if !jobs.is_queue_undecided(id) {
+            return if subqueue.pending.contains(&id) { Some(length) } else { None };
+        }
+        let account_and_queue = index.account_and_queue(subqueue);
+        if request.policy().has_default_time {
+            let default_ns = index.policy.default_time_ns(account_and_queue, subqueue.class.qos);
+            length.limit_ns = shorter(default_ns, self.reservation_left_ns(id));
+            return Some(length);
+        }
+        let mut limit_ns = time_limit_ns(request);
+        if jobs.decoded_kind(id) == Some(JobKind::Array) {
+            limit_ns = self.tables.queues().subtask_duration(id).limit_ns.or(limit_ns);
+        }
+        // The limit of an undecoded array was checked at its submission.
+        if limit_ns.is_some() || jobs.decoded_job(id).is_some() {
+            index.policy.check_time_limit(account_and_queue, subqueue.class.qos, limit_ns).ok()?;
+        }
+        Some(length)
+    }
+
+    /// The time until the end of the reservation that a job names.
+    fn reservation_left_ns(self, id: JobId) -> Option<u64> {
+        let index = &self.tables.queue_index;
+        if index.policy.operator_reservations.is_empty() {
+            return None;
+        }
+        let reservation = index.subqueue_of(id)?.class.reservation?;
+        Some(index.calendar.reservation_window(reservation).end.saturating_sub(index.now))
+    }
+
+    /// How long a job would hold cores that it gets now.
+    pub(super) fn core_holding_duration(self, id: JobId) -> DurationEstimate {
+        let mut length = self.remaining_duration(id);
+        length.limit_ns = shorter(length.limit_ns, self.reservation_left_ns(id));
+        length
+    }
+
+    fn remaining_duration(self, id: JobId) -> DurationEstimate {
+        let queues = self.tables.queues();
+        if self.tables.jobs().can_yield_cores(id) {
+            return queues.subtask_duration(id);
+        }
+        let wanted = match self.tables.durable.jobs.get(&id) {
+            Some(entry) => u64::from(entry.resource_request.scheduling.cores),
+            None => 0,
+        };
+        let mut cores = match self.tables.jobs.live.get(&id) {
+            Some(live) => u64::from(live.node_shares.cores()),
+            None => 0,
+        };
+        let least = self.min_cores_to_start(id);
+        let mut free_nodes = self.tables.nodes.free.iter();
+        while cores.max(least) < wanted
+            && let Some(free) = free_nodes.next()
+        {
+            cores += u64::from(free.cores());
+        }
+        let whole = queues.job_duration(id, cores.max(least));
+        let started_at = queues.time_limit_start(id);
+        let now = self.tables.queue_index.now;
+        let mut remaining = DurationEstimate::default();
+        if whole.predicted_ns.is_some() {
+            remaining.predicted_ns = Some(whole.expected_end(started_at, now) - now);
+        }
+        if let Some(limit_ns) = whole.limit_ns {
+            remaining.limit_ns = Some(started_at.saturating_add(limit_ns).saturating_sub(now));
+        }
+        remaining
+    }
+
+    fn is_node_selected(self, nodes: &AllowList<String>, node: NodeId) -> bool {
+        if *nodes == AllowList::All {
+            return true;
+        }
+        let Some(node_record) = self.tables.durable.nodes.get(&node) else { return false };
+        nodes.contains(&node_record.name)
+    }
+
+    pub(crate) fn queue_has_node(self, queue: usize, node: NodeId) -> bool {
+        self.is_node_selected(&self.tables.queue_index.policy.queues[queue].nodes, node)
+    }
+
+    /// Sizes of the nodes that providers can add to a queue. Such nodes belong to the queues that have all nodes.
+    pub(crate) fn on_demand_node_sizes(self, queue: usize) -> &'a [(u32, u64)] {
+        if self.tables.queue_index.policy.queues[queue].nodes == AllowList::All {
+            &self.tables.nodes.on_demand.sizes
+        } else {
+            &[]
+        }
+    }
+
+    /// Whether the rules would let a job use a node that a provider adds.
+    pub(crate) fn may_use_new_node(self, id: JobId) -> bool {
+        let index = &self.tables.queue_index;
+        let has_all_nodes = |subqueue: &Subqueue| index.policy.queues[subqueue.queue].nodes == AllowList::All;
+        if index.subqueue_of(id).is_some() && !index.subqueues_of(id).any(has_all_nodes) {
+            return false;
+        }
+        if let Some(entry) = self.tables.durable.jobs.get(&id)
+            && !index.policy.allows_new_nodes(entry.resource_request.policy())
+        {
+            return false;
+        }
+        self.blocking_rule_text(id).is_none()
+    }
+
+    /// Whether a node is in the queue and the reservation of a subqueue.
+    pub(crate) fn subqueue_has_node(self, subqueue: &Subqueue, node: NodeId) -> bool {
+        if !self.queue_has_node(subqueue.queue, node) {
+            return false;
+        }
+        let Some(at) = subqueue.class.reservation else { return true };
+        self.is_node_selected(&self.tables.queue_index.policy.operator_reservations[at].nodes, node)
+    }
+
+    /// Whether a job's queue and reservation allow a node. An allocation keeps its nodes when they leave the queue.
+    pub(crate) fn is_node_in_job_queue(self, id: JobId, node: NodeId) -> bool {
+        let index = &self.tables.queue_index;
+        let is_allowed = match &self.tables.pass.eligibility {
+            Some(JobEligibility { priority_key, .. }) if priority_key.id == id => {
+                self.subqueue_has_node(&index.subqueues[priority_key.subqueue], node)
+            }
+            _ => {
+                let mut subqueues = index.subqueues_of(id).peekable();
+                subqueues.peek().is_none() || subqueues.any(|subqueue| self.subqueue_has_node(subqueue, node))
+            }
+        };
+        is_allowed || self.tables.allocations().is_inside_allocation(id)
+    }
+
+    pub(crate) fn is_reserved_now(self, node: NodeId) -> bool {
+        let index = &self.tables.queue_index;
+        index.calendar.maintenance.iter().any(|window| {
+            window.reservation.is_some()
+                && window.during.contains(&index.now)
+                && self.is_node_selected(&window.nodes, node)
+        })
+    }
+
+    /// The end of the last maintenance that keeps a job from starting on a node at this time.
+    pub(super) fn maintenance_blocks_until(
+        self,
+        eligibility: &JobEligibility,
+        node: NodeId,
+        start: Tick,
+    ) -> Option<Tick> {
+        let mut until = None;
+        for window in &self.tables.queue_index.calendar.maintenance {
+            let length_ns = eligibility.duration_bound_ns();
+            if window.blocks_start((eligibility.uid, eligibility.reservation), start, length_ns)
+                && self.is_node_selected(&window.nodes, node)
+            {
+                until = until.max(Some(window.during.end));
+            }
+        }
+        until
+    }
+
+    /// Whether the cores of a subtask that has ended go back to the cluster, for the next pass to assign.
+    pub(crate) fn must_yield_cores(self, id: JobId, node: NodeId) -> bool {
+        let jobs = self.tables.jobs();
+        let has_lost_turn =
+            self.tables.queues().job_ahead_of(id).is_some() || self.is_forbidden_by_policy(id, node);
+        if has_lost_turn && jobs.can_yield_cores(id) {
+            return true;
+        }
+        if self.tables.allocations.has_any_of_tasks(id) {
+            return true;
+        }
+        self.tables.occupancies.is_tracked(node)
+            && jobs.allocation_of(id).is_none()
+            && jobs.decoded_kind(id) == Some(JobKind::Array)
+    }
+
+    /// Whether the site's rules would refuse a job the cores that it has on a node.
+    pub(crate) fn is_forbidden_by_policy(self, id: JobId, node: NodeId) -> bool {
+        let index = &self.tables.queue_index;
+        let Some(subqueue) = index.subqueue_of(id) else { return false };
+        index.calendar.queue_opens_at(subqueue.queue, index.now) > index.now
+            || index.exhausted_budget(subqueue, || self.tables.queues().needs_gpus(id)).is_some()
+            || subqueue.limit_counters.iter().any(|at| index.limit_counters[*at].is_exceeded())
+            || subqueue.class.licenses.iter().any(|license| self.is_license_overdrawn(*license))
+            || self.tables.admission().check_array_memory(id, subqueue.queue).is_err()
+            || !self.subqueue_has_node(subqueue, node)
+            || !self.meets_constraint(id, node)
+            || self.blocking_maintenance(id, node).is_some()
+    }
+
+    /// The maintenance or reservation that keeps a job from starting on a node now.
+    pub(crate) fn blocking_maintenance(self, id: JobId, node: NodeId) -> Option<&'a MaintenanceWindow> {
+        let index = &self.tables.queue_index;
+        let all = index.calendar.maintenance.iter();
+        let mut windows = all.filter(|window| self.is_node_selected(&window.nodes, node)).peekable();
+        // Most nodes have no window, and need no prediction.
+        windows.peek()?;
+        let uid = self.tables.durable.jobs.get(&id)?.uid;
+        let length = self.core_holding_duration(id);
+        let length_ns = length.limit_ns.or(length.predicted_ns);
+        let named = index.subqueue_of(id).and_then(|subqueue| subqueue.class.reservation);
+        windows.find(|window| window.blocks_start((uid, named), index.now, length_ns))
+    }
+}
