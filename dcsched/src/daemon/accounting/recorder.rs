@@ -15,7 +15,7 @@ use dc_model::{JobEndState, Outcome, Record, SubtaskId, exit};
 use dcsched_accounting::ledger::UsageLedger;
 use dcsched_accounting::monitor::UsageMonitor;
 use dcsched_accounting::record::{AccountingRecord, ResourcesUsed, TickAndUnixTime};
-use dcsched_core::cluster::{Cluster, JobId, JobMeter, JobView};
+use dcsched_core::cluster::{Cluster, JobId, JobView};
 
 const SIGKILL: u8 = 9;
 

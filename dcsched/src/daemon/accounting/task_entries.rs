@@ -7,7 +7,6 @@ use dc_job::job::SubtaskPhase;
 use dc_model::cluster::query::accounting::{AccountingEntry, NOT_ENDED_MS};
 use dc_model::job::Array;
 use dc_model::{JobEndState, Outcome, SubtaskId};
-use dcsched_core::cluster::JobMeter;
 
 /// Maximum number of ranges of array indices in one accounting entry. Each takes up to 33 bytes of its text.
 const RANGES_PER_ENTRY_MAX: usize = 30;

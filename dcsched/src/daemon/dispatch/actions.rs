@@ -13,7 +13,7 @@ use dc_model::cluster::{ClusterRecord, MoveNote, ToNode};
 use dc_model::wire::ToStarter;
 use dc_model::{JobUuid, Record};
 use dcsched_core::cluster::{Cluster, ClusterAction, JobId, NodeId, is_large_job};
-use tracing::{debug, info, warn};
+use tracing::{info, warn};
 
 /// Logs the decisions that an operator may look for.
 fn log_decision(core: &Cluster, decision: &ClusterRecord) {

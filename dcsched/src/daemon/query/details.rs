@@ -16,9 +16,7 @@ use dc_model::cluster::query::detail::{
 use dc_model::cluster::{BilledResources, Hold, ResourceRequest, ToClient};
 use dc_model::job::Array;
 use dc_model::{GresCounts, SubtaskId, Tick};
-use dcsched_core::cluster::{
-    JobId, JobMeter, JobView, NodeId, ScriptNode, UNMET_DEPENDENCY_PREFIX, is_large_job,
-};
+use dcsched_core::cluster::{JobId, JobView, NodeId, ScriptNode, UNMET_DEPENDENCY_PREFIX, is_large_job};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Size limit of one page of job details. A page ends with the job that takes its estimated size above this.
