@@ -101,7 +101,6 @@ fn invariants_hold_under_all_faults() {
         "starters' sockets broken",
         "nodes killed",
         "nodes suspended",
-        "nodes forgotten",
         "links cut",
         "twins turned away",
         "ranks resumed",
@@ -113,6 +112,13 @@ fn invariants_hold_under_all_faults() {
         "jobs requeued",
     ];
     check_seeds("with all faults", seeds(60), FaultRates::ALL, &expected);
+}
+
+/// About one seed in forty forgets a node, because the operator must pick one that is lost.
+#[test]
+fn invariants_hold_when_a_node_is_forgotten() {
+    let counts = run_seeds("that forget a node", 103..104, FaultRates::ALL);
+    assert!(counts.contains_key("nodes forgotten"));
 }
 
 #[test]
