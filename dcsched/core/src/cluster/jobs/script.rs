@@ -184,6 +184,9 @@ impl Cluster {
             {
                 // An srun or salloc cannot be requeued, and would keep its nodes without ever starting.
                 let why = "one of its nodes has failed or was drained before it could start".to_owned();
+                if let Some(live) = self.tables.jobs.require_live_mut(id) {
+                    live.faults_mut().is_node_down = true;
+                }
                 self.stop_job(now, id, StopReason::Error, why, out);
             } else if !jobs.has_active_attempts(id) {
                 self.perform(now, [Request::RequeueJob(id)], out);

@@ -47,7 +47,7 @@ pub(crate) struct JobNodeFaults {
     /// The reason to report should the job fail: why a rank could not be launched.
     pub failure_reason: String,
     pub memory_retries: MemoryRetries,
-    /// The job is stopped because an operator has set one of its nodes down.
+    /// The job is stopped because one of its nodes is down, or cannot start it.
     pub is_node_down: bool,
 }
 
