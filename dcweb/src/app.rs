@@ -131,10 +131,7 @@ impl WebApp {
 
     pub fn server_info(&self) -> Info {
         let cluster = self.scheduler_client().ok().map(|cluster| {
-            let name = cluster.query(|connection| match connection.version() >= dc_model::VERSION_6 {
-                true => connection.cluster_setup(geteuid().as_raw()).map(|setup| setup.name),
-                false => connection.all_nodes(&()).map(|_| String::new()),
-            });
+            let name = cluster.query(|connection| Ok(connection.cluster_setup(geteuid().as_raw())?.name));
             let error = name.as_ref().err().map(HttpError::to_string);
             ClusterInfo { name: name.unwrap_or_default(), connected: error.is_none(), error }
         });

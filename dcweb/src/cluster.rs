@@ -67,8 +67,7 @@ impl WebSchedulerClient {
     /// Opens a separate connection to the scheduler, for a request that must not be repeated or that takes long.
     pub fn connect(&self) -> Result<SchedulerConnection> {
         self.refuse_privileged_site()?;
-        let mut connection = SchedulerConnection::connect(&self.target)?;
-        connection.require_batch_support()?;
+        let connection = SchedulerConnection::connect(&self.target)?;
         let is_own =
             || getsockopt(&connection, PeerCredentials).is_ok_and(|peer| peer.uid() == geteuid().as_raw());
         self.is_operator.fetch_or(connection.is_local() && is_own(), Ordering::Relaxed);
@@ -101,8 +100,7 @@ impl WebSchedulerClient {
         Ok(answer?)
     }
 
-    /// Like [`WebSchedulerClient::query`], but a refusal is `None`: the scheduler is too old for the question, or keeps no
-    /// such data.
+    /// Like [`WebSchedulerClient::query`], but a refusal is `None`: the scheduler keeps no such data.
     pub fn query_if_supported<T>(
         &self,
         question: impl Fn(&mut SchedulerConnection) -> SchedulerResult<T>,

@@ -157,7 +157,7 @@ pub fn fetch_current_jobs(cluster: &WebSchedulerClient, ids: &[u64]) -> Result<H
         for include_steps in [false, true] {
             let is_missing = |id: &u64| details.iter().all(|detail: &JobDetail| detail.id != *id);
             let ids: Vec<_> = rows.iter().map(|row| row.id).filter(is_missing).collect();
-            if !ids.is_empty() && connection.version() >= dc_model::VERSION_6 {
+            if !ids.is_empty() {
                 let selection =
                     JobDetailFilter { ids, include_ended: true, include_steps, ..JobDetailFilter::default() };
                 details.extend(connection.job_details(selection)?);

@@ -73,7 +73,7 @@ fn view_of_ended_job(cluster: &WebSchedulerClient, id: u64) -> Result<Option<Web
 fn start_watching(cluster: &WebSchedulerClient, id: u64) -> Result<Arc<Mutex<WebJobView>>> {
     let mut connection = cluster.connect()?;
     let attached = connection.watch(JobRef::Id(id)).map_err(|error| match error {
-        ClusterError::Refused { text, .. } if connection.has_usage() => HttpError::not_found(format!(
+        ClusterError::Refused { text, .. } => HttpError::not_found(format!(
             "job {id} has no history, or it has made room for newer ones: {text}"
         )),
         error => error.into(),

@@ -69,14 +69,6 @@ pub enum ClusterError {
     /// A request was sent but not answered, and is not safe to repeat.
     #[error("{0}; the outcome is unknown: check whether the request took effect before repeating it")]
     OutcomeUnknown(Box<ClusterError>),
-    #[error("the scheduler at {place} is of a release without dcbatch: it must be upgraded first")]
-    TooOld { place: String },
-    #[error(
-        "the scheduler at {place} must be upgraded for --constraint, --qos, --reservation, --licenses and several queues"
-    )]
-    PolicyUnsupported { place: String },
-    #[error("the scheduler at {place} must be upgraded for this form of --dependency")]
-    DependencyUnsupported { place: String },
     /// A message could not be sent.
     #[error("a node's key may not ask for this: run the command on a host where this user has a key")]
     NotWithNodeKey,

@@ -21,8 +21,7 @@ impl JobState {
             .chain(JobEndState::ALL.map(Self::Ended))
     }
 
-    /// Reads the state of a listed job. Schedulers before version 6 call every end "ended", and later ones may use
-    /// unknown names; then the exit status decides.
+    /// Reads the state of a listed job. A later scheduler may use an unknown name; then the exit status decides.
     #[must_use]
     pub fn from_row(row: &JobRow) -> Self {
         if let Some(state) = Self::all().find(|state| state.word() == row.state) {

@@ -42,4 +42,4 @@ pub use syntax::bind::{CpuBind, CpuBindOption};
 pub use syntax::distribution::RankDistribution;
 pub use syntax::restart_on::{RestartCause, RestartCauseSet};
 pub use syntax::timespec::{TimeSpec, TimeSpecError};
-pub use versions::{PROTOCOL_VERSIONS, ProtocolVersions, VERSION_6, VERSION_7, VERSION_8};
+pub use versions::{PROTOCOL_VERSIONS, ProtocolVersions, VERSION_8};

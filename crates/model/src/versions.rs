@@ -13,13 +13,7 @@ pub struct ProtocolVersions {
 }
 
 /// The protocol versions that this release supports.
-pub const PROTOCOL_VERSIONS: ProtocolVersions = ProtocolVersions { newest: 8, oldest: 4 };
-
-/// The first version with lease terms, journal positions, `--no-requeue` and changes of running jobs.
-pub const VERSION_6: u16 = 6;
-
-/// The first version with copies of results, nodes' clocks, receipts for output and `--no-kill`.
-pub const VERSION_7: u16 = 7;
+pub const PROTOCOL_VERSIONS: ProtocolVersions = ProtocolVersions { newest: 8, oldest: 7 };
 
 /// The first version with `--checkpoint-done`, `--test-restart`, `--stall` and `--mpi=torch`.
 pub const VERSION_8: u16 = 8;

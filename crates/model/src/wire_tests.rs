@@ -306,8 +306,9 @@ fn basic_starter_messages_match_golden_bytes() {
     assert_eq!(bytes, [10, 0, 0, 0, 3, 1, 0, 0, 0, 2, 0, 0, 0, 15]);
     bytes.clear();
     FromStarter::Ready { pid: 0x0102 }.encode(&mut bytes);
-    assert_eq!(bytes, [9, 0, 0, 0, 65, crate::PROTOCOL_VERSIONS.newest as u8, 0, 4, 0, 2, 1, 0, 0]);
-    assert_eq!(FromStarter::decode(65, &[6, 0, 4, 0, 2, 1, 0, 0]), Ok(FromStarter::Ready { pid: 0x0102 }));
+    assert_eq!(bytes, [9, 0, 0, 0, 65, crate::PROTOCOL_VERSIONS.newest as u8, 0, 7, 0, 2, 1, 0, 0]);
+    assert_eq!(FromStarter::decode(65, &[7, 0, 4, 0, 2, 1, 0, 0]), Ok(FromStarter::Ready { pid: 0x0102 }));
+    assert_eq!(FromStarter::decode(65, &[6, 0, 4, 0, 2, 1, 0, 0]), Err(DecodeError::Unknown("version")));
     bytes.clear();
     let output = OutputFrame {
         subtask: SubtaskId(1),
@@ -337,7 +338,6 @@ fn version_6_messages_match_golden_bytes() {
         let mut bytes = Vec::new();
         message.encode(&mut bytes);
         assert_eq!(&bytes[4..], golden);
-        assert!(message.is_supported_by(6) && !message.is_supported_by(5));
         assert_eq!(ToStarter::decode(golden[0], &golden[1..]), Ok(message));
     }
     let (paused, mut bytes) = (FromStarter::Paused { length_ns: 1, age_ns: 2 }, Vec::new());
@@ -383,7 +383,7 @@ fn fence_chunk_fields_are_appended_to_version_5() {
     assert_eq!(ToStarter::decode(bytes[4], &bytes[5..]), Ok(piece));
 }
 
-/// All messages of version 5, one for each line. Later versions write the same, except for the version's number.
+/// All messages of version 5, one for each line. Later versions write the same, except for the numbers of their versions.
 #[test]
 fn all_starter_messages_match_golden_bytes() {
     let mut lines = String::new();
@@ -391,6 +391,7 @@ fn all_starter_messages_match_golden_bytes() {
         let mut bytes = bytes.to_vec();
         if [1, 0x20, 65, 0x60].contains(&bytes[4]) {
             bytes[5] = 5;
+            bytes[7] = 4;
         }
         lines.extend(bytes.iter().map(|b| format!("{b:02x}")));
         lines.push('\n');

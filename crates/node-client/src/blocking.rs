@@ -210,11 +210,6 @@ impl<'a> BlockingConn<'a> {
         Some((self.conn.as_fd(), flags))
     }
 
-    /// The newest protocol version of the other side.
-    pub fn peer_protocol_version(&mut self) -> u16 {
-        self.conn.session().peer_versions().map_or(0, |theirs| theirs.newest)
-    }
-
     /// Sends a keepalive if one is due: for callers busy with something else.
     pub fn send_keep_alive_if_due(&mut self, now: u64) -> Result<(), BlockingConnError> {
         if now.saturating_sub(self.last_sent_ns) >= KEEP_ALIVE_INTERVAL_NS {

@@ -150,11 +150,6 @@ impl JobStreamClient {
         self.is_up
     }
 
-    /// Whether the node's version sends [`JobStreamEvent::Fetched`].
-    pub fn reports_fetched_streams(&mut self) -> bool {
-        self.conn.session().peer_versions().is_some_and(|versions| versions.newest >= dc_model::VERSION_7)
-    }
-
     /// Notifies the node that the job has ended everywhere. [`JobStreamEvent::Exhausted`] follows once it has no more
     /// output.
     pub fn notify_job_ended(&mut self) -> Result<(), JobStreamError> {

@@ -216,9 +216,7 @@ impl NodeDaemon {
                     self.agent.on_starter_connected(&mut self.system, job, reached, now);
                 }
                 WorkerMessage::ListJobs { number } => {
-                    if self.agent.is_accepted()
-                        && self.system.uplink.scheduler_version() >= dc_model::VERSION_7
-                    {
+                    if self.agent.is_accepted() {
                         self.agent.send(&mut self.system, &FromNode::ListJobs { number }, now);
                     } else {
                         self.system.notify_logins(super::logins::LoginEvent::NotAsked(number));

@@ -20,7 +20,6 @@ use std::path::PathBuf;
 /// A job that has passed this node's checks, and whose directory and starter can now be created.
 #[derive(Debug)]
 pub struct PreparedNodeJob {
-    id: u64,
     uid: u32,
     record: Vec<u8>,
     /// The job's own directory for checkpoints and results, if it has one.
@@ -108,7 +107,6 @@ impl AgentHost for NodeSystem {
 
     fn prepare_job(
         &mut self,
-        id: u64,
         uid: u32,
         record: Vec<u8>,
         hello: &mut StarterHello,
@@ -148,7 +146,7 @@ impl AgentHost for NodeSystem {
             hello.spool = spool.as_os_str().as_bytes().to_vec();
         }
         let files = job_files::localize_broadcast_paths(hello, &self.state.job_dir(uuid));
-        Ok(PreparedNodeJob { id, uid, record, own_spool, files, script_memory: hello.host.script_memory })
+        Ok(PreparedNodeJob { uid, record, own_spool, files, script_memory: hello.host.script_memory })
     }
 
     fn open(&mut self, uuid: JobUuid, open: PreparedNodeJob, number: u64) -> NodeJobDir {
@@ -175,7 +173,7 @@ impl AgentHost for NodeSystem {
         let copies = opening.own_spool.is_none().then(|| self.copies.clone());
         copies.iter().for_each(|copies| copies.on_job_opening(&job_dir));
         let files = self.broadcast_files(open.files, open.uid);
-        self.open_job((uuid, open.id, open.uid), move || {
+        self.workers.start(move || {
             let on_record = |record: &_| copies.iter().for_each(|copies| copies.on_job_record(record));
             let opened = job_setup::open_job(&opening, &files, on_record);
             if let (Ok(_), Some(copies)) = (&opened, &copies) {
@@ -288,7 +286,6 @@ impl AgentHost for NodeSystem {
     fn on_job_gone(&mut self, job: JobUuid) {
         self.remove_reader_marker(job);
         self.checks.unkillable.on_job_gone(job);
-        self.occupancies.on_starter_gone(job, clock::boottime_ns());
     }
 
     fn on_welcome(&mut self, now: u64) -> Option<FromNode> {

@@ -252,11 +252,7 @@ impl JobStreamSession<'_> {
     /// Handles a job that has no starter here. Until the job has ended one may still appear.
     fn on_no_starter(&mut self) -> Result<(), PeerConnectionEnd> {
         if std::mem::take(&mut self.job_ended) {
-            let versions = self.conn.session().peer_versions();
-            let reads_receipts = versions.is_some_and(|it| it.newest >= dc_model::VERSION_7);
-            let receipts =
-                reads_receipts.then(|| self.receipts.fetched_by_others(self.request.job, self.number));
-            self.unsent_receipts = Some(receipts.unwrap_or_default());
+            self.unsent_receipts = Some(self.receipts.fetched_by_others(self.request.job, self.number));
         }
         Ok(())
     }

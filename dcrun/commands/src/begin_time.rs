@@ -1,6 +1,5 @@
 //! Parses `--begin`, a job's earliest start time, in sbatch's formats and the user's time zone.
 
-use dc_model::VERSION_7;
 use dc_model::cluster::Waits;
 use dc_model::syntax::timespec;
 use jiff::civil::{DateTime, Time};
@@ -24,14 +23,6 @@ pub(crate) fn parse_begin_time(given: &str, now: &Zoned) -> Result<u64, String> 
 /// returned unchanged.
 pub(crate) fn relative_begin_to_delay(given: &str, at_ns: u64) -> u64 {
     if given.starts_with("now") { at_ns.saturating_sub(now_ns()) | Waits::RELATIVE_BEGIN_FLAG } else { at_ns }
-}
-
-/// Converts a begin time to the form that a scheduler of this protocol version understands.
-pub fn encode_begin_for_version(begin_ns: u64, version: u16) -> u64 {
-    match begin_ns.checked_sub(Waits::RELATIVE_BEGIN_FLAG) {
-        Some(delay_ns) if version < VERSION_7 => now_ns().saturating_add(delay_ns),
-        _ => begin_ns,
-    }
 }
 
 fn now_ns() -> u64 {

@@ -257,7 +257,6 @@ fn cancel_array_tasks(
     done: &mut CancelReport,
 ) -> Result<(), CliError> {
     for (job, tasks) in arrays {
-        connection.require_batch_support()?;
         match connection.request_text(|request| FromClient::CancelTasks { request, job, tasks }) {
             Err(ClusterError::Refused { text, .. }) => {
                 done.failures.entry(CancelFailure::Refused(text)).or_default().push(job)

@@ -3,14 +3,13 @@
 use super::batch::shape::{COUNT_MAX, parse_node_count_range};
 use super::ctl::print_scheduler_answer;
 use super::{CliError, CommandPrinter, SchedulerArgs, begin_time, filter};
-use dc_client::SchedulerConnection;
+use dc_model::GresCounts;
 use dc_model::cluster::{
     Change, FromClient, Hold, MemoryRequest, PolicyChange, PolicyOptionTexts, PolicyRequest, SchedulingInfo,
     SizeChange, Waits,
 };
 use dc_model::job::Array;
 use dc_model::syntax::timespec;
-use dc_model::{GresCounts, VERSION_6, VERSION_7};
 use dc_sys::files::escaped;
 use jiff::Zoned;
 use std::sync::Arc;
@@ -73,36 +72,16 @@ fn send_job_change(
         return Err(CliError::message("say which jobs: dcqueue lists their numbers"));
     }
     let mut connection = sched.connect()?;
-    connection.require_batch_support()?;
-    requests.iter().try_for_each(|(_, change)| require_change_support(&mut connection, change))?;
     dcrun_run::signals::block_sigterm_inside_job();
     let mut status = 0;
     for (jobs, change) in requests {
-        let begin_ns =
-            change.begin_ns.map(|ns| begin_time::encode_begin_for_version(ns, connection.version()));
-        let change = Box::new(Change { begin_ns, ..change });
+        let change = Box::new(change);
         status = status.max(print_scheduler_answer(
             printer,
             connection.request_text(|request| FromClient::Change { request, jobs, change }),
         )?);
     }
     Ok(status)
-}
-
-/// Fails if the scheduler's protocol version is too old for this job change, which it would misread.
-pub fn require_change_support(connection: &mut SchedulerConnection, change: &Change) -> Result<(), CliError> {
-    connection.require_policy_support(change.policy.is_some())?;
-    let new = [
-        ("priority", change.priority.is_some(), VERSION_6),
-        ("a single task", change.tasks.is_some(), VERSION_6),
-        ("this dependency", change.others.as_ref().is_some_and(Waits::needs_version_6), VERSION_6),
-        ("a new size", change.size.is_some(), VERSION_7),
-        ("throttle", change.ranks_max.is_some(), VERSION_7),
-    ];
-    match new.into_iter().find(|(_, is_used, since)| *is_used && connection.version() < *since) {
-        Some((what, ..)) => Err(CliError::message(format!("{what}: the scheduler must be upgraded for it"))),
-        None => Ok(()),
-    }
 }
 
 /// Parses one KEY=VALUE argument of `dcctl update` and adds it to `change`.

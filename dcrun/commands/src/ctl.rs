@@ -214,11 +214,6 @@ fn set_nodes_drained(
 ) -> Result<u8, CliError> {
     let (reason, nodes) = (check_reason(reason)?, filter::expand_hosts(lists)?);
     let mut connection = sched.connect()?;
-    if moves_jobs && connection.version() < dc_model::VERSION_7 {
-        return Err(CliError::message(
-            "--move: the scheduler is of an older release: upgrade it, or drain without --move",
-        ));
-    }
     let answer =
         connection.request_text(|request| FromClient::Drain { request, nodes, drain, reason, moves_jobs });
     print_scheduler_answer(printer, answer)

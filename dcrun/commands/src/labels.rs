@@ -33,7 +33,7 @@ impl LabelFilter {
         listed: impl Iterator<Item = [&'a String; 2]>,
         printer: &mut CommandPrinter<'_>,
     ) -> Result<(), CliError> {
-        if self.is_empty() || connection.require_batch_support().is_err() {
+        if self.is_empty() {
             return Ok(());
         }
         let (queues, shares) = connection.queues_and_shares()?;

@@ -28,14 +28,11 @@ pub(crate) struct JobRequest {
     pub ended_ms: Option<u64>,
 }
 
-/// Fetches the requests of the selected jobs. There are none if the scheduler is too old to tell them.
+/// Fetches the requests of the selected jobs.
 pub(crate) fn fetch_requests(
     connection: &mut SchedulerConnection,
     selection: JobDetailFilter,
 ) -> Result<BTreeMap<u64, JobRequest>, ClusterError> {
-    if connection.version() < dc_model::VERSION_6 {
-        return Ok(BTreeMap::new());
-    }
     Ok(connection.job_details(selection)?.iter().map(|job| (job.id, request_of(job))).collect())
 }
 

@@ -20,7 +20,6 @@ const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);
 #[derive(Clone, Copy, PartialEq)]
 enum FakeNodeBehaviour {
     Usual,
-    Version5,
     /// The node drops its first reply, as after a restart of its dcd.
     Forgetful,
 }
@@ -45,10 +44,8 @@ fn run_fake_node(
     all: &[u8],
     answered: &AtomicU32,
 ) -> FenceNodeStats {
-    let part = MpiFence {
-        accepts_chunks: kind != FakeNodeBehaviour::Version5,
-        ..MpiFence::unchunked(FENCE_ID, nodes, part_of(node.number))
-    };
+    let part =
+        MpiFence { accepts_chunks: true, ..MpiFence::unchunked(FENCE_ID, nodes, part_of(node.number)) };
     let mut frame = Vec::new();
     FromStarter::Fence(part).encode(&mut frame);
     let part = FromNode::Report { job: uuid(1), starter: 1, seq: 0, frame };
@@ -88,7 +85,6 @@ fn run_fake_node(
                     assert_eq!(piece.bytes_before as usize, at);
                     let length = all.len() - at - piece.bytes_after as usize;
                     assert!(piece.bytes == all[at..][..length], "wrong bytes after {at}");
-                    assert!(kind != FakeNodeBehaviour::Version5 || length == all.len());
                     (at, has_news) = ((at + length) % all.len(), true);
                     if at == 0 && !std::mem::take(&mut forgets) && std::mem::take(&mut waits) {
                         answered.fetch_add(1, Ordering::Relaxed);
@@ -153,12 +149,4 @@ fn large_fence_uses_one_copy_and_loses_no_lease() {
     });
     // A copy for each node would be 125 MiB with 32 nodes, and 2,000 MiB with 128.
     assert!(peak_mib < if nodes <= 32 { 80 } else { 200 }, "{peak_mib} MiB");
-}
-
-#[test]
-fn version_5_node_gets_fence_reply_in_one_piece() {
-    run_address_exchange(
-        8,
-        |number| if number == 3 { FakeNodeBehaviour::Version5 } else { FakeNodeBehaviour::Usual },
-    );
 }

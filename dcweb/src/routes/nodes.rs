@@ -183,11 +183,9 @@ fn task_indices(
 
 fn node_detail(cluster: &WebSchedulerClient, name: &str) -> Result<NodeDetail> {
     let row = find_node(cluster, name)?;
-    let is_known = |connection: &mut dc_client::SchedulerConnection| {
-        connection.version() >= dc_model::VERSION_6 && !row.state.is_placeholder()
-    };
+
     let NodeCores { topology, running } = cluster.query(|connection| {
-        if is_known(connection) { connection.node_cores(row.number) } else { Ok(NodeCores::default()) }
+        if row.state.is_placeholder() { Ok(NodeCores::default()) } else { connection.node_cores(row.number) }
     })?;
     let ids: BTreeSet<_> = running.iter().map(|occupant| occupant.job).collect();
     let jobs = job_list::fetch_current_jobs(cluster, &Vec::from_iter(ids))?;

@@ -132,13 +132,7 @@ impl AgentHost for SimMachine {
         Ok(())
     }
 
-    fn prepare_job(
-        &mut self,
-        _: u64,
-        _: u32,
-        _: Vec<u8>,
-        _: &mut StarterHello,
-    ) -> Result<(), JobOpenRefusal> {
+    fn prepare_job(&mut self, _: u32, _: Vec<u8>, _: &mut StarterHello) -> Result<(), JobOpenRefusal> {
         Ok(())
     }
 

@@ -69,13 +69,6 @@ impl SchedulerConnection {
     /// Subscribes to a job as an observer: like [`SchedulerConnection::attach`], but without any effect on the job.
     /// Times in the records stay on the scheduler's time axis.
     pub fn watch(&mut self, job: JobRef) -> Result<JobAttachment, ClusterError> {
-        if self.version() < dc_model::VERSION_6 {
-            let text = "the scheduler is of a release that cannot show a job live: it must be upgraded first";
-            return Err(ClusterError::Refused {
-                exit_status: dc_model::exit::DC_ERROR,
-                text: text.to_owned(),
-            });
-        }
         let answer = self.round_trip(|request| FromClient::Watch { request, job, after: 0 }, &())?;
         match JobAttachment::from_answer(answer) {
             Some(attachment) => {
@@ -92,9 +85,6 @@ impl SchedulerConnection {
         job: JobRef,
         signals: &impl InterruptSource,
     ) -> Result<JobAttachment, ClusterError> {
-        if self.version() < dc_model::VERSION_6 {
-            return self.attach(job, signals);
-        }
         let answer = self.round_trip(|request| FromClient::Watch { request, job, after: 0 }, signals)?;
         match JobAttachment::from_answer(answer) {
             Some(attachment) => Ok(JobAttachment { is_passive: true, ..attachment }),
@@ -272,11 +262,6 @@ impl JobSubscription {
         let (descriptor, timeout) = self.poll_interest();
         // Errors such as EINTR are ignored: the next `pump` checks what has arrived.
         let _ = poll(&mut [descriptor], PollTimeout::try_from(timeout).unwrap_or(PollTimeout::MAX));
-    }
-
-    /// The newest protocol version that the scheduler understands; `None` while it is unreachable.
-    pub fn version(&mut self) -> Option<u16> {
-        self.link.version()
     }
 
     #[must_use]

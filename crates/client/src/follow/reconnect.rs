@@ -81,10 +81,6 @@ impl ReconnectingLink {
         self.connection.is_some()
     }
 
-    pub fn version(&mut self) -> Option<u16> {
-        self.connection.as_mut().map(SchedulerConnection::version)
-    }
-
     pub fn send(&mut self, message: impl FnOnce(u64) -> FromClient) {
         self.last_request_id += 1;
         self.unsent.push_back(message(self.last_request_id));

@@ -69,7 +69,7 @@ pub(super) fn open_job(
         (None, JobRef::Id(id)) => Some(id),
         (None, JobRef::Uuid(_)) => None,
     };
-    if let Some(id) = ended_id.filter(|_| connection.has_usage())
+    if let Some(id) = ended_id
         && let Some(history) = connection.job_history(JobOrTask::whole(id), true)?
     {
         let is_whole = history.records.as_ref().is_some_and(|it| !it.is_truncated);

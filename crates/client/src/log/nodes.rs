@@ -1,10 +1,10 @@
 //! Asks nodes for pieces of output files, and for the output that they hold for a dcrun.
 
 use crate::nodes::NodeConnector;
+use dc_model::JobUuid;
 use dc_model::cluster::data::{FilePiece, HeldOutput};
 use dc_model::cluster::{DataReply, DataRequest, NodeRow, NodeState};
 use dc_model::wire::OutputPosition;
-use dc_model::{JobUuid, VERSION_7};
 use dc_net::LinkConn;
 use dc_node_client::blocking::{BlockingConn, BlockingConnError};
 use dc_node_client::output_file::{open_regular, read_piece};
@@ -150,11 +150,7 @@ impl NodeOutputReader {
             self.connector.as_ref().filter(|_| node.state != NodeState::Lost).ok_or("it is lost")?;
         let address = connector.resolve_address(node).map_err(|error| error.to_string())?;
         let mut conn = dc_node_client::dial::dial(&address).map_err(|error| error.to_string())?;
-        let mut line =
-            BlockingConn::dialled(&mut conn, CONNECT_TIMEOUT_NS).map_err(|error| error.to_string())?;
-        if line.peer_protocol_version() < VERSION_7 {
-            return Err("its dcd is of an older release: upgrade it".to_owned());
-        }
+        BlockingConn::dialled(&mut conn, CONNECT_TIMEOUT_NS).map_err(|error| error.to_string())?;
         Ok(conn)
     }
 }

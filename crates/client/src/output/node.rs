@@ -70,8 +70,6 @@ pub struct OutputSourceNode {
     pub expects_all: bool,
     /// Another client got output that this one expected.
     pub has_gap: bool,
-    /// Whether the node's dc release is too old to report which output was fetched before this client attached.
-    pub lacks_fetch_history: bool,
     has_submitted: bool,
     /// When to try connecting again.
     pub retry_at: Instant,
@@ -95,7 +93,6 @@ impl OutputSourceNode {
             is_taken_by_other_client: false,
             expects_all: config.has_submitted && !config.may_have_run_before,
             has_gap: false,
-            lacks_fetch_history: false,
             has_submitted: config.has_submitted,
             retry_at: now,
             retry_delay: NODE_RETRY_DELAY_MIN,
@@ -199,9 +196,7 @@ impl OutputSourceNode {
             {
                 self.lost_output("another dcrun has attached to the job, and got it", false)
             }
-            RemainingOutput::Nothing
-                if self.is_drained && self.outstanding.is_missing_output() && !self.lacks_fetch_history =>
-            {
+            RemainingOutput::Nothing if self.is_drained && self.outstanding.is_missing_output() => {
                 self.lost_output("the node does not have it any more", false)
             }
             left => left,

@@ -190,7 +190,7 @@ impl<F: Fn(OutputReaderEvent)> JobOutputReader<F> {
     /// Counts the failed attempts whose output no node has delivered, among those whose launch records a state snapshot
     /// replaced.
     fn count_missed_failures(&self) -> usize {
-        if self.config.streams_per_attempt == 0 || self.nodes.values().any(|node| node.lacks_fetch_history) {
+        if self.config.streams_per_attempt == 0 {
             return 0;
         }
         let given = |subtask| -> usize {
@@ -451,11 +451,7 @@ impl<F: Fn(OutputReaderEvent)> JobOutputReader<F> {
                         ends.iter().map(|end| self.config.stream_key(end.subtask, end.attempt, end.rank));
                     keys.for_each(|key| node.outstanding.on_last_frame(key));
                 }
-                JobStreamEvent::Exhausted => {
-                    node.is_drained = true;
-                    node.lacks_fetch_history =
-                        !self.config.has_submitted && !stream.reports_fetched_streams();
-                }
+                JobStreamEvent::Exhausted => node.is_drained = true,
                 JobStreamEvent::AttachedElsewhere => {
                     (node.is_taken_by_other_client, node.expects_all) = (true, true);
                     if !std::mem::replace(&mut self.has_reported_other_client, true) {

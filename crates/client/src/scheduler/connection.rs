@@ -5,7 +5,7 @@ use super::leader::BackgroundLeaderSearch;
 use crate::{ClusterError, InterruptSource, SchedulerTarget};
 use dc_config::ServiceEndpoint;
 use dc_leader::{LEADER_SILENCE_TIMEOUT, LeaderConnection, now_ns};
-use dc_model::cluster::client::{ALLOCATIONS_SINCE_VERSION, NODE_COMMAND_KINDS};
+use dc_model::cluster::client::NODE_COMMAND_KINDS;
 use dc_model::cluster::{FromClient, ToClient};
 use dc_net::{LinkConn, LinkEvent};
 use nix::poll::PollFlags;
@@ -163,18 +163,6 @@ impl SchedulerConnection {
             Some(versions) => versions.newest,
             None => 0,
         }
-    }
-
-    /// Fails if the scheduler is too old to have batch scripts, queues and accounting.
-    pub fn require_batch_support(&mut self) -> Result<(), ClusterError> {
-        let is_recent = self.version() >= ALLOCATIONS_SINCE_VERSION;
-        if is_recent { Ok(()) } else { Err(ClusterError::TooOld { place: self.place.clone() }) }
-    }
-
-    /// Fails if the scheduler is so old that it would ignore a job's [`dc_model::cluster::PolicyRequest`].
-    pub fn require_policy_support(&mut self, is_wanted: bool) -> Result<(), ClusterError> {
-        let is_ignored = is_wanted && self.version() < dc_model::VERSION_6;
-        if is_ignored { Err(ClusterError::PolicyUnsupported { place: self.place.clone() }) } else { Ok(()) }
     }
 
     pub(crate) fn next_request_id(&mut self) -> u64 {

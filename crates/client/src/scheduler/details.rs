@@ -8,14 +8,7 @@ use dc_model::cluster::script_run::ScriptRunState;
 use dc_model::cluster::{FromClient, SchedulerQuery, ToClient};
 
 impl SchedulerConnection {
-    fn query_since_version_6(&mut self, query: SchedulerQuery) -> Result<ToClient, ClusterError> {
-        if self.version() < dc_model::VERSION_6 {
-            let text = "the scheduler is of a release without Slurm's commands: it must be upgraded first";
-            return Err(ClusterError::Refused {
-                exit_status: dc_model::exit::DC_ERROR,
-                text: text.to_owned(),
-            });
-        }
+    pub(super) fn query(&mut self, query: SchedulerQuery) -> Result<ToClient, ClusterError> {
         self.round_trip(|request| FromClient::Query { request, query }, &())
     }
 
@@ -24,7 +17,7 @@ impl SchedulerConnection {
         let mut all = Vec::new();
         loop {
             let ToClient::Details { mut jobs, next, held, .. } =
-                self.query_since_version_6(SchedulerQuery::Details(selection.clone()))?
+                self.query(SchedulerQuery::Details(selection.clone()))?
             else {
                 return self.unexpected_answer();
             };
@@ -42,18 +35,10 @@ impl SchedulerConnection {
         &mut self,
         ids: &[u64],
     ) -> Result<(PriorityFactors, Vec<Option<PriorityFactors>>), ClusterError> {
-        if self.version() < dc_model::VERSION_7 {
-            let text =
-                "the scheduler is of a release that does not list priorities: it must be upgraded first";
-            return Err(ClusterError::Refused {
-                exit_status: dc_model::exit::DC_ERROR,
-                text: text.to_owned(),
-            });
-        }
         let (mut all, mut pages) = (Vec::new(), ids.chunks(SchedulerQuery::LABEL_JOBS_MAX));
         loop {
             let query = SchedulerQuery::Priorities(pages.next().unwrap_or_default().to_vec());
-            let ToClient::Priorities { weights, jobs, .. } = self.query_since_version_6(query)? else {
+            let ToClient::Priorities { weights, jobs, .. } = self.query(query)? else {
                 return self.unexpected_answer();
             };
             all.extend(jobs);
@@ -63,19 +48,16 @@ impl SchedulerConnection {
         }
     }
 
-    /// Fetches the expected starts of the first pending jobs; none from a scheduler that predicts none.
+    /// Fetches the expected starts of the first pending jobs.
     pub fn expected_starts(&mut self) -> Result<Vec<ExpectedStart>, ClusterError> {
-        if self.version() < dc_model::VERSION_7 {
-            return Ok(Vec::new());
-        }
-        match self.query_since_version_6(SchedulerQuery::Starts)? {
+        match self.query(SchedulerQuery::Starts)? {
             ToClient::Starts { starts, .. } => Ok(starts),
             _ => self.unexpected_answer(),
         }
     }
 
     pub fn node_cores(&mut self, node: u32) -> Result<NodeCores, ClusterError> {
-        match self.query_since_version_6(SchedulerQuery::Cores { node })? {
+        match self.query(SchedulerQuery::Cores { node })? {
             ToClient::Cores { cores, .. } => Ok(cores),
             _ => self.unexpected_answer(),
         }
@@ -83,7 +65,7 @@ impl SchedulerConnection {
 
     /// Fetches the cluster's name, limits and accounts, as the user `uid` sees them.
     pub fn cluster_setup(&mut self, uid: u32) -> Result<ClusterInfo, ClusterError> {
-        match self.query_since_version_6(SchedulerQuery::ClusterInfo { uid })? {
+        match self.query(SchedulerQuery::ClusterInfo { uid })? {
             ToClient::ClusterInfo { setup, .. } => Ok(setup),
             _ => self.unexpected_answer(),
         }

@@ -5,16 +5,7 @@ use dc_model::cluster::query::members::{FailoverMemberRow, FailoverRequest};
 use dc_model::cluster::{FromClient, ToClient};
 
 impl SchedulerConnection {
-    fn require_failover_support(&mut self) -> Result<(), ClusterError> {
-        if self.version() >= dc_model::VERSION_6 {
-            return Ok(());
-        }
-        let text = "the scheduler is of a release without fail-over".to_owned();
-        Err(ClusterError::Refused { exit_status: dc_model::exit::DC_ERROR, text })
-    }
-
     pub fn failover_members(&mut self) -> Result<Vec<FailoverMemberRow>, ClusterError> {
-        self.require_failover_support()?;
         match self
             .round_trip(|request| FromClient::Failover { request, order: FailoverRequest::List }, &())?
         {
@@ -25,7 +16,6 @@ impl SchedulerConnection {
 
     /// Asks the leader to hand over to this member, or to any if the name is empty. Returns the next leader's name.
     pub fn hand_over(&mut self, to: String) -> Result<String, ClusterError> {
-        self.require_failover_support()?;
         self.request_text(|request| FromClient::Failover { request, order: FailoverRequest::HandOver { to } })
     }
 }

@@ -2,7 +2,7 @@
 
 use crate::{ClusterError, InterruptSource, SchedulerConnection};
 use dc_model::SubtaskId;
-use dc_model::cluster::client::{ALLOCATIONS_SINCE_VERSION, JobRef};
+use dc_model::cluster::client::JobRef;
 use dc_model::cluster::cron::{self, NextCronRun};
 use dc_model::cluster::query::accounting::{
     AccountingEntry, AccountingQuery, AccountingTotals, JOBS_PER_PAGE,
@@ -47,10 +47,6 @@ impl SchedulerConnection {
         named: &[String],
         signals: &impl InterruptSource,
     ) -> Result<Vec<NodeRow>, ClusterError> {
-        self.require_policy_support(policy.is_some())?;
-        if self.version() < ALLOCATIONS_SINCE_VERSION {
-            return self.all_nodes(signals);
-        }
         let query = match policy {
             Some(policy) => SchedulerQuery::NodesFor(scheduling.clone(), Box::new(policy.clone())),
             None => SchedulerQuery::Nodes(scheduling.clone()),
@@ -77,7 +73,6 @@ impl SchedulerConnection {
     }
 
     pub fn queues_and_shares(&mut self) -> Result<(Vec<QueueRow>, Vec<ShareRow>), ClusterError> {
-        self.require_batch_support()?;
         match self
             .round_trip(|request| FromClient::Query { request, query: SchedulerQuery::QueueStatus }, &())?
         {
@@ -86,12 +81,8 @@ impl SchedulerConnection {
         }
     }
 
-    /// Fetches the cluster's node features, QOS, licenses and reservations. They are empty if the scheduler is too old
-    /// to have them.
+    /// Fetches the cluster's node features, QOS, licenses and reservations.
     pub fn site_policy(&mut self) -> Result<SiteStatus, ClusterError> {
-        if self.version() < dc_model::VERSION_6 {
-            return Ok(SiteStatus::default());
-        }
         match self.round_trip(|request| FromClient::Query { request, query: SchedulerQuery::Site }, &())? {
             ToClient::Site { site, .. } => Ok(*site),
             _ => self.unexpected_answer(),
@@ -100,20 +91,16 @@ impl SchedulerConnection {
 
     /// Fetches the active alarms.
     pub fn alarms(&mut self) -> Result<Vec<dc_model::cluster::query::alarms::AlarmRow>, ClusterError> {
-        if self.version() < dc_model::VERSION_6 {
-            let text = "the scheduler is of a release without alarms: it must be upgraded first".to_owned();
-            return Err(ClusterError::Refused { exit_status: dc_model::exit::DC_ERROR, text });
-        }
         match self.round_trip(|request| FromClient::Query { request, query: SchedulerQuery::Alarms }, &())? {
             ToClient::Alarms { alarms, .. } => Ok(alarms),
             _ => self.unexpected_answer(),
         }
     }
 
-    /// Fetches each job's queue and account. The names are empty if the scheduler is too old to have them.
+    /// Fetches each job's queue and account.
     pub fn job_queues_and_accounts(&mut self, rows: &[JobRow]) -> Result<Vec<[String; 2]>, ClusterError> {
-        let (mut all, has_labels) = (Vec::new(), self.version() >= ALLOCATIONS_SINCE_VERSION);
-        for rows in rows.chunks(SchedulerQuery::LABEL_JOBS_MAX).filter(|_| has_labels) {
+        let mut all = Vec::new();
+        for rows in rows.chunks(SchedulerQuery::LABEL_JOBS_MAX) {
             let query = SchedulerQuery::Labels(rows.iter().map(|row| row.id).collect());
             match self.round_trip(|request| FromClient::Query { request, query }, &())? {
                 ToClient::Labels { jobs, .. } => all.extend(jobs),
@@ -230,13 +217,7 @@ impl SchedulerConnection {
     pub fn accounting_sums(&mut self, query: AccountingQuery) -> Result<Vec<AccountingTotals>, ClusterError> {
         let rows =
             |answer| if let ToClient::AccountingTotals { sums, .. } = answer { Some(sums) } else { None };
-        let mut sums =
-            self.collect_pages(|request| FromClient::Accounting { request, query: Box::new(query) }, rows)?;
-        if self.version() <= dc_model::VERSION_6 {
-            // Such a scheduler charges core time.
-            sums.iter_mut().for_each(|sum| sum.billing_ms = sum.core_ms);
-        }
-        Ok(sums)
+        self.collect_pages(|request| FromClient::Accounting { request, query: Box::new(query) }, rows)
     }
 
     pub fn next_cron_runs(

@@ -106,7 +106,6 @@ impl SchedulerConnection {
         );
         if let Some((job, task)) = self.own_job
             && is_needed
-            && self.version() >= dc_model::VERSION_7
         {
             self.send(&InJob { job, task })?;
         }
@@ -116,12 +115,8 @@ impl SchedulerConnection {
     /// Sends an operator's order, and returns the scheduler's account of it.
     ///
     /// # Errors
-    /// Fails if the scheduler refuses the order, is too old for it, or does not answer.
+    /// Fails if the scheduler refuses the order or does not answer.
     pub fn send_order(&mut self, order: OperatorOrder) -> Result<String, ClusterError> {
-        if self.version() < dc_model::VERSION_7 {
-            let text = "the scheduler must be upgraded for this command".to_owned();
-            return Err(ClusterError::Refused { exit_status: 1, text });
-        }
         self.request_text(|request| FromClient::Operate { request, order })
     }
 

@@ -100,7 +100,6 @@ impl PreparedSubmission {
 
     /// Queues the submit request, and returns its id.
     fn enqueue_request(&self, connection: &mut SchedulerConnection) -> Result<u64, ClusterError> {
-        connection.require_request_support(&self.resource_request)?;
         let (Self { idempotency_key, resource_request, record, .. }, request) =
             (self.clone(), connection.next_request_id());
         connection
@@ -198,7 +197,6 @@ impl SchedulerConnection {
         mut resource_request: ResourceRequest,
         mut record: JobRecord,
     ) -> Result<Option<String>, ClusterError> {
-        self.require_request_support(&resource_request)?;
         resource_request.scheduling.subtasks = record.subtasks.len();
         // The scheduler checks a trial in its main loop, so only an array's first task is sent.
         record.subtasks = JobSubtasks::from_list(record.subtasks.iter().take(1).cloned()).unwrap_or_default();
@@ -209,14 +207,6 @@ impl SchedulerConnection {
         };
         let text = self.request_text(|request| FromClient::Query { request, query })?;
         Ok(Some(text).filter(|text| !text.is_empty()))
-    }
-
-    /// Fails if the scheduler is so old that it would misread the resource request.
-    fn require_request_support(&mut self, resource_request: &ResourceRequest) -> Result<(), ClusterError> {
-        if resource_request.waits.needs_version_6() && self.version() < dc_model::VERSION_6 {
-            return Err(ClusterError::DependencyUnsupported { place: self.place().to_owned() });
-        }
-        self.require_policy_support(resource_request.policy.is_some())
     }
 
     fn wait_for_acceptance(

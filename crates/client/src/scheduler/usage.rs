@@ -2,26 +2,16 @@
 
 use crate::{ClusterError, SchedulerConnection};
 use dc_model::cluster::query::history::{JobHistory, JobOrTask, JobUsage, JobUsageFilter, NodeUsage};
-use dc_model::cluster::{FromClient, SchedulerQuery, ToClient};
+use dc_model::cluster::{SchedulerQuery, ToClient};
 
 impl SchedulerConnection {
-    /// Whether the scheduler measures jobs and keeps their history.
-    #[must_use]
-    pub fn has_usage(&mut self) -> bool {
-        self.version() >= dc_model::VERSION_7
-    }
-
-    fn query_usage(&mut self, query: SchedulerQuery) -> Result<ToClient, ClusterError> {
-        self.round_trip(|request| FromClient::Query { request, query }, &())
-    }
-
     /// Fetches the usage of running jobs and their tasks, ordered by job and task. Jobs are missing until their first
-    /// sample, and all without [`Self::has_usage`].
+    /// sample.
     pub fn job_usage(&mut self, mut filter: JobUsageFilter) -> Result<Vec<JobUsage>, ClusterError> {
         let mut all = Vec::new();
-        while self.has_usage() {
+        loop {
             let ToClient::JobUsage { jobs, next, .. } =
-                self.query_usage(SchedulerQuery::JobUsage(filter.clone()))?
+                self.query(SchedulerQuery::JobUsage(filter.clone()))?
             else {
                 return self.unexpected_answer();
             };
@@ -32,16 +22,13 @@ impl SchedulerConnection {
         Ok(all)
     }
 
-    /// Fetches the usage of these nodes, or of all if `names` is empty. Nothing without [`Self::has_usage`].
+    /// Fetches the usage of these nodes, or of all if `names` is empty.
     pub fn node_usage(
         &mut self,
         names: Vec<String>,
         with_series: bool,
     ) -> Result<Vec<NodeUsage>, ClusterError> {
-        if !self.has_usage() {
-            return Ok(Vec::new());
-        }
-        match self.query_usage(SchedulerQuery::NodeUsage { names, with_series })? {
+        match self.query(SchedulerQuery::NodeUsage { names, with_series })? {
             ToClient::NodeUsage { nodes, .. } => Ok(nodes),
             _ => self.unexpected_answer(),
         }
@@ -54,14 +41,7 @@ impl SchedulerConnection {
         of: JobOrTask,
         with_records: bool,
     ) -> Result<Option<JobHistory>, ClusterError> {
-        if !self.has_usage() {
-            let text = "the scheduler is of a release without the history of jobs: it must be upgraded first";
-            return Err(ClusterError::Refused {
-                exit_status: dc_model::exit::DC_ERROR,
-                text: text.to_owned(),
-            });
-        }
-        match self.query_usage(SchedulerQuery::History { of, with_records })? {
+        match self.query(SchedulerQuery::History { of, with_records })? {
             ToClient::History { history, .. } => Ok(history.map(|it| *it)),
             _ => self.unexpected_answer(),
         }

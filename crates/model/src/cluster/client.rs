@@ -61,9 +61,6 @@ pub const LIST_NODES_KIND: u8 = 0x45;
 pub const NODE_COMMAND_KINDS: [u8; 13] =
     [0x42, 0x43, LIST_NODES_KIND, 0x46, 0x47, 0x48, 0x49, 0x4e, 0x51, 0x57, 0x58, 0x5b, 0x5e];
 
-/// The first protocol version with [`FromClient::ListAllocationNodes`] and [`ResourceRequest::own_allocation`].
-pub const ALLOCATIONS_SINCE_VERSION: u16 = 5;
-
 /// The message kinds that dcsched may send to a client.
 pub const TO_CLIENT_KINDS: &[MessageKindSpec] = &[
     (0x60, "accepted", 64),
@@ -139,7 +136,7 @@ pub enum FromClient {
         after: u64,
     },
     /// Subscribes to a job's records like [`FromClient::Attach`], but without any effect on the job: a watcher does not
-    /// count as the job's attached client, and is never asked to merge. Since version 6.
+    /// count as the job's attached client, and is never asked to merge.
     Watch {
         request: u64,
         job: JobRef,
@@ -160,7 +157,7 @@ pub enum FromClient {
         /// Only jobs in one of these states, named as in lists; empty: any state.
         states: Vec<String>,
     },
-    /// Cancels tasks of an array. Since version [`ALLOCATIONS_SINCE_VERSION`].
+    /// Cancels tasks of an array.
     CancelTasks {
         request: u64,
         job: u64,
@@ -190,7 +187,7 @@ pub enum FromClient {
         /// How long ago the step began.
         ran_ns: u64,
     },
-    /// Changes pending jobs atomically: all or none. Since version [`ALLOCATIONS_SINCE_VERSION`].
+    /// Changes pending jobs atomically: all or none.
     Change {
         request: u64,
         jobs: Vec<u64>,
@@ -219,7 +216,7 @@ pub enum FromClient {
         job: JobUuid,
         subtasks: Vec<SubtaskId>,
     },
-    /// The merge failed and rejected these results: a resume must compute them again. Since version 6.
+    /// The merge failed and rejected these results: a resume must compute them again.
     ResultsRefused {
         job: JobUuid,
         subtasks: Vec<SubtaskId>,
@@ -227,13 +224,12 @@ pub enum FromClient {
     ListNodes {
         request: u64,
     },
-    /// Lists the nodes of an allocation, with the cores that it holds there. Since version
-    /// [`ALLOCATIONS_SINCE_VERSION`].
+    /// Lists the nodes of an allocation, with the cores that it holds there.
     ListAllocationNodes {
         request: u64,
         allocation: u64,
     },
-    /// Queries queues, jobs or the site. Since version [`ALLOCATIONS_SINCE_VERSION`].
+    /// Queries queues, jobs or the site.
     Query {
         request: u64,
         query: SchedulerQuery,
@@ -281,18 +277,17 @@ pub enum FromClient {
     Reload {
         request: u64,
     },
-    /// Lists or controls the fail-over members. Since version 6.
+    /// Lists or controls the fail-over members.
     Failover {
         request: u64,
         order: super::query::members::FailoverRequest,
     },
-    /// Queries the accounting database. Since version [`ALLOCATIONS_SINCE_VERSION`].
+    /// Queries the accounting database.
     Accounting {
         request: u64,
         query: Box<AccountingQuery>,
     },
-    /// A request about cron tables. The reply is the table's previous text, or the next runs. Since version
-    /// [`ALLOCATIONS_SINCE_VERSION`].
+    /// A request about cron tables. The reply is the table's previous text, or the next runs.
     Cron {
         request: u64,
         action: cron::CronRequest,

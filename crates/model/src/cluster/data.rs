@@ -216,7 +216,6 @@ pub enum DataRequest {
         job: JobUuid,
     },
     /// Requests a [`DataReply::Backtrace`] of each thread of the job's ranks on this node, then [`DataReply::Done`].
-    /// This message and those below exist since version 6.
     Stacks {
         job: JobUuid,
     },

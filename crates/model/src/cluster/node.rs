@@ -226,11 +226,11 @@ pub enum ToNode {
     },
     /// Renews the node's lease, counted from the sending of the heartbeat with this number.
     Lease { number: u64 },
-    /// What the node does with its ranks when its lease expires. Follows [`ToNode::Welcome`]. Since version 6.
+    /// What the node does with its ranks when its lease expires. Follows [`ToNode::Welcome`].
     Terms(LeaseTerms),
-    /// The journal position to store for the next [`NodeRegisterMessage`]. Since version 6.
+    /// The journal position to store for the next [`NodeRegisterMessage`].
     Position(SchedulerPosition),
-    /// The job was preempted: its next launches need the checkpoints that other nodes have. Since version 6.
+    /// The job was preempted: its next launches need the checkpoints that other nodes have.
     FetchCheckpoints { job: JobUuid },
     /// The node passes its copies of checkpoints on, and runs its reboot program. May be repeated. Since version 7.
     Reboot,

@@ -21,8 +21,7 @@ pub struct MpiFence {
     /// How many nodes take part.
     pub nodes: u32,
     pub bytes: Vec<u8>,
-    /// Set in a node's contribution if the reply may come in chunks. A dcd or starter of version 5 does not set or
-    /// forward this flag.
+    /// Set in a node's contribution; a scheduler of protocol 7 sends the reply in chunks only then.
     pub accepts_chunks: bool,
     /// In a chunk: how many bytes of the reply precede it, and how many follow.
     pub bytes_before: u32,
@@ -35,9 +34,6 @@ impl MpiFence {
     pub const NODE_BYTES_MAX: usize = 7 << 20;
     /// The maximum size of all nodes' contributions to a fence together, in bytes.
     pub const BYTES_MAX: usize = 32 << 20;
-    /// The maximum size of all contributions to a fence together, in bytes, if a node accepts no chunks: the reply must
-    /// fit into one message.
-    pub const UNCHUNKED_BYTES_MAX: usize = 14 << 20;
 
     #[must_use]
     pub fn unchunked(id: MpiFenceId, nodes: u32, bytes: Vec<u8>) -> Self {

@@ -47,7 +47,7 @@ pub struct StarterHello {
 pub enum OpenMpSetup {
     /// Sets nothing: the user's own settings apply.
     Unchanged = 0,
-    /// The rank has CPUs of its own. They are one OpenMP place; a starter of protocol 6 makes a place of each core.
+    /// The rank has CPUs of its own. They are one OpenMP place.
     Places = 1,
     /// Other ranks share the rank's CPUs, which are one place for every starter.
     OnePlace = 2,
@@ -214,21 +214,7 @@ impl ToStarter {
     /// Whether a starter or dcd of this version can read the message.
     #[must_use]
     pub fn is_supported_by(&self, version: u16) -> bool {
-        if matches!(self, Self::Silence { .. }) {
-            return version >= crate::VERSION_8;
-        }
-        if matches!(self, Self::Gpus(_) | Self::Suspend { .. }) {
-            return version >= crate::VERSION_7;
-        }
-        version >= crate::VERSION_6
-            || !matches!(
-                self,
-                Self::LeaseTerms(_)
-                    | Self::Resume
-                    | Self::StderrNotice { .. }
-                    | Self::Save { .. }
-                    | Self::TimeLimit { .. }
-            )
+        version >= crate::VERSION_8 || !matches!(self, Self::Silence { .. })
     }
 
     /// Appends the message to `out` as a frame.

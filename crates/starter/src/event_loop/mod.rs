@@ -291,7 +291,7 @@ impl Starter {
             }
             StarterTimer::CheckKilled => {
                 let reports = self.leftovers.check_killed(job, table, timers);
-                if self.serve.is_some() && control.client_version() >= dc_model::versions::VERSION_7 {
+                if self.serve.is_some() {
                     for report in &reports {
                         control.send(report);
                     }

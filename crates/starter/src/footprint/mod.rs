@@ -88,9 +88,7 @@ impl FootprintWatch {
         control: &mut ControlSocket,
         timers: &mut StarterTimers,
     ) {
-        if let Some(report) = self.launchers.search(table, timers, now)
-            && control.client_version() >= dc_model::versions::VERSION_7
-        {
+        if let Some(report) = self.launchers.search(table, timers, now) {
             control.send(&report);
         }
     }

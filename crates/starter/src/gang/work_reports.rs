@@ -71,9 +71,7 @@ impl LocalGang {
                 ranks.extend(work_of_rank(slot, attempt, effects.table, slots));
             }
         }
-        if effects.control.client_version() >= dc_model::versions::VERSION_7 {
-            effects.control.send(&FromStarter::Work { attempt, ranks });
-        }
+        effects.control.send(&FromStarter::Work { attempt, ranks });
         let age = self.started_at.elapsed().unwrap_or_default();
         Some((age / AGE_PER_INTERVAL).max(WORK_REPORT_INTERVAL_MIN))
     }

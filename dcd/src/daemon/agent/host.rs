@@ -35,7 +35,6 @@ pub trait AgentHost {
     /// job's starter.
     fn prepare_job(
         &mut self,
-        id: u64,
         uid: u32,
         record: Vec<u8>,
         hello: &mut StarterHello,

@@ -21,7 +21,7 @@ impl<H: AgentHost> NodeAgent<H> {
         now: u64,
     ) {
         let uuid = hello.job;
-        let open = match host.prepare_job(id, uid, record, &mut hello) {
+        let open = match host.prepare_job(uid, record, &mut hello) {
             Ok(opening) => PendingJobOpen { opening, hello, orders: Vec::new() },
             Err(JobOpenRefusal { why, is_user_denied: of_user }) => {
                 warn!(job = %uuid, "cannot set up the job: {why}");

@@ -151,7 +151,6 @@ impl NodeDaemon {
             && is_sure
             && agent.is_accepted()
             && !system.settings.is_ephemeral
-            && system.uplink.scheduler_version() >= dc_model::VERSION_7
             && system.checks.reported_pass.replace(health_resume) != Some(health_resume)
         {
             agent.send(system, &FromNode::ChecksPassed { health_resume }, now);

@@ -2,7 +2,6 @@
 //! docs/design/occupancy-states.md has the table.
 
 mod files;
-mod protocol_6;
 mod table;
 
 pub use table::NodeOccupancies;
@@ -27,13 +26,9 @@ impl NodeDaemon {
                 OccupancyStage::BeforeProlog if self.may_run_prolog(entry) => {
                     self.start_hook(number, JobHook::Prolog)
                 }
-                OccupancyStage::Running if entry.is_of_protocol_6 && entry.record.end.is_none() => {
-                    self.end_if_job_is_gone(number, now)
-                }
                 OccupancyStage::Running if self.epilog_due_ns(entry).is_some_and(|due| due <= now) => {
                     self.start_hook(number, JobHook::Epilog)
                 }
-                OccupancyStage::Done if entry.is_of_protocol_6 => self.forget_unlisted(number, now),
                 _ => {}
             }
         }
@@ -51,8 +46,8 @@ impl NodeDaemon {
                 .get(*number)
                 .is_none_or(|it| it.stage == OccupancyStage::Done || it.record.end.is_none())
         };
-        let is_closing = !entry.is_of_protocol_6
-            && self.agent.jobs.get(&entry.record.occupancy.uuid).is_some_and(|job| job.is_closing());
+        let is_closing =
+            self.agent.jobs.get(&entry.record.occupancy.uuid).is_some_and(|job| job.is_closing());
         (entry.record.end.is_some() || !is_closing) && entry.earlier_epilogs.iter().all(is_over)
     }
 
@@ -110,9 +105,6 @@ impl NodeDaemon {
             warn!("{reason}");
             entry.failure = reason;
         }
-        if entry.is_of_protocol_6 {
-            return self.open_after_prolog(number, now);
-        }
         let mut state = entry.state();
         if was_prolog {
             // The scheduler learns from this phase that the prolog has ended, also if it has ordered the end since.
@@ -128,10 +120,11 @@ impl NodeDaemon {
 impl super::NodeSystem {
     /// The list of occupancies for a scheduler that has just accepted this node, if this node needs orders for them.
     pub(super) fn list_occupancies(&mut self) -> Option<FromNode> {
-        let listed = self.occupancies.all().filter(|it| !it.is_of_protocol_6);
-        let all: Vec<_> = listed.map(|it| (it.record.occupancy.clone(), it.state())).collect();
-        self.occupancies.is_listed = self.uplink.scheduler_version() >= dc_model::VERSION_7
-            && (self.settings.needs_occupancies() || !all.is_empty());
+        let mut all = Vec::new();
+        for entry in self.occupancies.all() {
+            all.push((entry.record.occupancy.clone(), entry.state()));
+        }
+        self.occupancies.is_listed = self.settings.needs_occupancies() || !all.is_empty();
         self.occupancies.is_listed.then_some(FromNode::Occupancy(OccupancyReport::List(all)))
     }
 

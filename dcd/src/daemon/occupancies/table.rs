@@ -1,7 +1,6 @@
 //! This node's occupancies, in memory and on its disk.
 
 use super::files::OccupancyFiles;
-use super::protocol_6::DeferredOpen;
 use dc_model::cluster::occupancy::{
     JobWaitStatus, Occupancy, OccupancyPhase, OccupancyRecord, OccupancyState,
 };
@@ -28,9 +27,6 @@ pub(super) struct NodeOccupancy {
     pub ended_ns: Option<u64>,
     /// The occupancies whose epilogs must end before this prolog.
     pub earlier_epilogs: Vec<u64>,
-    /// dcd has made this occupancy for a starter, and the scheduler does not know of it.
-    pub is_of_protocol_6: bool,
-    pub deferred_open: Option<DeferredOpen>,
 }
 
 impl NodeOccupancy {
@@ -40,8 +36,6 @@ impl NodeOccupancy {
             failure: String::new(),
             ended_ns: record.end.map(|_| now),
             earlier_epilogs: Vec::new(),
-            is_of_protocol_6: record.occupancy.cpus.is_empty(),
-            deferred_open: None,
             record,
         }
     }
@@ -79,7 +73,6 @@ impl NodeOccupancies {
         };
         let earlier: Vec<_> = all.all().map(older).collect();
         all.entries.values_mut().zip(earlier).for_each(|(it, numbers)| it.earlier_epilogs = numbers);
-        all.take_over_epilog_files(state_dir);
         all
     }
 
@@ -94,9 +87,7 @@ impl NodeOccupancies {
 
     /// Those that wait for something else than a hook or the scheduler.
     pub(super) fn waiting(&self) -> Vec<u64> {
-        let waits = |it: &&NodeOccupancy| {
-            it.stage == OccupancyStage::BeforeProlog || it.record.end.is_some() || it.is_of_protocol_6
-        };
+        let waits = |it: &&NodeOccupancy| it.stage == OccupancyStage::BeforeProlog || it.record.end.is_some();
         self.all().filter(waits).map(|it| it.record.occupancy.number).collect()
     }
 
@@ -125,13 +116,6 @@ impl NodeOccupancies {
         if let Some(known) = self.entries.get_mut(&number) {
             (known.record.occupancy, known.record.variables) = (record.occupancy, record.variables);
             return self.save(number);
-        }
-        if !record.needs_prolog && !new.cpus.is_empty() {
-            let is_replaced =
-                |it: &&NodeOccupancy| it.is_of_protocol_6 && it.record.occupancy.uuid == new.uuid;
-            let replaced: Vec<_> =
-                self.all().filter(is_replaced).map(|it| it.record.occupancy.number).collect();
-            replaced.into_iter().for_each(|number| self.forget(number));
         }
         let earlier_epilogs = self.earlier_epilogs(new, has_several_users);
         let saved = self.files.save(&record);

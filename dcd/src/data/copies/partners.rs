@@ -6,8 +6,8 @@
 use super::super::nodes::KnownNodes;
 use super::backlog::CopyItem;
 use super::store::{CopyStore, ResultOwner};
+use dc_model::JobUuid;
 use dc_model::cluster::data::{CHUNK_BYTES_MAX, DataReply, DataRequest, NodeAddress};
-use dc_model::{JobUuid, VERSION_7};
 use dc_node_client::blocking::{BlockingConn, BlockingConnError};
 use dc_node_client::clock;
 use dc_node_client::dial::dial;
@@ -143,8 +143,7 @@ impl PartnerNodes {
             CopyItem::Probe => return Ok(true),
         };
         let Ok((uid, bytes, file)) = self.open(job, &name, store) else { return Ok(false) };
-        let (is_current, from) =
-            (channel.peer_protocol_version() >= VERSION_7, self.known_nodes.own_name().to_owned());
+        let from = self.known_nodes.own_name().to_owned();
         let put = |subtask, restart, from, retained, is_forwarded| DataRequest::PutCopy {
             job,
             subtask,
@@ -155,25 +154,16 @@ impl PartnerNodes {
             is_forwarded,
         };
         let request = match item {
-            CopyItem::Checkpoint(subtask, restart) | CopyItem::Held { subtask, restart, .. }
-                if !is_current =>
-            {
-                put(subtask, restart, String::new(), Vec::new(), false)
-            }
             CopyItem::Checkpoint(subtask, restart) => {
                 put(subtask, restart, from, Vec::new(), store.is_some())
             }
             CopyItem::Held { subtask, restart, other } => {
                 put(subtask, restart, from, other.into_iter().chain([restart]).collect(), store.is_some())
             }
-            CopyItem::Result(it) if is_current => {
+            CopyItem::Result(it) => {
                 DataRequest::PutResult { job, subtask: it.subtask, attempt: it.attempt, uid, bytes, from }
             }
-            _ => {
-                return Err(BlockingConnError::Refused(
-                    "its dcd is of an older release, and takes no results".to_owned(),
-                ));
-            }
+            CopyItem::Probe => return Ok(true),
         };
         upload_file(channel, &request, &mut |take| {
             let chunk = |at| read_or_zeroes(&file, at, (bytes - at).min(CHUNK_BYTES_MAX as u64) as usize);

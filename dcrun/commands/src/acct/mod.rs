@@ -108,11 +108,7 @@ pub(crate) fn run(cli: DcacctCli, printer: &mut CommandPrinter<'_>) -> Result<u8
     let named = cli.jobs.as_deref().map(selection::AcctJobSelection::parse).transpose()?.unwrap_or_default();
     let query = query::build_accounting_query(&cli, &named, &jiff::Zoned::now())?;
     let labels = LabelFilter { queue: cli.queue.clone(), account: cli.accounts.clone() };
-    let dial = || {
-        cli.sched
-            .connect()
-            .and_then(|mut connection| Ok(connection.require_batch_support().map(|()| connection)?))
-    };
+    let dial = || cli.sched.connect();
     if !cli.by.is_empty() {
         let keys = cli.by.join(",");
         let names = format!("{keys},{}", columns::DEFAULT_SUM_COLUMNS);

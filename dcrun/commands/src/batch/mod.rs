@@ -1,7 +1,6 @@
 //! `dcbatch`: submits a script, which runs in an allocation of its own.
 
 mod array;
-mod equal_nodes;
 pub mod options;
 pub mod policy;
 pub mod record;
@@ -25,7 +24,6 @@ use dc_client::{
 };
 use dc_config::UserDirs;
 use dc_model::exit::{DC_ERROR, OUT_OF_MEMORY, TIME_LIMIT};
-use dc_model::job::OutputOpenMode;
 use options::BatchOptions;
 use request::BatchRequest;
 use script::BatchScript;
@@ -148,7 +146,6 @@ pub fn submit_script(
         &(),
         |connection| connection.queue_nodes(&scheduling, policy.as_deref(), &named, &()),
     )?;
-    connection.require_batch_support()?;
     let from = record::SubmitContext {
         cwd: std::env::current_dir()?,
         vars,
@@ -162,29 +159,18 @@ pub fn submit_script(
         (&nodes, connection.version()),
         from,
     )?;
-    let mut warnings = Vec::new();
-    if connection.version() < dc_model::VERSION_6 {
-        warnings = downgrade_to_version_5(options, &mut request)?;
-    }
-    warnings.extend(request::time_min_warning(options, connection.version()));
+    let mut warnings = Vec::from_iter(request::time_min_warning(options));
     if let Some((given, ns)) = options.begin.as_ref().zip(request.resource_request.waits.begin_ns.as_mut()) {
-        *ns = super::begin_time::encode_begin_for_version(
-            super::begin_time::relative_begin_to_delay(given, *ns),
-            connection.version(),
-        );
+        *ns = super::begin_time::relative_begin_to_delay(given, *ns);
     }
-    let BatchRequest { record, resource_request, equal_nodes } = request;
+    let BatchRequest { record, resource_request } = request;
     if cli.test_only {
         let times = record.options.array.as_ref().map(|array| match array.count() {
             1 => ", once".to_owned(),
             count => format!(", {count} times, at most {} at once", record.options.ranks),
         });
         let text = connection.test_submission(resource_request, record)?.unwrap_or_default();
-        let described = equal_nodes.map(|it| it.describe());
-        let (shape, warning) = match &described {
-            Some(shape) => (&**shape, &*text),
-            None => text.split_once('\n').unwrap_or((&text, "")),
-        };
+        let (shape, warning) = text.split_once('\n').unwrap_or((&text, ""));
         if !warning.is_empty() {
             warnings.push(warning.to_owned());
         }
@@ -197,36 +183,6 @@ pub fn submit_script(
     connection.close();
     warnings.extend(accepted.warning);
     Ok(BatchSubmitResult { id: Some(accepted.id), summary: String::new(), warnings, target })
-}
-
-/// Removes from a batch request the options that protocol version 5 lacks, and returns a warning for each. When run as
-/// sbatch, fails instead.
-fn downgrade_to_version_5(
-    options: &BatchOptions,
-    request: &mut BatchRequest,
-) -> Result<Vec<String>, CliError> {
-    const UPGRADE_HINT: &str = "the scheduler must be upgraded for it";
-    let BatchRequest { record, resource_request, .. } = request;
-    let lost = [
-        ("--no-requeue", std::mem::take(&mut resource_request.no_requeue)),
-        ("--signal", record.options.failure.warning.take().is_some()),
-        ("--open-mode", record.options.node.open_mode.take() == Some(OutputOpenMode::Append)),
-        ("--hint", std::mem::take(&mut record.options.node.one_thread)),
-        ("--mail-type", options.mail_type.is_some()),
-        ("--comment", options.comment.is_some()),
-        ("--wckey", options.wckey.is_some()),
-    ];
-    resource_request.annotations = None;
-    let mut warnings = Vec::new();
-    for (option, is_lost) in lost {
-        if is_lost && options.is_slurm {
-            return Err(CliError::message(format!("{option}: {UPGRADE_HINT}")));
-        }
-        if is_lost {
-            warnings.push(format!("{option} is ignored: {UPGRADE_HINT}"));
-        }
-    }
-    Ok(warnings)
 }
 
 #[cfg(test)]

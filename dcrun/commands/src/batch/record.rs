@@ -2,7 +2,6 @@
 //! on the node, and then executes its interpreter.
 
 use super::array::BatchArray;
-use super::equal_nodes::EqualNodes;
 use super::options::BatchOptions;
 use super::script::BatchScript;
 use super::shape::ScriptResources;
@@ -15,7 +14,6 @@ use dc_model::job::{
     FailurePolicy, JobOptions, JobRecord, JobSubtasks, OPENMP_VARIABLES, OutputTarget, RunInputs,
     StreamOptions,
 };
-use dc_model::node::gres::GresCounts;
 use dc_model::syntax::pattern::FilePattern;
 use dc_model::{CpuBind, RestartCauseSet, Subtask};
 use dc_sys::files::{TMP_PREFIX, escaped};
@@ -105,7 +103,6 @@ pub fn login_environment() -> Vec<(OsString, OsString)> {
 fn script_environment(
     from: &SubmitContext,
     options: &BatchOptions,
-    (asked, equal_nodes): (&ScriptResources, Option<&EqualNodes>),
     name: &str,
 ) -> Result<Vec<(OsString, OsString)>, CliError> {
     let mut vars = super::variables::inherited_variables(&from.vars);
@@ -121,10 +118,9 @@ fn script_environment(
         vars.push((name.into(), value));
     };
     set("SLURM_SUBMIT_DIR", from.cwd.clone().into());
-    super::variables::slurm_request_variables(options, name)
-        .into_iter()
-        .chain(equal_nodes.into_iter().flat_map(|it| it.slurm_variables(&asked.shape)))
-        .for_each(|(name, value)| set(name, value.into()));
+    for (name, value) in super::variables::slurm_request_variables(options, name) {
+        set(name, value.into());
+    }
     // The script may change its directory, so relative paths must be made absolute.
     from.scheduler.iter().for_each(|place| set(SCHEDULER_VARIABLE, place.into()));
     let relative = from.config.iter().filter(|path| path.is_relative());
@@ -137,12 +133,12 @@ pub(crate) fn build_job_record(
     script: &BatchScript,
     args: &[OsString],
     options: &BatchOptions,
-    (asked, equal_nodes): (&ScriptResources, Option<&EqualNodes>),
+    asked: &ScriptResources,
     array: Option<&BatchArray>,
     from: &SubmitContext,
 ) -> Result<(JobRecord, RunInputs), CliError> {
     let job_name = options.job_name.as_ref().unwrap_or(&script.name);
-    let env = script_environment(from, options, (asked, equal_nodes), job_name)?;
+    let env = script_environment(from, options, job_name)?;
     let sets = |name: &&str| env.iter().any(|(set, _)| set == name);
     let mut exports = "export DC_NTASKS=${SLURM_NTASKS:-$SLURM_NNODES} SLURM_TASK_PID=$$;".to_owned();
     if options.is_slurm {
@@ -153,11 +149,6 @@ pub(crate) fn build_job_record(
     }
     if sets(&"HOSTNAME") {
         exports += "read -r HOSTNAME </proc/sys/kernel/hostname;";
-    }
-    if let Some(nodes) = equal_nodes
-        && nodes.needs_allocation(array)
-    {
-        exports += "export DC_ALLOCATION=$DC_JOB_ID;";
     }
     if !OPENMP_VARIABLES.iter().any(sets) {
         // dc's OpenMP settings are meant for a kernel, not for the programs that a script starts.
@@ -182,40 +173,32 @@ pub(crate) fn build_job_record(
         .as_deref()
         .map(|given| parse_output_option("-e", given, array.is_some()))
         .transpose()?;
-    // On a whole node the core count is the node's own, so the script is not bound to cores.
-    let (whole, cores, mem_bytes) = match equal_nodes {
-        Some(nodes) => (nodes.allocation.cores == 0, nodes.allocation.cores.max(1), nodes.mem_bytes),
-        None => (asked.shape.is_exclusive, 1, 0),
-    };
+
     let uuid = new_uuid().map_err(|error| CliError::message(format!("cannot generate a job id: {error}")))?;
     let name = |arg: &OsString| arg.as_bytes().to_vec();
     // An image need not have bash.
     let (shell, option) =
         if options.container.is_given() { (SH_PATH, "-c") } else { choose_bootstrap_shell(script, &env) };
     let argv = [b"sh".to_vec(), option.into(), text, script.name.clone().into_bytes()];
-    let each = Subtask { mem_bytes, ..Subtask::unnamed(1, cores) };
+    let each = Subtask::unnamed(1, 1);
     let task_ns = asked.time_limit_ns.filter(|_| array.is_some());
     let grace = from.vars.iter().find(|(name, _)| name == "DC_GRACE").map(|(_, given)| parse_grace(given));
     let grace_ms = grace
         .transpose()
         .map_err(|why| CliError::message(why.to_string()))?
         .map(|grace| grace.as_millis() as u64);
-    let ranks = match (array, equal_nodes) {
-        (Some(array), Some(nodes)) => nodes.max_concurrent_tasks(array),
-        (Some(array), None) => array.max_concurrent_tasks(),
-        (None, _) => 1,
+    let ranks = match array {
+        Some(array) => array.max_concurrent_tasks(),
+        None => 1,
     };
-    let resources = match equal_nodes {
-        Some(nodes) if !nodes.needs_allocation(array) => nodes.allocation.resources.clone(),
-        _ => GresCounts::NONE,
-    };
+
     let job_options = JobOptions {
         grace_ms: grace_ms.unwrap_or(JobOptions::default().grace_ms),
         ranks,
         array: array.map(|array| array.indices.clone()),
-        bind: if whole { Some(CpuBind::None) } else { None },
-        resources,
-        cores,
+        // On a whole node the core count is the node's own, so the script is not bound to cores.
+        bind: if asked.shape.is_exclusive { Some(CpuBind::None) } else { None },
+        cores: 1,
         streams: StreamOptions {
             stderr: Some(stderr.unwrap_or_else(|| stdout.clone())),
             stdout: Some(stdout),

@@ -1,7 +1,6 @@
 //! Turns a script and its options into the job that dcbatch, sbatch or dccron submits.
 
 use super::array::BatchArray;
-use super::equal_nodes::EqualNodes;
 use super::options::BatchOptions;
 use super::record;
 use super::script::BatchScript;
@@ -23,8 +22,6 @@ use std::ffi::OsString;
 pub struct BatchRequest {
     pub record: JobRecord,
     pub resource_request: ResourceRequest,
-    /// Set for a scheduler that does not choose shapes.
-    pub(crate) equal_nodes: Option<EqualNodes>,
 }
 
 impl BatchRequest {
@@ -41,24 +38,13 @@ impl BatchRequest {
         let waits = parse_start_conditions(options).map_err(CliError::message)?;
         let array = options.array.as_deref().map(BatchArray::parse).transpose().map_err(CliError::message)?;
         let mut asked = ScriptResources::from_options(options, nodes).map_err(CliError::message)?;
-        asked.shape.retry_mem_permille =
-            parse_retry_mem(options, &asked, version).map_err(CliError::message)?;
-        let equal_nodes = if version < dc_model::VERSION_7 {
-            Some(EqualNodes::new(&asked, nodes).map_err(CliError::message)?)
-        } else {
-            None
-        };
+        asked.shape.retry_mem_permille = parse_retry_mem(options, &asked).map_err(CliError::message)?;
+
         let time_min_ns = parse_time_min(options, asked.time_limit_ns).map_err(CliError::message)?;
         remove_outer_job_variables(&mut from.vars, options);
         let keeps_tmpdir = exports_tmpdir(&from.vars, options);
-        let (mut record, mut inputs) = record::build_job_record(
-            script,
-            args,
-            options,
-            (&asked, equal_nodes.as_ref()),
-            array.as_ref(),
-            &from,
-        )?;
+        let (mut record, mut inputs) =
+            record::build_job_record(script, args, options, &asked, array.as_ref(), &from)?;
         record.options.failure.warning = options.signal;
         record.options.failure.stall_s = options.stall.seconds();
         if let Some(text) = dcrun_run::cli::stall::needed_upgrade(&record.options, version) {
@@ -75,9 +61,6 @@ impl BatchRequest {
         };
         set_restart_files(&mut record, options, version)?;
         let container = options.container.resolve(None, &from.cwd)?;
-        if container.is_some() && version < dc_model::VERSION_7 {
-            return Err(CliError::message(dcrun_run::cli::container::CONTAINERS_NEED_UPGRADE));
-        }
         record.options.set_container(container);
         record.options.node.one_thread = options.uses_one_thread_per_core();
         let keep_tmpdir = (KEEP_TMPDIR_VARIABLE, flag_value(keeps_tmpdir));
@@ -104,19 +87,16 @@ impl BatchRequest {
             policy,
             inputs: inputs.encode(),
             waits,
-            time_min_ns: time_min_ns.filter(|_| time_min_warning(options, version).is_none()),
+            time_min_ns: time_min_ns.filter(|_| time_min_warning(options).is_none()),
             annotations: job_annotations(script, options),
-            ..match &equal_nodes {
-                Some(nodes) => nodes.resource_request(array.as_ref()),
-                None => request_with_shape(asked, array.is_some()),
-            }
+            ..request_with_shape(asked, array.is_some())
         };
-        Ok(Self { record, resource_request, equal_nodes })
+        Ok(Self { record, resource_request })
     }
 }
 
 /// Returns the factor in thousandths, or 0 if there is none.
-fn parse_retry_mem(options: &BatchOptions, asked: &ScriptResources, version: u16) -> Result<u32, String> {
+fn parse_retry_mem(options: &BatchOptions, asked: &ScriptResources) -> Result<u32, String> {
     let Some(given) = &options.retry_mem else { return Ok(0) };
     match parse_retry_factor("--retry-mem", given).map_err(|error| error.to_string())? {
         ..=1000 => Ok(0),
@@ -124,9 +104,6 @@ fn parse_retry_mem(options: &BatchOptions, asked: &ScriptResources, version: u16
         _ if options.no_requeue => {
             Err("--retry-mem runs a batch script again: it cannot go with --no-requeue, srun or salloc"
                 .to_owned())
-        }
-        _ if version < dc_model::VERSION_7 => {
-            Err("the scheduler must be upgraded for --retry-mem of a script".to_owned())
         }
         permille => Ok(permille),
     }
@@ -143,14 +120,12 @@ fn parse_time_min(options: &BatchOptions, limit_ns: Option<u64>) -> Result<Optio
     Ok(ns)
 }
 
-/// Says why `--time-min` has no effect with a scheduler of this protocol version.
-pub(crate) fn time_min_warning(options: &BatchOptions, version: u16) -> Option<String> {
-    options.time_min.as_ref()?;
-    let why = match version {
-        ..dc_model::VERSION_7 => "the scheduler must be upgraded for it",
-        _ => options.array.as_ref().map(|_| "the tasks of an array wait for their whole time")?,
-    };
-    Some(format!("--time-min has no effect: {why}"))
+/// Says why `--time-min` has no effect, if it has none.
+pub(crate) fn time_min_warning(options: &BatchOptions) -> Option<String> {
+    if options.time_min.is_none() || options.array.is_none() {
+        return None;
+    }
+    Some("--time-min has no effect: the tasks of an array wait for their whole time".to_owned())
 }
 
 fn set_restart_files(record: &mut JobRecord, options: &BatchOptions, version: u16) -> Result<(), CliError> {

@@ -129,7 +129,6 @@ impl DccronCli {
     /// Sends a request about a cron table to the scheduler, and returns the table's previous text.
     fn send_cron_request(&self, action: CronRequest) -> Result<String, CliError> {
         let mut connection = dc_client::SchedulerConnection::connect(&self.sched.scheduler_target()?)?;
-        connection.require_batch_support()?;
         Ok(connection.request_text(|request| FromClient::Cron { request, action })?)
     }
 
@@ -148,7 +147,6 @@ impl DccronCli {
         }
         let target = self.sched.scheduler_target()?;
         let mut connection = SchedulerConnection::connect(&target)?;
-        connection.require_batch_support()?;
         let nodes = connection.all_nodes(&())?;
         if let Err(error) = enrol_for_nodes(&nodes, &mut connection, &target) {
             printer.print_error(&format!("a dcrun in a job may not reach the scheduler: {error}"))?;

@@ -11,7 +11,7 @@ pub(crate) use stacks::run as stacks;
 
 use dc_client::nodes::{NodeConnector, SocketNodeConnector};
 use dc_model::cluster::NodeRow;
-use dc_model::{JobUuid, SubtaskId, VERSION_6};
+use dc_model::{JobUuid, SubtaskId};
 use dc_net::LinkConn;
 use dc_node_client::blocking::{BlockingConn, BlockingConnError};
 use dc_starter::exec_session;
@@ -50,9 +50,6 @@ impl ExecTargetHost {
         let mut conn = self.connect(job, runs_command)?;
         let line = BlockingConn::dialled(&mut conn, CONNECT_TIMEOUT_NS);
         let mut line = line.map_err(|error| format!("cannot connect: {error}"))?;
-        if line.peer_protocol_version() < VERSION_6 {
-            return Err("its dcd is of an older release: upgrade it".to_owned());
-        }
         let result = exchange(&mut line);
         line.close();
         result.map_err(|error| match error {

@@ -65,7 +65,7 @@ pub(super) fn next_runs_footer(
 ) -> Result<String, CliError> {
     let is_narrowed =
         [&cli.jobs, &cli.name, &cli.states, &cli.list.form.output].iter().any(|it| it.is_some());
-    if is_narrowed || connection.require_batch_support().is_err() {
+    if is_narrowed {
         return Ok(String::new());
     }
     let runs = fetch_next_runs(cli, connection, FOOTER_RUNS_MAX)?;
@@ -86,7 +86,6 @@ pub(super) fn run(cli: &DcqueueCli, printer: &mut CommandPrinter<'_>) -> Result<
     let layout = cli.list.layout(NEXT_RUN_COLUMNS, &PRESETS)?;
     watch::show(&cli.list, printer, |_| {
         let mut connection = cli.sched.connect()?;
-        connection.require_batch_support()?;
         let mut runs = fetch_next_runs(cli, &mut connection, u32::MAX)?;
         runs.retain(|run| cli.name.as_ref().is_none_or(|given| filter::is_name_listed(given, &run.name)));
         if !cli.list.form.json {

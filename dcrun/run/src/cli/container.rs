@@ -6,7 +6,6 @@ use dc_sys::files::escaped;
 use std::path::{Path, PathBuf};
 use thiserror::Error;
 
-pub const CONTAINERS_NEED_UPGRADE: &str = "containers need an upgraded scheduler and nodes";
 /// A name with one of these endings is a file, and is never looked for in a registry.
 const IMAGE_FILE_SUFFIXES: [&str; 8] =
     [".sif", ".simg", ".sqsh", ".sqfs", ".squashfs", ".tar", ".tar.gz", ".tgz"];

@@ -43,8 +43,8 @@ pub enum RestartFileOptionError {
     EmptyCommand,
     #[error("--save-by {}: wanted a signal that a program can catch, or a command", .0.escape_debug())]
     SaveMethod(String),
-    #[error("{names} need an upgraded scheduler and nodes")]
-    NeedsUpgrade { names: &'static str },
+    #[error("--checkpoint-done and --test-restart need an upgraded scheduler and nodes")]
+    NeedsUpgrade,
     #[error(
         "--checkpoint-files {}: several independent tasks would share these files; put {placeholder} into the name",
         .pattern.escape_debug()
@@ -113,14 +113,10 @@ pub fn check_scheduler_version(
     options: &RestartFileOptions,
     version: u16,
 ) -> Result<(), RestartFileOptionError> {
-    let names = if version < dc_model::VERSION_7 {
-        "--checkpoint-files and --recipe"
-    } else if version < dc_model::VERSION_8 && (options.done_pattern.is_some() || options.tests_restart) {
-        "--checkpoint-done and --test-restart"
-    } else {
-        return Ok(());
-    };
-    Err(RestartFileOptionError::NeedsUpgrade { names })
+    if version < dc_model::VERSION_8 && (options.done_pattern.is_some() || options.tests_restart) {
+        return Err(RestartFileOptionError::NeedsUpgrade);
+    }
+    Ok(())
 }
 
 /// Parses a signal's name or number; any other text is a command.

@@ -97,11 +97,6 @@ pub(crate) trait Backend: JobControl {
     /// Asks a scheduler to limit the ranks of `--elastic`. With a limit of 0 the job ends without those that wait.
     fn limit_ranks(&mut self, _request: RankLimitRequest) {}
 
-    /// Whether [`MergeVerdict::Lost`] makes the job recompute its results.
-    fn recomputes_results(&mut self) -> bool {
-        true
-    }
-
     fn on_merged(&mut self, verdict: MergeVerdict);
 
     /// The command line with which the user can resume the job.

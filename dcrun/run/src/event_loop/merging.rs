@@ -65,7 +65,6 @@ impl<B: Backend> RunLoop<B> {
     }
 
     pub(super) fn on_merged(&mut self, end: MergeOutcome) {
-        let recomputes = self.backend.recomputes_results();
         let reporter = self.backend.reporter();
         reporter.on_merge_ended();
         let verdict = match end {
@@ -87,10 +86,6 @@ impl<B: Backend> RunLoop<B> {
                     reporter.print(refused_results_message(&refused, self.is_resumable));
                     MergeVerdict::Refused(refused)
                 }
-            }
-            MergeOutcome::Lost(subtasks, why) if !recomputes => {
-                reporter.print(format!("cannot merge: {} lost: {why}", result_count_phrase(subtasks.len())));
-                MergeVerdict::Refused(subtasks)
             }
             MergeOutcome::Lost(subtasks, why) => {
                 let all = if reporter.job.spec().is_gang() { "; all ranks run again" } else { "" };

@@ -2,8 +2,8 @@
 
 use super::pump::ItemPumpCommand;
 use dc_client::nodes::NodeConnector;
+use dc_model::JobUuid;
 use dc_model::cluster::{DataRequest, NodeRow};
-use dc_model::{JobUuid, VERSION_6};
 use dc_net::LinkConn;
 use dc_node_client::blocking::BlockingConn;
 use dc_node_client::duplex::DuplexByteStream;
@@ -203,9 +203,6 @@ fn connect_to_node_dispatcher(
             .map_err(|e| text(&e))?,
     };
     let mut line = BlockingConn::dialled(&mut conn, CONNECT_TIMEOUT_NS).map_err(|e| text(&e))?;
-    if line.peer_protocol_version() < VERSION_6 {
-        return Err("its dcd is of an older release: upgrade it".to_owned());
-    }
     line.send(request).map_err(|e| text(&e))?;
     Ok(conn)
 }

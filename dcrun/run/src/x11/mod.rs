@@ -9,8 +9,8 @@ use super::event_loop::Backend;
 use super::ui::reporter::Reporter;
 use crate::messages::print_message;
 use dc_client::nodes::NodeConnector;
+use dc_model::JobUuid;
 use dc_model::cluster::{DataRequest, NodeRow};
-use dc_model::{JobUuid, VERSION_7};
 use dc_node_client::blocking::BlockingConn;
 use dc_node_client::duplex::DuplexByteStream;
 use dc_node_client::tunnel::SocketTunnel;
@@ -107,9 +107,6 @@ impl NodeTunnel {
     fn connect(&self) -> Result<SocketTunnel, Box<dyn std::error::Error>> {
         let mut conn = dc_node_client::dial::dial(&self.connector.resolve_address(&self.row)?)?;
         let mut line = BlockingConn::dialled(&mut conn, CONNECT_TIMEOUT_NS)?;
-        if line.peer_protocol_version() < VERSION_7 {
-            return Err("its dcd is of an older release: upgrade it".into());
-        }
         line.send(&DataRequest::X11 { job: self.job })?;
         Ok(SocketTunnel::connecting(DuplexByteStream::new(conn, true, true)))
     }

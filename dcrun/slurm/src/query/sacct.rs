@@ -141,7 +141,6 @@ fn list_jobs(cli: &SacctCli, printer: &mut CommandPrinter<'_>) -> Result<u8, Cli
     let selection = JobDetailFilter {
         uids: uids.into_iter().flatten().collect(),
         names: comma_list_items(cli.name.as_deref()).map(str::to_owned).collect(),
-        include_files: needs_files && !connection.has_usage(),
         ..JobDetailFilter::default()
     };
     let cluster: Rc<str> = setup.name.as_str().into();

@@ -539,11 +539,7 @@ fn apply_job_change(
             }
             change => change,
         };
-        change.iter().try_for_each(|change| change::require_change_support(connection, change))?;
-        let sent = change.map(|mut change| {
-            change.begin_ns = change
-                .begin_ns
-                .map(|ns| dcrun_commands::begin_time::encode_begin_for_version(ns, connection.version()));
+        let sent = change.map(|change| {
             connection.request_text(|request| FromClient::Change {
                 request,
                 jobs: vec![id],

@@ -83,11 +83,6 @@ impl SstatCli {
             return Err(CliError::message("You didn't give me any jobs to stat."));
         }
         let (mut connection, setup) = self.common.connect()?;
-        if !connection.has_usage() {
-            return Err(CliError::message(
-                "the scheduler is of a release that measures no jobs: it must be upgraded first",
-            ));
-        }
         let entries =
             fetch_accounted_jobs(&mut connection, &JobDetailFilter::default(), &ids, (0, NOT_ENDED_MS))?;
         let known: Vec<u64> = entries.iter().map(|it| it.id).collect();

@@ -35,9 +35,6 @@ impl JobSubmission {
 
     /// `None` if the job has no history, or this user may not see it.
     pub(crate) fn fetch(connection: &mut SchedulerConnection, job: u64) -> Result<Option<Self>, CliError> {
-        if !connection.has_usage() {
-            return Ok(None);
-        }
         let records = connection.job_history(JobOrTask::whole(job), true)?.and_then(|it| it.records);
         let recorded = records.map(|it| RecordedJob::decode(*it)).transpose();
         Ok(recorded

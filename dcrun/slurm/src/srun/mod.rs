@@ -200,25 +200,18 @@ fn run_step(
             script.wait_if_restarting();
         }
     })
-    .map_err(|failed| {
-        match failed {
-            CliError::Other(_) => {
-                // A scheduler without steps does not know their section of the job record.
-                let why = match outage::as_cluster_error(&failed) {
-                    Some(ClusterError::Signal(signal) | ClusterError::SignalAfterSending(signal)) => {
-                        format!("srun was stopped by signal {signal}")
-                    }
-                    _ => outage::failure_message(&failed),
-                };
-                let why = if why.contains("record cannot be read") {
-                    "the scheduler must be upgraded for srun"
-                } else {
-                    &why
-                };
-                slurm_error(format!("Unable to create step for job {id}: {why}"))
-            }
-            other => other,
+    .map_err(|failed| match failed {
+        CliError::Other(_) => {
+            let why = match outage::as_cluster_error(&failed) {
+                Some(ClusterError::Signal(signal) | ClusterError::SignalAfterSending(signal)) => {
+                    format!("srun was stopped by signal {signal}")
+                }
+                _ => outage::failure_message(&failed),
+            };
+
+            slurm_error(format!("Unable to create step for job {id}: {why}"))
         }
+        other => other,
     })
 }
 

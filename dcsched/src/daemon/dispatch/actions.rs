@@ -131,8 +131,7 @@ impl Daemon {
                 self.queue_for_starter(node, job, &ToStarter::Dismiss { subtask, attempt });
             }
             ClusterAction::RequestCheckpoint { node, job, subtask, attempt, within_ns } => {
-                let request =
-                    preemption::checkpoint_request(self.links.version(node), subtask, attempt, within_ns);
+                let request = ToStarter::Save { subtask, attempt, within_ms: within_ns / 1_000_000 };
                 self.queue_for_starter(node, job, &request);
             }
             ClusterAction::SendUserSignal { job, subtask } => {
@@ -144,12 +143,7 @@ impl Daemon {
             ClusterAction::Suspend { node, job, is_suspended } => {
                 self.queue_for_starter(node, job, &ToStarter::Suspend { is_suspended });
             }
-            ClusterAction::Reboot { node } => {
-                // The order would end an older dcd's connection, which the timeout reports.
-                if !self.links.is_older_than(node, dc_model::VERSION_7) {
-                    self.send_to_node(node, &ToNode::Reboot);
-                }
-            }
+            ClusterAction::Reboot { node } => self.send_to_node(node, &ToNode::Reboot),
             ClusterAction::RunProvider { provider, command, nodes } => {
                 let provider = &self.config.command_providers[provider];
                 run_provider_command(&self.core, &self.settings.name, provider, command, &nodes);

@@ -25,9 +25,8 @@ impl Daemon {
         job: JobId,
         tasks: Option<&[SubtaskId]>,
     ) -> Result<(), DaemonError> {
-        let version = self.connections.protocol_version(caller.connection);
         let in_job = self.connections.enclosing_job(caller.connection);
-        for event in self_stop::self_stop_events(&self.core, version, in_job, job, tasks) {
+        for event in self_stop::self_stop_events(&self.core, in_job, job, tasks) {
             self.step_core(event)?;
         }
         Ok(())

@@ -134,9 +134,7 @@ impl Daemon {
         {
             self.queue_for_starter(node, uuid, &notice);
         }
-        if self.links.version(node) >= dc_model::VERSION_6 {
-            self.links.broadcast_addresses_now(&mut self.connections, &self.core, &self.listeners);
-            self.send_to_node(node, &ToNode::FetchCheckpoints { job: uuid });
-        }
+        self.links.broadcast_addresses_now(&mut self.connections, &self.core, &self.listeners);
+        self.send_to_node(node, &ToNode::FetchCheckpoints { job: uuid });
     }
 }

@@ -46,11 +46,10 @@ impl Daemon {
         with_ended: bool,
     ) -> Result<Reply, String> {
         caller.require(Permission::List, None)?;
-        let version = self.connections.protocol_version(caller.connection);
         let listed = self.job_listing().listed_jobs(ids, with_ended);
         // An empty list takes one message too.
         for first in (0..listed.len().max(1)).step_by(ROWS_PER_MESSAGE_MAX) {
-            let page = self.job_listing().job_page(caller.request, version, &listed, first);
+            let page = self.job_listing().job_page(caller.request, &listed, first);
             self.connections.send_to_client(caller.connection, &page);
         }
         Ok(Reply::None)

@@ -199,7 +199,6 @@ impl Daemon {
                 let check = OrderCheck {
                     core: &self.core,
                     settings: &self.settings,
-                    links: &self.links,
                     providers: &self.providers,
                     checkpoint_storage: &self.config.checkpoints.keep,
                 };

@@ -66,10 +66,9 @@ impl MpiFences {
         open.retain(|other, _| !is_over(*other));
         self.large_replies.forget(job, is_over);
         let receivers = parts.keys().copied().collect();
-        let takes_pieces = parts.values().all(|part| part.accepts_chunks);
         let bytes: Vec<&[u8]> = parts.values().map(|part| &part.bytes[..]).collect();
         let length: usize = bytes.iter().map(|bytes| bytes.len()).sum();
-        if length > if takes_pieces { MpiFence::BYTES_MAX } else { MpiFence::UNCHUNKED_BYTES_MAX } {
+        if length > MpiFence::BYTES_MAX {
             return Some((ToStarter::FenceTooLarge(id), receivers));
         }
         let answer = MpiFence::unchunked(id, count, bytes.concat());
@@ -156,7 +155,7 @@ mod tests {
     #[test]
     fn oversized_fence_reply_is_refused() {
         let fences = &mut MpiFences::default();
-        assert_eq!(send(fences, 0, 7, FIRST, &"a".repeat(MpiFence::UNCHUNKED_BYTES_MAX)), None);
+        assert_eq!(send(fences, 0, 7, FIRST, &"a".repeat(MpiFence::BYTES_MAX)), None);
         assert_eq!(send(fences, 0, 9, FIRST, "b"), Some((ToStarter::FenceTooLarge(FIRST), vec![7, 9])));
     }
 }

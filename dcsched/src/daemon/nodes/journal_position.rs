@@ -26,7 +26,6 @@ impl NodeLinks {
     ) {
         let record = journal.last_durable_record();
         if let Some(facts) = self.node_facts.get_mut(&node)
-            && facts.version >= dc_model::VERSION_6
             && facts.sent_journal_record != record
         {
             facts.sent_journal_record = record;

@@ -17,9 +17,8 @@ const QUEUED_FENCE_BYTES_MAX: usize = 32 << 20;
 /// How long a large MPI fence reply is kept after its last use, for nodes that have lost a piece of it.
 const FENCE_REPLY_RETENTION_NS: u64 = 60_000_000_000;
 
-#[derive(Debug)]
+#[derive(Default, Debug)]
 struct FenceDelivery {
-    piece_bytes: usize,
     sent_bytes: usize,
     /// The bytes of the last piece, until the socket has taken them.
     queued_bytes: usize,
@@ -28,15 +27,10 @@ struct FenceDelivery {
 }
 
 impl FenceDelivery {
-    fn new(part: &MpiFence) -> Self {
-        let piece_bytes = if part.accepts_chunks { FENCE_PIECE_BYTES } else { MpiFence::UNCHUNKED_BYTES_MAX };
-        Self { piece_bytes, sent_bytes: 0, queued_bytes: 0, connection: None }
-    }
-
     fn next_piece(&mut self, answer: &MpiFence) -> MpiFence {
         let before = self.sent_bytes;
         let length = answer.bytes.len();
-        self.sent_bytes = length.min(before + self.piece_bytes);
+        self.sent_bytes = length.min(before + FENCE_PIECE_BYTES);
         self.queued_bytes = self.sent_bytes - before;
         let piece =
             MpiFence::unchunked(answer.id, answer.nodes, answer.bytes[before..self.sent_bytes].to_vec());
@@ -58,7 +52,7 @@ pub struct LargeFenceReplies(Vec<LargeFenceReply>);
 impl LargeFenceReplies {
     /// Starts sending a large MPI fence reply to the nodes that contributed `parts`.
     pub fn add(&mut self, job: JobUuid, whole: MpiFence, parts: &BTreeMap<NodeId, MpiFence>) {
-        let deliveries = parts.iter().map(|(node, part)| (*node, FenceDelivery::new(part))).collect();
+        let deliveries = parts.keys().map(|node| (*node, FenceDelivery::default())).collect();
         self.0.push(LargeFenceReply { job, whole, deliveries, last_used: 0 });
     }
 
@@ -66,7 +60,7 @@ impl LargeFenceReplies {
     /// already on its way. Returns whether the reply is still stored.
     pub fn resend(&mut self, job: JobUuid, node: NodeId, part: &MpiFence) -> bool {
         let answer = self.0.iter_mut().find(|answer| (answer.job, answer.whole.id) == (job, part.id));
-        answer.map(|answer| answer.deliveries.entry(node).or_insert(FenceDelivery::new(part))).is_some()
+        answer.map(|answer| answer.deliveries.entry(node).or_default()).is_some()
     }
 
     pub fn forget(&mut self, job: JobUuid, is_over: impl Fn(MpiFenceId) -> bool) {

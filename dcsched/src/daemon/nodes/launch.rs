@@ -6,36 +6,19 @@ use crate::daemon::DaemonSettings;
 use crate::daemon::query::job_cache::DecodedJob;
 use crate::daemon::requests::submission::{HelloSettings, ScriptMemoryLimit, encode_starter_hello};
 use dc_model::cluster::{ClusterRecord, MoveNote, ToNode};
-use dc_model::job::{JobRecord, OutputOpenMode};
+use dc_model::job::JobRecord;
 use dc_model::node::gres::gpu_indices;
 use dc_model::wire::{AttemptLaunch, GangLaunch, ScriptMemory, StarterPlacement};
-use dc_model::{Record, SubtaskId, VERSION_6, VERSION_7, VERSION_8};
+use dc_model::{Record, SubtaskId, VERSION_8};
 use dcsched_core::cluster::{Cluster, JobId, JobView, NodeId};
 use tracing::error;
 
 /// Upper bound on the encoded size of a gang's rank, without its arguments.
 const GANG_RANK_BYTES_MAX: usize = 4096;
 
-/// Returns the name of a job option, if any, that a starter of this version lacks. It would run the job outside its
-/// container, destroy a file, or signal the job script instead of its steps.
+/// Returns the name of a job option, if any, that a starter of this version lacks.
 pub fn option_unknown_to(version: u16, record: &JobRecord) -> Option<&'static str> {
-    let options = &record.options;
-    if version < VERSION_7 && options.has_container {
-        return Some("--container");
-    }
-    if version < VERSION_8
-        && let Some(option) = options.option_of_version_8()
-    {
-        return Some(option);
-    }
-    if version < VERSION_6 && options.node.open_mode == Some(OutputOpenMode::Append) {
-        return Some("--open-mode");
-    }
-    let signals_steps = matches!(options.failure.warning, Some(warning) if !warning.leaders_only);
-    if version < VERSION_6 && signals_steps && options.array.is_some() {
-        return Some("--signal");
-    }
-    None
+    if version < VERSION_8 { record.options.option_of_version_8() } else { None }
 }
 
 fn script_memory_limit(core: &Cluster, view: &JobView<'_>, node: NodeId) -> ScriptMemoryLimit {

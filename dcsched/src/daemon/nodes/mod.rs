@@ -129,11 +129,6 @@ impl NodeLinks {
         }
     }
 
-    /// Whether a node is known to have a dcd from before this protocol version.
-    pub fn is_older_than(&self, node: NodeId, version: u16) -> bool {
-        matches!(self.facts(node), Some(facts) if facts.version < version)
-    }
-
     /// The hardware threads of a node's allowed cores; 0 if they are not known.
     pub fn threads(&self, node: NodeId) -> u32 {
         match self.facts(node) {

@@ -1,12 +1,10 @@
-//! The messages of preemption and of moves: requests to save, the fetching of checkpoints, and the lines for the victim's user.
+//! The messages of preemption and of moves: the fetching of checkpoints, and the lines for the victim's user.
 
 use super::node_name;
 use dc_model::cluster::MoveCause;
 use dc_model::wire::ToStarter;
-use dc_model::{Attempt, JobUuid, SubtaskId, VERSION_6};
+use dc_model::{Attempt, JobUuid, SubtaskId};
 use dcsched_core::cluster::{Cluster, JobId, JobView, NodeId};
-
-const SIGCONT: u8 = 18;
 
 /// A line for the user of a job that is preempted or moved.
 pub enum VictimNotice {
@@ -14,16 +12,6 @@ pub enum VictimNotice {
     ToStarters(JobUuid, Vec<(NodeId, ToStarter)>),
     /// The subscribers of any other job get the line as if it came from this node.
     ToSubscribers(JobUuid, NodeId, String),
-}
-
-/// Builds the request to save an attempt, for a node of this protocol version.
-pub fn checkpoint_request(version: u16, subtask: SubtaskId, attempt: Attempt, within_ns: u64) -> ToStarter {
-    if version >= VERSION_6 {
-        ToStarter::Save { subtask, attempt, within_ms: within_ns / 1_000_000 }
-    } else {
-        // An older node does not answer, so its ranks get the whole grace period.
-        ToStarter::Signal { signal: SIGCONT, only: Some(subtask), leaders_only: true, wants_checkpoint: true }
-    }
 }
 
 /// The notice for the user of a preempted job. The messages that stop the job follow it.

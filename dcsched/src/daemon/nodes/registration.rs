@@ -159,9 +159,7 @@ impl NodeLinks {
             heartbeat_ms: settings.heartbeat_ms(),
         };
         connections.send_to_node(connection, &welcome);
-        if connections.protocol_version(connection) >= dc_model::VERSION_6 {
-            connections.send_to_node(connection, &ToNode::Terms(settings.core.lease_terms));
-        }
+        connections.send_to_node(connection, &ToNode::Terms(settings.core.lease_terms));
         Some(keys_digest)
     }
 

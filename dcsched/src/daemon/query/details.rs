@@ -123,11 +123,7 @@ impl JobListing<'_> {
             if version < dc_model::VERSION_8 {
                 job.resource_request.downgrade_to_version_7();
             }
-            if version < dc_model::VERSION_7 {
-                job.resource_request.downgrade_to_version_6();
-            } else {
-                held.extend(job.runs.iter_mut().map(|run| run.held.take()));
-            }
+            held.extend(job.runs.iter_mut().map(|run| run.held.take()));
             bytes += estimated_bytes(&job);
             jobs.push(job);
         }

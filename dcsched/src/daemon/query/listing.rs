@@ -57,15 +57,12 @@ impl JobListing<'_> {
     }
 
     /// Builds the message with the rows of the `listed` jobs from position `first` on.
-    pub fn job_page(&self, request: u64, version: u16, listed: &[JobId], first: usize) -> ToClient {
+    pub fn job_page(&self, request: u64, listed: &[JobId], first: usize) -> ToClient {
         let mut jobs = Vec::new();
         for (position, id) in listed.iter().enumerate().skip(first).take(ROWS_PER_MESSAGE_MAX) {
             jobs.extend(self.job_row(*id, position < PENDING_REASON_LOOKUPS_MAX));
         }
-        let mut requested = Vec::new();
-        if version >= dc_model::VERSION_7 {
-            requested.extend(jobs.iter().map(|job| job.requested));
-        }
+        let requested = jobs.iter().map(|job| job.requested).collect();
         ToClient::Jobs { request, jobs, last: first + ROWS_PER_MESSAGE_MAX >= listed.len(), requested }
     }
 

@@ -5,7 +5,6 @@ use super::caller::{Caller, Reply};
 use super::operator::{MOVE_LINES_MAX, find_nodes, nodes_line};
 use crate::daemon::DaemonSettings;
 use crate::daemon::net::authorization::Permission;
-use crate::daemon::nodes::{NodeLinks, node_name};
 use crate::daemon::providers::NodeProviders;
 use crate::daemon::text::sanitize_line;
 use dc_config::CheckpointStorage;
@@ -24,7 +23,6 @@ type CheckedOrder = Result<(Vec<ControlEvent>, Vec<String>), String>;
 pub struct OrderCheck<'a> {
     pub core: &'a Cluster,
     pub settings: &'a DaemonSettings,
-    pub links: &'a NodeLinks,
     pub providers: &'a NodeProviders,
     pub checkpoint_storage: &'a CheckpointStorage,
 }
@@ -109,16 +107,6 @@ impl OrderCheck<'_> {
         Ok((vec![ControlEvent::SetPower { nodes, is_on }], Vec::from_iter(line)))
     }
 
-    fn check_node_is_current(&self, node: NodeId, what: &str) -> Result<(), String> {
-        if self.links.is_older_than(node, dc_model::VERSION_7) {
-            return Err(format!(
-                "the dcd of {} must be upgraded for {what}; nothing was changed",
-                node_name(self.core, node)
-            ));
-        }
-        Ok(())
-    }
-
     fn can_be_rebooted(&self, node: NodeId) -> bool {
         if self.core.nodes().shown_node_state(node) == Some(NodeState::Rebooting) {
             return true;
@@ -135,9 +123,7 @@ impl OrderCheck<'_> {
         if nodes.is_empty() {
             return Err("no node to reboot is up: dcinfo shows their states".to_owned());
         }
-        for node in &nodes {
-            self.check_node_is_current(*node, "a reboot")?;
-        }
+
         let mut options = RebootOptions { reason: sanitize_line(&options.reason), ..options.clone() };
         options.at_once = options.turns_for(nodes.len() as u32);
         let turns = count_with_noun(options.at_once.min(nodes.len() as u32).into(), "node", "nodes");
@@ -177,9 +163,6 @@ impl OrderCheck<'_> {
         for &job in jobs {
             self.core.admission().check_suspension(job, is_suspended)?;
             if is_suspended {
-                for (node, _) in self.core.allocations().nodes_in_use(job) {
-                    self.check_node_is_current(node, "a suspension")?;
-                }
                 lines.push(format!("job {job} is suspended"));
             } else if self.core.jobs().is_suspended(job) {
                 lines.push(format!("job {job} goes on"));

@@ -1,14 +1,13 @@
 //! Scripts that cancel or requeue themselves. The command's answer can reach such a script before the signal does, and
 //! its exit must not undo what it has asked for.
 
-use dc_model::{SubtaskId, VERSION_7};
+use dc_model::SubtaskId;
 use dcsched_core::cluster::{Cluster, ClusterEvent, JobId};
 
 /// Returns the events which record that a script is stopping itself, if a client asks to stop the job or the `tasks`
-/// that it runs in. `version` is the client's protocol version, and `in_job` the job and task that it claims to run in.
+/// that it runs in. `in_job` is the job and task that the client claims to run in.
 pub fn self_stop_events(
     core: &Cluster,
-    version: u16,
     in_job: Option<(JobId, Option<u32>)>,
     job: JobId,
     tasks: Option<&[SubtaskId]>,
@@ -16,14 +15,10 @@ pub fn self_stop_events(
     if !matches!(core.jobs().get(job), Some(view) if view.is_script() && view.job().is_some()) {
         return Vec::new();
     }
-    // An older command does not say where it runs, so it may be any of the stopped scripts.
-    let mut own_task = None;
-    if version >= VERSION_7 {
-        match in_job.and_then(|(id, task)| core.jobs().script_of(id, task)) {
-            Some((script, task)) if script == job => own_task = task,
-            _ => return Vec::new(),
-        }
-    }
+    let own_task = match in_job.and_then(|(id, task)| core.jobs().script_of(id, task)) {
+        Some((script, task)) if script == job => task,
+        _ => return Vec::new(),
+    };
     let Some(tasks) = tasks else { return vec![ClusterEvent::StopKnown { job, subtask: own_task }] };
     let mut events = Vec::new();
     for &task in tasks {

@@ -6,11 +6,11 @@ use super::{SubscriptionSource, Subscriptions};
 use crate::daemon::net::authorization::Permission;
 use crate::daemon::net::connections::{Connections, WaitingClient};
 use crate::daemon::requests::caller::Caller;
+use dc_model::VERSION_8;
 use dc_model::cluster::client::JobRef;
 use dc_model::cluster::{NodeRow, ResourceRequest, ToClient, Waits};
 use dc_model::job::JobRecord;
 use dc_model::wire::FromStarter;
-use dc_model::{VERSION_6, VERSION_7, VERSION_8};
 use dcsched_core::cluster::{JobId, JobView};
 
 /// Limit on the record, the state and the inputs in one `Attached` message.
@@ -41,15 +41,10 @@ fn request_for_subscriber(view: &JobView<'_>, version: u16) -> ResourceRequest {
         return request;
     }
     // The allocation marks a job of srun or salloc, which `dcrun --attach` only watches.
-    if version < VERSION_7 || request.detached {
+    if request.detached {
         request.own_allocation = None;
     }
-    // A resumed job inherits these fields, if its dcrun can read them.
-    if version < VERSION_6 {
-        request.scheduling = Default::default();
-        request.policy = None;
-    }
-    // Subscribers do not need these fields, and older versions cannot read them.
+    // Subscribers do not need these fields.
     ResourceRequest {
         no_kill: false,
         array_task: None,

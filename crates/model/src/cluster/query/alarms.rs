@@ -1,4 +1,4 @@
-//! Active alarms, as `dcctl alarms` lists them. Since version 6.
+//! Active alarms, as `dcctl alarms` lists them.
 
 use crate::layouts;
 use crate::wire::WireFormat;

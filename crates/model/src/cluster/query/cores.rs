@@ -1,4 +1,4 @@
-//! The cores of a node, and the attempts that run there. Since version 6.
+//! The cores of a node, and the attempts that run there.
 
 use crate::wire::WireFormat;
 use crate::{CpuSet, SubtaskId, Topology, layouts};

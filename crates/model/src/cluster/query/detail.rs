@@ -1,4 +1,4 @@
-//! Jobs in detail, and facts of the site: what Slurm's commands show (dc-squeue(1)). Since version 6.
+//! Jobs in detail, and facts of the site: what Slurm's commands show (dc-squeue(1)).
 
 use crate::cluster::ResourceRequest;
 use crate::codec::{BoundedList, LengthPrefixed, NotEncoded, TruncatedText};

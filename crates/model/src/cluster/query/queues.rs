@@ -5,13 +5,13 @@ use crate::cluster::{PolicyRequest, ResourceRequest, SchedulingInfo};
 /// A read-only query from a command to the scheduler.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum SchedulerQuery {
-    /// The cores of the node with this number, and what runs on them. Since version 6.
+    /// The cores of the node with this number, and what runs on them.
     Cores { node: u32 },
     /// All queues and shares.
     QueueStatus,
-    /// One page of jobs in detail. Since version 6.
+    /// One page of jobs in detail.
     Details(super::detail::JobDetailFilter),
-    /// The site, as this user sees it. Since version 6.
+    /// The site, as this user sees it.
     ClusterInfo { uid: u32 },
     /// The nodes of the queue that a job with this scheduling info would get.
     Nodes(SchedulingInfo),
@@ -22,11 +22,11 @@ pub enum SchedulerQuery {
     Variables { job: u64, task: Option<u32> },
     /// Whether this batch script would be accepted. The answer is a refusal, or a text with any warning.
     TestSubmit { resource_request: Box<ResourceRequest>, record: Vec<u8> },
-    /// As [`SchedulerQuery::Nodes`], for a job with a constraint, a reservation or several queues. Since version 6.
+    /// As [`SchedulerQuery::Nodes`], for a job with a constraint, a reservation or several queues.
     NodesFor(SchedulingInfo, Box<PolicyRequest>),
-    /// Features, QOS, licenses and reservations. Since version 6.
+    /// Features, QOS, licenses and reservations.
     Site,
-    /// The active alarms. Since version 6.
+    /// The active alarms.
     Alarms,
     /// One page of the usage of running jobs. Since version 7.
     JobUsage(super::history::JobUsageFilter),

@@ -148,7 +148,7 @@ pub struct JobRow {
     pub ranks: u32,
     pub cores: u32,
     pub nodes: u32,
-    /// The cores and nodes that it asks for; 0 from a scheduler of protocol 6.
+    /// The cores and nodes that it asks for.
     pub requested: [u32; 2],
     pub subtasks: u32,
     pub subtasks_done: u32,

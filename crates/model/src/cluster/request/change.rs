@@ -22,7 +22,6 @@ pub struct Change {
     /// New time limit of each task of an array, in seconds; 0: none. The scheduler derives it from `time_limit_ns`.
     pub task_time_s: Option<u32>,
     /// A change of the job's policy request. Applied only together with `ticket`, in which the names may be empty.
-    /// Since version 6.
     pub policy: Option<Box<PolicyChange>>,
     /// Only these tasks of an array are requeued, held or released; or with `ranks_max`, these subtasks.
     pub tasks: Option<Array>,

@@ -210,14 +210,6 @@ impl Waits {
         Ok(waits)
     }
 
-    /// Whether a scheduler needs [`crate::VERSION_6`] to decode this value.
-    #[must_use]
-    pub fn needs_version_6(&self) -> bool {
-        self.is_any
-            || self.stays
-            || self.after.iter().any(|after| *after != After::new(after.when, after.job))
-    }
-
     /// Removes a satisfied dependency, or all of them if one is enough.
     pub fn mark_satisfied(&mut self, after: &After) {
         self.after.retain(|other| other != after && !self.is_any);

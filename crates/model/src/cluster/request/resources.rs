@@ -135,13 +135,6 @@ impl ResourceRequest {
         self.allows_moves = false;
     }
 
-    /// Clears the fields that a peer of version 6 cannot read.
-    pub fn downgrade_to_version_6(&mut self) {
-        self.downgrade_to_version_7();
-        (self.no_kill, self.array_task, self.shape, self.step_layout) = (false, None, None, None);
-        (self.time_min_ns, self.continues_in_rerun, self.ranks_max) = (None, false, None);
-    }
-
     /// Index of the array task that this job runs in, as an srun step or as another job.
     #[must_use]
     pub fn parent_task(&self) -> Option<u32> {

@@ -143,7 +143,7 @@ pub struct StepLayout {
 }
 
 impl ShapeRequest {
-    /// The meaning of a request of protocol version 6: equal nodes.
+    /// The meaning of a stored request of release 0.3.0: equal nodes.
     #[must_use]
     pub fn from_equal_nodes(request: &AllocationRequest, mem_bytes: u64) -> Self {
         let nodes = request.nodes.nodes_min.max(1);

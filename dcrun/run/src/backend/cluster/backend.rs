@@ -131,7 +131,7 @@ impl ClusterBackend {
     /// Creates the back end and starts its threads.
     pub(crate) fn new(mut reporter: Reporter, parts: ClusterBackendSetup) -> io::Result<Self> {
         let ClusterBackendSetup {
-            mut follower,
+            follower,
             target,
             reach,
             mailbox,
@@ -168,10 +168,7 @@ impl ClusterBackend {
             && !role.is_watcher();
         let gathered =
             GatheredJob { uuid: job, id, target: Arc::clone(&target), directory: results_dir.clone() };
-        let early_gather = EarlyGather::new(
-            gathered,
-            will_fetch && follower.version().is_some_and(|it| it >= dc_model::VERSION_7),
-        );
+        let early_gather = EarlyGather::new(gathered, will_fetch);
         let remote = Self {
             reporter,
             follower,
@@ -259,10 +256,8 @@ impl ClusterBackend {
 
     pub(super) fn send_merge_verdict(&mut self, verdict: MergeVerdict) {
         let job = self.reporter.record.uuid;
-        let is_old = self.follower.version().is_some_and(|version| version < dc_model::VERSION_6);
         self.follower.send(|_| match verdict {
             MergeVerdict::Merged(status) => FromClient::Merged { job, status },
-            MergeVerdict::Refused(_) if is_old => FromClient::Merged { job, status: exit::DC_ERROR },
             MergeVerdict::Refused(subtasks) => FromClient::ResultsRefused { job, subtasks },
             MergeVerdict::Lost(subtasks) => FromClient::ResultsLost { job, subtasks },
         });
@@ -317,7 +312,7 @@ impl Backend for ClusterBackend {
     }
 
     fn limit_ranks(&mut self, RankLimitRequest { ranks_max, released }: RankLimitRequest) {
-        if self.follower.version().is_none_or(|it| it >= dc_model::VERSION_7) && !self.is_closed {
+        if !self.is_closed {
             let (jobs, tasks) = (vec![self.id], Array::from_indices(released).ok());
             let change = Box::new(Change { ranks_max: Some(ranks_max), tasks, ..Change::default() });
             self.follower.send(|request| FromClient::Change { request, jobs, change });
@@ -326,13 +321,6 @@ impl Backend for ClusterBackend {
 
     fn node_connector(&self) -> Option<Arc<dyn NodeConnector>> {
         Some(Arc::clone(&self.reach))
-    }
-
-    /// Whether the job can compute lost results again. An older scheduler would instead leave an MPI job waiting for
-    /// its merge.
-    fn recomputes_results(&mut self) -> bool {
-        !self.reporter.job.spec().is_gang()
-            || self.follower.version().is_none_or(|it| it >= dc_model::VERSION_7)
     }
 
     fn on_merged(&mut self, verdict: MergeVerdict) {

@@ -104,9 +104,8 @@ impl SchedulerSession {
     }
 
     /// Refuses `--gather=mpi` at a site that has switched it off.
-    fn check_gather_is_allowed(mut self, session: &DcrunSession<'_>) -> Result<Self, ClusterError> {
-        if session.run_options.gathers_by_mpi != Some(true) || self.connection.version() < dc_model::VERSION_7
-        {
+    fn check_gather_is_allowed(self, session: &DcrunSession<'_>) -> Result<Self, ClusterError> {
+        if session.run_options.gathers_by_mpi != Some(true) {
             return Ok(self);
         }
         let ask = |it: &mut SchedulerConnection| it.cluster_setup(nix::unistd::getuid().as_raw());

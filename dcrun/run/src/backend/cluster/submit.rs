@@ -138,7 +138,7 @@ pub(crate) fn submit(
     }
     let is_shared = scheduler.target.allocation.is_none() && !scheduler.target.is_private;
     let mut job = Cow::Borrowed(job);
-    if session.run_options.is_elastic && is_shared && scheduler.connection.version() >= dc_model::VERSION_7 {
+    if session.run_options.is_elastic && is_shared {
         session.run_options.first_ranks = Some(cluster::add_spare_ranks(job.to_mut(), &scheduler.nodes)?);
     }
     let has_restart_files = job.recipe.is_some() || job.restart_files.first_given().is_some();
@@ -282,10 +282,6 @@ fn send_submission(
     (detached, waits): (bool, &Waits),
 ) -> Result<(SchedulerSession, AcceptedSubmission, Option<JobAttachment>), DcrunError> {
     let (run_options, record) = (&session.run_options, &job.prepared.record);
-    if record.options.items.is_some() && scheduler.connection.version() < dc_model::VERSION_6 {
-        let text = "--items: the scheduler is of an older release: upgrade it, or give --local".to_owned();
-        return Err(ClusterError::Refused { exit_status: exit::DC_ERROR, text }.into());
-    }
     super::private_cluster::check_mpi_connectivity(record, &job.node_request, &scheduler.nodes)
         .map_err(ClusterError::Hosts)?;
     if !job.files.is_empty() {
@@ -302,27 +298,8 @@ fn send_submission(
             }
         }
     }
-    let is_version_7 = scheduler.connection.version() >= dc_model::VERSION_7;
-    let names_task = scheduler.target.allocation.is_some() && run_options.step.is_none() && is_version_7;
-    if let Some(step) = run_options.step.as_ref().filter(|_| !is_version_7)
-        && step.layout.task_runs
-            != dc_model::slurm::task_runs(
-                record.options.ranks,
-                job.node_request.nodes_min,
-                step.request.plane,
-            )
-    {
-        let text = "the scheduler must be upgraded for this distribution of tasks".to_owned();
-        return Err(ClusterError::Refused { exit_status: exit::DC_ERROR, text }.into());
-    }
-    if run_options.time_min.is_some() && !is_version_7 {
-        messages::print_message("--time-min has no effect: the scheduler must be upgraded for it");
-    }
+    let names_task = scheduler.target.allocation.is_some() && run_options.step.is_none();
     let saturating_ns = |time: std::time::Duration| u64::try_from(time.as_nanos()).unwrap_or(u64::MAX);
-    if record.options.has_container && !is_version_7 {
-        let text = crate::cli::container::CONTAINERS_NEED_UPGRADE.to_owned();
-        return Err(ClusterError::Refused { exit_status: exit::DC_ERROR, text }.into());
-    }
     if let Some(files) = &record.options.node.restart_files {
         let version = scheduler.connection.version();
         check_scheduler_version(files, version).map_err(|error| ClusterError::Refused {
@@ -333,20 +310,12 @@ fn send_submission(
     if let Some(text) = crate::cli::stall::needed_upgrade(&record.options, scheduler.connection.version()) {
         return Err(ClusterError::Refused { exit_status: exit::DC_ERROR, text }.into());
     }
-    if record.options.balances_itself() && !is_version_7 {
-        let text = "the scheduler must be upgraded for --split dynamic and --rebalance".to_owned();
-        return Err(ClusterError::Refused { exit_status: exit::DC_ERROR, text }.into());
-    }
-    if record.options.second_stage.is_some() && !is_version_7 {
-        let text = "the scheduler must be upgraded for --reducers".to_owned();
-        return Err(ClusterError::Refused { exit_status: exit::DC_ERROR, text }.into());
-    }
-    let (nodes, rank_layout) = map_ranks(job, run_options, &scheduler.nodes, is_version_7)?;
+    let (nodes, rank_layout) = map_ranks(job, run_options, &scheduler.nodes)?;
     let request = ResourceRequest {
         nodes,
         time_limit_ns: run_options.time_limit.map(saturating_ns),
-        time_min_ns: run_options.time_min.filter(|_| is_version_7).map(saturating_ns),
-        continues_in_rerun: run_options.continues_in_rerun && is_version_7,
+        time_min_ns: run_options.time_min.map(saturating_ns),
+        continues_in_rerun: run_options.continues_in_rerun,
         ranks_max: run_options.first_ranks,
         detached,
         keep_dirs: run_options.keep,
@@ -355,12 +324,7 @@ fn send_submission(
         inputs: job.prepared.inputs.encode(),
         allocation: scheduler.target.allocation,
         step: run_options.step.as_ref().map(|step| step.request.clone()),
-        step_layout: run_options
-            .step
-            .as_ref()
-            .filter(|_| is_version_7)
-            .map(|step| step.layout.clone())
-            .or(rank_layout),
+        step_layout: run_options.step.as_ref().map(|step| step.layout.clone()).or(rank_layout),
         no_kill: run_options.step.as_ref().is_some_and(|step| step.no_kill),
         array_task: scheduler.target.own_job.and_then(|(_, task)| task).filter(|_| names_task),
         resume_state: job.state.clone(),
@@ -391,21 +355,12 @@ fn map_ranks(
     job: &PreparedClusterJob,
     run_options: &RunOptions,
     nodes: &[NodeRow],
-    takes_layouts: bool,
 ) -> Result<(NodeRequest, Option<Arc<StepLayout>>), JobSetupError> {
     let mut request = job.node_request.clone();
     let Some(map) = &run_options.rank_map else { return Ok((request, None)) };
     let offer = ClusterOffer::new(nodes, &request)?;
     let runs =
         map.place_ranks(&job.prepared.record, offer.nodes(), &mut request).map_err(JobSetupError::RankMap)?;
-    if runs.is_some() && !takes_layouts {
-        if map.names_nodes() {
-            return Err(JobSetupError::RankMap(
-                "the scheduler must be upgraded for --host and --map-by".to_owned(),
-            ));
-        }
-        return Ok((NodeRequest { ranks_per_node: map.fixed_per_host().unwrap_or(0), ..request }, None));
-    }
     Ok((request, runs.map(|task_runs| Arc::new(StepLayout { task_runs, ..StepLayout::default() }))))
 }
 

@@ -1,4 +1,4 @@
-//! Arrays whose tasks have several nodes, as clients of protocol 6 submit them. The nodes of such an array's allocation
+//! Arrays whose tasks have several nodes, as release 0.3.0 has stored them. The nodes of such an array's allocation
 //! are divided into lanes, each of which runs one task at a time and the jobs that this task submits.
 //! docs/design/cluster-states.md has the rules.
 
