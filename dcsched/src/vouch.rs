@@ -34,7 +34,7 @@ pub fn open(named: Option<PathBuf>) -> Result<EnrolmentProxyServer, EnrolmentPro
     let config = config.map_err(to_proxy_error)?;
     let scheduler = build_scheduler_client(&config)?;
     let service = EnrolmentProxy::open(&config.submit.socket, LocalSocketPolicy::Everyone, scheduler)
-        .map_err(EnrolmentProxyError)?;
+        .map_err(to_proxy_error)?;
     Ok(EnrolmentProxyServer { service, signals })
 }
 

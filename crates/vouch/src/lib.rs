@@ -5,7 +5,7 @@
 
 mod one_shot;
 
-pub use one_shot::OneShotSchedulerClient;
+pub use one_shot::{OneShotError, OneShotSchedulerClient};
 
 use dc_leader::now_ns as now;
 use dc_model::cluster::client::ENROL_KIND;
@@ -36,6 +36,14 @@ const CLIENT_TIMEOUT_NS: u64 = 5_000_000_000;
 const ENROL_REQUEST_BYTES_MAX: usize = 256;
 const HANDLER_STACK_BYTES: usize = 512 << 10;
 
+#[derive(Debug, thiserror::Error)]
+pub enum ProxyOpenError {
+    #[error(transparent)]
+    Rules(#[from] dc_net::FrameRuleError),
+    #[error(transparent)]
+    Socket(#[from] LocalSocketError),
+}
+
 pub struct EnrolmentProxy {
     listener: LocalListener,
     settings: LinkSettings,
@@ -44,20 +52,20 @@ pub struct EnrolmentProxy {
 }
 
 impl EnrolmentProxy {
-    /// Opens the enrolment proxy's Unix socket; an error is a one-line message.
+    /// Opens the enrolment proxy's Unix socket.
     pub fn open(
         socket: &Path,
         policy: LocalSocketPolicy,
         scheduler: OneShotSchedulerClient,
-    ) -> Result<Self, String> {
+    ) -> Result<Self, ProxyOpenError> {
         let rules = [FrameRule {
             kind: ENROL_KIND,
             from: FrameSenderSet::new(&[FrameSender::Local]),
             body_bytes_max: ENROL_REQUEST_BYTES_MAX,
         }];
-        let rules = FrameRules::new(&rules).map_err(|error| error.to_string())?;
+        let rules = FrameRules::new(&rules)?;
         let settings = LinkSettings::new(dc_model::PROTOCOL_VERSIONS, Arc::new(rules));
-        let listener = LocalListener::bind(socket, policy).map_err(|error| error.to_string())?;
+        let listener = LocalListener::bind(socket, policy)?;
         Ok(Self { listener, settings, scheduler: Arc::new(scheduler), active_by_user: Arc::default() })
     }
 
@@ -154,7 +162,8 @@ fn serve_enrolment_request(
                 Ok(name) => {
                     asked.user = name;
                     let is_in_job = asked.job.is_some();
-                    let answer = scheduler.request(&FromClient::Enrol(asked));
+                    let answer =
+                        scheduler.request(&FromClient::Enrol(asked)).map_err(|error| error.to_string());
                     // A job's command tries again after a closed connection, but not after a refusal.
                     if is_in_job { Ok(answer?) } else { answer }
                 }

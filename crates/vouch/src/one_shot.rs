@@ -24,6 +24,16 @@ pub struct OneShotSchedulerClient {
     pub peers: PathBuf,
 }
 
+#[derive(Debug, thiserror::Error)]
+pub enum OneShotError {
+    #[error(transparent)]
+    Rules(#[from] dc_net::FrameRuleError),
+    #[error("{0}")]
+    NoLeader(LeaderSearchError<String>),
+    #[error("{place}: {why}")]
+    Unanswered { place: String, why: String },
+}
+
 fn error_text(error: impl std::fmt::Display) -> String {
     error.to_string()
 }
@@ -31,15 +41,12 @@ fn error_text(error: impl std::fmt::Display) -> String {
 impl OneShotSchedulerClient {
     /// Sends a request to the scheduler and returns its first reply, which may be a refusal. With several schedulers
     /// the request is repeated until a leader answers, so it must be idempotent.
-    ///
-    /// # Errors
-    /// A one-line message that says why there is no answer.
-    pub fn request(&self, question: &FromClient) -> Result<ToClient, String> {
+    pub fn request(&self, question: &FromClient) -> Result<ToClient, OneShotError> {
         self.request_within(question, dc_leader::LEADER_SEARCH_TIMEOUT)
     }
 
     /// Like [`OneShotSchedulerClient::request`], with another time limit for finding the leader.
-    pub fn request_within(&self, question: &FromClient, timeout: Duration) -> Result<ToClient, String> {
+    pub fn request_within(&self, question: &FromClient, timeout: Duration) -> Result<ToClient, OneShotError> {
         let started = Instant::now();
         loop {
             let LeaderConnection { conn, place } =
@@ -51,23 +58,21 @@ impl OneShotSchedulerClient {
                     std::thread::sleep(REQUEST_TIMEOUT / 10);
                 }
                 Err(OneShotRequestError::Lost(why) | OneShotRequestError::Failed(why)) => {
-                    return Err(format!("{place}: {why}"));
+                    return Err(OneShotError::Unanswered { place: place.to_string(), why });
                 }
                 Ok(answer) => return Ok(answer),
             }
         }
     }
 
-    fn dial(&self, search_timeout: Duration) -> Result<LeaderConnection, String> {
+    fn dial(&self, search_timeout: Duration) -> Result<LeaderConnection, OneShotError> {
         let from = FrameSenderSet::new(&[FrameSender::Scheduler, FrameSender::Local]);
         let rules: Vec<FrameRule> = TO_CLIENT_KINDS
             .iter()
             .map(|(kind, _, bytes)| FrameRule { kind: *kind, from, body_bytes_max: *bytes })
             .collect();
-        let settings = LinkSettings::new(
-            dc_model::PROTOCOL_VERSIONS,
-            std::sync::Arc::new(FrameRules::new(&rules).map_err(error_text)?),
-        );
+        let settings =
+            LinkSettings::new(dc_model::PROTOCOL_VERSIONS, std::sync::Arc::new(FrameRules::new(&rules)?));
         let keys = || {
             let endpoint =
                 TlsEndpoint::new(&KeyPair::read(&self.key).map_err(error_text)?).map_err(error_text)?;
@@ -78,7 +83,7 @@ impl OneShotSchedulerClient {
             search_timeout,
             ..LeaderSearch::new(&self.addresses, settings)
         };
-        search.run(keys).map_err(|missed: LeaderSearchError<String>| error_text(missed))
+        search.run(keys).map_err(OneShotError::NoLeader)
     }
 }
 

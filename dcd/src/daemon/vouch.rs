@@ -23,7 +23,8 @@ pub(super) fn start_enrolment_proxy(settings: &NodeSettings, state: &Path) -> Op
     let asking =
         OneShotSchedulerClient { addresses, key: settings.key.clone(), peers: settings.peers.clone() };
     let policy = if settings.exec.is_some() { LocalSocketPolicy::Everyone } else { LocalSocketPolicy::Own };
-    let started = EnrolmentProxy::open(&state.join(VOUCH_SOCKET_FILE), policy, asking).and_then(|service| {
+    let opened = EnrolmentProxy::open(&state.join(VOUCH_SOCKET_FILE), policy, asking);
+    let started = opened.map_err(|error| error.to_string()).and_then(|service| {
         let variable = format!("{VOUCH_VARIABLE}={place} {}", service.path().display());
         let thread = std::thread::Builder::new().name("vouch".to_owned());
         thread

@@ -156,9 +156,10 @@ pub fn change_keys_via_leader<T>(
         .collect();
     let asking = dc_vouch::OneShotSchedulerClient { addresses, key: PathBuf::new(), peers: PathBuf::new() };
     let share =
-        || match asking.request(&FromClient::Failover { request: 1, order: FailoverRequest::ShareKeys })? {
-            ToClient::Refused { text, .. } => Err(text),
-            _ => Ok(()),
+        || match asking.request(&FromClient::Failover { request: 1, order: FailoverRequest::ShareKeys }) {
+            Ok(ToClient::Refused { text, .. }) => Err(text),
+            Ok(_) => Ok(()),
+            Err(error) => Err(error.to_string()),
         };
     share().map_err(|why: String| {
         CliError::message(format!(

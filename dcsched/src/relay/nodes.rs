@@ -70,7 +70,8 @@ impl RelayNodeDirectory {
 
     fn query_scheduler(&self) -> Result<BTreeSet<String>, String> {
         // Commands wait meanwhile, and the last list serves until there is a leader.
-        match self.scheduler.request_within(&FromClient::ListNodes { request: 1 }, Duration::ZERO)? {
+        let answer = self.scheduler.request_within(&FromClient::ListNodes { request: 1 }, Duration::ZERO);
+        match answer.map_err(|error| error.to_string())? {
             ToClient::Nodes { nodes, .. } => {
                 // A path is a Unix socket on the node's own host.
                 let tcp = nodes.into_iter().map(|node| node.address);

@@ -66,6 +66,16 @@ pub enum NodeLaunchOrigin {
     },
 }
 
+#[derive(Debug, thiserror::Error)]
+pub enum NodeBootError {
+    #[error("cannot read the scheduler's message: {0}")]
+    Read(#[from] std::io::Error),
+    #[error("no message of the scheduler has come: the agent must pass on its standard input")]
+    Missing,
+    #[error("the scheduler's message cannot be read: install the same version of dc on all hosts")]
+    Malformed,
+}
+
 struct BootMessageFormat;
 impl ByteFormat for BootMessageFormat {}
 
@@ -89,26 +99,18 @@ impl NodeBootMessage {
     }
 
     /// Reads a boot message from one line of `input`, and consumes nothing after that line.
-    ///
-    /// # Errors
-    /// A one-line message for the user.
-    pub fn read(input: &mut impl BufRead) -> Result<Self, String> {
+    pub fn read(input: &mut impl BufRead) -> Result<Self, NodeBootError> {
         let mut line = Vec::new();
-        let read = input.take(LINE_BYTES_MAX).read_until(b'\n', &mut line);
-        if read.map_err(|error| format!("cannot read the scheduler's message: {error}"))? == 0 {
-            return Err(
-                "no message of the scheduler has come: the agent must pass on its standard input".into()
-            );
+        if input.take(LINE_BYTES_MAX).read_until(b'\n', &mut line)? == 0 {
+            return Err(NodeBootError::Missing);
         }
-        let byte = |pair: &[u8]| u8::from_str_radix(std::str::from_utf8(pair).ok()?, 16).ok();
-        let digits = line.strip_prefix(HEAD.as_bytes()).map(<[u8]>::trim_ascii_end);
-        let bytes: Option<Vec<u8>> = digits.and_then(|digits| digits.chunks(2).map(byte).collect());
-        bytes.and_then(|bytes| <BootMessageFormat as ByteLayout<Self>>::from_bytes(&bytes).ok()).ok_or_else(
-            || {
-                "the scheduler's message cannot be read: install the same version of dc on all hosts"
-                    .to_owned()
-            },
-        )
+        let digits = line.strip_prefix(HEAD.as_bytes()).ok_or(NodeBootError::Malformed)?;
+        let mut bytes = Vec::new();
+        for pair in digits.trim_ascii_end().chunks(2) {
+            let pair = std::str::from_utf8(pair).map_err(|_| NodeBootError::Malformed)?;
+            bytes.push(u8::from_str_radix(pair, 16).map_err(|_| NodeBootError::Malformed)?);
+        }
+        <BootMessageFormat as ByteLayout<Self>>::from_bytes(&bytes).map_err(|_| NodeBootError::Malformed)
     }
 }
 
@@ -173,7 +175,7 @@ mod tests {
         let line = boot.to_line();
         let text = format!("{line}rest");
         let mut input = text.as_bytes();
-        assert!(NodeBootMessage::read(&mut input) == Ok(boot) && input == b"rest");
+        assert!(NodeBootMessage::read(&mut input).unwrap() == boot && input == b"rest");
         for end in 0..line.len() - 2 {
             assert!(NodeBootMessage::read(&mut &line.as_bytes()[..end]).is_err(), "{end}");
         }

@@ -27,10 +27,7 @@ pub struct PrivateDaemonDir {
 impl PrivateDaemonDir {
     /// Creates a scheduler's directory, in which a socket can be made. TMPDIR is tried last: it is often long, or on a
     /// network.
-    ///
-    /// # Errors
-    /// A one-line message, with the reason for each directory that was tried.
-    pub fn for_socket(tag: &str) -> Result<Self, String> {
+    pub fn for_socket(tag: &str) -> Result<Self, PrivateDaemonDirError> {
         let mut places = tmp_dir_candidates();
         places.sort_by_key(|place| !FIXED_TMP_DIRS.iter().any(|fixed| place == Path::new(fixed)));
         Self::make(tag, &places, |dir| {
@@ -38,7 +35,6 @@ impl PrivateDaemonDir {
                 .map(drop)
                 .map_err(io::Error::other)
         })
-        .map_err(|error| error.to_string())
     }
 
     /// Creates a node's directory, which also holds the files of its jobs. TMPDIR is tried first.

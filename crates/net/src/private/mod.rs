@@ -11,7 +11,7 @@ mod reach;
 mod tunnel;
 
 pub use boot::{
-    NodeBootIdentity, NodeBootMessage, NodeBootReport, NodeLaunchOrigin, SIGTERM_DRAIN_REASON,
+    NodeBootError, NodeBootIdentity, NodeBootMessage, NodeBootReport, NodeLaunchOrigin, SIGTERM_DRAIN_REASON,
     digest_of_variable,
 };
 pub use dir::{PrivateDaemonDir, PrivateDaemonDirError, write_secret};

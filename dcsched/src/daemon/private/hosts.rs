@@ -142,7 +142,7 @@ impl HostCluster<'_> {
             }
         };
         let mut nodes: Vec<ExpectedNode> = self.plan.hosts.iter().enumerate().map(wanted).collect();
-        let dir = PrivateDaemonDir::for_socket("hosts")?;
+        let dir = PrivateDaemonDir::for_socket("hosts").map_err(|error| error.to_string())?;
         let daemon = files::open_private_scheduler(
             dir.path(),
             "hosts",

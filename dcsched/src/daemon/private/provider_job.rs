@@ -13,7 +13,7 @@ use std::process::{Command, Stdio};
 pub fn run_provider_nodes(prefix: &str) -> Result<(), String> {
     // Survive SIGTERM until the nodes have removed their files.
     SigSet::all().thread_block().map_err(|errno| errno.to_string())?;
-    let mut boot = NodeBootMessage::read(&mut io::stdin().lock())?;
+    let mut boot = NodeBootMessage::read(&mut io::stdin().lock()).map_err(|error| error.to_string())?;
     let Some(component) = allocation::read_slurm_job_components()?.into_iter().next() else { return Ok(()) };
     for (index, (identity, (host, _))) in boot.identities.iter_mut().zip(&component.nodes).enumerate() {
         identity.host.clone_from(host);

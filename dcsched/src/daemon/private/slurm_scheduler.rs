@@ -143,7 +143,7 @@ fn start_scheduler_and_nodes(
         }
     }
     let job = std::env::var("SLURM_JOB_ID").ok().and_then(|job| job.parse::<u64>().ok()).unwrap_or(0);
-    let dir = PrivateDaemonDir::for_socket(&job.to_string())?;
+    let dir = PrivateDaemonDir::for_socket(&job.to_string()).map_err(|error| error.to_string())?;
     write_secret(&dir.path().join(USERS_LOCK_FILE), "").map_err(|error| error.to_string())?;
     let identities = nodes.iter_mut().map(|node| &mut node.identity).collect();
     let daemon = files::open_private_scheduler(dir.path(), &format!("slurm-{job}"), identities, true)?;
