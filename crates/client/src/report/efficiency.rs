@@ -196,14 +196,6 @@ impl JobEfficiency {
         }
     }
 
-    /// The advice as one line; `None` if there is none.
-    #[must_use]
-    pub fn advice_line(&self, state: JobEndState) -> Option<String> {
-        Some(self.advice(state))
-            .filter(|it| !it.is_empty())
-            .map(|it| format!("next time ask for {}", it.join(", ")))
-    }
-
     fn memory_option(&self, bytes: u64) -> String {
         let bytes = bytes.max(ADVISED_BYTES_MIN);
         let (option, bytes) = match self.memory_per_unit.filter(|_| self.requested_bytes > 0) {

@@ -225,12 +225,6 @@ impl CorePool {
         self.free_capacity
     }
 
-    /// Whether a single-core rank could be placed.
-    #[must_use]
-    pub fn has_free_capacity(&self) -> bool {
-        self.free_capacity > 0
-    }
-
     /// Memory that all ranks together may have, in bytes.
     #[must_use]
     pub fn memory_bytes(&self) -> u64 {

@@ -25,7 +25,7 @@ fn heavy_subtasks_are_spread_over_caches() {
     let taken: Vec<_> = (0..8).map(|_| cores_of(&mut pool, 100, 1)[0]).collect();
     assert_eq!(taken, [0, 4, 2, 6, 1, 5, 3, 7]);
     assert_eq!(take(&mut pool, 1, 1), None);
-    assert!(!pool.has_free_capacity());
+    assert_eq!(pool.free_capacity(), 0);
 }
 
 #[test]

@@ -47,20 +47,6 @@ impl LinkSession {
         self.queue(kind, write)
     }
 
-    /// Queues one frame that is already encoded with its length and kind, like dc-model's messages.
-    ///
-    /// # Errors
-    /// Like [`LinkSession::send`]; [`FrameSendError::BadFrame`] if the bytes are not exactly one frame.
-    pub fn send_encoded(&mut self, frame: &[u8]) -> Result<(), FrameSendError> {
-        let wrong = FrameSendError::BadFrame("its length field is wrong");
-        let Some((len, rest)) = frame.split_first_chunk::<4>() else { return Err(wrong) };
-        if u32::from_le_bytes(*len) as usize != rest.len() {
-            return Err(wrong);
-        }
-        let Some((kind, body)) = rest.split_first() else { return Err(wrong) };
-        self.send(*kind, body)
-    }
-
     pub(crate) fn queue(&mut self, kind: u8, write: impl FnOnce(&mut Vec<u8>)) -> Result<(), FrameSendError> {
         if self.outbox.is_empty() && !self.wire.want_write() {
             self.stalled_ns = None;

@@ -38,11 +38,7 @@ fn both_sides_authenticate_and_frames_arrive_in_order() {
         node.send_with(DATA, |out| out.resize(out.len() + 10_000, i as u8)).unwrap();
         scheduler.send(LAUNCH, &[i as u8; 1024]).unwrap();
     }
-    let mut encoded = Vec::new();
-    assert!(put_frame(&mut encoded, PING, b"encoded"));
-    node.send_encoded(&encoded).unwrap();
-    encoded.push(0);
-    assert!(matches!(node.send_encoded(&encoded), Err(FrameSendError::BadFrame(_))));
+
     assert!(matches!(node.send(0xf0, b""), Err(FrameSendError::BadFrame(_))));
     exchange_bytes(&mut node, &mut scheduler, 0).unwrap();
     for i in 0..100_u32 {
@@ -50,7 +46,6 @@ fn both_sides_authenticate_and_frames_arrive_in_order() {
         assert_eq!(next_frame(&mut scheduler), Some((DATA, vec![i as u8; 10_000])));
         assert_eq!(next_frame(&mut node), Some((LAUNCH, vec![i as u8; 1024])));
     }
-    assert_eq!(next_frame(&mut scheduler), Some((PING, b"encoded".to_vec())));
     assert_eq!((next_frame(&mut scheduler), next_frame(&mut node)), (None, None));
 }
 
