@@ -26,6 +26,7 @@ pub mod query;
 mod record;
 pub mod relay;
 mod request;
+mod run;
 pub mod script_run;
 
 pub use cancel_outcome::CancelOutcome;
@@ -61,6 +62,7 @@ pub use request::shape::{
 };
 pub use request::size_change::{ExpectedShape, SizeChange};
 pub use request::step::StepRequest;
+pub use run::{JobId, JobKind, RunId, Target};
 
 /// A kind of message: its number, its name, and the longest body it may have, in bytes.
 pub type MessageKindSpec = (u8, &'static str, usize);

@@ -20,7 +20,8 @@ mod preemption;
 mod priority;
 mod query;
 mod request;
-mod run;
+#[cfg(test)]
+mod run_tests;
 mod scheduling;
 mod shape;
 mod state;
@@ -35,6 +36,7 @@ pub use admission::undecoded::DecodeSpecFn;
 pub use allocations::holdings::ScriptNode;
 pub use config::ClusterConfig;
 pub use control::ControlEvent;
+pub use dc_model::cluster::{JobId, JobKind, RunId, Target};
 pub use event::{
     ClientRequestId, ClusterAction, ClusterEvent, DecodedSubmission, JobSubmission, NodeRegistration,
     is_large_job,
@@ -52,7 +54,6 @@ pub use priority::qos::QosPolicy;
 pub use query::Status;
 pub use query::status::PendingReason;
 pub use query::view::{JobView, NodeView};
-pub use run::{JobKind, RunId, Target};
 pub use scheduling::features::NodeFeatures;
 pub use scheduling::forecast::ForecastStart;
 pub use scheduling::licenses::SiteLicense;
@@ -81,9 +82,6 @@ use state::durable::DurableClusterState;
 use state::live_node::LiveNode;
 use state::time_axis;
 use tables::{AfterSync, Effects, Tables};
-
-/// A job's number, as users see it and the journal stores it. Never reused.
-pub type JobId = u64;
 
 /// A node's number in the journal and in a job's decisions. Never reused; 0 means no node.
 pub type NodeId = u32;

@@ -1,9 +1,11 @@
 //! The kinds of jobs, and the names of their parts.
 
-use super::JobId;
-use dc_model::SubtaskId;
-use dc_model::cluster::ResourceRequest;
+use super::ResourceRequest;
+use crate::SubtaskId;
 use std::ops::RangeInclusive;
+
+/// A job's number, as users see it and the journal stores it. Never reused.
+pub type JobId = u64;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum JobKind {
@@ -26,7 +28,8 @@ pub enum JobKind {
 impl JobKind {
     /// The kind of a job with this request. `outer` is the request of the job that it is submitted into. An array with
     /// neither a shape nor lanes shows only in its spec, and is not recognised here.
-    pub(crate) fn of_request(request: &ResourceRequest, outer: Option<&ResourceRequest>) -> Self {
+    #[must_use]
+    pub fn of_request(request: &ResourceRequest, outer: Option<&ResourceRequest>) -> Self {
         let has_allocation = request.own_allocation.is_some();
         if request.policy().array_lanes > 0 || (request.shape.is_some() && !has_allocation) {
             return Self::Array;
@@ -109,7 +112,3 @@ impl Target {
         Self::whole(job)..=Self::subtask(job, SubtaskId(u32::MAX))
     }
 }
-
-#[cfg(test)]
-#[path = "run_tests.rs"]
-mod tests;
