@@ -9,7 +9,7 @@ use dc_model::syntax::hostlist;
 use dcsched_core::cluster::{
     AccountPolicy, AllowList, BudgetPeriodStart, ClusterEvent, JobLimits, MaintenanceWindow, NodeFeatures,
     NodeWeights, OperatorReservation, QosPolicy, QueuePolicy, SchedulingPolicy, ShapeRules, SiteCalendar,
-    SiteLicense,
+    SiteLicense, SiteSwitch,
 };
 use jiff::civil::{Date, DateTime};
 use jiff::{ToSpan, Zoned};
@@ -176,6 +176,12 @@ impl SitePolicy {
                 by_node: weights.map(|(node, weight)| (node.to_string(), weight as u32)).collect(),
                 of_others: usual_weight as u32,
             },
+            switches: order
+                .switches
+                .iter()
+                .map(|it| SiteSwitch { nodes: it.nodes.clone(), parent: it.parent })
+                .collect(),
+            switch_wait_max_s: (order.priority.switch_wait_max / 1000) as u32,
             counts_threads: scheduler.counts_threads,
             cores_per_gpu: order.priority.gpu_cores,
             user_limits: JobLimits {

@@ -12,7 +12,7 @@ use dc_model::cluster::query::accounting::{AccountingEntry, FILTER_VALUES_MAX};
 use dc_model::cluster::query::detail::{JobDetail, JobDetailFilter};
 use dc_model::cluster::query::history::JobUsageFilter;
 use dc_model::cluster::{Hold, JobRow};
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
@@ -24,6 +24,8 @@ const LIST_TTL_MAX: Duration = Duration::from_secs(30);
 #[derive(Default)]
 pub struct ClusterJobList {
     pub rows: Vec<(JobRow, &'static str)>,
+    /// The steps of sallocs and of sruns outside a job, which the list of jobs leaves out.
+    pub interactive_steps: BTreeSet<u64>,
     queues: OnceLock<Vec<String>>,
 }
 
@@ -79,12 +81,22 @@ impl JobListCache {
         let mut cached = lock(&self.list);
         let started_at = Instant::now();
         if cached.expires_at.is_none_or(|due| due <= started_at) {
-            let rows = match cluster.query(|connection| connection.list_jobs(Vec::new(), true, &())) {
-                Ok(rows) => rows.into_iter().map(|row| (JobState::from_row(&row).word(), row)),
+            let fetch = |connection: &mut SchedulerConnection| {
+                let rows = connection.list_jobs(Vec::new(), true, &())?;
+                let steps = connection.steps_of_interactive_jobs(&rows)?;
+                Ok((rows, steps))
+            };
+            let (rows, interactive_steps) = match cluster.query(fetch) {
+                Ok(fetched) => fetched,
                 Err(error) => return (Arc::clone(&cached.list), Some(error)),
             };
+            let with_state = |row: JobRow| {
+                let state = JobState::from_row(&row).word();
+                (row, state)
+            };
             cached.list = Arc::new(ClusterJobList {
-                rows: rows.map(|(state, row)| (row, state)).collect(),
+                rows: rows.into_iter().map(with_state).collect(),
+                interactive_steps,
                 ..ClusterJobList::default()
             });
             cached.expires_at = Some(expiry_of_fetch(started_at));

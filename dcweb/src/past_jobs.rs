@@ -7,8 +7,9 @@ use crate::rows::Job;
 use crate::usage::{Requested, Used};
 use crate::{lock, now_unix_ms};
 use dc_client::{JobFields, JobState};
+use dc_model::cluster::RunId;
 use dc_model::cluster::query::accounting::{AccountingEntry, AccountingQuery, NOT_ENDED_MS};
-use dc_model::cluster::query::history::{JobHistory, JobOrTask};
+use dc_model::cluster::query::history::JobHistory;
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -95,7 +96,7 @@ pub fn fetch_history(
     with_records: bool,
 ) -> Result<Option<JobHistory>> {
     Ok(cluster
-        .query_if_supported(|connection| connection.job_history(JobOrTask::whole(id), with_records))?
+        .query_if_supported(|connection| connection.job_history(RunId::of_job(id), with_records))?
         .flatten())
 }
 

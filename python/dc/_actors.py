@@ -115,20 +115,17 @@ class Actors:
         for actor in list(self._unplaced.values()):
             if actor.worker is None and actor.queue and actor.failure is None:
                 if actor.rank is None or not actor.rank.workers or actor.rank.is_leaving:
-                    actor.rank = self._choose_rank(actor)
+                    actor.rank = self._choose_rank()
                 if actor.rank is not None:
                     self._claim_process(actor, actor.rank, waiting)
             del self._unplaced[actor.name]
             self._send(actor)
 
-    def _choose_rank(self, actor: _Actor) -> Optional[Rank]:
+    def _choose_rank(self) -> Optional[Rank]:
         """One with the fewest actors, on the node with the fewest. None while ranks are starting."""
         if not self._workers.is_settled():
             return None
-        usable = self._workers.usable_ranks()
-        ranks = [rank for rank in usable if rank.takes_orders]
-        if usable and not ranks:
-            actor.failure = RuntimeError(f"actors need a newer dcd than {usable[0].node} has: upgrade it")
+        ranks = list(self._workers.usable_ranks())
         on_rank = Counter(other.rank for other in self._actors.values())
         on_node = Counter(getattr(rank, "node", None) for rank in on_rank.elements())
         ranks.sort(key=lambda rank: (on_rank[rank], on_node[rank.node]))

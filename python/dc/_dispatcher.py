@@ -139,10 +139,10 @@ class Dispatcher:
         deepest = max((it.depth for worker in waiting for it in worker.calls.values()), default=0)
         if len(waiting) > _EXTRAS_FREE and call.depth <= deepest and self._workers.now < self._computed_at + _STALL:
             return
-        if rank.takes_orders and len(waiting) <= _EXTRAS_MAX:
+        if len(waiting) <= _EXTRAS_MAX:
             self._workers.start_extra(rank)
         elif waiting:
-            why = f"{_EXTRAS_MAX} tasks wait on one core" if rank.takes_orders else f"the dcd of {rank.node} is of an earlier release"
+            why = f"{_EXTRAS_MAX} tasks wait on one core"
             self._workers.warn(f"further nested calls share a process with a task that waits, because {why}")
             self._send_nested(waiting[-1], "run_in_thread")
 

@@ -367,8 +367,8 @@ class Hub(Backend):
             elif self._broken is not None:
                 continue
             elif kind == STARTED:
-                rank, is_extra, takes_orders = struct.unpack_from("<I??", body)
-                self._workers.add(number, (body[6:].decode(errors="replace"), rank), is_extra, takes_orders)
+                rank, is_extra = struct.unpack_from("<I?", body)
+                self._workers.add(number, (body[6:].decode(errors="replace"), rank), is_extra)
             elif kind == GONE:
                 self._on_gone(number, body.decode(errors="replace"))
             elif kind == RANKS:

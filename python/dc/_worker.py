@@ -159,7 +159,6 @@ class Worker:
             "free": self._mapped.free,
             "finished": self._on_finished,
             "exit": lambda: self._calls.put(None),
-            "die": lambda: os.kill(os.getpid(), 9),
         }
         for data in iter(lambda: os.read(self.link.input, 1 << 16), b""):
             for kind, _, body in reader.frames(data):

@@ -27,10 +27,8 @@ _NODES_TRIED = 8
 
 
 class Rank:
-    def __init__(self, node: str, number: int, takes_orders: bool, now: float) -> None:
+    def __init__(self, node: str, number: int, now: float) -> None:
         self.node, self.number = node, number
-        # False on a node of an earlier release, which neither starts extra workers nor kills.
-        self.takes_orders = takes_orders
         self.workers: List[Worker] = []
         # Extra workers that dcrun has been asked for.
         self.requested = 0
@@ -85,9 +83,9 @@ class Workers:
 
     # Starts and ends.
 
-    def add(self, number: int, key: Tuple[str, int], is_extra: bool, takes_orders: bool) -> None:
+    def add(self, number: int, key: Tuple[str, int], is_extra: bool) -> None:
         if key not in self.ranks:
-            self.ranks[key] = Rank(*key, takes_orders, self.now)
+            self.ranks[key] = Rank(*key, self.now)
             self.expect(self.expected_ranks)
         rank = self.ranks[key]
         rank.requested = max(0, rank.requested - is_extra)
@@ -122,7 +120,7 @@ class Workers:
     def kill(self, worker: Worker) -> None:
         worker.is_ending = worker.is_killed = True
         worker.kill_at = None
-        self.outbox.send(KILL, worker.number) if worker.rank.takes_orders else self.outbox.tell(worker.number, "die")
+        self.outbox.send(KILL, worker.number)
 
     def expect(self, ranks: int) -> None:
         self.expected_ranks, self._settled_at = ranks, self.now + _SETTLING

@@ -50,6 +50,12 @@ pub enum JobLogLine {
     Began {
         uuid: String,
         unix_s: i64,
+        /// The same time in milliseconds. Earlier releases did not log it.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        unix_ms: Option<u64>,
+        /// Whether this dcrun has only attached to the job.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        is_attached: bool,
         host: String,
         spool: JobLogPath,
         cwd: JobLogPath,
@@ -59,7 +65,7 @@ pub enum JobLogLine {
         /// The job's number, if a scheduler holds its state.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         id: Option<u64>,
-        /// The pid of the dcrun that follows a scheduler's job.
+        /// The pid of the dcrun that runs or follows the job.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         pid: Option<u32>,
         /// Set if the job runs on one machine, and its output goes to files.
@@ -95,12 +101,21 @@ pub fn cause_of_failure(record: &JobRecord, state: &DurableJobState) -> String {
     line.unwrap_or_default()
 }
 
+/// Where and when a job was started or last resumed.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct JobOrigin {
+    pub cwd: PathBuf,
+    pub unix_ms: u64,
+}
+
 /// A job as the job log describes it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LoggedJob {
     pub uuid: String,
     /// When the job's last run started, in seconds since 1970.
     pub started_unix_s: i64,
+    /// `None` if this user has only attached to the job.
+    pub origin: Option<JobOrigin>,
     /// When the last run ended, if its end was logged.
     pub ended_unix_s: Option<i64>,
     /// The host of the last run.
@@ -121,7 +136,7 @@ pub struct LoggedJob {
     pub has_files: bool,
     /// The job's number, if a scheduler holds its state and its directory has no journal.
     pub id: Option<u64>,
-    /// The pid of the dcrun that follows a scheduler's job.
+    /// The pid of the dcrun that runs or follows the job.
     pub pid: Option<u32>,
     /// The names of the job's output files, which outlast its directory.
     pub output: Option<Box<OutputNames>>,
@@ -144,10 +159,30 @@ pub fn parse_job_log(lines: &str) -> Vec<LoggedJob> {
     let mut jobs: HashMap<String, (usize, LoggedJob)> = HashMap::new();
     for (at, line) in lines.lines().enumerate() {
         match serde_json::from_str(line) {
-            Ok(JobLogLine::Began { uuid, unix_s, host, spool, cwd, command, name, id, pid, output }) => {
+            Ok(JobLogLine::Began {
+                uuid,
+                is_attached,
+                unix_s,
+                unix_ms,
+                host,
+                spool,
+                cwd,
+                command,
+                name,
+                id,
+                pid,
+                output,
+            }) => {
+                let origin = if is_attached {
+                    jobs.get(&uuid).and_then(|(_, earlier)| earlier.origin.clone())
+                } else {
+                    let unix_ms = unix_ms.unwrap_or(unix_s.max(0).cast_unsigned().saturating_mul(1000));
+                    Some(JobOrigin { cwd: cwd.clone().into(), unix_ms })
+                };
                 let past = LoggedJob {
                     uuid: uuid.clone(),
                     started_unix_s: unix_s,
+                    origin,
                     ended_unix_s: None,
                     host,
                     spool: spool.into(),
@@ -186,12 +221,6 @@ pub fn latest_resumable_job<'a>(jobs: &'a [LoggedJob], cwd: &Path) -> Option<&'a
     jobs.iter().rev().find(|past| past.cwd == cwd && past.can_resume())
 }
 
-/// The latest job that was started in this directory.
-#[must_use]
-pub fn latest_reportable_job<'a>(jobs: &'a [LoggedJob], cwd: &Path) -> Option<&'a LoggedJob> {
-    jobs.iter().rev().find(|past| past.cwd == cwd)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -205,6 +234,8 @@ mod tests {
         let (host, command) = ("h".to_owned(), "./k 'a b'".to_owned());
         line(&JobLogLine::Began {
             name: None,
+            unix_ms: None,
+            is_attached: false,
             id: None,
             pid: None,
             output: None,
@@ -261,6 +292,5 @@ mod tests {
         assert_eq!(latest_resumable_job(&jobs, Path::new("/x")), None, "no directory is there");
         jobs.iter_mut().for_each(|job| job.has_files = true);
         assert_eq!(latest_resumable_job(&jobs, Path::new("/x")).unwrap().uuid, "stopped");
-        assert_eq!(latest_reportable_job(&jobs, Path::new("/x")).unwrap().uuid, "done");
     }
 }

@@ -27,7 +27,6 @@ pub mod job_history;
 pub mod local_usage;
 pub mod log;
 pub mod nodes;
-pub mod numbered_job;
 pub mod output;
 pub mod replica;
 pub mod report;
@@ -35,15 +34,17 @@ mod scheduler;
 pub mod signal;
 mod state;
 
+pub use dc_model::cluster::JobState;
 pub use error::ClusterError;
 pub use job::{JobBuilder, job_name, new_uuid, run_inputs, user_name};
 pub use job_fields::JobFields;
 pub use scheduler::connection::SchedulerConnection;
 pub use scheduler::enrol::enrol_for_nodes;
+pub use scheduler::latest_entries::{latest_entries, without_relisted_tasks};
 pub use scheduler::request::{InterruptSource, PRE_SUBMIT_RETRY_TIMEOUT, REQUEST_RETRY_TIMEOUT};
 pub use scheduler::submit::{AcceptedSubmission, PreparedSubmission};
 pub use scheduler::target::{ALLOCATION_VARIABLE, SchedulerAddressSource, SchedulerTarget};
-pub use state::{JobState, SubtaskState};
+pub use state::SubtaskState;
 
 /// The script of the placeholder job that holds an allocation of salloc or srun. SIGURG ends it with success, SIGWINCH
 /// with failure. Both are ignored until their traps are set, so they can be sent repeatedly.

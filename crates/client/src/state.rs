@@ -1,51 +1,6 @@
-//! The states of jobs and subtasks in the scheduler's lists.
+//! The states of subtasks in the scheduler's lists.
 
-use dc_model::JobEndState;
-use dc_model::cluster::{JobRow, SubtaskRow};
-
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum JobState {
-    Waiting,
-    Running,
-    Suspended,
-    Stopping,
-    Merging,
-    Ended(JobEndState),
-}
-
-impl JobState {
-    /// Returns all states, in the order of a job's life.
-    pub fn all() -> impl Iterator<Item = Self> {
-        [Self::Waiting, Self::Running, Self::Suspended, Self::Stopping, Self::Merging]
-            .into_iter()
-            .chain(JobEndState::ALL.map(Self::Ended))
-    }
-
-    /// Reads the state of a listed job. A later scheduler may use an unknown name; then the exit status decides.
-    #[must_use]
-    pub fn from_row(row: &JobRow) -> Self {
-        if let Some(state) = Self::all().find(|state| state.word() == row.state) {
-            return state;
-        }
-        match row.status {
-            Some(status) => Self::Ended(JobEndState::from_exit_status(status)),
-            None => Self::Running,
-        }
-    }
-
-    /// The state's name in tables, JSON and options.
-    #[must_use]
-    pub fn word(self) -> &'static str {
-        match self {
-            Self::Waiting => "waiting",
-            Self::Running => "running",
-            Self::Suspended => "suspended",
-            Self::Stopping => "stopping",
-            Self::Merging => "merging",
-            Self::Ended(end) => end.as_str(),
-        }
-    }
-}
+use dc_model::cluster::SubtaskRow;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum SubtaskState {

@@ -467,6 +467,7 @@ pub static ALL_CONFIG_KEYS: &[&dyn AnyConfigKey] = &[
     &order::PRIORITY_HALF_LIFE,
     &order::PRIORITY_OVERDUE,
     &order::PRIORITY_RESERVATIONS,
+    &order::PRIORITY_SWITCH_WAIT_MAX,
     &order::LIMIT_JOBS,
     &order::LIMIT_SUBTASKS,
     &order::LIMIT_BYTES,
@@ -541,7 +542,7 @@ pub static ALL_CONFIG_KEYS: &[&dyn AnyConfigKey] = &[
 ];
 
 /// The names of all tables of dc.toml; `nodes` is a list of tables with the keys of `node`.
-pub const TABLE_NAMES: [&str; 19] = [
+pub const TABLE_NAMES: [&str; 20] = [
     "cluster",
     "scheduler",
     "failover",
@@ -551,6 +552,7 @@ pub const TABLE_NAMES: [&str; 19] = [
     "accounts",
     "qos",
     "licenses",
+    "switches",
     "reservations",
     "maintenance",
     "node",

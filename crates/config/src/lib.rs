@@ -7,7 +7,7 @@
 //!
 //! - [`find_config_file`], [`load`]: find and read this process's file. [`SiteConfig::parse`]: parses a text.
 //! - [`SiteConfig`]: the settings, with defaults filled in. [`SiteConfig::node`]: the settings of one node.
-//! - [`diff_configs`]: which changes a running daemon applies on reload, and which need a restart.
+//! - [`ConfigDiff::between`]: which changes a running daemon applies on reload, and which need a restart.
 
 mod choices;
 mod command_provider;
@@ -39,7 +39,7 @@ pub use config::{
     CheckpointSettings, ClientSettings, ClusterSettings, EffectiveSetting, SchedulerSettings, SiteConfig,
     StreamSettings, SubmitHostPaths,
 };
-pub use diff::{ConfigDiff, diff_configs};
+pub use diff::ConfigDiff;
 pub use endpoint::{
     HostPort, InvalidEndpoint, SCHEDULER_VARIABLE, ServiceEndpoint, are_several_schedulers, format_endpoints,
 };

@@ -192,7 +192,7 @@ pub struct NodeConfigSettings {
     /// The longest pause between two attempts to reach the scheduler.
     pub retry_max: Duration,
     pub hooks: NodeHookSettings,
-    /// All keys of the node, with their values in the syntax of the file, for a daemon's [`crate::diff_configs`].
+    /// All keys of the node, with their values in the syntax of the file, for a daemon's [`crate::ConfigDiff`].
     pub entries: Vec<EffectiveSetting>,
 }
 

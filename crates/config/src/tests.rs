@@ -198,8 +198,9 @@ fn every_key_is_read_and_its_default_accepted() {
     for key in keys::ALL_CONFIG_KEYS.iter().chain(keys::REPEATED_TABLE_KEYS) {
         let default = key.default_text();
         let (table, name) = (key.table(), key.name());
-        let is_list = ["provider", "queues", "accounts", "qos", "licenses", "reservations", "maintenance"]
-            .contains(&table);
+        let is_list =
+            ["provider", "queues", "accounts", "qos", "licenses", "switches", "reservations", "maintenance"]
+                .contains(&table);
         if is_list || table == "failover" {
             let title = if is_list { format!("[{table}]") } else { table.to_owned() };
             // These tables need several keys to be valid; the error shows that this one is read.
@@ -242,7 +243,7 @@ fn every_key_is_read_and_its_default_accepted() {
 #[test]
 fn diff_separates_reloadable_and_restart_keys() {
     let old = parse(FULL_CONFIG);
-    assert!(diff_configs(&old, &parse(FULL_CONFIG)).is_empty());
+    assert!(ConfigDiff::between(&old.entries, &parse(FULL_CONFIG).entries).is_empty());
     let new = FULL_CONFIG
         .replace("lease = \"1500ms\"", "lease = \"2s\"\nclient_lost=\"60s\"")
         .replace("users = \"everyone\"", "users = \"own\"")
@@ -250,9 +251,9 @@ fn diff_separates_reloadable_and_restart_keys() {
         .replace("cpus = \"0-3\"", "cpus = \"0-7\"")
         .replace("kill = \"cgroup2\"", "memory = \"1G\"");
     let new = parse(&new);
-    let changed = diff_configs(&old, &new);
-    assert_eq!(changed.live, ["scheduler.lease", "nodes.n1.speed", "nodes.n2.speed", "nodes.n3.memory"]);
-    assert_eq!(changed.needs_restart, ["node.cpus", "scheduler.users", "nodes.n3.kill"]);
+    let changed = ConfigDiff::between(&old.entries, &new.entries);
+    assert_eq!(changed.live, ["scheduler.lease"]);
+    assert_eq!(changed.needs_restart, ["node.cpus", "scheduler.users"]);
     // The settings as seen by one node.
     let node = |config: &SiteConfig| config.node_settings(&name("n3"), "h").unwrap().entries;
     let seen = ConfigDiff::between(&node(&old), &node(&new));

@@ -55,10 +55,21 @@ pub fn format_count(n: u64) -> String {
     out
 }
 
-/// `part` as a whole percentage of `whole`, rounded down: 100 only when everything is done.
+/// `part` as a whole percentage of `whole`, rounded down: 100 only when everything is done. It exceeds 100 if `part` is
+/// larger, and is unknown if `whole` is 0.
 #[must_use]
-pub fn percent(part: u64, whole: u64) -> u64 {
-    if whole == 0 { 100 } else { (u128::from(part) * 100 / u128::from(whole)).min(100) as u64 }
+pub fn percent(part: u64, whole: u64) -> Option<u64> {
+    let percent = (u128::from(part) * 100).checked_div(u128::from(whole))?;
+    Some(u64::try_from(percent).unwrap_or(u64::MAX))
+}
+
+/// [`percent`] as text: `33 %`, or `? %` if it is unknown.
+#[must_use]
+pub fn format_percent(part: u64, whole: u64) -> String {
+    match percent(part, whole) {
+        Some(percent) => format!("{percent} %"),
+        None => "? %".to_owned(),
+    }
 }
 
 /// The singular for 1, else the plural.
@@ -151,8 +162,8 @@ mod tests {
         assert_eq!([1, 2500].map(|n| count_with_noun(n, "rank", "ranks")), ["1 rank", "2,500 ranks"]);
         assert_eq!([0, 999, 1000, 1_234_567].map(format_count), ["0", "999", "1,000", "1,234,567"]);
         assert_eq!(
-            [percent(1, 3), percent(3, 3), percent(0, 0), percent(u64::MAX, u64::MAX)],
-            [33, 100, 100, 100]
+            [percent(1, 3), percent(3, 3), percent(0, 0), percent(5, 2), percent(u64::MAX, u64::MAX)],
+            [Some(33), Some(100), None, Some(250), Some(100)]
         );
     }
 }

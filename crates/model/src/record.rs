@@ -89,6 +89,9 @@ pub enum Record {
     },
     /// The only node that held the committed result is lost: the subtask is computed again.
     ResultLost { subtask: SubtaskId, attempt: Attempt },
+    /// A user runs a script or task again that has ended. In a job that has ended, the subtasks that never ran count as
+    /// cancelled from here on.
+    Requeued { subtask: SubtaskId },
     /// The attempt failed by itself; this counts as a restart.
     AttemptFailed {
         subtask: SubtaskId,
@@ -162,6 +165,7 @@ impl Record {
             | Self::AttemptFailed { subtask, .. }
             | Self::Measured { subtask, .. }
             | Self::ResultLost { subtask, .. }
+            | Self::Requeued { subtask }
             | Self::GivenUp { subtask, .. } => Some(*subtask),
             Self::Epoch { .. }
             | Self::Node { .. }

@@ -1,5 +1,8 @@
 //! Slurm's job ids and count syntax, for scripts and commands that were written for Slurm.
 
+use crate::job::Array;
+use std::ops::Range;
+
 /// Variable that equals `SLURM_JOB_ID` when that id names a dc job rather than a job of a real Slurm.
 pub const DC_JOB_ID_VARIABLE: &str = "DC_SLURM_JOB_ID";
 /// Environment variable set in a script that was submitted with `--no-kill`: its steps leave out the nodes that it has
@@ -12,12 +15,26 @@ pub const JOB_GRES_VARIABLE: &str = "SLURM_JOB_GRES";
 /// The name of the partition of a site without queues.
 pub const DEFAULT_PARTITION: &str = "main";
 /// The Slurm commands that dcrun emulates.
-pub const EMULATED_COMMANDS: [&str; 13] = [
-    "sacct", "sacctmgr", "salloc", "sbatch", "scancel", "scontrol", "seff", "sinfo", "sprio", "squeue",
-    "srun", "sshare", "sstat",
+pub const EMULATED_COMMANDS: [&str; 15] = [
+    "sacct", "sacctmgr", "salloc", "sattach", "sbatch", "sbcast", "scancel", "scontrol", "seff", "sinfo",
+    "sprio", "squeue", "srun", "sshare", "sstat",
 ];
 
-/// Ids of array tasks start here, above all job ids. Larger than any task index.
+/// The job numbers of arrays' tasks. No job has one of them, and they fit the 31 bits of Slurm's tools.
+pub const TASK_NUMBERS: Range<u64> = 1_000_000_000..1 << 31;
+
+/// The value of `SLURM_JOB_ID` in the task with this index. The tasks have the numbers from `first_number` on, except
+/// for the last one, which has the array's own as in Slurm.
+#[must_use]
+pub fn task_number(job: u64, first_number: u32, array: &Array, index: u32) -> u64 {
+    match array.subtask(index) {
+        Some(subtask) if first_number > 0 && subtask.0 + 1 == array.count() => job,
+        Some(subtask) if first_number > 0 => u64::from(first_number) + u64::from(subtask.0),
+        _ => job_id(job, Some(index)),
+    }
+}
+
+/// The long ids of array tasks start here, above all job ids. Larger than any task index.
 const ARRAY_TASK_ID_BASE: u64 = 10_000_000_000;
 /// Multiplier that makes the last four digits of task ids differ between arrays with the same indices, because programs
 /// use those digits as a port.
@@ -27,7 +44,8 @@ fn task_id_offset(job: u64) -> u64 {
     job % 10_000 * PORT_SPREAD_FACTOR % 10_000
 }
 
-/// The value of `SLURM_JOB_ID`: the job's number, or a number of its own for the task of an array with this index.
+/// The job's number, or the long id of the array's task with this index. A long id names a task without the help of a
+/// scheduler. It is the task's `SLURM_JOB_ID` in an array of an earlier release, and on a node of version 7.
 #[must_use]
 pub fn job_id(job: u64, index: Option<u32>) -> u64 {
     index.map_or(job, |index| {
@@ -102,6 +120,14 @@ mod tests {
         });
         assert_eq!(job_id(12, None), 12);
         assert_eq!(job_id(12, Some(7)), 120_000_004_179);
+    }
+
+    #[test]
+    fn last_task_has_the_number_of_its_array() {
+        let array = Array::parse("3,5,9").unwrap();
+        let numbers = [3, 5, 9].map(|index| task_number(12, 1_000_000_007, &array, index));
+        assert_eq!(numbers, [1_000_000_007, 1_000_000_008, 12]);
+        assert_eq!(task_number(12, 0, &array, 9), job_id(12, Some(9)));
     }
 
     #[test]

@@ -2,9 +2,10 @@
 //! messages that carry the same types, so that a change of a message changes no file. A change here needs a new
 //! version of the file: `dcsched/tests/formats/stored_bytes.rs` has the golden bytes.
 
+use crate::cluster::RunId;
 use crate::cluster::cron::{CronEntry, CronOverlap, CronTable};
 use crate::cluster::query::accounting::{AccountingEntry, AccountingRow};
-use crate::cluster::query::history::{JobHistoryRecords, JobOrTask};
+use crate::cluster::query::history::JobHistoryRecords;
 use crate::cluster::script_run::{DONE_STEP_DETAILS_BYTES_MAX, DoneStep};
 use crate::cluster::{
     AccountUsage, After, AllocationRequest, AnnotationText, Change, DependencyKindLayout, Hold,
@@ -34,7 +35,7 @@ layouts! { StoredFormat;
         allocation: ZeroIsNone<StoredFormat>, resume_state, own_allocation: OwnAllocationLayout<StoredFormat>, waits, scheduling,
         no_requeue | priority | task_time_s,
         policy, annotations, step, no_kill, array_task, shape, step_layout, time_min_ns, continues_in_rerun, ranks_max,
-        allows_moves,
+        allows_moves, first_task_number, nearness,
     }
     struct StepRequest { task, overlaps, plane, resources, gpu_masks, mem_bytes, number, cpus, devices }
     struct PolicyRequest {
@@ -56,11 +57,11 @@ layouts! { StoredFormat;
     enum Hold: u8, "hold" { 0 => No, 1 => ByUser, 2 => ByOperator }
     struct Change {
         requeue, held, begin_ns, others, time_limit_ns, name: FlaggedOption<BoundedText<1024>>, ticket; priority | task_time_s,
-        policy, tasks, ranks_max, memory, size,
+        policy, tasks, ranks_max, memory, size, no_requeue,
     }
     struct UsageTotals { cpu_us, read_bytes, written_bytes, gpu_us, peak_bytes, rank_peak_bytes, gpu_peak_bytes }
     struct DoneStep { command, details: BoundedText<DONE_STEP_DETAILS_BYTES_MAX> }
-    struct JobOrTask { job, task }
+    struct RunId { job, task }
     struct JobHistoryRecords { job_record, decisions, is_truncated, state, nodes }
     struct AccountUsage { at, recent_ms, total_ms }
     struct SchedulerPosition { history, run, record }

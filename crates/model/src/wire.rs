@@ -34,7 +34,7 @@ pub use silence::{
     WatchedState,
 };
 pub use streams::{InputContinuation, OutputSink, StreamPlan};
-pub use to_starter::{AttemptLaunch, GangLaunch, OpenMpSetup, StarterHello, ToStarter};
+pub use to_starter::{AttemptLaunch, GangLaunch, OpenMpSetup, StarterHello, TaskOrder, ToStarter};
 
 /// The most standard input that a rank requests at once, in bytes.
 pub const INPUT_BYTES_MAX: u32 = 128 << 10;

@@ -171,6 +171,7 @@ impl NodeSystem {
                         | ToStarter::Nodes { .. }
                         | ToStarter::FenceWanted(_)
                         | ToStarter::TimeLimit { .. }
+                        | ToStarter::Task(_)
                 )
             };
             if !orders.iter().all(waits) {

@@ -9,7 +9,11 @@ use dc_client::{ClusterError, SchedulerConnection};
 use dc_model::SubtaskId;
 use dc_model::cluster::{CancelOutcome, FromClient, JobRow};
 use dc_model::job::Array;
-use dc_sys::files::escaped;
+use dc_spool::lock::JobLock;
+use dc_sys::files::{OpenDir, escaped};
+use dcrun_run::naming::{IdentifiedJob, JobPlace, NamedJob, NumberedJob, Purpose, ScheduledJob};
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 use std::collections::{BTreeMap, BTreeSet};
 
 const EXAMPLES: &str = "Examples:
@@ -28,7 +32,7 @@ See dccancel(1).";
     after_help = EXAMPLES
 )]
 pub(crate) struct DccancelCli {
-    /// Jobs, by their numbers; tasks of an array, as 7_3 or 7_[3-9]; with -s also one subtask, as 7.12
+    /// Numbers or names of jobs, or last; tasks, as 7_3 or 7_[3-9]; a step, as 7.0, or with -s a subtask
     #[arg(value_name = "JOB")]
     jobs: Vec<String>,
     /// The same, as in dcqueue
@@ -63,15 +67,6 @@ pub(crate) struct DccancelCli {
 /// # Errors
 /// Fails if no job could be cancelled or signalled.
 pub(crate) fn run(cli: DccancelCli, printer: &mut CommandPrinter<'_>) -> Result<u8, CliError> {
-    let (mut given, mut arrays) = (Vec::new(), Vec::new());
-    for word in cli.jobs.iter().chain(&cli.listed_jobs).flat_map(|list| filter::split_comma_list(list)) {
-        match filter::parse_array_tasks(word)? {
-            None => given.push(parse_cancel_target(word)?),
-            Some(tasks) => arrays.push(tasks),
-        }
-    }
-    let numbers: Vec<u64> =
-        given.iter().map(|(job, _)| *job).chain(arrays.iter().map(|(job, _)| *job)).collect();
     let users = filter::parse_users(cli.user.as_deref(), cli.me)?;
     let states = cli.state.as_deref().map(|given| StateNames::of_jobs().parse(given)).transpose()?;
     let signal = match cli.signal.as_deref() {
@@ -80,11 +75,22 @@ pub(crate) fn run(cli: DccancelCli, printer: &mut CommandPrinter<'_>) -> Result<
             CliError::message(format!("-s {}: there is no such signal; kill -l lists them", escaped(given)))
         })?),
     };
-    if let (Some((job, Some(subtask))), None) = (given.iter().find(|(_, subtask)| subtask.is_some()), signal)
-    {
-        return Err(CliError::message(format!(
-            "{job}.{subtask}: a job is cancelled as a whole; -s SIGNAL {job}.{subtask} reaches that subtask alone"
-        )));
+    let NamedTargets { given, mut arrays, local } = resolve_targets(&cli, signal.is_some())?;
+    let numbers: Vec<u64> =
+        given.iter().map(|(job, _)| *job).chain(arrays.iter().map(|(job, _)| *job)).collect();
+    let mut status = 0;
+    if let Some(first) = local.first() {
+        let has_filter = users.is_some() || cli.name.is_some() || states.is_some() || !cli.labels.is_empty();
+        if has_filter || signal.is_some() {
+            let id = first.local_id();
+            return Err(CliError::message(format!("job {id} has no scheduler: cancel it without options")));
+        }
+        for job in &local {
+            status = status.max(cancel_local_job(job, printer)?);
+        }
+        if numbers.is_empty() {
+            return Ok(status);
+        }
     }
     if numbers.is_empty()
         && users.is_none()
@@ -137,19 +143,77 @@ pub(crate) fn run(cli: DccancelCli, printer: &mut CommandPrinter<'_>) -> Result<
         printer.print_error("no job matches: nothing was done; dcqueue lists the jobs")?;
         return Ok(EXIT_PARTIAL_FAILURE);
     }
-    Ok(if done.failures.is_empty() { 0 } else { EXIT_PARTIAL_FAILURE })
+    Ok(if done.failures.is_empty() { status } else { EXIT_PARTIAL_FAILURE })
 }
 
 /// A job or one of its subtasks, to be cancelled or signalled.
 type CancelTarget = (u64, Option<SubtaskId>);
 
-/// Parses a job (`7`) or a subtask of a job (`7.12`).
-fn parse_cancel_target(given: &str) -> Result<CancelTarget, CliError> {
-    let Some((job, subtask)) = given.split_once('.') else { return Ok((filter::parse_job_id(given)?, None)) };
-    let subtask = subtask.parse().map_err(|_| {
-        CliError::message(format!("{} is not a subtask: wanted JOB.SUBTASK, as in 7.12", escaped(given)))
-    })?;
-    Ok((filter::parse_job_id(job)?, Some(SubtaskId(subtask))))
+/// What the words on the command line name.
+#[derive(Default)]
+struct NamedTargets {
+    given: Vec<CancelTarget>,
+    arrays: Vec<(u64, Array)>,
+    local: Vec<IdentifiedJob>,
+}
+
+/// Resolves all words before anything is done, so that one mistake leaves every job alone.
+fn resolve_targets(cli: &DccancelCli, has_signal: bool) -> Result<NamedTargets, CliError> {
+    let mut targets = NamedTargets::default();
+    let mut resolver = cli.sched.resolver();
+    for word in cli.jobs.iter().chain(&cli.listed_jobs).flat_map(|list| filter::split_comma_list(list)) {
+        let named = resolver.resolve(word.as_ref(), Purpose::Control)?;
+        // `7.12` is a subtask for a signal, and otherwise a step.
+        let part = match &named {
+            NamedJob::Numbered(NumberedJob { job, step: Some(part) }) if job.tasks.is_none() => {
+                Some((job.id, *part))
+            }
+            _ => None,
+        };
+        if has_signal && let Some((job, subtask)) = part {
+            targets.given.push((job, Some(SubtaskId(subtask))));
+            continue;
+        }
+        match resolver.locate(named) {
+            Ok(JobPlace::Scheduler(ScheduledJob { id, tasks: None })) => targets.given.push((id, None)),
+            Ok(JobPlace::Scheduler(ScheduledJob { id, tasks: Some(tasks) })) => {
+                targets.arrays.push((id, tasks))
+            }
+            Ok(JobPlace::OneMachine(job)) => targets.local.push(job),
+            Err(error) if part.is_some() && error.is_missing_job() => {
+                return Err(CliError::message(format!(
+                    "{word} is no step, and a job of dcrun is cancelled as a whole; -s SIGNAL {word} reaches one subtask"
+                )));
+            }
+            Err(error) => return Err(error.into()),
+        }
+    }
+    Ok(targets)
+}
+
+/// The dcrun that holds the lock of the job's directory.
+fn pid_of_dcrun(job: &IdentifiedJob) -> Option<Pid> {
+    let dir = OpenDir::open(job.directory.as_deref()?).ok()?;
+    Some(Pid::from_raw(JobLock::holder_pid(&dir)?.try_into().ok()?))
+}
+
+/// Stops a job on one machine through its dcrun, and returns the exit status.
+fn cancel_local_job(job: &IdentifiedJob, printer: &mut CommandPrinter<'_>) -> Result<u8, CliError> {
+    let id = job.local_id();
+    let status = job.logged.as_ref().and_then(|logged| logged.status);
+    let why = match (pid_of_dcrun(job), status) {
+        (Some(pid), _) => match kill(pid, Signal::SIGTERM) {
+            Ok(()) => {
+                printer.print_line(&format!("job {id} is being stopped"))?;
+                return Ok(0);
+            }
+            Err(errno) => format!("job {id}: cannot signal its dcrun: {}", errno.desc()),
+        },
+        (None, Some(status)) => format!("job {id} has ended already, with status {status}"),
+        (None, None) => format!("job {id} does not run on this host"),
+    };
+    printer.print_error(&why)?;
+    Ok(EXIT_PARTIAL_FAILURE)
 }
 
 /// The result of `dccancel`: one line per success, and the failed jobs grouped by reason.
@@ -310,15 +374,5 @@ mod tests {
             CancelFailure::AlreadyEnded(7).message(&[3, 5]),
             "jobs 3,5 have ended already, with status 7"
         );
-    }
-
-    #[test]
-    fn cancel_target_parses_jobs_and_subtasks() {
-        let read = |given: &str| parse_cancel_target(given).ok();
-        assert_eq!(read("7"), Some((7, None)));
-        assert_eq!(read("7.12"), Some((7, Some(SubtaskId(12)))));
-        for bad in ["", "7.", ".3", "7.x", "7.1.2", "7.-1", "x"] {
-            assert_eq!(read(bad), None, "{bad}");
-        }
     }
 }

@@ -82,5 +82,6 @@ fn jobs(connection: &mut SchedulerConnection, command: &str) -> Result<Vec<Candi
     }
     let candidate =
         |row: &JobRow| (row.id.to_string(), format!("{} ({})", row.name, JobState::from_row(row).word()));
-    Ok(rows.iter().rev().take(JOBS_MAX).map(candidate).collect())
+    let last = (dcrun_run::naming::LAST.to_owned(), "the latest job started here".to_owned());
+    Ok(rows.iter().rev().take(JOBS_MAX).map(candidate).chain([last]).collect())
 }

@@ -3,6 +3,7 @@
 use super::batch::shape::{COUNT_MAX, parse_node_count_range};
 use super::ctl::print_scheduler_answer;
 use super::{CliError, CommandPrinter, SchedulerArgs, begin_time, filter};
+use dc_client::{ClusterError, SchedulerConnection};
 use dc_model::GresCounts;
 use dc_model::cluster::{
     Change, FromClient, Hold, MemoryRequest, PolicyChange, PolicyOptionTexts, PolicyRequest, SchedulingInfo,
@@ -11,6 +12,7 @@ use dc_model::cluster::{
 use dc_model::job::Array;
 use dc_model::syntax::timespec;
 use dc_sys::files::escaped;
+use dcrun_run::naming::{Purpose, ScheduledJob};
 use jiff::Zoned;
 use std::sync::Arc;
 
@@ -50,14 +52,11 @@ fn send_job_change(
     change: Change,
 ) -> Result<u8, CliError> {
     let (mut ids, mut requests) = (Vec::new(), Vec::new());
-    for word in jobs.iter().flat_map(|list| filter::split_comma_list(list)) {
-        let (job, tasks) = match filter::parse_array_tasks(word)? {
-            Some((job, tasks)) => (job, Some(tasks)),
-            None => {
-                let (job, index) = dc_model::slurm::split_job_id(filter::parse_job_id(word)?);
-                (job, index.and_then(|index| Array::from_indices(vec![index]).ok()))
-            }
-        };
+    let purpose = if change.requeue { Purpose::Repeat } else { Purpose::Control };
+    for ScheduledJob { id: job, mut tasks } in sched.resolve_jobs(jobs, purpose)? {
+        if change.requeue && tasks.is_none() {
+            tasks = own_task_with_number(job);
+        }
         match tasks {
             None => ids.push(job),
             tasks => requests.push((vec![job], Change { tasks, ..change.clone() })),
@@ -75,13 +74,36 @@ fn send_job_change(
     dcrun_run::signals::block_sigterm_inside_job();
     let mut status = 0;
     for (jobs, change) in requests {
-        let change = Box::new(change);
-        status = status.max(print_scheduler_answer(
-            printer,
-            connection.request_text(|request| FromClient::Change { request, jobs, change }),
-        )?);
+        status = status.max(print_scheduler_answer(printer, request_change(&mut connection, jobs, change))?);
     }
     Ok(status)
+}
+
+/// The caller's task, if it is the last of this array. That task has the array's number, and means itself when it
+/// requeues its number.
+#[must_use]
+pub fn own_task_with_number(job: u64) -> Option<Array> {
+    let variable = |name| std::env::var(name).unwrap_or_default();
+    let number = job.to_string();
+    if variable("SLURM_JOB_ID") != number || variable("SLURM_ARRAY_JOB_ID") != number {
+        return None;
+    }
+    Array::parse(&variable("SLURM_ARRAY_TASK_ID")).ok()
+}
+
+/// Sends a change of jobs, and returns the scheduler's answer.
+pub fn request_change(
+    connection: &mut SchedulerConnection,
+    jobs: Vec<u64>,
+    change: Change,
+) -> Result<String, ClusterError> {
+    if change.no_requeue.is_some() && connection.version() < dc_model::VERSION_8 {
+        // An earlier scheduler would ignore the setting.
+        let text = "the scheduler must be upgraded for requeue=".to_owned();
+        return Err(ClusterError::Refused { exit_status: dc_model::exit::DC_ERROR, text });
+    }
+    let change = Box::new(change);
+    connection.request_text(|request| FromClient::Change { request, jobs, change })
 }
 
 /// Parses one KEY=VALUE argument of `dcctl update` and adds it to `change`.
@@ -91,7 +113,7 @@ pub fn parse_update_setting(change: Change, setting: &String) -> Result<Change, 
 
 fn add_setting(mut change: Change, setting: &String) -> Result<Change, String> {
     const KEYS_HINT: &str = "the keys are time, begin, dependency, name, priority, queue, account, qos, reservation, constraint, licenses, \
-        nodes, tasks, tasks-per-node, cpus-per-task, mem, mem-per-cpu, mincpus, gres, nodelist, exclude and throttle";
+        nodes, tasks, tasks-per-node, cpus-per-task, mem, mem-per-cpu, mincpus, gres, nodelist, exclude, throttle and requeue";
     let (key, value) = setting
         .split_once('=')
         .ok_or_else(|| format!("{}: wanted KEY=VALUE; {KEYS_HINT}", escaped(setting)))?;
@@ -144,6 +166,13 @@ fn add_setting(mut change: Change, setting: &String) -> Result<Change, String> {
         "account" => {
             change.ticket.get_or_insert_default().account =
                 SchedulingInfo::from_names(None, Some(value))?.account
+        }
+        "requeue" => {
+            change.no_requeue = match value {
+                "0" => Some(true),
+                "1" | "2" => Some(false),
+                _ => return Err(wrong("wanted 0 or 1".to_owned())),
+            }
         }
         "throttle" | "arraytaskthrottle" => {
             change.ranks_max = Some(
@@ -205,7 +234,9 @@ fn parse_size_setting(size: &mut SizeChange, key: &str, value: &str) -> Option<R
         "mempercpu" | "minmemorycpu" => memory(MemoryRequest::PerCpu).map(|it| size.memory = it),
         "gres" | "trespernode" => {
             let listed = Some(value).filter(|it| !["", "none"].contains(it));
-            GresCounts::from_options(None, listed).map(|it| size.gres = Some(it))
+            GresCounts::from_options(None, listed)
+                .map(|counts| size.gres = Some(counts))
+                .map_err(String::from)
         }
         _ => return None,
     })

@@ -11,6 +11,7 @@ use clap::{Parser, Subcommand};
 use dc_client::ClusterError;
 use dc_model::cluster::client::DRAIN_REASON_BYTES_MAX;
 use dc_model::cluster::{FromClient, Hold};
+use dcrun_run::naming::{NamingError, Purpose};
 use std::time::Instant;
 
 const EXAMPLES: &str = "Examples:
@@ -28,6 +29,7 @@ const EXAMPLES: &str = "Examples:
   dcctl continue 12                    # let it go on
   dcctl forget n9                      # it is gone for good
   dcctl stacks 12                      # where its ranks hang
+  dcctl wait 12 last                   # wait, and exit with their status
   dcctl hold 12 13                     # keep two jobs from starting
   dcctl release 12                     # let it begin
   dcctl requeue --hold 12              # stop it, to run it again later
@@ -83,31 +85,37 @@ enum DcctlSubcommand {
     Forget(ForgetArgs),
     /// Explain why a job waits, or a node's state
     Explain {
-        /// A job's number or uuid, or the name of a node or a provider
+        /// A job, or the name of a node or a provider
         #[arg(required = true, value_name = "JOB|NODE")]
         what: Vec<String>,
     },
     /// Print where the ranks of a running job are, equal backtraces together
     Stacks {
-        /// A job's number, uuid or directory [default: your jobs that were started on this host]
+        /// A job's number, name or directory, or last [default: your jobs that were started on this host]
         #[arg(value_name = "JOB")]
         job: Option<std::ffi::OsString>,
     },
+    /// Wait until jobs have ended, and exit with their highest status
+    Wait {
+        /// Numbers or names of jobs, or last
+        #[arg(required = true, value_name = "JOB")]
+        jobs: Vec<String>,
+    },
     /// Keep waiting jobs from starting
     Hold {
-        /// Job numbers
+        /// Numbers or names of jobs, or last
         #[arg(required = true, value_name = "JOB")]
         jobs: Vec<String>,
     },
     /// Let held jobs begin
     Release {
-        /// Job numbers
+        /// Numbers or names of jobs, or last
         #[arg(required = true, value_name = "JOB")]
         jobs: Vec<String>,
     },
     /// Stop jobs and put them back into the queue
     Requeue {
-        /// Job numbers
+        /// Numbers or names of jobs, or last
         #[arg(required = true, value_name = "JOB")]
         jobs: Vec<String>,
         /// Hold them too
@@ -116,7 +124,7 @@ enum DcctlSubcommand {
     },
     /// Change jobs that wait: time=2h begin=16:00 dependency=afterok:7 queue=NAME nodes=2 mem=4G throttle=10
     Update {
-        /// Job numbers, with commas between
+        /// Jobs, with commas between
         #[arg(value_name = "JOBS")]
         jobs: String,
         #[arg(required = true, value_name = "KEY=VALUE")]
@@ -164,6 +172,7 @@ pub(crate) fn run(cli: DcctlCli, printer: &mut CommandPrinter<'_>) -> Result<u8,
         DcctlSubcommand::Forget(given) => forget::forget_nodes(&cli.sched, printer, &given),
         DcctlSubcommand::Explain { what } => explain_jobs_or_nodes(&cli.sched, printer, what),
         DcctlSubcommand::Stacks { job } => exec_session::stacks(&cli.sched, printer, job),
+        DcctlSubcommand::Wait { jobs } => super::wait::wait_for_jobs(&cli.sched, printer, &jobs),
         DcctlSubcommand::Hold { jobs } => change::set_job_hold(&cli.sched, printer, &jobs, Hold::ByUser),
         DcctlSubcommand::Release { jobs } => change::set_job_hold(&cli.sched, printer, &jobs, Hold::No),
         DcctlSubcommand::Requeue { jobs, hold } => change::requeue_jobs(&cli.sched, printer, &jobs, hold),
@@ -227,7 +236,21 @@ fn explain_jobs_or_nodes(
     let mut connection = sched.connect()?;
     let mut status = 0;
     for what in what {
-        let answer = connection.request_text(|request| FromClient::Explain { request, what });
+        let mut explain = |what| connection.request_text(|request| FromClient::Explain { request, what });
+        // The scheduler knows numbers, uuids and nodes, which all come before a job's name.
+        let mut answer = explain(what.clone());
+        if matches!(answer, Err(ClusterError::Refused { .. })) {
+            match sched.resolver().resolve_scheduled(what.as_ref(), Purpose::Control) {
+                Ok(job) => answer = explain(job.id.to_string()),
+                Err(NamingError::UnknownWord { .. }) => {}
+                Err(error) => {
+                    answer = Err(ClusterError::Refused {
+                        exit_status: EXIT_PARTIAL_FAILURE,
+                        text: error.to_string(),
+                    })
+                }
+            }
+        }
         status = status.max(print_scheduler_answer(printer, answer)?);
     }
     Ok(status)

@@ -1,7 +1,6 @@
 //! Parses the options that select rows: host lists, users, jobs and array tasks.
 
 use super::CliError;
-use dc_model::job::Array;
 use dc_model::syntax::hostlist;
 use dc_sys::files::escaped;
 use nix::unistd::{Uid, User, getuid};
@@ -51,21 +50,6 @@ pub fn user_name(uid: u32) -> String {
     dc_client::user_name(Uid::from_raw(uid))
 }
 
-/// Parses a comma-separated list of job numbers.
-pub(super) fn parse_job_ids(given: &str) -> Result<Vec<u64>, CliError> {
-    let words = given.split(',').filter(|word| !word.is_empty());
-    words.map(parse_job_id).collect()
-}
-
-pub(super) fn parse_job_id(given: &str) -> Result<u64, CliError> {
-    let hint = if given.contains('_') {
-        "; dcacct -j shows single tasks of an array"
-    } else {
-        ": dcqueue lists the numbers"
-    };
-    given.parse().map_err(|_| CliError::message(format!("{} is not a job number{hint}", escaped(given))))
-}
-
 /// Whether `--name` selects a job: by the whole text, or by one of its parts between commas.
 pub(super) fn is_name_listed(given: &str, name: &str) -> bool {
     given == name || given.split(',').any(|part| part == name)
@@ -84,14 +68,6 @@ pub fn split_comma_list(list: &str) -> impl Iterator<Item = &str> {
         c == ',' && !is_inside
     };
     list.split(separates).filter(|word| !word.is_empty())
-}
-
-/// Parses array tasks such as `12_3` and `12_[3-7]`. Returns `None` if the word names no tasks.
-pub(super) fn parse_array_tasks(word: &str) -> Result<Option<(u64, Array)>, CliError> {
-    let Some((array, array_tasks)) = word.split_once('_') else { return Ok(None) };
-    let array_tasks = Array::parse(array_tasks)
-        .map_err(|error| CliError::message(format!("{}: {error}", escaped(word))))?;
-    Ok(Some((parse_job_id(array)?, array_tasks)))
 }
 
 /// Returns a key that sorts `n2` before `n10`.
@@ -130,7 +106,6 @@ mod tests {
             message_of(parse_users(Some("no-such-user-here"), false).unwrap_err())
                 .contains("no-such-user-here")
         );
-        assert!(message_of(parse_job_ids("1,x").unwrap_err()).starts_with("x "));
         assert_eq!(expand_hosts(&["n[1-2],m".to_owned()]).unwrap(), ["n1", "n2", "m"]);
         assert_eq!(parse_users(None, false).unwrap(), None);
         assert_eq!(parse_users(Some("0,4294967294"), false).unwrap().unwrap().len(), 2);

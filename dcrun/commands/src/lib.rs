@@ -25,13 +25,15 @@ mod requests;
 mod site;
 mod states;
 mod usage;
+mod wait;
 mod watch;
 
 use clap::Parser;
 use dc_cli::{CliError, print_error_line};
-use dc_client::{SchedulerAddressSource, SchedulerConnection, SchedulerTarget};
+use dc_client::{ClusterError, SchedulerAddressSource, SchedulerConnection, SchedulerTarget};
 use dc_config::UserDirs;
 use dc_model::syntax::escape::escape_controls;
+use dcrun_run::naming::{JobResolver, NamingError, Purpose, ScheduledJob};
 use list::ListOutputArgs;
 use std::io::{self, BufWriter, Write};
 use std::process::ExitCode;
@@ -55,7 +57,7 @@ impl SchedulerArgs {
         self.scheduler_target_for_dirs(&UserDirs::from_environment())
     }
 
-    fn find_scheduler_target(&self, user_dirs: &UserDirs) -> Result<Option<SchedulerTarget>, CliError> {
+    fn find_scheduler_target(&self, user_dirs: &UserDirs) -> Result<Option<SchedulerTarget>, ClusterError> {
         let named = match &self.sched {
             Some(address) => SchedulerAddressSource::FromOption(address),
             None => SchedulerAddressSource::FromEnvOrConfig,
@@ -66,25 +68,54 @@ impl SchedulerArgs {
     }
 
     fn scheduler_target_for_dirs(&self, user_dirs: &UserDirs) -> Result<SchedulerTarget, CliError> {
-        self.find_scheduler_target(user_dirs)?.ok_or_else(|| {
-            CliError::message(
-                "no scheduler is named: set DC_SCHED, give --sched ADDRESS, or have a dc.toml with \
-                 [scheduler], see dc.toml(5)"
-                    .to_owned(),
-            )
-        })
+        Ok(self.find_scheduler_target(user_dirs)?.ok_or(NamingError::NoScheduler)?)
     }
 
-    /// Connects to the configured scheduler or, if none is configured, to the private scheduler of the surrounding
-    /// Slurm allocation.
-    pub fn connect(&self) -> Result<SchedulerConnection, CliError> {
+    /// Finds the configured scheduler or, if none is configured, the private scheduler of the surrounding Slurm
+    /// allocation.
+    fn find_any_scheduler(&self) -> Result<Option<SchedulerTarget>, ClusterError> {
         let user_dirs = UserDirs::from_environment();
-        let target = match self.find_scheduler_target(&user_dirs)? {
-            Some(target) => target,
-            None => Self { sched: dcrun_run::backend::cluster::socket_of_allocation()?, ..*self }
-                .scheduler_target()?,
-        };
+        if let Some(target) = self.find_scheduler_target(&user_dirs)? {
+            return Ok(Some(target));
+        }
+        let socket = dcrun_run::backend::cluster::socket_of_allocation();
+        let sched = socket.map_err(|error| ClusterError::Hosts(error.to_string()))?;
+        Self { sched, ..*self }.find_scheduler_target(&user_dirs)
+    }
+
+    /// Connects to the configured scheduler, or else to that of the surrounding Slurm allocation.
+    pub fn connect(&self) -> Result<SchedulerConnection, CliError> {
+        let target = self.find_any_scheduler()?.ok_or(NamingError::NoScheduler)?;
         Ok(SchedulerConnection::connect(&target)?)
+    }
+
+    /// A resolver that asks the scheduler of [`Self::connect`].
+    fn resolver(&self) -> JobResolver<'_> {
+        JobResolver::new(|| self.find_any_scheduler())
+    }
+
+    /// A resolver for the commands that must start no private scheduler.
+    fn resolver_of_configured(&self) -> JobResolver<'_> {
+        JobResolver::new(|| self.find_scheduler_target(&UserDirs::from_environment()))
+    }
+
+    /// Resolves lists of jobs with commas between, which must all be the scheduler's.
+    fn resolve_jobs(&self, lists: &[String], purpose: Purpose) -> Result<Vec<ScheduledJob>, NamingError> {
+        if lists.is_empty() {
+            return Ok(Vec::new());
+        }
+        let mut resolver = self.resolver();
+        let words = lists.iter().flat_map(|list| filter::split_comma_list(list));
+        words.map(|word| resolver.resolve_scheduled(word.as_ref(), purpose)).collect()
+    }
+}
+
+/// For the commands whose status is 1 if there is no such job.
+fn missing_job_is_failure(error: NamingError) -> CliError {
+    if error.is_missing_job() {
+        CliError::WithStatus(EXIT_PARTIAL_FAILURE, error.to_string())
+    } else {
+        error.into()
     }
 }
 

@@ -3,7 +3,7 @@
 use super::ctl::{check_reason, print_scheduler_answer};
 use super::{CliError, CommandPrinter, SchedulerArgs, filter};
 use dc_model::cluster::control::{OperatorOrder, QueueState, RebootMode, RebootNextState, RebootOptions};
-use dc_sys::files::escaped;
+use dcrun_run::naming::Purpose;
 
 #[derive(clap::Subcommand, Debug)]
 pub(crate) enum OrderSubcommand {
@@ -39,13 +39,13 @@ pub(crate) enum OrderSubcommand {
     Start(QueueNames),
     /// Pause running jobs; they keep their cores
     Suspend {
-        /// Job numbers
+        /// Numbers or names of jobs, or last
         #[arg(required = true, value_name = "JOB")]
         jobs: Vec<String>,
     },
     /// Let suspended jobs go on
     Continue {
-        /// Job numbers
+        /// Numbers or names of jobs, or last
         #[arg(required = true, value_name = "JOB")]
         jobs: Vec<String>,
     },
@@ -94,36 +94,32 @@ pub fn named_nodes(lists: &[String]) -> Result<Vec<String>, CliError> {
     Ok(nodes)
 }
 
-/// Parses the numbers of jobs that are suspended or continued as a whole.
-pub fn whole_jobs(lists: &[String]) -> Result<Vec<u64>, CliError> {
-    let parse = |word: &str| {
-        let job = match filter::parse_array_tasks(word)? {
-            Some((job, _)) => job,
-            None => match dc_model::slurm::split_job_id(filter::parse_job_id(word)?) {
-                (job, None) => return Ok(job),
-                (job, Some(_)) => job,
-            },
-        };
-        Err(CliError::message(format!(
-            "{}: an array is suspended as a whole: name it, as {job}",
-            escaped(word)
-        )))
-    };
-    let jobs = lists
-        .iter()
-        .flat_map(|list| filter::split_comma_list(list))
-        .map(parse)
-        .collect::<Result<Vec<_>, _>>()?;
-    if jobs.is_empty() {
-        Err(CliError::message("say which jobs: dcqueue lists their numbers"))
-    } else {
-        Ok(jobs)
+/// One order for the whole jobs among these names, and one for the named tasks of each array.
+fn suspension_orders(
+    sched: &SchedulerArgs,
+    names: &[String],
+    is_suspended: bool,
+) -> Result<Vec<OperatorOrder>, CliError> {
+    let mut whole_jobs = Vec::new();
+    let mut orders = Vec::new();
+    for job in sched.resolve_jobs(names, Purpose::Control)? {
+        match job.tasks {
+            Some(tasks) => orders.push(OperatorOrder::SuspendTasks { job: job.id, tasks, is_suspended }),
+            None => whole_jobs.push(job.id),
+        }
     }
+    if !whole_jobs.is_empty() {
+        orders.insert(0, OperatorOrder::Suspend { jobs: whole_jobs, is_suspended });
+    }
+    if orders.is_empty() {
+        return Err(CliError::message("say which jobs: dcqueue lists their numbers"));
+    }
+    Ok(orders)
 }
 
 impl OrderSubcommand {
-    fn into_order(self) -> Result<OperatorOrder, CliError> {
-        Ok(match self {
+    fn into_orders(self, sched: &SchedulerArgs) -> Result<Vec<OperatorOrder>, CliError> {
+        let order = match self {
             Self::Down { nodes, reason } => {
                 OperatorOrder::SetNodesDown { nodes: named_nodes(&nodes)?, reason: check_reason(reason)? }
             }
@@ -153,15 +149,19 @@ impl OrderSubcommand {
             Self::Start(queues) => {
                 OperatorOrder::SetQueueState { queues: queues.names, state: QueueState::Up }
             }
-            Self::Suspend { jobs } => OperatorOrder::Suspend { jobs: whole_jobs(&jobs)?, is_suspended: true },
-            Self::Continue { jobs } => {
-                OperatorOrder::Suspend { jobs: whole_jobs(&jobs)?, is_suspended: false }
-            }
-        })
+            Self::Suspend { jobs } => return suspension_orders(sched, &jobs, true),
+            Self::Continue { jobs } => return suspension_orders(sched, &jobs, false),
+        };
+        Ok(vec![order])
     }
 
     pub(super) fn run(self, sched: &SchedulerArgs, printer: &mut CommandPrinter<'_>) -> Result<u8, CliError> {
-        let order = self.into_order()?;
-        print_scheduler_answer(printer, sched.connect()?.send_order(order))
+        let orders = self.into_orders(sched)?;
+        let mut connection = sched.connect()?;
+        let mut status = 0;
+        for order in orders {
+            status = status.max(print_scheduler_answer(printer, connection.send_order(order))?);
+        }
+        Ok(status)
     }
 }

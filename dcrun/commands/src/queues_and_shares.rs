@@ -6,7 +6,7 @@ use dc_cli::columns::TableColumn;
 use dc_cli::times::format_optional_clock;
 use dc_config::policy::format_memory_rule;
 use dc_model::cluster::control::QueueState;
-use dc_model::cluster::{BudgetRow, BudgetUsage, ChargeWeights, QueueRow, QueueRulesRow, ShareRow};
+use dc_model::cluster::{BudgetRow, ChargeWeights, QueueRow, QueueRulesRow, ShareRow};
 use serde_json::json;
 
 struct ListedQueue {
@@ -189,10 +189,7 @@ pub(super) fn list_shares(
     let (rows, site) = (connection.queues_and_shares()?.1, connection.site_policy()?);
     let listed = |(at, row): (usize, ShareRow)| {
         let gpu_ms = site.share_gpu_ms.get(at).copied().unwrap_or(0);
-        // An older scheduler has no periods.
-        let total =
-            BudgetRow { used: BudgetUsage { charge_ms: row.total_ms, gpu_ms }, ..BudgetRow::default() };
-        ListedShare { row, gpu_ms, budget: site.share_budgets.get(at).copied().unwrap_or(total) }
+        ListedShare { row, gpu_ms, budget: site.share_budgets.get(at).copied().unwrap_or_default() }
     };
     let rows: Vec<_> = rows.into_iter().enumerate().map(listed).collect();
     let object = |ListedShare { row: it, gpu_ms, budget }: &ListedShare| {

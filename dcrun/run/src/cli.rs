@@ -244,7 +244,7 @@ pub struct DcrunArgs {
     #[arg(long, value_name = "JOB", help_heading = "Cluster")]
     pub attach: Option<String>,
 
-    /// Run the command beside a running job of yours: its number, uuid or directory
+    /// Run the command beside a running job of yours
     #[arg(long, value_name = "JOB", help_heading = "Cluster")]
     pub overlap: Option<OsString>,
 
@@ -418,7 +418,7 @@ pub struct DcrunArgs {
     #[arg(long, value_name = "HOW", help_heading = "Files")]
     pub gather: Option<String>,
 
-    /// Resume the job in this directory, a cluster's job by its number, or the latest that was started here
+    /// Resume this job, or the latest that was started here
     #[arg(long, value_name = "DIR|JOB", group = "goes_on", num_args = 0..=1, help_heading = "Files")]
     pub resume: Option<Option<PathBuf>>,
 
@@ -426,8 +426,8 @@ pub struct DcrunArgs {
     #[arg(long, requires = "goes_on", help_heading = "Files")]
     pub force: bool,
 
-    /// Report on the job with this directory or number, or on the latest that was started here
-    #[arg(long, value_name = "DIR", num_args = 0..=1, help_heading = "Files")]
+    /// Report on this job, or on the latest that was started here
+    #[arg(long, value_name = "DIR|JOB", num_args = 0..=1, help_heading = "Files")]
     pub report: Option<Option<PathBuf>>,
 
     /// List your jobs on this machine

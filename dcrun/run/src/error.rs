@@ -2,6 +2,7 @@
 
 use crate::export::PlanExportError;
 use crate::launcher_options::LauncherOptionError;
+use crate::naming::NamingError;
 use crate::prepare::JobSetupError;
 use crate::request::RequestError;
 use crate::script_step::skip::SkipError;
@@ -30,6 +31,8 @@ pub enum DcrunError {
     Setup(#[from] JobSetupError),
     #[error(transparent)]
     Skip(#[from] SkipError),
+    #[error(transparent)]
+    Naming(#[from] NamingError),
 }
 
 impl DcrunError {
@@ -39,7 +42,8 @@ impl DcrunError {
             Self::Usage(_) | Self::Launcher(_) | Self::Request(_) | Self::Export(_) | Self::Skip(_) => {
                 exit::DC_ERROR
             }
-            Self::Cluster(error) => error.exit_status(),
+            Self::Cluster(error) | Self::Naming(NamingError::Cluster(error)) => error.exit_status(),
+            Self::Naming(_) => exit::DC_ERROR,
             Self::Setup(error) => error.exit_status(),
         }
     }

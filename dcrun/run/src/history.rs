@@ -6,8 +6,7 @@
 use super::job_report::{FormattedReport, MeasuredRun};
 use super::prepare::{JobSetupError, ProcessEnv, read_job_report_data, state_directory};
 pub use dc_client::history::LoggedJob;
-use dc_client::history::{JOB_LOG_FILE, JobLogLine, parse_job_log};
-pub(crate) use dc_client::history::{latest_reportable_job, latest_resumable_job};
+use dc_client::history::{JOB_LOG_FILE, JobLogLine, latest_resumable_job, parse_job_log};
 use dc_client::log::OutputNames;
 use dc_client::report::{JobRunProgress, JobRunState};
 use dc_model::job::JobRecord;
@@ -47,7 +46,11 @@ pub(crate) struct SavedReport {
 /// The report of a job's latest run that has ended.
 #[must_use]
 pub(crate) fn saved_report(uuid: &str, at: &ProcessEnv) -> Option<SavedReport> {
-    let text = fs::read(history_file_path(at)?).ok()?;
+    read_saved_report(&history_file_path(at)?, uuid)
+}
+
+fn read_saved_report(path: &Path, uuid: &str) -> Option<SavedReport> {
+    let text = fs::read(path).ok()?;
     let mut reports = text
         .rsplit(|byte| *byte == b'\n')
         .filter_map(|line| serde_json::from_slice::<SavedReport>(line).ok());
@@ -69,6 +72,7 @@ impl HistoryWriter {
         record: &JobRecord,
         spool: &Path,
         id: Option<u64>,
+        is_attached: bool,
         at: &ProcessEnv,
     ) -> Option<Self> {
         if at.var("DC_JOB_UUID").is_some() {
@@ -91,13 +95,15 @@ impl HistoryWriter {
         log.append_line(&JobLogLine::Began {
             uuid: log.uuid.clone(),
             unix_s: now_unix_s(),
+            unix_ms: Some(now_unix_ms()),
+            is_attached,
             host: local_host_name(),
             spool: spool.into(),
             cwd: at.cwd.as_path().into(),
             command,
             name: Some(record.name.clone()),
             id,
-            pid: id.map(|_| std::process::id()),
+            pid: Some(std::process::id()),
             output: output.filter(|names| names.has_files()),
         });
         Some(log)
@@ -121,6 +127,11 @@ impl HistoryWriter {
         });
     }
 
+    /// The usage of the job up to the run before the one with this number, if that run has saved it.
+    pub(crate) fn usage_before_run(&self, run: u64) -> Option<MeasuredRun> {
+        read_saved_report(&self.path, &self.uuid).filter(|saved| saved.runs + 1 == run)?.usage
+    }
+
     pub(crate) fn save_report(&self, report: FormattedReport, runs: u64, usage: Option<MeasuredRun>) {
         let json_line = String::from_utf8_lossy(&report.json_line).into_owned();
         let saved = SavedReport { uuid: self.uuid.clone(), runs, lines: report.lines, json_line, usage };
@@ -134,7 +145,7 @@ impl HistoryWriter {
     }
 }
 
-fn append_to_history_file(path: &Path, line: &impl Serialize) -> io::Result<()> {
+pub(crate) fn append_to_history_file(path: &Path, line: &impl Serialize) -> io::Result<()> {
     let mut bytes = serde_json::to_vec(line)?;
     bytes.push(b'\n');
     let open = || OpenOptions::new().read(true).append(true).create(true).mode(0o600).open(path);
@@ -176,6 +187,11 @@ fn history_file_path(at: &ProcessEnv) -> Option<PathBuf> {
     Some(state_directory(|name| at.var(name).map(ToOwned::to_owned))?.join(JOB_LOG_FILE))
 }
 
+pub(crate) fn now_unix_ms() -> u64 {
+    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
+}
+
 fn now_unix_s() -> i64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     i64::try_from(since.as_secs()).unwrap_or(i64::MAX)
@@ -189,44 +205,48 @@ pub fn local_host_name() -> String {
     }
 }
 
-/// Returns the job that `choose` picks from the job history for dcrun's working directory.
-pub(crate) fn latest_job(
-    at: &ProcessEnv,
-    purpose: &'static str,
-    choose: for<'a> fn(&'a [LoggedJob], &Path) -> Option<&'a LoggedJob>,
-) -> Result<LoggedJob, JobSetupError> {
-    let found = choose(&list_jobs(at), &at.cwd).cloned();
-    found.ok_or_else(|| JobSetupError::NoJobHere { dir: at.cwd.clone(), purpose })
+/// The latest job that was started in dcrun's working directory and can be resumed.
+pub(crate) fn job_to_resume(at: &ProcessEnv) -> Result<LoggedJob, JobSetupError> {
+    let found = latest_resumable_job(&list_jobs(at), &at.cwd).cloned();
+    found.ok_or_else(|| JobSetupError::NoJobHere { dir: at.cwd.clone() })
 }
 
 /// Lists this user's jobs on this machine, oldest first, with the status found in each job's directory.
 #[must_use]
 pub fn list_jobs(at: &ProcessEnv) -> Vec<LoggedJob> {
+    let mut jobs = read_job_log(at);
+    jobs.iter_mut().for_each(|past| add_current_state(past, at));
+    jobs
+}
+
+/// Like [`list_jobs`], without a look at any job's directory.
+pub(crate) fn read_job_log(at: &ProcessEnv) -> Vec<LoggedJob> {
     let text = history_file_path(at).and_then(|path| fs::read(path).ok()).unwrap_or_default();
     let host = local_host_name();
     let mut jobs = parse_job_log(&String::from_utf8_lossy(&text));
     jobs.retain(|past| past.host == host);
-    for past in &mut jobs {
-        // Another job may use the path by now.
-        let dir = OpenDir::open(&past.spool).ok();
-        let record = dir.as_ref().and_then(|dir| dc_spool::job::load(dir).ok());
-        past.has_files = record.is_some_and(|record| record.uuid.to_string() == past.uuid);
-        if past.id.is_some() {
-            // A cluster job may outlive its dcrun: only the scheduler knows.
-            let comm = past.pid.and_then(|pid| fs::read(format!("/proc/{pid}/comm")).ok());
-            let running = JobRunProgress { state: JobRunState::Running, done: 0, failed: 0, total: 0 };
-            past.progress = past.progress.or(comm.filter(|comm| comm == b"dcrun\n").map(|_| running));
-            continue;
-        }
-        // A run that has logged its end has logged its progress, too.
-        if past.has_files && past.progress.is_none() {
-            let read = read_job_report_data(&past.spool, at).ok();
-            past.progress = read.map(|(_, account, is_running)| account.progress(is_running));
-        }
-        if past.progress.is_none() && past.ended_unix_s.is_none() {
-            past.progress =
-                Some(JobRunProgress { state: JobRunState::Interrupted, done: 0, failed: 0, total: 0 });
-        }
-    }
     jobs
+}
+
+pub(crate) fn add_current_state(past: &mut LoggedJob, at: &ProcessEnv) {
+    // Another job may use the path by now.
+    let dir = OpenDir::open(&past.spool).ok();
+    let record = dir.as_ref().and_then(|dir| dc_spool::job::load(dir).ok());
+    past.has_files = record.is_some_and(|record| record.uuid.to_string() == past.uuid);
+    if past.id.is_some() {
+        // A cluster job may outlive its dcrun: only the scheduler knows.
+        let comm = past.pid.and_then(|pid| fs::read(format!("/proc/{pid}/comm")).ok());
+        let running = JobRunProgress { state: JobRunState::Running, done: 0, failed: 0, total: 0 };
+        past.progress = past.progress.or(comm.filter(|comm| comm == b"dcrun\n").map(|_| running));
+        return;
+    }
+    // A run that has logged its end has logged its progress, too.
+    if past.has_files && past.progress.is_none() {
+        let read = read_job_report_data(&past.spool, at).ok();
+        past.progress = read.map(|(_, account, is_running)| account.progress(is_running));
+    }
+    if past.progress.is_none() && past.ended_unix_s.is_none() {
+        past.progress =
+            Some(JobRunProgress { state: JobRunState::Interrupted, done: 0, failed: 0, total: 0 });
+    }
 }

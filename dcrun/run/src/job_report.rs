@@ -7,17 +7,24 @@ use super::request::SchedulerChoice;
 use super::ui::events::{self, JsonEvent};
 use super::ui::show::report as show;
 use crate::error::DcrunError;
+use crate::job_description::JobDescription;
+use crate::naming::{self, IdentifiedJob, JobPlace, JobResolver, NamedJob, NamingError, Purpose};
 use dc_client::job_history::RecordedJob;
 use dc_client::local_usage::UsageFile;
-use dc_client::numbered_job::NumberedJob;
-use dc_client::report::{JobEfficiency, JobReportBuilder, JobRunReport};
+use dc_client::report::{JobEfficiency, JobReportBuilder, JobRunProgress, JobRunReport};
 use dc_client::{ClusterError, SchedulerConnection};
 use dc_job::job::DurableJobState;
-use dc_model::cluster::query::history::{JobHistory, JobOrTask};
+use dc_model::cluster::RunId;
+use dc_model::cluster::query::detail::JobDetailFilter;
+use dc_model::cluster::query::history::JobHistory;
 use dc_model::job::JobRecord;
 use dc_model::syntax::escape::escape_controls;
 use dc_model::{JobEndState, Record};
 use std::path::Path;
+
+const ADVICE_PREFIX: &str = "next time ask for ";
+/// How many earlier runs of a resumed job a report asks the scheduler for.
+const EARLIER_RUNS_MAX: usize = 100;
 
 /// A job's report in both forms.
 pub(crate) struct FormattedReport {
@@ -43,6 +50,18 @@ impl FormattedReport {
             json_line: events::encode_json_line(&show::report_event(&record.subtasks, report, usage), None),
         }
     }
+
+    /// Adds the description: before the advice, which stays the last line, and as the field `job` of the event.
+    fn with_description(mut self, description: &JobDescription) -> Self {
+        let advice = self.lines.pop_if(|line| line.starts_with(ADVICE_PREFIX));
+        self.lines.extend(description.lines());
+        self.lines.extend(advice);
+        // A saved event exists only as JSON text, so the field is appended to that text.
+        if let Some(fields) = self.json_line.strip_suffix(b"}\n") {
+            self.json_line = [fields, format!(",\"job\":{}}}\n", description.to_json()).as_bytes()].concat();
+        }
+        self
+    }
 }
 
 /// A job's usage, and what follows for its next request.
@@ -64,97 +83,155 @@ impl MeasuredRun {
     pub(crate) fn lines(&self) -> Vec<String> {
         let mut lines = self.efficiency.usage_lines();
         if !self.advice.is_empty() {
-            lines.push(format!("next time ask for {}", self.advice.join(", ")));
+            lines.push(format!("{ADVICE_PREFIX}{}", self.advice.join(", ")));
         }
         lines
     }
 }
 
-/// `named` is a job's directory, uuid or number; by default the latest job that was started here.
+/// `named` is by default the latest job that was started here.
 pub(crate) fn find_report(
     named: Option<&Path>,
     sched: &SchedulerChoice,
     at: &ProcessEnv,
 ) -> Result<FormattedReport, DcrunError> {
-    let Some(named) = named else {
-        return report_of_logged_job(
-            &history::latest_job(at, "report", history::latest_reportable_job)?,
-            sched,
-            at,
-        );
+    let word = named.unwrap_or(Path::new(naming::LAST));
+    let mut resolver = JobResolver::for_dcrun(sched, at);
+    let job = match resolver.resolve(word.as_os_str(), Purpose::Report) {
+        Err(error @ NamingError::UnknownWord { .. }) => {
+            let text = format!("{error}; a success removes a job's directory, unless it was run with --keep");
+            return Err(NamingError::NoSuchJob(text).into());
+        }
+        job => job?,
     };
-    let path = at.cwd.join(named);
-    if let Some(past) = history::list_jobs(at).into_iter().rfind(|past| named == Path::new(&past.uuid)) {
-        return report_of_logged_job(&past, sched, at);
-    }
-    if let Some(job) =
-        NumberedJob::parse(named.as_os_str()).filter(|_| !path.join(dc_spool::layout::JOB_FILE).exists())
-    {
-        let mut connection = connect(sched, at)?.ok_or(JobSetupError::NoJobToReport { dir: path })?;
-        let unknown = || {
-            let text = format!(
-                "job {} is unknown to the scheduler: dcacct lists the jobs that have ended",
-                named.display()
-            );
-            ClusterError::Refused { exit_status: dc_model::exit::DC_ERROR, text }
-        };
-        let of = match job.step {
-            None => JobOrTask { job: job.id, task: job.task },
-            Some(_) => {
-                let entries = connection.accounting_entries(job.accounting_query())?;
-                JobOrTask::whole(job.find_step(&entries).ok_or_else(unknown)?)
-            }
-        };
-        return Ok(report_of_history(fetch_history(connection, of)?.ok_or_else(unknown)?));
-    }
-    report_of_directory(&path, at).or_else(|error| {
-        // The directory of a cluster's job has no journal, and that of a success is removed.
-        let is_its =
-            |past: &LoggedJob| past.cwd.join(&past.spool) == path && (past.id.is_some() || !path.exists());
-        let past = history::list_jobs(at).into_iter().rfind(is_its);
-        past.and_then(|past| report_of_logged_job(&past, sched, at).ok()).ok_or(error)
-    })
+    let run = match job {
+        NamedJob::Numbered(job) => resolver.without_step(job)?.single_run()?,
+        NamedJob::Identified(job) => return report_of_identified_job(job, &mut resolver, sched, at),
+    };
+    let no_scheduler = || JobSetupError::NoJobToReport { dir: at.cwd.join(word) };
+    let mut connection = connect(sched, at)?.ok_or_else(no_scheduler)?;
+    let Some(history) = connection.job_history(run, true)? else {
+        let word = word.display();
+        let text = format!("job {word} is unknown to the scheduler: dcacct lists the jobs that have ended");
+        return Err(NamingError::NoSuchJob(text).into());
+    };
+    Ok(report_at_scheduler(history, connection)?)
 }
 
 fn connect(sched: &SchedulerChoice, at: &ProcessEnv) -> Result<Option<SchedulerConnection>, ClusterError> {
     cluster::find_scheduler(sched, at)?.map(|target| SchedulerConnection::connect(&target)).transpose()
 }
 
-fn fetch_history(
-    mut connection: SchedulerConnection,
-    of: JobOrTask,
-) -> Result<Option<JobHistory>, ClusterError> {
-    let history = connection.job_history(of, true);
-    connection.close();
-    history
-}
-
-fn report_of_logged_job(
-    past: &LoggedJob,
+fn report_of_identified_job(
+    job: IdentifiedJob,
+    resolver: &mut JobResolver<'_>,
     sched: &SchedulerChoice,
     at: &ProcessEnv,
 ) -> Result<FormattedReport, DcrunError> {
-    let saved =
-        || Some(history::saved_report(&past.uuid, at)?.into()).filter(|_| past.ended_unix_s.is_some());
-    let missing = || JobSetupError::NothingToReport { dir: past.spool.clone() }.into();
-    let Some(id) = past.id else {
-        return if past.has_files {
-            report_of_directory(&past.spool, at)
-        } else {
-            saved().ok_or_else(missing)
-        };
-    };
-    if let Some(report) = saved() {
-        return Ok(report);
+    let logged = job.logged.as_deref();
+    if let Some(directory) = job.directory.as_ref().filter(|_| job.has_own_journal() || job.number.is_none())
+    {
+        return report_of_directory(directory, logged, at);
     }
-    // The number may be that of another scheduler's job.
-    let is_same = |history: &JobHistory| {
-        let record =
-            history.records.as_ref().and_then(|it| dc_spool::job::decode_resource_needs(&it.job_record).ok());
-        record.is_some_and(|it| it.uuid.to_string() == past.uuid)
+    if let Some(logged) = logged {
+        let saved = history::saved_report(&logged.uuid, at).filter(|_| logged.ended_unix_s.is_some());
+        let report = match saved {
+            Some(saved) => Some(FormattedReport::from(saved)),
+            None if logged.id.is_none() => logged.progress.map(|progress| {
+                let name = logged.name.as_deref().unwrap_or_default();
+                report_without_times(&logged.uuid, name, progress, logged.status, &MeasuredRun::default())
+            }),
+            None => None,
+        };
+        if let Some(report) = report {
+            let description = describe_at_scheduler(&job, resolver);
+            return Ok(report
+                .with_description(&description.unwrap_or_else(|| JobDescription::of_logged_job(logged))));
+        }
+    }
+    let uuid = job.uuid;
+    let id = match job.number {
+        Some(id) => id,
+        None => match resolver.locate(NamedJob::Identified(job))? {
+            JobPlace::Scheduler(job) => job.id,
+            JobPlace::OneMachine(job) => return Err(job.lacks_scheduler().into()),
+        },
     };
-    let history = connect(sched, at)?.map(|it| fetch_history(it, JobOrTask::whole(id))).transpose()?;
-    history.flatten().filter(is_same).map(report_of_history).ok_or_else(missing)
+    if let Some(mut connection) = connect(sched, at)?
+        && let Some(history) = connection.job_history(RunId::of_job(id), true)?
+        && naming::is_history_of(&history, uuid)
+    {
+        return Ok(report_at_scheduler(history, connection)?);
+    }
+    let text =
+        format!("job {uuid} is unknown to the scheduler: it ran under another one, or ended too long ago");
+    Err(NamingError::NoSuchJob(text).into())
+}
+
+/// `None` if the job has no scheduler, or that does not answer.
+fn describe_at_scheduler(job: &IdentifiedJob, resolver: &mut JobResolver<'_>) -> Option<JobDescription> {
+    let run = RunId::of_job(job.number?);
+    let history = resolver.require_connection().ok()?.job_history(run, true).ok()??;
+    if naming::is_history_of(&history, job.uuid) { Some(JobDescription::of_history(&history)) } else { None }
+}
+
+fn report_at_scheduler(
+    history: JobHistory,
+    mut connection: SchedulerConnection,
+) -> Result<FormattedReport, ClusterError> {
+    let mut description = JobDescription::of_history(&history);
+    if matches!(&history.request, Some(request) if request.is_interactive()) {
+        describe_interactive_job(&history, &mut description, &mut connection)?;
+    }
+    let efficiency = efficiency_of_all_runs(&history, &mut connection)?;
+    connection.close();
+    Ok(report_of_history(history, efficiency).with_description(&description))
+}
+
+/// The job of an srun has the command, directory and output of its step, which has the same name. That of an salloc
+/// has a command of its own.
+fn describe_interactive_job(
+    job: &JobHistory,
+    description: &mut JobDescription,
+    connection: &mut SchedulerConnection,
+) -> Result<(), ClusterError> {
+    let id = job.entry.id;
+    if let Some(step) = connection.only_step_of_interactive_job(id)?
+        && let Some(history) = connection.job_history(RunId::of_job(step), true)?
+        && history.entry.name == job.entry.name
+    {
+        *description =
+            JobDescription { nodes: description.nodes.take(), ..JobDescription::of_history(&history) };
+        return Ok(());
+    }
+    let filter =
+        JobDetailFilter { ids: vec![id], include_ended: true, include_files: true, ..Default::default() };
+    let files = connection.job_details(filter)?.pop().and_then(|job| job.files);
+    description.directory = files.map(|files| files.cwd);
+    Ok(())
+}
+
+/// The number of the job that this one was resumed from.
+fn resumed_job(history: &JobHistory) -> Option<u64> {
+    dc_spool::job::decode(&history.records.as_ref()?.job_record).ok()?.options.node.resumed_job
+}
+
+/// Each run of a resumed job has a number and a history of its own.
+fn efficiency_of_all_runs(
+    history: &JobHistory,
+    connection: &mut SchedulerConnection,
+) -> Result<JobEfficiency, ClusterError> {
+    let mut efficiency = JobEfficiency::from_history(history);
+    let task = RunId::of_entry(&history.entry).task;
+    let mut earlier_id = resumed_job(history);
+    for _ in 0..EARLIER_RUNS_MAX {
+        let Some(id) = earlier_id else { break };
+        let Some(earlier) = connection.job_history(RunId::new(id, task), true)? else { break };
+        efficiency.add_earlier_runs(&JobEfficiency::from_history(&earlier));
+        earlier_id = resumed_job(&earlier);
+    }
+    efficiency.lacks_earlier_runs |= earlier_id.is_some();
+    Ok(efficiency)
 }
 
 impl From<SavedReport> for FormattedReport {
@@ -163,21 +240,22 @@ impl From<SavedReport> for FormattedReport {
     }
 }
 
-fn report_of_directory(spool: &Path, at: &ProcessEnv) -> Result<FormattedReport, DcrunError> {
+fn report_of_directory(
+    spool: &Path,
+    logged: Option<&LoggedJob>,
+    at: &ProcessEnv,
+) -> Result<FormattedReport, DcrunError> {
     let (record, account, is_running) = prepare::read_job_report_data(spool, at)?;
     let running_usage = if is_running { usage_of_running_job(&record, at) } else { None };
     let Some(mut report) = account.report() else {
-        if let Some(usage) = &running_usage {
-            return Ok(report_before_first_end(&record, &account, usage));
+        if account.is_from_unmeasured_run() && !is_running {
+            return Err(JobSetupError::NoTimes { dir: spool.to_owned() }.into());
         }
-        let dir = spool.to_owned();
-        let is_unmeasured = account.is_from_unmeasured_run();
-        return Err(if is_unmeasured {
-            JobSetupError::NoTimes { dir }
-        } else {
-            JobSetupError::NothingToReport { dir }
-        }
-        .into());
+        let progress = account.progress(is_running);
+        let status = logged.and_then(|logged| logged.status);
+        let usage = running_usage.unwrap_or_default();
+        let report = report_without_times(&record.uuid.to_string(), &record.name, progress, status, &usage);
+        return Ok(report.with_description(&JobDescription::of_directory(&record, "", logged)));
     };
     report.progress = account.progress(is_running);
     let saved = history::saved_report(&record.uuid.to_string(), at)
@@ -186,7 +264,7 @@ fn report_of_directory(spool: &Path, at: &ProcessEnv) -> Result<FormattedReport,
     let mut formatted =
         FormattedReport::of_run(&record, &report, usage.as_ref(), &|node| format!("node {node}"));
     formatted.lines.splice(1..1, super::items::answer_log_summary(&at.cwd.join(spool)));
-    Ok(formatted)
+    Ok(formatted.with_description(&JobDescription::of_directory(&record, &report.host, logged)))
 }
 
 /// What the dcrun of a job on this machine has measured so far.
@@ -196,19 +274,21 @@ fn usage_of_running_job(record: &JobRecord, at: &ProcessEnv) -> Option<MeasuredR
     Some(MeasuredRun::new(usage.efficiency, None))
 }
 
-fn report_before_first_end(
-    record: &JobRecord,
-    account: &JobReportBuilder,
+/// The report of a job of which no attempt is known to have ended.
+fn report_without_times(
+    id: &str,
+    name: &str,
+    progress: JobRunProgress,
+    status: Option<u8>,
     usage: &MeasuredRun,
 ) -> FormattedReport {
-    let mut lines = vec![show::job_status_line(&account.progress(true))];
+    let mut lines = vec![show::job_status_line(&progress)];
     lines.extend(usage.lines());
-    let id = record.uuid.to_string();
     let event = JsonEvent::JobReport {
-        id: &id,
-        name: &record.name,
-        state: "running",
-        status: None,
+        id,
+        name,
+        state: progress.state.word(),
+        status: status.map(u64::from),
         cause: "",
         usage,
     };
@@ -229,9 +309,8 @@ fn replay(job: &mut RecordedJob, resume_state: &[u8], is_running: bool) -> Optio
     Some(JobRunReport { progress: account.progress(is_running), ..report })
 }
 
-fn report_of_history(mut history: JobHistory) -> FormattedReport {
+fn report_of_history(mut history: JobHistory, mut efficiency: JobEfficiency) -> FormattedReport {
     let mut job = history.records.take().and_then(|it| RecordedJob::decode(*it).ok());
-    let mut efficiency = JobEfficiency::from_history(&history);
     let JobHistory { entry, cause, request, .. } = &history;
     job.take_if(|job| job.record.submitted_script().is_some() || entry.kernel == "(script)");
     if let Some(job) = &job {

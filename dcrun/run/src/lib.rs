@@ -11,12 +11,15 @@ pub mod history;
 mod input;
 mod inspect;
 mod items;
+mod job_description;
 mod job_report;
 pub mod launcher_options;
 pub mod map;
 mod merge;
 pub mod messages;
 mod mpiexec;
+mod named_task;
+pub mod naming;
 mod notify;
 mod own_descriptor;
 mod parent;
@@ -39,6 +42,7 @@ use dc_cli::CliError;
 use dc_model::exit;
 use error::DcrunError;
 use event_loop::DcrunSession;
+use named_task::ResumedJob;
 use prepare::{JobSetupError, LocalMachine, ProcessEnv, ResumeOutcome, ResumeOverrides};
 use request::{DcrunRequest, DcrunTask, RequestError, RunOptions, SchedulerChoice, Verbosity};
 use script_step::ScriptStep;
@@ -139,6 +143,7 @@ fn try_main(started_at: Instant, overlap: OverlapHandler) -> Result<u8, DcrunErr
         (Some(kernel), DcrunTask::Resume { typed, .. }) => {
             skip::decide(kernel, typed.as_deref(), &run_options, &at)?
         }
+        (Some(kernel), DcrunTask::ResumeNamed { .. }) => skip::decide(kernel, None, &run_options, &at)?,
         _ => SkipDecision::Run,
     };
     if matches!(decision, SkipDecision::Skip) {
@@ -190,7 +195,7 @@ fn run_task(
             backend::local::run_local_job(session, ready)
         }
         DcrunTask::Resume { spool: None, force, merges, nodes, typed } => {
-            let past = history::latest_job(at, "resume", history::latest_resumable_job)?;
+            let past = history::job_to_resume(at)?;
             let task = match past.id {
                 Some(id) if matches!(sched, SchedulerChoice::Hostfile(_)) => {
                     return Err(RequestError::ResumeOnHosts { id }.into());
@@ -231,8 +236,24 @@ fn run_task(
                 (require_scheduler("--resume JOB")?, ResumeOverrides { force, merges: &merges, files: &[] });
             backend::cluster::resume_job(open_event_stream(session)?, target, id, changes, detach)
         }
-        DcrunTask::Attach(which) => {
+        DcrunTask::ResumeNamed { word, force, merges, detach } => {
+            let found =
+                signals::with_signals_unblocked(|| named_task::job_to_resume(&word, detach, sched, at))?;
+            let task = match found {
+                ResumedJob::Number(id) => DcrunTask::ResumeJob { id, force, merges, detach },
+                ResumedJob::Directory(spool) => DcrunTask::Resume {
+                    spool: Some(spool),
+                    force,
+                    merges,
+                    nodes: Default::default(),
+                    typed: None,
+                },
+            };
+            run_task(task, step, sched, session, machine)
+        }
+        DcrunTask::Attach(word) => {
             let target = require_scheduler("--attach")?;
+            let which = signals::with_signals_unblocked(|| named_task::job_to_attach(&word, &target))?;
             backend::cluster::attach_to_job(open_event_stream(session)?, target, which)
         }
         DcrunTask::Plan { .. } | DcrunTask::Report { .. } | DcrunTask::List | DcrunTask::MpiList { .. } => {

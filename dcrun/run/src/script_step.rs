@@ -52,9 +52,13 @@ pub(crate) struct ScriptStep {
 }
 
 impl ScriptStep {
-    /// Notes the start of a step. `None` outside a script, or if an input cannot be compared with that of a later run.
+    /// Notes the start of a step. `None` outside a script, or if its directory or an input cannot be compared with
+    /// that of a later run.
     pub(crate) fn begin(job: &NewJobRequest, at: &ProcessEnv) -> Option<Self> {
         if !is_in_script(at) || job.nodes.detach || job.options.items.is_some() {
+            return None;
+        }
+        if tmpdir::is_in_random_directory(at) {
             return None;
         }
         let text = |name| at.var(name)?.to_str();

@@ -13,7 +13,7 @@ use dc_client::{
 use dc_model::cluster::client::JobRef;
 use dc_model::cluster::{FromClient, SchedulerQuery};
 use dc_model::slurm::split_job_id;
-use dc_model::{Record, exit};
+use dc_model::{Outcome, Record, exit};
 use dc_sys::mailbox::Mailbox;
 use dcrun_commands::batch::options::BatchOptions;
 use dcrun_commands::batch::record::SubmitContext;
@@ -43,8 +43,8 @@ pub(crate) type JobVariables = Vec<(OsString, OsString)>;
 pub(crate) struct HeldAllocation {
     pub id: u64,
     pub variables: JobVariables,
-    /// Tells the background thread to end the placeholder job: `true` with success, `false` with failure.
-    success_mailbox: Mailbox<bool>,
+    /// Tells the background thread to end the placeholder job, with the outcome of the command.
+    outcome_mailbox: Mailbox<Outcome>,
     /// Receives the job's exit status.
     pub exit_status_mailbox: Mailbox<u8>,
     thread: std::thread::JoinHandle<()>,
@@ -56,6 +56,8 @@ pub(crate) struct PendingAllocation {
     command_name: String,
     target: Arc<SchedulerTarget>,
     subscription: JobSubscription,
+    /// The version of the protocol that the scheduler speaks.
+    version: u16,
 }
 
 /// Finds the scheduler's address for a Slurm command that runs in `allocation`, or outside any allocation if that is
@@ -155,12 +157,15 @@ impl PendingAllocation {
             from,
         )?;
         resource_request.detached = is_detached;
+        let version = connection.version();
         let (connection, accepted, attached) =
             PreparedSubmission::new(&record, resource_request)?.send_and_attach(connection, &target, &())?;
+        dcrun_run::naming::record_submission(record.uuid, accepted.id);
         accepted.warning.iter().for_each(|text| print_error_line(name, &format!("Warning: {text}")));
         let target = Arc::new(target);
+
         let subscription = JobSubscription::new(connection, Arc::clone(&target), record.uuid, attached)?;
-        Ok(Self { id: accepted.id, command_name: name.to_owned(), target, subscription })
+        Ok(Self { id: accepted.id, command_name: name.to_owned(), target, subscription, version })
     }
 
     /// Waits until the placeholder job runs, and returns its environment variables. Calls `notify` once the wait has
@@ -218,9 +223,9 @@ impl PendingAllocation {
         let _ = poll(&mut [connection, PollFd::new(wake_fd, PollFlags::POLLIN)], timeout);
     }
 
-    /// Follows the placeholder job until it ends, and returns its exit status. A message in `success_mailbox` ends the
+    /// Follows the placeholder job until it ends, and returns its exit status. A message in `outcome_mailbox` ends the
     /// job.
-    fn follow_until_ended(mut self, success_mailbox: &Mailbox<bool>) -> u8 {
+    fn follow_until_ended(mut self, outcome_mailbox: &Mailbox<Outcome>) -> u8 {
         let (mut end_requests, mut sent) = (Vec::new(), None::<Instant>);
         loop {
             for update in self.subscription.pump() {
@@ -236,18 +241,23 @@ impl PendingAllocation {
                     _ => {}
                 }
             }
-            success_mailbox.drain(&mut end_requests);
+            outcome_mailbox.drain(&mut end_requests);
             let is_due = self.subscription.is_connected()
                 && sent.is_none_or(|sent| sent.elapsed() >= SIGNAL_RETRY_INTERVAL);
-            if let Some(has_succeeded) = end_requests.first().filter(|_| is_due) {
-                self.subscription.signal(if *has_succeeded { SIGURG } else { SIGWINCH } as u8, true, false);
+            if let Some(&outcome) = end_requests.first().filter(|_| is_due) {
+                if outcome.is_success() {
+                    self.subscription.end_placeholder(SIGURG as u8, None);
+                } else {
+                    let failure = Some(outcome).filter(|_| self.version >= dc_model::VERSION_8);
+                    self.subscription.end_placeholder(SIGWINCH as u8, failure);
+                }
                 sent = Some(Instant::now());
             }
             if !end_requests.is_empty() {
                 self.subscription.limit_reconnect_time();
             }
             self.poll_once(
-                success_mailbox.as_fd(),
+                outcome_mailbox.as_fd(),
                 if end_requests.is_empty() { Duration::MAX } else { SIGNAL_RETRY_INTERVAL },
             );
         }
@@ -256,13 +266,13 @@ impl PendingAllocation {
     /// Starts a thread that follows the running placeholder job, so that the allocation stays held.
     pub(crate) fn hold_in_background(self, variables: JobVariables) -> Result<HeldAllocation, CliError> {
         let no_thread = |why| CliError::message(format!("cannot follow the job: {why}"));
-        let (id, success_mailbox, exit_status_mailbox) =
+        let (id, outcome_mailbox, exit_status_mailbox) =
             (self.id, Mailbox::new().map_err(no_thread)?, Mailbox::new().map_err(no_thread)?);
-        let (theirs, status_sender) = (success_mailbox.clone(), exit_status_mailbox.clone());
+        let (theirs, status_sender) = (outcome_mailbox.clone(), exit_status_mailbox.clone());
         let thread = std::thread::Builder::new()
             .spawn(move || status_sender.push(self.follow_until_ended(&theirs)))
             .map_err(no_thread)?;
-        Ok(HeldAllocation { id, variables, success_mailbox, exit_status_mailbox, thread })
+        Ok(HeldAllocation { id, variables, outcome_mailbox, exit_status_mailbox, thread })
     }
 }
 
@@ -295,8 +305,8 @@ impl HeldAllocation {
     }
 
     /// Ends the placeholder job, and waits until it has ended.
-    pub(crate) fn release(self, has_succeeded: bool) {
-        self.success_mailbox.push(has_succeeded);
+    pub(crate) fn release(self, outcome: Outcome) {
+        self.outcome_mailbox.push(outcome);
         let _ = dcrun_run::signals::with_signals_unblocked(|| self.thread.join());
     }
 }

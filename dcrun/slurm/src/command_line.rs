@@ -1,13 +1,32 @@
 //! Command-line handling that srun and salloc share, built on sbatch's options.
 
-use super::sbatch::{bad_option_error, slurm_error, slurm_only, with_slurm_only_options};
+use super::given_options::GivenOptions;
+use super::sbatch::{
+    bad_option_error, requested_cluster_name, slurm_error, slurm_only, with_slurm_only_options,
+};
 use super::{SLURM_VERSION, outage};
 use clap::{ArgMatches, Command};
 use dc_cli::CliError;
+use dcrun_commands::SchedulerArgs;
 use dcrun_commands::batch::options::{BatchOptions, clap_error_line};
 use std::ffi::OsString;
 use std::io::Write;
+use std::os::unix::process::CommandExt;
 use std::process::ExitCode;
+
+/// sbatch's options that are about a script, which srun and salloc do not have.
+const SCRIPT_OPTIONS: [&str; 4] = ["get-user-env", "ignore-pbs", "requeue", "retry-mem"];
+
+/// Inside a job of a real Slurm, replaces this process with that Slurm's command.
+pub(crate) fn hand_over_to_real_slurm(name: &str) -> Result<(), CliError> {
+    if dc_cli::slurm::is_in_real_slurm_job()
+        && let Some(real) = dc_cli::slurm::find_real_command(name)
+    {
+        let why = std::process::Command::new(&real).args(std::env::args_os().skip(1)).exec();
+        return Err(slurm_error(format!("{}: {why}", real.display())));
+    }
+    Ok(())
+}
 
 /// Parses the command line. Returns `None` after printing help, usage or the version.
 pub(crate) fn parse_command_line(
@@ -16,6 +35,7 @@ pub(crate) fn parse_command_line(
 ) -> Result<Option<ArgMatches>, CliError> {
     let x11_help = "Forward X11 from the job's nodes: all, batch, first or last";
     let mut command = with_slurm_only_options(command)
+        .mut_arg("get-user-env", |arg| arg.hide(true))
         .mut_arg("x11", |arg| arg.hide(false).value_name("NODES").help(x11_help))
         .no_binary_name(true)
         .infer_long_args(true)
@@ -48,7 +68,15 @@ pub(crate) fn check_options(
     if options.array.is_some() {
         return Err(unsupported_error("--array"));
     }
-    slurm_only::check_slurm_only_options(matches, options)
+    let mut warnings = slurm_only::check_slurm_only_options(matches, options)?;
+    warnings.extend(GivenOptions::from_matches(matches).warn_about(&SCRIPT_OPTIONS));
+    Ok(warnings)
+}
+
+/// Refuses a `--clusters` that does not name this cluster.
+pub(crate) fn check_cluster_name(given: &GivenOptions) -> Result<(), CliError> {
+    let sched = SchedulerArgs { outage_wait: Some(outage::OUTAGE_TIMEOUT), ..SchedulerArgs::default() };
+    requested_cluster_name(given.value("clusters"), &sched).map(drop)
 }
 
 pub(crate) fn unsupported_error(what: &str) -> CliError {

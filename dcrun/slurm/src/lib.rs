@@ -2,10 +2,14 @@
 
 mod allocation;
 mod command_line;
+mod given_options;
+#[cfg(test)]
+mod option_tests;
 mod outage;
 mod query;
 mod salloc;
 mod sbatch;
+mod sbcast;
 mod srun;
 mod x11;
 
@@ -21,7 +25,9 @@ const SLURM_COMMANDS: &[(&str, CommandMain)] = &[
     ("sacct", query::sacct),
     ("sacctmgr", query::sacctmgr),
     ("salloc", salloc::main),
+    ("sattach", query::sattach),
     ("sbatch", sbatch::main),
+    ("sbcast", sbcast::main),
     ("scancel", query::scancel),
     ("scontrol", query::scontrol),
     ("seff", query::seff),

@@ -3,14 +3,15 @@
 use super::allocation;
 use super::allocation::{HeldAllocation, PendingAllocation};
 use super::command_line::{self, unsupported_error};
+use super::given_options::GivenOptions;
 use super::sbatch::{slurm_error, variables};
 use super::x11::{self, X11Nodes};
 use clap::{CommandFactory, FromArgMatches, Parser};
 use dc_cli::{CliError, print_error_line};
 use dc_client::ALLOCATION_VARIABLE;
 use dc_host::process::syscalls::{PidFd, signal_text};
-use dc_model::exit;
 use dc_model::job::CONTAINER_VARIABLE;
+use dc_model::{Outcome, exit};
 use dc_sys::files::escaped;
 use dc_sys::mailbox::mailbox_poll_timeout;
 use dcrun_commands::batch::options::BatchOptions;
@@ -20,6 +21,7 @@ use nix::poll::{PollFd, PollFlags, poll};
 use nix::sys::signal::{SigSet, SigmaskHow, Signal, kill};
 use nix::unistd::Pid;
 use std::ffi::OsString;
+use std::io::{IsTerminal, Write};
 use std::os::fd::AsFd;
 use std::os::unix::process::ExitStatusExt;
 use std::path::Path;
@@ -29,7 +31,7 @@ const COMMAND_NAME: &str = "salloc";
 
 #[derive(Parser, Debug)]
 #[command(name = COMMAND_NAME, about = "Holds cores while a command or a shell runs", after_help = "See dc-srun(1).")]
-struct SallocCli {
+pub(crate) struct SallocCli {
     #[command(flatten)]
     options: BatchOptions,
     /// Fail unless the cores are free within this time
@@ -41,7 +43,8 @@ struct SallocCli {
     /// Run nothing: the job stays until it is cancelled
     #[arg(long, conflicts_with = "command")]
     no_shell: bool,
-    #[arg(long, hide = true)]
+    /// Ring the terminal's bell when the cores are granted
+    #[arg(long, overrides_with = "no_bell")]
     bell: bool,
     #[arg(long, hide = true)]
     no_bell: bool,
@@ -64,6 +67,8 @@ fn run() -> Result<u8, CliError> {
     else {
         return Ok(0);
     };
+    let given = GivenOptions::from_matches(&matches);
+    given.print_if_verbose(COMMAND_NAME);
     let x11_nodes = X11Nodes::take_option(&mut matches)?;
     let mut cli = SallocCli::from_arg_matches(&matches)?;
     let notify = |text: String| {
@@ -71,9 +76,12 @@ fn run() -> Result<u8, CliError> {
             print_error_line(COMMAND_NAME, &text);
         }
     };
-    for warning in command_line::check_options(&matches, &mut cli.options)? {
+    let mut warnings = command_line::check_options(&matches, &mut cli.options)?;
+    warnings.extend(given.warn_about(&["open-mode"]));
+    for warning in warnings {
         notify(format!("Warning: {warning}"));
     }
+    command_line::check_cluster_name(&given)?;
     let options = &mut cli.options;
     if [&options.output, &options.error, &options.input, &options.export].into_iter().any(Option::is_some) {
         return Err(unsupported_error("-o, -e, -i or --export for salloc"));
@@ -115,6 +123,9 @@ fn run() -> Result<u8, CliError> {
         notify(format!("job {id} has been allocated resources"));
     }
     notify(format!("Granted job allocation {id}"));
+    if cli.bell && std::io::stderr().is_terminal() {
+        let _ = std::io::stderr().write_all(b"\x07");
+    }
     if cli.no_shell {
         return Ok(0);
     }
@@ -143,7 +154,11 @@ fn run() -> Result<u8, CliError> {
         .current_dir(process_env.cwd.join(cli.options.chdir.unwrap_or_default()));
     let ended = supervise_command(command, &holder, on_end, &signals);
     notify(format!("Relinquishing job allocation {id}"));
-    holder.release(ended.as_ref().is_ok_and(ExitStatus::success));
+    holder.release(match ended.as_ref().map(|status| (status.code(), status.signal())) {
+        Ok((Some(code), _)) => Outcome::Exited(code as u8),
+        Ok((None, Some(signal))) => Outcome::Signalled(signal as u8),
+        Ok((None, None)) | Err(_) => Outcome::Exited(1),
+    });
     let status = ended.map_err(|why| {
         slurm_error(format!("Unable to exec command \"{}\": {why}", escaped(&cli.command[0])))
     })?;

@@ -9,7 +9,7 @@ use dcrun_run::x11::{UserDisplay, X11Forwarding};
 use std::ffi::OsString;
 
 /// `JOB:NODES`, in the commands of a job with `--x11`. The job's number keeps it from scripts that they submit.
-const X11_VARIABLE: &str = "DC_X11";
+pub(crate) const X11_VARIABLE: &str = "DC_X11";
 
 /// The nodes of a job whose tasks get the display.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

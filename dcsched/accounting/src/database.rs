@@ -7,7 +7,8 @@ use crate::history::table::{self as history_table, HistoryBatch};
 use dc_model::cluster::query::accounting::{
     AccountingEntry, AccountingQuery, AccountingRow, AccountingTotals, JOBS_PER_PAGE, NOT_ENDED_MS,
 };
-use dc_model::cluster::query::history::JobOrTask;
+
+use dc_model::cluster::RunId;
 use rusqlite::types::Value;
 use rusqlite::{Connection, OpenFlags, params_from_iter};
 use std::fs::File;
@@ -16,7 +17,7 @@ use std::path::Path;
 use thiserror::Error;
 
 /// SQLite's `user_version` of this schema. Earlier versions lack columns, and get them with the next write.
-const SCHEMA_VERSION: i64 = 3;
+const SCHEMA_VERSION: i64 = 4;
 /// Maximum number of rows in a usage report.
 const REPORT_ROWS_MAX: usize = 50_000;
 
@@ -25,6 +26,13 @@ const CREATE_INDEXES_SQL: &str = "
     CREATE INDEX by_user ON jobs (uid, ended_ms, id, position);
     CREATE INDEX by_id ON jobs (id);
     CREATE INDEX by_parent ON jobs (parent);";
+
+/// The indexes of version 4.
+const CREATE_ADDED_INDEXES_SQL: &str = "
+    CREATE INDEX by_number ON jobs (number) WHERE number > 0;
+    CREATE UNIQUE INDEX runs_by_end ON runs (ended_ms, id, position);
+    CREATE INDEX runs_by_id ON runs (id);
+    CREATE INDEX runs_by_parent ON runs (parent);";
 
 #[derive(Debug, Error)]
 pub enum AccountingDbError {
@@ -67,8 +75,12 @@ pub fn write_entries_and_histories(
         transaction
             .execute_batch(&format!("ALTER TABLE jobs ADD {name} {kind} NOT NULL DEFAULT {default}"))?;
     }
+    if !has_runs_table(&transaction)? {
+        create_table(&transaction, "runs")?;
+        transaction.execute_batch(CREATE_ADDED_INDEXES_SQL)?;
+    }
     transaction.pragma_update(None, "user_version", SCHEMA_VERSION)?;
-    insert_entries(&transaction, "jobs", entries)?;
+    insert_entries(&transaction, ["jobs", "runs"], entries)?;
     history_table::write(&transaction, histories)?;
     Ok(transaction.commit()?)
 }
@@ -83,6 +95,10 @@ pub(crate) fn has_jobs_table(connection: &Connection) -> Result<bool, Accounting
         1..=SCHEMA_VERSION => Ok(true),
         other => Err(AccountingDbError::Version(other)),
     }
+}
+
+fn has_runs_table(connection: &Connection) -> rusqlite::Result<bool> {
+    connection.prepare("SELECT 1 FROM sqlite_master WHERE type = 'table' AND name = 'runs'")?.exists([])
 }
 
 /// A column's name, SQL type and default value.
@@ -120,18 +136,23 @@ fn to_sql_integer(number: u64) -> Value {
     Value::Integer(i64::try_from(number).unwrap_or(i64::MAX))
 }
 
+/// Inserts the entries of jobs and tasks into the first table, and those of single runs into the second.
 fn insert_entries(
     connection: &Connection,
-    table: &'static str,
+    [jobs, runs]: [&'static str; 2],
     entries: impl IntoIterator<Item = AccountingEntry>,
 ) -> rusqlite::Result<()> {
     let marks = "?, ".repeat(AccountingEntry::NUMBER_FIELDS.len() + AccountingEntry::TEXT_FIELDS.len());
     let month = "strftime('%Y-%m', ? / 1000, 'unixepoch', 'localtime')";
-    let mut statement = connection.prepare(&format!(
-        "INSERT OR IGNORE INTO {table} ({}, month) VALUES ({marks}{month})",
-        column_list(&[])
-    ))?;
+    let columns = column_list(&[]);
+    let prepare = |table| {
+        connection
+            .prepare(&format!("INSERT OR IGNORE INTO {table} ({columns}, month) VALUES ({marks}{month})"))
+    };
+    let mut into_jobs = prepare(jobs)?;
+    let mut into_runs = prepare(runs)?;
     for entry in entries {
+        let statement = if entry.run == 0 { &mut into_jobs } else { &mut into_runs };
         let (numbers, texts) = entry.fields();
         let values = numbers
             .into_iter()
@@ -156,26 +177,40 @@ impl AccountingReader {
         if !has_jobs_table(&connection)? {
             create_table(&connection, "temp.jobs")?;
         }
+        if !has_runs_table(&connection)? {
+            create_table(&connection, "temp.runs")?;
+        }
         create_table(&connection, "temp.recent")?;
-        insert_entries(&connection, "recent", recent)?;
-        connection.execute_batch(
-            "DELETE FROM recent WHERE EXISTS (SELECT 1 FROM jobs WHERE ended_ms = recent.ended_ms AND id = recent.id AND position = recent.position)",
-        )?;
+        create_table(&connection, "temp.recent_runs")?;
+        insert_entries(&connection, ["recent", "recent_runs"], recent)?;
+        for (recent, stored) in [("recent", "jobs"), ("recent_runs", "runs")] {
+            connection.execute_batch(&format!(
+            "DELETE FROM {recent} WHERE EXISTS (SELECT 1 FROM {stored} WHERE ended_ms = {recent}.ended_ms AND id = {recent}.id AND position = {recent}.position)",
+        ))?;
+        }
         Ok(Self(connection))
     }
 
     /// Returns the first [`JOBS_PER_PAGE`] matching jobs, ordered by end time.
     pub fn query_jobs(&self, query: &AccountingQuery) -> Result<Vec<AccountingEntry>, AccountingDbError> {
-        let (selected, values) = build_select(
-            [&column_list(&missing_columns(&self.0)?), &column_list(&[])],
-            query,
-            "submitted_ms",
-        );
+        let missing = missing_columns(&self.0)?;
+        let all_columns = column_list(&[]);
+        let mut sources = vec![
+            Source::new("jobs", column_list(&missing), &missing),
+            Source::new("recent", all_columns.clone(), &[]),
+        ];
+        if query.by_run {
+            for source in sources.iter_mut().filter(|source| source.has_runs) {
+                source.condition = " AND +runs = 0";
+            }
+            sources.extend(["runs", "recent_runs"].map(|table| Source::new(table, all_columns.clone(), &[])));
+        }
+        let (selected, values) = build_select(&sources, query, "submitted_ms");
         self.query_rows(&format!("{selected} ORDER BY ended_ms, id, position LIMIT {JOBS_PER_PAGE}"), values)
     }
 
     /// Returns the entry of a job. For a task, returns its own if it has one, else those that list tasks.
-    pub fn entries_of(&self, of: JobOrTask) -> Result<Vec<AccountingEntry>, AccountingDbError> {
+    pub fn entries_of(&self, of: RunId) -> Result<Vec<AccountingEntry>, AccountingDbError> {
         let tables = [("recent", column_list(&[])), ("jobs", column_list(&missing_columns(&self.0)?))];
         let conditions = [
             "position = ?2 AND tasks NOT LIKE '[%' ORDER BY rowid DESC LIMIT 1",
@@ -193,7 +228,7 @@ impl AccountingReader {
         Ok(Vec::new())
     }
 
-    pub fn history_of(&self, of: JobOrTask) -> Result<Option<StoredHistory>, AccountingDbError> {
+    pub fn history_of(&self, of: RunId) -> Result<Option<StoredHistory>, AccountingDbError> {
         Ok(history_table::read(&self.0, of)?)
     }
 
@@ -222,8 +257,10 @@ impl AccountingReader {
                  CASE WHEN parent THEN 0 WHEN {weighted} THEN {billing_ms} ELSE core_ms END AS billing_ms"
             )
         };
-        let (selected, values) =
-            build_select([&columns(&missing_columns(&self.0)?), &columns(&[])], query, "ended_ms");
+        let missing = missing_columns(&self.0)?;
+        let sources =
+            [Source::new("jobs", columns(&missing), &missing), Source::new("recent", columns(&[]), &[])];
+        let (selected, values) = build_select(&sources, query, "ended_ms");
         let sql =
             format!("SELECT {totals}, {keys} FROM ({selected}) GROUP BY {keys} LIMIT {REPORT_ROWS_MAX} + 1");
         Some(self.query_rows(&sql, values)?)
@@ -252,9 +289,24 @@ impl AccountingReader {
     }
 }
 
-/// Builds the SELECT statement, and its parameters, for the jobs that match `query` in the tables `jobs` and `recent`.
-/// `columns` has one column list per table.
-fn build_select(columns: [&String; 2], query: &AccountingQuery, until: &'static str) -> (String, Vec<Value>) {
+/// A table that a query reads.
+struct Source {
+    table: &'static str,
+    columns: String,
+    /// Whether the table has the columns of version 4.
+    has_runs: bool,
+    /// What the rows must meet besides the query.
+    condition: &'static str,
+}
+
+impl Source {
+    fn new(table: &'static str, columns: String, missing: &[SqlColumn]) -> Self {
+        Self { table, columns, has_runs: missing.iter().all(|(name, ..)| *name != "runs"), condition: "" }
+    }
+}
+
+/// Builds the SELECT statement, and its parameters, for the rows of `sources` that match `query`.
+fn build_select(sources: &[Source], query: &AccountingQuery, until: &'static str) -> (String, Vec<Value>) {
     let mut values = query
         .start_key
         .into_iter()
@@ -270,7 +322,11 @@ fn build_select(columns: [&String; 2], query: &AccountingQuery, until: &'static 
     let texts = |list: &[String]| list.iter().cloned().map(Value::Text).collect();
     // A unary plus keeps SQLite from choosing the column's index. Later pages use the end-time index: with the id
     // index, each page would sort all tasks of an array again.
-    let (plus, by_end) = if query.ids.is_empty() || query.start_key[1] > 0 { ("", "+") } else { ("+", "") };
+    let (plus, by_end) = if query.ids.is_empty() && query.numbers.is_empty() || query.start_key[1] > 0 {
+        ("", "+")
+    } else {
+        ("+", "")
+    };
     let mut terms =
         vec![format!("({plus}ended_ms, {plus}id, {plus}position) >= (?1, ?2, ?3) AND {plus}{until} < ?4")];
     terms.extend(
@@ -283,22 +339,37 @@ fn build_select(columns: [&String; 2], query: &AccountingQuery, until: &'static 
     // An array's own row has the usage of its tasks.
     terms.extend((!query.group_by.is_empty()).then(|| "+position = 0".to_owned()));
     terms.extend(query.without_steps.then(|| "+parent = 0".to_owned()));
-    for (column, list) in [
-        ("uid", numbers(&query.uids)),
-        ("name", texts(&query.names)),
-        ("account", texts(&query.accounts)),
-        ("queue", texts(&query.queues)),
-        ("state", texts(&query.states)),
-    ] {
+    for (column, list) in
+        [("uid", numbers(&query.uids)), ("account", texts(&query.accounts)), ("queue", texts(&query.queues))]
+    {
         terms.extend(bind(list).map(|marks| format!("{plus}{column} IN ({marks})")));
     }
+    // Steps have their script's user, account and queue, but names and states of their own.
+    let mut own_terms = Vec::new();
+    for (column, list) in [("name", texts(&query.names)), ("state", texts(&query.states))] {
+        own_terms.extend(bind(list).map(|marks| format!("{plus}{column} IN ({marks})")));
+    }
+    if query.group_by.is_empty() || own_terms.is_empty() {
+        terms.extend(own_terms);
+    } else {
+        // A sum over scripts would lack the core time that is charged to their steps.
+        let own = own_terms.join(" AND ");
+        let scripts =
+            ["jobs", "recent"].map(|table| format!("SELECT id FROM {table} WHERE position = 0 AND {own}"));
+        terms.push(format!("({own} OR +parent > 0 AND +parent IN ({}))", scripts.join(" UNION ALL ")));
+    }
     let terms = terms.join(" AND ");
-    (
-        [(columns[0], "jobs"), (columns[1], "recent")]
-            .map(|(columns, table)| format!("SELECT {columns} FROM {table} WHERE {terms}"))
-            .join(" UNION ALL "),
-        values,
-    )
+    let task_numbers = bind(numbers(&query.numbers));
+    let mut selects = Vec::new();
+    for Source { table, columns, has_runs, condition } in sources {
+        let by_number = match &task_numbers {
+            Some(marks) if *has_runs => format!(" AND number > 0 AND number IN ({marks})"),
+            Some(_) => " AND 0".to_owned(),
+            None => String::new(),
+        };
+        selects.push(format!("SELECT {columns} FROM {table} WHERE {terms}{condition}{by_number}"));
+    }
+    (selects.join(" UNION ALL "), values)
 }
 
 #[cfg(test)]
@@ -357,6 +428,21 @@ mod tests {
     }
 
     #[test]
+    fn a_sum_by_name_or_state_has_the_steps_of_its_scripts() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("books");
+        let script = AccountingEntry { state: "timeout".into(), ..entry(2) };
+        write_entries(&path, [entry(1), AccountingEntry { parent: 2, ..entry(3) }]).unwrap();
+        let reader = AccountingReader::open(&path, [script.clone()]).unwrap();
+        let sums = AccountingQuery { group_by: vec!["month".into()], ..query_all() };
+        let by_name = AccountingQuery { names: vec![script.name], ..sums.clone() };
+        let by_state = AccountingQuery { states: vec![script.state], ..sums };
+        for query in [by_name, by_state] {
+            assert_eq!(reader.query_sums(&query).unwrap()[0].core_ms, 50);
+        }
+    }
+
+    #[test]
     fn foreign_and_newer_databases_are_rejected_unchanged() {
         let dir = tempfile::tempdir().unwrap();
         let (foreign, newer) = (dir.path().join("foreign"), dir.path().join("newer"));
@@ -375,6 +461,7 @@ mod tests {
         let path = dir.path().join("books");
         write_entries(&path, [entry(1)]).unwrap();
         let old = Connection::open(&path).unwrap();
+        old.execute_batch("DROP TABLE runs; DROP INDEX by_number").unwrap();
         for name in AccountingEntry::NUMBER_FIELDS[AccountingEntry::ORIGINAL_FIELD_COUNTS.0..]
             .iter()
             .chain(&AccountingEntry::TEXT_FIELDS[AccountingEntry::ORIGINAL_FIELD_COUNTS.1..])
@@ -424,6 +511,40 @@ mod tests {
         check(&all[2..]);
         write_entries(&path, all[2..].to_vec()).unwrap();
         check(&[]);
+    }
+
+    #[test]
+    fn runs_take_the_place_of_their_totals_also_after_version_3() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("books");
+        write_entries(&path, [entry(1)]).unwrap();
+        let old = Connection::open(&path).unwrap();
+        old.execute_batch("DROP TABLE runs; DROP INDEX by_number").unwrap();
+        for name in ["number", "run", "runs", "interactive"] {
+            old.execute_batch(&format!("ALTER TABLE jobs DROP {name}")).unwrap();
+        }
+        old.pragma_update(None, "user_version", 3).unwrap();
+        let first = AccountingEntry { run: 1, ..entry(2) };
+        let total = AccountingEntry { runs: 2, ended_ms: first.ended_ms + 5, ..entry(2) };
+        let last = AccountingEntry { run: 2, ..total.clone() };
+        let task = AccountingEntry { number: 77, position: 1, ..entry(4) };
+        let added = [first.clone(), last.clone(), total.clone(), task.clone()];
+        let check = || {
+            let reader = AccountingReader::open(&path, added.clone()).unwrap();
+            let found = |query| reader.query_jobs(&query).unwrap();
+            assert_eq!(found(query_all()), [entry(1), total.clone(), task.clone()]);
+            let runs = found(AccountingQuery { by_run: true, ..query_all() });
+            assert_eq!(runs, [entry(1), first.clone(), last.clone(), task.clone()]);
+            assert_eq!(
+                found(AccountingQuery { numbers: vec![77], ..query_all() }),
+                std::slice::from_ref(&task)
+            );
+            let sums = reader.query_sums(&AccountingQuery { group_by: vec!["month".into()], ..query_all() });
+            assert_eq!(sums.unwrap()[0].jobs, 2);
+        };
+        check();
+        write_entries(&path, added.clone()).unwrap();
+        check();
     }
 
     #[test]

@@ -3,6 +3,8 @@
 
 use crate::billing::JobBill;
 use crate::record::{AccountingRecord, ResourcesUsed, TickAndUnixTime};
+use crate::reruns::Reruns;
+use dc_model::cluster::control::{ControlRecord, TaskChange};
 use dc_model::cluster::query::accounting::{AccountingEntry, NOT_ENDED_MS};
 use dc_model::cluster::{ClusterRecord, Hold, correct_for_axis_gap};
 use dc_model::codec::NotEncoded;
@@ -73,6 +75,8 @@ pub struct UsageLedger {
     pub bills: BTreeMap<u64, JobBill>,
     /// When jobs were last released, or had a dependency met, before their start. Snapshots store these apart too.
     pub released_ms: BTreeMap<u64, u64>,
+    /// Snapshots store these apart too.
+    pub reruns: Reruns,
     // These two fields live only until the next decision, so snapshots omit them.
     final_entries: Vec<AccountingEntry>,
     last_launch: Option<(u64, Rank)>,
@@ -90,6 +94,9 @@ impl UsageLedger {
                 let counters = self.advance_counters(job);
                 counters.held_cores = u64::from(cores);
                 counters.cores_max = counters.cores_max.max(counters.held_cores);
+                if cores > 0 {
+                    self.reruns.on_job_began(job, self.clock.unix_ms);
+                }
             }
             AccountingRecord::Billed { job, resources } => {
                 let core_ms = self.accounting_entry(job, 0, self.clock.tick).core_ms;
@@ -116,13 +123,17 @@ impl UsageLedger {
     pub fn on_decision(&mut self, decision: &ClusterRecord) {
         match decision {
             ClusterRecord::Submitted { job, .. } => drop(self.submitted_ms.insert(*job, self.clock.unix_ms)),
-            ClusterRecord::JobBegan { job, .. } => drop(self.advance_counters(*job)),
+            ClusterRecord::JobBegan { job, .. } => {
+                self.advance_counters(*job);
+                self.reruns.on_job_began(*job, self.clock.unix_ms);
+            }
             ClusterRecord::WaitOver { job, .. } => self.on_released(*job),
             ClusterRecord::Changed { job, change } if change.held == Some(Hold::No) => self.on_released(*job),
             ClusterRecord::AllocationHolds { allocation, node, .. }
                 if self.submitted_ms.contains_key(allocation) =>
             {
                 self.counters_by_job.entry(*allocation).or_default().nodes.insert(*node);
+                self.reruns.on_node_used(*allocation, *node);
             }
             ClusterRecord::TaskHolds { job, holdings, .. } if self.submitted_ms.contains_key(job) => {
                 self.counters_by_job.entry(*job).or_default().nodes.extend(holdings.iter().map(|it| it.node));
@@ -162,6 +173,24 @@ impl UsageLedger {
                 let counters = self.advance_counters(*job);
                 (counters.counted_until, counters.held_cores) = (0, 0);
                 counters.restarts = counters.restarts.saturating_add(1);
+                if let Ok([run, total]) = <[_; 2]>::try_from(std::mem::take(&mut self.final_entries))
+                    && run.id == *job
+                    && run.is_interrupted_run()
+                {
+                    self.unwritten_entries.push_back(Arc::new(run));
+                    self.reruns.on_job_requeued(total);
+                }
+            }
+            ClusterRecord::Control {
+                record: ControlRecord::TasksChanged { job, subtasks, change: TaskChange::Continued { ns } },
+            } => {
+                let Some(counters) = self.counters_by_job.get_mut(job) else { return };
+                for subtask in subtasks {
+                    counters
+                        .running
+                        .entry(*subtask)
+                        .and_modify(|running| running.since = running.since.saturating_add(*ns));
+                }
             }
             ClusterRecord::Job { job, record } => self.on_job_record(*job, record),
             _ => {}
@@ -221,9 +250,13 @@ impl UsageLedger {
                 let counters = self.counters_by_job.entry(job).or_default();
                 counters.nodes.extend(Some(node).filter(|node| *node != 0));
                 counters.running.entry(subtask).or_insert(running);
+                if node != 0 {
+                    self.reruns.on_node_used(job, node);
+                }
                 return;
             }
             Record::Ended { .. } => return self.finish_job(job, closing),
+            Record::Requeued { subtask } => return self.reopen(job, subtask, closing),
             Record::Done { subtask, .. } => (subtask, true, false),
             Record::AttemptFailed { subtask, retry, .. } => (subtask, false, retry),
             Record::GivenUp { subtask, why, .. } => {
@@ -235,9 +268,28 @@ impl UsageLedger {
             && counters.end_attempt(subtask, is_done, restarts)
             && let Some(task) = closing.pop().filter(|entry| entry.position > 0)
         {
-            counters.stopped_tasks.extend((task.status == u64::from(exit::CANCELLED)).then_some(subtask));
+            if task.is_interrupted_run() {
+                self.reruns.on_task_requeued(job, subtask, task.ended_ms, false);
+            } else {
+                counters.stopped_tasks.extend((task.status == u64::from(exit::CANCELLED)).then_some(subtask));
+                self.reruns.on_task_ended(job, subtask);
+            }
             self.unwritten_entries.push_back(Arc::new(task));
         }
+    }
+
+    /// Lets a script or task that has ended wait again. `closing` has its last run, if that had no entry.
+    fn reopen(&mut self, job: u64, subtask: SubtaskId, mut closing: Vec<AccountingEntry>) {
+        let mut requeued_ms = self.clock.unix_ms;
+        if let Some(run) = closing.pop().filter(AccountingEntry::is_interrupted_run) {
+            requeued_ms = run.ended_ms;
+            self.unwritten_entries.push_back(Arc::new(run));
+        }
+        let had_ended = !self.submitted_ms.contains_key(&job);
+        self.submitted_ms.entry(job).or_insert(requeued_ms);
+        // Queries list the jobs that have counters.
+        self.counters_by_job.entry(job).or_default().stopped_tasks.remove(&subtask);
+        self.reruns.on_task_requeued(job, subtask, requeued_ms, had_ended);
     }
 
     fn finish_job(&mut self, job: u64, entries: Vec<AccountingEntry>) {
@@ -245,6 +297,7 @@ impl UsageLedger {
         self.counters_by_job.remove(&job);
         self.bills.remove(&job);
         self.released_ms.remove(&job);
+        self.reruns.on_job_ended(job);
         for entry in entries {
             if let Some(parent) = self.counters_by_job.get_mut(&entry.parent) {
                 parent.steps_ms = parent.steps_ms.saturating_add(entry.charged_ms);
@@ -340,7 +393,7 @@ impl UsageLedger {
 }
 
 layouts! { StoredFormat;
-    struct UsageLedger { clock, submitted_ms, counters_by_job, unwritten_entries, bills: NotEncoded, released_ms: NotEncoded, final_entries: NotEncoded, last_launch: NotEncoded }
+    struct UsageLedger { clock, submitted_ms, counters_by_job, unwritten_entries, bills: NotEncoded, released_ms: NotEncoded, reruns: NotEncoded, final_entries: NotEncoded, last_launch: NotEncoded }
     struct JobUsageCounters {
         started_ms, counted_until, elapsed_us, held_cores, held_us, steps_ms, cores_max, restarts, used, nodes, stopped_tasks,
         running,

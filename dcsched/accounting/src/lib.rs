@@ -9,3 +9,4 @@ pub mod history;
 pub mod ledger;
 pub mod monitor;
 pub mod record;
+pub mod reruns;

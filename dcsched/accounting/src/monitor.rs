@@ -4,7 +4,8 @@
 use crate::history::{JobHistories, with_array, with_tasks};
 use crate::record::HistoryRecord;
 use dc_model::Attempt;
-use dc_model::cluster::query::history::JobOrTask;
+
+use dc_model::cluster::RunId;
 use dc_model::usage::{CurrentUsage, Usage, UsageSample, UsageSeries, UsageTotals};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,13 +22,13 @@ const NODE_STEP_MS_MAX: u64 = 64_000;
 /// A job or task whose usage is measured, and the script or task that it is a step of.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct MeasuredJob {
-    pub of: JobOrTask,
-    pub parent: Option<JobOrTask>,
+    pub of: RunId,
+    pub parent: Option<RunId>,
 }
 
 impl MeasuredJob {
     /// Everything whose usage includes this job's.
-    fn with_ancestors(self) -> impl Iterator<Item = JobOrTask> {
+    fn with_ancestors(self) -> impl Iterator<Item = RunId> {
         with_array(self.of).chain(self.parent.into_iter().flat_map(with_array))
     }
 
@@ -39,7 +40,7 @@ impl MeasuredJob {
 /// Sorts a script next to its steps on the same node.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 struct SourceKey {
-    outer: JobOrTask,
+    outer: RunId,
     node: u32,
     step: Option<u64>,
 }
@@ -61,7 +62,7 @@ impl SampleSource {
 
 #[derive(Default, Debug)]
 struct LiveUsage {
-    parent: Option<JobOrTask>,
+    parent: Option<RunId>,
     /// The sum of all samples of its own processes.
     own: Usage,
     /// With its steps.
@@ -74,7 +75,7 @@ struct LiveUsage {
 #[derive(Default, Debug)]
 pub struct UsageMonitor {
     sources: BTreeMap<SourceKey, SampleSource>,
-    jobs: BTreeMap<JobOrTask, LiveUsage>,
+    jobs: BTreeMap<RunId, LiveUsage>,
     nodes: BTreeMap<u32, (CurrentUsage, UsageSeries)>,
 }
 
@@ -169,7 +170,7 @@ impl UsageMonitor {
     pub fn on_attempt_ended(
         &mut self,
         histories: &mut JobHistories,
-        of: JobOrTask,
+        of: RunId,
         node: u32,
         totals: UsageTotals,
     ) {
@@ -217,7 +218,7 @@ impl UsageMonitor {
     }
 
     /// Forgets a task that has ended, or a job with all its tasks.
-    pub fn on_closed(&mut self, closed: JobOrTask) {
+    pub fn on_closed(&mut self, closed: RunId) {
         let keys = if closed.task.is_some() { closed..=closed } else { with_tasks(closed.job) };
         for of in self.jobs.range(keys).map(|(of, _)| *of).rev().collect::<Vec<_>>() {
             let Some(live) = self.jobs.get_mut(&of) else { continue };
@@ -239,16 +240,16 @@ impl UsageMonitor {
 
     /// The usage of a running job's or task's own processes; for an array, that of its tasks.
     #[must_use]
-    pub fn own_usage(&self, histories: &JobHistories, of: JobOrTask) -> Usage {
+    pub fn own_usage(&self, histories: &JobHistories, of: RunId) -> Usage {
         let sampled = self.jobs.get(&of).map(|live| live.own).unwrap_or_default();
         let exact = histories.recorded_usage(of).map(|it| it.own).unwrap_or_default();
         Usage { totals: sampled.totals.max(exact), ..sampled }
     }
 
     #[must_use]
-    pub fn usage_with_steps(&self, histories: &JobHistories, of: JobOrTask) -> Usage {
+    pub fn usage_with_steps(&self, histories: &JobHistories, of: RunId) -> Usage {
         let live = self.jobs.get(&of);
-        let running = live.into_iter().flat_map(|it| &it.running_steps).map(|id| JobOrTask::whole(*id));
+        let running = live.into_iter().flat_map(|it| &it.running_steps).map(|id| RunId::of_job(*id));
         let totals = running.chain([of]).map(|it| self.own_usage(histories, it).totals);
         let ended = histories.recorded_usage(of).map(|it| it.ended_steps).unwrap_or_default();
         Usage {
@@ -259,7 +260,7 @@ impl UsageMonitor {
 
     /// The series of a running job or task, up to the time for which all its nodes and steps have reported.
     #[must_use]
-    pub fn complete_series(&self, histories: &JobHistories, of: JobOrTask) -> UsageSeries {
+    pub fn complete_series(&self, histories: &JobHistories, of: RunId) -> UsageSeries {
         let Some(series) = histories.recorded_usage(of).map(|it| &it.series) else {
             return UsageSeries::default();
         };
@@ -284,7 +285,7 @@ impl UsageMonitor {
     }
 
     /// The jobs and tasks from `first` on that have been sampled, each with the script that it is a step of.
-    pub fn sampled_jobs(&self, first: JobOrTask) -> impl Iterator<Item = MeasuredJob> + '_ {
+    pub fn sampled_jobs(&self, first: RunId) -> impl Iterator<Item = MeasuredJob> + '_ {
         self.jobs.range(first..).map(|(of, live)| MeasuredJob { of: *of, parent: live.parent })
     }
 
@@ -304,7 +305,7 @@ impl UsageMonitor {
 
 fn record_peaks(
     histories: &mut JobHistories,
-    keys: impl Iterator<Item = JobOrTask>,
+    keys: impl Iterator<Item = RunId>,
     node: u32,
     totals: UsageTotals,
 ) {

@@ -2,9 +2,9 @@ use super::*;
 use crate::history::{HistoryClosing, SubmittedJob};
 use dc_model::{Record, SubtaskId};
 
-const SCRIPT: MeasuredJob = MeasuredJob { of: JobOrTask { job: 1, task: Some(7) }, parent: None };
-const STEP: MeasuredJob = MeasuredJob { of: JobOrTask { job: 2, task: None }, parent: Some(SCRIPT.of) };
-const ARRAY: JobOrTask = JobOrTask { job: 1, task: None };
+const SCRIPT: MeasuredJob = MeasuredJob { of: RunId { job: 1, task: Some(7) }, parent: None };
+const STEP: MeasuredJob = MeasuredJob { of: RunId { job: 2, task: None }, parent: Some(SCRIPT.of) };
+const ARRAY: RunId = RunId { job: 1, task: None };
 
 #[derive(Default)]
 struct Leader {
@@ -28,7 +28,7 @@ impl Leader {
     }
 
     /// CPU seconds, peak memory, busy cores and memory.
-    fn figures(&self, of: JobOrTask) -> [u64; 4] {
+    fn figures(&self, of: RunId) -> [u64; 4] {
         let Usage { totals, current } = self.monitor.usage_with_steps(&self.histories, of);
         [totals.cpu_us / 1_000_000, totals.peak_bytes, current.cores_milli / 1000, current.mem_bytes]
     }

@@ -4,7 +4,8 @@
 use crate::history::HistoryClosing;
 use dc_model::cluster::BilledResources;
 use dc_model::cluster::query::accounting::AccountingEntry;
-use dc_model::cluster::query::history::JobOrTask;
+
+use dc_model::cluster::RunId;
 use dc_model::codec::{DecodeError, EnumLayout, ItemsToEnd};
 use dc_model::stored::StoredFormat;
 use dc_model::usage::{UsageSeries, UsageTotals};
@@ -67,7 +68,7 @@ pub enum AccountingRecord {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum HistoryRecord {
     /// The usage of a running job or task so far, with the newest part of its series.
-    UsageSaved { of: JobOrTask, own: UsageTotals, peak_node: u32, series_tail: UsageSeries },
+    UsageSaved { of: RunId, own: UsageTotals, peak_node: u32, series_tail: UsageSeries },
     /// Takes effect with the decision that ends the job, or the attempt of an array task.
     Closing(Box<HistoryClosing>),
 }

@@ -166,7 +166,7 @@ impl Daemon {
         if matches!(self.core.next_deadline(), Some(due) if due <= now) {
             self.step_core(ClusterEvent::Deadline)?;
         }
-        self.send_due_warnings();
+        self.send_due_warnings()?;
         self.retry_parked_requests()?;
         self.ensure_leader_lease()?;
         self.serve_providers()?;

@@ -120,6 +120,7 @@ impl DaemonSettings {
                 ended_jobs_max: saturating_usize(scheduler.ended_jobs_max),
                 ended_bytes_max: scheduler.ended_jobs_bytes_max,
                 ended_retention_ns: duration_ns(scheduler.ended_jobs_keep),
+                min_job_age_ns: duration_ns(scheduler.min_job_age.min(scheduler.ended_jobs_keep)),
                 jobs_max: saturating_usize(scheduler.jobs_max),
                 reboot_timeout_ns: duration_ns(scheduler.reboot_timeout),
                 allows_mpi_gather: scheduler.allows_mpi_gather,

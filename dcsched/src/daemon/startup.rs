@@ -10,6 +10,7 @@ use super::net::listeners::SchedulerListeners;
 use super::providers::NodeProviders;
 use super::requests::queues;
 use super::requests::submit::Submissions;
+use super::services::time_limit_warnings::TimeLimitWarnings;
 use super::signals::DaemonSignals;
 use super::submit_filter::SubmitFilter;
 use super::{
@@ -202,6 +203,7 @@ impl DaemonStartup {
         let providers = NodeProviders::new(&config.providers, &cluster.to_string(), &mut core);
         let connections = Connections::new().map_err(system_error)?;
         let groups = GroupLookups::new(config.policy.group_names()).map_err(system_error)?;
+        let warnings = TimeLimitWarnings::new(&journal.aux_state().ledger);
         let mut daemon = Daemon {
             options,
             config,
@@ -222,7 +224,7 @@ impl DaemonStartup {
             groups,
             silences: Default::default(),
             providers,
-            warnings: Default::default(),
+            warnings,
             mails: Default::default(),
             alarms: AlarmMonitor::new(&settings),
             clocks: Default::default(),

@@ -18,6 +18,7 @@ mod sacctmgr;
 mod setting;
 mod slurm_conf;
 mod toml_table;
+mod topology;
 mod unread;
 
 use accounts::{AccountTree, AccountingEnforcement};
@@ -74,6 +75,7 @@ pub fn import_slurm_site(files: &SlurmSiteFiles<'_>, dc_exec: &Path) -> Result<I
         daemons::node_table(&conf, resources, dc_exec),
     ];
     tables.extend(nodes.tables());
+    tables.extend(topology::switch_tables(&conf, &nodes));
     tables.extend(power::power_tables(&conf, &nodes, &partitions));
     tables.extend(queues.tables(&partitions));
     tables.extend(accounts.tables(&conf));

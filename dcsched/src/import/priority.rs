@@ -100,6 +100,7 @@ impl PriorityWeights {
             "half_life",
             global.get("PriorityDecayHalfLife").map(|it| it.time_s().unwrap_or(TIME_MAX_S)),
         );
+        table.time("switch_wait_max", super::topology::switch_wait_max_s(conf).map(|seconds| seconds.max(1)));
         table
     }
 }

@@ -20,7 +20,7 @@ const OTHER_FILES: [(&str, &str); 5] = [
     ("job_container.conf", "Each script has a private TMPDIR below job_tmp_dir; /tmp itself is shared."),
     (
         "topology.conf",
-        "dc knows no switches. Give each switch's nodes a feature: -C '[a|b]' keeps a job on one.",
+        "Only the switches of topology/tree are imported. Describe the network in [[switches]].",
     ),
     ("burst_buffer.conf", "dc has no burst buffers, and refuses jobs that ask for one."),
 ];
@@ -183,6 +183,8 @@ pub struct SlurmConf<'a> {
     pub global: SettingList,
     named: Vec<NamedSettings>,
     pub gres_lines: Vec<SettingList>,
+    /// Empty unless the site has topology/tree.
+    pub topology_lines: Vec<SettingList>,
     pub cgroup: SettingList,
 }
 
@@ -211,14 +213,24 @@ impl<'a> SlurmConf<'a> {
             global: SettingList::default(),
             named: Vec::new(),
             gres_lines: gres_lines?,
+            topology_lines: Vec::new(),
             cgroup: SettingList(cgroup_lines?.into_iter().flat_map(|line| line.0).collect()),
         };
         conf.sort_lines(lines);
         if conf.global.get("SlurmctldHost ControlMachine").is_none() {
             return Err(format!("{} has no SlurmctldHost: name the site's slurm.conf", conf.file));
         }
+        let topology = directory.join("topology.conf");
+        let has_tree = conf.global.mentions("TopologyPlugin", "topology/tree") && topology.exists();
+        if has_tree {
+            conf.global.get("TopologyPlugin");
+            conf.topology_lines = lines_of(&topology)?;
+        }
         for (name, why) in OTHER_FILES {
             let path = directory.join(name);
+            if has_tree && path == topology {
+                continue;
+            }
             if let Ok((_, text)) = read_text(&path)
                 && logical_lines(&text).iter().any(|(_, line)| !line.trim().is_empty())
             {

@@ -2,6 +2,9 @@
 
 use super::setting::{SlurmSetting, is_among};
 
+pub const SCHEDULER_PARAMETERS_REMARK: &str =
+    "dc's scheduler has no such parameters. reservations in [priority] is the depth of backfill.";
+
 /// Keys for the workings of Slurm's own daemons, and for what dc finds out or does by itself.
 const NEEDLESS_KEYS: &str = "
     AccountingStorageBackupHost AccountingStorageExternalHost AccountingStorageHost AccountingStorageLoc
@@ -179,11 +182,7 @@ const LOST_KEYS: &[(&str, &str, &str)] = &[
     ("ReqResv", "", "The queue admits jobs without a reservation too. Limit its users."),
     ("RequeueExit RequeueExitHold", "", "Let the script call scontrol requeue."),
     ("ReturnToService", "1 2", "A node is used again as soon as it is back."),
-    (
-        "SchedulerParameters",
-        "",
-        "dc's scheduler has no such parameters. reservations in [priority] is the depth of backfill.",
-    ),
+    ("SchedulerParameters", "", SCHEDULER_PARAMETERS_REMARK),
     ("SchedulerType", "sched/backfill", "dc always backfills."),
     ("SelectTypeParameters", "", "dc gives out cores and memory in all queues."),
     (
@@ -197,7 +196,7 @@ const LOST_KEYS: &[(&str, &str, &str)] = &[
     (
         "TopologyPlugin",
         "topology/default topology/flat",
-        "dc knows no switches. Give each switch's nodes a feature: -C '[a|b]' keeps a job on one.",
+        "Only topology/tree is imported, from the topology.conf beside slurm.conf. Describe the network in [[switches]].",
     ),
     ("TrackWCKey WCKeys DefaultWCKey", "", "dc does not record wckeys. Use accounts."),
     ("UnkillableStepProgram", "", "dc drains the node, and command of [alarms] can report that."),

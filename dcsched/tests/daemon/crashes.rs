@@ -169,7 +169,7 @@ fn acknowledged_jobs_survive_kill_at_every_syscall() {
             let request = client.next_request_id();
             client.send(&FromClient::ListJobs { request, ids: vec![acknowledged[&3]], ended: true }).unwrap();
             let ToClient::Jobs { jobs, .. } = client.next_reply().unwrap() else { panic!() };
-            assert!(["stopping", "cancelled"].contains(&&*jobs[0].state), "call {at}: {:?}", jobs[0]);
+            assert!(["stopping", "cancelled"].contains(&jobs[0].state.word()), "call {at}: {:?}", jobs[0]);
         }
         let mut client = daemon.client();
         assert!(

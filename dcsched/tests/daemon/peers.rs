@@ -492,6 +492,7 @@ fn as_another_user() {
             subtask: None,
             leaders_only: false,
             wants_checkpoint: false,
+            command_outcome: None,
         }),
         Box::new(|request| FromClient::Drain {
             request,

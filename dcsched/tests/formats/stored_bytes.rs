@@ -121,6 +121,7 @@ fn sample_decisions() -> Vec<ClusterRecord> {
         record: [job].into(),
     });
     let change = Change {
+        no_requeue: None,
         size: None,
         ranks_max: None,
         memory: None,

@@ -44,6 +44,7 @@ pub struct WebJobView {
     /// The job's number in a cluster, and its step number within a script.
     id: Option<u64>,
     step: u32,
+    first_task_number: u32,
     replica: JobReplica,
     report_builder: JobReportBuilder,
     subtask_states: Vec<SubtaskViewState>,
@@ -94,7 +95,8 @@ impl WebJobView {
             Some(step) => step.number,
             None => 0,
         };
-        let mut view = Self { id: Some(id), step, ..Self::new(spec, record) };
+        let first_task_number = resource_request.first_task_number;
+        let mut view = Self { id: Some(id), step, first_task_number, ..Self::new(spec, record) };
         view.timeline_builder.is_partial = !resource_request.resume_state.is_empty();
         view.record_durable_nodes();
         view.apply_block_splits();
@@ -144,6 +146,7 @@ impl WebJobView {
         Self {
             id: None,
             step: 0,
+            first_task_number: 0,
             report_builder: JobReportBuilder::for_job(&record),
             subtask_states: vec![SubtaskViewState::default(); job_spec.needs.len()],
             timeline_builder: TimelineBuilder::new(job_spec.is_gang()),
@@ -387,7 +390,8 @@ impl WebJobView {
         let node = |node: &u32| (*node, (self.node_name(*node), durable.node_index(*node).unwrap_or(0)));
         JobOutput {
             uuid: self.record.uuid,
-            names: OutputNames::new(&self.record, self.id, self.step),
+            names: OutputNames::new(&self.record, self.id, self.step)
+                .with_first_task_number(self.first_task_number),
             array: self.record.options.array.clone(),
             user: user.to_owned(),
             subtasks: durable.subtasks.len() as u32,

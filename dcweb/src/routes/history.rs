@@ -13,7 +13,8 @@ use axum::extract::{Path, Query};
 use axum::response::Response;
 use dc_client::report::JobEfficiency;
 use dc_model::JobEndState;
-use dc_model::cluster::query::history::{JobHistory, JobOrTask, JobUsageFilter};
+use dc_model::cluster::RunId;
+use dc_model::cluster::query::history::{JobHistory, JobUsageFilter};
 use dc_model::job::OutputTarget;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
@@ -36,8 +37,7 @@ fn fetch_history<'a>(
         app.job_detail(key)?;
         return Err(HttpError::not_found("only a scheduler keeps the history of jobs"));
     };
-    let history =
-        cluster.query(|connection| connection.job_history(JobOrTask { job, task }, with_records))?;
+    let history = cluster.query(|connection| connection.job_history(RunId { job, task }, with_records))?;
     let missing = || match task {
         Some(task) => HttpError::not_found(format!(
             "there is no task {job}_{task}: it never existed, or ended too long ago"
@@ -67,7 +67,7 @@ struct UseOnNode {
     used: Used,
 }
 
-fn use_by_node(cluster: &WebSchedulerClient, of: JobOrTask) -> Result<Vec<UseOnNode>> {
+fn use_by_node(cluster: &WebSchedulerClient, of: RunId) -> Result<Vec<UseOnNode>> {
     let filter = JobUsageFilter { ids: vec![of.job], is_detailed: true, ..JobUsageFilter::default() };
     let mut sums = std::collections::BTreeMap::<_, dc_model::usage::Usage>::new();
     for part in cluster.query(|connection| connection.job_usage(filter.clone()))? {
@@ -116,7 +116,7 @@ pub async fn job_use(app: SharedWebApp, Path(key): Path<Key>, Query(query): Quer
             None => {
                 let is_measured = history.usage.totals.peak_bytes > 0;
                 let used = if is_measured { Some(Used::while_running(history.usage)) } else { None };
-                (used, use_by_node(cluster, JobOrTask::of_entry(entry))?)
+                (used, use_by_node(cluster, RunId::of_entry(entry))?)
             }
         };
         Ok(JobUse {

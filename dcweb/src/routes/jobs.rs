@@ -16,7 +16,8 @@ use axum::response::Response;
 use dc_client::JobState;
 use dc_model::JobUuid;
 use dc_model::cluster::query::accounting::AccountingEntry;
-use dc_model::cluster::query::history::JobOrTask;
+
+use dc_model::cluster::RunId;
 use nix::unistd::User;
 use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;
@@ -136,7 +137,7 @@ fn entries_named(cluster: &WebSchedulerClient, text: &str) -> Result<Vec<Account
         return Ok(steps);
     }
     let Ok(index) = part.parse() else { return Ok(Vec::new()) };
-    let task = JobOrTask { job, task: Some(index) };
+    let task = RunId { job, task: Some(index) };
     match cluster.query_if_supported(|connection| connection.job_history(task, false))?.flatten() {
         Some(_) => past_jobs::fetch_own_entries(cluster, &[job]),
         None => Ok(Vec::new()),
@@ -242,10 +243,12 @@ fn select_jobs(app: &WebApp, filter: &Filter, visible: &VisibleJobs) -> Result<L
         {
             return false;
         }
+        let is_named = past[0].iter().any(|named| job.key == JobKey::Cluster(named.id));
+        if matches!(job.key, JobKey::Cluster(id) if visible.cluster.interactive_steps.contains(&id)) {
+            return is_named;
+        }
         let Some(text) = &search else { return true };
-        job.name.to_lowercase().contains(text)
-            || key.to_string().starts_with(text)
-            || past[0].iter().any(|named| job.key == JobKey::Cluster(named.id))
+        job.name.to_lowercase().contains(text) || key.to_string().starts_with(text) || is_named
     });
 
     let mut counts = BTreeMap::new();

@@ -23,6 +23,8 @@ pub struct StoredFiles {
     pub paths: Vec<String>,
     /// The file that the program is told to read: one for all ranks, or one for each.
     pub names: Vec<String>,
+    /// Links that are stored besides those on the way to the files.
+    pub other_links: Vec<StoredLink>,
 }
 
 struct FileEntry {
@@ -33,7 +35,7 @@ struct FileEntry {
 }
 
 /// A symbolic link on the way to a file, such as `latest`.
-#[derive(Clone, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub struct StoredLink {
     pub path: String,
     pub target: String,
@@ -108,7 +110,9 @@ impl CheckpointStore {
             Ok(FileEntry { path: path.clone(), len: found.len(), mode: found.mode() & 0o777, modified_ns })
         };
         let entries = files.paths.iter().map(entry).collect::<Result<_, FileError>>()?;
-        let list = FileList { names: files.names.clone(), entries, links: find_links(cwd, &files.paths) };
+        let mut links = find_links(cwd, &files.paths);
+        links.extend(files.other_links.iter().cloned());
+        let list = FileList { names: files.names.clone(), entries, links };
         let mut w = ByteWriter::new();
         FileListFormat::put(&list, &mut w);
         let mut checkpoint = self.start_checkpoint(subtask, restart, 2)?;

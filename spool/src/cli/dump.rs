@@ -100,6 +100,7 @@ fn format_record(record: &Record) -> String {
         Record::ResultLost { subtask, attempt } => {
             format!("lost       the result of {}", format_attempt(*subtask, *attempt))
         }
+        Record::Requeued { subtask } => format!("requeued   subtask {subtask}"),
         Record::Stopping { reason } => format!("stopping: {}", stop_reason_text(*reason)),
         Record::Merging => "merging".to_owned(),
         Record::Merged => "merged".to_owned(),
@@ -171,6 +172,7 @@ fn record_json(seq: u64, record: &Record) -> Value {
         ),
         Record::GivenUp { why, .. } => ("given-up", json!({ "why": abandon_reason_text(*why) })),
         Record::ResultLost { .. } => ("result-lost", json!({})),
+        Record::Requeued { subtask } => ("requeued", json!({ "subtask": subtask.0 })),
         Record::Stopping { reason } => ("stopping", json!({ "reason": stop_reason_text(*reason) })),
         Record::Merging => ("merging", json!({})),
         Record::Merged => ("merged", json!({})),

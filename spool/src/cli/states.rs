@@ -119,7 +119,7 @@ impl JournalSummary {
             Record::GivenUp { subtask, .. } => {
                 self.update_subtask(subtask, |s| s.state = SubtaskDisplayState::Split)
             }
-            Record::ResultLost { subtask, .. } => {
+            Record::ResultLost { subtask, .. } | Record::Requeued { subtask } => {
                 self.job = JobDisplayState::Running;
                 self.transition_all(SubtaskDisplayState::Merging, SubtaskDisplayState::Computed);
                 self.update_subtask(subtask, |s| (s.state, s.done) = (SubtaskDisplayState::Split, None));

@@ -8,7 +8,7 @@ use dc_model::{
 };
 
 /// The type numbers of records and their names, as `docs/formats/spool-format.md` lists them.
-pub const RECORD_TYPES: [(u16, &str); 20] = [
+pub const RECORD_TYPES: [(u16, &str); 21] = [
     (EPOCH_RECORD_TYPE, "Epoch"),
     (GRANTED_RECORD_TYPE, "Granted"),
     (LAUNCHED_RECORD_TYPE, "Launched"),
@@ -29,6 +29,7 @@ pub const RECORD_TYPES: [(u16, &str); 20] = [
     (REBALANCED_RECORD_TYPE, "Rebalanced"),
     (LAUNCHED_ON_RECORD_TYPE, "LaunchedOn"),
     (RESULT_LOST_RECORD_TYPE, "ResultLost"),
+    (REQUEUED_RECORD_TYPE, "Requeued"),
 ];
 
 const EPOCH_RECORD_TYPE: u16 = 1;
@@ -54,6 +55,7 @@ const REBALANCED_RECORD_TYPE: u16 = 99;
 /// The type number of a `Launched` record for a node of a cluster; on one machine the type is [`LAUNCHED_RECORD_TYPE`].
 const LAUNCHED_ON_RECORD_TYPE: u16 = 128;
 const RESULT_LOST_RECORD_TYPE: u16 = 129;
+const REQUEUED_RECORD_TYPE: u16 = 130;
 
 /// The format of a job's journal.
 struct JobJournalFormat;
@@ -82,6 +84,7 @@ layouts! { JobJournalFormat;
         SPLIT_RECORD_TYPE => Split(split: BoxLayout<StoredFormat>),
         REBALANCED_RECORD_TYPE => Rebalanced(reason: StoredFormat),
         RESULT_LOST_RECORD_TYPE => ResultLost { subtask, attempt },
+        REQUEUED_RECORD_TYPE => Requeued { subtask },
     }
     enum GiveUp: u8, "reason of giving up" { 1 => Stopped, 2 => StarterLost, 3 => RunLost, 4 => Gang, 5 => NodeLost }
 }

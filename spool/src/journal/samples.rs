@@ -62,6 +62,7 @@ pub fn sample_records() -> Vec<Record> {
     records.push(Record::Launched { subtask, attempt, rank: Rank(3), cpus, node: 17 });
     records.push(Record::GivenUp { subtask, attempt, why: GiveUp::NodeLost });
     records.push(Record::ResultLost { subtask, attempt });
+    records.push(Record::Requeued { subtask });
     records.push(Record::Raised { subtask, mem_bytes: 1 << 40, time_s: 90 });
     records.push(Record::Adjusted(dc_model::Adjustment {
         mem_permille: 1250,

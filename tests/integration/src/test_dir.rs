@@ -139,7 +139,9 @@ impl TestDir {
     pub fn job_dirs(&self) -> Vec<PathBuf> {
         let entries =
             fs::read_dir(self.state_dir().join("dc")).into_iter().flatten().map(|e| e.unwrap().path());
-        let is_job = |path: &PathBuf| !["cost", "jobs", "usage"].iter().any(|kept| path.ends_with(kept));
+        let is_job = |path: &PathBuf| {
+            !["cost", "jobs", "submissions", "usage"].iter().any(|kept| path.ends_with(kept))
+        };
         let mut jobs: Vec<_> = entries.filter(is_job).collect();
         jobs.sort();
         jobs

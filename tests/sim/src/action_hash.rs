@@ -103,6 +103,16 @@ fn put_action(writer: &mut ByteWriter, action: &ClusterAction) {
         }
         ClusterAction::SendUserSignal { job, subtask } => put!(writer, &19u8, job, subtask),
         ClusterAction::Suspend { node, job, is_suspended } => put!(writer, &20u8, node, job, is_suspended),
+        ClusterAction::UpdateTask { node, job, order } => put!(
+            writer,
+            &29u8,
+            node,
+            job,
+            &order.subtask,
+            &order.attempt,
+            &order.time_limit_s,
+            &order.is_suspended
+        ),
         ClusterAction::Reboot { node } => put!(writer, &21u8, node),
         ClusterAction::RunProvider { provider, command, nodes } => {
             let command: u8 = match command {

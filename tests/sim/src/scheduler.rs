@@ -235,6 +235,9 @@ impl ClusterSimulation {
             ClusterAction::Suspend { .. } | ClusterAction::RunProvider { .. } => {
                 unreachable!("it is not simulated")
             }
+            ClusterAction::UpdateTask { node, job, order } => {
+                self.queue_order(node, job, &ToStarter::Task(order))
+            }
             ClusterAction::Reboot { node } => self.send_to_node(node, ToNode::Reboot),
             ClusterAction::RequestCheckpoint { node, job, subtask, attempt, within_ns } => {
                 self.queue_order(node, job, &ToStarter::Save { subtask, attempt, within_ms: within_ns / MS })

@@ -23,7 +23,7 @@ const FIRST_LEASE: Tick = 30 * SECOND;
 pub struct SimStarterContext<'a> {
     /// The node's time.
     pub clock: Tick,
-    /// The true time.
+    /// The simulation's time, which no wrong clock affects.
     pub now: Tick,
     pub memory_bytes: u64,
     pub hooks: Option<&'a NodeHooks>,
@@ -200,6 +200,8 @@ impl SimStarter {
     fn on_message(&mut self, message: ToStarter, cx: &mut SimStarterContext) {
         match message {
             ToStarter::Hello(_) => self.has_hello = true,
+            // Simulated tasks have no time limits, and are not suspended singly.
+            ToStarter::Task(_) => {}
             ToStarter::Launch(launch) => self.launch(*launch, cx),
             ToStarter::Gang(gang) => {
                 gang.ranks.into_iter().flatten().for_each(|launch| self.launch(launch, cx))

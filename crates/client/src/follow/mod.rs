@@ -242,6 +242,22 @@ impl JobSubscription {
             subtask,
             leaders_only,
             wants_checkpoint,
+            command_outcome: None,
+        });
+    }
+
+    /// Queues the `signal` that ends the placeholder of an interactive job, with the outcome of its command if that has
+    /// failed.
+    pub fn end_placeholder(&mut self, signal: u8, failure: Option<dc_model::Outcome>) {
+        let job = JobRef::Uuid(self.job);
+        self.send(|request| FromClient::Signal {
+            request,
+            job,
+            signal,
+            subtask: None,
+            leaders_only: true,
+            wants_checkpoint: false,
+            command_outcome: failure,
         });
     }
 

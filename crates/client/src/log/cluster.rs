@@ -8,9 +8,10 @@ use crate::replica::JobReplica;
 use crate::{ClusterError, SchedulerConnection, SchedulerTarget};
 use dc_job::cost::CostModel;
 use dc_job::job::DurableJobState;
+use dc_model::cluster::RunId;
 use dc_model::cluster::client::JobRef;
 use dc_model::cluster::query::accounting::{AccountingQuery, NOT_ENDED_MS};
-use dc_model::cluster::query::history::{JobHistory, JobOrTask};
+use dc_model::cluster::query::history::JobHistory;
 use dc_model::cluster::{NodeRow, ResourceRequest};
 use dc_model::codec::{ByteReader, DecodeError};
 use dc_model::job::JobRecord;
@@ -23,6 +24,7 @@ pub(super) struct ClusterJob {
     pub uid: Uid,
     /// The job's number as a step of a script.
     pub step: u32,
+    pub first_task_number: u32,
     pub record: JobRecord,
     pub progress: JobProgress,
 }
@@ -70,7 +72,7 @@ pub(super) fn open_job(
         (None, JobRef::Uuid(_)) => None,
     };
     if let Some(id) = ended_id
-        && let Some(history) = connection.job_history(JobOrTask::whole(id), true)?
+        && let Some(history) = connection.job_history(RunId::of_job(id), true)?
     {
         let is_whole = history.records.as_ref().is_some_and(|it| !it.is_truncated);
         if is_whole || row.is_none() {
@@ -81,6 +83,7 @@ pub(super) fn open_job(
     refuse_interactive(attached.id, &attached.resource_request)?;
     let id = attached.id;
     let step = step_number(&attached.resource_request);
+    let first_task_number = attached.resource_request.first_task_number;
     let record = attached.record().map_err(|error| connection.invalid_answer(error))?;
     let replica = new_replica(&record, &attached.resource_request, nodes)
         .map_err(|it| connection.invalid_answer(it))?;
@@ -90,7 +93,7 @@ pub(super) fn open_job(
         Some(row) => Uid::from_raw(row.uid),
         None => geteuid(),
     };
-    Ok(ClusterJob { id, uid, step, record, progress })
+    Ok(ClusterJob { id, uid, step, first_task_number, record, progress })
 }
 
 fn from_history(
@@ -135,7 +138,8 @@ fn from_history(
         Ok(uid) => Uid::from_raw(uid),
         Err(_) => geteuid(),
     };
-    Ok(ClusterJob { id, uid, step: step_number(&request), record, progress })
+    let first_task_number = request.first_task_number;
+    Ok(ClusterJob { id, uid, step: step_number(&request), first_task_number, record, progress })
 }
 
 /// The last launch of each task of an array, from the tasks' accounting entries.
@@ -147,7 +151,8 @@ fn task_launches(
 ) -> Result<Vec<Launch>, ClusterError> {
     let query =
         AccountingQuery { ids: vec![id], without_steps: true, until_ms: NOT_ENDED_MS, ..Default::default() };
-    let launches = connection.accounting_entries(query)?.into_iter().filter_map(|entry| {
+    let entries = crate::latest_entries(connection.accounting_entries(query)?);
+    let launches = entries.into_iter().filter_map(|entry| {
         let subtask: SubtaskId = array.subtask(entry.tasks.parse().ok()?)?;
         let host = if entry.batch_host.is_empty() { &entry.nodelist } else { &entry.batch_host };
         Some(Launch { subtask, rank: Rank(0), node: nodes.iter().find(|(_, name)| name == host)?.0 })

@@ -134,6 +134,7 @@ impl OutputFiles {
         events.push(LogEvent::Text {
             stream: source.stream,
             file: Some(Arc::clone(&cursor.file)),
+            rank: None,
             bytes: new.to_vec(),
         });
         source.round_end = Some(round_end.unwrap_or(piece.file_bytes)).filter(|end| cursor.offset < *end);

@@ -3,11 +3,13 @@
 //! [`NodeOutputReader`] serve a viewer that lists the files and reads any part of one.
 
 mod cluster;
+mod destination;
 mod files;
 mod names;
 mod nodes;
 mod progress;
 
+pub use destination::StreamDestination;
 pub use names::{OutputNames, OutputStream, OutputWriter, StreamTarget};
 pub use nodes::{FoundPiece, NodeOutputError, NodeOutputReader};
 
@@ -58,8 +60,8 @@ pub struct LogFile {
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum LogEvent {
-    /// Output, from a file or from a node's copy of what goes to a dcrun.
-    Text { stream: OutputStream, file: Option<Arc<LogFile>>, bytes: Vec<u8> },
+    /// Output, from a file or from a node's copy of what goes to a dcrun. Only a copy has the writer's rank.
+    Text { stream: OutputStream, file: Option<Arc<LogFile>>, rank: Option<dc_model::Rank>, bytes: Vec<u8> },
     /// Something that the reader should know, such as that a file was truncated.
     Notice(String),
     /// Output that cannot be delivered, and why.
@@ -143,14 +145,14 @@ impl JobLog {
     ) -> Result<Self, LogError> {
         let nodes = connection.all_nodes(&())?;
         enrol_for_nodes(&nodes, &mut connection, target)?;
-        let ClusterJob { id, uid, step, record, progress } =
+        let ClusterJob { id, uid, step, first_task_number, record, progress } =
             cluster::open_job(target, connection, job, nodes)?;
         let only = task.map(|index| match &record.options.array {
             Some(array) => array.subtask(index).ok_or_else(|| format!("job {id} has no task {index}")),
             None => Err(format!("job {id} is not an array")),
         });
         let only = only.transpose().map_err(LogError::NoSuchJob)?;
-        let names = OutputNames::new(&record, Some(id), step);
+        let names = OutputNames::new(&record, Some(id), step).with_first_task_number(first_task_number);
         let reader =
             NodeOutputReader::new(Some(Arc::new(SocketNodeConnector::new(target, |_| {})?)), uid.as_raw());
         Ok(Self { array: record.options.array, only, ..Self::new(record.uuid, names, progress, reader, uid) })
@@ -336,6 +338,7 @@ impl JobLog {
         events.extend(held.frames.into_iter().map(|frame| LogEvent::Text {
             stream: if frame.is_stderr { OutputStream::Stderr } else { OutputStream::Stdout },
             file: None,
+            rank: Some(frame.rank),
             bytes: frame.bytes,
         }));
         bytes > 0

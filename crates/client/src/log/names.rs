@@ -1,7 +1,8 @@
 //! Where a job's two output streams go, and the names of their files.
 
 use crate::history::JobLogPath;
-use dc_model::job::{JobRecord, OutputTarget};
+use dc_model::job::{Array, JobRecord, OutputTarget};
+use dc_model::slurm;
 use dc_model::syntax::pattern::{FilePattern, PatternValues};
 use dc_model::{Rank, SubtaskId};
 use serde::{Deserialize, Serialize};
@@ -52,6 +53,11 @@ pub struct OutputNames {
     job: u64,
     step: u32,
     pub(super) ranks: u32,
+    /// An array's indices, and the job number of its first task. No job on one machine is an array.
+    #[serde(skip)]
+    array: Option<Array>,
+    #[serde(skip)]
+    first_task_number: u32,
 }
 
 /// A name such as `/dev/stdout` would lead a reader to a stream of its own.
@@ -82,7 +88,14 @@ impl OutputNames {
             job: id.unwrap_or_else(|| record.uuid.short_id()),
             step,
             ranks: record.options.ranks,
+            array: record.options.array.clone(),
+            first_task_number: 0,
         }
+    }
+
+    #[must_use]
+    pub fn with_first_task_number(self, first_task_number: u32) -> Self {
+        Self { first_task_number, ..self }
     }
 
     /// For the dcrun of a job on one machine: names the files that this process's own streams are redirected to.
@@ -126,9 +139,15 @@ impl OutputNames {
     /// The files that an attempt writes. A file that takes both streams counts as that of standard output.
     #[must_use]
     pub fn files_of(&self, writer: &OutputWriter<'_>) -> Vec<(OutputStream, PathBuf)> {
+        let task_number = match (&self.array, writer.task) {
+            (Some(array), Some(index)) => {
+                Some(slurm::task_number(self.job, self.first_task_number, array, index))
+            }
+            _ => None,
+        };
         let values = PatternValues {
             job: self.job,
-            task: writer.task,
+            task_number,
             step: self.step,
             name: self.name.clone().into(),
             user: writer.user.into(),

@@ -87,8 +87,8 @@ pub struct OutputReaderConfig {
     pub connections_max: usize,
     /// Whether this client submitted the job. If not, output fetched before it attached is not reported as missing.
     pub has_submitted: bool,
-    /// Whether the job may have run before, because it has a directory to resume from. A node may then still have the
-    /// starter of an earlier run, whose output an earlier client took.
+    /// Whether the job may have run before, because it is resumed or has a directory to resume from. A node may then still
+    /// have the starter of an earlier run, whose output an earlier client took.
     pub may_have_run_before: bool,
 }
 

@@ -53,6 +53,9 @@ pub struct JobEfficiency {
     pub gpu_peak_bytes: u64,
     pub elapsed_ms: u64,
     pub limit_ms: u64,
+    /// Whether the job was resumed, and the figures lack some of its earlier runs.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub lacks_earlier_runs: bool,
     /// The option that requested memory for each CPU or GPU, and its amount.
     #[serde(skip)]
     memory_per_unit: Option<(&'static str, u64)>,
@@ -61,9 +64,12 @@ pub struct JobEfficiency {
     cores_min: u64,
 }
 
-/// A percentage of a time for which cores or GPUs were held, which may not be known.
-fn format_share(busy_ms: u64, held_ms: u64) -> String {
-    if held_ms == 0 { "an unknown share".to_owned() } else { format!("{} %", percent(busy_ms, held_ms)) }
+/// A percentage of something that was held or requested, which may not be known.
+fn format_share(used: u64, whole: u64) -> String {
+    match percent(used, whole) {
+        Some(percent) => format!("{percent} %"),
+        None => "an unknown share".to_owned(),
+    }
 }
 
 /// Rounds up to two digits in MiB or GiB.
@@ -114,6 +120,7 @@ impl JobEfficiency {
             requested_bytes,
             memory_scope: if is_script { MemoryScope::Node } else { MemoryScope::Rank },
             gpu_ms: entry.gpu_ms,
+            lacks_earlier_runs: matches!(request, Some(request) if !request.resume_state.is_empty()),
             elapsed_ms: entry.elapsed_ms,
             limit_ms: if is_whole_array { 0 } else { entry.limit_ms },
             memory_per_unit: shape
@@ -121,6 +128,24 @@ impl JobEfficiency {
                 .and_then(|it| Some((it.memory.option(), it.memory.bytes()?))),
             ..Self::from_totals(history.usage.totals)
         }
+    }
+
+    /// Adds the runs from which this one was resumed. A time limit is that of one run, and so no longer compares.
+    pub fn add_earlier_runs(&mut self, earlier: &Self) {
+        self.cpu_ms = self.cpu_ms.saturating_add(earlier.cpu_ms);
+        self.core_ms = self.core_ms.saturating_add(earlier.core_ms);
+        self.read_bytes = self.read_bytes.saturating_add(earlier.read_bytes);
+        self.written_bytes = self.written_bytes.saturating_add(earlier.written_bytes);
+        self.gpu_ms = self.gpu_ms.saturating_add(earlier.gpu_ms);
+        self.gpu_busy_ms = self.gpu_busy_ms.saturating_add(earlier.gpu_busy_ms);
+        self.elapsed_ms = self.elapsed_ms.saturating_add(earlier.elapsed_ms);
+        self.peak_bytes = self.peak_bytes.max(earlier.peak_bytes);
+        self.rank_peak_bytes = self.rank_peak_bytes.max(earlier.rank_peak_bytes);
+        self.gpu_peak_bytes = self.gpu_peak_bytes.max(earlier.gpu_peak_bytes);
+        self.requested_cores = self.requested_cores.max(earlier.requested_cores);
+        self.requested_bytes = self.requested_bytes.max(earlier.requested_bytes);
+        self.limit_ms = 0;
+        self.lacks_earlier_runs = earlier.lacks_earlier_runs;
     }
 
     /// The peak that the requested memory must cover.
@@ -150,8 +175,8 @@ impl JobEfficiency {
             memory += &format!(", {} in a rank", format_memory(self.rank_peak_bytes));
         }
         if self.requested_bytes > 0 {
-            let share = percent(self.compared_peak_bytes(), self.requested_bytes);
-            memory += &format!(", {share} % of {}", format_memory(self.requested_bytes));
+            let share = format_share(self.compared_peak_bytes(), self.requested_bytes);
+            memory += &format!(", {share} of {}", format_memory(self.requested_bytes));
         }
         lines.push(memory);
         if self.gpu_peak_bytes > 0 {
@@ -164,15 +189,19 @@ impl JobEfficiency {
             lines.push(format!("I/O: {read} read, {written} written"));
         }
         if self.limit_ms > 0 {
-            let (share, limit) =
-                (percent(self.elapsed_ms, self.limit_ms), format_padded_clock(self.limit_ms));
-            lines.push(format!("time: {}, {share} % of {limit}", format_padded_clock(self.elapsed_ms)));
+            let share = format_share(self.elapsed_ms, self.limit_ms);
+            let limit = format_padded_clock(self.limit_ms);
+            lines.push(format!("time: {}, {share} of {limit}", format_padded_clock(self.elapsed_ms)));
+        }
+        if self.lacks_earlier_runs {
+            lines.push("the usage of earlier runs is unknown".to_owned());
         }
         lines
     }
 
     /// What to ask for next time instead, such as `--mem=500M`. A job that has failed for another reason than its
-    /// request gets no advice, since it may have used only a part of what it needs.
+    /// request gets no advice, since it may have used only a part of what it needs. The same holds for a success
+    /// whose earlier runs are unknown.
     #[must_use]
     pub fn advice(&self, state: JobEndState) -> Vec<String> {
         match state {
@@ -184,7 +213,7 @@ impl JobEfficiency {
                 ]
             }
             JobEndState::Timeout if self.limit_ms > 0 => vec![time_option(self.limit_ms.saturating_mul(2))],
-            JobEndState::Completed if self.peak_bytes > 0 => {
+            JobEndState::Completed if self.peak_bytes > 0 && !self.lacks_earlier_runs => {
                 let (cores, gpus) = (self.core_advice(), self.gpu_advice());
                 let memory = match self.requested_bytes > 0 && (cores.is_some() || gpus.is_some()) {
                     true => Some(self.memory_advice_for_smaller_job()),
@@ -316,6 +345,20 @@ mod tests {
             "time: 01:00:00, 8 % of 12:00:00",
         ];
         assert_eq!(lines[1..], rest);
+    }
+
+    #[test]
+    fn advice_after_a_resume_counts_all_runs_or_is_withheld() {
+        let mut resumed = JobEfficiency { lacks_earlier_runs: true, ..script(7, 313) };
+        assert!(resumed.advice(Completed).is_empty());
+        resumed.add_earlier_runs(&script(7, 16_000));
+        assert_eq!(resumed.advice(Completed), ["--mem=20G"]);
+    }
+
+    #[test]
+    fn use_beyond_the_request_is_shown() {
+        let lines = script(16, 32_768).usage_lines();
+        assert!(lines[0].ends_with("200 % of 8 cores") && lines[1].ends_with("200 % of 16 GiB"), "{lines:?}");
     }
 
     #[test]

@@ -1,11 +1,13 @@
 //! Queries for job details, priorities, expected starts, node cores and the cluster's setup.
 
 use crate::{ClusterError, SchedulerConnection};
+use dc_model::cluster::query::accounting::{AccountingQuery, NOT_ENDED_MS};
 use dc_model::cluster::query::cores::NodeCores;
 use dc_model::cluster::query::detail::{ClusterInfo, JobDetail, JobDetailFilter};
 use dc_model::cluster::query::pending::{ExpectedStart, PriorityFactors};
 use dc_model::cluster::script_run::ScriptRunState;
-use dc_model::cluster::{FromClient, SchedulerQuery, ToClient};
+use dc_model::cluster::{FromClient, RunId, SchedulerQuery, ToClient};
+use dc_model::slurm;
 
 impl SchedulerConnection {
     pub(super) fn query(&mut self, query: SchedulerQuery) -> Result<ToClient, ClusterError> {
@@ -16,17 +18,48 @@ impl SchedulerConnection {
     pub fn job_details(&mut self, mut selection: JobDetailFilter) -> Result<Vec<JobDetail>, ClusterError> {
         let mut all = Vec::new();
         loop {
-            let ToClient::Details { mut jobs, next, held, .. } =
+            let ToClient::Details { mut jobs, next, held, numbers, limits_ms, held_nodes, .. } =
                 self.query(SchedulerQuery::Details(selection.clone()))?
             else {
                 return self.unexpected_answer();
             };
-            jobs.iter_mut().flat_map(|job| &mut job.runs).zip(held).for_each(|(run, held)| run.held = held);
+            let mut held_nodes = held_nodes.into_iter();
+            let mut held = held.into_iter();
+            let mut numbers = numbers.into_iter();
+            let mut limits_ms = limits_ms.into_iter();
+            for run in jobs.iter_mut().flat_map(|job| &mut job.runs) {
+                run.held = held.next().flatten();
+                run.number = numbers.next().unwrap_or(0);
+                run.limit_ms = limits_ms.next().flatten();
+                run.held_nodes = held_nodes.next().unwrap_or_default();
+            }
             all.extend(jobs);
             if next <= selection.first_id {
                 return Ok(all);
             }
             selection.first_id = next;
+        }
+    }
+
+    /// Finds the job or task that a value of `SLURM_JOB_ID` names. An array's own number names the whole array, and an
+    /// unknown number a job that does not exist.
+    pub fn run_of_number(&mut self, number: u64) -> Result<RunId, ClusterError> {
+        if !slurm::TASK_NUMBERS.contains(&number) || self.version() < dc_model::VERSION_8 {
+            let (job, task) = slurm::split_job_id(number);
+            return Ok(RunId::new(job, task));
+        }
+        let ToClient::Task { task, .. } = self.query(SchedulerQuery::TaskOfNumber(number))? else {
+            return self.unexpected_answer();
+        };
+        if let Some(task) = task {
+            return Ok(task);
+        }
+        let query =
+            AccountingQuery { numbers: vec![number], until_ms: NOT_ENDED_MS, ..AccountingQuery::default() };
+        // Numbers are used again after a billion tasks, so the latest task counts.
+        match self.accounting_entries(query)?.last() {
+            Some(entry) => Ok(RunId::of_entry(entry)),
+            None => Ok(RunId::of_job(number)),
         }
     }
 

@@ -193,6 +193,7 @@ impl SchedulerConnection {
             subtask,
             leaders_only,
             wants_checkpoint: false,
+            command_outcome: None,
         })
     }
 
@@ -201,6 +202,8 @@ impl SchedulerConnection {
         &mut self,
         mut query: AccountingQuery,
     ) -> Result<Vec<AccountingEntry>, ClusterError> {
+        // An earlier scheduler has only the totals.
+        query.by_run &= self.version() >= dc_model::VERSION_8;
         let mut all = Vec::new();
         loop {
             let question = |request| FromClient::Accounting { request, query: Box::new(query.clone()) };

@@ -4,6 +4,8 @@ pub(super) mod connection;
 pub(super) mod details;
 pub(super) mod enrol;
 pub(super) mod failover;
+pub(super) mod interactive;
+pub(crate) mod latest_entries;
 pub(super) mod leader;
 pub(super) mod list;
 pub(super) mod node_key;

@@ -1,7 +1,8 @@
 //! Queries for the usage of running jobs and of nodes, and for the history of a job.
 
 use crate::{ClusterError, SchedulerConnection};
-use dc_model::cluster::query::history::{JobHistory, JobOrTask, JobUsage, JobUsageFilter, NodeUsage};
+use dc_model::cluster::RunId;
+use dc_model::cluster::query::history::{JobHistory, JobUsage, JobUsageFilter, NodeUsage};
 use dc_model::cluster::{SchedulerQuery, ToClient};
 
 impl SchedulerConnection {
@@ -36,11 +37,7 @@ impl SchedulerConnection {
 
     /// Fetches the history of a job or array task; `None` if there was no such. [`JobHistory::records`] may take
     /// megabytes, so they come only `with_records`. [`crate::job_history`] reads them.
-    pub fn job_history(
-        &mut self,
-        of: JobOrTask,
-        with_records: bool,
-    ) -> Result<Option<JobHistory>, ClusterError> {
+    pub fn job_history(&mut self, of: RunId, with_records: bool) -> Result<Option<JobHistory>, ClusterError> {
         match self.query(SchedulerQuery::History { of, with_records })? {
             ToClient::History { history, .. } => Ok(history.map(|it| *it)),
             _ => self.unexpected_answer(),

@@ -1,4 +1,5 @@
-//! The keys of priorities, limits, queues, accounts, QOS, licenses, reservations and maintenance. A reload applies all of them.
+//! The keys of priorities, limits, queues, accounts, QOS, licenses, switches, reservations and maintenance. A reload
+//! applies all of them.
 
 use super::kinds::{
     ChargeWeightKind, CheckedWordKind, HostListKind, KeywordOrKind, ListKind, LocalTimeKind, MemoryRuleKind,
@@ -51,6 +52,8 @@ pub static PRIORITY_OVERDUE: ConfigKey<DurationKind> =
     reloadable_key("priority", "overdue", DURATION_RANGE, 4 * DAY_MS);
 pub static PRIORITY_RESERVATIONS: ConfigKey<CountKind> =
     reloadable_key("priority", "reservations", CountKind { min: 1, max: 64 }, 2);
+pub static PRIORITY_SWITCH_WAIT_MAX: ConfigKey<DurationKind> =
+    reloadable_key("priority", "switch_wait_max", DURATION_RANGE, 300 * SECOND_MS);
 
 pub static LIMIT_JOBS: ConfigKey<KeywordOrKind<CountKind>> =
     reloadable_key("limits", "jobs", KeywordOrKind("auto", AMOUNT_RANGE), None);
@@ -183,6 +186,12 @@ pub static LICENSE_NAME: ConfigKey<CheckedWordKind> =
 pub static LICENSE_COUNT: ConfigKey<CountKind> =
     required_key("licenses", "count", CountKind { min: 0, ..AMOUNT_RANGE }, 0);
 
+pub static SWITCH_NAME: ConfigKey<NameKind> = required_key("switches", "name", NameKind::ANY, String::new());
+pub static SWITCH_NODES: ConfigKey<KeywordOrKind<HostListKind>> =
+    reloadable_key("switches", "nodes", KeywordOrKind("none", HostListKind), None);
+pub static SWITCH_PARENT: ConfigKey<KeywordOrKind<NameKind>> =
+    reloadable_key("switches", "parent", KeywordOrKind("none", NameKind::ANY), None);
+
 pub static RESERVATION_NAME: ConfigKey<NameKind> =
     required_key("reservations", "name", NameKind::ANY, String::new());
 pub static RESERVATION_NODES: ConfigKey<HostListKind> =
@@ -276,6 +285,9 @@ pub static REPEATED_TABLE_KEYS: &[&dyn AnyConfigKey] = &[
     &QOS_GPUS,
     &LICENSE_NAME,
     &LICENSE_COUNT,
+    &SWITCH_NAME,
+    &SWITCH_NODES,
+    &SWITCH_PARENT,
     &RESERVATION_NAME,
     &RESERVATION_NODES,
     &RESERVATION_FROM,

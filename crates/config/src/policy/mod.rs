@@ -4,9 +4,11 @@
 pub(crate) mod keys;
 pub(crate) mod kinds;
 mod site;
+mod switches;
 
 pub use kinds::{WeeklyHours, format_memory_rule, group_name};
 pub use site::{LicenseSettings, QosSettings, ReservationSettings};
+pub use switches::SwitchSettings;
 
 use crate::choices::AllocationUnit;
 use crate::kinds::{NameKind, ValueKind};
@@ -31,6 +33,8 @@ pub struct PolicySettings {
     pub accounts: Vec<AccountSettings>,
     pub qos: Vec<QosSettings>,
     pub licenses: Vec<LicenseSettings>,
+    /// Parents come before their children.
+    pub switches: Vec<SwitchSettings>,
     pub reservations: Vec<ReservationSettings>,
     pub maintenance: Vec<MaintenanceSettings>,
     /// The effective settings of each repeated table of dc.toml, such as `[[queues]]`.
@@ -49,6 +53,7 @@ pub struct PrioritySettings {
     pub half_life: u64,
     pub overdue: u64,
     pub reservations: u64,
+    pub switch_wait_max: u64,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -136,6 +141,7 @@ impl PolicySettings {
             half_life: section.value(&keys::PRIORITY_HALF_LIFE),
             overdue: section.value(&keys::PRIORITY_OVERDUE),
             reservations: section.value(&keys::PRIORITY_RESERVATIONS),
+            switch_wait_max: section.value(&keys::PRIORITY_SWITCH_WAIT_MAX),
         };
         section.finish();
         let mut section = reader.section("limits");
@@ -168,6 +174,7 @@ impl PolicySettings {
             read_repeated_tables(reader, &mut tables, (&keys::LICENSE_NAME, LICENSES_MAX), |it, name, _| {
                 site::read_license_table(it, name)
             });
+        let switches = switches::read_switch_tables(reader, &mut tables);
         let reservations = read_repeated_tables(
             reader,
             &mut tables,
@@ -183,7 +190,18 @@ impl PolicySettings {
             (&keys::MAINTENANCE_NAME, QUEUES_MAX),
             |it, name, _| read_maintenance_table(it, name),
         );
-        Self { priority, limits, queues, accounts, qos, licenses, reservations, maintenance, tables }
+        Self {
+            priority,
+            limits,
+            queues,
+            accounts,
+            qos,
+            licenses,
+            switches,
+            reservations,
+            maintenance,
+            tables,
+        }
     }
 
     /// The Unix groups that any list of users names.
@@ -205,6 +223,7 @@ impl PolicySettings {
             ("accounts", self.accounts == new.accounts),
             ("qos", self.qos == new.qos),
             ("licenses", self.licenses == new.licenses),
+            ("switches", self.switches == new.switches),
             ("reservations", self.reservations == new.reservations),
             ("maintenance", self.maintenance == new.maintenance),
         ];

@@ -112,6 +112,10 @@ pub enum JobEvent {
     Requeue {
         subtasks: Vec<SubtaskId>,
     },
+    /// These subtasks of a script or array, each of which has ended or was stopped with its job, are to run again.
+    RequeueEnded {
+        subtasks: Vec<SubtaskId>,
+    },
     /// These waiting subtasks get no grant while they are blocked, and the job does not end without them.
     Block {
         subtasks: Vec<SubtaskId>,

@@ -283,6 +283,7 @@ impl Job {
             JobEvent::Block { subtasks, is_blocked } => self.on_block(subtasks, is_blocked),
             JobEvent::Cancel { subtasks } => self.on_cancel(&subtasks, out),
             JobEvent::Requeue { subtasks } => self.on_requeue(&subtasks, out),
+            JobEvent::RequeueEnded { subtasks } => control::requeue::requeue_ended(self, &subtasks, out),
             JobEvent::Yield(node) => self.on_yield(node, out),
             JobEvent::Recover => self.on_recover(out),
             JobEvent::Adopted { subtask, attempt, rank, node_share, cores } => {

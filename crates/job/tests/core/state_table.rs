@@ -51,6 +51,7 @@ fn record(column: &str, phase: SubtaskPhase, entry: &DurableSubtaskState) -> Rec
         "merging" => Record::Merging,
         "merged" => Record::Merged,
         "result-lost" => Record::ResultLost { subtask, attempt },
+        "requeued" => Record::Requeued { subtask },
         other => panic!("the document names a record {other:?} that the code does not have"),
     }
 }
@@ -58,7 +59,7 @@ fn record(column: &str, phase: SubtaskPhase, entry: &DurableSubtaskState) -> Rec
 #[test]
 fn subtask_transitions_match_documented_table() {
     let (columns, rows) = parse_table("## A subtask");
-    assert_eq!(columns.len(), 12);
+    assert_eq!(columns.len(), 13);
     let documented: Vec<_> = rows.iter().map(|(phase, _)| phase.as_str()).collect();
     assert_eq!(documented, SubtaskPhase::ALL.map(SubtaskPhase::name));
     for ((_, row), phase) in rows.iter().zip(SubtaskPhase::ALL) {
@@ -118,6 +119,7 @@ fn job_transitions_match_documented_table() {
                 "merged" => Record::Merged,
                 "result-lost" => Record::ResultLost { subtask: SubtaskId(0), attempt: Attempt(1) },
                 "ended" => Record::Ended { status: 3 },
+                "requeued" => Record::Requeued { subtask: SubtaskId(0) },
                 other => panic!("the document names a record {other:?} that the code does not have"),
             };
             let got = phase.after_record(&record).map_or("-", JobPhase::name);

@@ -6,13 +6,14 @@
 
 use super::cron::{self, NextCronRun};
 use super::query::accounting::{AccountingEntry, AccountingQuery, AccountingTotals};
-use super::query::history::{JobHistory, JobOrTask, JobUsage, NodeUsage};
+use super::query::history::{JobHistory, JobUsage, NodeUsage};
 use super::query::queues::{QueueRow, SchedulerQuery, ShareRow};
 use super::script_run::{DoneStep, ScriptRunState};
 use super::{
     CancelOutcome, Change, EnrolRequest, JobRow, MessageKindSpec, NodeRow, RankProgress, ResourceRequest,
     SUBMIT_BYTES_MAX, SubtaskRow,
 };
+use crate::cluster::RunId;
 use crate::codec::DecodeError;
 use crate::job::Array;
 use crate::{JobUuid, SubtaskId};
@@ -94,6 +95,7 @@ pub const TO_CLIENT_KINDS: &[MessageKindSpec] = &[
     (0x7c, "starts", 15 << 20),
     (0x7d, "details", 15 << 20),
     (0x7e, "setup", 1 << 20),
+    (0x7f, "task", 64),
 ];
 
 /// The request number of a [`ToClient::Text`] that warns about a job before it is accepted.
@@ -204,6 +206,8 @@ pub enum FromClient {
         leaders_only: bool,
         /// Whether the ranks are asked for a checkpoint too.
         wants_checkpoint: bool,
+        /// From an srun or salloc that ends its own job: how its command has failed. Since version 8.
+        command_outcome: Option<crate::Outcome>,
     },
     /// The merge requested by [`ToClient::Merge`] has ended.
     Merged {
@@ -282,7 +286,7 @@ pub enum FromClient {
         request: u64,
         order: super::query::members::FailoverRequest,
     },
-    /// Queries the accounting database.
+    /// Asks for one page of ended jobs from the accounting database.
     Accounting {
         request: u64,
         query: Box<AccountingQuery>,
@@ -395,13 +399,18 @@ pub enum ToClient {
     /// Reply to [`SchedulerQuery::Labels`], in the order asked; an unknown job has empty names.
     Labels { request: u64, jobs: Vec<[String; 2]> },
     /// Reply to [`SchedulerQuery::Details`]. `next` is the first job of the next page, or 0 on the last page.
-    /// `held` has that field of each run of each job, or nothing.
+    /// `held`, `numbers`, `limits_ms` and `held_nodes` have that field of each run of each job, or nothing.
     Details {
         request: u64,
         jobs: Vec<super::query::detail::JobDetail>,
         next: u64,
         held: Vec<Option<super::query::detail::ResourceTotals>>,
+        numbers: Vec<u64>,
+        limits_ms: Vec<Option<u64>>,
+        held_nodes: Vec<Vec<super::query::detail::HeldNode>>,
     },
+    /// Reply to [`SchedulerQuery::TaskOfNumber`].
+    Task { request: u64, task: Option<RunId> },
     /// Reply to [`SchedulerQuery::Priorities`], in the order asked. `weights` has the most that each factor can be.
     Priorities {
         request: u64,
@@ -413,7 +422,7 @@ pub enum ToClient {
     /// Reply to [`SchedulerQuery::ClusterInfo`].
     ClusterInfo { request: u64, setup: super::query::detail::ClusterInfo },
     /// Reply to [`SchedulerQuery::JobUsage`]. `next` starts the next page, if there is one.
-    JobUsage { request: u64, jobs: Vec<JobUsage>, next: Option<JobOrTask> },
+    JobUsage { request: u64, jobs: Vec<JobUsage>, next: Option<RunId> },
     /// Reply to [`SchedulerQuery::NodeUsage`].
     NodeUsage { request: u64, nodes: Vec<NodeUsage> },
     /// Reply to [`SchedulerQuery::History`]; `None` for an unknown job.

@@ -3,6 +3,7 @@
 
 use super::{Hold, LabelLayout, NODE_NAME_BYTES_MAX};
 use crate::codec::{BoundedList, BoundedText, ByteFormat};
+use crate::job::Array;
 use crate::stored::StoredFormat;
 use crate::wire::WireFormat;
 use crate::{SubtaskId, layouts};
@@ -88,12 +89,35 @@ impl RebootOptions {
 /// An order of dcctl or scontrol. Where a list of queues or of nodes to reboot is empty, it stands for all.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum OperatorOrder {
-    SetQueueState { queues: Vec<String>, state: QueueState },
-    SetNodesDown { nodes: Vec<String>, reason: String },
-    Reboot { nodes: Vec<String>, options: RebootOptions },
-    CancelReboot { nodes: Vec<String> },
-    Suspend { jobs: Vec<u64>, is_suspended: bool },
-    SetPower { nodes: Vec<String>, is_on: bool },
+    SetQueueState {
+        queues: Vec<String>,
+        state: QueueState,
+    },
+    SetNodesDown {
+        nodes: Vec<String>,
+        reason: String,
+    },
+    Reboot {
+        nodes: Vec<String>,
+        options: RebootOptions,
+    },
+    CancelReboot {
+        nodes: Vec<String>,
+    },
+    Suspend {
+        jobs: Vec<u64>,
+        is_suspended: bool,
+    },
+    SetPower {
+        nodes: Vec<String>,
+        is_on: bool,
+    },
+    /// Concerns those of an array's `tasks` that run. Since version 8.
+    SuspendTasks {
+        job: u64,
+        tasks: Array,
+        is_suspended: bool,
+    },
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -161,6 +185,43 @@ pub enum ControlRecord {
         subtasks: Vec<SubtaskId>,
         held: Hold,
     },
+    TasksChanged {
+        job: u64,
+        subtasks: Vec<SubtaskId>,
+        change: TaskChange,
+    },
+}
+
+/// What happens to single tasks of an array. Times are on the scheduler's axis, and a limit of 0 is none.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum TaskChange {
+    /// The task's own time limit, which takes the place of its array's and of its gap.
+    TimeLimit {
+        seconds: u32,
+    },
+    GapTaken(TaskGap),
+    /// The task has shown that it saves, so the end of its gap does not end it.
+    CanSave,
+    Suspended {
+        since: u64,
+    },
+    /// The task continues. `ns` are taken off its run time.
+    Continued {
+        ns: u64,
+    },
+    /// The task's allocation has got another node for a lost one.
+    NodeReplaced,
+    /// The next record ends the task's attempt. Its gap, suspension and other marks are dropped, and its time limit stays.
+    RunEnded,
+}
+
+/// A gap in the schedule in which a task runs.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct TaskGap {
+    pub length_s: u32,
+    pub end: u64,
+    /// The task's time limit without the gap.
+    pub whole_s: u32,
 }
 
 type NodeNames = BoundedList<BoundedText<NODE_NAME_BYTES_MAX>>;
@@ -180,6 +241,7 @@ layouts! { WireFormat;
         4 => CancelReboot { nodes: NodeNames },
         5 => Suspend { jobs, is_suspended },
         6 => SetPower { nodes: NodeNames, is_on },
+        7 => SuspendTasks { job, tasks, is_suspended },
     }
 }
 
@@ -195,5 +257,11 @@ layouts! { StoredFormat;
         4 => Power { node, state },
         5 => Suspended { job, since },
         6 => TasksHeld { job, subtasks, held },
+        7 => TasksChanged { job, subtasks, change },
     }
+    enum TaskChange: u8, "change of tasks" {
+        1 => TimeLimit { seconds }, 2 => GapTaken(gap), 3 => CanSave, 4 => Suspended { since }, 5 => Continued { ns },
+        6 => NodeReplaced, 7 => RunEnded,
+    }
+    struct TaskGap { length_s, end, whole_s }
 }

@@ -120,8 +120,8 @@ layouts! { WireFormat;
     enum KillMode: u8, "kill mode" { 1 => Subreaper, 2 => Cgroup1, 3 => Cgroup2 }
     struct SchedulerPosition { history, run, record }
     struct HeldAttempt { subtask, attempt, rank, cpus, devices, ended, from }
-    struct NodeJobList { number, is_complete, jobs }
-    struct JobOnNode { id, task, run, uid, cpus, gpus, mem_bytes, script_memory }
+    struct NodeJobList { number, is_complete, jobs; job_numbers }
+    struct JobOnNode { id, task, run, uid, cpus, gpus, mem_bytes, script_memory, number: crate::codec::NotEncoded }
     struct RankProgress { subtask, attempt, cells, checkpoints }
     struct NodeAddress { name: NodeName, address: AddressText, fingerprint: FingerprintText }
 }
@@ -147,7 +147,7 @@ layouts! { WireFormat;
         0x41 => Attach { request, job, after },
         0x55 => Watch { request, job, after },
         0x42 => Stop { request, job, reason, signal },
-        0x43 => Signal { request, job, signal, subtask, leaders_only, wants_checkpoint },
+        0x43 => Signal { request, job, signal, subtask, leaders_only, wants_checkpoint; command_outcome },
         0x44 => Merged { job, status },
         LIST_NODES_KIND => ListNodes { request },
         0x46 => ListJobs { request, ids, ended },
@@ -184,7 +184,7 @@ layouts! { WireFormat;
         nodes, time_limit_ns, detached, keep_dirs, inputs;
         allocation: ZeroIsNone<WireFormat>, resume_state, own_allocation: OwnAllocationLayout<WireFormat>, waits, scheduling, no_requeue | priority | task_time_s,
         policy, annotations, step, no_kill, array_task, shape, step_layout, time_min_ns, continues_in_rerun, ranks_max,
-        allows_moves,
+        allows_moves, first_task_number, nearness,
     }
     struct StepRequest { task, overlaps, plane, resources, gpu_masks, mem_bytes, number, cpus, devices }
     struct PolicyRequest {
@@ -206,7 +206,7 @@ layouts! { WireFormat;
     enum Hold: u8, "hold" { 0 => No, 1 => ByUser, 2 => ByOperator }
     struct Change {
         requeue, held, begin_ns, others, time_limit_ns, name: FlaggedOption<BoundedText<1024>>, ticket; priority | task_time_s,
-        policy, tasks, ranks_max, memory: crate::codec::NotEncoded, size,
+        policy, tasks, ranks_max, memory: crate::codec::NotEncoded, size, no_requeue,
     }
     struct EnrolRequest { request, user: BoundedText<64>, known_cluster, public_key, signature, job }
     enum SchedulerQuery: u8, "inquiry" {
@@ -218,10 +218,11 @@ layouts! { WireFormat;
         50 => Alarms,
         60 => JobUsage(filter), 61 => NodeUsage { names: NodeNames, with_series }, 62 => History { of, with_records },
         70 => Priorities(jobs), 71 => Starts,
+        80 => TaskOfNumber(number),
     }
     struct AccountingQuery {
         ids, uids, positions, names: FilterValues, accounts: FilterValues, queues: FilterValues, states: FilterValues, group_by: FilterValues,
-        without_steps, start_key: FixedArray<WireFormat>, until_ms,
+        without_steps, start_key: FixedArray<WireFormat>, until_ms; numbers, by_run,
     }
     enum CronRequest: u8, "request about recurring jobs" {
         1 => Install(table), 2 => Show { uid }, 3 => Remove { uid }, 4 => NextRuns { uids, count_max },
@@ -266,8 +267,9 @@ layouts! { WireFormat;
         0x7a => NextRuns { request, runs: AccountingRowsLayout },
         0x7b => Priorities { request, weights, jobs },
         0x7c => Starts { request, starts },
-        0x7d => Details { request, jobs, next; held },
+        0x7d => Details { request, jobs, next; held, numbers, limits_ms, held_nodes },
         0x7e => ClusterInfo { request, setup },
+        0x7f => Task { request, task },
     }
     struct FailoverMemberRow {
         name: BoundedText<64>, is_leader, is_lost, last_record, records_behind, lag_ms, version: BoundedText<64>, has_other_settings, host,
@@ -279,13 +281,15 @@ layouts! { WireFormat;
         ranks, memory_bytes, done, heartbeats, silent_ms, load_centi, speed_permille, enforced, resources,
         resources_used, added: crate::codec::NotEncoded,
     }
-    struct NodeRowAdditions { memory_used_bytes, threads_per_core, weight, shown_state, is_reboot_pending }
+    struct NodeRowAdditions {
+        memory_used_bytes, threads_per_core, weight, shown_state, is_reboot_pending, memory_free_bytes: crate::codec::NotEncoded,
+    }
     enum NodeState: u8, "node state" {
         1 => Up, 2 => Draining, 3 => Drained, 4 => Suspect, 5 => Lost, 6 => Requested, 7 => OnDemand, 8 => Down,
         9 => Rebooting,
     }
     struct JobRow {
-        id, uuid, name: BoundedText<4096>, uid, state: StateText, reason: ReasonText, status, ranks, cores, nodes, subtasks,
+        id, uuid, name: BoundedText<4096>, uid, state, reason: ReasonText, status, ranks, cores, nodes, subtasks,
         subtasks_done, cells, cells_done, ran_ms, left_ms, requested: crate::codec::NotEncoded,
     }
     struct SubtaskRow {
@@ -319,7 +323,8 @@ layout!(WireFormat: CancelOutcome, 2,
     _ => return Err(DecodeError::Unknown("answer to a cancel")),
 }));
 
-/// Layout of a list of nodes at the end of a body. The added fields follow the list if any row has some.
+/// Layout of a list of nodes at the end of a body. The added fields follow the list if any row has some, and the free
+/// memory follows those.
 struct NodeRowsLayout;
 layout!(NodeRowsLayout: Vec<NodeRow>, 4,
 |rows, w| {
@@ -327,11 +332,19 @@ layout!(NodeRowsLayout: Vec<NodeRow>, 4,
     if rows.iter().any(|row| row.added != NodeRowAdditions::default()) {
         rows.iter().for_each(|row| WireFormat::put(&row.added, w));
     }
+    if rows.iter().any(|row| row.added.memory_free_bytes > 0) {
+        rows.iter().for_each(|row| WireFormat::put(&row.added.memory_free_bytes, w));
+    }
 },
 |r| {
     let mut rows: Vec<NodeRow> = WireFormat::get(r)?;
     if !r.rest().is_empty() {
         rows.iter_mut().try_for_each(|row| WireFormat::get(r).map(|added| row.added = added))?;
+    }
+    if !r.rest().is_empty() {
+        for row in &mut rows {
+            row.added.memory_free_bytes = WireFormat::get(r)?;
+        }
     }
     Ok(rows)
 });

@@ -39,6 +39,7 @@ pub use node_check::NodeCheck;
 pub use peer::{FromPeer, ToPeer};
 pub use position::SchedulerPosition;
 pub use progress::{PROGRESS_RANKS_MAX, RankProgress};
+pub use query::job_state::JobState;
 pub use query::queues::{AccountUsage, QueueRow, SchedulerQuery, ShareRow};
 pub use query::rows::{JobRow, NodeRow, NodeRowAdditions, NodeState, SubtaskRow};
 pub use query::site::{
@@ -52,6 +53,7 @@ pub use request::change::Change;
 pub use request::constraint::Constraint;
 pub use request::dependencies::{After, DependencyParseError, Hold, Waits, When};
 pub(crate) use request::dependencies::{DependencyKindLayout, WaitFlagsLayout};
+pub use request::nearness::NearnessRequest;
 pub use request::policy::{Licenses, PolicyChange, PolicyOptionTexts, PolicyRequest};
 pub(crate) use request::resources::OwnAllocationLayout;
 pub use request::resources::{AllocationRequest, NodeRequest, ResourceRequest};

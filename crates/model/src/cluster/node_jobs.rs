@@ -20,6 +20,8 @@ pub struct JobOnNode {
     pub mem_bytes: u64,
     /// `None` for a job that is no script.
     pub script_memory: Option<ScriptMemory>,
+    /// The value of `SLURM_JOB_ID`; 0 if the scheduler is of version 7. It is sent in [`NodeJobList::job_numbers`].
+    pub number: u64,
 }
 
 /// The answer to [`super::FromNode::ListJobs`].
@@ -31,4 +33,6 @@ pub struct NodeJobList {
     pub is_complete: bool,
     /// In the order of their starts.
     pub jobs: Vec<JobOnNode>,
+    /// [`JobOnNode::number`] of each job, or nothing. Since version 8.
+    pub job_numbers: Vec<u64>,
 }

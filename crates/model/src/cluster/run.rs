@@ -52,6 +52,12 @@ impl JobKind {
         }
     }
 
+    /// Whether the job is what Slurm calls a batch job.
+    #[must_use]
+    pub fn is_batch(self) -> bool {
+        matches!(self, Self::Script | Self::Array)
+    }
+
     /// Whether the job's subtasks are runs of a script, as opposed to ranks of a program.
     #[must_use]
     pub fn runs_script(self) -> bool {
@@ -63,7 +69,7 @@ impl JobKind {
 }
 
 /// A job that is no array, or one task of an array: what holds resources, has steps, and gets a prolog and an epilog.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Debug)]
 pub struct RunId {
     pub job: JobId,
     /// The task's index. Steps and nodes name a task by it, also when the array's spec is gone.

@@ -20,6 +20,8 @@ fn sample_request() -> Box<ResourceRequest> {
         time_min_ns: None,
         continues_in_rerun: false,
         allows_moves: false,
+        first_task_number: 0,
+        nearness: Default::default(),
         ranks_max: None,
         no_requeue: false,
         no_kill: false,
@@ -148,6 +150,7 @@ fn sample_from_client_messages() -> Vec<FromClient> {
             subtask: Some(SubtaskId(4)),
             leaders_only: true,
             wants_checkpoint: false,
+            command_outcome: None,
         },
         FromClient::Merged { job: JOB, status: 1 },
         FromClient::ListNodes { request: 1 },
@@ -179,6 +182,8 @@ fn sample_from_client_messages() -> Vec<FromClient> {
                 positions: vec![8],
                 until_ms: 6,
                 group_by: vec!["b".into()],
+                numbers: Vec::new(),
+                by_run: false,
             }),
         },
         FromClient::Cron {
@@ -205,6 +210,7 @@ fn sample_from_client_messages() -> Vec<FromClient> {
             request: 1,
             jobs: vec![2],
             change: Box::new(Change {
+                no_requeue: None,
                 size: None,
                 memory: None,
                 ranks_max: None,
@@ -231,7 +237,7 @@ fn sample_to_client_messages() -> Vec<ToClient> {
         uuid: JOB,
         name: "ocean".into(),
         uid: 1000,
-        state: "running".into(),
+        state: JobState::Running,
         reason: String::new(),
         status: Some(3),
         ranks: 4,
@@ -388,7 +394,12 @@ fn cluster_messages_round_trip() {
         ToNode::Position(Default::default()),
         ToNode::FetchCheckpoints { job: JOB },
         ToNode::Reboot,
-        ToNode::Jobs(node_jobs::NodeJobList { number: 1, is_complete: true, jobs: vec![Default::default()] }),
+        ToNode::Jobs(node_jobs::NodeJobList {
+            number: 1,
+            is_complete: true,
+            jobs: vec![Default::default()],
+            job_numbers: Vec::new(),
+        }),
         ToNode::Occupancy(OccupancyOrder::End { number: 1, status: Default::default() }),
     ];
     assert_round_trips(
@@ -428,7 +439,16 @@ fn cluster_messages_round_trip() {
     let added = vec![
         ToClient::Site { request: 1, site: Box::default() },
         ToClient::Alarms { request: 1, alarms: vec![Default::default()] },
-        ToClient::Details { request: 1, jobs: vec![Default::default()], next: 2, held: Vec::new() },
+        ToClient::Details {
+            request: 1,
+            jobs: vec![Default::default()],
+            next: 2,
+            held: Vec::new(),
+            held_nodes: Vec::new(),
+            numbers: Vec::new(),
+            limits_ms: Vec::new(),
+        },
+        ToClient::Task { request: 1, task: Some(RunId::new(2, Some(3))) },
         ToClient::Priorities {
             request: 1,
             weights: Default::default(),

@@ -147,6 +147,12 @@ impl Array {
         Some(SubtaskId(self.count_below(index))).filter(|subtask| self.index(*subtask) == Some(index))
     }
 
+    /// The subtasks of those of this array's tasks that `named` has too, in rising order.
+    pub fn subtasks_among<'a>(&'a self, named: &'a Self) -> impl Iterator<Item = SubtaskId> + 'a {
+        let (few, many) = if named.count() < self.count() { (named, self) } else { (self, named) };
+        few.indices().filter(|index| many.subtask(*index).is_some()).filter_map(|index| self.subtask(index))
+    }
+
     /// The launch argument entry that sets the task's `DC_ARRAY_TASK_ID`.
     #[must_use]
     pub fn task_id_entry(&self, subtask: SubtaskId) -> Option<Vec<u8>> {

@@ -4,8 +4,11 @@ pub mod bind;
 pub mod distribution;
 pub mod escape;
 pub mod hostlist;
+mod option_error;
 pub mod pattern;
 pub mod restart_on;
 pub mod shell;
 pub mod size;
 pub mod timespec;
+
+pub use option_error::OptionError;

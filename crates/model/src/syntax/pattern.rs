@@ -15,7 +15,7 @@ enum PatternPlaceholder {
     Step,
     Job,
     /// `SLURM_JOB_ID`: each task of an array has its own.
-    JobOrTask,
+    RunId,
     JobAndStep,
     Name,
     Node,
@@ -31,7 +31,7 @@ const PLACEHOLDER_LETTERS: [(u8, PatternPlaceholder); 12] = [
     (b'A', PatternPlaceholder::Job),
     (b's', PatternPlaceholder::Step),
     (b'j', PatternPlaceholder::Job),
-    (b'i', PatternPlaceholder::JobOrTask),
+    (b'i', PatternPlaceholder::RunId),
     (b'J', PatternPlaceholder::JobAndStep),
     (b'x', PatternPlaceholder::Name),
     (b'n', PatternPlaceholder::Node),
@@ -83,8 +83,8 @@ pub struct FilePattern {
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct PatternValues {
     pub job: u64,
-    /// The index of a task of an array.
-    pub task: Option<u32>,
+    /// The job number of a task of an array.
+    pub task_number: Option<u64>,
     /// The number of a step of a script; 0 for other jobs.
     pub step: u32,
     pub name: Vec<u8>,
@@ -156,7 +156,7 @@ impl FilePattern {
     /// Whether each task of an array has a file of its own.
     #[must_use]
     pub fn is_per_array_task(&self) -> bool {
-        self.is_per_subtask() || self.has_placeholder(PatternPlaceholder::JobOrTask)
+        self.is_per_subtask() || self.has_placeholder(PatternPlaceholder::RunId)
     }
 
     /// Whether each rank has a file of its own.
@@ -169,7 +169,7 @@ impl FilePattern {
     #[must_use]
     pub fn is_per_job(&self) -> bool {
         self.has_placeholder(PatternPlaceholder::Job)
-            || self.has_placeholder(PatternPlaceholder::JobOrTask)
+            || self.has_placeholder(PatternPlaceholder::RunId)
             || self.has_placeholder(PatternPlaceholder::JobAndStep)
     }
 
@@ -215,9 +215,10 @@ impl FilePattern {
     }
 
     /// The pattern for a step of a script: the placeholders that name a job are replaced by the script's numbers and name.
+    /// `id` is the script's `SLURM_JOB_ID`.
     #[must_use]
-    pub fn for_script_step(&self, job: u64, task: Option<u32>, name: &str) -> Vec<u8> {
-        let id = crate::slurm::job_id(job, task);
+    pub fn for_script_step(&self, id: u64, script: crate::cluster::RunId, name: &str) -> Vec<u8> {
+        let crate::cluster::RunId { job, task } = script;
         let text = |part: &PatternSegment| match *part {
             PatternSegment::Text(ref text) => {
                 text.split(|byte| *byte == b'%').collect::<Vec<_>>().join(&b"%%"[..])
@@ -259,7 +260,7 @@ impl FilePattern {
                 PatternPlaceholder::Rank => Some(u64::from(rank.0)),
                 PatternPlaceholder::Subtask => Some(u64::from(subtask.0)),
                 PatternPlaceholder::Step => Some(u64::from(names.step)),
-                PatternPlaceholder::JobOrTask => Some(crate::slurm::job_id(names.job, names.task)),
+                PatternPlaceholder::RunId => Some(names.task_number.unwrap_or(names.job)),
                 PatternPlaceholder::Job => Some(names.job),
                 PatternPlaceholder::Node => Some(u64::from(names.node)),
                 PatternPlaceholder::JobAndStep

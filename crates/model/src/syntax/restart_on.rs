@@ -39,6 +39,12 @@ impl RestartCause {
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct RestartCauseSet(u8);
 
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("{word} is no cause of a restart")]
+pub struct UnknownRestartCause {
+    pub word: String,
+}
+
 impl Default for RestartCauseSet {
     fn default() -> Self {
         Self(RestartCause::Signal as u8 | RestartCause::Node as u8 | RestartCause::Progress as u8)
@@ -47,6 +53,12 @@ impl Default for RestartCauseSet {
 
 impl RestartCauseSet {
     pub const NONE: Self = Self(0);
+    pub const ALL: Self = Self(
+        RestartCause::Signal as u8
+            | RestartCause::Node as u8
+            | RestartCause::Progress as u8
+            | RestartCause::Exit as u8,
+    );
 
     #[must_use]
     pub fn contains(self, cause: RestartCause) -> bool {
@@ -62,21 +74,20 @@ impl RestartCauseSet {
     /// The inverse of [`RestartCauseSet::bits`]; `None` if a bit is unknown.
     #[must_use]
     pub fn from_bits(bits: u8) -> Option<Self> {
-        let all = RestartCause::ALL.into_iter().fold(0, |all, cause| all | cause as u8);
-        (bits & !all == 0).then_some(Self(bits))
+        if bits & !Self::ALL.0 == 0 { Some(Self(bits)) } else { None }
     }
 
     /// Parses `none`, or words separated by commas.
     ///
     /// # Errors
     /// The first unknown word, which may be empty.
-    pub fn parse(text: &str) -> Result<Self, String> {
+    pub fn parse(text: &str) -> Result<Self, UnknownRestartCause> {
         if text == "none" {
             return Ok(Self::NONE);
         }
         let bit = |word: &str| {
             let found = RestartCause::ALL.into_iter().find(|cause| cause.keyword() == word);
-            found.map(|cause| cause as u8).ok_or_else(|| word.to_owned())
+            found.map(|cause| cause as u8).ok_or_else(|| UnknownRestartCause { word: word.to_owned() })
         };
         text.split(',').try_fold(0, |all, word| Ok(all | bit(word)?)).map(Self)
     }
@@ -108,7 +119,11 @@ mod tests {
         assert_eq!(RestartCauseSet::from_bits(16), None);
         assert_eq!(RestartCauseSet::default().to_string(), "signal,node,progress");
         for (text, word) in [("", ""), ("signal,", ""), ("signal,all", "all"), ("none,exit", "none")] {
-            assert_eq!(RestartCauseSet::parse(text), Err(word.to_owned()), "{text:?}");
+            assert_eq!(
+                RestartCauseSet::parse(text),
+                Err(UnknownRestartCause { word: word.to_owned() }),
+                "{text:?}"
+            );
         }
     }
 }

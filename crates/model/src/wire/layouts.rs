@@ -6,8 +6,8 @@ use super::{
     HostGpuDetails, InputContinuation, LaunchResources, MpiFence, MpiFenceId, NodeStacks, OpenMpSetup,
     OutputFrame, OutputPosition, OutputSink, RankWork, ScriptMemory, SharedStack, SilenceOrder,
     SilenceReport, StackProcess, StallOrder, StarterAttempt, StarterAttemptPhase, StarterConnectionKind,
-    StarterHello, StarterHost, StarterPlacement, StarterState, StreamPlan, ToStarter, WatchedRanks,
-    WatchedState,
+    StarterHello, StarterHost, StarterPlacement, StarterState, StreamPlan, TaskOrder, ToStarter,
+    WatchedRanks, WatchedState,
 };
 use crate::codec::{ByteFormat, ByteLayout, ByteReader, ByteWriter, DecodeError, EnumLayout, LossyText};
 use crate::job::{NodeOptions, StdinSource, take_broadcast_dir};
@@ -51,7 +51,9 @@ layouts! { WireFormat;
         0x2f => FenceTooLarge(id),
         0x30 => Gpus(host),
         0x3d => Silence { ranks, order },
+        0x3f => Task(order),
     }
+    struct TaskOrder { subtask, attempt, time_limit_s, is_suspended }
     struct WatchedRanks { subtask, attempt }
     enum SilenceOrder: u8, "order" { 0 => Say { text: LossyText, is_detached }, 1 => TakeStacks, 2 => Stall(order) }
     struct StallOrder { subtask, stall_s, stacks: LossyText, finding: LossyText, requeues, is_detached }

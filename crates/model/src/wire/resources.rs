@@ -32,7 +32,7 @@ pub struct HostGpu {
     pub device_number: Option<(u32, u32)>,
 }
 
-/// The properties of a GPU that protocol 6 lacks.
+/// Further properties of a GPU.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct HostGpuDetails {
     /// The card's position on the bus; `None` if an outer job has numbered it.

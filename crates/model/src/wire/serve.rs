@@ -18,8 +18,7 @@ pub enum StarterConnectionKind {
     /// After this message both sides talk like two nodes ([`crate::cluster::data`]); the starter speaks first. There
     /// may be several such connections.
     Data,
-    /// Like [`StarterConnectionKind::Data`], for one request to show the ranks' stacks or to run a command. Since
-    /// version 6.
+    /// Like [`StarterConnectionKind::Data`], for one request to show the ranks' stacks or to run a command.
     ExecSession,
 }
 

@@ -92,6 +92,16 @@ pub struct GangLaunch {
     pub nodes: Vec<u32>,
 }
 
+/// The present settings of a running task. An order can be repeated.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct TaskOrder {
+    pub subtask: SubtaskId,
+    pub attempt: Attempt,
+    /// 0: none.
+    pub time_limit_s: u32,
+    pub is_suspended: bool,
+}
+
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ToStarter {
     Hello(Box<StarterHello>),
@@ -195,6 +205,8 @@ pub enum ToStarter {
     Suspend {
         is_suspended: bool,
     },
+    /// Sets what one task of an array has for itself. Since version 8.
+    Task(TaskOrder),
     /// Follows from [`super::FromStarter::Silences`]. Since version 8.
     Silence {
         ranks: WatchedRanks,
@@ -214,7 +226,7 @@ impl ToStarter {
     /// Whether a starter or dcd of this version can read the message.
     #[must_use]
     pub fn is_supported_by(&self, version: u16) -> bool {
-        version >= crate::VERSION_8 || !matches!(self, Self::Silence { .. })
+        version >= crate::VERSION_8 || !matches!(self, Self::Silence { .. } | Self::Task(_))
     }
 
     /// Appends the message to `out` as a frame.

@@ -102,7 +102,14 @@ impl PrivateDaemonDir {
 
 impl Drop for PrivateDaemonDir {
     fn drop(&mut self) {
-        let _ = fs::remove_dir_all(&self.path);
+        const TRIES_MAX: usize = 10;
+        // Another thread of the daemon may still create a file while the directory is being removed.
+        for _ in 0..TRIES_MAX {
+            match fs::remove_dir_all(&self.path) {
+                Err(error) if error.kind() == io::ErrorKind::DirectoryNotEmpty => {}
+                _ => return,
+            }
+        }
     }
 }
 

@@ -329,7 +329,7 @@ pub fn check(
         return None;
     }
     let work = ProcessActivity::measure(&finder.leftovers(table, key));
-    let is_untimed = table.is_frozen() || !finder.spawned(key).is_empty();
+    let is_untimed = table.is_stopped(key) || !finder.spawned(key).is_empty();
     let entry = table.get_mut(key)?;
     let is_to_stop = entry.stop_signal != 0;
     // What is left of a gang's rank is a filter with output still to deliver, even if it waits for something.

@@ -14,6 +14,7 @@ pub(super) mod signals;
 pub(super) mod state_machine;
 pub(super) mod stop_plan;
 pub(super) mod stopping;
+pub(super) mod suspension;
 pub(super) mod table;
 pub(super) mod time_limit;
 pub(super) mod unkillable;

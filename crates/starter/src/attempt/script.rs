@@ -30,7 +30,7 @@ pub struct BatchScriptState {
 
 /// Whether a script has exited, and the processes that it has left behind are being watched.
 pub fn is_lingering_script(job: &StarterJob, table: &AttemptTable, key: AttemptKey) -> bool {
-    job.is_script() && !table.is_frozen() && table.state(key) == AttemptState::Lingering
+    job.is_script() && !table.is_stopped(key) && table.state(key) == AttemptState::Lingering
 }
 
 impl BatchScriptState {

@@ -126,6 +126,7 @@ pub struct AttemptEntry {
     /// Whether the attempt has written files, once that is decided.
     pub footprint: Option<FileFootprint>,
     pub suspended_wrappers: super::stopping::SuspendedWrappers,
+    pub suspension: super::suspension::TaskSuspension,
 }
 
 impl AttemptEntry {
@@ -153,6 +154,18 @@ impl AttemptEntry {
             report.ran_ns = u64::try_from(process.started_at.elapsed().as_nanos()).unwrap_or(u64::MAX);
         }
         actions
+    }
+
+    /// Takes a pause off the attempt's run time.
+    pub fn shift_by_pause(&mut self, length: Duration) {
+        self.paused += length;
+        self.suspension.shift_by_pause(length);
+        if let Some(process) = &mut self.process {
+            process.started_at += length;
+        }
+        if let Some(leftovers) = &mut self.leftovers {
+            leftovers.shift_by_pause(length);
+        }
     }
 
     /// The main process, until its end is seen.
@@ -331,6 +344,7 @@ impl AttemptTable {
             paused: Duration::ZERO,
             footprint: None,
             suspended_wrappers: Default::default(),
+            suspension: Default::default(),
         });
         self.by_subtask.insert(subtask, key);
         Some(key)
@@ -414,6 +428,18 @@ impl AttemptTable {
         self.is_frozen
     }
 
+    /// Whether an attempt is stopped with all ranks, or is a task that is suspended by itself.
+    #[must_use]
+    pub fn is_stopped(&self, key: AttemptKey) -> bool {
+        self.is_frozen || matches!(self.get(key), Some(entry) if entry.suspension.since().is_some())
+    }
+
+    /// Whether all ranks are paused, for their lease or for an operator.
+    #[must_use]
+    pub fn is_paused(&self) -> bool {
+        self.paused_at.is_some()
+    }
+
     pub fn set_frozen(&mut self, is_frozen: bool) {
         self.is_frozen = is_frozen;
     }
@@ -433,13 +459,7 @@ impl AttemptTable {
         let Some(paused_at) = self.paused_at.take() else { return Duration::ZERO };
         let length = paused_at.elapsed();
         for entry in self.entries.values_mut() {
-            entry.paused += length;
-            if let Some(process) = &mut entry.process {
-                process.started_at += length;
-            }
-            if let Some(leftovers) = &mut entry.leftovers {
-                leftovers.shift_by_pause(length);
-            }
+            entry.shift_by_pause(length);
         }
         length
     }

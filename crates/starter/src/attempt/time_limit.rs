@@ -10,7 +10,9 @@ use std::time::{Duration, Instant};
 
 /// Sets the time limit timer of an attempt that has started.
 pub fn arm(table: &AttemptTable, key: AttemptKey, timers: &mut StarterTimers) {
-    if let Some(left) = time_left(table, key) {
+    // The clock of a suspended task stands still.
+    let is_suspended = matches!(table.get(key), Some(entry) if entry.suspension.since().is_some());
+    if !is_suspended && let Some(left) = time_left(table, key) {
         timers.set(Instant::now() + left, StarterTimer::TimeLimit(key));
     }
 }
@@ -18,17 +20,16 @@ pub fn arm(table: &AttemptTable, key: AttemptKey, timers: &mut StarterTimers) {
 pub fn time_left(table: &AttemptTable, key: AttemptKey) -> Option<Duration> {
     let entry = table.get(key)?;
     let limit = Duration::from_secs(entry.launch.resources.time_limit_s?.into());
-    let ran = table.rank_clock().saturating_duration_since(entry.process?.started_at);
+    let now = entry.suspension.since().unwrap_or(table.rank_clock());
+    let ran = now.saturating_duration_since(entry.process?.started_at);
     Some(limit.saturating_sub(ran))
 }
 
-/// Gives all attempts a new time limit; 0 means none.
-pub fn change(table: &mut AttemptTable, seconds: u32, timers: &mut StarterTimers) {
-    for key in table.keys() {
-        let Some(entry) = table.get_mut(key).filter(|entry| !entry.is_over_time_limit) else { continue };
-        entry.launch.resources.time_limit_s = if seconds > 0 { Some(seconds) } else { None };
-        arm(table, key, timers);
-    }
+/// Gives an attempt a new time limit; 0 means none.
+pub fn change(table: &mut AttemptTable, key: AttemptKey, seconds: u32, timers: &mut StarterTimers) {
+    let Some(entry) = table.get_mut(key).filter(|entry| !entry.is_over_time_limit) else { return };
+    entry.launch.resources.time_limit_s = if seconds > 0 { Some(seconds) } else { None };
+    arm(table, key, timers);
 }
 
 /// Records that an attempt has reached its time limit. Returns whether it is to be stopped: it may have ended by itself

@@ -212,6 +212,17 @@ impl JobContainer {
     }
 }
 
+#[derive(Debug, thiserror::Error)]
+pub enum ContainerRunError {
+    #[error(transparent)]
+    NoStarter(#[from] crate::spawn::StarterSpawnError),
+    #[error("cannot start {}: {cause}", escaped(starter))]
+    Start { starter: PathBuf, cause: io::Error },
+    /// The last line that the runtime or the command has written to standard error.
+    #[error("{0}")]
+    Failed(String),
+}
+
 /// Runs a command in a container of its own on this host, and returns its standard output.
 ///
 /// # Errors
@@ -221,9 +232,9 @@ pub fn run_in_container(
     command: &[OsString],
     vars: &[(OsString, OsString)],
     cwd: &Path,
-) -> Result<Vec<u8>, String> {
-    let starter = crate::spawn::find_starter_or_self().map_err(|error| error.to_string())?;
-    let failed = |error: io::Error| format!("cannot start {}: {error}", escaped(&starter));
+) -> Result<Vec<u8>, ContainerRunError> {
+    let starter = crate::spawn::find_starter_or_self()?;
+    let failed = |cause| ContainerRunError::Start { starter: starter.clone(), cause };
     let tmpdir = vars.iter().find(|(name, _)| name == "TMPDIR").map(|(_, path)| path.as_os_str());
     let directory = ContainerDirectory::create(tmpdir);
     let new_process = || {
@@ -261,5 +272,9 @@ pub fn run_in_container(
     let output = output.map_err(failed)?;
     let said = String::from_utf8_lossy(&output.stderr);
     let line = said.lines().last().unwrap_or("the container does not start");
-    if output.status.success() { Ok(output.stdout) } else { Err(line.trim_start_matches("dc: ").to_owned()) }
+    if output.status.success() {
+        Ok(output.stdout)
+    } else {
+        Err(ContainerRunError::Failed(line.trim_start_matches("dc: ").to_owned()))
+    }
 }

@@ -143,6 +143,7 @@ impl Starter {
         let restart_lines = self.file_watches.on_started(key, process.pid);
         self.control.send(&entry.report_start(process.pid));
         time_limit::arm(&self.table, key, &mut self.timers);
+        self.signal_suspended_tasks([key]);
         for line in &restart_lines {
             self.table.write_to_script_stderr(key, line);
         }

@@ -50,12 +50,15 @@ impl Starter {
                         serve.pause_ranks(self.cgroups.job_cgroup(), &mut self.table, &mut self.timers);
                     }
                 }
-                StarterLeaseAction::Thaw => serve.resume_ranks(
-                    self.cgroups.job_cgroup(),
-                    &mut self.table,
-                    &mut self.control,
-                    &mut self.timers,
-                ),
+                StarterLeaseAction::Thaw => {
+                    serve.resume_ranks(
+                        self.cgroups.job_cgroup(),
+                        &mut self.table,
+                        &mut self.control,
+                        &mut self.timers,
+                    );
+                    self.signal_suspended_tasks(self.table.keys());
+                }
                 StarterLeaseAction::KillAll => {
                     self.kill_all_and_keep_serving();
                     self.control

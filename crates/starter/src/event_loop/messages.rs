@@ -2,7 +2,7 @@
 
 use super::{LAUNCHES_PER_ITERATION_MAX, Starter, StarterExitReason};
 use crate::attempt::signals::ForwardedSignal;
-use crate::attempt::time_limit;
+use crate::attempt::{suspension, time_limit};
 use crate::container::JobContainer;
 use crate::control::connection::{
     ClientRefused, ControlLinkAction, ControlLinkArgs, ControlLinkEvent, ControlLinkState, describe_starter,
@@ -119,7 +119,18 @@ impl Starter {
                     self.on_checkpoint_requested(subtask, attempt, within_ms)
                 }
                 ToStarter::TimeLimit { seconds } => {
-                    time_limit::change(&mut self.table, seconds, &mut self.timers)
+                    for key in self.table.keys() {
+                        time_limit::change(&mut self.table, key, seconds, &mut self.timers);
+                    }
+                }
+                ToStarter::Task(order) => {
+                    if let Some(key) = self.table.find_attempt(order.subtask, order.attempt) {
+                        // A task that is being stopped must be able to end.
+                        let is_suspended = order.is_suspended && !self.table.state(key).is_stopped_by_dc();
+                        suspension::set_suspended(&mut self.table, key, is_suspended);
+                        self.signal_suspended_tasks([key]);
+                        time_limit::change(&mut self.table, key, order.time_limit_s, &mut self.timers);
+                    }
                 }
                 ToStarter::Gpus(host) => {
                     if let Some(job) = &mut self.job {

@@ -5,8 +5,9 @@ use crate::attempt::script::is_lingering_script;
 use crate::attempt::signals::ForwardedSignal;
 use crate::attempt::state_machine::{AttemptEvent, AttemptState};
 use crate::attempt::table::AttemptKey;
-use crate::attempt::{leftovers, stopping, time_limit};
+use crate::attempt::{leftovers, stopping, suspension, time_limit};
 use crate::inside_slurm::is_inside_slurm;
+use crate::restart_files::pass_on_request_of_script;
 use dc_host::sweep::kill_tree;
 use dc_model::{Attempt, SubtaskId};
 use nix::libc::{SIGCONT, SIGINT, SIGKILL, SIGSTOP, SIGTERM};
@@ -52,6 +53,15 @@ impl Starter {
         self.stop_with_signal(key, signal);
     }
 
+    /// Makes the processes of these attempts stop or continue, as far as they are tasks that are or were suspended.
+    pub(super) fn signal_suspended_tasks(&mut self, keys: impl IntoIterator<Item = AttemptKey>) {
+        let Some(job) = &self.job else { return };
+        let mut finder = self.leftovers.finder(job, self.gang.as_ref());
+        for key in keys {
+            suspension::signal_processes(&mut finder, &mut self.table, key);
+        }
+    }
+
     /// Stops an attempt by this signal, on behalf of dc.
     pub(super) fn stop_with_signal(&mut self, key: AttemptKey, signal: u8) {
         // A prelaunched process is kept from calling exec, unless it has resumed already.
@@ -61,6 +71,8 @@ impl Starter {
         {
             self.on_attempt_event(key, AttemptEvent::Freed);
         }
+        suspension::set_suspended(&mut self.table, key, false);
+        self.signal_suspended_tasks([key]);
         self.table.set_stop_signal(key, signal);
         self.with_gang(|gang, effects| gang.on_attempt_stopped(key, signal, effects));
         let event = if i32::from(signal) == SIGKILL { AttemptEvent::Kill } else { AttemptEvent::Stop };
@@ -151,6 +163,16 @@ impl Starter {
             return forwarded
                 .deliver_to_steps(&mut self.leftovers.finder(job, self.gang.as_ref()), &self.table);
         }
+        if let Some(job) = &self.job
+            && pass_on_request_of_script(
+                signal,
+                &mut self.leftovers.finder(job, self.gang.as_ref()),
+                job,
+                &self.table,
+            )
+        {
+            return;
+        }
         match i32::from(signal) {
             SIGSTOP if only.is_none() => self.table.set_frozen(true),
             SIGCONT if only.is_none() => self.table.set_frozen(false),
@@ -158,6 +180,9 @@ impl Starter {
         }
         if let Some(job) = &self.job {
             forwarded.deliver(&mut self.leftovers.finder(job, self.gang.as_ref()), job, &self.table);
+        }
+        if i32::from(signal) == SIGCONT {
+            self.signal_suspended_tasks(self.table.keys());
         }
     }
 }

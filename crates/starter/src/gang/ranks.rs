@@ -17,7 +17,7 @@ pub(super) enum GangStage {
     /// The gang's checkpoint set is being picked.
     Picking,
     Assembling,
-    /// The kernels were started.
+    /// The gang is complete, and its ranks have been launched.
     Running,
     /// No rank is running, and none will be started.
     Over,

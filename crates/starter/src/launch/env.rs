@@ -5,6 +5,7 @@ use super::gpu_env::GpuEnvironment;
 use super::position::NodePosition;
 use super::{compat_env, python_path};
 use dc_model::args::VARIABLE_ENTRY_PREFIX;
+use dc_model::job::SaveMethod;
 use dc_model::wire::{AttemptLaunch, LaunchResources, OpenMpSetup, StarterHello};
 use dc_model::{CpuSet, Restart};
 use std::ffi::{CStr, CString, NulError, OsStr};
@@ -40,7 +41,11 @@ const PER_SUBTASK_VARS: &[&str] = &[
     "DC_PROTECTS_FILES",
     "DC_WATCHES_LAUNCHERS",
     "DC_TORCH_RESTARTS",
+    SAVE_SIGNAL_VAR,
 ];
+
+/// The signal of a script's `--save-by`. Its steps pass that signal only to the processes that catch it.
+pub const SAVE_SIGNAL_VAR: &str = "DC_SAVE_SIGNAL";
 
 /// The variable of a subtask that has a working directory of its own, as a program of dcmpiexec may.
 pub const DIRECTORY_VAR_PREFIX: &str = "DC_WDIR=";
@@ -109,6 +114,12 @@ impl RankEnvironment {
             shared.push(CString::new(text)?);
         }
         shared.push(CString::new([b"DC_SPOOL=", &hello.spool[..]].concat())?);
+        if hello.host.is_script
+            && let Some(options) = &hello.options.restart_files
+            && let Some(SaveMethod::Signal(signal)) = options.save_by
+        {
+            shared.push(CString::new(format!("{SAVE_SIGNAL_VAR}={signal}"))?);
+        }
         if compat {
             for (name, value) in compat_env::shared_vars(hello.ranks, place) {
                 shared.push(CString::new(format!("{name}={value}"))?);

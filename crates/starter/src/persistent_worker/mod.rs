@@ -45,7 +45,7 @@ const SOCKET_FLAGS: SockFlag = SockFlag::SOCK_CLOEXEC.union(SockFlag::SOCK_NONBL
 #[derive(Debug)]
 struct PersistentWorker {
     socket: OwnedFd,
-    /// The worker's subtask-specific variables.
+    /// The environment variables that differ from one subtask of the worker to the next.
     variables: Vec<CString>,
     /// Set while the worker waits in `dc_next`: since when, and its resource usage.
     done: Option<(Instant, SubtaskDoneMessage)>,

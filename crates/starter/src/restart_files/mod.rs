@@ -16,12 +16,14 @@ pub(crate) use watches::{RestartFileWatches, WatchAction};
 
 use files::aside::MOVED_NOTICE;
 use watcher::restart_test::TEST_NOTICE;
+use watcher::tmpdir_files::LEFT_OUT_NOTICE;
 
 /// The fence group number that a gang's nodes use for their exchanges about restart files.
 pub(crate) const RESTART_FILES_FENCE_GROUP: u64 = u64::MAX - 2;
 
 /// Whether a notice about restart files is shown even with `-q`, because work is lost or the user has asked for it.
 pub(crate) fn is_urgent_notice(notice: &str) -> bool {
-    let urgent = [BEGINS_AGAIN_NOTICE, NO_RESTART_NOTICE, MOVED_NOTICE, TEST_NOTICE];
+    let urgent = [BEGINS_AGAIN_NOTICE, NO_RESTART_NOTICE, MOVED_NOTICE, TEST_NOTICE, LEFT_OUT_NOTICE];
     urgent.iter().any(|text| notice.contains(text))
 }
+pub(crate) use watches::pass_on_request_of_script;

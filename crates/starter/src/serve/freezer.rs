@@ -57,7 +57,7 @@ impl RankFreezer {
 
 /// Signals a descendant. The pid may have been reused, so the process is opened first and its ancestry checked
 /// afterwards.
-fn signal_descendant(pid: Pid, signal: i32) -> bool {
+pub(crate) fn signal_descendant(pid: Pid, signal: i32) -> bool {
     let Ok(process) = PidFd::open(pid) else { return false };
     let mut ancestors = std::iter::successors(children::parent_of(pid), |pid| children::parent_of(*pid));
     ancestors.any(|ancestor| ancestor == getpid()) && process.signal(signal).is_ok()

@@ -2,7 +2,7 @@
 //! expires at a set time. A private starter has one connection, and its lease lasts as long as that socket.
 
 mod end_reports;
-mod freezer;
+pub(crate) mod freezer;
 pub(super) mod lease;
 mod listener;
 mod pause;

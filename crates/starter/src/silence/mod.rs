@@ -3,6 +3,7 @@
 //! at in /proc, by a thread, since that may block.
 
 mod files;
+mod mappings;
 pub(crate) mod orders;
 mod probe;
 mod process;
@@ -168,7 +169,7 @@ impl SilenceWatch {
         let mut targets = Vec::new();
         for (ranks, keys) in running_attempts(table, finder.has_gang()) {
             let marks = output_and_progress(&keys, io, job, table);
-            let is_held_up = table.is_frozen()
+            let is_held_up = keys.iter().any(|key| table.is_stopped(*key))
                 || io.socket().is_full()
                 || keys.iter().any(|key| io.drains().is_writing(*key));
             let clock = self.clocks.entry(ranks).or_default();

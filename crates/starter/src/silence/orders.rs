@@ -89,7 +89,7 @@ impl SilenceWatch {
         let mut line =
             SilenceLine { ranks, key: keys[0], text: place.to_owned(), is_detached: order.is_detached };
         let is_still_silent = matches!(self.clocks.get(&ranks), Some(clock) if clock.is_examined);
-        if table.is_frozen() || !is_still_silent {
+        if table.is_stopped(keys[0]) || !is_still_silent {
             line.text = format!("nothing is killed, since the silence has ended; {place}");
             return (line, false);
         }

@@ -3,6 +3,7 @@
 //! nothing explains count as life: a missed hang costs less than a healthy job that is killed.
 
 use super::files::{OpenFiles, directory_state, own_pipes};
+use super::mappings::MappedFiles;
 use super::process::{self, IoCounters};
 use dc_host::process::children::descendants;
 use dc_host::process::tree::PipeId;
@@ -54,6 +55,7 @@ pub struct ProbeResult {
 struct SeenActivity {
     counters: HashMap<Pid, IoCounters>,
     file_states: HashSet<u64>,
+    mappings: HashMap<Pid, MappedFiles>,
     directory_state: Option<u64>,
     inner_progress: u64,
 }
@@ -128,6 +130,9 @@ impl SeenActivity {
         if is_first_look || has_progress || self.has_used_files(&growths, pipes) {
             return Finding::Life;
         }
+        if self.has_used_mapped_files(&states) {
+            return Finding::Life;
+        }
         let waits = |pid: Pid| process::is_held_up(pid) || process::awaits_input(pid, &target.input_pipes);
         if is_unknown || states.iter().any(|(pid, _)| waits(*pid)) {
             Finding::Waiting
@@ -175,6 +180,17 @@ impl SeenActivity {
             return true;
         }
         self.may_have_written_closed_file(&unexplained)
+    }
+
+    fn has_used_mapped_files(&mut self, processes: &[(Pid, char)]) -> bool {
+        let earlier = std::mem::take(&mut self.mappings);
+        let mut has_used = false;
+        for (pid, _) in processes.iter().filter(|(pid, _)| !process::is_of_dc(*pid)) {
+            let Some(mapped) = MappedFiles::of(*pid) else { continue };
+            has_used |= matches!(earlier.get(pid), Some(before) if mapped.shows_io_since(*before));
+            self.mappings.insert(*pid, mapped);
+        }
+        has_used
     }
 
     /// A file that is opened, written and closed between two looks leaves no descriptor, and often no dirty page.

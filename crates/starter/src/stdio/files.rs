@@ -7,6 +7,7 @@ use super::label::LineCursor;
 use super::shared_file::SharedOutputFile;
 use dc_model::SubtaskId;
 use dc_model::job::{Array, OutputOpenMode, StdinSource};
+use dc_model::slurm;
 use dc_model::syntax::pattern::{FilePattern, PatternValues};
 use dc_model::wire::{AttemptLaunch, OutputSink, StarterHello, StreamPlan};
 use nix::errno::Errno;
@@ -182,7 +183,13 @@ impl StreamFiles {
         let number = |name| dc_model::args::variable_value(&launch.args, name)?.parse().ok();
         let step = number("SLURM_STEP_ID").unwrap_or(0);
         let node = number("SLURM_NODEID").unwrap_or(self.names.node);
-        let names = PatternValues { task: index, step, node, ..self.names.clone() };
+        let mut task_number = None;
+        if index.is_some() {
+            let given = dc_model::args::variable_value(&launch.args, slurm::DC_JOB_ID_VARIABLE);
+            let given = given.and_then(|text| text.parse().ok());
+            task_number = Some(given.unwrap_or(slurm::job_id(self.names.job, index)));
+        }
+        let names = PatternValues { task_number, step, node, ..self.names.clone() };
         let filled = pattern.expand(&names, launch.rank, SubtaskId(index.unwrap_or(launch.subtask.0)));
         filled.map_err(|unfit| StreamFileError { text: unfit.to_string(), errno: Errno::EINVAL })
     }

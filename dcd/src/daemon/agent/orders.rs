@@ -39,6 +39,7 @@ pub fn decode_orders(frames: &[u8]) -> Result<Vec<ToStarter>, StarterOrderError>
             | ToStarter::Save { .. }
             | ToStarter::TimeLimit { .. }
             | ToStarter::Suspend { .. }
+            | ToStarter::Task(_)
             | ToStarter::Silence { .. }
             | ToStarter::KillAll) => orders.push(order),
             _ => return Err(StarterOrderError::NotAllowed),

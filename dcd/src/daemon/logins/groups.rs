@@ -24,7 +24,7 @@ const END_RETRY_DELAY_MAX: Duration = Duration::from_secs(60);
 /// One run of a job, or of an array's task.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct JobRunKey {
-    /// The value of `SLURM_JOB_ID`.
+    /// The job's number, or the long id of a task.
     id: u64,
     run: u32,
     uid: u32,

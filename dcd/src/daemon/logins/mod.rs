@@ -130,7 +130,10 @@ impl LoginService {
 
     fn on_event(&mut self, event: LoginEvent) {
         match event {
-            LoginEvent::Listed(NodeJobList { number, is_complete, jobs }, host) => {
+            LoginEvent::Listed(NodeJobList { number, is_complete, mut jobs, job_numbers }, host) => {
+                for (job, job_number) in jobs.iter_mut().zip(job_numbers) {
+                    job.number = job_number;
+                }
                 let is_listed =
                     |old: &JobOnNode| jobs.iter().any(|it| JobRunKey::of(it) == JobRunKey::of(old));
                 self.jobs.retain(|old| !is_complete && !is_listed(old));
@@ -190,8 +193,8 @@ impl LoginService {
                 return LoginAnswer::Failed;
             }
         };
-        let of_slurm =
-            ["SLURM_JOB_ID", DC_JOB_ID_VARIABLE].map(|name| format!("{name}={}", job_id(job.id, job.task)));
+        let number = if job.number > 0 { job.number } else { job_id(job.id, job.task) };
+        let of_slurm = ["SLURM_JOB_ID", DC_JOB_ID_VARIABLE].map(|name| format!("{name}={number}"));
         let variables = of_slurm.into_iter().chain([format!("DC_JOB_ID={}", job.id)]);
         LoginAnswer::Admitted { group, variables: variables.collect() }
     }

@@ -17,6 +17,7 @@ use dc_model::cluster::JobRow;
 use dc_model::cluster::query::accounting::{
     AccountingEntry, AccountingQuery, AccountingRow, AccountingTotals, FILTER_VALUES_MAX, NOT_ENDED_MS,
 };
+use dcrun_run::naming::Purpose;
 use serde_json::{Map, Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -69,6 +70,9 @@ pub(crate) struct DcacctCli {
     /// Without the steps of scripts
     #[arg(short = 'X', long)]
     allocations: bool,
+    /// A line for each run of a job that was requeued
+    #[arg(long, conflicts_with = "by")]
+    runs: bool,
     /// Sums instead of jobs, of all users and times unless named
     #[arg(long, value_name = "KEYS", value_delimiter = ',', value_parser = AccountingTotals::TEXT_FIELDS.to_vec())]
     by: Vec<String>,
@@ -105,7 +109,12 @@ pub(crate) struct DcacctCli {
 
 /// Runs `dcacct` and returns its exit status.
 pub(crate) fn run(cli: DcacctCli, printer: &mut CommandPrinter<'_>) -> Result<u8, CliError> {
-    let named = cli.jobs.as_deref().map(selection::AcctJobSelection::parse).transpose()?.unwrap_or_default();
+    let named = match cli.jobs {
+        Some(_) => {
+            selection::AcctJobSelection::new(cli.sched.resolve_jobs(cli.jobs.as_slice(), Purpose::Show)?)?
+        }
+        None => selection::AcctJobSelection::default(),
+    };
     let query = query::build_accounting_query(&cli, &named, &jiff::Zoned::now())?;
     let labels = LabelFilter { queue: cli.queue.clone(), account: cli.accounts.clone() };
     let dial = || cli.sched.connect();
@@ -132,6 +141,7 @@ pub(crate) fn run(cli: DcacctCli, printer: &mut CommandPrinter<'_>) -> Result<u8
     let layout = cli.layout(columns::JOB_COLUMNS, names, columns::OPTIONAL_JOB_COLUMNS)?;
     let mut connection = dial()?;
     let (mut jobs, missing) = named.filter_entries(fetch_entries(&mut connection, &query)?);
+    fold_interactive_steps(&mut jobs, &query.ids);
     labels.warn_about_unknown(&mut connection, jobs.iter().map(|job| [&job.queue, &job.account]), printer)?;
     // Sort tasks and steps directly after their script.
     jobs.sort_by_key(|job| (if job.parent == 0 { job.id } else { job.parent }, job.id, job.position));
@@ -169,7 +179,7 @@ fn fetch_entries(
     {
         let rows = connection.list_jobs(Vec::new(), false, &())?.into_iter();
         let is_wanted = |row: &JobRow| query.uids.is_empty() || query.uids.contains(&row.uid.into());
-        ids.extend(rows.filter(|row| row.state == waiting && is_wanted(row)).map(|row| row.id));
+        ids.extend(rows.filter(|row| row.state == JobState::Waiting && is_wanted(row)).map(|row| row.id));
     }
     let mut entries = connection.accounting_entries(query.clone())?;
     entries.iter().for_each(|entry| _ = ids.remove(&entry.id));
@@ -178,6 +188,29 @@ fn fetch_entries(
         entries.extend(named.into_iter().filter(|entry| ids.binary_search(&entry.id).is_ok()));
     }
     Ok(entries)
+}
+
+/// Makes one row of each interactive job and its steps. A step that is `named` keeps its row.
+fn fold_interactive_steps(jobs: &mut Vec<AccountingEntry>, named: &[u64]) {
+    let interactive: BTreeSet<u64> =
+        jobs.iter().filter(|job| job.interactive > 0).map(|job| job.id).collect();
+    let is_folded = |job: &mut AccountingEntry| {
+        interactive.contains(&job.parent) && !job.step.is_empty() && !named.contains(&job.id)
+    };
+    let mut steps_by_job: BTreeMap<u64, Vec<AccountingEntry>> = BTreeMap::new();
+    for step in jobs.extract_if(.., is_folded) {
+        steps_by_job.entry(step.parent).or_default().push(step);
+    }
+    for job in jobs {
+        // The query may have left out some of the steps.
+        if job.interactive > 0 {
+            job.cpu_ms += std::mem::take(&mut job.steps_cpu_ms);
+        }
+        let Some(steps) = steps_by_job.remove(&job.id) else { continue };
+        if let [step] = &steps[..] {
+            job.kernel.clone_from(&step.kernel);
+        }
+    }
 }
 
 /// Gives the jobs that have never had cores the numbers of cores and nodes that they wait for.
@@ -240,7 +273,7 @@ fn accounting_row_to_json<R: AccountingRow>(row: &R) -> Value {
 
 fn job_to_json(job: &AccountingEntry) -> Value {
     let mut object = accounting_row_to_json(job);
-    for name in ["parent", "submitted_ms", "started_ms", "limit_ms", "balance_permille"] {
+    for name in ["parent", "submitted_ms", "started_ms", "limit_ms", "balance_permille", "run"] {
         if object[name] == 0 {
             object[name] = Value::Null;
         }
@@ -254,7 +287,11 @@ fn job_to_json(job: &AccountingEntry) -> Value {
     if job.tasks.is_empty() {
         object["tasks"] = Value::Null;
     }
-    for name in ["position", "weighted", "cpus", "batch_cpus", "batch_bytes", "batch_gpus", "batch_host"] {
+    object["number"] = job.job_number().into();
+    object["interactive"] = (job.interactive > 0).into();
+    for name in
+        ["position", "runs", "weighted", "cpus", "batch_cpus", "batch_bytes", "batch_gpus", "batch_host"]
+    {
         object.as_object_mut().and_then(|fields| fields.remove(name));
     }
     object["billing_milli"] = job.peak_billing_milli().into();

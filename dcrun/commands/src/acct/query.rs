@@ -50,6 +50,8 @@ pub(crate) fn build_accounting_query(
         start_key: [from_ms, 0, 0],
         until_ms,
         group_by: cli.by.clone(),
+        numbers: Vec::new(),
+        by_run: cli.runs,
     })
 }
 
@@ -59,6 +61,10 @@ pub fn parse_query_time(given: &str, now: &Zoned) -> Option<Timestamp> {
             .timestamp()
             .checked_sub(SignedDuration::from_secs(begin_time::parse_duration_seconds(span)?))
             .ok();
+    }
+    if let Some(span) = given.strip_prefix("now+") {
+        let seconds = begin_time::parse_duration_seconds(span)?;
+        return now.timestamp().checked_add(SignedDuration::from_secs(seconds)).ok();
     }
     if let Ok(with_offset) = given.parse() {
         return Some(with_offset);
@@ -85,6 +91,7 @@ mod tests {
             ("today", "2026-10-23T22:00Z"),
             ("yesterday", "2026-10-22T22:00Z"),
             ("now-2days", "2026-10-22T13:30Z"),
+            ("now+1hours", "2026-10-24T14:30Z"),
             ("08:00", "2026-10-24T06:00Z"),
             ("2026-03", "2026-02-28T23:00Z"),
             ("2026-03-05 08:00", "2026-03-05T07:00Z"),

@@ -1,8 +1,9 @@
 //! The jobs and array tasks that `dcacct -j` selects.
 
-use crate::{CliError, filter};
+use crate::CliError;
 use dc_model::cluster::query::accounting::{AccountingEntry, FILTER_VALUES_MAX};
 use dc_model::job::Array;
+use dcrun_run::naming::ScheduledJob;
 use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Default)]
@@ -12,12 +13,12 @@ pub(crate) struct AcctJobSelection {
 }
 
 impl AcctJobSelection {
-    pub(crate) fn parse(given: &str) -> Result<Self, CliError> {
+    pub(crate) fn new(jobs: Vec<ScheduledJob>) -> Result<Self, CliError> {
         let mut selection = Self::default();
-        for word in filter::split_comma_list(given) {
-            match filter::parse_array_tasks(word)? {
-                Some((job, tasks)) => selection.array_tasks.entry(job).or_default().extend(tasks.indices()),
-                None => drop(selection.whole_jobs.insert(filter::parse_job_id(word)?)),
+        for job in jobs {
+            match job.tasks {
+                Some(tasks) => selection.array_tasks.entry(job.id).or_default().extend(tasks.indices()),
+                None => _ = selection.whole_jobs.insert(job.id),
             }
         }
         selection.array_tasks.retain(|job, _| !selection.whole_jobs.contains(job));
@@ -44,26 +45,30 @@ impl AcctJobSelection {
 
     /// Filters accounting entries so that only the selected tasks of an array remain, each as a separate entry. Also
     /// returns the selected jobs and tasks that have no entry, at most one per job.
-    pub(crate) fn filter_entries(
-        mut self,
-        entries: Vec<AccountingEntry>,
-    ) -> (Vec<AccountingEntry>, Vec<String>) {
+    pub(crate) fn filter_entries(self, entries: Vec<AccountingEntry>) -> (Vec<AccountingEntry>, Vec<String>) {
         let mut selected = Vec::new();
-        for entry in entries {
-            if let Some(wanted) = self.array_tasks.get_mut(&entry.id) {
+        for entry in dc_client::without_relisted_tasks(entries) {
+            if let Some(wanted) = self.array_tasks.get(&entry.id) {
                 let Ok(tasks) = Array::parse(&entry.tasks) else { continue };
                 let single = |index: u32| AccountingEntry {
                     position: u64::from(index) + 1,
                     tasks: index.to_string(),
                     ..entry.clone()
                 };
-                selected.extend(tasks.indices().filter(|index| wanted.remove(index)).map(single));
-            } else if self.whole_jobs.remove(&entry.id) || !self.array_tasks.contains_key(&entry.parent) {
+                selected.extend(tasks.indices().filter(|index| wanted.contains(index)).map(single));
+            } else if self.whole_jobs.contains(&entry.id) || !self.array_tasks.contains_key(&entry.parent) {
                 selected.push(entry);
             }
         }
-        let tasks =
-            self.array_tasks.iter().filter_map(|(job, left)| Some(format!("{job}_{}", left.first()?)));
-        (selected, self.whole_jobs.iter().map(u64::to_string).chain(tasks).collect())
+        let found: BTreeSet<(u64, u64)> = selected.iter().map(|entry| (entry.id, entry.position)).collect();
+        let has_entry = |job: u64| found.range((job, 0)..=(job, u64::MAX)).next().is_some();
+        let mut missing: Vec<String> =
+            self.whole_jobs.iter().filter(|job| !has_entry(**job)).map(u64::to_string).collect();
+        for (job, tasks) in &self.array_tasks {
+            if let Some(index) = tasks.iter().find(|index| !found.contains(&(*job, u64::from(**index) + 1))) {
+                missing.push(format!("{job}_{index}"));
+            }
+        }
+        (selected, missing)
     }
 }

@@ -159,7 +159,7 @@ pub fn submit_script(
         (&nodes, connection.version()),
         from,
     )?;
-    let mut warnings = Vec::from_iter(request::time_min_warning(options));
+    let mut warnings = Vec::from_iter(request::save_by_warning(options));
     if let Some((given, ns)) = options.begin.as_ref().zip(request.resource_request.waits.begin_ns.as_mut()) {
         *ns = super::begin_time::relative_begin_to_delay(given, *ns);
     }
@@ -179,8 +179,16 @@ pub fn submit_script(
     }
     let submission = PreparedSubmission::new(&record, resource_request)?;
     let submission = cli.once.iter().fold(submission, |submission, key| submission.with_idempotency_key(key));
-    let (connection, accepted) = submission.send(connection, &target, &())?;
+    let (mut connection, accepted) = submission.send(connection, &target, &())?;
+    let mut uuid = record.uuid;
+    // With `--once` the job may be that of an earlier submission.
+    if cli.once.is_some()
+        && let Some(row) = connection.list_jobs(vec![accepted.id], true, &()).unwrap_or_default().first()
+    {
+        uuid = row.uuid;
+    }
     connection.close();
+    dcrun_run::naming::record_submission(uuid, accepted.id);
     warnings.extend(accepted.warning);
     Ok(BatchSubmitResult { id: Some(accepted.id), summary: String::new(), warnings, target })
 }

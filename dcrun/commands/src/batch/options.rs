@@ -176,6 +176,8 @@ pub struct SlurmResourceOptions {
     pub overcommits: bool,
     /// `--spread-job`.
     pub spreads: bool,
+    /// `--contiguous` and `--switches`.
+    pub nearness: dc_model::cluster::NearnessRequest,
     /// `--gres-flags=enforce-binding`.
     pub enforces_binding: bool,
     pub oom_kill_step: Option<bool>,

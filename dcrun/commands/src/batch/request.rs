@@ -7,7 +7,7 @@ use super::script::BatchScript;
 use super::shape::ScriptResources;
 use crate::{CliError, begin_time};
 use dc_model::cluster::{
-    AllocationRequest, Hold, JobAnnotations, NodeRequest, NodeRow, ResourceRequest, Waits,
+    AllocationRequest, Hold, JobAnnotations, NearnessRequest, NodeRequest, NodeRow, ResourceRequest, Waits,
 };
 use dc_model::job::{JobRecord, OutputOpenMode, RunInputs, StdinOption, StdinSource};
 use dc_model::node::tmpdir::KEEP_TMPDIR_VARIABLE;
@@ -78,16 +78,22 @@ impl BatchRequest {
                 dc_client::run_inputs(&record, StdinSource::File(given.into()));
             inputs = RunInputs { stdin, user, ..inputs };
         }
+        let nearness = options.slurm_only.nearness;
+        if nearness != NearnessRequest::default() && version < dc_model::VERSION_8 {
+            let option = if nearness.is_contiguous { "--contiguous" } else { "--switches" };
+            return Err(CliError::message(format!("the scheduler must be upgraded for {option}")));
+        }
         let resource_request = ResourceRequest {
             detached: true,
             no_requeue: options.no_requeue,
             allows_moves: version >= dc_model::VERSION_8 && (options.requeue || time_min_ns.is_some()),
+            nearness,
             no_kill: options.no_kill == Some(true),
             scheduling,
             policy,
             inputs: inputs.encode(),
             waits,
-            time_min_ns: time_min_ns.filter(|_| time_min_warning(options).is_none()),
+            time_min_ns,
             annotations: job_annotations(script, options),
             ..request_with_shape(asked, array.is_some())
         };
@@ -120,12 +126,12 @@ fn parse_time_min(options: &BatchOptions, limit_ns: Option<u64>) -> Result<Optio
     Ok(ns)
 }
 
-/// Says why `--time-min` has no effect, if it has none.
-pub(crate) fn time_min_warning(options: &BatchOptions) -> Option<String> {
-    if options.time_min.is_none() || options.array.is_none() {
+/// Warns of requests to save in a script that cannot run again.
+pub(crate) fn save_by_warning(options: &BatchOptions) -> Option<String> {
+    if !options.no_requeue || !options.restart_files.has_save_method() {
         return None;
     }
-    Some("--time-min has no effect: the tasks of an array wait for their whole time".to_owned())
+    Some("with --no-requeue the job ends if its program exits after the save of --save-by".to_owned())
 }
 
 fn set_restart_files(record: &mut JobRecord, options: &BatchOptions, version: u16) -> Result<(), CliError> {

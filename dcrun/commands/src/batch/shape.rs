@@ -5,6 +5,7 @@ use dc_model::cluster::{
     MemoryRequest, NODE_NAME_BYTES_MAX, NodeRequest, NodeRow, RequiredNode, ShapeRequest,
 };
 use dc_model::node::gres::{GPU_KIND, GresCounts, split_gres_name};
+use dc_model::syntax::OptionError;
 use dc_model::syntax::{hostlist, size, timespec};
 use std::collections::{BTreeMap, BTreeSet};
 use thiserror::Error;
@@ -30,7 +31,7 @@ pub enum ResourceOptionError {
     Value { option: String, given: String, why: String },
     /// Why a list of GPUs or other devices cannot be read; the text names the option.
     #[error("{0}")]
-    Devices(String),
+    Devices(OptionError),
     #[error("GPUs of type {0}: another option names another type of GPU")]
     OtherGpuType(String),
 }
@@ -102,8 +103,8 @@ impl GresOptions {
     pub fn parse(options: &BatchOptions) -> Result<Self, ResourceOptionError> {
         let listed =
             GresCounts::from_options(None, options.gres.as_deref()).map_err(ResourceOptionError::Devices)?;
-        let parse = |option: &str, given: &Option<String>| {
-            let wrong = |why: String| ResourceOptionError::Devices(why.replacen("--gpus", option, 1));
+        let parse = |option: &'static str, given: &Option<String>| {
+            let wrong = |why: OptionError| ResourceOptionError::Devices(why.for_option(option));
             match given.as_deref().map(|it| it.rsplit_once(':').unwrap_or(("", it))) {
                 // One count may be above that of any node.
                 Some((model, count)) if !model.contains(',') && count != "0" => {

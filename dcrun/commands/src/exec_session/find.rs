@@ -1,7 +1,7 @@
 //! Finds the running job that the user named: on this machine, at the cluster's scheduler, or at a private scheduler
 //! that dcrun started for a Slurm allocation or a hostfile.
 
-use super::super::{CliError, EXIT_PARTIAL_FAILURE, SchedulerArgs, filter};
+use super::super::{CliError, EXIT_PARTIAL_FAILURE, SchedulerArgs, missing_job_is_failure};
 use super::{ExecTargetHost, ExecTargetJob};
 use dc_client::nodes::SocketNodeConnector;
 use dc_client::report::JobRunState;
@@ -12,32 +12,31 @@ use dc_model::cluster::query::accounting::{AccountingQuery, NOT_ENDED_MS};
 use dc_model::job::Array;
 use dc_model::syntax::shell::quoted;
 use dc_model::{JobUuid, SubtaskId};
-use dc_sys::files::OpenDir;
 use dcrun_run::history;
+use dcrun_run::naming::{NamedJob, Purpose};
 use dcrun_run::prepare::ProcessEnv;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// Resolves a job number, uuid or directory to one job, or to a batch script followed by its steps.
+/// Resolves a word to one job, or to a batch script followed by its steps.
 pub(super) fn find_named_jobs(sched: &SchedulerArgs, word: &OsStr) -> Result<Vec<ExecTargetJob>, CliError> {
-    let text = word.to_str().unwrap_or_default();
-    let (number, _) = text.split_once('_').unwrap_or((text, ""));
-    if let Ok(id) = number.parse() {
-        let tasks = filter::parse_array_tasks(text)?.map(|(_, tasks)| tasks);
-        return find_job_at_schedulers(sched, JobRef::Id(id), &format!("job {text}"), tasks.as_ref());
+    let mut resolver = sched.resolver_of_configured();
+    match resolver.resolve(word, Purpose::Control).map_err(missing_job_is_failure)? {
+        NamedJob::Numbered(job) => {
+            let job = resolver.without_step(job).map_err(missing_job_is_failure)?;
+            find_job_at_schedulers(sched, JobRef::Id(job.id), &format!("job {job}"), job.tasks.as_ref())
+        }
+        NamedJob::Identified(job) => {
+            let title = if job.directory.is_some() && Path::new(word).is_dir() {
+                format!("the job in {}", quoted(word))
+            } else {
+                format!("job {}", job.uuid)
+            };
+            find_job_by_uuid(sched, job.uuid, title)
+        }
     }
-    if let Some(uuid) = JobUuid::parse(text) {
-        return find_job_by_uuid(sched, uuid, format!("job {uuid}"));
-    }
-    let not_a_job = |error: &dyn std::fmt::Display| {
-        let text = format!("{} is not the number, uuid or directory of a job: {error}", quoted(word));
-        CliError::WithStatus(EXIT_PARTIAL_FAILURE, text + "; dcrun --list and dcqueue list jobs")
-    };
-    let dir = OpenDir::open(Path::new(word)).map_err(|error| not_a_job(&error))?;
-    let record = dc_spool::job::load(&dir).map_err(|error| not_a_job(&error))?;
-    find_job_by_uuid(sched, record.uuid, format!("the job in {}", quoted(word)))
 }
 
 /// Returns the jobs that `dcrun --list` shows as running.

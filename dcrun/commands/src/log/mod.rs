@@ -2,12 +2,12 @@
 
 mod find;
 
-use super::{CliError, CommandPrinter, EXIT_PARTIAL_FAILURE, SchedulerArgs};
+use super::{CliError, CommandPrinter, EXIT_PARTIAL_FAILURE, SchedulerArgs, missing_job_is_failure};
 use clap::Parser;
 use dc_client::log::{JobLog, LogEvent, LogFile, OutputStream, StreamTarget};
-use dc_client::numbered_job::NumberedJob;
 use dc_model::exit;
 use dc_sys::files::escaped;
+use dcrun_run::naming::{NamedJob, NumberedJob, Purpose};
 use find::{open_log, to_cli_error};
 use nix::poll::{PollFd, PollFlags, poll};
 use nix::sys::stat::{FileStat, fstat, stat};
@@ -40,7 +40,7 @@ See dclog(1).";
     after_help = EXAMPLES
 )]
 pub(crate) struct DclogCli {
-    /// A job's number, uuid or directory; a task of an array, as 7_3; a step, as 7.0
+    /// A job's number, name or directory, or last; a task of an array, as 7_3; a step, as 7.0
     #[arg(value_name = "JOB")]
     job: OsString,
     /// Wait for the job to start, and print its output until it ends
@@ -130,7 +130,7 @@ impl LogPrinter<'_, '_> {
                 [OutputStream::Stdout, OutputStream::Stderr].map(|it| log.has_several_files(it));
             for event in std::iter::from_fn(|| log.read()).flatten() {
                 match event {
-                    LogEvent::Text { stream, file, bytes } => {
+                    LogEvent::Text { stream, file, bytes, .. } => {
                         self.print_text(stream, file, &bytes, has_several[stream as usize])?
                     }
                     LogEvent::Notice(text) => self.printer.print_error(&text)?,
@@ -183,7 +183,12 @@ fn unavailable_output(log: &JobLog) -> Option<&'static str> {
 /// # Errors
 /// Fails if the job is not found, or has no output to print.
 pub(crate) fn run(cli: DclogCli, printer: &mut CommandPrinter<'_>) -> Result<u8, CliError> {
-    let mut log = open_log(&cli.job, &cli.sched, cli.follow)?;
+    let named = cli
+        .sched
+        .resolver_of_configured()
+        .resolve(&cli.job, Purpose::Show)
+        .map_err(missing_job_is_failure)?;
+    let mut log = open_log(&named, &cli.sched, cli.follow)?;
     let unavailable = unavailable_output(&log);
     let is_held_by_nodes = log.names().goes_to_dcrun() && !log.is_on_one_machine();
     if let Some(why) = unavailable.filter(|_| !log.names().has_files() && !is_held_by_nodes) {
@@ -199,9 +204,10 @@ pub(crate) fn run(cli: DclogCli, printer: &mut CommandPrinter<'_>) -> Result<u8,
             false => format!("job {job} has not started; dclog -f waits for it"),
         }));
     }
-    let step = NumberedJob::parse(&cli.job).filter(|it| it.step.is_some() && is_held_by_nodes);
-    if let Some(step) = step.filter(|_| !out.missing.is_empty()) {
-        let script = step.script_name();
+    if let NamedJob::Numbered(NumberedJob { job: script, step: Some(_) }) = &named
+        && is_held_by_nodes
+        && !out.missing.is_empty()
+    {
         out.missing
             .push(format!("unless srun's output was redirected, it is among the script's: dclog {script}"));
     }

@@ -17,6 +17,7 @@ use dc_model::cluster::JobRow;
 use dc_model::cluster::query::detail::JobDetailFilter;
 use dc_model::cluster::query::history::JobUsageFilter;
 use dc_model::usage::Usage;
+use dcrun_run::naming::Purpose;
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -161,7 +162,8 @@ pub(super) struct DcqueueJobFilter<'a> {
 
 impl<'a> DcqueueJobFilter<'a> {
     pub(crate) fn from_cli(cli: &'a DcqueueCli, states: Option<&str>) -> Result<Self, CliError> {
-        let ids = cli.jobs.as_deref().map(filter::parse_job_ids).transpose()?.unwrap_or_default();
+        let named = cli.sched.resolve_jobs(cli.jobs.as_slice(), Purpose::Show)?;
+        let ids: Vec<u64> = named.iter().map(|job| job.id).collect();
         let states = states.map(|given| StateNames::of_jobs().parse(given)).transpose()?;
         let names_ended = states
             .as_ref()
@@ -199,6 +201,10 @@ impl<'a> DcqueueJobFilter<'a> {
                 && self.name.is_none_or(|given| filter::is_name_listed(given, &row.name))
                 && self.states.as_ref().is_none_or(|states| states.contains(job_state_name(row)))
         });
+        if self.ids.is_empty() {
+            let steps = connection.steps_of_interactive_jobs(&rows)?;
+            rows.retain(|row| !steps.contains(&row.id));
+        }
         rows.sort_by_key(|row| row.id);
         rows.dedup_by_key(|row| row.id);
         Ok((rows, absent))
@@ -278,7 +284,7 @@ mod tests {
             uuid: JobUuid([7; 16]),
             name: "ocean\n".to_owned(),
             uid: 0,
-            state: if status.is_some() { "ended" } else { "running" }.to_owned(),
+            state: if status.is_some() { JobState::Unknown } else { JobState::Running },
             reason: String::new(),
             status,
             ranks: 8,

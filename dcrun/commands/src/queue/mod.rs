@@ -37,7 +37,7 @@ pub(crate) struct DcqueueCli {
     /// Only your own jobs
     #[arg(long)]
     me: bool,
-    /// Only these jobs, by their numbers
+    /// Only these jobs: numbers, names or last
     #[arg(short, long, alias = "job", value_name = "JOBS")]
     jobs: Option<String>,
     /// Only jobs of these names

@@ -11,10 +11,10 @@ use dc_cli::columns::TableColumn;
 use dc_cli::table;
 use dc_cli::times::{ListingTime, format_optional_clock, format_rfc3339};
 use dc_client::{ClusterError, SubtaskState};
-use dc_model::JobUuid;
 use dc_model::cluster::SubtaskRow;
 use dc_model::cluster::client::JobRef;
-use dc_sys::files::escaped;
+use dc_model::job::Array;
+use dcrun_run::naming::{JobPlace, NamedJob, Purpose};
 use serde::Serialize;
 
 pub(super) struct DcqueueSubtaskRow {
@@ -95,15 +95,26 @@ impl<'a> DcqueueSubtaskJson<'a> {
     }
 }
 
-/// Parses a job's number or uuid.
-fn parse_job_ref(given: &str) -> Result<JobRef, CliError> {
-    match (given.parse(), JobUuid::parse(given)) {
-        (Ok(id), _) => Ok(JobRef::Id(id)),
-        (_, Some(uuid)) => Ok(JobRef::Uuid(uuid)),
-        _ => Err(CliError::message(format!(
-            "{} is neither a job's number nor a uuid: dcqueue lists the numbers",
-            escaped(given)
-        ))),
+/// The one job whose subtasks are listed.
+struct ListedJob {
+    label: String,
+    job: JobRef,
+    tasks: Option<Array>,
+}
+
+fn resolve_listed_job(cli: &DcqueueCli, word: &str) -> Result<ListedJob, CliError> {
+    let mut resolver = cli.sched.resolver();
+    let named = resolver.resolve(word.as_ref(), Purpose::Show)?;
+    if let NamedJob::Identified(job) = &named
+        && job.uuid.to_string() == word
+    {
+        return Ok(ListedJob { label: word.to_owned(), job: JobRef::Uuid(job.uuid), tasks: None });
+    }
+    match resolver.locate(named)? {
+        JobPlace::Scheduler(job) => {
+            Ok(ListedJob { label: job.id.to_string(), job: JobRef::Id(job.id), tasks: job.tasks })
+        }
+        JobPlace::OneMachine(job) => Err(job.lacks_scheduler().into()),
     }
 }
 
@@ -114,14 +125,15 @@ pub(super) fn list_subtasks(
 ) -> Result<u8, CliError> {
     let layout = cli.list.layout(SUBTASK_COLUMNS, &PRESETS)?;
     let states = cli.states.as_deref().map(|given| StateNames::of_subtasks().parse(given)).transpose()?;
-    let one = job.map(parse_job_ref).transpose()?;
+    let one = job.map(|word| resolve_listed_job(cli, word)).transpose()?;
+    let tasks = one.as_ref().and_then(|one| one.tasks.as_ref());
     let job_filter = DcqueueJobFilter::from_cli(cli, None)?;
     watch::show(&cli.list, printer, |printer| {
         let mut connection = cli.sched.connect()?;
         let mut status = 0;
-        let jobs: Vec<(String, JobRef)> = match (one, job) {
-            (Some(which), Some(job)) => vec![(job.to_owned(), which)],
-            _ => {
+        let jobs: Vec<(String, JobRef)> = match &one {
+            Some(one) => vec![(one.label.clone(), one.job)],
+            None => {
                 let (rows, absent) = job_filter.fetch_jobs(&mut connection)?;
                 absent.iter().try_for_each(|id| printer.print_error(&filter::unknown_job_message(*id)))?;
                 status = if absent.is_empty() { 0 } else { EXIT_PARTIAL_FAILURE };
@@ -142,7 +154,9 @@ pub(super) fn list_subtasks(
             let now = ListingTime::now_local();
             let is_wanted =
                 |row: &SubtaskRow| states.as_ref().is_none_or(|states| states.contains(&row.state));
-            let rows = rows.into_iter().filter(is_wanted);
+            let is_named =
+                |row: &SubtaskRow| tasks.is_none_or(|tasks| tasks.subtask(row.subtask.0).is_some());
+            let rows = rows.into_iter().filter(is_wanted).filter(is_named);
             lines.extend(rows.map(|row| DcqueueSubtaskRow { job: job.clone(), row, now: now.clone() }));
         }
         if cli.list.form.json {

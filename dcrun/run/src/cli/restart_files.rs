@@ -53,6 +53,10 @@ pub enum RestartFileOptionError {
 }
 
 impl RestartFileArgs {
+    pub fn has_save_method(&self) -> bool {
+        self.save_by.is_some()
+    }
+
     /// The first of these options that is set.
     pub fn first_given(&self) -> Option<&'static str> {
         let all = [

@@ -60,6 +60,8 @@ pub(crate) struct RunSetup {
     pub at_scheduler: Option<(u64, String)>,
     /// Whether the job's checkpoints and results outlast this run.
     pub is_resumable: bool,
+    /// Whether another command has submitted the job.
+    pub is_attached: bool,
 }
 
 struct RunLoop<B> {
@@ -105,7 +107,8 @@ pub(crate) fn run_job_to_end<B: Backend>(
     make: impl FnOnce(Reporter) -> std::io::Result<B>,
 ) -> Result<u8, DcrunError> {
     let DcrunSession { run_options, events, at, signals, started_at } = session;
-    let RunSetup { prepared, replica: job, slots, hello, directory, at_scheduler, is_resumable } = start;
+    let RunSetup { prepared, replica: job, slots, hello, directory, at_scheduler, is_resumable, is_attached } =
+        start;
     print_startup_warnings(&prepared, &run_options, is_resumable);
     let is_requeued = at.var("SLURM_RESTART_COUNT").is_some_and(|count| !count.is_empty() && count != "0");
     let begins_anew = is_requeued
@@ -135,7 +138,9 @@ pub(crate) fn run_job_to_end<B: Backend>(
     let spool = directory.clone().unwrap_or_default();
     let log = match run_options.step {
         Some(_) => None,
-        None => HistoryWriter::record_start(&record, &spool, id.filter(|_| directory.is_none()), at),
+        None => {
+            HistoryWriter::record_start(&record, &spool, id.filter(|_| directory.is_none()), is_attached, at)
+        }
     };
     let _page = if run_options.web {
         Some(super::web::show(directory.as_deref(), at_scheduler.as_ref()))

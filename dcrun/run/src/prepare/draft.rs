@@ -344,7 +344,7 @@ pub(super) fn spans_nodes(job: &NewJobRequest) -> bool {
     job.options.mpi.is_some_and(dc_model::MpiFamily::is_native) && job.nodes.node_request.nodes_min > 1
 }
 
-fn find_kernel(job: &NewJobRequest, at: &ProcessEnv) -> Result<PathBuf, JobSetupError> {
+pub(crate) fn find_kernel(job: &NewJobRequest, at: &ProcessEnv) -> Result<PathBuf, JobSetupError> {
     let name = match job.kernel.first() {
         Some(name) => name.as_os_str(),
         None => OsStr::new(""),

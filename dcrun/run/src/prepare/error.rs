@@ -72,15 +72,12 @@ pub enum JobSetupError {
         escaped(dir)
     )]
     NoJobToReport { dir: PathBuf },
-    /// No job was started in this directory that `--resume` or `--report` could use.
+    /// No job was started in this directory that `--resume` could use.
     #[error(
-        "there is no job to {purpose} that was started in {}: dcrun --list shows all, and each takes a job's directory too",
+        "there is no job to resume that was started in {}: dcrun --list shows all, and each takes a job's directory too",
         escaped(dir)
     )]
-    NoJobHere { dir: PathBuf, purpose: &'static str },
-    /// `--report` for a job in which no attempt has ended.
-    #[error("{} has no finished attempt: there is nothing to report yet", escaped(dir))]
-    NothingToReport { dir: PathBuf },
+    NoJobHere { dir: PathBuf },
     /// `--report` for a job run by an older dc that recorded no times.
     #[error(
         "{} has no timings: an older dc ran it; only work resumed with this version is measured",

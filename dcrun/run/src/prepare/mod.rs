@@ -18,6 +18,7 @@ mod resume;
 pub mod step;
 pub(crate) mod work;
 
+pub(crate) use draft::find_kernel;
 pub(crate) use error::JobSetupError;
 pub(crate) use files::directories::{cache_directory, default_job_directory, state_directory};
 pub(crate) use files::outputs::truncate_shared_outputs;

@@ -18,7 +18,7 @@ use dc_domain::Domain;
 use dc_host::topology::DiscoveredTopology;
 use dc_job::job::{Job, JobSpec};
 use dc_model::args::SubtaskArgEntry;
-use dc_model::format::{count_with_noun, format_count, percent};
+use dc_model::format::{count_with_noun, format_count, format_percent};
 use dc_model::job::{FileIdentity, JobRecord};
 use dc_model::wire::StarterHello;
 use dc_model::{JobUuid, SubtaskId};
@@ -223,10 +223,10 @@ fn list_parsing_note(job: &NewJobRequest, record: &JobRecord) -> Option<String> 
 fn effective_share_note(domain: &Domain) -> String {
     let (effective, cells) = (domain.effective_cells(), u64::from(domain.nx()) * u64::from(domain.ny()));
     format!(
-        "{} of {} are effective ({} %), in a grid of {} × {}",
+        "{} of {} are effective ({}), in a grid of {} × {}",
         format_count(effective),
         count_with_noun(cells, "cell", "cells"),
-        percent(effective, cells),
+        format_percent(effective, cells),
         domain.nx(),
         domain.ny()
     )

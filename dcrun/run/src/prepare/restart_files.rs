@@ -65,7 +65,7 @@ pub(crate) fn apply(
         check_files_are_apart(&files, "%T")
             .map_err(|why| format!("{why}, or make them one job with --mpi=native"))?;
     }
-    files.may_begin_again = job.wants_restarts;
+    files.may_begin_again = job.may_begin_again;
     (job.options.failure.has_restart_files, job.options.node.restart_files) = (true, Some(files));
     Ok(())
 }

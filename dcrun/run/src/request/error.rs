@@ -9,7 +9,7 @@ use thiserror::Error;
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 pub enum RequestError {
     #[error("{0}")]
-    Resources(String),
+    Resources(dc_model::syntax::OptionError),
     #[error("{0}")]
     Cost(String),
     #[error("{0}")]
@@ -107,7 +107,7 @@ pub enum RequestError {
     #[error("--partial is for --merge; leave it out, or say what to merge into")]
     PartialWithoutMerge,
     #[error("{0}")]
-    Scheduling(String),
+    Scheduling(dc_model::syntax::OptionError),
     #[error("--continue needs dcrun to keep running: leave out --detach")]
     ContinueDetached,
     #[error("--subtasks - reads the list from standard input, which -i cannot give to ranks as well")]
@@ -207,9 +207,6 @@ pub enum RequestError {
     Hosts { option: &'static str, given: String, why: String },
     #[error("-x {}: -x leaves nodes out, as in srun; ranks get the whole environment, set the variable before dcrun", given.escape_debug())]
     ExportForExclude { given: String },
-    /// `--attach` with neither a job id nor a uuid.
-    #[error("--attach {}: give a job's number, as dcqueue shows it, or its uuid", given.escape_debug())]
-    InvalidJobId { given: String },
     #[error(
         "{option} has no meaning with --attach: the job goes on as it was submitted; give --json, -l, -q or -v only"
     )]

@@ -16,7 +16,7 @@ pub(crate) const SIGNAL_MAX: u8 = 64;
 pub(crate) fn parse_restart_on(given: Option<&str>) -> Result<RestartCauseSet, RequestError> {
     let Some(given) = given else { return Ok(RestartCauseSet::default()) };
     RestartCauseSet::parse(given)
-        .map_err(|word| RequestError::RestartOn { given: given.to_owned(), word: word.clone() })
+        .map_err(|unknown| RequestError::RestartOn { given: given.to_owned(), word: unknown.word })
 }
 
 /// Parses the factor of `--retry-mem` or `--retry-time` into thousandths.

@@ -63,6 +63,8 @@ pub(crate) struct NewJobRequest {
     pub mpi: MpiLaunchMode,
     /// Whether an option asks for restarts.
     pub wants_restarts: bool,
+    /// Whether a job with restart files may discard its saves: it has `--restarts` or `--stall`.
+    pub may_begin_again: bool,
     pub restart_files: RestartFileArgs,
     /// The name or file of `--recipe`.
     pub recipe: Option<String>,
@@ -146,6 +148,11 @@ pub(super) fn parse_new_job_task(
     }
     let (bind, bind_verbose) = placement::parse_bind_option(cli.bind.as_deref())?;
     let mpi = parse_mpi_launch_mode(cli.mpi.as_deref())?;
+    let restart_on = match cli.restart_on.as_deref() {
+        // torchrun's --max-restarts retries every failure, and an exception in Python is an exit status.
+        None if mpi == MpiLaunchMode::Torch && cli.restarts.is_some() => RestartCauseSet::ALL,
+        given => failure::parse_restart_on(given)?,
+    };
     let mut options = JobOptions {
         is_torch: mpi == MpiLaunchMode::Torch,
         ranks_min,
@@ -160,7 +167,7 @@ pub(super) fn parse_new_job_task(
         streams,
         failure: FailurePolicy {
             restarts: parse_restart_count(cli.restarts.as_deref())?,
-            restart_on: failure::parse_restart_on(cli.restart_on.as_deref())?,
+            restart_on,
             growth,
             keep_going,
             stall_s: cli.stall.seconds(),
@@ -177,12 +184,15 @@ pub(super) fn parse_new_job_task(
         || split_options.is_learned
         || run_options.save_cost.is_some();
     run_options.apply_to_job(&mut options);
-    let has_option =
-        [&cli.restarts, &cli.restart_on, &cli.retry_mem, &cli.retry_time].iter().any(|it| it.is_some())
-            || cli.stall.seconds().is_some();
+    let has_restarts_or_stall = cli.restarts.is_some() || cli.stall.seconds().is_some();
+    let has_option = has_restarts_or_stall
+        || cli.restart_on.is_some()
+        || cli.retry_mem.is_some()
+        || cli.retry_time.is_some();
     let allows_restarts = options.failure.restarts > 0 && options.failure.restart_on != RestartCauseSet::NONE;
     let job = NewJobRequest {
         wants_restarts: has_option && allows_restarts || options.failure.growth.grows_memory(),
+        may_begin_again: has_restarts_or_stall && allows_restarts,
         restart_files: cli.restart_files,
         recipe: cli.recipe,
         nodes,

@@ -25,12 +25,11 @@ pub(crate) use mpmd::{MpmdProgram, split_mpmd_programs};
 pub(crate) use nodes::{ClusterOptions, SchedulerChoice, adapt_to_single_machine};
 pub(crate) use placement::SubtaskMemory;
 pub(crate) use run_options::GRACE_S_MAX;
-pub use run_options::{RunOptions, Verbosity, parse_grace, parse_run_options};
+pub use run_options::{DEFAULT_GRACE, RunOptions, Verbosity, parse_grace, parse_run_options};
 pub(crate) use work::{DomainSplit, SubtaskSource};
 
 use super::cli::{DcrunArgs, PlanFormat};
 use conflicts::{check_report_options, check_resume_options};
-use dc_model::cluster::client::JobRef;
 use dc_model::job::MergeTarget;
 use job::parse_new_job_task;
 use std::ffi::{OsStr, OsString};
@@ -66,7 +65,7 @@ pub(crate) enum DcrunTask {
     },
     /// Print a job's report.
     Report {
-        /// The job's directory; `None` for the latest job started here.
+        /// The word that names the job; `None` for the latest job started here.
         spool: Option<PathBuf>,
     },
     /// List the user's jobs on this machine.
@@ -77,7 +76,9 @@ pub(crate) enum DcrunTask {
         kernel: Option<OsString>,
     },
     /// Follow a job that a scheduler has.
-    Attach(JobRef),
+    Attach(String),
+    /// Resume the job that a word names, which is not a job's directory.
+    ResumeNamed { word: PathBuf, force: bool, merges: Vec<MergeTarget>, detach: bool },
     /// Resume an ended cluster job by its id.
     ResumeJob { id: u64, force: bool, merges: Vec<MergeTarget>, detach: bool },
     /// Resume a job from its directory.
@@ -129,17 +130,17 @@ impl DcrunRequest {
             .find(|given| !has_job_record(given) && cli.report.is_none() && !cli.list);
         // The scheduler of a host file is new, and knows no job by its number.
         let may_be_number = cli.attach.is_none() && cli.hosts.hostfile.is_none();
-        if let Some(id) = absent.and_then(|given| parse_digits(given.to_str()?)).filter(|_| may_be_number) {
+        if let Some(word) = absent.filter(|_| may_be_number).cloned() {
             let detach = std::mem::take(&mut cli.detach);
             check_resume_options(&cli)?;
             let task =
-                DcrunTask::ResumeJob { id, force: cli.force, merges: parse_merge_targets(&cli)?, detach };
+                DcrunTask::ResumeNamed { word, force: cli.force, merges: parse_merge_targets(&cli)?, detach };
             return Ok(Self { run_options, sched, task });
         }
         let task = match (&cli.report, &cli.resume) {
             _ if cli.attach.is_some() => {
                 conflicts::check_attach_options(&cli)?;
-                DcrunTask::Attach(nodes::parse_job_selector(cli.attach.as_deref().unwrap_or_default())?)
+                DcrunTask::Attach(cli.attach.clone().unwrap_or_default())
             }
             (Some(spool), _) => {
                 check_report_options(&cli, "--report")?;

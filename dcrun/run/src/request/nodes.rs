@@ -4,8 +4,6 @@
 use super::{COUNT_MAX, NewJobRequest, RequestError, parse_digits};
 use crate::backend::cluster::HostfileRequest;
 use crate::cli::DcrunArgs;
-use dc_model::JobUuid;
-use dc_model::cluster::client::JobRef;
 use dc_model::cluster::{NODE_NAME_BYTES_MAX, NodeRequest, Waits};
 use dc_model::syntax::hostlist;
 use std::path::PathBuf;
@@ -183,13 +181,6 @@ pub(crate) fn adapt_to_single_machine(job: &mut NewJobRequest, host: &str) -> Re
     Ok(())
 }
 
-/// Parses `--attach`: a job id or a uuid.
-pub(super) fn parse_job_selector(given: &str) -> Result<JobRef, RequestError> {
-    let id = parse_digits(given).filter(|id| *id < u64::MAX).map(JobRef::Id);
-    let uuid = || JobUuid::parse(given).map(JobRef::Uuid);
-    id.or_else(uuid).ok_or_else(|| RequestError::InvalidJobId { given: given.to_owned() })
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -223,15 +214,5 @@ mod tests {
         let says = parse_line("dcrun -x A=b k").unwrap_err().to_string();
         assert!(says.contains("environment"), "{says}");
         assert!(parse_line("dcrun -w n[1-99999999] k").is_err(), "bounded");
-    }
-
-    #[test]
-    fn attach_accepts_job_id_or_uuid() {
-        assert_eq!(parse_job_selector("17"), Ok(JobRef::Id(17)));
-        let uuid = JobUuid([3; 16]);
-        assert_eq!(parse_job_selector(&uuid.to_string()), Ok(JobRef::Uuid(uuid)));
-        for bad in ["", "-1", "x", "1.5", "99999999999999999999999"] {
-            assert!(parse_job_selector(bad).is_err(), "{bad}");
-        }
     }
 }

@@ -119,13 +119,7 @@ fn resume_rejects_options_fixed_at_start() {
     let request = check("--resume d -t 5 -q -l --json --fill 0 --force --keep").unwrap();
     assert_eq!(
         request.task,
-        DcrunTask::Resume {
-            spool: Some("d".into()),
-            force: true,
-            merges: vec![],
-            nodes: ClusterOptions::default(),
-            typed: None
-        }
+        DcrunTask::ResumeNamed { word: "d".into(), force: true, merges: vec![], detach: false }
     );
     assert_eq!(request.run_options.time_limit, Some(Duration::from_secs(300)));
     assert_eq!(check("--resume d k"), Err(RequestError::KernelWithResume));

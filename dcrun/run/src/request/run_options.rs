@@ -10,7 +10,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 /// Default time between the stop signal and SIGKILL; `DC_GRACE` overrides it.
-const DEFAULT_GRACE: Duration = Duration::from_secs(30);
+pub const DEFAULT_GRACE: Duration = Duration::from_secs(30);
 /// The longest `DC_GRACE`, in seconds.
 pub(crate) const GRACE_S_MAX: u64 = 86_400;
 

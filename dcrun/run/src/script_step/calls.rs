@@ -10,7 +10,7 @@ use std::io::{self, Read, Write};
 use std::path::Path;
 
 /// The most settings that identify a call. They must fit into the details of a finished step.
-const SETTINGS_MAX: usize = 64;
+const SETTINGS_MAX: usize = 48;
 
 pub(crate) type Settings = BTreeSet<u64>;
 
@@ -19,6 +19,8 @@ pub(crate) type Settings = BTreeSet<u64>;
 pub(crate) struct CallIdentity {
     pub position: usize,
     pub settings: Settings,
+    /// What is known by then to identify the first call. That call has ended before anything differed from it.
+    pub settings_of_first: Settings,
 }
 
 /// The calls of one command in this run, in the order of their starts.
@@ -76,14 +78,32 @@ impl CommandCalls {
     }
 
     pub(crate) fn identity(&self, call: usize) -> CallIdentity {
+        let settings = self.varying_settings(call);
+        let position = self.position(call, &settings);
+        CallIdentity { position, settings, settings_of_first: self.varying_settings(0) }
+    }
+
+    /// Those settings of a call that some other call lacks.
+    fn varying_settings(&self, call: usize) -> Settings {
         let varying: Settings = self.differences.iter().flatten().copied().collect();
-        let settings =
-            varying.into_iter().filter(|setting| self.has(call, *setting)).take(SETTINGS_MAX).collect();
-        CallIdentity { position: self.position(call, &settings), settings }
+        varying.into_iter().filter(|setting| self.has(call, *setting)).take(SETTINGS_MAX).collect()
+    }
+
+    /// Finds the latest of the finished calls, which come in the order of their ends, that is the same as `call`.
+    pub(crate) fn find_same(&self, call: usize, finished: &[&CallIdentity]) -> Option<usize> {
+        let mut settings_of_first = &Settings::new();
+        for (index, earlier) in finished.iter().enumerate().rev() {
+            let is_bare_first = earlier.position == 0 && earlier.settings.is_empty();
+            if self.is_same(call, earlier) && (!is_bare_first || self.has_all(call, settings_of_first)) {
+                return Some(index);
+            }
+            settings_of_first = &earlier.settings_of_first;
+        }
+        None
     }
 
     /// Whether a call is the one that had this identity in an earlier run.
-    pub(crate) fn is_same(&self, call: usize, earlier: &CallIdentity) -> bool {
+    fn is_same(&self, call: usize, earlier: &CallIdentity) -> bool {
         // A position beyond the call's own is ruled out without a count, which a long loop would repeat for each.
         earlier.position <= call
             && self.has_all(call, &earlier.settings)
@@ -98,11 +118,11 @@ pub(crate) fn open_and_lock(path: &Path) -> io::Result<Flock<File>> {
 
 pub(crate) fn format_settings(settings: &Settings) -> String {
     let words: Vec<String> = settings.iter().map(|setting| format!("{setting:016x}")).collect();
-    words.join(" ")
+    words.join(",")
 }
 
 pub(crate) fn parse_settings(text: &str) -> Settings {
-    text.split(' ').filter_map(|word| u64::from_str_radix(word, 16).ok()).collect()
+    text.split(',').filter_map(|word| u64::from_str_radix(word, 16).ok()).collect()
 }
 
 #[cfg(test)]
@@ -124,6 +144,14 @@ mod tests {
         let second = run_with(&[&[100], &[100]]).identity(1);
         let rerun = run_with(&[&[200], &[200], &[200]]);
         assert_eq!([0, 1, 2].map(|call| rerun.is_same(call, &second)), [false, true, false]);
+    }
+
+    #[test]
+    fn a_first_call_is_told_from_a_new_one_by_what_the_second_has_shown() {
+        let first = run_with(&[&[100, 1]]).identity(0);
+        let second = run_with(&[&[100, 1], &[100, 2]]).identity(1);
+        assert_eq!(run_with(&[&[200, 3]]).find_same(0, &[&first, &second]), None);
+        assert_eq!(run_with(&[&[200, 1]]).find_same(0, &[&first, &second]), Some(0));
     }
 
     #[test]

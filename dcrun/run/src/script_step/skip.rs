@@ -5,9 +5,9 @@ use super::calls::{CallIdentity, CommandCalls, Settings, format_settings, parse_
 use super::script_run::ScriptRun;
 use super::slurm_record::SlurmJobRecord;
 use super::tmpdir::{contains, without_tmpdir_name};
-use super::{hash_variables, input_fingerprints, log_of_run};
+use super::{file_fingerprint, hash_variables, input_fingerprints, log_of_run};
 use crate::messages;
-use crate::prepare::ProcessEnv;
+use crate::prepare::{ProcessEnv, find_kernel};
 use crate::request::{NewJobRequest, RunOptions, Verbosity};
 use crate::signals::has_received;
 use dc_client::ClusterError;
@@ -55,23 +55,32 @@ struct StepDetails {
     /// Identifies the temporary directory that the step has worked in; 0 if it named none.
     tmpdir: u64,
     has_left_temporary_files: bool,
+    /// A hash of the program's file; 0 if it is unknown.
+    program: u64,
 }
 
 impl StepDetails {
     fn to_line(&self) -> String {
-        let Self { call, inputs, tmpdir, has_left_temporary_files } = self;
+        let Self { call, inputs, tmpdir, has_left_temporary_files, program } = self;
         let settings = format_settings(&call.settings);
-        format!("{} {inputs} {tmpdir} {has_left_temporary_files} {settings}", call.position)
+        let of_first = format_settings(&call.settings_of_first);
+        format!(
+            "{} {inputs} {tmpdir} {has_left_temporary_files} {program} {settings} {of_first}",
+            call.position
+        )
     }
 
     fn parse(line: &str) -> Option<Self> {
-        let mut words = line.splitn(5, ' ');
+        let mut words = line.split(' ');
         let position = words.next()?.parse().ok()?;
         let inputs = words.next()?.parse().ok()?;
         let tmpdir = words.next()?.parse().ok()?;
         let has_left_temporary_files = words.next()?.parse().ok()?;
-        let call = CallIdentity { position, settings: parse_settings(words.next()?) };
-        Some(Self { call, inputs, tmpdir, has_left_temporary_files })
+        let program = words.next()?.parse().ok()?;
+        let settings = parse_settings(words.next().unwrap_or_default());
+        let settings_of_first = parse_settings(words.next().unwrap_or_default());
+        let call = CallIdentity { position, settings, settings_of_first };
+        Some(Self { call, inputs, tmpdir, has_left_temporary_files, program })
     }
 }
 
@@ -91,6 +100,7 @@ pub(crate) struct SkippableStep {
     call: usize,
     inputs: u64,
     tmpdir: u64,
+    program: u64,
     temporary_file_count: usize,
     began: Instant,
     /// When dcrun's own `--signal` is due at the earliest.
@@ -154,21 +164,29 @@ pub(crate) fn decide(
         call: calls.last(),
         inputs,
         tmpdir: identify_used_tmpdir(at).unwrap_or(0),
+        program: job.and_then(|job| hash_program(job, at)).unwrap_or(0),
         temporary_file_count: count_temporary_files(at),
         began: Instant::now(),
         warning_after: warning
             .map(|(limit, warning)| limit.saturating_sub(Duration::from_millis(warning.before_ms))),
     };
-    let mut earlier = lines.iter().rev().filter_map(|line| StepDetails::parse(line));
-    let Some(done) = earlier.find(|done| calls.is_same(step.call, &done.call)) else {
+    let finished: Vec<StepDetails> = lines.iter().filter_map(|line| StepDetails::parse(line)).collect();
+    let identities: Vec<&CallIdentity> = finished.iter().map(|done| &done.call).collect();
+    let Some(index) = calls.find_same(step.call, &identities) else {
         return Ok(SkipDecision::RunAndRecord(step));
     };
-    if let Some(why) = step.reason_to_repeat(&done) {
+    let done = &finished[index];
+    if let Some(why) = step.reason_to_repeat(done) {
         messages::print_message(&format!("this step had succeeded, and runs again: {why}"));
         return Ok(SkipDecision::RunAndRecord(step));
     }
     let skipped = "this step is skipped: it has succeeded in an earlier run of the script";
-    if done.has_left_temporary_files {
+    // Another node may have another build of the program, so a difference is no reason to repeat the step.
+    if done.program != step.program && done.program != 0 && step.program != 0 {
+        messages::print_message(&format!(
+            "{skipped}; its program has changed since, and a new job would run it"
+        ));
+    } else if done.has_left_temporary_files {
         messages::print_message(&format!("{skipped}; the files that it left in TMPDIR are gone"));
     } else if is_output_collected() {
         messages::print_message(&format!("{skipped}; its standard output is not written again"));
@@ -214,6 +232,7 @@ impl SkippableStep {
             inputs: self.inputs,
             tmpdir: self.tmpdir,
             has_left_temporary_files: count_temporary_files(at) > self.temporary_file_count,
+            program: self.program,
         };
         let step = DoneStep { command: self.command, details: details.to_line() };
         match &self.store {
@@ -222,6 +241,11 @@ impl SkippableStep {
         }
         Ok(())
     }
+}
+
+fn hash_program(job: &NewJobRequest, at: &ProcessEnv) -> Option<u64> {
+    let program = find_kernel(job, at).ok()?;
+    Some(hash64(file_fingerprint(&program)?.as_bytes()))
 }
 
 /// The variables that the command line names as `$NAME` or `${NAME}`. They are arguments in all but form.

@@ -21,6 +21,17 @@ pub(crate) fn without_tmpdir_name(text: &[u8], at: &ProcessEnv) -> Vec<u8> {
     replace(&renamed, numbers.trim_matches(['[', ']']).as_bytes(), PLACEHOLDER)
 }
 
+/// Whether the working directory is one that mktemp(1) has made in the TMPDIR. The next run gets another name.
+pub(crate) fn is_in_random_directory(at: &ProcessEnv) -> bool {
+    let Some(tmpdir) = at.var(TMPDIR_VARIABLES[0]) else { return false };
+    let Ok(tmpdir) = Path::new(tmpdir).canonicalize() else { return false };
+    let Ok(inside) = at.cwd.strip_prefix(tmpdir) else { return false };
+    inside.iter().any(|name| match name.as_bytes().strip_prefix(b"tmp.") {
+        Some(random) => random.len() == 10 && random.iter().all(u8::is_ascii_alphanumeric),
+        None => false,
+    })
+}
+
 /// Changes the paths of a resumed job from the TMPDIR of its first run to that of this run. Returns whether any of them
 /// was in it.
 pub(crate) fn rename_tmpdir(record: &mut JobRecord, at: &ProcessEnv) -> bool {
@@ -47,16 +58,28 @@ pub(crate) fn follow_tmpdir(
     has_done_subtasks: bool,
     at: &ProcessEnv,
 ) -> Result<(), JobSetupError> {
-    if !rename_tmpdir(record, at) {
-        return Ok(());
-    }
-    if has_done_subtasks && record.options.merges.is_empty() {
+    let has_renamed_paths = rename_tmpdir(record, at);
+    if has_renamed_paths && has_done_subtasks && record.options.merges.is_empty() {
         return Err(JobSetupError::ResultsInOldTmpdir);
     }
-    messages::print_message(
-        "the TMPDIR of the script's earlier run is gone: of its files only checkpoints are kept",
-    );
+    let Some(tmpdir) = at.var(TMPDIR_VARIABLES[0]).map(Path::new) else { return Ok(()) };
+    let inside = [tmpdir.as_os_str().as_bytes(), b"/"].concat();
+    let is_used = has_renamed_paths || record.env.iter().any(|variable| contains(variable, &inside));
+    if is_used && !are_other_files_stored(record, tmpdir) {
+        messages::print_message(
+            "the TMPDIR of the script's earlier run is gone, with what this step had written there except checkpoints",
+        );
+    }
     Ok(())
+}
+
+/// Whether the starter stores all that a step writes in the TMPDIR with its restart files.
+fn are_other_files_stored(record: &JobRecord, tmpdir: &Path) -> bool {
+    let Some(files) = &record.options.node.restart_files else { return false };
+    let is_independent = record.subtasks.len() > 1 && record.options.mpi.is_none();
+    let is_cwd_there = matches!(tmpdir.canonicalize(), Ok(real) if record.cwd.starts_with(&real));
+    let has_pattern_there = files.patterns.iter().any(|pattern| Path::new(pattern).starts_with(tmpdir));
+    !is_independent && (is_cwd_there || has_pattern_there)
 }
 
 struct TmpdirRenaming<'a> {

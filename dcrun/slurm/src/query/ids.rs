@@ -1,5 +1,7 @@
 //! Job ids as Slurm writes them: `12`, `12_3`, `12_[3-7]`, a task's own number, and steps such as `12.0`.
 
+use dc_client::{ClusterError, SchedulerConnection};
+use dc_model::cluster::RunId;
 use dc_model::job::Array;
 use dc_model::slurm;
 use dcrun_commands::filter;
@@ -36,11 +38,27 @@ impl SlurmJobSpec {
         };
         Some(Self { job, tasks, step })
     }
+
+    /// Replaces the job number of a task by its array and index.
+    pub(crate) fn resolved(self, connection: &mut SchedulerConnection) -> Result<Self, ClusterError> {
+        if self.tasks.is_some() {
+            return Ok(self);
+        }
+        let RunId { job, task } = connection.run_of_number(self.job)?;
+        let tasks = Array::from_indices(Vec::from_iter(task)).ok();
+        Ok(Self { job, tasks, ..self })
+    }
 }
 
 /// A filter of Slurm job, task and step ids, grouped by job. An empty filter accepts all jobs.
 #[derive(Default, Debug)]
 pub(crate) struct SlurmJobIdFilter(BTreeMap<u64, Vec<SlurmJobSpec>>);
+
+impl From<SlurmJobSpec> for SlurmJobIdFilter {
+    fn from(spec: SlurmJobSpec) -> Self {
+        Self(BTreeMap::from([(spec.job, vec![spec])]))
+    }
+}
 
 impl SlurmJobIdFilter {
     /// Parses lists of Slurm job ids into a filter. The error is the first invalid word.
@@ -51,6 +69,16 @@ impl SlurmJobIdFilter {
         {
             let id = SlurmJobSpec::parse(word).ok_or(word)?;
             ids.0.entry(id.job).or_default().push(id);
+        }
+        Ok(ids)
+    }
+
+    /// Replaces the job numbers of tasks by their arrays and indices.
+    pub(crate) fn resolved(&self, connection: &mut SchedulerConnection) -> Result<Self, ClusterError> {
+        let mut ids = Self::default();
+        for spec in self.job_specs() {
+            let spec = spec.clone().resolved(connection)?;
+            ids.0.entry(spec.job).or_default().push(spec);
         }
         Ok(ids)
     }

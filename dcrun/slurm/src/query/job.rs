@@ -49,9 +49,15 @@ pub(crate) fn fetch_job_rows(
         let runs = std::mem::take(&mut detail.runs);
         let detail = Rc::new(detail);
         for mut run in runs {
+            let detail = match run.limit_ms {
+                Some(limit_ms) if limit_ms != detail.limit_ms => {
+                    Rc::new(JobDetail { limit_ms, ..JobDetail::clone(&detail) })
+                }
+                _ => detail.clone(),
+            };
             let Some(tasks) = ids.accepted_tasks(detail.id, run.tasks.take()) else { continue };
             let (state, run) =
-                (SlurmJobState::from_dc_state(&run.state, &run.cause), JobRunDetail { tasks, ..run });
+                (SlurmJobState::from_dc_state(run.state.word(), &run.cause), JobRunDetail { tasks, ..run });
             jobs.push(SlurmJobRow {
                 detail: detail.clone(),
                 run,
@@ -142,7 +148,7 @@ fn add_ended_from_accounting(
         .iter()
         .map(|(id, job)| (*id, job.runs.iter().flat_map(|run| &run.tasks).flat_map(Array::indices).collect()))
         .collect();
-    for entry in fetch_accounting_entries(connection, &query)? {
+    for entry in dc_client::latest_entries(fetch_accounting_entries(connection, &query)?) {
         let Some(job) =
             jobs.get_mut(&entry.id).filter(|_| SlurmJobState::from_dc_state(&entry.state, "").has_ended())
         else {
@@ -167,7 +173,13 @@ fn add_ended_from_accounting(
                 ended_ms: if entry.ended_ms == NOT_ENDED_MS { 0 } else { entry.ended_ms },
                 elapsed_ms: entry.elapsed_ms,
                 restarts: entry.restarts as u32,
-                state: entry.state,
+                number: entry.number,
+                limit_ms: if entry.started_ms > 0 || entry.limit_ms > 0 {
+                    Some(entry.limit_ms)
+                } else {
+                    None
+                },
+                state: dc_model::cluster::JobState::from_word(&entry.state),
                 ..JobRunDetail::default()
             });
         }
@@ -225,10 +237,17 @@ pub(crate) fn requested_node_count(job: &JobDetail) -> u32 {
     (node_request(job).nodes_min / lanes).max(1)
 }
 
-/// The values for the names of the files of a job, or of one task of an array.
-pub(crate) fn pattern_values(job: u64, task: Option<u32>, name: &str, uid: u32, node: &str) -> PatternValues {
+/// The values for the names of the files of a job, or of its task with this job number.
+pub(crate) fn pattern_values(job: u64, number: u64, name: &str, uid: u32, node: &str) -> PatternValues {
     let (user, host) = (values::look_up_user(uid).name.into(), values::text_or(node, "%N").into());
-    PatternValues { job, task, name: name.into(), user, host, ..PatternValues::default() }
+    PatternValues {
+        job,
+        task_number: Some(number),
+        name: name.into(),
+        user,
+        host,
+        ..PatternValues::default()
+    }
 }
 
 /// Returns the path of a job's stdin, stdout or stderr file. Placeholders of the file name pattern whose values are not
@@ -237,10 +256,11 @@ pub(crate) fn stream_path(
     files: &JobRecordDetail,
     pattern: fn(&JobRecordDetail) -> &String,
     names: PatternValues,
+    task: Option<u32>,
     is_array: bool,
 ) -> String {
     let Ok(parsed) = FilePattern::parse(pattern(files).as_bytes()) else { return "/dev/null".to_owned() };
-    let task = names.task;
+
     let name = match parsed.expand(&names, Rank(0), SubtaskId(task.unwrap_or(0))) {
         Ok(name) if task.is_some() || !is_array => String::from_utf8_lossy(&name).into_owned(),
         _ => parsed.display_for_job(names.job),
@@ -267,7 +287,10 @@ impl SlurmJobRow {
     }
 
     pub(crate) fn raw_id(&self) -> u64 {
-        slurm::job_id(self.detail.id, self.single_task_index())
+        match self.run.number {
+            0 => slurm::job_id(self.detail.id, self.single_task_index()),
+            number => number,
+        }
     }
 
     /// Returns the array's limit on concurrently running tasks (`%N`), if it is lower than the number of tasks.
@@ -396,9 +419,9 @@ impl SlurmJobRow {
 
     pub(crate) fn stream_path(&self, pattern: fn(&JobRecordDetail) -> &String) -> String {
         let JobDetail { id, name, uid, is_array, files, .. } = &*self.detail;
-        let names = pattern_values(*id, self.single_task_index(), name, *uid, self.first_node());
+        let names = pattern_values(*id, self.raw_id(), name, *uid, self.first_node());
         match files {
-            Some(files) => stream_path(files, pattern, names, *is_array),
+            Some(files) => stream_path(files, pattern, names, self.single_task_index(), *is_array),
             None => values::NULL_TEXT.to_owned(),
         }
     }

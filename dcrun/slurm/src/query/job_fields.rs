@@ -154,7 +154,7 @@ pub(crate) const SQUEUE_FIELDS: &[SlurmFormatField<SlurmJobRow>] = &[
     }),
     field('M', "TimeUsed", "TIME", |it| format_clock(it.run.elapsed_ms)),
     field('N', "NodeList", "NODELIST", SlurmJobRow::node_list),
-    field('O', "Contiguous", "CONTIGUOUS", always_zero),
+    field('O', "Contiguous", "CONTIGUOUS", |it| u8::from(it.nearness().is_contiguous).to_string()),
     field('P', "Partition", "PARTITION", SlurmJobRow::partitions),
     field('Q', "PriorityLong", "PRIORITY", |it| it.priority().to_string()),
     field('R', "ReasonList", "NODELIST(REASON)", nodes_or_reason),
@@ -186,6 +186,7 @@ pub(crate) const SQUEUE_FIELDS: &[SlurmFormatField<SlurmJobRow>] = &[
     }),
     field(' ', "PendingTime", "PENDING_TIME", format_pending_seconds),
     field(' ', "Requeue", "REQUEUE", |it| u8::from(!it.detail.resource_request.no_requeue).to_string()),
+    field(' ', "ReqSwitch", "REQ_SWITCH", |it| it.nearness().switches_max.to_string()),
     field(' ', "RestartCnt", "RESTART_COUNT", |it| it.run.restarts.to_string()),
     field(' ', "StdErr", "STDERR", |it| it.stream_path(|files| &files.stderr)),
     field(' ', "StdIn", "STDIN", |it| it.stream_path(|files| &files.stdin)),
@@ -196,6 +197,7 @@ pub(crate) const SQUEUE_FIELDS: &[SlurmFormatField<SlurmJobRow>] = &[
     field(' ', "tres-per-task", "TRES_PER_TASK", |it| {
         format_job_gres(it.shape().map(|shape| &shape.gres_per_task))
     }),
+    field(' ', "Wait4Switch", "WAIT4SWITCH", SlurmJobRow::format_switch_wait),
 ];
 
 /// Returns a job's numeric sort key for the squeue field with this letter, if that field's text does not sort

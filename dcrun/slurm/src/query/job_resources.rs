@@ -10,6 +10,14 @@ impl SlurmJobRow {
         self.detail.resource_request.shape.as_deref()
     }
 
+    pub(crate) fn nearness(&self) -> dc_model::cluster::NearnessRequest {
+        self.detail.resource_request.nearness
+    }
+
+    pub(crate) fn format_switch_wait(&self) -> String {
+        dc_model::format::format_padded_clock(u64::from(self.nearness().switch_wait_s.unwrap_or(0)) * 1000)
+    }
+
     pub(crate) fn totals(&self) -> ResourceTotals {
         if let Some(held) = &self.run.held {
             return held.clone();

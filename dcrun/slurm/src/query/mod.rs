@@ -7,12 +7,21 @@ mod job_fields;
 mod job_resources;
 mod json;
 mod node_fields;
+#[cfg(test)]
+mod option_tests;
 mod sacct;
 mod sacct_fields;
+mod sacct_runs;
 mod sacctmgr;
+mod sattach;
 mod scancel;
 mod scontrol;
+mod scontrol_config;
+mod scontrol_details;
+mod scontrol_jobs;
 mod scontrol_orders;
+mod scontrol_steps;
+mod scontrol_write;
 mod seff;
 mod show;
 mod sinfo;
@@ -47,6 +56,10 @@ pub(crate) fn sacct() -> ExitCode {
 
 pub(crate) fn sacctmgr() -> ExitCode {
     run_query_command("sacctmgr", sacctmgr::run)
+}
+
+pub(crate) fn sattach() -> ExitCode {
+    run_query_command("sattach", sattach::run)
 }
 
 pub(crate) fn scancel() -> ExitCode {

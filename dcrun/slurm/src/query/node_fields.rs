@@ -39,7 +39,7 @@ pub(crate) const GROUPING_FIELDS: &[&str] = &[
 ];
 /// The sinfo fields by which nodes are grouped only with `--exact`. Otherwise a line shows their range.
 pub(crate) const EXACT_GROUPING_FIELDS: &[&str] =
-    &["Cores", "CPUs", "CPUsLoad", "Memory", "SocketCoreThread", "Threads", "Weight"];
+    &["Cores", "CPUs", "CPUsLoad", "FreeMem", "Memory", "SocketCoreThread", "Threads", "Weight"];
 
 pub(crate) struct SinfoNode {
     pub row: NodeRow,
@@ -155,6 +155,14 @@ impl SinfoNode {
         }
     }
 
+    /// `None` until the node has reported it, and while it is away.
+    pub(crate) fn free_megabytes(&self) -> Option<u64> {
+        match self.row.added.memory_free_bytes {
+            0 => None,
+            bytes => Some(bytes >> 20),
+        }
+    }
+
     pub(crate) fn gres_used(&self) -> String {
         let used = |name| match self.row.resources_used.iter().find(|(kind, _)| *kind == name) {
             Some((_, count)) => count,
@@ -176,7 +184,20 @@ pub(crate) fn format_load(centi: u64) -> String {
     format!("{}.{:02}", centi / 100, centi % 100)
 }
 
+pub(crate) fn format_free_memory(megabytes: Option<u64>) -> String {
+    match megabytes {
+        Some(megabytes) => megabytes.to_string(),
+        None => "N/A".to_owned(),
+    }
+}
+
 impl SinfoNodeGroup {
+    /// The least and the most free memory of the nodes that have reported theirs, in megabytes.
+    pub(crate) fn free_memory_range(&self) -> (Option<u64>, Option<u64>) {
+        let known = || self.nodes.iter().filter_map(|node| node.free_megabytes());
+        (known().min(), known().max())
+    }
+
     pub(crate) fn partition_name(&self) -> &str {
         super::partition_name(&self.queue.name)
     }
@@ -278,7 +299,10 @@ pub(crate) const SINFO_FIELDS: &[SlurmFormatField<SinfoNodeGroup>] = &[
     field('b', "features_act", "ACTIVE_FEATURES", format_features),
     field('c', "CPUs", "CPUS", |it| it.format_minimum(|row| row.cpus().into())),
     field('d', "Disk", "TMP_DISK", |_| "0".to_owned()),
-    field('e', "FreeMem", "FREE_MEM", |_| "N/A".to_owned()),
+    field('e', "FreeMem", "FREE_MEM", |it| match it.free_memory_range() {
+        (Some(min), Some(max)) if min < max => format!("{min}-{max}"),
+        (min, _) => format_free_memory(min),
+    }),
     field('f', "Features", "AVAIL_FEATURES", format_features),
     field('g', "Groups", "GROUPS", |it| it.allowed_groups().unwrap_or("all".to_owned())),
     field('h', "OverSubscribe", "OVERSUBSCRIBE", |it| it.oversubscribe().to_owned()),

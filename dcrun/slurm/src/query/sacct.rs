@@ -3,6 +3,7 @@
 use super::ids::SlurmJobIdFilter;
 use super::job::{self, SlurmJobRow};
 use super::sacct_fields::{FIELDS_NEEDING_FILES, FIELDS_NEEDING_SCHEDULER, SACCT_FIELDS, SacctRow};
+use super::sacct_runs::{Run, StepEntries, link_runs};
 use super::state::{COMPLETING, PENDING, RUNNING, SlurmJobState};
 use super::submission::JobSubmission;
 use super::table::{SlurmTable, SlurmTableStyle};
@@ -53,12 +54,18 @@ pub(crate) struct SacctCli {
     /// Id, state and exit code
     #[arg(short, long)]
     brief: bool,
+    /// Every run of a job that was requeued, not only the last
+    #[arg(short = 'D', long)]
+    duplicates: bool,
     /// Jobs that were submitted before this time
     #[arg(short = 'E', long, value_name = "TIME")]
     endtime: Option<String>,
     /// Fields, such as JobID,State%20
     #[arg(short = 'o', long, alias = "fields", value_name = "FIELDS")]
     format: Vec<String>,
+    /// Jobs of the users with one of these primary groups
+    #[arg(short, long, alias = "gid", value_name = "GROUPS")]
+    group: Option<String>,
     /// List the fields
     #[arg(short = 'e', long)]
     helpformat: bool,
@@ -92,6 +99,9 @@ pub(crate) struct SacctCli {
     /// Jobs that were in one of these states between -S and -E
     #[arg(short, long, value_name = "STATES")]
     state: Option<String>,
+    /// Cut off the times before -S and after -E
+    #[arg(short = 'T', long)]
+    truncate: bool,
     /// Sizes in this unit
     #[arg(long, value_name = "UNIT", ignore_case = true, value_parser = ["K", "M", "G", "T", "P"])]
     units: Option<String>,
@@ -133,11 +143,13 @@ fn list_jobs(cli: &SacctCli, printer: &mut CommandPrinter<'_>) -> Result<u8, Cli
     let states = states
         .map_err(|word| CliError::message(format!("Invalid job state specified: {}", escaped(word))))?;
     let nodes = filter::expand_hosts(&cli.nodelist)?;
+    let gids = parse_groups(cli.group.as_deref())?;
     let window = cli.time_window(&Zoned::now())?;
     let is_own = cli.user.is_none() && cli.jobs.is_empty() && !nix::unistd::getuid().is_root();
     let uids = if cli.allusers { None } else { filter::parse_users(cli.user.as_deref(), is_own)? };
     let needs_files = cli.json || cli.batch_script || table.has_any_field(FIELDS_NEEDING_FILES);
     let (mut connection, setup) = cli.common.connect()?;
+    let ids = ids.resolved(&mut connection)?;
     let selection = JobDetailFilter {
         uids: uids.into_iter().flatten().collect(),
         names: comma_list_items(cli.name.as_deref()).map(str::to_owned).collect(),
@@ -166,14 +178,29 @@ fn list_jobs(cli: &SacctCli, printer: &mut CommandPrinter<'_>) -> Result<u8, Cli
         None => SlurmSizeUnit::LargestExact,
     };
     let mut rows = Vec::new();
-    for mut entry in entries {
+    for run in link_runs(entries) {
+        let state = Some(run.state()).filter(|state| *state != COMPLETING).unwrap_or(RUNNING);
+        let Run { mut entry, next_submitted_ms } = run;
+        if next_submitted_ms.is_some() && !cli.duplicates && states.is_none() {
+            continue;
+        }
         let Some(tasks) = ids.accepted_tasks(entry.id, Array::parse(&entry.tasks).ok()) else { continue };
         let (id, job) = (entry.id, known.get(&entry.id).cloned());
-        let state = Some(SlurmJobState::from_dc_state(&entry.state, &entry.cause))
-            .filter(|state| *state != COMPLETING)
-            .unwrap_or(RUNNING);
+
         if let Some(job) = job.as_ref().filter(|_| state == PENDING) {
-            entry = AccountingEntry { tasks: entry.tasks, restarts: entry.restarts, ..entry_from_job(job) };
+            let waiting = entry_from_job(job);
+            entry = AccountingEntry {
+                tasks: entry.tasks,
+                restarts: entry.restarts,
+                number: entry.number,
+                submitted_ms: entry.submitted_ms.max(waiting.submitted_ms),
+                limit_ms: if entry.position > 0 && entry.limit_ms > 0 {
+                    entry.limit_ms
+                } else {
+                    waiting.limit_ms
+                },
+                ..waiting
+            };
         }
         if states
             .as_ref()
@@ -182,14 +209,21 @@ fn list_jobs(cli: &SacctCli, printer: &mut CommandPrinter<'_>) -> Result<u8, Cli
             && entry.ended_ms >= window.0
             && (nodes.is_empty() || entry.nodelist.split(',').any(|node| nodes.iter().any(|it| it == node)))
             && filter_accepts(cli.qos.as_deref(), &values::text_or(&entry.qos, PolicyRequest::DEFAULT_QOS))
+            && (gids.is_empty() || gids.contains(&values::look_up_user(entry.uid as u32).gid))
             && filter_accepts(cli.wckeys.as_deref(), &entry.wckey)
             && filter_accepts(cli.accounts.as_deref(), &entry.account)
             && partition_name(&entry.queue)
                 .split(',')
                 .any(|queue| filter_accepts(cli.partition.as_deref(), queue))
         {
-            let row =
-                SacctRow { tasks, state, job, unit, ..SacctRow::of_running_job(entry, cluster.clone()) };
+            let row = SacctRow {
+                tasks,
+                state,
+                job,
+                unit,
+                next_submitted_ms,
+                ..SacctRow::of_running_job(entry, cluster.clone())
+            };
             match &row.tasks {
                 Some(tasks) if cli.array || ids.selects_only_some_tasks(id) => rows.extend(
                     tasks
@@ -201,6 +235,12 @@ fn list_jobs(cli: &SacctCli, printer: &mut CommandPrinter<'_>) -> Result<u8, Cli
         }
     }
     rows.sort_by_key(|row| (row.id, row.single_task_index().is_none(), row.single_task_index()));
+    if !cli.duplicates && states.is_some() {
+        // As in Slurm, a job is shown with the latest of its runs in these states.
+        rows.reverse();
+        rows.dedup_by(|earlier, later| earlier.id == later.id && earlier.tasks == later.tasks);
+        rows.reverse();
+    }
     if needs_files {
         for rows in rows.chunk_by_mut(|a, b| a.id == b.id) {
             let submission = JobSubmission::fetch(&mut connection, rows[0].id)?.map(Rc::new);
@@ -212,7 +252,8 @@ fn list_jobs(cli: &SacctCli, printer: &mut CommandPrinter<'_>) -> Result<u8, Cli
         return rows.iter().try_for_each(|row| print_script(row, printer)).map(|()| 0);
     }
     let needs_steps = !cli.allocations || cli.json || table.has_any_field(&["TotalCPU"]);
-    let mut steps = if needs_steps { fetch_step_entries(&mut connection, &rows)? } else { BTreeMap::new() };
+    let mut steps =
+        if needs_steps { StepEntries::fetch(&mut connection, &rows)? } else { StepEntries::default() };
     let is_shown = |row: &SacctRow| match &row.step {
         Some(step) => !cli.allocations && ids.accepts_step(row.id, row.single_task_index(), step),
         None => {
@@ -221,8 +262,14 @@ fn list_jobs(cli: &SacctCli, printer: &mut CommandPrinter<'_>) -> Result<u8, Cli
         }
     };
     let jobs = rows.into_iter().map(|row| {
-        let steps = steps.remove(&(row.id, row.single_task_index())).unwrap_or_default();
-        expand_with_steps(row, steps)
+        let mut rows = steps.expand(row);
+        rows.retain(|row| {
+            row.step.is_none() || row.entry.started_ms < window.1 && row.entry.ended_ms >= window.0
+        });
+        if cli.truncate {
+            rows.iter_mut().for_each(|row| truncate_to_window(&mut row.entry, window));
+        }
+        rows
     });
     if cli.json {
         let jobs = jobs.filter(|rows| rows.iter().any(is_shown));
@@ -232,6 +279,38 @@ fn list_jobs(cli: &SacctCli, printer: &mut CommandPrinter<'_>) -> Result<u8, Cli
     }
     table.write_rows(printer.out, &cli.style, jobs.flatten().filter(is_shown))?;
     Ok(0)
+}
+
+fn parse_groups(given: Option<&str>) -> Result<Vec<u32>, CliError> {
+    let mut gids = Vec::new();
+    for word in comma_list_items(given) {
+        match (nix::unistd::Group::from_name(word), word.parse()) {
+            (Ok(Some(group)), _) => gids.push(group.gid.as_raw()),
+            (_, Ok(gid)) => gids.push(gid),
+            _ => return Err(CliError::message(format!("Invalid group id: {}", escaped(word)))),
+        }
+    }
+    Ok(gids)
+}
+
+/// Cuts off the part of a run that lies outside the time window. The window's last second is not counted.
+fn truncate_to_window(entry: &mut AccountingEntry, (from_ms, until_ms): (u64, u64)) {
+    if entry.started_ms == 0 {
+        return;
+    }
+    let now_ms = jiff::Timestamp::now().as_millisecond() as u64;
+    let last_ms = match (until_ms, entry.ended_ms) {
+        (NOT_ENDED_MS, NOT_ENDED_MS) => now_ms,
+        (NOT_ENDED_MS, ended_ms) => ended_ms,
+        _ => until_ms - 1000,
+    };
+    if entry.started_ms >= from_ms && entry.ended_ms <= last_ms {
+        return;
+    }
+    entry.ended_ms = entry.ended_ms.min(last_ms);
+    entry.started_ms = entry.started_ms.max(from_ms).min(entry.ended_ms);
+    let whole_seconds = entry.ended_ms / 1000 - entry.started_ms / 1000;
+    entry.elapsed_ms = entry.elapsed_ms.next_multiple_of(1000).min(whole_seconds * 1000);
 }
 
 fn print_script(row: &SacctRow, printer: &mut CommandPrinter<'_>) -> Result<(), CliError> {
@@ -247,7 +326,7 @@ fn print_script(row: &SacctRow, printer: &mut CommandPrinter<'_>) -> Result<(), 
     printer.print_raw("\n")
 }
 
-/// Fetches the accounting entries of jobs and tasks, without steps and array totals.
+/// Fetches the accounting entries of the runs of jobs and tasks, without steps and array totals.
 pub(super) fn fetch_accounted_jobs(
     connection: &mut SchedulerConnection,
     selection: &JobDetailFilter,
@@ -261,6 +340,7 @@ pub(super) fn fetch_accounted_jobs(
         without_steps: true,
         start_key: [window.0, 0, 0],
         until_ms: window.1,
+        by_run: true,
         ..AccountingQuery::default()
     };
     let mut entries = job::fetch_accounting_entries(connection, &query)?;
@@ -299,91 +379,12 @@ fn entry_from_job(job: &SlurmJobRow) -> AccountingEntry {
         features: policy.constraint.to_string(),
         comment: notes.comment,
         wckey: notes.wckey,
-        state: job.run.state.clone(),
+        state: job.run.state.word().to_owned(),
+        number: job.run.number,
+        interactive: detail.resource_request.is_interactive().into(),
         tasks: job.run.tasks.as_ref().map(super::ids::format_task_list).unwrap_or_default(),
         ..AccountingEntry::default()
     }
-}
-
-pub(super) type StepEntriesByTask = BTreeMap<(u64, Option<u32>), Vec<AccountingEntry>>;
-
-/// Fetches the accounting entries of the steps of each job or array task, in order of their ids.
-pub(super) fn fetch_step_entries(
-    connection: &mut SchedulerConnection,
-    rows: &[SacctRow],
-) -> Result<StepEntriesByTask, CliError> {
-    let scripts = rows.iter().filter(|row| row.entry.kernel == SCRIPT_KERNEL && row.entry.started_ms > 0);
-    let ids: BTreeSet<u64> = scripts.map(|row| row.id).collect();
-    let mut steps = StepEntriesByTask::new();
-    if !ids.is_empty() {
-        // Position 0 leaves out the tasks of arrays.
-        let query = AccountingQuery {
-            ids: ids.into_iter().collect(),
-            positions: vec![0],
-            until_ms: NOT_ENDED_MS,
-            ..AccountingQuery::default()
-        };
-        let mut all = job::fetch_accounting_entries(connection, &query)?;
-        all.sort_by_key(|entry| entry.id);
-        for entry in all.into_iter().filter(|entry| entry.parent > 0) {
-            let task = entry.step.split_once('.').and_then(|(task, _)| task.parse().ok());
-            steps.entry((entry.parent, task)).or_default().push(entry);
-        }
-    }
-    Ok(steps)
-}
-
-/// The part of a job's entry that belongs to its script's node. Where that is unknown, all nodes count as equal.
-fn batch_step_entry(job: AccountingEntry) -> AccountingEntry {
-    let (nodelist, cpus, asked_bytes, gpus) = match job.batch_cpus {
-        0 => {
-            let first = job.nodelist.split(',').next().unwrap_or_default();
-            (
-                first.to_owned(),
-                job.cpu_count() / job.nodes.max(1),
-                job.asked_bytes,
-                job.gpus / job.nodes.max(1),
-            )
-        }
-        cpus => (job.batch_host.clone(), cpus, job.batch_bytes, job.batch_gpus),
-    };
-    let cores = (cpus * job.cores).div_ceil(job.cpu_count().max(1));
-    AccountingEntry {
-        name: "batch".to_owned(),
-        nodes: 1,
-        subtasks: 1,
-        cores,
-        cpus,
-        asked_bytes,
-        gpus,
-        nodelist,
-        ..job
-    }
-}
-
-/// Returns a job's row, followed by the rows of its script and its steps.
-pub(super) fn expand_with_steps(mut job: SacctRow, steps: Vec<AccountingEntry>) -> Vec<SacctRow> {
-    if job.entry.started_ms == 0 {
-        return vec![job];
-    }
-    let step = |name: String, entry: AccountingEntry| {
-        let state = Some(SlurmJobState::from_dc_state(&entry.state, &entry.cause))
-            .filter(|state| state.has_ended())
-            .unwrap_or(RUNNING);
-        SacctRow { step: Some(name), state, entry, ..job.clone() }
-    };
-    let own = job.entry.clone();
-    let mut rows = vec![match own.kernel == SCRIPT_KERNEL {
-        true => step("batch".to_owned(), batch_step_entry(own)),
-        false => step("0".to_owned(), own),
-    }];
-    let label = |entry: &AccountingEntry| {
-        job::step_label(entry.step.rsplit('.').next().and_then(|it| it.parse().ok()), entry.id)
-    };
-    rows.extend(steps.into_iter().map(|entry| step(label(&entry), entry)));
-    job.entry.cpu_ms = rows.iter().map(|row| row.entry.cpu_ms).sum();
-    rows.insert(0, job);
-    rows
 }
 
 /// Whether a job, currently in state `now`, was in state `wanted` at some time between `from` and `until`.

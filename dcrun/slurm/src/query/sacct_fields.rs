@@ -2,7 +2,7 @@
 
 use super::ids;
 use super::job::{self, SlurmJobRow};
-use super::state::{CANCELLED, RUNNING, SlurmJobState, TIMEOUT};
+use super::state::{CANCELLED, REQUEUED, RUNNING, SlurmJobState, TIMEOUT};
 use super::step_usage::{not_measured, with_usage_fields};
 use super::submission::JobSubmission;
 use super::table::{SlurmTableField, field};
@@ -15,7 +15,6 @@ use dc_model::cluster::query::detail::JobRecordDetail;
 use dc_model::format::format_padded_clock;
 use dc_model::job::Array;
 use dc_model::node::gres::{GPU_KIND, split_gres_name};
-use dc_model::slurm;
 use std::rc::Rc;
 use std::sync::LazyLock;
 
@@ -29,10 +28,14 @@ pub(crate) struct SacctRow {
     pub entry: AccountingEntry,
     /// The job that the row belongs to, and its tasks.
     pub id: u64,
+    /// The `SLURM_JOB_ID` of the job or task.
+    pub number: u64,
     pub tasks: Option<Array>,
     /// The step's label: `batch` or a number. `None` in the row of the job itself.
     pub step: Option<String>,
     pub state: SlurmJobState,
+    /// When the next run of the job or task was queued, if there is one.
+    pub next_submitted_ms: Option<u64>,
     pub job: Option<Rc<SlurmJobRow>>,
     pub submission: Option<Rc<JobSubmission>>,
     /// For sstat, the memory that the step's tasks hold at present.
@@ -53,10 +56,12 @@ impl SacctRow {
     pub(crate) fn of_running_job(entry: AccountingEntry, cluster: Rc<str>) -> Self {
         Self {
             id: entry.id,
+            number: entry.job_number(),
             tasks: Array::parse(&entry.tasks).ok(),
             entry,
             step: None,
             state: RUNNING,
+            next_submitted_ms: None,
             job: None,
             submission: None,
             current_bytes: None,
@@ -120,9 +125,11 @@ impl SacctRow {
     fn stream_path(&self, pattern: fn(&JobRecordDetail) -> &String) -> String {
         let AccountingEntry { name, uid, nodelist, batch_host, .. } = &self.entry;
         let node = values::text_or(batch_host, nodelist.split(',').next().unwrap_or_default());
-        let names = job::pattern_values(self.id, self.single_task_index(), name, *uid as u32, &node);
+        let names = job::pattern_values(self.id, self.number, name, *uid as u32, &node);
         self.files()
-            .map(|files| job::stream_path(files, pattern, names, self.tasks.is_some()))
+            .map(|files| {
+                job::stream_path(files, pattern, names, self.single_task_index(), self.tasks.is_some())
+            })
             .unwrap_or_default()
     }
 
@@ -174,18 +181,18 @@ impl SacctRow {
             0 => cpus,
             cores => cores,
         };
-        super::values::format_tres(cpus, self.mem_bytes(), nodes, billing, self.unit) + &devices
+        // Slurm's database sorts the items by name, and does not bill a step.
+        let all = values::format_tres(cpus, self.mem_bytes(), nodes, billing, self.unit) + &devices;
+        let mut items: Vec<&str> = all.split(',').collect();
+        items.retain(|item| self.step.is_none() || !item.starts_with("billing="));
+        items.sort_unstable();
+        items.join(",")
     }
 
     pub(crate) fn waited_ms(&self) -> u64 {
         let AccountingEntry { submitted_ms, started_ms, ended_ms, .. } = self.entry;
         let now = jiff::Timestamp::now().as_millisecond() as u64;
         if started_ms > 0 { started_ms } else { ended_ms.min(now) }.saturating_sub(submitted_ms)
-    }
-
-    /// Whether this row is a step of a job that was cancelled or timed out. Such steps are shown as cancelled.
-    fn is_stopped_step(&self) -> bool {
-        self.step.is_some() && [CANCELLED, TIMEOUT].contains(&self.state)
     }
 }
 
@@ -197,11 +204,13 @@ fn format_cpu_time(ms: u64) -> String {
 }
 
 fn format_exit_code(row: &SacctRow) -> String {
-    if row.is_stopped_step() {
-        "0:15".to_owned()
-    } else {
-        row.state.format_exit_code(row.entry.status as u8, row.entry.signal as u8)
+    let AccountingEntry { status, signal, state, cause, .. } = &row.entry;
+    if row.step.is_some() && [CANCELLED, TIMEOUT].contains(&row.state) {
+        return format!("0:{signal}");
     }
+    // A run that was requeued after its end keeps the exit code of that end.
+    let state = if row.state == REQUEUED { SlurmJobState::from_dc_state(state, cause) } else { row.state };
+    state.format_exit_code(*status as u8, *signal as u8)
 }
 
 pub(crate) fn format_node_list(row: &SacctRow) -> String {
@@ -231,9 +240,7 @@ const OWN_FIELDS: &[SlurmTableField<SacctRow>] = &[
     field("GID", 6, |it| it.only_for_job(look_up_user(it.entry.uid as u32).gid)),
     field("Group", 9, |it| it.only_for_job(look_up_user(it.entry.uid as u32).group)),
     field("JobID", -12, SacctRow::format_id),
-    field("JobIDRaw", -12, |it| {
-        it.append_step_label(slurm::job_id(it.id, it.single_task_index()).to_string())
-    }),
+    field("JobIDRaw", -12, |it| it.append_step_label(it.number.to_string())),
     field("JobName", 10, |it| it.entry.name.clone()),
     field("Licenses", 10, |it| it.only_for_job(&it.entry.licenses)),
     field("NCPUS", 10, SacctRow::format_cpus),
@@ -262,7 +269,7 @@ const OWN_FIELDS: &[SlurmTableField<SacctRow>] = &[
     field("Start", 19, |it| {
         format_date(it.entry.started_ms, if it.state.has_ended() { "None" } else { "Unknown" })
     }),
-    field("State", 10, |it| if it.is_stopped_step() { CANCELLED } else { it.state }.long_name.to_owned()),
+    field("State", 10, |it| it.state.long_name.to_owned()),
     field("StdErr", 20, |it| it.stream_path(|files| &files.stderr)),
     field("StdIn", 20, |it| it.stream_path(|files| &files.stdin)),
     field("StdOut", 20, |it| it.stream_path(|files| &files.stdout)),

@@ -16,7 +16,7 @@ use dc_model::cluster::client::JobRef;
 use dc_model::cluster::query::detail::JobDetailFilter;
 use dc_model::cluster::{CancelOutcome, FromClient};
 use dc_model::job::Array;
-use dc_model::syntax::escape::escaped;
+use dc_model::syntax::escape::{escape_controls, escaped};
 use dcrun_commands::{CommandPrinter, cancel, filter};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -41,6 +41,9 @@ pub(crate) struct ScancelCli {
     /// Signal the script with its children, and the steps
     #[arg(short, long)]
     full: bool,
+    /// Ask before each job
+    #[arg(short, long)]
+    interactive: bool,
     /// Only your own jobs
     #[arg(long)]
     me: bool,
@@ -101,6 +104,9 @@ pub(crate) fn run(mut cli: ScancelCli, printer: &mut CommandPrinter<'_>) -> Resu
 fn cancel_selected_jobs(cli: &ScancelCli, printer: &mut CommandPrinter<'_>) -> Result<u8, CliError> {
     let ids = SlurmJobIdFilter::parse(&cli.jobs)
         .map_err(|word| CliError::message(format!("Invalid job id {}", escaped(word))))?;
+    if ids.job_ids().contains(&0) {
+        return Err(CliError::message("Invalid job id 0"));
+    }
     let signal = match cli
         .signal
         .as_deref()
@@ -137,6 +143,7 @@ fn cancel_selected_jobs(cli: &ScancelCli, printer: &mut CommandPrinter<'_>) -> R
     } else {
         LONG_OUTAGE_TIMEOUT
     }))?;
+    let ids = ids.resolved(&mut connection)?;
     dcrun_run::signals::block_sigterm_inside_job();
     let is_cancel = match signal {
         Some(signal) => signal == SIGKILL && !cli.batch,
@@ -158,6 +165,9 @@ fn cancel_selected_jobs(cli: &ScancelCli, printer: &mut CommandPrinter<'_>) -> R
                 && (cli.nodelist.is_none() || job.run.nodes.iter().any(|node| nodes.contains(node)))
                 && filters.iter().all(|(given, letter)| job.matches_filter(given.as_deref(), *letter))
         });
+        if cli.interactive {
+            jobs = confirmed_jobs(jobs, ids, printer)?;
+        }
         if cli.verbose > 0 {
             let verb = match signal {
                 Some(signal) => format!("Signal {signal} to"),
@@ -167,7 +177,10 @@ fn cancel_selected_jobs(cli: &ScancelCli, printer: &mut CommandPrinter<'_>) -> R
                 .try_for_each(|job| printer.print_error(&format!("{verb} job {}", job.display_id())))?;
         }
         errors.extend(match is_cancel && !are_steps {
-            true => cancel_jobs(&mut connection, &jobs, ids, states.as_deref(), cli.nodelist.is_some())?,
+            true => {
+                let is_by_task = cli.nodelist.is_some() || cli.interactive;
+                cancel_jobs(&mut connection, &jobs, ids, states.as_deref(), is_by_task)?
+            }
             false => cli.signal_jobs(&mut connection, &jobs, ids, signal)?,
         });
     }
@@ -185,6 +198,45 @@ fn cancel_selected_jobs(cli: &ScancelCli, printer: &mut CommandPrinter<'_>) -> R
     Ok(status)
 }
 
+/// Asks about each job, or about its steps that `ids` names, and returns those for which the answer is yes.
+fn confirmed_jobs(
+    jobs: Vec<SlurmJobRow>,
+    ids: &SlurmJobIdFilter,
+    printer: &mut CommandPrinter<'_>,
+) -> Result<Vec<SlurmJobRow>, CliError> {
+    let mut confirmed = Vec::new();
+    for job in jobs {
+        let id = job.display_id();
+        let specs = ids.job_specs().filter(|spec| spec.job == job.detail.id);
+        let steps: BTreeSet<_> =
+            specs.filter_map(|spec| Some(format!("{id}.{}", spec.step.as_ref()?))).collect();
+        let subject = if steps.is_empty() {
+            format!("job_id={id}")
+        } else {
+            format!("step_id={}", Vec::from_iter(steps).join(","))
+        };
+        let question =
+            format!("Cancel {subject} name={} partition={} [y/n]? ", job.detail.name, job.partition());
+        if is_answered_yes(&escape_controls(&question), printer)? {
+            confirmed.push(job);
+        }
+    }
+    Ok(confirmed)
+}
+
+/// Repeats a question until it is answered. The end of the input is a no.
+fn is_answered_yes(question: &str, printer: &mut CommandPrinter<'_>) -> Result<bool, CliError> {
+    loop {
+        printer.print_raw(question)?;
+        let Some(Ok(answer)) = std::io::stdin().lines().next() else { return Ok(false) };
+        match answer.trim_start().chars().next() {
+            Some('y' | 'Y') => return Ok(true),
+            Some('n' | 'N') => return Ok(false),
+            _ => {}
+        }
+    }
+}
+
 fn record_refusal<T>(
     errors: &mut ScancelErrors,
     id: String,
@@ -200,13 +252,13 @@ fn record_refusal<T>(
     Ok(())
 }
 
-/// Cancels jobs. If an array is selected by state or node, only its listed tasks are cancelled.
+/// Cancels jobs. If an array is selected by state or `is_by_task`, only its listed tasks are cancelled.
 fn cancel_jobs(
     connection: &mut SchedulerConnection,
     jobs: &[SlurmJobRow],
     ids: &SlurmJobIdFilter,
     states: Option<&[SlurmJobState]>,
-    by_nodes: bool,
+    is_by_task: bool,
 ) -> Result<ScancelErrors, CliError> {
     let mut whole = BTreeMap::new();
     let mut arrays = BTreeMap::<u64, Vec<u32>>::new();
@@ -214,7 +266,7 @@ fn cancel_jobs(
     for job in jobs {
         let id = job.detail.id;
         match &job.run.tasks {
-            Some(tasks) if states.is_some() || by_nodes || ids.selects_only_some_tasks(id) => {
+            Some(tasks) if states.is_some() || is_by_task || ids.selects_only_some_tasks(id) => {
                 arrays.entry(id).or_default().extend(tasks.indices());
             }
             _ => *whole.entry(id).or_default() |= job.state != PENDING,
@@ -266,6 +318,7 @@ impl ScancelCli {
         let is_set =
             |name| std::env::var(name).is_ok_and(|it| ["1", "t", "true"].contains(&&*it.to_lowercase()));
         self.batch |= is_set("SCANCEL_BATCH");
+        self.interactive |= is_set("SCANCEL_INTERACTIVE");
         self.full |= is_set("SCANCEL_FULL");
     }
 
@@ -324,6 +377,7 @@ impl ScancelCli {
                     subtask: Some(SubtaskId(task)),
                     leaders_only: false,
                     wants_checkpoint: true,
+                    command_outcome: None,
                 });
                 record_refusal(&mut errors, job.display_id(), sent)?;
             } else if !is_whole && own.is_empty() {

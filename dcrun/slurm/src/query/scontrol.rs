@@ -1,26 +1,23 @@
 //! `scontrol`: shows and changes jobs and nodes.
 
-use super::ids::{SlurmJobIdFilter, SlurmJobSpec};
-use super::job::{self, SlurmJobRow};
+use super::ids::SlurmJobIdFilter;
+use super::job;
+use super::scontrol_jobs::{INVALID_JOB_ID_MESSAGE, JobOperation};
 use super::scontrol_orders::{self, NodeUpdate, UpdateSettings};
-use super::state::PENDING;
 use super::{
     SLURM_EXIT_ERROR, SlurmQueryArgs, failed_call_message, json, node_fields, print_unprefixed_error,
-    report_outage, show, values,
+    report_outage, scontrol_config, scontrol_details, scontrol_steps, scontrol_write, show, values,
 };
 use crate::outage::{LONG_OUTAGE_TIMEOUT, OUTAGE_TIMEOUT};
 use clap::Parser;
 use dc_cli::CliError;
-use dc_client::{ClusterError, SchedulerConnection};
+use dc_model::cluster::FromClient;
 use dc_model::cluster::control::OperatorOrder;
 use dc_model::cluster::query::detail::JobDetailFilter;
-use dc_model::cluster::{Change, FromClient, Hold};
-use dc_model::job::Array;
 use dc_model::syntax::escape::escaped;
-use dc_model::syntax::{hostlist, timespec};
-use dcrun_commands::{CommandPrinter, change, filter, orders};
+use dc_model::syntax::hostlist;
+use dcrun_commands::{CommandPrinter, filter};
 
-const INVALID_JOB_ID_MESSAGE: &str = "Invalid job id specified";
 /// Slurm's message for any job change that its controller has not answered.
 const UNANSWERED_CHANGE_MESSAGE: &str = "Unexpected message received";
 /// scontrol's subcommands, in the order in which abbreviations are tried.
@@ -40,6 +37,7 @@ const SCONTROL_COMMANDS: &[&str] = &[
     "cancel_reboot",
     "create",
     "delete",
+    "write",
 ];
 const SHOW_ENTITIES: &[&str] = &[
     "config",
@@ -55,6 +53,7 @@ const SHOW_ENTITIES: &[&str] = &[
     "partitionname",
     "reservations",
     "reservationname",
+    "steps",
 ];
 
 #[derive(Parser, Debug)]
@@ -63,12 +62,13 @@ const SHOW_ENTITIES: &[&str] = &[
     about = "Shows and changes jobs and nodes of a dc cluster, as Slurm's scontrol does"
 )]
 pub(crate) struct ScontrolCli {
-    /// show hostnames|hostlist|job|node|partition|reservation|licenses|config, hold, release, requeue, update, suspend, resume, reboot, cancel_reboot, ping
+    /// show hostnames|hostlist|job|step|node|partition|reservation|licenses|config, write batch_script, hold, release, requeue, update, suspend, resume, reboot, cancel_reboot, ping
     #[arg(value_name = "COMMAND", required = true)]
     words: Vec<String>,
     #[arg(short, long, alias = "hide", hide = true)]
     all: bool,
-    #[arg(short, long, hide = true, action = clap::ArgAction::Count)]
+    /// With show job: the CPUs, memory and devices on each node
+    #[arg(short, long, action = clap::ArgAction::Count)]
     details: u8,
     /// With show and ping: one JSON document, as Slurm 25.05 prints it
     #[arg(long)]
@@ -76,7 +76,8 @@ pub(crate) struct ScontrolCli {
     /// Each record in one line
     #[arg(short, long)]
     oneliner: bool,
-    #[arg(short = 'Q', long, hide = true)]
+    /// No message about what is not found, or was written
+    #[arg(short = 'Q', long)]
     quiet: bool,
     #[command(flatten)]
     common: SlurmQueryArgs,
@@ -93,31 +94,36 @@ pub(super) fn expand_keyword(word: &str, known: &[&'static str]) -> Option<&'sta
 
 pub(crate) fn run(cli: ScontrolCli, printer: &mut CommandPrinter<'_>) -> Result<u8, CliError> {
     let Some((command, rest)) = cli.words.split_first() else { return Ok(0) };
-    let held = |held| Change { held: Some(held), ..Change::default() };
-    let change = |printer: &mut CommandPrinter<'_>, more: &str, change: Change| {
-        let ended = cli.change_jobs(rest, printer, |_| Ok(change.clone()));
-        report_outage(ended, printer, |_| (format_unchanged_job_errors(rest, more), SLURM_EXIT_ERROR))
+    let change = |printer: &mut CommandPrinter<'_>, jobs: &[String], more: &str, operation| {
+        let ended = cli.operate_on_jobs(jobs, printer, operation);
+        report_outage(ended, printer, |_| (format_unchanged_job_errors(jobs, more), SLURM_EXIT_ERROR))
     };
     let suspend_error = format!("slurm_suspend error: {UNANSWERED_CHANGE_MESSAGE}\n");
     match expand_keyword(command, SCONTROL_COMMANDS) {
         Some("show") => cli.run_show(rest, printer),
-        Some("hold" | "uhold") => change(printer, &suspend_error, held(Hold::ByUser)),
-        Some("release") => change(printer, &suspend_error, held(Hold::No)),
-        Some("requeue") => change(printer, "", Change { requeue: true, ..Change::default() }),
-        Some("requeuehold") => change(printer, "", Change { requeue: true, ..held(Hold::ByUser) }),
+        Some("hold" | "uhold") => change(printer, rest, &suspend_error, JobOperation::Hold),
+        Some("release") => change(printer, rest, &suspend_error, JobOperation::Release),
+        Some(command @ ("requeue" | "requeuehold")) => {
+            let skips_completed =
+                matches!(rest.first(), Some(word) if word.eq_ignore_ascii_case("incomplete"));
+            let operation = JobOperation::Requeue { holds: command == "requeuehold", skips_completed };
+            change(printer, &rest[usize::from(skips_completed)..], "", operation)
+        }
         Some("update") => cli.run_update(rest, printer),
         Some(command @ ("suspend" | "resume")) => {
-            let order = OperatorOrder::Suspend {
-                jobs: orders::whole_jobs(rest)?,
-                is_suspended: command == "suspend",
-            };
-            cli.send_order(printer, "slurm_suspend error", order)
+            let operation = if command == "suspend" { JobOperation::Suspend } else { JobOperation::Resume };
+            let ended = cli.operate_on_jobs(rest, printer, operation);
+            report_outage(ended, printer, failed_call_message("slurm_suspend error"))
         }
         Some("reboot_nodes") => {
             cli.send_order(printer, "scontrol_reboot_nodes error", scontrol_orders::reboot_order(rest)?)
         }
         Some("cancel_reboot") => {
             cli.send_order(printer, "slurm_update error", scontrol_orders::cancel_reboot_order(rest)?)
+        }
+        Some("write") => {
+            let written = scontrol_write::run(rest, cli.quiet, &cli.common, printer);
+            report_outage(written, printer, failed_call_message("job script retrieval failed"))
         }
         Some("ping") => cli.ping(printer),
         Some("reconfigure") => {
@@ -159,22 +165,6 @@ fn show_hosts(entity: &str, given: Option<String>, printer: &mut CommandPrinter<
         _ => printer.print_line(&values::format_host_list(names.iter().map(String::as_str)))?,
     }
     Ok(0)
-}
-
-/// Applies a relative time limit (`+TIME` or `-TIME`) to the job's current limit, and returns the result as
-/// `MINUTES:SECONDS`. Other values are returned unchanged.
-fn resolve_relative_limit(job: &SlurmJobRow, value: &str) -> Result<String, String> {
-    let Some(span) = value.strip_prefix(['+', '-']) else { return Ok(value.to_owned()) };
-    let ms = match timespec::parse(span).map_err(|error| error.to_string())? {
-        Some(span) => span.ms,
-        None => 0,
-    };
-    let old = job.detail.limit_ms;
-    match if value.starts_with('+') { old.saturating_add(ms) } else { old.saturating_sub(ms) } / 1000 {
-        _ if old == 0 => Err("the job has no time limit to change".to_owned()),
-        0 => Err("the time limit is shorter than that".to_owned()),
-        s => Ok(format!("{}:{:02}", s / 60, s % 60)),
-    }
 }
 
 /// What `scontrol show` has found, in the form in which it is printed.
@@ -238,6 +228,7 @@ impl ScontrolCli {
             "jobs" | "jobid" => "slurm_load_jobs error",
             "nodes" | "nodename" => "slurm_load_node error",
             "partitions" | "partitionname" => "slurm_load_partitions error",
+            "steps" => "slurm_get_job_steps error",
             "licenses" => "slurm_load_license error",
             _ => "slurm_load_reservations error",
         };
@@ -259,22 +250,28 @@ impl ScontrolCli {
         let (key, records, none): (_, Records, _) = match entity {
             "config" if self.json => return Err(CliError::message("show config has no --json")),
             "config" => {
-                printer.print_line(&format!(
-                    "Configuration data as of {}",
-                    jiff::Zoned::now().strftime("%FT%T")
-                ))?;
-                show::config_settings(&setup)
-                    .iter()
-                    .try_for_each(|(key, value)| printer.print_line(&format!("{key:<23} = {value}")))?;
-                printer.print_line("")?;
+                scontrol_config::print(&mut connection, &setup, printer)?;
                 return self.ping(printer);
+            }
+            "steps" => {
+                let Some(steps) = scontrol_steps::fetch(&mut connection, setup, named.as_ref())? else {
+                    let text = format!("slurm_get_job_steps error: {INVALID_JOB_ID_MESSAGE}");
+                    return print_unprefixed_error(printer, &text);
+                };
+                (
+                    "steps",
+                    self.records(&steps, scontrol_steps::record, json::jobs::step),
+                    "No job steps in the system",
+                )
             }
             "jobs" | "jobid" => {
                 let ids = SlurmJobIdFilter::parse(&named)
                     .map_err(|word| CliError::message(format!("Invalid job id: {}", escaped(word))))?;
+                let ids = ids.resolved(&mut connection)?;
                 let selection = JobDetailFilter {
                     include_ended: true,
                     include_files: true,
+                    include_held_nodes: self.details > 0,
                     ..JobDetailFilter::default()
                 };
                 let mut jobs = job::fetch_recent_jobs(&mut connection, setup.clone(), selection, &ids)?;
@@ -282,9 +279,7 @@ impl ScontrolCli {
                 if let Some(name) = named.as_ref().filter(|_| jobs.is_empty()) {
                     let is_task = ids.job_ids().into_iter().any(|id| ids.selects_only_some_tasks(id));
                     if is_task && job::is_any_job_known(&mut connection, setup, &ids)? {
-                        return printer
-                            .print_line(&format!("Job {name} not found"))
-                            .map(|()| SLURM_EXIT_ERROR);
+                        return self.report_not_found("Job", name, printer);
                     }
                     return print_unprefixed_error(
                         printer,
@@ -292,19 +287,23 @@ impl ScontrolCli {
                     );
                 }
                 job::add_expected_starts(&mut connection, &mut jobs)?;
-                ("jobs", self.records(&jobs, show::job_record, json::jobs::job), "No jobs in the system")
+                (
+                    "jobs",
+                    self.records(&jobs, scontrol_details::job_record, json::jobs::job),
+                    "No jobs in the system",
+                )
             }
             "nodes" | "nodename" => {
                 let (partitions, mut nodes) = node_fields::fetch_partitions(&mut connection, setup)?;
                 let names = filter::expand_hosts(&named)?;
                 if let Some(name) = names.iter().find(|name| nodes.iter().all(|node| node.row.name != **name))
                 {
-                    return printer.print_line(&format!("Node {name} not found")).map(|()| SLURM_EXIT_ERROR);
+                    return self.report_not_found("Node", name, printer);
                 }
                 nodes.retain(|node| names.is_empty() || names.contains(&node.row.name));
                 let records = self.records(
                     &nodes,
-                    |node| show::node_record(node, &partitions),
+                    |node| scontrol_details::node_record(node, &partitions, self.details > 0),
                     |node| json::site::node(node, &partitions, &cluster),
                 );
                 ("nodes", records, "No nodes in the system")
@@ -330,21 +329,35 @@ impl ScontrolCli {
         };
         match named.filter(|_| records.is_empty()) {
             Some(name) => {
-                let kind =
-                    ["Partition", "License", "Reservation"].into_iter().find(|it| entity[1..3] == it[1..3]);
-                printer
-                    .print_line(&format!("{} {name} not found", kind.unwrap_or_default()))
-                    .map(|()| SLURM_EXIT_ERROR)
+                let kind = match key {
+                    "steps" => "Job step",
+                    "partitions" => "Partition",
+                    "licenses" => "License",
+                    _ => "Reservation",
+                };
+                self.report_not_found(kind, &name, printer)
             }
             None => match records {
                 Records::Json(all) => json::print_list(printer, &cluster, key, all.into_iter()),
-                Records::Text(all) if all.is_empty() => printer.print_line(none).map(|()| 0),
+                Records::Text(all) if all.is_empty() && !self.quiet => printer.print_line(none).map(|()| 0),
                 Records::Text(all) => all
                     .into_iter()
                     .try_for_each(|it| show::print_record(printer, it, self.oneliner))
                     .map(|()| 0),
             },
         }
+    }
+
+    fn report_not_found(
+        &self,
+        kind: &str,
+        name: &str,
+        printer: &mut CommandPrinter<'_>,
+    ) -> Result<u8, CliError> {
+        if !self.quiet {
+            printer.print_line(&format!("{kind} {name} not found"))?;
+        }
+        Ok(SLURM_EXIT_ERROR)
     }
 
     fn records<T>(
@@ -378,12 +391,12 @@ impl ScontrolCli {
         answer.map(|_| 0)
     }
 
-    /// Changes the jobs that are selected by id or by `name=NAME`.
-    fn change_jobs(
+    /// Acts on the jobs that are selected by id or by `name=NAME`.
+    fn operate_on_jobs(
         &self,
         words: &[String],
         printer: &mut CommandPrinter<'_>,
-        change_of: impl Fn(&SlurmJobRow) -> Result<Change, String>,
+        operation: JobOperation<'_>,
     ) -> Result<u8, CliError> {
         if words.iter().all(|word| word.is_empty()) {
             return print_unprefixed_error(printer, "too few arguments: name a job");
@@ -392,39 +405,7 @@ impl ScontrolCli {
         dcrun_run::signals::block_sigterm_inside_job();
         let mut status = 0;
         for word in words.iter().flat_map(|list| filter::split_comma_list(list)) {
-            let (key, value) = word.split_once('=').unwrap_or(("job", word));
-            let (mut selection, mut ids) = (JobDetailFilter::default(), Ok(SlurmJobIdFilter::default()));
-            let value = value.to_owned();
-            match key.to_lowercase().as_str() {
-                "name" | "jobname" => selection.names.push(value.clone()),
-                "job" | "jobid" if SlurmJobSpec::parse(&value).is_some_and(|id| id.step.is_none()) => {
-                    ids = SlurmJobIdFilter::parse([&value])
-                }
-                _ => ids = Err(word),
-            }
-            let errors = match ids {
-                Err(_) => vec![INVALID_JOB_ID_MESSAGE.to_owned()],
-                Ok(ids) => {
-                    let jobs = job::fetch_job_rows(&mut connection, setup.clone(), selection, &ids)?;
-                    match jobs.is_empty() {
-                        false => apply_job_change(&mut connection, &jobs, &ids, &change_of)?,
-                        true if !ids.is_empty()
-                            && job::is_any_job_known(&mut connection, setup.clone(), &ids)? =>
-                        {
-                            vec!["Job has already finished".to_owned()]
-                        }
-                        true => vec![INVALID_JOB_ID_MESSAGE.to_owned()],
-                    }
-                }
-            };
-            for why in errors {
-                // Slurm's phrases begin with a capital, and dc's sentences do not.
-                let is_slurms = why.starts_with(char::is_uppercase);
-                let line = if is_slurms {
-                    format!("{why} for job {value}")
-                } else {
-                    format!("scontrol: error: {why}")
-                };
+            for line in operation.apply(&mut connection, &setup, word)? {
                 status = print_unprefixed_error(printer, &line)?;
             }
         }
@@ -488,72 +469,7 @@ impl ScontrolCli {
             return print_unprefixed_error(printer, "No changes specified");
         }
         let jobs = [jobs];
-        let ended = self.change_jobs(&jobs, printer, |job| {
-            settings.iter().try_fold(Change::default(), |mut change, (key, value)| {
-                // In Slurm a job is held for as long as its priority is 0.
-                if key == "priority" && value == "0" {
-                    return Ok(Change { held: Some(Hold::ByUser), ..change });
-                }
-                if key == "priority" && job.detail.resource_request.waits.held != Hold::No {
-                    change.held = Some(Hold::No);
-                }
-                let value =
-                    if key == "timelimit" { resolve_relative_limit(job, value)? } else { value.clone() };
-                let value = if key == "dependency" && value == "0" { "" } else { &value };
-                change::parse_update_setting(change, &format!("{key}={value}"))
-                    .map_err(|error| error.to_string())
-            })
-        });
+        let ended = self.operate_on_jobs(&jobs, printer, JobOperation::Update(&settings));
         report_outage(ended, printer, |_| (format_unchanged_job_errors(&jobs, ""), SLURM_EXIT_ERROR))
     }
-}
-
-/// Sends the scheduler a change for each job that one scontrol argument selects. Returns the reasons why some were not
-/// changed.
-fn apply_job_change(
-    connection: &mut SchedulerConnection,
-    jobs: &[SlurmJobRow],
-    ids: &SlurmJobIdFilter,
-    change_of: impl Fn(&SlurmJobRow) -> Result<Change, String>,
-) -> Result<Vec<String>, CliError> {
-    let mut errors = Vec::new();
-    for rows in jobs.chunk_by(|a, b| a.detail.id == b.detail.id) {
-        let (job, id) = (&rows[0], rows[0].detail.id);
-        let change = match change_of(job) {
-            Ok(change)
-                if change.held == Some(Hold::No)
-                    && job.detail.resource_request.waits.held == Hold::No
-                    && !rows.iter().any(|row| row.run.cause.starts_with("JobHeld")) =>
-            {
-                continue;
-            }
-            Ok(change) if change.requeue && job.detail.resource_request.is_interactive() => {
-                Err("Only batch jobs are accepted or processed".to_owned())
-            }
-            Ok(change) if change.requeue && rows.iter().all(|row| row.state == PENDING) => {
-                Err("Job is pending execution".to_owned())
-            }
-            Ok(change) if ids.selects_only_some_tasks(id) && change.ranks_max.is_none() => {
-                let tasks = rows.iter().flat_map(|row| &row.run.tasks).flat_map(Array::indices);
-                Ok(Change { tasks: Array::from_indices(tasks.collect()).ok(), ..change })
-            }
-            change => change,
-        };
-        let sent = change.map(|change| {
-            connection.request_text(|request| FromClient::Change {
-                request,
-                jobs: vec![id],
-                change: Box::new(change),
-            })
-        });
-        match sent {
-            Err(why) | Ok(Err(ClusterError::Refused { text: why, .. })) => errors.push(why),
-            Ok(answer) => {
-                let (answer, prefix) = (answer?, format!("job {id}: "));
-                let warnings = answer.lines().filter(|line| line.starts_with(&prefix));
-                warnings.for_each(|line| dc_cli::print_error_line("scontrol", &format!("Warning: {line}")));
-            }
-        }
-    }
-    Ok(errors)
 }

@@ -8,10 +8,11 @@ use super::{SLURM_EXIT_ERROR, SlurmQueryArgs, print_unprefixed_error, report_out
 use clap::Parser;
 use dc_cli::CliError;
 use dc_client::report::{JobEfficiency, MemoryScope};
+use dc_model::JobEndState;
 use dc_model::cluster::MemoryRequest;
-use dc_model::cluster::query::history::{JobHistory, JobOrTask};
+use dc_model::cluster::RunId;
+use dc_model::cluster::query::history::JobHistory;
 use dc_model::format::format_padded_clock;
-use dc_model::{JobEndState, slurm};
 use dcrun_commands::CommandPrinter;
 
 const EXIT_NOT_FOUND: u8 = 2;
@@ -35,11 +36,12 @@ pub(crate) fn run(cli: SeffCli, printer: &mut CommandPrinter<'_>) -> Result<u8, 
 }
 
 fn show(cli: &SeffCli, printer: &mut CommandPrinter<'_>) -> Result<u8, CliError> {
-    let of = SlurmJobSpec::parse(&cli.job).and_then(|spec| match single_task_index(spec.tasks.as_ref()) {
-        None if spec.tasks.is_some() => None,
-        task => Some(JobOrTask { job: spec.job, task }),
-    });
     let (mut connection, setup) = cli.common.connect()?;
+    let spec = SlurmJobSpec::parse(&cli.job).map(|spec| spec.resolved(&mut connection)).transpose()?;
+    let of = spec.and_then(|spec| match single_task_index(spec.tasks.as_ref()) {
+        None if spec.tasks.is_some() => None,
+        task => Some(RunId { job: spec.job, task }),
+    });
     let history = of.map(|of| connection.job_history(of, false)).transpose()?.flatten();
     let Some((of, history)) = of.zip(history) else {
         return print_unprefixed_error(printer, "Job not found.").map(|_| EXIT_NOT_FOUND);
@@ -56,14 +58,14 @@ fn percent(part: u64, whole: u64) -> String {
     format!("{:.2}%", if whole == 0 { 0.0 } else { part as f64 * 100.0 / whole as f64 })
 }
 
-fn report_lines(of: JobOrTask, history: &JobHistory, cluster: &str) -> Vec<String> {
+fn report_lines(of: RunId, history: &JobHistory, cluster: &str) -> Vec<String> {
     let entry = &history.entry;
     let used = JobEfficiency::from_history(history);
     let state = SlurmJobState::from_dc_state(&entry.state, &entry.cause);
     let state = if state == COMPLETING { RUNNING } else { state };
     let cpus = entry.cpu_count().max(1);
     let nodes = entry.nodes.max(1);
-    let mut lines = vec![format!("Job ID: {}", slurm::job_id(of.job, of.task))];
+    let mut lines = vec![format!("Job ID: {}", entry.job_number())];
     lines.extend(of.task.map(|task| format!("Array Job ID: {}_{task}", of.job)));
     let code = state.format_exit_code(entry.status as u8, entry.signal as u8);
     let code = format!(" (exit code {})", code.split(':').next().unwrap_or_default());

@@ -3,12 +3,11 @@
 use super::format::escape_for_terminal;
 use super::job::SlurmJobRow;
 use super::job_fields::{format_job_gres, is_batch_script};
-use super::node_fields::{SinfoNode, SinfoNodeGroup, format_gres, format_load};
+use super::node_fields::{SinfoNode, SinfoNodeGroup, format_free_memory, format_gres, format_load};
 use super::values::{
     self, NULL_TEXT, SlurmSizeUnit, format_date, format_device_tres, format_time_limit, look_up_user, text_or,
 };
 use dc_cli::CliError;
-use dc_model::cluster::query::detail::ClusterInfo;
 use dc_model::cluster::{LicenseRow, MemoryRequest, NodeRow, ReservationRow};
 use dc_model::format::format_padded_clock;
 use dcrun_commands::CommandPrinter;
@@ -90,7 +89,7 @@ pub(crate) fn job_record(job: &SlurmJobRow) -> ScontrolRecord {
     ]);
     lines.extend(optional("Reservation", text('v')));
     lines.extend([
-        format!("OverSubscribe={} Contiguous=0 Licenses={} Network=(null)", text('h'), text('W')),
+        format!("OverSubscribe={} Contiguous={} Licenses={} Network=(null)", text('h'), text('O'), text('W')),
         format!("Command={}", text('o')),
         format!("WorkDir={}", text('Z')),
     ]);
@@ -100,6 +99,9 @@ pub(crate) fn job_record(job: &SlurmJobRow) -> ScontrolRecord {
         format!("StdIn={}", job.stream_path(|files| &files.stdin)),
         format!("StdOut={}", job.stream_path(|files| &files.stdout)),
     ]);
+    if job.nearness().switches_max > 0 {
+        lines.push(format!("Switches={}@{}", job.nearness().switches_max, job.format_switch_wait()));
+    }
     lines.extend(optional("TresPerJob", format_job_gres(job.shape().map(|it| &it.gpus))));
     lines.extend(optional("TresPerNode", text('b')));
     lines.extend(optional("TresPerTask", format_job_gres(job.shape().map(|it| &it.gres_per_task))));
@@ -156,9 +158,10 @@ pub(crate) fn node_record(node: &SinfoNode, partitions: &[SinfoNodeGroup]) -> Sc
         format!("Gres={}", format_gres(&row.resources)),
         format!("NodeAddr={} NodeHostName={name}", node.address()),
         format!(
-            "RealMemory={} AllocMem={} Sockets=1 Boards=1",
+            "RealMemory={} AllocMem={} FreeMem={} Sockets=1 Boards=1",
             row.memory_bytes >> 20,
-            added.memory_used_bytes >> 20
+            added.memory_used_bytes >> 20,
+            format_free_memory(node.free_megabytes())
         ),
         format!(
             "State={} ThreadsPerCore={} TmpDisk=0 Weight={}",
@@ -225,18 +228,6 @@ pub(crate) fn partition_record(partition: &SinfoNodeGroup) -> ScontrolRecord {
             memory_setting(partition.rules.memory_max)
         ),
         format!("TRES={}", partition_tres(partition)),
-    ]
-}
-
-pub(crate) fn config_settings(setup: &ClusterInfo) -> Vec<(&'static str, String)> {
-    vec![
-        ("ClusterName", setup.name.clone()),
-        ("MaxArraySize", setup.tasks_max.to_string()),
-        ("MaxJobCount", setup.jobs_max.to_string()),
-        ("MinJobAge", format!("{} sec", setup.min_job_age_ms / 1000)),
-        ("SchedulerType", "sched/backfill".to_owned()),
-        ("SelectType", "select/cons_tres".to_owned()),
-        ("SlurmdTimeout", format!("{} sec", setup.lease_ms / 1000)),
     ]
 }
 

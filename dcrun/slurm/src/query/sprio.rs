@@ -147,6 +147,7 @@ impl SprioCli {
         let uids = filter::parse_users(self.user.as_deref(), false)?.into_iter().flatten().collect();
         let sort = SlurmSortKeys::parse(self.sort.as_deref().unwrap_or("i"), SPRIO_FIELDS)?;
         let (mut connection, setup) = self.common.connect()?;
+        let ids = ids.resolved(&mut connection)?;
         let mut jobs = job::fetch_job_rows(
             &mut connection,
             setup,

@@ -221,6 +221,7 @@ impl SqueueCli {
         let is_single = ids.job_specs().count() == 1;
         let (mut connection, setup) =
             self.common.connect_within(Some(if is_single { LONG_OUTAGE_TIMEOUT } else { OUTAGE_TIMEOUT }))?;
+        let ids = &ids.resolved(&mut connection)?;
         let nodes = self.selected_nodes(&mut connection)?;
         let selection = JobDetailFilter {
             uids: uids.to_vec(),
@@ -283,6 +284,7 @@ impl SqueueCli {
         let format = self.output_format(STEPS_FORMAT, STEP_FIELDS, "job step")?;
         let sort = SlurmSortKeys::parse(self.sort.as_deref().unwrap_or("P,i"), STEP_FIELDS)?;
         let (mut connection, setup) = self.common.connect_within(Some(LONG_OUTAGE_TIMEOUT))?;
+        let ids = &ids.resolved(&mut connection)?;
         let nodes = self.selected_nodes(&mut connection)?;
         let mut steps = job::fetch_job_steps(&mut connection, ids.job_ids())?;
         steps.retain(|step| {

@@ -1,8 +1,9 @@
 //! `sstat`: lists what the running steps of jobs use.
 
 use super::ids::SlurmJobIdFilter;
-use super::sacct::{SCRIPT_KERNEL, expand_with_steps, fetch_accounted_jobs, fetch_step_entries};
+use super::sacct::{SCRIPT_KERNEL, fetch_accounted_jobs};
 use super::sacct_fields::{SacctRow, format_node_list};
+use super::sacct_runs::StepEntries;
 use super::state::{PENDING, SlurmJobState};
 use super::step_usage::{not_measured, with_usage_fields};
 use super::table::{SlurmTable, SlurmTableField, SlurmTableStyle, field};
@@ -10,9 +11,10 @@ use super::values::SlurmSizeUnit;
 use super::{SLURM_EXIT_ERROR, SlurmQueryArgs, report_outage};
 use clap::Parser;
 use dc_cli::CliError;
+use dc_model::cluster::RunId;
 use dc_model::cluster::query::accounting::NOT_ENDED_MS;
 use dc_model::cluster::query::detail::JobDetailFilter;
-use dc_model::cluster::query::history::{JobOrTask, JobUsageFilter};
+use dc_model::cluster::query::history::JobUsageFilter;
 use dc_model::syntax::escape::escaped;
 use dcrun_commands::CommandPrinter;
 use std::collections::BTreeMap;
@@ -83,6 +85,7 @@ impl SstatCli {
             return Err(CliError::message("You didn't give me any jobs to stat."));
         }
         let (mut connection, setup) = self.common.connect()?;
+        let ids = ids.resolved(&mut connection)?;
         let entries =
             fetch_accounted_jobs(&mut connection, &JobDetailFilter::default(), &ids, (0, NOT_ENDED_MS))?;
         let known: Vec<u64> = entries.iter().map(|it| it.id).collect();
@@ -96,7 +99,7 @@ impl SstatCli {
             }
         }
         jobs.sort_by_key(|job| (job.id, job.single_task_index()));
-        let mut steps = fetch_step_entries(&mut connection, &jobs)?;
+        let mut steps = StepEntries::fetch(&mut connection, &jobs)?;
         let filter = JobUsageFilter { ids: ids.job_ids(), is_detailed: true, ..JobUsageFilter::default() };
         let usage = connection.job_usage(filter)?.into_iter();
         let memory: BTreeMap<_, _> =
@@ -104,7 +107,7 @@ impl SstatCli {
         let mut rows = Vec::new();
         for job in jobs {
             let (id, task) = (job.id, job.single_task_index());
-            let mut own = expand_with_steps(job, steps.remove(&(id, task)).unwrap_or_default());
+            let mut own = steps.expand(job);
             own.retain(|row| {
                 row.entry.ended_ms == NOT_ENDED_MS
                     && row.step.as_ref().is_some_and(|it| ids.accepts_step(id, task, it))
@@ -115,7 +118,7 @@ impl SstatCli {
                 own = own.into_iter().nth(first).into_iter().collect();
             }
             for row in &mut own {
-                row.current_bytes = Some(memory.get(&JobOrTask::of_entry(&row.entry)).copied().unwrap_or(0));
+                row.current_bytes = Some(memory.get(&RunId::of_entry(&row.entry)).copied().unwrap_or(0));
             }
             rows.extend(own);
         }

@@ -1,6 +1,7 @@
 //! Slurm's job states and reasons.
 
 use super::comma_list_items;
+use dc_model::cluster::query::accounting::REQUEUED_STATE;
 use dc_model::cluster::query::detail::{NEVER_SATISFIED_REASON, SUSPENDED_CAUSE};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -34,6 +35,12 @@ pub(crate) const FAILED: SlurmJobState =
 pub(crate) const TIMEOUT: SlurmJobState = define_job_state("TIMEOUT", "TO", &["timeout"], Some("TimeLimit"));
 pub(crate) const OUT_OF_MEMORY: SlurmJobState =
     define_job_state("OUT_OF_MEMORY", "OOM", &["out-of-memory"], Some("OutOfMemory"));
+pub(crate) const NODE_FAIL: SlurmJobState =
+    define_job_state("NODE_FAIL", "NF", &["node-failed"], Some("NodeDown"));
+pub(crate) const PREEMPTED: SlurmJobState = define_job_state("PREEMPTED", "PR", &["preempted"], Some("None"));
+/// Only sacct has this state, for a run that is not the last.
+pub(crate) const REQUEUED: SlurmJobState =
+    define_job_state("REQUEUED", "RQ", &[REQUEUED_STATE], Some("None"));
 
 /// All Slurm job states, including those that no dc job can have, because state filters accept them too.
 const ALL_JOB_STATES: &[SlurmJobState] = &[
@@ -46,12 +53,12 @@ const ALL_JOB_STATES: &[SlurmJobState] = &[
     FAILED,
     TIMEOUT,
     OUT_OF_MEMORY,
-    define_job_state("NODE_FAIL", "NF", &["node-failed"], Some("NodeDown")),
-    define_job_state("PREEMPTED", "PR", &["preempted"], Some("None")),
+    NODE_FAIL,
+    PREEMPTED,
     define_job_state("BOOT_FAIL", "BF", &[], None),
     define_job_state("CONFIGURING", "CF", &[], None),
     define_job_state("DEADLINE", "DL", &[], None),
-    define_job_state("REQUEUED", "RQ", &[], None),
+    REQUEUED,
     define_job_state("REQUEUE_FED", "RF", &[], None),
     define_job_state("REQUEUE_HOLD", "RH", &[], None),
     define_job_state("RESIZING", "RS", &[], None),
@@ -100,8 +107,8 @@ impl SlurmJobState {
     /// Formats the exit code as `STATUS:SIGNAL`.
     pub(crate) fn format_exit_code(self, status: u8, signal: u8) -> String {
         match self {
-            FAILED if signal > 0 => format!("0:{signal}"),
-            FAILED => format!("{status}:0"),
+            FAILED | REQUEUED if signal > 0 => format!("0:{signal}"),
+            FAILED | REQUEUED => format!("{status}:0"),
             // An epilog may ask for the status.
             COMPLETING if status < dc_model::exit::TIME_LIMIT => format!("{status}:0"),
             OUT_OF_MEMORY => "0:125".to_owned(),

@@ -38,6 +38,12 @@ pub(crate) fn exported_environment(
     vars.into_iter().collect()
 }
 
+/// Implements `--get-user-env`: adds the variables of a login that the script would lack.
+pub(crate) fn add_login_variables(vars: &mut Vec<(OsString, OsString)>) {
+    let own = ExportedVariables::from_iter(vars.iter().cloned());
+    vars.extend(login_shell_variables(&own).into_iter().filter(|(name, _)| !own.contains_key(name)));
+}
+
 /// Splits the value of `--export` at the commas outside quotes. The quotes are kept.
 pub(crate) fn split_export_list(list: &str) -> Vec<&str> {
     let mut quote = None;

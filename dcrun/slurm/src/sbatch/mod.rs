@@ -7,13 +7,14 @@ pub(super) mod translate;
 pub(super) mod variables;
 
 use super::SLURM_VERSION;
+use super::given_options::GivenOptions;
 use super::outage::{self, SchedulerOutage};
 use clap::{ArgMatches, Command, CommandFactory, FromArgMatches};
 use dc_cli::CliError;
 use dc_sys::files::escaped;
 use dcrun_commands::batch::script::{BatchScript, DirectivePrefix};
 use dcrun_commands::batch::{DcbatchCli, options, script};
-use dcrun_commands::{CommandPrinter, batch};
+use dcrun_commands::{CommandPrinter, SchedulerArgs, batch};
 use std::ffi::OsString;
 use std::io;
 use std::path::PathBuf;
@@ -43,7 +44,7 @@ pub(super) fn bad_option_error(text: impl std::fmt::Display) -> CliError {
     CliError::WithStatus(EXIT_BAD_OPTION, format!("error: {text}"))
 }
 
-fn sbatch_clap_command() -> Command {
+pub(super) fn sbatch_clap_command() -> Command {
     with_slurm_only_options(DcbatchCli::command().name(COMMAND_NAME).after_help("See dcbatch(1)."))
 }
 
@@ -88,6 +89,7 @@ fn run(output: &mut CommandPrinter<'_>) -> Result<u8, CliError> {
         .chain(typed);
     let matches = parse_sbatch_words(command, words)
         .map_err(|error| bad_option_error(options::clap_error_line(&error)))?;
+    GivenOptions::from_matches(&matches).print_if_verbose(COMMAND_NAME);
     let mut cli = DcbatchCli::from_arg_matches(&matches)?;
     let mut warnings = slurm_only::check_slurm_only_options(&matches, &mut cli.options)?;
     if !matches.contains_id("ignore-pbs") {
@@ -96,9 +98,13 @@ fn run(output: &mut CommandPrinter<'_>) -> Result<u8, CliError> {
     warnings.extend(translate::translate_sbatch_options(&mut cli.options, &script.name)?);
     cli.sched.outage_wait =
         Some(if cli.test_only { outage::LONG_OUTAGE_TIMEOUT } else { outage::OUTAGE_TIMEOUT });
-    let cluster = requested_cluster_name(&matches, &cli)?;
+    let cluster =
+        requested_cluster_name(matches.get_one::<String>("clusters").map(String::as_str), &cli.sched)?;
     let mut vars =
         export::exported_environment(cli.options.export.take().as_deref(), batch::login_environment());
+    if matches.contains_id("get-user-env") {
+        export::add_login_variables(&mut vars);
+    }
     let (name, value) = dc_model::node::gres::GPU_NUMBERS_REQUEST;
     if vars.iter().all(|(exported, _)| exported != name) {
         vars.push((name.into(), value.into()));
@@ -196,11 +202,14 @@ fn check_foreign_directives(script: &BatchScript, is_alone: bool) -> Result<Opti
 }
 
 /// Checks `--clusters`, and returns the cluster's name if that option was given.
-fn requested_cluster_name(matches: &ArgMatches, cli: &DcbatchCli) -> Result<Option<String>, CliError> {
-    let Some(given) = matches.get_one::<String>("clusters").filter(|given| !given.is_empty()) else {
+pub(super) fn requested_cluster_name(
+    given: Option<&str>,
+    sched: &SchedulerArgs,
+) -> Result<Option<String>, CliError> {
+    let Some(given) = given.filter(|given| !given.is_empty()) else {
         return Ok(None);
     };
-    let own = cli.sched.connect()?.cluster_setup(nix::unistd::getuid().as_raw())?.name;
+    let own = sched.connect()?.cluster_setup(nix::unistd::getuid().as_raw())?.name;
     if given.split(',').any(|name| name == own || name == "all") {
         return Ok(Some(own));
     }

@@ -2,7 +2,9 @@
 
 use clap::ArgMatches;
 use dc_model::GresCounts;
+use dc_model::cluster::NearnessRequest;
 use dc_model::node::gres::{GPU_KIND, split_gres_name};
+use dc_model::syntax::timespec;
 use dcrun_commands::batch::options::{BatchOptions, SlurmResourceOptions};
 use dcrun_commands::batch::shape::parse_count_option;
 
@@ -15,11 +17,17 @@ pub(crate) fn apply_resource_options(matches: &ArgMatches, options: &mut BatchOp
         "0" => Ok(false),
         _ => Err(format!("--oom-kill-step={}: wanted 0 or 1", given.escape_debug())),
     });
+    let mut nearness = match value("switches") {
+        Some(given) => parse_switches(&given)?,
+        None => NearnessRequest::default(),
+    };
+    nearness.is_contiguous = matches.contains_id("contiguous");
     options.slurm_only = SlurmResourceOptions {
         mincpus: value("mincpus"),
         uses_min_nodes: matches.contains_id("use-min-nodes"),
         overcommits: matches.contains_id("overcommit"),
         spreads: matches.contains_id("spread-job"),
+        nearness,
         enforces_binding: flags.split(',').any(|flag| flag.eq_ignore_ascii_case("enforce-binding")),
         oom_kill_step: oom_kill_step.transpose()?,
         tres_per_task: value("tres-per-task"),
@@ -41,6 +49,44 @@ pub(crate) fn apply_resource_options(matches: &ArgMatches, options: &mut BatchOp
         Some(given) => apply_tres_per_task(&given, options),
         None => Ok(()),
     }
+}
+
+/// Parses `COUNT[@TIME]`. A count of 0 asks for nothing.
+fn parse_switches(given: &str) -> Result<NearnessRequest, String> {
+    let wrong = |why: &dyn std::fmt::Display| format!("--switches {}: {why}", given.escape_debug());
+    let (count, time) = match given.split_once('@') {
+        Some((count, time)) => (count, Some(time)),
+        None => (given, None),
+    };
+    let switches_max = count.parse().map_err(|_| wrong(&"wanted COUNT or COUNT@TIME, such as 1@10:00"))?;
+    let mut switch_wait_s = None;
+    if let Some(time) = time
+        && !["infinite", "unlimited"].contains(&&*time.to_ascii_lowercase())
+    {
+        switch_wait_s = match timespec::parse(time).map_err(|why| wrong(&why))? {
+            Some(time) => Some(u32::try_from(time.ms / 1000).unwrap_or(u32::MAX)),
+            None => Some(0),
+        };
+    }
+    if switches_max == 0 {
+        return Ok(NearnessRequest::default());
+    }
+    Ok(NearnessRequest { is_contiguous: false, switches_max, switch_wait_s })
+}
+
+/// Returns the values of `--gres-flags` and `--gpu-bind` that dc ignores, written as options.
+pub(crate) fn values_without_effect(matches: &ArgMatches, options: &BatchOptions) -> Vec<String> {
+    let mut unused = Vec::new();
+    for flag in matches.get_one::<String>("gres-flags").into_iter().flat_map(|flags| flags.split(',')) {
+        // dc's default is disable-binding.
+        if !["", "enforce-binding", "disable-binding"].contains(&flag.to_ascii_lowercase().as_str()) {
+            unused.push(format!("--gres-flags={flag}"));
+        }
+    }
+    if matches!(&options.gpu_bind, Some(method) if method.starts_with("verbose")) {
+        unused.push("--gpu-bind=verbose".to_owned());
+    }
+    unused
 }
 
 fn apply_tres_per_task(given: &str, options: &mut BatchOptions) -> Result<(), String> {

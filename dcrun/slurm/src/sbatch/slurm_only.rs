@@ -18,8 +18,8 @@ enum OptionArity {
 enum SbatchOptionSupport {
     /// sbatch implements the option. Holds its help text.
     Implemented(&'static str),
-    /// The option only permits something, or asks for what dc does anyway.
-    AlreadySatisfied,
+    /// The option only permits something, or asks for what dc does anyway. Holds the reason, which is its help text.
+    AlreadySatisfied(&'static str),
     /// The option would only affect the job's speed, placement or priority. It is ignored with a warning.
     Ignored,
     /// The option would change the job's result, so it is an error.
@@ -44,16 +44,20 @@ const SLURM_ONLY_OPTIONS: &[(&str, Option<char>, OptionArity, SbatchOptionSuppor
     ("use-min-nodes", None, NoValue, Implemented("Prefer the fewest nodes of -N MIN-MAX")),
     ("usage", None, NoValue, Implemented("Print the usage")),
     ("version", Some('V'), NoValue, Implemented("Print version")),
-    ("acctg-freq", None, Value, AlreadySatisfied),
-    ("delay-boot", None, Value, AlreadySatisfied),
-    ("get-user-env", None, Optional, AlreadySatisfied),
-    ("stepmgr", None, NoValue, AlreadySatisfied),
-    ("oversubscribe", Some('s'), NoValue, AlreadySatisfied),
-    ("prefer", None, Value, AlreadySatisfied),
-    ("verbose", Some('v'), NoValue, AlreadySatisfied),
-    ("wait-all-nodes", None, Value, AlreadySatisfied),
+    ("verbose", Some('v'), NoValue, Implemented("Print the options that apply")),
+    ("get-user-env", None, Optional, Implemented("Add the variables of a login to the script's")),
+    ("delay-boot", None, Value, AlreadySatisfied("dc reboots no node for a job's features")),
+    ("stepmgr", None, NoValue, AlreadySatisfied("Steps work alike with and without it")),
+    (
+        "oversubscribe",
+        Some('s'),
+        NoValue,
+        AlreadySatisfied("It only permits to share cores, which dc does not"),
+    ),
+    ("wait-all-nodes", None, Value, AlreadySatisfied("A job always starts when all its nodes are up")),
+    ("acctg-freq", None, Value, Ignored),
     ("cluster-constraint", None, Value, Ignored),
-    ("contiguous", None, NoValue, Ignored),
+    ("contiguous", None, NoValue, Implemented("Only nodes whose names follow each other")),
     ("core-spec", Some('S'), Value, Ignored),
     ("cores-per-socket", None, Value, Ignored),
     ("cpu-freq", None, Value, Ignored),
@@ -65,12 +69,13 @@ const SLURM_ONLY_OPTIONS: &[(&str, Option<char>, OptionArity, SbatchOptionSuppor
     ("nice", None, Optional, Ignored),
     ("ntasks-per-socket", None, Value, Ignored),
     ("power", None, Value, Ignored),
+    ("prefer", None, Value, Ignored),
     ("priority", None, Value, Ignored),
     ("profile", None, Value, Ignored),
     ("propagate", None, Optional, Ignored),
     ("segment", None, Value, Ignored),
     ("sockets-per-node", None, Value, Ignored),
-    ("switches", None, Value, Ignored),
+    ("switches", None, Value, Implemented("COUNT[@TIME]: wait up to TIME for nodes on COUNT switches")),
     ("thread-spec", None, Value, Ignored),
     ("tmp", None, Value, Ignored),
     ("batch", None, Value, Refused),
@@ -87,7 +92,11 @@ const SLURM_ONLY_OPTIONS: &[(&str, Option<char>, OptionArity, SbatchOptionSuppor
 pub(crate) fn slurm_only_clap_args() -> impl Iterator<Item = Arg> {
     SLURM_ONLY_OPTIONS.iter().map(|&(name, letter, arity, support)| {
         let arg = Arg::new(name).long(name).short(letter).action(ArgAction::Set);
-        let arg = if let Implemented(help) = support { arg.help(help) } else { arg.hide(true) };
+        let arg = match support {
+            Implemented(help) => arg.help(help),
+            AlreadySatisfied(reason) => arg.help(reason).hide(true),
+            Ignored | Refused => arg.hide(true),
+        };
         // `--stall` would make this abbreviation ambiguous.
         let arg = if name == "stepmgr" { arg.alias("st") } else { arg };
         match arity {
@@ -96,6 +105,20 @@ pub(crate) fn slurm_only_clap_args() -> impl Iterator<Item = Arg> {
             Optional => arg.num_args(0..=1).require_equals(true).default_missing_value(""),
         }
     })
+}
+
+/// Whether the table above has a warning for this option, or the reason why it needs none.
+pub(crate) fn is_ignored_or_satisfied(option: &str) -> bool {
+    SLURM_ONLY_OPTIONS
+        .iter()
+        .any(|(name, .., support)| *name == option && matches!(support, Ignored | AlreadySatisfied(_)))
+}
+
+#[cfg(test)]
+pub(crate) fn is_already_satisfied(option: &str) -> bool {
+    SLURM_ONLY_OPTIONS
+        .iter()
+        .any(|(name, .., support)| *name == option && matches!(support, AlreadySatisfied(_)))
 }
 
 /// Applies the options that only sbatch implements, and rejects the sbatch options that dc does not support. Returns a warning for options
@@ -138,6 +161,8 @@ pub(crate) fn check_slurm_only_options(
             *list = Some(repeated.collect::<Vec<_>>().join(","));
         }
     }
-    let unused = Some(given(Ignored)).filter(|unused| !unused.is_empty());
+    let mut unused = given(Ignored);
+    unused.extend(super::resources::values_without_effect(matches, options));
+    let unused = Some(unused).filter(|unused| !unused.is_empty());
     Ok(unused.map(|unused| format!("without effect in dc: {}", unused.join(", "))).into_iter().collect())
 }

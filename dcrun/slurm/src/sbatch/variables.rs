@@ -30,6 +30,13 @@ pub(crate) fn options_from_environment(var: impl Fn(String) -> Option<OsString>)
             option_words.extend([format!("--{option}").into(), value]);
         }
     }
+    if let Some(mut switches) = var("SBATCH_REQ_SWITCH".to_owned()).filter(|count| !count.is_empty()) {
+        if let Some(time) = var("SBATCH_WAIT4SWITCH".to_owned()).filter(|time| !time.is_empty()) {
+            switches.push("@");
+            switches.push(time);
+        }
+        option_words.extend(["--switches".into(), switches]);
+    }
     let is_on = |value: &str| {
         ["", "yes", "user", "exclusive"].contains(&&*value.to_lowercase())
             || value.parse().is_ok_and(|it: i64| it != 0)

@@ -40,6 +40,13 @@ pub(crate) struct EnclosingJob {
 }
 
 impl EnclosingJob {
+    /// The job's nodes and their CPUs, as `srun --verbose` prints them.
+    pub(crate) fn describe_nodes(&self) -> String {
+        let names = hostlist::compress(self.nodes.iter().map(|node| &node.name));
+        let cpus = slurm::format_per_node_counts(self.nodes.iter().map(|node| node.cpus));
+        format!("nodes({}):`{names}', cpu counts: {cpus}", self.nodes.len())
+    }
+
     /// Reads the enclosing job's nodes, cores and task counts from the environment. The error is a one-line message.
     pub(crate) fn from_env(process_env: &ProcessEnv, rows: &[NodeRow]) -> Result<Self, String> {
         let text = |name: &str| process_env.var(name).and_then(|it| it.to_str());

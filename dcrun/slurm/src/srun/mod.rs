@@ -2,8 +2,9 @@
 
 mod devices;
 mod job;
+pub(super) mod job_options;
 mod multi_prog;
-mod options;
+pub(super) mod options;
 mod plan;
 mod step;
 mod variables;
@@ -14,7 +15,8 @@ use super::sbatch::{bad_option_error, slurm_error};
 use super::{allocation, outage};
 use dc_cli::CliError;
 use dc_client::{ALLOCATION_VARIABLE, ClusterError, SchedulerConnection, SchedulerTarget};
-use dc_model::slurm::{DC_JOB_ID_VARIABLE, job_id, split_job_id};
+use dc_model::cluster::RunId;
+use dc_model::slurm::{DC_JOB_ID_VARIABLE, TASK_NUMBERS, job_id, split_job_id};
 use dcrun_run::backend::cluster;
 use dcrun_run::cli::container::inherited_container;
 use dcrun_run::event_loop::DcrunSession;
@@ -25,11 +27,12 @@ use dcrun_run::signals::SignalReceiver;
 use dcrun_run::ui::console::EventSink;
 use dcrun_run::{pty, request};
 use options::SrunCli;
-use std::os::unix::process::CommandExt;
+use std::ffi::OsString;
 use std::process::ExitCode;
 use std::time::Instant;
 
 const COMMAND_NAME: &str = "srun";
+const ARRAY_VARIABLES: [&str; 2] = ["DC_ARRAY_JOB_ID", "DC_ARRAY_TASK_ID"];
 const MPI_KINDS: [&str; 7] = ["none", "pmi2", "pmix", "pmix_v2", "pmix_v3", "pmix_v4", "pmix_v5"];
 
 pub(crate) fn main() -> ExitCode {
@@ -40,13 +43,7 @@ pub(crate) fn main() -> ExitCode {
 }
 
 fn run() -> Result<u8, CliError> {
-    // Inside a job of a real Slurm, hand over to that Slurm's srun.
-    if dc_cli::slurm::is_in_real_slurm_job()
-        && let Some(real) = dc_cli::slurm::find_real_command(COMMAND_NAME)
-    {
-        let why = std::process::Command::new(&real).args(std::env::args_os().skip(1)).exec();
-        return Err(slurm_error(format!("{}: {why}", real.display())));
-    }
+    command_line::hand_over_to_real_slurm(COMMAND_NAME)?;
     let Some((mut cli, warnings)) =
         options::parse_srun_options(std::env::args_os().skip(1), |name| std::env::var(name).ok())?
     else {
@@ -67,6 +64,8 @@ fn run() -> Result<u8, CliError> {
         }
         _ => {}
     }
+    cli.given.print_if_verbose(COMMAND_NAME);
+    command_line::check_cluster_name(&cli.given)?;
     warnings
         .iter()
         .filter(|_| !cli.quiet)
@@ -77,11 +76,8 @@ fn run() -> Result<u8, CliError> {
     }
     // Checked before the wait for an allocation.
     cli.options.container.resolve(inherited_container(), &process_env.cwd).map_err(slurm_error)?;
-    let own = process_env
-        .var(DC_JOB_ID_VARIABLE)
-        .filter(|_| dc_cli::slurm::is_in_dc_job())
-        .and_then(|id| id.to_str()?.parse().ok());
-    let Some(id) = explicit_job_id(&cli, &process_env)?.or(own) else {
+    let own = number_in(&process_env, DC_JOB_ID_VARIABLE).filter(|_| dc_cli::slurm::is_in_dc_job());
+    let Some(mut id) = explicit_job_id(&cli, &process_env)?.or(own) else {
         if process_env.var(ALLOCATION_VARIABLE).is_some() && process_env.var(DC_JOB_ID_VARIABLE).is_none() {
             return Err(slurm_error(
                 "this script has no SLURM_JOB_ID: submit it again, to an upgraded scheduler",
@@ -97,7 +93,9 @@ fn run() -> Result<u8, CliError> {
         )?;
         allocation::enter_job_environment(&mut process_env, &allocation.variables);
         let ended = run_step(cli, allocation.id, &process_env, signals);
-        allocation.release(matches!(ended, Ok(0)));
+        let exited = dc_model::Outcome::Exited(*ended.as_ref().unwrap_or(&1));
+        // srun passes on the signal that has killed a task as a shell does.
+        allocation.release(exited.signal().map_or(exited, dc_model::Outcome::Signalled));
         return ended;
     };
     let options = &cli.options;
@@ -105,7 +103,8 @@ fn run() -> Result<u8, CliError> {
         return Err(unsupported_error("-d, --begin or --hold for a step"));
     }
     // Programs such as Snakemake remove most of Slurm's variables before they call srun.
-    let is_described = job::JOB_NODE_VARIABLES.iter().all(|name| process_env.var(name).is_some());
+    let is_described = job::JOB_NODE_VARIABLES.iter().all(|name| process_env.var(name).is_some())
+        && !TASK_NUMBERS.contains(&script_of(id, &process_env).job);
     if Some(id) != own || !is_described {
         let variables = allocation::fetch_job_variables(
             &allocation::find_scheduler_for_allocation(&process_env, None)?,
@@ -119,15 +118,38 @@ fn run() -> Result<u8, CliError> {
             ))
         })?;
         if Some(id) == own {
-            process_env.vars.retain(|(name, _)| !job::JOB_NODE_VARIABLES.iter().any(|it| name == it));
-            process_env.vars.extend(
-                variables.into_iter().filter(|(name, _)| job::JOB_NODE_VARIABLES.iter().any(|it| name == it)),
-            );
+            let is_needed = |name: &OsString| {
+                job::JOB_NODE_VARIABLES.iter().chain(&ARRAY_VARIABLES).any(|needed| name == needed)
+            };
+            process_env.vars.retain(|(name, _)| !is_needed(name));
+            process_env.vars.extend(variables.into_iter().filter(|(name, _)| is_needed(name)));
         } else {
             allocation::enter_job_environment(&mut process_env, &variables);
+            id = number_in(&process_env, DC_JOB_ID_VARIABLE).unwrap_or(id);
         }
     }
+    allocation::refuse_restart_files(&cli.options)?;
+    let job_variable = |name: &str| Some(process_env.var(name)?.to_str()?.to_owned());
+    if let Some(text) = job_options::job_options_warning(&cli.given, job_variable).filter(|_| !cli.quiet) {
+        messages::print_message(&format!("Warning: {text}"));
+    }
     run_step(cli, id, &process_env, signals)
+}
+
+fn number_in<T: std::str::FromStr>(process_env: &ProcessEnv, variable: &str) -> Option<T> {
+    process_env.var(variable)?.to_str()?.parse().ok()
+}
+
+/// The script or task whose `SLURM_JOB_ID` is `id`, and whose variables `process_env` has.
+fn script_of(id: u64, process_env: &ProcessEnv) -> RunId {
+    let (job, task) = split_job_id(id);
+    let [array_variable, index_variable] = ARRAY_VARIABLES;
+    match number_in(process_env, array_variable) {
+        Some(array) if array == id || TASK_NUMBERS.contains(&id) => {
+            RunId::new(array, number_in(process_env, index_variable))
+        }
+        _ => RunId::new(job, task),
+    }
 }
 
 /// Returns the job id from `--jobid`, or from a `SLURM_JOB_ID` that the user has set.
@@ -173,8 +195,8 @@ fn run_step(
     process_env: &ProcessEnv,
     signals: SignalReceiver,
 ) -> Result<u8, CliError> {
-    allocation::refuse_restart_files(&cli.options)?;
-    let target = allocation::find_scheduler_for_allocation(process_env, Some(split_job_id(id).0))?;
+    let target =
+        allocation::find_scheduler_for_allocation(process_env, Some(script_of(id, process_env).job))?;
     exclude_nodes_lacking_features(&mut cli, &target, process_env, &signals)?;
     let (label, unbuffered, time) = (cli.label, cli.unbuffered, cli.options.time.clone());
     let run_options = request::parse_run_options(

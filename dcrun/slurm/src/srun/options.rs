@@ -1,8 +1,9 @@
 //! srun's command line: the options of a job, those of a step, and the variables that stand for some of them.
 
 use super::super::command_line;
+use super::super::given_options::GivenOptions;
 use super::super::x11::X11Nodes;
-use clap::{Arg, ArgAction, CommandFactory, FromArgMatches, Parser};
+use clap::{Arg, Command, CommandFactory, FromArgMatches, Parser};
 use dc_cli::CliError;
 use dcrun_commands::batch::options::BatchOptions;
 use std::ffi::OsString;
@@ -60,6 +61,12 @@ pub(crate) struct SrunCli {
     /// The tasks are the daemons of an mpirun
     #[arg(long)]
     pub external_launcher: bool,
+    /// Pass a single Ctrl-C on to the tasks
+    #[arg(short = 'X', long)]
+    pub disable_status: bool,
+    /// Stop the step at the first Ctrl-C
+    #[arg(long)]
+    pub quit_on_interrupt: bool,
     /// The digit of `-K0`.
     #[arg(short = '0', hide = true)]
     pub zero: bool,
@@ -74,20 +81,16 @@ pub(crate) struct SrunCli {
     pub quiet: bool,
     #[arg(skip)]
     pub x11_nodes: Option<X11Nodes>,
+    #[arg(skip)]
+    pub given: GivenOptions,
     /// The program, and its arguments
     #[arg(value_name = "COMMAND", trailing_var_arg = true)]
     pub command: Vec<OsString>,
 }
 
-/// The srun options that only tune Slurm's internals and are ignored, each as its name, its letter, and whether it
-/// takes a value.
-const IGNORED_OPTIONS: [(&str, Option<char>, bool); 5] = [
-    ("disable-status", Some('X'), false),
-    ("msg-timeout", None, true),
-    ("quit-on-interrupt", None, false),
-    ("slurmd-debug", None, true),
-    ("threads", Some('T'), true),
-];
+/// The srun options that only tune Slurm's internals and are ignored with a warning, each with its letter.
+const IGNORED_OPTIONS: [(&str, Option<char>); 3] =
+    [("msg-timeout", None), ("slurmd-debug", None), ("threads", Some('T'))];
 const UNSUPPORTED_OPTIONS: [&str; 9] = [
     "bcast",
     "compress",
@@ -102,7 +105,7 @@ const UNSUPPORTED_OPTIONS: [&str; 9] = [
 
 /// The environment variables that set the value of an srun option, each with that option. Those for the job's tasks and
 /// nodes are read in `job.rs`.
-const OPTION_VARIABLES: [(&str, &str); 15] = [
+const OPTION_VARIABLES: [(&str, &str); 18] = [
     ("SLURM_CONTAINER", "container"),
     ("SLURM_CPU_BIND", "cpu-bind"),
     ("SLURM_DISTRIBUTION", "distribution"),
@@ -114,23 +117,28 @@ const OPTION_VARIABLES: [(&str, &str); 15] = [
     ("SLURM_NTASKS_PER_GPU", "ntasks-per-gpu"),
     ("SLURM_OOM_KILL_STEP", "oom-kill-step"),
     ("SLURM_OPEN_MODE", "open-mode"),
+    ("SLURM_STDERRMODE", "error"),
+    ("SLURM_STDINMODE", "input"),
+    ("SLURM_STDOUTMODE", "output"),
     ("SLURM_THREADS_PER_CORE", "threads-per-core"),
     ("SLURM_WAIT", "wait"),
     ("SRUN_CPUS_PER_TASK", "cpus-per-task"),
     ("SRUN_EXPORT_ENV", "export"),
 ];
 /// The environment variables that set an srun option only when srun creates a new job, each with that option.
-const NEW_JOB_VARIABLES: [(&str, &str); 8] = [
+const NEW_JOB_VARIABLES: [(&str, &str); 9] = [
     ("SLURM_ACCOUNT", "account"),
     ("SLURM_CONSTRAINT", "constraint"),
     ("SLURM_NNODES", "nodes"),
+    ("SLURM_NPROCS", "ntasks"),
     ("SLURM_NTASKS", "ntasks"),
     ("SLURM_PARTITION", "partition"),
     ("SLURM_QOS", "qos"),
     ("SLURM_RESERVATION", "reservation"),
     ("SLURM_TIMELIMIT", "time"),
 ];
-const FLAG_VARIABLES: [(&str, &str); 6] = [
+const FLAG_VARIABLES: [(&str, &str); 7] = [
+    ("SLURM_DISABLE_STATUS", "disable-status"),
     ("SLURM_EXACT", "exact"),
     ("SLURM_LABELIO", "label"),
     ("SLURM_NO_KILL", "no-kill"),
@@ -138,6 +146,20 @@ const FLAG_VARIABLES: [(&str, &str); 6] = [
     ("SLURM_OVERLAP", "overlap"),
     ("SLURM_UNBUFFEREDIO", "unbuffered"),
 ];
+
+/// Whether srun takes an option from this environment variable.
+pub(crate) fn is_option_variable(name: &str) -> bool {
+    let mut all = OPTION_VARIABLES.iter().chain(&NEW_JOB_VARIABLES).chain(&FLAG_VARIABLES);
+    all.any(|(variable, _)| *variable == name)
+}
+
+/// srun's own options, without those that it shares only with sbatch.
+pub(crate) fn srun_clap_command() -> Command {
+    let hidden = |name: &'static str| Arg::new(name).long(name).hide(true);
+    SrunCli::command()
+        .args(IGNORED_OPTIONS.map(|(name, letter)| hidden(name).short(letter)))
+        .args(UNSUPPORTED_OPTIONS.map(|name| hidden(name).num_args(0..=1).require_equals(true)))
+}
 
 /// Parses srun's options from its environment variables and then its command line. Returns the options and warnings, or
 /// `None` after printing help or the version.
@@ -151,13 +173,10 @@ pub(crate) fn parse_srun_options(
         .filter_map(|(name, option)| Some(format!("--{option}={}", var(name).filter(|it| !it.is_empty())?)));
     let flags = FLAG_VARIABLES.iter().filter(|(name, _)| var(name).is_some_and(|value| value != "0"));
     let words = values.chain(flags.map(|(_, option)| format!("--{option}"))).map(OsString::from).chain(typed);
-    let hidden = |name: &'static str| Arg::new(name).long(name).hide(true);
-    let command = SrunCli::command()
-        .args(IGNORED_OPTIONS.map(|(name, letter, has_value)| {
-            hidden(name).short(letter).action(if has_value { ArgAction::Set } else { ArgAction::SetTrue })
-        }))
-        .args(UNSUPPORTED_OPTIONS.map(|name| hidden(name).num_args(0..=1).require_equals(true)));
-    let Some(mut matches) = command_line::parse_command_line(command, words)? else { return Ok(None) };
+    let Some(mut matches) = command_line::parse_command_line(srun_clap_command(), words)? else {
+        return Ok(None);
+    };
+    let given = GivenOptions::from_matches(&matches);
     if let Some(option) = UNSUPPORTED_OPTIONS.iter().find(|name| matches.contains_id(name)) {
         return Err(command_line::unsupported_error(&format!("--{option}")));
     }
@@ -169,7 +188,9 @@ pub(crate) fn parse_srun_options(
         quiet: matches.contains_id("quiet"),
         ..SrunCli::from_arg_matches(&matches)?
     };
-    let warnings = command_line::check_options(&matches, &mut cli.options)?;
+    let mut warnings = command_line::check_options(&matches, &mut cli.options)?;
+    warnings.extend(given.warn_about(&IGNORED_OPTIONS.map(|(name, _)| name)));
+    cli.given = given;
     if let Some((given, size)) =
         cli.options.distribution.as_mut().filter(|it| *it == "plane").zip(var("SLURM_DIST_PLANESIZE"))
     {

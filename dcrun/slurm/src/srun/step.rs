@@ -11,7 +11,6 @@ use dc_cli::CliError;
 use dc_model::CpuBind;
 use dc_model::cluster::{NodeRow, StepLayout, StepRequest};
 use dc_model::job::{FailurePolicy, JobOptions, NodeMpiHint, OutputTarget, StdinOption, StreamOptions};
-use dc_model::slurm::split_job_id;
 use dc_model::syntax::pattern::FilePattern;
 use dc_sys::files::escaped;
 use dcrun_run::cli::container::inherited_container;
@@ -21,7 +20,7 @@ use dcrun_run::prepare::step::SrunStepRequest;
 use dcrun_run::prepare::{ProcessEnv, step};
 use dcrun_run::pty;
 use dcrun_run::request::{RunOptions, Verbosity};
-use dcrun_run::ui::reporter::{SrunStepOptions, TaskFailurePolicy};
+use dcrun_run::ui::reporter::{CtrlCPolicy, SrunStepOptions, TaskFailurePolicy};
 use nix::unistd::{getpgrp, tcgetpgrp};
 use std::ffi::OsString;
 use std::io::{self, IsTerminal};
@@ -46,6 +45,10 @@ pub(crate) fn build_step_job(
         (cli.whole, cli.overlap, cli.label, cli.cpu_bind) = (true, true, false, None);
     }
     let job = EnclosingJob::from_env(process_env, rows).map_err(CliError::message)?;
+    let is_verbose = cli.given.has("verbose");
+    if is_verbose {
+        messages::print_message(&format!("jobid {id}: {}", job.describe_nodes()));
+    }
     devices::apply_per_gpu_counts(&mut cli, &job).map_err(CliError::message)?;
     devices::inherit_gpu_request(&mut cli, &job).map_err(CliError::message)?;
     let plan = SrunStepPlan::new(&cli, &job)
@@ -55,7 +58,7 @@ pub(crate) fn build_step_job(
         .filter(|_| !cli.quiet)
         .for_each(|text| messages::print_message(&format!("Warning: {text}")));
     let mut step_request = StepRequest {
-        task: split_job_id(id).1,
+        task: super::script_of(id, process_env).task,
         overlaps: cli.overlap,
         plane: plan.plane,
         ..StepRequest::default()
@@ -141,6 +144,14 @@ pub(crate) fn build_step_job(
         wait_ns: cli.wait.filter(|seconds| *seconds > 0).map(|seconds| u64::from(seconds) * SECOND_NS),
         immediate_ns: cli.immediate.map(|seconds| u64::from(seconds.max(1)) * SECOND_NS),
         is_quiet: cli.quiet,
+        is_verbose,
+        on_ctrl_c: if cli.quit_on_interrupt {
+            CtrlCPolicy::Stop
+        } else if cli.disable_status {
+            CtrlCPolicy::Forward
+        } else {
+            CtrlCPolicy::PrintStatus
+        },
         no_kill: cli.options.no_kill == Some(true),
         x11,
     });
@@ -158,7 +169,8 @@ pub(crate) fn build_step_job(
 }
 
 fn stream_options(cli: &SrunCli, id: u64, process_env: &ProcessEnv) -> Result<StreamOptions, CliError> {
-    let (options, (job, task)) = (&cli.options, split_job_id(id));
+    let options = &cli.options;
+    let script = super::script_of(id, process_env);
     let of_job = process_env.var("SLURM_JOB_NAME").unwrap_or_default().to_string_lossy();
     let name = options.job_name.as_deref().unwrap_or(&of_job);
     let file = |option: &str, given: &str| {
@@ -167,7 +179,7 @@ fn stream_options(cli: &SrunCli, id: u64, process_env: &ProcessEnv) -> Result<St
             if given.contains('\\') { given.replace('\\', "").replace('%', "%%") } else { given.to_owned() };
         let pattern = FilePattern::parse(text.as_bytes())
             .map_err(|why| slurm_error(format!("{option} {}: {why}", escaped(given))))?;
-        Ok::<_, CliError>(pattern.for_script_step(job, task, name))
+        Ok::<_, CliError>(pattern.for_script_step(id, script, name))
     };
     let output = |option: &str, given: &str| match given {
         "all" | "-" => Ok(None),

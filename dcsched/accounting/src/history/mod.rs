@@ -4,7 +4,8 @@
 pub mod table;
 
 use crate::record::HistoryRecord;
-use dc_model::cluster::query::history::{JobHistoryRecords, JobOrTask};
+use dc_model::cluster::RunId;
+use dc_model::cluster::query::history::JobHistoryRecords;
 use dc_model::codec::{ByteWriter, NotEncoded};
 use dc_model::stored::StoredFormat;
 use dc_model::usage::{UsageSeries, UsageTotals};
@@ -39,9 +40,9 @@ impl StoredHistory {
 /// What the leader alone knows at the end of a job or task.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct HistoryClosing {
-    pub of: JobOrTask,
+    pub of: RunId,
     /// The script or task whose step the job is.
-    pub parent: Option<JobOrTask>,
+    pub parent: Option<RunId>,
     pub cause: String,
     pub totals: UsageTotals,
     pub series: UsageSeries,
@@ -75,22 +76,22 @@ pub struct SubmittedJob {
 
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct JobHistories {
-    pub(crate) usage: BTreeMap<JobOrTask, RecordedUsage>,
+    pub(crate) usage: BTreeMap<RunId, RecordedUsage>,
     decisions: BTreeMap<u64, DecisionLog>,
-    unwritten: BTreeMap<JobOrTask, Arc<StoredHistory>>,
+    unwritten: BTreeMap<RunId, Arc<StoredHistory>>,
     unwritten_bytes: u64,
     /// Lives only until the next decision, so snapshots omit it.
     closing: Option<Box<HistoryClosing>>,
 }
 
 /// A task and its array, or a job alone.
-pub(crate) fn with_array(of: JobOrTask) -> impl Iterator<Item = JobOrTask> + Clone {
-    [of].into_iter().chain(of.task.map(|_| JobOrTask::whole(of.job)))
+pub(crate) fn with_array(of: RunId) -> impl Iterator<Item = RunId> + Clone {
+    [of].into_iter().chain(of.task.map(|_| RunId::of_job(of.job)))
 }
 
 /// The keys of a job and all its tasks.
-pub(crate) fn with_tasks(job: u64) -> std::ops::RangeInclusive<JobOrTask> {
-    JobOrTask::whole(job)..=JobOrTask { job, task: Some(u32::MAX) }
+pub(crate) fn with_tasks(job: u64) -> std::ops::RangeInclusive<RunId> {
+    RunId::of_job(job)..=RunId { job, task: Some(u32::MAX) }
 }
 
 impl JobHistories {
@@ -169,23 +170,23 @@ impl JobHistories {
     }
 
     /// Drops a history that the database has.
-    pub fn on_written(&mut self, of: JobOrTask) {
+    pub fn on_written(&mut self, of: RunId) {
         let freed = self.unwritten.remove(&of).map_or(0, |it| it.estimated_bytes());
         self.unwritten_bytes = self.unwritten_bytes.saturating_sub(freed);
     }
 
     #[must_use]
-    pub fn unwritten(&self, of: JobOrTask) -> Option<Arc<StoredHistory>> {
+    pub fn unwritten(&self, of: RunId) -> Option<Arc<StoredHistory>> {
         self.unwritten.get(&of).cloned()
     }
 
     #[must_use]
-    pub fn recorded_usage(&self, of: JobOrTask) -> Option<&RecordedUsage> {
+    pub fn recorded_usage(&self, of: RunId) -> Option<&RecordedUsage> {
         self.usage.get(&of)
     }
 
     /// Drops the usage of a task that has ended without a history of its own.
-    pub fn forget_usage(&mut self, of: JobOrTask) {
+    pub fn forget_usage(&mut self, of: RunId) {
         self.usage.remove(&of);
     }
 

@@ -2,7 +2,8 @@
 //! oldest are found by their distance from the newest.
 
 use super::StoredHistory;
-use dc_model::cluster::query::history::JobOrTask;
+
+use dc_model::cluster::RunId;
 use dc_model::codec::ByteLayout;
 use dc_model::stored::StoredFormat;
 use rusqlite::{Connection, OptionalExtension, params};
@@ -18,7 +19,7 @@ const ROW_OVERHEAD_BYTES: i64 = 48;
 /// Histories to be written, and the room that all may take.
 #[derive(Clone, Default, Debug)]
 pub struct HistoryBatch {
-    pub histories: Vec<(JobOrTask, Arc<StoredHistory>)>,
+    pub histories: Vec<(RunId, Arc<StoredHistory>)>,
     pub table_bytes_max: u64,
 }
 
@@ -41,7 +42,7 @@ pub(crate) fn write(connection: &Connection, batch: &HistoryBatch) -> rusqlite::
 }
 
 /// `None` also for a history that cannot be decoded: the job's accounting entry is still of use.
-pub(crate) fn read(connection: &Connection, of: JobOrTask) -> rusqlite::Result<Option<StoredHistory>> {
+pub(crate) fn read(connection: &Connection, of: RunId) -> rusqlite::Result<Option<StoredHistory>> {
     if !connection.table_exists(None, "history")? {
         return Ok(None);
     }

@@ -8,14 +8,14 @@ fn decide(histories: &mut JobHistories, job: u64, record: &Record) {
     histories.on_decision(job, record, |_| (5, vec![0; 1000]), submitted);
 }
 
-fn announce_end(histories: &mut JobHistories, of: JobOrTask) {
+fn announce_end(histories: &mut JobHistories, of: RunId) {
     let closing = HistoryClosing { of, cause: "why".to_owned(), ..HistoryClosing::default() };
     histories.on_history_record(HistoryRecord::Closing(Box::new(closing)));
 }
 
 #[test]
 fn history_is_closed_by_its_decision_and_bounded() {
-    let (mut histories, job) = (JobHistories::default(), JobOrTask::whole(3));
+    let (mut histories, job) = (JobHistories::default(), RunId::of_job(3));
     let granted = Record::Granted { subtask: SubtaskId(0), attempt: Attempt(1) };
     decide(&mut histories, 3, &Record::Epoch { epoch: 1 });
     // A crash has cut the journal before the job's end.
@@ -36,13 +36,13 @@ fn history_is_closed_by_its_decision_and_bounded() {
 #[test]
 fn table_drops_the_oldest_histories() {
     let database = rusqlite::Connection::open_in_memory().unwrap();
-    assert_eq!(table::read(&database, JobOrTask::whole(1)), Ok(None));
+    assert_eq!(table::read(&database, RunId::of_job(1)), Ok(None));
     let history = |id: u64| StoredHistory { cause: format!("{id:900}"), ..StoredHistory::default() };
     for first in (0..100).step_by(10) {
-        let histories = (first..first + 10).map(|id| (JobOrTask::whole(id), Arc::new(history(id)))).collect();
+        let histories = (first..first + 10).map(|id| (RunId::of_job(id), Arc::new(history(id)))).collect();
         table::write(&database, &HistoryBatch { histories, table_bytes_max: 25_000 }).unwrap();
     }
-    let is_kept = |id: &u64| table::read(&database, JobOrTask::whole(*id)).unwrap() == Some(history(*id));
+    let is_kept = |id: &u64| table::read(&database, RunId::of_job(*id)).unwrap() == Some(history(*id));
     assert_eq!((0..100).filter(is_kept).collect::<Vec<_>>(), (76..100).collect::<Vec<_>>());
 }
 

@@ -24,6 +24,8 @@ pub struct ClusterConfig {
     pub ended_bytes_max: u64,
     /// How long an ended job is remembered, in ns.
     pub ended_retention_ns: u64,
+    /// How long a script that has ended can be requeued, in ns.
+    pub min_job_age_ns: u64,
     /// Maximum number of unfinished jobs.
     pub jobs_max: usize,
     /// Number of pending jobs that are decoded before there are cores for them.
@@ -48,6 +50,7 @@ impl Default for ClusterConfig {
             ended_jobs_max: 10_000,
             ended_bytes_max: 64 << 20,
             ended_retention_ns: 3600 * SECOND,
+            min_job_age_ns: 0,
             jobs_max: 1_000_000,
             decode_ahead_jobs: 64,
             allows_mpi_gather: true,

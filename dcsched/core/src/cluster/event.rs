@@ -236,6 +236,11 @@ pub enum ClusterEvent {
         /// 0 when all merged files are in place.
         status: u8,
     },
+    /// The command of an srun or salloc has failed in this way, which becomes the outcome of its job.
+    CommandFailed {
+        job: JobId,
+        outcome: dc_model::Outcome,
+    },
     /// Drain a node, so that nothing new starts there, or resume it.
     Drain {
         node: NodeId,
@@ -378,6 +383,12 @@ pub enum ClusterAction {
         node: NodeId,
         job: JobUuid,
         is_suspended: bool,
+    },
+    /// Tells a task's starter the task's time limit, and whether it is suspended.
+    UpdateTask {
+        node: NodeId,
+        job: JobUuid,
+        order: dc_model::wire::TaskOrder,
     },
     Reboot {
         node: NodeId,

@@ -13,12 +13,14 @@ mod control;
 mod event;
 mod jobs;
 mod moves;
+mod nearness;
 mod nodes;
 mod occupancy;
 mod power;
 mod preemption;
 mod priority;
 mod query;
+mod refusal;
 mod request;
 #[cfg(test)]
 mod run_tests;
@@ -42,6 +44,7 @@ pub use event::{
     is_large_job,
 };
 pub use jobs::ended::ShortenRecordFn;
+pub use nearness::SiteSwitch;
 pub use nodes::duplicate::DuplicateNode;
 pub use power::{PowerRules, ProviderCommand};
 pub use priority::budgets::BudgetPeriodStart;
@@ -54,13 +57,15 @@ pub use priority::qos::QosPolicy;
 pub use query::Status;
 pub use query::status::PendingReason;
 pub use query::view::{JobView, NodeView};
+pub use refusal::Refusal;
 pub use scheduling::features::NodeFeatures;
 pub use scheduling::forecast::ForecastStart;
 pub use scheduling::licenses::SiteLicense;
 pub use scheduling::operator_reservations::OperatorReservation;
 pub use shape::{ArrayTaskNeed, ShapeRules};
 pub use state::durable::ClusterReplayError;
-pub use state::incidents::{PreemptionHistory, ScriptInterruption};
+pub use state::incidents::PreemptionHistory;
+pub use state::interruptions::ScriptInterruption;
 pub use state::script_steps::ScriptStepHistory;
 pub use tables::{Admission, Allocations, FailedLookup, Jobs, Nodes, Placement, Queues, SiteRules};
 
@@ -70,7 +75,7 @@ use allocations::allocation::{self, STOPPED_BY_SIGTERM};
 use dc_job::job::{JobAction, JobEvent, JobSpec};
 use dc_model::Tick;
 use dc_model::cluster::{ClusterRecord, ResourceRequest};
-use jobs::{deadlines, ended, file_protection, starters};
+use jobs::{deadlines, ended, file_protection, interactive, starters};
 use moves::gaps;
 use nodes::{duplicate, lease, outage};
 use occupancy::end;
@@ -130,6 +135,7 @@ impl Cluster {
         record: &ClusterRecord,
         spec: impl FnOnce(&ResourceRequest, &[u8]) -> Option<JobSpec>,
     ) -> Result<(), ClusterReplayError> {
+        self.tables.queue_index.node_map.take();
         self.tables.durable.apply_record(record, spec)
     }
 
@@ -295,6 +301,9 @@ impl Cluster {
             ClusterEvent::MergeEnded { job, status } => {
                 self.step_job(now, job, JobEvent::MergeEnded { status }, out);
             }
+            ClusterEvent::CommandFailed { job, outcome } => {
+                interactive::on_command_failed(&mut self.tables, job, outcome)
+            }
             ClusterEvent::Drain { node, drain, reason } => {
                 let requests = submit::on_drain(&mut self.tables, node, drain, reason, out);
                 self.perform(now, requests, out);
@@ -337,6 +346,9 @@ impl Cluster {
         let tables = &self.tables;
         let first_end = tables.jobs.ended.first();
         let mut expiry = first_end.map(|(since, _)| since.saturating_add(tables.config.ended_retention_ns));
+        if let Some((since, _)) = tables.jobs.requeueable.first() {
+            expiry = expiry.min(Some(since.saturating_add(tables.config.min_job_age_ns)));
+        }
         let mut start_time = self.dependencies.next_start_time();
         if (expiry.is_some() || start_time.is_some()) && tables.jobs().is_outage_length_estimated() {
             expiry = None;

@@ -3,7 +3,7 @@
 
 use super::admission::submit;
 use super::allocations::allocation;
-use super::control::down;
+use super::control::{down, tasks};
 use super::preemption::claims::{self, VictimCause};
 use super::preemption::{preemptor, stop_notes};
 use super::{Cluster, ClusterAction, JobId, NodeId, ProviderCommand, Target, moves};
@@ -41,13 +41,19 @@ pub(crate) enum Request {
         job: JobId,
         change: Box<Change>,
     },
-    EndSuspension(JobId),
+    SuspendTasks {
+        job: JobId,
+        subtasks: Vec<SubtaskId>,
+    },
+    EndSuspension(Target),
     RecordJobStart(JobId),
     RecordSuccessfulStart(JobId),
     UpdateTimeLimit(JobId),
     HoldBackIfWaiting(JobId),
     RecheckHeldJob(JobId),
     RecheckBlockedTasks(JobId),
+    /// Any later end of the running attempt of a script or task counts as a stop.
+    RecordStopKnown(Target),
     FreeAllocation {
         job: JobId,
         reason: StopReason,
@@ -126,7 +132,11 @@ impl Cluster {
                 self.resolve_dependencies(now, out);
             }
             Request::ChangeJob { job, change } => self.commit_change(now, job, change, out),
-            Request::EndSuspension(job) => self.end_suspension(now, job, out),
+            Request::SuspendTasks { job, subtasks } => {
+                let requests = tasks::suspend_tasks(&mut self.tables, now, job, subtasks, out);
+                self.perform(now, requests, out);
+            }
+            Request::EndSuspension(key) => self.end_suspension(now, key, out),
             Request::RecordJobStart(job) => self.record_job_start(now, job, out),
             Request::RecordSuccessfulStart(job) => {
                 preemptor::record_successful_start(&mut self.tables, now, job)
@@ -134,6 +144,14 @@ impl Cluster {
             Request::UpdateTimeLimit(job) => self.tables.set_time_limit_deadline(now, job),
             Request::HoldBackIfWaiting(job) => _ = self.hold_back_if_waiting(job),
             Request::RecheckHeldJob(job) => self.dependencies.recheck_held_job(&self.tables, job),
+            Request::RecordStopKnown(Target { job, subtask }) => {
+                crate::cluster::preemption::stop_notes::record_stop_known(
+                    &mut self.tables,
+                    job,
+                    subtask,
+                    out,
+                );
+            }
             Request::RecheckBlockedTasks(job) => self.dependencies.track_aftercorr(&self.tables, job),
             Request::FreeAllocation { job, reason } => {
                 let requests = allocation::free_allocation(&mut self.tables, job, reason, out);
@@ -143,9 +161,9 @@ impl Cluster {
                 allocation::maybe_end_allocation(&mut self.tables, job, out)
             }
             Request::AddVictim { key, nodes, cause, grace_end } => {
-                if key.subtask.is_none() && !self.preemption.victims().contains_key(&key) {
+                if !self.preemption.victims().contains_key(&key) {
                     // Suspended processes could not save.
-                    self.end_suspension(now, key.job, out);
+                    self.end_suspension(now, key, out);
                 }
                 self.preemption.add_victim(&mut self.tables.effects(out), key, nodes, cause, grace_end);
             }

@@ -36,27 +36,47 @@ pub struct ProviderNodeDemand {
     pub time_ns: u64,
 }
 
+/// Why a provider's nodes cannot run a job.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum ProviderMisfit {
+    Cores,
+    Memory,
+    Time,
+    Nodes,
+}
+
+impl std::fmt::Display for ProviderMisfit {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(match self {
+            Self::Cores => "its nodes have too few cores",
+            Self::Memory => "its nodes have too little memory",
+            Self::Time => "its nodes end before the job's time limit",
+            Self::Nodes => "the job needs more nodes at once than it may have",
+        })
+    }
+}
+
 impl ProviderRules {
     /// # Errors
     /// The reason why the provider's nodes cannot run the job.
-    pub fn nodes_for_demand(&self, demand: &ProviderJobDemand) -> Result<ProviderNodeDemand, &'static str> {
+    pub fn nodes_for_demand(&self, demand: &ProviderJobDemand) -> Result<ProviderNodeDemand, ProviderMisfit> {
         let by_cores = u64::from(self.cores / demand.cores.max(1));
         let by_memory = self.memory_bytes.checked_div(demand.mem_bytes).unwrap_or(u64::MAX);
         if by_cores == 0 {
-            return Err("its nodes have too few cores");
+            return Err(ProviderMisfit::Cores);
         }
         if by_memory == 0 {
-            return Err("its nodes have too little memory");
+            return Err(ProviderMisfit::Memory);
         }
         if demand.time_ns > self.time_ns.saturating_sub(NODE_STARTUP_NS) {
-            return Err("its nodes end before the job's time limit");
+            return Err(ProviderMisfit::Time);
         }
         let room = by_cores.min(by_memory);
         let each = if demand.per_node > 0 { room.min(u64::from(demand.per_node)) } else { room };
         let most = u64::from(demand.nodes_max.unwrap_or(u32::MAX).min(self.nodes_max));
         let nodes_at_once = demand.pieces_min.div_ceil(each).max(u64::from(demand.nodes_min)).max(1);
         if nodes_at_once > most {
-            return Err("the job needs more nodes at once than it may have");
+            return Err(ProviderMisfit::Nodes);
         }
         let nodes = demand.pieces.div_ceil(each).clamp(nodes_at_once, most);
         let shares = nodes == 1 && !demand.is_exclusive;

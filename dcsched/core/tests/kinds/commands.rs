@@ -6,24 +6,9 @@ use crate::site::Site;
 use dc_model::cluster::Change;
 use dc_model::job::Array;
 use dcsched_core::cluster::{ClusterEvent, ControlEvent, NodeId};
-use std::fmt;
 
-/// A refusal or a warning.
-#[derive(Debug)]
-pub enum Message {
-    FromCore(String),
-    /// The command prints this by itself. Its text is a copy, since the core's tests do not link the commands.
-    FromCommand(String),
-}
-
-impl fmt::Display for Message {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::FromCore(text) => write!(f, "(core: {text})"),
-            Self::FromCommand(text) => write!(f, "(command: {text})"),
-        }
-    }
-}
+/// The text of a refusal.
+pub type Message = String;
 
 /// `dcctl hold`, `release`, `update` and `requeue`.
 pub fn change(site: &mut Site, target: &Target, mut change: Change) -> Result<(), Message> {
@@ -34,7 +19,7 @@ pub fn change(site: &mut Site, target: &Target, mut change: Change) -> Result<()
         }
     }
     if let Some(text) = site.scheduler().refusal_of_change(target.job, &change) {
-        return Err(Message::FromCore(text));
+        return Err(text);
     }
     site.send(ClusterEvent::Change { job: target.job, change: Box::new(change) });
     Ok(())
@@ -44,11 +29,15 @@ pub fn change(site: &mut Site, target: &Target, mut change: Change) -> Result<()
 pub fn suspend(site: &mut Site, target: &Target, is_suspended: bool) -> Result<(), Message> {
     let job = target.job;
     if let Some(index) = target.task {
-        let text = format!("{job}_{index}: an array is suspended as a whole: name it, as {job}");
-        return Err(Message::FromCommand(text));
+        let tasks = Array::from_indices(vec![index]).map_err(|error| error.to_string())?;
+        if let Some(text) = site.scheduler().refusal_of_task_suspension(job, &tasks) {
+            return Err(text);
+        }
+        site.send(ClusterEvent::Control(ControlEvent::SuspendTasks { job, tasks, is_suspended }));
+        return Ok(());
     }
     if let Some(text) = site.scheduler().refusal_of_suspension(job, is_suspended) {
-        return Err(Message::FromCore(text));
+        return Err(text);
     }
     site.send(ClusterEvent::Control(ControlEvent::Suspend { job, is_suspended }));
     Ok(())
@@ -69,7 +58,7 @@ pub fn drain_and_move(site: &mut Site, node: NodeId) -> Result<(), Message> {
     site.send(ClusterEvent::MoveJobs { nodes: vec![node] });
     for line in site.scheduler().drain_outcomes(node) {
         if line.contains(" stays: ") {
-            return Err(Message::FromCore(line));
+            return Err(line);
         }
     }
     Ok(())

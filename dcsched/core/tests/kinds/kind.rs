@@ -1,6 +1,5 @@
 //! The rows of the table: what sbatch, srun, salloc and dcrun submit for each kind of job.
 
-use crate::commands::Message;
 use crate::site::{Program, Site};
 use crate::{MINUTE, SECOND};
 use dc_job::job::{JobSpec, SubtaskNeed};
@@ -62,7 +61,7 @@ impl Default for Options {
 #[derive(Clone, Debug)]
 pub struct Target {
     pub job: JobId,
-    /// The task's index.
+    /// The index of the array's task; `None` for other kinds.
     pub task: Option<u32>,
     pub subtasks: Vec<SubtaskId>,
 }
@@ -74,7 +73,6 @@ pub struct Submitted {
     pub sibling: Option<Target>,
     /// The script that a step runs in.
     pub script: Option<Target>,
-    pub warning: Option<Message>,
 }
 
 impl Kind {
@@ -106,9 +104,14 @@ impl Kind {
     pub fn submit(self, site: &mut Site, script: Option<Target>, options: &Options) -> Submitted {
         let mut request = self.request(site, script.as_ref(), options);
         request.scheduling.queue = options.queue.clone();
+        if self.task().is_some() {
+            request.time_min_ns = options.time_min_ns;
+        }
         let need = site.complete_shape(&mut request);
         let plain_need = ArrayTaskNeed { cores: 1, mem_bytes: 0 };
-        assert_eq!(need == Some(plain_need), self == Self::PlainTask, "the core takes it for another kind");
+        // A task that may take a gap gets an allocation.
+        let is_plain = self == Self::PlainTask && options.time_min_ns.is_none();
+        assert_eq!(need == Some(plain_need), is_plain, "the core takes it for another kind");
 
         let record = [self as u8, options.nodes, options.minutes];
         let spec = self.spec(options.nodes, options.minutes);
@@ -122,15 +125,10 @@ impl Kind {
         let job = site.submit(request, &record, spec, program);
 
         let mut sibling = None;
-        let mut warning = None;
         if self.task().is_some() {
             sibling = Some(Target { job, task: Some(TASK_INDICES[1]), subtasks: subtasks.split_off(1) });
-            if options.time_min_ns.is_some() {
-                let text = "--time-min has no effect: the tasks of an array wait for their whole time";
-                warning = Some(Message::FromCommand(text.to_owned()));
-            }
         }
-        Submitted { target: Target { job, task: self.task(), subtasks }, sibling, script, warning }
+        Submitted { target: Target { job, task: self.task(), subtasks }, sibling, script }
     }
 
     fn request(self, site: &Site, script: Option<&Target>, options: &Options) -> ResourceRequest {
@@ -233,7 +231,7 @@ fn script_request(options: &Options) -> ResourceRequest {
     }
 }
 
-/// The request of `dcbatch --requeue --array`. The command drops `--time-min`, and puts `-t` into the job's record.
+/// The request of `dcbatch --requeue --array`. The command puts `-t` into the job's record.
 fn array_request(shape: ShapeRequest) -> ResourceRequest {
     ResourceRequest {
         detached: true,

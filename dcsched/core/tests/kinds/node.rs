@@ -8,7 +8,7 @@ use dc_model::cluster::node::{HeldAttempt, NodeIncarnation};
 use dc_model::cluster::occupancy::{
     Occupancy, OccupancyOrder, OccupancyPhase, OccupancyReport, OccupancyState,
 };
-use dc_model::wire::FromStarter;
+use dc_model::wire::{FromStarter, TaskOrder};
 use dc_model::{Attempt, JobUuid, LaunchStage, Outcome, Rank, SubtaskId, Tick, Topology};
 use dcsched_core::cluster::{ClusterEvent, JobId, NodeId, NodeRegistration};
 use std::collections::{BTreeMap, BTreeSet};
@@ -212,6 +212,12 @@ impl Node {
                 process.is_suspended = is_suspended;
             }
         }
+    }
+
+    pub fn update_task(&mut self, job: JobUuid, order: TaskOrder) {
+        let Some(process) = self.running_process((job, order.subtask, order.attempt)) else { return };
+        process.program.task_time_s = Some(order.time_limit_s).filter(|seconds| *seconds > 0);
+        process.is_suspended = order.is_suspended;
     }
 
     /// Runs the prolog or the epilog that an order calls for. If that is the `failing` one, it is taken.

@@ -15,7 +15,8 @@ headings! {
         Update = "update",
         Suspend = "suspend",
         Requeue = "requeue",
-        Cancel = "cancel",
+        RequeueAfterEnd = "requeue after end",
+Cancel = "cancel",
         Preempt = "preempt",
         Move = "move",
         Gap = "gap",
@@ -41,6 +42,7 @@ impl Operation {
             Self::Update => update(kind),
             Self::Suspend => suspend(kind),
             Self::Requeue => requeue(kind),
+            Self::RequeueAfterEnd => requeue_after_end(kind),
             Self::Cancel => Ok(cancel(kind)),
             Self::Preempt => Ok(preempt(kind)),
             Self::Move => move_off_node(kind),
@@ -54,7 +56,7 @@ impl Operation {
         };
         match cell {
             Ok(cell) => cell,
-            Err(message) => format!("refused {message}"),
+            Err(message) => format!("refused (core: {message})"),
         }
     }
 }
@@ -146,26 +148,26 @@ fn update(kind: Kind) -> Result<String, Message> {
 /// The running job is suspended, and later continued.
 fn suspend(kind: Kind) -> Result<String, Message> {
     let mut scenario = Scenario::running(kind, &Options::default());
-    let mut target = scenario.job.target.clone();
-    let mut refusal = String::new();
-    if let Err(message) = commands::suspend(&mut scenario.site, &target, true) {
-        if target.task.take().is_none() {
-            return Err(message);
-        }
-        // The core has no event that suspends a task, so the cell also shows what it does for the task's array.
-        refusal = format!("refused {message}; with its array: ");
-        commands::suspend(&mut scenario.site, &target, true)?;
-    }
+    let target = scenario.job.target.clone();
+    commands::suspend(&mut scenario.site, &target, true)?;
     let suspended = scenario.effect_of_command();
     commands::suspend(&mut scenario.site, &target, false)?;
     Ok(match scenario.fate_after(EFFECT_TIME).as_str() {
-        RUNS_ON => format!("{refusal}{suspended}"),
-        continued => format!("{refusal}{suspended}, then {continued}"),
+        RUNS_ON => suspended,
+        continued => format!("{suspended}, then {continued}"),
     })
 }
 
 fn requeue(kind: Kind) -> Result<String, Message> {
     let mut scenario = Scenario::running(kind, &Options::default());
+    scenario.change(Change { requeue: true, ..Change::default() })?;
+    Ok(scenario.effect_of_command())
+}
+
+fn requeue_after_end(kind: Kind) -> Result<String, Message> {
+    let mut scenario = Scenario::running(kind, &Options::default());
+    scenario.site.finish(&scenario.job.target);
+    assert_eq!(scenario.fate_after(MINUTE), "ends as completed");
     scenario.change(Change { requeue: true, ..Change::default() })?;
     Ok(scenario.effect_of_command())
 }
@@ -216,15 +218,11 @@ fn gap(kind: Kind) -> String {
     let processes = scenario.site.processes_of(&scenario.job.target);
     let runs_in_maintenance = processes.iter().any(|process| process.is_running);
     let after = scenario.fate_after(6 * MINUTE);
-    let cell = match (before.as_str(), during.as_str()) {
+    match (before.as_str(), during.as_str()) {
         (RUNS_ON, RUNS_ON) => "ignored".to_owned(),
         _ if runs_in_maintenance => format!("{during} during the maintenance"),
         (RUNS_ON, _) => format!("takes it, then {after}"),
         _ => before,
-    };
-    match &scenario.job.warning {
-        Some(warning) => format!("{cell} {warning}"),
-        None => cell,
     }
 }
 

@@ -1,8 +1,9 @@
 //! The core with its journal. No other file of this test calls a method of `Cluster`.
 
 use crate::kind::decode_spec;
-use dc_model::Tick;
 use dc_model::cluster::{Change, ClusterRecord, ResourceRequest};
+use dc_model::job::Array;
+use dc_model::{SubtaskId, Tick};
 use dcsched_core::cluster::{
     ArrayTaskNeed, Cluster, ClusterAction, ClusterConfig, ClusterEvent, JobId, NodeId,
 };
@@ -14,7 +15,8 @@ pub struct Scheduler {
 
 impl Scheduler {
     pub fn from_journal(journal: Vec<ClusterRecord>) -> Self {
-        let mut core = Cluster::new(ClusterConfig::default()).with_spec_decoder(decode_spec);
+        let config = ClusterConfig { min_job_age_ns: 5 * crate::MINUTE, ..ClusterConfig::default() };
+        let mut core = Cluster::new(config).with_spec_decoder(decode_spec);
         for record in &journal {
             if let Err(error) = core.replay(record, decode_spec) {
                 panic!("cannot replay {record:?}: {error:?}");
@@ -55,6 +57,17 @@ impl Scheduler {
     pub fn refusal_of_suspension(&self, job: JobId, is_suspended: bool) -> Option<String> {
         let error = self.core.admission().check_suspension(job, is_suspended).err()?;
         Some(error.to_string())
+    }
+
+    pub fn refusal_of_task_suspension(&self, job: JobId, tasks: &Array) -> Option<String> {
+        let error = self.core.admission().check_task_suspension(job, tasks).err()?;
+        Some(error.to_string())
+    }
+
+    /// The limit that the daemon puts into the launch of a task, if it is not that of the array.
+    pub fn own_task_limit_s(&self, job: JobId, subtask: SubtaskId) -> Option<u32> {
+        let (_, order) = self.core.jobs().task_order(job, subtask)?;
+        self.core.jobs().own_task_limit_s(job, subtask).map(|_| order.time_limit_s)
     }
 
     pub fn drain_outcomes(&self, node: NodeId) -> Vec<String> {

@@ -288,6 +288,7 @@ impl Site {
             ClusterAction::Suspend { node, job, is_suspended } => {
                 self.node_mut(node).suspend(job, is_suspended);
             }
+            ClusterAction::UpdateTask { node, job, order } => self.node_mut(node).update_task(job, order),
             // The other actions change no process of these jobs.
             _ => {}
         }
@@ -296,6 +297,9 @@ impl Site {
     fn launch(&mut self, node: NodeId, job: JobId, attempt: Attempt, member: GangMember) {
         assert!(!self.drained_nodes.contains(&node), "job {job} is launched on a drained node");
         let uuid = self.uuids[&job];
+        let mut program = self.programs[&uuid];
+        program.task_time_s =
+            self.scheduler.own_task_limit_s(job, member.subtasks[0]).or(program.task_time_s);
         let process = Process {
             job,
             uuid,
@@ -303,7 +307,7 @@ impl Site {
             attempt,
             rank: member.rank,
             placement: member.placement,
-            program: self.programs[&uuid],
+            program,
             started_at: self.now,
             is_running: true,
             is_suspended: false,

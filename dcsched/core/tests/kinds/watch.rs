@@ -104,21 +104,23 @@ impl Watched {
 fn end_state(journal: &[ClusterRecord], target: &Target) -> Option<JobEndState> {
     let is_own_task = |subtask: &SubtaskId| target.task.is_some() && target.subtasks.contains(subtask);
     let mut recorded = None;
+    let mut state = None;
     for record in journal {
         match record {
             ClusterRecord::JobOver { job, state, .. } if *job == target.job => recorded = *state,
             ClusterRecord::Job { job, record } if *job == target.job => match record {
-                Record::Done { subtask, .. } if is_own_task(subtask) => return Some(JobEndState::Completed),
+                Record::Done { subtask, .. } if is_own_task(subtask) => state = Some(JobEndState::Completed),
                 Record::AttemptFailed { subtask, outcome, retry: false, .. } if is_own_task(subtask) => {
-                    return Some(JobEndState::from_outcome(*outcome, true));
+                    state = Some(JobEndState::from_outcome(*outcome, true));
                 }
                 Record::Ended { status } => {
-                    return Some(recorded.unwrap_or(JobEndState::from_exit_status(*status)));
+                    state = state.or(recorded).or(Some(JobEndState::from_exit_status(*status)));
                 }
+                Record::Requeued { subtask } if target.subtasks.contains(subtask) => state = None,
                 _ => {}
             },
             _ => {}
         }
     }
-    None
+    state
 }

@@ -4,7 +4,7 @@ use super::ReportedEnd;
 use crate::daemon::clock;
 use crate::daemon::journal::aux_state::AuxiliaryJournalState;
 use crate::daemon::nodes::node_name;
-use crate::daemon::query::details::cause_of_end;
+use crate::daemon::query::details::{cause_of_end, cause_of_state};
 use crate::daemon::query::job_cache::JobCache;
 use crate::daemon::query::rows;
 use dc_job::job::{DurableJobState, JobPhase};
@@ -12,7 +12,7 @@ use dc_model::cluster::BilledResources;
 use dc_model::cluster::query::accounting::{AccountingEntry, AccountingQuery, ROW_TEXT_BYTES_MAX};
 use dc_model::job::JobRecord;
 use dc_model::node::gres::GPU_KIND;
-use dc_model::{GresCounts, Outcome, SubtaskId, exit};
+use dc_model::{GresCounts, JobEndState, Outcome, SubtaskId, exit};
 use dcsched_accounting::billing::JobBill;
 use dcsched_accounting::monitor::UsageMonitor;
 use dcsched_core::cluster::{Cluster, JobId, JobMeter, JobView, NodeId};
@@ -62,7 +62,8 @@ impl EntryBuilder<'_> {
         let open: BTreeSet<JobId> =
             ledger.started_jobs().chain(query.ids.iter().copied()).filter(is_wanted).collect();
         for id in open {
-            let Some(entry) = self.accounting_entry(id) else { continue };
+            let Some(mut entry) = self.accounting_entry(id) else { continue };
+            recent.extend(self.split_off_last_run(&mut entry).map(Arc::new));
             recent.extend(self.provisional_task_entries(&entry).into_iter().map(Arc::new));
             recent.push(Arc::new(entry));
         }
@@ -81,7 +82,7 @@ impl EntryBuilder<'_> {
         let used = self.aux_state.ledger.accounting_entry(
             job,
             wants.allocation.unwrap_or(0),
-            view.ended_at().unwrap_or_else(clock::now),
+            view.run_time_end(clock::now()),
         );
         let mut used = self.with_cpu_count(self.with_measurements(used), &view);
         // A gather only shares cores, and mostly sleeps.
@@ -120,6 +121,8 @@ impl EntryBuilder<'_> {
             licenses: wants.policy().licenses.to_string(),
             features: wants.policy().constraint.to_string(),
             uid: view.uid().into(),
+            number: if wants.first_task_number == 0 { 0 } else { job },
+            interactive: wants.is_interactive().into(),
             restarts: if view.is_script() { view.rerun_count() } else { used.restarts },
             preemptions: view.preemptions().count,
             preempted_by: view.preemptions().by,
@@ -138,7 +141,8 @@ impl EntryBuilder<'_> {
             } else {
                 program.to_string_lossy().into_owned()
             },
-            state: rows::job_state_name(&view).to_owned(),
+            state: rows::job_state(&view).word().to_owned(),
+            cause: cause_of_state(&view).to_owned(),
             nodelist: format_node_list(nodes.into_iter().map(|node| node_name(self.core, node))),
             comment: wants.annotations.as_ref().map(|notes| notes.comment.clone()).unwrap_or_default(),
             wckey: wants.annotations.as_ref().map(|notes| notes.wckey.clone()).unwrap_or_default(),
@@ -236,6 +240,9 @@ impl EntryBuilder<'_> {
         let billing_milli = entry.peak_billing_milli();
         let entry = apply_bill(entry, self.aux_state.ledger.bills.get(&job), billing_milli);
 
+        let status = highest_status_of_step(view)
+            .filter(|_| entry.state == JobEndState::Failed.as_str())
+            .unwrap_or(status);
         let useful_ms = if status == exit::OK { entry.core_ms.saturating_sub(entry.lost_ms) } else { 0 };
         Some(AccountingEntry {
             status: status.into(),
@@ -286,6 +293,16 @@ fn apply_bill(entry: AccountingEntry, bill: Option<&JobBill>, billing_milli: u64
         None => [entry.core_ms, entry.gpu_ms],
     };
     AccountingEntry { gpu_ms, ..entry }.with_billing(billing_milli, charge_ms)
+}
+
+/// The highest exit status among the tasks of an srun step, which Slurm books as the step's.
+fn highest_status_of_step(view: &JobView<'_>) -> Option<u8> {
+    view.resource_request().step.as_ref()?;
+    let statuses = view.job()?.durable().subtasks.iter().filter_map(|task| match task.last_outcome {
+        Some(Outcome::Exited(status @ 1..)) => Some(status),
+        _ => None,
+    });
+    statuses.max()
 }
 
 /// Returns the signal that caused a failed job's exit status, or 0 if a process exited with that status by itself.

@@ -6,8 +6,9 @@ use crate::daemon::clock;
 use crate::daemon::net::authorization::Permission;
 use crate::daemon::requests::caller::Caller;
 use dc_model::cluster::ResourceRequest;
+use dc_model::cluster::RunId;
 use dc_model::cluster::query::accounting::AccountingEntry;
-use dc_model::cluster::query::history::{JobHistory, JobHistoryRecords, JobOrTask};
+use dc_model::cluster::query::history::{JobHistory, JobHistoryRecords};
 use dc_model::job::Array;
 use dc_model::node::gres::GPU_KIND;
 use dc_model::usage::{CurrentUsage, Usage};
@@ -17,9 +18,11 @@ use std::sync::Arc;
 
 /// What the event loop knows of a job or task.
 pub struct HistoryQuery {
-    of: JobOrTask,
+    of: RunId,
     with_records: bool,
     pub(super) caller: Caller,
+    /// The caller's version of the protocol.
+    version: u16,
     /// The entries of the job and its tasks that the database may lack.
     pub(super) recent: Vec<Arc<AccountingEntry>>,
     current: CurrentUsage,
@@ -32,9 +35,9 @@ pub struct HistoryQuery {
 }
 
 /// Whether an entry is that of the task, or lists it among tasks that never ran.
-fn is_entry_of(entry: &AccountingEntry, of: JobOrTask) -> bool {
+fn is_entry_of(entry: &AccountingEntry, of: RunId) -> bool {
     let Some(list) = entry.tasks.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')) else {
-        return JobOrTask::of_entry(entry) == of;
+        return RunId::of_entry(entry) == of;
     };
     let Some(index) = of.task else { return false };
     matches!(Array::parse(list), Ok(tasks) if tasks.subtask(index).is_some())
@@ -43,7 +46,7 @@ fn is_entry_of(entry: &AccountingEntry, of: JobOrTask) -> bool {
 impl EntryBuilder<'_> {
     /// The entry of a running job, with the core and GPU time that its measured use is to be compared with. That
     /// includes the attempts that run, which the ledger adds only at their end, and stops at the latest sample.
-    fn with_measured_core_time(&self, of: JobOrTask, mut entry: AccountingEntry) -> AccountingEntry {
+    fn with_measured_core_time(&self, of: RunId, mut entry: AccountingEntry) -> AccountingEntry {
         let Some(view) = self.core.jobs().get(of.job) else { return entry };
         let Some(job) = view.job() else { return entry };
         let series = self.usage.complete_series(&self.aux_state.histories, of);
@@ -75,7 +78,7 @@ impl EntryBuilder<'_> {
     }
 
     /// The entry of a task that waits or runs, or of a job that has not ended.
-    fn open_entry(&self, of: JobOrTask) -> Option<AccountingEntry> {
+    fn open_entry(&self, of: RunId) -> Option<AccountingEntry> {
         let whole = self.accounting_entry(of.job)?;
         let entries = if of.task.is_some() { self.provisional_task_entries(&whole) } else { vec![whole] };
         let open = entries.into_iter().find(|entry| is_entry_of(entry, of))?;
@@ -104,17 +107,18 @@ impl EntryBuilder<'_> {
         Some(history)
     }
 
-    pub fn history_query(&self, caller: Caller, of: JobOrTask, with_records: bool) -> HistoryQuery {
+    pub fn history_query(&self, caller: Caller, version: u16, of: RunId, with_records: bool) -> HistoryQuery {
         let histories = &self.aux_state.histories;
         let unwritten = self.aux_state.ledger.unwritten_entries().iter();
         let mut query = HistoryQuery {
             of,
             with_records,
             caller,
+            version,
             recent: unwritten.filter(|entry| entry.id == of.job && is_entry_of(entry, of)).cloned().collect(),
             current: CurrentUsage::default(),
             own: histories.unwritten(of),
-            whole: histories.unwritten(JobOrTask::whole(of.job)),
+            whole: histories.unwritten(RunId::of_job(of.job)),
             of_core: self.history_of_core(of.job, with_records),
             has_ended: !matches!(self.core.jobs().get(of.job), Some(view) if view.ended_at().is_none()),
         };
@@ -156,7 +160,7 @@ impl HistoryQuery {
         self,
         reader: &AccountingReader,
     ) -> Result<Option<Box<JobHistory>>, AccountingDbError> {
-        let Self { of, with_records, caller, current, own, whole, of_core, has_ended, .. } = self;
+        let Self { of, with_records, caller, version, current, own, whole, of_core, has_ended, .. } = self;
         let Some(mut entry) = reader.entries_of(of)?.into_iter().find(|entry| is_entry_of(entry, of)) else {
             return Ok(None);
         };
@@ -171,7 +175,7 @@ impl HistoryQuery {
         let own = or_stored(own, of)?;
         let whole = match of.task {
             _ if !has_ended => None,
-            Some(_) => or_stored(whole, JobOrTask::whole(of.job))?,
+            Some(_) => or_stored(whole, RunId::of_job(of.job))?,
             None => own.clone(),
         };
         let whole = whole.or_else(|| of_core.map(abridged));
@@ -186,6 +190,11 @@ impl HistoryQuery {
         let mut records = None;
         if let Some(whole) = whole {
             request = ResourceRequest::from_bytes(&whole.request).ok().map(Box::new);
+            if version < dc_model::VERSION_8
+                && let Some(request) = &mut request
+            {
+                request.downgrade_to_version_7();
+            }
             if with_records && !whole.records.job_record.is_empty() {
                 records = Some(Box::new(match of.task {
                     Some(_) => {

@@ -7,7 +7,8 @@ use crate::daemon::journal::SchedulerJournal;
 use crate::daemon::nodes::node_name;
 use crate::daemon::{DaemonError, clock};
 use dc_model::cluster::query::accounting::AccountingEntry;
-use dc_model::cluster::query::history::JobOrTask;
+
+use dc_model::cluster::RunId;
 use dc_model::usage::{UsageSample, UsageTotals};
 use dc_model::wire::AttemptUsage;
 use dc_model::{JobEndState, JobUuid, SubtaskId};
@@ -25,11 +26,11 @@ fn measured_job(view: &JobView<'_>, subtask: Option<SubtaskId>) -> MeasuredJob {
     let array = view.job().and_then(|job| job.spec().options.array.as_ref());
     let request = view.resource_request();
     MeasuredJob {
-        of: JobOrTask {
+        of: RunId {
             job: view.id,
             task: array.zip(subtask).and_then(|(array, subtask)| array.index(subtask)),
         },
-        parent: request.allocation.map(|job| JobOrTask { job, task: request.parent_task() }),
+        parent: request.allocation.map(|job| RunId { job, task: request.parent_task() }),
     }
 }
 
@@ -78,7 +79,7 @@ impl Accounting {
 impl EntryBuilder<'_> {
     /// Adds the measurements to the accounting entry of a job or task.
     pub(super) fn with_measurements(&self, entry: AccountingEntry) -> AccountingEntry {
-        let of = JobOrTask::of_entry(&entry);
+        let of = RunId::of_entry(&entry);
         let histories = &self.aux_state.histories;
         let own = self.usage.own_usage(histories, of).totals;
         let with_steps = self.usage.usage_with_steps(histories, of).totals;
@@ -137,7 +138,7 @@ impl DecisionRecorder<'_> {
 
     /// Journals the end of the history of a job or task, ahead of the decision that ends it.
     pub fn close_history(&mut self, entry: &AccountingEntry, cause: String) -> Result<(), DaemonError> {
-        let of = JobOrTask::of_entry(entry);
+        let of = RunId::of_entry(entry);
         let histories = &self.journal.aux_state().histories;
         let Some(view) = self.core.jobs().get(of.job) else { return Ok(()) };
         let mut closing = HistoryClosing {
@@ -149,6 +150,7 @@ impl DecisionRecorder<'_> {
         };
         self.usage.on_closed(of);
         if entry.started_ms == 0
+            && entry.restarts == 0
             && (closing.cause.is_empty() || entry.state == JobEndState::Cancelled.as_str())
         {
             // A whole queue may be cancelled at once.

@@ -6,12 +6,14 @@ mod entries;
 mod history;
 mod measurements;
 mod recorder;
+mod run_entries;
 mod step_entries;
 mod task_entries;
 mod usage;
 mod worker;
 
 pub use history::request_for_history;
+pub use recorder::clock_record;
 pub(crate) use worker::UnwrittenJobs;
 
 use super::DaemonError;
@@ -22,9 +24,11 @@ use dc_model::Outcome;
 use dc_model::cluster::ClusterRecord;
 use dc_model::wire::AttemptUsage;
 use dcsched_accounting::monitor::UsageMonitor;
-use dcsched_core::cluster::{Cluster, NodeId};
+use dcsched_core::cluster::{Cluster, JobId, NodeId};
 use entries::EntryBuilder;
 use recorder::DecisionRecorder;
+use run_entries::Interruption;
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use worker::AccountingWorker;
 
@@ -40,6 +44,8 @@ pub struct Accounting {
     worker: AccountingWorker,
     usage: UsageMonitor,
     reported: ReportedEnd,
+    /// Why each script's run has stopped. The cause is kept until the script is requeued.
+    interruptions: BTreeMap<JobId, Interruption>,
 }
 
 impl Accounting {
@@ -49,6 +55,7 @@ impl Accounting {
             worker: AccountingWorker::start(path)?,
             usage: UsageMonitor::default(),
             reported: ReportedEnd::default(),
+            interruptions: BTreeMap::new(),
         })
     }
 
@@ -92,7 +99,14 @@ impl Accounting {
         job_cache: &'a JobCache,
         journal: &'a mut SchedulerJournal,
     ) -> DecisionRecorder<'a> {
-        DecisionRecorder { core, job_cache, journal, usage: &mut self.usage, reported: &mut self.reported }
+        DecisionRecorder {
+            core,
+            job_cache,
+            journal,
+            usage: &mut self.usage,
+            reported: &mut self.reported,
+            interruptions: &mut self.interruptions,
+        }
     }
 
     pub fn entry_builder<'a>(

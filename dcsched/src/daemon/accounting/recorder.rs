@@ -2,6 +2,7 @@
 
 use super::ReportedEnd;
 use super::entries::{EntryBuilder, pays_for_idle_cores};
+use super::run_entries::Interruption;
 use super::task_entries::with_outcome;
 use crate::daemon::journal::SchedulerJournal;
 use crate::daemon::query::failure_reason::{cause_of_failure, task_failure};
@@ -11,13 +12,18 @@ use dc_job::job::JobPhase;
 use dc_model::cluster::query::accounting::AccountingEntry;
 use dc_model::cluster::{BilledResources, ClusterRecord};
 use dc_model::wire::AttemptUsage;
-use dc_model::{JobEndState, Outcome, Record, SubtaskId, exit};
+use dc_model::{JobEndState, Outcome, Record, SubtaskId, Tick, exit};
 use dcsched_accounting::ledger::UsageLedger;
 use dcsched_accounting::monitor::UsageMonitor;
 use dcsched_accounting::record::{AccountingRecord, ResourcesUsed, TickAndUnixTime};
 use dcsched_core::cluster::{Cluster, JobId, JobView};
+use std::collections::BTreeMap;
 
 const SIGKILL: u8 = 9;
+
+pub fn clock_record(tick: Tick) -> AccountingRecord {
+    AccountingRecord::Clock(TickAndUnixTime { tick, unix_ms: clock::unix_ms_at_tick(tick) })
+}
 
 /// What the records for one decision are made from, and where they go.
 pub(super) struct DecisionRecorder<'a> {
@@ -26,6 +32,7 @@ pub(super) struct DecisionRecorder<'a> {
     pub journal: &'a mut SchedulerJournal,
     pub usage: &'a mut UsageMonitor,
     pub reported: &'a mut ReportedEnd,
+    pub interruptions: &'a mut BTreeMap<JobId, Interruption>,
 }
 
 impl DecisionRecorder<'_> {
@@ -57,8 +64,8 @@ impl DecisionRecorder<'_> {
             | ClusterRecord::Preempted { .. }
             | ClusterRecord::MoveNoted { .. }
             | ClusterRecord::WaitOver { .. }
-            | ClusterRecord::Changed { .. }
-            | ClusterRecord::Requeued { .. } => self.record_clock(),
+            | ClusterRecord::Changed { .. } => self.record_clock(),
+            ClusterRecord::Requeued { job } => self.record_interrupted_run(job),
             ClusterRecord::AllocationBegan { allocation, .. }
                 if self.core.jobs().get(allocation).is_some() =>
             {
@@ -84,7 +91,11 @@ impl DecisionRecorder<'_> {
 
     fn account_for_job_record(&mut self, job: JobId, record: &Record) -> Result<(), DaemonError> {
         match *record {
-            Record::Launched { .. } => self.record_clock(),
+            Record::Launched { .. } => {
+                self.interruptions.remove(&job);
+                self.record_clock()
+            }
+            Record::Requeued { subtask } => self.record_requeue_after_end(job, subtask),
             Record::Node { cores, .. } if matches!(self.core.jobs().get(job), Some(view) if view.resource_request().nodes.exclusive) =>
             {
                 self.record_held_cores(job, cores)?;
@@ -95,6 +106,13 @@ impl DecisionRecorder<'_> {
                 self.record_attempt_usage(job, subtask, ran_ns, AttemptUsage { checkpointed_ns, ..reported })
             }
             Record::GivenUp { subtask, .. } | Record::AttemptFailed { subtask, .. } => {
+                if let Some(view) = self.core.jobs().get(job)
+                    && view.is_script()
+                    && !self.job_cache.is_array(job)
+                {
+                    let cause = self.entries().interruption(&view, record);
+                    self.interruptions.insert(job, cause);
+                }
                 self.record_unmeasured_attempt(job, subtask)
             }
             Record::Ended { status } => match self.core.jobs().get(job) {
@@ -123,14 +141,47 @@ impl DecisionRecorder<'_> {
     }
 
     fn record_job_end(&mut self, view: &JobView<'_>, status: u8) -> Result<(), DaemonError> {
-        let Some(entry) = self.entries().final_accounting_entry(view, status) else { return Ok(()) };
+        self.interruptions.remove(&view.id);
+        let Some(mut entry) = self.entries().final_accounting_entry(view, status) else { return Ok(()) };
         let mut entries = self.entries().provisional_task_entries(&entry);
+        // A lost node may report the end of a run that was given up. Then the job's entry stands for all its runs.
+        let is_end_of_earlier_run = self.reported.run.is_some()
+            && matches!(self.ledger().reruns.job(view.id), Some(requeued) if requeued.started_ms == 0);
+        if !is_end_of_earlier_run {
+            entries.extend(self.entries().split_off_last_run(&mut entry));
+        }
         self.close_history(&entry, cause_of_failure(self.core, view, status))?;
         entries.push(entry);
         self.append(AccountingRecord::Closing(entries))
     }
 
-    /// Journals the accounting entry of an array task if this decision ends its last attempt.
+    /// Journals the entry of the run that a requeue ends. The tasks of an array get theirs as they stop.
+    fn record_interrupted_run(&mut self, job: JobId) -> Result<(), DaemonError> {
+        self.record_clock()?;
+        let cause = self.interruptions.remove(&job).unwrap_or(Interruption::Requeued);
+        let entries = match self.core.jobs().get(job) {
+            Some(view) if !self.job_cache.is_array(job) => {
+                self.entries().interrupted_run_entries(&view, cause)
+            }
+            _ => None,
+        };
+        self.append(AccountingRecord::Closing(entries.into_iter().flatten().collect()))
+    }
+
+    /// A task that was cancelled while it waited for its next run gets the entry of that run when it is requeued.
+    fn record_requeue_after_end(&mut self, job: JobId, subtask: SubtaskId) -> Result<(), DaemonError> {
+        self.record_clock()?;
+        let mut entries = Vec::new();
+        if self.ledger().reruns.task_requeued_ms(job, subtask).is_some()
+            && let Some(array) = self.entries().accounting_entry(job)
+            && let Some(task) = self.entries().unstarted_task_entry(&array, subtask)
+        {
+            entries.push(Interruption::Requeued.close(task, self.ledger().clock().unix_ms));
+        }
+        self.append(AccountingRecord::Closing(entries))
+    }
+
+    /// Journals the accounting entry of a run of an array task if this decision ends it.
     fn account_task_end(&mut self, job: JobId, record: &Record) -> Result<(), DaemonError> {
         if !self.job_cache.is_array(job) {
             return Ok(());
@@ -154,9 +205,24 @@ impl DecisionRecorder<'_> {
             let has_failed = !outcome.is_success() && outcome != Outcome::CANCELLED;
             self.close_history(&task, if has_failed { task_failure(outcome) } else { String::new() })?;
             entries.push(task);
+        } else if outcome.is_none() {
+            self.record_clock()?;
+            entries.extend(self.interrupted_task_entry(job, subtask, record));
         }
         // An empty record replaces one whose decision was cut off the journal.
         self.append(AccountingRecord::Closing(entries))
+    }
+
+    fn interrupted_task_entry(
+        &self,
+        job: JobId,
+        subtask: SubtaskId,
+        record: &Record,
+    ) -> Option<AccountingEntry> {
+        let entries = self.entries();
+        let cause = entries.interruption(&self.core.jobs().get(job)?, record);
+        let task = entries.running_task_entry(&entries.accounting_entry(job)?, subtask)?;
+        Some(cause.close(AccountingEntry { run: task.restarts + 1, ..task }, self.ledger().clock().unix_ms))
     }
 
     fn final_task_entry(&self, job: JobId, subtask: SubtaskId, outcome: Outcome) -> Option<AccountingEntry> {
@@ -192,7 +258,7 @@ impl DecisionRecorder<'_> {
         if tick.abs_diff(self.ledger().clock().tick) < clock::CLOCK_RECORD_RESOLUTION_NS {
             return Ok(());
         }
-        self.append(AccountingRecord::Clock(TickAndUnixTime { tick, unix_ms: clock::unix_ms_at_tick(tick) }))
+        self.append(clock_record(tick))
     }
 
     fn record_held_cores(&mut self, job: JobId, cores: u32) -> Result<(), DaemonError> {

@@ -4,15 +4,20 @@ use super::entries::{EntryBuilder, format_node_list};
 use crate::daemon::clock;
 use crate::daemon::nodes::node_names_of_task;
 use dc_job::job::SubtaskPhase;
+use dc_model::cluster::JobState;
 use dc_model::cluster::query::accounting::{AccountingEntry, NOT_ENDED_MS};
+use dc_model::cluster::query::detail::{NEVER_SATISFIED_REASON, SUSPENDED_CAUSE};
 use dc_model::job::Array;
-use dc_model::{JobEndState, Outcome, SubtaskId};
+use dc_model::{JobEndState, LaunchStage, Outcome, SubtaskId};
 
 /// Maximum number of ranges of array indices in one accounting entry. Each takes up to 33 bytes of its text.
 const RANGES_PER_ENTRY_MAX: usize = 30;
 /// Maximum number of accounting entries that list the indices of an array's tasks in one state, so that all fit into
 /// one journal record.
 const INDEX_LIST_ENTRIES_MAX: usize = 200;
+/// Maximum number of waiting tasks that get an entry each, because they were requeued or have their own time limits.
+/// Further ones are listed.
+const WAITING_TASK_ENTRIES_MAX: usize = 200;
 
 /// Builds an accounting entry without usage for tasks of an array, with the array's name, account, queue and other
 /// labels.
@@ -42,7 +47,15 @@ fn empty_task_entry(array: &AccountingEntry, first: u32, tasks: String) -> Accou
 pub(super) fn with_outcome(task: AccountingEntry, outcome: Outcome, ended_ms: u64) -> AccountingEntry {
     let state = JobEndState::from_outcome(outcome, true).as_str().to_owned();
     let signal = if let Outcome::Signalled(signal) = outcome { signal.into() } else { 0 };
-    AccountingEntry { status: outcome.exit_status().into(), signal, state, ended_ms, ..task }
+    // The database tells a task's runs apart by their ends.
+    let ended_ms = if task.restarts > 0 { ended_ms.max(task.submitted_ms + 1) } else { ended_ms };
+    let limit_ms = match outcome {
+        Outcome::NotLaunched { stage: LaunchStage::Time, errno: seconds @ 1.. } => {
+            u64::from(seconds.unsigned_abs()) * 1000
+        }
+        _ => task.limit_ms,
+    };
+    AccountingEntry { status: outcome.exit_status().into(), signal, state, ended_ms, limit_ms, ..task }
 }
 
 fn index_list_entries(array: &AccountingEntry, indices: Vec<u32>) -> Vec<AccountingEntry> {
@@ -57,6 +70,25 @@ fn index_list_entries(array: &AccountingEntry, indices: Vec<u32>) -> Vec<Account
 }
 
 impl EntryBuilder<'_> {
+    /// The entry of a single task without the usage of a run.
+    pub(super) fn unstarted_task_entry(
+        &self,
+        array: &AccountingEntry,
+        subtask: SubtaskId,
+    ) -> Option<AccountingEntry> {
+        let view = self.core.jobs().get(array.id)?;
+        let indices = self.job_cache.array(array.id)?;
+        let index = indices.index(subtask)?;
+        let requeued_ms = self.aux_state.ledger.reruns.task_requeued_ms(array.id, subtask);
+        Some(AccountingEntry {
+            number: if array.number == 0 { 0 } else { view.number_of(Some(indices), Some(index)) },
+            submitted_ms: requeued_ms.unwrap_or(array.submitted_ms),
+            limit_ms: u64::from(self.core.jobs().task_limit_s(array.id, subtask)) * 1000,
+            restarts: view.run_count_before(subtask).into(),
+            ..empty_task_entry(array, index, index.to_string())
+        })
+    }
+
     pub(super) fn running_task_entry(
         &self,
         array: &AccountingEntry,
@@ -72,13 +104,18 @@ impl EntryBuilder<'_> {
         let age_ms = clock::now().saturating_sub(running.since) / 1_000_000;
         let elapsed_ms = match running.used {
             Some(used) => used.core_us / u64::from(options.cores.max(1)) / 1000,
-            None => age_ms,
+            None => {
+                let suspended_since = self.core.jobs().task_suspended_since(array.id, subtask);
+                let counted_until = suspended_since.unwrap_or(view.run_time_end(clock::now()));
+                counted_until.saturating_sub(running.since) / 1_000_000
+            }
         };
         let uncounted_ms =
             self.reported.usage.age_ns.saturating_add(self.reported.usage.paused_ns) / 1_000_000;
         let held = self.core.allocations().meter(array.id).of_subtask(subtask)?;
         let cores = held.cores;
         let names = if node == 0 { Vec::new() } else { node_names_of_task(self.core, array.id, index, node) };
+        let task = self.unstarted_task_entry(array, subtask)?;
         let entry = AccountingEntry {
             mem_bytes: held.mem_bytes,
             gpus: held.gpus_milli / 1000,
@@ -86,9 +123,9 @@ impl EntryBuilder<'_> {
             state: "running".to_owned(),
             started_ms: clock::unix_ms()
                 .saturating_sub(age_ms.max(elapsed_ms + uncounted_ms))
-                .max(array.started_ms),
+                .max(array.started_ms)
+                .max(task.submitted_ms),
             elapsed_ms,
-            limit_ms: u64::from(options.failure.subtask_time_s.unwrap_or(0)) * 1000,
             cores,
             nodes: names.len().max(1) as u64,
             nodelist: format_node_list(names),
@@ -101,7 +138,7 @@ impl EntryBuilder<'_> {
             cpu_ms: used.cpu_us / 1000,
             peak_bytes: used.peak_bytes,
             core_ms: elapsed_ms.saturating_mul(cores),
-            ..empty_task_entry(array, index, index.to_string())
+            ..task
         };
         let entry = self.with_script_nodes(self.with_measurements(entry), Some(index), node);
         Some(entry.with_billing(held.billing_milli, elapsed_ms.saturating_mul(held.billing_milli) / 1000))
@@ -110,12 +147,24 @@ impl EntryBuilder<'_> {
     /// Builds accounting entries for the array tasks that have no final entry: those that run, wait, or were cancelled
     /// while waiting.
     pub(super) fn provisional_task_entries(&self, array: &AccountingEntry) -> Vec<AccountingEntry> {
-        let Some(indices) = self.job_cache.array(array.id) else { return Vec::new() };
+        // An unmet dependency may end an array in the step that submits it, before the cache has its indices.
+        let is_unmet = array.cause == NEVER_SATISFIED_REASON;
+        let described = if is_unmet { self.job_cache.decoded_job(self.core, array.id) } else { None };
+        let indices = match &described {
+            Some(described) => described.record.options.array.as_ref(),
+            None => self.job_cache.array(array.id),
+        };
+        let Some(indices) = indices else { return Vec::new() };
         let states =
             self.core.jobs().get(array.id).and_then(|view| view.job()).map(|job| &job.durable().subtasks);
+        let reruns = &self.aux_state.ledger.reruns;
+        let mut single_count = 0;
         let mut entries = Vec::new();
         let mut waiting = Vec::new();
         let mut cancelled = Vec::new();
+        let as_waiting = |tasks| AccountingEntry { state: "waiting".to_owned(), ..tasks };
+        // Cancelled tasks end with their array: a time that changed between two pages would list them twice.
+        let cancel = |tasks| with_outcome(tasks, Outcome::CANCELLED, array.ended_ms);
         for (subtask, index) in (0..).map(SubtaskId).zip(indices.indices()) {
             let state = states.and_then(|states| states.get(subtask.index()));
             let outcome = state.and_then(|state| state.last_outcome);
@@ -126,22 +175,51 @@ impl EntryBuilder<'_> {
             match phase {
                 SubtaskPhase::Computed | SubtaskPhase::Merging | SubtaskPhase::Completed => {}
                 SubtaskPhase::Failed if outcome != Some(Outcome::CANCELLED) => {}
-                SubtaskPhase::Computing => entries.extend(self.running_task_entry(array, subtask)),
-                _ if self.aux_state.ledger.has_cancelled_task_entry(array.id, subtask) => {}
-                SubtaskPhase::Waiting | SubtaskPhase::Granted if array.ended_ms == NOT_ENDED_MS => {
-                    waiting.push(index)
+                SubtaskPhase::Computing => {
+                    let Some(mut task) = self.running_task_entry(array, subtask) else { continue };
+                    if self.core.jobs().is_suspended(array.id)
+                        || self.core.jobs().task_suspended_since(array.id, subtask).is_some()
+                    {
+                        task.state = JobState::Suspended.word().to_owned();
+                        task.cause = SUSPENDED_CAUSE.to_owned();
+                    }
+                    entries.push(task);
                 }
-                SubtaskPhase::Waiting | SubtaskPhase::Granted | SubtaskPhase::Failed => cancelled.push(index),
+                _ if self.aux_state.ledger.has_cancelled_task_entry(array.id, subtask) => {}
+                _ if reruns.is_task_booked(array.id, subtask) => {}
+                SubtaskPhase::Waiting | SubtaskPhase::Granted | SubtaskPhase::Failed => {
+                    let is_waiting = phase != SubtaskPhase::Failed && array.ended_ms == NOT_ENDED_MS;
+                    if single_count < WAITING_TASK_ENTRIES_MAX
+                        && (reruns.task_requeued_ms(array.id, subtask).is_some()
+                            || self.core.jobs().own_task_limit_s(array.id, subtask).is_some())
+                        && let Some(task) = self.unstarted_task_entry(array, subtask)
+                    {
+                        single_count += 1;
+                        entries.push(if is_waiting { as_waiting(task) } else { cancel(task) });
+                    } else if is_waiting {
+                        waiting.push(index);
+                    } else {
+                        cancelled.push(index);
+                    }
+                }
             }
         }
-        entries.extend(
-            index_list_entries(array, waiting)
-                .into_iter()
-                .map(|list| AccountingEntry { state: "waiting".to_owned(), ..list }),
-        );
-        // Cancelled tasks end with their array: a time that changed between two pages would list them twice.
-        let cancel = |list| with_outcome(list, Outcome::CANCELLED, array.ended_ms);
-        entries.extend(index_list_entries(array, cancelled).into_iter().map(cancel));
+        let numbered =
+            |list: AccountingEntry| match (self.core.jobs().get(array.id), Array::parse(&list.tasks)) {
+                (Some(view), Ok(tasks)) => {
+                    AccountingEntry { number: view.number_of_tasks(Some(indices), Some(&tasks)), ..list }
+                }
+                _ => list,
+            };
+        let limit_s = match waiting.first().and_then(|index| indices.subtask(*index)) {
+            Some(subtask) => self.core.jobs().task_limit_s(array.id, subtask),
+            None => 0,
+        };
+        for list in index_list_entries(array, waiting) {
+            entries
+                .push(as_waiting(AccountingEntry { limit_ms: u64::from(limit_s) * 1000, ..numbered(list) }));
+        }
+        entries.extend(index_list_entries(array, cancelled).into_iter().map(numbered).map(cancel));
         entries
     }
 }

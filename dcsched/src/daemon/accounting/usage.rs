@@ -2,8 +2,9 @@
 
 use super::Accounting;
 use crate::daemon::nodes::node_name;
+use dc_model::cluster::RunId;
 use dc_model::cluster::ToClient;
-use dc_model::cluster::query::history::{JobOrTask, JobUsage, JobUsageDetails, JobUsageFilter, NodeUsage};
+use dc_model::cluster::query::history::{JobUsage, JobUsageDetails, JobUsageFilter, NodeUsage};
 use dc_model::usage::CurrentUsage;
 use dcsched_accounting::history::JobHistories;
 use dcsched_accounting::monitor::MeasuredJob;
@@ -24,7 +25,7 @@ impl Accounting {
         filter: &JobUsageFilter,
     ) -> ToClient {
         let ids: BTreeSet<u64> = filter.ids.iter().copied().collect();
-        let first = filter.first.max(JobOrTask::whole(ids.first().copied().unwrap_or(0)));
+        let first = filter.first.max(RunId::of_job(ids.first().copied().unwrap_or(0)));
         let is_selected = |job: &MeasuredJob| match job.parent {
             _ if ids.contains(&job.of.job) => true,
             Some(parent) => filter.is_detailed && (ids.is_empty() || ids.contains(&parent.job)),

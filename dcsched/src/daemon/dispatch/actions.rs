@@ -7,7 +7,7 @@ use crate::daemon::services::{mail, notify};
 use crate::daemon::subscriptions::job_failure_report;
 use crate::daemon::{Daemon, DaemonError, clock_skew};
 use dc_job::job::launch_order::attempt_launch_order;
-use dc_model::cluster::control::ControlRecord;
+use dc_model::cluster::control::{ControlRecord, TaskChange};
 use dc_model::cluster::occupancy::OccupancyOrder;
 use dc_model::cluster::{ClusterRecord, MoveNote, ToNode};
 use dc_model::wire::ToStarter;
@@ -143,6 +143,9 @@ impl Daemon {
             ClusterAction::Suspend { node, job, is_suspended } => {
                 self.queue_for_starter(node, job, &ToStarter::Suspend { is_suspended });
             }
+            ClusterAction::UpdateTask { node, job, order } => {
+                self.queue_for_starter(node, job, &ToStarter::Task(order))
+            }
             ClusterAction::Reboot { node } => self.send_to_node(node, &ToNode::Reboot),
             ClusterAction::RunProvider { provider, command, nodes } => {
                 let provider = &self.config.command_providers[provider];
@@ -187,6 +190,15 @@ impl Daemon {
         }
         self.accounting.account_for_decision(&self.core, &self.job_cache, &mut self.journal, decision)?;
         self.journal.append(seq, decision, &self.core)?;
+        if let ClusterRecord::Control { record: ControlRecord::TasksChanged { job, subtasks, change } } =
+            decision
+            && *change != TaskChange::RunEnded
+        {
+            // The ledger has the start of a task's clock, so it must have seen the record.
+            for subtask in subtasks {
+                self.warnings.plan_for_attempt(&self.core, &self.journal.aux_state().ledger, *job, *subtask);
+            }
+        }
         if let Some(mail) = mail::mail_for_decision(&self.core, &self.job_cache, &self.settings, decision) {
             self.mails.push(&self.journal, mail);
         }

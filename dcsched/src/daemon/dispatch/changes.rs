@@ -7,6 +7,7 @@ use crate::daemon::requests::caller::{Caller, HandlerError, Reply};
 use crate::daemon::requests::{array_tasks, change, operator, self_stop, stop};
 use crate::daemon::submit_filter::{self, FilterSubject, JobUpdate, UpdateAnswers};
 use crate::daemon::{Daemon, DaemonError};
+use dc_model::StopReason;
 use dc_model::SubtaskId;
 use dc_model::cluster::client::JobRef;
 use dc_model::cluster::{CancelOutcome, Change, Hold, ToClient};
@@ -91,7 +92,17 @@ impl Daemon {
     ) -> Result<Reply, String> {
         let view = stop::job_to_signal(&self.core, caller, which, signal)?;
         let job = view.id;
+        // The task that its owner kills must not restart a script with restart files, as one that crashes does.
+        let stops_step =
+            i32::from(signal) == nix::libc::SIGKILL && stop::is_step_of_restarting_script(&self.core, &view);
         let only = shown.and_then(|shown| self.job_cache.subtask_from_user_number(job, shown));
+        if let Some(task) = only
+            && self.core.jobs().task_suspended_since(job, task).is_some()
+        {
+            return Err(format!(
+                "that task of job {job} is suspended, and gets no signal: cancel it, or have an operator continue it"
+            ));
+        }
         let message = ToStarter::Signal { signal, only, leaders_only, wants_checkpoint };
         let text = if let Some(shown) = shown {
             let Some(node) = only.and_then(|subtask| stop::node_of_subtask(&view, subtask)) else {
@@ -112,6 +123,10 @@ impl Daemon {
                 ),
             }
         };
+        if stops_step {
+            let stop = ClusterEvent::Stop { job, reason: StopReason::Signal(signal) };
+            return Ok(Reply::AfterEvents(vec![stop], caller.text(text)));
+        }
         Ok(Reply::Now(caller.text(text)))
     }
 
@@ -166,6 +181,16 @@ impl Daemon {
         answers: &UpdateAnswers,
     ) -> Result<Reply, HandlerError> {
         let changes = change::check_changes(&mut self.core, &self.job_cache, caller, jobs, change, answers)?;
+        for (job, change) in &changes {
+            if change.tasks.is_some() && change.task_time_s.is_some() {
+                array_tasks::check_nodes_take_task_orders(
+                    &self.core,
+                    &self.links,
+                    *job,
+                    change.tasks.as_ref(),
+                )?;
+            }
+        }
         let mut lines = answers.warnings();
         for (job, mut change) in changes {
             let owner = self.core.jobs().get(job).map(|view| view.uid());

@@ -8,7 +8,7 @@ use dc_model::cluster::ToNode;
 use dc_model::job::JobRecord;
 use dc_model::wire::{AttemptLaunch, ToStarter};
 use dc_model::{Attempt, Restart, SubtaskId};
-use dcsched_core::cluster::{JobId, NodeId};
+use dcsched_core::cluster::{JobId, NodeId, Target};
 use tracing::{debug, error, warn};
 
 impl Daemon {
@@ -40,7 +40,7 @@ impl Daemon {
     ) {
         let AttemptLaunch { subtask, attempt, .. } = order;
         let Some(view) = self.core.jobs().get(job) else { return };
-        launch::apply_task_time_limit(&view, &mut order);
+        launch::apply_task_time_limit(&self.core, &view, &mut order);
         if launch::launch_waits_for_journal(&view, subtask) {
             self.links.hold_frames_until_durable(&self.journal, record.uuid);
         }
@@ -50,6 +50,7 @@ impl Daemon {
             &self.settings.name,
             &view,
             node,
+            self.links.version(node),
             record,
             &mut order,
         );
@@ -68,6 +69,12 @@ impl Daemon {
             attempt,
         );
         self.queue_for_starter(node, record.uuid, &ToStarter::Launch(Box::new(order)));
+        // A task may have changed while its launch waited for a prolog.
+        if let Some((_, order)) = self.core.jobs().task_order(job, subtask)
+            && self.core.jobs().continues_after_gap(Target::subtask(job, subtask))
+        {
+            self.queue_for_starter(node, record.uuid, &ToStarter::Task(order));
+        }
     }
 
     /// Launches the `members` of a gang that run on `node`. `nodes` has the node of each rank.

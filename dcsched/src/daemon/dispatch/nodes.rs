@@ -65,10 +65,27 @@ impl Daemon {
                 let is_complete =
                     self.core.nodes().is_node_ready(node) && self.core.nodes().unreported_nodes().is_empty();
                 let jobs = self.core.nodes().jobs_on_node(node);
-                self.send_to_node(node, &ToNode::Jobs(NodeJobList { number, is_complete, jobs }));
+                let mut job_numbers = Vec::new();
+                if self.links.version(node) >= dc_model::VERSION_8 {
+                    job_numbers.extend(jobs.iter().map(|job| job.number));
+                }
+                self.send_to_node(
+                    node,
+                    &ToNode::Jobs(NodeJobList { number, is_complete, jobs, job_numbers }),
+                );
             }
-            FromNode::Heartbeat { number, load_centi, ranks, spool_percent, up_ns, unix_ms, .. } => {
+            FromNode::Heartbeat {
+                number,
+                load_centi,
+                ranks,
+                memory_free_bytes,
+                spool_percent,
+                up_ns,
+                unix_ms,
+                ..
+            } => {
                 self.links.record_load(node, load_centi, ranks, spool_percent);
+                self.links.record_free_memory(node, memory_free_bytes);
                 // A node's first heartbeat precedes the end of its listing, and so all new work.
                 if let Some(drain) = self.links.drain_for_hardware(&self.core, node) {
                     self.step_core(drain)?;

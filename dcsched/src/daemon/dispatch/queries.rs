@@ -76,7 +76,7 @@ impl Daemon {
             }
             SchedulerQuery::ClusterInfo { uid } => ToClient::ClusterInfo {
                 request,
-                setup: site::cluster_info_for_user(&self.core, &self.settings, uid),
+                setup: site::cluster_info_for_user(&self.core, &self.settings, &self.config.policy, uid),
             },
             SchedulerQuery::Nodes(scheduling) => {
                 let nodes = self.node_listing().eligible_rows(uid, &scheduling, &PolicyRequest::default())?;
@@ -113,6 +113,9 @@ impl Daemon {
                     jobs: jobs.collect(),
                 }
             }
+            SchedulerQuery::TaskOfNumber(number) => {
+                ToClient::Task { request, task: self.core.jobs().task_of_number(number) }
+            }
             SchedulerQuery::Starts => {
                 self.start_forecast.renew_if_due(&self.core);
                 ToClient::Starts { request, starts: self.start_forecast.rows(&self.core) }
@@ -133,11 +136,12 @@ impl Daemon {
                 nodes: self.accounting.node_usage_rows(&self.core, &names, with_series),
             },
             SchedulerQuery::History { of, with_records } => {
+                let version = self.connections.protocol_version(caller.connection);
                 let entries =
                     self.accounting.entry_builder(&self.core, &self.job_cache, self.journal.aux_state());
                 self.accounting.start_history_query(
                     &mut self.connections,
-                    entries.history_query(caller, of, with_records),
+                    entries.history_query(caller, version, of, with_records),
                 );
                 return Ok(Reply::None);
             }

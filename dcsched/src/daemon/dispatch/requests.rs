@@ -145,7 +145,19 @@ impl Daemon {
             FromClient::Cancel { jobs, states, .. } => self.on_cancel(caller, &jobs, &states)?,
             FromClient::CancelTasks { job, tasks, .. } => self.on_cancel_tasks(caller, job, &tasks)?,
             FromClient::Change { jobs, change, .. } => self.on_change_request(caller, &jobs, change)?,
-            FromClient::Signal { job, signal, subtask, leaders_only, wants_checkpoint, .. } => {
+            FromClient::Signal {
+                job,
+                signal,
+                subtask,
+                leaders_only,
+                wants_checkpoint,
+                command_outcome,
+                ..
+            } => {
+                if let Some(outcome) = command_outcome {
+                    let job = caller.authorized_job(&self.core, job, Permission::Signal)?.id;
+                    self.step_core(ClusterEvent::CommandFailed { job, outcome })?;
+                }
                 self.on_signal(caller, job, subtask, signal, leaders_only, wants_checkpoint)?
             }
             FromClient::ScriptRun { job, subtask, command, .. } => {
@@ -197,6 +209,7 @@ impl Daemon {
             )?,
             FromClient::Operate { order, .. } => {
                 let check = OrderCheck {
+                    links: &self.links,
                     core: &self.core,
                     settings: &self.settings,
                     providers: &self.providers,

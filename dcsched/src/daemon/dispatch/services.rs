@@ -1,6 +1,7 @@
 //! The work that falls due by time, or that helper threads report: the date, the policy, warnings, providers, alarms and
 //! metrics.
 
+use crate::daemon::accounting::clock_record;
 use crate::daemon::alarms::findings::HealthView;
 use crate::daemon::groups::records::UserGroupTable;
 use crate::daemon::requests::queues;
@@ -55,11 +56,15 @@ impl Daemon {
         Ok(())
     }
 
-    pub(in crate::daemon) fn send_due_warnings(&mut self) {
+    pub(in crate::daemon) fn send_due_warnings(&mut self) -> Result<(), DaemonError> {
         let now = clock::now();
         while let Some((job, task, kind)) = self.warnings.take_due(&self.core, now) {
             match kind {
-                TimeLimitWarningKind::Signal => self.send_user_signal(job, task),
+                TimeLimitWarningKind::Signal => {
+                    self.send_user_signal(job, task);
+                    // The journal gets the time, so that the next scheduler does not send this signal again.
+                    self.journal.append_aux_record(clock_record(now).encode())?;
+                }
                 TimeLimitWarningKind::Mail(percent) => {
                     let event = format!("Reached {percent}% of time limit");
                     if let Some(mail) =
@@ -70,6 +75,7 @@ impl Daemon {
                 }
             }
         }
+        Ok(())
     }
 
     /// Sends a job or task its `--signal`.

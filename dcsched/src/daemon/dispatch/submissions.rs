@@ -188,7 +188,7 @@ impl Daemon {
     }
 
     /// Submits a stored job under a new UUID, with the checks and limits of its user's own submissions. Returns the job
-    /// id, or the reason for refusal, which is empty if the core has refused the job.
+    /// id, or the reason for refusal.
     fn submit_on_behalf_of(
         &mut self,
         uid: u32,
@@ -210,7 +210,7 @@ impl Daemon {
             Ok(checked) => self.submit_validated(None, checked)?,
             Err(why) => return Ok(Err(why)),
         }
-        Ok(self.core.jobs().job_by_key(uid, key).ok_or_else(String::new))
+        Ok(self.core.jobs().job_by_key(uid, key).ok_or_else(|| self.submissions.take_own_refusal()))
     }
 
     pub(in crate::daemon) fn submit_notifications(&mut self) -> Result<(), DaemonError> {

@@ -10,7 +10,8 @@ use crate::daemon::services::notify;
 use crate::daemon::services::notify::PendingNotifications;
 use dc_model::SegmentedBuffer;
 use dc_model::cluster::ClusterRecord;
-use dc_model::cluster::query::history::JobOrTask;
+
+use dc_model::cluster::RunId;
 use dc_model::codec::{ByteLayout, ByteReader, DecodeError};
 use dc_model::stored::StoredFormat;
 use dcsched_accounting::history::table::HistoryBatch;
@@ -20,7 +21,8 @@ use dcsched_accounting::record;
 use dcsched_accounting::record::{AccountingRecord, HistoryRecord};
 use dcsched_core::cluster::Cluster;
 
-/// Trailer of a snapshot that includes auxiliary state. A byte with the version follows: 4 if bills,
+/// Trailer of a snapshot that includes auxiliary state. A byte with the version follows: 5 if the earlier
+/// runs of jobs follow all that version 4 has, 4 if bills,
 /// histories and users' groups follow the ledger, 3 if bills and histories do, 2 if only bills do, else 1.
 const AUX_SNAPSHOT_MAGIC: &[u8] = b"dcnotes";
 
@@ -65,7 +67,9 @@ impl AuxiliaryJournalState {
                 let record = AccountingRecord::decode(kind, payload)?;
                 if let AccountingRecord::Booked { count } = record {
                     let written = self.ledger.unwritten_entries().iter().take(count as usize);
-                    written.for_each(|entry| self.histories.on_written(JobOrTask::of_entry(entry)));
+                    for entry in written.filter(|entry| entry.run == 0) {
+                        self.histories.on_written(RunId::of_entry(entry));
+                    }
                 }
                 self.ledger.on_accounting_record(record);
                 Ok(())
@@ -98,7 +102,7 @@ impl AuxiliaryJournalState {
     /// The oldest `count` entries that the database may lack, with their histories.
     pub(crate) fn unwritten_jobs(&self, count: usize, table_bytes_max: u64) -> UnwrittenJobs {
         let entries: Vec<_> = self.ledger.unwritten_entries().iter().take(count).cloned().collect();
-        let keys = entries.iter().map(|entry| JobOrTask::of_entry(entry));
+        let keys = entries.iter().filter(|entry| entry.run == 0).map(|entry| RunId::of_entry(entry));
         let histories = keys.filter_map(|of| Some((of, self.histories.unwritten(of)?))).collect();
         UnwrittenJobs { entries, histories: HistoryBatch { histories, table_bytes_max } }
     }
@@ -110,6 +114,7 @@ impl AuxiliaryJournalState {
         StoredFormat::put(&self.ledger, w);
         let version = if self.histories.is_empty() { 1 + u8::from(!self.ledger.bills.is_empty()) } else { 3 };
         let version = if self.groups.is_empty() && self.ledger.released_ms.is_empty() { version } else { 4 };
+        let version = if self.ledger.reruns.is_empty() { version } else { 5 };
         if version > 1 {
             StoredFormat::put(&self.ledger.bills, w);
         }
@@ -119,6 +124,9 @@ impl AuxiliaryJournalState {
         if version > 3 {
             self.groups.encode(w);
             StoredFormat::put(&self.ledger.released_ms, w);
+        }
+        if version > 4 {
+            StoredFormat::put(&self.ledger.reruns, w);
         }
         self.cron.encode(w);
         self.notifications.encode(w);
@@ -134,7 +142,7 @@ impl AuxiliaryJournalState {
     pub fn split_snapshot(state: &[u8]) -> Result<(&[u8], Self), DecodeError> {
         let trailer =
             state.split_last().map(|(version, rest)| (*version, rest.strip_suffix(AUX_SNAPSHOT_MAGIC)));
-        let Some((version @ 1..=4, Some(rest))) = trailer else { return Ok((state, Self::default())) };
+        let Some((version @ 1..=5, Some(rest))) = trailer else { return Ok((state, Self::default())) };
         let (both, core_bytes) = rest.split_last_chunk().ok_or(DecodeError::Truncated)?;
         let r = &mut ByteReader::new(both);
         let core = r.raw(u64::from_le_bytes(*core_bytes) as usize)?;
@@ -147,6 +155,9 @@ impl AuxiliaryJournalState {
         if version > 3 {
             groups = UserGroupTable::decode(r)?;
             ledger.released_ms = StoredFormat::get(r)?;
+        }
+        if version > 4 {
+            ledger.reruns = StoredFormat::get(r)?;
         }
         let aux_state = Self {
             ledger,
@@ -196,6 +207,10 @@ mod tests {
             aux_state.on_record(kind, &payload).unwrap();
         }
         aux_state.on_decision(&ClusterRecord::Job { job: 7, record: Record::Ended { status: 0 } });
+        aux_state.on_decision(&ClusterRecord::Job {
+            job: 7,
+            record: Record::Requeued { subtask: dc_model::SubtaskId(0) },
+        });
         assert!(
             aux_state.ledger.unwritten_entries().len() == 1
                 && aux_state.notifications.next_submission_due().is_some()

@@ -20,6 +20,8 @@ fn submitted(record: &[u8]) -> ClusterRecord {
             time_min_ns: None,
             continues_in_rerun: false,
             allows_moves: false,
+            first_task_number: 0,
+            nearness: Default::default(),
             ranks_max: None,
             no_kill: false,
             array_task: None,

@@ -5,7 +5,7 @@ use super::slurm_variables::partition_name;
 use crate::daemon::query::job_cache::JobCache;
 use dc_model::SubtaskId;
 use dc_model::cluster::occupancy::Occupancy;
-use dc_model::slurm::{format_per_node_counts, job_id};
+use dc_model::slurm::format_per_node_counts;
 use dc_model::syntax::hostlist;
 use dcsched_core::cluster::{Cluster, NodeId};
 
@@ -36,18 +36,16 @@ pub fn hook_variables(
     let list = hostlist::compress(nodes.iter().map(|(node, _)| node_name(core, *node)));
     let subtask = task.and_then(|index| record.options.array.as_ref()?.subtask(index));
     // A script gets its nodes before the launch that counts as its rerun.
-    let reruns = match view.interruption(subtask.unwrap_or(SubtaskId(0))) {
-        Some(interruption) => interruption.reruns + u32::from(interruption.attempt.is_some()),
-        None => 0,
-    };
+    let reruns = view.run_count_before(subtask.unwrap_or(SubtaskId(0)));
     let name = match job_cache.name(uuid) {
         "" => &record.name,
         cached => cached,
     };
     let comment = request.annotations.as_ref().map(|annotations| annotations.comment.clone());
+    let number = view.number_of(record.options.array.as_ref(), task);
     let variables = [
-        ("SLURM_JOB_ID", job_id(job, task).to_string()),
-        ("SLURM_JOBID", job_id(job, task).to_string()),
+        ("SLURM_JOB_ID", number.to_string()),
+        ("SLURM_JOBID", number.to_string()),
         ("SLURM_ARRAY_JOB_ID", task.map(|_| job.to_string()).unwrap_or_default()),
         ("SLURM_ARRAY_TASK_ID", task.map(|index| index.to_string()).unwrap_or_default()),
         ("SLURM_CLUSTER_NAME", cluster_name.to_owned()),

@@ -71,9 +71,10 @@ pub fn open_message(
     }
 }
 
-/// Gives an array's task the time limit that an update has set.
-pub fn apply_task_time_limit(view: &JobView<'_>, launch: &mut AttemptLaunch) {
-    let seconds = view.resource_request().task_time_s.or(launch.resources.time_limit_s);
+/// Gives an array's task the time limit that an update or a gap has set.
+pub fn apply_task_time_limit(core: &Cluster, view: &JobView<'_>, launch: &mut AttemptLaunch) {
+    let own = core.jobs().own_task_limit_s(view.id, launch.subtask);
+    let seconds = own.or(view.resource_request().task_time_s).or(launch.resources.time_limit_s);
     launch.resources.time_limit_s = seconds.filter(|seconds| *seconds > 0);
 }
 

@@ -38,6 +38,8 @@ pub struct NodeRuntimeInfo {
     pub fingerprint: String,
     /// Load average over a minute, in hundredths.
     pub load_centi: u32,
+    /// Available memory by the last heartbeat, in bytes; 0 if unknown.
+    pub memory_free_bytes: u64,
     /// Number of running ranks that the node reports.
     pub ranks: u32,
     /// Usage of the disk with the node's job directories, in percent; 0 if unknown.
@@ -142,6 +144,10 @@ impl NodeLinks {
         facts.load_centi = load_centi;
         facts.ranks = ranks;
         facts.spool_percent = spool_percent;
+    }
+
+    pub fn record_free_memory(&mut self, node: NodeId, bytes: u64) {
+        self.node_facts.entry(node).or_default().memory_free_bytes = bytes;
     }
 
     pub fn forget_node(&mut self, node: NodeId) {

@@ -18,6 +18,11 @@ pub fn rerun_notice(
 ) -> Option<ToStarter> {
     let lost = view.interruption(subtask)?;
     let here = node_name(core, node);
+    if lost.node == 0 {
+        let text =
+            format!("rerun {} of job {} on {here}: it was requeued after its end", lost.reruns, view.id);
+        return Some(ToStarter::StderrNotice { subtask, attempt, text });
+    }
     let there = node_name(core, lost.node);
     let why = if view.follows_lack_of_memory(subtask, attempt)
         && let Some(shape) = &view.resource_request().shape

@@ -6,7 +6,9 @@ use crate::daemon::DaemonSettings;
 use crate::daemon::query::job_cache::JobCache;
 use dc_job::job::launch_order;
 use dc_model::GresDevice;
+use dc_model::SubtaskId;
 use dc_model::args::encode_variable_entry;
+use dc_model::cluster::RunId;
 use dc_model::cluster::{MemoryRequest, ResourceRequest, ShapeRequest};
 use dc_model::job::{Array, JobRecord};
 use dc_model::node::gres::{GPU_KIND, SHARD_KIND, gpu_indices};
@@ -131,13 +133,14 @@ fn slurm_script_variables(
     cluster_name: &str,
     view: &JobView<'_>,
     task: Option<u32>,
+    number: u64,
     node: NodeId,
     record: &JobRecord,
 ) -> SlurmVariables {
     let id = view.id;
     let request = view.resource_request();
     let nodes = core.allocations().nodes_of_script(id, task, node);
-    let number = job_id(id, task).to_string();
+
     let list = hostlist::compress(nodes.iter().map(|held| node_name(core, held.node)));
     let shape = request.shape.as_deref();
     let resized = shape.filter(|_| core.jobs().is_resized(id));
@@ -147,7 +150,7 @@ fn slurm_script_variables(
     };
     let mut variables = vec![("SLURM_CLUSTER_NAME", cluster_name.to_owned())];
     for name in ["SLURM_JOB_ID", "SLURM_JOBID", DC_JOB_ID_VARIABLE] {
-        variables.push((name, number.clone()));
+        variables.push((name, number.to_string()));
     }
     for name in ["SLURM_JOB_NODELIST", "SLURM_NODELIST", "DC_JOB_NODELIST"] {
         variables.push((name, list.clone()));
@@ -197,6 +200,7 @@ pub fn add_script_variables(
     cluster_name: &str,
     view: &JobView<'_>,
     node: NodeId,
+    node_version: u16,
     record: &JobRecord,
     launch: &mut AttemptLaunch,
 ) {
@@ -209,11 +213,21 @@ pub fn add_script_variables(
     if job_env_value(record, "SLURM_PROCID").is_none() {
         return;
     }
-    let mut variables = slurm_script_variables(core, cluster_name, view, task, node, record);
+    let number = if node_version < dc_model::VERSION_8 {
+        // The srun of such a node understands only the long ids of tasks.
+        job_id(view.id, task)
+    } else {
+        view.number_of(record.options.array.as_ref(), task)
+    };
+    let mut variables = slurm_script_variables(core, cluster_name, view, task, number, node, record);
     if let Some(interruption) = view.interruption(launch.subtask)
         && interruption.reruns > 0
     {
         variables.push(("SLURM_RESTART_COUNT", interruption.reruns.to_string()));
+    }
+    // An update may have renamed the job.
+    if job_env_value(record, "SLURM_JOB_NAME") != Some(&record.name) {
+        variables.push(("SLURM_JOB_NAME", record.name.clone()));
     }
     variables.extend(slurm_node_variables(
         node_name(core, node),
@@ -308,7 +322,7 @@ fn retain_gpus(devices: &mut Vec<GresDevice>, is_kept: impl Fn(usize) -> bool) {
 }
 
 /// Returns the Slurm environment variables of a running job script of user `uid`, for commands started outside of it. A
-/// zero byte follows each variable.
+/// zero byte follows each variable. Without a `task`, `id` is any value of `SLURM_JOB_ID`.
 pub fn running_script_variables(
     core: &Cluster,
     job_cache: &JobCache,
@@ -317,11 +331,23 @@ pub fn running_script_variables(
     id: JobId,
     task: Option<u32>,
 ) -> Option<String> {
+    let RunId { job: id, mut task } = core.jobs().task_of_number(id).unwrap_or(RunId::new(id, task));
     let view = core.jobs().get(id).filter(|view| view.uid() == uid)?;
+    let array = job_cache.array(id);
+    if task.is_none()
+        && let Some(array) = array
+    {
+        task = array.index(SubtaskId(array.count() - 1));
+    }
     let node = core.jobs().placement_of(id, task)?.node;
     let described = job_cache.decoded_job(core, id)?;
     let record = &described.record;
-    let mut placed = slurm_script_variables(core, &settings.name, &view, task, node, record);
+    let number = view.number_of(array, task);
+    let mut placed = slurm_script_variables(core, &settings.name, &view, task, number, node, record);
+    if let Some(index) = task {
+        placed.extend(["DC_ARRAY_JOB_ID", "SLURM_ARRAY_JOB_ID"].map(|name| (name, id.to_string())));
+        placed.extend(["DC_ARRAY_TASK_ID", "SLURM_ARRAY_TASK_ID"].map(|name| (name, index.to_string())));
+    }
     if let Some(first) = core.allocations().nodes_of_script(id, task, node).first()
         && first.gpu_count() > 0
     {

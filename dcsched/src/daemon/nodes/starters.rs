@@ -185,10 +185,23 @@ impl NodeLinks {
 
     /// Passes a changed time limit on to an array's running tasks.
     pub fn send_task_time_limit(&mut self, connections: &mut Connections, core: &Cluster, job: JobId) {
-        if let Some(view) = core.jobs().get(job)
-            && let Some(seconds) = view.resource_request().task_time_s
-        {
-            self.queue_for_job_starters(connections, core, job, &ToStarter::TimeLimit { seconds });
+        let Some(view) = core.jobs().get(job) else { return };
+        let of_array = view.resource_request().task_time_s.map(|seconds| ToStarter::TimeLimit { seconds });
+        if core.jobs().task_orders(job).is_empty() {
+            if let Some(message) = of_array {
+                self.queue_for_job_starters(connections, core, job, &message);
+            }
+            return;
+        }
+        // The array's limit would kill a task that has a longer one of its own, so each task gets its own order.
+        let Some(machine) = view.job() else { return };
+        for running in machine.all_running() {
+            let Some((node, order)) = core.jobs().task_order(job, running.subtask) else { continue };
+            if self.version(node) >= dc_model::VERSION_8 {
+                self.queue_for_starter(connections, node, view.uuid(), &ToStarter::Task(order));
+            } else if let Some(message) = &of_array {
+                self.queue_for_starter(connections, node, view.uuid(), message);
+            }
         }
     }
 

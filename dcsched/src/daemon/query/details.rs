@@ -9,6 +9,8 @@ use crate::daemon::nodes::{node_name, node_names_of_task};
 use crate::daemon::requests::caller::Caller;
 use crate::daemon::text::truncate_text;
 use dc_job::job::{JobPhase, SubtaskPhase};
+use dc_model::JobEndState;
+use dc_model::cluster::JobState;
 use dc_model::cluster::query::detail::{
     JobDetail, JobDetailFilter, JobRecordDetail, JobRunDetail, NEVER_SATISFIED_REASON, ResourceTotals,
     SUSPENDED_CAUSE,
@@ -18,6 +20,9 @@ use dc_model::job::Array;
 use dc_model::{GresCounts, SubtaskId, Tick};
 use dcsched_core::cluster::{JobId, JobView, NodeId, ScriptNode, UNMET_DEPENDENCY_PREFIX, is_large_job};
 use std::collections::{BTreeMap, BTreeSet};
+
+/// Beyond this many rows, the requeued tasks of an array share one, so that the answer fits into a message.
+const WAITING_TASK_ROWS_MAX: usize = 10_000;
 
 /// Size limit of one page of job details. A page ends with the job that takes its estimated size above this.
 const JOB_DETAILS_PAGE_BYTES: usize = 4 << 20;
@@ -73,7 +78,7 @@ pub(crate) fn cause_of_end(view: &JobView<'_>) -> &'static str {
     if view.end_reason().starts_with(UNMET_DEPENDENCY_PREFIX) { NEVER_SATISFIED_REASON } else { "" }
 }
 
-fn cause_of_state(view: &JobView<'_>) -> &'static str {
+pub(crate) fn cause_of_state(view: &JobView<'_>) -> &'static str {
     if view.suspended_since().is_some() { SUSPENDED_CAUSE } else { cause_of_end(view) }
 }
 
@@ -110,10 +115,15 @@ impl JobListing<'_> {
         };
         let mut jobs = Vec::new();
         let mut held = Vec::new();
+        let mut held_nodes = Vec::new();
+        let mut numbers = Vec::new();
+        let mut limits_ms = Vec::new();
+        let mut next = 0;
         let mut bytes = 0;
         for view in candidates.filter_map(|id| self.core.jobs().get(id)).filter(is_selected) {
             if bytes > JOB_DETAILS_PAGE_BYTES {
-                return ToClient::Details { request, jobs, next: view.id, held };
+                next = view.id;
+                break;
             }
             let has_files = selection.include_files
                 && (caller.may(Permission::Attach, Some(view.uid()))
@@ -122,12 +132,26 @@ impl JobListing<'_> {
             self.show_epilogs(&view, &mut job.runs);
             if version < dc_model::VERSION_8 {
                 job.resource_request.downgrade_to_version_7();
+            } else {
+                numbers.extend(
+                    job.runs
+                        .iter()
+                        .map(|run| view.number_of_tasks(self.job_cache.array(view.id), run.tasks.as_ref())),
+                );
+                limits_ms.extend(job.runs.iter().map(|run| run.limit_ms));
+            }
+            if selection.include_held_nodes {
+                for run in &job.runs {
+                    let nodes = super::held_nodes::held_nodes(self.core, &view, run);
+                    bytes += nodes.iter().map(super::held_nodes::estimated_bytes).sum::<usize>();
+                    held_nodes.push(nodes);
+                }
             }
             held.extend(job.runs.iter_mut().map(|run| run.held.take()));
             bytes += estimated_bytes(&job);
             jobs.push(job);
         }
-        ToClient::Details { request, jobs, next: 0, held }
+        ToClient::Details { request, jobs, next, held, numbers, limits_ms, held_nodes }
     }
 
     fn job_detail(&self, view: &JobView<'_>, has_files: bool, now: ClockReading) -> JobDetail {
@@ -197,7 +221,7 @@ impl JobListing<'_> {
             completing.entry(task).or_default().push(node_name(self.core, node));
         }
         for (task, nodes) in completing {
-            let state = "stopping".to_owned();
+            let state = JobState::Stopping;
             let is_listed =
                 |index| runs.iter().flat_map(|run| &run.tasks).any(|tasks| tasks.subtask(index).is_some());
             match task {
@@ -216,26 +240,28 @@ impl JobListing<'_> {
         }
     }
 
-    /// Returns the state name (running, suspended or stopping) of a job or array task whose processes exist.
-    fn running_state(&self, view: &JobView<'_>) -> &'static str {
+    /// Returns the state (running, suspended or stopping) of a job or array task whose processes exist.
+    fn running_state(&self, view: &JobView<'_>) -> JobState {
         match view.phase() {
-            _ if view.resource_request().waits.is_requeued => "stopping",
-            JobPhase::Stopping(_) => "stopping",
+            _ if view.resource_request().waits.is_requeued => JobState::Stopping,
+            JobPhase::Stopping(_) => JobState::Stopping,
             _ if self.links.is_suspended_by_signal(view.id) || view.suspended_since().is_some() => {
-                "suspended"
+                JobState::Suspended
             }
-            _ => "running",
+            _ => JobState::Running,
         }
     }
 
     fn job_run_detail(&self, view: &JobView<'_>, now: ClockReading) -> JobRunDetail {
-        let state = match rows::job_state_name(view) {
+        let state = match rows::job_state(view) {
             // A script keeps its allocation while its node reconnects.
-            "waiting" if view.is_script() && view.first_launch().is_some() => self.running_state(view),
-            "running" => self.running_state(view),
+            JobState::Waiting if view.is_script() && view.first_launch().is_some() => {
+                self.running_state(view)
+            }
+            JobState::Running => self.running_state(view),
             state => state,
         };
-        let waits = state == "waiting";
+        let waits = state == JobState::Waiting;
         let nodes = if waits { Vec::new() } else { self.core.allocations().nodes_in_use(view.id) };
         let started = match view.first_launch() {
             _ if waits => None,
@@ -250,8 +276,9 @@ impl JobListing<'_> {
                 ),
                 _ => None,
             },
+            held_nodes: Vec::new(),
             tasks: None,
-            state: state.to_owned(),
+            state,
             cause: if waits { self.core.status().slurm_reason_code(view.id) } else { cause_of_state(view) }
                 .to_owned(),
             signal: 0,
@@ -268,6 +295,8 @@ impl JobListing<'_> {
                 None => 0,
             },
             restarts: u32::try_from(view.rerun_count()).unwrap_or(u32::MAX),
+            number: 0,
+            limit_ms: None,
         }
     }
 
@@ -282,21 +311,24 @@ impl JobListing<'_> {
         let at_once = wants.policy().array_lanes_or(at_once);
         let cores = wants.scheduling.cores_min / if wants.own_allocation.is_some() { at_once } else { 1 };
         let mut runs = Vec::new();
-        let mut waiting = Vec::new();
-        let mut held_by_user = Vec::new();
-        let mut held_by_operator = Vec::new();
+        let jobs = self.core.jobs();
+        let mut waiting: BTreeMap<_, Vec<u32>> = BTreeMap::new();
         let entries = view.job().into_iter().flat_map(|job| &job.durable().subtasks);
         for ((subtask, index), entry) in (0..).map(SubtaskId).zip(array.indices()).zip(entries) {
+            let limit_ms = jobs.own_task_limit_s(view.id, subtask).map(|seconds| u64::from(seconds) * 1000);
+            let suspended_since = jobs.task_suspended_since(view.id, subtask);
             let state = match entry.phase {
                 SubtaskPhase::Waiting | SubtaskPhase::Granted => {
-                    match self.core.jobs().task_hold(view.id, subtask) {
-                        Hold::No => waiting.push(index),
-                        Hold::ByOperator => held_by_operator.push(index),
-                        _ => held_by_user.push(index),
-                    }
+                    let hold = jobs.task_hold(view.id, subtask);
+                    // As in Slurm, a task that has run is listed by itself.
+                    let is_alone =
+                        view.interruption(subtask).is_some() && waiting.len() < WAITING_TASK_ROWS_MAX;
+                    let alone = if is_alone { Some(subtask) } else { None };
+                    waiting.entry((alone, hold, limit_ms)).or_default().push(index);
                     continue;
                 }
-                SubtaskPhase::Computing if view.is_cancelled(subtask) => "stopping",
+                SubtaskPhase::Computing if view.is_cancelled(subtask) => JobState::Stopping,
+                SubtaskPhase::Computing if suspended_since.is_some() => JobState::Suspended,
                 SubtaskPhase::Computing => self.running_state(view),
                 _ => continue,
             };
@@ -309,12 +341,15 @@ impl JobListing<'_> {
                 held: sum_resources(&own, self.core.allocations().meter(view.id).of_subtask(subtask))
                     .filter(|_| wants.shape.is_some()),
                 tasks: Array::from_indices(vec![index]).ok(),
-                state: state.to_owned(),
-                cause: cause_of_state(view).to_owned(),
+                state,
+                cause: if suspended_since.is_some() { SUSPENDED_CAUSE } else { cause_of_state(view) }
+                    .to_owned(),
+                limit_ms,
                 nodes: node_names_of_task(self.core, view.id, index, entry.node),
                 cores: if wants.shape.is_some() { own.iter().map(|held| held.cores).sum() } else { cores },
                 started_ms: now.to_unix_ms(since),
-                elapsed_ms: view.run_time_end(now.tick).saturating_sub(since) / 1_000_000,
+                elapsed_ms: suspended_since.unwrap_or(view.run_time_end(now.tick)).saturating_sub(since)
+                    / 1_000_000,
                 restarts: match view.interruption(subtask) {
                     Some(interruption) => interruption.reruns,
                     None => 0,
@@ -322,26 +357,32 @@ impl JobListing<'_> {
                 ..JobRunDetail::default()
             });
         }
-        let waiting =
-            if view.job().is_some() { Array::from_indices(waiting).ok() } else { Some(array.clone()) };
-        let mut pending = Vec::new();
-        if let Some(tasks) = waiting {
-            let cause = match self.core.status().slurm_reason_code(view.id) {
-                "Priority" | "Resources" if runs.len() >= at_once as usize => "JobArrayTaskLimit",
-                cause => cause,
+        if view.job().is_none() {
+            waiting.insert((None, Hold::No, None), array.indices().collect());
+        }
+        let reason = match self.core.status().slurm_reason_code(view.id) {
+            "Priority" | "Resources" if runs.len() >= at_once as usize => "JobArrayTaskLimit",
+            reason => reason,
+        };
+        let state = if matches!(view.phase(), JobPhase::Stopping(_)) {
+            JobState::Ended(JobEndState::Cancelled)
+        } else {
+            JobState::Waiting
+        };
+        for ((alone, hold, limit_ms), indices) in waiting {
+            let cause = match hold {
+                Hold::ByUser => "JobHeldUser",
+                Hold::ByOperator => "JobHeldAdmin",
+                Hold::No => reason,
             };
-            pending.push((tasks, cause));
-        }
-        for (indices, cause) in [(held_by_user, "JobHeldUser"), (held_by_operator, "JobHeldAdmin")] {
-            if let Ok(tasks) = Array::from_indices(indices) {
-                pending.push((tasks, cause));
-            }
-        }
-        let state = if matches!(view.phase(), JobPhase::Stopping(_)) { "cancelled" } else { "waiting" };
-        for (tasks, cause) in pending {
             runs.push(JobRunDetail {
-                tasks: Some(tasks),
-                state: state.to_owned(),
+                tasks: Array::from_indices(indices).ok(),
+                limit_ms,
+                restarts: match alone {
+                    Some(subtask) => view.run_count_before(subtask),
+                    None => 0,
+                },
+                state,
                 cause: cause.to_owned(),
                 cores,
                 ..JobRunDetail::default()

@@ -261,6 +261,13 @@ impl JobCache {
                     }
                 }
             }
+            Record::Requeued { .. } => {
+                self.completions.get_mut().remove(&id);
+                self.failure_reasons.get_mut().remove(&id);
+                if self.uuids.remove(&id).is_some() {
+                    self.live_subtask_count += u64::from(self.job_size(id).subtasks);
+                }
+            }
             // Finished subtasks may not count any more: count again when asked.
             Record::Epoch { .. } | Record::GivenUp { .. } | Record::ResultLost { .. } => {
                 self.completions.get_mut().remove(&id);

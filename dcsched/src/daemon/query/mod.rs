@@ -2,6 +2,7 @@
 
 pub(super) mod details;
 pub(super) mod failure_reason;
+mod held_nodes;
 pub(super) mod job_cache;
 pub(super) mod listing;
 pub(super) mod node_rows;

@@ -6,6 +6,7 @@ use crate::daemon::providers::NodeProviders;
 use crate::daemon::text::truncate_text;
 use crate::daemon::{DaemonSettings, clock};
 use dc_model::cluster::{NodeRow, NodeRowAdditions, NodeState, PolicyRequest, SchedulingInfo};
+use dcsched_core::cluster::Refusal;
 use dcsched_core::cluster::{Cluster, JobId, NodeId, NodeView};
 
 /// What the rows of nodes are built from.
@@ -39,7 +40,7 @@ impl NodeListing<'_> {
         uid: u32,
         scheduling: &SchedulingInfo,
         policy: &PolicyRequest,
-    ) -> Result<Vec<NodeRow>, String> {
+    ) -> Result<Vec<NodeRow>, Refusal> {
         let is_allowed = self.core.admission().eligible_node_filter(uid, scheduling, policy)?;
         let mut rows = self.rows_with_future_nodes();
         rows.retain(|row| is_allowed(&row.name));
@@ -106,6 +107,7 @@ impl NodeListing<'_> {
                 weight: policy.node_weights.of(view.name()),
                 shown_state: self.core.nodes().shown_node_state(view.id),
                 is_reboot_pending: self.core.nodes().is_reboot_pending(view.id),
+                memory_free_bytes: if view.is_connected() { facts.memory_free_bytes } else { 0 },
             },
             number: view.id,
             name: view.name().to_owned(),

@@ -7,22 +7,22 @@ use crate::daemon::nodes::silence::describe_silence;
 use crate::daemon::text::truncate_text;
 use dc_job::job::{JobPhase, SubtaskPhase};
 use dc_model::SubtaskId;
-use dc_model::cluster::{JobRow, SubtaskRow};
+use dc_model::cluster::{JobRow, JobState, SubtaskRow};
 use dcsched_core::cluster::{JobId, JobView};
 
 fn ns_to_ms(ns: u64) -> u64 {
     ns / 1_000_000
 }
 
-pub(crate) fn job_state_name(view: &JobView<'_>) -> &'static str {
+pub(crate) fn job_state(view: &JobView<'_>) -> JobState {
     match view.phase() {
-        JobPhase::New => "waiting",
-        JobPhase::Running if view.suspended_since().is_some() => "suspended",
-        JobPhase::Running if view.cores_and_nodes().0 > 0 => "running",
-        JobPhase::Running => "waiting",
-        JobPhase::Stopping(_) => "stopping",
-        JobPhase::Merging | JobPhase::Merged => "merging",
-        JobPhase::Ended(status) => view.end_state(status).as_str(),
+        JobPhase::New => JobState::Waiting,
+        JobPhase::Running if view.suspended_since().is_some() => JobState::Suspended,
+        JobPhase::Running if view.cores_and_nodes().0 > 0 => JobState::Running,
+        JobPhase::Running => JobState::Waiting,
+        JobPhase::Stopping(_) => JobState::Stopping,
+        JobPhase::Merging | JobPhase::Merged => JobState::Merging,
+        JobPhase::Ended(status) => JobState::Ended(view.end_state(status)),
     }
 }
 
@@ -74,7 +74,7 @@ impl JobListing<'_> {
             uuid: view.uuid(),
             name: truncate_text(self.job_cache.name(view.uuid())),
             uid: view.uid(),
-            state: job_state_name(&view).to_owned(),
+            state: job_state(&view),
             reason,
             status: view.status(),
             ranks: match view.resource_request().ranks_max {

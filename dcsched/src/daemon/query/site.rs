@@ -2,7 +2,7 @@
 
 use crate::daemon::{DaemonSettings, clock};
 use dc_config::policy::{PolicySettings, QosSettings, QueueSettings};
-use dc_model::cluster::query::detail::ClusterInfo;
+use dc_model::cluster::query::detail::{ClusterInfo, SchedulerFacts};
 use dc_model::cluster::{QueueAccessRow, ReservationRow, SchedulingInfo, SiteStatus};
 use dc_model::job::SUBTASKS_MAX;
 use dc_model::syntax::hostlist;
@@ -64,7 +64,12 @@ pub fn queue_and_account_labels(core: &Cluster, id: JobId) -> Option<[String; 2]
     Some([queues, scheduling.account.clone()])
 }
 
-pub fn cluster_info_for_user(core: &Cluster, settings: &DaemonSettings, uid: u32) -> ClusterInfo {
+pub fn cluster_info_for_user(
+    core: &Cluster,
+    settings: &DaemonSettings,
+    policy: &PolicySettings,
+    uid: u32,
+) -> ClusterInfo {
     ClusterInfo {
         name: settings.name.clone(),
         min_job_age_ms: settings.min_job_age.as_millis() as u64,
@@ -75,5 +80,10 @@ pub fn cluster_info_for_user(core: &Cluster, settings: &DaemonSettings, uid: u32
         queue: core.queues().default_queue(uid),
         now_ms: clock::unix_ms(),
         refuses_mpi_gather: !settings.core.allows_mpi_gather,
+        scheduler: Some(SchedulerFacts {
+            uid: settings.own_uid,
+            grace_max_ms: settings.grace_max_ms,
+            has_preemption: policy.queues.iter().any(|queue| !queue.preempts.is_empty()),
+        }),
     }
 }

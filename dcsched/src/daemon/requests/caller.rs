@@ -5,7 +5,7 @@ use crate::daemon::net::authorization::{Permission, Principal, is_authorized};
 use crate::daemon::net::connections::{ConnectionId, WaitingClient};
 use dc_model::cluster::ToClient;
 use dc_model::cluster::client::JobRef;
-use dcsched_core::cluster::{Cluster, ClusterEvent, JobView};
+use dcsched_core::cluster::{Cluster, ClusterEvent, JobView, Refusal};
 use tracing::info;
 
 /// How a client's request is answered.
@@ -30,6 +30,12 @@ pub enum HandlerError {
 impl From<String> for HandlerError {
     fn from(why: String) -> Self {
         Self::Refused(why)
+    }
+}
+
+impl From<Refusal> for HandlerError {
+    fn from(refusal: Refusal) -> Self {
+        Self::Refused(refusal.to_string())
     }
 }
 

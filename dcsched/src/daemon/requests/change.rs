@@ -8,6 +8,8 @@ use crate::daemon::submit_filter::UpdateAnswers;
 use dc_model::SubtaskId;
 use dc_model::cluster::client::JobRef;
 use dc_model::cluster::{Change, Hold};
+use dc_model::format::count_with_noun;
+use dc_model::job::Array;
 use dcsched_core::cluster::{Cluster, JobId, JobView};
 
 const SECOND_NS: u64 = 1_000_000_000;
@@ -27,6 +29,9 @@ pub fn check_changes(
         size.expected = None;
         change.ticket.get_or_insert_default();
     }
+    if let Some(others) = &mut change.others {
+        core.jobs().resolve_task_numbers(&mut others.after);
+    }
     if let Some(begin_ns) = &mut change.begin_ns
         && *begin_ns > 0
     {
@@ -40,13 +45,16 @@ pub fn check_changes(
             check_needs_no_operator(core, &view, &change).map_err(refusal)?;
         }
         let mut own = answers.amended(id, &change);
+        if is_for_rest_of_array(core, id, &own) {
+            own.tasks = None;
+        }
         // An array's new time limit applies to each task.
         if job_cache.is_array(id)
             && let Some(ns) = own.time_limit_ns.take()
         {
             own.task_time_s = Some(u32::try_from(ns.div_ceil(SECOND_NS)).unwrap_or(u32::MAX));
         }
-        core.admission().check_change(id, &own).map_err(refusal)?;
+        core.admission().check_change(id, &own).map_err(|why| refusal(why.to_string()))?;
         changes.push((id, own));
     }
     if let Err(why) = core.check_transfers(&changes) {
@@ -54,6 +62,19 @@ pub fn check_changes(
         return Err(format!("{why}{suffix}{others}"));
     }
     Ok(changes)
+}
+
+/// Whether a change of settings that tasks share names all tasks of an array that have not ended.
+fn is_for_rest_of_array(core: &Cluster, id: JobId, change: &Change) -> bool {
+    let Some(tasks) = &change.tasks else { return false };
+    let Change { requeue, held, time_limit_ns, ranks_max, .. } = *change;
+    let own_settings =
+        Change { requeue, held, time_limit_ns, ranks_max, tasks: Some(tasks.clone()), ..Change::default() };
+    if *change == own_settings {
+        return false;
+    }
+    let named = core.jobs().unfinished_tasks(id, Some(tasks));
+    !named.is_empty() && named == core.jobs().unfinished_tasks(id, None)
 }
 
 /// Refuses a change that only an operator may make.
@@ -74,22 +95,26 @@ fn check_needs_no_operator(core: &Cluster, view: &JobView<'_>, change: &Change) 
         return Err("only an operator may change a job's priority".to_owned());
     }
     if let Some(new_ns) = change.time_limit_ns
-        && let Some(old_ns) = time_limit_of_job_or_tasks(view)
+        && let Some(old_ns) = shortest_running_time_limit(core, view, change.tasks.as_ref())
         && (new_ns == 0 || new_ns > old_ns)
-        && core.jobs().is_job_running(id)
     {
         return Err(format!("job {id} runs already: only an operator may raise its time limit"));
     }
     Ok(())
 }
 
-fn time_limit_of_job_or_tasks(view: &JobView<'_>) -> Option<u64> {
-    match view.job() {
-        Some(job) if job.spec().options.array.is_some() => {
-            Some(u64::from(job.spec().options.failure.subtask_time_s?) * SECOND_NS)
-        }
-        _ => view.time_limit_ns(),
+/// The time limit of a job that runs, or the shortest of those of the named `tasks` that run.
+fn shortest_running_time_limit(core: &Cluster, view: &JobView<'_>, tasks: Option<&Array>) -> Option<u64> {
+    let jobs = core.jobs();
+    if !jobs.is_job_running(view.id) {
+        return None;
     }
+    let options = view.job().map(|job| &job.spec().options);
+    let Some(array) = options.and_then(|options| options.array.as_ref()) else { return view.time_limit_ns() };
+    let running = jobs.running_tasks(view.id, tasks.unwrap_or(array));
+    let limits_s = running.into_iter().map(|subtask| jobs.task_limit_s(view.id, subtask));
+    let shortest_s = limits_s.filter(|seconds| *seconds > 0).min()?;
+    Some(u64::from(shortest_s) * SECOND_NS)
 }
 
 /// The running tasks that a change requeues; `None` unless it requeues named tasks.
@@ -107,6 +132,14 @@ pub fn describe_change(
     change: &Change,
     requeued_tasks: Option<&[SubtaskId]>,
 ) -> String {
+    let ended = if change.requeue { core.jobs().ended_runs(id, change.tasks.as_ref()).len() } else { 0 };
+    if ended > 0 && change.tasks.is_none() {
+        return format!("job {id} is requeued");
+    } else if ended > 0 {
+        let count = ended + requeued_tasks.unwrap_or_default().len();
+        let verb = if count == 1 { "is" } else { "are" };
+        return format!("{} of job {id} {verb} requeued", count_with_noun(count as u64, "task", "tasks"));
+    }
     match requeued_tasks.unwrap_or_default().len() {
         0 if change.requeue => return format!("job {id} is being stopped and requeued"),
         0 => {}

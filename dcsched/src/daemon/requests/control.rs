@@ -1,16 +1,19 @@
 //! Operators stop and start queues, set nodes down, reboot them, and suspend jobs. An order applies to all that it names,
 //! or to nothing.
 
+use super::array_tasks;
 use super::caller::{Caller, Reply};
 use super::operator::{MOVE_LINES_MAX, find_nodes, nodes_line};
 use crate::daemon::DaemonSettings;
 use crate::daemon::net::authorization::Permission;
+use crate::daemon::nodes::NodeLinks;
 use crate::daemon::providers::NodeProviders;
 use crate::daemon::text::sanitize_line;
 use dc_config::CheckpointStorage;
 use dc_model::cluster::NodeState;
 use dc_model::cluster::control::{OperatorOrder, QueueState, RebootMode, RebootOptions, RebootStage};
 use dc_model::format::count_with_noun;
+use dc_model::job::Array;
 use dc_model::slurm::DEFAULT_PARTITION;
 use dc_sys::files::escaped;
 use dcsched_core::cluster::{Cluster, ClusterEvent, ControlEvent, JobId, NodeId};
@@ -24,6 +27,7 @@ pub struct OrderCheck<'a> {
     pub core: &'a Cluster,
     pub settings: &'a DaemonSettings,
     pub providers: &'a NodeProviders,
+    pub links: &'a NodeLinks,
     pub checkpoint_storage: &'a CheckpointStorage,
 }
 
@@ -36,6 +40,9 @@ impl OrderCheck<'_> {
             OperatorOrder::Reboot { nodes, options } => self.check_reboot_order(nodes, options)?,
             OperatorOrder::CancelReboot { nodes } => self.check_reboot_cancellation(nodes)?,
             OperatorOrder::Suspend { jobs, is_suspended } => self.check_suspend_order(jobs, *is_suspended)?,
+            OperatorOrder::SuspendTasks { job, tasks, is_suspended } => {
+                self.check_task_suspend_order(*job, tasks, *is_suspended)?
+            }
             OperatorOrder::SetPower { nodes, is_on } => self.check_power_order(nodes, *is_on)?,
         };
         info!(uid = caller.principal.uid(), "{}", sanitize_line(&format!("{order:?}")));
@@ -100,7 +107,7 @@ impl OrderCheck<'_> {
             self.core
                 .status()
                 .check_power_order(*node, is_on)
-                .map_err(|why| why + "; nothing was changed")?;
+                .map_err(|why| format!("{why}; nothing was changed"))?;
         }
         let effect = if is_on { "on, or being started" } else { "off, or being stopped" };
         let line = nodes_line(self.core, effect, &nodes);
@@ -157,6 +164,25 @@ impl OrderCheck<'_> {
         Ok((vec![ControlEvent::CancelReboot { nodes }], lines))
     }
 
+    fn check_task_suspend_order(&self, job: JobId, tasks: &Array, is_suspended: bool) -> CheckedOrder {
+        let jobs = self.core.jobs();
+        let running = self.core.admission().check_task_suspension(job, tasks)?;
+        // The other tasks of a suspended array come to be suspended by themselves.
+        let concerned = if jobs.is_suspended(job) { None } else { Some(tasks) };
+        array_tasks::check_nodes_take_task_orders(self.core, self.links, job, concerned)?;
+        let was_suspended = jobs.is_suspended(job)
+            || running.iter().any(|task| jobs.task_suspended_since(job, *task).is_some());
+        let subject = count_with_noun(running.len() as u64, "task", "tasks");
+        let effect = match (is_suspended, was_suspended) {
+            (true, _) => "suspended",
+            (false, true) => "going on",
+            (false, false) => "not suspended",
+        };
+        let verb = if running.len() == 1 { "is" } else { "are" };
+        let event = ControlEvent::SuspendTasks { job, tasks: tasks.clone(), is_suspended };
+        Ok((vec![event], vec![format!("{subject} of job {job} {verb} {effect}")]))
+    }
+
     fn check_suspend_order(&self, jobs: &[JobId], is_suspended: bool) -> CheckedOrder {
         let mut events = Vec::new();
         let mut lines = Vec::new();
@@ -164,7 +190,8 @@ impl OrderCheck<'_> {
             self.core.admission().check_suspension(job, is_suspended)?;
             if is_suspended {
                 lines.push(format!("job {job} is suspended"));
-            } else if self.core.jobs().is_suspended(job) {
+            } else if self.core.jobs().is_suspended(job) || !self.core.jobs().suspended_tasks(job).is_empty()
+            {
                 lines.push(format!("job {job} goes on"));
             } else {
                 lines.push(format!("job {job} was not suspended"));

@@ -8,6 +8,7 @@ use dc_model::cluster::ToClient;
 use dc_model::cluster::script_run::{DoneStep, ScriptRunState};
 use dc_model::{JobUuid, SubtaskId};
 use dcsched_accounting::ledger::UsageLedger;
+use dcsched_core::cluster::Target;
 use dcsched_core::cluster::{Cluster, ClusterEvent, JobView};
 
 /// Finds a script that has not ended and that the client may control.
@@ -46,8 +47,8 @@ pub fn on_script_run_query(
     if let Some(running) = script.job().and_then(|job| job.running(subtask)) {
         state.is_restarting = history.restarted_attempts(subtask).contains(&running.attempt);
     }
-    if let Some((started, limit_ns)) = start_and_time_limit(script, ledger, subtask)
-        && !core.jobs().continues_after_gap(script.id)
+    if let Some((started, limit_ns)) = start_and_time_limit(core, script, ledger, subtask)
+        && !core.jobs().continues_after_gap(Target::subtask(script.id, subtask))
     {
         state.time_left_ns = Some(started.saturating_add(limit_ns).saturating_sub(clock::now()));
     }

@@ -47,7 +47,7 @@ pub fn cancel_outcome(core: &Cluster, caller: Caller, id: JobId, states: &[Strin
     }
     match view.status() {
         Some(status) => CancelOutcome::AlreadyEnded(status),
-        None if states.is_empty() || states.iter().any(|state| state == rows::job_state_name(&view)) => {
+        None if states.is_empty() || states.iter().any(|state| state == rows::job_state(&view).word()) => {
             CancelOutcome::Stopping
         }
         None => CancelOutcome::Skipped,
@@ -78,4 +78,12 @@ pub fn job_to_signal(
 pub fn node_of_subtask(view: &JobView<'_>, subtask: SubtaskId) -> Option<NodeId> {
     let running = view.job()?.running(subtask).filter(|running| running.predecessor.is_none())?;
     view.node_of_share(running.placement.node_share)
+}
+
+/// Whether a job is a step of srun whose script has restart files.
+pub fn is_step_of_restarting_script(core: &Cluster, view: &JobView<'_>) -> bool {
+    let request = view.resource_request();
+    let Some(script) = request.allocation.and_then(|id| core.jobs().get(id)) else { return false };
+    request.step.is_some()
+        && matches!(script.job(), Some(job) if job.spec().options.failure.has_restart_files)
 }

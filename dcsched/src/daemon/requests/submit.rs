@@ -28,6 +28,8 @@ struct PendingClientRequest {
 pub struct Submissions {
     pending_requests: BTreeMap<ClientRequestId, PendingClientRequest>,
     last_request: ClientRequestId,
+    /// Why the core has refused the latest of the scheduler's own submissions.
+    own_refusal: String,
     validator: BackgroundValidator,
 }
 
@@ -96,7 +98,7 @@ fn dry_run_submission(
     // One task stands for the array; the scheduling info has the number of tasks.
     submission::check_subtask_count(sent.wants.scheduling.subtasks.into(), limits)?;
     let checked = submission::validate_submission(limits, sent, record, |_| false)?;
-    core.dry_run_submission(checked.submission)
+    Ok(core.dry_run_submission(checked.submission)?)
 }
 
 impl Submissions {
@@ -104,6 +106,7 @@ impl Submissions {
         Ok(Self {
             pending_requests: BTreeMap::new(),
             last_request: 0,
+            own_refusal: String::new(),
             validator: BackgroundValidator::start()?,
         })
     }
@@ -181,6 +184,10 @@ impl Submissions {
         );
     }
 
+    pub fn take_own_refusal(&mut self) -> String {
+        std::mem::take(&mut self.own_refusal)
+    }
+
     pub fn on_refused(
         &mut self,
         connections: &mut Connections,
@@ -190,6 +197,7 @@ impl Submissions {
         text: String,
     ) {
         let Some(PendingClientRequest { client, remarks }) = self.pending_requests.remove(&request) else {
+            self.own_refusal = text;
             return;
         };
         let refusal =

@@ -7,8 +7,8 @@ use crate::daemon::journal::JournalBackpressure;
 use crate::daemon::query::rows;
 use crate::daemon::{DaemonSettings, clock};
 use dc_model::JobEndState;
-use dc_model::cluster::NodeState;
 use dc_model::cluster::query::members::HeadHostStatus;
+use dc_model::cluster::{JobState, NodeState};
 use dc_model::node::gres::GPU_KIND;
 use dc_model::usage::CurrentUsage;
 use dc_sys::mailbox::Mailbox;
@@ -151,7 +151,7 @@ impl MetricsServer {
         let core = view.core;
         let aux_state = view.journal.aux_state();
         let begun = aux_state.ledger.started_jobs().filter_map(|id| core.jobs().get(id));
-        let running = begun.filter(|job| rows::job_state_name(job) != "waiting").count() as u64;
+        let running = begun.filter(|job| rows::job_state(job) != JobState::Waiting).count() as u64;
         let waiting = (core.jobs().unfinished_job_count() as u64).saturating_sub(running);
         let mut nodes: BTreeMap<_, u64> = NodeState::ALL
             .iter()

@@ -9,7 +9,7 @@ use dc_model::job::TimeLimitWarning;
 use dc_model::wire::ToStarter;
 use dc_model::{SubtaskId, Tick};
 use dcsched_accounting::ledger::UsageLedger;
-use dcsched_core::cluster::{Cluster, JobId, JobView};
+use dcsched_core::cluster::{Cluster, JobId, JobView, Target};
 use std::collections::{BTreeMap, BTreeSet};
 use tracing::info;
 
@@ -29,8 +29,10 @@ pub enum TimeLimitWarningKind {
 type TimeLimitWarningKey = (JobId, Option<SubtaskId>, TimeLimitWarningKind);
 
 /// The schedule of the signals and mails that warn jobs before their time limits.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct TimeLimitWarnings {
+    /// The last time that an earlier scheduler has journalled. It has sent the signals that were due by then.
+    sent_until: Tick,
     due: BTreeSet<(Tick, TimeLimitWarningKey)>,
     /// Due times of the warnings planned since this scheduler started; `None` if already sent.
     planned: BTreeMap<TimeLimitWarningKey, Option<Tick>>,
@@ -39,6 +41,16 @@ pub struct TimeLimitWarnings {
 }
 
 impl TimeLimitWarnings {
+    /// Call with the ledger as it was recovered.
+    #[must_use]
+    pub fn new(ledger: &UsageLedger) -> Self {
+        Self {
+            sent_until: ledger.clock().tick,
+            due: BTreeSet::new(),
+            planned: BTreeMap::new(),
+            steps_signalled: BTreeMap::new(),
+        }
+    }
     /// When the next warning is due.
     #[must_use]
     pub fn due(&self) -> Option<Tick> {
@@ -99,7 +111,7 @@ impl TimeLimitWarnings {
         let options = &machine.spec().options;
         let has_limit_per_task = options.array.is_some() && view.time_limit_ns().is_none();
         let task = if has_limit_per_task { Some(subtask) } else { None };
-        let run = start_and_time_limit(&view, ledger, subtask);
+        let run = start_and_time_limit(core, &view, ledger, subtask);
         if let Some(warning) = options.failure.warning {
             let due = run.map(|(started, limit_ns)| {
                 let mut delay_ns = limit_ns.saturating_sub(warning.before_ms.saturating_mul(1_000_000));
@@ -108,7 +120,20 @@ impl TimeLimitWarnings {
                 }
                 started.saturating_add(delay_ns)
             });
-            self.plan((job, task, TimeLimitWarningKind::Signal), due);
+            let key = (job, task, TimeLimitWarningKind::Signal);
+            // No signal was sent during a suspension.
+            let suspensions = [view.suspended_since(), core.jobs().task_suspended_since(job, subtask)];
+            let sent_until = suspensions.into_iter().flatten().fold(self.sent_until, Tick::min);
+            match due {
+                // A signal that this scheduler has planned is still to be sent, even if a lower limit makes it overdue.
+                Some(due) if due <= sent_until && !self.planned.contains_key(&key) => {
+                    self.planned.insert(key, None);
+                    if view.is_script() && !warning.leaders_only {
+                        self.steps_signalled.insert((job, task), self.sent_until);
+                    }
+                }
+                _ => self.plan(key, due),
+            }
         }
         let wanted = mail_events(&view);
         if has_limit_per_task && !wanted.contains(MailEvents::ARRAY_TASKS) {
@@ -142,13 +167,16 @@ impl TimeLimitWarnings {
     /// Takes the next warning that is to be sent now.
     pub fn take_due(&mut self, core: &Cluster, now: Tick) -> Option<TimeLimitWarningKey> {
         while self.due()? <= now {
-            let (_, key @ (job, _, kind)) = self.due.pop_first()?;
-            if kind == TimeLimitWarningKind::Signal && core.status().may_be_stalled(now, job) {
+            let (_, key @ (job, subtask, kind)) = self.due.pop_first()?;
+            let is_suspended =
+                matches!(subtask, Some(task) if core.jobs().task_suspended_since(job, task).is_some());
+            if is_suspended || kind == TimeLimitWarningKind::Signal && core.status().may_be_stalled(now, job)
+            {
                 self.plan(key, Some(now + SECOND_NS / 4));
                 continue;
             }
             self.planned.insert(key, None);
-            if !core.jobs().continues_after_gap(job) {
+            if !core.jobs().continues_after_gap(Target { job, subtask }) {
                 return Some(key);
             }
         }
@@ -169,6 +197,10 @@ impl TimeLimitWarnings {
         let warning = view.job().and_then(|machine| machine.spec().options.failure.warning);
         let Some(TimeLimitWarning { signal, leaders_only, .. }) = warning else { return Vec::new() };
         let message = |only| ToStarter::Signal { signal, only, leaders_only, wants_checkpoint: true };
+        if view.is_script() && has_save_method(core, job_cache, job) {
+            // The script's starter asks for a save, and sends the signal only with `B:`.
+            return vec![(job, message(task))];
+        }
         let mut signals = Vec::new();
         if view.is_script() && !leaders_only {
             self.steps_signalled.insert((job, task), clock::now());
@@ -186,6 +218,12 @@ impl TimeLimitWarnings {
     }
 }
 
+/// Whether a job has `--save-by`.
+fn has_save_method(core: &Cluster, job_cache: &JobCache, job: JobId) -> bool {
+    let Some(decoded) = job_cache.decoded_job(core, job) else { return false };
+    matches!(&decoded.record.options.node.restart_files, Some(files) if files.save_by.is_some())
+}
+
 fn wants_warnings(view: &JobView<'_>) -> bool {
     let has_signal = matches!(view.job(), Some(job) if job.spec().options.failure.warning.is_some());
     has_signal || mail_events(view) != MailEvents::NONE
@@ -193,6 +231,7 @@ fn wants_warnings(view: &JobView<'_>) -> bool {
 
 /// When the time limit of a running attempt began to count, and its length in ns.
 pub fn start_and_time_limit(
+    core: &Cluster,
     view: &JobView<'_>,
     ledger: &UsageLedger,
     subtask: SubtaskId,
@@ -202,5 +241,8 @@ pub fn start_and_time_limit(
         return view.first_launch().zip(view.time_limit_ns());
     }
     let started = ledger.running_attempt(view.id, subtask)?.since;
-    Some((started, u64::from(options.failure.subtask_time_s?) * SECOND_NS))
+    match core.jobs().task_limit_s(view.id, subtask) {
+        0 => None,
+        seconds => Some((started, u64::from(seconds) * SECOND_NS)),
+    }
 }

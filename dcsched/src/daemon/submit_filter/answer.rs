@@ -109,7 +109,10 @@ impl FilterAnswer {
                 let texts = PolicyOptionTexts { reservation: Some(text_of(value)?), ..none };
                 self.policy.reservation = Some(policy(texts)?.reservation.clone());
             }
-            "constraint" => self.policy.constraint = Some(Constraint::parse(text_of(value)?)?),
+            "constraint" => {
+                self.policy.constraint =
+                    Some(Constraint::parse(text_of(value)?).map_err(|why| why.to_string())?)
+            }
             "licenses" => {
                 let licenses = Licenses::parse(text_of(value)?);
                 self.policy.licenses = Some(licenses.ok_or("wanted NAME[:COUNT] with commas between")?);

@@ -44,6 +44,9 @@ fn request_for_subscriber(view: &JobView<'_>, version: u16) -> ResourceRequest {
     if request.detached {
         request.own_allocation = None;
     }
+    if version < VERSION_8 {
+        request.downgrade_to_version_7();
+    }
     // Subscribers do not need these fields.
     ResourceRequest {
         no_kill: false,
@@ -54,6 +57,7 @@ fn request_for_subscriber(view: &JobView<'_>, version: u16) -> ResourceRequest {
         continues_in_rerun: false,
         ranks_max: None,
         allows_moves: false,
+        nearness: Default::default(),
         ..request
     }
 }

@@ -1,6 +1,6 @@
 //! dc.toml: any text is either a valid configuration, or has errors at positions within it.
 
-use dc_config::{ConfigError, SiteConfig, UserDirs, diff_configs};
+use dc_config::{ConfigError, SiteConfig, UserDirs};
 use dc_net::PeerName;
 use std::path::Path;
 
@@ -32,7 +32,6 @@ pub fn run(data: &[u8]) {
     let text = config.to_toml(None);
     let again = parse(text.as_bytes()).unwrap_or_else(|error| panic!("{error} in\n{text}"));
     assert_eq!(again.entries, config.entries);
-    assert!(diff_configs(&config, &config).is_empty());
 }
 
 pub fn seeds() -> Vec<Vec<u8>> {

@@ -61,9 +61,7 @@ fn stacks_are_grouped_with_either_debugger_and_ranks_continue() {
         scratch.write("go", "");
         let _ = job.finish().assert_status(0);
         let _ = stacks("").assert_status(1).assert_stderr(&["no job that you have started"]);
-        let _ = stacks("job")
-            .assert_status(1)
-            .assert_stderr(&["job is not the number, uuid or directory of a job"]);
+        let _ = stacks("job").assert_status(1).assert_stderr(&["does not run"]);
         scratch.assert_no_processes();
     }
 }

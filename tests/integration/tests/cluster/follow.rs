@@ -369,7 +369,7 @@ fn pending_reason_is_printed() {
                 uuid,
                 name: "true".to_owned(),
                 uid: 0,
-                state: "waiting".to_owned(),
+                state: dc_model::cluster::JobState::Waiting,
                 reason: "8 cores are in use".to_owned(),
                 status: None,
                 ranks: 1,

@@ -56,7 +56,7 @@ fn an_unkillable_process_drains_its_node_while_it_lasts() {
 }
 
 #[test]
-fn a_hung_mount_drains_its_node_and_does_not_hang_dcd() {
+fn a_hung_mount_drains_its_node_and_is_no_hang_of_dcd_or_a_job() {
     if !Path::new("/dev/fuse").exists() {
         return dc_test_support::skip!("there is no /dev/fuse");
     }
@@ -65,9 +65,13 @@ fn a_hung_mount_drains_its_node_and_does_not_hang_dcd() {
     let mount = "exec 3<>/dev/fuse; mount -it fuse -o fd=3,rootmode=40000,user_id=0,group_id=0 x /mnt";
     let server = cluster.host(0).sh(&format!("{mount}; exec sleep 1000")).start();
     wait_for_drain(&cluster, "file system: /mnt does not answer");
+    let reader = cluster.command(0, "dcrun").args("--local --stall 2s --restarts 0 ls /mnt/input").start();
     cluster.restart_dcd(0);
     cluster.dcd(0).wait_for_stderr("/mnt does not answer");
+    std::thread::sleep(std::time::Duration::from_secs(5));
     server.kill();
+    let said = reader.finish().stderr;
+    assert!(said.contains("/mnt/input") && !said.contains("silen"), "{said}");
     cluster.host(0).sh("umount -lc /mnt").run().assert_status(0);
     cluster.wait_until_up(&[0]);
     cluster.assert_clean_shutdown();

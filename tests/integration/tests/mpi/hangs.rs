@@ -122,8 +122,8 @@ fn assert_left_alone(command: TestCommand) {
 #[test]
 fn each_sign_of_life_suffices() {
     let Some(program) = &HangingProgram::of_each_mpi().pop() else { return };
-    let signs = ["only-output", "only-progress", "only-append", "only-pwrite", "only-read"];
-    let runs = signs.map(|sign| format!("{sign} 0 {HEALTHY_STEPS}"));
+    let signs = ["output", "progress", "append", "pwrite", "read", "map-read", "map-write"];
+    let runs = signs.map(|sign| format!("only-{sign} 0 {HEALTHY_STEPS}"));
     std::thread::scope(|scope| {
         for arguments in runs.iter().map(String::as_str).chain(["only-wait 0 0"]) {
             scope.spawn(move || {

@@ -52,6 +52,14 @@ fn ranks_get_torchruns_variables_and_restart_together() {
 }
 
 #[test]
+fn restarts_retries_an_exception_as_torchrun_does() {
+    let dir = TestDir::new();
+    let kernel = "test $TORCHELASTIC_RESTART_COUNT = 1";
+    dir.dcrun("--mpi=torch --restarts 1").shell_kernel(kernel).run().assert_status(0);
+    dir.dcrun("--mpi=torch").shell_kernel(kernel).run().assert_status(1);
+}
+
+#[test]
 fn the_port_is_reserved_until_rank_0_listens() {
     let dir = TestDir::new();
     let take = "import os, socket; socket.socket().bind(('127.0.0.1', int(os.environ['MASTER_PORT'])))";

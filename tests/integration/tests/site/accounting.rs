@@ -155,7 +155,7 @@ fn memory_and_gpus_are_charged_across_a_kill_of_the_scheduler() {
     assert_eq!(number(&rows[7], "gpu_ms"), number(&rows[7], "core_ms") / 4);
     assert_eq!(
         slurm(&cluster, "sacct", "-XnP -j1 -o", "AllocTRES"),
-        "cpu=3,mem=3G,node=2,billing=60,gres/gpu=3\n"
+        "billing=60,cpu=3,gres/gpu=3,mem=3G,node=2\n"
     );
     let sum = &cluster.json_rows("dcacct", &["--by", "account"], "sums")[0];
     for name in ["billing_ms", "gpu_ms"] {

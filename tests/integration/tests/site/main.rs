@@ -8,6 +8,7 @@ mod cron_days;
 mod huge_array;
 mod import;
 mod logs;
+mod naming;
 mod power;
 mod preemption;
 mod queue_commands;

@@ -7,7 +7,8 @@ use dc_integration::fixtures::library_fixture;
 use dc_integration::one_host_cluster::OneHostCluster;
 use dc_integration::{fixture, until};
 use dc_model::Record;
-use dc_model::cluster::query::history::{JobHistory, JobOrTask, JobUsageFilter};
+use dc_model::cluster::RunId;
+use dc_model::cluster::query::history::{JobHistory, JobUsageFilter};
 use dc_model::usage::Usage;
 use std::fs;
 
@@ -22,24 +23,20 @@ fn connect(cluster: &OneHostCluster) -> SchedulerConnection {
     SchedulerConnection::connect(&target.unwrap().unwrap()).unwrap()
 }
 
-fn submit(cluster: &OneHostCluster, name: &str, args: &[&str]) -> JobOrTask {
+fn submit(cluster: &OneHostCluster, name: &str, args: &[&str]) -> RunId {
     let (status, out, err) = cluster.run_captured(name, args);
     assert_eq!(status, 0, "{err}");
-    JobOrTask::whole(out.trim().parse().unwrap())
+    RunId::of_job(out.trim().parse().unwrap())
 }
 
-fn running_usage(
-    connection: &mut SchedulerConnection,
-    of: JobOrTask,
-    is_seen: impl Fn(&Usage) -> bool,
-) -> Usage {
+fn running_usage(connection: &mut SchedulerConnection, of: RunId, is_seen: impl Fn(&Usage) -> bool) -> Usage {
     until("a sample of the load", || {
         let rows = connection.job_usage(JobUsageFilter::default()).unwrap();
         rows.into_iter().find(|row| row.of == of).map(|row| row.usage).filter(&is_seen)
     })
 }
 
-fn ended_history(cluster: &OneHostCluster, of: JobOrTask) -> JobHistory {
+fn ended_history(cluster: &OneHostCluster, of: RunId) -> JobHistory {
     let mut connection = connect(cluster);
     let has_ended =
         |history: &JobHistory| history.entry.ended_ms < dc_model::cluster::query::accounting::NOT_ENDED_MS;
@@ -90,7 +87,7 @@ fn ranks_are_added_up_and_pages_shared_by_forks_count_once() {
         "dcbatch",
         &["--parsable", "-a", "5", "--wrap", &format!("{load} 4 100 100 0 shared")],
     );
-    let (task, mut connection) = (JobOrTask { task: Some(5), ..forks }, connect(&cluster));
+    let (task, mut connection) = (RunId { task: Some(5), ..forks }, connect(&cluster));
     running_usage(&mut connection, ranks, |it| {
         it.totals.cpu_us >= 700_000 && it.totals.peak_bytes >= 190 * MIB
     });
@@ -169,7 +166,7 @@ fn history_outlasts_the_schedulers_memory() {
         let (database, forgotten) =
             (cluster.path("scheduler/books.sqlite"), cluster.json_rows("dcqueue", &["-a"], "jobs"));
         let reader = dcsched_accounting::database::AccountingReader::open(&database, []).ok()?;
-        let is_written = |of: &JobOrTask| reader.history_of(*of).is_ok_and(|it| it.is_some());
+        let is_written = |of: &RunId| reader.history_of(*of).is_ok_and(|it| it.is_some());
         (forgotten.is_empty() && [script, array, domain, dependent].iter().all(is_written)).then_some(())
     });
     cluster.kill_dcsched();
@@ -185,7 +182,7 @@ fn history_outlasts_the_schedulers_memory() {
         "{}",
         before[0].cause
     );
-    let [good, bad] = [3, 7].map(|index| JobOrTask { task: Some(index), ..array });
+    let [good, bad] = [3, 7].map(|index| RunId { task: Some(index), ..array });
     assert_eq!(recorded(good).record.submitted_script().unwrap().text, b"exit $((DC_ARRAY_TASK_ID - 3))");
     assert!(
         ended_history(&cluster, good).cause.is_empty()
@@ -195,7 +192,7 @@ fn history_outlasts_the_schedulers_memory() {
     assert_eq!(record.subtasks.iter().filter(|it| it.block.is_some()).count(), 3);
     assert_eq!(decisions.iter().filter(|it| matches!(it, Record::Measured { .. })).count(), 3);
     assert!(!is_truncated && !nodes.is_empty());
-    for unknown in [JobOrTask::whole(99), JobOrTask { task: Some(4), ..array }] {
+    for unknown in [RunId::of_job(99), RunId { task: Some(4), ..array }] {
         assert_eq!(connect(&cluster).job_history(unknown, true).unwrap(), None);
     }
 }
@@ -215,7 +212,7 @@ fn report_has_cause_usage_and_advice_on_one_machine_and_in_a_cluster() {
             cluster.run_captured("dcrun", &[place, "-n", "2", "--mem", "500M", &load, "1", "80", "0", "3"]);
         assert_eq!(status, 0, "{err}");
         let named: Vec<_> = out.split_whitespace().collect();
-        named.iter().for_each(|id| _ = ended_history(&cluster, JobOrTask::whole(id.parse().unwrap())));
+        named.iter().for_each(|id| _ = ended_history(&cluster, RunId::of_job(id.parse().unwrap())));
         let text = report(&named);
         assert!(
             text.contains("done, 2 subtasks\ntook ") && text.ends_with("next time ask for --mem=110M\n"),

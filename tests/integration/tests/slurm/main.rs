@@ -2,7 +2,9 @@
 
 mod from_slurm;
 mod inside_slurm;
+mod near_nodes;
 mod queries;
+mod random_operations;
 mod random_requests;
 mod sbatch;
 mod steps;

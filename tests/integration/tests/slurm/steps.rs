@@ -131,8 +131,8 @@ fn steps_share_task_cores_survive_scheduler_and_end_with_task() {
     cluster.kill_dcsched();
     cluster.start_dcsched();
     let commands = "touch restarted; after pid; while kill -0 $(cat pid) 2>/dev/null; do sleep 0.05; done
-                    cat step.1_7.0 step.10000006188; grep -v ^srun: out.10000006188 | head -1";
-    assert_lines(&run_in_login_shell(&cluster, "", commands), "10000006188 | 10000006188 | 10000006188 | 1");
+                    cat step.1_7.0 step.1; grep -v ^srun: out.1 | head -1";
+    assert_lines(&run_in_login_shell(&cluster, "", commands), "1 | 1 | 1 | 1");
 }
 
 #[test]

@@ -132,12 +132,12 @@ fn all_jobs_that_name_a_drained_node_say_so() {
 fn sacct_shows_the_memory_and_gpus_of_steps() {
     let commands = "job=$(sbatch --parsable -W -o /dev/null -w n4,n5 -n2 -G6 --mem=1G --wrap 'srun true
             srun -N1 -n1 -G1 --mem=100 true; srun --gpus-per-task=1 true; srun --gres=none true')
-        sacct -nP -j $job -o alloctres | sed 's/cpu=.,//; s/,billing=.//' | tail -n +2";
+        sacct -nP -j $job -o alloctres | sed 's/cpu=.,//' | tail -n +2";
     let rows = [
-        "mem=1G,node=1,gres/gpu=4",
-        "mem=2G,node=2,gres/gpu=6",
-        "mem=100M,node=1,gres/gpu=1",
-        "mem=2G,node=2,gres/gpu=2",
+        "gres/gpu=4,mem=1G,node=1",
+        "gres/gpu=6,mem=2G,node=2",
+        "gres/gpu=1,mem=100M,node=1",
+        "gres/gpu=2,mem=2G,node=2",
         "mem=2G,node=2",
     ];
     assert_prints(1, commands, &rows);
@@ -157,9 +157,9 @@ fn sacct_shows_what_a_script_has_on_its_own_node() {
             job=$(sbatch --parsable -W -o /dev/null $it -w n2,n3 -n10 --mem-per-cpu=100 --wrap true)
             sacct -nP -j $job -o nodelist,alloctres
         done
-        job=$(sbatch --parsable -W -o /dev/null -G t4:1 --wrap true); sacct -nPX -j $job -o alloctres | grep -o 'gres.*'";
-    let rows = ["n[2-3]|cpu=10,mem=1000M,node=2,billing=10", "n2|cpu=4,mem=400M,node=1,billing=4"];
-    assert_prints(1, commands, &[&rows[..], &rows, &["gres/gpu=1,gres/gpu:t4=1"]].concat());
+        job=$(sbatch --parsable -W -o /dev/null -G t4:1 --wrap true); sacct -nPX -j $job -o alloctres | grep -o 'gres.*gpu=1'";
+    let rows = ["n[2-3]|billing=10,cpu=10,mem=1000M,node=2", "n2|cpu=4,mem=400M,node=1"];
+    assert_prints(1, commands, &[&rows[..], &rows, &["gres/gpu:t4=1,gres/gpu=1"]].concat());
 }
 
 #[test]

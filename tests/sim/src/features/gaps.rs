@@ -7,8 +7,9 @@ use crate::run::SECOND;
 use crate::view::WorldView;
 use crate::violation::ClusterViolation;
 use crate::work::SimJobKind;
+use dc_model::cluster::control::{ControlRecord, TaskChange};
 use dc_model::cluster::{ClusterRecord, MoveCause, MoveNote};
-use dc_model::{Record, StopReason, Tick};
+use dc_model::{Record, StopReason, SubtaskId, Tick};
 use dcsched::sim::SimRng;
 use dcsched_core::cluster::{AllowList, MaintenanceWindow};
 use std::ops::Range;
@@ -81,6 +82,26 @@ impl GapHistory {
     }
 }
 
+/// Whether the latest gap of an array's task is open, and the task has shown in it that it saves.
+fn has_saved_in_gap(records: &[ClusterRecord], id: u64, task: SubtaskId) -> bool {
+    let mut can_save = false;
+    for record in records.iter().rev() {
+        if let ClusterRecord::Control { record: ControlRecord::TasksChanged { job, subtasks, change } } =
+            record
+            && *job == id
+            && subtasks.contains(&task)
+        {
+            match change {
+                TaskChange::CanSave => can_save = true,
+                TaskChange::GapTaken(_) => return can_save,
+                TaskChange::RunEnded => return false,
+                _ => {}
+            }
+        }
+    }
+    false
+}
+
 pub fn check_record(world: &WorldView, checker: &mut InvariantChecker, record: &ClusterRecord) {
     let (ClusterRecord::MoveNoted { job: id, .. } | ClusterRecord::Job { job: id, .. }) = *record else {
         return;
@@ -93,6 +114,14 @@ pub fn check_record(world: &WorldView, checker: &mut InvariantChecker, record: &
         }
         ClusterRecord::MoveNoted { note: MoveNote::CanSave, .. } => {
             checker.require(job.saving != SimSaving::Never, ClusterViolation::WrongGapEnd(at));
+        }
+        ClusterRecord::MoveNoted {
+            note: MoveNote::Stopped { cause: MoveCause::GapEnd, subtask: Some(task), .. },
+            ..
+        } => {
+            checker.count("tasks requeued at a gap's end");
+            let is_right = job.saving != SimSaving::Never && has_saved_in_gap(world.records, id, task);
+            checker.require(is_right, ClusterViolation::WrongGapEnd(at));
         }
         ClusterRecord::MoveNoted { note: MoveNote::Stopped { cause: MoveCause::GapEnd, .. }, .. } => {
             let history = GapHistory::of(world.records, id);

@@ -110,8 +110,11 @@ pub fn note_held_launch(
 /// Checks that a script or a gang is launched only after the prologs on all its nodes, which have these numbers.
 pub fn check_launch(world: &WorldView, checker: &mut InvariantChecker, key: SimAttemptKey, nodes: &[u32]) {
     let job = &world.jobs[key.0];
-    // The ranks of a gang that has lost a node are launched only to be stopped.
-    let is_broken = checker.attempts_of_job(key.0).any(|(other, run)| other.2 == key.2 && run.is_excused);
+    // The ranks of a gang that has lost a node, also to a failed prolog, are launched only to be stopped.
+    let is_grant = |record: &ClusterRecord| matches!(record, ClusterRecord::Job { job: id, record: Record::Granted { .. } } if Some(*id) == job.id);
+    let mut since_grant = world.records.iter().rev().take_while(|record| !is_grant(record));
+    let is_broken = checker.attempts_of_job(key.0).any(|(other, run)| other.2 == key.2 && run.is_excused)
+ || since_grant.any(|record| matches!(record, ClusterRecord::NodeDrain { node, drain: true, reason } if nodes.contains(node) && reason.contains("hook")));
     if job.request.allocation.is_some()
         || job.has_movable_placeholder()
         || job.work.kind == SimJobKind::Gang && is_broken

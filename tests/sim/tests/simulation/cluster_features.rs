@@ -68,7 +68,7 @@ fn work_that_is_out_of_memory_runs_again_with_more() {
         "scripts out of memory",
         "scripts out of memory on the largest nodes",
     ];
-    check_feature("--retry-mem", MEMORY, 6, &expected);
+    check_feature("--retry-mem", MEMORY, 9, &expected);
 }
 
 #[test]
@@ -88,8 +88,9 @@ fn gathers_and_interactive_jobs_follow_their_commands() {
 
 #[test]
 fn invariants_hold_with_all_features_together() {
-    run_seeds("with all features and restarts", seeds(2), FaultRates::RESTARTS.with(SimFeatures::ALL));
-    let counts = run_seeds("with all features and all faults", seeds(2), EVERYTHING);
+    let mut counts =
+        run_seeds("with all features and restarts", seeds(2), FaultRates::RESTARTS.with(SimFeatures::ALL));
+    counts.extend(run_seeds("with all features and all faults", seeds(2), EVERYTHING));
     require_counts(2, &counts, &["gaps before reservations"]);
 }
 

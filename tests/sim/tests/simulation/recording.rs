@@ -127,6 +127,13 @@ fn seeds_of_mended_bugs_pass() {
         ("gaps", 22, "a job that is launched as it gets its gap is stopped at the gap's end"),
         ("hooks-restarts", 3, "a gang waits for the prologs of all its nodes"),
         ("hooks-faults", 25, "a task that loses a node during its prologs is not launched"),
+        ("hooks-faults", 50, "a prolog whose order was lost runs, though the node has an earlier starter"),
+        ("features", 28, "a task whose step was stopped for its move does not count as done"),
+        (
+            "features-outages",
+            64,
+            "a task that was stopped during an outage has a new prolog for its next run",
+        ),
         ("everything", 39, "that task gets another allocation"),
         ("everything", 66, "an interactive job ends if its node cannot start it"),
         ("operators-outages", 28, "a node is not rebooted while it keeps the ends of a gang's ranks"),

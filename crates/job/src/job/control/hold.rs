@@ -17,6 +17,13 @@ pub(crate) struct HeldSubtasks {
 }
 
 impl HeldSubtasks {
+    /// A subtask that was held while it ran is held when it waits again.
+    pub fn on_requeued(&mut self, subtask: SubtaskId) {
+        if self.contains(subtask) {
+            self.unblocked.push(subtask);
+        }
+    }
+
     pub fn contains(&self, subtask: SubtaskId) -> bool {
         self.all.as_ref().is_some_and(|all| all.contains_key(&subtask))
     }

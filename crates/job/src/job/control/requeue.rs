@@ -1,10 +1,30 @@
-//! Requeueing single subtasks, the tasks of an array: an attempt is stopped, and its subtask waits again.
+//! Requeueing single subtasks, the tasks of an array: an attempt is stopped, or has ended, and its subtask waits again.
 
 use crate::job::event::JobAction;
 use crate::job::handlers::SIGTERM;
+use crate::job::runtime::live::JobRuntime;
 use crate::job::{Job, JobPhase};
-use dc_model::{Attempt, SubtaskId};
+use dc_model::{Attempt, Record, SubtaskId};
 use std::collections::BTreeSet;
+
+/// Lets subtasks that have ended wait again. Their job may have ended too.
+pub(crate) fn requeue_ended(job: &mut Job, subtasks: &[SubtaskId], out: &mut Vec<JobAction>) {
+    let has_ended = matches!(job.durable.phase, JobPhase::Ended(_));
+    for &subtask in subtasks {
+        job.commit_record(Record::Requeued { subtask }, out);
+        job.cancelled.remove(&subtask);
+        job.held.on_requeued(subtask);
+        if !has_ended {
+            job.live.enqueue(&job.spec, subtask);
+        }
+    }
+    if has_ended {
+        // The first record has cancelled the other subtasks that were queued.
+        job.live = JobRuntime::new(&job.spec, &job.durable);
+        job.recount_subtasks();
+    }
+    out.push(JobAction::Sync);
+}
 
 impl Job {
     pub(crate) fn on_requeue(&mut self, subtasks: &[SubtaskId], out: &mut Vec<JobAction>) {

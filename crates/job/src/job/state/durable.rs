@@ -4,7 +4,7 @@ use super::adjustments::ResourceAdjustments;
 use super::subtask::{DurableSubtaskState, InvalidJobRecord, SubtaskPhase};
 use crate::job::spec::{JobSpec, SubtaskNeed};
 use dc_model::job::{BlockSplit, JobRecord, SUBTASKS_MAX};
-use dc_model::{Attempt, Record, StopReason};
+use dc_model::{Attempt, Outcome, Record, StopReason};
 use std::fmt::Write as _;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -35,7 +35,10 @@ impl JobPhase {
     /// The phase after a record about the whole job; records about one subtask leave the phase as it is.
     pub fn after_record(self, record: &Record) -> Result<Self, InvalidJobRecord> {
         Ok(match (self, record) {
-            (_, Record::Epoch { .. }) => Self::Running,
+            (_, Record::Epoch { .. }) | (Self::Running | Self::Ended(_), Record::Requeued { .. }) => {
+                Self::Running
+            }
+            (_, Record::Requeued { .. }) => return Err(InvalidJobRecord),
             (Self::New | Self::Ended(_), _) => return Err(InvalidJobRecord),
             (Self::Running | Self::Merging, Record::Stopping { reason }) => Self::Stopping(*reason),
             (Self::Running, Record::Merging) => Self::Merging,
@@ -101,6 +104,13 @@ impl DurableJobState {
     pub fn update(&mut self, record: &Record) -> Result<(), InvalidJobRecord> {
         let phase = self.phase.after_record(record)?;
         match (record.subtask(), record) {
+            (Some(subtask), Record::Requeued { .. }) if self.phase != JobPhase::Running => {
+                let mut requeued = self.subtasks.get(subtask.index()).ok_or(InvalidJobRecord)?.clone();
+                cancel_if_unfinished(&mut requeued);
+                requeued.update(record)?;
+                self.subtasks.iter_mut().for_each(cancel_if_unfinished);
+                self.subtasks[subtask.index()] = requeued;
+            }
             (Some(subtask), _) => {
                 self.subtasks.get_mut(subtask.index()).ok_or(InvalidJobRecord)?.update(record)?;
                 if self.phase == JobPhase::Merging && phase == JobPhase::Running {
@@ -222,6 +232,14 @@ impl DurableJobState {
             let _ = writeln!(text, "{:?}", self.sizes);
         }
         text
+    }
+}
+
+/// Keeps a subtask that was stopped with its job from running when that job runs again for another.
+fn cancel_if_unfinished(entry: &mut DurableSubtaskState) {
+    if crate::job::is_unfinished(entry.phase) {
+        entry.phase = SubtaskPhase::Failed;
+        entry.last_outcome = Some(Outcome::CANCELLED);
     }
 }
 

@@ -177,6 +177,13 @@ impl DurableSubtaskState {
                 self.result = None;
                 SubtaskPhase::Waiting
             }
+            (SubtaskPhase::Computed | SubtaskPhase::Failed, Record::Requeued { .. }) => {
+                self.failures = 0;
+                self.last_outcome = None;
+                self.result = None;
+                self.checkpoints = None;
+                SubtaskPhase::Waiting
+            }
             (SubtaskPhase::Computed, Record::Merging) => SubtaskPhase::Merging,
             (SubtaskPhase::Merging, Record::Merged) => SubtaskPhase::Completed,
             (SubtaskPhase::Completed, Record::Merging | Record::Merged) => SubtaskPhase::Completed,

@@ -14,6 +14,8 @@ pub const JOBS_PER_PAGE: usize = 1500;
 pub const FILTER_VALUES_MAX: usize = 1000;
 /// `ended_ms` of a job that has not ended; also the largest number that the database holds.
 pub const NOT_ENDED_MS: u64 = i64::MAX as u64;
+/// `state` of a run that was stopped to be repeated, without a fault of its own.
+pub const REQUEUED_STATE: &str = "requeued";
 
 /// A row of accounting data: numbers and texts. Messages and the database have its fields in this order.
 pub trait AccountingRow: Default {
@@ -124,7 +126,8 @@ row! {
             subtasks, cells, balance_permille, restarts, cpu_ms, asked_bytes, peak_bytes, core_ms, charged_ms,
             lost_ms, saved_ms, preemptions, preempted_by, gpus, gpu_ms, signal, mem_bytes, weighted, billing_milli, billing_ms,
             cpus, batch_cpus, batch_bytes, batch_gpus, rank_peak_bytes, read_bytes, written_bytes, gpu_busy_ms,
-            gpu_peak_bytes, steps_cpu_ms, steps_read_bytes, steps_written_bytes, steps_gpu_busy_ms, eligible_ms;
+            gpu_peak_bytes, steps_cpu_ms, steps_read_bytes, steps_written_bytes, steps_gpu_busy_ms, eligible_ms,
+            number, run, runs, interactive;
         texts: name, user, account, queue, kernel, state, nodelist, tasks, qos, reservation, licenses, features, comment,
             wckey, step, cause, batch_host, peak_host;
         first: (23, 8);
@@ -154,6 +157,47 @@ impl AccountingEntry {
             rank_peak_bytes: if self.rank_peak_bytes > 0 { self.rank_peak_bytes } else { self.peak_bytes },
             gpu_peak_bytes: self.gpu_peak_bytes,
         }
+    }
+
+    /// Whether the entry is that of a run which was stopped, so that its job or task runs again.
+    #[must_use]
+    pub fn is_interrupted_run(&self) -> bool {
+        self.run > 0 && self.runs == 0
+    }
+
+    /// The entry without the time and usage that an `earlier` entry of the same job has. Peaks stay.
+    #[must_use]
+    pub fn since(&self, earlier: &Self) -> Self {
+        let added = |counter: fn(&Self) -> u64| counter(self).saturating_sub(counter(earlier));
+        let entry = Self {
+            elapsed_ms: added(|entry| entry.elapsed_ms),
+            cells: added(|entry| entry.cells),
+            cpu_ms: added(|entry| entry.cpu_ms),
+            core_ms: added(|entry| entry.core_ms),
+            charged_ms: added(|entry| entry.charged_ms),
+            lost_ms: added(|entry| entry.lost_ms),
+            preemptions: added(|entry| entry.preemptions),
+            gpu_ms: added(|entry| entry.gpu_ms),
+            read_bytes: added(|entry| entry.read_bytes),
+            written_bytes: added(|entry| entry.written_bytes),
+            gpu_busy_ms: added(|entry| entry.gpu_busy_ms),
+            steps_cpu_ms: added(|entry| entry.steps_cpu_ms),
+            steps_read_bytes: added(|entry| entry.steps_read_bytes),
+            steps_written_bytes: added(|entry| entry.steps_written_bytes),
+            steps_gpu_busy_ms: added(|entry| entry.steps_gpu_busy_ms),
+            ..self.clone()
+        };
+        entry.with_billing(self.peak_billing_milli(), added(Self::charge_ms))
+    }
+
+    /// The value of `SLURM_JOB_ID` in the job or task.
+    #[must_use]
+    pub fn job_number(&self) -> u64 {
+        if self.number > 0 {
+            return self.number;
+        }
+        let single_task = self.tasks.trim_matches(['[', ']']).parse().ok();
+        crate::slurm::job_id(self.id, single_task)
     }
 
     /// The job's CPUs as Slurm's commands count them.
@@ -208,6 +252,10 @@ pub struct AccountingQuery {
     pub until_ms: u64,
     /// Text fields of [`AccountingTotals`] to group by; if empty, jobs are listed.
     pub group_by: Vec<String>,
+    /// Selects the tasks with these job numbers. Since version 8.
+    pub numbers: Vec<u64>,
+    /// Lists each run of a job that ran more than once, in place of its totals. Since version 8.
+    pub by_run: bool,
 }
 
 impl AccountingQuery {
@@ -217,7 +265,7 @@ impl AccountingQuery {
         let texts = [&self.names, &self.accounts, &self.queues, &self.states].map(Vec::len);
         texts
             .into_iter()
-            .chain([self.ids.len(), self.uids.len(), self.positions.len()])
+            .chain([self.ids.len(), self.uids.len(), self.positions.len(), self.numbers.len()])
             .any(|count| count > FILTER_VALUES_MAX)
     }
 }

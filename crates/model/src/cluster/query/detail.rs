@@ -24,6 +24,8 @@ pub struct JobDetailFilter {
     pub include_files: bool,
     /// The lowest job number to list.
     pub first_id: u64,
+    /// Whether to fill [`JobRunDetail::held_nodes`]. Since version 8.
+    pub include_held_nodes: bool,
 }
 
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
@@ -98,8 +100,7 @@ impl JobRecordDetail {
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct JobRunDetail {
     pub tasks: Option<Array>,
-    /// As in [`crate::cluster::JobRow`], or `suspended`.
-    pub state: String,
+    pub state: super::job_state::JobState,
     /// Slurm's reason code for a job that is pending or never ran; otherwise empty.
     pub cause: String,
     pub status: u8,
@@ -114,6 +115,25 @@ pub struct JobRunDetail {
     pub restarts: u32,
     /// Set for a running script or task. It is sent after the page of jobs, since version 7.
     pub held: Option<ResourceTotals>,
+    /// The job number of the last of its tasks; 0 in an array of an earlier release, and for
+    /// other jobs. It is sent after the page of jobs, since version 8.
+    pub number: u64,
+    /// The time limit of tasks whose limit is not their array's; 0: none. It is sent like `number`.
+    pub limit_ms: Option<u64>,
+    /// Filled on request, and sent after the page of jobs. Since version 8.
+    pub held_nodes: Vec<HeldNode>,
+}
+
+/// What a running job or task holds on one node.
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub struct HeldNode {
+    pub name: String,
+    /// Slurm's numbers of the CPUs: the node's cores in their order, or their threads at a site that counts those.
+    pub cpu_ids: crate::CpuSet,
+    /// 0: no limit.
+    pub mem_bytes: u64,
+    /// The name, such as `gpu:a100`, and the index of each device.
+    pub devices: Vec<(String, u32)>,
 }
 
 /// A script's resources, summed over its nodes.
@@ -146,18 +166,67 @@ pub struct ClusterInfo {
     pub now_ms: u64,
     /// Whether the site has switched the gather by MPI off; false before version 7.
     pub refuses_mpi_gather: bool,
+    /// `None` before version 8.
+    pub scheduler: Option<SchedulerFacts>,
+}
+
+/// The scheduler's settings that only `scontrol show config` shows.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub struct SchedulerFacts {
+    /// The user that dcsched runs as.
+    pub uid: u32,
+    /// The longest time between the signal that stops a job and SIGKILL.
+    pub grace_max_ms: u64,
+    /// Whether any queue preempts another.
+    pub has_preemption: bool,
 }
 
 type DetailText = TruncatedText<4096>;
 
 layouts! { WireFormat;
-    struct JobDetailFilter { ids, uids, names: BoundedList<DetailText>, include_ended, include_steps, include_files, first_id }
+    struct JobDetailFilter { ids, uids, names: BoundedList<DetailText>, include_ended, include_steps, include_files, first_id; include_held_nodes }
     struct JobDetail {
         id, uid, name: DetailText, resource_request: LengthPrefixed<WireFormat>, is_array, ranks, resources, priority, submitted_ms, begin_ms, limit_ms, files,
         runs,
     }
     struct JobRecordDetail { program: DetailText, cwd: DetailText, tasks, stdin: DetailText, stdout: DetailText, stderr: DetailText }
-    struct JobRunDetail { tasks, state, cause, status, signal, nodes, cores, started_ms, ended_ms, elapsed_ms, restarts, held: NotEncoded }
+    struct JobRunDetail {
+        tasks, state, cause, status, signal, nodes, cores, started_ms, ended_ms, elapsed_ms, restarts, held: NotEncoded,
+        number: NotEncoded, limit_ms: NotEncoded, held_nodes: NotEncoded,
+    }
+    struct HeldNode { name, cpu_ids, mem_bytes, devices }
     struct ResourceTotals { cpus, tasks, mem_bytes, gres, billing }
-    struct ClusterInfo { name, min_job_age_ms, lease_ms, jobs_max, tasks_max, accounts, queue; now_ms, refuses_mpi_gather }
+    struct ClusterInfo { name, min_job_age_ms, lease_ms, jobs_max, tasks_max, accounts, queue; now_ms, refuses_mpi_gather, scheduler }
+    struct SchedulerFacts { uid, grace_max_ms, has_preemption }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::ToClient;
+
+    #[test]
+    fn held_nodes_and_the_schedulers_facts_follow_the_bytes_of_version_7() {
+        let details = |held_nodes| ToClient::Details {
+            request: 1,
+            jobs: Vec::new(),
+            next: 0,
+            held: vec![None],
+            numbers: Vec::new(),
+            limits_ms: Vec::new(),
+            held_nodes,
+        };
+        let info = |scheduler| ToClient::ClusterInfo {
+            request: 1,
+            setup: ClusterInfo { now_ms: 5, scheduler, ..ClusterInfo::default() },
+        };
+        let node =
+            HeldNode { name: "n1".to_owned(), devices: vec![("gpu".to_owned(), 1)], ..HeldNode::default() };
+        let facts = SchedulerFacts { uid: 7, grace_max_ms: 8, has_preemption: true };
+        for (old, new) in [(details(Vec::new()), details(vec![vec![node]])), (info(None), info(Some(facts)))]
+        {
+            assert!(new.body().starts_with(&old.body()));
+            assert_eq!(ToClient::decode(new.kind(), &new.body()), Ok(new));
+        }
+    }
 }

@@ -1,26 +1,14 @@
 //! The usage of running jobs and of nodes, and the history of one job. Since version 7.
 
 use super::accounting::AccountingEntry;
-use crate::cluster::ResourceRequest;
+use crate::cluster::{ResourceRequest, RunId};
 use crate::codec::{LengthPrefixed, TruncatedText};
 use crate::layouts;
 use crate::stored::StoredFormat;
 use crate::usage::{CurrentUsage, Usage, UsageSeries};
 use crate::wire::WireFormat;
 
-/// A job, or one task of an array by its index.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Debug)]
-pub struct JobOrTask {
-    pub job: u64,
-    pub task: Option<u32>,
-}
-
-impl JobOrTask {
-    #[must_use]
-    pub fn whole(job: u64) -> Self {
-        Self { job, task: None }
-    }
-
+impl RunId {
     /// The `position` of its accounting entry.
     #[must_use]
     pub fn position(self) -> u64 {
@@ -41,14 +29,14 @@ pub struct JobUsageFilter {
     /// Whether to list steps too, and to fill [`JobUsage::details`].
     pub is_detailed: bool,
     /// The lowest job or task to list.
-    pub first: JobOrTask,
+    pub first: RunId,
 }
 
 /// The usage of a running job, array, array task or step.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct JobUsage {
     /// A step is a job with a number of its own.
-    pub of: JobOrTask,
+    pub of: RunId,
     /// With that of its steps, running or ended. An array has the sum of its tasks.
     pub usage: Usage,
     pub details: Option<Box<JobUsageDetails>>,
@@ -57,7 +45,7 @@ pub struct JobUsage {
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct JobUsageDetails {
     /// For a step, the script or task that it runs in.
-    pub parent: Option<JobOrTask>,
+    pub parent: Option<RunId>,
     /// Without steps: for a script or task, Slurm's step `batch`.
     pub own: Usage,
     /// The usage of the job's own processes on each node where they run, by node name.
@@ -105,7 +93,7 @@ pub struct JobHistoryRecords {
 }
 
 layouts! { WireFormat;
-    struct JobOrTask { job, task }
+    struct RunId { job, task }
     struct JobUsageFilter { ids, is_detailed, first }
     struct JobUsage { of, usage, details }
     struct JobUsageDetails { parent, own, nodes }

@@ -26,18 +26,20 @@ pub enum SchedulerQuery {
     NodesFor(SchedulingInfo, Box<PolicyRequest>),
     /// Features, QOS, licenses and reservations.
     Site,
-    /// The active alarms.
+    /// The alarms that are raised at this moment, as `dcctl alarms` lists them.
     Alarms,
     /// One page of the usage of running jobs. Since version 7.
     JobUsage(super::history::JobUsageFilter),
     /// The usage of these nodes, or of all. Since version 7.
     NodeUsage { names: Vec<String>, with_series: bool },
     /// The history of a job or task. Since version 7.
-    History { of: super::history::JobOrTask, with_records: bool },
+    History { of: crate::cluster::RunId, with_records: bool },
     /// The priority factors of at most [`SchedulerQuery::LABEL_JOBS_MAX`] jobs. Since version 7.
     Priorities(Vec<u64>),
     /// The expected starts of the first pending jobs. Since version 7.
     Starts,
+    /// The task of an array that has this job number, if the scheduler still has the array. Since version 8.
+    TaskOfNumber(u64),
 }
 
 /// The charge of a user in an account, in core-milliseconds, up to a time on the scheduler's axis.

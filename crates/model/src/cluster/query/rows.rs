@@ -130,6 +130,8 @@ pub struct NodeRowAdditions {
     /// Set for a node that is down, rebooting, switched off or being started.
     pub shown_state: Option<NodeState>,
     pub is_reboot_pending: bool,
+    /// Memory that the node's kernel can give out without swapping, in bytes; 0 if unknown. Since version 8.
+    pub memory_free_bytes: u64,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -139,8 +141,7 @@ pub struct JobRow {
     pub uuid: JobUuid,
     pub name: String,
     pub uid: u32,
-    /// `waiting`, `running`, `suspended`, `stopping`, `merging` or `ended`.
-    pub state: String,
+    pub state: super::job_state::JobState,
     /// Human-readable reason why the job is pending or has failed, or for how long it has been silent; otherwise empty.
     pub reason: String,
     /// The exit status, once the job has ended.

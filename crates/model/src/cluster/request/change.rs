@@ -6,7 +6,7 @@ use crate::job::Array;
 /// A partial update of a job; unset fields stay as they are.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Change {
-    /// Stop the running job and return it to the queue.
+    /// Return the job to the queue. One that runs is stopped first.
     pub requeue: bool,
     pub held: Option<Hold>,
     /// Earliest start, in ns since 1970; 0: any time.
@@ -23,7 +23,7 @@ pub struct Change {
     pub task_time_s: Option<u32>,
     /// A change of the job's policy request. Applied only together with `ticket`, in which the names may be empty.
     pub policy: Option<Box<PolicyChange>>,
-    /// Only these tasks of an array are requeued, held or released; or with `ranks_max`, these subtasks.
+    /// Only these tasks of an array are requeued, held, released or given a time limit; or with `ranks_max`, these subtasks.
     pub tasks: Option<Array>,
     /// A new [`ResourceRequest::ranks_max`]. Since version 7.
     pub ranks_max: Option<u32>,
@@ -31,6 +31,8 @@ pub struct Change {
     pub memory: Option<MemoryRequest>,
     /// A new size, with `ticket`. Since version 7.
     pub size: Option<Box<SizeChange>>,
+    /// Whether a batch script must not run twice. Since version 8.
+    pub no_requeue: Option<bool>,
 }
 
 impl Change {
@@ -50,6 +52,7 @@ impl Change {
         }
         request.priority = self.priority.unwrap_or(request.priority);
         request.task_time_s = self.task_time_s.or(request.task_time_s);
+        request.no_requeue = self.no_requeue.unwrap_or(request.no_requeue);
         request.ranks_max = self.ranks_max.or(request.ranks_max);
         if let Some((shape, memory)) = request.shape.as_mut().zip(self.memory) {
             std::sync::Arc::make_mut(shape).memory = memory;

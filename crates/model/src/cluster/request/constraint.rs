@@ -7,7 +7,22 @@ use std::fmt;
 const CONSTRAINT_BYTES_MAX: usize = 1024;
 const FEATURE_BYTES_MAX: usize = 64;
 const NESTING_DEPTH_MAX: usize = 8;
-const CONSTRAINT_SYNTAX: &str = "wanted features joined by & or |, such as a&b, (a|b)&c or [a|b]";
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum ConstraintError {
+    #[error("wanted features joined by & or |, such as a&b, (a|b)&c or [a|b]")]
+    Syntax,
+    #[error("a constraint has at most 1024 bytes")]
+    TooLong,
+    #[error("counts of nodes are not supported: leave out *COUNT, or name the nodes with -w")]
+    Count,
+    #[error("parentheses are nested more than 8 deep")]
+    TooDeep,
+    #[error("a constraint has one pair of brackets at most, outside all parentheses")]
+    SecondBrackets,
+    #[error("terms in brackets are joined by |, as in [(a&b)|c]")]
+    AndInBrackets,
+}
 
 /// A parsed `--constraint` expression. Every node meets the empty constraint.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
@@ -51,20 +66,20 @@ impl Constraint {
     }
 
     /// Parses a constraint. The error is a one-line message.
-    pub fn parse(text: &str) -> Result<Self, &'static str> {
+    pub fn parse(text: &str) -> Result<Self, ConstraintError> {
         if text.is_empty() {
             return Ok(Self::NONE);
         }
         if text.len() > CONSTRAINT_BYTES_MAX {
-            return Err("a constraint has at most 1024 bytes");
+            return Err(ConstraintError::TooLong);
         }
         if text.contains('*') {
-            return Err("counts of nodes are not supported: leave out *COUNT, or name the nodes with -w");
+            return Err(ConstraintError::Count);
         }
         let mut parser = ConstraintParser { rest: text, choices: 0 };
         let chain = parser.parse_chain(0)?;
         if !parser.rest.is_empty() {
-            return Err(CONSTRAINT_SYNTAX);
+            return Err(ConstraintError::Syntax);
         }
         Ok(Self { text: text.to_owned(), chain, choices: parser.choices })
     }
@@ -124,9 +139,9 @@ impl ConstraintParser<'_> {
         self.rest.strip_prefix(any_of).map(|rest| self.rest = rest).is_some()
     }
 
-    fn parse_chain(&mut self, depth: usize) -> Result<ConstraintChain, &'static str> {
+    fn parse_chain(&mut self, depth: usize) -> Result<ConstraintChain, ConstraintError> {
         if depth > NESTING_DEPTH_MAX {
-            return Err("parentheses are nested more than 8 deep");
+            return Err(ConstraintError::TooDeep);
         }
         let mut chain = vec![(ConstraintOperator::And, self.parse_term(depth)?)];
         loop {
@@ -141,31 +156,34 @@ impl ConstraintParser<'_> {
         }
     }
 
-    fn parse_term(&mut self, depth: usize) -> Result<ConstraintTerm, &'static str> {
+    fn parse_term(&mut self, depth: usize) -> Result<ConstraintTerm, ConstraintError> {
         if self.consume(&['(']) {
             let chain = self.parse_chain(depth + 1)?;
             return self
                 .consume(&[')'])
                 .then_some(ConstraintTerm::Parentheses(chain))
-                .ok_or(CONSTRAINT_SYNTAX);
+                .ok_or(ConstraintError::Syntax);
         }
         if self.consume(&['[']) {
             if depth > 0 || self.choices > 0 {
-                return Err("a constraint has one pair of brackets at most, outside all parentheses");
+                return Err(ConstraintError::SecondBrackets);
             }
             let terms = self.parse_chain(1)?;
             if terms.iter().skip(1).any(|(operator, _)| *operator == ConstraintOperator::And) {
-                return Err("terms in brackets are joined by |, as in [(a&b)|c]");
+                return Err(ConstraintError::AndInBrackets);
             }
             self.choices = terms.len();
-            return self.consume(&[']']).then_some(ConstraintTerm::Brackets(terms)).ok_or(CONSTRAINT_SYNTAX);
+            return self
+                .consume(&[']'])
+                .then_some(ConstraintTerm::Brackets(terms))
+                .ok_or(ConstraintError::Syntax);
         }
         let (name, rest) =
             self.rest.split_at(self.rest.find(|c| !is_feature_char(c)).unwrap_or(self.rest.len()));
         self.rest = rest;
         Constraint::is_valid_feature(name)
             .then(|| ConstraintTerm::Feature(name.to_owned()))
-            .ok_or(CONSTRAINT_SYNTAX)
+            .ok_or(ConstraintError::Syntax)
     }
 }
 

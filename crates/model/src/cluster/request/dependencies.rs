@@ -113,7 +113,7 @@ layout!(DependencyKindLayout: (When, Option<u32>, u32), 1,
 });
 
 /// Whether a job is held, and who may release it.
-#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Debug)]
 #[repr(u8)]
 pub enum Hold {
     #[default]

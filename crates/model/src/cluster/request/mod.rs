@@ -4,6 +4,7 @@ pub(super) mod annotations;
 pub(super) mod change;
 pub(super) mod constraint;
 pub(super) mod dependencies;
+pub(super) mod nearness;
 pub(super) mod policy;
 pub(super) mod resources;
 pub(super) mod scheduling_info;

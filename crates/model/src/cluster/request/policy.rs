@@ -3,6 +3,7 @@
 use crate::cluster::{Constraint, SchedulingInfo};
 use crate::codec::{BoundedText, ByteFormat, DecodeError};
 use crate::layout;
+use crate::syntax::OptionError;
 use std::fmt;
 use std::sync::Arc;
 
@@ -91,31 +92,34 @@ impl PolicyRequest {
 impl PolicyOptionTexts<'_> {
     /// Parses the values of the policy options into a job's scheduling info and policy request. The error is a one-line
     /// message.
-    pub fn parse(self) -> Result<(SchedulingInfo, Option<Arc<PolicyRequest>>), String> {
+    pub fn parse(self) -> Result<(SchedulingInfo, Option<Arc<PolicyRequest>>), OptionError> {
         let mut queues = Vec::new();
         for name in self.queue.iter().flat_map(|list| list.split(',')) {
             let name = SchedulingInfo::from_names(Some(name), None)?.queue;
             if queues.len() == QUEUES_MAX {
-                return Err(format!("-p: a job may name {QUEUES_MAX} queues at most"));
+                return Err(OptionError::TooManyQueues { most: QUEUES_MAX });
             }
             queues.extend((!queues.contains(&name)).then_some(name));
         }
         let scheduling = SchedulingInfo::from_names(queues.first().map(String::as_str), self.account)?;
         let [constraint, qos, reservation, licenses] =
             [self.constraint, self.qos, self.reservation, self.licenses].map(Option::unwrap_or_default);
-        let wrong =
-            |option, given: &str, why| format!("{option} {:.80}: {why}", given.escape_debug().to_string());
+
         let name = |option, given: &str| match super::scheduling_info::is_valid_label(given) {
             true => Ok(given.to_owned()),
-            false => Err(wrong(option, given, "wanted a name of 1 to 64 ASCII characters without spaces")),
+            false => Err(OptionError::invalid(
+                option,
+                given,
+                "wanted a name of 1 to 64 ASCII characters without spaces",
+            )),
         };
         let policy = PolicyRequest {
             constraint: Constraint::parse(constraint)
-                .map_err(|why| wrong("--constraint", constraint, why))?,
+                .map_err(|why| OptionError::invalid("--constraint", constraint, why))?,
             qos: name("--qos", qos)?,
             reservation: name("--reservation", reservation)?,
             licenses: Licenses::parse(licenses)
-                .ok_or_else(|| wrong("--licenses", licenses, Licenses::LICENSES_SYNTAX))?,
+                .ok_or_else(|| OptionError::invalid("--licenses", licenses, Licenses::LICENSES_SYNTAX))?,
             queues: if queues.len() > 1 { queues } else { Vec::new() },
             ..PolicyRequest::default()
         };
@@ -245,7 +249,7 @@ mod tests {
     fn malformed_policy_options_are_rejected() {
         for licenses in ["a|b", "a*2", "a:2,a:2", "a:", "a:-1", "a:4294967296", ",", "a b"] {
             let texts = PolicyOptionTexts { licenses: Some(licenses), ..PolicyOptionTexts::default() };
-            assert!(texts.parse().unwrap_err().starts_with("--licenses "), "{licenses}");
+            assert!(texts.parse().unwrap_err().to_string().starts_with("--licenses "), "{licenses}");
         }
         assert!(PolicyOptionTexts { queue: Some("a,"), ..PolicyOptionTexts::default() }.parse().is_err());
     }

@@ -1,6 +1,8 @@
 //! What a job requires of the cluster beyond its job record: which nodes, how many, whether exclusively.
 
-use crate::cluster::{JobAnnotations, PolicyRequest, SchedulingInfo, ShapeRequest, StepLayout, Waits};
+use crate::cluster::{
+    JobAnnotations, NearnessRequest, PolicyRequest, SchedulingInfo, ShapeRequest, StepLayout, Waits,
+};
 use crate::codec::ByteLayout;
 use crate::{GresCounts, layout};
 use std::marker::PhantomData;
@@ -51,8 +53,7 @@ pub struct ResourceRequest {
     pub priority: u32,
     /// Replaces the job record's time limit for each task of an array; 0: none.
     pub task_time_s: Option<u32>,
-    /// The job's constraint, QOS, reservation, licenses and queues. Read through [`ResourceRequest::policy`]. Since
-    /// version 6.
+    /// The job's constraint, QOS, reservation, licenses and queues. Read through [`ResourceRequest::policy`].
     pub policy: Option<Arc<PolicyRequest>>,
     pub annotations: Option<Box<JobAnnotations>>,
     /// Set if the job is a step of the script in `allocation`.
@@ -78,6 +79,11 @@ pub struct ResourceRequest {
     /// Whether the owner of a script has typed an option by which a move may run it again from its first line. Since
     /// version 8.
     pub allows_moves: bool,
+    /// The job number of an array's first task, which the scheduler sets; 0 for an array of an earlier release. Since
+    /// version 8.
+    pub first_task_number: u32,
+    /// `--contiguous` and `--switches` of a script, or of each task of an array. Since version 8.
+    pub nearness: NearnessRequest,
 }
 
 /// The resources that an allocation requests: equal nodes. With a [`ResourceRequest::shape`], only the names of nodes
@@ -133,6 +139,8 @@ impl ResourceRequest {
     /// Clears the fields that a peer of version 7 cannot read.
     pub fn downgrade_to_version_7(&mut self) {
         self.allows_moves = false;
+        self.first_task_number = 0;
+        self.nearness = NearnessRequest::default();
     }
 
     /// Index of the array task that this job runs in, as an srun step or as another job.

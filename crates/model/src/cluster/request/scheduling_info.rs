@@ -2,6 +2,7 @@
 
 use crate::codec::{BoundedText, DecodeError};
 use crate::layout;
+use crate::syntax::OptionError;
 
 /// The longest name of a queue or an account, in bytes.
 const LABEL_BYTES_MAX: usize = 64;
@@ -51,12 +52,12 @@ impl std::fmt::Debug for SchedulingInfo {
 
 impl SchedulingInfo {
     /// Builds a job's scheduling info from the values of `-p` and `-A`. The error is a one-line message.
-    pub fn from_names(queue: Option<&str>, account: Option<&str>) -> Result<Self, String> {
-        let checked = |option: &str, given: Option<&str>| match given {
-            Some(name) if name.is_empty() || !is_valid_label(name) => Err(format!(
-                "{option} {}: wanted a name of 1 to {LABEL_BYTES_MAX} ASCII characters without spaces",
-                name.escape_debug()
-            )),
+    pub fn from_names(queue: Option<&str>, account: Option<&str>) -> Result<Self, OptionError> {
+        let checked = |option: &'static str, given: Option<&str>| match given {
+            Some(name) if name.is_empty() || !is_valid_label(name) => {
+                let why = format!("wanted a name of 1 to {LABEL_BYTES_MAX} ASCII characters without spaces");
+                Err(OptionError::invalid(option, name, why))
+            }
             _ => Ok(given.unwrap_or_default().to_owned()),
         };
         Ok(Self { queue: checked("-p", queue)?, account: checked("-A", account)?, ..Self::default() })
@@ -88,7 +89,7 @@ mod tests {
         let request = ResourceRequest { scheduling, ..ResourceRequest::default() };
         assert_eq!(ResourceRequest::from_bytes(&request.to_bytes()), Ok(request));
         for bad in ["", "a b", "a\u{1b}", &"x".repeat(65)] {
-            assert!(SchedulingInfo::from_names(None, Some(bad)).unwrap_err().starts_with("-A "));
+            assert!(SchedulingInfo::from_names(None, Some(bad)).unwrap_err().to_string().starts_with("-A "));
         }
     }
 }

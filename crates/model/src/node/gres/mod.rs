@@ -8,6 +8,7 @@ pub use shards::{SHARD_KIND, divide_into_shards, gpu_indices, remove_unavailable
 
 use crate::codec::{ByteFormat, ByteReader, DecodeError};
 use crate::layout;
+use crate::syntax::OptionError;
 use matching::Assignment;
 use std::fmt;
 
@@ -94,35 +95,28 @@ impl GresCounts {
         Some(counts)
     }
 
-    /// Builds a request from the options `--gpus` and `--gres`.
-    ///
-    /// # Errors
-    /// A one-line message for the user.
-    pub fn from_options(gpus: Option<&str>, gres: Option<&str>) -> Result<Self, String> {
+    /// Parses `--gpus` and `--gres`.
+    pub fn from_options(gpus: Option<&str>, gres: Option<&str>) -> Result<Self, OptionError> {
         let gres = gres.unwrap_or("none");
-        let mut counts = Self::parse(gres)
-            .ok_or_else(|| format!("--gres {}: wanted {GRES_SYNTAX}", gres.escape_debug()))?;
+        let Some(mut counts) = Self::parse(gres) else {
+            return Err(OptionError::invalid("--gres", gres, format!("wanted {GRES_SYNTAX}")));
+        };
         if let Some(gpus) = gpus {
-            let has_count = |item: &str| item.rsplit(':').next().is_some_and(|it| it.parse::<u32>().is_ok());
+            let has_count = |item: &str| item.rsplit(':').next().unwrap_or(item).parse::<u32>().is_ok();
             let items: Vec<_> = gpus.split(',').map(|item| format!("{GPU_KIND}:{item}")).collect();
-            let asked = Self::parse(&items.join(",")).filter(|_| gpus.split(',').all(has_count));
-            let wrong = || {
-                format!(
-                    "--gpus {}: wanted a number up to {DEVICE_COUNT_MAX}, or TYPE:NUMBER",
-                    gpus.escape_debug()
-                )
+            let Some(asked) = Self::parse(&items.join(",")).filter(|_| gpus.split(',').all(has_count)) else {
+                let why = format!("wanted a number up to {DEVICE_COUNT_MAX}, or TYPE:NUMBER");
+                return Err(OptionError::invalid("--gpus", gpus, why));
             };
-            let has_gpus = counts.get(GPU_KIND).is_some();
-            counts.0.extend(asked.ok_or_else(wrong)?.0);
-            counts = Self::parse(&counts.to_string())
-                .filter(|_| !has_gpus)
-                .ok_or("--gpus conflicts with this --gres: name GPUs in one of them")?;
+            if counts.get(GPU_KIND).is_some() {
+                return Err(OptionError::GpusTwice);
+            }
+            counts.0.extend(asked.0);
+            counts = Self::parse(&counts.to_string()).ok_or(OptionError::GpusTwice)?;
         }
         counts.0.retain(|(_, count)| *count > 0);
         if counts.of_kind(SHARD_KIND).count() + usize::from(counts.get(GPU_KIND).is_some()) > 1 {
-            return Err(format!(
-                "{counts}: shards are parts of one GPU: ask for GPUs, or for shards of one type"
-            ));
+            return Err(OptionError::MixedShards(counts));
         }
         Ok(counts)
     }

@@ -47,7 +47,7 @@ pub(super) struct PmixServerConnection {
     socket: UnixStream,
     frames: FrameBuffer,
     is_working: bool,
-    /// Variables for all ranks.
+    /// The environment variables that all ranks get, as `NAME=value`.
     pub settings: Vec<String>,
 }
 

@@ -4,6 +4,7 @@
 use super::glob::{FileStamp, MatchedFile};
 use dc_sys::files::escaped;
 use std::collections::{BTreeMap, BTreeSet};
+use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
@@ -86,6 +87,41 @@ impl MovedFiles {
         Ok(())
     }
 
+    /// Moves the links that have led to a moved save, such as `last`. Each is made anew for the same part of `save`.
+    pub fn redirect_links(&mut self, save: &[MatchedFile]) -> Result<(), MoveError> {
+        let moved: Vec<PathBuf> = self.moves.iter().map(|(path, _)| path.clone()).collect();
+        let mut directories = BTreeSet::from([Path::new("")]);
+        directories.extend(moved.iter().filter_map(|path| path.parent()));
+        let links: Vec<_> =
+            directories.into_iter().flat_map(|directory| self.dangling_links(directory)).collect();
+        for (link, target) in links {
+            let destination = link.with_file_name(&target);
+            let is_destination = |path: &&PathBuf| self.cwd.join(path) == self.cwd.join(&destination);
+            let Some(old) = moved.iter().find(is_destination) else { continue };
+            self.move_one(&link)?;
+            if let Some(name) = name_in_save(old, save) {
+                std::os::unix::fs::symlink(target.with_file_name(name), self.cwd.join(&link))
+                    .map_err(|cause| MoveError { path: link.clone(), cause })?;
+                self.on_copy_made(&link);
+            }
+        }
+        Ok(())
+    }
+
+    /// The links of a directory that lead nowhere, each with its target.
+    fn dangling_links(&self, directory: &Path) -> Vec<(PathBuf, PathBuf)> {
+        let mut links = Vec::new();
+        for entry in fs::read_dir(self.cwd.join(directory)).into_iter().flatten().flatten() {
+            if matches!(entry.file_type(), Ok(kind) if kind.is_symlink())
+                && !entry.path().exists()
+                && let Ok(target) = entry.path().read_link()
+            {
+                links.push((directory.join(entry.file_name()), target));
+            }
+        }
+        links
+    }
+
     /// Notes that dc has made the file or link with this path.
     pub fn on_copy_made(&mut self, path: &Path) {
         if let Ok(found) = self.cwd.join(path).symlink_metadata() {
@@ -116,6 +152,21 @@ impl MovedFiles {
         let lines: Vec<String> = self.moves.iter().map(line).collect();
         Some(format!("{MOVED_NOTICE}{}", list(&lines)?))
     }
+}
+
+/// The one file or directory of a save that lies beside `other`, and whose name differs from it only in digits.
+fn name_in_save<'a>(other: &Path, save: &'a [MatchedFile]) -> Option<&'a OsStr> {
+    let without_numbers = |path: &Path| -> String {
+        let name = path.file_name().unwrap_or_default().to_string_lossy();
+        name.chars().filter(|letter| !letter.is_ascii_digit() && *letter != '.').collect()
+    };
+    let mut names = BTreeSet::new();
+    for path in save.iter().flat_map(|file| Path::new(&file.path).ancestors()) {
+        if path.parent() == other.parent() && without_numbers(path) == without_numbers(other) {
+            names.extend(path.file_name());
+        }
+    }
+    if names.len() == 1 { names.pop_first() } else { None }
 }
 
 fn list(names: &[String]) -> Option<String> {

@@ -25,9 +25,17 @@ impl FileStarts {
             let start = match before.remove(&file.path) {
                 Some((stamp, start)) if stamp == file.stamp => start,
                 earlier => {
-                    let start = read_start(&cwd.join(&file.path));
+                    let path = cwd.join(&file.path);
+                    let start = read_start(&path);
                     file.has_new_start =
-                        matches!(earlier, Some((_, earlier)) if !start.starts_with(&earlier));
+                        matches!(&earlier, Some((_, earlier)) if !start.starts_with(earlier));
+                    // Bytes that were read after the next write are not those of the listed version.
+                    if let Some(earlier) = earlier
+                        && !has_stamp(&path, file.stamp)
+                    {
+                        self.by_path.insert(file.path.clone(), earlier);
+                        continue;
+                    }
                     start
                 }
             };
@@ -41,4 +49,8 @@ fn read_start(path: &Path) -> Vec<u8> {
     let mut start = Vec::new();
     let _ = File::open(path).and_then(|file| file.take(START_BYTES).read_to_end(&mut start));
     start
+}
+
+fn has_stamp(path: &Path, stamp: FileStamp) -> bool {
+    matches!(path.metadata(), Ok(found) if FileStamp::from(&found) == stamp)
 }

@@ -6,4 +6,5 @@ pub(super) mod file_starts;
 pub(super) mod glob;
 pub(super) mod note;
 pub(super) mod opened;
+pub(super) mod stop_files;
 pub(super) mod writers;

@@ -23,6 +23,8 @@ pub struct RestartNote {
     pub first_save_ns: u64,
     /// Whether the unfinished files have overwritten an earlier save.
     pub has_overwritten_save: bool,
+    /// The files that a request to save may have left.
+    pub stop_files: Vec<String>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -37,7 +39,7 @@ impl ByteFormat for NoteFormat {}
 
 dc_model::layouts! { NoteFormat;
     struct NotedFile { path, modified_ns }
-    struct RestartNote { unfinished, has_saved, first_save_ns, has_overwritten_save }
+    struct RestartNote { unfinished, has_saved, first_save_ns, has_overwritten_save, stop_files }
 }
 
 impl RestartNote {

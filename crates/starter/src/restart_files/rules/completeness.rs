@@ -199,11 +199,32 @@ impl<'a> SaveComparison<'a> {
     /// Whether a file that is newer than the marker shows that another save has begun. A log or a status file does
     /// not. After a new marker the evidence must be stronger, since the earlier save is then an older one.
     fn begins_save(&self, file: &MatchedFile, has_new_marker: bool) -> bool {
+        if self.earlier.is_none() {
+            return self.is_like_another_part(file);
+        }
         if !self.is_overwritten(file) {
             return false;
         }
         let has_grown = Some(file.stamp.len) > self.earlier_len(file);
         file.is_named || !has_grown && (self.is_large(file) || !has_new_marker)
+    }
+
+    /// Whether a file has the form and about the length of one that is older than the marker, as shards have. This is
+    /// the only evidence if the program has saved twice before the first listing.
+    fn is_like_another_part(&self, file: &MatchedFile) -> bool {
+        let marker_ns = newest_time(self.save.all_files().filter(|other| other.is_marker));
+        if file.stamp.modified_ns <= marker_ns
+            || marker_ns == i128::MIN
+            || file.numbered_directory().is_some()
+        {
+            return false;
+        }
+        let own_form = form(&file.path);
+        self.save.files.iter().any(|other| {
+            other.stamp.modified_ns <= marker_ns
+                && other.stamp.len.abs_diff(file.stamp.len) < other.stamp.len / 16
+                && form(&other.path) == own_form
+        })
     }
 
     /// Whether a file had, in the earlier save, at least half the length of the largest.

@@ -31,6 +31,8 @@ pub struct FileHistory {
     pub is_held_open: bool,
     /// Whether the file was soon made longer without being known to be open, so that being closed says nothing of it.
     pub is_written_in_pieces: bool,
+    /// Whether the file already had data then. A listing may find any file empty, just after it was opened.
+    pub has_grown_from_data: bool,
     /// Whether a search has found the file closed between two such pieces. A busy node may have no search in that time.
     pub was_closed_between_pieces: bool,
 }
@@ -59,11 +61,13 @@ impl FileHistory {
             self.is_held_open |= has_rested || stamp.len == self.stamp.len;
         } else if has_grown && !has_rested {
             self.is_written_in_pieces = true;
+            self.has_grown_from_data |= self.stamp.len > 0;
             self.was_closed_between_pieces |= self.was_searched;
         } else {
             self.begun_at = now;
             if self.stamp.len > 0 && !has_grown {
                 self.replaced_ns = Some(self.stamp.modified_ns);
+                self.is_written_in_pieces = self.has_grown_from_data;
             }
             self.writes += u32::from(!has_grown);
         }

@@ -5,7 +5,7 @@ use super::file_history::{FileHistory, REST};
 use super::numbers::form;
 use super::progress::{ProgramExit, SAVES_WITHOUT_REST, SaveProgress, SaveRequest, WrittenFile};
 use super::saves::{Generation, Save, SaveRules, find_saves, newest_time};
-use crate::restart_files::files::glob::MatchedFile;
+use crate::restart_files::files::glob::{FileStamp, MatchedFile};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -113,6 +113,11 @@ impl GenerationTracker {
                 history.on_searched(open.contains(path), is_sure);
             }
         }
+    }
+
+    /// Whether the last listing has this version of a file.
+    pub fn has_listed(&self, path: &str, stamp: FileStamp) -> bool {
+        matches!(self.files.get(path), Some(history) if history.stamp == stamp)
     }
 
     /// Notes a request to save, or a stop signal. With `grace`, the stop waits for the save.
@@ -279,8 +284,12 @@ impl GenerationTracker {
         if self.may_be_part(save) {
             files.extend(saves[1..].iter().flat_map(|part| &part.files));
         }
-        let own_last = self.last.as_ref().filter(|last| !last.is_from_earlier_job());
-        Generation::from_files(files, save.names(&self.rules, own_last))
+        Generation::from_files(files, save.names(&self.rules, self.last_save()))
+    }
+
+    /// The newest whole save of this job.
+    pub fn last_save(&self) -> Option<&Generation> {
+        self.last.as_ref().filter(|last| !last.is_from_earlier_job())
     }
 
     /// The files that are appended to, and may grow while a generation is copied.

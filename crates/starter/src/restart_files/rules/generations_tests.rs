@@ -112,6 +112,46 @@ fn a_slightly_shorter_file_is_cut_only_if_it_was_found_closed_between_pieces() {
 }
 
 #[test]
+fn an_open_shard_of_the_first_save_is_unfinished_and_an_open_log_is_not() {
+    let unfinished = unfinished("d done=end", "0:d/log+ 100:d/shard0=40+", 100, "d/shard0 d/shard1=40");
+    assert_eq!(unfinished, "d/shard0 d/shard1");
+}
+
+#[test]
+fn the_marker_of_an_unstored_save_does_not_vouch_for_the_next() {
+    for (last_write, is_unfinished) in [("d/a", true), ("d/status=5", false)] {
+        let mut player = Player::play("d done=end", "", 0);
+        for _ in 0..3 {
+            player.now += Duration::from_millis(100);
+            for write in ["d/status=5", "d/a", "d/b", "d/end"] {
+                player.act(write);
+            }
+            player.tracker.on_listing(player.now, player.files.list());
+        }
+        assert_eq!(!player.end(last_write, None).unfinished.is_empty(), is_unfinished, "{last_write}");
+    }
+}
+
+#[test]
+fn a_fast_saver_is_stored_although_one_listing_found_its_file_empty() {
+    let saves: Vec<String> = (1..10).map(|save| format!("{}:state={}", save * 300, 100 - save)).collect();
+    let player = Player::play("state", &format!("250:state=0 {}", saves.join(" ")), 2700);
+    assert!(!player.stored.is_empty());
+}
+
+#[test]
+fn a_shard_that_is_newer_than_the_marker_at_the_first_listing_begins_a_save() {
+    for (newer, is_whole) in [("d/s0", false), ("d/log", true)] {
+        let mut player = Player::play("d done=end", "", 0);
+        for (path, at_ms) in [("d/s1", 1), ("d/end", 2), (newer, 3)] {
+            player.files.write(path, 100, at_ms);
+        }
+        player.look();
+        assert_eq!(!player.stored.is_empty(), is_whole, "{newer}");
+    }
+}
+
+#[test]
 fn a_marker_that_never_appears_is_done_without() {
     let player = Player::play("c* done=typo", "0:c1/a 3000:c2/a", 9000);
     assert!(player.tracker.lacks_marker());

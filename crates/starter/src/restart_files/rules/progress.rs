@@ -105,7 +105,8 @@ impl<'a> SaveProgress<'a> {
         };
         if self.rules.has_marker {
             let is_of_save = self.save.step.is_some() || self.comparison.is_large(newest.file);
-            return is_of_save && !self.written.iter().any(|written| written.file.is_marker);
+            let has_marker = self.written.iter().any(|written| written.file.is_marker);
+            return is_of_save && !has_marker || self.is_rewritten_since_marker();
         }
         let Some(replaced_ns) =
             newest.history.replaced_ns.filter(|_| newest.file.rank.is_some() && self.save.is_plain())
@@ -116,6 +117,25 @@ impl<'a> SaveProgress<'a> {
         let limit_ns = replaced_ns + (newest.file.stamp.modified_ns - replaced_ns) / 8;
         let mut of_ranks = self.save.files.iter().filter(|file| file.pattern == newest.file.pattern);
         of_ranks.any(|file| file.stamp.modified_ns < limit_ns)
+    }
+
+    /// Whether a program that saves faster than dc can copy has overwritten a large file after its last marker. No
+    /// generation shows then that this marker is of the save before.
+    fn is_rewritten_since_marker(&self) -> bool {
+        let markers = self.written.iter().filter(|written| written.file.is_marker);
+        let Some(marker) = markers.max_by_key(|written| written.file.stamp.modified_ns) else { return false };
+        if marker.history.writes < 2 {
+            return false;
+        }
+        let others = || self.written.iter().filter(|written| !written.file.is_marker);
+        let largest_len = others().map(|written| written.file.stamp.len).max().unwrap_or(0);
+        others().any(|WrittenFile { file, history, .. }| {
+            let is_newer = file.stamp.modified_ns > marker.file.stamp.modified_ns;
+            is_newer
+                && history.replaced_ns.is_some()
+                && history.writes > 1
+                && 2 * file.stamp.len >= largest_len
+        })
     }
 
     /// Whether the program has written a file that can be a restart file.
@@ -376,9 +396,16 @@ impl<'a> SaveProgress<'a> {
         let new_files = self.comparison.new_files();
         let new_paths: BTreeSet<&str> = new_files.iter().map(|file| file.path.as_str()).collect();
         let is_partly_overwritten = self.is_partly_overwritten();
+        let mut closed_forms = BTreeSet::new();
+        for written in self.written.iter().filter(|written| !written.history.is_open) {
+            closed_forms.insert(form(&written.file.path));
+        }
         let mut files = Vec::new();
         for written in &self.written {
-            let is_first_save = new_paths.is_empty() && self.last.is_none() && !written.history.is_open;
+            // An open file may be a log, unless its name is like that of a closed one.
+            let is_first_save = new_paths.is_empty()
+                && self.last.is_none()
+                && closed_forms.contains(&form(&written.file.path));
             let is_overwrite = written.history.replaced_ns.is_some() && is_partly_overwritten;
             if new_paths.contains(&*written.file.path)
                 || is_first_save

@@ -77,7 +77,8 @@ impl Generation {
 /// The files of one save, whole or not.
 #[derive(Default, Debug)]
 pub struct Save<'a> {
-    pub step: Option<f64>,
+    /// The numbers that the names of the save's files have in common. A single number keeps its order.
+    pub step: Option<u64>,
     pub files: Vec<&'a MatchedFile>,
     /// The files without a step that stand beside a numbered save, such as `latest` or a log.
     pub companions: Vec<&'a MatchedFile>,
@@ -153,7 +154,7 @@ pub fn newest_time<'a>(files: impl IntoIterator<Item = &'a MatchedFile>) -> i128
 #[derive(Clone, Copy, Default, Debug)]
 struct NameNumbers {
     rank: Option<u64>,
-    step: Option<f64>,
+    step: Option<u64>,
 }
 
 /// Groups files into saves by the step in their names, the newest save first.
@@ -165,14 +166,14 @@ pub fn find_saves<'a>(files: &'a [MatchedFile], rules: &SaveRules) -> Vec<Save<'
     let mut others: BTreeMap<Option<u64>, Vec<&MatchedFile>> = BTreeMap::new();
     for (file, name) in files.iter().zip(numbers) {
         let step = if is_numbered { name.step } else { None };
-        let key = step.map(f64::to_bits);
+
         let is_companion = is_numbered && step.is_none() && !rules.names_checkpoint;
         if file.pattern > 0 || is_companion {
-            others.entry(key).or_default().push(file);
+            others.entry(step).or_default().push(file);
             continue;
         }
         let letters = if has_alternatives { form(&file.variable_text) } else { String::new() };
-        let save = saves.entry((key, letters)).or_default();
+        let save = saves.entry((step, letters)).or_default();
         save.step = step;
         save.files.push(file);
         if let Some(rank) = name.rank {
@@ -215,14 +216,13 @@ fn read_names(files: &[MatchedFile], rules: &SaveRules) -> Vec<NameNumbers> {
         let rank_at = find_rank_position(&class, rules.ranks);
         let split: Vec<_> = class.iter().map(|file| split_off_rank(file, rank_at)).collect();
         let texts: Vec<&str> = split.iter().map(|(_, rest)| rest.as_str()).collect();
-        let step_at = find_step_position(&texts);
+        let step_positions = match find_step_position(&texts) {
+            Some(at) if !rules.numbers_are_parts => positions_of_save(at, &class, &texts),
+            _ => Vec::new(),
+        };
         for (index, (rank, rest)) in indexes.iter().zip(&split) {
             found[*index].rank = *rank;
-            if let Some(at) = step_at
-                && !rules.numbers_are_parts
-            {
-                found[*index].step = numbers::numbers(rest).get(at).map(|number| numbers::value(number));
-            }
+            found[*index].step = step_of(rest, &step_positions);
         }
     }
     found
@@ -281,6 +281,56 @@ fn has_save_of_all_ranks(class: &[&MatchedFile], position: usize, ranks: u32) ->
     })
 }
 
+/// Combines the numbers at these positions of a text. The bits of one number have the order of its values.
+fn step_of(text: &str, positions: &[usize]) -> Option<u64> {
+    let all = numbers::numbers(text);
+    let mut step = None;
+    for at in positions {
+        let bits = numbers::value(all.get(*at)?).to_bits();
+        step = Some(step.unwrap_or(0_u64).rotate_left(21) ^ bits);
+    }
+    step
+}
+
+/// The positions of the numbers that name a save. The step alone does not if it comes again in a later save, as the batch
+/// does in each epoch.
+fn positions_of_save(step_at: usize, class: &[&MatchedFile], texts: &[&str]) -> Vec<usize> {
+    let mut begun_ns: BTreeMap<&str, i128> = BTreeMap::new();
+    for (file, text) in class.iter().zip(texts) {
+        let earliest = begun_ns.entry(text).or_insert(i128::MAX);
+        *earliest = file.stamp.modified_ns.min(*earliest);
+    }
+    let mut in_order: Vec<(i128, &str)> = begun_ns.into_iter().map(|(text, ns)| (ns, text)).collect();
+    in_order.sort_unstable();
+    let mut positions = vec![step_at];
+    for at in (0..numbers::numbers(texts[0]).len()).filter(|at| *at != step_at) {
+        if !has_recurring_step(&in_order, &positions) {
+            break;
+        }
+        positions.push(at);
+    }
+    positions
+}
+
+/// Whether a step comes again after another one. `in_order` has the variable texts by their times.
+fn has_recurring_step(in_order: &[(i128, &str)], positions: &[usize]) -> bool {
+    /// A copy of a directory writes the files of its saves in any order, but faster than this.
+    const PAUSE_NS_MIN: i128 = 100_000_000;
+    let mut last_seen_ns = BTreeMap::new();
+    let mut previous = None;
+    for (ns, text) in in_order {
+        let step = step_of(text, positions);
+        if let Some(seen_ns) = last_seen_ns.insert(step, *ns)
+            && step != previous
+            && ns - seen_ns >= PAUSE_NS_MIN
+        {
+            return true;
+        }
+        previous = step;
+    }
+    false
+}
+
 /// Which number is the step: a decimal one that varies, or else the one that gets largest.
 fn find_step_position(texts: &[&str]) -> Option<usize> {
     let mut columns: Vec<BTreeSet<&str>> = Vec::new();
@@ -311,7 +361,7 @@ mod tests {
     fn saves(options: &str, paths: &str) -> Vec<String> {
         let mut files = TestFiles::new(options);
         for (at, path) in (0..).zip(paths.split(' ')) {
-            files.write(path, 1, at * 10);
+            files.write(path, 1, at * 100);
         }
         let listing = files.list();
         let paths = |save: &Save<'_>| save.files.iter().map(|file| &*file.path).collect::<Vec<_>>().join(" ");
@@ -331,6 +381,14 @@ mod tests {
     fn a_rank_beside_a_step_is_no_decimal_number() {
         assert_eq!(saves("s.* ranks=2", "s.10.1 s.10.0 s.20.0"), ["s.20.0", "s.10.0 s.10.1"]);
         assert_eq!(saves("s.* ranks=2", "s.0.10 s.1.10 s.0.20"), ["s.0.20", "s.0.10 s.1.10"]);
+    }
+
+    #[test]
+    fn a_number_that_comes_again_is_no_step_by_itself() {
+        assert_eq!(saves("e* told", "e1-i10/w e1-i20/w e2-i10/w"), ["e2-i10/w", "e1-i20/w", "e1-i10/w"]);
+        assert_eq!(saves("m_* told", "m_1_acc71 m_2_acc85 m_3_acc71")[0], "m_3_acc71");
+        assert_eq!(saves("r.* told", "r.0001-01-01 r.0001-07-01 r.0002-01-01")[0], "r.0002-01-01");
+        assert_eq!(saves("s* told", "s10-p1 s10-p2 s20-p1 s20-p2"), ["s20-p1 s20-p2", "s10-p1 s10-p2"]);
     }
 
     #[test]

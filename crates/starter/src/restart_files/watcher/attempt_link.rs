@@ -51,6 +51,8 @@ pub enum WatcherEvent {
     ProgramExited(HeldShells),
     /// Whether a stop signal could cut a save short.
     Saving(bool),
+    /// Whether a file exists that the command of `--save-by` has created.
+    StopFile(bool),
     Stored {
         step: u64,
     },

@@ -7,11 +7,13 @@ use super::held_shells::{HeldShells, ProgramState};
 use super::restart_test::RestartTest;
 use super::restore::{PreparedRestart, StartPoint, prepare_restart};
 use super::store::{GenerationStore, StoreOutcome};
+use super::tmpdir_files::excluded_paths;
 use crate::restart_files::files::aside::MovedFiles;
 use crate::restart_files::files::file_starts::FileStarts;
-use crate::restart_files::files::glob::FilePatterns;
+use crate::restart_files::files::glob::{FilePatterns, FileStamp};
 use crate::restart_files::files::note::{NoteFile, RestartNote};
 use crate::restart_files::files::opened::OpenedFiles;
+use crate::restart_files::files::stop_files::clear_stop_files;
 use crate::restart_files::files::writers::WriterSearch;
 use crate::restart_files::rules::generations::{GenerationTracker, Verdict};
 use crate::restart_files::rules::progress::ProgramExit;
@@ -45,6 +47,8 @@ pub fn lead(setup: &WatcherSetup, link: &mut AttemptLink) -> bool {
         numbers_are_parts: false,
     };
     let note = NoteFile::open(&setup.cwd, setup.job, setup.subtasks[0]);
+    // The node of the last attempt may have been lost after a request.
+    clear_stop_files(&setup.cwd, &note.content().stop_files).into_iter().for_each(|text| link.notify(text));
     let mut restart = PreparedRestart::default();
     if setup.is_restart() {
         restart = match prepare_restart(setup, &patterns, &rules, note.content()) {
@@ -88,6 +92,9 @@ struct Leader<'a> {
     search_time: Duration,
     store: GenerationStore<'a>,
     note: NoteFile,
+    /// Those of the setup's stop files that are no restart files, and did not exist when the attempt began.
+    stop_files: Vec<String>,
+    has_stop_file: bool,
     test: RestartTest,
     fallback_moves: Option<MovedFiles>,
     /// The newest files from before a first attempt.
@@ -121,6 +128,11 @@ impl<'a> Leader<'a> {
             inherited = Some(Generation::from_files(newest.all_files(), Vec::new()))
                 .filter(|found| !found.files.is_empty());
         }
+        let mut stop_files = setup.stop_files.clone();
+        stop_files.retain(|name| {
+            setup.cwd.join(name).symlink_metadata().is_err()
+                && patterns.match_path(name, FileStamp::default()).is_none()
+        });
         let now = Instant::now();
         Self {
             test: RestartTest::new(setup, restart.generation.as_ref(), &rules),
@@ -135,6 +147,8 @@ impl<'a> Leader<'a> {
             next_search_at: now,
             search_time: Duration::ZERO,
             store: GenerationStore::new(setup),
+            stop_files,
+            has_stop_file: false,
             fallback_moves: restart.fallback_moves,
             step: setup.origin_step(),
             setup,
@@ -157,6 +171,18 @@ impl<'a> Leader<'a> {
     fn remove_request_file(&self) {
         if let Some(file) = &self.setup.options.request_file {
             let _ = std::fs::remove_file(self.setup.cwd.join(file)); // Usually there is none.
+        }
+    }
+
+    /// The stop files that a request of this attempt may have created.
+    fn asked_stop_files(&self) -> &[String] {
+        if self.link.asked_at().is_some() { &self.stop_files } else { &[] }
+    }
+
+    fn report_stop_file(&mut self) {
+        let exists = self.asked_stop_files().iter().any(|name| self.setup.cwd.join(name).is_file());
+        if std::mem::replace(&mut self.has_stop_file, exists) != exists {
+            self.link.send(WatcherEvent::StopFile(exists));
         }
     }
 
@@ -202,16 +228,18 @@ impl<'a> Leader<'a> {
             let states: Vec<_> = self.link.held_shells().iter().map(HeldShells::program_state).collect();
             let is_running = self.look(states.contains(&ProgramState::Exited));
             self.release_shells(states);
+            self.report_stop_file();
             let mut verdict = self.tracker.judge(self.now(), None);
             cost = begun.elapsed().saturating_sub(std::mem::take(&mut self.search_time));
             if let Some(generation) = verdict.whole.take().filter(|_| is_running) {
+                // The node may be lost during the copy. The note must then say that there is a whole save.
+                self.write_note(&verdict, false);
                 if self.store_generation(generation, false)? == StoreOutcome::Failed {
                     cost = begun.elapsed().max(LISTING_INTERVALS[0]);
                 }
                 verdict = self.tracker.judge(self.now(), None);
             }
-            self.write_note(&verdict, false);
-            self.report_saving(verdict.is_saving)?;
+            self.report_progress(&verdict)?;
             self.report_absent_marker();
             self.ask_if_due()?;
         }
@@ -241,9 +269,18 @@ impl<'a> Leader<'a> {
         let is_running = self.link.are_ranks_running();
         // The kernel closes the files of a killed process too, so only a living program shows that a file is finished.
         searched.retain(|path| writers.open.contains(path) || is_running && !writers.ended.contains(path));
+        searched.retain(|path| writers.open.contains(path) || self.is_as_listed(path));
         let is_sure = !self.setup.has_other_nodes && !self.setup.has_unseen_writers;
         self.tracker.on_searched(&searched, &writers.open, is_sure);
         is_running
+    }
+
+    /// A file that the program has finished and closed since the listing would otherwise seem closed in its middle.
+    fn is_as_listed(&self, path: &str) -> bool {
+        match self.setup.cwd.join(path).metadata() {
+            Ok(metadata) if metadata.is_file() => self.tracker.has_listed(path, FileStamp::from(&metadata)),
+            _ => true,
+        }
     }
 
     fn note_request(&mut self) {
@@ -314,8 +351,17 @@ impl<'a> Leader<'a> {
         // The other nodes have used the number, whatever happens here.
         let is_number_used = self.setup.has_other_nodes;
         let paths = generation.files.iter().map(|file| file.path.clone()).collect();
-        let outcome =
-            self.store.store(message.step, StoredFiles { paths, names: message.names }, &opened, self.link);
+        let mut files = StoredFiles { paths, names: message.names, other_links: Vec::new() };
+        if message.step > 0 {
+            let excluded = || {
+                let listing = self.patterns.list(&self.setup.cwd);
+                let mut paths = excluded_paths(&generation.files, &listing, self.tracker.logs());
+                paths.extend(self.stop_files.iter().chain(&self.setup.options.request_file).cloned());
+                paths
+            };
+            self.store.add_tmpdir_files(&mut files, &self.patterns, excluded, self.link);
+        }
+        let outcome = self.store.store(message.step, files, &opened, self.link);
         if is_number_used || outcome == StoreOutcome::Stored {
             self.step = message.step;
         }
@@ -358,6 +404,7 @@ impl<'a> Leader<'a> {
             is_final && self.setup.ranks == 1 && !self.setup.has_unseen_writers,
         );
         note.has_overwritten_save = verdict.has_overwritten_save;
+        note.stop_files = self.asked_stop_files().to_vec();
         note.has_saved = is_final && verdict.has_finished_save;
         if self.setup.options.names_checkpoint() {
             note.first_save_ns = match self.note.content().first_save_ns {
@@ -369,12 +416,19 @@ impl<'a> Leader<'a> {
         let _ = self.note.write(note);
     }
 
-    fn report_saving(&mut self, is_saving: bool) -> Option<()> {
-        if std::mem::replace(&mut self.is_saving, is_saving) == is_saving {
-            return Some(());
+    /// The event loop hears first whether a save is being written, because writing the note waits for the disk, and a
+    /// stop signal may come meanwhile.
+    fn report_progress(&mut self, verdict: &Verdict) -> Option<()> {
+        let is_saving = verdict.is_saving;
+        let has_changed = std::mem::replace(&mut self.is_saving, is_saving) != is_saving;
+        if has_changed {
+            self.link.send(WatcherEvent::Saving(is_saving));
         }
-        self.link.send(WatcherEvent::Saving(is_saving));
-        self.link.announce(&LeaderMessage { is_saving, ..LeaderMessage::default() })
+        self.write_note(verdict, false);
+        if has_changed {
+            self.link.announce(&LeaderMessage { is_saving, ..LeaderMessage::default() })?;
+        }
+        Some(())
     }
 
     fn report_absent_marker(&mut self) {
@@ -400,6 +454,20 @@ impl<'a> Leader<'a> {
             self.link.send(WatcherEvent::SaveIsDue);
         }
         Some(())
+    }
+
+    /// Tells the other nodes that the attempt is over. A step in its TMPDIR stores its last save again, because a program
+    /// flushes its other files only when it exits.
+    fn end_without_new_save(&mut self, end: RankEnd) -> Option<()> {
+        let message = LeaderMessage { is_last: true, ..LeaderMessage::default() };
+        let is_stopped_in_tmpdir =
+            end == RankEnd::Exited(ProgramExit::Clean) && self.store.keeps_tmpdir_files();
+        match self.tracker.last_save().cloned() {
+            Some(save) if is_stopped_in_tmpdir => {
+                self.store_on_all_nodes(&save, LeaderMessage { step: self.step + 1, ..message }).map(drop)
+            }
+            _ => self.link.announce(&message),
+        }
     }
 
     /// Handles the attempt's end. Returns whether a restart would find restart files.
@@ -429,7 +497,7 @@ impl<'a> Leader<'a> {
                         verdict = self.tracker.judge(self.now(), None);
                     }
                 }
-                None => _ = self.link.announce(&LeaderMessage { is_last: true, ..LeaderMessage::default() }),
+                None => _ = self.end_without_new_save(end),
             }
         }
         let has_failed = matches!(end, RankEnd::Failed | RankEnd::Exited(ProgramExit::WithError));
@@ -438,6 +506,10 @@ impl<'a> Leader<'a> {
         {
             moves.move_back().into_iter().for_each(|text| self.link.notify(text));
         }
+        if let Some(text) = clear_stop_files(&self.setup.cwd, self.asked_stop_files()) {
+            self.link.notify(text);
+        }
+        self.stop_files.clear();
         match end {
             RankEnd::Finished => drop(self.note.write(RestartNote::default())),
             _ => self.write_note(&verdict, true),

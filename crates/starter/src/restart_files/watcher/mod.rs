@@ -8,6 +8,7 @@ mod leader;
 pub(super) mod restart_test;
 pub(super) mod restore;
 mod store;
+pub(super) mod tmpdir_files;
 
 use crate::restart_files::files::opened::OpenedFiles;
 use crate::restart_files::files::writers::WriterSearch;
@@ -18,7 +19,7 @@ use dc_spool::checkpoint::{CheckpointError, CheckpointReader, StoredFiles};
 use leader::lead;
 use restore::StartPoint;
 use std::path::PathBuf;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 use store::GenerationStore;
 
 /// What a watcher knows when it starts.
@@ -30,6 +31,12 @@ pub struct WatcherSetup {
     pub cwd: PathBuf,
     /// The TMPDIR of the script that the job is a step of.
     pub tmpdir: Option<String>,
+    /// Whether this is one of several independent subtasks, each with restart files of its own.
+    pub has_files_per_subtask: bool,
+    /// When the job's first attempt under this starter began.
+    pub step_began: SystemTime,
+    /// The files that the command of `--save-by` creates.
+    pub stop_files: Vec<String>,
     pub spool: PathBuf,
     pub job: JobUuid,
     pub attempt: Attempt,
@@ -104,7 +111,7 @@ fn follow(setup: &WatcherSetup, link: &mut AttemptLink) -> Option<()> {
         if !message.paths.is_empty() {
             let own_vote = vote_on(&message, &mut writers, link)?;
             if link.vote(own_vote)? == Vote::Closed {
-                let names = StoredFiles { paths: Vec::new(), names: message.names };
+                let names = StoredFiles { names: message.names, ..StoredFiles::default() };
                 store.store(message.step, names, &OpenedFiles::new(&setup.cwd, &[]), link);
                 if message.is_answer {
                     link.send(WatcherEvent::Answered);

@@ -29,8 +29,14 @@ impl TestStage {
         if !setup.options.tests_restart || setup.resume_before.is_some() {
             return Self::Off;
         }
+        // On several nodes a copy that is given up uses a step too, so the first one that is stored may have any.
+        let is_first_stored = |step, attempt| step == 1 || step > 1 && attempt == dc_model::Attempt(1);
         match &setup.origin {
-            Some((from, _)) if from.step == 1 && from.attempt.next() == setup.attempt => Self::Restarted,
+            Some((from, _))
+                if is_first_stored(from.step, from.attempt) && from.attempt.next() == setup.attempt =>
+            {
+                Self::Restarted
+            }
             _ if setup.origin_step() == 0 => Self::BeforeRestart,
             _ => Self::Off,
         }
@@ -61,7 +67,7 @@ pub struct RestartTest {
     rules: SaveRules,
     started_at: Instant,
     /// The name and the step of the save that the restart goes on from.
-    origin: (String, Option<f64>),
+    origin: (String, Option<u64>),
     /// Reports reads of that save. `None` if a process on another node may be the one that reads it.
     reads: Option<Inotify>,
 }
@@ -83,7 +89,7 @@ impl RestartTest {
         test
     }
 
-    fn name_and_step(&self, generation: &Generation) -> (String, Option<f64>) {
+    fn name_and_step(&self, generation: &Generation) -> (String, Option<u64>) {
         let name = generation.names.first().cloned().unwrap_or_default();
         let step = find_saves(&generation.files, &self.rules).first().and_then(|save| save.step);
         (escaped(&name).to_string(), step)

@@ -1,6 +1,7 @@
 //! Prepares the files for a restart as `choice` decides, and builds the command that goes on from them.
 
 use super::WatcherSetup;
+use super::tmpdir_files::{TmpdirFiles, is_tmpdir_path};
 use crate::restart_files::files::aside::{MoveError, MovedFiles};
 use crate::restart_files::files::glob::{FilePatterns, FileStamp, MatchedFile};
 use crate::restart_files::files::note::RestartNote;
@@ -53,6 +54,9 @@ struct StoredCheckpoint {
     reader: CheckpointReader,
     contents: StoredGeneration,
     generation: Generation,
+    /// What a step in its TMPDIR has written besides.
+    other_files: Vec<StoredFile>,
+    other_links: Vec<StoredLink>,
 }
 
 pub fn prepare_restart(
@@ -85,17 +89,23 @@ pub fn prepare_restart(
     });
     let mut moves = MovedFiles::new(&setup.cwd);
     let done = match stored.as_ref().filter(|_| choice.point == RestartPoint::Stored) {
-        Some(stored) => stored.put_back(&setup.cwd, &listing, &choice, &mut moves),
-        None => moves.move_listed(&listing, &choice.aside).map_err(RestoreError::from),
+        Some(stored) => stored.put_back(setup, &listing, &choice, &mut moves),
+        None => move_unfinished_saves(&listing, &choice, &mut moves)
+            .map(|()| Vec::new())
+            .map_err(RestoreError::from),
     };
-    if let Err(error) = done {
-        moves.move_back();
-        return Err(error);
-    }
+    let remarks = match done {
+        Ok(remarks) => remarks,
+        Err(error) => {
+            moves.move_back();
+            return Err(error);
+        }
+    };
     let step = setup.origin.as_ref().map(|(from, _)| from.step);
     let mut notices =
         Vec::from_iter(describe(&choice, stored.as_ref().map(|stored| &stored.generation).zip(step)));
     notices.extend(moves.notice());
+    notices.extend(remarks);
     let generation = match choice.point {
         RestartPoint::Nowhere => {
             return Ok(PreparedRestart { start: StartPoint::Refused, notices, ..Default::default() });
@@ -110,6 +120,19 @@ pub fn prepare_restart(
     };
     let fallback_moves = if choice.reason == Some(Reason::RestartFailed) { Some(moves) } else { None };
     Ok(PreparedRestart { start, generation, notices, fallback_moves })
+}
+
+/// Moves saves aside for a restart that needs no stored files.
+fn move_unfinished_saves(
+    listing: &[MatchedFile],
+    choice: &RestartChoice,
+    moves: &mut MovedFiles,
+) -> Result<(), MoveError> {
+    moves.move_listed(listing, &choice.aside)?;
+    match &choice.point {
+        RestartPoint::Own(save) => moves.redirect_links(&save.files),
+        _ => moves.redirect_links(&[]),
+    }
 }
 
 /// Tells the user what the program goes on from, and why. `stored` is a generation with its number.
@@ -146,9 +169,11 @@ impl StoredCheckpoint {
     fn open(setup: &WatcherSetup, patterns: &FilePatterns) -> Result<Option<Self>, CheckpointError> {
         let Some(reader) = setup.open_origin()? else { return Ok(None) };
         let mut contents = reader.stored_generation()?;
+        let other_files = contents.files.extract_if(.., |file| is_tmpdir_path(&file.path)).collect();
         if let Some(tmpdir) = &setup.tmpdir {
             move_into_tmpdir(&mut contents, tmpdir);
         }
+        let other_links = contents.links.extract_if(.., |link| is_tmpdir_path(&link.path)).collect();
         let mut files = Vec::new();
         for file in &contents.files {
             let stamp = FileStamp { inode: 0, len: file.len, modified_ns: file.modified_ns.into() };
@@ -162,17 +187,18 @@ impl StoredCheckpoint {
             files.push(patterns.match_path(&file.path, stamp).unwrap_or_else(unmatched));
         }
         let generation = Generation { files, names: contents.names.clone() };
-        Ok(Some(Self { reader, contents, generation }))
+        Ok(Some(Self { reader, contents, generation, other_files, other_links }))
     }
 
-    /// Puts the files back. What is in their way moves aside.
+    /// Puts the files back. What is in their way moves aside. Returns lines for the user.
     fn put_back(
         &self,
-        cwd: &Path,
+        setup: &WatcherSetup,
         listing: &[MatchedFile],
         choice: &RestartChoice,
         moves: &mut MovedFiles,
-    ) -> Result<(), RestoreError> {
+    ) -> Result<Vec<String>, RestoreError> {
+        let cwd = &setup.cwd;
         for link in &self.contents.links {
             self.put_link_back(cwd, link, moves)?;
         }
@@ -190,7 +216,10 @@ impl StoredCheckpoint {
             self.reader.restore_file(file, &path)?;
             moves.on_copy_made(&place);
         }
-        Ok(())
+        moves.redirect_links(&self.generation.files)?;
+        let Some(tmpdir_files) = TmpdirFiles::new(setup) else { return Ok(Vec::new()) };
+        tmpdir_files.put_links_back(&self.other_links);
+        tmpdir_files.put_back(&self.reader, &self.other_files, moves)
     }
 
     /// Whether the file is the stored one, or a log that has grown since.

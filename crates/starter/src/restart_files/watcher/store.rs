@@ -2,10 +2,13 @@
 
 use super::WatcherSetup;
 use super::attempt_link::{AttemptLink, WatcherEvent};
+use super::tmpdir_files::{TmpdirFiles, is_tmpdir_path};
+use crate::restart_files::files::glob::FilePatterns;
 use crate::restart_files::files::opened::OpenedFiles;
 use dc_model::Restart;
 use dc_spool::checkpoint::{CheckpointError, CheckpointStore, StoredFiles};
-use dc_sys::files::OpenDir;
+use dc_sys::files::{FileOp, OpenDir};
+use std::fs::File;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum StoreOutcome {
@@ -18,12 +21,43 @@ pub enum StoreOutcome {
 #[derive(Debug)]
 pub struct GenerationStore<'a> {
     setup: &'a WatcherSetup,
+    tmpdir_files: Option<TmpdirFiles>,
     has_reported_error: bool,
+    has_reported_left_out: bool,
 }
 
 impl<'a> GenerationStore<'a> {
     pub fn new(setup: &'a WatcherSetup) -> Self {
-        Self { setup, has_reported_error: false }
+        Self {
+            setup,
+            tmpdir_files: TmpdirFiles::new(setup),
+            has_reported_error: false,
+            has_reported_left_out: false,
+        }
+    }
+
+    pub fn keeps_tmpdir_files(&self) -> bool {
+        self.tmpdir_files.is_some()
+    }
+
+    /// Adds the other files of a step in its TMPDIR. `excluded` gives the paths that are none of them.
+    pub fn add_tmpdir_files(
+        &mut self,
+        files: &mut StoredFiles,
+        patterns: &FilePatterns,
+        excluded: impl FnOnce() -> Vec<String>,
+        link: &AttemptLink,
+    ) {
+        let Some(tmpdir_files) = &self.tmpdir_files else { return };
+        let listing = tmpdir_files.list(patterns, &excluded());
+        // These are copied first, which leaves the program the least time to remove one.
+        files.paths.splice(..0, listing.stored_paths);
+        files.other_links = listing.links;
+        if let Some(warning) = listing.warning
+            && !std::mem::replace(&mut self.has_reported_left_out, true)
+        {
+            link.notify(warning);
+        }
     }
 
     /// Stores a checkpoint for each subtask of this node, the first with the files.
@@ -41,6 +75,10 @@ impl<'a> GenerationStore<'a> {
                     link.send(WatcherEvent::Stored { step });
                 }
                 StoreOutcome::Stored
+            }
+            // The program has removed or shortened one of its other files. The next listing has that.
+            Err(CheckpointError::File(error)) if error.op == FileOp::Read && is_tmpdir_path(&error.path) => {
+                StoreOutcome::Overwritten
             }
             Err(error) if opened.are_unchanged() => {
                 if !std::mem::replace(&mut self.has_reported_error, true) {
@@ -63,12 +101,20 @@ impl<'a> GenerationStore<'a> {
         let WatcherSetup { cwd, spool, job, attempt, subtasks, .. } = self.setup;
         let at = Restart { attempt: *attempt, step };
         let store = CheckpointStore::open(&OpenDir::open(spool)?, *job)?;
+        let open = |path: &str| {
+            let in_tmpdir = self.tmpdir_files.as_ref().and_then(|files| files.path_of(path));
+            match in_tmpdir {
+                Some(path) => File::open(path),
+                None => opened.open(path),
+            }
+        };
         for subtask in subtasks {
             let is_unchanged = || files.paths.is_empty() || opened.are_unchanged();
-            if !store.write_files(*subtask, at, cwd, &files, &|path| opened.open(path), &is_unchanged)? {
+            if !store.write_files(*subtask, at, cwd, &files, &open, &is_unchanged)? {
                 return Ok(false);
             }
             files.paths.clear();
+            files.other_links.clear();
         }
         Ok(true)
     }

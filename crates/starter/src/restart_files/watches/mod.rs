@@ -6,6 +6,8 @@ mod end;
 mod saving;
 mod start;
 
+pub use saving::pass_on_request_of_script;
+
 use crate::attempt::table::{AttemptKey, AttemptTable};
 use crate::control::socket::ControlSocket;
 use crate::job::StarterJob;
@@ -19,7 +21,7 @@ use nix::unistd::Pid;
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::sync::mpsc::Sender;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 /// A program that has saved on request is not asked again for so long, and gets at least so long to exit.
 const JUST_SAVED: Duration = Duration::from_secs(2);
@@ -62,6 +64,8 @@ struct RestartFileWatch {
     has_answered_before: bool,
     /// Whether the program is known to go on after saving, so that its exit is its own.
     outlives_requests: bool,
+    /// Whether the stop file of the last request still exists, so that an exit is due to it however late it comes.
+    has_stop_file: bool,
     /// Whether dc has ended the shells around a program that had exited on request.
     has_ended_shells: bool,
     /// The attempts whose stop signal waits for the program to save.
@@ -103,9 +107,19 @@ impl RestartFileWatch {
         }
     }
 
+    fn on_stored(&mut self) {
+        self.has_restart_files = true;
+        // A later save shows that the program has gone on, although its stop file may still exist.
+        if let Some(at) = self.answered_at {
+            self.outlives_requests |= at.elapsed() >= exit_time_after_save(self.grace);
+        }
+    }
+
     /// Whether the program is not known to go on after saving.
     fn may_exit_after_saving(&mut self, options: &RestartFileOptions) -> bool {
-        if let Some(at) = self.answered_at {
+        if let Some(at) = self.answered_at
+            && !self.has_stop_file
+        {
             self.outlives_requests |= at.elapsed() >= exit_time_after_save(self.grace);
         }
         !self.outlives_requests || asks_to_terminate(options) || options.is_saved_by_exit
@@ -167,6 +181,7 @@ pub struct RestartFileWatches {
     first_keys: BTreeMap<AttemptKey, AttemptKey>,
     /// The running commands of `--save-by`.
     save_commands: BTreeMap<Pid, AttemptKey>,
+    first_start: Option<SystemTime>,
 }
 
 impl RestartFileWatches {
@@ -214,8 +229,9 @@ impl RestartFileWatches {
                     return Some(WatchAction::EndWaitForSave(key));
                 }
             }
+            WatcherEvent::StopFile(exists) => watch.has_stop_file = exists,
             WatcherEvent::Stored { step } => {
-                watch.has_restart_files = true;
+                watch.on_stored();
                 report_stored_files(&watch.keys, step, job, table);
             }
             WatcherEvent::Answered => {

@@ -4,10 +4,12 @@ use super::start::{SHELL, shell_args};
 use super::{RestartFileWatches, asks_to_terminate};
 use crate::attempt::outcome::exit_outcome;
 use crate::attempt::processes::ProcessFinder;
+use crate::attempt::state_machine::AttemptState;
 use crate::attempt::stop_plan::{ProcessStopAction, StopPlan};
 use crate::attempt::table::{AttemptKey, AttemptTable};
 use crate::control::socket::ControlSocket;
 use crate::job::StarterJob;
+use crate::launch::env::SAVE_SIGNAL_VAR;
 use crate::restart_files::watcher::attempt_link::ToWatcher;
 use crate::restart_files::watcher::held_shells::HeldShells;
 use dc_host::launch::{ProcessLaunchError, ProcessLauncher};
@@ -15,8 +17,10 @@ use dc_host::process::syscalls::{ProcessTermination, WaitTarget, reap, signal_pr
 use dc_host::process::tree;
 use dc_model::LaunchStage;
 use dc_model::job::SaveMethod;
+use dc_model::node::tmpdir::env_value;
 use dc_model::wire::{AttemptLaunch, FromStarter};
 use nix::errno::Errno;
+use nix::libc::{SIGUSR1, SIGUSR2};
 use nix::unistd::Pid;
 use std::fs::File;
 use std::os::fd::AsFd;
@@ -44,6 +48,26 @@ fn signal_catchers(
         is_signalled |= signal_process(tree[at].pid, signal).is_ok();
     }
     is_signalled
+}
+
+/// If a signal is the request to save of the script around this step, sends it to the processes that catch it, and
+/// returns true. The others, such as the workers of a data loader, would die of it.
+pub fn pass_on_request_of_script(
+    signal: u8,
+    finder: &mut ProcessFinder<'_>,
+    job: &StarterJob,
+    table: &AttemptTable,
+) -> bool {
+    let is_request = env_value(&job.hello.env, SAVE_SIGNAL_VAR) == Some(signal.to_string().as_bytes());
+    if !is_request || job.is_script() || ![SIGUSR1, SIGUSR2].contains(&signal.into()) {
+        return false;
+    }
+    for key in table.keys() {
+        if table.state(key) == AttemptState::Running {
+            signal_catchers(finder, table, key, signal, None);
+        }
+    }
+    true
 }
 
 impl RestartFileWatches {

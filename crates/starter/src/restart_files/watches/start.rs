@@ -8,12 +8,13 @@ use crate::job::{StarterJob, nul_byte_error};
 use crate::launch::command::RankCommand;
 use crate::launch::env::RestartCheckpoint;
 use crate::restart_files::files::glob::{ANY_RANK, FileGlob};
+use crate::restart_files::files::stop_files::created_files;
 use crate::restart_files::watcher::attempt_link::AttemptLink;
 use crate::restart_files::watcher::restart_test::TestStage;
 use crate::restart_files::watcher::restore::StartPoint;
 use crate::restart_files::watcher::{WatcherSetup, run_watcher};
 use dc_host::launch::ProcessLaunchError;
-use dc_model::job::{CHECKPOINT_PLACEHOLDER, RestartFileOptions};
+use dc_model::job::{CHECKPOINT_PLACEHOLDER, RestartFileOptions, SaveMethod};
 use dc_model::node::tmpdir::{TMPDIR_VARIABLES, env_value};
 use dc_model::wire::{AttemptLaunch, StarterHello};
 use dc_model::{Attempt, LaunchStage, Rank, Restart, SubtaskId, args};
@@ -22,7 +23,7 @@ use std::ffi::{CStr, CString, OsStr};
 use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 pub(super) const SHELL: &CStr = c"/bin/sh";
 
@@ -50,11 +51,21 @@ fn save_interval(hello: &StarterHello, options: &RestartFileOptions) -> Option<D
     Duration::try_from_secs_f64(seconds).ok()
 }
 
+fn stop_files(hello: &StarterHello, options: &RestartFileOptions) -> Vec<String> {
+    let Some(SaveMethod::Command(command)) = &options.save_by else { return Vec::new() };
+    let variable = |name: &str| {
+        let value = if name == "PWD" { &hello.cwd[..] } else { env_value(&hello.env, name)? };
+        String::from_utf8(value.to_vec()).ok()
+    };
+    created_files(command, &variable)
+}
+
 fn watcher_setup(
     keys: &[AttemptKey],
     gang: Option<&LocalGang>,
     job: &StarterJob,
     table: &AttemptTable,
+    step_began: SystemTime,
 ) -> Option<WatcherSetup> {
     let options = job.restart_file_options()?;
     let hello = &job.hello;
@@ -77,6 +88,10 @@ fn watcher_setup(
         cwd: OsStr::from_bytes(&hello.cwd).into(),
         tmpdir: env_value(&hello.env, TMPDIR_VARIABLES[0])
             .map(|path| String::from_utf8_lossy(path).into_owned()),
+        has_files_per_subtask: gang.is_none()
+            && options.patterns.iter().any(|pattern| FileGlob::is_per_subtask(pattern)),
+        step_began,
+        stop_files: stop_files(hello, options),
         spool: job.spool.clone(),
         job: job.uuid,
         attempt: launch.attempt,
@@ -155,7 +170,11 @@ impl RestartFileWatches {
         table: &AttemptTable,
         control: &mut ControlSocket,
     ) -> bool {
-        let Some(setup) = watcher_setup(keys, gang, job, table) else { return false };
+        if job.restart_file_options().is_none() {
+            return false;
+        }
+        let step_began = *self.first_start.get_or_insert_with(SystemTime::now);
+        let Some(setup) = watcher_setup(keys, gang, job, table, step_began) else { return false };
         let (watcher, inbox) = std::sync::mpsc::channel();
         let link =
             AttemptLink::new(keys[0], inbox, job.helper_events.clone(), setup.has_other_nodes, setup.grace);

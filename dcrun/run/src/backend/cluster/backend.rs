@@ -76,6 +76,8 @@ pub(crate) struct ClusterBackendSetup {
     pub streams: i8,
     /// Whether ranks may ask for standard input.
     pub has_input: bool,
+    /// Whether the job goes on from the state of an earlier one.
+    pub is_resumed: bool,
     pub role: AttachRole,
 }
 
@@ -142,7 +144,7 @@ impl ClusterBackend {
             shared_directory,
             ..
         } = parts;
-        let ClusterBackendSetup { streams: streams_per_attempt, has_input, role, .. } = parts;
+        let ClusterBackendSetup { streams: streams_per_attempt, has_input, is_resumed, role, .. } = parts;
         let has_submitted = role == AttachRole::Owner;
         reporter.role = role;
         let files_max = descriptors::raise_open_file_limit();
@@ -156,7 +158,7 @@ impl ClusterBackend {
             is_gang,
             connections_max: descriptors::node_connections_max(),
             has_submitted,
-            may_have_run_before: home.is_some(),
+            may_have_run_before: is_resumed || home.is_some(),
         };
         let event = mailbox.clone();
         let streams_per_attempt = OutputReaderHandle::start(Arc::clone(&reach), plan, ours, move |what| {

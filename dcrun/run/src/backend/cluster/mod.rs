@@ -287,6 +287,7 @@ fn follow_job(
         shared_directory,
         streams,
         has_input,
+        is_resumed: !state.is_empty(),
         role,
     };
     let start = RunSetup {
@@ -297,6 +298,7 @@ fn follow_job(
         directory,
         at_scheduler: Some((id, place)),
         is_resumable,
+        is_attached: !has_submitted,
     };
     event_loop::run_job_to_end(session, start, |reporter| ClusterBackend::new(reporter, parts))
 }

@@ -104,6 +104,7 @@ pub(super) fn with_script_request(new: ResourceRequest, old: &ResourceRequest) -
         no_requeue: old.no_requeue,
         no_kill: old.no_kill,
         allows_moves: old.allows_moves,
+        nearness: old.nearness,
         allocation: None,
         array_task: None,
         ..new

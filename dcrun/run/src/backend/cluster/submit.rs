@@ -371,7 +371,7 @@ fn report_detached_job(
 ) -> Result<u8, DcrunError> {
     let record = &job.prepared.record;
     print_startup_warnings(&job.prepared, &session.run_options, true);
-    let _ = HistoryWriter::record_start(record, Path::new(""), Some(id), session.at);
+    let _ = HistoryWriter::record_start(record, Path::new(""), Some(id), false, session.at);
     if session.run_options.verbosity > Verbosity::Quiet {
         let merges = if record.options.merges.is_empty() { "" } else { ", and merges its results" };
         let partial = if session.run_options.partial { " --partial" } else { "" };

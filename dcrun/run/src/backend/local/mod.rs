@@ -135,6 +135,7 @@ pub(crate) fn run_local_job(session: DcrunSession<'_>, ready: ReadyLocalJob) -> 
         directory,
         at_scheduler: None,
         is_resumable: true,
+        is_attached: false,
     };
     event_loop::run_job_to_end(session, start, |mut reporter| {
         let mailbox = Mailbox::new()?;

@@ -206,7 +206,7 @@ pub(crate) fn examine(
                 is_mpi: shows_mpi(&String::from_utf8_lossy(&output)),
                 ..Default::default()
             },
-            Err(error) => ContainedProgram { error: Some(error), ..unexamined },
+            Err(error) => ContainedProgram { error: Some(error.to_string()), ..unexamined },
         });
     }
     let mut call = parse_runtime_call(argv)

@@ -112,7 +112,9 @@ impl Reporter {
                 on()
             )
         });
-        if self.record.options.bind_verbose {
+        if self.run_options.step.is_some() {
+            self.report_task_started(subtask.0, node, pid, cpus);
+        } else if self.record.options.bind_verbose {
             let bound = match cpus.is_empty() {
                 true => "not bound".to_owned(),
                 false => format!("CPUs {cpus} (mask {})", cpus.to_mask()),
@@ -398,7 +400,7 @@ impl Reporter {
             return;
         }
         let Some(report) = self.account.report() else { return };
-        let usage = self.measured_run(&report, status);
+        let usage = self.measured_run(&report, status, log);
         if let Some((recorder, usage)) = self.usage_recorder.as_mut().zip(usage.as_ref()) {
             recorder.on_run_ended(usage);
         }
@@ -418,7 +420,12 @@ impl Reporter {
     }
 
     /// `None` if this dcrun has seen no attempt end, or has followed only a part of the run.
-    fn measured_run(&self, report: &dc_client::report::JobRunReport, status: u8) -> Option<MeasuredRun> {
+    fn measured_run(
+        &self,
+        report: &dc_client::report::JobRunReport,
+        status: u8,
+        log: Option<&HistoryWriter>,
+    ) -> Option<MeasuredRun> {
         let gpus = self.record.options.resources.get(dc_model::node::gres::GPU_KIND).unwrap_or(0);
         // The times of a resumed job are those of several runs.
         let limit = self.run_options.time_limit.filter(|_| report.runs == 1).unwrap_or_default();
@@ -427,6 +434,13 @@ impl Reporter {
         efficiency.requested_bytes = efficiency.requested_bytes.max(report.resized.mem_most_bytes);
         if efficiency.peak_bytes == 0 || report.usable == 0 {
             return None;
+        }
+        if report.runs > 1 {
+            efficiency.lacks_earlier_runs = true;
+            if let Some(earlier) = log.and_then(|log| log.usage_before_run(report.runs)) {
+                efficiency.add_earlier_runs(&earlier.efficiency);
+                efficiency.elapsed_ms = report.wall_ns / 1_000_000;
+            }
         }
         let state = match self.job.end_state() {
             Some((_, state)) => state,

@@ -21,7 +21,7 @@ pub(crate) use handlers::JobControl;
 pub(crate) use progress_timers::ProgressTimers;
 pub(crate) use role::AttachRole;
 pub(crate) use srun_step::poll_srun_step;
-pub use srun_step::{SrunStepOptions, TaskFailurePolicy};
+pub use srun_step::{CtrlCPolicy, SrunStepOptions, TaskFailurePolicy};
 pub(crate) use time_limit::poll_time_limit;
 
 use super::console::ConsoleHandle;
@@ -272,7 +272,10 @@ impl Reporter {
         if self.run_options.step.is_some() && signal == Signal::SIGHUP as u8 {
             return SignalAction::Forward(signal);
         }
-        let action = self.ctrl_c.on_signal(signal, now_ns, has_terminal());
+        let action = match &self.run_options.step {
+            Some(step) => step.on_ctrl_c.action(&mut self.ctrl_c, signal, now_ns, has_terminal()),
+            None => self.ctrl_c.on_signal(signal, now_ns, has_terminal()),
+        };
         if matches!(action, SignalAction::Terminate(_) | SignalAction::Interrupt) {
             // Slurm would also requeue a job that was cancelled.
             (self.is_requeue_due, self.run_options.requeues) = (false, false);

@@ -1,11 +1,12 @@
 //! Reports an srun step as Slurm does: task messages, exit status, and the options that end the step early.
 
 use super::{JobControl, Reporter};
+use crate::signals::{CtrlCCounter, SignalAction};
 use dc_client::replica::ReplicaEndedAttempt;
 use dc_model::cluster::StepRequest;
 
 use dc_model::wire::FromStarter;
-use dc_model::{GiveUp, LaunchStage, Outcome, Record, StopReason, exit};
+use dc_model::{CpuSet, GiveUp, LaunchStage, Outcome, Record, StopReason, exit};
 use dc_sys::files::escaped;
 use nix::errno::Errno;
 use nix::libc::{SIGKILL, SIGTERM};
@@ -31,6 +32,9 @@ pub struct SrunStepOptions {
     /// `--immediate`: how long the step may wait for cores.
     pub immediate_ns: Option<u64>,
     pub is_quiet: bool,
+    /// `--verbose`: the start and the successful end of each task are reported too.
+    pub is_verbose: bool,
+    pub on_ctrl_c: CtrlCPolicy,
     /// `--no-kill`: the tasks on other nodes outlive a lost one.
     pub no_kill: bool,
     pub x11: Option<crate::x11::X11Forwarding>,
@@ -41,6 +45,37 @@ pub enum TaskFailurePolicy {
     Continue,
     /// `--kill-on-bad-exit`: a failed task terminates the step.
     Terminate,
+}
+
+/// What a single SIGINT does to a step. A second within a second always stops it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum CtrlCPolicy {
+    /// As in dcrun.
+    PrintStatus,
+    /// `--disable-status`: the tasks get the signal.
+    Forward,
+    /// `--quit-on-interrupt`.
+    Stop,
+}
+
+impl CtrlCPolicy {
+    pub(super) fn action(
+        self,
+        presses: &mut CtrlCCounter,
+        signal: u8,
+        now_ns: u64,
+        has_terminal: bool,
+    ) -> SignalAction {
+        let needs_two_presses = match self {
+            Self::PrintStatus => has_terminal,
+            Self::Forward => true,
+            Self::Stop => false,
+        };
+        match presses.on_signal(signal, now_ns, needs_two_presses) {
+            SignalAction::PrintStatus if self == Self::Forward => SignalAction::Forward(signal),
+            action => action,
+        }
+    }
 }
 
 #[derive(Default, Debug)]
@@ -83,7 +118,40 @@ fn task_failure_text(outcome: Outcome) -> String {
     }
 }
 
+/// A task's number among those of its node. `task_runs` is as in [`dc_model::cluster::StepLayout`].
+fn local_task_number(task_runs: &[(u32, u32)], task: u32) -> u32 {
+    let mut earlier_by_node = BTreeMap::<u32, u32>::new();
+    let mut first = 0;
+    for &(node, count) in task_runs {
+        let earlier = earlier_by_node.entry(node).or_default();
+        if task < first + count {
+            return *earlier + task - first;
+        }
+        *earlier += count;
+        first += count;
+    }
+    0
+}
+
 impl Reporter {
+    /// Prints the lines of `--verbose` and `--cpu-bind=verbose` for a task that has started.
+    pub(super) fn report_task_started(&self, task: u32, node: u32, pid: u32, cpus: &CpuSet) {
+        let Some(step_options) = &self.run_options.step else { return };
+        let host = self.job.node_name(node);
+        if step_options.is_verbose {
+            self.print(format!("{host}: task {task}: Started as process {pid}"));
+        }
+        if self.record.options.bind_verbose {
+            let local = local_task_number(&step_options.layout.task_runs, task);
+            let whose = format!("{host}, task {task:2} {local:2} [{pid}]");
+            if cpus.is_empty() {
+                self.print(format!("cpu-bind=NONE - {whose}: not bound"));
+            } else {
+                self.print(format!("cpu-bind=MASK - {whose}: mask {} set", cpus.to_mask()));
+            }
+        }
+    }
+
     /// Applies a starter's report to the step. Returns true if the report needs no further handling.
     pub(super) fn apply_step_report(&mut self, node: u32, report: &FromStarter) -> bool {
         let Some(&SrunStepOptions { on_failure, oom_kill_step, job_id, .. }) = self.run_options.step.as_ref()
@@ -127,6 +195,9 @@ impl Reporter {
         self.step.task_outcomes.insert(task, if is_victim { None } else { Some(outcome) });
         self.step.first_end_ns.get_or_insert(now_ns);
         if outcome.is_success() {
+            if matches!(&self.run_options.step, Some(step_options) if step_options.is_verbose) {
+                self.print(format!("{}: task {task}: Completed", self.job.node_name(node)));
+            }
             return;
         }
         if self.step.has_mpi_failed && self.record.options.failure.keep_going {
@@ -286,5 +357,30 @@ pub(crate) fn poll_srun_step(driver: &mut impl JobControl) {
     if let Some(reason) = reason.filter(|_| !reporter.step.is_stopped) {
         reporter.step.is_stopped = true;
         driver.stop(reason);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn tasks_are_numbered_on_their_nodes() {
+        let runs = [(0, 2), (1, 2), (0, 1)];
+        assert_eq!([0, 1, 2, 3, 4].map(|task| local_task_number(&runs, task)), [0, 1, 0, 1, 2]);
+    }
+
+    #[test]
+    fn options_of_srun_change_the_first_ctrl_c() {
+        let press_twice = |policy: CtrlCPolicy| {
+            let mut presses = CtrlCCounter::default();
+            [0, 1].map(|now_ns| policy.action(&mut presses, 2, now_ns, true))
+        };
+        assert_eq!(
+            press_twice(CtrlCPolicy::PrintStatus),
+            [SignalAction::PrintStatus, SignalAction::Interrupt]
+        );
+        assert_eq!(press_twice(CtrlCPolicy::Forward), [SignalAction::Forward(2), SignalAction::Interrupt]);
+        assert_eq!(press_twice(CtrlCPolicy::Stop), [SignalAction::Interrupt, SignalAction::KillNow]);
     }
 }

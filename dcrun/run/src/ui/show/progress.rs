@@ -1,6 +1,6 @@
 //! A job's progress, as numbers and as text.
 
-use super::format::{count_with_noun, format_count, format_duration, percent, plural};
+use super::format::{count_with_noun, format_count, format_duration, format_percent, plural};
 
 /// A snapshot of a job's progress.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -62,8 +62,8 @@ impl JobProgress {
             0 => format!("{} answered", count_with_noun(self.done, "item", "items")),
             total => {
                 format!(
-                    "{} %, {} of {} items answered",
-                    percent(self.done, total),
+                    "{}, {} of {} items answered",
+                    format_percent(self.done, total),
                     format_count(self.done),
                     format_count(total)
                 )
@@ -82,10 +82,10 @@ impl JobProgress {
         if self.has_cells() {
             let (done, total) = (self.cells_done, self.cells_total);
             out.push_str(&format!(
-                ", {} of {} cells ({} %)",
+                ", {} of {} cells ({})",
                 format_count(done),
                 format_count(total),
-                percent(done, total)
+                format_percent(done, total)
             ));
         }
         self.append_time_and_failures(&mut out);
@@ -99,8 +99,8 @@ impl JobProgress {
             return self.items_line();
         }
         let mut out = format!(
-            "{} %, {}/{} {}",
-            percent(self.cells_done, self.cells_total),
+            "{}, {}/{} {}",
+            format_percent(self.cells_done, self.cells_total),
             self.done,
             self.total,
             self.counted_noun()

@@ -6,7 +6,6 @@ use super::super::step_usage::Statistic;
 use super::super::values::SlurmSizeUnit;
 use super::{date, exit_code, limit_minutes, number, object, set, text, unset};
 use dc_model::cluster::query::accounting::NOT_ENDED_MS;
-use dc_model::slurm;
 use serde_json::Value;
 
 /// The numbers that every Slurm gives these resources. Those of devices differ from site to site.
@@ -30,7 +29,9 @@ fn tres_list(row: &SacctRow, field: &str) -> Vec<Value> {
         let (key, count) = item.split_once('=')?;
         Some(tres(key, count.trim_end_matches('M').parse().ok()?))
     };
-    list.split(',').filter_map(item).collect()
+    let mut all: Vec<Value> = list.split(',').filter_map(item).collect();
+    all.sort_by_key(|tres| tres["id"].as_u64().filter(|id| *id > 0).unwrap_or(u64::MAX));
+    all
 }
 
 fn cpu_time(ms: u64) -> Value {
@@ -58,7 +59,7 @@ pub(crate) fn job<'a>(row: &SacctRow, steps: impl Iterator<Item = &'a SacctRow>)
         "constraints" => entry.features,
         "exit_code" => exit_code(&field("ExitCode")),
         "group" => field("Group"),
-        "job_id" => slurm::job_id(row.id, task),
+        "job_id" => row.number,
         "licenses" => entry.licenses,
         "name" => entry.name,
         "nodes" => row.field_text("NodeList"),

@@ -131,7 +131,7 @@ pub(crate) fn step(step: &SlurmStepRow) -> Value {
         "number_cpus" => run.cores,
         "number_tasks" => detail.ranks,
         "partition" => partition_name(&detail.resource_request.scheduling.queue),
-        "state" => [SlurmJobState::from_dc_state(&run.state, &run.cause).long_name],
+        "state" => [SlurmJobState::from_dc_state(run.state.word(), &run.cause).long_name],
         "time/limit" => limit_minutes(detail.limit_ms),
         "time/running" => if run.started_ms > 0 { set(run.elapsed_ms / 1000) } else { unset() },
         "time/start" => date(run.started_ms),

@@ -7,7 +7,7 @@ use crate::cluster::priority::limits::JobLoad;
 use crate::cluster::priority::policy::{QueuePolicy, SECOND_NS, SchedulingPolicy};
 use crate::cluster::shape::describe_shape;
 use crate::cluster::state::durable::JobEntry;
-use crate::cluster::{Admission, Cluster, JobId, JobSubmission, NodeId, Queues, Tables};
+use crate::cluster::{Admission, Cluster, JobId, JobSubmission, NodeId, Queues, Refusal, Tables};
 use dc_model::cluster::{PolicyRequest, ResourceRequest, SchedulingInfo};
 use dc_model::job::JobOptions;
 use std::sync::Arc;
@@ -89,8 +89,7 @@ fn closed_text(what: &str, name: &str, exists: bool) -> String {
 }
 
 impl<'a> Admission<'a> {
-    /// Returns the queue that a user's job would get with the queue and account names in `named`. An error is a
-    /// one-line message.
+    /// Returns the queue that a user's job would get with the queue and account names in `named`.
     pub(crate) fn queue_for_user(self, uid: u32, named: &SchedulingInfo) -> Result<&'a QueuePolicy, String> {
         let policy = &self.tables.queue_index.policy;
         let account = policy.choose_account(uid, &named.account)?;
@@ -129,7 +128,7 @@ impl<'a> Admission<'a> {
         uid: u32,
         named: &SchedulingInfo,
         request: &'a PolicyRequest,
-    ) -> Result<impl Fn(&String) -> bool + use<'a>, String> {
+    ) -> Result<impl Fn(&String) -> bool + use<'a>, Refusal> {
         let policy = &self.tables.queue_index.policy;
         let queues = self.admitting_queues(uid, named, request)?;
         Ok(move |node: &String| {
@@ -365,7 +364,7 @@ fn admit_to_named_queue(tables: &mut Tables, job: &mut JobSubmission) -> Result<
 impl Cluster {
     /// Checks a job as a submission would, without storing it. Returns the warning that the job would get,
     /// after a line that describes its shape if it has one.
-    pub fn dry_run_submission(&mut self, mut job: JobSubmission) -> Result<Option<String>, String> {
+    pub fn dry_run_submission(&mut self, mut job: JobSubmission) -> Result<Option<String>, Refusal> {
         admit_job(&mut self.tables, &mut job)?;
         let admission = self.tables.admission();
         admission.check_job_fits(&job)?;

@@ -66,7 +66,7 @@ impl DependencyTracker {
     /// Queues a check of a job's `aftercorr` dependencies after it was submitted, changed or recovered.
     pub(crate) fn track_aftercorr(&mut self, tables: &Tables, id: JobId) {
         let jobs = tables.jobs();
-        if aftercorr_dependencies(jobs, id).next().is_some() || has_blocked_tasks(jobs, id) {
+        if has_aftercorr_dependency(jobs, id) || has_blocked_tasks(jobs, id) {
             self.aftercorr.to_check.insert((id, None));
         }
     }
@@ -100,17 +100,26 @@ impl DependencyTracker {
         self.aftercorr.to_check.pop_first()
     }
 
-    /// Watches the jobs whose tasks an array waits for, and journals the end of its wait for those that have ended.
+    /// Watches the jobs whose tasks an array waits for. The wait for a job that has failed is not over, because the
+    /// tasks of both may be requeued.
     fn watch_aftercorr_targets(&mut self, effects: &mut Effects<'_>, id: JobId) {
         let dependencies: Vec<After> = aftercorr_dependencies(effects.jobs(), id).collect();
         for after in dependencies {
             if effects.jobs().is_unfinished(after.job) {
                 self.aftercorr.dependents.entry(after.job).or_default().insert(id);
-            } else {
+            } else if !has_failed(effects.jobs(), after.job) {
                 effects.commit(ClusterRecord::WaitOver { job: id, after });
             }
         }
     }
+}
+
+pub(crate) fn has_aftercorr_dependency(jobs: Jobs<'_>, id: JobId) -> bool {
+    aftercorr_dependencies(jobs, id).next().is_some()
+}
+
+fn has_failed(jobs: Jobs<'_>, id: JobId) -> bool {
+    matches!(jobs.get(id), Some(view) if view.status() != Some(exit::OK))
 }
 
 /// The jobs that a job names with `aftercorr`.
@@ -161,6 +170,9 @@ fn tasks_by_verdict(jobs: Jobs<'_>, id: JobId, index: Option<u32>) -> Option<Tas
         Some(index) => add(index),
         None => array.indices().for_each(add),
     }
+    // A task that has begun is not called back if its counterpart is requeued and fails.
+    let states = &jobs.decoded_job(id)?.durable().subtasks;
+    tasks.cancelled.retain(|subtask| states[subtask.index()].phase != SubtaskPhase::Computing);
     Some(tasks)
 }
 
@@ -176,7 +188,8 @@ pub(super) fn aftercorr_target(jobs: Jobs<'_>, id: JobId) -> AftercorrTarget<'_>
             tasks: archived_tasks(jobs, id, live),
             default_verdict: AftercorrVerdict::Cancelled,
         },
-        None => AftercorrTarget { tasks: None, default_verdict: AftercorrVerdict::Cancelled },
+        // The job is forgotten. If it had failed, the tasks that waited for it were cancelled when it ended.
+        None => AftercorrTarget { tasks: None, default_verdict: AftercorrVerdict::Runs },
     }
 }
 

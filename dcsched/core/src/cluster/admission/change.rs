@@ -3,10 +3,12 @@
 use super::{resize, transfer};
 use crate::cluster::allocations::allocation;
 use crate::cluster::allocations::allocation::STOPPED_BY_SIGTERM;
-use crate::cluster::control::held_tasks;
+use crate::cluster::control::{held_tasks, tasks};
+use crate::cluster::jobs::ended_requeue;
 use crate::cluster::priority::policy::SECOND_NS;
-use crate::cluster::{Admission, Cluster, ClusterAction, JobId, JobKind, Jobs};
+use crate::cluster::{Admission, Cluster, ClusterAction, JobId, JobKind, Jobs, Refusal, Target};
 use dc_job::job::{JobEvent, JobPhase};
+use dc_model::cluster::control::TaskChange;
 use dc_model::cluster::{Change, ClusterRecord, Hold};
 use dc_model::job::Array;
 use dc_model::{SubtaskId, Tick};
@@ -27,7 +29,7 @@ impl Jobs<'_> {
         has_started && !self.is_being_requeued(id)
     }
 
-    /// Returns the running tasks of an array job among these indices. Only they can be requeued.
+    /// Returns the running tasks of an array job among these indices.
     #[must_use]
     pub fn running_tasks(self, id: JobId, tasks: &Array) -> Vec<SubtaskId> {
         let Some(job) = self.decoded_job(id) else { return Vec::new() };
@@ -51,23 +53,31 @@ impl Jobs<'_> {
 }
 
 impl Admission<'_> {
-    /// Checks that a job can be held, released, updated or requeued as `change` asks. An error is a one-line message.
-    pub fn check_change(self, id: JobId, change: &Change) -> Result<(), String> {
+    /// Checks that a job can be held, released, updated or requeued as `change` asks.
+    pub fn check_change(self, id: JobId, change: &Change) -> Result<(), Refusal> {
         let jobs = self.tables.jobs();
         let Some(view) = jobs.get(id) else {
-            return Err(format!("there is no job {id}"));
+            return Err(format!("there is no job {id}").into());
         };
         if !jobs.is_unfinished(id) {
-            return Err(format!("job {id} has ended, and cannot be changed: submit it again"));
+            let requeue =
+                Change { requeue: true, held: change.held, tasks: change.tasks.clone(), ..Change::default() };
+            if *change == requeue {
+                return Ok(self.check_requeue_of_ended_job(id, change.tasks.as_ref())?);
+            }
+            return Err(format!("job {id} has ended, and cannot be changed: submit it again").into());
         }
         if !matches!(view.phase(), JobPhase::New | JobPhase::Running) {
-            return Err(format!("job {id} is ending, and cannot be changed any more"));
+            return Err(format!("job {id} is ending, and cannot be changed any more").into());
         }
         if let Some(ranks_max) = change.ranks_max {
             return self.check_throttle_change(id, change, ranks_max);
         }
         if let Some(tasks) = &change.tasks {
             return self.check_task_change(id, change, tasks);
+        }
+        if change.no_requeue.is_some() && !view.kind().is_batch() {
+            return Err(format!("job {id} is no batch script, so that requeue does not apply to it").into());
         }
         if change.size.is_some() {
             self.check_size_change(id)?;
@@ -76,25 +86,35 @@ impl Admission<'_> {
         if self.needs_waiting_job(id, change) && is_running && !change.requeue {
             return Err(format!(
                 "job {id} is running, and only a waiting job can be changed in this way: dcctl requeue {id} stops and requeues it"
-            ));
+            ).into());
         }
         if change.requeue && view.kind() == JobKind::Interactive {
             return Err(format!(
                 "job {id} belongs to an srun or salloc, which cannot run again: cancel it instead"
-            ));
+            )
+            .into());
+        }
+        if change.requeue && view.kind() == JobKind::Step {
+            let script = view.resource_request().allocation.unwrap_or(id);
+            return Err(format!(
+                "job {id} is a step, which runs again only with its script: requeue job {script}"
+            )
+            .into());
         }
         if change.requeue && !is_running {
-            return Err(format!("job {id} waits already: only a job that runs can be requeued"));
+            return Err(format!("job {id} waits already: only a job that runs can be requeued").into());
         }
         let task_time_ns = change.task_time_s.map(|seconds| u64::from(seconds) * SECOND_NS);
+        // An operator may extend what runs beyond its queue's maximum. An array that has begun may run nothing.
+        let is_idle_array = matches!(view.job(), Some(job) if view.kind() == JobKind::Array && job.is_idle());
         if let Some(limit_ns) = change.time_limit_ns.or(task_time_ns)
             && change.ticket.is_none()
-            && (!is_running || change.requeue)
+            && (!is_running || is_idle_array || change.requeue)
         {
             self.check_time_limit(id, limit_ns)?;
         }
         match &change.others {
-            Some(others) => self.check_dependencies(&others.after, id),
+            Some(others) => Ok(self.check_dependencies(&others.after, id)?),
             None => Ok(()),
         }
     }
@@ -116,36 +136,49 @@ impl Admission<'_> {
         change.begin_ns.is_some() || change.others.is_some() || change.name.is_some()
     }
 
-    fn check_throttle_change(self, id: JobId, change: &Change, ranks_max: u32) -> Result<(), String> {
+    fn check_throttle_change(self, id: JobId, change: &Change, ranks_max: u32) -> Result<(), Refusal> {
         self.rank_limit(id, ranks_max)?;
         if change.tasks.is_some()
             && let Some(spec) = self.tables.jobs().spec_of(id)
             && spec.options.array.is_some()
         {
-            return Err(format!("a throttle is that of the whole array: name it, as {id}"));
+            return Err(format!("a throttle is that of the whole array: name it, as {id}").into());
         }
         let alone = Change { ranks_max: Some(ranks_max), tasks: change.tasks.clone(), ..Change::default() };
         if *change != alone {
-            return Err(
-                "the throttle is changed by itself: give the other settings in a second command".to_owned()
-            );
+            return Err("the throttle is changed by itself: give the other settings in a second command"
+                .to_owned()
+                .into());
         }
         Ok(())
     }
 
-    fn check_task_change(self, id: JobId, change: &Change, tasks: &Array) -> Result<(), String> {
-        let Change { requeue, held, .. } = *change;
-        let allowed = Change { requeue, held, tasks: Some(tasks.clone()), ..Change::default() };
+    fn check_task_change(self, id: JobId, change: &Change, tasks: &Array) -> Result<(), Refusal> {
+        let jobs = self.tables.jobs();
+        let Change { requeue, held, task_time_s, .. } = *change;
+        let allowed = Change { requeue, held, task_time_s, tasks: Some(tasks.clone()), ..Change::default() };
         if *change != allowed {
             return Err(format!(
-                "single tasks can only be held, released, requeued or cancelled: name the whole array, as {id}"
-            ));
+                "the tasks of an array share all settings but their time limits and holds: name the whole array, as {id}"
+            ).into());
         }
-        if requeue && self.tables.jobs().running_tasks(id, tasks).is_empty() {
-            return Err(format!("no such task of job {id} runs: dcqueue -s {id} lists them"));
+        if requeue {
+            let ended = jobs.ended_runs(id, Some(tasks));
+            if ended.is_empty() && jobs.running_tasks(id, tasks).is_empty() {
+                return Err(format!(
+                    "no such task of job {id} runs or has ended: dcqueue -s {id} lists them"
+                )
+                .into());
+            }
+            self.check_nothing_runs_inside(id, &ended)?;
+        } else if jobs.unfinished_tasks(id, Some(tasks)).is_empty() {
+            return Err(format!("no such task of job {id} waits or runs: dcqueue -s {id} lists them").into());
         }
-        if held.is_some() {
-            self.check_task_hold(id, tasks)?;
+        if held.is_some() || task_time_s.is_some() {
+            self.check_tasks_are_apart(id)?;
+        }
+        if let Some(seconds) = task_time_s {
+            self.check_task_time_limit(id, tasks, seconds)?;
         }
         Ok(())
     }
@@ -183,7 +216,25 @@ impl Cluster {
             self.tables.commit_record(ClusterRecord::Changed { job: id, change }, out);
             return self.step_job(now, id, JobEvent::Requeue { subtasks }, out);
         }
+        let ended = if change.requeue {
+            self.tables.jobs().ended_runs(id, change.tasks.as_ref())
+        } else {
+            Vec::new()
+        };
+        if !ended.is_empty() {
+            let requests = ended_requeue::requeue_ended_runs(&mut self.tables, id, ended);
+            self.perform(now, requests, out);
+            // Other named tasks may run.
+            change.requeue = change.tasks.is_some();
+            if *change == Change::default() {
+                return;
+            }
+        }
         if let Some(tasks) = &change.tasks {
+            if let Some(seconds) = change.task_time_s {
+                let subtasks = self.tables.jobs().unfinished_tasks(id, Some(tasks));
+                tasks::change_tasks(&mut self.tables, id, subtasks, TaskChange::TimeLimit { seconds }, out);
+            }
             if let Some(held) = change.held {
                 let requests = held_tasks::set_task_holds(&mut self.tables, id, tasks, held, out);
                 self.perform(now, requests, out);
@@ -246,7 +297,7 @@ impl Cluster {
             return false;
         }
         if !job.is_paused() {
-            self.end_suspension(now, id, out);
+            self.end_suspension(now, Target::whole(id), out);
             self.step_job(now, id, JobEvent::Paused(true), out);
             for job in inside {
                 self.stop_job(now, job, STOPPED_BY_SIGTERM, format!("its script {id} was requeued"), out);
@@ -267,6 +318,7 @@ impl Cluster {
         }
         self.tables.update_job_deadline(id, |live| live.time_limit_deadline = None);
         allocation::release_allocation_cores(&mut self.tables, id);
+
         self.tables.commit_record(ClusterRecord::Requeued { job: id }, out);
         self.step_job(now, id, JobEvent::Paused(false), out);
         true

@@ -57,6 +57,8 @@ fn job_changes_match_documented_table() {
         {
             let (to, of_script) = to.split_once("; a script: ").unwrap_or((to, to));
             let to = if request.own_allocation.is_some() { of_script } else { to };
+            // This cluster has no `min_job_age`. The table of kinds has the requeue within that time.
+            let to = to.trim_end_matches(" after `min_job_age`");
             let mut world = TestCluster::new();
             let job = world.submit_with(1, &[1], request);
             if !["waiting", "held"].contains(&from.as_str()) {

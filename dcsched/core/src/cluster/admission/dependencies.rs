@@ -1,6 +1,7 @@
 //! Jobs that may not have cores yet, because they wait for other jobs, for a start time, or for their release. Such
 //! jobs stay out of the queue until all their conditions are met; a job whose dependency can never be met ends, with
-//! the reason. A job waits only for jobs with lower numbers, so two never wait for each other. docs/design/cluster-states.md
+//! the reason. Only a requeued singleton waits for a job with a higher number, and only if that does not wait for it.
+//! docs/design/cluster-states.md
 //! has the table.
 
 use super::aftercorr;
@@ -103,10 +104,23 @@ impl DependencyTracker {
     /// Removes a job from the index of names, before it is renamed or when it ends.
     pub(super) fn remove_from_name_index(&mut self, tables: &Tables, id: JobId) {
         let Some(key) = self.singleton_key(tables, id) else { return };
-        let was_indexed = self.jobs_by_name.remove(&key);
-        // Only the first job of a name can have become free to start.
-        if was_indexed && let Some(first) = self.first_job_with_name(&key) {
-            self.to_check.insert(first);
+        if self.jobs_by_name.remove(&key) {
+            self.recheck_first_job_with_name(&key);
+        }
+    }
+
+    /// Only the first job of a name can become free to start when another one stops.
+    fn recheck_first_job_with_name(&mut self, key: &SingletonKey) {
+        let first = self.jobs_with_name(key).next();
+        self.to_check.extend(first);
+    }
+
+    /// Lets a requeued singleton check whether it still has to wait for this later job.
+    fn on_job_held_back(&mut self, tables: &Tables, id: JobId) {
+        if let Some(key) = self.singleton_key(tables, id)
+            && self.jobs_with_name(&key).next() != Some(id)
+        {
+            self.recheck_first_job_with_name(&key);
         }
     }
 
@@ -152,9 +166,9 @@ impl DependencyTracker {
         self.on_aftercorr_target_ended(id);
     }
 
-    fn first_job_with_name(&self, (uid, name, _): &SingletonKey) -> Option<JobId> {
-        let mut same = self.jobs_by_name.range((*uid, name.clone(), 0)..=(*uid, name.clone(), JobId::MAX));
-        same.next().map(|(.., id)| *id)
+    fn jobs_with_name(&self, (uid, name, _): &SingletonKey) -> impl Iterator<Item = JobId> {
+        let same = self.jobs_by_name.range((*uid, name.clone(), 0)..=(*uid, name.clone(), JobId::MAX));
+        same.map(|(.., id)| *id)
     }
 
     /// Queues checks of the jobs whose start time has come.
@@ -182,8 +196,7 @@ impl DependencyTracker {
     fn record_met_dependencies(&mut self, effects: &mut Effects<'_>, now: Tick, id: JobId) {
         let Some(entry) = effects.jobs().require_entry(id) else { return };
         let waits = entry.resource_request.waits.clone();
-        let is_over =
-            waits.is_any && waits.is_singleton && self.earlier_job_with_same_name(effects, id).is_none();
+        let is_over = waits.is_any && waits.is_singleton && self.job_before_singleton(effects, id).is_none();
         for after in waits.after {
             match self.dependency_status(effects, id, after) {
                 DependencyStatus::MetAt(due) if !is_over => {
@@ -226,6 +239,10 @@ impl DependencyTracker {
         let is_met = match after.when {
             When::After => return self.status_after_start(started_at, after),
             _ if !has_ended => return DependencyStatus::NotYet,
+            // A failure cancels single tasks, and not their array.
+            _ if status != Some(exit::OK) && aftercorr::is_per_task_dependency(tables.jobs(), id, &after) => {
+                return DependencyStatus::NotYet;
+            }
             When::AfterAny => true,
             When::AfterOk | When::AfterCorr => status == Some(exit::OK),
             When::AfterNotOk => status.is_some() && status != Some(exit::OK),
@@ -282,9 +299,26 @@ impl DependencyTracker {
         }
     }
 
-    /// The earlier job of the same user and name that has not ended.
-    fn earlier_job_with_same_name(&self, tables: &Tables, id: JobId) -> Option<JobId> {
-        self.first_job_with_name(&self.singleton_key(tables, id)?).filter(|first| *first < id)
+    /// The job of the same user and name that a singleton waits for: an earlier one, or a later one that had begun or
+    /// was free to begin when this one was requeued.
+    fn job_before_singleton(&self, tables: &Tables, id: JobId) -> Option<JobId> {
+        let key = self.singleton_key(tables, id)?;
+        let mut same = self.jobs_with_name(&key);
+        let first = same.next()?;
+        if first < id {
+            return Some(first);
+        }
+        if tables.durable.jobs.get(&id)?.incidents().interruptions.is_empty() {
+            return None;
+        }
+        same.find(|other| {
+            let Some(entry) = tables.durable.jobs.get(other) else { return false };
+            let waits = &entry.resource_request.waits;
+            let is_released = waits.is_singleton && !tables.jobs().is_held_back(*other);
+            // An array that has begun may still wait for this job's tasks.
+            let waits_for_this_job = waits.after.iter().any(|after| after.job == id);
+            (entry.started_at.is_some() || is_released) && !waits_for_this_job
+        })
     }
 
     /// The pending reason of a held-back job: the first thing that it waits for.
@@ -326,7 +360,7 @@ impl DependencyTracker {
             return Some(format!("waits for job {} ({after}){others}", after.target_label()));
         }
         if waits.is_singleton
-            && let Some(first) = self.earlier_job_with_same_name(tables, id)
+            && let Some(first) = self.job_before_singleton(tables, id)
         {
             return Some(format!("waits for job {first}, which has the same name (singleton)"));
         }
@@ -386,6 +420,9 @@ impl Cluster {
     /// whether it does.
     pub(crate) fn hold_back_if_waiting(&mut self, id: JobId) -> bool {
         let is_held_back = hold_back_job(&mut self.tables, id);
+        if is_held_back {
+            self.dependencies.on_job_held_back(&self.tables, id);
+        }
         self.dependencies.track_job(&self.tables, id);
         is_held_back
     }
@@ -394,8 +431,11 @@ impl Cluster {
     pub(crate) fn resolve_dependencies(&mut self, now: Tick, out: &mut Vec<ClusterAction>) {
         self.dependencies.queue_due_jobs(&self.tables, now);
         while let Some(id) = self.dependencies.next_job_to_check(&self.tables) {
-            if self.tables.jobs().is_being_requeued(id) && !self.try_requeue(now, id, out) {
-                continue;
+            if self.tables.jobs().is_being_requeued(id) {
+                if !self.try_requeue(now, id, out) {
+                    continue;
+                }
+                self.dependencies.on_job_held_back(&self.tables, id);
             }
             self.dependencies.record_met_dependencies(&mut self.tables.effects(out), now, id);
             let Some(entry) = self.tables.jobs().require_entry(id) else { continue };

@@ -6,9 +6,10 @@ use crate::cluster::jobs::{ended, gather};
 use crate::cluster::preemption::stop_notes;
 use crate::cluster::request::Request;
 use crate::cluster::state::durable::JobEntry;
+use crate::cluster::state::task_numbers::next_job_number;
 use crate::cluster::{
     ClientRequestId, Cluster, ClusterAction, DecodedSubmission, JobId, JobKind, JobSubmission, Jobs, NodeId,
-    Tables,
+    Tables, Target,
 };
 use dc_job::job::{Job, JobEvent, JobPhase};
 use dc_model::cluster::ClusterRecord;
@@ -100,6 +101,7 @@ fn admit_submission(
         stop_notes::record_step_denied(tables, job.uid, script, job.resource_request.parent_task(), out);
     }
     let gather = admitted?;
+    tables.jobs().resolve_task_numbers(&mut job.resource_request.waits.after);
     tables.admission().check_dependencies(&job.resource_request.waits.after, JobId::MAX)?;
     admit::admit_job(tables, job)?;
     tables.admission().check_job_fits(job)?;
@@ -108,6 +110,13 @@ fn admit_submission(
             "a job with this uuid was already submitted with another key: submit it as a new job".to_owned()
         );
     }
+    job.resource_request.first_task_number =
+        match &job.decoded.spec().options.array {
+            Some(array) => tables.durable.task_numbers.free_range(array.count()).ok_or(
+                "the scheduler's arrays have all job numbers for tasks: try again when some have ended",
+            )?,
+            None => 0,
+        };
     Ok(gather)
 }
 
@@ -208,7 +217,7 @@ impl Cluster {
             out.push(ClusterAction::Refused { request, status: exit::ALREADY_RUNNING, text });
             return;
         }
-        let id = self.tables.durable.last_job + 1;
+        let id = next_job_number(self.tables.durable.last_job);
         let waits = !job.resource_request.waits.is_empty();
         let decoded = store_job(&mut self.tables, id, job, gather, out);
         for (subtask, step) in done_steps {
@@ -239,7 +248,7 @@ impl Cluster {
                 live.faults_mut().failure_reason = why;
             }
         }
-        self.end_suspension(now, id, out);
+        self.end_suspension(now, Target::whole(id), out);
         stop_notes::on_step_stopping(&mut self.tables, id, out);
         self.step_job(now, id, JobEvent::Stop { reason }, out);
         let request = abandon_merge(self.tables.jobs(), id);

@@ -5,7 +5,9 @@ use super::multi_queue::edit_policy_request;
 use crate::cluster::jobs::array_lanes::set_array_lanes;
 use crate::cluster::priority::limits::JobLoad;
 use crate::cluster::priority::predict::time_limit_ns;
-use crate::cluster::{Admission, Cluster, ClusterAction, DecodedSubmission, JobId, JobSubmission, Tables};
+use crate::cluster::{
+    Admission, Cluster, ClusterAction, DecodedSubmission, JobId, JobSubmission, Refusal, Tables,
+};
 use dc_model::cluster::{Change, ExpectedShape, PolicyChange, SchedulingInfo};
 use std::collections::BTreeMap;
 
@@ -155,9 +157,8 @@ fn check_destination_limits(
 }
 
 impl Cluster {
-    /// Checks that all these jobs together can move to the queues and accounts that their changes name. An error is a
-    /// one-line message.
-    pub fn check_transfers(&mut self, changes: &[(JobId, Change)]) -> Result<(), String> {
+    /// Checks that all these jobs together can move to the queues and accounts that their changes name.
+    pub fn check_transfers(&mut self, changes: &[(JobId, Change)]) -> Result<(), Refusal> {
         let mut arrived = BTreeMap::new();
         for (id, change) in changes {
             let Some(named) = &change.ticket else { continue };

@@ -7,7 +7,9 @@ use crate::cluster::jobs::step;
 use crate::cluster::nodes::outage::TIME_LIMIT_DEFERRAL_NS;
 use crate::cluster::request::Request;
 use crate::cluster::scheduling::backfill;
-use crate::cluster::{Admission, Allocations, Cluster, ClusterAction, JobId, Jobs, NodeId, RunId, Tables};
+use crate::cluster::{
+    Admission, Allocations, Cluster, ClusterAction, JobId, Jobs, NodeId, RunId, Tables, Target,
+};
 use dc_model::cluster::{ClusterRecord, NodeHolding};
 use dc_model::{StopReason, Tick};
 
@@ -215,7 +217,7 @@ pub(crate) fn on_allocation_deadline(
     let jobs = tables.jobs();
     if !tables.allocations().is_past_time_limit(now, id)
         || jobs.is_being_requeued(id)
-        || jobs.continues_after_gap(id)
+        || jobs.continues_after_gap(Target::whole(id))
     {
         return Vec::new();
     }

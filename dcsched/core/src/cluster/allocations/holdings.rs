@@ -205,6 +205,15 @@ impl<'a> Allocations<'a> {
         own
     }
 
+    /// The CPUs that a running script or task holds on one of its nodes.
+    #[must_use]
+    pub fn cpus_of_script(self, script: JobId, task: Option<u32>, node: NodeId) -> Option<&'a CpuSet> {
+        match self.of_run(RunId::new(script, task)) {
+            Some(allocation) => Some(allocation.holding(node)?.cpus),
+            None => Some(&self.tables.jobs().placement_of(script, task)?.cpus),
+        }
+    }
+
     /// Describes one node of a script. `share` is `None` for a task without an allocation.
     fn script_node(
         self,

@@ -6,6 +6,7 @@ pub(super) mod allocation;
 pub(super) mod holdings;
 pub(super) mod node_cores;
 mod pools;
+pub(super) mod replacement;
 mod table;
 pub(super) mod task_allocations;
 mod view;

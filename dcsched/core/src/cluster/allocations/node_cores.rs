@@ -104,6 +104,7 @@ pub(crate) fn drop_node(tables: &mut Tables, node: NodeId) {
             live_node.cores.merge_carved_pool(&pool);
             live_node.jobs.remove(&key.job);
             tables.jobs.pending.mark_changed(key.job);
+            tables.allocations.set_incomplete(key, true);
         }
     }
     tables.update_free_node(node);

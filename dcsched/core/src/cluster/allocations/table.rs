@@ -52,6 +52,10 @@ pub(super) struct Task {
     /// Once the task has ended: the journal's sequence number at that time. Accounting looks up a task's nodes when its
     /// end is written, so the allocation lasts until that is durable.
     pub end_seq: Option<u64>,
+    /// The end of the gap in the schedule that the allocation was chosen for.
+    pub gap_end: Option<dc_model::Tick>,
+    /// Another node has taken the place of one that the task's variables name.
+    pub has_replaced_node: bool,
 }
 
 /// Names pools that are copies of cores which others use at the same time.
@@ -81,6 +85,8 @@ pub(crate) struct AllocationTable {
     copies: BTreeMap<PoolCopy, NodePools>,
     /// Arrays with allocations that wait for the journal.
     awaiting_sync: BTreeSet<JobId>,
+    /// The allocations of tasks that may lack a node.
+    incomplete: BTreeSet<AllocationKey>,
     last_number: u32,
 }
 
@@ -122,6 +128,18 @@ impl AllocationTable {
 
     pub fn take_arrays_awaiting_sync(&mut self) -> BTreeSet<JobId> {
         std::mem::take(&mut self.awaiting_sync)
+    }
+
+    pub(super) fn set_incomplete(&mut self, key: AllocationKey, is_incomplete: bool) {
+        if is_incomplete {
+            self.incomplete.insert(key);
+        } else {
+            self.incomplete.remove(&key);
+        }
+    }
+
+    pub(super) fn incomplete_tasks(&self) -> Vec<AllocationKey> {
+        self.incomplete.iter().copied().collect()
     }
 
     pub(super) fn await_sync(&mut self, array: JobId) {

@@ -6,6 +6,7 @@ use super::allocation::STOPPED_BY_SIGTERM;
 use super::node_cores;
 use super::table::AllocationKey;
 use super::view::AllocationView;
+use crate::cluster::moves::gaps;
 use crate::cluster::occupancy::end;
 use crate::cluster::request::Request;
 use crate::cluster::scheduling::backfill;
@@ -34,6 +35,12 @@ pub(crate) fn recover_task_allocations(tables: &mut Tables) {
     for (&(array, subtask), holdings) in &tables.durable.task_holdings {
         let key = tables.allocations.add_task(array, holdings.clone());
         tables.allocations.bind(key, subtask);
+        tables.allocations.set_incomplete(key, holdings.len() > 1);
+        if let Some(run) = tables.durable.tasks.run(array, subtask)
+            && let Some(task) = tables.allocations.task_mut(key)
+        {
+            task.has_replaced_node = run.has_lost_node;
+        }
     }
 }
 
@@ -86,10 +93,14 @@ pub(crate) fn on_task_launch(
         Some(pool) => pool.carved_core_count(),
         None => 1,
     };
-    if let Some(subtask) = tables.allocations.bind(allocation.key, subtask) {
+    let key = allocation.key;
+    if let Some(subtask) = tables.allocations.bind(key, subtask) {
         tables.commit_record(ClusterRecord::TaskHolds { job: array, subtask, holdings: Vec::new() }, out);
     }
     tables.commit_record(ClusterRecord::TaskHolds { job: array, subtask, holdings }, out);
+    if let Some(end) = tables.allocations.task_mut(key).and_then(|task| task.gap_end) {
+        gaps::on_task_launched_in_gap(tables, array, subtask, end, out);
+    }
     tables.journal.request_sync(out);
 }
 
@@ -167,6 +178,8 @@ impl Cluster {
         let Some(demand) = self.tables.placement().shape_demand(id) else { return PlacementResult::NoFit };
         let Some(live) = self.tables.jobs.require_live(id) else { return PlacementResult::NoFit };
         let waiting = live.core_demand().cores;
+        let takes_gaps =
+            matches!(self.tables.jobs().get(id), Some(view) if view.resource_request().time_min_ns.is_some());
         let allowed = match &self.tables.pass.eligibility {
             Some(eligibility) => waiting.min(eligibility.runs_left),
             None => waiting,
@@ -174,11 +187,16 @@ impl Cluster {
         for placed in 0..allowed {
             let Some(shape) = self.tables.placement().shape_on_free_nodes(id, &demand, scan_budget) else {
                 backfill::reserve_shape_for_backfill(&mut self.tables, id, demand);
+                // The other tasks may fit into a gap.
+                self.tables.pass.is_due |= placed > 0 && takes_gaps;
                 return if placed > 0 { PlacementResult::Placed } else { PlacementResult::NeedsReservation };
             };
             let mut holdings = self.tables.placement().pick_holdings(id, &demand, &shape);
             holdings.sort_by_key(|held| hostlist::natural_sort_key(self.tables.nodes().node_name(held.node)));
             let key = self.tables.allocations.add_task(id, holdings);
+            if let Some(task) = self.tables.allocations.task_mut(key) {
+                task.gap_end = self.tables.pass.gap_end;
+            }
             for part in &shape {
                 node_cores::carve(&mut self.tables, key, part.node);
             }

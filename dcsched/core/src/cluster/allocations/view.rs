@@ -86,7 +86,10 @@ impl<'a> AllocationView<'a> {
     pub fn has_lost_node(self) -> bool {
         match self.entry {
             Some(entry) => entry.has_lost_node,
-            None => self.pools().len() < self.node_count(),
+            None => {
+                self.pools().len() < self.node_count()
+                    || matches!(&self.live.task, Some(task) if task.has_replaced_node)
+            }
         }
     }
 

@@ -2,10 +2,12 @@
 //! grace period.
 
 use crate::cluster::allocations::allocation;
+use crate::cluster::jobs::step_failure;
 use crate::cluster::preemption::{stop_notes, victims};
 use crate::cluster::request::Request;
 use crate::cluster::{ClusterAction, JobId, JobKind, NodeId, Tables};
 use dc_job::job::JobEvent;
+use dc_model::cluster::ClusterRecord;
 use dc_model::cluster::control::ControlRecord;
 use dc_model::{StopReason, SubtaskId};
 
@@ -44,7 +46,7 @@ pub(super) fn stop_job_on_down_nodes(
             continue;
         };
         match target.subtask {
-            Some(subtask) => subtasks.push(subtask),
+            Some(subtask) => subtasks.push((subtask, node)),
             None if outlives_node(tables, id, node) => {
                 requests.extend(stop_steps_on_down_node(tables, id, node))
             }
@@ -112,20 +114,37 @@ fn stop_steps_on_down_node(tables: &Tables, id: JobId, node: NodeId) -> Vec<Requ
     requests
 }
 
+/// Each subtask comes with its node that is down.
 fn stop_subtasks_of_down_node(
     tables: &mut Tables,
     id: JobId,
-    mut subtasks: Vec<SubtaskId>,
+    subtasks: Vec<(SubtaskId, NodeId)>,
     out: &mut Vec<ClusterAction>,
 ) -> Vec<Request> {
-    let Some(job) = tables.jobs().decoded_job(id) else { return Vec::new() };
-    subtasks.retain(|&subtask| match job.running(subtask) {
-        Some(running) => job.can_requeue(subtask) && !job.is_requeued(subtask, running.attempt),
-        None => false,
-    });
-    if subtasks.is_empty() {
-        Vec::new()
-    } else if tables.jobs().is_rerun_forbidden(id) {
+    let jobs = tables.jobs();
+    let Some(job) = jobs.decoded_job(id) else { return Vec::new() };
+    let mut victims = Vec::new();
+    for (subtask, node) in subtasks {
+        if let Some(running) = job.running(subtask)
+            && job.can_requeue(subtask)
+            && !job.is_requeued(subtask, running.attempt)
+            && !jobs.has_lost_step(id, subtask, running.attempt)
+        {
+            victims.push((subtask, running.attempt, node));
+        }
+    }
+    if victims.is_empty() {
+        return Vec::new();
+    }
+    if jobs.is_rerun_forbidden(id) && jobs.is_script(id) {
+        // A task that has lost a node is stopped, and ends as node-failed.
+        for (subtask, attempt, node) in victims {
+            tables.commit_record(ClusterRecord::StepLost { job: id, subtask, attempt, node }, out);
+        }
+        return step_failure::stop_interrupted_runs(tables, id);
+    }
+    let subtasks = victims.into_iter().map(|(subtask, ..)| subtask).collect();
+    if jobs.is_rerun_forbidden(id) {
         stop_notes::cancel_tasks(tables, id, subtasks, out)
     } else {
         vec![Request::step(id, [JobEvent::Requeue { subtasks }])]

@@ -35,7 +35,8 @@ impl Jobs<'_> {
     }
 
     /// The tasks of an array that have not ended: all, or those with these indices.
-    fn unfinished_tasks(self, id: JobId, tasks: Option<&Array>) -> Vec<SubtaskId> {
+    #[must_use]
+    pub fn unfinished_tasks(self, id: JobId, tasks: Option<&Array>) -> Vec<SubtaskId> {
         let Some(spec) = self.spec_of(id) else { return Vec::new() };
         let Some(array) = &spec.options.array else { return Vec::new() };
         let job = self.decoded_job(id);
@@ -63,10 +64,9 @@ impl Jobs<'_> {
 }
 
 impl Admission<'_> {
-    pub(crate) fn check_task_hold(self, id: JobId, tasks: &Array) -> Result<(), String> {
-        if self.tables.jobs().unfinished_tasks(id, Some(tasks)).is_empty() {
-            Err(format!("no such task of job {id} waits or runs: dcqueue -s {id} lists them"))
-        } else if self.tables.jobs().allocation_of(id).is_some() {
+    /// Checks that the tasks of an array can be held or changed one by one.
+    pub(crate) fn check_tasks_are_apart(self, id: JobId) -> Result<(), String> {
+        if self.tables.jobs().allocation_of(id).is_some() {
             Err(format!("the tasks of job {id} share an allocation: name the whole array, as {id}"))
         } else {
             Ok(())

@@ -6,12 +6,15 @@ pub(super) mod queues;
 pub(super) mod reboot;
 pub(super) mod state;
 pub(super) mod suspend;
+pub(super) mod task_state;
+pub(super) mod tasks;
 
 use crate::cluster::priority::policy::SECOND_NS;
 use crate::cluster::{Cluster, ClusterAction, JobId, NodeId, Nodes, Status, Tables};
 use dc_model::Tick;
 use dc_model::cluster::control::{ControlRecord, PowerState, QueueState, RebootOptions, RebootStage};
 use dc_model::cluster::{ClusterRecord, NodeState};
+use dc_model::job::Array;
 use std::collections::BTreeSet;
 
 /// Interval at which nodes that are down, reboot or have a provider are examined, in ns.
@@ -44,6 +47,12 @@ pub enum ControlEvent {
     /// Ignored if [`crate::cluster::Admission::check_suspension`] refuses it.
     Suspend {
         job: JobId,
+        is_suspended: bool,
+    },
+    /// Ignored if [`crate::cluster::Admission::check_task_suspension`] refuses it.
+    SuspendTasks {
+        job: JobId,
+        tasks: Array,
         is_suspended: bool,
     },
     /// Ignored if `PowerSaving::check_power_order` refuses it.
@@ -150,6 +159,10 @@ impl Cluster {
             }
             ControlEvent::Suspend { job, is_suspended } => {
                 let requests = suspend::on_suspend(&mut self.tables, now, job, is_suspended, out);
+                self.perform(now, requests, out);
+            }
+            ControlEvent::SuspendTasks { job, tasks, is_suspended } => {
+                let requests = tasks::on_suspend_tasks(&mut self.tables, now, job, &tasks, is_suspended, out);
                 self.perform(now, requests, out);
             }
             ControlEvent::SetPower { nodes, is_on } => {

@@ -49,6 +49,8 @@ impl ControlState {
             ControlRecord::Suspended { job, since } => {
                 self.suspended.insert(*job, *since);
             }
+            // `TaskStates` has these.
+            ControlRecord::TasksChanged { .. } => {}
             ControlRecord::TasksHeld { job, subtasks, held } => {
                 let tasks = Arc::make_mut(self.held_tasks.entry(*job).or_default());
                 let hold = if *held == Hold::No { None } else { Some(*held) };
@@ -74,6 +76,10 @@ impl ControlState {
 
     pub fn on_job_ended(&mut self, job: JobId) {
         self.suspended.remove(&job);
+    }
+
+    /// Holds outlast their array, which may be requeued.
+    pub fn on_job_forgotten(&mut self, job: JobId) {
         self.held_tasks.remove(&job);
         self.resized.remove(&job);
     }

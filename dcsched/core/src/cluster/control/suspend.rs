@@ -1,7 +1,8 @@
 //! Jobs that an operator has suspended. They keep their cores, launch nothing, and their run time stands still.
 
+use super::tasks;
 use crate::cluster::request::Request;
-use crate::cluster::{Admission, Cluster, ClusterAction, JobId, Jobs, NodeId, Tables};
+use crate::cluster::{Admission, Cluster, ClusterAction, JobId, Jobs, NodeId, Refusal, Tables, Target};
 use dc_model::Tick;
 use dc_model::cluster::control::ControlRecord;
 
@@ -29,25 +30,25 @@ impl Jobs<'_> {
 }
 
 impl Admission<'_> {
-    /// Checks that a job can be suspended, or continued. An error is a one-line message.
-    pub fn check_suspension(self, id: JobId, is_suspended: bool) -> Result<(), String> {
+    /// Checks that a job can be suspended, or continued.
+    pub fn check_suspension(self, id: JobId, is_suspended: bool) -> Result<(), Refusal> {
         let jobs = self.tables.jobs();
-        let Some(view) = jobs.get(id) else { return Err(format!("there is no job {id}")) };
+        let Some(view) = jobs.get(id) else { return Err(format!("there is no job {id}").into()) };
         if view.status().is_some() {
-            return Err(format!("job {id} has ended"));
+            return Err(format!("job {id} has ended").into());
         }
         if let Some(outer) = view.resource_request().allocation {
-            return Err(format!("job {id} runs inside job {outer}: name that one"));
+            return Err(format!("job {id} runs inside job {outer}: name that one").into());
         }
         if is_suspended && jobs.is_being_stopped(id) {
-            return Err(format!("job {id} is ending, and cannot be suspended"));
+            return Err(format!("job {id} is ending, and cannot be suspended").into());
         }
         if view.first_launch().is_some() {
             Ok(())
         } else if is_suspended {
-            Err(format!("job {id} does not run: dcctl hold {id} keeps it from starting"))
+            Err(format!("job {id} does not run: dcctl hold {id} keeps it from starting").into())
         } else {
-            Err(format!("job {id} does not run: dcctl release {id} ends a hold"))
+            Err(format!("job {id} does not run: dcctl release {id} ends a hold").into())
         }
     }
 }
@@ -64,15 +65,19 @@ pub(super) fn on_suspend(
         if tables.jobs().is_suspended(id) || tables.admission().check_suspension(id, true).is_err() {
             return requests;
         }
-        tables.record_control(ControlRecord::Suspended { job: id, since: Some(now) }, out);
-        order_suspension(tables, id, true, out);
+        suspend_job(tables, now, id, out);
     } else {
-        requests.push(Request::EndSuspension(id));
+        requests.push(Request::EndSuspension(Target::whole(id)));
     }
     for job in tables.jobs().jobs_suspended_with(id) {
         requests.push(Request::RefreshJob(job));
     }
     requests
+}
+
+pub(super) fn suspend_job(tables: &mut Tables, now: Tick, id: JobId, out: &mut Vec<ClusterAction>) {
+    tables.record_control(ControlRecord::Suspended { job: id, since: Some(now) }, out);
+    order_suspension(tables, id, true, out);
 }
 
 fn order_suspension(tables: &Tables, id: JobId, is_suspended: bool, out: &mut Vec<ClusterAction>) {
@@ -94,14 +99,35 @@ fn order_suspension(tables: &Tables, id: JobId, is_suspended: bool, out: &mut Ve
 pub(crate) fn repeat_suspension(tables: &Tables, node: NodeId, id: JobId, out: &mut Vec<ClusterAction>) {
     let Some(entry) = tables.durable.jobs.get(&id) else { return };
     let outer = entry.resource_request.allocation.unwrap_or(id);
-    if let Some(since) = tables.durable.control.suspended.get(&outer) {
-        out.push(ClusterAction::Suspend { node, job: entry.uuid, is_suspended: since.is_some() });
+    let control = &tables.durable.control;
+    if control.suspended.contains_key(&id) || control.suspended.contains_key(&outer) {
+        let is_suspended = control.suspended_since(id, Some(outer)).is_some();
+        out.push(ClusterAction::Suspend { node, job: entry.uuid, is_suspended });
     }
 }
 
 impl Cluster {
-    /// Lets a job's processes continue, also in order to stop them. The caller steps the job.
-    pub(crate) fn end_suspension(&mut self, now: Tick, id: JobId, out: &mut Vec<ClusterAction>) {
+    /// Lets the processes of a job or task continue, also in order to stop them. The caller steps the job.
+    pub(crate) fn end_suspension(&mut self, now: Tick, key: Target, out: &mut Vec<ClusterAction>) {
+        let id = key.job;
+        if let Some(subtask) = key.subtask {
+            if self.tables.jobs().task_suspended_since(id, subtask).is_some() {
+                // A script must not wake up before its steps.
+                let inner_jobs = self.tables.allocations().jobs_inside(key);
+                for &inner in &inner_jobs {
+                    self.end_suspension(now, Target::whole(inner), out);
+                }
+                tasks::continue_task(&mut self.tables, now, id, subtask, out);
+                for inner in inner_jobs {
+                    self.refresh_job_rules(now, inner, out);
+                }
+                self.held_launches.release_launches_of_job(&mut self.tables.effects(out), id);
+            }
+            return;
+        }
+        for subtask in self.tables.jobs().suspended_tasks(id) {
+            self.end_suspension(now, Target::subtask(id, subtask), out);
+        }
         let Some(Some(since)) = self.tables.durable.control.suspended.get(&id).copied() else { return };
         self.tables.record_control(ControlRecord::Suspended { job: id, since: None }, out);
         order_suspension(&self.tables, id, false, out);

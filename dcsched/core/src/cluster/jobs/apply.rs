@@ -3,11 +3,12 @@
 
 use super::{ended, gather, resume, script, step, step_failure};
 use crate::cluster::allocations::task_allocations;
+use crate::cluster::control::tasks;
 use crate::cluster::nodes::outage;
 use crate::cluster::occupancy::{begin, end};
 use crate::cluster::priority::fair_share;
 use crate::cluster::state::durable::JobEntry;
-use crate::cluster::{Cluster, ClusterAction, JobId, JobKind, Jobs, NodeId, Tables};
+use crate::cluster::{Cluster, ClusterAction, JobId, JobKind, Jobs, NodeId, Tables, Target};
 use dc_job::job::{JobAction, JobEvent, JobRules};
 use dc_model::cluster::ClusterRecord;
 use dc_model::{JobUuid, Rank, Record, SubtaskId, Tick};
@@ -61,7 +62,8 @@ fn job_rules(tables: &Tables, id: JobId, entry: &JobEntry) -> JobRules {
         has_allocation && (allocations.must_change_nodes(id) || allocations.has_unready_node(id));
     let can_move = has_allocation && allocations.can_move_placeholder(id);
     let awaits_steps = entry.incidents.is_some() && allocations.has_steps_of_lost_run(id);
-    let is_suspended = tables.durable.control.suspended_since(id, request.allocation).is_some();
+    let is_suspended = tables.durable.control.suspended_since(id, request.allocation).is_some()
+        || tasks::is_in_suspended_task(tables.jobs(), request);
     JobRules {
         is_script: entry.kind.runs_script(),
         no_requeue: request.no_requeue && !can_move,
@@ -162,6 +164,11 @@ impl Cluster {
                     }
                     Record::Launched { subtask, attempt, .. } => {
                         script::record_rerun_if_interrupted(&mut self.tables, id, subtask, attempt, out);
+                        step::restart_step_numbers(&mut self.tables, id, subtask);
+                    }
+                    Record::Requeued { subtask } => {
+                        let applied = self.tables.durable.on_ended_run_requeued(id, subtask);
+                        assert!(applied.is_ok(), "the core proposed what cannot stand: {record:?}");
                     }
                     Record::ResultLost { .. } => set_merge_requested(&mut self.tables, id, false),
                     _ => {}
@@ -169,6 +176,7 @@ impl Cluster {
                 self.dependencies.on_task_record(&self.tables, id, &record);
                 let requests = step::stop_steps_of_task(&mut self.tables, id, &record);
                 self.perform(now, requests, out);
+                tasks::on_task_record(&mut self.tables, id, &record, out);
                 self.tables.jobs.checkpoints.on_record(now, id, &record);
                 self.tables.journal.append(ClusterRecord::Job { job: id, record }, job_seq, out);
                 self.unsynced_decisions.push(self.tables.journal.seq(), (id, job_seq));
@@ -209,6 +217,9 @@ impl Cluster {
                 self.held_launches.send_launch(&mut effects, (id, node), (subtask, attempt), launch);
             }
             JobAction::Stop { subtask, attempt, node_share, signal } => {
+                if self.tables.jobs().is_attempt_running(id, subtask, attempt) {
+                    self.end_suspension(now, Target::subtask(id, subtask), out);
+                }
                 let Some((node, job)) = node_and_uuid(self.tables.jobs(), id, node_share) else { return };
                 if let Some(live_node) = self.tables.nodes.live.get_mut(&node) {
                     live_node.stop_signals.entry(id).or_default().insert((subtask, attempt), signal);

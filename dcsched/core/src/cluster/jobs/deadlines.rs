@@ -1,5 +1,6 @@
 //! A job's two deadlines: its time limit, and the time by which a client must follow it.
 
+use crate::cluster::Target;
 use crate::cluster::allocations::allocation::STOPPED_BY_SIGTERM;
 use crate::cluster::nodes::outage::TIME_LIMIT_DEFERRAL_NS;
 use crate::cluster::priority::policy::SECOND_NS;
@@ -92,7 +93,7 @@ pub(crate) fn on_time_limit_deadline(
     let view = tables.jobs().require(id)?;
     // A job that only waits for its user to come and merge holds no cores.
     let awaits_merge = view.subscriber_count() == 0 && view.phase() == JobPhase::Merging;
-    if awaits_merge || tables.jobs().continues_after_gap(id) {
+    if awaits_merge || tables.jobs().continues_after_gap(Target::whole(id)) {
         return None;
     }
     Some(Request::StopJob { job: id, reason: StopReason::TimeLimit, why: String::new() })
@@ -126,5 +127,5 @@ fn may_client_be_cut_off(tables: &Tables, now: Tick, id: JobId) -> bool {
     }
     // A step's dcrun is paused with its script.
     let Some(script) = tables.jobs().allocation_of(id) else { return false };
-    script != id && tables.nodes().may_be_paused(now, script)
+    script != id && (tables.nodes().may_be_paused(now, script) || tables.jobs().is_suspended(id))
 }

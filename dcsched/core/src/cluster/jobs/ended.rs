@@ -145,7 +145,11 @@ pub(super) fn archive_job(tables: &mut Tables, now: Tick, id: JobId, past: Optio
         Some(end) => end.at.min(now),
         None => now,
     };
-    shorten_job_record(tables, id, past.as_ref());
+    if entry.kind.is_batch() && tables.config.min_job_age_ns > 0 {
+        tables.jobs.requeueable.insert((at, id));
+    } else {
+        shorten_job_record(tables, id, past.as_ref());
+    }
     if let Some(live) = tables.jobs.require_live_mut(id) {
         live.set_ended(at, past);
     }
@@ -181,10 +185,26 @@ fn archived_job_bytes(jobs: Jobs<'_>, id: JobId) -> u64 {
     bytes as u64 + JOB_OVERHEAD_BYTES
 }
 
+/// Shortens the records of the scripts that ended longer ago than `min_job_age`, and of others while memory is short.
+fn shorten_old_scripts(tables: &mut Tables, now: Tick) {
+    while let Some((since, id)) = tables.jobs.requeueable.first().copied() {
+        let is_old = since.saturating_add(tables.config.min_job_age_ns) <= now;
+        if !is_old && tables.jobs.ended_bytes <= tables.config.ended_bytes_max {
+            return;
+        }
+        tables.jobs.requeueable.pop_first();
+        let past = tables.jobs.require_live(id).and_then(|live| live.archived.clone());
+        tables.jobs.ended_bytes -= archived_job_bytes(tables.jobs(), id);
+        shorten_job_record(tables, id, past.as_ref());
+        tables.jobs.ended_bytes += archived_job_bytes(tables.jobs(), id);
+    }
+}
+
 /// Forgets ended jobs that are too old, or while there are too many or they take too much memory; the
 /// oldest first.
 pub(crate) fn expire_ended_jobs(tables: &mut Tables, now: Tick, out: &mut Vec<ClusterAction>) {
     let now = tables.jobs().confirmed_time(now);
+    shorten_old_scripts(tables, now);
     while let Some((since, id)) = tables.jobs.ended.first().copied() {
         let is_old = since.saturating_add(tables.config.ended_retention_ns) <= now;
         let are_many = tables.jobs.ended.len() > tables.config.ended_jobs_max;
@@ -208,9 +228,14 @@ pub(crate) fn expire_ended_jobs(tables: &mut Tables, now: Tick, out: &mut Vec<Cl
     }
 }
 
-fn forget_job(tables: &mut Tables, since: Tick, id: JobId, out: &mut Vec<ClusterAction>) {
+pub(super) fn remove_from_archive(tables: &mut Tables, since: Tick, id: JobId) {
     tables.jobs.ended_bytes -= archived_job_bytes(tables.jobs(), id);
     tables.jobs.ended.remove(&(since, id));
+    tables.jobs.requeueable.remove(&(since, id));
+}
+
+fn forget_job(tables: &mut Tables, since: Tick, id: JobId, out: &mut Vec<ClusterAction>) {
+    remove_from_archive(tables, since, id);
     tables.jobs.live.remove(&id);
     tables.commit_record(ClusterRecord::Forgotten { job: id }, out);
 }
@@ -250,6 +275,9 @@ impl Cluster {
         let (_, state) = &**open;
         let Some(past) = ArchivedJobState::from_durable(state) else { return };
         entry.replayed = Some(ReplayedJobState::Archived(past.clone()));
-        shorten_job_record(&mut self.tables, id, Some(&past));
+        // The leader may still requeue a script.
+        if !entry.kind.is_batch() {
+            shorten_job_record(&mut self.tables, id, Some(&past));
+        }
     }
 }

@@ -1,8 +1,18 @@
 //! Interactive jobs: those of salloc, and of an srun outside of a job. The command runs on another host, and the job's
 //! script is a placeholder that only waits. docs/design/cluster-states.md has the table.
 
-use crate::cluster::{Allocations, JobId, JobKind, Jobs};
-use dc_model::SubtaskId;
+use crate::cluster::{Allocations, JobId, JobKind, Jobs, Tables};
+use dc_model::{Outcome, SubtaskId};
+
+/// Notes how the command of an interactive job has failed. Its placeholder can only end with status 1.
+pub(crate) fn on_command_failed(tables: &mut Tables, id: JobId, outcome: Outcome) {
+    if tables.jobs().decoded_kind(id) == Some(JobKind::Interactive)
+        && matches!(outcome, Outcome::Exited(1..) | Outcome::Signalled(1..=64))
+        && let Some(live) = tables.jobs.require_live_mut(id)
+    {
+        live.faults_mut().command_outcome = Some(outcome);
+    }
+}
 
 impl Jobs<'_> {
     /// Whether no client is connected to an interactive job. The job then gets no nodes and preempts nobody.

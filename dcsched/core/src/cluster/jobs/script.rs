@@ -28,6 +28,10 @@ impl Jobs<'_> {
                 Outcome::Exited(exit::CANCELLED)
             }
             Outcome::Exited(_) if self.had_step_out_of_memory(id, subtask, began) => Outcome::OutOfMemory,
+            Outcome::Exited(1) => match self.jobs.live.get(&id) {
+                Some(live) => live.faults().command_outcome.unwrap_or(outcome),
+                None => outcome,
+            },
             outcome => outcome,
         }
     }
@@ -41,13 +45,15 @@ impl Jobs<'_> {
         }
         let Some(array) = self.decoded_array(id) else { return false };
         let Some(task) = array.index(subtask) else { return false };
-        matches!(incidents.tasks_out_of_memory.get(&task), Some(at) if *at > began)
+        // `began` comes from the node's clock, so it is only used to tell a task's runs apart.
+        let is_first_run = incidents.interruptions.get(subtask).is_none();
+        matches!(incidents.tasks_out_of_memory.get(&task), Some(at) if is_first_run || *at > began)
     }
 
     /// Whether a script that is no array was interrupted, and has not been launched again.
     pub(crate) fn awaits_rerun(self, id: JobId) -> bool {
         let Some(entry) = self.durable.jobs.get(&id) else { return false };
-        entry.incidents().interruptions.values().any(|interruption| interruption.attempt.is_some())
+        !entry.incidents().interruptions.awaiting_rerun().is_empty()
             && self.decoded_kind(id) != Some(JobKind::Array)
     }
 }
@@ -146,7 +152,7 @@ pub(super) fn record_rerun_if_interrupted(
     out: &mut Vec<ClusterAction>,
 ) {
     if let Some(entry) = tables.jobs().require_entry(id)
-        && let Some(interruption) = entry.incidents().interruptions.get(&subtask)
+        && let Some(interruption) = entry.incidents().interruptions.get(subtask)
         && let Some(lost) = interruption.attempt
         && lost < attempt
     {

@@ -5,6 +5,7 @@
 use super::step_cores::take_step_cores;
 use super::step_demand::StepDemand;
 use super::step_failure;
+use crate::cluster::Target;
 use crate::cluster::allocations::PoolCopy;
 use crate::cluster::allocations::allocation::STOPPED_BY_SIGTERM;
 use crate::cluster::request::Request;
@@ -106,6 +107,20 @@ impl Allocations<'_> {
             }
         }
         ids.into_iter().collect()
+    }
+
+    /// The unfinished steps and other jobs in a job's own allocation, or in a task of an array.
+    pub(crate) fn jobs_inside(self, Target { job, subtask }: Target) -> Vec<JobId> {
+        let Some(subtask) = subtask else { return self.inner_jobs(job).collect() };
+        match self.tables.jobs().decoded_array(job).and_then(|array| array.index(subtask)) {
+            Some(index) => {
+                let mut jobs: Vec<JobId> =
+                    self.tables.steps.steps_of_run(RunId::new(job, Some(index))).collect();
+                jobs.extend(self.jobs_of_task(job, index));
+                jobs
+            }
+            None => Vec::new(),
+        }
     }
 
     /// Whether a script or task, or one of its nodes, has not been reported since the scheduler's restart, or its
@@ -290,6 +305,20 @@ pub(super) fn reserve_step_number(tables: &mut Tables, id: JobId) {
     if matches!(tables.durable.jobs.get(&script.job), Some(entry) if entry.end.is_none()) {
         let count = tables.steps.counts.entry(script).or_default();
         *count = next.max(*count);
+    }
+}
+
+/// As in Slurm, each run of a script or task numbers its steps from 0. The steps of an interactive job outlast its
+/// placeholder.
+pub(super) fn restart_step_numbers(tables: &mut Tables, id: JobId, subtask: dc_model::SubtaskId) {
+    if tables.steps.counts.is_empty()
+        || !matches!(tables.jobs().decoded_kind(id), Some(kind) if kind.is_batch())
+    {
+        return;
+    }
+    let run = RunId::new(id, tables.jobs().decoded_array(id).and_then(|array| array.index(subtask)));
+    if tables.steps.steps_of_run(run).next().is_none() {
+        tables.steps.counts.remove(&run);
     }
 }
 

@@ -16,6 +16,8 @@ use dc_model::{Attempt, Outcome, SubtaskId, Tick};
 use std::collections::BTreeMap;
 
 const SIGTERM: u8 = 15;
+/// SIGILL, SIGABRT, SIGBUS, SIGFPE, SIGKILL and SIGSEGV. Users send the other signals to end a step on purpose.
+const KILLING_SIGNALS: [u8; 6] = [4, 6, 7, 8, 9, 11];
 /// After this many reruns of a script, a step that loses tasks fails instead of causing another, unless its node is
 /// lost. A task may kill its own starter each time.
 const SCRIPT_RERUNS_MAX: u32 = 8;
@@ -42,8 +44,12 @@ fn restarts_after_task_end(script: &JobView<'_>, subtask: SubtaskId, outcome: Ou
     let is_killed = match outcome {
         // `--retry-mem` runs the script again by its own rule.
         Outcome::OutOfMemory => !matches!(&request.shape, Some(shape) if shape.retry_mem_permille > 0),
-        // A task that dies of its own `--signal` would do so in each run.
-        _ => outcome.signal().is_some() && outcome.signal() != policy.warning.map(|warning| warning.signal),
+        _ => match outcome.signal() {
+            // A task that dies of its own `--signal` would do so in each run.
+            Some(signal) if matches!(policy.warning, Some(warning) if warning.signal == signal) => false,
+            Some(signal) => KILLING_SIGNALS.contains(&signal),
+            None => false,
+        },
     };
     let restarts = script.step_history().restarted_attempts(subtask).len();
     is_killed
@@ -149,10 +155,8 @@ impl Allocations<'_> {
         }
         let Some(array) = jobs.decoded_array(id) else { return false };
         let Some(entry) = jobs.require_entry(id) else { return false };
-        entry.incidents().interruptions.iter().any(|(subtask, interruption)| {
-            interruption.attempt.is_some()
-                && steps.steps_of_run(RunId::new(id, array.index(*subtask))).next().is_some()
-        })
+        let mut lost = entry.incidents().interruptions.awaiting_rerun().iter();
+        lost.any(|subtask| steps.steps_of_run(RunId::new(id, array.index(*subtask))).next().is_some())
     }
 
     /// The running steps of a script's task that may be lost unnoticed: those with tasks on other nodes than `node`,
@@ -278,7 +282,7 @@ pub(super) fn allow_lost_task_rerun(jobs: Jobs<'_>, id: JobId) -> Option<Request
 
 /// Sends SIGTERM, once each, to the runs of a script that have lost a step. After a scheduler restart such a run
 /// may be adopted only later.
-pub(super) fn stop_interrupted_runs(tables: &Tables, id: JobId) -> Vec<Request> {
+pub(crate) fn stop_interrupted_runs(tables: &Tables, id: JobId) -> Vec<Request> {
     let Some(job) = tables.jobs().decoded_job(id) else { return Vec::new() };
     let Some(entry) = tables.jobs().require_entry(id) else { return Vec::new() };
     let mut requests = Vec::new();

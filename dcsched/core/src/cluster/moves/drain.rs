@@ -203,12 +203,14 @@ impl MovingDrains {
         if jobs.is_held_back(id) {
             return Some(StayReason::Held);
         }
-        if jobs.is_suspended(id) {
+        let is_task_suspended =
+            matches!(key.subtask, Some(subtask) if jobs.task_suspended_since(id, subtask).is_some());
+        if jobs.is_suspended(id) || is_task_suspended {
             return Some(StayReason::Suspended);
         }
         let evidence = saving::save_evidence(tables, key);
         if evidence == SaveEvidence::None {
-            let steps = tables.allocations().running_steps(id);
+            let steps = tables.allocations().running_steps(key);
             if steps.iter().any(|step| !jobs.continues_from_checkpoints(*step)) {
                 return Some(StayReason::StepsBeginAnew);
             }

@@ -2,27 +2,40 @@
 //! length becomes its time limit. A job that can save is requeued before that limit, with the rest of its time.
 
 use super::saving::SaveEvidence;
+use crate::cluster::control::tasks;
 use crate::cluster::moves::saving;
 use crate::cluster::preemption::claims::VictimCause;
+use crate::cluster::priority::policy::SECOND_NS;
 use crate::cluster::priority::predict::DurationEstimate;
 use crate::cluster::query::status::display_duration;
 use crate::cluster::request::Request;
 use crate::cluster::scheduling::eligibility::JobEligibility;
 use crate::cluster::scheduling::placement::PlacementResult;
 use crate::cluster::{Cluster, ClusterAction, JobId, JobKind, Jobs, Tables, Target, moves};
-use dc_model::Tick;
+use dc_model::cluster::control::{TaskChange, TaskGap};
 use dc_model::cluster::{MoveCause, MoveNote};
+use dc_model::{SubtaskId, Tick};
 use std::collections::BTreeSet;
 
 /// The most gaps that one turn of a job tries. Each costs a placement.
 const GAPS_TRIED_MAX: usize = 8;
 
 impl Jobs<'_> {
-    /// Whether a job runs in a gap, and is requeued at its end instead of reaching its time limit.
+    /// Whether a job or task runs in a gap, and is requeued at its end instead of reaching its time limit.
     #[must_use]
-    pub fn continues_after_gap(self, id: JobId) -> bool {
+    pub fn continues_after_gap(self, key: Target) -> bool {
+        self.saves_in_gap(key) == Some(true) && !self.is_rerun_forbidden(key.job)
+    }
+
+    /// Whether a job or task has shown that it saves; `None` unless it runs in a gap.
+    fn saves_in_gap(self, Target { job: id, subtask }: Target) -> Option<bool> {
+        if let Some(subtask) = subtask
+            && let Some(run) = self.durable.tasks.run(id, subtask)
+        {
+            return run.gap.map(|_| run.can_save);
+        }
         let history = self.move_history(id);
-        history.gap.is_some() && history.can_save && !self.is_rerun_forbidden(id)
+        history.gap.map(|_| history.can_save)
     }
 }
 
@@ -32,7 +45,10 @@ fn gap_lengths_ns(tables: &Tables, now: Tick, eligibility: &JobEligibility) -> V
     let jobs = tables.jobs();
     let Some(entry) = tables.durable.jobs.get(&id) else { return Vec::new() };
     let Some(time_min_ns) = entry.resource_request.time_min_ns else { return Vec::new() };
-    if jobs.is_job_running(id) || jobs.decoded_kind(id) == Some(JobKind::Array) {
+    // Each task of an array takes a gap of its own.
+    let waits = jobs.has_task_allocations(id)
+        || !jobs.is_job_running(id) && jobs.decoded_kind(id) != Some(JobKind::Array);
+    if !waits {
         return Vec::new();
     }
     let of_others = tables.pass.backfill_reservations.iter().filter(|reservation| reservation.job != id);
@@ -50,26 +66,69 @@ fn gap_lengths_ns(tables: &Tables, now: Tick, eligibility: &JobEligibility) -> V
     lengths.into_iter().take(GAPS_TRIED_MAX).rev().collect()
 }
 
-/// Journals that a job in a gap saves, once that shows in it or in one of its steps. A restarted scheduler may have
-/// to know before any node has told it.
+/// Journals that a job or task in a gap saves, once that shows in it or in one of its steps. A restarted scheduler may
+/// have to know before any node has told it.
 pub(crate) fn maybe_record_can_save(tables: &mut Tables, job_or_step: JobId, out: &mut Vec<ClusterAction>) {
     let id = tables.jobs().allocation_of(job_or_step).unwrap_or(job_or_step);
-    let history = tables.jobs().move_history(id);
-    if history.gap.is_none() || history.can_save {
+    let mut keys = vec![Target::whole(id)];
+    keys.extend(tables.durable.tasks.runs_of(id).map(|(subtask, _)| Target::subtask(id, subtask)));
+    for key in keys {
+        record_if_saving(tables, key, out);
+    }
+}
+
+fn record_if_saving(tables: &mut Tables, key: Target, out: &mut Vec<ClusterAction>) {
+    if tables.jobs().saves_in_gap(key) != Some(false) {
         return;
     }
     // One subtask is enough: the others would lose no more than at a time limit.
-    let of_attempts = saving::attempts_save_evidence(tables, Target::whole(id));
+    let of_attempts = saving::attempts_save_evidence(tables, key);
     if of_attempts.iter().any(|evidence| *evidence > SaveEvidence::None)
-        || saving::save_evidence(tables, Target::whole(id)) > SaveEvidence::None
+        || saving::save_evidence(tables, key) > SaveEvidence::None
     {
-        moves::record_move_note(tables, id, MoveNote::CanSave, out);
+        match key.subtask {
+            Some(subtask) => tasks::change_tasks(tables, key.job, vec![subtask], TaskChange::CanSave, out),
+            None => moves::record_move_note(tables, key.job, MoveNote::CanSave, out),
+        }
         tables.pass.is_due = true;
     }
 }
 
-/// When the gap of a job ends, and its length; `None` before the job's first launch.
-fn gap_end_and_length(tables: &Tables, id: JobId) -> Option<(Tick, u64)> {
+/// The jobs and tasks that run in gaps.
+pub(crate) fn work_in_gaps(tables: &Tables) -> Vec<Target> {
+    let mut keys: Vec<Target> = tables.jobs.moved.in_gaps.iter().copied().map(Target::whole).collect();
+    keys.extend(tables.durable.tasks.tasks_in_gaps().map(|(job, subtask)| Target::subtask(job, subtask)));
+    keys
+}
+
+/// Journals the gap of a task that is being launched in an allocation that was chosen for a gap until `end`.
+pub(crate) fn on_task_launched_in_gap(
+    tables: &mut Tables,
+    id: JobId,
+    subtask: SubtaskId,
+    end: Tick,
+    out: &mut Vec<ClusterAction>,
+) {
+    let left_s = end.saturating_sub(tables.queue_index.now) / SECOND_NS;
+    let length_s = u32::try_from(left_s).unwrap_or(u32::MAX).max(1);
+    let whole_s = tables.jobs().whole_task_limit_s(id, subtask);
+    if whole_s == 0 || length_s < whole_s {
+        tasks::change_tasks(
+            tables,
+            id,
+            vec![subtask],
+            TaskChange::GapTaken(TaskGap { length_s, end, whole_s }),
+            out,
+        );
+    }
+}
+
+/// When the gap of a job or task ends, and its length; `None` before the job's first launch.
+fn gap_end_and_length(tables: &Tables, Target { job: id, subtask }: Target) -> Option<(Tick, u64)> {
+    if let Some(subtask) = subtask {
+        let gap = tables.durable.tasks.run(id, subtask)?.gap?;
+        return Some((gap.end, u64::from(gap.length_s) * SECOND_NS));
+    }
     let view = tables.jobs().get(id)?;
     if view.first_launch().is_none() || tables.jobs().move_history(id).gap.is_none() {
         return None;
@@ -79,46 +138,54 @@ fn gap_end_and_length(tables: &Tables, id: JobId) -> Option<(Tick, u64)> {
     Some((end, length_ns))
 }
 
-/// Has a job save if the end of its gap is near.
+/// Has a job or task save if the end of its gap is near.
 pub(crate) fn check_gap_end(
     tables: &mut Tables,
     now: Tick,
-    id: JobId,
+    key: Target,
     out: &mut Vec<ClusterAction>,
 ) -> Vec<Request> {
+    let id = key.job;
     let mut requests = Vec::new();
     let is_in_gap = match tables.jobs().get(id) {
-        Some(view) => view.ended_at().is_none() && tables.jobs().move_history(id).gap.is_some(),
+        Some(view) => view.ended_at().is_none() && tables.jobs().saves_in_gap(key).is_some(),
         None => false,
     };
     if !is_in_gap {
         tables.jobs.moved.in_gaps.remove(&id);
         return requests;
     }
-    maybe_record_can_save(tables, id, out);
-    let Some((end, length_ns)) = gap_end_and_length(tables, id) else { return requests };
-    let save_at = end - tables.queues().move_grace_ns(id).min(length_ns / 2);
+    record_if_saving(tables, key, out);
+    let Some((end, length_ns)) = gap_end_and_length(tables, key) else { return requests };
+    let save_at = end.saturating_sub(tables.queues().move_grace_ns(id).min(length_ns / 2));
     if now < save_at {
         tables.pass.schedule_pass_at(save_at);
-    } else if tables.jobs().continues_after_gap(id)
+    } else if tables.jobs().continues_after_gap(key)
         && !tables.jobs().is_being_stopped(id)
         && !tables.jobs.unreconciled.contains(&id)
         && tables.queues().counted_cores(id) > 0
     {
-        let nodes = tables.allocations().nodes_in_use(id).into_iter().map(|(node, _)| node).collect();
+        let nodes = match key.subtask.and_then(|subtask| tables.allocations().of_subtask(id, subtask)) {
+            Some(allocation) => allocation.holdings().map(|held| held.node).collect(),
+            None => tables.allocations().nodes_in_use(id).into_iter().map(|(node, _)| node).collect(),
+        };
         let cause = VictimCause::Move(MoveCause::GapEnd);
-        requests.push(Request::AddVictim { key: Target::whole(id), nodes, cause, grace_end: end });
+        requests.push(Request::AddVictim { key, nodes, cause, grace_end: end });
     }
     requests
 }
 
 pub(super) fn gap_text(tables: &Tables, id: JobId) -> Option<String> {
     let jobs = tables.jobs();
-    let (end, _) = gap_end_and_length(tables, id)?;
+    let tasks_in_gaps = tables.durable.tasks.runs_of(id).filter(|(_, run)| run.gap.is_some()).count();
+    if tasks_in_gaps > 0 {
+        return Some(format!("tasks that run in gaps (--time-min): {tasks_in_gaps}"));
+    }
+    let (end, _) = gap_end_and_length(tables, Target::whole(id))?;
     if jobs.is_being_stopped(id) {
         return None;
     }
-    let at_end = if jobs.continues_after_gap(id) {
+    let at_end = if jobs.continues_after_gap(Target::whole(id)) {
         "it saves before, and continues later"
     } else if jobs.is_rerun_forbidden(id) {
         "that is its time limit (--no-requeue)"
@@ -143,12 +210,16 @@ impl Cluster {
             let duration = DurationEstimate { limit_ns: Some(length_ns), ..eligibility.duration };
             self.tables.pass.eligibility = Some(JobEligibility { duration, ..eligibility });
             let reserved = self.tables.pass.backfill_reservations.len();
-            if self.schedule_job(now, id, scan_budget, out) == PlacementResult::Placed
-                && self.tables.jobs().is_job_running(id)
-            {
-                moves::record_move_note(&mut self.tables, id, MoveNote::GapTaken { length_ns }, out);
-                self.tables.set_time_limit_deadline(now, id);
-                self.tables.set_allocation_deadline(id);
+            let is_array = self.tables.jobs().has_task_allocations(id);
+            self.tables.pass.gap_end = Some(now + length_ns);
+            let result = self.schedule_job(now, id, scan_budget, out);
+            self.tables.pass.gap_end = None;
+            if result == PlacementResult::Placed && (is_array || self.tables.jobs().is_job_running(id)) {
+                if !is_array {
+                    moves::record_move_note(&mut self.tables, id, MoveNote::GapTaken { length_ns }, out);
+                    self.tables.set_time_limit_deadline(now, id);
+                    self.tables.set_allocation_deadline(id);
+                }
                 self.tables.pass.drop_backfill_reservations(id);
                 // Later jobs can use what it had reserved, and its gap has an end to watch.
                 self.tables.pass.is_due = true;

@@ -44,10 +44,6 @@ pub(crate) struct MovedJobs {
 }
 
 impl MovedJobs {
-    pub fn jobs_in_gaps(&self) -> Vec<JobId> {
-        self.in_gaps.iter().copied().collect()
-    }
-
     pub(super) fn index(&mut self, id: JobId, history: &MoveHistory) {
         if history.ahead.is_some() {
             self.ahead.insert(id);

@@ -38,7 +38,7 @@ impl MovingDrains {
     ) -> bool {
         match cause {
             MoveCause::Drain => self.confirm_move_off_node(tables, key, victim),
-            MoveCause::GapEnd => tables.jobs().continues_after_gap(key.job),
+            MoveCause::GapEnd => tables.jobs().continues_after_gap(key),
         }
     }
 

@@ -12,7 +12,7 @@ pub(crate) enum SaveEvidence {
     HasSaved,
 }
 
-/// What is known of a job or a subtask. A script saves if it does so itself, or if all its running steps do and
+/// What is known of a job or a subtask. A script or task saves if it does so itself, or if all its running steps do and
 /// would continue.
 pub(super) fn save_evidence(tables: &Tables, key: Target) -> SaveEvidence {
     let jobs = tables.jobs();
@@ -20,9 +20,7 @@ pub(super) fn save_evidence(tables: &Tables, key: Target) -> SaveEvidence {
     // The ranks of an MPI job save together, and the first of a node may answer for all.
     let own = if jobs.is_decoded_gang(key.job) { of_attempts.max() } else { of_attempts.min() };
     let own = own.unwrap_or(SaveEvidence::None);
-    if key.subtask.is_some() {
-        return own;
-    }
+
     let of_step = |step: JobId| {
         if jobs.continues_from_checkpoints(step) {
             save_evidence(tables, Target::whole(step))
@@ -30,7 +28,7 @@ pub(super) fn save_evidence(tables: &Tables, key: Target) -> SaveEvidence {
             SaveEvidence::None
         }
     };
-    let of_steps = tables.allocations().running_steps(key.job).into_iter().map(of_step).min();
+    let of_steps = tables.allocations().running_steps(key).into_iter().map(of_step).min();
     own.max(of_steps.unwrap_or(SaveEvidence::None))
 }
 

@@ -95,7 +95,7 @@ impl Admission<'_> {
         for rules in &self.tables.nodes.on_demand.providers {
             match rules.nodes_for_demand(&demand) {
                 Ok(_) => return Ok(()),
-                Err(reason) => reasons.push(reason),
+                Err(reason) => reasons.push(reason.to_string()),
             }
         }
         reasons.dedup();

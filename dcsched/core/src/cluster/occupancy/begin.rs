@@ -165,7 +165,10 @@ fn occupant_of_allocation(
     let Some(subtask) = target.subtask else {
         return Some((RunId::of_job(target.job), OccupiedPart::from_pool(pool, None)));
     };
-    let attempt = tables.jobs().decoded_job(target.job)?.durable().subtasks.get(subtask.index())?.attempt;
+    let state = tables.jobs().decoded_job(target.job)?.durable().subtasks.get(subtask.index())?;
+    // A granted attempt has no allocation yet, so this allocation belongs to the previous attempt.
+    let is_granted = state.phase == dc_job::job::SubtaskPhase::Granted;
+    let attempt = Attempt(state.attempt.0.saturating_sub(is_granted.into()));
     let occupant = tables.allocations().occupant_of(target.job, subtask);
     Some((occupant, OccupiedPart::from_pool(pool, Some((subtask, attempt)))))
 }

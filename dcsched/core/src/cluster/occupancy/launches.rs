@@ -171,7 +171,10 @@ impl Nodes<'_> {
 /// A job that was suspended during its prolog stays unlaunched.
 fn awaits_prolog(tables: &Tables, job: JobId, occupant: RunId, node: NodeId) -> bool {
     let jobs = tables.jobs();
-    if jobs.is_suspended(job) {
+    let subtask = occupant.task.and_then(|index| jobs.decoded_array(occupant.job)?.subtask(index));
+    let is_task_suspended =
+        matches!(subtask, Some(subtask) if jobs.task_suspended_since(occupant.job, subtask).is_some());
+    if jobs.is_suspended(job) || is_task_suspended {
         return true;
     }
     if job == occupant.job && (jobs.is_script(job) || jobs.is_decoded_gang(job)) {

@@ -3,7 +3,7 @@
 
 use super::table::OccupancyKey;
 use crate::cluster::occupancy::{begin, end};
-use crate::cluster::{Cluster, ClusterAction, NodeId, Tables};
+use crate::cluster::{Cluster, ClusterAction, NodeId, RunId, Tables};
 use dc_model::Tick;
 use dc_model::cluster::occupancy::OccupancyPhase;
 
@@ -46,8 +46,19 @@ fn end_outdated_occupancies(tables: &mut Tables, listed: &[OccupancyKey]) {
     }
 }
 
+/// The occupants whose prologs on a node have not ended, as far as the scheduler knows.
+fn occupants_before_prolog(tables: &Tables, node: NodeId) -> Vec<RunId> {
+    let mut occupants = Vec::new();
+    for (_, live) in tables.occupancies.on_node(node) {
+        if live.needs_prolog && live.phase == OccupancyPhase::Prolog {
+            occupants.push(live.occupant());
+        }
+    }
+    occupants
+}
+
 /// Begins or extends an occupancy for everything that jobs hold on a node.
-fn occupy_held_parts(tables: &mut Tables, node: NodeId) {
+fn occupy_held_parts(tables: &mut Tables, node: NodeId, before_prolog: &[RunId]) {
     for (occupant, part) in begin::occupants_of_node(tables, node) {
         let cpus = part.cpus(tables, node);
         // An occupancy of other CPUs is that of an earlier run.
@@ -62,18 +73,20 @@ fn occupy_held_parts(tables: &mut Tables, node: NodeId) {
         // The starter of an earlier run may still be there.
         let had_occupancy =
             tables.occupancies.on_node(node).any(|(_, live)| live.occupant().job == occupant.job);
-        begin::occupy(tables, occupant, node, part, !has_starter || had_occupancy);
+        let needs_prolog = !has_starter || had_occupancy || before_prolog.contains(&occupant);
+        begin::occupy(tables, occupant, node, part, needs_prolog);
     }
 }
 
 impl Cluster {
     /// Call it when all attempts of the node are accounted for, and before it gets work.
     pub(crate) fn match_occupancies(&mut self, now: Tick, node: NodeId, out: &mut Vec<ClusterAction>) {
+        let before_prolog = occupants_before_prolog(&self.tables, node);
         let mut occupants = self.tables.occupancies.finish_listing(node);
         let listed: Vec<OccupancyKey> = self.tables.occupancies.on_node(node).map(|(key, _)| key).collect();
         end_outdated_occupancies(&mut self.tables, &listed);
         if self.tables.occupancies.is_tracked(node) {
-            occupy_held_parts(&mut self.tables, node);
+            occupy_held_parts(&mut self.tables, node, &before_prolog);
         }
         for key in listed {
             keep_free_part(&mut self.tables, key);

@@ -5,7 +5,7 @@ mod plan;
 
 use crate::cluster::query::status::display_duration;
 use crate::cluster::request::Request;
-use crate::cluster::{Cluster, ClusterAction, Effects, JobId, NodeId, Tables};
+use crate::cluster::{Cluster, ClusterAction, Effects, JobId, NodeId, Refusal, Tables};
 use dc_model::Tick;
 use dc_model::cluster::control::{ControlRecord, PowerState};
 use dc_model::cluster::{ClusterRecord, NodeSize};
@@ -216,8 +216,13 @@ impl PowerSaving {
         self.awaited = planned;
     }
 
-    /// Checks that an operator can have a node started or stopped. An error is a one-line message.
-    pub(crate) fn check_power_order(&self, tables: &Tables, node: NodeId, is_on: bool) -> Result<(), String> {
+    /// Checks that an operator can have a node started or stopped.
+    pub(crate) fn check_power_order(
+        &self,
+        tables: &Tables,
+        node: NodeId,
+        is_on: bool,
+    ) -> Result<(), Refusal> {
         let control = &tables.durable.control;
         let state = control.power_of(node);
         let why = if self.provider_of(tables, node).is_none() {
@@ -231,7 +236,7 @@ impl PowerSaving {
         } else {
             return Ok(());
         };
-        Err(format!("{} {why}", tables.nodes().node_name(node)))
+        Err(format!("{} {why}", tables.nodes().node_name(node)).into())
     }
 
     pub(crate) fn on_power_order(&mut self, tables: &Tables, node: NodeId, is_on: bool) -> Vec<Request> {

@@ -1,6 +1,7 @@
 //! Which nodes the waiting jobs need. In the order of their priorities the jobs are placed, on paper, on what is free,
 //! then on the nodes that are being started, and then on those that are off.
 
+use crate::cluster::nearness::NameKey;
 use crate::cluster::power::PowerSaving;
 use crate::cluster::priority::limits::LimitedResource;
 use crate::cluster::priority::multifactor::{PriorityKey, PriorityWalk};
@@ -162,7 +163,7 @@ impl<'a> NodePlan<'a> {
                 PowerState::Stopping | PowerState::On => 2,
             };
             let tier = NodeTier::new(policy.node_weights.of(nodes.node_name(node)), size);
-            away.push((delay, tier, node, size));
+            away.push((delay, tier, NameKey::new(nodes.node_name(node)), node, size));
         }
         away.sort_unstable();
         for (.., node, size) in away {

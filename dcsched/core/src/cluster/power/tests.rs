@@ -119,10 +119,20 @@ fn operator_starts_and_stops_nodes_that_have_no_jobs() {
     world.step(order(false));
     world.pass_seconds(2, &[node]);
     assert_eq!(world.take_commands(), [(ProviderCommand::Stop, vec![2])]);
-    assert!(world.cluster.status().check_power_order(node, true).unwrap_err().contains("is being stopped"));
+    assert!(
+        world
+            .cluster
+            .status()
+            .check_power_order(node, true)
+            .unwrap_err()
+            .to_string()
+            .contains("is being stopped")
+    );
 
     let busy = world.boot("c1", 1);
     world.submit(1, &[1]);
     world.pass_seconds(2, &[busy]);
-    assert!(world.cluster.status().check_power_order(busy, false).unwrap_err().contains("has jobs"));
+    assert!(
+        world.cluster.status().check_power_order(busy, false).unwrap_err().to_string().contains("has jobs")
+    );
 }

@@ -202,7 +202,11 @@ impl PreemptionState {
         has_checkpoint: bool,
     ) {
         let outer = effects.jobs().allocation_of(job).unwrap_or(job);
-        for key in [Target::subtask(job, subtask), Target::whole(outer)] {
+        let mut keys = vec![Target::subtask(job, subtask), Target::whole(outer)];
+        if let Some((array, Some(task))) = effects.jobs().script_of(job, None) {
+            keys.push(Target::subtask(array, task));
+        }
+        for key in keys {
             let Some(victim) = self.victims.get_mut(&key) else { continue };
             if victim.unanswered.get(&(job, subtask)) == Some(&attempt) {
                 victim.unanswered.remove(&(job, subtask));

@@ -111,7 +111,7 @@ fn possible_preemption_text(tables: &Tables, id: JobId) -> Option<String> {
         return None;
     }
     let jobs = tables.jobs();
-    let steps = tables.allocations().running_steps(id);
+    let steps = tables.allocations().running_steps(Target::whole(id));
     let is_asking =
         |id: &JobId| unsaved_work::checkpoint_progress(tables, Target::whole(*id)).polls_for_checkpoints;
     let saves = if jobs.is_rerun_forbidden(id) {

@@ -31,6 +31,11 @@ impl AttemptStopNotes {
         self.cancelled.insert(subtask, attempt);
     }
 
+    pub fn forget(&mut self, subtask: SubtaskId) {
+        self.known.remove(&subtask);
+        self.cancelled.remove(&subtask);
+    }
+
     pub fn is_stop_known(&self, subtask: SubtaskId, attempt: Attempt) -> bool {
         self.known.get(&subtask) == Some(&attempt)
     }

@@ -42,19 +42,22 @@ impl Jobs<'_> {
 }
 
 impl Allocations<'_> {
-    /// The running attempts of a preemption victim, with their jobs.
-    pub(crate) fn victim_attempts(self, Target { job: id, subtask }: Target) -> Vec<(JobId, RunningAttempt)> {
+    /// The running attempts of a preemption victim, with their jobs. Its own come first.
+    pub(crate) fn victim_attempts(self, key: Target) -> Vec<(JobId, RunningAttempt)> {
         let jobs = self.tables.jobs();
         let mut attempts = Vec::new();
-        if let Some(subtask) = subtask {
-            if let Some(job) = jobs.decoded_job(id)
-                && let Some(running) = job.running(subtask)
-            {
-                attempts.push((id, running.clone()));
+        let mut whole_jobs = Vec::new();
+        match key.subtask {
+            Some(subtask) => {
+                let Some(running) = jobs.decoded_job(key.job).and_then(|job| job.running(subtask)) else {
+                    return attempts;
+                };
+                attempts.push((key.job, running.clone()));
             }
-            return attempts;
+            None => whole_jobs.push(key.job),
         }
-        for member in std::iter::once(id).chain(self.inner_jobs(id)) {
+        whole_jobs.extend(self.jobs_inside(key));
+        for member in whole_jobs {
             let Some(job) = jobs.decoded_job(member) else { continue };
             for running in job.attempts_launched_in(|_| true) {
                 attempts.push((member, running));

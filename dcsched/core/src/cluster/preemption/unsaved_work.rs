@@ -72,8 +72,8 @@ impl Jobs<'_> {
 
 impl Allocations<'_> {
     /// The steps of a script that have cores.
-    pub(crate) fn running_steps(self, id: JobId) -> Vec<JobId> {
-        self.inner_jobs(id).filter(|step| self.tables.jobs().has_node_shares(*step)).collect()
+    pub(crate) fn running_steps(self, key: Target) -> Vec<JobId> {
+        self.jobs_inside(key).into_iter().filter(|step| self.tables.jobs().has_node_shares(*step)).collect()
     }
 }
 
@@ -132,7 +132,7 @@ pub(crate) fn checkpoint_progress(
 pub(super) fn unsaved_core_ms(tables: &Tables, key: Target, grace_ns: u64) -> u64 {
     let id = key.job;
     let Some(live) = tables.jobs.live.get(&id) else { return 0 };
-    let steps = tables.allocations().running_steps(id);
+    let steps = tables.allocations().running_steps(key);
     if !steps.is_empty() && steps.iter().all(|step| tables.jobs().continues_from_checkpoints(*step)) {
         return total_unsaved_core_ms(tables, steps.into_iter().map(Target::whole), grace_ns);
     }

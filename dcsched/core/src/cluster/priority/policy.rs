@@ -2,7 +2,7 @@
 //! sees only numbers and points on its own time axis.
 
 use crate::cluster::{
-    BudgetPeriodStart, NodeFeatures, OperatorReservation, QosPolicy, ShapeRules, SiteLicense,
+    BudgetPeriodStart, NodeFeatures, OperatorReservation, QosPolicy, ShapeRules, SiteLicense, SiteSwitch,
 };
 use dc_model::Tick;
 use dc_model::cluster::control::QueueState;
@@ -25,6 +25,10 @@ pub struct SchedulingPolicy {
     pub operator_reservations: Vec<OperatorReservation>,
     pub features: NodeFeatures,
     pub node_weights: NodeWeights,
+    /// The site's network. Parents come before their children.
+    pub switches: Vec<SiteSwitch>,
+    /// The longest that a job waits for its `--switches`.
+    pub switch_wait_max_s: u32,
     /// Whether a CPU of a script's request is a hardware thread, instead of a core.
     pub counts_threads: bool,
     /// How many cores one GPU counts as in fair share, in a queue without a price for GPUs.
@@ -54,6 +58,8 @@ impl Default for SchedulingPolicy {
             operator_reservations: Vec::new(),
             features: NodeFeatures::default(),
             node_weights: NodeWeights::default(),
+            switches: Vec::new(),
+            switch_wait_max_s: 300,
             counts_threads: false,
             cores_per_gpu: 8,
             user_limits: JobLimits::default(),

@@ -114,8 +114,15 @@ impl<'a> Queues<'a> {
         }
     }
 
-    /// The duration of a job's longest subtask.
+    /// The duration of a job's longest waiting subtask.
     pub(crate) fn subtask_duration(self, id: JobId) -> DurationEstimate {
+        let mut length = self.common_subtask_duration(id);
+        length.limit_ns = self.tables.jobs().longest_task_limit_ns(id, length.limit_ns, false);
+        length
+    }
+
+    /// The duration of a job's longest subtask, without the time limits that tasks have for themselves.
+    fn common_subtask_duration(self, id: JobId) -> DurationEstimate {
         let mut length = DurationEstimate::default();
         if let Some(entry) = self.tables.durable.jobs.get(&id) {
             let scheduling = &entry.resource_request.scheduling;
@@ -178,7 +185,10 @@ impl<'a> Queues<'a> {
                 && let Some(live) = self.tables.jobs.require_live(id)
                 && let Some(share) = live.node_shares.get(number)
             {
-                let length = task_length.get_or_insert_with(|| self.subtask_duration(id));
+                let mut length = *task_length.get_or_insert_with(|| self.common_subtask_duration(id));
+                if let Some(Target { subtask: Some(subtask), .. }) = allocation.target() {
+                    length.limit_ns = self.tables.jobs().task_limit_ns(id, subtask, length.limit_ns);
+                }
                 length.expected_end(share.last_launch.unwrap_or(now), now)
             } else {
                 now + 1
@@ -197,7 +207,9 @@ impl<'a> Queues<'a> {
         let Some(entry) = self.tables.durable.jobs.get(&id) else { return };
         let is_exclusive = entry.resource_request.nodes.exclusive;
         let subtask_length = if can_yield_cores(live, &entry.resource_request) {
-            Some(self.subtask_duration(id))
+            let mut length = self.common_subtask_duration(id);
+            length.limit_ns = self.tables.jobs().longest_task_limit_ns(id, length.limit_ns, true);
+            Some(length)
         } else {
             None
         };

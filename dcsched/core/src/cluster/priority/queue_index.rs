@@ -11,6 +11,7 @@ use super::multifactor::{AGING_JOBS_MAX, PriorityKey};
 use super::policy::{JobLimits, SECOND_NS, SchedulingPolicy, SiteCalendar};
 use super::queue_size::QueueSize;
 use crate::cluster::control::queues;
+use crate::cluster::nearness::NodeMap;
 use crate::cluster::request::Request;
 use crate::cluster::scheduling::licenses::LicenseUsage;
 use crate::cluster::{ClusterAction, JobId, Tables};
@@ -18,6 +19,7 @@ use dc_model::Tick;
 use dc_model::cluster::{BudgetUsage, ResourceRequest};
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
 
 /// Once this many jobs have got no cores in a scheduling pass, the pass leaves each subqueue at its first job that gets
 /// none.
@@ -123,6 +125,8 @@ pub(crate) struct QueueIndex {
     preemption_tiers: Vec<u8>,
     /// Cached size of each queue; cleared when nodes change.
     pub queue_sizes: OnceCell<Vec<QueueSize>>,
+    /// Dropped when a node becomes known or is forgotten.
+    pub node_map: OnceCell<Arc<NodeMap>>,
     pub jobs: BTreeMap<JobId, IndexedJob>,
     pub subqueues: Vec<Subqueue>,
     /// The further subqueues of multi-queue jobs that have not started yet.

@@ -192,7 +192,10 @@ fn node_wait_text(tables: &Tables, id: JobId, live: &LiveJob, resource_request: 
     if let Some(demand) = tables.placement().shape_demand(id)
         && !tables.allocations().is_inside_allocation(id)
     {
-        let shortage = shape_shortage_text(tables, &demand, &eligible);
+        let mut shortage = shape_shortage_text(tables, &demand, &eligible);
+        if let Some(rule) = &demand.nearness {
+            shortage += &rule.wait_text(tables.queue_index.now);
+        }
         return format!("waits for {shortage}{}", turn_suffix(tables, id));
     }
     let shortage = tables.placement().gres_shortage_text(id, &eligible);

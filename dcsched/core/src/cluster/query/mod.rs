@@ -18,6 +18,7 @@ use super::preemption::claims::PreemptionState;
 use super::{
     Admission, Allocations, Cluster, JobId, Jobs, NodeId, Nodes, Placement, Queues, SiteRules, Tables,
 };
+use crate::cluster::Refusal;
 use dc_model::Tick;
 
 /// Why jobs wait and what happens to nodes, as far as that takes the components' state too.
@@ -44,8 +45,8 @@ impl Status<'_> {
         self.moves.drain_outcomes(self.tables, nodes)
     }
 
-    /// Checks that an operator can have a node started or stopped. An error is a one-line message.
-    pub fn check_power_order(self, node: NodeId, is_on: bool) -> Result<(), String> {
+    /// Checks that an operator can have a node started or stopped.
+    pub fn check_power_order(self, node: NodeId, is_on: bool) -> Result<(), Refusal> {
         self.power.check_power_order(self.tables, node, is_on)
     }
 }

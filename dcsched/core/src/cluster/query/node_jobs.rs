@@ -66,7 +66,15 @@ fn ranks_on_node(tables: &Tables, view: &JobView<'_>, node: NodeId) -> Option<Jo
     if cpus.is_empty() {
         return None;
     }
-    Some(JobOnNode { id: view.id, uid: view.uid(), cpus, gpus, mem_bytes, ..JobOnNode::default() })
+    Some(JobOnNode {
+        id: view.id,
+        number: view.id,
+        uid: view.uid(),
+        cpus,
+        gpus,
+        mem_bytes,
+        ..JobOnNode::default()
+    })
 }
 
 /// A script's allocation, or the tasks of an array.
@@ -86,6 +94,7 @@ fn scripts_on_node(tables: &Tables, view: &JobView<'_>, node: NodeId) -> Vec<Job
             gpus: gpu_indices(devices),
             mem_bytes: 0,
             script_memory,
+            number: view.number_of(tables.jobs().decoded_array(id), task),
         }
     };
 

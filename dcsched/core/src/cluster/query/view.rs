@@ -71,7 +71,7 @@ impl<'a> JobView<'a> {
 
     #[must_use]
     pub fn interruption(&self, subtask: SubtaskId) -> Option<ScriptInterruption> {
-        self.entry.incidents().interruptions.get(&subtask).copied()
+        self.entry.incidents().interruptions.get(subtask)
     }
 
     /// The node whose loss interrupted this attempt of a script, by taking tasks of one of its srun steps with it.
@@ -111,10 +111,19 @@ impl<'a> JobView<'a> {
         &self.entry.incidents().steps
     }
 
+    /// How many runs of a script or task came before the one that runs or waits.
+    #[must_use]
+    pub fn run_count_before(&self, subtask: SubtaskId) -> u32 {
+        match self.interruption(subtask) {
+            Some(interruption) => interruption.reruns.saturating_add(interruption.attempt.is_some().into()),
+            None => 0,
+        }
+    }
+
     /// How often a script, or any task of an array, was launched again after an interruption.
     #[must_use]
     pub fn rerun_count(&self) -> u64 {
-        self.entry.incidents().interruptions.values().map(|interruption| u64::from(interruption.reruns)).sum()
+        self.entry.incidents().interruptions.rerun_count()
     }
 
     /// The job's end state, given its exit status.

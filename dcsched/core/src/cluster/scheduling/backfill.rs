@@ -181,13 +181,13 @@ impl Placement<'_> {
         let now = self.tables.queue_index.now;
         let is_overdue = eligibility.priority_key.is_overdue();
         candidates.sort_by_cached_key(|candidate| {
-            let BackfillCandidate { node, tier, free_cores, was_reserved, .. } = *candidate;
+            let BackfillCandidate { node, name, tier, free_cores, was_reserved, .. } = *candidate;
             let idles_cores = match &backfill_request.shape {
                 Some(demand) => is_overdue || !candidate.has_room_after_any_end(demand),
                 None => true,
             };
             let is_blocked = self.tables.rules().maintenance_blocks_until(eligibility, node, now).is_some();
-            (is_blocked, tier, !was_reserved, idles_cores, Reverse(free_cores), node)
+            (is_blocked, tier, !was_reserved, idles_cores, Reverse(free_cores), name, node)
         });
     }
 
@@ -212,6 +212,7 @@ impl Placement<'_> {
         loop {
             let ends = candidates.iter().flat_map(BackfillCandidate::ends);
             let mut times: Vec<Tick> = ends.chain([self.tables.queue_index.now]).collect();
+            times.extend(backfill_request.shape.as_ref().and_then(ShapeDemand::switch_wait_end));
             times.sort_unstable();
             times.dedup();
             let first = times.get(early_partition_point(&times, |at| {
@@ -248,6 +249,9 @@ pub(super) fn reserve_for_backfill(
 /// Like [`reserve_for_backfill`], for the fewest nodes that a script can start on.
 pub(crate) fn reserve_shape_for_backfill(tables: &mut Tables, id: JobId, mut demand: ShapeDemand) {
     let Some(request) = tables.jobs().node_request_of(id).cloned() else { return };
+    if let Some(end) = demand.switch_wait_end() {
+        tables.pass.schedule_pass_at(end);
+    }
     demand.request.prefers_most_nodes = false;
     reserve_nodes(tables, id, &request, WholeJobRequest::for_shape(&demand), Some(demand));
 }

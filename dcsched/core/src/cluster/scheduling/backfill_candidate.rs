@@ -2,6 +2,7 @@
 //! memory, so devices are counted only on demand.
 
 use super::free_nodes::NodeTier;
+use crate::cluster::nearness::NameKey;
 use crate::cluster::shape::{NodeOffer, ShapeDemand};
 use crate::cluster::state::resource_amount::ResourceAmount;
 use crate::cluster::{LiveNode, NodeId, Tables};
@@ -17,6 +18,7 @@ pub(super) struct BackfillCandidate<'a> {
     tables: &'a Tables,
     pool: &'a NodeCorePool,
     pub node: NodeId,
+    pub name: NameKey,
     pub tier: NodeTier,
     pub cores: u32,
     pub free_cores: u32,
@@ -49,6 +51,7 @@ impl<'a> BackfillCandidate<'a> {
             tables,
             pool,
             node,
+            name: live.name_key,
             tier: live.tier,
             cores: pool.core_count(),
             free_cores: pool.free_count(),

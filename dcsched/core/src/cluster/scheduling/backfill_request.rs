@@ -3,7 +3,7 @@
 use super::backfill::WholeJobRequest;
 use super::backfill_candidate::{BackfillCandidate, capacity_of};
 use super::releases::ExpectedReleases;
-use crate::cluster::shape::{NodeOffer, ShapeDemand, ShapeLimits, choose_shape};
+use crate::cluster::shape::{ShapeDemand, ShapeLimits, choose_shape};
 use crate::cluster::state::resource_amount::ResourceAmount;
 use crate::cluster::{JobId, NodeId, Placement};
 use dc_job::node_pool::NodeCorePool;
@@ -26,17 +26,13 @@ fn fit_shape_at<'a>(
     candidates: &'a [BackfillCandidate<'a>],
     at: Tick,
 ) -> Option<Vec<(&'a BackfillCandidate<'a>, ResourceAmount)>> {
-    // The offers are numbered by their candidates' positions, not by their nodes.
-    let mut offers = Vec::new();
-    for (index, candidate) in (0..).zip(candidates) {
-        if let Some(offer) = candidate.useful_offer_at(demand, at) {
-            offers.push(NodeOffer { node: index, ..offer });
-        }
-    }
-    let shape = choose_shape(demand, &offers, ShapeLimits::NONE)?;
+    let offers: Vec<_> =
+        candidates.iter().filter_map(|candidate| candidate.useful_offer_at(demand, at)).collect();
+    let shape = choose_shape(&demand.as_of(at), &offers, ShapeLimits::NONE)?;
     let mut slots = Vec::with_capacity(shape.len());
+    let mut later = candidates.iter();
     for part in shape {
-        let candidate = &candidates[part.node as usize];
+        let candidate = later.find(|candidate| candidate.node == part.node)?;
         let amount = if demand.request.is_exclusive {
             candidate.capacity()
         } else {
@@ -151,6 +147,8 @@ impl<'a> Placement<'a> {
         if nodes.len() < backfill_request.whole.nodes_min {
             return Vec::new();
         }
+        // Among equally good nodes, neighbours are reserved.
+        nodes.sort_by_key(|(_, live)| live.name_key);
         let previous = tables.pass.previous_backfill_of(id);
         let mut candidates = Vec::with_capacity(nodes.len());
         for (node, live) in nodes {

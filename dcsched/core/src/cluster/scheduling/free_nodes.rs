@@ -1,6 +1,7 @@
 //! Nodes with free cores, in the order in which they are offered. The order is kept as cores change, so that
 //! giving one core does not sort a thousand nodes.
 
+use crate::cluster::nearness::NameKey;
 use crate::cluster::priority::held_resources::count_gpus;
 use crate::cluster::{JobId, NodeId, Placement, Tables};
 use dc_job::job::CoreDemand;
@@ -37,13 +38,14 @@ impl NodeTier {
 }
 
 /// A node with free cores. The order is that in which subtasks get them: by tier, then the emptiest, then the fastest,
-/// then the first of a host file.
+/// then the first of a host file, then by name.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) struct FreeNode {
     pub tier: NodeTier,
     free: Reverse<u32>,
     speed: Reverse<u32>,
     position: u32,
+    name: NameKey,
     pub node: NodeId,
 }
 
@@ -232,6 +234,7 @@ impl Placement<'_> {
                     free: Reverse(free),
                     speed,
                     position: 0,
+                    name: live.name_key,
                     node,
                 });
             }
@@ -257,7 +260,14 @@ impl Tables {
         let mut key = None;
         if is_usable && free > 0 {
             let speed = Reverse(node.effective_speed_permille());
-            key = Some(FreeNode { tier: node.tier, free: Reverse(free), speed, position, node: id });
+            key = Some(FreeNode {
+                tier: node.tier,
+                free: Reverse(free),
+                speed,
+                position,
+                name: node.name_key,
+                node: id,
+            });
         }
         // A change of the measured speed alone takes effect with the next change of free cores.
         if node.free_node_key.map(FreeNode::group) == key.map(FreeNode::group) {
@@ -271,7 +281,7 @@ impl Tables {
         }
     }
 
-    /// Sets a node's tier from its size and the site's weights.
+    /// Sets a node's tier from its size and the site's weights, and its place in the tier from its name.
     pub(crate) fn update_node_tier(&mut self, id: NodeId) {
         let weight = self.queue_index.policy.node_weights.of(self.nodes().node_name(id));
         let mut tier = match self.nodes().node_size(id) {
@@ -279,8 +289,10 @@ impl Tables {
             None => NodeTier::default(),
         };
         tier.awaits_reboot = self.durable.control.reboots.contains_key(&id);
+        let name_key = NameKey::new(self.nodes().node_name(id));
         if let Some(node) = self.nodes.live.get_mut(&id) {
             node.tier = tier;
+            node.name_key = name_key;
         }
         self.update_free_node(id);
     }

@@ -5,6 +5,7 @@ use super::backfill::WholeJobRequest;
 use super::free_nodes::NodeOfferMode;
 use super::placement::PlacementResult;
 use super::{backfill, gres, placement};
+use crate::cluster::nearness::NodeRoom;
 use crate::cluster::query::wording::count;
 use crate::cluster::request::Request;
 use crate::cluster::shape::or_unlimited;
@@ -13,6 +14,7 @@ use dc_job::auto_cores::max_ranks_on_node;
 use dc_job::job::{CoreDemand, GangShape, Job, JobEvent, JobSpec, min_gang_shape};
 use dc_model::Tick;
 use dc_model::cluster::NodeRequest;
+use std::cmp::Reverse;
 
 /// Refuses a gang whose ranks can never fit on the nodes at once: it would wait for ever and reserve nodes meanwhile.
 /// `sizes` holds the cores and memory of each node; `scope_text` names the nodes in the error.
@@ -226,6 +228,41 @@ impl Placement<'_> {
         slots
     }
 
+    /// Moves a gang's `slots` to nodes that are nearer each other. Nodes of a host file or a script keep their order.
+    fn nearer_slots(
+        self,
+        id: JobId,
+        request: &NodeRequest,
+        ranks: &GangShape,
+        slots: &[(NodeId, u32, u32)],
+    ) -> Option<Vec<(NodeId, u32, u32)>> {
+        if self.has_ordered_nodes(id) || self.tables.jobs().allocation_of(id).is_some() {
+            return None;
+        }
+        let nodes_of =
+            |slots: &[(NodeId, u32, u32)]| slots.iter().map(|(node, ..)| *node).collect::<Vec<_>>();
+        let piece = ranks.min_cores_per_rank().max(1);
+        let one = CoreDemand { cores: piece.into(), piece, piece_mem_bytes: ranks.mem_bytes };
+        let room_of = |node| {
+            let fitting = self.available_cores(id, request, node, one) / piece;
+            if fitting == 0 || !self.can_use_node(id, request, node) {
+                return None;
+            }
+            Some(NodeRoom { node, amounts: [fitting.into(), 0], is_required: false })
+        };
+        let slots_on = |nodes: &[NodeId]| {
+            let mut nodes = nodes.to_vec();
+            nodes.sort_by_cached_key(|node| {
+                let live = self.tables.nodes.require_live(*node)?;
+                Some((live.tier, Reverse(live.cores.free_count())))
+            });
+            let slots = self.fill_nodes(id, request, ranks.clone(), nodes);
+            if placed_ranks(&slots) == ranks.rank_count() { Some(slots) } else { None }
+        };
+        let select = |nodes: &[NodeId]| Some(nodes_of(&slots_on(nodes)?));
+        slots_on(&self.nearer_nodes(&nodes_of(slots), [ranks.rank_count().into(), 0], room_of, select)?)
+    }
+
     /// The node that takes a whole gang, unless the gang's ranks belong on several. `spread` is its shape if it may
     /// span nodes.
     fn single_node_for_gang(
@@ -310,10 +347,15 @@ pub(super) fn place_gang(
         backfill::reserve_for_backfill(tables, id, request, WholeJobRequest::for_pieces(1, request, demand));
         return (PlacementResult::NeedsReservation, None);
     };
-    let slots = tables.placement().distribute_or_shrink(id, request, &mut spread, scan_budget);
+    let mut slots = tables.placement().distribute_or_shrink(id, request, &mut spread, scan_budget);
     if slots.is_empty() {
         reserve_for_fewest_ranks(tables, id, request, spread);
         return (PlacementResult::NeedsReservation, None);
+    }
+    if layout.is_none()
+        && let Some(nearer) = tables.placement().nearer_slots(id, request, &spread, &slots)
+    {
+        slots = nearer;
     }
     let mut events = Vec::new();
     for (at, (node, ranks, cores)) in slots.into_iter().enumerate() {

@@ -49,6 +49,9 @@ impl Placement<'_> {
             {
                 return false;
             }
+            if tables.pass.excluded_nodes.contains(&node) {
+                return false;
+            }
             let Some(node_record) = tables.durable.nodes.get(&node) else { return false };
             if !request.allows_node(&node_record.name) || !tables.rules().is_node_in_job_queue(id, node) {
                 return false;

@@ -4,8 +4,10 @@
 use super::eligibility::{BlockedScope, JobEligibility};
 use super::placement::PlacementResult;
 use super::{eligibility, licenses};
+use crate::cluster::allocations::replacement;
 use crate::cluster::jobs::{array_lanes, early_gather, step};
 use crate::cluster::moves::{ahead, gaps};
+use crate::cluster::preemption::claims::VictimStage;
 use crate::cluster::preemption::preemptor::PreemptionScope;
 use crate::cluster::preemption::{claims, victims};
 use crate::cluster::priority::limits::LimitedResource;
@@ -134,8 +136,13 @@ impl Cluster {
     }
 
     fn move_jobs_at_gap_ends(&mut self, now: Tick, out: &mut Vec<ClusterAction>) {
-        for id in self.tables.jobs.moved.jobs_in_gaps() {
-            let requests = gaps::check_gap_end(&mut self.tables, now, id, out);
+        for key in gaps::work_in_gaps(&self.tables) {
+            // A task that is being stopped already is skipped. Only its entry among the victims shows that.
+            if matches!(self.preemption.victims().get(&key), Some(victim) if key.subtask.is_some() && victim.stage != VictimStage::Checkpointing)
+            {
+                continue;
+            }
+            let requests = gaps::check_gap_end(&mut self.tables, now, key, out);
             self.perform(now, requests, out);
         }
     }
@@ -291,7 +298,7 @@ impl Cluster {
         }
     }
 
-    /// Offers free nodes to running scripts that have lost some, before waiting jobs reserve them. Such a job may wait
+    /// Offers free nodes to running scripts and tasks that have lost some, before waiting jobs reserve them. Such a job may wait
     /// for the end of the script, whose step waits for the node.
     fn schedule_replacement_nodes(&mut self, now: Tick, out: &mut Vec<ClusterAction>) {
         let incomplete: Vec<JobId> = self.tables.queue_index.incomplete_allocations.iter().copied().collect();
@@ -305,6 +312,15 @@ impl Cluster {
                 _ = self.schedule_if_eligible(now, priority_key, &mut BTreeSet::new(), &mut scan_budget, out);
                 // The script makes backfill reservations only in its regular turn.
                 self.tables.pass.drop_backfill_reservations(id);
+            }
+        }
+        for array in replacement::arrays_with_lost_nodes(&mut self.tables) {
+            if let Some(priority_key) = self.tables.queues().priority_key(array)
+                && set_eligibility(&mut self.tables, priority_key, &mut BTreeSet::new()).is_ok()
+            {
+                replacement::replace_lost_nodes(&mut self.tables, array, out);
+                self.tables.pass.eligibility = None;
+                self.tables.update_queue_index(out);
             }
         }
     }

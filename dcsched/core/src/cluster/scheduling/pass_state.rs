@@ -19,6 +19,10 @@ pub(crate) struct PassState {
     pub eligibility: Option<JobEligibility>,
     /// The job being scheduled, and the term of its `[a|b]` constraint that is being tried.
     pub constraint_choice: Option<(JobId, usize)>,
+    /// When the gap ends that is being tried for the job being scheduled.
+    pub gap_end: Option<Tick>,
+    /// The nodes of the task for which a replacement node is being chosen.
+    pub excluded_nodes: Vec<NodeId>,
     /// Sets of nodes in which the latest pass found no free core.
     pub exhausted_node_sets: Vec<ExhaustedNodeSet>,
     pub backfill_reservations: Vec<BackfillReservation>,

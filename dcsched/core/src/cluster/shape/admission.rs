@@ -2,6 +2,7 @@
 
 use super::need::or_unlimited;
 use super::{NodeOffer, NodeShape, ShapeDemand, ShapeLimits, choose_shape};
+use crate::cluster::nearness::NearnessRule;
 use crate::cluster::query::wording::{count, there_are};
 use crate::cluster::{Admission, AllowList, JobId, NodeId, Nodes};
 use dc_model::GresCounts;
@@ -178,6 +179,7 @@ impl Admission<'_> {
             && nodes.except.is_empty()
             && shape.required_nodes.is_empty()
             && !shape.binds_cores_to_gpus
+            && demand.nearness.is_none()
             && asked.constraint.is_empty()
             && asked.reservation.is_empty();
         let mut offers = Vec::new();
@@ -241,13 +243,18 @@ impl Admission<'_> {
     ) -> Result<Option<Vec<NodeShape>>, String> {
         let asked = request.policy();
         let policy = &self.tables.queue_index.policy.queues[queue];
+        let demand = &*demand.without_nearness();
         let mut fewest = demand.clone();
         fewest.request.prefers_most_nodes = false;
         let mut is_open = false;
+        let mut fits_with_gaps = false;
         for choice in 0..asked.constraint.alternative_count() {
             let idle = self.idle_offers(request, demand, queue, choice, true);
             if let Some(shape) = choose_shape(&fewest, &idle.offers, ShapeLimits::NONE) {
-                return Ok(Some(shape));
+                if shape.len() == 1 || self.may_be_contiguous(request, &fewest, queue, choice) {
+                    return Ok(Some(shape));
+                }
+                fits_with_gaps = true;
             }
             is_open |= idle.is_open;
         }
@@ -261,8 +268,31 @@ impl Admission<'_> {
             (true, true) if policy.nodes == AllowList::All => "",
             (true, true) => " of its queue",
         };
+        if fits_with_gaps {
+            return Err(format!(
+                "{}: no consecutive nodes{scope} have room for that: leave out --contiguous, or ask for less",
+                demand.describe()
+            ));
+        }
         let offers = self.idle_offers(request, demand, queue, 0, false).offers;
         Err(demand.refusal(&offers, scope))
+    }
+
+    /// False only for a job with `--contiguous` that fits on no consecutive nodes, and that no further node may serve.
+    fn may_be_contiguous(
+        self,
+        request: &ResourceRequest,
+        demand: &ShapeDemand,
+        queue: usize,
+        choice: usize,
+    ) -> bool {
+        if !request.nearness.is_contiguous || !self.tables.rules().on_demand_node_sizes(queue).is_empty() {
+            return true;
+        }
+        let mut contiguous = demand.clone();
+        contiguous.nearness = Some(NearnessRule::contiguous(self.tables));
+        let idle = self.idle_offers(request, &contiguous, queue, choice, false);
+        idle.is_open || choose_shape(&contiguous, &idle.offers, ShapeLimits::NONE).is_some()
     }
 
     /// Why a job waits, if it lacks nothing but a higher `memory_max` or `nodes_max`, which was lowered after its submission.
@@ -276,6 +306,7 @@ impl Admission<'_> {
         let Some(demand) = self.tables.placement().shape_demand(id) else {
             return self.check_array_memory(id, queue).err().map(|text| ("MaxMemPerLimit", text));
         };
+        let demand = demand.without_nearness();
         let request = &self.tables.durable.jobs.get(&id)?.resource_request;
         let offers = self.idle_offers(request, &demand, queue, 0, true).offers;
         let fits = choose_shape(&demand, &offers, ShapeLimits::NONE).is_some();
@@ -314,6 +345,10 @@ impl Admission<'_> {
     /// Completes a submitted request by the site's rules. For an array whose tasks need the same of any one node,
     /// returns what each needs: they run as plain subtasks. Any other array gets an allocation for each task.
     pub fn complete_shape(self, uid: u32, request: &mut ResourceRequest) -> Option<ArrayTaskNeed> {
+        if request.nearness.switches_max > 0 {
+            let wait_s = self.tables.queue_index.policy.switch_wait_s(request.nearness);
+            request.nearness.switch_wait_s = Some(wait_s);
+        }
         let is_array = request.own_allocation.is_none();
         let has_one_queue = request.policy().queues.is_empty();
         let shape = Arc::make_mut(request.shape.as_mut()?);
@@ -327,6 +362,8 @@ impl Admission<'_> {
         let needs_allocation = shape.has_gres();
         // Tasks that are plain subtasks keep the memory that they were submitted with.
         let needs_allocation = needs_allocation || shape.retry_mem_permille > 0;
+        // A task can take a gap (`--time-min`) only if it has an allocation of its own.
+        let needs_allocation = needs_allocation || request.time_min_ns.is_some();
         if !is_array || !has_one_queue || may_span_nodes || needs_allocation {
             return None;
         }

@@ -2,6 +2,7 @@
 
 use super::need::{NodeCapacity, NodeOffer, ShapeDemand, or_unlimited};
 use crate::cluster::NodeId;
+use crate::cluster::nearness::{NearnessRule, NodeNeed, NodeRoom};
 use dc_model::GresCounts;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -52,7 +53,7 @@ struct Candidate<'a> {
 /// Tasks and GPUs: those that a job needs in all, or those that some nodes have room for.
 type Totals = [i64; 2];
 
-/// The positions in [`Totals`].
+/// [`Totals`] is an array, and these constants name its elements.
 const TASKS: usize = 0;
 const GPUS: usize = 1;
 
@@ -68,7 +69,7 @@ impl Candidate<'_> {
 
 /// Chooses a shape on the offered nodes, which are in the order of preference, and so of their tiers. The job stays in
 /// the lowest tiers that are enough, and takes as few nodes as it can there, unless it prefers many. Earlier
-/// offers get more tasks. `None` if the offers are not enough.
+/// offers get more tasks, and the shape has their order. `None` if the offers are not enough.
 pub(crate) fn choose_shape(
     demand: &ShapeDemand,
     offers: &[NodeOffer],
@@ -106,7 +107,12 @@ pub(crate) fn choose_shape(
             let within = candidates
                 .iter()
                 .filter(|candidate| candidate.offer.tier <= *tier || candidate.is_required());
-            if let Some(nodes) = select_nodes(within.copied().collect(), least, nodes_max, wanted)
+            let within = within.copied().collect();
+            let selected = match &demand.nearness {
+                Some(rule) => select_near_nodes(rule, within, least, nodes_max, wanted),
+                None => select_nodes(within, least, nodes_max, wanted),
+            };
+            if let Some(nodes) = selected
                 && let Some(shape) = divide(demand, &nodes)
                 && limits.allows(&shape)
             {
@@ -127,6 +133,26 @@ pub(crate) fn choose_shape(
         next = best.len().midpoint(most + 1).max(best.len() + 1);
     }
     Some(best)
+}
+
+/// Like [`select_nodes`], within a job's `--contiguous` and `--switches`.
+fn select_near_nodes<'a>(
+    rule: &NearnessRule,
+    mut all: Vec<Candidate<'a>>,
+    least: usize,
+    most: usize,
+    wanted: Totals,
+) -> Option<Vec<Candidate<'a>>> {
+    let room_of = |candidate: &Candidate<'_>| NodeRoom {
+        node: candidate.offer.node,
+        amounts: candidate.room().map(i64::unsigned_abs),
+        is_required: candidate.is_required(),
+    };
+    let rooms: Vec<_> = all.iter().map(room_of).collect();
+    let need = NodeNeed { nodes_min: least, nodes_max: most, amounts: wanted.map(i64::unsigned_abs) };
+    let (nodes, least) = rule.narrow(&rooms, &need)?;
+    all.retain(|candidate| nodes.contains(&candidate.offer.node));
+    select_nodes(all, least, most, wanted)
 }
 
 /// Selects the fewest candidates, from `least` to `most`, that have room for `wanted`. Among equally many the

@@ -4,6 +4,7 @@
 
 pub(super) mod admission;
 mod choose;
+mod near;
 mod need;
 pub(super) mod start;
 

@@ -1,11 +1,13 @@
 //! What a number of tasks and GPUs needs on one node, and how many of them a node has room for.
 
 use crate::cluster::NodeId;
+use crate::cluster::nearness::NearnessRule;
 use crate::cluster::priority::held_resources::count_gpus;
 use crate::cluster::scheduling::free_nodes::NodeTier;
-use dc_model::GresCounts;
 use dc_model::cluster::{MemoryRequest, NodeSize, ShapeRequest};
 use dc_model::node::gres::GPU_KIND;
+use dc_model::{GresCounts, Tick};
+use std::borrow::Cow;
 
 /// A queue's defaults and limits for the memory and cores of its jobs.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
@@ -44,6 +46,8 @@ pub(crate) struct ShapeDemand {
     gpus_per_node: u32,
     gpus_per_task: u32,
     pub gpu_total: u32,
+    /// If this is set, each offer must have a real node's number, because the rule looks up its position.
+    pub nearness: Option<NearnessRule>,
 }
 
 /// What a job could have of one node.
@@ -90,6 +94,29 @@ impl ShapeDemand {
             gpus_per_node,
             gpus_per_task,
             gpu_total,
+            nearness: None,
+        }
+    }
+
+    pub fn without_nearness(&self) -> Cow<'_, Self> {
+        match self.nearness {
+            Some(_) => Cow::Owned(Self { nearness: None, ..self.clone() }),
+            None => Cow::Borrowed(self),
+        }
+    }
+
+    /// When the job stops waiting for its `--switches`, if it still does.
+    pub fn switch_wait_end(&self) -> Option<Tick> {
+        self.nearness.as_ref()?.switch_wait_end()
+    }
+
+    /// What the job will ask for at a later time.
+    pub fn as_of(&self, at: Tick) -> Cow<'_, Self> {
+        match (&self.nearness, self.switch_wait_end()) {
+            (Some(rule), Some(end)) if end <= at => {
+                Cow::Owned(Self { nearness: rule.after_switch_wait(), ..self.clone() })
+            }
+            _ => Cow::Borrowed(self),
         }
     }
 

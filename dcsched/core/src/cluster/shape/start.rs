@@ -1,14 +1,16 @@
 //! Finds the shape of a waiting script on the free nodes, and picks its cores and devices there.
 
+use super::near::OfferedShape;
 use super::{NodeOffer, NodeShape, ShapeDemand, ShapeLimits, ShapeRules, choose_shape, or_unlimited};
+use crate::cluster::nearness::NearnessRule;
 use crate::cluster::scheduling::free_nodes::NodeTier;
 use crate::cluster::state::resource_amount::ResourceAmount;
 use crate::cluster::{JobId, Jobs, NodeId, Placement, Queues};
 use dc_job::cost::mul_div;
 use dc_job::node_pool::NodeCorePool;
-use dc_model::GresCounts;
 use dc_model::cluster::{HoldingShare, MemoryRequest, NodeHolding, NodeRequest, ShapeRequest};
 use dc_model::syntax::hostlist::natural_sort_key;
+use dc_model::{GresCounts, Tick};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A job with GPUs gets the tightest of this many nodes that each have room for it.
@@ -131,9 +133,10 @@ impl Placement<'_> {
     }
 
     /// What a waiting script or the next task of an array asks for, in the queue in which it is being scheduled. For a
-    /// script that has lost nodes, what it lacks.
+    /// script that has lost nodes, what it lacks: any nodes, since its neighbours may never be free.
     pub(crate) fn shape_demand(self, id: JobId) -> Option<ShapeDemand> {
         let mut request = self.whole_shape_request(id)?;
+        let mut nearness = NearnessRule::of_job(self.tables, id);
         if let Some(held) = self.tables.durable.allocations.get(&id)
             && (!held.cpus_by_node.is_empty() || held.started_at.is_some())
         {
@@ -145,8 +148,11 @@ impl Placement<'_> {
             request.gpus =
                 request.gpus.map_counts(|all| rest(all, self.tables.allocations().gpus_held(id) as u32));
             request.required_nodes.clear();
+            nearness = None;
         }
-        Some(ShapeDemand::new(request, self.tables.queues().shape_rules_of(id)))
+        let mut demand = ShapeDemand::new(request, self.tables.queues().shape_rules_of(id));
+        demand.nearness = nearness;
+        Some(demand)
     }
 
     /// Marks the offers of the nodes that a job requires.
@@ -210,7 +216,8 @@ impl Placement<'_> {
         let free = &self.tables.nodes.free;
         let tasks_per_node = asked.tasks.div_ceil(asked.nodes_min);
         let gpus_per_node = demand.gpu_total.div_ceil(asked.nodes_min);
-        let enough = ample_nodes_wanted(request, asked, limits);
+        let enough =
+            if demand.nearness.is_some() { usize::MAX } else { ample_nodes_wanted(request, asked, limits) };
         let mut offers = Vec::new();
         'tiers: for tier in free.tiers() {
             let mut ample = 0;
@@ -268,10 +275,27 @@ impl Placement<'_> {
         if free_nodes < asked.nodes_min as usize || free_cores < demand.cores_min() {
             return None;
         }
-        let mut offers = self.free_offers(id, demand, request, cores_per_node, limits, scan_budget);
-        let Some(shape) = choose_shape(demand, &offers, limits) else {
+        let anywhere = demand.without_nearness();
+        let offers = self.free_offers(id, &anywhere, request, cores_per_node, limits, scan_budget);
+        let Some(shape) = choose_shape(&anywhere, &offers, limits) else {
             return smallest_whole_nodes(demand, offers, limits);
         };
+        let mut found = OfferedShape { shape, offers };
+        let offer_of = |node| self.free_offer(id, demand, request, node);
+        if let Some(nearer) = self.nearer_shape(&anywhere, &found, limits, offer_of) {
+            found = nearer;
+        }
+        // All free nodes are searched only if the nearby ones do not satisfy `--contiguous` or `--switches`.
+        if let Some(rule) = &demand.nearness
+            && !rule.is_met_by(&found.nodes())
+        {
+            let offers = self.free_offers(id, demand, request, cores_per_node, limits, scan_budget);
+            let Some(shape) = choose_shape(demand, &offers, limits) else {
+                return smallest_whole_nodes(demand, offers, limits);
+            };
+            found = OfferedShape { shape, offers };
+        }
+        let OfferedShape { shape, mut offers } = found;
         if shape.len() == 1 || !asked.spreads_tasks && asked.tasks_per_node == 0 {
             return Some(shape);
         }
@@ -337,6 +361,6 @@ impl Placement<'_> {
             .filter_map(|node| Some(demand.idle_offer(node, self.tables.nodes().node_size(node)?)))
             .collect();
         self.mark_required_offers(demand, &mut offers);
-        choose_shape(demand, &offers, ShapeLimits::NONE).is_some()
+        choose_shape(&demand.as_of(Tick::MAX), &offers, ShapeLimits::NONE).is_some()
     }
 }

@@ -2,6 +2,7 @@
 //! state.
 
 use super::incidents::{JobIncidents, PreemptionHistory};
+use super::interruptions::ScriptInterruptions;
 use super::job_records::{JobRecordBases, StoredJobRecord};
 use crate::cluster::jobs::array_lanes::{ArrayLanePositions, set_array_lanes};
 use crate::cluster::moves::history::MoveHistory;
@@ -11,10 +12,10 @@ use crate::cluster::{JobId, JobKind, NodeId, RenameJobFn};
 use dc_job::job::{self, JobSpec};
 use dc_model::cluster::control::ControlRecord;
 use dc_model::cluster::{
-    AllocationRequest, Change, ClusterRecord, Hold, HoldingShare, NodeHolding, NodeSize, ResourceRequest,
-    StopNote,
+    AllocationRequest, Change, ClusterRecord, Hold, HoldingShare, MoveCause, MoveNote, NodeHolding, NodeSize,
+    ResourceRequest, StopNote,
 };
-use dc_model::{CpuSet, JobEndState, JobUuid, SubtaskId, Tick};
+use dc_model::{CpuSet, JobEndState, JobUuid, Record, SubtaskId, Tick};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -60,7 +61,7 @@ impl JobEntry {
             attempt_min: 0,
             has_step_out_of_memory: false,
             tasks_out_of_memory: BTreeMap::new(),
-            interruptions: BTreeMap::new(),
+            interruptions: ScriptInterruptions::NONE,
             preemptions: PreemptionHistory::NONE,
             lost_steps: BTreeMap::new(),
             stops: AttemptStopNotes::NONE,
@@ -207,6 +208,8 @@ pub(crate) struct DurableClusterState {
     pub node_by_name: BTreeMap<String, NodeId>,
     pub history: super::history::UsageHistory,
     pub control: crate::cluster::control::state::ControlState,
+    pub task_numbers: super::task_numbers::TaskNumbers,
+    pub tasks: crate::cluster::control::task_state::TaskStates,
     /// The highest job number assigned so far.
     pub last_job: JobId,
     pub last_node: NodeId,
@@ -267,9 +270,19 @@ impl DurableClusterState {
             }
             ClusterRecord::Job { job, record } => {
                 let entry = self.job_mut(*job)?;
-                if entry.replayed.is_none() {
-                    entry.replayed =
-                        spec(&entry.resource_request, &entry.record.bytes()).map(initial_replay_state);
+                let is_requeue = matches!(record, Record::Requeued { .. });
+                match &entry.replayed {
+                    None => {
+                        entry.replayed =
+                            spec(&entry.resource_request, &entry.record.bytes()).map(initial_replay_state);
+                    }
+                    Some(ReplayedJobState::Archived(past)) if is_requeue => {
+                        let restored =
+                            spec(&entry.resource_request, &entry.record.bytes()).zip(past.decode().ok());
+                        entry.replayed =
+                            restored.map(|restored| ReplayedJobState::Unfinished(Box::new(restored)));
+                    }
+                    Some(_) => {}
                 }
                 let durable = match &mut entry.replayed {
                     Some(ReplayedJobState::Unfinished(open)) => &mut open.1,
@@ -279,6 +292,9 @@ impl DurableClusterState {
                 durable
                     .update(record)
                     .map_err(|_| ClusterReplayError { why: "a decision is invalid at that point" })?;
+                if let Record::Requeued { subtask } = record {
+                    self.on_ended_run_requeued(*job, *subtask)?;
+                }
             }
             ClusterRecord::JobBegan { job, at } => self.job_mut(*job)?.started_at = Some(*at),
             ClusterRecord::JobOver { job, at, reason, state } => {
@@ -302,8 +318,7 @@ impl DurableClusterState {
                 self.allocations.entry(*job).and_modify(|held| shift(&mut held.started_at));
             }
             ClusterRecord::Interrupted { job, subtask, attempt, node } => {
-                let lost = self.incidents_mut(*job)?.interruptions.entry(*subtask).or_default();
-                (lost.attempt, lost.node) = (Some(*attempt), *node);
+                self.incidents_mut(*job)?.interruptions.on_interrupted(*subtask, *attempt, *node);
             }
             ClusterRecord::StepLost { job, subtask, attempt, node } => {
                 self.incidents_mut(*job)?.lost_steps.insert(*subtask, (*attempt, *node));
@@ -321,8 +336,7 @@ impl DurableClusterState {
                 incidents.lost_steps.remove(subtask);
                 incidents.has_step_out_of_memory = false;
                 incidents.preemptions.on_run_ended();
-                let lost = incidents.interruptions.entry(*subtask).or_default();
-                (lost.attempt, lost.reruns) = (None, lost.reruns.saturating_add(1));
+                incidents.interruptions.on_rerun(*subtask);
             }
             ClusterRecord::Restored { last_job, attempts } => {
                 self.last_job = self.last_job.max(*last_job);
@@ -343,6 +357,10 @@ impl DurableClusterState {
                 self.apply_change(*job, change)?;
             }
             ClusterRecord::MoveNoted { job, note } => {
+                if let MoveNote::Stopped { subtask: Some(subtask), cause: MoveCause::GapEnd, at, .. } = *note
+                {
+                    self.tasks.on_gap_end(*job, subtask, at);
+                }
                 if let Some(change) = self.job_mut(*job)?.apply_move_note(*note) {
                     self.apply_change(*job, &change)?;
                 }
@@ -357,13 +375,11 @@ impl DurableClusterState {
                 let entry = self.job_mut(*job)?;
                 (entry.started_at, entry.resource_request.waits.is_requeued) = (None, false);
                 // The end of an interrupted script counts until its rerun.
-                let is_interrupted =
-                    |it: &JobIncidents| it.interruptions.values().any(|lost| lost.attempt.is_some());
-                entry
-                    .incidents
-                    .iter_mut()
-                    .filter(|it| !is_interrupted(it))
-                    .for_each(|it| it.preemptions.on_run_ended());
+                if let Some(incidents) = &mut entry.incidents
+                    && incidents.interruptions.awaiting_rerun().is_empty()
+                {
+                    incidents.preemptions.on_run_ended();
+                }
                 if let Some(held) = self.allocations.get_mut(job) {
                     *held = AllocationEntry::new(held.key, held.uid, held.request.clone());
                 }
@@ -413,6 +429,9 @@ impl DurableClusterState {
             ClusterRecord::Timed { kernel, cells, ns } => self.history.record_timing(*kernel, (*cells, *ns)),
             ClusterRecord::Forgotten { job } => {
                 let entry = self.jobs.remove(job).ok_or(UNKNOWN_JOB_ERROR)?;
+                self.task_numbers.on_job_forgotten(&entry.resource_request);
+                self.tasks.on_job_forgotten(*job);
+                self.control.on_job_forgotten(*job);
                 drop(entry.record);
                 self.record_bases.drop_unused_bases(entry.uid);
                 self.job_by_uuid.remove(&entry.uuid);
@@ -510,9 +529,31 @@ impl DurableClusterState {
                 {
                     self.node_mut(*node)?;
                 }
+                if let ControlRecord::TasksChanged { job, subtasks, change } = record {
+                    self.job_mut(*job)?;
+                    for subtask in subtasks {
+                        self.tasks.apply(*job, *subtask, *change);
+                    }
+                }
                 self.control.apply(record);
             }
             ClusterRecord::MoveOrdered { node } => self.node_mut(*node)?.moves_jobs = true,
+        }
+        Ok(())
+    }
+
+    /// Applies what a job's [`Record::Requeued`] means for the cluster. It is one record, so that no crash leaves half
+    /// of a requeue.
+    pub fn on_ended_run_requeued(&mut self, id: JobId, subtask: SubtaskId) -> Result<(), ClusterReplayError> {
+        self.incidents_mut(id)?.on_ended_run_requeued(subtask);
+        let entry = self.job_mut(id)?;
+        if entry.end.take().is_some() {
+            entry.started_at = None;
+            entry.resource_request.waits.is_requeued = false;
+            if let Some(change) = entry.leave_gap() {
+                self.apply_change(id, &change)?;
+            }
+            self.create_script_allocation(id);
         }
         Ok(())
     }
@@ -524,6 +565,9 @@ impl DurableClusterState {
             set_array_lanes(&mut entry.resource_request, lanes);
         }
         change.apply(&mut entry.resource_request);
+        if let Some(seconds) = change.task_time_s {
+            self.tasks.on_array_time_limit(id, seconds);
+        }
         self.control.resized.extend(change.size.as_ref().map(|_| id));
         if let Some(renamed) = change.name.as_ref().and_then(|name| self.rename?(&entry.record.bytes(), name))
         {
@@ -590,6 +634,7 @@ impl DurableClusterState {
             entry.resource_request.shape.clone_from(&last.resource_request.shape);
         }
         self.last_job = self.last_job.max(id);
+        self.task_numbers.on_job_added(id, &entry.resource_request);
         self.job_by_uuid.insert(entry.uuid, id);
         self.job_by_key.insert((entry.uid, entry.key), id);
         self.jobs.insert(id, Box::new(entry));

@@ -1,5 +1,6 @@
 //! The durable facts about a job that was paused, interrupted, preempted, moved or restored. Most jobs have none.
 
+use super::interruptions::ScriptInterruptions;
 use super::script_steps::ScriptStepHistory;
 use crate::cluster::moves::history::MoveHistory;
 use crate::cluster::preemption::preemptor::PreemptorState;
@@ -20,7 +21,7 @@ pub(crate) struct JobIncidents {
     pub has_step_out_of_memory: bool,
     /// When a step of an array's task last ended out of memory, by the task's index.
     pub tasks_out_of_memory: BTreeMap<u32, Tick>,
-    pub interruptions: BTreeMap<SubtaskId, ScriptInterruption>,
+    pub interruptions: ScriptInterruptions,
     pub preemptions: PreemptionHistory,
     /// The attempts of a script whose srun steps have lost a node, with that node; each until its rerun.
     pub lost_steps: BTreeMap<SubtaskId, (Attempt, NodeId)>,
@@ -28,6 +29,18 @@ pub(crate) struct JobIncidents {
     pub preemptor: PreemptorState,
     pub moves: MoveHistory,
     pub steps: ScriptStepHistory,
+}
+
+impl JobIncidents {
+    /// Lets a script or task that has ended begin anew, and counts that as a rerun.
+    pub fn on_ended_run_requeued(&mut self, subtask: SubtaskId) {
+        self.has_step_out_of_memory = false;
+        self.lost_steps.remove(&subtask);
+        self.stops.forget(subtask);
+        self.steps.forget(subtask);
+        self.preemptions.on_run_ended();
+        self.interruptions.on_requeued_after_end(subtask);
+    }
 }
 
 /// How often a job or its subtasks were preempted, and at what cost.
@@ -82,7 +95,8 @@ impl PreemptionHistory {
     }
 
     /// Whether this attempt, or this run of the whole job, was preempted.
-    pub(crate) fn is_preemption_open(&self, of: Option<(SubtaskId, Attempt)>) -> bool {
+    #[must_use]
+    pub fn is_preemption_open(&self, of: Option<(SubtaskId, Attempt)>) -> bool {
         let (subtask, attempt) = of.unzip();
         self.latest.get(&subtask).is_some_and(|it| !it.is_final && it.attempt == attempt)
     }
@@ -105,19 +119,9 @@ impl PreemptionHistory {
     }
 }
 
-/// The latest lost run of a script, or of a task of an array.
-#[derive(Clone, Copy, Default, Debug)]
-pub struct ScriptInterruption {
-    pub node: NodeId,
-    /// The lost attempt, until another one is launched.
-    pub attempt: Option<Attempt>,
-    pub reruns: u32,
-}
-
 layouts! { StoredFormat;
     struct PreemptionHistory { count, by, at, lost_ms, subtasks, latest: NotEncoded }
     struct LatestPreemption { when, earlier, lost_ms, attempt: ZeroIsNone<StoredFormat>, is_final }
-    struct ScriptInterruption { node, attempt: ZeroIsNone<StoredFormat>, reruns }
 }
 
 /// Flags in the encoding of a job's incidents that say which optional parts follow the interruptions, in this order.

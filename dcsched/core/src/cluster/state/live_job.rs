@@ -49,6 +49,8 @@ pub(crate) struct JobNodeFaults {
     pub memory_retries: MemoryRetries,
     /// The job is stopped because one of its nodes is down, or cannot start it.
     pub is_node_down: bool,
+    /// How the command of an srun or salloc has failed.
+    pub command_outcome: Option<dc_model::Outcome>,
 }
 
 #[derive(Clone, Debug)]
@@ -105,6 +107,7 @@ impl LiveJob {
             failure_reason: String::new(),
             memory_retries: MemoryRetries::NONE,
             is_node_down: false,
+            command_outcome: None,
         };
         self.faults.as_deref().unwrap_or(&NONE)
     }

@@ -1,5 +1,6 @@
 //! A node's live state: its connection, its cores, and which jobs have them.
 
+use crate::cluster::nearness::NameKey;
 use crate::cluster::scheduling::free_nodes::{FreeNode, NodeTier};
 use crate::cluster::tables::JournalCursor;
 use crate::cluster::{JobId, NodeId, NodeRegistration, Nodes, Tables};
@@ -46,6 +47,7 @@ pub(crate) struct LiveNode {
     /// The node's entry in `NodeRegistry::free`.
     pub free_node_key: Option<FreeNode>,
     pub tier: NodeTier,
+    pub name_key: NameKey,
     pub speed_permille: u32,
     /// Jobs that have cores on this node.
     pub jobs: BTreeSet<JobId>,
@@ -77,6 +79,7 @@ impl LiveNode {
             next_topology: None,
             free_node_key: None,
             tier: NodeTier::default(),
+            name_key: NameKey::default(),
             speed_permille: 1000,
             jobs: BTreeSet::new(),
             starter_jobs: BTreeSet::new(),

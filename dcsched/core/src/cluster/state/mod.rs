@@ -3,6 +3,7 @@
 pub(super) mod durable;
 pub(super) mod history;
 pub(super) mod incidents;
+pub(super) mod interruptions;
 pub(super) mod job_records;
 pub(super) mod live_job;
 pub(super) mod live_node;
@@ -11,4 +12,5 @@ pub(super) mod resource_amount;
 pub(super) mod script_steps;
 mod sharded_gpus;
 pub(super) mod snapshot;
+pub(super) mod task_numbers;
 pub(super) mod time_axis;

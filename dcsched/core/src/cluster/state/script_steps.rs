@@ -56,6 +56,11 @@ impl ScriptStepHistory {
         self.restarted.get(&subtask).map_or(&[], Vec::as_slice)
     }
 
+    pub(crate) fn forget(&mut self, subtask: SubtaskId) {
+        self.done.remove(&subtask);
+        self.restarted.remove(&subtask);
+    }
+
     pub(crate) fn add_restart(&mut self, subtask: SubtaskId, attempt: Attempt) {
         self.restarted.entry(subtask).or_default().push(attempt);
     }

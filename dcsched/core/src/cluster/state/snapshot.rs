@@ -58,7 +58,9 @@ impl Cluster {
             }
         }
         StoredFormat::put(&self.tables.durable.allocations, state.writer());
-        let has_control = self.tables.durable.control != Default::default();
+        let task_numbers_end = self.tables.durable.task_numbers.latest_end();
+        let has_tasks = task_numbers_end > 0 || !self.tables.durable.tasks.is_empty();
+        let has_control = self.tables.durable.control != Default::default() || has_tasks;
         let has_periods = !self.tables.durable.history.periods.is_empty() || has_control;
         let has_task_holdings = !self.tables.durable.task_holdings.is_empty() || has_periods;
         let has_axis_check = self.tables.durable.axis_check != Default::default() || has_task_holdings;
@@ -76,6 +78,10 @@ impl Cluster {
         }
         if has_control {
             StoredFormat::put(&self.tables.durable.control, state.writer());
+        }
+        if has_tasks {
+            state.writer().u64(task_numbers_end);
+            StoredFormat::put(&self.tables.durable.tasks, state.writer());
         }
         state
     }
@@ -179,6 +185,9 @@ impl Cluster {
         durable.task_holdings = r.read_if_remaining(StoredFormat::get)?.unwrap_or_default();
         durable.history.periods = r.read_if_remaining(StoredFormat::get)?.unwrap_or_default();
         durable.control = r.read_if_remaining(StoredFormat::get)?.unwrap_or_default();
+        let task_numbers_end = r.read_if_remaining(StoredFormat::get)?.unwrap_or(0);
+        durable.task_numbers.set_latest_end(task_numbers_end);
+        durable.tasks = r.read_if_remaining(StoredFormat::get)?.unwrap_or_default();
         if durable
             .control
             .reboots
@@ -213,6 +222,9 @@ impl Cluster {
         }
         if self.tables.durable.control != Default::default() {
             let _ = writeln!(text, "{:?}", self.tables.durable.control);
+        }
+        if !self.tables.durable.tasks.is_empty() {
+            let _ = writeln!(text, "{:?}", self.tables.durable.tasks);
         }
         for (id, allocation) in &self.tables.durable.allocations {
             let fields = format!("{allocation:?}").replace(" shares: {}, shape_nodes: None,", "");

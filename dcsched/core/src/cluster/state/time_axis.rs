@@ -69,7 +69,7 @@ impl DurableClusterState {
                 correct(&mut incidents.preemptions.at);
             }
         }
-        for since in self.control.suspended.values_mut().flatten() {
+        for since in self.control.suspended.values_mut().flatten().chain(self.tasks.times_mut()) {
             correct(since);
         }
         for consumed in self.history.consumed.values_mut() {

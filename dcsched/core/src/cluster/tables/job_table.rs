@@ -23,6 +23,8 @@ pub(crate) struct JobTable {
     /// Jobs with a deadline, ordered by [`LiveJob::next_deadline`].
     pub deadlines: BTreeSet<(Tick, JobId)>,
     pub ended: BTreeSet<(Tick, JobId)>,
+    /// Those of the ended jobs that are scripts, and keep their whole records for a requeue.
+    pub requeueable: BTreeSet<(Tick, JobId)>,
     /// The memory that ended jobs use.
     pub ended_bytes: u64,
     pub checkpoints: CheckpointProgressMap,

@@ -49,6 +49,9 @@ impl Tables {
     pub fn commit_record(&mut self, record: ClusterRecord, out: &mut Vec<ClusterAction>) {
         let updated = self.durable.apply_record(&record, |_, _| None);
         assert!(updated.is_ok(), "the core proposed what cannot stand: {record:?}");
+        if matches!(record, ClusterRecord::NodeSeen { .. } | ClusterRecord::NodeForgotten { .. }) {
+            self.queue_index.node_map.take();
+        }
         self.journal.append(record, 0, out);
     }
 }

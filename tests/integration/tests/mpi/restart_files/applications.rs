@@ -80,12 +80,12 @@ fn check(recipe: &str, program: &str, faults: &[Fault]) {
             }
         }
         let stderr = dcrun.finish_within(RUN_TIMEOUT).assert_status(0).stderr;
-        let steps =
-            stderr.lines().filter_map(|it| it.split_once(", generation ")?.1.split(' ').next()?.parse().ok());
-        assert!(
-            fault.is_none() || steps.max() >= Some(stored_step),
-            "{fault:?}, after step {stored_step}: {stderr}"
-        );
+        assert!(fault.is_none() || stderr.contains("goes on from "), "{fault:?}: {stderr}");
+        // A restart on the program's own files names no generation.
+        for after_word in stderr.split(", generation ").skip(1) {
+            let step: u64 = after_word.split(' ').next().unwrap().parse().unwrap();
+            assert!(step >= stored_step, "{fault:?}, after step {stored_step}: {stderr}");
+        }
         assert!(!stderr.contains("from the beginning"), "{fault:?}: {stderr}");
         results.push(start(&cluster, "result", "").finish().assert_status(0).stdout);
         assert!(results[0].starts_with("result -") && !results[0].contains("0.000"), "{}", results[0]);

@@ -2,7 +2,7 @@
 
 use super::{SUITE_DIR, cluster};
 use dc_integration::wait::until;
-use dc_integration::{ClusterSpec, TestDir, workspace_root};
+use dc_integration::{ClusterSpec, OneHostCluster, TestDir, workspace_root};
 use dc_test_support::random::{TestRng, count_from_env};
 use nix::sys::signal::Signal;
 use std::fs;
@@ -54,7 +54,7 @@ fn kills_in_a_row_never_lead_to_older_files() {
 #[test]
 fn a_file_that_gets_longer_with_each_save_is_stored_and_each_restart_is_named() {
     let test_dir = with_program(
-        "[ $DC_ATTEMPT != 3 ] || exit 0; [ $DC_ATTEMPT != 2 ] || { echo last >ck.1.9; kill -9 $$; }
+        "[ $DC_ATTEMPT != 3 ] || exit 0; [ $DC_ATTEMPT != 2 ] || { seq 1000 >ck.1.9; kill -9 $$; }
         echo other >ck.11.5; step=0
         until find $DC_SPOOL/ckpt -name '*1.ckpt' ! -name '.*' 2>/dev/null | grep -q .; do
             step=$((step + 1)); seq $step -1 1 >ck.1.1; sleep 0.3
@@ -78,6 +78,64 @@ fn saves_without_their_marker_move_aside_and_stay() {
         read(&test_dir, ".save-0.75.aside/model") + &read(&test_dir, ".save-0.75.2.aside/model"),
         "1\n2\n"
     );
+}
+
+#[test]
+fn a_link_to_a_save_that_moves_aside_leads_to_the_one_before() {
+    let test_dir = with_program(
+        "[ $DC_ATTEMPT = 1 ] || exec cat last/model
+        save 1; mkdir save-2; ln -s save-2 last; echo 2 >save-2/model; kill -9 $$",
+    );
+    let done = test_dir.dcrun(&format!("{MARKED} ./program")).run().assert_status(0);
+    assert_eq!(done.assert_stderr(&["last to .last.aside"]).stdout_text(), "1\n");
+}
+
+#[test]
+fn a_stop_file_of_save_by_does_not_stop_the_next_run() {
+    // The second program takes longer to exit than half of the grace period.
+    for (command, exit_s) in [("cd . && touch \"$PWD/STOP\"", "0"), ("echo now >STOP", "4")] {
+        let test_dir = with_program(
+            "[ $DC_ATTEMPT = 1 ] || { [ -e STOP ] || echo finished; exit; }
+            until [ -e STOP ]; do sleep 0.02; done; echo 1 >state; sleep $EXIT_S",
+        );
+        let dcrun = test_dir.dcrun("--checkpoint-files state --save-by").arg(command).arg("./program");
+        let dcrun = dcrun.env("EXIT_S", exit_s).env("DC_GRACE", "2");
+        let done = dcrun.env("DC_CHECKPOINT_INTERVAL", "3").run().assert_status(0);
+        assert_eq!(done.stdout_text(), "finished\n", "{command}");
+    }
+}
+
+#[test]
+fn a_program_that_saves_again_beside_its_stop_file_is_not_restarted() {
+    let test_dir = with_program(
+        "echo attempt $DC_ATTEMPT; [ $DC_ATTEMPT = 1 ] || exit 0
+        until [ -e STOP ]; do sleep 0.02; done; save 1; stored 1; sleep 2.5; save 2; stored 2; sleep 0.5",
+    );
+    let dcrun = test_dir.dcrun(&format!("{MARKED} -t 10 --signal USR1@598 --save-by")).arg("touch STOP");
+    let done = dcrun.arg("./program").env("DC_GRACE", "2").run().assert_status(0);
+    assert_eq!(done.stdout_text(), "attempt 1\n");
+}
+
+#[test]
+fn a_stop_file_does_not_outlive_a_killed_starter() {
+    let test_dir = with_program(
+        "[ $DC_ATTEMPT = 1 ] || { [ -e STOP ] || echo finished; exit; }
+        until grep -qs STOP .dc-saving-* && [ -e STOP ]; do sleep 0.02; done; kill -9 $PPID",
+    );
+    let dcrun = test_dir.dcrun("--checkpoint-files state --save-by").arg("touch STOP").arg("./program");
+    let done = dcrun.env("DC_CHECKPOINT_INTERVAL", "1").run().assert_status(0);
+    assert_eq!(done.stdout_text(), "finished\n");
+}
+
+#[test]
+fn a_save_that_appears_whole_is_found_without_its_stored_copy() {
+    let test_dir = with_program(
+        r#"[ $DC_ATTEMPT = 1 ] || { echo "from $1"; exit; }
+        mkdir next; echo 1 >next/model; echo 1 >next/end; mv next save-1; stored 1
+        find "$DC_SPOOL/ckpt" -name '*.ckpt' -delete; kill -9 $PPID"#,
+    );
+    let dcrun = test_dir.dcrun(&format!("{MARKED} --restart-with")).arg("./program {checkpoint}");
+    assert_eq!(dcrun.arg("./program").run().assert_status(0).stdout_text(), "from save-1\n");
 }
 
 #[test]
@@ -119,6 +177,13 @@ fn only_restarts_allows_a_job_to_discard_its_only_save() {
     let refused = refused
         .assert_stderr(&["cannot be restarted: save-1 lacks the file of --checkpoint-done", "--restarts"]);
     assert_eq!((refused.stdout_text().as_str(), read(&test_dir, "save-1/model").as_str()), ("", "1\n"));
+
+    let test_dir = with_program(program);
+    let _ = test_dir
+        .dcrun(&format!("--retry-mem 2 --mem 100M {MARKED} ./program"))
+        .run()
+        .assert_status(125)
+        .assert_stderr(&["cannot be restarted"]);
 
     let test_dir = with_program(program);
     let done = test_dir.dcrun(&format!("-q --restarts 1 {MARKED} ./program")).run().assert_status(0);
@@ -201,6 +266,21 @@ fn a_restart_test_says_how_the_restart_went() {
     }
     let done = with_program("").dcrun(&format!("--test-restart {MARKED} ./program")).run();
     let _ = done.assert_status(0).assert_stderr(&["not tested"]);
+}
+
+#[test]
+fn a_scripts_request_to_save_kills_no_process_of_its_steps() {
+    let cluster = OneHostCluster::start();
+    let program = "sleep 600 & helper=$!; trap 'echo 1 >state' USR2
+        until [ -e state ]; do sleep 0.02; done; rm state; kill $helper; wait $helper; echo $? >>statuses";
+    fs::write(cluster.path("program"), program).unwrap();
+    for launcher in ["srun", "dcrun -n 1"] {
+        let mut dcbatch =
+            cluster.command("dcbatch", &["-W", "--checkpoint-files", "never", "--save-by", "USR2", "--wrap"]);
+        dcbatch.arg(format!("{launcher} sh program")).env("DC_CHECKPOINT_INTERVAL", "1").env("DC_GRACE", "1");
+        assert!(dcbatch.output().unwrap().status.success(), "{launcher}");
+    }
+    assert_eq!(fs::read_to_string(cluster.path("statuses")).unwrap(), "143\n143\n");
 }
 
 #[test]

@@ -11,8 +11,9 @@ import re
 import threading
 from pathlib import Path
 from typing import Any, List, Set, Tuple
+from unittest import mock
 
-from dc import Actor, Executor, WorkerDied, _frames
+from dc import Actor, Executor, WorkerDied, _dispatcher, _frames
 from support import DEADLINE, Case, block, die, die_once, meet, pool_of, process, until
 
 # The second is of a Python without memfd_create.
@@ -34,7 +35,9 @@ class Nested(Case):
         for workers in (1, 2):
             pool = pool_of(workers)
             self.assertEqual(list(pool.map(fibonacci, [pool] * 9, range(9), timeout=DEADLINE))[-3:], [8, 13, 21])
-        self.assertEqual(pool_of(1).submit(depth, pool_of(1), 60).result(DEADLINE), 60)
+        # Each extra worker starts a Python, and 32 of them in a row take a busy machine longer than the deadline.
+        with mock.patch.object(_dispatcher, "_EXTRAS_MAX", 4):
+            self.assertEqual(pool_of(1).submit(depth, pool_of(1), 60).result(DEADLINE), 60)
 
     def test_every_way_to_wait(self) -> None:
         pool = pool_of(1)

@@ -57,9 +57,11 @@ class Endings(Case):
 
     def test_a_time_limit_counts_for_each_call_and_item(self) -> None:
         pool, mark = pool_of(1), self.place / "mark"
-        results = pool.with_time_limit(1).map(lambda x: stall(mark) if x == 3 else x, range(5))
+        # The worker's import of this module must not count against the limit.
+        self.assertEqual(pool.submit(lambda: stall.__name__).result(DEADLINE), "stall")
+        results = pool.with_time_limit(3).map(lambda x: stall(mark) if x == 3 else x, range(5))
         self.assertEqual([next(results) for _ in range(3)], [0, 1, 2])
-        self.assertRaisesRegex(futures.TimeoutError, "time limit of 1 s", next, results)
+        self.assertRaisesRegex(futures.TimeoutError, "time limit of 3 s", next, results)
         nested = pool.submit(lambda: pool.with_time_limit(0.1).submit(time.sleep, 1000).exception())
         self.assertIsInstance(nested.result(DEADLINE), futures.TimeoutError)
 

@@ -54,6 +54,28 @@ fn slurms_defaults_are_written_out() {
 }
 
 #[test]
+fn the_tree_of_topology_conf_becomes_switches() {
+    let import_tree = |topology: &str| {
+        let test_dir = TestDir::new();
+        let lines =
+            "TopologyPlugin=topology/tree\nSchedulerParameters=max_switch_wait=600\nNodeName=n[1-4]\n";
+        test_dir.write("slurm.conf", [HEAD, lines].concat());
+        test_dir.write("topology.conf", topology);
+        test_dir.command(built_path("dcsched")).args("import slurm.conf").run()
+    };
+    let fat_tree = "SwitchName=s1 Nodes=n[1-2] LinkSpeed=100\nSwitchName=s2 Nodes=n[3-4]\n\
+                    SwitchName=top1 Switches=s[1-2]\nSwitchName=top2 Switches=s[1-2]\n";
+    let switches = "[[switches]]\nname = \"top1\"\n\n\
+                    [[switches]]\nname = \"s1\"\nnodes = \"n[1-2]\"\nparent = \"top1\"\n\n\
+                    [[switches]]\nname = \"s2\"\nnodes = \"n[3-4]\"\nparent = \"top1\"\n";
+    let done = import_tree(fat_tree).assert_status(0);
+    assert_prints(&done, &[switches, "switch_wait_max = \"10m\""]);
+    assert!(!done.stdout_text().contains("Topology"), "{done}");
+    let cycle = import_tree("SwitchName=a Switches=b\nSwitchName=b Switches=a\n").to_string();
+    assert!(cycle.contains("a would be below itself"), "{cycle}");
+}
+
+#[test]
 fn send_user_signal_becomes_preempt_signal() {
     let site = "PreemptType=preempt/partition_prio\nPreemptMode=REQUEUE\nNodeName=n1\n\
                 PartitionName=low Nodes=ALL\nPartitionName=high Nodes=ALL PriorityTier=9\n";

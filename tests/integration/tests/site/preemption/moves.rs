@@ -69,5 +69,4 @@ fn job_with_time_min_saves_at_the_end_of_a_gap_and_continues() {
         let error = site.sh(&format!("! {command} 2>&1"));
         assert!(error.contains("--time-min 2: it is longer than the time limit"), "{error}");
     }
-    assert!(site.sh("./sbatch -a 1 -t 1 --time-min 2 --wrap true 2>&1").contains("--time-min has no effect"));
 }

@@ -78,6 +78,67 @@ fn drain_moves_only_scripts_whose_owners_allow_it() {
 }
 
 #[test]
+fn a_step_in_tmpdir_takes_its_results_along_unless_mktemp_has_named_its_directory() {
+    let site = start(2);
+    site.run_line("dcctl drain n2");
+    let program = r#"step=$(cat last 2>/dev/null); [ ! -e STOP ] || exit 0
+        for step in $((step + 1)) $((step + 2)); do
+            echo $step >>../frames; echo $step >save-$step; ln -sfn "$PWD/save-$step" last
+        done
+        echo >>"$1"; until [ -e "$top/go" ] || [ -e STOP ]; do sleep 0.05; done; touch save-$step"#;
+    write_script(&site, "program", program);
+    let step = r#"dcrun -n 1 --checkpoint-files 'save-*' --save-by 'touch STOP' "$top/program""#;
+    let moves = format!(
+        r#"export top=$PWD DC_GRACE=3; cd "$TMPDIR"; echo header >frames; mkdir run; cd run
+        {step} "$top/moved"; cat ../frames save-* >"$top/result""#
+    );
+    let moves = sbatch(&site, "--requeue", &moves);
+    let stays =
+        sbatch(&site, "--requeue", &format!(r#"export top=$PWD; cd "$(mktemp -d)"; {step} "$top/stayed""#));
+    wait_for_lines(&site, "moved", 1);
+    wait_for_lines(&site, "stayed", 1);
+    site.run_line("dcctl resume n2");
+    let said = site.run_line("dcctl drain --move n1");
+    assert!(said.contains(&format!("job {stays} stays: its steps would begin anew")), "{said}");
+    wait_for_lines(&site, "moved", 2);
+    site.touch("go");
+    assert_eq!(site.accounting(&moves, "state,nodelist"), "completed|n2");
+    assert_eq!(site.lines("result").join(" "), "header 1 2 3 4 1 2 3 4", "{}", output(&site));
+}
+
+#[test]
+fn a_step_in_tmpdir_keeps_what_it_flushes_at_its_stop() {
+    let site = start(1);
+    let program = r#"[ ! -e state ] || exit 0
+        trap 'echo flushed >>frames; exit 0' TERM; echo 1 >state
+        until find "$DC_SPOOL/ckpt" -name '*1.ckpt' ! -name '.*' 2>/dev/null | grep -q .; do sleep 0.05; done
+        echo >>"$top/stored"; while :; do sleep 0.05; done"#;
+    write_script(&site, "program", program);
+    let script = r#"export top=$PWD; cd "$TMPDIR"; dcrun -n 1 --checkpoint-files state "$top/program"; cp frames "$top""#;
+    let job = sbatch(&site, "", script);
+    wait_for_lines(&site, "stored", 1);
+    site.run_line(&format!("dcctl requeue {job}"));
+    assert_eq!(site.accounting(&job, "state"), "completed", "{}", output(&site));
+    assert_eq!(site.lines("frames"), ["flushed"]);
+}
+
+#[test]
+fn a_step_in_tmpdir_keeps_the_redirected_output_of_each_run() {
+    let site = start(1);
+    let program = r#"run=$(($(cat state 2>/dev/null) + 1)); echo "run $run"; [ $run -lt 3 ] || exit 0
+        trap 'echo $run >state; exit 0' TERM; echo >>"$top/began"; while :; do sleep 0.05; done"#;
+    write_script(&site, "program", program);
+    let step = r#"dcrun -n 1 --checkpoint-files state "$top/program" >out"#;
+    let job = sbatch(&site, "", &format!(r#"export top=$PWD; cd "$TMPDIR"; {step}; sort out* >"$top/all""#));
+    for runs in [1, 2] {
+        wait_for_lines(&site, "began", runs);
+        site.run_line(&format!("dcctl requeue {job}"));
+    }
+    assert_eq!(site.accounting(&job, "state"), "completed", "{}", output(&site));
+    assert_eq!(site.lines("all"), ["run 1", "run 2", "run 3"], "{}", output(&site));
+}
+
+#[test]
 fn local_step_in_tmpdir_goes_on_unless_finished_subtasks_worked_there() {
     let site = start(1);
     let step = r#"top=$PWD; cd "$TMPDIR"; dcrun --local --checkpoint-files "$TMPDIR/state" --save-by 'touch state' "$top/solver""#;
@@ -151,10 +212,17 @@ fn a_step_with_another_named_variable_or_piped_input_is_not_skipped() {
         T=$RUN dcrun --skip-if-done -n 1 sh -c 'echo variable$T >>ran'
         echo pipe$RUN | dcrun --skip-if-done -n 1 sh -c 'cat >>ran'
         dcrun --skip-if-done -n 1 -o out.$RUN sh -c 'echo output >>ran'
-        echo same | dcrun -q --skip-if-done -n 1 tee -a ran >copy"#;
+        echo same | dcrun -q --skip-if-done -n 1 tee -a ran >copy
+        printf '#!/bin/sh\necho edited%s >>ran\n' $RUN >program; chmod +x program; dcrun --skip-if-done -n 1 ./program
+        for N in 1 2 $((RUN + 2)); do [ -e made$N ] || N=$N dcrun --skip-if-done -n 1 ./make; done"#;
+    write_script(&site, "make", "touch made$N; echo made$N >>ran");
     let job = sbatch(&site, "", &format!("{steps}\n{REQUEUE_ONCE}"));
     assert_eq!(site.accounting(&job, "state"), "completed");
-    assert_eq!(site.lines("ran").join(" "), "variable0 pipe0 output same variable1 pipe1 output");
+    assert_eq!(
+        site.lines("ran").join(" "),
+        "variable0 pipe0 output same edited0 made1 made2 variable1 pipe1 output made3"
+    );
+    assert!(output(&site).contains("its program has changed since"), "{}", output(&site));
     assert!(output(&site).contains("its standard output is not written again"), "{}", output(&site));
 }
 
@@ -187,6 +255,18 @@ fn interrupted_step_after_a_skipped_one_goes_on() {
     assert_eq!(wait_for_lines(&site, "from", 2), "0 1", "{}", output(&site));
     site.touch("go");
     assert_eq!(site.accounting(&job, "state"), "completed");
+}
+
+#[test]
+fn a_step_that_outlasts_its_dcrun_succeeds_in_the_next_run() {
+    let site = start(1);
+    let program = "[ ! -e saved ] || exec echo finished; trap '' TERM; echo 1 >saved
+        while :; do echo step; echo >>runs; sleep 0.1; done";
+    write_script(&site, "program", program);
+    let job = sbatch(&site, "--export=ALL,DC_GRACE=2", "dcrun -n 1 --checkpoint-files saved ./program");
+    wait_for_lines(&site, "runs", 3);
+    site.run_line(&format!("dcctl requeue {job}"));
+    assert_eq!(site.accounting(&job, "state"), "completed", "{}", output(&site));
 }
 
 #[test]
@@ -230,6 +310,31 @@ fn script_with_restart_files_restarts_after_a_killed_task() {
     assert!(
         output(&site).contains("a task of srun was killed on n1; it restarts from its first line (3 of 3)")
     );
+}
+
+#[test]
+fn a_task_that_its_owner_signals_does_not_restart_the_script() {
+    let site = start(1);
+    std::os::unix::fs::symlink(built_path("dcrun"), site.0.path("bin/scancel")).unwrap();
+    for (signal, status) in [("INT", "130"), ("KILL", "137")] {
+        let script = format!("srun sh -c 'echo >>{signal}; exec sleep 600'; echo $? >next");
+        let job = sbatch(&site, "--checkpoint-files state", &script);
+        wait_for_lines(&site, signal, 1);
+        site.run_line(&format!("{} -s {signal} {job}.0", site.0.path("bin/scancel").display()));
+        assert_eq!(site.accounting(&job, "state").lines().next(), Some("completed"));
+        assert_eq!(site.lines(signal).len(), 1);
+        assert_eq!(site.lines("next"), [status]);
+    }
+}
+
+#[test]
+fn the_warning_of_a_script_with_save_by_asks_for_a_save_and_spares_its_steps() {
+    let site = start(1);
+    let script = r#"#SBATCH --time=10 --signal=USR1@597 --checkpoint-files state --save-by 'touch ask'
+        srun sh -c 'until [ -e ask ]; do sleep 0.05; done'; echo $? >next"#;
+    let job = sbatch(&site, "", script);
+    assert_eq!(site.accounting(&job, "state").lines().next(), Some("completed"));
+    assert_eq!(site.lines("next"), ["0"], "{}", output(&site));
 }
 
 #[test]

@@ -18,7 +18,8 @@ fn assert_refused(cluster: &OneHostCluster, command: &str, line: &str, why: &str
 #[test]
 fn queues_man_page_example_holds_across_restart() {
     let page = include_str!("../../../../../man/dc-queues.7");
-    let example = page.split(".Bd -literal").nth(1).and_then(|rest| rest.split(".Ed").next()).unwrap();
+    let (_, examples) = page.split_once(".Sh EXAMPLES").unwrap();
+    let example = examples.split(".Bd -literal").nth(1).and_then(|rest| rest.split(".Ed").next()).unwrap();
     let mut cluster = OneHostCluster::start();
     let changed = reload(&cluster, &example.replace("n[1-16]", "n2").replace("ann", "no-such-user"));
     assert!(

@@ -228,3 +228,13 @@ fn waiting_script_gets_other_nodes() {
         assert_eq!(fs::read_to_string(one_host.path("nodes")).unwrap().trim(), wanted, "{setting}");
     }
 }
+
+#[test]
+fn a_cron_run_that_its_queue_refuses_shows_why() {
+    let one_host = cluster("[[queues]]\nname = 'main'\n");
+    std::fs::write(one_host.path("table"), "@every 1s true\n").unwrap();
+    run_ok(&one_host, "dccron", "table");
+    slurm(&one_host, "scontrol", "update PartitionName=main State=DRAIN");
+    let is_shown = || run_ok(&one_host, "dcqueue", "--cron").contains("refused: queue main takes no jobs");
+    dc_integration::wait::holds_within(dc_integration::DEADLINE, "the reason", is_shown);
+}

@@ -1,9 +1,11 @@
 //! squeue, scancel, sacct, sinfo, scontrol and sacctmgr, in a cluster of two nodes with two cores each. The
 //! layouts and messages are those of Slurm 22.05.
 
+mod diagnostics;
 mod json;
 mod outage;
 mod pending;
+mod runs;
 mod usage;
 
 use dc_integration::one_host_cluster::OneHostCluster;
@@ -85,7 +87,9 @@ fn squeue_lists_and_scancel_selects() {
         ("-o %t", "PD PD PD R R"),
         ("-rj 2 -o %i", "2_3 2_5 2_7 2_9 2_1"),
         ("-j 2_5,2_7 -o %i", "2_[5,7]"),
-        ("-j $(squeue -hj 2_5 -o %A) -o %i,%F,%K", "2_5,2,5"),
+        ("-j $(squeue -hj 2_1 -o %A) -o %i,%F,%K", "2_1,2,1"),
+        ("-j 1000000002 -o %i", "2_5"),
+        ("-j 2_5 -o %A", "2"),
         ("--states=R,S,CG,RS,SI,SO,ST --me -S -i -o %i", "2_1 1"),
         ("-t PD,CF,RF,RH,RQ,SE -n held,after -o %i,%E", "4,afterok:1(unfulfilled) 3,(null)"),
         ("-w n2 -o %i", "2_1"),
@@ -232,7 +236,7 @@ fn sacct_state_reflects_the_cause_of_the_end() {
         submitit,
         "JobID|State|NodeList\n1|PENDING|None assigned\n2_[0-3]|PENDING|None assigned\n",
     );
-    site.assert_output("scancel 2_3; scontrol release 1 2", "");
+    site.assert_output("scancel 2_3; scontrol release 1 2", "2_3: Job has already finished\n[1]");
     let ends = "1|FAILED|124:0\n2_0|COMPLETED|0:0\n2_1|FAILED|143:0\n2_2|TIMEOUT|0:0\n2_3|CANCELLED|0:0\n";
     site.wait_for_output("sacct -nPbX -S now-1hour", ends);
     site.assert_output("sacct -nPbj 2_2", "2_2|TIMEOUT|0:0\n2_2.batch|CANCELLED|0:15\n");

@@ -344,6 +344,10 @@ fn signal_victim(tables: &Tables, key: Target, signal: u8) -> Vec<Request> {
     for (job, RunningAttempt { subtask, attempt, placement, .. }) in tables.allocations().victim_attempts(key)
     {
         if job != key.job && !tables.jobs().is_being_stopped(job) && stopped.insert(job) {
+            if key.subtask.is_some() {
+                // The task goes on without its step's work, and may end before its own signal arrives.
+                requests.push(Request::RecordStopKnown(key));
+            }
             // The step would start its killed ranks again.
             requests.push(Request::StopJob {
                 job,

@@ -1,0 +1,74 @@
+//! The jobs that `--attach` and `--resume` name.
+
+use crate::naming::{JobPlace, JobResolver, NamedJob, NamingError, Purpose, ScheduledJob};
+use crate::prepare::ProcessEnv;
+use crate::request::SchedulerChoice;
+use dc_client::SchedulerTarget;
+use dc_model::cluster::client::JobRef;
+use std::path::{Path, PathBuf};
+
+pub(crate) enum ResumedJob {
+    Number(u64),
+    Directory(PathBuf),
+}
+
+/// Refuses tasks: what is done to their job would reach the other tasks too.
+fn whole_job(job: &ScheduledJob, option: &str, remedy: &str) -> Result<u64, NamingError> {
+    match job.tasks {
+        None => Ok(job.id),
+        Some(_) => {
+            Err(NamingError::Unsuitable(format!("{option} takes a whole array, as {}; {remedy}", job.id)))
+        }
+    }
+}
+
+pub(crate) fn job_to_attach(word: &str, target: &SchedulerTarget) -> Result<JobRef, NamingError> {
+    let mut resolver = JobResolver::new(|| Ok(Some(target.clone())));
+    match resolver.resolve(word.as_ref(), Purpose::Control)? {
+        NamedJob::Numbered(job) => {
+            let job = resolver.without_step(job)?;
+            Ok(JobRef::Id(whole_job(&job, "--attach", &format!("dclog -f {job} follows a task"))?))
+        }
+        NamedJob::Identified(job) if dc_starter::exec_session::is_running_locally(job.uuid) => {
+            Err(job.lacks_scheduler())
+        }
+        NamedJob::Identified(job) => Ok(JobRef::Uuid(job.uuid)),
+    }
+}
+
+pub(crate) fn job_to_resume(
+    word: &Path,
+    detach: bool,
+    sched: &SchedulerChoice,
+    at: &ProcessEnv,
+) -> Result<ResumedJob, NamingError> {
+    let mut resolver = JobResolver::for_dcrun(sched, at);
+    let job = match resolver.resolve(word.as_os_str(), Purpose::Repeat) {
+        // The resume of a directory says what is wrong with it.
+        Err(NamingError::UnknownWord { .. }) if !detach => return Ok(ResumedJob::Directory(word.to_owned())),
+        job => job?,
+    };
+    let place = match job {
+        NamedJob::Identified(job) if job.has_own_journal() => JobPlace::OneMachine(job),
+        job => resolver.locate(job)?,
+    };
+    let job = match place {
+        JobPlace::Scheduler(job) => {
+            let remedy = format!("dcctl requeue {job} runs a task again");
+            return Ok(ResumedJob::Number(whole_job(&job, "--resume", &remedy)?));
+        }
+        JobPlace::OneMachine(job) => job,
+    };
+    if detach {
+        let text = format!("job {} gives its output to dcrun: resume it without --detach", job.local_id());
+        return Err(NamingError::Unsuitable(text));
+    }
+    match job.directory {
+        Some(directory) => Ok(ResumedJob::Directory(directory)),
+        // Another job may have taken the path of its directory.
+        None => Err(NamingError::NoSuchJob(format!(
+            "the directory of job {} does not exist: there is no job to resume",
+            job.local_id()
+        ))),
+    }
+}

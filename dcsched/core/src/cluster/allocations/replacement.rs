@@ -1,0 +1,77 @@
+//! Gives a running task of an array another node in place of one that it has lost, as a script gets one. The task keeps
+//! the lost node until then, and has it again if it comes back first.
+
+use super::node_cores;
+use super::table::AllocationKey;
+use crate::cluster::control::tasks;
+use crate::cluster::occupancy::begin;
+use crate::cluster::priority::held_resources::count_gpus;
+use crate::cluster::shape::ShapeDemand;
+use crate::cluster::{ClusterAction, JobId, Tables};
+use dc_model::cluster::control::TaskChange;
+use dc_model::cluster::{ClusterRecord, NodeHolding};
+use std::collections::BTreeSet;
+
+/// The arrays with tasks that lack a node.
+pub(crate) fn arrays_with_lost_nodes(tables: &mut Tables) -> BTreeSet<JobId> {
+    let mut arrays = BTreeSet::new();
+    for key in tables.allocations.incomplete_tasks() {
+        match tables.allocations().by_key(key) {
+            Some(task) if !task.is_ending() && task.pools().len() < task.node_count() => {
+                arrays.insert(key.job);
+            }
+            _ => tables.allocations.set_incomplete(key, false),
+        }
+    }
+    arrays
+}
+
+/// Replaces the lost nodes of the tasks of the array that is being scheduled, as far as free nodes allow.
+pub(crate) fn replace_lost_nodes(tables: &mut Tables, array: JobId, out: &mut Vec<ClusterAction>) {
+    for key in tables.allocations.incomplete_tasks() {
+        while key.job == array && replace_one_node(tables, key, out).is_some() {}
+    }
+}
+
+/// What a task needs of one node in place of this one.
+fn demand_in_place_of(tables: &Tables, array: JobId, lost: &NodeHolding) -> Option<ShapeDemand> {
+    let mut request = tables.placement().whole_shape_request(array)?;
+    request.nodes_min = 1;
+    request.nodes_max = 1;
+    request.tasks = request.tasks.min(lost.share.tasks);
+    request.gpus = request.gpus.map_counts(|all| all.min(count_gpus(&lost.devices) as u32));
+    request.required_nodes.clear();
+    Some(ShapeDemand::new(request, tables.queues().shape_rules_of(array)))
+}
+
+fn replace_one_node(tables: &mut Tables, key: AllocationKey, out: &mut Vec<ClusterAction>) -> Option<()> {
+    let array = key.job;
+    let allocation = tables.allocations().by_key(key)?;
+    let subtask = allocation.target()?.subtask?;
+    // A task that has lost its first node runs again.
+    let script = tables.jobs().decoded_job(array)?.running(subtask)?.clone();
+    let mut holdings = allocation.task_holdings().to_vec();
+    let is_lost =
+        |held: &NodeHolding| !matches!(tables.durable.nodes.get(&held.node), Some(node) if node.is_up);
+    let position = holdings.iter().position(is_lost).filter(|position| *position > 0)?;
+    let demand = demand_in_place_of(tables, array, &holdings[position])?;
+
+    tables.pass.excluded_nodes = holdings.iter().map(|held| held.node).collect();
+    let mut scan_budget = u32::MAX;
+    let shape = tables.placement().shape_on_free_nodes(array, &demand, &mut scan_budget);
+    tables.pass.excluded_nodes.clear();
+    let mut replacement = tables.placement().pick_holdings(array, &demand, &shape?).pop()?;
+    replacement.share.node_count = holdings.len() as u32;
+    let node = replacement.node;
+    holdings[position] = replacement;
+
+    let task = tables.allocations.task_mut(key)?;
+    task.holdings.clone_from(&holdings);
+    task.has_replaced_node = true;
+    tasks::change_tasks(tables, array, vec![subtask], TaskChange::NodeReplaced, out);
+    tables.commit_record(ClusterRecord::TaskHolds { job: array, subtask, holdings }, out);
+    tables.journal.request_sync(out);
+    node_cores::carve(tables, key, node);
+    begin::occupy_for_launch(tables, array, (subtask, script.attempt), &script.placement);
+    Some(())
+}

@@ -1,0 +1,278 @@
+//! Single tasks of an array: their own time limits, and their suspension. A task's starter enforces both.
+
+use super::suspend;
+use crate::cluster::priority::policy::SECOND_NS;
+use crate::cluster::request::Request;
+use crate::cluster::{Admission, ClusterAction, JobId, Jobs, NodeId, Refusal, Tables, Target};
+use dc_job::job::{JobPhase, SubtaskPhase};
+use dc_model::cluster::ResourceRequest;
+use dc_model::cluster::control::{ControlRecord, TaskChange};
+use dc_model::job::Array;
+use dc_model::wire::TaskOrder;
+use dc_model::{Record, SubtaskId, Tick};
+use std::collections::BTreeSet;
+
+/// The most tasks of an array that are given time limits of their own. Each scheduling pass reads them.
+const OWN_LIMITS_MAX: usize = 10_000;
+
+fn limit_ns(seconds: u32) -> Option<u64> {
+    if seconds > 0 { Some(u64::from(seconds) * SECOND_NS) } else { None }
+}
+
+fn task_phase(jobs: Jobs<'_>, id: JobId, subtask: SubtaskId) -> SubtaskPhase {
+    match jobs.decoded_job(id).and_then(|job| job.durable().subtasks.get(subtask.index())) {
+        Some(entry) => entry.phase,
+        None => SubtaskPhase::Waiting,
+    }
+}
+
+/// Whether a job runs in a task that is suspended by itself. Such a job may have been submitted since, as by
+/// `srun --jobid`.
+pub(crate) fn is_in_suspended_task(jobs: Jobs<'_>, request: &ResourceRequest) -> bool {
+    if let Some(script) = request.allocation
+        && let Some(index) = request.parent_task()
+        && let Some(array) = jobs.decoded_array(script)
+        && let Some(subtask) = array.subtask(index)
+    {
+        return jobs.task_suspended_since(script, subtask).is_some();
+    }
+    false
+}
+
+impl Jobs<'_> {
+    /// The time limit of a task without its gap, in seconds; 0: none.
+    pub(crate) fn whole_task_limit_s(self, id: JobId, subtask: SubtaskId) -> u32 {
+        if let Some(seconds) = self.durable.tasks.limit_s(id, subtask) {
+            return seconds;
+        }
+        let Some(view) = self.get(id) else { return 0 };
+        let as_submitted = view.job().and_then(|job| job.spec().options.failure.subtask_time_s);
+        view.resource_request().task_time_s.or(as_submitted).unwrap_or(0)
+    }
+
+    /// The time limit of a task that has one of its own or runs in a gap, in seconds; 0: none.
+    #[must_use]
+    pub fn own_task_limit_s(self, id: JobId, subtask: SubtaskId) -> Option<u32> {
+        let Some(gap) = self.durable.tasks.run(id, subtask).and_then(|run| run.gap) else {
+            return self.durable.tasks.limit_s(id, subtask);
+        };
+        Some(if gap.whole_s > 0 { gap.length_s.min(gap.whole_s) } else { gap.length_s })
+    }
+
+    /// The time limit of a task of a decoded array, as users see it, in seconds; 0: none.
+    #[must_use]
+    pub fn task_limit_s(self, id: JobId, subtask: SubtaskId) -> u32 {
+        self.own_task_limit_s(id, subtask).unwrap_or_else(|| self.whole_task_limit_s(id, subtask))
+    }
+
+    /// The longest time limit among the running tasks of an array, or among those that wait, in ns. `of_array` is the
+    /// limit of the tasks that have none of their own.
+    pub(crate) fn longest_task_limit_ns(
+        self,
+        id: JobId,
+        of_array: Option<u64>,
+        running: bool,
+    ) -> Option<u64> {
+        let mut longest = of_array?;
+        for (subtask, seconds) in self.durable.tasks.limits_of(id) {
+            let counts = match task_phase(self, id, subtask) {
+                SubtaskPhase::Computing => running,
+                SubtaskPhase::Waiting | SubtaskPhase::Granted => !running,
+                _ => false,
+            };
+            if counts {
+                longest = longest.max(limit_ns(seconds)?);
+            }
+        }
+        Some(longest)
+    }
+
+    /// The time limit of a running task, in ns.
+    pub(crate) fn task_limit_ns(self, id: JobId, subtask: SubtaskId, of_array: Option<u64>) -> Option<u64> {
+        match self.own_task_limit_s(id, subtask) {
+            Some(seconds) => limit_ns(seconds),
+            None => of_array,
+        }
+    }
+
+    /// Since when an operator has suspended this task by itself.
+    #[must_use]
+    pub fn task_suspended_since(self, id: JobId, subtask: SubtaskId) -> Option<Tick> {
+        self.durable.tasks.run(id, subtask)?.suspended_since
+    }
+
+    /// The tasks of an array that are suspended by themselves.
+    #[must_use]
+    pub fn suspended_tasks(self, id: JobId) -> Vec<SubtaskId> {
+        let suspended = self.durable.tasks.runs_of(id).filter(|(_, run)| run.suspended_since.is_some());
+        suspended.map(|(subtask, _)| subtask).collect()
+    }
+
+    /// The order that gives a running task's starter its present settings, and the node of that starter.
+    #[must_use]
+    pub fn task_order(self, id: JobId, subtask: SubtaskId) -> Option<(NodeId, TaskOrder)> {
+        let entry = self.decoded_job(id)?.durable().subtasks.get(subtask.index())?;
+        if entry.phase != SubtaskPhase::Computing {
+            return None;
+        }
+        let time_limit_s = if self.continues_after_gap(Target::subtask(id, subtask)) {
+            // The scheduler ends the gap, and has the task save first.
+            self.whole_task_limit_s(id, subtask)
+        } else {
+            self.task_limit_s(id, subtask)
+        };
+        let is_suspended = self.task_suspended_since(id, subtask).is_some();
+        Some((entry.node, TaskOrder { subtask, attempt: entry.attempt, time_limit_s, is_suspended }))
+    }
+
+    /// The orders for all running tasks of an array that have settings of their own.
+    #[must_use]
+    pub fn task_orders(self, id: JobId) -> Vec<(NodeId, TaskOrder)> {
+        let tasks = &self.durable.tasks;
+        let mut subtasks: BTreeSet<SubtaskId> = tasks.limits_of(id).map(|(subtask, _)| subtask).collect();
+        subtasks.extend(tasks.runs_of(id).map(|(subtask, _)| subtask));
+        subtasks.into_iter().filter_map(|subtask| self.task_order(id, subtask)).collect()
+    }
+}
+
+impl Admission<'_> {
+    pub(crate) fn check_task_time_limit(self, id: JobId, tasks: &Array, seconds: u32) -> Result<(), String> {
+        let jobs = self.tables.jobs();
+        let named = jobs.unfinished_tasks(id, Some(tasks));
+        let others =
+            self.tables.durable.tasks.limits_of(id).filter(|(own, _)| named.binary_search(own).is_err());
+        if named.len() + others.count() > OWN_LIMITS_MAX {
+            return Err(format!(
+                "at most {OWN_LIMITS_MAX} tasks have time limits of their own: change the whole array, as {id}"
+            ));
+        }
+        // An operator may extend a run beyond what its queue allows.
+        if named.iter().any(|subtask| task_phase(jobs, id, *subtask) != SubtaskPhase::Computing) {
+            self.check_time_limit(id, limit_ns(seconds).unwrap_or(0))?;
+        }
+        Ok(())
+    }
+
+    /// Checks that tasks can be suspended, or continued. Returns those of them that run.
+    pub fn check_task_suspension(self, id: JobId, tasks: &Array) -> Result<Vec<SubtaskId>, Refusal> {
+        let jobs = self.tables.jobs();
+        let Some(view) = jobs.get(id) else { return Err(format!("there is no job {id}").into()) };
+        if view.status().is_some() {
+            return Err(format!("job {id} has ended").into());
+        }
+        if view.phase() != JobPhase::New && jobs.is_being_stopped(id) {
+            return Err(format!("job {id} is ending").into());
+        }
+        if view.resource_request().own_allocation.is_some() {
+            return Err(format!("job {id} has one allocation: name all of it, as {id}").into());
+        }
+        let running = jobs.running_tasks(id, tasks);
+        if running.is_empty() {
+            return Err(format!("no such task of job {id} runs: dcqueue -s {id} lists them").into());
+        }
+        Ok(running)
+    }
+}
+
+/// Journals a change of tasks, and tells the starters of those that run.
+pub(crate) fn change_tasks(
+    tables: &mut Tables,
+    job: JobId,
+    subtasks: Vec<SubtaskId>,
+    change: TaskChange,
+    out: &mut Vec<ClusterAction>,
+) {
+    if subtasks.is_empty() {
+        return;
+    }
+    tables.record_control(ControlRecord::TasksChanged { job, subtasks: subtasks.clone(), change }, out);
+    let needs_order = match change {
+        TaskChange::TimeLimit { .. }
+        | TaskChange::CanSave
+        | TaskChange::Suspended { .. }
+        | TaskChange::Continued { .. } => true,
+        // The launch has the length of the gap.
+        TaskChange::GapTaken(_) | TaskChange::NodeReplaced | TaskChange::RunEnded => false,
+    };
+    if needs_order && let Some(entry) = tables.jobs().require_entry(job) {
+        for subtask in subtasks {
+            if let Some((node, order)) = tables.jobs().task_order(job, subtask) {
+                out.push(ClusterAction::UpdateTask { node, job: entry.uuid, order });
+            }
+        }
+    }
+    tables.jobs.pending.mark_changed(job);
+    tables.pass.is_due = true;
+}
+
+/// Ends what a task has for one attempt, if this record ends the attempt.
+pub(crate) fn on_task_record(tables: &mut Tables, id: JobId, record: &Record, out: &mut Vec<ClusterAction>) {
+    if let Record::Done { subtask, .. }
+    | Record::AttemptFailed { subtask, .. }
+    | Record::GivenUp { subtask, .. } = *record
+        && tables.durable.tasks.run(id, subtask).is_some()
+    {
+        change_tasks(tables, id, vec![subtask], TaskChange::RunEnded, out);
+    }
+}
+
+pub(super) fn on_suspend_tasks(
+    tables: &mut Tables,
+    now: Tick,
+    id: JobId,
+    tasks: &Array,
+    is_suspended: bool,
+    out: &mut Vec<ClusterAction>,
+) -> Vec<Request> {
+    let Ok(named) = tables.admission().check_task_suspension(id, tasks) else { return Vec::new() };
+    match (is_suspended, tables.jobs().is_suspended(id)) {
+        (true, true) => Vec::new(),
+        (true, false) => suspend_tasks(tables, now, id, named, out),
+        (false, false) => {
+            named.into_iter().map(|subtask| Request::EndSuspension(Target::subtask(id, subtask))).collect()
+        }
+        (false, true) => {
+            // The other tasks of a suspended array stay suspended, each by itself.
+            let Some(array) = tables.jobs().decoded_array(id) else { return Vec::new() };
+            let mut others = tables.jobs().running_tasks(id, array);
+            others.retain(|subtask| named.binary_search(subtask).is_err());
+            let mut requests = suspend::on_suspend(tables, now, id, false, out);
+            requests.push(Request::SuspendTasks { job: id, subtasks: others });
+            requests
+        }
+    }
+}
+
+/// Suspends running tasks, and the steps and other jobs in them.
+pub(crate) fn suspend_tasks(
+    tables: &mut Tables,
+    now: Tick,
+    id: JobId,
+    mut subtasks: Vec<SubtaskId>,
+    out: &mut Vec<ClusterAction>,
+) -> Vec<Request> {
+    subtasks.retain(|subtask| tables.jobs().task_suspended_since(id, *subtask).is_none());
+    let mut inner = Vec::new();
+    for &subtask in &subtasks {
+        inner.extend(tables.allocations().jobs_inside(Target::subtask(id, subtask)));
+    }
+    change_tasks(tables, id, subtasks, TaskChange::Suspended { since: now }, out);
+    inner.retain(|job| !tables.jobs().is_being_stopped(*job));
+    for &job in &inner {
+        suspend::suspend_job(tables, now, job, out);
+    }
+    inner.into_iter().map(Request::RefreshJob).collect()
+}
+
+/// Journals that a suspended task continues. The time for which its whole array was suspended is credited to the array.
+pub(super) fn continue_task(
+    tables: &mut Tables,
+    now: Tick,
+    id: JobId,
+    subtask: SubtaskId,
+    out: &mut Vec<ClusterAction>,
+) {
+    let Some(since) = tables.jobs().task_suspended_since(id, subtask) else { return };
+    let until = tables.durable.control.suspended_since(id, None).unwrap_or(now);
+    change_tasks(tables, id, vec![subtask], TaskChange::Continued { ns: until.saturating_sub(since) }, out);
+}

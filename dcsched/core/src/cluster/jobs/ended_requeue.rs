@@ -1,0 +1,139 @@
+//! Requeues scripts and tasks that have ended. They begin anew under their old numbers, and jobs that have acted on
+//! their ends are not called back. docs/design/cluster-states.md has the rules.
+
+use super::ended;
+use crate::cluster::admission::aftercorr;
+use crate::cluster::allocations::allocation;
+use crate::cluster::request::Request;
+use crate::cluster::state::live_job::LiveJob;
+use crate::cluster::{Admission, JobId, JobKind, Jobs, Tables, Target};
+use dc_job::job::{Job, JobEvent, is_unfinished};
+use dc_model::SubtaskId;
+use dc_model::job::Array;
+
+impl Jobs<'_> {
+    /// The subtasks that have ended among those that a requeue names. Without `tasks` it names all of an ended job, and
+    /// only the running ones of another.
+    #[must_use]
+    pub fn ended_runs(self, id: JobId, tasks: Option<&Array>) -> Vec<SubtaskId> {
+        let has_ended = !self.is_unfinished(id);
+        if !has_ended && tasks.is_none() {
+            return Vec::new();
+        }
+        let Some(spec) = self.spec_of(id) else { return Vec::new() };
+        let mut subtasks: Vec<SubtaskId> = match (tasks, &spec.options.array) {
+            (None, _) => (0..spec.needs.len() as u32).map(SubtaskId).collect(),
+            (Some(tasks), Some(array)) => array.subtasks_among(tasks).collect(),
+            (Some(_), None) => Vec::new(),
+        };
+        if !has_ended {
+            let Some(job) = self.decoded_job(id) else { return Vec::new() };
+            subtasks.retain(|subtask| !is_unfinished(job.durable().subtasks[subtask.index()].phase));
+        }
+        subtasks
+    }
+
+    /// Whether an ended job still has all that it was submitted with.
+    fn has_whole_record(self, id: JobId) -> bool {
+        let Some(view) = self.get(id) else { return false };
+        if !self.jobs.requeueable.contains(&(view.ended_at().unwrap_or(0), id)) {
+            return false;
+        }
+        let Some(shorten_record) = self.jobs.shorten_record else { return true };
+        // A snapshot may have a record that was shortened early.
+        let record = view.record();
+        matches!(shorten_record(&record), Some(short) if short != *record)
+    }
+}
+
+impl Admission<'_> {
+    /// Checks that a job that has ended, or its named tasks, can run again.
+    pub(crate) fn check_requeue_of_ended_job(self, id: JobId, tasks: Option<&Array>) -> Result<(), String> {
+        let jobs = self.tables.jobs();
+        match jobs.kind(id) {
+            Some(JobKind::Script | JobKind::Array) => {}
+            Some(JobKind::Direct | JobKind::Nested) => {
+                return Err(format!(
+                    "job {id} has ended, and is no script: dcrun --resume {id} goes on with it"
+                ));
+            }
+            _ => return Err(format!("job {id} has ended, and only a batch script can run again")),
+        }
+        if !jobs.has_whole_record(id) {
+            return Err(format!("job {id} ended too long ago (min_job_age in dc.toml): submit it again"));
+        }
+        if jobs.ended_runs(id, tasks).is_empty() {
+            return Err(format!("job {id} has no such task: dcacct -j {id} lists them"));
+        }
+        if self.tables.allocations.has_own(id) {
+            return Err(still_stopping(id));
+        }
+        self.check_nothing_runs_inside(id, &jobs.ended_runs(id, tasks))
+    }
+
+    /// A step of an ended run must not meet the next run.
+    pub(crate) fn check_nothing_runs_inside(self, id: JobId, ended: &[SubtaskId]) -> Result<(), String> {
+        let allocations = self.tables.allocations();
+        let has_steps = if self.tables.jobs().is_unfinished(id) {
+            ended.iter().any(|subtask| !allocations.jobs_inside(Target::subtask(id, *subtask)).is_empty())
+        } else {
+            !allocations.steps_of(id, None).is_empty()
+        };
+        if has_steps { Err(still_stopping(id)) } else { Ok(()) }
+    }
+}
+
+fn still_stopping(id: JobId) -> String {
+    format!("steps of job {id} are still being stopped: try again when they have ended")
+}
+
+/// Lets these ended runs of a job wait again.
+pub(crate) fn requeue_ended_runs(tables: &mut Tables, id: JobId, subtasks: Vec<SubtaskId>) -> Vec<Request> {
+    let has_ended = !tables.jobs().is_unfinished(id);
+    if has_ended && restore_job(tables, id).is_none() {
+        return Vec::new();
+    }
+    let mut events = vec![JobEvent::RequeueEnded { subtasks: subtasks.clone() }];
+    if !has_ended && aftercorr::has_aftercorr_dependency(tables.jobs(), id) {
+        // A task that has got its cores cannot be blocked any more, so it waits for the check of its dependency.
+        events.push(JobEvent::Block { subtasks, is_blocked: true });
+    }
+    let mut requests = vec![Request::step(id, events)];
+    if has_ended {
+        requests.extend([Request::HoldBackIfWaiting(id), Request::RefreshJob(id)]);
+        // Jobs that still depend on this job must watch it again.
+        for (&other, entry) in &tables.durable.jobs {
+            let waits_for_job = entry.resource_request.waits.after.iter().any(|after| after.job == id);
+            if entry.end.is_some() || !waits_for_job {
+                continue;
+            }
+            if tables.jobs().is_held_back(other) {
+                requests.push(Request::HoldBackIfWaiting(other));
+            } else {
+                requests.push(Request::RecheckBlockedTasks(other));
+            }
+        }
+    } else {
+        requests.push(Request::RecheckBlockedTasks(id));
+    }
+    requests
+}
+
+/// Takes a job out of the archive, and gives it its state machine back.
+fn restore_job(tables: &mut Tables, id: JobId) -> Option<()> {
+    let view = tables.jobs().require(id)?;
+    let ended_at = view.ended_at()?;
+    let subscriber_count = view.subscriber_count();
+    let has_allocation = view.resource_request().own_allocation.is_some();
+    let state = view.archived()?.decode().ok()?;
+    let spec = tables.jobs().spec_of(id)?.into_owned();
+    ended::remove_from_archive(tables, ended_at, id);
+    let mut live = LiveJob::new(Job::from_durable(spec, state));
+    live.subscriber_count = subscriber_count;
+    tables.jobs.live.insert(id, live);
+    if has_allocation {
+        tables.allocations.add_own(id);
+    }
+    allocation::enter_allocation(tables, id);
+    Some(())
+}

@@ -1,0 +1,145 @@
+//! The options and commands with which users look into a job, and the warnings for options without effect.
+
+use super::SlurmCommandCluster;
+use dc_integration::one_host_cluster::OneHostCluster;
+
+fn start() -> SlurmCommandCluster {
+    SlurmCommandCluster::new(OneHostCluster::start())
+}
+
+#[test]
+fn verbose_options_print_options_tasks_and_masks() {
+    let site = start();
+    site.assert_output(
+        "srun -w n1 -n2 --cpu-bind=verbose,cores true 2>&1 | sed 's/\\[[0-9]*\\]/[PID]/' | grep cpu-bind | sort",
+        "srun: cpu-bind=MASK - n1, task  0  0 [PID]: mask 0x1 set\n\
+         srun: cpu-bind=MASK - n1, task  1  1 [PID]: mask 0x2 set\n",
+    );
+    site.assert_output(
+        "srun -v -w n2 -n1 true 2>&1 | grep -cE '^srun: (ntasks +: 1|jobid .*n2.*|n2: task 0: (Started.*|Completed))$'",
+        "4\n",
+    );
+    site.assert_output("salloc -v -J x true 2>&1 | grep job-name", "salloc: job-name            : x\n");
+    site.assert_output("sbatch -v -H -Q --wrap true 2>&1 | grep hold", "sbatch: hold                : set\n");
+}
+
+#[test]
+fn options_without_effect_get_a_warning() {
+    let site = start();
+    site.assert_output(
+        "salloc -Q srun -p main --time-min 1 --mail-type END -T 4 true",
+        "srun: Warning: without effect in dc: --threads\n\
+         srun: Warning: without effect in a step: --mail-type, --time-min\n",
+    );
+    site.assert_output("salloc -Q srun -Q --time-min 1 true", "");
+    site.assert_output(
+        "sbatch -Q -H --prefer x --gres-flags one-task-per-sharing --wrap true",
+        "sbatch: Warning: without effect in dc: --prefer, --gres-flags=one-task-per-sharing\n",
+    );
+    site.assert_output("srun -M other true 2>/dev/null", "[1]");
+    site.assert_output("salloc -M other true 2>/dev/null", "[1]");
+    site.assert_output("srun -Q -M all echo here", "here\n");
+}
+
+#[test]
+fn scontrol_shows_cpus_steps_scripts_and_free_memory() {
+    let site = start();
+    let script = "#!/bin/sh\nsrun sh -c \"$WAITS\"\n";
+    std::fs::write(site.0.path("script"), script).unwrap();
+    site.assert_output("scontrol show step; scontrol -Q show step", "No job steps in the system\n");
+    site.assert_output("sbatch --parsable -N2 -n4 --mem 10 script", "1\n");
+    site.wait_for_output(
+        "scontrol -o show step | grep -oE '(StepId|NodeList|CPUs|Tasks)=[^ ]*' | xargs",
+        "StepId=1.batch NodeList=n1 CPUs=2 Tasks=1 StepId=1.0 NodeList=n[1-2] CPUs=4 Tasks=4\n",
+    );
+    site.assert_output("scontrol show step 1.0 | grep -c StepId", "1\n");
+    site.assert_output("scontrol show step 1.7", "Job step 1.7 not found\n[1]");
+    site.assert_output("scontrol show step 99", "slurm_get_job_steps error: Invalid job id specified\n[1]");
+    site.assert_output(
+        "scontrol -d show job 1 | grep CPU_IDs",
+        "     Nodes=n[1-2] CPU_IDs=0-1 Mem=10 GRES=\n",
+    );
+    site.assert_output("scontrol show job 1 | grep CPU_IDs", "[1]");
+
+    site.assert_output("scontrol write batch_script 1 -", script);
+    site.assert_output(
+        "scontrol write batch_script 1 && cmp script slurm-1.sh",
+        "batch script for job 1 written to slurm-1.sh\n",
+    );
+    site.assert_output(
+        "scontrol write batch_script 99",
+        "job script retrieval failed: Invalid job id specified\n[1]",
+    );
+
+    site.wait_for_output(
+        "scontrol show node | grep -c 'FreeMem=[1-9]'; sinfo -hNo %e | grep -c '^[1-9]'",
+        "2\n2\n",
+    );
+    site.assert_output(
+        "scontrol show config | grep -E '^(GresTypes|PreemptMode|SLURM_VERSION) ' | tr -s ' '",
+        "GresTypes = (null)\nPreemptMode = OFF\nSLURM_VERSION = 22.05.8\n",
+    );
+    site.assert_output("touch go", "");
+}
+
+#[test]
+fn scancel_asks_before_each_job() {
+    let site = start();
+    site.submit("-H -J a --wrap true", 1);
+    site.submit("-H -J b --wrap true", 2);
+    let first = "Cancel job_id=1 name=a partition=main [y/n]? ";
+    let second = "Cancel job_id=2 name=b partition=main [y/n]? ";
+    site.assert_output("scancel -i --me </dev/null", &[first, second].concat());
+    site.assert_output("printf 'what\\nn\\ny\\n' | scancel -i 1 2", &[first, first, second].concat());
+    site.wait_for_output("squeue -h -o %i", "1\n");
+}
+
+#[test]
+fn sattach_follows_a_step_and_ends_with_its_status() {
+    let site = start();
+    let task = "echo early; touch up.$SLURM_PROCID; eval \"$WAITS\"; echo late; exit 3";
+    std::fs::write(site.0.path("task"), task).unwrap();
+    site.assert_output("sbatch --parsable -N2 -n2 --wrap 'srun sh task'", "1\n");
+    site.wait_for_output("ls up.*", "up.0\nup.1\n");
+    site.wait_for_output(
+        "sattach --layout 1.0",
+        "Job step layout:\n\t2 tasks, 2 nodes (n[1-2])\n\n\tNode 0 (n1), 1 task(s): 0 \n\tNode 1 (n2), 1 task(s): 1 \n",
+    );
+    site.assert_output(
+        "sattach 1.9",
+        "sattach: error: Could not get job step info: Invalid job id specified\n[1]",
+    );
+    site.assert_output("sattach 1", "sattach: error: Failed to parse stepid from command line options\n[1]");
+    site.assert_output("(sattach -Q -l --output-filter 1 1.0; echo $?) >seen 2>&1 &", "");
+    site.wait_for_output("cat seen", "1: early\n");
+    site.assert_output("touch go", "");
+    site.wait_for_output("cat seen", "1: early\n1: late\n3\n");
+}
+
+#[test]
+fn sbcast_copies_a_file_to_the_nodes_of_a_job() {
+    let site = start();
+    site.assert_output(
+        "head -c 3000000 /dev/urandom >data; chmod 750 data; touch -d @86400 data; mkdir to",
+        "",
+    );
+    site.assert_output(
+        "salloc -Q -w n1 sbcast -p data to/ && stat -c '%a %Y' to/data && cmp data to/data",
+        "750 86400\n",
+    );
+    site.assert_output(
+        "salloc -Q -w n1 sbcast data to/data 2>&1 | sed 's| /.*/| |'",
+        "sbcast: error: n1: data: File exists\n",
+    );
+    site.assert_output("salloc -Q -w n1 sbcast data to/data 2>/dev/null", "[17]");
+    site.assert_output("salloc -Q -w n1 sbcast -f data to 2>&1 | grep -c 'Not a regular file'", "1\n");
+    site.assert_output(
+        "echo new >data; salloc -Q -N2 -n3 sbcast -f data to/data; cat to/data; ls -A to",
+        "new\ndata\n",
+    );
+    site.wait_for_output(
+        "sacct -nP --name sbcast -S now-1hour -o jobname,ntasks,nnodes | grep -c '^sbcast|2|2$'",
+        "1\n",
+    );
+    site.assert_output("sbcast data to/data 2>/dev/null", "[1]");
+}

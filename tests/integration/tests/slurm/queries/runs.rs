@@ -1,0 +1,273 @@
+//! Requeues of ended jobs, single tasks, and the rows that sacct has for each run.
+
+use super::SlurmCommandCluster;
+use dc_integration::one_host_cluster::OneHostCluster;
+
+fn start() -> SlurmCommandCluster {
+    SlurmCommandCluster::new(OneHostCluster::start())
+}
+
+#[test]
+fn each_run_has_its_own_row_node_and_steps() {
+    let mut site = start();
+    let script =
+        "#!/bin/sh\nsrun true\n[ -e again ] || { touch began; sleep 600; }\n[ -e repaired ] || exit 3\n";
+    std::fs::write(site.0.path("script"), script).unwrap();
+    site.assert_output("sbatch --parsable -w n1 script", "1\n");
+    site.wait_for_output("ls began", "began\n");
+    site.assert_output("scontrol requeuehold 1", "");
+    site.wait_for_output("sacct -DXnP -j 1 -o state,nodelist", "REQUEUED|n1\nPENDING|None assigned\n");
+    site.0.kill_dcsched();
+    site.0.start_dcsched();
+    site.assert_output("touch again; scontrol update job=1 ReqNodeList=n2; scontrol release 1", "");
+    site.wait_for_output("sacct -XnP -j 1 -o state,exitcode,nodelist", "FAILED|3:0|n2\n");
+    site.assert_output("touch repaired; scontrol requeue 1", "");
+    site.wait_for_output(
+        "sacct -DnP -j 1 -o jobid,state,exitcode,nodelist",
+        "1|REQUEUED|0:0|n1\n1.batch|CANCELLED|0:15|n1\n1.0|COMPLETED|0:0|n1\n\
+         1|REQUEUED|3:0|n2\n1.batch|FAILED|3:0|n2\n1.0|COMPLETED|0:0|n2\n\
+         1|COMPLETED|0:0|n2\n1.batch|COMPLETED|0:0|n2\n1.0|COMPLETED|0:0|n2\n",
+    );
+    site.assert_output("sacct -nP -j 1 -o jobid,state", "1|COMPLETED\n1.batch|COMPLETED\n1.0|COMPLETED\n");
+    site.assert_output("sacct -DXnP -g $(id -gn) -o state | xargs", "REQUEUED REQUEUED COMPLETED\n");
+    site.assert_output("sacct -DXnP -g 54321", "");
+    site.assert_output("sacct -g no-such-group", "sacct: error: Invalid group id: no-such-group\n[1]");
+}
+
+#[test]
+fn a_run_on_a_failed_node_says_so() {
+    let site = start();
+    site.assert_output("sbatch --parsable --wrap '[ -e began ] || { touch began; sleep 600; }'", "1\n");
+    site.wait_for_output("ls began", "began\n");
+    site.assert_output("scontrol update NodeName=n1 State=DOWN Reason=test", "");
+    site.wait_for_output("sacct -DXnP -j 1 -o state,nodelist", "NODE_FAIL|n1\nCOMPLETED|n2\n");
+    site.assert_output("sacct -XnP -S now-1hours -E now+1hours -s NODE_FAIL -o jobid,state", "1|NODE_FAIL\n");
+}
+
+#[test]
+fn a_task_is_requeued_after_the_end_of_its_array() {
+    let site = start();
+    let script =
+        "echo $SLURM_JOB_ID >>ran.$SLURM_ARRAY_TASK_ID; [ $SLURM_ARRAY_TASK_ID != 2 ] || [ -e repaired ]";
+    site.assert_output(&format!("sbatch -W --parsable -a 1-3 --wrap '{script}'"), "1\n[1]");
+    site.assert_output("touch repaired; scontrol requeue incomplete 1", "");
+    site.wait_for_output(
+        "sacct -DXnP -j 1 -o jobid,jobidraw,state",
+        "1_1|1000000000|COMPLETED\n1_2|1000000001|REQUEUED\n1_2|1000000001|COMPLETED\n1_3|1|COMPLETED\n",
+    );
+    site.assert_output("cat ran.* | xargs", "1000000000 1000000001 1000000001 1\n");
+    site.assert_output("sacct -XnP -j 1000000001 -o jobid,state", "1_2|COMPLETED\n");
+}
+
+#[test]
+fn the_last_task_requeues_only_itself_by_its_number() {
+    for command in ["scontrol", "dcctl"] {
+        let site = start();
+        let script = format!(
+            "echo $SLURM_ARRAY_TASK_ID >>ran; [ $SLURM_ARRAY_TASK_ID = 2 ] || {{ eval \"$WAITS\"; exit; }}; \
+             [ ! -e again ] || exec touch go; until grep -q 1 ran; do sleep 0.05; done; \
+             touch again; {command} requeue $SLURM_JOB_ID; sleep 600"
+        );
+        site.assert_output(
+            &format!("sbatch -W --parsable -a 1-2 --wrap '{script}'; sort ran | xargs"),
+            "1\n1 2 2\n",
+        );
+    }
+}
+
+#[test]
+fn a_single_task_is_suspended_and_given_a_time_limit() {
+    let site = start();
+    site.assert_output(
+        "sbatch --parsable -a 1-2 -t 60 --wrap 'touch began.$SLURM_ARRAY_TASK_ID; sleep 600'",
+        "1\n",
+    );
+    site.wait_for_output("echo began.*", "began.1 began.2\n");
+    site.assert_output("scontrol suspend 1_1; scontrol update job=1_2 TimeLimit=30", "");
+    site.wait_for_output("squeue -h -o %i,%T,%l | sort", "1_1,SUSPENDED,1:00:00\n1_2,RUNNING,30:00\n");
+    site.assert_output("sacct -XnP -j 1 -o state | xargs", "SUSPENDED RUNNING\n");
+    site.assert_output("scontrol resume 1", "1_2: Job is not suspended\n[1]");
+    site.assert_output("dcctl update 1_1 time=1s >/dev/null", "");
+    site.wait_for_output("sacct -XnP -j 1 -o jobid,state", "1_1|TIMEOUT\n1_2|RUNNING\n");
+    site.assert_output("scancel 1", "");
+}
+
+#[test]
+fn a_job_that_has_stayed_starts_when_its_requeued_dependency_succeeds() {
+    let site = start();
+    site.assert_output("sbatch -W --parsable --wrap 'test -e repaired'", "1\n[1]");
+    site.assert_output("sbatch --parsable --kill-on-invalid-dep=no -d afterok:1 --wrap true", "2\n");
+    site.assert_output("touch repaired; scontrol requeue 1", "");
+    site.wait_for_output("sacct -XnP -j 2 -o state", "COMPLETED\n");
+}
+
+#[test]
+fn an_array_that_ends_at_its_submission_is_listed() {
+    let site = start();
+    site.assert_output("sbatch -W --parsable --wrap false", "1\n[1]");
+    site.assert_output("sbatch --parsable -a 1-2 -d afterok:1 --wrap true", "2\n");
+    site.wait_for_output("sacct -nP -j 2 -o jobid,state", "2_[1-2]|CANCELLED\n");
+}
+
+#[test]
+fn scontrol_obeys_no_requeue() {
+    let site = start();
+    site.assert_output("sbatch -W --parsable --no-requeue --wrap true", "1\n");
+    site.assert_output("scontrol requeue 1", "Requested operation is presently disabled for job 1\n[1]");
+    site.assert_output("sbatch --parsable -H --no-requeue --wrap 'echo >>ran'", "2\n");
+    site.assert_output("scontrol update job=2 Requeue=1; scontrol release 2; dcctl wait 2 >/dev/null", "");
+    site.assert_output("scontrol requeue 2; dcctl wait 2 >/dev/null; wc -l <ran", "2\n");
+}
+
+#[test]
+fn interactive_jobs_and_steps_keep_their_statuses() {
+    let site = start();
+    let rows = |job: u32| format!("sacct -nP -j {job} -o jobid,state,exitcode");
+    site.assert_output("srun -Q -n3 sh -c 'exit $((SLURM_PROCID * 3))' 2>/dev/null", "[6]");
+    site.wait_for_output(&rows(1), "1|FAILED|6:0\n1.0|FAILED|6:0\n");
+    site.assert_output("srun -Q sh -c 'kill -9 $$' 2>/dev/null", "[137]");
+    site.wait_for_output(&rows(3), "3|FAILED|0:9\n3.0|CANCELLED|0:9\n");
+    site.assert_output("salloc -Q sh -c 'exit 7'", "[7]");
+    site.wait_for_output(&rows(5), "5|FAILED|7:0\n");
+}
+
+#[test]
+fn truncate_cuts_a_run_at_the_window() {
+    let site = start();
+    site.assert_output("sbatch -W --parsable --wrap 'sleep 3'", "1\n");
+    site.assert_output(
+        "began=$(date +%s -d $(sacct -XnP -j 1 -o start)); at() { date +%FT%T -d @$((began + $1)); }; \
+         [ $(sacct -TXnP -j 1 -S $(at 1) -E $(at 2) -o start,end,elapsedraw) = \"$(at 1)|$(at 2)|1\" ]",
+        "",
+    );
+}
+
+#[test]
+fn a_requeued_task_waits_for_its_requeued_counterpart() {
+    let site = start();
+    let first = "[ $SLURM_ARRAY_TASK_ID = 1 ] || { [ -e repaired ] && eval \"$WAITS\"; }";
+    site.assert_output(&format!("sbatch --parsable -a 1-2 --wrap '{first}'"), "1\n");
+    site.assert_output("sbatch -W --parsable -a 1-2 -d aftercorr:1 --wrap true || :", "2\n");
+    site.assert_output("dcctl wait 1 >/dev/null 2>&1; touch repaired; scontrol requeue 1_2 2_2", "");
+    site.wait_for_output("squeue -h -o %i,%T,%r | sort", "1_2,RUNNING,None\n2_2,PENDING,Dependency\n");
+    site.assert_output("touch go", "");
+    site.wait_for_output("sacct -XnP -j 2 -o jobid,state", "2_1|COMPLETED\n2_2|COMPLETED\n");
+}
+
+#[test]
+fn a_requeued_singleton_waits_for_the_one_that_has_begun() {
+    let site = start();
+    site.assert_output("sbatch -W --parsable -J same -d singleton --wrap true", "1\n");
+    site.assert_output("sbatch --parsable -J same -d singleton --wrap \"touch began; $WAITS\"", "2\n");
+    site.wait_for_output("ls began", "began\n");
+    site.assert_output("scontrol requeue 1; squeue -h -j 1 -o %T,%r", "PENDING,Dependency\n");
+    site.assert_output("scontrol requeue 2", "");
+    site.wait_for_output("sacct -DXnP -j 1 -o state", "REQUEUED\nCOMPLETED\n");
+    site.assert_output("scancel 2", "");
+}
+
+#[test]
+fn every_run_that_a_down_node_stops_has_failed_with_it() {
+    let site = start();
+    let script = "--wrap 'touch began.$SLURM_JOB_ID; sleep 600'";
+    site.assert_output(&format!("sbatch --parsable -N2 -a 1 {script}"), "1\n");
+    site.assert_output(&format!("sbatch --parsable -N2 {script}"), "2\n");
+    site.wait_for_output("echo began.*", "began.1 began.2\n");
+    site.assert_output("scontrol update NodeName=n2 State=DOWN Reason=test", "");
+    site.wait_for_output("sacct -DXnP -o state | xargs", "NODE_FAIL PENDING NODE_FAIL PENDING\n");
+    site.assert_output(&format!("scancel 1 2; sbatch --parsable --no-requeue -a 1 {script}"), "3\n");
+    site.wait_for_output("ls began.3", "began.3\n");
+    site.assert_output("scontrol update NodeName=n1 State=DOWN Reason=test", "");
+    site.wait_for_output("sacct -DXnP -j 3 -o jobid,state", "3_1|NODE_FAIL\n");
+}
+
+#[test]
+fn a_suspended_task_starts_no_step_and_its_time_stands_still() {
+    let site = start();
+    site.assert_output("sbatch --parsable -a 1 --wrap 'touch began.1; sleep 600'", "1\n");
+    site.assert_output("sbatch --parsable --wrap 'touch began.2; sleep 600'", "2\n");
+    site.wait_for_output("echo began.*", "began.1 began.2\n");
+    site.assert_output("scontrol suspend 1_1 2; srun --jobid 1 touch stepped >/dev/null 2>&1 &", "");
+    let elapsed = site.sh("sacct -XnP -o elapsedraw");
+    site.assert_output("sleep 2; sacct -XnP -o elapsedraw; test ! -e stepped", &elapsed);
+    site.assert_output("scontrol resume 1_1", "");
+    site.wait_for_output("ls stepped", "stepped\n");
+    site.assert_output("scancel 1 2", "");
+}
+
+#[test]
+fn a_restarted_scheduler_does_not_repeat_the_signal_of_a_time_limit() {
+    let mut site = start();
+    let script = "#!/bin/sh\ntrap 'echo USR1 >>got' USR1\ntrap 'echo USR2 >>got; exit' USR2\n\
+                  while :; do sleep 0.05; done\n";
+    std::fs::write(site.0.path("script"), script).unwrap();
+    site.assert_output("sbatch --parsable -t 10 --signal=B:USR1@597 script", "1\n");
+    site.wait_for_output("cat got", "USR1\n");
+    // An accepted job has made the journal durable.
+    site.assert_output("sbatch --parsable -H --wrap true", "2\n");
+    site.0.kill_dcsched();
+    site.0.start_dcsched();
+    site.wait_for_output("sinfo -h -n n1 -o %T", "mixed\n");
+    site.assert_output("sleep 1; scancel -b -s USR2 1; dcctl wait 1 >/dev/null; xargs <got", "USR1 USR2\n");
+}
+
+#[test]
+fn a_renamed_script_knows_its_name() {
+    let site = start();
+    site.assert_output("sbatch --parsable -H -o out -J old --wrap 'echo $SLURM_JOB_NAME'", "1\n");
+    site.assert_output("scontrol update job=1 Name=new; scontrol release 1", "");
+    site.wait_for_output("cat out", "new\n");
+}
+
+#[test]
+fn a_task_that_is_requeued_beside_its_running_siblings_waits_for_its_counterpart() {
+    let site = start();
+    let first = "[ $SLURM_ARRAY_TASK_ID = 1 ] || { [ -e repaired ] && eval \"$WAITS\"; }";
+    site.assert_output(&format!("sbatch --parsable -a 1-2 --wrap '{first}'"), "1\n");
+    site.assert_output("sbatch --parsable -a 1-2 -d aftercorr:1 --wrap \"$WAITS\"", "2\n");
+    site.assert_output("dcctl wait 1 >/dev/null 2>&1 || :", "");
+    site.wait_for_output("squeue -h -o %i,%T", "2_1,RUNNING\n");
+    site.assert_output("touch repaired; scontrol requeue 1_2 2_2", "");
+    site.wait_for_output("squeue -h -o %i,%T | sort | xargs", "1_2,RUNNING 2_1,RUNNING 2_2,PENDING\n");
+    site.assert_output("touch go; dcctl wait 2", "");
+}
+
+#[test]
+fn a_task_does_not_wait_for_itself() {
+    let site = start();
+    site.assert_output("sbatch -W --parsable -o out -a 1 --wrap 'dcctl wait 1_1'", "1\n[125]");
+    site.assert_output("grep -c 'would wait for itself' out", "1\n");
+}
+
+#[test]
+fn a_relative_time_limit_needs_tasks_of_one_limit() {
+    let site = start();
+    site.assert_output(
+        "sbatch --parsable -H -a 1-2 -t 10 --wrap true; scontrol update job=1_2 TimeLimit=20",
+        "1\n",
+    );
+    let said = site.sh("scontrol update job=1_[1-2] TimeLimit=+5");
+    assert!(said.contains("different time limits") && said.ends_with("[1]"), "{said}");
+    site.assert_output("squeue -h -o %l | sort | xargs", "10:00 20:00\n");
+    site.assert_output("sacct -XnP -j 1 -o timelimit | sort | xargs", "00:10:00 00:20:00\n");
+}
+
+#[test]
+fn the_last_job_is_not_its_notification() {
+    let site = start();
+    site.assert_output("dcbatch --parsable --notify 'touch notified' --wrap 'exit 13'", "1\n");
+    site.wait_for_output("ls notified", "notified\n");
+    site.assert_output("dcctl wait last 2>/dev/null", "[13]");
+}
+
+#[test]
+fn srun_takes_its_streams_and_tasks_from_variables() {
+    let site = start();
+    site.assert_output(
+        "echo hi >in; SLURM_STDINMODE=in SLURM_STDOUTMODE=out srun -Q cat; echo; cat out",
+        "\nhi\n",
+    );
+    site.assert_output("SLURM_NPROCS=3 srun -Q echo x | xargs", "x x x\n");
+    site.assert_output("SLURM_NPROCS=3 SLURM_NTASKS=2 srun -Q echo x | xargs", "x x\n");
+    site.assert_output("scancel 0", "scancel: error: Invalid job id 0\n[1]");
+}
