@@ -3,6 +3,7 @@
 
 use super::table::OccupancyKey;
 use crate::cluster::occupancy::{begin, end};
+use crate::cluster::preemption::preemptor;
 use crate::cluster::{Cluster, ClusterAction, NodeId, RunId, Tables};
 use dc_model::Tick;
 use dc_model::cluster::occupancy::OccupancyPhase;
@@ -92,12 +93,18 @@ impl Cluster {
             keep_free_part(&mut self.tables, key);
             let Some(live) = self.tables.occupancies.get(key) else { continue };
             occupants.push(live.occupant());
+            let has_prolog_failed = live.phase == OccupancyPhase::Running && live.has_failed;
             if live.phase == OccupancyPhase::Done {
                 let request = end::on_epilog_ended(&mut self.tables, key, out);
                 self.perform(now, request, out);
             } else if live.held.is_empty() {
+                // A scheduler that has died may have lost its record of this failure.
+                if has_prolog_failed {
+                    let job = live.occupant().job;
+                    preemptor::bar_from_preempting(&mut self.tables, job, None, out);
+                }
                 self.tables.occupancies.mark_left(key);
-            } else if live.phase == OccupancyPhase::Running && live.has_failed {
+            } else if has_prolog_failed {
                 self.on_prolog_failed(now, node, live.occupant(), "its prolog has failed", out);
             }
         }
