@@ -20,6 +20,6 @@ pub struct ScriptRunState {
     pub done_steps: Vec<String>,
     /// The time until this run is ended by its time limit; `None` if it will not be.
     pub time_left_ns: Option<u64>,
-    /// Whether this run is being stopped because a task of an srun step was killed.
+    /// Whether this run has restart files, and is being stopped because a task of an srun step was killed or lost.
     pub is_restarting: bool,
 }

@@ -60,7 +60,7 @@ impl BatchScriptState {
         job.is_script() && !self.remarks.contains_key(&entry.launch.subtask)
     }
 
-    /// Writes dc's pending message, if any, to the standard error of an attempt that is being launched. For a script,
+    /// Writes dc's pending messages to the standard error of an attempt that is being launched. For a script,
     /// keeps that descriptor open for further messages.
     pub fn keep_stderr(
         &mut self,
@@ -68,6 +68,7 @@ impl BatchScriptState {
         table: &mut AttemptTable,
         key: AttemptKey,
         stderr: BorrowedFd<'_>,
+        restart_lines: Vec<String>,
     ) {
         let Some(entry) = table.get_mut(key) else { return };
         let mut remark = self.remarks.remove(&entry.launch.subtask);
@@ -75,10 +76,10 @@ impl BatchScriptState {
         if job.hello.options.open_mode == Some(OutputOpenMode::Truncate) {
             remark = None;
         }
-        if job.is_script() || remark.is_some() {
+        if job.is_script() || remark.is_some() || !restart_lines.is_empty() {
             entry.stderr = stderr.try_clone_to_owned().ok().map(File::from);
         }
-        if let Some(text) = remark {
+        for text in remark.into_iter().chain(restart_lines) {
             table.write_to_script_stderr(key, &text);
         }
         if !job.is_script()

@@ -130,6 +130,13 @@ pub struct AttemptEntry {
 }
 
 impl AttemptEntry {
+    pub fn is_stderr_regular_file(&self) -> bool {
+        match &self.stderr {
+            Some(file) => matches!(file.metadata(), Ok(metadata) if metadata.is_file()),
+            None => false,
+        }
+    }
+
     /// Applies an event to the attempt's state machine; returns the resulting actions.
     pub fn apply_event(&mut self, event: AttemptEvent) -> &'static [AttemptAction] {
         let was = self.state;

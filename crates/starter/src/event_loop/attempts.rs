@@ -140,13 +140,10 @@ impl Starter {
             script = Some(key);
         }
         self.sampler.on_attempt_started(script);
-        let restart_lines = self.file_watches.on_started(key, process.pid);
+        self.file_watches.on_started(key, process.pid);
         self.control.send(&entry.report_start(process.pid));
         time_limit::arm(&self.table, key, &mut self.timers);
         self.signal_suspended_tasks([key]);
-        for line in &restart_lines {
-            self.table.write_to_script_stderr(key, line);
-        }
     }
 
     fn clean_up_attempt(&mut self, key: AttemptKey) {
@@ -172,7 +169,10 @@ impl Starter {
         if let Some(file) = entry.memory_stat_file() {
             entry.meter.add_cgroup_peak(&file);
         }
-        entry.stderr = None;
+        // The watcher of restart files may have a last line. A pipe is closed at once, since its end is waited for.
+        if !self.file_watches.is_any_running() || !entry.is_stderr_regular_file() {
+            entry.stderr = None;
+        }
         self.cgroups.release(entry);
         self.io.on_rank_ended(key, entry, self.serve.is_none(), &mut self.control, &mut self.timers);
         self.pending.unblock_successor(key, &mut self.table);

@@ -206,7 +206,8 @@ impl Starter {
                 .stdin()
                 .and_then(|fd| pipe_identity(format!("/proc/self/fd/{}", fd.as_raw_fd()).as_ref()));
         }
-        self.scripts.keep_stderr(job, &mut self.table, key, stdio.stderr());
+        let restart_lines = self.file_watches.take_early_lines(key);
+        self.scripts.keep_stderr(job, &mut self.table, key, stdio.stderr(), restart_lines);
         let entry = self.table.get(key).ok_or(UNKNOWN_ATTEMPT_ERROR)?;
         self.footprints.watch_writes(&entry.launch, job);
         match create(&mut self.launcher, &command.plan(job, entry, &stdio)) {

@@ -145,9 +145,13 @@ impl Starter {
             && let Some(options) = job.restart_file_options()
         {
             let has_save_method = options.save_by.is_some();
+            let is_script_warning = job.is_script();
             for key in forwarded.targets(&self.table) {
                 if self.table.state(key) == AttemptState::Running {
-                    self.ask_to_save(key);
+                    let is_asked = self.ask_to_save(key);
+                    if is_asked && is_script_warning {
+                        self.file_watches.on_script_warned(key);
+                    }
                 }
             }
             // The program may not know the signal of the warning.

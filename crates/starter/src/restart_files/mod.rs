@@ -23,7 +23,17 @@ pub(crate) const RESTART_FILES_FENCE_GROUP: u64 = u64::MAX - 2;
 
 /// Whether a notice about restart files is shown even with `-q`, because work is lost or the user has asked for it.
 pub(crate) fn is_urgent_notice(notice: &str) -> bool {
-    let urgent = [BEGINS_AGAIN_NOTICE, NO_RESTART_NOTICE, MOVED_NOTICE, TEST_NOTICE, LEFT_OUT_NOTICE];
+    let urgent = [
+        BEGINS_AGAIN_NOTICE,
+        NO_RESTART_NOTICE,
+        MOVED_NOTICE,
+        TEST_NOTICE,
+        LEFT_OUT_NOTICE,
+        RENAMED_NOTICE,
+        DOUBTFUL_EXIT_NOTICE,
+    ];
     urgent.iter().any(|text| notice.contains(text))
 }
+use watcher::restore::RENAMED_NOTICE;
+use watches::DOUBTFUL_EXIT_NOTICE;
 pub(crate) use watches::pass_on_request_of_script;

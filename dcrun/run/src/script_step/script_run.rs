@@ -118,7 +118,7 @@ impl ScriptRun {
         Ok(())
     }
 
-    /// Does not return while the script is about to be stopped for a killed task of srun.
+    /// Does not return while the script is about to be stopped for a killed or lost task of srun.
     pub fn wait_if_restarting(&self) {
         if !has_received(Signal::SIGTERM) && self.state(None).is_ok_and(|state| state.is_restarting) {
             wait_for_stop_signal();

@@ -44,8 +44,13 @@ pub fn on_script_run_query(
         done_steps: done.map(|step| step.details.clone()).collect(),
         ..ScriptRunState::default()
     };
-    if let Some(running) = script.job().and_then(|job| job.running(subtask)) {
-        state.is_restarting = history.restarted_attempts(subtask).contains(&running.attempt);
+    if let Some(job) = script.job()
+        && let Some(running) = job.running(subtask)
+    {
+        // Only the stop signal of a script with restart files may come late, since it waits for a save.
+        state.is_restarting = job.spec().options.failure.has_restart_files
+            && (history.restarted_attempts(subtask).contains(&running.attempt)
+                || script.node_of_lost_step(subtask, running.attempt).is_some());
     }
     if let Some((started, limit_ns)) = start_and_time_limit(core, script, ledger, subtask)
         && !core.jobs().continues_after_gap(Target::subtask(script.id, subtask))

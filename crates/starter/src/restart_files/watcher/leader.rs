@@ -5,7 +5,7 @@ use super::WatcherSetup;
 use super::attempt_link::{AttemptLink, LeaderMessage, RankEnd, StartKind, TestOrder, Vote, WatcherEvent};
 use super::held_shells::{HeldShells, ProgramState};
 use super::restart_test::RestartTest;
-use super::restore::{PreparedRestart, StartPoint, prepare_restart};
+use super::restore::{PreparedRestart, StartPoint, prepare_first_start, prepare_restart};
 use super::store::{GenerationStore, StoreOutcome};
 use super::tmpdir_files::excluded_paths;
 use crate::restart_files::files::aside::MovedFiles;
@@ -58,6 +58,11 @@ pub fn lead(setup: &WatcherSetup, link: &mut AttemptLink) -> bool {
         restart.notices.drain(..).for_each(|text| link.notify(text));
         if restart.start == StartPoint::Refused {
             return refuse(setup, link, Ok(StartPoint::Refused));
+        }
+    } else {
+        match prepare_first_start(setup, &patterns, &rules) {
+            Ok(notices) => notices.into_iter().for_each(|text| link.notify(text)),
+            Err(error) => link.notify(error.to_string()),
         }
     }
     let start = restart.start.clone();

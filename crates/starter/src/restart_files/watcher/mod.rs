@@ -28,6 +28,7 @@ pub struct WatcherSetup {
     /// The patterns have their placeholders expanded.
     pub options: RestartFileOptions,
     pub is_leader: bool,
+    pub is_script: bool,
     pub cwd: PathBuf,
     /// The TMPDIR of the script that the job is a step of.
     pub tmpdir: Option<String>,

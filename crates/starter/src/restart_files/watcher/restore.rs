@@ -5,13 +5,16 @@ use super::tmpdir_files::{TmpdirFiles, is_tmpdir_path};
 use crate::restart_files::files::aside::{MoveError, MovedFiles};
 use crate::restart_files::files::glob::{FilePatterns, FileStamp, MatchedFile};
 use crate::restart_files::files::note::RestartNote;
+use crate::restart_files::files::writers::WriterSearch;
 use crate::restart_files::rules::choice::{
     FailedRestart, Reason, RestartChoice, RestartFacts, RestartPoint, choose_restart,
 };
+use crate::restart_files::rules::completeness::Defect;
 use crate::restart_files::rules::saves::{Generation, SaveRules};
 use dc_model::job::{CHECKPOINT_PLACEHOLDER, COMMAND_PLACEHOLDER, INPUT_PLACEHOLDER};
 use dc_spool::checkpoint::{CheckpointError, CheckpointReader, StoredFile, StoredGeneration, StoredLink};
 use dc_sys::files::{FileError, FileOp, escaped};
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 
@@ -19,6 +22,9 @@ use std::path::Path;
 pub const BEGINS_AGAIN_NOTICE: &str = "starts again from the beginning";
 /// In the notice that a job has no save left, and may not begin again.
 pub const NO_RESTART_NOTICE: &str = "cannot be restarted";
+
+/// In the notice that the stored files have other names than the program may look for.
+pub const RENAMED_NOTICE: &str = "does not match the patterns of this run";
 
 #[derive(Debug, thiserror::Error)]
 pub enum RestoreError {
@@ -102,8 +108,19 @@ pub fn prepare_restart(
         }
     };
     let step = setup.origin.as_ref().map(|(from, _)| from.step);
-    let mut notices =
-        Vec::from_iter(describe(&choice, stored.as_ref().map(|stored| &stored.generation).zip(step)));
+    let generation_and_step = stored.as_ref().map(|stored| &stored.generation).zip(step);
+    let mut notices = Vec::from_iter(describe(&choice, generation_and_step, setup.is_script));
+    if let Some(stored) = &stored
+        && !rules.names_checkpoint
+        && let Some(file) = stored.generation.files.first()
+        && patterns.match_path(&file.path, file.stamp).is_none()
+    {
+        notices.push(format!(
+            "{} {RENAMED_NOTICE}, which have the job's number or a node's name, so the program may not find it; give \
+             it {CHECKPOINT_PLACEHOLDER} in --restart-with",
+            escaped(&file.path)
+        ));
+    }
     notices.extend(moves.notice());
     notices.extend(remarks);
     let generation = match choice.point {
@@ -122,6 +139,48 @@ pub fn prepare_restart(
     Ok(PreparedRestart { start, generation, notices, fallback_moves })
 }
 
+/// Moves the newest saves of an earlier job aside if they lack their marker, and one before them has it. A program that
+/// finds its files by itself would take them. Returns lines for the user.
+pub fn prepare_first_start(
+    setup: &WatcherSetup,
+    patterns: &FilePatterns,
+    rules: &SaveRules,
+) -> Result<Vec<String>, MoveError> {
+    if !rules.has_marker || rules.names_checkpoint {
+        return Ok(Vec::new());
+    }
+    let listing = patterns.list(&setup.cwd);
+    let choice = choose_restart(RestartFacts {
+        rules,
+        listing: &listing,
+        stored: None,
+        unfinished: &BTreeSet::new(),
+        has_overwritten_save: false,
+        failed_restart: None,
+        may_begin_again: false,
+    });
+    let Some(Reason::Unfinished { name, defect: defect @ Defect::NoMarker }) = &choice.reason else {
+        return Ok(Vec::new());
+    };
+    let finding = format!("{} of an earlier job {}", escaped(name), defect.text());
+    let paths = Vec::from_iter(choice.aside.iter().cloned());
+    let is_in_use = !WriterSearch::new(&setup.cwd).find(&paths).is_empty();
+    // A marker beside the saves counts by its time, which a copy of the directory changes.
+    let has_whole_save = match &choice.point {
+        RestartPoint::Own(save) => save.files.iter().any(|file| file.is_marker && file.has_numbered_match()),
+        _ => false,
+    };
+    if is_in_use || !has_whole_save {
+        return Ok(vec![format!("{finding}; the program gets it as it is")]);
+    }
+    let mut moves = MovedFiles::new(&setup.cwd);
+    if let Err(error) = move_unfinished_saves(&listing, &choice, &mut moves) {
+        moves.move_back();
+        return Err(error);
+    }
+    Ok([finding].into_iter().chain(moves.notice()).collect())
+}
+
 /// Moves saves aside for a restart that needs no stored files.
 fn move_unfinished_saves(
     listing: &[MatchedFile],
@@ -136,7 +195,7 @@ fn move_unfinished_saves(
 }
 
 /// Tells the user what the program goes on from, and why. `stored` is a generation with its number.
-fn describe(choice: &RestartChoice, stored: Option<(&Generation, u64)>) -> Option<String> {
+fn describe(choice: &RestartChoice, stored: Option<(&Generation, u64)>, is_script: bool) -> Option<String> {
     let why = match &choice.reason {
         Some(Reason::Missing { path }) => format!(": {} is missing or older", escaped(path)),
         Some(Reason::Unfinished { name, defect }) => format!(": {} {}", escaped(name), defect.text()),
@@ -158,7 +217,8 @@ fn describe(choice: &RestartChoice, stored: Option<(&Generation, u64)>) -> Optio
         },
         (RestartPoint::Nowhere, _) => format!(
             "{NO_RESTART_NOTICE}{why}, and no earlier save is stored; to start from the beginning remove it and resume, \
-             or give --restarts"
+             or give {}",
+            if is_script { "--requeue" } else { "--restarts" }
         ),
         _ if choice.reason.is_none() => return None,
         _ => format!("{BEGINS_AGAIN_NOTICE}{why}"),

@@ -1,5 +1,6 @@
 //! Tells the watcher how its attempts have ended, and completes their reports once it has stored the last generation.
 
+use super::doubtful_exit::DoubtfulExit;
 use super::{RestartFileWatch, RestartFileWatches, asks_to_terminate};
 use crate::attempt::table::{AttemptEndReport, AttemptEntry, AttemptKey, AttemptTable};
 use crate::control::socket::ControlSocket;
@@ -8,10 +9,13 @@ use crate::restart_files::rules::progress::ProgramExit;
 use crate::restart_files::watcher::attempt_link::{RankEnd, ToWatcher};
 use crate::restart_files::watcher::restart_test::TestStage;
 use crate::restart_files::watcher::restore::BEGINS_AGAIN_NOTICE;
-use dc_model::Outcome;
 use dc_model::job::{RestartFileOptions, SaveMethod};
 use dc_model::wire::FileFootprint;
+use dc_model::{LaunchStage, Outcome, exit};
 use nix::libc::{SIGINT, SIGKILL, SIGTERM};
+
+const TIMED_OUT_NOTICE: &str = "the program has saved and exited before its time limit; `dcrun --resume JOB` goes on \
+                                from there, and a script with --requeue does so by itself";
 
 /// What a watcher is told of a rank's end, and whether the program may have exited because it was asked to save.
 fn classify_end(
@@ -98,7 +102,25 @@ impl RestartFileWatches {
         }
         // An exit on request leaves work undone, whatever its status.
         let has_stopped = watch.ends[&key] && (watch.answered_at.is_some() || asks_to_terminate(options));
-        let is_restarted = has_stopped && !entry.is_over_time_limit && !report.stopped;
+        let mut is_restarted = has_stopped && !entry.is_over_time_limit && !report.stopped;
+        let mut explanation = None;
+        // A script's next run would have a new time limit, which its owner has to ask for.
+        if is_restarted && watch.is_near_time_limit && !options.may_begin_again {
+            is_restarted = false;
+            let seconds = i32::try_from(report.ran_ns / 1_000_000_000).unwrap_or(i32::MAX);
+            report.outcome = Outcome::NotLaunched { stage: LaunchStage::Time, errno: seconds };
+            explanation = Some(TIMED_OUT_NOTICE.to_owned());
+        } else if !has_stopped
+            && !report.stopped
+            && report.outcome.is_success()
+            && watch.is_leader
+            && let Some(exit) = DoubtfulExit::find(watch, options)
+        {
+            if exit == DoubtfulExit::WithoutFiles {
+                report.outcome = Outcome::Exited(exit::DC_ERROR);
+            }
+            explanation = Some(exit.notice(options));
+        }
         let is_tested = watch.test == TestStage::Killing && !report.outcome.is_success();
         report.stopped |= is_restarted || is_tested;
         if report.stopped && report.outcome.is_success() || is_tested {
@@ -112,7 +134,10 @@ impl RestartFileWatches {
         if !watch.is_leader || std::mem::replace(&mut watch.has_explained_end, true) {
             return false;
         }
-        if is_restarted {
+        if let Some(text) = explanation {
+            table.write_to_script_stderr(key, &text);
+            control.send_notice(format!("{}{text}", watch.subject));
+        } else if is_restarted {
             control.send_notice("the program has saved and exited on request: it is restarted");
         } else if !watch.has_restart_files && (report.stopped || report.outcome.signal().is_some()) {
             let patterns = options.patterns.join(" and ").escape_debug().to_string();

@@ -2,10 +2,12 @@
 //! (`start`), their stop signal for the program to save (`saving`), and their end report for the last generation to be
 //! stored (`end`).
 
+mod doubtful_exit;
 mod end;
 mod saving;
 mod start;
 
+pub use doubtful_exit::DOUBTFUL_EXIT_NOTICE;
 pub use saving::pass_on_request_of_script;
 
 use crate::attempt::table::{AttemptKey, AttemptTable};
@@ -46,8 +48,9 @@ struct RestartFileWatch {
     start: StartPoint,
     /// Put before the notices of an independent subtask.
     subject: String,
-    /// The lines for a script's standard error, until it has one.
-    early_script_lines: Option<Vec<String>>,
+    is_script: bool,
+    /// The lines for the standard error of a script, or for its file in another job, until the launch opens it.
+    early_lines: Option<Vec<String>>,
     /// Whether this is a script's rerun from the beginning.
     begins_again: bool,
     test: TestStage,
@@ -64,6 +67,10 @@ struct RestartFileWatch {
     has_answered_before: bool,
     /// Whether the program is known to go on after saving, so that its exit is its own.
     outlives_requests: bool,
+    /// Whether a later save has shown that, and not only the passing of time.
+    has_saved_again: bool,
+    /// Whether the warning before a script's time limit has asked for a save.
+    is_near_time_limit: bool,
     /// Whether the stop file of the last request still exists, so that an exit is due to it however late it comes.
     has_stop_file: bool,
     /// Whether dc has ended the shells around a program that had exited on request.
@@ -102,7 +109,8 @@ impl RestartFileWatch {
 
     fn on_answered(&mut self) {
         if self.asked_at.is_some() && self.answered_at.is_none() {
-            self.outlives_requests |= self.has_answered_before;
+            self.has_saved_again |= self.has_answered_before;
+            self.outlives_requests |= self.has_saved_again;
             self.answered_at = Some(Instant::now());
         }
     }
@@ -111,7 +119,8 @@ impl RestartFileWatch {
         self.has_restart_files = true;
         // A later save shows that the program has gone on, although its stop file may still exist.
         if let Some(at) = self.answered_at {
-            self.outlives_requests |= at.elapsed() >= exit_time_after_save(self.grace);
+            self.has_saved_again |= at.elapsed() >= exit_time_after_save(self.grace);
+            self.outlives_requests |= self.has_saved_again;
         }
     }
 
@@ -133,9 +142,10 @@ impl RestartFileWatch {
     /// Tells the user something, also in a script's standard error.
     fn notify(&mut self, text: String, table: &AttemptTable, control: &mut ControlSocket) {
         let notice = format!("{}{text}", self.subject);
-        self.begins_again |= self.early_script_lines.is_some() && text.contains(BEGINS_AGAIN_NOTICE);
-        match &mut self.early_script_lines {
-            Some(lines) => lines.push(text),
+        self.begins_again |= self.is_script && text.contains(BEGINS_AGAIN_NOTICE);
+        match &mut self.early_lines {
+            Some(lines) if self.is_script || super::is_urgent_notice(&text) => lines.push(text),
+            Some(_) => {}
             None => table.write_to_script_stderr(self.keys[0], &text),
         }
         control.send_notice(notice);
@@ -281,11 +291,23 @@ impl RestartFileWatches {
         }
     }
 
-    /// Returns the lines for a script's standard error that had to wait for its start.
-    pub fn on_started(&mut self, key: AttemptKey, pid: Pid) -> Vec<String> {
+    /// Returns the lines for an attempt's standard error that had to wait for its launch.
+    pub fn take_early_lines(&mut self, key: AttemptKey) -> Vec<String> {
         let Some(watch) = self.get_mut(key) else { return Vec::new() };
-        watch.send(ToWatcher::Started(pid));
-        watch.early_script_lines.take().unwrap_or_default()
+        watch.early_lines.take().unwrap_or_default()
+    }
+
+    pub fn on_started(&self, key: AttemptKey, pid: Pid) {
+        if let Some(watch) = self.get(key) {
+            watch.send(ToWatcher::Started(pid));
+        }
+    }
+
+    /// Records that a script was asked to save by the warning before its time limit.
+    pub fn on_script_warned(&mut self, key: AttemptKey) {
+        if let Some(watch) = self.get_mut(key) {
+            watch.is_near_time_limit = true;
+        }
     }
 
     /// Tells the watcher that the program gets its stop signal, to which it may answer with a save.

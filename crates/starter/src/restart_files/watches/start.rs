@@ -16,7 +16,7 @@ use crate::restart_files::watcher::{WatcherSetup, run_watcher};
 use dc_host::launch::ProcessLaunchError;
 use dc_model::job::{CHECKPOINT_PLACEHOLDER, RestartFileOptions, SaveMethod};
 use dc_model::node::tmpdir::{TMPDIR_VARIABLES, env_value};
-use dc_model::wire::{AttemptLaunch, StarterHello};
+use dc_model::wire::{AttemptLaunch, OutputSink, StarterHello};
 use dc_model::{Attempt, LaunchStage, Rank, Restart, SubtaskId, args};
 use nix::errno::Errno;
 use std::ffi::{CStr, CString, OsStr};
@@ -85,6 +85,7 @@ fn watcher_setup(
             ..options.clone()
         },
         is_leader: gang.is_none() || launch.rank == Rank(0),
+        is_script: job.is_script(),
         cwd: OsStr::from_bytes(&hello.cwd).into(),
         tmpdir: env_value(&hello.env, TMPDIR_VARIABLES[0])
             .map(|path| String::from_utf8_lossy(path).into_owned()),
@@ -185,11 +186,14 @@ impl RestartFileWatches {
             has_other_nodes: setup.has_other_nodes,
             grace: setup.grace,
             test: TestStage::at_start(&setup),
+            is_script: job.is_script(),
             ..Default::default()
         };
-        if job.is_script() {
-            watch.early_script_lines = Some(Vec::new());
-        } else if setup.ranks == 1 {
+        // No dcrun may be there to show the notices of a job whose output goes to files.
+        if job.is_script() || matches!(job.hello.streams.stderr, OutputSink::File(_)) {
+            watch.early_lines = Some(Vec::new());
+        }
+        if !job.is_script() && setup.ranks == 1 {
             watch.subject = format!("subtask {}: ", setup.subtasks[0]);
         }
         let thread = std::thread::Builder::new().name("restart files".to_owned());

@@ -117,6 +117,43 @@ fn a_program_that_saves_again_beside_its_stop_file_is_not_restarted() {
 }
 
 #[test]
+fn an_exit_that_may_be_due_to_a_request_is_never_silent() {
+    for (before, at_request, grace_s, status, notice) in [
+        ("", "echo 1 >other", "600", 125, "no restart file of state has appeared"),
+        ("echo 1 >state; stored 1", ":", "600", 0, "without a new save of state"),
+        ("", "echo 1 >state; stored 1; sleep 3", "2", 0, "if it was only slow to stop"),
+    ] {
+        let test_dir = with_program(&format!(
+            "{before}\ntrap 'trap \"\" USR1; asked=1' USR1; until [ \"$asked\" ]; do sleep 0.02; done; {at_request}"
+        ));
+        let dcrun = test_dir.dcrun("-q --checkpoint-files state --save-by USR1 ./program");
+        let dcrun = dcrun.env("DC_GRACE", grace_s).env("DC_CHECKPOINT_INTERVAL", "4");
+        let _ = dcrun.run().assert_status(status).assert_stderr(&[notice]);
+    }
+}
+
+#[test]
+fn an_earlier_jobs_save_without_its_marker_moves_aside_if_another_has_it() {
+    for (whole, found, notice) in
+        [("save 1", "save-1\n", "save-2 to .save-2.aside"), (":", "save-2\n", "the program gets it as it is")]
+    {
+        let test_dir = with_program(&format!("{whole}; mkdir save-2; echo 2 >save-2/model"));
+        let _ = test_dir.dcrun("./program").run().assert_status(0);
+        test_dir.write_script("next", &format!("{FUNCTIONS} newest"));
+        let done = test_dir.dcrun(&format!("{MARKED} ./next")).run().assert_status(0);
+        assert_eq!(done.assert_stderr(&[notice]).stdout_text(), found);
+    }
+}
+
+#[test]
+fn the_file_of_standard_error_names_what_has_moved_aside() {
+    let test_dir =
+        with_program("[ $DC_ATTEMPT = 1 ] || exit 0; save 1; mkdir save-2; echo 2 >save-2/model; kill -9 $$");
+    let _ = test_dir.dcrun(&format!("-o out {MARKED} ./program")).run().assert_status(0);
+    assert!(read(&test_dir, "out").contains("dc: moved aside: save-2"), "{}", read(&test_dir, "out"));
+}
+
+#[test]
 fn a_stop_file_does_not_outlive_a_killed_starter() {
     let test_dir = with_program(
         "[ $DC_ATTEMPT = 1 ] || { [ -e STOP ] || echo finished; exit; }

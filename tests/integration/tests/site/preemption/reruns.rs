@@ -313,6 +313,17 @@ fn script_with_restart_files_restarts_after_a_killed_task() {
 }
 
 #[test]
+fn a_script_whose_stop_waits_for_a_save_does_not_go_past_its_lost_step() {
+    let site = start(2);
+    let script = r#"[ ! -e began ] || exit 0; touch began
+        srun -N1 -n1 -r1 sh -c 'kill -KILL $PPID $$'; echo $? >next"#;
+    let job = sbatch(&site, "-N2 --export=ALL,DC_GRACE=3 --checkpoint-files saved --save-by true", script);
+    assert_eq!(site.accounting(&job, "state").lines().next(), Some("completed"), "{}", output(&site));
+    assert!(output(&site).contains("an srun step has lost"), "{}", output(&site));
+    assert_eq!(site.lines("next"), [""; 0]);
+}
+
+#[test]
 fn a_task_that_its_owner_signals_does_not_restart_the_script() {
     let site = start(1);
     std::os::unix::fs::symlink(built_path("dcrun"), site.0.path("bin/scancel")).unwrap();
@@ -333,8 +344,26 @@ fn the_warning_of_a_script_with_save_by_asks_for_a_save_and_spares_its_steps() {
     let script = r#"#SBATCH --time=10 --signal=USR1@597 --checkpoint-files state --save-by 'touch ask'
         srun sh -c 'until [ -e ask ]; do sleep 0.05; done'; echo $? >next"#;
     let job = sbatch(&site, "", script);
-    assert_eq!(site.accounting(&job, "state").lines().next(), Some("completed"));
+    assert_eq!(site.accounting(&job, "state").lines().next(), Some("failed"));
     assert_eq!(site.lines("next"), ["0"], "{}", output(&site));
+    assert!(output(&site).contains("no restart file of state has appeared"), "{}", output(&site));
+}
+
+#[test]
+fn a_script_that_exits_at_its_warning_gets_a_new_time_limit_only_with_requeue() {
+    let site = start(1);
+    let script = r#"#SBATCH --time=10 --signal=USR1@597 --checkpoint-files saved --save-by 'touch ask'
+        [ ! -e saved ] || exec rm saved
+        until [ -e ask ]; do sleep 0.05; done; echo 1 >saved"#;
+    for (options, state) in [("", "timeout"), ("--no-requeue", "timeout"), ("--requeue", "completed")] {
+        let job = sbatch(&site, options, script);
+        assert_eq!(site.accounting(&job, "state"), state, "{options}: {}", output(&site));
+        if state == "timeout" {
+            let resumed = site.run_line(&format!("dcrun --resume {job}"));
+            assert_eq!(site.accounting(&resumed, "state"), "completed", "{}", output(&site));
+        }
+    }
+    assert_eq!(output(&site).matches("has saved and exited before its time limit").count(), 2);
 }
 
 #[test]
