@@ -7,7 +7,9 @@ use dc_client::{ALLOCATION_VARIABLE, ClusterError, JobState, SchedulerConnection
 use dc_model::cluster::RunId;
 use dc_model::cluster::query::accounting::NOT_ENDED_MS;
 use dc_model::exit;
-use dcrun_run::naming::{IdentifiedJob, JobPlace, JobResolver, NamedJob, NamingError, Purpose, ScheduledJob};
+use dcrun_run::naming::{
+    IdentifiedJob, JobPlace, JobResolver, NamedJob, NamingError, NumberedJob, Purpose, ScheduledJob,
+};
 use std::time::Duration;
 
 const PAUSE_MIN: Duration = Duration::from_millis(20);
@@ -52,6 +54,10 @@ pub(super) fn wait_for_jobs(
             JobPlace::OneMachine(job) => vec![(job.local_id(), wait_on_one_machine(&mut resolver, &job)?)],
         };
         for (name, end) in ends.iter().filter(|(_, end)| end.status != exit::OK) {
+            let name = match &job {
+                NamedJob::Numbered(NumberedJob { job, step: Some(step) }) => &format!("{job}.{step}"),
+                _ => name,
+            };
             printer.print_error(&format!("job {name}: {}, with status {}", end.state, end.status))?;
             status = status.max(end.status);
         }

@@ -12,6 +12,12 @@ const TERMINATING_SIGNALS: [Signal; 4] = [Signal::SIGTERM, Signal::SIGHUP, Signa
 /// Signals that are only forwarded to the ranks.
 const FORWARDED_SIGNALS: [Signal; 4] = [Signal::SIGUSR1, Signal::SIGUSR2, Signal::SIGALRM, Signal::SIGCONT];
 
+/// Whether srun and dcrun pass this signal on to their ranks, and go on.
+#[must_use]
+pub fn is_forwarded(signal: u8) -> bool {
+    FORWARDED_SIGNALS.iter().any(|forwarded| *forwarded as u8 == signal)
+}
+
 /// Two presses of Ctrl-C within this time stop the job.
 const DOUBLE_CTRL_C_WINDOW: Duration = Duration::from_secs(1);
 

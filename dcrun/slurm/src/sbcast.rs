@@ -102,7 +102,11 @@ pub(crate) fn main() -> ExitCode {
         return dc_cli::finish_command(COMMAND_NAME, &mut io::stdout(), Err(failed));
     }
     match dc_cli::parse_args::<SbcastCli>(COMMAND_NAME, std::env::args_os()) {
-        Ok(cli) => dc_cli::finish_command(COMMAND_NAME, &mut io::stdout(), cli.run()),
+        Ok(mut cli) => {
+            cli.force |= std::env::var_os("SBCAST_FORCE").is_some();
+            cli.preserve |= std::env::var_os("SBCAST_PRESERVE").is_some();
+            dc_cli::finish_command(COMMAND_NAME, &mut io::stdout(), cli.run())
+        }
         Err(status) if status == ExitCode::SUCCESS => status,
         Err(_) => ExitCode::FAILURE,
     }

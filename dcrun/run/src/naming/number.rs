@@ -4,6 +4,7 @@ use super::NamingError;
 use dc_client::SchedulerConnection;
 use dc_model::cluster::RunId;
 use dc_model::cluster::query::accounting::{AccountingEntry, AccountingQuery, NOT_ENDED_MS};
+use dc_model::cluster::query::detail::JobDetailFilter;
 use dc_model::job::Array;
 use std::fmt;
 
@@ -61,7 +62,8 @@ impl ScheduledJob {
         Ok(RunId::new(self.id, tasks.indices().next()))
     }
 
-    /// The job number of a step of this script. A script that runs again has its steps again, and the latest counts.
+    /// The job number of a step of this script. A script that runs again has its steps again. Those of its earlier runs
+    /// count only once it has ended.
     pub fn find_step(&self, step: u32, connection: &mut SchedulerConnection) -> Result<u64, NamingError> {
         let run = self.single_run()?;
         let query = AccountingQuery { ids: vec![run.job], until_ms: NOT_ENDED_MS, ..Default::default() };
@@ -70,7 +72,9 @@ impl ScheduledJob {
             Some(task) => format!("{task}.{step}"),
             None => step.to_string(),
         };
+        let run_began_ms = start_of_unfinished_run(run, connection)?.unwrap_or(0);
         let steps = entries.iter().filter(|entry| entry.parent == run.job && entry.step == name);
+        let steps = steps.filter(|entry| entry.ended_ms >= run_began_ms);
         match steps.map(|entry| entry.id).max() {
             Some(id) => Ok(id),
             None => Err(self.explain_missing_step(run, step, &entries)),
@@ -92,6 +96,27 @@ impl ScheduledJob {
         };
         NamingError::NoSuchJob(why)
     }
+}
+
+/// When the present run of a script began, or the end of time while it waits. `None` if the script has ended.
+fn start_of_unfinished_run(
+    run: RunId,
+    connection: &mut SchedulerConnection,
+) -> Result<Option<u64>, NamingError> {
+    let filter = JobDetailFilter { ids: vec![run.job], ..JobDetailFilter::default() };
+    for job in connection.job_details(filter)? {
+        for part in job.runs.iter().filter(|_| job.id == run.job) {
+            let is_named = match (&part.tasks, run.task) {
+                (Some(tasks), Some(index)) => tasks.subtask(index).is_some(),
+                (None, None) => true,
+                _ => false,
+            };
+            if is_named && part.ended_ms == 0 {
+                return Ok(Some(if part.nodes.is_empty() { NOT_ENDED_MS } else { part.started_ms }));
+            }
+        }
+    }
+    Ok(None)
 }
 
 impl fmt::Display for ScheduledJob {

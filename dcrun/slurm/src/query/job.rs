@@ -338,11 +338,10 @@ impl SlurmJobRow {
     }
 
     pub(crate) fn priority(&self) -> u64 {
-        if self.state == PENDING && self.detail.resource_request.waits.held != Hold::No {
-            0
-        } else {
-            self.detail.priority.max(1)
-        }
+        // A task may be held by itself.
+        let is_held =
+            self.detail.resource_request.waits.held != Hold::No || self.reason().starts_with("JobHeld");
+        if self.state == PENDING && is_held { 0 } else { self.detail.priority.max(1) }
     }
 
     pub(crate) fn node_list(&self) -> String {

@@ -78,6 +78,15 @@ impl SattachCli {
         if self.layout {
             return print_layout(&mut connection, &step, printer).map(|()| 0);
         }
+        let tasks = step.detail.ranks;
+        if let Some(task) =
+            self.output_filter.into_iter().chain(self.error_filter).find(|task| *task >= tasks)
+        {
+            return Err(CliError::message(format!(
+                "the step has no task {task}: its last is {}",
+                tasks.saturating_sub(1)
+            )));
+        }
         if self.verbose > 0 {
             printer.print_error(&describe_size(&step))?;
         }

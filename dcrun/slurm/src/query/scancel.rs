@@ -383,6 +383,12 @@ impl ScancelCli {
             } else if !is_whole && own.is_empty() {
                 errors.push((job.display_id(), INVALID_JOB_ID_MESSAGE.to_owned()));
             }
+            // `--full` has reached the sruns of a script, which signal their steps.
+            let is_forwarded = matches!(signal, Some(signal) if dcrun_run::signals::is_forwarded(signal));
+            let runs_own_sruns = has_script && !job.detail.resource_request.is_interactive();
+            if self.full && is_whole && runs_own_sruns && is_forwarded {
+                continue;
+            }
             for step in own {
                 match signal {
                     Some(signal) => record_refusal(

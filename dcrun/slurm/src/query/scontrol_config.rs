@@ -22,6 +22,7 @@ const FIXED_SETTINGS: &[(&str, &str)] = &[
     ("BurstBufferType", NULL_TEXT),
     ("CliFilterPlugins", NULL_TEXT),
     ("CoreSpecPlugin", "core_spec/none"),
+    ("DependencyParameters", "kill_invalid_depend"),
     ("EnforcePartLimits", "ANY"),
     ("FederationParameters", NULL_TEXT),
     ("JobAcctGatherType", "jobacct_gather/linux"),

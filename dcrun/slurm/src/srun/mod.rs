@@ -175,7 +175,8 @@ fn split_off_job_options(cli: &mut SrunCli) -> dcrun_commands::batch::options::B
     if cli.overcommit {
         (job.ntasks, job.ntasks_per_node) = (None, None);
     }
-    cli.is_one_task_per_node = true;
+    // Only a job of whole nodes has room for more.
+    cli.is_one_task_per_node = !job.exclusive;
     (cli.options.exclusive, cli.options.time, cli.options.nodes) = (false, None, None);
     (cli.options.exclude, cli.options.policy) = Default::default();
     // The step gets the job's memory, which a submit filter may have changed.

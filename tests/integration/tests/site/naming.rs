@@ -109,6 +109,20 @@ fn wait_and_report_take_scripts_tasks_and_steps() {
 }
 
 #[test]
+fn the_step_of_a_requeued_script_is_that_of_its_next_run() {
+    let cluster = cluster_with_srun();
+    let id = submit(&cluster, "", "./srun sh -c '[ -e again ] && exit 3; touch again; exit 2'");
+    assert_fails(&cluster, &format!("dcctl wait {id}.0"), 2, &format!("job {id}.0: failed"));
+    assert_fails(&cluster, &format!("dcctl wait {id}"), 2, "failed");
+    output_of(&cluster, "dcctl drain n1");
+    output_of(&cluster, "dcctl drain n2");
+    output_of(&cluster, &format!("dcctl requeue {id}"));
+    assert_fails(&cluster, &format!("dcqueue -j {id}.0"), 125, "has not begun a step 0");
+    output_of(&cluster, "dcctl resume n1");
+    assert_fails(&cluster, &format!("dcctl wait {id}.0"), 3, "failed");
+}
+
+#[test]
 fn dccancel_stops_a_step_and_leaves_its_script() {
     let cluster = cluster_with_srun();
     let id = submit(&cluster, "", "./srun sh -c 'touch begun; sleep 600'; exit 4");

@@ -142,4 +142,39 @@ fn sbcast_copies_a_file_to_the_nodes_of_a_job() {
         "1\n",
     );
     site.assert_output("sbcast data to/data 2>/dev/null", "[1]");
+    site.assert_output(
+        "echo newer >data; SBCAST_FORCE=1 salloc -Q -w n1 sbcast data to/data; cat to/data",
+        "newer\n",
+    );
+}
+
+#[test]
+fn scancel_full_signals_a_step_only_through_its_srun() {
+    let site = start();
+    // The second srun is outside the script's process group, so only a signal to the step itself would reach its task.
+    site.assert_output(
+        r#"echo 'trap "echo $1 USR1 >>got" USR1; trap "echo $1 USR2 >>got" USR2; echo >>up; while :; do sleep 0.05; done 2>/dev/null' >task
+        sbatch -Q -n2 --wrap 'trap : USR1; srun --overlap -n1 sh task near &
+        setsid srun --overlap -n1 sh task far & while :; do wait; done'"#,
+        "",
+    );
+    site.wait_for_output("cat up | wc -l", "2\n");
+    site.assert_output("scancel -f -s USR1 1", "");
+    site.wait_for_output("cat got", "near USR1\n");
+    site.assert_output("scancel -s USR2 1", "");
+    site.wait_for_output("sort got", "far USR2\nnear USR1\nnear USR2\n");
+}
+
+#[test]
+fn an_srun_of_whole_nodes_has_as_many_tasks_as_fit() {
+    let site = start();
+    site.assert_output("srun -N1 -c1 --exclusive echo x", "x\nx\n");
+    site.assert_output("srun -N1 -c1 echo x; srun -N1 --exclusive echo x", "x\nx\n");
+}
+
+#[test]
+fn a_held_task_has_priority_zero() {
+    let site = start();
+    site.assert_output("sbatch -Q -a 1-2 -b now+1hour --wrap true; scontrol hold 1_2", "");
+    site.assert_output("squeue -h -r -o '%i %Q' | grep ' 0$'", "1_2 0\n");
 }
