@@ -25,7 +25,8 @@ pub const HEADER_BYTES: usize = 64;
 
 pub const HEADER_BYTES_MAX: usize = 4096;
 
-pub const VERSION_OFFSET: usize = 8;
+#[cfg(test)]
+const VERSION_OFFSET: usize = 8;
 
 /// The kinds of record files.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]

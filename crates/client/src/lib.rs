@@ -45,8 +45,3 @@ pub use scheduler::request::{InterruptSource, PRE_SUBMIT_RETRY_TIMEOUT, REQUEST_
 pub use scheduler::submit::{AcceptedSubmission, PreparedSubmission};
 pub use scheduler::target::{ALLOCATION_VARIABLE, SchedulerAddressSource, SchedulerTarget};
 pub use state::SubtaskState;
-
-/// The script of the placeholder job that holds an allocation of salloc or srun. SIGURG ends it with success, SIGWINCH
-/// with failure. Both are ignored until their traps are set, so they can be sent repeatedly.
-pub const PLACEHOLDER_SCRIPT: &str = "trap : HUP INT USR1 USR2; trap 'kill $!; exit 0' URG; trap 'kill $!; exit 1' WINCH; \
-                      while :; do sleep 86400 & wait; kill $!; done";

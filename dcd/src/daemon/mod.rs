@@ -236,9 +236,9 @@ impl NodeDaemon {
     fn recover_starters(&mut self) -> Result<(), NodeDaemonError> {
         let Self { agent, system, .. } = self;
         let found =
-            client::find_starters_with_dc_exec(system.state.jobs_dir(), system.exec.as_ref()).map_err(
-                |source| NodeDaemonError::Jobs { path: job_setup::escaped(system.state.jobs_dir()), source },
-            )?;
+            client::find_starters(system.state.jobs_dir(), system.exec.as_ref()).map_err(|source| {
+                NodeDaemonError::Jobs { path: job_setup::escaped(system.state.jobs_dir()), source }
+            })?;
         job_setup::remove_stale_starter_numbers(&system.state.starter_numbers_dir(), system.state.jobs_dir());
         let has_jobs = found.iter().any(|it| it.liveness == StarterLiveness::Alive);
         system.hardware = hardware::NodeHardware::discover(&system.settings, has_jobs, clock::boottime_ns());

@@ -193,7 +193,7 @@ fn part_leads() {
     let whole = text.iter().rposition(|b| *b == b'\n').map_or(0, |at| at + 1);
     let file = File::options().create(true).append(true).open(&log).unwrap();
     file.set_len(whole as u64).unwrap();
-    let found = client::find_starters(&top.join("jobs")).unwrap();
+    let found = client::find_starters(&top.join("jobs"), None).unwrap();
     let logged = LeaderLog::read(&log);
     if found[0].liveness == StarterLiveness::Absent && logged.is_complete() {
         return; // The one before was shot behind its last word.

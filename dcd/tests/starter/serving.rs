@@ -243,7 +243,7 @@ fn a_killed_starter_is_noticed_and_cleaned_up() {
     proc::until("the rank's end", || !process::is_alive(rank));
     assert_eq!(client::starter_liveness(&job.dir).unwrap(), StarterLiveness::Dead);
     assert!(matches!(StarterControlClient::connect(&job.dir, None), Err(StarterConnectError::Dead { .. })));
-    let found = client::find_starters(&job.top.path().join("jobs")).unwrap();
+    let found = client::find_starters(&job.top.path().join("jobs"), None).unwrap();
     assert_eq!(found.len(), 1);
     assert_eq!((found[0].job, found[0].liveness), (job.uuid, StarterLiveness::Dead));
     assert_eq!(client::clean_up_dead_starter(job.uuid, &job.dir).unwrap(), 1);
@@ -273,11 +273,11 @@ fn ranks_with_a_shared_directory_are_cleaned_up_too() {
 fn living_starters_are_found_and_left_alone() {
     let top = tempfile::tempdir().unwrap();
     let jobs = top.path().join("jobs");
-    assert_eq!(client::find_starters(&jobs).unwrap(), []);
+    assert_eq!(client::find_starters(&jobs, None).unwrap(), []);
     let mut job = ServingStarterHarness::start();
     job.run(0, "exec sleep 600");
     let rank = job.wait_for_start(0);
-    let found = client::find_starters(&job.top.path().join("jobs")).unwrap();
+    let found = client::find_starters(&job.top.path().join("jobs"), None).unwrap();
     assert_eq!((found[0].job, found[0].liveness), (job.uuid, StarterLiveness::Alive));
     assert_eq!(client::clean_up_dead_starter(job.uuid, &job.dir).unwrap(), 0);
     assert!(process::is_alive(rank) && process::is_alive(job.pid));

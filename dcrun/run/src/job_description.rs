@@ -101,7 +101,7 @@ impl JobDescription {
         let Some(request) = &history.request else { return description };
         let Some(records) = &history.records else { return description };
         let Ok(record) = dc_spool::job::decode(&records.job_record) else { return description };
-        if request.is_interactive() {
+        if request.is_interactive() || record.is_placeholder() {
             // The record is that of the placeholder script.
             description.command = Some(format!("{} (interactive)", entry.name));
             let to_terminal =

@@ -3,7 +3,6 @@
 
 use super::sbatch::{slurm_error, translate};
 use dc_cli::{CliError, print_error_line};
-use dc_client::PLACEHOLDER_SCRIPT;
 use dc_client::environment::is_script_job_variable;
 use dc_client::follow::{JobSubscription, SubscriptionUpdate};
 use dc_client::{
@@ -12,6 +11,7 @@ use dc_client::{
 };
 use dc_model::cluster::client::JobRef;
 use dc_model::cluster::{FromClient, SchedulerQuery};
+use dc_model::job::script::PLACEHOLDER_SCRIPT;
 use dc_model::slurm::split_job_id;
 use dc_model::{Outcome, Record, exit};
 use dc_sys::mailbox::Mailbox;

@@ -25,7 +25,7 @@ const CLOCK_RECORDS_PER_LEASE: u64 = 12;
 
 #[derive(Debug)]
 struct NodeClock {
-    /// The node's wall clock as an offset from the time axis; `None` before protocol version 7.
+    /// The node's wall clock as an offset from the time axis; `None` until the node has told it.
     offset_ns: Option<i64>,
     /// The earliest boot time derived from the node's recent messages; message delay only makes it later.
     booted: Tick,

@@ -1,7 +1,6 @@
 //! What only a job's record tells: its kind, its command and its paths.
 
 use crate::rows::Job;
-use dc_client::PLACEHOLDER_SCRIPT;
 use dc_model::job::{ItemOptions, JobRecord};
 use dc_model::syntax::shell::quoted;
 use serde::Serialize;
@@ -23,17 +22,13 @@ pub struct Description {
 
 impl Description {
     pub fn from_record(record: &JobRecord, job: &Job) -> Self {
-        let script = record.submitted_script();
-        // The request of `salloc --no-shell` is like that of a batch script.
-        if job.interactive
-            || script.as_ref().is_some_and(|it| it.text.starts_with(PLACEHOLDER_SCRIPT.as_bytes()))
-        {
+        if job.interactive || record.is_placeholder() {
             return Self { kind: Some(JobKind::Allocation), ..Self::default() };
         }
         let join = |words: &[Vec<u8>]| {
             words.iter().map(|word| quoted(OsStr::from_bytes(word))).collect::<Vec<_>>().join(" ")
         };
-        let command = match script {
+        let command = match record.submitted_script() {
             Some(script) if script.is_wrapped => String::from_utf8_lossy(&script.text).trim().to_owned(),
             Some(script) => join(&[vec![script.name], script.args].concat()),
             None => join(&record.argv),

@@ -8,6 +8,7 @@ use dc_model::{
 };
 
 /// The type numbers of records and their names, as `docs/formats/spool-format.md` lists them.
+#[cfg(test)]
 pub const RECORD_TYPES: [(u16, &str); 21] = [
     (EPOCH_RECORD_TYPE, "Epoch"),
     (GRANTED_RECORD_TYPE, "Granted"),

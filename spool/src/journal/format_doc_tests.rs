@@ -1,7 +1,7 @@
 //! Compares the tables of docs/formats/spool-format.md with the journal's code.
 
 use super::samples::sample_records;
-use super::{FRAME_HEADER_BYTES, RECORD_TYPES, SEGMENT_HEADER_BYTES, SegmentEnd, codec, frame, segment};
+use super::{FRAME_HEADER_BYTES, SEGMENT_HEADER_BYTES, SegmentEnd, codec, frame, segment};
 use crate::format_doc::{assert_fields_contiguous, documented_table, field_type_bytes};
 use dc_model::codec::ByteWriter;
 use dc_model::{CpuSet, JobUuid, Record};
@@ -10,7 +10,7 @@ use dc_model::{CpuSet, JobUuid, Record};
 fn record_types_match_the_format_doc() {
     let rows = documented_table("type");
     let listed: Vec<_> = rows.iter().map(|row| (row[0].parse().unwrap(), row[1].as_str())).collect();
-    assert_eq!(listed, RECORD_TYPES);
+    assert_eq!(listed, codec::RECORD_TYPES);
     for record in sample_records() {
         // The CPU set's words are in addition to the fixed part.
         let record = match record {

@@ -9,7 +9,6 @@ mod segment;
 mod tailer;
 mod writer;
 
-pub use codec::RECORD_TYPES;
 use dc_model::Record;
 use dc_model::codec::{ByteWriter, DecodeError};
 pub use error::JournalError;

@@ -75,7 +75,8 @@ impl Spool {
     }
 
     /// Like [`Spool::create`], on the given disk.
-    pub fn create_on(
+    #[cfg(test)]
+    pub(crate) fn create_on(
         disk: Arc<dyn DiskIo>,
         path: &Path,
         job: &JobRecord,

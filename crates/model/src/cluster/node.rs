@@ -162,7 +162,7 @@ pub enum FromNode {
         memory_free_bytes: u64,
         /// How full the disk of the jobs' directories is; 0: unknown.
         spool_percent: u8,
-        /// The node's CLOCK_BOOTTIME, and its wall clock since 1970; 0 before version 7.
+        /// The node's CLOCK_BOOTTIME, and its wall clock since 1970.
         up_ns: u64,
         unix_ms: u64,
     },

@@ -8,6 +8,11 @@ const PRELUDE_END: &[u8] = b": dc-script;";
 const STORE_COMMAND: &[u8] = b" ] || { printf %s '";
 const ESCAPED_QUOTE: &[u8] = b"'\\''";
 
+/// The script of the placeholder job that holds an allocation of salloc or srun. SIGURG ends it with success, SIGWINCH
+/// with failure. Both are ignored until their traps are set, so they can be sent repeatedly.
+pub const PLACEHOLDER_SCRIPT: &str = "trap : HUP INT USR1 USR2; trap 'kill $!; exit 0' URG; trap 'kill $!; exit 1' WINCH; \
+                      while :; do sleep 86400 & wait; kill $!; done";
+
 /// A batch script as it was submitted.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct SubmittedScript {
@@ -17,6 +22,12 @@ pub struct SubmittedScript {
     pub text: Vec<u8>,
     /// Whether `text` is the command of `--wrap`.
     pub is_wrapped: bool,
+}
+
+/// Whether a script only holds the allocation of an salloc or srun, and is not the user's.
+#[must_use]
+pub fn is_placeholder_script(text: &[u8]) -> bool {
+    text.trim_ascii_end().ends_with(PLACEHOLDER_SCRIPT.as_bytes())
 }
 
 /// Quotes a word for any POSIX shell. Unlike [`crate::syntax::shell::quoted`], never uses bash's `$'…'`.
@@ -67,6 +78,12 @@ impl JobRecord {
             crate::node::tmpdir::env_value(&self.env, "SLURM_SUBMIT_DIR").filter(|_| is_interactive);
         let own = || self.cwd.components().as_path().to_string_lossy();
         submitted_in.map_or_else(own, String::from_utf8_lossy).into_owned()
+    }
+
+    /// Whether the job is an salloc or srun. The request of `salloc --no-shell` is like that of a batch script.
+    #[must_use]
+    pub fn is_placeholder(&self) -> bool {
+        matches!(self.submitted_script(), Some(script) if is_placeholder_script(&script.text))
     }
 
     /// The script of a job of dcbatch or sbatch; `None` for other jobs and for an abridged record.

@@ -32,18 +32,11 @@ pub struct DiscoveredJobDir {
 
 /// Checks all directories in `jobs` that are named after a job, in the order of their names. If `jobs` does
 /// not exist, there are none.
-pub fn find_starters(jobs: &Path) -> io::Result<Vec<DiscoveredJobDir>> {
-    find_starters_with_dc_exec(jobs, None)
-}
-
-/// Like [`find_starters`], but uses dc-exec if dcd runs as its own user. Directories that dc-exec refuses are skipped.
+/// Uses dc-exec if dcd runs as its own user. Directories that dc-exec refuses are skipped.
 ///
 /// # Errors
 /// When a directory of this user cannot be checked.
-pub fn find_starters_with_dc_exec(
-    jobs: &Path,
-    exec: Option<&DcExecClient>,
-) -> io::Result<Vec<DiscoveredJobDir>> {
+pub fn find_starters(jobs: &Path, exec: Option<&DcExecClient>) -> io::Result<Vec<DiscoveredJobDir>> {
     let entries = match std::fs::read_dir(jobs) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
         entries => entries?,

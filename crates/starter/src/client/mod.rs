@@ -31,9 +31,7 @@ pub mod sweep_helper;
 pub use cleanup::clean_up_dead_starter;
 pub use connect::{StarterConnectError, StarterDisconnect};
 pub use control::{ReportCursor, StarterControlClient, StarterControlEvent};
-pub use find::{
-    DiscoveredJobDir, StarterLiveness, find_starters, find_starters_with_dc_exec, starter_liveness,
-};
+pub use find::{DiscoveredJobDir, StarterLiveness, find_starters, starter_liveness};
 pub use gpus::GpuAccessController;
 pub use job_dir::{NodeJobDir, NodeJobDirs};
 pub use lock::{StarterLock, StarterLockBusy};

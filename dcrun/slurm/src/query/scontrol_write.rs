@@ -62,8 +62,8 @@ fn fetch_script(id: &str, common: &SlurmQueryArgs) -> Result<Result<Vec<u8>, &'s
             INVALID_JOB_ID
         }));
     };
-    // The script that holds the cores of salloc or srun is not the user's.
-    let is_placeholder =
-        |script: &[u8]| script.trim_ascii_end().ends_with(dc_client::PLACEHOLDER_SCRIPT.as_bytes());
-    Ok(submission.script.filter(|script| !is_placeholder(script)).ok_or(NO_SCRIPT))
+    Ok(submission
+        .script
+        .filter(|script| !dc_model::job::script::is_placeholder_script(script))
+        .ok_or(NO_SCRIPT))
 }

@@ -122,7 +122,7 @@ impl EntryBuilder<'_> {
             features: wants.policy().constraint.to_string(),
             uid: view.uid().into(),
             number: if wants.first_task_number == 0 { 0 } else { job },
-            interactive: wants.is_interactive().into(),
+            interactive: (wants.is_interactive() || wants.no_requeue && record.is_placeholder()).into(),
             restarts: if view.is_script() { view.rerun_count() } else { used.restarts },
             preemptions: view.preemptions().count,
             preempted_by: view.preemptions().by,

@@ -162,9 +162,9 @@ pub struct ClusterInfo {
     pub accounts: Vec<String>,
     /// The user's default queue; `None` if the user has no queue.
     pub queue: Option<String>,
-    /// The scheduler's date, in ms since 1970; 0 before version 7.
+    /// The scheduler's date, in ms since 1970.
     pub now_ms: u64,
-    /// Whether the site has switched the gather by MPI off; false before version 7.
+    /// Whether the site has switched the gather by MPI off.
     pub refuses_mpi_gather: bool,
     /// `None` before version 8.
     pub scheduler: Option<SchedulerFacts>,
