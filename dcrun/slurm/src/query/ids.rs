@@ -92,6 +92,11 @@ impl SlurmJobIdFilter {
         both
     }
 
+    /// Returns a filter for each id in this one.
+    pub(crate) fn split_by_id(&self) -> Vec<Self> {
+        self.job_specs().map(|id| Self([(id.job, vec![id.clone()])].into())).collect()
+    }
+
     /// Returns a filter that accepts every job named in this one, with all its tasks and steps.
     pub(crate) fn widen_to_whole_jobs(&self) -> Self {
         Self(

@@ -151,7 +151,10 @@ fn cancel_selected_jobs(cli: &ScancelCli, printer: &mut CommandPrinter<'_>) -> R
     };
     let mut errors = ScancelErrors::new();
     let mut found = BTreeSet::new();
-    for (ids, are_steps) in ids.split_off_steps().iter().zip([false, true]) {
+    let [job_ids, step_ids] = ids.split_off_steps();
+    // `--interactive` asks about each step.
+    let step_ids = if cli.interactive { step_ids.split_by_id() } else { vec![step_ids] };
+    for (ids, are_steps) in [(&job_ids, false)].into_iter().chain(step_ids.iter().map(|ids| (ids, true))) {
         if ids.is_empty() && (is_named || are_steps) {
             continue;
         }
@@ -198,7 +201,7 @@ fn cancel_selected_jobs(cli: &ScancelCli, printer: &mut CommandPrinter<'_>) -> R
     Ok(status)
 }
 
-/// Asks about each job, or about its steps that `ids` names, and returns those for which the answer is yes.
+/// Asks about each job, or about its step that `ids` names, and returns those for which the answer is yes.
 fn confirmed_jobs(
     jobs: Vec<SlurmJobRow>,
     ids: &SlurmJobIdFilter,
@@ -207,13 +210,9 @@ fn confirmed_jobs(
     let mut confirmed = Vec::new();
     for job in jobs {
         let id = job.display_id();
-        let specs = ids.job_specs().filter(|spec| spec.job == job.detail.id);
-        let steps: BTreeSet<_> =
-            specs.filter_map(|spec| Some(format!("{id}.{}", spec.step.as_ref()?))).collect();
-        let subject = if steps.is_empty() {
-            format!("job_id={id}")
-        } else {
-            format!("step_id={}", Vec::from_iter(steps).join(","))
+        let subject = match ids.job_specs().find_map(|spec| spec.step.as_ref()) {
+            Some(step) => format!("step_id={id}.{step}"),
+            None => format!("job_id={id}"),
         };
         let question =
             format!("Cancel {subject} name={} partition={} [y/n]? ", job.detail.name, job.partition());

@@ -41,7 +41,8 @@ pub(crate) fn options_from_environment(var: impl Fn(String) -> Option<OsString>)
         ["", "yes", "user", "exclusive"].contains(&&*value.to_lowercase())
             || value.parse().is_ok_and(|it: i64| it != 0)
     };
-    for (name, option) in ENV_FLAG_OPTIONS.split_whitespace().map(named) {
+    let debug = ("SBATCH_DEBUG".to_owned(), "verbose");
+    for (name, option) in ENV_FLAG_OPTIONS.split_whitespace().map(named).chain([debug]) {
         option_words.extend(
             var(name).filter(|value| value.to_str().is_some_and(is_on)).map(|_| format!("--{option}").into()),
         );

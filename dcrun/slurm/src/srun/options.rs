@@ -137,7 +137,8 @@ const NEW_JOB_VARIABLES: [(&str, &str); 9] = [
     ("SLURM_RESERVATION", "reservation"),
     ("SLURM_TIMELIMIT", "time"),
 ];
-const FLAG_VARIABLES: [(&str, &str); 7] = [
+const FLAG_VARIABLES: [(&str, &str); 8] = [
+    ("SLURM_DEBUG", "verbose"),
     ("SLURM_DISABLE_STATUS", "disable-status"),
     ("SLURM_EXACT", "exact"),
     ("SLURM_LABELIO", "label"),

@@ -21,6 +21,10 @@ fn verbose_options_print_options_tasks_and_masks() {
     );
     site.assert_output("salloc -v -J x true 2>&1 | grep job-name", "salloc: job-name            : x\n");
     site.assert_output("sbatch -v -H -Q --wrap true 2>&1 | grep hold", "sbatch: hold                : set\n");
+    site.assert_output(
+        "(SBATCH_DEBUG=1 sbatch -H --wrap true; SALLOC_DEBUG=1 salloc true; SLURM_DEBUG=1 srun true) 2>&1 | grep 'defined options' | grep -v end",
+        "sbatch: defined options\nsalloc: defined options\nsrun: defined options\n",
+    );
 }
 
 #[test]
@@ -92,6 +96,23 @@ fn scancel_asks_before_each_job() {
     site.assert_output("scancel -i --me </dev/null", &[first, second].concat());
     site.assert_output("printf 'what\\nn\\ny\\n' | scancel -i 1 2", &[first, first, second].concat());
     site.wait_for_output("squeue -h -o %i", "1\n");
+}
+
+#[test]
+fn scancel_asks_before_each_step() {
+    let site = start();
+    site.submit("-J a --wrap 'srun --overlap sleep 600 & srun --overlap sleep 600; wait'", 1);
+    site.wait_for_output("squeue -s -h -o %i | grep -c '^1.[01]$'", "2\n");
+    let questions = ["1.0", "1.1"].map(|step| format!("Cancel step_id={step} name=a partition=main [y/n]? "));
+    site.assert_output("printf 'n\\ny\\n' | scancel -i 1.0 1.1", &questions.concat());
+    site.wait_for_output("squeue -s -h -o %i | grep '^1.[01]$'", "1.0\n");
+}
+
+#[test]
+fn an_salloc_without_a_shell_has_no_batch_step_in_the_books() {
+    let site = start();
+    site.assert_output("salloc -Q --no-shell; scancel 1", "");
+    site.wait_for_output("sacct -nP -j 1 -o jobid,state | cut -d' ' -f1", "1|CANCELLED\n");
 }
 
 #[test]
