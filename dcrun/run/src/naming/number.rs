@@ -66,13 +66,14 @@ impl ScheduledJob {
     /// count only once it has ended.
     pub fn find_step(&self, step: u32, connection: &mut SchedulerConnection) -> Result<u64, NamingError> {
         let run = self.single_run()?;
+        // This comes first, since the script may end between the two questions.
+        let run_began_ms = start_of_unfinished_run(run, connection)?.unwrap_or(0);
         let query = AccountingQuery { ids: vec![run.job], until_ms: NOT_ENDED_MS, ..Default::default() };
         let entries = connection.accounting_entries(query)?;
         let name = match run.task {
             Some(task) => format!("{task}.{step}"),
             None => step.to_string(),
         };
-        let run_began_ms = start_of_unfinished_run(run, connection)?.unwrap_or(0);
         let steps = entries.iter().filter(|entry| entry.parent == run.job && entry.step == name);
         let steps = steps.filter(|entry| entry.ended_ms >= run_began_ms);
         match steps.map(|entry| entry.id).max() {

@@ -18,8 +18,8 @@ const WAIT_INTERVAL: Duration = Duration::from_millis(200);
 pub enum ToWatcher {
     Started(Pid),
     Ended(RankEnd),
-    /// The program was asked to save, and these shells are suspended meanwhile.
-    Asked(Vec<HeldShells>),
+    /// The program was asked to save at this time, and these shells are suspended meanwhile.
+    Asked(Instant, Vec<HeldShells>),
     /// The program is to be stopped, and is killed after this time unless it has saved.
     StopAwaitsSave(Duration),
     /// The program gets its stop signal.
@@ -192,9 +192,9 @@ impl AttemptLink {
         match message {
             ToWatcher::Started(pid) => self.rank_pids.push(pid),
             ToWatcher::Ended(end) => self.on_rank_ended(end),
-            ToWatcher::Asked(shells) => {
-                self.asked_at = Some(now);
-                self.new_request = Some(NewRequest { at: now, grace: None });
+            ToWatcher::Asked(at, shells) => {
+                self.asked_at = Some(at);
+                self.new_request = Some(NewRequest { at, grace: None });
                 self.held_shells.extend(shells);
             }
             ToWatcher::StopAwaitsSave(grace) => {

@@ -93,6 +93,8 @@ impl RestartFileWatches {
         let mut held = Vec::new();
         // The program of another node may be the one that is reached.
         let mut is_asked = !watch.is_leader;
+        // The program may have saved before the watcher hears of the request.
+        let asked_at = Instant::now();
         match method {
             SaveMethod::Signal(signal) => {
                 for key in &watch.keys {
@@ -114,7 +116,7 @@ impl RestartFileWatches {
         }
         if is_asked && let Some(watch) = self.get_mut(key) {
             watch.on_asked();
-            watch.send(ToWatcher::Asked(held));
+            watch.send(ToWatcher::Asked(asked_at, held));
         }
         is_asked
     }

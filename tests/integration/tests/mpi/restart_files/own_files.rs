@@ -100,7 +100,7 @@ fn a_stop_file_of_save_by_does_not_stop_the_next_run() {
         );
         let dcrun = test_dir.dcrun("--checkpoint-files state --save-by").arg(command).arg("./program");
         let dcrun = dcrun.env("EXIT_S", exit_s).env("DC_GRACE", "2");
-        let done = dcrun.env("DC_CHECKPOINT_INTERVAL", "3").run().assert_status(0);
+        let done = dcrun.env("DC_CHECKPOINT_INTERVAL", "8").run().assert_status(0);
         assert_eq!(done.stdout_text(), "finished\n", "{command}");
     }
 }
@@ -109,9 +109,10 @@ fn a_stop_file_of_save_by_does_not_stop_the_next_run() {
 fn a_program_that_saves_again_beside_its_stop_file_is_not_restarted() {
     let test_dir = with_program(
         "echo attempt $DC_ATTEMPT; [ $DC_ATTEMPT = 1 ] || exit 0
-        until [ -e STOP ]; do sleep 0.02; done; save 1; stored 1; sleep 2.5; save 2; stored 2; sleep 0.5",
+        until [ -e STOP ]; do sleep 0.02; done; save 1; stored 1; save 2; stored 2
+        sleep 3; save 3; stored 3; save 4; stored 4",
     );
-    let dcrun = test_dir.dcrun(&format!("{MARKED} -t 10 --signal USR1@598 --save-by")).arg("touch STOP");
+    let dcrun = test_dir.dcrun(&format!("{MARKED} -t 10 --signal USR1@595 --save-by")).arg("touch STOP");
     let done = dcrun.arg("./program").env("DC_GRACE", "2").run().assert_status(0);
     assert_eq!(done.stdout_text(), "attempt 1\n");
 }
@@ -121,7 +122,7 @@ fn an_exit_that_may_be_due_to_a_request_is_never_silent() {
     for (before, at_request, grace_s, status, notice) in [
         ("", "echo 1 >other", "600", 125, "no restart file of state has appeared"),
         ("echo 1 >state; stored 1", ":", "600", 0, "without a new save of state"),
-        ("", "echo 1 >state; stored 1; sleep 3", "2", 0, "if it was only slow to stop"),
+        ("", "echo 1 >state; stored 1; trap - USR1; exec sleep 6", "2", 0, "if it was only slow to stop"),
     ] {
         let test_dir = with_program(&format!(
             "{before}\ntrap 'trap \"\" USR1; asked=1' USR1; until [ \"$asked\" ]; do sleep 0.02; done; {at_request}"
@@ -160,7 +161,7 @@ fn a_stop_file_does_not_outlive_a_killed_starter() {
         until grep -qs STOP .dc-saving-* && [ -e STOP ]; do sleep 0.02; done; kill -9 $PPID",
     );
     let dcrun = test_dir.dcrun("--checkpoint-files state --save-by").arg("touch STOP").arg("./program");
-    let done = dcrun.env("DC_CHECKPOINT_INTERVAL", "1").run().assert_status(0);
+    let done = dcrun.env("DC_CHECKPOINT_INTERVAL", "8").run().assert_status(0);
     assert_eq!(done.stdout_text(), "finished\n");
 }
 
@@ -308,14 +309,16 @@ fn a_restart_test_says_how_the_restart_went() {
 #[test]
 fn a_scripts_request_to_save_kills_no_process_of_its_steps() {
     let cluster = OneHostCluster::start();
-    let program = "sleep 600 & helper=$!; trap 'echo 1 >state' USR2
+    let program = "sleep 600 & helper=$!; trap 'trap \"\" USR2; echo 1 >state' USR2
         until [ -e state ]; do sleep 0.02; done; rm state; kill $helper; wait $helper; echo $? >>statuses";
     fs::write(cluster.path("program"), program).unwrap();
     for launcher in ["srun", "dcrun -n 1"] {
         let mut dcbatch =
             cluster.command("dcbatch", &["-W", "--checkpoint-files", "never", "--save-by", "USR2", "--wrap"]);
         dcbatch.arg(format!("{launcher} sh program")).env("DC_CHECKPOINT_INTERVAL", "1").env("DC_GRACE", "1");
-        assert!(dcbatch.output().unwrap().status.success(), "{launcher}");
+        // Without restart files, an exit soon after a request does not count as finished.
+        let status = dcbatch.output().unwrap().status.code();
+        assert!(matches!(status, Some(0 | 125)), "{launcher}: {status:?}");
     }
     assert_eq!(fs::read_to_string(cluster.path("statuses")).unwrap(), "143\n143\n");
 }

@@ -341,7 +341,8 @@ fn a_task_that_its_owner_signals_does_not_restart_the_script() {
 #[test]
 fn the_warning_of_a_script_with_save_by_asks_for_a_save_and_spares_its_steps() {
     let site = start(1);
-    let script = r#"#SBATCH --time=10 --signal=USR1@597 --checkpoint-files state --save-by 'touch ask'
+    let script = r#"#SBATCH --time=20 --signal=USR1@597 --checkpoint-files state --save-by 'touch ask'
+        scontrol update job=$SLURM_JOB_ID TimeLimit=10
         srun sh -c 'until [ -e ask ]; do sleep 0.05; done'; echo $? >next"#;
     let job = sbatch(&site, "", script);
     assert_eq!(site.accounting(&job, "state").lines().next(), Some("failed"));
@@ -352,8 +353,9 @@ fn the_warning_of_a_script_with_save_by_asks_for_a_save_and_spares_its_steps() {
 #[test]
 fn a_script_that_exits_at_its_warning_gets_a_new_time_limit_only_with_requeue() {
     let site = start(1);
-    let script = r#"#SBATCH --time=10 --signal=USR1@597 --checkpoint-files saved --save-by 'touch ask'
+    let script = r#"#SBATCH --time=20 --signal=USR1@597 --checkpoint-files saved --save-by 'touch ask'
         [ ! -e saved ] || exec rm saved
+        scontrol update job=$SLURM_JOB_ID TimeLimit=10
         until [ -e ask ]; do sleep 0.05; done; echo 1 >saved"#;
     for (options, state) in [("", "timeout"), ("--no-requeue", "timeout"), ("--requeue", "completed")] {
         let job = sbatch(&site, options, script);

@@ -199,9 +199,11 @@ fn a_suspended_task_starts_no_step_and_its_time_stands_still() {
 fn a_restarted_scheduler_does_not_repeat_the_signal_of_a_time_limit() {
     let mut site = start();
     let script = "#!/bin/sh\ntrap 'echo USR1 >>got' USR1\ntrap 'echo USR2 >>got; exit' USR2\n\
-                  while :; do sleep 0.05; done\n";
+                  touch ready; while :; do sleep 0.05; done\n";
     std::fs::write(site.0.path("script"), script).unwrap();
-    site.assert_output("sbatch --parsable -t 10 --signal=B:USR1@597 script", "1\n");
+    site.assert_output("sbatch --parsable -t 20 --signal=B:USR1@599 script", "1\n");
+    site.wait_for_output("ls ready", "ready\n");
+    site.assert_output("scontrol update job=1 TimeLimit=10", "");
     site.wait_for_output("cat got", "USR1\n");
     // An accepted job has made the journal durable.
     site.assert_output("sbatch --parsable -H --wrap true", "2\n");
