@@ -281,7 +281,9 @@ impl Cluster {
                     &progress,
                     polls_for_checkpoints,
                 );
-                self.tables.pass.is_due |= has_news && !self.moves.is_empty();
+                if has_news && !self.moves.is_empty() {
+                    self.tables.pass.request_pass();
+                }
                 gaps::maybe_record_can_save(&mut self.tables, job, out);
             }
             ClusterEvent::TimeAxis { boot, offset_ns } => {

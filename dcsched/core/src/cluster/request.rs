@@ -199,7 +199,7 @@ impl Cluster {
                 self.tables.record_control(ControlRecord::Reboot { node, reboot }, out);
                 if self.tables.nodes().is_emptied_for_reboot(node) {
                     self.moves.add(node);
-                    self.tables.pass.is_due = true;
+                    self.tables.pass.request_pass();
                 }
                 self.perform_one(now, Request::UpdateNode(node), out);
             }

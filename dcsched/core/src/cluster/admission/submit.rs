@@ -28,7 +28,9 @@ pub(crate) fn abandon_merge(jobs: Jobs<'_>, id: JobId) -> Option<Request> {
 
 /// Records that the disk is full, or has space again.
 pub(crate) fn on_disk_space(tables: &mut Tables, has_space: bool) {
-    tables.pass.is_due |= has_space && !tables.journal.has_disk_space();
+    if has_space && !tables.journal.has_disk_space() {
+        tables.pass.request_pass();
+    }
     tables.journal.set_disk_space(has_space);
 }
 
@@ -52,14 +54,14 @@ pub(crate) fn on_drain(
         if let Some(live_node) = tables.nodes.live.get_mut(&node) {
             live_node.blamed_by.clear();
         }
-        tables.pass.is_due = true;
+        tables.pass.request_pass();
     }
     let new_reason = if drain { Some(&reason) } else { None };
     if record.drain_reason.as_ref() == new_reason {
         return Vec::new();
     }
     tables.commit_record(ClusterRecord::NodeDrain { node, drain, reason }, out);
-    tables.pass.is_due = true;
+    tables.pass.request_pass();
     vec![Request::UpdateNode(node)]
 }
 

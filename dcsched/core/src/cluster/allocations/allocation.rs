@@ -151,7 +151,7 @@ pub(crate) fn place_allocation(
     tables.journal.request_sync(out);
     if has_started {
         // The allocation has only replaced a failed node, which its jobs may be waiting for.
-        tables.pass.is_due = true;
+        tables.pass.request_pass();
         return true;
     }
     tables.commit_record(ClusterRecord::AllocationBegan { allocation: id, at: now }, out);
@@ -186,7 +186,7 @@ pub(crate) fn request_replacement_node(
     tables.jobs.pending.insert(id);
     tables.queue_index.incomplete_allocations.insert(id);
     tables.update_free_node(node);
-    tables.pass.is_due = true;
+    tables.pass.request_pass();
 }
 
 /// Restores allocations from the journal after a scheduler restart. They get their cores on a node when it
@@ -203,7 +203,7 @@ pub(crate) fn recover_allocations(tables: &mut Tables) {
             tables.queue_index.incomplete_allocations.insert(id);
         }
     }
-    tables.pass.is_due = true;
+    tables.pass.request_pass();
 }
 
 /// Ends an allocation at its time limit. The limit may have been extended since this deadline was set.
@@ -299,7 +299,7 @@ pub(crate) fn release_allocation_cores(tables: &mut Tables, id: JobId) {
     for node in nodes {
         node_cores::release_node(tables, id, node);
     }
-    tables.pass.is_due = true;
+    tables.pass.request_pass();
 }
 
 impl Cluster {

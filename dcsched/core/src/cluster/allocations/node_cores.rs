@@ -84,7 +84,7 @@ pub(crate) fn restore_node(tables: &mut Tables, node: NodeId) {
     for key in keys {
         carve(tables, key, node);
     }
-    tables.pass.is_due = true;
+    tables.pass.request_pass();
 }
 
 /// Drops allocations' cores on a node that is lost or whose cores have changed. Jobs have already lost their shares

@@ -56,10 +56,10 @@ fn replace_one_node(tables: &mut Tables, key: AllocationKey, out: &mut Vec<Clust
     let position = holdings.iter().position(is_lost).filter(|position| *position > 0)?;
     let demand = demand_in_place_of(tables, array, &holdings[position])?;
 
-    tables.pass.excluded_nodes = holdings.iter().map(|held| held.node).collect();
+    tables.pass.exclude_nodes(holdings.iter().map(|held| held.node));
     let mut scan_budget = u32::MAX;
     let shape = tables.placement().shape_on_free_nodes(array, &demand, &mut scan_budget);
-    tables.pass.excluded_nodes.clear();
+    tables.pass.clear_excluded_nodes();
     let mut replacement = tables.placement().pick_holdings(array, &demand, &shape?).pop()?;
     replacement.share.node_count = holdings.len() as u32;
     let node = replacement.node;

@@ -163,7 +163,7 @@ fn end_task_allocation(tables: &mut Tables, key: AllocationKey, out: &mut Vec<Cl
         tables.update_free_node(node);
     }
     tables.jobs.pending.mark_changed(array);
-    tables.pass.is_due = true;
+    tables.pass.request_pass();
 }
 
 impl Cluster {
@@ -180,7 +180,7 @@ impl Cluster {
         let waiting = live.core_demand().cores;
         let takes_gaps =
             matches!(self.tables.jobs().get(id), Some(view) if view.resource_request().time_min_ns.is_some());
-        let allowed = match &self.tables.pass.eligibility {
+        let allowed = match self.tables.pass.eligibility() {
             Some(eligibility) => waiting.min(eligibility.runs_left),
             None => waiting,
         };
@@ -188,14 +188,16 @@ impl Cluster {
             let Some(shape) = self.tables.placement().shape_on_free_nodes(id, &demand, scan_budget) else {
                 backfill::reserve_shape_for_backfill(&mut self.tables, id, demand);
                 // The other tasks may fit into a gap.
-                self.tables.pass.is_due |= placed > 0 && takes_gaps;
+                if placed > 0 && takes_gaps {
+                    self.tables.pass.request_pass();
+                }
                 return if placed > 0 { PlacementResult::Placed } else { PlacementResult::NeedsReservation };
             };
             let mut holdings = self.tables.placement().pick_holdings(id, &demand, &shape);
             holdings.sort_by_key(|held| hostlist::natural_sort_key(self.tables.nodes().node_name(held.node)));
             let key = self.tables.allocations.add_task(id, holdings);
             if let Some(task) = self.tables.allocations.task_mut(key) {
-                task.gap_end = self.tables.pass.gap_end;
+                task.gap_end = self.tables.pass.gap_end();
             }
             for part in &shape {
                 node_cores::carve(&mut self.tables, key, part.node);

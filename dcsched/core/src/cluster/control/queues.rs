@@ -82,5 +82,5 @@ pub(crate) fn update_stopped_queues(tables: &mut Tables, out: &mut Vec<ClusterAc
     let all = 0..tables.queue_index.policy.queues.len();
     let stopped = all.filter(|queue| !tables.queues().queue_state(*queue).starts_jobs());
     tables.queue_index.calendar.stopped_queues = stopped.collect();
-    tables.pass.is_due = true;
+    tables.pass.request_pass();
 }

@@ -202,7 +202,7 @@ pub(crate) fn change_tasks(
         }
     }
     tables.jobs.pending.mark_changed(job);
-    tables.pass.is_due = true;
+    tables.pass.request_pass();
 }
 
 /// Ends what a task has for one attempt, if this record ends the attempt.

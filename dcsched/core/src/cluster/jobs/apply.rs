@@ -25,7 +25,7 @@ impl Tables {
         live.needs_cores = needs_cores;
         if needs_cores {
             self.jobs.pending.insert(id);
-            self.pass.is_due = true;
+            self.pass.request_pass();
         } else if !self.jobs().is_waiting_for_nodes(id) {
             self.jobs.pending.remove(&id);
         }
@@ -42,9 +42,12 @@ fn release_cores(tables: &mut Tables, id: JobId, number: u32, released: &[u32]) 
     }
     tables.update_free_node(released.node);
     // The cores of a script's own pool are of use to no other job.
-    tables.pass.is_due |= !tables.allocations.has_own(id)
+    if !tables.allocations.has_own(id)
         || tables.jobs().decoded_kind(id) == Some(JobKind::Array)
-        || tables.jobs.pending.contains(&id);
+        || tables.jobs.pending.contains(&id)
+    {
+        tables.pass.request_pass();
+    }
 }
 
 fn set_merge_requested(tables: &mut Tables, id: JobId, is_requested: bool) {
@@ -127,7 +130,9 @@ impl Cluster {
         let job_time = now.saturating_sub(live.first_cores_at.unwrap_or(now));
         job.step_all(job_time, events, &mut actions);
         let mem_bytes_max = job.max_need().mem_bytes;
-        self.tables.pass.is_due |= live.mem_bytes_max != mem_bytes_max;
+        if live.mem_bytes_max != mem_bytes_max {
+            self.tables.pass.request_pass();
+        }
         live.mem_bytes_max = mem_bytes_max;
         for action in actions.drain(..) {
             self.apply_job_action(now, id, action, out);
@@ -251,7 +256,7 @@ impl Cluster {
                 self.perform(now, request, out);
                 self.leave_allocation(now, id, out);
                 self.dependencies.notify_dependents_of_end(&self.tables, id);
-                self.tables.pass.is_due = true;
+                self.tables.pass.request_pass();
             }
         }
     }
@@ -288,7 +293,7 @@ impl Cluster {
         if let Some(entry) = self.tables.jobs().require_entry(id)
             && entry.incidents().moves.gap.is_some()
         {
-            self.tables.pass.is_due = true;
+            self.tables.pass.request_pass();
         }
     }
 }

@@ -61,7 +61,9 @@ pub(crate) fn on_subscriber_count(tables: &mut Tables, now: Tick, id: JobId, cou
     }
     let is_detached = entry.resource_request.detached;
     let due = now.saturating_add(tables.config.client_lost_ns);
-    tables.pass.is_due |= entry.kind == JobKind::Interactive;
+    if entry.kind == JobKind::Interactive {
+        tables.pass.request_pass();
+    }
     tables.update_job_deadline(id, |live| {
         let had_subscriber = live.subscriber_count > 0;
         live.subscriber_count = count;

@@ -45,7 +45,7 @@ pub(crate) fn retry_with_more_memory(
     if !had_less {
         let Some(change) = largest_memory_change(tables, id, memory, permille) else { return false };
         tables.commit_record(ClusterRecord::Changed { job: id, change: Box::new(change) }, out);
-        tables.pass.previous_backfill.retain(|reservation| reservation.job != id);
+        tables.pass.drop_previous_backfill(id);
         tables.jobs.pending.mark_changed(id);
     }
     if let Some(live) = tables.jobs.require_live_mut(id) {

@@ -131,7 +131,7 @@ impl Cluster {
         if let Some(live_node) = self.tables.nodes.live.get_mut(&node) {
             live_node.outstanding_ends.remove(&id);
         }
-        self.tables.pass.is_due = true;
+        self.tables.pass.request_pass();
     }
 
     /// If a node has become usable or unusable for new work, notifies the jobs that have cores there.
@@ -148,6 +148,6 @@ impl Cluster {
         for id in ids {
             self.step_job(now, id, self.tables.nodes().node_usability_event(id, node), out);
         }
-        self.tables.pass.is_due = true;
+        self.tables.pass.request_pass();
     }
 }

@@ -51,7 +51,7 @@ fn gap_lengths_ns(tables: &Tables, now: Tick, eligibility: &JobEligibility) -> V
     if !waits {
         return Vec::new();
     }
-    let of_others = tables.pass.backfill_reservations.iter().filter(|reservation| reservation.job != id);
+    let of_others = tables.pass.backfill_reservations().iter().filter(|reservation| reservation.job != id);
     let reserved = of_others.map(|reservation| reservation.start);
     let closed = tables.queue_index.calendar.maintenance.iter().map(|window| window.during.start);
     let useful = time_min_ns.max(1)..eligibility.duration.limit_ns.unwrap_or(u64::MAX);
@@ -90,7 +90,7 @@ fn record_if_saving(tables: &mut Tables, key: Target, out: &mut Vec<ClusterActio
             Some(subtask) => tasks::change_tasks(tables, key.job, vec![subtask], TaskChange::CanSave, out),
             None => moves::record_move_note(tables, key.job, MoveNote::CanSave, out),
         }
-        tables.pass.is_due = true;
+        tables.pass.request_pass();
     }
 }
 
@@ -208,12 +208,12 @@ impl Cluster {
         let id = eligibility.priority_key.id;
         for length_ns in gap_lengths_ns(&self.tables, now, &eligibility) {
             let duration = DurationEstimate { limit_ns: Some(length_ns), ..eligibility.duration };
-            self.tables.pass.eligibility = Some(JobEligibility { duration, ..eligibility });
-            let reserved = self.tables.pass.backfill_reservations.len();
+
+            let reserved = self.tables.pass.backfill_reservations().len();
             let is_array = self.tables.jobs().has_task_allocations(id);
-            self.tables.pass.gap_end = Some(now + length_ns);
+            self.tables.pass.begin_gap_trial(JobEligibility { duration, ..eligibility }, now + length_ns);
             let result = self.schedule_job(now, id, scan_budget, out);
-            self.tables.pass.gap_end = None;
+            self.tables.pass.end_gap_trial();
             if result == PlacementResult::Placed && (is_array || self.tables.jobs().is_job_running(id)) {
                 if !is_array {
                     moves::record_move_note(&mut self.tables, id, MoveNote::GapTaken { length_ns }, out);
@@ -222,11 +222,11 @@ impl Cluster {
                 }
                 self.tables.pass.drop_backfill_reservations(id);
                 // Later jobs can use what it had reserved, and its gap has an end to watch.
-                self.tables.pass.is_due = true;
+                self.tables.pass.request_pass();
                 return true;
             }
             // Nodes are reserved only for a job's whole time.
-            self.tables.pass.backfill_reservations.truncate(reserved);
+            self.tables.pass.roll_back_backfill(reserved);
         }
         false
     }

@@ -53,7 +53,7 @@ pub(crate) fn on_forget_node(tables: &mut Tables, id: NodeId, out: &mut Vec<Clus
             tables.jobs.pending.insert(holder);
         }
     }
-    tables.pass.is_due = true;
+    tables.pass.request_pass();
     tables.commit_record(ClusterRecord::NodeForgotten { node: id }, out);
     if let Some(live) = tables.nodes.live.remove(&id)
         && let Some(key) = live.free_node_key

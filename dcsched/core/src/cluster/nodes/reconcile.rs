@@ -117,7 +117,7 @@ pub(crate) fn abandon_unreported_attempts(
     if tables.nodes.unreported.is_empty() && !tables.nodes.live.values().any(has_outstanding_ends) {
         tables.jobs.unreconciled.remove(&id);
         // Licenses that the job may have held are available again.
-        tables.pass.is_due = true;
+        tables.pass.request_pass();
         return vec![Request::step(id, [JobEvent::AbandonUnreported { node: None }])];
     }
     let Some(node) = node else { return Vec::new() };
@@ -328,7 +328,7 @@ impl Cluster {
         self.notify_node_usability(now, node, out);
         self.mark_node_reported(now, node, out);
         self.reboot_timers.queue_reboot_order(&self.tables, node);
-        self.tables.pass.is_due = true;
+        self.tables.pass.request_pass();
     }
 
     /// Stops waiting for a node after a restart: it has listed what it runs, or is lost.

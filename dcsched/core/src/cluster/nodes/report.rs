@@ -164,7 +164,7 @@ impl Cluster {
                         }
                         let requests = self.preemption.stop_victim(&mut self.tables.effects(out), now, key);
                         self.perform(now, requests, out);
-                        self.tables.pass.is_due = true;
+                        self.tables.pass.request_pass();
                     }
                 }
                 if !stopped && has_incidents && !others_save {
@@ -226,7 +226,7 @@ impl Cluster {
         }
         while let Some(node) = self.unsynced_node_ups.pop_durable(&self.tables.journal) {
             self.notify_node_usability(now, node, out);
-            self.tables.pass.is_due = true;
+            self.tables.pass.request_pass();
         }
         for array in self.tables.allocations.take_arrays_awaiting_sync() {
             self.release_task_allocations(now, array, out);

@@ -172,7 +172,7 @@ pub(super) fn retry_start_on_other_node(tables: &mut Tables, end: &AttemptEnd) -
         |other| is_patient || has_free_cores(tables, id, other) || live.node_shares.cores_on(other) > 0;
     let is_blamed = !live.faults().suspect_nodes.contains_key(&node);
     if is_blamed || tables.placement().has_enough_other_nodes(id, is_ready) {
-        tables.pass.is_due = true;
+        tables.pass.request_pass();
         let withdrawn = JobEvent::NodeWithdrawn { node, is_withdrawn: true };
         let request = Request::step(id, [withdrawn, abandoned_end_event((subtask, attempt), outcome)]);
         return StartRetry { waits: true, request: Some(request) };
@@ -203,7 +203,7 @@ pub(super) fn retry_declined_on_other_node(tables: &mut Tables, end: &AttemptEnd
     if !tables.nodes.live.keys().copied().any(is_left) {
         return None;
     }
-    tables.pass.is_due = true;
+    tables.pass.request_pass();
     Some(Request::step(id, [abandoned_end_event((subtask, attempt), outcome)]))
 }
 
@@ -218,7 +218,7 @@ fn clear_suspect_nodes(tables: &mut Tables, id: JobId) -> Option<Request> {
             live.faults_mut().refused_by.remove(node);
         }
     }
-    tables.pass.is_due = true;
+    tables.pass.request_pass();
     let events = suspects.into_keys().map(|node| tables.nodes().node_usability_event(id, node));
     Some(Request::step(id, events))
 }

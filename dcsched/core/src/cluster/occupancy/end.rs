@@ -195,7 +195,7 @@ fn forget_occupancy(tables: &mut Tables, key: OccupancyKey, out: &mut Vec<Cluste
         live_node.cores.release(&live.kept.cores, live.kept.mem_bytes);
     }
     tables.update_free_node(node);
-    tables.pass.is_due = true;
+    tables.pass.request_pass();
     out.push(ClusterAction::Occupancy { node, order: OccupancyOrder::Forget { number } });
     Some(Request::RecheckHeldJob(live.occupant().job))
 }

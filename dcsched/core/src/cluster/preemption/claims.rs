@@ -239,12 +239,12 @@ impl Placement<'_> {
     /// The free resources of a node that the preemption claims of other jobs leave to this job; `None` if there are no
     /// such claims. Where two jobs claim the same node, the older claim goes first, but only with what it has claimed.
     pub(crate) fn unclaimed_node_resources(self, id: JobId, node: NodeId) -> Option<ResourceAmount> {
-        if self.tables.pass.withdrawn.contains(&(id, node)) {
+        if self.tables.pass.is_withdrawn(id, node) {
             return Some(ResourceAmount::default());
         }
         let applies =
             |claim: &&PreemptionClaim| claim.claimed.contains_key(&node) && !self.overrides_claim(claim);
-        let claims = self.tables.pass.claims.iter().filter(applies);
+        let claims = self.tables.pass.claims().iter().filter(applies);
         let mut there = claims.map(|claim| (claim.priority_key.id, &claim.claimed[&node]));
         if there.clone().all(|(by, _)| by == id) {
             return None;
@@ -270,7 +270,7 @@ impl Placement<'_> {
     /// Whether the job being scheduled would preempt the owner of this preemption claim as soon as that had started. It
     /// takes the claimed cores instead, so that no victim stops for a job that never runs.
     fn overrides_claim(self, claim: &PreemptionClaim) -> bool {
-        let Some(eligibility) = &self.tables.pass.eligibility else { return false };
+        let Some(eligibility) = self.tables.pass.eligibility() else { return false };
         let queues = &self.tables.queue_index.policy.queues;
         let other = self.tables.queue_index.subqueues[claim.priority_key.subqueue].queue;
         queues[eligibility.queue].preempts.contains(&other)
@@ -279,7 +279,7 @@ impl Placement<'_> {
     }
 
     pub(crate) fn overrides_claim_on(self, node: NodeId) -> bool {
-        let claims = &self.tables.pass.claims;
+        let claims = self.tables.pass.claims();
         claims.iter().any(|claim| claim.claimed.contains_key(&node) && self.overrides_claim(claim))
     }
 
@@ -302,16 +302,16 @@ pub(crate) fn override_preemption_claims(tables: &mut Tables, node: NodeId) {
     let is_lost = |claim: &&PreemptionClaim| {
         claim.claimed.contains_key(&node) && tables.placement().overrides_claim(claim)
     };
-    let lost: Vec<_> = tables.pass.claims.iter().filter(is_lost).map(|claim| claim.priority_key.id).collect();
-    tables.pass.claims.retain(|claim| !lost.contains(&claim.priority_key.id));
-    tables.pass.is_due |= !lost.is_empty();
+    let lost: Vec<_> =
+        tables.pass.claims().iter().filter(is_lost).map(|claim| claim.priority_key.id).collect();
+    tables.pass.override_claims(&lost);
 }
 
 /// Reduces a job's preemption claim by the cores that it has got since. `had` holds its earlier core count on each
 /// claimed node.
 pub(crate) fn reduce_preemption_claim(tables: &mut Tables, id: JobId, had: &[(NodeId, u32)]) {
     let has = tables.placement().cores_on_claimed_nodes(id);
-    let Some(claim) = tables.pass.claims.iter_mut().find(|claim| claim.priority_key.id == id) else {
+    let Some(claim) = tables.pass.claim_of_mut(id) else {
         return;
     };
     for ((node, had), (_, has)) in had.iter().zip(has) {

@@ -112,7 +112,7 @@ pub(crate) fn lift_preemption_bar(
     };
     if is_cleared {
         tables.commit_record(ClusterRecord::PreemptionBar { job: id, subtask, is_barred: false }, out);
-        tables.pass.is_due = true;
+        tables.pass.request_pass();
     }
 }
 
@@ -150,6 +150,6 @@ pub(crate) fn bar_from_preempting(
         tables.commit_record(ClusterRecord::PreemptionBar { job: id, subtask, is_barred: true }, out);
         // Victims that are still checkpointing are spared.
         tables.pass.drop_claim(id);
-        tables.pass.is_due = true;
+        tables.pass.request_pass();
     }
 }

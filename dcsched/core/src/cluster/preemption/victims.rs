@@ -61,21 +61,19 @@ pub(crate) fn preempt_for_job(
 ) -> Option<Vec<Request>> {
     let id = priority_key.id;
     // The job's own backfill reservation is no obstacle to it.
-    let reservations = &mut tables.pass.backfill_reservations;
-    let own = reservations.iter().position(|reservation| reservation.job == id);
-    let own = own.map(|at| reservations.remove(at));
+    let own = tables.pass.take_backfill_reservation(id);
     let queue = tables.queue_index.subqueues[priority_key.subqueue].queue;
     let (leaving, units) = preemptible_units(tables, known, queue);
     *examined += tables.queue_index.jobs_with_cores.len() + leaving.len() + units.len();
     let Some(mut plan) = choose_victims(tables, id, &leaving, &units) else {
-        tables.pass.backfill_reservations.extend(own);
+        tables.pass.restore_backfill_reservation(own);
         return None;
     };
     if let Some(reservation) = &own
         && let Some(until) = waits_for_reservation_until(tables, id, &plan, reservation.start)
     {
         tables.pass.schedule_pass_at(until);
-        tables.pass.backfill_reservations.extend(own);
+        tables.pass.restore_backfill_reservation(own);
         return None;
     }
     let is_whole = match tables.jobs().decoded_job(id) {
@@ -109,7 +107,7 @@ pub(crate) fn preempt_for_job(
         claims::override_preemption_claims(tables, node);
         claimed.insert(node, slot.takes);
     }
-    tables.pass.claims.push(PreemptionClaim { priority_key, claimed, runs, victims, stop_group });
+    tables.pass.add_claim(PreemptionClaim { priority_key, claimed, runs, victims, stop_group });
     licenses::claim_licenses(tables, id, 0);
     Some(requests)
 }

@@ -131,7 +131,7 @@ impl Placement<'_> {
             return None;
         }
         let piece = demand.piece.max(1);
-        let eligibility = self.tables.pass.eligibility?;
+        let eligibility = self.tables.pass.eligibility()?;
         let runs_left =
             if self.tables.queues().is_scheduled_per_task(id) { eligibility.runs_left } else { u64::MAX };
         let allowed = runs_left.min(self.tables.queues().fit_count_in_gpu_limit(id, 1).into());
@@ -205,7 +205,7 @@ fn place_on_free_cores(tables: &mut Tables, id: JobId) -> TrialPlacement {
     let mut choices = tables.rules().constraint_choices(id).into_iter();
     let mut slots = TrialPlacement::new();
     loop {
-        tables.pass.constraint_choice = choices.next().map(|choice| (id, choice));
+        tables.pass.try_constraint_choice(id, choices.next());
         for (node, takes) in tables.placement().trial_resources_by_node(id).unwrap_or_default() {
             let spare_cores = tables.placement().free_cores_for(id, node).saturating_sub(takes.cores);
             slots.insert(node, TrialSlot { takes, spare_cores });
@@ -214,6 +214,6 @@ fn place_on_free_cores(tables: &mut Tables, id: JobId) -> TrialPlacement {
             break;
         }
     }
-    tables.pass.constraint_choice = None;
+    tables.pass.clear_constraint_choice();
     slots
 }

@@ -148,7 +148,7 @@ impl Queues<'_> {
 
     /// How many groups of `ranks` ranks fit into the GPU limit of the job being scheduled.
     pub(crate) fn fit_count_in_gpu_limit(self, id: JobId, ranks: u32) -> u32 {
-        if let Some(eligibility) = &self.tables.pass.eligibility
+        if let Some(eligibility) = self.tables.pass.eligibility()
             && eligibility.gpus_left < u64::MAX
             && let Some(per_rank) = self.tables.jobs().gres_request(id)
             && let Some(times) =

@@ -399,12 +399,12 @@ pub(crate) fn advance_queue_clock(tables: &mut Tables, now: Tick, out: &mut Vec<
         fair_share::save_all_usage(tables, out);
         tables.commit_record(record, out);
         tables.queue_index.refreshed_at = None;
-        tables.pass.is_due = true;
+        tables.pass.request_pass();
     }
     if now >= tables.queue_index.next_tick {
         tables.queue_index.next_tick = now.saturating_add(tables.queue_index.policy.tick_ns);
         fair_share::save_all_usage(tables, out);
-        tables.pass.is_due = true;
+        tables.pass.request_pass();
     }
     refresh_priorities(tables);
 }
@@ -414,7 +414,7 @@ pub(crate) fn refresh_priorities(tables: &mut Tables) {
     let now = tables.queue_index.now;
     if now >= tables.queue_index.next_pass {
         tables.queue_index.next_pass = tables.queue_index.calendar.next_opening(now).unwrap_or(Tick::MAX);
-        tables.pass.is_due = true;
+        tables.pass.request_pass();
     }
     if let Some(at) = tables.queue_index.refreshed_at
         && now.saturating_sub(at) < SECOND_NS

@@ -64,11 +64,7 @@ impl Tables {
     /// Brings the queue index up to date with all jobs that are marked as changed.
     pub(crate) fn update_queue_index(&mut self, out: &mut Vec<ClusterAction>) {
         while let Some(id) = self.jobs.pending.changed.pop() {
-            if let Some(releases) = &mut self.pass.expected_releases
-                && !releases.mark_changed(id)
-            {
-                self.pass.expected_releases = None;
-            }
+            self.pass.mark_releases_changed(id);
             reindex_job(self, id, out);
         }
     }
@@ -132,8 +128,9 @@ fn update_indexed_job(
         // No pass reaches the end of a long subqueue.
         let is_far = subqueue.pending.len() > 2 * SKIPPED_JOBS_MAX && subqueue.pending.last() == Some(&id);
         // A job that leaves the subqueue without cores may have held others back.
-        tables.pass.is_due |=
-            position != old.position && !is_far && (position != QueuePosition::NotPending || load.cores == 0);
+        if position != old.position && !is_far && (position != QueuePosition::NotPending || load.cores == 0) {
+            tables.pass.request_pass();
+        }
         let first = subqueue.pending.first().copied();
         let head = subqueue.head.map(|head| head.id);
         if first != head || (first == Some(id) && load.cores != old.load.cores) {

@@ -208,7 +208,7 @@ impl SiteRules<'_> {
     /// Describes a node's maintenances and reservations, in several lines.
     pub(super) fn explain_node_reservations(self, node: NodeId) -> String {
         let mut text: String = self.maintenance_texts(node).map(|line| line + "\n").collect();
-        for reservation in &self.tables.pass.backfill_reservations {
+        for reservation in self.tables.pass.backfill_reservations() {
             if reservation.nodes.contains_key(&node) {
                 text += &format!("it is kept for job {}\n", reservation.job);
             }

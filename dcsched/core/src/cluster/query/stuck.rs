@@ -167,7 +167,7 @@ impl SiteRules<'_> {
     /// Whether a node is idle, and neither promised to another job nor closed to this one.
     fn is_idle_for(self, id: JobId, node: NodeId) -> bool {
         let Some(live) = self.tables.nodes.require_live(node) else { return false };
-        let mut reservations = self.tables.pass.backfill_reservations.iter();
+        let mut reservations = self.tables.pass.backfill_reservations().iter();
         live.jobs.is_empty()
             && live.cores.free_count() == live.cores.core_count()
             && !reservations.any(|other| other.job != id && other.nodes.contains_key(&node))

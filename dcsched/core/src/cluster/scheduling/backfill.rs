@@ -263,14 +263,14 @@ fn reserve_nodes(
     whole: WholeJobRequest,
     shape: Option<ShapeDemand>,
 ) {
-    let Some(eligibility) = tables.pass.eligibility else { return };
+    let Some(&eligibility) = tables.pass.eligibility() else { return };
     if tables.pass.backfill_of(id).is_some() {
         return;
     }
     let has_gres = tables.jobs().gres_request(id).is_some()
         || matches!(&shape, Some(demand) if demand.request.has_gres());
     let class = BackfillClass { queue: eligibility.queue, has_gres, reservation: eligibility.reservation };
-    let mut of_class = tables.pass.backfill_reservations.iter().filter(|other| other.class == class);
+    let mut of_class = tables.pass.backfill_reservations().iter().filter(|other| other.class == class);
     // Nodes that are reserved for an unknown time stay idle, so a queue has one such reservation.
     if of_class.clone().count() >= tables.queue_index.policy.backfill_depth
         || of_class.any(|other| other.start == Tick::MAX)
@@ -278,30 +278,37 @@ fn reserve_nodes(
         return;
     }
     // All expire together. Else each pass that renews one would reuse another, and so ask for a further pass.
-    let until =
-        tables.pass.previous_backfill.iter().filter_map(|previous| previous.reused_until).min().unwrap_or(0);
+    let until = tables
+        .pass
+        .previous_backfill()
+        .iter()
+        .filter_map(|previous| previous.reused_until)
+        .min()
+        .unwrap_or(0);
     if let Some(previous) = tables.pass.previous_backfill_of(id)
         && previous.reused_until.is_some()
         && tables.queue_index.now < until
     {
         let reused = previous.clone();
         tables.queue_index.next_pass = tables.queue_index.next_pass.min(until);
-        tables.pass.backfill_reservations.push(reused);
+        tables.pass.add_backfill_reservation(reused);
         return;
     }
 
-    let mut releases = tables.pass.expected_releases.take().unwrap_or_else(|| ExpectedReleases::new(tables));
+    let mut releases = tables.pass.take_expected_releases().unwrap_or_else(|| ExpectedReleases::new(tables));
     // An array may just have started some tasks.
     releases.mark_changed(id);
     releases.update(tables);
     let placement = tables.placement();
     let backfill_request = placement.backfill_request(id, request, whole, shape);
-    let earlier = &tables.pass.backfill_reservations;
+    let earlier = tables.pass.backfill_reservations();
     let candidates = placement.backfill_candidates(id, &backfill_request, &releases, |node| {
         earlier.iter().filter_map(move |other| Some((other.end, &other.nodes.get(&node)?.reserved_amount)))
     });
     let reservation =
         placement.compute_backfill_reservation(&eligibility, class, &backfill_request, candidates);
-    tables.pass.expected_releases = Some(releases);
-    tables.pass.backfill_reservations.extend(reservation);
+    tables.pass.keep_expected_releases(releases);
+    if let Some(reservation) = reservation {
+        tables.pass.add_backfill_reservation(reservation);
+    }
 }

@@ -153,7 +153,7 @@ impl<'a> Placement<'a> {
         let mut candidates = Vec::with_capacity(nodes.len());
         for (node, live) in nodes {
             let running = releases.on_node(node);
-            let mut busy = Vec::with_capacity(running.len() + tables.pass.backfill_reservations.len());
+            let mut busy = Vec::with_capacity(running.len() + tables.pass.backfill_reservations().len());
             for release in running {
                 let has_whole_node = release.is_exclusive && tables.nodes().sole_job_on(node).is_some();
                 let amount = if has_whole_node { None } else { Some(&release.amount) };

@@ -48,7 +48,7 @@ impl<'a> Placement<'a> {
     /// The free cores of a node that the job being scheduled may take.
     pub(crate) fn free_cores_for(self, id: JobId, node: NodeId) -> u32 {
         let tables = self.tables;
-        let Some(eligibility) = &tables.pass.eligibility else {
+        let Some(eligibility) = tables.pass.eligibility() else {
             let Some(pool) = tables.allocations().core_pool_for_job(id, node) else { return 0 };
             return pool.free_count();
         };
@@ -74,8 +74,8 @@ impl<'a> Placement<'a> {
     pub(crate) fn backfill_spare_resources(self, node: NodeId) -> impl Iterator<Item = &'a ResourceAmount> {
         let now = self.tables.queue_index.now;
         let pass = &self.tables.pass;
-        pass.backfill_reservations.iter().filter_map(move |reservation| {
-            if !reservation.applies_to(now, pass.eligibility.as_ref()?) {
+        pass.backfill_reservations().iter().filter_map(move |reservation| {
+            if !reservation.applies_to(now, pass.eligibility()?) {
                 return None;
             }
             Some(&reservation.nodes.get(&node)?.spare)
@@ -84,7 +84,7 @@ impl<'a> Placement<'a> {
 
     /// What the claims of preemptors leave of a node. They bind only a job that has its turn in a pass.
     fn unclaimed_in_turn(self, id: JobId, node: NodeId) -> Option<ResourceAmount> {
-        self.tables.pass.eligibility.as_ref()?;
+        self.tables.pass.eligibility()?;
         self.unclaimed_node_resources(id, node)
     }
 
@@ -199,16 +199,5 @@ fn amounts_left(
 /// backfill reservations.
 pub(crate) fn track_taken_resources(tables: &mut Tables, node: NodeId, taken: &ResourceAmount) {
     claims::override_preemption_claims(tables, node);
-    let Some(eligibility) = &mut tables.pass.eligibility else { return };
-    eligibility.cores_left = eligibility.cores_left.saturating_sub(taken.cores.into());
-    if eligibility.gpus_left < u64::MAX {
-        eligibility.gpus_left = eligibility.gpus_left.saturating_sub(taken.gpus());
-    }
-    for reservation in &mut tables.pass.backfill_reservations {
-        if reservation.applies_to(tables.queue_index.now, eligibility)
-            && let Some(slot) = reservation.nodes.get_mut(&node)
-        {
-            slot.spare.subtract(taken);
-        }
-    }
+    tables.pass.subtract_taken(tables.queue_index.now, node, taken);
 }

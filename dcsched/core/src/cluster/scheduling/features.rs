@@ -1,6 +1,5 @@
 //! Features of nodes, and the nodes that a job's constraint and reservation allow.
 
-use super::eligibility::JobEligibility;
 use crate::cluster::priority::policy::SchedulingPolicy;
 use crate::cluster::{JobId, NodeId, SiteRules, Tables};
 use dc_model::cluster::{Constraint, PolicyRequest};
@@ -118,7 +117,7 @@ impl<'a> SiteRules<'a> {
 
     pub(crate) fn meets_constraint(self, id: JobId, node: NodeId) -> bool {
         let Some(constraint) = self.active_constraint(id) else { return true };
-        match self.tables.pass.constraint_choice {
+        match self.tables.pass.constraint_choice() {
             Some((job, choice)) if job == id => constraint.is_met(choice, self.features_of(node)),
             _ => constraint.is_met_by_any_alternative(self.features_of(node)),
         }
@@ -128,7 +127,7 @@ impl<'a> SiteRules<'a> {
 /// Skips the search for nodes if constraints and reservations leave the job being scheduled no free core. A backlog
 /// for a few nodes would otherwise examine all idle ones, for each of its jobs in each pass.
 pub(super) fn block_if_no_free_core(tables: &mut Tables, request: Option<&PolicyRequest>) {
-    let Some(eligibility) = tables.pass.eligibility else { return };
+    let Some(&eligibility) = tables.pass.eligibility() else { return };
     let none = Constraint::NONE;
     let constraint = match request {
         Some(request) => &request.constraint,
@@ -139,7 +138,7 @@ pub(super) fn block_if_no_free_core(tables: &mut Tables, request: Option<&Policy
             && set.reservation == eligibility.reservation
             && set.constraint == *constraint
     };
-    if !tables.pass.exhausted_node_sets.iter().any(is_same) {
+    if !tables.pass.exhausted_node_sets().iter().any(is_same) {
         let rules = tables.rules();
         let subqueue = &tables.queue_index.subqueues[eligibility.priority_key.subqueue];
         let is_open = |node: NodeId| {
@@ -150,11 +149,11 @@ pub(super) fn block_if_no_free_core(tables: &mut Tables, request: Option<&Policy
         if tables.nodes.free.iter().any(|room| is_open(room.node)) {
             return;
         }
-        tables.pass.exhausted_node_sets.push(ExhaustedNodeSet {
+        tables.pass.add_exhausted_node_set(ExhaustedNodeSet {
             queue: eligibility.queue,
             reservation: eligibility.reservation,
             constraint: constraint.clone(),
         });
     }
-    tables.pass.eligibility = Some(JobEligibility { can_start_now: false, ..eligibility });
+    tables.pass.forbid_start();
 }

@@ -145,7 +145,7 @@ impl Placement<'_> {
         offer: NodeOfferMode,
         scan_budget: &mut u32,
     ) -> Vec<NodeId> {
-        if let Some(eligibility) = &self.tables.pass.eligibility
+        if let Some(eligibility) = self.tables.pass.eligibility()
             && !eligibility.can_start_now
         {
             return Vec::new();

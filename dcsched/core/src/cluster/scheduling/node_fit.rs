@@ -49,7 +49,7 @@ impl Placement<'_> {
             {
                 return false;
             }
-            if tables.pass.excluded_nodes.contains(&node) {
+            if tables.pass.is_node_excluded(node) {
                 return false;
             }
             let Some(node_record) = tables.durable.nodes.get(&node) else { return false };

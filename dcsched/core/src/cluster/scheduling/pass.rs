@@ -52,7 +52,7 @@ fn set_eligibility(
         let cores_due = tables.queues().cores_due_after_move(priority_key.id);
         eligibility.cores_left = eligibility.cores_left.min(cores_due);
     }
-    tables.pass.eligibility = Some(eligibility);
+    tables.pass.begin_turn(eligibility);
     Ok(())
 }
 
@@ -60,7 +60,7 @@ fn set_eligibility(
 fn subtract_earlier_claims(tables: &Tables, eligibility: &mut JobEligibility) -> Result<(), BlockedScope> {
     let index = &tables.queue_index;
     let priority_key = eligibility.priority_key;
-    let claims = &tables.pass.claims;
+    let claims = tables.pass.claims();
     let own = claims.iter().position(|claim| claim.priority_key.id == priority_key.id);
     let earlier = &claims[..own.unwrap_or(claims.len())];
     if earlier.is_empty() {
@@ -106,7 +106,7 @@ impl Cluster {
         self.tables.update_queue_index(out);
         queue_index::refresh_priorities(&mut self.tables);
         self.tables.pass.check_deadline(now);
-        if self.tables.pass.is_due && self.tables.journal.has_disk_space() {
+        if self.tables.pass.is_due() && self.tables.journal.has_disk_space() {
             self.move_jobs_at_gap_ends(now, out);
             let requests = self.moves.move_jobs_off_drained_nodes(
                 &mut self.tables.effects(out),
@@ -120,12 +120,12 @@ impl Cluster {
         self.advance_preemption_victims(now, out);
         // A second pass for cores that jobs released during the first.
         for _ in 0..2 {
-            if !self.tables.pass.is_due || !self.tables.journal.has_disk_space() {
+            if !self.tables.pass.is_due() || !self.tables.journal.has_disk_space() {
                 return;
             }
             self.decode_jobs_ahead(now, out);
             self.tables.update_queue_index(out);
-            self.tables.pass.is_due = false;
+            self.tables.pass.clear_request();
             self.schedule_in_allocations(now, out);
             self.schedule_subqueues(now, out);
             ahead::record_arrivals(&mut self.tables, self.preemption.victims(), out);
@@ -178,9 +178,8 @@ impl Cluster {
     }
 
     fn schedule_subqueues(&mut self, now: Tick, out: &mut Vec<ClusterAction>) {
-        self.tables.pass.previous_backfill = std::mem::take(&mut self.tables.pass.backfill_reservations);
+        self.tables.pass.begin_queue_walk();
         self.tables.queue_index.license_usage.claims.clear();
-        self.tables.pass.exhausted_node_sets.clear();
         let mut skipped = 0;
         let mut scan_budget = NODE_SCANS_PER_PASS_MAX;
         let proving = self.preemption.take_queues_awaiting_proof();
@@ -225,7 +224,9 @@ impl Cluster {
             }
         }
         // Victims may have waited for these jobs.
-        self.tables.pass.is_due |= !self.preemption.do_all_await_proof(&proving);
+        if !self.preemption.do_all_await_proof(&proving) {
+            self.tables.pass.request_pass();
+        }
         self.tables.update_queue_index(out);
     }
 
@@ -242,7 +243,7 @@ impl Cluster {
             array_lanes::adjust_array_lanes(&mut self.tables, priority_key.id, scan_budget, out);
         }
         set_eligibility(&mut self.tables, priority_key, awaited)?;
-        let eligibility = self.tables.pass.eligibility;
+        let eligibility = self.tables.pass.eligibility().copied();
         let mut served = self.schedule_job(now, priority_key.id, scan_budget, out);
         if served != PlacementResult::Placed
             && let Some(eligibility) = eligibility
@@ -250,7 +251,7 @@ impl Cluster {
         {
             served = PlacementResult::Placed;
         }
-        self.tables.pass.eligibility = None;
+        self.tables.pass.end_turn();
         self.tables.update_queue_index(out);
         Ok(served)
     }
@@ -259,7 +260,7 @@ impl Cluster {
     /// come next, and so keep the rest of their cores.
     fn schedule_preemptors(&mut self, now: Tick, out: &mut Vec<ClusterAction>) {
         let mut turns: Vec<PriorityKey> =
-            self.tables.pass.claims.iter().map(|claim| claim.priority_key).collect();
+            self.tables.pass.claims().iter().map(|claim| claim.priority_key).collect();
         for id in self.preemption.take_shrunk_gangs() {
             turns.extend(self.tables.queues().priority_key(id));
         }
@@ -274,7 +275,7 @@ impl Cluster {
             // The job may have reached a limit with the cores that it just got.
             let may_start =
                 was_eligible && set_eligibility(&mut self.tables, priority_key, &mut BTreeSet::new()).is_ok();
-            self.tables.pass.eligibility = None;
+            self.tables.pass.end_turn();
             claims::reduce_preemption_claim(&mut self.tables, id, &had);
             self.tables.pass.drop_backfill_reservations(id);
             let mut is_unmet = false;
@@ -289,7 +290,9 @@ impl Cluster {
             } else {
                 self.tables.pass.drop_claim(id);
                 // Victims that are still checkpointing are spared.
-                self.tables.pass.is_due |= is_pending;
+                if is_pending {
+                    self.tables.pass.request_pass();
+                }
                 // The job's victims have stopped in vain if another job reserves their nodes first.
                 if continues && is_unmet {
                     self.search_victims(now, priority_key, &mut VictimSearch::default(), out);
@@ -319,7 +322,7 @@ impl Cluster {
                 && set_eligibility(&mut self.tables, priority_key, &mut BTreeSet::new()).is_ok()
             {
                 replacement::replace_lost_nodes(&mut self.tables, array, out);
-                self.tables.pass.eligibility = None;
+                self.tables.pass.end_turn();
                 self.tables.update_queue_index(out);
             }
         }
@@ -349,7 +352,7 @@ impl Cluster {
         }
         let has_claim = requests.is_some();
         self.perform(now, requests.unwrap_or_default(), out);
-        self.tables.pass.eligibility = None;
+        self.tables.pass.end_turn();
         search.failed_searches += usize::from(!has_claim);
         let delay_ns = (search.examined / VICTIM_SEARCH_DELAY_ITEMS) as u64 * VICTIM_SEARCH_DELAY_NS;
         self.preemption.delay_next_search(now.saturating_add(delay_ns));

@@ -5,6 +5,7 @@ use super::eligibility::JobEligibility;
 use super::features::ExhaustedNodeSet;
 use super::releases::ExpectedReleases;
 use crate::cluster::preemption::claims::PreemptionClaim;
+use crate::cluster::state::resource_amount::ResourceAmount;
 use crate::cluster::{JobId, NodeId};
 use dc_model::Tick;
 use std::collections::BTreeSet;
@@ -12,31 +13,47 @@ use std::collections::BTreeSet;
 #[derive(Default, Debug)]
 pub(crate) struct PassState {
     /// Free capacity or demand has changed since the last pass.
-    pub is_due: bool,
+    is_due: bool,
     /// When a pass is due although no event has come.
     next_deadline: Option<Tick>,
     /// The eligibility of the job that is being scheduled.
-    pub eligibility: Option<JobEligibility>,
+    eligibility: Option<JobEligibility>,
     /// The job being scheduled, and the term of its `[a|b]` constraint that is being tried.
-    pub constraint_choice: Option<(JobId, usize)>,
+    constraint_choice: Option<(JobId, usize)>,
     /// When the gap ends that is being tried for the job being scheduled.
-    pub gap_end: Option<Tick>,
+    gap_end: Option<Tick>,
     /// The nodes of the task for which a replacement node is being chosen.
-    pub excluded_nodes: Vec<NodeId>,
+    excluded_nodes: Vec<NodeId>,
     /// Sets of nodes in which the latest pass found no free core.
-    pub exhausted_node_sets: Vec<ExhaustedNodeSet>,
-    pub backfill_reservations: Vec<BackfillReservation>,
+    exhausted_node_sets: Vec<ExhaustedNodeSet>,
+    backfill_reservations: Vec<BackfillReservation>,
     /// During a pass: the backfill reservations of the previous pass.
-    pub previous_backfill: Vec<BackfillReservation>,
+    previous_backfill: Vec<BackfillReservation>,
     /// `None` while backfill has no use for them.
-    pub expected_releases: Option<ExpectedReleases>,
+    expected_releases: Option<ExpectedReleases>,
     /// The claims of preempting jobs on the cores that their victims will free, the oldest first.
-    pub claims: Vec<PreemptionClaim>,
+    claims: Vec<PreemptionClaim>,
     /// Jobs that launch nothing on a node, because subtasks of theirs are victims there.
-    pub withdrawn: BTreeSet<(JobId, NodeId)>,
+    withdrawn: BTreeSet<(JobId, NodeId)>,
 }
 
+// When a pass is due.
 impl PassState {
+    #[inline]
+    pub fn is_due(&self) -> bool {
+        self.is_due
+    }
+
+    #[inline]
+    pub fn request_pass(&mut self) {
+        self.is_due = true;
+    }
+
+    #[inline]
+    pub(super) fn clear_request(&mut self) {
+        self.is_due = false;
+    }
+
     pub fn next_deadline(&self) -> Option<Tick> {
         self.next_deadline
     }
@@ -50,6 +67,111 @@ impl PassState {
             self.is_due = true;
         }
     }
+}
+
+// The job that has its turn.
+impl PassState {
+    #[inline]
+    pub fn eligibility(&self) -> Option<&JobEligibility> {
+        self.eligibility.as_ref()
+    }
+
+    #[inline]
+    pub(super) fn begin_turn(&mut self, eligibility: JobEligibility) {
+        self.eligibility = Some(eligibility);
+    }
+
+    #[inline]
+    pub(super) fn end_turn(&mut self) {
+        self.eligibility = None;
+    }
+
+    /// Leaves the job no cores in this turn. It may still reserve nodes.
+    pub(super) fn forbid_start(&mut self) {
+        if let Some(eligibility) = &mut self.eligibility {
+            eligibility.can_start_now = false;
+        }
+    }
+
+    /// Subtracts what the job has taken on a node from its limits and from the spare part of backfill reservations.
+    pub(super) fn subtract_taken(&mut self, now: Tick, node: NodeId, taken: &ResourceAmount) {
+        let Some(eligibility) = &mut self.eligibility else { return };
+        eligibility.cores_left = eligibility.cores_left.saturating_sub(taken.cores.into());
+        if eligibility.gpus_left < u64::MAX {
+            eligibility.gpus_left = eligibility.gpus_left.saturating_sub(taken.gpus());
+        }
+        for reservation in &mut self.backfill_reservations {
+            if reservation.applies_to(now, eligibility)
+                && let Some(slot) = reservation.nodes.get_mut(&node)
+            {
+                slot.spare.subtract(taken);
+            }
+        }
+    }
+
+    #[inline]
+    pub(super) fn constraint_choice(&self) -> Option<(JobId, usize)> {
+        self.constraint_choice
+    }
+
+    #[inline]
+    pub fn try_constraint_choice(&mut self, id: JobId, choice: Option<usize>) {
+        self.constraint_choice = choice.map(|choice| (id, choice));
+    }
+
+    #[inline]
+    pub fn clear_constraint_choice(&mut self) {
+        self.constraint_choice = None;
+    }
+
+    #[inline]
+    pub fn gap_end(&self) -> Option<Tick> {
+        self.gap_end
+    }
+
+    /// Gives the job another turn, with the eligibility that it has in a gap.
+    pub fn begin_gap_trial(&mut self, eligibility: JobEligibility, gap_end: Tick) {
+        self.eligibility = Some(eligibility);
+        self.gap_end = Some(gap_end);
+    }
+
+    #[inline]
+    pub fn end_gap_trial(&mut self) {
+        self.gap_end = None;
+    }
+
+    #[inline]
+    pub(super) fn is_node_excluded(&self, node: NodeId) -> bool {
+        self.excluded_nodes.contains(&node)
+    }
+
+    #[inline]
+    pub fn exclude_nodes(&mut self, nodes: impl Iterator<Item = NodeId>) {
+        self.excluded_nodes = nodes.collect();
+    }
+
+    #[inline]
+    pub fn clear_excluded_nodes(&mut self) {
+        self.excluded_nodes.clear();
+    }
+}
+
+// What preemptors have claimed.
+impl PassState {
+    #[inline]
+    pub fn claims(&self) -> &[PreemptionClaim] {
+        &self.claims
+    }
+
+    #[inline]
+    pub fn add_claim(&mut self, claim: PreemptionClaim) {
+        self.claims.push(claim);
+    }
+
+    #[inline]
+    pub fn claim_of_mut(&mut self, id: JobId) -> Option<&mut PreemptionClaim> {
+        self.claims.iter_mut().find(|claim| claim.priority_key.id == id)
+    }
 
     pub fn claim_of(&self, id: JobId) -> Option<&PreemptionClaim> {
         self.claims.iter().find(|claim| claim.priority_key.id == id)
@@ -57,6 +179,85 @@ impl PassState {
 
     pub fn drop_claim(&mut self, id: JobId) {
         self.claims.retain(|claim| claim.priority_key.id != id);
+    }
+
+    /// Drops the claims of these jobs, which search for victims again in the next pass.
+    pub fn override_claims(&mut self, lost: &[JobId]) {
+        self.claims.retain(|claim| !lost.contains(&claim.priority_key.id));
+        self.is_due |= !lost.is_empty();
+    }
+
+    #[inline]
+    pub fn has_withdrawn_nodes(&self) -> bool {
+        !self.withdrawn.is_empty()
+    }
+
+    #[inline]
+    pub fn is_withdrawn(&self, id: JobId, node: NodeId) -> bool {
+        self.withdrawn.contains(&(id, node))
+    }
+
+    /// Returns the jobs and nodes that were withdrawn before.
+    #[inline]
+    pub fn replace_withdrawn(&mut self, withdrawn: BTreeSet<(JobId, NodeId)>) -> BTreeSet<(JobId, NodeId)> {
+        std::mem::replace(&mut self.withdrawn, withdrawn)
+    }
+}
+
+// What the walk through the queues has found and reserved.
+impl PassState {
+    /// Each walk makes its reservations anew, and may reuse those of the walk before.
+    pub(super) fn begin_queue_walk(&mut self) {
+        self.previous_backfill = std::mem::take(&mut self.backfill_reservations);
+        self.exhausted_node_sets.clear();
+    }
+
+    #[inline]
+    pub(super) fn exhausted_node_sets(&self) -> &[ExhaustedNodeSet] {
+        &self.exhausted_node_sets
+    }
+
+    #[inline]
+    pub(super) fn add_exhausted_node_set(&mut self, set: ExhaustedNodeSet) {
+        self.exhausted_node_sets.push(set);
+    }
+
+    #[inline]
+    pub fn backfill_reservations(&self) -> &[BackfillReservation] {
+        &self.backfill_reservations
+    }
+
+    #[inline]
+    pub(super) fn previous_backfill(&self) -> &[BackfillReservation] {
+        &self.previous_backfill
+    }
+
+    #[inline]
+    pub(super) fn add_backfill_reservation(&mut self, reservation: BackfillReservation) {
+        self.backfill_reservations.push(reservation);
+    }
+
+    pub fn take_backfill_reservation(&mut self, id: JobId) -> Option<BackfillReservation> {
+        let at = self.backfill_reservations.iter().position(|reservation| reservation.job == id)?;
+        Some(self.backfill_reservations.remove(at))
+    }
+
+    /// Puts back what [`Self::take_backfill_reservation`] has returned, as the last reservation.
+    #[inline]
+    pub fn restore_backfill_reservation(&mut self, taken: Option<BackfillReservation>) {
+        self.backfill_reservations.extend(taken);
+    }
+
+    /// Drops the reservations that were made after the first `count`.
+    #[inline]
+    pub fn roll_back_backfill(&mut self, count: usize) {
+        self.backfill_reservations.truncate(count);
+    }
+
+    /// Keeps this pass from reusing a job's reservation, because the job's needs have changed.
+    #[inline]
+    pub fn drop_previous_backfill(&mut self, id: JobId) {
+        self.previous_backfill.retain(|reservation| reservation.job != id);
     }
 
     pub fn backfill_of(&self, id: JobId) -> Option<&BackfillReservation> {
@@ -69,6 +270,26 @@ impl PassState {
 
     pub fn drop_backfill_reservations(&mut self, id: JobId) {
         self.backfill_reservations.retain(|reservation| reservation.job != id);
+    }
+
+    #[inline]
+    pub(super) fn take_expected_releases(&mut self) -> Option<ExpectedReleases> {
+        self.expected_releases.take()
+    }
+
+    #[inline]
+    pub(super) fn keep_expected_releases(&mut self, releases: ExpectedReleases) {
+        self.expected_releases = Some(releases);
+    }
+
+    /// Marks a job's expected releases as out of date, and drops all of them once they are not worth keeping.
+    #[inline]
+    pub fn mark_releases_changed(&mut self, id: JobId) {
+        if let Some(releases) = &mut self.expected_releases
+            && !releases.mark_changed(id)
+        {
+            self.expected_releases = None;
+        }
     }
 
     /// Drops all that was promised under the old policy, since its subqueues are rebuilt.

@@ -159,7 +159,7 @@ fn choose_subtask_nodes(
         // A job that needs only one core has the first that becomes free, without a reservation.
         let needs_more =
             demand.piece > 1 || demand.piece_mem_bytes > 0 || tables.jobs().job_with_gres(id).is_some();
-        let is_overdue = matches!(&tables.pass.eligibility, Some(turn) if turn.priority_key.is_overdue());
+        let is_overdue = matches!(tables.pass.eligibility(), Some(turn) if turn.priority_key.is_overdue());
         if request.exclusive || needs_more || is_overdue {
             return Err(WholeJobRequest::for_pieces(nodes_min, request, demand));
         }
@@ -180,7 +180,7 @@ fn choose_subtask_nodes(
 
 /// The cores of a job's demand that its limits allow.
 fn cores_within_limits(tables: &Tables, id: JobId, demand: CoreDemand) -> u64 {
-    let Some(eligibility) = &tables.pass.eligibility else { return demand.cores };
+    let Some(eligibility) = tables.pass.eligibility() else { return demand.cores };
     let cores = demand.cores.min(eligibility.cores_left);
     if eligibility.runs_left < u64::MAX && tables.queues().is_scheduled_per_task(id) {
         return cores.min(eligibility.runs_left.saturating_mul(demand.piece.max(1).into()));
@@ -225,17 +225,17 @@ impl Cluster {
         if policy.is_none() {
             return self.place_job(now, id, scan_budget, out);
         }
-        let eligibility = self.tables.pass.eligibility;
+        let eligibility = self.tables.pass.eligibility().copied();
         let was_undecided = self.tables.jobs().is_queue_undecided(id);
         let mut choices = self.tables.rules().constraint_choices(id).into_iter();
         let result = loop {
-            self.tables.pass.constraint_choice = choices.next().map(|choice| (id, choice));
+            self.tables.pass.try_constraint_choice(id, choices.next());
             let result = self.place_job(now, id, scan_budget, out);
             if result == PlacementResult::Placed || choices.len() == 0 {
                 break result;
             }
         };
-        self.tables.pass.constraint_choice = None;
+        self.tables.pass.clear_constraint_choice();
         let Some(eligibility) = eligibility else { return result };
         if was_undecided && !self.tables.jobs().is_queue_undecided(id) {
             multi_queue::record_chosen_queue(&mut self.tables, now, &eligibility, out);
@@ -264,14 +264,16 @@ impl Cluster {
                 return PlacementResult::NeedsReservation;
             }
             // A script runs on the cores of its allocation, whose eligibility was already checked.
-            self.tables.pass.eligibility = None;
+            self.tables.pass.end_turn();
             if !self.tables.jobs.live.contains_key(&id) {
                 return PlacementResult::Placed;
             }
             // The demand that decoding brings is served below, without a further pass.
-            let needs_pass = self.tables.pass.is_due;
+            let needs_pass = self.tables.pass.is_due();
             self.ensure_job_decoded(now, id, out);
-            self.tables.pass.is_due = needs_pass;
+            if !needs_pass {
+                self.tables.pass.clear_request();
+            }
         }
         self.ensure_job_decoded(now, id, out);
         let Some(entry) = self.tables.durable.jobs.get(&id) else { return PlacementResult::NoFit };

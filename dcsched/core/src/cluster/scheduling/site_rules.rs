@@ -162,7 +162,7 @@ impl<'a> SiteRules<'a> {
     /// Whether a job's queue and reservation allow a node. An allocation keeps its nodes when they leave the queue.
     pub(crate) fn is_node_in_job_queue(self, id: JobId, node: NodeId) -> bool {
         let index = &self.tables.queue_index;
-        let is_allowed = match &self.tables.pass.eligibility {
+        let is_allowed = match self.tables.pass.eligibility() {
             Some(JobEligibility { priority_key, .. }) if priority_key.id == id => {
                 self.subqueue_has_node(&index.subqueues[priority_key.subqueue], node)
             }

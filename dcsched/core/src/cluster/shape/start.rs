@@ -102,7 +102,7 @@ impl Queues<'_> {
     /// The rules of a job's queue, or of the one in which it is being scheduled.
     pub(crate) fn shape_rules_of(self, id: JobId) -> ShapeRules {
         let index = &self.tables.queue_index;
-        let queue = if let Some(eligibility) = &self.tables.pass.eligibility
+        let queue = if let Some(eligibility) = self.tables.pass.eligibility()
             && eligibility.priority_key.id == id
         {
             eligibility.queue
@@ -260,7 +260,7 @@ impl Placement<'_> {
         let asked = &demand.request;
         let mut cores_per_node = demand.cores_per_node_min();
         let mut limits = ShapeLimits::NONE;
-        if let Some(eligibility) = &self.tables.pass.eligibility {
+        if let Some(eligibility) = self.tables.pass.eligibility() {
             if !eligibility.can_start_now {
                 return None;
             }

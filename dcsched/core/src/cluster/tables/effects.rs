@@ -43,7 +43,7 @@ impl Effects<'_> {
     }
 
     pub fn request_pass(&mut self) {
-        self.tables.pass.is_due = true;
+        self.tables.pass.request_pass();
     }
 
     pub fn request_pass_at(&mut self, at: Tick) {

@@ -25,8 +25,8 @@ impl Cluster {
     /// docs/design/preemption-states.md.
     pub(crate) fn advance_preemption_victims(&mut self, now: Tick, out: &mut Vec<ClusterAction>) {
         self.tables.pass.check_deadline(now);
-        if !self.tables.pass.is_due
-            || self.preemption.victims().is_empty() && self.tables.pass.withdrawn.is_empty()
+        if !self.tables.pass.is_due()
+            || self.preemption.victims().is_empty() && !self.tables.pass.has_withdrawn_nodes()
         {
             return;
         }
@@ -43,7 +43,7 @@ impl Cluster {
             self.perform(now, requests, out);
         }
         let withdrawn = self.preemption.withdrawn_nodes();
-        let before = std::mem::replace(&mut self.tables.pass.withdrawn, withdrawn.clone());
+        let before = self.tables.pass.replace_withdrawn(withdrawn.clone());
         for &(id, node) in withdrawn.difference(&before) {
             self.step_job(now, id, JobEvent::NodeWithdrawn { node, is_withdrawn: true }, out);
         }
@@ -131,7 +131,7 @@ impl PreemptionState {
     /// All victims, each with whether it waits for others even if it is ready to stop.
     fn victims_with_waits(&self, tables: &Tables) -> Vec<(Target, bool)> {
         let mut saving: BTreeMap<JobId, (VictimStopGroup, BTreeSet<NodeId>)> = BTreeMap::new();
-        for claim in &tables.pass.claims {
+        for claim in tables.pass.claims() {
             let mut nodes = BTreeSet::new();
             for victim in claim.victims.iter().filter_map(|key| self.victims.get(key)) {
                 if victim.stage == VictimStage::Checkpointing && !victim.is_ready() {
@@ -296,7 +296,7 @@ fn update_checkpointing_victim(
             && tables.queues().is_still_pending(claim.priority_key)
             && victim.nodes.iter().any(|node| claim.claimed.contains_key(node))
     };
-    let Some(claim) = tables.pass.claims.iter().find(needs_it) else { return false };
+    let Some(claim) = tables.pass.claims().iter().find(needs_it) else { return false };
     victim.cause = VictimCause::Preemptor(claim.priority_key.id);
     true
 }
