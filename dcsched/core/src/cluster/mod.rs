@@ -346,9 +346,9 @@ impl Cluster {
     #[must_use]
     pub fn next_deadline(&self) -> Option<Tick> {
         let tables = &self.tables;
-        let first_end = tables.jobs.ended.first();
+        let first_end = tables.jobs.oldest_ended();
         let mut expiry = first_end.map(|(since, _)| since.saturating_add(tables.config.ended_retention_ns));
-        if let Some((since, _)) = tables.jobs.requeueable.first() {
+        if let Some((since, _)) = tables.jobs.oldest_requeueable() {
             expiry = expiry.min(Some(since.saturating_add(tables.config.min_job_age_ns)));
         }
         let mut start_time = self.dependencies.next_start_time();
@@ -358,7 +358,7 @@ impl Cluster {
         }
         let deadlines = [
             tables.nodes.leases.next_expiry(),
-            tables.jobs.deadlines.first().map(|(due, _)| *due),
+            tables.jobs.next_deadline(),
             tables.queue_index.next_deadline(),
             expiry,
             start_time,
@@ -380,10 +380,7 @@ impl Cluster {
                 self.on_lease_ended(now, node, out);
             }
         }
-        while let Some(&(due, job)) = self.tables.jobs.deadlines.first()
-            && due <= now
-        {
-            self.tables.jobs.deadlines.remove(&(due, job));
+        while let Some(job) = self.tables.jobs.pop_due_job(now) {
             let is_uncertain = self.downtime.is_run_time_uncertain(&self.tables, now, job);
             let has_allocation = self.tables.durable.allocations.contains_key(&job);
             if has_allocation {
@@ -397,10 +394,10 @@ impl Cluster {
             let request = deadlines::on_orphan_deadline(&mut self.tables, now, job);
             self.perform(now, request, out);
             if !has_allocation
-                && let Some(live) = self.tables.jobs.live.get(&job)
+                && let Some(live) = self.tables.jobs.live(job)
                 && let Some(due) = live.next_deadline()
             {
-                self.tables.jobs.deadlines.insert((due, job));
+                self.tables.jobs.add_deadline(due, job);
             }
         }
     }

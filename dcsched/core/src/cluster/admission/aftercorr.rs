@@ -177,7 +177,7 @@ fn tasks_by_verdict(jobs: Jobs<'_>, id: JobId, index: Option<u32>) -> Option<Tas
 }
 
 pub(super) fn aftercorr_target(jobs: Jobs<'_>, id: JobId) -> AftercorrTarget<'_> {
-    match jobs.jobs.live.get(&id) {
+    match jobs.jobs.live(id) {
         Some(live) if live.ended_at.is_none() => {
             AftercorrTarget { tasks: unfinished_tasks(live), default_verdict: AftercorrVerdict::Waits }
         }
@@ -201,7 +201,7 @@ fn unfinished_tasks(live: &LiveJob) -> Option<ArrayTasks<'_>> {
 
 fn archived_tasks(jobs: Jobs<'_>, id: JobId, live: &LiveJob) -> Option<ArrayTasks<'static>> {
     let entry = jobs.require_entry(id)?;
-    let decode_spec = jobs.jobs.decode_spec?;
+    let decode_spec = jobs.jobs.spec_decoder()?;
     let array = decode_spec(&entry.resource_request, &entry.record.bytes())?.options.array?;
     let state = live.archived.as_ref()?.decode().ok()?;
     Some((Cow::Owned(array), Cow::Owned(state)))

@@ -278,7 +278,7 @@ impl DependencyTracker {
             // The job has ended and is forgotten.
             return Progress { started_at: Some(0), has_ended: true, status: None };
         };
-        let ended_at = tables.jobs.live.get(&after.job).and_then(|live| live.ended_at);
+        let ended_at = tables.jobs.live(after.job).and_then(|live| live.ended_at);
         let of_job = Progress {
             started_at: view.first_launch().or(ended_at),
             has_ended: ended_at.is_some(),
@@ -372,7 +372,7 @@ impl DependencyTracker {
 
 impl Jobs<'_> {
     pub(crate) fn is_held_back(self, id: JobId) -> bool {
-        matches!(self.jobs.live.get(&id), Some(live) if live.is_held_back)
+        matches!(self.jobs.live(id), Some(live) if live.is_held_back)
     }
 }
 
@@ -381,7 +381,7 @@ fn hold_back_job(tables: &mut Tables, id: JobId) -> bool {
     let is_blocked = tables.admission().policy_hold_reason(id).is_some()
         || tables.nodes().node_of_earlier_epilog(id).is_some();
     let Some(entry) = tables.durable.jobs.get(&id) else { return false };
-    let Some(live) = tables.jobs.live.get_mut(&id) else { return false };
+    let Some(live) = tables.jobs.live_mut(id) else { return false };
     let waits = &entry.resource_request.waits;
     live.is_held_back |= waits.is_requeued
         || is_blocked
@@ -391,8 +391,8 @@ fn hold_back_job(tables: &mut Tables, id: JobId) -> bool {
         return false;
     }
     live.needs_cores = false;
-    tables.jobs.undecoded.remove(&id);
-    tables.jobs.pending.remove(&id);
+    tables.jobs.clear_undecoded(id);
+    tables.jobs.clear_pending(id);
     true
 }
 
@@ -448,7 +448,7 @@ impl Cluster {
                 self.perform(now, request, out);
                 let jobs = self.tables.jobs();
                 if jobs.is_waiting_for_nodes(id) && jobs.is_job_running(id) {
-                    self.tables.jobs.pending.insert(id);
+                    self.tables.jobs.mark_pending(id);
                 }
             }
         }

@@ -9,7 +9,7 @@ impl Admission<'_> {
         for after in dependencies {
             let other = after.job;
             // A task that has its grant cannot be blocked.
-            if after.when == When::AfterCorr && self.tables.jobs.live.contains_key(&id) {
+            if after.when == When::AfterCorr && self.tables.jobs.contains(id) {
                 return Err(format!(
                     "{after}: this can only be set at submission; cancel job {id} and submit it again"
                 ));
@@ -28,7 +28,7 @@ impl Admission<'_> {
                 return Err(format!("{after}: there is no task {}", after.target_label()));
             }
             let needs_status = !matches!(after.when, When::After | When::AfterAny);
-            if needs_status && !self.tables.jobs.live.contains_key(&other) {
+            if needs_status && !self.tables.jobs.contains(other) {
                 return Err(format!(
                     "{after}: the exit status of job {other} is no longer kept (ended_jobs_keep in \
                      dc.toml); afterany:{other} works without it"

@@ -29,7 +29,7 @@ impl Jobs<'_> {
         if matches!(self.allocation_cpus(id), Some(held) if !held.is_empty()) {
             return false;
         }
-        match self.jobs.live.get(&id) {
+        match self.jobs.live(id) {
             Some(live) => live.node_shares.is_empty(),
             None => true,
         }
@@ -133,5 +133,5 @@ pub(crate) fn record_chosen_queue(
     tables.commit_record(ClusterRecord::Changed { job: id, change: Box::new(change) }, out);
     tables.set_time_limit_deadline(now, id);
     tables.set_allocation_deadline(id);
-    tables.jobs.pending.mark_changed(id);
+    tables.jobs.mark_changed(id);
 }

@@ -45,12 +45,7 @@ pub(crate) fn on_drain(
     let Some(record) = tables.durable.nodes.get(&node) else { return Vec::new() };
     if !drain {
         // Whatever made the node refuse jobs may have been repaired.
-        for live in tables.jobs.live.values_mut() {
-            if let Some(faults) = &mut live.faults {
-                faults.refused_by.remove(&node);
-                faults.suspect_nodes.remove(&node);
-            }
-        }
+        tables.jobs.clear_faults_of_node(node);
         if let Some(live_node) = tables.nodes.live.get_mut(&node) {
             live_node.blamed_by.clear();
         }
@@ -86,7 +81,7 @@ fn admit_submission(
     }
     // Steps are exempt from the limit: a running script would continue without the work of a refused srun.
     let is_step = job.resource_request.step.is_some();
-    if !is_step && tables.durable.jobs.len() - tables.jobs.ended.len() >= tables.config.jobs_max {
+    if !is_step && tables.durable.jobs.len() - tables.jobs.ended_count() >= tables.config.jobs_max {
         return Err(
             "the scheduler has as many jobs as it takes (jobs_max in dc.toml): try again later".to_owned()
         );
@@ -244,7 +239,7 @@ impl Cluster {
         why: String,
         out: &mut Vec<ClusterAction>,
     ) {
-        if let Some(live) = self.tables.jobs.live.get_mut(&id) {
+        if let Some(live) = self.tables.jobs.live_mut(id) {
             let phase = live.state().map(|state| state.phase());
             if matches!(phase, None | Some(JobPhase::Running)) {
                 live.faults_mut().failure_reason = why;

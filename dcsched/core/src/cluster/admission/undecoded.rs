@@ -18,7 +18,7 @@ impl<'a> Jobs<'a> {
     /// Whether a small submitted job may stay undecoded. A job with nothing to compute may not: it ends at once, unless
     /// it waits for other jobs.
     pub(super) fn can_stay_undecoded(self, spec: &JobSpec, waits: bool) -> bool {
-        self.jobs.decode_spec.is_some() && (waits || spec.needs.iter().any(|need| need.cells > 0))
+        self.jobs.spec_decoder().is_some() && (waits || spec.needs.iter().any(|need| need.cells > 0))
     }
 
     /// The spec of a job, which is decoded for the caller if need be.
@@ -27,7 +27,7 @@ impl<'a> Jobs<'a> {
             return Some(Cow::Borrowed(job.spec()));
         }
         let entry = self.durable.jobs.get(&id)?;
-        let decode_spec = self.jobs.decode_spec?;
+        let decode_spec = self.jobs.spec_decoder()?;
         let spec = decode_spec(&entry.resource_request, &entry.record.bytes())?;
         Some(Cow::Owned(self.with_present_size(id, spec)))
     }
@@ -38,8 +38,7 @@ impl Tables {
         if let Some(live) = self.jobs.require_live_mut(id) {
             live.needs_cores = true;
         }
-        self.jobs.undecoded.insert(id);
-        self.jobs.pending.insert(id);
+        self.jobs.mark_pending_undecoded(id);
     }
 }
 
@@ -47,7 +46,7 @@ impl Cluster {
     /// Stores queued jobs as bytes, to be decoded later by this function. Call before replay.
     #[must_use]
     pub fn with_spec_decoder(mut self, decode_spec: DecodeSpecFn) -> Self {
-        self.tables.jobs.decode_spec = Some(decode_spec);
+        self.tables.jobs.set_spec_decoder(decode_spec);
         self.tables.durable.defers_decoding = true;
         self
     }
@@ -55,10 +54,9 @@ impl Cluster {
     /// Decodes and starts jobs before there are cores for them, so that free cores do not wait for the disk.
     pub(crate) fn decode_jobs_ahead(&mut self, now: Tick, out: &mut Vec<ClusterAction>) {
         let mut subtasks = 0;
-        while self.tables.jobs.pending.len() - self.tables.jobs.undecoded.len()
-            < self.tables.config.decode_ahead_jobs
+        while self.tables.jobs.decoded_pending_count() < self.tables.config.decode_ahead_jobs
             && subtasks < DECODE_AHEAD_SUBTASKS_MAX
-            && let Some(id) = self.tables.jobs.undecoded.first().copied()
+            && let Some(id) = self.tables.jobs.first_undecoded()
         {
             self.ensure_job_decoded(now, id, out);
             if let Some(job) = self.tables.jobs().decoded_job(id) {
@@ -70,14 +68,14 @@ impl Cluster {
     /// Decodes a queued job and starts its state machine, because its turn is near or an event came for it.
     pub(crate) fn ensure_job_decoded(&mut self, now: Tick, id: JobId, out: &mut Vec<ClusterAction>) {
         let jobs = &mut self.tables.jobs;
-        if !jobs.undecoded.remove(&id) {
+        if !jobs.clear_undecoded(id) {
             // A held-back job is not in the queue, and may be undecoded too.
-            let Some(live) = jobs.live.get(&id) else { return };
+            let Some(live) = jobs.live(id) else { return };
             if !live.is_held_back || live.job.is_some() || live.ended_at.is_some() {
                 return;
             }
         }
-        jobs.pending.remove(&id);
+        jobs.clear_pending(id);
         let spec = self.tables.jobs().spec_of(id).map(Cow::into_owned);
         let Some(live) = self.tables.jobs.require_live_mut(id) else { return };
         live.needs_cores = false;

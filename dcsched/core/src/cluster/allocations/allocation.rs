@@ -35,7 +35,7 @@ impl Jobs<'_> {
 
     /// The memory that a script needs on each node, or another job for one subtask.
     pub(crate) fn requested_memory_bytes(self, id: JobId) -> u64 {
-        if let Some(live) = self.jobs.live.get(&id)
+        if let Some(live) = self.jobs.live(id)
             && live.job.is_some()
             && !self.is_waiting_for_nodes(id)
         {
@@ -103,7 +103,7 @@ impl Tables {
             && !allocation.is_freed
             && let Some(due) = allocation.time_limit_deadline()
         {
-            self.jobs.deadlines.insert((due, id));
+            self.jobs.add_deadline(due, id);
         }
     }
 }
@@ -162,9 +162,9 @@ pub(crate) fn place_allocation(
 
 /// Takes an allocation out of the pending jobs, unless its script still needs cores.
 fn dequeue_allocation(tables: &mut Tables, id: JobId) {
-    let needs_cores = matches!(tables.jobs.live.get(&id), Some(live) if live.needs_cores);
+    let needs_cores = matches!(tables.jobs.live(id), Some(live) if live.needs_cores);
     if !needs_cores {
-        tables.jobs.pending.remove(&id);
+        tables.jobs.clear_pending(id);
     }
 }
 
@@ -183,7 +183,7 @@ pub(crate) fn request_replacement_node(
     }
     node_cores::release_node(tables, id, node);
     tables.commit_record(ClusterRecord::AllocationDrops { allocation: id, node }, out);
-    tables.jobs.pending.insert(id);
+    tables.jobs.mark_pending(id);
     tables.queue_index.incomplete_allocations.insert(id);
     tables.update_free_node(node);
     tables.pass.request_pass();
@@ -197,7 +197,7 @@ pub(crate) fn recover_allocations(tables: &mut Tables) {
         tables.allocations.add_own(id);
         tables.set_allocation_deadline(id);
         if tables.jobs().is_waiting_for_nodes(id) {
-            tables.jobs.pending.insert(id);
+            tables.jobs.mark_pending(id);
         }
         if tables.allocations().needs_replacement_node(id) {
             tables.queue_index.incomplete_allocations.insert(id);
@@ -223,7 +223,7 @@ pub(crate) fn on_allocation_deadline(
     }
     let has_idle_script = jobs.get(id).is_some() && !jobs.has_active_attempts(id);
     if is_uncertain || has_idle_script {
-        tables.jobs.deadlines.insert((now + TIME_LIMIT_DEFERRAL_NS, id));
+        tables.jobs.add_deadline(now + TIME_LIMIT_DEFERRAL_NS, id);
         return Vec::new();
     }
     free_allocation(tables, id, StopReason::TimeLimit, out)
@@ -242,7 +242,7 @@ pub(crate) fn free_allocation(
         return Vec::new();
     }
     tables.commit_record(ClusterRecord::AllocationFreed { allocation: id }, out);
-    tables.jobs.pending.remove(&id);
+    tables.jobs.clear_pending(id);
     stop_allocation(tables, id, reason)
 }
 
@@ -290,11 +290,11 @@ pub(crate) fn release_allocation_cores(tables: &mut Tables, id: JobId) {
     if let Some(allocation) = tables.durable.allocations.get(&id)
         && let Some(due) = allocation.time_limit_deadline()
     {
-        tables.jobs.deadlines.remove(&(due, id));
+        tables.jobs.remove_deadline(due, id);
     }
     let Some(live) = tables.allocations.get_mut(AllocationKey::own(id)) else { return };
     live.script_pools.clear();
-    tables.jobs.pending.mark_changed(id);
+    tables.jobs.mark_changed(id);
     let nodes: Vec<NodeId> = live.pools.keys().copied().collect();
     for node in nodes {
         node_cores::release_node(tables, id, node);
@@ -307,7 +307,7 @@ impl Cluster {
     /// has ended.
     pub(crate) fn resume_freeing_allocations(&mut self, now: Tick, out: &mut Vec<ClusterAction>) {
         let has_ended =
-            |id: &JobId| matches!(self.tables.jobs.live.get(id), Some(live) if live.ended_at.is_some());
+            |id: &JobId| matches!(self.tables.jobs.live(*id), Some(live) if live.ended_at.is_some());
         let of_ended_jobs: Vec<JobId> =
             self.tables.durable.allocations.keys().copied().filter(has_ended).collect();
         for id in of_ended_jobs {

@@ -10,7 +10,7 @@ use dc_job::node_pool::NodeCorePool;
 /// Gives an allocation a pool of what it holds on a node, unless it has one.
 pub(super) fn carve(tables: &mut Tables, key: AllocationKey, node: NodeId) {
     let Some(pool) = take_from_node(tables, key, node) else { return };
-    tables.jobs.pending.mark_changed(key.job);
+    tables.jobs.mark_changed(key.job);
     eligibility::track_taken_resources(tables, node, &ResourceAmount::from_carved_pool(&pool));
     tables.update_free_node(node);
     let Some(allocation) = tables.allocations.get_mut(key) else { return };
@@ -67,7 +67,7 @@ pub(super) fn release_node(tables: &mut Tables, id: JobId, node: NodeId) {
     if let Some(live_node) = tables.nodes.require_live_mut(node) {
         live_node.jobs.remove(&id);
     }
-    tables.jobs.pending.mark_changed(id);
+    tables.jobs.mark_changed(id);
     tables.update_free_node(node);
 }
 
@@ -103,7 +103,7 @@ pub(crate) fn drop_node(tables: &mut Tables, node: NodeId) {
         {
             live_node.cores.merge_carved_pool(&pool);
             live_node.jobs.remove(&key.job);
-            tables.jobs.pending.mark_changed(key.job);
+            tables.jobs.mark_changed(key.job);
             tables.allocations.set_incomplete(key, true);
         }
     }

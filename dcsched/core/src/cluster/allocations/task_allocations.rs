@@ -131,7 +131,7 @@ pub(crate) fn adopt_task(
 
 /// Whether the script of a task runs in its allocation, or may still be reported after a restart.
 fn has_script(tables: &Tables, allocation: AllocationView<'_>) -> bool {
-    let Some(live) = tables.jobs.live.get(&allocation.key.job) else { return false };
+    let Some(live) = tables.jobs.live(allocation.key.job) else { return false };
     if live.ended_at.is_some() {
         return false;
     }
@@ -162,7 +162,7 @@ fn end_task_allocation(tables: &mut Tables, key: AllocationKey, out: &mut Vec<Cl
         }
         tables.update_free_node(node);
     }
-    tables.jobs.pending.mark_changed(array);
+    tables.jobs.mark_changed(array);
     tables.pass.request_pass();
 }
 

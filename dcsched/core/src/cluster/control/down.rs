@@ -37,7 +37,7 @@ pub(super) fn stop_job_on_down_nodes(
     out: &mut Vec<ClusterAction>,
 ) -> Vec<Request> {
     let mut requests = Vec::new();
-    if tables.jobs().is_being_stopped(id) || tables.jobs.unreconciled.contains(&id) {
+    if tables.jobs().is_being_stopped(id) || tables.jobs.is_unreconciled(id) {
         return requests;
     }
     let mut subtasks = Vec::new();

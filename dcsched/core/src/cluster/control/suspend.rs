@@ -87,7 +87,7 @@ fn order_suspension(tables: &Tables, id: JobId, is_suspended: bool, out: &mut Ve
         jobs.reverse();
     }
     for id in jobs {
-        let Some(live) = tables.jobs.live.get(&id) else { continue };
+        let Some(live) = tables.jobs.live(id) else { continue };
         let Some(entry) = tables.jobs().require_entry(id) else { continue };
         for &node in &live.starter_nodes {
             out.push(ClusterAction::Suspend { node, job: entry.uuid, is_suspended });

@@ -201,7 +201,7 @@ pub(crate) fn change_tasks(
             }
         }
     }
-    tables.jobs.pending.mark_changed(job);
+    tables.jobs.mark_changed(job);
     tables.pass.request_pass();
 }
 

@@ -16,7 +16,7 @@ use dc_model::{JobUuid, Rank, Record, SubtaskId, Tick};
 impl Tables {
     /// Updates whether the job is among the pending jobs, which could use more cores.
     fn update_job_demand(&mut self, id: JobId) {
-        self.jobs.pending.mark_changed(id);
+        self.jobs.mark_changed(id);
         let Some(live) = self.jobs.require_live_mut(id) else { return };
         let needs_cores = live.ended_at.is_none() && !live.is_held_back && live.core_demand().cores > 0;
         if live.needs_cores == needs_cores {
@@ -24,10 +24,10 @@ impl Tables {
         }
         live.needs_cores = needs_cores;
         if needs_cores {
-            self.jobs.pending.insert(id);
+            self.jobs.mark_pending(id);
             self.pass.request_pass();
         } else if !self.jobs().is_waiting_for_nodes(id) {
-            self.jobs.pending.remove(&id);
+            self.jobs.clear_pending(id);
         }
     }
 }
@@ -44,7 +44,7 @@ fn release_cores(tables: &mut Tables, id: JobId, number: u32, released: &[u32]) 
     // The cores of a script's own pool are of use to no other job.
     if !tables.allocations.has_own(id)
         || tables.jobs().decoded_kind(id) == Some(JobKind::Array)
-        || tables.jobs.pending.contains(&id)
+        || tables.jobs.is_pending(id)
     {
         tables.pass.request_pass();
     }
@@ -99,7 +99,7 @@ impl Cluster {
         events: impl IntoIterator<Item = JobEvent>,
         out: &mut Vec<ClusterAction>,
     ) {
-        if let Some(live) = self.tables.jobs.live.get(&id)
+        if let Some(live) = self.tables.jobs.live(id)
             && live.job.is_none()
             && live.ended_at.is_none()
         {
@@ -108,7 +108,7 @@ impl Cluster {
         // An event from outside may name a job that has ended or is forgotten.
         let Some(entry) = self.tables.durable.jobs.get(&id) else { return };
         let mut rules = job_rules(&self.tables, id, entry);
-        let Some(live) = self.tables.jobs.live.get_mut(&id) else { return };
+        let Some(live) = self.tables.jobs.live_mut(id) else { return };
         if live.ended_at.is_some() {
             return;
         }
@@ -122,9 +122,6 @@ impl Cluster {
         if let Some(seconds) = entry.resource_request.task_time_s {
             job.set_subtask_time_limit(seconds);
         }
-        if entry.resource_request.own_allocation.is_some() || !entry.incidents().lost_steps.is_empty() {
-            self.tables.jobs.scripts_to_check.insert(id);
-        }
         let is_paused = job.is_paused();
         let mut actions = std::mem::take(&mut self.scratch_actions);
         let job_time = now.saturating_sub(live.first_cores_at.unwrap_or(now));
@@ -134,6 +131,9 @@ impl Cluster {
             self.tables.pass.request_pass();
         }
         live.mem_bytes_max = mem_bytes_max;
+        if entry.resource_request.own_allocation.is_some() || !entry.incidents().lost_steps.is_empty() {
+            self.tables.jobs.request_script_check(id);
+        }
         for action in actions.drain(..) {
             self.apply_job_action(now, id, action, out);
         }
@@ -182,7 +182,7 @@ impl Cluster {
                 let requests = step::stop_steps_of_task(&mut self.tables, id, &record);
                 self.perform(now, requests, out);
                 tasks::on_task_record(&mut self.tables, id, &record, out);
-                self.tables.jobs.checkpoints.on_record(now, id, &record);
+                self.tables.jobs.track_attempt(now, id, &record);
                 self.tables.journal.append(ClusterRecord::Job { job: id, record }, job_seq, out);
                 self.unsynced_decisions.push(self.tables.journal.seq(), (id, job_seq));
             }

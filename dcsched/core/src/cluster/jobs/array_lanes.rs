@@ -253,7 +253,7 @@ pub(crate) fn adjust_array_lanes(
     tables.commit_record(ClusterRecord::Changed { job: id, change: Box::new(change) }, out);
     // The job's backfill reservation is for the old number of nodes.
     tables.pass.drop_previous_backfill(id);
-    tables.jobs.pending.mark_changed(id);
+    tables.jobs.mark_changed(id);
 }
 
 #[cfg(test)]

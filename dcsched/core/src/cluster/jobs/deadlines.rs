@@ -15,21 +15,10 @@ const STOPPED_BY_SIGHUP: StopReason = StopReason::Signal(1);
 impl Tables {
     /// Changes one of a job's deadlines.
     pub(crate) fn update_job_deadline(&mut self, id: JobId, change: impl FnOnce(&mut LiveJob)) {
-        let Some(live) = self.jobs.live.get_mut(&id) else { return };
-        let before = live.next_deadline();
-        change(live);
-        let after = live.next_deadline();
-        if before == after {
-            return;
+        if self.jobs.update_deadline(id, change) {
+            // The time limit of the job's allocation may have shared the removed entry.
+            self.set_allocation_deadline(id);
         }
-        if let Some(due) = before {
-            self.jobs.deadlines.remove(&(due, id));
-        }
-        if let Some(due) = after {
-            self.jobs.deadlines.insert((due, id));
-        }
-        // The time limit of the job's allocation may have shared the removed entry.
-        self.set_allocation_deadline(id);
     }
 
     /// Sets the time limit deadline of a started job. Time without a running scheduler counts, unless the job was
@@ -83,7 +72,7 @@ pub(crate) fn on_time_limit_deadline(
     id: JobId,
     is_uncertain: bool,
 ) -> Option<Request> {
-    let due = tables.jobs.live.get(&id)?.time_limit_deadline?;
+    let due = tables.jobs.live(id)?.time_limit_deadline?;
     if due > now {
         return None;
     }
@@ -103,7 +92,7 @@ pub(crate) fn on_time_limit_deadline(
 
 /// Stops a job whose client has been gone for too long.
 pub(crate) fn on_orphan_deadline(tables: &mut Tables, now: Tick, id: JobId) -> Option<Request> {
-    let due = tables.jobs.live.get(&id)?.orphan_deadline?;
+    let due = tables.jobs.live(id)?.orphan_deadline?;
     if due > now {
         return None;
     }

@@ -108,7 +108,7 @@ fn next_stay(tables: &Tables, now: Tick, of: JobId, stay: Stay) -> Result<Stay, 
     if !is_merging && left.iter().any(|node| !tables.nodes().is_node_in_service(*node)) {
         return Err("one of its nodes is lost or drained".to_owned());
     }
-    if !is_merging && !jobs.has_cores(of) && tables.jobs.pending.contains(&of) {
+    if !is_merging && !jobs.has_cores(of) && tables.jobs.is_pending(of) {
         return Err(format!("job {of} waits for cores"));
     }
     let limit = || now.saturating_add(tables.allocations().gather_time_limit_ns(of));

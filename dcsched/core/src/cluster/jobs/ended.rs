@@ -21,7 +21,7 @@ const JOB_OVERHEAD_BYTES: u64 = 1024;
 pub(crate) fn record_failure_reason(tables: &mut Tables, node: NodeId, id: JobId, outcome: Outcome) {
     use LaunchStage::{Files, Input, Launcher, Output, Result};
     let name = tables.nodes().node_name(node).to_owned();
-    let Some(live) = tables.jobs.live.get_mut(&id) else { return };
+    let Some(live) = tables.jobs.live_mut(id) else { return };
     let Some(faults) = &mut live.faults else { return };
     let notice = std::mem::take(&mut faults.last_notice);
     let is_of_streams =
@@ -107,8 +107,8 @@ pub(super) fn finish_job(
         live.orphan_deadline = None;
         live.time_limit_deadline = None;
     });
-    tables.jobs.pending.remove(&id);
-    tables.jobs.unreconciled.remove(&id);
+    tables.jobs.clear_pending(id);
+    tables.jobs.mark_reconciled(id);
     let Some(entry) = tables.jobs().require_entry(id) else { return };
     let uuid = entry.uuid;
     let remove = !entry.keeps_files();
@@ -146,15 +146,15 @@ pub(super) fn archive_job(tables: &mut Tables, now: Tick, id: JobId, past: Optio
         None => now,
     };
     if entry.kind.is_batch() && tables.config.min_job_age_ns > 0 {
-        tables.jobs.requeueable.insert((at, id));
+        tables.jobs.mark_requeueable(at, id);
     } else {
         shorten_job_record(tables, id, past.as_ref());
     }
     if let Some(live) = tables.jobs.require_live_mut(id) {
         live.set_ended(at, past);
     }
-    tables.jobs.ended.insert((at, id));
-    tables.jobs.ended_bytes += archived_job_bytes(tables.jobs(), id);
+    let bytes = archived_job_bytes(tables.jobs(), id);
+    tables.jobs.add_ended(at, id, bytes);
 }
 
 /// Shortens an ended job's record by dropping the lists that were submitted with it, unless a resume needs them.
@@ -163,7 +163,7 @@ fn shorten_job_record(tables: &mut Tables, id: JobId, past: Option<&ArchivedJobS
     if matches!(past, Some(past) if entry.is_resumable(past)) {
         return;
     }
-    if let Some(shorten_record) = tables.jobs.shorten_record
+    if let Some(shorten_record) = tables.jobs.record_shortener()
         && let Some(short) = shorten_record(&entry.record.bytes())
     {
         entry.record = StoredJobRecord::without_delta(short.into());
@@ -187,16 +187,16 @@ fn archived_job_bytes(jobs: Jobs<'_>, id: JobId) -> u64 {
 
 /// Shortens the records of the scripts that ended longer ago than `min_job_age`, and of others while memory is short.
 fn shorten_old_scripts(tables: &mut Tables, now: Tick) {
-    while let Some((since, id)) = tables.jobs.requeueable.first().copied() {
+    while let Some((since, id)) = tables.jobs.oldest_requeueable() {
         let is_old = since.saturating_add(tables.config.min_job_age_ns) <= now;
-        if !is_old && tables.jobs.ended_bytes <= tables.config.ended_bytes_max {
+        if !is_old && tables.jobs.ended_bytes() <= tables.config.ended_bytes_max {
             return;
         }
-        tables.jobs.requeueable.pop_first();
         let past = tables.jobs.require_live(id).and_then(|live| live.archived.clone());
-        tables.jobs.ended_bytes -= archived_job_bytes(tables.jobs(), id);
+        let bytes_before = archived_job_bytes(tables.jobs(), id);
         shorten_job_record(tables, id, past.as_ref());
-        tables.jobs.ended_bytes += archived_job_bytes(tables.jobs(), id);
+        let bytes_after = archived_job_bytes(tables.jobs(), id);
+        tables.jobs.mark_shortened(since, id, bytes_before, bytes_after);
     }
 }
 
@@ -205,12 +205,12 @@ fn shorten_old_scripts(tables: &mut Tables, now: Tick) {
 pub(crate) fn expire_ended_jobs(tables: &mut Tables, now: Tick, out: &mut Vec<ClusterAction>) {
     let now = tables.jobs().confirmed_time(now);
     shorten_old_scripts(tables, now);
-    while let Some((since, id)) = tables.jobs.ended.first().copied() {
+    while let Some((since, id)) = tables.jobs.oldest_ended() {
         let is_old = since.saturating_add(tables.config.ended_retention_ns) <= now;
-        let are_many = tables.jobs.ended.len() > tables.config.ended_jobs_max;
+        let are_many = tables.jobs.ended_count() > tables.config.ended_jobs_max;
         // The most recently ended job is always kept.
         let are_large =
-            tables.jobs.ended_bytes > tables.config.ended_bytes_max && tables.jobs.ended.len() > 1;
+            tables.jobs.ended_bytes() > tables.config.ended_bytes_max && tables.jobs.ended_count() > 1;
         if !is_old && !are_many && !are_large {
             return;
         }
@@ -219,8 +219,7 @@ pub(crate) fn expire_ended_jobs(tables: &mut Tables, now: Tick, out: &mut Vec<Cl
             && tables.config.ended_retention_ns > 0
             && tables.jobs().awaits_its_scripts_rerun(id)
         {
-            tables.jobs.ended.remove(&(since, id));
-            tables.jobs.ended.insert((now, id));
+            tables.jobs.renew_ended(now, since, id);
             continue;
         }
         resume::remove_kept_files(tables.jobs(), id, out);
@@ -229,14 +228,13 @@ pub(crate) fn expire_ended_jobs(tables: &mut Tables, now: Tick, out: &mut Vec<Cl
 }
 
 pub(super) fn remove_from_archive(tables: &mut Tables, since: Tick, id: JobId) {
-    tables.jobs.ended_bytes -= archived_job_bytes(tables.jobs(), id);
-    tables.jobs.ended.remove(&(since, id));
-    tables.jobs.requeueable.remove(&(since, id));
+    let bytes = archived_job_bytes(tables.jobs(), id);
+    tables.jobs.remove_ended(since, id, bytes);
 }
 
 fn forget_job(tables: &mut Tables, since: Tick, id: JobId, out: &mut Vec<ClusterAction>) {
     remove_from_archive(tables, since, id);
-    tables.jobs.live.remove(&id);
+    tables.jobs.remove(id);
     tables.commit_record(ClusterRecord::Forgotten { job: id }, out);
 }
 
@@ -254,7 +252,7 @@ pub(crate) fn forget_previous_run(
     if !matches!(tables.jobs().require_entry(id), Some(entry) if entry.uid == uid) {
         return Err(id);
     }
-    let Some(&(since, _)) = tables.jobs.ended.iter().find(|(_, ended)| *ended == id) else { return Err(id) };
+    let Some(since) = tables.jobs.ended_since(id) else { return Err(id) };
     forget_job(tables, since, id, out);
     Ok(())
 }
@@ -263,7 +261,7 @@ impl Cluster {
     /// Sets the function that strips the submitted lists from the records of ended jobs. Call before replay.
     #[must_use]
     pub fn with_record_shortener(mut self, shorten_record: ShortenRecordFn) -> Self {
-        self.tables.jobs.shorten_record = Some(shorten_record);
+        self.tables.jobs.set_record_shortener(shorten_record);
         self
     }
 

@@ -36,10 +36,10 @@ impl Jobs<'_> {
     /// Whether an ended job still has all that it was submitted with.
     fn has_whole_record(self, id: JobId) -> bool {
         let Some(view) = self.get(id) else { return false };
-        if !self.jobs.requeueable.contains(&(view.ended_at().unwrap_or(0), id)) {
+        if !self.jobs.is_requeueable(view.ended_at().unwrap_or(0), id) {
             return false;
         }
-        let Some(shorten_record) = self.jobs.shorten_record else { return true };
+        let Some(shorten_record) = self.jobs.record_shortener() else { return true };
         // A snapshot may have a record that was shortened early.
         let record = view.record();
         matches!(shorten_record(&record), Some(short) if short != *record)
@@ -130,7 +130,7 @@ fn restore_job(tables: &mut Tables, id: JobId) -> Option<()> {
     ended::remove_from_archive(tables, ended_at, id);
     let mut live = LiveJob::new(Job::from_durable(spec, state));
     live.subscriber_count = subscriber_count;
-    tables.jobs.live.insert(id, live);
+    tables.jobs.insert(id, live);
     if has_allocation {
         tables.allocations.add_own(id);
     }

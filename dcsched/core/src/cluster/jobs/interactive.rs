@@ -24,7 +24,7 @@ impl Jobs<'_> {
     /// Whether an interactive job's client was connected and is gone. After a restart of the scheduler it may just be
     /// late.
     pub(crate) fn has_lost_client(self, id: JobId) -> bool {
-        self.is_client_absent(id) && matches!(self.jobs.live.get(&id), Some(live) if live.had_subscriber)
+        self.is_client_absent(id) && matches!(self.jobs.live(id), Some(live) if live.had_subscriber)
     }
 }
 

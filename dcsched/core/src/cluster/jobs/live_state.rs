@@ -7,11 +7,11 @@ use dc_model::job::Array;
 impl<'a> Jobs<'a> {
     /// Whether a job is known and has not been archived.
     pub(crate) fn is_unfinished(self, id: JobId) -> bool {
-        matches!(self.jobs.live.get(&id), Some(live) if live.ended_at.is_none())
+        matches!(self.jobs.live(id), Some(live) if live.ended_at.is_none())
     }
 
     pub(crate) fn decoded_job(self, id: JobId) -> Option<&'a Job> {
-        self.jobs.live.get(&id)?.job.as_deref()
+        self.jobs.live(id)?.job.as_deref()
     }
 
     /// The task indices of a decoded array.
@@ -26,11 +26,11 @@ impl<'a> Jobs<'a> {
 
     /// Whether a job has cores in its node shares. What its allocation holds does not count.
     pub(crate) fn has_cores(self, id: JobId) -> bool {
-        matches!(self.jobs.live.get(&id), Some(live) if live.node_shares.cores() > 0)
+        matches!(self.jobs.live(id), Some(live) if live.node_shares.cores() > 0)
     }
 
     pub(crate) fn cores_on(self, id: JobId, node: NodeId) -> u32 {
-        match self.jobs.live.get(&id) {
+        match self.jobs.live(id) {
             Some(live) => live.node_shares.cores_on(node),
             None => 0,
         }

@@ -46,7 +46,7 @@ pub(crate) fn retry_with_more_memory(
         let Some(change) = largest_memory_change(tables, id, memory, permille) else { return false };
         tables.commit_record(ClusterRecord::Changed { job: id, change: Box::new(change) }, out);
         tables.pass.drop_previous_backfill(id);
-        tables.jobs.pending.mark_changed(id);
+        tables.jobs.mark_changed(id);
     }
     if let Some(live) = tables.jobs.require_live_mut(id) {
         let retries = &mut live.faults_mut().memory_retries;

@@ -28,7 +28,7 @@ impl Jobs<'_> {
                 Outcome::Exited(exit::CANCELLED)
             }
             Outcome::Exited(_) if self.had_step_out_of_memory(id, subtask, began) => Outcome::OutOfMemory,
-            Outcome::Exited(1) => match self.jobs.live.get(&id) {
+            Outcome::Exited(1) => match self.jobs.live(id) {
                 Some(live) => live.faults().command_outcome.unwrap_or(outcome),
                 None => outcome,
             },
@@ -67,7 +67,7 @@ impl Allocations<'_> {
         }
         // An allocation of an earlier release may have no job.
         let Some(entry) = self.tables.durable.jobs.get(&id) else { return false };
-        let Some(live) = self.tables.jobs.live.get(&id) else { return false };
+        let Some(live) = self.tables.jobs.live(id) else { return false };
         let nodes = self.tables.nodes();
         let is_bad = |node: &NodeId| !nodes.is_node_in_service(*node) || nodes.has_node_refused(*node, id);
         let is_unfit = live.is_held_back
@@ -140,7 +140,7 @@ pub(crate) fn reinstate_attempts(
     if events.is_empty() {
         return Vec::new();
     }
-    tables.jobs.unreconciled.insert(id);
+    tables.jobs.mark_unreconciled(id);
     vec![Request::StepJob { job: id, events }]
 }
 
@@ -173,7 +173,7 @@ fn replace_lost_nodes(tables: &mut Tables, id: JobId, out: &mut Vec<ClusterActio
 impl Cluster {
     /// Requeues scripts that must move, and replaces the lost nodes of those that run on.
     pub(crate) fn move_scripts_off_bad_nodes(&mut self, now: Tick, out: &mut Vec<ClusterAction>) {
-        while let Some(id) = self.tables.jobs.scripts_to_check.pop_first() {
+        while let Some(id) = self.tables.jobs.pop_script_to_check() {
             let requests = step_failure::stop_interrupted_runs(&self.tables, id);
             self.perform(now, requests, out);
             let jobs = self.tables.jobs();

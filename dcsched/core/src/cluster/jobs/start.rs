@@ -10,14 +10,14 @@ use dc_job::job::{ArchivedJobState, Job, JobEvent, JobPhase};
 use dc_model::Tick;
 
 fn recover_ended_job(tables: &mut Tables, now: Tick, id: JobId, past: ArchivedJobState) {
-    tables.jobs.live.insert(id, LiveJob::undecoded());
+    tables.jobs.insert(id, LiveJob::undecoded());
     step::reserve_step_number(tables, id);
     ended::archive_job(tables, now, id, Some(past));
 }
 
 impl Cluster {
     pub(crate) fn start_job(&mut self, now: Tick, id: JobId, job: Job, out: &mut Vec<ClusterAction>) {
-        self.tables.jobs.live.insert(id, LiveJob::new(job));
+        self.tables.jobs.insert(id, LiveJob::new(job));
         allocation::enter_allocation(&mut self.tables, id);
         self.hold_back_if_waiting(id);
         self.tables.set_orphan_deadline(now, id);
@@ -26,10 +26,10 @@ impl Cluster {
 
     /// Adds a job to the queue without decoding it: it stays stored as its submitted bytes.
     pub(crate) fn add_undecoded_job(&mut self, now: Tick, id: JobId) {
-        if self.tables.jobs.decode_spec.is_none() {
+        if self.tables.jobs.spec_decoder().is_none() {
             return;
         }
-        self.tables.jobs.live.insert(id, LiveJob::undecoded());
+        self.tables.jobs.insert(id, LiveJob::undecoded());
         allocation::enter_allocation(&mut self.tables, id);
         self.tables.set_orphan_deadline(now, id);
         if !self.hold_back_if_waiting(id) {
@@ -57,12 +57,12 @@ impl Cluster {
         if phase == JobPhase::New {
             return self.start_job(now, id, job, out);
         }
-        self.tables.jobs.live.insert(id, LiveJob::new(job));
+        self.tables.jobs.insert(id, LiveJob::new(job));
         allocation::enter_allocation(&mut self.tables, id);
         self.hold_back_if_waiting(id);
         self.tables.set_orphan_deadline(now, id);
         self.tables.set_time_limit_deadline(now, id);
-        self.tables.jobs.unreconciled.insert(id);
+        self.tables.jobs.mark_unreconciled(id);
         let since = self.downtime.previous_scheduler_seen(now);
         self.downtime.suspect_stall(&self.tables, id, since, JobLoad::default());
         let Some(entry) = self.tables.jobs().require_entry(id) else { return };

@@ -116,7 +116,7 @@ impl Cluster {
         out: &mut Vec<ClusterAction>,
     ) {
         self.tables.set_has_starter(id, node, false);
-        let Some(live) = self.tables.jobs.live.get_mut(&id) else { return };
+        let Some(live) = self.tables.jobs.live_mut(id) else { return };
         let mut events = Vec::new();
         for (number, share) in live.node_shares.remove_on_node(node) {
             end::give_back_share(&mut self.tables, id, node, &share.held_cores(), share.memory_bytes);

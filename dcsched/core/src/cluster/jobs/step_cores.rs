@@ -74,7 +74,7 @@ impl<'a> Allocations<'a> {
     }
 
     pub(crate) fn devices_of_step(self, id: JobId, node: NodeId) -> Vec<GresDevice> {
-        let Some(live) = self.tables.jobs.live.get(&id) else { return Vec::new() };
+        let Some(live) = self.tables.jobs.live(id) else { return Vec::new() };
         let Some(pool) = self.core_pool_for_job(id, node) else { return Vec::new() };
         let mut devices = Vec::new();
         for (_, share) in live.node_shares.iter() {

@@ -201,7 +201,7 @@ pub(crate) fn maybe_restart_script(
         return Vec::new();
     }
     tables.commit_record(ClusterRecord::StepKilled { job: id, subtask, attempt, node }, out);
-    tables.jobs.scripts_to_check.insert(id);
+    tables.jobs.request_script_check(id);
     stop_interrupted_runs(tables, id)
 }
 
@@ -244,7 +244,7 @@ pub(super) fn interrupt_script(
     if let Some(live) = tables.jobs.require_live_mut(id) {
         live.faults_mut().failure_reason = why;
     }
-    tables.jobs.scripts_to_check.insert(id);
+    tables.jobs.request_script_check(id);
     true
 }
 

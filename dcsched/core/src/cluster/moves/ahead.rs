@@ -8,7 +8,7 @@ use dc_model::cluster::MoveNote;
 impl Queues<'_> {
     /// The extra turns of the moved jobs that wait for cores.
     pub(crate) fn turns_ahead_of_queue(self) -> impl Iterator<Item = PriorityKey> {
-        let waiting = self.tables.jobs.moved.ahead.iter().filter(move |id| self.is_ahead_of_queue(**id));
+        let waiting = self.tables.jobs.moved().ahead().iter().filter(move |id| self.is_ahead_of_queue(**id));
         waiting.filter_map(move |id| Some(self.priority_key(*id)?.ahead_of_queue()))
     }
 
@@ -33,16 +33,16 @@ impl Queues<'_> {
 
 /// Ends the precedence of the jobs that have stopped and wait no more. The queue index must be up to date.
 pub(crate) fn record_arrivals(tables: &mut Tables, victims: &Victims, out: &mut Vec<ClusterAction>) {
-    for id in tables.jobs.moved.ahead.clone() {
+    for id in tables.jobs.moved().ahead().clone() {
         let is_on_its_way = tables.queues().is_ahead_of_queue(id)
             || tables.jobs().is_being_requeued(id)
-            || tables.jobs.unreconciled.contains(&id)
+            || tables.jobs.is_unreconciled(id)
             || victims.range(Target::all_of(id)).next().is_some();
         if !is_on_its_way {
             if tables.durable.jobs.contains_key(&id) {
                 moves::record_move_note(tables, id, MoveNote::Arrived, out);
             }
-            tables.jobs.moved.ahead.remove(&id);
+            tables.jobs.mark_arrived(id);
         }
     }
 }

@@ -136,7 +136,7 @@ impl MovingDrains {
         self.next_check = now.saturating_add(CHECK_INTERVAL_NS);
         for id in jobs {
             // After a restart, some of a job's attempts may not be known yet.
-            if effects.jobs().is_being_stopped(id) || effects.jobs.unreconciled.contains(&id) {
+            if effects.jobs().is_being_stopped(id) || effects.jobs.is_unreconciled(id) {
                 continue;
             }
             for DrainedWork { key, nodes, stays } in self.drained_work(effects, id) {

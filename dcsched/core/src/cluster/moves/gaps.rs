@@ -96,7 +96,7 @@ fn record_if_saving(tables: &mut Tables, key: Target, out: &mut Vec<ClusterActio
 
 /// The jobs and tasks that run in gaps.
 pub(crate) fn work_in_gaps(tables: &Tables) -> Vec<Target> {
-    let mut keys: Vec<Target> = tables.jobs.moved.in_gaps.iter().copied().map(Target::whole).collect();
+    let mut keys: Vec<Target> = tables.jobs.moved().in_gaps().iter().copied().map(Target::whole).collect();
     keys.extend(tables.durable.tasks.tasks_in_gaps().map(|(job, subtask)| Target::subtask(job, subtask)));
     keys
 }
@@ -152,7 +152,7 @@ pub(crate) fn check_gap_end(
         None => false,
     };
     if !is_in_gap {
-        tables.jobs.moved.in_gaps.remove(&id);
+        tables.jobs.mark_gap_left(id);
         return requests;
     }
     record_if_saving(tables, key, out);
@@ -162,7 +162,7 @@ pub(crate) fn check_gap_end(
         tables.pass.schedule_pass_at(save_at);
     } else if tables.jobs().continues_after_gap(key)
         && !tables.jobs().is_being_stopped(id)
-        && !tables.jobs.unreconciled.contains(&id)
+        && !tables.jobs.is_unreconciled(id)
         && tables.queues().counted_cores(id) > 0
     {
         let nodes = match key.subtask.and_then(|subtask| tables.allocations().of_subtask(id, subtask)) {

@@ -39,12 +39,32 @@ layouts! { StoredFormat;
 /// Indexes the jobs whose [`MoveHistory`] needs attention.
 #[derive(Default, Debug)]
 pub(crate) struct MovedJobs {
-    pub(super) ahead: BTreeSet<JobId>,
-    pub(super) in_gaps: BTreeSet<JobId>,
+    ahead: BTreeSet<JobId>,
+    in_gaps: BTreeSet<JobId>,
 }
 
 impl MovedJobs {
-    pub(super) fn index(&mut self, id: JobId, history: &MoveHistory) {
+    #[inline]
+    pub(super) fn ahead(&self) -> &BTreeSet<JobId> {
+        &self.ahead
+    }
+
+    #[inline]
+    pub(super) fn in_gaps(&self) -> &BTreeSet<JobId> {
+        &self.in_gaps
+    }
+
+    #[inline]
+    pub fn mark_arrived(&mut self, id: JobId) {
+        self.ahead.remove(&id);
+    }
+
+    #[inline]
+    pub fn mark_gap_left(&mut self, id: JobId) {
+        self.in_gaps.remove(&id);
+    }
+
+    pub fn index(&mut self, id: JobId, history: &MoveHistory) {
         if history.ahead.is_some() {
             self.ahead.insert(id);
         }

@@ -81,7 +81,7 @@ impl Queues<'_> {
 pub(crate) fn recover_moved_jobs(tables: &mut Tables) {
     for (&id, entry) in &tables.durable.jobs {
         if entry.end.is_none() {
-            tables.jobs.moved.index(id, &entry.incidents().moves);
+            tables.jobs.index_moves(id, &entry.incidents().moves);
         }
     }
 }
@@ -90,7 +90,7 @@ fn record_move_note(tables: &mut Tables, job: JobId, note: MoveNote, out: &mut V
     tables.commit_record(ClusterRecord::MoveNoted { job, note }, out);
     let Some(entry) = tables.jobs().require_entry(job) else { return };
     let history = entry.incidents().moves.clone();
-    tables.jobs.moved.index(job, &history);
+    tables.jobs.index_moves(job, &history);
 }
 
 pub(crate) fn record_move(

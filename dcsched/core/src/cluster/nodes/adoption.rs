@@ -72,7 +72,7 @@ fn resources_of_attempt(
     held: &HeldAttempt,
     taken: &[u32],
 ) -> Option<(Vec<u32>, u64)> {
-    let live = tables.jobs.live.get(&id)?;
+    let live = tables.jobs.live(id)?;
     let pool = tables.allocations().core_pool_for_job(id, node)?;
     let mut wanted = 1;
     let mut mem_bytes = 0;

@@ -75,7 +75,7 @@ impl AttemptEnd {
 
     /// Measures the node's speed by the attempt's run time, if the job's other attempts give an expected time.
     fn measure_node_speed(&self, tables: &mut Tables) {
-        let Some(live) = tables.jobs.live.get(&self.id) else { return };
+        let Some(live) = tables.jobs.live(self.id) else { return };
         let Some(node) = tables.nodes.live.get_mut(&self.node) else { return };
         node.subtasks_done += 1;
         let Some(job) = &live.job else { return };
@@ -96,7 +96,7 @@ impl AttemptEnd {
     /// the smallest that it is on.
     pub fn node_memory_limit(&self, tables: &Tables) -> Option<Request> {
         let id = self.id;
-        let live = tables.jobs.live.get(&id)?;
+        let live = tables.jobs.live(id)?;
         let job = live.job.as_ref()?;
         if !job.needs_node_memory(self.outcome) {
             return None;

@@ -7,7 +7,7 @@ impl Jobs<'_> {
     /// Returns a job's attempts that should run on a node. For a script this includes attempts from before a scheduler
     /// restart.
     pub(crate) fn expected_attempts_on(self, id: JobId, node: NodeId) -> Vec<(SubtaskId, Attempt)> {
-        let Some(live) = self.jobs.live.get(&id) else { return Vec::new() };
+        let Some(live) = self.jobs.live(id) else { return Vec::new() };
         let Some(job) = &live.job else { return Vec::new() };
         let is_there = |node_share: u32| live.node_shares.node_of(node_share) == Some(node);
         let launched = job.attempts_launched_in(is_there);

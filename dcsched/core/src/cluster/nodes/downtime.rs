@@ -143,7 +143,7 @@ impl JobDowntimes {
         if self.has_stall(id) || tables.jobs().is_suspended(id) {
             return true;
         }
-        let Some(live) = tables.jobs.live.get(&id) else { return false };
+        let Some(live) = tables.jobs.live(id) else { return false };
         !live.starter_nodes.is_empty()
             && live.starter_nodes.iter().all(|node| tables.nodes().is_node_silent(now, *node))
     }
@@ -167,7 +167,7 @@ impl JobDowntimes {
         let is_away = |other: NodeId| other == node || tables.nodes().is_node_silent(now, other);
         for &id in &live_node.jobs {
             // An allocation of an earlier release has no job.
-            let Some(live) = tables.jobs.live.get(&id) else { continue };
+            let Some(live) = tables.jobs.live(id) else { continue };
             if live.node_shares.iter().all(|(_, node_share)| is_away(node_share.node)) {
                 self.suspect_stall(tables, id, since, tables.queues().charged_load(id));
             }
@@ -214,7 +214,7 @@ impl JobDowntimes {
     ) {
         // An allocation of an earlier release has no job.
         let Some(entry) = effects.durable.jobs.get(&id) else { return };
-        let Some(live) = effects.jobs.live.get(&id) else { return };
+        let Some(live) = effects.jobs.live(id) else { return };
         let Some(job) = &live.job else { return };
         let Some(started_at) = entry.started_at else { return };
         if entry.end.is_some() {
@@ -367,7 +367,7 @@ impl JobDowntimes {
 /// Returns since when a job has only waited for `node`, which went down at `since`; `None` if the job continued
 /// without that node.
 fn stalled_since(tables: &Tables, id: JobId, node: NodeId, since: Tick) -> Option<Tick> {
-    let live = tables.jobs.live.get(&id)?;
+    let live = tables.jobs.live(id)?;
     if tables.allocations().can_move_placeholder(id) {
         return None;
     }

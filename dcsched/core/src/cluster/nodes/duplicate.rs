@@ -50,7 +50,7 @@ pub(crate) fn on_forget_node(tables: &mut Tables, id: NodeId, out: &mut Vec<Clus
     }
     for (&holder, held) in &tables.durable.allocations {
         if held.cpus_by_node.contains_key(&id) {
-            tables.jobs.pending.insert(holder);
+            tables.jobs.mark_pending(holder);
         }
     }
     tables.pass.request_pass();

@@ -142,7 +142,7 @@ impl Cluster {
         node.lease_ns = 0;
         let jobs: BTreeSet<_> = node.jobs.union(&node.starter_jobs).copied().collect();
         let since = self.downtime.last_node_contact(&self.tables, now, id);
-        for job in jobs.union(&self.tables.jobs.unreconciled).copied().collect::<Vec<_>>() {
+        for job in jobs.union(self.tables.jobs.unreconciled()).copied().collect::<Vec<_>>() {
             self.downtime.credit_downtime(&mut self.tables.effects(out), now, job, id, since);
         }
         for job in jobs {
@@ -155,7 +155,7 @@ impl Cluster {
         }
         for (&script, held) in &self.tables.durable.allocations {
             if held.cpus_by_node.contains_key(&id) {
-                self.tables.jobs.scripts_to_check.insert(script);
+                self.tables.jobs.request_script_check(script);
             }
         }
         self.tables.update_free_node(id);

@@ -108,7 +108,7 @@ impl Placement<'_> {
     #[must_use]
     pub fn node_demands(self, now: Tick) -> Vec<ProviderJobDemand> {
         let mut demands = Vec::new();
-        for &id in self.tables.jobs.pending.iter().take(PROVIDER_DEMAND_JOBS_MAX) {
+        for id in self.tables.jobs.pending().take(PROVIDER_DEMAND_JOBS_MAX) {
             if self.tables.rules().may_use_new_node(id) {
                 demands.extend(self.node_demand_of(now, id));
             }
@@ -120,8 +120,8 @@ impl Placement<'_> {
     #[must_use]
     pub fn node_demand_of(self, now: Tick, id: JobId) -> Option<ProviderJobDemand> {
         let entry = self.tables.durable.jobs.get(&id)?;
-        let live = self.tables.jobs.live.get(&id)?;
-        if !self.tables.jobs.pending.contains(&id) {
+        let live = self.tables.jobs.live(id)?;
+        if !self.tables.jobs.is_pending(id) {
             return None;
         }
         let held = self.tables.durable.allocations.get(&id);
@@ -161,7 +161,7 @@ impl Placement<'_> {
             nodes_max => Some(nodes_max.saturating_sub(live.node_shares.node_count())),
         };
         let Some(job) = &live.job else {
-            let decode_spec = self.tables.jobs.decode_spec?;
+            let decode_spec = self.tables.jobs.spec_decoder()?;
             let spec = decode_spec(&entry.resource_request, &entry.record.bytes())?;
             return Some(demand_of_all_ranks(&spec, MaxSubtaskNeed::from_needs(&spec.needs), demand));
         };

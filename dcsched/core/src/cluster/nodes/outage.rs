@@ -24,7 +24,7 @@ impl JobDowntimes {
         id: JobId,
         (length_ns, age_ns): (u64, u64),
     ) {
-        if effects.jobs().cores_on(id, node) == 0 && !effects.jobs.unreconciled.contains(&id) {
+        if effects.jobs().cores_on(id, node) == 0 && !effects.jobs.is_unreconciled(id) {
             return;
         }
         let until = now.saturating_sub(age_ns);
@@ -104,10 +104,10 @@ impl Nodes<'_> {
 
     /// Whether the job may be paused, dead or done without the scheduler knowing.
     pub(crate) fn is_awaiting_node_reports(self, now: Tick, id: JobId) -> bool {
-        if self.tables.jobs.unreconciled.contains(&id) {
+        if self.tables.jobs.is_unreconciled(id) {
             return true;
         }
-        let Some(live) = self.tables.jobs.live.get(&id) else { return false };
+        let Some(live) = self.tables.jobs.live(id) else { return false };
         for &node in &live.starter_nodes {
             let Some(live_node) = self.tables.nodes.live.get(&node) else { continue };
             if self.is_node_silent(now, node)
@@ -147,7 +147,7 @@ impl Nodes<'_> {
             None => false,
         };
         let mut on_nodes = self.tables.nodes.live.values().flat_map(|node| &node.jobs);
-        on_nodes.any(runs) || self.tables.jobs.unreconciled.iter().any(runs)
+        on_nodes.any(runs) || self.tables.jobs.unreconciled().iter().any(runs)
     }
 }
 
@@ -183,7 +183,7 @@ pub(crate) fn on_outage_over(tables: &mut Tables, now: Tick) {
         return;
     }
     tables.nodes.leases.renew_all(now, tables.config.lease_ns, &tables.config);
-    for (_, id) in tables.jobs.deadlines.clone() {
+    for (_, id) in tables.jobs.deadlines().clone() {
         tables.restart_orphan_deadline(now, id);
     }
 }

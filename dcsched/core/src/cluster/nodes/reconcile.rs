@@ -110,12 +110,12 @@ pub(crate) fn abandon_unreported_attempts(
     id: JobId,
     node: Option<NodeId>,
 ) -> Vec<Request> {
-    if !tables.jobs.unreconciled.contains(&id) {
+    if !tables.jobs.is_unreconciled(id) {
         return Vec::new();
     }
     let has_outstanding_ends = |live: &LiveNode| live.outstanding_ends.contains_key(&id);
     if tables.nodes.unreported.is_empty() && !tables.nodes.live.values().any(has_outstanding_ends) {
-        tables.jobs.unreconciled.remove(&id);
+        tables.jobs.mark_reconciled(id);
         // Licenses that the job may have held are available again.
         tables.pass.request_pass();
         return vec![Request::step(id, [JobEvent::AbandonUnreported { node: None }])];
@@ -175,7 +175,7 @@ fn sort_listed_attempts(
     let mut listed = ListedAttempts::default();
     let stop_signals = tables.nodes.live.get(&node).and_then(|live| live.stop_signals.get(&id));
     for held in all {
-        let live = tables.jobs.live.get(&id)?;
+        let live = tables.jobs.live(id)?;
         let job = live.job.as_ref()?;
         let HeldAttempt { subtask, attempt, rank, .. } = held;
         let running = job.running(subtask).filter(|running| running.attempt == attempt);
@@ -290,7 +290,7 @@ impl Cluster {
         let mut held = std::mem::take(&mut link.listed_subtasks);
         live.outstanding_ends.retain(|id, _| held.contains_key(id));
         let away_since = live.away_since.take().unwrap_or(now);
-        let jobs: Vec<_> = live.jobs.union(&self.tables.jobs.unreconciled).copied().collect();
+        let jobs: Vec<_> = live.jobs.union(self.tables.jobs.unreconciled()).copied().collect();
         for id in live.starter_jobs.clone() {
             if !held.contains_key(&id) {
                 self.tables.set_has_starter(id, node, false);
@@ -336,10 +336,10 @@ impl Cluster {
         if self.tables.nodes.unreported.remove(&node) && self.tables.nodes.unreported.is_empty() {
             // Their cores on nodes that are lost have counted against limits.
             for &id in &self.tables.queue_index.jobs_with_cores {
-                self.tables.jobs.pending.mark_changed(id);
+                self.tables.jobs.mark_changed(id);
             }
         }
-        for id in self.tables.jobs.unreconciled.clone() {
+        for id in self.tables.jobs.unreconciled().clone() {
             let requests = abandon_unreported_attempts(&mut self.tables, id, Some(node));
             self.perform(now, requests, out);
         }

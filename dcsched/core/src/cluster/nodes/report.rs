@@ -172,7 +172,7 @@ impl Cluster {
                 }
                 end.settle_outcome(&mut self.tables, now, is_heard, out);
 
-                if let Some(live) = self.tables.jobs.live.get_mut(&id) {
+                if let Some(live) = self.tables.jobs.live_mut(id) {
                     live.has_checkpoints |= checkpoint.is_some();
                     live.started_attempts.remove(&subtask);
                     live.last_end = live.last_end.max(last_run);
@@ -191,7 +191,7 @@ impl Cluster {
                 self.perform(now, requests, out);
             }
             FromStarter::Notice { text } => {
-                if let Some(live) = self.tables.jobs.live.get_mut(&id)
+                if let Some(live) = self.tables.jobs.live_mut(id)
                     && live.ended_at.is_none()
                 {
                     live.faults_mut().last_notice = text;
@@ -217,7 +217,7 @@ impl Cluster {
         for (job, seq) in jobs {
             out.push(ClusterAction::JobDurable { job, seq });
             let mut window = None;
-            if let Some(live) = self.tables.jobs.live.get_mut(&job)
+            if let Some(live) = self.tables.jobs.live_mut(job)
                 && let Some(grants) = live.grant_window.on_sync(now, self.tables.journal.last_sync_ns())
             {
                 window = Some(JobEvent::GrantWindow { grants });

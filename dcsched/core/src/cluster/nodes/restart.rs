@@ -33,7 +33,7 @@ impl Cluster {
         let requests = gather::stop_gathers(&mut self.tables);
         self.perform(now, requests, out);
         queue_index::rebuild_queue_index(&mut self.tables, out);
-        for id in self.tables.jobs.unreconciled.clone() {
+        for id in self.tables.jobs.unreconciled().clone() {
             let requests = reconcile::abandon_unreported_attempts(&mut self.tables, id, None);
             self.perform(now, requests, out);
         }

@@ -101,7 +101,7 @@ impl Placement<'_> {
 
     fn has_enough_other_nodes(self, id: JobId, counts: impl Fn(NodeId) -> bool) -> bool {
         let Some(entry) = self.tables.durable.jobs.get(&id) else { return false };
-        let Some(live) = self.tables.jobs.live.get(&id) else { return false };
+        let Some(live) = self.tables.jobs.live(id) else { return false };
         if live.job.is_none() || live.faults().suspect_nodes.len() >= START_FAILURE_NODES_MAX {
             return false;
         }
@@ -139,7 +139,7 @@ pub(crate) fn exclude_node(
     if tables.nodes().has_node_refused(node, id) {
         return;
     }
-    let Some(live) = tables.jobs.live.get_mut(&id) else { return };
+    let Some(live) = tables.jobs.live_mut(id) else { return };
     let Some(live_node) = tables.nodes.live.get(&node) else { return };
     live.faults_mut().refused_by.insert(node, (live_node.incarnation, why));
     live.faults_mut().suspect_nodes.insert(node, subtask);
@@ -149,7 +149,7 @@ pub(crate) fn exclude_node(
 pub(super) fn retry_start_on_other_node(tables: &mut Tables, end: &AttemptEnd) -> StartRetry {
     let AttemptEnd { id, node, subtask, attempt, outcome, .. } = *end;
     let Some(entry) = tables.durable.jobs.get(&id) else { return StartRetry::default() };
-    let Some(live) = tables.jobs.live.get(&id) else { return StartRetry::default() };
+    let Some(live) = tables.jobs.live(id) else { return StartRetry::default() };
     let Outcome::NotLaunched { stage, .. } = outcome else { return StartRetry::default() };
     // A shortage of processes or descriptors is transient, and jobs other than scripts have restarts for it.
     let is_transient =
@@ -189,7 +189,7 @@ fn has_free_cores(tables: &Tables, id: JobId, node: NodeId) -> bool {
 pub(super) fn retry_declined_on_other_node(tables: &mut Tables, end: &AttemptEnd) -> Option<Request> {
     let AttemptEnd { id, node, subtask, attempt, outcome, .. } = *end;
     let Outcome::Exited(status) = outcome else { return None };
-    let job = tables.jobs.live.get_mut(&id)?.job.as_mut()?;
+    let job = tables.jobs.live_mut(id)?.job.as_mut()?;
     if job.spec().is_gang() || job.spec().options.declining_status != Some(status.into()) {
         return None;
     }
@@ -234,7 +234,7 @@ pub(crate) fn blame_failed_nodes(
 ) -> Vec<Request> {
     let mut requests = Vec::new();
     let Some(entry) = tables.durable.jobs.get(&id) else { return requests };
-    let Some(live) = tables.jobs.live.get_mut(&id) else { return requests };
+    let Some(live) = tables.jobs.live_mut(id) else { return requests };
     let uid = entry.uid;
     let mut blamed = Vec::new();
     live.is_at_fault = false;

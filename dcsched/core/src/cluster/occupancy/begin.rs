@@ -174,7 +174,7 @@ fn occupant_of_allocation(
 }
 
 fn has_launched_on(tables: &Tables, id: JobId, node: NodeId) -> bool {
-    let Some(live) = tables.jobs.live.get(&id) else { return false };
+    let Some(live) = tables.jobs.live(id) else { return false };
     live.node_shares.iter().any(|(_, share)| share.node == node && share.last_launch.is_some())
         || !tables.jobs().expected_attempts_on(id, node).is_empty()
 }
@@ -229,7 +229,7 @@ fn add_occupancy(
 /// Makes the next launch of a job on a node ask for a starter again. Returns whether the job had one.
 pub(super) fn forget_idle_starter(tables: &mut Tables, id: JobId, node: NodeId) -> bool {
     let had_starter = tables.set_has_starter(id, node, false);
-    if had_starter && let Some(live) = tables.jobs.live.get_mut(&id) {
+    if had_starter && let Some(live) = tables.jobs.live_mut(id) {
         live.faults_mut().leftover_dir_nodes.insert(node);
     }
     had_starter

@@ -236,7 +236,7 @@ impl Cluster {
         let events = start_failure::unstarted_events(&self.tables, id, node, scripts);
         self.step_job_with_events(now, id, events, out);
         if must_end {
-            if let Some(live) = self.tables.jobs.live.get_mut(&id) {
+            if let Some(live) = self.tables.jobs.live_mut(id) {
                 live.faults_mut().is_node_down = true;
             }
             let why = format!("{}: {why}", self.tables.nodes().node_name(node));

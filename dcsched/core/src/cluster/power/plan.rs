@@ -71,7 +71,7 @@ impl PowerSaving {
             if is_open
                 && rule.is_none()
                 && !planned.contains_key(&key.id)
-                && !tables.jobs.unreconciled.contains(&key.id)
+                && !tables.jobs.is_unreconciled(key.id)
                 && let Some(nodes) = plan.place_job(key)
             {
                 planned.insert(key.id, nodes);
@@ -86,7 +86,7 @@ impl PowerSaving {
 
 fn node_demand(tables: &Tables, id: JobId) -> Option<NodeDemand> {
     let request = &tables.durable.jobs.get(&id)?.resource_request;
-    let live = tables.jobs.live.get(&id)?;
+    let live = tables.jobs.live(id)?;
     let mut shape = tables.placement().shape_demand(id);
     if let Some(shape) = &mut shape {
         shape.request.prefers_most_nodes = false;

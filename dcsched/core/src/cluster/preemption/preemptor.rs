@@ -42,7 +42,7 @@ impl PreemptionState {
     pub(crate) fn preemption_scope(&mut self, effects: &mut Effects<'_>, id: JobId) -> PreemptionScope {
         // An allocation of an earlier release has no job.
         let Some(entry) = effects.durable.jobs.get(&id) else { return PreemptionScope::Nothing };
-        let Some(live) = effects.jobs.live.get(&id) else { return PreemptionScope::Nothing };
+        let Some(live) = effects.jobs.live(id) else { return PreemptionScope::Nothing };
         if entry.key.starts_with(notify::NOTIFY_KEY_PREFIX) || effects.jobs().is_barred_from_preempting(id) {
             return PreemptionScope::Nothing;
         }
@@ -80,14 +80,14 @@ impl Jobs<'_> {
         if !self.is_barred_from_preempting(id) {
             return false;
         }
-        let Some(live) = self.jobs.live.get(&id) else { return false };
+        let Some(live) = self.jobs.live(id) else { return false };
         live.start_proven_at.is_none()
     }
 }
 
 /// Records that an attempt has started, or was found running after a restart.
 pub(crate) fn record_successful_start(tables: &mut Tables, now: Tick, id: JobId) {
-    let Some(live) = tables.jobs.live.get_mut(&id) else { return };
+    let Some(live) = tables.jobs.live_mut(id) else { return };
     if live.start_proven_at.is_some() {
         return;
     }
@@ -125,7 +125,7 @@ pub(crate) fn bar_preemption_on_start_failure(
     outcome: Outcome,
     out: &mut Vec<ClusterAction>,
 ) {
-    let Some(live) = tables.jobs.live.get_mut(&id) else { return };
+    let Some(live) = tables.jobs.live_mut(id) else { return };
     if EXEC_FAILURE_OUTCOMES.contains(&outcome)
         && let Some(proven_at) = live.start_proven_at
         && now < proven_at

@@ -36,7 +36,7 @@ impl Jobs<'_> {
     }
 
     pub(super) fn has_node_shares(self, id: JobId) -> bool {
-        let Some(live) = self.jobs.live.get(&id) else { return false };
+        let Some(live) = self.jobs.live(id) else { return false };
         !live.node_shares.is_empty()
     }
 }

@@ -65,7 +65,7 @@ pub(super) fn preemptible_units_of_job(tables: &Tables, id: JobId) -> Vec<Preemp
         }
         return units;
     }
-    let Some(live) = tables.jobs.live.get(&id) else { return units };
+    let Some(live) = tables.jobs.live(id) else { return units };
     let Some(job) = &live.job else { return units };
     if job.spec().is_gang() {
         let mut pieces = Vec::new();

@@ -43,6 +43,30 @@ impl CheckpointProgressMap {
         mark.has_saved = true;
     }
 
+    /// Notes an attempt's count of checkpoints. Returns whether it shows for the first time that it saves.
+    pub fn on_count(
+        &mut self,
+        now: Tick,
+        id: JobId,
+        started_at: Tick,
+        rank: &RankProgress,
+        polls_for_checkpoints: bool,
+    ) -> bool {
+        let checkpoints = rank.checkpoints;
+        // After a restart the age of the checkpoints so far is unknown.
+        let first = CheckpointProgress { checkpoints, ..CheckpointProgress::new(started_at) };
+        let mark = self.by_subtask.entry((id, rank.subtask)).or_insert(first);
+        if checkpoints > mark.checkpoints {
+            mark.saved_at = now;
+        }
+        let has_saved = mark.has_saved || checkpoints > 0;
+        let has_news = has_saved != mark.has_saved || polls_for_checkpoints != mark.polls_for_checkpoints;
+        mark.checkpoints = checkpoints;
+        mark.has_saved = has_saved;
+        mark.polls_for_checkpoints = polls_for_checkpoints;
+        has_news
+    }
+
     pub fn on_record(&mut self, now: Tick, id: JobId, record: &Record) {
         match *record {
             Record::Launched { subtask, .. } => {
@@ -86,30 +110,13 @@ pub(crate) fn on_checkpoint_counts(
     polls_for_checkpoints: bool,
 ) -> bool {
     // An attempt that is lost with its node reports no checkpoint, but has left copies.
-    if let Some(live) = tables.jobs.live.get_mut(&id) {
-        live.has_checkpoints |= progress.iter().any(|rank| rank.checkpoints > 0);
+    let Some(live) = tables.jobs.live_mut(id) else { return false };
+    live.has_checkpoints |= progress.iter().any(|rank| rank.checkpoints > 0);
+    if live.job.is_none() {
+        return false;
     }
-    let Some(live) = tables.jobs.live.get(&id) else { return false };
-    let Some(job) = &live.job else { return false };
-    let mut has_news = false;
-    let unseen = CheckpointProgress::new(tables.queues().time_limit_start(id));
-    for &RankProgress { subtask, attempt, checkpoints, .. } in progress {
-        if !job.accepts_reports_of(subtask, attempt) {
-            continue;
-        }
-        // After a restart the age of the checkpoints so far is unknown.
-        let first = CheckpointProgress { checkpoints, ..unseen };
-        let mark = tables.jobs.checkpoints.by_subtask.entry((id, subtask)).or_insert(first);
-        if checkpoints > mark.checkpoints {
-            mark.saved_at = now;
-        }
-        let has_saved = mark.has_saved || checkpoints > 0;
-        has_news |= has_saved != mark.has_saved || polls_for_checkpoints != mark.polls_for_checkpoints;
-        mark.checkpoints = checkpoints;
-        mark.has_saved = has_saved;
-        mark.polls_for_checkpoints = polls_for_checkpoints;
-    }
-    has_news
+    let started_at = tables.queues().time_limit_start(id);
+    tables.jobs.record_checkpoint_counts(now, id, started_at, progress, polls_for_checkpoints)
 }
 
 /// The checkpoint progress of a preemption victim. For a whole job that is its newest checkpoint, since MPI ranks
@@ -120,7 +127,7 @@ pub(crate) fn checkpoint_progress(
 ) -> CheckpointProgress {
     let first = subtask.unwrap_or(SubtaskId(0));
     let last = subtask.unwrap_or(SubtaskId(u32::MAX));
-    let marks = tables.jobs.checkpoints.by_subtask.range((id, first)..=(id, last));
+    let marks = tables.jobs.checkpoints().by_subtask.range((id, first)..=(id, last));
     match marks.max_by_key(|(_, mark)| (mark.saved_at, mark.polls_for_checkpoints)) {
         Some((_, newest)) => *newest,
         None => CheckpointProgress::new(tables.queues().time_limit_start(id)),
@@ -131,7 +138,7 @@ pub(crate) fn checkpoint_progress(
 /// `grace_ns` at most.
 pub(super) fn unsaved_core_ms(tables: &Tables, key: Target, grace_ns: u64) -> u64 {
     let id = key.job;
-    let Some(live) = tables.jobs.live.get(&id) else { return 0 };
+    let Some(live) = tables.jobs.live(id) else { return 0 };
     let steps = tables.allocations().running_steps(key);
     if !steps.is_empty() && steps.iter().all(|step| tables.jobs().continues_from_checkpoints(*step)) {
         return total_unsaved_core_ms(tables, steps.into_iter().map(Target::whole), grace_ns);

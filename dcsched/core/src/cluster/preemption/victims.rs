@@ -135,7 +135,7 @@ fn waits_for_reservation_until(
 
 /// The number of running jobs or array tasks that a job adds when it starts on this many cores.
 fn claimed_runs(tables: &Tables, id: JobId, cores: u64) -> u64 {
-    if let Some(live) = tables.jobs.live.get(&id)
+    if let Some(live) = tables.jobs.live(id)
         && tables.queues().is_scheduled_per_task(id)
     {
         if tables.jobs().has_task_allocations(id) {

@@ -100,7 +100,7 @@ impl<'a> JobMeter<'a> {
             let nodes = tables.allocations().of_job(id).flat_map(|allocation| self.of_allocation(allocation));
             return self.bill_sum(nodes.map(|(_, amounts)| amounts));
         }
-        let Some(live) = tables.jobs.live.get(&id) else { return BilledResources::default() };
+        let Some(live) = tables.jobs.live(id) else { return BilledResources::default() };
         let shares = &live.node_shares;
         weights.bill(shares.cores().into(), shares.memory_bytes(), shares.gpus_milli())
     }

@@ -157,7 +157,7 @@ pub(crate) fn refund_usage(
     time: Range<Tick>,
     out: &mut Vec<ClusterAction>,
 ) {
-    let Some(live) = tables.jobs.live.get(&id) else { return };
+    let Some(live) = tables.jobs.live(id) else { return };
     // Cores are charged from the time at which this scheduler process assigned them.
     let Some(given_at) = live.first_cores_at else { return };
     let ns = time.end.saturating_sub(time.start.max(given_at));

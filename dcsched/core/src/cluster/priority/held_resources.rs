@@ -26,7 +26,7 @@ impl Allocations<'_> {
         if self.tables.allocations.has_any_of_tasks(id) {
             return self.of_job(id).count() as u64;
         }
-        let Some(live) = self.tables.jobs.live.get(&id) else { return 0 };
+        let Some(live) = self.tables.jobs.live(id) else { return 0 };
         if live.node_shares.is_empty() {
             return 0;
         }
@@ -51,7 +51,7 @@ impl Allocations<'_> {
         let mut gpus = holdings.map(|held| count_gpus(held.devices)).sum();
         // A script's node share is a part of its allocation.
         if !self.tables.allocations.has_own(id)
-            && let Some(live) = self.tables.jobs.live.get(&id)
+            && let Some(live) = self.tables.jobs.live(id)
         {
             gpus += live.node_shares.gpus();
         }

@@ -80,7 +80,7 @@ impl Jobs<'_> {
     /// Whether a job can yield a core to another after each subtask. A job with a time limit keeps its cores, or it
     /// could run out of time through no fault of its own.
     pub(crate) fn can_yield_cores(self, id: JobId) -> bool {
-        let Some(live) = self.jobs.live.get(&id) else { return false };
+        let Some(live) = self.jobs.live(id) else { return false };
         let Some(entry) = self.durable.jobs.get(&id) else { return false };
         can_yield_cores(live, &entry.resource_request)
     }
@@ -203,7 +203,7 @@ impl<'a> Queues<'a> {
     fn add_releases_of_node_shares(self, id: JobId, all: &mut Vec<ExpectedRelease>) {
         let now = self.tables.queue_index.now;
         // The queue index may still list a job that has just been forgotten, or a freed allocation without a job.
-        let Some(live) = self.tables.jobs.live.get(&id) else { return };
+        let Some(live) = self.tables.jobs.live(id) else { return };
         let Some(entry) = self.tables.durable.jobs.get(&id) else { return };
         let is_exclusive = entry.resource_request.nodes.exclusive;
         let subtask_length = if can_yield_cores(live, &entry.resource_request) {

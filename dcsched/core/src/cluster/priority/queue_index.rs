@@ -25,44 +25,6 @@ use std::sync::Arc;
 /// none.
 pub(crate) const SKIPPED_JOBS_MAX: usize = 256;
 
-/// Jobs and allocations that could use more cores.
-#[derive(Default, Debug)]
-pub(crate) struct PendingJobSet {
-    all: BTreeSet<JobId>,
-    pub(super) changed: Vec<JobId>,
-}
-
-impl PendingJobSet {
-    pub fn insert(&mut self, id: JobId) {
-        self.all.insert(id);
-        self.mark_changed(id);
-    }
-
-    pub fn remove(&mut self, id: &JobId) {
-        self.all.remove(id);
-        self.mark_changed(*id);
-    }
-
-    pub fn contains(&self, id: &JobId) -> bool {
-        self.all.contains(id)
-    }
-
-    pub fn iter(&self) -> impl Iterator<Item = &JobId> {
-        self.all.iter()
-    }
-
-    pub fn len(&self) -> usize {
-        self.all.len()
-    }
-
-    /// Marks a job whose cores or state may have changed.
-    pub fn mark_changed(&mut self, id: JobId) {
-        if self.changed.last() != Some(&id) {
-            self.changed.push(id);
-        }
-    }
-}
-
 /// The QOS, reservation and licenses of a subqueue's jobs, as indices in the policy.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) struct SubqueueClass {
@@ -348,7 +310,7 @@ pub(crate) fn on_policy_changed(
     let mut requests = Vec::new();
     if policy != tables.queue_index.policy {
         fair_share::save_all_usage(tables, out);
-        tables.jobs.pending.changed.extend(tables.queue_index.jobs.keys());
+        tables.jobs.mark_all_changed(tables.queue_index.jobs.keys().copied());
         tables.pass.on_policy_changed();
         let incomplete_allocations = std::mem::take(&mut tables.queue_index.incomplete_allocations);
         tables.queue_index = QueueIndex {

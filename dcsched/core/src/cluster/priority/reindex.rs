@@ -16,7 +16,7 @@ impl Queues<'_> {
         let has_allocation = tables.allocations.has_any(id);
         let mut is_nested = false;
         if !has_allocation {
-            let is_unfinished = matches!(tables.jobs.live.get(&id), Some(live) if live.ended_at.is_none());
+            let is_unfinished = matches!(tables.jobs.live(id), Some(live) if live.ended_at.is_none());
             if !is_unfinished {
                 return JobLoad::default();
             }
@@ -48,7 +48,7 @@ impl Queues<'_> {
         if load.jobs == 0 {
             return QueuePosition::NotPending;
         }
-        if !self.tables.jobs.pending.contains(&id) {
+        if !self.tables.jobs.is_pending(id) {
             return if jobs.is_held_back(id) { QueuePosition::HeldBack } else { QueuePosition::NotPending };
         }
         match jobs.allocation_of(id) {
@@ -63,7 +63,7 @@ impl Queues<'_> {
 impl Tables {
     /// Brings the queue index up to date with all jobs that are marked as changed.
     pub(crate) fn update_queue_index(&mut self, out: &mut Vec<ClusterAction>) {
-        while let Some(id) = self.jobs.pending.changed.pop() {
+        while let Some(id) = self.jobs.pop_changed() {
             self.pass.mark_releases_changed(id);
             reindex_job(self, id, out);
         }
@@ -75,7 +75,7 @@ impl Tables {
         if let Some(old) = self.queue_index.jobs.get(&id).copied() {
             update_indexed_job(self, id, old, JobLoad::default(), QueuePosition::NotPending, out);
         }
-        self.jobs.pending.mark_changed(id);
+        self.jobs.mark_changed(id);
     }
 }
 

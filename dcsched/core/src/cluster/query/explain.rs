@@ -14,7 +14,7 @@ impl Status<'_> {
     #[must_use]
     pub fn pending_reason_text(self, id: JobId) -> String {
         let tables = self.tables;
-        let Some(live) = tables.jobs.live.get(&id) else { return String::new() };
+        let Some(live) = tables.jobs.live(id) else { return String::new() };
         let Some(entry) = tables.durable.jobs.get(&id) else { return String::new() };
         if live.ended_at.is_none() && tables.jobs().is_suspended(id) {
             let outer = entry.resource_request.allocation.unwrap_or(id);
@@ -29,7 +29,7 @@ impl Status<'_> {
         if live.is_merge_requested {
             return format!("its results wait to be merged: dcrun --attach {id} does that");
         }
-        if tables.jobs.unreconciled.contains(&id) {
+        if tables.jobs.is_unreconciled(id) {
             let records = tables.nodes.unreported.iter().filter_map(|node| tables.durable.nodes.get(node));
             let names: Vec<_> = records.map(|node_record| &*node_record.name).collect();
             return format!(
@@ -49,7 +49,7 @@ impl Status<'_> {
         if let Some(nodes) = self.power.awaited_nodes_text(tables, id) {
             return nodes;
         }
-        if tables.jobs.undecoded.contains(&id)
+        if tables.jobs.is_undecoded(id)
             && tables.pass.backfill_of(id).is_none()
             && tables.durable.nodes.keys().any(|node| tables.nodes().is_node_usable(*node))
             && let Some(first) = tables.queues().job_ahead_of(id)
@@ -67,7 +67,7 @@ impl Status<'_> {
     /// Describes a job's state, cores and pending reason in several lines.
     #[must_use]
     pub fn explain_job(self, id: JobId) -> String {
-        let Some(live) = self.tables.jobs.live.get(&id) else {
+        let Some(live) = self.tables.jobs.live(id) else {
             return format!("no job has the number {id}\n");
         };
         let nodes = self.tables.allocations().nodes_in_use(id);
@@ -143,7 +143,7 @@ impl Status<'_> {
         }
         text += &self.tables.rules().explain_node_reservations(id);
         for job in node.jobs() {
-            if let Some(live) = self.tables.jobs.live.get(&job) {
+            if let Some(live) = self.tables.jobs.live(job) {
                 let cores =
                     match self.tables.allocations().allocation_cores(job).find(|(node, _)| *node == id) {
                         Some((_, cores)) => cores,

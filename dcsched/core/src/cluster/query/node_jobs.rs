@@ -36,7 +36,7 @@ impl Nodes<'_> {
 }
 
 fn shares_on_node(tables: &Tables, id: JobId, node: NodeId) -> impl Iterator<Item = u32> {
-    let shares = tables.jobs.live.get(&id).into_iter().flat_map(|live| live.node_shares.iter());
+    let shares = tables.jobs.live(id).into_iter().flat_map(|live| live.node_shares.iter());
     shares.filter(move |(_, share)| share.node == node).map(|(number, _)| number)
 }
 

@@ -13,7 +13,7 @@ impl Allocations<'_> {
     pub fn nodes_in_use(self, id: JobId) -> Vec<(NodeId, u32)> {
         let mut nodes: Vec<_> = self.allocation_cores(id).collect();
         if nodes.is_empty()
-            && let Some(live) = self.tables.jobs.live.get(&id)
+            && let Some(live) = self.tables.jobs.live(id)
         {
             let all: BTreeSet<_> = live.node_shares.iter().map(|(_, node_share)| node_share.node).collect();
             nodes.extend(all.into_iter().map(|node| (node, live.node_shares.cores_on(node))));
@@ -50,7 +50,7 @@ impl Status<'_> {
     /// Slurm's reason code for why a job, or the next task of an array, does not start.
     #[must_use]
     pub fn slurm_reason_code(self, id: JobId) -> &'static str {
-        let Some(live) = self.tables.jobs.live.get(&id) else { return "None" };
+        let Some(live) = self.tables.jobs.live(id) else { return "None" };
         let Some(entry) = self.tables.durable.jobs.get(&id) else { return "None" };
         let waits = &entry.resource_request.waits;
         if live.is_held_back {

@@ -87,7 +87,7 @@ impl SiteRules<'_> {
             return None;
         }
         let has_no_cores = |id: &JobId| {
-            let Some(live) = tables.jobs.live.get(id) else { return false };
+            let Some(live) = tables.jobs.live(*id) else { return false };
             live.node_shares.is_empty() && tables.allocations().allocation_cores(*id).next().is_none()
         };
         let mut scans = 0;
@@ -123,7 +123,7 @@ impl SiteRules<'_> {
         if self.blocking_rule(id).is_some() {
             return false;
         }
-        if !tables.journal.has_disk_space() || tables.jobs.unreconciled.contains(&id) {
+        if !tables.journal.has_disk_space() || tables.jobs.is_unreconciled(id) {
             return true;
         }
         let request = entry.resource_request.node_request();

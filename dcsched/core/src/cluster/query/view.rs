@@ -246,7 +246,7 @@ impl<'a> JobView<'a> {
 impl<'a> Jobs<'a> {
     /// All jobs that are known, by number.
     pub fn all(self) -> impl Iterator<Item = JobId> + 'a {
-        self.jobs.live.keys().copied()
+        self.jobs.ids()
     }
 
     #[must_use]
@@ -254,7 +254,7 @@ impl<'a> Jobs<'a> {
         Some(JobView {
             id,
             entry: self.durable.jobs.get(&id)?,
-            live: self.jobs.live.get(&id)?,
+            live: self.jobs.live(id)?,
             control: &self.durable.control,
         })
     }
@@ -320,7 +320,7 @@ impl<'a> Jobs<'a> {
     /// Number of jobs that have not ended.
     #[must_use]
     pub fn unfinished_job_count(self) -> usize {
-        self.jobs.live.len() - self.jobs.ended.len()
+        self.jobs.unfinished_count()
     }
 
     /// The journal's time axis: a boot ID and an offset in ns. The journal's times are CLOCK_BOOTTIME of that boot plus

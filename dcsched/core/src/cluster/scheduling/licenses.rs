@@ -117,7 +117,7 @@ impl<'a> SiteRules<'a> {
             let Some(subqueue) = self.tables.queue_index.subqueue_of(*id) else { return false };
             subqueue.class.licenses.iter().any(|license| licenses.contains(license))
         };
-        self.tables.jobs.unreconciled.iter().any(may_hold)
+        self.tables.jobs.unreconciled().iter().any(may_hold)
     }
 
     /// Whether any of a job's licenses is free and not claimed.

@@ -14,7 +14,7 @@ impl Jobs<'_> {
 impl Nodes<'_> {
     /// Whether the node's current dcd has reported that it cannot run this job.
     pub(crate) fn has_node_refused(self, node: NodeId, id: JobId) -> bool {
-        let Some(live) = self.tables.jobs.live.get(&id) else { return false };
+        let Some(live) = self.tables.jobs.live(id) else { return false };
         let Some((refuser, _)) = live.faults().refused_by.get(&node) else { return false };
         let Some(live_node) = self.tables.nodes.live.get(&node) else { return false };
         live_node.incarnation == *refuser
@@ -35,7 +35,7 @@ impl Placement<'_> {
         let has_gres = tables.jobs().gres_request(id).is_some();
         let mut was_refused = false;
         let mut declining_job = None;
-        if let Some(live) = tables.jobs.live.get(&id) {
+        if let Some(live) = tables.jobs.live(id) {
             was_refused = !live.faults().refused_by.is_empty();
             declining_job = live.job.as_deref().filter(|job| job.spec().options.declining_status.is_some());
         }
@@ -106,7 +106,7 @@ impl Placement<'_> {
         if asked <= 1 {
             return 1;
         }
-        if let Some(live) = self.tables.jobs.live.get(&id) {
+        if let Some(live) = self.tables.jobs.live(id) {
             if live.is_gang() {
                 return asked;
             }
@@ -133,7 +133,7 @@ impl Placement<'_> {
         node: NodeId,
         demand: CoreDemand,
     ) -> u32 {
-        let Some(live) = self.tables.jobs.live.get(&id) else { return 0 };
+        let Some(live) = self.tables.jobs.live(id) else { return 0 };
         let Some(cores) = self.tables.allocations().core_pool_for_job(id, node) else { return 0 };
         if demand.piece_mem_bytes == 0
             && cores.memory_bytes() > 0

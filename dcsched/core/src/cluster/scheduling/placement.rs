@@ -265,7 +265,7 @@ impl Cluster {
             }
             // A script runs on the cores of its allocation, whose eligibility was already checked.
             self.tables.pass.end_turn();
-            if !self.tables.jobs.live.contains_key(&id) {
+            if !self.tables.jobs.contains(id) {
                 return PlacementResult::Placed;
             }
             // The demand that decoding brings is served below, without a further pass.
@@ -278,7 +278,7 @@ impl Cluster {
         self.ensure_job_decoded(now, id, out);
         let Some(entry) = self.tables.durable.jobs.get(&id) else { return PlacementResult::NoFit };
         let request = entry.resource_request.nodes.clone();
-        let Some(live) = self.tables.jobs.live.get(&id) else { return PlacementResult::NoFit };
+        let Some(live) = self.tables.jobs.live(id) else { return PlacementResult::NoFit };
         let Some(job) = &live.job else { return PlacementResult::NoFit };
         let demand = job.core_demand();
         if demand.cores == 0 {

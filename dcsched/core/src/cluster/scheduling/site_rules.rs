@@ -25,7 +25,7 @@ impl<'a> SiteRules<'a> {
         {
             return entry.resource_request.scheduling.cores_min.into();
         }
-        let Some(live) = self.tables.jobs.live.get(&id) else { return 1 };
+        let Some(live) = self.tables.jobs.live(id) else { return 1 };
         if live.is_gang() {
             return live.core_demand().cores;
         }
@@ -90,7 +90,7 @@ impl<'a> SiteRules<'a> {
             Some(entry) => u64::from(entry.resource_request.scheduling.cores),
             None => 0,
         };
-        let mut cores = match self.tables.jobs.live.get(&id) {
+        let mut cores = match self.tables.jobs.live(id) {
             Some(live) => u64::from(live.node_shares.cores()),
             None => 0,
         };

@@ -216,7 +216,7 @@ impl Tables {
     /// Records whether a job has a starter on a node. Returns whether that has changed.
     pub(crate) fn set_has_starter(&mut self, id: JobId, node: NodeId, is_opened: bool) -> bool {
         // A node may report a starter of a job that has been forgotten.
-        let Some(live) = self.jobs.live.get_mut(&id) else { return false };
+        let Some(live) = self.jobs.live_mut(id) else { return false };
         let Some(live_node) = self.nodes.live.get_mut(&node) else { return false };
         if is_opened {
             live_node.starter_jobs.insert(id);

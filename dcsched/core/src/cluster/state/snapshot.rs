@@ -40,14 +40,14 @@ impl Cluster {
         w.u32(self.tables.durable.jobs.len() as u32);
         let mut put_record = super::job_records::job_record_encoder();
         // Both maps are ordered by job number, and every live job is in `durable.jobs`.
-        let mut live = self.tables.jobs.live.iter().peekable();
+        let mut live = self.tables.jobs.iter().peekable();
         for (id, entry) in &self.tables.durable.jobs {
             let w = state.writer();
             StoredFormat::put(&((*id, entry.uuid), (entry.key, entry.uid)), w);
             LengthPrefixed::<StoredFormat>::put(&entry.resource_request, w);
             put_record(&mut state, &entry.record);
             write_job_times(state.writer(), entry);
-            let of_job = job_state(live.next_if(|(live, _)| *live == id).map(|(_, live)| &**live), entry);
+            let of_job = job_state(live.next_if(|(live, _)| *live == id).map(|(_, live)| live), entry);
             let w = state.writer();
             StoredFormat::put(&entry.incidents, w);
             w.u8(u8::from(of_job.is_some()));
@@ -241,7 +241,7 @@ impl Cluster {
             if let Some(incidents) = &entry.incidents {
                 text += &format!("{incidents:?}\n").replace(&no_moves, "").replace(&no_steps, "");
             }
-            match job_state(self.tables.jobs.live.get(id).map(Box::as_ref), entry) {
+            match job_state(self.tables.jobs.live(*id), entry) {
                 Some(JobStateRef::Unfinished(durable)) => text += &durable.projection(),
                 Some(JobStateRef::Archived(past)) => {
                     text += &past.decode().map(|it| it.projection()).unwrap_or_default()

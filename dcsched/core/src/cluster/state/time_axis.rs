@@ -169,10 +169,7 @@ pub(crate) fn accepts_outage_estimate(tables: &Tables, has_power_providers: bool
 
 fn correct_live_times(tables: &mut Tables, now: Tick, until: Tick, error_ns: i64) -> Vec<Request> {
     let correct = |at| correct_for_axis_gap(at, until, error_ns);
-    tables.jobs.ended = tables.jobs.ended.iter().map(|(at, id)| (correct(*at), *id)).collect();
-    for live in tables.jobs.live.values_mut() {
-        live.ended_at = live.ended_at.map(correct);
-    }
+    tables.jobs.correct_end_times(correct);
     let mut timed_jobs = Vec::new();
     for (id, entry) in &tables.durable.jobs {
         if entry.end.is_none() && (entry.started_at.is_some() || !entry.resource_request.waits.is_empty()) {

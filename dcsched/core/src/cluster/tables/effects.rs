@@ -72,6 +72,6 @@ impl Effects<'_> {
     }
 
     pub fn record_checkpoint(&mut self, job: JobId, subtask: SubtaskId) {
-        self.tables.jobs.checkpoints.on_checkpoint((job, subtask), self.tables.queue_index.now);
+        self.tables.jobs.record_checkpoint(self.tables.queue_index.now, job, subtask);
     }
 }

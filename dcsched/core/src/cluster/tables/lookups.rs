@@ -3,11 +3,10 @@
 //!
 //! The place that is reported is the caller's, so call these directly and do not pass them as functions.
 
-use super::job_table::JobTable;
 use super::node_registry::NodeRegistry;
 use super::{Jobs, Nodes, Tables};
 use crate::cluster::state::durable::{JobEntry, NodeRecord};
-use crate::cluster::state::live_job::LiveJob;
+
 use crate::cluster::state::live_node::LiveNode;
 use crate::cluster::{ClusterAction, JobId, JobView, NodeId};
 use std::cell::RefCell;
@@ -15,7 +14,7 @@ use std::fmt;
 use std::panic::Location;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Missing {
+pub(super) enum Missing {
     Job(JobId),
     Node(NodeId),
 }
@@ -45,7 +44,7 @@ pub(super) struct FailedLookups {
 
 impl FailedLookups {
     #[track_caller]
-    fn check<T>(&self, found: Option<T>, missing: Missing) -> Option<T> {
+    pub fn check<T>(&self, found: Option<T>, missing: Missing) -> Option<T> {
         if found.is_none() {
             self.add(FailedLookup { missing, place: Location::caller() });
         }
@@ -60,7 +59,7 @@ impl FailedLookups {
         }
     }
 
-    fn report(&mut self, out: &mut Vec<ClusterAction>) {
+    pub fn report(&mut self, out: &mut Vec<ClusterAction>) {
         let all = self.all.get_mut();
         for failed in &all[self.reported_count..] {
             out.push(ClusterAction::LookupFailed(*failed));
@@ -73,25 +72,13 @@ impl<'a> Jobs<'a> {
     /// Both halves of a job that must exist.
     #[track_caller]
     pub(crate) fn require(self, id: JobId) -> Option<JobView<'a>> {
-        self.jobs.failed_lookups.check(self.get(id), Missing::Job(id))
+        self.jobs.check_found(self.get(id), id)
     }
 
     #[track_caller]
     pub(crate) fn require_entry(self, id: JobId) -> Option<&'a JobEntry> {
         let entry = self.durable.jobs.get(&id).map(Box::as_ref);
-        self.jobs.failed_lookups.check(entry, Missing::Job(id))
-    }
-}
-
-impl JobTable {
-    #[track_caller]
-    pub fn require_live(&self, id: JobId) -> Option<&LiveJob> {
-        self.failed_lookups.check(self.live.get(&id).map(Box::as_ref), Missing::Job(id))
-    }
-
-    #[track_caller]
-    pub fn require_live_mut(&mut self, id: JobId) -> Option<&mut LiveJob> {
-        self.failed_lookups.check(self.live.get_mut(&id).map(Box::as_mut), Missing::Job(id))
+        self.jobs.check_found(entry, id)
     }
 }
 
@@ -117,7 +104,7 @@ impl NodeRegistry {
 impl Tables {
     /// Reports the lookups that have failed since the last call, also those of queries between two steps.
     pub fn report_failed_lookups(&mut self, out: &mut Vec<ClusterAction>) {
-        self.jobs.failed_lookups.report(out);
+        self.jobs.report_failed_lookups(out);
         self.nodes.failed_lookups.report(out);
     }
 }
