@@ -152,7 +152,7 @@ impl Cluster {
 
     /// Handles one event and appends the resulting actions to `out`, in order. `now` must never decrease.
     pub fn step(&mut self, now: Tick, event: ClusterEvent, out: &mut Vec<ClusterAction>) {
-        self.tables.nodes.leases.renew_after_suspension(now, &self.tables.config);
+        self.tables.nodes.renew_leases_after_suspension(now, &self.tables.config);
         queue_index::advance_queue_clock(&mut self.tables, now, out);
         let is_contact = matches!(
             event,
@@ -175,9 +175,9 @@ impl Cluster {
             return self.tables.report_failed_lookups(out);
         }
         if is_refused {
-            self.tables.nodes.leases.on_refused_contact(now);
+            self.tables.nodes.on_refused_contact(now);
         } else if is_contact {
-            self.tables.nodes.leases.on_contact(now);
+            self.tables.nodes.on_contact(now);
         }
         if changes_nodes {
             self.tables.queue_index.queue_sizes.take();
@@ -357,7 +357,7 @@ impl Cluster {
             start_time = None;
         }
         let deadlines = [
-            tables.nodes.leases.next_expiry(),
+            tables.nodes.leases().next_expiry(),
             tables.jobs.next_deadline(),
             tables.queue_index.next_deadline(),
             expiry,
@@ -372,10 +372,10 @@ impl Cluster {
     }
 
     fn on_deadlines(&mut self, now: Tick, out: &mut Vec<ClusterAction>) {
-        while let Some(node) = self.tables.nodes.leases.pop_expired(now) {
+        while let Some(node) = self.tables.nodes.pop_expired_lease(now) {
             if self.tables.nodes().should_extend_expired_leases(now) {
                 let config = &self.tables.config;
-                self.tables.nodes.leases.grant_lease(now, node, config.lease_ns, config);
+                self.tables.nodes.grant_lease(now, node, config.lease_ns, config);
             } else {
                 self.on_lease_ended(now, node, out);
             }

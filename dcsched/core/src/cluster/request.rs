@@ -191,7 +191,7 @@ impl Cluster {
             }
             Request::LoseNodeIfGoingDown(node) => {
                 if self.tables.nodes().is_node_going_down(node) {
-                    self.tables.nodes.leases.revoke_lease(node);
+                    self.tables.nodes.revoke_lease(node);
                     self.on_lease_ended(now, node, out);
                 }
             }

@@ -46,7 +46,7 @@ pub(crate) fn on_drain(
     if !drain {
         // Whatever made the node refuse jobs may have been repaired.
         tables.jobs.clear_faults_of_node(node);
-        if let Some(live_node) = tables.nodes.live.get_mut(&node) {
+        if let Some(live_node) = tables.nodes.live_mut(node) {
             live_node.blamed_by.clear();
         }
         tables.pass.request_pass();

@@ -34,7 +34,7 @@ fn take_from_node(tables: &mut Tables, key: AllocationKey, node: NodeId) -> Opti
         return None;
     }
     let held = allocation.holding(node)?;
-    let whole = &tables.nodes.live.get(&node)?.cores;
+    let whole = &tables.nodes.live(node)?.cores;
     let mut cores = whole.cores_with_cpus(held.cpus);
     let mem_bytes = match allocation.entry {
         // An earlier release held the cores' share, and let the script use what it had asked for.
@@ -96,7 +96,7 @@ pub(crate) fn drop_node(tables: &mut Tables, node: NodeId) {
     for key in own_keys {
         release_node(tables, key.job, node);
     }
-    let Some(live_node) = tables.nodes.live.get_mut(&node) else { return };
+    let Some(live_node) = tables.nodes.live_mut(node) else { return };
     for key in task_keys {
         if let Some(allocation) = tables.allocations.get_mut(key)
             && let Some(pool) = allocation.pools.remove(&node)
@@ -114,7 +114,7 @@ impl Tables {
     /// Removes a job from a node on which it has no cores left.
     pub(crate) fn remove_job_from_node(&mut self, id: JobId, node: NodeId) {
         let holds = self.allocations().allocation_cores_on(id, node) > 0;
-        let Some(live_node) = self.nodes.live.get_mut(&node) else { return };
+        let Some(live_node) = self.nodes.live_mut(node) else { return };
         live_node.stop_signals.remove(&id);
         if !holds {
             live_node.jobs.remove(&id);

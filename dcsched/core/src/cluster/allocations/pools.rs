@@ -30,7 +30,7 @@ impl<'a> Allocations<'a> {
     pub(crate) fn core_pool_for_job(self, id: JobId, node: NodeId) -> Option<&'a NodeCorePool> {
         match self.tables.jobs().allocation_of(id) {
             Some(allocation) => self.allocation_pools(id, allocation)?.get(&node),
-            None => self.tables.nodes.live.get(&node).map(|node| &node.cores),
+            None => self.tables.nodes.live(node).map(|node| &node.cores),
         }
     }
 }
@@ -44,7 +44,7 @@ impl Tables {
             }
             // The core of a task's script is one of the task's allocation.
             None if self.jobs().has_task_allocations(id) => None,
-            None => self.nodes.live.get_mut(&node).map(|node| &mut node.cores),
+            None => self.nodes.live_mut(node).map(|node| &mut node.cores),
         }
     }
 }

@@ -21,7 +21,7 @@ pub(crate) fn set_node_down(tables: &Tables, node: NodeId, reason: String) -> Ve
 
 pub(super) fn has_jobs_on_down_nodes(tables: &Tables) -> bool {
     for node in &tables.durable.control.down {
-        if let Some(live) = tables.nodes.live.get(node)
+        if let Some(live) = tables.nodes.live(*node)
             && !live.jobs.is_empty()
         {
             return true;
@@ -90,7 +90,7 @@ fn outlives_node(tables: &Tables, id: JobId, node: NodeId) -> bool {
 pub(super) fn drop_down_nodes_of_scripts(tables: &mut Tables, out: &mut Vec<ClusterAction>) {
     let mut held = Vec::new();
     for &node in &tables.durable.control.down {
-        let Some(live) = tables.nodes.live.get(&node) else { continue };
+        let Some(live) = tables.nodes.live(node) else { continue };
         for &id in &live.jobs {
             held.push((id, node));
         }

@@ -68,15 +68,15 @@ impl Nodes<'_> {
     pub(crate) fn is_node_going_down(self, node: NodeId) -> bool {
         let control = &self.tables.durable.control;
         let is_ordered = control.power_of(node) == PowerState::Stopping || control.is_rebooting(node);
-        is_ordered && !self.tables.nodes.unreported.contains(&node) && self.is_node_empty(node)
+        is_ordered && !self.tables.nodes.is_unreported(node) && self.is_node_empty(node)
     }
 
     /// Whether no job has cores on a node, an epilog to run, or ends that the journal lacks.
     pub(crate) fn is_node_empty(self, node: NodeId) -> bool {
-        if self.tables.nodes.held_reports.has_node(node) {
+        if self.tables.nodes.held_reports().has_node(node) {
             return false;
         }
-        match self.tables.nodes.live.get(&node) {
+        match self.tables.nodes.live(node) {
             Some(live) => self.is_node_idle(node) && live.outstanding_ends.is_empty(),
             None => true,
         }

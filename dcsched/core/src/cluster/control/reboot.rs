@@ -125,7 +125,7 @@ impl RebootTimers {
     ) -> Vec<Request> {
         let mut requests = Vec::new();
         let boot = match boot {
-            Some(boot) if tables.nodes().is_node_empty(node) && tables.nodes.unreported.is_empty() => boot,
+            Some(boot) if tables.nodes().is_node_empty(node) && tables.nodes.have_all_reported() => boot,
             _ => {
                 self.since.remove(&node);
                 return requests;
@@ -227,7 +227,7 @@ pub(super) fn order_reboots(tables: &Tables, nodes: &[NodeId], options: &RebootO
 
 /// The boot ID of a node that is connected, and has listed what it runs.
 fn boot_of_ready_node(tables: &Tables, node: NodeId) -> Option<[u8; 16]> {
-    let live = tables.nodes.live.get(&node)?;
+    let live = tables.nodes.live(node)?;
     if tables.nodes().is_node_ready(node) { Some(live.incarnation.boot_id) } else { None }
 }
 
@@ -240,12 +240,12 @@ fn is_last_node_up(tables: &Tables, node: NodeId) -> bool {
     }
     let stays_up =
         |other: NodeId| other != node && tables.nodes().is_node_ready(other) && !control.is_rebooting(other);
-    !tables.nodes.live.keys().copied().any(stays_up)
+    !tables.nodes.all_live().keys().copied().any(stays_up)
 }
 
 /// Whether a node still runs the boot that its reboot is to end.
 fn is_in_boot_to_end(tables: &Tables, node: NodeId) -> bool {
-    let Some(live) = tables.nodes.live.get(&node) else { return false };
+    let Some(live) = tables.nodes.live(node) else { return false };
     tables.nodes().reboot_stage(node) == Some(RebootStage::Rebooting(live.incarnation.boot_id))
 }
 

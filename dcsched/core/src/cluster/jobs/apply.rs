@@ -226,7 +226,7 @@ impl Cluster {
                     self.end_suspension(now, Target::subtask(id, subtask), out);
                 }
                 let Some((node, job)) = node_and_uuid(self.tables.jobs(), id, node_share) else { return };
-                if let Some(live_node) = self.tables.nodes.live.get_mut(&node) {
+                if let Some(live_node) = self.tables.nodes.live_mut(node) {
                     live_node.stop_signals.entry(id).or_default().insert((subtask, attempt), signal);
                 }
                 let stop = ClusterAction::Stop { node, job, subtask, attempt, signal };

@@ -140,7 +140,7 @@ impl<'a> Allocations<'a> {
         let request = &tables.durable.jobs.get(&id)?.resource_request;
         let job = tables.jobs().decoded_job(id)?;
         let allocation = request.own_allocation.as_deref()?;
-        if !tables.nodes.unreported.is_empty() {
+        if !tables.nodes.have_all_reported() {
             return None;
         }
         let asked = request.policy();
@@ -202,7 +202,7 @@ fn suits_lane(
     node: NodeId,
 ) -> bool {
     let nodes = tables.nodes();
-    let Some(live_node) = tables.nodes.live.get(&node) else { return false };
+    let Some(live_node) = tables.nodes.live(node) else { return false };
     let pool = &live_node.cores;
     pool.core_count() >= asked.cores
         && pool.memory_bytes() >= mem_bytes

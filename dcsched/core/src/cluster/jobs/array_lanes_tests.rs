@@ -42,7 +42,7 @@ fn lose_node(world: &mut TestCluster, lost: NodeId) {
     world.step(ClusterEvent::NodeDisconnected { node: lost });
     world.wait(61 * SECOND);
     let others: Vec<_> =
-        world.cluster.tables.nodes.live.keys().copied().filter(|node| *node != lost).collect();
+        world.cluster.tables.nodes.all_live().keys().copied().filter(|node| *node != lost).collect();
     others.into_iter().for_each(|node| world.step(ClusterEvent::Heartbeat { node, number: 1 }));
     world.wait(2 * SECOND);
     assert_eq!(world.node_state(lost), "lost");

@@ -44,7 +44,7 @@ impl EarlyGathers {
 impl<'a> Nodes<'a> {
     /// The jobs on a node that count for `--exclusive`.
     pub(crate) fn jobs_sharing_node(self, node: NodeId) -> impl Iterator<Item = JobId> + 'a {
-        let all = self.tables.nodes.live.get(&node).into_iter().flat_map(|node| node.jobs.iter().copied());
+        let all = self.tables.nodes.live(node).into_iter().flat_map(|node| node.jobs.iter().copied());
         all.filter(|id| !self.tables.early_gathers.stays.contains_key(id))
     }
 

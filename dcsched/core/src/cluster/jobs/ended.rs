@@ -125,7 +125,7 @@ pub(super) fn finish_job(
         nodes.extend(tables.jobs().nodes_with_files(id));
     }
     for node in nodes {
-        if let Some(live_node) = tables.nodes.live.get_mut(&node) {
+        if let Some(live_node) = tables.nodes.live_mut(node) {
             live_node.starter_jobs.remove(&id);
         }
         out.push(ClusterAction::CloseStarter { node, job: uuid, remove });

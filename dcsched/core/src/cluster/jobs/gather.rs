@@ -27,7 +27,7 @@ impl Nodes<'_> {
     /// Whether another job, or another allocation than this job's, has the node exclusively.
     pub(super) fn is_exclusive_to_other(self, id: JobId, node: NodeId) -> bool {
         let jobs = self.tables.jobs();
-        let Some(live_node) = self.tables.nodes.live.get(&node) else { return false };
+        let Some(live_node) = self.tables.nodes.live(node) else { return false };
         let own_allocation = jobs.allocation_of(id);
         for &other in &live_node.jobs {
             if other == id || Some(other) == own_allocation {

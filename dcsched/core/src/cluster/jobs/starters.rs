@@ -88,7 +88,7 @@ impl Cluster {
             Ok(id) => {
                 note_leftover_directory(&mut self.tables, id, node);
                 // A node that is just back may have lost the starter at any time of its absence.
-                if let Some(live_node) = self.tables.nodes.live.get(&node)
+                if let Some(live_node) = self.tables.nodes.live(node)
                     && let Some(since) = live_node.away_since
                 {
                     self.downtime.credit_lost_attempts(&mut self.tables.effects(out), now, id, node, since);
@@ -128,7 +128,7 @@ impl Cluster {
         // All events at once: the job must not launch in one lost node share because another is gone.
         self.step_job_with_events(now, id, events, out);
         self.tables.remove_job_from_node(id, node);
-        if let Some(live_node) = self.tables.nodes.live.get_mut(&node) {
+        if let Some(live_node) = self.tables.nodes.live_mut(node) {
             live_node.outstanding_ends.remove(&id);
         }
         self.tables.pass.request_pass();
@@ -139,7 +139,7 @@ impl Cluster {
         self.tables.update_free_node(node);
         let nodes = self.tables.nodes();
         let usability = (nodes.is_node_ready(node), nodes.is_node_usable(node));
-        let Some(live) = self.tables.nodes.live.get_mut(&node) else { return };
+        let Some(live) = self.tables.nodes.live_mut(node) else { return };
         if live.notified_usability == usability {
             return;
         }

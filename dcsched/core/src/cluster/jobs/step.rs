@@ -128,7 +128,7 @@ impl Allocations<'_> {
     #[must_use]
     pub fn is_script_unreported(self, script: JobId, task: Option<u32>) -> bool {
         if let Some(allocation) = self.of_run(RunId::new(script, task))
-            && allocation.holdings().any(|held| self.tables.nodes.unreported.contains(&held.node))
+            && allocation.holdings().any(|held| self.tables.nodes.is_unreported(held.node))
         {
             return true;
         }

@@ -40,7 +40,7 @@ impl<'a> Allocations<'a> {
                 cpus = held.cpus;
                 devices = held.devices;
             }
-            let whole = &self.tables.nodes.live.get(&node)?.cores;
+            let whole = &self.tables.nodes.live(node)?.cores;
             if whole.core_count() == 0 {
                 return None;
             }

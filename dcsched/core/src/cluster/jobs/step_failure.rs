@@ -292,7 +292,7 @@ pub(crate) fn stop_interrupted_runs(tables: &Tables, id: JobId) -> Vec<Request> 
             continue;
         }
         let placement = &running.placement;
-        let Some(live_node) = tables.nodes.live.get(&placement.node) else { continue };
+        let Some(live_node) = tables.nodes.live(placement.node) else { continue };
         let is_stopped =
             matches!(live_node.stop_signals.get(&id), Some(stops) if stops.contains_key(&(subtask, attempt)));
         if !is_stopped {

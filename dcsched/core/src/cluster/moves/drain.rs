@@ -292,7 +292,7 @@ impl<'a> Nodes<'a> {
     pub(crate) fn jobs_on(self, nodes: impl Iterator<Item = &'a NodeId>) -> BTreeSet<JobId> {
         let mut jobs = BTreeSet::new();
         for node in nodes {
-            let Some(live) = self.tables.nodes.live.get(node) else { continue };
+            let Some(live) = self.tables.nodes.live(*node) else { continue };
             for &id in &live.jobs {
                 if self.tables.jobs().allocation_of(id).unwrap_or(id) == id {
                     jobs.insert(id);

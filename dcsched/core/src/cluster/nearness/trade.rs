@@ -136,7 +136,7 @@ impl Placement<'_> {
     }
 
     fn compared_node(self, map: &NodeMap, room: NodeRoom) -> Option<ComparedNode> {
-        let live = self.tables.nodes.live.get(&room.node)?;
+        let live = self.tables.nodes.live(room.node)?;
         let class = NodeClass {
             tier: live.tier,
             free_cores: live.cores.free_count(),
@@ -149,11 +149,11 @@ impl Placement<'_> {
     /// A bounded number of free nodes of a tier that might replace `chosen`: all if they are few, else the neighbours.
     fn free_nodes_around(self, map: &NodeMap, chosen: &[NodeId], tier: NodeTier) -> Vec<NodeId> {
         let nodes = &self.tables.nodes;
-        let own = || chosen.iter().filter_map(|node| nodes.live.get(node));
+        let own = || chosen.iter().filter_map(|node| nodes.live(*node));
         let slowest = own().map(|live| live.effective_speed_permille()).min().unwrap_or(0);
         let free_counts: BTreeSet<u32> = own().map(|live| live.cores.free_count()).collect();
         let may_replace = |node: &NodeId| {
-            let Some(live) = nodes.live.get(node) else { return false };
+            let Some(live) = nodes.live(*node) else { return false };
             live.free_node_key.is_some()
                 && live.tier == tier
                 && (map.has_switches() || free_counts.contains(&live.cores.free_count()))
@@ -161,9 +161,9 @@ impl Placement<'_> {
         };
         let compared_max = COMPARED_NODES_MIN + 2 * chosen.len();
         let passed_max = compared_max * PASSED_PER_COMPARED;
-        let (free_count, _) = nodes.free.count_with(1);
+        let (free_count, _) = nodes.free().count_with(1);
         if free_count <= compared_max {
-            return nodes.free.iter().map(|free| free.node).filter(may_replace).collect();
+            return nodes.free().iter().map(|free| free.node).filter(may_replace).collect();
         }
         let mut found = Vec::new();
         let mut last_switch = None;

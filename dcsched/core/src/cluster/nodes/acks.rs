@@ -6,7 +6,7 @@ use dc_model::JobUuid;
 use std::collections::BTreeMap;
 
 /// A node, a job, and the node's number for that job's starter.
-type StarterKey = (NodeId, JobUuid, u64);
+pub(crate) type StarterKey = (NodeId, JobUuid, u64);
 
 #[derive(Default, Debug)]
 pub(crate) struct PendingReportAcks {

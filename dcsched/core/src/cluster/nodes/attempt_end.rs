@@ -76,7 +76,7 @@ impl AttemptEnd {
     /// Measures the node's speed by the attempt's run time, if the job's other attempts give an expected time.
     fn measure_node_speed(&self, tables: &mut Tables) {
         let Some(live) = tables.jobs.live(self.id) else { return };
-        let Some(node) = tables.nodes.live.get_mut(&self.node) else { return };
+        let Some(node) = tables.nodes.live_mut(self.node) else { return };
         node.subtasks_done += 1;
         let Some(job) = &live.job else { return };
         let spec = job.spec();
@@ -112,7 +112,7 @@ impl AttemptEnd {
         let bytes = if job.spec().is_gang() {
             live.node_shares.iter().filter_map(|(_, node_share)| memory(node_share.node)).min()
         } else {
-            tables.nodes.live.keys().copied().filter(may_use).filter_map(memory).max()
+            tables.nodes.all_live().keys().copied().filter(may_use).filter_map(memory).max()
         };
         Some(Request::step(id, bytes.map(|bytes| JobEvent::NodeMemory { bytes })))
     }
@@ -151,7 +151,7 @@ impl AttemptEnd {
 /// The memory in bytes that a job could get on a node; `None` if it could get fewer than `cores_min` cores there.
 fn memory_of_node(tables: &Tables, id: JobId, node: NodeId, cores_min: u32) -> Option<u64> {
     // After a restart of the scheduler, only the journal has the size of a node that has not registered.
-    if tables.nodes.unreported.contains(&node) && tables.jobs().allocation_of(id).is_none() {
+    if tables.nodes.is_unreported(node) && tables.jobs().allocation_of(id).is_none() {
         let size = tables.nodes().node_size(node)?;
         return if size.cores >= cores_min { Some(size.mem_bytes) } else { None };
     }

@@ -130,7 +130,7 @@ impl JobDowntimes {
     /// When a node was last known to work. After a scheduler restart, until the node is heard, that is when the
     /// previous scheduler last ran.
     pub(crate) fn last_node_contact(&self, tables: &Tables, now: Tick, node: NodeId) -> Tick {
-        match tables.nodes.live.get(&node) {
+        match tables.nodes.live(node) {
             Some(live) if live.last_heard > 0 => live.last_heard,
             _ => self.previous_scheduler_seen(now),
         }
@@ -163,7 +163,7 @@ impl JobDowntimes {
 
     /// Handles a node that registers again. Jobs that had only silent nodes may have run out of work meanwhile.
     pub(crate) fn on_node_reconnected(&mut self, tables: &Tables, now: Tick, node: NodeId, since: Tick) {
-        let Some(live_node) = tables.nodes.live.get(&node) else { return };
+        let Some(live_node) = tables.nodes.live(node) else { return };
         let is_away = |other: NodeId| other == node || tables.nodes().is_node_silent(now, other);
         for &id in &live_node.jobs {
             // An allocation of an earlier release has no job.

@@ -21,7 +21,7 @@ impl Nodes<'_> {
     #[must_use]
     pub fn duplicate_node(self, registration: &NodeRegistration, now: Tick) -> Option<DuplicateNode> {
         let id = *self.tables.durable.node_by_name.get(&registration.name)?;
-        self.tables.nodes.leases.expiry_of(id)?;
+        self.tables.nodes.leases().expiry_of(id)?;
         let home = self.require_record(id)?.state_dir_id?;
         let known = self.tables.nodes.require_live(id)?;
         let new = &registration.incarnation;
@@ -55,9 +55,5 @@ pub(crate) fn on_forget_node(tables: &mut Tables, id: NodeId, out: &mut Vec<Clus
     }
     tables.pass.request_pass();
     tables.commit_record(ClusterRecord::NodeForgotten { node: id }, out);
-    if let Some(live) = tables.nodes.live.remove(&id)
-        && let Some(key) = live.free_node_key
-    {
-        tables.nodes.free.remove(&key);
-    }
+    tables.nodes.remove(id);
 }

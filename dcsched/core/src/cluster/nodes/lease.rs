@@ -105,20 +105,20 @@ pub(crate) fn on_heartbeat(
     number: u64,
     out: &mut Vec<ClusterAction>,
 ) -> Vec<Request> {
-    let Some(node) = tables.nodes.live.get_mut(&id) else { return Vec::new() };
+    let Some(node) = tables.nodes.live_mut(id) else { return Vec::new() };
     let Some(link) = node.connection.as_mut() else { return Vec::new() };
     link.heartbeats += 1;
     node.last_heard = now;
     // A shorter lease from a changed configuration applies only to nodes that register after the change.
     let lease_ns = node.lease_ns.max(tables.config.lease_ns);
-    tables.nodes.leases.grant_lease(now, id, lease_ns, &tables.config);
+    tables.nodes.grant_lease(now, id, lease_ns, &tables.config);
     out.push(ClusterAction::RenewLease { node: id, number });
     Vec::from_iter(registration::maybe_change_topology(tables, id, out))
 }
 
 /// Handles a lost connection: nothing new starts on the node. Running work continues until the lease ends.
 pub(crate) fn on_node_disconnected(tables: &mut Tables, id: NodeId) -> Vec<Request> {
-    let Some(node) = tables.nodes.live.get_mut(&id) else { return Vec::new() };
+    let Some(node) = tables.nodes.live_mut(id) else { return Vec::new() };
     node.connection = None;
     vec![Request::UpdateNode(id), Request::LoseNodeIfGoingDown(id)]
 }
@@ -134,7 +134,7 @@ impl Cluster {
         listing::suspend_occupancies(&mut self.tables, id);
         self.held_launches.drop_node(id);
         // A node that a provider has failed to start has never registered.
-        let Some(node) = self.tables.nodes.live.get_mut(&id) else { return };
+        let Some(node) = self.tables.nodes.live_mut(id) else { return };
         if node.connection.take().is_some() {
             out.push(ClusterAction::Disconnect { node: id });
         }

@@ -14,16 +14,35 @@ const PROVIDER_DEMAND_JOBS_MAX: usize = 1000;
 #[derive(Default, Debug)]
 pub(crate) struct OnDemandNodes {
     /// Cores and memory in bytes of each node that providers can supply.
-    pub sizes: Vec<(u32, u64)>,
+    sizes: Vec<(u32, u64)>,
     providers: Vec<ProviderRules>,
     /// When on-demand nodes expire, as known at `updated_at`.
     expiries: BTreeMap<NodeId, Tick>,
     updated_at: Tick,
 }
 
+impl OnDemandNodes {
+    #[inline]
+    pub fn sizes(&self) -> &[(u32, u64)] {
+        &self.sizes
+    }
+
+    pub fn add_provider(&mut self, rules: &ProviderRules) {
+        self.providers.push(*rules);
+        for _ in 0..rules.nodes_max {
+            self.sizes.push((rules.cores, rules.memory_bytes));
+        }
+    }
+
+    pub fn set_expiries(&mut self, now: Tick, ends: BTreeMap<NodeId, Tick>) {
+        self.updated_at = now;
+        self.expiries = ends;
+    }
+}
+
 impl Nodes<'_> {
     pub(crate) fn does_node_outlast_job(self, node: NodeId, id: JobId) -> bool {
-        let OnDemandNodes { expiries, updated_at, .. } = &self.tables.nodes.on_demand;
+        let OnDemandNodes { expiries, updated_at, .. } = self.tables.nodes.on_demand();
         let Some(expiry) = expiries.get(&node) else { return true };
         self.tables.allocations().is_inside_allocation(id)
             || self.time_needed_ns(*updated_at, id) <= expiry.saturating_sub(*updated_at)
@@ -38,7 +57,7 @@ impl Nodes<'_> {
     /// Whether a node has cores in use, or results that a merge will fetch.
     #[must_use]
     pub fn is_node_busy(self, node: NodeId) -> bool {
-        let Some(live) = self.tables.nodes.live.get(&node) else { return false };
+        let Some(live) = self.tables.nodes.live(node) else { return false };
         let merges = |id: &JobId| match self.tables.jobs().decoded_job(*id) {
             Some(job) => job.spec().has_merge(),
             None => false,
@@ -92,7 +111,7 @@ impl Admission<'_> {
             }
         }
         let mut reasons = Vec::new();
-        for rules in &self.tables.nodes.on_demand.providers {
+        for rules in &self.tables.nodes.on_demand().providers {
             match rules.nodes_for_demand(&demand) {
                 Ok(_) => return Ok(()),
                 Err(reason) => reasons.push(reason.to_string()),
@@ -177,17 +196,12 @@ impl Placement<'_> {
 impl Cluster {
     /// Registers a provider of on-demand nodes, so that jobs that need its nodes are accepted.
     pub fn add_provider(&mut self, rules: &ProviderRules) {
-        let on_demand = &mut self.tables.nodes.on_demand;
-        on_demand.providers.push(*rules);
-        for _ in 0..rules.nodes_max {
-            on_demand.sizes.push((rules.cores, rules.memory_bytes));
-        }
+        self.tables.nodes.add_provider(rules);
     }
 
     /// Sets when on-demand nodes expire. A job with a time limit gets only nodes that outlast it.
     pub fn set_node_expiries(&mut self, now: Tick, ends: BTreeMap<NodeId, Tick>) {
-        self.tables.nodes.on_demand.updated_at = now;
-        self.tables.nodes.on_demand.expiries = ends;
+        self.tables.nodes.set_on_demand_expiries(now, ends);
     }
 }
 
@@ -213,10 +227,10 @@ fn requested_time_ns(request: &ResourceRequest) -> u64 {
 }
 
 fn could_permanent_node_help(tables: &Tables, node: NodeId, demand: &ProviderJobDemand) -> bool {
-    if tables.nodes.on_demand.expiries.contains_key(&node) {
+    if tables.nodes.on_demand().expiries.contains_key(&node) {
         return false;
     }
-    match tables.nodes.live.get(&node) {
+    match tables.nodes.live(node) {
         Some(live) if live.cores.core_count() > 0 => {
             live.cores.core_count() >= demand.cores && live.cores.memory_bytes() >= demand.mem_bytes
         }

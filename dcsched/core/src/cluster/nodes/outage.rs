@@ -97,7 +97,7 @@ impl JobDowntimes {
 impl Nodes<'_> {
     /// Whether a node may be down without the scheduler knowing.
     pub(crate) fn is_node_silent(self, now: Tick, node: NodeId) -> bool {
-        let Some(live) = self.tables.nodes.live.get(&node) else { return false };
+        let Some(live) = self.tables.nodes.live(node) else { return false };
         let allowed_ns = live.lease_ns.min(self.tables.config.silence_ns);
         live.connection.is_none() || now.saturating_sub(live.last_heard) > allowed_ns
     }
@@ -109,7 +109,7 @@ impl Nodes<'_> {
         }
         let Some(live) = self.tables.jobs.live(id) else { return false };
         for &node in &live.starter_nodes {
-            let Some(live_node) = self.tables.nodes.live.get(&node) else { continue };
+            let Some(live_node) = self.tables.nodes.live(node) else { continue };
             if self.is_node_silent(now, node)
                 || !live_node.has_listed_attempts()
                 || live_node.outstanding_ends.contains_key(&id)
@@ -130,7 +130,7 @@ impl Nodes<'_> {
     pub(crate) fn is_scheduler_isolated(self, now: Tick) -> bool {
         let terms = self.tables.config.lease_terms;
         let lease_ns = self.tables.config.lease_ns;
-        let Some(silence_ns) = self.tables.nodes.leases.common_silence_ns(now) else { return false };
+        let Some(silence_ns) = self.tables.nodes.leases().common_silence_ns(now) else { return false };
         terms.keeps_ranks()
             && lease_ns / 2 <= silence_ns
             && silence_ns < lease_ns.saturating_add(terms.outage_max_ns)
@@ -146,7 +146,7 @@ impl Nodes<'_> {
             Some(view) => view.phase() == JobPhase::Running,
             None => false,
         };
-        let mut on_nodes = self.tables.nodes.live.values().flat_map(|node| &node.jobs);
+        let mut on_nodes = self.tables.nodes.all_live().values().flat_map(|node| &node.jobs);
         on_nodes.any(runs) || self.tables.jobs.unreconciled().iter().any(runs)
     }
 }
@@ -182,7 +182,7 @@ pub(crate) fn on_outage_over(tables: &mut Tables, now: Tick) {
     if !tables.config.lease_terms.keeps_ranks() {
         return;
     }
-    tables.nodes.leases.renew_all(now, tables.config.lease_ns, &tables.config);
+    tables.nodes.renew_all_leases(now, &tables.config);
     for (_, id) in tables.jobs.deadlines().clone() {
         tables.restart_orphan_deadline(now, id);
     }

@@ -114,14 +114,14 @@ pub(crate) fn abandon_unreported_attempts(
         return Vec::new();
     }
     let has_outstanding_ends = |live: &LiveNode| live.outstanding_ends.contains_key(&id);
-    if tables.nodes.unreported.is_empty() && !tables.nodes.live.values().any(has_outstanding_ends) {
+    if tables.nodes.have_all_reported() && !tables.nodes.all_live().values().any(has_outstanding_ends) {
         tables.jobs.mark_reconciled(id);
         // Licenses that the job may have held are available again.
         tables.pass.request_pass();
         return vec![Request::step(id, [JobEvent::AbandonUnreported { node: None }])];
     }
     let Some(node) = node else { return Vec::new() };
-    if let Some(live) = tables.nodes.live.get(&node)
+    if let Some(live) = tables.nodes.live(node)
         && has_outstanding_ends(live)
     {
         return Vec::new();
@@ -136,7 +136,7 @@ pub(crate) fn on_end_reported(
     id: JobId,
     attempt: (SubtaskId, Attempt),
 ) -> Vec<Request> {
-    let Some(live) = tables.nodes.live.get_mut(&node) else { return Vec::new() };
+    let Some(live) = tables.nodes.live_mut(node) else { return Vec::new() };
     let Some(outstanding) = live.outstanding_ends.get_mut(&id) else { return Vec::new() };
     outstanding.remove(&attempt);
     if !outstanding.is_empty() {
@@ -173,7 +173,7 @@ fn sort_listed_attempts(
     out: &mut Vec<ClusterAction>,
 ) -> Option<ListedAttempts> {
     let mut listed = ListedAttempts::default();
-    let stop_signals = tables.nodes.live.get(&node).and_then(|live| live.stop_signals.get(&id));
+    let stop_signals = tables.nodes.live(node).and_then(|live| live.stop_signals.get(&id));
     for held in all {
         let live = tables.jobs.live(id)?;
         let job = live.job.as_ref()?;
@@ -267,7 +267,7 @@ impl Cluster {
             let requests = adopt_attempts(&mut self.tables, now, id, node, uuid, adoptable, out);
             self.perform(now, requests, out);
         }
-        let Some(live) = self.tables.nodes.live.get_mut(&node) else { return };
+        let Some(live) = self.tables.nodes.live_mut(node) else { return };
         if outstanding.is_empty() {
             live.outstanding_ends.remove(&id);
         } else {
@@ -280,7 +280,7 @@ impl Cluster {
 
     /// Handles the end of a node's listing: attempts that it did not list do not run there.
     pub(crate) fn on_listing_complete(&mut self, now: Tick, node: NodeId, out: &mut Vec<ClusterAction>) {
-        let Some(live) = self.tables.nodes.live.get_mut(&node) else { return };
+        let Some(live) = self.tables.nodes.live_mut(node) else { return };
         let Some(link) = &mut live.connection else { return };
         if link.is_listing_complete {
             return;
@@ -333,7 +333,7 @@ impl Cluster {
 
     /// Stops waiting for a node after a restart: it has listed what it runs, or is lost.
     pub(crate) fn mark_node_reported(&mut self, now: Tick, node: NodeId, out: &mut Vec<ClusterAction>) {
-        if self.tables.nodes.unreported.remove(&node) && self.tables.nodes.unreported.is_empty() {
+        if self.tables.nodes.mark_reported(node) && self.tables.nodes.have_all_reported() {
             // Their cores on nodes that are lost have counted against limits.
             for &id in &self.tables.queue_index.jobs_with_cores {
                 self.tables.jobs.mark_changed(id);

@@ -3,7 +3,6 @@
 use crate::cluster::allocations::node_cores;
 use crate::cluster::occupancy::listing;
 use crate::cluster::request::Request;
-use crate::cluster::state::live_node::LiveNode;
 use crate::cluster::state::time_axis;
 use crate::cluster::{Cluster, ClusterAction, NodeId, NodeRegistration, Tables};
 use dc_model::cluster::ClusterRecord;
@@ -28,7 +27,7 @@ impl Cluster {
         self.held_launches.drop_node(id);
         let away_since = self.downtime.last_node_contact(&self.tables, now, id);
         self.downtime.on_node_reconnected(&self.tables, now, id, away_since);
-        let live = self.tables.nodes.live.entry(id).or_insert_with(LiveNode::unregistered);
+        let live = self.tables.nodes.ensure_live(id);
         let is_rebooted = live.is_rebooted(&registration);
         let is_changed = is_rebooted && !live.cores.has_same_cores(&registration.topology);
         if is_rebooted {
@@ -70,7 +69,7 @@ impl Cluster {
             self.unsynced_node_ups.push(seq, id);
             self.tables.journal.request_sync(out);
         }
-        self.tables.nodes.leases.grant_lease(now, id, self.tables.config.lease_ns, &self.tables.config);
+        self.tables.nodes.grant_lease(now, id, self.tables.config.lease_ns, &self.tables.config);
         out.push(ClusterAction::WelcomeNode { name: registration.name, node: id });
     }
 }
@@ -114,8 +113,8 @@ fn on_node_cores_set(tables: &mut Tables, id: NodeId, out: &mut Vec<ClusterActio
 
 /// Journals the longest lease that a node may hold, if it has changed.
 fn record_longest_lease(tables: &mut Tables, out: &mut Vec<ClusterAction>) {
-    let held = tables.nodes.live.values().map(|node| node.lease_ns);
-    let of_before = if tables.nodes.unreported.is_empty() { 0 } else { tables.durable.lease_ns };
+    let held = tables.nodes.all_live().values().map(|node| node.lease_ns);
+    let of_before = if tables.nodes.have_all_reported() { 0 } else { tables.durable.lease_ns };
     let lease_ns = held.max().unwrap_or(0).max(of_before).max(tables.config.lease_ns);
     if lease_ns != tables.durable.lease_ns {
         tables.commit_record(ClusterRecord::LeaseTold { lease_ns }, out);

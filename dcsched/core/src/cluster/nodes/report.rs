@@ -37,7 +37,7 @@ impl Cluster {
         if let Some(id) = id
             && self.deferred_ends.has_unrecorded_ends(&self.tables, id)
         {
-            self.tables.nodes.held_reports.hold(id, (node, uuid, starter), number);
+            self.tables.nodes.hold_report(id, (node, uuid, starter), number);
         } else {
             self.acks.acknowledge(&mut self.tables.effects(out), (node, uuid, starter), number);
         }
@@ -45,10 +45,10 @@ impl Cluster {
 
     /// Acknowledges the held-back starter reports of a gang once the gang's end is recorded.
     pub(crate) fn acknowledge_gang_reports(&mut self, id: JobId, out: &mut Vec<ClusterAction>) {
-        if self.tables.nodes.held_reports.has_job(id)
+        if self.tables.nodes.held_reports().has_job(id)
             && !self.deferred_ends.has_unrecorded_ends(&self.tables, id)
         {
-            for (starter, number) in self.tables.nodes.held_reports.release(id) {
+            for (starter, number) in self.tables.nodes.release_reports(id) {
                 self.acks.acknowledge(&mut self.tables.effects(out), starter, number);
             }
         }

@@ -5,7 +5,6 @@ use crate::cluster::allocations::{allocation, task_allocations};
 use crate::cluster::control::queues;
 use crate::cluster::jobs::gather;
 use crate::cluster::priority::queue_index;
-use crate::cluster::state::live_node::LiveNode;
 use crate::cluster::{Cluster, ClusterAction, Tables, moves};
 use dc_model::Tick;
 use dc_model::cluster::ClusterRecord;
@@ -45,9 +44,7 @@ fn await_nodes_that_were_up(tables: &mut Tables, now: Tick) {
     let lease_ns = tables.durable.lease_ns.max(tables.config.lease_ns);
     for (&id, node_record) in &tables.durable.nodes {
         if node_record.is_up {
-            tables.nodes.live.insert(id, LiveNode::unregistered());
-            tables.nodes.unreported.insert(id);
-            tables.nodes.leases.grant_lease(now, id, lease_ns, &tables.config);
+            tables.nodes.await_report(now, id, lease_ns, &tables.config);
         }
     }
 }

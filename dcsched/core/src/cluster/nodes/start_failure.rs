@@ -107,7 +107,7 @@ impl Placement<'_> {
         }
         let mut nodes = Vec::new();
         let mut all_cores = 0;
-        for &node in self.tables.nodes.live.keys() {
+        for &node in self.tables.nodes.all_live().keys() {
             if let Some(cores) = self.suitable_cores(id, node)
                 && counts(node)
             {
@@ -140,7 +140,7 @@ pub(crate) fn exclude_node(
         return;
     }
     let Some(live) = tables.jobs.live_mut(id) else { return };
-    let Some(live_node) = tables.nodes.live.get(&node) else { return };
+    let Some(live_node) = tables.nodes.live(node) else { return };
     live.faults_mut().refused_by.insert(node, (live_node.incarnation, why));
     live.faults_mut().suspect_nodes.insert(node, subtask);
 }
@@ -200,7 +200,7 @@ pub(super) fn retry_declined_on_other_node(tables: &mut Tables, end: &AttemptEnd
             && tables.rules().meets_constraint(id, other)
             && tables.placement().suitable_cores(id, other).is_some()
     };
-    if !tables.nodes.live.keys().copied().any(is_left) {
+    if !tables.nodes.all_live().keys().copied().any(is_left) {
         return None;
     }
     tables.pass.request_pass();
@@ -247,12 +247,12 @@ pub(crate) fn blame_failed_nodes(
             !is_proven
         });
     }
-    if let Some(live_node) = tables.nodes.live.get_mut(&node) {
+    if let Some(live_node) = tables.nodes.live_mut(node) {
         live_node.blamed_by.remove(&uid);
     }
     for (node, why) in blamed {
         // The node may have been forgotten since the failure.
-        let Some(live_node) = tables.nodes.live.get_mut(&node) else { continue };
+        let Some(live_node) = tables.nodes.live_mut(node) else { continue };
         let users = &mut live_node.blamed_by;
         users.retain(|_, at| now.saturating_sub(*at) < NODE_BLAME_EXPIRY_NS);
         users.insert(uid, now);

@@ -30,7 +30,7 @@ pub(crate) fn give_back_share(tables: &mut Tables, id: JobId, node: NodeId, core
 /// Frees what a job had of a node's own pool. What belongs to an occupancy is kept until that is over.
 pub(crate) fn give_back_to_node(tables: &mut Tables, id: JobId, node: NodeId, cores: &[u32], mem_bytes: u64) {
     // The node may have been forgotten.
-    let Some(live_node) = tables.nodes.live.get_mut(&node) else { return };
+    let Some(live_node) = tables.nodes.live_mut(node) else { return };
     if !tables.occupancies.is_tracked(node) {
         live_node.cores.release(cores, mem_bytes);
         return;
@@ -154,7 +154,7 @@ fn send_occupancy_end(tables: &mut Tables, key: OccupancyKey, out: &mut Vec<Clus
 
 /// Whether steps of a task's ended run are still being killed on a node.
 fn has_jobs_of_task_on(tables: &Tables, array: JobId, task: Option<u32>, node: NodeId) -> bool {
-    let Some(live) = tables.nodes.live.get(&node) else { return false };
+    let Some(live) = tables.nodes.live(node) else { return false };
     for &id in &live.starter_jobs {
         let Some(view) = tables.jobs().get(id) else { continue };
         let request = view.resource_request();
@@ -191,7 +191,7 @@ pub(super) fn forget_drained_occupancies(tables: &mut Tables, out: &mut Vec<Clus
 fn forget_occupancy(tables: &mut Tables, key: OccupancyKey, out: &mut Vec<ClusterAction>) -> Option<Request> {
     let (node, number) = key;
     let live = tables.occupancies.remove(key)?;
-    if let Some(live_node) = tables.nodes.live.get_mut(&node) {
+    if let Some(live_node) = tables.nodes.live_mut(node) {
         live_node.cores.release(&live.kept.cores, live.kept.mem_bytes);
     }
     tables.update_free_node(node);

@@ -163,7 +163,7 @@ impl Nodes<'_> {
         if self.tables.occupancies.current_of_job(id, node).is_empty() {
             return false;
         }
-        let Some(live) = self.tables.nodes.live.get(&node) else { return false };
+        let Some(live) = self.tables.nodes.live(node) else { return false };
         live.has_listed_attempts() && !live.starter_jobs.contains(&id)
     }
 }

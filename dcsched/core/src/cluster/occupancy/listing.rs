@@ -11,7 +11,7 @@ use dc_model::cluster::occupancy::OccupancyPhase;
 /// Frees what was kept on a node that registers or is lost. It gets no work before its list has been matched.
 pub(crate) fn suspend_occupancies(tables: &mut Tables, node: NodeId) {
     for kept in tables.occupancies.suspend_node(node) {
-        if let Some(live) = tables.nodes.live.get_mut(&node) {
+        if let Some(live) = tables.nodes.live_mut(node) {
             live.cores.release(&kept.cores, kept.mem_bytes);
         }
     }

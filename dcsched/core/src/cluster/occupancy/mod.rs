@@ -41,7 +41,7 @@ impl Nodes<'_> {
     /// Whether no job has cores of a node, and no epilog is due there.
     #[must_use]
     pub fn is_node_idle(self, node: NodeId) -> bool {
-        let Some(live) = self.tables.nodes.live.get(&node) else { return false };
+        let Some(live) = self.tables.nodes.live(node) else { return false };
         live.jobs.is_empty() && self.tables.occupancies.on_node(node).next().is_none()
     }
 
@@ -79,7 +79,7 @@ impl Cluster {
     ) {
         match report {
             OccupancyReport::List(all) => {
-                if let Some(live) = self.tables.nodes.live.get(&node)
+                if let Some(live) = self.tables.nodes.live(node)
                     && !live.has_listed_attempts()
                 {
                     self.tables.occupancies.on_listed(node, all);

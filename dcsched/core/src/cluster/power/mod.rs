@@ -181,7 +181,7 @@ impl PowerSaving {
     ) -> Vec<Request> {
         let Some(provider) = self.provider_of(tables, node) else { return Vec::new() };
         let state = tables.durable.control.power_of(node);
-        let subtasks_done = match tables.nodes.live.get(&node) {
+        let subtasks_done = match tables.nodes.live(node) {
             Some(live) => live.subtasks_done,
             None => 0,
         };
@@ -315,10 +315,10 @@ impl PowerSaving {
 
 /// Whether a node has jobs, or files of jobs that have not ended.
 fn is_needed_by_jobs(tables: &Tables, node: NodeId) -> bool {
-    if !tables.nodes().is_node_empty(node) || tables.nodes.unreported.contains(&node) {
+    if !tables.nodes().is_node_empty(node) || tables.nodes.is_unreported(node) {
         return true;
     }
-    let Some(live) = tables.nodes.live.get(&node) else { return false };
+    let Some(live) = tables.nodes.live(node) else { return false };
     for &id in &live.starter_jobs {
         // Scripts write their output to files. Other jobs leave output and results with their starters.
         if !tables.jobs().is_script(id) {

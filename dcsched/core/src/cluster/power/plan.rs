@@ -141,7 +141,7 @@ impl<'a> NodePlan<'a> {
         let nodes = tables.nodes();
         let policy = &tables.queue_index.policy;
         let mut rooms = VecDeque::new();
-        for free in tables.nodes.free.iter() {
+        for free in tables.nodes.free().iter() {
             let Some(live) = tables.nodes.require_live(free.node) else { continue };
             let pool = &live.cores;
             let room = ResourceAmount::from_devices(

@@ -249,7 +249,7 @@ impl Placement<'_> {
         if there.clone().all(|(by, _)| by == id) {
             return None;
         }
-        let pool = &self.tables.nodes.live.get(&node)?.cores;
+        let pool = &self.tables.nodes.live(node)?.cores;
         let mut left =
             ResourceAmount::from_devices(pool.free_count(), pool.memory_free_bytes(), &pool.device_pool.free);
         while let Some((by, claimed)) = there.next() {

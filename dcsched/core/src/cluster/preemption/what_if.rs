@@ -167,7 +167,7 @@ pub(super) fn simulate_placement<'a>(
             0 => tables.jobs().cores_on(job, node),
             cores => cores,
         };
-        let Some(live) = tables.nodes.live.get_mut(&node) else { continue };
+        let Some(live) = tables.nodes.live_mut(node) else { continue };
         saved.entry(node).or_insert_with(|| (live.cores.clone(), live.jobs.clone()));
         let freed_of_share = freed_of_shares.entry((job, node, piece.share_number)).or_insert(0);
         let freed_before = *freed_of_share;

@@ -157,7 +157,7 @@ impl<'a> JobMeter<'a> {
         allocation.holdings().map(move |held| {
             let amounts = match allocation.pools().get(&held.node) {
                 Some(pool) => self.of_pool(held.node, pool),
-                None if self.tables.nodes.unreported.contains(&held.node) => self.as_journalled(held),
+                None if self.tables.nodes.is_unreported(held.node) => self.as_journalled(held),
                 None => [0; 3],
             };
             (held.node, amounts)

@@ -143,7 +143,13 @@ impl Queues<'_> {
             demand.capacity(&offer)?;
             Some(offer.all_gpus)
         };
-        self.tables.nodes.live.keys().filter(|node| is_eligible(**node)).filter_map(gpus_if_suitable).min()
+        self.tables
+            .nodes
+            .all_live()
+            .keys()
+            .filter(|node| is_eligible(**node))
+            .filter_map(gpus_if_suitable)
+            .min()
     }
 
     /// How many groups of `ranks` ranks fit into the GPU limit of the job being scheduled.

@@ -320,7 +320,7 @@ pub(crate) fn on_policy_changed(
             incomplete_allocations,
             ..QueueIndex::default()
         };
-        let nodes: Vec<_> = tables.nodes.live.keys().copied().collect();
+        let nodes: Vec<_> = tables.nodes.all_live().keys().copied().collect();
         for node in nodes {
             tables.update_node_tier(node);
         }

@@ -30,7 +30,7 @@ impl Queues<'_> {
         };
         load.cores = held.cores;
         load.rates = UsageRates::new(held, meter.weights, &tables.queue_index.policy);
-        if has_allocation && !tables.nodes.unreported.is_empty() {
+        if has_allocation && !tables.nodes.have_all_reported() {
             // Nodes that may be down count against limits, but are not charged.
             let reported_cores =
                 tables.allocations().allocation_cores(id).map(|(_, cores)| u64::from(cores)).sum();

@@ -30,7 +30,7 @@ impl Status<'_> {
             return format!("its results wait to be merged: dcrun --attach {id} does that");
         }
         if tables.jobs.is_unreconciled(id) {
-            let records = tables.nodes.unreported.iter().filter_map(|node| tables.durable.nodes.get(node));
+            let records = tables.nodes.unreported().iter().filter_map(|node| tables.durable.nodes.get(node));
             let names: Vec<_> = records.map(|node_record| &*node_record.name).collect();
             return format!(
                 "the scheduler has restarted, and waits for these nodes to report what runs there: {}",
@@ -241,7 +241,7 @@ fn core_shortage_text(
     if live.is_gang() {
         return format!("waits for {} at once{}", count(demand.cores, "core"), turn_suffix(tables, id));
     }
-    let live_nodes = nodes.iter().filter_map(|node| tables.nodes.live.get(node));
+    let live_nodes = nodes.iter().filter_map(|node| tables.nodes.live(*node));
     let free = live_nodes.filter(|node| node.cores.free_count() >= demand.piece).count();
     let needed = request.nodes_min.min(tables.placement().nodes_needed(id));
     let piece = count(demand.piece.max(1), "free core");
@@ -261,7 +261,7 @@ fn core_shortage_text(
 /// What a waiting script lacks on these nodes.
 fn shape_shortage_text(tables: &Tables, demand: &ShapeDemand, nodes: &[NodeId]) -> String {
     let request = &demand.request;
-    let pools = || nodes.iter().filter_map(|node| tables.nodes.live.get(node)).map(|live| &live.cores);
+    let pools = || nodes.iter().filter_map(|node| tables.nodes.live(*node)).map(|live| &live.cores);
     let gres = demand.gres(1, request.gpu_total());
     let free: Vec<_> = pools().flat_map(|pool| pool.device_pool.free.iter().cloned()).collect();
     let has_gres = match request.gpu_total() {
@@ -292,7 +292,7 @@ fn shape_shortage_text(tables: &Tables, demand: &ShapeDemand, nodes: &[NodeId]) 
 
 /// The pending reason of a job if none of these nodes has enough free memory.
 fn memory_shortage_text(tables: &Tables, id: JobId, nodes: &[NodeId]) -> Option<String> {
-    let live_nodes = nodes.iter().filter_map(|node| tables.nodes.live.get(node));
+    let live_nodes = nodes.iter().filter_map(|node| tables.nodes.live(*node));
     let most = live_nodes.map(|live| live.cores.memory_free_bytes()).max()?;
     let bytes = tables.jobs().requested_memory_bytes(id);
     if bytes <= most || tables.allocations().is_inside_allocation(id) {

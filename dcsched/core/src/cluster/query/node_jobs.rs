@@ -11,7 +11,7 @@ impl Nodes<'_> {
     #[must_use]
     pub fn jobs_on_node(self, node: NodeId) -> Vec<JobOnNode> {
         let tables = self.tables;
-        let Some(live) = tables.nodes.live.get(&node) else { return Vec::new() };
+        let Some(live) = tables.nodes.live(node) else { return Vec::new() };
         let mut views = Vec::new();
         for &id in &live.jobs {
             let is_outermost = tables.jobs().allocation_of(id).unwrap_or(id) == id;

@@ -136,13 +136,13 @@ impl<'a> Nodes<'a> {
     /// The nodes that were up before the scheduler's restart, and have neither reported nor been lost since.
     #[must_use]
     pub fn unreported_nodes(self) -> &'a BTreeSet<NodeId> {
-        &self.tables.nodes.unreported
+        self.tables.nodes.unreported()
     }
 
     #[must_use]
     pub fn get(self, id: NodeId) -> Option<NodeView<'a>> {
         let node_record = self.tables.durable.nodes.get(&id)?;
-        Some(NodeView { id, state: self.node_state(id), node_record, live: self.tables.nodes.live.get(&id) })
+        Some(NodeView { id, state: self.node_state(id), node_record, live: self.tables.nodes.live(id) })
     }
 
     #[must_use]
@@ -153,7 +153,7 @@ impl<'a> Nodes<'a> {
     /// When a node's work is reassigned, unless a heartbeat comes first.
     #[must_use]
     pub fn lease_expiry(self, id: NodeId) -> Option<Tick> {
-        self.tables.nodes.leases.expiry_of(id)
+        self.tables.nodes.leases().expiry_of(id)
     }
 
     /// A node's name, for messages.

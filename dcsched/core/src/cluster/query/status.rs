@@ -62,7 +62,7 @@ impl SiteRules<'_> {
         }
         let request = self.tables.durable.jobs.get(&id)?.resource_request.node_request();
         let is_eligible = self.tables.placement().node_eligibility(id, request);
-        let mut eligible = self.tables.nodes.free.iter().filter(|free| is_eligible(free.node));
+        let mut eligible = self.tables.nodes.free().iter().filter(|free| is_eligible(free.node));
         let window = eligible.find_map(|free| self.blocking_maintenance(id, free.node))?;
         let what = format!("{}, which is over in {}", window.title(), self.time_until(window.during.end));
         if window.during.start <= index.now {

@@ -78,7 +78,7 @@ impl SiteRules<'_> {
             return None;
         }
         let mut idle_cores = 0;
-        for free in tables.nodes.free.iter() {
+        for free in tables.nodes.free().iter() {
             if !tables.nodes().is_in_maintenance(free.node, now) && !self.is_reserved_now(free.node) {
                 idle_cores += u64::from(free.cores());
             }
@@ -146,7 +146,7 @@ impl SiteRules<'_> {
         let possible =
             tables.durable.nodes.keys().copied().filter(|node| is_open(*node) || will_return(*node));
         if !need.is_met_by(tables, possible, scans) {
-            return tables.nodes.on_demand.sizes.is_empty() || !self.may_use_new_node(id);
+            return tables.nodes.on_demand().sizes().is_empty() || !self.may_use_new_node(id);
         }
         // Under a shared limit or license a job also yields to earlier ones. MPI jobs and `[a|b]` need more than a sum of cores.
         let is_limited = |at: &usize| {
@@ -160,7 +160,7 @@ impl SiteRules<'_> {
         {
             return false;
         }
-        let free = tables.nodes.free.iter().map(|free| free.node);
+        let free = tables.nodes.free().iter().map(|free| free.node);
         need.is_met_by(tables, free.filter(|node| self.is_idle_for(id, *node) && is_open(*node)), scans)
     }
 

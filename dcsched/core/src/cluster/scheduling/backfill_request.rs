@@ -138,7 +138,7 @@ impl<'a> Placement<'a> {
         let tables = self.tables;
         let is_eligible = self.node_eligibility(id, backfill_request.request);
         let mut nodes = Vec::new();
-        for (&node, live) in &tables.nodes.live {
+        for (&node, live) in tables.nodes.all_live() {
             if backfill_request.suits(&live.cores) && tables.nodes().is_node_usable(node) && is_eligible(node)
             {
                 nodes.push((node, live));

@@ -57,7 +57,7 @@ impl<'a> Placement<'a> {
         {
             return 0;
         }
-        let mut free = match tables.nodes.live.get(&node) {
+        let mut free = match tables.nodes.live(node) {
             Some(live) => live.cores.free_count(),
             None => 0,
         };

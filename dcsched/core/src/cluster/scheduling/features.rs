@@ -146,7 +146,7 @@ pub(super) fn block_if_no_free_core(tables: &mut Tables, request: Option<&Policy
                 && constraint.is_met_by_any_alternative(rules.features_of(node))
                 && (eligibility.reservation.is_some() || !rules.is_reserved_now(node))
         };
-        if tables.nodes.free.iter().any(|room| is_open(room.node)) {
+        if tables.nodes.free().iter().any(|room| is_open(room.node)) {
             return;
         }
         tables.pass.add_exhausted_node_set(ExhaustedNodeSet {

@@ -164,7 +164,7 @@ impl Forecast<'_> {
         let placement = self.tables.placement();
         let mut candidates = placement.backfill_candidates(id, request, &self.releases, planned_on);
         let end_count: usize = candidates.iter().map(|candidate| candidate.ends().count()).sum();
-        self.examined_items += self.tables.nodes.live.len() + end_count;
+        self.examined_items += self.tables.nodes.all_live().len() + end_count;
         candidates.sort_by_key(|candidate| candidate.tier);
         let start = placement.earliest_backfill_start(eligibility, request, &mut candidates)?;
         if start == Tick::MAX {

@@ -3,6 +3,7 @@
 
 use crate::cluster::nearness::NameKey;
 use crate::cluster::priority::held_resources::count_gpus;
+use crate::cluster::state::live_node::LiveNode;
 use crate::cluster::{JobId, NodeId, Placement, Tables};
 use dc_job::job::CoreDemand;
 use dc_model::cluster::{NodeRequest, NodeSize};
@@ -50,12 +51,23 @@ pub(crate) struct FreeNode {
 }
 
 impl FreeNode {
+    /// The entry of a usable node; `None` if it has no free core.
+    #[inline]
+    pub fn of(id: NodeId, node: &LiveNode, position: u32) -> Option<Self> {
+        let free = node.cores.free_count();
+        if free == 0 {
+            return None;
+        }
+        let speed = Reverse(node.effective_speed_permille());
+        Some(Self { tier: node.tier, free: Reverse(free), speed, position, name: node.name_key, node: id })
+    }
+
     pub fn cores(&self) -> u32 {
         self.free.0
     }
 
     /// The key of the node's group in [`FreeNodes`].
-    fn group(self) -> (NodeTier, Reverse<u32>) {
+    pub fn group(self) -> (NodeTier, Reverse<u32>) {
         (self.tier, self.free)
     }
 }
@@ -72,7 +84,7 @@ impl FreeNodes {
         self.groups.is_empty()
     }
 
-    fn insert(&mut self, node: FreeNode) {
+    pub fn insert(&mut self, node: FreeNode) {
         self.groups.entry(node.group()).or_default().insert(node);
     }
 
@@ -151,7 +163,7 @@ impl Placement<'_> {
             return Vec::new();
         }
         let piece = demand.piece.max(1);
-        let free = &self.tables.nodes.free;
+        let free = self.tables.nodes.free();
         if offer == NodeOfferMode::BestFit && self.tables.jobs().allocation_of(id).is_none() {
             for node in free.tiers().flat_map(|tier| free.tightest_first(tier, piece)) {
                 *scan_budget = scan_budget.saturating_sub(1);
@@ -210,7 +222,7 @@ impl Placement<'_> {
         }
         let ids = request.only.iter().filter_map(|name| self.tables.durable.node_by_name.get(name));
         let mut free_nodes: Vec<_> =
-            ids.filter_map(|id| self.tables.nodes.live.get(id)?.free_node_key).collect();
+            ids.filter_map(|id| self.tables.nodes.live(*id)?.free_node_key).collect();
         free_nodes.sort_unstable();
         free_nodes.dedup();
         Some(free_nodes)
@@ -253,32 +265,8 @@ impl Tables {
     /// Updates a node's entry among the free nodes, after its free cores may have changed.
     pub(crate) fn update_free_node(&mut self, id: NodeId) {
         let is_usable = self.nodes().is_node_usable(id);
-        let position = self.nodes.host_order.position(self.nodes().node_name(id));
-        // A node that has not registered has no free cores.
-        let Some(node) = self.nodes.live.get_mut(&id) else { return };
-        let free = node.cores.free_count();
-        let mut key = None;
-        if is_usable && free > 0 {
-            let speed = Reverse(node.effective_speed_permille());
-            key = Some(FreeNode {
-                tier: node.tier,
-                free: Reverse(free),
-                speed,
-                position,
-                name: node.name_key,
-                node: id,
-            });
-        }
-        // A change of the measured speed alone takes effect with the next change of free cores.
-        if node.free_node_key.map(FreeNode::group) == key.map(FreeNode::group) {
-            return;
-        }
-        if let Some(old) = std::mem::replace(&mut node.free_node_key, key) {
-            self.nodes.free.remove(&old);
-        }
-        if let Some(new) = key {
-            self.nodes.free.insert(new);
-        }
+        let position = self.nodes.host_order().position(self.nodes().node_name(id));
+        self.nodes.update_free(id, is_usable, position);
     }
 
     /// Sets a node's tier from its size and the site's weights, and its place in the tier from its name.
@@ -290,7 +278,7 @@ impl Tables {
         };
         tier.awaits_reboot = self.durable.control.reboots.contains_key(&id);
         let name_key = NameKey::new(self.nodes().node_name(id));
-        if let Some(node) = self.nodes.live.get_mut(&id) {
+        if let Some(node) = self.nodes.live_mut(id) {
             node.tier = tier;
             node.name_key = name_key;
         }

@@ -115,9 +115,9 @@ impl Placement<'_> {
         ranks: &GangShape,
         scan_budget: &mut u32,
     ) -> bool {
-        let tier = |node: &NodeId| self.tables.nodes.live.get(node).map(|live| live.tier);
+        let tier = |node: &NodeId| self.tables.nodes.live(*node).map(|live| live.tier);
         if self.tables.jobs().allocation_of(id).is_some()
-            || self.tables.nodes.free.tiers().next() >= tier(&node)
+            || self.tables.nodes.free().tiers().next() >= tier(&node)
         {
             return false;
         }
@@ -139,7 +139,7 @@ impl Placement<'_> {
         }
         let nodes_max = if job.spec().may_span_nodes() { request.nodes_max } else { 1 };
         let mut cores = Vec::new();
-        for &node in self.tables.nodes.live.keys() {
+        for &node in self.tables.nodes.all_live().keys() {
             if self.tables.nodes().is_node_usable_for(id, node)
                 && self.is_node_eligible(id, request, node)
                 && let Some(pool) = self.tables.allocations().core_pool_for_job(id, node)

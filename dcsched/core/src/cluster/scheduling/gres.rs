@@ -93,7 +93,7 @@ impl Placement<'_> {
     /// Whether a node has the counted resources that a job requests, free or not.
     pub(crate) fn has_requested_gres(self, id: JobId, node: NodeId) -> bool {
         let Some(each) = self.tables.jobs().gres_request(id) else { return true };
-        let Some(live) = self.tables.nodes.live.get(&node) else { return false };
+        let Some(live) = self.tables.nodes.live(node) else { return false };
         each.times_fitting_in(&live.cores.device_pool.all) > 0
     }
 
@@ -149,7 +149,7 @@ impl Placement<'_> {
             let pool = if allocations.is_inside_allocation(id) {
                 allocations.core_pool_for_job(id, *node)
             } else {
-                self.tables.nodes.live.get(node).map(|live| &live.cores)
+                self.tables.nodes.live(*node).map(|live| &live.cores)
             };
             if let Some(pool) = pool {
                 ranks = ranks.saturating_add(self.ranks_fitting_free_gres(id, pool));

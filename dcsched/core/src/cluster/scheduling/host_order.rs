@@ -23,13 +23,13 @@ impl HostOrder {
 impl<'a> Placement<'a> {
     /// Whether a job's nodes are those of a host file or of the script that it runs in.
     pub(super) fn has_ordered_nodes(self, id: JobId) -> bool {
-        !self.tables.nodes.host_order.positions.is_empty() || self.tables.jobs().outer_job(id).is_some()
+        !self.tables.nodes.host_order().positions.is_empty() || self.tables.jobs().outer_job(id).is_some()
     }
 
     /// The sort key of ordered nodes. A script's nodes are listed by name.
     pub(super) fn host_order_key(self, node: NodeId) -> impl Ord + 'a {
         let name = self.tables.nodes().node_name(node);
-        (self.tables.nodes.host_order.position(name), natural_sort_key(name))
+        (self.tables.nodes.host_order().position(name), natural_sort_key(name))
     }
 
     /// The nodes that have room for a rank, in order. Empty if they have no order, or if the first is partly in use:
@@ -124,6 +124,7 @@ impl<'a> Placement<'a> {
 impl Cluster {
     /// Gives the nodes of a private scheduler their order. Call before the first registers.
     pub fn set_host_order(&mut self, names: impl IntoIterator<Item = String>) {
-        self.tables.nodes.host_order = HostOrder { positions: names.into_iter().zip(0..).collect() };
+        let positions = names.into_iter().zip(0..).collect();
+        self.tables.nodes.set_host_order(HostOrder { positions });
     }
 }

@@ -141,7 +141,7 @@ impl<'a> SiteRules<'a> {
                 && self.tables.placement().is_node_eligible(id, request, **node)
                 && self.maintenance_blocks_until(eligibility, **node, self.tables.queue_index.now).is_none()
         };
-        self.tables.nodes.live.keys().filter(suits).nth(request.nodes_min.max(1) as usize - 1).is_some()
+        self.tables.nodes.all_live().keys().filter(suits).nth(request.nodes_min.max(1) as usize - 1).is_some()
     }
 
     /// When the time limits of running jobs will have freed the licenses that a job needs; 0 if that is unknown.

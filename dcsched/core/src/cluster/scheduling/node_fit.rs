@@ -16,7 +16,7 @@ impl Nodes<'_> {
     pub(crate) fn has_node_refused(self, node: NodeId, id: JobId) -> bool {
         let Some(live) = self.tables.jobs.live(id) else { return false };
         let Some((refuser, _)) = live.faults().refused_by.get(&node) else { return false };
-        let Some(live_node) = self.tables.nodes.live.get(&node) else { return false };
+        let Some(live_node) = self.tables.nodes.live(node) else { return false };
         live_node.incarnation == *refuser
     }
 }

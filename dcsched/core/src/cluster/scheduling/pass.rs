@@ -86,7 +86,7 @@ fn subtract_earlier_claims(tables: &Tables, eligibility: &mut JobEligibility) ->
 
 fn start_victim_search(tables: &mut Tables, now: Tick, next_search: Tick) -> VictimSearch {
     // After a restart it is unknown which cores are in use until all nodes have reported.
-    if !tables.queue_index.has_preemption() || !tables.nodes.unreported.is_empty() {
+    if !tables.queue_index.has_preemption() || !tables.nodes.have_all_reported() {
         return VictimSearch::default();
     }
     let index = &tables.queue_index;
@@ -188,12 +188,12 @@ impl Cluster {
         let mut search = start_victim_search(&mut self.tables, now, self.preemption.next_search());
         let mut walk = PriorityWalk::new(&self.tables);
         let mut awaited = BTreeSet::new();
-        while (!self.tables.nodes.free.is_empty() || !search.queues.is_empty())
+        while (!self.tables.nodes.free().is_empty() || !search.queues.is_empty())
             && let Some(priority_key) = walk.next(&self.tables)
         {
             let may_preempt =
                 search.queues.contains(&self.tables.queue_index.subqueues[priority_key.subqueue].queue);
-            if self.tables.nodes.free.is_empty() && !may_preempt {
+            if self.tables.nodes.free().is_empty() && !may_preempt {
                 continue;
             }
             // A moved job may have got its cores in its extra turn.

@@ -95,7 +95,7 @@ impl<'a> SiteRules<'a> {
             None => 0,
         };
         let least = self.min_cores_to_start(id);
-        let mut free_nodes = self.tables.nodes.free.iter();
+        let mut free_nodes = self.tables.nodes.free().iter();
         while cores.max(least) < wanted
             && let Some(free) = free_nodes.next()
         {
@@ -129,7 +129,7 @@ impl<'a> SiteRules<'a> {
     /// Sizes of the nodes that providers can add to a queue. Such nodes belong to the queues that have all nodes.
     pub(crate) fn on_demand_node_sizes(self, queue: usize) -> &'a [(u32, u64)] {
         if self.tables.queue_index.policy.queues[queue].nodes == AllowList::All {
-            &self.tables.nodes.on_demand.sizes
+            self.tables.nodes.on_demand().sizes()
         } else {
             &[]
         }

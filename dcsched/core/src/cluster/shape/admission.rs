@@ -224,7 +224,7 @@ impl Admission<'_> {
     fn idle_offer_of_node(self, demand: &ShapeDemand, node: NodeId) -> Option<NodeOffer> {
         let mut offer = demand.idle_offer(node, self.tables.nodes().node_size(node)?);
         if demand.request.binds_cores_to_gpus
-            && let Some(live) = self.tables.nodes.live.get(&node)
+            && let Some(live) = self.tables.nodes.live(node)
             && live.cores.core_count() > 0
         {
             let idle = live.cores.shared_pool(&Default::default(), &live.cores.device_pool.all);

@@ -213,7 +213,7 @@ impl Placement<'_> {
         scan_budget: &mut u32,
     ) -> Vec<NodeOffer> {
         let asked = &demand.request;
-        let free = &self.tables.nodes.free;
+        let free = self.tables.nodes.free();
         let tasks_per_node = asked.tasks.div_ceil(asked.nodes_min);
         let gpus_per_node = demand.gpu_total.div_ceil(asked.nodes_min);
         let enough =
@@ -271,7 +271,7 @@ impl Placement<'_> {
             limits = ShapeLimits { cores: eligibility.cores_left, gpus: eligibility.gpus_left };
         }
         // On a busy cluster most jobs fail already by the numbers of free cores.
-        let (free_nodes, free_cores) = self.tables.nodes.free.count_with(cores_per_node);
+        let (free_nodes, free_cores) = self.tables.nodes.free().count_with(cores_per_node);
         if free_nodes < asked.nodes_min as usize || free_cores < demand.cores_min() {
             return None;
         }
@@ -347,7 +347,7 @@ impl Placement<'_> {
     /// The memory that a job without a request gets on a node: its cores' share of all, or less, so that the other free
     /// cores keep as much each.
     pub(crate) fn memory_share_of_cores(self, id: JobId, node: NodeId, cores: u32, gpus: u64) -> u64 {
-        let Some(live) = self.tables.nodes.live.get(&node) else { return 0 };
+        let Some(live) = self.tables.nodes.live(node) else { return 0 };
         let pool = &live.cores;
         let of_free = mul_div(pool.memory_free_bytes(), cores.into(), pool.free_count().into());
         let allowed = self.tables.allocations().queue_memory_max(id, node, cores, gpus).unwrap_or(u64::MAX);

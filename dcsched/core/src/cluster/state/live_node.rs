@@ -155,7 +155,7 @@ impl LiveNode {
 impl Nodes<'_> {
     /// Whether new work may start on a node.
     pub(crate) fn is_node_usable(self, id: NodeId) -> bool {
-        let Some(node) = self.tables.nodes.live.get(&id) else { return false };
+        let Some(node) = self.tables.nodes.live(id) else { return false };
         node.is_ready(&self.tables.journal) && node.next_topology.is_none() && self.is_node_in_service(id)
     }
 
@@ -182,7 +182,7 @@ impl Nodes<'_> {
     /// Whether a node that has registered can be given work: it has listed what it runs, and its record is on disk.
     #[must_use]
     pub fn is_node_ready(self, id: NodeId) -> bool {
-        let Some(node) = self.tables.nodes.live.get(&id) else { return false };
+        let Some(node) = self.tables.nodes.live(id) else { return false };
         node.is_ready(&self.tables.journal)
     }
 
@@ -199,7 +199,7 @@ impl Nodes<'_> {
         if !node_record.is_up {
             return NodeState::Lost;
         }
-        let Some(live) = self.tables.nodes.live.get(&id) else { return NodeState::Suspect };
+        let Some(live) = self.tables.nodes.live(id) else { return NodeState::Suspect };
         if live.connection.is_none() {
             NodeState::Suspect
         } else if self.is_node_in_service(id) && live.next_topology.is_none() {
@@ -217,7 +217,7 @@ impl Tables {
     pub(crate) fn set_has_starter(&mut self, id: JobId, node: NodeId, is_opened: bool) -> bool {
         // A node may report a starter of a job that has been forgotten.
         let Some(live) = self.jobs.live_mut(id) else { return false };
-        let Some(live_node) = self.nodes.live.get_mut(&node) else { return false };
+        let Some(live_node) = self.nodes.live_mut(node) else { return false };
         if is_opened {
             live_node.starter_jobs.insert(id);
             live.starter_nodes.insert(node)

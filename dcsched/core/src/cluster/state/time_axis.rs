@@ -101,7 +101,7 @@ impl Nodes<'_> {
     #[must_use]
     pub fn needs_boot_time(self, node: NodeId) -> bool {
         let noted = self.tables.durable.axis_check.boots.get(&node).map(|(boot, _)| *boot);
-        noted != self.tables.nodes.live.get(&node).map(|live| live.incarnation.boot_id)
+        noted != self.tables.nodes.live(node).map(|live| live.incarnation.boot_id)
     }
 }
 
@@ -119,7 +119,7 @@ pub(crate) fn on_scheduler_resumed(
 }
 
 pub(crate) fn on_node_booted(tables: &mut Tables, node: NodeId, at: Tick, out: &mut Vec<ClusterAction>) {
-    let Some(live) = tables.nodes.live.get(&node) else { return };
+    let Some(live) = tables.nodes.live(node) else { return };
     if live.connection.is_none() {
         return;
     }
@@ -161,8 +161,8 @@ pub(crate) fn measure_outage(
 pub(crate) fn accepts_outage_estimate(tables: &Tables, has_power_providers: bool) -> bool {
     let boots = &tables.durable.axis_check.boots;
     tables.jobs().is_outage_length_estimated()
-        && !tables.nodes.unreported.iter().any(|node| boots.contains_key(node))
-        && (!tables.nodes.on_demand.sizes.is_empty()
+        && !tables.nodes.unreported().iter().any(|node| boots.contains_key(node))
+        && (!tables.nodes.on_demand().sizes().is_empty()
             || has_power_providers
             || tables.durable.nodes.values().any(|node| node.is_up))
 }

@@ -3,11 +3,9 @@
 //!
 //! The place that is reported is the caller's, so call these directly and do not pass them as functions.
 
-use super::node_registry::NodeRegistry;
 use super::{Jobs, Nodes, Tables};
 use crate::cluster::state::durable::{JobEntry, NodeRecord};
 
-use crate::cluster::state::live_node::LiveNode;
 use crate::cluster::{ClusterAction, JobId, JobView, NodeId};
 use std::cell::RefCell;
 use std::fmt;
@@ -85,19 +83,7 @@ impl<'a> Jobs<'a> {
 impl<'a> Nodes<'a> {
     #[track_caller]
     pub(crate) fn require_record(self, id: NodeId) -> Option<&'a NodeRecord> {
-        self.tables.nodes.failed_lookups.check(self.tables.durable.nodes.get(&id), Missing::Node(id))
-    }
-}
-
-impl NodeRegistry {
-    #[track_caller]
-    pub fn require_live(&self, id: NodeId) -> Option<&LiveNode> {
-        self.failed_lookups.check(self.live.get(&id), Missing::Node(id))
-    }
-
-    #[track_caller]
-    pub fn require_live_mut(&mut self, id: NodeId) -> Option<&mut LiveNode> {
-        self.failed_lookups.check(self.live.get_mut(&id), Missing::Node(id))
+        self.tables.nodes.check_found(self.tables.durable.nodes.get(&id), id)
     }
 }
 
@@ -105,7 +91,7 @@ impl Tables {
     /// Reports the lookups that have failed since the last call, also those of queries between two steps.
     pub fn report_failed_lookups(&mut self, out: &mut Vec<ClusterAction>) {
         self.jobs.report_failed_lookups(out);
-        self.nodes.failed_lookups.report(out);
+        self.nodes.report_failed_lookups(out);
     }
 }
 

@@ -1,24 +1,214 @@
 //! The live half of all nodes: their connections, cores and leases. The durable half is in the journalled state.
 
-use super::lookups::FailedLookups;
-use crate::cluster::NodeId;
-use crate::cluster::nodes::acks::HeldReports;
+use super::lookups::{FailedLookups, Missing};
+use crate::cluster::nodes::acks::{HeldReports, StarterKey};
 use crate::cluster::nodes::lease::NodeLeases;
 use crate::cluster::nodes::on_demand::OnDemandNodes;
-use crate::cluster::scheduling::free_nodes::FreeNodes;
+use crate::cluster::scheduling::free_nodes::{FreeNode, FreeNodes};
 use crate::cluster::scheduling::host_order::HostOrder;
 use crate::cluster::state::live_node::LiveNode;
+use crate::cluster::{ClusterAction, ClusterConfig, JobId, NodeId};
+use crate::provider::ProviderRules;
+use dc_model::Tick;
 use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Default, Debug)]
 pub(crate) struct NodeRegistry {
-    pub live: BTreeMap<NodeId, LiveNode>,
-    pub free: FreeNodes,
+    live: BTreeMap<NodeId, LiveNode>,
+    free: FreeNodes,
     /// Nodes that may still run attempts launched before the scheduler's restart.
-    pub unreported: BTreeSet<NodeId>,
-    pub leases: NodeLeases,
-    pub held_reports: HeldReports,
-    pub host_order: HostOrder,
-    pub on_demand: OnDemandNodes,
-    pub(super) failed_lookups: FailedLookups,
+    unreported: BTreeSet<NodeId>,
+    leases: NodeLeases,
+    held_reports: HeldReports,
+    host_order: HostOrder,
+    on_demand: OnDemandNodes,
+    failed_lookups: FailedLookups,
+}
+
+// The nodes' own entries.
+impl NodeRegistry {
+    #[inline]
+    pub fn live(&self, id: NodeId) -> Option<&LiveNode> {
+        self.live.get(&id)
+    }
+
+    #[inline]
+    pub fn live_mut(&mut self, id: NodeId) -> Option<&mut LiveNode> {
+        self.live.get_mut(&id)
+    }
+
+    #[track_caller]
+    pub fn require_live(&self, id: NodeId) -> Option<&LiveNode> {
+        self.failed_lookups.check(self.live.get(&id), Missing::Node(id))
+    }
+
+    #[track_caller]
+    pub fn require_live_mut(&mut self, id: NodeId) -> Option<&mut LiveNode> {
+        self.failed_lookups.check(self.live.get_mut(&id), Missing::Node(id))
+    }
+
+    /// Notes a failed lookup if nothing was found for a node that must exist.
+    #[track_caller]
+    pub(super) fn check_found<T>(&self, found: Option<T>, id: NodeId) -> Option<T> {
+        self.failed_lookups.check(found, Missing::Node(id))
+    }
+
+    #[inline]
+    pub(super) fn report_failed_lookups(&mut self, out: &mut Vec<ClusterAction>) {
+        self.failed_lookups.report(out);
+    }
+
+    #[inline]
+    pub fn all_live(&self) -> &BTreeMap<NodeId, LiveNode> {
+        &self.live
+    }
+
+    /// Finds a node's entry, or adds one that has not registered.
+    pub fn ensure_live(&mut self, id: NodeId) -> &mut LiveNode {
+        self.live.entry(id).or_insert_with(LiveNode::unregistered)
+    }
+
+    pub fn remove(&mut self, id: NodeId) {
+        if let Some(live) = self.live.remove(&id)
+            && let Some(key) = live.free_node_key
+        {
+            self.free.remove(&key);
+        }
+    }
+
+    #[inline]
+    pub fn free(&self) -> &FreeNodes {
+        &self.free
+    }
+
+    /// Updates a node's entry among the free nodes. `position` is its place in the host order.
+    pub fn update_free(&mut self, id: NodeId, is_usable: bool, position: u32) {
+        // A node that has not registered has no free cores.
+        let Some(node) = self.live.get_mut(&id) else { return };
+        let key = if is_usable { FreeNode::of(id, node, position) } else { None };
+        // A change of the measured speed alone takes effect with the next change of free cores.
+        if node.free_node_key.map(FreeNode::group) == key.map(FreeNode::group) {
+            return;
+        }
+        if let Some(old) = std::mem::replace(&mut node.free_node_key, key) {
+            self.free.remove(&old);
+        }
+        if let Some(new) = key {
+            self.free.insert(new);
+        }
+    }
+
+    #[inline]
+    pub fn host_order(&self) -> &HostOrder {
+        &self.host_order
+    }
+
+    #[inline]
+    pub fn set_host_order(&mut self, host_order: HostOrder) {
+        self.host_order = host_order;
+    }
+
+    #[inline]
+    pub fn on_demand(&self) -> &OnDemandNodes {
+        &self.on_demand
+    }
+
+    #[inline]
+    pub fn add_provider(&mut self, rules: &ProviderRules) {
+        self.on_demand.add_provider(rules);
+    }
+
+    #[inline]
+    pub fn set_on_demand_expiries(&mut self, now: Tick, ends: BTreeMap<NodeId, Tick>) {
+        self.on_demand.set_expiries(now, ends);
+    }
+}
+
+// Reports that the scheduler awaits or holds back.
+impl NodeRegistry {
+    #[inline]
+    pub fn unreported(&self) -> &BTreeSet<NodeId> {
+        &self.unreported
+    }
+
+    #[inline]
+    pub fn is_unreported(&self, id: NodeId) -> bool {
+        self.unreported.contains(&id)
+    }
+
+    #[inline]
+    pub fn have_all_reported(&self) -> bool {
+        self.unreported.is_empty()
+    }
+
+    /// Adds a node that was up before the scheduler's restart, and waits for its report for the length of a lease.
+    pub fn await_report(&mut self, now: Tick, id: NodeId, lease_ns: u64, config: &ClusterConfig) {
+        self.live.insert(id, LiveNode::unregistered());
+        self.unreported.insert(id);
+        self.leases.grant_lease(now, id, lease_ns, config);
+    }
+
+    /// Returns whether the node's report was awaited.
+    #[inline]
+    pub fn mark_reported(&mut self, id: NodeId) -> bool {
+        self.unreported.remove(&id)
+    }
+
+    #[inline]
+    pub fn held_reports(&self) -> &HeldReports {
+        &self.held_reports
+    }
+
+    #[inline]
+    pub fn hold_report(&mut self, job: JobId, starter: StarterKey, number: u64) {
+        self.held_reports.hold(job, starter, number);
+    }
+
+    #[inline]
+    pub fn release_reports(&mut self, job: JobId) -> BTreeMap<StarterKey, u64> {
+        self.held_reports.release(job)
+    }
+}
+
+// Leases, whose rules are in `NodeLeases`.
+impl NodeRegistry {
+    #[inline]
+    pub fn leases(&self) -> &NodeLeases {
+        &self.leases
+    }
+
+    #[inline]
+    pub fn grant_lease(&mut self, now: Tick, id: NodeId, lease_ns: u64, config: &ClusterConfig) {
+        self.leases.grant_lease(now, id, lease_ns, config);
+    }
+
+    #[inline]
+    pub fn revoke_lease(&mut self, id: NodeId) {
+        self.leases.revoke_lease(id);
+    }
+
+    #[inline]
+    pub fn pop_expired_lease(&mut self, now: Tick) -> Option<NodeId> {
+        self.leases.pop_expired(now)
+    }
+
+    #[inline]
+    pub fn renew_all_leases(&mut self, now: Tick, config: &ClusterConfig) {
+        self.leases.renew_all(now, config.lease_ns, config);
+    }
+
+    #[inline]
+    pub fn renew_leases_after_suspension(&mut self, now: Tick, config: &ClusterConfig) {
+        self.leases.renew_after_suspension(now, config);
+    }
+
+    #[inline]
+    pub fn on_contact(&mut self, now: Tick) {
+        self.leases.on_contact(now);
+    }
+
+    #[inline]
+    pub fn on_refused_contact(&mut self, now: Tick) {
+        self.leases.on_refused_contact(now);
+    }
 }
