@@ -135,7 +135,7 @@ impl Cluster {
         record: &ClusterRecord,
         spec: impl FnOnce(&ResourceRequest, &[u8]) -> Option<JobSpec>,
     ) -> Result<(), ClusterReplayError> {
-        self.tables.queue_index.node_map.take();
+        self.tables.queue_index.drop_node_map();
         self.tables.durable.apply_record(record, spec)
     }
 
@@ -180,7 +180,7 @@ impl Cluster {
             self.tables.nodes.on_contact(now);
         }
         if changes_nodes {
-            self.tables.queue_index.queue_sizes.take();
+            self.tables.queue_index.drop_queue_sizes();
         }
         if self.has_started {
             self.after_event(now, out);
@@ -202,7 +202,7 @@ impl Cluster {
             ClusterEvent::Stalled => outage::on_outage_over(&mut self.tables, now),
             ClusterEvent::Policy(rules) => {
                 let (policy, calendar) = *rules;
-                if policy != self.tables.queue_index.policy {
+                if policy != *self.tables.queue_index.policy() {
                     self.preemption.take_queues_awaiting_proof();
                 }
                 let requests = queue_index::on_policy_changed(&mut self.tables, policy, calendar, out);

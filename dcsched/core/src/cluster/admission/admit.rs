@@ -91,7 +91,7 @@ fn closed_text(what: &str, name: &str, exists: bool) -> String {
 impl<'a> Admission<'a> {
     /// Returns the queue that a user's job would get with the queue and account names in `named`.
     pub(crate) fn queue_for_user(self, uid: u32, named: &SchedulingInfo) -> Result<&'a QueuePolicy, String> {
-        let policy = &self.tables.queue_index.policy;
+        let policy = self.tables.queue_index.policy();
         let account = policy.choose_account(uid, &named.account)?;
         let queue = policy.choose_queue(uid, account, &named.queue)?;
         Ok(&policy.queues[queue])
@@ -104,7 +104,7 @@ impl<'a> Admission<'a> {
         named: &SchedulingInfo,
         request: &PolicyRequest,
     ) -> Result<Vec<usize>, String> {
-        let policy = &self.tables.queue_index.policy;
+        let policy = self.tables.queue_index.policy();
         let account = policy.choose_account(uid, &named.account)?;
         let mut queues = Vec::new();
         for name in &request.queues {
@@ -129,7 +129,7 @@ impl<'a> Admission<'a> {
         named: &SchedulingInfo,
         request: &'a PolicyRequest,
     ) -> Result<impl Fn(&String) -> bool + use<'a>, Refusal> {
-        let policy = &self.tables.queue_index.policy;
+        let policy = self.tables.queue_index.policy();
         let queues = self.admitting_queues(uid, named, request)?;
         Ok(move |node: &String| {
             queues.iter().any(|queue| policy.queues[*queue].nodes.contains(node))
@@ -166,7 +166,7 @@ impl<'a> Admission<'a> {
         queue_name: &str,
     ) -> Option<(String, &'static str)> {
         const UPDATE_KEYS: &str = "queue=NAME or account=NAME";
-        let policy = &self.tables.queue_index.policy;
+        let policy = self.tables.queue_index.policy();
         let request = &entry.resource_request;
         let account_name = &request.scheduling.account;
         let Ok(account) = policy.choose_account(entry.uid, account_name) else {
@@ -208,7 +208,7 @@ impl<'a> Admission<'a> {
                 ));
             }
         }
-        if let Some(name) = self.tables.queue_index.policy.features.unknown_feature(&asked.constraint) {
+        if let Some(name) = self.tables.queue_index.policy().features.unknown_feature(&asked.constraint) {
             return Err(format!("no node has the feature {name}: dcinfo -o name,features lists them"));
         }
         edit_policy_request(request, |policy| policy.constraint = asked.constraint.clone());
@@ -222,7 +222,7 @@ impl<'a> Admission<'a> {
         request: &mut ResourceRequest,
         options: &JobOptions,
     ) -> Result<usize, String> {
-        let policy = &self.tables.queue_index.policy;
+        let policy = self.tables.queue_index.policy();
         let scheduling = &mut request.scheduling;
         let account = policy.choose_account(uid, &scheduling.account)?;
         let queue = policy.choose_queue(uid, account, &scheduling.queue)?;
@@ -257,7 +257,7 @@ impl<'a> Admission<'a> {
     }
 
     fn check_policy_request(self, uid: u32, account: usize, request: &PolicyRequest) -> Result<(), String> {
-        let policy = &self.tables.queue_index.policy;
+        let policy = self.tables.queue_index.policy();
         if let Some((why, key)) = policy.unavailable_resource_reason(uid, account, request) {
             let list = match key.split('=').next() {
                 Some("reservation") => "dcctl reservations",
@@ -268,7 +268,7 @@ impl<'a> Admission<'a> {
         }
         let index = &self.tables.queue_index;
         if let Some(reservation) = policy.reservation_of(request)
-            && index.calendar.reservation_window(reservation).end <= index.now
+            && index.calendar().reservation_window(reservation).end <= index.now()
         {
             return Err(format!("reservation {} is over: see dcctl reservations", request.reservation));
         }
@@ -345,8 +345,8 @@ fn admit_to_named_queue(tables: &mut Tables, job: &mut JobSubmission) -> Result<
     let subqueue = tables.queue_index.ensure_subqueue(job.uid, request);
     let index = &tables.queue_index;
     let admission = tables.admission();
-    let subqueue = &index.subqueues[subqueue];
-    request.scheduling.submitted = index.now;
+    let subqueue = index.subqueue(subqueue);
+    request.scheduling.submitted = index.now();
     admission.fill_job_size(job, subqueue.queue);
     let load = admission.load_at_start(job, subqueue.queue);
     if outer.is_some() {
@@ -372,7 +372,7 @@ impl Cluster {
         let warning = admission.time_limit_warning(request);
         let Some(shape) = &mut request.shape else { return Ok(warning) };
         Arc::make_mut(shape).has_task_allocations = true;
-        let queue = self.tables.queue_index.policy.find_queue(&request.scheduling.queue).unwrap_or(0);
+        let queue = self.tables.queue_index.policy().find_queue(&request.scheduling.queue).unwrap_or(0);
         let Some(demand) = admission.submitted_demand(request, queue) else { return Ok(None) };
         let nodes = admission.expected_shape(request, &demand, queue);
         let description = describe_shape(&nodes, demand.request.is_exclusive);

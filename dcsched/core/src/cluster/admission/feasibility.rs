@@ -29,7 +29,7 @@ impl Admission<'_> {
             return Ok(());
         }
         self.check_node_names(request)?;
-        let policy = &self.tables.queue_index.policy;
+        let policy = self.tables.queue_index.policy();
         let queue = policy.find_queue(&request.scheduling.queue).unwrap_or(0);
         if let Some(demand) = self.submitted_demand(request, queue) {
             self.shape_on_idle_nodes(request, &demand, queue)?;
@@ -96,7 +96,7 @@ impl Admission<'_> {
     /// Fails if the tasks of an array without allocations need more memory than a queue allows.
     pub(crate) fn check_array_memory(self, id: JobId, queue: usize) -> Result<(), String> {
         let jobs = self.tables.jobs();
-        let memory_max = self.tables.queue_index.policy.queues[queue].shape_rules.memory_max;
+        let memory_max = self.tables.queue_index.policy().queues[queue].shape_rules.memory_max;
         if memory_max == MemoryRequest::Default || !jobs.is_array_of_subtasks(id) {
             return Ok(());
         }
@@ -107,7 +107,7 @@ impl Admission<'_> {
 
     /// Fails if one of a job's first `count` subtasks asks for more memory than a queue allows.
     fn check_subtask_memory(self, spec: &JobSpec, count: usize, queue: usize) -> Result<(), String> {
-        let policy = &self.tables.queue_index.policy;
+        let policy = self.tables.queue_index.policy();
         let gpus = spec.options.resources.get(GPU_KIND).unwrap_or(1);
         let sizes = &self.tables.queues().queue_size(queue).distinct_sizes;
         let cpus_per_core = if policy.counts_threads {
@@ -145,7 +145,7 @@ impl Admission<'_> {
         }
         let queue_size = self.tables.queues().queue_size(queue);
         let on_demand = self.tables.rules().on_demand_node_sizes(queue);
-        let has_all_nodes = self.tables.queue_index.policy.queues[queue].nodes == AllowList::All;
+        let has_all_nodes = self.tables.queue_index.policy().queues[queue].nodes == AllowList::All;
         EligibleNodes {
             only: None,
             sizes: [&queue_size.node_sizes, on_demand].concat(),
@@ -159,7 +159,7 @@ impl Admission<'_> {
     fn constrained_nodes(self, job: &JobSubmission, queue: usize, choice: usize) -> Option<EligibleNodes> {
         let request = &job.resource_request;
         let asked = request.policy();
-        let policy = &self.tables.queue_index.policy;
+        let policy = self.tables.queue_index.policy();
         let allocations = self.tables.allocations();
         let rules = self.tables.rules();
         let mut only = BTreeSet::new();

@@ -59,7 +59,7 @@ impl Admission<'_> {
         let mut queues = Vec::new();
         for name in &entry.resource_request.policy().queues {
             if self.queue_refusal_reason(entry, name).is_none() {
-                queues.extend(self.tables.queue_index.policy.find_queue(name));
+                queues.extend(self.tables.queue_index.policy().find_queue(name));
             }
         }
         queues
@@ -77,7 +77,7 @@ pub(super) fn retain_admitting_queues(
         return Ok(());
     }
     let asked = job.resource_request.clone();
-    let policy = &tables.queue_index.policy;
+    let policy = tables.queue_index.policy();
     let mut names = asked.policy().queues.clone();
     if policy.queues[0].name.is_empty() {
         // Without queues the first name is the job's label.
@@ -117,7 +117,7 @@ pub(crate) fn record_chosen_queue(
     out: &mut Vec<ClusterAction>,
 ) {
     let id = eligibility.priority_key.id;
-    let policy = &tables.queue_index.policy;
+    let policy = tables.queue_index.policy();
     let Some(entry) = tables.jobs().require_entry(id) else { return };
     let request = &entry.resource_request;
     let account = policy.find_account(&request.scheduling.account).unwrap_or(0);

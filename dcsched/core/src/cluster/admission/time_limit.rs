@@ -54,7 +54,7 @@ impl Admission<'_> {
     /// The time limit that a user's job would get without `-t`, in the first of its queues.
     #[must_use]
     pub fn default_time_ns(self, uid: u32, request: &ResourceRequest) -> Option<u64> {
-        let policy = &self.tables.queue_index.policy;
+        let policy = self.tables.queue_index.policy();
         let queue = self.first_admitting_queue(uid, request)?;
         let account = policy.choose_account(uid, &request.scheduling.account).ok()?;
         let qos = policy.choose_qos((uid, account, queue), request.policy()).unwrap_or(None);
@@ -63,7 +63,7 @@ impl Admission<'_> {
 
     /// Lowers the time limit of a job that dc submits for a user to what the site allows.
     pub fn clamp_time_limit(self, uid: u32, request: &mut ResourceRequest) {
-        if let Some(max_ns) = self.tables.queue_index.policy.time_max_ns(uid, request) {
+        if let Some(max_ns) = self.tables.queue_index.policy().time_max_ns(uid, request) {
             request.time_limit_ns = Some(request.time_limit_ns.unwrap_or(max_ns).min(max_ns));
         }
     }
@@ -75,7 +75,7 @@ impl Admission<'_> {
         let limit_ns = if ns > 0 { Some(ns) } else { None };
         let mut first_refusal = Ok(());
         for subqueue in index.subqueues_of(id) {
-            let checked = index.policy.check_time_limit(
+            let checked = index.policy().check_time_limit(
                 index.account_and_queue(subqueue),
                 subqueue.class.qos,
                 limit_ns,
@@ -101,7 +101,7 @@ impl Admission<'_> {
         if predict_ns(1)? <= limit_ns {
             return None;
         }
-        let queue = self.tables.queue_index.policy.find_queue(&scheduling.queue).unwrap_or(0);
+        let queue = self.tables.queue_index.policy().find_queue(&scheduling.queue).unwrap_or(0);
         let cores = self.tables.queues().queue_size(queue).cores;
         let needed_ns = predict_ns(if cores > 0 { cores } else { u64::MAX })?;
         if needed_ns <= limit_ns {

@@ -134,7 +134,7 @@ fn check_destination_limits(
     let subqueue = tables.queue_index.ensure_subqueue(job.uid, &job.resource_request);
     let index = &tables.queue_index;
     let admission = tables.admission();
-    let subqueue = &index.subqueues[subqueue];
+    let subqueue = index.subqueue(subqueue);
     if index.subqueues_of(id).all(|old| old.queue != subqueue.queue) {
         admission.check_queue_accepts_jobs(subqueue.queue)?;
     }

@@ -184,7 +184,7 @@ pub(crate) fn request_replacement_node(
     node_cores::release_node(tables, id, node);
     tables.commit_record(ClusterRecord::AllocationDrops { allocation: id, node }, out);
     tables.jobs.mark_pending(id);
-    tables.queue_index.incomplete_allocations.insert(id);
+    tables.queue_index.mark_allocation_incomplete(id);
     tables.update_free_node(node);
     tables.pass.request_pass();
 }
@@ -200,7 +200,7 @@ pub(crate) fn recover_allocations(tables: &mut Tables) {
             tables.jobs.mark_pending(id);
         }
         if tables.allocations().needs_replacement_node(id) {
-            tables.queue_index.incomplete_allocations.insert(id);
+            tables.queue_index.mark_allocation_incomplete(id);
         }
     }
     tables.pass.request_pass();

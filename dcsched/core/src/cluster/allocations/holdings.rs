@@ -47,7 +47,7 @@ impl Nodes<'_> {
     #[must_use]
     pub fn cpus_per_core(self, node: NodeId) -> u32 {
         match self.node_size(node) {
-            Some(size) if self.tables.queue_index.policy.counts_threads => size.threads_per_core,
+            Some(size) if self.tables.queue_index.policy().counts_threads => size.threads_per_core,
             _ => 1,
         }
     }

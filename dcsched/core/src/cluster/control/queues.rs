@@ -20,7 +20,7 @@ impl Admission<'_> {
 
 impl Queues<'_> {
     pub(crate) fn queue_state(self, queue: usize) -> QueueState {
-        let policy = &self.tables.queue_index.policy.queues[queue];
+        let policy = &self.tables.queue_index.policy().queues[queue];
         match self.tables.durable.control.queues.get(&policy.name) {
             Some(set) => set.state,
             None => policy.state,
@@ -28,7 +28,7 @@ impl Queues<'_> {
     }
 
     fn queue_title(self, queue: usize) -> String {
-        match &*self.tables.queue_index.policy.queues[queue].name {
+        match &*self.tables.queue_index.policy().queues[queue].name {
             "" => "the queue".to_owned(),
             name => format!("queue {name}"),
         }
@@ -53,7 +53,7 @@ pub(super) fn set_queue_state(
     state: QueueState,
     out: &mut Vec<ClusterAction>,
 ) {
-    let Some(policy) = tables.queue_index.policy.queues.get(queue) else { return };
+    let Some(policy) = tables.queue_index.policy().queues.get(queue) else { return };
     let set = if state == policy.state {
         None
     } else {
@@ -65,7 +65,7 @@ pub(super) fn set_queue_state(
 
 /// Drops the operators' states that dc.toml has outdated, and closes the queues in which no job may start.
 pub(crate) fn update_stopped_queues(tables: &mut Tables, out: &mut Vec<ClusterAction>) {
-    let policy = &tables.queue_index.policy;
+    let policy = tables.queue_index.policy();
     let mut outdated = Vec::new();
     for (name, set) in &tables.durable.control.queues {
         let is_outdated = match policy.find_queue(name) {
@@ -79,8 +79,8 @@ pub(crate) fn update_stopped_queues(tables: &mut Tables, out: &mut Vec<ClusterAc
     for queue in outdated {
         tables.record_control(ControlRecord::QueueState { queue, set: None }, out);
     }
-    let all = 0..tables.queue_index.policy.queues.len();
+    let all = 0..tables.queue_index.policy().queues.len();
     let stopped = all.filter(|queue| !tables.queues().queue_state(*queue).starts_jobs());
-    tables.queue_index.calendar.stopped_queues = stopped.collect();
+    tables.queue_index.set_stopped_queues(stopped.collect());
     tables.pass.request_pass();
 }

@@ -144,7 +144,7 @@ impl<'a> Allocations<'a> {
             return None;
         }
         let asked = request.policy();
-        let policy = &tables.queue_index.policy;
+        let policy = tables.queue_index.policy();
         let nodes_per_lane = allocation.nodes.nodes_min.checked_div(asked.array_lanes)?.max(1) as usize;
         let lanes_max = job.waiting_count().min(job.spec().options.ranks as usize);
         let wanted_nodes = lanes_max * nodes_per_lane;
@@ -208,7 +208,7 @@ fn suits_lane(
         && pool.memory_bytes() >= mem_bytes
         && (asked.resources.is_empty() || asked.resources.times_fitting_in(&pool.device_pool.all) > 0)
         && nodes.is_node_in_service(node)
-        && !nodes.is_in_maintenance(node, tables.queue_index.now)
+        && !nodes.is_in_maintenance(node, tables.queue_index.now())
         && !nodes.has_node_refused(node, array)
         && asked.nodes.allows_node(nodes.node_name(node))
 }

@@ -53,7 +53,7 @@ fn gap_lengths_ns(tables: &Tables, now: Tick, eligibility: &JobEligibility) -> V
     }
     let of_others = tables.pass.backfill_reservations().iter().filter(|reservation| reservation.job != id);
     let reserved = of_others.map(|reservation| reservation.start);
-    let closed = tables.queue_index.calendar.maintenance.iter().map(|window| window.during.start);
+    let closed = tables.queue_index.calendar().maintenance.iter().map(|window| window.during.start);
     let useful = time_min_ns.max(1)..eligibility.duration.limit_ns.unwrap_or(u64::MAX);
     let mut lengths = BTreeSet::new();
     for end in reserved.chain(closed) {
@@ -109,7 +109,7 @@ pub(crate) fn on_task_launched_in_gap(
     end: Tick,
     out: &mut Vec<ClusterAction>,
 ) {
-    let left_s = end.saturating_sub(tables.queue_index.now) / SECOND_NS;
+    let left_s = end.saturating_sub(tables.queue_index.now()) / SECOND_NS;
     let length_s = u32::try_from(left_s).unwrap_or(u32::MAX).max(1);
     let whole_s = tables.jobs().whole_task_limit_s(id, subtask);
     if whole_s == 0 || length_s < whole_s {
@@ -192,7 +192,7 @@ pub(super) fn gap_text(tables: &Tables, id: JobId) -> Option<String> {
     } else {
         "that is its time limit, since it is not known to save"
     };
-    let left = display_duration(end.saturating_sub(tables.queue_index.now));
+    let left = display_duration(end.saturating_sub(tables.queue_index.now()));
     Some(format!("it runs in a gap (--time-min) that ends in {left}: {at_end}"))
 }
 

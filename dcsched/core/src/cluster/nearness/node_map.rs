@@ -151,9 +151,9 @@ impl NodeMap {
 impl<'a> Nodes<'a> {
     pub(super) fn node_map(self) -> &'a Arc<NodeMap> {
         let index = &self.tables.queue_index;
-        index.node_map.get_or_init(|| {
+        index.node_map(|| {
             let nodes = self.tables.durable.nodes.iter().map(|(node, record)| (&*record.name, *node));
-            Arc::new(NodeMap::new(nodes.collect(), &index.policy.switches))
+            Arc::new(NodeMap::new(nodes.collect(), &index.policy().switches))
         })
     }
 }

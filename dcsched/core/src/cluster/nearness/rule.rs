@@ -42,10 +42,10 @@ impl NearnessRule {
         let request = tables.durable.jobs.get(&id)?.resource_request.nearness;
         let index = &tables.queue_index;
         let mut switch_limit = None;
-        if request.switches_max > 0 && !index.policy.switches.is_empty() {
-            let wait_ns = u64::from(index.policy.switch_wait_s(request)) * SECOND_NS;
+        if request.switches_max > 0 && !index.policy().switches.is_empty() {
+            let wait_ns = u64::from(index.policy().switch_wait_s(request)) * SECOND_NS;
             let until = tables.queues().eligible_since(id).saturating_add(wait_ns);
-            if index.now < until {
+            if index.now() < until {
                 switch_limit = Some(SwitchLimit { count: request.switches_max as usize, until });
             }
         }

@@ -299,7 +299,7 @@ impl JobDowntimes {
             None => false,
         };
         if !has_survivor {
-            self.credit_time(effects, effects.queue_index.now, id, time, stall.load);
+            self.credit_time(effects, effects.queue_index.now(), id, time, stall.load);
         }
     }
 

@@ -335,7 +335,7 @@ impl Cluster {
     pub(crate) fn mark_node_reported(&mut self, now: Tick, node: NodeId, out: &mut Vec<ClusterAction>) {
         if self.tables.nodes.mark_reported(node) && self.tables.nodes.have_all_reported() {
             // Their cores on nodes that are lost have counted against limits.
-            for &id in &self.tables.queue_index.jobs_with_cores {
+            for &id in self.tables.queue_index.jobs_with_cores() {
                 self.tables.jobs.mark_changed(id);
             }
         }

@@ -95,7 +95,7 @@ pub(super) fn maybe_change_topology(
     let live = tables.nodes.require_live_mut(id)?;
     let (topology, memory_bytes) = *live.next_topology.take()?;
     live.cores.set_topology(&topology, memory_bytes);
-    tables.queue_index.queue_sizes.take();
+    tables.queue_index.drop_queue_sizes();
     Some(on_node_cores_set(tables, id, out))
 }
 

@@ -216,7 +216,7 @@ fn add_occupancy(
     let view = tables.jobs().get(job)?;
     let uuid = view.uuid();
     let uid = view.uid();
-    let number = tables.occupancies.next_number(tables.queue_index.now);
+    let number = tables.occupancies.next_number(tables.queue_index.now());
     let description =
         Occupancy { number, job, uuid, task, uid, cpus: CpuSet::new(), devices: Vec::new(), mem_bytes: 0 };
     if needs_prolog && tables.occupancies.current_of_job(job, node).is_empty() {

@@ -345,7 +345,7 @@ fn must_stay_on(tables: &Tables, node: NodeId) -> bool {
         return true;
     }
     tables.durable.control.has_reboot_begun(node)
-        || tables.nodes().is_in_maintenance(node, tables.queue_index.now)
+        || tables.nodes().is_in_maintenance(node, tables.queue_index.now())
 }
 
 fn record_power_state(effects: &mut Effects<'_>, node: NodeId, state: PowerState) {

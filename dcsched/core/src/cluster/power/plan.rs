@@ -54,7 +54,7 @@ impl PowerSaving {
         let mut planned = BTreeMap::new();
         let has_choice =
             |node: &NodeId| self.provider_of(tables, *node).is_some() && tables.nodes().is_node_empty(*node);
-        if tables.queue_index.heads.is_empty() || !tables.durable.nodes.keys().any(has_choice) {
+        if tables.queue_index.heads().is_empty() || !tables.durable.nodes.keys().any(has_choice) {
             return planned;
         }
         let index = &tables.queue_index;
@@ -67,7 +67,7 @@ impl PowerSaving {
             }
             // A rule that blocks one job mostly blocks its whole subqueue, which must not use up the plan.
             let rule = tables.rules().blocking_rule(key.id);
-            let is_open = index.calendar.queue_opens_at(index.subqueues[key.subqueue].queue, now) <= now;
+            let is_open = index.calendar().queue_opens_at(index.subqueue(key.subqueue).queue, now) <= now;
             if is_open
                 && rule.is_none()
                 && !planned.contains_key(&key.id)
@@ -139,7 +139,7 @@ fn whole_node(size: &NodeSize) -> ResourceAmount {
 impl<'a> NodePlan<'a> {
     fn new(tables: &'a Tables, power: &'a PowerSaving, now: Tick) -> Self {
         let nodes = tables.nodes();
-        let policy = &tables.queue_index.policy;
+        let policy = tables.queue_index.policy();
         let mut rooms = VecDeque::new();
         for free in tables.nodes.free().iter() {
             let Some(live) = tables.nodes.require_live(free.node) else { continue };
@@ -207,8 +207,8 @@ impl<'a> NodePlan<'a> {
     fn limit_left(&self, key: PriorityKey, kind: LimitedResource) -> u64 {
         let index = &self.tables.queue_index;
         let mut left = u64::MAX;
-        for counter in &index.subqueues[key.subqueue].limit_counters {
-            let Some((max, used)) = index.limit_counters[*counter].limit_and_usage(kind) else { continue };
+        for counter in &index.subqueue(key.subqueue).limit_counters {
+            let Some((max, used)) = index.limit_counter(*counter).limit_and_usage(kind) else { continue };
             let planned = match self.loads.get(counter) {
                 Some(load) => load[kind as usize],
                 None => 0,
@@ -222,7 +222,7 @@ impl<'a> NodePlan<'a> {
         let tables = self.tables;
         let rules = tables.rules();
         let id = key.id;
-        if !rules.subqueue_has_node(&tables.queue_index.subqueues[key.subqueue], node) {
+        if !rules.subqueue_has_node(tables.queue_index.subqueue(key.subqueue), node) {
             return false;
         }
         let Some(request) = tables.jobs().node_request_of(id) else { return false };
@@ -385,7 +385,7 @@ impl<'a> NodePlan<'a> {
         }
         let cores: u64 = shape.iter().map(|part| u64::from(part.cores)).sum();
         let gpus: u64 = shape.iter().map(|part| part.gpus).sum();
-        for counter in &self.tables.queue_index.subqueues[key.subqueue].limit_counters {
+        for counter in &self.tables.queue_index.subqueue(key.subqueue).limit_counters {
             let [planned_cores, planned_gpus, planned_runs] = self.loads.entry(*counter).or_default();
             *planned_cores += cores;
             *planned_gpus += gpus;

@@ -155,7 +155,7 @@ impl PreemptionState {
             victim.grace_end = victim.grace_end.min(grace_end);
             return;
         }
-        let now = effects.queue_index.now;
+        let now = effects.queue_index.now();
         let grace_ns = grace_end.saturating_sub(now);
         let attempts = effects.allocations().victim_attempts(key);
         let mut victim = PreemptionVictim {
@@ -271,8 +271,8 @@ impl Placement<'_> {
     /// takes the claimed cores instead, so that no victim stops for a job that never runs.
     fn overrides_claim(self, claim: &PreemptionClaim) -> bool {
         let Some(eligibility) = self.tables.pass.eligibility() else { return false };
-        let queues = &self.tables.queue_index.policy.queues;
-        let other = self.tables.queue_index.subqueues[claim.priority_key.subqueue].queue;
+        let queues = &self.tables.queue_index.policy().queues;
+        let other = self.tables.queue_index.subqueue(claim.priority_key.subqueue).queue;
         queues[eligibility.queue].preempts.contains(&other)
             && queues[other].preempt_after_ns == 0
             && self.tables.pass.claim_of(eligibility.priority_key.id).is_none()
@@ -329,7 +329,7 @@ fn checkpoint_requests(
     attempts: Vec<(JobId, RunningAttempt)>,
     within_ns: u64,
 ) -> Vec<ClusterAction> {
-    let now = tables.queue_index.now;
+    let now = tables.queue_index.now();
     let mut orders = Vec::new();
     for (id, RunningAttempt { subtask, attempt, placement, .. }) in attempts {
         let Some(entry) = tables.jobs().require_entry(id) else { continue };

@@ -37,7 +37,7 @@ impl PreemptionState {
         }
         let what = match last_grace_end {
             Some(end) => {
-                let left = display_duration(end.saturating_sub(tables.queue_index.now));
+                let left = display_duration(end.saturating_sub(tables.queue_index.now()));
                 format!("to save, for {left} at most")
             }
             None => "to stop".to_owned(),
@@ -63,7 +63,7 @@ impl PreemptionState {
             let times =
                 if past.count == 1 { "once,".to_owned() } else { format!("{} times, last", past.count) };
             let by = past.by;
-            let ago = display_duration(tables.queue_index.now.saturating_sub(past.at));
+            let ago = display_duration(tables.queue_index.now().saturating_sub(past.at));
             let lost = core_time_in_whole_seconds(past.lost_ms);
             lines.push(format!("it was preempted {times} by job {by}, {ago} ago; unsaved core time: {lost}"));
         }
@@ -102,12 +102,12 @@ fn possible_preemption_text(tables: &Tables, id: JobId) -> Option<String> {
     let index = &tables.queue_index;
     let subqueue = index.subqueue_of(id)?;
     let mut queues = Vec::new();
-    for queue in &index.policy.queues {
+    for queue in &index.policy().queues {
         if queue.preempts.contains(&subqueue.queue) {
             queues.push(queue.name.as_str());
         }
     }
-    if queues.is_empty() || !index.jobs_with_cores.contains(&id) {
+    if queues.is_empty() || !index.jobs_with_cores().contains(&id) {
         return None;
     }
     let jobs = tables.jobs();

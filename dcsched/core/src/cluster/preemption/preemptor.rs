@@ -47,7 +47,7 @@ impl PreemptionState {
             return PreemptionScope::Nothing;
         }
         match live.start_proven_at {
-            Some(from) if from <= effects.queue_index.now => PreemptionScope::All,
+            Some(from) if from <= effects.queue_index.now() => PreemptionScope::All,
             _ if live.node_shares.is_empty() => PreemptionScope::OneStart,
             from => {
                 if let Some(subqueue) = effects.queue_index.subqueue_of(id) {

@@ -77,7 +77,7 @@ impl Queues<'_> {
     pub(crate) fn preempt_grace_ns(self, id: JobId) -> u64 {
         let index = &self.tables.queue_index;
         let Some(subqueue) = index.subqueue_of(id) else { return 0 };
-        index.policy.queues[subqueue.queue].preempt_grace_ns
+        index.policy().queues[subqueue.queue].preempt_grace_ns
     }
 
     pub(crate) fn move_grace_ns(self, id: JobId) -> u64 {
@@ -88,6 +88,6 @@ impl Queues<'_> {
     }
 
     pub(crate) fn is_still_pending(self, priority_key: PriorityKey) -> bool {
-        self.tables.queue_index.subqueues[priority_key.subqueue].pending.contains(&priority_key.id)
+        self.tables.queue_index.subqueue(priority_key.subqueue).pending.contains(&priority_key.id)
     }
 }

@@ -158,7 +158,7 @@ pub(super) fn unsaved_core_ms(tables: &Tables, key: Target, grace_ns: u64) -> u6
         }
     };
     let mark = checkpoint_progress(tables, key);
-    let mut unsaved_ns = tables.queue_index.now.saturating_sub(mark.saved_at);
+    let mut unsaved_ns = tables.queue_index.now().saturating_sub(mark.saved_at);
     if mark.polls_for_checkpoints {
         unsaved_ns = unsaved_ns.min(grace_ns);
     }

@@ -46,7 +46,10 @@ impl Queues<'_> {
     /// Whether this queue may preempt another queue in which jobs currently have cores.
     pub(crate) fn could_preempt(self, queue: usize) -> bool {
         let index = &self.tables.queue_index;
-        index.policy.queues[queue].preempts.iter().any(|other| index.load_of_queue(*other).cores > 0)
+        index.policy().queues[queue]
+            .preempts
+            .iter()
+            .any(|other| index.limits().load_of_queue(*other).cores > 0)
     }
 }
 
@@ -62,9 +65,9 @@ pub(crate) fn preempt_for_job(
     let id = priority_key.id;
     // The job's own backfill reservation is no obstacle to it.
     let own = tables.pass.take_backfill_reservation(id);
-    let queue = tables.queue_index.subqueues[priority_key.subqueue].queue;
+    let queue = tables.queue_index.subqueue(priority_key.subqueue).queue;
     let (leaving, units) = preemptible_units(tables, known, queue);
-    *examined += tables.queue_index.jobs_with_cores.len() + leaving.len() + units.len();
+    *examined += tables.queue_index.jobs_with_cores().len() + leaving.len() + units.len();
     let Some(mut plan) = choose_victims(tables, id, &leaving, &units) else {
         tables.pass.restore_backfill_reservation(own);
         return None;
@@ -94,7 +97,7 @@ pub(crate) fn preempt_for_job(
             if !known.contains_key(&key) {
                 let cause = VictimCause::Preemptor(id);
                 let grace_ns = tables.queues().preempt_grace_ns(key.job);
-                let grace_end = tables.queue_index.now.saturating_add(grace_ns);
+                let grace_end = tables.queue_index.now().saturating_add(grace_ns);
                 requests.push(Request::AddVictim { key, nodes: unit.nodes(), cause, grace_end });
             }
         }
@@ -127,7 +130,7 @@ fn waits_for_reservation_until(
         grace_ns = grace_ns.max(queues.preempt_grace_ns(unit.keys[0].job));
     }
     let until = queues.eligible_since(id).saturating_add(grace_ns);
-    let waits = tables.queue_index.now < reserved_start
+    let waits = tables.queue_index.now() < reserved_start
         && reserved_start <= until
         && !plan.slots.keys().any(|node| tables.placement().overrides_claim_on(*node));
     if waits { Some(until) } else { None }
@@ -256,9 +259,9 @@ fn preemptible_units(
     // The first time at which work that is too young may be preempted.
     let mut next_pass: Option<Tick> = None;
     let index = &tables.queue_index;
-    for &id in &index.jobs_with_cores {
+    for &id in index.jobs_with_cores() {
         let Some(subqueue) = index.subqueue_of(id) else { continue };
-        let may_preempt = index.policy.queues[queue].preempts.contains(&subqueue.queue);
+        let may_preempt = index.policy().queues[queue].preempts.contains(&subqueue.queue);
         let has_victims = victims.range(Target::all_of(id)).next().is_some();
         if !may_preempt && !has_victims {
             continue;
@@ -276,9 +279,9 @@ fn preemptible_units(
                 leaving.push(unit);
                 continue;
             }
-            let protected_ns = index.policy.queues[subqueue.queue].preempt_after_ns;
+            let protected_ns = index.policy().queues[subqueue.queue].preempt_after_ns;
             let from = last_launch(tables, &unit).saturating_add(protected_ns);
-            if from > index.now {
+            if from > index.now() {
                 next_pass = Some(from.min(next_pass.unwrap_or(from)));
             } else if may_preempt && unit.pieces.iter().all(|piece| tables.nodes().is_node_ready(piece.node))
             {
@@ -309,7 +312,7 @@ fn preemption_cost_ms(tables: &Tables, view: JobView<'_>, unit: &PreemptibleUnit
     let id = view.id;
     let grace_ns = tables.queues().preempt_grace_ns(id);
     let unsaved_ms = unsaved_work::total_unsaved_core_ms(tables, unit.keys.iter().copied(), grace_ns);
-    let cores_of_job = match tables.queue_index.jobs.get(&id) {
+    let cores_of_job = match tables.queue_index.job(id) {
         Some(member) => member.load.cores,
         None => 1,
     };

@@ -2,8 +2,9 @@
 //! that each association had at its start.
 
 use super::fair_share::{HOUR_MS, UsageAssociation};
+use super::pending_queues::Subqueue;
 use super::policy::{AccountPolicy, SiteCalendar};
-use super::queue_index::{QueueIndex, Subqueue};
+use super::queue_index::QueueIndex;
 use crate::cluster::PendingReason;
 use crate::cluster::state::history::UsageHistory;
 use dc_model::Tick;
@@ -52,14 +53,14 @@ impl QueueIndex {
         association: &UsageAssociation,
         period: Option<BudgetPeriod>,
     ) -> BudgetUsage {
-        let total = association.total_usage(self.now);
+        let total = association.total_usage(self.now());
         let Some(period) = period else { return total };
-        let first_day = self.calendar.first_day_of(period, self.now);
+        let first_day = self.calendar().first_day_of(period, self.now());
         let Some(start) = history.periods.get(&period).filter(|start| Some(start.first_day) == first_day)
         else {
             return BudgetUsage::default();
         };
-        let key = (self.policy.accounts[association.account].name.clone(), association.uid);
+        let key = (self.policy().accounts[association.account].name.clone(), association.uid);
         let before = start.totals.get(&key).copied().unwrap_or_default();
         BudgetUsage {
             charge_ms: total.charge_ms.saturating_sub(before.charge_ms),
@@ -68,15 +69,16 @@ impl QueueIndex {
     }
 
     pub(super) fn compute_budget_usage(&mut self, history: &UsageHistory) {
-        let mut sums = vec![BudgetUsage::default(); self.policy.accounts.len()];
-        for association in &self.associations {
-            for at in self.policy.account_ancestry(association.account) {
-                let own = self.usage_in_period(history, association, self.policy.accounts[at].budget_period);
+        let mut sums = vec![BudgetUsage::default(); self.policy().accounts.len()];
+        for association in self.fair_share.associations() {
+            for at in self.policy().account_ancestry(association.account) {
+                let own =
+                    self.usage_in_period(history, association, self.policy().accounts[at].budget_period);
                 sums[at].charge_ms = sums[at].charge_ms.saturating_add(own.charge_ms);
                 sums[at].gpu_ms = sums[at].gpu_ms.saturating_add(own.gpu_ms);
             }
         }
-        self.budget_usage = sums;
+        self.fair_share.set_budget_usage(sums);
     }
 
     /// The exhausted budget that blocks a job of a subqueue, if there is one.
@@ -85,12 +87,12 @@ impl QueueIndex {
         subqueue: &Subqueue,
         needs_gpus: impl Fn() -> bool,
     ) -> Option<PendingReason> {
-        for at in self.policy.account_ancestry(self.associations[subqueue.association].account) {
-            let account = &self.policy.accounts[at];
-            let Some(used) = self.budget_usage.get(at) else { continue };
+        for at in self.policy().account_ancestry(self.association(subqueue.association).account) {
+            let account = &self.policy().accounts[at];
+            let Some(used) = self.fair_share.budget_usage(at) else { continue };
             if let Some(hours) = account.budget
                 && used.charge_ms / HOUR_MS >= hours
-                && !self.policy.queues[subqueue.queue].charge_weights.is_free()
+                && !self.policy().queues[subqueue.queue].charge_weights.is_free()
             {
                 let text = exhausted_budget_text(account, hours, "core", "budget");
                 return Some(PendingReason { code: "AssocGrpCPUMinutesLimit", text });

@@ -80,7 +80,7 @@ type HeldAmounts = [u64; 3];
 impl<'a> Allocations<'a> {
     #[must_use]
     pub fn meter(self, id: JobId) -> JobMeter<'a> {
-        let policy = &self.tables.queue_index.policy;
+        let policy = self.tables.queue_index.policy();
         let entry = self.tables.durable.jobs.get(&id);
         let queue = entry.and_then(|entry| policy.find_queue(&entry.resource_request.scheduling.queue));
         JobMeter::in_queue(self.tables, id, queue.unwrap_or(0))
@@ -89,7 +89,7 @@ impl<'a> Allocations<'a> {
 
 impl<'a> JobMeter<'a> {
     pub(super) fn in_queue(tables: &'a Tables, id: JobId, queue: usize) -> Self {
-        Self { tables, id, weights: tables.queue_index.policy.queues[queue].charge_weights }
+        Self { tables, id, weights: tables.queue_index.policy().queues[queue].charge_weights }
     }
 
     /// All that the job holds: its allocation, those of its tasks, or its node shares.

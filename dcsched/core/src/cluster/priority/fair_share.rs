@@ -1,10 +1,12 @@
 //! The usage of users and accounts, and the fair share that follows from it.
 
 use super::limits::JobLoad;
-use super::queue_index::QueueIndex;
+use super::policy::SchedulingPolicy;
+use crate::cluster::state::history::UsageHistory;
 use crate::cluster::{ClusterAction, JobId, Queues, Tables};
 use dc_model::Tick;
 use dc_model::cluster::{AccountUsage, BudgetUsage, ClusterRecord};
+use std::collections::BTreeMap;
 use std::ops::Range;
 
 /// A ms of usage, as the product of a rate in thousandths and a time in ns.
@@ -45,7 +47,7 @@ impl UsageAssociation {
         }
     }
 
-    pub fn update_load(&mut self, now: Tick, old: JobLoad, new: JobLoad) {
+    fn update_load(&mut self, now: Tick, old: JobLoad, new: JobLoad) {
         self.unsaved = self.unsaved(now);
         self.since = now;
         self.load.replace(old, new);
@@ -74,7 +76,97 @@ fn apply_half_life_decay(value: u64, age_ns: u64, half_life_ns: u64) -> u64 {
     ((u128::from(value) * u128::from(factor)) >> (31 + (age_ns / half_life_ns).min(64))) as u64
 }
 
-impl QueueIndex {
+#[derive(Default, Debug)]
+pub(crate) struct FairShare {
+    associations: Vec<UsageAssociation>,
+    /// Association indices by account and user.
+    association_by_key: BTreeMap<(usize, u32), usize>,
+    /// Core-ms of each account with its descendants: with decay, and in total.
+    account_usage_ms: Vec<(u64, u64)>,
+    /// What each account with its descendants has used of its budgets.
+    budget_usage: Vec<BudgetUsage>,
+    /// When fair shares and priorities were last computed; `None` if they are out of date.
+    refreshed_at: Option<Tick>,
+}
+
+impl FairShare {
+    #[inline]
+    pub fn association(&self, at: usize) -> &UsageAssociation {
+        &self.associations[at]
+    }
+
+    #[inline]
+    pub fn associations(&self) -> &[UsageAssociation] {
+        &self.associations
+    }
+
+    /// The associations of an account, by user.
+    pub fn associations_of(&self, account: usize) -> impl Iterator<Item = &UsageAssociation> {
+        let of_account = self.association_by_key.range((account, 0)..=(account, u32::MAX));
+        of_account.map(|(_, at)| &self.associations[*at])
+    }
+
+    #[inline]
+    pub fn account_usage_ms(&self, account: usize) -> (u64, u64) {
+        self.account_usage_ms.get(account).copied().unwrap_or_default()
+    }
+
+    #[inline]
+    pub fn budget_usage(&self, account: usize) -> Option<&BudgetUsage> {
+        self.budget_usage.get(account)
+    }
+
+    #[inline]
+    pub(super) fn set_budget_usage(&mut self, by_account: Vec<BudgetUsage>) {
+        self.budget_usage = by_account;
+    }
+
+    #[inline]
+    pub(super) fn refreshed_at(&self) -> Option<Tick> {
+        self.refreshed_at
+    }
+
+    #[inline]
+    pub(super) fn mark_out_of_date(&mut self) {
+        self.refreshed_at = None;
+    }
+
+    #[inline]
+    pub(super) fn update_load(&mut self, now: Tick, association: usize, old: JobLoad, new: JobLoad) {
+        self.associations[association].update_load(now, old, new);
+    }
+
+    pub(super) fn load_usage(&mut self, policy: &SchedulingPolicy, history: &UsageHistory) {
+        for (key @ (account, uid), consumed) in &history.consumed {
+            let Some(account) = policy.find_account(account) else { continue };
+            let at = self.ensure_association(account, *uid);
+            self.associations[at].saved_usage = *consumed;
+            self.associations[at].saved_gpu_ms = history.gpu_ms.get(key).copied().unwrap_or(0);
+        }
+    }
+
+    /// Moves an association's unsaved usage, less a refund, to its saved usage. Returns the record of that.
+    fn charge(
+        &mut self,
+        now: Tick,
+        policy: &SchedulingPolicy,
+        association: usize,
+        [refund_ms, refund_gpu_ms, refund_fair_share_ms]: [u64; 3],
+    ) -> ClusterRecord {
+        let association = &mut self.associations[association];
+        let mut consumed = association.usage_at(now, policy.half_life_ns);
+        let gpu_ms = association.total_usage(now).gpu_ms.saturating_sub(refund_gpu_ms);
+        consumed.recent_ms = consumed.recent_ms.saturating_sub(refund_fair_share_ms);
+        consumed.total_ms = consumed.total_ms.saturating_sub(refund_ms);
+        association.saved_usage = consumed;
+        association.saved_gpu_ms = gpu_ms;
+        association.unsaved = [0; 3];
+        association.since = now;
+        let account = policy.accounts[association.account].name.clone();
+        let uid = association.uid;
+        ClusterRecord::Charged { account, uid, consumed, gpu_ms }
+    }
+
     /// Finds or creates an association, and returns its index.
     pub(super) fn ensure_association(&mut self, account: usize, uid: u32) -> usize {
         *self.association_by_key.entry((account, uid)).or_insert_with(|| {
@@ -86,12 +178,12 @@ impl QueueIndex {
 
     /// Computes each association's fair-share factor. Associations are sorted by recent usage per share, from the top
     /// of the account tree down; the factor is the fraction of other associations with jobs that do not come earlier.
-    pub(super) fn compute_fair_shares(&mut self) {
-        let policy = &self.policy;
+    pub(super) fn refresh(&mut self, now: Tick, policy: &SchedulingPolicy) {
+        self.refreshed_at = Some(now);
         self.account_usage_ms = vec![(0, 0); policy.accounts.len()];
         let mut paths = Vec::with_capacity(self.associations.len());
         for association in &self.associations {
-            let own = association.usage_at(self.now, policy.half_life_ns);
+            let own = association.usage_at(now, policy.half_life_ns);
             for account in policy.account_ancestry(association.account) {
                 let (recent, total) = self.account_usage_ms[account];
                 self.account_usage_ms[account] =
@@ -123,27 +215,16 @@ impl QueueIndex {
 impl Queues<'_> {
     /// The load of a job that its association is being charged for.
     pub(crate) fn charged_load(self, id: JobId) -> JobLoad {
-        match self.tables.queue_index.jobs.get(&id) {
+        match self.tables.queue_index.job(id) {
             Some(indexed) => indexed.load,
             None => JobLoad::default(),
         }
     }
 }
 
-pub(super) fn load_usage(tables: &mut Tables) {
-    let index = &mut tables.queue_index;
-    let history = &tables.durable.history;
-    for (key @ (account, uid), consumed) in &history.consumed {
-        let Some(account) = index.policy.find_account(account) else { continue };
-        let at = index.ensure_association(account, *uid);
-        index.associations[at].saved_usage = *consumed;
-        index.associations[at].saved_gpu_ms = history.gpu_ms.get(key).copied().unwrap_or(0);
-    }
-}
-
 /// Journals an association's usage, once it has grown by a second.
 pub(crate) fn save_usage(tables: &mut Tables, association: usize, out: &mut Vec<ClusterAction>) {
-    let unsaved = tables.queue_index.associations[association].unsaved(tables.queue_index.now);
+    let unsaved = tables.queue_index.association(association).unsaved(tables.queue_index.now());
     if unsaved.iter().any(|usage| *usage >= 1000 * USAGE_PER_MS) && tables.journal.has_disk_space() {
         record_charge(tables, association, [0; 3], out);
     }
@@ -171,29 +252,14 @@ pub(crate) fn refund_usage(
     record_charge(tables, association, refund_ms, out);
 }
 
-fn record_charge(
-    tables: &mut Tables,
-    association: usize,
-    [refund_ms, refund_gpu_ms, refund_fair_share_ms]: [u64; 3],
-    out: &mut Vec<ClusterAction>,
-) {
-    let QueueIndex { now, policy, associations, .. } = &mut tables.queue_index;
-    let association = &mut associations[association];
-    let mut consumed = association.usage_at(*now, policy.half_life_ns);
-    let gpu_ms = association.total_usage(*now).gpu_ms.saturating_sub(refund_gpu_ms);
-    consumed.recent_ms = consumed.recent_ms.saturating_sub(refund_fair_share_ms);
-    consumed.total_ms = consumed.total_ms.saturating_sub(refund_ms);
-    association.saved_usage = consumed;
-    association.saved_gpu_ms = gpu_ms;
-    association.unsaved = [0; 3];
-    association.since = *now;
-    let account = policy.accounts[association.account].name.clone();
-    let uid = association.uid;
-    tables.commit_record(ClusterRecord::Charged { account, uid, consumed, gpu_ms }, out);
+fn record_charge(tables: &mut Tables, association: usize, refund_ms: [u64; 3], out: &mut Vec<ClusterAction>) {
+    let index = &mut tables.queue_index;
+    let record = index.fair_share.charge(index.now(), index.site.policy(), association, refund_ms);
+    tables.commit_record(record, out);
 }
 
 pub(crate) fn save_all_usage(tables: &mut Tables, out: &mut Vec<ClusterAction>) {
-    for association in 0..tables.queue_index.associations.len() {
+    for association in 0..tables.queue_index.fair_share.associations.len() {
         save_usage(tables, association, out);
     }
 }

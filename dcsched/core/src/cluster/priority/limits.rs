@@ -1,11 +1,12 @@
 //! Counts of jobs, subtasks, bytes, cores, GPUs and runs against the limits of users, queues, accounts and QOS.
 
 use super::charge::UsageRates;
-use super::policy::JobLimits;
+use super::policy::{JobLimits, SchedulingPolicy};
 use super::queue_index::QueueIndex;
 use crate::cluster::query::status::PendingReason;
 use crate::cluster::query::wording::{count, count_is};
 use dc_model::cluster::ResourceRequest;
+use std::collections::BTreeMap;
 
 /// A user may always have this many jobs inside allocations, however low the limit on jobs is.
 const STEP_LIMIT_MIN: u64 = 1000;
@@ -117,10 +118,25 @@ impl LimitCounter {
     }
 }
 
-impl QueueIndex {
+#[derive(Default, Debug)]
+pub(crate) struct LimitCounters {
+    limit_counters: Vec<LimitCounter>,
+    counter_by_scope: BTreeMap<LimitScope, usize>,
+}
+
+impl LimitCounters {
+    #[inline]
+    pub(super) fn counter(&self, at: usize) -> &LimitCounter {
+        &self.limit_counters[at]
+    }
+
+    #[inline]
+    pub(super) fn update_load(&mut self, counter: usize, old: JobLoad, new: JobLoad) {
+        self.limit_counters[counter].load.replace(old, new);
+    }
+
     /// Finds or creates the counter of the load within a limit's scope, and returns its index.
-    pub(super) fn counter_for_scope(&mut self, scope: LimitScope) -> usize {
-        let policy = &self.policy;
+    pub(super) fn counter_for_scope(&mut self, policy: &SchedulingPolicy, scope: LimitScope) -> usize {
         let half = |max: Option<u64>| max.map(|max| max.div_ceil(2));
         *self.counter_by_scope.entry(scope).or_insert_with(|| {
             let limits = match scope {
@@ -159,10 +175,12 @@ impl QueueIndex {
         }
         sum
     }
+}
 
+impl QueueIndex {
     /// Describes a limit for users, with its key in dc.toml.
     fn limit_text(&self, scope: LimitScope, (unit, what): (&str, &str), max: u64) -> String {
-        let queue = |at: usize| &self.policy.queues[at].name;
+        let queue = |at: usize| &self.policy().queues[at].name;
         let (whose, key) = match scope {
             LimitScope::User(_) => ("a user".to_owned(), format!("limits.{what}")),
             LimitScope::Steps(_) => {
@@ -175,16 +193,16 @@ impl QueueIndex {
                 (format!("an account in queue {}", queue(at)), format!("{what}_per_account"))
             }
             LimitScope::Account(at) => {
-                (format!("account {}", self.policy.accounts[at].name), format!("accounts.{what}"))
+                (format!("account {}", self.policy().accounts[at].name), format!("accounts.{what}"))
             }
             LimitScope::UserInAccount(at, _) => (
-                format!("a user in account {}", self.policy.accounts[at].name),
+                format!("a user in account {}", self.policy().accounts[at].name),
                 format!("accounts.{what}_per_user"),
             ),
             LimitScope::UserInQos(at, _) => {
-                (format!("a user in QOS {}", self.policy.qos[at].name), format!("qos.{what}_per_user"))
+                (format!("a user in QOS {}", self.policy().qos[at].name), format!("qos.{what}_per_user"))
             }
-            LimitScope::Qos(at) => (format!("QOS {}", self.policy.qos[at].name), format!("qos.{what}")),
+            LimitScope::Qos(at) => (format!("QOS {}", self.policy().qos[at].name), format!("qos.{what}")),
             LimitScope::Reservation(_) => ("a reservation".to_owned(), what.to_owned()),
         };
         format!("{whose} may have {} ({key} in dc.toml)", count(max, unit))
@@ -198,8 +216,7 @@ impl QueueIndex {
         uncounted: JobLoad,
         job: JobLoad,
     ) -> Result<(), String> {
-        for LimitCounter { scope, limits, load } in limit_counters.iter().map(|at| &self.limit_counters[*at])
-        {
+        for LimitCounter { scope, limits, load } in limit_counters.iter().map(|at| self.limit_counter(*at)) {
             for ((unit, key), max, has, more) in [
                 (("job", "jobs"), limits.jobs, load.jobs + uncounted.jobs, job.jobs),
                 (("subtask", "subtasks"), limits.subtasks, load.subtasks + uncounted.subtasks, job.subtasks),
@@ -227,7 +244,7 @@ impl QueueIndex {
         least: impl Fn(LimitedResource) -> u64,
     ) -> Option<PendingReason> {
         for at in limit_counters {
-            let counter = &self.limit_counters[*at];
+            let counter = self.limit_counter(*at);
             for kind in LimitedResource::ALL {
                 if let Some((max, used)) = counter.limit_and_usage(kind)
                     && max.saturating_sub(used) < least(kind)

@@ -1,8 +1,8 @@
 //! A job's multifactor priority, and the order in which a scheduling pass visits pending jobs.
 
+use super::pending_queues::Subqueue;
 use super::policy::{DAY_NS, SECOND_NS};
 use super::predict::DurationEstimate;
-use super::queue_index::Subqueue;
 use crate::cluster::{JobId, Queues, Tables};
 use dc_job::cost::mul_div;
 use dc_model::Tick;
@@ -65,7 +65,7 @@ impl PriorityWalk {
             Some(last) => Bound::Excluded(last),
             None => Bound::Unbounded,
         };
-        let mut later_heads = tables.queue_index.heads.range((after, Bound::Unbounded));
+        let mut later_heads = tables.queue_index.heads().range((after, Bound::Unbounded));
         let Some(head) = later_heads.find(|head| !self.visited.contains(&head.subqueue)) else {
             return self.successors.pop_first();
         };
@@ -84,7 +84,7 @@ impl PriorityWalk {
         if !visited.is_regular_turn {
             return;
         }
-        let next = tables.queue_index.subqueues[visited.subqueue].pending.range(visited.id + 1..).next();
+        let next = tables.queue_index.subqueue(visited.subqueue).pending.range(visited.id + 1..).next();
         self.successors.extend(next.and_then(|id| tables.queues().priority_key_in(*id, visited.subqueue)));
     }
 }
@@ -94,7 +94,7 @@ impl Queues<'_> {
     pub(crate) fn eligible_since(self, id: JobId) -> Tick {
         let index = &self.tables.queue_index;
         // An allocation of an earlier release has no job.
-        let Some(entry) = self.tables.durable.jobs.get(&id) else { return index.now };
+        let Some(entry) = self.tables.durable.jobs.get(&id) else { return index.now() };
         let request = &entry.resource_request;
         index.waiting_since(id).max(request.scheduling.submitted).max(request.waits.begin_ns.unwrap_or(0))
     }
@@ -103,8 +103,8 @@ impl Queues<'_> {
         let index = &self.tables.queue_index;
         let aging_since = subqueue.last_start_times.get(AGING_JOBS_MAX - 1).copied().unwrap_or(0);
         let since = self.eligible_since(id).max(aging_since);
-        let waited_ns = index.refreshed_at.unwrap_or(index.now).saturating_sub(since);
-        waited_ns.min(index.policy.age_max_ns)
+        let waited_ns = index.fair_share.refreshed_at().unwrap_or(index.now()).saturating_sub(since);
+        waited_ns.min(index.policy().age_max_ns)
     }
 
     /// A job's duration if it had its queue to itself.
@@ -122,7 +122,7 @@ impl Queues<'_> {
         // The fourth power gives the logarithm in quarters.
         let quarters = units.clamp(1, 1 << SIZE_FACTOR_DOUBLINGS).pow(4).ilog2();
         let quarters_max = 4 * SIZE_FACTOR_DOUBLINGS;
-        let weight = self.tables.queue_index.policy.size_weight;
+        let weight = self.tables.queue_index.policy().size_weight;
         let short = mul_div(weight, (quarters_max - quarters).into(), quarters_max.into());
         let cores = match self.tables.durable.jobs.get(&id) {
             Some(entry) => entry.resource_request.scheduling.cores_min,
@@ -136,7 +136,7 @@ impl Queues<'_> {
     /// The most that each factor of a priority can be. An operator's boost counts as it is.
     #[must_use]
     pub fn priority_weights(self) -> PriorityFactors {
-        let policy = &self.tables.queue_index.policy;
+        let policy = self.tables.queue_index.policy();
         PriorityFactors {
             age: policy.age_weight,
             size: policy.size_weight,
@@ -150,9 +150,9 @@ impl Queues<'_> {
     #[must_use]
     pub fn priority_factors(self, id: JobId) -> Option<PriorityFactors> {
         let index = &self.tables.queue_index;
-        let policy = &index.policy;
+        let policy = index.policy();
         let subqueue = index.subqueue_of(id)?;
-        let fair_share_permille = index.associations[subqueue.association].fair_share_permille;
+        let fair_share_permille = index.association(subqueue.association).fair_share_permille;
         Some(PriorityFactors {
             age: mul_div(policy.age_weight, self.age_ns(id, subqueue), policy.age_max_ns),
             size: self.size_factor(id, subqueue),
@@ -167,14 +167,14 @@ impl Queues<'_> {
     }
 
     pub(crate) fn priority_key(self, id: JobId) -> Option<PriorityKey> {
-        self.priority_key_in(id, self.tables.queue_index.jobs.get(&id)?.subqueue)
+        self.priority_key_in(id, self.tables.queue_index.job(id)?.subqueue)
     }
 
     /// A job's sort key in one of its subqueues. Only the queue's factor differs between them.
     pub(super) fn priority_key_in(self, id: JobId, at: usize) -> Option<PriorityKey> {
         let index = &self.tables.queue_index;
-        let indexed = index.jobs.get(&id)?;
-        let subqueue = &index.subqueues[at];
+        let indexed = index.job(id)?;
+        let subqueue = index.subqueue(at);
         let mut since = subqueue.head_since;
         // A head that can never run must not keep the rest of its subqueue from becoming overdue.
         if subqueue.pending.first() != Some(&id) {
@@ -182,9 +182,9 @@ impl Queues<'_> {
             since = since.max(last_start).max(self.eligible_since(id));
         }
         let has_run = indexed.load.cores > 0 && !self.tables.jobs().is_waiting_for_nodes(id);
-        let is_overdue = !has_run && index.now.saturating_sub(since) >= index.policy.overdue_ns;
+        let is_overdue = !has_run && index.now().saturating_sub(since) >= index.policy().overdue_ns;
         let mut factors = self.priority_factors(id)?;
-        factors.queue = index.policy.queues[subqueue.queue].priority;
+        factors.queue = index.policy().queues[subqueue.queue].priority;
         let queue_preference = match index.other_subqueues(id).iter().position(|other| *other == at) {
             Some(position) => position + 1,
             None => 0,
@@ -203,18 +203,18 @@ impl Queues<'_> {
     /// A pending job that is scheduled before this one.
     pub(crate) fn job_ahead_of(self, id: JobId) -> Option<JobId> {
         let index = &self.tables.queue_index;
-        let subqueue = index.jobs.get(&id)?.subqueue;
+        let subqueue = index.job(id)?.subqueue;
         let is_ahead = |other: PriorityKey| matches!(self.priority_key(id), Some(own) if other < own);
         if let Some(moved) = self.turns_ahead_of_queue().min()
             && is_ahead(moved)
         {
             return if moved.id == id { None } else { Some(moved.id) };
         }
-        if let Some(head) = index.heads.iter().find(|head| head.subqueue != subqueue && head.id != id)
+        if let Some(head) = index.heads().iter().find(|head| head.subqueue != subqueue && head.id != id)
             && is_ahead(*head)
         {
             return Some(head.id);
         }
-        index.subqueues[subqueue].pending.first().copied().filter(|first| *first < id)
+        index.subqueue(subqueue).pending.first().copied().filter(|first| *first < id)
     }
 }

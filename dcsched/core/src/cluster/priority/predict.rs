@@ -144,7 +144,7 @@ impl<'a> Queues<'a> {
             Some(held) => held.started_at,
             None => durable.jobs.get(&id).and_then(|entry| entry.started_at),
         };
-        started_at.unwrap_or(self.tables.queue_index.now)
+        started_at.unwrap_or(self.tables.queue_index.now())
     }
 
     /// Adds when the resources of these jobs are expected to become free.
@@ -164,7 +164,7 @@ impl<'a> Queues<'a> {
 
     /// When a whole job on so many cores is expected to end. `entry` is `None` for an allocation without a job.
     fn expected_job_end(self, id: JobId, entry: Option<&JobEntry>, cores: u64, started_at: Tick) -> Tick {
-        let now = self.tables.queue_index.now;
+        let now = self.tables.queue_index.now();
         if let Some(entry) = entry
             && entry.end.is_some()
         {
@@ -174,7 +174,7 @@ impl<'a> Queues<'a> {
     }
 
     fn add_releases_of_allocations(self, id: JobId, all: &mut Vec<ExpectedRelease>) {
-        let now = self.tables.queue_index.now;
+        let now = self.tables.queue_index.now();
         let is_exclusive = self.tables.jobs().is_exclusive(id);
         let mut task_length = None;
         for allocation in self.tables.allocations().of_job(id) {
@@ -201,7 +201,7 @@ impl<'a> Queues<'a> {
     }
 
     fn add_releases_of_node_shares(self, id: JobId, all: &mut Vec<ExpectedRelease>) {
-        let now = self.tables.queue_index.now;
+        let now = self.tables.queue_index.now();
         // The queue index may still list a job that has just been forgotten, or a freed allocation without a job.
         let Some(live) = self.tables.jobs.live(id) else { return };
         let Some(entry) = self.tables.durable.jobs.get(&id) else { return };

@@ -22,8 +22,8 @@ impl<'a> Queues<'a> {
     pub(crate) fn queue_size(self, queue: usize) -> &'a QueueSize {
         let index = &self.tables.queue_index;
         let compute_all =
-            || (0..index.policy.queues.len()).map(|queue| self.compute_queue_size(queue)).collect();
-        &index.queue_sizes.get_or_init(compute_all)[queue]
+            || (0..index.policy().queues.len()).map(|queue| self.compute_queue_size(queue)).collect();
+        &index.site.queue_sizes(compute_all)[queue]
     }
 
     fn compute_queue_size(self, queue: usize) -> QueueSize {

@@ -3,7 +3,8 @@
 use super::charge::{JobMeter, UsageRates};
 use super::fair_share;
 use super::limits::JobLoad;
-use super::queue_index::{IndexedJob, QueuePosition, SKIPPED_JOBS_MAX, update_subqueue_head};
+use super::pending_queues::QueuePosition;
+use super::queue_index::{IndexedJob, SKIPPED_JOBS_MAX, update_subqueue_head};
 use crate::cluster::scheduling::licenses;
 use crate::cluster::{ClusterAction, JobId, Queues, Tables};
 use dc_model::cluster::{BilledResources, ResourceRequest};
@@ -29,7 +30,7 @@ impl Queues<'_> {
             None => JobLoad { jobs: 1, ..JobLoad::default() },
         };
         load.cores = held.cores;
-        load.rates = UsageRates::new(held, meter.weights, &tables.queue_index.policy);
+        load.rates = UsageRates::new(held, meter.weights, tables.queue_index.policy());
         if has_allocation && !tables.nodes.have_all_reported() {
             // Nodes that may be down count against limits, but are not charged.
             let reported_cores =
@@ -72,7 +73,7 @@ impl Tables {
     /// Removes a job from the queue index. The next [`Tables::update_queue_index`] adds it again by its scheduling
     /// info.
     pub(crate) fn remove_from_queue_index(&mut self, id: JobId, out: &mut Vec<ClusterAction>) {
-        if let Some(old) = self.queue_index.jobs.get(&id).copied() {
+        if let Some(old) = self.queue_index.job(id).copied() {
             update_indexed_job(self, id, old, JobLoad::default(), QueuePosition::NotPending, out);
         }
         self.jobs.mark_changed(id);
@@ -80,7 +81,7 @@ impl Tables {
 }
 
 fn reindex_job(tables: &mut Tables, id: JobId, out: &mut Vec<ClusterAction>) {
-    let known = tables.queue_index.jobs.get(&id).copied();
+    let known = tables.queue_index.job(id).copied();
     let indexed = match known {
         // The job has started in one of its queues, or waits in all of them again.
         Some(old)
@@ -95,7 +96,7 @@ fn reindex_job(tables: &mut Tables, id: JobId, out: &mut Vec<ClusterAction>) {
     };
     // A job that has been forgotten stays out of the index.
     let Some(old) = indexed else { return };
-    let load = tables.queues().load_of_job(id, tables.queue_index.subqueues[old.subqueue].queue);
+    let load = tables.queues().load_of_job(id, tables.queue_index.subqueue(old.subqueue).queue);
     let position = tables.queues().position_of_job(id, load);
     if load != old.load || position != old.position {
         update_indexed_job(tables, id, old, load, position, out);
@@ -111,20 +112,20 @@ fn update_indexed_job(
     out: &mut Vec<ClusterAction>,
 ) {
     tables.queue_index.update_load(id, &old, load);
-    tables.queue_index.set_queue_position(id, &old, position);
-    if load.runs != old.load.runs && !tables.queue_index.subqueues[old.subqueue].class.licenses.is_empty() {
+    tables.queue_index.pending.set_queue_position(id, old.subqueue, old.position, position);
+    if load.runs != old.load.runs && !tables.queue_index.subqueue(old.subqueue).class.licenses.is_empty() {
         licenses::update_license_usage(tables, id, load.runs);
     }
     if load.jobs > 0 {
         let waits_anew = load.cores > old.load.cores || old.position == QueuePosition::HeldBack;
-        let waiting_since = if waits_anew { tables.queue_index.now } else { old.waiting_since };
-        tables.queue_index.jobs.insert(id, IndexedJob { load, position, waiting_since, ..old });
+        let waiting_since = if waits_anew { tables.queue_index.now() } else { old.waiting_since };
+        tables.queue_index.insert_job(id, IndexedJob { load, position, waiting_since, ..old });
     } else {
-        tables.queue_index.jobs.remove(&id);
-        fair_share::save_usage(tables, tables.queue_index.subqueues[old.subqueue].association, out);
+        tables.queue_index.remove_job(id);
+        fair_share::save_usage(tables, tables.queue_index.subqueue(old.subqueue).association, out);
     }
     for at in [old.subqueue].into_iter().chain(tables.queue_index.other_subqueues(id).to_vec()) {
-        let subqueue = &mut tables.queue_index.subqueues[at];
+        let subqueue = tables.queue_index.subqueue(at);
         // No pass reaches the end of a long subqueue.
         let is_far = subqueue.pending.len() > 2 * SKIPPED_JOBS_MAX && subqueue.pending.last() == Some(&id);
         // A job that leaves the subqueue without cores may have held others back.
@@ -134,12 +135,12 @@ fn update_indexed_job(
         let first = subqueue.pending.first().copied();
         let head = subqueue.head.map(|head| head.id);
         if first != head || (first == Some(id) && load.cores != old.load.cores) {
-            subqueue.head_since = tables.queue_index.now;
+            tables.queue_index.pending.set_head_since(at, tables.queue_index.now());
             update_subqueue_head(tables, at);
         }
     }
     if load.jobs == 0 {
-        tables.queue_index.other_subqueues.remove(&id);
+        tables.queue_index.pending.forget_other_subqueues(id);
     }
 }
 
@@ -157,7 +158,7 @@ fn new_indexed_job(tables: &mut Tables, id: JobId) -> Option<IndexedJob> {
             }
         }
         if subqueues.len() > 1 {
-            tables.queue_index.other_subqueues.insert(id, subqueues.split_off(1));
+            tables.queue_index.pending.set_other_subqueues(id, subqueues.split_off(1));
         }
         match subqueues.first() {
             Some(first) => *first,

@@ -194,7 +194,7 @@ fn node_wait_text(tables: &Tables, id: JobId, live: &LiveJob, resource_request: 
     {
         let mut shortage = shape_shortage_text(tables, &demand, &eligible);
         if let Some(rule) = &demand.nearness {
-            shortage += &rule.wait_text(tables.queue_index.now);
+            shortage += &rule.wait_text(tables.queue_index.now());
         }
         return format!("waits for {shortage}{}", turn_suffix(tables, id));
     }

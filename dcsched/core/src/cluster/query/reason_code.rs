@@ -35,7 +35,7 @@ impl Queues<'_> {
     /// The accounts that a user may name, the default first.
     #[must_use]
     pub fn accounts_of_user(self, uid: u32) -> Vec<String> {
-        let policy = &self.tables.queue_index.policy;
+        let policy = self.tables.queue_index.policy();
         policy.accessible_accounts(uid).map(|at| policy.accounts[at].name.clone()).collect()
     }
 
@@ -65,7 +65,7 @@ impl Status<'_> {
                     NEVER_SATISFIED_REASON
                 }
                 Hold::No if !waits.after.is_empty() => "Dependency",
-                Hold::No if waits.begin_ns.unwrap_or(0) > self.tables.queue_index.now => "BeginTime",
+                Hold::No if waits.begin_ns.unwrap_or(0) > self.tables.queue_index.now() => "BeginTime",
                 Hold::No if waits.is_singleton => "Dependency",
                 Hold::No => "None",
             };

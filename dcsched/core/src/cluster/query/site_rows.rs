@@ -10,14 +10,14 @@ impl SiteRules<'_> {
     pub fn queue_rows(self) -> Vec<QueueRow> {
         let index = &self.tables.queue_index;
         let mut rows = Vec::new();
-        for (at, queue) in index.policy.queues.iter().enumerate() {
+        for (at, queue) in index.policy().queues.iter().enumerate() {
             let nodes = self.tables.queues().nodes_in_queue(at);
-            let load = index.load_of_queue(at);
+            let load = index.limits().load_of_queue(at);
             rows.push(QueueRow {
                 name: queue.name.clone(),
                 nodes: nodes.map(|node| self.tables.nodes().node_name(node).to_owned()).collect(),
                 priority: queue.priority,
-                opens_ms: self.time_until(index.calendar.queue_opens_at(at, index.now)).ms,
+                opens_ms: self.time_until(index.calendar().queue_opens_at(at, index.now())).ms,
                 time_default_ms: queue.time_default_ns.map(|ns| display_duration(ns).ms),
                 time_max_ms: queue.time_max_ns.map(|ns| display_duration(ns).ms),
                 jobs: load.jobs,
@@ -32,11 +32,11 @@ impl SiteRules<'_> {
     pub fn fair_share_rows(self) -> Vec<ShareRow> {
         let index = &self.tables.queue_index;
         let mut rows = Vec::new();
-        for (at, account) in index.policy.accounts.iter().enumerate() {
-            let parent = index.policy.accounts[account.parent].name.clone();
+        for (at, account) in index.policy().accounts.iter().enumerate() {
+            let parent = index.policy().accounts[account.parent].name.clone();
             let row = ShareRow { account: account.name.clone(), parent, ..ShareRow::default() };
             if at > 0 {
-                let (recent_ms, total_ms) = index.account_usage_ms.get(at).copied().unwrap_or_default();
+                let (recent_ms, total_ms) = index.fair_share().account_usage_ms(at);
                 rows.push(ShareRow {
                     shares: account.shares,
                     budget: account.budget,
@@ -45,10 +45,9 @@ impl SiteRules<'_> {
                     ..row.clone()
                 });
             }
-            for (_, own) in index.association_by_key.range((at, 0)..=(at, u32::MAX)) {
-                let association = &index.associations[*own];
+            for association in index.fair_share().associations_of(at) {
                 let AccountUsage { recent_ms, total_ms, .. } =
-                    association.usage_at(index.now, index.policy.half_life_ns);
+                    association.usage_at(index.now(), index.policy().half_life_ns);
                 let user = Some((association.uid, association.fair_share_permille as u32));
                 rows.push(ShareRow { user, shares: 1, recent_ms, total_ms, ..row.clone() });
             }
@@ -59,7 +58,7 @@ impl SiteRules<'_> {
     /// The number of unfinished jobs that name an operator's reservation, given by its index in the policy.
     #[must_use]
     pub fn reservation_job_count(self, reservation: usize) -> u64 {
-        self.tables.queue_index.load_of_scope(LimitScope::Reservation(reservation)).jobs
+        self.tables.queue_index.limits().load_of_scope(LimitScope::Reservation(reservation)).jobs
     }
 
     /// The site's features, QOS, licenses and GPU usage. Reservations are left empty: the core knows no dates and no
@@ -67,7 +66,7 @@ impl SiteRules<'_> {
     #[must_use]
     pub fn site_info(self) -> SiteStatus {
         let index = &self.tables.queue_index;
-        let policy = &index.policy;
+        let policy = index.policy();
         let all_names = self.tables.durable.node_by_name.keys();
         let features = all_names.map(|name| (name.clone(), policy.features.for_node(name).to_vec()));
         let mut share_gpu_ms = Vec::new();
@@ -76,12 +75,11 @@ impl SiteRules<'_> {
             let period = account.budget_period;
             if at > 0 {
                 share_gpu_ms.push(self.gpu_ms_of_account(at));
-                let used = index.budget_usage.get(at).copied().unwrap_or_default();
+                let used = index.fair_share().budget_usage(at).copied().unwrap_or_default();
                 share_budgets.push(BudgetRow { gpu_budget: account.gpu_budget, period, used });
             }
-            for (_, own) in index.association_by_key.range((at, 0)..=(at, u32::MAX)) {
-                let association = &index.associations[*own];
-                share_gpu_ms.push(association.total_usage(index.now).gpu_ms);
+            for association in index.fair_share().associations_of(at) {
+                share_gpu_ms.push(association.total_usage(index.now()).gpu_ms);
                 let used = index.usage_in_period(&self.tables.durable.history, association, period);
                 share_budgets.push(BudgetRow { gpu_budget: None, period, used });
             }
@@ -91,7 +89,7 @@ impl SiteRules<'_> {
             qos: (0..policy.qos.len()).map(|at| self.qos_row(at)).collect(),
             licenses: self.license_rows(),
             reservations: Vec::new(),
-            queue_gpus: (0..policy.queues.len()).map(|at| index.load_of_queue(at).gpus).collect(),
+            queue_gpus: (0..policy.queues.len()).map(|at| index.limits().load_of_queue(at).gpus).collect(),
             share_gpu_ms,
             queue_rules: (0..policy.queues.len()).map(|at| self.queue_rules_row(at)).collect(),
             share_budgets,
@@ -102,16 +100,16 @@ impl SiteRules<'_> {
     fn gpu_ms_of_account(self, account: usize) -> u64 {
         let index = &self.tables.queue_index;
         let mut gpu_ms: u64 = 0;
-        for association in &index.associations {
-            if index.policy.account_ancestry(association.account).any(|above| above == account) {
-                gpu_ms = gpu_ms.saturating_add(association.total_usage(index.now).gpu_ms);
+        for association in index.fair_share().associations() {
+            if index.policy().account_ancestry(association.account).any(|above| above == account) {
+                gpu_ms = gpu_ms.saturating_add(association.total_usage(index.now()).gpu_ms);
             }
         }
         gpu_ms
     }
 
     fn queue_rules_row(self, at: usize) -> QueueRulesRow {
-        let queue = &self.tables.queue_index.policy.queues[at];
+        let queue = &self.tables.queue_index.policy().queues[at];
         let ShapeRules { memory_default, memory_max, cores_per_gpu, has_whole_nodes, nodes_max } =
             queue.shape_rules;
         QueueRulesRow {
@@ -127,8 +125,8 @@ impl SiteRules<'_> {
     }
 
     fn qos_row(self, at: usize) -> QosRow {
-        let qos = &self.tables.queue_index.policy.qos[at];
-        let load = self.tables.queue_index.load_of_scope(LimitScope::Qos(at));
+        let qos = &self.tables.queue_index.policy().qos[at];
+        let load = self.tables.queue_index.limits().load_of_scope(LimitScope::Qos(at));
         let limits = [
             ("jobs_per_user", qos.per_user.jobs),
             ("running_per_user", qos.per_user.runs),

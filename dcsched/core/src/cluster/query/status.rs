@@ -2,8 +2,8 @@
 
 use super::wording::count;
 use crate::cluster::priority::fair_share::HOUR_MS;
+use crate::cluster::priority::pending_queues::Subqueue;
 use crate::cluster::priority::policy::SECOND_NS;
-use crate::cluster::priority::queue_index::Subqueue;
 use crate::cluster::{JobId, NodeId, SiteRules};
 use dc_model::cluster::SchedulingInfo;
 use dc_model::{Tick, TimeSpec};
@@ -26,7 +26,7 @@ pub struct PendingReason {
 
 impl SiteRules<'_> {
     pub(super) fn time_until(self, at: Tick) -> TimeSpec {
-        display_duration(at.saturating_sub(self.tables.queue_index.now))
+        display_duration(at.saturating_sub(self.tables.queue_index.now()))
     }
 
     /// Returns the rule of dc.toml that keeps a job from getting cores. For a job that names several queues it is the
@@ -38,7 +38,7 @@ impl SiteRules<'_> {
         if !subqueue.pending.contains(&id) {
             return None;
         }
-        let blocks = |at: &usize| self.blocking_rule_in(id, &index.subqueues[*at]).is_some();
+        let blocks = |at: &usize| self.blocking_rule_in(id, index.subqueue(*at)).is_some();
         if let Some(first) = self.blocking_rule_in(id, subqueue)
             && index.other_subqueues(id).iter().all(blocks)
         {
@@ -57,7 +57,7 @@ impl SiteRules<'_> {
         if let Some(rule) = self.blocking_rule(id) {
             return Some(rule.text);
         }
-        if index.calendar.maintenance.is_empty() {
+        if index.calendar().maintenance.is_empty() {
             return None;
         }
         let request = self.tables.durable.jobs.get(&id)?.resource_request.node_request();
@@ -65,7 +65,7 @@ impl SiteRules<'_> {
         let mut eligible = self.tables.nodes.free().iter().filter(|free| is_eligible(free.node));
         let window = eligible.find_map(|free| self.blocking_maintenance(id, free.node))?;
         let what = format!("{}, which is over in {}", window.title(), self.time_until(window.during.end));
-        if window.during.start <= index.now {
+        if window.during.start <= index.now() {
             return Some(format!("waits for {what}"));
         }
         let remedy = format!("it may start with a shorter limit: dcctl update {id} time=TIME");
@@ -79,20 +79,20 @@ impl SiteRules<'_> {
             return Some(reason);
         }
         if let Some(at) = subqueue.class.reservation {
-            let name = &index.policy.operator_reservations[at].name;
-            let window = index.calendar.reservation_window(at);
-            if index.now < window.start {
+            let name = &index.policy().operator_reservations[at].name;
+            let window = index.calendar().reservation_window(at);
+            if index.now() < window.start {
                 let text = format!("reservation {name} begins in {}", self.time_until(window.start));
                 return Some(PendingReason { code: "Reservation", text });
             }
-            if index.now >= window.end {
+            if index.now() >= window.end {
                 let text = format!("reservation {name} is over; dcctl update {id} reservation= frees it");
                 return Some(PendingReason { code: "ReservationDeleted", text });
             }
         }
-        let opens_at = index.calendar.queue_opens_at(subqueue.queue, index.now);
-        if opens_at > index.now {
-            let name = &index.policy.queues[subqueue.queue].name;
+        let opens_at = index.calendar().queue_opens_at(subqueue.queue, index.now());
+        if opens_at > index.now() {
+            let name = &index.policy().queues[subqueue.queue].name;
             let text = format!("queue {name} opens in {}", self.time_until(opens_at));
             return Some(PendingReason { code: "PartitionDown", text });
         }
@@ -115,7 +115,7 @@ impl SiteRules<'_> {
         };
         let verb = if node_count == 1 { "is" } else { "are" };
         let mut text = format!("; {nodes} {verb} kept for it");
-        if (self.tables.queue_index.now + 1..Tick::MAX).contains(&reservation.start) {
+        if (self.tables.queue_index.now() + 1..Tick::MAX).contains(&reservation.start) {
             text += &format!(", expected in {}", self.time_until(reservation.start));
         }
         Some(text)
@@ -179,7 +179,8 @@ impl SiteRules<'_> {
 
     fn recent_usage_text(self, subqueue: &Subqueue, scheduling: &SchedulingInfo) -> String {
         let index = &self.tables.queue_index;
-        let usage = index.associations[subqueue.association].usage_at(index.now, index.policy.half_life_ns);
+        let usage =
+            index.association(subqueue.association).usage_at(index.now(), index.policy().half_life_ns);
         let tenths = usage.recent_ms * 10 / HOUR_MS;
         let mut text = format!("{}.{} recent core-hours", tenths / 10, tenths % 10);
         if !scheduling.account.is_empty() {
@@ -190,9 +191,9 @@ impl SiteRules<'_> {
 
     /// A node's maintenances and operators' reservations in words, the earliest first.
     pub fn maintenance_texts(self, node: NodeId) -> impl Iterator<Item = String> {
-        let now = self.tables.queue_index.now;
+        let now = self.tables.queue_index.now();
         let name = self.tables.nodes().node_name(node).to_owned();
-        let all = self.tables.queue_index.calendar.maintenance.iter();
+        let all = self.tables.queue_index.calendar().maintenance.iter();
         let mut planned: Vec<_> =
             all.filter(|window| window.during.end > now && window.nodes.contains(&name)).collect();
         planned.sort_by_key(|window| window.during.start);

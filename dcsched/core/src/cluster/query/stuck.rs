@@ -1,7 +1,7 @@
 //! Finds jobs that wait beside idle cores, although neither a rule nor other jobs explain it.
 
 use crate::cluster::priority::limits::LimitedResource;
-use crate::cluster::priority::queue_index::Subqueue;
+use crate::cluster::priority::pending_queues::Subqueue;
 use crate::cluster::shape::ShapeDemand;
 use crate::cluster::{JobId, NodeId, Nodes, SiteRules, Tables};
 use dc_model::Tick;
@@ -59,7 +59,7 @@ impl Nodes<'_> {
     /// Whether a maintenance of dc.toml is in progress on a node.
     #[must_use]
     pub fn is_in_maintenance(self, node: NodeId, now: Tick) -> bool {
-        self.tables.queue_index.calendar.maintenance.iter().any(|window| {
+        self.tables.queue_index.calendar().maintenance.iter().any(|window| {
             window.reservation.is_none()
                 && window.during.contains(&now)
                 && window.nodes.contains(&self.node_name(node).to_owned())
@@ -74,7 +74,7 @@ impl SiteRules<'_> {
     pub fn find_stuck_job(self, now: Tick) -> Option<StuckJob> {
         let tables = self.tables;
         let index = &tables.queue_index;
-        if index.heads.is_empty() {
+        if index.heads().is_empty() {
             return None;
         }
         let mut idle_cores = 0;
@@ -92,8 +92,8 @@ impl SiteRules<'_> {
         };
         let mut scans = 0;
         let mut longest = None;
-        for head in &index.heads {
-            let subqueue = &index.subqueues[head.subqueue];
+        for head in index.heads() {
+            let subqueue = index.subqueue(head.subqueue);
             for id in
                 subqueue.pending.iter().copied().filter(has_no_cores).take(STUCK_SEARCH_JOBS_PER_SUBQUEUE)
             {
@@ -139,7 +139,7 @@ impl SiteRules<'_> {
         };
         // A node in maintenance is expected back, like one that reboots or is off.
         let will_return = |node: NodeId| {
-            (nodes.is_in_maintenance(node, tables.queue_index.now) || nodes.will_node_return(node))
+            (nodes.is_in_maintenance(node, tables.queue_index.now()) || nodes.will_node_return(node))
                 && request.allows_node(nodes.node_name(node))
                 && self.is_node_in_job_queue(id, node)
         };
@@ -150,7 +150,7 @@ impl SiteRules<'_> {
         }
         // Under a shared limit or license a job also yields to earlier ones. MPI jobs and `[a|b]` need more than a sum of cores.
         let is_limited = |at: &usize| {
-            let counter = &tables.queue_index.limit_counters[*at];
+            let counter = tables.queue_index.limit_counter(*at);
             LimitedResource::ALL.iter().any(|kind| counter.limit_and_usage(*kind).is_some())
         };
         if subqueue.limit_counters.iter().any(is_limited)

@@ -122,7 +122,7 @@ impl Placement<'_> {
         backfill_request: &BackfillRequest<'_>,
         mut candidates: Vec<BackfillCandidate<'_>>,
     ) -> Option<BackfillReservation> {
-        let now = self.tables.queue_index.now;
+        let now = self.tables.queue_index.now();
         let is_overdue = eligibility.priority_key.is_overdue();
         let is_exclusive = backfill_request.whole.is_exclusive;
         // Busy nodes first: free ones stay open for long jobs. A whole node is safest with few cores to wait for.
@@ -178,7 +178,7 @@ impl Placement<'_> {
         backfill_request: &BackfillRequest<'_>,
         candidates: &mut [BackfillCandidate<'_>],
     ) {
-        let now = self.tables.queue_index.now;
+        let now = self.tables.queue_index.now();
         let is_overdue = eligibility.priority_key.is_overdue();
         candidates.sort_by_cached_key(|candidate| {
             let BackfillCandidate { node, name, tier, free_cores, was_reserved, .. } = *candidate;
@@ -195,11 +195,11 @@ impl Placement<'_> {
     fn reservation_reused_until(self, candidates: &[BackfillCandidate<'_>]) -> Option<Tick> {
         let index = &self.tables.queue_index;
         let examined: usize = candidates.iter().map(|candidate| 1 + candidate.ends().count()).sum();
-        let items = examined.max(index.jobs_with_cores.len());
+        let items = examined.max(index.jobs_with_cores().len());
         if items < RESERVATION_REUSE_ITEMS {
             return None;
         }
-        Some(index.now.saturating_add((items / RESERVATION_REUSE_ITEMS) as u64 * RESERVATION_REUSE_NS))
+        Some(index.now().saturating_add((items / RESERVATION_REUSE_ITEMS) as u64 * RESERVATION_REUSE_NS))
     }
 
     /// The first time at which the job fits, its queue is open and no maintenance is in the way.
@@ -211,14 +211,14 @@ impl Placement<'_> {
     ) -> Option<Tick> {
         loop {
             let ends = candidates.iter().flat_map(BackfillCandidate::ends);
-            let mut times: Vec<Tick> = ends.chain([self.tables.queue_index.now]).collect();
+            let mut times: Vec<Tick> = ends.chain([self.tables.queue_index.now()]).collect();
             times.extend(backfill_request.shape.as_ref().and_then(ShapeDemand::switch_wait_end));
             times.sort_unstable();
             times.dedup();
             let first = times.get(early_partition_point(&times, |at| {
                 backfill_request.fit_on_nodes_at(candidates, *at).is_none()
             }))?;
-            let start = self.tables.queue_index.calendar.queue_opens_at(eligibility.queue, *first);
+            let start = self.tables.queue_index.calendar().queue_opens_at(eligibility.queue, *first);
             let mut is_clear = true;
             for candidate in candidates.iter_mut() {
                 let until = self.tables.rules().maintenance_blocks_until(eligibility, candidate.node, start);
@@ -272,7 +272,7 @@ fn reserve_nodes(
     let class = BackfillClass { queue: eligibility.queue, has_gres, reservation: eligibility.reservation };
     let mut of_class = tables.pass.backfill_reservations().iter().filter(|other| other.class == class);
     // Nodes that are reserved for an unknown time stay idle, so a queue has one such reservation.
-    if of_class.clone().count() >= tables.queue_index.policy.backfill_depth
+    if of_class.clone().count() >= tables.queue_index.policy().backfill_depth
         || of_class.any(|other| other.start == Tick::MAX)
     {
         return;
@@ -287,10 +287,10 @@ fn reserve_nodes(
         .unwrap_or(0);
     if let Some(previous) = tables.pass.previous_backfill_of(id)
         && previous.reused_until.is_some()
-        && tables.queue_index.now < until
+        && tables.queue_index.now() < until
     {
         let reused = previous.clone();
-        tables.queue_index.next_pass = tables.queue_index.next_pass.min(until);
+        tables.queue_index.request_pass_by(until);
         tables.pass.add_backfill_reservation(reused);
         return;
     }

@@ -157,7 +157,7 @@ impl<'a> Placement<'a> {
             for release in running {
                 let has_whole_node = release.is_exclusive && tables.nodes().sole_job_on(node).is_some();
                 let amount = if has_whole_node { None } else { Some(&release.amount) };
-                busy.push((release.end.max(tables.queue_index.now + 1), amount));
+                busy.push((release.end.max(tables.queue_index.now() + 1), amount));
             }
             for (end, amount) in reserved_on(node) {
                 busy.push((end, Some(amount)));

@@ -6,8 +6,8 @@ use super::licenses;
 use crate::cluster::preemption::claims;
 use crate::cluster::priority::limits::LimitedResource;
 use crate::cluster::priority::multifactor::PriorityKey;
+use crate::cluster::priority::pending_queues::Subqueue;
 use crate::cluster::priority::predict::DurationEstimate;
-use crate::cluster::priority::queue_index::Subqueue;
 use crate::cluster::state::resource_amount::ResourceAmount;
 use crate::cluster::{JobId, NodeId, Placement, Tables};
 use dc_model::GresCounts;
@@ -53,7 +53,7 @@ impl<'a> Placement<'a> {
             return pool.free_count();
         };
         if !eligibility.can_start_now
-            || tables.rules().maintenance_blocks_until(eligibility, node, tables.queue_index.now).is_some()
+            || tables.rules().maintenance_blocks_until(eligibility, node, tables.queue_index.now()).is_some()
         {
             return 0;
         }
@@ -72,7 +72,7 @@ impl<'a> Placement<'a> {
 
     /// The spare resources of a node under each backfill reservation that the job being scheduled could delay.
     pub(crate) fn backfill_spare_resources(self, node: NodeId) -> impl Iterator<Item = &'a ResourceAmount> {
-        let now = self.tables.queue_index.now;
+        let now = self.tables.queue_index.now();
         let pass = &self.tables.pass;
         pass.backfill_reservations().iter().filter_map(move |reservation| {
             if !reservation.applies_to(now, pass.eligibility()?) {
@@ -121,19 +121,19 @@ pub(super) fn check_eligibility(
     awaited: &mut BTreeSet<(usize, LimitedResource)>,
 ) -> Result<JobEligibility, BlockedScope> {
     let index = &tables.queue_index;
-    let subqueue = &index.subqueues[priority_key.subqueue];
+    let subqueue = index.subqueue(priority_key.subqueue);
     let id = priority_key.id;
-    let can_start_now = index.calendar.queue_opens_at(subqueue.queue, index.now) == index.now;
+    let can_start_now = index.calendar().queue_opens_at(subqueue.queue, index.now()) == index.now();
     let reservation = subqueue.class.reservation;
     // An overdue job of a closed queue gets no cores, but a reservation for the next window.
     if !(can_start_now || priority_key.is_overdue())
-        || index.calendar.stopped_queues.contains(&subqueue.queue)
+        || index.calendar().stopped_queues.contains(&subqueue.queue)
         || index.exhausted_budget(subqueue, || false).is_some()
     {
         return Err(BlockedScope::Subqueue);
     }
     if let Some(at) = reservation
-        && !index.calendar.reservation_window(at).contains(&index.now)
+        && !index.calendar().reservation_window(at).contains(&index.now())
     {
         return Err(BlockedScope::Subqueue);
     }
@@ -144,7 +144,7 @@ pub(super) fn check_eligibility(
     let [cores_left, gpus_left, runs_left] = amounts_left(tables, id, subqueue, awaited)?;
     let mut eligibility = JobEligibility {
         priority_key,
-        uid: index.associations[subqueue.association].uid,
+        uid: index.association(subqueue.association).uid,
         queue: subqueue.queue,
         reservation,
         can_start_now,
@@ -175,7 +175,7 @@ fn amounts_left(
     }
     for &at in &subqueue.limit_counters {
         for kind in LimitedResource::ALL {
-            let Some((max, used)) = index.limit_counters[at].limit_and_usage(kind) else { continue };
+            let Some((max, used)) = index.limit_counter(at).limit_and_usage(kind) else { continue };
             let least = tables.queues().min_amount_to_start(id, kind);
             if least > max {
                 return Err(BlockedScope::Job);
@@ -199,5 +199,5 @@ fn amounts_left(
 /// backfill reservations.
 pub(crate) fn track_taken_resources(tables: &mut Tables, node: NodeId, taken: &ResourceAmount) {
     claims::override_preemption_claims(tables, node);
-    tables.pass.subtract_taken(tables.queue_index.now, node, taken);
+    tables.pass.subtract_taken(tables.queue_index.now(), node, taken);
 }

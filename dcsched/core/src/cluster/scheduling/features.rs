@@ -65,7 +65,7 @@ impl SchedulingPolicy {
 impl<'a> SiteRules<'a> {
     /// Whether a node that has not joined would suit a job, so that the job can wait for it.
     pub(crate) fn may_suitable_node_join(self, request: &PolicyRequest, choice: usize, queue: usize) -> bool {
-        let policy = &self.tables.queue_index.policy;
+        let policy = self.tables.queue_index.policy();
         let suits = |name: &String| {
             !self.tables.durable.node_by_name.contains_key(name)
                 && policy.queues[queue].nodes.contains(name)
@@ -85,7 +85,7 @@ impl<'a> SiteRules<'a> {
 
     fn active_constraint(self, id: JobId) -> Option<&'a Constraint> {
         // A job that names a feature is held at a site without any.
-        if self.tables.queue_index.policy.features.all.is_empty() {
+        if self.tables.queue_index.policy().features.all.is_empty() {
             return None;
         }
         let constraint = &self.tables.durable.jobs.get(&id)?.resource_request.policy.as_ref()?.constraint;
@@ -95,7 +95,7 @@ impl<'a> SiteRules<'a> {
     }
 
     fn features_of(self, node: NodeId) -> &'a [String] {
-        self.tables.queue_index.policy.features.for_node(self.tables.nodes().node_name(node))
+        self.tables.queue_index.policy().features.for_node(self.tables.nodes().node_name(node))
     }
 
     /// The terms of a job's `[a|b]` constraint that match all nodes it has. Empty if its nodes need not match one term.
@@ -140,7 +140,7 @@ pub(super) fn block_if_no_free_core(tables: &mut Tables, request: Option<&Policy
     };
     if !tables.pass.exhausted_node_sets().iter().any(is_same) {
         let rules = tables.rules();
-        let subqueue = &tables.queue_index.subqueues[eligibility.priority_key.subqueue];
+        let subqueue = tables.queue_index.subqueue(eligibility.priority_key.subqueue);
         let is_open = |node: NodeId| {
             rules.subqueue_has_node(subqueue, node)
                 && constraint.is_met_by_any_alternative(rules.features_of(node))

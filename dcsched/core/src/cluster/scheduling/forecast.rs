@@ -79,7 +79,7 @@ impl Forecast<'_> {
         let tables = self.tables;
         let id = priority_key.id;
         let is_array = tables.jobs().decoded_kind(id) == Some(JobKind::Array);
-        let has_started = tables.queue_index.jobs_with_cores.contains(&id) && !is_array;
+        let has_started = tables.queue_index.jobs_with_cores().contains(&id) && !is_array;
         if has_started {
             return None;
         }
@@ -89,10 +89,10 @@ impl Forecast<'_> {
         {
             return None;
         }
-        let subqueue = &tables.queue_index.subqueues[priority_key.subqueue];
+        let subqueue = tables.queue_index.subqueue(priority_key.subqueue);
         let eligibility = JobEligibility {
             priority_key,
-            uid: tables.queue_index.associations[subqueue.association].uid,
+            uid: tables.queue_index.association(subqueue.association).uid,
             queue: subqueue.queue,
             reservation: subqueue.class.reservation,
             can_start_now: false,
@@ -129,7 +129,7 @@ impl Forecast<'_> {
     ) -> Option<ForecastStart> {
         let duration = eligibility.duration;
         // A job that ends before a planned one starts does not wait for it. Two horizons are tried for that.
-        let mut horizon = duration.end_if_started_at(self.tables.queue_index.now);
+        let mut horizon = duration.end_if_started_at(self.tables.queue_index.now());
         let (mut start, mut shares) = self.earliest_place(eligibility, request, horizon)?;
         for is_last in [false, true] {
             let end = duration.end_if_started_at(start);

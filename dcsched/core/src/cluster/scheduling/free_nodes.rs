@@ -271,7 +271,7 @@ impl Tables {
 
     /// Sets a node's tier from its size and the site's weights, and its place in the tier from its name.
     pub(crate) fn update_node_tier(&mut self, id: NodeId) {
-        let weight = self.queue_index.policy.node_weights.of(self.nodes().node_name(id));
+        let weight = self.queue_index.policy().node_weights.of(self.nodes().node_name(id));
         let mut tier = match self.nodes().node_size(id) {
             Some(size) => NodeTier::new(weight, size),
             None => NodeTier::default(),

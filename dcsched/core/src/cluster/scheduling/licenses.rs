@@ -25,7 +25,7 @@ pub(crate) struct LicenseUsage {
     /// Licenses in use, by job and license.
     held: BTreeMap<(JobId, usize), u64>,
     /// Licenses that the latest pass reserved for pending jobs.
-    pub claims: Vec<LicenseClaim>,
+    claims: Vec<LicenseClaim>,
 }
 
 #[derive(Debug)]
@@ -39,7 +39,30 @@ pub(crate) struct LicenseClaim {
 }
 
 impl LicenseUsage {
-    pub(super) fn drop_claims(&mut self, id: JobId) {
+    pub fn hold(&mut self, id: JobId, per_run: Vec<(usize, u64)>, runs: u64) {
+        while let Some((&(_, license), &count)) = self.held.range((id, 0)..(id + 1, 0)).next() {
+            self.held.remove(&(id, license));
+            *self.used.entry(license).or_default() -= count;
+        }
+        if runs == 0 {
+            return;
+        }
+        for (license, count) in per_run {
+            self.held.insert((id, license), count * runs);
+            *self.used.entry(license).or_default() += count * runs;
+        }
+    }
+
+    pub fn replace_claims(&mut self, id: JobId, claims: Vec<LicenseClaim>) {
+        self.drop_claims(id);
+        self.claims.extend(claims);
+    }
+
+    pub fn clear_claims(&mut self) {
+        self.claims.clear();
+    }
+
+    pub fn drop_claims(&mut self, id: JobId) {
         self.claims.retain(|claim| claim.job != id);
     }
 }
@@ -75,32 +98,32 @@ impl SchedulingPolicy {
 impl<'a> SiteRules<'a> {
     fn licenses_of_job(self, id: JobId) -> Vec<(usize, u64)> {
         let Some(entry) = self.tables.durable.jobs.get(&id) else { return Vec::new() };
-        self.tables.queue_index.policy.licenses_of(entry.resource_request.policy()).collect()
+        self.tables.queue_index.policy().licenses_of(entry.resource_request.policy()).collect()
     }
 
     fn licenses_used(self, license: usize) -> u64 {
-        self.tables.queue_index.license_usage.used.get(&license).copied().unwrap_or(0)
+        self.tables.queue_index.license_usage().used.get(&license).copied().unwrap_or(0)
     }
 
     fn licenses_free(self, license: usize) -> u64 {
-        self.tables.queue_index.policy.licenses[license].count.saturating_sub(self.licenses_used(license))
+        self.tables.queue_index.policy().licenses[license].count.saturating_sub(self.licenses_used(license))
     }
 
     /// Whether more of a license are in use than exist after a configuration reload.
     pub(super) fn is_license_overdrawn(self, license: usize) -> bool {
-        self.licenses_used(license) > self.tables.queue_index.policy.licenses[license].count
+        self.licenses_used(license) > self.tables.queue_index.policy().licenses[license].count
     }
 
     /// The claims that other pending jobs have on a license.
     fn other_license_claims(self, id: JobId, license: usize) -> impl Iterator<Item = &'a LicenseClaim> {
-        let claims = &self.tables.queue_index.license_usage.claims;
+        let claims = &self.tables.queue_index.license_usage().claims;
         claims.iter().filter(move |claim| claim.license == license && claim.job != id)
     }
 
     /// How many units of a license a job with this time limit may take, given the claims of other pending jobs.
     fn licenses_left(self, id: JobId, license: usize, limit_ns: Option<u64>) -> u64 {
         let end = match limit_ns {
-            Some(ns) => self.tables.queue_index.now.saturating_add(ns.max(1)),
+            Some(ns) => self.tables.queue_index.now().saturating_add(ns.max(1)),
             None => Tick::MAX,
         };
         let delayed = self.other_license_claims(id, license).filter(|claim| end > claim.start);
@@ -139,7 +162,7 @@ impl<'a> SiteRules<'a> {
         let suits = |node: &&NodeId| {
             self.tables.nodes().is_node_usable(**node)
                 && self.tables.placement().is_node_eligible(id, request, **node)
-                && self.maintenance_blocks_until(eligibility, **node, self.tables.queue_index.now).is_none()
+                && self.maintenance_blocks_until(eligibility, **node, self.tables.queue_index.now()).is_none()
         };
         self.tables.nodes.all_live().keys().filter(suits).nth(request.nodes_min.max(1) as usize - 1).is_some()
     }
@@ -159,7 +182,7 @@ impl<'a> SiteRules<'a> {
     /// When the time limits of running jobs will have freed so many units of a license.
     fn license_free_at(self, license: usize, needed: u64) -> Option<Tick> {
         let mut ends = vec![(0, self.licenses_free(license))];
-        for (&(holder, held_license), &count) in &self.tables.queue_index.license_usage.held {
+        for (&(holder, held_license), &count) in &self.tables.queue_index.license_usage().held {
             if held_license == license
                 && let Some(entry) = self.tables.durable.jobs.get(&holder)
                 && let Some(limit_ns) = time_limit_ns(&entry.resource_request)
@@ -203,7 +226,7 @@ impl<'a> SiteRules<'a> {
             if self.licenses_left(id, license, limit_ns) >= needed {
                 continue;
             }
-            let has_own_claim = index.license_usage.claims.iter().any(|claim| claim.job == id);
+            let has_own_claim = index.license_usage().claims.iter().any(|claim| claim.job == id);
             if !has_own_claim || queues.priority_key(first.job) < queues.priority_key(id) {
                 let shortage = self.license_shortage_text(license, needed);
                 return Some(format!("{shortage}, and job {} is before it", first.job));
@@ -213,7 +236,7 @@ impl<'a> SiteRules<'a> {
     }
 
     fn license_shortage_text(self, license: usize, needed: u64) -> String {
-        let SiteLicense { name, count } = &self.tables.queue_index.policy.licenses[license];
+        let SiteLicense { name, count } = &self.tables.queue_index.policy().licenses[license];
         let used = self.licenses_used(license);
         let verb = if used == 1 { "is" } else { "are" };
         format!("waits for {needed} of license {name}: {used} of {count} {verb} in use")
@@ -226,25 +249,14 @@ impl<'a> SiteRules<'a> {
             total: license.count,
             used: self.licenses_used(at),
         };
-        self.tables.queue_index.policy.licenses.iter().enumerate().map(row).collect()
+        self.tables.queue_index.policy().licenses.iter().enumerate().map(row).collect()
     }
 }
 
 /// Sets the licenses that a job holds to those of this many runs.
 pub(crate) fn update_license_usage(tables: &mut Tables, id: JobId, runs: u64) {
     let new = tables.rules().licenses_of_job(id);
-    let LicenseUsage { used, held, .. } = &mut tables.queue_index.license_usage;
-    while let Some((&(_, license), &count)) = held.range((id, 0)..(id + 1, 0)).next() {
-        held.remove(&(id, license));
-        *used.entry(license).or_default() -= count;
-    }
-    if runs == 0 {
-        return;
-    }
-    for (license, count) in new {
-        held.insert((id, license), count * runs);
-        *used.entry(license).or_default() += count * runs;
-    }
+    tables.queue_index.hold_licenses(id, new, runs);
 }
 
 /// The number of runs that a job's licenses allow it to add.
@@ -253,7 +265,7 @@ pub(super) fn runs_allowed_by_licenses(
     eligibility: &JobEligibility,
 ) -> Result<u64, BlockedScope> {
     let id = eligibility.priority_key.id;
-    let subqueue_licenses = &tables.queue_index.subqueues[eligibility.priority_key.subqueue].class.licenses;
+    let subqueue_licenses = &tables.queue_index.subqueue(eligibility.priority_key.subqueue).class.licenses;
     if subqueue_licenses.is_empty() {
         return Ok(u64::MAX);
     }
@@ -297,6 +309,5 @@ pub(crate) fn claim_licenses(tables: &mut Tables, id: JobId, start: Tick) {
     let runs = tables.queues().min_amount_to_start(id, LimitedResource::Runs);
     let claim = |(license, count)| LicenseClaim { job: id, license, count: count * runs, start };
     let claims: Vec<_> = tables.rules().licenses_of_job(id).into_iter().map(claim).collect();
-    tables.queue_index.license_usage.drop_claims(id);
-    tables.queue_index.license_usage.claims.extend(claims);
+    tables.queue_index.replace_license_claims(id, claims);
 }

@@ -58,10 +58,10 @@ impl SiteCalendar {
 impl SiteRules<'_> {
     /// The reservation that ends first among those in which jobs run, and when.
     pub(crate) fn next_reservation_end(self) -> Option<(Tick, usize)> {
-        let running = &self.tables.queue_index.jobs_in_reservations;
+        let running = self.tables.queue_index.jobs_in_reservations();
         let first_from = |at: usize| running.range((at, 0)..).next().map(|(reservation, _)| *reservation);
         std::iter::successors(first_from(0), |at| first_from(at + 1))
-            .map(|at| (self.tables.queue_index.calendar.reservation_window(at).end, at))
+            .map(|at| (self.tables.queue_index.calendar().reservation_window(at).end, at))
             .min()
     }
 }
@@ -74,12 +74,16 @@ pub(crate) fn stop_jobs_of_ended_reservations(tables: &mut Tables, now: Tick) ->
     {
         let why = format!(
             "stopped at the end of reservation {}",
-            tables.queue_index.policy.operator_reservations[at].name
+            tables.queue_index.policy().operator_reservations[at].name
         );
-        let jobs: Vec<JobId> =
-            tables.queue_index.jobs_in_reservations.range((at, 0)..(at + 1, 0)).map(|(_, id)| *id).collect();
+        let jobs: Vec<JobId> = tables
+            .queue_index
+            .jobs_in_reservations()
+            .range((at, 0)..(at + 1, 0))
+            .map(|(_, id)| *id)
+            .collect();
         for id in jobs {
-            tables.queue_index.jobs_in_reservations.remove(&(at, id));
+            tables.queue_index.remove_from_reservation(at, id);
             requests.push(Request::StopJob { job: id, reason: StopReason::TimeLimit, why: why.clone() });
             requests.push(Request::FreeAllocation { job: id, reason: StopReason::TimeLimit });
         }

@@ -68,10 +68,10 @@ fn subtract_earlier_claims(tables: &Tables, eligibility: &mut JobEligibility) ->
     }
     let amounts = [&mut eligibility.cores_left, &mut eligibility.gpus_left, &mut eligibility.runs_left];
     for (kind, left) in LimitedResource::ALL.into_iter().zip(amounts) {
-        for at in &index.subqueues[priority_key.subqueue].limit_counters {
-            let Some((max, mut used)) = index.limit_counters[*at].limit_and_usage(kind) else { continue };
+        for at in &index.subqueue(priority_key.subqueue).limit_counters {
+            let Some((max, mut used)) = index.limit_counter(*at).limit_and_usage(kind) else { continue };
             for claim in earlier {
-                if index.subqueues[claim.priority_key.subqueue].limit_counters.contains(at) {
+                if index.subqueue(claim.priority_key.subqueue).limit_counters.contains(at) {
                     used += claim.amount_of(kind);
                 }
             }
@@ -91,7 +91,7 @@ fn start_victim_search(tables: &mut Tables, now: Tick, next_search: Tick) -> Vic
     }
     let index = &tables.queue_index;
     let mut queues: BTreeSet<_> =
-        index.heads.iter().map(|head| index.subqueues[head.subqueue].queue).collect();
+        index.heads().iter().map(|head| index.subqueue(head.subqueue).queue).collect();
     queues.retain(|queue| tables.queues().could_preempt(*queue));
     if !queues.is_empty() && now < next_search {
         tables.pass.schedule_pass_at(next_search);
@@ -153,7 +153,7 @@ impl Cluster {
         let mut skipped = 0;
         let mut scan_budget = u32::MAX;
         while let Some(&(allocation, id)) =
-            self.tables.queue_index.pending_in_allocations.range((last_allocation, next_job)..).next()
+            self.tables.queue_index.pending_in_allocations().range((last_allocation, next_job)..).next()
         {
             if allocation != last_allocation {
                 skipped = 0;
@@ -179,7 +179,7 @@ impl Cluster {
 
     fn schedule_subqueues(&mut self, now: Tick, out: &mut Vec<ClusterAction>) {
         self.tables.pass.begin_queue_walk();
-        self.tables.queue_index.license_usage.claims.clear();
+        self.tables.queue_index.clear_license_claims();
         let mut skipped = 0;
         let mut scan_budget = NODE_SCANS_PER_PASS_MAX;
         let proving = self.preemption.take_queues_awaiting_proof();
@@ -192,7 +192,7 @@ impl Cluster {
             && let Some(priority_key) = walk.next(&self.tables)
         {
             let may_preempt =
-                search.queues.contains(&self.tables.queue_index.subqueues[priority_key.subqueue].queue);
+                search.queues.contains(&self.tables.queue_index.subqueue(priority_key.subqueue).queue);
             if self.tables.nodes.free().is_empty() && !may_preempt {
                 continue;
             }
@@ -304,10 +304,10 @@ impl Cluster {
     /// Offers free nodes to running scripts and tasks that have lost some, before waiting jobs reserve them. Such a job may wait
     /// for the end of the script, whose step waits for the node.
     fn schedule_replacement_nodes(&mut self, now: Tick, out: &mut Vec<ClusterAction>) {
-        let incomplete: Vec<JobId> = self.tables.queue_index.incomplete_allocations.iter().copied().collect();
+        let incomplete: Vec<JobId> = self.tables.queue_index.incomplete_allocations().collect();
         for id in incomplete {
             if !self.tables.allocations().needs_replacement_node(id) {
-                self.tables.queue_index.incomplete_allocations.remove(&id);
+                self.tables.queue_index.mark_allocation_complete(id);
             } else if let Some(priority_key) = self.tables.queues().priority_key(id)
                 && self.tables.queues().is_still_pending(priority_key)
             {

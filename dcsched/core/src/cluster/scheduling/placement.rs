@@ -219,7 +219,7 @@ impl Cluster {
     ) -> PlacementResult {
         let policy =
             self.tables.durable.jobs.get(&id).and_then(|entry| entry.resource_request.policy.clone());
-        if policy.is_some() || !self.tables.queue_index.policy.operator_reservations.is_empty() {
+        if policy.is_some() || !self.tables.queue_index.policy().operator_reservations.is_empty() {
             features::block_if_no_free_core(&mut self.tables, policy.as_deref());
         }
         if policy.is_none() {
@@ -243,7 +243,7 @@ impl Cluster {
         if result == PlacementResult::Placed {
             // Nodes and licenses may have been reserved for another of the job's queues or constraint choices.
             self.tables.pass.drop_backfill_reservations(id);
-            self.tables.queue_index.license_usage.drop_claims(id);
+            self.tables.queue_index.drop_license_claims(id);
         } else {
             licenses::reserve_licenses(&mut self.tables, &eligibility);
         }

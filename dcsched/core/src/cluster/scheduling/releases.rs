@@ -32,7 +32,7 @@ pub(crate) struct ExpectedReleases {
 
 impl ExpectedReleases {
     pub fn new(tables: &Tables) -> Self {
-        Self { changed: tables.queue_index.jobs_with_cores.clone(), ..Self::default() }
+        Self { changed: tables.queue_index.jobs_with_cores().clone(), ..Self::default() }
     }
 
     /// Returns whether the list is still worth keeping.
@@ -42,8 +42,8 @@ impl ExpectedReleases {
     }
 
     pub fn update(&mut self, tables: &Tables) {
-        let running = &tables.queue_index.jobs_with_cores;
-        let now = tables.queue_index.now;
+        let running = tables.queue_index.jobs_with_cores();
+        let now = tables.queue_index.now();
         let mut changed = std::mem::take(&mut self.changed);
         if running.len() <= ALWAYS_RENEWED_JOBS_MAX {
             changed.extend(running);

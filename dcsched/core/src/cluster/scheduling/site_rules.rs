@@ -1,9 +1,9 @@
 //! What a job's queue, its reservation and maintenance allow it: on which nodes it may run, and for how long.
 
 use super::eligibility::JobEligibility;
+use crate::cluster::priority::pending_queues::Subqueue;
 use crate::cluster::priority::policy::AllowList;
 use crate::cluster::priority::predict::{DurationEstimate, shorter, time_limit_ns};
-use crate::cluster::priority::queue_index::Subqueue;
 use crate::cluster::{JobId, JobKind, MaintenanceWindow, NodeId, SiteRules};
 use dc_model::Tick;
 
@@ -49,7 +49,7 @@ impl<'a> SiteRules<'a> {
         }
         let account_and_queue = index.account_and_queue(subqueue);
         if request.policy().has_default_time {
-            let default_ns = index.policy.default_time_ns(account_and_queue, subqueue.class.qos);
+            let default_ns = index.policy().default_time_ns(account_and_queue, subqueue.class.qos);
             length.limit_ns = shorter(default_ns, self.reservation_left_ns(id));
             return Some(length);
         }
@@ -59,7 +59,7 @@ impl<'a> SiteRules<'a> {
         }
         // The limit of an undecoded array was checked at its submission.
         if limit_ns.is_some() || jobs.decoded_job(id).is_some() {
-            index.policy.check_time_limit(account_and_queue, subqueue.class.qos, limit_ns).ok()?;
+            index.policy().check_time_limit(account_and_queue, subqueue.class.qos, limit_ns).ok()?;
         }
         Some(length)
     }
@@ -67,11 +67,11 @@ impl<'a> SiteRules<'a> {
     /// The time until the end of the reservation that a job names.
     fn reservation_left_ns(self, id: JobId) -> Option<u64> {
         let index = &self.tables.queue_index;
-        if index.policy.operator_reservations.is_empty() {
+        if index.policy().operator_reservations.is_empty() {
             return None;
         }
         let reservation = index.subqueue_of(id)?.class.reservation?;
-        Some(index.calendar.reservation_window(reservation).end.saturating_sub(index.now))
+        Some(index.calendar().reservation_window(reservation).end.saturating_sub(index.now()))
     }
 
     /// How long a job would hold cores that it gets now.
@@ -103,7 +103,7 @@ impl<'a> SiteRules<'a> {
         }
         let whole = queues.job_duration(id, cores.max(least));
         let started_at = queues.time_limit_start(id);
-        let now = self.tables.queue_index.now;
+        let now = self.tables.queue_index.now();
         let mut remaining = DurationEstimate::default();
         if whole.predicted_ns.is_some() {
             remaining.predicted_ns = Some(whole.expected_end(started_at, now) - now);
@@ -123,12 +123,12 @@ impl<'a> SiteRules<'a> {
     }
 
     pub(crate) fn queue_has_node(self, queue: usize, node: NodeId) -> bool {
-        self.is_node_selected(&self.tables.queue_index.policy.queues[queue].nodes, node)
+        self.is_node_selected(&self.tables.queue_index.policy().queues[queue].nodes, node)
     }
 
     /// Sizes of the nodes that providers can add to a queue. Such nodes belong to the queues that have all nodes.
     pub(crate) fn on_demand_node_sizes(self, queue: usize) -> &'a [(u32, u64)] {
-        if self.tables.queue_index.policy.queues[queue].nodes == AllowList::All {
+        if self.tables.queue_index.policy().queues[queue].nodes == AllowList::All {
             self.tables.nodes.on_demand().sizes()
         } else {
             &[]
@@ -138,12 +138,13 @@ impl<'a> SiteRules<'a> {
     /// Whether the rules would let a job use a node that a provider adds.
     pub(crate) fn may_use_new_node(self, id: JobId) -> bool {
         let index = &self.tables.queue_index;
-        let has_all_nodes = |subqueue: &Subqueue| index.policy.queues[subqueue.queue].nodes == AllowList::All;
+        let has_all_nodes =
+            |subqueue: &Subqueue| index.policy().queues[subqueue.queue].nodes == AllowList::All;
         if index.subqueue_of(id).is_some() && !index.subqueues_of(id).any(has_all_nodes) {
             return false;
         }
         if let Some(entry) = self.tables.durable.jobs.get(&id)
-            && !index.policy.allows_new_nodes(entry.resource_request.policy())
+            && !index.policy().allows_new_nodes(entry.resource_request.policy())
         {
             return false;
         }
@@ -156,7 +157,7 @@ impl<'a> SiteRules<'a> {
             return false;
         }
         let Some(at) = subqueue.class.reservation else { return true };
-        self.is_node_selected(&self.tables.queue_index.policy.operator_reservations[at].nodes, node)
+        self.is_node_selected(&self.tables.queue_index.policy().operator_reservations[at].nodes, node)
     }
 
     /// Whether a job's queue and reservation allow a node. An allocation keeps its nodes when they leave the queue.
@@ -164,7 +165,7 @@ impl<'a> SiteRules<'a> {
         let index = &self.tables.queue_index;
         let is_allowed = match self.tables.pass.eligibility() {
             Some(JobEligibility { priority_key, .. }) if priority_key.id == id => {
-                self.subqueue_has_node(&index.subqueues[priority_key.subqueue], node)
+                self.subqueue_has_node(index.subqueue(priority_key.subqueue), node)
             }
             _ => {
                 let mut subqueues = index.subqueues_of(id).peekable();
@@ -176,9 +177,9 @@ impl<'a> SiteRules<'a> {
 
     pub(crate) fn is_reserved_now(self, node: NodeId) -> bool {
         let index = &self.tables.queue_index;
-        index.calendar.maintenance.iter().any(|window| {
+        index.calendar().maintenance.iter().any(|window| {
             window.reservation.is_some()
-                && window.during.contains(&index.now)
+                && window.during.contains(&index.now())
                 && self.is_node_selected(&window.nodes, node)
         })
     }
@@ -191,7 +192,7 @@ impl<'a> SiteRules<'a> {
         start: Tick,
     ) -> Option<Tick> {
         let mut until = None;
-        for window in &self.tables.queue_index.calendar.maintenance {
+        for window in &self.tables.queue_index.calendar().maintenance {
             let length_ns = eligibility.duration_bound_ns();
             if window.blocks_start((eligibility.uid, eligibility.reservation), start, length_ns)
                 && self.is_node_selected(&window.nodes, node)
@@ -222,9 +223,9 @@ impl<'a> SiteRules<'a> {
     pub(crate) fn is_forbidden_by_policy(self, id: JobId, node: NodeId) -> bool {
         let index = &self.tables.queue_index;
         let Some(subqueue) = index.subqueue_of(id) else { return false };
-        index.calendar.queue_opens_at(subqueue.queue, index.now) > index.now
+        index.calendar().queue_opens_at(subqueue.queue, index.now()) > index.now()
             || index.exhausted_budget(subqueue, || self.tables.queues().needs_gpus(id)).is_some()
-            || subqueue.limit_counters.iter().any(|at| index.limit_counters[*at].is_exceeded())
+            || subqueue.limit_counters.iter().any(|at| index.limit_counter(*at).is_exceeded())
             || subqueue.class.licenses.iter().any(|license| self.is_license_overdrawn(*license))
             || self.tables.admission().check_array_memory(id, subqueue.queue).is_err()
             || !self.subqueue_has_node(subqueue, node)
@@ -235,7 +236,7 @@ impl<'a> SiteRules<'a> {
     /// The maintenance or reservation that keeps a job from starting on a node now.
     pub(crate) fn blocking_maintenance(self, id: JobId, node: NodeId) -> Option<&'a MaintenanceWindow> {
         let index = &self.tables.queue_index;
-        let all = index.calendar.maintenance.iter();
+        let all = index.calendar().maintenance.iter();
         let mut windows = all.filter(|window| self.is_node_selected(&window.nodes, node)).peekable();
         // Most nodes have no window, and need no prediction.
         windows.peek()?;
@@ -243,6 +244,6 @@ impl<'a> SiteRules<'a> {
         let length = self.core_holding_duration(id);
         let length_ns = length.limit_ns.or(length.predicted_ns);
         let named = index.subqueue_of(id).and_then(|subqueue| subqueue.class.reservation);
-        windows.find(|window| window.blocks_start((uid, named), index.now, length_ns))
+        windows.find(|window| window.blocks_start((uid, named), index.now(), length_ns))
     }
 }

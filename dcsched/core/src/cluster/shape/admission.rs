@@ -156,7 +156,7 @@ impl Admission<'_> {
             }
             (_, holds) => ShapeRequest::from_equal_nodes(holds.as_ref()?, request.scheduling.mem_bytes),
         };
-        Some(ShapeDemand::new(shape, self.tables.queue_index.policy.queues[queue].shape_rules))
+        Some(ShapeDemand::new(shape, self.tables.queue_index.policy().queues[queue].shape_rules))
     }
 
     /// The offers of the nodes that match alternative number `choice` of a job's constraint, the smallest first. With
@@ -170,7 +170,7 @@ impl Admission<'_> {
         is_abridged: bool,
     ) -> IdleOffers {
         let tables = self.tables;
-        let policy = &tables.queue_index.policy;
+        let policy = tables.queue_index.policy();
         let nodes = request.node_request();
         let asked = request.policy();
         let queue_size = tables.queues().queue_size(queue);
@@ -242,7 +242,7 @@ impl Admission<'_> {
         queue: usize,
     ) -> Result<Option<Vec<NodeShape>>, String> {
         let asked = request.policy();
-        let policy = &self.tables.queue_index.policy.queues[queue];
+        let policy = &self.tables.queue_index.policy().queues[queue];
         let demand = &*demand.without_nearness();
         let mut fewest = demand.clone();
         fewest.request.prefers_most_nodes = false;
@@ -346,13 +346,13 @@ impl Admission<'_> {
     /// returns what each needs: they run as plain subtasks. Any other array gets an allocation for each task.
     pub fn complete_shape(self, uid: u32, request: &mut ResourceRequest) -> Option<ArrayTaskNeed> {
         if request.nearness.switches_max > 0 {
-            let wait_s = self.tables.queue_index.policy.switch_wait_s(request.nearness);
+            let wait_s = self.tables.queue_index.policy().switch_wait_s(request.nearness);
             request.nearness.switch_wait_s = Some(wait_s);
         }
         let is_array = request.own_allocation.is_none();
         let has_one_queue = request.policy().queues.is_empty();
         let shape = Arc::make_mut(request.shape.as_mut()?);
-        shape.counts_threads &= self.tables.queue_index.policy.counts_threads;
+        shape.counts_threads &= self.tables.queue_index.policy().counts_threads;
         shape.has_task_allocations = is_array;
         let is_divisible =
             shape.tasks > 1 || shape.tasks == 0 && (shape.gpu_total() > 1 || shape.prefers_most_nodes);
@@ -395,7 +395,7 @@ impl Admission<'_> {
         let is_plain =
             request.allocation.is_none() && request.own_allocation.is_none() && request.shape.is_none();
         if is_plain && let Some(queue) = self.first_admitting_queue(uid, request) {
-            return self.tables.queue_index.policy.queues[queue].shape_rules.memory_default;
+            return self.tables.queue_index.policy().queues[queue].shape_rules.memory_default;
         }
         MemoryRequest::Default
     }

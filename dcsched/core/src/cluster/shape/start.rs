@@ -111,7 +111,7 @@ impl Queues<'_> {
         } else {
             0
         };
-        index.policy.queues[queue].shape_rules
+        index.policy().queues[queue].shape_rules
     }
 }
 

@@ -72,6 +72,6 @@ impl Effects<'_> {
     }
 
     pub fn record_checkpoint(&mut self, job: JobId, subtask: SubtaskId) {
-        self.tables.jobs.record_checkpoint(self.tables.queue_index.now, job, subtask);
+        self.tables.jobs.record_checkpoint(self.tables.queue_index.now(), job, subtask);
     }
 }

@@ -50,7 +50,7 @@ impl Tables {
         let updated = self.durable.apply_record(&record, |_, _| None);
         assert!(updated.is_ok(), "the core proposed what cannot stand: {record:?}");
         if matches!(record, ClusterRecord::NodeSeen { .. } | ClusterRecord::NodeForgotten { .. }) {
-            self.queue_index.node_map.take();
+            self.queue_index.drop_node_map();
         }
         self.journal.append(record, 0, out);
     }

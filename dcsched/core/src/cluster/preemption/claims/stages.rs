@@ -87,7 +87,7 @@ impl PreemptionState {
         let Some(by) = victim.preemptor() else { return };
         let Some(subqueue) = effects.queue_index.subqueue_of(id) else { return };
         let is_due = !victim.is_signalled
-            && effects.queue_index.policy.queues[subqueue.queue].sends_signal_at_preemption
+            && effects.queue_index.policy().queues[subqueue.queue].sends_signal_at_preemption
             && has_user_signal(effects, id)
             && !effects.jobs().is_being_stopped(id)
             && !self.may_claim_be_overridden(effects, by);
@@ -125,7 +125,7 @@ impl PreemptionState {
         let Some(subqueue) = tables.queue_index.subqueue_of(id) else { return false };
         self.queues_awaiting_proof
             .iter()
-            .any(|queue| tables.queue_index.policy.queues[*queue].preempts.contains(&subqueue.queue))
+            .any(|queue| tables.queue_index.policy().queues[*queue].preempts.contains(&subqueue.queue))
     }
 
     /// All victims, each with whether it waits for others even if it is ready to stop.
