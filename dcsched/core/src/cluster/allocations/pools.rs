@@ -14,7 +14,7 @@ impl<'a> Allocations<'a> {
         }
         if id == allocation {
             PoolsKey::Script(id)
-        } else if self.tables.gathers.contains_key(&allocation) {
+        } else if self.tables.gathers.has_gather_of(allocation) {
             PoolsKey::Copy(PoolCopy::GatherOf(allocation))
         } else {
             PoolsKey::Jobs(AllocationKey::own(allocation))

@@ -17,10 +17,23 @@ pub(super) const SWITCHED_OFF: &str = "this cluster has switched it off (gather 
 
 /// The gather job that brings another job's results to one node. Stored until that job ends or gets another.
 #[derive(Debug)]
-pub(crate) struct GatherJob {
-    pub id: JobId,
+struct GatherJob {
+    id: JobId,
     /// Whether it was submitted before the merge was due. Only such a gather can be followed by another.
     is_early: bool,
+}
+
+#[derive(Default, Debug)]
+pub(crate) struct GatherJobs {
+    /// The key is the job whose results the gather collects.
+    by_job: BTreeMap<JobId, GatherJob>,
+}
+
+impl GatherJobs {
+    #[inline]
+    pub fn has_gather_of(&self, id: JobId) -> bool {
+        self.by_job.contains_key(&id)
+    }
 }
 
 impl Nodes<'_> {
@@ -63,7 +76,7 @@ impl Allocations<'_> {
     #[must_use]
     pub fn is_gather(self, id: JobId) -> bool {
         let Some(of) = self.tables.jobs().allocation_of(id) else { return false };
-        matches!(self.tables.gathers.get(&of), Some(gather) if gather.id == id)
+        matches!(self.tables.gathers.by_job.get(&of), Some(gather) if gather.id == id)
     }
 
     /// How long a gather may take for the results that job `of` has so far, in ns.
@@ -91,7 +104,7 @@ impl Admission<'_> {
         if !self.tables.config.allows_mpi_gather {
             return Err(SWITCHED_OFF.to_owned());
         }
-        if let Some(last) = self.tables.gathers.get(&of)
+        if let Some(last) = self.tables.gathers.by_job.get(&of)
             && (!last.is_early || is_before_its_end(jobs, last.id))
         {
             return Err(format!("job {of} has had a gather already"));
@@ -172,7 +185,7 @@ pub(crate) fn add_gather(tables: &mut Tables, of: JobId, id: JobId, pools: NodeP
     if is_early {
         tables.early_gathers.add(id);
     }
-    tables.gathers.insert(of, GatherJob { id, is_early });
+    tables.gathers.by_job.insert(of, GatherJob { id, is_early });
     tables.allocations.remove_copy(PoolCopy::GatherOf(of));
     tables.allocations.extend_copy(PoolCopy::GatherOf(of), pools);
 }
@@ -181,7 +194,7 @@ pub(crate) fn add_gather(tables: &mut Tables, of: JobId, id: JobId, pools: NodeP
 pub(super) fn end_gather(tables: &mut Tables, of: JobId) -> Option<Request> {
     tables.early_gathers.remove(of);
     tables.allocations.remove_copy(PoolCopy::GatherOf(of));
-    let gather = tables.gathers.remove(&of)?;
+    let gather = tables.gathers.by_job.remove(&of)?;
     if !is_before_its_end(tables.jobs(), gather.id) {
         return None;
     }

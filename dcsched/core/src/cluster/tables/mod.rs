@@ -15,17 +15,16 @@ pub use views::{Admission, Allocations, Jobs, Nodes, Placement, Queues, SiteRule
 
 use super::allocations::AllocationTable;
 use super::jobs::early_gather::EarlyGathers;
-use super::jobs::gather::GatherJob;
+use super::jobs::gather::GatherJobs;
 use super::jobs::step::StepTracker;
 use super::occupancy::OccupancyTable;
 use super::priority::queue_index::QueueIndex;
 use super::scheduling::pass_state::PassState;
 use super::state::durable::DurableClusterState;
-use super::{ClusterAction, ClusterConfig, JobId};
+use super::{ClusterAction, ClusterConfig};
 use dc_model::cluster::ClusterRecord;
 use job_table::JobTable;
 use node_registry::NodeRegistry;
-use std::collections::BTreeMap;
 
 #[derive(Default, Debug)]
 pub(crate) struct Tables {
@@ -36,8 +35,7 @@ pub(crate) struct Tables {
     pub nodes: NodeRegistry,
     pub allocations: AllocationTable,
     pub steps: StepTracker,
-    /// Gather jobs, keyed by the job whose results they collect.
-    pub gathers: BTreeMap<JobId, GatherJob>,
+    pub gathers: GatherJobs,
     pub early_gathers: EarlyGathers,
     pub occupancies: OccupancyTable,
     pub queue_index: QueueIndex,
