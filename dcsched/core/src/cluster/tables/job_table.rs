@@ -3,7 +3,6 @@
 use super::lookups::{FailedLookups, Missing};
 use crate::cluster::moves::history::{MoveHistory, MovedJobs};
 use crate::cluster::preemption::unsaved_work::CheckpointProgressMap;
-
 use crate::cluster::state::live_job::LiveJob;
 use crate::cluster::{ClusterAction, DecodeSpecFn, JobId, NodeId, ShortenRecordFn};
 use dc_model::cluster::RankProgress;

@@ -5,7 +5,6 @@
 
 use super::{Jobs, Nodes, Tables};
 use crate::cluster::state::durable::{JobEntry, NodeRecord};
-
 use crate::cluster::{ClusterAction, JobId, JobView, NodeId};
 use std::cell::RefCell;
 use std::fmt;
