@@ -130,7 +130,7 @@ fn fetch_jobs_or(
     if !running.is_empty() {
         let filter = JobUsageFilter { ids: running, ..JobUsageFilter::default() };
         for row in cluster.query(|connection| connection.job_usage(filter.clone()))? {
-            if let Some(job) = jobs.get_mut(&row.of.job).filter(|_| row.of.task.is_none()) {
+            if let Some(job) = jobs.get_mut(&row.of.job.0).filter(|_| row.of.task.is_none()) {
                 job.used = Some(Used::while_running(row.usage));
             }
         }
@@ -193,11 +193,11 @@ pub fn job_from_row(
     let fields = JobFields::from_row(row, cluster.user_name(row.uid), labels);
     let is_permitted = cluster.may_watch(row.uid);
     let held = detail.is_some_and(|detail| detail.resource_request.waits.held != Hold::No);
-    let is_script = detail.is_some_and(|detail| detail.resource_request.own_allocation.is_some());
+    let has_own_allocation = detail.is_some_and(|detail| detail.resource_request.own_allocation.is_some());
     let interactive = detail.is_some_and(|detail| detail.resource_request.is_interactive());
     let actions = match JobStateGroup::from_state_word(fields.state) {
         JobStateGroup::Waiting if is_permitted => vec!["cancel", if held { "release" } else { "hold" }],
-        JobStateGroup::Running if is_permitted && is_script && !interactive => {
+        JobStateGroup::Running if is_permitted && has_own_allocation && !interactive => {
             vec!["cancel", "requeue", "signal"]
         }
         JobStateGroup::Running if is_permitted => vec!["cancel", "signal"],
@@ -223,10 +223,10 @@ pub fn job_from_row(
         limit_ms: detail.map(|detail| detail.limit_ms).filter(|ms| *ms > 0),
         started_unix_ms: run.map(|run| run.started_ms).filter(|ms| *ms > 0),
         ended_unix_ms: run.map(|run| run.ended_ms).filter(|ms| *ms > 0),
-        batch: is_script || detail.is_some_and(|detail| detail.is_array),
+        batch: detail.is_some_and(JobDetail::runs_script),
         interactive,
         restarts,
-        parent: request.and_then(|request| request.allocation),
+        parent: request.and_then(|request| request.allocation).map(|job| job.0),
         step,
         requested: detail.map(Requested::from_detail),
         used: None,

@@ -7,6 +7,7 @@ use crate::rows::Job;
 use crate::usage::{Requested, Used};
 use crate::{lock, now_unix_ms};
 use dc_client::{JobFields, JobState};
+use dc_model::JobId;
 use dc_model::cluster::RunId;
 use dc_model::cluster::query::accounting::{AccountingEntry, AccountingQuery, NOT_ENDED_MS};
 use dc_model::cluster::query::history::JobHistory;
@@ -96,7 +97,7 @@ pub fn fetch_history(
     with_records: bool,
 ) -> Result<Option<JobHistory>> {
     Ok(cluster
-        .query_if_supported(|connection| connection.job_history(RunId::of_job(id), with_records))?
+        .query_if_supported(|connection| connection.job_history(RunId::of_job(JobId(id)), with_records))?
         .flatten())
 }
 

@@ -4,6 +4,7 @@ use crate::daemon::BenchCluster;
 use crate::error::BenchError;
 use crate::target::BenchTarget;
 use crate::{BenchSettings, table};
+use dc_model::{JobId, NodeId};
 
 use dc_model::cluster::RunId;
 use dc_model::usage::{CurrentUsage, Usage, UsageSample, UsageTotals};
@@ -69,8 +70,8 @@ fn measure_scheduler(rounds: u64) -> [f64; 3] {
             usage: Usage { totals, current },
         };
         for (node, core) in (1..=NODES).flat_map(|node| (0..JOBS_PER_NODE).map(move |core| (node, core))) {
-            let job = MeasuredJob { of: RunId::of_job((core * NODES + node).into()), parent: None };
-            let saved = monitor.on_sample(&mut histories, job, (node, 1), sample, second * 1000);
+            let job = MeasuredJob { of: RunId::of_job(JobId((core * NODES + node).into())), parent: None };
+            let saved = monitor.on_sample(&mut histories, job, (NodeId(node), 1), sample, second * 1000);
             journal_bytes += saved.iter().map(|record| record.encode().1.len()).sum::<usize>();
         }
     }

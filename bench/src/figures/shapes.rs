@@ -6,8 +6,8 @@ use crate::kernels::decisions::cpu_ns;
 use crate::statistics::SortedSample;
 use crate::target::BenchTarget;
 use crate::{BenchSettings, table};
-use dc_model::GresCounts;
 use dc_model::cluster::{MemoryRequest, ShapeRequest};
+use dc_model::{GresCounts, JobId};
 use dcsched::sim::SimRng;
 use dcsched::sim::site::{SECOND_NS, SimSite, SiteJobWorkload, gpu_devices, node_topology, script_request};
 use serde_json::{Value, json};
@@ -18,7 +18,7 @@ const PASS_TARGET: BenchTarget =
     BenchTarget::at_most("a job's end and the passes after it, p99, CPU ms", 10.0);
 
 /// Submits a job of the mix. A fifth of those with many tasks are 16 times as wide, and a tenth want whole nodes.
-fn submit(site: &mut SimSite, random: &mut SimRng) -> Result<u64, String> {
+fn submit(site: &mut SimSite, random: &mut SimRng) -> Result<JobId, String> {
     let MixJob { tasks, per_task: [cores, gib, gpus], seconds } = MixJob::draw(random);
     let shape = ShapeRequest {
         tasks: tasks as u32 * if tasks > 1 && random.chance(200) { 16 } else { 1 },

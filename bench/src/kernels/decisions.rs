@@ -165,7 +165,7 @@ impl DecisionBench {
                 memory_max_bytes: 0,
                 devices: Vec::new(),
             })));
-            self.step(ClusterEvent::ListingComplete { node: number });
+            self.step(ClusterEvent::ListingComplete { node: NodeId(number) });
             if number % 10 == 0 {
                 self.sync();
             }

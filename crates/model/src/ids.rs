@@ -1,4 +1,4 @@
-//! Identifiers: subtasks, attempts, ranks, jobs, steps and instants, each a type of its own.
+//! Identifiers: subtasks, attempts, ranks, jobs, nodes, steps and instants, each a type of its own.
 
 use std::fmt;
 
@@ -34,6 +34,61 @@ number! {
 number! {
     /// One of the job's N ranks, 0 … N-1.
     Rank, u32
+}
+
+/// Defines a number that a scheduler gives out, from 1 on. `Debug` prints it bare, as logs and transcripts have it.
+macro_rules! serial_number {
+    ($(#[$doc:meta])* $name:ident, $inner:ty) => {
+        $(#[$doc])*
+        #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
+        pub struct $name(pub $inner);
+
+        impl $name {
+            /// The number that is never given out. It is the default.
+            pub const NONE: Self = Self(0);
+            /// The lower bound of a range over all numbers.
+            pub const MIN: Self = Self(0);
+            /// The upper bound of a range over all numbers.
+            pub const MAX: Self = Self(<$inner>::MAX);
+
+            /// The number after this one.
+            #[must_use]
+            pub fn next(self) -> Self {
+                Self(self.0 + 1)
+            }
+        }
+
+        impl fmt::Display for $name {
+            fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+                fmt::Display::fmt(&self.0, f)
+            }
+        }
+
+        impl fmt::Debug for $name {
+            fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+                fmt::Debug::fmt(&self.0, f)
+            }
+        }
+    };
+}
+
+serial_number! {
+    /// A job's number, as users see it and the journal stores it. It is never reused. A number that a user has typed is
+    /// a plain `u64`, because it may also be that of an array's task.
+    JobId, u64
+}
+serial_number! {
+    /// A node's number in the scheduler's journal. It is never reused. A job's own core and its decisions, which also
+    /// exist without a cluster, have it as a plain `u32`.
+    NodeId, u32
+}
+
+impl NodeId {
+    /// The id as an index into a dense vector.
+    #[must_use]
+    pub fn index(self) -> usize {
+        self.0 as usize
+    }
 }
 
 impl SubtaskId {
@@ -127,6 +182,12 @@ mod tests {
         assert_eq!(uuid.short_id(), 0x0001_0203);
         assert_eq!(JobUuid::parse("00010203"), None);
         assert_eq!(JobUuid::parse("g0010203-0405-0607-0809-0a0b0c0d0eff"), None);
+    }
+
+    #[test]
+    fn jobs_and_nodes_print_as_bare_numbers() {
+        assert_eq!(format!("{0} {0:?} {0:04} {0:<3?}|", JobId(12)), "12 12 0012 12 |");
+        assert_eq!(format!("{0} {0:#?} {0:3} {0:03?}", NodeId(7)), "7 7   7 007");
     }
 
     #[test]

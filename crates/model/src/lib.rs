@@ -29,7 +29,7 @@ pub use args::SubtaskArgs;
 pub use codec::segmented_buffer::SegmentedBuffer;
 pub use cost::CostSums;
 pub use end_state::JobEndState;
-pub use ids::{Attempt, JobUuid, KernelStep, Rank, Restart, SubtaskId, Tick};
+pub use ids::{Attempt, JobId, JobUuid, KernelStep, NodeId, Rank, Restart, SubtaskId, Tick};
 pub use mpi::MpiFamily;
 pub use node::cpuset::CpuSet;
 pub use node::gres::{GresCounts, GresDevice};

@@ -51,9 +51,8 @@ fn request_of(job: &JobDetail) -> JobRequest {
     let request = &job.resource_request;
     let run = job.runs.first().filter(|_| !job.is_array);
     let size = &request.scheduling;
-    let is_script = job.is_array || request.own_allocation.is_some();
     let [cores, nodes] = request.cores_and_nodes(job.is_array, job.ranks);
-    let parts = if is_script { nodes } else { job.ranks };
+    let parts = if job.runs_script() { nodes } else { job.ranks };
     let totals = request.shape.as_ref().map(|shape| shape.totals_on(nodes, cores));
     let gpus = match &totals {
         Some(totals) => gpus_of(totals),

@@ -6,7 +6,7 @@ use dc_client::report::JobRunState;
 use dc_client::{ALLOCATION_VARIABLE, ClusterError, JobState, SchedulerConnection};
 use dc_model::cluster::RunId;
 use dc_model::cluster::query::accounting::NOT_ENDED_MS;
-use dc_model::exit;
+use dc_model::{JobId, exit};
 use dcrun_run::naming::{
     IdentifiedJob, JobPlace, JobResolver, NamedJob, NamingError, NumberedJob, Purpose, ScheduledJob,
 };
@@ -98,8 +98,8 @@ fn wait_at_scheduler(
         return Err(CliError::message(format!("job {job} would wait for itself: name another one")));
     }
     let runs: Vec<RunId> = match &job.tasks {
-        Some(tasks) => tasks.indices().map(|index| RunId::new(job.id, Some(index))).collect(),
-        None => vec![RunId::of_job(job.id)],
+        Some(tasks) => tasks.indices().map(|index| RunId::new(JobId(job.id), Some(index))).collect(),
+        None => vec![RunId::of_job(JobId(job.id))],
     };
     // Only an outage that begins later is waited out.
     let mut connection = SchedulerConnection::connect(&target)?;
@@ -136,7 +136,7 @@ fn run_name(run: RunId) -> String {
 /// `None` if the job or task has not ended.
 fn fetch_end(connection: &mut SchedulerConnection, run: RunId) -> Result<Option<JobEnd>, ClusterError> {
     if run.task.is_none()
-        && let Some(row) = connection.list_jobs(vec![run.job], true, &())?.first()
+        && let Some(row) = connection.list_jobs(vec![run.job.0], true, &())?.first()
     {
         return Ok(row.status.map(|status| JobEnd { state: JobState::from_row(row).word(), status }));
     }

@@ -19,7 +19,7 @@ use dc_model::cluster::query::detail::JobDetailFilter;
 use dc_model::cluster::query::history::JobHistory;
 use dc_model::job::JobRecord;
 use dc_model::syntax::escape::escape_controls;
-use dc_model::{JobEndState, Record};
+use dc_model::{JobEndState, JobId, Record};
 use std::path::Path;
 
 const ADVICE_PREFIX: &str = "next time ask for ";
@@ -158,7 +158,7 @@ fn report_of_identified_job(
         },
     };
     if let Some(mut connection) = connect(sched, at)?
-        && let Some(history) = connection.job_history(RunId::of_job(id), true)?
+        && let Some(history) = connection.job_history(RunId::of_job(JobId(id)), true)?
         && naming::is_history_of(&history, uuid)
     {
         return Ok(report_at_scheduler(history, connection)?);
@@ -170,7 +170,7 @@ fn report_of_identified_job(
 
 /// `None` if the job has no scheduler, or that does not answer.
 fn describe_at_scheduler(job: &IdentifiedJob, resolver: &mut JobResolver<'_>) -> Option<JobDescription> {
-    let run = RunId::of_job(job.number?);
+    let run = RunId::of_job(JobId(job.number?));
     let history = resolver.require_connection().ok()?.job_history(run, true).ok()??;
     if naming::is_history_of(&history, job.uuid) { Some(JobDescription::of_history(&history)) } else { None }
 }
@@ -197,7 +197,7 @@ fn describe_interactive_job(
 ) -> Result<(), ClusterError> {
     let id = job.entry.id;
     if let Some(step) = connection.only_step_of_interactive_job(id)?
-        && let Some(history) = connection.job_history(RunId::of_job(step), true)?
+        && let Some(history) = connection.job_history(RunId::of_job(JobId(step)), true)?
         && history.entry.name == job.entry.name
     {
         *description =
@@ -226,7 +226,7 @@ fn efficiency_of_all_runs(
     let mut earlier_id = resumed_job(history);
     for _ in 0..EARLIER_RUNS_MAX {
         let Some(id) = earlier_id else { break };
-        let Some(earlier) = connection.job_history(RunId::new(id, task), true)? else { break };
+        let Some(earlier) = connection.job_history(RunId::new(JobId(id), task), true)? else { break };
         efficiency.add_earlier_runs(&JobEfficiency::from_history(&earlier));
         earlier_id = resumed_job(&earlier);
     }

@@ -220,7 +220,7 @@ impl AccountingReader {
             conditions.iter().flat_map(|it| tables.iter().map(move |table| (it, table)))
         {
             let sql = format!("SELECT {columns} FROM {table} WHERE id = ?1 AND {condition}");
-            let entries = self.query_rows(&sql, [of.job, of.position()].map(to_sql_integer).into())?;
+            let entries = self.query_rows(&sql, [of.job.0, of.position()].map(to_sql_integer).into())?;
             if !entries.is_empty() {
                 return Ok(entries);
             }

@@ -9,7 +9,7 @@ use dc_model::cluster::query::accounting::{AccountingEntry, NOT_ENDED_MS};
 use dc_model::cluster::{ClusterRecord, Hold, correct_for_axis_gap};
 use dc_model::codec::NotEncoded;
 use dc_model::stored::StoredFormat;
-use dc_model::{GiveUp, Rank, Record, SubtaskId, Tick, exit, layouts};
+use dc_model::{GiveUp, JobId, NodeId, Rank, Record, SubtaskId, Tick, exit, layouts};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
@@ -36,7 +36,7 @@ struct JobUsageCounters {
     cores_max: u64,
     restarts: u64,
     used: ResourcesUsed,
-    nodes: BTreeSet<u32>,
+    nodes: BTreeSet<NodeId>,
     running: BTreeMap<SubtaskId, RunningAttemptUsage>,
     /// Array tasks that were cancelled while they ran, and already have an accounting entry that says so.
     stopped_tasks: BTreeSet<SubtaskId>,
@@ -67,19 +67,19 @@ impl JobUsageCounters {
 pub struct UsageLedger {
     clock: TickAndUnixTime,
     /// Submission times of the jobs that have not ended.
-    submitted_ms: BTreeMap<u64, u64>,
-    counters_by_job: BTreeMap<u64, JobUsageCounters>,
+    submitted_ms: BTreeMap<JobId, u64>,
+    counters_by_job: BTreeMap<JobId, JobUsageCounters>,
     /// Entries of ended jobs that may be missing from the database, oldest first.
     unwritten_entries: VecDeque<Arc<AccountingEntry>>,
     /// A job without a bill is charged its core time. Snapshots store these apart from the other fields.
-    pub bills: BTreeMap<u64, JobBill>,
+    pub bills: BTreeMap<JobId, JobBill>,
     /// When jobs were last released, or had a dependency met, before their start. Snapshots store these apart too.
-    pub released_ms: BTreeMap<u64, u64>,
+    pub released_ms: BTreeMap<JobId, u64>,
     /// Snapshots store these apart too.
     pub reruns: Reruns,
     // These two fields live only until the next decision, so snapshots omit them.
     final_entries: Vec<AccountingEntry>,
-    last_launch: Option<(u64, Rank)>,
+    last_launch: Option<(JobId, Rank)>,
 }
 
 impl UsageLedger {
@@ -99,12 +99,12 @@ impl UsageLedger {
                 }
             }
             AccountingRecord::Billed { job, resources } => {
-                let core_ms = self.accounting_entry(job, 0, self.clock.tick).core_ms;
+                let core_ms = self.accounting_entry(job, JobId::NONE, self.clock.tick).core_ms;
                 self.bills.entry(job).or_insert(JobBill::new(core_ms, resources)).change(core_ms, resources);
             }
             AccountingRecord::Closing(entries) => self.final_entries = entries,
             AccountingRecord::Cancelled { subtask, entry } => {
-                if let Some(counters) = self.counters_by_job.get_mut(&entry.id) {
+                if let Some(counters) = self.counters_by_job.get_mut(&JobId(entry.id)) {
                     counters.used.add(ResourcesUsed {
                         cpu_us: entry.cpu_ms.saturating_mul(1000),
                         peak_bytes: entry.peak_bytes,
@@ -174,7 +174,7 @@ impl UsageLedger {
                 (counters.counted_until, counters.held_cores) = (0, 0);
                 counters.restarts = counters.restarts.saturating_add(1);
                 if let Ok([run, total]) = <[_; 2]>::try_from(std::mem::take(&mut self.final_entries))
-                    && run.id == *job
+                    && run.id == job.0
                     && run.is_interrupted_run()
                 {
                     self.unwritten_entries.push_back(Arc::new(run));
@@ -197,7 +197,7 @@ impl UsageLedger {
         }
     }
 
-    fn on_released(&mut self, job: u64) {
+    fn on_released(&mut self, job: JobId) {
         let has_started = self.counters_by_job.get(&job).is_some_and(|counters| counters.started_ms > 0);
         if self.submitted_ms.contains_key(&job) && !has_started {
             self.released_ms.insert(job, self.clock.unix_ms);
@@ -231,9 +231,9 @@ impl UsageLedger {
         }
     }
 
-    fn on_job_record(&mut self, job: u64, record: &Record) {
+    fn on_job_record(&mut self, job: JobId, record: &Record) {
         let (launched, mut closing) = (self.last_launch.take(), std::mem::take(&mut self.final_entries));
-        closing.retain(|entry| entry.id == job);
+        closing.retain(|entry| entry.id == job.0);
         let (subtask, is_done, restarts) = match *record {
             Record::Node { cores, .. } => {
                 let counters = self.counters_by_job.entry(job).or_default();
@@ -248,9 +248,10 @@ impl UsageLedger {
                     used: None,
                 };
                 let counters = self.counters_by_job.entry(job).or_default();
-                counters.nodes.extend(Some(node).filter(|node| *node != 0));
                 counters.running.entry(subtask).or_insert(running);
-                if node != 0 {
+                let node = NodeId(node);
+                if node != NodeId::NONE {
+                    counters.nodes.insert(node);
                     self.reruns.on_node_used(job, node);
                 }
                 return;
@@ -279,7 +280,7 @@ impl UsageLedger {
     }
 
     /// Lets a script or task that has ended wait again. `closing` has its last run, if that had no entry.
-    fn reopen(&mut self, job: u64, subtask: SubtaskId, mut closing: Vec<AccountingEntry>) {
+    fn reopen(&mut self, job: JobId, subtask: SubtaskId, mut closing: Vec<AccountingEntry>) {
         let mut requeued_ms = self.clock.unix_ms;
         if let Some(run) = closing.pop().filter(AccountingEntry::is_interrupted_run) {
             requeued_ms = run.ended_ms;
@@ -292,14 +293,14 @@ impl UsageLedger {
         self.reruns.on_task_requeued(job, subtask, requeued_ms, had_ended);
     }
 
-    fn finish_job(&mut self, job: u64, entries: Vec<AccountingEntry>) {
+    fn finish_job(&mut self, job: JobId, entries: Vec<AccountingEntry>) {
         self.submitted_ms.remove(&job);
         self.counters_by_job.remove(&job);
         self.bills.remove(&job);
         self.released_ms.remove(&job);
         self.reruns.on_job_ended(job);
         for entry in entries {
-            if let Some(parent) = self.counters_by_job.get_mut(&entry.parent) {
+            if let Some(parent) = self.counters_by_job.get_mut(&JobId(entry.parent)) {
                 parent.steps_ms = parent.steps_ms.saturating_add(entry.charged_ms);
             }
             self.unwritten_entries.push_back(Arc::new(entry));
@@ -307,7 +308,7 @@ impl UsageLedger {
     }
 
     /// Advances a job's time counters to the ledger's clock, and keeps them running from there.
-    fn advance_counters(&mut self, job: u64) -> &mut JobUsageCounters {
+    fn advance_counters(&mut self, job: JobId) -> &mut JobUsageCounters {
         let counters = self.counters_by_job.entry(job).or_default();
         (counters.elapsed_us, counters.held_us) = counters.elapsed_and_held_us_at(self.clock.tick);
         counters.counted_until = self.clock.tick;
@@ -319,16 +320,16 @@ impl UsageLedger {
 
     /// Returns a job's usage so far. `parent` is the job script if the job is a step, otherwise 0.
     #[must_use]
-    pub fn accounting_entry(&self, id: u64, parent: u64, now: Tick) -> AccountingEntry {
+    pub fn accounting_entry(&self, id: JobId, parent: JobId, now: Tick) -> AccountingEntry {
         let unused = JobUsageCounters::default();
         let counters = self.counters_by_job.get(&id).unwrap_or(&unused);
         let (elapsed_us, held_us) = counters.elapsed_and_held_us_at(now);
         let core_ms = held_us.max(counters.used.core_us) / 1000;
         // A script that ended before its step was charged for the step's cores.
-        let is_charged_to_parent = parent != 0 && !self.counters_by_job.contains_key(&parent);
+        let is_charged_to_parent = parent != JobId::NONE && !self.counters_by_job.contains_key(&parent);
         AccountingEntry {
-            id,
-            parent,
+            id: id.0,
+            parent: parent.0,
             submitted_ms: self.submitted_ms.get(&id).copied().unwrap_or(0),
             eligible_ms: self.released_ms.get(&id).copied().unwrap_or(0),
             started_ms: counters.started_ms,
@@ -353,24 +354,24 @@ impl UsageLedger {
     }
 
     #[must_use]
-    pub fn running_attempt(&self, job: u64, subtask: SubtaskId) -> Option<RunningAttemptUsage> {
+    pub fn running_attempt(&self, job: JobId, subtask: SubtaskId) -> Option<RunningAttemptUsage> {
         self.counters_by_job.get(&job)?.running.get(&subtask).copied()
     }
 
     /// Whether an array task already has an accounting entry that marks it as cancelled.
     #[must_use]
-    pub fn has_cancelled_task_entry(&self, job: u64, subtask: SubtaskId) -> bool {
+    pub fn has_cancelled_task_entry(&self, job: JobId, subtask: SubtaskId) -> bool {
         self.counters_by_job.get(&job).is_some_and(|counters| counters.stopped_tasks.contains(&subtask))
     }
 
     /// Every node that a job has used.
-    pub fn nodes_used_by(&self, job: u64) -> impl Iterator<Item = u32> + '_ {
+    pub fn nodes_used_by(&self, job: JobId) -> impl Iterator<Item = NodeId> + '_ {
         self.counters_by_job.get(&job).into_iter().flat_map(|counters| &counters.nodes).copied()
     }
 
     /// Whether the job's time is being counted.
     #[must_use]
-    pub fn is_running(&self, job: u64) -> bool {
+    pub fn is_running(&self, job: JobId) -> bool {
         self.counters_by_job.get(&job).is_some_and(|counters| counters.counted_until > 0)
     }
 
@@ -381,7 +382,7 @@ impl UsageLedger {
     }
 
     /// Jobs that have had cores and have not ended.
-    pub fn started_jobs(&self) -> impl Iterator<Item = u64> + '_ {
+    pub fn started_jobs(&self) -> impl Iterator<Item = JobId> + '_ {
         self.counters_by_job.keys().copied()
     }
 

@@ -29,7 +29,7 @@ impl LedgerHarness {
         }));
     }
 
-    fn run_attempt(&mut self, job: u64, is_done: bool) {
+    fn run_attempt(&mut self, job: JobId, is_done: bool) {
         let (subtask, attempt) = (SUBTASK, Attempt(1));
         let record = Record::Launched { subtask, attempt, rank: Rank(0), cpus: CpuSet::new(), node: 1 };
         self.apply_decision(&ClusterRecord::Job { job, record });
@@ -42,7 +42,7 @@ impl LedgerHarness {
         self.apply_decision(&ClusterRecord::Job { job, record });
     }
 
-    fn end_job(&mut self, job: u64, parent: u64) -> AccountingEntry {
+    fn end_job(&mut self, job: JobId, parent: JobId) -> AccountingEntry {
         let entry = self.0.accounting_entry(job, parent, self.0.clock.tick);
         self.apply_record(&AccountingRecord::Closing(vec![entry]));
         self.apply_decision(&ClusterRecord::Job { job, record: Record::Ended { status: 0 } });
@@ -53,9 +53,9 @@ impl LedgerHarness {
 #[test]
 fn each_attempt_counts_once() {
     let mut harness = LedgerHarness::default();
-    harness.run_attempt(1, false);
-    harness.run_attempt(1, true);
-    let it = harness.end_job(1, 0);
+    harness.run_attempt(JobId(1), false);
+    harness.run_attempt(JobId(1), true);
+    let it = harness.end_job(JobId(1), JobId::NONE);
     assert_eq!((it.core_ms, it.cpu_ms, it.lost_ms), (16_000, 12_000, 3000));
     assert_eq!((it.cells, it.restarts, it.peak_bytes, it.nodes), (70, 1, 500, 1));
     assert_eq!(harness.0.started_jobs().count(), 0);
@@ -65,15 +65,16 @@ fn each_attempt_counts_once() {
 fn script_and_steps_are_charged_for_held_cores_once() {
     let mut harness = LedgerHarness::default();
     harness.set_time(100);
-    harness.apply_record(&AccountingRecord::Holds { job: 1, cores: 4 });
+    harness.apply_record(&AccountingRecord::Holds { job: JobId(1), cores: 4 });
     harness.set_time(105);
-    harness.apply_decision(&ClusterRecord::Requeued { job: 1 });
+    harness.apply_decision(&ClusterRecord::Requeued { job: JobId(1) });
     harness.set_time(200);
-    harness.apply_record(&AccountingRecord::Holds { job: 1, cores: 4 });
-    harness.run_attempt(2, true);
-    harness.run_attempt(3, true);
+    harness.apply_record(&AccountingRecord::Holds { job: JobId(1), cores: 4 });
+    harness.run_attempt(JobId(2), true);
+    harness.run_attempt(JobId(3), true);
     harness.set_time(210);
-    let [early, script, late] = [(2, 1), (1, 0), (3, 1)].map(|(job, parent)| harness.end_job(job, parent));
+    let [early, script, late] =
+        [(2, 1), (1, 0), (3, 1)].map(|(job, parent)| harness.end_job(JobId(job), JobId(parent)));
     assert_eq!((script.started_ms, script.elapsed_ms, script.core_ms), (100_000, 15_000, 60_000));
     assert_eq!([early.charged_ms, script.charged_ms, late.charged_ms], [8000, 52_000, 0]);
 }
@@ -83,7 +84,7 @@ fn clock_error_and_node_downtime_are_not_charged() {
     const SECOND: u64 = 1_000_000_000;
     let mut harness = LedgerHarness::default();
     harness.set_time(100);
-    harness.apply_record(&AccountingRecord::Holds { job: 1, cores: 4 });
+    harness.apply_record(&AccountingRecord::Holds { job: JobId(1), cores: 4 });
     // The scheduler is back at 110, and its clock says 7310.
     harness.set_time(7310);
     let error_ns = Some(7200 * SECOND.cast_signed());
@@ -91,13 +92,13 @@ fn clock_error_and_node_downtime_are_not_charged() {
     assert_eq!(harness.0.clock.unix_ms, 110_000);
     harness.set_time(7330);
     harness.apply_decision(&ClusterRecord::NodeDown {
-        job: 1,
+        job: JobId(1),
         ns: 20 * SECOND,
         nodes: 2,
         cores: 0,
         subtasks: Vec::new(),
     });
-    let script = harness.end_job(1, 0);
+    let script = harness.end_job(JobId(1), JobId::NONE);
     assert_eq!((script.started_ms, script.elapsed_ms, script.core_ms), (100_000, 30_000, 80_000));
 }
 
@@ -109,8 +110,8 @@ fn ended_job_is_kept_until_written_to_database() {
         id: 1,
         ..AccountingEntry::default()
     }]));
-    harness.end_job(2, 0);
-    harness.end_job(1, 0);
+    harness.end_job(JobId(2), JobId::NONE);
+    harness.end_job(JobId(1), JobId::NONE);
     let ids = |harness: &LedgerHarness| {
         harness.0.unwritten_entries.iter().map(|entry| entry.id).collect::<Vec<_>>()
     };
@@ -129,8 +130,14 @@ fn accounting_record_encoding_is_stable() {
         AccountingRecord::Clock(TickAndUnixTime { tick: 1, unix_ms: 2 }).encode(),
         (56, words(&[1, 2]))
     );
-    assert_eq!(AccountingRecord::Used { job: 1, subtask: SUBTASK, used: ATTEMPT_USAGE }.encode(), (57, used));
-    assert_eq!(AccountingRecord::Holds { job: 1, cores: 2 }.encode(), (58, words(&[1, 2])[..12].to_vec()));
+    assert_eq!(
+        AccountingRecord::Used { job: JobId(1), subtask: SUBTASK, used: ATTEMPT_USAGE }.encode(),
+        (57, used)
+    );
+    assert_eq!(
+        AccountingRecord::Holds { job: JobId(1), cores: 2 }.encode(),
+        (58, words(&[1, 2])[..12].to_vec())
+    );
     assert_eq!(AccountingRecord::Closing(vec![entry]).encode(), (59, closing));
     assert_eq!(AccountingRecord::Booked { count: 3 }.encode(), (60, vec![3, 0, 0, 0]));
 }
@@ -141,16 +148,16 @@ fn charge_follows_what_is_held_without_downtime() {
     let weights = dc_model::cluster::ChargeWeights { per_gpu: Some(10_000), ..Default::default() };
     for (s, cores, gpus_milli) in [(100, 4, 2000), (110, 16, 0)] {
         harness.set_time(s);
-        harness.apply_record(&AccountingRecord::Holds { job: 1, cores });
+        harness.apply_record(&AccountingRecord::Holds { job: JobId(1), cores });
         harness.apply_record(&AccountingRecord::Billed {
-            job: 1,
+            job: JobId(1),
             resources: weights.bill(cores.into(), 0, gpus_milli),
         });
     }
     harness.set_time(120);
     let (ns, subtasks) = (5_000_000_000, Vec::new());
-    harness.apply_decision(&ClusterRecord::NodeDown { job: 1, ns, nodes: 2, subtasks, cores: 12 });
-    let (bill, core_ms) = (harness.0.bills[&1], harness.end_job(1, 0).core_ms);
+    harness.apply_decision(&ClusterRecord::NodeDown { job: JobId(1), ns, nodes: 2, subtasks, cores: 12 });
+    let (bill, core_ms) = (harness.0.bills[&JobId(1)], harness.end_job(JobId(1), JobId::NONE).core_ms);
     assert_eq!((core_ms, bill.charge_and_gpu_ms(core_ms)), (140_000, [300_000, 20_000]));
     assert_eq!((bill.peak.billing_milli, harness.0.bills.len()), (20_000, 0));
 }

@@ -3,7 +3,7 @@
 
 use crate::history::{JobHistories, with_array, with_tasks};
 use crate::record::HistoryRecord;
-use dc_model::Attempt;
+use dc_model::{Attempt, JobId, NodeId};
 
 use dc_model::cluster::RunId;
 use dc_model::usage::{CurrentUsage, Usage, UsageSample, UsageSeries, UsageTotals};
@@ -32,7 +32,7 @@ impl MeasuredJob {
         with_array(self.of).chain(self.parent.into_iter().flat_map(with_array))
     }
 
-    fn source_on(self, node: u32) -> SourceKey {
+    fn source_on(self, node: NodeId) -> SourceKey {
         SourceKey { outer: self.parent.unwrap_or(self.of), node, step: self.parent.map(|_| self.of.job) }
     }
 }
@@ -41,8 +41,8 @@ impl MeasuredJob {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 struct SourceKey {
     outer: RunId,
-    node: u32,
-    step: Option<u64>,
+    node: NodeId,
+    step: Option<JobId>,
 }
 
 /// The latest sample of a job on one node.
@@ -67,8 +67,8 @@ struct LiveUsage {
     own: Usage,
     /// With its steps.
     current: CurrentUsage,
-    running_steps: BTreeSet<u64>,
-    nodes: BTreeSet<u32>,
+    running_steps: BTreeSet<JobId>,
+    nodes: BTreeSet<NodeId>,
     saved_ms: u64,
 }
 
@@ -76,7 +76,7 @@ struct LiveUsage {
 pub struct UsageMonitor {
     sources: BTreeMap<SourceKey, SampleSource>,
     jobs: BTreeMap<RunId, LiveUsage>,
-    nodes: BTreeMap<u32, (CurrentUsage, UsageSeries)>,
+    nodes: BTreeMap<NodeId, (CurrentUsage, UsageSeries)>,
 }
 
 impl UsageMonitor {
@@ -85,7 +85,7 @@ impl UsageMonitor {
         &mut self,
         histories: &mut JobHistories,
         job: MeasuredJob,
-        (node, starter): (u32, u64),
+        (node, starter): (NodeId, u64),
         sample: UsageSample,
         now_ms: u64,
     ) -> Vec<HistoryRecord> {
@@ -149,12 +149,12 @@ impl UsageMonitor {
     /// memory before a step takes it.
     fn memory_on_node(&self, key: SourceKey, since_ms: u64) -> u64 {
         let sources =
-            self.sources.range(SourceKey { step: None, ..key }..=SourceKey { step: Some(u64::MAX), ..key });
+            self.sources.range(SourceKey { step: None, ..key }..=SourceKey { step: Some(JobId::MAX), ..key });
         let fresh = sources.filter(|(_, source)| source.sampled_ms >= since_ms);
         fresh.fold(0, |sum: u64, (_, source)| sum.saturating_add(source.usage.current.mem_bytes))
     }
 
-    fn replace_current(&mut self, job: MeasuredJob, node: u32, old: CurrentUsage, new: CurrentUsage) {
+    fn replace_current(&mut self, job: MeasuredJob, node: NodeId, old: CurrentUsage, new: CurrentUsage) {
         let replace = |sum: &mut CurrentUsage| *sum = sum.minus(old).plus(new);
         replace(&mut self.nodes.entry(node).or_default().0);
         for of in job.with_ancestors() {
@@ -171,7 +171,7 @@ impl UsageMonitor {
         &mut self,
         histories: &mut JobHistories,
         of: RunId,
-        node: u32,
+        node: NodeId,
         totals: UsageTotals,
     ) {
         record_peaks(histories, with_array(of), node, totals);
@@ -186,7 +186,7 @@ impl UsageMonitor {
         &mut self,
         histories: &mut JobHistories,
         job: MeasuredJob,
-        node: u32,
+        node: NodeId,
         totals: UsageTotals,
         now_ms: u64,
     ) {
@@ -210,7 +210,7 @@ impl UsageMonitor {
     }
 
     /// The job runs nothing on this node any more, or the node is lost.
-    pub fn on_processes_gone(&mut self, job: MeasuredJob, node: u32) {
+    pub fn on_processes_gone(&mut self, job: MeasuredJob, node: NodeId) {
         if let Some(source) = self.sources.get_mut(&job.source_on(node)) {
             let old = std::mem::take(&mut source.usage.current);
             self.replace_current(job, node, old, CurrentUsage::default());
@@ -234,7 +234,7 @@ impl UsageMonitor {
         }
     }
 
-    pub fn on_node_forgotten(&mut self, node: u32) {
+    pub fn on_node_forgotten(&mut self, node: NodeId) {
         self.nodes.remove(&node);
     }
 
@@ -267,10 +267,10 @@ impl UsageMonitor {
         let outer = self.jobs.get(&of).and_then(|live| live.parent).unwrap_or(of);
         let (first, last) =
             if outer.task.is_some() { (outer, outer) } else { with_tasks(outer.job).into_inner() };
-        let keys = SourceKey { outer: first, node: 0, step: None }..=SourceKey {
+        let keys = SourceKey { outer: first, node: NodeId::MIN, step: None }..=SourceKey {
             outer: last,
-            node: u32::MAX,
-            step: Some(u64::MAX),
+            node: NodeId::MAX,
+            step: Some(JobId::MAX),
         };
         let sources = self
             .sources
@@ -290,7 +290,7 @@ impl UsageMonitor {
     }
 
     /// The usage of a job's own processes on each node where they run.
-    pub fn usage_by_node(&self, job: MeasuredJob) -> impl Iterator<Item = (u32, Usage)> + '_ {
+    pub fn usage_by_node(&self, job: MeasuredJob) -> impl Iterator<Item = (NodeId, Usage)> + '_ {
         let nodes = self.jobs.get(&job.of).into_iter().flat_map(|live| &live.nodes);
         nodes.filter_map(move |node| {
             Some((*node, self.sources.get(&job.source_on(*node)).filter(|it| it.is_running())?.usage))
@@ -298,7 +298,7 @@ impl UsageMonitor {
     }
 
     #[must_use]
-    pub fn node_usage(&self, node: u32) -> Option<&(CurrentUsage, UsageSeries)> {
+    pub fn node_usage(&self, node: NodeId) -> Option<&(CurrentUsage, UsageSeries)> {
         self.nodes.get(&node)
     }
 }
@@ -306,7 +306,7 @@ impl UsageMonitor {
 fn record_peaks(
     histories: &mut JobHistories,
     keys: impl Iterator<Item = RunId>,
-    node: u32,
+    node: NodeId,
     totals: UsageTotals,
 ) {
     let UsageTotals { peak_bytes, rank_peak_bytes, gpu_peak_bytes, .. } = totals;

@@ -9,7 +9,7 @@ use dc_model::cluster::RunId;
 use dc_model::codec::{DecodeError, EnumLayout, ItemsToEnd};
 use dc_model::stored::StoredFormat;
 use dc_model::usage::{UsageSeries, UsageTotals};
-use dc_model::{SubtaskId, Tick, layouts};
+use dc_model::{JobId, NodeId, SubtaskId, Tick, layouts};
 
 /// Journal record types used for accounting.
 pub const ACCOUNTING_RECORD_KINDS: [u16; 7] = [55, 56, 57, 58, 59, 60, 87];
@@ -51,11 +51,11 @@ pub enum AccountingRecord {
     /// The time at which the following journal records were written.
     Clock(TickAndUnixTime),
     /// An attempt's usage. Takes effect with the decision that ends the attempt.
-    Used { job: u64, subtask: SubtaskId, used: ResourcesUsed },
+    Used { job: JobId, subtask: SubtaskId, used: ResourcesUsed },
     /// From here on the job is charged for these cores, whether ranks run on them or not.
-    Holds { job: u64, cores: u32 },
+    Holds { job: JobId, cores: u32 },
     /// From here on the job's core time comes with memory, GPUs and billing in these proportions.
-    Billed { job: u64, resources: BilledResources },
+    Billed { job: JobId, resources: BilledResources },
     /// Final accounting entries. Take effect with the decision that ends the job, or the attempt of an array task.
     Closing(Vec<AccountingEntry>),
     /// The accounting entry of an array task that was cancelled by an earlier decision, and has ended since. Only
@@ -68,7 +68,7 @@ pub enum AccountingRecord {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum HistoryRecord {
     /// The usage of a running job or task so far, with the newest part of its series.
-    UsageSaved { of: RunId, own: UsageTotals, peak_node: u32, series_tail: UsageSeries },
+    UsageSaved { of: RunId, own: UsageTotals, peak_node: NodeId, series_tail: UsageSeries },
     /// Takes effect with the decision that ends the job, or the attempt of an array task.
     Closing(Box<HistoryClosing>),
 }

@@ -3,8 +3,8 @@
 use super::schedule::CronSchedule;
 use dc_model::cluster::cron::{CronEntry, CronOverlap, CronTable};
 use dc_model::codec::{ByteLayout, ByteReader, ByteWriter, DecodeError, LossyText};
-use dc_model::layouts;
 use dc_model::stored::StoredFormat;
+use dc_model::{JobId, layouts};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Journal record types of the cron tables.
@@ -21,7 +21,7 @@ pub struct CronRunHistory {
     /// Runs up to this Unix time have been submitted or skipped.
     pub until_s: u64,
     /// The job of the last run; 0 before the first.
-    pub job: u64,
+    pub job: JobId,
     /// Why no job was submitted for the last run that was due.
     pub note: String,
 }
@@ -166,7 +166,10 @@ impl CronTables {
                         Ok(schedule) => schedule.is_fixed_time(),
                         Err(_) => false,
                     };
-                    is_fixed && history.job > 0 && history.note.is_empty() && ahead_s < CLOCK_CORRECTION_MIN_S
+                    is_fixed
+                        && history.job != JobId::NONE
+                        && history.note.is_empty()
+                        && ahead_s < CLOCK_CORRECTION_MIN_S
                 };
                 if ahead_s >= dcsched_core::wall_clock::CLOCK_TOLERANCE_NS / 1_000_000_000 && !has_run() {
                     records.push(encode_ran_record(
@@ -258,13 +261,17 @@ mod tests {
         for (index, job) in [(0, 7), (1, 8)] {
             tables
                 .apply_ran_record(
-                    &encode_ran_record(5, index, &CronRunHistory { until_s: 100, job, note: String::new() })
-                        .1,
+                    &encode_ran_record(
+                        5,
+                        index,
+                        &CronRunHistory { until_s: 100, job: JobId(job), note: String::new() },
+                    )
+                    .1,
                 )
                 .unwrap();
         }
         let edited = install(&mut tables, 200, &[("100s", "new"), ("30s", "b"), ("100s", "a")]);
-        assert_eq!(edited, [(0, 300), (8, 210), (7, 200)]);
+        assert_eq!(edited, [(JobId::NONE, 300), (JobId(8), 210), (JobId(7), 200)]);
         install(&mut tables, 200, &[]);
         assert_eq!((tables.next_due_s(), tables.crontab_text(5)), (None, None));
     }

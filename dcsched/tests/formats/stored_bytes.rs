@@ -12,8 +12,8 @@ use dc_model::job::{
     OutputTarget, RetryGrowth, StdinOption, StreamOptions, TimeLimitWarning,
 };
 use dc_model::{
-    Attempt, CpuSet, GiveUp, GresCounts, GresDevice, JobEndState, JobUuid, MpiFamily, Rank, RankDistribution,
-    Record, RestartCauseSet, SubtaskId,
+    Attempt, CpuSet, GiveUp, GresCounts, GresDevice, JobEndState, JobId, JobUuid, MpiFamily, NodeId, Rank,
+    RankDistribution, Record, RestartCauseSet, SubtaskId,
 };
 use dcsched::daemon::AuxiliaryJournalState;
 use dcsched::daemon::journal::records;
@@ -38,7 +38,7 @@ fn scheduling() -> SchedulingInfo {
 
 fn waits() -> Waits {
     let all = [When::After, When::AfterAny, When::AfterOk, When::AfterNotOk, When::AfterCorr];
-    let after = all.map(|when| After::new(when, 1)).into();
+    let after = all.map(|when| After::new(when, JobId(1))).into();
     Waits { after, is_singleton: true, begin_ns: Some(2), held: Hold::ByOperator, ..Waits::default() }
 }
 
@@ -54,7 +54,7 @@ fn requests() -> [ResourceRequest; 8] {
     let none = ResourceRequest::default;
     [
         ResourceRequest { keep_dirs: true, time_limit_ns: Some(1), inputs: vec![2], ..none() },
-        ResourceRequest { allocation: Some(1), ..none() },
+        ResourceRequest { allocation: Some(JobId(1)), ..none() },
         ResourceRequest { resume_state: vec![2], ..none() },
         ResourceRequest { own_allocation: Some(holds()), ..none() },
         ResourceRequest { waits: waits(), ..none() },
@@ -113,7 +113,7 @@ fn job_record() -> JobRecord {
 
 fn sample_decisions() -> Vec<ClusterRecord> {
     let submitted = requests().into_iter().zip(1..).map(|(request, job)| ClusterRecord::Submitted {
-        job: job.into(),
+        job: JobId(job.into()),
         uuid: JobUuid([job; 16]),
         key: [job + 16; 16],
         uid: 1000,
@@ -142,30 +142,40 @@ fn sample_decisions() -> Vec<ClusterRecord> {
     let others = [
         ClusterRecord::Axis { boot: [1; 16], offset_ns: 2 },
         ClusterRecord::LeaseTold { lease_ns: 3 },
-        ClusterRecord::NodeSeen { node: 1, name: "n1".into() },
-        ClusterRecord::NodeUp { node: 1 },
-        ClusterRecord::NodeHome { node: 1, home: [2; 16] },
-        ClusterRecord::NodeDrain { node: 1, drain: true, reason: "disk".into() },
-        ClusterRecord::Changed { job: 2, change: Box::new(change) },
-        ClusterRecord::JobBegan { job: 1, at: 2 },
-        ClusterRecord::Paused { job: 1, until: 3, ns: 4 },
-        ClusterRecord::Interrupted { job: 1, subtask: SubtaskId(5), attempt: Attempt(6), node: 1 },
-        ClusterRecord::Rerun { job: 1, subtask: SubtaskId(7) },
-        ClusterRecord::JobOver { job: 3, at: 4, reason: "why".into(), state: Some(JobEndState::Timeout) },
+        ClusterRecord::NodeSeen { node: NodeId(1), name: "n1".into() },
+        ClusterRecord::NodeUp { node: NodeId(1) },
+        ClusterRecord::NodeHome { node: NodeId(1), home: [2; 16] },
+        ClusterRecord::NodeDrain { node: NodeId(1), drain: true, reason: "disk".into() },
+        ClusterRecord::Changed { job: JobId(2), change: Box::new(change) },
+        ClusterRecord::JobBegan { job: JobId(1), at: 2 },
+        ClusterRecord::Paused { job: JobId(1), until: 3, ns: 4 },
+        ClusterRecord::Interrupted {
+            job: JobId(1),
+            subtask: SubtaskId(5),
+            attempt: Attempt(6),
+            node: NodeId(1),
+        },
+        ClusterRecord::Rerun { job: JobId(1), subtask: SubtaskId(7) },
+        ClusterRecord::JobOver {
+            job: JobId(3),
+            at: 4,
+            reason: "why".into(),
+            state: Some(JobEndState::Timeout),
+        },
         ClusterRecord::Charged { account: "sea".into(), uid: 4, consumed, gpu_ms: 0 },
         ClusterRecord::Timed { kernel: 1, cells: 2, ns: 3 },
         ClusterRecord::Timed { kernel: 1, cells: 4, ns: 5 },
-        ClusterRecord::Allocation { allocation: 20, key: [3; 16], uid: 4, resource_request: holds() },
+        ClusterRecord::Allocation { allocation: JobId(20), key: [3; 16], uid: 4, resource_request: holds() },
         ClusterRecord::AllocationHolds {
             share: None,
-            allocation: 20,
-            node: 1,
+            allocation: JobId(20),
+            node: NodeId(1),
             cpus: CpuSet::from_iter([2]),
             devices,
         },
-        ClusterRecord::AllocationBegan { allocation: 20, at: 5 },
-        ClusterRecord::AllocationFreed { allocation: 20 },
-        ClusterRecord::Restored { last_job: 30, attempts: 9 },
+        ClusterRecord::AllocationBegan { allocation: JobId(20), at: 5 },
+        ClusterRecord::AllocationFreed { allocation: JobId(20) },
+        ClusterRecord::Restored { last_job: JobId(30), attempts: 9 },
     ];
     submitted.chain(others).collect()
 }
@@ -204,9 +214,9 @@ fn sample_aux_records() -> Vec<(u16, Vec<u8>)> {
         (61, installed.bytes),
         (62, ran),
         AccountingRecord::Clock(TickAndUnixTime { tick: 1_000_000, unix_ms: 2 }).encode(),
-        AccountingRecord::Holds { job: 2, cores: 3 }.encode(),
-        AccountingRecord::Used { job: 2, subtask: SubtaskId(3), used }.encode(),
-        AccountingRecord::Used { job: 2, subtask: SubtaskId(4), used }.encode(),
+        AccountingRecord::Holds { job: JobId(2), cores: 3 }.encode(),
+        AccountingRecord::Used { job: JobId(2), subtask: SubtaskId(3), used }.encode(),
+        AccountingRecord::Used { job: JobId(2), subtask: SubtaskId(4), used }.encode(),
         AccountingRecord::Clock(TickAndUnixTime { tick: 8_000_000, unix_ms: 9 }).encode(),
         AccountingRecord::Booked { count: 1 }.encode(),
         AccountingRecord::Cancelled { subtask: SubtaskId(2), entry: Box::new(entry.clone()) }.encode(),
@@ -244,7 +254,7 @@ fn stored_bytes_match_golden_file() {
         (2, Record::GivenUp { subtask, attempt, why: GiveUp::NodeLost }),
         (2, Record::Launched { subtask, attempt, rank: Rank(0), cpus: CpuSet::new(), node: 5 }),
     ] {
-        aux_state.on_decision(&ClusterRecord::Job { job, record });
+        aux_state.on_decision(&ClusterRecord::Job { job: JobId(job), record });
     }
     let snapshot = aux_state.append_to_snapshot(core.snapshot()).to_vec();
     let (state, aux_state) = AuxiliaryJournalState::split_snapshot(&snapshot).unwrap();

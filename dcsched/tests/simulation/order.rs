@@ -7,7 +7,7 @@ use dc_model::cluster::{
     Change, ClusterRecord, Hold, MoveCause, PolicyChange, PolicyOptionTexts, ResourceRequest, SchedulingInfo,
 };
 use dc_model::syntax::timespec;
-use dc_model::{GresCounts, LaunchStage, Outcome, TimeSpec};
+use dc_model::{GresCounts, JobId, LaunchStage, NodeId, Outcome, TimeSpec};
 use dcsched::sim::site::preempt::{PreemptionAssumptions, VictimRecovery, preemption_losses};
 use dcsched::sim::site::replay::{ReplayScheduler, ReplayStatistics, start_times};
 use dcsched::sim::site::{
@@ -69,7 +69,7 @@ fn submit(site: &mut SimSite, command: &str, words: &[&str]) -> String {
         (work.subtasks, work.cores) = (number("n", 1), number("c", 1));
         wants = ResourceRequest {
             time_limit_ns,
-            allocation: keys.get("in").map(|id| id.parse().unwrap()),
+            allocation: keys.get("in").map(|id| parse_job(id)),
             ..ResourceRequest::default()
         };
         wants.nodes.exclusive = keys.contains_key("exclusive");
@@ -117,7 +117,7 @@ fn update(site: &mut SimSite, jobs: &str, words: &[&str]) -> Result<(), String> 
         held: value("held=").map(|it| if it == "yes" { Hold::ByUser } else { Hold::No }),
         ..Change::default()
     };
-    let jobs: Vec<u64> = jobs.split(',').map(|job| job.parse().unwrap()).collect();
+    let jobs: Vec<JobId> = jobs.split(',').map(parse_job).collect();
     jobs.iter().try_for_each(|job| site.core.admission().check_change(*job, &change))?;
     site.core.check_transfers(&jobs.iter().map(|job| (*job, change.clone())).collect::<Vec<_>>())?;
     jobs.into_iter()
@@ -157,7 +157,7 @@ fn play_transcript(transcript: &str) -> String {
                 site.run_until(site.now + parse_time_ns(time));
                 site.observations.clear();
             }
-            ["cancel", job] => site.step(ClusterEvent::Cancel { jobs: vec![job.parse().unwrap()] }),
+            ["cancel", job] => site.step(ClusterEvent::Cancel { jobs: vec![parse_job(job)] }),
             [command @ ("drain" | "move" | "resume"), ref names @ ..] => {
                 let nodes: Vec<_> =
                     names.iter().map(|name| site.core.nodes().node_by_name(name).unwrap()).collect();
@@ -174,12 +174,12 @@ fn play_transcript(transcript: &str) -> String {
                 }
             }
             ["limit", job] => {
-                let ns = site.core.jobs().get(job.parse().unwrap()).unwrap().time_limit_ns();
+                let ns = site.core.jobs().get(parse_job(job)).unwrap().time_limit_ns();
                 answer = ns.map_or("none".to_owned(), |ns| TimeSpec { ms: ns / 1_000_000 }.to_string());
             }
-            ["why", job] => answer = site.core.status().pending_reason_text(job.parse().unwrap()),
-            ["explain", job] => answer = site.core.status().explain_job(job.parse().unwrap()),
-            ["queue", job] => answer = site.core.jobs().queue_label(job.parse().unwrap()),
+            ["why", job] => answer = site.core.status().pending_reason_text(parse_job(job)),
+            ["explain", job] => answer = site.core.status().explain_job(parse_job(job)),
+            ["queue", job] => answer = site.core.jobs().queue_label(parse_job(job)),
             ["licenses"] => {
                 let rows = site.core.rules().license_rows().into_iter();
                 answer = rows.map(|it| format!("{}: {} of {}\n", it.name, it.used, it.total)).collect();
@@ -345,7 +345,7 @@ fn site_rules_hold_for_random_jobs() {
             let words: Vec<_> = line.split_whitespace().collect();
             submit(&mut site, words[0], &words[1..]);
             match pick(10) {
-                0 => site.step(ClusterEvent::Cancel { jobs: vec![1 + pick(n) as u64] }),
+                0 => site.step(ClusterEvent::Cancel { jobs: vec![JobId(1 + pick(n) as u64)] }),
                 1 => _ = update(&mut site, &(1 + pick(n)).to_string(), &["requeue"]),
                 _ => {}
             }
@@ -397,20 +397,26 @@ fn check_site_rules(site: &SimSite, seed: u64) {
         };
         let is_within = |first, last| nodes.iter().all(|(node, _)| (first..=last).contains(node));
         let is_reserved = (parse_time_ns("30m")..parse_time_ns("50m")).contains(&site.now);
-        let is_placed_well = (if wants.scheduling.queue == "x" { is_within(1, 3) } else { is_within(2, 4) })
-            && match &*wants.policy().constraint.to_string() {
-                "a" => is_within(1, 2),
-                "[a|b]" => is_within(1, 2) || is_within(3, 4) || spec.options.array.is_some(),
-                _ => true,
+        let is_placed_well = (if wants.scheduling.queue == "x" {
+            is_within(NodeId(1), NodeId(3))
+        } else {
+            is_within(NodeId(2), NodeId(4))
+        }) && match &*wants.policy().constraint.to_string() {
+            "a" => is_within(NodeId(1), NodeId(2)),
+            "[a|b]" => {
+                is_within(NodeId(1), NodeId(2))
+                    || is_within(NodeId(3), NodeId(4))
+                    || spec.options.array.is_some()
             }
-            && match wants.policy().reservation.is_empty() {
-                true => {
-                    !is_reserved
-                        || nodes.iter().all(|(node, _)| *node != 2)
-                        || job.time_limit_ns().is_none() && wants.own_allocation.is_none()
-                }
-                false => nodes.is_empty() || is_reserved && is_within(2, 2) && user == 0,
-            };
+            _ => true,
+        } && match wants.policy().reservation.is_empty() {
+            true => {
+                !is_reserved
+                    || nodes.iter().all(|(node, _)| *node != NodeId(2))
+                    || job.time_limit_ns().is_none() && wants.own_allocation.is_none()
+            }
+            false => nodes.is_empty() || is_reserved && is_within(NodeId(2), NodeId(2)) && user == 0,
+        };
         assert!(is_placed_well, "seed {seed}, {} s: {nodes:?} {wants:?}", site.now / SECOND_NS);
     }
     assert_eq!(
@@ -430,7 +436,11 @@ fn check_site_rules(site: &SimSite, seed: u64) {
     assert!(is_within, "seed {seed}: {licenses:?} {few:?} {gpus:?}");
 }
 
-fn job_of(seen: &SiteObservation) -> u64 {
+fn parse_job(text: &str) -> JobId {
+    JobId(text.parse().unwrap())
+}
+
+fn job_of(seen: &SiteObservation) -> JobId {
     let (SiteObservation::Launched(job, _)
     | SiteObservation::Ended(job, _)
     | SiteObservation::Asked(job)
@@ -482,9 +492,9 @@ fn preempt_at_random(seed: u64) -> Result<u64, String> {
         let mut soon =
             site.observations[index..].iter().take_while(|(later, _)| *later <= at + parse_time_ns("2m"));
         let starts = soon.any(|it| matches!(it.1, SiteObservation::Launched(other, _) if other == by));
-        if !starts || queues[job as usize - 1] >= queues[by as usize - 1] {
+        if !starts || queues[job.0 as usize - 1] >= queues[by.0 as usize - 1] {
             let history = site.observations.iter().filter(|it| it.0.abs_diff(*at) <= parse_time_ns("3m"));
-            let jobs: BTreeSet<_> = history.clone().map(|it| job_of(&it.1) as usize).collect();
+            let jobs: BTreeSet<_> = history.clone().map(|it| job_of(&it.1).0 as usize).collect();
             let jobs = jobs.into_iter().map(|job| lines[job - 1].clone());
             let history = jobs.chain(history.map(|(at, seen)| format!("{} s: {seen:?}", at / SECOND_NS)));
             let history = history.collect::<Vec<_>>().join("\n");
@@ -545,13 +555,16 @@ fn random_moves_lose_no_work() {
             let line = format!("{kind} {saving} user={} takes={}s", pick(3), 1 + pick(900));
             let words: Vec<_> = line.split_whitespace().collect();
             assert!(submit(&mut site, words[0], &words[1..]).starts_with("job"), "{line}");
-            savers.extend((!saving.is_empty()).then_some(job));
-            let (node, drain) = (1 + pick(4) as u32, pick(3) == 0);
+            savers.extend((!saving.is_empty()).then_some(JobId(job)));
+            let node = NodeId(1 + pick(4) as u32);
+            let drain = pick(3) == 0;
             site.step(ClusterEvent::Drain { node, drain, reason: String::new() });
             site.step(ClusterEvent::MoveJobs { nodes: vec![node] });
             site.run_until(site.now + pick(400) as u64 * SECOND_NS);
         }
-        (1..=4).for_each(|node| site.step(ClusterEvent::Drain { node, drain: false, reason: String::new() }));
+        (1..=4).for_each(|node| {
+            site.step(ClusterEvent::Drain { node: NodeId(node), drain: false, reason: String::new() })
+        });
         site.run_until(parse_time_ns("3d"));
         let ended = site.observations.iter().filter(|it| matches!(it.1, SiteObservation::Ended(_, 0)));
         assert_eq!(ended.count(), 40, "seed {seed}: {:?}", site.observations);

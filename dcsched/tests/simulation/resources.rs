@@ -7,7 +7,8 @@ use dc_model::cluster::{Change, MemoryRequest, ResourceRequest, SchedulingInfo, 
 use dcsched::sim::SimRng;
 use dcsched::sim::site::{SECOND_NS, SimSite, SiteObservation, gpu_devices, node_topology, script_request};
 use dcsched_core::cluster::{
-    ClusterEvent, JobId, NodeWeights, QueuePolicy, SchedulingPolicy, ScriptNode, ShapeRules, SiteCalendar,
+    ClusterEvent, JobId, NodeId, NodeWeights, QueuePolicy, SchedulingPolicy, ScriptNode, ShapeRules,
+    SiteCalendar,
 };
 use std::collections::BTreeMap;
 
@@ -142,7 +143,7 @@ fn check_request_is_met(request: &ShapeRequest, sizes: &[Room], nodes: &[ScriptN
     let gpus: usize = nodes.iter().map(|it| it.devices.len()).sum();
     assert!(gpus as u64 >= count(&request.gpus), "{request:?} {nodes:?}");
     for it in nodes {
-        let (size, has_gpus) = (sizes[it.node as usize - 1], it.devices.len() as u64);
+        let (size, has_gpus) = (sizes[it.node.index() - 1], it.devices.len() as u64);
         let of_total = if request.is_exclusive {
             count(&request.gpus).min(1)
         } else {
@@ -172,7 +173,7 @@ fn running(site: &SimSite, job: JobId, array_tasks: Option<u32>) -> Vec<Vec<Scri
         Some(site.core.allocations().nodes_of_script(
             job,
             task,
-            site.core.jobs().placement_of(job, task)?.node,
+            NodeId(site.core.jobs().placement_of(job, task)?.node),
         ))
     };
     tasks.into_iter().filter_map(nodes).collect()
@@ -190,7 +191,7 @@ fn check_state(
         for nodes in running(site, *job, *array_tasks) {
             check_request_is_met(request, sizes, &nodes);
             for it in nodes {
-                let sum = &mut used[it.node as usize - 1];
+                let sum = &mut used[it.node.index() - 1];
                 *sum =
                     [sum[0] + u64::from(it.cores), sum[1] + it.mem_bytes, sum[2] + it.devices.len() as u64];
                 assert!(
@@ -216,7 +217,7 @@ fn check_state(
         .filter(|_| is_in_order)
     {
         let free = |(at, size): (usize, &Room)| {
-            let node = site.core.nodes().get(at as u32 + 1).unwrap();
+            let node = site.core.nodes().get(NodeId(at as u32 + 1)).unwrap();
             let cores = size[0] - u64::from(node.total_and_used_cores().1);
             [cores, size[1] * GIB - node.memory_used_bytes(), size[2] - used[at][2]]
         };
@@ -295,7 +296,7 @@ fn start(site: &mut SimSite, shape: ShapeRequest) -> Result<Vec<[u64; 4]>, Strin
     let nodes = running(site, job, None).concat();
     Ok(nodes
         .iter()
-        .map(|it| [it.node.into(), it.tasks.into(), it.cores.into(), it.mem_bytes / GIB])
+        .map(|it| [it.node.0.into(), it.tasks.into(), it.cores.into(), it.mem_bytes / GIB])
         .collect())
 }
 

@@ -12,10 +12,10 @@ use crate::usage::{Requested, Series, Used};
 use axum::extract::{Path, Query};
 use axum::response::Response;
 use dc_client::report::JobEfficiency;
-use dc_model::JobEndState;
 use dc_model::cluster::RunId;
 use dc_model::cluster::query::history::{JobHistory, JobUsageFilter};
 use dc_model::job::OutputTarget;
+use dc_model::{JobEndState, JobId};
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
@@ -37,7 +37,8 @@ fn fetch_history<'a>(
         app.job_detail(key)?;
         return Err(HttpError::not_found("only a scheduler keeps the history of jobs"));
     };
-    let history = cluster.query(|connection| connection.job_history(RunId { job, task }, with_records))?;
+    let history =
+        cluster.query(|connection| connection.job_history(RunId { job: JobId(job), task }, with_records))?;
     let missing = || match task {
         Some(task) => HttpError::not_found(format!(
             "there is no task {job}_{task}: it never existed, or ended too long ago"
@@ -68,7 +69,7 @@ struct UseOnNode {
 }
 
 fn use_by_node(cluster: &WebSchedulerClient, of: RunId) -> Result<Vec<UseOnNode>> {
-    let filter = JobUsageFilter { ids: vec![of.job], is_detailed: true, ..JobUsageFilter::default() };
+    let filter = JobUsageFilter { ids: vec![of.job.0], is_detailed: true, ..JobUsageFilter::default() };
     let mut sums = std::collections::BTreeMap::<_, dc_model::usage::Usage>::new();
     for part in cluster.query(|connection| connection.job_usage(filter.clone()))? {
         let Some(details) =

@@ -14,8 +14,8 @@ use crate::{job_list, past_jobs};
 use axum::extract::{Path, Query};
 use axum::response::Response;
 use dc_client::JobState;
-use dc_model::JobUuid;
 use dc_model::cluster::query::accounting::AccountingEntry;
+use dc_model::{JobId, JobUuid};
 
 use dc_model::cluster::RunId;
 use nix::unistd::User;
@@ -137,7 +137,7 @@ fn entries_named(cluster: &WebSchedulerClient, text: &str) -> Result<Vec<Account
         return Ok(steps);
     }
     let Ok(index) = part.parse() else { return Ok(Vec::new()) };
-    let task = RunId { job, task: Some(index) };
+    let task = RunId { job: JobId(job), task: Some(index) };
     match cluster.query_if_supported(|connection| connection.job_history(task, false))?.flatten() {
         Some(_) => past_jobs::fetch_own_entries(cluster, &[job]),
         None => Ok(Vec::new()),

@@ -2,12 +2,12 @@
 
 use crate::run::ClusterSimulation;
 use crate::violation::ClusterViolation;
-use dc_model::CpuSet;
+use dc_model::{CpuSet, JobId, NodeId};
 use dcsched_core::cluster::JobKind;
 
 impl ClusterSimulation {
     /// Ranks of a job must use only the CPUs that its allocation holds. Only a gather shares its cores.
-    pub fn check_allocation_cpus(&mut self, node: u32, job: u64, cpus: &CpuSet) {
+    pub fn check_allocation_cpus(&mut self, node: NodeId, job: JobId, cpus: &CpuSet) {
         let Some(scheduler) = &self.scheduler else { return };
         let jobs = scheduler.cluster.jobs();
         if matches!(jobs.get(job), Some(view) if view.kind() == JobKind::Gather) {

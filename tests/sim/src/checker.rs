@@ -8,14 +8,14 @@ use crate::random_jobs::{SimJob, job_index};
 use crate::violation::{ClusterViolation, SimAttemptKey};
 use crate::work::SimJobKind;
 use dc_model::cluster::ClusterRecord;
-use dc_model::{Attempt, CpuSet, GiveUp, Record, SubtaskId, Tick};
+use dc_model::{Attempt, CpuSet, GiveUp, JobId, NodeId, Record, SubtaskId, Tick};
 use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Default, Debug)]
 pub struct AttemptTrace {
     /// Index of the attempt's node in the simulation; `node_id` is its number in the journal.
     pub node: usize,
-    pub node_id: u32,
+    pub node_id: NodeId,
     pub cpus: CpuSet,
     /// The limit on the attempt's memory; 0: none.
     pub mem_bytes: u64,
@@ -60,11 +60,11 @@ pub struct InvariantChecker {
     running: BTreeSet<SimAttemptKey>,
     granted: BTreeSet<SimAttemptKey>,
     /// The node of each attempt, by the journal.
-    journalled_nodes: BTreeMap<SimAttemptKey, u32>,
+    journalled_nodes: BTreeMap<SimAttemptKey, NodeId>,
     pub committed: BTreeSet<(usize, SubtaskId)>,
-    job_indices: BTreeMap<u64, usize>,
+    job_indices: BTreeMap<JobId, usize>,
     /// Node names by node number. A forgotten node comes back under a new number.
-    node_names: BTreeMap<u32, String>,
+    node_names: BTreeMap<NodeId, String>,
     pub jobs_with_failed_prolog: BTreeSet<usize>,
     pub gathers: BTreeMap<usize, GatherTrace>,
     pub counts: BTreeMap<&'static str, u32>,
@@ -112,7 +112,7 @@ impl InvariantChecker {
         &mut self,
         key: SimAttemptKey,
         node: usize,
-        number: u32,
+        number: NodeId,
         cpus: &CpuSet,
         now: Tick,
     ) {
@@ -260,7 +260,7 @@ impl InvariantChecker {
         match *record {
             Record::Granted { subtask, attempt } => _ = self.granted.insert((job, subtask, attempt)),
             Record::Launched { subtask, attempt, node, .. } => {
-                _ = self.journalled_nodes.insert((job, subtask, attempt), node)
+                _ = self.journalled_nodes.insert((job, subtask, attempt), NodeId(node))
             }
             Record::Done { subtask, attempt, .. } => {
                 let (key, is_first) = ((job, subtask, attempt), self.committed.insert((job, subtask)));

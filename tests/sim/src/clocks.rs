@@ -5,7 +5,7 @@ use crate::faults::PlantedClusterBug;
 use crate::run::{ClusterSimulation, SECOND};
 use crate::violation::ClusterViolation;
 use dc_model::cluster::ClusterRecord;
-use dc_model::{Record, StopReason, Tick};
+use dc_model::{JobId, NodeId, Record, StopReason, Tick};
 use dcsched_core::cluster::ClusterEvent;
 use std::collections::BTreeMap;
 
@@ -23,7 +23,7 @@ pub struct SimHeadClock {
     /// The time on the axis of each record.
     record_times: Vec<Tick>,
     /// The true time at which each job has first got its cores.
-    job_start_times: BTreeMap<u64, Tick>,
+    job_start_times: BTreeMap<JobId, Tick>,
 }
 
 impl SimHeadClock {
@@ -65,7 +65,7 @@ impl ClusterSimulation {
     }
 
     /// Sends the core a node's boot time, as the daemon does from the uptime in a heartbeat.
-    pub fn report_boot_time(&mut self, node: u32) {
+    pub fn report_boot_time(&mut self, node: NodeId) {
         if let Some(&at) = self.node_indices.get(&node).filter(|_| self.faults.wrong_clocks > 0) {
             self.step(ClusterEvent::Booted { node, at: self.nodes[at].booted + self.clock.offset });
         }

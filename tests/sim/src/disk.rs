@@ -5,8 +5,8 @@ use crate::faults::PlantedClusterBug;
 use crate::violation::ClusterViolation;
 use crate::work::SimWorkload;
 use dc_job::job::JobSpec;
-use dc_model::CpuSet;
 use dc_model::cluster::{ClusterRecord, ResourceRequest};
+use dc_model::{CpuSet, JobId, NodeId};
 use dcsched::sim::SimRng;
 use dcsched_core::cluster::{Cluster, ClusterConfig};
 
@@ -62,7 +62,7 @@ impl SimJournal {
     }
 
     /// The CPUs that an allocation holds on a node, according to the records.
-    pub fn allocation_cpus(&self, allocation: u64, node: u32) -> CpuSet {
+    pub fn allocation_cpus(&self, allocation: JobId, node: NodeId) -> CpuSet {
         let mut held = CpuSet::new();
         for record in &self.records {
             match record {

@@ -4,8 +4,8 @@
 use crate::faults::PlantedClusterBug;
 use crate::node::SimNodeEvent;
 use crate::run::{ClusterSimulation, LEASE, SimEvent, SimSchedulerEvent};
-use dc_model::Tick;
 use dc_model::cluster::{FromNode, ToNode};
+use dc_model::{NodeId, Tick};
 use dcsched::sim::SimRng;
 use dcsched_core::cluster::{ClusterEvent, NodeRegistration};
 
@@ -67,7 +67,7 @@ impl ClusterSimulation {
         }
     }
 
-    pub fn send_to_node(&mut self, node: u32, message: ToNode) {
+    pub fn send_to_node(&mut self, node: NodeId, message: ToNode) {
         if let Some(&at) = self.node_indices.get(&node)
             && let Some(number) = self.links[at]
         {

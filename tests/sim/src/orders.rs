@@ -9,7 +9,7 @@ use dc_model::cluster::ToNode;
 use dc_model::wire::{
     AttemptLaunch, FrameBuffer, FromStarter, LaunchResources, OpenMpSetup, StarterHello, ToStarter,
 };
-use dc_model::{JobUuid, Rank};
+use dc_model::{JobId, JobUuid, NodeId, Rank};
 use dcsched_core::cluster::Cluster;
 
 pub fn read_report(frame: &[u8]) -> Option<FromStarter> {
@@ -20,7 +20,7 @@ pub fn read_report(frame: &[u8]) -> Option<FromStarter> {
 }
 
 impl ClusterSimulation {
-    pub fn open_job(&mut self, node: u32, id: u64, job: JobUuid) {
+    pub fn open_job(&mut self, node: NodeId, id: JobId, job: JobUuid) {
         let wanted = &self.jobs[job_index(job)];
         let (uid, mut hello) = (wanted.uid, Vec::new());
         let first = StarterHello {
@@ -42,14 +42,14 @@ impl ClusterSimulation {
         };
         ToStarter::Hello(Box::new(first)).encode(&mut hello);
         self.send_orders(node, job);
-        self.send_to_node(node, ToNode::Open { job, id, uid, record: Vec::new(), hello });
+        self.send_to_node(node, ToNode::Open { job, id: id.0, uid, record: Vec::new(), hello });
     }
 
     /// Checks a launch that the core has decided on, and builds its order.
     pub fn checked_launch(
         &mut self,
-        node: u32,
-        id: u64,
+        node: NodeId,
+        id: JobId,
         key: SimAttemptKey,
         rank: Rank,
         placement: &RankPlacement,
@@ -98,13 +98,13 @@ impl ClusterSimulation {
         }
     }
 
-    pub fn queue_order(&mut self, node: u32, job: JobUuid, order: &ToStarter) {
+    pub fn queue_order(&mut self, node: NodeId, job: JobUuid, order: &ToStarter) {
         if let Some(scheduler) = &mut self.scheduler {
             order.encode(scheduler.orders.entry((node, job)).or_default());
         }
     }
 
-    pub fn send_orders(&mut self, node: u32, job: JobUuid) {
+    pub fn send_orders(&mut self, node: NodeId, job: JobUuid) {
         if let Some(frames) = self.scheduler.as_mut().and_then(|it| it.orders.remove(&(node, job))) {
             self.send_to_node(node, ToNode::StarterFrames { job, frames });
         }

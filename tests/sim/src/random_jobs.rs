@@ -8,7 +8,7 @@ use crate::violation::SimAttemptKey;
 use crate::work::{SimJobKind, SimSubmitCommand, SimWorkload};
 use dc_job::job::SubtaskNeed;
 use dc_model::cluster::{AllocationRequest, Hold, NodeRequest, ResourceRequest, ShapeRequest, When};
-use dc_model::{JobUuid, Tick};
+use dc_model::{JobId, JobUuid, Tick};
 use dcsched::sim::SimRng;
 
 /// A job as its simulated user sees it.
@@ -26,7 +26,7 @@ pub struct SimJob {
     pub exit_status: u8,
     pub submitted: Option<Tick>,
     /// Set once the submission is acknowledged.
-    pub id: Option<u64>,
+    pub id: Option<JobId>,
     pub status: Option<u8>,
     /// A step that was refused, or whose script has died before the scheduler stored the submission.
     pub is_abandoned: bool,

@@ -13,8 +13,8 @@ use crate::random_jobs::{SimJob, random_job};
 use crate::scheduler::SimScheduler;
 use crate::view::WorldView;
 use crate::violation::ClusterViolation;
-use dc_model::Tick;
 use dc_model::lease::{LeaseExpiryAction, LeaseTerms};
+use dc_model::{NodeId, Tick};
 use dcsched::sim::SimRng;
 use dcsched_core::cluster::{ClusterConfig, ClusterEvent};
 use std::collections::BTreeMap;
@@ -84,7 +84,7 @@ pub struct ClusterSimulation {
     /// The connection of each node, as the scheduler has it.
     pub links: Vec<Option<u64>>,
     /// The node index for each node number in the journal.
-    pub node_indices: BTreeMap<u32, usize>,
+    pub node_indices: BTreeMap<NodeId, usize>,
     /// The node whose registration is being decided on.
     pub registering: usize,
     pub jobs: Vec<SimJob>,
@@ -292,7 +292,7 @@ impl ClusterSimulation {
         Some((world, &mut self.checker))
     }
 
-    pub fn node_id_of(&self, at: usize) -> Option<u32> {
+    pub fn node_id_of(&self, at: usize) -> Option<NodeId> {
         self.node_indices.iter().find(|(_, node)| **node == at).map(|(number, _)| *number)
     }
 }

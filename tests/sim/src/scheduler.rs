@@ -12,7 +12,7 @@ use crate::violation::ClusterViolation;
 use dc_model::cluster::occupancy::{OccupancyOrder, OccupancyReport, OccupancyState};
 use dc_model::cluster::{ClusterRecord, FromNode, MoveNote, ToNode};
 use dc_model::wire::{AttemptLaunch, FromStarter, GangLaunch, ToStarter};
-use dc_model::{JobUuid, MpiFamily, Tick};
+use dc_model::{JobId, JobUuid, MpiFamily, NodeId, Tick};
 use dcsched_core::cluster::{
     Cluster, ClusterAction, ClusterEvent, NodeRegistration, SchedulingPolicy, SiteCalendar,
 };
@@ -25,11 +25,11 @@ pub struct SimScheduler {
     /// The deadline for which an event is planned.
     pub due: Tick,
     /// Unsent frames for each starter.
-    pub orders: BTreeMap<(u32, JobUuid), Vec<u8>>,
+    pub orders: BTreeMap<(NodeId, JobUuid), Vec<u8>>,
     /// The orders of a rerun, a requeued job or a job with `--no-requeue` wait until this many records are durable.
     pub held_until_durable: BTreeMap<JobUuid, usize>,
     /// The number of the record that has drained a node for a failed hook, by node and occupancy.
-    pub hook_drains: BTreeMap<(u32, u64), usize>,
+    pub hook_drains: BTreeMap<(NodeId, u64), usize>,
 }
 
 /// The numbers of the occupancies that a node reports as failed.
@@ -165,7 +165,7 @@ impl ClusterSimulation {
                 let lease_ms = LEASE / MS;
                 self.send_to_node(
                     node,
-                    ToNode::Welcome { epoch: self.epoch, node, lease_ms, heartbeat_ms: lease_ms / 4 },
+                    ToNode::Welcome { epoch: self.epoch, node: node.0, lease_ms, heartbeat_ms: lease_ms / 4 },
                 );
                 self.send_to_node(node, ToNode::Terms(self.config.lease_terms));
             }
@@ -197,7 +197,13 @@ impl ClusterSimulation {
             ClusterAction::LaunchGang { node, job, attempt, members, nodes, .. } => {
                 let Some(at) = self.job_index_of(job) else { return };
                 if let Some((world, checker)) = self.observe() {
-                    hook_checks::check_launch(&world, checker, (at, members[0].subtasks[0], attempt), &nodes);
+                    let node_ids: Vec<_> = nodes.iter().copied().map(NodeId).collect();
+                    hook_checks::check_launch(
+                        &world,
+                        checker,
+                        (at, members[0].subtasks[0], attempt),
+                        &node_ids,
+                    );
                 }
                 let mut ranks = Vec::new();
                 for member in members {
@@ -342,7 +348,7 @@ impl ClusterSimulation {
         }
     }
 
-    pub fn job_index_of(&self, job: u64) -> Option<usize> {
+    pub fn job_index_of(&self, job: JobId) -> Option<usize> {
         self.scheduler.as_ref()?.cluster.jobs().get(job).map(|job| job_index(job.uuid()))
     }
 
@@ -373,7 +379,7 @@ impl ClusterSimulation {
         self.step(ClusterEvent::Registered(registration));
     }
 
-    fn on_message(&mut self, node: u32, message: FromNode) {
+    fn on_message(&mut self, node: NodeId, message: FromNode) {
         if let (FromNode::Closed { job, .. } | FromNode::CannotOpen { job, .. }, Some(scheduler)) =
             (&message, &mut self.scheduler)
         {

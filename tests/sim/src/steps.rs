@@ -10,7 +10,7 @@ use crate::violation::{ClusterViolation, SimAttemptKey};
 use crate::work::{SimJobKind, SimSubmitCommand, SimWorkload};
 use dc_job::job::SubtaskNeed;
 use dc_model::cluster::{ClusterRecord, NodeRequest, StepRequest};
-use dc_model::{Record, StopReason, SubtaskId};
+use dc_model::{JobId, NodeId, Record, StopReason, SubtaskId};
 use dcsched::sim::SimRng;
 
 /// The limit on reruns of a script, as in docs/design/cluster-states.md.
@@ -86,7 +86,7 @@ impl ClusterSimulation {
     }
 
     /// Records the nodes that a script's variables name, and checks that they are as many as it requested.
-    pub fn check_script_nodes(&mut self, node: u32, id: u64, key: SimAttemptKey) {
+    pub fn check_script_nodes(&mut self, node: NodeId, id: JobId, key: SimAttemptKey) {
         let Some((world, checker)) = self.observe() else { return };
         let job = &world.jobs[key.0];
         let Some((node_count, _)) = job.nodes_and_cores() else { return };

@@ -8,13 +8,13 @@ use crate::run::{ClusterSimulation, SECOND, SimEvent};
 use crate::scheduler::SimScheduler;
 use crate::violation::{ClusterViolation, SimAttemptKey};
 use crate::work::SimJobKind;
-use dc_model::Record;
 use dc_model::cluster::{After, Change, ClusterRecord, Hold, When};
+use dc_model::{JobId, Record};
 use dcsched_core::cluster::{ClusterEvent, DecodedSubmission, JobSubmission};
 use std::sync::Arc;
 
 impl ClusterSimulation {
-    fn job_id_of(&self, job: usize) -> Option<u64> {
+    fn job_id_of(&self, job: usize) -> Option<JobId> {
         self.scheduler.as_ref()?.cluster.jobs().job_by_uuid(job_uuid(job))
     }
 
@@ -163,7 +163,7 @@ impl ClusterSimulation {
     }
 
     /// Checks by the journal that a launched job is not held and that its dependency is met.
-    pub fn check_launch_allowed(&mut self, id: u64, key: SimAttemptKey) {
+    pub fn check_launch_allowed(&mut self, id: JobId, key: SimAttemptKey) {
         let job = &self.jobs[key.0];
         let held = self.disk.records.iter().rev().find_map(|record| match record {
             ClusterRecord::Changed { job, change } if *job == id => change.held,

@@ -4,8 +4,8 @@ use crate::faults::FaultRates;
 use crate::node::SimNode;
 use crate::random_jobs::{SimJob, job_index};
 use crate::run::SECOND;
-use dc_model::Tick;
 use dc_model::cluster::ClusterRecord;
+use dc_model::{JobId, NodeId, Tick};
 use dcsched_core::cluster::Cluster;
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -19,7 +19,7 @@ pub struct WorldView<'a> {
     /// The connection of each node, as the scheduler has it.
     pub links: &'a [Option<u64>],
     /// The node index for each node number in the journal.
-    pub node_indices: &'a BTreeMap<u32, usize>,
+    pub node_indices: &'a BTreeMap<NodeId, usize>,
     pub records: &'a [ClusterRecord],
     pub maintenances: &'a [Range<Tick>],
     /// The core after the event whose actions are being checked.
@@ -35,7 +35,7 @@ pub enum DrainState {
 }
 
 impl WorldView<'_> {
-    pub fn job_index_of(&self, id: u64) -> Option<usize> {
+    pub fn job_index_of(&self, id: JobId) -> Option<usize> {
         let view = self.cluster.jobs().get(id)?;
         Some(job_index(view.uuid()))
     }
@@ -51,7 +51,7 @@ impl WorldView<'_> {
     }
 
     /// The state of a node according to the journal.
-    pub fn drain_state(&self, id: u32) -> DrainState {
+    pub fn drain_state(&self, id: NodeId) -> DrainState {
         let mut state = DrainState::InService;
         for record in self.records {
             match *record {

@@ -1,6 +1,6 @@
 //! Violated invariants. Jobs and nodes are named by their index in the simulation.
 
-use dc_model::{Attempt, CpuSet, SubtaskId};
+use dc_model::{Attempt, CpuSet, JobId, NodeId, SubtaskId};
 
 /// An attempt of a job's subtask.
 pub type SimAttemptKey = (usize, SubtaskId, Attempt);
@@ -17,9 +17,9 @@ pub enum ClusterViolation {
     /// The two attempts ran on one CPU at once.
     Overbooked(SimAttemptKey, SimAttemptKey),
     /// A rank has CPUs that another allocation holds, or not those of its own.
-    WrongAllocationCpus(u64, CpuSet),
+    WrongAllocationCpus(JobId, CpuSet),
     /// Some ranks of an MPI job were launched without the others.
-    PartialGangLaunch(u64),
+    PartialGangLaunch(JobId),
     /// A job was preempted by one whose queue may not do that.
     WronglyPreempted(usize),
     /// Without any other fault, a preempted attempt has counted as a failure.
@@ -57,7 +57,7 @@ pub enum ClusterViolation {
     /// dcd closed a working connection to the scheduler, with this reason.
     NeedlessHangUp(usize, String),
     /// The scheduler drained a node on which no start had failed.
-    WronglyDrained(u32),
+    WronglyDrained(NodeId),
     /// The node with this index was ordered to reboot while it ran an attempt.
     RebootedWhileBusy(usize),
     /// A job was acknowledged before it was on disk.
@@ -67,7 +67,7 @@ pub enum ClusterViolation {
     /// A job ended with a status that nothing in the simulation explains.
     UnexplainedFailure(usize, u8),
     /// The job of this number was stopped at a time limit that it had not reached.
-    TimedOutEarly(u64),
+    TimedOutEarly(JobId),
     /// The attempt started on CPUs for which no prolog of its job had succeeded, or after the epilog.
     StartedWithoutProlog(SimAttemptKey),
     /// This run of a script had the prolog of an earlier run.

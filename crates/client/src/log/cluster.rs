@@ -15,7 +15,7 @@ use dc_model::cluster::query::history::JobHistory;
 use dc_model::cluster::{NodeRow, ResourceRequest};
 use dc_model::codec::{ByteReader, DecodeError};
 use dc_model::job::JobRecord;
-use dc_model::{Rank, SubtaskId};
+use dc_model::{JobId, Rank, SubtaskId};
 use nix::unistd::{Uid, geteuid};
 use std::sync::Arc;
 
@@ -72,7 +72,7 @@ pub(super) fn open_job(
         (None, JobRef::Uuid(_)) => None,
     };
     if let Some(id) = ended_id
-        && let Some(history) = connection.job_history(RunId::of_job(id), true)?
+        && let Some(history) = connection.job_history(RunId::of_job(JobId(id)), true)?
     {
         let is_whole = history.records.as_ref().is_some_and(|it| !it.is_truncated);
         if is_whole || row.is_none() {
@@ -88,7 +88,7 @@ pub(super) fn open_job(
     let replica = new_replica(&record, &attached.resource_request, nodes)
         .map_err(|it| connection.invalid_answer(it))?;
     let subscription = JobSubscription::new(connection, Arc::new(target.clone()), record.uuid, attached)?;
-    let progress = JobProgress::at_scheduler(subscription, id, replica).map_err(LogError::Records)?;
+    let progress = JobProgress::at_scheduler(subscription, id, replica)?;
     let uid = match row {
         Some(row) => Uid::from_raw(row.uid),
         None => geteuid(),

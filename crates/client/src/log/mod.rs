@@ -12,6 +12,7 @@ mod progress;
 pub use destination::StreamDestination;
 pub use names::{OutputNames, OutputStream, OutputWriter, StreamTarget};
 pub use nodes::{FoundPiece, NodeOutputError, NodeOutputReader};
+pub use progress::ProgressError;
 
 use crate::history::LoggedJob;
 use crate::nodes::SocketNodeConnector;
@@ -46,9 +47,11 @@ pub enum LogError {
     /// The job has no such task or step.
     #[error("{0}")]
     NoSuchJob(String),
-    /// The job's records cannot be read, or not any further.
+    /// The job's records cannot be read.
     #[error("{0}")]
     Records(String),
+    #[error(transparent)]
+    Progress(#[from] ProgressError),
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -248,7 +251,7 @@ impl JobLog {
 
     /// Begins a round: learns of new attempts, and of the job's end. [`JobLog::read`] then delivers what is new.
     pub fn begin_round(&mut self) -> Result<(), LogError> {
-        self.progress.update().map_err(LogError::Records)?;
+        self.progress.update()?;
         (self.had_ended, self.round_began) = (self.progress.has_ended(self.only), Instant::now());
         let mut launches = self.progress.take_launches();
         launches.retain(|it| self.only.is_none_or(|only| only == it.subtask));

@@ -1,7 +1,7 @@
 //! Follows where a job's attempts run and whether more can come: at a scheduler, or in the job's directory.
 
 use super::names::OutputNames;
-use crate::follow::{JobSubscription, SubscriptionUpdate};
+use crate::follow::{JobSubscription, SubscriptionError, SubscriptionUpdate};
 use crate::replica::{InconsistentRecordError, JobReplica};
 use dc_job::job::{DurableSubtaskState, SubtaskPhase};
 use dc_model::cluster::FromClient;
@@ -12,6 +12,16 @@ use dc_spool::lock::JobLock;
 use dc_sys::files::OpenDir;
 use nix::poll::{PollTimeout, poll};
 use std::time::Duration;
+use thiserror::Error;
+
+/// Why a job cannot be followed any further at its scheduler.
+#[derive(Debug, Error)]
+pub enum ProgressError {
+    #[error(transparent)]
+    Subscription(SubscriptionError),
+    #[error("the scheduler's records of the job contradict each other")]
+    InconsistentRecords,
+}
 
 /// An attempt that was launched.
 #[derive(Clone, Copy, Debug)]
@@ -53,7 +63,7 @@ impl JobProgress {
         mut subscription: JobSubscription,
         id: u64,
         replica: JobReplica,
-    ) -> Result<Self, String> {
+    ) -> Result<Self, ProgressError> {
         // The answer comes after those records.
         subscription.send(|request| FromClient::ListJobs { request, ids: vec![id], ended: true });
         let mut progress = Self::new(RecordSource::Scheduler(Box::new(subscription)), Some(replica));
@@ -73,7 +83,7 @@ impl JobProgress {
     }
 
     /// Applies new records. Returns whether a scheduler has listed the job as not ended.
-    pub fn update(&mut self) -> Result<bool, String> {
+    pub fn update(&mut self) -> Result<bool, ProgressError> {
         let updates = match &mut self.source {
             _ if self.has_ended => return Ok(false),
             RecordSource::Scheduler(subscription) => subscription.pump(),
@@ -103,14 +113,14 @@ impl JobProgress {
                     self.replica.iter_mut().for_each(|replica| replica.on_nodes(nodes.clone()));
                     Ok(())
                 }
-                SubscriptionUpdate::Failed(error) => return Err(error.to_string()),
+                SubscriptionUpdate::Failed(error) => return Err(ProgressError::Subscription(error)),
                 other => {
                     self.has_ended |= matches!(other, SubscriptionUpdate::Ended(_));
                     is_listed |= matches!(other, SubscriptionUpdate::Job(row) if row.status.is_none());
                     Ok(())
                 }
             };
-            applied.map_err(|_| "the scheduler's records of the job contradict each other")?;
+            applied.map_err(|_| ProgressError::InconsistentRecords)?;
         }
         Ok(is_listed)
     }

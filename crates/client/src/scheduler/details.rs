@@ -7,7 +7,7 @@ use dc_model::cluster::query::detail::{ClusterInfo, JobDetail, JobDetailFilter};
 use dc_model::cluster::query::pending::{ExpectedStart, PriorityFactors};
 use dc_model::cluster::script_run::ScriptRunState;
 use dc_model::cluster::{FromClient, RunId, SchedulerQuery, ToClient};
-use dc_model::slurm;
+use dc_model::{JobId, slurm};
 
 impl SchedulerConnection {
     pub(super) fn query(&mut self, query: SchedulerQuery) -> Result<ToClient, ClusterError> {
@@ -46,7 +46,7 @@ impl SchedulerConnection {
     pub fn run_of_number(&mut self, number: u64) -> Result<RunId, ClusterError> {
         if !slurm::TASK_NUMBERS.contains(&number) || self.version() < dc_model::VERSION_8 {
             let (job, task) = slurm::split_job_id(number);
-            return Ok(RunId::new(job, task));
+            return Ok(RunId::new(JobId(job), task));
         }
         let ToClient::Task { task, .. } = self.query(SchedulerQuery::TaskOfNumber(number))? else {
             return self.unexpected_answer();
@@ -59,7 +59,7 @@ impl SchedulerConnection {
         // Numbers are used again after a billion tasks, so the latest task counts.
         match self.accounting_entries(query)?.last() {
             Some(entry) => Ok(RunId::of_entry(entry)),
-            None => Ok(RunId::of_job(number)),
+            None => Ok(RunId::of_job(JobId(number))),
         }
     }
 

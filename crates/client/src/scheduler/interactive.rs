@@ -2,6 +2,7 @@
 //! them which steps to leave out.
 
 use crate::{ClusterError, JobState, SchedulerConnection};
+use dc_model::JobId;
 use dc_model::cluster::query::accounting::{
     AccountingEntry, AccountingQuery, FILTER_VALUES_MAX, NOT_ENDED_MS,
 };
@@ -51,7 +52,7 @@ impl SchedulerConnection {
     }
 
     fn is_interactive(&mut self, id: u64) -> Result<bool, ClusterError> {
-        let request = self.job_history(RunId::of_job(id), false)?.and_then(|history| history.request);
+        let request = self.job_history(RunId::of_job(JobId(id)), false)?.and_then(|history| history.request);
         Ok(matches!(request, Some(request) if request.is_interactive()))
     }
 

@@ -6,7 +6,7 @@ use crate::codec::{BoundedList, BoundedText, ByteFormat};
 use crate::job::Array;
 use crate::stored::StoredFormat;
 use crate::wire::WireFormat;
-use crate::{SubtaskId, layouts};
+use crate::{JobId, NodeId, SubtaskId, layouts};
 
 /// A queue's state, with the meaning that Slurm gives it for a partition.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
@@ -164,29 +164,29 @@ pub enum ControlRecord {
     },
     /// No job may stay on a drained node, until it is resumed.
     NodeDown {
-        node: u32,
+        node: NodeId,
     },
     /// `None`: the reboot is over, or cancelled.
     Reboot {
-        node: u32,
+        node: NodeId,
         reboot: Option<NodeReboot>,
     },
     Power {
-        node: u32,
+        node: NodeId,
         state: PowerState,
     },
     /// `since` is a time on the scheduler's axis; `None`: the job continues.
     Suspended {
-        job: u64,
+        job: JobId,
         since: Option<u64>,
     },
     TasksHeld {
-        job: u64,
+        job: JobId,
         subtasks: Vec<SubtaskId>,
         held: Hold,
     },
     TasksChanged {
-        job: u64,
+        job: JobId,
         subtasks: Vec<SubtaskId>,
         change: TaskChange,
     },

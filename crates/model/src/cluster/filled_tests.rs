@@ -4,7 +4,7 @@ use super::cron::{self, CronOverlap, CronRequest, NextCronRun};
 use super::query::accounting::{AccountingEntry, AccountingRow, AccountingTotals};
 use super::*;
 use crate::wire::EnforcedLimits;
-use crate::{GresCounts, JobUuid};
+use crate::{GresCounts, JobId, JobUuid};
 
 fn sample_scheduling_info() -> SchedulingInfo {
     SchedulingInfo {
@@ -32,7 +32,7 @@ fn sample_requests() -> Vec<ResourceRequest> {
     let none = ResourceRequest::default;
     vec![
         ResourceRequest { keep_dirs: true, ..none() },
-        ResourceRequest { allocation: Some(1), ..none() },
+        ResourceRequest { allocation: Some(JobId(1)), ..none() },
         ResourceRequest { resume_state: vec![2], ..none() },
         ResourceRequest { own_allocation: Some(holds.into()), ..none() },
         ResourceRequest { waits: Waits { awaits_resume: true, ..Waits::default() }, ..none() },
@@ -82,8 +82,8 @@ fn sample_client_requests() -> Vec<FromClient> {
         SchedulerQuery::Nodes(sample_scheduling_info()),
         SchedulerQuery::Labels(vec![2]),
     ];
-    let after =
-        [When::After, When::AfterAny, When::AfterNotOk, When::AfterCorr].map(|when| After::new(when, 2));
+    let after = [When::After, When::AfterAny, When::AfterNotOk, When::AfterCorr]
+        .map(|when| After::new(when, JobId(2)));
     let others = Some(Waits { after: after.into(), ..Waits::default() });
     let change =
         Box::new(Change { held: Some(Hold::ByUser), others, task_time_s: Some(3), ..Change::default() });

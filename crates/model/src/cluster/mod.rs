@@ -64,7 +64,7 @@ pub use request::shape::{
 };
 pub use request::size_change::{ExpectedShape, SizeChange};
 pub use request::step::StepRequest;
-pub use run::{JobId, JobKind, RunId, Target};
+pub use run::{JobKind, RunId, Target};
 
 /// A kind of message: its number, its name, and the longest body it may have, in bytes.
 pub type MessageKindSpec = (u8, &'static str, usize);

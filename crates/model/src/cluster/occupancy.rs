@@ -8,13 +8,13 @@
 use crate::codec::{BoundedList, BoundedText, TruncatedText};
 use crate::stored::StoredFormat;
 use crate::wire::WireFormat;
-use crate::{CpuSet, GresDevice, JobUuid, layouts};
+use crate::{CpuSet, GresDevice, JobId, JobUuid, layouts};
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Occupancy {
     /// Unique on the node.
     pub number: u64,
-    pub job: u64,
+    pub job: JobId,
     pub uuid: JobUuid,
     /// The index of an array's task.
     pub task: Option<u32>,

@@ -3,7 +3,7 @@
 //! not recorded: nodes report what they run.
 
 use super::{After, AllocationRequest, Change, ResourceRequest};
-use crate::{Attempt, JobEndState, SubtaskId};
+use crate::{Attempt, JobEndState, JobId, NodeId, SubtaskId};
 use crate::{CpuSet, JobUuid, Record};
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ pub enum ClusterRecord {
     /// A job was accepted; the client is notified once this is on disk.
     Submitted {
         /// The job's number, never reused.
-        job: u64,
+        job: JobId,
         /// The job's UUID, which identifies it in all files.
         uuid: JobUuid,
         /// The client's idempotency key: the same key means the same job.
@@ -23,16 +23,16 @@ pub enum ClusterRecord {
         record: Arc<[u8]>,
     },
     /// A decision within a job.
-    Job { job: u64, record: Record },
+    Job { job: JobId, record: Record },
     /// The first launch of a job has started to run: its time limit counts from here.
     JobBegan {
-        job: u64,
+        job: JobId,
         /// Start time on the scheduler's axis (see [`ClusterRecord::Axis`]), in ns.
         at: u64,
     },
     /// A job ends: its `Ended` decision is the next record.
     JobOver {
-        job: u64,
+        job: JobId,
         /// End time on the scheduler's axis, in ns.
         at: u64,
         /// A node's reason for the failure, for people; empty if the subtasks' outcomes explain it.
@@ -42,13 +42,13 @@ pub enum ClusterRecord {
     },
     /// A job's ranks were paused for `ns`, up to `until` on the scheduler's time axis. The pause does not count as run
     /// time.
-    Paused { job: u64, until: u64, ns: u64 },
+    Paused { job: JobId, until: u64, ns: u64 },
     /// One of a job's `nodes` nodes was down for `ns`, with attempts of these subtasks. That time is not charged.
     /// `cores` are those of the job's allocation there; 0: an equal part.
-    NodeDown { job: u64, ns: u64, nodes: u32, subtasks: Vec<SubtaskId>, cores: u32 },
+    NodeDown { job: JobId, ns: u64, nodes: u32, subtasks: Vec<SubtaskId>, cores: u32 },
     /// The time `at` at which this boot of a node started. From the node's uptime, a scheduler whose own host has
     /// rebooted learns how much time has passed.
-    NodeBooted { node: u32, boot: [u8; 16], at: u64 },
+    NodeBooted { node: NodeId, boot: [u8; 16], at: u64 },
     /// The time axis jumped from `from` to `until`, as estimated by a host's wall clock.
     AxisGap {
         from: u64,
@@ -57,31 +57,31 @@ pub enum ClusterRecord {
         error_ns: Option<i64>,
     },
     /// An attempt of a script had started on this node, and is abandoned by the next record.
-    Interrupted { job: u64, subtask: SubtaskId, attempt: Attempt, node: u32 },
+    Interrupted { job: JobId, subtask: SubtaskId, attempt: Attempt, node: NodeId },
     /// An srun step of this attempt of a script has lost tasks on `node`. However the attempt ends, it counts as
     /// interrupted.
-    StepLost { job: u64, subtask: SubtaskId, attempt: Attempt, node: u32 },
+    StepLost { job: JobId, subtask: SubtaskId, attempt: Attempt, node: NodeId },
     /// A task of an srun step was killed on `node`, and this attempt of a script with restart files is stopped in order
     /// to restart. However the attempt ends, it counts as interrupted.
-    StepKilled { job: u64, subtask: SubtaskId, attempt: Attempt, node: u32 },
+    StepKilled { job: JobId, subtask: SubtaskId, attempt: Attempt, node: NodeId },
     /// A step has succeeded that later runs of the script skip.
-    StepDone { job: u64, subtask: SubtaskId, step: super::script_run::DoneStep },
+    StepDone { job: JobId, subtask: SubtaskId, step: super::script_run::DoneStep },
     /// An interrupted script is launched again.
-    Rerun { job: u64, subtask: SubtaskId },
+    Rerun { job: JobId, subtask: SubtaskId },
     /// The scheduler's state was restored from an older copy: job numbers up to `last_job`, and `attempts` more
     /// attempts of each subtask, may have been used since. All unfinished jobs are held.
-    Restored { last_job: u64, attempts: u32 },
+    Restored { last_job: JobId, attempts: u32 },
     /// A dependency is satisfied: the job no longer waits for the other job.
-    WaitOver { job: u64, after: After },
+    WaitOver { job: JobId, after: After },
     /// A job is modified.
-    Changed { job: u64, change: Box<Change> },
+    Changed { job: JobId, change: Box<Change> },
     /// A job has been stopped and is pending again; its allocation holds nothing.
-    Requeued { job: u64 },
+    Requeued { job: JobId },
     /// A job, or one of its subtasks, is stopped to make room for job `by`.
     Preempted {
-        job: u64,
+        job: JobId,
         subtask: Option<SubtaskId>,
-        by: u64,
+        by: JobId,
         /// Time of the preemption on the scheduler's axis, in ns.
         at: u64,
         /// Estimated core time since the victim's last checkpoint.
@@ -90,16 +90,16 @@ pub enum ClusterRecord {
         attempt: Option<Attempt>,
     },
     /// Records how the end of an attempt that was ordered to stop is to be interpreted.
-    StopNoted { job: u64, note: StopNote },
+    StopNoted { job: JobId, note: StopNote },
     /// Forbids a job to preempt others, because it did so and then failed to start; or lifts that ban.
     PreemptionBar {
-        job: u64,
+        job: JobId,
         /// The subtask that has failed to start; `None`: a node has refused the whole job.
         subtask: Option<SubtaskId>,
         is_barred: bool,
     },
     /// Nodes keep the files of a job that ends early, until it is resumed or forgotten.
-    FilesKept { job: u64 },
+    FilesKept { job: JobId },
     /// Defines the scheduler's time axis, which continues over all restarts: points in time are CLOCK_BOOTTIME plus
     /// this offset, in nanoseconds.
     Axis {
@@ -114,11 +114,11 @@ pub enum ClusterRecord {
     /// A kernel ([`super::SchedulingInfo::kernel`]) took `ns` for this many cells per core.
     Timed { kernel: u64, cells: u64, ns: u64 },
     /// An ended job is removed from the state.
-    Forgotten { job: u64 },
+    Forgotten { job: JobId },
     /// An allocation was requested; the client is notified once this is on disk.
     Allocation {
         /// The allocation's number, from the same sequence as job numbers.
-        allocation: u64,
+        allocation: JobId,
         /// The client's idempotency key: the same key means the same allocation.
         key: [u8; 16],
         uid: u32,
@@ -126,48 +126,48 @@ pub enum ClusterRecord {
     },
     /// An allocation holds these CPUs of a node.
     AllocationHolds {
-        allocation: u64,
-        node: u32,
+        allocation: JobId,
+        node: NodeId,
         cpus: CpuSet,
         devices: Vec<crate::GresDevice>,
         /// `None` in the journals of earlier releases: the memory is the cores' share.
         share: Option<super::HoldingShare>,
     },
     /// A task of an array has this allocation, and runs on its first node. Empty: the allocation has ended.
-    TaskHolds { job: u64, subtask: SubtaskId, holdings: Vec<super::NodeHolding> },
+    TaskHolds { job: JobId, subtask: SubtaskId, holdings: Vec<super::NodeHolding> },
     /// A script's allocation releases a failed node, and waits for another.
-    AllocationDrops { allocation: u64, node: u32 },
+    AllocationDrops { allocation: JobId, node: NodeId },
     /// An allocation holds everything it requested: its time limit counts from here.
     AllocationBegan {
-        allocation: u64,
+        allocation: JobId,
         /// Start time on the scheduler's axis, in ns.
         at: u64,
     },
     /// Nothing new starts in an allocation; it ends with the last job in it.
-    AllocationFreed { allocation: u64 },
+    AllocationFreed { allocation: JobId },
     /// An allocation's cores are free again, and it is removed from the state.
-    AllocationEnded { allocation: u64 },
+    AllocationEnded { allocation: JobId },
     /// A node registered for the first time.
     NodeSeen {
         /// The node's number, never reused.
-        node: u32,
+        node: NodeId,
         name: String,
     },
     /// A node registered with other hardware than before. Jobs are admitted by this size while the node is away.
-    NodeSized { node: u32, size: super::NodeSize },
+    NodeSized { node: NodeId, size: super::NodeSize },
     /// A node is up, and may be given work.
-    NodeUp { node: u32 },
+    NodeUp { node: NodeId },
     /// A node's lease has ended: no process of dc runs there.
-    NodeLost { node: u32 },
+    NodeLost { node: NodeId },
     /// Ties a node's name to the dcd with this state directory: any other dcd is rejected until the node is
     /// lost.
     NodeHome {
-        node: u32,
+        node: NodeId,
         /// The state directory's random number.
         home: [u8; 16],
     },
     /// A lost node is gone for good, and is removed from the state.
-    NodeForgotten { node: u32 },
+    NodeForgotten { node: NodeId },
     /// From here on nodes may hold leases of this length: a restarted scheduler waits that long for them,
     /// whatever its configuration says then.
     LeaseTold {
@@ -175,11 +175,11 @@ pub enum ClusterRecord {
         lease_ns: u64,
     },
     /// An operator drains a node (nothing new starts there), or puts it back into use.
-    NodeDrain { node: u32, drain: bool, reason: String },
+    NodeDrain { node: NodeId, drain: bool, reason: String },
     /// The jobs that can save leave a drained node, until it is put back into use.
-    MoveOrdered { node: u32 },
+    MoveOrdered { node: NodeId },
     /// A step in a job's move to other nodes, or to a later time.
-    MoveNoted { job: u64, note: MoveNote },
+    MoveNoted { job: JobId, note: MoveNote },
     /// A change of what operators or power saving have set for a queue, a node or a job.
     Control { record: super::control::ControlRecord },
 }

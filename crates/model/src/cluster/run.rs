@@ -1,11 +1,8 @@
 //! The kinds of jobs, and the names of their parts.
 
 use super::ResourceRequest;
-use crate::SubtaskId;
+use crate::{JobId, SubtaskId};
 use std::ops::RangeInclusive;
-
-/// A job's number, as users see it and the journal stores it. Never reused.
-pub type JobId = u64;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum JobKind {
@@ -47,7 +44,7 @@ impl JobKind {
             return Self::Step;
         }
         match outer {
-            Some(outer) if outer.own_allocation.is_none() && !outer.has_task_allocations() => Self::Gather,
+            Some(outer) if !outer.has_allocations() => Self::Gather,
             _ => Self::Nested,
         }
     }

@@ -9,7 +9,7 @@ use super::node::{
 use super::peer::{FROM_PEER_KINDS, TO_PEER_KINDS};
 use super::*;
 use crate::wire::{FromStarter, InputContinuation, OutputFrame, OutputPosition, ToStarter};
-use crate::{Attempt, CpuSet, JobUuid, Rank, Restart, SubtaskId, Topology};
+use crate::{Attempt, CpuSet, JobId, JobUuid, Rank, Restart, SubtaskId, Topology};
 
 const JOB: JobUuid = JobUuid([7; 16]);
 
@@ -43,7 +43,7 @@ fn sample_request() -> Box<ResourceRequest> {
         detached: true,
         keep_dirs: true,
         inputs: vec![1, 2],
-        allocation: Some(9),
+        allocation: Some(JobId(9)),
         scheduling: Default::default(),
         resume_state: Vec::new(),
         own_allocation: Some(std::sync::Arc::new(AllocationRequest {
@@ -53,7 +53,7 @@ fn sample_request() -> Box<ResourceRequest> {
             resources: Default::default(),
         })),
         waits: Waits {
-            after: vec![After::new(When::AfterOk, 7)],
+            after: vec![After::new(When::AfterOk, JobId(7))],
             is_singleton: true,
             begin_ns: Some(8),
             held: Hold::ByOperator,
@@ -448,7 +448,7 @@ fn cluster_messages_round_trip() {
             numbers: Vec::new(),
             limits_ms: Vec::new(),
         },
-        ToClient::Task { request: 1, task: Some(RunId::new(2, Some(3))) },
+        ToClient::Task { request: 1, task: Some(RunId::new(JobId(2), Some(3))) },
         ToClient::Priorities {
             request: 1,
             weights: Default::default(),

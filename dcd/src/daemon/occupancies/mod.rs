@@ -131,7 +131,7 @@ impl super::NodeSystem {
     pub(super) fn on_occupancy_order(&mut self, order: OccupancyOrder, now: u64) {
         match order {
             OccupancyOrder::Begin(record) => {
-                info!(job = record.occupancy.job, task = record.occupancy.task, "occupies this node");
+                info!(job = %record.occupancy.job, task = record.occupancy.task, "occupies this node");
                 self.occupancies.begin(*record, self.settings.exec.is_some());
             }
             OccupancyOrder::End { number, status } => self.occupancies.end(number, status, now),

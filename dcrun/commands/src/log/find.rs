@@ -6,6 +6,7 @@ use super::failure;
 use dc_client::log::{JobLog, LogError};
 use dc_client::{ClusterError, SchedulerConnection, SchedulerTarget};
 use dc_config::UserDirs;
+use dc_model::JobId;
 use dc_model::cluster::RunId;
 use dc_model::cluster::client::JobRef;
 use dc_sys::files::OpenDir;
@@ -72,9 +73,9 @@ fn open_identified(target: &SchedulerTarget, job: &IdentifiedJob) -> Result<JobL
     };
     // Only its number leads to the history of a job that the scheduler has forgotten, and to the step of an srun.
     let Some(id) = job.number else { return Err(error) };
-    match SchedulerConnection::connect(target)?.job_history(RunId::of_job(id), true)? {
+    match SchedulerConnection::connect(target)?.job_history(RunId::of_job(JobId(id)), true)? {
         Some(history) if dcrun_run::naming::is_history_of(&history, job.uuid) => {
-            open_run(target, RunId::of_job(id))
+            open_run(target, RunId::of_job(JobId(id)))
         }
         _ => Err(error),
     }
@@ -83,10 +84,10 @@ fn open_identified(target: &SchedulerTarget, job: &IdentifiedJob) -> Result<JobL
 /// Opens the output of a job or task. For an srun outside a job, this is the output of its step.
 fn open_run(target: &SchedulerTarget, run: RunId) -> Result<JobLog, LogError> {
     let connection = SchedulerConnection::connect(target)?;
-    let opened = JobLog::of_cluster_job(target, connection, JobRef::Id(run.job), run.task);
+    let opened = JobLog::of_cluster_job(target, connection, JobRef::Id(run.job.0), run.task);
     if run.task.is_none() && matches!(opened, Err(LogError::NoSuchJob(_))) {
         let mut connection = SchedulerConnection::connect(target)?;
-        if let Some(step) = connection.only_step_of_interactive_job(run.job)? {
+        if let Some(step) = connection.only_step_of_interactive_job(run.job.0)? {
             return JobLog::of_cluster_job(target, connection, JobRef::Id(step), None);
         }
     }

@@ -12,11 +12,11 @@ use dc_cli::columns::TableColumn;
 use dc_cli::table;
 use dc_cli::times::{ListingTime, format_optional_clock, format_rfc3339};
 use dc_client::{JobFields, JobState, SchedulerConnection};
-use dc_model::JobEndState;
 use dc_model::cluster::JobRow;
 use dc_model::cluster::query::detail::JobDetailFilter;
 use dc_model::cluster::query::history::JobUsageFilter;
 use dc_model::usage::Usage;
+use dc_model::{JobEndState, JobId};
 use dcrun_run::naming::Purpose;
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
@@ -246,7 +246,7 @@ pub(super) fn list_jobs(cli: &DcqueueCli, printer: &mut CommandPrinter<'_>) -> R
             .filter(|(_, labels)| cli.labels.accepts(labels))
             .map(|(row, [queue, account])| {
                 let user: &String = users.entry(row.uid).or_insert_with(|| filter::user_name(row.uid));
-                let (request, usage) = (requests.get(&row.id).copied(), usages.get(&row.id).copied());
+                let (request, usage) = (requests.get(&row.id).copied(), usages.get(&JobId(row.id)).copied());
                 DcqueueJobRow { user: user.clone(), queue, account, request, usage, row, now: now.clone() }
             })
             .collect();

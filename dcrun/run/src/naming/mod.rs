@@ -15,11 +15,11 @@ use crate::history::{self, LoggedJob};
 use crate::prepare::ProcessEnv;
 use crate::request::SchedulerChoice;
 use dc_client::{ClusterError, SchedulerConnection, SchedulerTarget};
-use dc_model::JobUuid;
 use dc_model::cluster::RunId;
 use dc_model::cluster::query::history::JobHistory;
 use dc_model::job::Array;
 use dc_model::syntax::shell::quoted;
+use dc_model::{JobId, JobUuid};
 use dc_sys::files::OpenDir;
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
@@ -264,7 +264,7 @@ impl<'a> JobResolver<'a> {
             return Ok(JobPlace::Scheduler(ScheduledJob::whole(id)));
         }
         if let Some(id) = job.number
-            && let Some(history) = self.require_connection()?.job_history(RunId::of_job(id), true)?
+            && let Some(history) = self.require_connection()?.job_history(RunId::of_job(JobId(id)), true)?
             && is_history_of(&history, job.uuid)
         {
             return Ok(JobPlace::Scheduler(ScheduledJob::whole(id)));
@@ -300,7 +300,7 @@ impl<'a> JobResolver<'a> {
         }
         if job.job.tasks.is_none() {
             let run = self.run_of_number(job.job.id)?;
-            job.job.id = run.job;
+            job.job.id = run.job.0;
             if let Some(index) = run.task {
                 let no_task = |_| NamingError::NoSuchJob(format!("no job has the number {text}"));
                 job.job.tasks = Some(Array::from_indices(vec![index]).map_err(no_task)?);
@@ -317,7 +317,7 @@ impl<'a> JobResolver<'a> {
             return Ok(connection.run_of_number(number)?);
         }
         let (job, task) = dc_model::slurm::split_job_id(number);
-        Ok(RunId { job, task })
+        Ok(RunId { job: JobId(job), task })
     }
 
     fn identify(&self, uuid: JobUuid) -> IdentifiedJob {

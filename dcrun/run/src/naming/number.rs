@@ -2,6 +2,7 @@
 
 use super::NamingError;
 use dc_client::SchedulerConnection;
+use dc_model::JobId;
 use dc_model::cluster::RunId;
 use dc_model::cluster::query::accounting::{AccountingEntry, AccountingQuery, NOT_ENDED_MS};
 use dc_model::cluster::query::detail::JobDetailFilter;
@@ -52,14 +53,14 @@ impl ScheduledJob {
 
     /// For a command that takes one job or one task.
     pub fn single_run(&self) -> Result<RunId, NamingError> {
-        let Some(tasks) = &self.tasks else { return Ok(RunId::of_job(self.id)) };
+        let Some(tasks) = &self.tasks else { return Ok(RunId::of_job(JobId(self.id))) };
         if tasks.count() > 1 {
             let id = self.id;
             return Err(NamingError::Unsuitable(format!(
                 "{self}: name one task, or the whole array as {id}"
             )));
         }
-        Ok(RunId::new(self.id, tasks.indices().next()))
+        Ok(RunId::new(JobId(self.id), tasks.indices().next()))
     }
 
     /// The job number of a step of this script. A script that runs again has its steps again. Those of its earlier runs
@@ -68,13 +69,13 @@ impl ScheduledJob {
         let run = self.single_run()?;
         // This comes first, since the script may end between the two questions.
         let run_began_ms = start_of_unfinished_run(run, connection)?.unwrap_or(0);
-        let query = AccountingQuery { ids: vec![run.job], until_ms: NOT_ENDED_MS, ..Default::default() };
+        let query = AccountingQuery { ids: vec![run.job.0], until_ms: NOT_ENDED_MS, ..Default::default() };
         let entries = connection.accounting_entries(query)?;
         let name = match run.task {
             Some(task) => format!("{task}.{step}"),
             None => step.to_string(),
         };
-        let steps = entries.iter().filter(|entry| entry.parent == run.job && entry.step == name);
+        let steps = entries.iter().filter(|entry| entry.parent == run.job.0 && entry.step == name);
         let steps = steps.filter(|entry| entry.ended_ms >= run_began_ms);
         match steps.map(|entry| entry.id).max() {
             Some(id) => Ok(id),
@@ -84,7 +85,7 @@ impl ScheduledJob {
 
     fn explain_missing_step(&self, run: RunId, step: u32, entries: &[AccountingEntry]) -> NamingError {
         let mut scripts = dc_client::latest_entries(entries.to_vec());
-        scripts.retain(|entry| entry.id == run.job);
+        scripts.retain(|entry| entry.id == run.job.0);
         let is_own = |entry: &AccountingEntry| entry.tasks.is_empty() || entry.tasks.parse().ok() == run.task;
         let why = if scripts.is_empty() {
             format!("no job has the number {}", run.job)
@@ -104,9 +105,9 @@ fn start_of_unfinished_run(
     run: RunId,
     connection: &mut SchedulerConnection,
 ) -> Result<Option<u64>, NamingError> {
-    let filter = JobDetailFilter { ids: vec![run.job], ..JobDetailFilter::default() };
+    let filter = JobDetailFilter { ids: vec![run.job.0], ..JobDetailFilter::default() };
     for job in connection.job_details(filter)? {
-        for part in job.runs.iter().filter(|_| job.id == run.job) {
+        for part in job.runs.iter().filter(|_| job.id == run.job.0) {
             let is_named = match (&part.tasks, run.task) {
                 (Some(tasks), Some(index)) => tasks.subtask(index).is_some(),
                 (None, None) => true,

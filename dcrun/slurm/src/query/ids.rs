@@ -46,7 +46,7 @@ impl SlurmJobSpec {
         }
         let RunId { job, task } = connection.run_of_number(self.job)?;
         let tasks = Array::from_indices(Vec::from_iter(task)).ok();
-        Ok(Self { job, tasks, ..self })
+        Ok(Self { job: job.0, tasks, ..self })
     }
 }
 

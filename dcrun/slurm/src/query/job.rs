@@ -215,7 +215,7 @@ pub(crate) fn fetch_job_steps(
     let steps = all.into_iter().filter_map(|detail| {
         let number = detail.resource_request.step.as_ref().map(|step| step.number);
         let (task, label) = (detail.resource_request.parent_task(), step_label(number, detail.id));
-        Some(SlurmStepRow { job: detail.resource_request.allocation?, task, label, detail })
+        Some(SlurmStepRow { job: detail.resource_request.allocation?.0, task, label, detail })
     });
     Ok(steps.collect())
 }

@@ -80,7 +80,7 @@ fn format_over_subscribe(job: &SlurmJobRow) -> String {
 }
 
 pub(crate) fn is_batch_script(job: &SlurmJobRow) -> bool {
-    job.detail.is_array || job.detail.resource_request.own_allocation.is_some()
+    job.detail.runs_script()
 }
 
 fn nodes_or_reason(job: &SlurmJobRow) -> String {

@@ -8,11 +8,11 @@ use super::{SLURM_EXIT_ERROR, SlurmQueryArgs, print_unprefixed_error, report_out
 use clap::Parser;
 use dc_cli::CliError;
 use dc_client::report::{JobEfficiency, MemoryScope};
-use dc_model::JobEndState;
 use dc_model::cluster::MemoryRequest;
 use dc_model::cluster::RunId;
 use dc_model::cluster::query::history::JobHistory;
 use dc_model::format::format_padded_clock;
+use dc_model::{JobEndState, JobId};
 use dcrun_commands::CommandPrinter;
 
 const EXIT_NOT_FOUND: u8 = 2;
@@ -40,7 +40,7 @@ fn show(cli: &SeffCli, printer: &mut CommandPrinter<'_>) -> Result<u8, CliError>
     let spec = SlurmJobSpec::parse(&cli.job).map(|spec| spec.resolved(&mut connection)).transpose()?;
     let of = spec.and_then(|spec| match single_task_index(spec.tasks.as_ref()) {
         None if spec.tasks.is_some() => None,
-        task => Some(RunId { job: spec.job, task }),
+        task => Some(RunId { job: JobId(spec.job), task }),
     });
     let history = of.map(|of| connection.job_history(of, false)).transpose()?.flatten();
     let Some((of, history)) = of.zip(history) else {

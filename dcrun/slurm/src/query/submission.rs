@@ -4,6 +4,7 @@
 use dc_cli::CliError;
 use dc_client::SchedulerConnection;
 use dc_client::job_history::RecordedJob;
+use dc_model::JobId;
 use dc_model::cluster::query::detail::JobRecordDetail;
 
 use dc_model::cluster::RunId;
@@ -36,7 +37,7 @@ impl JobSubmission {
 
     /// `None` if the job has no history, or this user may not see it.
     pub(crate) fn fetch(connection: &mut SchedulerConnection, job: u64) -> Result<Option<Self>, CliError> {
-        let records = connection.job_history(RunId::of_job(job), true)?.and_then(|it| it.records);
+        let records = connection.job_history(RunId::of_job(JobId(job)), true)?.and_then(|it| it.records);
         let recorded = records.map(|it| RecordedJob::decode(*it)).transpose();
         Ok(recorded
             .map_err(|error| connection.invalid_answer(error))?

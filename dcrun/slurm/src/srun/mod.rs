@@ -15,6 +15,7 @@ use super::sbatch::{bad_option_error, slurm_error};
 use super::{allocation, outage};
 use dc_cli::CliError;
 use dc_client::{ALLOCATION_VARIABLE, ClusterError, SchedulerConnection, SchedulerTarget};
+use dc_model::JobId;
 use dc_model::cluster::RunId;
 use dc_model::slurm::{DC_JOB_ID_VARIABLE, TASK_NUMBERS, job_id, split_job_id};
 use dcrun_run::backend::cluster;
@@ -104,7 +105,7 @@ fn run() -> Result<u8, CliError> {
     }
     // Programs such as Snakemake remove most of Slurm's variables before they call srun.
     let is_described = job::JOB_NODE_VARIABLES.iter().all(|name| process_env.var(name).is_some())
-        && !TASK_NUMBERS.contains(&script_of(id, &process_env).job);
+        && !TASK_NUMBERS.contains(&script_of(id, &process_env).job.0);
     if Some(id) != own || !is_described {
         let variables = allocation::fetch_job_variables(
             &allocation::find_scheduler_for_allocation(&process_env, None)?,
@@ -146,9 +147,9 @@ fn script_of(id: u64, process_env: &ProcessEnv) -> RunId {
     let [array_variable, index_variable] = ARRAY_VARIABLES;
     match number_in(process_env, array_variable) {
         Some(array) if array == id || TASK_NUMBERS.contains(&id) => {
-            RunId::new(array, number_in(process_env, index_variable))
+            RunId::new(JobId(array), number_in(process_env, index_variable))
         }
-        _ => RunId::new(job, task),
+        _ => RunId::new(JobId(job), task),
     }
 }
 
@@ -197,7 +198,7 @@ fn run_step(
     signals: SignalReceiver,
 ) -> Result<u8, CliError> {
     let target =
-        allocation::find_scheduler_for_allocation(process_env, Some(script_of(id, process_env).job))?;
+        allocation::find_scheduler_for_allocation(process_env, Some(script_of(id, process_env).job.0))?;
     exclude_nodes_lacking_features(&mut cli, &target, process_env, &signals)?;
     let (label, unbuffered, time) = (cli.label, cli.unbuffered, cli.options.time.clone());
     let run_options = request::parse_run_options(

@@ -9,7 +9,7 @@ use dc_model::cluster::query::history::JobHistoryRecords;
 use dc_model::codec::{ByteWriter, NotEncoded};
 use dc_model::stored::StoredFormat;
 use dc_model::usage::{UsageSeries, UsageTotals};
-use dc_model::{Record, layouts};
+use dc_model::{JobId, NodeId, Record, layouts};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -57,7 +57,7 @@ pub struct RecordedUsage {
     pub own: UsageTotals,
     pub ended_steps: UsageTotals,
     /// The node of the highest sum of memory.
-    pub peak_node: u32,
+    pub peak_node: NodeId,
     pub series: UsageSeries,
 }
 
@@ -77,7 +77,7 @@ pub struct SubmittedJob {
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct JobHistories {
     pub(crate) usage: BTreeMap<RunId, RecordedUsage>,
-    decisions: BTreeMap<u64, DecisionLog>,
+    decisions: BTreeMap<JobId, DecisionLog>,
     unwritten: BTreeMap<RunId, Arc<StoredHistory>>,
     unwritten_bytes: u64,
     /// Lives only until the next decision, so snapshots omit it.
@@ -90,7 +90,7 @@ pub(crate) fn with_array(of: RunId) -> impl Iterator<Item = RunId> + Clone {
 }
 
 /// The keys of a job and all its tasks.
-pub(crate) fn with_tasks(job: u64) -> std::ops::RangeInclusive<RunId> {
+pub(crate) fn with_tasks(job: JobId) -> std::ops::RangeInclusive<RunId> {
     RunId::of_job(job)..=RunId { job, task: Some(u32::MAX) }
 }
 
@@ -114,7 +114,7 @@ impl JobHistories {
     /// Logs a job's decision, and closes the history that it ends. `encode` gives the decision's type and payload.
     pub fn on_decision(
         &mut self,
-        job: u64,
+        job: JobId,
         record: &Record,
         encode: impl FnOnce(&Record) -> (u16, Vec<u8>),
         submitted: impl FnOnce() -> SubmittedJob,
@@ -192,12 +192,12 @@ impl JobHistories {
 
     /// The logged decisions of a job that has not ended.
     #[must_use]
-    pub fn decisions_of(&self, job: u64) -> &[u8] {
+    pub fn decisions_of(&self, job: JobId) -> &[u8] {
         self.decisions.get(&job).map_or(&[], |log| &log.bytes)
     }
 
     #[must_use]
-    pub fn lacks_decisions_of(&self, job: u64) -> bool {
+    pub fn lacks_decisions_of(&self, job: JobId) -> bool {
         self.decisions.get(&job).is_some_and(|log| log.is_truncated)
     }
 }

@@ -34,7 +34,7 @@ pub(crate) fn write(connection: &Connection, batch: &HistoryBatch) -> rusqlite::
     for (of, history) in &batch.histories {
         let bytes = StoredFormat::to_bytes(&**history);
         end += ROW_OVERHEAD_BYTES;
-        insert.execute(params![end, of.job as i64, of.position() as i64, bytes])?;
+        insert.execute(params![end, of.job.0 as i64, of.position() as i64, bytes])?;
         end += bytes.len() as i64;
     }
     let oldest = end.saturating_sub_unsigned(batch.table_bytes_max);
@@ -48,6 +48,6 @@ pub(crate) fn read(connection: &Connection, of: RunId) -> rusqlite::Result<Optio
     }
     let sql = "SELECT bytes FROM history WHERE id = ? AND position = ?";
     let found =
-        connection.query_row(sql, [of.job as i64, of.position() as i64], |row| row.get::<_, Vec<u8>>(0));
+        connection.query_row(sql, [of.job.0 as i64, of.position() as i64], |row| row.get::<_, Vec<u8>>(0));
     Ok(found.optional()?.and_then(|bytes| StoredFormat::from_bytes(&bytes).ok()))
 }

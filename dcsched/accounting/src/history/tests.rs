@@ -3,7 +3,7 @@ use super::*;
 use dc_model::codec::ByteLayout;
 use dc_model::{Attempt, SubtaskId};
 
-fn decide(histories: &mut JobHistories, job: u64, record: &Record) {
+fn decide(histories: &mut JobHistories, job: JobId, record: &Record) {
     let submitted = || SubmittedJob { request: b"request".to_vec(), job_record: b"record".to_vec() };
     histories.on_decision(job, record, |_| (5, vec![0; 1000]), submitted);
 }
@@ -15,17 +15,17 @@ fn announce_end(histories: &mut JobHistories, of: RunId) {
 
 #[test]
 fn history_is_closed_by_its_decision_and_bounded() {
-    let (mut histories, job) = (JobHistories::default(), RunId::of_job(3));
+    let (mut histories, job) = (JobHistories::default(), RunId::of_job(JobId(3)));
     let granted = Record::Granted { subtask: SubtaskId(0), attempt: Attempt(1) };
-    decide(&mut histories, 3, &Record::Epoch { epoch: 1 });
+    decide(&mut histories, JobId(3), &Record::Epoch { epoch: 1 });
     // A crash has cut the journal before the job's end.
     announce_end(&mut histories, job);
-    (0..5000).for_each(|_| decide(&mut histories, 3, &granted));
-    assert!(histories.unwritten(job).is_none() && histories.lacks_decisions_of(3));
+    (0..5000).for_each(|_| decide(&mut histories, JobId(3), &granted));
+    assert!(histories.unwritten(job).is_none() && histories.lacks_decisions_of(JobId(3)));
     assert_eq!(StoredFormat::from_bytes(&StoredFormat::to_bytes(&histories)).as_ref(), Ok(&histories));
 
     announce_end(&mut histories, job);
-    decide(&mut histories, 3, &Record::Ended { status: 1 });
+    decide(&mut histories, JobId(3), &Record::Ended { status: 1 });
     let history = histories.unwritten(job).unwrap();
     assert_eq!((&*history.cause, &history.records.job_record[..]), ("why", &b"record"[..]));
     assert_eq!(history.records.decisions.len(), (DECISION_BYTES_MAX / 1006 + 1) * 1006);
@@ -36,13 +36,14 @@ fn history_is_closed_by_its_decision_and_bounded() {
 #[test]
 fn table_drops_the_oldest_histories() {
     let database = rusqlite::Connection::open_in_memory().unwrap();
-    assert_eq!(table::read(&database, RunId::of_job(1)), Ok(None));
+    assert_eq!(table::read(&database, RunId::of_job(JobId(1))), Ok(None));
     let history = |id: u64| StoredHistory { cause: format!("{id:900}"), ..StoredHistory::default() };
     for first in (0..100).step_by(10) {
-        let histories = (first..first + 10).map(|id| (RunId::of_job(id), Arc::new(history(id)))).collect();
+        let histories =
+            (first..first + 10).map(|id| (RunId::of_job(JobId(id)), Arc::new(history(id)))).collect();
         table::write(&database, &HistoryBatch { histories, table_bytes_max: 25_000 }).unwrap();
     }
-    let is_kept = |id: &u64| table::read(&database, RunId::of_job(*id)).unwrap() == Some(history(*id));
+    let is_kept = |id: &u64| table::read(&database, RunId::of_job(JobId(*id))).unwrap() == Some(history(*id));
     assert_eq!((0..100).filter(is_kept).collect::<Vec<_>>(), (76..100).collect::<Vec<_>>());
 }
 

@@ -38,7 +38,8 @@ pub use admission::undecoded::DecodeSpecFn;
 pub use allocations::holdings::ScriptNode;
 pub use config::ClusterConfig;
 pub use control::ControlEvent;
-pub use dc_model::cluster::{JobId, JobKind, RunId, Target};
+pub use dc_model::cluster::{JobKind, RunId, Target};
+pub use dc_model::{JobId, NodeId};
 pub use event::{
     ClientRequestId, ClusterAction, ClusterEvent, DecodedSubmission, JobSubmission, NodeRegistration,
     is_large_job,
@@ -87,9 +88,6 @@ use state::durable::DurableClusterState;
 use state::live_node::LiveNode;
 use state::time_axis;
 use tables::{AfterSync, Effects, Tables};
-
-/// A node's number in the journal and in a job's decisions. Never reused; 0 means no node.
-pub type NodeId = u32;
 
 /// The scheduler's state machine for all jobs and nodes.
 #[derive(Default, Debug)]

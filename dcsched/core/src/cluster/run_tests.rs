@@ -1,8 +1,8 @@
 //! Tests that a job has the same kind at its submission, after a replay and after a snapshot.
 
 use super::JobKind;
-use crate::cluster::Cluster;
 use crate::cluster::tests::{ARRAY_RECORD_TAG, TestCluster, spec};
+use crate::cluster::{Cluster, JobId};
 use dc_model::cluster::{AllocationRequest, NodeRequest, ResourceRequest, ShapeRequest, StepRequest};
 
 fn script_request() -> ResourceRequest {
@@ -40,7 +40,7 @@ fn kinds_survive_a_replay_and_a_snapshot() {
 
 #[test]
 fn the_outer_job_tells_a_gather_from_a_nested_job() {
-    let inner = ResourceRequest { allocation: Some(1), ..ResourceRequest::default() };
+    let inner = ResourceRequest { allocation: Some(JobId(1)), ..ResourceRequest::default() };
     let shape = ShapeRequest { has_task_allocations: true, ..ShapeRequest::default() };
     let array = ResourceRequest { shape: Some(shape.into()), ..ResourceRequest::default() };
     assert_eq!(JobKind::of_request(&array, None), JobKind::Array);

@@ -101,7 +101,7 @@ impl Site {
         let mut found = Vec::new();
         for process in self.processes_of(target) {
             if process.is_running {
-                found.push(process.placement.node);
+                found.push(NodeId(process.placement.node));
             }
         }
         for (id, node) in &self.nodes {
@@ -146,7 +146,12 @@ impl Site {
         let processes: Vec<Process> = self.processes_of(target).into_iter().cloned().collect();
         let now = self.now;
         for Process { uuid, subtask, attempt, placement, .. } in processes {
-            self.node_mut(placement.node).end(now, (uuid, subtask, attempt), Outcome::Exited(0), false);
+            self.node_mut(NodeId(placement.node)).end(
+                now,
+                (uuid, subtask, attempt),
+                Outcome::Exited(0),
+                false,
+            );
         }
         self.settle();
     }

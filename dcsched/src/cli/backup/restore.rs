@@ -7,7 +7,7 @@ use super::{exists, set_umask_and_block_sigxfsz, unix_time};
 use crate::cli::state_paths::{StatePathArgs, StatePaths};
 use crate::cli::{CliError, print_notice};
 use dc_model::cluster::ClusterRecord;
-use dc_model::exit;
+use dc_model::{JobId, exit};
 use dc_sys::files::{FileError, FileOp, OpenDir, RealDisk, escaped};
 use dcsched::daemon::journal::records;
 use std::fs::File;
@@ -166,7 +166,7 @@ fn record_restore(
         .saturating_add(args.skip_jobs.unwrap_or(JOB_IDS_SKIPPED_BASE + JOB_IDS_SKIPPED_PER_S * age_s));
     let attempts =
         args.skip_attempts.unwrap_or(ATTEMPT_NUMBERS_SKIPPED_BASE + age_s).min(ATTEMPTS_SKIPPED_MAX) as u32;
-    let mut records = records::encode(&ClusterRecord::Restored { last_job, attempts });
+    let mut records = records::encode(&ClusterRecord::Restored { last_job: JobId(last_job), attempts });
     // Whether jobs kept running after the backup is unknown, so that time counts as a pause.
     let [taken, until] = [taken_s, now_s].map(|seconds| seconds.saturating_mul(1_000_000_000));
     for (job, began) in core.jobs().launched_jobs() {

@@ -37,5 +37,10 @@ pub fn verify_state(place: &StatePaths) -> Result<VerifiedState, CliError> {
             escaped(&place.accounting_db)
         ))
     })?;
-    Ok(VerifiedState { last_job: core.jobs().last_job_id().max(last_accounted_job), store, core, aux_state })
+    Ok(VerifiedState {
+        last_job: core.jobs().last_job_id().0.max(last_accounted_job),
+        store,
+        core,
+        aux_state,
+    })
 }

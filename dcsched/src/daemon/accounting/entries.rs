@@ -55,12 +55,12 @@ impl EntryBuilder<'_> {
         let accepts = |list: &[u64], value: u64| list.is_empty() || list.contains(&value);
         let is_wanted = |id: &JobId| {
             let Some(view) = self.core.jobs().get(*id) else { return false };
-            let is_named = accepts(&query.ids, *id)
-                || matches!(view.resource_request().allocation, Some(script) if query.ids.contains(&script));
+            let is_named = accepts(&query.ids, id.0)
+                || matches!(view.resource_request().allocation, Some(script) if query.ids.contains(&script.0));
             is_named && accepts(&query.uids, view.uid().into()) && !matches!(view.phase(), JobPhase::Ended(_))
         };
         let open: BTreeSet<JobId> =
-            ledger.started_jobs().chain(query.ids.iter().copied()).filter(is_wanted).collect();
+            ledger.started_jobs().chain(query.ids.iter().copied().map(JobId)).filter(is_wanted).collect();
         for id in open {
             let Some(mut entry) = self.accounting_entry(id) else { continue };
             recent.extend(self.split_off_last_run(&mut entry).map(Arc::new));
@@ -81,7 +81,7 @@ impl EntryBuilder<'_> {
         let policy = outer.resource_request().policy();
         let used = self.aux_state.ledger.accounting_entry(
             job,
-            wants.allocation.unwrap_or(0),
+            wants.allocation.unwrap_or(JobId::NONE),
             view.run_time_end(clock::now()),
         );
         let mut used = self.with_cpu_count(self.with_measurements(used), &view);
@@ -91,10 +91,10 @@ impl EntryBuilder<'_> {
         }
         let mut nodes: Vec<NodeId> = self.aux_state.ledger.nodes_used_by(job).collect();
         if wants.own_allocation.is_some() && !self.job_cache.is_array(job) {
-            let first = super::measurements::node_of(&view, SubtaskId(0)).unwrap_or(0);
+            let first = super::measurements::node_of(&view, SubtaskId(0)).unwrap_or(NodeId::NONE);
             used = self.with_script_nodes(used, None, first);
             // As in Slurm, a script that ran again has the nodes of its last run.
-            if first != 0 && view.rerun_count() > 0 {
+            if first != NodeId::NONE && view.rerun_count() > 0 {
                 let last_run = self.core.allocations().nodes_of_script(job, None, first);
                 nodes.retain(|node| last_run.iter().any(|held| held.node == *node));
                 used.nodes = nodes.len() as u64;
@@ -121,11 +121,11 @@ impl EntryBuilder<'_> {
             licenses: wants.policy().licenses.to_string(),
             features: wants.policy().constraint.to_string(),
             uid: view.uid().into(),
-            number: if wants.first_task_number == 0 { 0 } else { job },
+            number: if wants.first_task_number == 0 { 0 } else { job.0 },
             interactive: (wants.is_interactive() || wants.no_requeue && record.is_placeholder()).into(),
             restarts: if view.is_script() { view.rerun_count() } else { used.restarts },
             preemptions: view.preemptions().count,
-            preempted_by: view.preemptions().by,
+            preempted_by: view.preemptions().by.0,
             limit_ms: view.time_limit_ns().unwrap_or(0) / 1_000_000,
             subtasks: self.job_cache.subtask_count(&view).max(record.subtasks.len()).into(),
             asked_bytes: match view.job() {
@@ -136,7 +136,7 @@ impl EntryBuilder<'_> {
             name: record.name.clone(),
             account: ticket.account.clone(),
             queue: ticket.queue.clone(),
-            kernel: if wants.own_allocation.is_some() || record.options.array.is_some() {
+            kernel: if view.kind().runs_script() || record.options.array.is_some() {
                 "(script)".to_owned()
             } else {
                 program.to_string_lossy().into_owned()
@@ -188,8 +188,10 @@ impl EntryBuilder<'_> {
         task: Option<u32>,
         first: NodeId,
     ) -> AccountingEntry {
-        let nodes = self.core.allocations().nodes_of_script(entry.id, task, first);
-        let Some(own) = nodes.first().filter(|own| first != 0 && own.node == first) else { return entry };
+        let nodes = self.core.allocations().nodes_of_script(JobId(entry.id), task, first);
+        let Some(own) = nodes.first().filter(|own| first != NodeId::NONE && own.node == first) else {
+            return entry;
+        };
         AccountingEntry {
             cpus: entry.cpus.max(nodes.iter().map(|held| u64::from(held.allocated_cpus)).sum()),
             batch_host: node_name(self.core, first),
@@ -228,8 +230,8 @@ impl EntryBuilder<'_> {
             uncount_presumed_loss(&mut entry, view.resource_request().own_allocation.is_some());
         }
         // For a script that ended while its node was disconnected, the node knows the run time best.
-        let is_late =
-            self.reported.usage.age_ns > 0 && self.aux_state.ledger.accounting_entry(job, 0, 0).restarts == 0;
+        let is_late = self.reported.usage.age_ns > 0
+            && self.aux_state.ledger.accounting_entry(job, JobId::NONE, 0).restarts == 0;
         let is_one_script = view.resource_request().own_allocation.is_some() && !self.job_cache.is_array(job);
         if is_one_script
             && (is_reinstated || is_late)
@@ -272,7 +274,7 @@ fn balance_permille(record: &JobRecord) -> u64 {
 /// Whether a job is charged for what it holds, instead of for its attempts.
 pub(crate) fn pays_for_idle_cores(view: &JobView<'_>) -> bool {
     let request = view.resource_request();
-    request.own_allocation.is_some() || request.has_task_allocations() || request.nodes.exclusive
+    request.has_allocations() || request.nodes.exclusive
 }
 
 /// What a job holds while as many of its largest ranks run as fit on these cores.

@@ -5,6 +5,7 @@ use super::entries::{EntryBuilder, pays_for_idle_cores};
 use crate::daemon::clock;
 use crate::daemon::net::authorization::Permission;
 use crate::daemon::requests::caller::Caller;
+use dc_model::JobId;
 use dc_model::cluster::ResourceRequest;
 use dc_model::cluster::RunId;
 use dc_model::cluster::query::accounting::AccountingEntry;
@@ -86,7 +87,7 @@ impl EntryBuilder<'_> {
     }
 
     /// What the core has of a job's history.
-    fn history_of_core(&self, job: u64, with_records: bool) -> Option<StoredHistory> {
+    fn history_of_core(&self, job: JobId, with_records: bool) -> Option<StoredHistory> {
         let view = self.core.jobs().get(job)?;
         let histories = &self.aux_state.histories;
         let mut history = StoredHistory {
@@ -115,7 +116,10 @@ impl EntryBuilder<'_> {
             with_records,
             caller,
             version,
-            recent: unwritten.filter(|entry| entry.id == of.job && is_entry_of(entry, of)).cloned().collect(),
+            recent: unwritten
+                .filter(|entry| entry.id == of.job.0 && is_entry_of(entry, of))
+                .cloned()
+                .collect(),
             current: CurrentUsage::default(),
             own: histories.unwritten(of),
             whole: histories.unwritten(RunId::of_job(of.job)),

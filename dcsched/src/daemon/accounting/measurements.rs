@@ -36,7 +36,7 @@ fn measured_job(view: &JobView<'_>, subtask: Option<SubtaskId>) -> MeasuredJob {
 
 /// The node of a subtask's last attempt.
 pub(super) fn node_of(view: &JobView<'_>, subtask: SubtaskId) -> Option<NodeId> {
-    Some(view.job()?.durable().subtasks.get(subtask.index())?.node)
+    Some(NodeId(view.job()?.durable().subtasks.get(subtask.index())?.node))
 }
 
 impl Accounting {
@@ -85,7 +85,9 @@ impl EntryBuilder<'_> {
         let with_steps = self.usage.usage_with_steps(histories, of).totals;
         let of_steps = with_steps.since(own);
         let peak_host = match histories.recorded_usage(of) {
-            Some(recorded) if recorded.own.peak_bytes == with_steps.peak_bytes && recorded.peak_node != 0 => {
+            Some(recorded)
+                if recorded.own.peak_bytes == with_steps.peak_bytes && recorded.peak_node != NodeId::NONE =>
+            {
                 node_name(self.core, recorded.peak_node)
             }
             _ => String::new(),
@@ -108,9 +110,9 @@ impl EntryBuilder<'_> {
     }
 
     /// The names of the nodes that a job has used.
-    pub(super) fn used_node_names(&self, job: JobId) -> Vec<(NodeId, String)> {
+    pub(super) fn used_node_names(&self, job: JobId) -> Vec<(u32, String)> {
         let nodes = self.aux_state.ledger.nodes_used_by(job).take(NODE_NAMES_MAX);
-        nodes.map(|node| (node, node_name(self.core, node))).collect()
+        nodes.map(|node| (node.0, node_name(self.core, node))).collect()
     }
 }
 

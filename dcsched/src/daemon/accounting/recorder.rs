@@ -292,7 +292,8 @@ impl DecisionRecorder<'_> {
                 None if view.resource_request().own_allocation.is_none() => continue,
                 // An earlier release has started the script, on equal nodes.
                 None => {
-                    let AccountingEntry { cores, nodes, .. } = self.ledger().accounting_entry(job, 0, 0);
+                    let AccountingEntry { cores, nodes, .. } =
+                        self.ledger().accounting_entry(job, JobId::NONE, 0);
                     let mem_bytes = view.resource_request().scheduling.mem_bytes.saturating_mul(nodes);
                     BilledResources { cores, mem_bytes, ..meter.held() }
                 }

@@ -5,7 +5,7 @@ use crate::daemon::nodes::node_name;
 use dc_model::cluster::NodeState;
 use dc_model::cluster::query::accounting::{AccountingEntry, NOT_ENDED_MS, REQUEUED_STATE};
 use dc_model::{GiveUp, JobEndState, Outcome, Record, SubtaskId};
-use dcsched_core::cluster::{JobView, NodeId};
+use dcsched_core::cluster::{JobId, JobView, NodeId};
 
 /// Why a run has stopped that its job or task repeats.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -74,7 +74,7 @@ impl EntryBuilder<'_> {
         let ledger = &self.aux_state.ledger;
         let nodes: Vec<NodeId> = match (self.job_cache.array(view.id), ledger.reruns.job(view.id)) {
             (Some(array), _) => {
-                let first = super::measurements::node_of(view, subtask).unwrap_or(0);
+                let first = super::measurements::node_of(view, subtask).unwrap_or(NodeId::NONE);
                 let held = self.core.allocations().nodes_of_script(view.id, array.index(subtask), first);
                 held.iter().map(|held| held.node).collect()
             }
@@ -89,7 +89,7 @@ impl EntryBuilder<'_> {
     /// The entry of a job's present or last run, if it had others before. `total` is the entry of all its runs, and gets
     /// their number.
     pub(super) fn split_off_last_run(&self, total: &mut AccountingEntry) -> Option<AccountingEntry> {
-        let requeued = self.aux_state.ledger.reruns.job(total.id)?;
+        let requeued = self.aux_state.ledger.reruns.job(JobId(total.id))?;
         let earlier = &requeued.earlier;
         total.runs = earlier.runs + 1;
         if total.ended_ms != NOT_ENDED_MS {

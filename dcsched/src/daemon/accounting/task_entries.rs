@@ -8,7 +8,7 @@ use dc_model::cluster::JobState;
 use dc_model::cluster::query::accounting::{AccountingEntry, NOT_ENDED_MS};
 use dc_model::cluster::query::detail::{NEVER_SATISFIED_REASON, SUSPENDED_CAUSE};
 use dc_model::job::Array;
-use dc_model::{JobEndState, LaunchStage, Outcome, SubtaskId};
+use dc_model::{JobEndState, JobId, LaunchStage, NodeId, Outcome, SubtaskId};
 
 /// Maximum number of ranges of array indices in one accounting entry. Each takes up to 33 bytes of its text.
 const RANGES_PER_ENTRY_MAX: usize = 30;
@@ -76,14 +76,15 @@ impl EntryBuilder<'_> {
         array: &AccountingEntry,
         subtask: SubtaskId,
     ) -> Option<AccountingEntry> {
-        let view = self.core.jobs().get(array.id)?;
-        let indices = self.job_cache.array(array.id)?;
+        let id = JobId(array.id);
+        let view = self.core.jobs().get(id)?;
+        let indices = self.job_cache.array(id)?;
         let index = indices.index(subtask)?;
-        let requeued_ms = self.aux_state.ledger.reruns.task_requeued_ms(array.id, subtask);
+        let requeued_ms = self.aux_state.ledger.reruns.task_requeued_ms(id, subtask);
         Some(AccountingEntry {
             number: if array.number == 0 { 0 } else { view.number_of(Some(indices), Some(index)) },
             submitted_ms: requeued_ms.unwrap_or(array.submitted_ms),
-            limit_ms: u64::from(self.core.jobs().task_limit_s(array.id, subtask)) * 1000,
+            limit_ms: u64::from(self.core.jobs().task_limit_s(id, subtask)) * 1000,
             restarts: view.run_count_before(subtask).into(),
             ..empty_task_entry(array, index, index.to_string())
         })
@@ -94,27 +95,29 @@ impl EntryBuilder<'_> {
         array: &AccountingEntry,
         subtask: SubtaskId,
     ) -> Option<AccountingEntry> {
-        let running = self.aux_state.ledger.running_attempt(array.id, subtask)?;
-        let view = self.core.jobs().get(array.id)?;
+        let id = JobId(array.id);
+        let running = self.aux_state.ledger.running_attempt(id, subtask)?;
+        let view = self.core.jobs().get(id)?;
         let job = view.job()?;
         let options = &job.spec().options;
         let index = options.array.as_ref()?.index(subtask)?;
-        let node = job.durable().subtasks.get(subtask.index())?.node;
+        let node = NodeId(job.durable().subtasks.get(subtask.index())?.node);
         let used = running.used.unwrap_or_default();
         let age_ms = clock::now().saturating_sub(running.since) / 1_000_000;
         let elapsed_ms = match running.used {
             Some(used) => used.core_us / u64::from(options.cores.max(1)) / 1000,
             None => {
-                let suspended_since = self.core.jobs().task_suspended_since(array.id, subtask);
+                let suspended_since = self.core.jobs().task_suspended_since(id, subtask);
                 let counted_until = suspended_since.unwrap_or(view.run_time_end(clock::now()));
                 counted_until.saturating_sub(running.since) / 1_000_000
             }
         };
         let uncounted_ms =
             self.reported.usage.age_ns.saturating_add(self.reported.usage.paused_ns) / 1_000_000;
-        let held = self.core.allocations().meter(array.id).of_subtask(subtask)?;
+        let held = self.core.allocations().meter(id).of_subtask(subtask)?;
         let cores = held.cores;
-        let names = if node == 0 { Vec::new() } else { node_names_of_task(self.core, array.id, index, node) };
+        let names =
+            if node == NodeId::NONE { Vec::new() } else { node_names_of_task(self.core, id, index, node) };
         let task = self.unstarted_task_entry(array, subtask)?;
         let entry = AccountingEntry {
             mem_bytes: held.mem_bytes,
@@ -147,16 +150,16 @@ impl EntryBuilder<'_> {
     /// Builds accounting entries for the array tasks that have no final entry: those that run, wait, or were cancelled
     /// while waiting.
     pub(super) fn provisional_task_entries(&self, array: &AccountingEntry) -> Vec<AccountingEntry> {
+        let id = JobId(array.id);
         // An unmet dependency may end an array in the step that submits it, before the cache has its indices.
         let is_unmet = array.cause == NEVER_SATISFIED_REASON;
-        let described = if is_unmet { self.job_cache.decoded_job(self.core, array.id) } else { None };
+        let described = if is_unmet { self.job_cache.decoded_job(self.core, id) } else { None };
         let indices = match &described {
             Some(described) => described.record.options.array.as_ref(),
-            None => self.job_cache.array(array.id),
+            None => self.job_cache.array(id),
         };
         let Some(indices) = indices else { return Vec::new() };
-        let states =
-            self.core.jobs().get(array.id).and_then(|view| view.job()).map(|job| &job.durable().subtasks);
+        let states = self.core.jobs().get(id).and_then(|view| view.job()).map(|job| &job.durable().subtasks);
         let reruns = &self.aux_state.ledger.reruns;
         let mut single_count = 0;
         let mut entries = Vec::new();
@@ -177,21 +180,21 @@ impl EntryBuilder<'_> {
                 SubtaskPhase::Failed if outcome != Some(Outcome::CANCELLED) => {}
                 SubtaskPhase::Computing => {
                     let Some(mut task) = self.running_task_entry(array, subtask) else { continue };
-                    if self.core.jobs().is_suspended(array.id)
-                        || self.core.jobs().task_suspended_since(array.id, subtask).is_some()
+                    if self.core.jobs().is_suspended(id)
+                        || self.core.jobs().task_suspended_since(id, subtask).is_some()
                     {
                         task.state = JobState::Suspended.word().to_owned();
                         task.cause = SUSPENDED_CAUSE.to_owned();
                     }
                     entries.push(task);
                 }
-                _ if self.aux_state.ledger.has_cancelled_task_entry(array.id, subtask) => {}
-                _ if reruns.is_task_booked(array.id, subtask) => {}
+                _ if self.aux_state.ledger.has_cancelled_task_entry(id, subtask) => {}
+                _ if reruns.is_task_booked(id, subtask) => {}
                 SubtaskPhase::Waiting | SubtaskPhase::Granted | SubtaskPhase::Failed => {
                     let is_waiting = phase != SubtaskPhase::Failed && array.ended_ms == NOT_ENDED_MS;
                     if single_count < WAITING_TASK_ENTRIES_MAX
-                        && (reruns.task_requeued_ms(array.id, subtask).is_some()
-                            || self.core.jobs().own_task_limit_s(array.id, subtask).is_some())
+                        && (reruns.task_requeued_ms(id, subtask).is_some()
+                            || self.core.jobs().own_task_limit_s(id, subtask).is_some())
                         && let Some(task) = self.unstarted_task_entry(array, subtask)
                     {
                         single_count += 1;
@@ -204,15 +207,14 @@ impl EntryBuilder<'_> {
                 }
             }
         }
-        let numbered =
-            |list: AccountingEntry| match (self.core.jobs().get(array.id), Array::parse(&list.tasks)) {
-                (Some(view), Ok(tasks)) => {
-                    AccountingEntry { number: view.number_of_tasks(Some(indices), Some(&tasks)), ..list }
-                }
-                _ => list,
-            };
+        let numbered = |list: AccountingEntry| match (self.core.jobs().get(id), Array::parse(&list.tasks)) {
+            (Some(view), Ok(tasks)) => {
+                AccountingEntry { number: view.number_of_tasks(Some(indices), Some(&tasks)), ..list }
+            }
+            _ => list,
+        };
         let limit_s = match waiting.first().and_then(|index| indices.subtask(*index)) {
-            Some(subtask) => self.core.jobs().task_limit_s(array.id, subtask),
+            Some(subtask) => self.core.jobs().task_limit_s(id, subtask),
             None => 0,
         };
         for list in index_list_entries(array, waiting) {

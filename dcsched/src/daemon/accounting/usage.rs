@@ -8,7 +8,7 @@ use dc_model::cluster::query::history::{JobUsage, JobUsageDetails, JobUsageFilte
 use dc_model::usage::CurrentUsage;
 use dcsched_accounting::history::JobHistories;
 use dcsched_accounting::monitor::MeasuredJob;
-use dcsched_core::cluster::{Cluster, NodeId};
+use dcsched_core::cluster::{Cluster, JobId, NodeId};
 use std::collections::BTreeSet;
 
 /// A page of usage ends with the job that takes its rows, counting those of nodes, above this.
@@ -24,8 +24,8 @@ impl Accounting {
         request: u64,
         filter: &JobUsageFilter,
     ) -> ToClient {
-        let ids: BTreeSet<u64> = filter.ids.iter().copied().collect();
-        let first = filter.first.max(RunId::of_job(ids.first().copied().unwrap_or(0)));
+        let ids: BTreeSet<JobId> = filter.ids.iter().copied().map(JobId).collect();
+        let first = filter.first.max(RunId::of_job(ids.first().copied().unwrap_or(JobId::MIN)));
         let is_selected = |job: &MeasuredJob| match job.parent {
             _ if ids.contains(&job.of.job) => true,
             Some(parent) => filter.is_detailed && (ids.is_empty() || ids.contains(&parent.job)),

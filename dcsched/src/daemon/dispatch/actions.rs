@@ -18,7 +18,7 @@ use tracing::{info, warn};
 /// Logs the decisions that an operator may look for.
 fn log_decision(core: &Cluster, decision: &ClusterRecord) {
     match decision {
-        ClusterRecord::NodeSeen { node, name } => info!(node = name, number = node, "a new node"),
+        ClusterRecord::NodeSeen { node, name } => info!(node = name, number = %node, "a new node"),
         ClusterRecord::NodeUp { node } => info!(node = node_name(core, *node), "up"),
         ClusterRecord::NodeLost { node } if core.nodes().shown_node_state(*node).is_none() => {
             warn!(node = node_name(core, *node), "lost: its lease has ended, its work goes to others");
@@ -27,10 +27,10 @@ fn log_decision(core: &Cluster, decision: &ClusterRecord) {
             warn!(node = node_name(core, *node), reason, "drained")
         }
         ClusterRecord::Preempted { job, subtask, by, .. } => {
-            info!(job, subtask = subtask.map(|subtask| subtask.0), by, "preempted");
+            info!(%job, subtask = subtask.map(|subtask| subtask.0), %by, "preempted");
         }
         ClusterRecord::MoveNoted { job, note: MoveNote::Stopped { subtask, cause, .. } } => {
-            info!(job, subtask = subtask.map(|subtask| subtask.0), ?cause, "moves");
+            info!(%job, subtask = subtask.map(|subtask| subtask.0), ?cause, "moves");
         }
         ClusterRecord::Control { record: ControlRecord::Reboot { node, reboot: None } } => {
             info!(node = node_name(core, *node), "no reboot is pending");
@@ -67,8 +67,8 @@ impl Daemon {
             ClusterAction::Refused { request, status, text } => {
                 self.submissions.on_refused(&mut self.connections, &self.journal, request, status, text);
             }
-            ClusterAction::AllocationGranted { allocation } => info!(allocation, "allocation granted"),
-            ClusterAction::AllocationEnded { allocation } => info!(allocation, "allocation ended"),
+            ClusterAction::AllocationGranted { allocation } => info!(%allocation, "allocation granted"),
+            ClusterAction::AllocationEnded { allocation } => info!(%allocation, "allocation ended"),
             ClusterAction::LookupFailed(failed) => {
                 tracing::error!("internal error, please report it: {failed}")
             }
@@ -327,11 +327,11 @@ impl Daemon {
                 &job_failure_report(&view, view.end_reason()),
             );
         }
-        info!(job, status, "ended");
+        info!(%job, status, "ended");
         self.job_cache.on_ended(job, view.uuid(), subtasks.into());
         self.needs_heap_trim |= is_large_job(subtasks as usize);
         self.links.on_job_ended(job, view.uuid());
-        self.silences.on_job_ended(job);
+        self.silences.on_job_ended(job.0);
         self.attempts.on_job_ended(job);
         self.warnings.on_ended(job, None);
         self.subscriptions.on_job_ended(job, status);

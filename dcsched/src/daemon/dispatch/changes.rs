@@ -47,10 +47,10 @@ impl Daemon {
             if outcome == CancelOutcome::Stopping {
                 stopped.push(job);
             }
-            outcomes.push((job, outcome));
+            outcomes.push((job.0, outcome));
         }
         let uid = caller.principal.uid();
-        info!(jobs = stopped.len(), first = stopped.first(), uid, "cancel");
+        info!(jobs = stopped.len(), first = stopped.first().map(|job| job.0), uid, "cancel");
         for &job in &stopped {
             self.record_self_stop(caller, job, None)?;
         }
@@ -68,9 +68,9 @@ impl Daemon {
         job: JobId,
         tasks: &Array,
     ) -> Result<Reply, HandlerError> {
-        let view = caller.authorized_job(&self.core, JobRef::Id(job), Permission::Stop)?;
+        let view = caller.authorized_job(&self.core, JobRef::Id(job.0), Permission::Stop)?;
         let subtasks = array_tasks::unfinished_tasks(&view, self.job_cache.array(job), tasks)?;
-        info!(job, tasks = subtasks.len(), uid = caller.principal.uid(), "cancel");
+        info!(%job, tasks = subtasks.len(), uid = caller.principal.uid(), "cancel");
         let text = match subtasks.len() {
             1 => format!("1 task of job {job} is cancelled"),
             count => format!("{count} tasks of job {job} are cancelled"),
@@ -197,7 +197,7 @@ impl Daemon {
             if change.held == Some(Hold::ByUser) && owner != caller.principal.uid() {
                 change.held = Some(Hold::ByOperator);
             }
-            info!(job, uid = caller.principal.uid(), ?change, "change");
+            info!(%job, uid = caller.principal.uid(), ?change, "change");
             let requeued_tasks = change::requeued_tasks(&self.core, job, &change);
             lines.push(change::describe_change(&self.core, job, &change, requeued_tasks.as_deref()));
             if change.requeue {

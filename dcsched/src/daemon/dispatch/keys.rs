@@ -6,6 +6,7 @@ use crate::daemon::net::connections::ConnectionId;
 use crate::daemon::net::enrol::authorize_enrolment;
 use crate::daemon::requests::caller::{Caller, HandlerError, Reply};
 use crate::daemon::{Daemon, DaemonError, clock};
+use dc_model::JobId;
 use dc_model::cluster::query::members::FailoverRequest;
 use dc_model::cluster::{EnrolRequest, ToClient};
 use dc_net::JoinRequest;
@@ -79,7 +80,7 @@ impl Daemon {
             .key_name(caller.connection)
             .and_then(|name| self.core.nodes().node_by_name(name));
         let node_of_job = match (own_node, enrolment.job) {
-            (Some(node), Some(job)) if self.links.has_starter(job, node) => Some(node),
+            (Some(node), Some(job)) if self.links.has_starter(JobId(job), node) => Some(node),
             _ => None,
         };
         let authorized =

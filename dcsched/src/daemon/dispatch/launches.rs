@@ -15,7 +15,7 @@ impl Daemon {
     /// Has a node start a starter for a job.
     pub(super) fn open_starter(&mut self, node: NodeId, job: JobId) {
         let Some(described) = self.job_cache.decoded_job(&self.core, job) else {
-            error!(job, "its record cannot be read any more");
+            error!(%job, "its record cannot be read any more");
             return;
         };
         if let Some(option) = launch::option_unknown_to(self.links.version(node), &described.record) {
@@ -58,7 +58,7 @@ impl Daemon {
             self.queue_for_starter(node, record.uuid, &notice);
         }
         self.prepare_restart(node, job, subtask, attempt, true);
-        debug!(job, %subtask, %attempt, node, "launch");
+        debug!(%job, %subtask, %attempt, %node, "launch");
         self.warnings.plan_for_attempt(&self.core, &self.journal.aux_state().ledger, job, subtask);
         self.links.send_job_nodes(&mut self.connections, &self.core, node, job);
         self.links.send_addresses_before_restart(
@@ -84,13 +84,13 @@ impl Daemon {
         job: JobId,
         attempt: Attempt,
         members: &[GangMember],
-        nodes: &[NodeId],
+        nodes: &[u32],
         before: Option<Restart>,
     ) {
         let Some(described) = self.job_cache.decoded_job(&self.core, job) else { return };
         let record = &described.record;
         let Some(launcher) = &described.inputs.launcher else {
-            warn!(job, "an MPI job without a launcher");
+            warn!(%job, "an MPI job without a launcher");
             return;
         };
         let mut gang = gang_launch_order(record, launcher, attempt, members, nodes, before);
@@ -105,7 +105,7 @@ impl Daemon {
         if !launch::fits_into_frame(job, &gang) {
             return;
         }
-        debug!(job, %attempt, node, ranks = gang.ranks.len(), "launch a gang");
+        debug!(%job, %attempt, %node, ranks = gang.ranks.len(), "launch a gang");
         self.replan_time_limit_warnings(job);
         if let Some(first) = gang.ranks.iter().flatten().next() {
             self.prepare_restart(node, job, first.subtask, attempt, first.rank.0 == 0);

@@ -12,7 +12,7 @@ use dc_model::cluster::{RankProgress, ToClient, ToNode};
 use dc_model::wire::{FromStarter, ToStarter};
 use dc_model::{JobUuid, StopReason};
 use dc_sys::files::escaped;
-use dcsched_core::cluster::{ClusterEvent, ControlEvent, DuplicateNode, NodeId};
+use dcsched_core::cluster::{ClusterEvent, ControlEvent, DuplicateNode, JobId, NodeId};
 use tracing::{info, warn};
 
 const REBOOT_FAILURE_CHARS_MAX: usize = 200;
@@ -224,9 +224,9 @@ impl Daemon {
                 for (part, order) in
                     silence::judge_report(&mut self.silences, &self.core, &self.job_cache, node, job, report)
                 {
-                    if let Some(view) = self.core.jobs().get(part.job) {
+                    if let Some(view) = self.core.jobs().get(JobId(part.job)) {
                         self.queue_for_starter(
-                            part.node,
+                            NodeId(part.node),
                             view.uuid(),
                             &ToStarter::Silence { ranks: part.ranks, order },
                         );
@@ -243,7 +243,7 @@ impl Daemon {
                     self.subscriptions.forward(
                         &mut self.connections,
                         id,
-                        &ToClient::Report { job, node, frame },
+                        &ToClient::Report { job, node: node.0, frame },
                     );
                 }
                 if let FromStarter::Ended { usage, outcome, ran_ns, .. } = report {
@@ -261,7 +261,7 @@ impl Daemon {
                 if let Some(job) = unprotected
                     && self.core.jobs().protects_files(job)
                 {
-                    info!(job, "the job runs an MPI launcher, so it is not restarted without --restarts");
+                    info!(%job, "the job runs an MPI launcher, so it is not restarted without --restarts");
                 }
             }
         }

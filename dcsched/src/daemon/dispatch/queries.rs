@@ -13,7 +13,7 @@ use crate::daemon::submit_filter::{self, FilterSubject};
 use dc_model::JobUuid;
 use dc_model::cluster::{PolicyRequest, SchedulerQuery, ToClient};
 use dc_sys::files::escaped;
-use dcsched_core::cluster::{ClusterEvent, JobId};
+use dcsched_core::cluster::{ClusterEvent, JobId, NodeId};
 use std::time::Instant;
 
 impl Daemon {
@@ -95,18 +95,19 @@ impl Daemon {
                 self.job_listing().job_details_page(caller, version, own_node, &selection)
             }
             SchedulerQuery::Cores { node } => {
-                ToClient::Cores { request, cores: self.job_listing().node_core_usage(node) }
+                ToClient::Cores { request, cores: self.job_listing().node_core_usage(NodeId(node)) }
             }
             SchedulerQuery::Labels(ids) => {
                 let ids = ids.iter().take(SchedulerQuery::LABEL_JOBS_MAX);
-                let jobs = ids.map(|id| site::queue_and_account_labels(&self.core, *id).unwrap_or_default());
+                let jobs =
+                    ids.map(|id| site::queue_and_account_labels(&self.core, JobId(*id)).unwrap_or_default());
                 ToClient::Labels { request, jobs: jobs.collect() }
             }
             SchedulerQuery::Priorities(ids) => {
                 let jobs = ids
                     .iter()
                     .take(SchedulerQuery::LABEL_JOBS_MAX)
-                    .map(|id| self.core.queues().priority_factors(*id));
+                    .map(|id| self.core.queues().priority_factors(JobId(*id)));
                 ToClient::Priorities {
                     request,
                     weights: self.core.queues().priority_weights(),
@@ -166,7 +167,7 @@ impl Daemon {
         self.step_core(ClusterEvent::Deadline)?;
         caller.require(Permission::List, None)?;
         let job = match what.parse::<u64>() {
-            Ok(id) => self.core.jobs().get(id).map(|view| view.id),
+            Ok(id) => self.core.jobs().get(JobId(id)).map(|view| view.id),
             Err(_) => JobUuid::parse(what).and_then(|uuid| self.core.jobs().job_by_uuid(uuid)),
         };
         let text = if let Some(job) = job {

@@ -53,6 +53,11 @@ fn request_id(message: &FromClient) -> u64 {
     }
 }
 
+/// Takes the numbers in a request for those of jobs.
+fn job_ids(numbers: Vec<u64>) -> Vec<JobId> {
+    numbers.into_iter().map(JobId).collect()
+}
+
 impl Daemon {
     /// Handles a client's message. A refusal here is the reason to close the connection; a request that is refused only
     /// gets that as its reply.
@@ -127,7 +132,7 @@ impl Daemon {
                 self.on_merge_finished(caller, job, |job| ClusterEvent::ResultsRefused { job, subtasks })?
             }
             FromClient::InJob { job, task } => {
-                self.connections.set_enclosing_job(connection, job, task);
+                self.connections.set_enclosing_job(connection, JobId(job), task);
                 Reply::None
             }
             FromClient::Stop { job, reason, signal, .. } => {
@@ -142,9 +147,11 @@ impl Daemon {
                 }
                 Reply::None
             }
-            FromClient::Cancel { jobs, states, .. } => self.on_cancel(caller, &jobs, &states)?,
-            FromClient::CancelTasks { job, tasks, .. } => self.on_cancel_tasks(caller, job, &tasks)?,
-            FromClient::Change { jobs, change, .. } => self.on_change_request(caller, &jobs, change)?,
+            FromClient::Cancel { jobs, states, .. } => self.on_cancel(caller, &job_ids(jobs), &states)?,
+            FromClient::CancelTasks { job, tasks, .. } => self.on_cancel_tasks(caller, JobId(job), &tasks)?,
+            FromClient::Change { jobs, change, .. } => {
+                self.on_change_request(caller, &job_ids(jobs), change)?
+            }
             FromClient::Signal {
                 job,
                 signal,
@@ -188,10 +195,10 @@ impl Daemon {
                 let task = self.connections.enclosing_task(connection);
                 Reply::Now(ToClient::Nodes {
                     request,
-                    nodes: self.node_listing().rows_of_allocation(allocation, task)?,
+                    nodes: self.node_listing().rows_of_allocation(JobId(allocation), task)?,
                 })
             }
-            FromClient::ListJobs { ids, ended, .. } => self.list_jobs(caller, ids, ended)?,
+            FromClient::ListJobs { ids, ended, .. } => self.list_jobs(caller, job_ids(ids), ended)?,
             FromClient::ListSubtasks { request, job, from, count_max } => {
                 let view = caller.authorized_job(&self.core, job, Permission::List)?;
                 Reply::Now(self.job_listing().subtask_page(request, &view, from, count_max))
@@ -238,18 +245,18 @@ impl Daemon {
         let expected = self.core.nodes().unreported_nodes();
         match request {
             FromClient::ListAllocationNodes { allocation, .. } if !expected.is_empty() => {
-                let holds = self.core.jobs().allocation_cpus(*allocation);
+                let holds = self.core.jobs().allocation_cpus(JobId(*allocation));
                 matches!(holds, Some(holds) if holds.keys().any(|node| expected.contains(node)))
                     || self
                         .core
                         .allocations()
-                        .is_script_unreported(*allocation, self.connections.enclosing_task(connection))
+                        .is_script_unreported(JobId(*allocation), self.connections.enclosing_task(connection))
             }
             FromClient::Submit { resource_request, .. } => {
                 self.core.admission().must_step_wait(resource_request)
             }
             FromClient::Query { query: SchedulerQuery::Variables { job, task }, .. } => {
-                self.core.allocations().is_script_unreported(*job, *task)
+                self.core.allocations().is_script_unreported(JobId(*job), *task)
             }
             FromClient::Query { query: SchedulerQuery::Nodes(_) | SchedulerQuery::NodesFor(..), .. } => {
                 self.node_reconnect_deadline().is_some()
@@ -317,7 +324,7 @@ impl Daemon {
         let owner = self.core.jobs().get(id).map(|view| view.uid());
         if caller.may(Permission::Merge, owner) && self.subscriptions.finish_merge(caller.connection, id) {
             let event = event(id);
-            info!(job = id, ?event, "a merge has ended");
+            info!(job = %id, ?event, "a merge has ended");
             self.step_core(event)?;
         }
         Ok(Reply::None)

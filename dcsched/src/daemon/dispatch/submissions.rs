@@ -181,7 +181,7 @@ impl Daemon {
         if let Some(job) = self.core.jobs().job_by_uuid(uuid)
             && Some(job) != earlier_id
         {
-            debug!(job, %uuid, uid, subtasks = described.record.subtasks.len(), "submitted");
+            debug!(%job, %uuid, uid, subtasks = described.record.subtasks.len(), "submitted");
             self.job_cache.on_job_accepted(job, described);
         }
         Ok(())

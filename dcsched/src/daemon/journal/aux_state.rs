@@ -175,6 +175,7 @@ impl AuxiliaryJournalState {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use dc_model::JobId;
     use dc_model::Record;
     use dc_model::cluster::query::accounting::AccountingEntry;
     use dc_model::cluster::{ResourceRequest, cron};
@@ -192,23 +193,23 @@ mod tests {
             tables::encode_ran_record(
                 5,
                 0,
-                &tables::CronRunHistory { until_s: 2000, job: 3, note: "why".into() },
+                &tables::CronRunHistory { until_s: 2000, job: JobId(3), note: "why".into() },
             ),
-            notify::encode_notification_record(7, 5, &ResourceRequest::default(), b"record"),
+            notify::encode_notification_record(JobId(7), 5, &ResourceRequest::default(), b"record"),
             alarms::encode_alarm_record(
                 alarms::BACKUP_TIMES_RECORD_TYPE,
                 &alarms::BackupTimes { taken_s: 8, watched_s: 9 },
             ),
             UserGroupTable::record(5, &["hpc".to_owned()].into()),
             (alarms::ALARM_RECORD_TYPE, [&[1, 2][..], &[0; 24]].concat()),
-            AccountingRecord::Billed { job: 8, resources: Default::default() }.encode(),
+            AccountingRecord::Billed { job: JobId(8), resources: Default::default() }.encode(),
             AccountingRecord::Closing(vec![AccountingEntry { id: 7, ..AccountingEntry::default() }]).encode(),
         ] {
             aux_state.on_record(kind, &payload).unwrap();
         }
-        aux_state.on_decision(&ClusterRecord::Job { job: 7, record: Record::Ended { status: 0 } });
+        aux_state.on_decision(&ClusterRecord::Job { job: JobId(7), record: Record::Ended { status: 0 } });
         aux_state.on_decision(&ClusterRecord::Job {
-            job: 7,
+            job: JobId(7),
             record: Record::Requeued { subtask: dc_model::SubtaskId(0) },
         });
         assert!(

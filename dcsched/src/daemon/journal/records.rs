@@ -201,7 +201,7 @@ pub fn describe_journal_record(kind: u16, payload: &[u8]) -> RecordDescription {
         Ok(ClusterRecord::Submitted { job, uuid, uid, resource_request, record, .. }) => {
             let nodes = &resource_request.nodes;
             let mut fields = vec![
-                ("job", json!(job)),
+                ("job", json!(job.0)),
                 ("uuid", json!(uuid.to_string())),
                 ("uid", json!(uid)),
                 ("record_bytes", json!(record.len())),
@@ -216,18 +216,18 @@ pub fn describe_journal_record(kind: u16, payload: &[u8]) -> RecordDescription {
             named("submitted", fields)
         }
         Ok(ClusterRecord::Job { job, record }) => {
-            named("job", vec![("job", json!(job)), ("decision", json!(format!("{record:?}")))])
+            named("job", vec![("job", json!(job.0)), ("decision", json!(format!("{record:?}")))])
         }
         Ok(ClusterRecord::JobBegan { job, at }) => {
-            named("job-began", vec![("job", json!(job)), ("at_ns", json!(at))])
+            named("job-began", vec![("job", json!(job.0)), ("at_ns", json!(at))])
         }
         Ok(ClusterRecord::JobOver { job, at, reason, state }) => {
-            let mut fields = vec![("job", json!(job)), ("at_ns", json!(at)), ("reason", json!(reason))];
+            let mut fields = vec![("job", json!(job.0)), ("at_ns", json!(at)), ("reason", json!(reason))];
             fields.extend(state.map(|state| ("state", json!(state.as_str()))));
             named("job-over", fields)
         }
         Ok(ClusterRecord::Paused { job, until, ns }) => {
-            named("paused", vec![("job", json!(job)), ("until_ns", json!(until)), ("ns", json!(ns))])
+            named("paused", vec![("job", json!(job.0)), ("until_ns", json!(until)), ("ns", json!(ns))])
         }
         Ok(
             record @ (ClusterRecord::Interrupted { job, subtask, attempt, node }
@@ -240,16 +240,16 @@ pub fn describe_journal_record(kind: u16, payload: &[u8]) -> RecordDescription {
                 _ => "interrupted",
             },
             vec![
-                ("job", json!(job)),
+                ("job", json!(job.0)),
                 ("subtask", json!(subtask.0)),
                 ("attempt", json!(attempt.0)),
-                ("node", json!(node)),
+                ("node", json!(node.0)),
             ],
         ),
         Ok(ClusterRecord::StepDone { job, subtask, step }) => named(
             "step-done",
             vec![
-                ("job", json!(job)),
+                ("job", json!(job.0)),
                 ("subtask", json!(subtask.0)),
                 ("command", json!(format!("{:016x}", step.command))),
                 ("details", json!(step.details)),
@@ -258,33 +258,33 @@ pub fn describe_journal_record(kind: u16, payload: &[u8]) -> RecordDescription {
         Ok(ClusterRecord::Preempted { job, subtask, by, lost_ms, .. }) => named(
             "preempted",
             vec![
-                ("job", json!(job)),
+                ("job", json!(job.0)),
                 ("subtask", json!(subtask.map(|subtask| subtask.0))),
-                ("by", json!(by)),
+                ("by", json!(by.0)),
                 ("lost_ms", json!(lost_ms)),
             ],
         ),
         Ok(ClusterRecord::StopNoted { job, note }) => {
-            named("stop-noted", vec![("job", json!(job)), ("note", json!(format!("{note:?}")))])
+            named("stop-noted", vec![("job", json!(job.0)), ("note", json!(format!("{note:?}")))])
         }
         Ok(ClusterRecord::Control { record }) => {
             named("control", vec![("record", json!(format!("{record:?}")))])
         }
-        Ok(ClusterRecord::MoveOrdered { node }) => named("move-ordered", vec![("node", json!(node))]),
+        Ok(ClusterRecord::MoveOrdered { node }) => named("move-ordered", vec![("node", json!(node.0))]),
         Ok(ClusterRecord::MoveNoted { job, note }) => {
-            named("move-noted", vec![("job", json!(job)), ("note", json!(format!("{note:?}")))])
+            named("move-noted", vec![("job", json!(job.0)), ("note", json!(format!("{note:?}")))])
         }
         Ok(ClusterRecord::PreemptionBar { job, is_barred, .. }) => {
-            named("preemption-bar", vec![("job", json!(job)), ("barred", json!(is_barred))])
+            named("preemption-bar", vec![("job", json!(job.0)), ("barred", json!(is_barred))])
         }
         Ok(ClusterRecord::Rerun { job, subtask }) => {
-            named("rerun", vec![("job", json!(job)), ("subtask", json!(subtask.0))])
+            named("rerun", vec![("job", json!(job.0)), ("subtask", json!(subtask.0))])
         }
         Ok(ClusterRecord::Restored { last_job, attempts }) => {
-            named("restored", vec![("last_job", json!(last_job)), ("attempts", json!(attempts))])
+            named("restored", vec![("last_job", json!(last_job.0)), ("attempts", json!(attempts))])
         }
         Ok(ClusterRecord::AllocationDrops { allocation, node }) => {
-            named("allocation-drops", vec![("allocation", json!(allocation)), ("node", json!(node))])
+            named("allocation-drops", vec![("allocation", json!(allocation.0)), ("node", json!(node.0))])
         }
         Ok(ClusterRecord::Axis { offset_ns, .. }) => named("axis", vec![("offset_ns", json!(offset_ns))]),
         Ok(ClusterRecord::AxisGap { from, until, error_ns }) => named(
@@ -292,11 +292,11 @@ pub fn describe_journal_record(kind: u16, payload: &[u8]) -> RecordDescription {
             vec![("from_ns", json!(from)), ("until_ns", json!(until)), ("error_ns", json!(error_ns))],
         ),
         Ok(ClusterRecord::NodeBooted { node, at, .. }) => {
-            named("boot-time", vec![("node", json!(node)), ("at_ns", json!(at))])
+            named("boot-time", vec![("node", json!(node.0)), ("at_ns", json!(at))])
         }
         Ok(ClusterRecord::NodeDown { job, ns, subtasks, .. }) => named(
             "downtime",
-            vec![("job", json!(job)), ("ns", json!(ns)), ("attempts", json!(subtasks.len()))],
+            vec![("job", json!(job.0)), ("ns", json!(ns)), ("attempts", json!(subtasks.len()))],
         ),
         Ok(ClusterRecord::Charged { account, uid, consumed, .. }) => named(
             "charged",
@@ -309,17 +309,17 @@ pub fn describe_journal_record(kind: u16, payload: &[u8]) -> RecordDescription {
             "timed",
             vec![("kernel", json!(format!("{kernel:016x}"))), ("cells", json!(cells)), ("ns", json!(ns))],
         ),
-        Ok(ClusterRecord::Forgotten { job }) => named("forgotten", vec![("job", json!(job))]),
+        Ok(ClusterRecord::Forgotten { job }) => named("forgotten", vec![("job", json!(job.0))]),
         Ok(ClusterRecord::Allocation { allocation, uid, resource_request, .. }) => {
             let nodes = resource_request.nodes.nodes_min.max(1);
             let fields = [("nodes", json!(nodes)), ("cores", json!(resource_request.cores))];
-            let of = vec![("allocation", json!(allocation)), ("uid", json!(uid))];
+            let of = vec![("allocation", json!(allocation.0)), ("uid", json!(uid))];
             named("allocation", of.into_iter().chain(fields).collect())
         }
         Ok(ClusterRecord::AllocationHolds { allocation, node, cpus, devices, share }) => {
             let mut fields = vec![
-                ("allocation", json!(allocation)),
-                ("node", json!(node)),
+                ("allocation", json!(allocation.0)),
+                ("node", json!(node.0)),
                 ("cpus", json!(cpus.to_string())),
                 ("resources", json!(GresCounts::from_devices(&devices).to_string())),
             ];
@@ -331,51 +331,51 @@ pub fn describe_journal_record(kind: u16, payload: &[u8]) -> RecordDescription {
             named("allocation-holds", fields)
         }
         Ok(ClusterRecord::TaskHolds { job, subtask, holdings }) => {
-            let nodes: Vec<u32> = holdings.iter().map(|holding| holding.node).collect();
+            let nodes: Vec<u32> = holdings.iter().map(|holding| holding.node.0).collect();
             named(
                 "task-holds",
-                vec![("job", json!(job)), ("subtask", json!(subtask.0)), ("nodes", json!(nodes))],
+                vec![("job", json!(job.0)), ("subtask", json!(subtask.0)), ("nodes", json!(nodes))],
             )
         }
         Ok(ClusterRecord::NodeSized { node, size }) => named(
             "node-sized",
             vec![
-                ("node", json!(node)),
+                ("node", json!(node.0)),
                 ("cores", json!(size.cores)),
                 ("mem_bytes", json!(size.mem_bytes)),
                 ("resources", json!(GresCounts::from_devices(&size.devices).to_string())),
             ],
         ),
         Ok(ClusterRecord::AllocationBegan { allocation, at }) => {
-            named("allocation-began", vec![("allocation", json!(allocation)), ("at_ns", json!(at))])
+            named("allocation-began", vec![("allocation", json!(allocation.0)), ("at_ns", json!(at))])
         }
         Ok(ClusterRecord::AllocationFreed { allocation }) => {
-            named("allocation-freed", vec![("allocation", json!(allocation))])
+            named("allocation-freed", vec![("allocation", json!(allocation.0))])
         }
         Ok(ClusterRecord::AllocationEnded { allocation }) => {
-            named("allocation-ended", vec![("allocation", json!(allocation))])
+            named("allocation-ended", vec![("allocation", json!(allocation.0))])
         }
         Ok(ClusterRecord::WaitOver { job, after }) => {
-            named("wait-over", vec![("job", json!(job)), ("after", json!(after.to_string()))])
+            named("wait-over", vec![("job", json!(job.0)), ("after", json!(after.to_string()))])
         }
         Ok(ClusterRecord::Changed { job, change }) => {
-            named("changed", vec![("job", json!(job)), ("change", json!(format!("{change:?}")))])
+            named("changed", vec![("job", json!(job.0)), ("change", json!(format!("{change:?}")))])
         }
-        Ok(ClusterRecord::FilesKept { job }) => named("files-kept", vec![("job", json!(job))]),
-        Ok(ClusterRecord::Requeued { job }) => named("requeued", vec![("job", json!(job))]),
+        Ok(ClusterRecord::FilesKept { job }) => named("files-kept", vec![("job", json!(job.0))]),
+        Ok(ClusterRecord::Requeued { job }) => named("requeued", vec![("job", json!(job.0))]),
         Ok(ClusterRecord::NodeSeen { node, name }) => {
-            named("node-seen", vec![("node", json!(node)), ("name", json!(name))])
+            named("node-seen", vec![("node", json!(node.0)), ("name", json!(name))])
         }
-        Ok(ClusterRecord::NodeUp { node }) => named("node-up", vec![("node", json!(node))]),
-        Ok(ClusterRecord::NodeLost { node }) => named("node-lost", vec![("node", json!(node))]),
+        Ok(ClusterRecord::NodeUp { node }) => named("node-up", vec![("node", json!(node.0))]),
+        Ok(ClusterRecord::NodeLost { node }) => named("node-lost", vec![("node", json!(node.0))]),
         Ok(ClusterRecord::LeaseTold { lease_ns }) => named("lease-told", vec![("lease_ns", json!(lease_ns))]),
         Ok(ClusterRecord::NodeHome { node, home }) => {
-            named("node-home", vec![("node", json!(node)), ("home", json!(to_hex(&home)))])
+            named("node-home", vec![("node", json!(node.0)), ("home", json!(to_hex(&home)))])
         }
-        Ok(ClusterRecord::NodeForgotten { node }) => named("node-forgotten", vec![("node", json!(node))]),
+        Ok(ClusterRecord::NodeForgotten { node }) => named("node-forgotten", vec![("node", json!(node.0))]),
         Ok(ClusterRecord::NodeDrain { node, drain, reason }) => named(
             if drain { "node-drain" } else { "node-resume" },
-            vec![("node", json!(node)), ("reason", json!(reason))],
+            vec![("node", json!(node.0)), ("reason", json!(reason))],
         ),
         Err(_) => describe_record_as_hex(kind, payload),
     }

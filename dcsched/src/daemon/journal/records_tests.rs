@@ -5,12 +5,12 @@ use dc_model::cluster::control::{ControlRecord, PowerState};
 use dc_model::cluster::{
     AccountUsage, After, AllocationRequest, Change, Hold, NodeRequest, ResourceRequest, Waits, When,
 };
-use dc_model::{Attempt, CpuSet, JobEndState, JobUuid, StopReason, SubtaskId};
+use dc_model::{Attempt, CpuSet, JobEndState, JobId, JobUuid, NodeId, StopReason, SubtaskId};
 use std::sync::Arc;
 
 fn submitted(record: &[u8]) -> ClusterRecord {
     ClusterRecord::Submitted {
-        job: 7,
+        job: JobId(7),
         uuid: JobUuid(*b"0123456789abcdef"),
         key: [0xee; 16],
         uid: 1000,
@@ -54,9 +54,12 @@ fn submitted(record: &[u8]) -> ClusterRecord {
 fn sample_records() -> Vec<ClusterRecord> {
     vec![
         submitted(b"job record"),
-        ClusterRecord::Job { job: 7, record: Record::Granted { subtask: SubtaskId(3), attempt: Attempt(1) } },
-        ClusterRecord::Job { job: 7, record: Record::Stopping { reason: StopReason::Signal(15) } },
-        ClusterRecord::Forgotten { job: 7 },
+        ClusterRecord::Job {
+            job: JobId(7),
+            record: Record::Granted { subtask: SubtaskId(3), attempt: Attempt(1) },
+        },
+        ClusterRecord::Job { job: JobId(7), record: Record::Stopping { reason: StopReason::Signal(15) } },
+        ClusterRecord::Forgotten { job: JobId(7) },
         ClusterRecord::Charged {
             account: "sea".into(),
             uid: 9,
@@ -65,18 +68,18 @@ fn sample_records() -> Vec<ClusterRecord> {
         },
         ClusterRecord::PeriodBegan { period: dc_model::cluster::BudgetPeriod::Month, first_day: 20_270_301 },
         ClusterRecord::Timed { kernel: 4, cells: 5, ns: 6 },
-        ClusterRecord::NodeSeen { node: 2, name: "n1".into() },
-        ClusterRecord::NodeUp { node: 2 },
-        ClusterRecord::NodeLost { node: 2 },
-        ClusterRecord::NodeDrain { node: 2, drain: true, reason: "disk".into() },
+        ClusterRecord::NodeSeen { node: NodeId(2), name: "n1".into() },
+        ClusterRecord::NodeUp { node: NodeId(2) },
+        ClusterRecord::NodeLost { node: NodeId(2) },
+        ClusterRecord::NodeDrain { node: NodeId(2), drain: true, reason: "disk".into() },
         ClusterRecord::LeaseTold { lease_ns: 60_000_000_000 },
-        ClusterRecord::NodeHome { node: 2, home: [5; 16] },
-        ClusterRecord::NodeForgotten { node: 2 },
-        ClusterRecord::JobBegan { job: 7, at: 5 },
-        ClusterRecord::JobOver { state: None, job: 7, at: 9, reason: "n1: no".into() },
+        ClusterRecord::NodeHome { node: NodeId(2), home: [5; 16] },
+        ClusterRecord::NodeForgotten { node: NodeId(2) },
+        ClusterRecord::JobBegan { job: JobId(7), at: 5 },
+        ClusterRecord::JobOver { state: None, job: JobId(7), at: 9, reason: "n1: no".into() },
         ClusterRecord::Axis { boot: *b"0123456789abcdef", offset_ns: 3 },
         ClusterRecord::Allocation {
-            allocation: 8,
+            allocation: JobId(8),
             key: [0xee; 16],
             uid: 1000,
             resource_request: std::sync::Arc::new(AllocationRequest {
@@ -87,66 +90,81 @@ fn sample_records() -> Vec<ClusterRecord> {
         },
         ClusterRecord::AllocationHolds {
             share: None,
-            allocation: 8,
-            node: 2,
+            allocation: JobId(8),
+            node: NodeId(2),
             cpus: CpuSet::from_iter([0, 65]),
             devices: Vec::new(),
         },
-        ClusterRecord::AllocationBegan { allocation: 8, at: 9 },
-        ClusterRecord::AllocationFreed { allocation: 8 },
-        ClusterRecord::AllocationEnded { allocation: 8 },
-        ClusterRecord::WaitOver { job: 7, after: After::new(When::AfterOk, 6) },
+        ClusterRecord::AllocationBegan { allocation: JobId(8), at: 9 },
+        ClusterRecord::AllocationFreed { allocation: JobId(8) },
+        ClusterRecord::AllocationEnded { allocation: JobId(8) },
+        ClusterRecord::WaitOver { job: JobId(7), after: After::new(When::AfterOk, JobId(6)) },
         ClusterRecord::Changed {
-            job: 7,
+            job: JobId(7),
             change: Box::new(Change {
                 held: Some(Hold::ByUser),
                 name: Some("ocean".into()),
                 ..Change::default()
             }),
         },
-        ClusterRecord::Requeued { job: 7 },
-        ClusterRecord::FilesKept { job: 7 },
-        ClusterRecord::Paused { job: 7, until: 9, ns: 2 },
-        ClusterRecord::Interrupted { job: 7, subtask: SubtaskId(1), attempt: Attempt(2), node: 3 },
-        ClusterRecord::Rerun { job: 7, subtask: SubtaskId(1) },
+        ClusterRecord::Requeued { job: JobId(7) },
+        ClusterRecord::FilesKept { job: JobId(7) },
+        ClusterRecord::Paused { job: JobId(7), until: 9, ns: 2 },
+        ClusterRecord::Interrupted {
+            job: JobId(7),
+            subtask: SubtaskId(1),
+            attempt: Attempt(2),
+            node: NodeId(3),
+        },
+        ClusterRecord::Rerun { job: JobId(7), subtask: SubtaskId(1) },
         ClusterRecord::Preempted {
-            job: 7,
+            job: JobId(7),
             subtask: Some(SubtaskId(1)),
-            by: 8,
+            by: JobId(8),
             at: 9,
             lost_ms: 10,
             attempt: None,
         },
         ClusterRecord::Preempted {
-            job: 7,
+            job: JobId(7),
             subtask: Some(SubtaskId(1)),
-            by: 8,
+            by: JobId(8),
             at: 9,
             lost_ms: 10,
             attempt: Some(Attempt(2)),
         },
         ClusterRecord::StopNoted {
-            job: 7,
+            job: JobId(7),
             note: StopNote::Known { subtask: SubtaskId(1), attempt: Attempt(2) },
         },
         ClusterRecord::StopNoted {
-            job: 7,
+            job: JobId(7),
             note: StopNote::Cancelled { subtask: SubtaskId(1), attempt: Attempt(2) },
         },
-        ClusterRecord::StopNoted { job: 7, note: StopNote::EndedFirst { subtask: None } },
-        ClusterRecord::PreemptionBar { job: 7, subtask: Some(SubtaskId(1)), is_barred: true },
-        ClusterRecord::Restored { last_job: 9, attempts: 2 },
-        ClusterRecord::AllocationDrops { allocation: 8, node: 3 },
-        ClusterRecord::JobOver { job: 7, at: 9, reason: String::new(), state: Some(JobEndState::NodeFailed) },
-        ClusterRecord::StepLost { job: 7, subtask: SubtaskId(1), attempt: Attempt(2), node: 3 },
-        ClusterRecord::MoveOrdered { node: 2 },
-        ClusterRecord::MoveNoted { job: 7, note: MoveNote::GapTaken { length_ns: 5 } },
+        ClusterRecord::StopNoted { job: JobId(7), note: StopNote::EndedFirst { subtask: None } },
+        ClusterRecord::PreemptionBar { job: JobId(7), subtask: Some(SubtaskId(1)), is_barred: true },
+        ClusterRecord::Restored { last_job: JobId(9), attempts: 2 },
+        ClusterRecord::AllocationDrops { allocation: JobId(8), node: NodeId(3) },
+        ClusterRecord::JobOver {
+            job: JobId(7),
+            at: 9,
+            reason: String::new(),
+            state: Some(JobEndState::NodeFailed),
+        },
+        ClusterRecord::StepLost {
+            job: JobId(7),
+            subtask: SubtaskId(1),
+            attempt: Attempt(2),
+            node: NodeId(3),
+        },
+        ClusterRecord::MoveOrdered { node: NodeId(2) },
+        ClusterRecord::MoveNoted { job: JobId(7), note: MoveNote::GapTaken { length_ns: 5 } },
         ClusterRecord::MoveNoted {
-            job: 7,
+            job: JobId(7),
             note: MoveNote::Stopped { subtask: None, cause: MoveCause::GapEnd, at: 9, cores: 4 },
         },
-        ClusterRecord::Control { record: ControlRecord::Power { node: 2, state: PowerState::Off } },
-        ClusterRecord::Control { record: ControlRecord::Suspended { job: 7, since: Some(9) } },
+        ClusterRecord::Control { record: ControlRecord::Power { node: NodeId(2), state: PowerState::Off } },
+        ClusterRecord::Control { record: ControlRecord::Suspended { job: JobId(7), since: Some(9) } },
     ]
 }
 
@@ -167,10 +185,11 @@ fn documented_bytes() -> Vec<String> {
 fn time_record_encoding_is_stable() {
     let (long, short) = (|it: i64| it.to_le_bytes().to_vec(), |it: u32| it.to_le_bytes().to_vec());
     let gap = |error_ns| ClusterRecord::AxisGap { from: 1, until: 2, error_ns };
-    let down = ClusterRecord::NodeDown { job: 7, ns: 9, nodes: 2, subtasks: vec![SubtaskId(5)], cores: 0 };
+    let down =
+        ClusterRecord::NodeDown { job: JobId(7), ns: 9, nodes: 2, subtasks: vec![SubtaskId(5)], cores: 0 };
     for (record, kind, bytes) in [
         (
-            ClusterRecord::NodeBooted { node: 3, boot: [4; 16], at: 9 },
+            ClusterRecord::NodeBooted { node: NodeId(3), boot: [4; 16], at: 9 },
             76,
             vec![short(3), vec![4; 16], long(9)],
         ),
@@ -185,9 +204,14 @@ fn time_record_encoding_is_stable() {
 
 #[test]
 fn step_record_encoding_is_stable() {
-    let killed = ClusterRecord::StepKilled { job: 7, subtask: SubtaskId(1), attempt: Attempt(2), node: 3 };
+    let killed = ClusterRecord::StepKilled {
+        job: JobId(7),
+        subtask: SubtaskId(1),
+        attempt: Attempt(2),
+        node: NodeId(3),
+    };
     let step = dc_model::cluster::script_run::DoneStep { command: 5, details: "0".to_owned() };
-    let done = ClusterRecord::StepDone { job: 7, subtask: SubtaskId(1), step };
+    let done = ClusterRecord::StepDone { job: JobId(7), subtask: SubtaskId(1), step };
     for (record, kind, bytes) in [
         (killed, 94, "07 00 00 00 00 00 00 00 01 00 00 00 02 00 00 00 03 00 00 00"),
         (done, 95, "07 00 00 00 00 00 00 00 01 00 00 00 05 00 00 00 00 00 00 00 01 00 00 00 30"),

@@ -38,12 +38,12 @@ pub fn authorize_enrolment(
     let user = resolve_user(principal, &enrolment.user)?;
     let uid = user.uid.as_raw();
     let mut job_and_node = None;
-    if let Some(job) = enrolment.job {
+    if let Some(job) = enrolment.job.map(JobId) {
         let is_running_for_user =
             matches!(core.jobs().get(job), Some(view) if view.status().is_none() && view.uid() == uid);
         let node = match (principal, node_of_job) {
             (Principal::Node, Some(node)) if is_running_for_user => node,
-            (Principal::Local(_), _) if is_running_for_user => 0,
+            (Principal::Local(_), _) if is_running_for_user => NodeId::NONE,
             _ => return Err(format!("user {uid} has no running job {job} on this node")),
         };
         job_and_node = Some((job, node));
@@ -79,7 +79,7 @@ impl SchedulerListeners {
         let claim = KeyOwnershipClaim { public: enrolment.public_key, signature: enrolment.signature };
         let user = &authorized.user;
         let recorded = match authorized.job_and_node {
-            Some((job, node)) => claim.record_for_job(user, job, node, &mut tls.peers),
+            Some((job, node)) => claim.record_for_job(user, job.0, node.0, &mut tls.peers),
             None => {
                 let knows_cluster = enrolment.known_cluster == cluster;
                 claim.record_for_user(user, knows_cluster, &mut tls.peers, UnixSeconds::now())
@@ -100,7 +100,7 @@ impl SchedulerListeners {
         let is_unfinished = |job| matches!(core.jobs().get(job), Some(view) if view.status().is_none());
         let peers = tls.peers.peers();
         let of_ended_jobs =
-            peers.iter().filter(|peer| matches!(peer.job(), Some(job) if !is_unfinished(job)));
+            peers.iter().filter(|peer| matches!(peer.job(), Some(job) if !is_unfinished(JobId(job))));
         for peer in of_ended_jobs.take(KEY_REMOVALS_PER_CALL_MAX) {
             if let Err(error) = tls.peers.try_remove(peer.fingerprint) {
                 warn!("the key of an ended job is not removed: {error}");

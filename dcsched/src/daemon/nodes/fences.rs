@@ -118,44 +118,54 @@ mod tests {
     type FenceMessage = Option<(ToStarter, Vec<NodeId>)>;
 
     fn send(fences: &mut MpiFences, now: Tick, node: NodeId, id: MpiFenceId, text: &str) -> FenceMessage {
-        fences.on_fence_contribution(now, JOB, &[7, 9].into(), node, MpiFence::unchunked(id, 2, text.into()))
+        fences.on_fence_contribution(
+            now,
+            JOB,
+            &[NodeId(7), NodeId(9)].into(),
+            node,
+            MpiFence::unchunked(id, 2, text.into()),
+        )
     }
 
     fn answer(id: MpiFenceId, text: &str) -> FenceMessage {
-        Some((ToStarter::FenceComplete(MpiFence::unchunked(id, 2, text.into())), vec![7, 9]))
+        Some((ToStarter::FenceComplete(MpiFence::unchunked(id, 2, text.into())), vec![NodeId(7), NodeId(9)]))
     }
 
     #[test]
     fn fences_of_groups_and_attempts_are_independent() {
         let fences = &mut MpiFences::default();
         let (group, again) = (MpiFenceId { group: 5, ..FIRST }, MpiFenceId { attempt: Attempt(2), ..FIRST });
-        assert_eq!(send(fences, 0, 9, FIRST, "b"), None);
-        assert_eq!(send(fences, 0, 7, group, "x"), None);
-        assert_eq!(send(fences, 0, 9, group, "y"), answer(group, "xy"));
-        assert_eq!(send(fences, 0, 7, FIRST, "a"), answer(FIRST, "ab"));
-        assert_eq!(send(fences, 0, 7, again, "c"), None);
-        assert_eq!(send(fences, 0, 9, group, "late"), None);
-        assert_eq!(send(fences, 0, 9, again, "d"), answer(again, "cd"));
+        assert_eq!(send(fences, 0, NodeId(9), FIRST, "b"), None);
+        assert_eq!(send(fences, 0, NodeId(7), group, "x"), None);
+        assert_eq!(send(fences, 0, NodeId(9), group, "y"), answer(group, "xy"));
+        assert_eq!(send(fences, 0, NodeId(7), FIRST, "a"), answer(FIRST, "ab"));
+        assert_eq!(send(fences, 0, NodeId(7), again, "c"), None);
+        assert_eq!(send(fences, 0, NodeId(9), group, "late"), None);
+        assert_eq!(send(fences, 0, NodeId(9), again, "d"), answer(again, "cd"));
         assert!(fences.jobs[&JOB].is_empty());
     }
 
     #[test]
     fn lost_reply_is_rebuilt_while_other_node_is_a_fence_ahead() {
-        let (fences, request) = (&mut MpiFences::default(), Some((ToStarter::FenceWanted(FIRST), vec![7])));
-        assert_eq!(send(fences, 0, 7, SECOND, "c"), None);
-        assert_eq!(send(fences, 0, 9, FIRST, "b"), None);
-        assert_eq!(send(fences, 0, 9, FIRST, "b"), request);
-        assert_eq!(send(fences, 1, 9, FIRST, "b"), None);
+        let (fences, request) =
+            (&mut MpiFences::default(), Some((ToStarter::FenceWanted(FIRST), vec![NodeId(7)])));
+        assert_eq!(send(fences, 0, NodeId(7), SECOND, "c"), None);
+        assert_eq!(send(fences, 0, NodeId(9), FIRST, "b"), None);
+        assert_eq!(send(fences, 0, NodeId(9), FIRST, "b"), request);
+        assert_eq!(send(fences, 1, NodeId(9), FIRST, "b"), None);
         let later = FENCE_REQUEST_INTERVAL_NS;
-        assert_eq!(send(fences, later, 9, FIRST, "b"), request, "the request was lost too");
-        assert_eq!(send(fences, later, 7, FIRST, "a"), answer(FIRST, "ab"));
-        assert_eq!(send(fences, later, 9, SECOND, "d"), answer(SECOND, "cd"));
+        assert_eq!(send(fences, later, NodeId(9), FIRST, "b"), request, "the request was lost too");
+        assert_eq!(send(fences, later, NodeId(7), FIRST, "a"), answer(FIRST, "ab"));
+        assert_eq!(send(fences, later, NodeId(9), SECOND, "d"), answer(SECOND, "cd"));
     }
 
     #[test]
     fn oversized_fence_reply_is_refused() {
         let fences = &mut MpiFences::default();
-        assert_eq!(send(fences, 0, 7, FIRST, &"a".repeat(MpiFence::BYTES_MAX)), None);
-        assert_eq!(send(fences, 0, 9, FIRST, "b"), Some((ToStarter::FenceTooLarge(FIRST), vec![7, 9])));
+        assert_eq!(send(fences, 0, NodeId(7), FIRST, &"a".repeat(MpiFence::BYTES_MAX)), None);
+        assert_eq!(
+            send(fences, 0, NodeId(9), FIRST, "b"),
+            Some((ToStarter::FenceTooLarge(FIRST), vec![NodeId(7), NodeId(9)]))
+        );
     }
 }

@@ -57,7 +57,7 @@ pub fn open_message(
     };
     ToNode::Open {
         job: view.uuid(),
-        id: view.id,
+        id: view.id.0,
         uid: view.uid(),
         record: dc_spool::job::encode(&described.record.abridged_for_node()),
         hello: encode_starter_hello(
@@ -96,7 +96,7 @@ pub fn fits_into_frame(job: JobId, gang: &GangLaunch) -> bool {
         bytes += GANG_RANK_BYTES_MAX + launch.args.iter().map(|arg| arg.len() + 4).sum::<usize>();
     }
     if bytes > FRAME_BYTES_MAX {
-        error!(job, bytes, "the ranks of an MPI job do not fit into one message: it cannot be launched");
+        error!(%job, bytes, "the ranks of an MPI job do not fit into one message: it cannot be launched");
     }
     bytes <= FRAME_BYTES_MAX
 }

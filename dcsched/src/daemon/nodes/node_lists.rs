@@ -27,14 +27,16 @@ impl SentNodeLists {
 
     pub fn on_ended(&mut self, job: JobId) {
         self.cores_min.remove(&job);
-        while let Some((&starter, _)) = self.known_node_counts.range((job, 0)..=(job, NodeId::MAX)).next() {
+        while let Some((&starter, _)) =
+            self.known_node_counts.range((job, NodeId::MIN)..=(job, NodeId::MAX)).next()
+        {
             self.known_node_counts.remove(&starter);
         }
     }
 }
 
-fn node_name_bytes(core: &Cluster, nodes: &[NodeId]) -> Vec<Vec<u8>> {
-    let name = |node: &NodeId| match core.nodes().get(*node) {
+fn node_name_bytes(core: &Cluster, nodes: &[u32]) -> Vec<Vec<u8>> {
+    let name = |node: &u32| match core.nodes().get(NodeId(*node)) {
         Some(view) => view.name().as_bytes().to_vec(),
         None => Vec::new(),
     };
@@ -53,7 +55,7 @@ impl NodeLinks {
         let host = node_view.name().as_bytes().to_vec();
         if spec.is_gang() {
             // The launch of a gang says where its ranks are.
-            return Some(StarterPlacement { job: id, host, node: 0, ranks_max: spec.options.ranks });
+            return Some(StarterPlacement { job: id.0, host, node: 0, ranks_max: spec.options.ranks });
         }
         let fewest_cores = || spec.needs.iter().map(|need| need.cores).min().unwrap_or(1).max(1);
         let cores_min = *self.sent_node_lists.cores_min.entry(id).or_insert_with(fewest_cores);
@@ -66,7 +68,12 @@ impl NodeLinks {
             count => count,
         };
         let ranks_max = (units / cores_min).min(per_node).min(spec.options.ranks).max(1);
-        Some(StarterPlacement { job: id, host, node: job.durable().node_index(node).unwrap_or(0), ranks_max })
+        Some(StarterPlacement {
+            job: id.0,
+            host,
+            node: job.durable().node_index(node.0).unwrap_or(0),
+            ranks_max,
+        })
     }
 
     /// Sends a starter the names of the nodes that joined its job since its last launch. Call before a launch.
@@ -90,7 +97,7 @@ impl NodeLinks {
         core: &Cluster,
         node: NodeId,
         job: JobUuid,
-        nodes: &[NodeId],
+        nodes: &[u32],
     ) {
         let names = node_name_bytes(core, &launch_order::distinct_nodes(nodes));
         self.queue_for_starter(connections, node, job, &ToStarter::Nodes { first: 0, names });

@@ -18,7 +18,7 @@ pub fn rerun_notice(
 ) -> Option<ToStarter> {
     let lost = view.interruption(subtask)?;
     let here = node_name(core, node);
-    if lost.node == 0 {
+    if lost.node == NodeId::NONE {
         let text =
             format!("rerun {} of job {} on {here}: it was requeued after its end", lost.reruns, view.id);
         return Some(ToStarter::StderrNotice { subtask, attempt, text });

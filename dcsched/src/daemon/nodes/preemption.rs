@@ -65,13 +65,13 @@ fn victim_notice(view: &JobView<'_>, subtask: Option<SubtaskId>, what: &str) -> 
         None => format!("job {id} {what}"),
     };
     if !view.is_script() {
-        return Some(VictimNotice::ToSubscribers(view.uuid(), running.first()?.placement.node, text));
+        return Some(VictimNotice::ToSubscribers(view.uuid(), NodeId(running.first()?.placement.node), text));
     }
     let mut notices = Vec::new();
     for run in &running {
         let notice =
             ToStarter::StderrNotice { subtask: run.subtask, attempt: run.attempt, text: text.clone() };
-        notices.push((run.placement.node, notice));
+        notices.push((NodeId(run.placement.node), notice));
     }
     Some(VictimNotice::ToStarters(view.uuid(), notices))
 }

@@ -154,7 +154,7 @@ impl NodeLinks {
         self.node_connections.insert(node, connection);
         let welcome = ToNode::Welcome {
             epoch,
-            node,
+            node: node.0,
             lease_ms: settings.lease_ms(),
             heartbeat_ms: settings.heartbeat_ms(),
         };

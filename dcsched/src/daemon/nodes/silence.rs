@@ -27,7 +27,9 @@ pub(crate) fn look_interval_of(core: &Cluster, view: &JobView<'_>) -> u32 {
 /// Describes a running job's unusual silence; empty if it has none.
 pub(crate) fn describe_silence(judge: &SilenceJudge, view: &JobView<'_>) -> String {
     match view.job() {
-        Some(job) if view.suspended_since().is_none() => judge.describe(view.id, |part| part.is_current(job)),
+        Some(job) if view.suspended_since().is_none() => {
+            judge.describe(view.id.0, |part| part.is_current(job))
+        }
         _ => String::new(),
     }
 }
@@ -59,7 +61,7 @@ fn steps_by_task(core: &Cluster, script: &JobView<'_>) -> StepsByTask {
             steps
                 .entry(step.resource_request().parent_task())
                 .or_default()
-                .extend(JobPart::all(step.id, job));
+                .extend(JobPart::all(step.id.0, job));
         }
     }
     steps
@@ -104,7 +106,7 @@ pub fn judge_report(
             let steps = steps_by_task(core, &view);
             let mut orders = Vec::new();
             for report in reports {
-                let part = JobPart { job, ranks: report.ranks, node };
+                let part = JobPart { job: job.0, ranks: report.ranks, node: node.0 };
                 let unit = unit_led_by(core, &view, part, &steps);
                 orders.extend(judge.on_report(now_ms, part, report, unit));
             }
@@ -113,7 +115,7 @@ pub fn judge_report(
         FromStarter::Stacks { ranks, stacks } => {
             let title = format!("job {job} ({})", job_cache.name(view.uuid()));
             let stacks = PartStacks { title, host: node_name(core, node), stacks };
-            judge.on_stacks(now_ms, JobPart { job, ranks, node }, &stacks)
+            judge.on_stacks(now_ms, JobPart { job: job.0, ranks, node: node.0 }, &stacks)
         }
         _ => Vec::new(),
     }

@@ -215,7 +215,7 @@ pub fn add_script_variables(
     }
     let number = if node_version < dc_model::VERSION_8 {
         // The srun of such a node understands only the long ids of tasks.
-        job_id(view.id, task)
+        job_id(view.id.0, task)
     } else {
         view.number_of(record.options.array.as_ref(), task)
     };
@@ -246,7 +246,7 @@ pub fn add_step_variables(
     core: &Cluster,
     id: JobId,
     node: NodeId,
-    task_nodes: &[NodeId],
+    task_nodes: &[u32],
     record: &JobRecord,
     gang: &mut GangLaunch,
 ) {
@@ -256,7 +256,7 @@ pub fn add_step_variables(
     let mut nodes = launch_order::distinct_nodes(task_nodes);
     if job_env_value(record, "SLURM_DISTRIBUTION") == Some("arbitrary") {
         nodes.sort_by_cached_key(|node| {
-            core.nodes().get(*node).map(|view| hostlist::natural_sort_key(view.name()))
+            core.nodes().get(NodeId(*node)).map(|view| hostlist::natural_sort_key(view.name()))
         });
     }
     let mut devices: Vec<GresDevice> = Vec::new();
@@ -272,8 +272,8 @@ pub fn add_step_variables(
     shared.extend([
         ("SLURM_STEP_ID", step.number.to_string()),
         ("SLURM_STEPID", step.number.to_string()),
-        ("SLURM_STEP_NODELIST", hostlist::compress(nodes.iter().map(|node| node_name(core, *node)))),
-        ("SLURM_NODEID", nodes.iter().position(|listed| *listed == node).unwrap_or(0).to_string()),
+        ("SLURM_STEP_NODELIST", hostlist::compress(nodes.iter().map(|node| node_name(core, NodeId(*node))))),
+        ("SLURM_NODEID", nodes.iter().position(|listed| *listed == node.0).unwrap_or(0).to_string()),
         ("SLURM_GTIDS", ranks.join(",")),
         ("SLURM_CPUS_ON_NODE", core.allocations().step_cpus_on(id, node).to_string()),
     ]);
@@ -328,10 +328,11 @@ pub fn running_script_variables(
     job_cache: &JobCache,
     settings: &DaemonSettings,
     uid: u32,
-    id: JobId,
+    typed_number: u64,
     task: Option<u32>,
 ) -> Option<String> {
-    let RunId { job: id, mut task } = core.jobs().task_of_number(id).unwrap_or(RunId::new(id, task));
+    let RunId { job: id, mut task } =
+        core.jobs().task_of_number(typed_number).unwrap_or(RunId::new(JobId(typed_number), task));
     let view = core.jobs().get(id).filter(|view| view.uid() == uid)?;
     let array = job_cache.array(id);
     if task.is_none()
@@ -339,7 +340,7 @@ pub fn running_script_variables(
     {
         task = array.index(SubtaskId(array.count() - 1));
     }
-    let node = core.jobs().placement_of(id, task)?.node;
+    let node = NodeId(core.jobs().placement_of(id, task)?.node);
     let described = job_cache.decoded_job(core, id)?;
     let record = &described.record;
     let number = view.number_of(array, task);
@@ -356,7 +357,7 @@ pub fn running_script_variables(
     let mut env = record.env.clone();
     tmpdir::strip_script_tmpdir(&mut env);
     let default = settings.job_tmp_dir.as_ref().map(|dir| dir.as_os_str().as_encoded_bytes());
-    let directory = tmpdir::job_tmpdir(tmpdir::env_value(&env, "TMPDIR").or(default), id, record.uuid);
+    let directory = tmpdir::job_tmpdir(tmpdir::env_value(&env, "TMPDIR").or(default), id.0, record.uuid);
     placed.push((tmpdir::JOB_TMPDIR_VARIABLE, directory.to_string_lossy().into_owned()));
     let mut text = String::new();
     for variable in record.env.iter().filter(|variable| variable.starts_with(b"SLURM_")) {

@@ -114,7 +114,7 @@ impl NodeLinks {
         self.starter_nodes.remove(&job);
         self.sent_node_lists.on_ended(job);
         self.fences.on_ended(uuid);
-        self.forget_forwarded_reports((uuid, 0, 0)..=(uuid, NodeId::MAX, u64::MAX));
+        self.forget_forwarded_reports((uuid, NodeId::MIN, 0)..=(uuid, NodeId::MAX, u64::MAX));
     }
 
     fn forget_forwarded_reports(&mut self, starters: RangeInclusive<(JobUuid, NodeId, u64)>) {

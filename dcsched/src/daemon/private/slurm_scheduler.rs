@@ -8,7 +8,7 @@ use super::{
     PrivateSchedulerEvent, SECOND_NS, files,
 };
 use dc_job::job::JobPhase;
-use dc_model::{StopReason, Tick};
+use dc_model::{JobId, StopReason, Tick};
 use dc_net::private::discovery::{AllocationReady, DiscoveryReply, DiscoveryRequest};
 use dc_net::private::{
     AllowedTunnelPorts, NodeBootIdentity, PrivateDaemonDir, SIGTERM_DRAIN_REASON, discovery, spawn_detached,
@@ -185,7 +185,7 @@ impl PrivateScheduler {
         let answer = DiscoveryReply::AllocationReady(ready);
         let mut used = self.last_iteration;
         let mut looked = self.last_iteration;
-        let mut last_job = 0;
+        let mut last_job = JobId::NONE;
         let mut is_terminated = false;
         let mut awaits_slurm = false;
         self.daemon.links.schedule_address_broadcast_at(self.last_iteration);
@@ -340,7 +340,7 @@ impl PrivateScheduler {
     /// Stops all jobs as if their dcruns had received SIGTERM.
     fn stop_jobs(&mut self) {
         let core = &self.daemon.core;
-        let runs = |job: &u64| {
+        let runs = |job: &JobId| {
             matches!(core.jobs().get(*job).map(|view| view.phase()), Some(JobPhase::New | JobPhase::Running))
         };
         for job in core.jobs().all().filter(runs).collect::<Vec<_>>() {

@@ -93,7 +93,7 @@ impl JobListing<'_> {
     ) -> ToClient {
         let request = caller.request;
         let now = ClockReading { tick: clock::now(), unix_ms: clock::unix_ms() };
-        let ids: BTreeSet<JobId> = selection.ids.iter().copied().collect();
+        let ids: BTreeSet<JobId> = selection.ids.iter().copied().map(JobId).collect();
         let uids: BTreeSet<u32> = selection.uids.iter().copied().collect();
         let names: BTreeSet<&str> = selection.names.iter().map(String::as_str).collect();
         let is_selected = |view: &JobView<'_>| {
@@ -109,9 +109,9 @@ impl JobListing<'_> {
                 && (names.is_empty() || names.contains(self.job_cache.name(view.uuid())))
         };
         let candidates: Box<dyn Iterator<Item = JobId>> = if ids.is_empty() || selection.include_steps {
-            Box::new(self.core.jobs().all().skip_while(|id| *id < selection.first_id))
+            Box::new(self.core.jobs().all().skip_while(|id| *id < JobId(selection.first_id)))
         } else {
-            Box::new(ids.range(selection.first_id..).copied())
+            Box::new(ids.range(JobId(selection.first_id)..).copied())
         };
         let mut jobs = Vec::new();
         let mut held = Vec::new();
@@ -122,7 +122,7 @@ impl JobListing<'_> {
         let mut bytes = 0;
         for view in candidates.filter_map(|id| self.core.jobs().get(id)).filter(is_selected) {
             if bytes > JOB_DETAILS_PAGE_BYTES {
-                next = view.id;
+                next = view.id.0;
                 break;
             }
             let has_files = selection.include_files
@@ -159,7 +159,7 @@ impl JobListing<'_> {
         let wants = view.resource_request();
         let array = self.job_cache.array(id);
         let needs_record =
-            has_files || view.job().is_none() && (array.is_some() || wants.own_allocation.is_none());
+            has_files || view.job().is_none() && (array.is_some() || !view.kind().runs_script());
         let needs_full_record = has_files && !is_large_job(self.job_cache.job_size(id).subtasks as usize);
         let decode =
             if needs_full_record { dc_spool::job::decode } else { dc_spool::job::decode_resource_needs };
@@ -185,7 +185,7 @@ impl JobListing<'_> {
         }
         let released_ms = self.ledger.released_ms.get(&id).copied().unwrap_or(0);
         JobDetail {
-            id,
+            id: id.0,
             uid: view.uid(),
             name: truncate_text(self.job_cache.name(view.uuid())),
             resource_request: Box::new(shown),
@@ -336,7 +336,7 @@ impl JobListing<'_> {
                 Some(attempt) => attempt.since,
                 None => now.tick,
             };
-            let own = self.core.allocations().nodes_of_script(view.id, Some(index), entry.node);
+            let own = self.core.allocations().nodes_of_script(view.id, Some(index), NodeId(entry.node));
             runs.push(JobRunDetail {
                 held: sum_resources(&own, self.core.allocations().meter(view.id).of_subtask(subtask))
                     .filter(|_| wants.shape.is_some()),
@@ -345,7 +345,7 @@ impl JobListing<'_> {
                 cause: if suspended_since.is_some() { SUSPENDED_CAUSE } else { cause_of_state(view) }
                     .to_owned(),
                 limit_ms,
-                nodes: node_names_of_task(self.core, view.id, index, entry.node),
+                nodes: node_names_of_task(self.core, view.id, index, NodeId(entry.node)),
                 cores: if wants.shape.is_some() { own.iter().map(|held| held.cores).sum() } else { cores },
                 started_ms: now.to_unix_ms(since),
                 elapsed_ms: suspended_since.unwrap_or(view.run_time_end(now.tick)).saturating_sub(since)

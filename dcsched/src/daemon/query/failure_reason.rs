@@ -2,7 +2,7 @@
 
 use crate::daemon::nodes::node_name;
 use dc_job::job::SubtaskPhase;
-use dc_model::{LaunchStage, Outcome, SubtaskId, exit};
+use dc_model::{LaunchStage, NodeId, Outcome, SubtaskId, exit};
 use dc_sys::files::escaped;
 use dcsched_core::cluster::{Cluster, JobView};
 use std::io::Error;
@@ -65,9 +65,9 @@ fn first_failure(core: &Cluster, view: &JobView<'_>, status: u8) -> Option<Strin
         let how = how.replace("--subtask-time", "-t");
         return Some(match entry.node {
             0 => format!("task {index} was cancelled{others}"),
-            node => format!("task {index} on {}: {how}{others}", node_name(core, node)),
+            node => format!("task {index} on {}: {how}{others}", node_name(core, NodeId(node))),
         });
     }
     let what = if view.is_script() { "the script".to_owned() } else { format!("subtask {subtask}") };
-    Some(format!("{what} on {}: {how}{others}", node_name(core, entry.node)))
+    Some(format!("{what} on {}: {how}{others}", node_name(core, NodeId(entry.node))))
 }

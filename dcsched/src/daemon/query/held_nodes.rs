@@ -50,7 +50,7 @@ fn rank_shares(view: &JobView<'_>) -> BTreeMap<NodeId, NodeShare> {
     let Some(job) = view.job() else { return shares };
     let subtasks = (0..job.durable().subtasks.len() as u32).map(SubtaskId);
     for running in subtasks.filter_map(|subtask| job.running(subtask)) {
-        let share = shares.entry(running.placement.node).or_default();
+        let share = shares.entry(NodeId(running.placement.node)).or_default();
         share.cpus = share.cpus.union(&running.placement.cpus);
         share.devices.extend(running.placement.devices.iter().cloned());
     }

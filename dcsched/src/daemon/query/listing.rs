@@ -32,11 +32,11 @@ impl JobListing<'_> {
         for (job, subtask) in self.attempts.started() {
             if let Some(view) = self.core.jobs().get(job)
                 && let Some(running) = view.job().and_then(|job| job.running(subtask))
-                && running.placement.node == node
+                && running.placement.node == node.0
                 && running.predecessor.is_none()
             {
                 let subtask = self.job_cache.user_subtask_number(job, subtask);
-                occupants.push(CoreOccupant { job, subtask, cpus: running.placement.cpus.clone() });
+                occupants.push(CoreOccupant { job: job.0, subtask, cpus: running.placement.cpus.clone() });
             }
         }
         NodeCores {

@@ -62,7 +62,9 @@ impl NodeListing<'_> {
                 if let Some(placement) = self.core.jobs().placement_of(allocation, task)
                     && placement.node != 0
                 {
-                    for held in self.core.allocations().nodes_of_script(allocation, task, placement.node) {
+                    for held in
+                        self.core.allocations().nodes_of_script(allocation, task, NodeId(placement.node))
+                    {
                         rows.extend(row(held.node, held.cores));
                     }
                 }
@@ -109,7 +111,7 @@ impl NodeListing<'_> {
                 is_reboot_pending: self.core.nodes().is_reboot_pending(view.id),
                 memory_free_bytes: if view.is_connected() { facts.memory_free_bytes } else { 0 },
             },
-            number: view.id,
+            number: view.id.0,
             name: view.name().to_owned(),
             state: view.state,
             reason: truncate_text(view.closed_reason().or(remark.as_deref()).unwrap_or_default()),

@@ -8,7 +8,7 @@ use crate::daemon::text::truncate_text;
 use dc_job::job::{JobPhase, SubtaskPhase};
 use dc_model::SubtaskId;
 use dc_model::cluster::{JobRow, JobState, SubtaskRow};
-use dcsched_core::cluster::{JobId, JobView};
+use dcsched_core::cluster::{JobId, JobView, NodeId};
 
 fn ns_to_ms(ns: u64) -> u64 {
     ns / 1_000_000
@@ -70,7 +70,7 @@ impl JobListing<'_> {
             nodes = held.len() as u32;
         }
         Some(JobRow {
-            id,
+            id: id.0,
             uuid: view.uuid(),
             name: truncate_text(self.job_cache.name(view.uuid())),
             uid: view.uid(),
@@ -137,7 +137,7 @@ impl JobListing<'_> {
                 cells_done: if is_done { cells } else { 0 },
                 attempt: entry.attempt,
                 rank: None,
-                node: if entry.node == 0 { String::new() } else { node_name(self.core, entry.node) },
+                node: if entry.node == 0 { String::new() } else { node_name(self.core, NodeId(entry.node)) },
                 ran_ms: None,
                 left_ms: None,
             })
@@ -154,7 +154,7 @@ impl JobListing<'_> {
         let running = job.running(subtask).filter(|running| running.predecessor.is_none());
         let is_done =
             matches!(entry.phase, SubtaskPhase::Computed | SubtaskPhase::Merging | SubtaskPhase::Completed);
-        let node = if entry.node == 0 { String::new() } else { node_name(self.core, entry.node) };
+        let node = if entry.node == 0 { String::new() } else { node_name(self.core, NodeId(entry.node)) };
         let started = running.and(self.attempts.start_time(id, subtask));
         let ran_ms = started.map(|started| ns_to_ms(clock::now().saturating_sub(started)));
         let reported_cells =

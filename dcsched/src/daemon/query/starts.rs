@@ -35,7 +35,7 @@ impl StartForecast {
         let now = clock::now();
         let unix_ms = clock::unix_ms();
         let row = |forecast: &ForecastStart| ExpectedStart {
-            job: forecast.job,
+            job: forecast.job.0,
             start_ms: unix_ms + forecast.start.saturating_sub(now) / 1_000_000,
             nodes: forecast.nodes.iter().map(|node| node_name(core, *node)).collect(),
         };

@@ -3,6 +3,7 @@
 use crate::daemon::DaemonError;
 use crate::daemon::net::authorization::{Permission, Principal, is_authorized};
 use crate::daemon::net::connections::{ConnectionId, WaitingClient};
+use dc_model::JobId;
 use dc_model::cluster::ToClient;
 use dc_model::cluster::client::JobRef;
 use dcsched_core::cluster::{Cluster, ClusterEvent, JobView, Refusal};
@@ -65,7 +66,7 @@ pub struct Caller {
 /// Finds the job that a request names. An error is the text of the refusal.
 fn find_job(core: &Cluster, which: JobRef) -> Result<JobView<'_>, String> {
     match which {
-        JobRef::Id(id) => core.jobs().get(id).ok_or_else(|| {
+        JobRef::Id(id) => core.jobs().get(JobId(id)).ok_or_else(|| {
             format!("no job has the number {id}: it never existed, or ended too long ago; try dcacct -j {id}")
         }),
         JobRef::Uuid(uuid) => {

@@ -39,7 +39,7 @@ pub fn check_changes(
     }
     let mut changes = Vec::new();
     for &id in jobs {
-        let view = caller.authorized_job(core, JobRef::Id(id), Permission::Change)?;
+        let view = caller.authorized_job(core, JobRef::Id(id.0), Permission::Change)?;
         let refusal = |why: String| format!("{why}{}{others}", answers.refusal_suffix(id));
         if !caller.may(Permission::Drain, None) {
             check_needs_no_operator(core, &view, &change).map_err(refusal)?;

@@ -41,7 +41,7 @@ impl OrderCheck<'_> {
             OperatorOrder::CancelReboot { nodes } => self.check_reboot_cancellation(nodes)?,
             OperatorOrder::Suspend { jobs, is_suspended } => self.check_suspend_order(jobs, *is_suspended)?,
             OperatorOrder::SuspendTasks { job, tasks, is_suspended } => {
-                self.check_task_suspend_order(*job, tasks, *is_suspended)?
+                self.check_task_suspend_order(JobId(*job), tasks, *is_suspended)?
             }
             OperatorOrder::SetPower { nodes, is_on } => self.check_power_order(nodes, *is_on)?,
         };
@@ -183,10 +183,10 @@ impl OrderCheck<'_> {
         Ok((vec![event], vec![format!("{subject} of job {job} {verb} {effect}")]))
     }
 
-    fn check_suspend_order(&self, jobs: &[JobId], is_suspended: bool) -> CheckedOrder {
+    fn check_suspend_order(&self, jobs: &[u64], is_suspended: bool) -> CheckedOrder {
         let mut events = Vec::new();
         let mut lines = Vec::new();
-        for &job in jobs {
+        for job in jobs.iter().copied().map(JobId) {
             self.core.admission().check_suspension(job, is_suspended)?;
             if is_suspended {
                 lines.push(format!("job {job} is suspended"));

@@ -34,7 +34,7 @@ pub fn on_stop(
     if let Some(status) = view.status() {
         return Ok(Reply::Now(caller.text(format!("job {job} has ended already, with status {status}"))));
     }
-    info!(job, uid = caller.principal.uid(), ?reason, "stop");
+    info!(%job, uid = caller.principal.uid(), ?reason, "stop");
     let reply = caller.text(format!("job {job} is being stopped"));
     Ok(Reply::AfterEvents(vec![ClusterEvent::Stop { job, reason }], reply))
 }

@@ -180,7 +180,7 @@ impl Submissions {
         }
         connections.send_to_client(
             client.connection,
-            &ToClient::Accepted { request: client.request, id: job, uuid },
+            &ToClient::Accepted { request: client.request, id: job.0, uuid },
         );
     }
 

@@ -177,7 +177,7 @@ fn next_cron_runs(crontabs: &CronTables, mut uids: Vec<u32>, count_max: usize) -
         uid: uid.into(),
         line: entry.line.into(),
         next_s: progress.next_s.as_ref().copied().unwrap_or(0),
-        last_job: progress.history.job,
+        last_job: progress.history.job.0,
         name: dc_spool::job::decode_name(&entry.record).unwrap_or_default(),
         schedule: schedule::to_display_form(&entry.schedule),
         zone: entry.zone.clone(),
@@ -231,7 +231,7 @@ impl DueCronRun {
         key[8..].copy_from_slice(&self.due_s.to_le_bytes());
         if matches!(core.jobs().job_by_key(self.uid, key), Some(job) if job <= self.last_job) {
             // The date was set back, and this second has come again.
-            key[8..].copy_from_slice(&(!self.last_job).to_le_bytes());
+            key[8..].copy_from_slice(&(!self.last_job.0).to_le_bytes());
         }
         key
     }

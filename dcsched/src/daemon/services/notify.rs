@@ -35,7 +35,7 @@ pub fn encode_notification_record(
     record: &[u8],
 ) -> (u16, Vec<u8>) {
     let mut w = ByteWriter::new();
-    w.u64(job);
+    w.u64(job.0);
     w.u32(uid);
     w.bytes(&wants.to_bytes());
     w.raw(record);
@@ -62,7 +62,7 @@ impl DueNotification {
     pub fn key(self) -> [u8; 16] {
         let mut key = [0; 16];
         key[..8].copy_from_slice(notify::NOTIFY_KEY_PREFIX);
-        key[8..].copy_from_slice(&self.job.to_le_bytes());
+        key[8..].copy_from_slice(&self.job.0.to_le_bytes());
         key
     }
 
@@ -77,8 +77,8 @@ impl DueNotification {
             ));
             return Ok(());
         }
-        warn!(job, uid, "its --notify command was refused for an hour, and will not run: {why}");
-        journal.append_aux_record((NOTIFICATION_RECORD_TYPE, job.to_le_bytes().to_vec()))
+        warn!(%job, uid, "its --notify command was refused for an hour, and will not run: {why}");
+        journal.append_aux_record((NOTIFICATION_RECORD_TYPE, job.0.to_le_bytes().to_vec()))
     }
 }
 
@@ -95,7 +95,7 @@ impl PendingNotifications {
     /// Applies a journal record about a job's `--notify` command. A record with only the job id abandons that command.
     pub fn on_aux_record(&mut self, payload: &[u8]) -> Result<(), DecodeError> {
         let r = &mut ByteReader::new(payload);
-        let job = r.u64()?;
+        let job = JobId(r.u64()?);
         self.by_job.remove(&job);
         if !r.rest().is_empty() {
             let uid = r.u32()?;
@@ -115,6 +115,7 @@ impl PendingNotifications {
                 if let Some(job) = key
                     .strip_prefix(notify::NOTIFY_KEY_PREFIX)
                     .and_then(|job| ByteReader::new(job).u64().ok())
+                    .map(JobId)
                     && matches!(self.by_job.get(&job), Some(pending) if pending.uid == *uid)
                 {
                     self.by_job.remove(&job);
@@ -180,7 +181,7 @@ fn notify_job_record(
         bytes += var.len() + 4;
         bytes <= ENV_BYTES_MAX
     });
-    let own = notify::notify_variables(Some(job), &of.name, status, state)
+    let own = notify::notify_variables(Some(job.0), &of.name, status, state)
         .map(|(name, value)| format!("{name}={value}").into_bytes());
     let nowhere = Some(OutputTarget::Nowhere);
     JobRecord {

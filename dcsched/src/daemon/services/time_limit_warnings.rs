@@ -210,10 +210,10 @@ impl TimeLimitWarnings {
             }
         }
         let request = view.resource_request();
-        if leaders_only || request.own_allocation.is_none() && !request.has_task_allocations() {
+        if leaders_only || !request.has_allocations() {
             signals.push((job, message(task)));
         }
-        info!(job, signal, "the job is near its time limit, or preempted: signalling it");
+        info!(%job, signal, "the job is near its time limit, or preempted: signalling it");
         signals
     }
 }

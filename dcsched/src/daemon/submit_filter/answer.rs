@@ -176,7 +176,7 @@ impl FilterAnswer {
 
     /// Whether an update of this job could not give it the memory that the filter has set.
     pub fn sets_fixed_memory(&self, request: &ResourceRequest) -> bool {
-        let has_allocations = request.own_allocation.is_some() || request.has_task_allocations();
+        let has_allocations = request.has_allocations();
         self.memory.is_some() && !(request.shape.is_some() && has_allocations)
     }
 

@@ -80,7 +80,7 @@ impl SubmitFilterProgram {
     ) -> Result<FilterAnswer, String> {
         let mut record = decode_record(&job.record)?;
         let mut input = describe_action("update", job.uid);
-        input["id"] = job.id.into();
+        input["id"] = job.id.0.into();
         input["by_uid"] = by_uid.into();
         input["before"] = describe_job(&job.request, &record);
         let request = updated_request(&job.request, change, record.options.array.is_some());

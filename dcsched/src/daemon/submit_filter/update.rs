@@ -35,7 +35,7 @@ impl JobUpdate {
     pub fn new(core: &Cluster, caller: Caller, ids: &[JobId], change: Box<Change>) -> Result<Self, String> {
         let mut jobs = Vec::new();
         for &id in BTreeSet::from_iter(ids) {
-            let view = caller.authorized_job(core, JobRef::Id(id), Permission::Change)?;
+            let view = caller.authorized_job(core, JobRef::Id(id.0), Permission::Change)?;
             let request = view.resource_request().clone();
             jobs.push(JobBeforeUpdate { id, uid: view.uid(), request, record: view.record().into_owned() });
         }

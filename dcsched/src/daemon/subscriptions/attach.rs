@@ -99,7 +99,7 @@ pub(super) fn send_attached_reply(
         return false;
     }
     // The state may include decisions that are not on disk yet.
-    let attached = ToClient::Attached { request, id: view.id, resource_request, record, seq, state };
+    let attached = ToClient::Attached { request, id: view.id.0, resource_request, record, seq, state };
     connections.reply_when_durable(source.journal, connection, &attached);
     true
 }

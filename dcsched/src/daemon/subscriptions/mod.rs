@@ -120,6 +120,6 @@ impl Subscriptions {
         let Some(id) = core.jobs().job_by_uuid(job) else { return };
         let mut frame = Vec::new();
         FromStarter::Notice { text }.encode(&mut frame);
-        self.forward(connections, id, &ToClient::Report { job, node, frame });
+        self.forward(connections, id, &ToClient::Report { job, node: node.0, frame });
     }
 }

@@ -83,7 +83,7 @@ impl Subscriptions {
                     return;
                 }
                 debug!(
-                    job,
+                    %job,
                     connection, "an attached client is too far behind: sending it the job's full state"
                 );
                 let Some(view) = source.core.jobs().get(job) else { return };

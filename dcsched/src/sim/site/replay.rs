@@ -117,7 +117,7 @@ pub(super) fn replay(
     let mut start_times = vec![None; trace.jobs.len()];
     for (at, seen) in &site.observations {
         if let SiteObservation::Launched(job, _) = *seen {
-            start_times[job as usize - 1].get_or_insert(at / SECOND_NS);
+            start_times[job.0 as usize - 1].get_or_insert(at / SECOND_NS);
         }
     }
     let start_times =

@@ -5,11 +5,11 @@ use dc_model::cluster::query::accounting::AccountingEntry;
 use dc_model::cluster::{ClusterRecord, ResourceRequest, cron};
 use dc_model::codec::{ByteReader, ByteWriter, DecodeError};
 use dc_model::usage::{CurrentUsage, UsageSeries};
-use dc_model::{Attempt, Record, SubtaskId};
+use dc_model::{Attempt, JobId, NodeId, Record, SubtaskId};
 use dcsched::daemon::AuxiliaryJournalState;
 use dcsched_accounting::record::{AccountingRecord, HistoryRecord, ResourcesUsed, TickAndUnixTime};
 
-const JOB: u64 = 7;
+const JOB: JobId = JobId(7);
 /// Pseudo record types for decisions of the job, with which auxiliary records take effect.
 const DONE: u16 = 0;
 const ENDED: u16 = 1;
@@ -47,8 +47,8 @@ pub fn run(data: &[u8]) {
         let (_, again) = AuxiliaryJournalState::split_snapshot(&bytes).expect("what was written can be read");
         assert_eq!(snapshot(&again), bytes);
         assert_eq!(
-            again.ledger.accounting_entry(JOB, 0, u64::MAX),
-            aux_state.ledger.accounting_entry(JOB, 0, u64::MAX)
+            again.ledger.accounting_entry(JOB, JobId::NONE, u64::MAX),
+            aux_state.ledger.accounting_entry(JOB, JobId::NONE, u64::MAX)
         );
     }
 }
@@ -64,11 +64,11 @@ pub fn seeds() -> Vec<Vec<u8>> {
     installed.raw(&[0; 12]);
     cron::CronTable { text: "text".into(), entries: ["*/5 1-3 L * fri#2", "@every 90m"].map(entry).into() }
         .encode(&mut installed);
-    pending.u64(JOB);
+    pending.u64(JOB.0);
     pending.u32(0);
     pending.bytes(&ResourceRequest::default().to_bytes());
     let closing = |position| {
-        AccountingRecord::Closing(vec![AccountingEntry { id: JOB, position, ..AccountingEntry::default() }])
+        AccountingRecord::Closing(vec![AccountingEntry { id: JOB.0, position, ..AccountingEntry::default() }])
             .encode()
     };
     let mut series_tail = UsageSeries::default();
@@ -77,7 +77,7 @@ pub fn seeds() -> Vec<Vec<u8>> {
         HistoryRecord::UsageSaved {
             of: Default::default(),
             own: Default::default(),
-            peak_node: 1,
+            peak_node: NodeId(1),
             series_tail,
         }
         .encode(),

@@ -6,10 +6,10 @@ use dc_client::{SchedulerAddressSource, SchedulerConnection, SchedulerTarget};
 use dc_integration::fixtures::library_fixture;
 use dc_integration::one_host_cluster::OneHostCluster;
 use dc_integration::{fixture, until};
-use dc_model::Record;
 use dc_model::cluster::RunId;
 use dc_model::cluster::query::history::{JobHistory, JobUsageFilter};
 use dc_model::usage::Usage;
+use dc_model::{JobId, Record};
 use std::fs;
 
 const MIB: u64 = 1 << 20;
@@ -26,7 +26,7 @@ fn connect(cluster: &OneHostCluster) -> SchedulerConnection {
 fn submit(cluster: &OneHostCluster, name: &str, args: &[&str]) -> RunId {
     let (status, out, err) = cluster.run_captured(name, args);
     assert_eq!(status, 0, "{err}");
-    RunId::of_job(out.trim().parse().unwrap())
+    RunId::of_job(JobId(out.trim().parse().unwrap()))
 }
 
 fn running_usage(connection: &mut SchedulerConnection, of: RunId, is_seen: impl Fn(&Usage) -> bool) -> Usage {
@@ -192,7 +192,7 @@ fn history_outlasts_the_schedulers_memory() {
     assert_eq!(record.subtasks.iter().filter(|it| it.block.is_some()).count(), 3);
     assert_eq!(decisions.iter().filter(|it| matches!(it, Record::Measured { .. })).count(), 3);
     assert!(!is_truncated && !nodes.is_empty());
-    for unknown in [RunId::of_job(99), RunId { task: Some(4), ..array }] {
+    for unknown in [RunId::of_job(JobId(99)), RunId { task: Some(4), ..array }] {
         assert_eq!(connect(&cluster).job_history(unknown, true).unwrap(), None);
     }
 }
@@ -212,7 +212,7 @@ fn report_has_cause_usage_and_advice_on_one_machine_and_in_a_cluster() {
             cluster.run_captured("dcrun", &[place, "-n", "2", "--mem", "500M", &load, "1", "80", "0", "3"]);
         assert_eq!(status, 0, "{err}");
         let named: Vec<_> = out.split_whitespace().collect();
-        named.iter().for_each(|id| _ = ended_history(&cluster, RunId::of_job(id.parse().unwrap())));
+        named.iter().for_each(|id| _ = ended_history(&cluster, RunId::of_job(JobId(id.parse().unwrap()))));
         let text = report(&named);
         assert!(
             text.contains("done, 2 subtasks\ntook ") && text.ends_with("next time ask for --mem=110M\n"),

@@ -9,7 +9,7 @@ use crate::violation::ClusterViolation;
 use crate::work::SimJobKind;
 use dc_model::cluster::control::{ControlRecord, TaskChange};
 use dc_model::cluster::{ClusterRecord, MoveCause, MoveNote};
-use dc_model::{Record, StopReason, SubtaskId, Tick};
+use dc_model::{JobId, Record, StopReason, SubtaskId, Tick};
 use dcsched::sim::SimRng;
 use dcsched_core::cluster::{AllowList, MaintenanceWindow};
 use std::ops::Range;
@@ -64,7 +64,7 @@ pub struct GapHistory {
 }
 
 impl GapHistory {
-    pub fn of(records: &[ClusterRecord], id: u64) -> Self {
+    pub fn of(records: &[ClusterRecord], id: JobId) -> Self {
         let mut history = Self::default();
         for record in records {
             match *record {
@@ -83,7 +83,7 @@ impl GapHistory {
 }
 
 /// Whether the latest gap of an array's task is open, and the task has shown in it that it saves.
-fn has_saved_in_gap(records: &[ClusterRecord], id: u64, task: SubtaskId) -> bool {
+fn has_saved_in_gap(records: &[ClusterRecord], id: JobId, task: SubtaskId) -> bool {
     let mut can_save = false;
     for record in records.iter().rev() {
         if let ClusterRecord::Control { record: ControlRecord::TasksChanged { job, subtasks, change } } =

@@ -10,7 +10,7 @@ use crate::violation::{ClusterViolation, SimAttemptKey};
 use crate::work::{SimSubmitCommand, SimWorkload};
 use dc_job::job::SubtaskNeed;
 use dc_model::cluster::{ClusterRecord, NodeRequest};
-use dc_model::{Record, SubtaskId, Tick};
+use dc_model::{NodeId, Record, SubtaskId, Tick};
 use dcsched::sim::SimRng;
 use dcsched_core::cluster::{Cluster, ClusterEvent};
 use std::collections::BTreeSet;
@@ -194,7 +194,7 @@ pub fn check_merge_request(checker: &mut InvariantChecker, jobs: &[SimJob], at: 
 }
 
 /// Checks that a gather has one rank on each of its nodes, and is launched only by the scheduler that has accepted it.
-pub fn check_launch(world: &WorldView, checker: &mut InvariantChecker, key: SimAttemptKey, node: u32) {
+pub fn check_launch(world: &WorldView, checker: &mut InvariantChecker, key: SimAttemptKey, node: NodeId) {
     let Some(trace) = checker.gathers.get(&key.0) else { return };
     let name = &world.nodes[world.node_indices[&node]].name;
     let is_taken = checker

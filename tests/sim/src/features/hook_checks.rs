@@ -9,7 +9,7 @@ use crate::violation::{ClusterViolation, SimAttemptKey};
 use crate::work::SimJobKind;
 use dc_model::cluster::ClusterRecord;
 use dc_model::cluster::occupancy::{JobWaitStatus, Occupancy, OccupancyOrder};
-use dc_model::{CpuSet, Record, Tick};
+use dc_model::{CpuSet, JobId, NodeId, Record, Tick};
 
 /// A job's index, and the index of its task if it is an array.
 type Occupant = (usize, Option<u32>);
@@ -93,7 +93,7 @@ pub fn note_held_launch(
     world: &WorldView,
     checker: &mut InvariantChecker,
     record: &ClusterRecord,
-) -> Option<(u64, SimAttemptKey)> {
+) -> Option<(JobId, SimAttemptKey)> {
     let ClusterRecord::Job { job, record: Record::Launched { subtask, attempt, cpus, node, .. } } = record
     else {
         return None;
@@ -102,13 +102,14 @@ pub fn note_held_launch(
     if !world.faults.features.hooks || checker.attempts.contains_key(&key) {
         return None;
     }
-    checker.on_launch_ordered(key, *world.node_indices.get(node)?, *node, cpus, world.now);
+    let node = NodeId(*node);
+    checker.on_launch_ordered(key, *world.node_indices.get(&node)?, node, cpus, world.now);
     checker.attempt_mut(key).is_held = true;
     Some((*job, key))
 }
 
 /// Checks that a script or a gang is launched only after the prologs on all its nodes, which have these numbers.
-pub fn check_launch(world: &WorldView, checker: &mut InvariantChecker, key: SimAttemptKey, nodes: &[u32]) {
+pub fn check_launch(world: &WorldView, checker: &mut InvariantChecker, key: SimAttemptKey, nodes: &[NodeId]) {
     let job = &world.jobs[key.0];
     // The ranks of a gang that has lost a node, also to a failed prolog, are launched only to be stopped.
     let is_grant = |record: &ClusterRecord| matches!(record, ClusterRecord::Job { job: id, record: Record::Granted { .. } } if Some(*id) == job.id);
@@ -136,7 +137,7 @@ pub fn check_launch(world: &WorldView, checker: &mut InvariantChecker, key: SimA
 pub fn check_order(
     world: &WorldView,
     checker: &mut InvariantChecker,
-    node: u32,
+    node: NodeId,
     order: &OccupancyOrder,
     is_drain_durable: bool,
 ) {

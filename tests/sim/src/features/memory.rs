@@ -8,7 +8,7 @@ use crate::violation::{ClusterViolation, SimAttemptKey};
 use crate::work::SimJobKind;
 use dc_job::core_pool::RankPlacement;
 use dc_model::cluster::{ClusterRecord, MemoryRequest, ShapeRequest};
-use dc_model::{Outcome, Record};
+use dc_model::{JobId, NodeId, Outcome, Record};
 use dcsched::sim::SimRng;
 use std::sync::Arc;
 
@@ -51,7 +51,7 @@ pub fn add_options(random: &mut SimRng, job: &mut SimJob, cores: &[u64]) {
 pub fn limit_of_launch(
     world: &WorldView,
     checker: &InvariantChecker,
-    id: u64,
+    id: JobId,
     key: SimAttemptKey,
     placement: &RankPlacement,
 ) -> u64 {
@@ -60,10 +60,10 @@ pub fn limit_of_launch(
         _ if job.needed_bytes == 0 => 0,
         (_, Some(script)) => checker.attempts[&script].mem_bytes,
         (SimJobKind::Script, None) => {
-            world.cluster.allocations().script_memory_limit(id, None, placement.node)
+            world.cluster.allocations().script_memory_limit(id, None, NodeId(placement.node))
         }
         (SimJobKind::Array, None) => {
-            world.cluster.allocations().script_memory_limit(id, Some(key.1.0), placement.node)
+            world.cluster.allocations().script_memory_limit(id, Some(key.1.0), NodeId(placement.node))
         }
         (SimJobKind::Plain | SimJobKind::Gang, None) => placement.mem_bytes(),
     }
@@ -152,7 +152,7 @@ pub fn check_record(world: &WorldView, checker: &mut InvariantChecker, record: &
 fn check_raise(
     world: &WorldView,
     checker: &mut InvariantChecker,
-    id: u64,
+    id: JobId,
     at: usize,
     shape: &ShapeRequest,
     bytes: u64,

@@ -10,7 +10,7 @@ use crate::view::{DrainState, WorldView};
 use crate::violation::{ClusterViolation, SimAttemptKey};
 use crate::work::SimJobKind;
 use dc_model::cluster::{ClusterRecord, FromNode, MoveCause, MoveNote, RankProgress};
-use dc_model::{SubtaskId, Tick};
+use dc_model::{NodeId, SubtaskId, Tick};
 use dcsched::sim::SimRng;
 use dcsched_core::cluster::{Cluster, ClusterEvent};
 
@@ -142,7 +142,7 @@ fn check_move_off_node(
 }
 
 /// Checks that nothing new is launched on a drained node. A launch that has waited for a prolog was decided earlier.
-pub fn check_launch(world: &WorldView, checker: &mut InvariantChecker, key: SimAttemptKey, node: u32) {
+pub fn check_launch(world: &WorldView, checker: &mut InvariantChecker, key: SimAttemptKey, node: NodeId) {
     let features = world.faults.features;
     let job = &world.jobs[key.0];
     let is_new = !checker.attempts.contains_key(&key)

@@ -1,6 +1,6 @@
 //! Jobs in detail, and facts of the site: what Slurm's commands show (dc-squeue(1)).
 
-use crate::cluster::ResourceRequest;
+use crate::cluster::{JobKind, ResourceRequest};
 use crate::codec::{BoundedList, LengthPrefixed, NotEncoded, TruncatedText};
 use crate::job::{Array, JobRecord, OutputTarget, StdinOption};
 use crate::layouts;
@@ -52,6 +52,14 @@ pub struct JobDetail {
     /// One entry for a plain job. An array has one for each running task and one for all pending tasks; its ended tasks
     /// are in the accounting database.
     pub runs: Vec<JobRunDetail>,
+}
+
+impl JobDetail {
+    /// As [`JobKind::runs_script`], also for an array that its request does not show to be one.
+    #[must_use]
+    pub fn runs_script(&self) -> bool {
+        self.is_array || JobKind::of_request(&self.resource_request, None).runs_script()
+    }
 }
 
 /// A job's program, working directory, task counts and stream files, taken from its job record.

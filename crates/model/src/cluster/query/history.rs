@@ -3,10 +3,10 @@
 use super::accounting::AccountingEntry;
 use crate::cluster::{ResourceRequest, RunId};
 use crate::codec::{LengthPrefixed, TruncatedText};
-use crate::layouts;
 use crate::stored::StoredFormat;
 use crate::usage::{CurrentUsage, Usage, UsageSeries};
 use crate::wire::WireFormat;
+use crate::{JobId, layouts};
 
 impl RunId {
     /// The `position` of its accounting entry.
@@ -17,7 +17,7 @@ impl RunId {
 
     #[must_use]
     pub fn of_entry(entry: &AccountingEntry) -> Self {
-        Self { job: entry.id, task: entry.position.checked_sub(1).and_then(|it| it.try_into().ok()) }
+        Self { job: JobId(entry.id), task: entry.position.checked_sub(1).and_then(|it| it.try_into().ok()) }
     }
 }
 

@@ -2,7 +2,7 @@
 
 use crate::codec::DecodeError;
 use crate::job::Array;
-use crate::{layout, slurm};
+use crate::{JobId, layout, slurm};
 use std::fmt;
 
 /// Maximum number of dependencies of one job.
@@ -42,7 +42,7 @@ impl When {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct After {
     pub when: When,
-    pub job: u64,
+    pub job: JobId,
     /// If set, the dependency is on this array task rather than the whole job.
     pub task: Option<u32>,
     /// For [`When::After`]: additional delay, in minutes.
@@ -51,7 +51,7 @@ pub struct After {
 
 impl After {
     #[must_use]
-    pub fn new(when: When, job: u64) -> Self {
+    pub fn new(when: When, job: JobId) -> Self {
         Self { when, job, task: None, delay_min: 0 }
     }
 
@@ -79,7 +79,7 @@ impl After {
         };
         let of = |(job, task): (u64, Option<u32>)| {
             let when = if task.is_some() && when == When::AfterCorr { When::AfterOk } else { when };
-            Self { when, job, task, delay_min }
+            Self { when, job: JobId(job), task, delay_min }
         };
         Ok(tasks.into_iter().map(of).collect())
     }

@@ -4,7 +4,7 @@ use crate::cluster::{
     JobAnnotations, NearnessRequest, PolicyRequest, SchedulingInfo, ShapeRequest, StepLayout, Waits,
 };
 use crate::codec::ByteLayout;
-use crate::{GresCounts, layout};
+use crate::{GresCounts, JobId, layout};
 use std::marker::PhantomData;
 use std::sync::Arc;
 
@@ -37,7 +37,7 @@ pub struct ResourceRequest {
     /// Encoded [`crate::job::RunInputs`], which have a version of their own.
     pub inputs: Vec<u8>,
     /// The allocation that the job's cores come from; `None`: the whole cluster.
-    pub allocation: Option<u64>,
+    pub allocation: Option<JobId>,
     /// The state that the job resumes from, as the core encodes it; empty for a new job.
     pub resume_state: Vec<u8>,
     /// An allocation that starts and ends with the job, and has its number. The job runs there but takes none of its
@@ -117,6 +117,12 @@ impl ResourceRequest {
     #[must_use]
     pub fn has_task_allocations(&self) -> bool {
         self.shape.as_ref().is_some_and(|shape| shape.has_task_allocations)
+    }
+
+    /// Whether the job has an allocation of its own, or each of its tasks gets one.
+    #[must_use]
+    pub fn has_allocations(&self) -> bool {
+        self.own_allocation.is_some() || self.has_task_allocations()
     }
 
     /// Whether the job is that of an salloc, or of an srun outside of a job. Batch scripts differ in that they are

@@ -5,7 +5,7 @@ use super::resources::AllocationRequest;
 use crate::cluster::query::detail::ResourceTotals;
 use crate::codec::{BoundedList, BoundedText, ByteFormat};
 use crate::node::gres::GPU_KIND;
-use crate::{CpuSet, GresCounts, GresDevice, layouts};
+use crate::{CpuSet, GresCounts, GresDevice, NodeId, layouts};
 
 /// The resources of a script, or of each task of an array. A count of 0 was not given.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
@@ -100,7 +100,7 @@ pub struct RequiredNode {
 /// What a job holds on one node.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct NodeHolding {
-    pub node: u32,
+    pub node: NodeId,
     pub cpus: CpuSet,
     pub devices: Vec<GresDevice>,
     pub share: HoldingShare,

@@ -4,9 +4,9 @@ use crate::prepare::{GatherProgram, parse_mpi_timeout};
 use crate::ui::reporter::MpiGatherFailure;
 use dc_client::follow::{JobSubscription, SubscriptionUpdate};
 use dc_client::{InterruptSource, PreparedSubmission, SchedulerConnection, SchedulerTarget};
-use dc_model::JobUuid;
 use dc_model::cluster::client::{FromClient, JobRef};
 use dc_model::cluster::{NodeRequest, NodeRow, NodeState, ResourceRequest};
+use dc_model::{JobId, JobUuid};
 use dc_sys::files::TMP_PREFIX;
 use nix::poll::poll;
 use nix::sys::signal::Signal;
@@ -85,7 +85,7 @@ impl GatherJob {
         let request = ResourceRequest {
             nodes: NodeRequest { nodes_min: ranks, ranks_per_node: 1, only, ..NodeRequest::default() },
             inputs: inputs.encode(),
-            allocation: Some(of.id),
+            allocation: Some(JobId(of.id)),
             ..ResourceRequest::default()
         };
         let (connection, _, attached) = PreparedSubmission::new(&record, request)?.send_and_attach(

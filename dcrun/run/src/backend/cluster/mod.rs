@@ -49,6 +49,7 @@ use dc_client::{
     ClusterError, PRE_SUBMIT_RETRY_TIMEOUT, REQUEST_RETRY_TIMEOUT, SchedulerConnection, SchedulerTarget,
     enrol_for_nodes,
 };
+use dc_model::JobId;
 use dc_model::cluster::NodeRow;
 use dc_model::cluster::client::JobRef;
 use dc_model::job::{JobRecord, OutputTarget, RunInputs, StdinSource};
@@ -154,7 +155,7 @@ pub(crate) fn attach_to_job(
                 AttachRole::StepWatcher
             }
             // Only the allocation of a script is a job.
-            Some(script) if own_allocation != Some(script) && runs(script)? => AttachRole::StepWatcher,
+            Some(JobId(script)) if own_allocation != Some(script) && runs(script)? => AttachRole::StepWatcher,
             _ => AttachRole::Substitute,
         };
         Ok((runs(attached.id)?, attached, role))

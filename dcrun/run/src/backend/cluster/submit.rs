@@ -21,7 +21,7 @@ use dc_client::{
     SchedulerConnection, SchedulerTarget, broadcast,
 };
 use dc_model::cluster::{NodeRequest, NodeRow, NodeState, ResourceRequest, StepLayout, Waits};
-use dc_model::exit;
+use dc_model::{JobId, exit};
 use dc_spool::spool::Spool;
 use dc_sys::files::escaped;
 use std::borrow::Cow;
@@ -322,7 +322,7 @@ fn send_submission(
         scheduling: run_options.scheduling.clone(),
         policy: run_options.policy.clone(),
         inputs: job.prepared.inputs.encode(),
-        allocation: scheduler.target.allocation,
+        allocation: scheduler.target.allocation.map(JobId),
         step: run_options.step.as_ref().map(|step| step.request.clone()),
         step_layout: run_options.step.as_ref().map(|step| step.layout.clone()).or(rank_layout),
         no_kill: run_options.step.as_ref().is_some_and(|step| step.no_kill),

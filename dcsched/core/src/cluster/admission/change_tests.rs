@@ -125,7 +125,7 @@ fn requeued_script_frees_cores_after_its_steps_end() {
     let inside = world.submit_with(2, &[1], step.clone());
     let other = world.submit_with(3, &[1], plain_request());
     assert!(change(&mut world, job, "requeue") && change(&mut world, job, "hold"));
-    assert_eq!(world.submit_with(4, &[1], step), 0, "no further job enters the allocation");
+    assert_eq!(world.submit_with(4, &[1], step), JobId::NONE, "no further job enters the allocation");
     world.end_by_ordered_stop(job, 0);
     assert_eq!((job_state(&world, job), job_state(&world, other)), ("requeuing", "waiting"));
     world.end_by_ordered_stop(inside, 0);

@@ -145,17 +145,17 @@ impl DependencyTracker {
 
     /// Queues checks of the jobs that depend on an array task that has started or ended.
     pub(super) fn notify_dependents_of_task(&mut self, id: JobId, index: u32) {
-        let jobs = self.task_dependents.range((id, index, 0)..=(id, index, JobId::MAX));
+        let jobs = self.task_dependents.range((id, index, JobId::MIN)..=(id, index, JobId::MAX));
         self.to_check.extend(jobs.map(|(.., job)| *job));
     }
 
     /// Queues checks of the jobs that depend on a job that has ended.
     pub(crate) fn notify_dependents_of_end(&mut self, tables: &Tables, id: JobId) {
-        let of_job = (id, 0, 0)..(id + 1, 0, 0);
+        let of_job = (id, 0, JobId::MIN)..(id.next(), 0, JobId::MIN);
         while let Some(&key) = self.task_dependents.range(of_job.clone()).next() {
             self.task_dependents.remove(&key);
         }
-        let of_job = (id, 0, 0)..(id + 1, 0, 0);
+        let of_job = (id, JobId::MIN, 0)..(id.next(), JobId::MIN, 0);
         while let Some((&key, _)) = self.task_start_times.range(of_job.clone()).next() {
             self.task_start_times.remove(&key);
         }
@@ -167,7 +167,8 @@ impl DependencyTracker {
     }
 
     fn jobs_with_name(&self, (uid, name, _): &SingletonKey) -> impl Iterator<Item = JobId> {
-        let same = self.jobs_by_name.range((*uid, name.clone(), 0)..=(*uid, name.clone(), JobId::MAX));
+        let same =
+            self.jobs_by_name.range((*uid, name.clone(), JobId::MIN)..=(*uid, name.clone(), JobId::MAX));
         same.map(|(.., id)| *id)
     }
 

@@ -1,7 +1,7 @@
 //! Tests of job dependencies, checked against docs/design/cluster-states.md.
 
 use crate::cluster::tests::{SECOND, TestCluster, documented_table, spec};
-use crate::cluster::{ClusterConfig, ClusterEvent, JobId};
+use crate::cluster::{ClusterConfig, ClusterEvent, JobId, NodeId};
 use dc_model::Outcome;
 use dc_model::cluster::{ResourceRequest, Waits};
 
@@ -68,7 +68,7 @@ fn dependencies_match_documented_table() {
                     "is forgotten" => {
                         finish_job(&mut world, other, 0);
                         world.wait(3601 * SECOND);
-                        world.step(ClusterEvent::Heartbeat { node: 1, number: 1 });
+                        world.step(ClusterEvent::Heartbeat { node: NodeId(1), number: 1 });
                         world.add_node("b", 2);
                         assert!(world.cluster.jobs().get(other).is_none());
                     }
@@ -133,7 +133,7 @@ fn met_dependencies_survive_scheduler_restart() {
         format!("waits for job {long} (afterok:{long})")
     );
     world.register("a", 1, 2);
-    world.step(ClusterEvent::ListingComplete { node: 1 });
+    world.step(ClusterEvent::ListingComplete { node: NodeId(1) });
     world.sync();
     finish_job(&mut world, long, 0);
     assert_eq!(table_state(&world, job), "begins");
@@ -169,7 +169,7 @@ fn dependency_delay_counts_from_other_jobs_start() {
     world.add_node("a", 2);
     for (number, wanted) in [(1, "waits"), (2, "waits"), (3, "begins")] {
         world.wait(21 * SECOND);
-        world.step(ClusterEvent::Heartbeat { node: 1, number });
+        world.step(ClusterEvent::Heartbeat { node: NodeId(1), number });
         world.sync();
         assert_eq!(table_state(&world, job), wanted, "{number}");
         if number == 1 {

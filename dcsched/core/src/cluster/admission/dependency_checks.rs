@@ -14,7 +14,7 @@ impl Admission<'_> {
                     "{after}: this can only be set at submission; cancel job {id} and submit it again"
                 ));
             }
-            if other == 0 || other > self.tables.durable.last_job {
+            if other == JobId::NONE || other > self.tables.durable.last_job {
                 return Err(format!(
                     "{after}: there is no job {other}; dcqueue -a lists those that can be waited for"
                 ));

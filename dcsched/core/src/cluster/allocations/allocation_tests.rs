@@ -57,7 +57,7 @@ fn allocation_holds_idle_cores_and_runs_jobs_on_them() {
     (0..3).for_each(|subtask| world.end_attempt(second, subtask, Outcome::Signalled(15)));
     assert!(world.take_actions().contains(&ClusterAction::AllocationEnded { allocation }));
     assert_eq!(world.nodes_of(outside).len(), 6);
-    assert_eq!(submit_into(&mut world, 5, &[1], allocation), 0, "it is no more");
+    assert_eq!(submit_into(&mut world, 5, &[1], allocation), JobId::NONE, "it is no more");
 }
 
 #[test]
@@ -98,7 +98,7 @@ fn exclusive_job_is_not_starved_by_later_jobs() {
 
 #[test]
 fn stored_allocation_without_a_script_survives_restart_and_node_loss() {
-    let allocation = 1;
+    let allocation = JobId(1);
     let request = AllocationRequest {
         nodes: node_request(1),
         time_limit_ns: Some(100 * SECOND),
@@ -190,7 +190,7 @@ fn script_shares_cores_with_its_steps_and_ends_its_allocation() {
     assert_eq!(world.cluster.jobs().get(left).unwrap().status(), Some(143));
     assert!(world.take_actions().contains(&ClusterAction::AllocationEnded { allocation: script }));
     assert_eq!(world.nodes_of(outside).len(), 1);
-    assert_eq!(submit_into(&mut world, 5, &[1], script), 0, "it is no more");
+    assert_eq!(submit_into(&mut world, 5, &[1], script), JobId::NONE, "it is no more");
 }
 
 #[test]
@@ -203,7 +203,7 @@ fn script_waiting_for_nodes_can_be_cancelled() {
     assert_eq!((world.nodes_of(before), world.nodes_of(script)), (vec![a], vec![]));
     let reason = world.cluster.status().pending_reason_text(script);
     assert!(reason.contains("2 nodes with 1 free core"), "{reason}");
-    assert_eq!(submit_script(&mut world, 4, 3, 1, None), 0, "there are two nodes");
+    assert_eq!(submit_script(&mut world, 4, 3, 1, None), JobId::NONE, "there are two nodes");
     world.step(ClusterEvent::Cancel { jobs: vec![cancelled] });
     world.sync();
     assert_eq!(world.cluster.jobs().get(cancelled).unwrap().status(), Some(143));
@@ -294,11 +294,11 @@ fn job_larger_than_its_allocation_is_refused() {
     world.add_node("a", 4);
     world.add_node("b", 4);
     let script = submit_script(&mut world, 1, 1, 2, None);
-    assert_eq!(submit_into(&mut world, 2, &[3], script), 0, "it would wait for ever");
+    assert_eq!(submit_into(&mut world, 2, &[3], script), JobId::NONE, "it would wait for ever");
     let two =
         ResourceRequest { nodes: node_request(2), allocation: Some(script), ..ResourceRequest::default() };
-    assert_eq!(world.submit_with(3, &[1; 2], two), 0);
-    assert_ne!(submit_into(&mut world, 4, &[2], script), 0);
+    assert_eq!(world.submit_with(3, &[1; 2], two), JobId::NONE);
+    assert_ne!(submit_into(&mut world, 4, &[2], script), JobId::NONE);
 }
 
 #[test]
@@ -372,7 +372,7 @@ fn job_in_another_users_allocation_is_refused() {
     world.add_node("a", 2);
     let script = submit_script(&mut world, 1, 1, 2, None);
     world.cluster.tables.durable.allocations.get_mut(&script).unwrap().uid = 7;
-    assert_eq!(submit_into(&mut world, 2, &[1], script), 0);
+    assert_eq!(submit_into(&mut world, 2, &[1], script), JobId::NONE);
     let is_refusal = |action: &ClusterAction| matches!(action, ClusterAction::Refused { text, .. } if text.contains("is another user's"));
     assert!(world.actions.iter().any(is_refusal));
 }

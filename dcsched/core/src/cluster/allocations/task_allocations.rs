@@ -61,7 +61,7 @@ fn add_script_share(tables: &mut Tables, now: Tick, key: AllocationKey) -> Optio
     task.script_share = Some(node_share);
     live.first_cores_at.get_or_insert(now);
     live.peak_cores = live.peak_cores.max(live.node_shares.cores());
-    let spec = NodeShareSpec { node_share, node, ..NodeShareSpec::whole_machine(&topology, None) };
+    let spec = NodeShareSpec { node_share, node: node.0, ..NodeShareSpec::whole_machine(&topology, None) };
     let mut events = vec![JobEvent::NodeShareJoined(Box::new(spec))];
     if let Some(grants) = live.grant_window.set_slots(live.node_shares.cores()) {
         events.push(JobEvent::GrantWindow { grants });
@@ -89,7 +89,7 @@ pub(crate) fn on_task_launch(
     }
     placement.devices = of_script.devices.clone();
     placement.numa = None;
-    placement.threads = match allocation.pools().get(&placement.node) {
+    placement.threads = match allocation.pools().get(&NodeId(placement.node)) {
         Some(pool) => pool.carved_core_count(),
         None => 1,
     };
@@ -124,7 +124,7 @@ pub(crate) fn adopt_task(
         out.push(ClusterAction::Stop { node, job: uuid, subtask, attempt, signal: SIGKILL });
         return Vec::new();
     };
-    events.push(JobEvent::NodeWithdrawn { node, is_withdrawn: true });
+    events.push(JobEvent::NodeWithdrawn { node: node.0, is_withdrawn: true });
     events.push(JobEvent::Adopted { subtask, attempt, rank, node_share, cores: vec![0] });
     vec![Request::RecordJobStart(array), Request::step(array, events), Request::RecordSuccessfulStart(array)]
 }

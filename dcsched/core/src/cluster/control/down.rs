@@ -79,7 +79,7 @@ fn outlives_node(tables: &Tables, id: JobId, node: NodeId) -> bool {
     }
     let Some(job) = view.job() else { return false };
     let Some(script) = job.running(SubtaskId(0)) else { return false };
-    if tables.durable.control.down.contains(&script.placement.node) {
+    if tables.durable.control.down.contains(&NodeId(script.placement.node)) {
         return false;
     }
     let Some(held) = jobs.allocation_cpus(id) else { return false };

@@ -122,7 +122,7 @@ impl Jobs<'_> {
             self.task_limit_s(id, subtask)
         };
         let is_suspended = self.task_suspended_since(id, subtask).is_some();
-        Some((entry.node, TaskOrder { subtask, attempt: entry.attempt, time_limit_s, is_suspended }))
+        Some((NodeId(entry.node), TaskOrder { subtask, attempt: entry.attempt, time_limit_s, is_suspended }))
     }
 
     /// The orders for all running tasks of an array that have settings of their own.

@@ -63,7 +63,7 @@ fn queue_states_decide_what_is_accepted_and_started() {
         let mut world = world.restarted();
         world.add_node("a", 2);
         let accepts = matches!(state, QueueState::Up | QueueState::Down);
-        assert_eq!(world.submit(2, &[1]) != 0, accepts, "{state:?}");
+        assert_eq!(world.submit(2, &[1]) != JobId::NONE, accepts, "{state:?}");
         let starts = matches!(state, QueueState::Up | QueueState::Drain);
         assert_eq!(world.nodes_of(waiting).len(), usize::from(starts), "{state:?}");
         assert_eq!(world.cluster.status().pending_reason_text(waiting).contains("is stopped"), !starts);

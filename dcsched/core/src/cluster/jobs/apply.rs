@@ -187,11 +187,13 @@ impl Cluster {
                 self.unsynced_decisions.push(self.tables.journal.seq(), (id, job_seq));
             }
             JobAction::Interrupted { subtask, attempt, node } => {
-                self.tables
-                    .commit_record(ClusterRecord::Interrupted { job: id, subtask, attempt, node }, out);
+                self.tables.commit_record(
+                    ClusterRecord::Interrupted { job: id, subtask, attempt, node: NodeId(node) },
+                    out,
+                );
             }
             JobAction::TasksLost { node } => {
-                step_failure::interrupt_script(&mut self.tables, id, node, out);
+                step_failure::interrupt_script(&mut self.tables, id, NodeId(node), out);
             }
             JobAction::Sync => self.tables.journal.request_sync(out),
             JobAction::Launch { subtask, attempt, rank, mut placement, before, after } => {

@@ -108,7 +108,7 @@ impl<'a> Allocations<'a> {
             && let Some(state) = job.durable().subtasks.get(subtask.index())
             && state.node != 0
         {
-            return self.are_in_same_lane(id, state.node, node);
+            return self.are_in_same_lane(id, NodeId(state.node), node);
         }
         true
     }

@@ -61,7 +61,7 @@ fn restart(before: &TestCluster) -> TestCluster {
     let mut world = TestCluster::from_journal(before.records.clone(), before.now + SECOND);
     world.launched = before.launched.clone();
     for node in world.cluster.nodes().unreported_nodes().clone() {
-        world.register(NODE_NAMES[node as usize - 1], 1, 1);
+        world.register(NODE_NAMES[node.index() - 1], 1, 1);
         for ((id, subtask), (_, attempt, _, rank)) in before.launched.iter().filter(|it| it.1.0 == node) {
             let (job, held) = (
                 before.cluster.jobs().get(*id).unwrap().uuid(),
@@ -100,15 +100,15 @@ fn job_of_array_task_runs_in_its_lane_and_ends_with_the_task() {
         let mut world = with_nodes(4);
         let array = submit_array(&mut world, 3, false);
         let first = world.submit_with(2, &[1; 4], request_in_task(array, 0));
-        assert_eq!(world.nodes_of(first), [1, 3]);
+        assert_eq!(world.nodes_of(first), [NodeId(1), NodeId(3)]);
         let second = world.submit_with(3, &[1; 4], request_in_task(array, 1));
-        assert_eq!(world.nodes_of(second), [2, 4]);
+        assert_eq!(world.nodes_of(second), [NodeId(2), NodeId(4)]);
         let waiting = world.submit_with(4, &[1], request_in_task(array, 0));
         let wide = ResourceRequest {
             nodes: NodeRequest { nodes_min: 3, ..NodeRequest::default() },
             ..request_in_task(array, 0)
         };
-        assert_eq!(world.submit_with(5, &[1; 3], wide), 0, "its task has two nodes");
+        assert_eq!(world.submit_with(5, &[1; 3], wide), JobId::NONE, "its task has two nodes");
         assert_eq!(world.cluster.allocations().steps_of(array, Some(1)), [second]);
         if restarts {
             world = restart(&world);
@@ -117,7 +117,7 @@ fn job_of_array_task_runs_in_its_lane_and_ends_with_the_task() {
         world.end_attempt(array, 0, Outcome::Exited(0));
         assert_eq!((is_killed(&world, 2), is_killed(&world, 3)), (true, false));
         assert_eq!(world.cluster.jobs().get(waiting).unwrap().status(), Some(137));
-        assert_eq!(world.submit_with(6, &[1], request_in_task(array, 0)), 0, "its task has ended");
+        assert_eq!(world.submit_with(6, &[1], request_in_task(array, 0)), JobId::NONE, "its task has ended");
     }
 }
 
@@ -127,11 +127,11 @@ fn the_job_of_a_lost_task_is_killed_and_not_restarted() {
         let mut world = with_nodes(5);
         let array = submit_array(&mut world, 2, no_requeue);
         let job = world.submit_with(2, &[1; 2], request_in_task(array, 0));
-        lose_node(&mut world, 1);
+        lose_node(&mut world, NodeId(1));
         assert!(is_killed(&world, 2));
-        assert_eq!(world.nodes_of(job), [3]);
+        assert_eq!(world.nodes_of(job), [NodeId(3)]);
         let rerun = world.launched.get(&(array, SubtaskId(0))).map(|it| it.0);
-        assert_eq!(rerun, (!no_requeue).then_some(5));
+        assert_eq!(rerun, (!no_requeue).then_some(NodeId(5)));
     }
 }
 
@@ -140,23 +140,23 @@ fn replacement_node_joins_the_array_lane_that_lost_one() {
     let mut world = with_nodes(5);
     let array = submit_array(&mut world, 4, false);
     let job = world.submit_with(2, &[1; 2], request_in_task(array, 0));
-    lose_node(&mut world, 3);
-    assert_eq!(world.nodes_of(job), [1, 5]);
-    assert_eq!(nodes_by_task(&world, array), [[1, 5], [2, 4]]);
+    lose_node(&mut world, NodeId(3));
+    assert_eq!(world.nodes_of(job), [NodeId(1), NodeId(5)]);
+    assert_eq!(nodes_by_task(&world, array), [[NodeId(1), NodeId(5)], [NodeId(2), NodeId(4)]]);
     let mut world = restart(&world);
     world.end_attempt(array, 1, Outcome::Exited(0));
-    assert_eq!(nodes_by_task(&world, array), [[1, 5], [2, 4]]);
+    assert_eq!(nodes_by_task(&world, array), [[NodeId(1), NodeId(5)], [NodeId(2), NodeId(4)]]);
 }
 
 #[test]
 fn array_continues_in_fewer_lanes_after_node_loss() {
     let mut world = with_nodes(4);
     let array = submit_array(&mut world, 4, false);
-    lose_node(&mut world, 1);
+    lose_node(&mut world, NodeId(1));
     world.end_attempt(array, 1, Outcome::Exited(0));
     for _ in 0..3 {
         world = restart(&world);
-        assert_eq!(nodes_by_task(&world, array), [[2, 3]]);
+        assert_eq!(nodes_by_task(&world, array), [[NodeId(2), NodeId(3)]]);
         let task = world.launched.keys().next().unwrap().1.0;
         world.end_attempt(array, task, Outcome::Exited(0));
     }
@@ -166,13 +166,13 @@ fn array_continues_in_fewer_lanes_after_node_loss() {
 #[test]
 fn array_regains_lanes_when_drained_node_resumes() {
     let mut world = with_nodes(4);
-    drain(&mut world, 4, true);
+    drain(&mut world, NodeId(4), true);
     let array = submit_array(&mut world, 4, false);
-    assert_eq!(nodes_by_task(&world, array), [[1, 2]]);
+    assert_eq!(nodes_by_task(&world, array), [[NodeId(1), NodeId(2)]]);
     let mut world = restart(&world);
-    drain(&mut world, 4, false);
+    drain(&mut world, NodeId(4), false);
     world.end_attempt(array, 0, Outcome::Exited(0));
-    assert_eq!(nodes_by_task(&world, array), [[1, 3], [2, 4]]);
+    assert_eq!(nodes_by_task(&world, array), [[NodeId(1), NodeId(3)], [NodeId(2), NodeId(4)]]);
 }
 
 #[test]
@@ -180,7 +180,11 @@ fn last_array_task_waits_for_nodes_of_one_lane_only() {
     let mut world = with_nodes(5);
     let array = submit_array(&mut world, 3, false);
     world.submit_with(2, &[1], ResourceRequest { detached: true, ..ResourceRequest::default() });
-    drain(&mut world, 4, true);
+    drain(&mut world, NodeId(4), true);
     (0..2).for_each(|task| world.end_attempt(array, task, Outcome::Exited(0)));
-    assert_eq!(nodes_by_task(&world, array), [[1, 2]], "four nodes are in service, and one of them is busy");
+    assert_eq!(
+        nodes_by_task(&world, array),
+        [[NodeId(1), NodeId(2)]],
+        "four nodes are in service, and one of them is busy"
+    );
 }

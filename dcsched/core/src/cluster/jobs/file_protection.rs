@@ -3,7 +3,7 @@
 
 use crate::cluster::request::Request;
 use crate::cluster::state::durable::JobEntry;
-use crate::cluster::{JobId, Jobs, Tables};
+use crate::cluster::{JobId, Jobs, NodeId, Tables};
 use dc_job::job::JobEvent;
 use dc_model::Outcome;
 use dc_model::cluster::RankProgress;
@@ -52,7 +52,7 @@ pub(crate) fn record_use_of_checkpoints(
 fn attempt_denied_rerun(tables: &Tables, id: JobId) -> Option<(&str, Outcome)> {
     let job = tables.jobs().decoded_job(id)?;
     let entry = job.durable().subtasks.get(job.subtask_refused_rerun()?.index())?;
-    Some((tables.nodes().node_name(entry.node), entry.last_outcome?))
+    Some((tables.nodes().node_name(NodeId(entry.node)), entry.last_outcome?))
 }
 
 /// Returns the job that preempted this one, if the preemption ends this job because it may not run again.

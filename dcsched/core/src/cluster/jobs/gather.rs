@@ -130,7 +130,7 @@ impl Admission<'_> {
             };
         }
         let with_results = merging.durable().subtasks.iter().filter(|subtask| subtask.result.is_some());
-        let result_nodes: BTreeSet<NodeId> = with_results.map(|subtask| subtask.node).collect();
+        let result_nodes: BTreeSet<NodeId> = with_results.map(|subtask| NodeId(subtask.node)).collect();
         let other_node_count = pools.keys().filter(|node| !result_nodes.contains(node)).count();
         // One node without results is allowed: the one that receives them.
         if pools.len() < spec.needs.len() || (!is_early && other_node_count > 1) {

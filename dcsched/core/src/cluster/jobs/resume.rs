@@ -62,7 +62,7 @@ impl Jobs<'_> {
             && let Some(past) = &live.archived
             && let Ok(state) = past.decode()
         {
-            return state.nodes;
+            return state.nodes.into_iter().map(NodeId).collect();
         }
         Vec::new()
     }
@@ -80,7 +80,8 @@ pub(super) fn keep_files_for_resume(tables: &mut Tables, id: JobId, out: &mut Ve
     };
     // A node may have been lost before it reported the checkpoints of which it left copies.
     let is_lost = |node| matches!(tables.nodes().get(node), Some(view) if !view.is_connected());
-    let may_have_copies = request.continues_in_rerun && subtasks.iter().any(|subtask| is_lost(subtask.node));
+    let may_have_copies =
+        request.continues_in_rerun && subtasks.iter().any(|subtask| is_lost(NodeId(subtask.node)));
     // A resume skips a script's finished steps, so they count as its checkpoints.
     let has_done_steps = entry.incidents().steps.has_done_steps();
     let has_files = live.has_checkpoints
@@ -89,7 +90,7 @@ pub(super) fn keep_files_for_resume(tables: &mut Tables, id: JobId, out: &mut Ve
         || !request.resume_state.is_empty()
         || subtasks.iter().any(|subtask| subtask.result.is_some() || subtask.checkpoints.is_some());
     let is_resumable_script = match &live.job {
-        Some(job) if request.own_allocation.is_some() => {
+        Some(job) if entry.kind.runs_script() => {
             let options = &job.spec().options;
             (options.failure.has_restart_files || has_done_steps) && options.array.is_none()
         }
@@ -105,7 +106,7 @@ pub(super) fn keep_files_for_resume(tables: &mut Tables, id: JobId, out: &mut Ve
 pub(super) fn open_starters_on_earlier_nodes(tables: &mut Tables, id: JobId, out: &mut Vec<ClusterAction>) {
     let Some(job) = tables.jobs().decoded_job(id) else { return };
     let Some(before) = job.spec().resume_state.clone() else { return };
-    for &node in &before.nodes {
+    for node in before.nodes.iter().copied().map(NodeId) {
         let is_connected = matches!(tables.nodes().get(node), Some(view) if view.is_connected());
         if is_connected && tables.set_has_starter(id, node, true) {
             out.push(ClusterAction::OpenStarter { node, job: id });

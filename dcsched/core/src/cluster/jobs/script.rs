@@ -132,7 +132,7 @@ pub(crate) fn reinstate_attempts(
             events.push(JobEvent::Reinstated {
                 subtask,
                 attempt,
-                node,
+                node: node.0,
                 is_last_sent: interruption.is_some(),
             });
         }

@@ -19,7 +19,7 @@ impl Jobs<'_> {
             }
         }
         // After a restore, an unknown job may be younger than the backup.
-        Err(self.durable.last_job_at_restore == 0)
+        Err(self.durable.last_job_at_restore == JobId::NONE)
     }
 }
 
@@ -27,7 +27,7 @@ impl Nodes<'_> {
     /// The event that tells a job whether it may launch on a node.
     pub(crate) fn node_usability_event(self, id: JobId, node: NodeId) -> JobEvent {
         JobEvent::NodeWithdrawn {
-            node,
+            node: node.0,
             is_withdrawn: !self.is_node_usable_for(id, node) || self.has_node_refused(node, id),
         }
     }

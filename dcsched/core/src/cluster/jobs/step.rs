@@ -34,13 +34,13 @@ pub(crate) struct StepTracker {
 impl StepTracker {
     /// The srun steps of a script or task that have not ended.
     pub fn steps_of_run(&self, script: RunId) -> impl Iterator<Item = JobId> + '_ {
-        self.unfinished.range((script, 0)..=(script, JobId::MAX)).map(|(_, step)| *step)
+        self.unfinished.range((script, JobId::MIN)..=(script, JobId::MAX)).map(|(_, step)| *step)
     }
 
     /// The srun steps of a script, or of all tasks of an array, that have not ended.
     fn steps_of_job(&self, script: JobId) -> impl Iterator<Item = JobId> + '_ {
         let (first, last) = RunId::all_of(script).into_inner();
-        self.unfinished.range((first, 0)..=(last, JobId::MAX)).map(|(_, step)| *step)
+        self.unfinished.range((first, JobId::MIN)..=(last, JobId::MAX)).map(|(_, step)| *step)
     }
 
     /// The number that the next step of a script or task gets.
@@ -155,7 +155,7 @@ impl Allocations<'_> {
             let request = &script.resource_request;
             // The steps of a script that counts threads have pools of threads.
             let counts_threads = matches!(&request.shape, Some(shape) if shape.counts_threads);
-            if (request.own_allocation.is_some() || request.has_task_allocations()) && !counts_threads {
+            if request.has_allocations() && !counts_threads {
                 return None;
             }
         }
@@ -237,7 +237,8 @@ pub(crate) fn place_step(
     let mut lost = None;
     if !has_all_nodes {
         // A forgotten node has no number, so 0 stands for it.
-        lost = Some(allocations.step_nodes(request).find(|node| !left.contains(node)).unwrap_or(0));
+        lost =
+            Some(allocations.step_nodes(request).find(|node| !left.contains(node)).unwrap_or(NodeId::NONE));
     }
     (PlacementResult::Placed, fail_waiting_step(tables, id, lost, out))
 }
@@ -279,13 +280,15 @@ pub(crate) fn recover_step_cores(
     now: Tick,
     id: JobId,
     node: NodeId,
-    nodes: &[NodeId],
+    nodes: &[u32],
 ) -> Vec<JobEvent> {
     create_step_pools(tables, id);
     let Some((_, request, step)) = tables.jobs().step_request_of(id) else { return Vec::new() };
     let Some(job) = tables.jobs().decoded_job(id) else { return Vec::new() };
     let demand = StepDemand::with_runs(job.spec(), request, step, task_layout::runs_on_nodes(nodes));
-    let Some(own) = distinct_nodes(nodes).iter().position(|other| *other == node) else { return Vec::new() };
+    let Some(own) = distinct_nodes(nodes).iter().position(|other| *other == node.0) else {
+        return Vec::new();
+    };
     let Some(pool) = tables.allocations().core_pool_for_job(id, node) else { return Vec::new() };
     let Some(cores) = demand.cores_taken_from(own, pool) else { return Vec::new() };
     take_step_cores(tables, now, id, &demand, |at| if at == own { Some((node, cores)) } else { None })

@@ -2,7 +2,7 @@
 
 use super::step::NODE_CONFIG_UNAVAILABLE;
 use super::step_demand::StepDemand;
-use crate::cluster::{Admission, JobSubmission, RunId};
+use crate::cluster::{Admission, JobSubmission, NodeId, RunId};
 use dc_job::job::{JobPhase, JobSpec};
 use dc_model::cluster::{ResourceRequest, StepRequest};
 use dc_model::{CpuBind, CpuSet};
@@ -73,7 +73,7 @@ impl Admission<'_> {
             step.devices = placement.devices.clone();
         }
         request.no_kill &= script.resource_request().no_kill;
-        let own_nodes = allocations.nodes_of_script(run.job, run.task, placement.node);
+        let own_nodes = allocations.nodes_of_script(run.job, run.task, NodeId(placement.node));
         let is_own =
             |name: &String| own_nodes.iter().any(|own| self.tables.nodes().node_name(own.node) == name);
         let has_lost_node = matches!(allocations.of_run(run), Some(held) if held.has_lost_node());

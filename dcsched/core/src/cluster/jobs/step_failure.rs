@@ -173,7 +173,7 @@ impl Allocations<'_> {
         for id in self.tables.steps.steps_of_run(RunId::new(script, task)) {
             let Some(step) = jobs.decoded_job(id) else { continue };
             let overlaps = matches!(jobs.step_request_of(id), Some((.., request)) if request.overlaps);
-            if !step.is_idle() && (overlaps || step.durable().nodes.iter().any(|other| *other != node)) {
+            if !step.is_idle() && (overlaps || step.durable().nodes.iter().any(|other| *other != node.0)) {
                 uncertain.push(id);
             }
         }
@@ -292,7 +292,7 @@ pub(crate) fn stop_interrupted_runs(tables: &Tables, id: JobId) -> Vec<Request> 
             continue;
         }
         let placement = &running.placement;
-        let Some(live_node) = tables.nodes.live(placement.node) else { continue };
+        let Some(live_node) = tables.nodes.live(NodeId(placement.node)) else { continue };
         let is_stopped =
             matches!(live_node.stop_signals.get(&id), Some(stops) if stops.contains_key(&(subtask, attempt)));
         if !is_stopped {

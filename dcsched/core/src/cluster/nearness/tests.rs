@@ -66,7 +66,7 @@ impl Site {
     }
 
     fn submit_spec(&mut self, spec: JobSpec, request: ResourceRequest) -> JobId {
-        let key = [self.0.cluster.jobs().last_job_id() as u8 + 1; 16];
+        let key = [self.0.cluster.jobs().last_job_id().0 as u8 + 1; 16];
         let job = JobSubmission {
             uuid: JobUuid(key),
             key,
@@ -77,7 +77,7 @@ impl Site {
         };
         self.0.step(ClusterEvent::Submit { request: 1, job: Box::new(job) });
         self.0.sync();
-        self.0.cluster.jobs().job_by_uuid(JobUuid(key)).unwrap_or(0)
+        self.0.cluster.jobs().job_by_uuid(JobUuid(key)).unwrap_or(JobId::NONE)
     }
 
     fn submit(&mut self, request: ResourceRequest) -> JobId {
@@ -219,7 +219,7 @@ fn a_contiguous_job_takes_the_most_nodes_of_one_run() {
 #[test]
 fn a_job_that_can_never_be_contiguous_is_refused() {
     let mut site = Site::new(&[]);
-    assert_eq!(site.submit(script(whole_nodes(3), "n[1-2,4-5]", CONTIGUOUS)), 0);
+    assert_eq!(site.submit(script(whole_nodes(3), "n[1-2,4-5]", CONTIGUOUS)), JobId::NONE);
     let is_refusal = |action: &ClusterAction| matches!(action, ClusterAction::Refused { text, .. } if text.contains("leave out --contiguous"));
     assert!(site.0.actions.iter().any(is_refusal));
 }

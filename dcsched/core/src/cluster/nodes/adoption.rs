@@ -49,7 +49,7 @@ pub(super) fn adopt_attempts(
         pool.device_pool.assign_with_cores(&all, devices);
     }
     let events = |node_share: u32| {
-        let mut events = vec![JobEvent::NodeWithdrawn { node, is_withdrawn: true }];
+        let mut events = vec![JobEvent::NodeWithdrawn { node: node.0, is_withdrawn: true }];
         for (held, cores) in &adopted {
             let HeldAttempt { subtask, attempt, rank, .. } = *held;
             let indices = cores.iter().filter_map(|core| all.binary_search(core).ok());

@@ -14,7 +14,7 @@ impl Jobs<'_> {
         let mut expected: Vec<_> =
             launched.iter().map(|running| (running.subtask, running.attempt)).collect();
         if self.is_script(id) {
-            expected.extend(job.unreported_attempts_on(node));
+            expected.extend(job.unreported_attempts_on(node.0));
         }
         expected
     }

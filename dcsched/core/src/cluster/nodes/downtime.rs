@@ -272,7 +272,7 @@ impl JobDowntimes {
         since: Tick,
     ) {
         let has_unknown = match effects.jobs().decoded_job(id) {
-            Some(job) => !job.unreported_attempts_on(node).is_empty(),
+            Some(job) => !job.unreported_attempts_on(node.0).is_empty(),
             None => false,
         };
         if has_unknown || effects.jobs().cores_on(id, node) > 0 {
@@ -373,7 +373,7 @@ fn stalled_since(tables: &Tables, id: JobId, node: NodeId, since: Tick) -> Optio
     }
     let job = live.job.as_ref()?;
     let launched = job.attempts_launched_in(|node_share| live.node_shares.node_of(node_share) == Some(node));
-    let there = launched.len() + job.unreported_attempts_on(node).len();
+    let there = launched.len() + job.unreported_attempts_on(node.0).len();
     if there == 0 {
         return None;
     }
@@ -407,7 +407,7 @@ fn subtasks_on_node(live: &LiveJob, job: &Job, node: NodeId) -> Vec<SubtaskId> {
             subtasks.push(running.subtask);
         }
     }
-    for (subtask, _) in job.unreported_attempts_on(node) {
+    for (subtask, _) in job.unreported_attempts_on(node.0) {
         subtasks.push(subtask);
     }
     subtasks

@@ -176,25 +176,28 @@ mod tests {
             ..ClusterConfig::default()
         };
         let mut leases = NodeLeases::default();
-        [1, 2].into_iter().for_each(|node| leases.grant_lease(0, node, 15, &config));
+        [NodeId(1), NodeId(2)].into_iter().for_each(|node| leases.grant_lease(0, node, 15, &config));
         let lost = (1000..2000).find_map(|now| {
             leases.renew_after_suspension(now, &config);
-            leases.grant_lease(now, 1, 15, &config);
+            leases.grant_lease(now, NodeId(1), 15, &config);
             Some((now, leases.pop_expired(now)?))
         });
-        assert_eq!(lost, Some((1022, 2)));
+        assert_eq!(lost, Some((1022, NodeId(2))));
     }
 
     #[test]
     fn shorter_lease_does_not_cut_a_granted_longer_one() {
         let config = ClusterConfig::default();
         let mut leases = NodeLeases::default();
-        leases.grant_lease(0, 7, 60_000_000_000, &config);
-        let long = leases.expiry_of(7).unwrap();
+        leases.grant_lease(0, NodeId(7), 60_000_000_000, &config);
+        let long = leases.expiry_of(NodeId(7)).unwrap();
         assert!(long >= 60_000_000_000 + config.lease_margin_ns);
-        leases.grant_lease(1_000_000_000, 7, 3_000_000_000, &config);
-        assert_eq!(leases.expiry_of(7), Some(long));
-        leases.grant_lease(long, 7, 3_000_000_000, &config);
-        assert!(leases.expiry_of(7).unwrap() > long && leases.next_expiry() == leases.expiry_of(7));
+        leases.grant_lease(1_000_000_000, NodeId(7), 3_000_000_000, &config);
+        assert_eq!(leases.expiry_of(NodeId(7)), Some(long));
+        leases.grant_lease(long, NodeId(7), 3_000_000_000, &config);
+        assert!(
+            leases.expiry_of(NodeId(7)).unwrap() > long
+                && leases.next_expiry() == leases.expiry_of(NodeId(7))
+        );
     }
 }

@@ -33,7 +33,7 @@ fn repeat_lost_gang_launch(
     }
     let mut lost = tables.jobs().expected_attempts_on(id, node);
     let needs_cores = lost.is_empty();
-    lost.extend(job.unreported_attempts_on(node));
+    lost.extend(job.unreported_attempts_on(node.0));
     let is_unsent = |&(subtask, attempt): &(SubtaskId, Attempt)| {
         job.accepts_reports_of(subtask, attempt)
             && was_lost_in_transit(tables, id, (subtask, attempt), booted)
@@ -56,7 +56,7 @@ fn repeat_lost_gang_launch(
             }
         }
     }
-    events.push(JobEvent::Relaunch { node });
+    events.push(JobEvent::Relaunch { node: node.0 });
     Some(Request::step(id, events))
 }
 
@@ -126,7 +126,7 @@ pub(crate) fn abandon_unreported_attempts(
     {
         return Vec::new();
     }
-    vec![Request::step(id, [JobEvent::AbandonUnreported { node: Some(node) }])]
+    vec![Request::step(id, [JobEvent::AbandonUnreported { node: Some(node.0) }])]
 }
 
 /// Removes an attempt whose end has now been reported from the ends that a node announced when it registered.
@@ -196,7 +196,7 @@ fn sort_listed_attempts(
         listed.known.insert(subtask);
         if held.ended {
             listed.outstanding.insert((subtask, attempt));
-            listed.ran.push(JobEvent::RanWhileDown { subtask, attempt, rank, cpus: held.cpus, node });
+            listed.ran.push(JobEvent::RanWhileDown { subtask, attempt, rank, cpus: held.cpus, node: node.0 });
         } else if !is_here {
             listed.adoptable.push(held);
         } else if let Some(signals) = stop_signals

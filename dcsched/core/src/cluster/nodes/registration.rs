@@ -78,7 +78,7 @@ fn find_or_add_node(tables: &mut Tables, name: &str, out: &mut Vec<ClusterAction
     if let Some(node) = tables.durable.node_by_name.get(name) {
         return *node;
     }
-    let node = tables.durable.last_node + 1;
+    let node = tables.durable.last_node.next();
     tables.commit_record(ClusterRecord::NodeSeen { node, name: name.to_owned() }, out);
     node
 }

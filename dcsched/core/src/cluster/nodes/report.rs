@@ -237,7 +237,7 @@ impl Cluster {
 /// Tells a job whether it must give up the cores that become free on a node.
 fn yield_event(tables: &Tables, id: JobId, node: NodeId) -> JobEvent {
     if tables.rules().must_yield_cores(id, node) {
-        JobEvent::Yield(Some(node))
+        JobEvent::Yield(Some(node.0))
     } else {
         JobEvent::Yield(None)
     }

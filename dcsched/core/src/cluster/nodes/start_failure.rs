@@ -173,7 +173,7 @@ pub(super) fn retry_start_on_other_node(tables: &mut Tables, end: &AttemptEnd) -
     let is_blamed = !live.faults().suspect_nodes.contains_key(&node);
     if is_blamed || tables.placement().has_enough_other_nodes(id, is_ready) {
         tables.pass.request_pass();
-        let withdrawn = JobEvent::NodeWithdrawn { node, is_withdrawn: true };
+        let withdrawn = JobEvent::NodeWithdrawn { node: node.0, is_withdrawn: true };
         let request = Request::step(id, [withdrawn, abandoned_end_event((subtask, attempt), outcome)]);
         return StartRetry { waits: true, request: Some(request) };
     }
@@ -193,9 +193,9 @@ pub(super) fn retry_declined_on_other_node(tables: &mut Tables, end: &AttemptEnd
     if job.spec().is_gang() || job.spec().options.declining_status != Some(status.into()) {
         return None;
     }
-    let declined = job.decline_node(subtask, node);
+    let declined = job.decline_node(subtask, node.0);
     let is_left = |other: NodeId| {
-        !declined.contains(&other)
+        !declined.contains(&other.0)
             && tables.allocations().core_pool_for_job(id, other).is_some()
             && tables.rules().meets_constraint(id, other)
             && tables.placement().suitable_cores(id, other).is_some()

@@ -64,27 +64,28 @@ pub(crate) fn occupy_for_launch(
         }
         return;
     }
-    if !tables.occupancies.is_tracked(at.node) || tables.jobs().allocation_of(id).is_some() {
+    let node = NodeId(at.node);
+    if !tables.occupancies.is_tracked(node) || tables.jobs().allocation_of(id).is_some() {
         return;
     }
     let occupant = tables.allocations().occupant_of(id, subtask);
     if occupant.task.is_some() {
-        occupy(tables, occupant, at.node, part_of_task(tables, id, attempt, at), true);
+        occupy(tables, occupant, node, part_of_task(tables, id, attempt, at), true);
     } else if let Some(live) = tables.jobs.require_live(id)
         && let Some(share) = live.node_shares.get(at.node_share)
         && share.last_launch.is_none()
     {
-        occupy(tables, occupant, at.node, part_of_shares(tables, id, at.node), true);
+        occupy(tables, occupant, node, part_of_shares(tables, id, node), true);
     }
 }
 
 /// Begins the occupancies of all nodes of a gang, so that its first launch waits for their prologs too.
-pub(crate) fn occupy_for_gang(tables: &mut Tables, id: JobId, nodes: &[NodeId]) {
+pub(crate) fn occupy_for_gang(tables: &mut Tables, id: JobId, nodes: &[u32]) {
     if tables.jobs().allocation_of(id).is_some() {
         return;
     }
     let occupant = RunId::of_job(id);
-    for &node in nodes {
+    for node in nodes.iter().copied().map(NodeId) {
         if tables.occupancies.is_tracked(node) && tables.occupancies.current_on(occupant, node).is_none() {
             let part = part_of_shares(tables, id, node);
             if !part.cores.is_empty() {
@@ -103,7 +104,7 @@ fn part_of_task(
 ) -> OccupiedPart {
     let Some(live) = tables.jobs.require_live(array) else { return OccupiedPart::default() };
     let Some(share) = live.node_shares.get(at.node_share) else { return OccupiedPart::default() };
-    let Some(node) = tables.nodes.require_live(at.node) else { return OccupiedPart::default() };
+    let Some(node) = tables.nodes.require_live(NodeId(at.node)) else { return OccupiedPart::default() };
     let cores: Vec<u32> = if at.cpus.is_empty() {
         at.cores.iter().filter_map(|core| share.node_core_index(*core)).collect()
     } else {

@@ -28,7 +28,10 @@ pub(crate) struct HeldLaunches {
 
 impl HeldLaunches {
     fn nodes_of(&self, occupant: RunId) -> Vec<NodeId> {
-        self.orders.range((occupant, 0)..=(occupant, NodeId::MAX)).map(|((_, node), _)| *node).collect()
+        self.orders
+            .range((occupant, NodeId::MIN)..=(occupant, NodeId::MAX))
+            .map(|((_, node), _)| *node)
+            .collect()
     }
 
     /// A scheduling pass may withdraw launches after their turn in its step.
@@ -50,7 +53,7 @@ impl HeldLaunches {
     ) -> (Vec<(SubtaskId, Attempt)>, BTreeSet<JobId>) {
         let mut scripts = Vec::new();
         let mut others = BTreeSet::new();
-        for ((_, at), held) in self.orders.range_mut((occupant, 0)..=(occupant, NodeId::MAX)) {
+        for ((_, at), held) in self.orders.range_mut((occupant, NodeId::MIN)..=(occupant, NodeId::MAX)) {
             if is_script {
                 for order in held.extract_if(.., |order| order.job == occupant.job) {
                     scripts.push(order.attempt);
@@ -252,7 +255,7 @@ impl Cluster {
             // The task's allocation ends with it, as after a reported end: it may have lost a node.
             if let Some(task) = self.tables.allocations().of_subtask(id, subtask) {
                 let node = task.holdings().next().map(|holding| holding.node);
-                events.push(JobEvent::Yield(node));
+                events.push(JobEvent::Yield(node.map(|node| node.0)));
             }
             self.step_job_with_events(now, id, events, out);
         }

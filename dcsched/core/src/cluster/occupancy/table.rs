@@ -128,20 +128,21 @@ impl OccupancyTable {
     }
 
     pub(super) fn of_job(&self, id: JobId) -> impl Iterator<Item = (OccupancyKey, &LiveOccupancy)> {
-        let later = self.by_occupant.range((RunId::of_job(id), (0, 0))..);
+        let later = self.by_occupant.range((RunId::of_job(id), (NodeId::MIN, 0))..);
         let own = later.take_while(move |(occupant, _)| occupant.job == id);
         own.map(|(_, key)| (*key, &self.all[key]))
     }
 
     /// The occupancies that an occupant has not left.
     pub(super) fn current(&self, occupant: RunId) -> impl Iterator<Item = (OccupancyKey, &LiveOccupancy)> {
-        let all = self.by_occupant.range((occupant, (0, 0))..=(occupant, (NodeId::MAX, u64::MAX)));
+        let all = self.by_occupant.range((occupant, (NodeId::MIN, 0))..=(occupant, (NodeId::MAX, u64::MAX)));
         all.map(|(_, key)| (*key, &self.all[key])).filter(|(_, live)| !live.has_left)
     }
 
     /// Whether an occupant has left a node whose epilog is yet to end.
     pub(super) fn has_due_epilog(&self, occupant: RunId) -> bool {
-        let mut all = self.by_occupant.range((occupant, (0, 0))..=(occupant, (NodeId::MAX, u64::MAX)));
+        let mut all =
+            self.by_occupant.range((occupant, (NodeId::MIN, 0))..=(occupant, (NodeId::MAX, u64::MAX)));
         all.any(|&(_, (node, number))| self.all[&(node, number)].has_left && self.is_tracked(node))
     }
 

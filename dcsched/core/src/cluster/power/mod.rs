@@ -123,7 +123,7 @@ impl PowerSaving {
             let node = match effects.nodes().node_by_name(&name) {
                 Some(node) => node,
                 None => {
-                    let node = effects.durable.last_node + 1;
+                    let node = effects.durable.last_node.next();
                     effects.commit(ClusterRecord::NodeSeen { node, name });
                     record_power_state(effects, node, PowerState::Off);
                     node

@@ -1,6 +1,6 @@
 use super::{PowerRules, ProviderCommand};
 use crate::cluster::tests::{ARRAY_RECORD_TAG, SECOND, TestCluster};
-use crate::cluster::{ClusterAction, ClusterEvent, ControlEvent};
+use crate::cluster::{ClusterAction, ClusterEvent, ControlEvent, JobId, NodeId};
 use dc_model::Outcome;
 use dc_model::cluster::{
     Change, ClusterRecord, Hold, NodeRequest, NodeSize, NodeState, ResourceRequest, Waits,
@@ -24,7 +24,7 @@ fn with_provider(records: Vec<ClusterRecord>, now: u64) -> TestCluster {
 }
 
 impl TestCluster {
-    fn take_commands(&mut self) -> Vec<(ProviderCommand, Vec<u32>)> {
+    fn take_commands(&mut self) -> Vec<(ProviderCommand, Vec<NodeId>)> {
         let command = |action| match action {
             ClusterAction::RunProvider { command, nodes, .. } => Some((command, nodes)),
             _ => None,
@@ -38,22 +38,26 @@ fn nodes_are_started_for_waiting_jobs_and_stopped_when_idle() {
     let mut world = with_provider(Vec::new(), 0);
     world.pass_seconds(30, &[]);
     assert_eq!(
-        (world.take_commands(), world.cluster.nodes().shown_node_state(1)),
+        (world.take_commands(), world.cluster.nodes().shown_node_state(NodeId(1))),
         (vec![], Some(NodeState::OnDemand))
     );
     let job = world.submit(1, &[1, 1]);
     world.pass_seconds(5, &[]);
-    assert_eq!(world.take_commands(), [(ProviderCommand::Start, vec![1, 2])]);
+    assert_eq!(world.take_commands(), [(ProviderCommand::Start, vec![NodeId(1), NodeId(2)])]);
     assert_eq!(
         world.cluster.status().pending_reason_text(job),
         "waits for nodes that are being started: c[1-2]"
     );
 
     let mut world = with_provider(world.records, world.now);
-    assert_eq!(world.take_commands(), [(ProviderCommand::Start, vec![1, 2])], "it may not have run");
+    assert_eq!(
+        world.take_commands(),
+        [(ProviderCommand::Start, vec![NodeId(1), NodeId(2)])],
+        "it may not have run"
+    );
     let nodes = ["c1", "c2"].map(|name| world.boot(name, 1));
     world.pass_seconds(30, &nodes);
-    assert_eq!((world.nodes_of(job), world.take_commands()), (vec![1, 2], vec![]));
+    assert_eq!((world.nodes_of(job), world.take_commands()), (vec![NodeId(1), NodeId(2)], vec![]));
     (0..2).for_each(|subtask| world.end_attempt(job, subtask, Outcome::Exited(0)));
     let uuid = world.cluster.jobs().get(job).unwrap().uuid();
     nodes
@@ -62,12 +66,12 @@ fn nodes_are_started_for_waiting_jobs_and_stopped_when_idle() {
     world.pass_seconds(9, &nodes);
     assert_eq!(world.take_commands(), []);
     world.pass_seconds(3, &nodes);
-    assert_eq!(world.take_commands(), [(ProviderCommand::Stop, vec![1, 2])]);
+    assert_eq!(world.take_commands(), [(ProviderCommand::Stop, vec![NodeId(1), NodeId(2)])]);
     let next = world.submit(2, &[1]);
     world.pass_seconds(1, &nodes);
     assert_eq!(
         (world.nodes_of(next), world.take_commands()),
-        (vec![], vec![(ProviderCommand::Start, vec![3])])
+        (vec![], vec![(ProviderCommand::Start, vec![NodeId(3)])])
     );
 }
 
@@ -77,13 +81,15 @@ fn node_that_does_not_come_is_drained_and_replaced() {
     world.submit(1, &[1]);
     world.pass_seconds(24, &[]);
     let commands = [
-        (ProviderCommand::Start, 1),
-        (ProviderCommand::StartFailed, 1),
-        (ProviderCommand::Stop, 1),
-        (ProviderCommand::Start, 2),
+        (ProviderCommand::Start, NodeId(1)),
+        (ProviderCommand::StartFailed, NodeId(1)),
+        (ProviderCommand::Stop, NodeId(1)),
+        (ProviderCommand::Start, NodeId(2)),
     ];
     assert_eq!(world.take_commands(), commands.map(|(command, node)| (command, vec![node])));
-    assert!(world.cluster.nodes().get(1).unwrap().drain_reason().unwrap().starts_with("start failed: "));
+    assert!(
+        world.cluster.nodes().get(NodeId(1)).unwrap().drain_reason().unwrap().starts_with("start failed: ")
+    );
 }
 
 #[test]
@@ -95,9 +101,9 @@ fn only_nodes_that_jobs_can_use_are_started() {
     };
     let held = world.submit_with(1, &[ARRAY_RECORD_TAG, 2, 9], held);
     world.submit_on_nodes(2, &[1; 3], NodeRequest { only: vec!["c3".to_owned()], ..NodeRequest::default() });
-    assert_eq!(world.submit(3, &[2]), 0, "no node has two cores");
+    assert_eq!(world.submit(3, &[2]), JobId::NONE, "no node has two cores");
     world.pass_seconds(3, &[]);
-    assert_eq!(world.take_commands(), [(ProviderCommand::Start, vec![3])]);
+    assert_eq!(world.take_commands(), [(ProviderCommand::Start, vec![NodeId(3)])]);
     world.step(ClusterEvent::Change {
         job: held,
         change: Box::new(Change { held: Some(Hold::No), ..Change::default() }),
@@ -110,15 +116,15 @@ fn only_nodes_that_jobs_can_use_are_started() {
 #[test]
 fn operator_starts_and_stops_nodes_that_have_no_jobs() {
     let mut world = with_provider(Vec::new(), 0);
-    let order = |is_on| ClusterEvent::Control(ControlEvent::SetPower { nodes: vec![2], is_on });
+    let order = |is_on| ClusterEvent::Control(ControlEvent::SetPower { nodes: vec![NodeId(2)], is_on });
     world.step(order(true));
     world.pass_seconds(2, &[]);
-    assert_eq!(world.take_commands(), [(ProviderCommand::Start, vec![2])]);
+    assert_eq!(world.take_commands(), [(ProviderCommand::Start, vec![NodeId(2)])]);
     let node = world.boot("c2", 1);
     world.pass_seconds(2, &[node]);
     world.step(order(false));
     world.pass_seconds(2, &[node]);
-    assert_eq!(world.take_commands(), [(ProviderCommand::Stop, vec![2])]);
+    assert_eq!(world.take_commands(), [(ProviderCommand::Stop, vec![NodeId(2)])]);
     assert!(
         world
             .cluster

@@ -344,7 +344,7 @@ fn checkpoint_requests(
         {
             within_ns = within_ns.min(due.saturating_sub(now));
         }
-        let node = placement.node;
+        let node = NodeId(placement.node);
         orders.push(ClusterAction::RequestCheckpoint { node, job: entry.uuid, subtask, attempt, within_ns });
     }
     orders

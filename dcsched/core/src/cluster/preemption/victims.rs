@@ -156,11 +156,7 @@ fn victim_stop_group(tables: &Tables, id: JobId) -> VictimStopGroup {
     let most = job.max_need();
     let (cores, _) = view.cores_and_nodes();
     let needs_nodes = request.nodes.nodes_min > 1 && cores == 0;
-    if request.own_allocation.is_some()
-        || request.has_task_allocations()
-        || job.spec().is_gang()
-        || needs_nodes
-    {
+    if request.has_allocations() || job.spec().is_gang() || needs_nodes {
         VictimStopGroup::All
     } else if most.cores > 1
         || most.mem_bytes > 0

@@ -111,7 +111,7 @@ impl<'a> JobMeter<'a> {
         let Self { tables, id, weights } = self;
         let job = tables.jobs().decoded_job(id)?;
         let spec = job.spec();
-        let first = job.durable().subtasks.get(subtask.index())?.node;
+        let first = NodeId(job.durable().subtasks.get(subtask.index())?.node);
         if let Some(task) = tables.allocations().of_subtask(id, subtask) {
             // A task is accounted for at its end, which may be the loss of a node.
             let all = task.holdings().map(|held| match task.pools().get(&held.node) {

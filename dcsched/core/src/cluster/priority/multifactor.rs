@@ -84,7 +84,7 @@ impl PriorityWalk {
         if !visited.is_regular_turn {
             return;
         }
-        let next = tables.queue_index.subqueue(visited.subqueue).pending.range(visited.id + 1..).next();
+        let next = tables.queue_index.subqueue(visited.subqueue).pending.range(visited.id.next()..).next();
         self.successors.extend(next.and_then(|id| tables.queues().priority_key_in(*id, visited.subqueue)));
     }
 }

@@ -67,8 +67,8 @@ fn ranks_on_node(tables: &Tables, view: &JobView<'_>, node: NodeId) -> Option<Jo
         return None;
     }
     Some(JobOnNode {
-        id: view.id,
-        number: view.id,
+        id: view.id.0,
+        number: view.id.0,
         uid: view.uid(),
         cpus,
         gpus,
@@ -86,7 +86,7 @@ fn scripts_on_node(tables: &Tables, view: &JobView<'_>, node: NodeId) -> Vec<Job
         let bytes = tables.allocations().script_memory_limit(id, task, node);
         let script_memory = Some(ScriptMemory { script: view.uuid(), task_key, bytes });
         JobOnNode {
-            id,
+            id: id.0,
             task,
             run,
             uid: view.uid(),

@@ -179,10 +179,11 @@ impl SiteRules<'_> {
 #[cfg(test)]
 mod tests {
     use crate::cluster::ClusterEvent;
+    use crate::cluster::JobId;
     use crate::cluster::tests::{SECOND, TestCluster};
     use dc_model::cluster::{Hold, NodeRequest, ResourceRequest, Waits};
 
-    fn find_stuck_job(world: &TestCluster) -> Option<(u64, u64)> {
+    fn find_stuck_job(world: &TestCluster) -> Option<(JobId, u64)> {
         world.cluster.rules().find_stuck_job(world.now).map(|it| (it.job, it.idle_cores))
     }
 

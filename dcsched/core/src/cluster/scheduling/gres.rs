@@ -120,18 +120,19 @@ impl Placement<'_> {
         let jobs = self.tables.jobs();
         let allocations = self.tables.allocations();
         let Some(allocation) = jobs.allocation_of(id) else { return };
+        let node = NodeId(placement.node);
         if allocation == id && jobs.shape_of(id).is_some() && !placement.cpus.is_empty() {
-            let cpus = jobs.allocation_cpus(id).and_then(|all| all.get(&placement.node));
+            let cpus = jobs.allocation_cpus(id).and_then(|all| all.get(&node));
             placement.cpus = cpus.cloned().unwrap_or_default();
-            placement.threads = allocations.allocation_cores_on(id, placement.node);
+            placement.threads = allocations.allocation_cores_on(id, node);
             placement.numa = None;
         }
         if jobs.step_shares_devices(id) {
-            placement.devices = allocations.devices_of_step(id, placement.node);
+            placement.devices = allocations.devices_of_step(id, node);
             return;
         }
         if placement.devices.is_empty()
-            && let Some(pool) = allocations.core_pool_for_job(id, placement.node)
+            && let Some(pool) = allocations.core_pool_for_job(id, node)
         {
             placement.devices.clone_from(&pool.device_pool.all);
         }

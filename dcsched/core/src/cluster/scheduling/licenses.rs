@@ -40,7 +40,7 @@ pub(crate) struct LicenseClaim {
 
 impl LicenseUsage {
     pub fn hold(&mut self, id: JobId, per_run: Vec<(usize, u64)>, runs: u64) {
-        while let Some((&(_, license), &count)) = self.held.range((id, 0)..(id + 1, 0)).next() {
+        while let Some((&(_, license), &count)) = self.held.range((id, 0)..(id.next(), 0)).next() {
             self.held.remove(&(id, license));
             *self.used.entry(license).or_default() -= count;
         }

@@ -60,7 +60,7 @@ impl Placement<'_> {
                 return false;
             }
             if let Some(job) = declining_job
-                && !job.has_use_for_node(node)
+                && !job.has_use_for_node(node.0)
             {
                 return false;
             }

@@ -59,7 +59,8 @@ impl SiteRules<'_> {
     /// The reservation that ends first among those in which jobs run, and when.
     pub(crate) fn next_reservation_end(self) -> Option<(Tick, usize)> {
         let running = self.tables.queue_index.jobs_in_reservations();
-        let first_from = |at: usize| running.range((at, 0)..).next().map(|(reservation, _)| *reservation);
+        let first_from =
+            |at: usize| running.range((at, JobId::MIN)..).next().map(|(reservation, _)| *reservation);
         std::iter::successors(first_from(0), |at| first_from(at + 1))
             .map(|at| (self.tables.queue_index.calendar().reservation_window(at).end, at))
             .min()
@@ -79,7 +80,7 @@ pub(crate) fn stop_jobs_of_ended_reservations(tables: &mut Tables, now: Tick) ->
         let jobs: Vec<JobId> = tables
             .queue_index
             .jobs_in_reservations()
-            .range((at, 0)..(at + 1, 0))
+            .range((at, JobId::MIN)..(at + 1, JobId::MIN))
             .map(|(_, id)| *id)
             .collect();
         for id in jobs {

@@ -148,8 +148,8 @@ impl Cluster {
     }
 
     fn schedule_in_allocations(&mut self, now: Tick, out: &mut Vec<ClusterAction>) {
-        let mut last_allocation = 0;
-        let mut next_job = 0;
+        let mut last_allocation = JobId::MIN;
+        let mut next_job = JobId::MIN;
         let mut skipped = 0;
         let mut scan_budget = u32::MAX;
         while let Some(&(allocation, id)) =
@@ -172,7 +172,7 @@ impl Cluster {
             let has_others = id == allocation || self.tables.allocations().has_steps_with_pools(allocation);
             let continues = (has_room || has_others) && skipped <= SKIPPED_JOBS_MAX;
             last_allocation = allocation;
-            next_job = if continues { id + 1 } else { JobId::MAX };
+            next_job = if continues { id.next() } else { JobId::MAX };
         }
         self.tables.update_queue_index(out);
     }

@@ -114,7 +114,7 @@ pub(crate) fn take_node_share(
     let number = live.node_shares.add(node_share);
     let spec = NodeShareSpec {
         node_share: number,
-        node: node_id,
+        node: node_id.0,
         topology,
         memory_max_bytes,
         devices,

@@ -51,7 +51,7 @@ impl ExpectedReleases {
             self.renewed_at = now;
             let mut in_turn = running.range(self.next_renewed..).chain(running.range(..self.next_renewed));
             changed.extend(in_turn.by_ref().take(RENEWED_JOBS_MAX));
-            self.next_renewed = in_turn.next().copied().unwrap_or(0);
+            self.next_renewed = in_turn.next().copied().unwrap_or(JobId::NONE);
         }
         for id in &changed {
             for node in self.nodes_by_job.remove(id).unwrap_or_default() {

@@ -188,7 +188,7 @@ impl Admission<'_> {
             let usable_count = shape.nodes_min.max(shape.tasks).max(shape.gpu_total()) as usize;
             for (size, &count) in &queue_size.distinct_sizes {
                 let count = if is_abridged { count.min(usable_count) } else { count };
-                offers.extend(std::iter::repeat_n(demand.idle_offer(0, size), count));
+                offers.extend(std::iter::repeat_n(demand.idle_offer(NodeId::NONE, size), count));
             }
             is_open = queue_size.node_sizes.len() < queue_size.node_count;
         } else {
@@ -207,7 +207,7 @@ impl Admission<'_> {
         if may_grow && !on_demand_sizes.is_empty() && policy.allows_new_nodes(asked) {
             for &(cores, mem_bytes) in on_demand_sizes {
                 let size = NodeSize { cores, threads_per_core: 1, mem_bytes, devices: Vec::new() };
-                offers.push(demand.idle_offer(0, &size));
+                offers.push(demand.idle_offer(NodeId::NONE, &size));
             }
         }
         if offers.is_empty() {
@@ -330,9 +330,10 @@ impl Admission<'_> {
             0 => shape.tasks_per_node.max(gpus.saturating_mul(shape.tasks_per_gpu)).max(1),
             tasks => tasks.div_ceil(shape.nodes_min),
         };
-        let (cores, mem_bytes) = demand.need(&demand.idle_offer(0, &NodeSize::default()), tasks, gpus);
+        let (cores, mem_bytes) =
+            demand.need(&demand.idle_offer(NodeId::NONE, &NodeSize::default()), tasks, gpus);
         let node = NodeShape {
-            node: 0,
+            node: NodeId::NONE,
             tasks,
             cores: u32::try_from(cores).unwrap_or(u32::MAX),
             mem_bytes,
@@ -376,7 +377,7 @@ impl Admission<'_> {
         self.shape_on_idle_nodes(request, &demand, queue).ok()?;
         let one = self.expected_shape(request, &demand, queue).pop()?;
         // Nodes with unequal numbers of threads may need unequal cores and memory for it.
-        let need = |size: &NodeSize| demand.need(&demand.idle_offer(0, size), one.tasks, 0);
+        let need = |size: &NodeSize| demand.need(&demand.idle_offer(NodeId::NONE, size), one.tasks, 0);
         let mut needs = self.tables.queues().queue_size(queue).distinct_sizes.keys().map(need);
         let (cores, mem_bytes) = needs.next().unwrap_or_else(|| need(&NodeSize::default()));
         if needs.any(|other| other != (cores, mem_bytes)) {

@@ -72,8 +72,14 @@ struct LatestPreemption {
 }
 
 impl PreemptionHistory {
-    pub(crate) const NONE: Self =
-        Self { count: 0, by: 0, at: 0, lost_ms: 0, subtasks: BTreeMap::new(), latest: BTreeMap::new() };
+    pub(crate) const NONE: Self = Self {
+        count: 0,
+        by: JobId::NONE,
+        at: 0,
+        lost_ms: 0,
+        subtasks: BTreeMap::new(),
+        latest: BTreeMap::new(),
+    };
 
     pub(crate) fn add(
         &mut self,

@@ -73,7 +73,7 @@ impl ScriptInterruptions {
     }
 
     pub fn on_requeued_after_end(&mut self, subtask: SubtaskId) {
-        self.by_subtask.entry(subtask).or_default().node = 0;
+        self.by_subtask.entry(subtask).or_default().node = NodeId::NONE;
         self.on_rerun(subtask);
     }
 }

@@ -6,7 +6,7 @@ use super::durable::{
 use super::live_job::{JobStateRef, LiveJob};
 use crate::cluster::jobs::array_lanes::ArrayLanePositions;
 use crate::cluster::moves::history::MoveHistory;
-use crate::cluster::{Cluster, ClusterConfig};
+use crate::cluster::{Cluster, ClusterConfig, JobId, NodeId};
 use dc_job::job::{self, JobSpec};
 use dc_model::cluster::{AllocationRequest, ResourceRequest};
 use dc_model::codec::{ByteLayout, ByteReader, ByteWriter, DecodeError, LengthPrefixed};
@@ -28,14 +28,14 @@ impl Cluster {
         let mut state = SegmentedBuffer::new();
         let w = state.writer();
         w.u16(SNAPSHOT_VERSION);
-        w.u64(self.tables.durable.last_job);
-        w.u32(self.tables.durable.last_node);
+        w.u64(self.tables.durable.last_job.0);
+        w.u32(self.tables.durable.last_node.0);
         w.u64(self.tables.durable.lease_ns);
         let (boot, offset_ns) = self.tables.durable.axis.unwrap_or_default();
         w.raw(&boot);
         w.u64(offset_ns);
         StoredFormat::put(&self.tables.durable.history, w);
-        w.u64(self.tables.durable.last_job_at_restore);
+        w.u64(self.tables.durable.last_job_at_restore.0);
         StoredFormat::put(&self.tables.durable.nodes, w);
         w.u32(self.tables.durable.jobs.len() as u32);
         let mut put_record = super::job_records::job_record_encoder();
@@ -104,7 +104,8 @@ impl Cluster {
         if !(SNAPSHOT_VERSION_1..=SNAPSHOT_VERSION).contains(&version) {
             return Err(DecodeError::Unknown("version of a cluster's state"));
         }
-        let last = (r.u64()?, r.u32()?);
+        let last_job = JobId(r.u64()?);
+        let last_node = NodeId(r.u32()?);
         durable.lease_ns = r.u64()?;
         if version > SNAPSHOT_VERSION_1 {
             let axis = (r.array()?, r.u64()?);
@@ -112,18 +113,19 @@ impl Cluster {
             durable.history = StoredFormat::get(r)?;
         }
         if version > SNAPSHOT_VERSION_2 {
-            durable.last_job_at_restore = r.u64()?;
+            durable.last_job_at_restore = JobId(r.u64()?);
         }
         for _ in 0..r.count(13)? {
-            let (id, node_record) = (r.u32()?, StoredFormat::get(r)?);
-            if id > last.1 {
+            let id = NodeId(r.u32()?);
+            let node_record = StoredFormat::get(r)?;
+            if id > last_node {
                 return Err(DecodeError::Invalid("node"));
             }
             durable.insert_node(id, node_record);
         }
         let mut get_record = super::job_records::job_record_decoder();
         for _ in 0..r.count(54)? {
-            let ((id, uuid), (key, uid)): ((u64, _), _) = StoredFormat::get(r)?;
+            let ((id, uuid), (key, uid)): ((JobId, _), _) = StoredFormat::get(r)?;
             let resource_request: Box<ResourceRequest> = LengthPrefixed::<StoredFormat>::get(r)?;
             let record = if version > SNAPSHOT_VERSION_2 {
                 get_record(r)?
@@ -150,7 +152,7 @@ impl Cluster {
                     Some(ReplayedJobState::Unfinished(Box::new((spec, state))))
                 }
             };
-            if id > last.0 {
+            if id > last_job {
                 return Err(DecodeError::Invalid("number of a job"));
             }
             let kind = durable.kind_of(&resource_request);
@@ -198,7 +200,8 @@ impl Cluster {
             return Err(DecodeError::Invalid("node"));
         }
         r.expect_end()?;
-        (durable.last_job, durable.last_node) = last;
+        durable.last_job = last_job;
+        durable.last_node = last_node;
         Ok(Self::from_durable(config, durable))
     }
 

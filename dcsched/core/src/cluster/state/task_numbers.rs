@@ -74,7 +74,8 @@ impl TaskNumbers {
 
 /// The number of the job after this one. Jobs leave out the numbers of tasks.
 pub(crate) fn next_job_number(last: JobId) -> JobId {
-    if TASK_NUMBERS.contains(&(last + 1)) { TASK_NUMBERS.end } else { last + 1 }
+    let next = last.next();
+    if TASK_NUMBERS.contains(&next.0) { JobId(TASK_NUMBERS.end) } else { next }
 }
 
 impl JobView<'_> {
@@ -83,9 +84,9 @@ impl JobView<'_> {
     pub fn number_of(&self, array: Option<&Array>, task: Option<u32>) -> u64 {
         match (array, task) {
             (Some(array), Some(index)) => {
-                slurm::task_number(self.id, self.resource_request().first_task_number, array, index)
+                slurm::task_number(self.id.0, self.resource_request().first_task_number, array, index)
             }
-            _ => self.id,
+            _ => self.id.0,
         }
     }
 
@@ -117,7 +118,7 @@ impl Jobs<'_> {
     pub fn resolve_task_numbers(self, dependencies: &mut [After]) {
         for after in dependencies {
             if after.task.is_none()
-                && let Some(RunId { job, task }) = self.task_of_number(after.job)
+                && let Some(RunId { job, task }) = self.task_of_number(after.job.0)
             {
                 let when = if after.when == When::AfterCorr { When::AfterOk } else { after.when };
                 *after = After { when, job, task, ..*after };
@@ -142,22 +143,31 @@ mod tests {
     fn numbers_begin_anew_at_their_end_and_leave_out_those_in_use() {
         let start = TASK_NUMBERS.start;
         let mut numbers = TaskNumbers::default();
-        let forgotten = add(&mut numbers, 1, 5);
-        add(&mut numbers, 2, 3);
+        let forgotten = add(&mut numbers, JobId(1), 5);
+        add(&mut numbers, JobId(2), 3);
         numbers.on_job_forgotten(&forgotten);
         numbers.set_latest_end(TASK_NUMBERS.end - 5);
         assert_eq!(numbers.free_range(5).map(u64::from), Some(TASK_NUMBERS.end - 5));
-        assert_eq!(u64::from(add(&mut numbers, 3, 6).first_task_number), start + 8);
+        assert_eq!(u64::from(add(&mut numbers, JobId(3), 6).first_task_number), start + 8);
         let found = [4, 5, 6, 7, 8].map(|offset| numbers.find(start + offset));
         assert_eq!(
             found,
-            [None, Some((2, SubtaskId(0))), Some((2, SubtaskId(1))), None, Some((3, SubtaskId(0)))]
+            [
+                None,
+                Some((JobId(2), SubtaskId(0))),
+                Some((JobId(2), SubtaskId(1))),
+                None,
+                Some((JobId(3), SubtaskId(0)))
+            ]
         );
         assert_eq!(numbers.free_range((TASK_NUMBERS.end - start) as u32), None);
     }
 
     #[test]
     fn no_job_gets_the_number_of_a_task() {
-        assert_eq!([7, TASK_NUMBERS.start - 1].map(next_job_number), [8, TASK_NUMBERS.end]);
+        assert_eq!(
+            [7, TASK_NUMBERS.start - 1].map(JobId).map(next_job_number),
+            [8, TASK_NUMBERS.end].map(JobId)
+        );
     }
 }

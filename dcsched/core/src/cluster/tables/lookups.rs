@@ -98,6 +98,7 @@ impl Tables {
 mod tests {
     use crate::cluster::tests::TestCluster;
     use crate::cluster::{ClusterAction, ClusterEvent};
+    use crate::cluster::{JobId, NodeId};
 
     fn reported_failures(world: &mut TestCluster) -> Vec<String> {
         let mut actions = Vec::new();
@@ -121,8 +122,8 @@ mod tests {
         assert!(reported_failures(&mut world).is_empty());
         for expected_count in [2, 0] {
             let line = line!();
-            assert!(world.cluster.jobs().require(7).is_none());
-            assert!(world.cluster.tables.nodes.require_live_mut(8).is_none());
+            assert!(world.cluster.jobs().require(JobId(7)).is_none());
+            assert!(world.cluster.tables.nodes.require_live_mut(NodeId(8)).is_none());
             let texts = reported_failures(&mut world);
             assert_eq!(texts.len(), expected_count, "{texts:?}");
             if let [of_job, of_node] = &texts[..] {
@@ -136,7 +137,7 @@ mod tests {
     #[should_panic(expected = "job 7 is missing")]
     fn the_test_cluster_fails_on_a_failed_lookup() {
         let mut world = TestCluster::new();
-        assert!(world.cluster.jobs().require_entry(7).is_none());
+        assert!(world.cluster.jobs().require_entry(JobId(7)).is_none());
         world.step(ClusterEvent::Deadline);
     }
 }

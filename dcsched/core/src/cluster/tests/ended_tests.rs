@@ -19,14 +19,14 @@ fn jobs_cancelled_together_do_not_start_on_freed_cores() {
     world.take_actions();
     world.step(ClusterEvent::Cancel { jobs: jobs.clone() });
     let (attempt, subtask) = (Attempt(1), SubtaskId(0));
-    let stop = ClusterAction::Stop { node: 1, job: JobUuid([1; 16]), subtask, attempt, signal: 15 };
+    let stop = ClusterAction::Stop { node: NodeId(1), job: JobUuid([1; 16]), subtask, attempt, signal: 15 };
     assert!(world.take_actions().contains(&stop));
     world.sync();
     assert!(jobs.iter().all(|job| has_stopped(&world, *job, StopReason::Signal(15))));
     assert_eq!(world.launched.len(), 1, "the others have ended without a launch");
     // The cores go to the job that was not cancelled.
     world.end_attempt(jobs[0], 0, Outcome::Signalled(15));
-    assert_eq!(world.nodes_of(other), [1]);
+    assert_eq!(world.nodes_of(other), [NodeId(1)]);
     assert!(jobs.iter().all(|job| world.cluster.jobs().get(*job).unwrap().status().is_some()));
 }
 
@@ -67,7 +67,7 @@ fn time_limit_keeps_counting_during_scheduler_outage() {
 fn send_notice(world: &mut TestCluster, job: JobId, text: &str) {
     let report = Box::new(FromStarter::Notice { text: text.to_owned() });
     let job = world.cluster.jobs().get(job).unwrap().uuid();
-    world.step(ClusterEvent::StarterReport { node: 1, job, starter: 1, seq: 1, report });
+    world.step(ClusterEvent::StarterReport { node: NodeId(1), job, starter: 1, seq: 1, report });
 }
 
 #[test]
@@ -91,7 +91,11 @@ fn node_refusal_is_shown_as_pending_and_end_reason() {
     let mut world = TestCluster::new();
     world.add_node("a", 1);
     let (job, uuid) = (world.submit(1, &[1]), JobUuid([1; 16]));
-    world.step(ClusterEvent::NodeRefusedJob { node: 1, job: uuid, why: "there is no user 1000".to_owned() });
+    world.step(ClusterEvent::NodeRefusedJob {
+        node: NodeId(1),
+        job: uuid,
+        why: "there is no user 1000".to_owned(),
+    });
     world.sync();
     assert_eq!(world.cluster.status().pending_reason_text(job), "a cannot run it: there is no user 1000");
     assert!(world.cluster.status().explain_job(job).contains("there is no user 1000"));
@@ -163,5 +167,5 @@ fn job_can_be_resubmitted_with_state_only_after_it_ends() {
     assert!(world.cluster.jobs().get(job).is_none());
     let known =
         TestCluster::from_journal(world.records, world.now).cluster.jobs().job_by_uuid(JobUuid([1; 16]));
-    assert_eq!(known, Some(job + 1));
+    assert_eq!(known, Some(job.next()));
 }

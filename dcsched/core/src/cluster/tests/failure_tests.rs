@@ -48,7 +48,7 @@ impl TestCluster {
 
     /// Submits as dcbatch does; several tasks make an array.
     fn submit_batch(&mut self, uid: u32, tasks: u32, request: ResourceRequest) -> JobId {
-        let (key, record) = ([self.cluster.jobs().last_job_id() as u8 + 1; 16], vec![1; tasks as usize]);
+        let (key, record) = ([self.cluster.jobs().last_job_id().0 as u8 + 1; 16], vec![1; tasks as usize]);
         let decoded = DecodedSubmission::from_spec(spec(&record).with_options(|options| {
             (options.ranks, options.failure.restart_on) = (1, RestartCauseSet::NONE);
             options.array = Array::from_indices((0..tasks).collect::<Vec<_>>()).ok().filter(|_| tasks > 1);
@@ -139,9 +139,9 @@ fn a_pause_is_credited_once_and_is_not_charged() {
         _ => None,
     });
     assert_eq!(charged_ms, Some(60_000));
-    world.advance_seconds(39, &[1]);
+    world.advance_seconds(39, &[NodeId(1)]);
     assert!(!world.has_stopped());
-    world.advance_seconds(1, &[1]);
+    world.advance_seconds(1, &[NodeId(1)]);
     world.end_by_ordered_stop(job, 0);
     assert_eq!(world.end_state(job), Some(JobEndState::Timeout));
 }
@@ -151,9 +151,9 @@ fn isolated_scheduler_loses_nodes_after_maximum_outage() {
     let mut world = TestCluster::with_nodes(2);
     world.submit_batch(1, 1, script_request(1));
     world.advance_seconds(5000, &[]);
-    assert_ne!(world.node_state(1), "lost");
+    assert_ne!(world.node_state(NodeId(1)), "lost");
     world.advance_seconds(130, &[]);
-    assert_eq!(world.node_state(1), "lost");
+    assert_eq!(world.node_state(NodeId(1)), "lost");
 }
 
 #[test]
@@ -176,21 +176,24 @@ fn replacements_for_all_nodes_are_accepted_after_a_lease() {
 fn lost_script_reruns_elsewhere_with_full_time_limit() {
     let mut world = TestCluster::with_nodes(2);
     let job = world.submit_batch(1, 1, script_request(1));
-    world.advance_seconds(63 + 99, &[2]);
-    assert_eq!((world.nodes_of(job), world.cluster.jobs().get(job).unwrap().rerun_count()), (vec![2], 1));
+    world.advance_seconds(63 + 99, &[NodeId(2)]);
+    assert_eq!(
+        (world.nodes_of(job), world.cluster.jobs().get(job).unwrap().rerun_count()),
+        (vec![NodeId(2)], 1)
+    );
     assert!(!world.has_stopped());
-    world.advance_seconds(1, &[2]);
+    world.advance_seconds(1, &[NodeId(2)]);
     assert!(world.has_stopped());
 }
 
 #[test]
 fn late_end_report_counts_only_before_the_rerun() {
-    for (others, state) in [(&[][..], Some(JobEndState::Completed)), (&[2], None)] {
+    for (others, state) in [(&[][..], Some(JobEndState::Completed)), (&[NodeId(2)], None)] {
         let mut world = TestCluster::with_nodes(1 + others.len() as u32);
         let job = world.submit_batch(1, 1, script_request(1));
         let first = world.launched.clone();
         world.advance_seconds(70, others);
-        assert_eq!(world.node_state(1), "lost");
+        assert_eq!(world.node_state(NodeId(1)), "lost");
         world.launched = first;
         world.register("n1", 1, 2);
         world.list_attempt(job, true);
@@ -210,8 +213,8 @@ fn no_requeue_forbids_a_second_run_but_not_a_first() {
     // The launch is lost with a connection, and the next one fails.
     world.add_node("n1", 1);
     world.end_attempt(job, 0, NO_DIRECTORY);
-    assert_eq!(world.nodes_of(job), [2]);
-    world.advance_seconds(70, &[1, 3]);
+    assert_eq!(world.nodes_of(job), [NodeId(2)]);
+    world.advance_seconds(70, &[NodeId(1), NodeId(3)]);
     assert_eq!(world.end_state(job), Some(JobEndState::NodeFailed));
 }
 
@@ -219,12 +222,12 @@ fn no_requeue_forbids_a_second_run_but_not_a_first() {
 fn a_running_script_gets_another_node_for_a_lost_one() {
     let mut world = TestCluster::with_nodes(3);
     let job = world.submit_batch(1, 1, script_request(2));
-    world.advance_seconds(70, &[1, 3]);
-    assert_eq!((world.held_nodes(job), world.has_stopped()), (vec![1, 3], false));
-    world.step(ClusterEvent::Drain { node: 1, drain: true, reason: String::new() });
+    world.advance_seconds(70, &[NodeId(1), NodeId(3)]);
+    assert_eq!((world.held_nodes(job), world.has_stopped()), (vec![NodeId(1), NodeId(3)], false));
+    world.step(ClusterEvent::Drain { node: NodeId(1), drain: true, reason: String::new() });
     let step =
         world.submit_batch(1, 1, ResourceRequest { allocation: Some(job), ..ResourceRequest::default() });
-    assert_eq!(world.nodes_of(step), [1], "steps start on a draining node");
+    assert_eq!(world.nodes_of(step), [NodeId(1)], "steps start on a draining node");
 }
 
 #[test]
@@ -232,12 +235,17 @@ fn node_is_drained_after_start_failures_of_two_users() {
     let mut world = TestCluster::with_nodes(2);
     for (uid, state) in [(1, "up"), (1, "up"), (1, "up"), (2, "drained")] {
         let job = world.submit_batch(uid, 1, script_request(1));
-        assert_eq!(world.nodes_of(job), [1]);
+        assert_eq!(world.nodes_of(job), [NodeId(1)]);
         world.end_attempt(job, 0, NO_DIRECTORY);
         world.run_to_success(job);
-        assert_eq!((world.end_state(job), world.node_state(1)), (Some(JobEndState::Completed), state));
+        assert_eq!(
+            (world.end_state(job), world.node_state(NodeId(1))),
+            (Some(JobEndState::Completed), state)
+        );
     }
-    assert!(world.cluster.nodes().get(1).unwrap().drain_reason().unwrap().contains("working directory"));
+    assert!(
+        world.cluster.nodes().get(NodeId(1)).unwrap().drain_reason().unwrap().contains("working directory")
+    );
 }
 
 #[test]
@@ -260,9 +268,9 @@ fn jobs_that_start_nowhere_fail_and_drain_nothing() {
 #[test]
 fn script_refused_by_all_nodes_holds_no_cores() {
     let mut world = TestCluster::with_nodes(3);
-    world.step(ClusterEvent::Drain { node: 3, drain: true, reason: String::new() });
+    world.step(ClusterEvent::Drain { node: NodeId(3), drain: true, reason: String::new() });
     let job = world.submit_batch(1, 1, script_request(1));
-    for node in [1, 2] {
+    for node in [NodeId(1), NodeId(2)] {
         assert_eq!(
             (world.held_nodes(job), world.cluster.placement().is_refused_by_nodes(job)),
             (vec![node], false)
@@ -286,11 +294,11 @@ fn multi_node_array_releases_nodes_while_queue_is_closed() {
         SiteCalendar { open_windows, ..SiteCalendar::default() },
     ))));
     let job = world.submit_batch(1, 2, script_request(2));
-    world.advance_seconds(20, &[1, 2]);
+    world.advance_seconds(20, &[NodeId(1), NodeId(2)]);
     assert!(!world.has_stopped());
     world.end_attempt(job, 0, Outcome::Exited(0));
     assert_eq!((world.nodes_of(job), world.held_nodes(job)), (vec![], vec![]));
-    world.advance_seconds(30, &[1, 2]);
+    world.advance_seconds(30, &[NodeId(1), NodeId(2)]);
     world.end_attempt(job, 1, Outcome::Exited(0));
     assert_eq!(
         (world.end_state(job), world.cluster.jobs().get(job).unwrap().rerun_count()),

@@ -165,7 +165,7 @@ impl TestCluster {
         };
         self.step(ClusterEvent::Submit { request: u64::from(key), job: Box::new(job) });
         self.sync();
-        self.cluster.jobs().job_by_uuid(JobUuid([key; 16])).unwrap_or(0)
+        self.cluster.jobs().job_by_uuid(JobUuid([key; 16])).unwrap_or(JobId::NONE)
     }
 
     pub fn submit(&mut self, key: u8, cores: &[u8]) -> JobId {
@@ -233,13 +233,13 @@ fn a_job_is_launched_on_all_nodes_and_ends() {
     world.add_node("a", 2);
     world.add_node("b", 1);
     let job = world.submit(1, &[1, 1, 1]);
-    assert_eq!(world.nodes_of(job), [1, 1, 2]);
+    assert_eq!(world.nodes_of(job), [NodeId(1), NodeId(1), NodeId(2)]);
     world.take_actions();
     (0..3).for_each(|subtask| world.end_attempt(job, subtask, Outcome::Exited(0)));
     let ended = world.take_actions();
     assert!(ended.contains(&ClusterAction::Ended { job, status: 0 }), "{ended:?}");
     let uuid = JobUuid([1; 16]);
-    for node in [1, 2] {
+    for node in [NodeId(1), NodeId(2)] {
         assert!(ended.contains(&ClusterAction::CloseStarter { node, job: uuid, remove: true }));
         assert!(
             ended
@@ -286,7 +286,7 @@ fn node_request_options_restrict_placement() {
     assert_eq!(world.nodes_of(job), [b], "not beside the exclusive one");
     let missing =
         world.submit_on_nodes(6, &[1], NodeRequest { only: only(&["nobody"]), ..NodeRequest::default() });
-    assert_eq!(missing, 0);
+    assert_eq!(missing, JobId::NONE);
     assert!(
         world.take_actions().iter().any(|action| matches!(action, ClusterAction::Refused { request: 6, .. }))
     );
@@ -346,7 +346,7 @@ fn ranks_of_unequal_size_are_packed_on_nodes() {
         ClusterAction::LaunchGang { nodes, .. } => Some(nodes.clone()),
         _ => None,
     });
-    assert_eq!(nodes, Some(vec![a, a, b, b]));
+    assert_eq!(nodes, Some(vec![a.0, a.0, b.0, b.0]));
 }
 
 #[test]
@@ -385,7 +385,7 @@ fn full_disk_refuses_new_jobs_and_lets_running_ones_end() {
     world.add_node("a", 1);
     let job = world.submit(1, &[1]);
     world.step(ClusterEvent::DiskSpace { has_space: false });
-    assert_eq!(world.submit(2, &[1]), 0);
+    assert_eq!(world.submit(2, &[1]), JobId::NONE);
     assert!(
         world.take_actions().iter().any(|action| matches!(action, ClusterAction::Refused { request: 2, .. }))
     );
@@ -474,14 +474,19 @@ fn running_attempts_survive_scheduler_restart() {
     before.add_node("a", 2);
     let job = before.submit(1, &[1, 1, 1]);
     let mut world = TestCluster::from_journal(before.records, 5 * SECOND);
-    assert_eq!(world.node_state(1), "suspect");
+    assert_eq!(world.node_state(NodeId(1)), "suspect");
     world.register("a", 2, 1);
     let both = vec![listed_attempt(0, 1, &[0], 0), listed_attempt(1, 1, &[1], 1)];
-    world.step(ClusterEvent::AttemptsListed { node: 1, job: JobUuid([1; 16]), starter: 1, held: both });
-    world.step(ClusterEvent::ListingComplete { node: 1 });
+    world.step(ClusterEvent::AttemptsListed {
+        node: NodeId(1),
+        job: JobUuid([1; 16]),
+        starter: 1,
+        held: both,
+    });
+    world.step(ClusterEvent::ListingComplete { node: NodeId(1) });
     world.sync();
     assert!(world.launched.is_empty(), "both cores are taken");
-    world.launched.insert((job, SubtaskId(0)), (1, Attempt(1), CpuSet::new(), Rank(0)));
+    world.launched.insert((job, SubtaskId(0)), (NodeId(1), Attempt(1), CpuSet::new(), Rank(0)));
     world.end_attempt(job, 0, Outcome::Exited(0));
     assert_eq!(world.launched[&(job, SubtaskId(2))].2, CpuSet::from_iter([0]));
 }
@@ -496,12 +501,12 @@ fn time_limit_is_enforced_across_scheduler_restart() {
     let mut world = TestCluster::from_journal(before.records, 5 * SECOND);
     world.register("a", 1, 1);
     world.step(ClusterEvent::AttemptsListed {
-        node: 1,
+        node: NodeId(1),
         job: JobUuid([1; 16]),
         starter: 1,
         held: vec![listed_attempt(0, 1, &[0], 0)],
     });
-    world.step(ClusterEvent::ListingComplete { node: 1 });
+    world.step(ClusterEvent::ListingComplete { node: NodeId(1) });
     world.sync();
     let is_stopped = |world: &TestCluster| {
         let stopping = Record::Stopping { reason: StopReason::TimeLimit };
@@ -509,7 +514,7 @@ fn time_limit_is_enforced_across_scheduler_restart() {
     };
     (0..9).for_each(|_| {
         world.wait(10 * SECOND);
-        world.step(ClusterEvent::Heartbeat { node: 1, number: 1 });
+        world.step(ClusterEvent::Heartbeat { node: NodeId(1), number: 1 });
     });
     assert!(!is_stopped(&world));
     world.wait(11 * SECOND);
@@ -524,12 +529,12 @@ fn attempt_unknown_to_all_nodes_is_rerun() {
     let mut world = TestCluster::from_journal(before.records, 5 * SECOND);
     world.register("a", 2, 1);
     world.step(ClusterEvent::AttemptsListed {
-        node: 1,
+        node: NodeId(1),
         job: JobUuid([1; 16]),
         starter: 1,
         held: vec![listed_attempt(0, 1, &[0], 0)],
     });
-    world.step(ClusterEvent::ListingComplete { node: 1 });
+    world.step(ClusterEvent::ListingComplete { node: NodeId(1) });
     world.sync();
     assert_eq!(world.launched[&(job, SubtaskId(1))].1, Attempt(2));
     assert!(!world.launched.contains_key(&(job, SubtaskId(0))));
@@ -546,7 +551,7 @@ fn restarted_scheduler_waits_for_longest_granted_lease() {
     }
     cluster.set_last_seq(before.records.len() as u64);
     cluster.step(0, ClusterEvent::Start, &mut Vec::new());
-    assert!(cluster.nodes().lease_expiry(1).unwrap() > 60 * SECOND);
+    assert!(cluster.nodes().lease_expiry(NodeId(1)).unwrap() > 60 * SECOND);
 }
 
 #[test]
@@ -557,7 +562,7 @@ fn job_without_client_is_stopped_after_timeout() {
     world.step(ClusterEvent::SubscriberCount { job, count: 1 });
     world.step(ClusterEvent::SubscriberCount { job, count: 0 });
     world.wait(59 * SECOND);
-    world.step(ClusterEvent::Heartbeat { node: 1, number: 1 });
+    world.step(ClusterEvent::Heartbeat { node: NodeId(1), number: 1 });
     assert!(!world.take_actions().iter().any(|action| matches!(action, ClusterAction::Stop { .. })));
     world.wait(2 * SECOND);
     assert!(
@@ -578,7 +583,7 @@ fn snapshot_round_trips_and_rejects_truncation() {
     let job = world.submit(1, &[1, 1, 1]);
     world.submit(2, &[2]);
     world.end_attempt(job, 0, Outcome::Exited(0));
-    world.step(ClusterEvent::Drain { node: 1, drain: true, reason: "disk".to_owned() });
+    world.step(ClusterEvent::Drain { node: NodeId(1), drain: true, reason: "disk".to_owned() });
     let bytes = world.cluster.snapshot().to_vec();
     let mut of = |_: &ResourceRequest, bytes: &[u8]| Some(spec(bytes));
     let again = Cluster::from_snapshot(ClusterConfig::default(), &bytes, &mut of).unwrap();

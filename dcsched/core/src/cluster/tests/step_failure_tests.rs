@@ -13,7 +13,7 @@ impl TestCluster {
         request: ResourceRequest,
         decoded: DecodedSubmission,
     ) -> JobId {
-        let key = [self.cluster.jobs().last_job_id() as u8 + 1; 16];
+        let key = [self.cluster.jobs().last_job_id().0 as u8 + 1; 16];
         let job = JobSubmission {
             uuid: JobUuid(key),
             key,
@@ -58,7 +58,8 @@ impl TestCluster {
         let step = StepRequest { task, ..StepRequest::default() };
         let step = self.submit_step(script, step, nodes.len(), nodes.len(), nodes);
         for running in self.cluster.jobs().get(step).unwrap().job().unwrap().all_running() {
-            let launch = (running.placement.node, running.attempt, running.placement.cpus, running.rank);
+            let launch =
+                (NodeId(running.placement.node), running.attempt, running.placement.cpus, running.rank);
             self.launched.insert((step, running.subtask), launch);
         }
         assert_eq!(self.nodes_of(step), nodes);
@@ -95,12 +96,12 @@ fn script_stopped_after_mpirun_lost_a_node_does_not_complete() {
         for is_lost in [true, false] {
             let mut world = TestCluster::with_nodes(3);
             let job = world.submit_batch(1, 1, script_request(2));
-            let step = world.srun(job, None, &[1, 2]);
+            let step = world.srun(job, None, &[NodeId(1), NodeId(2)]);
             world.end_attempt(job, 0, Outcome::Exited(0));
             world.end_by_ordered_stop(step, 0);
             world.step(stop(job));
             if is_lost {
-                world.advance_seconds(80, &[1, 3]);
+                world.advance_seconds(80, &[NodeId(1), NodeId(3)]);
                 assert_eq!((world.end_state(job), world.has_rerun(job)), (state, state.is_none()));
             } else {
                 // The script has only left a step behind.
@@ -117,12 +118,12 @@ fn surviving_step_tasks_get_sigterm_and_end_before_rerun() {
         let mut world = TestCluster::with_nodes(3);
         let job = world.submit_batch(1, tasks, script_request(2));
         (0..tasks - 1).for_each(|task| world.end_attempt(job, task, Outcome::Exited(0)));
-        let step = world.srun(job, (tasks > 1).then_some(1), &[1, 2]);
-        world.advance_seconds(80, &[left, 3]);
+        let step = world.srun(job, (tasks > 1).then_some(1), &[NodeId(1), NodeId(2)]);
+        world.advance_seconds(80, &[NodeId(left), NodeId(3)]);
         if lost == 2 {
             world.end_by_ordered_stop(job, tasks - 1);
         }
-        world.advance_seconds(5, &[left, 3]);
+        world.advance_seconds(5, &[NodeId(left), NodeId(3)]);
         let case = format!("{tasks} tasks, without node {lost}");
         assert_eq!((world.ordered_signals(step), world.has_rerun(job)), (vec![15], false), "{case}");
 
@@ -144,8 +145,8 @@ fn step_of_lost_task_neither_overlaps_nor_stops_the_rerun() {
         ..script_request(4)
     };
     let job = world.submit_decoded(&[1, 1], request, decoded);
-    let step = world.srun(job, Some(0), &[1, 3]);
-    world.advance_seconds(80, &[2, 3, 4, 5]);
+    let step = world.srun(job, Some(0), &[NodeId(1), NodeId(3)]);
+    world.advance_seconds(80, &[NodeId(2), NodeId(3), NodeId(4), NodeId(5)]);
     let has_met = world.has_rerun(job);
     world.end_by_ordered_stop(step, 1);
     assert_eq!((has_met, world.has_rerun(job)), (false, true));
@@ -155,17 +156,21 @@ fn step_of_lost_task_neither_overlaps_nor_stops_the_rerun() {
 #[test]
 fn step_that_needs_a_lost_node_fails_without_waiting() {
     // mpirun names only the other nodes. Two tasks do not fit on the node that is left.
-    let steps: [(bool, usize, &[NodeId]); 4] =
-        [(true, 1, &[2]), (false, 1, &[2]), (true, 2, &[1, 2]), (false, 2, &[1, 2])];
+    let steps: [(bool, usize, &[NodeId]); 4] = [
+        (true, 1, &[NodeId(2)]),
+        (false, 1, &[NodeId(2)]),
+        (true, 2, &[NodeId(1), NodeId(2)]),
+        (false, 2, &[NodeId(1), NodeId(2)]),
+    ];
     for (overlaps, tasks, nodes) in steps {
         for (is_restarted, is_forgotten) in [(false, false), (true, false), (false, true)] {
             let mut world = TestCluster::with_nodes(3);
             let job = world.submit_batch(1, 1, script_request(2));
-            world.advance_seconds(80, &[1, 3]);
-            assert_eq!(world.held_nodes(job), [1, 3]);
+            world.advance_seconds(80, &[NodeId(1), NodeId(3)]);
+            assert_eq!(world.held_nodes(job), [NodeId(1), NodeId(3)]);
             if is_forgotten {
-                world.step(ClusterEvent::Drain { node: 2, drain: true, reason: String::new() });
-                world.step(ClusterEvent::ForgetNode { node: 2 });
+                world.step(ClusterEvent::Drain { node: NodeId(2), drain: true, reason: String::new() });
+                world.step(ClusterEvent::ForgetNode { node: NodeId(2) });
                 assert_eq!(world.cluster.nodes().node_by_name("n2"), None);
             }
             if is_restarted {
@@ -194,10 +199,10 @@ fn pending_job_does_not_block_a_scripts_replacement_node() {
     request.own_allocation.iter_mut().for_each(|holds| std::sync::Arc::make_mut(holds).time_limit_ns = None);
     let job = world.submit_batch(1, 1, request.clone());
     let urgent = world.submit_batch(2, 1, ResourceRequest { priority: u32::MAX, ..request });
-    world.advance_seconds(80, &[1]);
-    assert_eq!(world.held_nodes(job), [1]);
+    world.advance_seconds(80, &[NodeId(1)]);
+    assert_eq!(world.held_nodes(job), [NodeId(1)]);
     world.add_node("n2", 1);
-    assert_eq!((world.held_nodes(job), world.held_nodes(urgent)), (vec![1, 2], vec![]));
+    assert_eq!((world.held_nodes(job), world.held_nodes(urgent)), (vec![NodeId(1), NodeId(2)], vec![]));
 }
 
 #[test]
@@ -206,9 +211,9 @@ fn a_late_end_does_not_count_if_a_step_was_lost_with_the_script() {
         let mut world = TestCluster::with_nodes(2);
         let job = world.submit_batch(1, 1, script_request(2));
         if has_step {
-            world.srun(job, None, &[1]);
+            world.srun(job, None, &[NodeId(1)]);
         }
-        world.advance_seconds(80, &[2]);
+        world.advance_seconds(80, &[NodeId(2)]);
         world.register("n1", 1, 1);
         world.list_attempt(job, true);
         world.run_to_success(job);

@@ -16,7 +16,7 @@ fn time_limited_request(seconds: u64) -> ResourceRequest {
 impl TestCluster {
     fn with_booted_nodes(count: u32) -> Self {
         let mut world = Self::from_journal(Vec::new(), START).with_pausing_leases();
-        for node in 1..=count {
+        for node in (1..=count).map(NodeId) {
             world.register_with_uptime(node, SECOND);
             world.step(ClusterEvent::ListingComplete { node });
             world.step(ClusterEvent::Booted { node, at: START - SECOND });
@@ -77,11 +77,11 @@ fn node_uptime_measures_scheduler_outage() {
         for request in [script_request(1), time_limited_request(100)] {
             let mut world = TestCluster::with_booted_nodes(1);
             let job = world.submit_batch(1, 1, request);
-            world.advance_seconds(10, &[1]);
+            world.advance_seconds(10, &[NodeId(1)]);
             let mut world = world.rebooted(guess_ns);
-            world.register_with_uptime(1, 11 * SECOND + outage_ns);
+            world.register_with_uptime(NodeId(1), 11 * SECOND + outage_ns);
             world.list_attempt(job, false);
-            let seconds = world.seconds_to_stop(&[1]).unwrap();
+            let seconds = world.seconds_to_stop(&[NodeId(1)]).unwrap();
             assert!((left_s..=left_s + 1).contains(&seconds), "{seconds} s of {left_s} after {guess_ns} ns");
         }
     }
@@ -94,10 +94,10 @@ fn outage_right_after_a_measured_one_is_measured_too() {
         let job = world.submit_batch(1, 1, time_limited_request(100));
         for (guess_ns, uptime_s) in [(first_guess_ns, 2), (TWO_HOURS, 11)] {
             world = world.rebooted(guess_ns);
-            world.register_with_uptime(1, uptime_s * SECOND);
+            world.register_with_uptime(NodeId(1), uptime_s * SECOND);
             world.list_attempt(job, false);
         }
-        assert!(world.seconds_to_stop(&[1]).is_some_and(|seconds| (90..=91).contains(&seconds)));
+        assert!(world.seconds_to_stop(&[NodeId(1)]).is_some_and(|seconds| (90..=91).contains(&seconds)));
     }
 }
 
@@ -112,12 +112,12 @@ fn estimated_outage_starts_and_expires_no_job_over_two_reboots() {
     let mut world = world.rebooted(1).rebooted(TWO_HOURS);
     world.advance_seconds(20, &[]);
     assert!(world.cluster.next_deadline().is_some_and(|due| due > world.now));
-    world.register_with_uptime(1, 21 * SECOND);
-    world.step(ClusterEvent::ListingComplete { node: 1 });
-    world.advance_seconds(29, &[1]);
+    world.register_with_uptime(NodeId(1), 21 * SECOND);
+    world.step(ClusterEvent::ListingComplete { node: NodeId(1) });
+    world.advance_seconds(29, &[NodeId(1)]);
     assert!(world.cluster.jobs().get(ended).is_some() && world.nodes_of(later).is_empty());
-    world.advance_seconds(2, &[1]);
-    assert_eq!(world.nodes_of(later), [1]);
+    world.advance_seconds(2, &[NodeId(1)]);
+    assert_eq!(world.nodes_of(later), [NodeId(1)]);
 }
 
 #[test]
@@ -128,21 +128,21 @@ fn node_that_returns_after_its_lease_still_measures_the_outage() {
     let later = world.submit_batch(1, 1, request);
     let mut world = world.rebooted(TWO_HOURS);
     world.advance_seconds(200, &[]);
-    assert_eq!(world.node_state(1), "lost");
-    world.register_with_uptime(1, 201 * SECOND);
-    world.step(ClusterEvent::ListingComplete { node: 1 });
-    world.advance_seconds(10, &[1]);
+    assert_eq!(world.node_state(NodeId(1)), "lost");
+    world.register_with_uptime(NodeId(1), 201 * SECOND);
+    world.step(ClusterEvent::ListingComplete { node: NodeId(1) });
+    world.advance_seconds(10, &[NodeId(1)]);
     assert!(!world.cluster.jobs().is_outage_length_estimated() && world.nodes_of(later).is_empty());
 }
 
 #[test]
 fn frozen_node_uptime_is_ignored() {
     let mut world = TestCluster::with_booted_nodes(2);
-    world.advance_seconds(50, &[1, 2]);
+    world.advance_seconds(50, &[NodeId(1), NodeId(2)]);
     let mut world = world.rebooted(10 * SECOND);
-    world.register_with_uptime(1, 5 * SECOND);
+    world.register_with_uptime(NodeId(1), 5 * SECOND);
     assert!(world.cluster.jobs().is_outage_length_estimated());
-    world.register_with_uptime(2, 61 * SECOND);
+    world.register_with_uptime(NodeId(2), 61 * SECOND);
     assert!(matches!(
         world.records.iter().rfind(|it| matches!(it, ClusterRecord::AxisGap { .. })),
         Some(ClusterRecord::AxisGap { error_ns: Some(0), .. })
@@ -153,11 +153,14 @@ fn frozen_node_uptime_is_ignored() {
 fn time_lost_to_node_failure_is_neither_limited_nor_charged() {
     let mut world = TestCluster::with_booted_nodes(1);
     world.submit_batch(1, 1, time_limited_request(100));
-    world.advance_seconds(11, &[1]);
+    world.advance_seconds(11, &[NodeId(1)]);
     world.advance_seconds(500, &[]);
-    assert_eq!((world.node_state(1), world.charged_s(), world.has_stopped()), ("lost", Some(10), false));
+    assert_eq!(
+        (world.node_state(NodeId(1)), world.charged_s(), world.has_stopped()),
+        ("lost", Some(10), false)
+    );
     world.add_node("n2", 1);
-    assert_eq!(world.seconds_to_stop(&[2]), Some(90));
+    assert_eq!(world.seconds_to_stop(&[NodeId(2)]), Some(90));
 }
 
 #[test]
@@ -165,7 +168,7 @@ fn wait_for_a_node_is_credited_whole_whatever_its_length() {
     for seconds in 100..170 {
         let mut world = TestCluster::with_booted_nodes(1);
         let job = world.submit_batch(1, 1, time_limited_request(100));
-        world.advance_seconds(11, &[1]);
+        world.advance_seconds(11, &[NodeId(1)]);
         world.advance_seconds(seconds, &[]);
         world.wait(SECOND / 2);
         world.add_node("n2", 1);
@@ -178,7 +181,7 @@ fn wait_for_a_node_is_credited_whole_whatever_its_length() {
 fn usage_is_saved_at_a_shutdown() {
     let mut world = TestCluster::with_booted_nodes(1);
     world.submit_batch(1, 1, time_limited_request(100));
-    world.advance_seconds(11, &[1]);
+    world.advance_seconds(11, &[NodeId(1)]);
     world.step(ClusterEvent::ShuttingDown);
     assert_eq!(world.charged_s(), Some(11));
 }
@@ -187,9 +190,9 @@ fn usage_is_saved_at_a_shutdown() {
 fn job_continuing_elsewhere_keeps_limit_and_pays_for_live_node() {
     let mut world = TestCluster::with_booted_nodes(2);
     let job = world.submit_with(1, &[1, 1], time_limited_request(100));
-    world.advance_seconds(11, &[1, 2]);
-    assert_eq!(world.seconds_to_stop(&[2]), Some(89));
-    let subtask = (0..2).find(|it| world.launched[&(job, SubtaskId(*it))].0 == 2).unwrap();
+    world.advance_seconds(11, &[NodeId(1), NodeId(2)]);
+    assert_eq!(world.seconds_to_stop(&[NodeId(2)]), Some(89));
+    let subtask = (0..2).find(|it| world.launched[&(job, SubtaskId(*it))].0 == NodeId(2)).unwrap();
     world.end_by_ordered_stop(job, subtask);
     assert_eq!(world.charged_s(), Some(100 + 10));
 }
@@ -198,9 +201,9 @@ fn job_continuing_elsewhere_keeps_limit_and_pays_for_live_node() {
 fn job_idled_by_scheduler_outage_is_credited_that_time() {
     let mut world = TestCluster::with_booted_nodes(1);
     let job = world.submit_with(1, &[1, 1], time_limited_request(100));
-    world.advance_seconds(10, &[1]);
+    world.advance_seconds(10, &[NodeId(1)]);
     let mut world = world.rebooted(TWO_HOURS);
-    world.register_with_uptime(1, 11 * SECOND + TWO_HOURS);
+    world.register_with_uptime(NodeId(1), 11 * SECOND + TWO_HOURS);
     world.list_attempt(job, true);
     let (subtask, attempt) = (FIRST_SUBTASK, world.launched[&(job, FIRST_SUBTASK)].1);
     let usage = dc_model::wire::AttemptUsage { age_ns: TWO_HOURS - 20 * SECOND, ..Default::default() };
@@ -222,23 +225,23 @@ fn job_idled_by_scheduler_outage_is_credited_that_time() {
         },
     );
     world.sync();
-    assert!(world.seconds_to_stop(&[1]).is_some_and(|seconds| (70..=71).contains(&seconds)));
+    assert!(world.seconds_to_stop(&[NodeId(1)]).is_some_and(|seconds| (70..=71).contains(&seconds)));
 }
 
 #[test]
 fn pause_is_credited_after_outage_estimate_is_checked() {
     let mut world = TestCluster::with_booted_nodes(2);
     let job = world.submit_with(1, &[1], time_limited_request(100));
-    world.advance_seconds(10, &[1, 2]);
+    world.advance_seconds(10, &[NodeId(1), NodeId(2)]);
     // The journal has no boot of the job's node.
-    world.records.retain(|record| !matches!(record, ClusterRecord::NodeBooted { node: 1, .. }));
-    world.cluster.tables.durable.axis_check.boots.remove(&1);
+    world.records.retain(|record| !matches!(record, ClusterRecord::NodeBooted { node: NodeId(1), .. }));
+    world.cluster.tables.durable.axis_check.boots.remove(&NodeId(1));
     let mut world = world.rebooted(TWO_HOURS);
-    world.register_with_uptime(1, 51 * SECOND);
+    world.register_with_uptime(NodeId(1), 51 * SECOND);
     world.send_report(job, FromStarter::Paused { length_ns: 30 * SECOND, age_ns: 0 });
     world.list_attempt(job, false);
-    world.register_with_uptime(2, 51 * SECOND);
-    world.step(ClusterEvent::ListingComplete { node: 2 });
+    world.register_with_uptime(NodeId(2), 51 * SECOND);
+    world.step(ClusterEvent::ListingComplete { node: NodeId(2) });
     // The job has run for 20 of the 50 s since its start.
-    assert_eq!(world.seconds_to_stop(&[1, 2]), Some(80));
+    assert_eq!(world.seconds_to_stop(&[NodeId(1), NodeId(2)]), Some(80));
 }

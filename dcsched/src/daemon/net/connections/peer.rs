@@ -6,7 +6,7 @@ use crate::daemon::DaemonSettings;
 use crate::daemon::net::authorization::Principal;
 use dc_model::format::plural;
 use dc_net::{PeerIdentity, PeerRole, TrustedPeer, TrustedPeers, UnixSeconds};
-use dcsched_core::cluster::NodeId;
+use dcsched_core::cluster::{JobId, NodeId};
 use tracing::info;
 
 /// Returns the principal that a key of the peers file stands for, or why the key has no rights here.
@@ -169,13 +169,13 @@ impl Connections {
     }
 
     /// Records the job that a client claims to run in, and the index of its array task.
-    pub fn set_enclosing_job(&mut self, connection: ConnectionId, job: u64, task: Option<u32>) {
+    pub fn set_enclosing_job(&mut self, connection: ConnectionId, job: JobId, task: Option<u32>) {
         if let Some(peer) = self.table.get_mut(connection) {
             peer.in_job = Some((job, task));
         }
     }
 
-    pub fn enclosing_job(&self, connection: ConnectionId) -> Option<(u64, Option<u32>)> {
+    pub fn enclosing_job(&self, connection: ConnectionId) -> Option<(JobId, Option<u32>)> {
         self.table.get(connection)?.in_job
     }
 

@@ -5,7 +5,7 @@ use crate::daemon::net::authorization::Principal;
 use crate::daemon::net::poller::{EventPoller, PollInterest};
 use dc_model::cluster::node::NodeIncarnation;
 use dc_net::{FrameSendError, LinkConn};
-use dcsched_core::cluster::NodeId;
+use dcsched_core::cluster::{JobId, NodeId};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use tracing::debug;
 
@@ -65,7 +65,7 @@ pub struct PeerConnection {
     /// The user of a local connection, counted against the user's share.
     pub local_uid: Option<u32>,
     /// The job that the client claims to run in, and the index of its array task.
-    pub in_job: Option<(u64, Option<u32>)>,
+    pub in_job: Option<(JobId, Option<u32>)>,
     /// Nothing more is read from the connection until this request is done.
     pub parked: Option<ParkedRequest>,
     /// Messages that did not fit into the connection's queue.

@@ -45,7 +45,7 @@ impl Cluster {
         let withdrawn = self.preemption.withdrawn_nodes();
         let before = self.tables.pass.replace_withdrawn(withdrawn.clone());
         for &(id, node) in withdrawn.difference(&before) {
-            self.step_job(now, id, JobEvent::NodeWithdrawn { node, is_withdrawn: true }, out);
+            self.step_job(now, id, JobEvent::NodeWithdrawn { node: node.0, is_withdrawn: true }, out);
         }
         for &(id, node) in before.difference(&withdrawn) {
             self.step_job(now, id, self.tables.nodes().node_usability_event(id, node), out);
