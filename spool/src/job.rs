@@ -131,10 +131,17 @@ pub fn abridge_for_history(bytes: &[u8], bytes_max: usize) -> Vec<u8> {
     /// A record's environment and block checksums rarely take more.
     const SKIPPED_BYTES_MAX: usize = 1 << 20;
     let is_small = bytes.len() <= bytes_max + SKIPPED_BYTES_MAX;
-    let whole =
-        is_small.then(|| decode_to_depth(bytes, RecordDecodeDepth::WithoutEnvironment).ok()).flatten();
-    if let Some(encoded) = whole.map(|it| encode(&it)).filter(|it| it.len() <= bytes_max) {
-        return encoded;
+    if is_small && let Ok(mut record) = decode_to_depth(bytes, RecordDecodeDepth::WithoutEnvironment) {
+        // Only the environment has the directory in which an salloc or srun was typed.
+        if record.is_placeholder()
+            && let Ok(whole) = decode(bytes)
+        {
+            record.cwd = whole.work_dir().into();
+        }
+        let encoded = encode(&record);
+        if encoded.len() <= bytes_max {
+            return encoded;
+        }
     }
     let Ok(mut record) = decode_to_depth(bytes, RecordDecodeDepth::Costs) else { return Vec::new() };
     record.argv = JobRecord::peek_argv(&bytes[HEADER_BYTES..]).unwrap_or_default();

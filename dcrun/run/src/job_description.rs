@@ -67,7 +67,7 @@ impl JobDescription {
         };
         Self {
             command: Some(command_of(record, "")),
-            directory: Some(record.work_dir(false)),
+            directory: Some(record.work_dir()),
             nodes: if host.is_empty() { None } else { Some(host.to_owned()) },
             streams: Some(local_destinations(&names, host, record.subtasks.len() > 1)),
         }
@@ -101,20 +101,25 @@ impl JobDescription {
         let Some(request) = &history.request else { return description };
         let Some(records) = &history.records else { return description };
         let Ok(record) = dc_spool::job::decode(&records.job_record) else { return description };
+        let noted_command = match &request.annotations {
+            Some(annotations) => annotations.command.as_str(),
+            None => "",
+        };
         if request.is_interactive() || record.is_placeholder() {
             // The record is that of the placeholder script.
-            description.command = Some(format!("{} (interactive)", entry.name));
+            description.command = Some(match noted_command {
+                "" => format!("{} (interactive)", entry.name),
+                command => command.to_owned(),
+            });
+            // The history of an earlier release has the placeholder's own directory.
+            description.directory = Some(record.work_dir()).filter(|directory| directory != "/");
             let to_terminal =
                 StreamDestination { file: None, description: "to its salloc or srun".to_owned() };
             description.streams = Some([to_terminal.clone(), to_terminal]);
             return description;
         }
-        let script_path = match &request.annotations {
-            Some(annotations) => annotations.command.as_str(),
-            None => "",
-        };
-        description.command = Some(command_of(&record, script_path));
-        description.directory = Some(record.work_dir(false));
+        description.command = Some(command_of(&record, noted_command));
+        description.directory = Some(record.work_dir());
 
         let step = match &request.step {
             Some(step) => step.number,

@@ -15,7 +15,6 @@ use dc_client::report::{JobEfficiency, JobReportBuilder, JobRunProgress, JobRunR
 use dc_client::{ClusterError, SchedulerConnection};
 use dc_job::job::DurableJobState;
 use dc_model::cluster::RunId;
-use dc_model::cluster::query::detail::JobDetailFilter;
 use dc_model::cluster::query::history::JobHistory;
 use dc_model::job::JobRecord;
 use dc_model::syntax::escape::escape_controls;
@@ -202,12 +201,7 @@ fn describe_interactive_job(
     {
         *description =
             JobDescription { nodes: description.nodes.take(), ..JobDescription::of_history(&history) };
-        return Ok(());
     }
-    let filter =
-        JobDetailFilter { ids: vec![id], include_ended: true, include_files: true, ..Default::default() };
-    let files = connection.job_details(filter)?.pop().and_then(|job| job.files);
-    description.directory = files.map(|files| files.cwd);
     Ok(())
 }
 

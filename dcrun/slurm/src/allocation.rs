@@ -10,9 +10,10 @@ use dc_client::{
     SchedulerAddressSource, SchedulerConnection, SchedulerTarget,
 };
 use dc_model::cluster::client::JobRef;
-use dc_model::cluster::{FromClient, SchedulerQuery};
+use dc_model::cluster::{ANNOTATION_BYTES_MAX, FromClient, SchedulerQuery};
 use dc_model::job::script::PLACEHOLDER_SCRIPT;
 use dc_model::slurm::split_job_id;
+use dc_model::syntax::shell::quoted;
 use dc_model::{Outcome, Record, exit};
 use dc_sys::mailbox::Mailbox;
 use dcrun_commands::batch::options::BatchOptions;
@@ -116,11 +117,23 @@ pub(crate) fn enter_job_environment(process_env: &mut ProcessEnv, variables: &Jo
     process_env.vars.extend(variables.iter().cloned());
 }
 
+/// The placeholder script, with the user's command where lists and reports look for a script's path.
+fn placeholder_for(command: &[OsString]) -> BatchScript {
+    let words: Vec<String> = command.iter().map(quoted).collect();
+    let mut script = BatchScript::from_wrap_command(PLACEHOLDER_SCRIPT.as_ref());
+    script.path = words.join(" ");
+    if script.path.len() > ANNOTATION_BYTES_MAX {
+        script.path.clear();
+    }
+    script
+}
+
 impl PendingAllocation {
     /// Submits the placeholder job for an allocation. With `is_detached`, the job
     /// stays until it is cancelled.
     pub(crate) fn submit(
         options: &BatchOptions,
+        command: &[OsString],
         process_env: &ProcessEnv,
         name: &str,
         is_detached: bool,
@@ -150,7 +163,7 @@ impl PendingAllocation {
         let vars = process_env.vars.iter().filter(|(name, _)| name == "PATH").cloned().collect();
         let from = SubmitContext { cwd: process_env.cwd.clone(), vars, scheduler: None, config: None };
         let BatchRequest { record, mut resource_request, .. } = BatchRequest::new(
-            &BatchScript::from_wrap_command(PLACEHOLDER_SCRIPT.as_ref()),
+            &placeholder_for(command),
             &[],
             &options,
             (&nodes, connection.version()),
@@ -280,13 +293,14 @@ impl HeldAllocation {
     /// Submits a placeholder job and waits until it has its allocation, printing srun's progress messages.
     pub(crate) fn acquire(
         options: &BatchOptions,
+        command: &[OsString],
         process_env: &ProcessEnv,
         name: &str,
         is_quiet: bool,
         timeout_s: Option<u32>,
         signals: &SignalReceiver,
     ) -> Result<Self, CliError> {
-        let mut pending = PendingAllocation::submit(options, process_env, name, false)?;
+        let mut pending = PendingAllocation::submit(options, command, process_env, name, false)?;
         let id = pending.id;
         let notify = |text: &str| {
             if !is_quiet {

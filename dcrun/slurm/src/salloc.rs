@@ -111,7 +111,8 @@ fn run() -> Result<u8, CliError> {
             "--no-shell leaves no steps to run in the container: give its options to srun",
         ));
     }
-    let mut pending = PendingAllocation::submit(options, &process_env, COMMAND_NAME, cli.no_shell)?;
+    let mut pending =
+        PendingAllocation::submit(options, &cli.command, &process_env, COMMAND_NAME, cli.no_shell)?;
     let id = pending.id;
     let mut has_waited = false;
     let mut variables = pending.wait_until_running(cli.immediate, &signals, || {

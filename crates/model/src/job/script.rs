@@ -73,11 +73,13 @@ fn unquote(mut rest: &[u8]) -> Vec<u8> {
 impl JobRecord {
     /// The directory in which a job works. The script that holds the allocation of an srun or salloc runs in `/`.
     #[must_use]
-    pub fn work_dir(&self, is_interactive: bool) -> String {
-        let submitted_in =
-            crate::node::tmpdir::env_value(&self.env, "SLURM_SUBMIT_DIR").filter(|_| is_interactive);
-        let own = || self.cwd.components().as_path().to_string_lossy();
-        submitted_in.map_or_else(own, String::from_utf8_lossy).into_owned()
+    pub fn work_dir(&self) -> String {
+        if self.is_placeholder()
+            && let Some(submitted_in) = crate::node::tmpdir::env_value(&self.env, "SLURM_SUBMIT_DIR")
+        {
+            return String::from_utf8_lossy(submitted_in).into_owned();
+        }
+        self.cwd.components().as_path().to_string_lossy().into_owned()
     }
 
     /// Whether the job is an salloc or srun. The request of `salloc --no-shell` is like that of a batch script.

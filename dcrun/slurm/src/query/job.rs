@@ -194,6 +194,8 @@ pub(crate) struct SlurmStepRow {
     pub task: Option<u32>,
     /// The step's label, which follows the dot in its id.
     pub label: String,
+    /// The memory on all its nodes; 0 if it has no limit, or if that was not fetched.
+    pub mem_bytes: u64,
 }
 
 /// Returns the part of a step's id after the dot: the step number for an srun, or `dcrun` plus the job id for a dcrun,
@@ -215,7 +217,7 @@ pub(crate) fn fetch_job_steps(
     let steps = all.into_iter().filter_map(|detail| {
         let number = detail.resource_request.step.as_ref().map(|step| step.number);
         let (task, label) = (detail.resource_request.parent_task(), step_label(number, detail.id));
-        Some(SlurmStepRow { job: detail.resource_request.allocation?.0, task, label, detail })
+        Some(SlurmStepRow { job: detail.resource_request.allocation?.0, task, label, detail, mem_bytes: 0 })
     });
     Ok(steps.collect())
 }

@@ -160,7 +160,7 @@ fn list_jobs(cli: &SacctCli, printer: &mut CommandPrinter<'_>) -> Result<u8, Cli
     // answers.
     let open = job::fetch_job_rows(&mut connection, setup.clone(), selection.clone(), &ids)?;
     let mut entries = fetch_accounted_jobs(&mut connection, &selection, &ids, window)?;
-    add_unstarted_jobs(&mut entries, &open);
+    add_unstarted_jobs(&mut connection, &mut entries, &open)?;
     let mut known: BTreeMap<u64, Rc<SlurmJobRow>> =
         open.into_iter().map(|job| (job.detail.id, Rc::new(job))).collect();
     if cli.json || table.has_any_field(FIELDS_NEEDING_SCHEDULER) || selection.include_files {
@@ -352,9 +352,34 @@ pub(super) fn fetch_accounted_jobs(
 }
 
 /// Adds accounting entries for the jobs that have not started, which the accounting database lacks.
-fn add_unstarted_jobs(entries: &mut Vec<AccountingEntry>, open: &[SlurmJobRow]) {
+fn add_unstarted_jobs(
+    connection: &mut SchedulerConnection,
+    entries: &mut Vec<AccountingEntry>,
+    open: &[SlurmJobRow],
+) -> Result<(), CliError> {
     let accounted_jobs: BTreeSet<u64> = entries.iter().map(|entry| entry.id).collect();
-    entries.extend(open.iter().filter(|job| !accounted_jobs.contains(&job.detail.id)).map(entry_from_job));
+    let mut arrays = BTreeSet::new();
+    for job in open.iter().filter(|job| !accounted_jobs.contains(&job.detail.id)) {
+        if job.detail.is_array {
+            arrays.insert(job.detail.id);
+        } else {
+            entries.push(entry_from_job(job));
+        }
+    }
+    if arrays.is_empty() {
+        return Ok(());
+    }
+    // The scheduler lists the tasks of such an array, the cancelled ones included, if it is asked by number.
+    let query = AccountingQuery {
+        ids: arrays.into_iter().collect(),
+        without_steps: true,
+        until_ms: NOT_ENDED_MS,
+        by_run: true,
+        ..AccountingQuery::default()
+    };
+    let fetched = job::fetch_accounting_entries(connection, &query)?;
+    entries.extend(fetched.into_iter().filter(|entry| entry.position > 0));
+    Ok(())
 }
 
 fn entry_from_job(job: &SlurmJobRow) -> AccountingEntry {

@@ -7,12 +7,13 @@ use super::partition_name;
 use super::show::ScontrolRecord;
 use super::squeue::{first_run, step_id};
 use super::state::SlurmJobState;
-use super::values::{format_date, format_host_list, format_time_limit};
+use super::values::{SlurmSizeUnit, format_date, format_host_list, format_size, format_time_limit};
 use dc_cli::CliError;
 use dc_client::SchedulerConnection;
 use dc_model::cluster::query::detail::{ClusterInfo, JobDetail, JobDetailFilter, JobRunDetail};
 use dc_model::format::format_padded_clock;
 use dc_model::syntax::escape::escaped;
+use std::collections::BTreeMap;
 
 const BATCH_LABEL: &str = "batch";
 
@@ -38,7 +39,26 @@ pub(super) fn fetch(
         ids.accepts_step(step.job, step.task, &step.label) && !first_run(step).nodes.is_empty()
     });
     steps.sort_by_key(|step| (step.job, step.task, step.detail.id));
+    let job_by_run: BTreeMap<_, _> =
+        jobs.iter().map(|job| ((job.detail.id, job.single_task_index()), job)).collect();
+    for step in &mut steps {
+        if let Some(job) = job_by_run.get(&(step.job, step.task)) {
+            step.mem_bytes = memory_of(step, job);
+        }
+    }
     Ok(Some(steps))
+}
+
+/// The memory of a step on all its nodes. A step that names none has its script's.
+fn memory_of(step: &SlurmStepRow, job: &SlurmJobRow) -> u64 {
+    let nodes = &first_run(step).nodes;
+    if let Some(request) = &step.detail.resource_request.step
+        && request.mem_bytes > 0
+    {
+        return request.mem_bytes.saturating_mul(nodes.len() as u64);
+    }
+    let held = job.run.held_nodes.iter().filter(|node| nodes.contains(&node.name));
+    held.map(|node| node.mem_bytes).sum()
 }
 
 /// The part of a job that is on its script's node. It has no nodes unless the script runs.
@@ -56,13 +76,23 @@ fn batch_step(job: &SlurmJobRow) -> SlurmStepRow {
         runs: vec![JobRunDetail { nodes, cores, ..job.run.clone() }],
         ..JobDetail::clone(&job.detail)
     };
-    SlurmStepRow { detail, job: job.detail.id, task: job.single_task_index(), label: BATCH_LABEL.to_owned() }
+    SlurmStepRow {
+        detail,
+        job: job.detail.id,
+        task: job.single_task_index(),
+        label: BATCH_LABEL.to_owned(),
+        mem_bytes: 0,
+    }
 }
 
 pub(super) fn record(step: &SlurmStepRow) -> ScontrolRecord {
     let detail = &step.detail;
     let run = first_run(step);
     let nodes = run.nodes.len();
+    let memory = match step.mem_bytes {
+        0 => String::new(),
+        bytes => format!(",mem={}", format_size(bytes, 'M', SlurmSizeUnit::LargestExact)),
+    };
     vec![
         format!(
             "StepId={} UserId={} StartTime={} TimeLimit={}",
@@ -81,6 +111,6 @@ pub(super) fn record(step: &SlurmStepRow) -> ScontrolRecord {
             "Nodes={nodes} CPUs={} Tasks={} Name={} Network=(null)",
             run.cores, detail.ranks, detail.name
         ),
-        format!("TRES=cpu={},node={nodes}", run.cores),
+        format!("TRES=cpu={}{memory},node={nodes}", run.cores),
     ]
 }

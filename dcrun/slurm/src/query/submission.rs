@@ -19,6 +19,10 @@ pub(crate) struct JobSubmission {
 
 impl JobSubmission {
     fn from_record(record: &JobRecord) -> Self {
+        let files = JobRecordDetail::from_record(record);
+        if record.is_placeholder() {
+            return Self { files, command: String::new(), script: None };
+        }
         let script = record.submitted_script();
         let (program, words) = match &script {
             Some(script) if script.is_wrapped => ("sbatch --wrap", vec![script.text.clone()]),
@@ -27,7 +31,7 @@ impl JobSubmission {
         };
         let command = format!("{program} {}", String::from_utf8_lossy(&words.join(&b' ')));
         Self {
-            files: JobRecordDetail::from_record(record),
+            files,
             command: if words.is_empty() { String::new() } else { command },
             script: script.map(|it| {
                 if it.is_wrapped { [b"#!/bin/sh\n", &it.text[..], b"\n"].concat() } else { it.text }

@@ -86,6 +86,7 @@ fn run() -> Result<u8, CliError> {
         }
         let allocation = HeldAllocation::acquire(
             &split_off_job_options(&mut cli),
+            &cli.command,
             &process_env,
             COMMAND_NAME,
             cli.quiet,

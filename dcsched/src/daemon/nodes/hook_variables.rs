@@ -58,7 +58,7 @@ pub fn hook_variables(
         ("SLURM_JOB_NUM_NODES", nodes.len().to_string()),
         ("SLURM_JOB_NAME", name.to_owned()),
         ("SLURM_JOB_COMMENT", comment.unwrap_or_default()),
-        ("SLURM_JOB_WORK_DIR", record.work_dir(request.is_interactive())),
+        ("SLURM_JOB_WORK_DIR", record.work_dir()),
         ("SLURM_JOB_NODELIST", list.clone()),
         ("SLURM_NODELIST", list),
         ("SLURM_JOB_CPUS_PER_NODE", format_per_node_counts(nodes.iter().map(|(_, cpus)| *cpus))),

@@ -125,10 +125,12 @@ impl JobListing<'_> {
                 next = view.id.0;
                 break;
             }
-            let has_files = selection.include_files
-                && (caller.may(Permission::Attach, Some(view.uid()))
-                    || matches!(own_node, Some(node) if self.core.nodes().occupies_node(view.id, node)));
-            let mut job = self.job_detail(&view, has_files, now);
+            let may_see_files = caller.may(Permission::Attach, Some(view.uid()))
+                || matches!(own_node, Some(node) if self.core.nodes().occupies_node(view.id, node));
+            let mut job = self.job_detail(&view, selection.include_files && may_see_files, now);
+            if !may_see_files && let Some(annotations) = &mut job.resource_request.annotations {
+                annotations.command.clear();
+            }
             self.show_epilogs(&view, &mut job.runs);
             if version < dc_model::VERSION_8 {
                 job.resource_request.downgrade_to_version_7();
@@ -200,10 +202,7 @@ impl JobListing<'_> {
                 None => view.time_limit_ns().unwrap_or(0) / 1_000_000,
             },
             files: match &record {
-                Some(record) if has_files => Some(Box::new(JobRecordDetail {
-                    cwd: record.work_dir(wants.is_interactive()),
-                    ..JobRecordDetail::from_record(record)
-                })),
+                Some(record) if has_files => Some(Box::new(JobRecordDetail::from_record(record))),
                 _ => None,
             },
             runs: match array {

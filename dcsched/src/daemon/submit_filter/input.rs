@@ -52,7 +52,7 @@ pub fn describe_job(request: &ResourceRequest, record: &JobRecord) -> Value {
     let mut job = json!({
         "kind": kind,
         "name": record.name,
-        "directory": record.work_dir(is_interactive),
+        "directory": record.work_dir(),
         "script": script.filter(|_| !is_interactive).map(|script| String::from_utf8_lossy(&script.text).into_owned()),
         "command": if is_interactive { None } else { Some(command) },
         "queue": queue,

@@ -92,7 +92,7 @@ impl JobRecordDetail {
             tasks: (!record.is_abridged())
                 .then(|| (number(b"SLURM_NTASKS="), number(b"SLURM_CPUS_PER_TASK="))),
             program: record.kernel.path.to_string_lossy().into_owned(),
-            cwd: record.cwd.components().as_path().to_string_lossy().into_owned(),
+            cwd: record.work_dir(),
             stdin: if let StdinOption::File(pattern) = &streams.stdin {
                 text(pattern)
             } else {

@@ -10,7 +10,7 @@ pub const ANNOTATION_BYTES_MAX: usize = 4096;
 pub struct JobAnnotations {
     pub comment: String,
     pub wckey: String,
-    /// The absolute path of the script at its submission; empty if it had no file.
+    /// The absolute path of the script at its submission; empty if it had no file. For an salloc or srun, its command.
     pub command: String,
     /// Comma-separated addresses; empty: the job's user.
     pub mail_user: String,

@@ -38,3 +38,14 @@ fn exec_sessions_are_limited_to_the_job_owner() {
     }
     site.assert_clean_shutdown();
 }
+
+#[test]
+fn squeue_shows_a_jobs_command_only_to_its_owner() {
+    let link = "ln -sf dcrun /usr/local/bin/squeue; ln -sf dcrun /usr/local/bin/salloc";
+    let Some(site) = MultiUserSite::start("commands of other users") else { return };
+    site.host().sh(link).run().assert_status(0);
+    site.as_user("ann", "salloc").args("true secret").run().assert_status(0);
+    for (user, wanted) in [("ann", "true secret\n"), ("bob", "(null)\n")] {
+        assert_eq!(site.as_user(user, "squeue").args("-h -t all -o %o").run().stdout, wanted);
+    }
+}

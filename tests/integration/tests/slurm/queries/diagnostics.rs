@@ -56,6 +56,10 @@ fn scontrol_shows_cpus_steps_scripts_and_free_memory() {
         "scontrol -o show step | grep -oE '(StepId|NodeList|CPUs|Tasks)=[^ ]*' | xargs",
         "StepId=1.batch NodeList=n1 CPUs=2 Tasks=1 StepId=1.0 NodeList=n[1-2] CPUs=4 Tasks=4\n",
     );
+    site.assert_output(
+        "scontrol show step | grep -o 'TRES=.*'",
+        "TRES=cpu=2,mem=10M,node=1\nTRES=cpu=4,mem=20M,node=2\n",
+    );
     site.assert_output("scontrol show step 1.0 | grep -c StepId", "1\n");
     site.assert_output("scontrol show step 1.7", "Job step 1.7 not found\n[1]");
     site.assert_output("scontrol show step 99", "slurm_get_job_steps error: Invalid job id specified\n[1]");
@@ -198,4 +202,20 @@ fn a_held_task_has_priority_zero() {
     let site = start();
     site.assert_output("sbatch -Q -a 1-2 -b now+1hour --wrap true; scontrol hold 1_2", "");
     site.assert_output("squeue -h -r -o '%i %Q' | grep ' 0$'", "1_2 0\n");
+}
+
+#[test]
+fn sacct_lists_a_cancelled_task_of_an_array_that_has_not_started() {
+    let site = start();
+    site.assert_output("sbatch -Q -a 1-3 -b now+1hour --wrap true; scancel 1_2", "");
+    site.assert_output("sacct -nP -o state | cut -d' ' -f1 | sort", "CANCELLED\nPENDING\n");
+}
+
+#[test]
+fn an_salloc_shows_its_own_command_and_directory() {
+    let site = start();
+    site.assert_output("mkdir here; cd here; salloc -Q echo 'a b'", "a b\n");
+    site.assert_output("dcrun --report 1 | grep -cE \"command: echo 'a b'$|directory: .*/here$\"", "2\n");
+    site.assert_output("sacct -nP -j 1 -o workdir,submitline | sed 's,.*/,,'", "here|\n");
+    site.assert_output("sacct -B -j 1 | tail -n 1", "NONE\n");
 }
