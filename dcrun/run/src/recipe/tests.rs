@@ -43,6 +43,8 @@ fn recipes_find_the_restart_files() {
         ("qe", "-in in", "&control calculation='md' ! restart_mode='restart'", "./pwscf.{save,"),
         ("gromacs", "mdrun -deffnm a[1]", "", "a[[]1].cpt"),
         ("openfoam", "-case a/ -parallel", "startFrom latestTime;", "a/processor%t/{[1-9]*,0.[0-9]*}"),
+        ("openfoam", "", "startFrom latestTime;\nendTime 0;", "./-[0-9]*"),
+        ("openfoam", "", "startFrom latestTime;\nendTime 0.5;", "./{[1-9]*,0.[0-9]*}"),
         ("transformers", "a.py --output_dir=o/", RESUMING_SCRIPT, "o/checkpoint-[0-9]*"),
         ("transformers", "-m a --output_dir o", "", "o/checkpoint-[0-9]*"),
         ("gromacs", "mdrun -s x", "", "state.cpt"),
@@ -182,9 +184,61 @@ fn what_is_not_known_to_continue_is_named() {
         ),
         ("transformers", "a.py --output_dir o --deepspeed d", RESUMING_SCRIPT, "option --deepspeed"),
         ("transformers", "-m a --output_dir o", "", "cannot see"),
+        ("openfoam", "", "startFrom latestTime;\nstartTime -40;\nendTime 10;", "negative times"),
     ] {
         let warnings = outcome(name, command, input).unwrap().warnings.concat();
         assert!(warnings.contains(wanted), "{name}: {warnings}");
+    }
+}
+
+fn assert_warning(name: &str, command: &str, input: &str, wanted: Option<&str>) {
+    let warnings = outcome(name, command, input).unwrap().warnings.concat();
+    match wanted {
+        Some(wanted) => assert!(warnings.contains(wanted), "{input}: {warnings}"),
+        None => assert_eq!(warnings, "", "{input}"),
+    }
+}
+
+#[test]
+fn commands_between_runs_are_named_if_a_restart_may_change_them() {
+    for (lines, wanted) in [
+        ("restart 10 r.*; run 10; velocity all scale 2; write_restart r.*", Some("write_restart")),
+        ("restart 10 a b; run 10; set atom 1 x 0; run 0; write_restart a", Some("write_restart")),
+        ("run 10; write_restart r.*; velocity all scale 2; restart 10 r", Some("write_restart")),
+        ("restart 10 r.*; velocity all scale 2; run 10; write_restart r.*", None),
+        ("restart 10 r.*; run 10; velocity all scale 2; write_restart hot", None),
+        ("restart 10 r; AVERAGE; run 10; print \"mean $(f_a)\" file a", Some("gets 0")),
+        ("restart 10 r; AVERAGE; run 10; velocity all scale $(f_a)", Some("gets 0")),
+        ("restart 10 r; AVERAGE; run 10; write_dump all custom a f_a", Some("gets 0")),
+        ("restart 10 r; AVERAGE; run 10; variable t equal f_a; velocity all scale $t", Some("gets 0")),
+        ("restart 10 r; AVERAGE; variable t equal f_a; run 10; print \"${t}\"", Some("gets 0")),
+        ("restart 10 r; variable t equal f_a; AVERAGE; run 10; set atom 1 x v_t", Some("gets 0")),
+        ("restart 10 r; AVERAGE; thermo_style custom f_a; run 10; print \"$(pe) ${n}\"", None),
+        ("restart 10 r; AVERAGE; variable t equal f_a; run 10; print done", None),
+        ("restart 10 r; write_dump all atom/gz a.gz modify append yes", Some("write_dump atom/gz")),
+        ("restart 10 r; write_dump all atom a.* modify append yes", Some("write_dump to a.*")),
+        ("restart 10 r; write_dump all atom a modify append yes", None),
+    ] {
+        let lines = lines.replace("AVERAGE", "fix a all ave/time 2 5 10 c_t");
+        assert_warning("lammps", "-in in", &format!("read_data d; {lines}; run 10"), wanted);
+    }
+}
+
+#[test]
+fn several_trainings_in_one_script_are_named() {
+    for (script, wanted) in [
+        ("for n in 1, 2:\n a = n\n\n TRAIN", Some("in a loop")),
+        ("def f():\n    while a:\n        if b:\n            TRAIN", Some("in a loop")),
+        ("for n in 1, 2: TRAIN", Some("in a loop")),
+        ("def main(n):\n\tTRAIN\nfor n in 1, 2:\n\tmain(n)", Some("in a loop")),
+        ("def f(n):\n\tTRAIN\nresults = [f(seed) for seed in seeds]", Some("in a loop")),
+        ("TRAIN\ntrainer = other\nresult = TRAIN", Some("more than once")),
+        ("def f():\n    for a in b:\n        a.train()\n    if c:\n        TRAIN", None),
+        ("TRAIN\nfor folder in folders:\n    subprocess.run(folder)", None),
+        ("if a:\n    TRAIN\nelse:\n    trainer.train()", None),
+    ] {
+        let script = script.replace("TRAIN", RESUMING_SCRIPT);
+        assert_warning("transformers", "a.py --output_dir o", &script, wanted);
     }
 }
 

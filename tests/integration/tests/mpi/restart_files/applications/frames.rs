@@ -40,12 +40,35 @@ const OUTPUTS: [&str; 7] =
 /// Kills LAMMPS once for each argument, when dc has stored as many checkpoints.
 const STOP: &str = "[ ! -e stopped.$1 ] || exit 0; touch stopped.$1
     until [ $(find $DC_SPOOL/ckpt -type f ! -name '.*' | wc -l) -ge $1 ]; do sleep 0.02; done; kill -9 $(cat pid)";
+/// The first restart is from the last step of a run, and the second from the file of `write_restart`.
+const INPUT_BETWEEN_RUNS: &str = r#"fix load all property/atom d_load
+read_data data fix load NULL Loads
+fix move all nve
+variable n equal atoms
+fix mean all ave/time 2 5 10 v_n
+restart 100 save.*
+run 100
+print "$(f_mean)" file mean.txt
+write_dump all custom snap.txt id vx modify append yes sort id
+run 10
+write_dump all custom snap.txt id vx modify append yes sort id
+shell sh stop 1
+velocity all set 1 0 0 sum yes
+write_restart save.*
+write_dump all custom "two words.txt" id modify sort id
+write_dump all custom "two words.txt" id vx modify append yes sort id
+run 10
+write_dump all custom snap.txt id vx modify append yes sort id
+shell sh stop 2
+run 10
+"#;
 
-pub fn check(lammps: &Path) {
+/// Compares the outputs of a killed run with those of an undisturbed one, and returns the killed run's directory.
+fn compare_runs(lammps: &Path, input: &str, outputs: &[&str]) -> TestDir {
     let run = |stop: &str| {
         let test_dir = TestDir::new();
         test_dir.write("data", DATA);
-        test_dir.write("in", INPUT);
+        test_dir.write("in", input);
         test_dir.write("stop", stop);
         test_dir.write_script("lmp", &format!("echo $$ >pid; exec {} \"$@\"", lammps.display()));
         let done = test_dir.dcrun("--recipe lammps --mpi=native ./lmp -in in").run().assert_status(0);
@@ -54,11 +77,18 @@ pub fn check(lammps: &Path) {
     };
     let undisturbed = run("");
     let killed = run(STOP);
-    for name in OUTPUTS {
+    for name in outputs {
         let read = |test_dir: &TestDir| fs::read(test_dir.path(name)).unwrap().escape_ascii().to_string();
         assert_eq!(read(&killed), read(&undisturbed), "{name}");
     }
+    killed
+}
+
+pub fn check(lammps: &Path) {
+    let killed = compare_runs(lammps, INPUT, &OUTPUTS);
     assert!(killed.path("dump.bin.after-100").exists() && killed.path("print.txt.after-200").exists());
+    let killed = compare_runs(lammps, INPUT_BETWEEN_RUNS, &["snap.txt", "two words.txt"]);
+    assert_eq!(fs::read_to_string(killed.path("mean.txt.dc-part1")).unwrap(), "2\n");
 }
 
 #[test]
