@@ -11,7 +11,7 @@ use dc_model::cluster::occupancy::OccupancyPhase;
 use dc_model::{Attempt, StopReason, SubtaskId, Tick};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A launch, or an order to stop what such a launch starts.
+/// A launch, with the attempt of its first subtask.
 #[derive(Debug)]
 struct HeldOrder {
     job: JobId,
@@ -19,10 +19,21 @@ struct HeldOrder {
     action: ClusterAction,
 }
 
+impl HeldOrder {
+    /// The attempts that the launch would start.
+    fn attempts(&self) -> Vec<(SubtaskId, Attempt)> {
+        let ClusterAction::LaunchGang { members, attempt, .. } = &self.action else {
+            return vec![self.attempt];
+        };
+        let subtasks = members.iter().flat_map(|member| &member.subtasks);
+        subtasks.map(|subtask| (*subtask, *attempt)).collect()
+    }
+}
+
 #[derive(Default, Debug)]
 pub(crate) struct HeldLaunches {
     orders: BTreeMap<(RunId, NodeId), Vec<HeldOrder>>,
-    /// Attempts of scripts that were stopped before their launch was sent.
+    /// Attempts that were stopped before their launch was sent.
     withdrawn: Vec<(JobId, (SubtaskId, Attempt))>,
 }
 
@@ -93,7 +104,7 @@ impl HeldLaunches {
         effects.emit(action);
     }
 
-    /// Sends the order to stop an attempt, which must not overtake its launch.
+    /// Sends the order to stop an attempt, or withdraws its launch if that still waits.
     pub(crate) fn send_stop(
         &mut self,
         effects: &mut Effects<'_>,
@@ -107,21 +118,17 @@ impl HeldLaunches {
         }
         let (subtask, _) = attempt;
         let key = (effects.allocations().occupant_of(job, subtask), node);
-        let held = match self.orders.get_mut(&key) {
-            Some(held) if held.iter().any(|order| order.job == job) => held,
-            _ => {
-                effects.emit(action);
-                return;
-            }
-        };
-        if effects.jobs().is_script(job) {
-            held.retain(|order| order.job != job);
+        let starts_attempt = |order: &HeldOrder| order.job == job && order.attempts().contains(&attempt);
+        if let Some(held) = self.orders.get_mut(&key)
+            && let Some(position) = held.iter().position(starts_attempt)
+        {
+            let attempts = held.remove(position).attempts();
+            self.withdrawn.extend(attempts.into_iter().map(|attempt| (job, attempt)));
             if held.is_empty() {
                 self.orders.remove(&key);
             }
-            self.withdrawn.push((job, attempt));
         } else {
-            held.push(HeldOrder { job, attempt, action });
+            effects.emit(action);
         }
     }
 
@@ -199,6 +206,14 @@ fn has_lost_node_in_prolog(tables: &Tables, run: RunId) -> bool {
     tables.jobs().is_waiting_for_nodes(run.job) || allocation.holdings().any(|holding| !is_up(holding.node))
 }
 
+/// Ends the allocation of a task that was not launched, as after a reported end. It may have a node that is lost or has
+/// failed, so the next task must not get it.
+fn release_of_task(tables: &Tables, id: JobId, subtask: SubtaskId) -> Option<JobEvent> {
+    let task = tables.allocations().of_subtask(id, subtask)?;
+    let node = task.holdings().next().map(|holding| holding.node.0);
+    Some(JobEvent::Yield(node))
+}
+
 impl Cluster {
     /// Takes a node from the jobs that waited for its prolog. The daemon has drained it.
     pub(super) fn on_prolog_failed(
@@ -236,7 +251,9 @@ impl Cluster {
             Some(view) => view.kind() == JobKind::Interactive && !(view.resource_request().no_kill && runs),
             None => false,
         };
-        let events = start_failure::unstarted_events(&self.tables, id, node, scripts);
+        let release = scripts.first().and_then(|(subtask, _)| release_of_task(&self.tables, id, *subtask));
+        let mut events = start_failure::unstarted_events(&self.tables, id, node, scripts);
+        events.extend(release);
         self.step_job_with_events(now, id, events, out);
         if must_end {
             if let Some(live) = self.tables.jobs.live_mut(id) {
@@ -252,11 +269,7 @@ impl Cluster {
         while let Some((id, attempt)) = self.held_launches.pop_withdrawn() {
             let (subtask, _) = attempt;
             let mut events = vec![abandoned_end_event(attempt, UNSTARTED_OUTCOME)];
-            // The task's allocation ends with it, as after a reported end: it may have lost a node.
-            if let Some(task) = self.tables.allocations().of_subtask(id, subtask) {
-                let node = task.holdings().next().map(|holding| holding.node);
-                events.push(JobEvent::Yield(node.map(|node| node.0)));
-            }
+            events.extend(release_of_task(&self.tables, id, subtask));
             self.step_job_with_events(now, id, events, out);
         }
         let requests = end::forget_drained_occupancies(&mut self.tables, out);

@@ -265,3 +265,35 @@ fn job_that_is_suspended_in_its_prolog_starts_when_it_continues() {
     assert_eq!(cluster.run_captured("dcctl", &["continue", "1"]).0, 0);
     assert_eq!(wait_for_notes(&cluster, 4), "prolog\nprolog\nsecond\nfirst\n");
 }
+
+#[test]
+fn tasks_leave_a_second_node_whose_prolog_fails() {
+    let mut cluster = OneHostCluster::without_nodes();
+    let lines = hook(&cluster, "prolog", "[ $SLURMD_NODENAME != n2 ] || { echo >>failures; exit 1; }");
+    for name in ["n1", "n2", "n3"] {
+        add_node(&mut cluster, name, &lines);
+        wait_for_node_state(&cluster, name, "up");
+    }
+    assert_eq!(sbatch(&cluster, "-a 1-2%1 -N 2", "echo $SLURM_JOB_NODELIST >>notes"), Some(0));
+    assert_eq!(wait_for_notes(&cluster, 2), "n[1,3]\nn[1,3]\n");
+    assert_eq!(read(&cluster, "failures"), "\n");
+}
+
+#[test]
+fn a_dcrun_that_is_cancelled_in_its_prolog_starts_nothing() {
+    for options in ["-n 2", "-n 2 --mpi=pmi"] {
+        let mut cluster = OneHostCluster::without_nodes();
+        let lines = hook(&cluster, "prolog", "echo prolog >>notes; until [ -e go ]; do sleep 0.05; done")
+            + &hook(&cluster, "epilog", "echo epilog >>notes");
+        add_node(&mut cluster, "n1", &lines);
+        wait_for_node_state(&cluster, "n1", "up");
+        fs::write(cluster.path("out.0"), "precious").unwrap();
+        assert_eq!(dcrun(&cluster, &format!("--detach -o out.%t {options}"), "echo rank >>notes").0, 0);
+        wait_for_notes(&cluster, 1);
+        assert_eq!(cluster.run_captured("dccancel", &["1"]).0, 0);
+        fs::write(cluster.path("go"), "").unwrap();
+        assert_eq!(wait_for_notes(&cluster, 2), "prolog\nepilog\n");
+        assert_eq!(cluster.run_captured("dcctl", &["wait", "1"]).0, 143);
+        assert_eq!(read(&cluster, "out.0"), "precious", "{options}");
+    }
+}
