@@ -71,6 +71,15 @@ pub(super) fn release_node(tables: &mut Tables, id: JobId, node: NodeId) {
     tables.update_free_node(node);
 }
 
+/// Returns a pool that a task's allocation no longer has to its node.
+pub(super) fn give_back_task_pool(tables: &mut Tables, array: JobId, node: NodeId, pool: &NodeCorePool) {
+    end::give_back_to_node(tables, array, node, pool.carved_cores(), pool.memory_bytes());
+    if tables.allocations().allocation_cores_on(array, node) == 0 {
+        tables.remove_job_from_node(array, node);
+    }
+    tables.update_free_node(node);
+}
+
 /// Gives allocations back their cores on a node that has just registered with all cores free, before any job can
 /// take them.
 pub(crate) fn restore_node(tables: &mut Tables, node: NodeId) {

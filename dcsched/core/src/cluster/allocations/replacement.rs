@@ -7,10 +7,26 @@ use crate::cluster::control::tasks;
 use crate::cluster::occupancy::begin;
 use crate::cluster::priority::held_resources::count_gpus;
 use crate::cluster::shape::ShapeDemand;
-use crate::cluster::{ClusterAction, JobId, Tables};
+use crate::cluster::{ClusterAction, JobId, NodeId, Tables};
+use dc_model::SubtaskId;
 use dc_model::cluster::control::TaskChange;
 use dc_model::cluster::{ClusterRecord, NodeHolding};
 use std::collections::BTreeSet;
+
+/// Makes a running task wait for another node in place of this one, unless one of its jobs still runs there.
+pub(crate) fn give_up_node(tables: &mut Tables, array: JobId, subtask: SubtaskId, node: NodeId) {
+    let Some(task) = tables.allocations().of_subtask(array, subtask) else { return };
+    if task.jobs().iter().any(|job| tables.jobs().cores_on(*job, node) > 0) {
+        return;
+    }
+    let key = task.key;
+    let Some(allocation) = tables.allocations.get_mut(key) else { return };
+    let Some(pool) = allocation.pools.remove(&node) else { return };
+    node_cores::give_back_task_pool(tables, array, node, &pool);
+    tables.allocations.set_incomplete(key, true);
+    tables.jobs.mark_changed(array);
+    tables.pass.request_pass();
+}
 
 /// The arrays with tasks that lack a node.
 pub(crate) fn arrays_with_lost_nodes(tables: &mut Tables) -> BTreeSet<JobId> {
@@ -51,12 +67,18 @@ fn replace_one_node(tables: &mut Tables, key: AllocationKey, out: &mut Vec<Clust
     // A task that has lost its first node runs again.
     let script = tables.jobs().decoded_job(array)?.running(subtask)?.clone();
     let mut holdings = allocation.task_holdings().to_vec();
-    let is_lost =
-        |held: &NodeHolding| !matches!(tables.durable.nodes.get(&held.node), Some(node) if node.is_up);
+    let is_lost = |held: &NodeHolding| {
+        let is_up = matches!(tables.durable.nodes.get(&held.node), Some(node) if node.is_up);
+        let is_given_up =
+            tables.nodes().is_node_ready(held.node) && !allocation.pools().contains_key(&held.node);
+        !is_up || is_given_up
+    };
     let position = holdings.iter().position(is_lost).filter(|position| *position > 0)?;
     let demand = demand_in_place_of(tables, array, &holdings[position])?;
 
-    tables.pass.exclude_nodes(holdings.iter().map(|held| held.node));
+    // A node that was set down may have been resumed.
+    let lost = holdings[position].node;
+    tables.pass.exclude_nodes(holdings.iter().map(|held| held.node).filter(|node| *node != lost));
     let mut scan_budget = u32::MAX;
     let shape = tables.placement().shape_on_free_nodes(array, &demand, &mut scan_budget);
     tables.pass.clear_excluded_nodes();

@@ -7,7 +7,6 @@ use super::node_cores;
 use super::table::AllocationKey;
 use super::view::AllocationView;
 use crate::cluster::moves::gaps;
-use crate::cluster::occupancy::end;
 use crate::cluster::request::Request;
 use crate::cluster::scheduling::backfill;
 use crate::cluster::scheduling::placement::PlacementResult;
@@ -156,11 +155,7 @@ fn end_task_allocation(tables: &mut Tables, key: AllocationKey, out: &mut Vec<Cl
         tables.commit_record(ClusterRecord::TaskHolds { job: array, subtask, holdings: Vec::new() }, out);
     }
     for (node, pool) in allocation.pools {
-        end::give_back_to_node(tables, array, node, pool.carved_cores(), pool.memory_bytes());
-        if tables.allocations().allocation_cores_on(array, node) == 0 {
-            tables.remove_job_from_node(array, node);
-        }
-        tables.update_free_node(node);
+        node_cores::give_back_task_pool(tables, array, node, &pool);
     }
     tables.jobs.mark_changed(array);
     tables.pass.request_pass();

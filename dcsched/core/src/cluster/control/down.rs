@@ -1,15 +1,16 @@
 //! Nodes that an operator has set down: they are drained, and their jobs fare as after the loss of a node, but get their
 //! grace period.
 
-use crate::cluster::allocations::allocation;
+use crate::cluster::allocations::{allocation, replacement};
 use crate::cluster::jobs::step_failure;
 use crate::cluster::preemption::{stop_notes, victims};
 use crate::cluster::request::Request;
-use crate::cluster::{ClusterAction, JobId, JobKind, NodeId, Tables};
+use crate::cluster::{ClusterAction, JobId, JobKind, NodeId, Tables, Target};
 use dc_job::job::JobEvent;
 use dc_model::cluster::ClusterRecord;
 use dc_model::cluster::control::ControlRecord;
 use dc_model::{StopReason, SubtaskId};
+use std::collections::BTreeSet;
 
 pub(crate) fn set_node_down(tables: &Tables, node: NodeId, reason: String) -> Vec<Request> {
     let mut requests = vec![Request::DrainNode { node, reason }];
@@ -46,10 +47,10 @@ pub(super) fn stop_job_on_down_nodes(
             continue;
         };
         match target.subtask {
-            Some(subtask) => subtasks.push((subtask, node)),
-            None if outlives_node(tables, id, node) => {
-                requests.extend(stop_steps_on_down_node(tables, id, node))
+            _ if outlives_node(tables, target, node) => {
+                requests.extend(stop_steps_on_down_node(tables, target, node))
             }
+            Some(subtask) => subtasks.push((subtask, node)),
             None => requests.push(stop_job_of_down_node(tables, id, node)),
         }
     }
@@ -70,42 +71,55 @@ fn stop_job_of_down_node(tables: &mut Tables, id: JobId, node: NodeId) -> Reques
     Request::StopJob { job: id, reason: StopReason::Error, why }
 }
 
-/// Whether a job is a script with `--no-kill` that runs on a node which is not down.
-fn outlives_node(tables: &Tables, id: JobId, node: NodeId) -> bool {
+/// Whether this is a script or task with `--no-kill` that runs on a node which is not down.
+fn outlives_node(tables: &Tables, target: Target, node: NodeId) -> bool {
+    let id = target.job;
     let jobs = tables.jobs();
     let Some(view) = jobs.get(id) else { return false };
     if !view.resource_request().no_kill {
         return false;
     }
     let Some(job) = view.job() else { return false };
-    let Some(script) = job.running(SubtaskId(0)) else { return false };
+    let Some(script) = job.running(target.subtask.unwrap_or(SubtaskId(0))) else { return false };
     if tables.durable.control.down.contains(&NodeId(script.placement.node)) {
         return false;
+    }
+    if let Some(subtask) = target.subtask {
+        return tables.allocations().of_subtask(id, subtask).is_some();
     }
     let Some(held) = jobs.allocation_cpus(id) else { return false };
     held.contains_key(&node) && view.kind() != JobKind::Array
 }
 
-/// Takes a down node from a script as soon as its steps there have ended, before the next step can get it.
+/// Takes a down node from a script or task as soon as its steps there have ended, before the next step can get it.
 pub(super) fn drop_down_nodes_of_scripts(tables: &mut Tables, out: &mut Vec<ClusterAction>) {
     let mut held = Vec::new();
     for &node in &tables.durable.control.down {
         let Some(live) = tables.nodes.live(node) else { continue };
         for &id in &live.jobs {
-            held.push((id, node));
+            for allocation in tables.allocations().of_job(id) {
+                if allocation.holding(node).is_some() {
+                    held.extend(allocation.target().map(|target| (target, node)));
+                }
+            }
         }
     }
-    for (id, node) in held {
-        if outlives_node(tables, id, node) && !tables.jobs().is_being_stopped(id) {
-            allocation::request_replacement_node(tables, id, node, out);
+    for (target, node) in held {
+        if !outlives_node(tables, target, node) || tables.jobs().is_being_stopped(target.job) {
+            continue;
+        }
+        match target.subtask {
+            Some(subtask) => replacement::give_up_node(tables, target.job, subtask, node),
+            None => allocation::request_replacement_node(tables, target.job, node, out),
         }
     }
 }
 
-fn stop_steps_on_down_node(tables: &Tables, id: JobId, node: NodeId) -> Vec<Request> {
+fn stop_steps_on_down_node(tables: &Tables, target: Target, node: NodeId) -> Vec<Request> {
     let jobs = tables.jobs();
     let mut requests = Vec::new();
-    for step in tables.allocations().jobs_in(id) {
+    let steps: BTreeSet<JobId> = tables.allocations().jobs_inside(target).into_iter().collect();
+    for step in steps {
         if jobs.cores_on(step, node) > 0 && !jobs.is_being_stopped(step) {
             let why = format!("an operator has set {} down", tables.nodes().node_name(node));
             requests.push(Request::StopJob { job: step, reason: StopReason::Error, why });

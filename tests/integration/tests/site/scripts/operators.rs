@@ -238,3 +238,26 @@ fn a_cron_run_that_its_queue_refuses_shows_why() {
     let is_shown = || run_ok(&one_host, "dcqueue", "--cron").contains("refused: queue main takes no jobs");
     dc_integration::wait::holds_within(dc_integration::DEADLINE, "the reason", is_shown);
 }
+
+#[test]
+fn task_with_no_kill_outlives_a_down_node_and_gets_it_back() {
+    let mut one_host = cluster("");
+    add_node(&mut one_host, "n2");
+    fs::write(one_host.path("step"), WAITS).unwrap();
+    let srun = one_host.path("srun").display().to_string();
+    slurm(&one_host, "srun", "--version");
+    let script = format!("{srun} -N 2 sh step; {srun} -n 1 printenv SLURMD_NODENAME >next; {WAITS}");
+    let job = submit(&one_host, "--no-kill --no-requeue -N 2 -a 1", &script);
+    let wait_for_nodes = |wanted: &str| {
+        until(wanted, || (slurm(&one_host, "squeue", "-h -t R -o %N") == wanted).then_some(()));
+    };
+    wait_for_pid(&one_host, "began", 2);
+    slurm(&one_host, "scontrol", "update nodename=n2 state=down reason=fan");
+    wait_for_pid(&one_host, "began", 3);
+    assert_eq!(fs::read_to_string(one_host.path("next")).unwrap(), "n1\n");
+    wait_for_nodes("n1");
+    slurm(&one_host, "scontrol", "update nodename=n2 state=resume");
+    wait_for_nodes("n[1-2]");
+    release_jobs(&one_host);
+    run_ok(&one_host, "dcctl", &format!("wait {job}"));
+}
