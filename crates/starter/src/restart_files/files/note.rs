@@ -25,6 +25,10 @@ pub struct RestartNote {
     pub has_overwritten_save: bool,
     /// The files that a request to save may have left.
     pub stop_files: Vec<String>,
+    /// The files that a save with its marker has done without.
+    pub extra_files: Vec<String>,
+    /// Whether a gang's restart was watched to its end. The success of one rank ends the watch, and the others may save.
+    pub is_watched_to_end: bool,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -39,10 +43,27 @@ impl ByteFormat for NoteFormat {}
 
 dc_model::layouts! { NoteFormat;
     struct NotedFile { path, modified_ns }
-    struct RestartNote { unfinished, has_saved, first_save_ns, has_overwritten_save, stop_files }
+    struct RestartNote { unfinished, has_saved, first_save_ns, has_overwritten_save, stop_files, extra_files, is_watched_to_end }
 }
 
 impl RestartNote {
+    /// A note that cannot be read says nothing.
+    fn read(path: &Path) -> Self {
+        let bytes = fs::read(path).unwrap_or_default();
+        NoteFormat::get(&mut ByteReader::new(&bytes)).unwrap_or_default()
+    }
+
+    /// The notes of all jobs in a directory.
+    pub fn all_in(directory: &Path) -> Vec<Self> {
+        let mut notes = Vec::new();
+        for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
+            if entry.file_name().to_string_lossy().starts_with(NOTE_PREFIX) && entry.path().is_file() {
+                notes.push(Self::read(&entry.path()));
+            }
+        }
+        notes
+    }
+
     /// With `are_final`, no process writes the files any more.
     pub fn set_unfinished(&mut self, files: &[MatchedFile], are_final: bool) {
         self.unfinished.clear();
@@ -73,11 +94,9 @@ pub struct NoteFile {
 }
 
 impl NoteFile {
-    /// A note that cannot be read says nothing.
     pub fn open(cwd: &Path, job: JobUuid, subtask: SubtaskId) -> Self {
         let path = cwd.join(format!("{NOTE_PREFIX}{job}-{subtask}"));
-        let bytes = fs::read(&path).unwrap_or_default();
-        let content = NoteFormat::get(&mut ByteReader::new(&bytes)).unwrap_or_default();
+        let content = RestartNote::read(&path);
         Self { path, content }
     }
 

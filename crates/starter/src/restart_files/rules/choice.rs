@@ -5,6 +5,7 @@ use super::completeness::{Defect, SaveComparison};
 use super::numbers::form;
 use super::saves::{Generation, Save, SaveRules, find_saves};
 use crate::restart_files::files::glob::MatchedFile;
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
 use std::path::Path;
@@ -20,6 +21,8 @@ pub struct RestartFacts<'a> {
     pub unfinished: &'a BTreeSet<String>,
     /// Whether those have overwritten an earlier save.
     pub has_overwritten_save: bool,
+    /// Whether the files have got new times, which do not tell the order of the saves.
+    pub are_copies: bool,
     pub failed_restart: Option<FailedRestart>,
     /// Whether the user has asked for restarts that discard the job's saves.
     pub may_begin_again: bool,
@@ -63,6 +66,9 @@ pub fn choose_restart(facts: RestartFacts<'_>) -> RestartChoice {
     rules.drop_unused_marker(facts.listing, facts.stored);
     let facts = RestartFacts { rules: &rules, ..facts };
     let mut saves = find_saves(facts.listing, facts.rules);
+    if facts.are_copies {
+        saves.sort_by_key(|save| Reverse(save.step));
+    }
     if facts.rules.names_checkpoint {
         keep_known_names(&mut saves, facts.stored);
     }

@@ -40,6 +40,7 @@ fn choose(options: &str, history: &str) -> String {
         stored: stored.as_ref(),
         unfinished: &unfinished,
         has_overwritten_save: history.contains("overwritten"),
+        are_copies: false,
         failed_restart,
         may_begin_again: history.contains("restarts"),
     });

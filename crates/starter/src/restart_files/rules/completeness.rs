@@ -135,6 +135,13 @@ impl<'a> SaveComparison<'a> {
 
     fn has_all_ranks(&self, files: &[&MatchedFile]) -> bool {
         let ranks: BTreeSet<u32> = files.iter().filter_map(|file| file.rank).collect();
+        // Only its earlier save tells how many ranks a script has.
+        if self.rules.ranks == 1
+            && let Some(earlier) = self.earlier
+            && earlier.names.len() > ranks.len()
+        {
+            return false;
+        }
         (0..self.rules.ranks).all(|rank| ranks.contains(&rank))
     }
 
@@ -202,7 +209,7 @@ impl<'a> SaveComparison<'a> {
         if self.earlier.is_none() {
             return self.is_like_another_part(file);
         }
-        if !self.is_overwritten(file) {
+        if !self.is_overwritten(file) || self.rules.extra_files.contains(&file.path) {
             return false;
         }
         let has_grown = Some(file.stamp.len) > self.earlier_len(file);

@@ -85,7 +85,32 @@ impl GenerationTracker {
         }
         self.find_numbered_parts(&overwritten, &listing);
         self.listing = listing;
+        self.find_extra_files();
         may_be_open
+    }
+
+    /// Finds the files without a number that the last save did not have when it got its marker.
+    fn find_extra_files(&mut self) {
+        let Some(last) = self.last.as_ref().filter(|last| !last.is_from_earlier_job()) else { return };
+        let marker_ns = newest_time(last.files.iter().filter(|file| file.is_marker));
+        if marker_ns == i128::MIN {
+            return;
+        }
+        let stored = last.by_path();
+        for file in &self.listing {
+            let is_numbered = file.has_numbered_match() || file.numbered_entry().is_some();
+            if is_numbered || file.is_named || file.is_marker || file.is_empty_directory {
+                continue;
+            }
+            if !matches!(stored.get(&*file.path), Some(saved) if saved.stamp.modified_ns <= marker_ns) {
+                self.rules.extra_files.insert(file.path.clone());
+            }
+        }
+        self.rules.extra_files.retain(|path| self.files.contains_key(path));
+    }
+
+    pub fn extra_files(&self) -> &BTreeSet<String> {
+        &self.rules.extra_files
     }
 
     /// A program that finds its files by itself, and overwrites those of an older number, either numbers the parts of a
@@ -199,7 +224,11 @@ impl GenerationTracker {
         let saves = self.fresh_saves();
         let Some(newest) = saves.first() else { return false };
         let has_no_marker = |save: &&Save<'_>| !save.files.iter().any(|file| file.is_marker);
-        let apart = saves.iter().filter(has_no_marker).filter(|save| !self.may_be_part(save));
+        // A save that the program is removing has lost its marker, and has directories that have just become empty.
+        let has_new_data =
+            |save: &&Save<'_>| self.written_files(save).iter().any(|written| written.file.stamp.len > 0);
+        let apart =
+            saves.iter().filter(has_no_marker).filter(has_new_data).filter(|save| !self.may_be_part(save));
         let progress = self.progress(newest);
         let has_any_marker = self.listing.iter().any(|file| file.is_marker);
         apart.count() > 1 || progress.has_overwritten_often() || !has_any_marker && progress.has_saved_often()
@@ -243,7 +272,8 @@ impl GenerationTracker {
         let markers = save.companions.iter().filter(|file| file.is_marker);
         for file in save.files.iter().chain(markers) {
             let history = &self.files[&file.path];
-            if history.is_fresh() && !self.logs.contains(&file.path) {
+            let is_closed_extra = !history.is_open && self.rules.extra_files.contains(&file.path);
+            if history.is_fresh() && !is_closed_extra && !self.logs.contains(&file.path) {
                 written.push(WrittenFile {
                     file,
                     history,
@@ -259,10 +289,15 @@ impl GenerationTracker {
         let is_written =
             |file: &&MatchedFile| self.files[&file.path].is_fresh() && !self.logs.contains(&file.path);
         let mut saves = find_saves(&self.listing, &self.rules);
-        let last_made_ns = self.last.as_ref().and_then(|last| last.made_ns(&self.rules));
-        saves.retain(|save| {
-            save.files.iter().any(is_written) && (save.step.is_none() || Some(save.made_ns()) >= last_made_ns)
-        });
+        saves.retain(|save| save.files.iter().any(is_written));
+        if let Some(last) = self.last_save()
+            && let Some(last) = find_saves(&last.files, &self.rules).first()
+        {
+            let last_made_ns = last.made_ns();
+            saves.retain(|save| {
+                save.step.is_none() || save.made_ns() >= last_made_ns && !save.is_copy_before(last)
+            });
+        }
         saves
     }
 

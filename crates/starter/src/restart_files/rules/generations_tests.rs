@@ -308,3 +308,37 @@ fn a_file_that_is_written_only_once_stops_no_generation() {
     assert_eq!(stored("d", "0:d/config 100:d/state 5000:d/state 9000:d/state").len(), 3);
     assert_eq!(stored("d", "0:d/last 100:d/best 5000:d/last 9000:d/last 13000:d/last 17000:d/last").len(), 3);
 }
+
+#[test]
+fn a_status_file_beside_the_marker_begins_no_save() {
+    let mut actions = Vec::new();
+    for save_ms in [0, 2000, 4000, 6000] {
+        actions.push(format!("{save_ms}:d/model {save_ms}:d/end"));
+        actions.extend([200, 400, 600, 800].map(|ms| format!("{}:d/status", save_ms + ms)));
+    }
+    let player = Player::play("d done=end", &actions.join(" "), 7900);
+    assert!(!player.tracker.lacks_marker() && player.verdict.unfinished.is_empty());
+    assert_eq!(player.stored.last().unwrap(), "6000:d/end d/model d/status");
+    assert!(paths(&player.end("d/model", None).unfinished).contains("d/model"));
+}
+
+#[test]
+fn an_empty_file_in_an_old_save_does_not_put_the_marker_in_doubt() {
+    let player = Player::play("c* done=end", "0:c1/a 0:c1/end 3000:c0/a=0 3000:c2/a", 4000);
+    assert!(!player.tracker.lacks_marker());
+}
+
+#[test]
+fn a_copy_of_an_old_save_is_no_new_one() {
+    let generations = stored("c* told", "0:c1/a 5000:c2/a 10000:c1-backup/a");
+    assert_eq!(generations, ["2000:c1/a>c1", "7000:c2/a>c2"]);
+}
+
+#[test]
+fn numbered_parts_of_different_saves_stay_unfinished() {
+    let actions = "0:p1 0:p2 0:p3 5000:p1 5000:p2 5000:p3 10000:p1 10000:p3";
+    assert_eq!(unfinished("p*", actions, 30_000, ""), "p1 p3");
+    // The file of a rank that an earlier job had is never written.
+    let actions = "0:s.2 5000:s.0 5000:s.1 10000:s.0 10000:s.1";
+    assert_eq!(unfinished("s.%t ranks=2", actions, 30_000, ""), "");
+}

@@ -108,15 +108,20 @@ impl<'a> SaveProgress<'a> {
             let has_marker = self.written.iter().any(|written| written.file.is_marker);
             return is_of_save && !has_marker || self.is_rewritten_since_marker();
         }
-        let Some(replaced_ns) =
-            newest.history.replaced_ns.filter(|_| newest.file.rank.is_some() && self.save.is_plain())
+        let has_parts = newest.file.rank.is_some() || self.rules.numbers_are_parts;
+        let Some(replaced_ns) = newest.history.replaced_ns.filter(|_| has_parts && self.save.is_plain())
         else {
             return false;
         };
-        // A file that is about as old as the version which another rank has replaced is of that earlier save.
-        let limit_ns = replaced_ns + (newest.file.stamp.modified_ns - replaced_ns) / 8;
-        let mut of_ranks = self.save.files.iter().filter(|file| file.pattern == newest.file.pattern);
-        of_ranks.any(|file| file.stamp.modified_ns < limit_ns)
+        // A file that is about as old as the version which another rank has replaced is of that earlier save. An even
+        // older one may be left from another job, unless it is known to be a rank's.
+        let margin_ns = (newest.file.stamp.modified_ns - replaced_ns) / 8;
+        let newest_form = form(&newest.file.path);
+        let mut parts = self.save.files.iter().filter(|file| file.pattern == newest.file.pattern);
+        parts.any(|file| match file.rank {
+            Some(rank) if rank < self.rules.ranks => file.stamp.modified_ns < replaced_ns + margin_ns,
+            _ => (file.stamp.modified_ns - replaced_ns).abs() < margin_ns && form(&file.path) == newest_form,
+        })
     }
 
     /// Whether a program that saves faster than dc can copy has overwritten a large file after its last marker. No

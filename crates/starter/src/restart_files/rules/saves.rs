@@ -19,6 +19,8 @@ pub struct SaveRules {
     pub is_saved_by_exit: bool,
     /// Whether the numbers in names count the parts of one save, and not steps.
     pub numbers_are_parts: bool,
+    /// The files that a save with its marker has done without, such as a status. They are stored, but begin no save.
+    pub extra_files: BTreeSet<String>,
 }
 
 impl SaveRules {
@@ -99,6 +101,13 @@ impl<'a> Save<'a> {
         let mut times: Vec<i128> = self.files.iter().map(|file| file.stamp.modified_ns).collect();
         times.sort_unstable();
         times[(times.len() - 1) / 2]
+    }
+
+    /// Whether this is an earlier step than `other` with an addition to its name, as a backup or a compressed file has.
+    pub fn is_copy_before(&self, other: &Save<'_>) -> bool {
+        let own_form = form(self.name());
+        let other_form = form(other.name());
+        self.step < other.step && own_form != other_form && own_form.starts_with(&other_form)
     }
 
     pub fn all_files(&self) -> impl Iterator<Item = &'a MatchedFile> + '_ {

@@ -139,6 +139,7 @@ pub struct AttemptLink {
     /// How the attempt has ended, and when. The first rank that does not exit in order ends it.
     end: Option<(RankEnd, Instant)>,
     asked_at: Option<Instant>,
+    is_stopped: bool,
     new_request: Option<NewRequest>,
     held_shells: Vec<HeldShells>,
     exchanged: Option<Vec<u8>>,
@@ -162,6 +163,7 @@ impl AttemptLink {
             exits: Vec::new(),
             end: None,
             asked_at: None,
+            is_stopped: false,
             new_request: None,
             held_shells: Vec::new(),
             exchanged: None,
@@ -189,6 +191,7 @@ impl AttemptLink {
 
     fn on_message(&mut self, message: ToWatcher) {
         let now = Instant::now();
+        self.is_stopped |= matches!(message, ToWatcher::Signalled | ToWatcher::StopAwaitsSave(_));
         match message {
             ToWatcher::Started(pid) => self.rank_pids.push(pid),
             ToWatcher::Ended(end) => self.on_rank_ended(end),
@@ -216,6 +219,11 @@ impl AttemptLink {
             }
         }
         self.end.get_or_insert((end, Instant::now()));
+    }
+
+    /// Whether dc is stopping the program.
+    pub fn is_stopped(&self) -> bool {
+        self.is_stopped
     }
 
     pub fn end(&self) -> Option<RankEnd> {

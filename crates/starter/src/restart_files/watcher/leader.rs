@@ -38,13 +38,13 @@ pub fn lead(setup: &WatcherSetup, link: &mut AttemptLink) -> bool {
         Ok(patterns) => patterns,
         Err(error) => return refuse(setup, link, Err(error.to_string())),
     };
-    let rules = SaveRules {
+    let mut rules = SaveRules {
         is_per_rank: patterns.is_per_rank(),
         ranks: setup.ranks,
         names_checkpoint: options.names_checkpoint(),
         has_marker: options.done_pattern.is_some(),
         is_saved_by_exit: options.is_saved_by_exit,
-        numbers_are_parts: false,
+        ..SaveRules::default()
     };
     let note = NoteFile::open(&setup.cwd, setup.job, setup.subtasks[0]);
     // The node of the last attempt may have been lost after a request.
@@ -65,6 +65,7 @@ pub fn lead(setup: &WatcherSetup, link: &mut AttemptLink) -> bool {
             Err(error) => link.notify(error.to_string()),
         }
     }
+    rules.extra_files.extend(note.content().extra_files.iter().cloned());
     let start = restart.start.clone();
     let mut leader = Leader::new(setup, link, patterns, rules, note, restart);
     leader.remove_request_file();
@@ -410,6 +411,9 @@ impl<'a> Leader<'a> {
         );
         note.has_overwritten_save = verdict.has_overwritten_save;
         note.stop_files = self.asked_stop_files().to_vec();
+        note.extra_files.extend(self.tracker.extra_files().iter().cloned());
+        note.is_watched_to_end =
+            is_final && self.setup.ranks > 1 && self.setup.is_restart() && self.link.end().is_some();
         note.has_saved = is_final && verdict.has_finished_save;
         if self.setup.options.names_checkpoint() {
             note.first_save_ns = match self.note.content().first_save_ns {
@@ -465,8 +469,8 @@ impl<'a> Leader<'a> {
     /// flushes its other files only when it exits.
     fn end_without_new_save(&mut self, end: RankEnd) -> Option<()> {
         let message = LeaderMessage { is_last: true, ..LeaderMessage::default() };
-        let is_stopped_in_tmpdir =
-            end == RankEnd::Exited(ProgramExit::Clean) && self.store.keeps_tmpdir_files();
+        let is_stopped = end == RankEnd::Exited(ProgramExit::Clean) || self.link.is_stopped();
+        let is_stopped_in_tmpdir = is_stopped && self.store.keeps_tmpdir_files();
         match self.tracker.last_save().cloned() {
             Some(save) if is_stopped_in_tmpdir => {
                 self.store_on_all_nodes(&save, LeaderMessage { step: self.step + 1, ..message }).map(drop)

@@ -78,8 +78,14 @@ pub fn prepare_restart(
             note.first_save_ns > 0 && i128::from(note.first_save_ns) <= file.stamp.modified_ns
         });
     }
+    // A state that the script has copied into its new TMPDIR has a later time than the step's last save.
+    if matches!(&stored, Some(stored) if !stored.generation.is_from_earlier_job())
+        && let Some(tmpdir_files) = TmpdirFiles::new(setup)
+    {
+        listing.retain(|file| !tmpdir_files.is_made_by_script(&file.path));
+    }
     let failed_restart = match setup.resume_before {
-        Some(_) if note.has_saved => None,
+        Some(_) if note.has_saved || setup.ranks > 1 && !note.is_watched_to_end => None,
         Some(before) if before.attempt >= setup.attempt => Some(FailedRestart::OwnFiles),
         Some(_) => Some(FailedRestart::StoredGeneration),
         None => None,
@@ -90,6 +96,7 @@ pub fn prepare_restart(
         stored: stored.as_ref().map(|stored| &stored.generation),
         unfinished: &note.unfinished_paths(&listing),
         has_overwritten_save: note.has_overwritten_save,
+        are_copies: matches!(&stored, Some(stored) if stored.has_new_times(&setup.cwd)),
         failed_restart,
         may_begin_again: setup.options.may_begin_again,
     });
@@ -139,28 +146,41 @@ pub fn prepare_restart(
     Ok(PreparedRestart { start, generation, notices, fallback_moves })
 }
 
-/// Moves the newest saves of an earlier job aside if they lack their marker, and one before them has it. A program that
-/// finds its files by itself would take them. Returns lines for the user.
+/// Moves the newest saves of an earlier job aside if they lack their marker, that job was writing them at its end, and
+/// one before them is whole. A program that finds its files by itself would take them. Returns lines for the user.
 pub fn prepare_first_start(
     setup: &WatcherSetup,
     patterns: &FilePatterns,
     rules: &SaveRules,
 ) -> Result<Vec<String>, MoveError> {
-    if !rules.has_marker || rules.names_checkpoint {
+    if rules.names_checkpoint {
         return Ok(Vec::new());
     }
     let listing = patterns.list(&setup.cwd);
+    if listing.is_empty() {
+        return Ok(Vec::new());
+    }
+    let mut cut_files = BTreeSet::new();
+    for note in RestartNote::all_in(&setup.cwd) {
+        cut_files.extend(note.unfinished_paths(&listing));
+    }
     let choice = choose_restart(RestartFacts {
         rules,
         listing: &listing,
         stored: None,
         unfinished: &BTreeSet::new(),
         has_overwritten_save: false,
+        are_copies: false,
         failed_restart: None,
         may_begin_again: false,
     });
     let Some(Reason::Unfinished { name, defect: defect @ Defect::NoMarker }) = &choice.reason else {
-        return Ok(Vec::new());
+        let Some(path) = cut_files.first() else { return Ok(Vec::new()) };
+        return Ok(vec![format!(
+            "another job was writing {}, and the program gets it as it is; a resume of that job would use its last \
+             whole save",
+            escaped(path)
+        )]);
     };
     let finding = format!("{} of an earlier job {}", escaped(name), defect.text());
     let paths = Vec::from_iter(choice.aside.iter().cloned());
@@ -170,7 +190,9 @@ pub fn prepare_first_start(
         RestartPoint::Own(save) => save.files.iter().any(|file| file.is_marker && file.has_numbered_match()),
         _ => false,
     };
-    if is_in_use || !has_whole_save {
+    // Other files without a marker may be an initial state that the user has made.
+    let was_cut = !cut_files.is_disjoint(&choice.aside);
+    if is_in_use || !has_whole_save || !was_cut {
         return Ok(vec![format!("{finding}; the program gets it as it is")]);
     }
     let mut moves = MovedFiles::new(&setup.cwd);
@@ -259,10 +281,13 @@ impl StoredCheckpoint {
         moves: &mut MovedFiles,
     ) -> Result<Vec<String>, RestoreError> {
         let cwd = &setup.cwd;
+        let mut aside = choice.aside.clone();
         for link in &self.contents.links {
             self.put_link_back(cwd, link, moves)?;
+            // The link stays, and the file that it leads to moves.
+            aside.remove(&link.path);
         }
-        moves.move_listed(listing, &choice.aside)?;
+        moves.move_listed(listing, &aside)?;
         for (file, matched) in self.contents.files.iter().zip(&self.generation.files) {
             let path = cwd.join(&file.path);
             if self.is_in_place(file, matched, &path) {
@@ -280,6 +305,18 @@ impl StoredCheckpoint {
         let Some(tmpdir_files) = TmpdirFiles::new(setup) else { return Ok(Vec::new()) };
         tmpdir_files.put_links_back(&self.other_links);
         tmpdir_files.put_back(&self.reader, &self.other_files, moves)
+    }
+
+    /// Whether the numbered files are all there with their bytes and later times, as after a copy of the directory.
+    fn has_new_times(&self, cwd: &Path) -> bool {
+        let is_numbered = self.generation.files.iter().any(MatchedFile::has_numbered_match);
+        let is_copy = |file: &StoredFile| {
+            let path = cwd.join(&file.path);
+            let Ok(found) = path.metadata() else { return false };
+            let is_later = FileStamp::from(&found).modified_ns > file.modified_ns.into();
+            is_later && found.len() == file.len && self.reader.is_start_of(file, &path)
+        };
+        is_numbered && self.contents.files.iter().all(is_copy)
     }
 
     /// Whether the file is the stored one, or a log that has grown since.

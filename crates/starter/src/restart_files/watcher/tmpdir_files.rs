@@ -81,6 +81,8 @@ impl TmpdirFiles {
                 listing
                     .links
                     .push(StoredLink { path: stored_path, target: target.to_string_lossy().into_owned() });
+            } else if path.is_dir() {
+                listing.links.push(StoredLink { path: stored_path, target: String::new() });
             } else if is_readable(path) {
                 listing.stored_paths.push(stored_path);
             } else {
@@ -91,7 +93,7 @@ impl TmpdirFiles {
         listing
     }
 
-    /// The regular files and links that have changed since the step began, each after its length.
+    /// The regular files, links and empty directories that have changed since the step began, each after its length.
     fn written_files(&self, patterns: &FilePatterns) -> Vec<(u64, PathBuf)> {
         let mut files = Vec::new();
         let mut directories = vec![self.tmpdir.clone()];
@@ -103,12 +105,12 @@ impl TmpdirFiles {
                 if name.starts_with(NOTE_PREFIX) || is_aside_name(&name) {
                     continue;
                 }
-                if found.is_dir() && !self.is_of_another_job(&path, patterns) {
+                if found.is_file() || found.is_symlink() || is_empty_directory(&path) {
+                    if changed_at(&found) + FILE_CLOCK_LAG >= self.step_began {
+                        files.push((found.len(), path));
+                    }
+                } else if found.is_dir() && !self.is_of_another_job(&path, patterns) {
                     directories.push(path);
-                } else if (found.is_file() || found.is_symlink())
-                    && changed_at(&found) + FILE_CLOCK_LAG >= self.step_began
-                {
-                    files.push((found.len(), path));
                 }
             }
         }
@@ -122,6 +124,13 @@ impl TmpdirFiles {
         }
         let is_beside = !directory.starts_with(&self.cwd) && !self.cwd.starts_with(directory);
         is_beside && patterns.list(directory).iter().any(|file| Path::new(&file.path).is_relative())
+    }
+
+    /// Whether a file is in the TMPDIR, and has not changed since the step began.
+    pub fn is_made_by_script(&self, path: &str) -> bool {
+        let Ok(path) = self.cwd.join(path).canonicalize() else { return false };
+        let Ok(found) = path.metadata() else { return false };
+        path.starts_with(&self.tmpdir) && changed_at(&found) < self.step_began
     }
 
     /// Where a stored path is in this run; `None` for a restart file.
@@ -167,13 +176,16 @@ impl TmpdirFiles {
         Ok(notices)
     }
 
-    /// Makes the links again whose names are free.
+    /// Makes the links and empty directories again whose names are free.
     pub fn put_links_back(&self, links: &[StoredLink]) {
         for link in links {
             let Some(path) = self.path_of(&link.path) else { continue };
             // Whatever has the name is newer.
             let _ = fs::create_dir_all(path.parent().unwrap_or(&self.tmpdir));
-            let _ = std::os::unix::fs::symlink(&link.target, path);
+            let _ = match link.target.as_str() {
+                "" => fs::create_dir(path),
+                target => std::os::unix::fs::symlink(target, path),
+            };
         }
     }
 }
@@ -191,8 +203,16 @@ pub fn excluded_paths(
 ) -> Vec<String> {
     let saved = generation.iter().filter(|file| !logs.contains(&file.path));
     let saved_ns = saved.map(|file| file.stamp.modified_ns).max().unwrap_or(0);
-    let later = listing.iter().filter(|file| file.stamp.modified_ns > saved_ns && !logs.contains(&file.path));
+    let is_later = |file: &&MatchedFile| file.is_empty_directory || file.stamp.modified_ns > saved_ns;
+    let later = listing.iter().filter(is_later).filter(|file| !logs.contains(&file.path));
     generation.iter().chain(later).map(|file| file.path.clone()).collect()
+}
+
+fn is_empty_directory(path: &Path) -> bool {
+    match fs::read_dir(path) {
+        Ok(mut entries) => entries.next().is_none(),
+        Err(_) => false,
+    }
 }
 
 /// A file that has vanished counts as readable: its copy fails, and the next listing lacks it.

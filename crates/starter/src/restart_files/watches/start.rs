@@ -74,6 +74,10 @@ fn watcher_setup(
     // The rank of an independent subtask may change between its attempts.
     let named = match gang {
         Some(_) => AttemptLaunch { rank: ANY_RANK, subtask: SubtaskId(ANY_RANK.0), ..launch.clone() },
+        // The ranks of a script are those of its steps.
+        None if job.is_script() && (hello.rank_slots() == 1 || options.patterns[0].contains("%a")) => {
+            AttemptLaunch { rank: ANY_RANK, ..launch.clone() }
+        }
         None => AttemptLaunch { rank: Rank(launch.subtask.0), ..launch.clone() },
     };
     let expand = |pattern: &String| expand_pattern(pattern, &named, job);

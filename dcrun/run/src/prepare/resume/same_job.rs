@@ -41,7 +41,15 @@ pub(crate) fn check_same_job(
         .or_else(|| recipe_input_difference(&record, typed, at))
         .or_else(|| items_difference(&record, typed))
         .or_else(|| merges_difference(&record, typed, &at.cwd));
-    let Some((what, stored, typed)) = difference else { return Ok(()) };
+    let Some((what, stored, typed)) = difference else {
+        if !is_same_file(&record.cwd, &at.cwd) {
+            let first = quoted(&record.cwd);
+            crate::messages::print_message(&format!(
+                "the job goes on in {first}, where it began, and not here"
+            ));
+        }
+        return Ok(());
+    };
     // Report a running job as running, rather than as different.
     Spool::resume(&dir)?;
     Err(JobSetupError::OtherJob { dir, what, stored, typed })

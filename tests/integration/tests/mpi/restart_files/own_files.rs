@@ -134,12 +134,14 @@ fn an_exit_that_may_be_due_to_a_request_is_never_silent() {
 }
 
 #[test]
-fn an_earlier_jobs_save_without_its_marker_moves_aside_if_another_has_it() {
-    for (whole, found, notice) in
-        [("save 1", "save-1\n", "save-2 to .save-2.aside"), (":", "save-2\n", "the program gets it as it is")]
-    {
-        let test_dir = with_program(&format!("{whole}; mkdir save-2; echo 2 >save-2/model"));
-        let _ = test_dir.dcrun("./program").run().assert_status(0);
+fn an_earlier_jobs_cut_save_moves_aside_and_a_users_own_state_stays() {
+    for (options, whole, found, notice) in [
+        (MARKED, "save 1; stored 1", "save-1\n", "save-2 to .save-2.aside"),
+        (MARKED, ":", "save-2\n", "the program gets it as it is"),
+        ("", "save 1", "save-2\n", "the program gets it as it is"),
+    ] {
+        let test_dir = with_program(&format!("{whole}; mkdir save-2; echo 2 >save-2/model; kill -9 $$"));
+        let _ = test_dir.dcrun(&format!("--restart-on none {options} ./program")).run().assert_status(137);
         test_dir.write_script("next", &format!("{FUNCTIONS} newest"));
         let done = test_dir.dcrun(&format!("{MARKED} ./next")).run().assert_status(0);
         assert_eq!(done.assert_stderr(&[notice]).stdout_text(), found);
@@ -361,4 +363,52 @@ fn a_cluster_tests_restarts_and_remembers_an_unfinished_save_beyond_its_node() {
         fs::read_to_string(shared.join("result")).ok().filter(|text| text.contains("three"))
     });
     assert_eq!(result, "one\ntwo three\n");
+}
+
+#[test]
+fn a_restart_file_that_is_a_link_stays_one() {
+    let test_dir = with_program(
+        "[ $DC_ATTEMPT = 1 ] || exec cat scratch/state
+        mkdir scratch; ln -s scratch/state state; echo whole >state; stored 1; : >state; kill -9 $$",
+    );
+    let done = test_dir.dcrun("--checkpoint-files state ./program").run().assert_status(0);
+    assert_eq!(done.stdout_text(), "whole\n");
+    assert!(test_dir.path("state").is_symlink());
+}
+
+#[test]
+fn copied_saves_keep_the_order_of_their_steps() {
+    let test_dir = with_program("save 9; stored 1; save 12; stored 2; kill -9 $$");
+    let line = format!("--continue job --restart-on none {MARKED} --restart-with");
+    let run = || test_dir.dcrun(&line).arg("echo {checkpoint}").arg("./program").run();
+    let _ = run().assert_status(137);
+    test_dir.write_script("copy", "touch -d '1 min' save-12/*; touch -d '2 min' save-9/*");
+    let _ = test_dir.dcrun("./copy").run().assert_status(0);
+    assert_eq!(run().assert_status(0).stdout_text(), "save-12\n");
+}
+
+#[test]
+fn a_new_job_is_told_of_a_cut_save_and_a_continued_one_of_its_directory() {
+    let test_dir =
+        with_program("[ $DC_ATTEMPT = 1 ] || exit 0; echo whole >state; stored 1; : >state; kill -9 $$");
+    let line = "--continue job --restart-on none --checkpoint-files state ./program";
+    let _ = test_dir.dcrun(line).run().assert_status(137);
+    let new_job = test_dir.dcrun("--checkpoint-files state true").run().assert_status(0);
+    let _ = new_job.assert_stderr(&["another job was writing state"]);
+    let copy = TestDir::new();
+    fs::rename(test_dir.path("job"), copy.path("job")).unwrap();
+    let in_copy = copy.dcrun(line).run();
+    let _ = in_copy.assert_stderr(&["where it began, and not here"]);
+}
+
+#[test]
+fn saves_after_the_success_of_one_rank_are_not_discarded() {
+    let test_dir = with_program(
+        "[ $RANK = 0 ] || { echo $$ >pid$DC_ATTEMPT; exit 0; }
+        until [ -s pid$DC_ATTEMPT ] && [ ! -e /proc/$(cat pid$DC_ATTEMPT) ]; do sleep 0.02; done
+        echo $DC_ATTEMPT >>state; [ $DC_ATTEMPT = 3 ]",
+    );
+    let line = "--mpi=torch --restarts 3 -n 2 --checkpoint-files state ./program";
+    let _ = test_dir.dcrun(line).run().assert_status(0);
+    assert_eq!(read(&test_dir, "state"), "1\n2\n3\n");
 }
