@@ -28,6 +28,8 @@ use tmpdir::without_tmpdir_name;
 const HASHED_INPUT_BYTES_MAX: u64 = 16 << 20;
 /// The line that a step appends to the script's log at its end.
 const ENDED_LINE: &str = "ended";
+/// The bits of a UUID's second word that count the steps which had ended before.
+const ENDED_STEPS_MASK: u32 = 0xffff;
 
 /// What an earlier run of the script has left for a step.
 #[derive(PartialEq, Eq, Debug)]
@@ -48,6 +50,9 @@ pub(crate) struct ScriptStep {
     script_hash: u64,
     step_hash: u64,
     attempt: u32,
+    /// How many steps of this run had ended when this one began.
+    ended_steps: u32,
+    is_first_of_its_command: bool,
     pub has_restart_files: bool,
 }
 
@@ -81,11 +86,23 @@ impl ScriptStep {
             if of_first.is_none() { format!("{prefix}{}\n", variables.join(" ")) } else { String::new() };
         file.write_all(format!("{first_line}{command}\n").as_bytes()).ok()?;
         // Steps that start side by side do so in any order.
-        let position = [ENDED_LINE, &command].map(|line| lines.lines().filter(|it| *it == line).count());
-        let step = format!("{position:?} {command} {parameters:?} {inputs:?} {:?}", recipe_options(job, at));
+        let count = |wanted: &str| lines.lines().filter(|line| *line == wanted).count() as u32;
+        let ended_steps = count(ENDED_LINE).min(ENDED_STEPS_MASK);
+        let earlier_calls = count(&command);
+        let step =
+            format!("{earlier_calls} {command} {parameters:?} {inputs:?} {:?}", recipe_options(job, at));
         let has_restart_files = job.recipe.is_some() || !job.restart_files.checkpoint_files.is_empty();
         let step_hash = hash64(&without_tmpdir_name(step.as_bytes(), at));
-        Some(Self { log, script_hash, step_hash, attempt, has_restart_files })
+        let is_first_of_its_command = earlier_calls == 0;
+        Some(Self {
+            log,
+            script_hash,
+            step_hash,
+            attempt,
+            ended_steps,
+            is_first_of_its_command,
+            has_restart_files,
+        })
     }
 
     pub(crate) fn is_in_rerun(&self) -> bool {
@@ -94,11 +111,23 @@ impl ScriptStep {
 
     /// The UUID of this step, if it starts anew.
     pub(crate) fn uuid(&self) -> JobUuid {
-        self.uuid_in(self.attempt)
+        self.uuid_in(self.attempt, self.ended_steps)
     }
 
-    fn uuid_in(&self, attempt: u32) -> JobUuid {
-        let own = hash64(format!("{} {} {attempt}", self.script_hash, self.step_hash).as_bytes());
+    /// Whether a job was this step in the run with this attempt. The script may leave out steps that it knows to be
+    /// finished. A further step before this one may have changed its input.
+    fn was_this_step(&self, uuid: JobUuid, attempt: u32) -> bool {
+        let ended_steps = (u128::from_be_bytes(uuid.0) >> 64) as u32 & ENDED_STEPS_MASK;
+        let has_position = match self.is_first_of_its_command {
+            true => self.ended_steps <= ended_steps,
+            false => self.ended_steps == ended_steps,
+        };
+        has_position && uuid == self.uuid_in(attempt, ended_steps)
+    }
+
+    fn uuid_in(&self, attempt: u32, ended_steps: u32) -> JobUuid {
+        let hash = hash64(format!("{} {} {attempt}", self.script_hash, self.step_hash).as_bytes());
+        let own = hash & !u64::from(ENDED_STEPS_MASK) | u64::from(ended_steps);
         JobUuid((u128::from(own) << 64 | u128::from(self.script_hash)).to_be_bytes())
     }
 
@@ -107,12 +136,12 @@ impl ScriptStep {
         let state =
             state_directory(|name| at.var(name).map(OsStr::to_owned)).filter(|_| self.is_in_rerun())?;
         let directories: Vec<_> = state.read_dir().ok()?.flatten().map(|it| it.path()).collect();
-        (1..self.attempt).rev().map(|attempt| self.uuid_in(attempt)).find_map(|uuid| {
-            let end = format!("-{:08x}", uuid.short_id());
+        (1..self.attempt).rev().find_map(|attempt| {
+            let end = format!("-{:08x}", self.uuid_in(attempt, 0).short_id());
             let is_own = |path: &&PathBuf| {
                 let record = || dc_spool::job::load(&OpenDir::open(path).ok()?).ok();
                 path.as_os_str().as_bytes().ends_with(end.as_bytes())
-                    && record().is_some_and(|it| it.uuid == uuid)
+                    && matches!(record(), Some(record) if self.was_this_step(record.uuid, attempt))
             };
             directories.iter().find(is_own).cloned()
         })
@@ -122,8 +151,9 @@ impl ScriptStep {
         let mut of_script: Vec<_> =
             jobs.iter().filter(|job| job.uuid.0[8..] == self.script_hash.to_be_bytes()).collect();
         of_script.sort_by_key(|job| std::cmp::Reverse(job.id));
-        let own: Vec<_> = (1..self.attempt).map(|attempt| self.uuid_in(attempt)).collect();
-        let same = of_script.iter().find(|job| own.contains(&job.uuid));
+        let same = of_script
+            .iter()
+            .find(|job| (1..self.attempt).any(|attempt| self.was_this_step(job.uuid, attempt)));
         let interrupted = of_script.iter().find(|job| job.status > Some(exit::SIGNAL_BASE));
         match (same, interrupted) {
             (Some(same), _) if same.status != Some(exit::OK) => EarlierStep::Same(same.id),
@@ -138,7 +168,7 @@ impl ScriptStep {
 
 impl Drop for ScriptStep {
     fn drop(&mut self) {
-        // Without the line later steps have other positions, and at worst start anew.
+        // Without the line later steps have other positions, and may start anew.
         let _ = File::options()
             .append(true)
             .open(&self.log)

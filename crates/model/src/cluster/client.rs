@@ -186,8 +186,6 @@ pub enum FromClient {
         job: JobUuid,
         subtask: SubtaskId,
         step: DoneStep,
-        /// How long ago the step began.
-        ran_ns: u64,
     },
     /// Changes pending jobs atomically: all or none.
     Change {

@@ -164,7 +164,7 @@ layouts! { WireFormat;
         0x51 => Change { request, jobs, change },
         0x52 => Operate { request, order },
         0x53 => ScriptRun { request, job, subtask, command },
-        0x54 => StepDone { request, job, subtask, step, ran_ns },
+        0x54 => StepDone { request, job, subtask, step },
         0x56 => Failover { request, order },
         0x57 => Query { request, query },
         0x58 => Accounting { request, query },

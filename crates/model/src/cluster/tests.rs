@@ -418,7 +418,6 @@ fn cluster_messages_round_trip() {
             job: JOB,
             subtask: SubtaskId(2),
             step: super::script_run::DoneStep { command: 5, details: "0".to_owned() },
-            ran_ns: 9,
         },
         FromClient::Operate {
             request: 1,

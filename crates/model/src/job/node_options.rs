@@ -15,6 +15,7 @@ const BROADCAST_ENV_PREFIX: &str = "DC_BCAST_FILES=";
 const RESUMED_JOB_ENV_PREFIX: &str = "DC_RESUMED_JOB=";
 const MPI: &str = "DC_MPI_HINT=";
 const OPEN_MODE_ENV_PREFIX: &str = "DC_OPEN_MODE=";
+const OUTPUT_IS_DATA_ENV_PREFIX: &str = "DC_OUTPUT_IS_DATA=";
 const ONE_THREAD_ENV_PREFIX: &str = "DC_ONE_THREAD=";
 const PROTECTS_FILES_ENV_PREFIX: &str = "DC_PROTECTS_FILES=";
 const WATCHES_LAUNCHERS_ENV_PREFIX: &str = "DC_WATCHES_LAUNCHERS=";
@@ -46,6 +47,8 @@ pub struct NodeOptions {
     pub open_mode: Option<OutputOpenMode>,
     /// Whether ranks get only the first hardware thread of each core.
     pub one_thread: bool,
+    /// Whether the standard output of an srun is piped or redirected, so that its tasks must not see a terminal.
+    pub output_is_data: bool,
     /// Whether the kernel is a worker for items: each rank is then a supervisor that starts it.
     pub has_items: bool,
     /// The node whose ranks get an X display that is forwarded to srun; empty: every node.
@@ -135,6 +138,7 @@ impl NodeOptions {
             mpi,
             open_mode,
             one_thread,
+            output_is_data,
             has_items,
             x11_node,
             protects_files,
@@ -155,6 +159,7 @@ impl NodeOptions {
             NodeMpiHint::KEYWORDS.iter().find(|(it, _)| it == mpi).map(|(_, word)| format!("{MPI}{word}")),
             open_mode.map(|mode| format!("{OPEN_MODE_ENV_PREFIX}{}", mode.keyword())),
             one_thread.then(|| format!("{ONE_THREAD_ENV_PREFIX}1")),
+            output_is_data.then(|| format!("{OUTPUT_IS_DATA_ENV_PREFIX}1")),
             protects_files.then(|| format!("{PROTECTS_FILES_ENV_PREFIX}1")),
             watches_launchers.then(|| format!("{WATCHES_LAUNCHERS_ENV_PREFIX}1")),
             torch_restarts.map(|count| format!("{TORCH_RESTARTS_ENV_PREFIX}{count}")),
@@ -180,6 +185,7 @@ impl NodeOptions {
             options.x11_node =
                 options.x11_node.take().or_else(|| value(X11_NODE_ENV_PREFIX).map(str::to_owned));
             options.one_thread |= value(ONE_THREAD_ENV_PREFIX) == Some("1");
+            options.output_is_data |= value(OUTPUT_IS_DATA_ENV_PREFIX) == Some("1");
             options.protects_files |= value(PROTECTS_FILES_ENV_PREFIX) == Some("1");
             options.watches_launchers |= value(WATCHES_LAUNCHERS_ENV_PREFIX) == Some("1");
             options.open_mode =
@@ -246,6 +252,7 @@ fn is_reserved_env_entry(entry: &[u8]) -> bool {
             MPI,
             OPEN_MODE_ENV_PREFIX,
             ONE_THREAD_ENV_PREFIX,
+            OUTPUT_IS_DATA_ENV_PREFIX,
             ITEMS_ENV_PREFIX,
             X11_NODE_ENV_PREFIX,
             PROTECTS_FILES_ENV_PREFIX,

@@ -16,6 +16,7 @@ use crate::serve::ServingState;
 use crate::stdio::setup::{RankStdio, StdioRequest};
 use dc_host::launch::{HeldLaunchState, ProcessLaunchError, ProcessLaunchPlan, ProcessLauncher};
 use dc_host::process::syscalls::pipe_identity;
+use dc_model::node::tmpdir::env_value;
 use dc_model::wire::{AttemptLaunch, GangLaunch};
 use nix::libc::SIGKILL;
 use nix::unistd::Pid;
@@ -179,7 +180,8 @@ impl Starter {
             key,
             launch: &self.table.get(key).ok_or(UNKNOWN_ATTEMPT_ERROR)?.launch,
             is_first_run: self.scripts.is_first_run(job, &self.table, key),
-            wants_terminal: matches!(&self.gang, Some(gang) if gang.needs_terminals()),
+            wants_terminal: !job.hello.options.output_is_data
+                && matches!(&self.gang, Some(gang) if gang.needs_terminals()),
         };
         self.io.set_up(request, job, &mut self.control)
     }
@@ -202,8 +204,12 @@ impl Starter {
         let job = self.job.as_ref().ok_or(UNKNOWN_ATTEMPT_ERROR)?;
         if let Some(entry) = self.table.get_mut(key) {
             entry.outputs = OutputFileIds::from_stdio(&stdio);
+            // The input of a script's step comes from the job itself, so a wait for it does not excuse a silence.
+            let is_step_of_script =
+                job.hello.options.mpi.is_step() && env_value(&job.hello.env, "ENVIRONMENT") == Some(b"BATCH");
             entry.stdin_pipe = stdio
                 .stdin()
+                .filter(|_| !is_step_of_script)
                 .and_then(|fd| pipe_identity(format!("/proc/self/fd/{}", fd.as_raw_fd()).as_ref()));
         }
         let restart_lines = self.file_watches.take_early_lines(key);

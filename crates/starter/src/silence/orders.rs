@@ -7,6 +7,7 @@ use crate::control::socket::ControlSocket;
 use crate::job::StarterJob;
 use dc_host::process::syscalls::pipe_identity;
 use dc_model::job::NodeMpiHint;
+use dc_model::node::tmpdir::{TMPDIR_VARIABLES, env_value};
 use dc_model::wire::{OutputSink, StallOrder, WatchedRanks};
 use nix::libc::O_NONBLOCK;
 use std::ffi::OsStr;
@@ -139,13 +140,27 @@ pub(crate) fn start_taking_stacks(
     Ok(())
 }
 
+/// The job's directory, unless that is in a script's TMPDIR, which is removed with the script.
+fn directory_for_stacks(job: &StarterJob) -> PathBuf {
+    let path = |bytes: &[u8]| PathBuf::from(OsStr::from_bytes(bytes));
+    let cwd = path(&job.hello.cwd);
+    if let Some(tmpdir) = env_value(&job.hello.env, TMPDIR_VARIABLES[0])
+        && let Ok(tmpdir) = path(tmpdir).canonicalize()
+        && cwd.starts_with(tmpdir)
+        && let Some(submitted_in) = env_value(&job.hello.env, "SLURM_SUBMIT_DIR")
+    {
+        return path(submitted_in);
+    }
+    cwd
+}
+
 /// Starts the thread that saves the stacks of stalled ranks. [`SilenceEvent::StacksSaved`] follows.
 pub(crate) fn start_saving_stacks(
     ranks: WatchedRanks,
     order: Box<StallOrder>,
     job: &StarterJob,
 ) -> io::Result<()> {
-    let directory = PathBuf::from(OsStr::from_bytes(&job.hello.cwd));
+    let directory = directory_for_stacks(job);
     let job_name = match &job.hello.placement {
         Some(placement) => placement.job.to_string(),
         None => format!("{:08x}", job.uuid.short_id()),

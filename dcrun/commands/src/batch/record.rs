@@ -128,7 +128,7 @@ fn script_environment(
     Ok(vars)
 }
 
-/// Builds the script's job record and its run inputs.
+/// Builds the script's job record, its run inputs, and the shell code that sets its variables.
 pub(crate) fn build_job_record(
     script: &BatchScript,
     args: &[OsString],
@@ -136,7 +136,7 @@ pub(crate) fn build_job_record(
     asked: &ScriptResources,
     array: Option<&BatchArray>,
     from: &SubmitContext,
-) -> Result<(JobRecord, RunInputs), CliError> {
+) -> Result<(JobRecord, RunInputs, String), CliError> {
     let job_name = options.job_name.as_ref().unwrap_or(&script.name);
     let env = script_environment(from, options, job_name)?;
     let sets = |name: &&str| env.iter().any(|(set, _)| set == name);
@@ -146,6 +146,10 @@ pub(crate) fn build_job_record(
     } else {
         // A dcbatch script may rely on SLURM_NTASKS without having asked for tasks.
         exports += "export SLURM_NTASKS=$DC_NTASKS SLURM_NPROCS=$DC_NTASKS;";
+    }
+    if options.restart_files.first_given().is_some() {
+        // A step that goes on from the restart files does not write its earlier output again.
+        exports += "[ \"$DC_ATTEMPT\" = 1 ] || export SLURM_OPEN_MODE=${SLURM_OPEN_MODE:-a};";
     }
     if sets(&"HOSTNAME") {
         exports += "read -r HOSTNAME </proc/sys/kernel/hostname;";
@@ -230,7 +234,7 @@ pub(crate) fn build_job_record(
         notify_command: options.notify.clone().unwrap_or_default().into_bytes(),
         ..run_inputs(&record, RunInputs::default().stdin)
     };
-    Ok((record, inputs))
+    Ok((record, inputs, exports))
 }
 
 fn now_ns() -> u64 {

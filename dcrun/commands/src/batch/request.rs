@@ -43,7 +43,7 @@ impl BatchRequest {
         let time_min_ns = parse_time_min(options, asked.time_limit_ns).map_err(CliError::message)?;
         remove_outer_job_variables(&mut from.vars, options);
         let keeps_tmpdir = exports_tmpdir(&from.vars, options);
-        let (mut record, mut inputs) =
+        let (mut record, mut inputs, exports) =
             record::build_job_record(script, args, options, &asked, array.as_ref(), &from)?;
         record.options.failure.warning = options.signal;
         record.options.failure.stall_s = options.stall.seconds();
@@ -59,7 +59,7 @@ impl BatchRequest {
             None if is_truncated => Some(OutputOpenMode::Truncate),
             given => given,
         };
-        set_restart_files(&mut record, options, version)?;
+        set_restart_files(&mut record, options, &exports, version)?;
         let container = options.container.resolve(None, &from.cwd)?;
         record.options.set_container(container);
         record.options.node.one_thread = options.uses_one_thread_per_core();
@@ -134,11 +134,19 @@ pub(crate) fn save_by_warning(options: &BatchOptions) -> Option<String> {
     Some("with --no-requeue the job ends if its program exits after the save of --save-by".to_owned())
 }
 
-fn set_restart_files(record: &mut JobRecord, options: &BatchOptions, version: u16) -> Result<(), CliError> {
+fn set_restart_files(
+    record: &mut JobRecord,
+    options: &BatchOptions,
+    exports: &str,
+    version: u16,
+) -> Result<(), CliError> {
     let Some(mut files) = options.restart_files.resolve(Default::default())? else { return Ok(()) };
     restart_files::check_scheduler_version(&files, version)?;
     if files.tests_restart && options.no_requeue {
         return Err(CliError::message("--test-restart runs the script again; remove --no-requeue"));
+    }
+    if let Some(command) = &mut files.restart_command {
+        command.insert_str(0, exports);
     }
     files.may_begin_again = options.requeue || options.stall.seconds().is_some();
     if record.subtasks.len() > 1 {

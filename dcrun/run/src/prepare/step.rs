@@ -15,7 +15,10 @@ use dc_model::MpiFamily;
 use dc_model::cluster::NodeRequest;
 use dc_model::job::{JobOptions, JobSubtasks, NodeMpiHint, OutputOpenMode};
 use dc_model::wire::StarterHello;
+use nix::fcntl::{FcntlArg, OFlag, fcntl};
+use nix::sys::stat::fstat;
 use std::ffi::OsString;
+use std::io::{self, IsTerminal};
 use std::os::unix::ffi::OsStringExt;
 use std::path::{Path, PathBuf};
 
@@ -34,6 +37,15 @@ pub struct SrunStepRequest {
 #[must_use]
 pub fn find_task_program(name: &OsString, cwd: &Path, at: &ProcessEnv) -> PathBuf {
     kernel::find_executable(name, at.var("PATH"), cwd).unwrap_or_else(|_| cwd.join(name))
+}
+
+/// Whether standard output is a pipe or a file of its own. A log is appended to, or has standard error too.
+fn is_output_data() -> bool {
+    let Ok(output) = fstat(io::stdout()) else { return false };
+    let Ok(flags) = fcntl(io::stdout(), FcntlArg::F_GETFL) else { return false };
+    let has_errors = matches!(fstat(io::stderr()), Ok(errors) if errors.st_ino == output.st_ino);
+    let is_appended = OFlag::from_bits_truncate(flags).contains(OFlag::O_APPEND);
+    !has_errors && !is_appended && !io::stdout().is_terminal()
 }
 
 /// # Errors
@@ -59,6 +71,7 @@ pub fn prepare_step(
         _ if options.has_container => mpi::launcher_for_step(&argv, Path::new(""), at, &cwd)?,
         _ => mpi::launcher_for_step(&argv, &path, at, &cwd)?,
     };
+    options.node.output_is_data = !run_options.unbuffered && is_output_data();
     options.mpi = Some(launcher.family);
     // The other ranks of an MPI program would wait for one that has failed.
     options.failure.keep_going = !is_mpi;

@@ -11,6 +11,7 @@ use std::path::Path;
 
 /// The most settings that identify a call. They must fit into the details of a finished step.
 const SETTINGS_MAX: usize = 48;
+const SIGNAL_LINE: &str = "signalled\n";
 
 pub(crate) type Settings = BTreeSet<u64>;
 
@@ -109,6 +110,15 @@ impl CommandCalls {
             && self.has_all(call, &earlier.settings)
             && self.position(call, &earlier.settings) == earlier.position
     }
+}
+
+/// Notes in a run's log that one of its calls has got a signal.
+pub(crate) fn note_signal(log: &Path) -> io::Result<()> {
+    open_and_lock(log)?.write_all(SIGNAL_LINE.as_bytes())
+}
+
+pub(crate) fn has_signal(log: &Path) -> bool {
+    matches!(std::fs::read_to_string(log), Ok(text) if text.contains(SIGNAL_LINE))
 }
 
 pub(crate) fn open_and_lock(path: &Path) -> io::Result<Flock<File>> {

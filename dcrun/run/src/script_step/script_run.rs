@@ -83,15 +83,13 @@ impl ScriptRun {
     }
 
     /// Returns once the scheduler has the step on disk.
-    pub(crate) fn record_done_step(&self, step: &DoneStep, ran: Duration) -> Result<(), ClusterError> {
-        let ran_ns = u64::try_from(ran.as_nanos()).unwrap_or(u64::MAX);
+    pub(crate) fn record_done_step(&self, step: &DoneStep) -> Result<(), ClusterError> {
         let send = |connection: &mut SchedulerConnection| {
             connection.request_text(|request| FromClient::StepDone {
                 request,
                 job: self.job,
                 subtask: self.subtask,
                 step: step.clone(),
-                ran_ns,
             })?;
             Ok(())
         };

@@ -1,7 +1,7 @@
 //! `--skip-if-done`: a step that has succeeded is skipped in the later runs of its script. dc's scheduler journals
 //! such steps; inside Slurm a file has them.
 
-use super::calls::{CallIdentity, CommandCalls, Settings, format_settings, parse_settings};
+use super::calls::{self, CallIdentity, CommandCalls, Settings, format_settings, parse_settings};
 use super::script_run::ScriptRun;
 use super::slurm_record::SlurmJobRecord;
 use super::tmpdir::{contains, without_tmpdir_name};
@@ -214,7 +214,11 @@ impl SkippableStep {
             || has_received(Signal::SIGUSR2)
             || self.warning_after.is_some_and(|after| self.began.elapsed() >= after);
         let why = if was_signalled {
+            // The log was written at this step's start, so a failure here is unlikely, and leaves nothing to do.
+            let _ = calls::note_signal(&self.calls_log);
             "it has got a signal, and may have stopped early".to_owned()
+        } else if calls::has_signal(&self.calls_log) {
+            "an earlier step has got a signal, and may have left it unfinished data".to_owned()
         } else {
             match self.record(at) {
                 Ok(()) => return,
@@ -236,7 +240,7 @@ impl SkippableStep {
         };
         let step = DoneStep { command: self.command, details: details.to_line() };
         match &self.store {
-            DoneStepStore::Scheduler(script) => script.record_done_step(&step, self.began.elapsed())?,
+            DoneStepStore::Scheduler(script) => script.record_done_step(&step)?,
             DoneStepStore::Slurm(record) => record.add_done_step(&step)?,
         }
         Ok(())

@@ -172,9 +172,9 @@ impl Daemon {
                 let ledger = &self.journal.aux_state().ledger;
                 script_run::on_script_run_query(&self.core, ledger, caller, &script, subtask, command)
             }
-            FromClient::StepDone { job, subtask, step, ran_ns, .. } => {
+            FromClient::StepDone { job, subtask, step, .. } => {
                 let script = script_run::authorized_script(&self.core, caller, job, subtask)?;
-                script_run::on_step_done(&self.warnings, caller, &script, subtask, step, ran_ns)?
+                script_run::on_step_done(&self.warnings, caller, &script, subtask, step)?
             }
             FromClient::Cron { action, .. } => {
                 cron::on_cron_request(&mut self.connections, &mut self.journal, caller, action)?

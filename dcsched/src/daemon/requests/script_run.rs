@@ -66,7 +66,6 @@ pub fn on_step_done(
     script: &JobView<'_>,
     subtask: SubtaskId,
     step: DoneStep,
-    ran_ns: u64,
 ) -> Result<Reply, &'static str> {
     let history = script.step_history();
     let reply = caller.text(String::new());
@@ -74,8 +73,8 @@ pub fn on_step_done(
     if history.done_steps(subtask).contains(&step) {
         return Ok(Reply::WhenDurable(reply));
     }
-    if warnings.has_signalled_steps_since(script.id, subtask, clock::now().saturating_sub(ran_ns)) {
-        return Err("it has got the job's --signal, and may have stopped early");
+    if warnings.has_signalled_steps(script.id, subtask) {
+        return Err("the job's --signal was sent, and this or an earlier step may have stopped early");
     }
     if !history.has_room_for(subtask, &step) {
         return Err("the script has too many finished steps");

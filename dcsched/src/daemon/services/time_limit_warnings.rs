@@ -36,8 +36,8 @@ pub struct TimeLimitWarnings {
     due: BTreeSet<(Tick, TimeLimitWarningKey)>,
     /// Due times of the warnings planned since this scheduler started; `None` if already sent.
     planned: BTreeMap<TimeLimitWarningKey, Option<Tick>>,
-    /// When the `--signal` of a script's present run was sent to its steps.
-    steps_signalled: BTreeMap<(JobId, Option<SubtaskId>), Tick>,
+    /// The scripts and tasks whose steps were sent their `--signal` in the present run.
+    steps_signalled: BTreeSet<(JobId, Option<SubtaskId>)>,
 }
 
 impl TimeLimitWarnings {
@@ -48,7 +48,7 @@ impl TimeLimitWarnings {
             sent_until: ledger.clock().tick,
             due: BTreeSet::new(),
             planned: BTreeMap::new(),
-            steps_signalled: BTreeMap::new(),
+            steps_signalled: BTreeSet::new(),
         }
     }
     /// When the next warning is due.
@@ -71,12 +71,10 @@ impl TimeLimitWarnings {
         }
     }
 
-    /// Whether the steps of a script or task have been sent its `--signal` at this time or later.
+    /// Whether the steps of a script or task have been sent its `--signal` in this run.
     #[must_use]
-    pub fn has_signalled_steps_since(&self, job: JobId, subtask: SubtaskId, since: Tick) -> bool {
-        let mut sent =
-            [None, Some(subtask)].into_iter().filter_map(|task| self.steps_signalled.get(&(job, task)));
-        sent.any(|at| *at >= since)
+    pub fn has_signalled_steps(&self, job: JobId, subtask: SubtaskId) -> bool {
+        self.steps_signalled.contains(&(job, None)) || self.steps_signalled.contains(&(job, Some(subtask)))
     }
 
     /// Takes a signal that is sent ahead of its time off the schedule. Returns `false` if it has been sent already.
@@ -129,7 +127,7 @@ impl TimeLimitWarnings {
                 Some(due) if due <= sent_until && !self.planned.contains_key(&key) => {
                     self.planned.insert(key, None);
                     if view.is_script() && !warning.leaders_only {
-                        self.steps_signalled.insert((job, task), self.sent_until);
+                        self.steps_signalled.insert((job, task));
                     }
                 }
                 _ => self.plan(key, due),
@@ -203,7 +201,7 @@ impl TimeLimitWarnings {
         }
         let mut signals = Vec::new();
         if view.is_script() && !leaders_only {
-            self.steps_signalled.insert((job, task), clock::now());
+            self.steps_signalled.insert((job, task));
             let index = task.map(|task| job_cache.user_subtask_number(job, task).0);
             for step in core.allocations().steps_of(job, index) {
                 signals.push((step, message(None)));

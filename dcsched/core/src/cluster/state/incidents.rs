@@ -37,7 +37,8 @@ impl JobIncidents {
         self.has_step_out_of_memory = false;
         self.lost_steps.remove(&subtask);
         self.stops.forget(subtask);
-        self.steps.forget(subtask);
+        // Finished steps stay finished, since an interrupted one goes on from what they have prepared.
+        self.steps.forget_restarts(subtask);
         self.preemptions.on_run_ended();
         self.interruptions.on_requeued_after_end(subtask);
     }

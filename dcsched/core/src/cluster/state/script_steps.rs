@@ -56,8 +56,7 @@ impl ScriptStepHistory {
         self.restarted.get(&subtask).map_or(&[], Vec::as_slice)
     }
 
-    pub(crate) fn forget(&mut self, subtask: SubtaskId) {
-        self.done.remove(&subtask);
+    pub(crate) fn forget_restarts(&mut self, subtask: SubtaskId) {
         self.restarted.remove(&subtask);
     }
 

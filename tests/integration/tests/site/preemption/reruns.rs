@@ -385,7 +385,11 @@ fn preemption_sends_the_jobs_signal_where_the_site_wants_it() {
         trap 'exit 0' USR1; touch ready; until [ -e saved ]; do sleep 0.05; done"#;
     write_script(&site, "ranks", ranks);
     write_script(&site, "srun-step", "srun ./saver");
-    write_script(&site, "dcrun-step", "dcrun --skip-if-done -n 1 ./saver");
+    write_script(
+        &site,
+        "dcrun-step",
+        "dcrun --skip-if-done -n 1 ./saver; dcrun --skip-if-done -n 1 cp notes copy",
+    );
     for (command, ends, notes) in [
         ("dcbatch --parsable -t 60 --signal B:USR1@60 saver", "completed|1", "began saved again"),
         ("dcbatch --parsable --signal B:USR1 -a 1 saver", "completed|1", "began saved again"),
@@ -409,4 +413,70 @@ fn preemption_sends_the_jobs_signal_where_the_site_wants_it() {
             fs::remove_file(site.0.path(file)).unwrap();
         }
     }
+    assert_eq!(site.lines("copy").join(" "), "began saved again");
+}
+
+#[test]
+fn a_requeue_after_the_end_skips_finished_steps() {
+    let site = start(1);
+    let job = sbatch(&site, "", "dcrun --skip-if-done -n 1 sh -c 'echo >>prepared'; echo >>runs; false");
+    assert_eq!(site.accounting(&job, "state"), "failed");
+    site.run_line(&format!("dcctl requeue {job}"));
+    wait_for_lines(&site, "runs", 2);
+    assert_eq!(site.lines("prepared").len(), 1, "{}", output(&site));
+}
+
+#[test]
+fn a_step_in_tmpdir_gets_all_back_after_a_left_out_step_and_a_staged_state() {
+    let site = start(1);
+    let program = r#"[ "$(cat state)" = staged ] || { ls -d empty >>"$1/found"; cat state flushed >>"$1/found"; exit; }
+        trap 'echo frames >flushed; exit 1' TERM; mkdir empty; echo saved! >state
+        until find "$DC_SPOOL/ckpt" -name '*01.ckpt' ! -name '.*' | grep -q .; do sleep 0.02; done
+        echo >>"$1/runs"; while :; do sleep 0.05; done"#;
+    write_script(&site, "program", program);
+    let script = r#"top=$PWD; [ -e prepared ] || dcrun -n 1 touch prepared
+        cd "$TMPDIR"; echo staged >state; dcrun -n 1 --checkpoint-files state "$top/program" "$top""#;
+    let job = sbatch(&site, "", script);
+    wait_for_lines(&site, "runs", 1);
+    site.run_line(&format!("dcctl requeue {job}"));
+    assert_eq!(site.accounting(&job, "state"), "completed", "{}", output(&site));
+    assert_eq!(site.lines("found"), ["empty", "saved!", "frames"]);
+}
+
+#[test]
+fn a_scripts_ranks_restart_from_one_save_and_append_to_their_output() {
+    let site = start(1);
+    let script = r#"[ $DC_ATTEMPT = 1 ] || exec srun -n 1 -o log cat state.0 state.1
+        srun -n 1 -o log echo first; echo 1 | tee state.1 >state.0
+        until find "$DC_SPOOL/ckpt" -name '*01.ckpt' ! -name '.*' | grep -q .; do sleep 0.02; done
+        echo 2 >state.0; until grep -q state.0 .dc-saving-*; do sleep 0.02; done
+        srun -n 1 sh -c 'kill -KILL $$'"#;
+    let job = sbatch(&site, "--export=ALL,DC_GRACE=1 --checkpoint-files state.%t", script);
+    assert_eq!(site.accounting(&job, "state"), "completed", "{}", output(&site));
+    assert_eq!(site.lines("log"), ["first", "1", "1"], "{}", output(&site));
+}
+
+#[test]
+fn the_stacks_of_a_step_in_tmpdir_outlast_it() {
+    let site = start(1);
+    let job = sbatch(&site, "", r#"cd "$TMPDIR"; dcrun -n 1 --stall 1s --restarts 0 sleep 600"#);
+    assert_eq!(site.accounting(&job, "state"), "failed");
+    assert!(site.0.path("dc-2-1.stacks").exists(), "{}", output(&site));
+}
+
+#[test]
+fn a_tasks_restart_command_has_its_variables() {
+    let site = start(1);
+    write_script(&site, "again", "echo $SLURM_ARRAY_TASK_ID $SLURM_ARRAY_TASK_COUNT >found");
+    let script = format!("echo 1 >state7\n{REQUEUE_ONCE}");
+    sbatch(&site, "-a 7 --checkpoint-files state%a --restart-with ./again", &script);
+    assert_eq!(wait_for_lines(&site, "found", 1), "7 1");
+}
+
+#[test]
+fn a_step_that_waits_for_its_hung_script_does_not_hide_the_hang() {
+    let site = start(1);
+    let job = sbatch(&site, "--stall 1s --no-requeue", "sleep 600 | srun -n 1 cat");
+    assert_eq!(site.accounting(&job, "state"), "failed");
+    assert!(output(&site).contains("has been silent"), "{}", output(&site));
 }
