@@ -343,9 +343,9 @@ fn signal_targets(
         let why = match rows.get(&id) {
             None => CancelFailure::UnknownJob,
             Some(JobRow { status: Some(status), .. }) => CancelFailure::AlreadyEnded(*status),
-            Some(_) => match connection.signal_job(id, subtask, signal, leaders_only) {
-                Ok(text) => {
-                    done.success_lines.push(text);
+            Some(row) => match signal_job_or_steps(connection, row, subtask, signal, leaders_only) {
+                Ok(lines) => {
+                    done.success_lines.extend(lines);
                     continue;
                 }
                 Err(ClusterError::Refused { text, .. }) => CancelFailure::Refused(text),
@@ -355,6 +355,23 @@ fn signal_targets(
         done.failures.entry(why).or_default().push(id);
     }
     Ok(done)
+}
+
+/// Returns the scheduler's answers. Of an srun or salloc only the steps get the signal, which would end its placeholder.
+fn signal_job_or_steps(
+    connection: &mut SchedulerConnection,
+    job: &JobRow,
+    subtask: Option<SubtaskId>,
+    signal: u8,
+    leaders_only: bool,
+) -> Result<Vec<String>, ClusterError> {
+    let may_be_spared = job.subtasks == 1 && signal != Signal::SIGKILL as u8;
+    let steps = if may_be_spared { connection.jobs_inside_interactive_job(job.id)? } else { None };
+    let receivers = steps.unwrap_or_else(|| vec![job.id]);
+    if receivers.is_empty() {
+        return Ok(vec![format!("signal {signal} reaches no process: job {} runs no step", job.id)]);
+    }
+    receivers.into_iter().map(|id| connection.signal_job(id, subtask, signal, leaders_only)).collect()
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! The placeholder job that holds the allocation of salloc, or of an srun outside a job. Its script only waits, and
 //! ends on a signal or when this process is gone.
 
-use super::sbatch::{slurm_error, translate};
+use super::sbatch::{bad_option_error, slurm_error, translate};
 use dc_cli::{CliError, print_error_line};
 use dc_client::environment::is_script_job_variable;
 use dc_client::follow::{JobSubscription, SubscriptionUpdate};
@@ -139,6 +139,9 @@ impl PendingAllocation {
         is_detached: bool,
     ) -> Result<Self, CliError> {
         refuse_restart_files(options)?;
+        if matches!(options.signal, Some(warning) if warning.leaders_only) {
+            return Err(bad_option_error("Invalid --signal specification: B: needs a batch script"));
+        }
         let mut options =
             BatchOptions { error: None, input: None, export: None, no_requeue: true, ..options.clone() };
         (options.output, options.chdir) = (Some("/dev/null".to_owned()), Some("/".to_owned()));

@@ -51,6 +51,16 @@ impl SchedulerConnection {
         }
     }
 
+    /// Fetches the unfinished jobs inside an interactive job. Returns `None` for a job of another kind.
+    pub fn jobs_inside_interactive_job(&mut self, id: u64) -> Result<Option<Vec<u64>>, ClusterError> {
+        if self.interactive_jobs(&[id])?.is_empty() {
+            return Ok(None);
+        }
+        let filter = JobDetailFilter { ids: vec![id], include_steps: true, ..JobDetailFilter::default() };
+        let jobs = self.job_details(filter)?;
+        Ok(Some(jobs.iter().map(|job| job.id).filter(|inner| *inner != id).collect()))
+    }
+
     fn is_interactive(&mut self, id: u64) -> Result<bool, ClusterError> {
         let request = self.job_history(RunId::of_job(JobId(id)), false)?.and_then(|history| history.request);
         Ok(matches!(request, Some(request) if request.is_interactive()))

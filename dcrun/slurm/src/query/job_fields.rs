@@ -55,7 +55,7 @@ fn format_required_nodes(job: &SlurmJobRow) -> String {
 }
 
 fn format_command(job: &SlurmJobRow) -> String {
-    if is_batch_script(job) {
+    if job.detail.runs_script() {
         return annotation_or_null(job, |notes| &notes.command);
     }
     match &job.detail.files {
@@ -80,7 +80,7 @@ fn format_over_subscribe(job: &SlurmJobRow) -> String {
 }
 
 pub(crate) fn is_batch_script(job: &SlurmJobRow) -> bool {
-    job.detail.runs_script()
+    job.detail.runs_script() && !job.detail.resource_request.is_interactive()
 }
 
 fn nodes_or_reason(job: &SlurmJobRow) -> String {

@@ -48,8 +48,7 @@ impl SlurmJobRow {
             return Some((self.totals().tasks, shape.cpus_per_task.max(1)));
         }
         let (tasks, cores) = self.detail.files.as_ref()?.tasks?;
-        let default_tasks =
-            if super::job_fields::is_batch_script(self) { self.node_count() } else { self.detail.ranks };
+        let default_tasks = if self.detail.runs_script() { self.node_count() } else { self.detail.ranks };
         Some((if tasks == 0 { default_tasks } else { tasks }, cores.max(1)))
     }
 

@@ -357,7 +357,13 @@ impl ScancelCli {
             if !ids.selects_only_some_tasks(id) {
                 own.extend(steps.remove(&(id, None)).unwrap_or_default());
             }
-            let to_script = if is_whole {
+            let to_script = if job.detail.resource_request.is_interactive() {
+                if is_whole && self.batch && !self.full {
+                    errors.push((job.display_id(), "Job script not specified".to_owned()));
+                }
+                // A signal to the placeholder script would end the allocation.
+                false
+            } else if is_whole {
                 self.batch || self.full || !has_script
             } else {
                 ids.accepts_step(id, task, "batch")
@@ -384,8 +390,7 @@ impl ScancelCli {
             }
             // `--full` has reached the sruns of a script, which signal their steps.
             let is_forwarded = matches!(signal, Some(signal) if dcrun_run::signals::is_forwarded(signal));
-            let runs_own_sruns = has_script && !job.detail.resource_request.is_interactive();
-            if self.full && is_whole && runs_own_sruns && is_forwarded {
+            if self.full && is_whole && has_script && is_forwarded {
                 continue;
             }
             for step in own {

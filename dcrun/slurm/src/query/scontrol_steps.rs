@@ -31,8 +31,7 @@ pub(super) fn fetch(
     if jobs.is_empty() && !ids.is_empty() && !job::is_any_job_known(connection, setup, &ids)? {
         return Ok(None);
     }
-    let scripts =
-        jobs.iter().filter(|job| is_batch_script(job) && !job.detail.resource_request.is_interactive());
+    let scripts = jobs.iter().filter(|job| is_batch_script(job));
     let mut steps: Vec<_> = scripts.map(batch_step).collect();
     steps.extend(job::fetch_job_steps(connection, ids.job_ids())?);
     steps.retain(|step| {

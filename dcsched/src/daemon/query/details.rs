@@ -181,6 +181,9 @@ impl JobListing<'_> {
             _ => self.job_cache.job_size(id).ranks,
         };
         let mut shown = ResourceRequest { inputs: Vec::new(), resume_state: Vec::new(), ..wants.clone() };
+        if self.is_salloc_without_shell(view) {
+            shown.detached = false;
+        }
         if !wants.policy().queues.is_empty() {
             let [queues, _] = queue_and_account_labels(self.core, id).unwrap_or_default();
             shown.scheduling.queue = queues;
@@ -211,6 +214,16 @@ impl JobListing<'_> {
                 None => vec![self.job_run_detail(view, now)],
             },
         }
+    }
+
+    /// Only its record tells an `salloc --no-shell` from a batch script. That is at hand while the job runs.
+    fn is_salloc_without_shell(&self, view: &JobView<'_>) -> bool {
+        let request = view.resource_request();
+        let is_running = view.first_launch().is_some() && view.ended_at().is_none();
+        if !is_running || !request.detached || !request.no_requeue {
+            return false;
+        }
+        matches!(self.job_cache.decoded_job(self.core, view.id), Some(job) if job.record.is_placeholder())
     }
 
     /// Shows an ended job or task as stopping, on the nodes where its epilog has not ended.

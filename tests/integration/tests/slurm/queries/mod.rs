@@ -3,6 +3,7 @@
 
 mod diagnostics;
 mod json;
+mod kinds;
 mod outage;
 mod pending;
 mod runs;

@@ -1,0 +1,41 @@
+//! Signals, numbers and changes that mean something else for an srun, an salloc or an array than for a script.
+
+use super::SlurmCommandCluster;
+use dc_integration::one_host_cluster::OneHostCluster;
+
+fn start() -> SlurmCommandCluster {
+    SlurmCommandCluster::new(OneHostCluster::start())
+}
+
+#[test]
+fn signals_to_an_interactive_job_reach_only_its_steps() {
+    for submit in ["srun", "salloc -Q srun", "salloc -Q --no-shell; srun --jobid 1"] {
+        let site = start();
+        std::fs::write(site.0.path("task"), "trap 'echo TERM >>got' TERM; touch up; eval \"$WAITS\"; true")
+            .unwrap();
+        site.assert_output(&format!("({submit} sh task; echo $? >status) >log 2>&1 &"), "");
+        site.wait_for_output("ls up", "up\n");
+        site.assert_output("scontrol show job 1 | grep -o 'BatchFlag=.'", "BatchFlag=0\n");
+        site.assert_output(
+            "scancel -b -s TERM 1",
+            "scancel: error: Kill job error on job id 1: Job script not specified\n[1]",
+        );
+        site.assert_output("scancel -f -s TERM 1", "");
+        site.wait_for_output("cat got", "TERM\n");
+        site.assert_output("dccancel -s TERM 1 >/dev/null", "");
+        site.wait_for_output("cat got", "TERM\nTERM\n");
+        site.assert_output("squeue -h -o %T; touch go", "RUNNING\n");
+        site.wait_for_output("cat status", "0\n");
+    }
+}
+
+#[test]
+fn an_interactive_job_takes_no_signal_for_a_script() {
+    let site = start();
+    for command in ["srun", "salloc"] {
+        site.assert_output(
+            &format!("{command} -t 2 --signal B:TERM true"),
+            &format!("{command}: error: Invalid --signal specification: B: needs a batch script\n[255]"),
+        );
+    }
+}
