@@ -2,6 +2,7 @@
 
 use dc_client::{ClusterError, SchedulerConnection};
 use dc_model::cluster::RunId;
+use dc_model::cluster::query::detail::JobDetailFilter;
 use dc_model::job::Array;
 use dc_model::slurm;
 use dcrun_commands::filter;
@@ -16,6 +17,8 @@ pub(crate) struct SlurmJobSpec {
     pub tasks: Option<Array>,
     /// The step's label, after the dot.
     pub step: Option<String>,
+    /// The id has the form `12_*`.
+    pub has_wildcard: bool,
 }
 
 impl SlurmJobSpec {
@@ -36,7 +39,7 @@ impl SlurmJobSpec {
                 (job, task.and_then(|task| Array::from_indices(vec![task]).ok()))
             }
         };
-        Some(Self { job, tasks, step })
+        Some(Self { job, tasks, step, has_wildcard: rest.ends_with("_*") })
     }
 
     /// Replaces the job number of a task by its array and index.
@@ -83,6 +86,37 @@ impl SlurmJobIdFilter {
         Ok(ids)
     }
 
+    /// Makes `ARRAY.STEP` name the step of the one task that has the array's number. Returns the arrays in which that
+    /// task does not run; their ids select nothing.
+    pub(crate) fn narrow_steps_of_arrays(
+        &mut self,
+        connection: &mut SchedulerConnection,
+    ) -> Result<Vec<u64>, ClusterError> {
+        let lacks_task =
+            |spec: &SlurmJobSpec| spec.step.is_some() && spec.tasks.is_none() && !spec.has_wildcard;
+        let ids: Vec<u64> = self.job_specs().filter(|spec| lacks_task(spec)).map(|spec| spec.job).collect();
+        let mut unmatched = Vec::new();
+        if ids.is_empty() {
+            return Ok(unmatched);
+        }
+        for job in connection.job_details(JobDetailFilter { ids, ..JobDetailFilter::default() })? {
+            // In an array of an earlier release no task has the array's number.
+            if job.resource_request.first_task_number == 0 {
+                continue;
+            }
+            let specs = self.0.entry(job.id).or_default();
+            if let Some(run) = job.runs.iter().find(|run| run.number == job.id && run.started_ms > 0) {
+                for spec in specs.iter_mut().filter(|spec| lacks_task(spec)) {
+                    spec.tasks.clone_from(&run.tasks);
+                }
+            } else {
+                specs.retain(|spec| !lacks_task(spec));
+                unmatched.push(job.id);
+            }
+        }
+        Ok(unmatched)
+    }
+
     /// Splits the filter in two: one with the ids of jobs and tasks, and one with the ids of steps.
     pub(crate) fn split_off_steps(&self) -> [Self; 2] {
         let mut both = [Self::default(), Self::default()];
@@ -102,7 +136,9 @@ impl SlurmJobIdFilter {
         Self(
             self.0
                 .keys()
-                .map(|job| (*job, vec![SlurmJobSpec { job: *job, tasks: None, step: None }]))
+                .map(|job| {
+                    (*job, vec![SlurmJobSpec { job: *job, tasks: None, step: None, has_wildcard: true }])
+                })
                 .collect(),
         )
     }

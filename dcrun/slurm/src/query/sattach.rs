@@ -103,7 +103,8 @@ impl SattachCli {
     fn find_step(&self, connection: &mut SchedulerConnection) -> Result<SlurmStepRow, CliError> {
         let invalid = || CliError::message(format!("{STEP_INFO_FAILURE}: Invalid job id specified"));
         let ids = SlurmJobIdFilter::parse([&self.step]).map_err(|_| invalid())?;
-        let ids = ids.resolved(connection)?;
+        let mut ids = ids.resolved(connection)?;
+        ids.narrow_steps_of_arrays(connection)?;
         let mut steps = job::fetch_job_steps(connection, ids.job_ids())?;
         steps.retain(|step| ids.accepts_step(step.job, step.task, &step.label));
         if steps.len() > 1 {

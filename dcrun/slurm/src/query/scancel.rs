@@ -143,7 +143,7 @@ fn cancel_selected_jobs(cli: &ScancelCli, printer: &mut CommandPrinter<'_>) -> R
     } else {
         LONG_OUTAGE_TIMEOUT
     }))?;
-    let ids = ids.resolved(&mut connection)?;
+    let mut ids = ids.resolved(&mut connection)?;
     dcrun_run::signals::block_sigterm_inside_job();
     let is_cancel = match signal {
         Some(signal) => signal == SIGKILL && !cli.batch,
@@ -151,6 +151,10 @@ fn cancel_selected_jobs(cli: &ScancelCli, printer: &mut CommandPrinter<'_>) -> R
     };
     let mut errors = ScancelErrors::new();
     let mut found = BTreeSet::new();
+    for array in ids.narrow_steps_of_arrays(&mut connection)? {
+        found.insert(array);
+        errors.push((array.to_string(), INVALID_JOB_ID_MESSAGE.to_owned()));
+    }
     let [job_ids, step_ids] = ids.split_off_steps();
     // `--interactive` asks about each step.
     let step_ids = if cli.interactive { step_ids.split_by_id() } else { vec![step_ids] };

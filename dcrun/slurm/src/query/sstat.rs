@@ -85,7 +85,8 @@ impl SstatCli {
             return Err(CliError::message("You didn't give me any jobs to stat."));
         }
         let (mut connection, setup) = self.common.connect()?;
-        let ids = ids.resolved(&mut connection)?;
+        let mut ids = ids.resolved(&mut connection)?;
+        ids.narrow_steps_of_arrays(&mut connection)?;
         let entries =
             fetch_accounted_jobs(&mut connection, &JobDetailFilter::default(), &ids, (0, NOT_ENDED_MS))?;
         let known: Vec<u64> = entries.iter().map(|it| it.id).collect();

@@ -39,3 +39,21 @@ fn an_interactive_job_takes_no_signal_for_a_script() {
         );
     }
 }
+
+#[test]
+fn a_step_after_the_number_of_an_array_is_that_of_its_last_task() {
+    let site = start();
+    site.assert_output("sbatch -Q -a 1-3 --wrap 'srun sleep 600; sleep 600'", "");
+    site.wait_for_output("sstat -nP -o jobid -j '1_*.0' | xargs", "1_1.0 1_2.0 1_3.0\n");
+    site.assert_output("sstat -nP -o jobid -j 1.0", "1_3.0\n");
+    site.assert_output("sattach --layout 1.0 >/dev/null && scancel 1.0", "");
+    site.wait_for_output("squeue -hs -o %i | grep -v batch | sort | xargs", "1_1.0 1_2.0\n");
+    site.assert_output("scancel 1.batch", "");
+    site.wait_for_output("squeue -h -o %i | sort | xargs", "1_1 1_2\n");
+    site.assert_output(
+        "scancel 1.0",
+        "scancel: error: Kill job error on job id 1: Invalid job id specified\n[1]",
+    );
+    site.assert_output("scancel '1_*.0'", "");
+    site.wait_for_output("squeue -hs -o %i | grep -v batch", "[1]");
+}
