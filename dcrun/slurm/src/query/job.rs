@@ -30,6 +30,8 @@ pub(crate) struct SlurmJobRow {
     pub expected: Option<Rc<ExpectedStart>>,
     /// True if the job id filter selected individual array tasks of this job.
     is_task_selection: bool,
+    /// The job number in lists; 0 if the scheduler has sent none. See [`listed_numbers`].
+    listed_number: u64,
 }
 
 /// Fetches from the scheduler the jobs that `selection` and `ids` accept, as Slurm's rows, without steps.
@@ -48,7 +50,8 @@ pub(crate) fn fetch_job_rows(
     for mut detail in details {
         let runs = std::mem::take(&mut detail.runs);
         let detail = Rc::new(detail);
-        for mut run in runs {
+        let numbers = listed_numbers(&detail, &runs);
+        for (mut run, listed_number) in runs.into_iter().zip(numbers) {
             let detail = match run.limit_ms {
                 Some(limit_ms) if limit_ms != detail.limit_ms => {
                     Rc::new(JobDetail { limit_ms, ..JobDetail::clone(&detail) })
@@ -66,10 +69,38 @@ pub(crate) fn fetch_job_rows(
                 unit: SlurmSizeUnit::LargestExact,
                 expected: None,
                 is_task_selection: ids.selects_only_some_tasks(detail.id),
+                listed_number,
             });
         }
     }
     Ok(jobs)
+}
+
+/// The job numbers under which a job's rows are listed. Tools take the row with an array's number for the array, and
+/// cancel waiting tasks by the number of their row. So an unfinished row inherits it from a last task that ends early.
+fn listed_numbers(job: &JobDetail, runs: &[JobRunDetail]) -> Vec<u64> {
+    let mut numbers: Vec<u64> = runs.iter().map(|run| run.number).collect();
+    let request = &job.resource_request;
+    let has_ended = |run: &JobRunDetail| SlurmJobState::from_dc_state(run.state.word(), "").has_ended();
+    let last = runs.iter().find(|run| run.number == job.id);
+    if request.first_task_number == 0 || matches!(last, Some(run) if !has_ended(run)) {
+        return numbers;
+    }
+    let last_never_ran = matches!(last, Some(run) if run.started_ms == 0 && run.restarts == 0);
+    let has_several_tasks = |run: &JobRunDetail| ids::single_task_index(run.tasks.as_ref()).is_none();
+    let candidates = runs.iter().filter(|run| !has_ended(run) && (last_never_ran || has_several_tasks(run)));
+    let Some(heir) = candidates.max_by_key(|run| (has_several_tasks(run), run.number)) else {
+        return numbers;
+    };
+    let spare_number = u64::from(request.first_task_number) + u64::from(request.scheduling.subtasks) - 1;
+    for number in &mut numbers {
+        if *number == job.id {
+            *number = spare_number;
+        } else if *number == heir.number {
+            *number = job.id;
+        }
+    }
+    numbers
 }
 
 /// Fetches job rows like [`fetch_job_rows`], but omits jobs and tasks that ended longer ago than Slurm's MinJobAge.
@@ -289,6 +320,11 @@ impl SlurmJobRow {
     }
 
     pub(crate) fn raw_id(&self) -> u64 {
+        if self.listed_number == 0 { self.own_number() } else { self.listed_number }
+    }
+
+    /// The value of `SLURM_JOB_ID` in the job or task.
+    fn own_number(&self) -> u64 {
         match self.run.number {
             0 => slurm::job_id(self.detail.id, self.single_task_index()),
             number => number,
@@ -420,7 +456,7 @@ impl SlurmJobRow {
 
     pub(crate) fn stream_path(&self, pattern: fn(&JobRecordDetail) -> &String) -> String {
         let JobDetail { id, name, uid, is_array, files, .. } = &*self.detail;
-        let names = pattern_values(*id, self.raw_id(), name, *uid, self.first_node());
+        let names = pattern_values(*id, self.own_number(), name, *uid, self.first_node());
         match files {
             Some(files) => stream_path(files, pattern, names, self.single_task_index(), *is_array),
             None => values::NULL_TEXT.to_owned(),

@@ -64,8 +64,8 @@ impl TaskNumbers {
 
     fn find(&self, number: u64) -> Option<(JobId, SubtaskId)> {
         let (first, array) = self.by_first_number.range(..=number).next_back()?;
-        // The last task has its array's number, and leaves the last of the range unused.
-        if number + 1 >= array.end {
+        // The last task has its array's number. Lists show it with the last of the range while another row has that.
+        if number >= array.end {
             return None;
         }
         Some((array.job, SubtaskId(u32::try_from(number - first).ok()?)))
@@ -156,7 +156,7 @@ mod tests {
                 None,
                 Some((JobId(2), SubtaskId(0))),
                 Some((JobId(2), SubtaskId(1))),
-                None,
+                Some((JobId(2), SubtaskId(2))),
                 Some((JobId(3), SubtaskId(0)))
             ]
         );

@@ -57,3 +57,15 @@ fn a_step_after_the_number_of_an_array_is_that_of_its_last_task() {
     site.assert_output("scancel '1_*.0'", "");
     site.wait_for_output("squeue -hs -o %i | grep -v batch", "[1]");
 }
+
+#[test]
+fn the_number_of_an_array_stays_with_its_unfinished_tasks() {
+    let site = start();
+    site.assert_output("sbatch -Q -a 1-4%1 -o %j.out --wrap 'sleep 600'; scancel 1_4", "");
+    site.wait_for_output("squeue -h -t all -o %A,%t | sort | xargs", "1,PD 1000000000,R 1000000003,CA\n");
+    site.assert_output("squeue -h -o %A,%t | sort | xargs", "1,PD 1000000000,R\n");
+    site.assert_output("squeue -h -t all -j 1000000003 -o %i", "1_4\n");
+    site.assert_output("scancel '1_[2-3]'", "");
+    site.wait_for_output("squeue -h -t all -o %A,%t | sort | xargs", "1,R 1000000003,CA\n");
+    site.assert_output("scontrol show job 1_1 | grep -c 'StdOut=.*/1000000000.out'", "1\n");
+}
