@@ -57,7 +57,7 @@ impl SignalReceiver {
 
 /// Whether a [`SignalReceiver`] of this process has returned this signal.
 #[must_use]
-pub(crate) fn has_received(signal: Signal) -> bool {
+pub fn has_received(signal: Signal) -> bool {
     RECEIVED_SIGNALS.load(Ordering::Relaxed) & (1 << signal as u32) != 0
 }
 

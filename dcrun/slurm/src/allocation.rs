@@ -44,6 +44,7 @@ pub(crate) type JobVariables = Vec<(OsString, OsString)>;
 pub(crate) struct HeldAllocation {
     pub id: u64,
     pub variables: JobVariables,
+    target: Arc<SchedulerTarget>,
     /// Tells the background thread to end the placeholder job, with the outcome of the command.
     outcome_mailbox: Mailbox<Outcome>,
     /// Receives the job's exit status.
@@ -126,6 +127,17 @@ fn placeholder_for(command: &[OsString]) -> BatchScript {
         script.path.clear();
     }
     script
+}
+
+fn cancel_job(target: &SchedulerTarget, id: u64) -> Result<(), ClusterError> {
+    let job = JobRef::Id(id);
+    SchedulerConnection::connect(target)?.request_text(|request| FromClient::Stop {
+        request,
+        job,
+        reason: 3,
+        signal: SIGTERM as u8,
+    })?;
+    Ok(())
 }
 
 impl PendingAllocation {
@@ -221,13 +233,7 @@ impl PendingAllocation {
             }
             self.poll_once(signals.as_fd(), QUEUED_NOTICE_DELAY / 4);
         };
-        let job = JobRef::Id(id);
-        SchedulerConnection::connect(&self.target)?.request_text(|request| FromClient::Stop {
-            request,
-            job,
-            reason: 3,
-            signal: SIGTERM as u8,
-        })?;
+        cancel_job(&self.target, id)?;
         Err(failed)
     }
 
@@ -285,10 +291,11 @@ impl PendingAllocation {
         let (id, outcome_mailbox, exit_status_mailbox) =
             (self.id, Mailbox::new().map_err(no_thread)?, Mailbox::new().map_err(no_thread)?);
         let (theirs, status_sender) = (outcome_mailbox.clone(), exit_status_mailbox.clone());
+        let target = Arc::clone(&self.target);
         let thread = std::thread::Builder::new()
             .spawn(move || status_sender.push(self.follow_until_ended(&theirs)))
             .map_err(no_thread)?;
-        Ok(HeldAllocation { id, variables, outcome_mailbox, exit_status_mailbox, thread })
+        Ok(HeldAllocation { id, variables, target, outcome_mailbox, exit_status_mailbox, thread })
     }
 }
 
@@ -319,6 +326,11 @@ impl HeldAllocation {
             notify("has been allocated resources");
         }
         pending.hold_in_background(variables)
+    }
+
+    /// Has the job booked as cancelled. If that fails, [`Self::release`] still ends it.
+    pub(crate) fn cancel(&self) {
+        let _ = dcrun_run::signals::with_signals_unblocked(|| cancel_job(&self.target, self.id));
     }
 
     /// Ends the placeholder job, and waits until it has ended.

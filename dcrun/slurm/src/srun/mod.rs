@@ -27,6 +27,8 @@ use dcrun_run::script_step::script_run::ScriptRun;
 use dcrun_run::signals::SignalReceiver;
 use dcrun_run::ui::console::EventSink;
 use dcrun_run::{pty, request};
+use nix::libc::{SIGINT, SIGKILL};
+use nix::sys::signal::Signal;
 use options::SrunCli;
 use std::ffi::OsString;
 use std::process::ExitCode;
@@ -94,8 +96,13 @@ fn run() -> Result<u8, CliError> {
             &signals,
         )?;
         allocation::enter_job_environment(&mut process_env, &allocation.variables);
+        let stops_on_ctrl_c = cli.quit_on_interrupt || !cli.disable_status;
         let ended = run_step(cli, allocation.id, &process_env, signals);
         let exited = dc_model::Outcome::Exited(*ended.as_ref().unwrap_or(&1));
+        let is_stopped = matches!(exited.signal().map(i32::from), Some(SIGINT | SIGKILL));
+        if is_stopped && stops_on_ctrl_c && dcrun_run::signals::has_received(Signal::SIGINT) {
+            allocation.cancel();
+        }
         // srun passes on the signal that has killed a task as a shell does.
         allocation.release(exited.signal().map_or(exited, dc_model::Outcome::Signalled));
         return ended;

@@ -12,7 +12,7 @@ use dc_model::cluster::BilledResources;
 use dc_model::cluster::query::accounting::{AccountingEntry, AccountingQuery, ROW_TEXT_BYTES_MAX};
 use dc_model::job::JobRecord;
 use dc_model::node::gres::GPU_KIND;
-use dc_model::{GresCounts, JobEndState, Outcome, SubtaskId, exit};
+use dc_model::{GresCounts, JobEndState, LaunchStage, Outcome, SubtaskId, exit};
 use dcsched_accounting::billing::JobBill;
 use dcsched_accounting::monitor::UsageMonitor;
 use dcsched_core::cluster::{Cluster, JobId, JobMeter, JobView, NodeId};
@@ -98,6 +98,12 @@ impl EntryBuilder<'_> {
                 let last_run = self.core.allocations().nodes_of_script(job, None, first);
                 nodes.retain(|node| last_run.iter().any(|held| held.node == *node));
                 used.nodes = nodes.len() as u64;
+            }
+            // A replacement for a lost node makes the job no larger.
+            if let Some(shape) = &wants.shape
+                && shape.nodes_max > 0
+            {
+                used.nodes = used.nodes.min(shape.nodes_max.into());
             }
         }
         // Behind an interpreter or a wrapper the kernel is the program that it runs.
@@ -239,6 +245,15 @@ impl EntryBuilder<'_> {
         {
             set_run_time(&mut entry, ran_ns / 1_000_000);
         }
+        if is_one_script
+            && view.resource_request().no_kill
+            && entry.restarts == 0
+            && let Some((_, ran_ns)) = self.reported.run
+        {
+            // The wait for a lost node is taken off the job's time, but this script has run through it.
+            let ran_ms = (ran_ns / 1_000_000).min(entry.ended_ms - entry.started_ms);
+            entry.elapsed_ms = entry.elapsed_ms.max(ran_ms);
+        }
         let billing_milli = entry.peak_billing_milli();
         let entry = apply_bill(entry, self.aux_state.ledger.bills.get(&job), billing_milli);
 
@@ -246,14 +261,15 @@ impl EntryBuilder<'_> {
             .filter(|_| entry.state == JobEndState::Failed.as_str())
             .unwrap_or(status);
         let useful_ms = if status == exit::OK { entry.core_ms.saturating_sub(entry.lost_ms) } else { 0 };
-        Some(AccountingEntry {
+        let entry = AccountingEntry {
             status: status.into(),
             signal: terminating_signal(view, status).into(),
             cause: cause_of_end(view).to_owned(),
             balance_permille: balance_permille(&described.record),
             saved_ms: useful_ms.saturating_mul(described.inputs.saved_permille.into()) / 1000,
             ..entry
-        })
+        };
+        Some(self.with_stop_signal(entry, view))
     }
 }
 
@@ -298,10 +314,11 @@ fn apply_bill(entry: AccountingEntry, bill: Option<&JobBill>, billing_milli: u64
 }
 
 /// The highest exit status among the tasks of an srun step, which Slurm books as the step's.
-fn highest_status_of_step(view: &JobView<'_>) -> Option<u8> {
+pub(super) fn highest_status_of_step(view: &JobView<'_>) -> Option<u8> {
     view.resource_request().step.as_ref()?;
     let statuses = view.job()?.durable().subtasks.iter().filter_map(|task| match task.last_outcome {
         Some(Outcome::Exited(status @ 1..)) => Some(status),
+        Some(Outcome::NotLaunched { stage: LaunchStage::Exec, errno }) => u8::try_from(errno).ok(),
         _ => None,
     });
     statuses.max()

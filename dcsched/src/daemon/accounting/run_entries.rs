@@ -61,7 +61,7 @@ impl EntryBuilder<'_> {
         };
         if matches!(why, GiveUp::NodeLost | GiveUp::StarterLost)
             || has_failed(super::measurements::node_of(view, subtask))
-            || has_failed(view.node_of_lost_step(subtask, attempt))
+            || view.node_of_lost_step(subtask, attempt).is_some()
             || self.has_down_node(view, subtask)
         {
             return Interruption::NodeFailed;

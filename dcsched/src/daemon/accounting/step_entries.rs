@@ -1,16 +1,39 @@
-//! The memory and GPUs in the accounting entry of an srun step. A step that names none has its script's.
+//! The memory, GPUs and signal in the accounting entry of an srun step. A step that names no resources has its script's.
 
-use super::entries::EntryBuilder;
-use dc_model::GresCounts;
+use super::entries::{EntryBuilder, highest_status_of_step};
+use dc_model::cluster::NodeState;
 use dc_model::cluster::query::accounting::AccountingEntry;
 use dc_model::node::gres::GPU_KIND;
+use dc_model::{GresCounts, JobEndState, exit};
 use dcsched_core::cluster::{JobView, NodeId};
+use nix::libc::{SIGINT, SIGKILL};
 
 fn requested_gpus(request: &GresCounts) -> u64 {
     request.get(GPU_KIND).unwrap_or(0).into()
 }
 
 impl EntryBuilder<'_> {
+    /// Adds the signal of a step that Ctrl-C or the loss of a node has stopped. Stopped tasks leave no outcomes.
+    pub(super) fn with_stop_signal(&self, entry: AccountingEntry, view: &JobView<'_>) -> AccountingEntry {
+        let request = view.resource_request();
+        if request.step.is_none()
+            || entry.state != JobEndState::Failed.as_str()
+            || highest_status_of_step(view).is_some()
+        {
+            return entry;
+        }
+        let has_failed = |node| {
+            matches!(self.core.nodes().shown_node_state(node), Some(NodeState::Lost | NodeState::Down))
+        };
+        let has_lost_node = self.aux_state.ledger.nodes_used_by(view.id).any(has_failed);
+        let signal = match entry.status as u8 {
+            exit::INTERRUPTED => SIGINT as u8,
+            exit::DC_ERROR if has_lost_node && !request.no_kill => SIGKILL as u8,
+            _ => return entry,
+        };
+        AccountingEntry { status: (exit::SIGNAL_BASE + signal).into(), signal: signal.into(), ..entry }
+    }
+
     /// Other jobs' entries are returned unchanged.
     pub(super) fn with_step_resources(&self, entry: AccountingEntry, view: &JobView<'_>) -> AccountingEntry {
         let request = view.resource_request();

@@ -273,3 +273,41 @@ fn srun_takes_its_streams_and_tasks_from_variables() {
     site.assert_output("SLURM_NPROCS=3 SLURM_NTASKS=2 srun -Q echo x | xargs", "x x\n");
     site.assert_output("scancel 0", "scancel: error: Invalid job id 0\n[1]");
 }
+
+#[test]
+fn a_step_is_booked_as_its_srun_ends() {
+    let site = start();
+    site.assert_output("srun nosuch 2>/dev/null", "[2]");
+    site.wait_for_output("sacct -nPb -j 1", "1|FAILED|2:0\n1.0|FAILED|2:0\n");
+    site.assert_output("env --default-signal=INT srun --quit-on-interrupt sh -c 'touch up; exec sleep 600' >log 2>&1 & echo $! >pid", "");
+    site.wait_for_output("ls up", "up\n");
+    site.assert_output("kill -INT $(cat pid)", "");
+    site.wait_for_output("sacct -nPb -j 3", "3|CANCELLED|0:0\n3.0|CANCELLED|0:2\n");
+}
+
+#[test]
+fn scripts_that_lose_their_second_node_are_booked_as_they_ran() {
+    let mut site = SlurmCommandCluster::new(OneHostCluster::without_nodes());
+    site.0.configure("lease = \"6s\"");
+    site.assert_output("scontrol reconfigure", "");
+    site.0.spawn("dcd", &["--name", "n2"]);
+    site.0.spawn("dcd", &["--name", "n1"]);
+    site.wait_for_output("sinfo -ho %t,%D", "idle,2\n");
+    site.assert_output("sbatch -Q -N2 --wrap 'eval \"$WAITS\"; srun true'", "");
+    site.assert_output(
+        "sbatch -Q -N2 -k --wrap 'srun sh -c \"echo >>up; exec sleep 600\"; eval \"$WAITS\"'",
+        "",
+    );
+    site.wait_for_output("cat up | wc -l", "2\n");
+    site.0.spawn("dcd", &["--name", "n3"]);
+    site.0.kill("dcd");
+    site.wait_for_output("sacct -nPb -j 2.0", "2.0|CANCELLED|0:9\n");
+    site.wait_for_output("squeue -h -j 2 -o %N", "n[1,3]\n");
+    site.0.spawn("dcd", &["--name", "n2"]);
+    site.wait_for_output("sinfo -h -n n2 -o %t", "idle\n");
+    site.assert_output("touch go", "");
+    site.wait_for_output("sacct -DXnP -o state,nnodes", "NODE_FAIL|2\nCOMPLETED|2\nCOMPLETED|2\n");
+    let times = site.sh("SLURM_TIME_FORMAT=%s sacct -Xn -j 2 -o start,end,elapsedraw");
+    let seconds: Vec<u64> = times.split_whitespace().map(|word| word.parse().unwrap()).collect();
+    assert!(seconds[1] - seconds[0] <= seconds[2] + 4, "{times}");
+}
