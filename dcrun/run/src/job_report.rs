@@ -1,6 +1,5 @@
 //! `dcrun --report`: from a job's directory, from the history that a scheduler keeps, or as its dcrun has saved it.
 
-use super::backend::cluster;
 use super::history::{self, LoggedJob, SavedReport};
 use super::prepare::{self, JobSetupError, ProcessEnv};
 use super::request::SchedulerChoice;
@@ -118,7 +117,7 @@ pub(crate) fn find_report(
 }
 
 fn connect(sched: &SchedulerChoice, at: &ProcessEnv) -> Result<Option<SchedulerConnection>, ClusterError> {
-    cluster::find_scheduler(sched, at)?.map(|target| SchedulerConnection::connect(&target)).transpose()
+    naming::scheduler_of_named_job(sched, at)?.map(|target| SchedulerConnection::connect(&target)).transpose()
 }
 
 fn report_of_identified_job(

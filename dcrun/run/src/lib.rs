@@ -169,7 +169,7 @@ fn run_task(
     let at = session.at;
     let require_scheduler = |option| {
         Ok::<_, DcrunError>(
-            backend::cluster::find_scheduler(sched, at)?.ok_or(RequestError::NeedsScheduler { option })?,
+            naming::scheduler_of_named_job(sched, at)?.ok_or(RequestError::NeedsScheduler { option })?,
         )
     };
     match task {

@@ -14,7 +14,7 @@ use crate::backend::cluster;
 use crate::history::{self, LoggedJob};
 use crate::prepare::ProcessEnv;
 use crate::request::SchedulerChoice;
-use dc_client::{ClusterError, SchedulerConnection, SchedulerTarget};
+use dc_client::{ClusterError, SchedulerAddressSource, SchedulerConnection, SchedulerTarget};
 use dc_model::cluster::RunId;
 use dc_model::cluster::query::history::JobHistory;
 use dc_model::job::Array;
@@ -148,6 +148,25 @@ fn own_uid() -> u32 {
     nix::unistd::getuid().as_raw()
 }
 
+/// The scheduler that `DC_SCHED` or dc.toml names. It knows the user's jobs also inside a rank or task, where a new job
+/// would run without it.
+fn configured_scheduler(at: &ProcessEnv) -> Result<Option<SchedulerTarget>, ClusterError> {
+    let var = |name: &str| at.var(name).map(OsStr::to_owned);
+    let user_dirs = dc_config::UserDirs::from_variables(var);
+    SchedulerTarget::find(SchedulerAddressSource::FromEnvOrConfig, &user_dirs, var, &at.cwd)
+}
+
+/// The scheduler to ask about a job that exists.
+pub(crate) fn scheduler_of_named_job(
+    sched: &SchedulerChoice,
+    at: &ProcessEnv,
+) -> Result<Option<SchedulerTarget>, ClusterError> {
+    match cluster::find_scheduler(sched, at)? {
+        None if *sched != SchedulerChoice::Local => configured_scheduler(at),
+        found => Ok(found),
+    }
+}
+
 /// Whether a history is that of the job with this uuid. A number alone may be that of another scheduler's job.
 #[must_use]
 pub fn is_history_of(history: &JobHistory, uuid: JobUuid) -> bool {
@@ -170,8 +189,7 @@ impl<'a> JobResolver<'a> {
         Self::new(move || match sched {
             SchedulerChoice::Address(_) => cluster::find_scheduler(sched, at),
             SchedulerChoice::Hostfile(_) | SchedulerChoice::Local => Ok(None),
-            _ if cluster::has_configured_scheduler(at)? => cluster::find_scheduler(sched, at),
-            _ => Ok(None),
+            SchedulerChoice::Auto | SchedulerChoice::Persistent => configured_scheduler(at),
         })
     }
 

@@ -69,3 +69,14 @@ fn the_number_of_an_array_stays_with_its_unfinished_tasks() {
     site.wait_for_output("squeue -h -t all -o %A,%t | sort | xargs", "1,R 1000000003,CA\n");
     site.assert_output("scontrol show job 1_1 | grep -c 'StdOut=.*/1000000000.out'", "1\n");
 }
+
+#[test]
+fn a_task_of_one_node_reports_on_the_jobs_of_its_cluster() {
+    let site = start();
+    site.assert_output("sbatch -Q -W -J first --wrap true", "");
+    site.assert_output("sbatch -Q -W -a 1-2 -o out%a --wrap 'for job in 1 first $SLURM_JOB_ID; do dcrun --report $job; done'", "");
+    site.assert_output(
+        "grep '^job ' out1",
+        "job 1 (first): completed\njob 1 (first): completed\njob 2_1 (wrap): running\n",
+    );
+}
