@@ -54,6 +54,26 @@ impl SlurmJobRow {
 
     /// The key under which scontrol shows the requested memory, and its bytes.
     pub(crate) fn memory_request(&self) -> (&'static str, u64) {
+        // A running task keeps its memory when its array's request changes.
+        if let Some(held) = &self.run.held
+            && let Some(shape) = self.shape()
+            && self.detail.is_array
+            && held.mem_bytes > 0
+        {
+            let node_count = self.node_count();
+            let is_as_requested = match shape.memory {
+                MemoryRequest::PerNode(bytes) => bytes.saturating_mul(node_count.into()) == held.mem_bytes,
+                MemoryRequest::PerCpu(bytes) => {
+                    let task_cpus = held.tasks.saturating_mul(shape.cpus_per_task.max(1));
+                    let counts = [held.cpus, self.run.cores, task_cpus];
+                    counts.into_iter().any(|cpus| bytes.saturating_mul(cpus.into()) == held.mem_bytes)
+                }
+                _ => true,
+            };
+            if !is_as_requested {
+                return ("MinMemoryNode", held.mem_bytes / u64::from(node_count));
+            }
+        }
         match self.shape().map(|shape| shape.memory) {
             Some(MemoryRequest::PerCpu(bytes)) => ("MinMemoryCPU", bytes),
             Some(MemoryRequest::All) => ("MinMemoryNode", 0),

@@ -113,6 +113,11 @@ impl JobOperation<'_> {
             }
             Self::Resume if row.state == RUNNING => Some("Job is not suspended"),
             Self::Hold | Self::Release | Self::Update(_) if row.state.has_ended() => Some(FINISHED_MESSAGE),
+            Self::Update(settings)
+                if row.detail.is_array && row.state != PENDING && changes_size(settings) =>
+            {
+                Some("Job is no longer pending execution")
+            }
             _ => None,
         }
     }
@@ -176,6 +181,13 @@ impl JobOperation<'_> {
             Err(error) => Err(error.into()),
         }
     }
+}
+
+fn changes_size(settings: &[(String, String)]) -> bool {
+    settings.iter().any(|(key, value)| {
+        let parsed = change::parse_update_setting(Change::default(), &format!("{key}={value}"));
+        matches!(parsed, Ok(change) if change.size.is_some())
+    })
 }
 
 /// The tasks of all these rows; `None` if the job is no array.

@@ -80,3 +80,17 @@ fn a_task_of_one_node_reports_on_the_jobs_of_its_cluster() {
         "job 1 (first): completed\njob 1 (first): completed\njob 2_1 (wrap): running\n",
     );
 }
+
+#[test]
+fn a_running_task_keeps_its_memory_when_its_array_is_changed() {
+    let site = start();
+    site.assert_output("sbatch -Q -a 1-2%1 -N2 --mem 10 --wrap 'sleep 600'", "");
+    site.wait_for_output("squeue -h -t R -o %i", "1_1\n");
+    for key in ["MinMemoryNode", "MinMemoryCPU"] {
+        site.assert_output(
+            &format!("scontrol update job=1 {key}=30"),
+            "1_1: Job is no longer pending execution\n[1]",
+        );
+        site.assert_output("squeue -h -o %i,%m | sort", "1_1,10M\n1_2,30M\n");
+    }
+}
