@@ -253,10 +253,11 @@ impl JobListing<'_> {
     }
 
     /// Returns the state (running, suspended or stopping) of a job or array task whose processes exist.
-    fn running_state(&self, view: &JobView<'_>) -> JobState {
+    fn running_state(&self, view: &JobView<'_>, are_steps_stopped: bool) -> JobState {
         match view.phase() {
             _ if view.resource_request().waits.is_requeued => JobState::Stopping,
             JobPhase::Stopping(_) => JobState::Stopping,
+            _ if are_steps_stopped => JobState::Suspended,
             _ if self.links.is_suspended_by_signal(view.id) || view.suspended_since().is_some() => {
                 JobState::Suspended
             }
@@ -264,13 +265,26 @@ impl JobListing<'_> {
         }
     }
 
+    /// The tasks whose steps have all been sent SIGSTOP. `None` stands for a script that is no array.
+    fn tasks_with_stopped_steps(&self, script: JobId) -> BTreeSet<Option<u32>> {
+        let mut stopped = BTreeSet::new();
+        let mut running = BTreeSet::new();
+        for id in self.core.allocations().steps_of(script, None) {
+            let Some(step) = self.core.jobs().get(id) else { continue };
+            let tasks = if self.links.is_suspended_by_signal(id) { &mut stopped } else { &mut running };
+            tasks.insert(step.resource_request().parent_task());
+        }
+        &stopped - &running
+    }
+
     fn job_run_detail(&self, view: &JobView<'_>, now: ClockReading) -> JobRunDetail {
+        let are_steps_stopped = self.tasks_with_stopped_steps(view.id).contains(&None);
         let state = match rows::job_state(view) {
             // A script keeps its allocation while its node reconnects.
             JobState::Waiting if view.is_script() && view.first_launch().is_some() => {
-                self.running_state(view)
+                self.running_state(view, are_steps_stopped)
             }
-            JobState::Running => self.running_state(view),
+            JobState::Running => self.running_state(view, are_steps_stopped),
             state => state,
         };
         let waits = state == JobState::Waiting;
@@ -324,6 +338,7 @@ impl JobListing<'_> {
         let cores = wants.scheduling.cores_min / if wants.own_allocation.is_some() { at_once } else { 1 };
         let mut runs = Vec::new();
         let jobs = self.core.jobs();
+        let stopped_tasks = self.tasks_with_stopped_steps(view.id);
         let mut waiting: BTreeMap<_, Vec<u32>> = BTreeMap::new();
         let entries = view.job().into_iter().flat_map(|job| &job.durable().subtasks);
         for ((subtask, index), entry) in (0..).map(SubtaskId).zip(array.indices()).zip(entries) {
@@ -341,7 +356,7 @@ impl JobListing<'_> {
                 }
                 SubtaskPhase::Computing if view.is_cancelled(subtask) => JobState::Stopping,
                 SubtaskPhase::Computing if suspended_since.is_some() => JobState::Suspended,
-                SubtaskPhase::Computing => self.running_state(view),
+                SubtaskPhase::Computing => self.running_state(view, stopped_tasks.contains(&Some(index))),
                 _ => continue,
             };
             let since = match self.ledger.running_attempt(view.id, subtask) {

@@ -94,3 +94,16 @@ fn a_running_task_keeps_its_memory_when_its_array_is_changed() {
         site.assert_output("squeue -h -o %i,%m | sort", "1_1,10M\n1_2,30M\n");
     }
 }
+
+#[test]
+fn a_job_whose_steps_are_stopped_is_listed_as_stopped() {
+    let site = start();
+    site.assert_output(
+        "for array in '' -a1-2; do sbatch -Q -H $array --wrap 'srun sh -c \"echo >>up; sleep 600\"'; done",
+        "",
+    );
+    site.assert_output("scontrol release 1,2", "");
+    site.wait_for_output("cat up | wc -l", "3\n");
+    site.assert_output("scancel -s STOP 1 2_1; squeue -h -o %i,%t | sort | xargs", "1,ST 2_1,ST 2_2,R\n");
+    site.assert_output("scancel -s CONT 1 2_1; squeue -h -o %t | xargs", "R R R\n");
+}
