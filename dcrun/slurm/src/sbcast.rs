@@ -3,12 +3,16 @@
 use super::SLURM_VERSION;
 use super::command_line;
 use super::given_options::without_effect_warning;
+use super::query::ids::{SlurmJobSpec, single_task_index};
 use super::sbatch::slurm_error;
 use super::srun::options::is_option_variable;
 use clap::Parser;
 use dc_cli::{CliError, print_error_line};
+use dc_client::SchedulerConnection;
+use dc_model::cluster::query::detail::{JobDetailFilter, SUSPENDED_CAUSE};
 use dc_model::job::CONTAINER_VARIABLE;
 use dc_sys::files::escaped;
+use dcrun_commands::SchedulerArgs;
 use std::fs::{File, Metadata};
 use std::io::{self, BufRead, BufReader};
 use std::os::unix::ffi::OsStrExt;
@@ -31,9 +35,15 @@ file=$1 bytes=$2 mode=$3 replaces=$4 modified=$5 accessed=$6 part=
 fail() { echo "error: $SLURMD_NODENAME: $file: $2" >&2; exit "$1"; }
 try() { said=$("$@" 2>&1) || fail 1 "${said##*: }"; }
 receive() { cat >"$part"; }
-if [ -e "$file" ]; then
+if [ -e "$file" ] || [ -L "$file" ]; then
     [ "$replaces" = true ] || fail 17 "File exists"
     [ -f "$file" ] || fail 1 "Not a regular file"
+    if [ -L "$file" ]; then
+        try readlink -f "$file"
+        # Unlike readlink, this test obeys the kernel's protection against the links of other users.
+        [ "$file" -ef "$said" ] || fail 1 "Cannot follow the link"
+        file=$said
+    fi
 fi
 trap 'rm -f "$part"' EXIT
 trap 'exit 1' HUP INT TERM
@@ -123,6 +133,10 @@ impl SbcastCli {
         if job.contains('.') {
             return Err(slurm_error("--jobid takes no step in dc: name its job"));
         }
+        // srun reports a job or scheduler that is not found.
+        if is_suspended(&job).unwrap_or(false) {
+            return Err(slurm_error(format!("job {job} is suspended: dc copies only to a job that runs")));
+        }
         let unreadable =
             |why: io::Error| slurm_error(format!("Can't open `{}`: {why}", escaped(&self.source)));
         // Opening a named pipe would wait for its writer.
@@ -184,6 +198,19 @@ impl SbcastCli {
         }
         Ok(srun)
     }
+}
+
+/// Whether the job or task with this id is suspended, so that a step would wait for it.
+fn is_suspended(id: &str) -> Result<bool, CliError> {
+    let Some(spec) = SlurmJobSpec::parse(id) else { return Ok(false) };
+    let mut connection = SchedulerConnection::connect(&SchedulerArgs::default().scheduler_target()?)?;
+    let spec = spec.resolved(&mut connection)?;
+    let jobs =
+        connection.job_details(JobDetailFilter { ids: vec![spec.job], ..JobDetailFilter::default() })?;
+    let mut suspended = jobs.iter().flat_map(|job| &job.runs).filter(|run| run.cause == SUSPENDED_CAUSE);
+    let task = single_task_index(spec.tasks.as_ref());
+    Ok(suspended
+        .any(|run| single_task_index(run.tasks.as_ref()) == task || task.is_none() && run.number == spec.job))
 }
 
 /// Runs srun, and prints its messages and those of its tasks as sbcast's own.

@@ -1,7 +1,7 @@
 //! Slurm's commands that list and control jobs and nodes: dc-squeue(1).
 
 mod format;
-mod ids;
+pub(crate) mod ids;
 mod job;
 mod job_fields;
 mod job_resources;

@@ -134,6 +134,9 @@ impl SattachCli {
             printer.out.flush()?;
             let is_complete = log.is_complete();
             if is_complete {
+                for stream in [OutputStream::Stdout, OutputStream::Stderr] {
+                    write_to_stream(stream, labels.finish_line(stream), printer)?;
+                }
                 new_notices.extend(log.problems());
             }
             for text in new_notices {
@@ -171,28 +174,33 @@ fn write_to_stream(
 /// Puts a task's number before each of its lines, which may come in pieces.
 struct LineLabels {
     width: usize,
-    /// The streams and tasks whose last piece ended within a line.
-    unfinished: BTreeSet<(usize, u32)>,
+    /// For each stream, the task whose line is unfinished.
+    unfinished: [Option<u32>; 2],
 }
 
 impl LineLabels {
     fn new(tasks: u32) -> Self {
-        Self { width: tasks.saturating_sub(1).to_string().len(), unfinished: BTreeSet::new() }
+        Self { width: tasks.saturating_sub(1).to_string().len(), unfinished: [None; 2] }
     }
 
     fn apply(&mut self, stream: OutputStream, task: u32, piece: &[u8]) -> Vec<u8> {
-        let writer = (stream as usize, task);
         let mut labelled = Vec::new();
         for line in piece.split_inclusive(|byte| *byte == b'\n') {
-            if !self.unfinished.remove(&writer) {
+            if self.unfinished[stream as usize] != Some(task) {
+                labelled.extend(self.finish_line(stream));
                 labelled.extend(format!("{task:>0$}: ", self.width).bytes());
             }
             labelled.extend(line);
-            if !line.ends_with(b"\n") {
-                self.unfinished.insert(writer);
-            }
+            self.unfinished[stream as usize] = if line.ends_with(b"\n") { None } else { Some(task) };
         }
         labelled
+    }
+
+    fn finish_line(&mut self, stream: OutputStream) -> &'static [u8] {
+        match self.unfinished[stream as usize].take() {
+            Some(_) => b"\n",
+            None => b"",
+        }
     }
 }
 

@@ -219,3 +219,30 @@ fn an_salloc_shows_its_own_command_and_directory() {
     site.assert_output("sacct -nP -j 1 -o workdir,submitline | sed 's,.*/,,'", "here|\n");
     site.assert_output("sacct -B -j 1 | tail -n 1", "NONE\n");
 }
+
+#[test]
+fn sbcast_writes_through_a_link_and_refuses_a_suspended_task() {
+    let site = start();
+    site.assert_output("sbatch -Q -a 1-2 --wrap 'echo >>up; sleep 600'", "");
+    site.wait_for_output("cat up | wc -l", "2\n");
+    site.assert_output("scontrol suspend 1_2; echo new >data; echo old >target; ln -s target link", "");
+    site.assert_output("sbcast -f -j 1_1 data link; readlink link; cat target", "target\nnew\n");
+    for job in ["1", "1_2"] {
+        site.assert_output(
+            &format!("sbcast -j {job} data copy"),
+            &format!("sbcast: error: job {job} is suspended: dc copies only to a job that runs\n[1]"),
+        );
+    }
+}
+
+#[test]
+fn sattach_ends_the_unfinished_line_of_each_task() {
+    let site = start();
+    std::fs::write(site.0.path("task"), "echo early; echo >>up; eval \"$WAITS\"; printf part").unwrap();
+    site.assert_output("sbatch -Q -n2 --wrap 'srun sh task'", "");
+    site.wait_for_output("cat up | wc -l", "2\n");
+    site.assert_output("(sattach -Q -l 1.0; echo end) >seen 2>&1 &", "");
+    site.wait_for_output("grep -c early seen", "2\n");
+    site.assert_output("touch go", "");
+    site.wait_for_output("grep -v early seen | sort", "0: part\n1: part\nend\n");
+}
