@@ -10,6 +10,7 @@ use dc_client::{
     SchedulerAddressSource, SchedulerConnection, SchedulerTarget,
 };
 use dc_model::cluster::client::JobRef;
+use dc_model::cluster::query::detail::JobDetailFilter;
 use dc_model::cluster::{ANNOTATION_BYTES_MAX, FromClient, SchedulerQuery};
 use dc_model::job::script::PLACEHOLDER_SCRIPT;
 use dc_model::slurm::split_job_id;
@@ -197,12 +198,12 @@ impl PendingAllocation {
     }
 
     /// Waits until the placeholder job runs, and returns its environment variables. Calls `notify` once the wait has
-    /// lasted `QUEUED_NOTICE_DELAY`.
+    /// lasted `QUEUED_NOTICE_DELAY`, with the state of a partition that starts no jobs.
     pub(crate) fn wait_until_running(
         &mut self,
         timeout_s: Option<u32>,
         signals: &SignalReceiver,
-        notify: impl FnOnce(),
+        notify: impl FnOnce(Option<&str>),
     ) -> Result<JobVariables, CliError> {
         let (started_at, id, mut notify) = (Instant::now(), self.id, Some(notify));
         let revoked = format!("Job allocation {id} has been revoked");
@@ -229,12 +230,28 @@ impl PendingAllocation {
                 break CliError::message("Requested nodes are busy");
             }
             if let Some(notify) = notify.take_if(|_| started_at.elapsed() >= QUEUED_NOTICE_DELAY) {
-                notify();
+                notify(self.partition_notice());
             }
             self.poll_once(signals.as_fd(), QUEUED_NOTICE_DELAY / 4);
         };
         cancel_job(&self.target, id)?;
         Err(failed)
+    }
+
+    /// Slurm's line for a job that waits because its partition starts none.
+    fn partition_notice(&self) -> Option<&'static str> {
+        if !self.subscription.is_connected() {
+            return None;
+        }
+        let target =
+            SchedulerTarget { outage_wait: None, is_in_job: false, ..SchedulerTarget::clone(&self.target) };
+        let filter = JobDetailFilter { ids: vec![self.id], ..JobDetailFilter::default() };
+        let jobs = SchedulerConnection::connect(&target).ok()?.job_details(filter).ok()?;
+        match jobs.first()?.runs.first()?.cause.as_str() {
+            "PartitionDown" => Some("Partition in DOWN state"),
+            "PartitionInactive" => Some("Partition in INACTIVE state"),
+            _ => None,
+        }
     }
 
     fn poll_once(&mut self, wake_fd: BorrowedFd<'_>, most: Duration) {
@@ -318,7 +335,12 @@ impl HeldAllocation {
             }
         };
         let mut has_waited = false;
-        let variables = pending.wait_until_running(timeout_s, signals, || {
+        let variables = pending.wait_until_running(timeout_s, signals, |reason| {
+            if let Some(reason) = reason
+                && !is_quiet
+            {
+                print_error_line(name, reason);
+            }
             notify("queued and waiting for resources");
             has_waited = true;
         })?;

@@ -115,7 +115,10 @@ fn run() -> Result<u8, CliError> {
         PendingAllocation::submit(options, &cli.command, &process_env, COMMAND_NAME, cli.no_shell)?;
     let id = pending.id;
     let mut has_waited = false;
-    let mut variables = pending.wait_until_running(cli.immediate, &signals, || {
+    let mut variables = pending.wait_until_running(cli.immediate, &signals, |reason| {
+        if let Some(reason) = reason {
+            notify(reason.to_owned());
+        }
         notify(format!("Pending job allocation {id}"));
         notify(format!("job {id} queued and waiting for resources"));
         has_waited = true;

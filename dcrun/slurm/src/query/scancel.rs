@@ -151,6 +151,7 @@ fn cancel_selected_jobs(cli: &ScancelCli, printer: &mut CommandPrinter<'_>) -> R
     };
     let mut errors = ScancelErrors::new();
     let mut found = BTreeSet::new();
+    let mut has_match = false;
     for array in ids.narrow_steps_of_arrays(&mut connection)? {
         found.insert(array);
         errors.push((array.to_string(), INVALID_JOB_ID_MESSAGE.to_owned()));
@@ -172,6 +173,7 @@ fn cancel_selected_jobs(cli: &ScancelCli, printer: &mut CommandPrinter<'_>) -> R
                 && (cli.nodelist.is_none() || job.run.nodes.iter().any(|node| nodes.contains(node)))
                 && filters.iter().all(|(given, letter)| job.matches_filter(given.as_deref(), *letter))
         });
+        has_match |= !jobs.is_empty();
         if cli.interactive {
             jobs = confirmed_jobs(jobs, ids, printer)?;
         }
@@ -194,10 +196,16 @@ fn cancel_selected_jobs(cli: &ScancelCli, printer: &mut CommandPrinter<'_>) -> R
     // Slurm reports no error for other users' jobs that are selected only by a filter.
     errors.retain(|(_, why)| is_named || uids.is_some() || why != PERMISSION_DENIED_MESSAGE);
     let mut status = if errors.is_empty() { 0 } else { SLURM_EXIT_ERROR };
-    if !cli.quiet && !has_filter && (!is_cancel || cli.verbose > 0) {
+    if has_filter && !has_match && cli.verbose > 0 {
+        printer.print_error("error: No active jobs match ALL job filters")?;
+    }
+    let needs_active_job = !is_cancel || cli.interactive;
+    if !cli.quiet && !has_filter && (needs_active_job || cli.verbose > 0) {
         let missing = ids.job_ids().into_iter().filter(|id| !found.contains(id));
         errors.extend(missing.map(|id| (id.to_string(), INVALID_JOB_ID_MESSAGE.to_owned())));
-        status = if is_cancel || errors.is_empty() { status } else { SLURM_EXIT_ERROR };
+        if needs_active_job && !errors.is_empty() {
+            status = SLURM_EXIT_ERROR;
+        }
     }
     for (id, why) in errors {
         printer.print_error(&format!("error: Kill job error on job id {id}: {why}"))?;

@@ -38,6 +38,7 @@ const SCONTROL_COMMANDS: &[&str] = &[
     "create",
     "delete",
     "write",
+    "version",
 ];
 const SHOW_ENTITIES: &[&str] = &[
     "config",
@@ -62,7 +63,7 @@ const SHOW_ENTITIES: &[&str] = &[
     about = "Shows and changes jobs and nodes of a dc cluster, as Slurm's scontrol does"
 )]
 pub(crate) struct ScontrolCli {
-    /// show hostnames|hostlist|job|step|node|partition|reservation|licenses|config, write batch_script, hold, release, requeue, update, suspend, resume, reboot, cancel_reboot, ping
+    /// show hostnames|hostlist|job|step|node|partition|reservation|licenses|config, write batch_script, hold, release, requeue, update, suspend, resume, reboot, cancel_reboot, ping, version
     #[arg(value_name = "COMMAND", required = true)]
     words: Vec<String>,
     #[arg(short, long, alias = "hide", hide = true)]
@@ -107,7 +108,20 @@ pub(crate) fn run(cli: ScontrolCli, printer: &mut CommandPrinter<'_>) -> Result<
             let skips_completed =
                 matches!(rest.first(), Some(word) if word.eq_ignore_ascii_case("incomplete"));
             let operation = JobOperation::Requeue { holds: command == "requeuehold", skips_completed };
-            change(printer, &rest[usize::from(skips_completed)..], "", operation)
+            let mut jobs = Vec::new();
+            for word in &rest[usize::from(skips_completed)..] {
+                match word.to_lowercase().strip_prefix("state=") {
+                    None => jobs.push(word.clone()),
+                    Some("specialexit" | "se") if command == "requeuehold" => {
+                        printer
+                            .print_error("Warning: dc has no state SPECIAL_EXIT: a held job is PENDING")?;
+                    }
+                    Some(_) => {
+                        return Err(CliError::message(format!("{command} does not take {}", escaped(word))));
+                    }
+                }
+            }
+            change(printer, &jobs, "", operation)
         }
         Some("update") => cli.run_update(rest, printer),
         Some(command @ ("suspend" | "resume")) => {
@@ -125,6 +139,7 @@ pub(crate) fn run(cli: ScontrolCli, printer: &mut CommandPrinter<'_>) -> Result<
             let written = scontrol_write::run(rest, cli.quiet, &cli.common, printer);
             report_outage(written, printer, failed_call_message("job script retrieval failed"))
         }
+        Some("version") => printer.print_line(crate::SLURM_VERSION).map(|()| 0),
         Some("ping") => cli.ping(printer),
         Some("reconfigure") => {
             cli.send_request(printer, "slurm_reconfigure error", |request| FromClient::Reload { request })
@@ -467,6 +482,10 @@ impl ScontrolCli {
         let settings = settings.0;
         if settings.is_empty() {
             return print_unprefixed_error(printer, "No changes specified");
+        }
+        if settings.iter().any(|(key, value)| key == "priority" && value != "0") {
+            printer
+                .print_error("Warning: dc adds Priority to the job's own priority, and cannot lower that")?;
         }
         let jobs = [jobs];
         let ended = self.operate_on_jobs(&jobs, printer, JobOperation::Update(&settings));

@@ -246,3 +246,45 @@ fn sattach_ends_the_unfinished_line_of_each_task() {
     site.assert_output("touch go", "");
     site.wait_for_output("grep -v early seen | sort", "0: part\n1: part\nend\n");
 }
+
+#[test]
+fn scontrol_says_where_it_differs_from_slurm() {
+    let site = start();
+    site.assert_output("scontrol version", &site.sh("scontrol -V"));
+    site.assert_output("sbatch -Q -W --wrap false", "[1]");
+    site.assert_output(
+        "scontrol requeuehold 1 State=x; squeue -h -t PD,R",
+        "scontrol: error: requeuehold does not take State=x\n",
+    );
+    site.assert_output(
+        "scontrol requeuehold State=SpecialExit 1 && squeue -h -o %r",
+        "scontrol: Warning: dc has no state SPECIAL_EXIT: a held job is PENDING\nJobHeldUser\n",
+    );
+    site.assert_output(
+        "scontrol update job=1 priority=1",
+        "scontrol: Warning: dc adds Priority to the job's own priority, and cannot lower that\n",
+    );
+}
+
+#[test]
+fn scancel_says_when_it_finds_no_job() {
+    let site = start();
+    site.assert_output(
+        "scancel -i 9",
+        "scancel: error: Kill job error on job id 9: Invalid job id specified\n[1]",
+    );
+    site.assert_output("scancel -v -n other", "scancel: error: No active jobs match ALL job filters\n");
+}
+
+#[test]
+fn srun_and_salloc_say_that_their_partition_is_down() {
+    let site = start();
+    site.0.configure("[[queues]]\nname = 'main'");
+    site.assert_output("scontrol reconfigure; scontrol update PartitionName=main State=DOWN", "");
+    site.assert_output("srun true >a.log 2>&1 & salloc true >b.log 2>&1 &", "");
+    site.wait_for_output(
+        "grep -h DOWN a.log b.log",
+        "srun: Partition in DOWN state\nsalloc: Partition in DOWN state\n",
+    );
+    site.assert_output("scancel --me", "");
+}
