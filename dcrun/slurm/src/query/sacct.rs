@@ -419,13 +419,17 @@ fn was_in_state(
     now: SlurmJobState,
     (from, until): (u64, u64),
 ) -> bool {
+    // As in Slurm, a state that a job has left in the window's first second does not count.
+    let is_after_first_second = |ms: u64| ms / 1000 > from / 1000;
     match wanted {
         PENDING => {
             now == PENDING
-                || entry.started_ms >= from
-                || entry.started_ms == 0 && entry.ended_ms >= from && entry.ended_ms != NOT_ENDED_MS
+                || is_after_first_second(entry.started_ms)
+                || entry.started_ms == 0
+                    && is_after_first_second(entry.ended_ms)
+                    && entry.ended_ms != NOT_ENDED_MS
         }
-        RUNNING => (1..until).contains(&entry.started_ms),
+        RUNNING => (1..until).contains(&entry.started_ms) && is_after_first_second(entry.ended_ms),
         _ => now == wanted && (entry.ended_ms < until || until == NOT_ENDED_MS),
     }
 }

@@ -311,3 +311,12 @@ fn scripts_that_lose_their_second_node_are_booked_as_they_ran() {
     let seconds: Vec<u64> = times.split_whitespace().map(|word| word.parse().unwrap()).collect();
     assert!(seconds[1] - seconds[0] <= seconds[2] + 4, "{times}");
 }
+
+#[test]
+fn a_state_that_ends_as_the_window_begins_is_not_in_it() {
+    let site = start();
+    site.assert_output("sbatch -Q -W --wrap true", "");
+    site.assert_output("sacct -XnP -o jobid -s PD -S $(sacct -XnP -j 1 -o start)", "");
+    site.assert_output("sacct -XnP -o jobid -s R -S $(sacct -XnP -j 1 -o end)", "");
+    site.assert_output("sacct -XnP -o jobid -S $(sacct -XnP -j 1 -o end)", "1\n");
+}
