@@ -55,18 +55,20 @@ impl EntryBuilder<'_> {
         if preemptions.is_preemption_open(None) || preemptions.is_preemption_open(Some((subtask, attempt))) {
             return Interruption::Preempted;
         }
-        let has_failed = |node: Option<NodeId>| {
-            let state = node.and_then(|node| self.core.nodes().shown_node_state(node));
-            matches!(state, Some(NodeState::Lost | NodeState::Down))
-        };
         if matches!(why, GiveUp::NodeLost | GiveUp::StarterLost)
-            || has_failed(super::measurements::node_of(view, subtask))
+            || matches!(super::measurements::node_of(view, subtask), Some(node) if self.has_node_failed(node))
             || view.node_of_lost_step(subtask, attempt).is_some()
             || self.has_down_node(view, subtask)
         {
             return Interruption::NodeFailed;
         }
         Interruption::Requeued
+    }
+
+    pub(super) fn has_node_failed(&self, node: NodeId) -> bool {
+        let nodes = self.core.nodes();
+        nodes.shown_node_state(node) == Some(NodeState::Down)
+            || matches!(nodes.get(node), Some(view) if view.state == NodeState::Lost)
     }
 
     /// Whether an operator has set a node of this run down, which stops the run unless it has `--no-kill`.

@@ -1,7 +1,6 @@
 //! The memory, GPUs and signal in the accounting entry of an srun step. A step that names no resources has its script's.
 
 use super::entries::{EntryBuilder, highest_status_of_step};
-use dc_model::cluster::NodeState;
 use dc_model::cluster::query::accounting::AccountingEntry;
 use dc_model::node::gres::GPU_KIND;
 use dc_model::{GresCounts, JobEndState, exit};
@@ -22,10 +21,8 @@ impl EntryBuilder<'_> {
         {
             return entry;
         }
-        let has_failed = |node| {
-            matches!(self.core.nodes().shown_node_state(node), Some(NodeState::Lost | NodeState::Down))
-        };
-        let has_lost_node = self.aux_state.ledger.nodes_used_by(view.id).any(has_failed);
+        let has_lost_node =
+            self.aux_state.ledger.nodes_used_by(view.id).any(|node| self.has_node_failed(node));
         let signal = match entry.status as u8 {
             exit::INTERRUPTED => SIGINT as u8,
             exit::DC_ERROR if has_lost_node && !request.no_kill => SIGKILL as u8,
