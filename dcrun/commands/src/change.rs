@@ -85,10 +85,11 @@ fn send_job_change(
 pub fn own_task_with_number(job: u64) -> Option<Array> {
     let variable = |name| std::env::var(name).unwrap_or_default();
     let number = job.to_string();
-    if variable("SLURM_JOB_ID") != number || variable("SLURM_ARRAY_JOB_ID") != number {
+    // Scripts assign to Slurm's variables, for example to shift the index.
+    if variable(dc_model::slurm::DC_JOB_ID_VARIABLE) != number || variable("DC_ARRAY_JOB_ID") != number {
         return None;
     }
-    Array::parse(&variable("SLURM_ARRAY_TASK_ID")).ok()
+    Array::parse(&variable("DC_ARRAY_TASK_ID")).ok()
 }
 
 /// Sends a change of jobs, and returns the scheduler's answer.

@@ -66,7 +66,7 @@ fn the_last_task_requeues_only_itself_by_its_number() {
         let script = format!(
             "echo $SLURM_ARRAY_TASK_ID >>ran; [ $SLURM_ARRAY_TASK_ID = 2 ] || {{ eval \"$WAITS\"; exit; }}; \
              [ ! -e again ] || exec touch go; until grep -q 1 ran; do sleep 0.05; done; \
-             touch again; {command} requeue $SLURM_JOB_ID; sleep 600"
+             touch again; SLURM_ARRAY_TASK_ID=1; {command} requeue $SLURM_JOB_ID; sleep 600"
         );
         site.assert_output(
             &format!("sbatch -W --parsable -a 1-2 --wrap '{script}'; sort ran | xargs"),
