@@ -152,12 +152,11 @@ impl EntryBuilder<'_> {
             nodelist: format_node_list(nodes.into_iter().map(|node| node_name(self.core, node))),
             comment: wants.annotations.as_ref().map(|notes| notes.comment.clone()).unwrap_or_default(),
             wckey: wants.annotations.as_ref().map(|notes| notes.wckey.clone()).unwrap_or_default(),
-            step: match &wants.step {
-                Some(step) => match step.task {
-                    Some(task) => format!("{task}.{}", step.number),
-                    None => step.number.to_string(),
-                },
-                None => String::new(),
+            step: match (&wants.step, wants.parent_task()) {
+                (Some(step), Some(task)) => format!("{task}.{}", step.number),
+                (Some(step), None) => step.number.to_string(),
+                (None, Some(task)) => format!("{task}.dcrun{job}"),
+                (None, None) => String::new(),
             },
             ..used
         };

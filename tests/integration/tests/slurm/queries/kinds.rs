@@ -107,3 +107,10 @@ fn a_job_whose_steps_are_stopped_is_listed_as_stopped() {
     site.assert_output("scancel -s STOP 1 2_1; squeue -h -o %i,%t | sort | xargs", "1,ST 2_1,ST 2_2,R\n");
     site.assert_output("scancel -s CONT 1 2_1; squeue -h -o %t | xargs", "R R R\n");
 }
+
+#[test]
+fn a_dcrun_in_a_task_of_two_nodes_is_a_step_of_that_task() {
+    let site = start();
+    site.assert_output("sbatch -Q -W -a 7 -N2 --wrap 'dcrun -n1 true'", "");
+    site.wait_for_output("sacct -nP -j 1 -o jobid", "1_7\n1_7.batch\n1_7.dcrun2\n");
+}
