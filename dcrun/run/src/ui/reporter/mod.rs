@@ -287,7 +287,13 @@ impl Reporter {
     pub(crate) fn on_stdout_failed(&mut self, error: &std::io::Error) -> Option<StopReason> {
         let is_watcher = self.role.is_watcher();
         let (reason, status) = match error.kind() {
-            ErrorKind::BrokenPipe => (StopReason::BrokenPipe, exit::BROKEN_PIPE),
+            ErrorKind::BrokenPipe => {
+                // Slurm's srun lets its tasks go on.
+                if self.run_options.step.is_some() && self.stdout_failed.is_none() {
+                    self.print("standard output has no reader: dc stops the step");
+                }
+                (StopReason::BrokenPipe, exit::BROKEN_PIPE)
+            }
             _ => {
                 let then = if is_watcher { "" } else { "; the job is stopped" };
                 self.print(format!("cannot write standard output: {error}{then}"));

@@ -288,3 +288,12 @@ fn srun_and_salloc_say_that_their_partition_is_down() {
     );
     site.assert_output("scancel --me", "");
 }
+
+#[test]
+fn srun_says_that_it_stops_a_step_without_a_reader() {
+    let site = start();
+    site.assert_output(
+        "srun yes 2>log | head -n 1; grep reader log",
+        "y\nsrun: standard output has no reader: dc stops the step\n",
+    );
+}
