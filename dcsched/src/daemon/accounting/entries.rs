@@ -97,14 +97,8 @@ impl EntryBuilder<'_> {
             if first != NodeId::NONE && view.rerun_count() > 0 {
                 let last_run = self.core.allocations().nodes_of_script(job, None, first);
                 nodes.retain(|node| last_run.iter().any(|held| held.node == *node));
-                used.nodes = nodes.len() as u64;
             }
-            // A replacement for a lost node makes the job no larger.
-            if let Some(shape) = &wants.shape
-                && shape.nodes_max > 0
-            {
-                used.nodes = used.nodes.min(shape.nodes_max.into());
-            }
+            used.nodes = self.booked_node_count(job, nodes.len());
         }
         // Behind an interpreter or a wrapper the kernel is the program that it runs.
         let program = record.programs.first().unwrap_or(&record.kernel).path.file_name().unwrap_or_default();
@@ -161,6 +155,18 @@ impl EntryBuilder<'_> {
             ..used
         };
         Some(self.with_step_resources(apply_bill(entry, bill, peak.billing_milli), &view))
+    }
+
+    /// The size of a job or run that has used so many nodes. A replacement for a lost node makes a script no larger.
+    pub(super) fn booked_node_count(&self, job: JobId, used_count: usize) -> u64 {
+        if let Some(view) = self.core.jobs().get(job)
+            && let Some(shape) = &view.resource_request().shape
+            && shape.nodes_max > 0
+            && !self.job_cache.is_array(job)
+        {
+            return u64::from(shape.nodes_max).min(used_count as u64);
+        }
+        used_count as u64
     }
 
     /// Adds a job's CPUs at a site that counts threads. The steps of a script that counts threads are scheduled in

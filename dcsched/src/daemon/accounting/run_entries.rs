@@ -105,7 +105,11 @@ impl EntryBuilder<'_> {
             run.batch_host.clear();
         }
         // A script that waits keeps the size of its last run.
-        run.nodes = if requeued.nodes.is_empty() { total.nodes } else { requeued.nodes.len() as u64 };
+        run.nodes = if requeued.nodes.is_empty() {
+            total.nodes
+        } else {
+            self.booked_node_count(JobId(total.id), requeued.nodes.len())
+        };
         run.nodelist = format_node_list(requeued.nodes.iter().map(|node| node_name(self.core, *node)));
         Some(run)
     }
@@ -121,7 +125,11 @@ impl EntryBuilder<'_> {
             // The allocation is gone by now, so only the ledger knows the nodes.
             let names: Vec<String> =
                 self.used_node_names(view.id).into_iter().map(|(_, name)| name).collect();
-            AccountingEntry { nodes: names.len() as u64, nodelist: format_node_list(names), ..total.clone() }
+            AccountingEntry {
+                nodes: self.booked_node_count(view.id, names.len()),
+                nodelist: format_node_list(names),
+                ..total.clone()
+            }
         });
         if run.started_ms == 0 {
             return None;

@@ -320,3 +320,15 @@ fn a_state_that_ends_as_the_window_begins_is_not_in_it() {
     site.assert_output("sacct -XnP -o jobid -s R -S $(sacct -XnP -j 1 -o end)", "");
     site.assert_output("sacct -XnP -o jobid -S $(sacct -XnP -j 1 -o end)", "1\n");
 }
+
+#[test]
+fn a_script_with_no_kill_is_not_booked_for_its_suspension() {
+    let site = start();
+    site.assert_output("sbatch -Q -k --wrap 'touch up; eval \"$WAITS\"'", "");
+    site.wait_for_output("ls up", "up\n");
+    site.assert_output("scontrol suspend 1; sbatch -Q -W -b now+4 --wrap 'touch go'; scontrol resume 1", "");
+    site.wait_for_output("sacct -XnP -j 1 -o state", "COMPLETED\n");
+    let times = site.sh("SLURM_TIME_FORMAT=%s sacct -Xn -j 1 -o start,end,elapsedraw");
+    let seconds: Vec<u64> = times.split_whitespace().map(|word| word.parse().unwrap()).collect();
+    assert!(seconds[1] - seconds[0] >= seconds[2] + 2, "{times}");
+}
