@@ -1,7 +1,7 @@
 //! The placeholder job that holds the allocation of salloc, or of an srun outside a job. Its script only waits, and
 //! ends on a signal or when this process is gone.
 
-use super::sbatch::{slurm_error, translate};
+use super::sbatch::{bad_option_error, slurm_error, translate};
 use dc_cli::{CliError, print_error_line};
 use dc_client::environment::is_script_job_variable;
 use dc_client::follow::{JobSubscription, SubscriptionUpdate};
@@ -10,6 +10,7 @@ use dc_client::{
     SchedulerAddressSource, SchedulerConnection, SchedulerTarget,
 };
 use dc_model::cluster::client::JobRef;
+use dc_model::cluster::query::detail::JobDetailFilter;
 use dc_model::cluster::{ANNOTATION_BYTES_MAX, FromClient, SchedulerQuery};
 use dc_model::job::script::PLACEHOLDER_SCRIPT;
 use dc_model::slurm::split_job_id;
@@ -44,6 +45,7 @@ pub(crate) type JobVariables = Vec<(OsString, OsString)>;
 pub(crate) struct HeldAllocation {
     pub id: u64,
     pub variables: JobVariables,
+    target: Arc<SchedulerTarget>,
     /// Tells the background thread to end the placeholder job, with the outcome of the command.
     outcome_mailbox: Mailbox<Outcome>,
     /// Receives the job's exit status.
@@ -128,6 +130,17 @@ fn placeholder_for(command: &[OsString]) -> BatchScript {
     script
 }
 
+fn cancel_job(target: &SchedulerTarget, id: u64) -> Result<(), ClusterError> {
+    let job = JobRef::Id(id);
+    SchedulerConnection::connect(target)?.request_text(|request| FromClient::Stop {
+        request,
+        job,
+        reason: 3,
+        signal: SIGTERM as u8,
+    })?;
+    Ok(())
+}
+
 impl PendingAllocation {
     /// Submits the placeholder job for an allocation. With `is_detached`, the job
     /// stays until it is cancelled.
@@ -139,6 +152,9 @@ impl PendingAllocation {
         is_detached: bool,
     ) -> Result<Self, CliError> {
         refuse_restart_files(options)?;
+        if matches!(options.signal, Some(warning) if warning.leaders_only) {
+            return Err(bad_option_error("Invalid --signal specification: B: needs a batch script"));
+        }
         let mut options =
             BatchOptions { error: None, input: None, export: None, no_requeue: true, ..options.clone() };
         (options.output, options.chdir) = (Some("/dev/null".to_owned()), Some("/".to_owned()));
@@ -182,12 +198,12 @@ impl PendingAllocation {
     }
 
     /// Waits until the placeholder job runs, and returns its environment variables. Calls `notify` once the wait has
-    /// lasted `QUEUED_NOTICE_DELAY`.
+    /// lasted `QUEUED_NOTICE_DELAY`, with the state of a partition that starts no jobs.
     pub(crate) fn wait_until_running(
         &mut self,
         timeout_s: Option<u32>,
         signals: &SignalReceiver,
-        notify: impl FnOnce(),
+        notify: impl FnOnce(Option<&str>),
     ) -> Result<JobVariables, CliError> {
         let (started_at, id, mut notify) = (Instant::now(), self.id, Some(notify));
         let revoked = format!("Job allocation {id} has been revoked");
@@ -214,18 +230,28 @@ impl PendingAllocation {
                 break CliError::message("Requested nodes are busy");
             }
             if let Some(notify) = notify.take_if(|_| started_at.elapsed() >= QUEUED_NOTICE_DELAY) {
-                notify();
+                notify(self.partition_notice());
             }
             self.poll_once(signals.as_fd(), QUEUED_NOTICE_DELAY / 4);
         };
-        let job = JobRef::Id(id);
-        SchedulerConnection::connect(&self.target)?.request_text(|request| FromClient::Stop {
-            request,
-            job,
-            reason: 3,
-            signal: SIGTERM as u8,
-        })?;
+        cancel_job(&self.target, id)?;
         Err(failed)
+    }
+
+    /// Slurm's line for a job that waits because its partition starts none.
+    fn partition_notice(&self) -> Option<&'static str> {
+        if !self.subscription.is_connected() {
+            return None;
+        }
+        let target =
+            SchedulerTarget { outage_wait: None, is_in_job: false, ..SchedulerTarget::clone(&self.target) };
+        let filter = JobDetailFilter { ids: vec![self.id], ..JobDetailFilter::default() };
+        let jobs = SchedulerConnection::connect(&target).ok()?.job_details(filter).ok()?;
+        match jobs.first()?.runs.first()?.cause.as_str() {
+            "PartitionDown" => Some("Partition in DOWN state"),
+            "PartitionInactive" => Some("Partition in INACTIVE state"),
+            _ => None,
+        }
     }
 
     fn poll_once(&mut self, wake_fd: BorrowedFd<'_>, most: Duration) {
@@ -282,10 +308,11 @@ impl PendingAllocation {
         let (id, outcome_mailbox, exit_status_mailbox) =
             (self.id, Mailbox::new().map_err(no_thread)?, Mailbox::new().map_err(no_thread)?);
         let (theirs, status_sender) = (outcome_mailbox.clone(), exit_status_mailbox.clone());
+        let target = Arc::clone(&self.target);
         let thread = std::thread::Builder::new()
             .spawn(move || status_sender.push(self.follow_until_ended(&theirs)))
             .map_err(no_thread)?;
-        Ok(HeldAllocation { id, variables, outcome_mailbox, exit_status_mailbox, thread })
+        Ok(HeldAllocation { id, variables, target, outcome_mailbox, exit_status_mailbox, thread })
     }
 }
 
@@ -308,7 +335,12 @@ impl HeldAllocation {
             }
         };
         let mut has_waited = false;
-        let variables = pending.wait_until_running(timeout_s, signals, || {
+        let variables = pending.wait_until_running(timeout_s, signals, |reason| {
+            if let Some(reason) = reason
+                && !is_quiet
+            {
+                print_error_line(name, reason);
+            }
             notify("queued and waiting for resources");
             has_waited = true;
         })?;
@@ -316,6 +348,11 @@ impl HeldAllocation {
             notify("has been allocated resources");
         }
         pending.hold_in_background(variables)
+    }
+
+    /// Has the job booked as cancelled. If that fails, [`Self::release`] still ends it.
+    pub(crate) fn cancel(&self) {
+        let _ = dcrun_run::signals::with_signals_unblocked(|| cancel_job(&self.target, self.id));
     }
 
     /// Ends the placeholder job, and waits until it has ended.

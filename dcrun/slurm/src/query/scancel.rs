@@ -143,7 +143,7 @@ fn cancel_selected_jobs(cli: &ScancelCli, printer: &mut CommandPrinter<'_>) -> R
     } else {
         LONG_OUTAGE_TIMEOUT
     }))?;
-    let ids = ids.resolved(&mut connection)?;
+    let mut ids = ids.resolved(&mut connection)?;
     dcrun_run::signals::block_sigterm_inside_job();
     let is_cancel = match signal {
         Some(signal) => signal == SIGKILL && !cli.batch,
@@ -151,6 +151,11 @@ fn cancel_selected_jobs(cli: &ScancelCli, printer: &mut CommandPrinter<'_>) -> R
     };
     let mut errors = ScancelErrors::new();
     let mut found = BTreeSet::new();
+    let mut has_match = false;
+    for array in ids.narrow_steps_of_arrays(&mut connection)? {
+        found.insert(array);
+        errors.push((array.to_string(), INVALID_JOB_ID_MESSAGE.to_owned()));
+    }
     let [job_ids, step_ids] = ids.split_off_steps();
     // `--interactive` asks about each step.
     let step_ids = if cli.interactive { step_ids.split_by_id() } else { vec![step_ids] };
@@ -168,6 +173,7 @@ fn cancel_selected_jobs(cli: &ScancelCli, printer: &mut CommandPrinter<'_>) -> R
                 && (cli.nodelist.is_none() || job.run.nodes.iter().any(|node| nodes.contains(node)))
                 && filters.iter().all(|(given, letter)| job.matches_filter(given.as_deref(), *letter))
         });
+        has_match |= !jobs.is_empty();
         if cli.interactive {
             jobs = confirmed_jobs(jobs, ids, printer)?;
         }
@@ -190,10 +196,16 @@ fn cancel_selected_jobs(cli: &ScancelCli, printer: &mut CommandPrinter<'_>) -> R
     // Slurm reports no error for other users' jobs that are selected only by a filter.
     errors.retain(|(_, why)| is_named || uids.is_some() || why != PERMISSION_DENIED_MESSAGE);
     let mut status = if errors.is_empty() { 0 } else { SLURM_EXIT_ERROR };
-    if !cli.quiet && !has_filter && (!is_cancel || cli.verbose > 0) {
+    if has_filter && !has_match && cli.verbose > 0 {
+        printer.print_error("error: No active jobs match ALL job filters")?;
+    }
+    let needs_active_job = !is_cancel || cli.interactive;
+    if !cli.quiet && !has_filter && (needs_active_job || cli.verbose > 0) {
         let missing = ids.job_ids().into_iter().filter(|id| !found.contains(id));
         errors.extend(missing.map(|id| (id.to_string(), INVALID_JOB_ID_MESSAGE.to_owned())));
-        status = if is_cancel || errors.is_empty() { status } else { SLURM_EXIT_ERROR };
+        if needs_active_job && !errors.is_empty() {
+            status = SLURM_EXIT_ERROR;
+        }
     }
     for (id, why) in errors {
         printer.print_error(&format!("error: Kill job error on job id {id}: {why}"))?;
@@ -357,7 +369,13 @@ impl ScancelCli {
             if !ids.selects_only_some_tasks(id) {
                 own.extend(steps.remove(&(id, None)).unwrap_or_default());
             }
-            let to_script = if is_whole {
+            let to_script = if job.detail.resource_request.is_interactive() {
+                if is_whole && self.batch && !self.full {
+                    errors.push((job.display_id(), "Job script not specified".to_owned()));
+                }
+                // A signal to the placeholder script would end the allocation.
+                false
+            } else if is_whole {
                 self.batch || self.full || !has_script
             } else {
                 ids.accepts_step(id, task, "batch")
@@ -384,8 +402,7 @@ impl ScancelCli {
             }
             // `--full` has reached the sruns of a script, which signal their steps.
             let is_forwarded = matches!(signal, Some(signal) if dcrun_run::signals::is_forwarded(signal));
-            let runs_own_sruns = has_script && !job.detail.resource_request.is_interactive();
-            if self.full && is_whole && runs_own_sruns && is_forwarded {
+            if self.full && is_whole && has_script && is_forwarded {
                 continue;
             }
             for step in own {

@@ -12,7 +12,7 @@ use dc_model::cluster::BilledResources;
 use dc_model::cluster::query::accounting::{AccountingEntry, AccountingQuery, ROW_TEXT_BYTES_MAX};
 use dc_model::job::JobRecord;
 use dc_model::node::gres::GPU_KIND;
-use dc_model::{GresCounts, JobEndState, Outcome, SubtaskId, exit};
+use dc_model::{GresCounts, JobEndState, LaunchStage, Outcome, SubtaskId, exit};
 use dcsched_accounting::billing::JobBill;
 use dcsched_accounting::monitor::UsageMonitor;
 use dcsched_core::cluster::{Cluster, JobId, JobMeter, JobView, NodeId};
@@ -97,8 +97,8 @@ impl EntryBuilder<'_> {
             if first != NodeId::NONE && view.rerun_count() > 0 {
                 let last_run = self.core.allocations().nodes_of_script(job, None, first);
                 nodes.retain(|node| last_run.iter().any(|held| held.node == *node));
-                used.nodes = nodes.len() as u64;
             }
+            used.nodes = self.booked_node_count(job, nodes.len());
         }
         // Behind an interpreter or a wrapper the kernel is the program that it runs.
         let program = record.programs.first().unwrap_or(&record.kernel).path.file_name().unwrap_or_default();
@@ -146,16 +146,27 @@ impl EntryBuilder<'_> {
             nodelist: format_node_list(nodes.into_iter().map(|node| node_name(self.core, node))),
             comment: wants.annotations.as_ref().map(|notes| notes.comment.clone()).unwrap_or_default(),
             wckey: wants.annotations.as_ref().map(|notes| notes.wckey.clone()).unwrap_or_default(),
-            step: match &wants.step {
-                Some(step) => match step.task {
-                    Some(task) => format!("{task}.{}", step.number),
-                    None => step.number.to_string(),
-                },
-                None => String::new(),
+            step: match (&wants.step, wants.parent_task()) {
+                (Some(step), Some(task)) => format!("{task}.{}", step.number),
+                (Some(step), None) => step.number.to_string(),
+                (None, Some(task)) => format!("{task}.dcrun{job}"),
+                (None, None) => String::new(),
             },
             ..used
         };
         Some(self.with_step_resources(apply_bill(entry, bill, peak.billing_milli), &view))
+    }
+
+    /// The size of a job or run that has used so many nodes. A replacement for a lost node makes a script no larger.
+    pub(super) fn booked_node_count(&self, job: JobId, used_count: usize) -> u64 {
+        if let Some(view) = self.core.jobs().get(job)
+            && let Some(shape) = &view.resource_request().shape
+            && shape.nodes_max > 0
+            && !self.job_cache.is_array(job)
+        {
+            return u64::from(shape.nodes_max).min(used_count as u64);
+        }
+        used_count as u64
     }
 
     /// Adds a job's CPUs at a site that counts threads. The steps of a script that counts threads are scheduled in
@@ -239,6 +250,15 @@ impl EntryBuilder<'_> {
         {
             set_run_time(&mut entry, ran_ns / 1_000_000);
         }
+        if is_one_script
+            && view.resource_request().no_kill
+            && entry.restarts == 0
+            && let Some((_, ran_ns)) = self.reported.run
+        {
+            // The wait for a lost node is taken off the job's time, but this script has run through it.
+            let ran_ms = (ran_ns / 1_000_000).min(entry.ended_ms - entry.started_ms);
+            entry.elapsed_ms = entry.elapsed_ms.max(ran_ms);
+        }
         let billing_milli = entry.peak_billing_milli();
         let entry = apply_bill(entry, self.aux_state.ledger.bills.get(&job), billing_milli);
 
@@ -246,14 +266,15 @@ impl EntryBuilder<'_> {
             .filter(|_| entry.state == JobEndState::Failed.as_str())
             .unwrap_or(status);
         let useful_ms = if status == exit::OK { entry.core_ms.saturating_sub(entry.lost_ms) } else { 0 };
-        Some(AccountingEntry {
+        let entry = AccountingEntry {
             status: status.into(),
             signal: terminating_signal(view, status).into(),
             cause: cause_of_end(view).to_owned(),
             balance_permille: balance_permille(&described.record),
             saved_ms: useful_ms.saturating_mul(described.inputs.saved_permille.into()) / 1000,
             ..entry
-        })
+        };
+        Some(self.with_stop_signal(entry, view))
     }
 }
 
@@ -298,10 +319,11 @@ fn apply_bill(entry: AccountingEntry, bill: Option<&JobBill>, billing_milli: u64
 }
 
 /// The highest exit status among the tasks of an srun step, which Slurm books as the step's.
-fn highest_status_of_step(view: &JobView<'_>) -> Option<u8> {
+pub(super) fn highest_status_of_step(view: &JobView<'_>) -> Option<u8> {
     view.resource_request().step.as_ref()?;
     let statuses = view.job()?.durable().subtasks.iter().filter_map(|task| match task.last_outcome {
         Some(Outcome::Exited(status @ 1..)) => Some(status),
+        Some(Outcome::NotLaunched { stage: LaunchStage::Exec, errno }) => u8::try_from(errno).ok(),
         _ => None,
     });
     statuses.max()

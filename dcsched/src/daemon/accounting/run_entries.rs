@@ -55,18 +55,20 @@ impl EntryBuilder<'_> {
         if preemptions.is_preemption_open(None) || preemptions.is_preemption_open(Some((subtask, attempt))) {
             return Interruption::Preempted;
         }
-        let has_failed = |node: Option<NodeId>| {
-            let state = node.and_then(|node| self.core.nodes().shown_node_state(node));
-            matches!(state, Some(NodeState::Lost | NodeState::Down))
-        };
         if matches!(why, GiveUp::NodeLost | GiveUp::StarterLost)
-            || has_failed(super::measurements::node_of(view, subtask))
-            || has_failed(view.node_of_lost_step(subtask, attempt))
+            || matches!(super::measurements::node_of(view, subtask), Some(node) if self.has_node_failed(node))
+            || view.node_of_lost_step(subtask, attempt).is_some()
             || self.has_down_node(view, subtask)
         {
             return Interruption::NodeFailed;
         }
         Interruption::Requeued
+    }
+
+    pub(super) fn has_node_failed(&self, node: NodeId) -> bool {
+        let nodes = self.core.nodes();
+        nodes.shown_node_state(node) == Some(NodeState::Down)
+            || matches!(nodes.get(node), Some(view) if view.state == NodeState::Lost)
     }
 
     /// Whether an operator has set a node of this run down, which stops the run unless it has `--no-kill`.
@@ -103,7 +105,11 @@ impl EntryBuilder<'_> {
             run.batch_host.clear();
         }
         // A script that waits keeps the size of its last run.
-        run.nodes = if requeued.nodes.is_empty() { total.nodes } else { requeued.nodes.len() as u64 };
+        run.nodes = if requeued.nodes.is_empty() {
+            total.nodes
+        } else {
+            self.booked_node_count(JobId(total.id), requeued.nodes.len())
+        };
         run.nodelist = format_node_list(requeued.nodes.iter().map(|node| node_name(self.core, *node)));
         Some(run)
     }
@@ -119,7 +125,11 @@ impl EntryBuilder<'_> {
             // The allocation is gone by now, so only the ledger knows the nodes.
             let names: Vec<String> =
                 self.used_node_names(view.id).into_iter().map(|(_, name)| name).collect();
-            AccountingEntry { nodes: names.len() as u64, nodelist: format_node_list(names), ..total.clone() }
+            AccountingEntry {
+                nodes: self.booked_node_count(view.id, names.len()),
+                nodelist: format_node_list(names),
+                ..total.clone()
+            }
         });
         if run.started_ms == 0 {
             return None;

@@ -181,6 +181,9 @@ impl JobListing<'_> {
             _ => self.job_cache.job_size(id).ranks,
         };
         let mut shown = ResourceRequest { inputs: Vec::new(), resume_state: Vec::new(), ..wants.clone() };
+        if self.is_salloc_without_shell(view) {
+            shown.detached = false;
+        }
         if !wants.policy().queues.is_empty() {
             let [queues, _] = queue_and_account_labels(self.core, id).unwrap_or_default();
             shown.scheduling.queue = queues;
@@ -213,6 +216,16 @@ impl JobListing<'_> {
         }
     }
 
+    /// Only its record tells an `salloc --no-shell` from a batch script. That is at hand while the job runs.
+    fn is_salloc_without_shell(&self, view: &JobView<'_>) -> bool {
+        let request = view.resource_request();
+        let is_running = view.first_launch().is_some() && view.ended_at().is_none();
+        if !is_running || !request.detached || !request.no_requeue {
+            return false;
+        }
+        matches!(self.job_cache.decoded_job(self.core, view.id), Some(job) if job.record.is_placeholder())
+    }
+
     /// Shows an ended job or task as stopping, on the nodes where its epilog has not ended.
     fn show_epilogs(&self, view: &JobView<'_>, runs: &mut Vec<JobRunDetail>) {
         let mut completing: BTreeMap<Option<u32>, Vec<String>> = BTreeMap::new();
@@ -240,10 +253,11 @@ impl JobListing<'_> {
     }
 
     /// Returns the state (running, suspended or stopping) of a job or array task whose processes exist.
-    fn running_state(&self, view: &JobView<'_>) -> JobState {
+    fn running_state(&self, view: &JobView<'_>, are_steps_stopped: bool) -> JobState {
         match view.phase() {
             _ if view.resource_request().waits.is_requeued => JobState::Stopping,
             JobPhase::Stopping(_) => JobState::Stopping,
+            _ if are_steps_stopped => JobState::Suspended,
             _ if self.links.is_suspended_by_signal(view.id) || view.suspended_since().is_some() => {
                 JobState::Suspended
             }
@@ -251,13 +265,26 @@ impl JobListing<'_> {
         }
     }
 
+    /// The tasks whose steps have all been sent SIGSTOP. `None` stands for a script that is no array.
+    fn tasks_with_stopped_steps(&self, script: JobId) -> BTreeSet<Option<u32>> {
+        let mut stopped = BTreeSet::new();
+        let mut running = BTreeSet::new();
+        for id in self.core.allocations().steps_of(script, None) {
+            let Some(step) = self.core.jobs().get(id) else { continue };
+            let tasks = if self.links.is_suspended_by_signal(id) { &mut stopped } else { &mut running };
+            tasks.insert(step.resource_request().parent_task());
+        }
+        &stopped - &running
+    }
+
     fn job_run_detail(&self, view: &JobView<'_>, now: ClockReading) -> JobRunDetail {
+        let are_steps_stopped = self.tasks_with_stopped_steps(view.id).contains(&None);
         let state = match rows::job_state(view) {
             // A script keeps its allocation while its node reconnects.
             JobState::Waiting if view.is_script() && view.first_launch().is_some() => {
-                self.running_state(view)
+                self.running_state(view, are_steps_stopped)
             }
-            JobState::Running => self.running_state(view),
+            JobState::Running => self.running_state(view, are_steps_stopped),
             state => state,
         };
         let waits = state == JobState::Waiting;
@@ -311,6 +338,7 @@ impl JobListing<'_> {
         let cores = wants.scheduling.cores_min / if wants.own_allocation.is_some() { at_once } else { 1 };
         let mut runs = Vec::new();
         let jobs = self.core.jobs();
+        let stopped_tasks = self.tasks_with_stopped_steps(view.id);
         let mut waiting: BTreeMap<_, Vec<u32>> = BTreeMap::new();
         let entries = view.job().into_iter().flat_map(|job| &job.durable().subtasks);
         for ((subtask, index), entry) in (0..).map(SubtaskId).zip(array.indices()).zip(entries) {
@@ -328,7 +356,7 @@ impl JobListing<'_> {
                 }
                 SubtaskPhase::Computing if view.is_cancelled(subtask) => JobState::Stopping,
                 SubtaskPhase::Computing if suspended_since.is_some() => JobState::Suspended,
-                SubtaskPhase::Computing => self.running_state(view),
+                SubtaskPhase::Computing => self.running_state(view, stopped_tasks.contains(&Some(index))),
                 _ => continue,
             };
             let since = match self.ledger.running_attempt(view.id, subtask) {

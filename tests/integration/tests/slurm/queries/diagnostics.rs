@@ -219,3 +219,81 @@ fn an_salloc_shows_its_own_command_and_directory() {
     site.assert_output("sacct -nP -j 1 -o workdir,submitline | sed 's,.*/,,'", "here|\n");
     site.assert_output("sacct -B -j 1 | tail -n 1", "NONE\n");
 }
+
+#[test]
+fn sbcast_writes_through_a_link_and_refuses_a_suspended_task() {
+    let site = start();
+    site.assert_output("sbatch -Q -a 1-2 --wrap 'echo >>up; sleep 600'", "");
+    site.wait_for_output("cat up | wc -l", "2\n");
+    site.assert_output("scontrol suspend 1_2; echo new >data; echo old >target; ln -s target link", "");
+    site.assert_output("sbcast -f -j 1_1 data link; readlink link; cat target", "target\nnew\n");
+    for job in ["1", "1_2"] {
+        site.assert_output(
+            &format!("sbcast -j {job} data copy"),
+            &format!("sbcast: error: job {job} is suspended: dc copies only to a job that runs\n[1]"),
+        );
+    }
+}
+
+#[test]
+fn sattach_ends_the_unfinished_line_of_each_task() {
+    let site = start();
+    std::fs::write(site.0.path("task"), "echo early; echo >>up; eval \"$WAITS\"; printf part").unwrap();
+    site.assert_output("sbatch -Q -n2 --wrap 'srun sh task'", "");
+    site.wait_for_output("cat up | wc -l", "2\n");
+    site.assert_output("(sattach -Q -l 1.0; echo end) >seen 2>&1 &", "");
+    site.wait_for_output("grep -c early seen", "2\n");
+    site.assert_output("touch go", "");
+    site.wait_for_output("grep -v early seen | sort", "0: part\n1: part\nend\n");
+}
+
+#[test]
+fn scontrol_says_where_it_differs_from_slurm() {
+    let site = start();
+    site.assert_output("scontrol version", &site.sh("scontrol -V"));
+    site.assert_output("sbatch -Q -W --wrap false", "[1]");
+    site.assert_output(
+        "scontrol requeuehold 1 State=x; squeue -h -t PD,R",
+        "scontrol: error: requeuehold does not take State=x\n",
+    );
+    site.assert_output(
+        "scontrol requeuehold State=SpecialExit 1 && squeue -h -o %r",
+        "scontrol: Warning: dc has no state SPECIAL_EXIT: a held job is PENDING\nJobHeldUser\n",
+    );
+    site.assert_output(
+        "scontrol update job=1 priority=1",
+        "scontrol: Warning: dc adds Priority to the job's own priority, and cannot lower that\n",
+    );
+}
+
+#[test]
+fn scancel_says_when_it_finds_no_job() {
+    let site = start();
+    site.assert_output(
+        "scancel -i 9",
+        "scancel: error: Kill job error on job id 9: Invalid job id specified\n[1]",
+    );
+    site.assert_output("scancel -v -n other", "scancel: error: No active jobs match ALL job filters\n");
+}
+
+#[test]
+fn srun_and_salloc_say_that_their_partition_is_down() {
+    let site = start();
+    site.0.configure("[[queues]]\nname = 'main'");
+    site.assert_output("scontrol reconfigure; scontrol update PartitionName=main State=DOWN", "");
+    site.assert_output("srun true >a.log 2>&1 & salloc true >b.log 2>&1 &", "");
+    site.wait_for_output(
+        "grep -h DOWN a.log b.log",
+        "srun: Partition in DOWN state\nsalloc: Partition in DOWN state\n",
+    );
+    site.assert_output("scancel --me", "");
+}
+
+#[test]
+fn srun_says_that_it_stops_a_step_without_a_reader() {
+    let site = start();
+    site.assert_output(
+        "srun yes 2>log | head -n 1; grep reader log",
+        "y\nsrun: standard output has no reader: dc stops the step\n",
+    );
+}
