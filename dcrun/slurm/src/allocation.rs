@@ -1,7 +1,7 @@
 //! The placeholder job that holds the allocation of salloc, or of an srun outside a job. Its script only waits, and
 //! ends on a signal or when this process is gone.
 
-use super::sbatch::{bad_option_error, slurm_error, translate};
+use super::sbatch::{slurm_error, translate};
 use dc_cli::{CliError, print_error_line};
 use dc_client::environment::is_script_job_variable;
 use dc_client::follow::{JobSubscription, SubscriptionUpdate};
@@ -152,12 +152,12 @@ impl PendingAllocation {
         is_detached: bool,
     ) -> Result<Self, CliError> {
         refuse_restart_files(options)?;
-        if matches!(options.signal, Some(warning) if warning.leaders_only) {
-            return Err(bad_option_error("Invalid --signal specification: B: needs a batch script"));
-        }
         let mut options =
             BatchOptions { error: None, input: None, export: None, no_requeue: true, ..options.clone() };
         (options.output, options.chdir) = (Some("/dev/null".to_owned()), Some("/".to_owned()));
+        if options.signal.take_if(|warning| warning.leaders_only).is_some() {
+            print_error_line(name, "Warning: without effect outside a batch script: --signal with B:");
+        }
         // The container is for the steps.
         options.container = Default::default();
         translate::translate_sbatch_options(&mut options, name)?

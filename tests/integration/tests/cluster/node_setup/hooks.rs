@@ -281,7 +281,7 @@ fn tasks_leave_a_second_node_whose_prolog_fails() {
 
 #[test]
 fn a_dcrun_that_is_cancelled_in_its_prolog_starts_nothing() {
-    for options in ["-n 2", "-n 2 --mpi=pmi"] {
+    for options in ["-n 2", "-n 2 --mpi=native"] {
         let mut cluster = OneHostCluster::without_nodes();
         let lines = hook(&cluster, "prolog", "echo prolog >>notes; until [ -e go ]; do sleep 0.05; done")
             + &hook(&cluster, "epilog", "echo epilog >>notes");

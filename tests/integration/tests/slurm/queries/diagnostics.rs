@@ -297,3 +297,11 @@ fn srun_says_that_it_stops_a_step_without_a_reader() {
         "y\nsrun: standard output has no reader: dc stops the step\n",
     );
 }
+
+#[test]
+fn tasks_see_a_terminal_unless_their_output_is_piped_or_redirected() {
+    let site = start();
+    site.assert_output("mkdir two; touch two/a two/b; srun ls two | wc -l", "2\n");
+    site.assert_output("echo text | srun gzip >packed; gunzip <packed", "text\n");
+    site.assert_output("srun -u test -t 1 >out && sbatch -QW -e errors --wrap 'srun test -t 1'", "");
+}

@@ -30,12 +30,12 @@ fn signals_to_an_interactive_job_reach_only_its_steps() {
 }
 
 #[test]
-fn an_interactive_job_takes_no_signal_for_a_script() {
+fn srun_and_salloc_warn_of_a_signal_for_the_script_and_send_none() {
     let site = start();
     for command in ["srun", "salloc"] {
         site.assert_output(
-            &format!("{command} -t 2 --signal B:TERM true"),
-            &format!("{command}: error: Invalid --signal specification: B: needs a batch script\n[255]"),
+            &format!("{command} -Q -t 1 --signal B:TERM@59 sleep 2"),
+            &format!("{command}: Warning: without effect outside a batch script: --signal with B:\n"),
         );
     }
 }
