@@ -29,6 +29,8 @@ pub struct RestartNote {
     pub extra_files: Vec<String>,
     /// Whether a gang's restart was watched to its end. The success of one rank ends the watch, and the others may save.
     pub is_watched_to_end: bool,
+    /// Whether the program has run on for long without the files of its last generation. It may have begun other work.
+    pub has_removed_save: bool,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -43,7 +45,7 @@ impl ByteFormat for NoteFormat {}
 
 dc_model::layouts! { NoteFormat;
     struct NotedFile { path, modified_ns }
-    struct RestartNote { unfinished, has_saved, first_save_ns, has_overwritten_save, stop_files, extra_files, is_watched_to_end }
+    struct RestartNote { unfinished, has_saved, first_save_ns, has_overwritten_save, stop_files, extra_files, is_watched_to_end, has_removed_save }
 }
 
 impl RestartNote {

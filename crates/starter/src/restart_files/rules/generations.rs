@@ -109,6 +109,11 @@ impl GenerationTracker {
         self.rules.extra_files.retain(|path| self.files.contains_key(path));
     }
 
+    /// Whether the last listing has a file that is no log.
+    pub fn has_files(&self) -> bool {
+        self.listing.iter().any(|file| !file.is_empty_directory && !self.logs.contains(&file.path))
+    }
+
     pub fn extra_files(&self) -> &BTreeSet<String> {
         &self.rules.extra_files
     }

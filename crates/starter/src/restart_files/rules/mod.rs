@@ -7,6 +7,7 @@ mod file_history;
 pub(super) mod generations;
 pub(super) mod numbers;
 pub(super) mod progress;
+pub(super) mod removal;
 pub(super) mod saves;
 #[cfg(test)]
 mod test_files;

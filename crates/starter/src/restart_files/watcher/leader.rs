@@ -17,6 +17,7 @@ use crate::restart_files::files::stop_files::clear_stop_files;
 use crate::restart_files::files::writers::WriterSearch;
 use crate::restart_files::rules::generations::{GenerationTracker, Verdict};
 use crate::restart_files::rules::progress::ProgramExit;
+use crate::restart_files::rules::removal::SaveRemoval;
 use crate::restart_files::rules::saves::{Generation, SaveRules, find_saves};
 use crate::restart_files::watches::{asks_to_terminate, exit_time_after_save};
 use dc_spool::checkpoint::StoredFiles;
@@ -46,7 +47,7 @@ pub fn lead(setup: &WatcherSetup, link: &mut AttemptLink) -> bool {
         is_saved_by_exit: options.is_saved_by_exit,
         ..SaveRules::default()
     };
-    let note = NoteFile::open(&setup.cwd, setup.job, setup.subtasks[0]);
+    let mut note = NoteFile::open(&setup.cwd, setup.job, setup.subtasks[0]);
     // The node of the last attempt may have been lost after a request.
     clear_stop_files(&setup.cwd, &note.content().stop_files).into_iter().for_each(|text| link.notify(text));
     let mut restart = PreparedRestart::default();
@@ -57,6 +58,10 @@ pub fn lead(setup: &WatcherSetup, link: &mut AttemptLink) -> bool {
         };
         restart.notices.drain(..).for_each(|text| link.notify(text));
         if restart.start == StartPoint::Refused {
+            // A resume is the user's answer that the removed files are wanted. If this fails, it is refused again.
+            let mut answered = note.content().clone();
+            answered.has_removed_save = false;
+            let _ = note.write(answered);
             return refuse(setup, link, Ok(StartPoint::Refused));
         }
     } else {
@@ -89,6 +94,7 @@ struct Leader<'a> {
     link: &'a mut AttemptLink,
     patterns: FilePatterns,
     tracker: GenerationTracker,
+    removal: SaveRemoval,
     starts: FileStarts,
     writers: WriterSearch,
     /// The files whose writers the next search looks for.
@@ -147,6 +153,7 @@ impl<'a> Leader<'a> {
                 None => false,
             },
             tracker: GenerationTracker::new(rules, listing, restart.generation.or_else(|| inherited.clone())),
+            removal: SaveRemoval::new(setup.grace, note.content().has_removed_save),
             starts: FileStarts::default(),
             writers: WriterSearch::new(&setup.cwd),
             unsearched: BTreeSet::new(),
@@ -236,6 +243,9 @@ impl<'a> Leader<'a> {
             self.release_shells(states);
             self.report_stop_file();
             let mut verdict = self.tracker.judge(self.now(), None);
+            if is_running && self.step > 0 {
+                self.removal.on_listing(self.now(), self.tracker.has_files());
+            }
             cost = begun.elapsed().saturating_sub(std::mem::take(&mut self.search_time));
             if let Some(generation) = verdict.whole.take().filter(|_| is_running) {
                 // The node may be lost during the copy. The note must then say that there is a whole save.
@@ -392,6 +402,7 @@ impl<'a> Leader<'a> {
         self.saved_at = Instant::now();
         self.has_save = true;
         self.fallback_moves = None;
+        self.removal.on_stored();
         self.tracker.on_stored(generation);
         if self.test.on_stored() && !is_last {
             for order in [TestOrder::Prepare, TestOrder::Kill] {
@@ -414,6 +425,7 @@ impl<'a> Leader<'a> {
         note.extra_files.extend(self.tracker.extra_files().iter().cloned());
         note.is_watched_to_end =
             is_final && self.setup.ranks > 1 && self.setup.is_restart() && self.link.end().is_some();
+        note.has_removed_save = self.removal.is_removed();
         note.has_saved = is_final && verdict.has_finished_save;
         if self.setup.options.names_checkpoint() {
             note.first_save_ns = match self.note.content().first_save_ns {

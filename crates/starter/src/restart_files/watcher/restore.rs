@@ -26,6 +26,8 @@ pub const NO_RESTART_NOTICE: &str = "cannot be restarted";
 /// In the notice that the stored files have other names than the program may look for.
 pub const RENAMED_NOTICE: &str = "does not match the patterns of this run";
 
+const REMOVED_REASON: &str = "its restart files were removed, and it has run on without them";
+
 #[derive(Debug, thiserror::Error)]
 pub enum RestoreError {
     #[error(transparent)]
@@ -71,7 +73,7 @@ pub fn prepare_restart(
     rules: &SaveRules,
     note: &RestartNote,
 ) -> Result<PreparedRestart, RestoreError> {
-    let stored = StoredCheckpoint::open(setup, patterns)?;
+    let stored = if note.has_removed_save { None } else { StoredCheckpoint::open(setup, patterns)? };
     let mut listing = patterns.list(&setup.cwd);
     if rules.names_checkpoint && stored.is_none() {
         listing.retain(|file| {
@@ -100,6 +102,18 @@ pub fn prepare_restart(
         failed_restart,
         may_begin_again: setup.options.may_begin_again,
     });
+    let lacks_removed_save = note.has_removed_save && !matches!(choice.point, RestartPoint::Own(_));
+    if lacks_removed_save && !setup.options.may_begin_again {
+        let notice = format!(
+            "{NO_RESTART_NOTICE}: {REMOVED_REASON}; resume the job to have them put back, or start a new one to run \
+             without them"
+        );
+        return Ok(PreparedRestart {
+            start: StartPoint::Refused,
+            notices: vec![notice],
+            ..Default::default()
+        });
+    }
     let mut moves = MovedFiles::new(&setup.cwd);
     let done = match stored.as_ref().filter(|_| choice.point == RestartPoint::Stored) {
         Some(stored) => stored.put_back(setup, &listing, &choice, &mut moves),
@@ -117,6 +131,9 @@ pub fn prepare_restart(
     let step = setup.origin.as_ref().map(|(from, _)| from.step);
     let generation_and_step = stored.as_ref().map(|stored| &stored.generation).zip(step);
     let mut notices = Vec::from_iter(describe(&choice, generation_and_step, setup.is_script));
+    if lacks_removed_save && notices.is_empty() {
+        notices.push(format!("{BEGINS_AGAIN_NOTICE}: {REMOVED_REASON}"));
+    }
     if let Some(stored) = &stored
         && !rules.names_checkpoint
         && let Some(file) = stored.generation.files.first()

@@ -412,3 +412,18 @@ fn saves_after_the_success_of_one_rank_are_not_discarded() {
     let _ = test_dir.dcrun(line).run().assert_status(0);
     assert_eq!(read(&test_dir, "state"), "1\n2\n3\n");
 }
+
+#[test]
+fn the_save_of_a_finished_case_comes_back_only_by_a_resume() {
+    let program = "[ $DC_ATTEMPT = 1 ] || { cat state || echo none; exit; }
+        echo first >new; mv new state; stored 1; while [ -e .dc-saving-* ]; do sleep 0.02; done
+        rm state; until [ -e .dc-saving-* ]; do sleep 0.1; done; kill -9 $$";
+    let line = "--continue job --checkpoint-files state ./program";
+    let asked = with_program(program);
+    let with_restarts = asked.dcrun(&format!("--restarts 1 {line}")).env("DC_GRACE", "1").start();
+    let unasked = with_program(program);
+    let refused = unasked.dcrun(line).env("DC_GRACE", "1").run().assert_status(125);
+    let _ = refused.assert_stderr(&["resume the job to have them put back"]);
+    assert_eq!(unasked.dcrun(line).run().assert_status(0).stdout_text(), "first\n");
+    assert_eq!(with_restarts.finish().assert_status(0).stdout_text(), "none\n");
+}
