@@ -166,7 +166,7 @@ impl Admission<'_> {
             let ended = jobs.ended_runs(id, Some(tasks));
             if ended.is_empty() && jobs.running_tasks(id, tasks).is_empty() {
                 return Err(format!(
-                    "no such task of job {id} runs or has ended: dcqueue -s {id} lists them"
+                    "no such task of job {id} runs or has ended, and one that is being stopped must end first: dcqueue -s {id} lists them"
                 )
                 .into());
             }
