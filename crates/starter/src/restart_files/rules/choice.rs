@@ -87,6 +87,15 @@ pub fn choose_restart(facts: RestartFacts<'_>) -> RestartChoice {
         let Some((defect, files)) = find_unfinished_files(facts, save) else {
             return RestartChoice { point: own_files(facts, save), reason, aside };
         };
+        if let Some([_, last]) = save.last_step_directories()
+            && files.iter().all(|file| file.numbered_directory().is_some())
+            && files.iter().any(|file| file.numbered_directory() == Some(last))
+            && let Some(mut choice) =
+                step_before(facts, save, Reason::Unfinished { name: last.to_owned(), defect })
+        {
+            choice.aside.append(&mut aside);
+            return choice;
+        }
         reason.get_or_insert_with(|| Reason::Unfinished { name: name_in_message(save, &files), defect });
         aside.extend(files.iter().map(|file| file.path.clone()));
         if let Some(rest) = older_inner_saves(facts, save, &aside) {
@@ -129,6 +138,12 @@ fn fall_back(facts: RestartFacts<'_>, newer: &[Save<'_>]) -> Option<RestartChoic
             aside,
         });
     }
+    if let [only] = newer
+        && failed == FailedRestart::OwnFiles
+        && let Some(choice) = step_before(facts, only, Reason::RestartFailed)
+    {
+        return Some(choice);
+    }
     let is_first_fall = failed == FailedRestart::OwnFiles && !facts.rules.names_checkpoint;
     let point = match facts.stored {
         Some(stored) if !stored.is_from_earlier_job() || is_first_fall || facts.may_begin_again => {
@@ -157,6 +172,23 @@ fn fall_back(facts: RestartFacts<'_>, newer: &[Save<'_>]) -> Option<RestartChoic
         aside.extend(files.iter().map(|file| file.path.clone()));
     }
     Some(RestartChoice { point, reason: Some(Reason::RestartFailed), aside })
+}
+
+/// Goes on from the step before the last in a directory of saves, if no generation has that step. The program has
+/// finished it before it began the last.
+fn step_before(facts: RestartFacts<'_>, save: &Save<'_>, reason: Reason) -> Option<RestartChoice> {
+    let [before, last] = save.last_step_directories()?;
+    let comparison = SaveComparison::new(facts.rules, save, facts.stored);
+    let files_before = || save.files.iter().filter(|file| file.numbered_directory() == Some(before));
+    let is_stored = files_before().all(|file| comparison.is_unchanged(file));
+    if is_stored || facts.rules.has_marker && !files_before().any(|file| file.is_marker) {
+        return None;
+    }
+    let mut rest =
+        Save { files: save.files.clone(), matches_by_rank: save.matches_by_rank.clone(), ..Save::default() };
+    let last_files = rest.files.extract_if(.., |file| file.numbered_directory() == Some(last));
+    let aside = last_files.map(|file| file.path.clone()).collect();
+    Some(RestartChoice { point: own_files(facts, &rest), reason: Some(reason), aside })
 }
 
 /// A program that is told its file gets none with another extension than those that it has used, such as a log or a

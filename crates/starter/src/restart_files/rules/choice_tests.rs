@@ -136,3 +136,13 @@ fn the_beginning_needs_restarts_unless_nothing_was_saved() {
         ("r* told", "r9 inherited", "stored"),
     ]);
 }
+
+#[test]
+fn a_directory_of_saves_loses_only_its_last_step() {
+    check(&[
+        ("out", "out/c10/a out/c20/a out/c30/a failed restarts", "own out -out/c30/a"),
+        ("out", "out/c10/a stored out/c20/a out/c30/a failed", "own out -out/c30/a"),
+        ("out", "out/c10/a out/c20/a! out/c30/a!", "own out -out/c30/a"),
+        ("out", "out/rank1/a out/rank2/a!", "nowhere"),
+    ]);
+}

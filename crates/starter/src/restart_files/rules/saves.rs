@@ -114,6 +114,30 @@ impl<'a> Save<'a> {
         self.files.iter().chain(&self.companions).copied()
     }
 
+    /// The last two of the directories in this one that are numbered by step, such as `checkpoint-200` and
+    /// `checkpoint-300`. Numbers that follow each other may count the parts of one save.
+    pub fn last_step_directories(&self) -> Option<[&'a str; 2]> {
+        let mut newest_files: BTreeMap<&str, &MatchedFile> = BTreeMap::new();
+        for &file in self.files.iter().filter(|_| self.step.is_none()) {
+            let Some(directory) = file.numbered_directory() else { continue };
+            let newest = newest_files.entry(directory).or_insert(file);
+            if newest.stamp.modified_ns < file.stamp.modified_ns {
+                *newest = file;
+            }
+        }
+        let (latest, _) = newest_files.iter().max_by_key(|(_, file)| file.stamp.modified_ns)?;
+        let latest_form = form(latest);
+        let mut steps = Vec::new();
+        for (directory, file) in newest_files.iter().filter(|(directory, _)| form(directory) == latest_form) {
+            steps.push((numbers::value(file.inner_number()?), *directory));
+        }
+        steps.sort_by(|one, other| one.0.total_cmp(&other.0));
+        let [.., (step_before, before), (_, last)] = steps[..] else { return None };
+        let has_neighbours = steps.windows(2).any(|pair| pair[1].0 - pair[0].0 <= 1.0);
+        let is_sequence = last == *latest && !has_neighbours && step_before > 0.0;
+        if is_sequence { Some([before, last]) } else { None }
+    }
+
     pub fn has_bytes(&self) -> bool {
         self.files.iter().any(|file| file.stamp.len > 0)
     }
