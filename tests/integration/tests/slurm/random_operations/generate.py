@@ -51,6 +51,10 @@ def is_comparable(operation: Operation, task: Task) -> bool:
     # Slurm marks both a hold and a suspension with priority 0, so that one undoes the other, and a requeue holds.
     if verb == "requeue" and task.can_be_requeued():
         return task.state != "SUSPENDED" and not task.was_cancelled_suspended
+    # The release of an array also reaches a task that has ended while it was held. In Slurm that task stays held.
+    if verb == "release" and task.submission.kind == "array" and operation.task is None:
+        if task.has_ended() and task.is_held:
+            return False
     if verb in ("hold", "release"):
         return task.state != "SUSPENDED"
     if verb == "suspend":
