@@ -248,6 +248,7 @@ impl GenerationTracker {
                 closed.push((history.begun_at, file));
             }
         }
+        let closed_forms: BTreeSet<String> = closed.iter().map(|(_, file)| form(&file.path)).collect();
         let newest = closed.into_iter().max_by_key(|(begun_at, file)| (*begun_at, file.stamp.modified_ns));
         let largest_len = self.listing.iter().map(|file| file.stamp.len).max().unwrap_or(0);
         let mut logs = BTreeSet::new();
@@ -259,7 +260,9 @@ impl GenerationTracker {
                 }
                 _ if self.logs.contains(&file.path) => true,
                 Some((begun_at, other)) if !self.known_forms.contains(&form(&file.path)) => {
-                    history.begun_at + REST < begun_at || stands_apart(file, other)
+                    // An open file beside closed ones of its form is the next shard of a save.
+                    let is_shard = closed_forms.contains(&form(&file.path));
+                    history.begun_at + REST < begun_at || stands_apart(file, other) && !is_shard
                 }
                 _ => false,
             };

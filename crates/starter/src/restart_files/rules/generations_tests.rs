@@ -342,3 +342,9 @@ fn numbered_parts_of_different_saves_stay_unfinished() {
     let actions = "0:s.2 5000:s.0 5000:s.1 10000:s.0 10000:s.1";
     assert_eq!(unfinished("s.%t ranks=2", actions, 30_000, ""), "");
 }
+
+#[test]
+fn an_open_shard_beside_a_marker_is_no_log() {
+    let player = Player::play("d done=end", "0:d/a0 0:d/end 0:d/a1=40+", 300);
+    assert!(player.tracker.logs().is_empty() && player.stored.is_empty(), "{:?}", player.stored);
+}
