@@ -180,8 +180,9 @@ fn no_process_escapes_a_cgroup() {
     for (end, left) in count_survivors("1") {
         assert_eq!(left, 0, "{end:?}");
     }
-    // Other tests may have groups for a moment, but no group remains.
-    until("the groups to be removed", || job_cgroups().is_subset(&before).then_some(()));
+    // Some of these groups may be of other tests, which go on making new ones. None of them remains.
+    let new = &job_cgroups() - &before;
+    until("the groups to be removed", || job_cgroups().is_disjoint(&new).then_some(()));
 }
 
 /// The existing control groups of jobs.
