@@ -69,6 +69,9 @@ fn gromacs_of_2026() {
 #[ignore = "needs conda-forge's programs: make trust"]
 fn quantum_espresso_7_5() {
     let Some(prefix) = installed("qe-7.5") else { return };
+    if !Path::new("/usr/share/espresso/pseudo").exists() {
+        return dc_test_support::skip!("needs pseudopotentials: apt-get install quantum-espresso-data");
+    }
     check("qe", "pw.x", &prefix, 1);
 }
 
