@@ -98,8 +98,11 @@ def compare(seed: int) -> list[str]:
     with ThreadPoolExecutor() as pool:
         plain, guarded = pool.map(lambda options: run_job(seed, options), [[], dc_options(plan)])
     problems = [f"a file has disappeared: {file}" for file in lost_files(guarded)] + lost_saves(plan, guarded)
+    # Files that are overwritten without a marker or a rest may never be stored, so torn saves can use up the restarts.
+    may_lack_generation = plan.layout == "one directory" and not plan.has_marker and plan.compute_s < 2
     if guarded.status != 0:
-        problems.append(f"its status is {guarded.status}, and {plain.status} under plain --restarts")
+        if guarded.status != plain.status or not may_lack_generation:
+            problems.append(f"its status is {guarded.status}, and {plain.status} under plain --restarts")
     elif guarded.events[-1]["names"]:
         problems.append(f"it has left {guarded.events[-1]['names']}")
     plain_start = plain.first_restart()
