@@ -94,6 +94,8 @@ fn start_round(end: RankEndCause, group: &str) -> EscapeRound {
 fn run_round(end: RankEndCause, group: &str) -> (usize, usize, usize) {
     let EscapeRound { test_dir, file, run, started } = start_round(end, group);
     let starter = run.wait_for_child("dc-starter").pid;
+    let own_groups = job_cgroups_of(starter);
+    assert_eq!(own_groups.is_empty(), group == "0");
     match end {
         RankEndCause::RankEnds => {
             test_dir.write("go", "");
@@ -131,6 +133,7 @@ fn run_round(end: RankEndCause, group: &str) -> (usize, usize, usize) {
         after_resume = left(&file).len();
     }
     kill_survivors(&file);
+    until("the groups to be removed", || own_groups.iter().all(|group| !group.exists()).then_some(()));
     (started, at_once, after_resume)
 }
 
@@ -176,22 +179,23 @@ fn no_process_escapes_a_cgroup() {
         dc_test_support::skip!("no control group can be made here: {probe}");
         return;
     }
-    let before = job_cgroups();
     for (end, left) in count_survivors("1") {
         assert_eq!(left, 0, "{end:?}");
     }
-    // Some of these groups may be of other tests, which go on making new ones. None of them remains.
-    let new = &job_cgroups() - &before;
-    until("the groups to be removed", || job_cgroups().is_disjoint(&new).then_some(()));
 }
 
-/// The existing control groups of jobs.
-fn job_cgroups() -> BTreeSet<PathBuf> {
-    let tops = ["/sys/fs/cgroup", "/sys/fs/cgroup/unified", "/sys/fs/cgroup/freezer"];
-    let all = tops.into_iter().flat_map(|top| fs::read_dir(top).into_iter().flatten().flatten());
-    let is_ours =
-        |path: &PathBuf| path.file_name().is_some_and(|name| name.to_string_lossy().starts_with("dc-"));
-    all.map(|entry| entry.path()).filter(is_ours).collect()
+/// The directories of the job's control groups that a process is in.
+fn job_cgroups_of(pid: i32) -> BTreeSet<PathBuf> {
+    let text = fs::read_to_string(format!("/proc/{pid}/cgroup")).unwrap();
+    let mut groups = BTreeSet::new();
+    for line in text.lines().filter(|line| line.contains("/dc-")) {
+        let (_, path) = line.split_once(":/").unwrap();
+        for top in ["/sys/fs/cgroup", "/sys/fs/cgroup/unified", "/sys/fs/cgroup/freezer"] {
+            groups.insert(Path::new(top).join(path));
+        }
+    }
+    groups.retain(|group| group.exists());
+    groups
 }
 
 /// A long-running job is moved into a cgroup automatically, with all its processes.
