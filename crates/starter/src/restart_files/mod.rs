@@ -12,11 +12,14 @@ mod watches;
 pub use files::glob::FileGlob;
 pub(crate) use watcher::attempt_link::WatcherEvent;
 pub use watcher::restore::{BEGINS_AGAIN_NOTICE, NO_RESTART_NOTICE};
-pub(crate) use watches::{RestartFileWatches, WatchAction};
+pub(crate) use watches::{RestartFileWatches, WatchAction, pass_on_request_of_script};
 
 use files::aside::MOVED_NOTICE;
+use rules::claim::SHARED_NOTICE;
 use watcher::restart_test::TEST_NOTICE;
+use watcher::restore::RENAMED_NOTICE;
 use watcher::tmpdir_files::LEFT_OUT_NOTICE;
+use watches::DOUBTFUL_EXIT_NOTICE;
 
 /// The fence group number that a gang's nodes use for their exchanges about restart files.
 pub(crate) const RESTART_FILES_FENCE_GROUP: u64 = u64::MAX - 2;
@@ -31,9 +34,7 @@ pub(crate) fn is_urgent_notice(notice: &str) -> bool {
         LEFT_OUT_NOTICE,
         RENAMED_NOTICE,
         DOUBTFUL_EXIT_NOTICE,
+        SHARED_NOTICE,
     ];
     urgent.iter().any(|text| notice.contains(text))
 }
-use watcher::restore::RENAMED_NOTICE;
-use watches::DOUBTFUL_EXIT_NOTICE;
-pub(crate) use watches::pass_on_request_of_script;

@@ -3,6 +3,7 @@
 //! node. docs/formats/spool-format.md has the layout.
 
 use super::glob::MatchedFile;
+use crate::restart_files::rules::claim::FileClaim;
 use dc_model::codec::{ByteFormat, ByteLayout, ByteReader, ByteWriter};
 use dc_model::{JobUuid, SubtaskId};
 use dc_sys::files::{AtomicFile, FileError};
@@ -18,9 +19,6 @@ pub struct RestartNote {
     /// Whether the attempt has finished a save that is not stored. Its failure then says nothing about the files that it
     /// started from.
     pub has_saved: bool,
-    /// The time of the job's first restart file, or 0. A program that is told its file gets no older one, since that is
-    /// another job's.
-    pub first_save_ns: u64,
     /// Whether the unfinished files have overwritten an earlier save.
     pub has_overwritten_save: bool,
     /// The files that a request to save may have left.
@@ -31,6 +29,10 @@ pub struct RestartNote {
     pub is_watched_to_end: bool,
     /// Whether the program has run on for long without the files of its last generation. It may have begun other work.
     pub has_removed_save: bool,
+    /// The save that the attempt was restarted on, if the program has then failed without saving.
+    pub rejected_save: String,
+    /// Which restart files are this job's, if its program is told the name of its file.
+    pub claim: FileClaim,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -45,7 +47,11 @@ impl ByteFormat for NoteFormat {}
 
 dc_model::layouts! { NoteFormat;
     struct NotedFile { path, modified_ns }
-    struct RestartNote { unfinished, has_saved, first_save_ns, has_overwritten_save, stop_files, extra_files, is_watched_to_end, has_removed_save }
+    struct RestartNote {
+        unfinished, has_saved, has_overwritten_save, stop_files, extra_files, is_watched_to_end, has_removed_save,
+        rejected_save, claim
+    }
+    struct FileClaim { patterns, is_of_script, since_ns, shared_since_ns, latest_rival_ns }
 }
 
 impl RestartNote {
@@ -53,17 +59,6 @@ impl RestartNote {
     fn read(path: &Path) -> Self {
         let bytes = fs::read(path).unwrap_or_default();
         NoteFormat::get(&mut ByteReader::new(&bytes)).unwrap_or_default()
-    }
-
-    /// The notes of all jobs in a directory.
-    pub fn all_in(directory: &Path) -> Vec<Self> {
-        let mut notes = Vec::new();
-        for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
-            if entry.file_name().to_string_lossy().starts_with(NOTE_PREFIX) && entry.path().is_file() {
-                notes.push(Self::read(&entry.path()));
-            }
-        }
-        notes
     }
 
     /// With `are_final`, no process writes the files any more.
@@ -92,18 +87,44 @@ impl RestartNote {
 #[derive(Debug)]
 pub struct NoteFile {
     path: PathBuf,
+    /// What the names of this job's notes begin with.
+    job_prefix: String,
     content: RestartNote,
 }
 
 impl NoteFile {
     pub fn open(cwd: &Path, job: JobUuid, subtask: SubtaskId) -> Self {
-        let path = cwd.join(format!("{NOTE_PREFIX}{job}-{subtask}"));
+        let job_prefix = format!("{NOTE_PREFIX}{job}-");
+        let path = cwd.join(format!("{job_prefix}{subtask}"));
         let content = RestartNote::read(&path);
-        Self { path, content }
+        Self { path, job_prefix, content }
     }
 
     pub fn content(&self) -> &RestartNote {
         &self.content
+    }
+
+    /// The notes of all other jobs in the directory.
+    pub fn others(&self) -> Vec<RestartNote> {
+        let directory = self.path.parent().unwrap_or(Path::new("."));
+        let mut notes = Vec::new();
+        for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
+            let path = entry.path();
+            let name = entry.file_name().to_string_lossy().into_owned();
+            if name.starts_with(NOTE_PREFIX) && !name.starts_with(&self.job_prefix) && path.is_file() {
+                notes.push(RestartNote::read(&path));
+            }
+        }
+        notes
+    }
+
+    /// This note's claim, after a comparison with those of the other jobs.
+    pub fn contested_claim(&self) -> FileClaim {
+        let mut claim = self.content.claim.clone();
+        if claim.since_ns > 0 {
+            self.others().iter().for_each(|other| claim.compare_with(&other.claim));
+        }
+        claim
     }
 
     pub fn write(&mut self, note: RestartNote) -> Result<(), FileError> {

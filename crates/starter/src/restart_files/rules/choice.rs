@@ -24,6 +24,8 @@ pub struct RestartFacts<'a> {
     /// Whether the files have got new times, which do not tell the order of the saves.
     pub are_copies: bool,
     pub failed_restart: Option<FailedRestart>,
+    /// The name of the save that the failed restart was given; empty if that is unknown.
+    pub rejected_save: &'a str,
     /// Whether the user has asked for restarts that discard the job's saves.
     pub may_begin_again: bool,
 }
@@ -127,16 +129,8 @@ pub fn choose_restart(facts: RestartFacts<'_>) -> RestartChoice {
 /// Goes back after a failed restart, if there is something to go back to.
 fn fall_back(facts: RestartFacts<'_>, newer: &[Save<'_>]) -> Option<RestartChoice> {
     let failed = facts.failed_restart?;
-    if let [newest, before, ..] = newer
-        && failed == FailedRestart::OwnFiles
-        && find_unfinished_files(facts, before).is_none()
-    {
-        let aside = newest.files.iter().map(|file| file.path.clone()).collect();
-        return Some(RestartChoice {
-            point: own_files(facts, before),
-            reason: Some(Reason::RestartFailed),
-            aside,
-        });
+    if let Some(choice) = save_before_rejected(facts, newer) {
+        return Some(choice);
     }
     if let [only] = newer
         && failed == FailedRestart::OwnFiles
@@ -172,6 +166,24 @@ fn fall_back(facts: RestartFacts<'_>, newer: &[Save<'_>]) -> Option<RestartChoic
         aside.extend(files.iter().map(|file| file.path.clone()));
     }
     Some(RestartChoice { point, reason: Some(Reason::RestartFailed), aside })
+}
+
+/// Goes on from the newest finished save before the one that the last restart has failed on.
+fn save_before_rejected(facts: RestartFacts<'_>, saves: &[Save<'_>]) -> Option<RestartChoice> {
+    let is_rejected = |save: &Save<'_>| save.files.iter().any(|file| file.matched == facts.rejected_save);
+    let rejected_at = match saves.iter().position(is_rejected) {
+        Some(position) => position,
+        None if facts.failed_restart == Some(FailedRestart::OwnFiles) => 0,
+        None => return None,
+    };
+    let chosen_at =
+        (rejected_at + 1..saves.len()).find(|at| find_unfinished_files(facts, &saves[*at]).is_none())?;
+    let later_files = saves[..chosen_at].iter().flat_map(|save| &save.files);
+    Some(RestartChoice {
+        point: own_files(facts, &saves[chosen_at]),
+        reason: Some(Reason::RestartFailed),
+        aside: later_files.map(|file| file.path.clone()).collect(),
+    })
 }
 
 /// Goes on from the step before the last in a directory of saves, if no generation has that step. The program has

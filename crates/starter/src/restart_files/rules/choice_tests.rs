@@ -5,13 +5,15 @@ use super::*;
 
 /// Files are written in this order, each as `PATH[=BYTES]`; `!` after one marks it as being written, and `-PATH`
 /// removes one. `stored` takes the newest save as the stored generation, and `inherited` as that of an earlier job.
-/// `failed`, `failed-again`, `overwritten` and `restarts` are the other facts. The result is the choice, then what moves aside.
+/// `failed`, `failed-again`, `overwritten` and `restarts` are the other facts, and `rejected:NAME`
+/// is the save of the failed restart. The result is the choice, then what moves aside.
 fn choose(options: &str, history: &str) -> String {
     let mut files = TestFiles::new(options);
     let rules = files.rules();
     let mut stored = None;
     let mut unfinished = BTreeSet::new();
     let mut failed_restart = None;
+    let mut rejected_save = "";
     for (at, word) in (0..).zip(history.split_whitespace()) {
         match word {
             "stored" | "inherited" => {
@@ -23,6 +25,7 @@ fn choose(options: &str, history: &str) -> String {
             "failed" => failed_restart = Some(FailedRestart::OwnFiles),
             "failed-again" => failed_restart = Some(FailedRestart::StoredGeneration),
             "restarts" | "overwritten" => {}
+            _ if word.starts_with("rejected:") => rejected_save = &word["rejected:".len()..],
             _ if word.starts_with('-') => files.remove(&word[1..]),
             _ => {
                 let write = word.trim_end_matches('!');
@@ -42,6 +45,7 @@ fn choose(options: &str, history: &str) -> String {
         has_overwritten_save: history.contains("overwritten"),
         are_copies: false,
         failed_restart,
+        rejected_save,
         may_begin_again: history.contains("restarts"),
     });
     let point = match choice.point {
@@ -116,6 +120,16 @@ fn a_failed_restart_goes_back_to_the_stored_generation() {
         ("c*", "c1/a stored c2/a c3/a failed-again", "stored -c2/a -c3/a"),
         ("out", "out/c1/a stored out/log out/c2/a failed", "stored -out/c2/a"),
         ("state", "state inherited state failed", "stored -state"),
+    ]);
+}
+
+#[test]
+fn failed_restarts_try_each_earlier_save_before_the_beginning() {
+    check(&[
+        ("s.*", "s.10 s.20=40 failed-again rejected:s.20 restarts", "own s.10 -s.20"),
+        ("c*", "c1/a c2/a c3/a failed-again rejected:c2 restarts", "own c1 -c2/a -c3/a"),
+        ("c*", "c1/a c2/a failed-again rejected:c1 restarts", "beginning -c1/a -c2/a"),
+        ("c* done=end", "c1/a c1/end c2/a c3/a c3/end failed rejected:c3", "own c1 -c2/a -c3/a -c3/end"),
     ]);
 }
 

@@ -2,6 +2,7 @@
 //! `generations` and `progress` follow the saves of a running program, and `choice` decides what a restart goes on from.
 
 pub(super) mod choice;
+pub(super) mod claim;
 pub(super) mod completeness;
 mod file_history;
 pub(super) mod generations;

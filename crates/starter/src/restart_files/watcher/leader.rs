@@ -15,6 +15,7 @@ use crate::restart_files::files::note::{NoteFile, RestartNote};
 use crate::restart_files::files::opened::OpenedFiles;
 use crate::restart_files::files::stop_files::clear_stop_files;
 use crate::restart_files::files::writers::WriterSearch;
+use crate::restart_files::rules::claim::{FileClaim, SHARED_NOTICE};
 use crate::restart_files::rules::generations::{GenerationTracker, Verdict};
 use crate::restart_files::rules::progress::ProgramExit;
 use crate::restart_files::rules::removal::SaveRemoval;
@@ -52,7 +53,7 @@ pub fn lead(setup: &WatcherSetup, link: &mut AttemptLink) -> bool {
     clear_stop_files(&setup.cwd, &note.content().stop_files).into_iter().for_each(|text| link.notify(text));
     let mut restart = PreparedRestart::default();
     if setup.is_restart() {
-        restart = match prepare_restart(setup, &patterns, &rules, note.content()) {
+        restart = match prepare_restart(setup, &patterns, &rules, &note) {
             Ok(restart) => restart,
             Err(error) => return refuse(setup, link, Err(error.to_string())),
         };
@@ -65,7 +66,7 @@ pub fn lead(setup: &WatcherSetup, link: &mut AttemptLink) -> bool {
             return refuse(setup, link, Ok(StartPoint::Refused));
         }
     } else {
-        match prepare_first_start(setup, &patterns, &rules) {
+        match prepare_first_start(setup, &patterns, &rules, &note) {
             Ok(notices) => notices.into_iter().for_each(|text| link.notify(text)),
             Err(error) => link.notify(error.to_string()),
         }
@@ -104,6 +105,9 @@ struct Leader<'a> {
     search_time: Duration,
     store: GenerationStore<'a>,
     note: NoteFile,
+    claim: FileClaim,
+    /// The name of the save that the attempt goes on from, until it has finished another.
+    given_save: String,
     /// Those of the setup's stop files that are no restart files, and did not exist when the attempt began.
     stop_files: Vec<String>,
     has_stop_file: bool,
@@ -146,7 +150,10 @@ impl<'a> Leader<'a> {
                 && patterns.match_path(name, FileStamp::default()).is_none()
         });
         let now = Instant::now();
+        let given_name = restart.generation.as_ref().and_then(|save| save.names.first());
         Self {
+            claim: restart.claim,
+            given_save: given_name.cloned().unwrap_or_default(),
             test: RestartTest::new(setup, restart.generation.as_ref(), &rules),
             has_save: match restart.generation.as_ref() {
                 Some(save) => !save.is_from_earlier_job() || !rules.names_checkpoint,
@@ -402,6 +409,8 @@ impl<'a> Leader<'a> {
         self.saved_at = Instant::now();
         self.has_save = true;
         self.fallback_moves = None;
+        self.given_save.clear();
+        self.look_for_rivals();
         self.removal.on_stored();
         self.tracker.on_stored(generation);
         if self.test.on_stored() && !is_last {
@@ -411,6 +420,22 @@ impl<'a> Leader<'a> {
             }
         }
         Some(outcome)
+    }
+
+    /// Whether the program has ended by an error of its own.
+    fn has_failed(&self) -> bool {
+        matches!(self.link.end(), Some(RankEnd::Failed | RankEnd::Exited(ProgramExit::WithError)))
+    }
+
+    /// Finds out whether another job writes files of these patterns, and says so once.
+    fn look_for_rivals(&mut self) {
+        let was_shared = self.claim.is_shared();
+        self.claim = self.note.contested_claim();
+        if self.claim.is_shared() && !was_shared {
+            self.link.notify(format!(
+                "{SHARED_NOTICE}, so a restart cannot use them; give each job a pattern of its own"
+            ));
+        }
     }
 
     /// Writes what a restart has to know. With `is_final` the attempt has ended.
@@ -427,12 +452,21 @@ impl<'a> Leader<'a> {
             is_final && self.setup.ranks > 1 && self.setup.is_restart() && self.link.end().is_some();
         note.has_removed_save = self.removal.is_removed();
         note.has_saved = is_final && verdict.has_finished_save;
-        if self.setup.options.names_checkpoint() {
-            note.first_save_ns = match self.note.content().first_save_ns {
-                0 => u64::try_from(verdict.first_save_ns.unwrap_or(0)).unwrap_or(0),
-                earlier => earlier,
+        if is_final && !note.has_saved && self.has_failed() {
+            note.rejected_save.clone_from(&self.given_save);
+        }
+        if self.setup.options.names_checkpoint()
+            && self.claim.since_ns == 0
+            && let Some(first_save_ns) = verdict.first_save_ns
+        {
+            self.claim = FileClaim {
+                patterns: self.setup.options.patterns.clone(),
+                is_of_script: self.setup.is_script,
+                since_ns: u64::try_from(first_save_ns).unwrap_or(0),
+                ..FileClaim::default()
             };
         }
+        note.claim = self.claim.clone();
         // Without the note a restart tries the program's own files first.
         let _ = self.note.write(note);
     }
@@ -521,7 +555,7 @@ impl<'a> Leader<'a> {
                 None => _ = self.end_without_new_save(end),
             }
         }
-        let has_failed = matches!(end, RankEnd::Failed | RankEnd::Exited(ProgramExit::WithError));
+        let has_failed = self.has_failed();
         if let Some(moves) =
             self.fallback_moves.take().filter(|_| has_failed && verdict.first_save_ns.is_none())
         {

@@ -4,11 +4,12 @@ use super::WatcherSetup;
 use super::tmpdir_files::{TmpdirFiles, is_tmpdir_path};
 use crate::restart_files::files::aside::{MoveError, MovedFiles};
 use crate::restart_files::files::glob::{FilePatterns, FileStamp, MatchedFile};
-use crate::restart_files::files::note::RestartNote;
+use crate::restart_files::files::note::NoteFile;
 use crate::restart_files::files::writers::WriterSearch;
 use crate::restart_files::rules::choice::{
     FailedRestart, Reason, RestartChoice, RestartFacts, RestartPoint, choose_restart,
 };
+use crate::restart_files::rules::claim::{FileClaim, SHARED_NOTICE};
 use crate::restart_files::rules::completeness::Defect;
 use crate::restart_files::rules::saves::{Generation, SaveRules};
 use dc_model::job::{CHECKPOINT_PLACEHOLDER, COMMAND_PLACEHOLDER, INPUT_PLACEHOLDER};
@@ -27,6 +28,8 @@ pub const NO_RESTART_NOTICE: &str = "cannot be restarted";
 pub const RENAMED_NOTICE: &str = "does not match the patterns of this run";
 
 const REMOVED_REASON: &str = "its restart files were removed, and it has run on without them";
+const REMOVED_REMEDY: &str = "resume the job to have them put back, or start a new one to run without them";
+const SHARED_REMEDY: &str = "start a new job on the right file, with a pattern of its own";
 
 #[derive(Debug, thiserror::Error)]
 pub enum RestoreError {
@@ -55,6 +58,7 @@ pub struct PreparedRestart {
     pub notices: Vec<String>,
     /// The moves of a fall back after a failed restart. They are undone if this restart fails too.
     pub fallback_moves: Option<MovedFiles>,
+    pub claim: FileClaim,
 }
 
 /// A generation in the job's spool.
@@ -71,14 +75,16 @@ pub fn prepare_restart(
     setup: &WatcherSetup,
     patterns: &FilePatterns,
     rules: &SaveRules,
-    note: &RestartNote,
+    note_file: &NoteFile,
 ) -> Result<PreparedRestart, RestoreError> {
-    let stored = if note.has_removed_save { None } else { StoredCheckpoint::open(setup, patterns)? };
+    let note = note_file.content();
+    let claim = note_file.contested_claim();
+    let mut stored = if note.has_removed_save { None } else { StoredCheckpoint::open(setup, patterns)? };
+    stored.take_if(|stored| !claim.has_generation(&stored.generation));
     let mut listing = patterns.list(&setup.cwd);
-    if rules.names_checkpoint && stored.is_none() {
-        listing.retain(|file| {
-            note.first_save_ns > 0 && i128::from(note.first_save_ns) <= file.stamp.modified_ns
-        });
+    let next_claim = if claim.is_shared() { claim.after(&listing) } else { claim.clone() };
+    if rules.names_checkpoint {
+        listing.retain(|file| claim.has_file(file, stored.as_ref().map(|stored| &stored.generation)));
     }
     // A state that the script has copied into its new TMPDIR has a later time than the step's last save.
     if matches!(&stored, Some(stored) if !stored.generation.is_from_earlier_job())
@@ -100,14 +106,20 @@ pub fn prepare_restart(
         has_overwritten_save: note.has_overwritten_save,
         are_copies: matches!(&stored, Some(stored) if stored.has_new_times(&setup.cwd)),
         failed_restart,
+        rejected_save: &note.rejected_save,
         may_begin_again: setup.options.may_begin_again,
     });
-    let lacks_removed_save = note.has_removed_save && !matches!(choice.point, RestartPoint::Own(_));
-    if lacks_removed_save && !setup.options.may_begin_again {
-        let notice = format!(
-            "{NO_RESTART_NOTICE}: {REMOVED_REASON}; resume the job to have them put back, or start a new one to run \
-             without them"
-        );
+    let has_own_stored = matches!(&stored, Some(stored) if !stored.generation.is_from_earlier_job());
+    let loss = match choice.point {
+        _ if claim.is_shared() && !has_own_stored => Some((SHARED_NOTICE, SHARED_REMEDY)),
+        RestartPoint::Own(_) => None,
+        _ if note.has_removed_save => Some((REMOVED_REASON, REMOVED_REMEDY)),
+        _ => None,
+    };
+    if let Some((reason, remedy)) = loss
+        && !setup.options.may_begin_again
+    {
+        let notice = format!("{NO_RESTART_NOTICE}: {reason}; {remedy}");
         return Ok(PreparedRestart {
             start: StartPoint::Refused,
             notices: vec![notice],
@@ -131,8 +143,12 @@ pub fn prepare_restart(
     let step = setup.origin.as_ref().map(|(from, _)| from.step);
     let generation_and_step = stored.as_ref().map(|stored| &stored.generation).zip(step);
     let mut notices = Vec::from_iter(describe(&choice, generation_and_step, setup.is_script));
-    if lacks_removed_save && notices.is_empty() {
-        notices.push(format!("{BEGINS_AGAIN_NOTICE}: {REMOVED_REASON}"));
+    if let Some((reason, _)) = loss
+        && notices.is_empty()
+    {
+        notices.push(format!("{BEGINS_AGAIN_NOTICE}: {reason}"));
+    } else if claim.is_shared() {
+        notices.push(format!("{SHARED_NOTICE}, so later files are not used"));
     }
     if let Some(stored) = &stored
         && !rules.names_checkpoint
@@ -160,7 +176,7 @@ pub fn prepare_restart(
         None => StartPoint::Beginning,
     };
     let fallback_moves = if choice.reason == Some(Reason::RestartFailed) { Some(moves) } else { None };
-    Ok(PreparedRestart { start, generation, notices, fallback_moves })
+    Ok(PreparedRestart { start, generation, notices, fallback_moves, claim: next_claim })
 }
 
 /// Moves the newest saves of an earlier job aside if they lack their marker, that job was writing them at its end, and
@@ -169,6 +185,7 @@ pub fn prepare_first_start(
     setup: &WatcherSetup,
     patterns: &FilePatterns,
     rules: &SaveRules,
+    note_file: &NoteFile,
 ) -> Result<Vec<String>, MoveError> {
     if rules.names_checkpoint {
         return Ok(Vec::new());
@@ -178,7 +195,7 @@ pub fn prepare_first_start(
         return Ok(Vec::new());
     }
     let mut cut_files = BTreeSet::new();
-    for note in RestartNote::all_in(&setup.cwd) {
+    for note in note_file.others() {
         cut_files.extend(note.unfinished_paths(&listing));
     }
     let choice = choose_restart(RestartFacts {
@@ -189,6 +206,7 @@ pub fn prepare_first_start(
         has_overwritten_save: false,
         are_copies: false,
         failed_restart: None,
+        rejected_save: "",
         may_begin_again: false,
     });
     let Some(Reason::Unfinished { name, defect: defect @ Defect::NoMarker }) = &choice.reason else {

@@ -71,13 +71,15 @@ fn watcher_setup(
     let hello = &job.hello;
     let first = table.get(*keys.first()?)?;
     let launch = &*first.launch;
+    // The ranks of a script are those of its steps, and those of a single command are those of the mpirun in it.
+    let has_inner_ranks = match job.is_script() {
+        true => hello.rank_slots() == 1 || options.patterns[0].contains("%a"),
+        false => env_value(&hello.env, "DC_SUBTASKS_TOTAL") == Some(b"1"),
+    };
     // The rank of an independent subtask may change between its attempts.
     let named = match gang {
         Some(_) => AttemptLaunch { rank: ANY_RANK, subtask: SubtaskId(ANY_RANK.0), ..launch.clone() },
-        // The ranks of a script are those of its steps.
-        None if job.is_script() && (hello.rank_slots() == 1 || options.patterns[0].contains("%a")) => {
-            AttemptLaunch { rank: ANY_RANK, ..launch.clone() }
-        }
+        None if has_inner_ranks => AttemptLaunch { rank: ANY_RANK, ..launch.clone() },
         None => AttemptLaunch { rank: Rank(launch.subtask.0), ..launch.clone() },
     };
     let expand = |pattern: &String| expand_pattern(pattern, &named, job);

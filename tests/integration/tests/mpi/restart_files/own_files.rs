@@ -427,3 +427,58 @@ fn the_save_of_a_finished_case_comes_back_only_by_a_resume() {
     assert_eq!(unasked.dcrun(line).run().assert_status(0).stdout_text(), "first\n");
     assert_eq!(with_restarts.finish().assert_status(0).stdout_text(), "none\n");
 }
+
+#[test]
+fn a_rejected_save_that_is_also_the_only_generation_gives_way_to_the_one_before() {
+    let test_dir = with_program(
+        "[ $DC_ATTEMPT = 1 ] || exec grep -x good $(ls state.* | tail -n 1)
+        echo good >state.10; touch -d '1 min ago' state.10; echo torn >state.20; stored 1; kill -9 $$",
+    );
+    let done = test_dir.dcrun("--restarts 9 --checkpoint-files state.* ./program").run().assert_status(0);
+    assert_eq!(done.assert_stderr(&["goes on from state.10"]).stdout_text(), "good\n");
+}
+
+#[test]
+fn ranks_under_an_mpirun_in_the_job_each_have_a_file() {
+    let test_dir = with_program(
+        "[ $DC_ATTEMPT = 1 ] || exec cat state.0 state.1
+        echo 0 >state.0; echo 1 >state.1; stored 1; rm state.0 state.1; kill -9 $$",
+    );
+    let done = test_dir.dcrun("--checkpoint-files state.%t ./program").run().assert_status(0);
+    assert_eq!(done.stdout_text(), "0\n1\n");
+}
+
+#[test]
+fn a_job_never_restarts_on_the_file_of_another_with_its_pattern() {
+    let test_dir = with_program(
+        r#"[ $DC_ATTEMPT = 1 ] || exec cat "$2"
+        [ $1 = a ] || until [ -e a-has-saved ]; do sleep 0.02; done
+        echo $1 >ck-$1; stored 1; touch $1-has-saved
+        [ $1 = a ] || until [ -e over ]; do sleep 0.02; done
+        until [ -e b-has-saved ]; do sleep 0.02; done; [ $1 = b ] || { stored 2; kill -9 $$; }"#,
+    );
+    let dcrun = |case: &str| {
+        let dcrun = test_dir.dcrun("-q --checkpoint-files ck-* --restart-with").arg("{command} {checkpoint}");
+        dcrun.arg("./program").arg(case)
+    };
+    let first = dcrun("a").start();
+    let second = dcrun("b").start();
+    let first =
+        first.finish().assert_status(125).assert_stderr(&["a pattern of its own", "cannot be restarted"]);
+    assert_eq!(first.stdout_text(), "");
+    test_dir.write("over", "");
+    let _ = second.finish().assert_status(0);
+}
+
+#[test]
+fn a_resume_after_a_later_job_gets_its_own_save() {
+    let test_dir = with_program(r#"[ -z "$2" ] || exec cat "$2"; echo $1 >state; stored 1; kill -9 $$"#);
+    let dcrun = |case: &str| {
+        let line = format!("--continue {case} --restart-on none --checkpoint-files state --restart-with");
+        test_dir.dcrun(&line).arg("{command} {checkpoint}").arg("./program").arg(case).run()
+    };
+    let _ = dcrun("a").assert_status(137);
+    let _ = dcrun("b").assert_status(137);
+    assert_eq!(dcrun("a").assert_status(0).stdout_text(), "a\n");
+    assert_eq!(read(&test_dir, ".state.aside"), "b\n");
+}
