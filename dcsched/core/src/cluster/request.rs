@@ -163,6 +163,18 @@ impl Cluster {
             Request::AddVictim { key, nodes, cause, grace_end } => {
                 if !self.preemption.victims().contains_key(&key) {
                     // Suspended processes could not save.
+                    if let Some(subtask) = key.subtask
+                        && self.tables.jobs().is_suspended(key.job)
+                    {
+                        let requests = tasks::continue_tasks_of_suspended_array(
+                            &mut self.tables,
+                            now,
+                            key.job,
+                            &[subtask],
+                            out,
+                        );
+                        self.perform(now, requests, out);
+                    }
                     self.end_suspension(now, key, out);
                 }
                 self.preemption.add_victim(&mut self.tables.effects(out), key, nodes, cause, grace_end);

@@ -16,7 +16,7 @@ headings! {
         Suspend = "suspend",
         Requeue = "requeue",
         RequeueAfterEnd = "requeue after end",
-Cancel = "cancel",
+        Cancel = "cancel",
         Preempt = "preempt",
         Move = "move",
         Gap = "gap",
@@ -294,4 +294,19 @@ fn restart_scheduler(kind: Kind) -> String {
         "ends as completed" => fate,
         end => format!("{fate}, then {end}"),
     }
+}
+
+#[test]
+fn a_preempted_task_of_a_suspended_array_saves_and_its_sibling_stays_suspended() {
+    let Scenario { mut site, job, .. } = Scenario::running(Kind::PlainTask, &Options::default());
+    let array = crate::kind::Target { task: None, ..job.target.clone() };
+    commands::suspend(&mut site, &array, true).unwrap();
+    let node = site.node(site.nodes_of(&job.target)[0]).name().to_owned();
+    let options =
+        Options { nodes: 1, queue: URGENT_QUEUE.to_owned(), node_names: vec![node], ..Options::default() };
+    Kind::Script.submit(&mut site, None, &options);
+    site.wait(EFFECT_TIME);
+    let runs = site.processes_of(&job.target);
+    assert!(!runs[0].is_suspended && runs[0].has_saved_on_request && runs[1].is_running, "{runs:?}");
+    assert!(site.processes_of(&job.sibling.unwrap())[0].is_suspended);
 }

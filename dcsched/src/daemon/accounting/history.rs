@@ -127,8 +127,13 @@ impl EntryBuilder<'_> {
             has_ended: !matches!(self.core.jobs().get(of.job), Some(view) if view.ended_at().is_none()),
         };
         if !query.has_ended
-            && let Some(entry) = self.open_entry(of)
+            && let Some(mut entry) = self.open_entry(of)
         {
+            // The entry of a requeued task's earlier run would outrank a list of waiting tasks.
+            if let Some(index) = of.task {
+                entry.tasks = index.to_string();
+                entry.position = of.position();
+            }
             let usage = self.usage.usage_with_steps(histories, of);
             let series = self.usage.complete_series(histories, of);
             query.recent.push(Arc::new(entry));

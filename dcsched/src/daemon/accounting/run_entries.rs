@@ -77,8 +77,7 @@ impl EntryBuilder<'_> {
         let nodes: Vec<NodeId> = match (self.job_cache.array(view.id), ledger.reruns.job(view.id)) {
             (Some(array), _) => {
                 let first = super::measurements::node_of(view, subtask).unwrap_or(NodeId::NONE);
-                let held = self.core.allocations().nodes_of_script(view.id, array.index(subtask), first);
-                held.iter().map(|held| held.node).collect()
+                self.core.allocations().nodes_of_task_with_lost(view.id, array.index(subtask), first)
             }
             // A script's allocation is gone by now, so only the ledger knows its nodes.
             (None, Some(requeued)) => requeued.nodes.iter().copied().collect(),

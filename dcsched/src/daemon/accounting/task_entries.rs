@@ -2,7 +2,7 @@
 
 use super::entries::{EntryBuilder, format_node_list};
 use crate::daemon::clock;
-use crate::daemon::nodes::node_names_of_task;
+use crate::daemon::nodes::node_name;
 use dc_job::job::SubtaskPhase;
 use dc_model::cluster::JobState;
 use dc_model::cluster::query::accounting::{AccountingEntry, NOT_ENDED_MS};
@@ -116,8 +116,11 @@ impl EntryBuilder<'_> {
             self.reported.usage.age_ns.saturating_add(self.reported.usage.paused_ns) / 1_000_000;
         let held = self.core.allocations().meter(id).of_subtask(subtask)?;
         let cores = held.cores;
-        let names =
-            if node == NodeId::NONE { Vec::new() } else { node_names_of_task(self.core, id, index, node) };
+        let mut names = Vec::new();
+        if node != NodeId::NONE {
+            let nodes = self.core.allocations().nodes_of_task_with_lost(id, Some(index), node);
+            names.extend(nodes.into_iter().map(|node| node_name(self.core, node)));
+        }
         let task = self.unstarted_task_entry(array, subtask)?;
         let entry = AccountingEntry {
             mem_bytes: held.mem_bytes,

@@ -204,8 +204,12 @@ impl Daemon {
                 self.record_self_stop(caller, job, requeued_tasks.as_deref())?;
             }
             let new_name = change.name.clone();
+            // The core itself sends the orders for named tasks.
+            let is_of_all_tasks = change.tasks.is_none();
             self.step_core(ClusterEvent::Change { job, change: Box::new(change) })?;
-            self.links.send_task_time_limit(&mut self.connections, &self.core, job);
+            if is_of_all_tasks {
+                self.links.send_task_time_limit(&mut self.connections, &self.core, job, None);
+            }
             if let Some(name) = new_name
                 && let Some(view) = self.core.jobs().get(job)
             {

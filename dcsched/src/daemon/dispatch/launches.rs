@@ -70,8 +70,8 @@ impl Daemon {
         );
         self.queue_for_starter(node, record.uuid, &ToStarter::Launch(Box::new(order)));
         // A task may have changed while its launch waited for a prolog.
-        if let Some((_, order)) = self.core.jobs().task_order(job, subtask)
-            && self.core.jobs().continues_after_gap(Target::subtask(job, subtask))
+        if self.core.jobs().continues_after_gap(Target::subtask(job, subtask))
+            && let Some((_, order)) = self.core.jobs().task_order(job, subtask)
         {
             self.queue_for_starter(node, record.uuid, &ToStarter::Task(order));
         }

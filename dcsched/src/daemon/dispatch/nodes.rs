@@ -52,7 +52,7 @@ impl Daemon {
                 self.step_core(ClusterEvent::AttemptsListed { node, job, starter, held: attempts })?;
                 if let Some(id) = id {
                     self.replan_time_limit_warnings(id);
-                    self.links.send_task_time_limit(&mut self.connections, &self.core, id);
+                    self.links.send_task_time_limit(&mut self.connections, &self.core, id, Some(node));
                 }
                 // Kills must precede the answer to the next heartbeat, which resumes the ranks.
                 self.links.flush_starter_outbox(&mut self.connections, node, job);

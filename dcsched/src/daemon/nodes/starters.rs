@@ -183,13 +183,23 @@ impl NodeLinks {
         nodes.len()
     }
 
-    /// Passes a changed time limit on to an array's running tasks.
-    pub fn send_task_time_limit(&mut self, connections: &mut Connections, core: &Cluster, job: JobId) {
+    /// Passes a changed time limit on to an array's running tasks, or to those on one node.
+    pub fn send_task_time_limit(
+        &mut self,
+        connections: &mut Connections,
+        core: &Cluster,
+        job: JobId,
+        only_on: Option<NodeId>,
+    ) {
         let Some(view) = core.jobs().get(job) else { return };
         let of_array = view.resource_request().task_time_s.map(|seconds| ToStarter::TimeLimit { seconds });
         if core.jobs().task_orders(job).is_empty() {
-            if let Some(message) = of_array {
-                self.queue_for_job_starters(connections, core, job, &message);
+            match (of_array, only_on) {
+                (Some(message), Some(node)) => {
+                    self.queue_for_starter(connections, node, view.uuid(), &message)
+                }
+                (Some(message), None) => _ = self.queue_for_job_starters(connections, core, job, &message),
+                (None, _) => {}
             }
             return;
         }
@@ -197,6 +207,9 @@ impl NodeLinks {
         let Some(machine) = view.job() else { return };
         for running in machine.all_running() {
             let Some((node, order)) = core.jobs().task_order(job, running.subtask) else { continue };
+            if matches!(only_on, Some(other) if other != node) {
+                continue;
+            }
             if self.version(node) >= dc_model::VERSION_8 {
                 self.queue_for_starter(connections, node, view.uuid(), &ToStarter::Task(order));
             } else if let Some(message) = &of_array {

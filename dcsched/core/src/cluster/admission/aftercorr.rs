@@ -131,6 +131,13 @@ fn aftercorr_dependencies(jobs: Jobs<'_>, id: JobId) -> impl Iterator<Item = Aft
     dependencies.iter().copied().filter(|after| after.when == When::AfterCorr)
 }
 
+/// A forgotten job that this one names with `aftercorr`. Its success would have ended the dependency, and nothing tells
+/// which of its tasks have failed.
+pub(crate) fn forgotten_counterpart(jobs: Jobs<'_>, id: JobId) -> Option<JobId> {
+    let mut others = aftercorr_dependencies(jobs, id).map(|after| after.job);
+    others.find(|other| jobs.jobs.live(*other).is_none())
+}
+
 /// Returns a job's array if its tasks can wait one by one for an `aftercorr` dependency. An array with an
 /// allocation cannot: it would hold nodes that the other array needs.
 fn independent_array_tasks(jobs: Jobs<'_>, id: JobId) -> Option<&Array> {

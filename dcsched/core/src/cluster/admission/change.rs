@@ -170,7 +170,7 @@ impl Admission<'_> {
                 )
                 .into());
             }
-            self.check_nothing_runs_inside(id, &ended)?;
+            self.check_ended_runs_can_begin(id, &ended)?;
         } else if jobs.unfinished_tasks(id, Some(tasks)).is_empty() {
             return Err(format!("no such task of job {id} waits or runs: dcqueue -s {id} lists them").into());
         }

@@ -205,6 +205,19 @@ impl<'a> Allocations<'a> {
         own
     }
 
+    /// The nodes of a task whose script runs on `first`, beginning with that one. A lost node counts until it is replaced.
+    #[must_use]
+    pub fn nodes_of_task_with_lost(self, array: JobId, task: Option<u32>, first: NodeId) -> Vec<NodeId> {
+        let mut others = Vec::new();
+        if let Some(allocation) = self.of_run(RunId::new(array, task)) {
+            others.extend(allocation.holdings().map(|held| held.node));
+        }
+        others.retain(|node| *node != first && self.are_in_same_lane(array, first, *node));
+        others.sort_by_key(|node| hostlist::natural_sort_key(self.tables.nodes().node_name(*node)));
+        others.insert(0, first);
+        others
+    }
+
     /// The CPUs that a running script or task holds on one of its nodes.
     #[must_use]
     pub fn cpus_of_script(self, script: JobId, task: Option<u32>, node: NodeId) -> Option<&'a CpuSet> {

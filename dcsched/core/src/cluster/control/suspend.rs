@@ -121,7 +121,7 @@ impl Cluster {
                 for inner in inner_jobs {
                     self.refresh_job_rules(now, inner, out);
                 }
-                self.held_launches.release_launches_of_job(&mut self.tables.effects(out), id);
+                self.held_launches.on_continued(id);
             }
             return;
         }
@@ -131,7 +131,7 @@ impl Cluster {
         let Some(Some(since)) = self.tables.durable.control.suspended.get(&id).copied() else { return };
         self.tables.record_control(ControlRecord::Suspended { job: id, since: None }, out);
         order_suspension(&self.tables, id, false, out);
-        self.held_launches.release_launches_of_job(&mut self.tables.effects(out), id);
+        self.held_launches.on_continued(id);
         for job in self.tables.jobs().jobs_suspended_with(id) {
             self.downtime.credit_pause(&mut self.tables.effects(out), now, job, since..now);
             self.tables.restart_orphan_deadline(now, job);

@@ -153,7 +153,7 @@ impl Admission<'_> {
         Ok(())
     }
 
-    /// Checks that tasks can be suspended, or continued. Returns those of them that run.
+    /// Checks that tasks can be suspended, or continued. Returns those of them that run or are suspended.
     pub fn check_task_suspension(self, id: JobId, tasks: &Array) -> Result<Vec<SubtaskId>, Refusal> {
         let jobs = self.tables.jobs();
         let Some(view) = jobs.get(id) else { return Err(format!("there is no job {id}").into()) };
@@ -166,7 +166,15 @@ impl Admission<'_> {
         if view.resource_request().own_allocation.is_some() {
             return Err(format!("job {id} has one allocation: name all of it, as {id}").into());
         }
-        let running = jobs.running_tasks(id, tasks);
+        let mut running = jobs.running_tasks(id, tasks);
+        // A task that was suspended in its prolog waits for cores again after a restart of a daemon.
+        let mut suspended = jobs.suspended_tasks(id);
+        let unfinished =
+            if suspended.is_empty() { Vec::new() } else { jobs.unfinished_tasks(id, Some(tasks)) };
+        suspended.retain(|subtask| unfinished.binary_search(subtask).is_ok());
+        running.extend(suspended);
+        running.sort_unstable();
+        running.dedup();
         if running.is_empty() {
             return Err(format!("no such task of job {id} runs: dcqueue -s {id} lists them").into());
         }
@@ -231,16 +239,24 @@ pub(super) fn on_suspend_tasks(
         (false, false) => {
             named.into_iter().map(|subtask| Request::EndSuspension(Target::subtask(id, subtask))).collect()
         }
-        (false, true) => {
-            // The other tasks of a suspended array stay suspended, each by itself.
-            let Some(array) = tables.jobs().decoded_array(id) else { return Vec::new() };
-            let mut others = tables.jobs().running_tasks(id, array);
-            others.retain(|subtask| named.binary_search(subtask).is_err());
-            let mut requests = suspend::on_suspend(tables, now, id, false, out);
-            requests.push(Request::SuspendTasks { job: id, subtasks: others });
-            requests
-        }
+        (false, true) => continue_tasks_of_suspended_array(tables, now, id, &named, out),
     }
+}
+
+/// Continues these tasks, which are sorted. The others stay suspended, each by itself.
+pub(crate) fn continue_tasks_of_suspended_array(
+    tables: &mut Tables,
+    now: Tick,
+    id: JobId,
+    named: &[SubtaskId],
+    out: &mut Vec<ClusterAction>,
+) -> Vec<Request> {
+    let Some(array) = tables.jobs().decoded_array(id) else { return Vec::new() };
+    let mut others = tables.jobs().running_tasks(id, array);
+    others.retain(|subtask| named.binary_search(subtask).is_err());
+    let mut requests = suspend::on_suspend(tables, now, id, false, out);
+    requests.push(Request::SuspendTasks { job: id, subtasks: others });
+    requests
 }
 
 /// Suspends running tasks, and the steps and other jobs in them.

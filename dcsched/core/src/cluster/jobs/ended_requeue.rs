@@ -68,11 +68,18 @@ impl Admission<'_> {
         if self.tables.allocations.has_own(id) {
             return Err(still_stopping(id));
         }
-        self.check_nothing_runs_inside(id, &jobs.ended_runs(id, tasks))
+        self.check_ended_runs_can_begin(id, &jobs.ended_runs(id, tasks))
     }
 
-    /// A step of an ended run must not meet the next run.
-    pub(crate) fn check_nothing_runs_inside(self, id: JobId, ended: &[SubtaskId]) -> Result<(), String> {
+    /// A task must not run without its counterpart's success, and a step of an ended run must not meet the next run.
+    pub(crate) fn check_ended_runs_can_begin(self, id: JobId, ended: &[SubtaskId]) -> Result<(), String> {
+        if let Some(other) = aftercorr::forgotten_counterpart(self.tables.jobs(), id)
+            && !ended.is_empty()
+        {
+            return Err(format!(
+                "job {id} depends on job {other}, which has failed and ended too long ago: submit the tasks again"
+            ));
+        }
         let allocations = self.tables.allocations();
         let has_steps = if self.tables.jobs().is_unfinished(id) {
             ended.iter().any(|subtask| !allocations.jobs_inside(Target::subtask(id, *subtask)).is_empty())
@@ -101,8 +108,8 @@ pub(crate) fn requeue_ended_runs(tables: &mut Tables, id: JobId, subtasks: Vec<S
     let mut requests = vec![Request::step(id, events)];
     if has_ended {
         requests.extend([Request::HoldBackIfWaiting(id), Request::RefreshJob(id)]);
-        // Jobs that still depend on this job must watch it again.
-        for (&other, entry) in &tables.durable.jobs {
+        // Jobs that still depend on this job must watch it again. They have higher numbers.
+        for (&other, entry) in tables.durable.jobs.range(id..) {
             let waits_for_job = entry.resource_request.waits.after.iter().any(|after| after.job == id);
             if entry.end.is_some() || !waits_for_job {
                 continue;

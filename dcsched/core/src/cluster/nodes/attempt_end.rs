@@ -1,6 +1,6 @@
 //! The end of an attempt that a starter has reported: how it counts, and what its job is told.
 
-use super::start_failure::UNSTARTED_OUTCOME;
+use super::start_failure::outcome_of_stop_before_start;
 use crate::cluster::jobs::{ended, memory_retry};
 use crate::cluster::occupancy::end;
 use crate::cluster::preemption::stop_notes;
@@ -48,7 +48,7 @@ impl AttemptEnd {
         let Self { id, node, subtask, attempt, outcome: reported, ran_ns, usage, .. } = *self;
         if self.stopped {
             if ran_ns == 0 && tables.jobs().is_script(id) {
-                self.outcome = UNSTARTED_OUTCOME;
+                self.outcome = outcome_of_stop_before_start(tables.jobs(), id, (subtask, attempt));
             }
         } else {
             if is_heard {

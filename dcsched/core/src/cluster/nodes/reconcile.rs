@@ -321,7 +321,13 @@ impl Cluster {
                 } else {
                     Outcome::Signalled(SIGKILL)
                 };
+                let (subtask, _) = attempt;
+                let was_suspended = self.tables.jobs().task_suspended_since(id, subtask).is_some();
                 self.step_job(now, id, abandoned_end_event(attempt, outcome), out);
+                if was_suspended && outcome == UNSTARTED_OUTCOME && self.tables.jobs().is_unfinished(id) {
+                    // The task was suspended in its prolog, and its next launch has to wait too.
+                    self.perform(now, [Request::SuspendTasks { job: id, subtasks: vec![subtask] }], out);
+                }
             }
         }
         self.match_occupancies(now, node, out);

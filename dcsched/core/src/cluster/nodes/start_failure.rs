@@ -8,7 +8,7 @@ use crate::cluster::preemption::preemptor;
 use crate::cluster::request::Request;
 use crate::cluster::shape::ShapeDemand;
 use crate::cluster::state::live_job::JobNodeFaults;
-use crate::cluster::{Cluster, ClusterAction, JobId, NodeId, Placement, Tables};
+use crate::cluster::{Cluster, ClusterAction, JobId, Jobs, NodeId, Placement, Tables};
 use dc_job::job::JobEvent;
 use dc_model::{Attempt, JobUuid, LaunchStage, Outcome, SubtaskId, Tick};
 
@@ -23,6 +23,21 @@ const DRAIN_REASON_CHARS_MAX: usize = 200;
 
 /// The outcome of an attempt whose launch was ordered, but which never started.
 pub(crate) const UNSTARTED_OUTCOME: Outcome = Outcome::NotLaunched { stage: LaunchStage::Clone, errno: 0 };
+
+/// The outcome of an attempt that was stopped before it had started. It waits again, unless it has lost a node and must
+/// not be requeued.
+pub(crate) fn outcome_of_stop_before_start(
+    jobs: Jobs<'_>,
+    id: JobId,
+    (subtask, attempt): (SubtaskId, Attempt),
+) -> Outcome {
+    const SIGTERM: u8 = 15;
+    if jobs.is_rerun_forbidden(id) && jobs.has_lost_step(id, subtask, attempt) {
+        Outcome::Signalled(SIGTERM)
+    } else {
+        UNSTARTED_OUTCOME
+    }
+}
 
 /// The end event for an abandoned attempt, which does not count as a failure.
 pub(crate) fn abandoned_end_event((subtask, attempt): (SubtaskId, Attempt), outcome: Outcome) -> JobEvent {

@@ -2,7 +2,7 @@
 
 use crate::cluster::allocations::allocation;
 use crate::cluster::nodes::start_failure;
-use crate::cluster::nodes::start_failure::{UNSTARTED_OUTCOME, abandoned_end_event};
+use crate::cluster::nodes::start_failure::{abandoned_end_event, outcome_of_stop_before_start};
 use crate::cluster::occupancy::end;
 use crate::cluster::preemption::preemptor;
 use crate::cluster::{Cluster, ClusterAction, Effects, JobId, JobKind, NodeId, Nodes, RunId, Tables};
@@ -35,6 +35,8 @@ pub(crate) struct HeldLaunches {
     orders: BTreeMap<(RunId, NodeId), Vec<HeldOrder>>,
     /// Attempts that were stopped before their launch was sent.
     withdrawn: Vec<(JobId, (SubtaskId, Attempt))>,
+    /// Jobs whose suspension has ended in this step.
+    continued: BTreeSet<JobId>,
 }
 
 impl HeldLaunches {
@@ -45,9 +47,9 @@ impl HeldLaunches {
             .collect()
     }
 
-    /// A scheduling pass may withdraw launches after their turn in its step.
+    /// A scheduling pass may withdraw launches, or end a suspension, after their turn in its step.
     pub fn next_deadline(&self) -> Option<Tick> {
-        if self.withdrawn.is_empty() { None } else { Some(0) }
+        if self.withdrawn.is_empty() && self.continued.is_empty() { None } else { Some(0) }
     }
 
     pub fn pop_withdrawn(&mut self) -> Option<(JobId, (SubtaskId, Attempt))> {
@@ -91,8 +93,8 @@ impl HeldLaunches {
         attempt: (SubtaskId, Attempt),
         action: ClusterAction,
     ) {
-        if !effects.occupancies.is_empty() {
-            let (subtask, _) = attempt;
+        let (subtask, _) = attempt;
+        if !effects.occupancies.is_empty() || effects.jobs().task_suspended_since(job, subtask).is_some() {
             let occupant = effects.allocations().occupant_of(job, subtask);
             if awaits_prolog(effects, job, occupant, node) {
                 let held = self.orders.entry((occupant, node)).or_default();
@@ -153,11 +155,22 @@ impl HeldLaunches {
         }
     }
 
-    /// Sends the launches that waited for the end of a job's suspension.
-    pub(crate) fn release_launches_of_job(&mut self, effects: &mut Effects<'_>, id: JobId) {
+    /// Notes the end of a suspension. The launches wait for the end of the step, because a job is also continued in
+    /// order to be stopped.
+    pub(crate) fn on_continued(&mut self, id: JobId) {
+        if !self.orders.is_empty() {
+            self.continued.insert(id);
+        }
+    }
+
+    fn release_launches_of_continued_jobs(&mut self, effects: &mut Effects<'_>) {
+        if self.continued.is_empty() {
+            return;
+        }
+        let continued = std::mem::take(&mut self.continued);
         let mut occupants = BTreeSet::new();
         for (occupant, _) in self.orders.keys() {
-            if occupant.job == id {
+            if continued.contains(&occupant.job) {
                 occupants.insert(*occupant);
             }
         }
@@ -266,9 +279,11 @@ impl Cluster {
 
     /// Ends the attempts whose launches were withdrawn, and the occupancies that waited for the journal.
     pub(crate) fn advance_occupancies(&mut self, now: Tick, out: &mut Vec<ClusterAction>) {
+        self.held_launches.release_launches_of_continued_jobs(&mut self.tables.effects(out));
         while let Some((id, attempt)) = self.held_launches.pop_withdrawn() {
             let (subtask, _) = attempt;
-            let mut events = vec![abandoned_end_event(attempt, UNSTARTED_OUTCOME)];
+            let outcome = outcome_of_stop_before_start(self.tables.jobs(), id, attempt);
+            let mut events = vec![abandoned_end_event(attempt, outcome)];
             events.extend(release_of_task(&self.tables, id, subtask));
             self.step_job_with_events(now, id, events, out);
         }

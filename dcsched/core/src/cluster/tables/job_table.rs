@@ -375,7 +375,9 @@ impl JobTable {
     }
 
     pub fn correct_end_times(&mut self, correct: impl Fn(Tick) -> Tick) {
-        self.ended = self.ended.iter().map(|(at, id)| (correct(*at), *id)).collect();
+        for by_end in [&mut self.ended, &mut self.requeueable] {
+            *by_end = by_end.iter().map(|(at, id)| (correct(*at), *id)).collect();
+        }
         for live in self.live.values_mut() {
             live.ended_at = live.ended_at.map(&correct);
         }

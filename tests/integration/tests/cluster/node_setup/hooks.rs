@@ -297,3 +297,50 @@ fn a_dcrun_that_is_cancelled_in_its_prolog_starts_nothing() {
         assert_eq!(read(&cluster, "out.0"), "precious", "{options}");
     }
 }
+
+/// A cluster whose job 1 waits in its prolog until the file `go` exists.
+fn with_job_in_prolog(options: &str) -> OneHostCluster {
+    let mut cluster = OneHostCluster::without_nodes();
+    let lines = hook(&cluster, "prolog", "echo prolog >>notes; until [ -e go ]; do sleep 0.05; done");
+    add_node(&mut cluster, "n1", &lines);
+    assert_eq!(sbatch(&cluster, &format!("-o out {options}"), "echo first >>runs"), Some(0));
+    wait_for_notes(&cluster, 1);
+    cluster
+}
+
+#[test]
+fn a_task_that_is_suspended_in_its_prolog_stays_so_across_a_restart() {
+    let mut cluster = with_job_in_prolog("-a 1");
+    assert_eq!(cluster.run_captured("dcctl", &["suspend", "1_1"]).0, 0);
+    cluster.kill_dcsched();
+    cluster.start_dcsched();
+    fs::write(cluster.path("go"), "").unwrap();
+    assert_eq!(sbatch(&cluster, "-W", "echo second >>runs"), Some(0));
+    assert_eq!(sbatch(&cluster, "-W", "echo third >>runs"), Some(0));
+    assert_eq!(cluster.run_captured("dcctl", &["continue", "1_1"]).0, 0);
+    assert_eq!(cluster.run_captured("dcctl", &["wait", "1"]).0, 0);
+    assert_eq!(read(&cluster, "runs"), "second\nthird\nfirst\n");
+}
+
+#[test]
+fn what_is_suspended_in_its_prolog_and_then_cancelled_starts_nothing() {
+    for (options, job) in [("", "1"), ("-a 1", "1_1")] {
+        let cluster = with_job_in_prolog(options);
+        assert_eq!(cluster.run_captured("dcctl", &["suspend", job]).0, 0);
+        fs::write(cluster.path("go"), "").unwrap();
+        assert_eq!(sbatch(&cluster, "-W", "true"), Some(0));
+        assert_eq!(cluster.run_captured("dccancel", &[job]).0, 0);
+        assert_ne!(cluster.run_captured("dcctl", &["wait", "1"]).0, 0);
+        assert!(!cluster.path("out").exists(), "{job}");
+    }
+}
+
+#[test]
+fn a_node_that_is_set_down_in_a_prolog_ends_what_must_not_be_requeued() {
+    for options in ["--no-requeue", "--no-requeue -a 1"] {
+        let cluster = with_job_in_prolog(options);
+        assert_eq!(cluster.run_captured("dcctl", &["down", "n1", "--reason", "repair"]).0, 0);
+        fs::write(cluster.path("go"), "").unwrap();
+        assert_ne!(cluster.run_captured("dcctl", &["wait", "1"]).0, 0, "{options}");
+    }
+}

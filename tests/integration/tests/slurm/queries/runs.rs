@@ -332,3 +332,29 @@ fn a_script_with_no_kill_is_not_booked_for_its_suspension() {
     let seconds: Vec<u64> = times.split_whitespace().map(|word| word.parse().unwrap()).collect();
     assert!(seconds[1] - seconds[0] >= seconds[2] + 2, "{times}");
 }
+
+#[test]
+fn a_task_is_not_requeued_once_its_failed_counterpart_is_forgotten() {
+    let mut site = start();
+    site.0.kill_dcsched();
+    site.0.configure("ended_jobs_max = 1");
+    site.0.start_dcsched();
+    site.assert_output("sbatch -Q -H -a 0-1 --wrap 'exit $SLURM_ARRAY_TASK_ID'", "");
+    site.assert_output("sbatch -Q -a 0-1 -d aftercorr:1 --wrap 'sleep 600'; scontrol release 1", "");
+    site.wait_for_output("squeue -h -r -o %i,%T", "2_0,RUNNING\n");
+    site.assert_output(
+        "sbatch -Q -W --wrap true; dcctl requeue 2_1 2>&1 | grep -c 'ended too long ago'",
+        "1\n",
+    );
+    site.assert_output("scancel 2", "");
+}
+
+#[test]
+fn dcacct_has_a_row_for_each_run_on_request() {
+    let site = start();
+    site.assert_output(
+        "sbatch -Q -W -J again --wrap true; dcctl requeue 1 >/dev/null; dcctl wait 1 >/dev/null 2>&1",
+        "",
+    );
+    site.wait_for_output("dcacct -j 1 | grep -c again; dcacct -j 1 --runs | grep -c again", "1\n2\n");
+}
