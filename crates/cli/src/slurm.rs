@@ -18,6 +18,17 @@ pub fn is_in_real_slurm_job() -> bool {
     env::var_os(JOB_ID_VARIABLE).is_some() && !is_in_dc_job()
 }
 
+/// How scontrol is told this process's job, and no other. The last task of an array has the array's number. Any other job
+/// has a number of its own, and may have inherited the variables of the task that has submitted it.
+#[must_use]
+pub fn own_slurm_job() -> Option<String> {
+    let job = env::var(JOB_ID_VARIABLE).ok()?;
+    match (env::var("SLURM_ARRAY_JOB_ID"), env::var("SLURM_ARRAY_TASK_ID")) {
+        (Ok(array), Ok(index)) if array == job => Some(format!("{array}_{index}")),
+        _ => Some(job),
+    }
+}
+
 /// Finds the real Slurm command `name`: the first file of that name on PATH that is not dc's emulation.
 #[must_use]
 pub fn find_real_command(name: &str) -> Option<PathBuf> {

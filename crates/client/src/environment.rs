@@ -166,7 +166,7 @@ const LAUNCHER_RANK_SETTINGS: &[(&str, &[&str])] = &[
 ];
 
 /// Variables that describe a script's job. Its steps and the ranks of its dcruns inherit them; a script that it submits
-/// does not.
+/// does not. As in Slurm, that script does inherit `SLURM_ARRAY_*`.
 const SCRIPT_JOB_VARIABLES: &[&str] = &[
     "DC_ARRAY_*",
     "DC_JOB_NODELIST",
@@ -175,7 +175,6 @@ const SCRIPT_JOB_VARIABLES: &[&str] = &[
     dc_model::slurm::GPUS_BY_NODE_VARIABLE,
     DC_JOB_ID_VARIABLE,
     "SLURMD_NODENAME",
-    "SLURM_ARRAY_*",
     "SLURM_CLUSTER_NAME",
     "SLURM_CPUS_*",
     "SLURM_GPUS*",

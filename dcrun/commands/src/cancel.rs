@@ -339,18 +339,22 @@ fn signal_targets(
     (signal, leaders_only): (u8, bool),
 ) -> Result<CancelReport, ClusterError> {
     let mut done = CancelReport::default();
+    // A filter finds both an srun's placeholder and its step, and a second signal often aborts a save.
+    let mut signalled = BTreeSet::new();
     for (id, subtask) in targets {
         let why = match rows.get(&id) {
             None => CancelFailure::UnknownJob,
             Some(JobRow { status: Some(status), .. }) => CancelFailure::AlreadyEnded(*status),
-            Some(row) => match signal_job_or_steps(connection, row, subtask, signal, leaders_only) {
-                Ok(lines) => {
-                    done.success_lines.extend(lines);
-                    continue;
+            Some(row) => {
+                match signal_job_or_steps(connection, row, subtask, signal, leaders_only, &mut signalled) {
+                    Ok(lines) => {
+                        done.success_lines.extend(lines);
+                        continue;
+                    }
+                    Err(ClusterError::Refused { text, .. }) => CancelFailure::Refused(text),
+                    Err(error) => return Err(error),
                 }
-                Err(ClusterError::Refused { text, .. }) => CancelFailure::Refused(text),
-                Err(error) => return Err(error),
-            },
+            }
         };
         done.failures.entry(why).or_default().push(id);
     }
@@ -364,13 +368,15 @@ fn signal_job_or_steps(
     subtask: Option<SubtaskId>,
     signal: u8,
     leaders_only: bool,
+    signalled: &mut BTreeSet<CancelTarget>,
 ) -> Result<Vec<String>, ClusterError> {
     let may_be_spared = job.subtasks == 1 && signal != Signal::SIGKILL as u8;
     let steps = if may_be_spared { connection.jobs_inside_interactive_job(job.id)? } else { None };
-    let receivers = steps.unwrap_or_else(|| vec![job.id]);
+    let mut receivers = steps.unwrap_or_else(|| vec![job.id]);
     if receivers.is_empty() {
         return Ok(vec![format!("signal {signal} reaches no process: job {} runs no step", job.id)]);
     }
+    receivers.retain(|id| signalled.insert((*id, subtask)));
     receivers.into_iter().map(|id| connection.signal_job(id, subtask, signal, leaders_only)).collect()
 }
 

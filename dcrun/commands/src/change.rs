@@ -54,7 +54,8 @@ fn send_job_change(
     let (mut ids, mut requests) = (Vec::new(), Vec::new());
     let purpose = if change.requeue { Purpose::Repeat } else { Purpose::Control };
     for ScheduledJob { id: job, mut tasks } in sched.resolve_jobs(jobs, purpose)? {
-        if change.requeue && tasks.is_none() {
+        let mut words = jobs.iter().flat_map(|list| crate::filter::split_comma_list(list));
+        if change.requeue && tasks.is_none() && words.any(|word| word.parse() == Ok(job)) {
             tasks = own_task_with_number(job);
         }
         match tasks {

@@ -6,10 +6,7 @@ use dc_model::cluster::RunId;
 use dc_model::cluster::query::history::JobHistory;
 use dc_model::job::JobRecord;
 use dc_model::syntax::escape::escape_controls;
-use dc_model::syntax::shell::quoted;
 use dc_model::{Rank, SubtaskId};
-use std::ffi::OsStr;
-use std::os::unix::ffi::OsStrExt;
 
 /// The longest command in a line of the report, in characters.
 const COMMAND_CHARS_MAX: usize = 400;
@@ -22,22 +19,6 @@ pub(crate) struct JobDescription {
     pub nodes: Option<String>,
     /// Standard output and standard error.
     pub streams: Option<[StreamDestination; 2]>,
-}
-
-fn quote_words(words: &[Vec<u8>]) -> Vec<String> {
-    words.iter().map(|word| quoted(OsStr::from_bytes(word))).collect()
-}
-
-/// The command as the user gave it. `script_path` is empty if the job had no script file.
-fn command_of(record: &JobRecord, script_path: &str) -> String {
-    let Some(script) = record.submitted_script() else { return quote_words(&record.argv).join(" ") };
-    if script.is_wrapped {
-        return String::from_utf8_lossy(&script.text).trim().to_owned();
-    }
-    let path = if script_path.is_empty() { &script.name[..] } else { script_path.as_bytes() };
-    let mut words = vec![quoted(OsStr::from_bytes(path))];
-    words.extend(quote_words(&script.args));
-    words.join(" ")
 }
 
 fn first_writer<'a>(host: &'a str, user: &'a str) -> OutputWriter<'a> {
@@ -66,7 +47,7 @@ impl JobDescription {
             _ => host,
         };
         Self {
-            command: Some(command_of(record, "")),
+            command: Some(record.command_line("")),
             directory: Some(record.work_dir()),
             nodes: if host.is_empty() { None } else { Some(host.to_owned()) },
             streams: Some(local_destinations(&names, host, record.subtasks.len() > 1)),
@@ -118,7 +99,7 @@ impl JobDescription {
             description.streams = Some([to_terminal.clone(), to_terminal]);
             return description;
         }
-        description.command = Some(command_of(&record, noted_command));
+        description.command = Some(record.command_line(noted_command));
         description.directory = Some(record.work_dir());
 
         let step = match &request.step {

@@ -71,12 +71,7 @@ pub(crate) fn query_time_left() -> Option<Duration> {
 /// Asks Slurm to requeue the batch job, whose script then resumes the job (`--continue`). Slurm ends this process soon
 /// after. Does nothing outside a Slurm job.
 pub(crate) fn requeue_batch_job() {
-    // One array task shares the array's job id, which would requeue all tasks.
-    let member = slurm_var_u64("SLURM_ARRAY_JOB_ID").zip(slurm_var_u64("SLURM_ARRAY_TASK_ID"));
-    let member = member.map(|(array, index)| format!("{array}_{index}").into());
-    let Some(job) = member.or_else(|| env::var_os("SLURM_JOB_ID").filter(|_| !is_in_dc_job())) else {
-        return;
-    };
+    let Some(job) = dc_cli::slurm::own_slurm_job().filter(|_| !is_in_dc_job()) else { return };
     super::backend::cluster::leave_allocation();
     // A job that was cancelled meanwhile ends here.
     crate::signals::with_signals_unblocked(|| ());
@@ -85,7 +80,6 @@ pub(crate) fn requeue_batch_job() {
         Ok(done) => String::from_utf8_lossy(&done.stderr).trim().escape_debug().to_string(),
         Err(error) => error.to_string(),
     };
-    let job = job.to_string_lossy();
     messages::print_message(&format!(
         "Slurm has not queued job {} again: scontrol: {error}; submit its script again to go on",
         job.escape_debug()

@@ -18,6 +18,11 @@ use std::process::ExitCode;
 /// What the Slurm commands print for `--version`. Programs that call them choose their options by this Slurm release.
 pub(crate) const SLURM_VERSION: &str = concat!("slurm 22.05.8 (dc ", env!("CARGO_PKG_VERSION"), ")");
 
+/// The number in [`SLURM_VERSION`].
+fn slurm_release() -> &'static str {
+    SLURM_VERSION.split(' ').nth(1).unwrap_or_default()
+}
+
 type CommandMain = fn() -> ExitCode;
 
 /// The name and main function of each Slurm command that dc provides.

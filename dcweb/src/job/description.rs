@@ -2,10 +2,7 @@
 
 use crate::rows::Job;
 use dc_model::job::{ItemOptions, JobRecord};
-use dc_model::syntax::shell::quoted;
 use serde::Serialize;
-use std::ffi::OsStr;
-use std::os::unix::ffi::OsStrExt;
 use utoipa::ToSchema;
 
 const COMMAND_CHARS_MAX: usize = 2000;
@@ -25,15 +22,7 @@ impl Description {
         if job.interactive || record.is_placeholder() {
             return Self { kind: Some(JobKind::Allocation), ..Self::default() };
         }
-        let join = |words: &[Vec<u8>]| {
-            words.iter().map(|word| quoted(OsStr::from_bytes(word))).collect::<Vec<_>>().join(" ")
-        };
-        let command = match record.submitted_script() {
-            Some(script) if script.is_wrapped => String::from_utf8_lossy(&script.text).trim().to_owned(),
-            Some(script) => join(&[vec![script.name], script.args].concat()),
-            None => join(&record.argv),
-        };
-        let command: String = command.chars().take(COMMAND_CHARS_MAX).collect();
+        let command: String = record.command_line("").chars().take(COMMAND_CHARS_MAX).collect();
         Self {
             kind: Some(JobKind::of(record, job.batch)),
             command: if command.is_empty() { None } else { Some(command) },

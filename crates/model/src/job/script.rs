@@ -2,6 +2,9 @@
 //! the script into the job's directory on the node, and executes its interpreter.
 
 use super::JobRecord;
+use crate::syntax::shell::quoted;
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt;
 
 /// A command without effect, which ends dc's own part of the shell code.
 const PRELUDE_END: &[u8] = b": dc-script;";
@@ -86,6 +89,21 @@ impl JobRecord {
     #[must_use]
     pub fn is_placeholder(&self) -> bool {
         matches!(self.submitted_script(), Some(script) if is_placeholder_script(&script.text))
+    }
+
+    /// The command as the user gave it. `script_path` is empty if the job had no script file, or that is not known.
+    #[must_use]
+    pub fn command_line(&self, script_path: &str) -> String {
+        let words = match self.submitted_script() {
+            Some(script) if script.is_wrapped => {
+                return String::from_utf8_lossy(&script.text).trim().to_owned();
+            }
+            Some(script) if script_path.is_empty() => [vec![script.name], script.args].concat(),
+            Some(script) => [vec![script_path.into()], script.args].concat(),
+            None => self.argv.clone(),
+        };
+        let words: Vec<String> = words.iter().map(|word| quoted(OsStr::from_bytes(word))).collect();
+        words.join(" ")
     }
 
     /// The script of a job of dcbatch or sbatch; `None` for other jobs and for an abridged record.

@@ -9,7 +9,7 @@ use crate::job::StarterJob;
 use dc_model::wire::{AttemptLaunch, OutputSink};
 use dc_spool::result::{Dtype, Layout};
 use nix::errno::Errno;
-use nix::fcntl::{OFlag, open};
+use nix::fcntl::{FcntlArg, OFlag, fcntl, open};
 use nix::sys::stat::Mode;
 use nix::unistd::pipe2;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
@@ -119,6 +119,10 @@ pub(super) fn open_streams(
             OutputSink::Result => result_drain_target(job, launch)?,
         };
         let (pipe, peer_end) = pipe2(OFlag::O_CLOEXEC)?;
+        if matches!(target, DrainTarget::File(..)) {
+            // An srun tells its script's log from a pipe of data by this flag.
+            fcntl(&peer_end, FcntlArg::F_SETFL(OFlag::O_APPEND))?;
+        }
         drains.start(key, (launch, is_stderr), pipe, target, unbuffered, job.helper_events.clone())?;
         Ok(peer_end)
     };

@@ -50,8 +50,6 @@ pub fn requeue_if_batch_host_lost(batch_host: &str) {
     let left =
         list.and_then(|list| dc_model::syntax::hostlist::parse(list, NODES_MAX).ok()).unwrap_or_default();
     if left.first() == Some(&slurm_node_name()) && left.iter().all(|name| name != batch_host) {
-        let member = env_number("SLURM_ARRAY_JOB_ID").zip(env_number("SLURM_ARRAY_TASK_ID"));
-        let _ =
-            run("scontrol", &["requeue", &member.map_or(job, |(array, index)| format!("{array}_{index}"))]);
+        let _ = run("scontrol", &["requeue", &dc_cli::slurm::own_slurm_job().unwrap_or(job)]);
     }
 }

@@ -228,6 +228,9 @@ impl<'a> JobResolver<'a> {
             return self.by_directory(&path);
         }
         if let Some(job) = NumberedJob::parse(text) {
+            if let Some((script, _)) = text.split_once(".dcrun") {
+                self.check_runs_inside(job.job.id, script)?;
+            }
             return self.by_number(text, job);
         }
         if let Some(uuid) = JobUuid::parse(text) {
@@ -325,6 +328,17 @@ impl<'a> JobResolver<'a> {
             }
         }
         Ok(NamedJob::Numbered(job))
+    }
+
+    /// Refuses a mistyped `SCRIPT.dcrunID`, which would name an unrelated job.
+    fn check_runs_inside(&mut self, id: u64, script: &str) -> Result<(), NamingError> {
+        let outer = self.resolve_scheduled(script.as_ref(), Purpose::Control)?;
+        match self.require_connection()?.job_history(RunId::of_job(JobId(id)), false)? {
+            Some(history) if history.entry.parent != outer.id => Err(NamingError::NoSuchJob(format!(
+                "job {id} is no dcrun of job {outer}; sacct -j {outer} lists its steps"
+            ))),
+            _ => Ok(()),
+        }
     }
 
     /// The job, or the task of an array, that has this number.

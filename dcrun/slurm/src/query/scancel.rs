@@ -400,9 +400,10 @@ impl ScancelCli {
             } else if !is_whole && own.is_empty() {
                 errors.push((job.display_id(), INVALID_JOB_ID_MESSAGE.to_owned()));
             }
-            // `--full` has reached the sruns of a script, which signal their steps.
+            // `--full` has reached the sruns of a script, which signal their steps. SIGCONT must reach all that SIGSTOP has.
             let is_forwarded = matches!(signal, Some(signal) if dcrun_run::signals::is_forwarded(signal));
-            if self.full && is_whole && has_script && is_forwarded {
+            if self.full && is_whole && has_script && is_forwarded && signal != Some(nix::libc::SIGCONT as u8)
+            {
                 continue;
             }
             for step in own {

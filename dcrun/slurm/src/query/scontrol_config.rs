@@ -78,7 +78,7 @@ fn cluster_settings(setup: &ClusterInfo) -> Settings {
         ("MaxJobCount", setup.jobs_max.to_string()),
         ("MinJobAge", format_seconds(setup.min_job_age_ms)),
         ("SlurmdTimeout", format_seconds(setup.lease_ms)),
-        ("SLURM_VERSION", crate::SLURM_VERSION.split(' ').nth(1).unwrap_or_default().to_owned()),
+        ("SLURM_VERSION", crate::slurm_release().to_owned()),
     ]
 }
 

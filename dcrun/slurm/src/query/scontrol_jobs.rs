@@ -87,7 +87,7 @@ impl JobOperation<'_> {
 
     /// The last task of an array has the array's number. When it requeues `$SLURM_JOB_ID`, it means itself.
     fn narrowed_to_caller(self, spec: SlurmJobSpec) -> SlurmJobSpec {
-        if !matches!(self, Self::Requeue { .. }) || spec.tasks.is_some() {
+        if !matches!(self, Self::Requeue { .. }) || spec.tasks.is_some() || spec.has_wildcard {
             return spec;
         }
         SlurmJobSpec { tasks: change::own_task_with_number(spec.job), ..spec }

@@ -48,6 +48,18 @@ pub(super) fn fetch(
     Ok(Some(steps))
 }
 
+/// Fetches the step `batch` of each running script among these jobs.
+pub(super) fn fetch_batch_steps(
+    connection: &mut SchedulerConnection,
+    setup: ClusterInfo,
+    ids: &SlurmJobIdFilter,
+) -> Result<Vec<SlurmStepRow>, CliError> {
+    let selection = JobDetailFilter { include_held_nodes: true, ..JobDetailFilter::default() };
+    let jobs = job::fetch_job_rows(connection, setup, selection, ids)?;
+    let scripts = jobs.iter().filter(|job| is_batch_script(job) && !job.run.nodes.is_empty());
+    Ok(scripts.map(batch_step).collect())
+}
+
 /// The memory of a step on all its nodes. A step that names none has its script's.
 fn memory_of(step: &SlurmStepRow, job: &SlurmJobRow) -> u64 {
     let nodes = &first_run(step).nodes;

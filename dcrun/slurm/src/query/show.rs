@@ -156,7 +156,7 @@ pub(crate) fn node_record(node: &SinfoNode, partitions: &[SinfoNodeGroup]) -> Sc
         format!("AvailableFeatures={features}"),
         format!("ActiveFeatures={features}"),
         format!("Gres={}", format_gres(&row.resources)),
-        format!("NodeAddr={} NodeHostName={name}", node.address()),
+        format!("NodeAddr={} NodeHostName={name} Version={}", node.address(), crate::slurm_release()),
         format!(
             "RealMemory={} AllocMem={} FreeMem={} Sockets=1 Boards=1",
             row.memory_bytes >> 20,

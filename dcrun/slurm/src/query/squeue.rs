@@ -287,6 +287,7 @@ impl SqueueCli {
         let ids = &ids.resolved(&mut connection)?;
         let nodes = self.selected_nodes(&mut connection)?;
         let mut steps = job::fetch_job_steps(&mut connection, ids.job_ids())?;
+        steps.extend(super::scontrol_steps::fetch_batch_steps(&mut connection, setup.clone(), ids)?);
         steps.retain(|step| {
             let scheduling = &step.detail.resource_request.scheduling;
             ids.accepts_step(step.job, step.task, &step.label)

@@ -73,9 +73,9 @@ fn translate_file_pattern(given: &str, name: &str, is_array: bool) -> String {
             Some('a') if !is_array => Some(NO_ARRAY_INDEX.to_string()),
             Some('t' | 'n') => Some(format!("{:0width$}", 0)),
             Some('s') => Some("batch".to_owned()),
-            // dc's own `%x` does not turn slashes in a job name into directories.
-            Some('x') if name.contains('/') => Some(literal(name)),
-            Some(letter @ ('A' | 'a' | 'x' | 'N' | 'u')) => Some(format!("%{digits}{letter}")),
+            // dc's own `%x` follows a renaming, and does not turn slashes in the name into directories.
+            Some('x') => Some(literal(name)),
+            Some(letter @ ('A' | 'a' | 'N' | 'u')) => Some(format!("%{digits}{letter}")),
             _ => None,
         };
         rest = if filled.is_some() { &after[1..] } else { after };
@@ -95,7 +95,7 @@ mod tests {
         let all = "%j.%J.%A.%a.%s.%2t.%n.%q.%T.%N.%4j.%x.%%j.%é%";
         assert_eq!(
             translate_file_pattern(all, "a", false),
-            "%j.%j.%A.4294967294.batch.00.0.%%q.%%T.%N.%4j.%x.%%j.%%é%%"
+            "%j.%j.%A.4294967294.batch.00.0.%%q.%%T.%N.%4j.a.%%j.%%é%%"
         );
         assert_eq!(translate_file_pattern("%x/%J-%A_%3a", "a/5%", true), "a/5%%/%i-%A_%3a");
         assert_eq!(

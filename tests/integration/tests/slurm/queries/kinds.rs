@@ -114,3 +114,98 @@ fn a_dcrun_in_a_task_of_two_nodes_is_a_step_of_that_task() {
     site.assert_output("sbatch -Q -W -a 7 -N2 --wrap 'dcrun -n1 true'", "");
     site.wait_for_output("sacct -nP -j 1 -o jobid", "1_7\n1_7.batch\n1_7.dcrun2\n");
 }
+
+#[test]
+fn a_step_prints_at_once_into_the_log_of_a_script_with_a_file_of_errors() {
+    let site = start();
+    let step = r#"srun python3 -c "print(1); import time; time.sleep(600)""#;
+    site.assert_output(
+        &format!("unset PYTHONUNBUFFERED; sbatch -Q --stall 1h -o o -e e --wrap '{step}'"),
+        "",
+    );
+    site.wait_for_output("cat o", "1\n");
+    site.assert_output("scancel 1", "");
+}
+
+#[test]
+fn a_wait_for_one_of_many_requeued_tasks_does_not_take_its_earlier_run() {
+    let site = start();
+    site.assert_output("sbatch -Q -H -a 1-300 --wrap true; scancel 1", "");
+    site.wait_for_output("squeue -h", "");
+    site.assert_output("scontrol requeuehold 1; timeout 1 dcctl wait 1_300", "[124]");
+}
+
+#[test]
+fn a_filter_signals_the_tasks_of_an_srun_once() {
+    let site = start();
+    site.assert_output(
+        "srun -J twice sh -c 'trap : USR1; touch up; while :; do sleep 0.05; done' >/dev/null 2>&1 &",
+        "",
+    );
+    site.wait_for_output("ls up", "up\n");
+    site.assert_output("dccancel -n twice -s USR1 2>&1 | grep -c signal; scancel 1", "1\n");
+}
+
+#[test]
+fn the_last_task_requeues_its_whole_array_by_a_wildcard() {
+    let site = start();
+    let script = r#"echo $SLURM_ARRAY_TASK_ID >>runs
+        [ $SLURM_ARRAY_TASK_ID = 1 ] || [ -e again ] || { touch again; scontrol requeue "1_*"; sleep 600; }"#;
+    site.assert_output(&format!("sbatch -Q -a 1-2%1 --wrap '{script}'"), "");
+    site.wait_for_output("sort runs | xargs", "1 1 2 2\n");
+}
+
+#[test]
+fn a_mistyped_dcrun_of_a_script_names_no_other_job() {
+    let site = start();
+    site.assert_output("sbatch -Q -H --wrap true; sbatch -Q -H --wrap true", "");
+    site.assert_output(
+        "dccancel 1.dcrun2 2>&1 | grep -c 'no dcrun of job 1'; squeue -h -o %i | xargs",
+        "1\n1 2\n",
+    );
+}
+
+#[test]
+fn a_renamed_job_keeps_its_file_and_a_job_of_a_task_has_its_index() {
+    let site = start();
+    site.assert_output("sbatch -Q -H -J one -o %x.out --wrap 'echo 1'; scontrol update job=1 name=two", "");
+    site.assert_output("scontrol release 1; dcctl wait 1 >/dev/null 2>&1; cat one.out", "1\n");
+    site.assert_output(
+        r#"sbatch -Q -a 3 --wrap 'sbatch -o child --wrap "printenv SLURM_ARRAY_TASK_ID"'"#,
+        "",
+    );
+    site.wait_for_output("cat child", "3\n");
+}
+
+#[test]
+fn a_script_gets_the_variables_of_a_login_on_request() {
+    let site = start();
+    let submit = "env -u SHELL HOME=$PWD sbatch -Q -W -o out --wrap 'echo ${FROM_PROFILE-none}'";
+    site.assert_output("echo export FROM_PROFILE=1 >.profile", "");
+    site.assert_output(&format!("{submit}; cat out; {submit} --get-user-env; cat out"), "none\n1\n");
+}
+
+#[test]
+fn a_task_is_booked_with_the_node_that_it_has_lost() {
+    let site = start();
+    site.assert_output(
+        "sbatch -Q --no-kill -a 1 -N2 --wrap 'touch up; until [ -e go ]; do sleep 0.05; done'",
+        "",
+    );
+    site.wait_for_output("ls up", "up\n");
+    site.assert_output("scontrol update node=n2 state=down reason=repair", "");
+    site.wait_for_output("squeue -h -o %N", "n1\n");
+    site.assert_output("touch go", "");
+    site.wait_for_output("sacct -XnP -j 1 -o state,nodelist", "COMPLETED|n[1-2]\n");
+}
+
+#[test]
+fn salloc_rings_the_bell_of_a_terminal_on_request() {
+    let site = start();
+    for (option, count) in [("--bell", "1\n"), ("--no-bell", "0\n")] {
+        site.assert_output(
+            &format!("script -qc 'salloc {option} true' /dev/null </dev/null | tr -cd '\\a' | wc -c"),
+            count,
+        );
+    }
+}

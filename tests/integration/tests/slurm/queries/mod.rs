@@ -69,7 +69,7 @@ fn squeue_lists_and_scancel_selects() {
     site.submit("-J held -H -N2 -A sea --wrap true", 3);
     site.submit("-J after -d afterok:1 --wrap true", 4);
     site.assert_output("scontrol release 1", "");
-    site.wait_for_output("squeue -hs -o '%i %N'", "1.0 n1\n");
+    site.wait_for_output("squeue -hs -o '%i %N'", "1.0 n1\n1.batch n1\n2_1.batch n2\n");
     let all = "1|longer-name|R|n1\n2_1|array|R|n2\n2_[3,5,7,9%1]|array|PD|(JobArrayTaskLimit)\n\
                3|held|PD|(JobHeldUser)\n4|after|PD|(Dependency)\n";
     site.wait_for_output("squeue -h --sort=i --format='%i|%j|%t|%R'", all);
@@ -174,7 +174,10 @@ fn single_tasks_are_signalled_and_requeued() {
         "1\n",
     );
     site.wait_for_output("sort ready | xargs", "4 5\n");
-    site.assert_output("squeue -hs -o %i; squeue -hj 1_4 -o %k,%w,%o", "1_4.0\n1_5.0\na b,key,(null)\n");
+    site.assert_output(
+        "squeue -hs -o %i; squeue -hj 1_4 -o %k,%w,%o",
+        "1_4.0\n1_4.batch\n1_5.0\n1_5.batch\na b,key,(null)\n",
+    );
     site.assert_output("ls $(squeue -hj 1_5 -O StdOut:) >/dev/null; scancel -s USR1 1_5", "");
     site.wait_for_output("cat seen", "5\n");
     site.assert_output("scontrol requeue 1_4", "");
