@@ -16,6 +16,8 @@ RELEASE = $(or $(CARGO_TARGET_DIR),target)/release
 
 .PHONY: build gather demo test check fuzz trust soak bench deb dist rpm install clean
 
+# Huge pages save rustc about a twentieth of its time.
+build: export MALLOC_CONF = thp:always,metadata_thp:always
 build:
 	@pkg-config --exists hwloc || { echo "make build: hwloc's development files are missing: install libhwloc-dev and" \
 		"pkg-config, or as root run tools/deps" >&2; exit 1; }
