@@ -93,7 +93,7 @@ pub fn join_command(cluster: &WebSchedulerClient) -> Result<String> {
     command.arg("token");
     // A scheduler that dc.toml does not name has its socket in its state directory.
     let mut configured =
-        dc_config::load(&dc_config::UserDirs::from_environment()).ok().map(|it| it.scheduler);
+        dc_config::load_without_policy(&dc_config::UserDirs::from_environment()).ok().map(|it| it.scheduler);
     if let (true, Some(ServiceEndpoint::Unix(socket))) =
         (cluster.target.is_explicit, cluster.target.addresses.first())
         && configured.as_ref().is_none_or(|it| it.socket != *socket)

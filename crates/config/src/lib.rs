@@ -30,6 +30,7 @@ mod reader;
 mod show;
 mod suggest;
 mod user_dirs;
+mod without_policy;
 
 pub use choices::{
     CheckpointStorage, GpuIdSetting, KillSetting, PartnerSetting, RelaySetting, SocketUsers, TopologySetting,
@@ -46,7 +47,8 @@ pub use endpoint::{
 pub use error::{ConfigError, ConfigProblem};
 pub use failover::{CompactionPolicy, FailoverSettings};
 pub use find::{
-    CONFIG_FILE_BYTES_MAX, CONFIG_VARIABLE, SYSTEM_CONFIG_FILE, find_config_file, load, read_config_file,
+    CONFIG_FILE_BYTES_MAX, CONFIG_VARIABLE, SYSTEM_CONFIG_FILE, find_config_file, load, load_without_policy,
+    read_config_file,
 };
 pub use key::{AnyConfigKey, ConfigKey};
 pub use node::{NODES_MAX, NodeConfigSettings, NodeHookSettings};

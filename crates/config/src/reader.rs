@@ -21,6 +21,8 @@ type TableValues<'i> = BTreeMap<String, (Range<usize>, Spanned<DeValue<'i>>)>;
 /// Reads the tables of a parsed dc.toml, and collects its problems.
 pub(crate) struct ConfigReader<'a> {
     text: &'a str,
+    /// The offset of each line feed.
+    line_ends: Vec<usize>,
     base: &'a Path,
     tables: TableValues<'a>,
     mistakes: Vec<ConfigProblem>,
@@ -41,8 +43,8 @@ pub(crate) struct ConfigSection<'r, 'a> {
 impl<'a> ConfigReader<'a> {
     /// Parses the text of a dc.toml. Syntax errors are collected; if there are any, nothing else is checked.
     pub(crate) fn new(text: &'a str, base: &'a Path) -> Result<Self, Vec<ConfigProblem>> {
-        let mut reader =
-            Self { text, base, tables: TableValues::new(), mistakes: Vec::new(), entries: Vec::new() };
+        let line_ends = memchr::memchr_iter(b'\n', text.as_bytes()).collect();
+        let mut reader = Self { text, line_ends, base, ..Self::empty() };
         let (root, errors) = DeTable::parse_recoverable(text);
         for error in errors.iter().take(PROBLEMS_MAX) {
             let at = error.span().map_or(text.len(), |span| span.start);
@@ -62,7 +64,14 @@ impl<'a> ConfigReader<'a> {
 
     pub(crate) fn empty() -> Self {
         let base = Path::new("/");
-        Self { text: "", base, tables: TableValues::new(), mistakes: Vec::new(), entries: Vec::new() }
+        Self {
+            text: "",
+            line_ends: Vec::new(),
+            base,
+            tables: TableValues::new(),
+            mistakes: Vec::new(),
+            entries: Vec::new(),
+        }
     }
 
     /// Records a problem at a byte offset in dc.toml.
@@ -85,7 +94,11 @@ impl<'a> ConfigReader<'a> {
     fn line_and_column(&self, at: usize) -> (usize, usize) {
         let before = self.text.get(..at).unwrap_or(self.text);
         let begin = before.rfind('\n').map_or(0, |end| end + 1);
-        (before.matches('\n').count() + 1, before[begin..].chars().count() + 1)
+        (self.line_of(before.len()), before[begin..].chars().count() + 1)
+    }
+
+    fn line_of(&self, at: usize) -> usize {
+        self.line_ends.partition_point(|end| *end < at) + 1
     }
 
     /// Reports unknown tables and keys at the top level of the file.
@@ -221,7 +234,7 @@ impl ConfigSection<'_, '_> {
         ConfigKey<K>: crate::AnyConfigKey,
     {
         let value = self.take(key).unwrap_or(default);
-        let line = self.last_offset.map(|at| self.reader.line_and_column(at).0);
+        let line = self.last_offset.map(|at| self.reader.line_of(at));
         let shown = key.kind.format(&value);
         self.reader.entries.push(EffectiveSetting { key, value: shown, line });
         value

@@ -108,8 +108,8 @@ impl SchedulerTarget {
             |what, given: &str| {
                 let places = ServiceEndpoint::parse_list(given, cwd)
                     .map_err(|why| ClusterError::Address { what, given: given.to_owned(), why })?;
-                // Load dc.toml anyway: it may name the key, and an invalid file is always an error.
-                let config = dc_config::load(user_dirs)?;
+                // Load dc.toml anyway: it may name the key.
+                let config = dc_config::load_without_policy(user_dirs)?;
                 Ok(Some(Self::from_config(config, Some(places), &var)))
             };
         let job = NodeJobContext::find(&var);
@@ -119,8 +119,7 @@ impl SchedulerTarget {
                 match var(SCHEDULER_VARIABLE).filter(|value| !value.is_empty()) {
                     Some(given) => at(SCHEDULER_VARIABLE, &given.to_string_lossy()),
                     None => {
-                        let config = dc_config::find_config_file(user_dirs)?
-                            .map(|file| dc_config::read_config_file(&file, user_dirs));
+                        let config = dc_config::load_without_policy(user_dirs)?;
                         let of_node = |job: &NodeJobContext| {
                             Self::from_config(
                                 SiteConfig::default_for(user_dirs),
@@ -128,10 +127,11 @@ impl SchedulerTarget {
                                 &var,
                             )
                         };
-                        Ok(match config.transpose()?.filter(|config| config.has_scheduler) {
-                            Some(config) => Some(Self::from_config(config, None, &var)),
-                            None => job.as_ref().map(of_node),
-                        })
+                        if config.has_scheduler {
+                            Ok(Some(Self::from_config(config, None, &var)))
+                        } else {
+                            Ok(job.as_ref().map(of_node))
+                        }
                     }
                 }
             }

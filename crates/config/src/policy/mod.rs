@@ -21,7 +21,7 @@ use std::collections::BTreeSet;
 
 /// Limit on the number of queues in dc.toml; the same limit applies to QOS, reservations and maintenance windows.
 const QUEUES_MAX: usize = 100;
-const ACCOUNTS_MAX: usize = 2000;
+const ACCOUNTS_MAX: usize = 5000;
 const LICENSES_MAX: usize = 1000;
 
 #[derive(Clone, PartialEq, Debug)]
@@ -290,7 +290,7 @@ fn read_account_table(
     before: &[AccountSettings],
 ) -> AccountSettings {
     let named = section.value(&keys::ACCOUNT_PARENT);
-    let parent = before.iter().position(|it| Some(&it.name) == named.as_ref());
+    let parent = named.as_ref().and_then(|named| before.iter().position(|account| account.name == *named));
     if let (Some(named), None) = (named, parent) {
         section.add_problem(
             section.last_offset(),
