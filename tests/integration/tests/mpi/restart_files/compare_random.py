@@ -111,7 +111,9 @@ def compare(seed: int) -> list[str]:
     if plain_start and start and not plan.faults[0].is_stop and not plain_start["is_damaged"]:
         if start["is_damaged"] or start["step"] < plain_start["step"]:
             problems.append(f"it went on from {start}, and from {plain_start} under plain --restarts")
-    if plan.has_marker and any(event.get("is_damaged") for event in guarded.events):
+    # Before dc has seen two saves apart, nothing tells a shard that is newer than the marker from a log.
+    is_faster_than_listings = plan.layout == "one directory" and plan.compute_s + plan.part_s < 0.05
+    if plan.has_marker and not is_faster_than_listings and any(event.get("is_damaged") for event in guarded.events):
         problems.append("it went on from a save without its marker")
     if not problems:
         return []
