@@ -66,8 +66,7 @@ pub struct RestartChoice {
 pub fn choose_restart(facts: RestartFacts<'_>) -> RestartChoice {
     let mut rules = facts.rules.clone();
     rules.drop_unused_marker(facts.listing, facts.stored);
-    let facts = RestartFacts { rules: &rules, ..facts };
-    let mut saves = find_saves(facts.listing, facts.rules);
+    let mut saves = find_saves(facts.listing, &rules);
     if facts.are_copies {
         saves.sort_by_key(|save| Reverse(save.step));
     }
@@ -75,11 +74,15 @@ pub fn choose_restart(facts: RestartFacts<'_>) -> RestartChoice {
         keep_known_names(&mut saves, facts.stored);
     }
     if let Some(stored) = facts.stored {
-        let made_ns = stored.made_ns(facts.rules);
+        let made_ns = stored.made_ns(&rules);
         saves.retain(|save| save.step.is_none() || Some(save.made_ns()) >= made_ns);
         let stored = StoredIndex::new(stored);
         saves.retain(|save| stored.is_older_than(save));
     }
+    for file in saves.iter().flat_map(|save| &save.files) {
+        rules.seen_ranks.extend(file.rank.map(|rank| (file.pattern, rank)));
+    }
+    let facts = RestartFacts { rules: &rules, ..facts };
     if let Some(choice) = fall_back(facts, &saves) {
         return choice;
     }

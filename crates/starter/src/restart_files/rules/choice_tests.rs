@@ -107,6 +107,9 @@ fn missing_and_unfinished_files_give_way() {
         ),
         ("s.%t ranks=2", "s.0 s.1 stored s.0", "stored -s.0"),
         ("p%t/* ranks=2", "p0/0.5/U p1/0.5/U stored p0/1/U", "stored -p0/1/U"),
+        ("s*.%t", "s1.0 s1.1 s2.0", "own s1.0,s1.1 -s2.0"),
+        ("s*.%t", "s1.0 s1.1 s2.1 s3.1", "own s1.0,s1.1 -s2.1 -s3.1"),
+        ("s*.%t", "s1.0 s1.1 s1.2 inherited s2.0 s2.1", "own s2.0,s2.1"),
         ("{a,b} told", "a stored b a!", "own b -a"),
         ("s.{a,b}", "s.a stored s.b s.a!", "own s.b -s.a"),
     ]);

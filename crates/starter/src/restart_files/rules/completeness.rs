@@ -126,16 +126,20 @@ impl<'a> SaveComparison<'a> {
             if matches.is_empty() {
                 return Some(Defect::LacksPattern);
             }
-            if *is_per_rank && !self.has_all_ranks(&matches) {
+            if *is_per_rank && !self.has_all_ranks(pattern, &matches) {
                 return Some(Defect::RanksDiffer);
             }
         }
         None
     }
 
-    fn has_all_ranks(&self, files: &[&MatchedFile]) -> bool {
+    fn has_all_ranks(&self, pattern: usize, files: &[&MatchedFile]) -> bool {
         let ranks: BTreeSet<u32> = files.iter().filter_map(|file| file.rank).collect();
-        // Only its earlier save tells how many ranks a script has.
+        // Only its other saves tell how many ranks a script has.
+        let mut seen = self.rules.seen_ranks.range((pattern, 0)..=(pattern, u32::MAX));
+        if self.rules.ranks == 1 && seen.any(|(_, rank)| !ranks.contains(rank)) {
+            return false;
+        }
         if self.rules.ranks == 1
             && let Some(earlier) = self.earlier
             && earlier.names.len() > ranks.len()

@@ -12,6 +12,8 @@ pub struct SaveRules {
     /// For each pattern, whether it has `%t`.
     pub is_per_rank: Vec<bool>,
     pub ranks: u32,
+    /// The patterns and ranks of the job's own files. Only these tell how many ranks srun or mpirun has started.
+    pub seen_ranks: BTreeSet<(usize, u32)>,
     /// Whether the program is told the name of its file. Names that differ in letters are then alternatives.
     pub names_checkpoint: bool,
     /// Whether `--checkpoint-done` names the last file of each save.

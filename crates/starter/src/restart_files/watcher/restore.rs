@@ -161,6 +161,12 @@ pub fn prepare_restart(
             escaped(&file.path)
         ));
     }
+    let is_ranked = |file: &&MatchedFile| file.rank.is_some();
+    let ranks: BTreeSet<_> = listing.iter().filter(is_ranked).map(|file| file.rank).collect();
+    if rules.ranks == 1 && ranks.len() == 1 && matches!(choice.point, RestartPoint::Own(_)) {
+        notices
+            .push("only one rank has written restart files; any others start from the beginning".to_owned());
+    }
     notices.extend(moves.notice());
     notices.extend(remarks);
     let generation = match choice.point {
