@@ -18,6 +18,12 @@ pub fn is_forwarded(signal: u8) -> bool {
     FORWARDED_SIGNALS.iter().any(|forwarded| *forwarded as u8 == signal)
 }
 
+/// Whether dcrun stops its job at this signal.
+#[must_use]
+pub fn is_terminating(signal: u8) -> bool {
+    TERMINATING_SIGNALS.iter().any(|terminating| *terminating as u8 == signal)
+}
+
 /// Two presses of Ctrl-C within this time stop the job.
 const DOUBLE_CTRL_C_WINDOW: Duration = Duration::from_secs(1);
 

@@ -346,9 +346,13 @@ impl ScancelCli {
             return Ok(errors);
         }
         let mut steps = BTreeMap::<_, Vec<_>>::new();
+        let mut dcrun_steps = BTreeSet::new();
         for step in job::fetch_job_steps(connection, ids.job_ids())? {
             if ids.accepts_step(step.job, step.task, &step.label) && (self.full || !self.batch) {
                 steps.entry((step.job, step.task)).or_default().push(step.detail.id);
+            }
+            if step.detail.resource_request.step.is_none() {
+                dcrun_steps.insert(step.detail.id);
             }
         }
         for job in jobs {
@@ -406,8 +410,15 @@ impl ScancelCli {
             {
                 continue;
             }
+            let stops_dcruns = matches!(signal, Some(signal) if dcrun_run::signals::is_terminating(signal));
             for step in own {
                 match signal {
+                    // Its dcrun stops this step too. Ranks that save and exit before that would count as done.
+                    Some(signal) if self.full && is_whole && stops_dcruns && dcrun_steps.contains(&step) => {
+                        let job_ref = JobRef::Id(step);
+                        let stop = |request| FromClient::Stop { request, job: job_ref, reason: 3, signal };
+                        record_refusal(&mut errors, job.display_id(), connection.request_text(stop))?;
+                    }
                     Some(signal) => record_refusal(
                         &mut errors,
                         job.display_id(),

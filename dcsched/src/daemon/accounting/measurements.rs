@@ -167,8 +167,8 @@ impl DecisionRecorder<'_> {
             }
             closing.parent = measured_job(&view, None).parent;
             closing.nodes = self.entries().used_node_names(of.job);
-        } else if closing.cause.is_empty() && closing.series.is_empty() {
-            // The task's accounting entry tells all.
+        } else if closing.cause.is_empty() && closing.series.is_empty() && entry.restarts == 0 {
+            // The task's accounting entry tells all, and no earlier run has left a history to replace.
             self.journal.histories_mut().forget_usage(of);
             return Ok(());
         }

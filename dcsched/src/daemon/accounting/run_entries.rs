@@ -55,9 +55,10 @@ impl EntryBuilder<'_> {
         if preemptions.is_preemption_open(None) || preemptions.is_preemption_open(Some((subtask, attempt))) {
             return Interruption::Preempted;
         }
+        let has_killed_step = view.step_history().restarted_attempts(subtask).contains(&attempt);
         if matches!(why, GiveUp::NodeLost | GiveUp::StarterLost)
             || matches!(super::measurements::node_of(view, subtask), Some(node) if self.has_node_failed(node))
-            || view.node_of_lost_step(subtask, attempt).is_some()
+            || view.node_of_lost_step(subtask, attempt).is_some() && !has_killed_step
             || self.has_down_node(view, subtask)
         {
             return Interruption::NodeFailed;

@@ -103,6 +103,15 @@ impl Daemon {
                 "that task of job {job} is suspended, and gets no signal: cancel it, or have an operator continue it"
             ));
         }
+        let may_end_program = stop::may_end_program(signal);
+        if may_end_program && let Some(script) = view.resource_request().allocation {
+            let index = view.resource_request().parent_task().map(SubtaskId);
+            let task = index.and_then(|index| self.job_cache.subtask_from_user_number(script, index));
+            self.warnings.on_step_signalled(script, task);
+        } else if may_end_program && wants_checkpoint && view.is_script() {
+            self.warnings.on_step_signalled(job, only);
+        }
+        let is_missed = may_end_program && !stops_step && self.core.waits_for_prolog(job, only);
         let message = ToStarter::Signal { signal, only, leaders_only, wants_checkpoint };
         let text = if let Some(shown) = shown {
             let Some(node) = only.and_then(|subtask| stop::node_of_subtask(&view, subtask)) else {
@@ -123,6 +132,11 @@ impl Daemon {
                 ),
             }
         };
+        if is_missed {
+            return Err(format!(
+                "job {job} waits for a prolog, and what has not started gets no signal: try again, or cancel the job"
+            ));
+        }
         if stops_step {
             let stop = ClusterEvent::Stop { job, reason: StopReason::Signal(signal) };
             return Ok(Reply::AfterEvents(vec![stop], caller.text(text)));

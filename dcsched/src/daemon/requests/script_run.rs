@@ -74,7 +74,7 @@ pub fn on_step_done(
         return Ok(Reply::WhenDurable(reply));
     }
     if warnings.has_signalled_steps(script.id, subtask) {
-        return Err("the job's --signal was sent, and this or an earlier step may have stopped early");
+        return Err("this or an earlier step has got a signal, and may have stopped early");
     }
     if !history.has_room_for(subtask, &step) {
         return Err("the script has too many finished steps");

@@ -74,6 +74,12 @@ pub fn job_to_signal(
     Ok(view)
 }
 
+/// Whether a program may end because of this signal.
+pub fn may_end_program(signal: u8) -> bool {
+    use nix::libc::{SIGCONT, SIGSTOP, SIGTSTP, SIGWINCH};
+    !matches!(i32::from(signal), SIGSTOP | SIGTSTP | SIGCONT | SIGWINCH)
+}
+
 /// The node on which a subtask's attempt runs.
 pub fn node_of_subtask(view: &JobView<'_>, subtask: SubtaskId) -> Option<NodeId> {
     let running = view.job()?.running(subtask).filter(|running| running.predecessor.is_none())?;

@@ -36,7 +36,7 @@ pub struct TimeLimitWarnings {
     due: BTreeSet<(Tick, TimeLimitWarningKey)>,
     /// Due times of the warnings planned since this scheduler started; `None` if already sent.
     planned: BTreeMap<TimeLimitWarningKey, Option<Tick>>,
-    /// The scripts and tasks whose steps were sent their `--signal` in the present run.
+    /// The scripts and tasks whose steps were sent a signal in the present run.
     steps_signalled: BTreeSet<(JobId, Option<SubtaskId>)>,
 }
 
@@ -64,14 +64,21 @@ impl TimeLimitWarnings {
             self.planned.range((job, task, TimeLimitWarningKind::Signal)..=last).next()
         {
             self.planned.remove(&key);
-            self.steps_signalled.remove(&(job, key.1));
             if let Some(due) = due {
                 self.due.remove(&(due, key));
             }
         }
+        while let Some(&signalled) = self.steps_signalled.range((job, task)..=(job, last.1)).next() {
+            self.steps_signalled.remove(&signalled);
+        }
     }
 
-    /// Whether the steps of a script or task have been sent its `--signal` in this run.
+    /// Notes that a user has sent a signal to a step of this script or task.
+    pub fn on_step_signalled(&mut self, script: JobId, task: Option<SubtaskId>) {
+        self.steps_signalled.insert((script, task));
+    }
+
+    /// Whether the steps of a script or task have been sent a signal in this run.
     #[must_use]
     pub fn has_signalled_steps(&self, job: JobId, subtask: SubtaskId) -> bool {
         self.steps_signalled.contains(&(job, None)) || self.steps_signalled.contains(&(job, Some(subtask)))

@@ -228,6 +228,14 @@ fn release_of_task(tables: &Tables, id: JobId, subtask: SubtaskId) -> Option<Job
 }
 
 impl Cluster {
+    /// Whether a launch of a job, or of this subtask of it, waits for a prolog.
+    #[must_use]
+    pub fn waits_for_prolog(&self, job: JobId, only: Option<SubtaskId>) -> bool {
+        let is_named = |(subtask, _): &(SubtaskId, Attempt)| only.is_none() || only == Some(*subtask);
+        let mut held = self.held_launches.orders.values().flatten();
+        held.any(|order| order.job == job && order.attempts().iter().any(is_named))
+    }
+
     /// Takes a node from the jobs that waited for its prolog. The daemon has drained it.
     pub(super) fn on_prolog_failed(
         &mut self,

@@ -59,6 +59,20 @@ fn a_prolog_that_hangs_drains_its_node_and_the_job_runs_elsewhere() {
 }
 
 #[test]
+fn a_signal_during_the_prolog_is_refused() {
+    let mut cluster = OneHostCluster::without_nodes();
+    let lines = hook(&cluster, "prolog", "echo began >>notes; until [ -e go ]; do sleep 0.05; done");
+    add_node(&mut cluster, "n1", &lines);
+    assert_eq!(sbatch(&cluster, "", "echo ran >>notes"), Some(0));
+    wait_for_notes(&cluster, 1);
+    let scancel = cluster.command("dcrun", &["-b", "-s", "TERM", "1"]).arg0("scancel").output().unwrap();
+    let errors = String::from_utf8_lossy(&scancel.stderr);
+    assert!(!scancel.status.success() && errors.contains("waits for a prolog"), "{errors}");
+    fs::write(cluster.path("go"), "").unwrap();
+    assert_eq!(wait_for_notes(&cluster, 2), "began\nran\n");
+}
+
+#[test]
 fn unhealthy_node_gets_no_work_and_is_rechecked() {
     let mut cluster = OneHostCluster::without_nodes();
     let lines =

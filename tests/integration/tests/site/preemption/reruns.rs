@@ -339,6 +339,54 @@ fn a_task_that_its_owner_signals_does_not_restart_the_script() {
 }
 
 #[test]
+fn a_step_that_exits_early_at_scancels_signal_runs_again() {
+    let site = start(1);
+    std::os::unix::fs::symlink(built_path("dcrun"), site.0.path("bin/scancel")).unwrap();
+    let saver = "[ ! -e saved ] || { echo again >>notes; exit; }
+        trap 'echo 1 >saved; exit 0' USR1 TERM
+        echo began >>notes; while :; do sleep 0.05; done";
+    write_script(&site, "saver", saver);
+    for (options, step_options, signal) in [
+        ("", "--skip-if-done", "-s USR1"),
+        ("-a 1", "--skip-if-done", "-s USR1"),
+        ("", "--checkpoint-files saved", "-f -s TERM"),
+    ] {
+        let script = format!("trap : TERM; dcrun {step_options} -n 1 ./saver; {REQUEUE_ONCE}");
+        let job = sbatch(&site, options, &script);
+        wait_for_lines(&site, "notes", 1);
+        site.run_line(&format!("{} {signal} {job}", site.0.path("bin/scancel").display()));
+        site.run_line(&format!("dcctl wait {job}"));
+        assert_eq!(site.lines("notes"), ["began", "again"], "{options} {signal}: {}", output(&site));
+        for file in ["notes", "saved", if options.is_empty() { "again" } else { "again1" }] {
+            fs::remove_file(site.0.path(file)).unwrap();
+        }
+    }
+}
+
+#[test]
+fn the_report_of_a_requeued_task_has_no_cause_of_an_earlier_run() {
+    let site = start(1);
+    let job = sbatch(&site, "-a 1", "[ -e go ] || exit 3");
+    assert_eq!(site.accounting(&job, "state").lines().last(), Some("failed"));
+    site.touch("go");
+    site.run_line(&format!("dcctl requeue {job}_1"));
+    site.run_line(&format!("dcctl wait {job}_1"));
+    let report = site.run_line(&format!("dcrun --report {job}_1"));
+    assert!(report.lines().next().unwrap().ends_with("): completed"), "{report}");
+}
+
+#[test]
+fn a_killed_task_of_srun_is_no_failure_of_its_node() {
+    let site = start(1);
+    let script = "srun sh -c '[ -e state ] || { echo 1 >state; kill -KILL $$; }'";
+    let job = sbatch(&site, "--checkpoint-files state", script);
+    site.run_line(&format!("dcctl wait {job}"));
+    site.accounting(&job, "state");
+    let runs = site.run_line(&format!("dcacct -j {job} --runs -o state"));
+    assert!(runs.contains("requeued") && !runs.contains("node_fail"), "{runs}");
+}
+
+#[test]
 fn the_warning_of_a_script_with_save_by_asks_for_a_save_and_spares_its_steps() {
     let site = start(1);
     let script = r#"#SBATCH --time=20 --signal=USR1@597 --checkpoint-files state --save-by 'touch ask'
