@@ -39,6 +39,7 @@ pub use error::ClusterError;
 pub use job::{JobBuilder, job_name, new_uuid, run_inputs, user_name};
 pub use job_fields::JobFields;
 pub use scheduler::connection::SchedulerConnection;
+pub use scheduler::definitions::DefineOutcome;
 pub use scheduler::enrol::enrol_for_nodes;
 pub use scheduler::latest_entries::{latest_entries, without_relisted_tasks};
 pub use scheduler::request::{InterruptSource, PRE_SUBMIT_RETRY_TIMEOUT, REQUEST_RETRY_TIMEOUT};

@@ -272,6 +272,12 @@ pub static NODE_MEMORY: ConfigKey<AllOrSizeKind> = reloadable_key(
 );
 pub static NODE_RESOURCES: ConfigKey<ResourcesKind> =
     restart_key("node", "resources", ResourcesKind, GresCounts::NONE);
+pub static NODE_GPUS_EXCLUDED: ConfigKey<crate::policy::kinds::ListKind<CountKind>> = restart_key(
+    "node",
+    "gpus_excluded",
+    crate::policy::kinds::ListKind(CountKind { min: 0, max: 1023 }),
+    Vec::new(),
+);
 pub static NODE_GPU_IDS: ConfigKey<KeywordKind<crate::GpuIdSetting>> =
     restart_key("node", "gpu_ids", keyword_kind(), crate::GpuIdSetting::Number);
 pub static NODE_CONTAINER: ConfigKey<ProgramKind> = ConfigKey {
@@ -474,6 +480,10 @@ pub static ALL_CONFIG_KEYS: &[&dyn AnyConfigKey] = &[
     &order::LIMIT_CORES,
     &order::LIMIT_GPUS,
     &order::LIMIT_CONNECTIONS,
+    &order::LIMIT_PER_JOB,
+    &order::LIMIT_PER_USER,
+    &order::LIMIT_PER_ACCOUNT,
+    &order::LIMIT_TOTAL,
     &NODE_SCHEDULER,
     &NODE_LISTEN,
     &NODE_ADDRESS,
@@ -485,6 +495,7 @@ pub static ALL_CONFIG_KEYS: &[&dyn AnyConfigKey] = &[
     &NODE_CPUS,
     &NODE_MEMORY,
     &NODE_RESOURCES,
+    &NODE_GPUS_EXCLUDED,
     &NODE_GPU_IDS,
     &NODE_CONTAINER,
     &order::NODE_FEATURES,
@@ -542,7 +553,7 @@ pub static ALL_CONFIG_KEYS: &[&dyn AnyConfigKey] = &[
 ];
 
 /// The names of all tables of dc.toml; `nodes` is a list of tables with the keys of `node`.
-pub const TABLE_NAMES: [&str; 20] = [
+pub const TABLE_NAMES: [&str; 21] = [
     "cluster",
     "scheduler",
     "failover",
@@ -550,6 +561,7 @@ pub const TABLE_NAMES: [&str; 20] = [
     "limits",
     "queues",
     "accounts",
+    "users",
     "qos",
     "licenses",
     "switches",

@@ -35,6 +35,7 @@ pub(crate) struct NodeTable {
     cpus: Option<Option<CpuSet>>,
     memory: Option<Option<u64>>,
     resources: Option<GresCounts>,
+    gpus_excluded: Option<Vec<u64>>,
     gpu_ids: Option<GpuIdSetting>,
     container: Option<Option<PathBuf>>,
     features: Option<Vec<String>>,
@@ -70,6 +71,7 @@ impl NodeTable {
             cpus: section.take(&keys::NODE_CPUS),
             memory: section.take(&keys::NODE_MEMORY),
             resources: section.take(&keys::NODE_RESOURCES),
+            gpus_excluded: section.take(&keys::NODE_GPUS_EXCLUDED),
             gpu_ids: section.take(&keys::NODE_GPU_IDS),
             container: section.take(&keys::NODE_CONTAINER),
             features: section.take(&NODE_FEATURES),
@@ -115,6 +117,7 @@ impl NodeTable {
         push_if_set(&mut out, &keys::NODE_CPUS, self.cpus.as_ref());
         push_if_set(&mut out, &keys::NODE_MEMORY, self.memory.as_ref());
         push_if_set(&mut out, &keys::NODE_RESOURCES, self.resources.as_ref());
+        push_if_set(&mut out, &keys::NODE_GPUS_EXCLUDED, self.gpus_excluded.as_ref());
         push_if_set(&mut out, &keys::NODE_GPU_IDS, self.gpu_ids.as_ref());
         push_if_set(&mut out, &keys::NODE_CONTAINER, self.container.as_ref());
         push_if_set(&mut out, &NODE_FEATURES, self.features.as_ref());
@@ -175,6 +178,8 @@ pub struct NodeConfigSettings {
     /// The memory that jobs may use, in bytes; `None`: all memory.
     pub memory_bytes: Option<u64>,
     pub resources: GresCounts,
+    /// The numbers of the GPUs that no job gets.
+    pub gpus_excluded: Vec<u64>,
     pub gpu_ids: GpuIdSetting,
     /// The container runtime, or a site's command.
     pub container: Option<PathBuf>,
@@ -241,6 +246,7 @@ impl SiteConfig {
             cpus: said!(cpus).flatten(),
             memory_bytes: said!(memory).flatten(),
             resources: said!(resources).unwrap_or_default(),
+            gpus_excluded: said!(gpus_excluded).unwrap_or_default(),
             gpu_ids: said!(gpu_ids).unwrap_or(keys::NODE_GPU_IDS.default_value),
             container: said!(container).flatten(),
             features: said!(features).unwrap_or_default(),
@@ -309,6 +315,7 @@ fn effective_node_settings(node: &NodeConfigSettings) -> Vec<EffectiveSetting> {
         cpus: Some(node.cpus.clone()),
         memory: Some(node.memory_bytes),
         resources: Some(node.resources.clone()),
+        gpus_excluded: Some(node.gpus_excluded.clone()),
         gpu_ids: Some(node.gpu_ids),
         container: Some(node.container.clone()),
         features: Some(node.features.clone()),

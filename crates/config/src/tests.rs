@@ -198,9 +198,18 @@ fn every_key_is_read_and_its_default_accepted() {
     for key in keys::ALL_CONFIG_KEYS.iter().chain(keys::REPEATED_TABLE_KEYS) {
         let default = key.default_text();
         let (table, name) = (key.table(), key.name());
-        let is_list =
-            ["provider", "queues", "accounts", "qos", "licenses", "switches", "reservations", "maintenance"]
-                .contains(&table);
+        let is_list = [
+            "provider",
+            "queues",
+            "accounts",
+            "users",
+            "qos",
+            "licenses",
+            "switches",
+            "reservations",
+            "maintenance",
+        ]
+        .contains(&table);
         if is_list || table == "failover" {
             let title = if is_list { format!("[{table}]") } else { table.to_owned() };
             // These tables need several keys to be valid; the error shows that this one is read.
@@ -218,7 +227,8 @@ fn every_key_is_read_and_its_default_accepted() {
             _ if default.starts_with('"') || default.parse::<f64>().is_ok() => {
                 default.split(';').next().unwrap()
             }
-            "features" | "health_mounts" => "[]",
+            "features" | "health_mounts" | "gpus_excluded" => "[]",
+            _ if default == "{}" => "{ cores = 1 }",
             "health_resume" => "false",
             "metrics" => "\"[::1]:1\"",
             "listen" => "\"*:1\"",
@@ -229,7 +239,7 @@ fn every_key_is_read_and_its_default_accepted() {
         let config = parse(&text);
         let entry = config.entries.iter().find(|entry| entry.name() == format!("{table}.{name}"));
         assert!(entry.is_some(), "{table}.{name} is in the list and is not read");
-        let wrong = format!("[{table}]\n{more}{name} = [1]\n");
+        let wrong = format!("[{table}]\n{more}{name} = [true]\n");
         assert!(
             parse_at("/p", &wrong).unwrap_err().to_string().contains(&format!("{table}.{name}: wanted")),
             "{wrong}"

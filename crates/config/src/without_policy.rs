@@ -3,11 +3,12 @@
 
 use crate::keys::TABLE_NAMES;
 
-const POLICY_TABLES: [&str; 9] = [
+const POLICY_TABLES: [&str; 10] = [
     "priority",
     "limits",
     "queues",
     "accounts",
+    "users",
     "qos",
     "licenses",
     "switches",

@@ -35,7 +35,7 @@ layouts! { StoredFormat;
         allocation: ZeroIsNone<StoredFormat>, resume_state, own_allocation: OwnAllocationLayout<StoredFormat>, waits, scheduling,
         no_requeue | priority | task_time_s,
         policy, annotations, step, no_kill, array_task, shape, step_layout, time_min_ns, continues_in_rerun, ranks_max,
-        allows_moves, first_task_number, nearness,
+        allows_moves, first_task_number, nearness, nice, top_rank,
     }
     struct StepRequest { task, overlaps, plane, resources, gpu_masks, mem_bytes, number, cpus, devices }
     struct PolicyRequest {
@@ -57,7 +57,7 @@ layouts! { StoredFormat;
     enum Hold: u8, "hold" { 0 => No, 1 => ByUser, 2 => ByOperator }
     struct Change {
         requeue, held, begin_ns, others, time_limit_ns, name: FlaggedOption<BoundedText<1024>>, ticket; priority | task_time_s,
-        policy, tasks, ranks_max, memory, size, no_requeue,
+        policy, tasks, ranks_max, memory, size, no_requeue, nice, top_rank,
     }
     struct UsageTotals { cpu_us, read_bytes, written_bytes, gpu_us, peak_bytes, rank_peak_bytes, gpu_peak_bytes }
     struct DoneStep { command, details: BoundedText<DONE_STEP_DETAILS_BYTES_MAX> }

@@ -65,7 +65,10 @@ impl NodeHardware {
             std::fs::read_to_string(file).unwrap_or_default().lines().map(str::to_owned).collect();
         let scan = Box::new(GpuScan {
             scanner: GpuScanner::default(),
-            declared: settings.resources.get(GPU_KIND).unwrap_or(0),
+            declared: match settings.resources.get(GPU_KIND) {
+                Some(count) => count + settings.gpus_excluded.len() as u32,
+                None => 0,
+            },
             trusts_declaration: settings.synthetic || settings.is_ephemeral,
             found: Vec::new(),
         });
@@ -102,10 +105,24 @@ impl NodeHardware {
         }
         let gpu_at = |location: &String| self.found.iter().find(|it| it.location == *location).cloned();
         let gpus: Vec<_> = self.locations.iter().map(|it| gpu_at(it).unwrap_or_default()).collect();
+        // The starters know excluded cards too, so that they can keep jobs from them.
         self.inventory = DeviceInventory::new(&settings.resources, &gpus);
+        self.inventory.devices = DeviceInventory::new(&settings.resources, &self.offered(settings)).devices;
         self.inventory.host.hides_gpus |= !settings.is_ephemeral && !gpus.is_empty();
         self.inventory.host.prefers_gpu_uuids = settings.gpu_ids == GpuIdSetting::Uuid;
         has_changed
+    }
+
+    /// The GPUs by their numbers. A default value stands for one that has vanished or is excluded.
+    fn offered(&self, settings: &NodeSettings) -> Vec<FoundGpu> {
+        let mut gpus = Vec::new();
+        for (number, location) in (0..).zip(&self.locations) {
+            let found = self.found.iter().find(|gpu| gpu.location == *location);
+            gpus.push(
+                found.filter(|_| !settings.gpus_excluded.contains(&number)).cloned().unwrap_or_default(),
+            );
+        }
+        gpus
     }
 
     /// The file is not synced: a crash of the host that loses it also ends the jobs.
@@ -121,14 +138,17 @@ impl NodeHardware {
         if settings.is_ephemeral {
             return None;
         }
-        self.missing_gpus(&settings.resources).or_else(|| missing_cpus_or_memory(settings, topology))
+        self.missing_gpus(settings).or_else(|| missing_cpus_or_memory(settings, topology))
     }
 
-    fn missing_gpus(&self, declared: &GresCounts) -> Option<String> {
+    fn missing_gpus(&self, settings: &NodeSettings) -> Option<String> {
+        let declared = &settings.resources;
         if declared.get(GPU_KIND).is_none() {
             let is_gone =
                 |card: &&str| self.found.iter().all(|it| it.location.split('/').next() != Some(card));
-            let card = self.locations.iter().filter_map(|it| it.split('/').next()).find(is_gone)?;
+            let wanted =
+                (0..).zip(&self.locations).filter(|(number, _)| !settings.gpus_excluded.contains(number));
+            let card = wanted.filter_map(|(_, location)| location.split('/').next()).find(is_gone)?;
             return Some(format!(
                 "the GPU at {card} has vanished; repair it, or restart dcd when no job runs"
             ));
@@ -138,9 +158,11 @@ impl NodeHardware {
             .iter()
             .filter(|(name, _)| split_gres_name(name).0 == GPU_KIND)
             .find(|(name, count)| names.iter().filter(|it| **it == Some(name)).count() < *count as usize)?;
-        let found = GresCounts::from_devices(&DeviceInventory::new(&GresCounts::NONE, &self.found).devices);
+        let offered = DeviceInventory::new(&GresCounts::NONE, &self.offered(settings));
+        let found = GresCounts::from_devices(&offered.devices);
+        let besides = if settings.gpus_excluded.is_empty() { "" } else { " besides gpus_excluded" };
         Some(format!(
-            "{name}:{count} is configured, {found} found; check the driver, or correct node.resources"
+            "{name}:{count} is configured, {found} found{besides}; check the driver, or correct node.resources"
         ))
     }
 }

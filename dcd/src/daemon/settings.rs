@@ -42,6 +42,7 @@ pub struct NodeSettings {
     /// Memory limit for all ranks together, in bytes; 0: all of the node's.
     pub memory_max_bytes: u64,
     pub resources: GresCounts,
+    pub gpus_excluded: Vec<u64>,
     pub gpu_ids: GpuIdSetting,
     pub container_runtime: Option<PathBuf>,
     /// The CPUs that dc.toml names.
@@ -89,6 +90,7 @@ impl NodeSettings {
             speed_permille: 0,
             memory_max_bytes: 0,
             resources: GresCounts::NONE,
+            gpus_excluded: Vec::new(),
             gpu_ids: GpuIdSetting::Number,
             container_runtime: None,
             cpus: CpuSet::new(),
@@ -127,6 +129,7 @@ impl NodeSettings {
             speed_permille: node.speed_permille,
             memory_max_bytes: node.memory_bytes.unwrap_or(0),
             resources: node.resources.clone(),
+            gpus_excluded: node.gpus_excluded.clone(),
             gpu_ids: node.gpu_ids,
             container_runtime: node.container.clone(),
             cpus: node.cpus.clone().unwrap_or_default(),

@@ -4,6 +4,7 @@
 
 use crate::history::StoredHistory;
 use crate::history::table::{self as history_table, HistoryBatch};
+use crate::sums::{PeriodSums, SUMMED_COLUMNS};
 use dc_model::cluster::query::accounting::{
     AccountingEntry, AccountingQuery, AccountingRow, AccountingTotals, JOBS_PER_PAGE, NOT_ENDED_MS,
 };
@@ -132,6 +133,18 @@ fn create_table(connection: &Connection, table: &'static str) -> rusqlite::Resul
     connection.execute_batch(&format!("CREATE TABLE {table} ({columns}, month TEXT)"))
 }
 
+/// A column's name, or its default value if it is `missing`.
+fn column_or_default(name: &'static str, missing: &[SqlColumn]) -> &'static str {
+    match missing.iter().find(|(other, ..)| *other == name) {
+        Some((_, _, default)) => default,
+        None => name,
+    }
+}
+
+pub(crate) fn number_at(row: &rusqlite::Row<'_>, at: usize) -> rusqlite::Result<u64> {
+    Ok(row.get::<_, i64>(at)?.try_into().unwrap_or(0))
+}
+
 fn to_sql_integer(number: u64) -> Value {
     Value::Integer(i64::try_from(number).unwrap_or(i64::MAX))
 }
@@ -205,7 +218,7 @@ impl AccountingReader {
             }
             sources.extend(["runs", "recent_runs"].map(|table| Source::new(table, all_columns.clone(), &[])));
         }
-        let (selected, values) = build_select(&sources, query, "submitted_ms");
+        let (selected, values) = build_select(&sources, query);
         self.query_rows(&format!("{selected} ORDER BY ended_ms, id, position LIMIT {JOBS_PER_PAGE}"), values)
     }
 
@@ -232,40 +245,54 @@ impl AccountingReader {
         Ok(history_table::read(&self.0, of)?)
     }
 
-    /// Returns the usage totals of the ended jobs that match `query`, one row per group.
-    pub fn query_sums(&self, query: &AccountingQuery) -> Result<Vec<AccountingTotals>, AccountingDbError> {
-        let is_key = |name: &&str| query.group_by.iter().any(|key| key == name);
-        let keys: Vec<_> =
-            AccountingTotals::TEXT_FIELDS.iter().map(|name| if is_key(name) { name } else { "''" }).collect();
-        let keys = keys.join(", ");
-        let total = |column: &str| format!("CAST(total({column}) AS INTEGER)");
-        let totals = AccountingTotals::NUMBER_FIELDS.iter().map(|name| match *name {
-            "jobs" => "count(*)".to_owned(),
-            "failed" => total("status != 0"),
-            "peak_bytes" => "max(peak_bytes)".to_owned(),
-            "core_ms" if !query.without_steps => total("charged_ms"),
-            name => total(name),
-        });
-        let totals = totals.collect::<Vec<_>>().join(", ");
-        let used = "status, cells, restarts, cpu_ms, peak_bytes, core_ms, charged_ms, lost_ms, saved_ms";
-        // A script's row has the GPU time and the charge of its steps.
-        let columns = |missing: &[SqlColumn]| {
-            let [gpu_ms, weighted, billing_ms] = ["gpu_ms", "weighted", "billing_ms"]
-                .map(|name| if missing.iter().any(|it| it.0 == name) { "0" } else { name });
-            format!(
-                "{used}, {keys}, (parent = 0) * {gpu_ms} AS gpu_ms, \
-                 CASE WHEN parent THEN 0 WHEN {weighted} THEN {billing_ms} ELSE core_ms END AS billing_ms"
-            )
-        };
+    /// Returns what the jobs that match `query` have used in its period, one row per group. Jobs that have not ended
+    /// count until `now_ms`.
+    pub fn query_sums(
+        &self,
+        query: &AccountingQuery,
+        now_ms: u64,
+    ) -> Result<Vec<AccountingTotals>, AccountingDbError> {
         let missing = missing_columns(&self.0)?;
+        let mut sums = PeriodSums::new(query, now_ms);
+        let columns = |missing: &[SqlColumn]| {
+            let numbers = SUMMED_COLUMNS.iter().map(|name| column_or_default(name, missing));
+            numbers
+                .chain(sums.key_columns().map(|name| column_or_default(name, missing)))
+                .collect::<Vec<_>>()
+                .join(", ")
+        };
         let sources =
             [Source::new("jobs", columns(&missing), &missing), Source::new("recent", columns(&[]), &[])];
-        let (selected, values) = build_select(&sources, query, "ended_ms");
-        let sql =
-            format!("SELECT {totals}, {keys} FROM ({selected}) GROUP BY {keys} LIMIT {REPORT_ROWS_MAX} + 1");
-        Some(self.query_rows(&sql, values)?)
-            .filter(|sums| sums.len() <= REPORT_ROWS_MAX)
-            .ok_or(AccountingDbError::TooManySums)
+        let (selected, values) = build_select(&sources, query);
+        let mut statement = self.0.prepare(&selected)?;
+        let mut rows = statement.query(params_from_iter(values))?;
+        while let Some(row) = rows.next()? {
+            sums.add(row, |id| self.times_of_parts(id, &missing))?;
+            if sums.count() > REPORT_ROWS_MAX {
+                return Err(AccountingDbError::TooManySums);
+            }
+        }
+        Ok(sums.into_totals())
+    }
+
+    /// The start, end and core time of each run of a job, or of each task of an array.
+    fn times_of_parts(&self, id: u64, missing: &[SqlColumn]) -> rusqlite::Result<Vec<[u64; 3]>> {
+        let single_tasks =
+            |missing| format!("AND position > 0 AND {} = 0", column_or_default("runs", missing));
+        let sources = [
+            ("jobs", single_tasks(missing)),
+            ("recent", single_tasks(&[])),
+            ("runs", String::new()),
+            ("recent_runs", String::new()),
+        ];
+        let selects = sources.map(|(table, condition)| {
+            format!("SELECT started_ms, ended_ms, core_ms FROM {table} WHERE id = ?1 {condition}")
+        });
+        let mut statement = self.0.prepare(&selects.join(" UNION ALL "))?;
+        let parts = statement.query_map([to_sql_integer(id)], |row| {
+            Ok([number_at(row, 0)?, number_at(row, 1)?, number_at(row, 2)?])
+        })?;
+        parts.collect()
     }
 
     fn query_rows<R: AccountingRow>(
@@ -278,7 +305,7 @@ impl AccountingReader {
             let mut row = R::default();
             let (numbers, texts) = row.fields_mut();
             for (at, number) in numbers.into_iter().enumerate() {
-                *number = found.get::<_, i64>(at)?.try_into().unwrap_or(0);
+                *number = number_at(found, at)?;
             }
             for (at, text) in (R::NUMBER_FIELDS.len()..).zip(texts) {
                 *text = found.get(at)?;
@@ -306,7 +333,7 @@ impl Source {
 }
 
 /// Builds the SELECT statement, and its parameters, for the rows of `sources` that match `query`.
-fn build_select(sources: &[Source], query: &AccountingQuery, until: &'static str) -> (String, Vec<Value>) {
+fn build_select(sources: &[Source], query: &AccountingQuery) -> (String, Vec<Value>) {
     let mut values = query
         .start_key
         .into_iter()
@@ -327,8 +354,9 @@ fn build_select(sources: &[Source], query: &AccountingQuery, until: &'static str
     } else {
         ("+", "")
     };
-    let mut terms =
-        vec![format!("({plus}ended_ms, {plus}id, {plus}position) >= (?1, ?2, ?3) AND {plus}{until} < ?4")];
+    let mut terms = vec![format!(
+        "({plus}ended_ms, {plus}id, {plus}position) >= (?1, ?2, ?3) AND {plus}submitted_ms < ?4"
+    )];
     terms.extend(
         bind(numbers(&query.ids))
             .map(|ids| format!("({by_end}id IN ({ids}) OR {by_end}parent IN ({ids}) AND +parent > 0)")),
@@ -419,7 +447,7 @@ mod tests {
         assert_eq!(ids(AccountingQuery { ids: vec![0, 2], ..query_all() }), [2, 8]);
         assert_eq!(ids(AccountingQuery { ids: vec![2], without_steps: true, ..query_all() }), [2]);
         let sums = view
-            .query_sums(&AccountingQuery { group_by: vec!["month".into(), "user".into()], ..query_all() })
+            .query_sums(&AccountingQuery { group_by: vec!["month".into(), "user".into()], ..query_all() }, 0)
             .unwrap();
         let sums: Vec<_> =
             sums.iter().map(|it| (&*it.user, &*it.month, it.jobs, it.core_ms, it.peak_bytes)).collect();
@@ -438,8 +466,54 @@ mod tests {
         let by_name = AccountingQuery { names: vec![script.name], ..sums.clone() };
         let by_state = AccountingQuery { states: vec![script.state], ..sums };
         for query in [by_name, by_state] {
-            assert_eq!(reader.query_sums(&query).unwrap()[0].core_ms, 50);
+            assert_eq!(reader.query_sums(&query, 0).unwrap()[0].core_ms, 50);
         }
+    }
+
+    #[test]
+    fn use_is_booked_to_the_period_in_which_it_happened() {
+        const DAY_MS: u64 = 86_400_000;
+        let day = |days: u64| entry(1).ended_ms + days * DAY_MS;
+        let ran = |id, from, until, core_days: u64| AccountingEntry {
+            submitted_ms: day(0),
+            started_ms: day(from),
+            ended_ms: day(until),
+            cores: 1,
+            core_ms: core_days * DAY_MS,
+            charged_ms: core_days * DAY_MS,
+            user: format!("job{id}"),
+            ..entry(id)
+        };
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("books");
+        let requeued = AccountingEntry { runs: 2, ..ran(2, 18, 20, 4) };
+        let runs =
+            [AccountingEntry { run: 1, ..ran(2, 0, 2, 2) }, AccountingEntry { run: 2, ..requeued.clone() }];
+        let runs = runs.map(|run| AccountingEntry { core_ms: 2 * DAY_MS, ..run });
+        let tasks = [(1, 0, 1), (2, 9, 20)]
+            .map(|(position, from, until)| AccountingEntry { position, ..ran(3, from, until, until - from) });
+        write_entries(
+            &path,
+            [ran(1, 0, 20, 160), requeued, ran(3, 0, 20, 12)].into_iter().chain(runs).chain(tasks),
+        )
+        .unwrap();
+        let running = AccountingEntry { ended_ms: NOT_ENDED_MS, ..ran(4, 5, 0, 50) };
+        let reader = AccountingReader::open(&path, [running]).unwrap();
+        let sums = |key: &str, from, until| {
+            let query = AccountingQuery {
+                group_by: vec![key.into()],
+                start_key: [day(from), 0, 0],
+                until_ms: day(until),
+                ..query_all()
+            };
+            let sums = reader.query_sums(&query, day(55)).unwrap();
+            sums.iter().map(|sum| (sum.jobs, (sum.core_ms + DAY_MS / 2) / DAY_MS)).collect::<Vec<_>>()
+        };
+        assert_eq!(sums("user", 1, 10), [(0, 72), (0, 1), (0, 1), (0, 5)]);
+        assert_eq!(sums("user", 10, 60), [(1, 80), (1, 2), (1, 10), (0, 45)]);
+        let months = sums("month", 0, 60);
+        assert_eq!((months.len(), months[1].0), (3, 3));
+        assert!(months.iter().map(|(_, days)| days).sum::<u64>().abs_diff(226) <= 1, "{months:?}");
     }
 
     #[test]
@@ -504,7 +578,7 @@ mod tests {
             let reader = AccountingReader::open(&path, recent.to_vec()).unwrap();
             assert_eq!(reader.query_jobs(&query_all()).unwrap(), all);
             let sums = reader
-                .query_sums(&AccountingQuery { group_by: vec!["month".into()], ..query_all() })
+                .query_sums(&AccountingQuery { group_by: vec!["month".into()], ..query_all() }, 0)
                 .unwrap();
             assert_eq!((sums[0].billing_ms, sums[0].gpu_ms), (600, 14));
         };
@@ -539,7 +613,8 @@ mod tests {
                 found(AccountingQuery { numbers: vec![77], ..query_all() }),
                 std::slice::from_ref(&task)
             );
-            let sums = reader.query_sums(&AccountingQuery { group_by: vec!["month".into()], ..query_all() });
+            let sums =
+                reader.query_sums(&AccountingQuery { group_by: vec!["month".into()], ..query_all() }, 0);
             assert_eq!(sums.unwrap()[0].jobs, 2);
         };
         check();

@@ -10,3 +10,4 @@ pub mod ledger;
 pub mod monitor;
 pub mod record;
 pub mod reruns;
+mod sums;

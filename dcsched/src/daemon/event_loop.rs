@@ -23,6 +23,7 @@ const SIGNALS_POLL_TOKEN: u64 = 1;
 const VALIDATOR_POLL_TOKEN: u64 = FIRST_CONNECTION_POLL_TOKEN - 1;
 const SUBMIT_FILTER_POLL_TOKEN: u64 = FIRST_CONNECTION_POLL_TOKEN - 8;
 const GROUPS_POLL_TOKEN: u64 = FIRST_CONNECTION_POLL_TOKEN - 11;
+const SETTINGS_POLL_TOKEN: u64 = FIRST_CONNECTION_POLL_TOKEN - 5;
 const ACCOUNTING_POLL_TOKEN: u64 = FIRST_CONNECTION_POLL_TOKEN - 2;
 const METRICS_POLL_TOKEN: u64 = FIRST_CONNECTION_POLL_TOKEN - 3;
 /// The poll token that wakes a private scheduler. It only ends the wait: the private scheduler reads its events after
@@ -138,6 +139,7 @@ impl Daemon {
                     self.accounting.on_results(&mut self.journal, &mut self.connections)?
                 }
                 GROUPS_POLL_TOKEN => self.on_group_answers()?,
+                SETTINGS_POLL_TOKEN => self.on_settings_read()?,
                 METRICS_POLL_TOKEN => self.serve_monitoring_requests(),
                 PRIVATE_SCHEDULER_POLL_TOKEN => {}
                 SIGNALS_POLL_TOKEN => is_told_to_exit |= self.handle_signals(),
@@ -197,7 +199,9 @@ impl Daemon {
                     }
                     is_told_to_exit = true;
                 }
-                SignalAction::Reload => drop(self.reload()),
+                SignalAction::Reload => {
+                    self.start_reading_settings(super::settings_reader::SettingsChange::File, None)
+                }
             }
         }
         is_told_to_exit
@@ -365,6 +369,7 @@ impl Daemon {
             (self.submit_filter.ready_fd(), SUBMIT_FILTER_POLL_TOKEN),
             (self.accounting.ready_fd(), ACCOUNTING_POLL_TOKEN),
             (self.groups.ready_fd(), GROUPS_POLL_TOKEN),
+            (self.settings_reader.ready_fd(), SETTINGS_POLL_TOKEN),
         ];
         if let Some(fd) = self.metrics.ready_fd() {
             descriptors.push((fd, METRICS_POLL_TOKEN));

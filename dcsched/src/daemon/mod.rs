@@ -9,6 +9,7 @@ mod accounting;
 mod alarms;
 pub(crate) mod clock;
 mod clock_skew;
+mod definitions;
 mod dispatch;
 mod event_loop;
 mod full_disk;
@@ -25,6 +26,7 @@ mod reload;
 mod requests;
 pub(crate) mod services;
 mod settings;
+mod settings_reader;
 mod signals;
 mod startup;
 mod submit_filter;
@@ -122,9 +124,9 @@ impl From<StoreError> for DaemonError {
 }
 
 pub struct Daemon {
-    options: DaemonOptions,
     config: SiteConfig,
     settings: DaemonSettings,
+    settings_reader: settings_reader::SettingsReader,
     core: Cluster,
     /// The buffer for the core's actions, kept so that a step does not allocate.
     actions: Vec<ClusterAction>,
@@ -154,6 +156,7 @@ pub struct Daemon {
     clocks: ClockSkewMonitor,
     cron_lateness: CronLateness,
     metrics: MetricsServer,
+    statistics: services::statistics::StatisticsCounter,
     /// A large job ended in this loop iteration, so its memory can be returned to the system.
     needs_heap_trim: bool,
     huge_pages: HugePageCollapser,
@@ -163,7 +166,9 @@ impl Daemon {
     /// Passes an event to the core and carries out the resulting actions.
     fn step_core(&mut self, event: ClusterEvent) -> Result<(), DaemonError> {
         let mut actions = std::mem::take(&mut self.actions);
-        self.core.step(clock::now(), event, &mut actions);
+        let now = clock::now();
+        self.core.step(now, event, &mut actions);
+        self.statistics.on_step(self.core.queues().pass_counts(), now);
         let done = actions.drain(..).try_for_each(|action| self.perform_action(action));
         self.actions = actions;
         self.accounting.forget_reported_end();

@@ -1,9 +1,17 @@
-//! Reads the configuration and the peers file again. Settings that may change at run time are applied; the
-//! others are reported.
+//! Applies a configuration, definitions and a peers file that have changed. Settings that may change at run time take
+//! effect; the others are reported.
 
+use super::definitions::records::DefinitionTable;
+use super::net::authorization::Permission;
+use super::net::connections::WaitingClient;
+use super::requests::caller::{Caller, HandlerError, Reply};
 use super::requests::queues;
-use super::{Daemon, DaemonSettings, startup};
+use super::settings_reader::{NewSettings, SettingsChange};
+use super::{Daemon, DaemonError, DaemonSettings, definitions};
+use crate::site_policy::SitePolicy;
 use dc_config::{ConfigDiff, EffectiveSetting, SiteConfig};
+use dc_model::cluster::ToClient;
+use dc_model::cluster::definitions::DefinitionChange;
 use tracing::{info, warn};
 
 /// The tables of dc.toml whose changes are reported by their keys.
@@ -30,21 +38,71 @@ fn describe_changes(diff: &ConfigDiff, old: &SiteConfig, new: &SiteConfig) -> Ve
     lines
 }
 
-fn read_configuration(options: &super::DaemonOptions) -> Result<(SiteConfig, DaemonSettings), String> {
-    let config = startup::load_config(options).map_err(|error| error.to_string())?;
-    let settings = DaemonSettings::from_config(&config)?;
-    Ok((config, settings))
-}
-
 impl Daemon {
-    /// Reloads the configuration and the peers file, and returns a report of the changes. A file that cannot be read
+    /// Has the settings read again. The `client` gets its answer once they are in force.
+    pub(super) fn start_reading_settings(&mut self, change: SettingsChange, client: Option<WaitingClient>) {
+        let client = client.filter(|client| self.connections.park_for_worker(client.connection));
+        self.settings_reader.start(
+            change,
+            self.journal.aux_state().definitions.definitions().clone(),
+            client,
+        );
+    }
+
+    /// Journals changes of accounts, users and QOS, unless other changes have come since `version`.
+    pub(super) fn on_define(
+        &mut self,
+        caller: Caller,
+        version: u64,
+        changes: Vec<DefinitionChange>,
+    ) -> Result<Reply, HandlerError> {
+        caller.require(Permission::Operate, None)?;
+        let table = &self.journal.aux_state().definitions;
+        if version != table.version() {
+            let definitions = Box::new(definitions::site_definitions(&self.config.policy, table));
+            return Ok(Reply::WhenDurable(ToClient::Definitions { request: caller.request, definitions }));
+        }
+        definitions::check_changes(&self.config.policy, table, &changes)?;
+        let (kind, payload) = DefinitionTable::record(&changes);
+        if payload.len() > dcsched_store::PAYLOAD_BYTES_MAX {
+            return Err("these changes are too large for one request: make them in parts".into());
+        }
+        for change in &changes {
+            let verb = if matches!(change, DefinitionChange::Put(_)) { "defines" } else { "deletes" };
+            info!(uid = caller.principal.uid(), "an operator {verb} {}", change.key());
+        }
+        self.journal.append_aux_record((kind, payload))?;
+        self.start_reading_settings(SettingsChange::Definitions, Some(caller.client()));
+        Ok(Reply::None)
+    }
+
+    /// Applies what the thread has read, and answers the clients that have asked for it.
+    pub(super) fn on_settings_read(&mut self) -> Result<(), DaemonError> {
+        for (settings, client) in self.settings_reader.take_results() {
+            let report = self.apply_settings(settings);
+            let Some(client) =
+                client.filter(|client| self.connections.resume_after_worker(client.connection))
+            else {
+                continue;
+            };
+            let outcome = match report {
+                Ok(text) => Ok(Reply::WhenDurable(ToClient::Text { request: client.request, text })),
+                Err(text) => Err(HandlerError::Refused(text.replace('\n', "; "))),
+            };
+            self.answer(client, outcome)?;
+        }
+        Ok(())
+    }
+
+    /// Returns a report of the changes. It is the error if dc.toml or the peers file cannot be read; such a file
     /// changes nothing.
-    ///
-    /// # Errors
-    /// Returns the whole report as the error if the configuration or the peers file cannot be read.
-    pub(super) fn reload(&mut self) -> Result<String, String> {
+    fn apply_settings(&mut self, settings: NewSettings) -> Result<String, String> {
         let mut lines = Vec::new();
-        let configured = self.reload_configuration(&mut lines);
+        let read = match settings {
+            NewSettings::Definitions(policy) => return Ok(self.apply_definitions(*policy)),
+            NewSettings::File(read) => read,
+        };
+        let configured = self.apply_configuration(read, &mut lines);
         let peers = self.reload_peers(&mut lines);
         if lines.is_empty() {
             lines.push("nothing has changed".to_owned());
@@ -57,10 +115,32 @@ impl Daemon {
         if is_good { Ok(text) } else { Err(text) }
     }
 
-    /// Reloads dc.toml, and adds its report to `lines`. Returns false, and changes nothing, if the file is invalid.
-    pub(super) fn reload_configuration(&mut self, lines: &mut Vec<String>) -> bool {
-        let (config, new) = match read_configuration(&self.options) {
-            Ok(read) => read,
+    /// Returns a line for each new warning.
+    fn apply_definitions(&mut self, policy: SitePolicy) -> String {
+        let old = std::mem::replace(&mut self.settings.site_policy, policy);
+        let new = &self.settings.site_policy;
+        let mut lines: Vec<String> =
+            new.warnings.iter().filter(|line| !old.warnings.contains(line)).cloned().collect();
+        if old.policy.accounts.len() == 1 && new.policy.accounts.len() > 1 {
+            lines.push(
+                "this is the first account: from here on only the users of accounts may submit jobs"
+                    .to_owned(),
+            );
+        }
+        self.calendar_due = 0;
+        lines.extend(self.refresh_policy_if_due().err().map(|error| error.to_string()));
+        lines.extend(queues::held_job_warnings(&self.core));
+        lines.into_iter().map(|line| line + "\n").collect()
+    }
+
+    /// Applies a dc.toml, and adds its report to `lines`. Returns false, and changes nothing, if the file is invalid.
+    pub(super) fn apply_configuration(
+        &mut self,
+        read: Result<Box<(SiteConfig, DaemonSettings)>, String>,
+        lines: &mut Vec<String>,
+    ) -> bool {
+        let (config, new) = match read {
+            Ok(read) => *read,
             Err(error) => {
                 lines.extend(error.lines().map(str::to_owned));
                 lines.push("the configuration was not reloaded".to_owned());
@@ -80,7 +160,7 @@ impl Daemon {
         let has_new_lease = new.lease_ms() != self.settings.lease_ms()
             || new.core.lease_terms != self.settings.core.lease_terms;
         self.config.policy = config.policy;
-        self.settings.reload(&new);
+        self.settings.reload(new);
         self.calendar_due = 0;
         self.alarms.schedule_immediate_check();
         let mut applied = self.refresh_policy_if_due();
@@ -99,7 +179,7 @@ impl Daemon {
         } else {
             lines.extend(queues::held_job_warnings(&self.core));
         }
-        lines.extend(queues::unknown_user_warnings(&self.settings.site_policy));
+        lines.extend(self.settings.site_policy.warnings.iter().cloned());
         lines.extend(queues::unknown_node_warning(&self.core, &self.settings.site_policy));
         self.core.set_config(self.settings.core);
         if let Some(tls) = &self.listeners.tls {

@@ -62,8 +62,13 @@ fn saturating_usize(count: u64) -> usize {
 }
 
 impl DaemonSettings {
-    /// Reads the settings from dc.toml. Names of hosts to listen at are resolved here.
+    /// Reads the settings from dc.toml alone.
     pub fn from_config(config: &SiteConfig) -> Result<Self, String> {
+        Self::new(config, SitePolicy::from_config(config))
+    }
+
+    /// Names of hosts to listen at are resolved here.
+    pub(super) fn new(config: &SiteConfig, site_policy: SitePolicy) -> Result<Self, String> {
         let scheduler = &config.scheduler;
         let listen = match &scheduler.listen {
             None => Vec::new(),
@@ -106,7 +111,7 @@ impl DaemonSettings {
             job_tmp_dir: scheduler.job_tmp_dir.clone(),
             min_job_age: scheduler.min_job_age.min(scheduler.ended_jobs_keep),
             grace_max_ms: duration_ns(scheduler.grace_max) / 1_000_000,
-            site_policy: SitePolicy::from_config(config),
+            site_policy,
             core: cluster::ClusterConfig {
                 lease_ns: duration_ns(scheduler.lease),
                 // Three heartbeats.
@@ -117,6 +122,7 @@ impl DaemonSettings {
                     outage_max_ns: duration_ns(scheduler.outage_max),
                 },
                 client_lost_ns: duration_ns(scheduler.client_lost),
+                grace_max_ns: duration_ns(scheduler.grace_max),
                 ended_jobs_max: saturating_usize(scheduler.ended_jobs_max),
                 ended_bytes_max: scheduler.ended_jobs_bytes_max,
                 ended_retention_ns: duration_ns(scheduler.ended_jobs_keep),
@@ -160,16 +166,16 @@ impl DaemonSettings {
     }
 
     /// Applies the settings that may change by a reload.
-    pub fn reload(&mut self, new: &Self) {
+    pub fn reload(&mut self, new: Self) {
         self.core = new.core;
-        self.site_policy.clone_from(&new.site_policy);
+        self.site_policy = new.site_policy;
         self.submit_bytes_max = new.submit_bytes_max;
         self.subtasks_max = new.subtasks_max;
         self.connection_limits = new.connection_limits;
-        self.mailer.clone_from(&new.mailer);
-        self.alarms.clone_from(&new.alarms);
-        self.submit_filter.clone_from(&new.submit_filter);
-        self.job_tmp_dir.clone_from(&new.job_tmp_dir);
+        self.mailer = new.mailer;
+        self.alarms = new.alarms;
+        self.submit_filter = new.submit_filter;
+        self.job_tmp_dir = new.job_tmp_dir;
         self.min_job_age = new.min_job_age;
         self.grace_max_ms = new.grace_max_ms;
     }

@@ -8,9 +8,10 @@ use super::journal::SchedulerJournal;
 use super::net::connections::Connections;
 use super::net::listeners::SchedulerListeners;
 use super::providers::NodeProviders;
-use super::requests::queues;
 use super::requests::submit::Submissions;
+use super::services::statistics::StatisticsCounter;
 use super::services::time_limit_warnings::TimeLimitWarnings;
+use super::settings_reader::{NewSettings, SettingsChange, SettingsReader};
 use super::signals::DaemonSignals;
 use super::submit_filter::SubmitFilter;
 use super::{
@@ -180,7 +181,8 @@ impl DaemonStartup {
     }
 
     pub fn into_daemon(self, opened: OpenedSchedulerState) -> Result<Daemon, DaemonError> {
-        let Self { options, config, settings, signals, huge_pages, .. } = self;
+        let Self { options, mut config, mut settings, signals, huge_pages, .. } = self;
+        config.policy.forget_effective_settings();
         let OpenedSchedulerState {
             mut store,
             replay,
@@ -204,9 +206,18 @@ impl DaemonStartup {
         let connections = Connections::new().map_err(system_error)?;
         let groups = GroupLookups::new(config.policy.group_names()).map_err(system_error)?;
         let warnings = TimeLimitWarnings::new(&journal.aux_state().ledger);
+        let settings_reader = SettingsReader::new(options, config.clone()).map_err(system_error)?;
+        let of_commands = journal.aux_state().definitions.definitions().clone();
+        if !of_commands.is_empty()
+            && let NewSettings::Definitions(policy) =
+                settings_reader.read_now(SettingsChange::Definitions, &of_commands)
+        {
+            settings.site_policy = *policy;
+        }
         let mut daemon = Daemon {
-            options,
             config,
+            settings_reader,
+            statistics: StatisticsCounter::new(),
             core,
             actions: Vec::new(),
             calendar_due: 0,
@@ -237,7 +248,7 @@ impl DaemonStartup {
             huge_pages,
             settings,
         };
-        for line in queues::unknown_user_warnings(&daemon.settings.site_policy) {
+        for line in &daemon.settings.site_policy.warnings {
             warn!("{line}");
         }
         daemon.refresh_policy_if_due()?;
@@ -254,7 +265,11 @@ impl DaemonStartup {
         if daemon.leadership.is_some() {
             // dc.toml may have changed while this member was a standby.
             let mut changes = Vec::new();
-            daemon.reload_configuration(&mut changes);
+            if let NewSettings::File(read) =
+                daemon.settings_reader.read_now(SettingsChange::File, &of_commands)
+            {
+                daemon.apply_configuration(read, &mut changes);
+            }
             for line in changes {
                 info!("reload: {line}");
             }

@@ -121,6 +121,8 @@ fn sample_decisions() -> Vec<ClusterRecord> {
         record: [job].into(),
     });
     let change = Change {
+        nice: None,
+        top_rank: None,
         no_requeue: None,
         size: None,
         ranks_max: None,

@@ -18,15 +18,15 @@ use dcsched::site_policy::SitePolicy;
 use dcsched_core::cluster::{ClusterEvent, SchedulingPolicy};
 use std::collections::{BTreeMap, BTreeSet};
 
-fn parse_time_ns(time: &str) -> u64 {
+pub(super) fn parse_time_ns(time: &str) -> u64 {
     timespec::parse(time).unwrap().unwrap().ms * 1_000_000
 }
 
-fn policy_event(text: &str) -> ClusterEvent {
+pub(super) fn policy_event(text: &str) -> ClusterEvent {
     let config =
         dc_config::SiteConfig::parse("/dc.toml".as_ref(), text.as_bytes(), &Default::default()).unwrap();
     SitePolicy::from_config(&config)
-        .to_cluster_event(&jiff::civil::date(2027, 3, 1).to_zoned(jiff::tz::TimeZone::UTC).unwrap(), 0)
+        .into_cluster_event(&jiff::civil::date(2027, 3, 1).to_zoned(jiff::tz::TimeZone::UTC).unwrap(), 0)
 }
 
 fn texts<'a>(value: impl Fn(&str) -> Option<&'a str>) -> PolicyOptionTexts<'a> {
@@ -38,7 +38,7 @@ fn texts<'a>(value: impl Fn(&str) -> Option<&'a str>) -> PolicyOptionTexts<'a> {
 /// `takes` is the true time of a subtask; jobs with the same `kernel` number share their history. A kernel writes a checkpoint
 /// `every` so often, and one on request in the time `saves`. A `typo` is in the `output` path or in the script.
 /// The other keys are named after the options of dcrun and dcbatch.
-fn submit(site: &mut SimSite, command: &str, words: &[&str]) -> String {
+pub(super) fn submit(site: &mut SimSite, command: &str, words: &[&str]) -> String {
     let keys: BTreeMap<_, _> = words.iter().map(|word| word.split_once('=').unwrap_or((word, "1"))).collect();
     let number = |key, default: u32| keys.get(key).map_or(default, |value| value.parse().unwrap());
     let time_limit_ns = keys.get("t").copied().map(parse_time_ns);
@@ -76,6 +76,7 @@ fn submit(site: &mut SimSite, command: &str, words: &[&str]) -> String {
     }
     (wants.scheduling, wants.policy) = texts(|key| keys.get(key).copied()).parse().unwrap();
     wants.time_min_ns = keys.get("time-min").copied().map(parse_time_ns);
+    wants.nice = number("nice", 0).cast_signed();
     wants.no_requeue = keys.contains_key("no-requeue");
     wants.allows_moves = keys.contains_key("requeue");
     wants.scheduling.kernel = number("kernel", 0).into();
@@ -96,7 +97,7 @@ fn submit(site: &mut SimSite, command: &str, words: &[&str]) -> String {
     answer
 }
 
-fn update(site: &mut SimSite, jobs: &str, words: &[&str]) -> Result<(), String> {
+pub(super) fn update(site: &mut SimSite, jobs: &str, words: &[&str]) -> Result<(), String> {
     let value = |key| words.iter().find_map(|word| word.strip_prefix(key));
     let (ticket, policy) =
         texts(|key| words.iter().find_map(|it| it.strip_prefix(key)?.strip_prefix('='))).parse()?;
@@ -113,6 +114,7 @@ fn update(site: &mut SimSite, jobs: &str, words: &[&str]) -> Result<(), String> 
         ticket: Some(ticket).filter(|it| *it != SchedulingInfo::default() || policy.is_some()),
         policy,
         requeue: words.contains(&"requeue"),
+        top_rank: words.iter().find(|word| **word == "top").map(|_| 0),
         time_limit_ns: value("t=").map(parse_time_ns),
         held: value("held=").map(|it| if it == "yes" { Hold::ByUser } else { Hold::No }),
         ..Change::default()
@@ -634,10 +636,10 @@ fn mixed_jobs_keep_their_limits_and_all_end() {
         site.run_until(site.now + 45 * SECOND_NS);
         let mut cores = [0; 3];
         for job in site.core.jobs().all().filter_map(|id| site.core.jobs().get(id)) {
-            cores[job.uid() as usize] += job
-                .cores_and_nodes()
-                .0
-                .max(site.core.allocations().allocation_cores(job.id).map(|it| it.1).sum());
+            let (of_ranks, nodes) = job.cores_and_nodes();
+            let of_ranks = if job.resource_request().nodes.exclusive { 4 * nodes } else { of_ranks };
+            cores[job.uid() as usize] +=
+                of_ranks.max(site.core.allocations().allocation_cores(job.id).map(|it| it.1).sum());
         }
         assert!(cores.iter().all(|cores| *cores <= 8), "{cores:?}");
         assert_eq!(

@@ -398,7 +398,16 @@ fn limits_count_the_cores_of_the_chosen_shape() {
         (of_cores(2, whole(3, 3)), Some(9), 12),
     ] {
         let nodes = [[4, 16, 0], [8, 32, 0], [16, 64, 0], [16, 64, 0]];
-        let mut site = site_of(&nodes, rules(|policy| policy.user_limits.cores = Some(13)));
+        let mut site = site_of(
+            &nodes,
+            rules(|policy| {
+                policy.site_limits.add(
+                    dc_model::cluster::LimitScope::User,
+                    dc_model::cluster::LimitResource::Cores,
+                    13,
+                )
+            }),
+        );
         site.submit_shape(script_request(1, 1, None), shape, tasks, 100 * SECOND_NS).unwrap();
         site.run_until(60 * SECOND_NS);
         assert_eq!(

@@ -1,6 +1,7 @@
 //! Finding a scheduler, connecting to it, and the requests that it answers.
 
 pub(super) mod connection;
+pub(super) mod definitions;
 pub(super) mod details;
 pub(super) mod enrol;
 pub(super) mod failover;

@@ -256,6 +256,8 @@ pub(crate) fn answered_request_id(message: &ToClient) -> Option<u64> {
         | ToClient::Alarms { request, .. }
         | ToClient::Details { request, .. }
         | ToClient::Task { request, .. }
+        | ToClient::Definitions { request, .. }
+        | ToClient::Statistics { request, .. }
         | ToClient::Priorities { request, .. }
         | ToClient::Starts { request, .. }
         | ToClient::Members { request, .. }

@@ -5,12 +5,15 @@ use super::kinds::{
     ChargeWeightKind, CheckedWordKind, HostListKind, KeywordOrKind, ListKind, LocalTimeKind, MemoryRuleKind,
     UserNameKind, WeeklyHoursKind,
 };
+use super::limits::LimitListKind;
+use super::site::Recurrence;
 use crate::choices::AllocationUnit;
 use crate::key::{AnyConfigKey, ConfigKey};
 use crate::keys::{DAY_MS, SECOND_MS, reloadable_key};
 use crate::kinds::{BooleanKind, ByteSizeKind, CountKind, DurationKind, KeywordKind, NameKind, ValueKind};
-use dc_model::cluster::BudgetPeriod;
 use dc_model::cluster::control::QueueState;
+use dc_model::cluster::definitions::QosOverride;
+use dc_model::cluster::{BudgetPeriod, LimitScope};
 use jiff::civil::DateTime;
 use std::marker::PhantomData;
 
@@ -20,7 +23,15 @@ const AMOUNT_RANGE: CountKind = CountKind { min: 1, max: 1_000_000_000 };
 const GPU_LIMIT_RANGE: KeywordOrKind<CountKind> = KeywordOrKind("none", CountKind { min: 0, ..AMOUNT_RANGE });
 const BUDGET_RANGE: KeywordOrKind<CountKind> =
     KeywordOrKind("none", CountKind { min: 0, max: 1_000_000_000_000 });
-const DURATION_RANGE: DurationKind = DurationKind { min_ms: SECOND_MS, max_ms: 3650 * DAY_MS };
+pub(super) const DURATION_RANGE: DurationKind = DurationKind { min_ms: SECOND_MS, max_ms: 3650 * DAY_MS };
+const GRACE_RANGE: DurationKind = DurationKind { min_ms: 0, max_ms: DAY_MS };
+const CORES_RANGE: KeywordOrKind<CountKind> = KeywordOrKind("none", CountKind { min: 1, max: 10_000 });
+
+pub type LimitKey = ConfigKey<LimitListKind>;
+
+const fn limit_key(table: &'static str, name: &'static str, scope: LimitScope) -> LimitKey {
+    reloadable_key(table, name, LimitListKind(scope), Vec::new())
+}
 
 const fn required_key<K: ValueKind>(
     table: &'static str,
@@ -71,6 +82,10 @@ pub static LIMIT_GPUS: ConfigKey<KeywordOrKind<CountKind>> =
     reloadable_key("limits", "gpus", GPU_LIMIT_RANGE, None);
 pub static LIMIT_CONNECTIONS: ConfigKey<KeywordOrKind<CountKind>> =
     reloadable_key("limits", "connections", KeywordOrKind("auto", AMOUNT_RANGE), None);
+pub static LIMIT_PER_JOB: LimitKey = limit_key("limits", "per_job", LimitScope::Job);
+pub static LIMIT_PER_USER: LimitKey = limit_key("limits", "per_user", LimitScope::User);
+pub static LIMIT_PER_ACCOUNT: LimitKey = limit_key("limits", "per_account", LimitScope::Account);
+pub static LIMIT_TOTAL: LimitKey = limit_key("limits", "total", LimitScope::Total);
 
 pub static QUEUE_NAME: ConfigKey<NameKind> = required_key("queues", "name", NameKind::ANY, String::new());
 pub static QUEUE_NODES: ConfigKey<KeywordOrKind<HostListKind>> =
@@ -93,7 +108,7 @@ pub static QUEUE_MEMORY_DEFAULT: ConfigKey<KeywordOrKind<MemoryRuleKind>> =
 pub static QUEUE_MEMORY_MAX: ConfigKey<KeywordOrKind<MemoryRuleKind>> =
     reloadable_key("queues", "memory_max", KeywordOrKind("none", MemoryRuleKind), None);
 pub static QUEUE_CORES_PER_GPU: ConfigKey<KeywordOrKind<CountKind>> =
-    reloadable_key("queues", "cores_per_gpu", KeywordOrKind("none", CountKind { min: 1, max: 10_000 }), None);
+    reloadable_key("queues", "cores_per_gpu", CORES_RANGE, None);
 pub static QUEUE_ALLOCATE: ConfigKey<KeywordKind<AllocationUnit>> =
     reloadable_key("queues", "allocate", KeywordKind(PhantomData), AllocationUnit::Cores);
 pub static QUEUE_NODES_MAX: ConfigKey<KeywordOrKind<CountKind>> =
@@ -107,7 +122,7 @@ pub static QUEUE_CHARGE_PER_GPU: ConfigKey<KeywordOrKind<ChargeWeightKind>> =
 pub static QUEUE_PREEMPTS: ConfigKey<ListKind<NameKind>> =
     reloadable_key("queues", "preempts", ListKind(NameKind::ANY), Vec::new());
 pub static QUEUE_PREEMPT_GRACE: ConfigKey<DurationKind> =
-    reloadable_key("queues", "preempt_grace", DurationKind { min_ms: 0, max_ms: DAY_MS }, 120 * SECOND_MS);
+    reloadable_key("queues", "preempt_grace", GRACE_RANGE, 120 * SECOND_MS);
 pub static QUEUE_PREEMPT_AFTER: ConfigKey<KeywordOrKind<DurationKind>> =
     reloadable_key("queues", "preempt_after", KeywordOrKind("none", DURATION_RANGE), None);
 pub static QUEUE_PREEMPT_SIGNAL: ConfigKey<BooleanKind> =
@@ -126,6 +141,23 @@ pub static QUEUE_GPUS_PER_USER: ConfigKey<KeywordOrKind<CountKind>> =
     reloadable_key("queues", "gpus_per_user", GPU_LIMIT_RANGE, None);
 pub static QUEUE_GPUS_PER_ACCOUNT: ConfigKey<KeywordOrKind<CountKind>> =
     reloadable_key("queues", "gpus_per_account", GPU_LIMIT_RANGE, None);
+pub static QUEUE_TIER: ConfigKey<CountKind> = reloadable_key("queues", "tier", WEIGHT_RANGE, 0);
+pub static QUEUE_QOS: ConfigKey<KeywordOrKind<NameKind>> =
+    reloadable_key("queues", "qos", KeywordOrKind("none", NameKind::ANY), None);
+pub static QUEUE_MEMORY_PER_GPU: ConfigKey<KeywordOrKind<ByteSizeKind>> = reloadable_key(
+    "queues",
+    "memory_per_gpu",
+    KeywordOrKind("none", ByteSizeKind { min_bytes: 1 << 20, max_bytes: 1 << 50 }),
+    None,
+);
+pub static QUEUE_CORES_PER_NODE: ConfigKey<KeywordOrKind<CountKind>> =
+    reloadable_key("queues", "cores_per_node", CORES_RANGE, None);
+pub static QUEUE_CORES_KEPT_PER_GPU: ConfigKey<KeywordOrKind<CountKind>> =
+    reloadable_key("queues", "cores_kept_per_gpu", CORES_RANGE, None);
+pub static QUEUE_PER_JOB: LimitKey = limit_key("queues", "per_job", LimitScope::Job);
+pub static QUEUE_PER_USER: LimitKey = limit_key("queues", "per_user", LimitScope::User);
+pub static QUEUE_PER_ACCOUNT: LimitKey = limit_key("queues", "per_account", LimitScope::Account);
+pub static QUEUE_TOTAL: LimitKey = limit_key("queues", "total", LimitScope::Total);
 
 pub static ACCOUNT_NAME: ConfigKey<NameKind> = required_key("accounts", "name", NameKind::ANY, String::new());
 pub static ACCOUNT_PARENT: ConfigKey<KeywordOrKind<NameKind>> =
@@ -157,6 +189,28 @@ pub static ACCOUNT_CORES_PER_USER: ConfigKey<KeywordOrKind<CountKind>> =
     reloadable_key("accounts", "cores_per_user", KeywordOrKind("none", AMOUNT_RANGE), None);
 pub static ACCOUNT_GPUS_PER_USER: ConfigKey<KeywordOrKind<CountKind>> =
     reloadable_key("accounts", "gpus_per_user", GPU_LIMIT_RANGE, None);
+pub static ACCOUNT_QOS: ConfigKey<KeywordOrKind<ListKind<NameKind>>> =
+    reloadable_key("accounts", "qos", KeywordOrKind("inherit", ListKind(NameKind::ANY)), None);
+pub static ACCOUNT_DEFAULT_QOS: ConfigKey<KeywordOrKind<NameKind>> =
+    reloadable_key("accounts", "default_qos", KeywordOrKind("inherit", NameKind::ANY), None);
+pub static ACCOUNT_INHERIT_LIMITS: ConfigKey<BooleanKind> =
+    reloadable_key("accounts", "inherit_limits", BooleanKind, false);
+pub static ACCOUNT_PER_JOB: LimitKey = limit_key("accounts", "per_job", LimitScope::Job);
+pub static ACCOUNT_PER_USER: LimitKey = limit_key("accounts", "per_user", LimitScope::User);
+pub static ACCOUNT_TOTAL: LimitKey = limit_key("accounts", "total", LimitScope::Total);
+
+pub static USER_NAME: ConfigKey<UserNameKind> = required_key("users", "name", UserNameKind, String::new());
+pub static USER_ACCOUNT: ConfigKey<KeywordOrKind<NameKind>> =
+    reloadable_key("users", "account", KeywordOrKind("all", NameKind::ANY), None);
+pub static USER_DEFAULT: ConfigKey<BooleanKind> = reloadable_key("users", "default", BooleanKind, false);
+pub static USER_SHARES: ConfigKey<CountKind> = reloadable_key("users", "shares", AMOUNT_RANGE, 1);
+pub static USER_QOS: ConfigKey<KeywordOrKind<ListKind<NameKind>>> =
+    reloadable_key("users", "qos", KeywordOrKind("inherit", ListKind(NameKind::ANY)), None);
+pub static USER_DEFAULT_QOS: ConfigKey<KeywordOrKind<NameKind>> =
+    reloadable_key("users", "default_qos", KeywordOrKind("inherit", NameKind::ANY), None);
+pub static USER_PER_JOB: LimitKey = limit_key("users", "per_job", LimitScope::Job);
+pub static USER_PER_USER: LimitKey = limit_key("users", "per_user", LimitScope::User);
+pub static USER_TOTAL: LimitKey = limit_key("users", "total", LimitScope::Total);
 
 pub static QOS_NAME: ConfigKey<NameKind> = required_key("qos", "name", NameKind::ANY, String::new());
 pub static QOS_USERS: ConfigKey<KeywordOrKind<ListKind<UserNameKind>>> =
@@ -180,6 +234,18 @@ pub static QOS_CORES: ConfigKey<KeywordOrKind<CountKind>> =
     reloadable_key("qos", "cores", KeywordOrKind("none", AMOUNT_RANGE), None);
 pub static QOS_GPUS: ConfigKey<KeywordOrKind<CountKind>> =
     reloadable_key("qos", "gpus", GPU_LIMIT_RANGE, None);
+pub static QOS_PREEMPTS: ConfigKey<ListKind<NameKind>> =
+    reloadable_key("qos", "preempts", ListKind(NameKind::ANY), Vec::new());
+pub static QOS_PREEMPT_GRACE: ConfigKey<KeywordOrKind<DurationKind>> =
+    reloadable_key("qos", "preempt_grace", KeywordOrKind("queue", GRACE_RANGE), None);
+pub static QOS_PREEMPT_AFTER: ConfigKey<KeywordOrKind<DurationKind>> =
+    reloadable_key("qos", "preempt_after", KeywordOrKind("queue", DURATION_RANGE), None);
+pub static QOS_OVERRIDES: ConfigKey<KeywordKind<QosOverride>> =
+    reloadable_key("qos", "overrides", KeywordKind(PhantomData), QosOverride::Nothing);
+pub static QOS_PER_JOB: LimitKey = limit_key("qos", "per_job", LimitScope::Job);
+pub static QOS_PER_USER: LimitKey = limit_key("qos", "per_user", LimitScope::User);
+pub static QOS_PER_ACCOUNT: LimitKey = limit_key("qos", "per_account", LimitScope::Account);
+pub static QOS_TOTAL: LimitKey = limit_key("qos", "total", LimitScope::Total);
 
 pub static LICENSE_NAME: ConfigKey<CheckedWordKind> =
     required_key("licenses", "name", CheckedWordKind::LICENSE, String::new());
@@ -206,6 +272,12 @@ pub static RESERVATION_USERS: ConfigKey<KeywordOrKind<ListKind<UserNameKind>>> =
     reloadable_key("reservations", "users", KeywordOrKind("all", ListKind(UserNameKind)), None);
 pub static RESERVATION_ACCOUNTS: ConfigKey<KeywordOrKind<ListKind<NameKind>>> =
     reloadable_key("reservations", "accounts", KeywordOrKind("all", ListKind(NameKind::ANY)), None);
+pub static RESERVATION_CORES: ConfigKey<KeywordOrKind<CountKind>> =
+    reloadable_key("reservations", "cores", KeywordOrKind("all", CORES_RANGE.1), None);
+pub static RESERVATION_REPEAT: ConfigKey<KeywordOrKind<KeywordKind<Recurrence>>> =
+    reloadable_key("reservations", "repeat", KeywordOrKind("none", KeywordKind(PhantomData)), None);
+pub static RESERVATION_MAGNETIC: ConfigKey<BooleanKind> =
+    reloadable_key("reservations", "magnetic", BooleanKind, false);
 
 pub static NODE_FEATURES: ConfigKey<ListKind<CheckedWordKind>> =
     reloadable_key("node", "features", ListKind(CheckedWordKind::FEATURE), Vec::new());
@@ -255,6 +327,15 @@ pub static REPEATED_TABLE_KEYS: &[&dyn AnyConfigKey] = &[
     &QUEUE_CORES_PER_ACCOUNT,
     &QUEUE_GPUS_PER_USER,
     &QUEUE_GPUS_PER_ACCOUNT,
+    &QUEUE_TIER,
+    &QUEUE_QOS,
+    &QUEUE_MEMORY_PER_GPU,
+    &QUEUE_CORES_PER_NODE,
+    &QUEUE_CORES_KEPT_PER_GPU,
+    &QUEUE_PER_JOB,
+    &QUEUE_PER_USER,
+    &QUEUE_PER_ACCOUNT,
+    &QUEUE_TOTAL,
     &ACCOUNT_NAME,
     &ACCOUNT_PARENT,
     &ACCOUNT_USERS,
@@ -271,6 +352,21 @@ pub static REPEATED_TABLE_KEYS: &[&dyn AnyConfigKey] = &[
     &ACCOUNT_RUNNING_PER_USER,
     &ACCOUNT_CORES_PER_USER,
     &ACCOUNT_GPUS_PER_USER,
+    &ACCOUNT_QOS,
+    &ACCOUNT_DEFAULT_QOS,
+    &ACCOUNT_INHERIT_LIMITS,
+    &ACCOUNT_PER_JOB,
+    &ACCOUNT_PER_USER,
+    &ACCOUNT_TOTAL,
+    &USER_NAME,
+    &USER_ACCOUNT,
+    &USER_DEFAULT,
+    &USER_SHARES,
+    &USER_QOS,
+    &USER_DEFAULT_QOS,
+    &USER_PER_JOB,
+    &USER_PER_USER,
+    &USER_TOTAL,
     &QOS_NAME,
     &QOS_USERS,
     &QOS_ACCOUNTS,
@@ -283,6 +379,14 @@ pub static REPEATED_TABLE_KEYS: &[&dyn AnyConfigKey] = &[
     &QOS_GPUS_PER_USER,
     &QOS_CORES,
     &QOS_GPUS,
+    &QOS_PREEMPTS,
+    &QOS_PREEMPT_GRACE,
+    &QOS_PREEMPT_AFTER,
+    &QOS_OVERRIDES,
+    &QOS_PER_JOB,
+    &QOS_PER_USER,
+    &QOS_PER_ACCOUNT,
+    &QOS_TOTAL,
     &LICENSE_NAME,
     &LICENSE_COUNT,
     &SWITCH_NAME,
@@ -295,6 +399,9 @@ pub static REPEATED_TABLE_KEYS: &[&dyn AnyConfigKey] = &[
     &RESERVATION_NOTICE,
     &RESERVATION_USERS,
     &RESERVATION_ACCOUNTS,
+    &RESERVATION_CORES,
+    &RESERVATION_REPEAT,
+    &RESERVATION_MAGNETIC,
     &MAINTENANCE_NAME,
     &MAINTENANCE_NODES,
     &MAINTENANCE_FROM,

@@ -3,6 +3,7 @@
 use crate::choices::KeywordValue;
 use crate::error::quote_for_message;
 use crate::kinds::{ValueKind, expect_string, invalid_value_error, toml_string, wrong_type_error};
+use dc_model::cluster::definitions::QosOverride;
 use dc_model::cluster::{BudgetPeriod, Constraint, Licenses, MemoryRequest};
 use dc_model::syntax::{hostlist, size};
 use jiff::civil::DateTime;
@@ -212,6 +213,10 @@ impl ValueKind for ChargeWeightKind {
 }
 
 impl KeywordValue for BudgetPeriod {
+    const ALL: &'static [(&'static str, Self)] = &Self::KEYWORDS;
+}
+
+impl KeywordValue for QosOverride {
     const ALL: &'static [(&'static str, Self)] = &Self::KEYWORDS;
 }
 

@@ -1,37 +1,42 @@
 //! The scheduling policy tables that dc-queues(7) describes. Times are in ms. `None` stands for a key's keyword, such
 //! as "all".
 
+mod accounts;
 pub(crate) mod keys;
 pub(crate) mod kinds;
+mod limits;
 mod site;
 mod switches;
 
 pub use kinds::{WeeklyHours, format_memory_rule, group_name};
-pub use site::{LicenseSettings, QosSettings, ReservationSettings};
+pub use site::{LicenseSettings, Recurrence, ReservationSettings};
 pub use switches::SwitchSettings;
 
 use crate::choices::AllocationUnit;
-use crate::kinds::{NameKind, ValueKind};
+use crate::kinds::ValueKind;
 use crate::reader::{ConfigReader, ConfigSection};
 use crate::{AnyConfigKey, ConfigKey, EffectiveSetting};
-use dc_model::cluster::{BudgetPeriod, ChargeWeights, MemoryRequest};
+use accounts::DefinedNames;
+use dc_model::cluster::definitions::{
+    ACCOUNTS_MAX, Definitions, QOS_MAX, QosChoice, USERS_MAX, UserDefinition,
+};
+use dc_model::cluster::limits::LIMITED_GPU_TYPES_MAX;
+use dc_model::cluster::{ChargeWeights, LimitResource, LimitScope, Limits, MemoryRequest, PolicyRequest};
 use jiff::civil::DateTime;
-use std::cell::RefCell;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-/// Limit on the number of queues in dc.toml; the same limit applies to QOS, reservations and maintenance windows.
+/// Limit on the number of queues in dc.toml; the same limit applies to reservations and maintenance windows.
 const QUEUES_MAX: usize = 100;
-const ACCOUNTS_MAX: usize = 5000;
 const LICENSES_MAX: usize = 1000;
 
 #[derive(Clone, PartialEq, Debug)]
 pub struct PolicySettings {
     pub priority: PrioritySettings,
-    pub limits: UserLimitSettings,
+    /// A limit that is "auto" is missing here.
+    pub limits: Limits,
+    pub connections_per_user: Option<u64>,
     pub queues: Vec<QueueSettings>,
-    /// Parents come before their children.
-    pub accounts: Vec<AccountSettings>,
-    pub qos: Vec<QosSettings>,
+    pub definitions: Definitions,
     pub licenses: Vec<LicenseSettings>,
     /// Parents come before their children.
     pub switches: Vec<SwitchSettings>,
@@ -56,16 +61,6 @@ pub struct PrioritySettings {
     pub switch_wait_max: u64,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct UserLimitSettings {
-    pub jobs: Option<u64>,
-    pub subtasks: Option<u64>,
-    pub bytes: Option<u64>,
-    pub cores: Option<u64>,
-    pub gpus: Option<u64>,
-    pub connections: Option<u64>,
-}
-
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct QueueSettings {
     pub name: String,
@@ -75,12 +70,15 @@ pub struct QueueSettings {
     pub accounts: Option<Vec<String>>,
     pub hours: Option<Vec<WeeklyHours>>,
     pub state: dc_model::cluster::control::QueueState,
+    pub tier: u64,
     pub priority: u64,
     pub time_default: Option<u64>,
-    pub time_max: Option<u64>,
     pub memory_default: Option<MemoryRequest>,
+    pub memory_per_gpu: Option<u64>,
     pub memory_max: Option<MemoryRequest>,
     pub cores_per_gpu: Option<u64>,
+    pub cores_per_node: Option<u64>,
+    pub cores_kept_per_gpu: Option<u64>,
     pub allocates_whole_nodes: bool,
     pub nodes_max: Option<u64>,
     pub charge_weights: ChargeWeights,
@@ -89,34 +87,9 @@ pub struct QueueSettings {
     pub preempt_grace: u64,
     pub preempt_after: Option<u64>,
     pub preempt_signal: bool,
-    pub jobs_per_user: Option<u64>,
-    pub running_per_user: Option<u64>,
-    pub cores_per_user: Option<u64>,
-    pub jobs_per_account: Option<u64>,
-    pub cores_per_account: Option<u64>,
-    pub gpus_per_user: Option<u64>,
-    pub gpus_per_account: Option<u64>,
-}
-
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct AccountSettings {
-    pub name: String,
-    /// Index in [`PolicySettings::accounts`].
-    pub parent: Option<usize>,
-    pub users: Option<Vec<String>>,
-    pub default_for: Vec<String>,
-    pub shares: u64,
-    pub budget: Option<u64>,
-    pub gpu_budget: Option<u64>,
-    pub budget_period: Option<BudgetPeriod>,
-    pub jobs: Option<u64>,
-    pub cores: Option<u64>,
-    pub gpus: Option<u64>,
-    pub time_max: Option<u64>,
-    pub jobs_per_user: Option<u64>,
-    pub running_per_user: Option<u64>,
-    pub cores_per_user: Option<u64>,
-    pub gpus_per_user: Option<u64>,
+    /// The QOS whose limits hold for the queue's jobs too.
+    pub qos: Option<String>,
+    pub limits: Limits,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -145,83 +118,141 @@ impl PolicySettings {
         };
         section.finish();
         let mut section = reader.section("limits");
-        let limits = UserLimitSettings {
-            jobs: section.value(&keys::LIMIT_JOBS),
-            subtasks: section.value(&keys::LIMIT_SUBTASKS),
-            bytes: section.value(&keys::LIMIT_BYTES),
-            cores: section.value(&keys::LIMIT_CORES),
-            gpus: section.value(&keys::LIMIT_GPUS),
-            connections: section.value(&keys::LIMIT_CONNECTIONS),
-        };
+        let limits = read_site_limits(&mut section);
+        let connections_per_user = section.value(&keys::LIMIT_CONNECTIONS);
         section.finish();
-        let mut tables = Vec::new();
-        let accounts = read_repeated_tables(
-            reader,
-            &mut tables,
-            (&keys::ACCOUNT_NAME, ACCOUNTS_MAX),
-            read_account_table,
-        );
-        let offsets = RefCell::new(Vec::new());
-        let queues =
-            read_repeated_tables(reader, &mut tables, (&keys::QUEUE_NAME, QUEUES_MAX), |it, name, _| {
-                offsets.borrow_mut().push(it.offset());
-                read_queue_table(it, name, &accounts)
-            });
-        let qos = read_repeated_tables(reader, &mut tables, (&keys::QOS_NAME, QUEUES_MAX), |it, name, _| {
-            site::read_qos_table(it, name, &accounts, &queues)
+
+        let mut lists = TableLists { reader, tables: Vec::new(), offsets: BTreeMap::new() };
+        let mut above = BTreeSet::new();
+        let accounts = lists.read(&keys::ACCOUNT_NAME, ACCOUNTS_MAX, |section, name, _| {
+            let account = accounts::read_account_table(section, name, &above);
+            above.insert(account.name.clone());
+            account
         });
-        let licenses =
-            read_repeated_tables(reader, &mut tables, (&keys::LICENSE_NAME, LICENSES_MAX), |it, name, _| {
-                site::read_license_table(it, name)
-            });
-        let switches = switches::read_switch_tables(reader, &mut tables);
-        let reservations = read_repeated_tables(
-            reader,
-            &mut tables,
-            (&keys::RESERVATION_NAME, QUEUES_MAX),
-            |it, name, before| site::read_reservation_table(it, name, &accounts, before),
-        );
-        for (queue, at) in queues.iter().zip(offsets.into_inner()) {
-            check_preemption_cycles(queue, &queues).unwrap_or_else(|why| reader.add_problem(at, why));
-        }
-        let maintenance = read_repeated_tables(
-            reader,
-            &mut tables,
-            (&keys::MAINTENANCE_NAME, QUEUES_MAX),
-            |it, name, _| read_maintenance_table(it, name),
-        );
-        Self {
+        let account_names = DefinedNames::new("account", above.iter());
+        let users = lists.read_users(&account_names);
+        let queues = lists.read(&keys::QUEUE_NAME, QUEUES_MAX, |section, name, _| {
+            read_queue_table(section, name, &account_names)
+        });
+        let qos = lists.read(&keys::QOS_NAME, QOS_MAX, |section, name, _| {
+            accounts::read_qos_table(section, name, &account_names, &queues)
+        });
+        let licenses = lists.read(&keys::LICENSE_NAME, LICENSES_MAX, |section, name, _| {
+            site::read_license_table(section, name)
+        });
+        let switches = switches::read_switch_tables(&mut lists);
+        let reservations = lists.read(&keys::RESERVATION_NAME, QUEUES_MAX, |section, name, before| {
+            site::read_reservation_table(section, name, &account_names, before)
+        });
+        let maintenance = lists.read(&keys::MAINTENANCE_NAME, QUEUES_MAX, |section, name, _| {
+            read_maintenance_table(section, name)
+        });
+        let policy = Self {
             priority,
             limits,
+            connections_per_user,
             queues,
-            accounts,
-            qos,
+            definitions: Definitions { accounts, users, qos },
             licenses,
             switches,
             reservations,
             maintenance,
-            tables,
+            tables: std::mem::take(&mut lists.tables),
+        };
+        policy.check_preemption(&mut lists);
+        policy.check_qos_names(&mut lists);
+        if policy.limited_gpu_types().len() > LIMITED_GPU_TYPES_MAX {
+            lists
+                .reader
+                .add_problem(0, format!("the limits name more than {LIMITED_GPU_TYPES_MAX} types of GPUs"));
         }
+        policy
+    }
+
+    fn check_preemption(&self, lists: &mut TableLists<'_, '_>) {
+        let of_queues = self.queues.iter().map(|queue| (&*queue.name, &*queue.preempts)).collect();
+        for (at, queue) in self.queues.iter().enumerate() {
+            let is_higher =
+                |other: &&QueueSettings| other.tier > queue.tier && queue.preempts.contains(&other.name);
+            if let Some(why) = preemption_problem("queue", &queue.name, &of_queues) {
+                lists.add_problem("queues", at, "preempts", &why);
+            } else if let Some(higher) = self.queues.iter().find(is_higher) {
+                lists.add_problem("queues", at, "preempts", &format!("{} has a higher tier", higher.name));
+            }
+        }
+        let of_qos = self.definitions.qos.iter().map(|qos| (&*qos.name, &*qos.preempts)).collect();
+        for (at, qos) in self.definitions.qos.iter().enumerate() {
+            if let Some(why) = preemption_problem("QOS", &qos.name, &of_qos) {
+                lists.add_problem("qos", at, "preempts", &why);
+            }
+        }
+    }
+
+    fn check_qos_names(&self, lists: &mut TableLists<'_, '_>) {
+        let Definitions { accounts, users, qos } = &self.definitions;
+        let known = DefinedNames::new("QOS", qos.iter().map(|qos| &qos.name));
+        let problem_of = |choice: &QosChoice| {
+            let named = choice.allowed.iter().flatten().chain(&choice.default);
+            known.problem(named.filter(|name| *name != PolicyRequest::DEFAULT_QOS))
+        };
+        for (at, account) in accounts.iter().enumerate() {
+            if let Some(why) = problem_of(&account.qos) {
+                lists.add_problem("accounts", at, "qos", &why);
+            }
+        }
+        for (at, user) in users.iter().enumerate() {
+            if let Some(why) = problem_of(&user.qos) {
+                lists.add_problem("users", at, "qos", &why);
+            }
+        }
+        for (at, queue) in self.queues.iter().enumerate() {
+            if let Some(why) = known.problem(&queue.qos) {
+                lists.add_problem("queues", at, "qos", &why);
+            }
+        }
+    }
+
+    /// Frees the texts that only [`crate::SiteConfig::to_toml`] needs. They are most of a large policy's memory.
+    pub fn forget_effective_settings(&mut self) {
+        self.tables = Vec::new();
+    }
+
+    /// The types of GPUs that any limit names.
+    #[must_use]
+    pub fn limited_gpu_types(&self) -> BTreeSet<&str> {
+        let mut all = vec![&self.limits];
+        all.extend(self.queues.iter().map(|queue| &queue.limits));
+        all.extend(self.definitions.accounts.iter().map(|account| &account.limits));
+        all.extend(self.definitions.users.iter().map(|user| &user.limits));
+        all.extend(self.definitions.qos.iter().map(|qos| &qos.limits));
+        all.into_iter().flat_map(Limits::gpu_types).collect()
+    }
+
+    /// The items of all lists of users: names, numbers, and groups as `@NAME`.
+    pub fn listed_users(&self) -> impl Iterator<Item = &String> {
+        let mut lists = Vec::new();
+        lists.extend(self.queues.iter().flat_map(|queue| &queue.users));
+        lists.extend(self.definitions.accounts.iter().flat_map(|account| &account.users));
+        lists.extend(self.definitions.accounts.iter().map(|account| &account.default_for));
+        lists.extend(self.definitions.qos.iter().flat_map(|qos| &qos.users));
+        lists.extend(self.reservations.iter().flat_map(|reservation| &reservation.users));
+        lists.extend(self.maintenance.iter().flat_map(|maintenance| &maintenance.users));
+        lists.into_iter().flatten().chain(self.definitions.users.iter().map(|user| &user.name))
     }
 
     /// The Unix groups that any list of users names.
     #[must_use]
     pub fn group_names(&self) -> BTreeSet<String> {
-        let lists = (self.queues.iter().map(|it| &it.users))
-            .chain(self.accounts.iter().map(|it| &it.users))
-            .chain(self.qos.iter().map(|it| &it.users))
-            .chain(self.reservations.iter().map(|it| &it.users))
-            .chain(self.maintenance.iter().map(|it| &it.users));
-        let items = lists.flatten().chain(self.accounts.iter().map(|it| &it.default_for)).flatten();
-        items.filter_map(|item| group_name(item)).map(str::to_owned).collect()
+        self.listed_users().filter_map(|item| group_name(item)).map(str::to_owned).collect()
     }
 
     /// The names of the repeated tables of dc.toml, such as `queues`, whose content differs in `new`.
     pub fn changed_tables(&self, new: &Self) -> impl Iterator<Item = String> {
         let tables = [
             ("queues", self.queues == new.queues),
-            ("accounts", self.accounts == new.accounts),
-            ("qos", self.qos == new.qos),
+            ("accounts", self.definitions.accounts == new.definitions.accounts),
+            ("users", self.definitions.users == new.definitions.users),
+            ("qos", self.definitions.qos == new.definitions.qos),
             ("licenses", self.licenses == new.licenses),
             ("switches", self.switches == new.switches),
             ("reservations", self.reservations == new.reservations),
@@ -231,32 +262,88 @@ impl PolicySettings {
     }
 }
 
-/// Reads all tables of one list in dc.toml, such as `[[queues]]`. `read` gets a table, its name, and the tables before
-/// it.
-fn read_repeated_tables<T, K: ValueKind<Value = String> + Sync>(
-    reader: &mut ConfigReader<'_>,
-    tables: &mut RepeatedTables,
-    (key, max): (&'static ConfigKey<K>, usize),
-    read: impl Fn(&mut ConfigSection<'_, '_>, String, &[T]) -> T,
-) -> Vec<T> {
-    let (mut all, mut names) = (Vec::new(), BTreeSet::new());
-    for (at, table) in reader.take_table_list(key.table) {
-        if all.len() == max {
-            reader.add_problem(at, format!("there are more than {max} tables [[{}]]", key.table));
-            break;
-        }
-        let first = reader.entries.len();
-        let mut section = reader.list_section(key.table, at, table);
-        let name = read_required(&mut section, key);
-        if !name.is_empty() && !names.insert(name.clone()) {
-            section
-                .add_problem(section.last_offset(), format!("{}.name: {name} is defined twice", key.table));
-        }
-        all.push(read(&mut section, name, &all));
-        section.finish();
-        tables.push((key.table, reader.entries.split_off(first)));
+/// Reads the lists of tables in dc.toml, such as `[[queues]]`.
+struct TableLists<'r, 'a> {
+    reader: &'r mut ConfigReader<'a>,
+    tables: RepeatedTables,
+    /// The byte offsets of the tables that were read, by the name of their list.
+    offsets: BTreeMap<&'static str, Vec<usize>>,
+}
+
+impl TableLists<'_, '_> {
+    /// Reads all tables of one list. `read` gets a table, its name, and the tables before it.
+    fn read<T, K: ValueKind<Value = String> + Sync>(
+        &mut self,
+        key: &'static ConfigKey<K>,
+        max: usize,
+        mut read: impl FnMut(&mut ConfigSection<'_, '_>, String, &[T]) -> T,
+    ) -> Vec<T> {
+        let mut names = BTreeSet::new();
+        self.read_each(key.table, max, |section, before| {
+            let name = read_required(section, key);
+            if !name.is_empty() && !names.insert(name.clone()) {
+                section.add_problem(
+                    section.last_offset(),
+                    format!("{}.name: {name} is defined twice", key.table),
+                );
+            }
+            read(section, name, before)
+        })
     }
-    all
+
+    /// Reads `[[users]]`, in which a name may appear once for each account.
+    fn read_users(&mut self, accounts: &DefinedNames) -> Vec<UserDefinition> {
+        let mut known = BTreeSet::new();
+        self.read_each(keys::USER_NAME.table, USERS_MAX, |section, _| {
+            let name = read_required(section, &keys::USER_NAME);
+            let user = accounts::read_user_table(section, name, accounts);
+            if !known.insert((user.name.clone(), user.account.clone())) {
+                let message = format!("users.name: {} is defined twice with the same account", user.name);
+                section.add_problem(section.offset(), message);
+            }
+            user
+        })
+    }
+
+    fn read_each<T>(
+        &mut self,
+        list: &'static str,
+        max: usize,
+        mut read: impl FnMut(&mut ConfigSection<'_, '_>, &[T]) -> T,
+    ) -> Vec<T> {
+        let mut all = Vec::new();
+        for (at, table) in self.reader.take_table_list(list) {
+            if all.len() == max {
+                self.reader.add_problem(at, format!("there are more than {max} tables [[{list}]]"));
+                break;
+            }
+            let first = self.reader.entries.len();
+            let mut section = self.reader.list_section(list, at, table);
+            all.push(read(&mut section, &all));
+            section.finish();
+            self.tables.push((list, self.reader.entries.split_off(first)));
+            self.offsets.entry(list).or_default().push(at);
+        }
+        all
+    }
+
+    /// Records a problem with a key of the table that has this index in its list.
+    fn add_problem(&mut self, list: &str, index: usize, key: &str, why: &str) {
+        self.reader.add_problem(self.offsets[list][index], format!("{list}.{key}: {why}"));
+    }
+}
+
+fn read_site_limits(section: &mut ConfigSection<'_, '_>) -> Limits {
+    let short_forms = [
+        (&keys::LIMIT_JOBS, LimitScope::User, LimitResource::Jobs),
+        (&keys::LIMIT_SUBTASKS, LimitScope::User, LimitResource::Subtasks),
+        (&keys::LIMIT_CORES, LimitScope::User, LimitResource::Cores),
+        (&keys::LIMIT_GPUS, LimitScope::User, LimitResource::Gpus),
+    ];
+    let lists = [&keys::LIMIT_PER_JOB, &keys::LIMIT_PER_USER, &keys::LIMIT_PER_ACCOUNT, &keys::LIMIT_TOTAL];
+    let mut limits = limits::read_limits(section, &lists, &short_forms, None);
+    limits.set(LimitScope::User, LimitResource::Bytes, section.value(&keys::LIMIT_BYTES));
+    limits
 }
 
 fn read_required<K: ValueKind>(section: &mut ConfigSection<'_, '_>, key: &'static ConfigKey<K>) -> K::Value
@@ -269,60 +356,28 @@ where
     section.value(key)
 }
 
-fn read_known_accounts(
-    section: &mut ConfigSection<'_, '_>,
-    key: &'static ConfigKey<kinds::KeywordOrKind<kinds::ListKind<NameKind>>>,
-    known: &[AccountSettings],
-) -> Option<Vec<String>> {
-    let accounts = section.value(key);
-    if let Some(unknown) = accounts.iter().flatten().find(|name| known.iter().all(|it| it.name != **name)) {
-        section.add_problem(
-            section.last_offset(),
-            format!("{}.accounts: no account is called {unknown}", key.table),
-        );
-    }
-    accounts
-}
-
-fn read_account_table(
-    section: &mut ConfigSection<'_, '_>,
-    name: String,
-    before: &[AccountSettings],
-) -> AccountSettings {
-    let named = section.value(&keys::ACCOUNT_PARENT);
-    let parent = named.as_ref().and_then(|named| before.iter().position(|account| account.name == *named));
-    if let (Some(named), None) = (named, parent) {
-        section.add_problem(
-            section.last_offset(),
-            format!("accounts.parent: no account above this one is called {named}"),
-        );
-    }
-    AccountSettings {
-        name,
-        parent,
-        users: section.value(&keys::ACCOUNT_USERS),
-        default_for: section.value(&keys::ACCOUNT_DEFAULT_FOR),
-        shares: section.value(&keys::ACCOUNT_SHARES),
-        budget: section.value(&keys::ACCOUNT_BUDGET),
-        gpu_budget: section.value(&keys::ACCOUNT_GPU_BUDGET),
-        budget_period: section.value(&keys::ACCOUNT_BUDGET_PERIOD),
-        jobs: section.value(&keys::ACCOUNT_JOBS),
-        cores: section.value(&keys::ACCOUNT_CORES),
-        gpus: section.value(&keys::ACCOUNT_GPUS),
-        time_max: section.value(&keys::ACCOUNT_TIME_MAX),
-        jobs_per_user: section.value(&keys::ACCOUNT_JOBS_PER_USER),
-        running_per_user: section.value(&keys::ACCOUNT_RUNNING_PER_USER),
-        cores_per_user: section.value(&keys::ACCOUNT_CORES_PER_USER),
-        gpus_per_user: section.value(&keys::ACCOUNT_GPUS_PER_USER),
-    }
+fn read_queue_limits(section: &mut ConfigSection<'_, '_>) -> Limits {
+    use LimitResource::{Cores, Gpus, Jobs, Running};
+    let time_max_ms = section.value(&keys::QUEUE_TIME_MAX);
+    let short_forms = [
+        (&keys::QUEUE_JOBS_PER_USER, LimitScope::User, Jobs),
+        (&keys::QUEUE_RUNNING_PER_USER, LimitScope::User, Running),
+        (&keys::QUEUE_CORES_PER_USER, LimitScope::User, Cores),
+        (&keys::QUEUE_GPUS_PER_USER, LimitScope::User, Gpus),
+        (&keys::QUEUE_JOBS_PER_ACCOUNT, LimitScope::Account, Jobs),
+        (&keys::QUEUE_CORES_PER_ACCOUNT, LimitScope::Account, Cores),
+        (&keys::QUEUE_GPUS_PER_ACCOUNT, LimitScope::Account, Gpus),
+    ];
+    let lists = [&keys::QUEUE_PER_JOB, &keys::QUEUE_PER_USER, &keys::QUEUE_PER_ACCOUNT, &keys::QUEUE_TOTAL];
+    limits::read_limits(section, &lists, &short_forms, time_max_ms)
 }
 
 fn read_queue_table(
     section: &mut ConfigSection<'_, '_>,
     name: String,
-    known: &[AccountSettings],
+    known: &DefinedNames,
 ) -> QueueSettings {
-    let accounts = read_known_accounts(section, &keys::QUEUE_ACCOUNTS, known);
+    let accounts = known.read_list(section, &keys::QUEUE_ACCOUNTS);
     let hours = section.value(&keys::QUEUE_HOURS);
     if hours.as_ref().is_some_and(Vec::is_empty) {
         section.add_problem(
@@ -330,8 +385,9 @@ fn read_queue_table(
             "queues.hours: with an empty list no job would ever start".to_owned(),
         );
     }
-    let (time_max, time_default) =
-        (section.value(&keys::QUEUE_TIME_MAX), section.value(&keys::QUEUE_TIME_DEFAULT));
+    let limits = read_queue_limits(section);
+    let time_max = limits.time_max_ms();
+    let time_default = section.value(&keys::QUEUE_TIME_DEFAULT);
     if time_max.is_some() && time_default > time_max {
         section.add_problem(section.last_offset(), "queues.time_default is longer than time_max".to_owned());
     }
@@ -355,9 +411,12 @@ fn read_queue_table(
         hours,
         state: section.value(&keys::QUEUE_STATE),
         priority: section.value(&keys::QUEUE_PRIORITY),
+        tier: section.value(&keys::QUEUE_TIER),
         time_default,
-        time_max,
         memory_default,
+        memory_per_gpu: section.value(&keys::QUEUE_MEMORY_PER_GPU),
+        cores_per_node: section.value(&keys::QUEUE_CORES_PER_NODE),
+        cores_kept_per_gpu: section.value(&keys::QUEUE_CORES_KEPT_PER_GPU),
         memory_max,
         cores_per_gpu: section.value(&keys::QUEUE_CORES_PER_GPU),
         allocates_whole_nodes: section.value(&keys::QUEUE_ALLOCATE) == AllocationUnit::Nodes,
@@ -371,34 +430,30 @@ fn read_queue_table(
         preempt_grace: section.value(&keys::QUEUE_PREEMPT_GRACE),
         preempt_after: section.value(&keys::QUEUE_PREEMPT_AFTER),
         preempt_signal: section.value(&keys::QUEUE_PREEMPT_SIGNAL),
-        jobs_per_user: section.value(&keys::QUEUE_JOBS_PER_USER),
-        running_per_user: section.value(&keys::QUEUE_RUNNING_PER_USER),
-        cores_per_user: section.value(&keys::QUEUE_CORES_PER_USER),
-        jobs_per_account: section.value(&keys::QUEUE_JOBS_PER_ACCOUNT),
-        cores_per_account: section.value(&keys::QUEUE_CORES_PER_ACCOUNT),
-        gpus_per_user: section.value(&keys::QUEUE_GPUS_PER_USER),
-        gpus_per_account: section.value(&keys::QUEUE_GPUS_PER_ACCOUNT),
+        qos: section.value(&keys::QUEUE_QOS),
+        limits,
     }
 }
 
-/// Rejects preemption cycles: queues that preempt each other, even indirectly, would stop each other's jobs forever.
-fn check_preemption_cycles(queue: &QueueSettings, all: &[QueueSettings]) -> Result<(), String> {
-    let named = |name: &String| all.iter().find(|it| it.name == *name);
-    if let Some(unknown) = queue.preempts.iter().find(|name| named(name).is_none()) {
-        return Err(format!("queues.preempts: no queue is called {unknown}"));
+/// Describes what is wrong with the victims of a queue or QOS. `victims` has those of each one. Two that preempt each
+/// other, even indirectly, would stop each other's jobs forever.
+#[must_use]
+pub fn preemption_problem(noun: &str, name: &str, victims: &BTreeMap<&str, &[String]>) -> Option<String> {
+    let victims_of = |name: &str| victims.get(name).copied().unwrap_or_default();
+    if let Some(unknown) = victims_of(name).iter().find(|victim| !victims.contains_key(victim.as_str())) {
+        return Some(format!("no {noun} is called {unknown}"));
     }
-    let (mut open, mut seen): (Vec<_>, _) = (queue.preempts.iter().collect(), BTreeSet::new());
-    while let Some(name) = open.pop() {
-        if seen.insert(name) {
-            open.extend(named(name).into_iter().flat_map(|it| &it.preempts));
+    let mut open: Vec<&String> = victims_of(name).iter().collect();
+    let mut seen = BTreeSet::new();
+    while let Some(victim) = open.pop() {
+        if victim == name {
+            return Some(format!("{name} preempts itself, or a {noun} that can preempt it"));
+        }
+        if seen.insert(victim) {
+            open.extend(victims_of(victim));
         }
     }
-    match seen.contains(&queue.name) {
-        true => {
-            Err(format!("queues.preempts: {} preempts itself, or a queue that can preempt it", queue.name))
-        }
-        false => Ok(()),
-    }
+    None
 }
 
 fn read_maintenance_table(section: &mut ConfigSection<'_, '_>, name: String) -> MaintenanceSettings {

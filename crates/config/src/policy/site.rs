@@ -1,27 +1,15 @@
-//! The tables of QOS, licenses and reservations.
+//! The tables of licenses and reservations.
 
-use super::{AccountSettings, QueueSettings, keys, read_known_accounts, read_required};
+use super::accounts::DefinedNames;
+use super::{keys, read_required};
 use crate::NODES_MAX;
+use crate::choices::KeywordValue;
 use crate::reader::ConfigSection;
 use dc_model::syntax::hostlist;
-use jiff::civil::DateTime;
+use jiff::ToSpan;
+use jiff::civil::{Date, DateTime};
 use std::collections::BTreeSet;
-
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct QosSettings {
-    pub name: String,
-    pub users: Option<Vec<String>>,
-    pub accounts: Option<Vec<String>>,
-    pub queues: Option<Vec<String>>,
-    pub priority: u64,
-    pub time_max: Option<u64>,
-    pub jobs_per_user: Option<u64>,
-    pub running_per_user: Option<u64>,
-    pub cores_per_user: Option<u64>,
-    pub gpus_per_user: Option<u64>,
-    pub cores: Option<u64>,
-    pub gpus: Option<u64>,
-}
+use std::ops::Range;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LicenseSettings {
@@ -29,41 +17,87 @@ pub struct LicenseSettings {
     pub count: u64,
 }
 
+/// On which days a reservation begins again.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Recurrence {
+    Daily,
+    Weekdays,
+    Weekends,
+    Weekly,
+}
+
+impl KeywordValue for Recurrence {
+    const ALL: &'static [(&'static str, Self)] = &[
+        ("daily", Self::Daily),
+        ("weekdays", Self::Weekdays),
+        ("weekends", Self::Weekends),
+        ("weekly", Self::Weekly),
+    ];
+}
+
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ReservationSettings {
     pub name: String,
     /// A valid host list.
     pub nodes: String,
+    /// The cores of each node; `None` for whole nodes.
+    pub cores: Option<u64>,
     pub from: DateTime,
     pub until: DateTime,
+    pub repeat: Option<Recurrence>,
     pub notice: u64,
     pub users: Option<Vec<String>>,
     pub accounts: Option<Vec<String>>,
+    pub is_magnetic: bool,
 }
 
-pub(super) fn read_qos_table(
-    section: &mut ConfigSection<'_, '_>,
-    name: String,
-    accounts: &[AccountSettings],
-    known: &[QueueSettings],
-) -> QosSettings {
-    let queues = section.value(&keys::QOS_QUEUES);
-    if let Some(unknown) = queues.iter().flatten().find(|name| known.iter().all(|it| it.name != **name)) {
-        section.add_problem(section.last_offset(), format!("qos.queues: no queue is called {unknown}"));
+impl ReservationSettings {
+    /// The times of the reservation, in rising order: its first, and the repetitions that begin on these days.
+    #[must_use]
+    pub fn occurrences(&self, days: Range<Date>) -> Vec<Range<DateTime>> {
+        let mut all = Vec::new();
+        all.push(self.from..self.until);
+        let Some(repeat) = self.repeat else { return all };
+        let length = self.until.duration_since(self.from);
+        for day in days.start.series(1.day()).take_while(|day| *day < days.end) {
+            let is_weekend = day.weekday().to_monday_zero_offset() >= 5;
+            let begins = match repeat {
+                Recurrence::Daily => true,
+                Recurrence::Weekdays => !is_weekend,
+                Recurrence::Weekends => is_weekend,
+                Recurrence::Weekly => day.weekday() == self.from.weekday(),
+            };
+            if begins && day > self.from.date() {
+                let start = day.to_datetime(self.from.time());
+                all.push(start..start.saturating_add(length));
+            }
+        }
+        all
     }
-    QosSettings {
-        name,
-        queues,
-        users: section.value(&keys::QOS_USERS),
-        accounts: read_known_accounts(section, &keys::QOS_ACCOUNTS, accounts),
-        priority: section.value(&keys::QOS_PRIORITY),
-        time_max: section.value(&keys::QOS_TIME_MAX),
-        jobs_per_user: section.value(&keys::QOS_JOBS_PER_USER),
-        running_per_user: section.value(&keys::QOS_RUNNING_PER_USER),
-        cores_per_user: section.value(&keys::QOS_CORES_PER_USER),
-        gpus_per_user: section.value(&keys::QOS_GPUS_PER_USER),
-        cores: section.value(&keys::QOS_CORES),
-        gpus: section.value(&keys::QOS_GPUS),
+
+    fn overlaps_in_time(&self, other: &Self) -> bool {
+        // Repetitions have a period of at most a week.
+        let later = self.from.max(other.from).date();
+        let days = later.saturating_sub(8.days())..later.saturating_add(16.days());
+        let others = other.occurrences(days.clone());
+        let overlaps =
+            |own: &Range<DateTime>| others.iter().any(|time| time.start < own.end && own.start < time.end);
+        self.occurrences(days).iter().any(overlaps)
+    }
+
+    /// Describes a node that an earlier reservation has at the same time. Reservations of cores may share nodes.
+    fn conflict_with(&self, before: &[Self]) -> Option<String> {
+        let names = |list: &str| hostlist::parse(list, NODES_MAX).unwrap_or_default();
+        let own: BTreeSet<String> = names(&self.nodes).into_iter().collect();
+        for other in before {
+            if self.cores.is_some() && other.cores.is_some() || !self.overlaps_in_time(other) {
+                continue;
+            }
+            if let Some(node) = names(&other.nodes).into_iter().find(|node| own.contains(node)) {
+                return Some(format!("{node} is in reservation {} at that time", other.name));
+            }
+        }
+        None
     }
 }
 
@@ -74,37 +108,40 @@ pub(super) fn read_license_table(section: &mut ConfigSection<'_, '_>, name: Stri
 pub(super) fn read_reservation_table(
     section: &mut ConfigSection<'_, '_>,
     name: String,
-    accounts: &[AccountSettings],
+    accounts: &DefinedNames,
     before: &[ReservationSettings],
 ) -> ReservationSettings {
     if !section.has_key(&keys::RESERVATION_USERS) && !section.has_key(&keys::RESERVATION_ACCOUNTS) {
         section
             .add_problem(section.offset(), "[[reservations]] needs the key `users` or `accounts`".to_owned());
     }
-    let (from, until) =
-        (read_required(section, &keys::RESERVATION_FROM), read_required(section, &keys::RESERVATION_UNTIL));
+    let from = read_required(section, &keys::RESERVATION_FROM);
+    let until = read_required(section, &keys::RESERVATION_UNTIL);
     if until <= from && until != DateTime::ZERO {
         section.add_problem(section.last_offset(), "reservations.until must be later than from".to_owned());
     }
-    let nodes = read_required(section, &keys::RESERVATION_NODES);
-    let names = |list: &str| hostlist::parse(list, NODES_MAX).unwrap_or_default();
-    let own: BTreeSet<String> = names(&nodes).into_iter().collect();
-    let mut meanwhile = before.iter().filter(|it| it.from < until && from < it.until);
-    let shared =
-        meanwhile.find_map(|it| Some((&it.name, names(&it.nodes).into_iter().find(|it| own.contains(it))?)));
-    if let Some((other, node)) = shared {
-        section.add_problem(
-            section.last_offset(),
-            format!("reservations.nodes: {node} is in reservation {other} at that time"),
-        );
+    let repeat = section.value(&keys::RESERVATION_REPEAT);
+    let days_max = if repeat == Some(Recurrence::Weekly) { 7 } else { 1 };
+    if repeat.is_some() && until > from.saturating_add(days_max.days()) {
+        let message = "reservations.repeat: the reservation would begin again before it is over";
+        section.add_problem(section.last_offset(), message.to_owned());
     }
-    ReservationSettings {
+    let nodes = read_required(section, &keys::RESERVATION_NODES);
+    let nodes_offset = section.last_offset();
+    let reservation = ReservationSettings {
         name,
         nodes,
+        cores: section.value(&keys::RESERVATION_CORES),
         from,
         until,
+        repeat,
         notice: section.value(&keys::RESERVATION_NOTICE),
         users: section.value(&keys::RESERVATION_USERS),
-        accounts: read_known_accounts(section, &keys::RESERVATION_ACCOUNTS, accounts),
+        accounts: accounts.read_list(section, &keys::RESERVATION_ACCOUNTS),
+        is_magnetic: section.value(&keys::RESERVATION_MAGNETIC),
+    };
+    if let Some(why) = reservation.conflict_with(before) {
+        section.add_problem(nodes_offset, format!("reservations.nodes: {why}"));
     }
+    reservation
 }

@@ -1,10 +1,8 @@
 //! The tables of the network's switches.
 
-use super::{RepeatedTables, keys, read_repeated_tables};
+use super::{TableLists, keys};
 use crate::NODES_MAX;
-use crate::reader::ConfigReader;
 use dc_model::syntax::hostlist;
-use std::cell::RefCell;
 use std::collections::BTreeMap;
 
 const SWITCHES_MAX: usize = 5000;
@@ -18,19 +16,15 @@ pub struct SwitchSettings {
     pub parent: Option<usize>,
 }
 
-pub(super) fn read_switch_tables(
-    reader: &mut ConfigReader<'_>,
-    tables: &mut RepeatedTables,
-) -> Vec<SwitchSettings> {
-    let switch_by_node = RefCell::new(BTreeMap::new());
-    let key_and_max = (&keys::SWITCH_NAME, SWITCHES_MAX);
-    read_repeated_tables(reader, tables, key_and_max, |section, name, before: &[SwitchSettings]| {
+pub(super) fn read_switch_tables(lists: &mut TableLists<'_, '_>) -> Vec<SwitchSettings> {
+    let mut switch_by_node = BTreeMap::new();
+    lists.read(&keys::SWITCH_NAME, SWITCHES_MAX, |section, name, before: &[SwitchSettings]| {
         let nodes = match section.value(&keys::SWITCH_NODES) {
             Some(list) => hostlist::parse(&list, NODES_MAX).unwrap_or_default(),
             None => Vec::new(),
         };
         for node in &nodes {
-            if let Some(other) = switch_by_node.borrow_mut().insert(node.clone(), name.clone())
+            if let Some(other) = switch_by_node.insert(node.clone(), name.clone())
                 && other != name
             {
                 let text = format!("switches.nodes: {node} is on switch {other} already");

@@ -22,6 +22,11 @@ impl Job {
         self.unfinished_count.saturating_sub(self.live.all_running().len())
     }
 
+    /// How many subtasks are neither done nor have failed.
+    pub fn unfinished_count(&self) -> usize {
+        self.unfinished_count
+    }
+
     /// Whether every subtask is done or has failed.
     pub fn has_finished_all(&self) -> bool {
         self.unfinished_count == 0

@@ -5,6 +5,7 @@
 //! numbered within the job. After a lost connection the subscriber resumes after the last record it has (`after`).
 
 use super::cron::{self, NextCronRun};
+use super::definitions::{DefinitionChange, SiteDefinitions};
 use super::query::accounting::{AccountingEntry, AccountingQuery, AccountingTotals};
 use super::query::history::{JobHistory, JobUsage, NodeUsage};
 use super::query::queues::{QueueRow, SchedulerQuery, ShareRow};
@@ -46,6 +47,7 @@ pub const FROM_CLIENT_KINDS: &[MessageKindSpec] = &[
     (0x57, "inquire", 8 << 20),
     (0x58, "books", 1 << 20),
     (0x59, "cron", cron::CRON_TABLE_BYTES_MAX + 16),
+    (0x5a, "define", 8 << 20),
     (0x5b, "cancel tasks", 8 << 20),
     (0x5d, "horizon", 64),
     (0x5e, "in job", 64),
@@ -96,6 +98,8 @@ pub const TO_CLIENT_KINDS: &[MessageKindSpec] = &[
     (0x7d, "details", 15 << 20),
     (0x7e, "setup", 1 << 20),
     (0x7f, "task", 64),
+    (0xe8, "definitions", 15 << 20),
+    (0xe9, "statistics", 1 << 10),
 ];
 
 /// The request number of a [`ToClient::Text`] that warns about a job before it is accepted.
@@ -265,6 +269,13 @@ pub enum FromClient {
         request: u64,
         order: super::control::OperatorOrder,
     },
+    /// Changes accounts, users and QOS: all or none. The reply is a text with warnings, or
+    /// [`ToClient::Definitions`] if `version` is out of date. Since version 8.
+    Define {
+        request: u64,
+        version: u64,
+        changes: Vec<DefinitionChange>,
+    },
     /// Removes nodes that are gone for good from the scheduler's records.
     ForgetNodes {
         request: u64,
@@ -392,6 +403,10 @@ pub enum ToClient {
     QueueStatus { request: u64, queues: Vec<QueueRow>, shares: Vec<ShareRow> },
     /// Reply to [`SchedulerQuery::Site`].
     Site { request: u64, site: Box<super::SiteStatus> },
+    /// Reply to [`SchedulerQuery::Definitions`].
+    Definitions { request: u64, definitions: Box<SiteDefinitions> },
+    /// Reply to [`SchedulerQuery::Statistics`].
+    Statistics { request: u64, statistics: super::query::statistics::SchedulerStatistics },
     /// Reply to [`SchedulerQuery::Alarms`].
     Alarms { request: u64, alarms: Vec<super::query::alarms::AlarmRow> },
     /// Reply to [`SchedulerQuery::Labels`], in the order asked; an unknown job has empty names.

@@ -169,6 +169,7 @@ layouts! { WireFormat;
         0x57 => Query { request, query },
         0x58 => Accounting { request, query },
         0x59 => Cron { request, action },
+        0x5a => Define { request, version, changes: BoundedList<WireFormat, { definitions::CHANGES_PER_REQUEST_MAX }> },
         0x5b => CancelTasks { request, job, tasks },
         0x5d => TimeHorizon { job, left_ns },
         0x5e => InJob { job, task },
@@ -184,7 +185,7 @@ layouts! { WireFormat;
         nodes, time_limit_ns, detached, keep_dirs, inputs;
         allocation: ZeroIsNone<WireFormat>, resume_state, own_allocation: OwnAllocationLayout<WireFormat>, waits, scheduling, no_requeue | priority | task_time_s,
         policy, annotations, step, no_kill, array_task, shape, step_layout, time_min_ns, continues_in_rerun, ranks_max,
-        allows_moves, first_task_number, nearness,
+        allows_moves, first_task_number, nearness, nice, top_rank,
     }
     struct StepRequest { task, overlaps, plane, resources, gpu_masks, mem_bytes, number, cpus, devices }
     struct PolicyRequest {
@@ -206,7 +207,7 @@ layouts! { WireFormat;
     enum Hold: u8, "hold" { 0 => No, 1 => ByUser, 2 => ByOperator }
     struct Change {
         requeue, held, begin_ns, others, time_limit_ns, name: FlaggedOption<BoundedText<1024>>, ticket; priority | task_time_s,
-        policy, tasks, ranks_max, memory: crate::codec::NotEncoded, size, no_requeue,
+        policy, tasks, ranks_max, memory: crate::codec::NotEncoded, size, no_requeue, nice, top_rank,
     }
     struct EnrolRequest { request, user: BoundedText<64>, known_cluster, public_key, signature, job }
     enum SchedulerQuery: u8, "inquiry" {
@@ -218,7 +219,7 @@ layouts! { WireFormat;
         50 => Alarms,
         60 => JobUsage(filter), 61 => NodeUsage { names: NodeNames, with_series }, 62 => History { of, with_records },
         70 => Priorities(jobs), 71 => Starts,
-        80 => TaskOfNumber(number),
+        80 => TaskOfNumber(number), 81 => Definitions, 82 => Statistics,
     }
     struct AccountingQuery {
         ids, uids, positions, names: FilterValues, accounts: FilterValues, queues: FilterValues, states: FilterValues, group_by: FilterValues,
@@ -270,6 +271,8 @@ layouts! { WireFormat;
         0x7d => Details { request, jobs, next; held, numbers, limits_ms, held_nodes },
         0x7e => ClusterInfo { request, setup },
         0x7f => Task { request, task },
+        0xe8 => Definitions { request, definitions },
+        0xe9 => Statistics { request, statistics },
     }
     struct FailoverMemberRow {
         name: BoundedText<64>, is_leader, is_lost, last_record, records_behind, lag_ms, version: BoundedText<64>, has_other_settings, host,

@@ -16,6 +16,8 @@ const JOB: JobUuid = JobUuid([7; 16]);
 fn sample_request() -> Box<ResourceRequest> {
     Box::new(ResourceRequest {
         shape: None,
+        nice: 0,
+        top_rank: 0,
         step_layout: None,
         time_min_ns: None,
         continues_in_rerun: false,
@@ -211,6 +213,8 @@ fn sample_from_client_messages() -> Vec<FromClient> {
             jobs: vec![2],
             change: Box::new(Change {
                 no_requeue: None,
+                nice: None,
+                top_rank: None,
                 size: None,
                 memory: None,
                 ranks_max: None,
@@ -428,7 +432,11 @@ fn cluster_messages_round_trip() {
         },
     ];
     let order = super::query::members::FailoverRequest::HandOver { to: "b".into() };
-    let added = [added, vec![FromClient::Failover { request: 1, order }]].concat();
+    let changes = vec![super::definitions::DefinitionChange::Remove(super::definitions::DefinitionKey::Qos(
+        "q".into(),
+    ))];
+    let define = FromClient::Define { request: 1, version: 2, changes };
+    let added = [added, vec![FromClient::Failover { request: 1, order }, define]].concat();
     assert_round_trips(
         &[sample_from_client_messages(), added].concat(),
         FROM_CLIENT_KINDS,
@@ -453,6 +461,8 @@ fn cluster_messages_round_trip() {
             weights: Default::default(),
             jobs: vec![None, Some(Default::default())],
         },
+        ToClient::Definitions { request: 1, definitions: Default::default() },
+        ToClient::Statistics { request: 1, statistics: Default::default() },
         ToClient::Starts { request: 1, starts: vec![Default::default()] },
         ToClient::Members { request: 1, members: vec![Default::default()] },
         ToClient::JobUsage { request: 1, jobs: vec![Default::default()], next: None },

@@ -69,7 +69,7 @@ impl SprioRow {
 
     /// The value by which the field with this letter sorts, if it is a factor or their sum.
     fn number(letter: char, row: &Self) -> Option<u64> {
-        let PriorityFactors { age, size, fair_share, queue, qos, boost } = row.factors;
+        let PriorityFactors { age, size, fair_share, queue, qos, boost, .. } = row.factors;
         let numbers =
             [("aA", age), ("jJ", size), ("fF", fair_share), ("pP", queue), ("qQ", qos), ("S", boost)];
         numbers.into_iter().chain([("yY", row.factors.sum())]).find(|it| it.0.contains(letter)).map(|it| it.1)
@@ -90,7 +90,7 @@ const SPRIO_FIELDS: &[SlurmFormatField<SprioRow>] = &[
     field('j', "", "JOBSIZE", |it| it.normalized(|factors| factors.size)),
     field('J', "", "JOBSIZE", |it| it.factors.size.to_string()),
     field('n', "", "QOSNAME", |it| it.of_job(|job| job.field_text('q'))),
-    field('N', "", "NICE", |it| it.of_job(|_| "0".to_owned())),
+    field('N', "", "NICE", |it| it.of_job(|job| job.field_text('y'))),
     field('o', "", "ACCOUNT", |it| it.of_job(|job| job.field_text('a'))),
     field('p', "", "PARTITION", |it| it.normalized(|factors| factors.queue)),
     field('P', "", "PARTITION", |it| it.factors.queue.to_string()),
@@ -160,6 +160,7 @@ impl SprioCli {
         let queues = connection.queues_and_shares()?.0;
         let mut rows = Vec::new();
         for (job, factors) in jobs.into_iter().zip(all).filter_map(|(job, factors)| Some((job, factors?))) {
+            let factors = PriorityFactors { nice: job.detail.resource_request.nice, ..factors };
             for name in
                 job.partitions().split(',').filter(|name| filter_accepts(self.partition.as_deref(), name))
             {

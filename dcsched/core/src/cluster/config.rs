@@ -18,6 +18,8 @@ pub struct ClusterConfig {
     pub is_suspendable: bool,
     /// How long a job that is not detached waits for its client to reconnect, in ns.
     pub client_lost_ns: u64,
+    /// The longest time between the signal that stops a job and SIGKILL, in ns.
+    pub grace_max_ns: u64,
     /// Maximum number of ended jobs that are remembered.
     pub ended_jobs_max: usize,
     /// Maximum memory for ended jobs, in bytes.
@@ -47,6 +49,7 @@ impl Default for ClusterConfig {
             silence_ns: u64::MAX,
             is_suspendable: false,
             client_lost_ns: 60 * SECOND,
+            grace_max_ns: 30 * SECOND,
             ended_jobs_max: 10_000,
             ended_bytes_max: 64 << 20,
             ended_retention_ns: 3600 * SECOND,

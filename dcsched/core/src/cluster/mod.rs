@@ -51,8 +51,8 @@ pub use power::{PowerRules, ProviderCommand};
 pub use priority::budgets::BudgetPeriodStart;
 pub use priority::charge::JobMeter;
 pub use priority::policy::{
-    AccountPolicy, AllowList, JobLimits, MaintenanceWindow, NodeWeights, QueuePolicy, SchedulingPolicy,
-    SiteCalendar,
+    AccountList, AccountPolicy, AllowList, MaintenanceWindow, NodeWeights, QueuePolicy, SchedulingPolicy,
+    SiteCalendar, UserPolicy,
 };
 pub use priority::qos::QosPolicy;
 pub use query::Status;
@@ -63,6 +63,7 @@ pub use scheduling::features::NodeFeatures;
 pub use scheduling::forecast::ForecastStart;
 pub use scheduling::licenses::SiteLicense;
 pub use scheduling::operator_reservations::OperatorReservation;
+pub use scheduling::pass_state::PassCounts;
 pub use shape::{ArrayTaskNeed, ShapeRules};
 pub use state::durable::ClusterReplayError;
 pub use state::incidents::PreemptionHistory;
@@ -201,7 +202,7 @@ impl Cluster {
             ClusterEvent::Policy(rules) => {
                 let (policy, calendar) = *rules;
                 if policy != *self.tables.queue_index.policy() {
-                    self.preemption.take_queues_awaiting_proof();
+                    self.preemption.take_classes_awaiting_proof();
                 }
                 let requests = queue_index::on_policy_changed(&mut self.tables, policy, calendar, out);
                 self.perform(now, requests, out);

@@ -44,14 +44,11 @@ pub(crate) fn format_node_list(names: impl IntoIterator<Item = String>) -> Strin
 }
 
 impl EntryBuilder<'_> {
-    /// The entries for a query that the database may lack: those of jobs that have just ended and, unless the query asks
-    /// for sums, those of its jobs that have not.
+    /// The entries for a query that the database may lack: those of jobs that have just ended, and those of its jobs
+    /// that have not.
     pub(super) fn recent_entries(&self, query: &AccountingQuery) -> Vec<Arc<AccountingEntry>> {
         let ledger = &self.aux_state.ledger;
         let mut recent: Vec<_> = ledger.unwritten_entries().iter().cloned().collect();
-        if !query.group_by.is_empty() {
-            return recent;
-        }
         let accepts = |list: &[u64], value: u64| list.is_empty() || list.contains(&value);
         let is_wanted = |id: &JobId| {
             let Some(view) = self.core.jobs().get(*id) else { return false };

@@ -149,7 +149,7 @@ fn answer_accounting_query(
     if query.group_by.is_empty() {
         return Ok(vec![ToClient::AccountingEntries { request, entries: view.query_jobs(query)? }]);
     }
-    let sums = view.query_sums(query)?;
+    let sums = view.query_sums(query, clock::unix_ms())?;
     Ok(sums
         .chunks(JOBS_PER_PAGE)
         .chain([&[][..]])

@@ -182,11 +182,13 @@ impl Daemon {
     ) -> Result<(), DaemonError> {
         log_decision(&self.core, decision);
         self.announce_decision(job_seq, decision);
+        self.statistics.on_decision(&self.core, decision);
         if let ClusterRecord::Job { job, record: Record::Ended { status } } = *decision
             && let Some(view) = self.core.jobs().get(job)
         {
             notify::journal_notification(&mut self.journal, &self.core, &self.job_cache, &view, status)?;
             self.metrics.on_ended(view.end_state(status));
+            self.statistics.on_ended(&view, view.end_state(status));
         }
         self.accounting.account_for_decision(&self.core, &self.job_cache, &mut self.journal, decision)?;
         self.journal.append(seq, decision, &self.core)?;

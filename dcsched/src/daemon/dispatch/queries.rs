@@ -1,6 +1,5 @@
 //! Requests that only read. Their answers come from read-only views of the core and the components.
 
-use crate::daemon::Daemon;
 use crate::daemon::alarms::alarm_rows;
 use crate::daemon::net::authorization::Permission;
 use crate::daemon::nodes::slurm_variables::running_script_variables;
@@ -10,6 +9,7 @@ use crate::daemon::query::site;
 use crate::daemon::requests::caller::{Caller, HandlerError, Reply};
 use crate::daemon::requests::submission::RawSubmission;
 use crate::daemon::submit_filter::{self, FilterSubject};
+use crate::daemon::{Daemon, definitions};
 use dc_model::JobUuid;
 use dc_model::cluster::{PolicyRequest, SchedulerQuery, ToClient};
 use dc_sys::files::escaped;
@@ -71,12 +71,17 @@ impl Daemon {
                 queues: self.core.rules().queue_rows(),
                 shares: self.core.rules().fair_share_rows(),
             },
-            SchedulerQuery::Site => {
-                ToClient::Site { request, site: Box::new(site::site_status(&self.core, &self.config.policy)) }
-            }
+            SchedulerQuery::Site => ToClient::Site {
+                request,
+                site: Box::new(site::site_status(
+                    &self.core,
+                    &self.config.policy,
+                    &self.settings.site_policy.policy,
+                )),
+            },
             SchedulerQuery::ClusterInfo { uid } => ToClient::ClusterInfo {
                 request,
-                setup: site::cluster_info_for_user(&self.core, &self.settings, &self.config.policy, uid),
+                setup: site::cluster_info_for_user(&self.core, &self.settings, uid),
             },
             SchedulerQuery::Nodes(scheduling) => {
                 let nodes = self.node_listing().eligible_rows(uid, &scheduling, &PolicyRequest::default())?;
@@ -116,6 +121,18 @@ impl Daemon {
             }
             SchedulerQuery::TaskOfNumber(number) => {
                 ToClient::Task { request, task: self.core.jobs().task_of_number(number) }
+            }
+            SchedulerQuery::Definitions => {
+                let definitions =
+                    definitions::site_definitions(&self.config.policy, &self.journal.aux_state().definitions);
+                return Ok(Reply::WhenDurable(ToClient::Definitions {
+                    request,
+                    definitions: Box::new(definitions),
+                }));
+            }
+            SchedulerQuery::Statistics => {
+                let unwritten = self.journal.aux_state().ledger.unwritten_entries().len();
+                ToClient::Statistics { request, statistics: self.statistics.statistics(unwritten) }
             }
             SchedulerQuery::Starts => {
                 self.start_forecast.renew_if_due(&self.core);

@@ -7,6 +7,7 @@ use crate::daemon::requests::caller::{Caller, HandlerError, Reply};
 use crate::daemon::requests::control::OrderCheck;
 use crate::daemon::requests::{operator, script_run, spelling, stop};
 use crate::daemon::services::cron;
+use crate::daemon::settings_reader::SettingsChange;
 use crate::daemon::subscriptions::{AttachRequest, SubscriptionSource};
 use crate::daemon::{Daemon, DaemonError, clock};
 use dc_model::JobUuid;
@@ -37,6 +38,7 @@ fn request_id(message: &FromClient) -> u64 {
         | FromClient::ListSubtasks { request, .. }
         | FromClient::Drain { request, .. }
         | FromClient::Operate { request, .. }
+        | FromClient::Define { request, .. }
         | FromClient::ForgetNodes { request, .. }
         | FromClient::Explain { request, .. }
         | FromClient::Reload { request }
@@ -73,7 +75,7 @@ impl Daemon {
             self.connections.park_request(connection, message);
             return Ok(());
         }
-        spelling::correct_case_of_names(&mut message, &self.config.policy);
+        spelling::correct_case_of_names(&mut message, &self.settings.site_policy.policy);
         let caller =
             Caller { connection, request: request_id(&message), principal, own_uid: self.settings.own_uid };
         let outcome = self.handle_request(caller, message);
@@ -81,7 +83,7 @@ impl Daemon {
     }
 
     /// Sends a client what a handler has returned.
-    pub(super) fn answer(
+    pub(in crate::daemon) fn answer(
         &mut self,
         client: WaitingClient,
         outcome: Result<Reply, HandlerError>,
@@ -228,9 +230,10 @@ impl Daemon {
             FromClient::Failover { order, .. } => self.on_failover_request(caller, order)?,
             FromClient::Reload { .. } => {
                 caller.require(Permission::Reload, None)?;
-                let report = self.reload().map_err(|report| report.replace('\n', "; "))?;
-                Reply::Now(caller.text(report))
+                self.start_reading_settings(SettingsChange::File, Some(caller.client()));
+                Reply::None
             }
+            FromClient::Define { version, changes, .. } => self.on_define(caller, version, changes)?,
         };
         Ok(reply)
     }

@@ -1,10 +1,11 @@
-//! Durable state outside the core: the usage ledger, job histories, crontabs, pending notifications, alarms and users' groups. Its auxiliary records
+//! Durable state outside the core: the usage ledger, job histories, crontabs, pending notifications, alarms, users' groups and accounts. Its auxiliary records
 //! are interleaved with the decisions in the journal, and its bytes follow the core's in a snapshot.
 
 use crate::cron::tables::{self, CronTables};
 use crate::daemon::accounting::{UnwrittenJobs, request_for_history};
 use crate::daemon::alarms::records as alarms;
 use crate::daemon::alarms::records::DurableAlarmState;
+use crate::daemon::definitions::records::{DEFINITIONS_RECORD_TYPE, DefinitionTable};
 use crate::daemon::groups::records::{USER_GROUPS_RECORD_TYPE, UserGroupTable};
 use crate::daemon::services::notify;
 use crate::daemon::services::notify::PendingNotifications;
@@ -21,7 +22,8 @@ use dcsched_accounting::record;
 use dcsched_accounting::record::{AccountingRecord, HistoryRecord};
 use dcsched_core::cluster::Cluster;
 
-/// Trailer of a snapshot that includes auxiliary state. A byte with the version follows: 5 if the earlier
+/// Trailer of a snapshot that includes auxiliary state. A byte with the version follows: 6 if the definitions of
+/// commands follow all that version 5 has, 5 if the earlier
 /// runs of jobs follow all that version 4 has, 4 if bills,
 /// histories and users' groups follow the ledger, 3 if bills and histories do, 2 if only bills do, else 1.
 const AUX_SNAPSHOT_MAGIC: &[u8] = b"dcnotes";
@@ -33,6 +35,7 @@ pub fn aux_record_name(kind: u16) -> Option<&'static str> {
         tables::CRON_RAN_RECORD_TYPE => Some("cron-run"),
         notify::NOTIFICATION_RECORD_TYPE => Some("notification"),
         USER_GROUPS_RECORD_TYPE => Some("user-groups"),
+        DEFINITIONS_RECORD_TYPE => Some("definitions"),
         alarms::ALARM_RECORD_TYPE => Some("alarm"),
         alarms::BACKUP_TIMES_RECORD_TYPE => Some("backup"),
         crate::failover::keys::KEY_FILE_CHANGE_RECORD_TYPE => Some("keys"),
@@ -47,6 +50,7 @@ pub struct AuxiliaryJournalState {
     pub ledger: UsageLedger,
     pub histories: JobHistories,
     pub groups: UserGroupTable,
+    pub definitions: DefinitionTable,
     pub cron: CronTables,
     pub notifications: PendingNotifications,
     pub alarms: DurableAlarmState,
@@ -59,6 +63,7 @@ impl AuxiliaryJournalState {
             tables::CRONTAB_INSTALLED_RECORD_TYPE => self.cron.apply_installed_record(payload),
             tables::CRON_RAN_RECORD_TYPE => self.cron.apply_ran_record(payload),
             USER_GROUPS_RECORD_TYPE => self.groups.on_aux_record(payload),
+            DEFINITIONS_RECORD_TYPE => self.definitions.on_aux_record(payload),
             notify::NOTIFICATION_RECORD_TYPE => self.notifications.on_aux_record(payload),
             alarms::ALARM_RECORD_TYPE | alarms::BACKUP_TIMES_RECORD_TYPE => {
                 self.alarms.on_aux_record(kind, payload)
@@ -115,6 +120,7 @@ impl AuxiliaryJournalState {
         let version = if self.histories.is_empty() { 1 + u8::from(!self.ledger.bills.is_empty()) } else { 3 };
         let version = if self.groups.is_empty() && self.ledger.released_ms.is_empty() { version } else { 4 };
         let version = if self.ledger.reruns.is_empty() { version } else { 5 };
+        let version = if self.definitions.version() == 0 { version } else { 6 };
         if version > 1 {
             StoredFormat::put(&self.ledger.bills, w);
         }
@@ -127,6 +133,9 @@ impl AuxiliaryJournalState {
         }
         if version > 4 {
             StoredFormat::put(&self.ledger.reruns, w);
+        }
+        if version > 5 {
+            self.definitions.encode(w);
         }
         self.cron.encode(w);
         self.notifications.encode(w);
@@ -142,7 +151,7 @@ impl AuxiliaryJournalState {
     pub fn split_snapshot(state: &[u8]) -> Result<(&[u8], Self), DecodeError> {
         let trailer =
             state.split_last().map(|(version, rest)| (*version, rest.strip_suffix(AUX_SNAPSHOT_MAGIC)));
-        let Some((version @ 1..=5, Some(rest))) = trailer else { return Ok((state, Self::default())) };
+        let Some((version @ 1..=6, Some(rest))) = trailer else { return Ok((state, Self::default())) };
         let (both, core_bytes) = rest.split_last_chunk().ok_or(DecodeError::Truncated)?;
         let r = &mut ByteReader::new(both);
         let core = r.raw(u64::from_le_bytes(*core_bytes) as usize)?;
@@ -159,7 +168,9 @@ impl AuxiliaryJournalState {
         if version > 4 {
             ledger.reruns = StoredFormat::get(r)?;
         }
+        let definitions = if version > 5 { DefinitionTable::decode(r)? } else { DefinitionTable::default() };
         let aux_state = Self {
+            definitions,
             ledger,
             histories,
             groups,
@@ -177,6 +188,7 @@ mod tests {
     use super::*;
     use dc_model::JobId;
     use dc_model::Record;
+    use dc_model::cluster::definitions::{Definition, DefinitionChange, QosDefinition};
     use dc_model::cluster::query::accounting::AccountingEntry;
     use dc_model::cluster::{ResourceRequest, cron};
 
@@ -201,6 +213,9 @@ mod tests {
                 &alarms::BackupTimes { taken_s: 8, watched_s: 9 },
             ),
             UserGroupTable::record(5, &["hpc".to_owned()].into()),
+            DefinitionTable::record(&vec![DefinitionChange::Put(Definition::Qos(QosDefinition::new(
+                "q".into(),
+            )))]),
             (alarms::ALARM_RECORD_TYPE, [&[1, 2][..], &[0; 24]].concat()),
             AccountingRecord::Billed { job: JobId(8), resources: Default::default() }.encode(),
             AccountingRecord::Closing(vec![AccountingEntry { id: 7, ..AccountingEntry::default() }]).encode(),

@@ -17,6 +17,8 @@ fn submitted(record: &[u8]) -> ClusterRecord {
         resource_request: Box::new(ResourceRequest {
             shape: None,
             step_layout: None,
+            nice: 0,
+            top_rank: 0,
             time_min_ns: None,
             continues_in_rerun: false,
             allows_moves: false,

@@ -26,6 +26,9 @@ fn script_memory_limit(core: &Cluster, view: &JobView<'_>, node: NodeId) -> Scri
     let script = match request.allocation.and_then(|id| core.jobs().get(id)) {
         Some(script) if script.is_script() && script.job().is_some() => script,
         _ if view.is_script() => return ScriptMemoryLimit::Own,
+        None if request.allocation.is_none() && core.allocations().queue_has_memory_rules(view.id) => {
+            return ScriptMemoryLimit::OfQueue;
+        }
         _ => return ScriptMemoryLimit::None,
     };
     let task = request.parent_task();

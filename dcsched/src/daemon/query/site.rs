@@ -1,28 +1,28 @@
 //! Answers queries for the cluster's settings, queues and reservations.
 
 use crate::daemon::{DaemonSettings, clock};
-use dc_config::policy::{PolicySettings, QosSettings, QueueSettings};
+use dc_config::policy::{PolicySettings, QueueSettings};
 use dc_model::cluster::query::detail::{ClusterInfo, SchedulerFacts};
 use dc_model::cluster::{QueueAccessRow, ReservationRow, SchedulingInfo, SiteStatus};
 use dc_model::job::SUBTASKS_MAX;
 use dc_model::syntax::hostlist;
-use dcsched_core::cluster::{Cluster, JobId};
+use dcsched_core::cluster::{Cluster, JobId, QosPolicy, SchedulingPolicy};
 use jiff::tz::TimeZone;
+use jiff::{Timestamp, ToSpan};
 
-pub fn site_status(core: &Cluster, policy: &PolicySettings) -> SiteStatus {
+pub fn site_status(core: &Cluster, policy: &PolicySettings, in_force: &SchedulingPolicy) -> SiteStatus {
     let mut site = SiteStatus { reservations: reservation_rows(core, policy), ..core.rules().site_info() };
     for (rules, queue) in site.queue_rules.iter_mut().zip(&policy.queues) {
-        rules.access = queue_access(queue, &policy.qos);
+        rules.access = queue_access(queue, &in_force.qos);
     }
     site
 }
 
-fn queue_access(queue: &QueueSettings, all_qos: &[QosSettings]) -> QueueAccessRow {
+fn queue_access(queue: &QueueSettings, all_qos: &[QosPolicy]) -> QueueAccessRow {
     let mut admitted = Vec::new();
     for qos in all_qos {
-        match &qos.queues {
-            Some(queues) if !queues.contains(&queue.name) => {}
-            _ => admitted.push(qos.name.clone()),
+        if qos.queues.contains(&queue.name) {
+            admitted.push(qos.name.clone());
         }
     }
     QueueAccessRow {
@@ -38,13 +38,20 @@ fn reservation_rows(core: &Cluster, policy: &PolicySettings) -> Vec<ReservationR
         Ok(timestamp) => timestamp.as_millisecond().max(0) as u64,
         Err(_) => u64::MAX,
     };
+    let now_ms = clock::unix_ms();
+    let today =
+        zone.to_datetime(Timestamp::from_millisecond(now_ms.cast_signed()).unwrap_or_default()).date();
     let mut rows = Vec::new();
     for (index, reservation) in policy.reservations.iter().enumerate() {
+        // A reservation that repeats is shown with its present or next time.
+        let times = reservation.occurrences(today.saturating_sub(8.days())..today.saturating_add(8.days()));
+        let coming = times.into_iter().find(|time| unix_ms(time.end) > now_ms);
+        let time = coming.unwrap_or(reservation.from..reservation.until);
         rows.push(ReservationRow {
             name: reservation.name.clone(),
             nodes: hostlist::parse(&reservation.nodes, dc_config::NODES_MAX).unwrap_or_default(),
-            from_ms: unix_ms(reservation.from),
-            until_ms: unix_ms(reservation.until),
+            from_ms: unix_ms(time.start),
+            until_ms: unix_ms(time.end),
             users: reservation.users.clone().unwrap_or_else(|| vec!["all".to_owned()]),
             accounts: reservation.accounts.clone().unwrap_or_default(),
             jobs: core.rules().reservation_job_count(index),
@@ -64,12 +71,7 @@ pub fn queue_and_account_labels(core: &Cluster, id: JobId) -> Option<[String; 2]
     Some([queues, scheduling.account.clone()])
 }
 
-pub fn cluster_info_for_user(
-    core: &Cluster,
-    settings: &DaemonSettings,
-    policy: &PolicySettings,
-    uid: u32,
-) -> ClusterInfo {
+pub fn cluster_info_for_user(core: &Cluster, settings: &DaemonSettings, uid: u32) -> ClusterInfo {
     ClusterInfo {
         name: settings.name.clone(),
         min_job_age_ms: settings.min_job_age.as_millis() as u64,
@@ -83,7 +85,7 @@ pub fn cluster_info_for_user(
         scheduler: Some(SchedulerFacts {
             uid: settings.own_uid,
             grace_max_ms: settings.grace_max_ms,
-            has_preemption: policy.queues.iter().any(|queue| !queue.preempts.is_empty()),
+            has_preemption: core.queues().is_preemption_enabled(),
         }),
     }
 }

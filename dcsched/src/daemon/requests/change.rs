@@ -94,6 +94,9 @@ fn check_needs_no_operator(core: &Cluster, view: &JobView<'_>, change: &Change) 
     if change.priority.is_some() {
         return Err("only an operator may change a job's priority".to_owned());
     }
+    if matches!(change.nice, Some(nice) if nice < 0) {
+        return Err("only an operator may set a negative nice value".to_owned());
+    }
     if let Some(new_ns) = change.time_limit_ns
         && let Some(old_ns) = shortest_running_time_limit(core, view, change.tasks.as_ref())
         && (new_ns == 0 || new_ns > old_ns)

@@ -62,7 +62,7 @@ pub fn policy_event(
 ) -> ClusterEvent {
     let date_ns = i128::from(now) + i128::from(clock::date_offset_ns());
     let local = Timestamp::from_nanosecond(date_ns).unwrap_or_default().to_zoned(TimeZone::system());
-    site.with_group_members(settings, &groups.members_by_group()).to_cluster_event(&local, now)
+    site.with_group_members(settings, &groups.members_by_group()).into_cluster_event(&local, now)
 }
 
 /// Returns warnings about queued jobs that the scheduling policy once admitted and now holds, one line per reason.
@@ -81,12 +81,6 @@ pub fn held_job_warnings(core: &Cluster) -> Vec<String> {
         lines.push(format!("{jobs} held: {why}; dcctl update JOB {keys} moves a job"));
     }
     lines
-}
-
-/// Returns one warning for each user name in dc.toml that this host does not know.
-pub fn unknown_user_warnings(site: &SitePolicy) -> Vec<String> {
-    let names = site.unknown_users.iter();
-    names.map(|name| format!("dc.toml names {name}, and this host has no such user: ignored")).collect()
 }
 
 /// Returns a warning if queues, reservations or maintenance windows name nodes that have never joined: their names may

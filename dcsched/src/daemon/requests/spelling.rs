@@ -1,7 +1,7 @@
-//! Accounts and QOS may be named in any case, as in Slurm. Requests get dc.toml's spelling when they arrive.
+//! Accounts and QOS may be named in any case, as in Slurm. Requests get the site's spelling when they arrive.
 
-use dc_config::policy::PolicySettings;
 use dc_model::cluster::{FromClient, ResourceRequest, SchedulerQuery};
+use dcsched_core::cluster::SchedulingPolicy;
 use std::sync::Arc;
 
 /// The name that differs from `given` only in case, unless one is equal to it.
@@ -12,26 +12,26 @@ fn other_spelling<'a>(given: &str, mut names: impl Iterator<Item = &'a String> +
     names.find(|name| name.eq_ignore_ascii_case(given)).cloned()
 }
 
-fn correct_account(name: &mut String, site: &PolicySettings) {
+fn correct_account(name: &mut String, site: &SchedulingPolicy) {
     if let Some(spelling) = other_spelling(name, site.accounts.iter().map(|account| &account.name)) {
         *name = spelling;
     }
 }
 
-fn correct_qos(name: &mut String, site: &PolicySettings) {
+fn correct_qos(name: &mut String, site: &SchedulingPolicy) {
     if let Some(spelling) = other_spelling(name, site.qos.iter().map(|qos| &qos.name)) {
         *name = spelling;
     }
 }
 
-fn correct_job(request: &mut ResourceRequest, site: &PolicySettings) {
+fn correct_job(request: &mut ResourceRequest, site: &SchedulingPolicy) {
     correct_account(&mut request.scheduling.account, site);
     if let Some(policy) = &mut request.policy {
         correct_qos(&mut Arc::make_mut(policy).qos, site);
     }
 }
 
-pub fn correct_case_of_names(message: &mut FromClient, site: &PolicySettings) {
+pub fn correct_case_of_names(message: &mut FromClient, site: &SchedulingPolicy) {
     use SchedulerQuery::{Nodes, NodesFor, TestSubmit};
     match message {
         FromClient::Submit { resource_request, .. }

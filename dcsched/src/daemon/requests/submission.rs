@@ -11,7 +11,9 @@ use dc_model::syntax::size;
 use dc_model::wire::{StarterHello, StarterPlacement};
 use dc_model::{JobUuid, Subtask, Topology};
 use dc_spool::header::{HeaderError, RecordFileHeader, RecordFileKind};
-use dcsched_core::cluster::{ArrayTaskNeed, Cluster, DecodedSubmission, JobSubmission, is_large_job};
+use dcsched_core::cluster::{
+    ArrayTaskNeed, Cluster, DecodedSubmission, JobSubmission, ShapeRules, is_large_job,
+};
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
@@ -69,7 +71,7 @@ pub struct QueueNeeds {
     /// Set for an array whose tasks are plain subtasks.
     pub of_array_task: Option<ArrayTaskNeed>,
     /// For the subtasks of any other job that ask for no memory.
-    pub memory_default: MemoryRequest,
+    pub memory_rules: ShapeRules,
 }
 
 impl RawSubmission {
@@ -80,7 +82,7 @@ impl RawSubmission {
 
     pub fn apply_queue_defaults(&mut self, core: &Cluster) {
         self.needs.of_array_task = core.admission().complete_shape(self.uid, &mut self.wants);
-        self.needs.memory_default = core.admission().default_subtask_memory(self.uid, &self.wants);
+        self.needs.memory_rules = core.admission().subtask_memory_rules(self.uid, &self.wants);
     }
 }
 
@@ -88,7 +90,7 @@ impl QueueNeeds {
     /// Writes the needs into a job record. Returns whether it has changed.
     fn apply_to(&self, record: &mut JobRecord) -> bool {
         let gpus = u64::from(record.options.resources.get(GPU_KIND).unwrap_or(0));
-        let default_bytes = |subtask: &Subtask| match self.memory_default {
+        let default_bytes = |subtask: &Subtask| match self.memory_rules.default_memory(gpus > 0) {
             MemoryRequest::PerCpu(bytes) => bytes.saturating_mul(subtask.cores.max(1).into()),
             MemoryRequest::PerGpu(bytes) => bytes.saturating_mul(gpus),
             // A rank is no node.
@@ -299,6 +301,8 @@ pub enum ScriptMemoryLimit {
     None,
     /// The job is a script or an array.
     Own,
+    /// The job is one of dcrun, in a queue that gives out memory by rules.
+    OfQueue,
     /// The job is a step of a script with this memory, and has a limit of its own unless that is 0.
     OfParent(dc_model::wire::ScriptMemory, u64),
 }
@@ -341,6 +345,7 @@ pub fn encode_starter_hello(
     }
     match memory {
         ScriptMemoryLimit::None => {}
+        ScriptMemoryLimit::OfQueue => hello.host.enforced.scripts = true,
         ScriptMemoryLimit::Own => {
             hello.host.enforced.scripts = true;
             hello.host.is_script = true;

@@ -10,6 +10,7 @@ use crate::daemon::query::job_cache::JobCache;
 use crate::daemon::services::mail::mail_warning;
 use dc_model::JobUuid;
 use dc_model::cluster::client::WARNING_REQUEST_ID;
+use dc_model::cluster::{LimitResource, LimitScope};
 use dc_model::cluster::{ResourceRequest, ToClient};
 use dc_model::job::JobOptions;
 use dcsched_core::cluster::{ClientRequestId, Cluster, JobId};
@@ -44,7 +45,11 @@ pub fn submission_limits(
         bytes_max: settings.submit_bytes_max,
         task_time_s: core.admission().default_time_ns(uid, wants).map(|ns| (ns / 1_000_000_000) as u32),
         subtasks_left: settings.subtasks_max.saturating_sub(job_cache.live_subtask_count()),
-        user_subtasks_max: settings.site_policy.policy.user_limits.subtasks,
+        user_subtasks_max: settings
+            .site_policy
+            .policy
+            .site_limits
+            .get(LimitScope::User, LimitResource::Subtasks),
     }
 }
 

@@ -6,4 +6,5 @@ pub(super) mod mail;
 pub(super) mod metrics;
 pub(super) mod notify;
 pub(super) mod site_command;
+pub(super) mod statistics;
 pub(super) mod time_limit_warnings;

@@ -9,7 +9,8 @@ use crate::sim::site::{SECOND_NS, ScriptRun, SimSite};
 use crate::site_policy::SitePolicy;
 use dc_config::{NODES_MAX, SiteConfig};
 use dc_model::cluster::{
-    AllocationRequest, NodeRequest, NodeSize, PolicyOptionTexts, ResourceRequest, ShapeRequest,
+    AllocationRequest, LimitResource, LimitScope, NodeRequest, NodeSize, PolicyOptionTexts, ResourceRequest,
+    ShapeRequest,
 };
 use dc_model::job::{
     Array, ContentHash, FailurePolicy, FileIdentity, JobOptions, JobRecord, JobSubtasks, RunInputs,
@@ -169,7 +170,7 @@ impl ExportReplay<'_> {
             let local = Timestamp::from_second(self.next_calendar as i64)
                 .unwrap_or_default()
                 .to_zoned(self.zone.clone());
-            self.site.step(self.policy.to_cluster_event(&local, now));
+            self.site.step(self.policy.clone().into_cluster_event(&local, now));
             self.next_calendar += DAY_S;
         }
         self.site.run_until(self.tick(unix_s));
@@ -296,7 +297,7 @@ impl ExportReplay<'_> {
         let limits = SubmissionLimits {
             bytes_max: usize::MAX,
             subtasks_left: self.config.scheduler.subtasks_max,
-            user_subtasks_max: self.policy.policy.user_limits.subtasks,
+            user_subtasks_max: self.policy.policy.site_limits.get(LimitScope::User, LimitResource::Subtasks),
             task_time_s: default_s.map(|seconds| seconds as u32),
         };
         let submission = validate_submission(limits, sent, Ok(record), |_| false)?.submission;

@@ -54,13 +54,18 @@ impl<'a> ExportedUsers<'a> {
         let mut config = config.clone();
         let policy = &mut config.policy;
         let lists = (policy.queues.iter_mut().map(|it| &mut it.users))
-            .chain(policy.accounts.iter_mut().map(|it| &mut it.users))
-            .chain(policy.qos.iter_mut().map(|it| &mut it.users))
+            .chain(policy.definitions.accounts.iter_mut().map(|it| &mut it.users))
+            .chain(policy.definitions.qos.iter_mut().map(|it| &mut it.users))
             .chain(policy.reservations.iter_mut().map(|it| &mut it.users))
             .chain(policy.maintenance.iter_mut().map(|it| &mut it.users));
         for list in lists.flatten() {
             let uids: Vec<_> = list.iter().flat_map(|item| self.uids_named(item)).collect();
             list.extend(uids.iter().map(u32::to_string));
+        }
+        for user in &mut policy.definitions.users {
+            if let Some(uid) = self.uids_named(&user.name).first() {
+                user.name = uid.to_string();
+            }
         }
         config
     }

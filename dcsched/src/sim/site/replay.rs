@@ -85,9 +85,16 @@ pub(super) fn replay(
     if nodes > NODES_MAX {
         return Err(format!("it needs {nodes} simulated nodes, and {NODES_MAX} is the most"));
     }
-    let SchedulingPolicy { accounts, user_limits, .. } = SchedulingPolicy::default();
-    let policy =
-        SchedulingPolicy { queues, accounts, user_limits, tick_ns: 3600 * SECOND_NS, ..policy.clone() };
+    let SchedulingPolicy { accounts, users, qos, site_limits, .. } = SchedulingPolicy::default();
+    let policy = SchedulingPolicy {
+        queues,
+        accounts,
+        users,
+        qos,
+        site_limits,
+        tick_ns: 3600 * SECOND_NS,
+        ..policy.clone()
+    };
     let mut site = SimSite::default();
     let mut kernels = BTreeMap::new();
     site.step(ClusterEvent::Policy(Box::new((policy, SiteCalendar::default()))));

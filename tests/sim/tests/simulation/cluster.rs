@@ -117,7 +117,7 @@ fn invariants_hold_under_all_faults() {
 /// About one seed in forty forgets a node, because the operator must pick one that is lost.
 #[test]
 fn invariants_hold_when_a_node_is_forgotten() {
-    let counts = run_seeds("that forget a node", 103..104, FaultRates::ALL);
+    let counts = run_seeds("that forget a node", 133..134, FaultRates::ALL);
     assert!(counts.contains_key("nodes forgotten"));
 }
 

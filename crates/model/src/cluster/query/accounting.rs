@@ -227,8 +227,9 @@ row! {
     /// Accounting totals over the jobs that agree in the text fields. Fields that the query does not group by are
     /// empty.
     AccountingTotals {
-        numbers: jobs, failed, cells, restarts, cpu_ms, peak_bytes, core_ms, lost_ms, saved_ms, gpu_ms, billing_ms;
-        texts: user, account, queue, kernel, month;
+        numbers: jobs, failed, cells, restarts, cpu_ms, peak_bytes, core_ms, lost_ms, saved_ms, gpu_ms, billing_ms,
+            allocated_cpu_ms;
+        texts: user, account, queue, kernel, month, qos;
         first: (9, 5);
     }
 }
@@ -248,7 +249,7 @@ pub struct AccountingQuery {
     pub start_key: [u64; 3],
     /// Restricts rows of single array tasks to these `position`s.
     pub positions: Vec<u64>,
-    /// Upper time bound: listed jobs were submitted before this time; summed jobs ended before it.
+    /// Upper time bound: listed jobs were submitted before this time; sums have the use before it.
     pub until_ms: u64,
     /// Text fields of [`AccountingTotals`] to group by; if empty, jobs are listed.
     pub group_by: Vec<String>,

@@ -11,3 +11,4 @@ pub mod pending;
 pub(super) mod queues;
 pub(super) mod rows;
 pub(super) mod site;
+pub mod statistics;

@@ -13,12 +13,21 @@ pub struct PriorityFactors {
     pub qos: u64,
     /// What an operator has added.
     pub boost: u64,
+    /// What the job's user has taken off. A command has it from the job's request, so no reply carries it.
+    pub nice: i32,
 }
 
 impl PriorityFactors {
     #[must_use]
+    pub fn sum_less_nice(self) -> i64 {
+        let sum = self.age + self.size + self.fair_share + self.queue + self.qos + self.boost;
+        sum.cast_signed() - i64::from(self.nice)
+    }
+
+    /// The priority that lists show.
+    #[must_use]
     pub fn sum(self) -> u64 {
-        self.age + self.size + self.fair_share + self.queue + self.qos + self.boost
+        self.sum_less_nice().max(0).cast_unsigned()
     }
 }
 
@@ -32,6 +41,6 @@ pub struct ExpectedStart {
 }
 
 layouts! { WireFormat;
-    struct PriorityFactors { age, size, fair_share, queue, qos, boost }
+    struct PriorityFactors { age, size, fair_share, queue, qos, boost, nice: crate::codec::NotEncoded }
     struct ExpectedStart { job, start_ms, nodes }
 }

@@ -40,6 +40,10 @@ pub enum SchedulerQuery {
     Starts,
     /// The task of an array that has this job number, if the scheduler still has the array. Since version 8.
     TaskOfNumber(u64),
+    /// Accounts, users and QOS. Since version 8.
+    Definitions,
+    /// What sdiag shows. Since version 8.
+    Statistics,
 }
 
 /// The charge of a user in an account, in core-milliseconds, up to a time on the scheduler's axis.

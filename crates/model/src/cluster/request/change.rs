@@ -33,6 +33,10 @@ pub struct Change {
     pub size: Option<Box<SizeChange>>,
     /// Whether a batch script must not run twice. Since version 8.
     pub no_requeue: Option<bool>,
+    /// Since version 8.
+    pub nice: Option<i32>,
+    /// Puts the job before its user's other jobs. The scheduler chooses the number. Since version 8.
+    pub top_rank: Option<u32>,
 }
 
 impl Change {
@@ -51,6 +55,8 @@ impl Change {
             }
         }
         request.priority = self.priority.unwrap_or(request.priority);
+        request.nice = self.nice.unwrap_or(request.nice);
+        request.top_rank = self.top_rank.unwrap_or(request.top_rank);
         request.task_time_s = self.task_time_s.or(request.task_time_s);
         request.no_requeue = self.no_requeue.unwrap_or(request.no_requeue);
         request.ranks_max = self.ranks_max.or(request.ranks_max);

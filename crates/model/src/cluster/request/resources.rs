@@ -84,6 +84,10 @@ pub struct ResourceRequest {
     pub first_task_number: u32,
     /// `--contiguous` and `--switches` of a script, or of each task of an array. Since version 8.
     pub nearness: NearnessRequest,
+    /// `--nice`, which is subtracted from the priority. Since version 8.
+    pub nice: i32,
+    /// Set by `scontrol top`: among its user's jobs, one with a higher rank goes first. Since version 8.
+    pub top_rank: u32,
 }
 
 /// The resources that an allocation requests: equal nodes. With a [`ResourceRequest::shape`], only the names of nodes
@@ -147,6 +151,8 @@ impl ResourceRequest {
         self.allows_moves = false;
         self.first_task_number = 0;
         self.nearness = NearnessRequest::default();
+        self.nice = 0;
+        self.top_rank = 0;
     }
 
     /// Index of the array task that this job runs in, as an srun step or as another job.

@@ -3,7 +3,6 @@
 use super::multi_queue;
 use super::multi_queue::edit_policy_request;
 use crate::cluster::priority::charge::asks_for_shards;
-use crate::cluster::priority::limits::JobLoad;
 use crate::cluster::priority::policy::{QueuePolicy, SECOND_NS, SchedulingPolicy};
 use crate::cluster::shape::describe_shape;
 use crate::cluster::state::durable::JobEntry;
@@ -232,8 +231,8 @@ impl<'a> Admission<'a> {
         if scheduling.queue.is_empty() {
             scheduling.queue.clone_from(&policy.queues[queue].name);
         }
-        let qos = policy.choose_qos((uid, account, queue), request.policy())?;
-        if let Some(qos) = qos
+        let membership = policy.choose_qos((uid, account, queue), request.policy())?;
+        if let Some(qos) = membership.qos
             && policy.qos[qos].name != request.policy().qos_name()
         {
             edit_policy_request(request, |asked| asked.qos.clone_from(&policy.qos[qos].name));
@@ -244,15 +243,17 @@ impl<'a> Admission<'a> {
             && let Some(task_s) = request.task_time_s.or(options.failure.subtask_time_s)
             && task_s > 0
         {
-            policy.check_time_limit((account, queue), qos, Some(u64::from(task_s) * SECOND_NS))?;
+            policy.check_time_limit(membership, Some(u64::from(task_s) * SECOND_NS))?;
             return Ok(queue);
         }
         let limit_ns = match &mut request.own_allocation {
             Some(allocation) => &mut Arc::make_mut(allocation).time_limit_ns,
             None => &mut request.time_limit_ns,
         };
-        *limit_ns = limit_ns.or(policy.default_time_ns((account, queue), qos));
-        policy.check_time_limit((account, queue), qos, *limit_ns)?;
+        if limit_ns.is_none() {
+            *limit_ns = policy.default_time_ns(membership);
+        }
+        policy.check_time_limit(membership, *limit_ns)?;
         Ok(queue)
     }
 
@@ -268,7 +269,7 @@ impl<'a> Admission<'a> {
         }
         let index = &self.tables.queue_index;
         if let Some(reservation) = policy.reservation_of(request)
-            && index.calendar().reservation_window(reservation).end <= index.now()
+            && index.calendar().reservation_window(reservation, index.now()).end <= index.now()
         {
             return Err(format!("reservation {} is over: see dcctl reservations", request.reservation));
         }
@@ -310,6 +311,12 @@ pub(super) fn admit_job(tables: &mut Tables, job: &mut JobSubmission) -> Result<
     // Only a job change sets priority and task time, after its own checks.
     request.priority = 0;
     request.task_time_s = None;
+    request.top_rank = 0;
+    if request.nice < 0 && job.uid != 0 {
+        return Err(
+            "--nice must not be negative: an operator may raise the job's priority afterwards".to_owned()
+        );
+    }
     if options.items.is_none() {
         request.ranks_max = None;
     }
@@ -348,17 +355,17 @@ fn admit_to_named_queue(tables: &mut Tables, job: &mut JobSubmission) -> Result<
     let subqueue = index.subqueue(subqueue);
     request.scheduling.submitted = index.now();
     admission.fill_job_size(job, subqueue.queue);
-    let load = admission.load_at_start(job, subqueue.queue);
+    let demand = admission.demand_on_limits(job, subqueue.queue);
     if outer.is_some() {
-        return index.check_limits(&[subqueue.step_limit_counter], JobLoad::default(), load);
+        return index.check_limits(&subqueue.rules.step_limits, &demand);
     }
     admission.check_queue_accepts_jobs(subqueue.queue)?;
     let of_rank = Some(&job.decoded.spec().options.resources);
-    let needs_gpus = || load.gpus > 0 || asks_for_shards(&job.resource_request, of_rank);
+    let needs_gpus = || demand.at_start.gpus > 0 || asks_for_shards(&job.resource_request, of_rank);
     if let Some(budget) = index.exhausted_budget(subqueue, needs_gpus) {
         return Err(format!("{}: ask an operator for more, or choose another account with -A", budget.text));
     }
-    index.check_limits(&subqueue.limit_counters, JobLoad::default(), load)
+    index.check_limits(&subqueue.rules.limits, &demand)
 }
 
 impl Cluster {

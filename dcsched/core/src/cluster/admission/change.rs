@@ -83,6 +83,9 @@ impl Admission<'_> {
             self.check_size_change(id)?;
         }
         let is_running = jobs.is_job_running(id);
+        if change.top_rank.is_some() && is_running && view.kind() != JobKind::Array {
+            return Err(format!("job {id} is running, and only a waiting job can be put on top").into());
+        }
         if self.needs_waiting_job(id, change) && is_running && !change.requeue {
             return Err(format!(
                 "job {id} is running, and only a waiting job can be changed in this way: dcctl requeue {id} stops and requeues it"
@@ -243,6 +246,9 @@ impl Cluster {
                 if change.requeue { self.tables.jobs().running_tasks(id, tasks) } else { Vec::new() };
             return self.step_job(now, id, JobEvent::Requeue { subtasks }, out);
         }
+        if change.top_rank.is_some() {
+            self.tables.queues().complete_move_to_top(id, &mut change);
+        }
         if transfer::transfer_job(&mut self.tables, id, &mut change, out).is_ok() {
             if change.held == Some(Hold::No) {
                 held_tasks::release_all_tasks(&mut self.tables, id, out);
@@ -260,7 +266,7 @@ impl Cluster {
         out: &mut Vec<ClusterAction>,
     ) {
         self.dependencies.remove_from_name_index(&self.tables, id);
-        if change.priority.is_some() {
+        if change.priority.is_some() || change.nice.is_some() || change.top_rank.is_some() {
             self.tables.remove_from_queue_index(id, out);
         }
         let is_resized = change.size.is_some();

@@ -1,21 +1,21 @@
 //! The size of a submitted job, as limits, priorities and predictions count it.
 
-use crate::cluster::priority::limits::JobLoad;
+use crate::cluster::priority::amounts::QueuedAmounts;
+use crate::cluster::priority::limits::JobDemand;
 use crate::cluster::{Admission, JobSubmission};
 use dc_model::cluster::ResourceRequest;
 use dc_model::job::JobOptions;
 use std::sync::Arc;
 
 impl Admission<'_> {
-    /// The cores, GPUs and runs that a job needs at its start, to check against the site's limits.
-    pub(super) fn load_at_start(self, job: &JobSubmission, queue: usize) -> JobLoad {
-        let request = &job.resource_request;
-        JobLoad {
-            cores: request.scheduling.cores_min.into(),
-            gpus: self.gpus_at_start(job, queue),
-            runs: request.policy().array_lanes.max(1).into(),
-            ..JobLoad::from_request(request, job.record.len())
-        }
+    /// What a job would count against the site's limits.
+    pub(crate) fn demand_on_limits(self, job: &JobSubmission, queue: usize) -> JobDemand {
+        let submitted = match &job.decoded.spec().options.array {
+            Some(array) => array.count().into(),
+            None => 1,
+        };
+        let queued = QueuedAmounts::of_request(&job.resource_request, job.record.len(), submitted);
+        JobDemand { queued, at_start: self.amounts_at_start(job, queue) }
     }
 
     /// Writes the job's size into its scheduling info.

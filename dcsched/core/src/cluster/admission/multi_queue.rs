@@ -120,8 +120,8 @@ pub(crate) fn record_chosen_queue(
     let policy = tables.queue_index.policy();
     let Some(entry) = tables.jobs().require_entry(id) else { return };
     let request = &entry.resource_request;
-    let account = policy.find_account(&request.scheduling.account).unwrap_or(0);
-    let default_ns = policy.default_time_ns((account, eligibility.queue), policy.qos_of(request.policy()));
+    let membership = tables.queue_index.subqueue(eligibility.priority_key.subqueue).rules.membership;
+    let default_ns = policy.default_time_ns(membership);
     let change = Change {
         ticket: Some(SchedulingInfo {
             queue: policy.queues[eligibility.queue].name.clone(),

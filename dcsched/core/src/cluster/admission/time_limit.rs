@@ -1,69 +1,32 @@
 //! A job's time limit at admission: its default, what the site allows, and whether it is likely to be enough.
 
-use crate::cluster::priority::policy::{AccountPolicy, QueuePolicy, SchedulingPolicy};
+use crate::cluster::priority::limit_table::JobMembership;
 use crate::cluster::priority::predict::{cells_on_busiest_core, time_limit_ns};
 use crate::cluster::query::status::display_duration;
 use crate::cluster::{Admission, JobId};
 use dc_model::cluster::ResourceRequest;
 
-/// Returns `time_max_ns` if a job's time limit is longer, or if the job has none.
-fn exceeded_time_max(time_max_ns: Option<u64>, limit_ns: Option<u64>) -> Option<u64> {
-    let max_ns = time_max_ns?;
-    match limit_ns {
-        Some(ns) if ns <= max_ns => None,
-        _ => Some(max_ns),
-    }
-}
-
-impl SchedulingPolicy {
-    /// The longest time limit, in ns, that the account, the queue and the QOS allow a user's job.
-    fn time_max_ns(&self, uid: u32, request: &ResourceRequest) -> Option<u64> {
-        let account = self.choose_account(uid, &request.scheduling.account).ok()?;
-        let queue = self.choose_queue(uid, account, &request.scheduling.queue).ok()?;
-        let qos = self.choose_qos((uid, account, queue), request.policy()).ok()?;
-        let of_account = self.accounts[account].time_max_ns;
-        let of_queue = self.queues[queue].time_max_ns;
-        let of_qos = qos.and_then(|qos| self.qos[qos].time_max_ns);
-        [of_account, of_queue, of_qos].into_iter().flatten().min()
-    }
-}
-
-impl AccountPolicy {
-    pub(crate) fn check_time_limit(&self, limit_ns: Option<u64>) -> Result<(), String> {
-        let Some(max_ns) = exceeded_time_max(self.time_max_ns, limit_ns) else { return Ok(()) };
-        Err(format!(
-            "account {} allows a time limit of {} (time_max in dc.toml): lower -t, or choose another account with -A",
-            self.name,
-            display_duration(max_ns)
-        ))
-    }
-}
-
-impl QueuePolicy {
-    pub(crate) fn check_time_limit(&self, limit_ns: Option<u64>) -> Result<(), String> {
-        let Some(max_ns) = exceeded_time_max(self.time_max_ns, limit_ns) else { return Ok(()) };
-        Err(format!(
-            "queue {} allows a time limit of {} (time_max in dc.toml): lower -t, or choose another queue with -p",
-            self.name,
-            display_duration(max_ns)
-        ))
-    }
-}
-
 impl Admission<'_> {
-    /// The time limit that a user's job would get without `-t`, in the first of its queues.
-    #[must_use]
-    pub fn default_time_ns(self, uid: u32, request: &ResourceRequest) -> Option<u64> {
+    /// The account, QOS and first queue that a user's job would get.
+    fn expected_membership(self, uid: u32, request: &ResourceRequest) -> Option<JobMembership> {
         let policy = self.tables.queue_index.policy();
         let queue = self.first_admitting_queue(uid, request)?;
         let account = policy.choose_account(uid, &request.scheduling.account).ok()?;
-        let qos = policy.choose_qos((uid, account, queue), request.policy()).unwrap_or(None);
-        policy.default_time_ns((account, queue), qos)
+        let without_qos = JobMembership { uid, account, queue, qos: None };
+        Some(policy.choose_qos((uid, account, queue), request.policy()).unwrap_or(without_qos))
+    }
+
+    /// The time limit that a user's job would get without `-t`, in the first of its queues.
+    #[must_use]
+    pub fn default_time_ns(self, uid: u32, request: &ResourceRequest) -> Option<u64> {
+        self.tables.queue_index.policy().default_time_ns(self.expected_membership(uid, request)?)
     }
 
     /// Lowers the time limit of a job that dc submits for a user to what the site allows.
     pub fn clamp_time_limit(self, uid: u32, request: &mut ResourceRequest) {
-        if let Some(max_ns) = self.tables.queue_index.policy().time_max_ns(uid, request) {
+        if let Some(membership) = self.expected_membership(uid, request)
+            && let Some(max_ns) = self.tables.queue_index.policy().time_max_ns(membership)
+        {
             request.time_limit_ns = Some(request.time_limit_ns.unwrap_or(max_ns).min(max_ns));
         }
     }
@@ -75,11 +38,7 @@ impl Admission<'_> {
         let limit_ns = if ns > 0 { Some(ns) } else { None };
         let mut first_refusal = Ok(());
         for subqueue in index.subqueues_of(id) {
-            let checked = index.policy().check_time_limit(
-                index.account_and_queue(subqueue),
-                subqueue.class.qos,
-                limit_ns,
-            );
+            let checked = index.policy().check_time_limit(subqueue.rules.membership, limit_ns);
             if checked.is_ok() {
                 return Ok(());
             }

@@ -3,13 +3,14 @@
 use super::multi_queue;
 use super::multi_queue::edit_policy_request;
 use crate::cluster::jobs::array_lanes::set_array_lanes;
-use crate::cluster::priority::limits::JobLoad;
+use crate::cluster::priority::amounts::QueuedAmounts;
+use crate::cluster::priority::limit_table::JobGroup;
 use crate::cluster::priority::predict::time_limit_ns;
 use crate::cluster::{
     Admission, Cluster, ClusterAction, DecodedSubmission, JobId, JobSubmission, Refusal, Tables,
 };
 use dc_model::cluster::{Change, ExpectedShape, PolicyChange, SchedulingInfo};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 impl Admission<'_> {
     fn readmit_job(self, job: &mut JobSubmission) -> Result<(), String> {
@@ -121,34 +122,49 @@ pub(crate) fn changed_job_as_submission(
     Ok(job)
 }
 
-/// Checks a moved job against the limits that did not apply to it before. `arrived` holds, by limit counter, the
-/// load of the jobs moved earlier in the same request.
+/// Refuses a changed job that could not start under its limits even if nothing else ran.
+pub(crate) fn check_size_limits(tables: &mut Tables, job: &JobSubmission) -> Result<(), String> {
+    let subqueue = tables.queue_index.ensure_subqueue(job.uid, &job.resource_request);
+    let subqueue = tables.queue_index.subqueue(subqueue);
+    let mut demand = tables.admission().demand_on_limits(job, subqueue.queue);
+    demand.queued = QueuedAmounts::default();
+    tables.queue_index.check_limits(&subqueue.rules.limits, &demand)
+}
+
+/// Checks a moved job against the limits that did not apply to it before. `arrived` holds, by group, the jobs that were
+/// moved earlier in the same request.
 fn check_destination_limits(
     tables: &mut Tables,
     id: JobId,
     job: &JobSubmission,
     is_resized: bool,
-    arrived: &mut BTreeMap<usize, JobLoad>,
+    arrived: &mut BTreeMap<JobGroup, QueuedAmounts>,
 ) -> Result<(), String> {
-    let load = JobLoad::from_request(&job.resource_request, job.record.len());
-    let subqueue = tables.queue_index.ensure_subqueue(job.uid, &job.resource_request);
+    let at = tables.queue_index.ensure_subqueue(job.uid, &job.resource_request);
+    let membership = tables.queue_index.subqueue(at).rules.membership;
+    if is_resized || tables.queue_index.subqueues_of(id).all(|old| old.rules.membership != membership) {
+        check_size_limits(tables, job)?;
+    }
     let index = &tables.queue_index;
     let admission = tables.admission();
-    let subqueue = index.subqueue(subqueue);
+    let subqueue = index.subqueue(at);
     if index.subqueues_of(id).all(|old| old.queue != subqueue.queue) {
         admission.check_queue_accepts_jobs(subqueue.queue)?;
     }
-    if is_resized {
-        let size = JobLoad { jobs: 0, subtasks: 0, bytes: 0, ..admission.load_at_start(job, subqueue.queue) };
-        index.check_limits(&subqueue.limit_counters, JobLoad::default(), size)?;
+    let mut demand = admission.demand_on_limits(job, subqueue.queue);
+    if let Some(indexed) = index.job(id) {
+        demand.queued.submitted = indexed.queued.submitted;
     }
-    for counter in subqueue.limit_counters.iter() {
-        if index.subqueues_of(id).any(|old| old.limit_counters.contains(counter)) {
-            continue;
+    let mut new_groups = BTreeSet::new();
+    for limit in subqueue.rules.limits.iter().filter(|limit| limit.held.is_none()) {
+        let Some(group) = limit.group else { continue };
+        if !index.subqueues_of(id).any(|old| index.limits().is_among(group, &old.rules.counters)) {
+            index.check_limit(limit, arrived.entry(group).or_default(), &demand)?;
+            new_groups.insert(group);
         }
-        let before = arrived.entry(*counter).or_default();
-        index.check_limits(&[*counter], *before, admission.load_at_start(job, subqueue.queue))?;
-        before.replace(JobLoad::default(), load);
+    }
+    for group in new_groups {
+        arrived.entry(group).or_default().replace(&QueuedAmounts::default(), &demand.queued);
     }
     match index.exhausted_budget(subqueue, || tables.queues().needs_gpus(id)) {
         Some(budget) => Err(budget.text),

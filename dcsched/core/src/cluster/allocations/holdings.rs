@@ -1,6 +1,7 @@
 //! What a running script or task of an array holds on each of its nodes.
 
 use crate::cluster::priority::held_resources::count_gpus;
+use crate::cluster::shape::ShapeDemand;
 use crate::cluster::{Allocations, JobId, JobView, Jobs, NodeId, Nodes, RunId};
 use dc_model::cluster::{HoldingShare, MemoryRequest, ShapeRequest};
 use dc_model::syntax::hostlist;
@@ -159,7 +160,18 @@ impl<'a> Allocations<'a> {
     /// The memory that a job without a request gets in its queue.
     #[must_use]
     pub fn queue_memory_default(self, id: JobId) -> MemoryRequest {
-        self.tables.queues().shape_rules_of(id).memory_default
+        let rules = self.tables.queues().shape_rules_of(id);
+        match self.tables.placement().whole_shape_request(id) {
+            Some(shape) if rules.memory_per_gpu > 0 => ShapeDemand::new(shape, rules).request.memory,
+            _ => rules.memory_default,
+        }
+    }
+
+    /// Whether a job's queue gives out memory by rules, so that all ranks are held to theirs.
+    #[must_use]
+    pub fn queue_has_memory_rules(self, id: JobId) -> bool {
+        let rules = self.tables.queues().shape_rules_of(id);
+        rules.default_memory(true) != MemoryRequest::Default || rules.memory_max != MemoryRequest::Default
     }
 
     fn memory_limit_of(self, script: JobId, share: Option<&HoldingShare>) -> u64 {

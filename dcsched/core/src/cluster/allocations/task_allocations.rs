@@ -176,7 +176,7 @@ impl Cluster {
         let takes_gaps =
             matches!(self.tables.jobs().get(id), Some(view) if view.resource_request().time_min_ns.is_some());
         let allowed = match self.tables.pass.eligibility() {
-            Some(eligibility) => waiting.min(eligibility.runs_left),
+            Some(eligibility) => waiting.min(eligibility.left.runs),
             None => waiting,
         };
         for placed in 0..allowed {

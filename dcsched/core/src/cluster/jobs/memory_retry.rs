@@ -58,7 +58,7 @@ pub(crate) fn retry_with_more_memory(
     true
 }
 
-/// The change to `permille` thousandths of the job's memory, or to the most that its nodes and queue allow.
+/// The change to `permille` thousandths of the job's memory, or to the most that its nodes, queue and limits allow.
 fn largest_memory_change(
     tables: &mut Tables,
     id: JobId,
@@ -75,11 +75,11 @@ fn largest_memory_change(
         let memory = Some(memory.with_bytes(mib.saturating_mul(1 << 20)));
         let change = Change { memory, ..Change::default() };
         match transfer::changed_job_as_submission(tables, id, &change, &SchedulingInfo::default()) {
-            Ok(job) => {
+            Ok(job) if transfer::check_size_limits(tables, &job).is_ok() => {
                 fitting_mib = mib;
                 largest = Some(Change { ticket: Some(job.resource_request.scheduling), ..change });
             }
-            Err(_) => refused_mib = mib,
+            _ => refused_mib = mib,
         }
         mib = fitting_mib.midpoint(refused_mib);
     }

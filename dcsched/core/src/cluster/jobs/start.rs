@@ -2,7 +2,7 @@
 
 use super::{ended, step};
 use crate::cluster::allocations::allocation;
-use crate::cluster::priority::limits::JobLoad;
+use crate::cluster::priority::limits::ChargedLoad;
 use crate::cluster::state::durable::ReplayedJobState;
 use crate::cluster::state::live_job::LiveJob;
 use crate::cluster::{Cluster, ClusterAction, JobId, Tables};
@@ -64,7 +64,7 @@ impl Cluster {
         self.tables.set_time_limit_deadline(now, id);
         self.tables.jobs.mark_unreconciled(id);
         let since = self.downtime.previous_scheduler_seen(now);
-        self.downtime.suspect_stall(&self.tables, id, since, JobLoad::default());
+        self.downtime.suspect_stall(&self.tables, id, since, ChargedLoad::default());
         let Some(entry) = self.tables.jobs().require_entry(id) else { return };
         let subtasks = entry.incidents().stops.cancelled_subtasks();
         self.step_job_with_events(now, id, [JobEvent::Recover, JobEvent::Cancel { subtasks }], out);

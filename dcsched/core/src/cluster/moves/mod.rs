@@ -71,10 +71,7 @@ impl<'a> Jobs<'a> {
 impl Queues<'_> {
     /// The cores that count against a job's limits.
     fn counted_cores(self, id: JobId) -> u64 {
-        match self.tables.queue_index.job(id) {
-            Some(member) => member.load.cores,
-            None => 0,
-        }
+        self.tables.queue_index.held_load(id).amounts.cores
     }
 }
 

@@ -2,7 +2,7 @@
 //! neither against the time limit nor as usage. docs/design/time-states.md has the tables.
 
 use super::outage::TIME_LIMIT_DEFERRAL_NS;
-use crate::cluster::priority::limits::JobLoad;
+use crate::cluster::priority::limits::ChargedLoad;
 use crate::cluster::state::live_job::LiveJob;
 use crate::cluster::{Effects, JobId, JobKind, NodeId, Tables};
 use dc_job::job::{Job, JobPhase};
@@ -26,7 +26,7 @@ struct JobStall {
     /// Sequence number of the job's last decision before the stall.
     seq: u64,
     /// The load that the job was charged for during the stall.
-    load: JobLoad,
+    load: ChargedLoad,
 }
 
 /// Stall and time credits of a job that has lost a node or its scheduler.
@@ -149,7 +149,7 @@ impl JobDowntimes {
     }
 
     /// Assumes that nothing of a job has run since this time, until its nodes report otherwise.
-    pub(crate) fn suspect_stall(&mut self, tables: &Tables, id: JobId, since: Tick, load: JobLoad) {
+    pub(crate) fn suspect_stall(&mut self, tables: &Tables, id: JobId, since: Tick, load: ChargedLoad) {
         let Some(view) = tables.jobs().get(id) else { return };
         if view.first_launch().is_none() {
             return;
@@ -234,8 +234,7 @@ impl JobDowntimes {
             effects.allocations().allocation_cores(id).find(|(of, _)| *of == node).map(|(_, cores)| cores);
         let cores = u64::from(held.unwrap_or(live.node_shares.cores_on(node)));
         let load = effects.queues().charged_load(id);
-        let share =
-            JobLoad { cores: cores.min(load.cores), rates: load.rates.part(cores, load.cores), ..load };
+        let share = ChargedLoad { cores: cores.min(load.cores), rates: load.rates.part(cores, load.cores) };
         let stalled_from =
             stalled_since(effects, id, node, since).or_else(|| steps_stalled_since(effects, id, node, since));
         // Pauses have shifted the job's start time, and are subtracted below.
@@ -359,7 +358,7 @@ impl JobDowntimes {
             Some(_) => self.end_stall(effects, now, id),
         }
         if waits && !self.has_stall(id) {
-            self.suspect_stall(effects, id, now, JobLoad::default());
+            self.suspect_stall(effects, id, now, ChargedLoad::default());
         }
     }
 }

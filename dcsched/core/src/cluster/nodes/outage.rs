@@ -1,7 +1,7 @@
 //! Time during an outage: pauses of ranks are credited, and deadlines wait for the nodes' reports.
 
 use crate::cluster::nodes::downtime::JobDowntimes;
-use crate::cluster::priority::limits::JobLoad;
+use crate::cluster::priority::limits::ChargedLoad;
 use crate::cluster::{ClusterAction, Effects, JobId, JobKind, NodeId, Nodes, Tables};
 use dc_job::job::JobPhase;
 use dc_model::Tick;
@@ -66,7 +66,7 @@ impl JobDowntimes {
         now: Tick,
         id: JobId,
         time: Range<Tick>,
-        load: JobLoad,
+        load: ChargedLoad,
     ) -> bool {
         let Some(entry) = effects.durable.jobs.get(&id) else { return false };
         // A crash may have lost the record of a script's launch.

@@ -3,7 +3,8 @@
 
 use crate::cluster::nearness::NameKey;
 use crate::cluster::power::PowerSaving;
-use crate::cluster::priority::limits::LimitedResource;
+use crate::cluster::priority::amounts::HeldAmounts;
+use crate::cluster::priority::limit_table::JobGroup;
 use crate::cluster::priority::multifactor::{PriorityKey, PriorityWalk};
 use crate::cluster::scheduling::free_nodes::NodeTier;
 use crate::cluster::shape::{NodeOffer, NodeShape, ShapeDemand, ShapeLimits, ShapeRules, choose_shape};
@@ -38,7 +39,7 @@ struct NodePlan<'a> {
     /// What is left of each node, in the order in which they are used.
     rooms: VecDeque<(NodeId, ResourceAmount)>,
     /// What the plan has added to each limit counter: cores, GPUs and runs.
-    loads: BTreeMap<usize, [u64; 3]>,
+    loads: BTreeMap<JobGroup, HeldAmounts>,
     scans: usize,
     /// How many more jobs may keep nodes on while they wait for running jobs too.
     reservations_left: usize,
@@ -177,8 +178,8 @@ impl<'a> NodePlan<'a> {
         let mut demand = node_demand(self.tables, key.id)?;
         let mut nodes = BTreeSet::new();
         while demand.count > 0 && self.scans < NODE_SCANS_MAX {
-            let [cores, gpus, runs] = self.limits_left(key);
-            let limits = ShapeLimits { cores, gpus };
+            let HeldAmounts { cores, gpus, runs, mem_bytes, nodes: nodes_left, .. } = self.limits_left(key);
+            let limits = ShapeLimits { cores, gpus, mem_bytes, nodes: nodes_left };
             let mut shape = Vec::new();
             if demand.is_divisible {
                 shape = self.spread_subtasks(key, &demand, [cores, gpus, runs]);
@@ -199,21 +200,20 @@ impl<'a> NodePlan<'a> {
         Some(nodes)
     }
 
-    /// The cores, GPUs and runs that the site's limits leave to a job.
-    fn limits_left(&self, key: PriorityKey) -> [u64; 3] {
-        LimitedResource::ALL.map(|kind| self.limit_left(key, kind))
-    }
-
-    fn limit_left(&self, key: PriorityKey, kind: LimitedResource) -> u64 {
+    /// What the site's limits leave to a job.
+    fn limits_left(&self, key: PriorityKey) -> HeldAmounts {
         let index = &self.tables.queue_index;
-        let mut left = u64::MAX;
-        for counter in &index.subqueue(key.subqueue).limit_counters {
-            let Some((max, used)) = index.limit_counter(*counter).limit_and_usage(kind) else { continue };
-            let planned = match self.loads.get(counter) {
-                Some(load) => load[kind as usize],
+        let own = self.tables.queues().held_by_itself(key.id);
+        let is_array = self.tables.jobs().kind(key.id) == Some(crate::cluster::JobKind::Array);
+        let mut left = HeldAmounts::UNLIMITED;
+        for (limit, resource) in index.subqueue(key.subqueue).held_limits() {
+            let planned = match limit.group {
+                Some(group) => self.loads.get(&group).unwrap_or(&HeldAmounts::NONE).get(resource),
+                None if is_array => continue,
                 None => 0,
             };
-            left = left.min(max.saturating_sub(used + planned));
+            let room = limit.max.saturating_sub(index.used_of(limit, resource, &own));
+            left.lower(resource, room.saturating_sub(planned));
         }
         left
     }
@@ -383,13 +383,20 @@ impl<'a> NodePlan<'a> {
                 at += 1;
             }
         }
-        let cores: u64 = shape.iter().map(|part| u64::from(part.cores)).sum();
-        let gpus: u64 = shape.iter().map(|part| part.gpus).sum();
-        for counter in &self.tables.queue_index.subqueue(key.subqueue).limit_counters {
-            let [planned_cores, planned_gpus, planned_runs] = self.loads.entry(*counter).or_default();
-            *planned_cores += cores;
-            *planned_gpus += gpus;
-            *planned_runs += runs;
+        let mut taken = HeldAmounts { runs, nodes: shape.len() as u64, ..HeldAmounts::NONE };
+        for part in shape {
+            let cores = part.cores.into();
+            taken.add(&HeldAmounts {
+                cores,
+                gpus: part.gpus,
+                mem_bytes: part.mem_bytes,
+                ..HeldAmounts::NONE
+            });
+        }
+        let limits = self.tables.queue_index.subqueue(key.subqueue).held_limits();
+        let groups: BTreeSet<JobGroup> = limits.filter_map(|(limit, _)| limit.group).collect();
+        for group in groups {
+            self.loads.entry(group).or_default().add(&taken);
         }
     }
 }

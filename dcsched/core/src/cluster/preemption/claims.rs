@@ -6,9 +6,9 @@
 
 mod stages;
 
-use crate::cluster::priority::limits::LimitedResource;
 use crate::cluster::priority::multifactor::PriorityKey;
 use crate::cluster::priority::policy::SECOND_NS;
+use crate::cluster::priority::site_policy::PreemptionClass;
 use crate::cluster::state::resource_amount::ResourceAmount;
 use crate::cluster::{ClusterAction, Effects, JobId, NodeId, Placement, Tables, Target};
 use dc_job::job::RunningAttempt;
@@ -26,9 +26,9 @@ pub(crate) struct PreemptionState {
     victims: Victims,
     /// MPI jobs that a preemption has just stopped, and that can continue with fewer ranks.
     shrunk_gangs: Vec<JobId>,
-    /// The queues in which the last scheduling pass found a job that will preempt further once it has proven that it
+    /// The classes in which the last scheduling pass found a job that will preempt further once it has proven that it
     /// can start.
-    pub(super) queues_awaiting_proof: BTreeSet<usize>,
+    pub(super) classes_awaiting_proof: BTreeSet<PreemptionClass>,
     /// No preemption victims are looked for before this time.
     next_search: Tick,
 }
@@ -51,16 +51,6 @@ pub(crate) enum VictimStopGroup {
     None,
     PerNode,
     All,
-}
-
-impl PreemptionClaim {
-    pub fn amount_of(&self, kind: LimitedResource) -> u64 {
-        match kind {
-            LimitedResource::Cores => self.claimed.values().map(|amount| u64::from(amount.cores)).sum(),
-            LimitedResource::Gpus => self.claimed.values().map(ResourceAmount::gpus).sum(),
-            LimitedResource::Runs => self.runs,
-        }
-    }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -114,12 +104,12 @@ impl PreemptionState {
         std::mem::take(&mut self.shrunk_gangs)
     }
 
-    pub fn take_queues_awaiting_proof(&mut self) -> BTreeSet<usize> {
-        std::mem::take(&mut self.queues_awaiting_proof)
+    pub fn take_classes_awaiting_proof(&mut self) -> BTreeSet<PreemptionClass> {
+        std::mem::take(&mut self.classes_awaiting_proof)
     }
 
-    pub fn do_all_await_proof(&self, queues: &BTreeSet<usize>) -> bool {
-        queues.is_subset(&self.queues_awaiting_proof)
+    pub fn do_all_await_proof(&self, classes: &BTreeSet<PreemptionClass>) -> bool {
+        classes.is_subset(&self.classes_awaiting_proof)
     }
 
     pub fn next_search(&self) -> Tick {
@@ -271,10 +261,11 @@ impl Placement<'_> {
     /// takes the claimed cores instead, so that no victim stops for a job that never runs.
     fn overrides_claim(self, claim: &PreemptionClaim) -> bool {
         let Some(eligibility) = self.tables.pass.eligibility() else { return false };
-        let queues = &self.tables.queue_index.policy().queues;
-        let other = self.tables.queue_index.subqueue(claim.priority_key.subqueue).queue;
-        queues[eligibility.queue].preempts.contains(&other)
-            && queues[other].preempt_after_ns == 0
+        let index = &self.tables.queue_index;
+        let own = index.subqueue(eligibility.priority_key.subqueue).preemption_class();
+        let other = index.subqueue(claim.priority_key.subqueue).preemption_class();
+        index.site().preempts(own, other)
+            && index.site().preempt_after_ns(other) == 0
             && self.tables.pass.claim_of(eligibility.priority_key.id).is_none()
     }
 

@@ -97,7 +97,7 @@ fn core_time_in_whole_seconds(ms: u64) -> TimeSpec {
     TimeSpec { ms: ms / 1000 * 1000 }
 }
 
-/// Says which queues may preempt a running job, and what it would lose.
+/// Says which queues and QOS may preempt a running job, and what it would lose.
 fn possible_preemption_text(tables: &Tables, id: JobId) -> Option<String> {
     let index = &tables.queue_index;
     let subqueue = index.subqueue_of(id)?;
@@ -107,7 +107,16 @@ fn possible_preemption_text(tables: &Tables, id: JobId) -> Option<String> {
             queues.push(queue.name.as_str());
         }
     }
-    if queues.is_empty() || !index.jobs_with_cores().contains(&id) {
+    let mut preemptors = Vec::new();
+    if !queues.is_empty() {
+        preemptors.push(format!("queue {}", queues.join(" or ")));
+    }
+    for qos in &index.policy().qos {
+        if matches!(subqueue.class.qos, Some(own) if qos.preempts.contains(&own)) {
+            preemptors.push(format!("QOS {}", qos.name));
+        }
+    }
+    if preemptors.is_empty() || !index.jobs_with_cores().contains(&id) {
         return None;
     }
     let jobs = tables.jobs();
@@ -127,5 +136,5 @@ fn possible_preemption_text(tables: &Tables, id: JobId) -> Option<String> {
     };
     let unsaved_ms = unsaved_work::unsaved_core_ms(tables, Target::whole(id), u64::MAX);
     let unsaved = core_time_in_whole_seconds(unsaved_ms);
-    Some(format!("queue {} may preempt it: {saves}; unsaved core time: {unsaved}", queues.join(" or ")))
+    Some(format!("{} may preempt it: {saves}; unsaved core time: {unsaved}", preemptors.join(" or ")))
 }

@@ -51,7 +51,7 @@ impl PreemptionState {
             _ if live.node_shares.is_empty() => PreemptionScope::OneStart,
             from => {
                 if let Some(subqueue) = effects.queue_index.subqueue_of(id) {
-                    self.queues_awaiting_proof.insert(subqueue.queue);
+                    self.classes_awaiting_proof.insert(subqueue.preemption_class());
                 }
                 if let Some(from) = from {
                     effects.request_pass_at(from);

@@ -68,7 +68,7 @@ impl Allocations<'_> {
 }
 
 impl Queues<'_> {
-    /// Whether any queue preempts another.
+    /// Whether any queue or QOS preempts another.
     #[must_use]
     pub fn is_preemption_enabled(self) -> bool {
         self.tables.queue_index.has_preemption()
@@ -77,7 +77,7 @@ impl Queues<'_> {
     pub(crate) fn preempt_grace_ns(self, id: JobId) -> u64 {
         let index = &self.tables.queue_index;
         let Some(subqueue) = index.subqueue_of(id) else { return 0 };
-        index.policy().queues[subqueue.queue].preempt_grace_ns
+        index.site().preempt_grace_ns(subqueue.preemption_class())
     }
 
     pub(crate) fn move_grace_ns(self, id: JobId) -> u64 {

@@ -7,8 +7,9 @@ use super::units::{PreemptibleUnit, preemptible_units_of_job};
 use super::what_if::{ReleasableCores, TrialPlacement, placed_cores};
 use crate::cluster::preemption::claims::Victims;
 use crate::cluster::preemption::{claims, unsaved_work, what_if};
-use crate::cluster::priority::limits::LimitedResource;
+use crate::cluster::priority::limit_table::JobGroup;
 use crate::cluster::priority::multifactor::PriorityKey;
+use crate::cluster::priority::site_policy::PreemptionClass;
 use crate::cluster::request::Request;
 use crate::cluster::scheduling::licenses;
 use crate::cluster::{JobId, JobView, NodeId, Queues, Tables, Target};
@@ -43,13 +44,13 @@ fn releasable_cores_of<'a>(
 }
 
 impl Queues<'_> {
-    /// Whether this queue may preempt another queue in which jobs currently have cores.
-    pub(crate) fn could_preempt(self, queue: usize) -> bool {
+    /// Whether this class may preempt a queue or QOS in which jobs currently have cores.
+    pub(crate) fn could_preempt(self, class: PreemptionClass) -> bool {
         let index = &self.tables.queue_index;
-        index.policy().queues[queue]
-            .preempts
-            .iter()
-            .any(|other| index.limits().load_of_queue(*other).cores > 0)
+        let queues = index.policy().queues[class.queue].preempts.iter().map(|at| JobGroup::Queue(*at));
+        let qos =
+            class.qos.iter().flat_map(|own| &index.policy().qos[*own].preempts).map(|at| JobGroup::Qos(*at));
+        queues.chain(qos).any(|group| index.limits().of_group(group).held.cores > 0)
     }
 }
 
@@ -65,8 +66,8 @@ pub(crate) fn preempt_for_job(
     let id = priority_key.id;
     // The job's own backfill reservation is no obstacle to it.
     let own = tables.pass.take_backfill_reservation(id);
-    let queue = tables.queue_index.subqueue(priority_key.subqueue).queue;
-    let (leaving, units) = preemptible_units(tables, known, queue);
+    let class = tables.queue_index.subqueue(priority_key.subqueue).preemption_class();
+    let (leaving, units) = preemptible_units(tables, known, class);
     *examined += tables.queue_index.jobs_with_cores().len() + leaving.len() + units.len();
     let Some(mut plan) = choose_victims(tables, id, &leaving, &units) else {
         tables.pass.restore_backfill_reservation(own);
@@ -146,7 +147,7 @@ fn claimed_runs(tables: &Tables, id: JobId, cores: u64) -> u64 {
         }
         return cores / u64::from(live.core_demand().piece.max(1));
     }
-    tables.queues().min_amount_to_start(id, LimitedResource::Runs)
+    tables.queues().min_runs_to_start(id)
 }
 
 fn victim_stop_group(tables: &Tables, id: JobId) -> VictimStopGroup {
@@ -243,12 +244,12 @@ fn minimal_victims<'a>(
     VictimPlan { chosen, slots }
 }
 
-/// Returns the running work whose cores a queue's jobs can get: first what is being stopped anyway, then what they
+/// Returns the running work whose cores the jobs of a class can get: first what is being stopped anyway, then what they
 /// may preempt.
 fn preemptible_units(
     tables: &mut Tables,
     victims: &Victims,
-    queue: usize,
+    class: PreemptionClass,
 ) -> (Vec<PreemptibleUnit>, Vec<PreemptibleUnit>) {
     let mut leaving = Vec::new();
     let mut units = Vec::new();
@@ -257,7 +258,7 @@ fn preemptible_units(
     let index = &tables.queue_index;
     for &id in index.jobs_with_cores() {
         let Some(subqueue) = index.subqueue_of(id) else { continue };
-        let may_preempt = index.policy().queues[queue].preempts.contains(&subqueue.queue);
+        let may_preempt = index.site().preempts(class, subqueue.preemption_class());
         let has_victims = victims.range(Target::all_of(id)).next().is_some();
         if !may_preempt && !has_victims {
             continue;
@@ -275,7 +276,7 @@ fn preemptible_units(
                 leaving.push(unit);
                 continue;
             }
-            let protected_ns = index.policy().queues[subqueue.queue].preempt_after_ns;
+            let protected_ns = index.site().preempt_after_ns(subqueue.preemption_class());
             let from = last_launch(tables, &unit).saturating_add(protected_ns);
             if from > index.now() {
                 next_pass = Some(from.min(next_pass.unwrap_or(from)));
@@ -308,10 +309,7 @@ fn preemption_cost_ms(tables: &Tables, view: JobView<'_>, unit: &PreemptibleUnit
     let id = view.id;
     let grace_ns = tables.queues().preempt_grace_ns(id);
     let unsaved_ms = unsaved_work::total_unsaved_core_ms(tables, unit.keys.iter().copied(), grace_ns);
-    let cores_of_job = match tables.queue_index.job(id) {
-        Some(member) => member.load.cores,
-        None => 1,
-    };
+    let cores_of_job = tables.queue_index.held_load(id).amounts.cores;
     // Earlier losses count double, or a job that starts anew each time would always be the cheapest.
     let earlier_ms = mul_div(view.preemptions().lost_ms, 2 * unit.core_count(), cores_of_job);
     let cost_ms = unsaved_ms.saturating_add(earlier_ms);

@@ -46,8 +46,8 @@ pub(super) fn placed_cores(slots: &TrialPlacement) -> u64 {
 
 impl Placement<'_> {
     fn trial_resources_by_node(self, id: JobId) -> Option<Vec<(NodeId, ResourceAmount)>> {
-        let mut by_node = Vec::new();
         if let Some(mut fewest) = self.shape_demand(id) {
+            let mut by_node = Vec::new();
             fewest.request.prefers_most_nodes = false;
             let mut scan_budget = u32::MAX;
             let shape = self.shape_on_free_nodes(id, &fewest, &mut scan_budget)?;
@@ -68,17 +68,23 @@ impl Placement<'_> {
         } else {
             self.trial_subtask_slots(id, job, request)?
         };
-        for (node, ranks, cores) in slots {
-            let mem_bytes = job.max_need().mem_bytes.saturating_mul(ranks.into());
-            let mut takes = self.needed_resources(id, mem_bytes, ranks);
-            takes.cores = if request.exclusive {
-                self.tables.nodes.require_live(node)?.cores.core_count()
-            } else {
-                cores
-            };
-            by_node.push((node, takes));
+        let mut takes = self.takes_of_ranks(id, job.max_need().mem_bytes, &slots);
+        if request.exclusive {
+            for (node, take) in &mut takes {
+                take.cores = self.tables.nodes.require_live(*node)?.cores.core_count();
+            }
         }
-        Some(by_node)
+        // No victim stops for cores that the job's limits would not let it take.
+        if self.exceeded_resource(id, &takes).is_some() {
+            if job.spec().is_gang() {
+                return None;
+            }
+            let counts: Vec<usize> = (1..=takes.len()).collect();
+            let allowed =
+                counts.partition_point(|count| self.exceeded_resource(id, &takes[..*count]).is_none());
+            takes.truncate(allowed);
+        }
+        Some(takes)
     }
 
     /// Simulates placing an MPI job with the fewest ranks that it can start with. Returns each node with its rank and
@@ -133,10 +139,11 @@ impl Placement<'_> {
         let piece = demand.piece.max(1);
         let eligibility = self.tables.pass.eligibility()?;
         let runs_left =
-            if self.tables.queues().is_scheduled_per_task(id) { eligibility.runs_left } else { u64::MAX };
-        let allowed = runs_left.min(self.tables.queues().fit_count_in_gpu_limit(id, 1).into());
+            if self.tables.queues().is_scheduled_per_task(id) { eligibility.left.runs } else { u64::MAX };
+        let allowed =
+            runs_left.min(self.fit_count_in_limits(id, *nodes.first()?, demand.piece_mem_bytes, 1).into());
         let mut left =
-            demand.cores.div_ceil(piece.into()).min(eligibility.cores_left / u64::from(piece)).min(allowed);
+            demand.cores.div_ceil(piece.into()).min(eligibility.left.cores / u64::from(piece)).min(allowed);
         let mut slots = Vec::new();
         for (at, &node) in nodes.iter().enumerate() {
             let for_others = nodes_min.saturating_sub(at + 1) as u64;

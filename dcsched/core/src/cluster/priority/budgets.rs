@@ -1,14 +1,103 @@
 //! Budgets of accounts, for their charge and their GPU time. Usage is never reset: a period counts from the totals
 //! that each association had at its start.
 
-use super::fair_share::{HOUR_MS, UsageAssociation};
+use super::amounts::HeldAmounts;
+use super::charge::UsageRates;
+use super::fair_share::UsageAssociation;
 use super::pending_queues::Subqueue;
 use super::policy::{AccountPolicy, SiteCalendar};
 use super::queue_index::QueueIndex;
 use crate::cluster::PendingReason;
 use crate::cluster::state::history::UsageHistory;
+use dc_job::cost::mul_div;
 use dc_model::Tick;
 use dc_model::cluster::{BudgetPeriod, BudgetUsage, ClusterRecord};
+
+const MINUTE_MS: u64 = 60_000;
+const NS_PER_MS: u64 = 1_000_000;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum BudgetKind {
+    Charge,
+    GpuTime,
+}
+
+/// What running jobs may still use until their time limits, by [`BudgetKind`]. Claims can be added up.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub(crate) struct BudgetClaim {
+    rates_milli: [u64; 2],
+    /// The products of each rate and the end of its job in ms.
+    rates_times_ends: [u128; 2],
+}
+
+impl BudgetClaim {
+    pub fn until(end: Tick, rates: UsageRates) -> Self {
+        let [charge, gpus, _] = rates.0;
+        let rates_milli = [charge, gpus];
+        Self {
+            rates_milli,
+            rates_times_ends: rates_milli.map(|rate| u128::from(rate) * u128::from(end / NS_PER_MS)),
+        }
+    }
+
+    /// Updates a sum: subtracts one job's `old` claim and adds its `new` one.
+    pub fn replace(&mut self, old: &Self, new: &Self) {
+        for at in 0..2 {
+            self.rates_milli[at] = self.rates_milli[at] - old.rates_milli[at] + new.rates_milli[at];
+            self.rates_times_ends[at] =
+                self.rates_times_ends[at] - old.rates_times_ends[at] + new.rates_times_ends[at];
+        }
+    }
+
+    fn left_ms(&self, kind: BudgetKind, now: Tick) -> u64 {
+        let past = u128::from(self.rates_milli[kind as usize]) * u128::from(now / NS_PER_MS);
+        let left_ms = self.rates_times_ends[kind as usize].saturating_sub(past) / 1000;
+        u64::try_from(left_ms).unwrap_or(u64::MAX)
+    }
+}
+
+/// One budget of an account, and how much of it is used.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct AccountBudget {
+    account: usize,
+    kind: BudgetKind,
+    minutes: u64,
+    used_ms: u64,
+}
+
+impl AccountBudget {
+    fn unused_ms(self) -> u64 {
+        self.minutes.saturating_mul(MINUTE_MS).saturating_sub(self.used_ms)
+    }
+
+    fn slurm_reason_code(self) -> &'static str {
+        match self.kind {
+            BudgetKind::Charge => "AssocGrpCPUMinutesLimit",
+            BudgetKind::GpuTime => "AssocGrpGRESMinutes",
+        }
+    }
+
+    /// Such as "its 100 core-hours of this month (accounts.budget in dc.toml)".
+    fn describe(self, account: &AccountPolicy) -> String {
+        let (unit, key) = match self.kind {
+            BudgetKind::Charge => ("core", "budget"),
+            BudgetKind::GpuTime => ("GPU", "gpu_budget"),
+        };
+        let amount = if self.minutes.is_multiple_of(60) {
+            format!("{} {unit}-hours", self.minutes / 60)
+        } else {
+            format!("{} {unit}-minutes", self.minutes)
+        };
+        let period = match account.budget_period {
+            Some(period) => format!(" of this {}", period.as_str()),
+            None => String::new(),
+        };
+        if account.is_made_by_command {
+            return format!("its {amount}{period} (set with sacctmgr or dcctl)");
+        }
+        format!("its {amount}{period} (accounts.{key} in dc.toml)")
+    }
+}
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct BudgetPeriodStart {
@@ -35,14 +124,6 @@ impl SiteCalendar {
         }
         None
     }
-}
-
-fn exhausted_budget_text(account: &AccountPolicy, hours: u64, unit: &str, key: &str) -> String {
-    let period = match account.budget_period {
-        Some(period) => format!(" of this {}", period.as_str()),
-        None => String::new(),
-    };
-    format!("account {} has used its {hours} {unit}-hours{period} (accounts.{key} in dc.toml)", account.name)
 }
 
 impl QueueIndex {
@@ -81,30 +162,78 @@ impl QueueIndex {
         self.fair_share.set_budget_usage(sums);
     }
 
+    /// The budgets that the jobs of a subqueue use up.
+    pub(crate) fn budgets_of(&self, subqueue: &Subqueue) -> impl Iterator<Item = AccountBudget> {
+        let is_free = self.policy().queues[subqueue.queue].charge_weights.is_free();
+        let accounts = self.policy().account_ancestry(self.association(subqueue.association).account);
+        accounts.flat_map(move |at| {
+            let account = &self.policy().accounts[at];
+            let used = self.fair_share.budget_usage(at).copied().unwrap_or_default();
+            let both = [
+                (BudgetKind::Charge, account.budget_minutes.filter(|_| !is_free), used.charge_ms),
+                (BudgetKind::GpuTime, account.gpu_budget_minutes, used.gpu_ms),
+            ];
+            both.into_iter().filter_map(move |(kind, minutes, used_ms)| {
+                Some(AccountBudget { account: at, kind, minutes: minutes?, used_ms })
+            })
+        })
+    }
+
     /// The exhausted budget that blocks a job of a subqueue, if there is one.
     pub(crate) fn exhausted_budget(
         &self,
         subqueue: &Subqueue,
         needs_gpus: impl Fn() -> bool,
     ) -> Option<PendingReason> {
-        for at in self.policy().account_ancestry(self.association(subqueue.association).account) {
-            let account = &self.policy().accounts[at];
-            let Some(used) = self.fair_share.budget_usage(at) else { continue };
-            if let Some(hours) = account.budget
-                && used.charge_ms / HOUR_MS >= hours
-                && !self.policy().queues[subqueue.queue].charge_weights.is_free()
-            {
-                let text = exhausted_budget_text(account, hours, "core", "budget");
-                return Some(PendingReason { code: "AssocGrpCPUMinutesLimit", text });
-            }
-            if let Some(hours) = account.gpu_budget
-                && used.gpu_ms / HOUR_MS >= hours
-                && needs_gpus()
-            {
-                let text = exhausted_budget_text(account, hours, "GPU", "gpu_budget");
-                return Some(PendingReason { code: "AssocGrpGRESMinutes", text });
-            }
+        let blocks = |budget: &AccountBudget| {
+            budget.unused_ms() == 0 && (budget.kind == BudgetKind::Charge || needs_gpus())
+        };
+        let budget = self.budgets_of(subqueue).find(blocks)?;
+        let account = &self.policy().accounts[budget.account];
+        let text = format!("account {} has used {}", account.name, budget.describe(account));
+        Some(PendingReason { code: budget.slurm_reason_code(), text })
+    }
+
+    /// What is left of a budget if the running jobs last until their time limits.
+    fn unclaimed_ms(&self, budget: AccountBudget) -> u64 {
+        let used_at = self.fair_share.refreshed_at().unwrap_or(self.now());
+        let claimed_ms = self.fair_share.budget_claim(budget.account).left_ms(budget.kind, used_at);
+        budget.unused_ms().saturating_sub(claimed_ms)
+    }
+
+    /// The most that a job of a subqueue may take under a budget, if it holds that for `limit_ns`.
+    pub(crate) fn room_in_budget(
+        &self,
+        subqueue: &Subqueue,
+        budget: AccountBudget,
+        limit_ns: u64,
+    ) -> HeldAmounts {
+        let rate_milli = mul_div(self.unclaimed_ms(budget), 1000, limit_ns.div_ceil(NS_PER_MS).max(1));
+        let affordable = |price_milli: u64| rate_milli.checked_div(price_milli).unwrap_or(u64::MAX);
+        if budget.kind == BudgetKind::GpuTime {
+            return HeldAmounts { gpus: affordable(1000), ..HeldAmounts::UNLIMITED };
         }
-        None
+        let weights = self.policy().queues[subqueue.queue].charge_weights;
+        HeldAmounts {
+            cores: affordable(weights.per_core),
+            gpus: affordable(weights.per_gpu.unwrap_or(0)),
+            mem_bytes: rate_milli.saturating_mul(1 << 30).checked_div(weights.per_gib).unwrap_or(u64::MAX),
+            ..HeldAmounts::UNLIMITED
+        }
+    }
+
+    /// The pending reason of a job that could use more than is left of a budget.
+    pub(crate) fn short_budget_reason(&self, budget: AccountBudget) -> PendingReason {
+        let account = &self.policy().accounts[budget.account];
+        let tenths = self.unclaimed_ms(budget) / (6 * MINUTE_MS);
+        let text = format!(
+            "account {} has {}.{} hours left of {}, counting its running jobs up to their limits; \
+             the job needs a shorter time limit to fit",
+            account.name,
+            tenths / 10,
+            tenths % 10,
+            budget.describe(account)
+        );
+        PendingReason { code: budget.slurm_reason_code(), text }
     }
 }

@@ -75,7 +75,7 @@ pub struct JobMeter<'a> {
 }
 
 /// Cores, bytes, and thousandths of GPUs.
-type HeldAmounts = [u64; 3];
+type BilledAmounts = [u64; 3];
 
 impl<'a> Allocations<'a> {
     #[must_use]
@@ -92,7 +92,7 @@ impl<'a> JobMeter<'a> {
         Self { tables, id, weights: tables.queue_index.policy().queues[queue].charge_weights }
     }
 
-    /// All that the job holds: its allocation, those of its tasks, or its node shares.
+    /// All that the job holds: its allocation, those of its tasks, its whole nodes, or its node shares.
     #[must_use]
     pub fn held(self) -> BilledResources {
         let Self { tables, id, weights } = self;
@@ -102,6 +102,11 @@ impl<'a> JobMeter<'a> {
         }
         let Some(live) = tables.jobs.live(id) else { return BilledResources::default() };
         let shares = &live.node_shares;
+        if tables.allocations().holds_whole_nodes(id) {
+            let sizes = shares.cores_by_node().keys().filter_map(|node| tables.nodes().node_size(*node));
+            let of_nodes = sizes.map(|size| [size.cores.into(), 0, 1000 * count_gpus(&size.devices)]);
+            return self.bill_sum(of_nodes.chain([[0, shares.memory_bytes(), 0]]));
+        }
         weights.bill(shares.cores().into(), shares.memory_bytes(), shares.gpus_milli())
     }
 
@@ -140,7 +145,7 @@ impl<'a> JobMeter<'a> {
         Some(weights.bill(need.cores.max(1).into(), mem_bytes, gpus_milli))
     }
 
-    fn bill_sum(self, nodes: impl Iterator<Item = HeldAmounts>) -> BilledResources {
+    fn bill_sum(self, nodes: impl Iterator<Item = BilledAmounts>) -> BilledResources {
         let mut all_cores: u64 = 0;
         let mut all_bytes: u64 = 0;
         let mut all_gpus_milli: u64 = 0;
@@ -153,7 +158,7 @@ impl<'a> JobMeter<'a> {
     }
 
     /// A node that has not reported since the scheduler's start has no pool, but is still held.
-    fn of_allocation(self, allocation: AllocationView<'a>) -> impl Iterator<Item = (NodeId, HeldAmounts)> {
+    fn of_allocation(self, allocation: AllocationView<'a>) -> impl Iterator<Item = (NodeId, BilledAmounts)> {
         allocation.holdings().map(move |held| {
             let amounts = match allocation.pools().get(&held.node) {
                 Some(pool) => self.of_pool(held.node, pool),
@@ -164,12 +169,12 @@ impl<'a> JobMeter<'a> {
         })
     }
 
-    fn of_pool(self, node: NodeId, pool: &NodeCorePool) -> HeldAmounts {
+    fn of_pool(self, node: NodeId, pool: &NodeCorePool) -> BilledAmounts {
         let gpus = gpus_milli(&pool.device_pool.all, self.tables.nodes().node_size(node));
         [pool.carved_core_count().into(), pool.memory_bytes(), gpus]
     }
 
-    fn as_journalled(self, Holding { node, cpus, devices, share }: Holding<'_>) -> HeldAmounts {
+    fn as_journalled(self, Holding { node, cpus, devices, share }: Holding<'_>) -> BilledAmounts {
         let size = self.tables.nodes().node_size(node);
         let threads = match size {
             Some(size) => size.threads_per_core.max(1),

@@ -1,6 +1,8 @@
 //! The usage of users and accounts, and the fair share that follows from it.
 
-use super::limits::JobLoad;
+use super::budgets::BudgetClaim;
+use super::charge::UsageRates;
+use super::limits::{ChargedLoad, JobLoad};
 use super::policy::SchedulingPolicy;
 use crate::cluster::state::history::UsageHistory;
 use crate::cluster::{ClusterAction, JobId, Queues, Tables};
@@ -18,11 +20,13 @@ pub(crate) const HOUR_MS: u64 = 3_600_000;
 pub(crate) struct UsageAssociation {
     pub uid: u32,
     pub account: usize,
-    pub load: JobLoad,
+    /// The number of its unfinished jobs, and how fast they add to its usage.
+    jobs: u64,
+    rates: UsageRates,
     /// Usage as last journalled.
     saved_usage: AccountUsage,
     saved_gpu_ms: u64,
-    /// Usage beyond the saved one, up to `since`: each of the load's rates times ns.
+    /// Usage beyond the saved one, up to `since`: each of the rates times ns.
     unsaved: [u128; 3],
     since: Tick,
     /// The fair-share factor, in thousandths.
@@ -32,7 +36,7 @@ pub(crate) struct UsageAssociation {
 impl UsageAssociation {
     fn unsaved(&self, now: Tick) -> [u128; 3] {
         let ns = u128::from(now.saturating_sub(self.since));
-        [0, 1, 2].map(|at| self.unsaved[at] + u128::from(self.load.rates.0[at]) * ns)
+        [0, 1, 2].map(|at| self.unsaved[at] + u128::from(self.rates.0[at]) * ns)
     }
 
     fn unsaved_ms(&self, now: Tick) -> [u64; 3] {
@@ -47,10 +51,11 @@ impl UsageAssociation {
         }
     }
 
-    fn update_load(&mut self, now: Tick, old: JobLoad, new: JobLoad) {
+    fn update_load(&mut self, now: Tick, old: &JobLoad, new: &JobLoad) {
         self.unsaved = self.unsaved(now);
         self.since = now;
-        self.load.replace(old, new);
+        self.jobs = self.jobs - old.queued.jobs + new.queued.jobs;
+        self.rates.0 = [0, 1, 2].map(|at| self.rates.0[at] - old.held.rates.0[at] + new.held.rates.0[at]);
     }
 
     pub fn usage_at(&self, now: Tick, half_life_ns: u64) -> AccountUsage {
@@ -85,6 +90,8 @@ pub(crate) struct FairShare {
     account_usage_ms: Vec<(u64, u64)>,
     /// What each account with its descendants has used of its budgets.
     budget_usage: Vec<BudgetUsage>,
+    /// What the running jobs of each account with a budget, and of its descendants, may still use.
+    budget_claims: BTreeMap<usize, BudgetClaim>,
     /// When fair shares and priorities were last computed; `None` if they are out of date.
     refreshed_at: Option<Tick>,
 }
@@ -131,9 +138,29 @@ impl FairShare {
         self.refreshed_at = None;
     }
 
+    pub(super) fn budget_claim(&self, account: usize) -> BudgetClaim {
+        self.budget_claims.get(&account).copied().unwrap_or_default()
+    }
+
     #[inline]
-    pub(super) fn update_load(&mut self, now: Tick, association: usize, old: JobLoad, new: JobLoad) {
-        self.associations[association].update_load(now, old, new);
+    pub(super) fn update_load(
+        &mut self,
+        now: Tick,
+        policy: &SchedulingPolicy,
+        association: usize,
+        old: &JobLoad,
+        new: &JobLoad,
+    ) {
+        let association = &mut self.associations[association];
+        association.update_load(now, old, new);
+        if old.held.budget_claim != new.held.budget_claim {
+            for account in policy.account_ancestry(association.account) {
+                self.budget_claims
+                    .entry(account)
+                    .or_default()
+                    .replace(&old.held.budget_claim, &new.held.budget_claim);
+            }
+        }
     }
 
     pub(super) fn load_usage(&mut self, policy: &SchedulingPolicy, history: &UsageHistory) {
@@ -189,7 +216,9 @@ impl FairShare {
                 self.account_usage_ms[account] =
                     (recent.saturating_add(own.recent_ms), total.saturating_add(own.total_ms));
             }
-            paths.push(vec![own.recent_ms]);
+            paths.push(vec![
+                own.recent_ms.div_ceil(policy.shares_of_user(association.account, association.uid)),
+            ]);
         }
         let mut active = Vec::new();
         for (association, path) in self.associations.iter().zip(&mut paths) {
@@ -199,13 +228,13 @@ impl FairShare {
             }
             // Without usage, the depth in the tree makes no difference.
             while path.pop_if(|last| *last == 0).is_some() {}
-            if association.load.jobs > 0 {
+            if association.jobs > 0 {
                 active.push(path.clone());
             }
         }
         active.sort_unstable();
         for (association, path) in self.associations.iter_mut().zip(&paths) {
-            let others = active.len() - usize::from(association.load.jobs > 0);
+            let others = active.len() - usize::from(association.jobs > 0);
             association.fair_share_permille =
                 1000 - (1000 * active.partition_point(|other| other < path) / others.max(1)) as u64;
         }
@@ -214,11 +243,9 @@ impl FairShare {
 
 impl Queues<'_> {
     /// The load of a job that its association is being charged for.
-    pub(crate) fn charged_load(self, id: JobId) -> JobLoad {
-        match self.tables.queue_index.job(id) {
-            Some(indexed) => indexed.load,
-            None => JobLoad::default(),
-        }
+    pub(crate) fn charged_load(self, id: JobId) -> ChargedLoad {
+        let held = self.tables.queue_index.held_load(id);
+        ChargedLoad { cores: held.amounts.cores, rates: held.rates }
     }
 }
 
@@ -234,7 +261,7 @@ pub(crate) fn save_usage(tables: &mut Tables, association: usize, out: &mut Vec<
 pub(crate) fn refund_usage(
     tables: &mut Tables,
     id: JobId,
-    load: JobLoad,
+    load: ChargedLoad,
     time: Range<Tick>,
     out: &mut Vec<ClusterAction>,
 ) {

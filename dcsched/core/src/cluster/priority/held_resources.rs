@@ -1,22 +1,100 @@
-//! What jobs hold, and what they need to start, in the units of limits: cores, GPUs and runs.
+//! What jobs hold, and the least that they need to start, in the units of limits.
 
+use super::amounts::{HeldAmounts, HeldResource};
 use super::charge::asks_for_shards;
-use super::limits::LimitedResource;
+use super::limits::CoresByNode;
 use crate::cluster::shape::ShapeDemand;
 use crate::cluster::{Admission, Allocations, JobId, JobKind, JobSubmission, NodeId, Queues};
 use dc_job::job::Job;
-use dc_model::node::gres::GPU_KIND;
+use dc_model::cluster::{MemoryRequest, NodeSize, ResourceRequest};
+use dc_model::node::gres::{GPU_KIND, gres_request_matches, split_gres_name};
 use dc_model::{GresCounts, GresDevice};
 
 pub(crate) fn count_gpus(devices: &[GresDevice]) -> u64 {
     devices.iter().filter(|device| device.kind == GPU_KIND).count() as u64
 }
 
-fn requested_gpus(request: &GresCounts) -> u64 {
-    request.get(GPU_KIND).unwrap_or(0).into()
+/// How many of the requested devices are known to have this name, such as `gpu` or `gpu:a100`.
+fn requested_count(request: &GresCounts, name: &str) -> u64 {
+    let named = request.iter().filter(|(asked, _)| gres_request_matches(name, split_gres_name(asked)));
+    named.map(|(_, count)| u64::from(count)).sum()
+}
+
+/// The devices of each kind that all of these nodes have at least.
+fn fewest_devices<'a>(sizes: impl Iterator<Item = &'a NodeSize>, gpu_types: &[String]) -> HeldAmounts {
+    let mut all = sizes.map(|size| HeldAmounts::of_devices(&size.devices, gpu_types));
+    let mut fewest = all.next().unwrap_or_default();
+    for amounts in all {
+        fewest.lower_to(&amounts);
+    }
+    fewest
+}
+
+/// The least of a start. The memory and the devices follow from it.
+struct SmallestStart<'a> {
+    request: &'a ResourceRequest,
+    shape: Option<&'a ShapeDemand>,
+    cores: u64,
+    nodes: u64,
+    /// The ranks of a job without a shape, and the devices of each.
+    ranks: u64,
+    per_rank: Option<&'a GresCounts>,
+    /// What comes with each node of a job that takes whole ones.
+    of_whole_node: HeldAmounts,
+}
+
+impl SmallestStart<'_> {
+    fn amounts(&self, gpu_types: &[String]) -> HeldAmounts {
+        let mut amounts = HeldAmounts { cores: self.cores, nodes: self.nodes, ..HeldAmounts::NONE };
+        for (resource, name) in HeldResource::devices(gpu_types) {
+            let with_nodes = self.of_whole_node.get(resource) * self.nodes;
+            *amounts.get_mut(resource) = self.requested_devices(name).max(with_nodes);
+        }
+        amounts.mem_bytes = self.mem_bytes(amounts.gpus);
+        amounts
+    }
+
+    fn requested_devices(&self, name: &str) -> u64 {
+        let Some(demand) = self.shape else {
+            return match self.per_rank {
+                Some(per_rank) => requested_count(per_rank, name) * self.ranks,
+                None => 0,
+            };
+        };
+        let shape = &demand.request;
+        let tasks = match shape.tasks {
+            0 => shape.nodes_min.saturating_mul(shape.tasks_per_node.max(1)),
+            tasks => tasks.max(shape.nodes_min),
+        };
+        let by_nodes = requested_count(&shape.gres_per_node, name) * self.nodes;
+        let by_tasks = requested_count(&shape.gres_per_task, name) * u64::from(tasks);
+        by_nodes.max(by_tasks + requested_count(&shape.gpus, name))
+    }
+
+    fn mem_bytes(&self, gpus: u64) -> u64 {
+        // This is the memory of the largest rank, or of the largest node of a shape.
+        let largest_bytes = self.request.scheduling.mem_bytes;
+        let Some(demand) = self.shape else { return largest_bytes.saturating_mul(self.ranks) };
+        let at_most = largest_bytes.saturating_mul(self.nodes);
+        match demand.request.memory {
+            MemoryRequest::Default => self.nodes,
+            MemoryRequest::PerNode(bytes) => bytes.saturating_mul(self.nodes),
+            MemoryRequest::PerCpu(bytes) => bytes.saturating_mul(self.cores).min(at_most),
+            MemoryRequest::PerGpu(bytes) => bytes.saturating_mul(gpus).min(at_most),
+            MemoryRequest::All => at_most,
+        }
+    }
 }
 
 impl Allocations<'_> {
+    /// Whether a job without an allocation keeps all others off its nodes. It then counts with all their cores and
+    /// devices, also with those that it does not use.
+    pub(crate) fn holds_whole_nodes(self, id: JobId) -> bool {
+        let Some(entry) = self.tables.durable.jobs.get(&id) else { return false };
+        let request = &entry.resource_request;
+        request.nodes.exclusive && request.allocation.is_none() && !request.has_allocations()
+    }
+
     /// How many runs a job counts as against limits on running jobs. An allocation's runs count while its nodes are
     /// disconnected, too.
     pub(super) fn runs_held(self, id: JobId) -> u64 {
@@ -47,6 +125,9 @@ impl Allocations<'_> {
     /// The GPUs that a job has, or its allocation.
     #[must_use]
     pub fn gpus_held(self, id: JobId) -> u64 {
+        if self.holds_whole_nodes(id) {
+            return self.devices_held(id).gpus;
+        }
         let holdings = self.of_job(id).flat_map(|allocation| allocation.holdings());
         let mut gpus = holdings.map(|held| count_gpus(held.devices)).sum();
         // A script's node share is a part of its allocation.
@@ -57,21 +138,96 @@ impl Allocations<'_> {
         }
         gpus
     }
+
+    /// A job's devices of all kinds that limits count. This is slower than [`Self::gpus_held`].
+    pub(super) fn devices_held(self, id: JobId) -> HeldAmounts {
+        let tables = self.tables;
+        let gpu_types = &tables.queue_index.policy().limited_gpu_types;
+        let mut amounts = HeldAmounts::NONE;
+        let mut add = |devices: &[GresDevice]| amounts.add(&HeldAmounts::of_devices(devices, gpu_types));
+        if tables.allocations.has_any(id) {
+            for held in self.of_job(id).flat_map(|allocation| allocation.holdings()) {
+                add(held.devices);
+            }
+        } else if let Some(live) = tables.jobs.live(id) {
+            if self.holds_whole_nodes(id) {
+                for size in
+                    live.node_shares.cores_by_node().keys().filter_map(|node| tables.nodes().node_size(*node))
+                {
+                    add(&size.devices);
+                }
+            } else if tables.jobs().job_with_gres(id).is_some() {
+                for (_, share) in live.node_shares.iter() {
+                    if let Some(pool) = self.core_pool_for_job(id, share.node) {
+                        add(&pool.device_pool.devices_of_cores(&share.held_cores()));
+                    }
+                }
+            }
+        }
+        amounts
+    }
+
+    /// The cores that a job keeps from others on each of its nodes.
+    pub(super) fn cores_held_by_node(self, id: JobId) -> CoresByNode {
+        let tables = self.tables;
+        let mut by_node = CoresByNode::new();
+        if tables.allocations.has_any(id) {
+            for held in self.of_job(id).flat_map(|allocation| allocation.holdings()) {
+                let threads = match tables.nodes().node_size(held.node) {
+                    Some(size) => size.threads_per_core.max(1),
+                    None => 1,
+                };
+                *by_node.entry(held.node).or_default() += (held.cpus.len() as u32).div_ceil(threads).max(1);
+            }
+        } else if let Some(live) = tables.jobs.live(id) {
+            by_node.clone_from(live.node_shares.cores_by_node());
+        }
+        if self.holds_whole_nodes(id) {
+            for (node, cores) in &mut by_node {
+                if let Some(size) = tables.nodes().node_size(*node) {
+                    *cores = size.cores;
+                }
+            }
+        }
+        by_node
+    }
 }
 
 impl Admission<'_> {
-    /// The fewest GPUs that a submitted job can start with.
-    pub(crate) fn gpus_at_start(self, job: &JobSubmission, queue: usize) -> u64 {
+    /// The least that a submitted job, or one task of an array, can start with.
+    pub(crate) fn amounts_at_start(self, job: &JobSubmission, queue: usize) -> HeldAmounts {
         let spec = job.decoded.spec();
-        let request = &job.resource_request;
-        if let Some(demand) = self.submitted_demand(request, queue) {
-            if !demand.request.has_gres() && !demand.request.is_exclusive {
-                return 0;
-            }
-            return self.expected_shape(request, &demand, queue).iter().map(|part| part.gpus).sum();
+        let request = &*job.resource_request;
+        let gpu_types = &self.tables.queue_index.policy().limited_gpu_types;
+        let queue_size = self.tables.queues().queue_size(queue);
+        let demand = self.submitted_demand(request, queue);
+        let cores = request.scheduling.cores_min.into();
+        let mut nodes = u64::from(request.node_request().nodes_min.max(1));
+        let mut ranks = nodes;
+        if spec.is_gang() && demand.is_none() {
+            ranks = spec.options.ranks.max(1).into();
+            let mem_bytes = spec.needs.iter().map(|need| need.mem_bytes).min().unwrap_or(0);
+            nodes = nodes.max(queue_size.fewest_nodes_with(cores));
+            nodes = nodes.max(queue_size.fewest_nodes_for_ranks(ranks, mem_bytes, &spec.options.resources));
         }
-        let ranks = if spec.is_gang() { spec.options.ranks } else { request.nodes.nodes_min };
-        requested_gpus(&spec.options.resources) * u64::from(ranks.max(1))
+        let mut of_whole_node = HeldAmounts::NONE;
+        if request.nodes.exclusive && demand.is_none() {
+            let per_rank = &spec.options.resources;
+            let suits =
+                |size: &&NodeSize| per_rank.is_empty() || per_rank.times_fitting_in(&size.devices) > 0;
+            of_whole_node = fewest_devices(queue_size.distinct_sizes.keys().filter(suits), gpu_types);
+        }
+        let per_rank = Some(&spec.options.resources);
+        let start =
+            SmallestStart { request, shape: demand.as_ref(), cores, nodes, ranks, per_rank, of_whole_node };
+        let mut amounts = start.amounts(gpu_types);
+        amounts.runs = request.policy().array_lanes.max(1).into();
+        if let Some(demand) = &demand
+            && (demand.request.has_gres() || demand.request.is_exclusive)
+        {
+            amounts.gpus = self.expected_shape(request, demand, queue).iter().map(|part| part.gpus).sum();
+        }
+        amounts
     }
 }
 
@@ -81,87 +237,95 @@ impl Queues<'_> {
         self.tables.jobs().decoded_kind(id) == Some(JobKind::Array) && !self.tables.allocations.has_own(id)
     }
 
-    /// The least amount of cores, GPUs or runs that a job must be allowed to add in order to start anything now.
-    pub(crate) fn min_amount_to_start(self, id: JobId, kind: LimitedResource) -> u64 {
-        match kind {
-            LimitedResource::Cores => self.tables.rules().min_cores_to_start(id),
-            LimitedResource::Gpus => self.min_gpus_to_start(id),
-            LimitedResource::Runs if self.is_scheduled_per_task(id) => 1,
-            LimitedResource::Runs if self.tables.allocations().runs_held(id) > 0 => 0,
-            LimitedResource::Runs => self.tables.allocations().array_lane_count(id).into(),
+    /// What the limits on each job count of a job. Each task of an array has these limits to itself.
+    pub(crate) fn held_by_itself(self, id: JobId) -> HeldAmounts {
+        if self.tables.jobs().kind(id) == Some(JobKind::Array) {
+            return HeldAmounts::NONE;
         }
+        self.tables.queue_index.held_load(id).amounts
+    }
+
+    /// The fewest runs that a job adds when it starts anything.
+    pub(crate) fn min_runs_to_start(self, id: JobId) -> u64 {
+        if self.is_scheduled_per_task(id) {
+            1
+        } else if self.tables.allocations().runs_held(id) > 0 {
+            0
+        } else {
+            self.tables.allocations().array_lane_count(id).into()
+        }
+    }
+
+    /// The least that a job must be allowed to add in order to start anything.
+    pub(crate) fn min_amounts_to_start(self, id: JobId) -> HeldAmounts {
+        let tables = self.tables;
+        let runs = self.min_runs_to_start(id);
+        let held = tables.durable.allocations.get(&id);
+        let has_cores = tables.queue_index.jobs_with_cores().contains(&id);
+        let has_whole_nodes = tables.allocations().holds_whole_nodes(id);
+        // An exclusive job may take back the cores of its own nodes.
+        let needs_nothing =
+            matches!(held, Some(held) if held.missing_node_count() == 0) || has_whole_nodes && has_cores;
+        let Some(entry) = tables.durable.jobs.get(&id).filter(|_| !needs_nothing) else {
+            return HeldAmounts { runs, ..HeldAmounts::NONE };
+        };
+        let request = &*entry.resource_request;
+        let demand = tables.placement().shape_demand(id);
+        let mut cores = tables.rules().min_cores_to_start(id);
+        let mut nodes = u64::from(tables.placement().nodes_needed(id));
+        let mut ranks = nodes;
+        if let Some(demand) = &demand {
+            nodes = demand.request.nodes_min.into();
+            if !has_cores || request.has_task_allocations() {
+                nodes = nodes.max(request.node_request().nodes_min.into());
+            }
+        } else if let Some(gang_size) = tables.jobs().decoded_job(id).and_then(Job::gang_size) {
+            ranks = gang_size.max(1).into();
+        }
+        let mut of_whole_node = HeldAmounts::NONE;
+        if has_whole_nodes || matches!(&demand, Some(demand) if demand.request.is_exclusive) {
+            of_whole_node = self.least_of_suitable_nodes(id, demand.as_ref());
+        }
+        if has_whole_nodes {
+            cores = cores.max(of_whole_node.cores * nodes);
+        }
+        let per_rank = tables.jobs().gres_request(id);
+        let start =
+            SmallestStart { request, shape: demand.as_ref(), cores, nodes, ranks, per_rank, of_whole_node };
+        let mut amounts = start.amounts(&tables.queue_index.policy().limited_gpu_types);
+        amounts.runs = runs;
+        if has_cores && demand.is_none() {
+            amounts.nodes = 0;
+        }
+        amounts
     }
 
     /// Whether a job can start nothing without GPUs or shards.
     pub(crate) fn needs_gpus(self, id: JobId) -> bool {
-        if self.min_gpus_to_start(id) > 0 {
+        if self.min_amounts_to_start(id).gpus > 0 {
             return true;
         }
         let Some(entry) = self.tables.durable.jobs.get(&id) else { return false };
         asks_for_shards(&entry.resource_request, self.tables.jobs().gres_request(id))
     }
 
-    fn min_gpus_to_start(self, id: JobId) -> u64 {
-        if let Some(held) = self.tables.durable.allocations.get(&id)
-            && held.missing_node_count() == 0
-        {
-            return 0;
-        }
-        if let Some(demand) = self.tables.placement().shape_demand(id) {
-            return self.min_gpus_of_shape(id, &demand);
-        }
-        let jobs = self.tables.jobs();
-        let Some(per_rank) = jobs.gres_request(id) else { return 0 };
-        let ranks = match jobs.job_with_gres(id).and_then(Job::gang_size) {
-            Some(ranks) => ranks,
-            None => self.tables.placement().nodes_needed(id),
+    /// The cores and devices that each node which could serve a job has at least.
+    fn least_of_suitable_nodes(self, id: JobId, demand: Option<&ShapeDemand>) -> HeldAmounts {
+        let tables = self.tables;
+        let Some(request) = tables.jobs().node_request_of(id) else { return HeldAmounts::NONE };
+        let is_eligible = tables.placement().node_eligibility(id, request);
+        let size_if_suitable = |node: &NodeId| {
+            let size = tables.nodes().node_size(*node)?;
+            if let Some(demand) = demand {
+                demand.capacity(&demand.idle_offer(*node, size))?;
+            }
+            Some(size)
         };
-        requested_gpus(per_rank) * u64::from(ranks.max(1))
-    }
-
-    fn min_gpus_of_shape(self, id: JobId, demand: &ShapeDemand) -> u64 {
-        let request = &demand.request;
-        let tasks = match request.tasks {
-            0 => request.nodes_min.saturating_mul(request.tasks_per_node.max(1)),
-            tasks => tasks.max(request.nodes_min),
-        };
-        let mut per_node = requested_gpus(&request.gres_per_node);
-        if request.is_exclusive {
-            // A whole node comes with all its GPUs.
-            per_node = per_node.max(self.fewest_gpus_of_suitable_node(id, demand).unwrap_or(0).into());
-        }
-        let in_all =
-            requested_gpus(&request.gres_per_task) * u64::from(tasks) + u64::from(request.gpu_total());
-        (per_node * u64::from(request.nodes_min)).max(in_all)
-    }
-
-    fn fewest_gpus_of_suitable_node(self, id: JobId, demand: &ShapeDemand) -> Option<u32> {
-        let request = self.tables.jobs().node_request_of(id)?;
-        let is_eligible = self.tables.placement().node_eligibility(id, request);
-        let gpus_if_suitable = |node: &NodeId| {
-            let offer = demand.idle_offer(*node, self.tables.nodes().node_size(*node)?);
-            demand.capacity(&offer)?;
-            Some(offer.all_gpus)
-        };
-        self.tables
-            .nodes
-            .all_live()
-            .keys()
-            .filter(|node| is_eligible(**node))
-            .filter_map(gpus_if_suitable)
-            .min()
-    }
-
-    /// How many groups of `ranks` ranks fit into the GPU limit of the job being scheduled.
-    pub(crate) fn fit_count_in_gpu_limit(self, id: JobId, ranks: u32) -> u32 {
-        if let Some(eligibility) = self.tables.pass.eligibility()
-            && eligibility.gpus_left < u64::MAX
-            && let Some(per_rank) = self.tables.jobs().gres_request(id)
-            && let Some(times) =
-                eligibility.gpus_left.checked_div(requested_gpus(per_rank) * u64::from(ranks))
-        {
-            return u32::try_from(times).unwrap_or(u32::MAX);
-        }
-        u32::MAX
+        let eligible = tables.nodes.all_live().keys().filter(|node| is_eligible(**node));
+        let mut sizes: Vec<&NodeSize> = eligible.filter_map(size_if_suitable).collect();
+        sizes.dedup();
+        let mut least = fewest_devices(sizes.iter().copied(), &tables.queue_index.policy().limited_gpu_types);
+        least.cores = sizes.iter().map(|size| u64::from(size.cores)).min().unwrap_or(0);
+        least
     }
 }

@@ -1,9 +1,11 @@
 //! The order of pending jobs: site policy, priorities, fair share and limits.
 
+pub(super) mod amounts;
 pub(crate) mod budgets;
 pub(crate) mod charge;
 pub(super) mod fair_share;
 pub(super) mod held_resources;
+pub(super) mod limit_table;
 pub(super) mod limits;
 pub(super) mod multifactor;
 pub(super) mod pending_queues;
@@ -13,4 +15,4 @@ pub(super) mod qos;
 pub(super) mod queue_index;
 pub(super) mod queue_size;
 mod reindex;
-mod site_policy;
+pub(super) mod site_policy;

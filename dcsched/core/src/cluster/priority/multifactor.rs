@@ -3,9 +3,11 @@
 use super::pending_queues::Subqueue;
 use super::policy::{DAY_NS, SECOND_NS};
 use super::predict::DurationEstimate;
+use super::site_policy::Precedence;
 use crate::cluster::{JobId, Queues, Tables};
 use dc_job::cost::mul_div;
 use dc_model::Tick;
+use dc_model::cluster::Change;
 use dc_model::cluster::query::pending::PriorityFactors;
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -22,17 +24,18 @@ pub(crate) const AGING_JOBS_MAX: usize = 32;
 /// A pending job's sort key: the smallest is scheduled first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) struct PriorityKey {
-    /// Queues that can be preempted come after those that preempt them.
-    preemption_tier: u8,
+    precedence: Precedence,
     /// False for the extra turn of a job that has left a drained node.
     pub is_regular_turn: bool,
     /// Since when an overdue job has waited; `Tick::MAX` for others.
     overdue_since: Tick,
-    priority: Reverse<u64>,
+    /// The sum of the factors, less the job's `--nice`.
+    priority: Reverse<i64>,
     pub id: JobId,
     /// For a job that names several queues, the position of this key's queue among them.
     queue_preference: usize,
     pub subqueue: usize,
+    top_rank: u32,
 }
 
 impl PriorityKey {
@@ -84,8 +87,8 @@ impl PriorityWalk {
         if !visited.is_regular_turn {
             return;
         }
-        let next = tables.queue_index.subqueue(visited.subqueue).pending.range(visited.id.next()..).next();
-        self.successors.extend(next.and_then(|id| tables.queues().priority_key_in(*id, visited.subqueue)));
+        let next = tables.queue_index.subqueue(visited.subqueue).pending.after(visited.id, visited.top_rank);
+        self.successors.extend(next.and_then(|id| tables.queues().priority_key_in(id, visited.subqueue)));
     }
 }
 
@@ -117,8 +120,11 @@ impl Queues<'_> {
     /// wait. Wide jobs first lower the longest, since they find no gaps.
     fn size_factor(self, id: JobId, subqueue: &Subqueue) -> u64 {
         let expected_ns = self.best_case_duration(id, subqueue).expected_ns().unwrap_or(DAY_NS);
-        let units =
-            mul_div(expected_ns, subqueue.pending.len().div_ceil(AGING_JOBS_MAX).max(1) as u64, SHORT_JOB_NS);
+        let units = mul_div(
+            expected_ns,
+            subqueue.pending.count().div_ceil(AGING_JOBS_MAX).max(1) as u64,
+            SHORT_JOB_NS,
+        );
         // The fourth power gives the logarithm in quarters.
         let quarters = units.clamp(1, 1 << SIZE_FACTOR_DOUBLINGS).pow(4).ilog2();
         let quarters_max = 4 * SIZE_FACTOR_DOUBLINGS;
@@ -144,6 +150,7 @@ impl Queues<'_> {
             queue: policy.queues.iter().map(|queue| queue.priority).max().unwrap_or(0),
             qos: policy.qos.iter().map(|qos| qos.priority).max().unwrap_or(0),
             boost: 1,
+            nice: 0,
         }
     }
 
@@ -163,6 +170,7 @@ impl Queues<'_> {
                 None => 0,
             },
             boost: subqueue.priority_boost.into(),
+            nice: subqueue.class.nice,
         })
     }
 
@@ -177,11 +185,11 @@ impl Queues<'_> {
         let subqueue = index.subqueue(at);
         let mut since = subqueue.head_since;
         // A head that can never run must not keep the rest of its subqueue from becoming overdue.
-        if subqueue.pending.first() != Some(&id) {
+        if subqueue.pending.first() != Some(id) {
             let last_start = subqueue.last_start_times.front().copied().unwrap_or(0);
             since = since.max(last_start).max(self.eligible_since(id));
         }
-        let has_run = indexed.load.cores > 0 && !self.tables.jobs().is_waiting_for_nodes(id);
+        let has_run = index.jobs_with_cores().contains(&id) && !self.tables.jobs().is_waiting_for_nodes(id);
         let is_overdue = !has_run && index.now().saturating_sub(since) >= index.policy().overdue_ns;
         let mut factors = self.priority_factors(id)?;
         factors.queue = index.policy().queues[subqueue.queue].priority;
@@ -190,14 +198,28 @@ impl Queues<'_> {
             None => 0,
         };
         Some(PriorityKey {
-            preemption_tier: index.preemption_tier(subqueue.queue),
+            precedence: index.site().precedence(subqueue.preemption_class()),
             is_regular_turn: true,
             overdue_since: if is_overdue { since } else { Tick::MAX },
-            priority: Reverse(factors.sum()),
+            priority: Reverse(factors.sum_less_nice()),
             id,
             queue_preference,
             subqueue: at,
+            top_rank: indexed.top_rank,
         })
+    }
+
+    /// Completes the change that puts a job before its user's other jobs. It gives up its `--nice` for that.
+    pub(crate) fn complete_move_to_top(self, id: JobId, change: &mut Change) {
+        let index = &self.tables.queue_index;
+        let Some(own) = index.subqueue_of(id) else { return };
+        if own.class.nice > 0 {
+            change.nice = Some(0);
+        }
+        let all = (0..index.pending.subqueue_count()).map(|at| index.subqueue(at));
+        let of_user = all.filter(|subqueue| subqueue.association == own.association);
+        let highest = of_user.map(|subqueue| subqueue.pending.highest_top_rank()).max().unwrap_or(0);
+        change.top_rank = Some(highest.saturating_add(1));
     }
 
     /// A pending job that is scheduled before this one.
@@ -215,6 +237,7 @@ impl Queues<'_> {
         {
             return Some(head.id);
         }
-        index.subqueue(subqueue).pending.first().copied().filter(|first| *first < id)
+        let place = |id: JobId| Some((Reverse(index.job(id)?.top_rank), id));
+        index.subqueue(subqueue).pending.first().filter(|first| place(*first) < place(id))
     }
 }

@@ -1,16 +1,102 @@
 //! Where jobs wait for cores: in subqueues, whose heads are kept sorted, or in allocations.
 
+use super::amounts::HeldResource;
+use super::limit_table::{AppliedLimit, JobMembership};
 use super::multifactor::{AGING_JOBS_MAX, PriorityKey};
+use super::site_policy::PreemptionClass;
 use crate::cluster::JobId;
 use dc_model::Tick;
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-/// The QOS, reservation and licenses of a subqueue's jobs, as indices in the policy.
+/// The QOS, reservation and licenses of a subqueue's jobs, as indices in the policy, and their `--nice`.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) struct SubqueueClass {
     pub qos: Option<usize>,
     pub reservation: Option<usize>,
     pub licenses: Vec<usize>,
+    pub nice: i32,
+}
+
+/// The pending jobs of a subqueue: first those of `scontrol top`, the highest rank first, then the others by number.
+#[derive(Default, Debug)]
+pub(crate) struct PendingJobs {
+    on_top: BTreeSet<(Reverse<u32>, JobId)>,
+    top_ranks: BTreeMap<JobId, u32>,
+    others: BTreeSet<JobId>,
+}
+
+impl PendingJobs {
+    fn insert(&mut self, id: JobId, top_rank: u32) {
+        if top_rank == 0 {
+            self.others.insert(id);
+        } else {
+            self.on_top.insert((Reverse(top_rank), id));
+            self.top_ranks.insert(id, top_rank);
+        }
+    }
+
+    fn remove(&mut self, id: JobId) {
+        self.others.remove(&id);
+        if let Some(top_rank) = self.top_ranks.remove(&id) {
+            self.on_top.remove(&(Reverse(top_rank), id));
+        }
+    }
+
+    #[inline]
+    pub fn contains(&self, id: &JobId) -> bool {
+        self.others.contains(id) || self.top_ranks.contains_key(id)
+    }
+
+    #[inline]
+    pub fn count(&self) -> usize {
+        self.others.len() + self.on_top.len()
+    }
+
+    pub fn iter(&self) -> impl DoubleEndedIterator<Item = JobId> {
+        self.on_top.iter().map(|(_, id)| *id).chain(self.others.iter().copied())
+    }
+
+    #[inline]
+    pub fn first(&self) -> Option<JobId> {
+        match self.on_top.first() {
+            Some((_, id)) => Some(*id),
+            None => self.others.first().copied(),
+        }
+    }
+
+    /// The job that follows the place of this one, which need not be pending any more.
+    pub fn after(&self, id: JobId, top_rank: u32) -> Option<JobId> {
+        if top_rank == 0 {
+            return self.others.range(id.next()..).next().copied();
+        }
+        match self.on_top.range((Reverse(top_rank), id.next())..).next() {
+            Some((_, next)) => Some(*next),
+            None => self.others.first().copied(),
+        }
+    }
+
+    pub fn highest_top_rank(&self) -> u32 {
+        match self.on_top.first() {
+            Some((Reverse(rank), _)) => *rank,
+            None => 0,
+        }
+    }
+}
+
+/// The rules that follow from a subqueue's user, account, queue and QOS.
+#[derive(Debug)]
+pub(crate) struct SubqueueRules {
+    pub membership: JobMembership,
+    /// The limits that hold.
+    pub limits: Vec<AppliedLimit>,
+    /// Indices of the counters that the subqueue's jobs count in.
+    pub counters: Vec<usize>,
+    /// The limits and the counter for jobs in another job's allocation.
+    pub step_limits: Vec<AppliedLimit>,
+    pub step_counter: usize,
+    /// The operators' reservations that the jobs may use without naming them.
+    pub attracted_by: Vec<usize>,
 }
 
 #[derive(Debug)]
@@ -22,17 +108,26 @@ pub(crate) struct Subqueue {
     /// other jobs.
     pub priority_boost: u32,
     pub class: SubqueueClass,
-    /// Indices of the counters of the limits that the subqueue's jobs count against.
-    pub limit_counters: Vec<usize>,
-    /// Index of the limit counter for jobs in another job's allocation.
-    pub step_limit_counter: usize,
-    pub pending: BTreeSet<JobId>,
+    pub rules: SubqueueRules,
+    pub pending: PendingJobs,
     /// The subqueue's entry in [`PendingQueues::heads`].
     pub head: Option<PriorityKey>,
     /// Since when the subqueue's first job has been first and without cores.
     pub head_since: Tick,
     /// The last [`AGING_JOBS_MAX`] times at which one of the subqueue's jobs got cores, the latest first.
     pub last_start_times: VecDeque<Tick>,
+}
+
+impl Subqueue {
+    /// The limits at which a job waits, each with its resource.
+    pub fn held_limits(&self) -> impl Iterator<Item = (&AppliedLimit, HeldResource)> {
+        self.rules.limits.iter().filter_map(|limit| Some((limit, limit.held?)))
+    }
+
+    #[inline]
+    pub fn preemption_class(&self) -> PreemptionClass {
+        PreemptionClass { queue: self.queue, qos: self.class.qos }
+    }
 }
 
 /// Where a job waits for cores.
@@ -76,12 +171,7 @@ impl PendingQueues {
     }
 
     /// Adds an empty subqueue, and returns its index.
-    pub fn add_subqueue(
-        &mut self,
-        key: SubqueueKey,
-        limit_counters: Vec<usize>,
-        step_limit_counter: usize,
-    ) -> usize {
+    pub fn add_subqueue(&mut self, key: SubqueueKey, rules: SubqueueRules) -> usize {
         let (association, queue, priority_boost, class) = key.clone();
         let at = self.subqueues.len();
         self.subqueues.push(Subqueue {
@@ -89,9 +179,8 @@ impl PendingQueues {
             queue,
             priority_boost,
             class,
-            limit_counters,
-            step_limit_counter,
-            pending: BTreeSet::new(),
+            rules,
+            pending: PendingJobs::default(),
             head: None,
             head_since: 0,
             last_start_times: VecDeque::new(),
@@ -141,6 +230,10 @@ impl PendingQueues {
         self.subqueues[subqueue].head_since = since;
     }
 
+    pub fn set_last_start_times(&mut self, subqueue: usize, times: VecDeque<Tick>) {
+        self.subqueues[subqueue].last_start_times = times;
+    }
+
     /// Notes that one of a subqueue's jobs has got cores.
     pub fn record_start(&mut self, now: Tick, subqueue: usize) {
         let times = &mut self.subqueues[subqueue].last_start_times;
@@ -156,28 +249,27 @@ impl PendingQueues {
     pub fn set_queue_position(
         &mut self,
         id: JobId,
+        top_rank: u32,
         subqueue: usize,
         old: QueuePosition,
         position: QueuePosition,
     ) {
-        for other in self.other_subqueues.get(&id).into_iter().flatten() {
-            let pending = &mut self.subqueues[*other].pending;
+        if old == position {
+            return;
+        }
+        for at in self.other_subqueues.get(&id).into_iter().flatten().chain([&subqueue]) {
+            let pending = &mut self.subqueues[*at].pending;
             if position == QueuePosition::InSubqueue {
-                pending.insert(id);
-            } else {
-                pending.remove(&id);
+                pending.insert(id, top_rank);
+            } else if old == QueuePosition::InSubqueue {
+                pending.remove(id);
             }
         }
-        let pending = &mut self.subqueues[subqueue].pending;
-        match old {
-            QueuePosition::NotPending | QueuePosition::HeldBack => false,
-            QueuePosition::InSubqueue => pending.remove(&id),
-            QueuePosition::InAllocation(allocation) => self.pending_in_allocations.remove(&(allocation, id)),
-        };
-        match position {
-            QueuePosition::NotPending | QueuePosition::HeldBack => false,
-            QueuePosition::InSubqueue => pending.insert(id),
-            QueuePosition::InAllocation(allocation) => self.pending_in_allocations.insert((allocation, id)),
-        };
+        if let QueuePosition::InAllocation(allocation) = old {
+            self.pending_in_allocations.remove(&(allocation, id));
+        }
+        if let QueuePosition::InAllocation(allocation) = position {
+            self.pending_in_allocations.insert((allocation, id));
+        }
     }
 }

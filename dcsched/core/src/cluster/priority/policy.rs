@@ -1,14 +1,16 @@
 //! A site's scheduling policy, as dc-queues(7) describes it. The daemon resolves user names and times of day; the core
 //! sees only numbers and points on its own time axis.
 
+use super::predict::DurationEstimate;
 use crate::cluster::{
     BudgetPeriodStart, NodeFeatures, OperatorReservation, QosPolicy, ShapeRules, SiteLicense, SiteSwitch,
 };
 use dc_model::Tick;
 use dc_model::cluster::control::QueueState;
-use dc_model::cluster::{BudgetPeriod, ChargeWeights};
+use dc_model::cluster::definitions::QosChoice;
+use dc_model::cluster::{BudgetPeriod, ChargeWeights, Limits};
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Range;
+use std::ops::{Deref, DerefMut, Range};
 
 pub(crate) const SECOND_NS: u64 = 1_000_000_000;
 pub(crate) const DAY_NS: u64 = 86_400 * SECOND_NS;
@@ -17,8 +19,9 @@ pub(crate) const DAY_NS: u64 = 86_400 * SECOND_NS;
 pub struct SchedulingPolicy {
     /// The site's queues. Never empty: a site without queues has one without a name.
     pub queues: Vec<QueuePolicy>,
-    /// The site's accounts. The first is the root, without a name. Parents come before their children.
-    pub accounts: Vec<AccountPolicy>,
+    pub accounts: AccountList,
+    /// The settings of single users, by account and user. Those in the root account hold in all accounts.
+    pub users: BTreeMap<(usize, u32), UserPolicy>,
     pub qos: Vec<QosPolicy>,
     pub licenses: Vec<SiteLicense>,
     /// The reservations of operators. The calendar has their times.
@@ -33,7 +36,9 @@ pub struct SchedulingPolicy {
     pub counts_threads: bool,
     /// How many cores one GPU counts as in fair share, in a queue without a price for GPUs.
     pub cores_per_gpu: u64,
-    pub user_limits: JobLimits,
+    pub site_limits: Limits,
+    /// The GPUs that limits name by type, such as `gpu:a100`. There are at most `LIMITED_GPU_TYPES_MAX`.
+    pub limited_gpu_types: Vec<String>,
     pub age_weight: u64,
     pub size_weight: u64,
     pub share_weight: u64,
@@ -52,7 +57,8 @@ impl Default for SchedulingPolicy {
     fn default() -> Self {
         Self {
             queues: vec![QueuePolicy::default()],
-            accounts: vec![AccountPolicy::default()],
+            accounts: AccountList::default(),
+            users: BTreeMap::new(),
             qos: Vec::new(),
             licenses: Vec::new(),
             operator_reservations: Vec::new(),
@@ -62,7 +68,8 @@ impl Default for SchedulingPolicy {
             switch_wait_max_s: 300,
             counts_threads: false,
             cores_per_gpu: 8,
-            user_limits: JobLimits::default(),
+            site_limits: Limits::default(),
+            limited_gpu_types: Vec::new(),
             age_weight: 20_000,
             size_weight: 15_000,
             share_weight: 10_000,
@@ -87,7 +94,29 @@ impl SchedulingPolicy {
     }
 
     pub(crate) fn find_account(&self, name: &str) -> Option<usize> {
-        self.accounts.iter().position(|account| names_equal(&account.name, name))
+        if name.is_empty() { Some(0) } else { self.accounts.index_by_name.get(name).copied() }
+    }
+
+    /// A user's own settings in an account, then those in all accounts.
+    pub(crate) fn entries_of_user(&self, account: usize, uid: u32) -> impl Iterator<Item = &UserPolicy> {
+        [account, 0].into_iter().filter_map(move |account| self.users.get(&(account, uid)))
+    }
+
+    pub(crate) fn shares_of_user(&self, account: usize, uid: u32) -> u64 {
+        match self.entries_of_user(account, uid).next() {
+            Some(user) => user.shares.max(1),
+            None => 1,
+        }
+    }
+
+    /// The limits of all tables.
+    pub(super) fn all_limits(&self) -> impl Iterator<Item = &Limits> {
+        let mut all = vec![&self.site_limits];
+        all.extend(self.queues.iter().map(|queue| &queue.limits));
+        all.extend(self.accounts.iter().map(|account| &account.limits));
+        all.extend(self.users.values().map(|user| &user.limits));
+        all.extend(self.qos.iter().map(|qos| &qos.limits));
+        all.into_iter()
     }
 
     /// Whether lists of users and accounts both admit a user in an account.
@@ -123,20 +152,6 @@ impl NodeWeights {
     }
 }
 
-/// Upper bounds for jobs that have not ended; `None`: no limit.
-#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub struct JobLimits {
-    pub jobs: Option<u64>,
-    pub subtasks: Option<u64>,
-    /// Total size of job records.
-    pub bytes: Option<u64>,
-    /// Cores in use at once.
-    pub cores: Option<u64>,
-    pub gpus: Option<u64>,
-    /// Jobs that have cores; each running task of an array counts.
-    pub runs: Option<u64>,
-}
-
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub enum AllowList<T> {
     #[default]
@@ -170,9 +185,10 @@ pub struct QueuePolicy {
     pub users: AllowList<u32>,
     /// Admitted accounts, including their descendants.
     pub accounts: AllowList<String>,
+    /// The jobs of a higher tier go before all of a lower one.
+    pub tier: u32,
     pub priority: u64,
     pub time_default_ns: Option<u64>,
-    pub time_max_ns: Option<u64>,
     pub shape_rules: ShapeRules,
     pub charge_weights: ChargeWeights,
     /// Indices of the queues that this queue preempts. They form no cycle.
@@ -183,8 +199,58 @@ pub struct QueuePolicy {
     pub preempt_after_ns: u64,
     /// Whether the queue's jobs get their `--signal` when they are preempted.
     pub sends_signal_at_preemption: bool,
-    pub per_user: JobLimits,
-    pub per_account: JobLimits,
+    /// The index of a QOS whose limits hold for the queue's jobs too.
+    pub qos: Option<usize>,
+    pub limits: Limits,
+}
+
+/// The site's accounts. The first is the root, without a name. Parents come before their children.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct AccountList {
+    accounts: Vec<AccountPolicy>,
+    index_by_name: BTreeMap<String, usize>,
+}
+
+impl AccountList {
+    /// Adds an account and returns its index. Its name must not change afterwards.
+    pub fn push(&mut self, account: AccountPolicy) -> usize {
+        self.index_by_name.insert(account.name.clone(), self.accounts.len());
+        self.accounts.push(account);
+        self.accounts.len() - 1
+    }
+
+    #[must_use]
+    pub fn index_of(&self, name: &str) -> Option<usize> {
+        self.index_by_name.get(name).copied()
+    }
+}
+
+impl Default for AccountList {
+    fn default() -> Self {
+        Self { accounts: vec![AccountPolicy::default()], index_by_name: BTreeMap::new() }
+    }
+}
+
+impl Deref for AccountList {
+    type Target = [AccountPolicy];
+
+    fn deref(&self) -> &[AccountPolicy] {
+        &self.accounts
+    }
+}
+
+impl DerefMut for AccountList {
+    fn deref_mut(&mut self) -> &mut [AccountPolicy] {
+        &mut self.accounts
+    }
+}
+
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub struct UserPolicy {
+    pub shares: u64,
+    pub qos: QosChoice,
+    pub limits: Limits,
+    pub is_made_by_command: bool,
 }
 
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
@@ -196,15 +262,15 @@ pub struct AccountPolicy {
     /// Those of its users whose jobs get it if they name no account.
     pub default_for: BTreeSet<u32>,
     pub shares: u64,
-    /// Budget in charged core-hours. Like the limits, it covers the account and its descendants together.
-    pub budget: Option<u64>,
-    /// In GPU-hours.
-    pub gpu_budget: Option<u64>,
+    /// The budget in charged core-minutes. It covers the account and its descendants together.
+    pub budget_minutes: Option<u64>,
+    pub gpu_budget_minutes: Option<u64>,
     pub budget_period: Option<BudgetPeriod>,
-    pub limits: JobLimits,
-    /// Like `time_max_ns`, only for the jobs of this account itself.
-    pub per_user: JobLimits,
-    pub time_max_ns: Option<u64>,
+    pub qos: QosChoice,
+    /// Whether the parent's limits for each job and each user hold where the account has none.
+    pub inherits_limits: bool,
+    pub limits: Limits,
+    pub is_made_by_command: bool,
 }
 
 /// The site's scheduling rules that depend on the time of day: queue opening hours and maintenance windows. The daemon
@@ -218,6 +284,8 @@ pub struct SiteCalendar {
     pub stopped_queues: BTreeSet<usize>,
     /// The starts of the current and the next periods, of each kind that an account has.
     pub budget_periods: BTreeMap<BudgetPeriod, Vec<BudgetPeriodStart>>,
+    /// From this time on the calendar lacks the repetitions of reservations.
+    pub incomplete_from: Option<Tick>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -229,7 +297,7 @@ pub struct MaintenanceWindow {
     pub notice_ns: u64,
     pub exempt_users: AllowList<u32>,
     /// Index in [`SchedulingPolicy::operator_reservations`], if this window is a reservation. Jobs that name it are
-    /// exempt.
+    /// exempt. A reservation that repeats has several windows, in rising order.
     pub reservation: Option<usize>,
 }
 
@@ -244,8 +312,11 @@ impl MaintenanceWindow {
         &self,
         (uid, named): (u32, Option<usize>),
         start: Tick,
-        length_ns: Option<u64>,
+        duration: DurationEstimate,
     ) -> bool {
+        // Jobs may wait for a reservation, so only a maintenance may rely on a prediction.
+        let predicted_ns = duration.predicted_ns.filter(|_| self.reservation.is_none());
+        let length_ns = duration.limit_ns.or(predicted_ns);
         let end = start.saturating_add(length_ns.unwrap_or(self.notice_ns).max(1));
         let is_exempt = self.exempt_users.contains(&uid) || named.is_some() && named == self.reservation;
         start < self.during.end && end > self.during.start && !is_exempt

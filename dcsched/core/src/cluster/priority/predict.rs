@@ -1,7 +1,8 @@
-//! Predicts how long jobs will hold their cores: from their cells and their kernel's history, at most their time limit.
+//! How long jobs will hold their cores: at most their time limit, and as predicted from their cells and their kernel's
+//! history. Backfill uses only the limits, so that a wrong prediction delays no waiting job.
 
 use super::policy::SECOND_NS;
-use crate::cluster::scheduling::releases::ExpectedRelease;
+use crate::cluster::scheduling::releases::{EndBasis, ExpectedRelease};
 use crate::cluster::state::durable::JobEntry;
 use crate::cluster::state::live_job::LiveJob;
 use crate::cluster::state::resource_amount::ResourceAmount;
@@ -30,10 +31,11 @@ impl DurationEstimate {
         }
     }
 
-    /// Adds half to the predicted duration of a running job that a backfill reservation waits for. Half of all jobs
-    /// outlast an exact prediction, and the reserved nodes would be idle meanwhile.
-    fn with_margin(self) -> Self {
-        Self { predicted_ns: self.predicted_ns.map(|ns| ns.saturating_add(ns / 2)), ..self }
+    pub fn by(self, basis: EndBasis) -> Self {
+        match basis {
+            EndBasis::Limits => Self { predicted_ns: None, ..self },
+            EndBasis::Predictions => self,
+        }
     }
 
     /// The expected end of work that is running; `Tick::MAX` if unknown. Work that has outlasted its
@@ -147,40 +149,59 @@ impl<'a> Queues<'a> {
         started_at.unwrap_or(self.tables.queue_index.now())
     }
 
+    /// How long a job may keep the cores that it has or gets now; `None` if it has no limit.
+    pub(crate) fn time_left_ns(self, id: JobId) -> Option<u64> {
+        if self.tables.jobs().can_yield_cores(id) {
+            let of_array = self.common_subtask_duration(id).limit_ns;
+            let of_running = self.tables.jobs().longest_task_limit_ns(id, of_array, true)?;
+            return self.tables.jobs().longest_task_limit_ns(id, Some(of_running), false);
+        }
+        let limit_ns = time_limit_ns(&self.tables.durable.jobs.get(&id)?.resource_request)?;
+        Some(self.time_limit_start(id).saturating_add(limit_ns).saturating_sub(self.tables.queue_index.now()))
+    }
+
     /// Adds when the resources of these jobs are expected to become free.
     pub(crate) fn add_expected_releases(
         self,
         jobs: impl Iterator<Item = &'a JobId>,
+        basis: EndBasis,
         all: &mut Vec<ExpectedRelease>,
     ) {
         for &id in jobs {
             if self.tables.allocations.has_any(id) {
-                self.add_releases_of_allocations(id, all);
+                self.add_releases_of_allocations(id, basis, all);
             } else {
-                self.add_releases_of_node_shares(id, all);
+                self.add_releases_of_node_shares(id, basis, all);
             }
         }
     }
 
     /// When a whole job on so many cores is expected to end. `entry` is `None` for an allocation without a job.
-    fn expected_job_end(self, id: JobId, entry: Option<&JobEntry>, cores: u64, started_at: Tick) -> Tick {
+    fn expected_job_end(
+        self,
+        id: JobId,
+        entry: Option<&JobEntry>,
+        cores: u64,
+        started_at: Tick,
+        basis: EndBasis,
+    ) -> Tick {
         let now = self.tables.queue_index.now();
         if let Some(entry) = entry
             && entry.end.is_some()
         {
             return now + 1;
         }
-        self.job_duration(id, cores).with_margin().expected_end(started_at, now)
+        self.job_duration(id, cores).by(basis).expected_end(started_at, now)
     }
 
-    fn add_releases_of_allocations(self, id: JobId, all: &mut Vec<ExpectedRelease>) {
+    fn add_releases_of_allocations(self, id: JobId, basis: EndBasis, all: &mut Vec<ExpectedRelease>) {
         let now = self.tables.queue_index.now();
         let is_exclusive = self.tables.jobs().is_exclusive(id);
         let mut task_length = None;
         for allocation in self.tables.allocations().of_job(id) {
             let end = if allocation.target() == Some(Target::whole(id)) {
                 let entry = self.tables.durable.jobs.get(&id).map(Box::as_ref);
-                self.expected_job_end(id, entry, u64::MAX, self.time_limit_start(id))
+                self.expected_job_end(id, entry, u64::MAX, self.time_limit_start(id), basis)
             } else if let Some(number) = allocation.script_share()
                 && let Some(live) = self.tables.jobs.require_live(id)
                 && let Some(share) = live.node_shares.get(number)
@@ -189,7 +210,7 @@ impl<'a> Queues<'a> {
                 if let Some(Target { subtask: Some(subtask), .. }) = allocation.target() {
                     length.limit_ns = self.tables.jobs().task_limit_ns(id, subtask, length.limit_ns);
                 }
-                length.expected_end(share.last_launch.unwrap_or(now), now)
+                length.by(basis).expected_end(share.last_launch.unwrap_or(now), now)
             } else {
                 now + 1
             };
@@ -200,7 +221,7 @@ impl<'a> Queues<'a> {
         }
     }
 
-    fn add_releases_of_node_shares(self, id: JobId, all: &mut Vec<ExpectedRelease>) {
+    fn add_releases_of_node_shares(self, id: JobId, basis: EndBasis, all: &mut Vec<ExpectedRelease>) {
         let now = self.tables.queue_index.now();
         // The queue index may still list a job that has just been forgotten, or a freed allocation without a job.
         let Some(live) = self.tables.jobs.live(id) else { return };
@@ -213,12 +234,17 @@ impl<'a> Queues<'a> {
         } else {
             None
         };
-        let job_end =
-            self.expected_job_end(id, Some(entry), live.peak_cores.into(), entry.started_at.unwrap_or(now));
+        let job_end = self.expected_job_end(
+            id,
+            Some(entry),
+            live.peak_cores.into(),
+            entry.started_at.unwrap_or(now),
+            basis,
+        );
         let has_gres = matches!(&live.job, Some(job) if !job.spec().options.resources.is_empty());
         for (_, share) in live.node_shares.iter() {
             let end = match subtask_length {
-                Some(length) => length.expected_end(share.last_launch.unwrap_or(now), now),
+                Some(length) => length.by(basis).expected_end(share.last_launch.unwrap_or(now), now),
                 None => job_end,
             };
             let mut devices = Vec::new();

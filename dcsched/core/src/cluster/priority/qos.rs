@@ -1,10 +1,10 @@
-//! Qualities of service: a priority and limits that a job chooses apart from its queue.
+//! Qualities of service: a priority, limits and victims that a job chooses apart from its queue.
 
-use super::policy::{AllowList, JobLimits, SchedulingPolicy};
-use super::predict::shorter;
+use super::limit_table::JobMembership;
+use super::policy::{AllowList, SchedulingPolicy};
 use crate::cluster::admission::admit::no_access_message;
-use crate::cluster::query::status::display_duration;
-use dc_model::cluster::PolicyRequest;
+use dc_model::cluster::definitions::{QosChoice, QosOverride};
+use dc_model::cluster::{Limits, PolicyRequest};
 
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct QosPolicy {
@@ -14,96 +14,91 @@ pub struct QosPolicy {
     pub accounts: AllowList<String>,
     pub queues: AllowList<String>,
     pub priority: u64,
-    pub time_max_ns: Option<u64>,
-    pub per_user: JobLimits,
-    /// Limits for all jobs of the QOS together.
-    pub limits: JobLimits,
-}
-
-impl QosPolicy {
-    pub(crate) fn check_time_limit(&self, limit_ns: Option<u64>) -> Result<(), String> {
-        let Some(max_ns) = self.time_max_ns else { return Ok(()) };
-        if let Some(ns) = limit_ns
-            && ns <= max_ns
-        {
-            return Ok(());
-        }
-        Err(format!(
-            "QOS {} allows a time limit of {} (time_max in dc.toml): lower -t, or choose another with --qos",
-            self.name,
-            display_duration(max_ns)
-        ))
-    }
+    /// Indices of the QOS that this one preempts. They form no cycle.
+    pub preempts: Vec<usize>,
+    /// These two replace the settings of the job's queue.
+    pub preempt_grace_ns: Option<u64>,
+    pub preempt_after_ns: Option<u64>,
+    pub overrides: QosOverride,
+    pub limits: Limits,
+    pub is_made_by_command: bool,
 }
 
 impl SchedulingPolicy {
-    /// The QOS of an admitted job.
-    pub(crate) fn qos_of(&self, request: &PolicyRequest) -> Option<usize> {
-        self.qos.iter().position(|qos| qos.name == request.qos_name())
+    fn find_qos(&self, name: &str) -> Option<usize> {
+        self.qos.iter().position(|qos| qos.name == name)
     }
 
-    /// Chooses a job's QOS: the one it names; without a name the default, or the first that is open to it if the
-    /// default is not. `None` means that no QOS rules apply: for an undefined default, and for any name at a site
-    /// without QOS.
+    /// The QOS of an admitted job.
+    pub(crate) fn qos_of(&self, request: &PolicyRequest) -> Option<usize> {
+        self.find_qos(request.qos_name())
+    }
+
+    /// The settings for the QOS of a user in an account, the nearest first.
+    fn qos_choices(&self, uid: u32, account: usize) -> impl Iterator<Item = &QosChoice> {
+        let of_user = self.entries_of_user(account, uid).map(|user| &user.qos);
+        of_user.chain(self.account_ancestry(account).map(|at| &self.accounts[at].qos))
+    }
+
+    /// The names of the QOS that a user may use in an account. The default QOS needs no definition.
+    fn allowed_qos(&self, uid: u32, account: usize) -> Vec<&str> {
+        let listed = self.qos_choices(uid, account).find_map(|choice| choice.allowed.as_ref());
+        let is_listed = |name: &str| listed.map(|names| names.iter().any(|listed| listed == name));
+        let mut names = Vec::new();
+        for qos in &self.qos {
+            if is_listed(&qos.name)
+                .unwrap_or_else(|| self.lists_admit_user(&qos.users, &qos.accounts, uid, account))
+            {
+                names.push(qos.name.as_str());
+            }
+        }
+        if self.find_qos(PolicyRequest::DEFAULT_QOS).is_none()
+            && is_listed(PolicyRequest::DEFAULT_QOS) != Some(false)
+        {
+            names.push(PolicyRequest::DEFAULT_QOS);
+        }
+        names
+    }
+
+    fn default_qos(&self, uid: u32, account: usize) -> Option<&str> {
+        self.qos_choices(uid, account).find_map(|choice| choice.default.as_deref())
+    }
+
+    /// Completes a job's membership with its QOS: the one that it names, or else the default of its user or account.
+    /// Without those it is `normal`, or the first that is open to the job if that is not. No rules of a QOS apply to an
+    /// undefined `normal`, nor to any name at a site without QOS.
     pub(crate) fn choose_qos(
         &self,
         (uid, account, queue): (u32, usize, usize),
         request: &PolicyRequest,
-    ) -> Result<Option<usize>, String> {
-        let named = self.qos_of(request);
-        if self.qos.is_empty() || named.is_none() && request.qos_name() == PolicyRequest::DEFAULT_QOS {
-            return Ok(None);
+    ) -> Result<JobMembership, String> {
+        let with = |qos| Ok(JobMembership { uid, account, queue, qos });
+        if self.qos.is_empty() {
+            return with(None);
         }
-        let is_open =
-            |at: &usize| self.lists_admit_user(&self.qos[*at].users, &self.qos[*at].accounts, uid, account);
-        let queue = &self.queues[queue].name;
-        let is_valid = |at: &usize| self.qos[*at].queues.contains(queue);
-        let named = named.filter(is_open);
-        if let Some(at) = named
-            && is_valid(&at)
+        let chosen =
+            if request.qos.is_empty() { self.default_qos(uid, account) } else { Some(&*request.qos) };
+        let name = chosen.unwrap_or(PolicyRequest::DEFAULT_QOS);
+        let allowed = self.allowed_qos(uid, account);
+        let queue_name = &self.queues[queue].name;
+        let is_valid = |name: &str| match self.find_qos(name) {
+            Some(at) => self.qos[at].queues.contains(queue_name),
+            None => true,
+        };
+        if allowed.contains(&name) && is_valid(name) {
+            return with(self.find_qos(name));
+        }
+        if chosen.is_none()
+            && let Some(first) = allowed.iter().find(|name| is_valid(name))
         {
-            return Ok(Some(at));
+            return with(self.find_qos(first));
         }
-        let open = (0..self.qos.len()).filter(is_open);
-        if request.qos.is_empty()
-            && let Some(at) = open.clone().find(is_valid)
-        {
-            return Ok(Some(at));
+        if allowed.contains(&name) {
+            return Err(format!(
+                "QOS {name} is not valid in queue {queue_name}: choose another with --qos or -p"
+            ));
         }
-        let name = request.qos_name();
-        if named.is_some() {
-            return Err(format!("QOS {name} is not valid in queue {queue}: choose another with --qos or -p"));
-        }
-        let mut names: Vec<_> = open.map(|at| &*self.qos[at].name).collect();
-        if self.qos_of(&PolicyRequest::default()).is_none() {
-            names.push(PolicyRequest::DEFAULT_QOS);
-        }
-        Err(no_access_message("--qos", name, ("QOS", "qos"), names))
-    }
-
-    /// The time limit of a job without `-t`.
-    pub(crate) fn default_time_ns(
-        &self,
-        (account, queue): (usize, usize),
-        qos: Option<usize>,
-    ) -> Option<u64> {
-        let of_qos = qos.and_then(|at| self.qos[at].time_max_ns);
-        let max_ns = shorter(self.accounts[account].time_max_ns, of_qos);
-        shorter(self.queues[queue].time_default_ns, max_ns)
-    }
-
-    /// Checks a time limit against an account, a queue and a QOS.
-    pub(crate) fn check_time_limit(
-        &self,
-        (account, queue): (usize, usize),
-        qos: Option<usize>,
-        ns: Option<u64>,
-    ) -> Result<(), String> {
-        self.queues[queue].check_time_limit(ns)?;
-        self.accounts[account].check_time_limit(ns)?;
-        match qos {
-            Some(at) => self.qos[at].check_time_limit(ns),
-            None => Ok(()),
-        }
+        let option = if request.qos.is_empty() && chosen.is_some() { "your default QOS" } else { "--qos" };
+        Err(no_access_message(option, name, ("QOS", "qos"), allowed))
     }
 }

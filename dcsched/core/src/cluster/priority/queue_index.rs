@@ -1,14 +1,16 @@
 //! The index by which jobs are ordered. The jobs of one user in one account, queue and [`SubqueueClass`] form a
-//! *subqueue*, ordered by job number. Only the heads of subqueues are kept sorted, so the length of a subqueue costs
+//! *subqueue*, ordered by job number unless the user has put some on top. Only the heads of subqueues are kept sorted, so the length of a subqueue costs
 //! others nothing.
 //!
 //! The index is derived state: other code marks a job as changed, and [`Tables::update_queue_index`] reads it again.
 
+use super::amounts::QueuedAmounts;
 use super::fair_share::{self, FairShare, UsageAssociation};
-use super::limits::{JobLoad, LimitCounter, LimitCounters, LimitScope};
+use super::limit_table::{JobGroup, JobMembership};
+use super::limits::{CoresByNode, HeldLoad, JobLoad, LimitCounters};
 use super::multifactor::PriorityKey;
-use super::pending_queues::{PendingQueues, QueuePosition, Subqueue, SubqueueClass};
-use super::policy::{JobLimits, SECOND_NS, SchedulingPolicy, SiteCalendar};
+use super::pending_queues::{PendingQueues, QueuePosition, Subqueue, SubqueueClass, SubqueueRules};
+use super::policy::{SECOND_NS, SchedulingPolicy, SiteCalendar};
 use super::site_policy::SitePolicy;
 use crate::cluster::control::queues;
 use crate::cluster::nearness::NodeMap;
@@ -28,7 +30,8 @@ pub(crate) const SKIPPED_JOBS_MAX: usize = 256;
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct IndexedJob {
     pub subqueue: usize,
-    pub load: JobLoad,
+    pub queued: QueuedAmounts,
+    pub top_rank: u32,
     /// When the job last got cores or ceased to be held back; 0 if never.
     pub waiting_since: Tick,
     pub(super) is_step: bool,
@@ -45,6 +48,8 @@ pub(crate) struct QueueIndex {
     pub(super) limits: LimitCounters,
     pub(super) pending: PendingQueues,
     jobs: BTreeMap<JobId, IndexedJob>,
+    /// The loads of the jobs that hold anything. Pending jobs are many, and need no room for this.
+    held_loads: BTreeMap<JobId, HeldLoad>,
     /// Jobs that hold cores of the cluster.
     jobs_with_cores: BTreeSet<JobId>,
     /// Operators' reservations, and the jobs that run in them.
@@ -84,8 +89,8 @@ impl QueueIndex {
     }
 
     #[inline]
-    pub fn preemption_tier(&self, queue: usize) -> u8 {
-        self.site.preemption_tier(queue)
+    pub fn site(&self) -> &SitePolicy {
+        &self.site
     }
 
     #[inline]
@@ -114,8 +119,8 @@ impl QueueIndex {
     }
 
     #[inline]
-    pub fn limit_counter(&self, at: usize) -> &LimitCounter {
-        self.limits.counter(at)
+    pub fn held_load(&self, id: JobId) -> HeldLoad {
+        self.held_loads.get(&id).copied().unwrap_or_default()
     }
 
     #[inline]
@@ -254,10 +259,6 @@ impl QueueIndex {
         self.ensure_subqueue_in(queue, uid, request)
     }
 
-    pub(crate) fn account_and_queue(&self, subqueue: &Subqueue) -> (usize, usize) {
-        (self.association(subqueue.association).account, subqueue.queue)
-    }
-
     pub(super) fn ensure_subqueue_in(&mut self, queue: usize, uid: u32, request: &ResourceRequest) -> usize {
         let account = self.policy().find_account(&request.scheduling.account).unwrap_or(0);
         let association = self.fair_share.ensure_association(account, uid);
@@ -267,65 +268,111 @@ impl QueueIndex {
         licenses.sort_unstable();
         let qos = self.policy().qos_of(asked);
         let reservation = self.policy().reservation_of(asked);
-        let key = (association, queue, priority_boost, SubqueueClass { qos, reservation, licenses });
+        let class = SubqueueClass { qos, reservation, licenses, nice: request.nice };
+        let key = (association, queue, priority_boost, class);
         if let Some(subqueue) = self.pending.find_subqueue(&key) {
             return subqueue;
         }
-        let mut scopes = vec![
-            LimitScope::User(uid),
-            LimitScope::UserInQueue(queue, uid),
-            LimitScope::AccountInQueue(queue, account),
-        ];
-        scopes.extend(self.policy().account_ancestry(account).map(LimitScope::Account));
-        if self.policy().accounts[account].per_user != JobLimits::default() {
-            scopes.push(LimitScope::UserInAccount(account, uid));
-        }
-        if let Some(qos) = qos {
-            scopes.push(LimitScope::UserInQos(qos, uid));
-            scopes.push(LimitScope::Qos(qos));
-        }
-        if let Some(reservation) = reservation {
-            scopes.push(LimitScope::Reservation(reservation));
-        }
-        let policy = self.site.policy();
-        let limit_counters =
-            scopes.into_iter().map(|scope| self.limits.counter_for_scope(policy, scope)).collect();
-        let step_limit_counter = self.limits.counter_for_scope(policy, LimitScope::Steps(uid));
-        self.pending.add_subqueue(key, limit_counters, step_limit_counter)
+        let rules = self.subqueue_rules(JobMembership { uid, account, queue, qos }, reservation);
+        self.pending.add_subqueue(key, rules)
     }
 
-    pub(super) fn update_load(&mut self, id: JobId, old: &IndexedJob, load: JobLoad) {
-        let subqueue = self.pending.subqueue(old.subqueue);
-        for other in self.pending.other_subqueues(id) {
-            for counter in &self.pending.subqueue(*other).limit_counters {
-                if !subqueue.limit_counters.contains(counter) {
-                    self.limits.update_load(*counter, old.load, load);
-                }
-            }
+    fn subqueue_rules(&mut self, membership: JobMembership, reservation: Option<usize>) -> SubqueueRules {
+        let policy = self.site.policy();
+        let mut limits = policy.limits_of(membership);
+        let mut groups: BTreeSet<JobGroup> = limits.iter().filter_map(|limit| limit.group).collect();
+        limits.retain(|limit| !limit.is_replaced);
+        groups.insert(JobGroup::Queue(membership.queue));
+        groups.extend(membership.qos.map(JobGroup::Qos));
+        groups.extend(reservation.map(JobGroup::Reservation));
+        let attracted_by =
+            if reservation.is_none() { policy.attracting_reservations(membership) } else { Vec::new() };
+        groups.extend(attracted_by.iter().copied().chain(reservation).map(JobGroup::MayUseReservation));
+        SubqueueRules {
+            membership,
+            limits,
+            counters: groups.into_iter().map(|group| self.limits.ensure_counter(group)).collect(),
+            step_limits: policy.limits_of_steps(membership),
+            step_counter: self.limits.ensure_counter(JobGroup::Steps(membership.uid)),
+            attracted_by,
         }
+    }
+
+    pub(super) fn update_load(&mut self, id: JobId, indexed: &IndexedJob, old: &JobLoad, load: &JobLoad) {
+        let subqueue = self.pending.subqueue(indexed.subqueue);
+        let mut other_counters = BTreeSet::new();
+        for other in self.pending.other_subqueues(id) {
+            other_counters.extend(&self.pending.subqueue(*other).rules.counters);
+        }
+        other_counters.retain(|counter| !subqueue.rules.counters.contains(counter));
+        let counters = if indexed.is_step {
+            std::slice::from_ref(&subqueue.rules.step_counter)
+        } else {
+            &subqueue.rules.counters
+        };
+        for counter in counters.iter().chain(&other_counters) {
+            self.limits.update_load(*counter, old, load);
+        }
+        let old_amounts = &old.held.amounts;
+        let amounts = &load.held.amounts;
         if let Some(at) = subqueue.class.reservation
-            && load.runs != old.load.runs
+            && amounts.runs != old_amounts.runs
         {
-            if load.runs == 0 {
+            if amounts.runs == 0 {
                 self.jobs_in_reservations.remove(&(at, id));
-            } else if old.load.runs == 0 {
+            } else if old_amounts.runs == 0 {
                 self.jobs_in_reservations.insert((at, id));
             }
         }
-        let counters = if old.is_step {
-            std::slice::from_ref(&subqueue.step_limit_counter)
-        } else {
-            &subqueue.limit_counters
-        };
-        for counter in counters {
-            self.limits.update_load(*counter, old.load, load);
-        }
-        self.fair_share.update_load(self.now, subqueue.association, old.load, load);
-        if load.cores > old.load.cores {
-            self.pending.record_start(self.now, old.subqueue);
+        self.fair_share.update_load(self.now, self.site.policy(), subqueue.association, old, load);
+        if amounts.cores > old_amounts.cores {
+            self.pending.record_start(self.now, indexed.subqueue);
             self.jobs_with_cores.insert(id);
-        } else if load.cores == 0 {
+        } else if amounts.cores == 0 {
             self.jobs_with_cores.remove(&id);
+        }
+        if load.held == HeldLoad::default() {
+            self.held_loads.remove(&id);
+        } else {
+            self.held_loads.insert(id, load.held);
+        }
+    }
+
+    /// Counts a job's cores on its nodes, for the rules that depend on nodes.
+    pub(super) fn update_nodes(&mut self, id: JobId, subqueue: usize, cores_by_node: CoresByNode) {
+        let mut counters = self.pending.subqueue(subqueue).rules.counters.clone();
+        let held = self.held_load(id).amounts;
+        if held.gpus == 0 && held.shards == 0 {
+            counters.push(self.limits.ensure_counter(JobGroup::WithoutGpus));
+        }
+        self.limits.update_nodes(id, counters, cores_by_node);
+    }
+
+    /// Gives the jobs and subqueues of a rebuilt index the waiting times that they had in the `old` one.
+    fn keep_waiting_times(&mut self, old: &Self) {
+        let mut restored = BTreeSet::new();
+        for (id, indexed) in &mut self.jobs {
+            let Some(before) = old.jobs.get(id) else { continue };
+            indexed.waiting_since = before.waiting_since;
+            let mut pairs = vec![(indexed.subqueue, before.subqueue)];
+            pairs.extend(
+                self.pending
+                    .other_subqueues(*id)
+                    .iter()
+                    .copied()
+                    .zip(old.other_subqueues(*id).iter().copied()),
+            );
+            for (at, old_at) in pairs {
+                let old_subqueue = old.subqueue(old_at);
+                if restored.insert(at) {
+                    self.pending.set_last_start_times(at, old_subqueue.last_start_times.clone());
+                }
+                if old_subqueue.pending.first() == Some(*id)
+                    && self.pending.subqueue(at).pending.first() == Some(*id)
+                {
+                    self.pending.set_head_since(at, old_subqueue.head_since);
+                }
+            }
         }
     }
 }
@@ -343,17 +390,19 @@ pub(crate) fn on_policy_changed(
         tables.jobs.mark_all_changed(tables.queue_index.jobs.keys().copied());
         tables.pass.on_policy_changed();
         let incomplete_allocations = std::mem::take(&mut tables.queue_index.incomplete_allocations);
-        tables.queue_index = QueueIndex {
+        let rebuilt = QueueIndex {
             site: SitePolicy::new(policy),
             now: tables.queue_index.now,
             incomplete_allocations,
             ..QueueIndex::default()
         };
+        let old = std::mem::replace(&mut tables.queue_index, rebuilt);
         let nodes: Vec<_> = tables.nodes.all_live().keys().copied().collect();
         for node in nodes {
             tables.update_node_tier(node);
         }
         rebuild_queue_index(tables, out);
+        tables.queue_index.keep_waiting_times(&old);
         let jobs: Vec<_> = tables.queue_index.jobs.keys().copied().collect();
         for id in jobs {
             if tables.admission().policy_hold_reason(id).is_some() {
@@ -424,6 +473,6 @@ pub(crate) fn refresh_priorities(tables: &mut Tables) {
 
 pub(super) fn update_subqueue_head(tables: &mut Tables, subqueue: usize) {
     let first = tables.queue_index.subqueue(subqueue).pending.first();
-    let head = first.and_then(|id| tables.queues().priority_key_in(*id, subqueue));
+    let head = first.and_then(|id| tables.queues().priority_key_in(id, subqueue));
     tables.queue_index.pending.set_head(subqueue, head);
 }

@@ -1,6 +1,8 @@
 //! The size of each queue, cached so that a submission does not look up every node.
 
 use crate::cluster::Queues;
+use crate::cluster::shape::or_unlimited;
+use dc_model::GresCounts;
 use dc_model::cluster::NodeSize;
 use std::collections::BTreeMap;
 
@@ -9,13 +11,41 @@ use std::collections::BTreeMap;
 pub(crate) struct QueueSize {
     /// Number of nodes, including those whose size is unknown.
     pub node_count: usize,
-    /// Cores and memory in bytes of each node.
+    /// The cores that the queue may use of each node, and its memory in bytes.
     pub node_sizes: Vec<(u32, u64)>,
     /// How many nodes have each size.
     pub distinct_sizes: BTreeMap<NodeSize, usize>,
     pub cores: u64,
     /// Cores of the smallest node; at least 1.
     pub smallest_node_cores: u32,
+}
+
+impl QueueSize {
+    /// A lower bound on the number of nodes that have so many cores together.
+    pub fn fewest_nodes_with(&self, cores: u64) -> u64 {
+        let largest = self.distinct_sizes.keys().map(|size| u64::from(size.cores)).max();
+        match largest {
+            Some(largest) if self.node_sizes.len() == self.node_count => cores.div_ceil(largest.max(1)),
+            _ => 1,
+        }
+    }
+
+    /// The fewest nodes that have the memory and the devices for so many ranks; 1 while a node's size is unknown.
+    pub fn fewest_nodes_for_ranks(&self, ranks: u64, mem_bytes: u64, devices: &GresCounts) -> u64 {
+        let ranks_on = |size: &NodeSize| {
+            let by_memory =
+                size.mem_bytes.checked_div(mem_bytes).filter(|_| size.mem_bytes > 0).unwrap_or(u64::MAX);
+            if devices.is_empty() {
+                by_memory
+            } else {
+                by_memory.min(devices.times_fitting_in(&size.devices).into())
+            }
+        };
+        match self.distinct_sizes.keys().map(ranks_on).max() {
+            Some(most) if self.node_sizes.len() == self.node_count => ranks.div_ceil(most.max(1)),
+            _ => 1,
+        }
+    }
 }
 
 impl<'a> Queues<'a> {
@@ -29,8 +59,10 @@ impl<'a> Queues<'a> {
     fn compute_queue_size(self, queue: usize) -> QueueSize {
         let mut node_sizes = Vec::new();
         let mut counts = BTreeMap::new();
+        let cores_max =
+            or_unlimited(self.tables.queue_index.policy().queues[queue].shape_rules.cores_per_node_max);
         for size in self.nodes_in_queue(queue).filter_map(|id| self.tables.nodes().node_size(id)) {
-            node_sizes.push((size.cores, size.mem_bytes));
+            node_sizes.push((size.cores.min(cores_max), size.mem_bytes));
             *counts.entry(size).or_insert(0) += 1;
         }
         QueueSize {

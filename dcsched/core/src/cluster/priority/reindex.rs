@@ -1,52 +1,91 @@
 //! Reads the jobs that are marked as changed into the queue index: their loads, and where they wait.
 
+use super::amounts::{HeldAmounts, QueuedAmounts};
+use super::budgets::BudgetClaim;
 use super::charge::{JobMeter, UsageRates};
 use super::fair_share;
-use super::limits::JobLoad;
-use super::pending_queues::QueuePosition;
+use super::limits::{CoresByNode, HeldLoad, JobLoad};
+use super::pending_queues::{QueuePosition, Subqueue};
 use super::queue_index::{IndexedJob, SKIPPED_JOBS_MAX, update_subqueue_head};
 use crate::cluster::scheduling::licenses;
-use crate::cluster::{ClusterAction, JobId, Queues, Tables};
-use dc_model::cluster::{BilledResources, ResourceRequest};
+use crate::cluster::state::durable::JobEntry;
+use crate::cluster::{ClusterAction, JobId, JobKind, Queues, Tables};
+use dc_model::cluster::ResourceRequest;
 
 impl Queues<'_> {
     /// What a job counts against limits and fair share. Cores within an allocation count for the allocation alone.
-    fn load_of_job(self, id: JobId, queue: usize) -> JobLoad {
+    fn load_of_job(self, id: JobId, subqueue: &Subqueue) -> JobLoad {
         let tables = self.tables;
         let entry = tables.durable.jobs.get(&id);
-        let has_allocation = tables.allocations.has_any(id);
         let mut is_nested = false;
-        if !has_allocation {
+        if !tables.allocations.has_any(id) {
             let is_unfinished = matches!(tables.jobs.live(id), Some(live) if live.ended_at.is_none());
             if !is_unfinished {
                 return JobLoad::default();
             }
             is_nested = matches!(entry, Some(entry) if entry.resource_request.allocation.is_some());
         }
-        let meter = JobMeter::in_queue(tables, id, queue);
-        let held = if is_nested { BilledResources::default() } else { meter.held() };
-        let mut load = match entry {
-            Some(entry) => JobLoad::from_request(&entry.resource_request, entry.record.len()),
-            None => JobLoad { jobs: 1, ..JobLoad::default() },
+        let queued = match entry {
+            Some(entry) => QueuedAmounts::of_request(
+                &entry.resource_request,
+                entry.record.len(),
+                self.submitted_count(id, entry),
+            ),
+            None => QueuedAmounts { jobs: 1, submitted: 1, ..QueuedAmounts::default() },
         };
-        load.cores = held.cores;
-        load.rates = UsageRates::new(held, meter.weights, tables.queue_index.policy());
-        if has_allocation && !tables.nodes.have_all_reported() {
-            // Nodes that may be down count against limits, but are not charged.
-            let reported_cores =
-                tables.allocations().allocation_cores(id).map(|(_, cores)| u64::from(cores)).sum();
-            load.rates = load.rates.part(reported_cores, load.cores);
-        }
-        if load.cores > 0 || tables.allocations.has_own(id) {
-            load.gpus = tables.allocations().gpus_held(id);
-            load.runs = tables.allocations().runs_held(id);
-        }
-        load
+        let held = if is_nested { HeldLoad::default() } else { self.held_load_of_job(id, subqueue) };
+        JobLoad { queued, held }
     }
 
-    fn position_of_job(self, id: JobId, load: JobLoad) -> QueuePosition {
+    fn submitted_count(self, id: JobId, entry: &JobEntry) -> u64 {
+        if entry.kind != JobKind::Array {
+            return 1;
+        }
+        match self.tables.jobs().decoded_job(id) {
+            Some(job) => job.unfinished_count() as u64,
+            None => entry.resource_request.scheduling.subtasks.into(),
+        }
+    }
+
+    fn held_load_of_job(self, id: JobId, subqueue: &Subqueue) -> HeldLoad {
+        let tables = self.tables;
+        let index = &tables.queue_index;
+        let allocations = tables.allocations();
+        let meter = JobMeter::in_queue(tables, id, subqueue.queue);
+        let billed = meter.held();
+        if billed.cores == 0 && !tables.allocations.has_own(id) {
+            return HeldLoad::default();
+        }
+        let mut rates = UsageRates::new(billed, meter.weights, index.policy());
+        if tables.allocations.has_any(id) && !tables.nodes.have_all_reported() {
+            // Nodes that may be down count against limits, but are not charged.
+            let reported_cores = allocations.allocation_cores(id).map(|(_, cores)| u64::from(cores)).sum();
+            rates = rates.part(reported_cores, billed.cores);
+        }
+        let mut amounts = if index.site().counts_all_devices() {
+            allocations.devices_held(id)
+        } else {
+            HeldAmounts { gpus: allocations.gpus_held(id), ..HeldAmounts::NONE }
+        };
+        amounts.cores = billed.cores;
+        amounts.mem_bytes = billed.mem_bytes;
+        amounts.runs = allocations.runs_held(id);
+        if index.site().counts_nodes() {
+            amounts.nodes = allocations.cores_held_by_node(id).len() as u64;
+        }
+        let mut budget_claim = BudgetClaim::default();
+        if billed.cores > 0
+            && index.budgets_of(subqueue).next().is_some()
+            && let Some(left_ns) = self.time_left_ns(id)
+        {
+            budget_claim = BudgetClaim::until(index.now().saturating_add(left_ns), rates);
+        }
+        HeldLoad { amounts, rates, budget_claim }
+    }
+
+    fn position_of_job(self, id: JobId, load: &JobLoad) -> QueuePosition {
         let jobs = self.tables.jobs();
-        if load.jobs == 0 {
+        if load.queued.jobs == 0 {
             return QueuePosition::NotPending;
         }
         if !self.tables.jobs.is_pending(id) {
@@ -74,7 +113,7 @@ impl Tables {
     /// info.
     pub(crate) fn remove_from_queue_index(&mut self, id: JobId, out: &mut Vec<ClusterAction>) {
         if let Some(old) = self.queue_index.job(id).copied() {
-            update_indexed_job(self, id, old, JobLoad::default(), QueuePosition::NotPending, out);
+            update_indexed_job(self, id, old, &JobLoad::default(), QueuePosition::NotPending, out);
         }
         self.jobs.mark_changed(id);
     }
@@ -88,7 +127,7 @@ fn reindex_job(tables: &mut Tables, id: JobId, out: &mut Vec<ClusterAction>) {
             if old.is_queue_undecided.is_some()
                 && old.is_queue_undecided != Some(tables.jobs().is_queue_undecided(id)) =>
         {
-            update_indexed_job(tables, id, old, JobLoad::default(), QueuePosition::NotPending, out);
+            update_indexed_job(tables, id, old, &JobLoad::default(), QueuePosition::NotPending, out);
             new_indexed_job(tables, id).map(|new| IndexedJob { waiting_since: old.waiting_since, ..new })
         }
         Some(old) => Some(old),
@@ -96,10 +135,15 @@ fn reindex_job(tables: &mut Tables, id: JobId, out: &mut Vec<ClusterAction>) {
     };
     // A job that has been forgotten stays out of the index.
     let Some(old) = indexed else { return };
-    let load = tables.queues().load_of_job(id, tables.queue_index.subqueue(old.subqueue).queue);
-    let position = tables.queues().position_of_job(id, load);
-    if load != old.load || position != old.position {
-        update_indexed_job(tables, id, old, load, position, out);
+    let load = tables.queues().load_of_job(id, tables.queue_index.subqueue(old.subqueue));
+    let position = tables.queues().position_of_job(id, &load);
+    if load.queued != old.queued || position != old.position || load.held != tables.queue_index.held_load(id)
+    {
+        update_indexed_job(tables, id, old, &load, position, out);
+    }
+    if tables.queue_index.site().counts_nodes() && load.held.amounts.cores > 0 {
+        let cores_by_node = tables.allocations().cores_held_by_node(id);
+        tables.queue_index.update_nodes(id, old.subqueue, cores_by_node);
     }
 }
 
@@ -107,19 +151,28 @@ fn update_indexed_job(
     tables: &mut Tables,
     id: JobId,
     old: IndexedJob,
-    load: JobLoad,
+    load: &JobLoad,
     position: QueuePosition,
     out: &mut Vec<ClusterAction>,
 ) {
-    tables.queue_index.update_load(id, &old, load);
-    tables.queue_index.pending.set_queue_position(id, old.subqueue, old.position, position);
-    if load.runs != old.load.runs && !tables.queue_index.subqueue(old.subqueue).class.licenses.is_empty() {
-        licenses::update_license_usage(tables, id, load.runs);
+    let old_load = JobLoad { queued: old.queued, held: tables.queue_index.held_load(id) };
+    let cores = load.held.amounts.cores;
+    let old_cores = old_load.held.amounts.cores;
+    let runs = load.held.amounts.runs;
+    tables.queue_index.update_load(id, &old, &old_load, load);
+    if cores == 0 && old_cores > 0 && tables.queue_index.site().counts_nodes() {
+        tables.queue_index.update_nodes(id, old.subqueue, CoresByNode::new());
     }
-    if load.jobs > 0 {
-        let waits_anew = load.cores > old.load.cores || old.position == QueuePosition::HeldBack;
+    tables.queue_index.pending.set_queue_position(id, old.top_rank, old.subqueue, old.position, position);
+    if runs != old_load.held.amounts.runs
+        && !tables.queue_index.subqueue(old.subqueue).class.licenses.is_empty()
+    {
+        licenses::update_license_usage(tables, id, runs);
+    }
+    if load.queued.jobs > 0 {
+        let waits_anew = cores > old_cores || old.position == QueuePosition::HeldBack;
         let waiting_since = if waits_anew { tables.queue_index.now() } else { old.waiting_since };
-        tables.queue_index.insert_job(id, IndexedJob { load, position, waiting_since, ..old });
+        tables.queue_index.insert_job(id, IndexedJob { queued: load.queued, position, waiting_since, ..old });
     } else {
         tables.queue_index.remove_job(id);
         fair_share::save_usage(tables, tables.queue_index.subqueue(old.subqueue).association, out);
@@ -127,19 +180,20 @@ fn update_indexed_job(
     for at in [old.subqueue].into_iter().chain(tables.queue_index.other_subqueues(id).to_vec()) {
         let subqueue = tables.queue_index.subqueue(at);
         // No pass reaches the end of a long subqueue.
-        let is_far = subqueue.pending.len() > 2 * SKIPPED_JOBS_MAX && subqueue.pending.last() == Some(&id);
+        let is_far = subqueue.pending.count() > 2 * SKIPPED_JOBS_MAX
+            && subqueue.pending.iter().next_back() == Some(id);
         // A job that leaves the subqueue without cores may have held others back.
-        if position != old.position && !is_far && (position != QueuePosition::NotPending || load.cores == 0) {
+        if position != old.position && !is_far && (position != QueuePosition::NotPending || cores == 0) {
             tables.pass.request_pass();
         }
-        let first = subqueue.pending.first().copied();
+        let first = subqueue.pending.first();
         let head = subqueue.head.map(|head| head.id);
-        if first != head || (first == Some(id) && load.cores != old.load.cores) {
+        if first != head || (first == Some(id) && cores != old_cores) {
             tables.queue_index.pending.set_head_since(at, tables.queue_index.now());
             update_subqueue_head(tables, at);
         }
     }
-    if load.jobs == 0 {
+    if load.queued.jobs == 0 {
         tables.queue_index.pending.forget_other_subqueues(id);
     }
 }
@@ -147,9 +201,11 @@ fn update_indexed_job(
 fn new_indexed_job(tables: &mut Tables, id: JobId) -> Option<IndexedJob> {
     let mut is_queue_undecided = None;
     let mut is_step = false;
+    let mut top_rank = 0;
     let subqueue = if let Some(entry) = tables.durable.jobs.get(&id) {
         let request = &entry.resource_request;
         is_step = matches!(tables.jobs().allocation_of(id), Some(outer) if outer != id);
+        top_rank = request.top_rank;
         let mut subqueues = Vec::new();
         if !request.policy().queues.is_empty() {
             is_queue_undecided = Some(tables.jobs().is_queue_undecided(id));
@@ -171,7 +227,8 @@ fn new_indexed_job(tables: &mut Tables, id: JobId) -> Option<IndexedJob> {
     };
     Some(IndexedJob {
         subqueue,
-        load: JobLoad::default(),
+        queued: QueuedAmounts::default(),
+        top_rank,
         waiting_since: 0,
         is_step,
         is_queue_undecided,

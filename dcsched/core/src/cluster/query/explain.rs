@@ -61,7 +61,7 @@ impl Status<'_> {
                 aftercorr::aftercorr_wait_text(tables, id).or_else(|| tables.jobs().held_tasks_text(id));
             return text.unwrap_or_default();
         }
-        node_wait_text(tables, id, live, &entry.resource_request)
+        node_wait_text(tables, id, live, &entry.resource_request) + &tables.rules().core_caps_text(id)
     }
 
     /// Describes a job's state, cores and pending reason in several lines.
@@ -105,6 +105,7 @@ impl Status<'_> {
         let reason = self.pending_reason_text(id);
         if !reason.is_empty() {
             text += &format!("{reason}\n");
+            text.extend(self.tables.rules().latest_start_text(id));
         }
         text
     }

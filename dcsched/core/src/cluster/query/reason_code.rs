@@ -40,6 +40,11 @@ impl Queues<'_> {
     }
 
     #[must_use]
+    pub fn pass_counts(self) -> crate::cluster::PassCounts {
+        self.tables.pass.counts()
+    }
+
+    #[must_use]
     pub fn default_queue(self, uid: u32) -> Option<String> {
         let queue = self.tables.admission().queue_for_user(uid, &SchedulingInfo::default()).ok()?;
         Some(queue.name.clone())
@@ -83,7 +88,9 @@ impl Status<'_> {
             return "Resources";
         }
         if self.tables.queues().job_ahead_of(id).is_some() {
-            let lacks_node = names_unavailable_node(self.tables, &entry.resource_request);
+            let has_windows = !self.tables.queue_index.calendar().maintenance.is_empty();
+            let lacks_node = names_unavailable_node(self.tables, &entry.resource_request)
+                || has_windows && self.tables.rules().window_on_whole_queue(id).is_some();
             return if lacks_node { "ReqNodeNotAvail" } else { "Priority" };
         }
         let has_nodes = has_enough_nodes(self.tables, id, entry.resource_request.node_request());
@@ -104,7 +111,7 @@ fn names_unavailable_node(tables: &Tables, request: &ResourceRequest) -> bool {
 }
 
 /// Whether the nodes that a job may use, and that are up or will return, would be enough for it if they were idle.
-fn has_enough_nodes(tables: &Tables, id: JobId, request: &NodeRequest) -> bool {
+pub(super) fn has_enough_nodes(tables: &Tables, id: JobId, request: &NodeRequest) -> bool {
     let nodes = tables.nodes();
     let rules = tables.rules();
     let usable = tables.durable.nodes.keys().copied().filter(|&node| {

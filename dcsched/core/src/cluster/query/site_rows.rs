@@ -1,9 +1,15 @@
 //! The rows of the lists that users see: queues, fair shares, budgets and QOS.
 
 use super::status::display_duration;
-use crate::cluster::priority::limits::LimitScope;
+use crate::cluster::priority::limit_table::JobGroup;
 use crate::cluster::{ShapeRules, SiteRules};
-use dc_model::cluster::{AccountUsage, BudgetRow, QosRow, QueueRow, QueueRulesRow, ShareRow, SiteStatus};
+use dc_model::cluster::{
+    AccountUsage, BudgetRow, LimitResource, LimitTable, QosRow, QueueRow, QueueRulesRow, ShareRow, SiteStatus,
+};
+
+fn whole_hours(minutes: u64) -> u64 {
+    minutes.div_ceil(60)
+}
 
 impl SiteRules<'_> {
     #[must_use]
@@ -12,16 +18,16 @@ impl SiteRules<'_> {
         let mut rows = Vec::new();
         for (at, queue) in index.policy().queues.iter().enumerate() {
             let nodes = self.tables.queues().nodes_in_queue(at);
-            let load = index.limits().load_of_queue(at);
+            let counter = index.limits().of_group(JobGroup::Queue(at));
             rows.push(QueueRow {
                 name: queue.name.clone(),
                 nodes: nodes.map(|node| self.tables.nodes().node_name(node).to_owned()).collect(),
                 priority: queue.priority,
                 opens_ms: self.time_until(index.calendar().queue_opens_at(at, index.now())).ms,
                 time_default_ms: queue.time_default_ns.map(|ns| display_duration(ns).ms),
-                time_max_ms: queue.time_max_ns.map(|ns| display_duration(ns).ms),
-                jobs: load.jobs,
-                cores: load.cores,
+                time_max_ms: queue.limits.time_max_ms(),
+                jobs: counter.queued.jobs,
+                cores: counter.held.cores,
             });
         }
         rows
@@ -39,7 +45,7 @@ impl SiteRules<'_> {
                 let (recent_ms, total_ms) = index.fair_share().account_usage_ms(at);
                 rows.push(ShareRow {
                     shares: account.shares,
-                    budget: account.budget,
+                    budget: account.budget_minutes.map(whole_hours),
                     recent_ms,
                     total_ms,
                     ..row.clone()
@@ -49,7 +55,8 @@ impl SiteRules<'_> {
                 let AccountUsage { recent_ms, total_ms, .. } =
                     association.usage_at(index.now(), index.policy().half_life_ns);
                 let user = Some((association.uid, association.fair_share_permille as u32));
-                rows.push(ShareRow { user, shares: 1, recent_ms, total_ms, ..row.clone() });
+                let shares = index.policy().shares_of_user(at, association.uid);
+                rows.push(ShareRow { user, shares, recent_ms, total_ms, ..row.clone() });
             }
         }
         rows
@@ -58,7 +65,7 @@ impl SiteRules<'_> {
     /// The number of unfinished jobs that name an operator's reservation, given by its index in the policy.
     #[must_use]
     pub fn reservation_job_count(self, reservation: usize) -> u64 {
-        self.tables.queue_index.limits().load_of_scope(LimitScope::Reservation(reservation)).jobs
+        self.tables.queue_index.limits().of_group(JobGroup::Reservation(reservation)).queued.jobs
     }
 
     /// The site's features, QOS, licenses and GPU usage. Reservations are left empty: the core knows no dates and no
@@ -69,14 +76,19 @@ impl SiteRules<'_> {
         let policy = index.policy();
         let all_names = self.tables.durable.node_by_name.keys();
         let features = all_names.map(|name| (name.clone(), policy.features.for_node(name).to_vec()));
+        let gpu_ms_by_account = self.gpu_ms_by_account();
         let mut share_gpu_ms = Vec::new();
         let mut share_budgets = Vec::new();
         for (at, account) in policy.accounts.iter().enumerate() {
             let period = account.budget_period;
             if at > 0 {
-                share_gpu_ms.push(self.gpu_ms_of_account(at));
+                share_gpu_ms.push(gpu_ms_by_account[at]);
                 let used = index.fair_share().budget_usage(at).copied().unwrap_or_default();
-                share_budgets.push(BudgetRow { gpu_budget: account.gpu_budget, period, used });
+                share_budgets.push(BudgetRow {
+                    gpu_budget: account.gpu_budget_minutes.map(whole_hours),
+                    period,
+                    used,
+                });
             }
             for association in index.fair_share().associations_of(at) {
                 share_gpu_ms.push(association.total_usage(index.now()).gpu_ms);
@@ -89,28 +101,30 @@ impl SiteRules<'_> {
             qos: (0..policy.qos.len()).map(|at| self.qos_row(at)).collect(),
             licenses: self.license_rows(),
             reservations: Vec::new(),
-            queue_gpus: (0..policy.queues.len()).map(|at| index.limits().load_of_queue(at).gpus).collect(),
+            queue_gpus: (0..policy.queues.len())
+                .map(|at| index.limits().of_group(JobGroup::Queue(at)).held.gpus)
+                .collect(),
             share_gpu_ms,
             queue_rules: (0..policy.queues.len()).map(|at| self.queue_rules_row(at)).collect(),
             share_budgets,
         }
     }
 
-    /// The GPU time of an account with its descendants.
-    fn gpu_ms_of_account(self, account: usize) -> u64 {
+    /// The GPU time of each account with its descendants.
+    fn gpu_ms_by_account(self) -> Vec<u64> {
         let index = &self.tables.queue_index;
-        let mut gpu_ms: u64 = 0;
+        let mut sums = vec![0u64; index.policy().accounts.len()];
         for association in index.fair_share().associations() {
-            if index.policy().account_ancestry(association.account).any(|above| above == account) {
-                gpu_ms = gpu_ms.saturating_add(association.total_usage(index.now()).gpu_ms);
+            for at in index.policy().account_ancestry(association.account) {
+                sums[at] = sums[at].saturating_add(association.total_usage(index.now()).gpu_ms);
             }
         }
-        gpu_ms
+        sums
     }
 
     fn queue_rules_row(self, at: usize) -> QueueRulesRow {
         let queue = &self.tables.queue_index.policy().queues[at];
-        let ShapeRules { memory_default, memory_max, cores_per_gpu, has_whole_nodes, nodes_max } =
+        let ShapeRules { memory_default, memory_max, cores_per_gpu, has_whole_nodes, nodes_max, .. } =
             queue.shape_rules;
         QueueRulesRow {
             memory_default,
@@ -126,23 +140,21 @@ impl SiteRules<'_> {
 
     fn qos_row(self, at: usize) -> QosRow {
         let qos = &self.tables.queue_index.policy().qos[at];
-        let load = self.tables.queue_index.limits().load_of_scope(LimitScope::Qos(at));
-        let limits = [
-            ("jobs_per_user", qos.per_user.jobs),
-            ("running_per_user", qos.per_user.runs),
-            ("cores_per_user", qos.per_user.cores),
-            ("gpus_per_user", qos.per_user.gpus),
-            ("cores", qos.limits.cores),
-            ("gpus", qos.limits.gpus),
-        ];
+        let counter = self.tables.queue_index.limits().of_group(JobGroup::Qos(at));
+        let mut limits = Vec::new();
+        for (scope, resource, max) in
+            qos.limits.iter().filter(|(_, resource, _)| **resource != LimitResource::Time)
+        {
+            limits.push((LimitTable::Qos.key(scope, resource), max));
+        }
         QosRow {
             name: qos.name.clone(),
             priority: qos.priority,
-            time_max_ms: qos.time_max_ns.map(|ns| display_duration(ns).ms),
-            limits: limits.into_iter().filter_map(|(key, max)| Some((key.to_owned(), max?))).collect(),
-            jobs: load.jobs,
-            cores: load.cores,
-            gpus: load.gpus,
+            time_max_ms: qos.limits.time_max_ms(),
+            limits,
+            jobs: counter.queued.jobs,
+            cores: counter.held.cores,
+            gpus: counter.held.gpus,
         }
     }
 }

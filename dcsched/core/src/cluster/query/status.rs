@@ -1,7 +1,10 @@
 //! Scheduling status for users: a job's priority, the rule that blocks it, and the reservations of a node.
 
+use super::reason_code::has_enough_nodes;
 use super::wording::count;
+use crate::cluster::priority::amounts::HeldResource;
 use crate::cluster::priority::fair_share::HOUR_MS;
+use crate::cluster::priority::limit_table::AppliedLimit;
 use crate::cluster::priority::pending_queues::Subqueue;
 use crate::cluster::priority::policy::SECOND_NS;
 use crate::cluster::{JobId, NodeId, SiteRules};
@@ -55,15 +58,20 @@ impl SiteRules<'_> {
             return None;
         }
         if let Some(rule) = self.blocking_rule(id) {
-            return Some(rule.text);
+            return Some(rule.text + &self.use_by_others_text(id).unwrap_or_default());
         }
         if index.calendar().maintenance.is_empty() {
             return None;
         }
         let request = self.tables.durable.jobs.get(&id)?.resource_request.node_request();
         let is_eligible = self.tables.placement().node_eligibility(id, request);
-        let mut eligible = self.tables.nodes.free().iter().filter(|free| is_eligible(free.node));
-        let window = eligible.find_map(|free| self.blocking_maintenance(id, free.node))?;
+        let mut nodes: Vec<NodeId> = self.tables.nodes.free().iter().map(|free| free.node).collect();
+        if !has_enough_nodes(self.tables, id, request) {
+            // The end of other jobs would not help, so a window on busy nodes is a cause too.
+            nodes.extend(self.tables.nodes.all_live().keys());
+        }
+        let mut eligible = nodes.into_iter().filter(|node| is_eligible(*node));
+        let window = eligible.find_map(|node| self.blocking_maintenance(id, node))?;
         let what = format!("{}, which is over in {}", window.title(), self.time_until(window.during.end));
         if window.during.start <= index.now() {
             return Some(format!("waits for {what}"));
@@ -80,7 +88,7 @@ impl SiteRules<'_> {
         }
         if let Some(at) = subqueue.class.reservation {
             let name = &index.policy().operator_reservations[at].name;
-            let window = index.calendar().reservation_window(at);
+            let window = index.calendar().reservation_window(at, index.now());
             if index.now() < window.start {
                 let text = format!("reservation {name} begins in {}", self.time_until(window.start));
                 return Some(PendingReason { code: "Reservation", text });
@@ -99,7 +107,88 @@ impl SiteRules<'_> {
         if let Some(reason) = index.exhausted_budget(subqueue, || queues.needs_gpus(id)) {
             return Some(reason);
         }
-        index.blocking_limit_reason(&subqueue.limit_counters, |kind| queues.min_amount_to_start(id, kind))
+        if let Some((limit, resource)) = self.blocking_limit(id, subqueue) {
+            return Some(index.limit_reason(limit, resource));
+        }
+        self.short_budget_reason(id, subqueue)
+    }
+
+    /// The limit that leaves a job less than it needs to start.
+    fn blocking_limit(self, id: JobId, subqueue: &Subqueue) -> Option<(&AppliedLimit, HeldResource)> {
+        subqueue.held_limits().next()?;
+        let index = &self.tables.queue_index;
+        let own = self.tables.queues().held_by_itself(id);
+        let least = self.tables.queues().min_amounts_to_start(id);
+        let is_short = |(limit, resource): &(&AppliedLimit, HeldResource)| {
+            least.get(*resource) > index.room_under(limit, *resource, &own)
+        };
+        if let Some(short) = subqueue.held_limits().find(is_short) {
+            return Some(short);
+        }
+        // Only the choice of nodes shows whether they are new ones, and which types of GPUs they have.
+        let exceeded = self.tables.pass.limit_wait_of(id)?;
+        let of_resource = subqueue.held_limits().filter(|(_, resource)| *resource == exceeded);
+        of_resource
+            .min_by_key(|(limit, resource)| limit.max.saturating_sub(index.used_of(limit, *resource, &own)))
+    }
+
+    fn short_budget_reason(self, id: JobId, subqueue: &Subqueue) -> Option<PendingReason> {
+        let index = &self.tables.queue_index;
+        index.budgets_of(subqueue).next()?;
+        let limit_ns = self.duration_in_subqueue(id, subqueue)?.limit_ns?;
+        let least = self.tables.queues().min_amounts_to_start(id);
+        let exceeded = self.tables.pass.limit_wait_of(id);
+        for budget in index.budgets_of(subqueue) {
+            let room = index.room_in_budget(subqueue, budget, limit_ns);
+            if least.first_above(&room).is_some()
+                || matches!(exceeded, Some(resource) if room.get(resource) < u64::MAX)
+            {
+                return Some(index.short_budget_reason(budget));
+            }
+        }
+        None
+    }
+
+    /// How much other users hold under the limit that a job waits at, as a suffix for its pending reason.
+    fn use_by_others_text(self, id: JobId) -> Option<String> {
+        let index = &self.tables.queue_index;
+        let own = index.subqueue_of(id)?;
+        let (limit, resource) = self.blocking_limit(id, own)?;
+        let group = limit.group.filter(|_| resource != HeldResource::Nodes)?;
+        let mut of_others = 0;
+        for running in index.jobs_with_cores() {
+            let Some(other) = index.subqueue_of(*running) else { continue };
+            if other.rules.membership.uid != own.rules.membership.uid
+                && index.limits().is_among(group, &other.rules.counters)
+            {
+                of_others += index.held_load(*running).amounts.get(resource);
+            }
+        }
+        if of_others == 0 {
+            return None;
+        }
+        Some(format!("; other users have {}", limit.amount_text(of_others)))
+    }
+
+    /// The start that is promised to a job with a backfill reservation; `Tick::MAX` if it is unknown.
+    #[must_use]
+    pub fn latest_start(self, id: JobId) -> Option<Tick> {
+        self.tables.placement().promised_start(id)
+    }
+
+    /// The line of `dcctl explain` with the start that is promised to a job.
+    pub(super) fn latest_start_text(self, id: JobId) -> Option<String> {
+        let start = self.latest_start(id)?;
+        if start == Tick::MAX {
+            return Some(
+                "latest start: unknown; only time limits of the jobs before it could promise one\n"
+                    .to_owned(),
+            );
+        }
+        let until = self.time_until(start);
+        Some(format!(
+            "latest start: in {until}, unless a job overtakes it, a node goes away, or an operator extends or suspends a job\n"
+        ))
     }
 
     /// Describes a job's backfill reservation, as a suffix for its pending reason.
@@ -134,6 +223,13 @@ impl SiteRules<'_> {
         let mut text = format!("priority {}", factors.sum());
         if factors.boost > 0 {
             text += &format!(", of which {} by an operator", factors.boost);
+        }
+        if factors.nice != 0 {
+            text += &format!(", with a nice value of {}", factors.nice);
+        }
+        let tier = self.tables.queue_index.policy().queues[subqueue.queue].tier;
+        if tier > 0 {
+            text += &format!(", in tier {tier}");
         }
         text.push('\n');
         let mut rows = vec![
@@ -181,10 +277,24 @@ impl SiteRules<'_> {
         let index = &self.tables.queue_index;
         let usage =
             index.association(subqueue.association).usage_at(index.now(), index.policy().half_life_ns);
-        let tenths = usage.recent_ms * 10 / HOUR_MS;
-        let mut text = format!("{}.{} recent core-hours", tenths / 10, tenths % 10);
+        let hours = |ms: u64| format!("{}.{}", ms / HOUR_MS, ms * 10 / HOUR_MS % 10);
+        let mut text = format!("{} recent core-hours", hours(usage.recent_ms));
         if !scheduling.account.is_empty() {
             text += &format!(" in account {}", scheduling.account);
+        }
+        // The usage of an account decides before that of its users.
+        let mut below_ms = usage.recent_ms;
+        for at in index.policy().account_ancestry(subqueue.rules.membership.account) {
+            let (recent_ms, _) = index.fair_share().account_usage_ms(at);
+            let of_others_ms = recent_ms.saturating_sub(below_ms);
+            if of_others_ms >= HOUR_MS / 10 || of_others_ms > below_ms.max(1000) {
+                text += &format!(
+                    "; others in {} have used {}",
+                    index.policy().accounts[at].name,
+                    hours(of_others_ms)
+                );
+            }
+            below_ms = recent_ms;
         }
         text
     }
@@ -197,6 +307,9 @@ impl SiteRules<'_> {
         let mut planned: Vec<_> =
             all.filter(|window| window.during.end > now && window.nodes.contains(&name)).collect();
         planned.sort_by_key(|window| window.during.start);
+        // Of a reservation that repeats, only the next time is shown.
+        let mut seen = std::collections::BTreeSet::new();
+        planned.retain(|window| seen.insert(window.title()));
         planned.into_iter().map(move |window| {
             if window.during.start > now {
                 format!("{} begins in {}", window.title(), self.time_until(window.during.start))

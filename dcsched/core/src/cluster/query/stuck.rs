@@ -1,6 +1,5 @@
 //! Finds jobs that wait beside idle cores, although neither a rule nor other jobs explain it.
 
-use crate::cluster::priority::limits::LimitedResource;
 use crate::cluster::priority::pending_queues::Subqueue;
 use crate::cluster::shape::ShapeDemand;
 use crate::cluster::{JobId, NodeId, Nodes, SiteRules, Tables};
@@ -94,9 +93,7 @@ impl SiteRules<'_> {
         let mut longest = None;
         for head in index.heads() {
             let subqueue = index.subqueue(head.subqueue);
-            for id in
-                subqueue.pending.iter().copied().filter(has_no_cores).take(STUCK_SEARCH_JOBS_PER_SUBQUEUE)
-            {
+            for id in subqueue.pending.iter().filter(has_no_cores).take(STUCK_SEARCH_JOBS_PER_SUBQUEUE) {
                 scans += 1;
                 if scans > STUCK_SCANS_MAX {
                     break;
@@ -149,11 +146,8 @@ impl SiteRules<'_> {
             return tables.nodes.on_demand().sizes().is_empty() || !self.may_use_new_node(id);
         }
         // Under a shared limit or license a job also yields to earlier ones. MPI jobs and `[a|b]` need more than a sum of cores.
-        let is_limited = |at: &usize| {
-            let counter = tables.queue_index.limit_counter(*at);
-            LimitedResource::ALL.iter().any(|kind| counter.limit_and_usage(*kind).is_some())
-        };
-        if subqueue.limit_counters.iter().any(is_limited)
+        if subqueue.held_limits().next().is_some()
+            || tables.queue_index.site().counts_nodes()
             || live.is_gang()
             || !subqueue.class.licenses.is_empty()
             || entry.resource_request.policy().constraint.alternative_count() > 1

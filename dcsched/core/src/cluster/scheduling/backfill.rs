@@ -1,14 +1,15 @@
 //! Backfill reservations for the first jobs of each queue that need more cores, memory or devices at once than are
-//! free. A reservation names nodes and the time at which they are expected to be free. Later jobs may use those nodes
-//! if they end before that time. Each pass makes reservations anew, in priority order, and each one respects those
+//! free. A reservation names nodes and the time at which time limits free them. Later jobs may use those nodes
+//! if their own limits end before that time. Each pass makes reservations anew, in priority order, and each one respects those
 //! before it, so no two jobs block each other.
 
 use super::backfill_candidate::BackfillCandidate;
 use super::backfill_request::BackfillRequest;
 use super::eligibility::JobEligibility;
-use super::releases::ExpectedReleases;
-use crate::cluster::priority::predict::DurationEstimate;
-use crate::cluster::shape::ShapeDemand;
+use super::releases::{EndBasis, ExpectedReleases};
+use crate::cluster::priority::amounts::HeldResource;
+use crate::cluster::priority::limit_table::JobGroup;
+use crate::cluster::shape::{ShapeDemand, ShapeLimits};
 use crate::cluster::state::resource_amount::ResourceAmount;
 use crate::cluster::{JobId, NodeId, Placement, Tables};
 use dc_job::job::{CoreDemand, GangShape};
@@ -36,10 +37,9 @@ struct BackfillClass {
 pub(crate) struct BackfillReservation {
     pub job: JobId,
     class: BackfillClass,
-    /// Expected start of the job; `Tick::MAX` if the end of a job that it waits for is unknown.
+    /// When time limits free the nodes; `Tick::MAX` if a job that holds them has no limit.
     pub start: Tick,
     end: Tick,
-    is_overdue: bool,
     pub nodes: BTreeMap<NodeId, ReservedNodeShare>,
     /// `None` if it is cheap to compute.
     reused_until: Option<Tick>,
@@ -50,6 +50,8 @@ pub(crate) struct ReservedNodeShare {
     reserved_amount: ResourceAmount,
     /// The resources of the node that other jobs may take and hold beyond the reserved start.
     pub spare: ResourceAmount,
+    /// The same for the cores under each cap that the reserved job is under.
+    pub spare_under_caps: Vec<(JobGroup, u32)>,
 }
 
 impl BackfillReservation {
@@ -58,14 +60,12 @@ impl BackfillReservation {
     pub fn applies_to(&self, now: Tick, eligibility: &JobEligibility) -> bool {
         self.job != eligibility.priority_key.id
             && (eligibility.reservation.is_none() || eligibility.reservation == self.class.reservation)
-            && self.is_delayed_by(now, eligibility.duration)
+            && self.is_delayed_by(now, eligibility.duration.limit_ns)
     }
 
-    /// Whether work that starts now may still run at the reservation's start. For an overdue job only time
-    /// limits count: wrong predictions could delay it again and again.
-    fn is_delayed_by(&self, now: Tick, length: DurationEstimate) -> bool {
-        let length_ns = if self.is_overdue { length.limit_ns } else { length.expected_ns() };
-        match length_ns {
+    /// Whether work that starts now may still run at the reservation's start.
+    fn is_delayed_by(&self, now: Tick, limit_ns: Option<u64>) -> bool {
+        match limit_ns {
             Some(ns) => self.start == Tick::MAX || now.saturating_add(ns) > self.start,
             None => true,
         }
@@ -143,8 +143,8 @@ impl Placement<'_> {
         if start == Tick::MAX {
             self.sort_for_unknown_start(eligibility, backfill_request, &mut candidates);
         }
-        // Where the ends of running jobs cannot be relied on, only resources that are free already are spare.
-        let counted_at = if start == Tick::MAX || is_overdue { now } else { start };
+        // Behind a job without a limit, only resources that are free already are spare.
+        let counted_at = if start == Tick::MAX { now } else { start };
         let slots = backfill_request.fit_on_nodes_at(&candidates, start)?;
         let mut nodes = Vec::with_capacity(slots.len());
         for (candidate, reserved_amount) in slots {
@@ -158,17 +158,43 @@ impl Placement<'_> {
                 spare.cores += candidate.cores_freed_with_gpu(counted_at);
             }
             spare.subtract(&reserved_amount);
-            nodes.push((candidate.node, ReservedNodeShare { reserved_amount, spare }));
+            let mut spare_under_caps = candidate.room_under_caps_at(counted_at);
+            for (_, cores) in &mut spare_under_caps {
+                *cores = cores.saturating_sub(reserved_amount.cores);
+            }
+            nodes.push((candidate.node, ReservedNodeShare { reserved_amount, spare, spare_under_caps }));
         }
+        let nodes = BTreeMap::from_iter(nodes);
+        let length = eligibility.duration.by(EndBasis::Limits);
         Some(BackfillReservation {
             job: eligibility.priority_key.id,
             class,
             start,
-            end: eligibility.duration.end_if_started_at(start),
-            is_overdue,
-            nodes: BTreeMap::from_iter(nodes),
+            end: length.end_if_started_at(start),
+            nodes,
             reused_until: self.reservation_reused_until(&candidates),
         })
+    }
+
+    /// The resource of which a job would hold more than its limits allow now, if it had these nodes.
+    fn exceeded_by_reservation(
+        self,
+        backfill_request: &BackfillRequest<'_>,
+        reservation: &BackfillReservation,
+    ) -> Option<HeldResource> {
+        if !self.is_turn_limited() {
+            return None;
+        }
+        let mut takes = Vec::with_capacity(reservation.nodes.len());
+        for (node, share) in &reservation.nodes {
+            let mut take = share.reserved_amount.clone();
+            if backfill_request.whole.is_exclusive {
+                // All memory of a whole node is reserved, but the job holds only what it asks for.
+                take.mem_bytes = 0;
+            }
+            takes.push((*node, take));
+        }
+        self.exceeded_resource(reservation.job, &takes)
     }
 
     /// Orders the candidates of a reservation whose start is unknown, so that it leaves few cores idle.
@@ -227,6 +253,11 @@ impl Placement<'_> {
                 {
                     candidate.close_until(until);
                     is_clear = false;
+                }
+                for (reservation, reserved) in
+                    self.tables.rules().reserved_cores(eligibility, candidate.node, start)
+                {
+                    is_clear &= !candidate.keep_reserved_cores(reservation, reserved);
                 }
             }
             if is_clear {
@@ -295,20 +326,41 @@ fn reserve_nodes(
         return;
     }
 
-    let mut releases = tables.pass.take_expected_releases().unwrap_or_else(|| ExpectedReleases::new(tables));
+    let kept = tables.pass.take_expected_releases();
+    let mut releases = kept.unwrap_or_else(|| ExpectedReleases::new(tables, EndBasis::Limits));
     // An array may just have started some tasks.
     releases.mark_changed(id);
     releases.update(tables);
     let placement = tables.placement();
-    let backfill_request = placement.backfill_request(id, request, whole, shape);
+    let mut backfill_request = placement.backfill_request(id, request, whole, shape);
     let earlier = tables.pass.backfill_reservations();
-    let candidates = placement.backfill_candidates(id, &backfill_request, &releases, |node| {
-        earlier.iter().filter_map(move |other| Some((other.end, &other.nodes.get(&node)?.reserved_amount)))
-    });
-    let reservation =
-        placement.compute_backfill_reservation(&eligibility, class, &backfill_request, candidates);
+    let reserve = |backfill_request: &BackfillRequest<'_>, is_within_limits: bool| {
+        let mut candidates =
+            placement.backfill_candidates(&eligibility, backfill_request, &releases, |node| {
+                earlier
+                    .iter()
+                    .filter_map(move |other| Some((other.end, &other.nodes.get(&node)?.reserved_amount)))
+            });
+        if is_within_limits {
+            let shape = backfill_request.shape.as_ref();
+            candidates.retain(|candidate| placement.limits_allow_node(id, candidate.node, shape));
+        }
+        placement.compute_backfill_reservation(&eligibility, class, backfill_request, candidates)
+    };
+    backfill_request.limits = placement.shape_limits();
+    let mut reservation = reserve(&backfill_request, true);
+    if reservation.is_none() && eligibility.is_limited {
+        // Nodes that exceed a limit show which limit the job waits at.
+        backfill_request.limits = ShapeLimits::NONE;
+        reservation = reserve(&backfill_request, false);
+    }
+    let exceeded =
+        reservation.as_ref().and_then(|found| placement.exceeded_by_reservation(&backfill_request, found));
     tables.pass.keep_expected_releases(releases);
-    if let Some(reservation) = reservation {
+    // A job that waits at a limit keeps no core from later jobs.
+    if let Some(resource) = exceeded {
+        tables.pass.add_limit_wait(id, resource);
+    } else if let Some(reservation) = reservation {
         tables.pass.add_backfill_reservation(reservation);
     }
 }

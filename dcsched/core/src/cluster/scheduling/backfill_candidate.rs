@@ -1,14 +1,17 @@
 //! A node that backfill could reserve, and what it has free at each time. Most nodes are ruled out by their cores and
 //! memory, so devices are counted only on demand.
 
+use super::core_caps::{CoreCap, ReservedCores};
 use super::free_nodes::NodeTier;
 use crate::cluster::nearness::NameKey;
+use crate::cluster::priority::limit_table::JobGroup;
 use crate::cluster::shape::{NodeOffer, ShapeDemand};
 use crate::cluster::state::resource_amount::ResourceAmount;
 use crate::cluster::{LiveNode, NodeId, Tables};
 use dc_job::node_pool::NodeCorePool;
 use dc_model::Tick;
 use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::ops::Range;
 
 /// Resources that a running job or an earlier reservation holds, and until when. `None` stands for the whole node.
@@ -24,6 +27,9 @@ pub(super) struct BackfillCandidate<'a> {
     pub free_cores: u32,
     pub was_reserved: bool,
     busy: Vec<HeldUntil<'a>>,
+    /// The caps that the job is under, each with the cores that its group holds, and until when.
+    caps: Vec<(CoreCap, Vec<(Tick, u32)>)>,
+    reserved_cores: BTreeMap<usize, ReservedCores>,
     /// The last result of [`Self::useful_offer_at`], and the times for which it holds.
     last_offer: RefCell<CachedOffer>,
 }
@@ -57,6 +63,8 @@ impl<'a> BackfillCandidate<'a> {
             free_cores: pool.free_count(),
             was_reserved,
             busy,
+            caps: Vec::new(),
+            reserved_cores: BTreeMap::new(),
             last_offer: RefCell::default(),
         }
     }
@@ -67,7 +75,42 @@ impl<'a> BackfillCandidate<'a> {
 
     /// The times at which resources become free.
     pub fn ends(&self) -> impl Iterator<Item = Tick> {
-        self.busy.iter().map(|(end, _)| *end)
+        self.busy
+            .iter()
+            .map(|(end, _)| *end)
+            .chain(self.reserved_cores.values().map(|reserved| reserved.until))
+    }
+
+    pub fn add_cap(&mut self, cap: CoreCap, held: Vec<(Tick, u32)>) {
+        self.caps.push((cap, held));
+    }
+
+    /// Counts the cores of an operator's reservation as held. Returns whether that is new.
+    pub fn keep_reserved_cores(&mut self, reservation: usize, reserved: ReservedCores) -> bool {
+        if matches!(self.reserved_cores.get(&reservation), Some(known) if known.until >= reserved.until) {
+            return false;
+        }
+        self.reserved_cores.insert(reservation, reserved);
+        self.last_offer.take();
+        true
+    }
+
+    fn reserved_cores_at(&self, at: Tick) -> u32 {
+        self.reserved_cores
+            .values()
+            .filter(|reserved| reserved.until > at)
+            .map(|reserved| reserved.cores)
+            .sum()
+    }
+
+    /// The cores that each cap allows at a time.
+    pub fn room_under_caps_at(&self, at: Tick) -> Vec<(JobGroup, u32)> {
+        let mut rooms = Vec::new();
+        for (cap, held) in &self.caps {
+            let used = held.iter().filter(|(end, _)| *end > at).map(|(_, cores)| cores).sum();
+            rooms.push((cap.group, cap.max.saturating_sub(used)));
+        }
+        rooms
     }
 
     pub fn close_until(&mut self, until: Tick) {
@@ -87,6 +130,10 @@ impl<'a> BackfillCandidate<'a> {
             cores = cores.saturating_sub(held.cores);
             mem_bytes = mem_bytes.saturating_sub(held.mem_bytes);
         }
+        cores = cores.saturating_sub(self.reserved_cores_at(at));
+        for (_, room) in self.room_under_caps_at(at) {
+            cores = cores.min(room);
+        }
         (cores, mem_bytes)
     }
 
@@ -101,6 +148,7 @@ impl<'a> BackfillCandidate<'a> {
             let Some(held) = held else { return ResourceAmount::default() };
             free.subtract(held);
         }
+        free.cores = free.cores.saturating_sub(self.reserved_cores_at(at));
         free
     }
 

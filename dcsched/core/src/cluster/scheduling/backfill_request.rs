@@ -2,6 +2,7 @@
 
 use super::backfill::WholeJobRequest;
 use super::backfill_candidate::{BackfillCandidate, capacity_of};
+use super::eligibility::JobEligibility;
 use super::releases::ExpectedReleases;
 use crate::cluster::shape::{ShapeDemand, ShapeLimits, choose_shape};
 use crate::cluster::state::resource_amount::ResourceAmount;
@@ -18,17 +19,19 @@ pub(super) struct BackfillRequest<'a> {
     pub per_rank: ResourceAmount,
     /// Takes the place of the two above for a script.
     pub shape: Option<ShapeDemand>,
+    pub limits: ShapeLimits,
 }
 
 /// Fits a shape onto the candidate nodes at time `at`, like [`BackfillRequest::fit_on_nodes_at`].
 fn fit_shape_at<'a>(
     demand: &ShapeDemand,
+    limits: ShapeLimits,
     candidates: &'a [BackfillCandidate<'a>],
     at: Tick,
 ) -> Option<Vec<(&'a BackfillCandidate<'a>, ResourceAmount)>> {
     let offers: Vec<_> =
         candidates.iter().filter_map(|candidate| candidate.useful_offer_at(demand, at)).collect();
-    let shape = choose_shape(&demand.as_of(at), &offers, ShapeLimits::NONE)?;
+    let shape = choose_shape(&demand.as_of(at), &offers, limits)?;
     let mut slots = Vec::with_capacity(shape.len());
     let mut later = candidates.iter();
     for part in shape {
@@ -52,9 +55,9 @@ impl BackfillRequest<'_> {
         candidates: &'a [BackfillCandidate<'a>],
         at: Tick,
     ) -> Option<Vec<(&'a BackfillCandidate<'a>, ResourceAmount)>> {
-        let Self { request, whole, per_rank, shape } = self;
+        let Self { request, whole, per_rank, shape, limits } = self;
         if let Some(demand) = shape {
-            return fit_shape_at(demand, candidates, at);
+            return fit_shape_at(demand, *limits, candidates, at);
         }
         let mut left = whole.ranks.clone();
         let mut slots = Vec::new();
@@ -68,7 +71,8 @@ impl BackfillRequest<'_> {
             } else {
                 whole.cores_per_node.saturating_mul(ranks_min).clamp(1, all)
             };
-            if candidate.free_cores_at(at) < least {
+            let free_cores = candidate.free_cores_at(at);
+            if free_cores < least {
                 continue;
             }
             let free = candidate.free_resources_at(at);
@@ -76,7 +80,7 @@ impl BackfillRequest<'_> {
             if fitting < ranks_min.min(per_rank.fit_count(&candidate.capacity())) {
                 continue;
             }
-            let (ranks, cores) = left.place_ranks(free.cores, ranks_max.min(fitting));
+            let (ranks, cores) = left.place_ranks(free_cores, ranks_max.min(fitting));
             let reserved_amount = if whole.is_exclusive {
                 free
             } else {
@@ -124,18 +128,19 @@ impl<'a> Placement<'a> {
         } else {
             self.needed_resources(id, jobs.requested_memory_bytes(id), 1)
         };
-        BackfillRequest { request, whole, per_rank, shape }
+        BackfillRequest { request, whole, per_rank, shape, limits: ShapeLimits::NONE }
     }
 
     /// The nodes that a job could use. `reserved_on` gives what jobs before it will hold of a node, and until when.
     pub(super) fn backfill_candidates<R: Iterator<Item = (Tick, &'a ResourceAmount)>>(
         self,
-        id: JobId,
+        eligibility: &JobEligibility,
         backfill_request: &BackfillRequest<'_>,
         releases: &'a ExpectedReleases,
         reserved_on: impl Fn(NodeId) -> R,
     ) -> Vec<BackfillCandidate<'a>> {
         let tables = self.tables;
+        let id = eligibility.priority_key.id;
         let is_eligible = self.node_eligibility(id, backfill_request.request);
         let mut nodes = Vec::new();
         for (&node, live) in tables.nodes.all_live() {
@@ -163,7 +168,18 @@ impl<'a> Placement<'a> {
                 busy.push((end, Some(amount)));
             }
             let was_reserved = matches!(previous, Some(previous) if previous.nodes.contains_key(&node));
-            candidates.push(BackfillCandidate::new(tables, node, live, was_reserved, busy));
+            let mut candidate = BackfillCandidate::new(tables, node, live, was_reserved, busy);
+            for cap in tables.rules().core_caps(eligibility, node) {
+                let of_group = running
+                    .iter()
+                    .filter(|release| tables.queue_index.limits().has_nodes_in(release.job, cap.group));
+                let mut held: Vec<_> = of_group
+                    .map(|release| (release.end.max(tables.queue_index.now() + 1), release.amount.cores))
+                    .collect();
+                held.extend(reserved_on(node).map(|(end, amount)| (end, amount.cores)));
+                candidate.add_cap(cap, held);
+            }
+            candidates.push(candidate);
         }
         candidates
     }

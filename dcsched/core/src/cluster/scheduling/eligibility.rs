@@ -4,12 +4,13 @@
 
 use super::licenses;
 use crate::cluster::preemption::claims;
-use crate::cluster::priority::limits::LimitedResource;
+use crate::cluster::priority::amounts::{HeldAmounts, HeldResource};
+use crate::cluster::priority::limit_table::JobGroup;
 use crate::cluster::priority::multifactor::PriorityKey;
 use crate::cluster::priority::pending_queues::Subqueue;
 use crate::cluster::priority::predict::DurationEstimate;
 use crate::cluster::state::resource_amount::ResourceAmount;
-use crate::cluster::{JobId, NodeId, Placement, Tables};
+use crate::cluster::{JobId, JobKind, NodeId, Placement, Tables};
 use dc_model::GresCounts;
 use std::collections::BTreeSet;
 
@@ -23,20 +24,37 @@ pub(crate) struct JobEligibility {
     pub reservation: Option<usize>,
     /// Whether the job may take cores now. If not, backfill can still reserve nodes for it.
     pub can_start_now: bool,
-    /// Cores that the job's limits still allow.
-    pub cores_left: u64,
-    pub gpus_left: u64,
-    pub runs_left: u64,
+    /// What the job's limits, budgets and licenses still allow.
+    pub left: HeldAmounts,
+    /// Whether a limit or a budget bounds what the job holds.
+    pub is_limited: bool,
+    /// Whether the job may take the cores that are kept for GPUs. It is only set at a site that keeps some.
+    pub uses_gpus: bool,
     /// How long the job would hold the cores that it gets.
     pub duration: DurationEstimate,
 }
 
 impl JobEligibility {
-    /// The job's duration that must fit before a maintenance, in ns: its time limit, or else its predicted time.
-    pub fn duration_bound_ns(&self) -> Option<u64> {
-        self.duration.limit_ns.or(self.duration.predicted_ns)
+    /// The eligibility of a job that no limit bounds.
+    pub fn new(tables: &Tables, priority_key: PriorityKey, duration: DurationEstimate) -> Self {
+        let index = &tables.queue_index;
+        let subqueue = index.subqueue(priority_key.subqueue);
+        Self {
+            priority_key,
+            uid: subqueue.rules.membership.uid,
+            queue: subqueue.queue,
+            reservation: subqueue.class.reservation,
+            can_start_now: false,
+            left: HeldAmounts::UNLIMITED,
+            is_limited: false,
+            uses_gpus: index.site().counts_nodes() && tables.queues().needs_gpus(priority_key.id),
+            duration,
+        }
     }
 }
+
+/// The limits at which an overdue job of this pass waits.
+pub(super) type AwaitedLimits = BTreeSet<(JobGroup, HeldResource)>;
 
 /// Whether a rule blocks one job, or its whole subqueue.
 pub(crate) enum BlockedScope {
@@ -67,7 +85,31 @@ impl<'a> Placement<'a> {
         for spare in self.backfill_spare_resources(node) {
             free = free.min(spare.cores);
         }
-        u64::from(free).min(eligibility.cores_left) as u32
+        if tables.queue_index.site().counts_nodes() {
+            free = tables.rules().cores_within_caps(eligibility, node, free);
+            free = free.min(self.spare_under_caps(eligibility, node));
+        }
+        if !eligibility.is_limited || self.has_whole_node(id, node) {
+            return free;
+        }
+        u64::from(free).min(eligibility.left.cores) as u32
+    }
+
+    /// The cores that a job may take of a node without using up a cap that a reserved job is under too.
+    fn spare_under_caps(self, eligibility: &JobEligibility, node: NodeId) -> u32 {
+        let now = self.tables.queue_index.now();
+        let mut spare = u32::MAX;
+        for reservation in self.tables.pass.backfill_reservations() {
+            let Some(share) = reservation.nodes.get(&node) else { continue };
+            for (group, cores) in &share.spare_under_caps {
+                if reservation.applies_to(now, eligibility)
+                    && self.tables.rules().is_in_group(eligibility, *group)
+                {
+                    spare = spare.min(*cores);
+                }
+            }
+        }
+        spare
     }
 
     /// The spare resources of a node under each backfill reservation that the job being scheduled could delay.
@@ -102,10 +144,10 @@ impl<'a> Placement<'a> {
         need
     }
 
-    /// How many times [`Placement::needed_resources`] fits beside a node's backfill reservations and within the GPU limits.
+    /// How many times [`Placement::needed_resources`] fits beside a node's backfill reservations and within the limits.
     pub(super) fn ranks_fitting_spare(self, id: JobId, node: NodeId, mem_bytes: u64, ranks: u32) -> u32 {
         let unclaimed = self.unclaimed_in_turn(id, node);
-        let mut fitting = self.tables.queues().fit_count_in_gpu_limit(id, ranks);
+        let mut fitting = self.fit_count_in_limits(id, node, mem_bytes, ranks);
         for spare in self.backfill_spare_resources(node).chain(&unclaimed) {
             fitting = fitting.min(self.needed_resources(id, mem_bytes, ranks).guaranteed_fit_count(spare));
         }
@@ -113,12 +155,11 @@ impl<'a> Placement<'a> {
     }
 }
 
-/// Works out what a pending job may take under the rules that do not depend on the node. `awaited` holds the limits
-/// at which an earlier job of this pass waits; later jobs must not use up the cores that it needs.
+/// Works out what a pending job may take under the rules that do not depend on the node.
 pub(super) fn check_eligibility(
     tables: &mut Tables,
     priority_key: PriorityKey,
-    awaited: &mut BTreeSet<(usize, LimitedResource)>,
+    awaited: &mut AwaitedLimits,
 ) -> Result<JobEligibility, BlockedScope> {
     let index = &tables.queue_index;
     let subqueue = index.subqueue(priority_key.subqueue);
@@ -133,7 +174,7 @@ pub(super) fn check_eligibility(
         return Err(BlockedScope::Subqueue);
     }
     if let Some(at) = reservation
-        && !index.calendar().reservation_window(at).contains(&index.now())
+        && !index.calendar().reservation_window(at, index.now()).contains(&index.now())
     {
         return Err(BlockedScope::Subqueue);
     }
@@ -141,63 +182,93 @@ pub(super) fn check_eligibility(
     if tables.admission().check_array_memory(id, subqueue.queue).is_err() {
         return Err(BlockedScope::Job);
     }
-    let [cores_left, gpus_left, runs_left] = amounts_left(tables, id, subqueue, awaited)?;
-    let mut eligibility = JobEligibility {
-        priority_key,
-        uid: index.association(subqueue.association).uid,
-        queue: subqueue.queue,
-        reservation,
-        can_start_now,
-        cores_left,
-        gpus_left,
-        runs_left,
-        duration,
-    };
-    eligibility.runs_left = runs_left.min(licenses::runs_allowed_by_licenses(tables, &eligibility)?);
+    let mut eligibility =
+        JobEligibility { can_start_now, ..JobEligibility::new(tables, priority_key, duration) };
+    eligibility.is_limited =
+        subqueue.held_limits().next().is_some() || index.budgets_of(subqueue).next().is_some();
+    if eligibility.is_limited {
+        let least = tables.queues().min_amounts_to_start(id);
+        eligibility.left = left_under_limits(tables, priority_key, subqueue, &least, awaited)?;
+        let in_budgets = left_in_budgets(tables, &eligibility, subqueue, &least)?;
+        eligibility.left.lower_to(&in_budgets);
+    }
+    let runs = licenses::runs_allowed_by_licenses(tables, &eligibility)?;
+    eligibility.left.lower(HeldResource::Runs, runs);
     Ok(eligibility)
 }
 
-/// How much of each [`LimitedResource`] a job's budgets and limits still allow.
-fn amounts_left(
+/// What a job's limits still allow. Later jobs may pass one that waits at a limit, unless that one is overdue: they
+/// could keep the limit filled for ever.
+fn left_under_limits(
     tables: &Tables,
-    id: JobId,
+    priority_key: PriorityKey,
     subqueue: &Subqueue,
-    awaited: &mut BTreeSet<(usize, LimitedResource)>,
-) -> Result<[u64; 3], BlockedScope> {
+    least: &HeldAmounts,
+    awaited: &mut AwaitedLimits,
+) -> Result<HeldAmounts, BlockedScope> {
+    let id = priority_key.id;
+    let own = tables.queues().held_by_itself(id);
+    let is_array = tables.jobs().kind(id) == Some(JobKind::Array);
+    let mut left = HeldAmounts::UNLIMITED;
+    for (limit, resource) in subqueue.held_limits() {
+        let needed = least.get(resource);
+        let room = tables.queue_index.room_under(limit, resource, &own);
+        let Some(group) = limit.group.filter(|_| needed <= limit.max) else {
+            if needed > room {
+                return Err(BlockedScope::Job);
+            }
+            if !is_array {
+                left.lower(resource, room);
+            }
+            continue;
+        };
+        if needed > room || needed > 0 && awaited.contains(&(group, resource)) {
+            if priority_key.is_overdue() {
+                awaited.insert((group, resource));
+            }
+            let blocks_all = room == 0 && matches!(resource, HeldResource::Cores | HeldResource::Runs);
+            return Err(if blocks_all { BlockedScope::Subqueue } else { BlockedScope::Job });
+        }
+        left.lower(resource, room);
+    }
+    Ok(left)
+}
+
+/// What a job may hold until its time limit within its budgets.
+fn left_in_budgets(
+    tables: &Tables,
+    eligibility: &JobEligibility,
+    subqueue: &Subqueue,
+    least: &HeldAmounts,
+) -> Result<HeldAmounts, BlockedScope> {
     let index = &tables.queue_index;
-    let mut amounts = [u64::MAX; 3];
+    let mut left = HeldAmounts::UNLIMITED;
     if index.exhausted_budget(subqueue, || true).is_some() {
-        if tables.queues().needs_gpus(id) {
+        if tables.queues().needs_gpus(eligibility.priority_key.id) {
             return Err(BlockedScope::Job);
         }
         // Whole nodes would come with their GPUs.
-        amounts[LimitedResource::Gpus as usize] = 0;
+        left.gpus = 0;
     }
-    for &at in &subqueue.limit_counters {
-        for kind in LimitedResource::ALL {
-            let Some((max, used)) = index.limit_counter(at).limit_and_usage(kind) else { continue };
-            let least = tables.queues().min_amount_to_start(id, kind);
-            if least > max {
-                return Err(BlockedScope::Job);
-            }
-            let left = max.saturating_sub(used).min(amounts[kind as usize]);
-            if least > left || least > 0 && awaited.contains(&(at, kind)) {
-                awaited.insert((at, kind));
-                return Err(match kind {
-                    // Later jobs of the subqueue may need no GPUs.
-                    LimitedResource::Gpus => BlockedScope::Job,
-                    LimitedResource::Cores | LimitedResource::Runs => BlockedScope::Subqueue,
-                });
-            }
-            amounts[kind as usize] = left;
+    if let Some(limit_ns) = eligibility.duration.limit_ns {
+        for budget in index.budgets_of(subqueue) {
+            left.lower_to(&index.room_in_budget(subqueue, budget, limit_ns));
         }
     }
-    Ok(amounts)
+    if least.first_above(&left).is_some() { Err(BlockedScope::Job) } else { Ok(left) }
 }
 
-/// Subtracts resources that the job being scheduled has taken on a node from its limits and from the spare part of
+/// Subtracts what the job being scheduled is about to take on a node from its limits and from the spare part of
 /// backfill reservations.
 pub(crate) fn track_taken_resources(tables: &mut Tables, node: NodeId, taken: &ResourceAmount) {
     claims::override_preemption_claims(tables, node);
-    tables.pass.subtract_taken(tables.queue_index.now(), node, taken);
+    let Some(eligibility) = tables.pass.eligibility() else { return };
+    if eligibility.is_limited {
+        let amounts = tables.placement().amounts_of_take(eligibility.priority_key.id, node, taken);
+        tables.pass.subtract_from_limits(&amounts);
+    }
+    if tables.queue_index.site().counts_nodes() {
+        tables.pass.add_cores_of_turn(node, taken.cores);
+    }
+    tables.pass.subtract_from_spare(tables.queue_index.now(), node, taken);
 }

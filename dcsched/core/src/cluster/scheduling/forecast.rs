@@ -4,7 +4,7 @@
 use super::backfill::WholeJobRequest;
 use super::backfill_request::BackfillRequest;
 use super::eligibility::JobEligibility;
-use super::releases::ExpectedReleases;
+use super::releases::{EndBasis, ExpectedReleases};
 use crate::cluster::priority::multifactor::{PriorityKey, PriorityWalk};
 use crate::cluster::state::resource_amount::ResourceAmount;
 use crate::cluster::{JobId, JobKind, NodeId, Placement, Tables};
@@ -45,10 +45,7 @@ impl Placement<'_> {
     #[must_use]
     pub fn forecast_starts(self) -> Vec<ForecastStart> {
         let tables = self.tables;
-        let mut releases = ExpectedReleases::new(tables);
-        releases.update(tables);
-        let mut forecast =
-            Forecast { tables, releases, planned: BTreeMap::new(), examined_jobs: 0, examined_items: 0 };
+        let mut forecast = Forecast::new(tables, EndBasis::Predictions);
         let mut walk = PriorityWalk::new(tables);
         let mut seen = BTreeSet::new();
         let mut starts = Vec::new();
@@ -67,9 +64,48 @@ impl Placement<'_> {
         }
         starts
     }
+
+    /// The latest start of a job that has a backfill reservation, or that will get one as soon as a core is free;
+    /// `Tick::MAX` if that is unknown.
+    pub(crate) fn promised_start(self, id: JobId) -> Option<Tick> {
+        let tables = self.tables;
+        if let Some(reservation) = tables.pass.backfill_of(id) {
+            return Some(self.latest_start(reservation));
+        }
+        let key = tables.queues().priority_key(id)?;
+        let is_next = tables.queues().is_still_pending(key) && tables.queues().job_ahead_of(id).is_none();
+        let has_calendar = !tables.queue_index.calendar().maintenance.is_empty()
+            || tables.rules().blocking_rule(id).is_some();
+        if !is_next
+            || has_calendar
+            || !tables.nodes.free().is_empty()
+            || tables.queue_index.jobs_with_cores().contains(&id)
+        {
+            return None;
+        }
+        if self.jobs_ahead(key) != Some(Vec::new()) {
+            return Some(Tick::MAX);
+        }
+        let Some(planned) = Forecast::new(tables, EndBasis::Limits).plan_job(key) else {
+            return Some(Tick::MAX);
+        };
+        let queue = tables.queue_index.subqueue(key.subqueue).queue;
+        Some(
+            tables
+                .queue_index
+                .calendar()
+                .queue_opens_at(queue, planned.start.saturating_add(tables.config.grace_max_ns)),
+        )
+    }
 }
 
-impl Forecast<'_> {
+impl<'a> Forecast<'a> {
+    fn new(tables: &'a Tables, basis: EndBasis) -> Self {
+        let mut releases = ExpectedReleases::new(tables, basis);
+        releases.update(tables);
+        Self { tables, releases, planned: BTreeMap::new(), examined_jobs: 0, examined_items: 0 }
+    }
+
     fn may_go_on(&self) -> bool {
         self.examined_jobs < FORECAST_JOBS_MAX && self.examined_items < FORECAST_ITEMS_MAX
     }
@@ -89,22 +125,12 @@ impl Forecast<'_> {
         {
             return None;
         }
-        let subqueue = tables.queue_index.subqueue(priority_key.subqueue);
-        let eligibility = JobEligibility {
-            priority_key,
-            uid: tables.queue_index.association(subqueue.association).uid,
-            queue: subqueue.queue,
-            reservation: subqueue.class.reservation,
-            can_start_now: false,
-            cores_left: u64::MAX,
-            gpus_left: u64::MAX,
-            runs_left: u64::MAX,
-            duration: if is_array {
-                tables.queues().subtask_duration(id)
-            } else {
-                tables.rules().core_holding_duration(id)
-            },
+        let duration = if is_array {
+            tables.queues().subtask_duration(id)
+        } else {
+            tables.rules().core_holding_duration(id)
         };
+        let eligibility = JobEligibility::new(tables, priority_key, duration);
         let request = least_request(tables, id)?;
         let first = self.place(&eligibility, &request)?;
         if !is_array {
@@ -128,11 +154,12 @@ impl Forecast<'_> {
         request: &BackfillRequest<'_>,
     ) -> Option<ForecastStart> {
         let duration = eligibility.duration;
-        // A job that ends before a planned one starts does not wait for it. Two horizons are tried for that.
-        let mut horizon = duration.end_if_started_at(self.tables.queue_index.now());
+        // A job whose limit ends before a planned one starts does not wait for it. Two horizons are tried for that.
+        let longest = duration.by(EndBasis::Limits);
+        let mut horizon = longest.end_if_started_at(self.tables.queue_index.now());
         let (mut start, mut shares) = self.earliest_place(eligibility, request, horizon)?;
         for is_last in [false, true] {
-            let end = duration.end_if_started_at(start);
+            let end = longest.end_if_started_at(start);
             let mut planned_there = shares.iter().filter_map(|(node, _)| self.planned.get(node)).flatten();
             if !planned_there.any(|planned| (horizon..end).contains(&planned.start)) {
                 break;
@@ -160,9 +187,8 @@ impl Forecast<'_> {
             let shares = self.planned.get(&node).into_iter().flatten();
             shares.filter(move |share| share.start < horizon).map(|share| (share.end, &share.amount))
         };
-        let id = eligibility.priority_key.id;
         let placement = self.tables.placement();
-        let mut candidates = placement.backfill_candidates(id, request, &self.releases, planned_on);
+        let mut candidates = placement.backfill_candidates(eligibility, request, &self.releases, planned_on);
         let end_count: usize = candidates.iter().map(|candidate| candidate.ends().count()).sum();
         self.examined_items += self.tables.nodes.all_live().len() + end_count;
         candidates.sort_by_key(|candidate| candidate.tier);

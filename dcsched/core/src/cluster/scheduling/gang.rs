@@ -357,6 +357,13 @@ pub(super) fn place_gang(
     {
         slots = nearer;
     }
+    if tables.placement().is_turn_limited() {
+        let takes = tables.placement().takes_of_ranks(id, spread.mem_bytes, &slots);
+        if tables.placement().exceeded_resource(id, &takes).is_some() {
+            reserve_for_fewest_ranks(tables, id, request, spread);
+            return (PlacementResult::NeedsReservation, None);
+        }
+    }
     let mut events = Vec::new();
     for (at, (node, ranks, cores)) in slots.into_iter().enumerate() {
         let Some(pool) = tables.allocations().core_pool_for_job(id, node) else { continue };

@@ -1,9 +1,8 @@
-//! Licenses, counted for the whole cluster. Their use is derived from the runs of jobs (`JobLoad`), so every kind of
+//! Licenses, counted for the whole cluster. Their use is derived from the runs of jobs (`HeldAmounts`), so every kind of
 //! end releases them. A pending job claims them against the jobs after it in the same pass. docs/design/cluster-states.md has
 //! the table.
 
 use super::eligibility::{BlockedScope, JobEligibility};
-use crate::cluster::priority::limits::LimitedResource;
 use crate::cluster::priority::policy::SchedulingPolicy;
 use crate::cluster::priority::predict::time_limit_ns;
 use crate::cluster::query::wording::there_are;
@@ -169,7 +168,7 @@ impl<'a> SiteRules<'a> {
 
     /// When the time limits of running jobs will have freed the licenses that a job needs; 0 if that is unknown.
     fn licenses_free_at(self, id: JobId) -> Tick {
-        let runs = self.tables.queues().min_amount_to_start(id, LimitedResource::Runs);
+        let runs = self.tables.queues().min_runs_to_start(id);
         let mut last = 0;
         for (license, count) in self.licenses_of_job(id) {
             let claimed: u64 = self.other_license_claims(id, license).map(|claim| claim.count).sum();
@@ -209,7 +208,7 @@ impl<'a> SiteRules<'a> {
         if subqueue_licenses.is_empty() {
             return None;
         }
-        let runs = queues.min_amount_to_start(id, LimitedResource::Runs);
+        let runs = queues.min_runs_to_start(id);
         if runs == 0 {
             return None;
         }
@@ -269,7 +268,7 @@ pub(super) fn runs_allowed_by_licenses(
     if subqueue_licenses.is_empty() {
         return Ok(u64::MAX);
     }
-    let runs_min = tables.queues().min_amount_to_start(id, LimitedResource::Runs);
+    let runs_min = tables.queues().min_runs_to_start(id);
     if runs_min == 0 {
         return Ok(u64::MAX);
     }
@@ -306,7 +305,7 @@ pub(super) fn reserve_licenses(tables: &mut Tables, eligibility: &JobEligibility
 }
 
 pub(crate) fn claim_licenses(tables: &mut Tables, id: JobId, start: Tick) {
-    let runs = tables.queues().min_amount_to_start(id, LimitedResource::Runs);
+    let runs = tables.queues().min_runs_to_start(id);
     let claim = |(license, count)| LicenseClaim { job: id, license, count: count * runs, start };
     let claims: Vec<_> = tables.rules().licenses_of_job(id).into_iter().map(claim).collect();
     tables.queue_index.replace_license_claims(id, claims);

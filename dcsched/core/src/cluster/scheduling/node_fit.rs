@@ -86,6 +86,12 @@ impl Placement<'_> {
         {
             return false;
         }
+        if self.is_turn_limited()
+            && !tables.allocations().uses_allocations(id)
+            && !self.limits_allow_node(id, node, None)
+        {
+            return false;
+        }
         if !request.exclusive {
             return true;
         }

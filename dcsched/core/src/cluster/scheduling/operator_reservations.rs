@@ -2,7 +2,9 @@
 //! all other jobs a reservation is a `MaintenanceWindow`. `backfill.rs` has the reservations that a scheduling pass
 //! makes.
 
-use crate::cluster::priority::policy::{AllowList, SchedulingPolicy, SiteCalendar};
+use crate::cluster::priority::limit_table::JobMembership;
+use crate::cluster::priority::multifactor::PriorityKey;
+use crate::cluster::priority::policy::{AllowList, MaintenanceWindow, SchedulingPolicy, SiteCalendar};
 use crate::cluster::request::Request;
 use crate::cluster::{JobId, SiteRules, Tables};
 use dc_model::cluster::PolicyRequest;
@@ -16,11 +18,29 @@ pub struct OperatorReservation {
     pub users: AllowList<u32>,
     /// Admitted accounts, including their descendants.
     pub accounts: AllowList<String>,
+    /// The cores of each node; `None` for whole nodes.
+    pub cores: Option<u32>,
+    /// Whether the jobs of its users run in it without naming it, if they end in time.
+    pub is_magnetic: bool,
 }
 
 impl SchedulingPolicy {
     pub(crate) fn reservation_of(&self, request: &PolicyRequest) -> Option<usize> {
         self.operator_reservations.iter().position(|reservation| reservation.name == request.reservation)
+    }
+
+    pub(crate) fn attracting_reservations(&self, job: JobMembership) -> Vec<usize> {
+        let attracts = |at: &usize| {
+            let reservation = &self.operator_reservations[*at];
+            reservation.is_magnetic
+                && self.lists_admit_user(&reservation.users, &reservation.accounts, job.uid, job.account)
+        };
+        (0..self.operator_reservations.len()).filter(attracts).collect()
+    }
+
+    /// Whether a window closes whole nodes. `core_caps.rs` has the reservations of some cores.
+    pub(crate) fn closes_whole_nodes(&self, window: &MaintenanceWindow) -> bool {
+        !matches!(window.reservation, Some(at) if self.operator_reservations[at].cores.is_some())
     }
 
     /// Why a job may not use the reservation that it names.
@@ -46,23 +66,49 @@ impl SchedulingPolicy {
 }
 
 impl SiteCalendar {
-    /// The period of the operator's reservation with this index; `0..0` if it is long over.
-    pub(crate) fn reservation_window(&self, reservation: usize) -> Range<Tick> {
-        match self.maintenance.iter().find(|window| window.reservation == Some(reservation)) {
-            Some(window) => window.during.clone(),
-            None => 0..0,
+    fn windows_of(&self, reservation: usize) -> impl Iterator<Item = &Range<Tick>> {
+        let windows = self.maintenance.iter().filter(move |window| window.reservation == Some(reservation));
+        windows.map(|window| &window.during)
+    }
+
+    /// The present or next period of the operator's reservation with this index; `0..0` if it is over.
+    pub(crate) fn reservation_window(&self, reservation: usize, now: Tick) -> Range<Tick> {
+        self.windows_of(reservation).find(|during| during.end > now).cloned().unwrap_or(0..0)
+    }
+
+    /// When the jobs that run in a reservation are stopped: at the end of the last period that has begun.
+    fn end_of_running_jobs(&self, reservation: usize, now: Tick) -> Tick {
+        let begun = self.windows_of(reservation).take_while(|during| during.start <= now);
+        match begun.last() {
+            Some(during) => during.end,
+            None => self.reservation_window(reservation, now).end,
         }
     }
 }
 
 impl SiteRules<'_> {
+    /// The reservations that attract a job, are open, and last until its time limit.
+    pub(super) fn open_attracting_reservations(self, priority_key: PriorityKey) -> Vec<usize> {
+        let index = &self.tables.queue_index;
+        let subqueue = index.subqueue(priority_key.subqueue);
+        let mut open = subqueue.rules.attracted_by.clone();
+        open.retain(|at| {
+            let window = index.calendar().reservation_window(*at, index.now());
+            let Some(duration) = self.duration_in_subqueue(priority_key.id, subqueue) else { return false };
+            window.contains(&index.now())
+                && matches!(duration.limit_ns, Some(ns) if ns <= window.end - index.now())
+        });
+        open
+    }
+
     /// The reservation that ends first among those in which jobs run, and when.
     pub(crate) fn next_reservation_end(self) -> Option<(Tick, usize)> {
-        let running = self.tables.queue_index.jobs_in_reservations();
+        let index = &self.tables.queue_index;
+        let running = index.jobs_in_reservations();
         let first_from =
             |at: usize| running.range((at, JobId::MIN)..).next().map(|(reservation, _)| *reservation);
         std::iter::successors(first_from(0), |at| first_from(at + 1))
-            .map(|at| (self.tables.queue_index.calendar().reservation_window(at).end, at))
+            .map(|at| (index.calendar().end_of_running_jobs(at, index.now()), at))
             .min()
     }
 }

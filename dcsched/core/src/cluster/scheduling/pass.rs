@@ -1,7 +1,7 @@
 //! The scheduling pass over the pending jobs: first those in allocations, then those of the cluster in priority order,
 //! for as long as a core is free or could be freed by preemption.
 
-use super::eligibility::{BlockedScope, JobEligibility};
+use super::eligibility::{AwaitedLimits, BlockedScope, JobEligibility};
 use super::placement::PlacementResult;
 use super::{eligibility, licenses};
 use crate::cluster::allocations::replacement;
@@ -10,13 +10,14 @@ use crate::cluster::moves::{ahead, gaps};
 use crate::cluster::preemption::claims::VictimStage;
 use crate::cluster::preemption::preemptor::PreemptionScope;
 use crate::cluster::preemption::{claims, victims};
-use crate::cluster::priority::limits::LimitedResource;
+use crate::cluster::priority::amounts::HeldAmounts;
 use crate::cluster::priority::multifactor::{PriorityKey, PriorityWalk};
 use crate::cluster::priority::queue_index;
 use crate::cluster::priority::queue_index::SKIPPED_JOBS_MAX;
+use crate::cluster::priority::site_policy::PreemptionClass;
 use crate::cluster::{Cluster, ClusterAction, JobId, Tables};
 use dc_model::Tick;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// After examining this many nodes, a scheduling pass leaves each subqueue at its first job that gets no cores, as
 /// after [`SKIPPED_JOBS_MAX`] such jobs.
@@ -33,8 +34,8 @@ const VICTIM_SEARCH_DELAY_NS: u64 = 10_000_000;
 /// State of the search for preemption victims within one pass.
 #[derive(Default)]
 struct VictimSearch {
-    /// The queues whose jobs may preempt now.
-    queues: BTreeSet<usize>,
+    /// The classes whose jobs may preempt now.
+    classes: BTreeSet<PreemptionClass>,
     failed_searches: usize,
     examined: usize,
 }
@@ -44,13 +45,14 @@ struct VictimSearch {
 fn set_eligibility(
     tables: &mut Tables,
     priority_key: PriorityKey,
-    awaited: &mut BTreeSet<(usize, LimitedResource)>,
+    awaited: &mut AwaitedLimits,
 ) -> Result<(), BlockedScope> {
     let mut eligibility = eligibility::check_eligibility(tables, priority_key, awaited)?;
     subtract_earlier_claims(tables, &mut eligibility)?;
     if !priority_key.is_regular_turn {
         let cores_due = tables.queues().cores_due_after_move(priority_key.id);
-        eligibility.cores_left = eligibility.cores_left.min(cores_due);
+        eligibility.left.cores = eligibility.left.cores.min(cores_due);
+        eligibility.is_limited = true;
     }
     tables.pass.begin_turn(eligibility);
     Ok(())
@@ -63,25 +65,27 @@ fn subtract_earlier_claims(tables: &Tables, eligibility: &mut JobEligibility) ->
     let claims = tables.pass.claims();
     let own = claims.iter().position(|claim| claim.priority_key.id == priority_key.id);
     let earlier = &claims[..own.unwrap_or(claims.len())];
-    if earlier.is_empty() {
+    if earlier.is_empty() || !eligibility.is_limited {
         return Ok(());
     }
-    let amounts = [&mut eligibility.cores_left, &mut eligibility.gpus_left, &mut eligibility.runs_left];
-    for (kind, left) in LimitedResource::ALL.into_iter().zip(amounts) {
-        for at in &index.subqueue(priority_key.subqueue).limit_counters {
-            let Some((max, mut used)) = index.limit_counter(*at).limit_and_usage(kind) else { continue };
-            for claim in earlier {
-                if index.subqueue(claim.priority_key.subqueue).limit_counters.contains(at) {
-                    used += claim.amount_of(kind);
-                }
-            }
-            *left = max.saturating_sub(used).min(*left);
-            if *left < tables.queues().min_amount_to_start(priority_key.id, kind) {
-                return Err(BlockedScope::Job);
+    let mut claimed_by_limit = BTreeMap::new();
+    for claim in earlier {
+        let mut claimed = HeldAmounts { runs: claim.runs, ..HeldAmounts::NONE };
+        for (node, amount) in &claim.claimed {
+            claimed.add(&tables.placement().amounts_of_take(claim.priority_key.id, *node, amount));
+        }
+        let counters = &index.subqueue(claim.priority_key.subqueue).rules.counters;
+        for (at, (limit, resource)) in index.subqueue(priority_key.subqueue).held_limits().enumerate() {
+            if matches!(limit.group, Some(group) if index.limits().is_among(group, counters)) {
+                let sum: &mut u64 = claimed_by_limit.entry(at).or_default();
+                *sum += claimed.get(resource);
+                let room = index.room_under(limit, resource, &HeldAmounts::NONE);
+                eligibility.left.lower(resource, room.saturating_sub(*sum));
             }
         }
     }
-    Ok(())
+    let least = tables.queues().min_amounts_to_start(priority_key.id);
+    if least.first_above(&eligibility.left).is_some() { Err(BlockedScope::Job) } else { Ok(()) }
 }
 
 fn start_victim_search(tables: &mut Tables, now: Tick, next_search: Tick) -> VictimSearch {
@@ -90,14 +94,14 @@ fn start_victim_search(tables: &mut Tables, now: Tick, next_search: Tick) -> Vic
         return VictimSearch::default();
     }
     let index = &tables.queue_index;
-    let mut queues: BTreeSet<_> =
-        index.heads().iter().map(|head| index.subqueue(head.subqueue).queue).collect();
-    queues.retain(|queue| tables.queues().could_preempt(*queue));
-    if !queues.is_empty() && now < next_search {
+    let mut classes: BTreeSet<_> =
+        index.heads().iter().map(|head| index.subqueue(head.subqueue).preemption_class()).collect();
+    classes.retain(|class| tables.queues().could_preempt(*class));
+    if !classes.is_empty() && now < next_search {
         tables.pass.schedule_pass_at(next_search);
-        queues.clear();
+        classes.clear();
     }
-    VictimSearch { queues, ..VictimSearch::default() }
+    VictimSearch { classes, ..VictimSearch::default() }
 }
 
 impl Cluster {
@@ -182,17 +186,18 @@ impl Cluster {
         self.tables.queue_index.clear_license_claims();
         let mut skipped = 0;
         let mut scan_budget = NODE_SCANS_PER_PASS_MAX;
-        let proving = self.preemption.take_queues_awaiting_proof();
+        let proving = self.preemption.take_classes_awaiting_proof();
         self.schedule_preemptors(now, out);
         self.schedule_replacement_nodes(now, out);
         let mut search = start_victim_search(&mut self.tables, now, self.preemption.next_search());
         let mut walk = PriorityWalk::new(&self.tables);
         let mut awaited = BTreeSet::new();
-        while (!self.tables.nodes.free().is_empty() || !search.queues.is_empty())
+        while (!self.tables.nodes.free().is_empty() || !search.classes.is_empty())
             && let Some(priority_key) = walk.next(&self.tables)
         {
-            let may_preempt =
-                search.queues.contains(&self.tables.queue_index.subqueue(priority_key.subqueue).queue);
+            let may_preempt = search
+                .classes
+                .contains(&self.tables.queue_index.subqueue(priority_key.subqueue).preemption_class());
             if self.tables.nodes.free().is_empty() && !may_preempt {
                 continue;
             }
@@ -234,7 +239,7 @@ impl Cluster {
         &mut self,
         now: Tick,
         priority_key: PriorityKey,
-        awaited: &mut BTreeSet<(usize, LimitedResource)>,
+        awaited: &mut AwaitedLimits,
         scan_budget: &mut u32,
         out: &mut Vec<ClusterAction>,
     ) -> Result<PlacementResult, BlockedScope> {
@@ -242,6 +247,20 @@ impl Cluster {
             self.ensure_job_decoded(now, priority_key.id, out);
             array_lanes::adjust_array_lanes(&mut self.tables, priority_key.id, scan_budget, out);
         }
+        for reservation in self.tables.rules().open_attracting_reservations(priority_key) {
+            set_eligibility(&mut self.tables, priority_key, awaited)?;
+            self.tables.pass.enter_reservation(reservation);
+            let reserved = self.tables.pass.backfill_reservations().len();
+            self.schedule_job(now, priority_key.id, scan_budget, out);
+            // Backfill reserves nodes only in the job's regular turn.
+            self.tables.pass.roll_back_backfill(reserved);
+            self.tables.pass.end_turn();
+            self.tables.update_queue_index(out);
+            if !self.tables.queues().is_still_pending(priority_key) {
+                return Ok(PlacementResult::Placed);
+            }
+        }
+        let had_cores = self.tables.queue_index.jobs_with_cores().contains(&priority_key.id);
         set_eligibility(&mut self.tables, priority_key, awaited)?;
         let eligibility = self.tables.pass.eligibility().copied();
         let mut served = self.schedule_job(now, priority_key.id, scan_budget, out);
@@ -253,6 +272,9 @@ impl Cluster {
         }
         self.tables.pass.end_turn();
         self.tables.update_queue_index(out);
+        if !had_cores && self.tables.queue_index.jobs_with_cores().contains(&priority_key.id) {
+            self.tables.pass.count_start();
+        }
         Ok(served)
     }
 
@@ -357,7 +379,7 @@ impl Cluster {
         let delay_ns = (search.examined / VICTIM_SEARCH_DELAY_ITEMS) as u64 * VICTIM_SEARCH_DELAY_NS;
         self.preemption.delay_next_search(now.saturating_add(delay_ns));
         if search.failed_searches >= FAILED_VICTIM_SEARCHES_MAX || search.examined >= EXAMINED_WORK_MAX {
-            search.queues.clear();
+            search.classes.clear();
         }
         has_claim
     }

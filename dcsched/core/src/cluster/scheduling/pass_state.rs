@@ -5,10 +5,22 @@ use super::eligibility::JobEligibility;
 use super::features::ExhaustedNodeSet;
 use super::releases::ExpectedReleases;
 use crate::cluster::preemption::claims::PreemptionClaim;
+use crate::cluster::priority::amounts::{HeldAmounts, HeldResource};
+use crate::cluster::priority::limits::CoresByNode;
 use crate::cluster::state::resource_amount::ResourceAmount;
 use crate::cluster::{JobId, NodeId};
 use dc_model::Tick;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// What scheduling passes have done since the scheduler's start.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub struct PassCounts {
+    pub passes: u64,
+    /// The turns of pending jobs.
+    pub examined: u64,
+    /// The jobs that got cores while an earlier job had nodes reserved.
+    pub backfilled: u64,
+}
 
 #[derive(Default, Debug)]
 pub(crate) struct PassState {
@@ -18,6 +30,11 @@ pub(crate) struct PassState {
     next_deadline: Option<Tick>,
     /// The eligibility of the job that is being scheduled.
     eligibility: Option<JobEligibility>,
+    /// The cores that it has taken in this turn, at a site whose rules depend on nodes.
+    cores_taken_in_turn: CoresByNode,
+    /// The jobs that the latest pass has found nodes for, but only with too much of a limited resource.
+    limit_waits: BTreeMap<JobId, HeldResource>,
+    counts: PassCounts,
     /// The job being scheduled, and the term of its `[a|b]` constraint that is being tried.
     constraint_choice: Option<(JobId, usize)>,
     /// When the gap ends that is being tried for the job being scheduled.
@@ -79,6 +96,15 @@ impl PassState {
     #[inline]
     pub(super) fn begin_turn(&mut self, eligibility: JobEligibility) {
         self.eligibility = Some(eligibility);
+        self.cores_taken_in_turn.clear();
+        self.counts.examined += 1;
+    }
+
+    /// Lets the job use a reservation that attracts it, and no other nodes, in this turn.
+    pub(super) fn enter_reservation(&mut self, reservation: usize) {
+        if let Some(eligibility) = &mut self.eligibility {
+            eligibility.reservation = Some(reservation);
+        }
     }
 
     #[inline]
@@ -93,18 +119,31 @@ impl PassState {
         }
     }
 
-    /// Subtracts what the job has taken on a node from its limits and from the spare part of backfill reservations.
-    pub(super) fn subtract_taken(&mut self, now: Tick, node: NodeId, taken: &ResourceAmount) {
-        let Some(eligibility) = &mut self.eligibility else { return };
-        eligibility.cores_left = eligibility.cores_left.saturating_sub(taken.cores.into());
-        if eligibility.gpus_left < u64::MAX {
-            eligibility.gpus_left = eligibility.gpus_left.saturating_sub(taken.gpus());
+    pub(super) fn subtract_from_limits(&mut self, taken: &HeldAmounts) {
+        if let Some(eligibility) = &mut self.eligibility {
+            eligibility.left.subtract(taken);
         }
+    }
+
+    pub(super) fn cores_taken_in_turn(&self) -> &CoresByNode {
+        &self.cores_taken_in_turn
+    }
+
+    pub(super) fn add_cores_of_turn(&mut self, node: NodeId, cores: u32) {
+        *self.cores_taken_in_turn.entry(node).or_default() += cores;
+    }
+
+    /// Subtracts what the job has taken on a node from the spare part of backfill reservations.
+    pub(super) fn subtract_from_spare(&mut self, now: Tick, node: NodeId, taken: &ResourceAmount) {
+        let Some(eligibility) = &self.eligibility else { return };
         for reservation in &mut self.backfill_reservations {
             if reservation.applies_to(now, eligibility)
                 && let Some(slot) = reservation.nodes.get_mut(&node)
             {
                 slot.spare.subtract(taken);
+                for (_, cores) in &mut slot.spare_under_caps {
+                    *cores = cores.saturating_sub(taken.cores);
+                }
             }
         }
     }
@@ -210,6 +249,24 @@ impl PassState {
     pub(super) fn begin_queue_walk(&mut self) {
         self.previous_backfill = std::mem::take(&mut self.backfill_reservations);
         self.exhausted_node_sets.clear();
+        self.limit_waits.clear();
+        self.counts.passes += 1;
+    }
+
+    pub fn counts(&self) -> PassCounts {
+        self.counts
+    }
+
+    pub(super) fn count_start(&mut self) {
+        self.counts.backfilled += u64::from(!self.backfill_reservations.is_empty());
+    }
+
+    pub fn limit_wait_of(&self, id: JobId) -> Option<HeldResource> {
+        self.limit_waits.get(&id).copied()
+    }
+
+    pub(super) fn add_limit_wait(&mut self, id: JobId, resource: HeldResource) {
+        self.limit_waits.insert(id, resource);
     }
 
     #[inline]
@@ -295,6 +352,7 @@ impl PassState {
     /// Drops all that was promised under the old policy, since its subqueues are rebuilt.
     pub fn on_policy_changed(&mut self) {
         let withdrawn = std::mem::take(&mut self.withdrawn);
-        *self = Self { is_due: self.is_due, next_deadline: self.next_deadline, withdrawn, ..Self::default() };
+        let Self { is_due, next_deadline, counts, .. } = *self;
+        *self = Self { is_due, next_deadline, counts, withdrawn, ..Self::default() };
     }
 }

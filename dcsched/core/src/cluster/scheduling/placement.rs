@@ -50,7 +50,7 @@ pub(super) fn assign_cores(
     let count = if request.exclusive { pool.free_count() } else { available };
     let pieces = available / piece;
     let memory_bytes = if request.exclusive && demand.piece_mem_bytes > 0 {
-        pool.memory_free_bytes()
+        pool.memory_free_bytes().min(tables.placement().amounts_left_for_run().mem_bytes)
     } else {
         u64::from(pieces).saturating_mul(demand.piece_mem_bytes).min(pool.memory_free_bytes())
     };
@@ -160,7 +160,7 @@ fn choose_subtask_nodes(
         let needs_more =
             demand.piece > 1 || demand.piece_mem_bytes > 0 || tables.jobs().job_with_gres(id).is_some();
         let is_overdue = matches!(tables.pass.eligibility(), Some(turn) if turn.priority_key.is_overdue());
-        if request.exclusive || needs_more || is_overdue {
+        if request.exclusive || needs_more || is_overdue || tables.placement().new_nodes_left(id) == 0 {
             return Err(WholeJobRequest::for_pieces(nodes_min, request, demand));
         }
     }
@@ -181,9 +181,11 @@ fn choose_subtask_nodes(
 /// The cores of a job's demand that its limits allow.
 fn cores_within_limits(tables: &Tables, id: JobId, demand: CoreDemand) -> u64 {
     let Some(eligibility) = tables.pass.eligibility() else { return demand.cores };
-    let cores = demand.cores.min(eligibility.cores_left);
-    if eligibility.runs_left < u64::MAX && tables.queues().is_scheduled_per_task(id) {
-        return cores.min(eligibility.runs_left.saturating_mul(demand.piece.max(1).into()));
+    // An exclusive job counts by its nodes, each of which is checked.
+    let is_counted_by_nodes = eligibility.is_limited && tables.allocations().holds_whole_nodes(id);
+    let cores = if is_counted_by_nodes { demand.cores } else { demand.cores.min(eligibility.left.cores) };
+    if eligibility.left.runs < u64::MAX && tables.queues().is_scheduled_per_task(id) {
+        return cores.min(eligibility.left.runs.saturating_mul(demand.piece.max(1).into()));
     }
     cores
 }
@@ -315,6 +317,9 @@ impl Cluster {
         for (at, &node) in nodes.iter().enumerate() {
             if left == 0 || request.exclusive && is_node_spent(&self.tables, id, &request, node, demand) {
                 break;
+            }
+            if !self.tables.placement().limits_allow_node(id, node, None) {
+                continue;
             }
             let most = cores_for_next_node(left, if spreads { nodes.len() - at } else { 1 }, demand);
             let (given, step) = assign_cores(&mut self.tables, now, id, node, most, &request, demand);

@@ -5,10 +5,20 @@ use crate::cluster::{JobId, NodeId, Tables};
 use dc_model::Tick;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Predictions and time limits change without notice, so each update also reads this many jobs again, in turn.
+/// Time limits change without notice, so each update also reads this many jobs again, in turn.
 const RENEWED_JOBS_MAX: usize = 64;
 /// With at most this many running jobs, each update reads all of them.
 const ALWAYS_RENEWED_JOBS_MAX: usize = 256;
+
+/// What the ends of jobs are taken from.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub(crate) enum EndBasis {
+    /// Time limits alone, for decisions and promises.
+    #[default]
+    Limits,
+    /// Predictions within the limits, for advice.
+    Predictions,
+}
 
 #[derive(Debug)]
 pub(crate) struct ExpectedRelease {
@@ -21,6 +31,7 @@ pub(crate) struct ExpectedRelease {
 
 #[derive(Default, Debug)]
 pub(crate) struct ExpectedReleases {
+    basis: EndBasis,
     by_node: BTreeMap<NodeId, Vec<ExpectedRelease>>,
     nodes_by_job: BTreeMap<JobId, Vec<NodeId>>,
     /// Jobs whose releases are out of date.
@@ -31,8 +42,8 @@ pub(crate) struct ExpectedReleases {
 }
 
 impl ExpectedReleases {
-    pub fn new(tables: &Tables) -> Self {
-        Self { changed: tables.queue_index.jobs_with_cores().clone(), ..Self::default() }
+    pub fn new(tables: &Tables, basis: EndBasis) -> Self {
+        Self { basis, changed: tables.queue_index.jobs_with_cores().clone(), ..Self::default() }
     }
 
     /// Returns whether the list is still worth keeping.
@@ -62,7 +73,7 @@ impl ExpectedReleases {
         }
         let mut releases = Vec::new();
         let changed_running = changed.iter().filter(|id| running.contains(id));
-        tables.queues().add_expected_releases(changed_running, &mut releases);
+        tables.queues().add_expected_releases(changed_running, self.basis, &mut releases);
         for release in releases {
             self.nodes_by_job.entry(release.job).or_default().push(release.node);
             self.by_node.entry(release.node).or_default().push(release);

@@ -35,7 +35,7 @@ impl<'a> SiteRules<'a> {
     /// How long a job would hold its cores if it started in this subqueue's queue; see [`SiteRules::core_holding_duration`].
     /// `None` if the job has started in another of its queues during this pass, or its time limit is too long for this
     /// one.
-    pub(super) fn duration_in_subqueue(self, id: JobId, subqueue: &Subqueue) -> Option<DurationEstimate> {
+    pub(crate) fn duration_in_subqueue(self, id: JobId, subqueue: &Subqueue) -> Option<DurationEstimate> {
         let index = &self.tables.queue_index;
         let jobs = self.tables.jobs();
         let mut length = self.core_holding_duration(id);
@@ -47,9 +47,8 @@ impl<'a> SiteRules<'a> {
         if !jobs.is_queue_undecided(id) {
             return if subqueue.pending.contains(&id) { Some(length) } else { None };
         }
-        let account_and_queue = index.account_and_queue(subqueue);
         if request.policy().has_default_time {
-            let default_ns = index.policy().default_time_ns(account_and_queue, subqueue.class.qos);
+            let default_ns = index.policy().default_time_ns(subqueue.rules.membership);
             length.limit_ns = shorter(default_ns, self.reservation_left_ns(id));
             return Some(length);
         }
@@ -59,7 +58,7 @@ impl<'a> SiteRules<'a> {
         }
         // The limit of an undecoded array was checked at its submission.
         if limit_ns.is_some() || jobs.decoded_job(id).is_some() {
-            index.policy().check_time_limit(account_and_queue, subqueue.class.qos, limit_ns).ok()?;
+            index.policy().check_time_limit(subqueue.rules.membership, limit_ns).ok()?;
         }
         Some(length)
     }
@@ -71,11 +70,11 @@ impl<'a> SiteRules<'a> {
             return None;
         }
         let reservation = index.subqueue_of(id)?.class.reservation?;
-        Some(index.calendar().reservation_window(reservation).end.saturating_sub(index.now()))
+        Some(index.calendar().reservation_window(reservation, index.now()).end.saturating_sub(index.now()))
     }
 
     /// How long a job would hold cores that it gets now.
-    pub(super) fn core_holding_duration(self, id: JobId) -> DurationEstimate {
+    pub(crate) fn core_holding_duration(self, id: JobId) -> DurationEstimate {
         let mut length = self.remaining_duration(id);
         length.limit_ns = shorter(length.limit_ns, self.reservation_left_ns(id));
         length
@@ -114,7 +113,7 @@ impl<'a> SiteRules<'a> {
         remaining
     }
 
-    fn is_node_selected(self, nodes: &AllowList<String>, node: NodeId) -> bool {
+    pub(super) fn is_node_selected(self, nodes: &AllowList<String>, node: NodeId) -> bool {
         if *nodes == AllowList::All {
             return true;
         }
@@ -153,10 +152,12 @@ impl<'a> SiteRules<'a> {
 
     /// Whether a node is in the queue and the reservation of a subqueue.
     pub(crate) fn subqueue_has_node(self, subqueue: &Subqueue, node: NodeId) -> bool {
-        if !self.queue_has_node(subqueue.queue, node) {
-            return false;
-        }
-        let Some(at) = subqueue.class.reservation else { return true };
+        self.queue_has_node(subqueue.queue, node)
+            && self.reservation_has_node(subqueue.class.reservation, node)
+    }
+
+    fn reservation_has_node(self, reservation: Option<usize>, node: NodeId) -> bool {
+        let Some(at) = reservation else { return true };
         self.is_node_selected(&self.tables.queue_index.policy().operator_reservations[at].nodes, node)
     }
 
@@ -164,8 +165,8 @@ impl<'a> SiteRules<'a> {
     pub(crate) fn is_node_in_job_queue(self, id: JobId, node: NodeId) -> bool {
         let index = &self.tables.queue_index;
         let is_allowed = match self.tables.pass.eligibility() {
-            Some(JobEligibility { priority_key, .. }) if priority_key.id == id => {
-                self.subqueue_has_node(index.subqueue(priority_key.subqueue), node)
+            Some(JobEligibility { priority_key, queue, reservation, .. }) if priority_key.id == id => {
+                self.queue_has_node(*queue, node) && self.reservation_has_node(*reservation, node)
             }
             _ => {
                 let mut subqueues = index.subqueues_of(id).peekable();
@@ -180,6 +181,7 @@ impl<'a> SiteRules<'a> {
         index.calendar().maintenance.iter().any(|window| {
             window.reservation.is_some()
                 && window.during.contains(&index.now())
+                && index.policy().closes_whole_nodes(window)
                 && self.is_node_selected(&window.nodes, node)
         })
     }
@@ -193,8 +195,8 @@ impl<'a> SiteRules<'a> {
     ) -> Option<Tick> {
         let mut until = None;
         for window in &self.tables.queue_index.calendar().maintenance {
-            let length_ns = eligibility.duration_bound_ns();
-            if window.blocks_start((eligibility.uid, eligibility.reservation), start, length_ns)
+            if window.blocks_start((eligibility.uid, eligibility.reservation), start, eligibility.duration)
+                && self.tables.queue_index.policy().closes_whole_nodes(window)
                 && self.is_node_selected(&window.nodes, node)
             {
                 until = until.max(Some(window.during.end));
@@ -225,25 +227,53 @@ impl<'a> SiteRules<'a> {
         let Some(subqueue) = index.subqueue_of(id) else { return false };
         index.calendar().queue_opens_at(subqueue.queue, index.now()) > index.now()
             || index.exhausted_budget(subqueue, || self.tables.queues().needs_gpus(id)).is_some()
-            || subqueue.limit_counters.iter().any(|at| index.limit_counter(*at).is_exceeded())
+            || index.exceeds_a_limit(subqueue)
             || subqueue.class.licenses.iter().any(|license| self.is_license_overdrawn(*license))
             || self.tables.admission().check_array_memory(id, subqueue.queue).is_err()
             || !self.subqueue_has_node(subqueue, node)
             || !self.meets_constraint(id, node)
             || self.blocking_maintenance(id, node).is_some()
+            || self.is_on_reserved_cores(id, node)
+    }
+
+    /// Whether a job is on a node of which a reservation will need some cores. A pass decides whether it may stay.
+    fn is_on_reserved_cores(self, id: JobId, node: NodeId) -> bool {
+        let policy = self.tables.queue_index.policy();
+        self.tables.queue_index.site().counts_nodes()
+            && self.blocking_window(id, node, |window| !policy.closes_whole_nodes(window)).is_some()
     }
 
     /// The maintenance or reservation that keeps a job from starting on a node now.
     pub(crate) fn blocking_maintenance(self, id: JobId, node: NodeId) -> Option<&'a MaintenanceWindow> {
+        self.blocking_window(id, node, |window| self.tables.queue_index.policy().closes_whole_nodes(window))
+    }
+
+    fn blocking_window(
+        self,
+        id: JobId,
+        node: NodeId,
+        is_wanted: impl Fn(&MaintenanceWindow) -> bool,
+    ) -> Option<&'a MaintenanceWindow> {
         let index = &self.tables.queue_index;
-        let all = index.calendar().maintenance.iter();
+        let all = index.calendar().maintenance.iter().filter(|window| is_wanted(window));
         let mut windows = all.filter(|window| self.is_node_selected(&window.nodes, node)).peekable();
         // Most nodes have no window, and need no prediction.
         windows.peek()?;
         let uid = self.tables.durable.jobs.get(&id)?.uid;
-        let length = self.core_holding_duration(id);
-        let length_ns = length.limit_ns.or(length.predicted_ns);
+        let duration = self.core_holding_duration(id);
         let named = index.subqueue_of(id).and_then(|subqueue| subqueue.class.reservation);
-        windows.find(|window| window.blocks_start((uid, named), index.now(), length_ns))
+        windows.find(|window| window.blocks_start((uid, named), index.now(), duration))
+    }
+
+    /// The maintenance or reservation that closes all nodes of a job's queue to it.
+    pub(crate) fn window_on_whole_queue(self, id: JobId) -> Option<&'a MaintenanceWindow> {
+        let index = &self.tables.queue_index;
+        let subqueue = index.subqueue_of(id)?;
+        let first = self.tables.queues().nodes_in_queue(subqueue.queue).next()?;
+        let window = self.blocking_maintenance(id, first)?;
+        let mut nodes = self.tables.queues().nodes_in_queue(subqueue.queue);
+        let is_whole =
+            window.nodes == AllowList::All || nodes.all(|node| self.is_node_selected(&window.nodes, node));
+        if is_whole { Some(window) } else { None }
     }
 }

@@ -1,7 +1,7 @@
 //! A submitted script's shape on the idle nodes of its queue, by their last known sizes. Without one it is refused.
 
 use super::need::or_unlimited;
-use super::{NodeOffer, NodeShape, ShapeDemand, ShapeLimits, choose_shape};
+use super::{NodeOffer, NodeShape, ShapeDemand, ShapeLimits, ShapeRules, choose_shape};
 use crate::cluster::nearness::NearnessRule;
 use crate::cluster::query::wording::{count, there_are};
 use crate::cluster::{Admission, AllowList, JobId, NodeId, Nodes};
@@ -92,6 +92,18 @@ impl ShapeDemand {
         let fits = |demand: Self| choose_shape(&demand, offers, ShapeLimits::NONE).is_some();
         if fits(self.without_memory_max()) {
             return Some(("MaxMemPerLimit", self.memory_max_text()));
+        }
+        let mut whole_nodes = offers.to_vec();
+        for offer in &mut whole_nodes {
+            offer.cores = offer.all_cores;
+        }
+        if choose_shape(self, &whole_nodes, ShapeLimits::NONE).is_some() {
+            let text = format!(
+                "{}: its queue may not use so many cores of a node (cores_per_node or cores_kept_per_gpu in dc.toml); \
+                 ask for less, or choose another queue with -p",
+                self.describe()
+            );
+            return Some(("PartitionConfig", text));
         }
         if fits(self.without_queue_nodes_max()) {
             let text = format!(
@@ -299,7 +311,8 @@ impl Admission<'_> {
     pub(crate) fn lowered_maximum_reason(self, id: JobId) -> Option<(&'static str, String)> {
         let queue = self.tables.queue_index.subqueue_of(id)?.queue;
         let rules = self.tables.queues().shape_rules_of(id);
-        let has_maximum = rules.memory_max != MemoryRequest::Default || rules.nodes_max > 0;
+        let has_maximum =
+            rules.memory_max != MemoryRequest::Default || rules.nodes_max > 0 || rules.has_core_cap();
         if !has_maximum || self.tables.allocations().is_inside_allocation(id) {
             return None;
         }
@@ -390,14 +403,14 @@ impl Admission<'_> {
         Some(ArrayTaskNeed { cores: u32::try_from(cores).ok()?, mem_bytes })
     }
 
-    /// The memory that a subtask without a request gets in the queue of a user's job.
+    /// The rules that give memory to a subtask without a request, in the queue of a user's job.
     #[must_use]
-    pub fn default_subtask_memory(self, uid: u32, request: &ResourceRequest) -> MemoryRequest {
+    pub fn subtask_memory_rules(self, uid: u32, request: &ResourceRequest) -> ShapeRules {
         let is_plain =
             request.allocation.is_none() && request.own_allocation.is_none() && request.shape.is_none();
         if is_plain && let Some(queue) = self.first_admitting_queue(uid, request) {
-            return self.tables.queue_index.policy().queues[queue].shape_rules.memory_default;
+            return self.tables.queue_index.policy().queues[queue].shape_rules;
         }
-        MemoryRequest::Default
+        ShapeRules::default()
     }
 }

@@ -21,15 +21,17 @@ pub(crate) struct NodeShape {
     pub gpus: u64,
 }
 
-/// The cores and GPUs that a job may have in all.
+/// What a job may have in all.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ShapeLimits {
     pub cores: u64,
     pub gpus: u64,
+    pub mem_bytes: u64,
+    pub nodes: u64,
 }
 
 impl ShapeLimits {
-    pub const NONE: Self = Self { cores: u64::MAX, gpus: u64::MAX };
+    pub const NONE: Self = Self { cores: u64::MAX, gpus: u64::MAX, mem_bytes: u64::MAX, nodes: u64::MAX };
 
     pub(super) fn is_unlimited(self) -> bool {
         self.cores == u64::MAX && self.gpus == u64::MAX
@@ -38,7 +40,11 @@ impl ShapeLimits {
     pub(super) fn allows(self, shape: &[NodeShape]) -> bool {
         let cores: u64 = shape.iter().map(|part| u64::from(part.cores)).sum();
         let gpus: u64 = shape.iter().map(|part| part.gpus).sum();
-        cores <= self.cores && gpus <= self.gpus
+        let mem_bytes = shape.iter().map(|part| part.mem_bytes).fold(0, u64::saturating_add);
+        cores <= self.cores
+            && gpus <= self.gpus
+            && mem_bytes <= self.mem_bytes
+            && shape.len() as u64 <= self.nodes
     }
 }
 
@@ -98,6 +104,7 @@ pub(crate) fn choose_shape(
     let nodes_max =
         [request.nodes_max, demand.queue_nodes_max(), request.tasks, demand.gpu_total].map(or_unlimited);
     let nodes_max = (nodes_max.into_iter().min().unwrap_or(0) as usize).min(candidates.len());
+    let nodes_max = (nodes_max as u64).min(limits.nodes) as usize;
     let wanted = [request.tasks.into(), demand.gpu_total.into()];
     let mut tiers: Vec<_> = candidates.iter().map(|candidate| candidate.offer.tier).collect();
     tiers.sort_unstable();

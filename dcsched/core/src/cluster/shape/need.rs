@@ -21,9 +21,34 @@ pub struct ShapeRules {
     pub has_whole_nodes: bool,
     /// The most nodes of a job; 0 for any number.
     pub nodes_max: u32,
+    /// The memory for each GPU of a job that has GPUs and names no memory; 0 for `memory_default`.
+    pub memory_per_gpu: u64,
+    /// The most cores of a node that the queue's jobs have together; 0 for all.
+    pub cores_per_node_max: u32,
+    /// For each GPU of a node, the cores that jobs without GPUs leave.
+    pub cores_kept_per_gpu: u32,
 }
 
 impl ShapeRules {
+    pub(crate) fn has_core_cap(&self) -> bool {
+        self.cores_per_node_max > 0 || self.cores_kept_per_gpu > 0
+    }
+
+    /// The cores of a node that jobs without GPUs may have together.
+    pub(crate) fn cores_without_gpus(&self, cores: u32, gpus: u32) -> u32 {
+        cores.saturating_sub(self.cores_kept_per_gpu.saturating_mul(gpus))
+    }
+
+    /// The memory of a job that names none.
+    #[must_use]
+    pub fn default_memory(&self, has_gpus: bool) -> MemoryRequest {
+        match self.memory_default {
+            _ if has_gpus && self.memory_per_gpu > 0 => MemoryRequest::PerGpu(self.memory_per_gpu),
+            MemoryRequest::PerGpu(_) if !has_gpus => MemoryRequest::Default,
+            memory => memory,
+        }
+    }
+
     /// The most memory that a job with these CPUs and GPUs may have on a node.
     pub(crate) fn memory_max_bytes(&self, cpus: u64, gpus: u64) -> Option<u64> {
         match self.memory_max {
@@ -80,9 +105,8 @@ impl ShapeDemand {
     pub fn new(mut request: ShapeRequest, rules: ShapeRules) -> Self {
         let gpus = [&request.gres_per_node, &request.gres_per_task, &request.gpus]
             .map(|counts| counts.get(GPU_KIND));
-        let is_usable = gpus != [None; 3] || !matches!(rules.memory_default, MemoryRequest::PerGpu(_));
-        if request.memory == MemoryRequest::Default && is_usable {
-            request.memory = rules.memory_default;
+        if request.memory == MemoryRequest::Default {
+            request.memory = rules.default_memory(gpus != [None; 3]);
         }
         request.nodes_min = request.nodes_min.max(1);
         request.is_exclusive |= rules.has_whole_nodes;
@@ -141,14 +165,19 @@ impl ShapeDemand {
 
     /// An offer of a node's cores and memory, in which devices are no limit.
     pub fn offer_without_devices(&self, node: NodeId, size: &NodeSize) -> NodeOffer {
+        let all_gpus = count_gpus(&size.devices) as u32;
+        let mut cores = size.cores.min(or_unlimited(self.rules.cores_per_node_max));
+        if !self.request.has_gres() && !self.request.is_exclusive {
+            cores = cores.min(self.rules.cores_without_gpus(size.cores, all_gpus));
+        }
         NodeOffer {
             node,
             tier: NodeTier::default(),
-            cores: size.cores,
+            cores,
             mem_bytes: size.mem_bytes,
             all_cores: size.cores,
             all_mem_bytes: size.mem_bytes,
-            all_gpus: count_gpus(&size.devices) as u32,
+            all_gpus,
             cpus_per_core: if self.request.counts_threads { size.threads_per_core.max(1) } else { 1 },
             device_fits: [u32::MAX; 3],
             cores_near_gpus: None,

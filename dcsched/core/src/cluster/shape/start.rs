@@ -3,6 +3,7 @@
 use super::near::OfferedShape;
 use super::{NodeOffer, NodeShape, ShapeDemand, ShapeLimits, ShapeRules, choose_shape, or_unlimited};
 use crate::cluster::nearness::NearnessRule;
+use crate::cluster::priority::amounts::HeldResource;
 use crate::cluster::scheduling::free_nodes::NodeTier;
 use crate::cluster::state::resource_amount::ResourceAmount;
 use crate::cluster::{JobId, Jobs, NodeId, Placement, Queues};
@@ -199,7 +200,9 @@ impl Placement<'_> {
         offer.cores = offer.cores.min(self.free_cores_for(id, node));
         demand.bind_offer(&mut offer, pool);
         demand.capacity(&offer)?;
-        if self.can_use_node(id, request, node) { Some(offer) } else { None }
+        let is_allowed =
+            self.can_use_node(id, request, node) && self.limits_allow_node(id, node, Some(demand));
+        if is_allowed { Some(offer) } else { None }
     }
 
     /// The offers of the nodes with at least `cores_per_node` free cores, in the order of preference.
@@ -256,10 +259,25 @@ impl Placement<'_> {
         demand: &ShapeDemand,
         scan_budget: &mut u32,
     ) -> Option<Vec<NodeShape>> {
+        let mut limits = self.shape_limits();
+        let mut shape = self.shape_within(id, demand, limits, scan_budget)?;
+        if self.exceeded_by_shape(id, demand, &shape) == Some(HeldResource::Nodes) {
+            limits.nodes = self.new_nodes_left(id);
+            shape = self.shape_within(id, demand, limits, scan_budget)?;
+        }
+        if self.exceeded_by_shape(id, demand, &shape).is_none() { Some(shape) } else { None }
+    }
+
+    fn shape_within(
+        self,
+        id: JobId,
+        demand: &ShapeDemand,
+        limits: ShapeLimits,
+        scan_budget: &mut u32,
+    ) -> Option<Vec<NodeShape>> {
         let request = self.tables.jobs().node_request_of(id)?;
         let asked = &demand.request;
         let mut cores_per_node = demand.cores_per_node_min();
-        let mut limits = ShapeLimits::NONE;
         if let Some(eligibility) = self.tables.pass.eligibility() {
             if !eligibility.can_start_now {
                 return None;
@@ -268,7 +286,6 @@ impl Placement<'_> {
                 let queue_size = self.tables.queues().queue_size(eligibility.queue);
                 cores_per_node = cores_per_node.max(queue_size.smallest_node_cores);
             }
-            limits = ShapeLimits { cores: eligibility.cores_left, gpus: eligibility.gpus_left };
         }
         // On a busy cluster most jobs fail already by the numbers of free cores.
         let (free_nodes, free_cores) = self.tables.nodes.free().count_with(cores_per_node);
@@ -331,7 +348,8 @@ impl Placement<'_> {
             let mem_bytes = if is_memory_limit {
                 part.mem_bytes
             } else {
-                self.memory_share_of_cores(id, part.node, part.cores, part.gpus)
+                let allowed = self.amounts_left_for_run().mem_bytes / shape.len() as u64;
+                self.memory_share_of_cores(id, part.node, part.cores, part.gpus).min(allowed)
             };
             let share = HoldingShare {
                 node_count: shape.len() as u32,
@@ -351,6 +369,7 @@ impl Placement<'_> {
         let pool = &live.cores;
         let of_free = mul_div(pool.memory_free_bytes(), cores.into(), pool.free_count().into());
         let allowed = self.tables.allocations().queue_memory_max(id, node, cores, gpus).unwrap_or(u64::MAX);
+        let allowed = allowed.min(self.amounts_left_for_run().mem_bytes);
         let left = self.resources_left_by_others(id, node).into_iter().map(|left| left.mem_bytes);
         left.fold(pool.memory_share(cores).min(of_free).min(allowed), u64::min)
     }

@@ -113,6 +113,10 @@ impl JobNodeShares {
         self.cores_by_node.get(&node).copied().unwrap_or(0)
     }
 
+    pub fn cores_by_node(&self) -> &BTreeMap<NodeId, u32> {
+        &self.cores_by_node
+    }
+
     /// Number of nodes on which the job has cores.
     pub fn node_count(&self) -> u32 {
         self.cores_by_node.len() as u32

@@ -38,6 +38,22 @@ impl ResourceAmount {
         self.matching_device_counts(GPU_KIND).map(u64::from).sum()
     }
 
+    /// The most of these devices that can have a name such as `gpu:a100`, on a node with these devices.
+    pub fn most_devices_named(&self, name: &str, of_node: &[GresDevice]) -> u64 {
+        let mut sum = 0;
+        for (asked, count) in &self.devices {
+            if gres_request_matches(name, split_gres_name(asked)) {
+                sum += u64::from(*count);
+                continue;
+            }
+            let is_both = |device: &&GresDevice| {
+                [name, asked].iter().all(|name| gres_request_matches(name, (&device.kind, &device.model)))
+            };
+            sum += u64::from(*count).min(of_node.iter().filter(is_both).count() as u64);
+        }
+        sum
+    }
+
     /// The count of each device type that a request accepts.
     fn matching_device_counts(&self, request: &str) -> impl Iterator<Item = u32> {
         self.devices

@@ -3,7 +3,7 @@
 
 use super::Tables;
 use crate::cluster::priority::fair_share;
-use crate::cluster::priority::limits::JobLoad;
+use crate::cluster::priority::limits::ChargedLoad;
 use crate::cluster::{ClusterAction, JobId, NodeId};
 use dc_model::cluster::ClusterRecord;
 use dc_model::{SubtaskId, Tick};
@@ -56,14 +56,14 @@ impl Effects<'_> {
     }
 
     /// Takes a period off a job's run time: its usage is refunded, and its time limit moves.
-    pub fn pause_job(&mut self, now: Tick, job: JobId, load: JobLoad, time: Range<Tick>) {
+    pub fn pause_job(&mut self, now: Tick, job: JobId, load: ChargedLoad, time: Range<Tick>) {
         self.commit(ClusterRecord::Paused { job, until: time.end, ns: time.end - time.start });
         self.refund_usage(job, load, time);
         self.tables.set_time_limit_deadline(now, job);
         self.tables.set_allocation_deadline(job);
     }
 
-    pub fn refund_usage(&mut self, job: JobId, load: JobLoad, time: Range<Tick>) {
+    pub fn refund_usage(&mut self, job: JobId, load: ChargedLoad, time: Range<Tick>) {
         fair_share::refund_usage(self.tables, job, load, time, self.out);
     }
 

@@ -115,6 +115,14 @@ fn cluster() -> OneHostCluster {
 }
 
 #[test]
+fn no_job_gets_an_excluded_card() {
+    let mut cluster = cluster_with_cards();
+    add_node(&mut cluster, "g", "gpus_excluded = [0]");
+    assert_eq!(wait_for_node_state(&cluster, "g", "up")["resources"], json!({"gpu:card_b10_x": 1}));
+    assert_eq!(dcrun(&cluster, "--gpus 1", "echo $CUDA_VISIBLE_DEVICES").1, "GPU-b\n");
+}
+
+#[test]
 fn cluster_assigns_each_gpu_once_and_near_the_cores() {
     let mut one_host = cluster();
     let show = "echo $CUDA_VISIBLE_DEVICES on $((DC_CPUS / 2))";

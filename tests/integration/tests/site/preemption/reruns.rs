@@ -378,8 +378,8 @@ fn the_report_of_a_requeued_task_has_no_cause_of_an_earlier_run() {
 #[test]
 fn a_killed_task_of_srun_is_no_failure_of_its_node() {
     let site = start(1);
-    let script = "srun sh -c '[ -e state ] || { echo 1 >state; kill -KILL $$; }'";
-    let job = sbatch(&site, "--checkpoint-files state", script);
+    let script = "srun sh -c '[ -e saved ] || { echo 1 >saved; kill -KILL $$; }'";
+    let job = sbatch(&site, "--checkpoint-files saved", script);
     site.run_line(&format!("dcctl wait {job}"));
     site.accounting(&job, "state");
     let runs = site.run_line(&format!("dcacct -j {job} --runs -o state"));

@@ -123,9 +123,9 @@ impl PreemptionState {
     /// search for more victims.
     fn may_claim_be_overridden(&self, tables: &Tables, id: JobId) -> bool {
         let Some(subqueue) = tables.queue_index.subqueue_of(id) else { return false };
-        self.queues_awaiting_proof
+        self.classes_awaiting_proof
             .iter()
-            .any(|queue| tables.queue_index.policy().queues[*queue].preempts.contains(&subqueue.queue))
+            .any(|class| tables.queue_index.site().preempts(*class, subqueue.preemption_class()))
     }
 
     /// All victims, each with whether it waits for others even if it is ready to stop.

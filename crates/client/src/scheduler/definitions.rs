@@ -1,0 +1,62 @@
+//! Reads and changes a cluster's accounts, users and QOS, and reads its statistics.
+
+use crate::{ClusterError, SchedulerConnection};
+use dc_model::cluster::definitions::{CHANGES_PER_REQUEST_MAX, DefinitionChange, SiteDefinitions};
+use dc_model::cluster::query::statistics::SchedulerStatistics;
+use dc_model::cluster::{FromClient, SchedulerQuery, ToClient};
+
+/// What became of a request for changes.
+#[derive(Debug)]
+pub enum DefineOutcome {
+    /// The changes are stored. The text has a line for each warning.
+    Done(String),
+    /// Nothing was changed, because another command came first. These are the definitions after that one.
+    Outdated(Box<SiteDefinitions>),
+}
+
+impl SchedulerConnection {
+    fn require_version_8(&mut self, purpose: &str) -> Result<(), ClusterError> {
+        if self.version() >= dc_model::VERSION_8 {
+            return Ok(());
+        }
+        let text = format!("the scheduler must be upgraded for {purpose}");
+        Err(ClusterError::Refused { exit_status: dc_model::exit::DC_ERROR, text })
+    }
+
+    pub fn definitions(&mut self) -> Result<SiteDefinitions, ClusterError> {
+        self.require_version_8("lists of accounts")?;
+        match self.query(SchedulerQuery::Definitions)? {
+            ToClient::Definitions { definitions, .. } => Ok(*definitions),
+            _ => self.unexpected_answer(),
+        }
+    }
+
+    /// Sends changes to the definitions of this version. A long list goes in parts, each of which must be valid after
+    /// those before it.
+    pub fn define(
+        &mut self,
+        mut version: u64,
+        changes: &[DefinitionChange],
+    ) -> Result<DefineOutcome, ClusterError> {
+        let mut warnings = String::new();
+        for part in changes.chunks(CHANGES_PER_REQUEST_MAX) {
+            match self
+                .round_trip(|request| FromClient::Define { request, version, changes: part.to_vec() }, &())?
+            {
+                ToClient::Text { text, .. } => warnings += &text,
+                ToClient::Definitions { definitions, .. } => return Ok(DefineOutcome::Outdated(definitions)),
+                _ => return self.unexpected_answer(),
+            }
+            version += 1;
+        }
+        Ok(DefineOutcome::Done(warnings))
+    }
+
+    pub fn statistics(&mut self) -> Result<SchedulerStatistics, ClusterError> {
+        self.require_version_8("its statistics")?;
+        match self.query(SchedulerQuery::Statistics)? {
+            ToClient::Statistics { statistics, .. } => Ok(statistics),
+            _ => self.unexpected_answer(),
+        }
+    }
+}

@@ -1,0 +1,178 @@
+//! What limits and budgets leave to the job that has its turn. Every kind of placement checks what it would take here,
+//! and the pass counts here what it has taken.
+
+use super::backfill_candidate::capacity_of;
+use super::eligibility::JobEligibility;
+use crate::cluster::priority::amounts::{HeldAmounts, HeldResource};
+use crate::cluster::priority::limit_table::AppliedLimit;
+use crate::cluster::priority::pending_queues::Subqueue;
+use crate::cluster::shape::{NodeShape, ShapeDemand, ShapeLimits};
+use crate::cluster::state::resource_amount::ResourceAmount;
+use crate::cluster::{JobId, JobKind, NodeId, Placement};
+use dc_model::GresDevice;
+
+/// What a job would take of each of its nodes.
+pub(crate) type NodeTakes = [(NodeId, ResourceAmount)];
+
+impl<'a> Placement<'a> {
+    /// The job that has its turn, if a limit or a budget bounds what it holds.
+    fn limited_turn(self) -> Option<(&'a JobEligibility, &'a Subqueue)> {
+        let eligibility = self.tables.pass.eligibility().filter(|eligibility| eligibility.is_limited)?;
+        Some((eligibility, self.tables.queue_index.subqueue(eligibility.priority_key.subqueue)))
+    }
+
+    pub(crate) fn is_turn_limited(self) -> bool {
+        self.limited_turn().is_some()
+    }
+
+    /// Whether a job counts with all of a node already, so that more of its cores add nothing.
+    pub(crate) fn has_whole_node(self, id: JobId, node: NodeId) -> bool {
+        self.tables.allocations().holds_whole_nodes(id) && self.tables.jobs().cores_on(id, node) > 0
+    }
+
+    /// What counts against limits if a job takes this of a node. Devices of any type count for each type that the node
+    /// may give for them.
+    pub(crate) fn amounts_of_take(self, id: JobId, node: NodeId, take: &ResourceAmount) -> HeldAmounts {
+        let gpu_types = &self.tables.queue_index.policy().limited_gpu_types;
+        let (all_cores, all_devices): (u32, &[GresDevice]) = match self.tables.nodes().node_size(node) {
+            Some(size) => (size.cores, &size.devices),
+            None => (take.cores, &[]),
+        };
+        let mut amounts = HeldAmounts::NONE;
+        if !self.tables.allocations().holds_whole_nodes(id) {
+            amounts.cores = take.cores.into();
+            for (resource, name) in HeldResource::devices(gpu_types) {
+                *amounts.get_mut(resource) = take.most_devices_named(name, all_devices);
+            }
+        } else if !self.has_whole_node(id, node) {
+            amounts = HeldAmounts::of_devices(all_devices, gpu_types);
+            amounts.cores = all_cores.into();
+        }
+        amounts.mem_bytes = take.mem_bytes;
+        amounts
+    }
+
+    /// What the job may still take, or what the next task may take if it is an array.
+    pub(crate) fn amounts_left_for_run(self) -> HeldAmounts {
+        let Some((eligibility, subqueue)) = self.limited_turn() else { return HeldAmounts::UNLIMITED };
+        let mut left = eligibility.left;
+        for (limit, resource) in subqueue.held_limits().filter(|(limit, _)| limit.group.is_none()) {
+            left.lower(resource, limit.max);
+        }
+        left
+    }
+
+    /// How many of these nodes a limit on nodes counts already, and how many others it allows.
+    fn nodes_under(self, id: JobId, limit: &AppliedLimit, nodes: impl Iterator<Item = NodeId>) -> (u64, u64) {
+        let counters = self.tables.queue_index.limits();
+        let counted = match limit.group {
+            Some(group) => &counters.of_group(group).cores_by_node,
+            None if self.tables.jobs().kind(id) == Some(JobKind::Array) => return (0, limit.max),
+            None => counters.nodes_of_job(id),
+        };
+        let of_turn = self.tables.pass.cores_taken_in_turn();
+        let used = counted.len() + of_turn.keys().filter(|node| !counted.contains_key(node)).count();
+        let known = nodes.filter(|node| counted.contains_key(node) || of_turn.contains_key(node)).count();
+        (known as u64, limit.max.saturating_sub(used as u64))
+    }
+
+    fn node_limits(self) -> impl Iterator<Item = &'a AppliedLimit> {
+        let limits = self.limited_turn().into_iter().flat_map(|(_, subqueue)| subqueue.held_limits());
+        limits.filter(|(_, resource)| *resource == HeldResource::Nodes).map(|(limit, _)| limit)
+    }
+
+    /// The resource of which the job that has its turn would hold too much after these takes.
+    pub(crate) fn exceeded_resource(self, id: JobId, takes: &NodeTakes) -> Option<HeldResource> {
+        self.limited_turn()?;
+        let mut amounts = HeldAmounts::NONE;
+        for (node, take) in takes {
+            amounts.add(&self.amounts_of_take(id, *node, take));
+        }
+        if let Some(resource) = amounts.first_above(&self.amounts_left_for_run()) {
+            return Some(resource);
+        }
+        for limit in self.node_limits() {
+            let (known, others) = self.nodes_under(id, limit, takes.iter().map(|(node, _)| *node));
+            if takes.len() as u64 > known + others {
+                return Some(HeldResource::Nodes);
+            }
+        }
+        None
+    }
+
+    /// Whether the limits allow a job the least that it could take of a node. A script has a `shape`.
+    pub(crate) fn limits_allow_node(self, id: JobId, node: NodeId, shape: Option<&ShapeDemand>) -> bool {
+        if !self.is_turn_limited() {
+            return true;
+        }
+        let least = match shape {
+            Some(demand) => self.take_of_shape(demand, node, ResourceAmount::new(1, 0, &demand.gres(1, 1))),
+            None => self.needed_resources(id, 0, 1),
+        };
+        self.exceeded_resource(id, &[(node, least)]).is_none()
+    }
+
+    /// What a script takes of a node for a request. A whole node comes with all its cores and devices.
+    fn take_of_shape(self, demand: &ShapeDemand, node: NodeId, requested: ResourceAmount) -> ResourceAmount {
+        let Some(live) = self.tables.nodes.live(node).filter(|_| demand.request.is_exclusive) else {
+            return requested;
+        };
+        let mut whole = capacity_of(&live.cores);
+        whole.mem_bytes = requested.mem_bytes;
+        whole
+    }
+
+    pub(crate) fn exceeded_by_shape(
+        self,
+        id: JobId,
+        demand: &ShapeDemand,
+        shape: &[NodeShape],
+    ) -> Option<HeldResource> {
+        self.limited_turn()?;
+        let mut takes = Vec::with_capacity(shape.len());
+        for part in shape {
+            let requested = ResourceAmount::new(part.cores, part.mem_bytes.max(1), &part.gres);
+            takes.push((part.node, self.take_of_shape(demand, part.node, requested)));
+        }
+        self.exceeded_resource(id, &takes)
+    }
+
+    /// The bounds within which a shape is searched. They count on nodes that other jobs under the same limit have.
+    pub(crate) fn shape_limits(self) -> ShapeLimits {
+        let left = self.amounts_left_for_run();
+        ShapeLimits { cores: left.cores, gpus: left.gpus, mem_bytes: left.mem_bytes, nodes: left.nodes }
+    }
+
+    /// How many nodes a job may get that no limit on nodes counts yet.
+    pub(crate) fn new_nodes_left(self, id: JobId) -> u64 {
+        let others = self.node_limits().map(|limit| self.nodes_under(id, limit, std::iter::empty()).1);
+        others.min().unwrap_or(u64::MAX)
+    }
+
+    /// How many times the limits allow a job this memory, and the devices for this many ranks, on a node.
+    pub(crate) fn fit_count_in_limits(self, id: JobId, node: NodeId, mem_bytes: u64, ranks: u32) -> u32 {
+        let Some((eligibility, _)) = self.limited_turn() else { return u32::MAX };
+        let each = if self.tables.allocations().holds_whole_nodes(id) {
+            HeldAmounts { mem_bytes, ..HeldAmounts::NONE }
+        } else {
+            self.amounts_of_take(id, node, &self.needed_resources(id, mem_bytes, ranks))
+        };
+        each.fit_count(&eligibility.left)
+    }
+
+    /// What ranks take of nodes. Each slot has a node with its numbers of ranks and cores.
+    pub(crate) fn takes_of_ranks(
+        self,
+        id: JobId,
+        mem_bytes: u64,
+        slots: &[(NodeId, u32, u32)],
+    ) -> Vec<(NodeId, ResourceAmount)> {
+        let mut takes = Vec::with_capacity(slots.len());
+        for &(node, ranks, cores) in slots {
+            let mut take = self.needed_resources(id, mem_bytes.saturating_mul(ranks.into()), ranks);
+            take.cores = cores;
+            takes.push((node, take));
+        }
+        takes
+    }
+}
