@@ -18,6 +18,9 @@ pub struct ImportArgs {
     /// QOS, as `sacctmgr -P show qos` prints them, if the dump has none
     #[arg(long, value_name = "FILE")]
     qos: Option<PathBuf>,
+    /// Reservations, as `scontrol show reservation` prints them
+    #[arg(long, value_name = "FILE")]
+    reservations: Option<PathBuf>,
 }
 
 /// Where dc-exec is installed with this dcsched.
@@ -31,6 +34,7 @@ pub fn run(args: &ImportArgs, out: &mut dyn Write) -> Result<u8, CliError> {
         slurm_conf: &args.slurm_conf,
         accounts: args.accounts.as_deref(),
         qos: args.qos.as_deref(),
+        reservations: args.reservations.as_deref(),
     };
     let site = import_slurm_site(&files, &dc_exec_path()).map_err(CliError::message)?;
     out.write_all(site.dc_toml.as_bytes())?;

@@ -1,10 +1,11 @@
-//! Converts the associations of a dump into `[[accounts]]`.
+//! Converts the associations of a dump into `[[accounts]]` and `[[users]]`.
 
-use super::qos;
-use super::sacctmgr::{AccountingDump, ROOT_ACCOUNT, SlurmAccount};
+use super::sacctmgr::{AccountingDump, SlurmAccount};
 use super::setting::{NamedSettings, SettingList, SlurmSetting, is_among, parse_count};
 use super::slurm_conf::SlurmConf;
 use super::toml_table::TomlTable;
+use dc_model::cluster::{LimitScope, Limits, PolicyRequest};
+use dc_model::syntax::sacctmgr::{LimitValueError, ROOT_ACCOUNT, apply_name_list, limit_keys};
 use std::collections::{BTreeMap, BTreeSet};
 
 const ROOT_USER: &str = "root";
@@ -17,6 +18,8 @@ pub struct AccountingEnforcement {
     associations: bool,
     pub limits: bool,
     pub qos: bool,
+    /// Whether a job starts only if it fits into what is left of a budget.
+    is_safe: bool,
 }
 
 impl AccountingEnforcement {
@@ -26,9 +29,6 @@ impl AccountingEnforcement {
         let limits = has("limits limit safe 2");
         let qos = has("qos");
         let associations = limits || qos || has("associations wckeys 1");
-        if has("safe") {
-            enforce.lost("safe: dc starts jobs as long as any of a budget is left, and lets them finish.");
-        }
         if has("wckeys") {
             enforce.lost("wckeys: dc does not check them.");
         }
@@ -44,7 +44,7 @@ impl AccountingEnforcement {
         let all = dump.accounts.iter().map(|it| &it.settings).chain(users).flat_map(|it| &it.0);
         let is_limit = |key: &str| ["grp", "max", "min"].iter().any(|it| key.to_lowercase().starts_with(it));
         all.filter(|it| !limits && is_limit(&it.key)).for_each(|it| it.needless());
-        Self { associations, limits, qos }
+        Self { associations, limits, qos, is_safe: has("safe") }
     }
 
     /// A limit's setting, if Slurm enforces it.
@@ -52,24 +52,22 @@ impl AccountingEnforcement {
         settings.get(keys).filter(|_| self.limits)
     }
 
-    /// A limit on jobs. dc takes none of 0.
-    pub fn job_limit(self, settings: &SettingList, keys: &str) -> Option<u64> {
-        let limit = self.limit(settings, keys)?;
-        let count = limit.number()?;
-        if count == 0 {
-            limit.lost("The least limit is 1. To keep users out, remove them from users.");
+    /// The limits of an association or a QOS that Slurm enforces.
+    pub fn limits(self, settings: &SettingList, is_of_qos: bool, cpus_per_core: u64) -> Limits {
+        let mut limits = Limits::default();
+        for key in limit_keys(is_of_qos) {
+            let Some(setting) = self.limit(settings, key.names) else { continue };
+            for change in key.parse(&setting.value, cpus_per_core) {
+                match change {
+                    Ok((resource, max)) => limits.set(key.scope, resource, max),
+                    Err(unknown @ LimitValueError::UnknownResource(_)) => {
+                        setting.lost(&format!("{unknown}."))
+                    }
+                    Err(error) => setting.invalid(&error.to_string()),
+                }
+            }
         }
-        Some(count.max(1))
-    }
-
-    /// The cores and GPUs of a limit such as `cpu=64,gres/gpu=2`.
-    pub fn cores_and_gpus(self, settings: &SettingList, keys: &str, cpus_per_core: u64) -> [Option<u64>; 2] {
-        let Some(limit) = self.limit(settings, keys) else { return [None; 2] };
-        let [cpus, gpus] = read_tres(limit, ["cpu", "gres/gpu"]);
-        if cpus == Some(0) {
-            limit.lost("The least limit is 1. To keep users out, remove them from users.");
-        }
-        [cpus.map(|it| (it / cpus_per_core).max(1)), gpus]
+        limits
     }
 }
 
@@ -82,7 +80,9 @@ fn read_tres<const N: usize>(setting: &SlurmSetting, names: [&str; N]) -> [Optio
             _ if count == "-1" => {}
             (Some(at), Some(count)) => counts[at] = Some(count),
             (None, _) if !count.is_empty() => {
-                setting.lost(&format!("{name}: dc limits only cores, and GPUs of all types together."));
+                setting.lost(&format!(
+                    "{name}: dc has budgets of the charge, and of GPUs of all types together."
+                ));
             }
             _ => setting.invalid("wanted counts such as cpu=64,gres/gpu=2"),
         }
@@ -94,7 +94,6 @@ fn read_tres<const N: usize>(setting: &SlurmSetting, names: [&str; N]) -> [Optio
 pub struct AccountTree<'a> {
     /// The root comes first. In dc.toml it is no parent, but an account beside its children.
     pub all: &'a [SlurmAccount],
-    pub qos: &'a [NamedSettings],
     pub enforcement: AccountingEnforcement,
     pub cpus_per_core: u64,
 }
@@ -115,12 +114,14 @@ impl<'a> AccountTree<'a> {
         std::iter::successors(Some(account), move |at| self.all[*at].parent)
     }
 
-    /// The settings of a user, and then those of the accounts above, from which Slurm inherits.
-    pub fn inheritance(
-        self,
-        (account, user): (usize, &'a NamedSettings),
-    ) -> impl Iterator<Item = &'a SettingList> {
-        [&user.settings].into_iter().chain(self.ancestry(account).map(move |at| &self.all[at].settings))
+    /// The QOS of an account, and the default among them.
+    fn qos_of(self, account: usize) -> QosSettings {
+        let ancestry: Vec<usize> = self.ancestry(account).collect();
+        let mut qos = QosSettings::default();
+        for at in ancestry.into_iter().rev() {
+            qos = qos.with(&self.all[at].settings);
+        }
+        qos
     }
 
     /// Whether a list of accounts in dc.toml admits an account.
@@ -167,45 +168,72 @@ impl<'a> AccountTree<'a> {
         ))
     }
 
-    /// The settings that have an account's limit for each user: those of its users if all have the same one, and else the
-    /// nearest of the account and its ancestors, if the limit is of the kind that users inherit.
-    fn settings_with_user_limit(
-        self,
-        account: usize,
-        keys: &str,
-        is_inherited: bool,
-    ) -> Option<&'a SettingList> {
-        let users = self.all[account].users.iter().filter(|it| it.name.value != ROOT_USER);
-        let values: BTreeSet<_> =
-            users.clone().map(|it| it.settings.peek(keys).map(|it| &it.value)).collect();
-        let of_users = users.filter(|_| values.len() == 1 && !values.contains(&None)).map(|it| &it.settings);
-        let of_accounts = self.ancestry(account).filter(|_| is_inherited).map(|at| &self.all[at].settings);
-        let all: Vec<_> = of_users.chain(of_accounts).filter(|it| it.get(keys).is_some()).collect();
-        all.first().copied()
+    fn add_qos(self, own: &QosSettings, inherited: Option<&QosSettings>, table: &mut TomlTable) {
+        if self.enforcement.qos && Some(&own.names) != inherited.map(|above| &above.names) {
+            table.list("qos", Some(&own.names));
+        }
+        if own.default.as_ref() != inherited.and_then(|above| above.default.as_ref()) {
+            table.text("default_qos", own.default.as_ref());
+        }
     }
 
-    fn add_user_limits(self, account: usize, table: &mut TomlTable) {
-        let inherited = |keys, qos_keys| {
-            let settings = self.settings_with_user_limit(account, keys, true)?;
-            let limit = self.enforcement.limit(settings, keys)?;
-            if self.qos.iter().any(|it| it.settings.peek(qos_keys).is_some()) {
-                limit.lost("In Slurm the same limit of a job's QOS replaces this one. In dc both hold.");
+    /// An account's limits. The root is no parent in dc.toml, so its children get its limits for each job and user.
+    fn limits_of(self, account: usize) -> Limits {
+        let read = |at: usize| self.enforcement.limits(&self.all[at].settings, false, self.cpus_per_core);
+        let mut limits = Limits::default();
+        if self.all[account].parent.unwrap_or(0) == 0 {
+            for (scope, resource, max) in read(0).iter().filter(|(scope, ..)| *scope != LimitScope::Total) {
+                limits.set(scope, resource.clone(), Some(max));
             }
-            Some(settings)
-        };
-        let keys = "MaxWall MaxWallDuration MaxWallDurationPerJob";
-        table.time("time_max", inherited(keys, qos::TIME_KEYS).and_then(|it| it.time_s(keys)));
-        for (key, keys, qos_keys) in [
-            ("jobs_per_user", "MaxSubmitJobs", qos::USER_JOBS_KEYS),
-            ("running_per_user", "MaxJobs", qos::USER_RUNS_KEYS),
-        ] {
-            table.count(key, inherited(keys, qos_keys).and_then(|it| self.enforcement.job_limit(it, keys)));
         }
-        if let Some(settings) = self.settings_with_user_limit(account, "GrpTRES", false) {
-            let [cores, gpus] = self.enforcement.cores_and_gpus(settings, "GrpTRES", self.cpus_per_core);
-            table.count("cores_per_user", cores);
-            table.count("gpus_per_user", gpus);
+        if account > 0 {
+            read(account)
+                .iter()
+                .for_each(|(scope, resource, max)| limits.set(scope, resource.clone(), Some(max)));
         }
+        limits
+    }
+
+    /// The limits of the cluster's line on all jobs together.
+    pub fn total_limits(self) -> Limits {
+        let mut limits = Limits::default();
+        for root in self.all.iter().take(1) {
+            let all = self.enforcement.limits(&root.settings, false, self.cpus_per_core);
+            for (scope, resource, max) in all.iter().filter(|(scope, ..)| *scope == LimitScope::Total) {
+                limits.add(scope, resource.clone(), max);
+            }
+        }
+        limits
+    }
+
+    /// The tables of an account's users that have settings of their own.
+    fn user_tables(self, at: usize) -> Vec<TomlTable> {
+        let account = &self.all[at];
+        let of_account = self.qos_of(at);
+        let mut names = BTreeSet::new();
+        let mut tables = Vec::new();
+        for NamedSettings { name, settings } in
+            account.users.iter().filter(|user| user.name.value != ROOT_USER)
+        {
+            if !names.insert(&name.value) {
+                settings.mark_read();
+                name.lost(
+                    "A user has the same settings in all queues of an account: those of the first line.",
+                );
+                continue;
+            }
+            let mut own = TomlTable::new("[[users]]");
+            add_shares(settings, &mut own);
+            self.add_qos(&of_account.clone().with(settings), Some(&of_account), &mut own);
+            own.limits(&self.enforcement.limits(settings, false, self.cpus_per_core));
+            if !own.is_empty() {
+                let mut table = TomlTable::named("[[users]]", &name.value);
+                table.text("account", Some(&account.name));
+                table.append(own);
+                tables.push(table);
+            }
+        }
+        tables
     }
 
     pub fn tables(self, conf: &SlurmConf<'_>) -> Vec<TomlTable> {
@@ -219,10 +247,11 @@ impl<'a> AccountTree<'a> {
             user.settings.mark_read();
             user.name.lost("dc runs no jobs as root.");
         }
-        for at in order {
+        for &at in &order {
             let account = &self.all[at];
-            let mut table = TomlTable::named("[[accounts]]", &self.all[at].name);
-            table.text("parent", account.parent.filter(|at| *at > 0).map(|at| &self.all[at].name));
+            let parent = account.parent.filter(|parent| *parent > 0);
+            let mut table = TomlTable::named("[[accounts]]", &account.name);
+            table.text("parent", parent.map(|parent| &self.all[parent].name));
             let mut users = BTreeSet::new();
             let mut default_for = BTreeSet::new();
             for NamedSettings { name, settings } in
@@ -240,30 +269,19 @@ impl<'a> AccountTree<'a> {
                 false => table.list_if_any("users", &Vec::from_iter(users)),
             }
             table.list_if_any("default_for", &Vec::from_iter(default_for));
-            remark_on_user_shares(account);
             if at > 0 {
-                self.add_shares_and_limits(&account.settings, &mut table);
+                add_shares(&account.settings, &mut table);
                 self.add_budgets(conf, &account.settings, &mut table);
             }
-            self.add_user_limits(at, &mut table);
+            self.add_qos(&self.qos_of(at), parent.map(|parent| self.qos_of(parent)).as_ref(), &mut table);
+            if parent.is_some() && self.enforcement.limits {
+                table.plain("inherit_limits", Some(true));
+            }
+            table.limits(&self.limits_of(at));
             tables.push(table);
         }
+        tables.extend(order.into_iter().flat_map(|at| self.user_tables(at)));
         tables
-    }
-
-    fn add_shares_and_limits(self, settings: &SettingList, table: &mut TomlTable) {
-        match settings.get("Fairshare Shares") {
-            Some(shares) if shares.is(SHARES_OF_PARENT) => {
-                shares.lost(
-                    "An account has shares of its own among its parent's accounts, here 1. Set shares.",
-                );
-            }
-            shares => table.count("shares", shares.and_then(SlurmSetting::number).filter(|it| *it > 1)),
-        }
-        table.count("jobs", self.enforcement.job_limit(settings, "GrpSubmitJobs GrpSubmit"));
-        let [cores, gpus] = self.enforcement.cores_and_gpus(settings, "GrpTRES", self.cpus_per_core);
-        table.count("cores", cores);
-        table.count("gpus", gpus);
     }
 
     fn add_budgets(self, conf: &SlurmConf<'_>, settings: &SettingList, table: &mut TomlTable) {
@@ -276,6 +294,9 @@ impl<'a> AccountTree<'a> {
             "dc begins without past usage: lower the budgets by what sshare shows. They count the charge, and used \
              hours do not decay.",
         );
+        if !self.enforcement.is_safe {
+            limit.lost("As with AccountingStorageEnforce=safe, a job starts only if it fits into the rest, and then ends by itself.");
+        }
         let Some(reset) = conf.global.get("PriorityUsageResetPeriod") else { return };
         let periods = [
             ("daily", "day"),
@@ -288,16 +309,36 @@ impl<'a> AccountTree<'a> {
     }
 }
 
-fn remark_on_user_shares(account: &SlurmAccount) {
-    let shares = account.users.iter().map(|it| it.settings.get("Fairshare Shares"));
-    let mut values = BTreeSet::new();
-    for setting in shares.clone() {
-        values.insert(match setting {
-            Some(setting) => setting.value.as_str(),
-            None => "1",
-        });
+fn add_shares(settings: &SettingList, table: &mut TomlTable) {
+    match settings.get("Fairshare Shares") {
+        Some(shares) if shares.is(SHARES_OF_PARENT) => {
+            shares.lost("Each account and user has shares of its own, here 1. Set shares.");
+        }
+        shares => table.count("shares", shares.and_then(SlurmSetting::number).filter(|count| *count > 1)),
     }
-    for shares in shares.flatten().filter(|it| it.is(SHARES_OF_PARENT) || values.len() > 1 && !it.is("1")) {
-        shares.lost("The users of an account have one share each. Give this user an account below it.");
+}
+
+/// The QOS of an association, with what it inherits.
+#[derive(Clone)]
+struct QosSettings {
+    names: BTreeSet<String>,
+    default: Option<String>,
+}
+
+impl Default for QosSettings {
+    fn default() -> Self {
+        Self { names: BTreeSet::from([PolicyRequest::DEFAULT_QOS.to_owned()]), default: None }
+    }
+}
+
+impl QosSettings {
+    fn with(mut self, settings: &SettingList) -> Self {
+        if let Some(list) = settings.get("QOS") {
+            apply_name_list(&mut self.names, &list.value);
+        }
+        if let Some(default) = settings.get("DefaultQOS") {
+            self.default = Some(default.value.to_lowercase());
+        }
+        self
     }
 }

@@ -92,7 +92,8 @@ fn compare_line<'a>(
     files.filter(|_| kind == GPU_KIND)
 }
 
-pub fn compare_gres_conf(conf: &SlurmConf<'_>, nodes: &SlurmNodes<'_>) {
+/// Returns for each node the numbers of the cards that gres.conf leaves out before its last.
+pub fn compare_gres_conf(conf: &SlurmConf<'_>, nodes: &SlurmNodes<'_>) -> Vec<Vec<u32>> {
     let mut cards: Vec<Vec<(u32, &SlurmSetting)>> = vec![Vec::new(); nodes.all.len()];
     for line in &conf.gres_lines {
         let own = match line.get("NodeName") {
@@ -103,7 +104,16 @@ pub fn compare_gres_conf(conf: &SlurmConf<'_>, nodes: &SlurmNodes<'_>) {
         let numbers = card_numbers(files);
         own.into_iter().for_each(|at| cards[at].extend(numbers.iter().map(|number| (*number, files))));
     }
-    for (_, files) in cards.iter().flat_map(|own| own.iter().filter(|it| it.0 as usize >= own.len())) {
-        files.lost("If a node has more cards of a type than resources names, jobs get the first ones.");
+    let mut left_out = Vec::new();
+    for own in cards {
+        let last = own.iter().max_by_key(|(number, _)| *number);
+        let is_listed = |number: &u32| own.iter().any(|(listed, _)| listed == number);
+        let gaps: Vec<u32> =
+            last.into_iter().flat_map(|(last, _)| 0..*last).filter(|number| !is_listed(number)).collect();
+        if let Some((_, files)) = last.filter(|_| !gaps.is_empty()) {
+            files.to_do("gpus_excluded counts the cards as nvidia-smi -L does. Check that their files have the same numbers.");
+        }
+        left_out.push(gaps);
     }
+    left_out
 }

@@ -13,6 +13,7 @@ mod power;
 mod priority;
 mod qos;
 mod report;
+mod reservations;
 mod resources;
 mod sacctmgr;
 mod setting;
@@ -36,6 +37,8 @@ pub struct SlurmSiteFiles<'a> {
     pub accounts: Option<&'a Path>,
     /// The output of `sacctmgr -P show qos`.
     pub qos: Option<&'a Path>,
+    /// The output of `scontrol show reservation`.
+    pub reservations: Option<&'a Path>,
 }
 
 pub struct ImportedSite {
@@ -62,16 +65,18 @@ pub fn import_slurm_site(files: &SlurmSiteFiles<'_>, dc_exec: &Path) -> Result<I
     let partitions = partitions::read_partitions(&conf, &nodes);
     let enforcement = AccountingEnforcement::new(&conf, &dump);
     let cpus_per_core = nodes::usual_cpus_per_core(&nodes.all);
-    let accounts = AccountTree { all: &dump.accounts, qos: &dump.qos, enforcement, cpus_per_core };
-    let qos = QosDefinitions { all: &dump.qos, enforcement, cpus_per_core };
+    let accounts = AccountTree { all: &dump.accounts, enforcement, cpus_per_core };
+    let qos = QosDefinitions { conf: &conf, all: &dump.qos, enforcement, cpus_per_core };
     let weights = PriorityWeights::new(&conf, &partitions, &dump.qos);
     let queues = partitions::QueueConverter { conf: &conf, resources, accounts, qos, weights: &weights };
 
+    let mut limits = daemons::limits_table(&conf);
+    limits.limits(&accounts.total_limits());
     let mut tables = vec![
         daemons::cluster_table(&conf),
         daemons::scheduler_table(&conf, resources),
         weights.priority_table(&conf),
-        daemons::limits_table(&conf),
+        limits,
         daemons::node_table(&conf, resources, dc_exec),
     ];
     tables.extend(nodes.tables());
@@ -81,6 +86,9 @@ pub fn import_slurm_site(files: &SlurmSiteFiles<'_>, dc_exec: &Path) -> Result<I
     tables.extend(accounts.tables(&conf));
     tables.extend(qos.tables(accounts, &partitions, &weights));
     tables.extend(daemons::license_tables(&conf));
+    if let Some(path) = files.reservations {
+        tables.extend(reservations::read_reservations(path, &log)?.iter().filter_map(reservations::table));
+    }
 
     let settings = log.into_settings();
     settings.iter().filter(|it| !it.is_read()).for_each(|it| unread::remark_on(it));

@@ -40,6 +40,7 @@ pub struct SlurmNode<'a> {
     features: Vec<&'a str>,
     weight: u64,
     pub gres: NodeGres,
+    gpus_excluded: Vec<u32>,
 }
 
 /// Returns a node's unit of CPUs, its CPUs for each core, and its cores.
@@ -105,6 +106,7 @@ fn read_node_line(line: &NamedSettings) -> Vec<SlurmNode<'_>> {
         features: read_features(settings),
         weight: settings.number("Weight").unwrap_or(1),
         gres: settings.get("Gres").map(NodeGres::read).unwrap_or_default(),
+        gpus_excluded: Vec::new(),
     };
     let host_name = settings.get("NodeHostname");
     if let Some(hosts) = host_name
@@ -192,7 +194,9 @@ impl<'a> SlurmNodes<'a> {
         for line in conf.lines("FrontendName") {
             line.name.lost("dc has no front ends: scripts run on their first node.");
         }
-        gres::compare_gres_conf(conf, &nodes);
+        for (at, numbers) in gres::compare_gres_conf(conf, &nodes).into_iter().enumerate() {
+            nodes.all[at].gpus_excluded = numbers;
+        }
         nodes
     }
 
@@ -232,6 +236,9 @@ impl<'a> SlurmNodes<'a> {
             table.text("address", node.address.as_ref());
             table.text("memory", node.memory_bytes.map(format_size));
             table.text("resources", node.gres.text());
+            if !node.gpus_excluded.is_empty() {
+                table.plain("gpus_excluded", Some(format!("{:?}", node.gpus_excluded)));
+            }
             table.list_if_any("features", &node.features);
             if weights.len() > 1 {
                 table.count("weight", Some(weight(node.weight)));

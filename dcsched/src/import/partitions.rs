@@ -12,9 +12,12 @@ use super::toml_table::TomlTable;
 use dc_config::policy::format_memory_rule;
 use dc_model::cluster::MemoryRequest::{All, PerCpu, PerGpu, PerNode};
 use dc_model::syntax::hostlist;
+use dc_model::syntax::size::format_size;
 use std::collections::BTreeSet;
 
 const PRICE_MAX: f64 = 10_000.0;
+/// The most cores of a node that dc.toml takes.
+const CORES_MAX: u64 = 10_000;
 
 pub struct SlurmPartition<'a> {
     name: &'a SlurmSetting,
@@ -38,7 +41,7 @@ impl SlurmPartition<'_> {
 /// The partitions that have nodes, the default first.
 pub fn read_partitions<'a>(conf: &'a SlurmConf<'_>, nodes: &'a SlurmNodes<'a>) -> Vec<SlurmPartition<'a>> {
     let mut all = Vec::new();
-    let mut default = 0;
+    let mut default = None;
     for line in conf.lines("PartitionName") {
         let name = &*line.name;
         let settings = &line.settings;
@@ -50,13 +53,20 @@ pub fn read_partitions<'a>(conf: &'a SlurmConf<'_>, nodes: &'a SlurmNodes<'a>) -
             continue;
         }
         if settings.is_yes("Default") {
-            default = all.len();
+            default = Some(all.len());
         }
         let tier = settings.number("PriorityTier Priority").unwrap_or(1);
         let own = node_indices.iter().map(|at| &nodes.all[*at]).collect();
         all.push(SlurmPartition { name, settings, node_indices, nodes: own, has_all_nodes, tier });
     }
-    all.get_mut(..=default).into_iter().for_each(|first| first.rotate_right(1));
+    match (default, all.first()) {
+        (Some(default), _) => all[..=default].rotate_right(1),
+        (None, Some(first)) => first.name.lost(
+            "No partition has Default=YES, so Slurm refuses jobs that name none. dc gives them the first queue that admits \
+             them: check the order of [[queues]].",
+        ),
+        (None, None) => {}
+    }
     all
 }
 
@@ -72,6 +82,17 @@ fn parse_billing_weight(item: &str) -> Option<(String, f64)> {
         _ => 1024.0,
     };
     Some((name, digits.parse::<f64>().ok().filter(|it| it.is_finite())? * units_per_gib))
+}
+
+/// Slurm keeps cores for the GPUs of a node, and dc for those of a queue's nodes.
+fn add_cores_kept_per_gpu(partition: &SlurmPartition<'_>, table: &mut TomlTable) {
+    const KEY: &str = "RestrictedCoresPerGPU";
+    let lines = || partition.nodes.iter().filter(|node| node.gres.has_gpus()).map(|node| &node.line.settings);
+    let counts: BTreeSet<Option<u64>> = lines().map(|line| line.positive(KEY)).collect();
+    table.count("cores_kept_per_gpu", counts.last().copied().flatten().map(|cores| cores.min(CORES_MAX)));
+    for setting in lines().filter_map(|line| line.get(KEY)).filter(|_| counts.len() > 1) {
+        setting.lost("A queue keeps the same number of cores for each GPU of its nodes: the largest.");
+    }
 }
 
 /// Holds what the conversion of every partition needs.
@@ -107,12 +128,11 @@ impl QueueConverter<'_> {
         table.list("accounts", self.accounts.admitted_by(settings));
         table.count("priority", self.weights.of_partition(partition));
 
-        let qos = self.qos.of_partition(settings);
-        if let Some(name) = settings.get("QOS").filter(|_| qos.is_some()) {
-            name.lost("In Slurm the limits of this QOS replace those of a job's own. In dc both hold.");
-        }
-        let time_max_s =
-            settings.time_s("MaxTime").into_iter().chain(qos.and_then(|it| self.qos.time_max_s(it))).min();
+        let lower_tiers: BTreeSet<u64> =
+            all.iter().map(|other| other.tier).filter(|tier| *tier < partition.tier).collect();
+        table.count("tier", Some(lower_tiers.len() as u64).filter(|rank| *rank > 0));
+        table.text("qos", self.qos.of_partition(settings));
+        let time_max_s = settings.time_s("MaxTime");
         table.time(
             "time_default",
             settings
@@ -124,7 +144,6 @@ impl QueueConverter<'_> {
         self.add_memory(partition, &mut table);
         self.add_prices(partition, &mut table);
         self.add_preemption(partition, all, &mut table);
-        qos.into_iter().for_each(|qos| self.qos.add_queue_limits(qos, partition.cpus_per_core(), &mut table));
         table
     }
 
@@ -144,6 +163,12 @@ impl QueueConverter<'_> {
             table.text("allocate", Some("nodes"));
         }
         table.count("nodes_max", partition.settings.positive("MaxNodes"));
+        let cpus_per_node = partition.settings.positive("MaxCPUsPerNode");
+        table.count(
+            "cores_per_node",
+            cpus_per_node.map(|cpus| (cpus / partition.cpus_per_core()).clamp(1, CORES_MAX)),
+        );
+        add_cores_kept_per_gpu(partition, table);
         let per_gpu = self.inherited(partition, "DefCpuPerGPU");
         let Some((setting, cpus)) = per_gpu.and_then(|it| Some((it, it.positive()?))) else { return };
         if partition.nodes.iter().any(|it| it.gres.has_gpus()) {
@@ -165,21 +190,15 @@ impl QueueConverter<'_> {
             let kinds = [("cpu", PerCpu(bytes)), ("gpu", PerGpu(bytes)), ("node", PerNode(bytes))];
             kinds.into_iter().find(|it| key.ends_with(it.0)).map(|it| (setting, it.1))
         };
-        let gpu_nodes = partition.nodes.iter().filter(|it| it.gres.has_gpus()).count();
-        let default =
-            match (rule("DefMemPerCPU DefMemPerNode"), rule("DefMemPerGPU").filter(|_| gpu_nodes > 0)) {
-                (Some(plain), Some(of_gpu)) => {
-                    let (kept, other) =
-                        if gpu_nodes == partition.nodes.len() { (of_gpu, plain) } else { (plain, of_gpu) };
-                    let name = partition.name();
-                    let key = &kept.0.key;
-                    other
-                        .0
-                        .lost(&format!("A queue has one default of memory, and {name} has that of {key}."));
-                    Some(kept)
-                }
-                (plain, of_gpu) => plain.or(of_gpu),
-            };
+        let default = rule("DefMemPerCPU DefMemPerNode");
+        let has_gpus = partition.nodes.iter().any(|node| node.gres.has_gpus());
+        match rule("DefMemPerGPU").filter(|_| has_gpus) {
+            Some((setting, _)) if !self.resources.counts_memory && !self.resources.confines_memory => {
+                setting.needless()
+            }
+            Some((_, PerGpu(bytes))) => table.text("memory_per_gpu", Some(format_size(bytes))),
+            _ => {}
+        }
         let max = rule("MaxMemPerCPU MaxMemPerNode").map(|it| it.1);
         let default = match (default, max) {
             (Some((setting, _)), _) if !self.resources.counts_memory && !self.resources.confines_memory => {

@@ -1,5 +1,5 @@
 //! Converts Slurm's priority weights. dc adds a queue's and a QOS's priority as they are, so their factors are
-//! normalised here, and a tier is a step that outweighs all else.
+//! normalised here.
 
 use super::partitions::SlurmPartition;
 use super::setting::{NamedSettings, SettingList};
@@ -27,9 +27,6 @@ pub struct PriorityWeights {
     /// The priority for each unit of a partition's factor, and of a QOS's priority.
     per_partition_factor: f64,
     per_qos_priority: f64,
-    /// The partitions' tiers, in rising order.
-    tiers: Vec<u64>,
-    tier_step: f64,
 }
 
 fn partition_factor(settings: &SettingList) -> u64 {
@@ -53,9 +50,8 @@ impl PriorityWeights {
             unit_and_most(of_partition, factors, "NO_NORMAL_ALL NO_NORMAL_PART");
         let factors = qos.iter().map(|it| it.settings.number("Priority").unwrap_or(0)).collect();
         let (per_qos, of_qos) = unit_and_most(of_qos, factors, "NO_NORMAL_ALL NO_NORMAL_QOS");
-        let tiers = Vec::from_iter(partitions.iter().map(|it| it.tier).collect::<BTreeSet<_>>());
         let all = age + size + fair_share + of_partition + of_qos;
-        let scale = ((WEIGHT_MAX / tiers.len().max(1) as f64 - 2.0) / all).min(1.0);
+        let scale = (WEIGHT_MAX / all).min(1.0);
         Self {
             is_multifactor,
             age: age * scale,
@@ -63,15 +59,12 @@ impl PriorityWeights {
             fair_share: fair_share * scale,
             per_partition_factor: per_partition * scale,
             per_qos_priority: per_qos * scale,
-            tiers,
-            tier_step: (all * scale).ceil() + 1.0,
         }
     }
 
     pub fn of_partition(&self, partition: &SlurmPartition<'_>) -> Option<u64> {
-        let rank = self.tiers.partition_point(|it| *it < partition.tier) as f64;
         let factor = partition_factor(partition.settings) as f64;
-        Some((rank * self.tier_step + factor * self.per_partition_factor).round() as u64).filter(|it| *it > 0)
+        Some((factor * self.per_partition_factor).round() as u64).filter(|it| *it > 0)
     }
 
     pub fn of_qos(&self, settings: &SettingList) -> Option<u64> {

@@ -2,10 +2,9 @@
 
 use super::setting::{NamedSettings, SettingList, SettingLog, is_among};
 use super::slurm_conf::read_text;
+use dc_model::syntax::sacctmgr::{DumpLine, ROOT_ACCOUNT};
 use std::path::Path;
 use std::rc::Rc;
-
-pub const ROOT_ACCOUNT: &str = "root";
 
 #[derive(Default, Debug)]
 pub struct SlurmAccount {
@@ -40,44 +39,12 @@ impl AccountingDump {
     }
 }
 
-/// Splits `'name':Key=Value:Key='a:b'` into its fields, without quotes.
-fn split_fields(text: &str) -> Option<Vec<String>> {
-    let mut fields = Vec::new();
-    let mut field = String::new();
-    let mut quote = None;
-    for (at, char) in text.char_indices() {
-        // Times and types of GPUs have colons without quotes: 1:00:00, gres/gpu:a100=2.
-        let is_in_value = || {
-            field.rsplit([',', '=']).next().unwrap_or_default().starts_with("gres/")
-                || text[at + 1..].starts_with(|it: char| it.is_ascii_digit())
-        };
-        match char {
-            '\'' | '"' if quote.is_none() => quote = Some(char),
-            _ if quote == Some(char) => quote = None,
-            ':' if quote.is_none() && !is_in_value() => fields.push(std::mem::take(&mut field)),
-            '#' if quote.is_none() => break,
-            _ => field.push(char),
-        }
-    }
-    fields.push(field);
-    if quote.is_none() { Some(fields) } else { None }
-}
-
 /// Reads a line such as `User - 'ann':Fairshare=1`. The setting of its name has the title as its key.
 fn read_dump_line(line: &str, place: (&Rc<str>, Option<usize>), log: &SettingLog) -> Option<NamedSettings> {
-    let (title, rest) = line.split_once('-')?;
-    let fields = split_fields(rest.trim())?;
-    let mut settings = SettingList::default();
-    let (name, fields) = fields.split_first().filter(|it| !it.0.trim().is_empty())?;
-    let name = log.add(place, title.trim(), name.trim());
-    for field in fields.iter().filter(|it| !it.trim().is_empty()) {
-        let (key, value) = field.trim().split_once('=')?;
-        // `QOS+=a,b` is `QOS=+a,+b`.
-        let plain = key.trim_end_matches(['+', '-']);
-        let items: Vec<_> = value.split(',').map(|item| [&key[plain.len()..], item].concat()).collect();
-        settings.0.push(log.add(place, plain, &items.join(",")));
-    }
-    Some(NamedSettings::new(name, settings))
+    let line = DumpLine::parse(line)?;
+    let name = log.add(place, &line.title, &line.name);
+    let settings = line.settings.iter().map(|(key, value)| log.add(place, key, value));
+    Some(NamedSettings::new(name, SettingList(settings.collect())))
 }
 
 pub fn read_dump(path: &Path, log: &SettingLog) -> Result<AccountingDump, String> {

@@ -1,5 +1,6 @@
 //! One table of the dc.toml that is printed.
 
+use dc_model::cluster::{LimitResource, LimitScope, Limits};
 use std::fmt;
 
 /// The width at which lists and comments are wrapped.
@@ -88,6 +89,25 @@ impl TomlTable {
             true => line,
             false => format!("{key} = [\n{}]", wrap_words(items.into_iter().map(|it| it + ","), "    ")),
         });
+    }
+
+    /// Adds a key for each scope that has limits.
+    pub fn limits(&mut self, limits: &Limits) {
+        for scope in LimitScope::ALL {
+            let mut items = Self::new("");
+            for (_, resource, max) in limits.iter().filter(|(own, ..)| *own == scope) {
+                let name = resource.to_string();
+                match resource {
+                    LimitResource::Time => items.time(&name, Some(max / 1000)),
+                    LimitResource::Memory => items.text(&name, Some(resource.format_amount(max))),
+                    LimitResource::GpusOfType(_) => items.count(&quoted(&name), Some(max)),
+                    _ => items.count(&name, Some(max)),
+                }
+            }
+            if !items.is_empty() {
+                self.plain(scope.key(), Some(format!("{{ {} }}", items.lines.join(", "))));
+            }
+        }
     }
 
     /// Adds a list whose default is the empty one.

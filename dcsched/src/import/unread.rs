@@ -25,7 +25,8 @@ const NEEDLESS_KEYS: &str = "
     SlurmdDebug SlurmdLogFile SlurmdPidFile SlurmdPort SlurmdSpoolDir SlurmdSyslogDebug SlurmdUser SlurmSchedLogFile
     SlurmSchedLogLevel SlurmUser SrunPortRange StateSaveLocation SuspendRate SuspendTime SuspendTimeout TaskAffinity
     TaskPluginParam TCPTimeout TLSType TopologyParam TreeWidth UnkillableStepTimeout X11Parameters
-    DefCpuPerGPU DefMemPerCPU DefMemPerGPU DefMemPerNode MaxMemPerCPU MaxMemPerNode GraceTime DefaultAccount";
+    DefCpuPerGPU DefMemPerCPU DefMemPerGPU DefMemPerNode MaxMemPerCPU MaxMemPerNode GraceTime DefaultAccount
+    RestrictedCoresPerGPU";
 
 /// Values that turn a setting off.
 const OFF_VALUES: &str = "no n false 0 00:00:00 none off unlimited infinite -1 (null)";
@@ -77,15 +78,11 @@ const LOST_KEYS: &[(&str, &str, &str)] = &[
     ),
     ("FederationParameters", "", "dc has no federations."),
     ("FirstJobId", "1", "Job numbers begin at 1, so new output may replace old slurm-NUMBER.out files."),
+    ("Flags", "CountOnly nvidia_gpu_env amd_gpu_env", "dc has no such flags."),
     (
-        "Flags",
-        "DenyOnLimit CountOnly nvidia_gpu_env amd_gpu_env",
-        "dc has no such flags. A QOS cannot lift a queue's limits.",
-    ),
-    (
-        "GrpJobs GrpWall GrpNodes GrpMemory GrpTRESRunMins GrpJobsAccrue GrpSubmit GrpSubmitJobs GrpTRES GrpTRESMins GrpCPUs GrpCPUMins GrpCPURunMins",
+        "GrpWall GrpTRESRunMins GrpJobsAccrue GrpTRESMins GrpCPUMins GrpCPURunMins",
         "",
-        "dc has no such limit in this place. An account has jobs, cores, gpus and budgets, and may be that of one user.",
+        "dc has no such limit in this place. An account has budgets, and may be that of one user.",
     ),
     ("HealthCheckNodeState", "ANY CYCLE", "The check runs on all nodes, idle or busy."),
     ("Hidden", "", "All users see all queues."),
@@ -115,21 +112,11 @@ const LOST_KEYS: &[(&str, &str, &str)] = &[
     ("MailDomain", "", "Mail goes to the user's name. Let the mail server add the domain."),
     ("MaxArraySize", "", "dc limits the tasks of all of a user's jobs together: set subtasks in [limits]."),
     (
-        "MaxCPUsPerNode MaxCPUsPerSocket MaxTRES MaxTRESPerJob MaxTRESPerNode MaxTRESMins MaxTRESMinsPerJob MaxCPUsPerJob MaxNodesPerJob MinTRES MinTRESPerJob",
+        "MaxCPUsPerSocket MaxTRESPerNode MaxTRESMins MaxTRESMinsPerJob MinTRES MinTRESPerJob",
         "",
         SUBMIT_FILTER,
     ),
     ("MinNodes", "1", SUBMIT_FILTER),
-    (
-        "MaxJobs MaxSubmitJobs MaxWall MaxWallDuration MaxWallDurationPerJob",
-        "",
-        "All users of an account have the same limits. Give this user an account below it.",
-    ),
-    (
-        "MaxJobsPA MaxJobsPerAccount MaxSubmitPA MaxSubmitJobsPerAccount MaxTRESPA MaxTRESPerAccount",
-        "",
-        "A QOS has no limits for each account. A queue has jobs_per_account, cores_per_account and gpus_per_account.",
-    ),
     (
         "MCSPlugin MCSParameters PrivateData",
         "cloud",
@@ -151,9 +138,9 @@ const LOST_KEYS: &[(&str, &str, &str)] = &[
     (
         "PreemptType PreemptMode Preempt PreemptParameters",
         "cluster",
-        "Only queues preempt, and jobs take no turns on a core. Set preempts in [[queues]]; see dc-preemption(7).",
+        "Jobs take no turns on a core. Set preempts in [[queues]] or [[qos]]; see dc-preemption(7).",
     ),
-    ("Fairshare", "1", "Only accounts have shares."),
+    ("Fairshare", "1", "Only accounts and their users have shares."),
     (
         "PriorityFavorSmall PriorityFlags PriorityParameters PriorityWeightAssoc PriorityWeightTRES PrioritySiteFactorPlugin FairShareDampeningFactor Priority",
         "FAIR_TREE MAX_TRES NO_NORMAL_ALL NO_NORMAL_PART NO_NORMAL_QOS CALCULATE_RUNNING",

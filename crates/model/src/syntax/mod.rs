@@ -7,6 +7,7 @@ pub mod hostlist;
 mod option_error;
 pub mod pattern;
 pub mod restart_on;
+pub mod sacctmgr;
 pub mod shell;
 pub mod size;
 pub mod timespec;

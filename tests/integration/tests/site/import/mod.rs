@@ -38,7 +38,7 @@ fn site_becomes_a_dc_toml_with_remarks() {
         fs::write(site.join("dc.toml"), &text).unwrap();
     }
     assert_eq!(text, fs::read_to_string(site.join("dc.toml")).unwrap());
-    done.assert_stderr(&["imported 3 queues, 3 accounts, 4 QOS", "to do: Epilog", "TaskProlog NewKey"]);
+    done.assert_stderr(&["imported 3 queues, 3 accounts, 3 QOS", "to do: Epilog", "TaskProlog NewKey"]);
 }
 
 #[test]
@@ -99,7 +99,45 @@ fn what_slurm_does_not_enforce_is_left_out() {
     );
     let closed = import(&format!("AccountingStorageEnforce=limits\n{ONE_NODE}"), &[("accounts", dump)])
         .assert_status(0);
-    assert!(closed.stdout_text().ends_with("users = [\"ann\"]\ncores = 4\njobs_per_user = 9\n"), "{closed}");
+    assert!(
+        closed
+            .stdout_text()
+            .ends_with("users = [\"ann\"]\nper_user = { submitted = 9 }\ntotal = { cores = 4 }\n"),
+        "{closed}"
+    );
+}
+
+#[test]
+fn what_sites_set_every_week_is_carried_over() {
+    let test_dir = TestDir::new();
+    let lines = "AccountingStorageEnforce=qos\nPreemptType=preempt/qos\nPreemptMode=REQUEUE\nSelectTypeParameters=CR_Core_Memory\n\
+        NodeName=n1 CPUs=16 Gres=gpu:3 RestrictedCoresPerGPU=2\n\
+        PartitionName=cpu Nodes=n1 MaxCPUsPerNode=8 DefMemPerCPU=1024 DefMemPerGPU=8192\n\
+        PartitionName=urgent Nodes=n1 PriorityTier=50\n";
+    test_dir.write("slurm.conf", [HEAD, lines].concat());
+    test_dir.write("gres.conf", "Name=gpu File=/dev/nvidia[0,2-3]\n");
+    test_dir.write("qos", "Name|Preempt|GraceTime\nlow||00:01:00\nhigh|low|\n");
+    let dump = "Cluster - 'c':QOS='low':DefaultQOS='low'\nParent - 'root'\nAccount - 'a'\nParent - 'a'\n\
+        User - 'ann':Fairshare=3:QOS='+high'\nUser - 'bob'\n";
+    test_dir.write("accounts", dump);
+    let reservation = "ReservationName=course StartTime=2027-03-01T08:00:00 EndTime=2027-03-01T10:00:00 Duration=02:00:00\n   \
+        Nodes=n1 NodeCnt=1 CoreCnt=4 Features=(null) Flags=WEEKDAY,SPEC_NODES,MAGNETIC\n     NodeName=n1 CoreIDs=0-3\n   \
+        Users=ann Groups=(null) Accounts=(null) State=INACTIVE\n";
+    test_dir.write("reservations", reservation);
+    let command = "import slurm.conf --accounts accounts --qos qos --reservations reservations";
+    let done = test_dir.command(built_path("dcsched")).args(command).run().assert_status(0);
+    let parts = [
+        "gpus_excluded = [1]",
+        "cores_per_node = 8\ncores_kept_per_gpu = 2\nmemory_per_gpu = \"8G\"\nmemory_default = \"1G/cpu\"",
+        "tier = 1",
+        "No partition has Default=YES",
+        "qos = [\"low\"]\ndefault_qos = \"low\"",
+        "name = \"ann\"\naccount = \"a\"\nshares = 3\nqos = [\"high\", \"low\"]",
+        "name = \"high\"\npreempts = [\"low\"]",
+        "name = \"low\"\npreempt_grace = \"90s\"",
+        "users = [\"ann\"]\ncores = 4\nrepeat = \"weekdays\"\nmagnetic = true",
+    ];
+    assert_prints(&done, &parts);
 }
 
 #[test]
