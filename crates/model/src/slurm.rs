@@ -15,9 +15,9 @@ pub const JOB_GRES_VARIABLE: &str = "SLURM_JOB_GRES";
 /// The name of the partition of a site without queues.
 pub const DEFAULT_PARTITION: &str = "main";
 /// The Slurm commands that dcrun emulates.
-pub const EMULATED_COMMANDS: [&str; 15] = [
-    "sacct", "sacctmgr", "salloc", "sattach", "sbatch", "sbcast", "scancel", "scontrol", "seff", "sinfo",
-    "sprio", "squeue", "srun", "sshare", "sstat",
+pub const EMULATED_COMMANDS: [&str; 17] = [
+    "sacct", "sacctmgr", "salloc", "sattach", "sbatch", "sbcast", "scancel", "scontrol", "sdiag", "seff",
+    "sinfo", "sprio", "squeue", "sreport", "srun", "sshare", "sstat",
 ];
 
 /// The job numbers of arrays' tasks. No job has one of them, and they fit the 31 bits of Slurm's tools.

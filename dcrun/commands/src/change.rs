@@ -35,6 +35,22 @@ pub(super) fn requeue_jobs(
     send_job_change(sched, printer, jobs, Change { requeue: true, held, ..Change::default() })
 }
 
+/// Puts jobs before their owners' other waiting jobs, the first of them first.
+pub(super) fn put_jobs_on_top(
+    sched: &SchedulerArgs,
+    printer: &mut CommandPrinter<'_>,
+    jobs: &[String],
+) -> Result<u8, CliError> {
+    let mut status = 0;
+    for job in
+        jobs.iter().flat_map(|list| filter::split_comma_list(list)).collect::<Vec<_>>().into_iter().rev()
+    {
+        let change = Change { top_rank: Some(0), ..Change::default() };
+        status = status.max(send_job_change(sched, printer, &[job.to_owned()], change)?);
+    }
+    Ok(status)
+}
+
 pub(super) fn update_jobs(
     sched: &SchedulerArgs,
     printer: &mut CommandPrinter<'_>,
@@ -99,9 +115,10 @@ pub fn request_change(
     jobs: Vec<u64>,
     change: Change,
 ) -> Result<String, ClusterError> {
-    if change.no_requeue.is_some() && connection.version() < dc_model::VERSION_8 {
+    let is_of_version_8 = change.no_requeue.is_some() || change.nice.is_some() || change.top_rank.is_some();
+    if is_of_version_8 && connection.version() < dc_model::VERSION_8 {
         // An earlier scheduler would ignore the setting.
-        let text = "the scheduler must be upgraded for requeue=".to_owned();
+        let text = "the scheduler must be upgraded for requeue=, nice= and top".to_owned();
         return Err(ClusterError::Refused { exit_status: dc_model::exit::DC_ERROR, text });
     }
     let change = Box::new(change);
@@ -114,7 +131,7 @@ pub fn parse_update_setting(change: Change, setting: &String) -> Result<Change, 
 }
 
 fn add_setting(mut change: Change, setting: &String) -> Result<Change, String> {
-    const KEYS_HINT: &str = "the keys are time, begin, dependency, name, priority, queue, account, qos, reservation, constraint, licenses, \
+    const KEYS_HINT: &str = "the keys are time, begin, dependency, name, priority, nice, queue, account, qos, reservation, constraint, licenses, \
         nodes, tasks, tasks-per-node, cpus-per-task, mem, mem-per-cpu, mincpus, gres, nodelist, exclude, throttle and requeue";
     let (key, value) = setting
         .split_once('=')
@@ -135,6 +152,7 @@ fn add_setting(mut change: Change, setting: &String) -> Result<Change, String> {
             let number = value.parse().map_err(|_| wrong(format!("wanted a number from 0 to {}", u32::MAX)));
             change.priority = Some(number?);
         }
+        "nice" => change.nice = Some(value.parse().map_err(|_| wrong("wanted a whole number".to_owned()))?),
         "dependency" => {
             let waits = if value.is_empty() { Ok(Waits::default()) } else { Waits::parse(value) };
             change.others = Some(waits.map_err(|error| wrong(error.to_string()))?);

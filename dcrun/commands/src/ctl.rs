@@ -1,5 +1,6 @@
 //! `dcctl`: an operator's commands to the scheduler.
 
+use super::accounts::{self, DefinitionArgs, Verb};
 use super::forget::{self, ForgetArgs};
 use super::list::CtlListArgs;
 use super::orders::OrderSubcommand;
@@ -32,8 +33,13 @@ const EXAMPLES: &str = "Examples:
   dcctl wait 12 last                   # wait, and exit with their status
   dcctl hold 12 13                     # keep two jobs from starting
   dcctl release 12                     # let it begin
+  dcctl top 13                         # before your other jobs
   dcctl requeue --hold 12              # stop it, to run it again later
   dcctl shares -o account,user,factor  # fair share
+  dcctl add user ann account=sea       # also account and qos
+  dcctl modify account sea cores=64    # -1 removes a limit
+  dcctl delete user ann account=sea    # once her jobs have ended
+  dcctl accounts                       # with their users, and the QOS
   dcctl qos                            # what --qos can name
   dcctl licenses                       # how many are free
   dcctl reservations                   # who has which nodes when
@@ -113,6 +119,12 @@ enum DcctlSubcommand {
         #[arg(required = true, value_name = "JOB")]
         jobs: Vec<String>,
     },
+    /// Put waiting jobs before your others, in this order
+    Top {
+        /// Numbers or names of jobs, or last
+        #[arg(required = true, value_name = "JOB")]
+        jobs: Vec<String>,
+    },
     /// Stop jobs and put them back into the queue
     Requeue {
         /// Numbers or names of jobs, or last
@@ -134,6 +146,14 @@ enum DcctlSubcommand {
     Queues(CtlListArgs),
     /// List accounts and users with their core-hours and fair share
     Shares(CtlListArgs),
+    /// Add accounts, users or QOS
+    Add(DefinitionArgs),
+    /// Change accounts, users or QOS that a command has added
+    Modify(DefinitionArgs),
+    /// Delete accounts, users or QOS that a command has added
+    Delete(DefinitionArgs),
+    /// List accounts, users and QOS with their settings
+    Accounts(CtlListArgs),
     /// List the qualities of service
     Qos(CtlListArgs),
     /// List the licenses, and how many are in use
@@ -175,12 +195,17 @@ pub(crate) fn run(cli: DcctlCli, printer: &mut CommandPrinter<'_>) -> Result<u8,
         DcctlSubcommand::Wait { jobs } => super::wait::wait_for_jobs(&cli.sched, printer, &jobs),
         DcctlSubcommand::Hold { jobs } => change::set_job_hold(&cli.sched, printer, &jobs, Hold::ByUser),
         DcctlSubcommand::Release { jobs } => change::set_job_hold(&cli.sched, printer, &jobs, Hold::No),
+        DcctlSubcommand::Top { jobs } => change::put_jobs_on_top(&cli.sched, printer, &jobs),
         DcctlSubcommand::Requeue { jobs, hold } => change::requeue_jobs(&cli.sched, printer, &jobs, hold),
         DcctlSubcommand::Update { jobs, settings } => {
             change::update_jobs(&cli.sched, printer, &[jobs], &settings)
         }
         DcctlSubcommand::Queues(list) => queues_and_shares::list_queues(&cli.sched, printer, &list),
         DcctlSubcommand::Shares(list) => queues_and_shares::list_shares(&cli.sched, printer, &list),
+        DcctlSubcommand::Add(args) => accounts::change(&cli.sched, printer, Verb::Add, &args),
+        DcctlSubcommand::Modify(args) => accounts::change(&cli.sched, printer, Verb::Modify, &args),
+        DcctlSubcommand::Delete(args) => accounts::change(&cli.sched, printer, Verb::Delete, &args),
+        DcctlSubcommand::Accounts(list) => accounts::list(&cli.sched, printer, &list),
         DcctlSubcommand::Qos(list) => site::list_qos(&cli.sched, printer, &list),
         DcctlSubcommand::Licenses(list) => site::list_licenses(&cli.sched, printer, &list),
         DcctlSubcommand::Reservations(list) => site::list_reservations(&cli.sched, printer, &list),

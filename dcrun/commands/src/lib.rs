@@ -1,6 +1,7 @@
 //! The cluster's client commands (dcqueue, dcbatch, dcctl and others), and their shared options, output and exit
 //! handling.
 
+pub mod accounts;
 pub mod acct;
 mod alarms;
 pub mod batch;

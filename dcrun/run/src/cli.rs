@@ -200,6 +200,17 @@ pub struct DcrunArgs {
     #[arg(long, value_name = "QOS", help_heading = "Cluster")]
     pub qos: Option<String>,
 
+    /// Lower the job's priority by this much [default: 100]
+    #[arg(
+        long,
+        value_name = "NUMBER",
+        num_args = 0..=1,
+        require_equals = true,
+        default_missing_value = "100",
+        help_heading = "Cluster"
+    )]
+    pub nice: Option<i32>,
+
     /// Run on the nodes of this reservation
     #[arg(long, value_name = "RESERVATION", help_heading = "Cluster")]
     pub reservation: Option<String>,

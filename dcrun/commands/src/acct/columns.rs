@@ -69,6 +69,7 @@ pub(crate) const SUM_COLUMNS: &[TableColumn<AccountingTotals>] = &[
     TableColumn::left_aligned("queue", |it| it.queue.clone()),
     TableColumn::left_aligned("kernel", |it| it.kernel.clone()),
     TableColumn::left_aligned("month", |it| it.month.clone()),
+    TableColumn::left_aligned("qos", |sum| sum.qos.clone()),
     TableColumn::numeric("jobs", |it| it.jobs.to_string()),
     TableColumn::numeric("failed", |it| it.failed.to_string()),
     TableColumn::numeric("corehours", |it| format_hours(it.core_ms)),

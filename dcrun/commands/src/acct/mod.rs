@@ -1,5 +1,6 @@
 //! `dcacct`: reports the resource usage of jobs, per job or summed.
 
+mod children;
 mod columns;
 mod query;
 mod selection;
@@ -76,6 +77,9 @@ pub(crate) struct DcacctCli {
     /// Sums instead of jobs, of all users and times unless named
     #[arg(long, value_name = "KEYS", value_delimiter = ',', value_parser = AccountingTotals::TEXT_FIELDS.to_vec())]
     by: Vec<String>,
+    /// Let -A and the sums of each account include the accounts below it
+    #[arg(long)]
+    children: bool,
     /// Columns, with commas between [also: --output]
     #[arg(short = 'o', long, alias = "output", value_name = "COLUMNS")]
     format: Option<String>,
@@ -115,7 +119,12 @@ pub(crate) fn run(cli: DcacctCli, printer: &mut CommandPrinter<'_>) -> Result<u8
         }
         None => selection::AcctJobSelection::default(),
     };
-    let query = query::build_accounting_query(&cli, &named, &jiff::Zoned::now())?;
+    let mut query = query::build_accounting_query(&cli, &named, &jiff::Zoned::now())?;
+    let mut tree = None;
+    if cli.children {
+        let accounts = tree.insert(children::AccountTree::read(&mut cli.sched.connect()?, &cli.accounts)?);
+        query.accounts = accounts.selected_accounts();
+    }
     let labels = LabelFilter { queue: cli.queue.clone(), account: cli.accounts.clone() };
     let dial = || cli.sched.connect();
     if !cli.by.is_empty() {
@@ -125,6 +134,9 @@ pub(crate) fn run(cli: DcacctCli, printer: &mut CommandPrinter<'_>) -> Result<u8
         let mut connection = dial()?;
         let (mut sums, keys) =
             (connection.accounting_sums(query)?, select_columns(columns::SUM_COLUMNS, &keys)?);
+        if let Some(tree) = tree.filter(|_| cli.by.iter().any(|key| key == "account")) {
+            sums = tree.with_children(&sums);
+        }
         if sums.is_empty() {
             labels.warn_about_unknown(&mut connection, std::iter::empty(), printer)?;
         }

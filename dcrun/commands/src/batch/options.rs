@@ -38,6 +38,9 @@ pub struct BatchOptions {
     /// Start in a gap of at least this length; a job that can save continues later
     #[arg(long, value_name = "TIME", allow_negative_numbers = true)]
     pub time_min: Option<String>,
+    /// Lower the job's priority by this much [default: 100]
+    #[arg(long, value_name = "NUMBER", num_args = 0..=1, require_equals = true, default_missing_value = "100")]
+    pub nice: Option<i32>,
     /// Run again with this many times the memory after running out of it
     #[arg(long, value_name = "FACTOR")]
     pub retry_mem: Option<String>,

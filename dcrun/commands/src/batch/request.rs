@@ -94,6 +94,7 @@ impl BatchRequest {
             inputs: inputs.encode(),
             waits,
             time_min_ns,
+            nice: options.nice.unwrap_or(0),
             annotations: job_annotations(script, options),
             ..request_with_shape(asked, array.is_some())
         };

@@ -227,14 +227,14 @@ mod tests {
     #[test]
     fn only_directives_before_the_first_command_apply() {
         let text = "#!/bin/bash -l\n\n# A comment\n#SBATCH -J 'my run' -n4 # four\n#DC --mem=4G\n##SBATCH -n 9\n\
-                    #SBATCH --nice=5 -B 2 --hold --ntasks 8\n#SBATCHX\nmodule load x\n#SBATCH -c 2\n";
+                    #SBATCH --power=x -B 2 --hold --ntasks 8\n#SBATCHX\nmodule load x\n#SBATCH -c 2\n";
         let script = script(text).unwrap();
         assert_eq!(script.interpreter, (b"/bin/bash".to_vec(), Some(b"-l".to_vec())));
         let (words, ignored) = script.supported_options().unwrap();
         let options = options::parse(&words).unwrap();
         let given = (options.job_name.as_deref(), options.ntasks.as_deref(), options.mem.as_deref());
         assert_eq!(given, (Some("my run"), Some("8"), Some("4G")), "the last one counts");
-        assert_eq!((options.cpus_per_task, ignored), (None, vec!["--nice=5".into(), "-B 2".into()]));
+        assert_eq!((options.cpus_per_task, ignored), (None, vec!["--power=x".into(), "-B 2".into()]));
     }
 
     #[test]

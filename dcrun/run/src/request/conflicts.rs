@@ -56,6 +56,7 @@ fn run_only_options(cli: &DcrunArgs) -> impl Iterator<Item = (&'static str, bool
         ("-p", cli.queue.is_some()),
         ("-A", cli.account.is_some()),
         ("--constraint", cli.constraint.is_some()),
+        ("--nice", cli.nice.is_some()),
         ("--qos", cli.qos.is_some()),
         ("--reservation", cli.reservation.is_some()),
         ("--licenses", cli.licenses.is_some()),

@@ -37,6 +37,8 @@ pub struct RunOptions {
     pub(crate) resumed_script: Option<Box<dc_model::cluster::ResourceRequest>>,
     /// The shortest gap in a cluster's schedule that the job starts in.
     pub time_min: Option<Duration>,
+    /// What is subtracted from the job's priority in a cluster.
+    pub nice: i32,
     /// Time limit of each attempt, in seconds; 0 means unlimited.
     pub(crate) subtask_time_s: Option<u32>,
     /// The signal that ranks get before the time limit.
@@ -141,6 +143,7 @@ pub fn parse_run_options(cli: &DcrunArgs, grace: Option<&OsStr>) -> Result<RunOp
         time_limit: time_limit.flatten(),
         continues_in_rerun: false,
         resumed_script: None,
+        nice: cli.nice.unwrap_or(0),
         time_min: parse_time_min(cli.time_min.as_deref(), time_limit.flatten())?,
         subtask_time_s: parse_subtask_time(cli.subtask_time.as_deref())?,
         grace: grace.map(parse_grace).transpose()?.or(cli.mpiexec.grace),

@@ -130,7 +130,7 @@ pub(crate) const SQUEUE_FIELDS: &[SlurmFormatField<SlurmJobRow>] = &[
     field('x', "ExcNodes", "EXC_NODES", |it| {
         format_host_list(job::node_request(&it.detail).except.iter().map(String::as_str))
     }),
-    field('y', "Nice", "NICE", always_zero),
+    field('y', "Nice", "NICE", |job| job.detail.resource_request.nice.to_string()),
     field('z', "SCT", "S:C:T", |_| "*:*:*".to_owned()),
     field('A', "JobID", "JOBID", |it| it.raw_id().to_string()),
     field('B', "BatchHost", "EXEC_HOST", |it| text_or(it.first_node(), "n/a")),

@@ -13,6 +13,7 @@ mod sacct;
 mod sacct_fields;
 mod sacct_runs;
 mod sacctmgr;
+mod sacctmgr_lists;
 mod sattach;
 mod scancel;
 mod scontrol;
@@ -22,11 +23,13 @@ mod scontrol_jobs;
 mod scontrol_orders;
 mod scontrol_steps;
 mod scontrol_write;
+mod sdiag;
 mod seff;
 mod show;
 mod sinfo;
 mod sprio;
 mod squeue;
+mod sreport;
 mod sshare;
 mod sstat;
 mod state;
@@ -70,6 +73,10 @@ pub(crate) fn scontrol() -> ExitCode {
     run_query_command("scontrol", scontrol::run)
 }
 
+pub(crate) fn sdiag() -> ExitCode {
+    run_query_command("sdiag", sdiag::run)
+}
+
 pub(crate) fn seff() -> ExitCode {
     run_query_command("seff", seff::run)
 }
@@ -84,6 +91,10 @@ pub(crate) fn sprio() -> ExitCode {
 
 pub(crate) fn squeue() -> ExitCode {
     run_query_command("squeue", squeue::run)
+}
+
+pub(crate) fn sreport() -> ExitCode {
+    run_query_command("sreport", sreport::run)
 }
 
 pub(crate) fn sshare() -> ExitCode {

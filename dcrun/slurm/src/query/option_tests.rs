@@ -1,7 +1,9 @@
 //! Every option that the commands for lists and control accept is read by their code, unless a table says why it need
 //! not be. clap refuses all others.
 
-use super::{sacct, sacctmgr, sattach, scancel, scontrol, seff, sinfo, sprio, squeue, sshare, sstat};
+use super::{
+    sacct, sacctmgr, sattach, scancel, scontrol, sdiag, seff, sinfo, sprio, squeue, sreport, sshare, sstat,
+};
 use crate::option_tests::assert_no_option_is_mistaken;
 use clap::{ArgAction, Command, CommandFactory};
 use std::path::Path;
@@ -10,15 +12,15 @@ use std::path::Path;
 const ALREADY_SATISFIED: &[(&str, &str, &str)] = &[
     ("", "local", "there is no federation, so --local and --federation mean this cluster"),
     ("sacct", "allclusters", "the database has one cluster"),
-    ("sacctmgr", "immediate", "it changes nothing and asks nothing, so it is also --readonly"),
     ("scancel", "ctld", "every request goes to the scheduler"),
     ("scontrol", "all", "no partition is hidden, so --all and --hide show the same"),
+    ("sdiag", "all", "there is one report"),
     ("sinfo", "all", "no partition is hidden"),
     ("sinfo", "noconvert", "memory is always in megabytes"),
     ("squeue", "all", "no partition is hidden"),
 ];
 
-fn commands() -> [Command; 12] {
+fn commands() -> [Command; 14] {
     [
         sacct::SacctCli::command(),
         sacctmgr::SacctmgrCli::command(),
@@ -26,7 +28,9 @@ fn commands() -> [Command; 12] {
         crate::sbcast::SbcastCli::command(),
         scancel::ScancelCli::command(),
         scontrol::ScontrolCli::command(),
+        sdiag::SdiagCli::command(),
         seff::SeffCli::command(),
+        sreport::SreportCli::command(),
         sinfo::SinfoCli::command(),
         sprio::SprioCli::command(),
         squeue::SqueueCli::command(),

@@ -1,132 +1,197 @@
-//! `sacctmgr list`: shows a user's accounts, the QOS and the cluster. Read-only, because accounts are defined in
-//! dc.toml.
+//! `sacctmgr`: adds, changes, deletes, lists, dumps and loads accounts, users and QOS.
 
-use super::table::{SlurmTable, SlurmTableField, SlurmTableStyle, field};
-use super::{SLURM_EXIT_ERROR, SlurmQueryArgs, filter_accepts, report_outage, values};
+use super::table::SlurmTableStyle;
+use super::{SLURM_EXIT_ERROR, SlurmQueryArgs, print_unprefixed_error, report_outage, sacctmgr_lists};
 use clap::Parser;
 use dc_cli::CliError;
+use dc_model::cluster::definitions::DefinitionKey;
 use dc_model::syntax::escape::escaped;
-use dcrun_commands::{CommandPrinter, filter};
+use dcrun_commands::CommandPrinter;
+use dcrun_commands::accounts::{self, ChangeRequest, Edit, EditOutcome, Entity, Verb, abbreviates};
 
 #[derive(Parser, Debug)]
-#[command(name = "sacctmgr", about = "Lists accounts of a dc cluster, as Slurm's sacctmgr does")]
+#[command(
+    name = "sacctmgr",
+    about = "Lists and changes the accounts of a dc cluster, as Slurm's sacctmgr does"
+)]
 pub(crate) struct SacctmgrCli {
-    /// list user|association|account|qos|cluster [NAME] [user=USERS] [account=ACCOUNTS] [withassoc] [format=FIELDS]
+    /// list|add|modify|delete account|user|qos [NAMES] [where KEY=VALUE] [set KEY=VALUE], or dump|load file=FILE
     #[arg(value_name = "COMMAND", required = true)]
     words: Vec<String>,
     /// A line for each account of a user
     #[arg(short = 's', long)]
-    associations: bool,
-    #[arg(short, long, alias = "readonly", short_alias = 'r', hide = true)]
+    pub(super) associations: bool,
+    /// Change without asking
+    #[arg(short, long)]
     immediate: bool,
+    /// Refuse all changes
+    #[arg(short, long)]
+    readonly: bool,
+    /// Do not list what is changed
+    #[arg(short = 'Q', long)]
+    quiet: bool,
     #[command(flatten)]
-    style: SlurmTableStyle,
+    pub(super) style: SlurmTableStyle,
     #[command(flatten)]
-    common: SlurmQueryArgs,
+    pub(super) common: SlurmQueryArgs,
 }
-
-#[derive(Clone, Default)]
-struct SacctmgrRow {
-    cluster: String,
-    account: String,
-    user: String,
-    default_account: String,
-    qos: String,
-}
-
-const SACCTMGR_FIELDS: &[SlurmTableField<SacctmgrRow>] = &[
-    field("Account", 10, |it| it.account.clone()),
-    field("Cluster", 10, |it| it.cluster.clone()),
-    field("Def Acct", 10, |it| it.default_account.clone()),
-    field("Name", 10, |it| it.qos.clone()),
-    field("Partition", 10, |_| String::new()),
-    field("QOS", 20, |it| it.qos.clone()),
-    field("User", 10, |it| it.user.clone()),
-];
 
 pub(crate) fn run(cli: SacctmgrCli, printer: &mut CommandPrinter<'_>) -> Result<u8, CliError> {
-    let listed = list_entities(&cli, printer);
-    report_outage(listed, printer, |_| (cli.common.accounting_outage_message("sacctmgr"), SLURM_EXIT_ERROR))
+    let ended = cli.run_command(printer);
+    report_outage(ended, printer, |_| (cli.common.accounting_outage_message("sacctmgr"), SLURM_EXIT_ERROR))
 }
 
-fn list_entities(cli: &SacctmgrCli, printer: &mut CommandPrinter<'_>) -> Result<u8, CliError> {
-    let abbreviates = |word: &str, known: &str| word.len() >= 3 && known.starts_with(&word.to_lowercase());
-    let entity = match &cli.words[..] {
-        [verb, entity, ..] if abbreviates(verb, "list") || abbreviates(verb, "show") => {
-            ["users", "associations", "accounts", "qos", "clusters"]
-                .into_iter()
-                .find(|it| abbreviates(entity, it))
-        }
-        _ => None,
-    };
-    let only = "only list user, association, account, qos and cluster work: accounts are set in dc.toml";
-    let entity = entity.ok_or_else(|| CliError::message(only))?;
-    let (mut format, mut users, mut names, mut clusters) = (None, None, None, None);
-    let mut with_accounts = cli.associations || entity != "users";
-    for word in cli.words[2..].iter().filter(|word| !word.eq_ignore_ascii_case("where")) {
-        let (key, value) = word.split_once('=').unwrap_or(("name", word));
-        match key {
-            _ if abbreviates(word, "withassoc") => with_accounts = true,
-            _ if abbreviates(key, "format") => {
-                format = Some(value.to_lowercase().replace("defaultaccount", "def"))
-            }
-            _ if abbreviates(key, "users") || abbreviates(key, "names") && entity == "users" => {
-                users = Some(value)
-            }
-            _ if abbreviates(key, "clusters") || abbreviates(key, "names") && entity == "clusters" => {
-                clusters = Some(value)
-            }
-            _ if abbreviates(key, "names") || abbreviates(key, "accounts") => names = Some(value),
-            _ => return Err(CliError::message(format!("Unknown condition: {}", escaped(word)))),
+/// The cluster and the file that `dump` or `load` names. A word without a key is the value of `first`.
+fn cluster_and_file<'a>(words: &'a [String], first: &'a str) -> Result<[Option<&'a str>; 2], CliError> {
+    let mut cluster = None;
+    let mut file = None;
+    for word in words {
+        let (key, value) = word.split_once('=').unwrap_or((first, word));
+        if abbreviates(key, "file") && !word.eq_ignore_ascii_case("clean") {
+            file = Some(value);
+        } else if abbreviates(key, "cluster") {
+            cluster = Some(value);
+        } else {
+            let why =
+                "only file= and cluster= are known; load deletes nothing, so use sacctmgr delete for that";
+            return Err(CliError::message(format!("{}: {why}", escaped(word))));
         }
     }
-    let default_format = match entity {
-        "users" if with_accounts => "User,Def,Cluster,Account,Partition,QOS",
-        "users" => "User,Def",
-        "associations" => "Cluster,Account,User,Partition,QOS",
-        "accounts" => "Account",
-        "qos" => "Name",
-        _ => "Cluster",
-    };
-    let table = SlurmTable::parse(format.as_deref().unwrap_or(default_format), SACCTMGR_FIELDS)?;
-    let (mut connection, setup) = cli.common.connect()?;
-    let mut all_qos: Vec<String> = connection.site_policy()?.qos.into_iter().map(|it| it.name).collect();
-    if all_qos.is_empty() {
-        all_qos.push(dc_model::cluster::PolicyRequest::DEFAULT_QOS.to_owned());
-    }
-    let blank = SacctmgrRow { cluster: setup.name.clone(), qos: all_qos.join(","), ..SacctmgrRow::default() };
-    let mut rows = Vec::new();
-    match entity {
-        _ if !filter_accepts(clusters, &setup.name) => {}
-        "clusters" => rows.push(blank),
-        "qos" => rows.extend(
-            all_qos
-                .into_iter()
-                .filter(|it| filter_accepts(names, it))
-                .map(|qos| SacctmgrRow { qos, ..blank.clone() }),
-        ),
-        "accounts" if users.is_none() => {
-            let accounts = connection
-                .queues_and_shares()?
-                .1
-                .into_iter()
-                .filter(|it| it.user.is_none() && filter_accepts(names, &it.account));
-            rows.extend(accounts.map(|it| SacctmgrRow { account: it.account, ..blank.clone() }));
-        }
-        _ => {
-            for uid in filter::parse_users(users, users.is_none())?.unwrap_or_default() {
-                let accounts = connection.cluster_setup(uid)?.accounts;
-                let default_account = accounts.first().cloned().unwrap_or_default();
-                let user =
-                    SacctmgrRow { user: values::look_up_user(uid).name, default_account, ..blank.clone() };
-                let own = accounts
-                    .into_iter()
-                    .filter(|it| filter_accepts(names, it))
-                    .take(if with_accounts { usize::MAX } else { 1 });
-                rows.extend(own.map(|account| SacctmgrRow { account, ..user.clone() }));
+    Ok([cluster, file])
+}
+
+fn is_answered_yes(printer: &mut CommandPrinter<'_>) -> Result<bool, CliError> {
+    printer.print_raw("Would you like to commit changes?\n(N/y): ")?;
+    let mut answer = String::new();
+    // An answer that cannot be read is none.
+    let _ = std::io::stdin().read_line(&mut answer);
+    Ok(answer.trim_start().starts_with(['y', 'Y']))
+}
+
+impl SacctmgrCli {
+    fn run_command(&self, printer: &mut CommandPrinter<'_>) -> Result<u8, CliError> {
+        let Some((command, rest)) = self.words.split_first() else { return Ok(0) };
+        let is = |keyword| abbreviates(command, keyword);
+        let verb = match () {
+            _ if is("list") || is("show") => return sacctmgr_lists::list(self, rest, printer),
+            _ if is("dump") => return self.dump(rest),
+            _ if is("load") => return self.load(rest, printer),
+            _ if is("add") || is("create") => Verb::Add,
+            _ if is("modify") || is("update") => Verb::Modify,
+            _ if is("delete") || is("remove") => Verb::Delete,
+            _ => return print_unprefixed_error(printer, &format!("invalid keyword: {command}")),
+        };
+        let (entity, words) = match rest.split_first() {
+            Some((entity, words)) => (entity.as_str(), words),
+            None => ("", rest),
+        };
+        let request = match verb {
+            _ if abbreviates(entity, "accounts") || entity == "acct" => {
+                ChangeRequest::parse(verb, Entity::Account, words)
             }
+            _ if abbreviates(entity, "users") => ChangeRequest::parse(verb, Entity::User, words),
+            _ if abbreviates(entity, "qos") => ChangeRequest::parse(verb, Entity::Qos, words),
+            Verb::Add if abbreviates(entity, "clusters") => return self.add_cluster(words, printer),
+            Verb::Modify if abbreviates(entity, "clusters") => ChangeRequest::for_cluster(words),
+            _ => return Err(CliError::message(format!("{} takes account, user or qos", escaped(command)))),
+        }?;
+        let (heading, nothing) = match verb {
+            Verb::Add => (" Adding", " Nothing new added."),
+            Verb::Modify => (" Modifying", " Nothing modified"),
+            Verb::Delete => (" Deleting", " Nothing deleted"),
+        };
+        match self.edit(Edit::Request(&request), heading, printer)? {
+            EditOutcome::Done => Ok(0),
+            EditOutcome::NothingSelected => printer.print_line(nothing).map(|()| SLURM_EXIT_ERROR),
+            EditOutcome::Declined => Ok(SLURM_EXIT_ERROR),
         }
     }
-    table.write_rows(printer.out, &cli.style, rows)?;
-    Ok(0)
+
+    fn edit(
+        &self,
+        edit: Edit<'_>,
+        heading: &str,
+        printer: &mut CommandPrinter<'_>,
+    ) -> Result<EditOutcome, CliError> {
+        if self.readonly {
+            return Err(CliError::message("Can't run this command in readonly mode."));
+        }
+        let (mut connection, setup) = self.common.connect()?;
+        let mut lines = Vec::new();
+        let confirm = |printer: &mut CommandPrinter<'_>, keys: &[DefinitionKey]| {
+            lines = std::iter::once(heading.to_owned())
+                .chain(keys.iter().map(|key| format!("  {key}")))
+                .collect();
+            if self.immediate {
+                return Ok(true);
+            }
+            lines.drain(..).try_for_each(|line: String| printer.print_line(&line))?;
+            is_answered_yes(printer)
+        };
+        let outcome = accounts::edit_definitions(&mut connection, &setup.name, edit, printer, confirm)?;
+        if outcome == EditOutcome::Declined {
+            printer.print_line(" Changes Discarded")?;
+        } else if outcome == EditOutcome::Done && !self.quiet {
+            lines.iter().try_for_each(|line| printer.print_line(line))?;
+        }
+        Ok(outcome)
+    }
+
+    /// The scheduler's own cluster exists, as one does in Slurm once its controller has started.
+    fn add_cluster(&self, words: &[String], printer: &mut CommandPrinter<'_>) -> Result<u8, CliError> {
+        let (_, setup) = self.common.connect()?;
+        let is_own =
+            |word: &String| word.rsplit('=').next().unwrap_or_default().eq_ignore_ascii_case(&setup.name);
+        if !words.iter().any(is_own) {
+            return Err(CliError::message(format!(
+                "this scheduler has one cluster, {}: dc.toml names it",
+                setup.name
+            )));
+        }
+        printer.print_line(&format!(" This cluster {} already exists.  Not adding.", setup.name))?;
+        Ok(SLURM_EXIT_ERROR)
+    }
+
+    fn dump(&self, words: &[String]) -> Result<u8, CliError> {
+        let [cluster, file] = cluster_and_file(words, "cluster")?;
+        let (mut connection, setup) = self.common.connect()?;
+        if let Some(other) = cluster.filter(|name| !name.eq_ignore_ascii_case(&setup.name)) {
+            return Err(CliError::message(format!(
+                "no cluster is called {}: this is {}",
+                escaped(other),
+                setup.name
+            )));
+        }
+        let text = accounts::format_dump(&accounts::read_catalog(&mut connection, &[])?, &setup.name);
+        let default = format!("{}.cfg", setup.name);
+        let file = file.unwrap_or(&default);
+        std::fs::write(file, text)
+            .map_err(|why| CliError::message(format!("cannot write {}: {why}", escaped(file))))?;
+        Ok(0)
+    }
+
+    fn load(&self, words: &[String], printer: &mut CommandPrinter<'_>) -> Result<u8, CliError> {
+        let [cluster, file] = cluster_and_file(words, "file")?;
+        let file = file.ok_or_else(|| CliError::message("load needs a file: give file=FILE"))?;
+        let read = std::fs::read_to_string(file);
+        let mut text =
+            read.map_err(|why| CliError::message(format!("cannot read {}: {why}", escaped(file))))?;
+        if let Some(cluster) = cluster {
+            text = text.lines().map(|line| with_cluster_name(line, cluster) + "\n").collect();
+        }
+        match self.edit(Edit::Load(&text), " Adding or changing", printer)? {
+            EditOutcome::Done => Ok(0),
+            EditOutcome::NothingSelected => printer.print_line(" Nothing new added.").map(|()| 0),
+            EditOutcome::Declined => Ok(SLURM_EXIT_ERROR),
+        }
+    }
+}
+
+/// A line of a dump, with this name if it is the cluster's line.
+fn with_cluster_name(line: &str, name: &str) -> String {
+    if !line.trim_start().to_lowercase().starts_with("cluster") {
+        return line.to_owned();
+    }
+    let settings_at = line.find(':').unwrap_or(line.len());
+    format!("Cluster - '{name}'{}", &line[settings_at..])
 }

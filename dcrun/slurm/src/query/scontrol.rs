@@ -39,6 +39,7 @@ const SCONTROL_COMMANDS: &[&str] = &[
     "delete",
     "write",
     "version",
+    "top",
 ];
 const SHOW_ENTITIES: &[&str] = &[
     "config",
@@ -122,6 +123,13 @@ pub(crate) fn run(cli: ScontrolCli, printer: &mut CommandPrinter<'_>) -> Result<
                 }
             }
             change(printer, &jobs, "", operation)
+        }
+        Some("top") => {
+            // Each job goes before all others, so the first must be the last to move.
+            let mut jobs: Vec<String> =
+                rest.iter().flat_map(|list| filter::split_comma_list(list)).map(str::to_owned).collect();
+            jobs.reverse();
+            change(printer, &jobs, "", JobOperation::Top)
         }
         Some("update") => cli.run_update(rest, printer),
         Some(command @ ("suspend" | "resume")) => {

@@ -29,6 +29,7 @@ pub(super) enum JobOperation<'a> {
     Update(&'a [(String, String)]),
     Suspend,
     Resume,
+    Top,
 }
 
 impl JobOperation<'_> {
@@ -112,7 +113,9 @@ impl JobOperation<'_> {
                 Some("Job/step already completing or completed")
             }
             Self::Resume if row.state == RUNNING => Some("Job is not suspended"),
-            Self::Hold | Self::Release | Self::Update(_) if row.state.has_ended() => Some(FINISHED_MESSAGE),
+            Self::Hold | Self::Release | Self::Update(_) | Self::Top if row.state.has_ended() => {
+                Some(FINISHED_MESSAGE)
+            }
             Self::Update(settings)
                 if row.detail.is_array && row.state != PENDING && changes_size(settings) =>
             {
@@ -148,6 +151,7 @@ impl JobOperation<'_> {
                 change.held = if holds { Some(Hold::ByUser) } else { None };
                 send_change(connection, detail.id, Change { requeue: true, tasks, ..change })
             }
+            Self::Top => send_change(connection, detail.id, Change { top_rank: Some(0), ..change }),
             // Only a script can be held while it runs, so there is nothing to release in another job.
             Self::Release if !detail.is_array && detail.resource_request.waits.held == Hold::No => Ok(()),
             Self::Hold | Self::Release => {

@@ -50,7 +50,7 @@ pub(crate) fn job_record(job: &SlurmJobRow) -> ScontrolRecord {
     let mut lines = vec![
         format!("JobId={} {}JobName={}", job.raw_id(), array.unwrap_or_default(), detail.name),
         format!("UserId={}({}) GroupId={}({})", user.name, detail.uid, user.group, user.gid),
-        format!("Priority={} Nice=0 Account={} QOS={}", job.priority(), text('a'), text('q')),
+        format!("Priority={} Nice={} Account={} QOS={}", job.priority(), text('y'), text('a'), text('q')),
         format!(
             "JobState={} Reason={} Dependency={}",
             job.state.long_name,

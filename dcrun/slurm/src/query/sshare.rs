@@ -6,6 +6,7 @@ use clap::Parser;
 use dc_cli::CliError;
 use dc_model::cluster::ShareRow;
 use dcrun_commands::{CommandPrinter, filter};
+use std::collections::BTreeMap;
 
 /// sshare's exit status when the controller does not answer.
 const EXIT_NO_SHARES: u8 = 255;
@@ -20,7 +21,12 @@ pub(crate) struct SshareCli {
     #[arg(short, long)]
     all: bool,
     /// Fields, such as Account%30,FairShare
-    #[arg(short = 'o', long, value_name = "FIELDS", default_value = "all")]
+    #[arg(
+        short = 'o',
+        long,
+        value_name = "FIELDS",
+        default_value = "Account,User,RawShares,RawUsage,FairShare"
+    )]
     format: String,
     /// One JSON document, as Slurm 25.05 prints it
     #[arg(long)]
@@ -37,14 +43,34 @@ pub(crate) struct SshareCli {
     common: SlurmQueryArgs,
 }
 
-const SSHARE_FIELDS: &[SlurmTableField<ShareRow>] = &[
-    field("Account", -20, |it| it.account.clone()),
-    field("User", 10, |it| it.user.map(|(uid, _)| values::look_up_user(uid).name).unwrap_or_default()),
-    field("RawShares", 10, |it| it.shares.to_string()),
-    field("RawUsage", 11, |it| (it.recent_ms / 1000).to_string()),
-    field("FairShare", 10, |it| {
-        it.user.map(|(_, fair)| format!("{:.6}", f64::from(fair) / 1e3)).unwrap_or_default()
+/// A row with the shares and the usage of itself and its siblings together.
+struct ShareLine {
+    row: ShareRow,
+    level_shares: u64,
+    level_ms: u64,
+}
+
+fn format_fraction(part: u64, all: u64) -> String {
+    format!("{:.6}", part as f64 / all.max(1) as f64)
+}
+
+/// The account whose shares a row divides with its siblings.
+fn level_of(row: &ShareRow) -> &str {
+    if row.user.is_some() { &row.account } else { &row.parent }
+}
+
+const SSHARE_FIELDS: &[SlurmTableField<ShareLine>] = &[
+    field("Account", -20, |line| line.row.account.clone()),
+    field("User", 10, |line| {
+        line.row.user.map(|(uid, _)| values::look_up_user(uid).name).unwrap_or_default()
     }),
+    field("RawShares", 10, |line| line.row.shares.to_string()),
+    field("RawUsage", 11, |line| (line.row.recent_ms / 1000).to_string()),
+    field("FairShare", 10, |line| {
+        line.row.user.map(|(_, fair)| format!("{:.6}", f64::from(fair) / 1e3)).unwrap_or_default()
+    }),
+    field("NormShares", 11, |line| format_fraction(line.row.shares, line.level_shares)),
+    field("EffectvUsage", 13, |line| format_fraction(line.row.recent_ms, line.level_ms)),
 ];
 
 pub(crate) fn run(cli: SshareCli, printer: &mut CommandPrinter<'_>) -> Result<u8, CliError> {
@@ -76,6 +102,16 @@ fn list_shares(cli: &SshareCli, printer: &mut CommandPrinter<'_>) -> Result<u8, 
             &json::site::shares(&rows, &all, &setup.name),
         );
     }
-    table.write_rows(printer.out, &cli.style, rows)?;
+    let mut levels: BTreeMap<&str, (u64, u64)> = BTreeMap::new();
+    for row in &all {
+        let (shares, recent_ms) = levels.entry(level_of(row)).or_default();
+        *shares += row.shares;
+        *recent_ms = recent_ms.saturating_add(row.recent_ms);
+    }
+    let lines = rows.into_iter().map(|row| {
+        let (level_shares, level_ms) = levels[level_of(&row)];
+        ShareLine { row, level_shares, level_ms }
+    });
+    table.write_rows(printer.out, &cli.style, lines)?;
     Ok(0)
 }

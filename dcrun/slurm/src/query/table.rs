@@ -1,4 +1,4 @@
-//! The table format of sacct, sacctmgr, sshare and sstat: `--format=Name%20`, a line of dashes, and the parsable forms.
+//! The table format of sacct, sacctmgr, sreport, sshare and sstat: `--format=Name%20`, a line of dashes, and the parsable forms.
 
 use super::format::escape_for_terminal;
 use dc_cli::CliError;
@@ -24,7 +24,7 @@ pub(crate) const fn field<R>(
 pub(crate) struct SlurmTableStyle {
     /// No header
     #[arg(short, long)]
-    noheader: bool,
+    pub noheader: bool,
     /// A | after each column
     #[arg(short, long)]
     parsable: bool,
@@ -50,7 +50,8 @@ impl<R> SlurmTable<R> {
                 None => (item, None),
             };
             let has_prefix = |field: &&SlurmTableField<R>| match field.name.get(..name.len()) {
-                Some(prefix) => prefix.eq_ignore_ascii_case(name),
+                // A blank would separate two fields, so an underscore stands for it.
+                Some(prefix) => prefix.replace(' ', "_").eq_ignore_ascii_case(name),
                 None => false,
             };
             let field =
@@ -72,6 +73,16 @@ impl<R> SlurmTable<R> {
 
     pub(crate) fn has_any_field(&self, names: &[&str]) -> bool {
         self.0.iter().any(|(field, _)| names.contains(&field.name))
+    }
+
+    /// Widens the columns of these fields to the longest of their values, so that no number is cut.
+    pub(crate) fn fit(&mut self, names: &[&str], rows: &[R]) {
+        for (field, width) in
+            self.0.iter_mut().filter(|(field, width)| names.contains(&field.name) && *width > 0)
+        {
+            let longest = rows.iter().map(|row| (field.format_value)(row).len()).max().unwrap_or(0);
+            *width = i16::try_from(longest).unwrap_or(i16::MAX).max(*width);
+        }
     }
 
     pub(crate) fn write_rows(

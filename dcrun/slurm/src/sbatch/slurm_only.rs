@@ -66,7 +66,6 @@ const SLURM_ONLY_OPTIONS: &[(&str, Option<char>, OptionArity, SbatchOptionSuppor
     ("mcs-label", None, Value, Ignored),
     ("mem-bind", None, Value, Ignored),
     ("network", None, Value, Ignored),
-    ("nice", None, Optional, Ignored),
     ("ntasks-per-socket", None, Value, Ignored),
     ("power", None, Value, Ignored),
     ("prefer", None, Value, Ignored),

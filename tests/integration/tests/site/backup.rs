@@ -99,6 +99,21 @@ fn restored_cluster_repeats_neither_work_nor_job_ids() {
 }
 
 #[test]
+fn restore_recovers_the_accounts_of_commands() {
+    let mut cluster = OneHostCluster::without_nodes();
+    shell_output(
+        &cluster,
+        "dcctl add qos long; dcctl add account sea cores=4 qos+=long; dcctl add user $(id -un) account=sea",
+    );
+    let before = shell_output(&cluster, "dcctl accounts; dcsched backup saved >/dev/null");
+    assert!(before.contains("GrpTRES=cpu=4:QOS='long,normal'"), "{before}");
+    lose_state(&mut cluster);
+    shell_output(&cluster, "dcsched restore saved");
+    cluster.start_dcsched();
+    assert_eq!(shell_output(&cluster, "dcctl accounts"), before);
+}
+
+#[test]
 fn restore_recovers_keys_and_config_but_not_tokens() {
     let mut cluster = OneHostCluster::without_nodes();
     cluster.kill_dcsched();

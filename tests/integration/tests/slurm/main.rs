@@ -5,6 +5,7 @@ mod inside_slurm;
 mod near_nodes;
 mod queries;
 mod random_operations;
+mod random_policies;
 mod random_requests;
 mod sbatch;
 mod steps;

@@ -99,6 +99,7 @@ pub(super) fn with_script_request(new: ResourceRequest, old: &ResourceRequest) -
         shape: old.shape.clone(),
         time_limit_ns: None,
         time_min_ns: new.time_min_ns.or(old.time_min_ns),
+        nice: if new.nice == 0 { old.nice } else { new.nice },
         inputs: old.inputs.clone(),
         annotations: old.annotations.clone(),
         no_requeue: old.no_requeue,

@@ -84,7 +84,7 @@ pub(crate) fn job(job: &SlurmJobRow) -> Value {
         "memory_per_node" => number(per_node),
         "minimum_cpus_per_node" => set(job.cpus_per_node_min()),
         "name" => detail.name,
-        "nice" => 0,
+        "nice" => request.nice,
         "node_count" => set(job.node_count()),
         "nodes" => job.node_list(),
         "partition" => job.partitions(),

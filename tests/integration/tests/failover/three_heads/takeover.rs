@@ -41,6 +41,7 @@ fn standby_takes_over_from_killed_and_erased_leader() {
     load::wait_until_run(&heads, &crons[..1]);
     keys::join(&heads, "joined", &used);
     on_leader(&heads, "dcsched untrust client revoked");
+    on_leader(&heads, "dcctl add qos long time_max=7d");
 
     let (old, mut audit) = (heads.leader(), JournalAudit::default());
     load::start(&heads, 0, "last", "submit last").finish().assert_status(0);
@@ -64,6 +65,7 @@ fn standby_takes_over_from_killed_and_erased_leader() {
     heads.add_member(old, new);
 
     assert!(keys::is_trusted(&heads, "joined") && !keys::is_trusted(&heads, "revoked"));
+    assert_eq!(output_of(&heads, "sacctmgr -nP show qos long format=MaxWall"), "7-00:00:00");
     keys::assert_token_spent(&heads, &used);
     keys::join(&heads, "later", &unused);
     assert_eq!((booked(&heads), report(&heads)), (before, report_before));

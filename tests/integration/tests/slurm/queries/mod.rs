@@ -1,6 +1,7 @@
 //! squeue, scancel, sacct, sinfo, scontrol and sacctmgr, in a cluster of two nodes with two cores each. The
 //! layouts and messages are those of Slurm 22.05.
 
+mod accounts;
 mod diagnostics;
 mod json;
 mod kinds;

@@ -352,9 +352,7 @@ fn a_task_is_not_requeued_once_its_failed_counterpart_is_forgotten() {
 #[test]
 fn dcacct_has_a_row_for_each_run_on_request() {
     let site = start();
-    site.assert_output(
-        "sbatch -Q -W -J again --wrap true; dcctl requeue 1 >/dev/null; dcctl wait 1 >/dev/null 2>&1",
-        "",
-    );
+    let script = "[ -e ran ] || { touch ran; scontrol requeue 1; sleep 600; }";
+    site.assert_output(&format!("sbatch -Q -W -J again --wrap '{script}'"), "");
     site.wait_for_output("dcacct -j 1 | grep -c again; dcacct -j 1 --runs | grep -c again", "1\n2\n");
 }

@@ -8,14 +8,14 @@ use dc_test_support::random::{TestRng, count_from_env};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-const SUITE_DIR: &str = "tests/integration/tests/slurm/random_operations";
+pub const SUITE_DIR: &str = "tests/integration/tests/slurm/random_operations";
 /// The two nodes are so large that no job waits for another.
 const SLURM_NODES: &str = "NodeName=n[2-3] Sockets=1 CoresPerSocket=96 ThreadsPerCore=1 RealMemory=65536";
 const DC_TABLES: &str = "[[queues]]\nname = 'all'\n\
     [[nodes]]\nname = 'n[2-3]'\ntopology = 'synthetic:[numa(memory=64GiB)] core:96 pu:1'\n";
 const TIMEOUT: Duration = Duration::from_secs(2 * 3600);
 
-fn start_slurm() -> Option<BatchSite> {
+pub fn start_slurm() -> Option<BatchSite> {
     for program in ["slurmdbd", "mariadbd"] {
         if !Path::new("/usr/sbin").join(program).exists() {
             dc_test_support::skip!("random operations: {program} is not installed");
@@ -37,15 +37,19 @@ fn run_compare(site: &BatchSite, wrapper: &str, arguments: &str, file: &Path) ->
     site.sh(&line).arg(file).start().finish_within(TIMEOUT).assert_status(0).stdout
 }
 
-fn check_dc(file: &Path) {
+/// A cluster of dc with the nodes of [`start_slurm`].
+pub fn start_dc() -> Option<BatchSite> {
     let spec = ClusterSpec {
         first_node: 1,
         scheduler: "min_job_age = '1h'".to_owned(),
         tables: DC_TABLES.to_owned(),
         ..ClusterSpec::new(3, 1).lease_ms(60_000)
     };
-    let Some(cluster) = TestCluster::start("random operations", spec) else { return };
-    let site = BatchSite::with_slurm_commands(cluster);
+    TestCluster::start("random operations", spec).map(BatchSite::with_slurm_commands)
+}
+
+fn check_dc(file: &Path) {
+    let Some(site) = start_dc() else { return };
     let copy = site.net().shared_dir().join("answers");
     std::fs::copy(file, &copy).unwrap();
     print!("{}", run_compare(&site, "", "check", &copy));

@@ -1,0 +1,93 @@
+//! Accounts by command, and the reports on them. The commands are those that portals and exporters send.
+
+use super::SlurmCommandCluster;
+use dc_integration::OneHostCluster;
+
+#[test]
+fn a_portal_keeps_accounts_with_sacctmgr() {
+    let mut site = SlurmCommandCluster::new(OneHostCluster::start());
+    let first = "sacctmgr: warning: this is the first account: from here on only the users of accounts may submit jobs\n";
+    site.assert_output("sacctmgr -Q -i create account name=sea cluster=dc Fairshare=5", first);
+    site.assert_output("sacctmgr -Q -i create account name=sea cluster=dc", " Nothing new added.\n[1]");
+    site.assert_output("dcctl add account land parent=sea cores=1", "account land is added\n");
+    site.assert_output("sacctmgr -Q -i create user name=$(id -un) cluster=dc account=sea,land MaxJobs=4", "");
+    site.assert_output(
+        "sacctmgr -Q -i modify user User=$(id -un) where Cluster=dc set DefaultAccount=land",
+        "",
+    );
+    site.assert_output("sacctmgr show user User=$(id -un) Cluster=dc Format=DefaultAccount -Pn", "land\n");
+    site.assert_output("sacctmgr delete account land </dev/null | tail -n 1", "(N/y):  Changes Discarded\n");
+
+    site.0.kill_dcsched();
+    site.0.start_dcsched();
+    site.submit("-H --wrap true", 1);
+    site.assert_output("squeue -ho %a", "land\n");
+    site.assert_output("sbatch -c2 --wrap true 2>&1 | grep -c 'account land may have 1 core'", "1\n");
+    site.assert_output("sacctmgr -i delete account sea 2>&1 | grep -c 'job 1 belongs to user'", "1\n");
+    site.assert_output("sacctmgr -Q -i modify account sea where Cluster=dc set GrpSubmitJobs=0", "");
+    site.assert_output("sbatch --wrap true 2>&1 | grep -c 'account sea may have 0 submitted jobs'", "1\n");
+    let list = "sacctmgr -nP show assoc format=Account,ParentName,Share,GrpCPU,GrpSubmit,MaxJobs";
+    let listed = "root||1|||\nsea|root|5||0|\nsea||1|||4\nland|sea|1|1||\nland||1|||4\n";
+    site.assert_output(list, listed);
+
+    site.assert_output("sacctmgr dump dc file=dump; scancel 1", "");
+    site.wait_for_output("sacctmgr -Q -i delete account where name=sea cluster=dc", "");
+    site.assert_output("sacctmgr -Q -i delete account where name=sea cluster=dc", " Nothing deleted\n[1]");
+    site.assert_output("sacctmgr -Q -i load file=dump", first);
+    site.assert_output("sacctmgr -Q -i load file=dump", " Nothing new added.\n");
+    site.assert_output(list, listed);
+}
+
+#[test]
+fn commands_at_the_same_time_lose_no_change() {
+    let site = SlurmCommandCluster::new(OneHostCluster::without_nodes());
+    site.assert_output("dcctl add account sea >/dev/null 2>&1", "");
+    site.assert_output("for n in 1 2 3 4 5 6; do (dcctl add qos q$n && dcctl modify account sea qos+=q$n) >/dev/null & done; wait", "");
+    site.assert_output("sacctmgr -nP show account sea withassoc format=qos", "normal,q1,q2,q3,q4,q5,q6\n");
+}
+
+#[test]
+fn what_dc_toml_defines_stays_the_files() {
+    let site = SlurmCommandCluster::new(OneHostCluster::without_nodes());
+    site.0.configure(
+        "[[accounts]]\nname = 'sea'\nusers = 'all'\ncores = 4\n[[qos]]\nname = 'fast'\naccounts = []",
+    );
+    site.assert_output("dcctl reload >/dev/null", "");
+    let refusal =
+        "sacctmgr: error: account sea is defined in dc.toml: change it there, and run dcctl reload\n[1]";
+    site.assert_output("sacctmgr -i modify account sea set GrpCPUs=8", refusal);
+    site.assert_output("sacctmgr -nP show assoc account=sea format=GrpTRES,QOS", "cpu=4|normal\n|normal\n");
+    site.assert_output("dcctl add account below parent=sea", "account below is added\n");
+    site.assert_output(
+        "dcctl accounts -nP -o name,source | sed \"\\$s/^$(id -un)/root/\"",
+        "fast|dc.toml\nnormal|default\nbelow|command\nsea|dc.toml\nroot|dc.toml\n",
+    );
+}
+
+#[test]
+fn reports_count_a_job_while_it_runs() {
+    let site = SlurmCommandCluster::new(OneHostCluster::start());
+    site.sh(
+        "dcctl add account sea; dcctl add account land parent=sea; dcctl add user $(id -un) account=land",
+    );
+    site.submit("-N2 -c2 --wrap \"$WAITS\"", 1);
+    site.submit("--nice=7 -H --wrap true", 2);
+    site.assert_output("squeue -hj2 -o %y; scontrol update job=2 nice=9; squeue -hj2 -o %y; scontrol top 2; squeue -hj2 -o %y", "7\n9\n0\n");
+    let by_account =
+        "sreport -nP -t seconds cluster AccountUtilizationByUser start=now-1hours format=Account,Used";
+    let equal_and_used =
+        "awk -F'|' '{ print $1 } $2 < 4 || NR > 1 && $2 != last { print \"wrong\" } { last = $2 }'";
+    site.wait_for_output(&format!("{by_account} | {equal_and_used}"), "root\nsea\nland\nland\n");
+    site.assert_output(
+        "sreport -nP -t hours cluster utilization start=now-2hours format=Down,Reported",
+        "|8\n",
+    );
+    site.assert_output("sreport -nP user top start=now-1hours format=Account", "land\n");
+    site.assert_output("dcacct -nP --by account,qos --children -o account,qos", "land|normal\nsea|normal\n");
+    site.assert_output(
+        "sdiag | grep -E '^Jobs (submitted|running|pending)'",
+        "Jobs submitted: 2\nJobs pending:   1\nJobs running:   1\n",
+    );
+    site.assert_output("sshare -nP -A land -o NormShares", "1.000000\n1.000000\n");
+    site.sh("touch go");
+}
