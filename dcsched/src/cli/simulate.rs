@@ -104,12 +104,9 @@ pub fn run(args: &SimulateArgs, out: &mut dyn Write) -> Result<u8, CliError> {
         trace.skipped
     )?;
     writeln!(out, "SCHEDULER           MEAN WAIT/s  LONGEST WAIT/s  BOUNDED SLOWDOWN")?;
-    for (name, scheduler) in [
-        ("FCFS", ReplayScheduler::Fcfs),
-        ("EASY", ReplayScheduler::Easy),
-        ("dc, by time limits", ReplayScheduler::DcByLimits),
-        ("dc", ReplayScheduler::Dc),
-    ] {
+    for (name, scheduler) in
+        [("FCFS", ReplayScheduler::Fcfs), ("EASY", ReplayScheduler::Easy), ("dc", ReplayScheduler::Dc)]
+    {
         let it =
             ReplayStatistics::from_starts(&trace, &start_times(&trace, scheduler, &policy).map_err(failed)?);
         writeln!(out, "{name:<18}  {:>11.0}  {:>14}  {:>16.1}", it.mean_wait, it.longest_wait, it.slowdown)?;

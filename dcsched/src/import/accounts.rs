@@ -291,7 +291,7 @@ impl<'a> AccountTree<'a> {
         table.count("budget", billing.into_iter().chain(cpus).min());
         table.count("gpu_budget", gpus);
         limit.to_do(
-            "dc begins without past usage: lower the budgets by what sshare shows. They count the charge, and used \
+            "dc begins without past usage: lower the budgets by what sshare shows. They count the charge in whole hours, and used \
              hours do not decay.",
         );
         if !self.enforcement.is_safe {

@@ -13,6 +13,8 @@ pub type CommandDefinitions = BTreeMap<DefinitionKey, Definition>;
 #[derive(Default, Debug)]
 pub struct MergedDefinitions {
     pub of_commands: Definitions,
+    /// Accounts and users below an account that is gone. They have no effect, but commands can move or delete them.
+    pub stranded: Definitions,
     pub problems: BTreeSet<String>,
 }
 
@@ -118,6 +120,7 @@ impl MergedDefinitions {
         for (parent, orphans) in children {
             let why = format!("its parent {} does not exist, or is below it", parent.unwrap_or_default());
             for account in orphans {
+                merger.merged.stranded.accounts.push(account.clone());
                 merger.leave_out(&DefinitionKey::Account(account.name.clone()), &why);
             }
         }
@@ -125,6 +128,7 @@ impl MergedDefinitions {
             if user.account.is_empty() || known.contains(&*user.account) {
                 merger.merged.of_commands.users.push(user.clone());
             } else {
+                merger.merged.stranded.users.push(user.clone());
                 merger.leave_out(key, "the account does not exist");
             }
         }

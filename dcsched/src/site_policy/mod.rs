@@ -326,7 +326,7 @@ impl SitePolicy {
     #[must_use]
     pub fn new(config: &SiteConfig, of_commands: &CommandDefinitions, users: &mut UserIds) -> Self {
         let file = &config.policy;
-        let MergedDefinitions { of_commands, problems } = MergedDefinitions::new(file, of_commands);
+        let MergedDefinitions { of_commands, problems, .. } = MergedDefinitions::new(file, of_commands);
         users.look_up(file.listed_users().chain(of_commands.users.iter().map(|user| &user.name)));
         let converter = PolicyConverter { file, of_commands: &of_commands, users };
         let mut policy = policy_without_definitions(config);

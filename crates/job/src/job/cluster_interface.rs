@@ -27,11 +27,6 @@ impl Job {
         self.unfinished_count
     }
 
-    /// Whether every subtask is done or has failed.
-    pub fn has_finished_all(&self) -> bool {
-        self.unfinished_count == 0
-    }
-
     /// All attempts launched in the selected node shares that have not ended, sorted by subtask. Includes prelaunched
     /// attempts.
     #[must_use]

@@ -77,6 +77,8 @@ pub struct AccountCatalog {
     positions: BTreeMap<String, usize>,
     accounts_by_user: BTreeMap<String, BTreeSet<String>>,
     group_members: BTreeMap<String, BTreeSet<String>>,
+    /// The accounts of dc.toml that have capital letters.
+    pub(super) mixed_case_names: Vec<String>,
     /// Stands for Slurm's account above all others, unless one has that name.
     root: AccountDefinition,
     pub cpus_per_core: u64,
@@ -95,6 +97,12 @@ impl AccountCatalog {
             positions: both.enumerate().map(|(at, account)| (account.name.clone(), at)).collect(),
             accounts_by_user: BTreeMap::new(),
             group_members: group_members(&file, asked),
+            mixed_case_names: file
+                .accounts
+                .iter()
+                .map(|account| account.name.clone())
+                .filter(|name| name.contains(char::is_uppercase))
+                .collect(),
             root: AccountDefinition::new(ROOT_ACCOUNT.to_owned()),
             cpus_per_core,
         };
@@ -152,6 +160,19 @@ impl AccountCatalog {
     #[must_use]
     pub fn is_of_file(&self, key: &DefinitionKey) -> bool {
         self.of_file.contains(key)
+    }
+
+    #[must_use]
+    pub fn has_definitions_of_file(&self) -> bool {
+        !self.of_file.is_empty()
+    }
+
+    /// Whether a user is in an account by name, and not only as a member of a group or as one of all.
+    pub(super) fn is_named(&self, user: &UserDefinition) -> bool {
+        let key = user_key(&user.account, &user.name);
+        self.of_file.contains(&key)
+            || self.of_commands.contains(&key)
+            || !self.is_of_file(&DefinitionKey::Account(user.account.clone()))
     }
 
     /// What has defined an account, user or QOS.
@@ -273,7 +294,8 @@ impl AccountCatalog {
     #[must_use]
     pub fn allowed_qos(&self, account: &str, user: Option<&str>) -> BTreeSet<String> {
         if let Some(listed) = self.qos_choices(account, user).find_map(|choice| choice.allowed.as_ref()) {
-            return listed.iter().cloned().collect();
+            let exists = |name: &&String| self.all.contains_key(&DefinitionKey::Qos((*name).clone()));
+            return listed.iter().filter(exists).cloned().collect();
         }
         let admits = |qos: &&QosDefinition| {
             let has_user = match (&qos.users, user) {

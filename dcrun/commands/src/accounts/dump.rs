@@ -19,6 +19,7 @@ fn quoted(text: &str) -> String {
 struct DumpedSettings {
     text: String,
     cpus_per_core: u64,
+    all_qos: Vec<String>,
 }
 
 impl DumpedSettings {
@@ -54,7 +55,14 @@ impl DumpedSettings {
         self.add_text("DefaultQOS", qos.default.as_deref().unwrap_or_default());
         self.add("Fairshare", &shares.to_string());
         self.add_limits(limits, false);
-        self.add_text("QOS", &qos.allowed.clone().unwrap_or_default().join(","));
+        let Some(allowed) = &qos.allowed else { return };
+        let mut names = self.all_qos.clone();
+        names.retain(|name| allowed.contains(name));
+        if names.is_empty() {
+            // An empty list would stand for the inherited one.
+            names = self.all_qos.iter().map(|name| format!("-{name}")).collect();
+        }
+        self.add_text("QOS", &names.join(","));
     }
 
     fn add_account(&mut self, account: &AccountDefinition) {
@@ -95,7 +103,8 @@ pub fn format_budgets(account: &AccountDefinition) -> String {
 
 /// The settings of a definition, each after a colon.
 pub(super) fn format_settings(catalog: &AccountCatalog, definition: &Definition) -> String {
-    let mut settings = DumpedSettings { text: String::new(), cpus_per_core: catalog.cpus_per_core };
+    let all_qos = catalog.qos().map(|qos| qos.name.clone()).collect();
+    let mut settings = DumpedSettings { text: String::new(), cpus_per_core: catalog.cpus_per_core, all_qos };
     match definition {
         Definition::Qos(qos) => settings.add_qos(qos),
         Definition::Account(account) => settings.add_account(account),
@@ -125,7 +134,7 @@ pub fn format_dump(catalog: &AccountCatalog, cluster: &str) -> String {
             text += &line("Cluster", cluster, Definition::Account((*account).clone()));
         }
         let mut below = String::new();
-        for user in catalog.users_of(&account.name) {
+        for user in catalog.users_of(&account.name).filter(|user| catalog.is_named(user)) {
             below += &line("User", &user.name, Definition::User(user.clone()));
         }
         let first = by_parent.partition_point(|other| parent_name(other) < account.name.as_str());

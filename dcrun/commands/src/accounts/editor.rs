@@ -147,7 +147,12 @@ impl AccountEditor {
 
     /// Slurm's names of accounts are in lower case, and those of dc.toml need not be.
     pub(super) fn account_name(&self, given: &str) -> String {
-        if self.catalog.account(given).is_some() { given.to_owned() } else { given.to_lowercase() }
+        if self.catalog.account(given).is_some() {
+            return given.to_owned();
+        }
+        let lower = given.to_lowercase();
+        let of_file = self.catalog.mixed_case_names.iter().find(|name| name.to_lowercase() == lower);
+        of_file.cloned().unwrap_or(lower)
     }
 
     fn parent(&self, account: &AccountDefinition, given: &str) -> Result<Option<String>, AccountError> {
@@ -267,7 +272,14 @@ impl AccountEditor {
             DefinitionKey::Account(name) => {
                 self.keys_below(name).iter().for_each(|below| self.catalog.remove(below))
             }
-            DefinitionKey::User { .. } => {}
+            DefinitionKey::User { account, .. } => {
+                let is_group = |name: &String| name.starts_with('@');
+                let users = self.catalog.account(account).map(|own| own.users.as_deref());
+                if matches!(users, Some(None)) || users.flatten().unwrap_or_default().iter().any(is_group) {
+                    self.warnings
+                        .insert("dc.toml may still admit the user, as a member of a group or as one of all");
+                }
+            }
         }
         self.catalog.remove(key);
         Ok(())
@@ -313,7 +325,32 @@ impl AccountEditor {
         Ok(changes)
     }
 
-    pub(super) fn warnings(&self) -> Vec<&str> {
-        self.warnings.iter().copied().collect()
+    /// The account above another one whose budget that one has used, if it is no longer below it.
+    fn refunded_account(&self, account: &AccountDefinition) -> Option<&str> {
+        let has_budget =
+            |above: &&AccountDefinition| above.budget_minutes.or(above.gpu_budget_minutes).is_some();
+        let is_left = |above: &&AccountDefinition| {
+            self.catalog.account(&above.name).is_some()
+                && !self.catalog.ancestry(&account.name).any(|still| still.name == above.name)
+        };
+        self.before
+            .ancestry(&account.name)
+            .skip(1)
+            .filter(has_budget)
+            .find(is_left)
+            .map(|above| above.name.as_str())
+    }
+
+    pub(super) fn warnings(&self) -> Vec<String> {
+        let mut warnings: Vec<String> = self.warnings.iter().map(|text| (*text).to_owned()).collect();
+        for account in self.before.accounts() {
+            if let Some(above) = self.refunded_account(account) {
+                warnings.push(format!(
+                    "what {} has used no longer counts against the budget of {above}: lower that by as much",
+                    account.name
+                ));
+            }
+        }
+        warnings
     }
 }

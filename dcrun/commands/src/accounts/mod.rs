@@ -117,7 +117,7 @@ pub fn edit_definitions(
         match connection.define(site.version, &changes)? {
             DefineOutcome::Outdated(newer) => site = *newer,
             DefineOutcome::Done(warnings) => {
-                for warning in warnings.lines().chain(editor.warnings()) {
+                for warning in warnings.lines().map(str::to_owned).chain(editor.warnings()) {
                     printer.print_error(&format!("warning: {warning}"))?;
                 }
                 return Ok(EditOutcome::Done);

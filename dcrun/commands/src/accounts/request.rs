@@ -2,7 +2,7 @@
 
 use super::catalog::{AccountCatalog, parent_name, user_key};
 use super::editor::AccountEditor;
-use super::error::AccountError;
+use super::error::{AccountError, SettingError};
 use super::settings::plain_key;
 use dc_model::cluster::definitions::{AccountDefinition, DefinitionKey, UserDefinition};
 use dc_model::syntax::sacctmgr::{ROOT_ACCOUNT, split_setting};
@@ -74,6 +74,18 @@ impl Selection {
         true
     }
 
+    /// Adds the accounts below the named ones.
+    pub fn add_sub_accounts(&mut self, catalog: &AccountCatalog) {
+        let is_below = |account: &&AccountDefinition| {
+            catalog.ancestry(&account.name).any(|above| accepts(&self.accounts, parent_name(above)))
+        };
+        let below: Vec<String> =
+            catalog.accounts().filter(is_below).map(|account| account.name.clone()).collect();
+        if !self.accounts.is_empty() {
+            self.accounts.extend(below);
+        }
+    }
+
     #[must_use]
     pub fn has_cluster(&self, name: &str) -> bool {
         accepts(&self.clusters, name)
@@ -93,9 +105,11 @@ impl Selection {
     pub fn has_user(&self, catalog: &AccountCatalog, user: &UserDefinition) -> bool {
         let has_default =
             || accepts(&self.default_accounts, catalog.default_account(&user.name).unwrap_or_default());
-        accepts(&self.users, &user.name)
-            && matches!(catalog.account(&user.account), Some(account) if self.has_account(account))
-            && (self.default_accounts.is_empty() || has_default())
+        let has_account = match catalog.account(&user.account) {
+            Some(account) => self.has_account(account),
+            None => accepts(&self.accounts, &user.account) && self.parents.is_empty(),
+        };
+        accepts(&self.users, &user.name) && has_account && (self.default_accounts.is_empty() || has_default())
     }
 
     /// What exists of the selected entities.
@@ -110,8 +124,10 @@ impl Selection {
                 return Err(AccountError::UnknownCondition("user".to_owned()));
             }
             Entity::Account if !(self.accounts.is_empty() && self.parents.is_empty()) => {
-                let named = catalog.tree().into_iter().filter(|(_, account)| self.has_account(account));
-                keys.extend(named.map(|(_, account)| DefinitionKey::Account(account.name.clone())));
+                let root = catalog.account(ROOT_ACCOUNT);
+                let others = catalog.accounts().filter(|account| account.name != ROOT_ACCOUNT);
+                let named = root.into_iter().chain(others).filter(|account| self.has_account(account));
+                keys.extend(named.map(|account| DefinitionKey::Account(account.name.clone())));
             }
             Entity::User
                 if !(self.users.is_empty()
@@ -159,6 +175,13 @@ impl ChangeRequest {
             let unquoted =
                 word.split_once('=').map(|(key, value)| format!("{key}={}", without_quotes(value)));
             let setting = unquoted.as_deref().and_then(split_setting);
+            if let Some((key, _)) = &setting
+                && !word.trim_start()[key.len()..].starts_with('=')
+                && !matches!(&*plain_key(key), "qos" | "qoslevel" | "preempt" | "preempts" | "flags")
+            {
+                let why = SettingError::Wanted("= and the new value; only lists take += and -=");
+                return Err(AccountError::Setting { setting: word.clone(), why });
+            }
             let may_set = if has_set { is_after_set } else { verb != Verb::Delete };
             let is_setting = match &setting {
                 Some(_) if has_set => is_after_set,

@@ -79,6 +79,12 @@ fn set_limit(
     (key, value): (&str, &str),
     cpus_per_core: u64,
 ) -> Result<(), SettingError> {
+    let is_zero = value.contains('0') && value.chars().all(|c| "0:-".contains(c));
+    if is_zero && (plain_key(key).starts_with("maxwall") || key.contains("time")) {
+        return Err(SettingError::Wanted(
+            "a time above 0, or -1 for no limit; MaxJobs=0 keeps jobs from starting",
+        ));
+    }
     if let Some((scope, resource)) = limit_of_toml_key(key, table) {
         let max = parse_amount(&resource, value, 1)?;
         limits.set(scope, resource, max);
@@ -104,14 +110,19 @@ fn set_limit(
 }
 
 fn set_budgets(account: &mut AccountDefinition, list: &str) -> Result<(), SettingError> {
+    let mut of_charge = Vec::new();
     for item in list.split(',').filter(|item| !item.is_empty()) {
         let (name, minutes) = item.split_once('=').ok_or(LimitValueError::List)?;
         let minutes = parse_minutes(minutes, 1)?;
         match &*name.to_ascii_lowercase() {
-            "cpu" | "billing" => account.budget_minutes = minutes,
+            "cpu" | "billing" => of_charge.push(minutes),
             "gres/gpu" => account.gpu_budget_minutes = minutes,
             _ => return Err(SettingError::Wanted("minutes of cpu, billing or gres/gpu")),
         }
+    }
+    // dc has one budget for both, so the lower holds.
+    if !of_charge.is_empty() {
+        account.budget_minutes = of_charge.into_iter().flatten().min();
     }
     Ok(())
 }

@@ -70,6 +70,18 @@ fn what_is_deleted_leaves_no_trace() {
 }
 
 #[test]
+fn a_budget_that_gets_use_back_is_named() {
+    let mut made = editor();
+    apply(&mut made, SITE).unwrap();
+    let mut later = AccountEditor::new(made.catalog().clone());
+    apply(&mut later, "delete account sub").unwrap();
+    assert_eq!(
+        later.warnings(),
+        ["what sub has used no longer counts against the budget of phys: lower that by as much"]
+    );
+}
+
+#[test]
 fn a_refusal_names_its_cause() {
     for (commands, wanted) in [
         ("modify account lab set MaxJobs=1", "account lab is defined in dc.toml"),
@@ -79,6 +91,8 @@ fn a_refusal_names_its_cause() {
         ("add account a cluster=d", "no cluster is called d"),
         ("add account a MaxJobs=x", "MaxJobs=x: wanted a whole number"),
         ("add account a GrpWall=5", "GrpWall=5: dc has no such setting"),
+        ("modify account phys set MaxJobs-=1", "only lists take += and -="),
+        ("modify account phys set MaxWall=0", "wanted a time above 0"),
         ("add account a qos=none", "QOS none does not exist"),
         ("modify account phys set parent=sub", "account phys cannot be below itself"),
         ("modify user ann set defaultaccount=lab", "user ann is not in account lab"),

@@ -74,7 +74,7 @@ impl SacctmgrCli {
         let is = |keyword| abbreviates(command, keyword);
         let verb = match () {
             _ if is("list") || is("show") => return sacctmgr_lists::list(self, rest, printer),
-            _ if is("dump") => return self.dump(rest),
+            _ if is("dump") => return self.dump(rest, printer),
             _ if is("load") => return self.load(rest, printer),
             _ if is("add") || is("create") => Verb::Add,
             _ if is("modify") || is("update") => Verb::Modify,
@@ -152,7 +152,7 @@ impl SacctmgrCli {
         Ok(SLURM_EXIT_ERROR)
     }
 
-    fn dump(&self, words: &[String]) -> Result<u8, CliError> {
+    fn dump(&self, words: &[String], printer: &mut CommandPrinter<'_>) -> Result<u8, CliError> {
         let [cluster, file] = cluster_and_file(words, "cluster")?;
         let (mut connection, setup) = self.common.connect()?;
         if let Some(other) = cluster.filter(|name| !name.eq_ignore_ascii_case(&setup.name)) {
@@ -162,7 +162,13 @@ impl SacctmgrCli {
                 setup.name
             )));
         }
-        let text = accounts::format_dump(&accounts::read_catalog(&mut connection, &[])?, &setup.name);
+        let catalog = accounts::read_catalog(&mut connection, &[])?;
+        if catalog.has_definitions_of_file() {
+            printer.print_error(
+                "warning: a dump cannot say all that dc.toml says of accounts and QOS: keep that file too",
+            )?;
+        }
+        let text = accounts::format_dump(&catalog, &setup.name);
         let default = format!("{}.cfg", setup.name);
         let file = file.unwrap_or(&default);
         std::fs::write(file, text)

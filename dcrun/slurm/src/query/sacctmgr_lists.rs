@@ -157,6 +157,8 @@ struct ListOptions {
     with_associations: bool,
     is_tree: bool,
     without_inherited: bool,
+    with_sub_accounts: bool,
+    has_only_defaults: bool,
 }
 
 impl ListOptions {
@@ -176,6 +178,15 @@ impl ListOptions {
                 None if is_flag("withassociations") => options.with_associations = true,
                 None if is_flag("tree") => options.is_tree = true,
                 None if is_flag("woplimits") => options.without_inherited = true,
+                None if is_flag("withsubaccounts") => options.with_sub_accounts = true,
+                None if is_flag("onlydefaults") && word.len() > 4 => options.has_only_defaults = true,
+                // dc has no coordinators, and keeps nothing that is deleted.
+                None if is_flag("withcoordinators") || is_flag("withdeleted") => {}
+                None if ["withrawqoslevel", "wolimits", "wopinfo"].into_iter().any(is_flag)
+                    && word.len() > 4 =>
+                {
+                    return Err(CliError::message(format!("Unknown condition: {}", escaped(word))));
+                }
                 _ if options.selection.add(entity, word) => {}
                 _ => return Err(CliError::message(format!("Unknown condition: {}", escaped(word)))),
             }
@@ -346,8 +357,11 @@ pub(super) fn list(
     };
     let mut options = ListOptions::parse(listed, &words[1..])?;
     options.with_associations |= cli.associations;
-    let table =
+    let mut table =
         SlurmTable::parse(options.format.as_deref().unwrap_or(options.default_format(listed)), FIELDS)?;
+    if options.is_tree {
+        table.align_as_tree("Account");
+    }
     let (mut connection, setup) = cli.common.connect()?;
     for user in &mut options.selection.users {
         if let Ok(uid) = user.parse() {
@@ -355,6 +369,9 @@ pub(super) fn list(
         }
     }
     let catalog = accounts::read_catalog(&mut connection, &options.selection.users)?;
+    if options.with_sub_accounts {
+        options.selection.add_sub_accounts(&catalog);
+    }
     let mut rows = Vec::new();
     if options.selection.has_cluster(&setup.name) {
         let blank = SacctmgrRow {
@@ -364,6 +381,7 @@ pub(super) fn list(
         };
         rows = RowBuilder { catalog: &catalog, options: &options, blank }.rows(listed);
     }
+    rows.retain(|row| !options.has_only_defaults || row.account.trim_start() == row.default_account);
     table.write_rows(printer.out, &cli.style, rows)?;
     Ok(0)
 }

@@ -139,6 +139,26 @@ struct ReportOptions<'a> {
     groups_accounts: bool,
 }
 
+/// Rewrites Slurm's dates MMDD[YY] and MM/DD[/YY] as YYYY-MM-DD. Any other text stays.
+fn with_year_first(given: &str, now: &Zoned) -> String {
+    let parts: Vec<&str> = match given.len() {
+        4 | 6 if given.bytes().all(|byte| byte.is_ascii_digit()) => {
+            (0..given.len()).step_by(2).map(|at| &given[at..at + 2]).collect()
+        }
+        _ => given.split('/').collect(),
+    };
+    let numbers: Result<Vec<i16>, _> = parts.iter().map(|part| part.parse()).collect();
+    match numbers.as_deref() {
+        Ok([month, day]) => format!("{}-{month:02}-{day:02}", now.year()),
+        Ok([month, day, year]) => format!("{}-{month:02}-{day:02}", 2000 + year % 100),
+        _ => given.to_owned(),
+    }
+}
+
+fn has_account(filter: Option<&str>, account: &str) -> bool {
+    filter.is_none() || comma_list_items(filter).any(|name| name.eq_ignore_ascii_case(account))
+}
+
 impl<'a> ReportOptions<'a> {
     fn parse(words: &'a [String]) -> Result<Self, CliError> {
         let mut options = Self::default();
@@ -167,7 +187,7 @@ impl<'a> ReportOptions<'a> {
 
     /// The period in ms since 1970. As in Slurm it is yesterday by default, and it ends no later than now.
     fn period(&self, now: &Zoned) -> Result<[u64; 2], CliError> {
-        let ms = |given: &str| match parse_query_time(given, now) {
+        let ms = |given: &str| match parse_query_time(&with_year_first(given, now), now) {
             Some(time) => Ok(time.min(now.timestamp()).as_millisecond().max(0).cast_unsigned()),
             None => {
                 Err(CliError::message(format!("{}: wanted a time such as 2026-03-01 or now", escaped(given))))
@@ -217,7 +237,7 @@ fn lines_by_account(
     }
     let mut lines = Vec::new();
     for ((path, user), used) in tree {
-        if path.iter().any(|name| filter_accepts(options.accounts, name)) {
+        if path.iter().any(|name| has_account(options.accounts, name)) {
             let depth = if options.is_tree { path.len() - usize::from(user.is_empty()) } else { 0 };
             lines.push(UseLine { account: " ".repeat(depth) + &path[path.len() - 1], user, used });
         }
@@ -295,8 +315,8 @@ impl Report {
             return lines_by_account(lines, catalog, options);
         }
         lines.retain(|line| {
-            filter_accepts(options.accounts, &line.account)
-                || catalog.ancestry(&line.account).any(|above| filter_accepts(options.accounts, &above.name))
+            has_account(options.accounts, &line.account)
+                || catalog.ancestry(&line.account).any(|above| has_account(options.accounts, &above.name))
         });
         if self == Self::Utilization {
             let mut used = Use::default();
@@ -389,6 +409,9 @@ impl SreportCli {
         }
         if !self.style.noheader {
             printer.print_raw(&self.heading(&title, [start_ms, end_ms], report, unit))?;
+        }
+        if options.is_tree {
+            table.align_as_tree("Account");
         }
         table.fit(&["Used", "Allocated", "Idle", "Reported"], &rows);
         table.write_rows(printer.out, &self.style, rows)?;

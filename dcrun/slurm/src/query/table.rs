@@ -75,6 +75,15 @@ impl<R> SlurmTable<R> {
         self.0.iter().any(|(field, _)| names.contains(&field.name))
     }
 
+    /// Aligns the column of this field to the left, so that its indents show, unless it was given a width.
+    pub(crate) fn align_as_tree(&mut self, name: &str) {
+        for (_, width) in
+            self.0.iter_mut().filter(|(field, width)| field.name == name && *width == field.width)
+        {
+            *width = -20;
+        }
+    }
+
     /// Widens the columns of these fields to the longest of their values, so that no number is cut.
     pub(crate) fn fit(&mut self, names: &[&str], rows: &[R]) {
         for (field, width) in

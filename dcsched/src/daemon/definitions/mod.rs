@@ -15,11 +15,11 @@ use records::DefinitionTable;
 const NUMBER_MAX: u64 = u32::MAX as u64;
 
 pub fn site_definitions(file: &PolicySettings, table: &DefinitionTable) -> SiteDefinitions {
-    SiteDefinitions {
-        version: table.version(),
-        of_file: file.definitions.clone(),
-        of_commands: MergedDefinitions::new(file, table.definitions()).of_commands,
-    }
+    let MergedDefinitions { mut of_commands, stranded, .. } =
+        MergedDefinitions::new(file, table.definitions());
+    of_commands.accounts.extend(stranded.accounts);
+    of_commands.users.extend(stranded.users);
+    SiteDefinitions { version: table.version(), of_file: file.definitions.clone(), of_commands }
 }
 
 /// What is wrong with a definition by itself.

@@ -73,7 +73,7 @@ pub fn preemption_losses(
         let saves = is_in_percentage(u64::from(job.user) * 7 + u64::from(job.program), saving_percent);
         if saves { saving } else { SimCheckpointing::default() }
     };
-    let (site, starts) = replay(trace, true, policy, queues, adjust)?;
+    let (site, starts) = replay(trace, policy, queues, adjust)?;
     let core_hours = site.kernels.lost_ns.iter().map(|(job, ns)| {
         let at = u128::from_be_bytes(job.0) as usize - 1;
         *ns as f64 / 3.6e12 * f64::from(trace.jobs[at].processors)

@@ -6,7 +6,6 @@ use super::{
 };
 use dc_model::cluster::ResourceRequest;
 use dcsched_core::cluster::{ClusterEvent, QueuePolicy, SchedulingPolicy, SiteCalendar};
-use std::collections::BTreeMap;
 
 /// Lower bound on a job's run time in the bounded slowdown metric, in seconds: shorter jobs count as this long.
 const SLOWDOWN_RUN_TIME_MIN_S: u64 = 10;
@@ -18,8 +17,6 @@ const REPLAY_TIME_MAX_S: u64 = 2_000_000_000;
 pub enum ReplayScheduler {
     Fcfs,
     Easy,
-    /// dc with nothing but the users' time limits.
-    DcByLimits,
     Dc,
 }
 
@@ -58,10 +55,9 @@ pub fn start_times(
         ReplayScheduler::Fcfs | ReplayScheduler::Easy => {
             Ok(baseline::start_times(trace, scheduler == ReplayScheduler::Easy))
         }
-        ReplayScheduler::DcByLimits | ReplayScheduler::Dc => {
-            let learns = scheduler == ReplayScheduler::Dc;
+        ReplayScheduler::Dc => {
             let queues = SchedulingPolicy::default().queues;
-            Ok(replay(trace, learns, policy, queues, |_, _, _| SimCheckpointing::default())?.1)
+            Ok(replay(trace, policy, queues, |_, _, _| SimCheckpointing::default())?.1)
         }
     }
 }
@@ -75,7 +71,6 @@ fn gcd(a: u32, b: u32) -> u32 {
 /// request, and returns how it checkpoints. Returns the final site and each job's first start.
 pub(super) fn replay(
     trace: &WorkloadTrace,
-    learns: bool,
     policy: &SchedulingPolicy,
     queues: Vec<QueuePolicy>,
     adjust: impl Fn(usize, &TraceJob, &mut ResourceRequest) -> SimCheckpointing,
@@ -96,17 +91,11 @@ pub(super) fn replay(
         ..policy.clone()
     };
     let mut site = SimSite::default();
-    let mut kernels = BTreeMap::new();
     site.step(ClusterEvent::Policy(Box::new((policy, SiteCalendar::default()))));
     site.add_nodes(nodes, 1, &[]);
     for (at, job) in trace.jobs.iter().enumerate() {
         site.run_until(job.submitted * SECOND_NS);
         let mut request = script_request(job.processors / unit, 1, Some(job.time_limit * SECOND_NS));
-        if learns {
-            let next = kernels.len() as u64 + 1;
-            request.scheduling.kernel =
-                *kernels.entry((job.user, job.program, job.processors, job.time_limit)).or_insert(next);
-        }
         let saving = adjust(at, job, &mut request);
         site.submit(
             job.user,

@@ -28,7 +28,7 @@ fn a_script_runs_once_with_cores_for_its_dcruns() {
     let cluster = OneHostCluster::start();
     let dcrun = built_path("dcrun").display().to_string();
     let text = format!(
-        "#!/bin/bash\n#SBATCH -n 4 --nice=5\n#DC -J from-script -c 1\n\
+        "#!/bin/bash\n#SBATCH -n 4 --power=x\n#DC -J from-script -c 1\n\
          echo \"$1 $DC_NTASKS ${{DC_ALLOCATION:-none}} $GIVEN $PWD\"\n\
          cd /\n\
          {dcrun} -q -n 4 -- sh -c 'echo $DC_RANK of $DC_NNODES ${{DC_ALLOCATION:-none}}' | sort\n\
@@ -41,7 +41,7 @@ fn a_script_runs_once_with_cores_for_its_dcruns() {
     fs::write(cluster.path("job.sh"), "changed").unwrap();
     let (out, err) = (String::from_utf8(done.stdout).unwrap(), String::from_utf8(done.stderr).unwrap());
     assert_eq!(out, "Submitted batch job 1\n", "{err}");
-    assert_eq!(err, "dcbatch: job.sh: ignored, dc has no such options: --nice=5\n");
+    assert_eq!(err, "dcbatch: job.sh: ignored, dc has no such options: --power=x\n");
     let row = wait_for_job_end(&cluster, "1");
     let said = fs::read_to_string(cluster.path("dc-1.out")).unwrap();
     let here = cluster.path("").canonicalize().unwrap().display().to_string();

@@ -1,5 +1,6 @@
 //! Refuses a job that can never run on the nodes that its queue, constraint and reservation allow.
 
+use crate::cluster::priority::held_resources::count_gpus;
 use crate::cluster::query::wording::{count, there_are};
 use crate::cluster::scheduling::gang::check_gang_layout;
 use crate::cluster::{Admission, AllowList, DecodedSubmission, JobId, JobSubmission, NodeId, RunId};
@@ -132,6 +133,37 @@ impl Admission<'_> {
         Ok(())
     }
 
+    /// The most cores that the rules of its queue and reservation give a job of dcrun on any node.
+    fn cores_allowed_on_a_node(self, job: &JobSubmission, queue: usize) -> Result<u32, String> {
+        let policy = self.tables.queue_index.policy();
+        let rules = policy.queues[queue].shape_rules;
+        let request = &job.resource_request;
+        let queue_size = self.tables.queues().queue_size(queue);
+        let sizes = || queue_size.distinct_sizes.keys();
+        let mut allowed = policy.reserved_cores_of(request.policy()).unwrap_or(u32::MAX);
+        if rules.cores_per_node_max > 0 {
+            allowed = allowed.min(rules.cores_per_node_max);
+        }
+        if queue_size.node_count == 0 || queue_size.node_sizes.len() < queue_size.node_count {
+            return Ok(allowed);
+        }
+        if request.nodes.exclusive && sizes().all(|size| size.cores > allowed) {
+            return Err(format!(
+                "its queue or reservation may use only {} of a node: leave out --exclusive, or choose another queue with -p",
+                count(allowed, "core")
+            ));
+        }
+        if rules.cores_kept_per_gpu > 0
+            && !request.nodes.exclusive
+            && job.decoded.spec().options.resources.is_empty()
+        {
+            let without_gpus =
+                sizes().map(|size| rules.cores_without_gpus(size.cores, count_gpus(&size.devices) as u32));
+            allowed = allowed.min(without_gpus.max().unwrap_or(u32::MAX));
+        }
+        Ok(allowed)
+    }
+
     fn unconstrained_nodes(self, job: &JobSubmission, queue: usize) -> EligibleNodes {
         if let Some(id) = job.resource_request.allocation {
             let allocations = self.tables.allocations();
@@ -226,6 +258,8 @@ impl Admission<'_> {
                     && (is_step || self.tables.rules().queue_has_node(queue, node))
             }
         })?;
+        let cores_max = if is_step { u32::MAX } else { self.cores_allowed_on_a_node(job, queue)? };
+        sizes.iter_mut().for_each(|(cores, _)| *cores = cores_max.min(*cores));
         let is_on_one = spec.is_gang() && !spec.may_span_nodes() && !spec.options.oversubscribe;
         let cores = if is_on_one { most.cores.saturating_mul(spec.ranks_min()) } else { most.cores };
         let largest = sizes.iter().map(|(cores, _)| *cores).max().unwrap_or(0);
@@ -258,6 +292,7 @@ impl Admission<'_> {
         if spec.is_gang() {
             if !is_step && only.is_none() {
                 sizes = self.allowed_node_sizes(queue, request, (largest, largest_bytes));
+                sizes.iter_mut().for_each(|(cores, _)| *cores = cores_max.min(*cores));
             }
             check_gang_layout(spec, request, sizes, scope_text)?;
         }

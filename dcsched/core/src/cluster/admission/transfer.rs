@@ -5,10 +5,12 @@ use super::multi_queue::edit_policy_request;
 use crate::cluster::jobs::array_lanes::set_array_lanes;
 use crate::cluster::priority::amounts::QueuedAmounts;
 use crate::cluster::priority::limit_table::JobGroup;
+use crate::cluster::priority::policy::SECOND_NS;
 use crate::cluster::priority::predict::time_limit_ns;
 use crate::cluster::{
     Admission, Cluster, ClusterAction, DecodedSubmission, JobId, JobSubmission, Refusal, Tables,
 };
+use dc_job::job::SubtaskPhase;
 use dc_model::cluster::{Change, ExpectedShape, PolicyChange, SchedulingInfo};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -150,6 +152,15 @@ fn check_destination_limits(
     let subqueue = index.subqueue(at);
     if index.subqueues_of(id).all(|old| old.queue != subqueue.queue) {
         admission.check_queue_accepts_jobs(subqueue.queue)?;
+    }
+    for (subtask, seconds) in tables.durable.tasks.limits_of(id) {
+        let has_ended = matches!(tables.jobs().decoded_job(id), Some(job) if !matches!(job.durable().subtasks[subtask.index()].phase, SubtaskPhase::Waiting | SubtaskPhase::Granted | SubtaskPhase::Computing));
+        let limit_ns = Some(u64::from(seconds) * SECOND_NS).filter(|ns| *ns > 0);
+        if let Err(why) = index.policy().check_time_limit(membership, limit_ns)
+            && !has_ended
+        {
+            return Err(format!("a task has a time limit of its own, and {why}"));
+        }
     }
     let mut demand = admission.demand_on_limits(job, subqueue.queue);
     if let Some(indexed) = index.job(id) {

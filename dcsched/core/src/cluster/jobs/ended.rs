@@ -41,7 +41,7 @@ pub(super) fn record_job_end(
     const REASON_CHARS_MAX: usize = 500;
 
     if let Some(job) = tables.jobs().decoded_job(id)
-        && job.has_finished_all()
+        && job.unfinished_count() == 0
     {
         stop_notes::record_ended_before_preemption(tables, id, None, out);
     }

@@ -187,16 +187,18 @@ pub(super) fn simulate_placement<'a>(
             0
         };
         live.cores.release(&piece.cores, freed_bytes);
-        let freed_of_job = freed_of_jobs.entry((job, node)).or_insert(0);
-        *freed_of_job += piece.cores.len();
-        if *freed_of_job == cores_of_job as usize {
+        let freed_of_job = freed_of_jobs.entry((node, job)).or_insert(0);
+        *freed_of_job += piece.cores.len() as u32;
+        if *freed_of_job == cores_of_job {
             live.jobs.remove(&job);
         }
     }
     for &node in saved.keys() {
         tables.update_free_node(node);
     }
+    tables.pass.set_cores_freed_in_trial(freed_of_jobs);
     let slots = place_on_free_cores(tables, id);
+    tables.pass.set_cores_freed_in_trial(BTreeMap::new());
     for (node, (cores, jobs)) in saved {
         if let Some(live) = tables.nodes.require_live_mut(node) {
             live.cores = cores;

@@ -57,7 +57,7 @@ impl BudgetClaim {
 }
 
 /// One budget of an account, and how much of it is used.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct AccountBudget {
     account: usize,
     kind: BudgetKind,

@@ -227,6 +227,18 @@ impl Admission<'_> {
         {
             amounts.gpus = self.expected_shape(request, demand, queue).iter().map(|part| part.gpus).sum();
         }
+        // A job that names no type gets the only one that its queue has.
+        let mut offered = HeldAmounts::NONE;
+        queue_size
+            .distinct_sizes
+            .keys()
+            .for_each(|size| offered.add(&HeldAmounts::of_devices(&size.devices, gpu_types)));
+        let are_all_known = queue_size.node_sizes.len() == queue_size.node_count;
+        for (resource, _) in HeldResource::devices(gpu_types).filter(|(_, name)| name.contains(':')) {
+            if are_all_known && offered.gpus > 0 && offered.get(resource) == offered.gpus {
+                *amounts.get_mut(resource) = amounts.gpus;
+            }
+        }
         amounts
     }
 }

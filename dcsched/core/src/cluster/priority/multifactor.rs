@@ -119,7 +119,9 @@ impl Queues<'_> {
     /// A job's size factor in its priority, which favours short jobs and wide jobs. Short jobs first lower the mean
     /// wait. Wide jobs first lower the longest, since they find no gaps.
     fn size_factor(self, id: JobId, subqueue: &Subqueue) -> u64 {
-        let expected_ns = self.best_case_duration(id, subqueue).expected_ns().unwrap_or(DAY_NS);
+        // In replays of real logs a prediction gave no better order than the time limit.
+        let length = self.best_case_duration(id, subqueue);
+        let expected_ns = length.limit_ns.or(length.expected_ns()).unwrap_or(DAY_NS);
         let units = mul_div(
             expected_ns,
             subqueue.pending.count().div_ceil(AGING_JOBS_MAX).max(1) as u64,

@@ -338,9 +338,20 @@ impl QueueIndex {
         }
     }
 
-    /// Counts a job's cores on its nodes, for the rules that depend on nodes.
-    pub(super) fn update_nodes(&mut self, id: JobId, subqueue: usize, cores_by_node: CoresByNode) {
-        let mut counters = self.pending.subqueue(subqueue).rules.counters.clone();
+    /// Counts a job's cores on its nodes, for the rules that depend on nodes. Of the reservations that attract its user's
+    /// jobs, it has cores only of those within which it ends, which are `attracting`.
+    pub(super) fn update_nodes(
+        &mut self,
+        id: JobId,
+        subqueue: usize,
+        cores_by_node: CoresByNode,
+        attracting: &[usize],
+    ) {
+        let rules = &self.pending.subqueue(subqueue).rules;
+        let mut counters = rules.counters.clone();
+        for at in rules.attracted_by.iter().filter(|at| !attracting.contains(at)) {
+            counters.retain(|counter| !self.limits.is_among(JobGroup::MayUseReservation(*at), &[*counter]));
+        }
         let held = self.held_load(id).amounts;
         if held.gpus == 0 && held.shards == 0 {
             counters.push(self.limits.ensure_counter(JobGroup::WithoutGpus));

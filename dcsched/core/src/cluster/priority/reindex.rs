@@ -143,7 +143,8 @@ fn reindex_job(tables: &mut Tables, id: JobId, out: &mut Vec<ClusterAction>) {
     }
     if tables.queue_index.site().counts_nodes() && load.held.amounts.cores > 0 {
         let cores_by_node = tables.allocations().cores_held_by_node(id);
-        tables.queue_index.update_nodes(id, old.subqueue, cores_by_node);
+        let attracting = tables.rules().reservations_open_to(id, tables.queue_index.subqueue(old.subqueue));
+        tables.queue_index.update_nodes(id, old.subqueue, cores_by_node, &attracting);
     }
 }
 
@@ -161,7 +162,7 @@ fn update_indexed_job(
     let runs = load.held.amounts.runs;
     tables.queue_index.update_load(id, &old, &old_load, load);
     if cores == 0 && old_cores > 0 && tables.queue_index.site().counts_nodes() {
-        tables.queue_index.update_nodes(id, old.subqueue, CoresByNode::new());
+        tables.queue_index.update_nodes(id, old.subqueue, CoresByNode::new(), &[]);
     }
     tables.queue_index.pending.set_queue_position(id, old.top_rank, old.subqueue, old.position, position);
     if runs != old_load.held.amounts.runs

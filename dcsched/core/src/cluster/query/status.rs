@@ -265,10 +265,10 @@ impl SiteRules<'_> {
 
     fn size_text(self, id: JobId, subqueue: &Subqueue, scheduling: &SchedulingInfo) -> String {
         let length = self.tables.queues().best_case_duration(id, subqueue);
-        let time = match length.expected_ns() {
-            Some(ns) if length.limit_ns == Some(ns) => format!("{}, its time limit", display_duration(ns)),
-            Some(ns) => format!("{}, as predicted", display_duration(ns)),
-            None => "an unknown time".to_owned(),
+        let time = match (length.limit_ns, length.expected_ns()) {
+            (Some(ns), _) => format!("{}, its time limit", display_duration(ns)),
+            (None, Some(ns)) => format!("{}, as predicted", display_duration(ns)),
+            (None, None) => "an unknown time".to_owned(),
         };
         format!("{} for {time}", count(scheduling.cores, "core"))
     }

@@ -7,7 +7,7 @@ use super::backfill_candidate::BackfillCandidate;
 use super::backfill_request::BackfillRequest;
 use super::eligibility::JobEligibility;
 use super::releases::{EndBasis, ExpectedReleases};
-use crate::cluster::priority::amounts::HeldResource;
+use crate::cluster::priority::amounts::{HeldAmounts, HeldResource};
 use crate::cluster::priority::limit_table::JobGroup;
 use crate::cluster::shape::{ShapeDemand, ShapeLimits};
 use crate::cluster::state::resource_amount::ResourceAmount;
@@ -39,7 +39,9 @@ pub(crate) struct BackfillReservation {
     class: BackfillClass,
     /// When time limits free the nodes; `Tick::MAX` if a job that holds them has no limit.
     pub start: Tick,
-    end: Tick,
+    pub end: Tick,
+    /// What the job will count against its limits and budgets; nothing if it has none.
+    pub will_hold: HeldAmounts,
     pub nodes: BTreeMap<NodeId, ReservedNodeShare>,
     /// `None` if it is cheap to compute.
     reused_until: Option<Tick>,
@@ -63,8 +65,18 @@ impl BackfillReservation {
             && self.is_delayed_by(now, eligibility.duration.limit_ns)
     }
 
+    /// The job's time limit.
+    pub fn length_ns(&self) -> Option<u64> {
+        if self.end == Tick::MAX { None } else { Some(self.end - self.start) }
+    }
+
+    /// The operator's reservation in which the job is to run.
+    pub fn operator_reservation(&self) -> Option<usize> {
+        self.class.reservation
+    }
+
     /// Whether work that starts now may still run at the reservation's start.
-    fn is_delayed_by(&self, now: Tick, limit_ns: Option<u64>) -> bool {
+    pub fn is_delayed_by(&self, now: Tick, limit_ns: Option<u64>) -> bool {
         match limit_ns {
             Some(ns) => self.start == Tick::MAX || now.saturating_add(ns) > self.start,
             None => true,
@@ -166,8 +178,22 @@ impl Placement<'_> {
         }
         let nodes = BTreeMap::from_iter(nodes);
         let length = eligibility.duration.by(EndBasis::Limits);
+        let id = eligibility.priority_key.id;
+        let mut will_hold = HeldAmounts::NONE;
+        if eligibility.is_limited {
+            for (node, share) in &nodes {
+                let mem_bytes = if is_exclusive { 0 } else { share.reserved_amount.mem_bytes };
+                will_hold.add(&HeldAmounts {
+                    mem_bytes,
+                    ..self.amounts_of_take(id, *node, &share.reserved_amount)
+                });
+            }
+            will_hold.runs = self.tables.queues().min_runs_to_start(id);
+            will_hold.nodes = nodes.len() as u64;
+        }
         Some(BackfillReservation {
-            job: eligibility.priority_key.id,
+            will_hold,
+            job: id,
             class,
             start,
             end: length.end_if_started_at(start),

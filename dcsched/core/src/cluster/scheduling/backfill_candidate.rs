@@ -1,7 +1,7 @@
 //! A node that backfill could reserve, and what it has free at each time. Most nodes are ruled out by their cores and
 //! memory, so devices are counted only on demand.
 
-use super::core_caps::{CoreCap, ReservedCores};
+use super::core_caps::{CoreCap, ReservedCores, most_reserved_at_once};
 use super::free_nodes::NodeTier;
 use crate::cluster::nearness::NameKey;
 use crate::cluster::priority::limit_table::JobGroup;
@@ -96,11 +96,7 @@ impl<'a> BackfillCandidate<'a> {
     }
 
     fn reserved_cores_at(&self, at: Tick) -> u32 {
-        self.reserved_cores
-            .values()
-            .filter(|reserved| reserved.until > at)
-            .map(|reserved| reserved.cores)
-            .sum()
+        most_reserved_at_once(self.reserved_cores.values().copied().filter(|reserved| reserved.until > at))
     }
 
     /// The cores that each cap allows at a time.

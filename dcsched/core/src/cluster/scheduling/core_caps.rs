@@ -20,7 +20,17 @@ pub(crate) struct CoreCap {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct ReservedCores {
     pub cores: u32,
+    pub from: Tick,
     pub until: Tick,
+}
+
+/// The most cores that these reservations have at one time.
+pub(crate) fn most_reserved_at_once(all: impl Iterator<Item = ReservedCores> + Clone) -> u32 {
+    let reserved_at = |at: Tick| {
+        let in_force = all.clone().filter(|other| (other.from..other.until).contains(&at));
+        in_force.map(|other| other.cores).sum()
+    };
+    all.clone().map(|reserved| reserved_at(reserved.from)).max().unwrap_or(0)
 }
 
 impl SiteRules<'_> {
@@ -83,7 +93,8 @@ impl SiteRules<'_> {
                 )
                 && self.is_node_selected(&window.nodes, node)
             {
-                reserved.insert(at, ReservedCores { cores, until: window.during.end });
+                let first = ReservedCores { cores, from: window.during.start, until: window.during.end };
+                reserved.entry(at).or_insert(first).until = window.during.end;
             }
         }
         reserved
@@ -104,11 +115,20 @@ impl SiteRules<'_> {
     /// How many of a node's `free` cores these rules allow the job that has its turn.
     pub(crate) fn cores_within_caps(self, eligibility: &JobEligibility, node: NodeId, mut free: u32) -> u32 {
         let index = &self.tables.queue_index;
-        let held_by = |group| index.limits().of_group(group).cores_by_node.get(&node).copied().unwrap_or(0);
-        for (at, reserved) in self.reserved_cores(eligibility, node, index.now()) {
-            free =
-                free.saturating_sub(reserved.cores.saturating_sub(held_by(JobGroup::MayUseReservation(at))));
+        let held_by = |group| {
+            let mut held = index.limits().of_group(group).cores_by_node.get(&node).copied().unwrap_or(0);
+            for (job, cores) in self.tables.pass.cores_freed_in_trial(node) {
+                if index.limits().has_nodes_in(job, group) {
+                    held = held.saturating_sub(cores);
+                }
+            }
+            held
+        };
+        let mut unused = self.reserved_cores(eligibility, node, index.now());
+        for (at, reserved) in &mut unused {
+            reserved.cores = reserved.cores.saturating_sub(held_by(JobGroup::MayUseReservation(*at)));
         }
+        free = free.saturating_sub(most_reserved_at_once(unused.values().copied()));
         for CoreCap { group, max } in self.core_caps(eligibility, node) {
             let of_turn = self.tables.pass.cores_taken_in_turn().get(&node).copied().unwrap_or(0);
             free = free.min(max.saturating_sub(held_by(group) + of_turn));

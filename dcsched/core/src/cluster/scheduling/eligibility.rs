@@ -11,7 +11,8 @@ use crate::cluster::priority::pending_queues::Subqueue;
 use crate::cluster::priority::predict::DurationEstimate;
 use crate::cluster::state::resource_amount::ResourceAmount;
 use crate::cluster::{JobId, JobKind, NodeId, Placement, Tables};
-use dc_model::GresCounts;
+use dc_job::cost::mul_div;
+use dc_model::{GresCounts, Tick};
 use std::collections::BTreeSet;
 
 /// What the site's rules and limits allow the job that a scheduling pass is placing.
@@ -187,14 +188,82 @@ pub(super) fn check_eligibility(
     eligibility.is_limited =
         subqueue.held_limits().next().is_some() || index.budgets_of(subqueue).next().is_some();
     if eligibility.is_limited {
+        if is_use_uncertain(tables, id, subqueue) {
+            return Err(BlockedScope::Job);
+        }
         let least = tables.queues().min_amounts_to_start(id);
         eligibility.left = left_under_limits(tables, priority_key, subqueue, &least, awaited)?;
         let in_budgets = left_in_budgets(tables, &eligibility, subqueue, &least)?;
         eligibility.left.lower_to(&in_budgets);
+        leave_room_for_reserved_jobs(tables, &mut eligibility, subqueue);
+        if least.first_above(&eligibility.left).is_some() {
+            return Err(BlockedScope::Job);
+        }
     }
     let runs = licenses::runs_allowed_by_licenses(tables, &eligibility)?;
     eligibility.left.lower(HeldResource::Runs, runs);
     Ok(eligibility)
+}
+
+/// Whether a job under the same limit or budget is unaccounted for since a restart. What it holds counts only once its
+/// nodes have reported.
+fn is_use_uncertain(tables: &Tables, id: JobId, subqueue: &Subqueue) -> bool {
+    let index = &tables.queue_index;
+    let shares_rule = |other: &JobId| {
+        // The cores of an allocation are on disk, so they are counted.
+        let Some(of_other) = index.subqueue_of(*other).filter(|_| !tables.allocations.has_own(*other)) else {
+            return false;
+        };
+        let shares_limit = subqueue.held_limits().any(|(limit, _)| match limit.group {
+            Some(group) => index.limits().is_among(group, &of_other.rules.counters),
+            None => *other == id,
+        });
+        shares_limit
+            || index.budgets_of(subqueue).any(|own| index.budgets_of(of_other).any(|budget| budget == own))
+    };
+    tables.jobs.unreconciled().iter().any(shares_rule)
+}
+
+/// Lowers what a job may take by what the jobs with backfill reservations will need of the same limits and budgets.
+fn leave_room_for_reserved_jobs(tables: &Tables, eligibility: &mut JobEligibility, subqueue: &Subqueue) {
+    let index = &tables.queue_index;
+    let mut reserved = Vec::new();
+    for reservation in tables.pass.backfill_reservations() {
+        // Nothing is promised to a job whose start is unknown.
+        if reservation.job != eligibility.priority_key.id && reservation.start != Tick::MAX {
+            reserved.extend(index.subqueue_of(reservation.job).map(|of_other| (reservation, of_other)));
+        }
+    }
+    for (limit, resource) in subqueue.held_limits() {
+        let Some(group) = limit.group else { continue };
+        let mut needed = 0;
+        for (reservation, of_other) in &reserved {
+            if reservation.is_delayed_by(index.now(), eligibility.duration.limit_ns)
+                && index.limits().is_among(group, &of_other.rules.counters)
+            {
+                needed += reservation.will_hold.get(resource);
+            }
+        }
+        if needed > 0 {
+            let room = limit.max.saturating_sub(index.used_of(limit, resource, &HeldAmounts::NONE));
+            eligibility.left.lower(resource, room.saturating_sub(needed));
+        }
+    }
+    let Some(limit_ns) = eligibility.duration.limit_ns.filter(|_| !reserved.is_empty()) else { return };
+    for budget in index.budgets_of(subqueue) {
+        let mut room = index.room_in_budget(subqueue, budget, limit_ns);
+        for (reservation, of_other) in &reserved {
+            let Some(length_ns) = reservation.length_ns() else { continue };
+            if index.budgets_of(of_other).any(|shared| shared == budget) {
+                for resource in HeldResource::all() {
+                    let needed = mul_div(reservation.will_hold.get(resource), length_ns, limit_ns.max(1));
+                    let left = room.get_mut(resource);
+                    *left = if *left == u64::MAX { *left } else { left.saturating_sub(needed) };
+                }
+            }
+        }
+        eligibility.left.lower_to(&room);
+    }
 }
 
 /// What a job's limits still allow. Later jobs may pass one that waits at a limit, unless that one is overdue: they

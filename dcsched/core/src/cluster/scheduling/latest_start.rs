@@ -91,7 +91,8 @@ impl Placement<'_> {
         };
         let Some(release) = self.latest_release(key, reservation) else { return Tick::MAX };
         // A start that slips may miss the queue's hours, or run into a maintenance.
-        let eligibility = JobEligibility::new(tables, key, tables.rules().core_holding_duration(key.id));
+        let mut eligibility = JobEligibility::new(tables, key, tables.rules().core_holding_duration(key.id));
+        eligibility.reservation = reservation.operator_reservation();
         let closed_until = |at| {
             reservation
                 .nodes
@@ -103,6 +104,10 @@ impl Placement<'_> {
         while let Some(until) = closed_until(latest) {
             latest = calendar.queue_opens_at(eligibility.queue, until);
         }
-        if latest < calendar.incomplete_from.unwrap_or(Tick::MAX) { latest } else { Tick::MAX }
+        let mut horizon = calendar.incomplete_from.unwrap_or(Tick::MAX);
+        if let Some(at) = eligibility.reservation {
+            horizon = horizon.min(calendar.reservation_window(at, tables.queue_index.now()).end);
+        }
+        if latest < horizon { latest } else { Tick::MAX }
     }
 }

@@ -4,6 +4,7 @@
 
 use crate::cluster::priority::limit_table::JobMembership;
 use crate::cluster::priority::multifactor::PriorityKey;
+use crate::cluster::priority::pending_queues::Subqueue;
 use crate::cluster::priority::policy::{AllowList, MaintenanceWindow, SchedulingPolicy, SiteCalendar};
 use crate::cluster::request::Request;
 use crate::cluster::{JobId, SiteRules, Tables};
@@ -27,6 +28,11 @@ pub struct OperatorReservation {
 impl SchedulingPolicy {
     pub(crate) fn reservation_of(&self, request: &PolicyRequest) -> Option<usize> {
         self.operator_reservations.iter().position(|reservation| reservation.name == request.reservation)
+    }
+
+    /// The cores of each node that the reservation of a request has, unless it has whole nodes.
+    pub(crate) fn reserved_cores_of(&self, request: &PolicyRequest) -> Option<u32> {
+        self.operator_reservations[self.reservation_of(request)?].cores
     }
 
     pub(crate) fn attracting_reservations(&self, job: JobMembership) -> Vec<usize> {
@@ -89,12 +95,15 @@ impl SiteCalendar {
 impl SiteRules<'_> {
     /// The reservations that attract a job, are open, and last until its time limit.
     pub(super) fn open_attracting_reservations(self, priority_key: PriorityKey) -> Vec<usize> {
+        self.reservations_open_to(priority_key.id, self.tables.queue_index.subqueue(priority_key.subqueue))
+    }
+
+    pub(crate) fn reservations_open_to(self, id: JobId, subqueue: &Subqueue) -> Vec<usize> {
         let index = &self.tables.queue_index;
-        let subqueue = index.subqueue(priority_key.subqueue);
         let mut open = subqueue.rules.attracted_by.clone();
         open.retain(|at| {
             let window = index.calendar().reservation_window(*at, index.now());
-            let Some(duration) = self.duration_in_subqueue(priority_key.id, subqueue) else { return false };
+            let Some(duration) = self.duration_in_subqueue(id, subqueue) else { return false };
             window.contains(&index.now())
                 && matches!(duration.limit_ns, Some(ns) if ns <= window.end - index.now())
         });

@@ -252,8 +252,12 @@ impl Cluster {
             self.tables.pass.enter_reservation(reservation);
             let reserved = self.tables.pass.backfill_reservations().len();
             self.schedule_job(now, priority_key.id, scan_budget, out);
-            // Backfill reserves nodes only in the job's regular turn.
-            self.tables.pass.roll_back_backfill(reserved);
+            // Nodes stay reserved for the job only if it would end within the operator's reservation.
+            let index = &self.tables.queue_index;
+            let window_end = index.calendar().reservation_window(reservation, index.now()).end;
+            if matches!(self.tables.pass.backfill_of(priority_key.id), Some(own) if own.end > window_end) {
+                self.tables.pass.roll_back_backfill(reserved);
+            }
             self.tables.pass.end_turn();
             self.tables.update_queue_index(out);
             if !self.tables.queues().is_still_pending(priority_key) {
@@ -273,6 +277,9 @@ impl Cluster {
         self.tables.pass.end_turn();
         self.tables.update_queue_index(out);
         if !had_cores && self.tables.queue_index.jobs_with_cores().contains(&priority_key.id) {
+            if !self.tables.queues().is_still_pending(priority_key) {
+                self.tables.pass.drop_backfill_reservations(priority_key.id);
+            }
             self.tables.pass.count_start();
         }
         Ok(served)
@@ -363,14 +370,19 @@ impl Cluster {
             return false;
         }
         let mut requests = None;
-        if set_eligibility(&mut self.tables, priority_key, &mut BTreeSet::new()).is_ok() {
-            requests = victims::preempt_for_job(
-                &mut self.tables,
-                self.preemption.victims(),
-                priority_key,
-                scope,
-                &mut search.examined,
-            );
+        let attracting = self.tables.rules().open_attracting_reservations(priority_key);
+        for reservation in attracting.into_iter().map(Some).chain([None]) {
+            if requests.is_some()
+                || set_eligibility(&mut self.tables, priority_key, &mut BTreeSet::new()).is_err()
+            {
+                break;
+            }
+            if let Some(reservation) = reservation {
+                self.tables.pass.enter_reservation(reservation);
+            }
+            let known = self.preemption.victims();
+            requests =
+                victims::preempt_for_job(&mut self.tables, known, priority_key, scope, &mut search.examined);
         }
         let has_claim = requests.is_some();
         self.perform(now, requests.unwrap_or_default(), out);

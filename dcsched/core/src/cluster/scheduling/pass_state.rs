@@ -32,6 +32,8 @@ pub(crate) struct PassState {
     eligibility: Option<JobEligibility>,
     /// The cores that it has taken in this turn, at a site whose rules depend on nodes.
     cores_taken_in_turn: CoresByNode,
+    /// The cores that jobs would free of each node, while a preemption is being tried.
+    freed_in_trial: BTreeMap<(NodeId, JobId), u32>,
     /// The jobs that the latest pass has found nodes for, but only with too much of a limited resource.
     limit_waits: BTreeMap<JobId, HeldResource>,
     counts: PassCounts,
@@ -98,6 +100,16 @@ impl PassState {
         self.eligibility = Some(eligibility);
         self.cores_taken_in_turn.clear();
         self.counts.examined += 1;
+    }
+
+    pub fn set_cores_freed_in_trial(&mut self, freed: BTreeMap<(NodeId, JobId), u32>) {
+        self.freed_in_trial = freed;
+    }
+
+    pub(super) fn cores_freed_in_trial(&self, node: NodeId) -> impl Iterator<Item = (JobId, u32)> {
+        self.freed_in_trial
+            .range((node, JobId::MIN)..=(node, JobId::MAX))
+            .map(|((_, job), cores)| (*job, *cores))
     }
 
     /// Lets the job use a reservation that attracts it, and no other nodes, in this turn.

@@ -261,8 +261,12 @@ impl<'a> SiteRules<'a> {
         windows.peek()?;
         let uid = self.tables.durable.jobs.get(&id)?.uid;
         let duration = self.core_holding_duration(id);
-        let named = index.subqueue_of(id).and_then(|subqueue| subqueue.class.reservation);
-        windows.find(|window| window.blocks_start((uid, named), index.now(), duration))
+        let subqueue = index.subqueue_of(id);
+        let named = subqueue.and_then(|subqueue| subqueue.class.reservation);
+        let attracting = subqueue.map(|subqueue| self.reservations_open_to(id, subqueue)).unwrap_or_default();
+        let mut closed =
+            windows.filter(|window| !matches!(window.reservation, Some(at) if attracting.contains(&at)));
+        closed.find(|window| window.blocks_start((uid, named), index.now(), duration))
     }
 
     /// The maintenance or reservation that closes all nodes of a job's queue to it.

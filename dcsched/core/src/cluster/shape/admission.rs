@@ -99,7 +99,7 @@ impl ShapeDemand {
         }
         if choose_shape(self, &whole_nodes, ShapeLimits::NONE).is_some() {
             let text = format!(
-                "{}: its queue may not use so many cores of a node (cores_per_node or cores_kept_per_gpu in dc.toml); \
+                "{}: its queue or reservation may not use so many cores of a node (cores_per_node, cores_kept_per_gpu or cores in dc.toml); \
                  ask for less, or choose another queue with -p",
                 self.describe()
             );
@@ -226,6 +226,9 @@ impl Admission<'_> {
             is_open |= queue_size.node_count == 0 && is_plain
                 || may_grow && tables.rules().may_suitable_node_join(asked, choice, queue)
                 || tables.durable.nodes.is_empty();
+        }
+        if let Some(reserved) = policy.reserved_cores_of(asked) {
+            offers.iter_mut().for_each(|offer| offer.cores = offer.cores.min(reserved));
         }
         tables.placement().mark_required_offers(demand, &mut offers);
         offers.sort_by_key(|offer| (offer.all_gpus, offer.all_cores));

@@ -197,6 +197,13 @@ impl Placement<'_> {
             let fit_count = |asked: &GresCounts| ResourceAmount::new(0, 0, asked).guaranteed_fit_count(&left);
             offer = demand.reduced_offer(offer, (left.cores, left.mem_bytes), fit_count);
         }
+        if self.is_turn_limited() && !self.tables.queue_index.policy().limited_gpu_types.is_empty() {
+            let left = self.amounts_left_for_run();
+            let fit_count = |asked: &GresCounts| {
+                self.amounts_of_take(id, node, &ResourceAmount::new(0, 0, asked)).fit_count(&left)
+            };
+            offer = demand.reduced_offer(offer, (u32::MAX, u64::MAX), fit_count);
+        }
         offer.cores = offer.cores.min(self.free_cores_for(id, node));
         demand.bind_offer(&mut offer, pool);
         demand.capacity(&offer)?;

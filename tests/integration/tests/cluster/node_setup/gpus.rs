@@ -123,6 +123,19 @@ fn no_job_gets_an_excluded_card() {
 }
 
 #[test]
+fn a_job_that_names_no_type_of_gpu_gets_one_that_its_limits_allow() {
+    let mut cluster = OneHostCluster::without_nodes();
+    cluster.env.push(("DC_GPU_ROOT", cluster.path("empty")));
+    for (node, resources) in [("n1", "gpu:a100:2"), ("n2", "gpu:v100:2")] {
+        add_node(&mut cluster, node, &format!("resources = '{resources}'"));
+        wait_for_node_state(&cluster, node, "up");
+    }
+    assert_eq!(cluster.run_captured("dcctl", &["modify", "qos", "normal", "per_user.gpus:a100=1"]).0, 0);
+    assert_eq!(sbatch(&cluster, "-W --gpus 2", "echo $SLURMD_NODENAME >node"), Some(0));
+    assert_eq!(read(&cluster, "node"), "n2\n");
+}
+
+#[test]
 fn cluster_assigns_each_gpu_once_and_near_the_cores() {
     let mut one_host = cluster();
     let show = "echo $CUDA_VISIBLE_DEVICES on $((DC_CPUS / 2))";

@@ -2,6 +2,7 @@
 
 use super::SlurmCommandCluster;
 use dc_integration::OneHostCluster;
+use nix::sys::signal::{Signal, kill};
 
 #[test]
 fn a_portal_keeps_accounts_with_sacctmgr() {
@@ -39,6 +40,34 @@ fn a_portal_keeps_accounts_with_sacctmgr() {
 }
 
 #[test]
+fn a_limit_holds_until_the_nodes_have_reported_after_a_restart() {
+    let mut site = SlurmCommandCluster::new(OneHostCluster::start());
+    site.sh("dcctl add account sea cores=2; dcctl add user $(id -un) account=sea");
+    site.sh("dcrun --detach -w n1 -n 2 sh -c \"$WAITS\"");
+    site.wait_for_output("squeue -ho %t", "R\n");
+    site.submit("-w n2 --wrap true", 2);
+    let first_node = site.0.pids()[1];
+    kill(first_node, Signal::SIGSTOP).unwrap();
+    site.0.kill_dcsched();
+    site.0.start_dcsched();
+    site.wait_for_output("sinfo -hn n2 -o %t", "idle\n");
+    let state = site.sh("squeue -ht all -j 2 -o %t");
+    kill(first_node, Signal::SIGCONT).unwrap();
+    assert_eq!(state, "PD\n");
+    site.sh("touch go");
+    site.wait_for_output("squeue -ht all -j 2 -o %t", "CD\n");
+}
+
+#[test]
+fn a_task_takes_its_own_time_limit_into_no_qos_that_forbids_it() {
+    let site = SlurmCommandCluster::new(OneHostCluster::start());
+    site.sh("dcctl add qos short time_max=20; dcctl add account sea qos+=short; dcctl add user $(id -un) account=sea");
+    site.submit("-H -t 10 -a 1-2 --wrap true", 1);
+    site.assert_output("dcctl update 1_2 time=600 >/dev/null", "");
+    site.assert_output("dcctl update 1 qos=short 2>&1 | grep -c 'a task has a time limit of its own'", "1\n");
+}
+
+#[test]
 fn commands_at_the_same_time_lose_no_change() {
     let site = SlurmCommandCluster::new(OneHostCluster::without_nodes());
     site.assert_output("dcctl add account sea >/dev/null 2>&1", "");
@@ -65,6 +94,24 @@ fn what_dc_toml_defines_stays_the_files() {
 }
 
 #[test]
+fn an_account_whose_parent_has_left_dc_toml_can_be_moved() {
+    let site = SlurmCommandCluster::new(OneHostCluster::without_nodes());
+    site.0.configure("[[accounts]]\nname = 'Sea'\nusers = 'all'");
+    site.sh("dcctl reload; dcctl add account below parent=sea");
+    site.assert_output(
+        "sacctmgr dump file=dump 2>/dev/null; sacctmgr -i load file=dump",
+        " Nothing new added.\n",
+    );
+    site.0.configure("[[accounts]]\nname = 'ocean'");
+    site.sh("dcctl reload");
+    site.assert_output("dcctl modify account below parent=ocean", "account below is changed\n");
+    site.assert_output(
+        "sacctmgr -nP show assoc account=ocean withsubaccounts format=account",
+        "ocean\nbelow\n",
+    );
+}
+
+#[test]
 fn reports_count_a_job_while_it_runs() {
     let site = SlurmCommandCluster::new(OneHostCluster::start());
     site.sh(
@@ -82,6 +129,7 @@ fn reports_count_a_job_while_it_runs() {
         "sreport -nP -t hours cluster utilization start=now-2hours format=Down,Reported",
         "|8\n",
     );
+    site.assert_output("sreport -nP user top start=1/1/20 accounts=SEA format=Account", "land\n");
     site.assert_output("sreport -nP user top start=now-1hours format=Account", "land\n");
     site.assert_output("dcacct -nP --by account,qos --children -o account,qos", "land|normal\nsea|normal\n");
     site.assert_output(
