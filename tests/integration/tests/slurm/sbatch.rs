@@ -83,7 +83,7 @@ fn sbatch_options_messages_and_statuses_match_slurm() {
     assert_eq!(wait("-a 2,4 --export=NIL,A,C='c,d'", "echo $A$B$C; exit $SLURM_ARRAY_TASK_ID").0, 4);
     assert_eq!(text(&cluster, "slurm-5_2.out"), "a'c,d'\n");
     assert_eq!([wait("", "kill -9 $$").0, wait("", "exit 137").0], [1, 137]);
-    assert_eq!(wait("--nice=5", "true"), (0, "sbatch: Warning: without effect in dc: --nice\n".into()));
+    assert_eq!(wait("--power=x", "true"), (0, "sbatch: Warning: without effect in dc: --power\n".into()));
     for (options, wanted, why) in [
         ("--nonsense", 255, "--nonsense"),
         ("-t soon", 255, "Invalid --time specification"),

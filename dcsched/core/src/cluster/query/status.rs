@@ -58,7 +58,8 @@ impl SiteRules<'_> {
             return None;
         }
         if let Some(rule) = self.blocking_rule(id) {
-            return Some(rule.text + &self.use_by_others_text(id).unwrap_or_default());
+            let of_others = self.use_by_others_text(id).unwrap_or_default();
+            return Some(rule.text + &of_others + &self.kept_for_reserved_job_text(id).unwrap_or_default());
         }
         if index.calendar().maintenance.is_empty() {
             return None;
@@ -147,6 +148,23 @@ impl SiteRules<'_> {
             }
         }
         None
+    }
+
+    /// Names a job whose backfill reservation keeps a part of a limit or budget, as a suffix for a pending reason.
+    fn kept_for_reserved_job_text(self, id: JobId) -> Option<String> {
+        let index = &self.tables.queue_index;
+        let resource = self.tables.pass.limit_wait_of(id)?;
+        let own = index.subqueue_of(id)?;
+        let shares_rule = |other: &Subqueue| {
+            let is_counted = |group| index.limits().is_among(group, &other.rules.counters);
+            own.held_limits().filter_map(|(limit, _)| limit.group).any(is_counted)
+                || index.budgets_of(own).any(|budget| index.budgets_of(other).any(|shared| shared == budget))
+        };
+        let reserved = self.tables.pass.backfill_reservations().iter().find(|reserved| {
+            reserved.will_hold.get(resource) > 0
+                && matches!(index.subqueue_of(reserved.job), Some(other) if shares_rule(other))
+        })?;
+        Some(format!("; a part is kept for job {}", reserved.job))
     }
 
     /// How much other users hold under the limit that a job waits at, as a suffix for its pending reason.

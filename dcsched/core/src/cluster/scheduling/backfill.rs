@@ -76,7 +76,7 @@ impl BackfillReservation {
     }
 
     /// Whether work that starts now may still run at the reservation's start.
-    pub fn is_delayed_by(&self, now: Tick, limit_ns: Option<u64>) -> bool {
+    fn is_delayed_by(&self, now: Tick, limit_ns: Option<u64>) -> bool {
         match limit_ns {
             Some(ns) => self.start == Tick::MAX || now.saturating_add(ns) > self.start,
             None => true,

@@ -8,6 +8,7 @@ use crate::cluster::priority::amounts::{HeldAmounts, HeldResource};
 use crate::cluster::priority::limit_table::JobGroup;
 use crate::cluster::priority::multifactor::PriorityKey;
 use crate::cluster::priority::pending_queues::Subqueue;
+use crate::cluster::priority::policy::SECOND_NS;
 use crate::cluster::priority::predict::DurationEstimate;
 use crate::cluster::state::resource_amount::ResourceAmount;
 use crate::cluster::{JobId, JobKind, NodeId, Placement, Tables};
@@ -196,7 +197,8 @@ pub(super) fn check_eligibility(
         let in_budgets = left_in_budgets(tables, &eligibility, subqueue, &least)?;
         eligibility.left.lower_to(&in_budgets);
         leave_room_for_reserved_jobs(tables, &mut eligibility, subqueue);
-        if least.first_above(&eligibility.left).is_some() {
+        if let Some(resource) = least.first_above(&eligibility.left) {
+            tables.pass.add_limit_wait(id, resource);
             return Err(BlockedScope::Job);
         }
     }
@@ -225,6 +227,7 @@ fn is_use_uncertain(tables: &Tables, id: JobId, subqueue: &Subqueue) -> bool {
 }
 
 /// Lowers what a job may take by what the jobs with backfill reservations will need of the same limits and budgets.
+/// That holds for a short job too: it would put the other at a limit, where that loses its reservation.
 fn leave_room_for_reserved_jobs(tables: &Tables, eligibility: &mut JobEligibility, subqueue: &Subqueue) {
     let index = &tables.queue_index;
     let mut reserved = Vec::new();
@@ -238,9 +241,7 @@ fn leave_room_for_reserved_jobs(tables: &Tables, eligibility: &mut JobEligibilit
         let Some(group) = limit.group else { continue };
         let mut needed = 0;
         for (reservation, of_other) in &reserved {
-            if reservation.is_delayed_by(index.now(), eligibility.duration.limit_ns)
-                && index.limits().is_among(group, &of_other.rules.counters)
-            {
+            if index.limits().is_among(group, &of_other.rules.counters) {
                 needed += reservation.will_hold.get(resource);
             }
         }
@@ -251,16 +252,24 @@ fn leave_room_for_reserved_jobs(tables: &Tables, eligibility: &mut JobEligibilit
     }
     let Some(limit_ns) = eligibility.duration.limit_ns.filter(|_| !reserved.is_empty()) else { return };
     for budget in index.budgets_of(subqueue) {
-        let mut room = index.room_in_budget(subqueue, budget, limit_ns);
-        for (reservation, of_other) in &reserved {
-            let Some(length_ns) = reservation.length_ns() else { continue };
-            if index.budgets_of(of_other).any(|shared| shared == budget) {
-                for resource in HeldResource::all() {
-                    let needed = mul_div(reservation.will_hold.get(resource), length_ns, limit_ns.max(1));
-                    let left = room.get_mut(resource);
-                    *left = if *left == u64::MAX { *left } else { left.saturating_sub(needed) };
+        // These are the amounts that the budget allows for one second.
+        let mut room = index.room_in_budget(subqueue, budget, SECOND_NS);
+        for resource in HeldResource::all() {
+            let left = room.get_mut(resource);
+            if *left == u64::MAX {
+                continue;
+            }
+            for (reservation, of_other) in &reserved {
+                if index.budgets_of(of_other).any(|shared| shared == budget) {
+                    let length_ns = reservation.length_ns().unwrap_or(0);
+                    *left = left.saturating_sub(mul_div(
+                        reservation.will_hold.get(resource),
+                        length_ns,
+                        SECOND_NS,
+                    ));
                 }
             }
+            *left = mul_div(*left, SECOND_NS, limit_ns.max(SECOND_NS));
         }
         eligibility.left.lower_to(&room);
     }

@@ -129,7 +129,7 @@ fn reports_count_a_job_while_it_runs() {
         "sreport -nP -t hours cluster utilization start=now-2hours format=Down,Reported",
         "|8\n",
     );
-    site.assert_output("sreport -nP user top start=1/1/20 accounts=SEA format=Account", "land\n");
+    site.assert_output("sreport -nP user top start=1/1/20 end=now accounts=SEA format=Account", "land\n");
     site.assert_output("sreport -nP user top start=now-1hours format=Account", "land\n");
     site.assert_output("dcacct -nP --by account,qos --children -o account,qos", "land|normal\nsea|normal\n");
     site.assert_output(
