@@ -180,8 +180,11 @@ impl SacctmgrCli {
         let [cluster, file] = cluster_and_file(words, "file")?;
         let file = file.ok_or_else(|| CliError::message("load needs a file: give file=FILE"))?;
         let read = std::fs::read_to_string(file);
-        let mut text =
-            read.map_err(|why| CliError::message(format!("cannot read {}: {why}", escaped(file))))?;
+        let read = read.map_err(|why| CliError::message(format!("cannot read {}: {why}", escaped(file))))?;
+        let mut text = read.trim_start_matches('\u{feff}').replace("\r\n", "\n").replace('\r', "\n");
+        if text.trim().is_empty() {
+            return Err(CliError::message(format!("{} is empty: dump the accounts again", escaped(file))));
+        }
         if let Some(cluster) = cluster {
             text = text.lines().map(|line| with_cluster_name(line, cluster) + "\n").collect();
         }

@@ -34,7 +34,11 @@ fn a_portal_keeps_accounts_with_sacctmgr() {
     site.assert_output("sacctmgr dump dc file=dump; scancel 1", "");
     site.wait_for_output("sacctmgr -Q -i delete account where name=sea cluster=dc", "");
     site.assert_output("sacctmgr -Q -i delete account where name=sea cluster=dc", " Nothing deleted\n[1]");
-    site.assert_output("sacctmgr -Q -i load file=dump", first);
+    site.assert_output(
+        "sacctmgr -i load /dev/null",
+        "sacctmgr: error: /dev/null is empty: dump the accounts again\n[1]",
+    );
+    site.assert_output("tr '\\n' '\\r' <dump >returns; sacctmgr -Q -i load file=returns", first);
     site.assert_output("sacctmgr -Q -i load file=dump", " Nothing new added.\n");
     site.assert_output(list, listed);
 }
