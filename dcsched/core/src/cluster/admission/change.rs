@@ -266,7 +266,11 @@ impl Cluster {
         out: &mut Vec<ClusterAction>,
     ) {
         self.dependencies.remove_from_name_index(&self.tables, id);
-        if change.priority.is_some() || change.nice.is_some() || change.top_rank.is_some() {
+        let is_reordered = change.nice.is_some() || change.top_rank.is_some();
+        if is_reordered {
+            self.tables.queue_index.keep_waiting_time(id);
+        }
+        if is_reordered || change.priority.is_some() {
             self.tables.remove_from_queue_index(id, out);
         }
         let is_resized = change.size.is_some();

@@ -214,10 +214,12 @@ impl QueueIndex {
             return HeldAmounts { gpus: affordable(1000), ..HeldAmounts::UNLIMITED };
         }
         let weights = self.policy().queues[subqueue.queue].charge_weights;
+        let mem_bytes =
+            if weights.per_gib == 0 { u64::MAX } else { mul_div(rate_milli, 1 << 30, weights.per_gib) };
         HeldAmounts {
             cores: affordable(weights.per_core),
             gpus: affordable(weights.per_gpu.unwrap_or(0)),
-            mem_bytes: rate_milli.saturating_mul(1 << 30).checked_div(weights.per_gib).unwrap_or(u64::MAX),
+            mem_bytes,
             ..HeldAmounts::UNLIMITED
         }
     }

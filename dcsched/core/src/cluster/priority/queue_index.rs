@@ -60,6 +60,7 @@ pub(crate) struct QueueIndex {
     next_tick: Tick,
     /// When a scheduling pass is due although no event has come.
     next_pass: Tick,
+    kept_waiting_times: BTreeMap<JobId, Tick>,
 }
 
 impl QueueIndex {
@@ -242,6 +243,17 @@ impl QueueIndex {
         }
     }
 
+    /// Keeps a job's waiting time while it leaves the index to change its place.
+    pub fn keep_waiting_time(&mut self, id: JobId) {
+        if let Some(indexed) = self.jobs.get(&id) {
+            self.kept_waiting_times.insert(id, indexed.waiting_since);
+        }
+    }
+
+    pub(super) fn take_kept_waiting_time(&mut self, id: JobId) -> Tick {
+        self.kept_waiting_times.remove(&id).unwrap_or(0)
+    }
+
     pub fn other_subqueues(&self, id: JobId) -> &[usize] {
         self.pending.other_subqueues(id)
     }
@@ -408,6 +420,8 @@ pub(crate) fn on_policy_changed(
             ..QueueIndex::default()
         };
         let old = std::mem::replace(&mut tables.queue_index, rebuilt);
+        // What running jobs hold of a magnetic reservation is counted by its times.
+        tables.queue_index.site.set_calendar(calendar.clone());
         let nodes: Vec<_> = tables.nodes.all_live().keys().copied().collect();
         for node in nodes {
             tables.update_node_tier(node);

@@ -131,7 +131,10 @@ fn reindex_job(tables: &mut Tables, id: JobId, out: &mut Vec<ClusterAction>) {
             new_indexed_job(tables, id).map(|new| IndexedJob { waiting_since: old.waiting_since, ..new })
         }
         Some(old) => Some(old),
-        None => new_indexed_job(tables, id),
+        None => {
+            let waiting_since = tables.queue_index.take_kept_waiting_time(id);
+            new_indexed_job(tables, id).map(|new| IndexedJob { waiting_since, ..new })
+        }
     };
     // A job that has been forgotten stays out of the index.
     let Some(old) = indexed else { return };

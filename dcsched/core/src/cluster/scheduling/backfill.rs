@@ -188,7 +188,9 @@ impl Placement<'_> {
                     ..self.amounts_of_take(id, *node, &share.reserved_amount)
                 });
             }
-            will_hold.runs = self.tables.queues().min_runs_to_start(id);
+            let least = self.tables.queues().min_amounts_to_start(id);
+            will_hold.mem_bytes = will_hold.mem_bytes.max(least.mem_bytes);
+            will_hold.runs = least.runs;
             will_hold.nodes = nodes.len() as u64;
         }
         Some(BackfillReservation {

@@ -250,7 +250,10 @@ fn leave_room_for_reserved_jobs(tables: &Tables, eligibility: &mut JobEligibilit
             eligibility.left.lower(resource, room.saturating_sub(needed));
         }
     }
-    let Some(limit_ns) = eligibility.duration.limit_ns.filter(|_| !reserved.is_empty()) else { return };
+    if reserved.is_empty() {
+        return;
+    }
+    let Some(limit_ns) = budgeted_time_ns(tables, eligibility, subqueue) else { return };
     for budget in index.budgets_of(subqueue) {
         // These are the amounts that the budget allows for one second.
         let mut room = index.room_in_budget(subqueue, budget, SECOND_NS);
@@ -312,6 +315,15 @@ fn left_under_limits(
     Ok(left)
 }
 
+/// The time that a job must be able to pay for. The end of a reservation says nothing about a job without a limit.
+fn budgeted_time_ns(tables: &Tables, eligibility: &JobEligibility, subqueue: &Subqueue) -> Option<u64> {
+    let is_in_reservation = subqueue.class.reservation.is_some();
+    if is_in_reservation && !tables.rules().has_own_time_limit(eligibility.priority_key.id) {
+        return None;
+    }
+    eligibility.duration.limit_ns
+}
+
 /// What a job may hold until its time limit within its budgets.
 fn left_in_budgets(
     tables: &Tables,
@@ -328,7 +340,7 @@ fn left_in_budgets(
         // Whole nodes would come with their GPUs.
         left.gpus = 0;
     }
-    if let Some(limit_ns) = eligibility.duration.limit_ns {
+    if let Some(limit_ns) = budgeted_time_ns(tables, eligibility, subqueue) {
         for budget in index.budgets_of(subqueue) {
             left.lower_to(&index.room_in_budget(subqueue, budget, limit_ns));
         }

@@ -80,6 +80,11 @@ impl<'a> SiteRules<'a> {
         length
     }
 
+    /// Whether a job has a time limit besides the end of its reservation.
+    pub(crate) fn has_own_time_limit(self, id: JobId) -> bool {
+        self.remaining_duration(id).limit_ns.is_some()
+    }
+
     fn remaining_duration(self, id: JobId) -> DurationEstimate {
         let queues = self.tables.queues();
         if self.tables.jobs().can_yield_cores(id) {
