@@ -15,6 +15,8 @@ pub struct MergedDefinitions {
     pub of_commands: Definitions,
     /// Accounts and users below an account that is gone. They have no effect, but commands can move or delete them.
     pub stranded: Definitions,
+    /// What dc.toml defines too.
+    pub replaced: Vec<DefinitionKey>,
     pub problems: BTreeSet<String>,
 }
 
@@ -91,7 +93,8 @@ impl MergedDefinitions {
         let mut users = Vec::new();
         for (key, definition) in of_commands {
             if file_keys.contains(key) {
-                merger.leave_out(key, "dc.toml defines it too, and the file holds");
+                merger.merged.replaced.push(key.clone());
+                merger.leave_out(key, "dc.toml defines it too, and the file holds; run dcctl delete for it");
             } else if !merger.has_room_for(definition.limits()) {
                 merger.leave_out(
                     key,

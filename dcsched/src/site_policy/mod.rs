@@ -147,7 +147,9 @@ impl PolicyConverter<'_> {
         let at = if user.account.is_empty() { Some(0) } else { policy.accounts.index_of(&user.account) };
         let Some(at) = at else { return };
         let account = &mut policy.accounts[at];
-        if let AllowList::Only(uids) = &mut account.users {
+        if user.grants_access
+            && let AllowList::Only(uids) = &mut account.users
+        {
             uids.insert(uid);
         }
         if user.is_default_account {

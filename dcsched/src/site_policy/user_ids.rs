@@ -15,14 +15,17 @@ pub struct UserIds {
 }
 
 impl UserIds {
-    /// Looks up those items of lists of users that are new. A few names that were missing are tried again.
+    /// Looks up those items of lists of users that are new. A few names that were missing are tried again. A name that
+    /// no list has is forgotten, since it may come back as another user.
     pub(super) fn look_up<'a>(&mut self, items: impl Iterator<Item = &'a String>) {
         if self.missing.len() < MANY_NAMES {
             self.missing.clear();
         }
-        let is_new = |name: &&String| self.uid_of(name).is_none() && !self.missing.contains(*name);
         let mut names: BTreeSet<&str> =
-            items.filter(|item| group_name(item).is_none()).filter(is_new).map(String::as_str).collect();
+            items.filter(|item| group_name(item).is_none()).map(String::as_str).collect();
+        self.found.retain(|name, _| names.contains(name.as_str()));
+        self.missing.retain(|name| names.contains(name.as_str()));
+        names.retain(|name| self.uid_of(name).is_none() && !self.missing.contains(*name));
         if names.len() >= MANY_NAMES {
             for line in std::fs::read_to_string("/etc/passwd").unwrap_or_default().lines() {
                 let mut fields = line.split(':');
@@ -49,5 +52,19 @@ impl UserIds {
     /// The users of a list, without the members of its groups.
     pub(super) fn uids_of(&self, items: &[String]) -> BTreeSet<u32> {
         items.iter().filter_map(|item| self.uid_of(item)).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_user_who_is_deleted_and_added_is_looked_up_again() {
+        let mut users = UserIds::default();
+        users.found.insert("root".to_owned(), 7);
+        users.look_up([].iter());
+        users.look_up(["root".to_owned()].iter());
+        assert_eq!(users.uid_of("root"), Some(0));
     }
 }

@@ -15,7 +15,7 @@ pub enum DefineOutcome {
 }
 
 impl SchedulerConnection {
-    fn require_version_8(&mut self, purpose: &str) -> Result<(), ClusterError> {
+    pub(super) fn require_version_8(&mut self, purpose: &str) -> Result<(), ClusterError> {
         if self.version() >= dc_model::VERSION_8 {
             return Ok(());
         }
@@ -39,10 +39,21 @@ impl SchedulerConnection {
         changes: &[DefinitionChange],
     ) -> Result<DefineOutcome, ClusterError> {
         let mut warnings = String::new();
-        for part in changes.chunks(CHANGES_PER_REQUEST_MAX) {
-            match self
-                .round_trip(|request| FromClient::Define { request, version, changes: part.to_vec() }, &())?
+        for (parts_done, part) in changes.chunks(CHANGES_PER_REQUEST_MAX).enumerate() {
+            let answer = self
+                .round_trip(|request| FromClient::Define { request, version, changes: part.to_vec() }, &());
+            if parts_done > 0
+                && let Err(ClusterError::Refused { exit_status, text }) = answer
             {
+                let text = format!(
+                    "{}; {} of {} changes were made: correct this, and repeat the command",
+                    text.trim_end_matches("; nothing was changed"),
+                    parts_done * CHANGES_PER_REQUEST_MAX,
+                    changes.len()
+                );
+                return Err(ClusterError::Refused { exit_status, text });
+            }
+            match answer? {
                 ToClient::Text { text, .. } => warnings += &text,
                 ToClient::Definitions { definitions, .. } => return Ok(DefineOutcome::Outdated(definitions)),
                 _ => return self.unexpected_answer(),

@@ -218,6 +218,9 @@ impl SchedulerConnection {
     }
 
     pub fn accounting_sums(&mut self, query: AccountingQuery) -> Result<Vec<AccountingTotals>, ClusterError> {
+        if query.group_by.iter().any(|key| key == "qos") {
+            self.require_version_8("sums by QOS")?;
+        }
         let rows =
             |answer| if let ToClient::AccountingTotals { sums, .. } = answer { Some(sums) } else { None };
         self.collect_pages(|request| FromClient::Accounting { request, query: Box::new(query) }, rows)

@@ -114,6 +114,7 @@ pub(super) fn read_user_table(
             default: section.value(&keys::USER_DEFAULT_QOS),
         },
         limits: read_limits(section, &lists, &[], None),
+        grants_access: true,
     }
 }
 

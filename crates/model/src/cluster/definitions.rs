@@ -71,6 +71,8 @@ pub struct UserDefinition {
     pub shares: u64,
     pub qos: QosChoice,
     pub limits: Limits,
+    /// False for the settings of a user whom dc.toml admits only as a member of a group, or as one of all.
+    pub grants_access: bool,
 }
 
 impl UserDefinition {
@@ -83,6 +85,7 @@ impl UserDefinition {
             shares: 1,
             qos: QosChoice::default(),
             limits: Limits::default(),
+            grants_access: true,
         }
     }
 }
@@ -210,6 +213,8 @@ pub struct SiteDefinitions {
     pub version: u64,
     pub of_file: Definitions,
     pub of_commands: Definitions,
+    /// What a command has defined, and dc.toml defines too. It holds again when it leaves the file.
+    pub replaced: Vec<DefinitionKey>,
 }
 
 type Description = BoundedText<1024>;
@@ -222,7 +227,9 @@ layouts! { [F: ByteFormat] F;
         name: LabelLayout, parent: FlaggedOption<LabelLayout>, description: Description, organization: Description, users,
         default_for, shares, budget_minutes, gpu_budget_minutes, budget_period, qos, inherits_limits, limits,
     }
-    struct UserDefinition { name: UserName, account: LabelLayout, is_default_account, shares, qos, limits }
+    struct UserDefinition {
+        name: UserName, account: LabelLayout, is_default_account, shares, qos, limits, grants_access,
+    }
     enum QosOverride: u8, "override of a QOS" { 0 => Nothing, 1 => Accounts, 2 => Queues }
     struct QosDefinition {
         name: LabelLayout, description: Description, users, accounts, queues, priority, preempts, preempt_grace_ms,
@@ -239,5 +246,5 @@ layouts! { [F: ByteFormat] F;
         accounts: crate::codec::BoundedList<LengthPrefixed<F>>, users: crate::codec::BoundedList<LengthPrefixed<F>>,
         qos: crate::codec::BoundedList<LengthPrefixed<F>>,
     }
-    struct SiteDefinitions { version, of_file, of_commands }
+    struct SiteDefinitions { version, of_file, of_commands, replaced }
 }

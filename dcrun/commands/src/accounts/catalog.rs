@@ -73,6 +73,8 @@ pub struct AccountCatalog {
     pub(super) all: BTreeMap<DefinitionKey, Definition>,
     of_file: BTreeSet<DefinitionKey>,
     of_commands: BTreeSet<DefinitionKey>,
+    /// The definitions of commands that those of dc.toml replace.
+    pub(super) replaced: BTreeSet<DefinitionKey>,
     /// The position of each account in the scheduler's order, in which a user's first account is the default.
     positions: BTreeMap<String, usize>,
     accounts_by_user: BTreeMap<String, BTreeSet<String>>,
@@ -94,6 +96,7 @@ impl AccountCatalog {
             all: BTreeMap::new(),
             of_file: BTreeSet::new(),
             of_commands: each_definition(&site.of_commands).map(|definition| definition.key()).collect(),
+            replaced: site.replaced.iter().cloned().collect(),
             positions: both.enumerate().map(|(at, account)| (account.name.clone(), at)).collect(),
             accounts_by_user: BTreeMap::new(),
             group_members: group_members(&file, asked),
@@ -129,11 +132,13 @@ impl AccountCatalog {
         }
         for name in names {
             let key = user_key(&account.name, &name);
+            let is_listed = account.users.iter().flatten().any(|listed| *listed == name);
             if !self.all.contains_key(&key) {
-                self.put(Definition::User(UserDefinition::new(name.clone(), account.name.clone())));
+                let user = UserDefinition::new(name, account.name.clone());
+                self.put(Definition::User(UserDefinition { grants_access: is_listed, ..user }));
             }
             // A command may give settings to a user whom dc.toml admits only as one of many.
-            if account.users.iter().flatten().any(|listed| *listed == name) {
+            if is_listed {
                 self.of_file.insert(key);
             }
         }
@@ -238,9 +243,10 @@ impl AccountCatalog {
             .filter_map(move |account| self.user(account, name))
     }
 
-    /// An account and those that it inherits from.
+    /// An account and those that it inherits from. An edit of dc.toml can leave accounts in a circle.
     pub fn ancestry(&self, name: &str) -> impl Iterator<Item = &AccountDefinition> {
         std::iter::successors(self.account(name), |account| self.account(account.parent.as_deref()?))
+            .take(self.all.len() + 1)
     }
 
     /// The root and all accounts, each before its children, with its depth.

@@ -15,6 +15,8 @@ pub(super) type Settings = [(String, String)];
 pub struct AccountEditor {
     before: AccountCatalog,
     catalog: AccountCatalog,
+    /// The definitions of commands that are deleted while those of dc.toml stay.
+    deleted_replaced: BTreeSet<DefinitionKey>,
     warnings: BTreeSet<&'static str>,
 }
 
@@ -42,7 +44,12 @@ fn association(key: &DefinitionKey) -> Option<(&str, Option<&str>)> {
 impl AccountEditor {
     #[must_use]
     pub fn new(catalog: AccountCatalog) -> Self {
-        Self { before: catalog.clone(), catalog, warnings: BTreeSet::new() }
+        Self {
+            before: catalog.clone(),
+            catalog,
+            deleted_replaced: BTreeSet::new(),
+            warnings: BTreeSet::new(),
+        }
     }
 
     #[must_use]
@@ -52,6 +59,14 @@ impl AccountEditor {
 
     pub(super) fn exists(&self, key: &DefinitionKey) -> bool {
         self.catalog.all.contains_key(key) || *key == root_key()
+    }
+
+    /// Admits a user by name whom dc.toml admits as one of many. Returns whether there is such a user.
+    pub(super) fn grant_access(&mut self, key: &DefinitionKey) -> bool {
+        match self.catalog.all.get_mut(key) {
+            Some(Definition::User(user)) => !std::mem::replace(&mut user.grants_access, true),
+            _ => false,
+        }
     }
 
     fn require(&self, key: DefinitionKey) -> Result<(), AccountError> {
@@ -259,6 +274,11 @@ impl AccountEditor {
     /// Deletes a definition, with what is below it.
     pub(super) fn delete(&mut self, key: &DefinitionKey) -> Result<(), AccountError> {
         match key {
+            _ if self.catalog.replaced.contains(key) => {
+                self.deleted_replaced.insert(key.clone());
+                self.warnings.insert("only the definition of a command is deleted; that of dc.toml stays");
+                return Ok(());
+            }
             DefinitionKey::Qos(name) if name == PolicyRequest::DEFAULT_QOS => {
                 return Err(AccountError::Permanent(key.clone()));
             }
@@ -322,6 +342,7 @@ impl AccountEditor {
             return Err(AccountError::OfFile(key));
         }
         self.check_default_qos()?;
+        changes.extend(self.deleted_replaced.iter().cloned().map(DefinitionChange::Remove));
         Ok(changes)
     }
 

@@ -94,8 +94,12 @@ pub fn edit_definitions(
     let cpus_per_core = usual_cpus_per_core(connection)?;
     let mut site = connection.definitions()?;
     let mut confirmed = BTreeSet::new();
+    let named_users = match edit {
+        Edit::Request(request) => request.selection.users.as_slice(),
+        Edit::Load(_) => &[],
+    };
     loop {
-        let mut editor = AccountEditor::new(AccountCatalog::new(&site, &[], cpus_per_core));
+        let mut editor = AccountEditor::new(AccountCatalog::new(&site, named_users, cpus_per_core));
         let mut keys = match edit {
             Edit::Request(request) => request.apply(&mut editor, cluster)?,
             Edit::Load(text) => dump::load_dump(&mut editor, text, cluster)?,

@@ -240,6 +240,8 @@ impl ChangeRequest {
                 if !editor.exists(&key) {
                     editor.add(&key)?;
                     keys.push(key);
+                } else if editor.grant_access(&key) {
+                    keys.push(key);
                 }
             }
         } else {

@@ -108,3 +108,17 @@ fn a_refusal_names_its_cause() {
         assert!(refusal.contains(wanted), "{commands}: {refusal}");
     }
 }
+
+#[test]
+fn accounts_in_a_circle_can_be_deleted() {
+    let mut site = SiteDefinitions::default();
+    for (name, parent) in [("a", "b"), ("b", "a")] {
+        let parent = Some(parent.to_owned());
+        site.of_commands
+            .accounts
+            .push(AccountDefinition { parent, ..AccountDefinition::new(name.to_owned()) });
+    }
+    let mut made = AccountEditor::new(AccountCatalog::new(&site, &[], 2));
+    apply(&mut made, "add qos low; delete account a").unwrap();
+    assert_eq!(made.catalog().accounts().count(), 0);
+}

@@ -15,11 +15,11 @@ use records::DefinitionTable;
 const NUMBER_MAX: u64 = u32::MAX as u64;
 
 pub fn site_definitions(file: &PolicySettings, table: &DefinitionTable) -> SiteDefinitions {
-    let MergedDefinitions { mut of_commands, stranded, .. } =
+    let MergedDefinitions { mut of_commands, stranded, replaced, .. } =
         MergedDefinitions::new(file, table.definitions());
     of_commands.accounts.extend(stranded.accounts);
     of_commands.users.extend(stranded.users);
-    SiteDefinitions { version: table.version(), of_file: file.definitions.clone(), of_commands }
+    SiteDefinitions { version: table.version(), of_file: file.definitions.clone(), of_commands, replaced }
 }
 
 /// What is wrong with a definition by itself.

@@ -12,6 +12,8 @@ const ADDED_TEXT_BYTES_MAX: usize = 256;
 pub const JOBS_PER_PAGE: usize = 1500;
 /// Maximum number of values in one filter.
 pub const FILTER_VALUES_MAX: usize = 1000;
+/// With the other filters this stays below SQLite's 32,766 variables.
+const FILTER_ACCOUNTS_MAX: usize = 20_000;
 /// `ended_ms` of a job that has not ended; also the largest number that the database holds.
 pub const NOT_ENDED_MS: u64 = i64::MAX as u64;
 /// `state` of a run that was stopped to be repeated, without a fault of its own.
@@ -260,10 +262,14 @@ pub struct AccountingQuery {
 }
 
 impl AccountingQuery {
-    /// Whether a filter has more than [`FILTER_VALUES_MAX`] values.
+    /// Whether a filter has more than [`FILTER_VALUES_MAX`] values. That of accounts may have more, since one account
+    /// stands for all below it.
     #[must_use]
     pub fn has_oversized_filter(&self) -> bool {
-        let texts = [&self.names, &self.accounts, &self.queues, &self.states].map(Vec::len);
+        if self.accounts.len() > FILTER_ACCOUNTS_MAX {
+            return true;
+        }
+        let texts = [&self.names, &self.queues, &self.states].map(Vec::len);
         texts
             .into_iter()
             .chain([self.ids.len(), self.uids.len(), self.positions.len(), self.numbers.len()])

@@ -116,6 +116,49 @@ fn an_account_whose_parent_has_left_dc_toml_can_be_moved() {
 }
 
 #[test]
+fn settings_of_a_group_member_give_no_access_of_their_own() {
+    let site = SlurmCommandCluster::new(OneHostCluster::start());
+    let others = "[[accounts]]\nname = 'other'\nusers = 'all'";
+    let gid = nix::unistd::getgid();
+    site.0.configure(&format!("[[accounts]]\nname = 'lab'\nusers = ['@{gid}']\n{others}"));
+    site.sh("dcctl reload");
+    let user = "$(id -un)";
+    site.sh(&format!("dcctl modify user {user} account=lab MaxJobs=2"));
+    site.sh(&format!("dcctl add account new; dcctl add user {user} account=new"));
+    let list = format!("sacctmgr -nP show user {user} withassoc account=lab format=defaultaccount,maxjobs");
+    site.assert_output(&list, "lab|2\n");
+    site.0.configure(&format!("[[accounts]]\nname = 'lab'\nusers = []\n{others}"));
+    site.sh("dcctl reload");
+    let submit = "sbatch -H -A lab --wrap true >/dev/null 2>&1 && echo taken || echo refused";
+    site.assert_output(submit, "refused\n");
+    site.sh(&format!("dcctl add user {user} account=lab"));
+    site.assert_output(submit, "taken\n");
+}
+
+#[test]
+fn a_definition_that_dc_toml_has_replaced_can_be_deleted() {
+    let site = SlurmCommandCluster::new(OneHostCluster::without_nodes());
+    site.sh("dcctl add account sea 2>&1");
+    site.0.configure("[[accounts]]\nname = 'sea'");
+    site.sh("dcctl reload 2>&1; sacctmgr -i delete account sea 2>&1");
+    site.0.configure("");
+    site.sh("dcctl reload");
+    site.assert_output("sacctmgr -nP show account sea", "");
+}
+
+#[test]
+fn a_long_dump_says_how_far_it_was_loaded() {
+    let site = SlurmCommandCluster::new(OneHostCluster::without_nodes());
+    site.sh("(echo Account - top; echo Parent - top; seq -f 'Account - a%g' 1100; echo User - @b) >dump");
+    site.assert_output(
+        "sacctmgr -i load file=dump 2>&1 | grep -o '[0-9]* of [0-9]* changes were made'",
+        "1000 of 1102 changes were made\n",
+    );
+    site.sh("sed -i /@b/d dump; sacctmgr -i load file=dump 2>&1");
+    site.assert_output("dcacct -A top --children --by account -n 2>/dev/null", "");
+}
+
+#[test]
 fn reports_count_a_job_while_it_runs() {
     let site = SlurmCommandCluster::new(OneHostCluster::start());
     site.sh(
