@@ -6,7 +6,6 @@ use dc_model::cluster::limits::LIMITED_GPU_TYPES_MAX;
 use dc_model::cluster::{Limits, PolicyRequest};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// What commands have defined.
 pub type CommandDefinitions = BTreeMap<DefinitionKey, Definition>;
 
 /// The definitions of commands that fit to a dc.toml, and what is wrong with the others.

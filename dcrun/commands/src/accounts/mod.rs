@@ -45,7 +45,6 @@ pub fn read_catalog(
     Ok(AccountCatalog::new(&connection.definitions()?, &asked, usual_cpus_per_core(connection)?))
 }
 
-/// What a command changes.
 #[derive(Clone, Copy, Debug)]
 pub enum Edit<'a> {
     Request(&'a ChangeRequest),

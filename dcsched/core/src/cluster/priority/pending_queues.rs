@@ -88,7 +88,7 @@ impl PendingJobs {
 #[derive(Debug)]
 pub(crate) struct SubqueueRules {
     pub membership: JobMembership,
-    /// The limits that hold.
+    /// The limits on these jobs, without those that others replace.
     pub limits: Vec<AppliedLimit>,
     /// Indices of the counters that the subqueue's jobs count in.
     pub counters: Vec<usize>,
