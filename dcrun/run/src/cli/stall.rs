@@ -1,6 +1,6 @@
 //! The option that restarts a hung job. dcrun and dcbatch share it.
 
-use dc_model::job::JobOptions;
+use dc_model::job::{JobOptions, SaveMethod};
 use dc_model::syntax::timespec::{TimeLimit, TimeSpecError};
 
 #[derive(clap::Args, Clone, Copy, PartialEq, Eq, Default, Debug)]
@@ -27,4 +27,19 @@ fn parse_seconds(given: &str) -> Result<u32, TimeSpecError> {
 pub fn needed_upgrade(options: &JobOptions, version: u16) -> Option<String> {
     let option = options.option_of_version_8().filter(|_| version < dc_model::VERSION_8)?;
     Some(format!("the scheduler must be upgraded for {option}"))
+}
+
+/// Warns if dc's requests to save come too often for `--stall`. A signal handler may answer them while its program hangs,
+/// and each save is a sign of life.
+pub fn hidden_hang_warning(options: &JobOptions) -> Option<String> {
+    let stall_s = options.failure.stall_s?;
+    let SaveMethod::Signal(_) = options.node.restart_files.as_ref()?.save_by.as_ref()? else { return None };
+    let interval_s: f64 = std::env::var("DC_CHECKPOINT_INTERVAL").ok()?.parse().ok()?;
+    if interval_s > f64::from(stall_s) {
+        return None;
+    }
+    Some(format!(
+        "--stall misses a hung program that still saves at the signal of --save-by; set DC_CHECKPOINT_INTERVAL above \
+         {stall_s} s"
+    ))
 }

@@ -196,6 +196,16 @@ fn stall_is_refused_where_silence_is_usual() {
     dir.dcrun("--stall soon true").run().assert_status(125).assert_stderr_line(&["--stall", "soon"]);
 }
 
+#[test]
+fn requests_to_save_that_would_hide_a_hang_get_a_warning() {
+    let dir = TestDir::new();
+    for (interval_s, is_hidden) in [("600", true), ("601", false)] {
+        let command = dir.dcrun("--stall 600s --checkpoint-files state --save-by USR1 true");
+        let said = command.env("DC_CHECKPOINT_INTERVAL", interval_s).run().assert_status(0).stderr_text();
+        assert_eq!(said.contains("--stall misses a hung program"), is_hidden, "{said}");
+    }
+}
+
 fn sbatch(cluster: &OneHostCluster, options: &str, wrapped: &str) -> String {
     let args: Vec<&str> = options.split(' ').chain(["--parsable", "--wrap", wrapped]).collect();
     let submitted = cluster.command("dcrun", &args).arg0("sbatch").output().unwrap();

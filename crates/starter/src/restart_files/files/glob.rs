@@ -1,6 +1,6 @@
 //! Patterns of restart files: the shell's wildcards, `{a,b}`, and the placeholders of output files.
 
-use super::{aside, note};
+use super::is_name_of_dc;
 use crate::restart_files::rules::numbers;
 use dc_model::Rank;
 use dc_model::syntax::pattern::FilePattern;
@@ -320,8 +320,7 @@ fn names_in(directory: PathBuf) -> Vec<String> {
     let mut names = Vec::new();
     for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
         if let Ok(name) = entry.file_name().into_string()
-            && !aside::is_aside_name(&name)
-            && !name.starts_with(note::NOTE_PREFIX)
+            && !is_name_of_dc(&name)
         {
             names.push(name);
         }

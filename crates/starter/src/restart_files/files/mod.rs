@@ -6,5 +6,11 @@ pub(super) mod file_starts;
 pub(super) mod glob;
 pub(super) mod note;
 pub(super) mod opened;
+pub(super) mod pattern_lock;
 pub(super) mod stop_files;
 pub(super) mod writers;
+
+/// Whether dc has made a file of this name in the program's directory.
+pub(super) fn is_name_of_dc(name: &str) -> bool {
+    aside::is_aside_name(name) || name.starts_with(note::NOTE_PREFIX) || name == pattern_lock::LOCK_FILE
+}

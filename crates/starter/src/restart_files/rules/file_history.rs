@@ -51,7 +51,10 @@ impl FileHistory {
             None => true,
         };
         if self.is_fresh() {
-            self.has_only_grown &= has_grown;
+            // The write that has created a log does not count against it.
+            let was_only_created =
+                self.writes == 1 && self.replaced_ns.is_none() && has_rested && !self.is_open;
+            self.has_only_grown = has_grown && (self.has_only_grown || was_only_created);
             self.shortest_len = self.shortest_len.min(stamp.len);
         } else {
             self.has_only_grown = has_grown;

@@ -310,7 +310,14 @@ impl GenerationTracker {
     }
 
     fn progress<'a>(&'a self, save: &'a Save<'a>) -> SaveProgress<'a> {
-        SaveProgress::new(&self.rules, save, self.written_files(save), self.last.as_ref(), self.request)
+        SaveProgress::new(
+            &self.rules,
+            save,
+            self.written_files(save),
+            &self.logs,
+            self.last.as_ref(),
+            self.request,
+        )
     }
 
     /// The files to store for the first of these saves. `until_ns` is the time at which a later one began.

@@ -348,3 +348,10 @@ fn an_open_shard_beside_a_marker_is_no_log() {
     let player = Player::play("d done=end", "0:d/a0 0:d/end 0:d/a1=40+", 300);
     assert!(player.tracker.logs().is_empty() && player.stored.is_empty(), "{:?}", player.stored);
 }
+
+#[test]
+fn a_save_does_not_wait_for_the_line_of_a_log_that_has_followed_the_last_one() {
+    let first_save = "0:d/log=5 1900:d/a 2050:d/b 2100:d/log=10";
+    assert_eq!(unfinished("d", &format!("{first_save} 6000:d/a 6150:d/b"), 6150, ""), "");
+    assert_eq!(unfinished("d", &format!("{first_save} 6000:d/a"), 6050, ""), "d/a");
+}

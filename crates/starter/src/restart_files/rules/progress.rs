@@ -56,6 +56,7 @@ pub struct SaveProgress<'a> {
     save: &'a Save<'a>,
     comparison: SaveComparison<'a>,
     written: Vec<WrittenFile<'a>>,
+    logs: &'a BTreeSet<String>,
     last: Option<&'a Generation>,
     request: Option<SaveRequest>,
 }
@@ -65,10 +66,11 @@ impl<'a> SaveProgress<'a> {
         rules: &'a SaveRules,
         save: &'a Save<'a>,
         written: Vec<WrittenFile<'a>>,
+        logs: &'a BTreeSet<String>,
         last: Option<&'a Generation>,
         request: Option<SaveRequest>,
     ) -> Self {
-        Self { rules, save, comparison: SaveComparison::new(rules, save, last), written, last, request }
+        Self { rules, save, comparison: SaveComparison::new(rules, save, last), written, logs, last, request }
     }
 
     fn changed_at(&self) -> Duration {
@@ -248,7 +250,9 @@ impl<'a> SaveProgress<'a> {
 
     fn files_to_follow(&self) -> Vec<(&'a MatchedFile, i128)> {
         let written: Vec<_> = self.written.iter().map(|written| written.file).collect();
-        self.comparison.files_to_follow(&written)
+        let mut following = self.comparison.files_to_follow(&written);
+        following.retain(|(file, _)| !self.logs.contains(&file.path));
+        following
     }
 
     /// How long a closed save without a marker must be unchanged.

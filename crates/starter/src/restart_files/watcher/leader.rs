@@ -13,6 +13,7 @@ use crate::restart_files::files::file_starts::FileStarts;
 use crate::restart_files::files::glob::{FilePatterns, FileStamp};
 use crate::restart_files::files::note::{NoteFile, RestartNote};
 use crate::restart_files::files::opened::OpenedFiles;
+use crate::restart_files::files::pattern_lock::PatternLock;
 use crate::restart_files::files::stop_files::clear_stop_files;
 use crate::restart_files::files::writers::WriterSearch;
 use crate::restart_files::rules::claim::{FileClaim, SHARED_NOTICE};
@@ -51,9 +52,16 @@ pub fn lead(setup: &WatcherSetup, link: &mut AttemptLink) -> bool {
     let mut note = NoteFile::open(&setup.cwd, setup.job, setup.subtasks[0]);
     // The node of the last attempt may have been lost after a request.
     clear_stop_files(&setup.cwd, &note.content().stop_files).into_iter().for_each(|text| link.notify(text));
+    // A program that is told its file has a claim instead.
+    let pattern_lock = if rules.names_checkpoint {
+        None
+    } else {
+        PatternLock::acquire(&setup.cwd, setup.job, &options.patterns, setup.is_script)
+    };
+    let has_other_job = matches!(&pattern_lock, Some(lock) if lock.has_other_job());
     let mut restart = PreparedRestart::default();
     if setup.is_restart() {
-        restart = match prepare_restart(setup, &patterns, &rules, &note) {
+        restart = match prepare_restart(setup, &patterns, &rules, &note, has_other_job) {
             Ok(restart) => restart,
             Err(error) => return refuse(setup, link, Err(error.to_string())),
         };
@@ -65,6 +73,10 @@ pub fn lead(setup: &WatcherSetup, link: &mut AttemptLink) -> bool {
             let _ = note.write(answered);
             return refuse(setup, link, Ok(StartPoint::Refused));
         }
+    } else if has_other_job {
+        link.notify(format!(
+            "{SHARED_NOTICE}, so a restart cannot repair them; give each job a pattern of its own"
+        ));
     } else {
         match prepare_first_start(setup, &patterns, &rules, &note) {
             Ok(notices) => notices.into_iter().for_each(|text| link.notify(text)),

@@ -71,11 +71,13 @@ struct StoredCheckpoint {
     other_links: Vec<StoredLink>,
 }
 
+/// With `has_other_job`, a job that runs in the same directory has the same patterns.
 pub fn prepare_restart(
     setup: &WatcherSetup,
     patterns: &FilePatterns,
     rules: &SaveRules,
     note_file: &NoteFile,
+    has_other_job: bool,
 ) -> Result<PreparedRestart, RestoreError> {
     let note = note_file.content();
     let claim = note_file.contested_claim();
@@ -109,6 +111,9 @@ pub fn prepare_restart(
         rejected_save: &note.rejected_save,
         may_begin_again: setup.options.may_begin_again,
     });
+    if has_other_job {
+        return Ok(restart_beside_other_job(setup, &choice));
+    }
     let has_own_stored = matches!(&stored, Some(stored) if !stored.generation.is_from_earlier_job());
     let loss = match choice.point {
         _ if claim.is_shared() && !has_own_stored => Some((SHARED_NOTICE, SHARED_REMEDY)),
@@ -183,6 +188,23 @@ pub fn prepare_restart(
     };
     let fallback_moves = if choice.reason == Some(Reason::RestartFailed) { Some(moves) } else { None };
     Ok(PreparedRestart { start, generation, notices, fallback_moves, claim: next_claim })
+}
+
+/// Moves nothing and puts nothing back, since any file may be the other job's. A program gets files that dc would have
+/// repaired only if the user has asked for restarts.
+fn restart_beside_other_job(setup: &WatcherSetup, choice: &RestartChoice) -> PreparedRestart {
+    if choice.reason.is_some() && !setup.options.may_begin_again {
+        let notice = format!(
+            "{NO_RESTART_NOTICE}: its files may need repair, and {SHARED_NOTICE}; resume it when that job has ended"
+        );
+        return PreparedRestart { start: StartPoint::Refused, notices: vec![notice], ..Default::default() };
+    }
+    let start = match choice.point {
+        RestartPoint::Beginning => StartPoint::Beginning,
+        _ => StartPoint::Files(Vec::new()),
+    };
+    let notice = format!("{SHARED_NOTICE}, so the program gets the files as they are");
+    PreparedRestart { start, notices: vec![notice], ..Default::default() }
 }
 
 /// Moves the newest saves of an earlier job aside if they lack their marker, that job was writing them at its end, and

@@ -3,9 +3,9 @@
 
 use super::WatcherSetup;
 use super::restore::RestoreError;
-use crate::restart_files::files::aside::{MovedFiles, is_aside_name};
+use crate::restart_files::files::aside::MovedFiles;
 use crate::restart_files::files::glob::{FilePatterns, MatchedFile};
-use crate::restart_files::files::note::NOTE_PREFIX;
+use crate::restart_files::files::is_name_of_dc;
 use crate::restart_files::files::writers::WriterSearch;
 use dc_spool::checkpoint::{CheckpointReader, StoredFile, StoredLink};
 use dc_spool::layout::LOCK_FILE;
@@ -102,7 +102,7 @@ impl TmpdirFiles {
                 let Ok(found) = entry.metadata() else { continue };
                 let path = entry.path();
                 let name = entry.file_name().to_string_lossy().into_owned();
-                if name.starts_with(NOTE_PREFIX) || is_aside_name(&name) {
+                if is_name_of_dc(&name) {
                     continue;
                 }
                 if found.is_file() || found.is_symlink() || is_empty_directory(&path) {

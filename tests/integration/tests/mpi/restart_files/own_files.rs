@@ -482,3 +482,24 @@ fn a_resume_after_a_later_job_gets_its_own_save() {
     assert_eq!(dcrun("a").assert_status(0).stdout_text(), "a\n");
     assert_eq!(read(&test_dir, ".state.aside"), "b\n");
 }
+
+#[test]
+fn a_restart_moves_no_file_while_another_job_has_the_same_pattern() {
+    let test_dir = with_program(
+        "save 1; stored 1; mkdir save-2; echo 2 >save-2/model
+        until [ -e go ]; do sleep 0.02; done; echo 2 >save-2/end",
+    );
+    test_dir.write_script("killed", "[ $DC_ATTEMPT != 1 ] || kill -9 $$");
+    let saving = test_dir.dcrun(&format!("{MARKED} ./program")).start();
+    until("the second save", || test_dir.path("save-2/model").exists().then_some(()));
+
+    let restarted = test_dir.dcrun(&format!("--restarts 1 {MARKED} ./killed")).run().assert_status(0);
+    let _ = restarted.assert_stderr(&["give each job a pattern of its own", "gets the files as they are"]);
+    let refused = test_dir.dcrun(&format!("{MARKED} ./killed")).run().assert_status(125);
+    let _ = refused.assert_stderr(&["resume it when that job has ended"]);
+
+    test_dir.write("go", "");
+    let _ = saving.finish().assert_status(0);
+    assert_eq!(read(&test_dir, "save-2/model"), "2\n");
+    assert!(!test_dir.path(".dc-watching").exists());
+}
