@@ -26,6 +26,14 @@ pub(crate) fn job_state(view: &JobView<'_>) -> JobState {
     }
 }
 
+/// The state that listings show. A job is stopping until its end is on disk, because it has no status before.
+pub(crate) fn listed_state(view: &JobView<'_>) -> JobState {
+    match job_state(view) {
+        JobState::Ended(_) if view.status().is_none() => JobState::Stopping,
+        state => state,
+    }
+}
+
 /// Remaining time at the rate so far, in ms; `None` before anything is done.
 fn extrapolate_remaining_ms(ran_ms: u64, done: u64, left: u64) -> Option<u64> {
     let left_ms = (u128::from(ran_ms) * u128::from(left)).checked_div(u128::from(done))?;
@@ -74,7 +82,7 @@ impl JobListing<'_> {
             uuid: view.uuid(),
             name: truncate_text(self.job_cache.name(view.uuid())),
             uid: view.uid(),
-            state: job_state(&view),
+            state: listed_state(&view),
             reason,
             status: view.status(),
             ranks: match view.resource_request().ranks_max {

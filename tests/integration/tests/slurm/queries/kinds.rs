@@ -209,3 +209,75 @@ fn salloc_rings_the_bell_of_a_terminal_on_request() {
         );
     }
 }
+
+#[test]
+fn an_end_that_waits_for_the_disk_is_never_shown_without_its_status() {
+    let mut cluster = OneHostCluster::start();
+    cluster.kill_dcsched();
+    cluster.env.push(("LD_PRELOAD", dc_integration::fixtures::library_fixture("slow_disk")));
+    cluster.start_dcsched();
+    cluster.env.clear();
+    let site = SlurmCommandCluster::new(cluster);
+    site.assert_output("sbatch -Q --wrap 'exit 7'", "");
+    let watcher = "until scontrol -o show job 1 | grep -o 'JobState=FAILED.*ExitCode=[^ ]*'; do :; done";
+    let watchers = format!("for n in 1 2 3 4; do {watcher} & done | sed 's/.* //'; wait");
+    site.assert_output(&watchers, &"ExitCode=7:0\n".repeat(4));
+}
+
+#[test]
+fn a_requeue_after_the_end_stays_within_the_limit_on_submitted_jobs() {
+    let site = start();
+    site.assert_output(
+        "printf '[limits]\\nper_user = { submitted = 2 }\\n' >>dc.toml; dcctl reload >/dev/null",
+        "",
+    );
+    site.assert_output("sbatch -QW -a 1-2 --wrap true; sbatch -QH --wrap true", "");
+    let refusal = site.sh("dcctl requeue 1");
+    assert!(refusal.contains("may have 2 submitted jobs") && refusal.ends_with("[125]"), "{refusal}");
+    site.assert_output("scontrol requeuehold 1_1", "");
+    assert!(site.sh("scontrol requeuehold 1_2").ends_with("[1]"));
+    site.assert_output("squeue -hr -o %i | sort | xargs", "1_1 2\n");
+}
+
+#[test]
+fn lists_of_reservations_show_their_cores_repetition_and_attraction() {
+    let site = start();
+    let table = "[[reservations]]\nname = 'r'\nnodes = 'n[1-2]'\ncores = 1\nrepeat = 'weekdays'\nmagnetic = true\n\
+                 from = '2020-01-01 08:00'\nuntil = '2020-01-01 09:00'\nusers = 'all'\n";
+    site.assert_output(&format!("echo \"{table}\" >>dc.toml; dcctl reload >/dev/null"), "");
+    site.assert_output("dcctl reservations -nP | cut -d'|' -f9-", "1|weekdays|yes\n");
+    site.assert_output(
+        "scontrol show res | grep -o 'NodeCnt.*'",
+        "NodeCnt=2 CoreCnt=2 Flags=WEEKDAY,SPEC_NODES,MAGNETIC\n",
+    );
+}
+
+#[test]
+fn the_end_of_a_reservation_leaves_the_waiting_tasks_of_an_array() {
+    for size in ["-c 1", "-N 2"] {
+        let site = start();
+        let table = "[[reservations]]\nname = 'r'\nnodes = 'n[1-2]'\nfrom = 2020-01-01\nuntil = 2120-01-01\nusers = 'all'";
+        site.assert_output(&format!("echo \"{table}\" >>dc.toml; dcctl reload >/dev/null"), "");
+        site.assert_output(
+            &format!("sbatch -Q --reservation r -a 1-3%1 {size} --wrap \"touch up; $WAITS\""),
+            "",
+        );
+        site.wait_for_output("ls up", "up\n");
+        site.assert_output("sed -i s/2120/2021/ dc.toml; dcctl reload >/dev/null", "");
+        site.wait_for_output("sacct -nPX -j 1_1 -o state", "TIMEOUT\n");
+        site.wait_for_output(
+            "squeue -hr -o '%i %r' | xargs",
+            "1_2 ReservationDeleted 1_3 ReservationDeleted\n",
+        );
+        site.assert_output("touch go; dcctl update 1 reservation= >/dev/null", "");
+        site.wait_for_output("sacct -nPX -j 1 -o state | xargs", "TIMEOUT COMPLETED COMPLETED\n");
+    }
+}
+
+#[test]
+fn top_refuses_a_single_task() {
+    let site = start();
+    site.assert_output("sbatch -QH -a 1-3 --wrap true; scontrol top 1", "");
+    let refusal = site.sh("scontrol top 1_3");
+    assert!(refusal.contains("name the whole array") && refusal.ends_with("[1]"), "{refusal}");
+}
