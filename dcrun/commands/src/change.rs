@@ -12,7 +12,7 @@ use dc_model::cluster::{
 use dc_model::job::Array;
 use dc_model::syntax::timespec;
 use dc_sys::files::escaped;
-use dcrun_run::naming::{Purpose, ScheduledJob};
+use dcrun_run::naming::{Purpose, ScheduledJob, with_job_numbers};
 use jiff::Zoned;
 use std::sync::Arc;
 
@@ -57,7 +57,15 @@ pub(super) fn update_jobs(
     jobs: &[String],
     settings: &[String],
 ) -> Result<u8, CliError> {
-    let change = settings.iter().try_fold(Change::default(), parse_update_setting)?;
+    let mut change = Change::default();
+    for setting in settings {
+        let setting = if setting.to_ascii_lowercase().starts_with("dependency=") {
+            &with_job_numbers(setting, || sched.resolver())?
+        } else {
+            setting
+        };
+        change = parse_update_setting(change, setting)?;
+    }
     send_job_change(sched, printer, jobs, change)
 }
 

@@ -94,9 +94,14 @@ fn try_main(started_at: Instant, overlap: OverlapHandler) -> Result<u8, DcrunErr
     if cli.overlap.is_some() {
         return Ok(overlap(cli, &signals));
     }
-    let cli = pty::expand_pty_option(cli)?;
+    let mut cli = pty::expand_pty_option(cli)?;
     trace::init_logging_from_env();
     let at = backend::cluster::without_pbs_threads(at?);
+    if let Some(list) = &cli.dependency {
+        let sched = request::parse_scheduler_choice(&cli)?;
+        cli.dependency =
+            Some(naming::with_job_numbers(list, || naming::JobResolver::for_dcrun(&sched, &at))?);
+    }
     let kernel_to_skip = if cli.skip_if_done { Some(cli.kernel.clone()) } else { None };
     let DcrunRequest { run_options, sched, mut task } =
         DcrunRequest::from_args(cli, at.var("DC_GRACE"), at.var(error::EXIT_ERROR_VAR))?;

@@ -93,8 +93,12 @@ pub(crate) fn run(cli: DcbatchCli, printer: &mut CommandPrinter<'_>) -> Result<u
     // The last of repeated options wins, so the script's options go before the command line's.
     let mut words: Vec<OsString> = std::env::args_os().collect();
     words.splice(1..1, header.into_iter().map(OsString::from));
-    let cli = DcbatchCli::try_parse_from(words)
+    let mut cli = DcbatchCli::try_parse_from(words)
         .map_err(|error| CliError::message(options::clap_error_line(&error)))?;
+    if let Some(list) = &cli.options.dependency {
+        cli.options.dependency =
+            Some(dcrun_run::naming::with_job_numbers(list, || cli.sched.resolver_of_configured())?);
+    }
     let BatchSubmitResult { id, summary, warnings, target } =
         submit_script(&cli, &script, login_environment())?;
     warnings.iter().try_for_each(|warning| printer.print_error(warning))?;
@@ -160,6 +164,7 @@ pub fn submit_script(
         from,
     )?;
     let mut warnings = Vec::from_iter(request::save_by_warning(options));
+    warnings.extend(dcrun_run::cli::stall::hidden_hang_warning(&request.record.options));
     if let Some((given, ns)) = options.begin.as_ref().zip(request.resource_request.waits.begin_ns.as_mut()) {
         *ns = super::begin_time::relative_begin_to_delay(given, *ns);
     }

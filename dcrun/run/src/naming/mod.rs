@@ -4,9 +4,11 @@
 //! that fits several jobs is an error.
 
 mod by_name;
+mod dependencies;
 mod last;
 mod number;
 
+pub use dependencies::with_job_numbers;
 pub use last::record_submission;
 pub use number::{NumberedJob, ScheduledJob};
 

@@ -178,3 +178,18 @@ fn jobs_on_one_machine_have_the_same_names() {
     let _ = dir.dcrun("--resume second").run().assert_status(0);
     let _ = run("dcctl", "wait second").assert_status(0);
 }
+
+#[test]
+fn dependencies_take_the_names_of_jobs() {
+    let cluster = OneHostCluster::start();
+    submit(&cluster, "-H -J Mesh", "echo mesh >>order");
+    submit(&cluster, "-J solve -d afterok:Mesh", "echo solve >>order");
+    fs::write(cluster.path("plot"), "echo plot >>order").unwrap();
+    output_of(&cluster, "dcrun --detach -n 1 -J plot -d afterok:last sh plot");
+    submit(&cluster, "-H -J mail", "echo mail >>order");
+    output_of(&cluster, "dcctl update mail dependency=afterany:plot,after:1");
+    assert_fails(&cluster, "dcbatch -d afterok:1:nobody --wrap true", 125, "nobody is not the number");
+    output_of(&cluster, "dcctl release mail Mesh");
+    output_of(&cluster, "dcctl wait mail");
+    assert_eq!(fs::read_to_string(cluster.path("order")).unwrap(), "mesh\nsolve\nplot\nmail\n");
+}

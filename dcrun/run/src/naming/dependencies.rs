@@ -1,0 +1,28 @@
+//! The names of jobs in a list of dependencies, such as `afterok:last`.
+
+use super::{JobResolver, NamingError, Purpose};
+use std::cell::LazyCell;
+
+const SEPARATORS: [char; 3] = [',', '?', ':'];
+
+/// Replaces the names in a list of dependencies by numbers. A list without names needs no resolver, which would read the
+/// job log. The syntax is checked later.
+pub fn with_job_numbers<'a>(
+    list: &str,
+    resolver: impl FnOnce() -> JobResolver<'a>,
+) -> Result<String, NamingError> {
+    let mut resolver = LazyCell::new(resolver);
+    let mut numbered = String::new();
+    for piece in list.split_inclusive(SEPARATORS) {
+        // `after` takes a delay, as in `after:last+10`.
+        let name_end = piece.find(|letter| letter == '+' || SEPARATORS.contains(&letter));
+        let (name, rest) = piece.split_at(name_end.unwrap_or(piece.len()));
+        if numbered.ends_with(':') && name.starts_with(|letter: char| !letter.is_ascii_digit()) {
+            numbered += &resolver.resolve_scheduled(name.as_ref(), Purpose::Control)?.to_string();
+            numbered += rest;
+        } else {
+            numbered += piece;
+        }
+    }
+    Ok(numbered)
+}
