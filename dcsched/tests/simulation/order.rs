@@ -15,7 +15,7 @@ use dcsched::sim::site::{
     script_request, swf,
 };
 use dcsched::site_policy::SitePolicy;
-use dcsched_core::cluster::{ClusterEvent, SchedulingPolicy};
+use dcsched_core::cluster::{ClusterEvent, ControlEvent, SchedulingPolicy};
 use std::collections::{BTreeMap, BTreeSet};
 
 pub(super) fn parse_time_ns(time: &str) -> u64 {
@@ -159,6 +159,17 @@ fn play_transcript(transcript: &str) -> String {
                 site.run_until(site.now + parse_time_ns(time));
                 site.observations.clear();
             }
+            [command @ ("suspend" | "continue"), job] => {
+                let is_suspended = command == "suspend";
+                let event = match job.split_once('_') {
+                    Some((array, index)) => {
+                        let tasks = dc_model::job::Array::parse(index).unwrap();
+                        ControlEvent::SuspendTasks { job: parse_job(array), tasks, is_suspended }
+                    }
+                    None => ControlEvent::Suspend { job: parse_job(job), is_suspended },
+                };
+                site.step(ClusterEvent::Control(event));
+            }
             ["cancel", job] => site.step(ClusterEvent::Cancel { jobs: vec![parse_job(job)] }),
             [command @ ("drain" | "move" | "resume"), ref names @ ..] => {
                 let nodes: Vec<_> =
@@ -198,6 +209,7 @@ fn play_transcript(transcript: &str) -> String {
                         .collect::<Vec<_>>()
                 );
             }
+            ["warnings"] => answer = site.core.rules().policy_warnings().join("\n"),
             ["shares"] => answer = shares(&site),
             ["restart"] => site.restart(policy_event(&config)).unwrap(),
             ["reload", "with", new, "for", old] => {

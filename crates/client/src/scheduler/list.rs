@@ -84,7 +84,12 @@ impl SchedulerConnection {
     /// Fetches the cluster's node features, QOS, licenses and reservations.
     pub fn site_policy(&mut self) -> Result<SiteStatus, ClusterError> {
         match self.round_trip(|request| FromClient::Query { request, query: SchedulerQuery::Site }, &())? {
-            ToClient::Site { site, .. } => Ok(*site),
+            ToClient::Site { mut site, .. } => {
+                for (row, rules) in site.reservations.iter_mut().zip(&site.reservation_rules) {
+                    row.rules = rules.clone();
+                }
+                Ok(*site)
+            }
             _ => self.unexpected_answer(),
         }
     }

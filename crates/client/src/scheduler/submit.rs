@@ -61,7 +61,7 @@ impl PreparedSubmission {
         let signals = &DelayedSignals::new(signals)?;
         retry_until_accepted(connection, target, signals, |connection| {
             let request = self.enqueue_request(connection)?;
-            connection.wait_for_acceptance(request, signals)
+            self.wait_for_acceptance(connection, request, signals)
         })
     }
 
@@ -77,7 +77,7 @@ impl PreparedSubmission {
         let both = |connection: &mut SchedulerConnection| {
             let (submit, request) = (self.enqueue_request(connection)?, connection.next_request_id());
             connection.send(&FromClient::Attach { request, job: JobRef::Uuid(self.job), after: 0 })?;
-            let accepted = connection.wait_for_acceptance(submit, signals)?;
+            let accepted = self.wait_for_acceptance(connection, submit, signals)?;
             Ok((
                 accepted,
                 connection.wait_for_answer(request, signals).ok().and_then(JobAttachment::from_answer),
@@ -110,6 +110,23 @@ impl PreparedSubmission {
                 record,
             })
             .map(|()| request)
+    }
+
+    fn wait_for_acceptance(
+        &self,
+        connection: &mut SchedulerConnection,
+        request: u64,
+        signals: &impl InterruptSource,
+    ) -> Result<AcceptedSubmission, ClusterError> {
+        let ToClient::Accepted { id, .. } = connection.wait_for_answer(request, signals)? else {
+            return connection.unexpected_answer();
+        };
+        let mut warnings = Vec::from_iter(connection.submission_warning());
+        if self.resource_request.nice != 0 && connection.version() < dc_model::VERSION_8 {
+            warnings.push("--nice has no effect until the scheduler is upgraded".to_owned());
+        }
+        let warning = if warnings.is_empty() { None } else { Some(warnings.join("; ")) };
+        Ok(AcceptedSubmission { id, warning })
     }
 }
 
@@ -207,19 +224,6 @@ impl SchedulerConnection {
         };
         let text = self.request_text(|request| FromClient::Query { request, query })?;
         Ok(Some(text).filter(|text| !text.is_empty()))
-    }
-
-    fn wait_for_acceptance(
-        &mut self,
-        request: u64,
-        signals: &impl InterruptSource,
-    ) -> Result<AcceptedSubmission, ClusterError> {
-        match self.wait_for_answer(request, signals)? {
-            ToClient::Accepted { id, .. } => {
-                Ok(AcceptedSubmission { id, warning: self.submission_warning() })
-            }
-            _ => self.unexpected_answer(),
-        }
     }
 
     /// The scheduler's warning about the job that it has just accepted.

@@ -26,12 +26,24 @@ pub enum Recurrence {
     Weekly,
 }
 
+impl Recurrence {
+    #[must_use]
+    pub const fn word(self) -> &'static str {
+        match self {
+            Self::Daily => "daily",
+            Self::Weekdays => "weekdays",
+            Self::Weekends => "weekends",
+            Self::Weekly => "weekly",
+        }
+    }
+}
+
 impl KeywordValue for Recurrence {
     const ALL: &'static [(&'static str, Self)] = &[
-        ("daily", Self::Daily),
-        ("weekdays", Self::Weekdays),
-        ("weekends", Self::Weekends),
-        ("weekly", Self::Weekly),
+        (Self::Daily.word(), Self::Daily),
+        (Self::Weekdays.word(), Self::Weekdays),
+        (Self::Weekends.word(), Self::Weekends),
+        (Self::Weekly.word(), Self::Weekly),
     ];
 }
 

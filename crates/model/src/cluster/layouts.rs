@@ -299,13 +299,14 @@ layouts! { WireFormat;
         subtask, state: StateText, cells, cells_done, attempt, rank, node: NodeName, ran_ms, left_ms,
     }
     struct QueueRow { name: LabelLayout, nodes: NodeNames, priority, opens_ms, jobs, cores, time_default_ms, time_max_ms }
-    struct SiteStatus { features, qos, licenses, reservations, queue_gpus, share_gpu_ms; queue_rules, share_budgets }
+    struct SiteStatus { features, qos, licenses, reservations, queue_gpus, share_gpu_ms; queue_rules, share_budgets, reservation_rules }
     struct QueueRulesRow { memory_default, memory_max, cores_per_gpu, charge_weights, state, has_whole_nodes, nodes_max, access }
     struct QueueAccessRow { users, accounts, qos }
     struct BudgetRow { gpu_budget, period, used }
     struct QosRow { name: LabelLayout, priority, time_max_ms, limits, jobs, cores, gpus }
     struct LicenseRow { name: LabelLayout, total, used }
-    struct ReservationRow { name: LabelLayout, nodes: NodeNames, from_ms, until_ms, users, accounts: BoundedList<LabelLayout>, jobs }
+    struct ReservationRow { name: LabelLayout, nodes: NodeNames, from_ms, until_ms, users, accounts: BoundedList<LabelLayout>, jobs, rules: crate::codec::NotEncoded }
+    struct ReservationRules { cores, repeat, is_magnetic }
     struct ShareRow { account: LabelLayout, parent: LabelLayout, user, shares, recent_ms, total_ms, budget }
 }
 

@@ -46,7 +46,8 @@ pub use query::job_state::JobState;
 pub use query::queues::{AccountUsage, QueueRow, SchedulerQuery, ShareRow};
 pub use query::rows::{JobRow, NodeRow, NodeRowAdditions, NodeState, SubtaskRow};
 pub use query::site::{
-    BudgetRow, LicenseRow, QosRow, QueueAccessRow, QueueRulesRow, ReservationRow, SiteStatus,
+    BudgetRow, LicenseRow, QosRow, QueueAccessRow, QueueRulesRow, ReservationRow, ReservationRules,
+    SiteStatus,
 };
 pub use record::{ClusterRecord, MoveCause, MoveNote, StopNote, correct_for_axis_gap};
 pub use relay::{RelayConnectReply, RelayConnectRequest};

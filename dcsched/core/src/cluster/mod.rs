@@ -325,7 +325,7 @@ impl Cluster {
             self.close_axis_gap(now, 0, out);
         }
         self.downtime.update_stalls(&mut self.tables.effects(out), now);
-        let requests = operator_reservations::stop_jobs_of_ended_reservations(&mut self.tables, now);
+        let requests = operator_reservations::stop_jobs_of_ended_reservations(&mut self.tables, now, out);
         self.perform(now, requests, out);
         self.advance_occupancies(now, out);
         // Dependent jobs must see how a job ended before that job is forgotten.

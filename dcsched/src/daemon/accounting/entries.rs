@@ -59,12 +59,43 @@ impl EntryBuilder<'_> {
         let open: BTreeSet<JobId> =
             ledger.started_jobs().chain(query.ids.iter().copied().map(JobId)).filter(is_wanted).collect();
         for id in open {
-            let Some(mut entry) = self.accounting_entry(id) else { continue };
+            let Some(entry) = self.accounting_entry(id) else { continue };
+            let mut entry = self.with_running_attempts(entry);
             recent.extend(self.split_off_last_run(&mut entry).map(Arc::new));
             recent.extend(self.provisional_task_entries(&entry).into_iter().map(Arc::new));
             recent.push(Arc::new(entry));
         }
         recent
+    }
+
+    /// Adds what the running ranks and tasks of a job have used so far. The ledger counts each at its end.
+    fn with_running_attempts(&self, mut entry: AccountingEntry) -> AccountingEntry {
+        let id = JobId(entry.id);
+        let Some(view) = self.core.jobs().get(id).filter(|view| !pays_for_idle_cores(view)) else {
+            return entry;
+        };
+        let Some(job) = view.job().filter(|_| entry.parent == 0 && !self.core.allocations().is_gather(id))
+        else {
+            return entry;
+        };
+        let meter = self.core.allocations().meter(id);
+        let mut charge_ms = entry.charge_ms();
+        for subtask in job.all_running().iter().map(|running| running.subtask) {
+            let Some(running) = self.aux_state.ledger.running_attempt(id, subtask) else { continue };
+            let Some(held) = meter.of_subtask(subtask) else { continue };
+            if running.shares_rank && job.spec().is_gang() {
+                continue;
+            }
+            let suspended_since = self.core.jobs().task_suspended_since(id, subtask);
+            let until = suspended_since.unwrap_or(view.run_time_end(clock::now()));
+            let ran_ms = until.saturating_sub(running.since) / 1_000_000;
+            entry.core_ms += ran_ms * held.cores;
+            entry.charged_ms += ran_ms * held.cores;
+            entry.gpu_ms += ran_ms * held.gpus_milli / 1000;
+            charge_ms = charge_ms.saturating_add(ran_ms.saturating_mul(held.billing_milli) / 1000);
+        }
+        let billing_milli = entry.peak_billing_milli();
+        entry.with_billing(billing_milli, charge_ms)
     }
 
     /// Builds the accounting entry of a job that has not ended.

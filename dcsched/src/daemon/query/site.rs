@@ -3,7 +3,7 @@
 use crate::daemon::{DaemonSettings, clock};
 use dc_config::policy::{PolicySettings, QueueSettings};
 use dc_model::cluster::query::detail::{ClusterInfo, SchedulerFacts};
-use dc_model::cluster::{QueueAccessRow, ReservationRow, SchedulingInfo, SiteStatus};
+use dc_model::cluster::{QueueAccessRow, ReservationRow, ReservationRules, SchedulingInfo, SiteStatus};
 use dc_model::job::SUBTASKS_MAX;
 use dc_model::syntax::hostlist;
 use dcsched_core::cluster::{Cluster, JobId, QosPolicy, SchedulingPolicy};
@@ -12,6 +12,7 @@ use jiff::{Timestamp, ToSpan};
 
 pub fn site_status(core: &Cluster, policy: &PolicySettings, in_force: &SchedulingPolicy) -> SiteStatus {
     let mut site = SiteStatus { reservations: reservation_rows(core, policy), ..core.rules().site_info() };
+    site.reservation_rules = site.reservations.iter().map(|row| row.rules.clone()).collect();
     for (rules, queue) in site.queue_rules.iter_mut().zip(&policy.queues) {
         rules.access = queue_access(queue, &in_force.qos);
     }
@@ -55,6 +56,11 @@ fn reservation_rows(core: &Cluster, policy: &PolicySettings) -> Vec<ReservationR
             users: reservation.users.clone().unwrap_or_else(|| vec!["all".to_owned()]),
             accounts: reservation.accounts.clone().unwrap_or_default(),
             jobs: core.rules().reservation_job_count(index),
+            rules: ReservationRules {
+                cores: reservation.cores,
+                repeat: reservation.repeat.map(|repeat| repeat.word().to_owned()),
+                is_magnetic: reservation.is_magnetic,
+            },
         });
     }
     rows

@@ -18,6 +18,8 @@ pub struct SiteStatus {
     pub queue_rules: Vec<QueueRulesRow>,
     /// For each row of the list of shares. Since version 7.
     pub share_budgets: Vec<BudgetRow>,
+    /// For each reservation. Since version 8.
+    pub reservation_rules: Vec<ReservationRules>,
 }
 
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
@@ -85,6 +87,17 @@ pub struct ReservationRow {
     pub accounts: Vec<String>,
     /// Unfinished jobs that name the reservation.
     pub jobs: u64,
+    /// These travel in [`SiteStatus::reservation_rules`], since a row cannot grow on the wire.
+    pub rules: ReservationRules,
+}
+
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub struct ReservationRules {
+    /// The cores of each node; `None` for whole nodes.
+    pub cores: Option<u64>,
+    /// The word of dc.toml, such as `daily`.
+    pub repeat: Option<String>,
+    pub is_magnetic: bool,
 }
 
 impl SiteStatus {

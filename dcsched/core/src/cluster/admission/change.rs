@@ -273,6 +273,10 @@ impl Cluster {
         if is_reordered || change.priority.is_some() {
             self.tables.remove_from_queue_index(id, out);
         }
+        // A shorter job may fit before a maintenance, in a gap or under a limit.
+        if change.time_limit_ns.is_some() || change.task_time_s.is_some() {
+            self.tables.pass.request_pass();
+        }
         let is_resized = change.size.is_some();
         let had_plain_tasks = self.tables.jobs().is_array_of_subtasks(id);
         self.tables.commit_record(ClusterRecord::Changed { job: id, change }, out);

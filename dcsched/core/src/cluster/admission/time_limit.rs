@@ -8,7 +8,7 @@ use dc_model::cluster::ResourceRequest;
 
 impl Admission<'_> {
     /// The account, QOS and first queue that a user's job would get.
-    fn expected_membership(self, uid: u32, request: &ResourceRequest) -> Option<JobMembership> {
+    pub(crate) fn expected_membership(self, uid: u32, request: &ResourceRequest) -> Option<JobMembership> {
         let policy = self.tables.queue_index.policy();
         let queue = self.first_admitting_queue(uid, request)?;
         let account = policy.choose_account(uid, &request.scheduling.account).ok()?;

@@ -1,6 +1,7 @@
 //! Jobs that an operator has suspended. They keep their cores, launch nothing, and their run time stands still.
 
 use super::tasks;
+use crate::cluster::moves::gaps;
 use crate::cluster::request::Request;
 use crate::cluster::{Admission, Cluster, ClusterAction, JobId, Jobs, NodeId, Refusal, Tables, Target};
 use dc_model::Tick;
@@ -110,6 +111,10 @@ impl Cluster {
     /// Lets the processes of a job or task continue, also in order to stop them. The caller steps the job.
     pub(crate) fn end_suspension(&mut self, now: Tick, key: Target, out: &mut Vec<ClusterAction>) {
         let id = key.job;
+        // Only a pass watches the end of a gap.
+        if gaps::work_in_gaps(&self.tables).iter().any(|in_gap| in_gap.job == id) {
+            self.tables.pass.request_pass();
+        }
         if let Some(subtask) = key.subtask {
             if self.tables.jobs().task_suspended_since(id, subtask).is_some() {
                 // A script must not wake up before its steps.

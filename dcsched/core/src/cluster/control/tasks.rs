@@ -1,6 +1,8 @@
 //! Single tasks of an array: their own time limits, and their suspension. A task's starter enforces both.
 
 use super::suspend;
+use crate::cluster::priority::charge::UsageRates;
+use crate::cluster::priority::limits::ChargedLoad;
 use crate::cluster::priority::policy::SECOND_NS;
 use crate::cluster::request::Request;
 use crate::cluster::{Admission, ClusterAction, JobId, Jobs, NodeId, Refusal, Tables, Target};
@@ -280,7 +282,7 @@ pub(crate) fn suspend_tasks(
     inner.into_iter().map(Request::RefreshJob).collect()
 }
 
-/// Journals that a suspended task continues. The time for which its whole array was suspended is credited to the array.
+/// Journals that a suspended task continues, and refunds its pause. The time for which its whole array was suspended is credited to the array.
 pub(super) fn continue_task(
     tables: &mut Tables,
     now: Tick,
@@ -291,4 +293,8 @@ pub(super) fn continue_task(
     let Some(since) = tables.jobs().task_suspended_since(id, subtask) else { return };
     let until = tables.durable.control.suspended_since(id, None).unwrap_or(now);
     change_tasks(tables, id, vec![subtask], TaskChange::Continued { ns: until.saturating_sub(since) }, out);
+    let meter = tables.allocations().meter(id);
+    let Some(held) = meter.of_subtask(subtask) else { return };
+    let rates = UsageRates::new(held, meter.weights, tables.queue_index.policy());
+    tables.effects(out).refund_usage(id, ChargedLoad { cores: held.cores, rates }, since..until);
 }

@@ -4,6 +4,8 @@
 use super::ended;
 use crate::cluster::admission::aftercorr;
 use crate::cluster::allocations::allocation;
+use crate::cluster::priority::amounts::QueuedAmounts;
+use crate::cluster::priority::limits::JobDemand;
 use crate::cluster::request::Request;
 use crate::cluster::state::live_job::LiveJob;
 use crate::cluster::{Admission, JobId, JobKind, Jobs, Tables, Target};
@@ -86,7 +88,26 @@ impl Admission<'_> {
         } else {
             !allocations.steps_of(id, None).is_empty()
         };
-        if has_steps { Err(still_stopping(id)) } else { Ok(()) }
+        if has_steps {
+            return Err(still_stopping(id));
+        }
+        self.check_room_for_ended_runs(id, ended.len() as u64)
+    }
+
+    /// Ended runs count against the limits on submissions again.
+    fn check_room_for_ended_runs(self, id: JobId, count: u64) -> Result<(), String> {
+        let index = &self.tables.queue_index;
+        let Some(entry) = self.tables.jobs().require_entry(id) else { return Ok(()) };
+        let request = &entry.resource_request;
+        let Some(membership) = self.expected_membership(entry.uid, request) else { return Ok(()) };
+        let mut limits = index.policy().limits_of(membership);
+        limits.retain(|limit| !limit.is_replaced);
+        let queued = if self.tables.jobs().is_unfinished(id) {
+            QueuedAmounts { submitted: count, ..QueuedAmounts::default() }
+        } else {
+            QueuedAmounts::of_request(request, entry.record.len(), count)
+        };
+        index.check_limits(&limits, &JobDemand { queued, ..JobDemand::default() })
     }
 }
 

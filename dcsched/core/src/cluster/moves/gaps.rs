@@ -156,6 +156,12 @@ pub(crate) fn check_gap_end(
         return requests;
     }
     record_if_saving(tables, key, out);
+    // The gap's end moves by the time of a suspension, as a time limit does.
+    let is_task_suspended =
+        matches!(key.subtask, Some(subtask) if tables.jobs().task_suspended_since(id, subtask).is_some());
+    if is_task_suspended || tables.jobs().is_suspended(id) {
+        return requests;
+    }
     let Some((end, length_ns)) = gap_end_and_length(tables, key) else { return requests };
     let save_at = end.saturating_sub(tables.queues().move_grace_ns(id).min(length_ns / 2));
     if now < save_at {

@@ -93,7 +93,7 @@ impl AttemptEnd {
     }
 
     /// Sends the job the limit to which its memory requests can grow: the largest node that it may use, or for a gang
-    /// the smallest that it is on.
+    /// the smallest that it is on. It is no more than the site's limits allow, at which the job would wait for ever.
     pub fn node_memory_limit(&self, tables: &Tables) -> Option<Request> {
         let id = self.id;
         let live = tables.jobs.live(id)?;
@@ -114,7 +114,14 @@ impl AttemptEnd {
         } else {
             tables.nodes.all_live().keys().copied().filter(may_use).filter_map(memory).max()
         };
-        Some(Request::step(id, bytes.map(|bytes| JobEvent::NodeMemory { bytes })))
+        let mut allowed_bytes = match tables.queue_index.subqueue_of(id) {
+            Some(subqueue) if !tables.allocations().is_inside_allocation(id) => subqueue.most_memory_bytes(),
+            _ => u64::MAX,
+        };
+        if job.spec().is_gang() {
+            allowed_bytes /= u64::from(live.node_shares.node_count().max(1));
+        }
+        Some(Request::step(id, bytes.map(|bytes| JobEvent::NodeMemory { bytes: bytes.min(allowed_bytes) })))
     }
 
     /// The attempt's measurements, and then its end.

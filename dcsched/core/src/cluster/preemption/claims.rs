@@ -17,7 +17,7 @@ use dc_model::{Attempt, Outcome, SubtaskId, Tick};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The least time between SIGTERM and SIGKILL for a preemption victim, in ns.
-const SIGKILL_DELAY_NS: u64 = 10 * SECOND_NS;
+pub(super) const SIGKILL_DELAY_NS: u64 = 10 * SECOND_NS;
 
 pub(crate) type Victims = BTreeMap<Target, PreemptionVictim>;
 

@@ -34,6 +34,12 @@ impl VictimPlan<'_> {
     fn cost_ms(&self) -> u128 {
         self.chosen.iter().map(|unit| u128::from(unit.cost_ms)).sum()
     }
+
+    /// The longest grace period among the victims.
+    fn grace_ns(&self, tables: &Tables) -> u64 {
+        let of_each = self.chosen.iter().map(|unit| tables.queues().preempt_grace_ns(unit.keys[0].job));
+        of_each.max().unwrap_or(0)
+    }
 }
 
 fn releasable_cores_of<'a>(
@@ -69,7 +75,8 @@ pub(crate) fn preempt_for_job(
     let class = tables.queue_index.subqueue(priority_key.subqueue).preemption_class();
     let (leaving, units) = preemptible_units(tables, known, class);
     *examined += tables.queue_index.jobs_with_cores().len() + leaving.len() + units.len();
-    let Some(mut plan) = choose_victims(tables, id, &leaving, &units) else {
+    let plan = choose_victims(tables, id, &leaving, &units);
+    let Some(mut plan) = plan.filter(|plan| can_start_after_grace(tables, plan)) else {
         tables.pass.restore_backfill_reservation(own);
         return None;
     };
@@ -116,6 +123,17 @@ pub(crate) fn preempt_for_job(
     Some(requests)
 }
 
+/// Whether the job being scheduled could still start if its victims took all their time. They would otherwise stop in
+/// vain, because a maintenance has come too near or the job's queue has closed.
+fn can_start_after_grace(tables: &Tables, plan: &VictimPlan<'_>) -> bool {
+    let Some(eligibility) = tables.pass.eligibility() else { return true };
+    let index = &tables.queue_index;
+    let start = index.now().saturating_add(plan.grace_ns(tables)).saturating_add(claims::SIGKILL_DELAY_NS);
+    let is_open =
+        |node: &NodeId| tables.rules().maintenance_blocks_until(eligibility, *node, start).is_none();
+    index.calendar().queue_opens_at(eligibility.queue, start) == start && plan.slots.keys().all(is_open)
+}
+
 /// Until when a job waits for its backfill reservation instead of preempting; `None` if it does not wait. Capacity that
 /// becomes free within the grace period is worth waiting for, unless victims would meanwhile stop for a job that loses
 /// their cores to this one.
@@ -125,12 +143,7 @@ fn waits_for_reservation_until(
     plan: &VictimPlan<'_>,
     reserved_start: Tick,
 ) -> Option<Tick> {
-    let queues = tables.queues();
-    let mut grace_ns = 0;
-    for unit in &plan.chosen {
-        grace_ns = grace_ns.max(queues.preempt_grace_ns(unit.keys[0].job));
-    }
-    let until = queues.eligible_since(id).saturating_add(grace_ns);
+    let until = tables.queues().eligible_since(id).saturating_add(plan.grace_ns(tables));
     let waits = tables.queue_index.now() < reserved_start
         && reserved_start <= until
         && !plan.slots.keys().any(|node| tables.placement().overrides_claim_on(*node));

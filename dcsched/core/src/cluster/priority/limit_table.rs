@@ -300,7 +300,7 @@ impl AppliedLimit {
     pub fn amount_text(&self, amount: u64) -> String {
         let unit = match &self.resource {
             LimitResource::Memory => return format!("{} of memory", self.resource.format_amount(amount)),
-            LimitResource::Time => return self.resource.format_amount(amount),
+            LimitResource::Time => return format!("a time limit of {}", self.resource.format_amount(amount)),
             LimitResource::GpusOfType(gpu_type) => {
                 return format!("{} of type {gpu_type}", count(amount, "GPU"));
             }
@@ -389,6 +389,11 @@ impl AppliedLimit {
             LimitResource::Memory => memory,
             LimitResource::Nodes => nodes,
             LimitResource::Running => runs,
+            LimitResource::Time => match self.source {
+                LimitSource::Queue(_) => "PartitionTimeLimit",
+                LimitSource::Qos(_) => "QOSMaxWallDurationPerJobLimit",
+                _ => "AssocMaxWallDurationPerJobLimit",
+            },
             _ => devices,
         }
     }

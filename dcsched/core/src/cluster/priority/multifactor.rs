@@ -1,6 +1,6 @@
 //! A job's multifactor priority, and the order in which a scheduling pass visits pending jobs.
 
-use super::pending_queues::Subqueue;
+use super::pending_queues::{Subqueue, UserOrder};
 use super::policy::{DAY_NS, SECOND_NS};
 use super::predict::DurationEstimate;
 use super::site_policy::Precedence;
@@ -35,7 +35,7 @@ pub(crate) struct PriorityKey {
     /// For a job that names several queues, the position of this key's queue among them.
     queue_preference: usize,
     pub subqueue: usize,
-    top_rank: u32,
+    order: UserOrder,
 }
 
 impl PriorityKey {
@@ -87,7 +87,7 @@ impl PriorityWalk {
         if !visited.is_regular_turn {
             return;
         }
-        let next = tables.queue_index.subqueue(visited.subqueue).pending.after(visited.id, visited.top_rank);
+        let next = tables.queue_index.subqueue(visited.subqueue).pending.after(visited.id, visited.order);
         self.successors.extend(next.and_then(|id| tables.queues().priority_key_in(id, visited.subqueue)));
     }
 }
@@ -172,7 +172,7 @@ impl Queues<'_> {
                 None => 0,
             },
             boost: subqueue.priority_boost.into(),
-            nice: subqueue.class.nice,
+            nice: index.job(id)?.order.nice,
         })
     }
 
@@ -207,7 +207,7 @@ impl Queues<'_> {
             id,
             queue_preference,
             subqueue: at,
-            top_rank: indexed.top_rank,
+            order: indexed.order,
         })
     }
 
@@ -215,7 +215,7 @@ impl Queues<'_> {
     pub(crate) fn complete_move_to_top(self, id: JobId, change: &mut Change) {
         let index = &self.tables.queue_index;
         let Some(own) = index.subqueue_of(id) else { return };
-        if own.class.nice > 0 {
+        if matches!(index.job(id), Some(indexed) if indexed.order.nice > 0) {
             change.nice = Some(0);
         }
         let all = (0..index.pending.subqueue_count()).map(|at| index.subqueue(at));
@@ -239,7 +239,7 @@ impl Queues<'_> {
         {
             return Some(head.id);
         }
-        let place = |id: JobId| Some((Reverse(index.job(id)?.top_rank), id));
+        let place = |id: JobId| Some((index.job(id)?.order, id));
         index.subqueue(subqueue).pending.first().filter(|first| place(*first) < place(id))
     }
 }

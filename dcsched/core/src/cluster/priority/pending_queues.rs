@@ -9,76 +9,71 @@ use dc_model::Tick;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-/// The QOS, reservation and licenses of a subqueue's jobs, as indices in the policy, and their `--nice`.
+/// The QOS, reservation and licenses of a subqueue's jobs, as indices in the policy.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) struct SubqueueClass {
     pub qos: Option<usize>,
     pub reservation: Option<usize>,
     pub licenses: Vec<usize>,
+}
+
+/// Where a user has put a job among the others of its subqueue. The smallest comes first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Debug)]
+pub(crate) struct UserOrder {
+    /// The rank from `scontrol top`, or 0.
+    pub top_rank: Reverse<u32>,
     pub nice: i32,
 }
 
-/// The pending jobs of a subqueue: first those of `scontrol top`, the highest rank first, then the others by number.
+/// The pending jobs of a subqueue, in their user's order and then by number.
 #[derive(Default, Debug)]
 pub(crate) struct PendingJobs {
-    on_top: BTreeSet<(Reverse<u32>, JobId)>,
-    top_ranks: BTreeMap<JobId, u32>,
-    others: BTreeSet<JobId>,
+    in_order: BTreeSet<(UserOrder, JobId)>,
+    /// The few jobs whose order is not the default.
+    reordered: BTreeMap<JobId, UserOrder>,
 }
 
 impl PendingJobs {
-    fn insert(&mut self, id: JobId, top_rank: u32) {
-        if top_rank == 0 {
-            self.others.insert(id);
-        } else {
-            self.on_top.insert((Reverse(top_rank), id));
-            self.top_ranks.insert(id, top_rank);
+    fn insert(&mut self, id: JobId, order: UserOrder) {
+        self.in_order.insert((order, id));
+        if order != UserOrder::default() {
+            self.reordered.insert(id, order);
         }
     }
 
     fn remove(&mut self, id: JobId) {
-        self.others.remove(&id);
-        if let Some(top_rank) = self.top_ranks.remove(&id) {
-            self.on_top.remove(&(Reverse(top_rank), id));
-        }
+        let order = self.reordered.remove(&id).unwrap_or_default();
+        self.in_order.remove(&(order, id));
     }
 
     #[inline]
     pub fn contains(&self, id: &JobId) -> bool {
-        self.others.contains(id) || self.top_ranks.contains_key(id)
+        self.in_order.contains(&(UserOrder::default(), *id)) || self.reordered.contains_key(id)
     }
 
     #[inline]
     pub fn count(&self) -> usize {
-        self.others.len() + self.on_top.len()
+        self.in_order.len()
     }
 
     pub fn iter(&self) -> impl DoubleEndedIterator<Item = JobId> {
-        self.on_top.iter().map(|(_, id)| *id).chain(self.others.iter().copied())
+        self.in_order.iter().map(|(_, id)| *id)
     }
 
     #[inline]
     pub fn first(&self) -> Option<JobId> {
-        match self.on_top.first() {
-            Some((_, id)) => Some(*id),
-            None => self.others.first().copied(),
-        }
+        self.in_order.first().map(|(_, id)| *id)
     }
 
     /// The job that follows the place of this one, which need not be pending any more.
-    pub fn after(&self, id: JobId, top_rank: u32) -> Option<JobId> {
-        if top_rank == 0 {
-            return self.others.range(id.next()..).next().copied();
-        }
-        match self.on_top.range((Reverse(top_rank), id.next())..).next() {
-            Some((_, next)) => Some(*next),
-            None => self.others.first().copied(),
-        }
+    pub fn after(&self, id: JobId, order: UserOrder) -> Option<JobId> {
+        let (_, next) = self.in_order.range((order, id.next())..).next()?;
+        Some(*next)
     }
 
     pub fn highest_top_rank(&self) -> u32 {
-        match self.on_top.first() {
-            Some((Reverse(rank), _)) => *rank,
+        match self.in_order.first() {
+            Some((order, _)) => order.top_rank.0,
             None => 0,
         }
     }
@@ -122,6 +117,12 @@ impl Subqueue {
     /// The limits at which a job waits, each with its resource.
     pub fn held_limits(&self) -> impl Iterator<Item = (&AppliedLimit, HeldResource)> {
         self.rules.limits.iter().filter_map(|limit| Some((limit, limit.held?)))
+    }
+
+    /// The memory that the limits allow a job while no other runs.
+    pub fn most_memory_bytes(&self) -> u64 {
+        let on_memory = self.held_limits().filter(|(_, resource)| *resource == HeldResource::Memory);
+        on_memory.map(|(limit, _)| limit.max).min().unwrap_or(u64::MAX)
     }
 
     #[inline]
@@ -249,7 +250,7 @@ impl PendingQueues {
     pub fn set_queue_position(
         &mut self,
         id: JobId,
-        top_rank: u32,
+        order: UserOrder,
         subqueue: usize,
         old: QueuePosition,
         position: QueuePosition,
@@ -260,7 +261,7 @@ impl PendingQueues {
         for at in self.other_subqueues.get(&id).into_iter().flatten().chain([&subqueue]) {
             let pending = &mut self.subqueues[*at].pending;
             if position == QueuePosition::InSubqueue {
-                pending.insert(id, top_rank);
+                pending.insert(id, order);
             } else if old == QueuePosition::InSubqueue {
                 pending.remove(id);
             }

@@ -1,6 +1,6 @@
 //! The index by which jobs are ordered. The jobs of one user in one account, queue and [`SubqueueClass`] form a
-//! *subqueue*, ordered by job number unless the user has put some on top. Only the heads of subqueues are kept sorted, so the length of a subqueue costs
-//! others nothing.
+//! *subqueue*, ordered by job number unless the user has given another order. Only the heads of subqueues are kept
+//! sorted, so the length of a subqueue costs others nothing.
 //!
 //! The index is derived state: other code marks a job as changed, and [`Tables::update_queue_index`] reads it again.
 
@@ -9,7 +9,9 @@ use super::fair_share::{self, FairShare, UsageAssociation};
 use super::limit_table::{JobGroup, JobMembership};
 use super::limits::{CoresByNode, HeldLoad, JobLoad, LimitCounters};
 use super::multifactor::PriorityKey;
-use super::pending_queues::{PendingQueues, QueuePosition, Subqueue, SubqueueClass, SubqueueRules};
+use super::pending_queues::{
+    PendingQueues, QueuePosition, Subqueue, SubqueueClass, SubqueueRules, UserOrder,
+};
 use super::policy::{SECOND_NS, SchedulingPolicy, SiteCalendar};
 use super::site_policy::SitePolicy;
 use crate::cluster::control::queues;
@@ -31,7 +33,7 @@ pub(crate) const SKIPPED_JOBS_MAX: usize = 256;
 pub(crate) struct IndexedJob {
     pub subqueue: usize,
     pub queued: QueuedAmounts,
-    pub top_rank: u32,
+    pub order: UserOrder,
     /// When the job last got cores or ceased to be held back; 0 if never.
     pub waiting_since: Tick,
     pub(super) is_step: bool,
@@ -280,7 +282,7 @@ impl QueueIndex {
         licenses.sort_unstable();
         let qos = self.policy().qos_of(asked);
         let reservation = self.policy().reservation_of(asked);
-        let class = SubqueueClass { qos, reservation, licenses, nice: request.nice };
+        let class = SubqueueClass { qos, reservation, licenses };
         let key = (association, queue, priority_boost, class);
         if let Some(subqueue) = self.pending.find_subqueue(&key) {
             return subqueue;

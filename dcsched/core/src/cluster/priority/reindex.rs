@@ -5,12 +5,13 @@ use super::budgets::BudgetClaim;
 use super::charge::{JobMeter, UsageRates};
 use super::fair_share;
 use super::limits::{CoresByNode, HeldLoad, JobLoad};
-use super::pending_queues::{QueuePosition, Subqueue};
+use super::pending_queues::{QueuePosition, Subqueue, UserOrder};
 use super::queue_index::{IndexedJob, SKIPPED_JOBS_MAX, update_subqueue_head};
 use crate::cluster::scheduling::licenses;
 use crate::cluster::state::durable::JobEntry;
 use crate::cluster::{ClusterAction, JobId, JobKind, Queues, Tables};
 use dc_model::cluster::ResourceRequest;
+use std::cmp::Reverse;
 
 impl Queues<'_> {
     /// What a job counts against limits and fair share. Cores within an allocation count for the allocation alone.
@@ -167,7 +168,7 @@ fn update_indexed_job(
     if cores == 0 && old_cores > 0 && tables.queue_index.site().counts_nodes() {
         tables.queue_index.update_nodes(id, old.subqueue, CoresByNode::new(), &[]);
     }
-    tables.queue_index.pending.set_queue_position(id, old.top_rank, old.subqueue, old.position, position);
+    tables.queue_index.pending.set_queue_position(id, old.order, old.subqueue, old.position, position);
     if runs != old_load.held.amounts.runs
         && !tables.queue_index.subqueue(old.subqueue).class.licenses.is_empty()
     {
@@ -205,11 +206,11 @@ fn update_indexed_job(
 fn new_indexed_job(tables: &mut Tables, id: JobId) -> Option<IndexedJob> {
     let mut is_queue_undecided = None;
     let mut is_step = false;
-    let mut top_rank = 0;
+    let mut order = UserOrder::default();
     let subqueue = if let Some(entry) = tables.durable.jobs.get(&id) {
         let request = &entry.resource_request;
         is_step = matches!(tables.jobs().allocation_of(id), Some(outer) if outer != id);
-        top_rank = request.top_rank;
+        order = UserOrder { top_rank: Reverse(request.top_rank), nice: request.nice };
         let mut subqueues = Vec::new();
         if !request.policy().queues.is_empty() {
             is_queue_undecided = Some(tables.jobs().is_queue_undecided(id));
@@ -232,7 +233,7 @@ fn new_indexed_job(tables: &mut Tables, id: JobId) -> Option<IndexedJob> {
     Some(IndexedJob {
         subqueue,
         queued: QueuedAmounts::default(),
-        top_rank,
+        order,
         waiting_since: 0,
         is_step,
         is_queue_undecided,

@@ -3,7 +3,8 @@
 pub(super) mod explain;
 pub(super) mod node_jobs;
 mod node_view;
-pub(super) mod reason_code;
+pub(super) mod policy_warnings;
+mod reason_code;
 mod site_rows;
 pub(super) mod status;
 pub(super) mod stuck;

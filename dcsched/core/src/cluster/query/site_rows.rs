@@ -107,6 +107,7 @@ impl SiteRules<'_> {
             share_gpu_ms,
             queue_rules: (0..policy.queues.len()).map(|at| self.queue_rules_row(at)).collect(),
             share_budgets,
+            reservation_rules: Vec::new(),
         }
     }
 

@@ -7,6 +7,7 @@ use crate::cluster::priority::fair_share::HOUR_MS;
 use crate::cluster::priority::limit_table::AppliedLimit;
 use crate::cluster::priority::pending_queues::Subqueue;
 use crate::cluster::priority::policy::SECOND_NS;
+use crate::cluster::scheduling::eligibility::JobEligibility;
 use crate::cluster::{JobId, NodeId, SiteRules};
 use dc_model::cluster::SchedulingInfo;
 use dc_model::{Tick, TimeSpec};
@@ -72,12 +73,19 @@ impl SiteRules<'_> {
             nodes.extend(self.tables.nodes.all_live().keys());
         }
         let mut eligible = nodes.into_iter().filter(|node| is_eligible(*node));
-        let window = eligible.find_map(|node| self.blocking_maintenance(id, node))?;
+        let (node, window) = eligible.find_map(|node| Some((node, self.blocking_maintenance(id, node)?)))?;
+        let remedy = format!("it may start with a shorter limit: dcctl update {id} time=TIME");
+        let priority_key = self.tables.queues().priority_key(id)?;
+        let eligibility = JobEligibility::new(self.tables, priority_key, self.core_holding_duration(id));
+        if matches!(index.calendar().incomplete_from, Some(horizon) if window.during.end < horizon)
+            && self.is_always_closed(&eligibility, node)
+        {
+            return Some(format!("does not fit between the times of {}; {remedy}", window.title()));
+        }
         let what = format!("{}, which is over in {}", window.title(), self.time_until(window.during.end));
         if window.during.start <= index.now() {
             return Some(format!("waits for {what}"));
         }
-        let remedy = format!("it may start with a shorter limit: dcctl update {id} time=TIME");
         Some(format!("might not end before {what}; {remedy}"))
     }
 
@@ -107,6 +115,11 @@ impl SiteRules<'_> {
         }
         if let Some(reason) = index.exhausted_budget(subqueue, || queues.needs_gpus(id)) {
             return Some(reason);
+        }
+        if let Some(limit) = self.exceeded_time_limit(id, subqueue) {
+            let text =
+                format!("{}; dcctl update {id} time=TIME lowers its own", index.policy().limit_text(limit));
+            return Some(PendingReason { code: limit.slurm_reason_code(), text });
         }
         if let Some((limit, resource)) = self.blocking_limit(id, subqueue) {
             return Some(index.limit_reason(limit, resource));

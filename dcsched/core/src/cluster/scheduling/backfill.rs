@@ -5,7 +5,7 @@
 
 use super::backfill_candidate::BackfillCandidate;
 use super::backfill_request::BackfillRequest;
-use super::eligibility::JobEligibility;
+use super::eligibility::{JobEligibility, limits_in_the_way};
 use super::releases::{EndBasis, ExpectedReleases};
 use crate::cluster::priority::amounts::{HeldAmounts, HeldResource};
 use crate::cluster::priority::limit_table::JobGroup;
@@ -43,6 +43,8 @@ pub(crate) struct BackfillReservation {
     /// What the job will count against its limits and budgets; nothing if it has none.
     pub will_hold: HeldAmounts,
     pub nodes: BTreeMap<NodeId, ReservedNodeShare>,
+    /// Whether the job waits for the end of a maintenance or an operator's reservation, before which others may fit.
+    is_behind_window: bool,
     /// `None` if it is cheap to compute.
     reused_until: Option<Tick>,
 }
@@ -57,6 +59,11 @@ pub(crate) struct ReservedNodeShare {
 }
 
 impl BackfillReservation {
+    /// The one of the job's queues in which it has the nodes reserved.
+    pub fn queue(&self) -> usize {
+        self.class.queue
+    }
+
     /// Whether the job being scheduled must leave room for this reservation. An operator's reservation goes before all
     /// other jobs.
     pub fn applies_to(&self, now: Tick, eligibility: &JobEligibility) -> bool {
@@ -169,8 +176,13 @@ impl Placement<'_> {
                 // The job starts only after another has freed a GPU, and with it some cores.
                 spare.cores += candidate.cores_freed_with_gpu(counted_at);
             }
-            spare.subtract(&reserved_amount);
             let mut spare_under_caps = candidate.room_under_caps_at(counted_at);
+            // What the job needs beyond the room under a cap comes from the jobs that fill the cap.
+            let mut kept = reserved_amount.clone();
+            for (_, room) in &spare_under_caps {
+                kept.cores = kept.cores.min(*room);
+            }
+            spare.subtract(&kept);
             for (_, cores) in &mut spare_under_caps {
                 *cores = cores.saturating_sub(reserved_amount.cores);
             }
@@ -193,7 +205,10 @@ impl Placement<'_> {
             will_hold.runs = least.runs;
             will_hold.nodes = nodes.len() as u64;
         }
+        let is_closed =
+            |node: &NodeId| self.tables.rules().maintenance_blocks_until(eligibility, *node, now).is_some();
         Some(BackfillReservation {
+            is_behind_window: nodes.keys().any(is_closed),
             will_hold,
             job: id,
             class,
@@ -329,7 +344,12 @@ fn reserve_nodes(
     let has_gres = tables.jobs().gres_request(id).is_some()
         || matches!(&shape, Some(demand) if demand.request.has_gres());
     let class = BackfillClass { queue: eligibility.queue, has_gres, reservation: eligibility.reservation };
-    let mut of_class = tables.pass.backfill_reservations().iter().filter(|other| other.class == class);
+    let fits_before_windows = tables.rules().fits_before_windows(&eligibility);
+    // Jobs that wait for the end of a window must not use up the reservations of those that can run before it.
+    let counts = |other: &&BackfillReservation| {
+        other.class == class && !(other.is_behind_window && fits_before_windows)
+    };
+    let mut of_class = tables.pass.backfill_reservations().iter().filter(counts);
     // Nodes that are reserved for an unknown time stay idle, so a queue has one such reservation.
     if of_class.clone().count() >= tables.queue_index.policy().backfill_depth
         || of_class.any(|other| other.start == Tick::MAX)
@@ -362,18 +382,31 @@ fn reserve_nodes(
     let placement = tables.placement();
     let mut backfill_request = placement.backfill_request(id, request, whole, shape);
     let earlier = tables.pass.backfill_reservations();
+    let reserve_after =
+        |before: &[&BackfillReservation], backfill_request: &BackfillRequest<'_>, is_within_limits: bool| {
+            let mut candidates =
+                placement.backfill_candidates(&eligibility, backfill_request, &releases, |node| {
+                    before
+                        .iter()
+                        .filter_map(move |other| Some((other.end, &other.nodes.get(&node)?.reserved_amount)))
+                });
+            if is_within_limits {
+                let shape = backfill_request.shape.as_ref();
+                candidates.retain(|candidate| placement.limits_allow_node(id, candidate.node, shape));
+            }
+            placement.compute_backfill_reservation(&eligibility, class, backfill_request, candidates)
+        };
     let reserve = |backfill_request: &BackfillRequest<'_>, is_within_limits: bool| {
-        let mut candidates =
-            placement.backfill_candidates(&eligibility, backfill_request, &releases, |node| {
-                earlier
-                    .iter()
-                    .filter_map(move |other| Some((other.end, &other.nodes.get(&node)?.reserved_amount)))
-            });
-        if is_within_limits {
-            let shape = backfill_request.shape.as_ref();
-            candidates.retain(|candidate| placement.limits_allow_node(id, candidate.node, shape));
+        let (behind, before): (Vec<_>, Vec<_>) = earlier.iter().partition(|other| other.is_behind_window);
+        if fits_before_windows
+            && let Some(first_start) = behind.iter().map(|other| other.start).min()
+            && let Some(found) = reserve_after(&before, backfill_request, is_within_limits)
+            && !found.is_behind_window
+            && found.end < first_start
+        {
+            return Some(found);
         }
-        placement.compute_backfill_reservation(&eligibility, class, backfill_request, candidates)
+        reserve_after(&Vec::from_iter(earlier), backfill_request, is_within_limits)
     };
     backfill_request.limits = placement.shape_limits();
     let mut reservation = reserve(&backfill_request, true);
@@ -385,10 +418,15 @@ fn reserve_nodes(
     let exceeded =
         reservation.as_ref().and_then(|found| placement.exceeded_by_reservation(&backfill_request, found));
     tables.pass.keep_expected_releases(releases);
+    let Some(reservation) = reservation else { return };
     // A job that waits at a limit keeps no core from later jobs.
     if let Some(resource) = exceeded {
         tables.pass.add_limit_wait(id, resource);
-    } else if let Some(reservation) = reservation {
+        if eligibility.priority_key.is_overdue() {
+            let limits = limits_in_the_way(tables, eligibility.priority_key, &reservation.will_hold);
+            tables.pass.await_limits(limits);
+        }
+    } else {
         tables.pass.add_backfill_reservation(reservation);
     }
 }

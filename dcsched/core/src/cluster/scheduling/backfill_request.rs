@@ -144,7 +144,10 @@ impl<'a> Placement<'a> {
         let is_eligible = self.node_eligibility(id, backfill_request.request);
         let mut nodes = Vec::new();
         for (&node, live) in tables.nodes.all_live() {
-            if backfill_request.suits(&live.cores) && tables.nodes().is_node_usable(node) && is_eligible(node)
+            if backfill_request.suits(&live.cores)
+                && tables.nodes().is_node_usable(node)
+                && is_eligible(node)
+                && !tables.rules().is_always_closed(eligibility, node)
             {
                 nodes.push((node, live));
             }

@@ -181,7 +181,9 @@ pub(super) fn check_eligibility(
         return Err(BlockedScope::Subqueue);
     }
     let duration = tables.rules().duration_in_subqueue(id, subqueue).ok_or(BlockedScope::Job)?;
-    if tables.admission().check_array_memory(id, subqueue.queue).is_err() {
+    if tables.admission().check_array_memory(id, subqueue.queue).is_err()
+        || tables.rules().exceeded_time_limit(id, subqueue).is_some()
+    {
         return Err(BlockedScope::Job);
     }
     let mut eligibility =
@@ -234,7 +236,9 @@ fn leave_room_for_reserved_jobs(tables: &Tables, eligibility: &mut JobEligibilit
     for reservation in tables.pass.backfill_reservations() {
         // Nothing is promised to a job whose start is unknown.
         if reservation.job != eligibility.priority_key.id && reservation.start != Tick::MAX {
-            reserved.extend(index.subqueue_of(reservation.job).map(|of_other| (reservation, of_other)));
+            let of_other =
+                index.subqueues_of(reservation.job).find(|other| other.queue == reservation.queue());
+            reserved.extend(of_other.map(|of_other| (reservation, of_other)));
         }
     }
     for (limit, resource) in subqueue.held_limits() {
@@ -250,9 +254,32 @@ fn leave_room_for_reserved_jobs(tables: &Tables, eligibility: &mut JobEligibilit
             eligibility.left.lower(resource, room.saturating_sub(needed));
         }
     }
-    if reserved.is_empty() {
+    let mut promised = Vec::new();
+    for (reservation, subqueue) in reserved {
+        let length_ns = reservation.length_ns().unwrap_or(0);
+        promised.push(PromisedUse { subqueue, amounts: reservation.will_hold, length_ns });
+    }
+    leave_room_in_budgets(tables, eligibility, &promised);
+}
+
+/// What a job that has not started will hold, and for how long.
+pub(super) struct PromisedUse<'a> {
+    pub subqueue: &'a Subqueue,
+    pub amounts: HeldAmounts,
+    pub length_ns: u64,
+}
+
+/// Lowers what a job may take by what other jobs will need of its budgets.
+pub(super) fn leave_room_in_budgets(
+    tables: &Tables,
+    eligibility: &mut JobEligibility,
+    others: &[PromisedUse<'_>],
+) {
+    if others.is_empty() {
         return;
     }
+    let index = &tables.queue_index;
+    let subqueue = index.subqueue(eligibility.priority_key.subqueue);
     let Some(limit_ns) = budgeted_time_ns(tables, eligibility, subqueue) else { return };
     for budget in index.budgets_of(subqueue) {
         // These are the amounts that the budget allows for one second.
@@ -262,14 +289,10 @@ fn leave_room_for_reserved_jobs(tables: &Tables, eligibility: &mut JobEligibilit
             if *left == u64::MAX {
                 continue;
             }
-            for (reservation, of_other) in &reserved {
-                if index.budgets_of(of_other).any(|shared| shared == budget) {
-                    let length_ns = reservation.length_ns().unwrap_or(0);
-                    *left = left.saturating_sub(mul_div(
-                        reservation.will_hold.get(resource),
-                        length_ns,
-                        SECOND_NS,
-                    ));
+            for other in others {
+                if index.budgets_of(other.subqueue).any(|shared| shared == budget) {
+                    *left =
+                        left.saturating_sub(mul_div(other.amounts.get(resource), other.length_ns, SECOND_NS));
                 }
             }
             *left = mul_div(*left, SECOND_NS, limit_ns.max(SECOND_NS));
@@ -310,9 +333,35 @@ fn left_under_limits(
             let blocks_all = room == 0 && matches!(resource, HeldResource::Cores | HeldResource::Runs);
             return Err(if blocks_all { BlockedScope::Subqueue } else { BlockedScope::Job });
         }
-        left.lower(resource, room);
+        // A job that asks for any GPU must not get one of an awaited type.
+        let is_awaited = resource != HeldResource::Nodes && awaited.contains(&(group, resource));
+        left.lower(resource, if is_awaited { 0 } else { room });
     }
     Ok(left)
+}
+
+/// The limits that other jobs keep from the job that has its turn, which would hold these amounts on the nodes that it
+/// has found. There are none if it would exceed a limit even alone, since others would then wait for it in vain.
+pub(super) fn limits_in_the_way(
+    tables: &Tables,
+    priority_key: PriorityKey,
+    wanted: &HeldAmounts,
+) -> AwaitedLimits {
+    let index = &tables.queue_index;
+    let mut in_the_way = AwaitedLimits::new();
+    for (limit, resource) in index.subqueue(priority_key.subqueue).held_limits() {
+        let needed = wanted.get(resource);
+        if needed > limit.max {
+            return AwaitedLimits::new();
+        }
+        if let Some(group) = limit.group
+            && needed > 0
+            && index.used_of(limit, resource, &HeldAmounts::NONE) + needed > limit.max
+        {
+            in_the_way.insert((group, resource));
+        }
+    }
+    in_the_way
 }
 
 /// The time that a job must be able to pay for. The end of a reservation says nothing about a job without a limit.

@@ -3,7 +3,7 @@
 pub(super) mod backfill;
 mod backfill_candidate;
 mod backfill_request;
-mod core_caps;
+pub(super) mod core_caps;
 pub(super) mod eligibility;
 pub(super) mod features;
 pub(super) mod forecast;

@@ -2,14 +2,19 @@
 //! all other jobs a reservation is a `MaintenanceWindow`. `backfill.rs` has the reservations that a scheduling pass
 //! makes.
 
+use crate::cluster::control::tasks;
 use crate::cluster::priority::limit_table::JobMembership;
 use crate::cluster::priority::multifactor::PriorityKey;
 use crate::cluster::priority::pending_queues::Subqueue;
-use crate::cluster::priority::policy::{AllowList, MaintenanceWindow, SchedulingPolicy, SiteCalendar};
+use crate::cluster::priority::policy::{
+    AllowList, MaintenanceWindow, SECOND_NS, SchedulingPolicy, SiteCalendar,
+};
 use crate::cluster::request::Request;
-use crate::cluster::{JobId, SiteRules, Tables};
+use crate::cluster::{ClusterAction, JobId, SiteRules, Tables};
 use dc_model::cluster::PolicyRequest;
-use dc_model::{StopReason, Tick};
+use dc_model::cluster::control::TaskChange;
+use dc_model::{StopReason, SubtaskId, Tick};
+use std::collections::BTreeMap;
 use std::ops::Range;
 
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
@@ -122,8 +127,27 @@ impl SiteRules<'_> {
     }
 }
 
+/// Lowers the time limit of each running task of an array to the time that it has had. The other tasks keep waiting.
+fn time_out_running_tasks(tables: &mut Tables, now: Tick, id: JobId, out: &mut Vec<ClusterAction>) {
+    let Some(live) = tables.jobs.require_live(id) else { return };
+    let mut by_seconds: BTreeMap<u32, Vec<SubtaskId>> = BTreeMap::new();
+    for running in live.job.iter().flat_map(|job| job.all_running()) {
+        let launched_at =
+            live.node_shares.get(running.placement.node_share).and_then(|share| share.last_launch);
+        let ran_s = now.saturating_sub(launched_at.unwrap_or(now)) / SECOND_NS;
+        by_seconds.entry(u32::try_from(ran_s).unwrap_or(u32::MAX).max(1)).or_default().push(running.subtask);
+    }
+    for (seconds, subtasks) in by_seconds {
+        tasks::change_tasks(tables, id, subtasks, TaskChange::TimeLimit { seconds }, out);
+    }
+}
+
 /// Stops the jobs of reservations that are over, as at a time limit.
-pub(crate) fn stop_jobs_of_ended_reservations(tables: &mut Tables, now: Tick) -> Vec<Request> {
+pub(crate) fn stop_jobs_of_ended_reservations(
+    tables: &mut Tables,
+    now: Tick,
+    out: &mut Vec<ClusterAction>,
+) -> Vec<Request> {
     let mut requests = Vec::new();
     while let Some((end, at)) = tables.rules().next_reservation_end()
         && end <= now
@@ -140,6 +164,10 @@ pub(crate) fn stop_jobs_of_ended_reservations(tables: &mut Tables, now: Tick) ->
             .collect();
         for id in jobs {
             tables.queue_index.remove_from_reservation(at, id);
+            if tables.queues().is_scheduled_per_task(id) {
+                time_out_running_tasks(tables, now, id, out);
+                continue;
+            }
             requests.push(Request::StopJob { job: id, reason: StopReason::TimeLimit, why: why.clone() });
             requests.push(Request::FreeAllocation { job: id, reason: StopReason::TimeLimit });
         }

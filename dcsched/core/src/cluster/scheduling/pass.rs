@@ -1,7 +1,7 @@
 //! The scheduling pass over the pending jobs: first those in allocations, then those of the cluster in priority order,
 //! for as long as a core is free or could be freed by preemption.
 
-use super::eligibility::{AwaitedLimits, BlockedScope, JobEligibility};
+use super::eligibility::{AwaitedLimits, BlockedScope, JobEligibility, PromisedUse};
 use super::placement::PlacementResult;
 use super::{eligibility, licenses};
 use crate::cluster::allocations::replacement;
@@ -58,7 +58,7 @@ fn set_eligibility(
     Ok(())
 }
 
-/// Lowers what a job's limits allow by the older claims of preemptors that share those limits.
+/// Lowers what a job's limits and budgets allow by the older claims of preemptors that share them.
 fn subtract_earlier_claims(tables: &Tables, eligibility: &mut JobEligibility) -> Result<(), BlockedScope> {
     let index = &tables.queue_index;
     let priority_key = eligibility.priority_key;
@@ -69,12 +69,16 @@ fn subtract_earlier_claims(tables: &Tables, eligibility: &mut JobEligibility) ->
         return Ok(());
     }
     let mut claimed_by_limit = BTreeMap::new();
+    let mut promised = Vec::new();
     for claim in earlier {
         let mut claimed = HeldAmounts { runs: claim.runs, ..HeldAmounts::NONE };
         for (node, amount) in &claim.claimed {
             claimed.add(&tables.placement().amounts_of_take(claim.priority_key.id, *node, amount));
         }
-        let counters = &index.subqueue(claim.priority_key.subqueue).rules.counters;
+        let subqueue = index.subqueue(claim.priority_key.subqueue);
+        let length_ns = tables.rules().core_holding_duration(claim.priority_key.id).limit_ns.unwrap_or(0);
+        promised.push(PromisedUse { subqueue, amounts: claimed, length_ns });
+        let counters = &subqueue.rules.counters;
         for (at, (limit, resource)) in index.subqueue(priority_key.subqueue).held_limits().enumerate() {
             if matches!(limit.group, Some(group) if index.limits().is_among(group, counters)) {
                 let sum: &mut u64 = claimed_by_limit.entry(at).or_default();
@@ -84,6 +88,7 @@ fn subtract_earlier_claims(tables: &Tables, eligibility: &mut JobEligibility) ->
             }
         }
     }
+    eligibility::leave_room_in_budgets(tables, eligibility, &promised);
     let least = tables.queues().min_amounts_to_start(priority_key.id);
     if least.first_above(&eligibility.left).is_some() { Err(BlockedScope::Job) } else { Ok(()) }
 }
@@ -273,6 +278,10 @@ impl Cluster {
             && self.try_start_in_gap(now, eligibility, scan_budget, out)
         {
             served = PlacementResult::Placed;
+        }
+        let in_the_way = self.tables.pass.take_awaited_limits();
+        if served != PlacementResult::Placed {
+            awaited.extend(in_the_way);
         }
         self.tables.pass.end_turn();
         self.tables.update_queue_index(out);

@@ -1,7 +1,7 @@
 //! What scheduling passes have promised to waiting jobs, which job has its turn, and when the next pass is due.
 
 use super::backfill::BackfillReservation;
-use super::eligibility::JobEligibility;
+use super::eligibility::{AwaitedLimits, JobEligibility};
 use super::features::ExhaustedNodeSet;
 use super::releases::ExpectedReleases;
 use crate::cluster::preemption::claims::PreemptionClaim;
@@ -36,6 +36,8 @@ pub(crate) struct PassState {
     freed_in_trial: BTreeMap<(NodeId, JobId), u32>,
     /// The jobs that the latest pass has found nodes for, but only with too much of a limited resource.
     limit_waits: BTreeMap<JobId, HeldResource>,
+    /// Those of these limits at which an overdue job waits, until the walk through the queues takes them.
+    awaited_limits: AwaitedLimits,
     counts: PassCounts,
     /// The job being scheduled, and the term of its `[a|b]` constraint that is being tried.
     constraint_choice: Option<(JobId, usize)>,
@@ -262,6 +264,7 @@ impl PassState {
         self.previous_backfill = std::mem::take(&mut self.backfill_reservations);
         self.exhausted_node_sets.clear();
         self.limit_waits.clear();
+        self.awaited_limits.clear();
         self.counts.passes += 1;
     }
 
@@ -279,6 +282,14 @@ impl PassState {
 
     pub(super) fn add_limit_wait(&mut self, id: JobId, resource: HeldResource) {
         self.limit_waits.insert(id, resource);
+    }
+
+    pub(super) fn await_limits(&mut self, limits: AwaitedLimits) {
+        self.awaited_limits.extend(limits);
+    }
+
+    pub(super) fn take_awaited_limits(&mut self) -> AwaitedLimits {
+        std::mem::take(&mut self.awaited_limits)
     }
 
     #[inline]

@@ -1,11 +1,13 @@
 //! What a job's queue, its reservation and maintenance allow it: on which nodes it may run, and for how long.
 
 use super::eligibility::JobEligibility;
+use crate::cluster::priority::limit_table::AppliedLimit;
 use crate::cluster::priority::pending_queues::Subqueue;
 use crate::cluster::priority::policy::AllowList;
 use crate::cluster::priority::predict::{DurationEstimate, shorter, time_limit_ns};
 use crate::cluster::{JobId, JobKind, MaintenanceWindow, NodeId, SiteRules};
 use dc_model::Tick;
+use dc_model::cluster::LimitResource;
 
 impl<'a> SiteRules<'a> {
     /// The fewest cores that a job can take now.
@@ -63,6 +65,34 @@ impl<'a> SiteRules<'a> {
         Some(length)
     }
 
+    /// The limit on time that was lowered below a job's since its submission. A job that has run is exempt, because an
+    /// operator may have extended it.
+    pub(crate) fn exceeded_time_limit(self, id: JobId, subqueue: &Subqueue) -> Option<&AppliedLimit> {
+        let mut limits =
+            subqueue.rules.limits.iter().filter(|limit| limit.resource == LimitResource::Time).peekable();
+        limits.peek()?;
+        let jobs = self.tables.jobs();
+        let view = jobs.get(id)?;
+        let request = view.resource_request();
+        if view.first_launch().is_some() || view.rerun_count() > 0 || request.policy().has_default_time {
+            return None;
+        }
+        let mut limit_ns = time_limit_ns(request);
+        if jobs.decoded_kind(id) == Some(JobKind::Array) {
+            limit_ns = self.tables.queues().subtask_duration(id).limit_ns.or(limit_ns);
+        }
+        let limit_ms = limit_ns? / 1_000_000;
+        limits.find(|limit| limit_ms > limit.max)
+    }
+
+    /// Whether a job that started at once would run into no maintenance and no operator's reservation.
+    pub(super) fn fits_before_windows(self, eligibility: &JobEligibility) -> bool {
+        let index = &self.tables.queue_index;
+        let owner = (eligibility.uid, eligibility.reservation);
+        let mut windows = index.calendar().maintenance.iter();
+        !windows.any(|window| window.blocks_start(owner, index.now(), eligibility.duration))
+    }
+
     /// The time until the end of the reservation that a job names.
     fn reservation_left_ns(self, id: JobId) -> Option<u64> {
         let index = &self.tables.queue_index;
@@ -118,7 +148,7 @@ impl<'a> SiteRules<'a> {
         remaining
     }
 
-    pub(super) fn is_node_selected(self, nodes: &AllowList<String>, node: NodeId) -> bool {
+    pub(crate) fn is_node_selected(self, nodes: &AllowList<String>, node: NodeId) -> bool {
         if *nodes == AllowList::All {
             return true;
         }
@@ -192,7 +222,7 @@ impl<'a> SiteRules<'a> {
     }
 
     /// The end of the last maintenance that keeps a job from starting on a node at this time.
-    pub(super) fn maintenance_blocks_until(
+    pub(crate) fn maintenance_blocks_until(
         self,
         eligibility: &JobEligibility,
         node: NodeId,
@@ -208,6 +238,19 @@ impl<'a> SiteRules<'a> {
             }
         }
         until
+    }
+
+    /// Whether a job is longer than any time between the repetitions of a reservation on a node, as far as the calendar
+    /// goes.
+    pub(crate) fn is_always_closed(self, eligibility: &JobEligibility, node: NodeId) -> bool {
+        let index = &self.tables.queue_index;
+        let Some(horizon) = index.calendar().incomplete_from else { return false };
+        let mut start = index.now();
+        while start < horizon {
+            let Some(until) = self.maintenance_blocks_until(eligibility, node, start) else { return false };
+            start = until;
+        }
+        true
     }
 
     /// Whether the cores of a subtask that has ended go back to the cluster, for the next pass to assign.

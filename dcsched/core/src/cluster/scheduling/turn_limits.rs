@@ -10,6 +10,7 @@ use crate::cluster::shape::{NodeShape, ShapeDemand, ShapeLimits};
 use crate::cluster::state::resource_amount::ResourceAmount;
 use crate::cluster::{JobId, JobKind, NodeId, Placement};
 use dc_model::GresDevice;
+use std::collections::BTreeSet;
 
 /// What a job would take of each of its nodes.
 pub(crate) type NodeTakes = [(NodeId, ResourceAmount)];
@@ -70,9 +71,16 @@ impl<'a> Placement<'a> {
             None if self.tables.jobs().kind(id) == Some(JobKind::Array) => return (0, limit.max),
             None => counters.nodes_of_job(id),
         };
-        let of_turn = self.tables.pass.cores_taken_in_turn();
-        let used = counted.len() + of_turn.keys().filter(|node| !counted.contains_key(node)).count();
-        let known = nodes.filter(|node| counted.contains_key(node) || of_turn.contains_key(node)).count();
+        let mut promised: BTreeSet<NodeId> = self.tables.pass.cores_taken_in_turn().keys().copied().collect();
+        // Jobs under the same limit that have preempted earlier will get their nodes.
+        for claim in self.tables.pass.claims().iter().take_while(|claim| claim.priority_key.id != id) {
+            let of_claim = &self.tables.queue_index.subqueue(claim.priority_key.subqueue).rules.counters;
+            if matches!(limit.group, Some(group) if counters.is_among(group, of_claim)) {
+                promised.extend(claim.claimed.keys());
+            }
+        }
+        let used = counted.len() + promised.iter().filter(|node| !counted.contains_key(node)).count();
+        let known = nodes.filter(|node| counted.contains_key(node) || promised.contains(node)).count();
         (known as u64, limit.max.saturating_sub(used as u64))
     }
 

@@ -390,6 +390,11 @@ impl Admission<'_> {
         if demand.request.is_exclusive || demand.request.memory == MemoryRequest::All {
             return None;
         }
+        // A task without a request holds what is left to it. Only an allocation keeps that amount for its charge.
+        let has_memory_price = self.tables.queue_index.policy().queues[queue].charge_weights.per_gib > 0;
+        if has_memory_price && demand.request.memory == MemoryRequest::Default {
+            return None;
+        }
         self.shape_on_idle_nodes(request, &demand, queue).ok()?;
         let one = self.expected_shape(request, &demand, queue).pop()?;
         // Nodes with unequal numbers of threads may need unequal cores and memory for it.

@@ -1,0 +1,66 @@
+//! Mistakes in a site's policy that only its nodes can show.
+
+use crate::cluster::SiteRules;
+use crate::cluster::priority::amounts::{HeldAmounts, HeldResource};
+use crate::cluster::scheduling::core_caps::{ReservedCores, most_reserved_at_once};
+use std::collections::BTreeSet;
+
+impl SiteRules<'_> {
+    #[must_use]
+    pub fn policy_warnings(self) -> Vec<String> {
+        let mut warnings = self.unknown_gpu_types();
+        warnings.extend(self.overbooked_node());
+        warnings
+    }
+
+    /// A limit on a misspelt type holds nothing back.
+    fn unknown_gpu_types(self) -> Vec<String> {
+        let gpu_types = &self.tables.queue_index.policy().limited_gpu_types;
+        let mut offered = HeldAmounts::NONE;
+        for size in self.tables.nodes().all().filter_map(|node| node.size()) {
+            offered.add(&HeldAmounts::of_devices(&size.devices, gpu_types));
+        }
+        let mut warnings = Vec::new();
+        for (at, name) in gpu_types.iter().enumerate() {
+            if offered.gpus > 0 && offered.get(HeldResource::GpusOfType(at)) == 0 {
+                warnings.push(format!("a limit names {name}, which no node has"));
+            }
+        }
+        warnings
+    }
+
+    /// Reservations keep their cores from each other too, so jobs of their full size would wait on an idle node.
+    fn overbooked_node(self) -> Option<String> {
+        let index = &self.tables.queue_index;
+        let reservations = &index.policy().operator_reservations;
+        let mut checked = BTreeSet::new();
+        for node in self.tables.nodes.all_live().keys() {
+            let Some(size) = self.tables.nodes().node_size(*node) else { continue };
+            let has_part = |at: &usize| {
+                reservations[*at].cores.is_some() && self.is_node_selected(&reservations[*at].nodes, *node)
+            };
+            let on_node: Vec<usize> = (0..reservations.len()).filter(has_part).collect();
+            if on_node.len() < 2 || !checked.insert((on_node.clone(), size.cores)) {
+                continue;
+            }
+            let mut times = Vec::new();
+            for window in index.calendar().maintenance.iter().filter(|window| window.during.end > index.now())
+            {
+                if let Some(at) = window.reservation.filter(|at| on_node.contains(at))
+                    && let Some(cores) = reservations[at].cores
+                {
+                    times.push(ReservedCores { cores, from: window.during.start, until: window.during.end });
+                }
+            }
+            let reserved = most_reserved_at_once(times.iter().copied());
+            if reserved > size.cores {
+                let name = self.tables.nodes().node_name(*node);
+                return Some(format!(
+                    "reservations overlap with {reserved} cores of {name}, which has {}: their jobs get fewer than reserved",
+                    size.cores
+                ));
+            }
+        }
+        None
+    }
+}
