@@ -39,6 +39,9 @@ const RESERVATION_COLUMNS: &[TableColumn<ReservationRow>] = &[
     TableColumn::left_aligned("users", |it| it.users.join(",")),
     TableColumn::left_aligned("accounts", |it| it.accounts.join(",")),
     TableColumn::left_aligned("nodes", |it| abbreviate_list(&it.nodes)),
+    TableColumn::numeric("cores", |row| row.rules.cores.map(|cores| cores.to_string()).unwrap_or_default()),
+    TableColumn::left_aligned("repeat", |row| row.rules.repeat.clone().unwrap_or_default()),
+    TableColumn::left_aligned("magnetic", |row| if row.rules.is_magnetic { "yes" } else { "no" }.to_owned()),
 ];
 
 fn timestamp_from_ms(unix_ms: u64) -> Timestamp {
@@ -94,13 +97,16 @@ pub(super) fn list_reservations(
         json!({
             "name": it.name, "state": reservation_state(it), "from_ms": it.from_ms, "until_ms": it.until_ms, "jobs": it.jobs,
             "users": it.users, "accounts": it.accounts, "nodes": it.nodes,
+            "cores": it.rules.cores, "repeat": it.rules.repeat, "magnetic": it.rules.is_magnetic,
             "from": format_rfc3339(Some(it.from_ms)), "until": format_rfc3339(Some(it.until_ms)),
         })
     };
-    list.print(
-        printer,
-        (RESERVATION_COLUMNS, &|_| true),
-        &sched.connect()?.site_policy()?.reservations,
-        ("reservations", object),
-    )
+    let rows = sched.connect()?.site_policy()?.reservations;
+    let is_shown = |at: usize| match RESERVATION_COLUMNS[at].name {
+        "cores" => rows.iter().any(|row| row.rules.cores.is_some()),
+        "repeat" => rows.iter().any(|row| row.rules.repeat.is_some()),
+        "magnetic" => rows.iter().any(|row| row.rules.is_magnetic),
+        _ => true,
+    };
+    list.print(printer, (RESERVATION_COLUMNS, &is_shown), &rows, ("reservations", object))
 }

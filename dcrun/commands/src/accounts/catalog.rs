@@ -167,6 +167,13 @@ impl AccountCatalog {
         self.of_file.contains(key)
     }
 
+    /// Whether this is the default QOS, which has no definition at the scheduler, and another QOS preempts it.
+    pub(super) fn is_undefined_victim(&self, key: &DefinitionKey) -> bool {
+        let DefinitionKey::Qos(name) = key else { return false };
+        let is_defined = self.of_file.contains(key) || self.of_commands.contains(key);
+        name == PolicyRequest::DEFAULT_QOS && !is_defined && self.qos().any(|qos| qos.preempts.contains(name))
+    }
+
     #[must_use]
     pub fn has_definitions_of_file(&self) -> bool {
         !self.of_file.is_empty()

@@ -96,6 +96,19 @@ impl AccountEditor {
         self.catalog.put(Definition::Account(AccountDefinition::new(ROOT_ACCOUNT.to_owned())));
     }
 
+    /// The accounts of dc.toml stay the file's, so nothing that a command gives the root holds for them.
+    fn warn_of_accounts_beside_root(&mut self) {
+        let is_of_file = |account: &AccountDefinition| {
+            account.name != ROOT_ACCOUNT
+                && self.catalog.is_of_file(&DefinitionKey::Account(account.name.clone()))
+        };
+        if self.catalog.accounts().any(is_of_file) {
+            self.warnings.insert(
+                "what root has does not hold for the accounts of dc.toml and those below them: use [limits] there",
+            );
+        }
+    }
+
     /// Adds a definition without settings.
     pub(super) fn add(&mut self, key: &DefinitionKey) -> Result<(), AccountError> {
         let definition = match key.clone() {
@@ -153,6 +166,7 @@ impl AccountEditor {
             if definition != unchanged {
                 if *key == root_key() {
                     self.define_root();
+                    self.warn_of_accounts_beside_root();
                 }
                 self.catalog.put(definition);
             }
@@ -330,7 +344,9 @@ impl AccountEditor {
             DefinitionKey::User { .. } => usize::MAX,
         };
         let mut put: Vec<(&DefinitionKey, &Definition)> = self.catalog.all.iter().collect();
-        put.retain(|(key, definition)| self.before.all.get(key) != Some(definition));
+        put.retain(|(key, definition)| {
+            self.before.all.get(key) != Some(definition) || self.catalog.is_undefined_victim(key)
+        });
         put.sort_by_cached_key(|(key, _)| depth(&self.catalog, key));
         let mut removed: Vec<&DefinitionKey> = self.before.all.keys().collect();
         removed.retain(|key| !self.catalog.all.contains_key(key));

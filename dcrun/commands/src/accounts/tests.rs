@@ -70,6 +70,14 @@ fn what_is_deleted_leaves_no_trace() {
 }
 
 #[test]
+fn the_default_qos_is_defined_when_another_preempts_it() {
+    let mut made = editor();
+    apply(&mut made, "add qos high preempt=normal").unwrap();
+    let keys: Vec<String> = made.changes().unwrap().iter().map(|change| change.key().to_string()).collect();
+    assert_eq!(keys, ["QOS high", "QOS normal"]);
+}
+
+#[test]
 fn a_budget_that_gets_use_back_is_named() {
     let mut made = editor();
     apply(&mut made, SITE).unwrap();

@@ -279,11 +279,14 @@ impl JobDraft {
         run_options: &RunOptions,
     ) -> PreparedJob {
         let Self { job, record, domain, environment, mpi, .. } = self;
+        let mut warnings = Vec::from_iter(mpi.warning);
+        warnings.extend(openmp_mismatch_warning(&environment, &job));
+        warnings.extend(crate::cli::stall::hidden_hang_warning(&record.options));
         PreparedJob {
             inputs: build_run_inputs(&record, run_options, mpi.launcher.as_ref(), stdin),
             account: JobReportBuilder::for_job(&record),
             has_costs: job.work.has_costs(),
-            warnings: mpi.warning.into_iter().chain(openmp_mismatch_warning(&environment, &job)).collect(),
+            warnings,
             record,
             domain,
             prediction,

@@ -22,7 +22,7 @@ pub(crate) use job::{MpiLaunchMode, NewJobRequest};
 pub(crate) use merge::GEOTIFF_EXTENSIONS;
 pub(crate) use merge::check_merges;
 pub(crate) use mpmd::{MpmdProgram, split_mpmd_programs};
-pub(crate) use nodes::{ClusterOptions, SchedulerChoice, adapt_to_single_machine};
+pub(crate) use nodes::{ClusterOptions, SchedulerChoice, adapt_to_single_machine, parse_scheduler_choice};
 pub(crate) use placement::SubtaskMemory;
 pub(crate) use run_options::GRACE_S_MAX;
 pub use run_options::{DEFAULT_GRACE, RunOptions, Verbosity, parse_grace, parse_run_options};

@@ -41,7 +41,7 @@ pub(crate) struct ClusterOptions {
     pub site_option: Option<&'static str>,
 }
 
-pub(super) fn parse_scheduler_choice(cli: &DcrunArgs) -> Result<SchedulerChoice, RequestError> {
+pub(crate) fn parse_scheduler_choice(cli: &DcrunArgs) -> Result<SchedulerChoice, RequestError> {
     Ok(match (&cli.sched, &cli.hosts.hostfile) {
         _ if cli.local => SchedulerChoice::Local,
         (Some(address), _) => SchedulerChoice::Address(address.clone()),

@@ -151,7 +151,9 @@ impl JobOperation<'_> {
                 change.held = if holds { Some(Hold::ByUser) } else { None };
                 send_change(connection, detail.id, Change { requeue: true, tasks, ..change })
             }
-            Self::Top => send_change(connection, detail.id, Change { top_rank: Some(0), ..change }),
+            Self::Top => {
+                send_change(connection, detail.id, Change { top_rank: Some(0), tasks: named_tasks, ..change })
+            }
             // Only a script can be held while it runs, so there is nothing to release in another job.
             Self::Release if !detail.is_array && detail.resource_request.waits.held == Hold::No => Ok(()),
             Self::Hold | Self::Release => {

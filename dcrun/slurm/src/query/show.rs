@@ -252,13 +252,33 @@ fn reservation_values(it: &ReservationRow) -> [String; 5] {
     ]
 }
 
+pub(crate) fn reservation_flags(reservation: &ReservationRow) -> Vec<&'static str> {
+    let mut flags = Vec::new();
+    match reservation.rules.repeat.as_deref() {
+        Some("daily") => flags.push("DAILY"),
+        Some("weekdays") => flags.push("WEEKDAY"),
+        Some("weekends") => flags.push("WEEKEND"),
+        Some("weekly") => flags.push("WEEKLY"),
+        _ => {}
+    }
+    flags.push("SPEC_NODES");
+    if reservation.rules.is_magnetic {
+        flags.push("MAGNETIC");
+    }
+    flags
+}
+
 pub(crate) fn reservation_record(it: &ReservationRow) -> ScontrolRecord {
+    let cores = match it.rules.cores {
+        Some(cores) => format!(" CoreCnt={}", cores.saturating_mul(it.nodes.len() as u64)),
+        None => String::new(),
+    };
     let [state, start, end, duration, nodes] = reservation_values(it);
     let (users, accounts) =
         (text_or(&it.users.join(","), NULL_TEXT), text_or(&it.accounts.join(","), NULL_TEXT));
     vec![
         format!("ReservationName={} StartTime={start} EndTime={end} Duration={duration}", it.name),
-        format!("Nodes={nodes} NodeCnt={} Flags=SPEC_NODES", it.nodes.len()),
+        format!("Nodes={nodes} NodeCnt={}{cores} Flags={}", it.nodes.len(), reservation_flags(it).join(",")),
         format!("Users={users} Groups=(null) Accounts={accounts} Licenses=(null) State={state}"),
     ]
 }

@@ -136,7 +136,7 @@ pub(crate) fn reservation(it: &ReservationRow) -> Value {
     object! {
         "accounts" => it.accounts.join(","),
         "end_time" => date(it.until_ms),
-        "flags" => ["SPEC_NODES"],
+        "flags" => crate::query::show::reservation_flags(it),
         "name" => it.name,
         "node_count" => it.nodes.len(),
         "node_list" => values::format_host_list(it.nodes.iter().map(String::as_str)),

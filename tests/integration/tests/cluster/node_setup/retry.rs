@@ -87,3 +87,18 @@ fn memory_request_grows_up_to_the_largest_node() {
         assert!(said.0 == status && found.starts_with(wanted), "{more}: {said:?}");
     }
 }
+
+#[test]
+fn memory_request_grows_no_further_than_a_limit() {
+    if !can_enforce() {
+        return;
+    }
+    let mut cluster = OneHostCluster::without_nodes();
+    cluster.configure("[limits]\nper_user = { memory = \"30M\" }");
+    assert_eq!(cluster.run_captured("dcctl", &["reload"]).0, 0);
+    add_node(&mut cluster, "n1", "memory = \"300M\"");
+    wait_for_node_state(&cluster, "n1", "up");
+    let (status, out, err) =
+        dcrun(&cluster, "-t 1 --mem 20M --retry-mem 2 --restarts 0", &allocating_script(50));
+    assert_eq!((status, amounts(&out)), (253, vec![20, 30]), "{err}");
+}

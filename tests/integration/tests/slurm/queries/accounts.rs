@@ -95,6 +95,10 @@ fn what_dc_toml_defines_stays_the_files() {
         "dcctl accounts -nP -o name,source | sed \"\\$s/^$(id -un)/root/\"",
         "fast|dc.toml\nnormal|default\nbelow|command\nsea|dc.toml\nroot|dc.toml\n",
     );
+    site.assert_output(
+        "sacctmgr -i modify account root set GrpCPUs=1 2>&1 | grep -c 'does not hold for'",
+        "1\n",
+    );
 }
 
 #[test]

@@ -60,3 +60,27 @@ fn sstat_seff_and_sacct_show_usage_and_submission() {
     );
     site.assert_output("sacct -B -j 1", &format!("Batch Script for 1\n{}\n{script}\n", "-".repeat(80)));
 }
+
+#[test]
+fn reports_count_the_tasks_and_ranks_that_still_run() {
+    let site = SlurmCommandCluster::new(OneHostCluster::start());
+    site.assert_output("sbatch -Q -J tasks -a 1-2 --wrap \"$WAITS\"", "");
+    site.assert_output("dcrun --detach -J ranks -n 2 sh -c \"$WAITS\" >/dev/null 2>&1", "");
+    for name in ["tasks", "ranks"] {
+        let core_ms =
+            format!("dcacct --by user --name {name} --json | grep -o '\"core_ms\": *[0-9]*' | tr -dc 0-9");
+        site.wait_for_output(&format!("test 0$({core_ms}) -ge 2000 && echo counted"), "counted\n");
+    }
+    site.assert_output("squeue -hr -o %T | uniq -c | xargs; touch go", "3 RUNNING\n");
+}
+
+#[test]
+fn a_task_without_a_request_is_charged_for_the_memory_that_its_budget_has_left_it() {
+    let site = SlurmCommandCluster::new(OneHostCluster::start());
+    let tables =
+        "[[queues]]\nname = 'q'\ncharge_per_gib = 1000\n[[accounts]]\nname = 'a'\nusers = 'all'\nbudget = 2";
+    site.assert_output(&format!("echo \"{tables}\" >>dc.toml; dcctl reload >/dev/null"), "");
+    site.assert_output("sbatch -QW -t 60 -a 1 --wrap true", "");
+    let billing = site.sh("dcacct -nP -j 1_1 -o billing");
+    assert!(matches!(billing.trim().parse(), Ok(1.0..=2.0)), "{billing}");
+}
