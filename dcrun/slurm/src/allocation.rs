@@ -10,7 +10,7 @@ use dc_client::{
     SchedulerAddressSource, SchedulerConnection, SchedulerTarget,
 };
 use dc_model::cluster::client::JobRef;
-use dc_model::cluster::query::detail::JobDetailFilter;
+use dc_model::cluster::query::detail::{JobDetailFilter, PREEMPTING_REASON_PREFIX};
 use dc_model::cluster::{ANNOTATION_BYTES_MAX, FromClient, SchedulerQuery};
 use dc_model::job::script::PLACEHOLDER_SCRIPT;
 use dc_model::slurm::split_job_id;
@@ -201,7 +201,7 @@ impl PendingAllocation {
     /// lasted `QUEUED_NOTICE_DELAY`, with the state of a partition that starts no jobs.
     pub(crate) fn wait_until_running(
         &mut self,
-        timeout_s: Option<u32>,
+        mut timeout_s: Option<u32>,
         signals: &SignalReceiver,
         notify: impl FnOnce(Option<&str>),
     ) -> Result<JobVariables, CliError> {
@@ -227,7 +227,11 @@ impl PendingAllocation {
                 break CliError::WithStatus(1, revoked);
             }
             if timeout_s.is_some_and(|seconds| started_at.elapsed().as_secs() >= seconds.max(1).into()) {
-                break CliError::message("Requested nodes are busy");
+                if !self.is_preempting() {
+                    break CliError::message("Requested nodes are busy");
+                }
+                // To give up would have cost the victims their work for nothing.
+                timeout_s = None;
             }
             if let Some(notify) = notify.take_if(|_| started_at.elapsed() >= QUEUED_NOTICE_DELAY) {
                 notify(self.partition_notice());
@@ -238,15 +242,26 @@ impl PendingAllocation {
         Err(failed)
     }
 
-    /// Slurm's line for a job that waits because its partition starts none.
-    fn partition_notice(&self) -> Option<&'static str> {
+    /// A second connection for a question, unless the scheduler is away.
+    fn connect_at_once(&self) -> Option<SchedulerConnection> {
         if !self.subscription.is_connected() {
             return None;
         }
         let target =
             SchedulerTarget { outage_wait: None, is_in_job: false, ..SchedulerTarget::clone(&self.target) };
+        SchedulerConnection::connect(&target).ok()
+    }
+
+    fn is_preempting(&self) -> bool {
+        let Some(mut connection) = self.connect_at_once() else { return false };
+        let rows = connection.list_jobs(vec![self.id], false, &()).unwrap_or_default();
+        rows.iter().any(|row| row.reason.starts_with(PREEMPTING_REASON_PREFIX))
+    }
+
+    /// Slurm's line for a job that waits because its partition starts none.
+    fn partition_notice(&self) -> Option<&'static str> {
         let filter = JobDetailFilter { ids: vec![self.id], ..JobDetailFilter::default() };
-        let jobs = SchedulerConnection::connect(&target).ok()?.job_details(filter).ok()?;
+        let jobs = self.connect_at_once()?.job_details(filter).ok()?;
         match jobs.first()?.runs.first()?.cause.as_str() {
             "PartitionDown" => Some("Partition in DOWN state"),
             "PartitionInactive" => Some("Partition in INACTIVE state"),

@@ -7,6 +7,8 @@ use crate::layouts;
 use crate::wire::WireFormat;
 
 pub const NEVER_SATISFIED_REASON: &str = "DependencyNeverSatisfied";
+/// The beginning of the reason of a job that waits only for the victims that it has preempted.
+pub const PREEMPTING_REASON_PREFIX: &str = "preempts ";
 /// The cause of the state "suspended" if an operator, and not a signal, has suspended the job.
 pub const SUSPENDED_CAUSE: &str = "Suspended";
 

@@ -282,7 +282,8 @@ pub(crate) fn suspend_tasks(
     inner.into_iter().map(Request::RefreshJob).collect()
 }
 
-/// Journals that a suspended task continues, and refunds its pause. The time for which its whole array was suspended is credited to the array.
+/// Journals that a suspended task continues, and refunds its pause. The time for which its whole array was suspended
+/// is credited to the array.
 pub(super) fn continue_task(
     tables: &mut Tables,
     now: Tick,

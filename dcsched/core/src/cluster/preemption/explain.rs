@@ -6,6 +6,7 @@ use crate::cluster::preemption::unsaved_work;
 use crate::cluster::query::status::display_duration;
 use crate::cluster::{JobId, Tables, Target};
 use dc_model::TimeSpec;
+use dc_model::cluster::query::detail::PREEMPTING_REASON_PREFIX;
 use std::collections::BTreeSet;
 
 /// The most job numbers that one line of a preemption's explanation lists.
@@ -42,7 +43,7 @@ impl PreemptionState {
             }
             None => "to stop".to_owned(),
         };
-        Some(format!("preempts {}: waits for the work there {what}", format_job_list(&jobs)))
+        Some(format!("{PREEMPTING_REASON_PREFIX}{}: waits for the work there {what}", format_job_list(&jobs)))
     }
 
     /// Describes past, current and possible preemptions of a job, in several lines.

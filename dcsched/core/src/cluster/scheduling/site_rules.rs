@@ -8,6 +8,7 @@ use crate::cluster::priority::predict::{DurationEstimate, shorter, time_limit_ns
 use crate::cluster::{JobId, JobKind, MaintenanceWindow, NodeId, SiteRules};
 use dc_model::Tick;
 use dc_model::cluster::LimitResource;
+use dc_model::notify::NOTIFY_KEY_PREFIX;
 
 impl<'a> SiteRules<'a> {
     /// The fewest cores that a job can take now.
@@ -66,7 +67,7 @@ impl<'a> SiteRules<'a> {
     }
 
     /// The limit on time that was lowered below a job's since its submission. A job that has run is exempt, because an
-    /// operator may have extended it.
+    /// operator may have extended it. So is a `--notify` command, whose limit no user has chosen.
     pub(crate) fn exceeded_time_limit(self, id: JobId, subqueue: &Subqueue) -> Option<&AppliedLimit> {
         let mut limits =
             subqueue.rules.limits.iter().filter(|limit| limit.resource == LimitResource::Time).peekable();
@@ -75,6 +76,9 @@ impl<'a> SiteRules<'a> {
         let view = jobs.get(id)?;
         let request = view.resource_request();
         if view.first_launch().is_some() || view.rerun_count() > 0 || request.policy().has_default_time {
+            return None;
+        }
+        if jobs.require_entry(id)?.key.starts_with(NOTIFY_KEY_PREFIX) {
             return None;
         }
         let mut limit_ns = time_limit_ns(request);
@@ -273,7 +277,9 @@ impl<'a> SiteRules<'a> {
     pub(crate) fn is_forbidden_by_policy(self, id: JobId, node: NodeId) -> bool {
         let index = &self.tables.queue_index;
         let Some(subqueue) = index.subqueue_of(id) else { return false };
+        let is_closed = |at| !index.calendar().reservation_window(at, index.now()).contains(&index.now());
         index.calendar().queue_opens_at(subqueue.queue, index.now()) > index.now()
+            || subqueue.class.reservation.is_some_and(is_closed)
             || index.exhausted_budget(subqueue, || self.tables.queues().needs_gpus(id)).is_some()
             || index.exceeds_a_limit(subqueue)
             || subqueue.class.licenses.iter().any(|license| self.is_license_overdrawn(*license))

@@ -495,7 +495,8 @@ fn a_restart_moves_no_file_while_another_job_has_the_same_pattern() {
 
     let restarted = test_dir.dcrun(&format!("--restarts 1 {MARKED} ./killed")).run().assert_status(0);
     let _ = restarted.assert_stderr(&["give each job a pattern of its own", "gets the files as they are"]);
-    let refused = test_dir.dcrun(&format!("{MARKED} ./killed")).run().assert_status(125);
+    test_dir.write_script("torn", "mkdir save-3; echo 3 >save-3/model; kill -9 $$");
+    let refused = test_dir.dcrun(&format!("{MARKED} ./torn")).run().assert_status(125);
     let _ = refused.assert_stderr(&["resume it when that job has ended"]);
 
     test_dir.write("go", "");

@@ -233,7 +233,7 @@ fn a_requeue_after_the_end_stays_within_the_limit_on_submitted_jobs() {
     );
     site.assert_output("sbatch -QW -a 1-2 --wrap true; sbatch -QH --wrap true", "");
     let refusal = site.sh("dcctl requeue 1");
-    assert!(refusal.contains("may have 2 submitted jobs") && refusal.ends_with("[125]"), "{refusal}");
+    assert!(refusal.contains("may have 2 submitted jobs") && refusal.ends_with("[1]"), "{refusal}");
     site.assert_output("scontrol requeuehold 1_1", "");
     assert!(site.sh("scontrol requeuehold 1_2").ends_with("[1]"));
     site.assert_output("squeue -hr -o %i | sort | xargs", "1_1 2\n");
@@ -280,4 +280,15 @@ fn top_refuses_a_single_task() {
     site.assert_output("sbatch -QH -a 1-3 --wrap true; scontrol top 1", "");
     let refusal = site.sh("scontrol top 1_3");
     assert!(refusal.contains("name the whole array") && refusal.ends_with("[1]"), "{refusal}");
+}
+
+#[test]
+fn an_immediate_srun_waits_for_the_victims_that_it_has_preempted() {
+    let site = start();
+    let table = "[[qos]]\nname = 'normal'\n[[qos]]\nname = 'high'\npreempts = ['normal']";
+    site.assert_output(&format!("echo \"{table}\" >>dc.toml; dcctl reload >/dev/null"), "");
+    let victim = "trap 'sleep 2; exit' TERM; touch up; sleep 600 & wait";
+    site.assert_output(&format!("DC_GRACE=30 sbatch -Q -n 4 --no-requeue --wrap \"{victim}\""), "");
+    site.wait_for_output("ls up", "up\n");
+    site.assert_output("srun -Q -I -q high echo ran", "ran\n");
 }
