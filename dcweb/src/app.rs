@@ -155,15 +155,21 @@ impl WebApp {
         match self.mode {
             Mode::Site => Job { actions: Vec::new(), viewable: false, ..job },
             Mode::Export => Job { actions: Vec::new(), ..job },
+            Mode::User if crate::programs::can_rerun(&job) => Job { actions: vec!["rerun"], ..job },
             Mode::User | Mode::Job => job,
         }
     }
 
     pub fn job_detail(&self, key: &str) -> Result<JobDetail> {
-        let detail = match self.resolve_job_key(key)? {
+        let mut detail = match self.resolve_job_key(key)? {
             Some((cluster, id)) => self.cluster_job_detail(cluster, id)?,
             None => self.local_jobs.detail(key)?,
         };
+        if let Some(items) = &mut detail.description.items
+            && let Some(tally) = crate::local::read_item_tally(&detail.job.fields.uuid)
+        {
+            items.set_counts(tally);
+        }
         Ok(JobDetail { job: self.restrict_to_mode(detail.job), ..detail })
     }
 

@@ -127,6 +127,10 @@ fn read_job_log() -> Vec<LoggedJob> {
     history::parse_job_log(&String::from_utf8_lossy(&text.unwrap_or_default()))
 }
 
+pub fn read_item_tally(uuid: &str) -> Option<dc_client::local_usage::ItemTally> {
+    UsageFile::of_items(&state_directory()?, uuid).read()?.items
+}
+
 pub fn read_usage(uuid: &str) -> Option<LocalJobUsage> {
     UsageFile::new(&state_directory()?, uuid).read()
 }

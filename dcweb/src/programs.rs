@@ -1,9 +1,10 @@
-//! Runs dc's other programs, without a shell: dcbatch to submit, and dcsched to make join tokens.
+//! Runs dc's other programs, without a shell: dcbatch to submit, dcrun to rerun, and dcsched to make join tokens.
 
 use crate::cluster::WebSchedulerClient;
 use crate::error::{HttpError, Result};
 use axum::http::StatusCode;
 use dc_config::ServiceEndpoint;
+use dc_model::exit;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde::Deserialize;
@@ -81,6 +82,51 @@ pub fn submit_script(
     Ok((id, messages.lines().map(|line| line.strip_prefix("dcbatch: ").unwrap_or(line).to_owned()).collect()))
 }
 
+/// Whether a job has ended, and was started by a command of this user.
+pub fn can_rerun(job: &crate::rows::Job) -> bool {
+    let has_ended = job.fields.status.is_some() || job.fields.state == "interrupted";
+    has_ended && job.fields.uid == nix::unistd::getuid().as_raw() && !job.interactive && job.parent.is_none()
+}
+
+fn without_command_name(messages: &str) -> String {
+    let lines = messages.lines().map(|line| line.strip_prefix("dcrun: ").unwrap_or(line));
+    Vec::from_iter(lines).join(". ")
+}
+
+/// Submits the rerun of a scheduler's job, and returns what dcrun has said.
+pub fn rerun_at_scheduler(cluster: &WebSchedulerClient, id: u64) -> Result<String> {
+    let mut command = sibling_program("dcrun")?;
+    if cluster.target.is_explicit {
+        command.arg(format!("--sched={}", cluster.target.display_address()));
+    }
+    command.args(["--detach", "--rerun", &id.to_string()]);
+    let (printed, messages) = run_program(command, String::new())?;
+    Ok(without_command_name(&(messages + &printed)))
+}
+
+/// Starts the rerun of a job on this machine, with its output in a file in `directory`. It outlives dcweb.
+pub fn rerun_locally(uuid: &str, directory: &str) -> Result<String> {
+    const REFUSAL_TIMEOUT: Duration = Duration::from_secs(1);
+    let path = format!("{directory}/dc-rerun-{}.out", crate::now_unix_ms());
+    let unwritable = |error| HttpError::refused(format!("cannot write {path}: {error}"));
+    let output = std::fs::File::create_new(&path).map_err(unwritable)?;
+    let mut command = sibling_program("dcrun")?;
+    std::os::unix::process::CommandExt::process_group(&mut command, 0);
+    command.args(["--rerun", uuid]).stdin(Stdio::null());
+    command.stderr(output.try_clone().map_err(unwritable)?).stdout(output);
+    let mut child = command.spawn().map_err(HttpError::internal)?;
+    let (sender, receiver) = std::sync::mpsc::channel();
+    std::thread::spawn(move || sender.send(child.wait()));
+    let status = receiver.recv_timeout(REFUSAL_TIMEOUT).ok().and_then(|ended| ended.ok()?.code());
+    let mut first_line = String::new();
+    if let Ok(file) = std::fs::File::open(&path) {
+        let _ = std::io::BufRead::read_line(&mut std::io::BufReader::new(file), &mut first_line);
+    }
+    let message = format!("{}; the output is in {path}", without_command_name(&first_line));
+    let is_refused = [exit::DC_ERROR, exit::ALREADY_RUNNING].iter().any(|own| status == Some((*own).into()));
+    if is_refused { Err(HttpError::refused(message)) } else { Ok(message) }
+}
+
 /// Creates a join token, and returns the `dcd join` command with which a node joins the cluster.
 pub fn join_command(cluster: &WebSchedulerClient) -> Result<String> {
     let connection = cluster.connect()?;
@@ -113,7 +159,8 @@ pub fn join_command(cluster: &WebSchedulerClient) -> Result<String> {
 /// Runs a program and returns its standard output and error. On failure, the error carries the program's own message.
 fn run_program(mut command: Command, input: String) -> Result<(String, String)> {
     let name = command.get_program().to_string_lossy().into_owned();
-    let spawned = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn();
+    command.stdin(if input.is_empty() { Stdio::null() } else { Stdio::piped() });
+    let spawned = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn();
     let mut child = spawned.map_err(|error| match error.kind() {
         ErrorKind::InvalidInput | ErrorKind::ArgumentListTooLong => {
             HttpError::bad_request(format!("invalid arguments: {error}"))

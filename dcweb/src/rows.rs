@@ -83,7 +83,9 @@ struct Slowest {
 impl Report {
     pub fn from_figures(it: &JobRunReport, subtasks: &JobSubtasks) -> Self {
         let slowest = it.slowest.as_ref().and_then(|slowest| {
-            let name = subtasks.get(slowest.subtask)?.display_name(slowest.subtask);
+            let name = subtasks
+                .label(slowest.subtask)
+                .unwrap_or(subtasks.get(slowest.subtask)?.display_name(slowest.subtask));
             Some(Slowest { subtask: slowest.subtask.0, name, ran_ns: slowest.ran_ns })
         });
         Self {

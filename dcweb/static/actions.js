@@ -2,14 +2,16 @@
 
 import { post } from "./api.js";
 import { byId, el, patch } from "./dom.js";
+import { plural } from "./format.js";
 import { refreshNow } from "./poll.js";
 import { button } from "./widgets.js";
 
 const TOAST_MS = 6000;
-const LABELS = { hold: "Hold", release: "Release", requeue: "Requeue", cancel: "Cancel" };
+const LABELS = { hold: "Hold", release: "Release", requeue: "Requeue", rerun: "Rerun", cancel: "Cancel" };
 const WARNINGS = {
   cancel: "The job ends, and its processes are stopped.",
   requeue: "The job goes back into the queue.",
+  rerun: "A new job runs what has failed or is new, with today's script and table.",
 };
 let toastTimer;
 
@@ -64,6 +66,19 @@ export async function act(route, body) {
 
 /** @param {import("./api.js").Row} job */
 export const jobNumber = (job) => String(job.id ?? job.key.slice(-8));
+
+/** Cancels jobs after one confirmation. @param {import("./api.js").Row[]} jobs */
+export async function cancelJobs(jobs) {
+  const title = `Cancel ${plural(jobs.length, "job")}`;
+  const names = jobs.map((job) => `${jobNumber(job)} (${job.name})`).join(", ");
+  if (!(await dialog(`${title}?`, el("p", {}, names), title))) return;
+  const errors = [];
+  // Later jobs go first, so that none starts on the cores of an earlier one.
+  for (const job of [...jobs].sort((a, b) => (b.id ?? 0) - (a.id ?? 0)))
+    await post(`jobs/${job.key}/cancel`).catch((error) => errors.push(error.message));
+  toast([`${plural(jobs.length - errors.length, "job")} cancelled`, ...errors].join("; "), errors.length > 0);
+  refreshNow();
+}
 
 /** @param {import("./api.js").Row} job @param {import("./api.js").Info} info */
 export function jobButtons(job, info) {

@@ -5,6 +5,7 @@ import { ApiError, get, queryString } from "./api.js";
 import { el, patch } from "./dom.js";
 import { NONE, count, date, duration, plural } from "./format.js";
 import { refreshNow } from "./poll.js";
+import { jobSelection } from "./selection.js";
 import { coresCell, memoryCell } from "./use.js";
 import { badge, card, choice, empty, meter, pager, searchBox, sortable, table, tone } from "./widgets.js";
 
@@ -101,9 +102,11 @@ export function jobsPage(address) {
   };
   const box = (label, name) => searchBox(label, filter[name], (value) => change({ [name]: value }));
   const [groups, periods, list] = [el("div"), el("div"), el("div")];
+  const select = jobSelection();
+  const selected = el("div");
   const root = card(
     "Jobs",
-    [groups, periods, box("Name or number", "search"), box("User", "user"), box("Queue", "queue")],
+    [selected, groups, periods, box("Name or number", "search"), box("User", "user"), box("Queue", "queue")],
     list,
   );
 
@@ -139,9 +142,13 @@ export function jobsPage(address) {
           ".",
         );
     const sort = ({ sort, descending }) => change({ sort, descending: descending ? "true" : "" });
-    const rows = answer.jobs.length
-      ? table(sortable(columns(info, filter.search), filter, sort), answer.jobs, (job) => ({ key: job.key }))
-      : none;
+    const shown = sortable(columns(info, filter.search), filter, sort);
+    if (info.can.control) {
+      const selection = select(answer.jobs);
+      shown.push(selection.column);
+      patch(selected, selection.cancel);
+    }
+    const rows = answer.jobs.length ? table(shown, answer.jobs, (job) => ({ key: job.key })) : none;
     patch(
       list,
       rows,

@@ -151,7 +151,10 @@ const itemsCard = (items) =>
   card(
     "Items",
     null,
+    items.total > 0 && meter(items.answered / items.total, `${count(items.answered)} / ${count(items.total)}`),
     facts([
+      ["Answered", items.answered == null ? "unknown here" : count(items.answered)],
+      ["Set aside", items.set_aside > 0 && count(items.set_aside)],
       ["Order", items.ordered ? "as read" : "as answered"],
       ["Set aside after", plural(items.deaths_max, "lost worker")],
     ]),
@@ -162,7 +165,6 @@ const itemsCard = (items) =>
       ],
       "long",
     ),
-    el("p.muted.footnote", {}, "Only the job's dcrun counts the items and the workers that die."),
   );
 
 /** @param {Row} job */

@@ -75,6 +75,9 @@ pub enum JobLogLine {
     Ended {
         uuid: String,
         unix_s: i64,
+        /// The same time in milliseconds. Earlier releases did not log it.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        unix_ms: Option<u64>,
         state: JobRunState,
         done: u64,
         failed: u64,
@@ -96,7 +99,7 @@ pub fn cause_of_failure(record: &JobRecord, state: &DurableJobState) -> String {
     let mut subtasks = (0..).map(SubtaskId).zip(&state.subtasks);
     let failed = subtasks.find(|(_, subtask)| subtask.phase == SubtaskPhase::Failed);
     let line = failed.and_then(|(id, subtask)| {
-        Some(format!("subtask {}: {}", record.subtasks.get(id)?.display_name(id), subtask.last_outcome?))
+        Some(format!("subtask {}: {}", record.subtasks.label_or_number(id), subtask.last_outcome?))
     });
     line.unwrap_or_default()
 }
@@ -118,6 +121,7 @@ pub struct LoggedJob {
     pub origin: Option<JobOrigin>,
     /// When the last run ended, if its end was logged.
     pub ended_unix_s: Option<i64>,
+    pub ended_unix_ms: Option<u64>,
     /// The host of the last run.
     pub host: String,
     /// The job's directory, which may no longer exist.
@@ -184,6 +188,7 @@ pub fn parse_job_log(lines: &str) -> Vec<LoggedJob> {
                     started_unix_s: unix_s,
                     origin,
                     ended_unix_s: None,
+                    ended_unix_ms: None,
                     host,
                     spool: spool.into(),
                     cwd: cwd.into(),
@@ -200,9 +205,22 @@ pub fn parse_job_log(lines: &str) -> Vec<LoggedJob> {
                 };
                 jobs.insert(uuid, (at, past));
             }
-            Ok(JobLogLine::Ended { uuid, unix_s, state, done, failed, subtasks, is_kept, status, cause }) => {
+            Ok(JobLogLine::Ended {
+                uuid,
+                unix_s,
+                unix_ms,
+                state,
+                done,
+                failed,
+                subtasks,
+                is_kept,
+                status,
+                cause,
+            }) => {
                 if let Some((_, past)) = jobs.get_mut(&uuid) {
                     (past.ended_unix_s, past.has_resumable_work) = (Some(unix_s), is_kept);
+                    past.ended_unix_ms =
+                        unix_ms.or(Some(unix_s.unsigned_abs().saturating_add(1).saturating_mul(1000)));
                     (past.status, past.cause) = (status, cause);
                     past.progress = Some(JobRunProgress { state, done, failed, total: subtasks });
                 }
@@ -255,6 +273,7 @@ mod tests {
             cause: String::new(),
             uuid: uuid.to_owned(),
             unix_s: 9,
+            unix_ms: None,
             state,
             done: 1,
             failed: 0,

@@ -24,8 +24,19 @@ pub struct LocalJobUsage {
     pub advice: Vec<String>,
     /// For how long the running job has been silent, if that is unusual.
     pub silence: String,
+    /// Only in the file of [`UsageFile::of_items`].
+    pub items: Option<ItemTally>,
     #[serde(serialize_with = "encode_series", deserialize_with = "decode_series")]
     pub series: UsageSeries,
+}
+
+/// How far a job of `--items` is, on one machine or on a cluster.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct ItemTally {
+    pub answered: u64,
+    pub set_aside: u64,
+    /// `None` until the number of items is known.
+    pub total: Option<u64>,
 }
 
 struct SeriesFormat;
@@ -51,6 +62,11 @@ impl UsageFile {
     #[must_use]
     pub fn new(state_directory: &Path, uuid: &str) -> Self {
         Self { dir: state_directory.join(USAGE_DIR), uuid: uuid.to_owned() }
+    }
+
+    #[must_use]
+    pub fn of_items(state_directory: &Path, uuid: &str) -> Self {
+        Self::new(state_directory, &format!("{uuid}.items"))
     }
 
     #[must_use]

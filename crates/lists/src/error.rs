@@ -5,7 +5,7 @@ use super::NAME_BYTES_MAX;
 /// Why bytes are not a valid list of subtasks.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum SubtaskListError {
-    #[error("the list has no subtasks; a line is: name cells [cores] [arguments]")]
+    #[error("the list has no subtasks; a table is a header, such as lr,seed, and a line for each")]
     Empty,
     #[error("the list has no commands; each line is one")]
     NoCommands,
@@ -52,7 +52,7 @@ pub enum ListLineError {
     InvalidLabel { name: String },
     #[error("{name} is the name of line {first_line} already; names are unique")]
     DuplicateName { name: String, first_line: u64 },
-    #[error("{name} has no cells; a line is: name cells [cores] [arguments]")]
+    #[error("{name} has no cost after it; for a list of values, name the file .csv and put a header above")]
     NoCells { name: String },
     #[error("{name} (column {column}): its cells are negative: \"{cells}\"")]
     CellsNegative {
@@ -96,7 +96,7 @@ pub enum ListLineError {
         cores: String,
     },
     /// A table without a header.
-    #[error("\"{value}\" is not a column name: put a header above, such as name,cells")]
+    #[error("\"{value}\" is not a column name: put a header above, such as lr,seed")]
     NoHeader { value: String },
     /// A plain list with a header.
     #[error(

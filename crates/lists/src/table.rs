@@ -6,7 +6,7 @@ use super::{
     ListLineError, SubtaskList, SubtaskListError, SubtaskListOptions, escape_for_message, parse_label,
 };
 use dc_model::Subtask;
-use dc_model::args::VARIABLE_ENTRY_PREFIX;
+use dc_model::args::parameter_entry_prefix;
 use dc_model::syntax::size;
 use std::collections::BTreeSet;
 
@@ -141,12 +141,7 @@ impl<'a> SubtaskListBuilder<'a> {
         if name.contains(&0) {
             return Err(ListLineError::NulByte { column: 1 });
         }
-        let letter = |byte: &u8| if byte.is_ascii_alphanumeric() { byte.to_ascii_uppercase() } else { b'_' };
-        let mut variable = vec![VARIABLE_ENTRY_PREFIX];
-        variable.extend(b"DC_PARAM_");
-        variable.extend(name.iter().map(letter));
-        variable.push(b'=');
-        Ok(ListColumnRole::Parameter(variable))
+        Ok(ListColumnRole::Parameter(parameter_entry_prefix(name)))
     }
 
     /// The index of the column with this name; `None` if the first row did not have it.
@@ -300,7 +295,7 @@ impl<'a> SubtaskListBuilder<'a> {
             notes.push(format!("columns taken as parameters: {}", listed.join(", ")));
         }
         for name in self.unknown_placeholders() {
-            notes.push(format!("{{{name}}} is no column, and is given to the kernel as typed"));
+            notes.push(format!("{{{name}}} is no column, and is given to the program as typed"));
         }
         if self.cell_scale > 1 {
             notes.push(format!("some cells are fractions: all are multiplied by {FRACTION_SCALE}"));

@@ -10,7 +10,7 @@ use thiserror::Error;
 pub enum MergeError {
     /// The subtask completed without a result, or the file is gone.
     #[error(
-        "{subtask} left no result: its kernel must commit one (dcspool result, dc_result), or print it with --result stdout"
+        "{subtask} left no result: its program must commit one (dcspool result, dc_result), or print it: up to 1 MiB for a table, else with --result stdout"
     )]
     Missing { subtask: String },
     /// The result file's header or payload is damaged or unreadable.
@@ -126,7 +126,7 @@ pub enum MergeError {
     #[error("the result of {subtask} has {bytes} bytes, a table takes up to {max}; merge into concat:FILE")]
     LongText { subtask: String, bytes: u64, max: usize },
     /// A result is not an array, as a reduction needs.
-    #[error("the result of {subtask} {why}; for an array its kernel must give a type, or an .npy file")]
+    #[error("the result of {subtask} {why}; for an array its program must give a type, or an .npy file")]
     NoArray { subtask: String, why: String },
     /// Two results cannot be combined element by element, because their arrays differ in shape or type.
     #[error(

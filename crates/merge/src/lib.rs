@@ -17,6 +17,7 @@ pub mod npy;
 mod part;
 mod planes;
 mod reduce;
+mod sample;
 mod table;
 #[cfg(test)]
 mod test_spool;
@@ -37,5 +38,6 @@ pub use listing::{RESULT_LISTING_HEADER, ResultListing, ResultStreamError, list_
 pub use netcdf::NetCdfOutput;
 pub use part::MergePart;
 pub use reduce::{ReductionOp, ReductionReport, reduce};
+pub use sample::check_sample;
 pub use table::{SubtaskTableRow, TableMergeInput, stream_table, table};
 pub use unusable::unusable_results;

@@ -12,6 +12,8 @@ pub struct MergePart {
     pub subtask: SubtaskId,
     /// The subtask's name in the user's list, if it has one.
     pub name: Option<Box<str>>,
+    /// For messages about a table's row without a name: its values, as in `lr=0.1`.
+    pub values: Option<Box<str>>,
     /// The subtask's block, if it was cut from a domain.
     pub block: Option<GridBlock>,
     /// The committed result according to the journal; `None` if the subtask left none.
@@ -22,12 +24,13 @@ impl MergePart {
     /// Creates the merge input for one subtask of the job and its committed result.
     #[must_use]
     pub fn new(subtask: SubtaskId, of: &Subtask, committed: Option<(Attempt, ResultMeta)>) -> Self {
-        Self { subtask, name: of.name.clone(), block: of.block, committed }
+        Self { subtask, name: of.name.clone(), values: None, block: of.block, committed }
     }
 
     /// The subtask's label in messages: its number, and its name if it has one.
-    pub(crate) fn label(&self) -> String {
-        match &self.name {
+    #[must_use]
+    pub fn label(&self) -> String {
+        match self.name.as_ref().or(self.values.as_ref()) {
             Some(name) => format!("subtask {} ({})", self.subtask, escaped(&**name)),
             None => format!("subtask {}", self.subtask),
         }

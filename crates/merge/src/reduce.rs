@@ -1,7 +1,7 @@
 //! Merges results that are arrays of one shape into one: the sum, mean, minimum or maximum of each element.
 //! Results are read one after another in the order of the parts, so that the same results give the same bits.
 
-mod array;
+pub(crate) mod array;
 mod fold;
 
 use crate::{Dtype, MergeError, MergePart, npy};

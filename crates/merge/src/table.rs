@@ -1,6 +1,6 @@
 //! Merges results into a table: a row for each subtask, with its parameters, its result and its status.
 
-mod cell;
+pub(crate) mod cell;
 
 use crate::{MergeError, MergePart, ResultStreamError};
 use cell::{append_csv_row, escape_formula, read_result_as_text, result_fields};
@@ -33,6 +33,8 @@ pub struct SubtaskTableRow {
     pub values: SubtaskArgs,
     /// Why there is no result; `None` for a completed subtask.
     pub failed: Option<Cow<'static, str>>,
+    /// Whether the result is kept from a run before the program changed.
+    pub is_outdated: bool,
 }
 
 /// Merges the results into a table in the file `target`, with `separator` between cells. With `is_whole` a completed
@@ -137,6 +139,7 @@ impl ResultTableWriter<'_> {
             let status = match (&row.failed, &text) {
                 (Some(why), _) => why,
                 (None, None) => "no result",
+                (None, Some(_)) if row.is_outdated => "done by an earlier program",
                 (None, Some(_)) => "done",
             };
             let cells = cells.iter().map(|cell| &cell[..]);

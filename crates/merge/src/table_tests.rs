@@ -14,6 +14,7 @@ fn sheet(rows: impl IntoIterator<Item = (&'static str, MergePart)>) -> TableMerg
         part,
         values: [value].into_iter().collect(),
         failed: None,
+        is_outdated: false,
     };
     TableMergeInput { columns: vec![b"eta".to_vec()], rows: rows.into_iter().map(row).collect() }
 }
@@ -139,6 +140,7 @@ proptest! {
             part: spool.add_result(i, None, TEXT, text.as_bytes()),
             values: [value].into_iter().collect(),
             failed: None,
+            is_outdated: false,
         };
         let sheet = TableMergeInput { columns: vec![b"#eta".to_vec()], rows: (0..).zip(&rows).map(row).collect() };
         let separator = if tabs { b'\t' } else { b',' };

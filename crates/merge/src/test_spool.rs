@@ -59,7 +59,7 @@ impl TestSpool {
         writer.append(payload).unwrap();
         writer.finish().unwrap();
         let meta = self.results.meta(subtask, RESULT_ATTEMPT).unwrap().unwrap();
-        MergePart { subtask, name: None, block, committed: Some((RESULT_ATTEMPT, meta)) }
+        MergePart { values: None, subtask, name: None, block, committed: Some((RESULT_ATTEMPT, meta)) }
     }
 
     /// Opens this spool's results through another disk.

@@ -9,6 +9,22 @@ pub const VARIABLE_ENTRY_PREFIX: u8 = 0;
 /// path follow. The subtask's arguments then start at argv\[0\].
 const PROGRAM_ENTRY_PREFIX: [u8; 2] = [VARIABLE_ENTRY_PREFIX, 0];
 
+/// The beginning of the variable that has a row's value in a column of its table.
+const PARAMETER_VARIABLE_PREFIX: &[u8] = b"DC_PARAM_";
+/// The variable with a row's name. A row has it only if a file is named by it.
+pub const ROW_NAME_VARIABLE: &str = "DC_ROW_NAME";
+
+/// The beginning of the entry with a row's value in this column, up to the `=`.
+#[must_use]
+pub fn parameter_entry_prefix(column: &[u8]) -> Vec<u8> {
+    let mut entry = [&[VARIABLE_ENTRY_PREFIX], PARAMETER_VARIABLE_PREFIX].concat();
+    for byte in column {
+        entry.push(if byte.is_ascii_alphanumeric() { byte.to_ascii_uppercase() } else { b'_' });
+    }
+    entry.push(b'=');
+    entry
+}
+
 /// One decoded entry of [`SubtaskArgs`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum SubtaskArgEntry<'a> {
@@ -76,6 +92,26 @@ impl SubtaskArgs {
             rest = after;
             Some(arg)
         })
+    }
+
+    /// The values of a table's row, each after the name of its column in upper case.
+    pub fn parameters(&self) -> impl Iterator<Item = (&[u8], &[u8])> {
+        self.iter().filter_map(|entry| {
+            let parameter =
+                entry.strip_prefix(&[VARIABLE_ENTRY_PREFIX])?.strip_prefix(PARAMETER_VARIABLE_PREFIX)?;
+            let name_end = parameter.iter().position(|byte| *byte == b'=')?;
+            Some((&parameter[..name_end], &parameter[name_end + 1..]))
+        })
+    }
+
+    /// The value of a table's row in a column.
+    #[must_use]
+    pub fn column(&self, column: &[u8]) -> Option<&[u8]> {
+        let value_after = |prefix: Vec<u8>| self.iter().find_map(|entry| entry.strip_prefix(&prefix[..]));
+        match value_after(parameter_entry_prefix(column)) {
+            None if column == b"name" => value_after(encode_variable_entry(ROW_NAME_VARIABLE, "")),
+            value => value,
+        }
     }
 
     #[must_use]

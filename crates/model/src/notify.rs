@@ -1,4 +1,4 @@
-//! `--notify`: the environment variables that describe a job's end to the notification command.
+//! The jobs that a scheduler submits for a user's job: its `--notify` command, and the merge of its results.
 
 use crate::JobEndState;
 
@@ -22,3 +22,10 @@ pub fn notify_variables(
         ("DC_NOTIFY_STATUS", status.to_string()),
     ]
 }
+
+/// Prefix of the key under which the merge of a detached job is submitted as a job.
+pub const MERGE_KEY_PREFIX: &[u8; 8] = b"dcmerges";
+/// The exit status by which such a job asks for another node, because this one does not see the merge's targets.
+pub const MERGE_DECLINED_STATUS: u8 = 75;
+/// The variable of such a job with the directories that it needs, and what tells them from others of their names.
+pub const MERGE_DIRECTORIES_VARIABLE: &str = "DC_MERGE_DIRECTORIES";

@@ -47,3 +47,9 @@ pub fn read_piece(file: &File, offset: u64, limit: u32) -> io::Result<FilePiece>
     }
     Ok(FilePiece { file: SharedFileId { inode: stat.ino(), disk }, file_bytes: stat.len(), bytes })
 }
+
+/// When a file was last written, in milliseconds since 1970.
+pub fn change_time_ms(file: &File) -> io::Result<u64> {
+    let since = file.metadata()?.modified()?.duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
+    Ok(u64::try_from(since.as_millis()).unwrap_or(u64::MAX))
+}

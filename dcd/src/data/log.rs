@@ -7,7 +7,7 @@ use dc_model::JobUuid;
 use dc_model::cluster::data::{FilePiece, HeldOutput};
 use dc_model::wire::OutputPosition;
 use dc_net::PeerIdentity;
-use dc_node_client::output_file::{open_regular, read_piece};
+use dc_node_client::output_file::{change_time_ms, open_regular, read_piece};
 use dc_starter::client::dc_exec_client::{DcExecClient, DcExecClientError};
 use dc_starter::client::{NodeJobDirs, StarterOutputEvent, StarterOutputReader};
 use nix::errno::Errno;
@@ -35,14 +35,34 @@ pub(super) fn read_file(
     (offset, limit): (u64, u32),
     serving: &PeerPortContext,
 ) -> Result<Option<FilePiece>, String> {
+    inspect_file(who, uid, path, serving, |file| read_piece(file, offset, limit))
+}
+
+/// When a file of the user `uid` was last written; `None` if the file does not exist.
+pub(super) fn change_time(
+    who: &PeerIdentity,
+    uid: u32,
+    path: &[u8],
+    serving: &PeerPortContext,
+) -> Result<Option<u64>, String> {
+    inspect_file(who, uid, path, serving, change_time_ms)
+}
+
+fn inspect_file<T>(
+    who: &PeerIdentity,
+    uid: u32,
+    path: &[u8],
+    serving: &PeerPortContext,
+    inspect: impl FnOnce(&File) -> io::Result<T>,
+) -> Result<Option<T>, String> {
     // Without dc-exec all jobs run as dcd's own user, whatever number the user has on the command's host.
     let owner = if serving.exec.is_some() { uid } else { nix::unistd::geteuid().as_raw() };
     if !may_read_output_of(who, owner, serving.exec.is_some()) {
         return Err(OTHER_USER_REFUSAL.to_owned());
     }
     let file = open_file_of(owner, Path::new(OsStr::from_bytes(path)), serving.exec.as_ref());
-    match file.and_then(|file| read_piece(&file, offset, limit)) {
-        Ok(piece) => Ok(Some(piece)),
+    match file.and_then(|file| inspect(&file)) {
+        Ok(found) => Ok(Some(found)),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(error) => Err(error.to_string()),
     }

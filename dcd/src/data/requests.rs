@@ -143,6 +143,10 @@ fn handle_request(
             let piece = log::read_file(who, uid, &path, (offset, limit), serving);
             channel.send(&piece.map_or_else(DataReply::Refused, DataReply::FilePiece))
         }
+        DataRequest::ChangeTime { uid, path } => match log::change_time(who, uid, &path, serving) {
+            Ok(unix_ms) => channel.send(&DataReply::ChangeTime(unix_ms)),
+            Err(why) => channel.send(&DataReply::Refused(why)),
+        },
         DataRequest::ReadOutput { job, after } => {
             let output = log::read_held_output(who, job, after, serving);
             channel.send(&output.map_or_else(DataReply::Refused, DataReply::HeldOutput))

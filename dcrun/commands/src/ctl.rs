@@ -16,6 +16,7 @@ use dcrun_run::naming::{NamingError, Purpose};
 use std::time::Instant;
 
 const EXAMPLES: &str = "Examples:
+  dcctl personal start                 # a queue on this machine
   dcctl explain 12                     # why job 12 waits
   dcctl update 12 time=2h              # change a job that waits
   dcctl drain n3 -r 'bad disk'         # start nothing new there
@@ -172,6 +173,8 @@ enum DcctlSubcommand {
     },
     /// Have the scheduler read dc.toml and its peers file again
     Reload,
+    /// Start or stop a queue for yourself on this machine
+    Personal(super::personal::PersonalArgs),
     /// Ask whether the scheduler answers, and how soon
     Ping,
 }
@@ -212,6 +215,7 @@ pub(crate) fn run(cli: DcctlCli, printer: &mut CommandPrinter<'_>) -> Result<u8,
         DcctlSubcommand::Alarms(list) => super::alarms::list_alarms(&cli.sched, printer, &list),
         DcctlSubcommand::Members(list) => members::list_members(&cli.sched, printer, &list),
         DcctlSubcommand::Handover { to } => members::hand_over_leadership(&cli.sched, printer, to),
+        DcctlSubcommand::Personal(args) => super::personal::run(&args, printer).map(|()| 0),
         DcctlSubcommand::Reload => {
             let answer = cli.sched.connect()?.request_text(|request| FromClient::Reload { request });
             print_scheduler_answer(printer, answer)

@@ -20,6 +20,7 @@ mod list;
 mod log;
 mod members;
 pub mod orders;
+mod personal;
 mod queue;
 mod queues_and_shares;
 mod requests;

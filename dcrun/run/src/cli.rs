@@ -12,11 +12,12 @@ use std::path::PathBuf;
 
 const EXAMPLES: &str = "Examples:
   dcrun -n 8 -c 2 -t 1h ./app     # eight ranks of two cores, MPI or not
-  dcrun --commands list.txt       # each line as a command
+  dcrun --subtasks runs.csv --merge table:out.csv ./fit {lr}  # a sweep
+  dcrun --rerun last              # what has failed or is new
   dcrun --domain sea.pbm ./model  # a grid in blocks of equal cost
-  dcrun --resume                  # go on after an interruption
+  dcbatch job.sh                  # a script, through a queue
 
-Pages: dcrun(1), dc-tutorial(7), dc-kernel(7), dc-mpi(7).";
+Pages: dc-howto(7), dcrun(1), dc-tutorial(7), dc-kernel(7), dc-mpi(7).";
 
 #[derive(Parser, Debug, Default)]
 #[command(
@@ -25,7 +26,7 @@ Pages: dcrun(1), dc-tutorial(7), dc-kernel(7), dc-mpi(7).";
     about = "Runs a program over the pieces of a large computation, so that every core finishes at the same moment",
     after_help = EXAMPLES,
     override_usage = "dcrun [OPTIONS] [--] KERNEL [ARGS]...\n       dcrun --commands FILE [OPTIONS]\n       dcrun --items FILE [OPTIONS] WORKER [ARGS]...\n       dcrun --plan [OPTIONS] [KERNEL [ARGS]...]\n       \
-                      dcrun --resume [DIR] [OPTIONS]\n       dcrun --report [DIR|JOB] [--json[=FILE]]\n       dcrun --list [--json[=FILE]]\n       dcrun --attach JOB [OPTIONS]\n       \
+                      dcrun --rerun [JOB] [OPTIONS]\n       dcrun --resume [DIR] [OPTIONS]\n       dcrun --report [DIR|JOB] [--json[=FILE]]\n       dcrun --list [--json[=FILE]]\n       dcrun --attach JOB [OPTIONS]\n       \
                       dcrun --overlap JOB [-w HOSTS] [--pty] COMMAND [ARGS]...",
     disable_version_flag = true,
     disable_help_flag = true
@@ -433,6 +434,18 @@ pub struct DcrunArgs {
     #[arg(long, value_name = "DIR|JOB", group = "goes_on", num_args = 0..=1, help_heading = "Files")]
     pub resume: Option<Option<PathBuf>>,
 
+    /// Run again what has failed or is new in this job, or in the latest that was started here
+    #[arg(long, value_name = "JOB", num_args = 0..=1, default_missing_value = "last", help_heading = "Files")]
+    pub rerun: Option<OsString>,
+
+    /// In a rerun, keep nothing of the earlier job
+    #[arg(long, requires = "rerun", help_heading = "Files")]
+    pub all: bool,
+
+    /// Give a rerun these variables of this shell: ALL, NAME or NAME=VALUE
+    #[arg(long, value_name = "LIST", value_delimiter = ',', requires = "rerun", help_heading = "Files")]
+    pub export: Vec<String>,
+
     /// Go on with a job although the kernel, the domain or the arguments have changed
     #[arg(long, requires = "goes_on", help_heading = "Files")]
     pub force: bool,
@@ -472,6 +485,10 @@ pub struct DcrunArgs {
     /// The program to run, and its arguments
     #[arg(value_name = "KERNEL [ARGS]", trailing_var_arg = true, hide = true)]
     pub kernel: Vec<OsString>,
+
+    /// Whether the job goes to a personal queue even if no option needs one.
+    #[arg(skip)]
+    pub wants_scheduler: bool,
 
     /// Whether `--` stands before the kernel.
     #[arg(skip)]

@@ -33,6 +33,8 @@ pub enum DcrunError {
     Skip(#[from] SkipError),
     #[error(transparent)]
     Naming(#[from] NamingError),
+    #[error(transparent)]
+    Rerun(#[from] crate::rerun::RerunError),
 }
 
 impl DcrunError {
@@ -45,6 +47,7 @@ impl DcrunError {
             Self::Cluster(error) | Self::Naming(NamingError::Cluster(error)) => error.exit_status(),
             Self::Naming(_) => exit::DC_ERROR,
             Self::Setup(error) => error.exit_status(),
+            Self::Rerun(error) => error.exit_status(),
         }
     }
 }

@@ -90,7 +90,7 @@ impl HistoryWriter {
         }
         let output = match id {
             Some(_) => None,
-            None => Some(Box::new(OutputNames::new(record, None, 0).with_redirections())),
+            None => Some(Box::new(OutputNames::new(record, None, 0).for_job_log())),
         };
         log.append_line(&JobLogLine::Began {
             uuid: log.uuid.clone(),
@@ -121,6 +121,7 @@ impl HistoryWriter {
             done,
             failed,
             subtasks: total,
+            unix_ms: Some(now_unix_ms()),
             is_kept,
             status: Some(status),
             cause,

@@ -40,7 +40,12 @@ impl FormattedReport {
         node_name: &dyn Fn(u32) -> String,
     ) -> Self {
         let mut lines = vec![show::job_status_line(&report.progress)];
-        lines.extend(show::report_lines(&record.subtasks, report, node_name));
+        lines.extend(show::failure_lines(&record.subtasks, report));
+        if crate::ui::show::failure::is_plain_job(record) {
+            lines.extend(show::plain_report_lines(&record.subtasks, report));
+        } else {
+            lines.extend(show::report_lines(&record.subtasks, report, node_name));
+        }
         lines.extend(show::balancing_advice(record, report));
         lines.extend(usage.iter().flat_map(|it| it.lines()));
         Self {
@@ -80,10 +85,21 @@ impl MeasuredRun {
     #[must_use]
     pub(crate) fn lines(&self) -> Vec<String> {
         let mut lines = self.efficiency.usage_lines();
-        if !self.advice.is_empty() {
-            lines.push(format!("{ADVICE_PREFIX}{}", self.advice.join(", ")));
+        for advice in self.advice.iter().filter(|advice| advice.contains(' ')) {
+            lines.push(format!("it needs {advice}"));
+        }
+        let options = self.advised_options();
+        if !options.is_empty() {
+            lines.push(format!("{ADVICE_PREFIX}{options}"));
         }
         lines
+    }
+
+    /// The advice as options that can be pasted, without the words that explain them.
+    #[must_use]
+    pub(crate) fn advised_options(&self) -> String {
+        let first_words = self.advice.iter().filter_map(|advice| advice.split(' ').next());
+        Vec::from_iter(first_words.filter(|word| word.starts_with("--"))).join(" ")
     }
 }
 

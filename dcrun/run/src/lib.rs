@@ -27,6 +27,7 @@ pub mod prepare;
 pub mod pty;
 pub mod recipe;
 pub mod request;
+pub mod rerun;
 pub mod script_step;
 pub mod signals;
 mod slurm_job;
@@ -85,12 +86,25 @@ fn try_main(started_at: Instant, overlap: OverlapHandler) -> Result<u8, DcrunErr
         LocalMachine::start_discovery(source, prepare::cache_directory(|name| std::env::var_os(name)))?;
 
     let args: Vec<_> = std::env::args_os().collect();
-    let cli = match &mut at {
+    let mut cli = match &mut at {
         Ok(at) if mpiexec::is_invoked_as_mpiexec(&args) => {
             mpiexec::parse_mpiexec_args(args, at, &mut machine)?
         }
         _ => DcrunArgs::parse_args(launcher_options::translate_options(args)?)?,
     };
+    if let Some(word) = cli.rerun.take() {
+        if cli.json == Some(None) {
+            messages::switch_messages_to_json();
+        }
+        restore_signals(signals)?;
+        let sched =
+            request::parse_scheduler_choice(&DcrunArgs { sched: cli.sched.clone(), ..Default::default() })?;
+        rerun::rerun_job(&word, cli, &sched, &at?)?;
+        return Ok(exit::OK);
+    }
+    if let Some(order) = rerun::RerunOrder::current() {
+        order.apply(&mut cli);
+    }
     if cli.overlap.is_some() {
         return Ok(overlap(cli, &signals));
     }
@@ -109,15 +123,16 @@ fn try_main(started_at: Instant, overlap: OverlapHandler) -> Result<u8, DcrunErr
     if let DcrunTask::Plan { job, .. } | DcrunTask::Run { job, .. } = &mut task {
         prepare::find_mpmd_programs(job, &at, is_plan)?;
     }
-    let restore_signals = |signals: SignalReceiver| {
-        signals
-            .unblock()
-            .map_err(|e| DcrunError::from(JobSetupError::system("restore signal handling")(e.into())))
-    };
     match &task {
         DcrunTask::Plan { job, format } => {
             restore_signals(signals)?;
             return inspect::print_job_plan(job, *format, &sched, &run_options, &at, &mut machine);
+        }
+        DcrunTask::Report { spool } if run_options.partial => {
+            restore_signals(signals)?;
+            let word = spool.as_deref().unwrap_or(naming::LAST.as_ref());
+            rerun::write_partial_tables(word.as_os_str(), &sched, &at)?;
+            return Ok(exit::OK);
         }
         DcrunTask::Report { spool } => {
             return restore_signals(signals)
@@ -161,6 +176,10 @@ fn try_main(started_at: Instant, overlap: OverlapHandler) -> Result<u8, DcrunErr
         skippable.on_succeeded(&at);
     }
     ended.or_else(|error| map_already_running(error, continues))
+}
+
+fn restore_signals(signals: SignalReceiver) -> Result<(), DcrunError> {
+    Ok(signals.unblock().map_err(|errno| JobSetupError::system("restore signal handling")(errno.into()))?)
 }
 
 /// Chooses the back end (this machine or a scheduler) and runs the task that the command line asks for on it.
@@ -255,6 +274,9 @@ fn run_task(
                 },
             };
             run_task(task, step, sched, session, machine)
+        }
+        DcrunTask::Attach(_) if !backend::cluster::node_merge::sees_directories(at) => {
+            Ok(dc_model::notify::MERGE_DECLINED_STATUS)
         }
         DcrunTask::Attach(word) => {
             let target = require_scheduler("--attach")?;

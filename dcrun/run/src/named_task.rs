@@ -13,7 +13,7 @@ pub(crate) enum ResumedJob {
 }
 
 /// Refuses tasks: what is done to their job would reach the other tasks too.
-fn whole_job(job: &ScheduledJob, option: &str, remedy: &str) -> Result<u64, NamingError> {
+pub(crate) fn whole_job(job: &ScheduledJob, option: &str, remedy: &str) -> Result<u64, NamingError> {
     match job.tasks {
         None => Ok(job.id),
         Some(_) => {

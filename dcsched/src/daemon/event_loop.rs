@@ -114,6 +114,7 @@ impl Daemon {
             self.accounting.next_write_due(),
             self.alarms.next_check_due(&self.settings),
             cron::next_internal_submission_due(&self.journal, self.are_cron_runs_paused()),
+            self.node_merges.next_check_due().filter(|_| self.journal.can_accept_jobs()),
             self.listeners.resume_due(),
             self.subscriptions.keep_alive_due(),
             self.keys.check_due(&self.listeners),
@@ -173,6 +174,7 @@ impl Daemon {
         self.ensure_leader_lease()?;
         self.serve_providers()?;
         self.submit_due_cron_runs()?;
+        self.submit_node_merges()?;
         self.submit_notifications()?;
         self.serve_alarms()?;
         while let Some(refusal) = self.links.take_refusal_of_outdated_node() {

@@ -152,6 +152,7 @@ pub struct Daemon {
     providers: NodeProviders,
     warnings: TimeLimitWarnings,
     mails: MailQueue,
+    node_merges: services::node_merges::NodeMerges,
     alarms: AlarmMonitor,
     clocks: ClockSkewMonitor,
     cron_lateness: CronLateness,

@@ -237,6 +237,7 @@ impl DaemonStartup {
             providers,
             warnings,
             mails: Default::default(),
+            node_merges: Default::default(),
             alarms: AlarmMonitor::new(&settings),
             clocks: Default::default(),
             cron_lateness: Default::default(),

@@ -92,12 +92,31 @@ pub struct Items {
     ordered: bool,
     /// An item is set aside once it has killed a worker this many times.
     deaths_max: u32,
+    /// The counts are null unless the job's dcrun shares its state directory with dcweb.
+    answered: Option<u64>,
+    set_aside: Option<u64>,
+    /// Null also while the input has not ended.
+    total: Option<u64>,
 }
 
 impl Items {
     fn from_options(options: &ItemOptions) -> Self {
         let [input, output] =
             [&options.input, &options.output].map(|path| Some(path.as_ref()?.display().to_string()));
-        Self { input, output, ordered: !options.is_unordered, deaths_max: options.deaths_max }
+        Self {
+            input,
+            output,
+            ordered: !options.is_unordered,
+            deaths_max: options.deaths_max,
+            answered: None,
+            set_aside: None,
+            total: None,
+        }
+    }
+
+    pub fn set_counts(&mut self, tally: dc_client::local_usage::ItemTally) {
+        self.answered = Some(tally.answered);
+        self.set_aside = Some(tally.set_aside);
+        self.total = tally.total;
     }
 }

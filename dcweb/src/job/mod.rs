@@ -199,6 +199,12 @@ impl WebJobView {
                 // A scheduler sends a record at once, except in the first batch. A journal is only polled.
                 let is_fresh = self.id.is_some() && self.timeline_builder.is_live();
                 let seen = if is_fresh { Some(self.clock_ms()) } else { None };
+                let unknown = CpuSet::new();
+                let shares_cpus = matches!(
+                    self.record.options.bind,
+                    Some(dc_model::CpuBind::None | dc_model::CpuBind::Socket | dc_model::CpuBind::Numa)
+                );
+                let cpus = if shares_cpus { &unknown } else { cpus };
                 self.timeline_builder.on_launched((subtask, attempt, rank, node), cpus, cores, seen);
                 self.record_node(node);
             }

@@ -144,7 +144,7 @@ impl WebJobView {
     fn subtask_name(&self, id: SubtaskId, subtask: &dc_model::Subtask) -> String {
         match self.task_index(id) {
             Some(task) => subtask.display_name(SubtaskId(task)),
-            None => subtask.display_name(id),
+            None => self.record.subtasks.label(id).unwrap_or_else(|| subtask.display_name(id)),
         }
     }
 
@@ -184,8 +184,9 @@ impl WebJobView {
             .domain
             .as_ref()
             .filter(|domain| domain.ny > 1 && subtasks.iter().any(|subtask| subtask.block.is_some()));
-        let has_names =
-            self.record.options.array.is_some() || subtasks.iter().any(|subtask| subtask.name.is_some());
+        let has_names = self.record.options.array.is_some()
+            || !subtasks.parameters().is_empty()
+            || subtasks.iter().any(|subtask| subtask.name.is_some());
         let names = if has_names {
             let numbered = (0..).map(SubtaskId).zip(subtasks.iter());
             Some(numbered.map(|(id, subtask)| self.subtask_name(id, subtask)).collect())

@@ -36,21 +36,37 @@ pub struct TimelineRows {
     rows: Vec<CoreRow>,
     /// Indices into `rows`, by node number.
     of_node: BTreeMap<u32, Vec<u32>>,
+    /// The CPUs that pinned attempts have had on each node.
+    seen_cpus: BTreeMap<u32, BTreeSet<u32>>,
 }
 
 impl TimelineRows {
     /// Chooses the rows of a launched attempt. They are in use until [`TimelineRows::release`].
     pub fn take(&mut self, node: u32, rank: Rank, cpus: &CpuSet, cores: u32) -> Vec<u32> {
         let cores = cores.max(1) as usize;
+        if cores > 1 && cpus.len() == cores {
+            return cpus.iter().flat_map(|cpu| self.take(node, rank, &CpuSet::from_iter([cpu]), 1)).collect();
+        }
         let is_pinned = (1..=cores * THREADS_PER_CORE_MAX).contains(&cpus.len());
+        let of_node = self.of_node.entry(node).or_default();
+        // Which threads form a core is unknown, but their number says how many cores have been used.
+        let mut lacks_rows = true;
+        if is_pinned {
+            let seen = self.seen_cpus.entry(node).or_default();
+            seen.extend(cpus.iter());
+            lacks_rows = cores == 1 || of_node.len() * cpus.len() < seen.len() * cores;
+        }
         let preference = |row: &CoreRow| match (row.running > 0, row.rank == rank) {
-            (true, true) => Some(0),
-            (true, false) => None,
-            _ if is_pinned && row.cpus.intersects(cpus) => Some(1),
+            // An attempt is launched ahead, while the one before it still runs on its core.
+            (is_running, is_same_rank) if is_pinned && row.cpus.intersects(cpus) => {
+                Some(if is_running && !is_same_rank && cores > 1 { 5 } else { 0 })
+            }
+            (false, _) if is_pinned && !lacks_rows => Some(4),
             _ if is_pinned && !row.cpus.is_empty() => None,
+            (true, true) => Some(1),
+            (true, false) => None,
             (false, is_same_rank) => Some(if is_same_rank { 2 } else { 3 }),
         };
-        let of_node = self.of_node.entry(node).or_default();
         let mut fitting: Vec<_> =
             of_node.iter().filter_map(|&at| Some((preference(&self.rows[at as usize])?, at))).collect();
         fitting.sort_unstable();
@@ -124,6 +140,16 @@ mod tests {
         unknown.iter().for_each(|taken| rows.release(taken));
         assert_eq!(rows.take(1, Rank(0), &CpuSet::from_iter(0..4), 2).len(), 2);
         assert_eq!(labels(&rows), ["n cpu 0", "n cpu 2"]);
+    }
+
+    #[test]
+    fn overlapping_launches_and_shifting_pairs_add_no_row() {
+        let mut rows = TimelineRows::default();
+        for (rank, cpus) in (0..).zip([&[0, 1][..], &[1, 2], &[0], &[2], &[0, 2]]) {
+            let taken = rows.take(1, Rank(rank), &cpus.iter().copied().collect(), cpus.len() as u32);
+            assert_eq!(taken, cpus);
+        }
+        assert_eq!(labels(&rows), ["n cpu 0", "n cpu 1", "n cpu 2"]);
     }
 
     #[test]

@@ -161,6 +161,28 @@ pub async fn requeue(app: SharedWebApp, Path(key): Path<Key>) -> Response {
         .await
 }
 
+/// Runs again what has failed or is new in a job that has ended, as `dcrun --rerun` does.
+#[utoipa::path(post, path = "/jobs/{job}/rerun", params(Key), responses((status = OK, body = Done)))]
+pub async fn rerun(app: SharedWebApp, Path(Key { job: key }): Path<Key>) -> Response {
+    respond_json(app, move |app| {
+        let detail = app.job_detail(&key)?;
+        if !detail.job.actions.contains(&"rerun") {
+            return Err(HttpError::refused(format!(
+                "job {key} has not ended, or no command of yours has started it"
+            )));
+        }
+        let message = match app.resolve_job_key(&key)? {
+            Some((cluster, id)) => programs::rerun_at_scheduler(cluster, id),
+            None => {
+                programs::rerun_locally(&key, detail.description.working_directory.as_deref().unwrap_or("."))
+            }
+        };
+        app.invalidate_caches();
+        Ok(Done { message: message? })
+    })
+    .await
+}
+
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Signalling {

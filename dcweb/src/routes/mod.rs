@@ -65,6 +65,7 @@ pub fn router(app: WebApp, access: WebAccessPolicy) -> Router {
         .routes(routes!(control::hold))
         .routes(routes!(control::release))
         .routes(routes!(control::requeue))
+        .routes(routes!(control::rerun))
         .routes(routes!(control::signal))
         .routes(routes!(nodes::nodes))
         .routes(routes!(nodes::node))

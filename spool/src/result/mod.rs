@@ -4,6 +4,7 @@
 mod description;
 mod format;
 mod read;
+mod rows;
 mod write;
 
 pub use dc_domain::dtype::{Dtype, Layout};
@@ -12,6 +13,7 @@ pub use description::{
 };
 pub use format::{ResultFormat, ResultFormatError};
 pub use read::{ResultPayloadStream, ResultReader};
+pub use rows::{Row, RowFile, RowFileError, RowFileWriter, RowState, StoredRow};
 pub use write::ResultWriter;
 
 use crate::layout;

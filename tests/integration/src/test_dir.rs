@@ -140,7 +140,7 @@ impl TestDir {
         let entries =
             fs::read_dir(self.state_dir().join("dc")).into_iter().flatten().map(|e| e.unwrap().path());
         let is_job = |path: &PathBuf| {
-            !["cost", "jobs", "submissions", "usage"].iter().any(|kept| path.ends_with(kept))
+            !["cost", "jobs", "rerun", "submissions", "usage"].iter().any(|kept| path.ends_with(kept))
         };
         let mut jobs: Vec<_> = entries.filter(is_job).collect();
         jobs.sort();

@@ -27,6 +27,7 @@ pub(super) struct ClusterJob {
     pub first_task_number: u32,
     pub record: JobRecord,
     pub progress: JobProgress,
+    pub ended_unix_ms: Option<u64>,
 }
 
 fn step_number(request: &ResourceRequest) -> u32 {
@@ -71,9 +72,11 @@ pub(super) fn open_job(
         (None, JobRef::Id(id)) => Some(id),
         (None, JobRef::Uuid(_)) => None,
     };
+    let mut ended_unix_ms = None;
     if let Some(id) = ended_id
         && let Some(history) = connection.job_history(RunId::of_job(JobId(id)), true)?
     {
+        ended_unix_ms = Some(history.entry.ended_ms);
         let is_whole = history.records.as_ref().is_some_and(|it| !it.is_truncated);
         if is_whole || row.is_none() {
             return from_history(&mut connection, history, &nodes);
@@ -93,7 +96,7 @@ pub(super) fn open_job(
         Some(row) => Uid::from_raw(row.uid),
         None => geteuid(),
     };
-    Ok(ClusterJob { id, uid, step, first_task_number, record, progress })
+    Ok(ClusterJob { id, uid, step, first_task_number, record, progress, ended_unix_ms })
 }
 
 fn from_history(
@@ -139,7 +142,15 @@ fn from_history(
         Err(_) => geteuid(),
     };
     let first_task_number = request.first_task_number;
-    Ok(ClusterJob { id, uid, step: step_number(&request), first_task_number, record, progress })
+    Ok(ClusterJob {
+        id,
+        uid,
+        step: step_number(&request),
+        first_task_number,
+        record,
+        progress,
+        ended_unix_ms: Some(entry.ended_ms),
+    })
 }
 
 /// The last launch of each task of an array, from the tasks' accounting entries.

@@ -37,7 +37,11 @@ impl OutputNames {
         };
         let file = path.to_string_lossy().into_owned();
         let varies = self.patterns().any(|(of, pattern)| {
-            of == stream && (pattern.is_per_array_task() || pattern.is_per_rank() || pattern.is_per_node())
+            of == stream
+                && (pattern.is_per_array_task()
+                    || pattern.is_per_rank()
+                    || pattern.is_per_node()
+                    || pattern.has_column())
         });
         let others = if varies && has_others { " and others" } else { "" };
         StreamDestination { description: format!("{file}{others}"), file: Some(file) }

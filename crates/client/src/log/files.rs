@@ -15,6 +15,9 @@ use std::sync::Arc;
 /// This many bytes are read again with each piece, to notice a file that was truncated and has grown since.
 const OVERLAP_BYTES: usize = 256;
 
+/// A file that seems changed by less than this after its job's end may only be on a host whose clock is ahead.
+const CLOCK_SKEW_MS_MAX: u64 = 2000;
+
 /// How far a file has been read.
 struct FileCursor {
     id: SharedFileId,
@@ -38,6 +41,7 @@ pub(super) struct FileSource {
     pub problem: Option<String>,
     /// Whether the job may never have written this file.
     pub is_optional: bool,
+    row: Option<String>,
 }
 
 #[derive(Default)]
@@ -45,6 +49,10 @@ pub(super) struct OutputFiles {
     pub sources: Vec<FileSource>,
     source_index: HashMap<(PathBuf, u32), usize>,
     cursors: HashMap<PathBuf, Vec<FileCursor>>,
+    /// When the job ended, if that was before the reading began.
+    pub ended_unix_ms: Option<u64>,
+    /// Whether later writers may only have added to the files.
+    pub are_shared: bool,
 }
 
 impl OutputFiles {
@@ -52,7 +60,7 @@ impl OutputFiles {
         &mut self,
         (stream, path): (OutputStream, PathBuf),
         node: u32,
-        writer: SubtaskId,
+        (writer, row): (SubtaskId, Option<&str>),
         is_optional: bool,
     ) {
         let index = *self.source_index.entry((path.clone(), node)).or_insert(self.sources.len());
@@ -67,8 +75,10 @@ impl OutputFiles {
                 round_end,
                 problem,
                 is_optional,
+                row: row.map(str::to_owned),
             });
         }
+        self.sources[index].row.take_if(|first| Some(first.as_str()) != row);
         self.sources[index].writers.push(writer);
     }
 
@@ -110,11 +120,29 @@ impl OutputFiles {
             }
             let found = cursors.iter().position(|it| it.id.is_same_file(piece.file));
             if found.is_none() {
+                let ended_ms = self.ended_unix_ms;
+                let late_ms =
+                    ended_ms.and_then(|end| reader.change_time(node, &source.path)?.checked_sub(end));
+                if let Some(late_ms) = late_ms.filter(|ms| *ms > 0) {
+                    let late = dc_model::format::format_duration(late_ms.saturating_mul(1_000_000));
+                    let written = format!("{name} was written {late} after the job's end");
+                    let is_certain = late_ms > CLOCK_SKEW_MS_MAX;
+                    if is_certain && !self.are_shared {
+                        source.problem = Some(format!(
+                            "{written}, as by a later job, and is not shown; %j in -o gives each job its own file"
+                        ));
+                        return false;
+                    }
+                    if is_certain || !self.are_shared {
+                        events
+                            .push(LogEvent::Notice(format!("{written}, and may hold a later job's output")));
+                    }
+                }
                 events.extend(known.map(|_| LogEvent::Notice(format!("{name} was replaced"))));
                 events
                     .extend(doubt.map(|why| LogEvent::Notice(format!("{why}; {name} is read on this host"))));
                 let node = node.filter(|_| known.is_none() && !cursors.is_empty()).map(|it| it.name.clone());
-                let file = Arc::new(LogFile { path: source.path.clone(), node });
+                let file = Arc::new(LogFile { path: source.path.clone(), node, row: source.row.clone() });
                 cursors.push(FileCursor { id: piece.file, file, offset: 0, last_bytes: Vec::new() });
             }
             source.cursor = Some(found.unwrap_or(cursors.len() - 1));
@@ -157,7 +185,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("out");
         let (mut files, mut reader) = (OutputFiles::default(), NodeOutputReader::new(None, 0));
-        files.add((OutputStream::Stdout, path.clone()), 0, SubtaskId(0), false);
+        files.add((OutputStream::Stdout, path.clone()), 0, (SubtaskId(0), None), false);
         let mut round = || {
             let mut events = Vec::new();
             while files.read(0, None, &mut reader, &mut events) {}

@@ -59,6 +59,8 @@ pub struct LogFile {
     pub path: PathBuf,
     /// The node that has the file, if another node has a different one under this path.
     pub node: Option<String>,
+    /// The name or the values of the one row of a table that writes the file.
+    pub row: Option<String>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -148,7 +150,7 @@ impl JobLog {
     ) -> Result<Self, LogError> {
         let nodes = connection.all_nodes(&())?;
         enrol_for_nodes(&nodes, &mut connection, target)?;
-        let ClusterJob { id, uid, step, first_task_number, record, progress } =
+        let ClusterJob { id, uid, step, first_task_number, record, progress, ended_unix_ms } =
             cluster::open_job(target, connection, job, nodes)?;
         let only = task.map(|index| match &record.options.array {
             Some(array) => array.subtask(index).ok_or_else(|| format!("job {id} has no task {index}")),
@@ -158,7 +160,14 @@ impl JobLog {
         let names = OutputNames::new(&record, Some(id), step).with_first_task_number(first_task_number);
         let reader =
             NodeOutputReader::new(Some(Arc::new(SocketNodeConnector::new(target, |_| {})?)), uid.as_raw());
-        Ok(Self { array: record.options.array, only, ..Self::new(record.uuid, names, progress, reader, uid) })
+        let log = Self::new(record.uuid, names, progress, reader, uid).ended_at(ended_unix_ms);
+        Ok(Self { array: record.options.array, only, ..log })
+    }
+
+    fn ended_at(mut self, unix_ms: Option<u64>) -> Self {
+        self.files.ended_unix_ms = unix_ms;
+        self.files.are_shared = self.names.are_shared;
+        self
     }
 
     /// Opens the output of a job on one machine from its directory. `past` is the job's entry in the user's log of jobs.
@@ -183,10 +192,11 @@ impl JobLog {
         let applied = record.current_journal(&records).try_for_each(|record| progress.apply(&record));
         applied.map_err(|_| LogError::Records("the job's journal contradicts itself".to_owned()))?;
         let names = match past.and_then(|past| past.output.clone()) {
-            Some(logged_names) => *logged_names,
-            None => OutputNames::new(record, None, 0),
+            Some(logged_names) if !logged_names.lacks_rows(record.subtasks.len()) => *logged_names,
+            _ => OutputNames::new(record, None, 0),
         };
-        Ok(Self::on_one_machine(job, names, progress, (host, record.subtask_count_max())))
+        let log = Self::on_one_machine(job, names, progress, (host, record.subtask_count_max()));
+        Ok(log.ended_at(past.and_then(|past| past.ended_unix_ms)))
     }
 
     /// Opens the output of a job that has ended on this machine and has no directory; `None` if it wrote no files.
@@ -197,13 +207,11 @@ impl JobLog {
             None => 1,
         };
         let names = *past.output.clone()?;
-        let progress = JobProgress::new(RecordSource::Nowhere, None);
-        Some(Self::on_one_machine(
-            JobUuid::parse(&past.uuid)?,
-            names,
-            progress,
-            (past.host.clone(), subtasks),
-        ))
+        let mut progress = JobProgress::new(RecordSource::Nowhere, None);
+        progress.lacks_launches = names.lacks_rows(subtasks);
+        let log =
+            Self::on_one_machine(JobUuid::parse(&past.uuid)?, names, progress, (past.host.clone(), subtasks));
+        Some(log.ended_at(past.ended_unix_ms))
     }
 
     fn on_one_machine(
@@ -279,7 +287,12 @@ impl JobLog {
             user: &self.user,
         };
         for file in self.names.files_of(&writer) {
-            self.files.add(file, launch.node, launch.subtask, is_optional);
+            self.files.add(
+                file,
+                launch.node,
+                (launch.subtask, self.names.row_label(launch.subtask)),
+                is_optional,
+            );
         }
         if self.names.goes_to_dcrun() && self.local.is_none() {
             self.held.entry(launch.node).or_default();
@@ -349,8 +362,9 @@ impl JobLog {
 
     /// Whether every attempt of the job writes the files that the first one does.
     fn has_all_files(&self) -> bool {
-        let varies =
-            |(_, it): (_, FilePattern)| it.is_per_array_task() || it.is_per_rank() || it.is_per_node();
+        let varies = |(_, it): (_, FilePattern)| {
+            it.is_per_array_task() || it.is_per_rank() || it.is_per_node() || it.has_column()
+        };
         self.has_started && !self.names.patterns().any(varies)
     }
 

@@ -58,7 +58,18 @@ pub struct OutputNames {
     array: Option<Array>,
     #[serde(skip)]
     first_task_number: u32,
+    /// The columns of a table's rows, if each has its own files, and each row's label and values.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    columns: Vec<String>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    rows: Vec<(String, Vec<JobLogPath>)>,
+    /// Whether the job shares its files with later writers: it appends to them, or they are its dcrun's own streams.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) are_shared: bool,
 }
+
+/// The job log is short, so it has the values of only this many rows.
+const LOGGED_ROWS_MAX: usize = 500;
 
 /// A name such as `/dev/stdout` would lead a reader to a stream of its own.
 fn is_device(pattern: &[u8]) -> bool {
@@ -80,7 +91,7 @@ impl OutputNames {
             }
         };
         let is_result = streams.result_stdout || record.options.items.is_some();
-        Self {
+        let mut names = Self {
             stdout: if is_result { StreamTarget::Results } else { target(&streams.stdout) },
             stderr: target(&streams.stderr),
             cwd: record.cwd.as_path().into(),
@@ -90,7 +101,47 @@ impl OutputNames {
             ranks: record.options.ranks,
             array: record.options.array.clone(),
             first_task_number: 0,
+            columns: Vec::new(),
+            rows: Vec::new(),
+            are_shared: record.options.node.open_mode == Some(dc_model::job::OutputOpenMode::Append),
+        };
+        if names.patterns().any(|(_, pattern)| pattern.has_column() || pattern.is_per_subtask()) {
+            names.add_rows(&record.subtasks);
         }
+        names
+    }
+
+    fn add_rows(&mut self, subtasks: &dc_model::job::JobSubtasks) {
+        let patterns = Vec::from_iter(self.patterns());
+        self.columns =
+            patterns.iter().flat_map(|(_, pattern)| pattern.columns()).map(str::to_owned).collect();
+        self.columns.sort();
+        self.columns.dedup();
+        for (id, subtask) in (0..).map(SubtaskId).zip(subtasks.iter()) {
+            let Some(label) = subtasks.label(id) else { return };
+            let values = self.columns.iter().filter_map(|column| subtask.args.column(column.as_bytes()));
+            self.rows.push((label, values.map(|value| Path::new(OsStr::from_bytes(value)).into()).collect()));
+        }
+    }
+
+    /// The name or the values of a row that has files of its own.
+    pub(super) fn row_label(&self, subtask: SubtaskId) -> Option<&str> {
+        Some(&self.rows.get(subtask.index())?.0)
+    }
+
+    /// Whether the files of a job with this many subtasks are named by values that are not known here.
+    pub(super) fn lacks_rows(&self, subtasks: u32) -> bool {
+        !self.columns.is_empty() && self.rows.len() < subtasks as usize
+    }
+
+    fn row_values(&self, subtask: SubtaskId) -> dc_model::SubtaskArgs {
+        let Some((_, values)) = self.rows.get(subtask.index()) else { return Default::default() };
+        let entry = |(column, value): (&String, &JobLogPath)| {
+            let mut entry = dc_model::args::parameter_entry_prefix(column.as_bytes());
+            entry.extend(PathBuf::from(value.clone()).as_os_str().as_bytes());
+            entry
+        };
+        self.columns.iter().zip(values).map(entry).collect()
     }
 
     #[must_use]
@@ -100,12 +151,14 @@ impl OutputNames {
 
     /// For the dcrun of a job on one machine: names the files that this process's own streams are redirected to.
     #[must_use]
-    pub fn with_redirections(mut self) -> Self {
+    pub fn for_job_log(mut self) -> Self {
+        self.rows.truncate(LOGGED_ROWS_MAX);
         for (descriptor, target) in [(1, &mut self.stdout), (2, &mut self.stderr)] {
             let link = PathBuf::from(format!("/proc/self/fd/{descriptor}"));
             if *target == StreamTarget::Dcrun
                 && let Some(path) = link.read_link().ok().filter(|path| path.is_absolute() && path.is_file())
             {
+                self.are_shared = true;
                 let pattern = path
                     .as_os_str()
                     .as_bytes()
@@ -153,6 +206,7 @@ impl OutputNames {
             user: writer.user.into(),
             host: writer.host.split('.').next().unwrap_or_default().into(),
             node: writer.node_index,
+            row: self.row_values(writer.subtask),
         };
         let subtask = match writer.task {
             Some(task) => SubtaskId(task),

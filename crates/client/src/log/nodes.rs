@@ -7,7 +7,7 @@ use dc_model::cluster::{DataReply, DataRequest, NodeRow, NodeState};
 use dc_model::wire::OutputPosition;
 use dc_net::LinkConn;
 use dc_node_client::blocking::{BlockingConn, BlockingConnError};
-use dc_node_client::output_file::{open_regular, read_piece};
+use dc_node_client::output_file::{change_time_ms, open_regular, read_piece};
 use std::collections::BTreeMap;
 use std::io;
 use std::os::unix::ffi::OsStrExt;
@@ -94,6 +94,29 @@ impl NodeOutputReader {
             }
             (_, Some(why)) => Err(why),
             (_, None) => Ok(None),
+        }
+    }
+
+    /// When a file on a node was last written, in milliseconds since 1970; `None` if the node has no such file.
+    pub fn change_time_on(&mut self, node: &NodeRow, path: &Path) -> Result<Option<u64>, NodeOutputError> {
+        let was_unreachable = self.unreachable.contains_key(&node.number);
+        let path = path.as_os_str().as_bytes().to_vec();
+        let answer = self.ask(node, &DataRequest::ChangeTime { uid: self.uid, path });
+        // A node of an earlier release hangs up at this request, and answers the others.
+        if !was_unreachable {
+            self.unreachable.remove(&node.number);
+        }
+        match answer? {
+            DataReply::ChangeTime(unix_ms) => Ok(unix_ms),
+            _ => Err(unexpected_answer(node)),
+        }
+    }
+
+    /// Like [`Self::change_time_on`], for the file that [`Self::read_file`] reads; `None` if that is unknown.
+    pub(super) fn change_time(&mut self, node: Option<&NodeRow>, path: &Path) -> Option<u64> {
+        match node.map(|node| self.change_time_on(node, path)) {
+            Some(Ok(Some(unix_ms))) => Some(unix_ms),
+            _ => change_time_ms(&open_regular(path).ok()?).ok(),
         }
     }
 

@@ -197,7 +197,8 @@ impl JobProgress {
 
 /// Launches on this machine that between them name every file that a job of this many subtasks can have written.
 pub(super) fn possible_launches(names: &OutputNames, subtasks: u32) -> impl Iterator<Item = Launch> + use<> {
-    let subtasks = if names.patterns().any(|it| it.1.is_per_subtask()) { subtasks } else { 1 };
+    let subtasks =
+        if names.patterns().any(|it| it.1.is_per_subtask() || it.1.has_column()) { subtasks } else { 1 };
     let ranks = if names.patterns().any(|it| it.1.is_per_rank()) { names.ranks } else { 1 };
     (0..subtasks).flat_map(move |subtask| {
         (0..ranks).map(move |rank| Launch { subtask: SubtaskId(subtask), rank: Rank(rank), node: 0 })

@@ -82,6 +82,7 @@ pub struct JobReportBuilder {
     ran_and_worked_ns: (u128, u128),
     end_tracker: RunEndTracker,
     pub resized: RequestResizeSummary,
+    failures: std::collections::BTreeMap<SubtaskId, dc_model::Outcome>,
 }
 
 impl JobReportBuilder {
@@ -126,6 +127,7 @@ impl JobReportBuilder {
             ran_and_worked_ns: (0, 0),
             end_tracker: RunEndTracker::default(),
             resized: RequestResizeSummary::default(),
+            failures: Default::default(),
         }
     }
 
@@ -165,10 +167,14 @@ impl JobReportBuilder {
     pub fn on_record(&mut self, record: &Record) {
         self.end_tracker.on_record(record);
         self.resized.on_record(record);
+        if let Record::AttemptFailed { subtask, outcome, retry: false, .. } = *record {
+            self.failures.insert(subtask, outcome);
+        }
         self.is_epoch_unused &=
             !matches!(record, Record::Node { .. } | Record::Launched { .. } | Record::Ended { .. });
         match record {
             Record::Epoch { .. } => {
+                self.failures.clear();
                 self.capacity_before_ns += self.capacity_ns();
                 self.wall_before_ns = self.wall_before_ns.saturating_add(std::mem::take(&mut self.wall_ns));
                 // A hand-over to a scheduler starts an epoch too, but is not a separate run.
@@ -313,6 +319,7 @@ impl JobReportBuilder {
             has_mpi_time: self.has_mpi_time,
             imbalance_ns,
             resized: self.resized,
+            failures: self.failures.clone(),
             slowest: find_slowest_subtask(&self.finished_subtask_times())
                 .filter(|_| !self.is_dynamic && self.rebalances == 0),
         })

@@ -62,6 +62,11 @@ pub struct JobEfficiency {
     /// A script needs a core on each of its nodes.
     #[serde(skip)]
     cores_min: u64,
+    /// The tasks of a script, and the CPUs of each.
+    #[serde(skip)]
+    tasks: u64,
+    #[serde(skip)]
+    cpus_per_task: u64,
 }
 
 /// A percentage of something that was held or requested, which may not be known.
@@ -117,6 +122,9 @@ impl JobEfficiency {
             core_ms: entry.core_ms,
             requested_cores: if is_script && !is_whole_array { entry.cores } else { 0 },
             cores_min: if is_script { entry.nodes } else { 1 },
+            tasks: shape
+                .map_or(0, |shape| u64::from(shape.tasks).max(u64::from(shape.tasks_per_node) * entry.nodes)),
+            cpus_per_task: shape.map_or(0, |shape| shape.cpus_per_task.into()),
             requested_bytes,
             memory_scope: if is_script { MemoryScope::Node } else { MemoryScope::Rank },
             gpu_ms: entry.gpu_ms,
@@ -172,7 +180,7 @@ impl JobEfficiency {
         )];
         let mut memory = format!("memory: {} on a node", format_memory(self.peak_bytes));
         if self.memory_scope == MemoryScope::Rank {
-            memory += &format!(", {} in a rank", format_memory(self.rank_peak_bytes));
+            memory += &format!(", {} in a subtask", format_memory(self.rank_peak_bytes));
         }
         if self.requested_bytes > 0 {
             let share = format_share(self.compared_peak_bytes(), self.requested_bytes);
@@ -263,12 +271,11 @@ impl JobEfficiency {
         if self.elapsed_ms < LOAD_MS_MIN || needed * 2 > self.requested_cores {
             return None;
         }
-        let each = if self.memory_scope == MemoryScope::Rank { " for each rank" } else { "" };
-        Some(format!(
-            "{} instead of {}{each}",
-            count_with_noun(needed, "core", "cores"),
-            self.requested_cores
-        ))
+        let tasks = self.tasks.max(self.cores_min).max(1);
+        if tasks == 1 || self.cpus_per_task > 1 {
+            return Some(format!("--cpus-per-task={}", needed.div_ceil(tasks)));
+        }
+        Some(format!("--ntasks={needed}"))
     }
 
     fn gpu_advice(&self) -> Option<String> {

@@ -55,6 +55,8 @@ pub struct JobRunReport {
     /// How much longer the busiest rank has worked than the mean, in ns; 0 if that is unknown.
     pub imbalance_ns: u64,
     pub resized: RequestResizeSummary,
+    /// The subtasks that have failed for good in the latest run.
+    pub failures: std::collections::BTreeMap<dc_model::SubtaskId, dc_model::Outcome>,
     /// The subtask that took longest.
     pub slowest: Option<SlowestSubtask>,
 }

@@ -43,6 +43,8 @@ pub struct SchedulerTarget {
     pub is_explicit: bool,
     /// Whether dcrun started the scheduler, which is therefore temporary.
     pub is_private: bool,
+    /// Whether this is the user's personal queue on this machine, which nothing has named.
+    pub is_personal: bool,
     /// Whether this process runs in a batch script. If so, it waits for an absent scheduler without a limit.
     pub is_in_job: bool,
     /// The job that this process runs in, and the index of its task in an array.
@@ -61,6 +63,8 @@ struct NodeJobContext {
     directory: PathBuf,
     schedulers: Vec<ServiceEndpoint>,
     socket: PathBuf,
+    /// Whether the job merges the results of a detached one.
+    is_merge: bool,
 }
 
 impl NodeJobContext {
@@ -72,6 +76,7 @@ impl NodeJobContext {
             directory: var("DC_SPOOL")?.into(),
             schedulers: ServiceEndpoint::parse_list(scheduler, Path::new("/")).ok()?,
             socket: socket.into(),
+            is_merge: var(dc_model::notify::MERGE_DIRECTORIES_VARIABLE).is_some(),
         })
     }
 
@@ -82,7 +87,9 @@ impl NodeJobContext {
         // dcbatch may also have recorded only the scheduler that was the leader then.
         let may_have_moved =
             named == SchedulerAddressSource::FromEnvOrConfig && are_several_schedulers(&self.schedulers);
-        if target.allocation.is_some() && (may_have_moved || target.addresses.iter().all(is_absent)) {
+        if (target.allocation.is_some() || self.is_merge)
+            && (may_have_moved || target.addresses.iter().all(is_absent))
+        {
             let others: Vec<_> =
                 self.schedulers.into_iter().filter(|it| !target.addresses.contains(it)).collect();
             target.addresses.extend(others);
@@ -129,8 +136,10 @@ impl SchedulerTarget {
                         };
                         if config.has_scheduler {
                             Ok(Some(Self::from_config(config, None, &var)))
+                        } else if let Some(job) = &job {
+                            Ok(Some(of_node(job)))
                         } else {
-                            Ok(job.as_ref().map(of_node))
+                            Ok(Self::of_personal_queue(config, user_dirs, &var))
                         }
                     }
                 }
@@ -151,6 +160,16 @@ impl SchedulerTarget {
             job.apply_to_target(&mut target, named);
         }
         Ok(Some(target))
+    }
+
+    fn of_personal_queue(
+        config: SiteConfig,
+        user_dirs: &UserDirs,
+        var: impl Fn(&str) -> Option<OsString>,
+    ) -> Option<Self> {
+        let queue = crate::PersonalQueue::of_user(user_dirs).filter(crate::PersonalQueue::is_running)?;
+        let addresses = vec![ServiceEndpoint::Unix(queue.socket())];
+        Some(Self { is_personal: true, ..Self::from_config(config, Some(addresses), var) })
     }
 
     fn from_config(
@@ -182,6 +201,7 @@ impl SchedulerTarget {
             relay,
             is_explicit,
             is_private: false,
+            is_personal: false,
             is_in_job: false,
             own_job: None,
             allocation: None,

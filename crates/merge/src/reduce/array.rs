@@ -9,7 +9,7 @@ use std::io::{self, Read};
 
 /// The type, shape and data offset of an array in a result.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) struct ResultArray {
+pub(crate) struct ResultArray {
     pub(super) dtype: Dtype,
     pub(super) shape: Vec<u64>,
     /// The number of elements.
@@ -19,7 +19,7 @@ pub(super) struct ResultArray {
 }
 
 impl ResultArray {
-    pub(super) fn from_result(part: &MergePart, reader: &ResultReader) -> Result<Self, MergeError> {
+    pub(crate) fn from_result(part: &MergePart, reader: &ResultReader) -> Result<Self, MergeError> {
         let head = reader.format();
         if head.layout != Layout::Bytes {
             let mut shape = vec![head.cells()];

@@ -1,19 +1,18 @@
 //! The cells of a table: the text of a result, the columns that it names, and the quoting of CSV.
 
 use crate::{Layout, MergeError, MergePart, value};
+use dc_model::job::TABLE_RESULT_BYTES_MAX;
 use dc_spool::result::ResultReader;
 use std::borrow::Cow;
 use std::collections::HashSet;
 use std::io::Read;
 
-/// The maximum size of a result that is merged into a table.
-pub(super) const TABLE_RESULT_BYTES_MAX: usize = 1 << 20;
 /// The name of the table column for results that name no columns.
 const DEFAULT_COLUMN_NAME: &[u8] = b"result";
 
 /// Reads and verifies a result as text: opaque bytes are text without the blanks around it, typed values are
 /// numbers with a blank between.
-pub(super) fn read_result_as_text(part: &MergePart, reader: &ResultReader) -> Result<Vec<u8>, MergeError> {
+pub(crate) fn read_result_as_text(part: &MergePart, reader: &ResultReader) -> Result<Vec<u8>, MergeError> {
     let (head, bytes) = (reader.format(), reader.meta().len);
     if bytes > TABLE_RESULT_BYTES_MAX as u64 {
         return Err(MergeError::LongText { subtask: part.label(), bytes, max: TABLE_RESULT_BYTES_MAX });

@@ -50,6 +50,7 @@ pub const DATA_REQUEST_KINDS: &[MessageKindSpec] = &[
     (0xe0, "read file", 8 << 10),
     (0xe1, "read output", 64),
     (0xe2, "x11", 64),
+    (0xe3, "change time", 8 << 10),
 ];
 
 /// The data message kinds that the accepting node may send.
@@ -68,6 +69,7 @@ pub const DATA_REPLY_KINDS: &[MessageKindSpec] = &[
     (0xbb, "exited", 64),
     (0xbc, "file piece", CHUNK_BYTES_MAX + 64),
     (0xbd, "held output", 2 * CHUNK_BYTES_MAX),
+    (0xbe, "change time", 64),
 ];
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -253,6 +255,11 @@ pub enum DataRequest {
         /// The sending node's name; if that node is lost, the copy is forwarded.
         from: String,
     },
+    /// Requests the [`DataReply::ChangeTime`] of a file that the user `uid` owns. Since version 8.
+    ChangeTime {
+        uid: u32,
+        path: Vec<u8>,
+    },
     /// Requests a [`DataReply::FilePiece`] of a file that the user `uid` owns. Since version 7.
     ReadFile {
         uid: u32,
@@ -315,5 +322,7 @@ pub enum DataReply {
     Exited(u8),
     /// `None`: the file does not exist.
     FilePiece(Option<FilePiece>),
+    /// When a file was last written, in milliseconds since 1970; `None` if there is no such file.
+    ChangeTime(Option<u64>),
     HeldOutput(HeldOutput),
 }

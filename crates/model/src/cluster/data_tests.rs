@@ -102,6 +102,14 @@ fn sample_log_messages() -> (Vec<DataRequest>, Vec<DataReply>) {
 }
 
 #[test]
+fn change_times_match_golden_bytes() {
+    let request = DataRequest::ChangeTime { uid: 1, path: b"/o".to_vec() };
+    let reply = DataReply::ChangeTime(Some(2));
+    let text = hex_line((request.kind(), request.body())) + &hex_line((reply.kind(), reply.body()));
+    assert_eq!(text, "e3 01000000020000002f6f\nbe 010200000000000000\n");
+}
+
+#[test]
 fn log_messages_match_golden_bytes() {
     let (requests, replies) = sample_log_messages();
     let mut text: String = requests.iter().map(|m| hex_line((m.kind(), m.body()))).collect();

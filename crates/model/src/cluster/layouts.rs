@@ -412,6 +412,7 @@ layouts! { WireFormat;
         0xe0 => ReadFile { uid, path, offset, limit },
         0xe1 => ReadOutput { job, after },
         0xe2 => X11 { job },
+        0xe3 => ChangeTime { uid, path },
     }
     struct ResultRequest { subtask, attempt, offset, meta }
     enum DataReply: u8, "message" {
@@ -429,6 +430,7 @@ layouts! { WireFormat;
         0xbb => Exited(status),
         0xbc => FilePiece(piece),
         0xbd => HeldOutput(output),
+        0xbe => ChangeTime(unix_ms),
     }
     struct SharedFileId { inode, disk }
     struct FilePiece { file, file_bytes, bytes: ChunkBytes }

@@ -31,6 +31,7 @@ impl JobRecord {
             env: Vec::new(),
             options: JobOptions {
                 node: NodeOptions::default(),
+                merge_command: Vec::new(),
                 expected_ns: Vec::new(),
                 tile_grids: Default::default(),
                 rebalance_neighbours: Default::default(),

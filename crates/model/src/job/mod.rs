@@ -38,7 +38,9 @@ pub use inputs::{GangLauncher, RunInputs};
 pub use items::ItemOptions;
 pub(crate) use node_options::take_broadcast_dir;
 pub use node_options::{NodeMpiHint, NodeOptions, OutputOpenMode};
-pub use options::{FailurePolicy, JobOptions, MergeKind, MergeTarget, RetryGrowth, TimeLimitWarning};
+pub use options::{
+    FailurePolicy, JobOptions, MergeKind, MergeTarget, RetryGrowth, TABLE_RESULT_BYTES_MAX, TimeLimitWarning,
+};
 pub use record::{DomainIdentity, DomainKind, JobRecord};
 pub use restart_files::{
     CHECKPOINT_PLACEHOLDER, COMMAND_PLACEHOLDER, INPUT_PLACEHOLDER, RestartFileOptions, SaveMethod,

@@ -16,6 +16,8 @@ const RESUMED_JOB_ENV_PREFIX: &str = "DC_RESUMED_JOB=";
 const MPI: &str = "DC_MPI_HINT=";
 const OPEN_MODE_ENV_PREFIX: &str = "DC_OPEN_MODE=";
 const OUTPUT_IS_DATA_ENV_PREFIX: &str = "DC_OUTPUT_IS_DATA=";
+const OUTPUT_IS_TERMINAL_ENV_PREFIX: &str = "DC_OUTPUT_IS_TERMINAL=";
+const OUTPUT_IS_RESULT_ENV_PREFIX: &str = "DC_OUTPUT_IS_RESULT=";
 const ONE_THREAD_ENV_PREFIX: &str = "DC_ONE_THREAD=";
 const PROTECTS_FILES_ENV_PREFIX: &str = "DC_PROTECTS_FILES=";
 const WATCHES_LAUNCHERS_ENV_PREFIX: &str = "DC_WATCHES_LAUNCHERS=";
@@ -49,6 +51,10 @@ pub struct NodeOptions {
     pub one_thread: bool,
     /// Whether the standard output of an srun is piped or redirected, so that its tasks must not see a terminal.
     pub output_is_data: bool,
+    /// Whether the standard output of the job's dcrun is a terminal, so that ranks get one too.
+    pub output_is_terminal: bool,
+    /// Whether a copy of a subtask's standard output becomes its result if it commits none.
+    pub output_is_result: bool,
     /// Whether the kernel is a worker for items: each rank is then a supervisor that starts it.
     pub has_items: bool,
     /// The node whose ranks get an X display that is forwarded to srun; empty: every node.
@@ -139,6 +145,8 @@ impl NodeOptions {
             open_mode,
             one_thread,
             output_is_data,
+            output_is_terminal,
+            output_is_result,
             has_items,
             x11_node,
             protects_files,
@@ -160,6 +168,8 @@ impl NodeOptions {
             open_mode.map(|mode| format!("{OPEN_MODE_ENV_PREFIX}{}", mode.keyword())),
             one_thread.then(|| format!("{ONE_THREAD_ENV_PREFIX}1")),
             output_is_data.then(|| format!("{OUTPUT_IS_DATA_ENV_PREFIX}1")),
+            output_is_terminal.then(|| format!("{OUTPUT_IS_TERMINAL_ENV_PREFIX}1")),
+            output_is_result.then(|| format!("{OUTPUT_IS_RESULT_ENV_PREFIX}1")),
             protects_files.then(|| format!("{PROTECTS_FILES_ENV_PREFIX}1")),
             watches_launchers.then(|| format!("{WATCHES_LAUNCHERS_ENV_PREFIX}1")),
             torch_restarts.map(|count| format!("{TORCH_RESTARTS_ENV_PREFIX}{count}")),
@@ -186,6 +196,8 @@ impl NodeOptions {
                 options.x11_node.take().or_else(|| value(X11_NODE_ENV_PREFIX).map(str::to_owned));
             options.one_thread |= value(ONE_THREAD_ENV_PREFIX) == Some("1");
             options.output_is_data |= value(OUTPUT_IS_DATA_ENV_PREFIX) == Some("1");
+            options.output_is_terminal |= value(OUTPUT_IS_TERMINAL_ENV_PREFIX) == Some("1");
+            options.output_is_result |= value(OUTPUT_IS_RESULT_ENV_PREFIX) == Some("1");
             options.protects_files |= value(PROTECTS_FILES_ENV_PREFIX) == Some("1");
             options.watches_launchers |= value(WATCHES_LAUNCHERS_ENV_PREFIX) == Some("1");
             options.open_mode =
@@ -253,6 +265,8 @@ fn is_reserved_env_entry(entry: &[u8]) -> bool {
             OPEN_MODE_ENV_PREFIX,
             ONE_THREAD_ENV_PREFIX,
             OUTPUT_IS_DATA_ENV_PREFIX,
+            OUTPUT_IS_TERMINAL_ENV_PREFIX,
+            OUTPUT_IS_RESULT_ENV_PREFIX,
             ITEMS_ENV_PREFIX,
             X11_NODE_ENV_PREFIX,
             PROTECTS_FILES_ENV_PREFIX,

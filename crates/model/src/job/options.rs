@@ -37,6 +37,13 @@ options! {
         is_torch: bool = false, section 0x97 "torch" StoredFormat;
         /// An exit status by which a subtask asks for another node, as when its file is not on this one.
         declining_status: Option<u32> = None, section 0x8014 "declining-status" UnflaggedOption<PositiveU32Layout>;
+        /// The command by which a node merges the results of a detached job; empty if a dcrun has to attach for that.
+        merge_command: Vec<Vec<u8>> = Vec::<Vec<u8>>::new(), section 0x8015 "merge-command" StoredFormat;
+        /// The path of the file with the job's rows, beside which their results are saved for `--rerun`; empty: none.
+        rows_file: Vec<u8> = Vec::<u8>::new(), section 0x8016 "rows-file" StoredFormat;
+        /// Whether subtasks without cells stand for rows whose results are in `rows_file`. Earlier releases refuse this
+        /// section, where they would merge without those results.
+        has_kept_rows: bool = false, section 0x99 "kept-rows" StoredFormat;
         /// Cores of a subtask, unless its line in the list sets another number.
         cores: u32 = 1;
         /// Counted resources of each rank.
@@ -136,6 +143,12 @@ impl JobOptions {
         if self.is_torch {
             return Some("--mpi=torch");
         }
+        if self.has_kept_rows {
+            return Some("--rerun");
+        }
+        if self.streams.file_patterns().any(|pattern| pattern.has_column()) {
+            return Some("a column in a file name");
+        }
         self.failure.stall_s.map(|_| "--stall")
     }
 
@@ -212,6 +225,9 @@ pub struct TimeLimitWarning {
     /// How long before the time limit the signal is sent, in ms.
     pub before_ms: u64,
 }
+
+/// The maximum size of a result that is merged into a table.
+pub const TABLE_RESULT_BYTES_MAX: usize = 1 << 20;
 
 /// A file that results are merged into.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -3,6 +3,7 @@
 
 use crate::codec::EnumLayout;
 use crate::stored::StoredFormat;
+use crate::syntax::pattern::FilePattern;
 use crate::{layout, layouts};
 use std::path::PathBuf;
 
@@ -57,6 +58,22 @@ pub enum OriginalStdin {
         /// The offset at which reading started, in bytes.
         offset: u64,
     },
+}
+
+impl StreamOptions {
+    /// The patterns of the files of standard output, error and input.
+    pub fn file_patterns(&self) -> impl Iterator<Item = FilePattern> {
+        let mut texts = Vec::new();
+        for target in [&self.stdout, &self.stderr] {
+            if let Some(OutputTarget::File(text)) = target {
+                texts.push(text);
+            }
+        }
+        if let StdinOption::File(text) = &self.stdin {
+            texts.push(text);
+        }
+        texts.into_iter().filter_map(|text| FilePattern::parse(text).ok())
+    }
 }
 
 layouts! { StoredFormat;

@@ -110,6 +110,34 @@ impl JobSubtasks {
         (id.0 - run.first < run.count).then_some(&run.subtask)
     }
 
+    /// How people know a subtask: by its name, or else by its values in a table, as in `lr=0.1 seed=2`.
+    #[must_use]
+    pub fn label(&self, id: SubtaskId) -> Option<String> {
+        const LABEL_CHARS_MAX: usize = 80;
+        let subtask = self.get(id)?;
+        if let Some(name) = &subtask.name {
+            return Some(name.to_string());
+        }
+        let mut pairs = Vec::new();
+        for (column, (_, value)) in self.parameters.iter().zip(subtask.args.parameters()) {
+            pairs.push([column, &b"="[..], value].concat());
+        }
+        if pairs.is_empty() {
+            return None;
+        }
+        let text = String::from_utf8_lossy(&pairs.join(&b' ')).replace(char::is_control, " ");
+        match text.char_indices().nth(LABEL_CHARS_MAX) {
+            Some((end, _)) => Some(format!("{}…", &text[..end])),
+            None => Some(text),
+        }
+    }
+
+    /// A subtask's [`Self::label`], or else its number.
+    #[must_use]
+    pub fn label_or_number(&self, id: SubtaskId) -> String {
+        self.label(id).unwrap_or_else(|| id.to_string())
+    }
+
     /// Iterates over all subtasks in id order.
     pub fn iter(&self) -> impl Iterator<Item = &Subtask> {
         self.runs.iter().flat_map(|run| std::iter::repeat_n(&run.subtask, run.count as usize))

@@ -1,7 +1,7 @@
 //! File name patterns such as `out.%4T`: parsed once, filled in for each rank. The letters are Slurm's, and
-//! `%T` is the subtask.
+//! `%T` is the subtask. `%{lr}` is the subtask's value in the column `lr` of its table.
 
-use crate::{Rank, SubtaskId};
+use crate::{Rank, SubtaskArgs, SubtaskId};
 use thiserror::Error;
 
 /// The largest width to which numbers are padded; larger widths are reduced to it.
@@ -60,16 +60,27 @@ pub enum FilePatternError {
 
 /// A value that cannot be part of a file name.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
-#[error("%{letter} would put {} into a file's name", value.escape_debug())]
-pub struct UnsafePatternValue {
-    /// The letter of the placeholder.
-    pub letter: char,
-    pub value: String,
+pub enum UnsafePatternValue {
+    #[error("{placeholder} would put {} into a file's name", value.escape_debug())]
+    Separator { placeholder: String, value: String },
+    #[error("a file is named by {{{}}}, which is no column of the job's table", column.escape_debug())]
+    NoColumn { column: String },
+}
+
+/// Appends a value to a file's name, unless it would lead into another directory.
+fn append_value(name: &mut Vec<u8>, placeholder: String, value: &[u8]) -> Result<(), UnsafePatternValue> {
+    if value.iter().any(|byte| matches!(byte, b'/' | 0)) {
+        let value = String::from_utf8_lossy(value).into_owned();
+        return Err(UnsafePatternValue::Separator { placeholder, value });
+    }
+    name.extend_from_slice(value);
+    Ok(())
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 enum PatternSegment {
     Text(Vec<u8>),
+    Column(String),
     Placeholder { placeholder: PatternPlaceholder, letter: u8, width: usize },
 }
 
@@ -93,6 +104,8 @@ pub struct PatternValues {
     pub host: Vec<u8>,
     /// The node's index within the job.
     pub node: u32,
+    /// The subtask's own arguments, if the pattern has a column.
+    pub row: SubtaskArgs,
 }
 
 impl FilePattern {
@@ -112,6 +125,14 @@ impl FilePattern {
             rest = after;
             if *byte != b'%' {
                 literal.push(*byte);
+                continue;
+            }
+            if rest.starts_with(b"{")
+                && let Some(end) = rest.iter().position(|byte| *byte == b'}')
+            {
+                segments.push(PatternSegment::Text(std::mem::take(&mut literal)));
+                segments.push(PatternSegment::Column(String::from_utf8_lossy(&rest[1..end]).into_owned()));
+                rest = &rest[end + 1..];
                 continue;
             }
             let digits = rest.iter().take_while(|b| b.is_ascii_digit()).count();
@@ -151,6 +172,19 @@ impl FilePattern {
     #[must_use]
     pub fn is_per_subtask(&self) -> bool {
         self.has_placeholder(PatternPlaceholder::Subtask)
+    }
+
+    /// Whether files are named by a column of the job's table. Rows with equal values share a file.
+    #[must_use]
+    pub fn has_column(&self) -> bool {
+        self.columns().next().is_some()
+    }
+
+    pub fn columns(&self) -> impl Iterator<Item = &str> {
+        self.segments.iter().filter_map(|part| match part {
+            PatternSegment::Column(column) => Some(column.as_str()),
+            _ => None,
+        })
     }
 
     /// Whether each task of an array has a file of its own.
@@ -199,6 +233,7 @@ impl FilePattern {
         for part in &self.segments {
             out += &match part {
                 PatternSegment::Text(text) => String::from_utf8_lossy(text).into_owned(),
+                PatternSegment::Column(column) => format!("{{{column}}}"),
                 PatternSegment::Placeholder { placeholder: PatternPlaceholder::Job, width, .. } => {
                     format!("{job:0width$}")
                 }
@@ -223,6 +258,7 @@ impl FilePattern {
             PatternSegment::Text(ref text) => {
                 text.split(|byte| *byte == b'%').collect::<Vec<_>>().join(&b"%%"[..])
             }
+            PatternSegment::Column(ref column) => format!("%{{{column}}}").into_bytes(),
             PatternSegment::Placeholder { letter, width, .. } => match letter {
                 b'j' | b'i' => format!("{id:0width$}"),
                 b'J' => format!("{id:0width$}.%s"),
@@ -254,6 +290,13 @@ impl FilePattern {
                     out.extend_from_slice(text);
                     continue;
                 }
+                PatternSegment::Column(column) => {
+                    let Some(value) = names.row.column(column.as_bytes()) else {
+                        return Err(UnsafePatternValue::NoColumn { column: column.clone() });
+                    };
+                    append_value(&mut out, format!("{{{column}}}"), value)?;
+                    continue;
+                }
                 PatternSegment::Placeholder { placeholder, letter, width } => (*placeholder, *letter, *width),
             };
             let number = match placeholder {
@@ -279,11 +322,7 @@ impl FilePattern {
                 PatternPlaceholder::User => &names.user,
                 _ => both.as_bytes(),
             };
-            if value.iter().any(|byte| matches!(byte, b'/' | 0)) {
-                let value = String::from_utf8_lossy(value).into_owned();
-                return Err(UnsafePatternValue { letter: char::from(letter), value });
-            }
-            out.extend_from_slice(value);
+            append_value(&mut out, format!("%{}", char::from(letter)), value)?;
         }
         Ok(out)
     }
@@ -356,8 +395,21 @@ mod tests {
         for user in ["a/b", "/", "a\0"] {
             let names = PatternValues { user: user.as_bytes().to_vec(), ..names() };
             let error = pattern.expand(&names, Rank(0), SubtaskId(0)).unwrap_err();
-            assert_eq!(error.letter, 'u');
+            assert!(error.to_string().starts_with("%u would put"));
         }
+    }
+
+    #[test]
+    fn a_column_is_replaced_by_the_value_of_the_row() {
+        let row = ["\0DC_PARAM_L_R=0.1", "\0DC_PARAM_DATA=a/b", "\0DC_ROW_NAME=first"].into_iter().collect();
+        let names = PatternValues { row, ..names() };
+        let expand = |text: &str| {
+            let name = FilePattern::parse(text.as_bytes()).unwrap().expand(&names, Rank(0), SubtaskId(7));
+            name.map(|name| String::from_utf8(name).unwrap()).unwrap_or_else(|error| error.to_string())
+        };
+        assert_eq!(expand("{x}%{name}/%{l r}.%T"), "{x}first/0.1.7");
+        assert_eq!(expand("%{data}"), "{data} would put a/b into a file's name");
+        assert!(expand("%{x}").contains("no column"));
     }
 
     #[test]
@@ -371,7 +423,7 @@ mod tests {
     #[test]
     fn arbitrary_bytes_parse_or_fail_cleanly() {
         proptest::proptest!(|(text: Vec<u8>)| {
-            if let Ok(pattern) = FilePattern::parse(&text) {
+            if let Ok(pattern) = FilePattern::parse(&text) && !pattern.has_column() {
                 let name = pattern.expand(&names(), Rank(1), SubtaskId(2)).unwrap();
                 assert!(!name.contains(&0));
             }

@@ -15,6 +15,7 @@ use nix::libc::SIGKILL;
 pub fn is_possible(launch: &AttemptLaunch, job: &StarterJob) -> bool {
     launch.attempt <= Attempt(1)
         && job.restart_file_options().is_none()
+        && !job.hello.options.output_is_result
         && job.files.uses_no_files(launch.subtask)
 }
 

@@ -180,8 +180,9 @@ impl Starter {
             key,
             launch: &self.table.get(key).ok_or(UNKNOWN_ATTEMPT_ERROR)?.launch,
             is_first_run: self.scripts.is_first_run(job, &self.table, key),
-            wants_terminal: !job.hello.options.output_is_data
-                && matches!(&self.gang, Some(gang) if gang.needs_terminals()),
+            wants_terminal: job.hello.options.output_is_terminal
+                || !job.hello.options.output_is_data
+                    && matches!(&self.gang, Some(gang) if gang.needs_terminals()),
         };
         self.io.set_up(request, job, &mut self.control)
     }

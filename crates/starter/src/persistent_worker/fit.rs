@@ -7,7 +7,6 @@ use crate::stdio::setup::RankStdio;
 use dc_host::process::children::descendants;
 use dc_model::args::SubtaskArgEntry;
 use dc_model::wire::AttemptLaunch;
-use nix::libc::{S_IFIFO, S_IFMT};
 use nix::sys::stat::{FileStat, fstat, stat};
 use nix::unistd::Pid;
 use std::path::Path;
@@ -33,12 +32,11 @@ pub enum WorkerReuseObstacle {
 struct OutputFileId {
     device: u64,
     inode: u64,
-    is_pipe: bool,
 }
 
 impl From<FileStat> for OutputFileId {
     fn from(stat: FileStat) -> Self {
-        Self { device: stat.st_dev, inode: stat.st_ino, is_pipe: stat.st_mode & S_IFMT == S_IFIFO }
+        Self { device: stat.st_dev, inode: stat.st_ino }
     }
 }
 
@@ -55,15 +53,22 @@ impl OutputFileIds {
         Self([1, 2].map(|fd| stat(format!("/proc/{pid}/fd/{fd}").as_str()).ok().map(OutputFileId::from)))
     }
 
-    /// Whether a process has one of an attempt's output pipes open under a descriptor number that is not in `except`.
-    /// The pipes are closed after their subtask, so later output would be lost.
+    /// Whether a process has one of an attempt's output pipes or terminals open under a descriptor number that is not
+    /// in `except`. They are closed after their subtask, so later output would be lost.
     fn are_open_in(self, pid: Pid, except: &[&str]) -> bool {
-        let pipes = self.0.iter().flatten().filter(|file| file.is_pipe);
-        let names: Vec<String> = pipes.map(|pipe| format!("pipe:[{}]", pipe.inode)).collect();
-        let open = std::fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten();
-        open.filter(|fd| !except.iter().any(|number| fd.file_name() == **number))
-            .filter_map(|fd| std::fs::read_link(fd.path()).ok())
-            .any(|target| names.iter().any(|name| target == Path::new(name)))
+        for descriptor in std::fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten() {
+            if except.iter().any(|number| descriptor.file_name() == **number) {
+                continue;
+            }
+            let Ok(target) = std::fs::read_link(descriptor.path()) else { continue };
+            let is_stream = target.starts_with("/dev/pts") || target.to_string_lossy().starts_with("pipe:");
+            if is_stream
+                && matches!(stat(&descriptor.path()), Ok(found) if self.0.contains(&Some(found.into())))
+            {
+                return true;
+            }
+        }
+        false
     }
 }
 

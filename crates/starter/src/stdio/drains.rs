@@ -1,7 +1,8 @@
 //! Output that goes into a file shared by ranks, or becomes a result. One thread per stream reads the rank's
 //! pipe and writes, so that a slow or hanging disk holds up its own ranks and nothing else.
 
-use super::files::StreamFileError;
+use super::copy::OutputCopy;
+use super::files::{StreamFileError, write_all};
 use super::lines::LineSplitter;
 use super::shared_file::SharedOutputFile;
 use crate::attempt::table::AttemptKey;
@@ -45,6 +46,8 @@ pub enum DrainTarget {
     /// A file shared with other streams, and an optional marker line to write first.
     File(Arc<SharedOutputFile>, Option<String>),
     Result(ResultWriter, ResultStore),
+    /// What the rank would write itself if its output were not copied.
+    Descriptor(OwnedFd),
 }
 
 /// What a drain thread does, for the watch on silent ranks.
@@ -64,6 +67,7 @@ struct DrainThread {
     rank: Rank,
     stderr: bool,
     lines: Option<LineSplitter>,
+    copy: Option<OutputCopy>,
     /// Bytes still to read. Set once the timeout for processes that hold the pipe open has expired.
     remaining_bytes: Option<usize>,
     /// The pipe was closed while a process could still write to it.
@@ -101,7 +105,7 @@ impl OutputDrains {
         key: AttemptKey,
         (launch, stderr): (&AttemptLaunch, bool),
         pipe: OwnedFd,
-        target: DrainTarget,
+        (target, copy): (DrainTarget, Option<OutputCopy>),
         unbuffered: bool,
         helper_events: HelperMailbox,
     ) -> nix::Result<()> {
@@ -110,7 +114,7 @@ impl OutputDrains {
         let pipe = Arc::new(pipe);
         let result_pipe = match target {
             DrainTarget::Result(..) => Some(Arc::downgrade(&pipe)),
-            DrainTarget::File(..) => None,
+            DrainTarget::File(..) | DrainTarget::Descriptor(_) => None,
         };
         let activity = Arc::new(DrainActivity::default());
         let drain = DrainThread {
@@ -123,6 +127,7 @@ impl OutputDrains {
             rank: launch.rank,
             stderr,
             lines: if unbuffered { None } else { Some(LineSplitter::default()) },
+            copy,
             remaining_bytes: None,
             is_truncated: false,
         };
@@ -273,7 +278,7 @@ impl DrainThread {
             self.write_to_file(&mut target, &rest)?;
         }
         // Nothing more is read, even if other processes still hold the pipe's other end.
-        let Self { pipe, commits, subtask, attempt, is_truncated, .. } = self;
+        let Self { pipe, commits, subtask, attempt, is_truncated, copy, .. } = self;
         drop(pipe);
         match target {
             DrainTarget::Result(..) if is_truncated && commits.recv().unwrap_or(false) => Err(result_error(
@@ -286,7 +291,18 @@ impl DrainThread {
             DrainTarget::Result(writer, results) if commits.recv().unwrap_or(false) => {
                 commit_result(writer, &results, subtask, attempt)
             }
-            DrainTarget::File(..) | DrainTarget::Result(..) => Ok(()),
+            DrainTarget::Result(..) => Ok(()),
+            DrainTarget::File(..) | DrainTarget::Descriptor(_) => {
+                drop(target);
+                match copy {
+                    Some(copy) if commits.recv().unwrap_or(false) => {
+                        copy.commit(subtask, attempt).map_err(|error| {
+                            result_error(&format!("the result of subtask {subtask}: {error}"), Errno::EIO)
+                        })
+                    }
+                    _ => Ok(()),
+                }
+            }
         }
     }
 
@@ -327,8 +343,21 @@ impl DrainThread {
     }
 
     fn handle_chunk(&mut self, target: &mut DrainTarget, bytes: &[u8]) -> Result<(), OutputStoreError> {
-        if let DrainTarget::Result(writer, _) = target {
-            return writer.append(bytes).map_err(|error| result_error(&error.to_string(), Errno::EIO));
+        if let Some(copy) = &mut self.copy {
+            copy.append(bytes);
+        }
+        match target {
+            DrainTarget::Result(writer, _) => {
+                return writer.append(bytes).map_err(|error| result_error(&error.to_string(), Errno::EIO));
+            }
+            DrainTarget::Descriptor(descriptor) => {
+                return write_all(descriptor, bytes).map_err(|errno| OutputStoreError {
+                    stage: LaunchStage::Output,
+                    errno: errno as i32,
+                    text: format!("cannot write the output of subtask {}: {}", self.subtask, errno.desc()),
+                });
+            }
+            DrainTarget::File(..) => {}
         }
         let Some(mut lines) = self.lines.take() else { return self.write_to_file(target, bytes) };
         let mut passed = Ok(());

@@ -189,7 +189,10 @@ impl StreamFiles {
             let given = given.and_then(|text| text.parse().ok());
             task_number = Some(given.unwrap_or(slurm::job_id(self.names.job, index)));
         }
-        let names = PatternValues { task_number, step, node, ..self.names.clone() };
+        let mut names = PatternValues { task_number, step, node, ..self.names.clone() };
+        if pattern.has_column() {
+            names.row = launch.args.iter().collect();
+        }
         let filled = pattern.expand(&names, launch.rank, SubtaskId(index.unwrap_or(launch.subtask.0)));
         filled.map_err(|unfit| StreamFileError { text: unfit.to_string(), errno: Errno::EINVAL })
     }

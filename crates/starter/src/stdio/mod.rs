@@ -1,5 +1,6 @@
 //! Standard input, output and error of ranks.
 
+mod copy;
 pub(super) mod drains;
 pub(super) mod file_lock;
 pub(super) mod files;

@@ -58,6 +58,8 @@ struct OutputPipe {
     /// Bytes in the pipe when the rank ended, less what was read since.
     remaining_bytes: usize,
     is_terminal: bool,
+    /// Whether a thread of this process writes the pipe. That closes it, so no timer has to.
+    is_written_by_drain: bool,
     bytes_read: u64,
 }
 
@@ -118,6 +120,13 @@ impl OutputPipes {
         Ok((peer_end, key))
     }
 
+    /// Creates the pipe for standard output that a drain thread passes on.
+    pub fn open_for_drain(&mut self, launch: &AttemptLaunch) -> nix::Result<(OwnedFd, StreamKey)> {
+        let (peer_end, key) = self.open(launch, false)?;
+        self.streams[key].is_written_by_drain = true;
+        Ok((peer_end, key))
+    }
+
     fn add(&mut self, pipe: OwnedFd, launch: &AttemptLaunch, stderr: bool) -> nix::Result<StreamKey> {
         // Only our end: the rank's end is a separate file description, and blocks as programs expect.
         fcntl(&pipe, FcntlArg::F_SETFL(OFlag::O_NONBLOCK))?;
@@ -131,6 +140,7 @@ impl OutputPipes {
             phase: PipePhase::Open,
             remaining_bytes: 0,
             is_terminal: false,
+            is_written_by_drain: false,
             bytes_read: 0,
         });
         let event = EpollEvent::new(EpollFlags::EPOLLIN, key.data().as_ffi());
@@ -232,7 +242,7 @@ impl OutputPipes {
                 self.read(key, out);
             }
         }
-        if let Some(stream) = self.streams.get_mut(key) {
+        if let Some(stream) = self.streams.get_mut(key).filter(|stream| !stream.is_written_by_drain) {
             stream.phase = PipePhase::Draining;
             stream.remaining_bytes = if stream.is_terminal {
                 TERMINAL_BYTES_MAX

@@ -1,5 +1,6 @@
 //! Sets up a rank's stdin, stdout and stderr before its launch: pipes, files or /dev/null.
 
+use super::copy::OutputCopy;
 use super::drains::{DrainTarget, OutputDrains};
 use super::files::{DirectOutputFile, OpenedOutput, StreamFileError};
 use super::pipes::{OutputPipes, StreamKey};
@@ -7,7 +8,7 @@ use super::stdin_feeds::StdinFeeds;
 use crate::attempt::table::AttemptKey;
 use crate::job::StarterJob;
 use dc_model::wire::{AttemptLaunch, OutputSink};
-use dc_spool::result::{Dtype, Layout};
+use dc_spool::result::{Dtype, Layout, ResultStore};
 use nix::errno::Errno;
 use nix::fcntl::{FcntlArg, OFlag, fcntl, open};
 use nix::sys::stat::Mode;
@@ -89,41 +90,58 @@ pub(super) fn open_streams(
     } else {
         job.files.open_input(launch)?
     };
-    let has_merged_outputs = job.files.has_merged_outputs(launch)?;
+    let mut copy =
+        if job.hello.options.output_is_result { Some(OutputCopy::new(result_store(job)?)) } else { None };
+    // Standard error is no part of a result.
+    let has_merged_outputs = copy.is_none() && job.files.has_merged_outputs(launch)?;
     let mut direct_files = Vec::new();
     let mut open_output = |is_stderr: bool| -> Result<OwnedFd, StdioSetupError> {
         let plan = job.files.plan();
         let unbuffered = plan.unbuffered;
         let sink = if is_stderr { &plan.stderr } else { &plan.stdout };
+        let copy = copy.take_if(|_| !is_stderr);
         let target = match sink {
             OutputSink::Dcrun => {
-                let (peer_end, stream) = if wants_terminal && !is_stderr {
+                let (peer_end, stream) = if copy.is_some() {
+                    pipes.open_for_drain(launch)?
+                } else if wants_terminal && !is_stderr {
                     pipes.open_terminal(launch)?
                 } else {
                     pipes.open(launch, is_stderr)?
                 };
                 streams[usize::from(is_stderr)] = Some(stream);
-                return Ok(peer_end);
+                DrainTarget::Descriptor(peer_end)
             }
             OutputSink::Null => {
-                return Ok(open("/dev/null", OFlag::O_WRONLY | OFlag::O_CLOEXEC, Mode::empty())?);
+                DrainTarget::Descriptor(open("/dev/null", OFlag::O_WRONLY | OFlag::O_CLOEXEC, Mode::empty())?)
             }
             OutputSink::File(_) => match job.files.open(is_stderr, launch, is_first_run)? {
                 OpenedOutput::Direct(file) => {
                     let peer_end = file.duplicate_fd()?;
                     direct_files.push(file);
-                    return Ok(peer_end);
+                    DrainTarget::Descriptor(peer_end)
                 }
                 OpenedOutput::Shared(file, mark) => DrainTarget::File(file, mark),
             },
             OutputSink::Result => result_drain_target(job, launch)?,
+        };
+        let target = match target {
+            DrainTarget::Descriptor(descriptor) if copy.is_none() => return Ok(descriptor),
+            target => target,
         };
         let (pipe, peer_end) = pipe2(OFlag::O_CLOEXEC)?;
         if matches!(target, DrainTarget::File(..)) {
             // An srun tells its script's log from a pipe of data by this flag.
             fcntl(&peer_end, FcntlArg::F_SETFL(OFlag::O_APPEND))?;
         }
-        drains.start(key, (launch, is_stderr), pipe, target, unbuffered, job.helper_events.clone())?;
+        drains.start(
+            key,
+            (launch, is_stderr),
+            pipe,
+            (target, copy),
+            unbuffered,
+            job.helper_events.clone(),
+        )?;
         Ok(peer_end)
     };
     let stdout = open_output(false)?;
@@ -131,9 +149,13 @@ pub(super) fn open_streams(
     Ok(RankStdio { stdin, stdout, stderr, streams: *streams, direct_files })
 }
 
-fn result_drain_target(job: &StarterJob, launch: &AttemptLaunch) -> Result<DrainTarget, StdioSetupError> {
+fn result_store(job: &StarterJob) -> Result<ResultStore, StdioSetupError> {
     let no_place = || StdioSetupError::Result("the job's directory for results is not available".to_owned());
-    let results = job.results.clone().ok_or_else(no_place)?;
+    job.results.clone().ok_or_else(no_place)
+}
+
+fn result_drain_target(job: &StarterJob, launch: &AttemptLaunch) -> Result<DrainTarget, StdioSetupError> {
+    let results = result_store(job)?;
     let writer = results.writer(launch.subtask, launch.attempt, Dtype::U1, Layout::Bytes, 1);
     let writer = writer.map_err(|error| StdioSetupError::Result(error.to_string()))?;
     Ok(DrainTarget::Result(writer, results))

@@ -24,8 +24,7 @@ impl BatchArray {
     /// Parses the value of `-a`. The error is a one-line message.
     pub(crate) fn parse(given: &str) -> Result<Self, String> {
         let wrong = |why: String| format!("-a {}: {why}", given.escape_debug());
-        let limited = given.rsplit_once('%').and_then(|(tasks, limit)| Some((tasks, limit.parse().ok()?)));
-        let (tasks, limit) = limited.unwrap_or((given, 0));
+        let (tasks, limit) = split_limit(given);
         let (indices, line_variables) = match tasks.strip_prefix('@') {
             Some(path) => read_task_file(path).and_then(|bytes| parse_task_lines(&bytes)).map_err(wrong)?,
             None => (Array::parse(tasks).map_err(|error| wrong(error.to_string()))?, Vec::new()),
@@ -66,6 +65,17 @@ impl BatchArray {
             variables.map(|(name, value)| format!("{name}={value} {}={value}", name.replace("DC", "SLURM")));
         format!("export {};", both.join(" "))
     }
+}
+
+/// Splits the value of `-a` into its tasks and the number after `%`, which is 0 if there is none.
+fn split_limit(given: &str) -> (&str, u32) {
+    let limited = given.rsplit_once('%').and_then(|(tasks, limit)| Some((tasks, limit.parse().ok()?)));
+    limited.unwrap_or((given, 0))
+}
+
+/// The file of `-a @FILE`.
+pub(super) fn task_file(given: &str) -> Option<&std::path::Path> {
+    split_limit(given).0.strip_prefix('@').map(std::path::Path::new)
 }
 
 fn read_task_file(path: &str) -> Result<Vec<u8>, String> {

@@ -5,6 +5,7 @@ pub mod options;
 pub mod policy;
 pub mod record;
 pub mod request;
+mod rerun;
 mod sbatch_compat;
 pub mod script;
 pub mod shape;
@@ -13,6 +14,7 @@ mod variables;
 mod wait;
 
 pub use record::login_environment;
+pub use rerun::apply_rerun_order;
 pub use sbatch_compat::ALWAYS_EXPORTED_VARIABLES;
 pub(crate) use stored::build_stored_job;
 pub use wait::wait_until_ended;
@@ -95,6 +97,7 @@ pub(crate) fn run(cli: DcbatchCli, printer: &mut CommandPrinter<'_>) -> Result<u
     words.splice(1..1, header.into_iter().map(OsString::from));
     let mut cli = DcbatchCli::try_parse_from(words)
         .map_err(|error| CliError::message(options::clap_error_line(&error)))?;
+    apply_rerun_order(&mut cli);
     if let Some(list) = &cli.options.dependency {
         cli.options.dependency =
             Some(dcrun_run::naming::with_job_numbers(list, || cli.sched.resolver_of_configured())?);
@@ -102,7 +105,10 @@ pub(crate) fn run(cli: DcbatchCli, printer: &mut CommandPrinter<'_>) -> Result<u
     let BatchSubmitResult { id, summary, warnings, target } =
         submit_script(&cli, &script, login_environment())?;
     warnings.iter().try_for_each(|warning| printer.print_error(warning))?;
-    let Some(id) = id else { return printer.print_line(&summary).map(|()| 0) };
+    if cli.test_only {
+        printer.print_line(&summary)?;
+    }
+    let Some(id) = id else { return Ok(0) };
     printer.print_raw(&if cli.parsable {
         format!("{id}\n")
     } else {
@@ -121,7 +127,7 @@ pub(crate) fn run(cli: DcbatchCli, printer: &mut CommandPrinter<'_>) -> Result<u
 }
 
 pub struct BatchSubmitResult {
-    /// The job's number; `None` with `--test-only`.
+    /// The job's number; `None` with `--test-only`, and in a rerun that has no task to run.
     pub id: Option<u64>,
     /// With `--test-only`, the resources that the script would get.
     pub summary: String,
@@ -165,11 +171,15 @@ pub fn submit_script(
     )?;
     let mut warnings = Vec::from_iter(request::save_by_warning(options));
     warnings.extend(dcrun_run::cli::stall::hidden_hang_warning(&request.record.options));
+    // Slurm's sbatch says nothing of this, and tools take its standard error for a failure.
+    if !options.is_slurm && (options.mem.is_some() || options.mem_per_cpu.is_some()) && !cli.test_only {
+        warnings.extend(dcrun_run::backend::cluster::unenforced_memory_warning(&nodes));
+    }
     if let Some((given, ns)) = options.begin.as_ref().zip(request.resource_request.waits.begin_ns.as_mut()) {
         *ns = super::begin_time::relative_begin_to_delay(given, *ns);
     }
-    let BatchRequest { record, resource_request } = request;
     if cli.test_only {
+        let BatchRequest { record, resource_request } = request;
         let times = record.options.array.as_ref().map(|array| match array.count() {
             1 => ", once".to_owned(),
             count => format!(", {count} times, at most {} at once", record.options.ranks),
@@ -182,6 +192,10 @@ pub fn submit_script(
         let summary = shape.to_owned() + &times.unwrap_or_default();
         return Ok(BatchSubmitResult { id: None, summary, warnings, target });
     }
+    let rerun::RecordedScript::ToSubmit(recording) = rerun::record_script(cli, script, &mut request)? else {
+        return Ok(BatchSubmitResult { id: None, summary: String::new(), warnings, target });
+    };
+    let BatchRequest { record, resource_request } = request;
     let submission = PreparedSubmission::new(&record, resource_request)?;
     let submission = cli.once.iter().fold(submission, |submission, key| submission.with_idempotency_key(key));
     let (mut connection, accepted) = submission.send(connection, &target, &())?;
@@ -194,6 +208,9 @@ pub fn submit_script(
     }
     connection.close();
     dcrun_run::naming::record_submission(uuid, accepted.id);
+    if let Some(recording) = recording.filter(|_| uuid == record.uuid) {
+        recording.save(Some((accepted.id, &target)));
+    }
     warnings.extend(accepted.warning);
     Ok(BatchSubmitResult { id: Some(accepted.id), summary: String::new(), warnings, target })
 }

@@ -58,7 +58,7 @@ fn at_schedulers(
         }
     }
     let no_scheduler = "no such job has run on this machine, and no scheduler is named: dcrun --list lists jobs, \
-        and DC_SCHED or --sched names a scheduler";
+        dcctl personal start starts your queue, and DC_SCHED or --sched names a scheduler";
     match first_error {
         Some(error) => Err(to_cli_error(error)),
         None => Err(failure(no_scheduler)),

@@ -109,7 +109,8 @@ impl LogPrinter<'_, '_> {
             }
             if self.names_files && (has_several_files || new.node.is_some()) {
                 let node = new.node.as_ref().map(|node| format!("{}:", escaped(node))).unwrap_or_default();
-                header += &format!("==> {node}{} <==\n", escaped(&new.path));
+                let row = new.row.as_ref().map(|row| format!(" ({})", escaped(row))).unwrap_or_default();
+                header += &format!("==> {node}{}{row} <==\n", escaped(&new.path));
             }
         }
         *state = StreamState { file, is_within_line: !bytes.ends_with(b"\n") };

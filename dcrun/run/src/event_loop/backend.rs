@@ -84,6 +84,11 @@ pub(crate) trait Backend: JobControl {
     /// Returns where the merge finds the results of these subtasks, or how it fetches them.
     fn locate_results(&mut self, parts: &[MergePart]) -> ResultLocation;
 
+    /// The same for one result of a running job. A directory that it is fetched into is the caller's to remove.
+    fn locate_sample(&mut self, part: &MergePart) -> ResultLocation {
+        self.locate_results(std::slice::from_ref(part))
+    }
+
     /// The soft and hard limits on open files for a merge command, if they differ from this process's.
     fn open_file_limits(&self) -> Option<(u64, u64)> {
         None

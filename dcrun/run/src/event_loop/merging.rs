@@ -5,6 +5,7 @@ use crate::merge::{MergeFailure, MergeOutcome, ResultMerger, merge_parts_of_job,
 use crate::ui::reporter::{AttachRole, Reporter, ReporterMessage};
 use dc_job::job::JobPhase;
 use dc_merge::MergePart;
+use dc_model::job::MergeTarget;
 use dc_model::{SubtaskId, exit};
 
 /// Maximum number of subtasks named in the message about results that the merge has refused.
@@ -13,6 +14,12 @@ const REFUSED_SUBTASKS_SHOWN_MAX: usize = 10;
 impl<B: Backend> RunLoop<B> {
     /// Starts a thread that merges results into all of the job's merge targets: the results in `only`, or else all.
     pub(super) fn start_merge(&mut self, only: Option<Vec<MergePart>>) {
+        let targets = self.backend.reporter().record.options.merges.clone();
+        self.start_merge_into(targets, only);
+    }
+
+    /// Without targets, this only saves the results of a sweep.
+    pub(super) fn start_merge_into(&mut self, targets: Vec<MergeTarget>, only: Option<Vec<MergePart>>) {
         let files_max = self.backend.open_file_limits();
         let reporter = self.backend.reporter();
         let record = &reporter.record;
@@ -23,7 +30,7 @@ impl<B: Backend> RunLoop<B> {
         parts.retain(|part| part.subtask.0 >= record.options.second_stage.unwrap_or(0));
         let job = record.uuid;
         let sheet = table_for_job(record, entries);
-        let targets = record.options.merges.clone();
+        let sweep = crate::rerun::SweepResults::of_job(record, entries);
         let blocks = record.first_program_subtask_count();
         let command_context = reporter.merge_command_context(&self.hello, files_max);
         let stopper = reporter.merge_stopper.clone();
@@ -44,6 +51,7 @@ impl<B: Backend> RunLoop<B> {
                 command_context,
                 stopper,
                 is_complete,
+                sweep,
             }
             .run_and_diagnose()
         };
@@ -121,8 +129,8 @@ fn refused_results_message(subtasks: &[SubtaskId], is_resumable: bool) -> String
     let more = if more > 0 { format!(" and {more} more") } else { String::new() };
     let plural = if subtasks.len() > 1 { "s" } else { "" };
     let advice = match is_resumable {
-        true => "will be computed again: fix the kernel, then resume, with --force if its file has changed",
-        false => "cannot be merged: fix the kernel, then run the job again",
+        true => "will be computed again: fix the program, then resume, with --force if its file has changed",
+        false => "cannot be merged: fix the program, then run the job again",
     };
     format!("the result{plural} of subtask{plural} {}{more} {advice}", shown.join(", "))
 }

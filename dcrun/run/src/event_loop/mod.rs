@@ -2,6 +2,7 @@
 //! reporter; signals, deadlines, the merge and the shutdown are handled here.
 
 mod backend;
+mod first_result;
 mod learn;
 mod merging;
 mod partial;
@@ -62,6 +63,8 @@ pub(crate) struct RunSetup {
     pub is_resumable: bool,
     /// Whether another command has submitted the job.
     pub is_attached: bool,
+    /// The command that reruns the job, if its own has just been saved.
+    pub rerun_command: Option<String>,
 }
 
 struct RunLoop<B> {
@@ -71,6 +74,8 @@ struct RunLoop<B> {
     domain: Option<DomainFile>,
     learning: Option<KernelTimingStore>,
     log: Option<HistoryWriter>,
+    first_result: first_result::FirstResultCheck,
+    rerun_command: Option<String>,
     is_resumable: bool,
 }
 
@@ -86,7 +91,9 @@ pub(crate) fn print_startup_warnings(prepared: &PreparedJob, run_options: &RunOp
             "--result stdout without --merge: after a success the results are removed with the job's files; --keep keeps them",
         );
     }
-    if let Some(plan) = prediction.plan.as_ref().filter(|_| prepared.has_costs) {
+    if let Some(plan) =
+        prediction.plan.as_ref().filter(|_| prepared.has_costs && !show::failure::is_plain_job(record))
+    {
         show::balance::balance_lines(plan, record.subtasks.len())
             .iter()
             .for_each(|text| messages::print_message(text));
@@ -107,8 +114,17 @@ pub(crate) fn run_job_to_end<B: Backend>(
     make: impl FnOnce(Reporter) -> std::io::Result<B>,
 ) -> Result<u8, DcrunError> {
     let DcrunSession { run_options, events, at, signals, started_at } = session;
-    let RunSetup { prepared, replica: job, slots, hello, directory, at_scheduler, is_resumable, is_attached } =
-        start;
+    let RunSetup {
+        prepared,
+        replica: job,
+        slots,
+        hello,
+        directory,
+        at_scheduler,
+        is_resumable,
+        is_attached,
+        rerun_command,
+    } = start;
     print_startup_warnings(&prepared, &run_options, is_resumable);
     let is_requeued = at.var("SLURM_RESTART_COUNT").is_some_and(|count| !count.is_empty() && count != "0");
     let begins_anew = is_requeued
@@ -184,8 +200,17 @@ pub(crate) fn run_job_to_end<B: Backend>(
         ));
     }
 
-    let mut run =
-        RunLoop { backend, signals, hello, domain, learning: prediction.learning, log, is_resumable };
+    let mut run = RunLoop {
+        backend,
+        signals,
+        hello,
+        domain,
+        learning: prediction.learning,
+        log,
+        first_result: Default::default(),
+        rerun_command,
+        is_resumable,
+    };
     let finish = run.run_until_finished();
     let notify = notify.filter(|_| matches!(finish, RunEnd::Job(_)));
     let reporter = run.backend.reporter();
@@ -208,6 +233,7 @@ impl<B: Backend> RunLoop<B> {
                 Some(LoopAction::Merge) => self.start_merge(None),
                 None => {}
             }
+            self.first_result.update(&mut self.backend, self.domain.as_ref());
             items::update_item_pump(&mut self.backend);
             super::x11::update_tunnels(&mut self.backend);
             self.wait_for_events();
@@ -260,6 +286,7 @@ impl<B: Backend> RunLoop<B> {
                 }
                 ReporterMessage::Items(event) => items::on_pump_event(&mut self.backend, event),
                 ReporterMessage::Gathered(gathered) => reporter.report_gather(&gathered),
+                ReporterMessage::Notice(text) => reporter.print(text),
                 ReporterMessage::Merged(end) => merged = Some(end),
             }
         }

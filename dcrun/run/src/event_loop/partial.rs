@@ -47,7 +47,8 @@ impl<B: Backend> RunLoop<B> {
         if let Some(more) = missing.len().checked_sub(LISTED_SUBTASKS_MAX).filter(|more| *more > 0) {
             reporter.print(format!("and {more} more: {lister} lists them"));
         }
-        while !there.is_empty() {
+        let has_kept_rows = reporter.record.options.has_kept_rows;
+        while !there.is_empty() || has_kept_rows {
             self.start_merge(Some(there.clone()));
             match self.await_merge() {
                 MergeOutcome::Ended(result, _) => return self.backend.reporter().report_merged(&result),
@@ -59,6 +60,19 @@ impl<B: Backend> RunLoop<B> {
                     there.retain(|part| lost.binary_search(&part.subtask).is_err());
                 }
             }
+        }
+    }
+
+    /// Saves the results of a failed sweep whose nodes are about to go.
+    pub(super) fn save_results_of_failed_sweep(&mut self) {
+        let reporter = self.backend.reporter();
+        if reporter.record.options.rows_file.is_empty() || reporter.record.options.merges.is_empty() {
+            return;
+        }
+        let (there, _) = partition_by_result(reporter);
+        self.start_merge_into(Vec::new(), Some(there));
+        if let MergeOutcome::Ended(result, _) = self.await_merge() {
+            self.backend.reporter().report_merged(&result);
         }
     }
 
@@ -109,7 +123,7 @@ fn describe_missing_subtask(reporter: &Reporter, id: SubtaskId) -> String {
         None => "did not finish".to_owned(),
     };
     let subtask = reporter.record.subtasks.get(id);
-    let name = subtask.and_then(|subtask| subtask.name.as_deref());
+    let name = reporter.record.subtasks.label(id);
     let block = subtask.and_then(|it| it.block).filter(|_| reporter.record.options.is_dynamic());
     let name =
         name.map(|name| format!(" {name}")).or(block.map(|it| format!(", block {it}"))).unwrap_or_default();

@@ -4,9 +4,11 @@ use super::learn::report_saved_times;
 use super::{Backend, OutputDrainState, RunEnd, RunExitSummary, RunLoop};
 use crate::input::StdinForwarder;
 use crate::messages;
+use crate::rerun::SweepResults;
 use crate::signals::{SignalAction, suspend_self, with_signals_unblocked};
 use dc_client::history::cause_of_failure;
 use dc_model::exit;
+use dc_model::job::MergeKind;
 use nix::libc::SIGKILL;
 use std::time::Duration;
 
@@ -16,6 +18,7 @@ const DETACH_FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 impl<B: Backend> RunLoop<B> {
     /// Finishes the run and returns dcrun's exit status.
     pub(super) fn shut_down(mut self, finish: RunEnd) -> u8 {
+        self.first_result.finish();
         let reporter = self.backend.reporter();
         reporter.input.iter_mut().for_each(StdinForwarder::drain_consumed);
         reporter.progress_timers.stop();
@@ -50,9 +53,18 @@ impl<B: Backend> RunLoop<B> {
         let reporter = self.backend.reporter();
         let merges = reporter.job.spec().has_merge() && !is_partial;
         reporter.explain_exit_status(job_status, merges);
-        if merges && reporter.counters.failed > 0 {
+        let options = &reporter.record.options;
+        let has_table = options.merges.iter().any(|merge| merge.kind == MergeKind::Table);
+        let lacks_table = merges && has_table && !options.rows_file.is_empty();
+        if merges && !lacks_table && reporter.counters.failed > 0 {
             let later = if self.is_resumable { ", also with --resume" } else { "" };
             reporter.print_unless_quiet(format!("--partial merges the available results{later}"));
+        }
+        if options.merges.is_empty()
+            && let Some(sweep) = SweepResults::of_job(&reporter.record, &reporter.job.durable().subtasks)
+            && let Some(note) = sweep.save_at_end(None)
+        {
+            reporter.print_unless_quiet(note);
         }
         // The back end may wait for a disk that hangs: only a later signal ends dcrun then.
         while self.signals.next().is_some() {}
@@ -62,6 +74,8 @@ impl<B: Backend> RunLoop<B> {
         let cut = self.drain_output();
         if is_partial && cut.is_none() {
             self.merge_partial();
+        } else if !self.is_resumable && job_status != exit::OK && cut.is_none() {
+            self.save_results_of_failed_sweep();
         }
         let saved = self.save_subtask_times(job_status);
         let reporter = self.backend.reporter();
@@ -83,7 +97,7 @@ impl<B: Backend> RunLoop<B> {
             let cause = cause_of_failure(&reporter.record, reporter.job.durable());
             log.record_end(reporter.account.progress(false), is_kept && self.is_resumable, status, cause);
         }
-        reporter.print_final_report(status, self.log.as_ref());
+        let advised_options = reporter.print_final_report(status, self.log.as_ref());
         report_saved_times(reporter, &saved);
         reporter.emit_end_event(status, is_kept);
         if advice.is_some()
@@ -100,8 +114,30 @@ impl<B: Backend> RunLoop<B> {
             advice.iter().for_each(|text| messages::print_message_if_writable(text));
         } else {
             advice.into_iter().for_each(|text| reporter.print(text));
+            if job_status != exit::OK {
+                self.print_next_steps(&advised_options, lacks_table);
+            }
         }
         (status, cut.is_some())
+    }
+
+    /// Prints the commands that may follow the failure of a sweep, and last of all the cause of any failure.
+    fn print_next_steps(&mut self, advised_options: &str, lacks_table: bool) {
+        let reporter = self.backend.reporter();
+        let is_sweep = !reporter.record.options.rows_file.is_empty();
+        if is_sweep && self.rerun_command.is_none() {
+            self.rerun_command = crate::rerun::rerun_command(&reporter.record.uuid.to_string());
+        }
+        if let Some(rerun) = self.rerun_command.as_ref().filter(|_| is_sweep) {
+            if lacks_table && reporter.counters.done > 0 {
+                let table =
+                    if self.is_resumable { rerun.replace("--rerun", "--report") } else { rerun.clone() };
+                reporter.print_unless_quiet(format!("for the table of the good rows: {table} --partial"));
+            }
+            reporter
+                .print_unless_quiet(format!("after a fix: {rerun} {advised_options}").trim_end().to_owned());
+        }
+        reporter.print_cause_last();
     }
 
     /// Waits until all output is written. Returns the signal that interrupted the wait, if any.

@@ -6,6 +6,7 @@ mod answer_log;
 mod connections;
 mod pump;
 mod source;
+mod tally;
 mod writer;
 
 pub(crate) use answer_log::last_run_with_answers;
@@ -69,6 +70,7 @@ pub(crate) struct ItemPumpHandle {
     status: Option<u8>,
     /// Whether every item was answered and every answer written; `None` until [`ItemPumpEvent::Settled`] arrives.
     is_complete: Option<bool>,
+    tally: tally::TallyWriter,
 }
 
 impl ItemPumpHandle {
@@ -105,6 +107,7 @@ impl ItemPumpHandle {
             deaths_shown: 0,
             status: None,
             is_complete: None,
+            tally: tally::TallyWriter::new(reporter.record.uuid),
         }))
     }
 
@@ -153,7 +156,18 @@ impl ItemPumpHandle {
         }
     }
 
+    fn write_tally(&self) {
+        let ItemProgress { counts, total } = self.item_progress();
+        let total = Some(total).filter(|total| *total > 0);
+        self.tally.write(dc_client::local_usage::ItemTally {
+            answered: counts.answered,
+            set_aside: counts.set_aside,
+            total,
+        });
+    }
+
     pub(crate) fn report_summary(&self, reporter: &Reporter) {
+        self.write_tally();
         let ItemCounts { read, answered, from_log, set_aside, deaths, workers, .. } =
             self.item_progress().counts;
         reporter.emit_event(|| JsonEvent::Items { read, answered, from_log, set_aside, deaths, workers });
@@ -219,6 +233,9 @@ pub(crate) fn update_item_pump(backend: &mut impl Backend) {
     let Reporter { items: Some(items), job, stop_reason, .. } = backend.reporter() else { return };
     if stop_reason.is_some() && !std::mem::replace(&mut items.is_stopped, true) {
         items.commands.push(ItemPumpCommand::Stop);
+    }
+    if items.tally.take_turn() {
+        items.write_tally();
     }
     if items.seq == Some(job.seq()) {
         return;

@@ -6,11 +6,12 @@ mod stream;
 mod table;
 
 pub(crate) use grid::is_geotiff;
+pub(crate) use stream::is_stream;
 
 use dc_domain::file::DomainFile;
 use dc_job::job::DurableSubtaskState;
 use dc_merge::{MergeError, MergePart, ReductionOp, ReductionReport, ResultStreamError, TableMergeInput};
-use dc_model::job::{JobRecord, MergeKind, MergeTarget};
+use dc_model::job::{JobRecord, JobSubtasks, MergeKind, MergeTarget};
 use dc_model::{SubtaskId, exit};
 use dc_spool::result::ResultStore;
 use dc_sys::files::{OpenDir, escaped};
@@ -37,6 +38,7 @@ pub(crate) struct ResultMerger {
     pub stopper: MergeStopper,
     /// Whether `parts` covers the whole job.
     pub is_complete: bool,
+    pub sweep: Option<crate::rerun::SweepResults>,
 }
 
 #[derive(Debug)]
@@ -60,6 +62,8 @@ pub(crate) enum MergedTarget {
     File(PathBuf, Option<String>),
     /// The user's merge command has succeeded.
     Command(String),
+    /// The results are not saved for a rerun, as this line says.
+    NotSaved(String),
 }
 
 /// A merge that failed: a message, and the job's exit status.
@@ -98,13 +102,7 @@ pub(crate) fn merge_parts_of_job(record: &JobRecord, entries: &[DurableSubtaskSt
     let all = record.subtasks.iter().zip(entries).enumerate();
     let mut parts: Vec<MergePart> = all
         .filter(|(_, (subtask, _))| subtask.cells > 0)
-        .map(|(id, (subtask, entry))| {
-            MergePart::new(
-                SubtaskId(id as u32),
-                subtask,
-                entry.result.as_deref().map(|meta| (entry.attempt, *meta)),
-            )
-        })
+        .map(|(id, (_, entry))| merge_part(&record.subtasks, SubtaskId(id as u32), entry))
         .collect();
     if record.options.balances_itself() {
         // As in other splits, whatever numbers the blocks have.
@@ -113,9 +111,26 @@ pub(crate) fn merge_parts_of_job(record: &JobRecord, entries: &[DurableSubtaskSt
     parts
 }
 
+/// A subtask's part in a merge. Messages name a table's row by its values.
+pub(crate) fn merge_part(subtasks: &JobSubtasks, id: SubtaskId, entry: &DurableSubtaskState) -> MergePart {
+    let committed = entry.result.as_deref().map(|meta| (entry.attempt, *meta));
+    let mut part = MergePart { subtask: id, name: None, values: None, block: None, committed };
+    if let Some(subtask) = subtasks.get(id) {
+        part = MergePart::new(id, subtask, committed);
+    }
+    if part.name.is_none() {
+        part.values = subtasks.label(id).map(Into::into);
+    }
+    part
+}
+
+pub(crate) fn table_separator(path: &Path) -> u8 {
+    if has_extension(path, "tsv") { b'\t' } else { b',' }
+}
+
 impl ResultMerger {
     /// Runs the merge and, if it fails, finds the results that no merge would accept.
-    pub(crate) fn run_and_diagnose(&self) -> MergeOutcome {
+    pub(crate) fn run_and_diagnose(mut self) -> MergeOutcome {
         let result = self.run();
         let may_be_theirs = matches!(&result, Err(failed) if failed.status == exit::DC_ERROR);
         MergeOutcome::Ended(result, if may_be_theirs { self.invalid_results() } else { Vec::new() })
@@ -135,10 +150,20 @@ impl ResultMerger {
     ///
     /// # Errors
     /// A one-line message. The failed target is unchanged.
-    fn run(&self) -> Result<Vec<MergedTarget>, MergeFailure> {
+    fn run(&mut self) -> Result<Vec<MergedTarget>, MergeFailure> {
         let results =
             ResultStore::open(&self.dir, self.job).map_err(|e| MergeFailure::from_merge_error(e.into()))?;
-        self.targets.iter().map(|target| self.merge_target(target, &results)).collect()
+        let mut merged = Vec::new();
+        if let Some(sweep) = &self.sweep {
+            merged.extend(sweep.save_at_end(Some(&results)).map(MergedTarget::NotSaved));
+            let restored = sweep.restore_kept(&results, &mut self.parts, self.sheet.as_mut());
+            restored
+                .map_err(|error| MergeFailure::local(crate::rerun::RerunError::Rows(error).to_string()))?;
+        }
+        for target in &self.targets {
+            merged.push(self.merge_target(target, &results)?);
+        }
+        Ok(merged)
     }
 
     fn merge_target(
@@ -194,7 +219,7 @@ impl ResultMerger {
     }
 
     fn merge_table(&self, path: &Path, results: &ResultStore) -> Result<MergedTarget, MergeFailure> {
-        let separator = if has_extension(path, "tsv") { b'\t' } else { b',' };
+        let separator = table_separator(path);
         let none = || MergeFailure::caused_by_job(exit::DC_ERROR, "a table needs the job's subtasks");
         let sheet = self.sheet.as_ref().ok_or_else(none)?;
         match self.open_stream(path)? {

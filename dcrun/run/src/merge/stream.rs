@@ -40,16 +40,17 @@ pub(crate) fn open_output_stream<'a>(
 ) -> io::Result<Option<MergeOutputStream<'a>>> {
     let sink = match own_descriptor::resolve_descriptor(path) {
         Some(number @ (1 | 2)) => MergeStreamSink::Console(console, number == 2),
-        Some(_) => MergeStreamSink::File(open_when_reader_present(path, stopper)?),
-        None => {
-            let kind = std::fs::metadata(path).ok().map(|meta| meta.file_type());
-            if !kind.is_some_and(|kind| kind.is_fifo() || kind.is_char_device()) {
-                return Ok(None);
-            }
-            MergeStreamSink::File(open_when_reader_present(path, stopper)?)
-        }
+        _ if is_stream(path) => MergeStreamSink::File(open_when_reader_present(path, stopper)?),
+        _ => return Ok(None),
     };
     Ok(Some(MergeOutputStream { sink, stopper }))
+}
+
+/// Whether a path names a descriptor of this process, a named pipe or a device.
+pub(crate) fn is_stream(path: &Path) -> bool {
+    let kind = path.metadata().map(|found| found.file_type());
+    own_descriptor::resolve_descriptor(path).is_some()
+        || matches!(kind, Ok(kind) if kind.is_fifo() || kind.is_char_device())
 }
 
 /// Opens a stream for writing. While a named pipe has no reader, retries until the job is stopped.

@@ -2,14 +2,10 @@
 //! and its outcome.
 
 use dc_job::job::DurableSubtaskState;
-use dc_merge::{MergePart, SubtaskTableRow, TableMergeInput};
-use dc_model::args;
+use dc_merge::{SubtaskTableRow, TableMergeInput};
 use dc_model::job::{JobRecord, JobSubtasks, MergeKind};
 use dc_model::{Subtask, SubtaskArgs, SubtaskId};
 use std::borrow::Cow;
-
-/// Prefix of the environment variables that hold parameters.
-const PARAM_VARIABLE_PREFIX: &[u8] = b"DC_PARAM_";
 
 /// Builds the rows for the job's `table:` merge, in the order of its results; `None` if the job has no such merge.
 #[must_use]
@@ -54,11 +50,12 @@ fn build_table(subtasks: &JobSubtasks, entries: &[DurableSubtaskState]) -> Table
         if has_name {
             values.push(subtask.name.as_deref().unwrap_or_default().as_bytes().to_vec());
         }
-        values.extend(parameter_values(subtask).map(|(_, value)| value.to_vec()));
+        values.extend(subtask.args.parameters().map(|(_, value)| value.to_vec()));
         SubtaskTableRow {
-            part: MergePart::new(id, subtask, entry.result.as_deref().map(|meta| (entry.attempt, *meta))),
+            part: super::merge_part(subtasks, id, entry),
             values: SubtaskArgs::from_iter(values),
             failed: failure_reason(subtask, entry),
+            is_outdated: false,
         }
     });
     TableMergeInput { columns, rows: rows.collect() }
@@ -68,19 +65,9 @@ fn build_table(subtasks: &JobSubtasks, entries: &[DurableSubtaskState]) -> Table
 /// since nothing else stores them.
 fn parameter_names(subtasks: &JobSubtasks) -> Vec<Vec<u8>> {
     match (subtasks.parameters(), subtasks.get(SubtaskId(0))) {
-        ([], Some(first)) => parameter_values(first).map(|(name, _)| name.to_vec()).collect(),
+        ([], Some(first)) => first.args.parameters().map(|(name, _)| name.to_vec()).collect(),
         (names, _) => names.to_vec(),
     }
-}
-
-/// Iterates over a subtask's parameters, as pairs of upper-case name and value.
-fn parameter_values(subtask: &Subtask) -> impl Iterator<Item = (&[u8], &[u8])> {
-    subtask.args.iter().filter_map(|entry| {
-        let args::SubtaskArgEntry::Variable(variable) = entry.into() else { return None };
-        let parameter = variable.strip_prefix(PARAM_VARIABLE_PREFIX)?;
-        let (name, value) = parameter.split_at_checked(parameter.iter().position(|byte| *byte == b'=')?)?;
-        Some((name, value.get(1..)?))
-    })
 }
 
 /// Why the subtask has no result; `None` if it is done.

@@ -43,9 +43,9 @@ fn read_submissions() -> Vec<JobStart> {
     text.split(|byte| *byte == b'\n').filter_map(|line| serde_json::from_slice(line).ok()).collect()
 }
 
-/// Whether this is the name of a job that the scheduler has submitted for `--notify`.
-fn is_notification(name: &str) -> bool {
-    matches!(name.strip_prefix("notify-"), Some(number) if number.parse::<u64>().is_ok())
+/// Whether this is the name of a job that the scheduler has submitted for `--notify` or for a merge.
+fn is_schedulers_own(name: &str) -> bool {
+    matches!(name.split_once('-'), Some(("notify" | "merge", number)) if number.parse::<u64>().is_ok())
 }
 
 impl JobResolver<'_> {
@@ -98,7 +98,7 @@ impl JobResolver<'_> {
         let Some(connection) = self.connection()? else { return Ok(None) };
         let mut jobs = connection.job_details(filter)?;
         jobs.retain(|job| job.submitted_ms > after_ms && !noted.contains(&job.id));
-        jobs.retain(|job| !is_notification(&job.name));
+        jobs.retain(|job| !is_schedulers_own(&job.name));
         jobs.retain(|job| matches!(&job.files, Some(files) if Path::new(&files.cwd) == self.at.cwd));
         Ok(jobs.iter().map(|job| job.id).max())
     }

@@ -35,7 +35,7 @@ pub enum NamingError {
     #[error(transparent)]
     Cluster(#[from] ClusterError),
     #[error(
-        "no scheduler is named: set DC_SCHED, give --sched ADDRESS, or have a dc.toml with [scheduler], see dc.toml(5)"
+        "no scheduler is named: dcctl personal start makes a queue on this machine; for a cluster set DC_SCHED, give --sched ADDRESS, or see dc.toml(5)"
     )]
     NoScheduler,
     #[error(

@@ -91,9 +91,10 @@ pub(crate) fn prepare_new_cluster_job(
         at,
         ExecutionSite::Cluster(&offer),
     )?;
+    let streams = &mut draft.record.options.streams;
+    *streams = adapt_streams_for_detach(std::mem::take(streams), job.nodes.detach);
+    draft.record_for_rerun(at)?;
     let record = &mut draft.record;
-    record.options.streams =
-        adapt_streams_for_detach(std::mem::take(&mut record.options.streams), job.nodes.detach);
     let mut files = broadcast::add_files_to_record(&job.nodes.bcast, &at.cwd, record)?;
     broadcast::use_copied_programs(record, &files);
     let (source, kept_bytes) = draft.stdin_source(at)?;
@@ -147,7 +148,12 @@ pub(crate) fn prepare_new_cluster_job(
     }
     let mut prepared = draft.into_prepared(input, prediction, run_options);
     let streams = StarterHello::from_record(&prepared.record, Path::new(""), &prepared.inputs).streams;
-    prepared.inputs.since_ns = truncate_shared_outputs(&streams, &prepared.record.cwd);
+    let record = &prepared.record;
+    if record.options.node.open_mode.is_none()
+        && let Some(first) = record.subtasks.iter().find(|subtask| subtask.cells > 0)
+    {
+        prepared.inputs.since_ns = truncate_shared_outputs(&streams, &record.cwd, first.args.clone());
+    }
     let job = PreparedClusterJob { prepared, node_request, state: Vec::new(), home: None, files };
     Ok(home.into_iter().fold(job, PreparedClusterJob::with_directory))
 }
@@ -238,6 +244,7 @@ pub(crate) fn prepare_attach(
         prediction: RunPrediction::default(),
         stdin_buffer_bytes: 0,
         warnings: Vec::new(),
+        recording: None,
     })
 }
 

@@ -114,6 +114,7 @@ pub(super) struct JobDraft {
     /// A number of domain blocks with a shorter predicted run time than the requested one.
     pub better_split: Option<u32>,
     pub environment: InheritedEnvironment,
+    recording: Option<crate::rerun::Recording>,
     mpi: mpi::MpiLaunchDecision,
 }
 
@@ -198,6 +199,10 @@ impl JobDraft {
             .options(job_record_options(&job, ranks, merges))
             .subtasks_and_domain(subtasks, domain.as_ref().map(DomainFile::identity))
             .build();
+        if matches!(job.work, SubtaskSource::List { .. }) {
+            super::files::row_files::name_files_by_columns(&mut record)?;
+        }
+        take_output_as_result(&mut record);
         container::mount_job_files(&mut record, &job, at);
         let cores = &mut || match &mut site {
             ExecutionSite::Local(machine) => Ok(machine.topology()?.cores.len() as u32),
@@ -234,7 +239,25 @@ impl JobDraft {
                 at,
             )?;
         }
-        Ok(Self { job, record, domain, list, piped_domain, piped_inputs, better_split, environment, mpi })
+        Ok(Self {
+            job,
+            record,
+            domain,
+            list,
+            piped_domain,
+            piped_inputs,
+            better_split,
+            environment,
+            mpi,
+            recording: None,
+        })
+    }
+
+    /// Prepares to save the job's command. In a rerun, this takes the rows that are kept out of the job.
+    pub(crate) fn record_for_rerun(&mut self, at: &ProcessEnv) -> Result<(), JobSetupError> {
+        let recording = crate::rerun::record_dcrun_job(&self.job, &mut self.record, self.list.as_ref(), at);
+        self.recording = recording.map_err(Box::new)?;
+        Ok(())
     }
 
     /// Creates the job's directory: the one that the user named, or else the default one. Stores in it a domain read
@@ -278,14 +301,17 @@ impl JobDraft {
         prediction: RunPrediction,
         run_options: &RunOptions,
     ) -> PreparedJob {
-        let Self { job, record, domain, environment, mpi, .. } = self;
+        let Self { job, record, domain, environment, mpi, recording, .. } = self;
         let mut warnings = Vec::from_iter(mpi.warning);
         warnings.extend(openmp_mismatch_warning(&environment, &job));
+        warnings.extend(super::slips::warnings(&job, &record));
+        warnings.extend(super::files::row_files::unknown_column_warning(&record));
         warnings.extend(crate::cli::stall::hidden_hang_warning(&record.options));
         PreparedJob {
             inputs: build_run_inputs(&record, run_options, mpi.launcher.as_ref(), stdin),
             account: JobReportBuilder::for_job(&record),
             has_costs: job.work.has_costs(),
+            recording,
             warnings,
             record,
             domain,
@@ -397,6 +423,20 @@ fn job_record_options(job: &NewJobRequest, ranks: u32, merges: Vec<MergeTarget>)
     // Other ranks do not wait for each other: as many run as there are cores.
     let ranks_min = job.options.ranks_min.filter(|_| job.options.mpi.is_some());
     JobOptions { ranks, ranks_min, merges, streams, ..job.options.clone() }
+}
+
+/// Lets a program that only prints fill a table.
+fn take_output_as_result(record: &mut JobRecord) {
+    let options = &mut record.options;
+    options.node.output_is_result = options.merges.iter().any(|merge| merge.kind == MergeKind::Table)
+        && !options.streams.result_stdout
+        && options.mpi.is_none()
+        && options.second_stage.is_none();
+    // Output that is copied goes through a pipe, for which Python would hold its lines back.
+    let is_set = record.env.iter().any(|variable| variable.starts_with(b"PYTHONUNBUFFERED="));
+    if options.node.output_is_result && options.node.output_is_terminal && !is_set {
+        record.env.push(b"PYTHONUNBUFFERED=1".to_vec());
+    }
 }
 
 /// Writes a domain that came from a pipe into the job's directory, before any rank can look for it.

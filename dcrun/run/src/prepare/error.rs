@@ -22,6 +22,10 @@ use thiserror::Error;
 /// Why a job cannot be started or resumed.
 #[derive(Debug, Error)]
 pub enum JobSetupError {
+    #[error(transparent)]
+    Rerun(#[from] Box<crate::rerun::RerunError>),
+    #[error("row {row}: {source}; name the file by another column")]
+    RowFileName { row: String, source: dc_model::syntax::pattern::UnsafePatternValue },
     /// An option given with a resume does not fit the existing job.
     #[error(transparent)]
     Request(RequestError),
@@ -38,7 +42,7 @@ pub enum JobSetupError {
     #[error("{0}")]
     RankMap(String),
     /// The kernel cannot be run.
-    #[error("cannot run the kernel: {0}")]
+    #[error("cannot run the program: {0}")]
     Kernel(#[from] KernelLookupError),
     /// The kernel is an MPI program, but cannot be launched as one.
     #[error(transparent)]
@@ -186,7 +190,7 @@ pub enum JobSetupError {
     NotOwner { dir: PathBuf, owner: String },
     /// The kernel has changed since the job was started.
     #[error(
-        "the kernel {} has changed since the job was started: results could be inconsistent; --force resumes anyway",
+        "the program {} has changed since the job was started: results could be inconsistent; --force resumes anyway, and --rerun makes a new job",
         escaped(path)
     )]
     KernelChanged { path: PathBuf },

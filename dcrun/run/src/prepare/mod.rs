@@ -15,6 +15,7 @@ mod rebalance;
 mod resources;
 mod restart_files;
 mod resume;
+mod slips;
 pub mod step;
 pub(crate) mod work;
 
@@ -58,10 +59,18 @@ pub struct ProcessEnv {
     pub limits: ProcessLimits,
 }
 
+/// This process's variables at the first call, which comes before dcrun sets those of hwloc.
+pub(crate) fn inherited_variables() -> impl Iterator<Item = (OsString, OsString)> {
+    static AT_START: std::sync::OnceLock<Vec<(OsString, OsString)>> = std::sync::OnceLock::new();
+    let variables = AT_START.get_or_init(|| std::env::vars_os().collect());
+    variables.iter().filter(|(name, _)| name != crate::rerun::ORDER_VARIABLE).cloned()
+}
+
 impl ProcessEnv {
     pub fn capture() -> Result<Self, JobSetupError> {
         let cwd = std::env::current_dir().map_err(JobSetupError::NoDirectory)?;
-        Ok(Self { cwd, vars: std::env::vars_os().collect(), limits: dc_host::limits::current_limits() })
+        let vars = inherited_variables().collect();
+        Ok(Self { cwd, vars, limits: dc_host::limits::current_limits() })
     }
 
     #[must_use]
@@ -86,6 +95,8 @@ pub(crate) struct PreparedJob {
     pub stdin_buffer_bytes: u64,
     /// Warnings to print before any rank starts.
     pub warnings: Vec<String>,
+    /// The command of a new job, which is saved for `--rerun` once the job has started.
+    pub recording: Option<crate::rerun::Recording>,
 }
 
 /// Predictions for a run.

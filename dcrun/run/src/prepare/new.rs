@@ -67,6 +67,7 @@ fn build_local_job(
         at,
         ExecutionSite::Local(machine),
     )?;
+    draft.record_for_rerun(at)?;
     let files = broadcast::add_files_to_record(&job.nodes.bcast, &at.cwd, &mut draft.record)?;
     let record = &draft.record;
     let inventory = fit::check_device_inventory(record)?;
@@ -104,7 +105,11 @@ fn build_local_job(
     let mut claimed = claim::claim(&mut spec, record, &inventory.host.gpus, at);
     claimed.verbose_lines.extend(inherited_env_notes(&draft.environment, &spec.topology));
     let prediction = RunPrediction::for_new_job(&draft, &PredictionCores::local(&spec), run_options, at);
-    let prepared = draft.into_prepared(input, prediction, run_options);
+    let mut prepared = draft.into_prepared(input, prediction, run_options);
+    if !inventory.host.enforced.memory && fit::needs_memory(&prepared.record) {
+        let text = "--mem is not enforced here, and only decides how many subtasks run at once: DC_ENFORCE=memory sets a limit";
+        prepared.warnings.push(text.to_owned());
+    }
     let mut hello = StarterHello::from_record(&prepared.record, home.spool.path(), &prepared.inputs);
     (hello.streams.is_first_open, hello.host) = (true, inventory.host);
     hello.broadcast_dir = broadcast::broadcast_dir(home.spool.dir(), &prepared.record);

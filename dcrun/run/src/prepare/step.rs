@@ -95,9 +95,11 @@ pub fn prepare_step(
         inputs.since_ns = truncate_shared_outputs(
             &StarterHello::from_record(&record, Path::new(""), &inputs).streams,
             &record.cwd,
+            Default::default(),
         );
     }
     let prepared = PreparedJob {
+        recording: None,
         account: JobReportBuilder::for_job(&record),
         record,
         inputs,

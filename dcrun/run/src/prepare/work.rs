@@ -138,6 +138,7 @@ fn build_for_program(
                 }),
                 topology,
             )
+            .map(|built| BuiltSubtasks { list: Some(dc_sys::hash::identify_bytes(&path, &bytes)), ..built })
         }
         SubtaskSource::Pieces(map) => {
             let MapPieces { subtasks, piped_inputs, notes } =

@@ -10,7 +10,7 @@ pub(super) fn check_report_options(cli: &DcrunArgs, what: &'static str) -> Resul
         ("--spool", cli.spool.is_some()),
         ("--keep", cli.keep),
         ("--reduce", cli.map_options.reduce.is_some()),
-        ("--partial", cli.partial),
+        ("--partial", cli.partial && cli.list),
         ("-l", cli.label),
     ];
     match run_only_options(cli).chain(others).chain(start_only_options(cli)).find(|(_, given)| *given) {

@@ -18,7 +18,7 @@ pub enum RequestError {
     Factor { option: &'static str, given: String },
     #[error("--retry-mem needs an amount to begin with: add --mem")]
     RetryWithoutMemory,
-    #[error("no kernel is given; say what to run: dcrun [OPTIONS] KERNEL [ARGS]...")]
+    #[error("no program is given; say what to run: dcrun [OPTIONS] PROGRAM [ARGS]...")]
     NoKernel,
     #[error("{0}")]
     Container(ContainerOptionError),
@@ -38,7 +38,7 @@ pub enum RequestError {
         "{option} and several programs (`:`) exclude each other: each rank has one subtask, whose cost comes from --domain or --weights"
     )]
     WithSeveralPrograms { option: &'static str },
-    #[error("-n 0 asks for no ranks at all; give 1 or more")]
+    #[error("-n 0 asks for nothing to run; give 1 or more")]
     ZeroRanks,
     /// `-n` with an invalid range.
     #[error("-n {}: not a range of ranks, the fewest first, as in 32-64", given.escape_debug())]
@@ -145,13 +145,15 @@ pub enum RequestError {
     #[error("--result stdout gives bytes, and --merge grid: needs numbers; give --merge concat:FILE")]
     ResultWithGridMerge,
     /// An option that cannot be changed at a resume.
-    #[error("{option} cannot be given with --resume: the job goes on as it was started")]
+    #[error(
+        "{option} cannot be given with --resume: the job goes on as it was started; --rerun takes another -t, --mem, -c or -n"
+    )]
     FixedAtStart { option: &'static str },
     #[error(
         "the latest job here, {id}, has its files on a cluster's nodes: --resume with --hostfile needs a directory"
     )]
     ResumeOnHosts { id: u64 },
-    #[error("--resume takes no kernel: the job goes on with the one it was started with")]
+    #[error("--resume takes no program: the job goes on with the one it was started with")]
     KernelWithResume,
     /// `--plan` together with `--resume`.
     #[error("--plan and --resume exclude each other; dcspool ls shows where a job stands")]
@@ -175,7 +177,7 @@ pub enum RequestError {
     #[error("-K{}: give -K1 (the others are stopped, which is the default) or -K0 (they go on)", given.escape_debug())]
     InvalidKillValue { given: String },
     /// `-K 1` with a space, which srun does not read as `-K1` either.
-    #[error("-K {word}: write -K{word} without a space, or {word} is taken as the kernel")]
+    #[error("-K {word}: write -K{word} without a space, or {word} is taken as the program")]
     KillValueSeparated {
         /// The argument that looks like the value of `-K`.
         word: String,
@@ -212,7 +214,9 @@ pub enum RequestError {
     )]
     MeaninglessWithAttach { option: &'static str },
     /// An option that needs a scheduler, where there is none.
-    #[error("{option} needs a scheduler, and none is named: set DC_SCHED, give --sched, or write a dc.toml")]
+    #[error(
+        "{option} needs a scheduler, and none is named: dcctl personal start makes a queue on this machine; for a cluster set DC_SCHED or give --sched"
+    )]
     NeedsScheduler { option: &'static str },
     #[error(
         "-N {min}: there is one node here, this machine; -N counts nodes, -n ranks, and --ntasks-per-node the ranks of a node"
@@ -239,7 +243,7 @@ pub enum RequestError {
     #[error("{option} does not work with --items: {why}")]
     NotWithItems { option: &'static str, why: &'static str },
     /// A kernel together with `--commands`.
-    #[error("--commands takes no KERNEL: each line of the list is a command of its own")]
+    #[error("--commands takes no program: each line of the list is a command of its own")]
     KernelWithCommands,
     /// An option that has no effect on a report or a list of jobs.
     #[error("{option} has no meaning with {what}, which runs nothing; give --json, -q or -v only")]

@@ -38,6 +38,8 @@ pub(crate) struct NewJobRequest {
     /// Whether the kernel's arguments include `:` with no `--` before the kernel. As in mpirun, `:` then starts another
     /// program.
     pub has_colon: bool,
+    /// Whether `--` stands before the kernel.
+    pub has_dashes: bool,
     /// The other programs of an MPI job.
     pub other_programs: Vec<MpmdProgram>,
     /// The variables that only one program has, as `NAME=value`, by its number.
@@ -200,6 +202,7 @@ pub(super) fn parse_new_job_task(
         program_variables: cli.mpiexec.program_variables,
         auto_cores,
         has_colon: !cli.after_dashes && cli.kernel.iter().any(|arg| arg == ":"),
+        has_dashes: cli.after_dashes,
         kernel: cli.kernel,
         ranks,
         options,

@@ -54,7 +54,9 @@ pub(crate) fn parse_scheduler_choice(cli: &DcrunArgs) -> Result<SchedulerChoice,
                 hosts_min,
             })
         }
-        _ if cli.detach || cli.attach.is_some() => SchedulerChoice::Persistent,
+        _ if cli.detach || cli.attach.is_some() || cli.dependency.is_some() || cli.wants_scheduler => {
+            SchedulerChoice::Persistent
+        }
         _ => SchedulerChoice::Auto,
     })
 }

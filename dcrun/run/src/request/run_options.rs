@@ -6,6 +6,7 @@ use dc_model::cluster::{PolicyOptionTexts, PolicyRequest, SchedulingInfo};
 use dc_model::job::{JobOptions, TimeLimitWarning};
 use dc_model::syntax::timespec::TimeLimit;
 use std::ffi::OsStr;
+use std::io::IsTerminal;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -104,6 +105,7 @@ impl RunOptions {
     /// Writes this run's settings into a job's options.
     pub fn apply_to_job(&self, options: &mut JobOptions) {
         options.label = self.label;
+        options.node.output_is_terminal = options.items.is_none() && std::io::stdout().is_terminal();
         options.streams.unbuffered = self.unbuffered;
         options.keep = self.keep;
         options.gathers_by_mpi = self.gathers_by_mpi;

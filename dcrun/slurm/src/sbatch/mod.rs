@@ -91,6 +91,7 @@ fn run(output: &mut CommandPrinter<'_>) -> Result<u8, CliError> {
         .map_err(|error| bad_option_error(options::clap_error_line(&error)))?;
     GivenOptions::from_matches(&matches).print_if_verbose(COMMAND_NAME);
     let mut cli = DcbatchCli::from_arg_matches(&matches)?;
+    batch::apply_rerun_order(&mut cli);
     let mut warnings = slurm_only::check_slurm_only_options(&matches, &mut cli.options)?;
     if !matches.contains_id("ignore-pbs") {
         warnings.extend(check_foreign_directives(&script, header.is_empty())?);
@@ -125,7 +126,8 @@ fn run(output: &mut CommandPrinter<'_>) -> Result<u8, CliError> {
             let on = cluster.map(|name| format!(" on cluster {name}")).unwrap_or_default();
             output.print_line(&format!("Submitted batch job {id}{on}"))?;
         }
-        None => output.print_error(&submitted.summary)?,
+        None if cli.test_only => output.print_error(&submitted.summary)?,
+        None => {}
     }
     // Flush the job number before the warnings: some tools read only the first line of both streams combined.
     output.out.flush()?;

@@ -160,7 +160,10 @@ impl Daemon {
                 self.links.send_journal_position(&mut self.connections, &self.core, &self.journal, node);
             }
             ClusterAction::JobDurable { job, seq } => self.subscriptions.on_durable(job, seq),
-            ClusterAction::Merge { job } => self.subscriptions.request_merge(job),
+            ClusterAction::Merge { job } => {
+                self.subscriptions.request_merge(job);
+                self.node_merges.on_merge_due(job, crate::daemon::clock::now());
+            }
             ClusterAction::Ended { job, status } => self.on_job_ended(job, status),
         }
         Ok(())
@@ -187,6 +190,7 @@ impl Daemon {
             && let Some(view) = self.core.jobs().get(job)
         {
             notify::journal_notification(&mut self.journal, &self.core, &self.job_cache, &view, status)?;
+            self.node_merges.on_job_ending(&self.core, &self.job_cache, &view, status);
             self.metrics.on_ended(view.end_state(status));
             self.statistics.on_ended(&view, view.end_state(status));
         }

@@ -10,6 +10,7 @@ use crate::daemon::requests::caller::{Caller, HandlerError, Reply};
 use crate::daemon::requests::submission::{self, RawSubmission, SubmissionLimits, ValidatedSubmission};
 use crate::daemon::requests::submit;
 use crate::daemon::services::cron::{self, DueCronRun};
+use crate::daemon::services::node_merges::MergeStep;
 use crate::daemon::submit_filter::{self, FilterSubject};
 use crate::daemon::{Daemon, DaemonError, clock};
 use dc_model::JobUuid;
@@ -223,6 +224,26 @@ impl Daemon {
             self.core.admission().clamp_time_limit(job.uid, &mut job.wants);
             if let Err(why) = self.submit_on_behalf_of(job.uid, due.key(), job.wants, &job.record)? {
                 due.on_refused(&mut self.journal, job.uid, &why)?;
+            }
+        }
+        Ok(())
+    }
+
+    pub(in crate::daemon) fn submit_node_merges(&mut self) -> Result<(), DaemonError> {
+        if !self.journal.can_accept_jobs() {
+            return Ok(());
+        }
+        for (id, step) in self.node_merges.take_due(&self.core, &self.job_cache, clock::now()) {
+            let MergeStep::Submit { key, mut job } = step else {
+                warn!(job = %id, "no node has merged its results");
+                self.step_core(ClusterEvent::MergeEnded { job: id, status: dc_model::exit::DC_ERROR })?;
+                continue;
+            };
+            self.core.admission().clamp_time_limit(job.uid, &mut job.wants);
+            if let Err(why) = self.submit_on_behalf_of(job.uid, key, job.wants, &job.record)?
+                && self.node_merges.on_refused(id)
+            {
+                warn!(job = %id, "the job that merges its results is refused: {why}");
             }
         }
         Ok(())

@@ -4,6 +4,7 @@ pub(super) mod cron;
 pub(super) mod http;
 pub(super) mod mail;
 pub(super) mod metrics;
+pub(super) mod node_merges;
 pub(super) mod notify;
 pub(super) mod site_command;
 pub(super) mod statistics;

@@ -183,21 +183,25 @@ fn notify_job_record(
     });
     let own = notify::notify_variables(Some(job.0), &of.name, status, state)
         .map(|(name, value)| format!("{name}={value}").into_bytes());
+    let argv = [b"sh", b"-c", NOTIFY_SCRIPT.as_bytes(), b"notify", command].map(<[u8]>::to_vec).into();
+    let mut record = command_record(format!("notify-{job}"), "/bin/sh", argv, of);
+    record.env = inherited.cloned().chain(own).collect();
+    record.options.failure =
+        FailurePolicy { restarts: 0, restart_on: RestartCauseSet::NONE, ..FailurePolicy::default() };
+    record
+}
+
+/// The record of a job that runs one command without output or environment, in the directory of another job.
+pub(super) fn command_record(name: String, program: &str, argv: Vec<Vec<u8>>, of: &JobRecord) -> JobRecord {
     let nowhere = Some(OutputTarget::Nowhere);
     JobRecord {
-        name: format!("notify-{job}"),
-        kernel: FileIdentity { path: "/bin/sh".into(), len_bytes: 0, hash: ContentHash(0) },
+        name,
+        kernel: FileIdentity { path: program.into(), len_bytes: 0, hash: ContentHash(0) },
         programs: Vec::new(),
-        argv: [b"sh", b"-c", NOTIFY_SCRIPT.as_bytes(), b"notify", command].map(<[u8]>::to_vec).into(),
-        env: inherited.cloned().chain(own).collect(),
+        argv,
         limits: of.limits.clone(),
         options: JobOptions {
             streams: StreamOptions { stdout: nowhere.clone(), stderr: nowhere, ..StreamOptions::default() },
-            failure: FailurePolicy {
-                restarts: 0,
-                restart_on: RestartCauseSet::NONE,
-                ..FailurePolicy::default()
-            },
             ..JobOptions::default()
         },
         domain: None,

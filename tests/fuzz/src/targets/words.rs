@@ -79,6 +79,9 @@ pub fn seeds() -> Vec<Vec<u8>> {
 /// A name pattern: filled in, it has no zero byte, and exactly the slashes that were typed.
 pub fn pattern(data: &[u8]) {
     let Ok(pattern) = FilePattern::parse(data) else { return };
+    if pattern.has_column() {
+        return;
+    }
     let names = PatternValues {
         job: 77,
         name: b"ocean".to_vec(),

@@ -252,7 +252,7 @@ fn dcrun_reconnects_without_repeating_records() {
     let finished = dcrun_command(&scratch, &scheduler).args("-n 2 --keep-going -- true").run();
     let finished = finished.assert_status(5);
     assert_eq!(*afters.lock().unwrap(), [0, 2, 4, 6]);
-    assert_eq!(finished.stderr_text().matches("rank 0 (subtask 0").count(), 1, "{}", finished.stderr_text());
+    assert_eq!(finished.stderr_text().matches("subtask 0 on").count(), 1, "{}", finished.stderr_text());
 }
 
 #[test]

@@ -274,7 +274,7 @@ fn detached_job_can_be_attached_again() {
     let detached = cluster.dcrun("--detach -n 1").shell_kernel(&script).run().assert_status(0);
     let id = detached.stdout_text().trim().to_owned();
     let name = format!("dc-{id}.out");
-    let _ = detached.assert_stderr(&[&format!("its ranks write into {name} in ")]);
+    let _ = detached.assert_stderr(&[&format!("its output goes into {name} in ")]);
     let following = cluster.dcrun("--attach").arg(&id).start();
     let _ = following.wait_for_stderr(&name);
     let text = || fs::read_to_string(cluster.scratch.path(&name)).unwrap_or_default();

@@ -3,6 +3,7 @@
 mod architecture;
 mod fortran;
 mod help;
+mod howto;
 mod installs;
 mod pages;
 mod systemd_guide;

@@ -243,7 +243,7 @@ fn unopenable_output_file_is_reported() {
         test_dir.write("list", "a 1\n");
         let done = test_dir.dcrun(&format!("-n 1 -o {name} touch ran")).run().assert_status(125);
         let done = done.assert_stderr_line(&["cannot open", name, why]);
-        done.assert_stderr_line(&["rank 0 (subtask 0", "not started again"]);
+        done.assert_stderr_line(&["subtask 0 on", "not started again"]);
     }
     let done = test_dir.dcrun("-q -n 1 -i in.%T cat").run().assert_status(125);
     done.assert_stderr_line(&["cannot open in.0", "No such file"]);

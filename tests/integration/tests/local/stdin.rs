@@ -114,7 +114,7 @@ fn stdin_beyond_replay_limit_prevents_restart() {
         .run_with_stdin(&input)
         .assert_status(125);
     let done = done.assert_stderr_line(&["standard input of subtask 0", "102400 bytes", "DC_STDIN_KEEP"]);
-    done.assert_stderr_line(&["rank 0 (subtask 0, attempt 2)", "not started again"]);
+    done.assert_stderr_line(&["subtask 0, attempt 2", "not started again"]);
     assert_eq!(test_dir.logged("start").len(), 1, "not started again");
     test_dir
         .dcrun("-n 1")

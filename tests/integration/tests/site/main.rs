@@ -17,5 +17,6 @@ mod rules;
 mod scripts;
 mod simulate;
 mod submit_filter;
+mod sweeps;
 mod two_users;
 mod usage;

@@ -309,6 +309,13 @@ impl Backend for ClusterBackend {
         }
     }
 
+    fn locate_sample(&mut self, part: &MergePart) -> ResultLocation {
+        if self.home.is_some() {
+            return self.locate_results(&[]);
+        }
+        self.fetch_sample(part)
+    }
+
     fn open_file_limits(&self) -> Option<(u64, u64)> {
         self.files_max
     }
@@ -331,6 +338,10 @@ impl Backend for ClusterBackend {
         }
         let is_lost = matches!(verdict, MergeVerdict::Lost(_));
         self.has_recomputed |= is_lost;
+        // The core of a job that only merges may be the one that the lost results need.
+        if is_lost && super::node_merge::is_merge_job() {
+            self.reporter.detach_status = Some(exit::OK);
+        }
         self.merging =
             if is_lost { ClusterMergeState::NotStarted } else { ClusterMergeState::Ended(verdict.clone()) };
         self.send_merge_verdict(verdict);

@@ -11,6 +11,7 @@ pub(crate) mod hostfile;
 mod idle_cores;
 mod job_directory;
 mod mpi_gather;
+pub(crate) mod node_merge;
 mod output;
 mod pbs;
 mod private_cluster;
@@ -26,8 +27,8 @@ pub(crate) use allocation::leave_allocation;
 pub(crate) use pbs::{node_file_path as pbs_node_file_path, without_pbs_threads};
 pub(crate) use private_cluster::{HostfileRequest, read_hostfile};
 pub(crate) use resume::{resume_directory, resume_job};
-pub use submit::submit_step;
 pub(crate) use submit::{query_cluster_offer, submit};
+pub use submit::{submit_step, unenforced_memory_warning};
 pub(crate) use target::{
     find_scheduler, find_scheduler_for_job, find_scheduler_for_resume, has_configured_scheduler,
 };
@@ -205,7 +206,7 @@ fn output_files_message(record: &JobRecord, id: u64) -> Option<String> {
         return None;
     }
     let cwd = record.cwd.display().to_string();
-    Some(format!("its ranks write into {names} in {}, on their nodes", cwd.escape_debug()))
+    Some(format!("its output goes into {names} in {}, as its nodes see that", cwd.escape_debug()))
 }
 
 /// Follows a submitted job until it ends. `spool` is the job directory that the user named. Only the dcrun that
@@ -220,6 +221,8 @@ fn follow_job(
     let has_submitted = role == AttachRole::Owner;
     let SchedulerSession { target, connection, nodes } = scheduler;
     let PreparedClusterJob { mut prepared, state, home, .. } = job;
+    let rerun_command =
+        prepared.recording.take().and_then(|command| command.save(Some((attached.id, &target))));
     let record = &prepared.record;
     let at = session.at;
     let directory = match spool {
@@ -300,6 +303,7 @@ fn follow_job(
         at_scheduler: Some((id, place)),
         is_resumable,
         is_attached: !has_submitted,
+        rerun_command,
     };
     event_loop::run_job_to_end(session, start, |reporter| ClusterBackend::new(reporter, parts))
 }

@@ -18,7 +18,29 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Instant;
 
+/// How long a node may take to deliver the result that is checked early.
+const SAMPLE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(2);
+
 impl ClusterBackend {
+    pub(super) fn fetch_sample(&self, part: &MergePart) -> ResultLocation {
+        let subtask = part.subtask;
+        let node = self.reporter.job.result_node(subtask);
+        let wanted = part.committed.map(|(attempt, meta)| LocatedResult { subtask, attempt, meta, node });
+        self.nodes.set(self.reporter.job.nodes());
+        let record = self.reporter.record.abridged_for_node();
+        let connector = Arc::clone(&self.reach);
+        let fetch =
+            ResultFetcher { job: record.uuid, connector, nodes: self.nodes.clone(), has_recomputed: false };
+        let path = self.results_dir.with_file_name(format!(".dc-sample-{}", record.uuid));
+        ResultLocation::Fetched(Box::new(move || {
+            let spool = open_results_dir(&path, &record).map_err(local_merge_failure)?;
+            let deadline = Instant::now() + SAMPLE_TIMEOUT;
+            // A result that has not come is not checked.
+            let _ = fetch.fetch_into(wanted.as_slice(), spool.dir(), || Instant::now() > deadline);
+            Ok(spool)
+        }))
+    }
+
     pub(super) fn fetch_results(&mut self, parts: &[MergePart]) -> ResultLocation {
         let (early, (spent, spent_gather)) = (self.early_gather.take(), std::sync::mpsc::channel());
         self.spent_gather = Some(spent_gather);

@@ -235,13 +235,26 @@ pub fn submit_step(
 /// Submits a prepared job, then follows it or detaches.
 pub(super) fn submit_and_follow(
     session: DcrunSession<'_>,
-    scheduler: SchedulerSession,
+    mut scheduler: SchedulerSession,
     mut job: PreparedClusterJob,
     (detach, waits): (bool, &Waits),
     spool: Option<&Path>,
 ) -> Result<u8, DcrunError> {
     job.prepared.inputs.notify_command =
         session.run_options.notify.clone().filter(|_| detach).unwrap_or_default().into_bytes();
+    job.prepared.record.options.merge_command.clear();
+    if detach && !job.prepared.record.options.merges.is_empty() {
+        match super::node_merge::merge_command(&job, &mut scheduler, &session) {
+            Ok(command) => job.prepared.record.options.merge_command = command,
+            Err(why) => {
+                messages::print_message(&format!("{why}: the job will wait for dcrun --attach to merge it"))
+            }
+        }
+    }
+    let has_memory = job.prepared.record.subtasks.iter().any(|subtask| subtask.mem_bytes > 0);
+    if has_memory && session.run_options.step.is_none() {
+        job.prepared.warnings.extend(unenforced_memory_warning(&scheduler.nodes));
+    }
     job.prepared.inputs.saved_permille = savings::estimate_core_time_savings(&job, &scheduler.nodes);
     let (scheduler, AcceptedSubmission { id, warning }, attached) =
         match send_submission(&session, scheduler, &job, (detach, waits)) {
@@ -262,9 +275,23 @@ pub(super) fn submit_and_follow(
     }
     let Some(attached) = attached else {
         scheduler.connection.close();
+        if let Some(recording) = job.prepared.recording.take() {
+            recording.save(Some((id, &scheduler.target)));
+        }
         return report_detached_job(id, &job, &session);
     };
     follow_job(session, scheduler, (job, attached), spool, AttachRole::Owner)
+}
+
+/// The warning for a job with `--mem` if none of these nodes can hold it to that.
+#[must_use]
+pub fn unenforced_memory_warning(nodes: &[NodeRow]) -> Option<String> {
+    let lacks_limits =
+        |node: &NodeRow| matches!(node.enforced, Some(limits) if !limits.memory && !limits.scripts);
+    if nodes.is_empty() || !nodes.iter().all(lacks_limits) {
+        return None;
+    }
+    Some("--mem is booked, but no node enforces it: see ENFORCEMENT in dc-placement(7)".to_owned())
 }
 
 /// Opens the job directory that was created to store a domain read from a pipe, if there is one.
@@ -374,7 +401,8 @@ fn report_detached_job(
     print_startup_warnings(&job.prepared, &session.run_options, true);
     let _ = HistoryWriter::record_start(record, Path::new(""), Some(id), false, session.at);
     if session.run_options.verbosity > Verbosity::Quiet {
-        let merges = if record.options.merges.is_empty() { "" } else { ", and merges its results" };
+        let needs_dcrun = !record.options.merges.is_empty() && record.options.merge_command.is_empty();
+        let merges = if needs_dcrun { ", and merges its results" } else { "" };
         let partial = if session.run_options.partial { " --partial" } else { "" };
         messages::print_message(&format!(
             "submitted job {id} ({}): dcrun --attach {id}{partial} follows it{merges}",

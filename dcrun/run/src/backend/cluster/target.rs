@@ -22,7 +22,8 @@ pub(crate) fn find_scheduler(
 pub(crate) fn has_configured_scheduler(at: &ProcessEnv) -> Result<bool, ClusterError> {
     let var = |name: &str| at.var(name).map(OsStr::to_owned);
     let named = SchedulerAddressSource::FromEnvOrConfig;
-    Ok(SchedulerTarget::find(named, &UserDirs::from_variables(var), var, &at.cwd)?.is_some())
+    let found = SchedulerTarget::find(named, &UserDirs::from_variables(var), var, &at.cwd)?;
+    Ok(matches!(found, Some(target) if !target.is_personal))
 }
 
 /// Like [`find_scheduler`], for a new job: checks that the hosts have its files, and warns of idle cores.
@@ -32,7 +33,12 @@ pub(crate) fn find_scheduler_for_job(
     run_options: &RunOptions,
     at: &ProcessEnv,
 ) -> Result<Option<SchedulerTarget>, ClusterError> {
-    let target = find_scheduler_target(Some(job), sched, at)?;
+    let mut target = find_scheduler_target(Some(job), sched, at)?;
+    let names_queue = !run_options.scheduling.queue.is_empty();
+    if target.is_none() && *sched == SchedulerChoice::Auto && (names_queue || job.nodes.site_option.is_some())
+    {
+        target = find_scheduler_target(Some(job), &SchedulerChoice::Persistent, at)?;
+    }
     let is_in_own_cores = *sched == SchedulerChoice::Auto && at.var("DC_JOB_UUID").is_none();
     if is_in_own_cores
         && target.as_ref().is_none_or(|it| it.is_private)
@@ -83,8 +89,11 @@ fn find_scheduler_target(
         _ if at.var("DC_JOB_UUID").is_some() && at.var(ALLOCATION_VARIABLE).is_none() => Ok(None),
         SchedulerChoice::Auto | SchedulerChoice::Persistent => {
             match look(SchedulerAddressSource::FromEnvOrConfig)? {
-                Some(target) => Ok(Some(target)),
-                None => match allocation_scheduler_socket(job, sched, at).map_err(ClusterError::Hosts)? {
+                // A plain dcrun stays on this machine beside a personal queue.
+                Some(target) if !target.is_personal || *sched == SchedulerChoice::Persistent => {
+                    Ok(Some(target))
+                }
+                _ => match allocation_scheduler_socket(job, sched, at).map_err(ClusterError::Hosts)? {
                     Some(socket) => own(&socket),
                     None => Ok(None),
                 },

@@ -127,7 +127,10 @@ pub(crate) fn run_local_job(session: DcrunSession<'_>, ready: ReadyLocalJob) -> 
     let replica =
         JobReplica::for_local_job(job.shared_spec(), job.durable().clone(), job.cost_model().clone());
     let directory = Some(spool.path().to_owned());
+    let mut prepared = prepared;
+    let rerun_command = prepared.recording.take().and_then(|command| command.save(None));
     let start = RunSetup {
+        rerun_command,
         prepared,
         replica,
         slots,

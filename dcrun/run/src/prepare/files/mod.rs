@@ -5,4 +5,5 @@ pub(super) mod directories;
 pub(super) mod items;
 pub(super) mod merge_target;
 pub(super) mod outputs;
+pub(super) mod row_files;
 pub(super) mod stdin;

@@ -3,7 +3,7 @@
 
 use dc_model::syntax::pattern::{FilePattern, PatternValues};
 use dc_model::wire::{OutputSink, StreamPlan};
-use dc_model::{Rank, SubtaskId};
+use dc_model::{Rank, SubtaskArgs, SubtaskId};
 use nix::libc;
 use std::ffi::OsStr;
 use std::fs::File;
@@ -16,9 +16,9 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 const CLOCK_SKEW_MAX: Duration = Duration::from_secs(1);
 
 /// Creates or truncates the output files that several nodes write to. Returns a time in ns since 1970: data written
-/// before it is not this job's.
+/// before it is not this job's. `row` is a row that runs, for files that are named by columns.
 #[must_use]
-pub(crate) fn truncate_shared_outputs(plan: &StreamPlan, cwd: &Path) -> u64 {
+pub(crate) fn truncate_shared_outputs(plan: &StreamPlan, cwd: &Path, row: SubtaskArgs) -> u64 {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let unseen = u64::try_from(now.saturating_sub(CLOCK_SKEW_MAX).as_nanos()).unwrap_or(0);
     let files = [&plan.stdout, &plan.stderr].into_iter().filter_map(|sink| match sink {
@@ -27,7 +27,7 @@ pub(crate) fn truncate_shared_outputs(plan: &StreamPlan, cwd: &Path) -> u64 {
     });
     // Of ranks' files the first is enough: all of them are in one place.
     let names =
-        PatternValues { name: plan.name.clone(), user: plan.user.clone(), ..PatternValues::default() };
+        PatternValues { name: plan.name.clone(), user: plan.user.clone(), row, ..PatternValues::default() };
     let is_subtasks = |pattern: &FilePattern| {
         pattern.is_per_subtask() || (pattern.is_per_rank() && plan.ranks_are_subtasks)
     };
@@ -71,7 +71,11 @@ mod tests {
         }
         let plan =
             |stdout, stderr| StreamPlan { stdout, stderr, name: b"k".to_vec(), ..StreamPlan::default() };
-        let since = truncate_shared_outputs(&plan(file("all.%x"), file("out.%t")), dir.path());
+        let since = truncate_shared_outputs(
+            &plan(file("all.%x"), file("out.%t")),
+            dir.path(),
+            SubtaskArgs::default(),
+        );
         assert_eq!((len("all.k"), len("out.0"), len("out.1")), (Some(0), Some(0), Some(3)));
         let meta = std::fs::metadata(dir.path().join("all.k")).unwrap();
         assert!(
@@ -80,7 +84,13 @@ mod tests {
                     <= i128::from(meta.mtime()) * 1_000_000_000 + i128::from(meta.mtime_nsec())
         );
         for (stdout, stderr) in [("sub.%T", "n.%N"), ("j.%j", "no/such")] {
-            assert!(truncate_shared_outputs(&plan(file(stdout), file(stderr)), dir.path()) > 0);
+            assert!(
+                truncate_shared_outputs(
+                    &plan(file(stdout), file(stderr)),
+                    dir.path(),
+                    SubtaskArgs::default()
+                ) > 0
+            );
         }
         assert_eq!((len("sub.0"), len("n."), len("j.0"), len("no")), (Some(3), Some(3), Some(3), None));
     }

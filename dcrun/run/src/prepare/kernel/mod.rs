@@ -2,7 +2,7 @@
 
 pub(super) mod descriptors;
 pub(super) mod interpreter;
-pub(super) mod program;
+pub(crate) mod program;
 
 use dc_model::exit;
 use nix::unistd::{AccessFlags, access};
@@ -18,7 +18,7 @@ const DEFAULT_SEARCH_PATH: &str = "/usr/local/bin:/usr/bin:/bin";
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 pub enum KernelLookupError {
     /// The kernel's name is found in no directory of PATH.
-    #[error("{name}: not found in PATH; give its path, such as ./{name}")]
+    #[error("{name}: not found in PATH; {}", remedy_for_missing(name))]
     NotInPath {
         /// The kernel's name, escaped for display.
         name: String,
@@ -142,6 +142,16 @@ pub(crate) fn check_arguments(arguments: &[OsString]) -> Result<(), KernelLookup
 
 fn escaped(text: &OsStr) -> String {
     text.to_string_lossy().escape_debug().to_string()
+}
+
+fn remedy_for_missing(name: &str) -> String {
+    if name.contains(' ') {
+        format!("give its words without quotes, or run a shell: sh -c '{name}'")
+    } else if name.contains('=') {
+        format!("a variable goes before the command, as in {name} dcrun ...")
+    } else {
+        format!("give its path, such as ./{name}")
+    }
 }
 
 #[cfg(test)]

@@ -60,7 +60,7 @@ pub(crate) fn needs_fit_check(record: &JobRecord) -> bool {
     matches!(record.options.bind, Some(CpuBind::Fixed(_))) || needs_memory(record)
 }
 
-fn needs_memory(record: &JobRecord) -> bool {
+pub(crate) fn needs_memory(record: &JobRecord) -> bool {
     record.subtasks.iter().any(|subtask| subtask.mem_bytes > 0)
 }
 
@@ -109,7 +109,7 @@ pub(crate) fn check_device_inventory(record: &JobRecord) -> Result<DeviceInvento
     let ranks = if options.mpi.is_some() { options.ranks_min.unwrap_or(options.ranks) } else { 1 };
     if wanted.times_fitting_in(&devices) < ranks {
         let what =
-            if ranks > 1 { format!("each of {ranks} MPI ranks needs") } else { "a rank needs".to_owned() };
+            if ranks > 1 { format!("each of {ranks} MPI ranks needs") } else { "a subtask needs".to_owned() };
         return Err(MachineFitError::Resources {
             what,
             wanted: wanted.clone(),

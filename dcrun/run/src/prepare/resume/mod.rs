@@ -205,11 +205,15 @@ pub(super) fn prepare_resumed_run(
     let has_checkpoints = state.gang.iter().chain(&state.subtasks).any(|entry| entry.checkpoints.is_some());
     let failure = &record.options.failure;
     let may_overwrite = failure.protects_files && !failure.has_restart_files && !has_checkpoints;
+    for warning in crate::rerun::changed_input_warnings(record.uuid) {
+        crate::messages::print_message(&warning);
+    }
     let mut warnings = Vec::new();
     if may_overwrite {
         warnings.push(crate::ui::show::failure::RESUME_OVERWRITES_WARNING.to_owned());
     }
     Ok(PreparedJob {
+        recording: None,
         inputs: build_run_inputs(&record, run_options, launcher.as_ref(), input),
         prediction: RunPrediction::for_resumed_job(&record, state, cores, at),
         has_costs: has_costs(&record),

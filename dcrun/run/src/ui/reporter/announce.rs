@@ -1,7 +1,6 @@
 //! Prints the messages and emits the JSON events of a running job.
 
 use super::Reporter;
-use super::counters::subtask_name;
 use super::progress_timers::ProgressDue;
 use crate::history::HistoryWriter;
 use crate::job_report::{FormattedReport, MeasuredRun};
@@ -198,7 +197,12 @@ impl Reporter {
         let failure = RankFailureMessage {
             rank,
             subtask,
-            name: subtask_name(&self.record, subtask),
+            name: self
+                .record
+                .subtasks
+                .label(subtask)
+                .or_else(|| failure::listed_command(&self.record, subtask)),
+            is_plain: failure::is_plain_job(&self.record) && checkpoint.is_none(),
             attempt,
             host: job.node_name(node).to_owned(),
             program: escaped(self.record.program_of(subtask)).to_string(),
@@ -231,6 +235,9 @@ impl Reporter {
                 self.print(format!("{} with {} s", failure::rank_failure_line(&failure), raise.time_s));
             }
             _ => self.print(failure::rank_failure_line(&failure)),
+        }
+        if !retry {
+            self.note_cause(failure::short_cause(&failure));
         }
         if let (false, Outcome::Exited(status)) = (retry, outcome)
             && then != AfterFailure::CannotExecute
@@ -275,6 +282,9 @@ impl Reporter {
         };
         if let Some(text) = text {
             self.print(text);
+            if *reason == StopReason::TimeLimit {
+                self.note_cause("out of time; give a longer -t".to_owned());
+            }
         }
         self.emit_event(|| JsonEvent::Stopping { reason: stop_reason_name(*reason) });
     }
@@ -295,7 +305,10 @@ impl Reporter {
     pub(crate) fn report_merged(&self, result: &Result<Vec<MergedTarget>, MergeFailure>) {
         let merged = match result {
             Ok(merged) => merged,
-            Err(failed) => return self.print(format!("cannot merge: {}", failed.text)),
+            Err(failed) => {
+                self.print(format!("cannot merge: {}", failed.text));
+                return self.note_cause(failed.text.clone());
+            }
         };
         for merged in merged {
             match merged {
@@ -305,6 +318,7 @@ impl Reporter {
                     self.print_unless_quiet(format!("results are merged into {}{note}", escaped(&*file)));
                     self.emit_event(|| JsonEvent::Merged { file: &file });
                 }
+                MergedTarget::NotSaved(note) => self.print_unless_quiet(note),
                 MergedTarget::Command(target) => {
                     self.print_unless_quiet(format!("results are merged by {}", escaped(target.as_str())));
                     self.emit_event(|| JsonEvent::Merged { file: target });
@@ -352,8 +366,9 @@ impl Reporter {
     /// Explains an exit status other than 0, before the last messages.
     pub(crate) fn explain_exit_status(&self, status: u8, merges: bool) {
         self.repeats.summaries().for_each(|text| self.print(text));
-        if let Some((own, rank)) = self.failed_rank_status.filter(|(own, _)| *own == status) {
-            failure::kernel_status_note(own, rank).into_iter().for_each(|text| self.print(text));
+        if let Some((own, _)) = self.failed_rank_status.filter(|(own, _)| *own == status) {
+            // The note belongs to the cause, and so does not bury it.
+            failure::program_status_note(own).into_iter().for_each(|text| self.console.print_message(text));
         }
         if merges && self.counters.failed > 0 {
             let failed = self.counters.failed;
@@ -381,14 +396,15 @@ impl Reporter {
     }
 
     /// Prints the job's report. If all subtasks cost the same, as in four times `hostname`, prints it only on request.
-    /// Saves it in `log` for `--report`.
-    pub(crate) fn print_final_report(&mut self, status: u8, log: Option<&HistoryWriter>) {
+    /// Saves it in `log` for `--report`. Returns the options that it advises for the next run.
+    pub(crate) fn print_final_report(&mut self, status: u8, log: Option<&HistoryWriter>) -> String {
         self.items.iter().for_each(|items| items.report_summary(self));
         if let Some(line) = self.restart_files.closing_line(self.job.spec().is_gang()) {
             self.print(line);
         }
         let wants_lines = match self.run_options.verbosity {
             Verbosity::Quiet => false,
+            Verbosity::Normal if status != exit::OK && failure::is_plain_job(&self.record) => false,
             Verbosity::Normal => self.shows_report || self.record.options.node.mpi_time,
             Verbosity::Verbose => true,
         };
@@ -397,9 +413,9 @@ impl Reporter {
                 .for_each(|line| self.print_unless_quiet(line));
         }
         if !wants_lines && !self.console.has_events() && log.is_none() {
-            return;
+            return String::new();
         }
-        let Some(report) = self.account.report() else { return };
+        let Some(report) = self.account.report() else { return String::new() };
         let usage = self.measured_run(&report, status, log);
         if let Some((recorder, usage)) = self.usage_recorder.as_mut().zip(usage.as_ref()) {
             recorder.on_run_ended(usage);
@@ -414,9 +430,11 @@ impl Reporter {
         let shown = formatted.lines.iter().skip(1).filter(|line| wants_lines && !left_out.contains(line));
         shown.for_each(|line| self.print(line.clone()));
         self.emit_event(|| show::report::report_event(&self.record.subtasks, &report, usage.as_ref()));
+        let advised_options = usage.as_ref().map(MeasuredRun::advised_options).unwrap_or_default();
         if let Some(log) = log.filter(|_| report.usable > 0) {
             log.save_report(formatted, report.runs, usage);
         }
+        advised_options
     }
 
     /// `None` if this dcrun has seen no attempt end, or has followed only a part of the run.

@@ -19,6 +19,8 @@ pub(crate) struct ProgressCounters {
     pub failed: u64,
     /// Number of restarted attempts.
     pub restarts: u64,
+    /// The subtask that this run has done first.
+    pub first_done: Option<SubtaskId>,
     /// Cells of the subtasks done.
     cells_done: u64,
     /// Cells that were done before this run.
@@ -50,7 +52,9 @@ impl ProgressCounters {
             cells_before: cells_done,
             cells_total: needs.iter().map(|need| need.cells).sum(),
             total: needs.len() as u64,
-            one_each: needs.len() == spec.options.ranks as usize && !spec.options.is_dynamic(),
+            one_each: needs.len() == spec.options.ranks as usize
+                && !spec.options.is_dynamic()
+                && (spec.is_gang() || needs.iter().any(|need| need.cells > 1)),
             slots,
             ..Self::default()
         }
@@ -75,6 +79,7 @@ impl ProgressCounters {
             Record::Done { subtask, .. } => {
                 self.started_ns.remove(subtask);
                 self.done += 1;
+                self.first_done.get_or_insert(*subtask);
                 if let Some(need) = spec.needs.get(subtask.index()) {
                     self.cells_done += need.cells;
                 }
@@ -157,7 +162,7 @@ impl ProgressCounters {
                 }
             });
             if let Some(left_ns) = job.cost().predict_end_ns(remaining, self.slots) {
-                return Some(left_ns);
+                return Some(left_ns.saturating_add(self.overrun_of_waiting_ns(job, reached, now_ns)));
             }
         }
         let here = cells_done.saturating_sub(self.cells_before);
@@ -166,12 +171,27 @@ impl ProgressCounters {
         Some(u64::try_from(left_ns).unwrap_or(u64::MAX))
     }
 
+    /// The first subtasks to finish are the short ones. So the time by which running attempts exceed their prediction,
+    /// spread over all that have begun, is expected of each waiting subtask too.
+    fn overrun_of_waiting_ns(&self, job: &JobReplica, reached: &HashMap<SubtaskId, u64>, now_ns: u64) -> u64 {
+        let mut overrun_ns: u64 = 0;
+        for (subtask, started_ns) in &self.started_ns {
+            let Some(need) = job.spec().needs.get(subtask.index()) else { continue };
+            let expected_ns = job.cost().predict_end_ns([need.cells / u64::from(need.cores.max(1))], 1);
+            let late_ns = now_ns.saturating_sub(*started_ns).saturating_sub(expected_ns.unwrap_or(u64::MAX));
+            overrun_ns = overrun_ns.saturating_add(late_ns.saturating_mul(2));
+        }
+        let begun = self.done + self.failed + reached.len() as u64;
+        let waiting = self.total.saturating_sub(begun);
+        (overrun_ns / begun.max(1)).saturating_mul(waiting) / u64::from(self.slots.max(1))
+    }
+
     #[must_use]
     pub(crate) fn rank_rows(&self, job: &JobReplica, record: &JobRecord, now_ns: u64) -> Vec<RunningRankRow> {
         let row = |running: PlacedAttempt| RunningRankRow {
             rank: running.rank,
             subtask: running.subtask,
-            name: subtask_name(record, running.subtask),
+            name: record.subtasks.label(running.subtask),
             attempt: running.attempt,
             cells_done: reported_cells(job, &running),
             cells: job.spec().needs.get(running.subtask.index()).map_or(0, |need| need.cells),
@@ -182,23 +202,18 @@ impl ProgressCounters {
 }
 
 /// Estimates how many of an attempt's `cells` are left after `ran_ns`, if all should take `expected_ns`. A late attempt
-/// is assumed to need another tenth of its time so far.
+/// is assumed to need as long again as it is late, and at least a tenth of its time so far.
 fn estimate_cells_left(cells: u64, expected_ns: u64, ran_ns: u64) -> u64 {
-    let left_ns = expected_ns.saturating_sub(ran_ns).max(ran_ns / 10);
-    let left = u128::from(cells) * u128::from(left_ns) / u128::from(expected_ns.max(1));
-    u64::try_from(left).unwrap_or(u64::MAX)
+    let left_ns = expected_ns.abs_diff(ran_ns).max(ran_ns / 10);
+    let left = u128::from(cells) * u128::from(left_ns);
+    // A subtask of one cell must not count as done while it runs.
+    u64::try_from(left.div_ceil(u128::from(expected_ns.max(1)))).unwrap_or(u64::MAX)
 }
 
 /// Cells that a running attempt reports as done, capped at its subtask's cells.
 fn reported_cells(job: &JobReplica, running: &PlacedAttempt) -> Option<u64> {
     let cells = job.spec().needs.get(running.subtask.index())?.cells;
     job.cells_reported(running).map(|said| said.min(cells))
-}
-
-/// A subtask's name, where the user gave it one.
-#[must_use]
-pub(crate) fn subtask_name(record: &JobRecord, subtask: SubtaskId) -> Option<String> {
-    record.subtasks.get(subtask)?.name.as_deref().map(str::to_owned)
 }
 
 #[cfg(test)]
@@ -208,7 +223,7 @@ mod tests {
     #[test]
     fn progress_of_silent_rank_is_estimated_from_time() {
         let left = |ran_s| estimate_cells_left(1000, 100, ran_s);
-        assert_eq!([0, 25, 80, 100, 200].map(left), [1000, 750, 200, 100, 200]);
-        assert_eq!(estimate_cells_left(1000, 0, 5), 0, "nothing is known of it");
+        assert_eq!([0, 25, 80, 100, 200].map(left), [1000, 750, 200, 100, 1000]);
+        assert_eq!([50, 3000].map(|ran_s| estimate_cells_left(1, 100, ran_s)), [1, 29]);
     }
 }

@@ -51,6 +51,7 @@ pub(crate) enum ReporterMessage {
     Input(std::io::Result<Vec<u8>>),
     Items(crate::items::ItemPumpEvent),
     Merged(MergeOutcome),
+    Notice(String),
     Gathered(GatherSummary),
 }
 
@@ -92,6 +93,10 @@ pub(crate) struct Reporter {
     pub shows_report: bool,
     /// The exit status and number of a rank that failed permanently, in case dcrun exits with that status.
     pub failed_rank_status: Option<(u8, Rank)>,
+    /// Whether a message has followed the latest one that gave the cause of a failure.
+    is_cause_buried: std::cell::Cell<bool>,
+    /// The first message that gave the cause of the job's failure.
+    first_cause: std::cell::OnceCell<String>,
     /// The last attempt of an MPI job whose number of ranks was checked for a change, and that number.
     last_rank_count: (Attempt, u32),
     /// Repeated messages: launch failures and starters' notices.
@@ -195,6 +200,8 @@ impl Reporter {
             step: srun_step::SrunStepState::default(),
             shows_report,
             failed_rank_status: None,
+            is_cause_buried: Default::default(),
+            first_cause: Default::default(),
             last_rank_count: (Attempt(0), ranks),
             repeats: repeats::RepeatedMessages::default(),
             stdout_failed: None,
@@ -238,7 +245,27 @@ impl Reporter {
 
     /// Prints a message at any verbosity.
     pub(crate) fn print(&self, text: impl Into<String>) {
+        self.is_cause_buried.set(true);
         self.console.print_message(text);
+    }
+
+    /// Notes that the message just printed has given the cause of a failure.
+    fn note_cause(&self, cause: String) {
+        self.is_cause_buried.set(false);
+        let _ = self.first_cause.set(cause);
+    }
+
+    /// Repeats the cause of the job's failure, unless it is the last thing printed.
+    pub(crate) fn print_cause_last(&self) {
+        let Some(cause) = self.first_cause.get() else { return };
+        let went_on = self.record.options.failure.keep_going && self.counters.done > 0;
+        if !self.is_cause_buried.get() && !went_on {
+            return;
+        }
+        self.print_unless_quiet(match self.counters.failed {
+            0 | 1 => format!("failed: {cause}"),
+            failed => format!("failed: {cause}, and {} more", failed - 1),
+        });
     }
 
     /// Prints a message only once, though many ranks may cause it.
@@ -251,7 +278,7 @@ impl Reporter {
     /// Prints a message, unless only errors are to be printed.
     pub(crate) fn print_unless_quiet(&self, text: impl Into<String>) {
         if self.run_options.verbosity > Verbosity::Quiet {
-            self.console.print_message(text);
+            self.print(text);
         }
     }
 

@@ -12,6 +12,8 @@ pub(crate) struct RankFailureMessage {
     pub subtask: SubtaskId,
     /// The subtask's name, where it has one.
     pub name: Option<String>,
+    /// Whether the job's user knows nothing of ranks and checkpoints.
+    pub is_plain: bool,
     pub attempt: Attempt,
     pub host: String,
     pub program: String,
@@ -43,8 +45,57 @@ pub(crate) enum AfterFailure {
     Stopping,
 }
 
+/// Whether a job has neither MPI nor costs. Messages about it do not speak of ranks or cells.
+#[must_use]
+pub(crate) fn is_plain_job(record: &dc_model::job::JobRecord) -> bool {
+    record.options.mpi.is_none()
+        && record.domain.is_none()
+        && record.subtasks.iter().all(|subtask| subtask.cells <= 1)
+}
+
+/// The beginning of a subtask's line, in a job of `--commands`.
+pub(crate) fn listed_command(record: &dc_model::job::JobRecord, subtask: SubtaskId) -> Option<String> {
+    const SHOWN_CHARS_MAX: usize = 60;
+    if record.argv != [&b"/bin/sh"[..], b"-c"] {
+        return None;
+    }
+    let line = record.subtasks.get(subtask)?.args.iter().next()?;
+    Some(String::from_utf8_lossy(line).chars().take(SHOWN_CHARS_MAX).collect())
+}
+
+fn subject(f: &RankFailureMessage) -> String {
+    match &f.name {
+        Some(name) => format!("subtask {} ({name})", f.subtask),
+        None => format!("subtask {}", f.subtask),
+    }
+}
+
+/// Says which subtask has failed and how, for the last line.
+#[must_use]
+pub(crate) fn short_cause(f: &RankFailureMessage) -> String {
+    format!("{}: {}", subject(f), describe_rank_failure(f))
+}
+
+fn plain_failure_line(f: &RankFailureMessage) -> String {
+    let attempt = if f.attempt > Attempt(1) { format!(", attempt {},", f.attempt) } else { String::new() };
+    let mut line = format!("{}{attempt} on {}: {}", subject(f), f.host, describe_rank_failure(f));
+    if f.then != AfterFailure::NoProgress || f.attempt > Attempt(1) {
+        line += &format!("; {}", describe_next_step(f.then));
+    }
+    if matches!(f.outcome, Outcome::NotLaunched { stage: LaunchStage::Output, errno: nix::libc::ENOENT }) {
+        line += "; make the directory first";
+    }
+    if f.stops_others {
+        line += "; the others are stopped (--keep-going lets them run)";
+    }
+    line
+}
+
 #[must_use]
 pub(crate) fn rank_failure_line(f: &RankFailureMessage) -> String {
+    if f.is_plain {
+        return plain_failure_line(f);
+    }
     let name = f.name.as_deref().map(|name| format!(" {name}")).unwrap_or_default();
     let mut line = format!(
         "rank {} (subtask {}{name}, attempt {}) on {}: {}; {}",
@@ -132,11 +183,11 @@ fn describe_next_step(then: AfterFailure) -> String {
 pub(crate) const RESUME_OVERWRITES_WARNING: &str =
     "without checkpoints of dc a resume runs the program from its start, which may overwrite its files";
 
-/// Returns a note that an exit status comes from the kernel, if it is one that dcrun also uses itself (124 to 127).
+/// Returns a note that an exit status comes from the program, if it is one that dcrun also uses itself (124 to 127).
 #[must_use]
-pub(crate) fn kernel_status_note(status: u8, rank: Rank) -> Option<String> {
+pub(crate) fn program_status_note(status: u8) -> Option<String> {
     match status {
-        124..=127 => Some(format!("status {status} comes from the kernel (rank {rank}), not from dcrun")),
+        124..=127 => Some(format!("status {status} comes from the program, not from dcrun")),
         _ => None,
     }
 }
@@ -148,6 +199,7 @@ mod tests {
 
     fn failure(outcome: Outcome, then: AfterFailure) -> RankFailureMessage {
         RankFailureMessage {
+            is_plain: false,
             rank: Rank(3),
             subtask: SubtaskId(7),
             name: None,
@@ -223,7 +275,7 @@ mod tests {
         for (failure, wanted) in cases {
             assert_eq!(rank_failure_line(&failure), wanted);
         }
-        assert_eq!(kernel_status_note(123, Rank(1)), None);
-        assert!(kernel_status_note(126, Rank(1)).is_some());
+        assert_eq!(program_status_note(123), None);
+        assert!(program_status_note(126).is_some());
     }
 }

@@ -39,7 +39,7 @@ impl JobProgress {
 
     /// Whether cells carry more information than the number of subtasks.
     fn has_cells(&self) -> bool {
-        self.cells_total != self.total
+        self.cells_total > self.total
     }
 
     fn append_time_and_failures(&self, out: &mut String) {

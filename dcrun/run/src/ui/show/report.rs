@@ -30,6 +30,42 @@ pub(crate) fn report_lines(
     lines
 }
 
+/// Like [`report_lines`], for a job whose subtasks have no costs.
+#[must_use]
+pub(crate) fn plain_report_lines(subtasks: &JobSubtasks, report: &JobRunReport) -> Vec<String> {
+    let mut took = run_time_phrase(report);
+    if report.usable > 0 && report.core_ns > 0 {
+        let cores = count_with_noun(report.usable.into(), "core", "cores");
+        took += &format!("; efficiency {:.1} % of {cores}", report.efficiency * 100.0);
+    }
+    let mut lines = vec![took, core_time_line(report)];
+    if let Some(slowest) = report.slowest.as_ref().filter(|_| subtasks.len() > 1) {
+        let name = subtasks.label(slowest.subtask).map(|name| format!(" ({name})")).unwrap_or_default();
+        lines.push(format!(
+            "slowest: subtask {}{name}, {}",
+            slowest.subtask,
+            format_precise_duration(slowest.ran_ns)
+        ));
+    }
+    lines.extend(resized_limits_lines(&report.resized));
+    lines
+}
+
+/// Names the subtasks that have failed for good.
+#[must_use]
+pub(crate) fn failure_lines(subtasks: &JobSubtasks, report: &JobRunReport) -> Vec<String> {
+    const LISTED_MAX: usize = 20;
+    let mut lines = Vec::new();
+    for (subtask, outcome) in report.failures.iter().take(LISTED_MAX) {
+        let Some(name) = subtasks.label(*subtask) else { continue };
+        lines.push(format!("  subtask {subtask} ({name}): {}", super::failure::describe_outcome(*outcome)));
+    }
+    if !lines.is_empty() && report.failures.len() > LISTED_MAX {
+        lines.push(format!("  and {} more", report.failures.len() - LISTED_MAX));
+    }
+    lines
+}
+
 /// Formats how the subtasks' memory and time limits were changed during the job: one line for each that changed.
 pub(crate) fn resized_limits_lines(resized: &RequestResizeSummary) -> impl Iterator<Item = String> {
     let line = |what: &str, raises: u64, most: String, later: Option<String>| {
@@ -120,18 +156,27 @@ pub(crate) fn job_status_line(status: &JobRunProgress) -> String {
     }
 }
 
-/// Formats the report line with the job's actual and predicted run time, its balance and its efficiency.
-fn timing_line(report: &JobRunReport) -> String {
+fn run_time_phrase(report: &JobRunReport) -> String {
     let mut line = format!("took {}", format_precise_duration(report.wall_ns));
     if report.runs > 1 {
         line.push_str(&format!(" in {} runs", report.runs));
     }
-    line.push_str(&match report.predicted_ns {
-        Some(ns) => {
-            format!(", predicted {} ({})", format_precise_duration(ns), percent_deviation(report.wall_ns, ns))
-        }
-        None => ", nothing was predicted".to_owned(),
-    });
+    if let Some(ns) = report.predicted_ns {
+        line += &format!(
+            ", predicted {} ({})",
+            format_precise_duration(ns),
+            percent_deviation(report.wall_ns, ns)
+        );
+    }
+    line
+}
+
+/// Formats the report line with the job's actual and predicted run time, its balance and its efficiency.
+fn timing_line(report: &JobRunReport) -> String {
+    let mut line = run_time_phrase(report);
+    if report.predicted_ns.is_none() {
+        line.push_str(", nothing was predicted");
+    }
     line.push_str(&format!("; balance {:.3} in cells, ", report.balance));
     if report.usable == 0 {
         return line + "unknown in time: it was followed only in part";
@@ -202,7 +247,7 @@ fn format_core_hours(core_ns: u64) -> String {
 }
 
 fn slowest_line(subtasks: &JobSubtasks, slowest: &SlowestSubtask, host: &dyn Fn(u32) -> String) -> String {
-    let name = subtasks.get(slowest.subtask).and_then(|subtask| subtask.name.clone());
+    let name = subtasks.label(slowest.subtask);
     let name = name.map(|name| format!(" {name}")).unwrap_or_default();
     let ratio = |per_mille: u64| format!("{}.{:02}", per_mille / 1000, per_mille / 10 % 100);
     let own = slowest.expected_ns.map(|ns| {
@@ -288,6 +333,7 @@ mod tests {
 
     fn report() -> JobRunReport {
         JobRunReport {
+            failures: Default::default(),
             progress: JobRunProgress { state: JobRunState::Done, done: 64, failed: 0, total: 64 },
             runs: 1,
             host: "n1".to_owned(),

@@ -31,6 +31,11 @@ pub(crate) fn rank_status_lines(progress: &JobProgress, rows: &[RunningRankRow])
     )];
     for row in rows.iter().take(LISTED_RANKS_MAX) {
         let name = row.name.as_deref().map(|name| format!(" {name}")).unwrap_or_default();
+        if progress.cells_total <= progress.total && !progress.has_one_subtask_per_rank {
+            let ran = format_duration(row.ran_ns);
+            lines.push(format!("subtask {}{name}, attempt {}, for {ran}", row.subtask, row.attempt));
+            continue;
+        }
         let cells = match row.cells_done {
             Some(done) => format!("{} of {} cells", format_count(done), format_count(row.cells)),
             None => {

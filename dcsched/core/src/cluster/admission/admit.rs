@@ -311,7 +311,8 @@ pub(super) fn admit_job(tables: &mut Tables, job: &mut JobSubmission) -> Result<
     // Only a job change sets priority and task time, after its own checks.
     request.priority = 0;
     request.task_time_s = None;
-    request.top_rank = 0;
+    // The merge of a detached job does not wait behind its user's later jobs.
+    request.top_rank = u32::from(job.key.starts_with(dc_model::notify::MERGE_KEY_PREFIX));
     if request.nice < 0 && job.uid != 0 {
         return Err(
             "--nice must not be negative: an operator may raise the job's priority afterwards".to_owned()

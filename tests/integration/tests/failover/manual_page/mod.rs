@@ -285,3 +285,17 @@ fn failover_man_page_runs_as_written() {
         cluster.page.assert_all_examples_run()
     );
 }
+
+#[test]
+#[ignore = "boots systemd: tools/trust 'fail-over page'"]
+fn one_command_makes_a_workstation() {
+    let Some(hosts) = SystemdHosts::start("dc-setup workstation", &HOSTS[..1]) else { return };
+    TypedPage::new("dc-failover.7").run_example_on(&hosts, BARE_HOSTS_SECTION, 0, |name| name == "head1");
+    hosts.run("head1", IN_A_CONTAINER);
+    for _ in 0..2 {
+        hosts.run("head1", "dc-setup workstation");
+        let done = hosts.run_as("bob", "head1", "dcbatch -W -o who --wrap 'id -un' >&2; dcrun cat who");
+        assert_eq!(done.assert_status(0).stdout, "bob\n");
+    }
+    assert!(hosts.run("head1", "dcctl shares").contains("bob"));
+}

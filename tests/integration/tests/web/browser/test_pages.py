@@ -166,6 +166,21 @@ class InACluster(PageTest):
         browser.click("Usage")
         browser.shows('[aria-label="Usage"]', "Core time", "Saved by placement")
 
+    def test_cancel_a_selection_and_rerun_one_of_it(self) -> None:
+        first, spared, third = (self.submit("--hold", script="touch was-rerun") for _ in range(3))
+        self.stack.callback(run, "dccancel", spared)
+        browser.open(self.link)
+        for count, job in enumerate((first, third), 1):
+            browser.find(f'[aria-label="Select job {job}"]').click()
+            browser.shows("main", f"Cancel {count} selected")
+        browser.click("Cancel 2 selected")
+        browser.click("Cancel 2 jobs")
+        for job, state in ((first, "cancelled"), (third, "cancelled"), (spared, "held")):
+            browser.shows(f'tr[data-key="{job}"]', state)
+        browser.click(f"Rerun job {first}")
+        browser.click("Rerun job")
+        until("the rerun", Path("was-rerun").exists)
+
     def test_a_failed_script_shows_cause_steps_and_log(self) -> None:
         job = self.submit(script=f"echo Needle; seq 8000; dcrun -q -J part -n 1 true; printf '{PRINTED}'; exit 3")
         browser.open(self.link)
@@ -216,7 +231,7 @@ class InACluster(PageTest):
         run("dcrun", "-q", "-J", "answers", "-n", "1", "--items", "items", "cat")
         browser.click("Jobs")
         browser.click("answers")
-        browser.shows("main", "Workers 1", "dcrun counts the items")
+        browser.shows("main", "Workers 1", "Answered 1")
         self.assertNotIn("Lost", browser.text(".stats"))
 
     def test_an_array_goes_by_its_indices_and_fits_a_phone(self) -> None:

@@ -1,0 +1,57 @@
+//! Where a user's personal queue keeps its files. `dcctl personal` starts and stops it.
+
+use dc_config::UserDirs;
+use std::path::{Path, PathBuf};
+
+#[derive(Debug)]
+pub struct PersonalQueue {
+    directory: PathBuf,
+}
+
+impl PersonalQueue {
+    /// Hosts that share a home directory each have their own queue.
+    #[must_use]
+    pub fn of_user(user_dirs: &UserDirs) -> Option<Self> {
+        let host = nix::unistd::gethostname().ok()?;
+        let name = format!("queue-{}", host.to_str()?.split('.').next()?);
+        Some(Self { directory: user_dirs.state_home.as_ref()?.join("dc").join(name) })
+    }
+
+    #[must_use]
+    pub fn directory(&self) -> &Path {
+        &self.directory
+    }
+
+    #[must_use]
+    pub fn config_file(&self) -> PathBuf {
+        self.directory.join("dc.toml")
+    }
+
+    #[must_use]
+    pub fn socket(&self) -> PathBuf {
+        self.directory.join("socket")
+    }
+
+    /// The file with the process id of dcsched or dcd.
+    #[must_use]
+    pub fn pid_file(&self, daemon: &str) -> PathBuf {
+        self.directory.join(format!("{daemon}.pid"))
+    }
+
+    /// The process id of dcsched or dcd, if it runs. After a reboot the noted id may be another process's.
+    #[must_use]
+    pub fn pid_of(&self, daemon: &str) -> Option<i32> {
+        let pid = std::fs::read_to_string(self.pid_file(daemon)).ok()?.trim().parse().ok()?;
+        let command_line = std::fs::read(format!("/proc/{pid}/cmdline")).ok()?;
+        let mut words = command_line.split(|byte| *byte == 0);
+        let config = self.config_file();
+        let is_daemon = words.any(|word| word.ends_with(daemon.as_bytes()))
+            && words.any(|word| word == config.as_os_str().as_encoded_bytes());
+        if is_daemon { Some(pid) } else { None }
+    }
+
+    #[must_use]
+    pub fn is_running(&self) -> bool {
+        self.pid_of("dcsched").is_some()
+    }
+}

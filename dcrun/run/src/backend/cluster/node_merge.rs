@@ -1,0 +1,143 @@
+//! The merge of a detached job. Its scheduler submits a job of the same user, which attaches to it on a node.
+
+use super::SchedulerSession;
+use crate::event_loop::DcrunSession;
+use crate::prepare::ProcessEnv;
+use crate::prepare::cluster::PreparedClusterJob;
+use dc_client::ClusterError;
+use dc_client::history::JobLogPath;
+use dc_client::log::NodeOutputReader;
+use dc_client::nodes::SocketNodeConnector;
+use dc_model::cluster::data::SharedFileId;
+use dc_model::job::MergeKind;
+use dc_model::notify::MERGE_DIRECTORIES_VARIABLE;
+use dc_node_client::output_file::read_piece;
+use dc_sys::files::escaped;
+use std::collections::BTreeSet;
+use std::ffi::{OsStr, OsString};
+use std::fs::File;
+use std::os::unix::ffi::{OsStrExt, OsStringExt};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use thiserror::Error;
+
+/// After this time the nodes that were not asked count as unknown.
+const PROBE_TIME_MAX: Duration = Duration::from_secs(3);
+
+/// The arguments are dc.toml, dcrun and its arguments, which end with the job's number. Status 75 asks for another node.
+const MERGE_SCRIPT: &str = r#"[ ! -e "$1" ] || export DC_CONFIG="$1"
+dcrun=$2; shift 2; for job; do :; done
+[ -x "$dcrun" ] || dcrun=$(command -v dcrun) || exit 75
+log=dc-$job.merge; [ -w . ] || exec "$dcrun" "$@"
+"$dcrun" "$@" >>"$log" 2>&1; status=$?
+[ -s "$log" ] || rm -f "$log"; exit $status"#;
+
+#[derive(Debug, Error)]
+pub(super) enum NoNodeMerge {
+    #[error("{} is a stream of this host", escaped(.0))]
+    Stream(PathBuf),
+    #[error("no node sees {}", escaped(.0))]
+    Unseen(PathBuf),
+    #[error("the scheduler must be upgraded to merge on a node")]
+    OldScheduler,
+    #[error(transparent)]
+    Cluster(#[from] ClusterError),
+}
+
+fn directory_id(path: &Path) -> Option<SharedFileId> {
+    Some(read_piece(&File::open(path).ok()?, 0, 0).ok()?.file)
+}
+
+/// The command by which a node merges a job. The scheduler appends the job's number.
+pub(super) fn merge_command(
+    job: &PreparedClusterJob,
+    scheduler: &mut SchedulerSession,
+    session: &DcrunSession<'_>,
+) -> Result<Vec<Vec<u8>>, NoNodeMerge> {
+    if scheduler.connection.version() < dc_model::VERSION_8 {
+        return Err(NoNodeMerge::OldScheduler);
+    }
+    dc_client::enrol_for_nodes(&scheduler.nodes, &mut scheduler.connection, &scheduler.target)?;
+    let mut directories = Vec::new();
+    for directory in needed_directories(job)? {
+        let id = directory_id(directory).filter(|_| may_a_node_see(directory, job, scheduler));
+        let id = id.ok_or_else(|| NoNodeMerge::Unseen(directory.to_owned()))?;
+        directories.push((JobLogPath::from(directory), id.inode, id.disk));
+    }
+    let directories = serde_json::to_string(&directories).unwrap_or_default();
+    let mut words: Vec<OsString> =
+        vec!["/usr/bin/env".into(), format!("{MERGE_DIRECTORIES_VARIABLE}={directories}").into()];
+    if scheduler.target.is_explicit {
+        words
+            .push(format!("{}={}", dc_config::SCHEDULER_VARIABLE, scheduler.target.display_address()).into());
+    }
+    words.extend(["/bin/sh", "-c", MERGE_SCRIPT, "merge"].map(OsString::from));
+    words.push(match dc_config::find_config_file(&dc_config::UserDirs::from_environment()) {
+        Ok(Some(config)) => session.at.cwd.join(config).into(),
+        _ => OsString::new(),
+    });
+    words.push(std::env::current_exe().unwrap_or_default().into());
+    if session.run_options.partial {
+        words.push("--partial".into());
+    }
+    words.extend(["-q", "--attach"].map(OsString::from));
+    Ok(words.into_iter().map(OsString::into_vec).collect())
+}
+
+fn needed_directories(job: &PreparedClusterJob) -> Result<BTreeSet<&Path>, NoNodeMerge> {
+    let record = &job.prepared.record;
+    let mut directories = BTreeSet::new();
+    for target in &record.options.merges {
+        if matches!(target.kind, MergeKind::Exec | MergeKind::Reduce) {
+            directories.insert(record.cwd.as_path());
+        } else if crate::merge::is_stream(&target.path) {
+            return Err(NoNodeMerge::Stream(target.path.clone()));
+        } else {
+            directories.extend(target.path.parent());
+        }
+        if let Some(domain) = record.domain.as_ref().filter(|_| target.kind.is_grid()) {
+            directories.extend(domain.file.path.parent());
+        }
+    }
+    if record.options.has_kept_rows {
+        directories.extend(Path::new(OsStr::from_bytes(&record.options.rows_file)).parent());
+    }
+    Ok(directories)
+}
+
+/// Asks the nodes for a new file in a directory. Returns false only if some have answered, and all of these lack it.
+fn may_a_node_see(directory: &Path, job: &PreparedClusterJob, scheduler: &SchedulerSession) -> bool {
+    let Ok(connector) = SocketNodeConnector::new(&scheduler.target, |_| {}) else { return true };
+    let mut reader = NodeOutputReader::new(Some(Arc::new(connector)), nix::unistd::geteuid().as_raw());
+    let probe = directory.join(format!(".dc-probe-{}", job.prepared.record.uuid));
+    if File::create_new(&probe).is_err() {
+        return true;
+    }
+    let deadline = Instant::now() + PROBE_TIME_MAX;
+    let mut may_be_seen = true;
+    for node in scheduler.nodes.iter().take_while(|_| Instant::now() < deadline) {
+        let Ok(found) = reader.change_time_on(node, &probe) else { continue };
+        may_be_seen = found.is_some();
+        if may_be_seen {
+            break;
+        }
+    }
+    let _ = std::fs::remove_file(probe);
+    may_be_seen
+}
+
+pub(super) fn is_merge_job() -> bool {
+    std::env::var_os(MERGE_DIRECTORIES_VARIABLE).is_some()
+}
+
+/// In a job that merges: whether this node has the directories of the submitting host, and not others of their names.
+pub(crate) fn sees_directories(at: &ProcessEnv) -> bool {
+    let Some(listed) = at.var(MERGE_DIRECTORIES_VARIABLE) else { return true };
+    let Ok(directories) = serde_json::from_slice::<Vec<(JobLogPath, u64, u64)>>(listed.as_bytes()) else {
+        return false;
+    };
+    directories.into_iter().all(|(path, inode, disk)| {
+        matches!(directory_id(&PathBuf::from(path)), Some(id) if id.is_same_file(SharedFileId { inode, disk }))
+    })
+}

@@ -1,0 +1,207 @@
+//! Finds a saved job, and how it and the jobs that it depends on have ended.
+
+use super::RerunError;
+use super::environment::Variables;
+use super::store::{self, Reruns, SavedJob};
+use crate::naming::{JobResolver, NamedJob, NamingError, Purpose};
+use crate::prepare::ProcessEnv;
+use crate::request::SchedulerChoice;
+use dc_client::{ClusterError, SchedulerAddressSource, SchedulerConnection, SchedulerTarget};
+use dc_config::UserDirs;
+use dc_model::cluster::{After, JobRow, RunId, Waits, When};
+use dc_model::{JobId, JobUuid, exit};
+use std::ffi::OsStr;
+use std::path::PathBuf;
+
+/// Finds the job that a word names, and changes to the directory in which it was started.
+pub(super) fn enter_saved_job(
+    word: &OsStr,
+    sched: &SchedulerChoice,
+    at: &ProcessEnv,
+) -> Result<SavedJob, RerunError> {
+    let text = word.to_string_lossy();
+    // The store remembers a local job for longer than the job log does.
+    let local = store::jobs_mentioning(&format!("\"uuid\":\"{text}")).pop();
+    let job = match local.filter(|job| job.id.is_none() && job.label() == text) {
+        Some(job) => job,
+        None => {
+            let saved = resolve_uuid(word, sched, at)?.and_then(|uuid| store::find(&uuid.to_string()));
+            saved.ok_or_else(|| RerunError::NotSaved { job: text.into_owned() })?
+        }
+    };
+    let cwd = PathBuf::from(job.cwd.clone());
+    std::env::set_current_dir(&cwd).map_err(RerunError::file(cwd))?;
+    Ok(job)
+}
+
+fn resolve_uuid(
+    word: &OsStr,
+    sched: &SchedulerChoice,
+    at: &ProcessEnv,
+) -> Result<Option<JobUuid>, RerunError> {
+    let mut resolver = JobResolver::for_dcrun(sched, at);
+    let job = match resolver.resolve(word, Purpose::Repeat)? {
+        NamedJob::Identified(job) => return Ok(Some(job.uuid)),
+        NamedJob::Numbered(job) => resolver.without_step(job)?,
+    };
+    let id = crate::named_task::whole_job(&job, "--rerun", "that runs each task again that has failed")?;
+    let connection = resolver.require_connection()?;
+    if let Some(row) = connection.list_jobs(vec![id], true, &())?.first() {
+        return Ok(Some(row.uuid));
+    }
+    if connection.job_history(RunId::of_job(JobId(id)), false)?.is_none() {
+        let text = format!("job {id} is unknown to the scheduler: dcacct lists the jobs that have ended");
+        return Err(NamingError::NoSuchJob(text).into());
+    }
+    Ok(from_history(connection, id)?.map(|job| job.uuid))
+}
+
+/// A job as its scheduler knows it.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct KnownJob {
+    pub id: u64,
+    pub uuid: JobUuid,
+    /// `None` until the job has ended.
+    pub status: Option<u8>,
+    /// Whether the scheduler still has the job itself, and not only its accounts.
+    pub is_listed: bool,
+}
+
+impl From<&JobRow> for KnownJob {
+    fn from(row: &JobRow) -> Self {
+        Self { id: row.id, uuid: row.uuid, status: row.status, is_listed: true }
+    }
+}
+
+fn from_history(connection: &mut SchedulerConnection, id: u64) -> Result<Option<KnownJob>, ClusterError> {
+    let Some(history) = connection.job_history(RunId::of_job(JobId(id)), true)? else { return Ok(None) };
+    let records = history.records.unwrap_or_default();
+    let Ok(record) = dc_spool::job::decode_resource_needs(&records.job_record) else { return Ok(None) };
+    let status = u8::try_from(history.entry.status).unwrap_or(u8::MAX);
+    Ok(Some(KnownJob { id, uuid: record.uuid, status: Some(status), is_listed: false }))
+}
+
+/// The scheduler of a saved job, and the jobs that it listed at the connection.
+pub(super) struct JobScheduler {
+    pub target: SchedulerTarget,
+    pub connection: SchedulerConnection,
+    rows: Vec<JobRow>,
+}
+
+impl JobScheduler {
+    /// Returns `None` for a job that had no lasting scheduler.
+    pub fn connect(job: &SavedJob, variables: &Variables) -> Result<Option<Self>, RerunError> {
+        if job.id.is_none() {
+            return Ok(None);
+        }
+        let named = match &job.scheduler {
+            Some(address) => SchedulerAddressSource::FromOption(address),
+            None => SchedulerAddressSource::FromEnvOrConfig,
+        };
+        let var = |name: &str| variables.get(OsStr::new(name)).cloned();
+        let cwd = PathBuf::from(job.cwd.clone());
+        let target = SchedulerTarget::find(named, &UserDirs::from_variables(var), var, &cwd)?;
+        let target = target.ok_or(NamingError::NoScheduler)?;
+        let mut connection = SchedulerConnection::connect(&target)?;
+        let rows = connection.list_jobs(Vec::new(), true, &())?;
+        Ok(Some(Self { target, connection, rows }))
+    }
+
+    /// Cancels a job that waits, and returns once it has ended or after some seconds.
+    pub fn cancel(&mut self, id: u64) -> Result<(), ClusterError> {
+        self.connection.cancel_jobs(vec![id], Vec::new())?;
+        for _ in 0..200 {
+            if self.connection.list_jobs(vec![id], true, &())?.iter().all(|row| row.status.is_some()) {
+                break;
+            }
+            std::thread::sleep(std::time::Duration::from_millis(25));
+        }
+        self.rows = self.connection.list_jobs(Vec::new(), true, &())?;
+        Ok(())
+    }
+
+    pub fn by_id(&mut self, id: u64) -> Result<Option<KnownJob>, ClusterError> {
+        if let Some(row) = self.rows.iter().find(|row| row.id == id) {
+            return Ok(Some(row.into()));
+        }
+        match self.connection.list_jobs(vec![id], true, &())?.first() {
+            Some(row) => Ok(Some(row.into())),
+            None => from_history(&mut self.connection, id),
+        }
+    }
+
+    /// Each resume of a job has a number of its own.
+    pub fn latest_run(&mut self, job: &SavedJob) -> Result<Option<KnownJob>, ClusterError> {
+        let uuid = job.job_uuid();
+        if let Some(row) = self.rows.iter().filter(|row| row.uuid == uuid).max_by_key(|row| row.id) {
+            return Ok(Some(row.into()));
+        }
+        let Some(id) = job.id else { return Ok(None) };
+        Ok(self.by_id(id)?.filter(|known| known.uuid == uuid))
+    }
+
+    /// A job's dependencies, with tasks named by their arrays.
+    pub fn dependencies(&mut self, job: &SavedJob) -> Result<Waits, ClusterError> {
+        let mut waits = Waits::parse(&job.dependency).unwrap_or_default();
+        for after in &mut waits.after {
+            if dc_model::slurm::TASK_NUMBERS.contains(&after.job.0) {
+                let run = self.connection.run_of_number(after.job.0)?;
+                after.job = run.job;
+                after.task = run.task;
+            }
+        }
+        Ok(waits)
+    }
+
+    /// The dependencies for the rerun of a job: on the latest runs of the jobs that it has named, unless they are met.
+    pub fn renewed_dependencies(&mut self, job: &SavedJob, reruns: &Reruns) -> Result<Waits, RerunError> {
+        let mut waits = self.dependencies(job)?;
+        let mut failed = None;
+        for after in std::mem::take(&mut waits.after) {
+            let Some(other) = self.current_target(after, reruns)? else {
+                waits.after.push(after);
+                continue;
+            };
+            let renewed = After { job: JobId(other.id), ..after };
+            match (other.status, after.when) {
+                (None, _) | (Some(1..), When::AfterCorr) => waits.after.push(renewed),
+                (Some(1..), When::AfterOk) => failed = Some(other.id),
+                (Some(_), _) if waits.is_any => return Ok(Waits::default()),
+                (Some(_), _) => {}
+            }
+        }
+        match failed {
+            Some(other) if !waits.is_any || waits.after.is_empty() => {
+                Err(RerunError::FailedDependency { job: job.label(), other })
+            }
+            _ => Ok(waits),
+        }
+    }
+
+    /// The latest run of the job or task that a dependency names.
+    fn current_target(&mut self, after: After, reruns: &Reruns) -> Result<Option<KnownJob>, ClusterError> {
+        let Some(named) = self.by_id(after.job.0)? else { return Ok(None) };
+        let mut runs = vec![named];
+        runs.extend(
+            self.rows.iter().filter(|row| row.uuid == named.uuid && row.id > named.id).map(KnownJob::from),
+        );
+        for rerun in reruns.of(&named.uuid.to_string()) {
+            runs.extend(self.latest_run(rerun)?);
+        }
+        if after.task.is_none() {
+            return Ok(runs.pop());
+        }
+        // A rerun of an array lacks the tasks that had succeeded.
+        for run in runs.into_iter().rev() {
+            if let Some(task) = self.connection.job_history(RunId::new(JobId(run.id), after.task), false)? {
+                let has_succeeded = task.entry.state == dc_model::JobEndState::Completed.as_str();
+                return Ok(Some(if has_succeeded {
+                    KnownJob { status: Some(exit::OK), ..run }
+                } else {
+                    run
+                }));
+            }
+        }
+        Ok(None)
+    }
+}

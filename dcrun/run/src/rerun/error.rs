@@ -1,0 +1,61 @@
+//! Why a job cannot be rerun.
+
+use crate::naming::NamingError;
+use dc_client::ClusterError;
+use dc_model::exit;
+use dc_spool::result::RowFileError;
+use dc_sys::files::escaped;
+use std::path::PathBuf;
+use thiserror::Error;
+
+#[derive(Debug, Error)]
+pub enum RerunError {
+    #[error(transparent)]
+    Naming(#[from] NamingError),
+    #[error(transparent)]
+    Cluster(#[from] ClusterError),
+    #[error(
+        "the command of job {job} is not saved: dc keeps those of your dcrun, dcbatch and sbatch for 30 days; submit it anew"
+    )]
+    NotSaved { job: String },
+    #[error("job {job} has not ended: dcctl wait {job} waits for it, and dccancel {job} stops it")]
+    Running { job: String },
+    #[error("{option} cannot be changed by a rerun{of}: start a new job")]
+    FixedOption { option: String, of: &'static str },
+    #[error("job {job} depends on job {other}, which has failed: dcrun --rerun {other} runs both")]
+    FailedDependency { job: String, other: u64 },
+    #[error(
+        "job {job} read its standard input from a pipe: give that again, as in ... | dcrun --rerun {job}"
+    )]
+    NeedsInput { job: String },
+    #[error("cannot use {}: {source}", escaped(path))]
+    File { path: PathBuf, source: std::io::Error },
+    #[error("{0}; dcrun --rerun with --all needs no earlier results")]
+    Rows(#[from] RowFileError),
+    #[error("cannot read the results of job {job}: {why}; dcrun --rerun {job} --all computes them again")]
+    Results { job: String, why: String },
+    #[error(
+        "job {job} has no table with missing rows: dcrun --rerun {job} --partial runs and merges what it can"
+    )]
+    NoPartialTable { job: String },
+    #[error("cannot merge: {0}")]
+    Merge(#[from] dc_merge::MergeError),
+    #[error("DC_RERUN_DAYS={}: give a number of days, or 0 to save nothing", .0.escape_debug())]
+    Days(String),
+}
+
+impl RerunError {
+    pub(super) fn file(path: impl Into<PathBuf>) -> impl FnOnce(std::io::Error) -> Self {
+        let path = path.into();
+        |source| Self::File { path, source }
+    }
+
+    #[must_use]
+    pub fn exit_status(&self) -> u8 {
+        match self {
+            Self::Running { .. } => exit::ALREADY_RUNNING,
+            Self::Cluster(error) => error.exit_status(),
+            _ => exit::DC_ERROR,
+        }
+    }
+}

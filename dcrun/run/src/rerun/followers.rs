@@ -1,0 +1,119 @@
+//! Reruns the jobs that have failed because they depended on a job that is rerun.
+
+use super::earlier_job::{JobScheduler, KnownJob};
+use super::launch::{collect_done_work, saved_command};
+use super::store::{self, Reruns, SavedJob};
+use super::{RerunError, RerunOrder, environment};
+use crate::messages::print_message;
+use dc_model::cluster::When;
+use dc_model::cluster::query::accounting::{AccountingQuery, NOT_ENDED_MS};
+use dc_model::exit;
+use std::collections::HashSet;
+use std::process::Stdio;
+
+/// How the scheduler's reason begins for a job whose dependency cannot be met.
+const UNMET_PREFIX: &str = "dependency ";
+
+/// `rerun` has just been accepted by its scheduler.
+pub(super) fn rerun_followers(rerun: &SavedJob, order: &RerunOrder) -> Result<(), RerunError> {
+    let mut candidates = store::jobs_mentioning("\"dependency\":\"after");
+    let mut reruns = Reruns::read();
+    candidates.retain(|job| job.uuid != rerun.uuid && reruns.of(&job.uuid).is_empty());
+    if candidates.is_empty() {
+        return Ok(());
+    }
+    let Some(mut scheduler) = JobScheduler::connect(rerun, &std::env::vars_os().collect())? else {
+        return Ok(());
+    };
+    let mut new_jobs = HashSet::from([rerun.uuid.clone()]);
+    // A job is younger than all that it depends on, so one pass finds the followers of followers.
+    for job in candidates {
+        let Some(run) = scheduler.latest_run(&job)?.filter(|run| run.status != Some(exit::OK)) else {
+            continue;
+        };
+        if !has_lost_its_predecessor(&job, run, &new_jobs, &reruns, &mut scheduler)? {
+            continue;
+        }
+        if let Err(error) = follow(&job, run, &reruns, &mut scheduler) {
+            print_message(&format!("job {} does not follow: {error}", run.id));
+        }
+        reruns = Reruns::read();
+        if let Some(follower) = reruns.of(&job.uuid).pop() {
+            order.say(&format!("job {} depended on it, and follows as job {}", run.id, follower.label()));
+            new_jobs.insert(follower.uuid.clone());
+        }
+    }
+    Ok(())
+}
+
+/// Whether a job could not run for the failure of one whose latest rerun is among `new_jobs`.
+fn has_lost_its_predecessor(
+    job: &SavedJob,
+    run: KnownJob,
+    new_jobs: &HashSet<String>,
+    reruns: &Reruns,
+    scheduler: &mut JobScheduler,
+) -> Result<bool, RerunError> {
+    let mut kinds = Vec::new();
+    for after in scheduler.dependencies(job)?.after {
+        if matches!(after.when, When::AfterOk | When::AfterCorr)
+            && let Some(other) = scheduler.by_id(after.job.0)?
+            && other.status != Some(exit::OK)
+            && let Some(latest) = reruns.of(&other.uuid.to_string()).pop()
+            && new_jobs.contains(&latest.uuid)
+        {
+            kinds.push(after.when);
+        }
+    }
+    if kinds.is_empty() {
+        return Ok(false);
+    }
+    // A job that its user has cancelled, or that has failed by itself, stays as it is.
+    let reason = reason_of(run.id, scheduler)?;
+    let has_lost_tasks =
+        kinds.contains(&When::AfterCorr) && (run.status.is_none() || reason.starts_with("task "));
+    if has_lost_tasks || reason.starts_with(UNMET_PREFIX) {
+        return Ok(true);
+    }
+    let query = AccountingQuery {
+        ids: vec![run.id],
+        without_steps: true,
+        until_ms: NOT_ENDED_MS,
+        ..Default::default()
+    };
+    let entries = scheduler.connection.accounting_entries(query)?;
+    Ok(entries.iter().any(|entry| entry.cause == "DependencyNeverSatisfied"))
+}
+
+fn reason_of(id: u64, scheduler: &mut JobScheduler) -> Result<String, RerunError> {
+    let row = scheduler.connection.list_jobs(vec![id], true, &())?.pop();
+    Ok(row.map(|row| row.reason).unwrap_or_default())
+}
+
+fn follow(
+    job: &SavedJob,
+    run: KnownJob,
+    reruns: &Reruns,
+    scheduler: &mut JobScheduler,
+) -> Result<(), RerunError> {
+    let dependency = scheduler.renewed_dependencies(job, reruns)?.to_string();
+    // A job can only wait for older ones, so one that would wait for ever is replaced too.
+    if run.status.is_none() && reason_of(run.id, scheduler)?.starts_with(UNMET_PREFIX) {
+        scheduler.cancel(run.id)?;
+    }
+    let order = RerunOrder {
+        is_follower: true,
+        options: job.options.clone(),
+        dependency: Some(dependency),
+        detach: true,
+        quiet: true,
+        ..RerunOrder::default()
+    };
+    collect_done_work(job, &order, Some(scheduler))?;
+    let mut command = saved_command(job, order, environment::for_rerun(job, &[])?.variables)?;
+    // Standard output has the number of the job that the user has named, and no other.
+    if !command.stdout(Stdio::null()).status().map_err(RerunError::file(&job.command))?.success() {
+        print_message(&format!("job {0} does not follow: correct that, then type dcrun --rerun {0}", run.id));
+    }
+    Ok(())
+}

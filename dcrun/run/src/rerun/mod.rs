@@ -1,0 +1,27 @@
+//! `dcrun --rerun`: runs again what has failed or is new. docs/design/rerun.md has the rules.
+//!
+//! dcrun, dcbatch and sbatch save their command lines (`recording.rs`). A rerun collects what the earlier job has done
+//! (`done_rows.rs`), and executes the saved command again with a [`RerunOrder`] (`launch.rs`). That command reads today's
+//! files, and leaves out the rows that are done (`matching.rs`).
+
+mod done_rows;
+mod earlier_job;
+mod environment;
+mod error;
+mod followers;
+mod launch;
+mod matching;
+mod order;
+mod recording;
+mod results;
+mod store;
+mod sweep;
+
+pub(crate) use done_rows::write_partial_tables;
+pub use error::RerunError;
+pub(crate) use launch::rerun_job;
+pub use order::{ORDER_VARIABLE, RerunOptions, RerunOrder};
+pub use recording::{Recording, row_key};
+pub(crate) use recording::{changed_input_warnings, rerun_command};
+pub(crate) use results::SweepResults;
+pub(crate) use sweep::record_dcrun_job;

@@ -1,0 +1,291 @@
+//! Saves the command of a new job. In a rerun it also chooses the rows that are kept, and says so.
+
+use super::matching::{RowFate, match_rows};
+use super::store::{self, SavedFile, SavedInput, SavedJob};
+use super::{RerunError, RerunOrder, environment, followers};
+use crate::prepare::kernel::program::find_wrapped_program;
+use dc_client::SchedulerTarget;
+use dc_model::JobUuid;
+use dc_model::cluster::Waits;
+use dc_model::format::plural;
+use dc_model::job::FileIdentity;
+use dc_spool::result::{Row, RowFile, RowFileWriter, RowState, StoredRow};
+use dc_sys::files::escaped;
+use std::collections::HashMap;
+use std::ffi::{OsStr, OsString};
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Path, PathBuf};
+
+/// Shell code is searched for programs in this many commands, and for files up to this size.
+const SEARCHED_COMMANDS_MAX: usize = 200;
+const SEARCHED_PROGRAM_BYTES_MAX: u64 = 256 << 20;
+
+/// The key of a row with these values.
+#[must_use]
+pub fn row_key<'a>(values: impl IntoIterator<Item = &'a [u8]>) -> u128 {
+    let mut bytes = Vec::new();
+    for value in values {
+        bytes.extend((value.len() as u64).to_le_bytes());
+        bytes.extend(value);
+    }
+    dc_sys::hash::identify_bytes(Path::new(""), &bytes).hash.0
+}
+
+/// A job whose command is saved once it has started. Until then, dropping this removes its files.
+#[derive(Debug)]
+pub struct Recording {
+    job: SavedJob,
+    /// The job that this one reruns, and the order for that.
+    earlier: Option<(SavedJob, &'static RerunOrder)>,
+    is_saved: bool,
+}
+
+impl Recording {
+    /// Returns `None` if commands are not saved, or cannot be: a full or read-only home must not keep a job from
+    /// running. That is an error only for a rerun.
+    pub fn begin(command: &str, uuid: JobUuid, waits: &Waits) -> Result<Option<Self>, RerunError> {
+        let order = RerunOrder::current();
+        let days = store::kept_days()?;
+        if days == 0 && order.is_none() {
+            return Ok(None);
+        }
+        let job = describe_own_command(command, uuid, waits, days.max(1));
+        let Some(order) = order else {
+            return Ok(job.map(|job| Self { job, earlier: None, is_saved: false }));
+        };
+        let earlier = store::find(&order.of).ok_or_else(|| RerunError::NotSaved { job: order.of.clone() })?;
+        let Some(mut job) = job else {
+            let source = std::io::Error::other("nothing can be written beside it; free some space");
+            return Err(RerunError::File { path: earlier.directory, source });
+        };
+        job.options = order.options.clone();
+        job.replaces = Some(order.of.clone());
+        Ok(Some(Self { job, earlier: Some((earlier, order)), is_saved: false }))
+    }
+
+    /// Adds a file whose change makes the job's results outdated.
+    pub fn add_program(&mut self, file: &FileIdentity) {
+        let file = SavedFile::from(file);
+        if !self.job.programs.contains(&file) {
+            self.job.programs.push(file);
+        }
+    }
+
+    /// Adds the programs that shell code plainly names, as in `./fit` and `python3 fit.py`.
+    pub fn add_programs_in(&mut self, code: &[u8], cwd: &Path) {
+        let lines = code.split(|byte| *byte == b'\n').filter(|line| !line.trim_ascii().starts_with(b"#"));
+        let commands = lines.flat_map(|line| line.split(|byte| b";|&(".contains(byte)));
+        for command in commands.take(SEARCHED_COMMANDS_MAX) {
+            let mut argv = vec![OsString::from("env")];
+            let words = command.split(u8::is_ascii_whitespace).filter(|word| !word.is_empty());
+            let words = words.take_while(|word| !word.contains(&b'>'));
+            argv.extend(words.map(|word| OsStr::from_bytes(word).to_owned()));
+            if let Some(path) = find_wrapped_program(&argv, cwd)
+                && self.job.programs.iter().all(|known| known.path() != path)
+                && matches!(path.metadata(), Ok(found) if found.len() <= SEARCHED_PROGRAM_BYTES_MAX)
+                && let Ok(file) = dc_sys::hash::identify_file(&path)
+            {
+                self.add_program(&file);
+            }
+        }
+    }
+
+    /// Adds a file of which the job has a copy, so that a resume does not see its changes.
+    pub fn add_copied_file(&mut self, file: &FileIdentity) {
+        self.job.copied.push(file.into());
+    }
+
+    /// Keeps a script that has come from standard input.
+    pub fn add_piped_script(&mut self, text: &[u8]) {
+        let path = self.job.file("script");
+        self.job.input = match store::write_private(&path, text) {
+            Ok(()) => SavedInput::File(path.as_path().into(), 0),
+            Err(_) => SavedInput::Pipe,
+        };
+    }
+
+    pub(super) fn set_input(&mut self, input: SavedInput) {
+        self.job.input = input;
+    }
+
+    pub(super) fn rows_file(&self) -> Option<PathBuf> {
+        if self.job.has_rows { Some(self.job.file("rows")) } else { None }
+    }
+
+    #[must_use]
+    pub fn is_rerun(&self) -> bool {
+        self.earlier.is_some()
+    }
+
+    /// Notes that the job is an array whose tasks have their indices as keys. That needs no file.
+    pub fn add_plain_tasks(&mut self) {
+        self.job.has_rows = true;
+    }
+
+    /// Saves the job's rows, each a number and a key, after its programs were added. Returns for each row whether it is
+    /// kept from the earlier job. `noun` is the user's word for a row.
+    pub fn add_rows(&mut self, rows: &[(u32, u128)], noun: &str) -> Result<Vec<bool>, RerunError> {
+        let Some((earlier, order)) = &self.earlier else {
+            self.job.has_rows = self.write_new_rows(rows).is_ok();
+            return Ok(vec![false; rows.len()]);
+        };
+        self.job.has_rows = true;
+        let label = earlier.label();
+        let count = |count: usize| format!("{count} {noun}{}", plural(count as u64, "", "s"));
+        if order.all || !earlier.has_rows {
+            self.write_new_rows(rows)?;
+            order.say(&format!("rerun of job {label}: keeps nothing, and runs {}", count(rows.len())));
+            return Ok(vec![false; rows.len()]);
+        }
+        let files = [RowFile::open(&earlier.file("rows"))?, RowFile::open(&earlier.file("done"))?];
+        let earlier_rows = final_rows(&files);
+        let states = earlier_rows.iter().map(|(key, _, stored)| (*key, stored.row.state != RowState::ToRun));
+        let fates = match_rows(&Vec::from_iter(states), &Vec::from_iter(rows.iter().map(|(_, key)| *key)));
+        let change = self.describe_change(earlier, order);
+        let mut writer = RowFileWriter::create(&self.job.file("rows"))?;
+        let mut outdated = 0;
+        for (&(number, key), fate) in rows.iter().zip(&fates) {
+            let RowFate::Kept(position) = *fate else {
+                writer.push(Row { key, number, state: RowState::ToRun })?;
+                continue;
+            };
+            let (_, file, stored) = earlier_rows[position];
+            let state = if change.is_some() { RowState::Outdated } else { stored.row.state };
+            outdated += usize::from(state == RowState::Outdated);
+            writer.push_copy(Row { key, number, state }, file, stored)?;
+        }
+        writer.commit(true)?;
+        let again = fates.iter().filter(|fate| **fate == RowFate::Again).count();
+        let new = fates.iter().filter(|fate| **fate == RowFate::New).count();
+        let kept = count(rows.len() - again - new);
+        order.say(&match again + new {
+            0 => format!("rerun of job {label}: keeps {kept}; none has failed or is new"),
+            runs => {
+                format!("rerun of job {label}: keeps {kept}, and runs {runs} ({again} not done, {new} new)")
+            }
+        });
+        if outdated > 0 {
+            let what = change.unwrap_or_else(|| "the program".to_owned());
+            crate::messages::print_message(&format!(
+                "{what} has changed since {outdated} of the kept {noun}s ran: dcrun --rerun {label} --all runs all again"
+            ));
+        }
+        Ok(fates.iter().map(|fate| matches!(fate, RowFate::Kept(_))).collect())
+    }
+
+    fn write_new_rows(&self, rows: &[(u32, u128)]) -> Result<(), RerunError> {
+        let mut writer = RowFileWriter::create(&self.job.file("rows"))?;
+        for &(number, key) in rows {
+            writer.push(Row { key, number, state: RowState::ToRun })?;
+        }
+        // A step has the same uuid in each run of its script.
+        let _ = std::fs::remove_file(self.job.file("done"));
+        Ok(writer.commit(false)?)
+    }
+
+    /// Names what makes the earlier job's results outdated, if anything does.
+    fn describe_change(&self, earlier: &SavedJob, order: &RerunOrder) -> Option<String> {
+        if let Some(file) = earlier.programs.iter().find(|file| file.has_changed()) {
+            return Some(short_name(&file.path()));
+        }
+        // The first program may be found elsewhere today.
+        if let Some(file) = self.job.programs.first().filter(|file| !earlier.programs.contains(file)) {
+            return Some(short_name(&file.path()));
+        }
+        if order.has_exports && earlier.environment != self.job.environment {
+            return Some("the environment".to_owned());
+        }
+        None
+    }
+
+    /// Saves the command of a job that has started, or that a scheduler has accepted. In a rerun, the jobs that have
+    /// failed because of the earlier one are submitted too. Returns the command that reruns the job.
+    pub fn save(mut self, at_scheduler: Option<(u64, &SchedulerTarget)>) -> Option<String> {
+        if let Some((id, target)) = at_scheduler.filter(|(_, target)| !target.is_private) {
+            self.job.id = Some(id);
+            if target.is_explicit {
+                self.job.scheduler = Some(target.display_address());
+            }
+        }
+        self.is_saved = true;
+        self.job.append().ok()?;
+        if let Some((earlier, order)) = &self.earlier
+            && !order.is_follower
+            && earlier.id.is_some()
+            && self.job.id.is_some()
+            && let Err(error) = followers::rerun_followers(&self.job, order)
+        {
+            crate::messages::print_message(&format!("jobs that depend on this one are not rerun: {error}"));
+        }
+        Some(format!("dcrun --rerun {}", self.job.label()))
+    }
+}
+
+impl Drop for Recording {
+    fn drop(&mut self) {
+        if !self.is_saved {
+            let _ = std::fs::remove_file(self.job.file("rows"));
+            let _ = std::fs::remove_file(self.job.file("script"));
+        }
+    }
+}
+
+fn describe_own_command(command: &str, uuid: JobUuid, waits: &Waits, days: u16) -> Option<SavedJob> {
+    let directory = store::todays_directory(days)?;
+    Some(SavedJob {
+        uuid: uuid.to_string(),
+        unix_ms: crate::history::now_unix_ms(),
+        id: None,
+        scheduler: None,
+        command: command.to_owned(),
+        arguments: std::env::args_os().skip(1).map(|word| Path::new(&word).into()).collect(),
+        cwd: std::env::current_dir().ok()?.as_path().into(),
+        environment: environment::save(&directory)?,
+        input: SavedInput::Unused,
+        options: Default::default(),
+        dependency: waits.to_string(),
+        replaces: None,
+        has_rows: false,
+        programs: Vec::new(),
+        copied: Vec::new(),
+        directory,
+    })
+}
+
+/// Each row of an ended job: its key, and its entry in the file that has its final state.
+fn final_rows([at_start, done]: &[RowFile; 2]) -> Vec<(u128, &RowFile, &StoredRow)> {
+    let by_number: HashMap<u32, _> = done.rows().iter().map(|stored| (stored.row.number, stored)).collect();
+    let mut rows = Vec::new();
+    for stored in at_start.rows() {
+        rows.push(match by_number.get(&stored.row.number) {
+            Some(&later) if stored.row.state == RowState::ToRun => (stored.row.key, done, later),
+            _ => (stored.row.key, at_start, stored),
+        });
+    }
+    rows
+}
+
+/// A path without the working directory.
+pub(super) fn short_name(path: &Path) -> String {
+    let cwd = std::env::current_dir().unwrap_or_default();
+    escaped(path.strip_prefix(cwd).unwrap_or(path)).to_string()
+}
+
+/// The command that reruns a job, if its own is saved.
+pub(crate) fn rerun_command(uuid: &str) -> Option<String> {
+    Some(format!("dcrun --rerun {}", store::find(uuid)?.label()))
+}
+
+/// Warns of the changes to its script or table that a resumed job does not see.
+pub(crate) fn changed_input_warnings(uuid: JobUuid) -> Vec<String> {
+    let Some(job) = store::find(&uuid.to_string()) else { return Vec::new() };
+    let mut warnings = Vec::new();
+    for file in job.copied.iter().filter(|file| file.has_changed()) {
+        warnings.push(format!(
+            "{} has changed, and a resume runs the old one: dcrun --rerun {} takes the new one",
+            short_name(&file.path()),
+            job.label()
+        ));
+    }
+    warnings
+}

@@ -1,0 +1,199 @@
+//! The commands of a user's jobs, in the state directory. docs/formats/spool-format.md lists the files.
+
+use super::{RerunError, RerunOptions};
+use crate::history::now_unix_ms;
+use dc_client::history::{JobLogPath, state_directory};
+use dc_model::JobUuid;
+use dc_model::job::FileIdentity;
+use serde::{Deserialize, Serialize};
+use std::fs::{self, DirBuilder, File};
+use std::io::{self, BufRead, BufReader, Write};
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+
+const JOBS_FILE: &str = "jobs";
+const DEFAULT_DAYS: u16 = 30;
+const DAY_MS: u64 = 86_400_000;
+
+/// A file that a job was made from.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(super) struct SavedFile {
+    path: JobLogPath,
+    hash: String,
+}
+
+impl From<&FileIdentity> for SavedFile {
+    fn from(file: &FileIdentity) -> Self {
+        let path: PathBuf = file.path.components().collect();
+        Self { path: path.as_path().into(), hash: format!("{:x}", file.hash.0) }
+    }
+}
+
+impl SavedFile {
+    pub fn path(&self) -> PathBuf {
+        self.path.clone().into()
+    }
+
+    pub fn has_changed(&self) -> bool {
+        let path = self.path();
+        path.is_file() && matches!(dc_sys::hash::identify_file(&path), Ok(file) if Self::from(&file) != *self)
+    }
+}
+
+/// Where a command got its standard input.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum SavedInput {
+    #[default]
+    Unused,
+    Pipe,
+    File(JobLogPath, u64),
+}
+
+/// One line of a day's file of jobs.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct SavedJob {
+    pub uuid: String,
+    pub unix_ms: u64,
+    /// The job's number, if its scheduler outlives it.
+    pub id: Option<u64>,
+    /// The scheduler's address, if dc.toml did not choose it.
+    pub scheduler: Option<String>,
+    /// dcrun, dcbatch or sbatch.
+    pub command: String,
+    pub arguments: Vec<JobLogPath>,
+    pub cwd: JobLogPath,
+    /// The name of the file with the environment.
+    pub environment: String,
+    pub input: SavedInput,
+    /// What earlier reruns have changed.
+    pub options: RerunOptions,
+    pub dependency: String,
+    /// The uuid of the job that this one reruns.
+    pub replaces: Option<String>,
+    /// Whether the job is a sweep or an array.
+    pub has_rows: bool,
+    /// The programs and scripts that results depend on.
+    pub programs: Vec<SavedFile>,
+    /// The table or script, of which the job has its own copy.
+    pub copied: Vec<SavedFile>,
+    /// The directory that holds this line.
+    #[serde(skip)]
+    pub directory: PathBuf,
+}
+
+impl SavedJob {
+    pub fn job_uuid(&self) -> JobUuid {
+        JobUuid::parse(&self.uuid).unwrap_or(JobUuid([0; 16]))
+    }
+
+    /// The word by which commands name the job.
+    pub fn label(&self) -> String {
+        match self.id {
+            Some(id) => id.to_string(),
+            None => format!("{:08x}", self.job_uuid().short_id()),
+        }
+    }
+
+    pub fn file(&self, extension: &str) -> PathBuf {
+        self.directory.join(format!("{}.{extension}", self.uuid))
+    }
+
+    pub fn append(&self) -> io::Result<()> {
+        // The first newline ends a line that a crash has torn.
+        let line = [&b"\n"[..], &serde_json::to_vec(self)?, b"\n"].concat();
+        let path = self.directory.join(JOBS_FILE);
+        File::options().append(true).create(true).mode(0o600).open(path)?.write_all(&line)
+    }
+}
+
+fn root_directory() -> Option<PathBuf> {
+    Some(state_directory(|name| std::env::var_os(name))?.join("rerun"))
+}
+
+/// The directories of the store, each with the last day on which it is kept.
+fn day_directories() -> Vec<(u64, PathBuf)> {
+    let mut days = Vec::new();
+    let Some(Ok(entries)) = root_directory().map(fs::read_dir) else { return days };
+    for entry in entries.flatten() {
+        if let Ok(day) = entry.file_name().to_string_lossy().parse() {
+            days.push((day, entry.path()));
+        }
+    }
+    days
+}
+
+pub(super) fn kept_days() -> Result<u16, RerunError> {
+    let given = std::env::var_os("DC_RERUN_DAYS").unwrap_or_default().to_string_lossy().into_owned();
+    if given.is_empty() {
+        return Ok(DEFAULT_DAYS);
+    }
+    given.parse().map_err(|_| RerunError::Days(given))
+}
+
+/// Returns the directory for today's jobs. The first job of a day removes the directories that have expired.
+pub(super) fn todays_directory(kept_days: u16) -> Option<PathBuf> {
+    let today = now_unix_ms() / DAY_MS;
+    let directory = root_directory()?.join((today + u64::from(kept_days)).to_string());
+    if !directory.is_dir() {
+        DirBuilder::new().recursive(true).mode(0o700).create(&directory).ok()?;
+        for (last_day, expired) in day_directories() {
+            if last_day < today {
+                let _ = fs::remove_dir_all(expired);
+            }
+        }
+    }
+    Some(directory)
+}
+
+/// Writes a file that only its owner can read, and that appears whole.
+pub(super) fn write_private(path: &Path, bytes: &[u8]) -> Result<(), dc_sys::files::FileError> {
+    let directory = dc_sys::files::OpenDir::open(path.parent().unwrap_or(path))?;
+    let mut file = directory.new_file(0o600)?;
+    file.append(bytes)?;
+    file.commit_unsynced(path.file_name().unwrap_or_default())
+}
+
+/// The saved jobs whose lines contain this text, oldest first.
+pub(super) fn jobs_mentioning(text: &str) -> Vec<SavedJob> {
+    let finder = memchr::memmem::Finder::new(text);
+    let mut jobs = Vec::new();
+    for (_, directory) in day_directories() {
+        let Ok(file) = File::open(directory.join(JOBS_FILE)) else { continue };
+        for line in BufReader::new(file).split(b'\n').map_while(Result::ok) {
+            if finder.find(&line).is_some()
+                && let Ok(job) = serde_json::from_slice::<SavedJob>(&line)
+            {
+                jobs.push(SavedJob { directory: directory.clone(), ..job });
+            }
+        }
+    }
+    jobs.sort_by_key(|job| job.unix_ms);
+    jobs
+}
+
+pub(super) fn find(uuid: &str) -> Option<SavedJob> {
+    jobs_mentioning(uuid).into_iter().rfind(|job| job.uuid == uuid)
+}
+
+/// The saved jobs that rerun others.
+pub(super) struct Reruns(Vec<SavedJob>);
+
+impl Reruns {
+    pub fn read() -> Self {
+        Self(jobs_mentioning("\"replaces\":\""))
+    }
+
+    /// The reruns of a job, and their own reruns, oldest first.
+    pub fn of(&self, uuid: &str) -> Vec<&SavedJob> {
+        let mut chain = Vec::new();
+        let mut latest = uuid;
+        for job in &self.0 {
+            if job.replaces.as_deref() == Some(latest) {
+                latest = &job.uuid;
+                chain.push(job);
+            }
+        }
+        chain
+    }
+}

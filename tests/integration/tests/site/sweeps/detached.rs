@@ -1,0 +1,66 @@
+//! Jobs that finish while their user is away.
+
+use super::Desk;
+use dc_integration::{ClusterSpec, TestCluster};
+
+const TABLE: &str = "x,y,status 1,2,done 2,4,done 3,6,done";
+
+#[test]
+fn a_merge_outlasts_a_restart_of_the_scheduler() {
+    let mut desk = Desk::on_cluster();
+    desk.output(
+        "dcrun --detach --merge 'exec:touch began; until [ -e go ]; do sleep 0.05; done; cat' $SWEEP
+        dcbatch -d afterok:1 --wrap 'cp out.csv copy'; until [ -e began ]; do sleep 0.05; done",
+    );
+    let cluster = desk.cluster.as_mut().unwrap();
+    cluster.kill_dcsched();
+    cluster.start_dcsched();
+    assert_eq!(desk.output("touch go; dcctl wait 2; cat copy dc-1.merge"), format!("{TABLE} y=2 y=4 y=6"));
+}
+
+#[test]
+fn a_merge_that_fails_ends_the_job_and_loses_no_result() {
+    let desk = Desk::on_cluster();
+    desk.run(
+        "mkdir to; dcbatch -H --wrap 'rmdir to'; dcrun --detach -d afterok:1 --merge concat:to/all $SWEEP
+        dcctl release 1; dcctl wait 2",
+        125,
+    );
+    assert!(desk.output("dcctl explain 2").contains("its merge has failed"));
+    assert_eq!(desk.output("mkdir to; dcrun --resume 2; cat out.csv"), TABLE);
+    assert_eq!(desk.take_computed(), "1 2 3");
+}
+
+#[test]
+fn partial_results_are_merged_after_a_failure() {
+    let desk = Desk::on_cluster();
+    let script = "touch bad-3; dcrun --detach --partial $SWEEP; until [ -e out.csv ]; do sleep 0.05; done; cat out.csv";
+    assert_eq!(desk.output(script), "1 x,y,status 1,2,done 2,4,done 3,,exit status 1");
+}
+
+#[test]
+fn a_personal_queue_keeps_its_jobs_over_a_stop_and_leaves_dcrun_local() {
+    let desk = Desk::with_personal_queue();
+    assert_eq!(desk.output("dcrun true; cd /; dcqueue -a -h -o id"), "");
+    desk.output("dcbatch --wrap 'touch began; [ -e go ] || sleep 600; dcrun ./model 1'; until [ -e began ]; do sleep 0.05; done");
+    desk.run("dcctl personal stop", 125).assert_stderr(&["job 1 runs"]);
+    desk.run("dcctl personal stop --force; dcqueue", 125).assert_stderr(&["dcctl personal start"]);
+    desk.output("touch go; dcctl personal start; dcctl personal start; dcctl wait 1");
+    assert_eq!(desk.take_computed(), "1");
+}
+
+#[test]
+fn only_a_node_that_sees_the_target_merges() {
+    let Some(mut cluster) = TestCluster::start("merges on nodes", ClusterSpec::new(3, 1)) else { return };
+    // Each host has its own directory of this name.
+    let target = cluster.host(2).private_dir().join("out.csv");
+    let line = format!("--detach -w n1 --merge table:{} echo y=1", target.display());
+    let _ = cluster.command(2, "dcrun").args(&line).run().assert_status(0);
+    let _ = cluster.command(2, "dcctl").args("wait 1").run().assert_status(0);
+    assert_eq!([0, 1, 2].map(|host| cluster.host(host).outside_path(&target).exists()), [false, false, true]);
+    let _ = cluster.command(2, "dcctl").args("wait 2").run().assert_status(0);
+    cluster.kill_dcd(2);
+    let submitted = cluster.command(2, "dcrun").args(&line).run().assert_status(0);
+    assert!(submitted.stderr.contains("no node sees"), "{submitted:?}");
+    let _ = cluster.command(2, "dcrun").args("--attach 3").run().assert_status(0);
+}

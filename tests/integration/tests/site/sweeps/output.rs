@@ -1,0 +1,95 @@
+//! What a sweep prints, and where its output goes.
+
+use super::Desk;
+use dc_integration::PtySession;
+
+#[test]
+fn files_and_dclog_name_rows_by_their_values() {
+    for desk in [Desk::on_one_machine(), Desk::on_cluster()] {
+        desk.output("dcrun -o {x}.txt $SWEEP; dcrun -o {x}.txt $SWEEP");
+        assert_eq!(desk.output("cat 2.txt; tail -n 1 out.csv"), "y=4 3,6,done");
+        assert!(desk.output("dclog last").contains("/3.txt (x=3) <== y=6"));
+        desk.run("echo a/b >>runs.csv; dcrun -o {x}.txt $SWEEP", 125).assert_stderr(&["row x=a/b"]);
+    }
+}
+
+#[test]
+fn a_committed_result_counts_before_what_is_printed() {
+    let desk = Desk::on_one_machine();
+    let script = "dcrun --merge table:out.csv sh -c 'echo chatter; echo y=1 | dcspool result'; cat out.csv";
+    assert_eq!(desk.output(script), "chatter subtask,name,y,status 0,,1,done");
+}
+
+#[test]
+fn a_merge_that_cannot_succeed_is_announced_at_the_first_result() {
+    for desk in [Desk::on_one_machine(), Desk::on_cluster()] {
+        for (options, why) in
+            [("concat:all", "left no result"), ("sum:all.npy --result stdout", "opaque bytes")]
+        {
+            let line = format!(
+                "exec dcrun --subtasks runs.csv --merge {options} sh -c 'echo 1; [ $0 = 1 ] || sleep 600' {{x}}"
+            );
+            let running = desk.command(&line).start();
+            running.wait_for_stderr("the merge will fail: ");
+            running.signal(nix::sys::signal::Signal::SIGTERM);
+            running.finish().assert_stderr(&["(x=1)", why]);
+        }
+    }
+}
+
+#[test]
+fn pythons_prints_reach_a_terminal_at_once() {
+    for desk in [Desk::on_one_machine(), Desk::on_cluster()] {
+        desk.dir.write(
+            "train.py",
+            "import os, time\nprint('epoch', 1)\nwhile not os.path.exists('go'): time.sleep(0.05)\n",
+        );
+        for options in ["", "--merge table:out.csv"] {
+            let line = format!("rm -f go; unset PYTHONUNBUFFERED; exec dcrun {options} python3 train.py");
+            let mut terminal = PtySession::start(&desk.command(&line));
+            terminal.wait_for_text("epoch 1");
+            desk.dir.write("go", "");
+            assert_eq!(terminal.wait_for_exit(), 0);
+        }
+    }
+}
+
+#[test]
+fn dclog_does_not_pass_off_a_later_jobs_file() {
+    for desk in [Desk::on_one_machine(), Desk::on_cluster()] {
+        assert_eq!(desk.run("dcrun -J first -o log echo one; dclog first", 0).stderr_text(), "");
+        let at_once = desk.command("dcrun -o log sh -c 'sleep 0.1; echo two'; dclog first").run();
+        at_once.assert_stderr(&["later job"]);
+        assert_eq!(desk.run("touch -d '1 minute' log; dclog first", 1).stdout_text(), "");
+    }
+}
+
+#[test]
+fn memory_that_is_not_enforced_is_said_once() {
+    let said = Desk::on_one_machine().run("dcrun --mem 10M $SWEEP", 0).stderr_text();
+    assert_eq!(said.matches("--mem is not enforced").count(), 1, "{said}");
+}
+
+#[test]
+fn common_slips_get_a_remedy_in_plain_words() {
+    let desk = Desk::on_one_machine();
+    desk.output(
+        "printf '#!/bin/sh\\n#SBATCH -t 5\\n' >job; chmod +x job; echo a.dat >files; echo x >head.csv",
+    );
+    for (line, remedy) in [
+        ("'echo hi'", "sh -c 'echo hi'"),
+        ("A=1 env", "A=1 dcrun"),
+        ("./job", "dcbatch obeys"),
+        ("echo {x}", "--subtasks FILE"),
+        ("true --subtasks runs.csv", "options go before"),
+        ("-o {y}.txt $SWEEP", "{y} is no column"),
+        ("-o no/file true", "make the directory"),
+        ("--subtasks files echo", "put a header above"),
+        ("--subtasks head.csv echo", "a line for each"),
+        ("--commands files", "subtask 0 (a.dat)"),
+        ("--detach true", "dcctl personal start"),
+    ] {
+        let said = desk.command(&format!("dcrun {line}")).run().assert_stderr(&[remedy]).stderr_text();
+        assert!(!["rank", "kernel", "cell"].iter().any(|word| said.contains(word)), "{said}");
+    }
+}

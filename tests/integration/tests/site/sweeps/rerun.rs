@@ -1,0 +1,109 @@
+//! `dcrun --rerun` of each kind of job.
+
+use super::Desk;
+
+#[test]
+fn rows_of_an_earlier_program_stay_marked() {
+    let desk = Desk::on_one_machine();
+    desk.run("touch bad-2; dcrun $SWEEP", 1);
+    desk.run("rm bad-2; sed -i 's/\\* 2/* 3/' model; dcrun --rerun", 0).assert_stderr(&["model has changed"]);
+    let marked = "x,y,status 1,2,done by an earlier program 2,6,done 3,6,done by an earlier program";
+    assert_eq!(desk.output("dcrun --rerun; cat out.csv"), marked);
+}
+
+#[test]
+fn the_printed_commands_can_be_pasted_elsewhere_and_the_cause_is_last() {
+    for desk in [Desk::on_one_machine(), Desk::on_cluster()] {
+        let said = desk.run("touch bad-2; dcrun $SWEEP", 1).stderr_text();
+        assert!(said.ends_with("failed: subtask 1 (x=2): exit status 1\n"), "{said}");
+        assert!(!["rank", "kernel", "cell"].iter().any(|word| said.contains(word)), "{said}");
+        let command = |after: &str| said.lines().find_map(|line| line.split_once(after)).unwrap().1;
+        let table = desk.output(&format!("(cd /; {}); cat out.csv", command("good rows: ")));
+        assert_eq!(table, "x,y,status 1,2,done 2,,exit status 1 3,6,done");
+        desk.output(&format!("rm bad-2; cd /; {}", command("after a fix: ")));
+        assert_eq!(desk.take_computed(), "1 2 2 3");
+        assert!(desk.output("dcrun --report last").contains("done"));
+    }
+}
+
+#[test]
+fn a_killed_sweep_keeps_its_rows_and_their_shared_output() {
+    let desk = Desk::on_one_machine();
+    desk.dir.write("list", "./model 1\n[ -e go ] || { echo waits >&2; sleep 600; }; ./model 2\n");
+    let running = desk.command("exec dcrun -n 1 -o all.txt -e /dev/stderr --commands list").start();
+    dc_integration::until("a row", || {
+        desk.output("dcrun --report last || :").contains("1 of 2").then_some(())
+    });
+    desk.run("dcrun --rerun", dc_model::exit::ALREADY_RUNNING.into());
+    running.kill();
+    assert_eq!(desk.output("touch go; dcrun --rerun; cat all.txt"), "y=2 y=4");
+    assert_eq!(desk.take_computed(), "1 2");
+}
+
+#[test]
+fn a_plain_job_has_its_variables_and_its_input_again() {
+    let desk = Desk::on_one_machine();
+    desk.run("X=old dcrun sh -c 'echo $X $DC_RERUN; head -n 1; test $X = new' <runs.csv", 1);
+    assert_eq!(desk.run("X=new dcrun --rerun", 1).assert_stderr(&["shell's X"]).stdout_text(), "old\nx\n");
+    assert_eq!(desk.output("dcrun --rerun --export X=new"), "new x");
+    desk.run("dcrun --rerun", 0).assert_stderr(&["has succeeded"]);
+    desk.run("dcrun --rerun -o file", 125).assert_stderr(&["--output cannot be changed"]);
+    desk.run("echo a | dcrun grep b || dcrun --rerun", 125).assert_stderr(&["from a pipe"]);
+    desk.run("DC_RERUN_DAYS=0 dcrun true; dcrun --rerun", 125).assert_stderr(&["is not saved"]);
+}
+
+#[test]
+fn old_commands_expire_and_younger_ones_do_not() {
+    let desk = Desk::on_one_machine();
+    desk.output(
+        "dcrun $SWEEP; cd $XDG_STATE_HOME/dc/rerun; mkdir 100; DC_RERUN_DAYS=1 dcrun true; test ! -e 100",
+    );
+    desk.run("dcrun --rerun", 0).assert_stderr(&["keeps 3 rows"]);
+}
+
+#[test]
+fn an_array_takes_todays_script_and_its_followers_come_along() {
+    let desk = Desk::on_cluster();
+    desk.dir
+        .write("task.sh", "#!/bin/sh\n#SBATCH -a 1-3 -t 5 --mem-per-cpu=90M\n./model $SLURM_ARRAY_TASK_ID\n");
+    desk.output(
+        "ln -s $(command -v dcrun) sbatch; touch bad-2; ./sbatch -H task.sh
+        dcbatch -d afterok:1 --wrap './model 20'
+        printf '#!/bin/sh\\n./model 30' | dcbatch -d afterok:1_2
+        dcrun --detach -d afterok:2:3 ./model 40
+        dcbatch -d afterok:1 --wrap './model 50'; dccancel 5
+        dcbatch -d afterany:1 --wrap './model 60'
+        dcbatch -d aftercorr:1 -a 1-3 --wrap './model 7$DC_ARRAY_TASK_ID'
+        dcbatch -d afterok:1 --kill-on-invalid-dep=no --wrap './model 80'
+        dcctl release 1; dcctl wait 1 2 3 4 6 7 || :",
+    );
+    assert_eq!(desk.take_computed(), "1 2 3 60 71 73");
+    desk.run("dcrun --rerun 2", 125).assert_stderr(&["dcrun --rerun 1 runs both"]);
+    desk.output("rm bad-2; sed -i s/1-3/1-4/ task.sh; echo 'echo $SLURM_ARRAY_TASK_COUNT $SLURM_MEM_PER_NODE' >>task.sh");
+    let said = desk
+        .run("dcrun --rerun 1 --mem 100M", 0)
+        .assert_stderr(&["keeps 2 tasks, and runs 2", "task.sh has changed"]);
+    desk.output("dcctl wait $(dcqueue -h -o id) 9");
+    assert_eq!(desk.take_computed(), "2 4 20 30 40 72 80", "{said}");
+    assert_eq!(desk.output("cat slurm-9_2.out"), "y=4 4 100");
+    desk.run("dcrun --rerun 1", 0).assert_stderr(&["last rerun as job 9", "none has failed or is new"]);
+}
+
+#[test]
+fn an_array_that_its_scheduler_has_forgotten_is_found_in_the_accounts() {
+    let desk = Desk::on_cluster();
+    desk.run("seq 3 >lines; touch bad-2; dcbatch -W -a @lines --wrap './model $DC_ARRAY_LINE'", 1);
+    desk.cluster.as_ref().unwrap().configure("lease = \"60s\"\nended_jobs_max = 1");
+    desk.output("dcctl reload; while dcqueue -a -h -o id | grep -qw 1; do dcbatch -W --wrap true; done");
+    desk.output("rm bad-2; seq 0 3 >lines; dcrun --rerun 1");
+    assert_eq!(desk.take_computed(), "0 1 2 2 3");
+}
+
+#[test]
+fn a_resume_says_that_the_table_has_changed() {
+    let desk = Desk::on_one_machine();
+    desk.run("touch bad-2; dcrun $SWEEP", 1);
+    desk.run("rm bad-2; echo 4 >>runs.csv; dcrun --resume", 0).assert_stderr(&["runs.csv has changed"]);
+    desk.output("dcrun --rerun");
+    assert_eq!(desk.take_computed(), "1 2 2 3 4");
+}
