@@ -109,7 +109,7 @@ impl Admission<'_> {
         }
         let task_time_ns = change.task_time_s.map(|seconds| u64::from(seconds) * SECOND_NS);
         // An operator may extend what runs beyond its queue's maximum. An array that has begun may run nothing.
-        let is_idle_array = matches!(view.job(), Some(job) if view.kind() == JobKind::Array && job.is_idle());
+        let is_idle_array = self.is_idle_array(id);
         if let Some(limit_ns) = change.time_limit_ns.or(task_time_ns)
             && change.ticket.is_none()
             && (!is_running || is_idle_array || change.requeue)
@@ -122,6 +122,11 @@ impl Admission<'_> {
         }
     }
 
+    fn is_idle_array(self, id: JobId) -> bool {
+        let Some(view) = self.tables.jobs().get(id) else { return false };
+        matches!(view.job(), Some(job) if view.kind() == JobKind::Array && job.is_idle())
+    }
+
     /// Whether this change can only be made to a job that waits.
     fn needs_waiting_job(self, id: JobId, change: &Change) -> bool {
         let jobs = self.tables.jobs();
@@ -132,6 +137,7 @@ impl Admission<'_> {
         }
         if change.ticket.is_some()
             && self.policy_hold_reason(id).is_none()
+            && !(change.policy.is_some() && self.is_idle_array(id))
             && !self.resizes_waiting_tasks(id, change)
         {
             return true;
