@@ -14,7 +14,73 @@ const rounded = (/** @type {number} */ cores) => (cores < 10 ? cores.toFixed(1) 
 
 /** @param {Row} job */
 export function coresCell({ requested, used, cores }) {
-  const pasted = options.map((option) => option.split(" ")[0]).filter((word) => word.startsWith("--"));
+  const asked = requested?.cores || cores;
+  if (used?.cores == null || !asked) return asked ? count(asked) : NONE;
+  return gauge(used.cores / asked, rounded(used.cores), count(asked), "good");
+}
+
+/** The peak that the requested memory had to cover. @param {Row} job */
+const comparedPeak = ({ requested, used }) =>
+  requested?.memory_bytes && requested.memory_per !== "node" ? used?.rank_peak_bytes : used?.peak_bytes;
+
+/** @param {Row} job */
+export function memoryCell(job) {
+  const [peak, limit] = [comparedPeak(job), job.requested?.memory_bytes];
+  if (!peak) return limit ? [NONE, el("span.muted", {}, ` / ${bytes(limit)}`)] : NONE;
+  if (!limit) return bytes(peak);
+  return gauge(peak / limit, bytes(peak), bytes(limit), fullness(peak / limit));
+}
+
+/** @param {Row} job */
+export function useStats(job) {
+  const { requested, used, status } = job;
+  const [cores, limit, peak] = [
+    requested?.cores || job.cores || job.report?.cores,
+    requested?.memory_bytes,
+    comparedPeak(job),
+  ];
+  const unit =
+    limit > 0 && requested.memory_per !== "node" ? ` a ${requested.memory_per}` : requested?.nodes > 1 ? " a node" : "";
+  if (!used)
+    return [
+      cores > 0 && stat("Cores", count(cores), requested && (job.ran_ms == null ? "requested" : "allocated")),
+      limit > 0 && stat("Memory", bytes(limit), `requested${unit && ` for${unit}`}`),
+    ];
+  const busy = (label, part, whole) =>
+    stat(
+      label,
+      rounded(part),
+      whole > 0 && `of ${count(whole)}${status == null ? "" : ", on average"}`,
+      whole > 0 && meter(part / whole, "", "good"),
+    );
+  return [
+    busy("Busy cores", used.cores, cores),
+    limit > 0
+      ? stat("Peak memory", bytes(peak), `of ${bytes(limit)}${unit}`, meter(peak / limit, "", fullness(peak / limit)))
+      : stat("Peak memory", bytes(peak), unit ? "on a node, no limit" : "no limit"),
+    used.gpus != null && busy("Busy GPUs", used.gpus, requested?.gpus),
+  ];
+}
+
+const NODE_COLUMNS = [
+  { title: "Node", cell: (row) => el("a", { href: `#/nodes?node=${encodeURIComponent(row.node)}` }, row.node) },
+  { title: "Busy cores", kind: "number", cell: (row) => rounded(row.used.cores) },
+  { title: "CPU time", kind: "number minor", cell: (row) => duration(row.used.cpu_ms) },
+  { title: "Memory", kind: "number", cell: (row) => bytes(row.used.memory_bytes) },
+  { title: "Peak", kind: "number", cell: (row) => bytes(row.used.peak_bytes) },
+  { title: "Read", kind: "number minor", cell: (row) => bytes(row.used.read_bytes) },
+  { title: "Written", kind: "number minor", cell: (row) => bytes(row.used.written_bytes) },
+];
+
+/** The charts, and the advice for the next submission. @param {string} route */
+export function useCard(route) {
+  const [totals, body, advice] = [el("span.muted"), el("div"), el("div")];
+  const root = Object.assign(card("Use", totals, body), { hidden: true });
+  async function refresh(/** @type {Row} */ job, /** @type {number | null} */ task) {
+    const answer = await get(route, { task });
+    const { used, series, nodes, requested } = answer;
+    const options = job.status == null ? [] : (task == null ? answer : await get(route)).advice;
+    const pasted = options.map((option) => option.split(" ")[0]).filter((word) => word.startsWith("--"));
     const notes = options.filter((option) => option.includes(" "));
     const asked = pasted.length ? [el("code", {}, pasted.join(" ")), ...notes.map((note) => `; ${note}`)] : notes;
     patch(

@@ -58,8 +58,8 @@ fn each_list_error_has_its_own_message() {
     let longer = "y".repeat(1000);
     let not_a_name = "is not a name: 1 to 64 of A-Z a-z 0-9 . _ -, the first neither '.' nor '-'; in quotes it may have other characters";
     let cases = [
-        (String::new(), "the list has no subtasks; a line is: name cells [cores] [arguments]".into()),
-        ("# a 1\n\n  \n".into(), "the list has no subtasks; a line is: name cells [cores] [arguments]".into()),
+        (String::new(), "the list has no subtasks; a table is a header, such as lr,seed, and a line for each".into()),
+        ("# a 1\n\n  \n".into(), "the list has no subtasks; a table is a header, such as lr,seed, and a line for each".into()),
         ("a 1\nb 2\0\n".into(), "line 2: a NUL byte in column 4; this is not a text file".into()),
         ("a 1 'x\n".into(), "line 1: the quote in column 5 is not closed on this line".into()),
         ("a 1 x\"y z\nb 2 \"\n".into(), "line 1: the quote in column 6 is not closed on this line".into()),
@@ -70,8 +70,8 @@ fn each_list_error_has_its_own_message() {
         (format!("{long} 1\n"), format!("line 1: \"{long}\" {not_a_name}")),
         (format!("{longer} 1\n"), format!("line 1: \"{}…\" {not_a_name}", "y".repeat(65))),
         ("a 1\nb 1\n\na 2".into(), "line 4: a is the name of line 1 already; names are unique".into()),
-        ("a".into(), "line 1: a has no cells; a line is: name cells [cores] [arguments]".into()),
-        ("a # 5".into(), "line 1: a has no cells; a line is: name cells [cores] [arguments]".into()),
+        ("a".into(), "line 1: a has no cost after it; for a list of values, name the file .csv and put a header above".into()),
+        ("a # 5".into(), "line 1: a has no cost after it; for a list of values, name the file .csv and put a header above".into()),
         ("a -5".into(), "line 1: a (column 3): its cells are negative: \"-5\"".into()),
         ("a  1e-6".into(), "line 1: a (column 4): its cells are not a whole number: \"1e-6\"".into()),
         ("a 40.000".into(), "line 1: a (column 3): its cells are not a whole number: \"40.000\"".into()),
@@ -90,7 +90,7 @@ fn each_list_error_has_its_own_message() {
             "line 1: this looks like a header; a plain list has none, or \"name cells cores arguments\": save it as CSV"
                 .into(),
         ),
-        ("a\t5\t2\nb\t\t2\n".into(), "line 2: b has no cells; a line is: name cells [cores] [arguments]".into()),
+        ("a\t5\t2\nb\t\t2\n".into(), "line 2: b has no cost after it; for a list of values, name the file .csv and put a header above".into()),
         (
             "a 18446744073709551616".into(),
             "line 1: a (column 3): its cells are above 18446744073709551615: \"18446744073709551616\"".into(),

@@ -59,12 +59,12 @@ fn csv_json_and_plain_lists_are_equivalent() {
 fn table_errors_name_their_line() {
     let name = "is not a name: 1 to 64 bytes of text on one line, the first neither '.' nor '-'";
     for (text, expected) in [
-        ("", "the list has no subtasks; a line is: name cells [cores] [arguments]"),
-        ("name,cells\n", "the list has no subtasks; a line is: name cells [cores] [arguments]"),
+        ("", "the list has no subtasks; a table is a header, such as lr,seed, and a line for each"),
         (
-            "\n# x\nnorth,40310",
-            "line 3: \"40310\" is not a column name: put a header above, such as name,cells",
+            "name,cells\n",
+            "the list has no subtasks; a table is a header, such as lr,seed, and a line for each",
         ),
+        ("\n# x\nnorth,40310", "line 3: \"40310\" is not a column name: put a header above, such as lr,seed"),
         ("name,x 1,x-1\na,1,2", "line 1: the columns x 1 and x-1 are both DC_PARAM_X_1: rename one"),
         ("name,,cells\na,7,1", "line 2: \"7\" is in a column without a name"),
         ("name,cells,name\na,1,b", "line 1: the column name is there twice"),
@@ -104,7 +104,7 @@ fn table_errors_name_their_line() {
     }
     assert_eq!(csv("name,cells\n../x,1").unwrap_err(), format!("line 2: \"../x\" {name}"));
     for (text, expected) in [
-        (" \n", "the list has no subtasks; a line is: name cells [cores] [arguments]"),
+        (" \n", "the list has no subtasks; a table is a header, such as lr,seed, and a line for each"),
         (
             "{\"name\":\"a\",\"cells\":1}\n{\"name\":\"b\",\"cells\":1,\"cpus\":2}",
             "line 2: \"cpus\" is not in the first object; all must have the same keys",

@@ -324,13 +324,13 @@ mod tests {
         let per_cpu = JobEfficiency { memory_per_unit: Some(("--mem-per-cpu", 2 << 30)), ..script(8, 4000) };
         let idle_gpu = JobEfficiency { gpu_peak_bytes: 1, ..script(8, 12_000) };
         for (job, state, expected) in [
-            (script(1, 313), Completed, "--mem=400M, 1 core instead of 8, --time=01:30:00"),
+            (script(1, 313), Completed, "--mem=400M, --cpus-per-task=1, --time=01:30:00"),
             (fitting(script(7, 12_000)), Completed, ""),
             (fitting(script(8, 16_000)), Completed, "--mem=20G"),
             (
                 fitting(JobEfficiency { cpu_ms: 1, cores_min: 2, ..per_cpu }),
                 Completed,
-                "--mem=5G instead of --mem-per-cpu, 2 cores instead of 8",
+                "--mem=5G instead of --mem-per-cpu, --cpus-per-task=2",
             ),
             (fitting(per_cpu), Completed, "--mem-per-cpu=630M"),
             (fitting(idle_gpu), Completed, "--mem=15G, no GPU (it was idle in every sample)"),

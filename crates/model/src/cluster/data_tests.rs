@@ -131,6 +131,7 @@ fn data_messages_round_trip() {
             sample_requests_v6(),
             vec![PUT_RESULT, DataRequest::X11 { job: JOB }],
             sample_log_messages().0,
+            vec![DataRequest::ChangeTime { uid: 1, path: b"/o".to_vec() }],
         ]
         .concat(),
         DATA_REQUEST_KINDS,
@@ -138,7 +139,13 @@ fn data_messages_round_trip() {
         DataRequest::decode,
     );
     assert_round_trips(
-        &[sample_replies(), sample_replies_v6(), sample_log_messages().1].concat(),
+        &[
+            sample_replies(),
+            sample_replies_v6(),
+            sample_log_messages().1,
+            vec![DataReply::ChangeTime(Some(2))],
+        ]
+        .concat(),
         DATA_REPLY_KINDS,
         |m| (m.kind(), m.body()),
         DataReply::decode,

@@ -95,7 +95,9 @@ mod tests {
         assert_eq!(old.rows[0].values.to_vec(), [&b"1=2"[..], b""]);
         let named = subtasks.with_parameters(vec![b"Run no".to_vec(), b"eta".to_vec()]);
         let new = build_table(&named, &[DurableSubtaskState::new(1)]);
-        assert_eq!((new.columns, new.rows), (named.parameters().to_vec(), old.rows));
+        assert_eq!(new.columns, named.parameters());
+        assert_eq!(new.rows[0].values, old.rows[0].values);
+        assert_eq!(new.rows[0].part.label(), "subtask 0 (Run no=1=2 eta=)");
     }
 
     #[test]

@@ -18,10 +18,10 @@ const SESSION_VARIABLES: &str = "_ PWD OLDPWD SHLVL TERM TERM_* COLORTERM COLUMN
 /// An enclosing job sets these too. Elsewhere they are the user's choice.
 const DEVICE_VARIABLES: &str = "CUDA_VISIBLE_DEVICES ROCR_VISIBLE_DEVICES ZE_AFFINITY_MASK GPU_DEVICE_*";
 
-fn is_listed(name: &OsStr, list: &str) -> bool {
-    list.split(' ').any(|listed| match listed.strip_suffix('*') {
+fn is_listed(name: &OsStr, list: &[&str]) -> bool {
+    list.iter().any(|listed| match listed.strip_suffix('*') {
         Some(prefix) => name.as_bytes().starts_with(prefix.as_bytes()),
-        None => name == listed,
+        None => name == *listed,
     })
 }
 
@@ -29,8 +29,11 @@ fn is_listed(name: &OsStr, list: &str) -> bool {
 fn own_variables() -> Variables {
     let is_in_job = ["SLURM_JOB_ID", "PBS_JOBID"].iter().any(|name| std::env::var_os(name).is_some());
     let mut variables = Variables::from_iter(strip_outer_rank_variables(inherited_variables()).vars);
-    variables.retain(|name, _| !is_listed(name, SESSION_VARIABLES));
-    variables.retain(|name, _| !is_in_job || !is_listed(name, DEVICE_VARIABLES));
+    let mut of_session = Vec::from_iter(SESSION_VARIABLES.split(' '));
+    if is_in_job {
+        of_session.extend(DEVICE_VARIABLES.split(' '));
+    }
+    variables.retain(|name, _| !is_listed(name, &of_session));
     variables
 }
 
@@ -39,7 +42,8 @@ fn file_name(bytes: &[u8]) -> String {
 }
 
 /// Saves this process's variables, once for all jobs that share them. Returns the name of their file.
-pub(super) fn save(directory: &Path) -> Option<String> {
+pub(super) fn save(directory: &Path) -> Result<String, RerunError> {
+    super::store::make_directory(directory)?;
     let mut bytes = Vec::new();
     for (name, value) in own_variables() {
         bytes.extend([name.as_bytes(), b"=", value.as_bytes(), b"\0"].concat());
@@ -47,9 +51,9 @@ pub(super) fn save(directory: &Path) -> Option<String> {
     let name = file_name(&bytes);
     let path = directory.join(&name);
     if !matches!(path.metadata(), Ok(found) if found.len() == bytes.len() as u64) {
-        write_private(&path, &bytes).ok()?;
+        write_private(&path, &bytes)?;
     }
-    Some(name)
+    Ok(name)
 }
 
 fn load(job: &SavedJob) -> Result<Variables, RerunError> {

@@ -14,6 +14,8 @@ pub enum RerunError {
     Naming(#[from] NamingError),
     #[error(transparent)]
     Cluster(#[from] ClusterError),
+    #[error(transparent)]
+    Store(#[from] dc_sys::files::FileError),
     #[error(
         "the command of job {job} is not saved: dc keeps those of your dcrun, dcbatch and sbatch for 30 days; submit it anew"
     )]

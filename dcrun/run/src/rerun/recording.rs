@@ -49,15 +49,10 @@ impl Recording {
         if days == 0 && order.is_none() {
             return Ok(None);
         }
-        let job = describe_own_command(command, uuid, waits, days.max(1));
-        let Some(order) = order else {
-            return Ok(job.map(|job| Self { job, earlier: None, is_saved: false }));
-        };
+        let Some(mut job) = describe_own_command(command, uuid, waits, days.max(1)) else { return Ok(None) };
+        let Some(order) = order else { return Ok(Some(Self { job, earlier: None, is_saved: false })) };
         let earlier = store::find(&order.of).ok_or_else(|| RerunError::NotSaved { job: order.of.clone() })?;
-        let Some(mut job) = job else {
-            let source = std::io::Error::other("nothing can be written beside it; free some space");
-            return Err(RerunError::File { path: earlier.directory, source });
-        };
+        job.environment = environment::save(&job.directory)?;
         job.options = order.options.clone();
         job.replaces = Some(order.of.clone());
         Ok(Some(Self { job, earlier: Some((earlier, order)), is_saved: false }))
@@ -98,10 +93,9 @@ impl Recording {
     /// Keeps a script that has come from standard input.
     pub fn add_piped_script(&mut self, text: &[u8]) {
         let path = self.job.file("script");
-        self.job.input = match store::write_private(&path, text) {
-            Ok(()) => SavedInput::File(path.as_path().into(), 0),
-            Err(_) => SavedInput::Pipe,
-        };
+        let is_kept =
+            store::make_directory(&self.job.directory).is_ok() && store::write_private(&path, text).is_ok();
+        self.job.input = if is_kept { SavedInput::File(path.as_path().into(), 0) } else { SavedInput::Pipe };
     }
 
     pub(super) fn set_input(&mut self, input: SavedInput) {
@@ -174,6 +168,7 @@ impl Recording {
     }
 
     fn write_new_rows(&self, rows: &[(u32, u128)]) -> Result<(), RerunError> {
+        store::make_directory(&self.job.directory)?;
         let mut writer = RowFileWriter::create(&self.job.file("rows"))?;
         for &(number, key) in rows {
             writer.push(Row { key, number, state: RowState::ToRun })?;
@@ -208,6 +203,7 @@ impl Recording {
             }
         }
         self.is_saved = true;
+        self.job.environment = environment::save(&self.job.directory).ok()?;
         self.job.append().ok()?;
         if let Some((earlier, order)) = &self.earlier
             && !order.is_follower
@@ -240,7 +236,7 @@ fn describe_own_command(command: &str, uuid: JobUuid, waits: &Waits, days: u16) 
         command: command.to_owned(),
         arguments: std::env::args_os().skip(1).map(|word| Path::new(&word).into()).collect(),
         cwd: std::env::current_dir().ok()?.as_path().into(),
-        environment: environment::save(&directory)?,
+        environment: String::new(),
         input: SavedInput::Unused,
         options: Default::default(),
         dependency: waits.to_string(),

@@ -131,19 +131,22 @@ pub(super) fn kept_days() -> Result<u16, RerunError> {
     given.parse().map_err(|_| RerunError::Days(given))
 }
 
-/// Returns the directory for today's jobs. The first job of a day removes the directories that have expired.
 pub(super) fn todays_directory(kept_days: u16) -> Option<PathBuf> {
-    let today = now_unix_ms() / DAY_MS;
-    let directory = root_directory()?.join((today + u64::from(kept_days)).to_string());
-    if !directory.is_dir() {
-        DirBuilder::new().recursive(true).mode(0o700).create(&directory).ok()?;
-        for (last_day, expired) in day_directories() {
-            if last_day < today {
-                let _ = fs::remove_dir_all(expired);
-            }
+    Some(root_directory()?.join((now_unix_ms() / DAY_MS + u64::from(kept_days)).to_string()))
+}
+
+/// Makes a day's directory, if it is new, and then removes those that have expired.
+pub(super) fn make_directory(directory: &Path) -> Result<(), RerunError> {
+    if directory.is_dir() {
+        return Ok(());
+    }
+    DirBuilder::new().recursive(true).mode(0o700).create(directory).map_err(RerunError::file(directory))?;
+    for (last_day, expired) in day_directories() {
+        if last_day < now_unix_ms() / DAY_MS {
+            let _ = fs::remove_dir_all(expired);
         }
     }
-    Some(directory)
+    Ok(())
 }
 
 /// Writes a file that only its owner can read, and that appears whole.

@@ -204,7 +204,7 @@ scenarios! {
 
     what_is_there_is_merged on ALL, r#"
         run -n 4 --partial --result stdout --merge concat:all sh -c 'echo $DC_SUBTASK; [ $DC_SUBTASK != 2 ]'
-        said '3 of 4 results can be merged'; said 'subtask 2: exit'; cat all; rm -rf "$XDG_STATE_HOME"/dc/sh-*"#
+        said '3 of 4 results can be merged'; said '  subtask 2: exit'; cat all; rm -rf "$XDG_STATE_HOME"/dc/sh-*"#
         => "status 1; 1; 1; 0; 1; 3";
 
     a_domain_comes_from_a_pipe on ALL, r#"

@@ -162,8 +162,7 @@ fn failure_names_its_node_and_passes_on_rank_status() {
         FakeScheduler::start(&scratch.path(""), replay_records(one_rank_records(failed(0, 1, 3), 3)));
     let finished = dcrun_command(&scratch, &scheduler).args("-- true").run();
     let finished = finished.assert_status(3);
-    let line = "dcrun: rank 0 (subtask 0, attempt 1) on n2: exit status 3; not started again: it left no new checkpoint \
-                and no progress\n";
+    let line = "dcrun: subtask 0 on n2: exit status 3\n";
     assert_eq!(finished.stderr_text(), line);
 }
 
@@ -471,7 +470,7 @@ fn options_of_nodes_on_one_machine() {
         ("-w other", "which the list leaves out"),
         ("-x localhost", "which the list leaves out"),
         ("-n 3 --ppn 2", "--ntasks-per-node 2: 3 ranks (-n) do not fit on one node"),
-        ("--detach", "--detach needs a scheduler, and none is named: set DC_SCHED"),
+        ("--detach", "--detach needs a scheduler, and none is named: dcctl personal start"),
         ("-x A=b", "ranks get the whole environment"),
     ] {
         let finished = scratch.dcrun("").args(line).args("-- true").run();

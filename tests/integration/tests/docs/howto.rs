@@ -40,7 +40,9 @@ fn every_answer_works_as_written() {
         assert!(printed.contains(part), "{part} is not in:\n{printed}");
     }
     assert!(
-        at.run_ok("dcctl personal start; dcqueue -a; dcctl personal stop").stdout_text().contains("bash")
+        at.run_ok("dcctl personal start; dcqueue -a; dcctl personal stop")
+            .stdout_text()
+            .contains("interactive")
     );
     assert_eq!(at.read("night.csv"), at.read("out.csv"));
     assert!(at.read("sorted.csv").contains("4,50,done"));

@@ -117,7 +117,7 @@ fn result_stdout_rejects_kernel_that_commits_a_result() {
     let script = "echo x; echo y | dcspool result";
     let done = test_dir.dcrun("-n 1 --result stdout").shell_kernel(script).run().assert_status(125);
     let done = done.assert_stderr_line(&["subtask 0 has committed a result", "--result stdout"]);
-    done.assert_stderr_line(&["rank 0", "not started again"]);
+    done.assert_stderr_line(&["subtask 0", "not started again"]);
 }
 
 #[test]

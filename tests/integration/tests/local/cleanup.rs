@@ -88,7 +88,8 @@ fn state_directory_defaults_to_home() {
     ask.command.env_remove("XDG_STATE_HOME");
     let home = test_dir.path("../home/.local/state/dc");
     ask.run().assert_status(0);
-    let jobs = fs::read_dir(home).unwrap().filter(|entry| entry.as_ref().unwrap().path().is_dir());
+    let jobs =
+        fs::read_dir(home).unwrap().filter(|entry| entry.as_ref().unwrap().path().join("job").exists());
     assert_eq!(jobs.count(), 1);
 }
 

@@ -17,8 +17,8 @@ fn rank_exit_status_is_passed_on() {
     let host = nix::unistd::gethostname().unwrap().into_string().unwrap();
     let done = test_dir.dcrun("-n 1 -q").shell_kernel("exit 3").run().assert_status(3);
     // One line: rank, subtask, host, status, and why it is not restarted.
-    let done = done.assert_stderr_line(&["dcrun: ", "rank 0", "subtask 0", &host, "status 3"]);
-    assert_eq!(done.stderr_text().lines().filter(|line| line.contains("rank 0")).count(), 1, "{done}");
+    let done = done.assert_stderr_line(&["dcrun: ", "subtask 0", &host, "status 3"]);
+    assert_eq!(done.stderr_text().lines().filter(|line| line.contains("subtask 0")).count(), 1, "{done}");
     test_dir.assert_no_processes();
 }
 
@@ -42,11 +42,7 @@ fn killed_rank_exits_with_128_plus_signal() {
             .dcrun("-n 1 --restarts 0")
             .shell_kernel(&format!("ulimit -c 0; kill -{signal} $$"))
             .run();
-        done.assert_status(status).assert_stderr_line(&[
-            "rank 0",
-            "subtask 0",
-            &format!("signal {}", status - 128),
-        ]);
+        done.assert_status(status).assert_stderr_line(&["subtask 0", &format!("signal {}", status - 128)]);
     }
 }
 
@@ -127,7 +123,7 @@ fn kernel_statuses_124_to_127_are_passed_on() {
     for status in [124, 125, 126, 127, 130, 141, 255] {
         let test_dir = TestDir::new();
         let done = test_dir.dcrun("-n 1").shell_kernel(&format!("exit {status}")).run().assert_status(status);
-        done.assert_stderr_line(&["rank 0", "subtask 0", &format!("exit status {status}")]);
+        done.assert_stderr_line(&["subtask 0", &format!("exit status {status}")]);
     }
 }
 

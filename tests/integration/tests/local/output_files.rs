@@ -264,7 +264,7 @@ fn write_failure_in_shared_output_file_is_reported() {
     // With --keep-going the other ranks continue.
     let script = "[ $DC_SUBTASK != 1 ] || exit 0; yes";
     let done = test_dir.dcrun("-n 2 --keep-going -o /dev/full").shell_kernel(script).run().assert_status(125);
-    done.assert_stderr_line(&["rank 0", "cannot write its output"]);
+    done.assert_stderr_line(&["subtask 0", "cannot write its output"]);
     // A limit on file size that only the starter hits.
     let limited = |rest: &str| {
         let command = format!("ulimit -f 200; exec dcrun -n 1 -o big {rest}");
@@ -301,7 +301,7 @@ fn full_disk_under_own_output_file_fails_the_rank() {
     );
     assert_eq!(test_dir.logged("did").len(), 2, "{done}");
     let done = done.assert_stderr_line(&["cannot write disk/out.0", "No space left"]);
-    done.assert_stderr_line(&["rank 0", "cannot write its output"]);
+    done.assert_stderr_line(&["subtask 0", "cannot write its output"]);
     // A rank that handles the error fails with its own status, and the reason is reported too.
     let script = "dcrun -n 1 -o disk/out head -c 300000 /dev/zero; rm -f disk/*; \
         dcrun -n 1 -o disk/out.%T sh -c 'head -c 300000 /dev/zero || exit 7'; echo $?";

@@ -53,7 +53,7 @@ fn rank_without_checkpoint_restarts_from_scratch() {
     let done = test_dir
         .dcrun("-n 1")
         .shell_kernel(r#"echo "start $DC_ATTEMPT" >>"$NOTES"; [ $DC_ATTEMPT = 2 ] || kill -9 $$"#);
-    let done = done.run().assert_status(0).assert_stderr_line(&["rank 0", "signal 9", "beginning"]);
+    let done = done.run().assert_status(0).assert_stderr_line(&["subtask 0", "signal 9", "beginning"]);
     assert_eq!(test_dir.logged("start").len(), 2, "{done}");
 }
 
@@ -82,7 +82,7 @@ fn only_the_killed_rank_is_restarted() {
 fn error_exit_without_progress_is_final() {
     let test_dir = TestDir::new();
     let done = test_dir.dcrun("-n 1").shell_kernel(r#"echo start >>"$NOTES"; exit 5"#).run().assert_status(5);
-    done.assert_stderr_line(&["rank 0", "exit status 5", "progress"]);
+    done.assert_stderr_line(&["subtask 0", "exit status 5"]);
     assert_eq!(test_dir.logged("start").len(), 1);
 }
 
@@ -113,7 +113,7 @@ fn restart_count_is_limited() {
         let test_dir = TestDir::new();
         let done =
             test_dir.dcrun("-n 1").args(option).shell_kernel(r#"echo start >>"$NOTES"; kill -9 $$"#).run();
-        done.assert_status(137).assert_stderr_line(&["rank 0", "signal 9", "restart"]);
+        done.assert_status(137).assert_stderr_line(&["subtask 0", "signal 9", "restart"]);
         assert_eq!(test_dir.logged("start").len(), attempts, "{option}");
         test_dir.assert_no_processes();
     }
@@ -297,8 +297,7 @@ fn hung_subtask_is_retried() {
     let script = r#"echo "start $DC_ATTEMPT" >>"$NOTES"
         if [ $DC_SUBTASK.$DC_ATTEMPT = 1.1 ]; then trap 'exit 0' TERM; sleep 1000 & wait; fi; echo "$DC_SUBTASK of $DC_SUBTASK_TIME""#;
     let done = test_dir.dcrun("-n 3 --subtask-time 2s").shell_kernel(script).run().assert_status(0);
-    let done =
-        done.assert_stderr_line(&["subtask 1, attempt 1", "after 2 s (--subtask-time)", "starts again"]);
+    let done = done.assert_stderr_line(&["subtask 1 on", "after 2 s (--subtask-time)", "starts again"]);
     assert_eq!(done.sorted_lines(), ["0 of 2", "1 of 3", "2 of 2"]);
     done.assert_stderr(&["beginning with 3 s", "time: 1 retry got more, up to 3 s"]);
     assert_eq!(test_dir.logged("start").len(), 4);

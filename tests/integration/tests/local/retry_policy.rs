@@ -80,7 +80,7 @@ fn exit_status_of_dc_errors_is_configurable() {
     with(test_dir.dcrun("-n 1 ./missing")).assert_status(127);
     with(test_dir.dcrun("-n 1").shell_kernel("exit 125"))
         .assert_status(125)
-        .assert_stderr(&["comes from the kernel"]);
+        .assert_stderr(&["comes from the program"]);
     test_dir
         .dcrun("-n 1 true")
         .env("DC_EXIT_ERROR", "0")

@@ -202,7 +202,8 @@ impl Reporter {
                 .subtasks
                 .label(subtask)
                 .or_else(|| failure::listed_command(&self.record, subtask)),
-            is_plain: failure::is_plain_job(&self.record) && checkpoint.is_none(),
+            is_plain: failure::is_plain_job(&self.record)
+                && entry.is_none_or(|entry| entry.checkpoints.is_none()),
             attempt,
             host: job.node_name(node).to_owned(),
             program: escaped(self.record.program_of(subtask)).to_string(),
@@ -237,7 +238,7 @@ impl Reporter {
             _ => self.print(failure::rank_failure_line(&failure)),
         }
         if !retry {
-            self.note_cause(failure::short_cause(&failure));
+            self.note_cause(Some(subtask), failure::short_cause(&failure));
         }
         if let (false, Outcome::Exited(status)) = (retry, outcome)
             && then != AfterFailure::CannotExecute
@@ -283,7 +284,7 @@ impl Reporter {
         if let Some(text) = text {
             self.print(text);
             if *reason == StopReason::TimeLimit {
-                self.note_cause("out of time; give a longer -t".to_owned());
+                self.note_cause(None, "out of time; give a longer -t".to_owned());
             }
         }
         self.emit_event(|| JsonEvent::Stopping { reason: stop_reason_name(*reason) });
@@ -307,7 +308,7 @@ impl Reporter {
             Ok(merged) => merged,
             Err(failed) => {
                 self.print(format!("cannot merge: {}", failed.text));
-                return self.note_cause(failed.text.clone());
+                return self.note_cause(None, failed.text.clone());
             }
         };
         for merged in merged {

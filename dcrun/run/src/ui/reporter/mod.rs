@@ -95,8 +95,8 @@ pub(crate) struct Reporter {
     pub failed_rank_status: Option<(u8, Rank)>,
     /// Whether a message has followed the latest one that gave the cause of a failure.
     is_cause_buried: std::cell::Cell<bool>,
-    /// The first message that gave the cause of the job's failure.
-    first_cause: std::cell::OnceCell<String>,
+    /// The cause of the job's failure: that of the whole job, or else of its lowest subtask.
+    first_cause: std::cell::Cell<Option<(Option<SubtaskId>, String)>>,
     /// The last attempt of an MPI job whose number of ranks was checked for a change, and that number.
     last_rank_count: (Attempt, u32),
     /// Repeated messages: launch failures and starters' notices.
@@ -250,14 +250,15 @@ impl Reporter {
     }
 
     /// Notes that the message just printed has given the cause of a failure.
-    fn note_cause(&self, cause: String) {
+    fn note_cause(&self, subtask: Option<SubtaskId>, cause: String) {
         self.is_cause_buried.set(false);
-        let _ = self.first_cause.set(cause);
+        let earlier = self.first_cause.take().filter(|(of, _)| *of <= subtask);
+        self.first_cause.set(earlier.or(Some((subtask, cause))));
     }
 
     /// Repeats the cause of the job's failure, unless it is the last thing printed.
     pub(crate) fn print_cause_last(&self) {
-        let Some(cause) = self.first_cause.get() else { return };
+        let Some((_, cause)) = self.first_cause.take() else { return };
         let went_on = self.record.options.failure.keep_going && self.counters.done > 0;
         if !self.is_cause_buried.get() && !went_on {
             return;

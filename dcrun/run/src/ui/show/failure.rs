@@ -82,8 +82,8 @@ fn plain_failure_line(f: &RankFailureMessage) -> String {
     if f.then != AfterFailure::NoProgress || f.attempt > Attempt(1) {
         line += &format!("; {}", describe_next_step(f.then));
     }
-    if matches!(f.outcome, Outcome::NotLaunched { stage: LaunchStage::Output, errno: nix::libc::ENOENT }) {
-        line += "; make the directory first";
+    if matches!(f.outcome, Outcome::NotLaunched { stage: LaunchStage::Files, errno: nix::libc::ENOENT }) {
+        line += "; correct the name, or make the directory first";
     }
     if f.stops_others {
         line += "; the others are stopped (--keep-going lets them run)";

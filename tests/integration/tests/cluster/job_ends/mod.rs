@@ -8,7 +8,10 @@ use std::fs;
 
 fn submit_detached(cluster: &OneHostCluster, args: &[&str]) -> String {
     let (status, out, err) = cluster.run_captured("dcrun", &[&["-q", "--detach"], args].concat());
-    assert_eq!((status, err.as_str()), (0, ""), "{args:?}");
+    assert!(
+        status == 0 && err.lines().all(|line| line.contains("is a stream of this host")),
+        "{args:?}: {err}"
+    );
     out.trim().to_owned()
 }
 

@@ -41,7 +41,8 @@ fn wait_for_copy(cluster: &TestCluster, pattern: &str) {
 
 /// Runs a detached job until it waits for its merge, and returns its id.
 fn run_until_merge_pending(cluster: &TestCluster) -> String {
-    let options = format!("--detach -n 2 -N 2 -e /dev/null {MERGED}");
+    // No node merges into a stream.
+    let options = format!("--detach -n 2 -N 2 -e /dev/null --merge concat:- {MERGED}");
     let id = dcrun(cluster, &options, RESULTS).run().assert_status(0).stdout;
     let waits = |job: &serde_json::Value| job["reason"].as_str().is_some_and(|it| it.contains("merge"));
     until("the results", || cluster.jobs()?.iter().any(waits).then_some(()));

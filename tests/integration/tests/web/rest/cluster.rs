@@ -24,6 +24,9 @@ fn every_route_has_a_working_man_page_example() {
     let function = page.split_once("\napi() {").unwrap().1.split_once("\n.Ed").unwrap().0;
     let mut untried = routes(&web);
     for example in page.split("\n$ ").skip(1).map(|rest| rest.split("\n.Ed").next().unwrap()) {
+        if example.contains("rerun") {
+            wait_for_value(&web, "jobs/2", "/actions/0", "rerun");
+        }
         if example.contains("signal") {
             wait_for_value(&web, "jobs/2/events", "/subtasks/state/0", 1);
         }
