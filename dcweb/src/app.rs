@@ -165,11 +165,7 @@ impl WebApp {
             Some((cluster, id)) => self.cluster_job_detail(cluster, id)?,
             None => self.local_jobs.detail(key)?,
         };
-        if let Some(items) = &mut detail.description.items
-            && let Some(tally) = crate::local::read_item_tally(&detail.job.fields.uuid)
-        {
-            items.set_counts(tally);
-        }
+        detail.description.count_items(&detail.job);
         Ok(JobDetail { job: self.restrict_to_mode(detail.job), ..detail })
     }
 

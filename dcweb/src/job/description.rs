@@ -31,6 +31,15 @@ impl Description {
         }
     }
 
+    /// Adds the counts that the dcrun of a job of items has noted.
+    pub fn count_items(&mut self, job: &Job) {
+        let Some(items) = &mut self.items else { return };
+        let Some(tally) = crate::local::read_item_tally(&job.fields.uuid) else { return };
+        items.answered = Some(tally.answered);
+        items.set_aside = Some(tally.set_aside);
+        items.total = tally.total;
+    }
+
     /// What anyone may know of a job.
     pub fn from_row(job: &Job) -> Self {
         let kind = if job.batch {
@@ -112,11 +121,5 @@ impl Items {
             set_aside: None,
             total: None,
         }
-    }
-
-    pub fn set_counts(&mut self, tally: dc_client::local_usage::ItemTally) {
-        self.answered = Some(tally.answered);
-        self.set_aside = Some(tally.set_aside);
-        self.total = tally.total;
     }
 }

@@ -430,7 +430,8 @@ impl WebJobView {
 
     /// Adds to a job's details what only its records tell.
     pub fn describe(&self, mut detail: JobDetail) -> JobDetail {
-        let description = Description::from_record(&self.record, &detail.job);
+        let mut description = Description::from_record(&self.record, &detail.job);
+        description.count_items(&detail.job);
         detail.job.interactive = description.is_allocation();
         JobDetail { description, ..detail }
     }

@@ -358,7 +358,8 @@ fn broadcast_files_belong_to_the_job_user() {
 #[test]
 fn result_copy_is_delivered_to_its_user() {
     let Some(mut site) = MultiUserSite::start_two("copies of other users' results") else { return };
-    let options = "-q --detach -n 1 -w n1 -e /dev/null --result=stdout --merge concat:all";
+    let options =
+        "-q --detach -n 1 -w n1 -e /dev/null --result=stdout --merge concat:/dev/null --merge concat:all";
     let id = site.dcrun("ann", options, "echo attempt $DC_ATTEMPT").finish().assert_status(0).stdout;
     let is_copied = || site.host().sh("ls /var/lib/dc/n2/copies/*/result/*.result").run().code == 0;
     until("a copy on the other node", || is_copied().then_some(()));

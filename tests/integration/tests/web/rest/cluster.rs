@@ -50,20 +50,22 @@ fn every_route_has_a_working_man_page_example() {
     }
     assert_eq!(untried, []);
     wait_for_value(&web, "jobs/2", "/state", "cancelled");
+    assert_eq!(web.request("POST", "jobs/3/cancel", "").unwrap().status, 200, "the rerun of job 2");
+    wait_for_value(&web, "jobs/3", "/state", "cancelled");
 
     let body = r##"{"script":"#!/bin/sh\necho \"$1\"","arguments":["a $b"],"options":["-H","-J","twice"]}"##;
     let headers = web.headers() + "Idempotency-Key: again\r\n";
     for _ in 0..2 {
-        assert_eq!(web.send("POST /api/v1/jobs", &headers, body).unwrap().json()["id"], 3);
+        assert_eq!(web.send("POST /api/v1/jobs", &headers, body).unwrap().json()["id"], 4);
     }
     let list = get(&web, "jobs?offset=1&limit=1");
     assert_eq!(
         (&list["total"], &list["jobs"][0]["name"], &list["jobs"][0]["held"]),
-        (&json!(3), &json!("twice"), &json!(true))
+        (&json!(4), &json!("twice"), &json!(true))
     );
     assert_eq!(get(&web, "jobs?user=nobody")["total"], 0);
-    assert_eq!(web.request("POST", "jobs/3/release", "").unwrap().status, 200);
-    wait_for_value(&web, "jobs/3/output/0", "/text", "a $b\n");
+    assert_eq!(web.request("POST", "jobs/4/release", "").unwrap().status, 200);
+    wait_for_value(&web, "jobs/4/output/0", "/text", "a $b\n");
     let refused = web.request("POST", "jobs", r#"{"script":"true","options":["--colour"]}"#).unwrap();
     assert!(
         refused.status == 409 && refused.json()["error"]["message"].as_str().unwrap().contains("--colour")
