@@ -126,8 +126,16 @@ fn config_remedy(error: &ConfigError) -> &'static str {
     }
 }
 
+fn is_personal_socket(path: &std::path::Path) -> bool {
+    let queue = crate::personal_queue::PersonalQueue::of_user(&dc_config::UserDirs::from_environment());
+    matches!(queue, Some(queue) if queue.socket() == path)
+}
+
 fn describe_socket_error(error: &LocalSocketError) -> String {
     match error {
+        LocalSocketError::NotListening(path) if is_personal_socket(path) => {
+            "your queue is stopped: dcctl personal start starts it".to_owned()
+        }
         LocalSocketError::NotListening(path) => format!(
             "nobody listens at {}: start dcsched, or name another with --sched or DC_SCHED",
             escaped(path)

@@ -204,6 +204,13 @@ impl JobSpec {
         !self.options.merges.is_empty()
     }
 
+    /// Whether a node merges the good results of this job before it ends with a failure: `--detach --partial`.
+    /// The ranks of an MPI job fail together.
+    #[must_use]
+    pub fn merges_after_failure(&self) -> bool {
+        !self.is_gang() && self.options.merge_command.iter().any(|word| word == b"--partial")
+    }
+
     /// How many ranks must share a core so that all run at once.
     fn required_ranks_per_core(&self) -> u32 {
         let bind = self.bind();

@@ -14,6 +14,8 @@ use std::sync::Arc;
 
 /// The event loop's next action.
 pub(crate) enum LoopAction {
+    /// Merge the good results of a detached job that is about to fail, and leave it.
+    MergePartially,
     /// All subtasks are computed: start merging their results.
     Merge,
     RunEnd(RunEnd),

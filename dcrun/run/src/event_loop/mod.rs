@@ -231,6 +231,11 @@ impl<B: Backend> RunLoop<B> {
             match self.backend.turn() {
                 Some(LoopAction::RunEnd(finish)) => return finish,
                 Some(LoopAction::Merge) => self.start_merge(None),
+                Some(LoopAction::MergePartially) => {
+                    self.merge_partial();
+                    self.backend.on_merged(MergeVerdict::Merged(dc_model::exit::OK));
+                    self.backend.reporter().detach_status = Some(dc_model::exit::OK);
+                }
                 None => {}
             }
             self.first_result.update(&mut self.backend, self.domain.as_ref());

@@ -60,8 +60,8 @@ impl<B: Backend> RunLoop<B> {
             let later = if self.is_resumable { ", also with --resume" } else { "" };
             reporter.print_unless_quiet(format!("--partial merges the available results{later}"));
         }
-        if options.merges.is_empty()
-            && let Some(sweep) = SweepResults::of_job(&reporter.record, &reporter.job.durable().subtasks)
+        if let Some(sweep) = SweepResults::of_job(&reporter.record, &reporter.job.durable().subtasks)
+            && (options.merges.is_empty() || job_status != exit::OK && sweep.done().is_empty())
             && let Some(note) = sweep.save_at_end(None)
         {
             reporter.print_unless_quiet(note);
@@ -115,14 +115,14 @@ impl<B: Backend> RunLoop<B> {
         } else {
             advice.into_iter().for_each(|text| reporter.print(text));
             if job_status != exit::OK {
-                self.print_next_steps(&advised_options, lacks_table);
+                self.print_next_steps(&advised_options, lacks_table, is_kept);
             }
         }
         (status, cut.is_some())
     }
 
     /// Prints the commands that may follow the failure of a sweep, and last of all the cause of any failure.
-    fn print_next_steps(&mut self, advised_options: &str, lacks_table: bool) {
+    fn print_next_steps(&mut self, advised_options: &str, lacks_table: bool, is_kept: bool) {
         let reporter = self.backend.reporter();
         let is_sweep = !reporter.record.options.rows_file.is_empty();
         if is_sweep && self.rerun_command.is_none() {
@@ -130,8 +130,11 @@ impl<B: Backend> RunLoop<B> {
         }
         if let Some(rerun) = self.rerun_command.as_ref().filter(|_| is_sweep) {
             if lacks_table && reporter.counters.done > 0 {
-                let table =
-                    if self.is_resumable { rerun.replace("--rerun", "--report") } else { rerun.clone() };
+                let table = if self.is_resumable && is_kept {
+                    rerun.replace("--rerun", "--report")
+                } else {
+                    rerun.clone()
+                };
                 reporter.print_unless_quiet(format!("for the table of the good rows: {table} --partial"));
             }
             reporter

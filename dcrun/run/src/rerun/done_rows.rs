@@ -2,7 +2,7 @@
 
 use super::earlier_job::{JobScheduler, KnownJob, enter_saved_job};
 use super::results::{done_row, is_done, write_rows};
-use super::store::SavedJob;
+use super::store::{Reruns, SavedJob};
 use super::{RerunError, SweepResults, environment};
 use crate::naming::JobResolver;
 use crate::prepare::ProcessEnv;
@@ -69,7 +69,13 @@ impl<'a> EndedJob<'a> {
         if let Some(scheduler) = scheduler
             && let Some(run) = scheduler.latest_run(saved)?
         {
-            let status = run.status.ok_or_else(|| RerunError::Running { job: run.id.to_string() })?;
+            let Some(status) = run.status else {
+                let reason = scheduler.reason_of(run.id)?;
+                if reason.contains("dcrun --attach") {
+                    return Err(RerunError::Unmerged { job: run.id, reason });
+                }
+                return Err(RerunError::Running { job: run.id.to_string() });
+            };
             job.has_succeeded = status == exit::OK;
             job.at_scheduler = Some((scheduler, run));
         }
@@ -216,7 +222,8 @@ pub(crate) fn write_partial_tables(
     sched: &SchedulerChoice,
     at: &ProcessEnv,
 ) -> Result<(), RerunError> {
-    let saved = enter_saved_job(word, sched, at)?;
+    let named = enter_saved_job(word, sched, at)?;
+    let saved = Reruns::read().of(&named.uuid).pop().cloned().unwrap_or(named);
     let mut scheduler = JobScheduler::connect(&saved, &environment::for_rerun(&saved, &[])?.variables)?;
     let mut job = EndedJob::find(&saved, scheduler.as_mut())?;
     let no_table = || RerunError::NoPartialTable { job: saved.label() };

@@ -120,6 +120,12 @@ impl JobScheduler {
         Ok(())
     }
 
+    /// Why a job waits or has failed.
+    pub fn reason_of(&mut self, id: u64) -> Result<String, ClusterError> {
+        let row = self.connection.list_jobs(vec![id], true, &())?.pop();
+        Ok(row.map(|row| row.reason).unwrap_or_default())
+    }
+
     pub fn by_id(&mut self, id: u64) -> Result<Option<KnownJob>, ClusterError> {
         if let Some(row) = self.rows.iter().find(|row| row.id == id) {
             return Ok(Some(row.into()));

@@ -22,6 +22,12 @@ pub enum RerunError {
     NotSaved { job: String },
     #[error("job {job} has not ended: dcctl wait {job} waits for it, and dccancel {job} stops it")]
     Running { job: String },
+    #[error("job {job} has not ended: {reason}")]
+    Unmerged { job: u64, reason: String },
+    #[error(
+        "job {job} was rerun as job {latest}, whose output this would replace: type dcrun --rerun {latest}, or add --force"
+    )]
+    Replaced { job: String, latest: String },
     #[error("{option} cannot be changed by a rerun{of}: start a new job")]
     FixedOption { option: String, of: &'static str },
     #[error("job {job} depends on job {other}, which has failed: dcrun --rerun {other} runs both")]
@@ -55,7 +61,7 @@ impl RerunError {
     #[must_use]
     pub fn exit_status(&self) -> u8 {
         match self {
-            Self::Running { .. } => exit::ALREADY_RUNNING,
+            Self::Running { .. } | Self::Unmerged { .. } => exit::ALREADY_RUNNING,
             Self::Cluster(error) => error.exit_status(),
             _ => exit::DC_ERROR,
         }

@@ -8,7 +8,7 @@ use crate::messages::print_message;
 use dc_model::cluster::When;
 use dc_model::cluster::query::accounting::{AccountingQuery, NOT_ENDED_MS};
 use dc_model::exit;
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::process::Stdio;
 
 /// How the scheduler's reason begins for a job whose dependency cannot be met.
@@ -17,6 +17,7 @@ const UNMET_PREFIX: &str = "dependency ";
 /// `rerun` has just been accepted by its scheduler.
 pub(super) fn rerun_followers(rerun: &SavedJob, order: &RerunOrder) -> Result<(), RerunError> {
     let mut candidates = store::jobs_mentioning("\"dependency\":\"after");
+    sort_by_first_submission(&mut candidates);
     let mut reruns = Reruns::read();
     candidates.retain(|job| job.uuid != rerun.uuid && reruns.of(&job.uuid).is_empty());
     if candidates.is_empty() {
@@ -26,7 +27,7 @@ pub(super) fn rerun_followers(rerun: &SavedJob, order: &RerunOrder) -> Result<()
         return Ok(());
     };
     let mut new_jobs = HashSet::from([rerun.uuid.clone()]);
-    // A job is younger than all that it depends on, so one pass finds the followers of followers.
+    // A job was first submitted after all that it depends on, so one pass finds the followers of followers.
     for job in candidates {
         let Some(run) = scheduler.latest_run(&job)?.filter(|run| run.status != Some(exit::OK)) else {
             continue;
@@ -34,7 +35,7 @@ pub(super) fn rerun_followers(rerun: &SavedJob, order: &RerunOrder) -> Result<()
         if !has_lost_its_predecessor(&job, run, &new_jobs, &reruns, &mut scheduler)? {
             continue;
         }
-        if let Err(error) = follow(&job, run, &reruns, &mut scheduler) {
+        if let Err(error) = follow(&job, run, order, &reruns, &mut scheduler) {
             print_message(&format!("job {} does not follow: {error}", run.id));
         }
         reruns = Reruns::read();
@@ -44,6 +45,16 @@ pub(super) fn rerun_followers(rerun: &SavedJob, order: &RerunOrder) -> Result<()
         }
     }
     Ok(())
+}
+
+/// Moves each rerun to the place of the job that it stands for. `jobs` has the oldest first.
+fn sort_by_first_submission(jobs: &mut [SavedJob]) {
+    let mut places = HashMap::new();
+    for (own_place, job) in jobs.iter().enumerate() {
+        let inherited = job.replaces.as_ref().and_then(|earlier| places.get(earlier).copied());
+        places.insert(job.uuid.clone(), inherited.unwrap_or(own_place));
+    }
+    jobs.sort_by_key(|job| places[&job.uuid]);
 }
 
 /// Whether a job could not run for the failure of one whose latest rerun is among `new_jobs`.
@@ -69,7 +80,7 @@ fn has_lost_its_predecessor(
         return Ok(false);
     }
     // A job that its user has cancelled, or that has failed by itself, stays as it is.
-    let reason = reason_of(run.id, scheduler)?;
+    let reason = scheduler.reason_of(run.id)?;
     let has_lost_tasks =
         kinds.contains(&When::AfterCorr) && (run.status.is_none() || reason.starts_with("task "));
     if has_lost_tasks || reason.starts_with(UNMET_PREFIX) {
@@ -85,24 +96,22 @@ fn has_lost_its_predecessor(
     Ok(entries.iter().any(|entry| entry.cause == "DependencyNeverSatisfied"))
 }
 
-fn reason_of(id: u64, scheduler: &mut JobScheduler) -> Result<String, RerunError> {
-    let row = scheduler.connection.list_jobs(vec![id], true, &())?.pop();
-    Ok(row.map(|row| row.reason).unwrap_or_default())
-}
-
 fn follow(
     job: &SavedJob,
     run: KnownJob,
+    leading: &RerunOrder,
     reruns: &Reruns,
     scheduler: &mut JobScheduler,
 ) -> Result<(), RerunError> {
     let dependency = scheduler.renewed_dependencies(job, reruns)?.to_string();
     // A job can only wait for older ones, so one that would wait for ever is replaced too.
-    if run.status.is_none() && reason_of(run.id, scheduler)?.starts_with(UNMET_PREFIX) {
+    if run.status.is_none() && scheduler.reason_of(run.id)?.starts_with(UNMET_PREFIX) {
         scheduler.cancel(run.id)?;
     }
     let order = RerunOrder {
         is_follower: true,
+        // What the follower has done was made from results that are computed again.
+        all: leading.all,
         options: job.options.clone(),
         dependency: Some(dependency),
         detach: true,

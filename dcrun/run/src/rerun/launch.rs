@@ -69,6 +69,10 @@ pub(crate) fn rerun_job(
             change_note(job)
         ));
     }
+    let inherited = job.options.inherited(&cli);
+    if !inherited.is_empty() {
+        order.say(&format!("it has {} from an earlier rerun", inherited.join(" ")));
+    }
     if !environment.not_taken.is_empty() && cli.export.is_empty() {
         let names = &environment.not_taken;
         let shown = names[..names.len().min(SHOWN_VARIABLES_MAX)].join(", ");

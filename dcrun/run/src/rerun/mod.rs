@@ -22,6 +22,6 @@ pub use error::RerunError;
 pub(crate) use launch::rerun_job;
 pub use order::{ORDER_VARIABLE, RerunOptions, RerunOrder};
 pub use recording::{Recording, row_key};
-pub(crate) use recording::{changed_input_warnings, rerun_command};
+pub(crate) use recording::{changed_input_warnings, check_not_replaced, rerun_command};
 pub(crate) use results::SweepResults;
 pub(crate) use sweep::record_dcrun_job;

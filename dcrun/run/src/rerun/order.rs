@@ -47,6 +47,25 @@ impl RerunOptions {
         self.mem.is_some() || self.mem_per_cpu.is_some()
     }
 
+    /// The resources that an earlier rerun has set, and that this command line leaves as they are.
+    pub(super) fn inherited(&self, cli: &DcrunArgs) -> Vec<String> {
+        let memory = cli.mem.clone().or(cli.mem_per_cpu.clone());
+        let mut words = Vec::new();
+        for (name, earlier, given) in [
+            ("-t", &self.time, &cli.time),
+            ("--mem", &self.mem, &memory),
+            ("--mem-per-cpu", &self.mem_per_cpu, &memory),
+            ("-c", &self.cores, &cli.cores),
+            ("-n", &self.ntasks, &cli.ntasks),
+            ("-p", &self.queue, &cli.queue),
+        ] {
+            if let (Some(value), None) = (earlier, given) {
+                words.push(format!("{name} {value}"));
+            }
+        }
+        words
+    }
+
     /// Adds the options of a command line with `--rerun`.
     pub(super) fn add(&mut self, cli: &DcrunArgs) {
         if cli.mem.is_some() || cli.mem_per_cpu.is_some() {

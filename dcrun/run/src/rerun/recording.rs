@@ -75,13 +75,18 @@ impl Recording {
             let words = command.split(u8::is_ascii_whitespace).filter(|word| !word.is_empty());
             let words = words.take_while(|word| !word.contains(&b'>'));
             argv.extend(words.map(|word| OsStr::from_bytes(word).to_owned()));
-            if let Some(path) = find_wrapped_program(&argv, cwd)
-                && self.job.programs.iter().all(|known| known.path() != path)
-                && matches!(path.metadata(), Ok(found) if found.len() <= SEARCHED_PROGRAM_BYTES_MAX)
-                && let Ok(file) = dc_sys::hash::identify_file(&path)
-            {
-                self.add_program(&file);
-            }
+            self.add_program_of(&argv, cwd);
+        }
+    }
+
+    /// Adds the script, program or Python module of the working directory that a command line names.
+    pub(super) fn add_program_of(&mut self, argv: &[OsString], cwd: &Path) {
+        if let Some(path) = find_wrapped_program(argv, cwd).or_else(|| find_python_module(argv, cwd))
+            && self.job.programs.iter().all(|known| known.path() != path)
+            && matches!(path.metadata(), Ok(found) if found.len() <= SEARCHED_PROGRAM_BYTES_MAX)
+            && let Ok(file) = dc_sys::hash::identify_file(&path)
+        {
+            self.add_program(&file);
         }
     }
 
@@ -158,6 +163,11 @@ impl Recording {
                 format!("rerun of job {label}: keeps {kept}, and runs {runs} ({again} not done, {new} new)")
             }
         });
+        let good = earlier_rows.iter().filter(|(_, _, stored)| stored.row.state != RowState::ToRun).count();
+        let dropped = good - (rows.len() - again - new);
+        if dropped > 0 {
+            order.say(&format!("it drops the results of {} that it no longer has", count(dropped)));
+        }
         if outdated > 0 {
             let what = change.unwrap_or_else(|| "the program".to_owned());
             crate::messages::print_message(&format!(
@@ -226,6 +236,12 @@ impl Drop for Recording {
     }
 }
 
+fn find_python_module(argv: &[OsString], cwd: &Path) -> Option<PathBuf> {
+    let option = argv.iter().position(|word| word == "-m")?;
+    let module = cwd.join(argv.get(option + 1)?.to_str()?.replace('.', "/"));
+    [module.join("__main__.py"), module.with_extension("py")].into_iter().find(|path| path.is_file())
+}
+
 fn describe_own_command(command: &str, uuid: JobUuid, waits: &Waits, days: u16) -> Option<SavedJob> {
     let directory = store::todays_directory(days)?;
     Some(SavedJob {
@@ -270,6 +286,18 @@ pub(super) fn short_name(path: &Path) -> String {
 /// The command that reruns a job, if its own is saved.
 pub(crate) fn rerun_command(uuid: &str) -> Option<String> {
     Some(format!("dcrun --rerun {}", store::find(uuid)?.label()))
+}
+
+/// Refuses to resume a job that was rerun: it would write its older results over those of the rerun.
+pub(crate) fn check_not_replaced(uuid: JobUuid) -> Result<(), RerunError> {
+    let uuid = uuid.to_string();
+    let reruns = store::Reruns::read();
+    if let Some(latest) = reruns.of(&uuid).pop()
+        && let Some(job) = store::find(&uuid)
+    {
+        return Err(RerunError::Replaced { job: job.label(), latest: latest.label() });
+    }
+    Ok(())
 }
 
 /// Warns of the changes to its script or table that a resumed job does not see.

@@ -10,6 +10,7 @@ use dc_model::job::{FileIdentity, JobRecord, JobSubtasks, OriginalStdin, OutputO
 use dc_model::syntax::pattern::{FilePattern, PatternValues};
 use dc_model::{Rank, Subtask, SubtaskId};
 use std::collections::HashSet;
+use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
 
 /// The arguments of this many rows are searched for programs.
@@ -71,6 +72,8 @@ fn key_of(subtask: &Subtask, number: Option<u32>) -> u128 {
 fn add_rows(recording: &mut Recording, record: &mut JobRecord) -> Result<(), RerunError> {
     for subtask in record.subtasks.iter().take(SEARCHED_ROWS_MAX) {
         let words = Vec::from_iter(record.argv.iter().map(Vec::as_slice).chain(arguments(subtask)));
+        let argv = Vec::from_iter(words.iter().map(|word| OsString::from_vec(word.to_vec())));
+        recording.add_program_of(&argv, &record.cwd);
         for pair in words.windows(2).filter(|pair| pair[0] == b"-c") {
             recording.add_programs_in(pair[1], &record.cwd);
         }

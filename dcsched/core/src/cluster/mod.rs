@@ -241,7 +241,7 @@ impl Cluster {
                     stop_notes::on_step_subscribed(&mut self.tables, job, out);
                 }
                 deadlines::on_subscriber_count(&mut self.tables, now, job, count);
-                let request = submit::abandon_merge(self.tables.jobs(), job);
+                let request = submit::abandon_merge(self.tables.jobs(), job, None);
                 self.perform(now, request, out);
             }
             ClusterEvent::Stop { job, reason } => {

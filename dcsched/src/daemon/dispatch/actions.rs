@@ -190,7 +190,6 @@ impl Daemon {
             && let Some(view) = self.core.jobs().get(job)
         {
             notify::journal_notification(&mut self.journal, &self.core, &self.job_cache, &view, status)?;
-            self.node_merges.on_job_ending(&self.core, &self.job_cache, &view, status);
             self.metrics.on_ended(view.end_state(status));
             self.statistics.on_ended(&view, view.end_state(status));
         }

@@ -20,7 +20,7 @@ pub(crate) fn cause_of_failure(core: &Cluster, view: &JobView<'_>, status: u8) -
     }
     match first_failure(core, view, status) {
         Some(line) => line,
-        None if has_failed_to_merge_on_node(view) => format!(
+        None if has_failed_to_merge_on_node(view, status) => format!(
             "its merge has failed: dc-{0}.merge or the job merge-{0} has the cause, and dcrun --resume {0} merges again",
             view.id
         ),
@@ -31,8 +31,7 @@ pub(crate) fn cause_of_failure(core: &Cluster, view: &JobView<'_>, status: u8) -
     }
 }
 
-fn has_failed_to_merge_on_node(view: &JobView<'_>) -> bool {
-    let status = view.status().unwrap_or(exit::DC_ERROR);
+fn has_failed_to_merge_on_node(view: &JobView<'_>, status: u8) -> bool {
     view.resource_request().detached
         && view.end_state(status) == dc_model::JobEndState::Failed
         && matches!(dc_spool::job::decode(&view.record()), Ok(record) if !record.options.merge_command.is_empty())

@@ -7,7 +7,7 @@ use crate::daemon::query::job_cache::JobCache;
 use dc_model::cluster::ResourceRequest;
 use dc_model::job::{JobRecord, JobSubtasks, RunInputs};
 use dc_model::notify::{MERGE_DECLINED_STATUS, MERGE_KEY_PREFIX};
-use dc_model::{JobEndState, Subtask, Tick};
+use dc_model::{Subtask, Tick};
 use dcsched_core::cluster::{Cluster, JobId, JobView};
 use std::collections::BTreeMap;
 
@@ -36,8 +36,6 @@ struct PendingMerge {
 #[derive(Default)]
 pub struct NodeMerges {
     by_job: BTreeMap<JobId, PendingMerge>,
-    /// `--partial`: the merges of jobs that have failed.
-    after_failures: Vec<(JobId, MergeStep)>,
     next_check: Option<Tick>,
 }
 
@@ -46,20 +44,6 @@ impl NodeMerges {
         let check_at = now + FIRST_CHECK_NS;
         self.by_job.insert(job, PendingMerge { check_at, refusals: 0 });
         self.next_check = Some(self.next_check.unwrap_or(check_at).min(check_at));
-    }
-
-    /// Call this before the job's end is appended, while its record is whole.
-    pub fn on_job_ending(&mut self, core: &Cluster, job_cache: &JobCache, view: &JobView<'_>, status: u8) {
-        let was_merging = self.by_job.remove(&view.id).is_some();
-        if was_merging || matches!(view.end_state(status), JobEndState::Completed | JobEndState::Cancelled) {
-            return;
-        }
-        if let Some(described) = job_cache.decoded_job(core, view.id)
-            && described.record.options.merge_command.iter().any(|word| word == b"--partial")
-        {
-            self.after_failures.push((view.id, submission(view, &described.record)));
-            self.next_check = Some(0);
-        }
     }
 
     pub fn next_check_due(&self) -> Option<Tick> {
@@ -77,7 +61,7 @@ impl NodeMerges {
         if self.next_check.is_none_or(|due| due > now) {
             return Vec::new();
         }
-        let mut steps = std::mem::take(&mut self.after_failures);
+        let mut steps = Vec::new();
         self.by_job.retain(|id, pending| {
             if pending.check_at > now {
                 return true;

@@ -47,6 +47,8 @@ pub struct JobRuntime {
     pub ended: Option<(u64, u8)>,
     /// Whether a merge was asked for and has not ended.
     pub is_merging: bool,
+    /// Whether the merge after a failure was asked for. No record says so, and a recovered job asks again.
+    pub has_asked_partial_merge: bool,
     /// The status of a merge that failed.
     pub merge_failure_status: Option<u8>,
     /// Starters lost since a subtask last succeeded.
@@ -78,6 +80,7 @@ impl JobRuntime {
             last_done_seq: 0,
             ended: None,
             is_merging: false,
+            has_asked_partial_merge: false,
             merge_failure_status: None,
             starter_losses: 0,
             horizon_ns: None,

@@ -160,6 +160,15 @@ impl Job {
             },
             _ => return,
         };
+        let has_failed = matches!(
+            self.durable.phase,
+            JobPhase::Running | JobPhase::Stopping(StopReason::SubtaskFailed | StopReason::TimeLimit)
+        ) && !self.is_all_computed();
+        if has_failed && self.spec.merges_after_failure() && !self.live.has_asked_partial_merge {
+            self.live.has_asked_partial_merge = true;
+            self.live.is_merging = true;
+            return out.extend([JobAction::Sync, JobAction::Merge]);
+        }
         self.commit_record(Record::Ended { status }, out);
         self.live.ended = Some((self.durable.seq, status));
     }

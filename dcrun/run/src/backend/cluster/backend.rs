@@ -217,7 +217,7 @@ impl ClusterBackend {
         match self.reporter.job.durable().phase {
             JobPhase::Ended(_) => false,
             JobPhase::Merging => self.reporter.role != AttachRole::StepWatcher,
-            _ => !self.reporter.role.is_watcher(),
+            _ => !self.reporter.role.is_watcher() || super::node_merge::is_merge_job(),
         }
     }
 
@@ -286,6 +286,11 @@ impl Backend for ClusterBackend {
             return None;
         }
         self.merging = ClusterMergeState::Running;
+        if self.reporter.job.spec().merges_after_failure()
+            && self.reporter.job.durable().phase != JobPhase::Merging
+        {
+            return Some(LoopAction::MergePartially);
+        }
         Some(LoopAction::Merge)
     }
 

@@ -72,7 +72,9 @@ impl LocalBackend {
             self.reporter.stop_reason,
             None | Some(StopReason::SubtaskFailed | StopReason::BrokenPipe)
         );
-        self.named_spool || !by_itself || self.has_resumable_work()
+        // A partial merge of the rows that a rerun has kept needs the directory.
+        let has_kept_rows = self.reporter.record.options.has_kept_rows;
+        self.named_spool || !by_itself || self.has_resumable_work() || has_kept_rows
     }
 
     /// Whether the job has results or checkpoints, so that a resume would have less to do than a new job.

@@ -17,8 +17,11 @@ use dc_model::cluster::script_run::DoneStep;
 use dc_model::{JobUuid, StopReason, SubtaskId, Tick, exit};
 
 /// Ends the merge of a job that is being stopped, if no client is doing that merge.
-pub(crate) fn abandon_merge(jobs: Jobs<'_>, id: JobId) -> Option<Request> {
+pub(crate) fn abandon_merge(jobs: Jobs<'_>, id: JobId, new_stop: Option<StopReason>) -> Option<Request> {
     let view = jobs.get(id)?;
+    if matches!(new_stop, None | Some(StopReason::TimeLimit)) && view.job()?.spec().merges_after_failure() {
+        return None;
+    }
     if view.waits_for_merge() && view.subscriber_count() == 0 && matches!(view.phase(), JobPhase::Stopping(_))
     {
         return Some(Request::step(id, [JobEvent::MergeEnded { status: exit::DC_ERROR }]));
@@ -248,7 +251,7 @@ impl Cluster {
         self.end_suspension(now, Target::whole(id), out);
         stop_notes::on_step_stopping(&mut self.tables, id, out);
         self.step_job(now, id, JobEvent::Stop { reason }, out);
-        let request = abandon_merge(self.tables.jobs(), id);
+        let request = abandon_merge(self.tables.jobs(), id, Some(reason));
         self.perform(now, request, out);
     }
 }

@@ -27,6 +27,9 @@ impl Status<'_> {
             return self.dependencies.held_back_reason(tables, id).unwrap_or_default();
         }
         if live.is_merge_requested {
+            if matches!(&live.job, Some(job) if job.spec().merges_after_failure()) {
+                return format!("its results wait for the job merge-{id}");
+            }
             if matches!(&live.job, Some(job) if !job.spec().options.merge_command.is_empty()) {
                 return format!(
                     "its results wait for the job merge-{id}; dcrun --attach {id} merges them at once"

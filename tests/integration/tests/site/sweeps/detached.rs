@@ -32,10 +32,25 @@ fn a_merge_that_fails_ends_the_job_and_loses_no_result() {
 }
 
 #[test]
-fn partial_results_are_merged_after_a_failure() {
+fn partial_results_are_merged_before_a_failed_job_ends() {
     let desk = Desk::on_cluster();
-    let script = "touch bad-3; dcrun --detach --partial $SWEEP; until [ -e out.csv ]; do sleep 0.05; done; cat out.csv";
-    assert_eq!(desk.output(script), "1 x,y,status 1,2,done 2,4,done 3,,exit status 1");
+    let script =
+        "touch bad-3; dcrun --detach --partial $SWEEP; dcbatch -W -d afterany:1 --wrap 'cp out.csv copy'";
+    desk.output(script);
+    assert_eq!(desk.output("cat copy"), "x,y,status 1,2,done 2,4,done 3,,exit status 1");
+    // A job that is stopped with rows left must give its cores to the merge.
+    desk.output("seq 4 200 >>runs.csv");
+    for (options, rest, status) in
+        [("", "exit 3", 3), ("--exclusive", "exit 3", 3), ("-t 5s", "sleep 600", 124)]
+    {
+        let job = desk.output(&format!(
+            "rm out.csv; dcrun --detach --partial {options} --subtasks runs.csv --merge table:out.csv \
+            sh -c '[ {{x}} -lt 9 ] || {rest}; echo y=7'"
+        ));
+        desk.run(&format!("dcctl wait {job}"), status);
+        assert!(desk.output("cat out.csv").contains(",7,done"));
+        assert!(!desk.output(&format!("dcrun --report {job} 2>&1")).contains("merge has failed"));
+    }
 }
 
 #[test]
@@ -45,6 +60,7 @@ fn a_personal_queue_keeps_its_jobs_over_a_stop_and_leaves_dcrun_local() {
     desk.output("dcbatch --wrap 'touch began; [ -e go ] || sleep 600; dcrun ./model 1'; until [ -e began ]; do sleep 0.05; done");
     desk.run("dcctl personal stop", 125).assert_stderr(&["job 1 runs"]);
     desk.run("dcctl personal stop --force; dcqueue", 125).assert_stderr(&["dcctl personal start"]);
+    desk.run("dcrun --rerun 1", 125).assert_stderr(&["dcctl personal start"]);
     desk.output("touch go; dcctl personal start; dcctl personal start; dcctl wait 1");
     assert_eq!(desk.take_computed(), "1");
 }

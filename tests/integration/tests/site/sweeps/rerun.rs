@@ -107,3 +107,63 @@ fn a_resume_says_that_the_table_has_changed() {
     desk.output("dcrun --rerun");
     assert_eq!(desk.take_computed(), "1 2 2 3 4");
 }
+
+#[test]
+fn a_chain_follows_whole_when_only_its_head_was_rerun_before() {
+    let desk = Desk::on_cluster();
+    desk.run(
+        "touch bad-1 bad-2; dcbatch -H --wrap 'until [ ! -e wait ]; do sleep 0.05; done; ./model 1'
+        dcbatch -H --wrap './model 2'; dcbatch -d afterok:1 --wrap './model 3'
+        dcbatch -d afterok:2:3 --wrap './model 4'; dcctl release 1 2; dcctl wait 1 2 3 4 || exit 1",
+        1,
+    );
+    desk.run("touch wait; dcrun --rerun 1 -t 7; rm wait; dcctl wait 5 6 || :", 0)
+        .assert_stderr(&["job 4 does not follow"]);
+    desk.output("rm bad-*; dcrun --rerun 2; dcctl wait 7; rm ran");
+    desk.run("dcrun --rerun 1; dcctl wait 10", 0).assert_stderr(&["-t 7 from an earlier rerun"]);
+    assert_eq!(desk.take_computed(), "1 3 4");
+}
+
+#[test]
+fn followers_keep_nothing_if_their_input_is_computed_again() {
+    let desk = Desk::on_cluster();
+    desk.output(
+        "touch bad-2; dcbatch -H -a 1-2 --wrap './model $DC_ARRAY_TASK_ID'
+        dcbatch -d aftercorr:1 -a 1-2 --wrap './model 7$DC_ARRAY_TASK_ID'; dcctl release 1; dcctl wait 1 2 || :
+        rm ran bad-2; dcrun --rerun 1 --all; dcctl wait 4",
+    );
+    assert_eq!(desk.take_computed(), "1 2 71 72");
+}
+
+#[test]
+fn a_job_that_was_rerun_does_not_replace_the_newer_table() {
+    let desk = Desk::on_cluster();
+    desk.run("touch bad-2; dcrun $SWEEP", 1);
+    desk.run("rm bad-2; sed -i s/3/4/ runs.csv; dcrun --rerun 1", 0)
+        .assert_stderr(&["drops the results of 1 row"]);
+    desk.run("dcrun --report 1 --partial", 125).assert_stderr(&["has no table with missing rows"]);
+    desk.run("dcrun --resume 1", 125).assert_stderr(&["was rerun as job"]);
+    assert_eq!(desk.output("cat out.csv"), "x,y,status 1,2,done 2,4,done 4,8,done");
+}
+
+#[test]
+fn a_changed_module_or_script_of_a_row_is_noticed() {
+    let desk = Desk::on_one_machine();
+    for (command, file) in [("python3 -m fit", "fit.py"), ("sh step{x}", "step2")] {
+        desk.output(&format!(
+            "touch fit.py step1 step2 step3; dcrun --subtasks runs.csv {command}; echo >>{file}"
+        ));
+        desk.run("dcrun --rerun", 0).assert_stderr(&[&format!("{file} has changed")]);
+    }
+}
+
+#[test]
+fn a_rerun_that_has_done_nothing_has_lost_nothing() {
+    let desk = Desk::on_one_machine();
+    let said = desk.run("touch bad-2; dcrun $SWEEP || dcrun --rerun || dcrun --rerun", 1);
+    assert!(!said.to_string().contains("no longer kept"), "{said}");
+    let messages = String::from_utf8_lossy(&said.stderr);
+    let (_, advice) = messages.rsplit_once("good rows: ").unwrap();
+    let script = format!("{} || :; grep -c done out.csv", advice.lines().next().unwrap());
+    assert!(desk.output(&script).ends_with('2'));
+}
