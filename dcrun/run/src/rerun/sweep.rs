@@ -1,17 +1,19 @@
 //! Saves a job of dcrun for a rerun. The kept rows of a sweep become subtasks without cells, which never run.
 
+use super::recording::short_name;
 use super::store::SavedInput;
 use super::{Recording, RerunError, row_key};
 use crate::prepare::ProcessEnv;
 use crate::request::{NewJobRequest, SubtaskSource};
 use dc_client::ALLOCATION_VARIABLE;
 use dc_model::args::SubtaskArgEntry;
-use dc_model::job::{FileIdentity, JobRecord, JobSubtasks, OriginalStdin, OutputOpenMode};
+use dc_model::job::{FileIdentity, JobRecord, JobSubtasks, OriginalStdin, OutputOpenMode, OutputTarget};
 use dc_model::syntax::pattern::{FilePattern, PatternValues};
 use dc_model::{Rank, Subtask, SubtaskId};
 use std::collections::HashSet;
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
+use std::path::PathBuf;
 
 /// The arguments of this many rows are searched for programs.
 const SEARCHED_ROWS_MAX: usize = 20;
@@ -91,6 +93,14 @@ fn add_rows(recording: &mut Recording, record: &mut JobRecord) -> Result<(), Rer
     if !are_kept.contains(&true) {
         return Ok(());
     }
+    let kept = rows.iter().zip(&are_kept).filter(|(_, is_kept)| **is_kept);
+    if let Some(path) = first_missing_output(record, kept.map(|((number, _), _)| SubtaskId(*number))) {
+        // The file may have been moved on purpose, or lie on a node's own disk.
+        crate::messages::print_message(&format!(
+            "{}, the output of a kept row, is missing here: --all runs all rows again",
+            short_name(&path)
+        ));
+    }
     let mut are_kept = are_kept.into_iter();
     let subtasks = record.subtasks.iter().map(|subtask| {
         let is_kept = subtask.cells > 0 && are_kept.next() == Some(true);
@@ -103,6 +113,23 @@ fn add_rows(recording: &mut Recording, record: &mut JobRecord) -> Result<(), Rer
         record.options.node.open_mode = Some(OutputOpenMode::Append);
     }
     Ok(())
+}
+
+/// Looks for the files of `-o`, if the values of these rows alone name them.
+fn first_missing_output(record: &JobRecord, rows: impl Iterator<Item = SubtaskId>) -> Option<PathBuf> {
+    let Some(OutputTarget::File(text)) = &record.options.streams.stdout else { return None };
+    let pattern = FilePattern::parse(text).ok()?;
+    if !pattern.has_column() || text.windows(2).any(|pair| pair[0] == b'%' && pair[1] != b'{') {
+        return None;
+    }
+    for id in rows {
+        let values = PatternValues { row: record.subtasks.get(id)?.args.clone(), ..PatternValues::default() };
+        let path = record.cwd.join(OsString::from_vec(pattern.expand(&values, Rank(0), id).ok()?));
+        if !path.exists() {
+            return Some(path);
+        }
+    }
+    None
 }
 
 /// Whether a row that runs may write into the file of a kept row.

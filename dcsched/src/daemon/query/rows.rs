@@ -40,6 +40,23 @@ fn extrapolate_remaining_ms(ran_ms: u64, done: u64, left: u64) -> Option<u64> {
     Some(u64::try_from(left_ms).unwrap_or(u64::MAX))
 }
 
+/// Whether a job that a node will merge has a finished subtask without a result. No dcrun is there to say so.
+fn lacks_first_result(view: &JobView<'_>) -> bool {
+    const SEARCHED_SUBTASKS_MAX: usize = 1000;
+    let Some(job) = view.job() else { return false };
+    let options = &job.spec().options;
+    // Mappers have no results, and the ranks of an MPI job end together.
+    if options.merge_command.is_empty() || options.second_stage.is_some() || options.mpi.is_some() {
+        return false;
+    }
+    for (state, need) in job.durable().subtasks.iter().zip(&job.spec().needs).take(SEARCHED_SUBTASKS_MAX) {
+        if need.cells > 0 && state.phase == SubtaskPhase::Computed {
+            return state.result.is_none();
+        }
+    }
+    false
+}
+
 impl JobListing<'_> {
     /// Builds a job's row for a listing. Its reason for waiting is looked up only if `with_reason` is set.
     pub(super) fn job_row(&self, id: JobId, with_reason: bool) -> Option<JobRow> {
@@ -48,6 +65,9 @@ impl JobListing<'_> {
         let reason = match view.status() {
             Some(_) => truncate_text(&self.job_cache.failure_reason(self.core, id)),
             None if !silence.is_empty() => silence,
+            None if with_reason && lacks_first_result(&view) => {
+                "the merge will fail: a subtask has written no result to $DC_RESULT".to_owned()
+            }
             None if with_reason => truncate_text(&self.core.status().pending_reason_text(id)),
             None => String::new(),
         };

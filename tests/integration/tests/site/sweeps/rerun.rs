@@ -167,3 +167,9 @@ fn a_rerun_that_has_done_nothing_has_lost_nothing() {
     let script = format!("{} || :; grep -c done out.csv", advice.lines().next().unwrap());
     assert!(desk.output(&script).ends_with('2'));
 }
+
+#[test]
+fn the_missing_output_of_a_kept_row_is_named() {
+    let script = "dcrun --subtasks runs.csv -o {x}.txt ./model {x}; rm 2.txt; dcrun --rerun";
+    Desk::on_one_machine().run(script, 0).assert_stderr(&["2.txt, the output of a kept row, is missing"]);
+}
