@@ -232,9 +232,9 @@ impl<B: Backend> RunLoop<B> {
                 Some(LoopAction::RunEnd(finish)) => return finish,
                 Some(LoopAction::Merge) => self.start_merge(None),
                 Some(LoopAction::MergePartially) => {
-                    self.merge_partial();
-                    self.backend.on_merged(MergeVerdict::Merged(dc_model::exit::OK));
-                    self.backend.reporter().detach_status = Some(dc_model::exit::OK);
+                    let status = self.merge_partial();
+                    self.backend.on_merged(MergeVerdict::Merged(status));
+                    self.backend.reporter().detach_status = Some(status);
                 }
                 None => {}
             }

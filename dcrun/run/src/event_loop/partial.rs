@@ -7,7 +7,7 @@ use crate::merge::{MergeOutcome, merge_parts_of_job};
 use crate::signals::SignalAction;
 use crate::ui::reporter::Reporter;
 use crate::ui::show::failure::describe_outcome;
-use dc_job::job::SubtaskPhase;
+use dc_job::job::{JobPhase, SubtaskPhase};
 use dc_merge::MergePart;
 use dc_model::args::SubtaskArgEntry;
 use dc_model::syntax::shell::quoted;
@@ -30,10 +30,16 @@ impl<B: Backend> RunLoop<B> {
             && !partition_by_result(reporter).1.is_empty()
     }
 
-    /// Merges the available results and lists the missing ones.
-    pub(super) fn merge_partial(&mut self) {
+    /// Merges the available results and lists the missing ones. Returns the status of the merge.
+    pub(super) fn merge_partial(&mut self) -> u8 {
         let lister = self.backend.list_subtasks_command();
         let reporter = self.backend.reporter();
+        let is_late_watcher =
+            reporter.role.is_watcher() && matches!(reporter.job.durable().phase, JobPhase::Ended(_));
+        if is_late_watcher && crate::rerun::check_not_replaced(reporter.record.uuid).is_err() {
+            reporter.print("nothing is merged: the job was rerun, and the output of that is newer");
+            return exit::DC_ERROR;
+        }
         let (mut there, missing) = partition_by_result(reporter);
         reporter.print(format!(
             "{} of {} results can be merged; missing are",
@@ -51,7 +57,13 @@ impl<B: Backend> RunLoop<B> {
         while !there.is_empty() || has_kept_rows {
             self.start_merge(Some(there.clone()));
             match self.await_merge() {
-                MergeOutcome::Ended(result, _) => return self.backend.reporter().report_merged(&result),
+                MergeOutcome::Ended(result, _) => {
+                    self.backend.reporter().report_merged(&result);
+                    return match result {
+                        Ok(_) => exit::OK,
+                        Err(failure) => failure.status,
+                    };
+                }
                 MergeOutcome::Lost(mut lost, why) => {
                     self.backend
                         .reporter()
@@ -61,6 +73,7 @@ impl<B: Backend> RunLoop<B> {
                 }
             }
         }
+        exit::OK
     }
 
     /// Saves the results of a failed sweep whose nodes are about to go.

@@ -226,7 +226,8 @@ pub(crate) fn write_partial_tables(
     let saved = Reruns::read().of(&named.uuid).pop().cloned().unwrap_or(named);
     let mut scheduler = JobScheduler::connect(&saved, &environment::for_rerun(&saved, &[])?.variables)?;
     let mut job = EndedJob::find(&saved, scheduler.as_mut())?;
-    let no_table = || RerunError::NoPartialTable { job: saved.label() };
+    let option = if saved.has_rows { "--rerun" } else { "--resume" };
+    let no_table = || RerunError::NoPartialTable { job: saved.label(), option };
     let remains = job.remains()?.filter(|remains| !job.has_succeeded && !remains.record.is_abridged());
     let mut remains = remains.ok_or_else(no_table)?;
     let sweep = SweepResults::of_job(&remains.record, &remains.states).ok_or_else(no_table)?;

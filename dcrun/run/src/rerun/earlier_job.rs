@@ -1,6 +1,7 @@
 //! Finds a saved job, and how it and the jobs that it depends on have ended.
 
 use super::RerunError;
+use super::done_rows::EndedJob;
 use super::environment::Variables;
 use super::store::{self, Reruns, SavedJob};
 use crate::naming::{JobResolver, NamedJob, NamingError, Purpose};
@@ -193,6 +194,11 @@ impl JobScheduler {
         );
         for rerun in reruns.of(&named.uuid.to_string()) {
             runs.extend(self.latest_run(rerun)?);
+            // The scheduler knows nothing of a rerun with --local.
+            if rerun.id.is_none() && matches!(EndedJob::find(rerun, None), Ok(ended) if ended.has_succeeded())
+            {
+                runs.push(KnownJob { status: Some(exit::OK), ..named });
+            }
         }
         if after.task.is_none() {
             return Ok(runs.pop());

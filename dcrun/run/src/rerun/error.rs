@@ -43,9 +43,9 @@ pub enum RerunError {
     #[error("cannot read the results of job {job}: {why}; dcrun --rerun {job} --all computes them again")]
     Results { job: String, why: String },
     #[error(
-        "job {job} has no table with missing rows: dcrun --rerun {job} --partial runs and merges what it can"
+        "job {job} has no table with missing rows: dcrun {option} {job} --partial runs and merges what it can"
     )]
-    NoPartialTable { job: String },
+    NoPartialTable { job: String, option: &'static str },
     #[error("cannot merge: {0}")]
     Merge(#[from] dc_merge::MergeError),
     #[error("DC_RERUN_DAYS={}: give a number of days, or 0 to save nothing", .0.escape_debug())]

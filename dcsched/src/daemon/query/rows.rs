@@ -15,8 +15,11 @@ fn ns_to_ms(ns: u64) -> u64 {
 }
 
 pub(crate) fn job_state(view: &JobView<'_>) -> JobState {
+    let merges_partially =
+        view.waits_for_merge() && matches!(view.job(), Some(job) if job.spec().merges_after_failure());
     match view.phase() {
         JobPhase::New => JobState::Waiting,
+        JobPhase::Running | JobPhase::Stopping(_) if merges_partially => JobState::Merging,
         JobPhase::Running if view.suspended_since().is_some() => JobState::Suspended,
         JobPhase::Running if view.cores_and_nodes().0 > 0 => JobState::Running,
         JobPhase::Running => JobState::Waiting,
@@ -66,7 +69,7 @@ impl JobListing<'_> {
             Some(_) => truncate_text(&self.job_cache.failure_reason(self.core, id)),
             None if !silence.is_empty() => silence,
             None if with_reason && lacks_first_result(&view) => {
-                "the merge will fail: a subtask has written no result to $DC_RESULT".to_owned()
+                "the merge will fail: a subtask has left no result; see dc-merging(7)".to_owned()
             }
             None if with_reason => truncate_text(&self.core.status().pending_reason_text(id)),
             None => String::new(),

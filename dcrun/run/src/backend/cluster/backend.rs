@@ -273,7 +273,11 @@ impl Backend for ClusterBackend {
         self.poll_job_status();
         self.early_gather.update(&self.reporter);
         if let Some(status) = self.reporter.detach_status {
-            let farewell = self.reporter.role.detach_message(self.id);
+            let farewell = if super::node_merge::is_merge_job() {
+                format!("merge-{} ends", self.id)
+            } else {
+                self.reporter.role.detach_message(self.id)
+            };
             self.finish.get_or_insert(RunEnd::Abandoned(farewell, crate::error::map_exit_status(status)));
         } else if self.is_needed_by_job() {
             self.follower.offer_merge();

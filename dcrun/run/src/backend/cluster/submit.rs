@@ -21,6 +21,7 @@ use dc_client::{
     SchedulerConnection, SchedulerTarget, broadcast,
 };
 use dc_model::cluster::{NodeRequest, NodeRow, NodeState, ResourceRequest, StepLayout, Waits};
+use dc_model::job::MergeKind;
 use dc_model::{JobId, exit};
 use dc_spool::spool::Spool;
 use dc_sys::files::escaped;
@@ -403,7 +404,15 @@ fn report_detached_job(
     if session.run_options.verbosity > Verbosity::Quiet {
         let needs_dcrun = !record.options.merges.is_empty() && record.options.merge_command.is_empty();
         let merges = if needs_dcrun { ", and merges its results" } else { "" };
-        let partial = if session.run_options.partial { " --partial" } else { "" };
+        let partial = if session.run_options.partial && needs_dcrun { " --partial" } else { "" };
+        let has_command = record
+            .options
+            .merges
+            .iter()
+            .any(|merge| matches!(merge.kind, MergeKind::Exec | MergeKind::Reduce));
+        if !needs_dcrun && (has_command || session.run_options.partial) {
+            messages::print_message(&format!("what the job's merge prints goes into dc-{id}.merge"));
+        }
         messages::print_message(&format!(
             "submitted job {id} ({}): dcrun --attach {id}{partial} follows it{merges}",
             record.uuid

@@ -84,10 +84,10 @@ pub(crate) fn on_time_limit_deadline(
     let view = tables.jobs().require(id)?;
     // A job that only waits for its user to come and merge holds no cores.
     let awaits_merge = view.subscriber_count() == 0 && view.phase() == JobPhase::Merging;
-    let has_failed = view.waits_for_merge()
-        && view.phase() == JobPhase::Running
-        && matches!(view.job(), Some(job) if job.spec().merges_after_failure());
-    if awaits_merge || has_failed || tables.jobs().continues_after_gap(Target::whole(id)) {
+    // The job that merges on a node has a time limit of its own.
+    let merges_on_node = view.waits_for_merge()
+        && matches!(view.job(), Some(job) if !job.spec().options.merge_command.is_empty());
+    if awaits_merge || merges_on_node || tables.jobs().continues_after_gap(Target::whole(id)) {
         return None;
     }
     Some(Request::StopJob { job: id, reason: StopReason::TimeLimit, why: String::new() })

@@ -87,3 +87,13 @@ fn the_queue_says_at_the_first_result_that_a_merge_will_fail() {
         until dcqueue -o reason | grep -q 'merge will fail'; do sleep 0.05; done; dcqueue -h -o state; dccancel 1 >&2";
     assert_eq!(Desk::on_cluster().output(script), "running");
 }
+
+#[test]
+fn a_partial_merge_shows_as_merging_and_has_its_own_status() {
+    let desk = Desk::on_cluster();
+    let script =
+        "touch bad-2; dcrun --detach --partial --merge 'exec:dcqueue -h -o state -j 1 >state; exit 7' $SWEEP
+        dcctl wait 1 || dcctl wait merge-1";
+    desk.run(script, 7).assert_stderr(&["goes into dc-1.merge"]);
+    assert_eq!(desk.output("cat state"), "merging");
+}

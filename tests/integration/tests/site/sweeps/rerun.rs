@@ -143,6 +143,7 @@ fn a_job_that_was_rerun_does_not_replace_the_newer_table() {
         .assert_stderr(&["drops the results of 1 row"]);
     desk.run("dcrun --report 1 --partial", 125).assert_stderr(&["has no table with missing rows"]);
     desk.run("dcrun --resume 1", 125).assert_stderr(&["was rerun as job"]);
+    desk.run("dcrun --attach 1 --partial", 1).assert_stderr(&["nothing is merged"]);
     assert_eq!(desk.output("cat out.csv"), "x,y,status 1,2,done 2,4,done 4,8,done");
 }
 
@@ -172,4 +173,15 @@ fn a_rerun_that_has_done_nothing_has_lost_nothing() {
 fn the_missing_output_of_a_kept_row_is_named() {
     let script = "dcrun --subtasks runs.csv -o {x}.txt ./model {x}; rm 2.txt; dcrun --rerun";
     Desk::on_one_machine().run(script, 0).assert_stderr(&["2.txt, the output of a kept row, is missing"]);
+}
+
+#[test]
+fn a_local_rerun_meets_a_dependency() {
+    let desk = Desk::on_cluster();
+    desk.output(
+        "touch bad-2; dcbatch -H --wrap true; dcrun --detach -d afterok:1 $SWEEP
+        dcbatch -d afterok:2 --wrap './model 9'; dcctl release 1; dcctl wait 3 || rm bad-2 ran
+        dcrun --rerun 2 --local; dcrun --rerun 3; dcctl wait 4",
+    );
+    assert_eq!(desk.take_computed(), "2 9");
 }
