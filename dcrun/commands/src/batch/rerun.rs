@@ -29,8 +29,11 @@ pub fn apply_rerun_order(cli: &mut DcbatchCli) {
     RerunOptions::replace(&mut options.exclude, &given.exclude);
     RerunOptions::replace(&mut options.notify, &given.notify);
     options.dependency.clone_from(&order.dependency);
-    options.begin = None;
-    options.hold = false;
+    // Nobody has asked for a follower to start sooner than its own command says.
+    if !order.is_follower {
+        options.begin = None;
+        options.hold = false;
+    }
     cli.once = None;
     cli.wait &= !order.detach;
 }

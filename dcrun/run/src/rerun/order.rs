@@ -119,7 +119,7 @@ pub struct RerunOrder {
     /// The uuid of the earlier job.
     pub(super) of: String,
     /// Whether the job is rerun because one that it depends on is.
-    pub(super) is_follower: bool,
+    pub is_follower: bool,
     pub(super) all: bool,
     pub(super) has_exports: bool,
     pub options: RerunOptions,

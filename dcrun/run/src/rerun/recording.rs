@@ -174,6 +174,14 @@ impl Recording {
                 "{what} has changed since {outdated} of the kept {noun}s ran: dcrun --rerun {label} --all runs all again"
             ));
         }
+        if outdated < good - dropped
+            && let Some(file) = earlier.programs.iter().find(|file| file.is_written_after(earlier.unix_ms))
+        {
+            order.say(&format!(
+                "{} was written since job {label} was submitted; if it differed while that ran, give --all",
+                short_name(&file.path())
+            ));
+        }
         Ok(fates.iter().map(|fate| matches!(fate, RowFate::Kept(_))).collect())
     }
 

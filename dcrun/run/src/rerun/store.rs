@@ -34,6 +34,12 @@ impl SavedFile {
         self.path.clone().into()
     }
 
+    pub fn is_written_after(&self, unix_ms: u64) -> bool {
+        let written =
+            File::open(self.path()).and_then(|file| dc_node_client::output_file::change_time_ms(&file));
+        matches!(written, Ok(written_ms) if written_ms > unix_ms)
+    }
+
     pub fn has_changed(&self) -> bool {
         let path = self.path();
         path.is_file() && matches!(dc_sys::hash::identify_file(&path), Ok(file) if Self::from(&file) != *self)

@@ -137,7 +137,15 @@ pub(crate) fn sees_directories(at: &ProcessEnv) -> bool {
     let Ok(directories) = serde_json::from_slice::<Vec<(JobLogPath, u64, u64)>>(listed.as_bytes()) else {
         return false;
     };
-    directories.into_iter().all(|(path, inode, disk)| {
-        matches!(directory_id(&PathBuf::from(path)), Some(id) if id.is_same_file(SharedFileId { inode, disk }))
-    })
+    for (path, inode, disk) in directories {
+        let path = PathBuf::from(path);
+        if !matches!(directory_id(&path), Some(id) if id.is_same_file(SharedFileId { inode, disk })) {
+            crate::messages::print_message(&format!(
+                "a node cannot merge: its {} is missing, or another directory",
+                escaped(&path)
+            ));
+            return false;
+        }
+    }
+    true
 }

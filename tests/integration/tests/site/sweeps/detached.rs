@@ -27,6 +27,7 @@ fn a_merge_that_fails_ends_the_job_and_loses_no_result() {
         125,
     );
     assert!(desk.output("dcctl explain 2").contains("its merge has failed"));
+    assert!(desk.output("cat dc-2.merge").contains("to is missing"));
     assert_eq!(desk.output("mkdir to; dcrun --resume 2; cat out.csv"), TABLE);
     assert_eq!(desk.take_computed(), "1 2 3");
 }

@@ -185,3 +185,20 @@ fn a_local_rerun_meets_a_dependency() {
     );
     assert_eq!(desk.take_computed(), "2 9");
 }
+
+#[test]
+fn a_follower_keeps_its_hold() {
+    let desk = Desk::on_cluster();
+    desk.output(
+        "touch bad-1; dcbatch -H --wrap './model 1'; dcbatch -H -d afterok:1 --wrap './model 2'
+        dcctl release 1; dcctl wait 1 2 || rm bad-1 ran; dcrun --rerun 1; dcctl wait 3",
+    );
+    assert!(desk.output("dcctl explain 4").contains("held"));
+    assert_eq!(desk.take_computed(), "1");
+}
+
+#[test]
+fn an_edit_that_was_undone_is_mentioned() {
+    let script = "dcrun $SWEEP; touch -d '1 second' model; dcrun --rerun";
+    Desk::on_one_machine().run(script, 0).assert_stderr(&["model was written since"]);
+}
