@@ -104,6 +104,11 @@ fn try_main(started_at: Instant, overlap: OverlapHandler) -> Result<u8, DcrunErr
     }
     if let Some(order) = rerun::RerunOrder::current() {
         order.apply(&mut cli);
+        if cli.detach
+            && let Ok(at) = &mut at
+        {
+            rerun::leave_enclosing_job(at);
+        }
     }
     if cli.overlap.is_some() {
         return Ok(overlap(cli, &signals));

@@ -2,7 +2,8 @@
 
 use super::RerunError;
 use super::store::{SavedJob, write_private};
-use crate::prepare::inherited_variables;
+use crate::prepare::{ProcessEnv, inherited_variables};
+use dc_client::ALLOCATION_VARIABLE;
 use dc_client::environment::strip_outer_rank_variables;
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
@@ -35,6 +36,13 @@ fn own_variables() -> Variables {
     }
     variables.retain(|name, _| !is_listed(name, &of_session));
     variables
+}
+
+/// Makes a detached rerun a job of its own. As a step it would be cancelled at the end of the script that asks for it.
+pub(crate) fn leave_enclosing_job(at: &mut ProcessEnv) {
+    if at.var("DC_JOB_UUID").is_some() || at.var(ALLOCATION_VARIABLE).is_some() {
+        at.vars = own_variables().into_iter().filter(|(name, _)| name != ALLOCATION_VARIABLE).collect();
+    }
 }
 
 fn file_name(bytes: &[u8]) -> String {

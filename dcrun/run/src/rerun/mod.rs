@@ -18,6 +18,7 @@ mod store;
 mod sweep;
 
 pub(crate) use done_rows::write_partial_tables;
+pub(crate) use environment::leave_enclosing_job;
 pub use error::RerunError;
 pub(crate) use launch::rerun_job;
 pub use order::{ORDER_VARIABLE, RerunOptions, RerunOrder};

@@ -21,8 +21,14 @@ pub(crate) fn cause_of_failure(core: &Cluster, view: &JobView<'_>, status: u8) -
     match first_failure(core, view, status) {
         Some(line) => line,
         None if has_failed_to_merge_on_node(view, status) => format!(
-            "its merge has failed: dc-{0}.merge or the job merge-{0} has the cause, and dcrun --resume {0} merges again",
-            view.id
+            "its merge has failed: dc-{0}.merge or the job merge-{0} has the cause, and dcrun {1} {0} merges again",
+            view.id,
+            // A rerun that has only merged has nothing to resume.
+            if matches!(dc_spool::job::decode(&view.record()), Ok(record) if record.options.has_kept_rows) {
+                "--rerun"
+            } else {
+                "--resume"
+            }
         ),
         None if status == exit::DC_ERROR => {
             "its dcrun has stopped it after an error, and has printed the cause".to_owned()

@@ -98,3 +98,15 @@ fn a_partial_merge_shows_as_merging_and_has_its_own_status() {
     desk.run(script, 7).assert_stderr(&["goes into dc-1.merge"]);
     assert_eq!(desk.output("cat state"), "merging");
 }
+
+#[test]
+fn a_rerun_outlives_the_script_or_notice_that_asks_for_it() {
+    for desk in [Desk::with_personal_queue(), Desk::on_cluster()] {
+        let script = "touch bad-2; dcrun --detach $SWEEP
+            dcbatch -W -d afternotok:1 --wrap 'rm bad-2; dcrun --rerun 1'; dcctl wait 3; mv out.csv first.csv
+            touch bad-2; dcrun --detach --notify 'rm bad-2 && dcrun --rerun $DC_NOTIFY_JOB >id; touch asked' $SWEEP
+            until [ -e asked ]; do sleep 0.05; done; dcctl wait $(cat id)";
+        desk.output(script);
+        assert_eq!(desk.output("cat first.csv out.csv"), format!("{TABLE} {TABLE}"));
+    }
+}
