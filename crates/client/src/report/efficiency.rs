@@ -330,7 +330,7 @@ mod tests {
             (
                 fitting(JobEfficiency { cpu_ms: 1, cores_min: 2, ..per_cpu }),
                 Completed,
-                "--mem=5G instead of --mem-per-cpu, --cpus-per-task=2",
+                "--mem=5G instead of --mem-per-cpu, --ntasks=2",
             ),
             (fitting(per_cpu), Completed, "--mem-per-cpu=630M"),
             (fitting(idle_gpu), Completed, "--mem=15G, no GPU (it was idle in every sample)"),
