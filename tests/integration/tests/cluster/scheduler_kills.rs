@@ -75,7 +75,7 @@ impl InFlightJob {
             if let Ok(id) = out.trim().parse() {
                 assert!(status == 0, "{}", said());
                 let command = match self.kind {
-                    // The results still need a command that merges them.
+                    // This command merges the results, unless a node is first.
                     WorkloadJobKind::Merged => attach(cluster, id),
                     WorkloadJobKind::Cancelled => cancel(cluster, id),
                     WorkloadJobKind::Status(_) => return None,
@@ -218,7 +218,9 @@ fn dcsched_is_killed_again_and_again_during_many_jobs() {
 
     // Detached jobs end too; each job is listed exactly once with the expected status, and no others.
     cluster.wait_for_all_jobs(jobs as usize, HANG_TIMEOUT);
-    let rows = cluster.jobs().unwrap();
+    let mut rows = cluster.jobs().unwrap();
+    // The scheduler submits a job of its own for a merge to which no command has attached in time.
+    rows.retain(|row| !field(row, "name").starts_with("merge-"));
     let ended: Vec<_> = rows.iter().map(|row| (field(row, "name"), field(row, "status"))).collect();
     let status = |kind: &WorkloadJobKind| match kind {
         WorkloadJobKind::Merged => 0,
