@@ -5,7 +5,7 @@ use super::merging::result_count_phrase;
 use super::{Backend, RunLoop};
 use crate::merge::{MergeOutcome, merge_parts_of_job};
 use crate::signals::SignalAction;
-use crate::ui::reporter::Reporter;
+use crate::ui::reporter::{AttachRole, Reporter};
 use crate::ui::show::failure::describe_outcome;
 use dc_job::job::{JobPhase, SubtaskPhase};
 use dc_merge::MergePart;
@@ -34,9 +34,9 @@ impl<B: Backend> RunLoop<B> {
     pub(super) fn merge_partial(&mut self) -> u8 {
         let lister = self.backend.list_subtasks_command();
         let reporter = self.backend.reporter();
-        let is_late_watcher =
-            reporter.role.is_watcher() && matches!(reporter.job.durable().phase, JobPhase::Ended(_));
-        if is_late_watcher && crate::rerun::check_not_replaced(reporter.record.uuid).is_err() {
+        let has_attached_to_ended_job =
+            reporter.role != AttachRole::Owner && matches!(reporter.job.durable().phase, JobPhase::Ended(_));
+        if has_attached_to_ended_job && crate::rerun::check_not_replaced(reporter.record.uuid).is_err() {
             reporter.print("nothing is merged: the job was rerun, and the output of that is newer");
             return exit::DC_ERROR;
         }
