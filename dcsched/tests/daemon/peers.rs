@@ -585,7 +585,11 @@ fn alarms_for_thousand_lost_nodes_are_batched() {
     until_listed(false);
     std::fs::write(go, "").unwrap();
     until_listed(true);
-    let runs = std::fs::read_to_string(runs).unwrap();
+    let runs = dc_test_support::wait::until("the output of the last command", || {
+        let text = std::fs::read_to_string(&runs).ok()?;
+        let is_whole = text.ends_with('\n') && text.split_whitespace().count() >= names.len();
+        is_whole.then_some(text)
+    });
     let mut reported: Vec<_> = runs.split_whitespace().collect();
     reported.sort_unstable();
     assert!(runs.lines().count() <= 2 && reported == names, "{} runs", runs.lines().count());
