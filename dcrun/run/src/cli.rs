@@ -503,8 +503,10 @@ impl DcrunArgs {
     ///
     /// # Errors
     /// clap's parse errors, which include requests for help and version.
-    pub fn parse_args(args: Vec<OsString>) -> Result<Self, clap::Error> {
-        let mut cli = Self::try_parse_from(&args)?;
+    /// The caller builds `command` once for both, because that is a noticeable part of a short run.
+    pub fn parse_args(command: clap::Command, args: Vec<OsString>) -> Result<Self, clap::Error> {
+        let mut matches = command.try_get_matches_from(&args)?;
+        let mut cli = <Self as clap::FromArgMatches>::from_arg_matches_mut(&mut matches)?;
         let before_kernel = args.len().checked_sub(cli.kernel.len() + 1).and_then(|at| args.get(at));
         cli.after_dashes = before_kernel.is_some_and(|arg| arg == "--");
         Ok(cli)
@@ -560,7 +562,11 @@ mod tests {
             ("dcrun ./k -- : x", false),
             ("dcrun -n 4 --plan", false),
         ] {
-            let cli = DcrunArgs::parse_args(line.split(' ').map(OsString::from).collect()).unwrap();
+            let cli = DcrunArgs::parse_args(
+                <DcrunArgs as clap::CommandFactory>::command(),
+                line.split(' ').map(OsString::from).collect(),
+            )
+            .unwrap();
             assert_eq!(cli.after_dashes, wanted, "{line}");
         }
     }

@@ -208,15 +208,15 @@ const UNSUPPORTED_OPTIONS: &[(&str, &[&str])] = &[
 /// Replaces other launchers' option names by dcrun's, and `-K0` by `-K=0`. The kernel and its arguments are
 /// left as they are.
 pub fn translate_options(args: Vec<OsString>) -> Result<Vec<OsString>, LauncherOptionError> {
-    translate_options_with(args, |_, _| Ok(false))
+    translate_options_with(&<DcrunArgs as clap::CommandFactory>::command(), args, |_, _| Ok(false))
 }
 
 /// Like [`translate_options`], but first offers each option to `takes`, which may consume it and its arguments.
 pub(crate) fn translate_options_with(
+    command: &clap::Command,
     args: Vec<OsString>,
     mut takes: impl FnMut(&str, &mut dyn Iterator<Item = OsString>) -> Result<bool, LauncherOptionError>,
 ) -> Result<Vec<OsString>, LauncherOptionError> {
-    let command = <DcrunArgs as clap::CommandFactory>::command();
     let own = |is_it: &dyn Fn(&clap::Arg) -> bool| command.get_arguments().find(|arg| is_it(arg));
     let long = |name: &str| {
         own(&|arg| {

@@ -90,7 +90,11 @@ fn try_main(started_at: Instant, overlap: OverlapHandler) -> Result<u8, DcrunErr
         Ok(at) if mpiexec::is_invoked_as_mpiexec(&args) => {
             mpiexec::parse_mpiexec_args(args, at, &mut machine)?
         }
-        _ => DcrunArgs::parse_args(launcher_options::translate_options(args)?)?,
+        _ => {
+            let command = <DcrunArgs as clap::CommandFactory>::command();
+            let args = launcher_options::translate_options_with(&command, args, |_, _| Ok(false))?;
+            DcrunArgs::parse_args(command, args)?
+        }
     };
     if let Some(word) = cli.rerun.take() {
         if cli.json == Some(None) {

@@ -65,12 +65,13 @@ fn parse_program(
     is_first: bool,
 ) -> Result<(DcrunArgs, Program, Option<Vec<OsString>>), DcrunError> {
     let mut own = ProgramOptions::default();
-    let mut args = translate_options_with(args, |text, rest| {
+    let command = <DcrunArgs as clap::CommandFactory>::command();
+    let mut args = translate_options_with(&command, args, |text, rest| {
         let option = &mut GivenOption::new(text, rest);
         Ok(own.take(option)? || job.take(option, is_first)?)
     })?;
     args.splice(1..1, own.ntasks.iter().map(|count| format!("--ntasks={count}").into()));
-    let mut cli = DcrunArgs::parse_args(args.clone())?;
+    let mut cli = DcrunArgs::parse_args(command, args.clone())?;
     let mut kernel = args.split_off(args.len() - cli.kernel.len());
     let has_programs =
         (!cli.after_dashes || kernel.windows(2).any(starts_program)) && cli.mpi.as_deref() != Some("none");

@@ -87,7 +87,7 @@ fn parse_mpmd_program(words: Vec<OsString>) -> Result<(MpmdProgram, bool), Dcrun
         let name = name.or_else(|| arg.get_long().map(|name| format!("--{name}")));
         return Err(RequestError::JobWideOption { option: name.unwrap_or_default() }.into());
     }
-    let cli = DcrunArgs::parse_args(args)?;
+    let cli = DcrunArgs::parse_args(command.clone(), args)?;
     let ranks = parse_count("-n", cli.ntasks.as_deref(), RequestError::ZeroRanks)?.unwrap_or(1);
     let (cores, auto_cores) = parse_cores_option(cli.cores.as_deref())?;
     let work = match cli.domain.map(parse_domain_arg).transpose()? {

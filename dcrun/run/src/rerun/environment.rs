@@ -20,9 +20,9 @@ const SESSION_VARIABLES: &str = "_ PWD OLDPWD SHLVL TERM TERM_* COLORTERM COLUMN
 const DEVICE_VARIABLES: &str = "CUDA_VISIBLE_DEVICES ROCR_VISIBLE_DEVICES ZE_AFFINITY_MASK GPU_DEVICE_*";
 
 fn is_listed(name: &OsStr, list: &[&str]) -> bool {
-    list.iter().any(|listed| match listed.strip_suffix('*') {
-        Some(prefix) => name.as_bytes().starts_with(prefix.as_bytes()),
-        None => name == *listed,
+    list.iter().any(|listed| match listed.as_bytes() {
+        [prefix @ .., b'*'] => name.as_bytes().starts_with(prefix),
+        whole => name.as_bytes() == whole,
     })
 }
 
