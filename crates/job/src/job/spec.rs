@@ -208,7 +208,7 @@ impl JobSpec {
     /// The ranks of an MPI job fail together.
     #[must_use]
     pub fn merges_after_failure(&self) -> bool {
-        !self.is_gang() && self.options.merge_command.iter().any(|word| word == b"--partial")
+        !self.is_gang() && self.options.merges_partially
     }
 
     /// How many ranks must share a core so that all run at once.

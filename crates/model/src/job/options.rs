@@ -39,6 +39,8 @@ options! {
         declining_status: Option<u32> = None, section 0x8014 "declining-status" UnflaggedOption<PositiveU32Layout>;
         /// The command by which a node merges the results of a detached job; empty if a dcrun has to attach for that.
         merge_command: Vec<Vec<u8>> = Vec::<Vec<u8>>::new(), section 0x8015 "merge-command" StoredFormat;
+        /// Whether that command also merges the good results of a job that has failed: `--partial`.
+        merges_partially: bool = false, section 0x8017 "merges-partially" StoredFormat;
         /// The path of the file with the job's rows, beside which their results are saved for `--rerun`; empty: none.
         rows_file: Vec<u8> = Vec::<u8>::new(), section 0x8016 "rows-file" StoredFormat;
         /// Whether subtasks without cells stand for rows whose results are in `rows_file`. Earlier releases refuse this

@@ -221,7 +221,7 @@ impl Daemon {
             }
             let Some(due) = self.journal.notifications_mut().take_due() else { break };
             let Some(mut job) = self.journal.aux_state().notifications.job_of(due) else { continue };
-            self.core.admission().clamp_time_limit(job.uid, &mut job.wants);
+            self.core.admission().adapt_own_job(job.uid, &mut job.wants);
             if let Err(why) = self.submit_on_behalf_of(job.uid, due.key(), job.wants, &job.record)? {
                 due.on_refused(&mut self.journal, job.uid, &why)?;
             }
@@ -239,7 +239,7 @@ impl Daemon {
                 self.step_core(ClusterEvent::MergeEnded { job: id, status: dc_model::exit::DC_ERROR })?;
                 continue;
             };
-            self.core.admission().clamp_time_limit(job.uid, &mut job.wants);
+            self.core.admission().adapt_own_job(job.uid, &mut job.wants);
             if let Err(why) = self.submit_on_behalf_of(job.uid, key, job.wants, &job.record)?
                 && self.node_merges.on_refused(id)
             {

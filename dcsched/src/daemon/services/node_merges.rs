@@ -4,9 +4,9 @@
 
 use super::notify::{self, NotifyJob};
 use crate::daemon::query::job_cache::JobCache;
-use dc_model::cluster::ResourceRequest;
+use dc_model::cluster::{PolicyRequest, ResourceRequest};
 use dc_model::job::{JobRecord, JobSubtasks, RunInputs};
-use dc_model::notify::{MERGE_DECLINED_STATUS, MERGE_KEY_PREFIX};
+use dc_model::notify::MERGE_DECLINED_STATUS;
 use dc_model::{Subtask, Tick};
 use dcsched_core::cluster::{Cluster, JobId, JobView};
 use std::collections::BTreeMap;
@@ -73,7 +73,7 @@ impl NodeMerges {
                 return false;
             }
             let merger =
-                core.jobs().job_by_key(view.uid(), merge_key(&view)).and_then(|id| core.jobs().get(id));
+                core.jobs().job_by_key(view.uid(), view.merge_key()).and_then(|id| core.jobs().get(id));
             match merger {
                 _ if view.subscriber_count() > 0 => {}
                 Some(merger) if merger.status().is_none() => {}
@@ -89,15 +89,6 @@ impl NodeMerges {
     }
 }
 
-/// A job that has computed lost results again has more records, and so gets another merge.
-fn merge_key(view: &JobView<'_>) -> [u8; 16] {
-    let mut key = [0; 16];
-    key[..8].copy_from_slice(MERGE_KEY_PREFIX);
-    key[8..12].copy_from_slice(&(view.id.0 as u32).to_le_bytes());
-    key[12..].copy_from_slice(&(view.seq() as u32).to_le_bytes());
-    key
-}
-
 fn submission(view: &JobView<'_>, of: &JobRecord) -> MergeStep {
     let mut argv = of.options.merge_command.clone();
     argv.push(view.id.to_string().into_bytes());
@@ -108,7 +99,14 @@ fn submission(view: &JobView<'_>, of: &JobRecord) -> MergeStep {
     let mem_bytes = of.subtasks.iter().map(|subtask| subtask.mem_bytes).max().unwrap_or(0);
     record.subtasks =
         JobSubtasks::from_list([Subtask { mem_bytes, ..Subtask::unnamed(1, 1) }]).unwrap_or_default();
+    let of_job = view.resource_request().policy();
+    let policy = PolicyRequest {
+        qos: of_job.qos.clone(),
+        reservation: of_job.reservation.clone(),
+        ..PolicyRequest::default()
+    };
     let wants = ResourceRequest {
+        policy: policy.into_shared(),
         detached: true,
         time_limit_ns: view.time_limit_ns().map(|limit| limit.max(TIME_LIMIT_NS_MIN)),
         inputs: RunInputs::default().encode(),
@@ -116,5 +114,5 @@ fn submission(view: &JobView<'_>, of: &JobRecord) -> MergeStep {
         ..ResourceRequest::default()
     };
     let job = NotifyJob { uid: view.uid(), wants, record: dc_spool::job::encode(&record) };
-    MergeStep::Submit { key: merge_key(view), job: Box::new(job) }
+    MergeStep::Submit { key: view.merge_key(), job: Box::new(job) }
 }

@@ -252,6 +252,8 @@ pub(super) fn submit_and_follow(
             }
         }
     }
+    let options = &mut job.prepared.record.options;
+    options.merges_partially = session.run_options.partial && !options.merge_command.is_empty();
     let has_memory = job.prepared.record.subtasks.iter().any(|subtask| subtask.mem_bytes > 0);
     if has_memory && session.run_options.step.is_none() {
         job.prepared.warnings.extend(unenforced_memory_warning(&scheduler.nodes));

@@ -2,6 +2,7 @@
 
 use super::multi_queue;
 use super::multi_queue::edit_policy_request;
+use crate::cluster::priority::amounts::QueuedAmounts;
 use crate::cluster::priority::charge::asks_for_shards;
 use crate::cluster::priority::policy::{QueuePolicy, SECOND_NS, SchedulingPolicy};
 use crate::cluster::shape::describe_shape;
@@ -306,13 +307,14 @@ fn check_named_nodes(queue: &QueuePolicy, request: &ResourceRequest) -> Result<(
 /// Admits a submitted job under the site's policy and completes its scheduling info and time limit, or refuses the
 /// job.
 pub(super) fn admit_job(tables: &mut Tables, job: &mut JobSubmission) -> Result<(), String> {
+    let is_merge = is_awaited_merge(tables, job);
     let options = &job.decoded.spec().options;
     let request = &mut *job.resource_request;
     // Only a job change sets priority and task time, after its own checks.
     request.priority = 0;
     request.task_time_s = None;
     // The merge of a detached job does not wait behind its user's later jobs.
-    request.top_rank = u32::from(job.key.starts_with(dc_model::notify::MERGE_KEY_PREFIX));
+    request.top_rank = u32::from(is_merge);
     if request.nice < 0 && job.uid != 0 {
         return Err(
             "--nice must not be negative: an operator may raise the job's priority afterwards".to_owned()
@@ -341,6 +343,13 @@ pub(super) fn admit_job(tables: &mut Tables, job: &mut JobSubmission) -> Result<
     admit_to_named_queue(tables, job)
 }
 
+/// Whether a submission is the one merge that a job of the same user waits for. Clients choose their keys.
+fn is_awaited_merge(tables: &Tables, job: &JobSubmission) -> bool {
+    let Some(rest) = job.key.strip_prefix(dc_model::notify::MERGE_KEY_PREFIX) else { return false };
+    let id = JobId(u32::from_le_bytes([rest[0], rest[1], rest[2], rest[3]]).into());
+    matches!(tables.jobs().get(id), Some(view) if view.uid() == job.uid && view.waits_for_merge() && view.merge_key() == job.key)
+}
+
 /// Admits a job to the one queue that its scheduling info names.
 fn admit_to_named_queue(tables: &mut Tables, job: &mut JobSubmission) -> Result<(), String> {
     let request = &mut *job.resource_request;
@@ -356,7 +365,11 @@ fn admit_to_named_queue(tables: &mut Tables, job: &mut JobSubmission) -> Result<
     let subqueue = index.subqueue(subqueue);
     request.scheduling.submitted = index.now();
     admission.fill_job_size(job, subqueue.queue);
-    let demand = admission.demand_on_limits(job, subqueue.queue);
+    let mut demand = admission.demand_on_limits(job, subqueue.queue);
+    // Jobs that fill a limit on submissions would otherwise wait for their merges in vain.
+    if demand.queued.subtasks == 1 && is_awaited_merge(tables, job) {
+        demand.queued = QueuedAmounts { bytes: demand.queued.bytes, ..QueuedAmounts::default() };
+    }
     if outer.is_some() {
         return index.check_limits(&subqueue.rules.step_limits, &demand);
     }

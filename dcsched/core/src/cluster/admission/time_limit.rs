@@ -22,8 +22,15 @@ impl Admission<'_> {
         self.tables.queue_index.policy().default_time_ns(self.expected_membership(uid, request)?)
     }
 
-    /// Lowers the time limit of a job that dc submits for a user to what the site allows.
-    pub fn clamp_time_limit(self, uid: u32, request: &mut ResourceRequest) {
+    /// Adapts a job that dc submits for a user: it leaves a reservation that is not open, and its time limit is lowered to
+    /// what the site allows.
+    pub fn adapt_own_job(self, uid: u32, request: &mut ResourceRequest) {
+        let index = &self.tables.queue_index;
+        let reservation = index.policy().reservation_of(request.policy());
+        let now = index.now();
+        if !matches!(reservation, Some(at) if index.calendar().reservation_window(at, now).contains(&now)) {
+            super::multi_queue::edit_policy_request(request, |policy| policy.reservation.clear());
+        }
         if let Some(membership) = self.expected_membership(uid, request)
             && let Some(max_ns) = self.tables.queue_index.policy().time_max_ns(membership)
         {

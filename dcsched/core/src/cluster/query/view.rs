@@ -241,6 +241,17 @@ impl<'a> JobView<'a> {
     pub fn waits_for_merge(&self) -> bool {
         self.live.is_merge_requested && self.live.ended_at.is_none()
     }
+
+    /// The key of the job that merges this one. A job that has computed lost results again has more records, and so gets
+    /// another merge.
+    #[must_use]
+    pub fn merge_key(&self) -> [u8; 16] {
+        let mut key = [0; 16];
+        key[..8].copy_from_slice(dc_model::notify::MERGE_KEY_PREFIX);
+        key[8..12].copy_from_slice(&(self.id.0 as u32).to_le_bytes());
+        key[12..].copy_from_slice(&(self.seq() as u32).to_le_bytes());
+        key
+    }
 }
 
 impl<'a> Jobs<'a> {

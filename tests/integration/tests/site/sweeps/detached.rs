@@ -110,3 +110,13 @@ fn a_rerun_outlives_the_script_or_notice_that_asks_for_it() {
         assert_eq!(desk.output("cat first.csv out.csv"), format!("{TABLE} {TABLE}"));
     }
 }
+
+#[test]
+fn a_merge_runs_in_its_jobs_reservation_and_beyond_a_limit_on_submissions() {
+    let desk = Desk::on_cluster();
+    let tables = "[limits]\nper_user = { submitted = 1 }\n[[qos]]\nname = 'course'\n\
+        [[reservations]]\nname = 'r'\nnodes = 'n[1-2]'\nfrom = 2020-01-01\nuntil = 2120-01-01\nusers = 'all'";
+    desk.output(&format!("echo \"{tables}\" >>$DC_CONFIG; dcctl reload"));
+    desk.output("dcrun --detach --reservation r --qos course $SWEEP; dcctl wait 1; dcctl wait 2");
+    assert_eq!(desk.output("cat out.csv; dcacct -nP -j 2 -o qos"), format!("{TABLE} course"));
+}
