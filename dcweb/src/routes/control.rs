@@ -163,8 +163,17 @@ pub async fn requeue(app: SharedWebApp, Path(key): Path<Key>) -> Response {
 
 /// Runs again what has failed or is new in a job that has ended, as `dcrun --rerun` does.
 #[utoipa::path(post, path = "/jobs/{job}/rerun", params(Key), responses((status = OK, body = Done)))]
-pub async fn rerun(app: SharedWebApp, Path(Key { job: key }): Path<Key>) -> Response {
+pub async fn rerun(
+    app: SharedWebApp,
+    Path(Key { job: key }): Path<Key>,
+    request: axum::extract::Request,
+) -> Response {
+    // Some clients cannot send less than an empty object.
+    let has_options = axum::body::to_bytes(request.into_body(), "{}\n".len()).await.is_err();
     respond_json(app, move |app| {
+        if has_options {
+            return Err(HttpError::bad_request("a rerun takes no options here: give them to dcrun --rerun"));
+        }
         let detail = app.job_detail(&key)?;
         if !detail.job.actions.contains(&"rerun") {
             return Err(HttpError::refused(format!(

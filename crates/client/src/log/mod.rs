@@ -104,6 +104,8 @@ pub struct JobLog {
     held: BTreeMap<u32, HeldCursor>,
     due: VecDeque<DueSource>,
     has_started: bool,
+    /// Whether the files of all rows must exist, although no record tells of their launches.
+    has_file_for_each_row: bool,
     /// Whether the job had ended when the current round began.
     had_ended: bool,
     round_began: Instant,
@@ -135,6 +137,7 @@ impl JobLog {
             held: BTreeMap::new(),
             due: VecDeque::new(),
             has_started: false,
+            has_file_for_each_row: false,
             had_ended: false,
             round_began: Instant::now(),
             pause: PAUSES[0],
@@ -209,9 +212,14 @@ impl JobLog {
         let names = *past.output.clone()?;
         let mut progress = JobProgress::new(RecordSource::Nowhere, None);
         progress.lacks_launches = names.lacks_rows(subtasks);
+        let has_file_for_each_row = past.status == Some(dc_model::exit::OK)
+            && !progress.lacks_launches
+            && names
+                .patterns()
+                .all(|(_, pattern)| pattern.has_column() && !pattern.is_per_rank() && !pattern.is_per_job());
         let log =
             Self::on_one_machine(JobUuid::parse(&past.uuid)?, names, progress, (past.host.clone(), subtasks));
-        Some(log.ended_at(past.ended_unix_ms))
+        Some(Self { has_file_for_each_row, ..log.ended_at(past.ended_unix_ms) })
     }
 
     fn on_one_machine(
@@ -266,7 +274,9 @@ impl JobLog {
         launches.sort_by_key(|it| it.subtask);
         launches.into_iter().for_each(|launch| self.add_sources(launch, false));
         if let Some((_, subtasks)) = self.local.as_ref().filter(|_| self.progress.lacks_records()) {
-            possible_launches(&self.names, *subtasks).for_each(|launch| self.add_sources(launch, true));
+            let is_optional = !self.has_file_for_each_row;
+            possible_launches(&self.names, *subtasks)
+                .for_each(|launch| self.add_sources(launch, is_optional));
         }
         let files = self.files.sources.iter().enumerate().filter(|(_, it)| !it.writers.is_empty());
         let nodes = self.held.keys().map(|node| DueSource::Node(*node));

@@ -73,6 +73,7 @@ impl<B: Backend> RunLoop<B> {
                 }
             }
         }
+        self.backend.reporter().print("nothing is merged: an earlier file of that name is left as it is");
         exit::OK
     }
 

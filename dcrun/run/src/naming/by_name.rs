@@ -1,12 +1,13 @@
 //! Finds the caller's one job of a name, at the scheduler or in the job log.
 
-use super::{JobResolver, NamedJob, NamingError, NumberedJob, Purpose, own_uid};
+use super::{JobResolver, NamedJob, NamingError, NumberedJob, Purpose, own_uid, uuid_of_history};
 use dc_client::report::JobRunState;
 use dc_client::{ClusterError, SchedulerConnection};
-use dc_model::JobUuid;
+use dc_model::cluster::RunId;
 use dc_model::cluster::query::accounting::{AccountingQuery, FILTER_VALUES_MAX, NOT_ENDED_MS};
 use dc_model::cluster::query::detail::JobDetailFilter;
 use dc_model::syntax::shell::quoted;
+use dc_model::{JobId, JobUuid};
 use std::collections::BTreeSet;
 
 /// How many jobs the message about an ambiguous name lists.
@@ -83,6 +84,29 @@ fn scheduled_candidates(
 }
 
 impl JobResolver<'_> {
+    /// A job and its reruns count as one, which is the latest of them.
+    fn drop_rerun_jobs(&mut self, candidates: &mut Vec<Candidate>) -> Result<(), NamingError> {
+        let reruns = crate::rerun::Reruns::read();
+        // The name stays ambiguous then, and each forgotten job would cost a question.
+        if candidates.len() > reruns.count() + LISTED_JOBS_MAX {
+            return Ok(());
+        }
+        let mut uuids = BTreeSet::new();
+        for candidate in candidates.iter_mut() {
+            if let (None, NamedJob::Numbered(numbered)) = (candidate.uuid, &candidate.job) {
+                let run = RunId::of_job(JobId(numbered.job.id));
+                candidate.uuid =
+                    self.require_connection()?.job_history(run, true)?.as_ref().and_then(uuid_of_history);
+            }
+            uuids.extend(candidate.uuid);
+        }
+        candidates.retain(|candidate| {
+            let latest = candidate.uuid.and_then(|uuid| reruns.latest_of(uuid));
+            !candidate.has_ended || !matches!(latest, Some(latest) if uuids.contains(&latest))
+        });
+        Ok(())
+    }
+
     pub(super) fn by_name(&mut self, name: &str, purpose: Purpose) -> Result<Option<NamedJob>, NamingError> {
         let mut candidates = match self.connection()? {
             Some(connection) => scheduled_candidates(connection, name, purpose)?,
@@ -109,6 +133,9 @@ impl JobResolver<'_> {
         }
         if purpose == Purpose::Control && candidates.iter().any(|candidate| !candidate.has_ended) {
             candidates.retain(|candidate| !candidate.has_ended);
+        }
+        if candidates.len() > 1 {
+            self.drop_rerun_jobs(&mut candidates)?;
         }
         if candidates.len() <= 1 {
             return Ok(candidates.pop().map(|candidate| candidate.job));

@@ -172,8 +172,12 @@ pub(crate) fn scheduler_of_named_job(
 /// Whether a history is that of the job with this uuid. A number alone may be that of another scheduler's job.
 #[must_use]
 pub fn is_history_of(history: &JobHistory, uuid: JobUuid) -> bool {
-    let Some(records) = &history.records else { return false };
-    matches!(dc_spool::job::decode_resource_needs(&records.job_record), Ok(record) if record.uuid == uuid)
+    uuid_of_history(history) == Some(uuid)
+}
+
+pub(crate) fn uuid_of_history(history: &JobHistory) -> Option<JobUuid> {
+    let record = dc_spool::job::decode_resource_needs(&history.records.as_ref()?.job_record).ok()?;
+    Some(record.uuid)
 }
 
 impl<'a> JobResolver<'a> {

@@ -70,9 +70,11 @@ impl<'a> EndedJob<'a> {
             && let Some(run) = scheduler.latest_run(saved)?
         {
             let Some(status) = run.status else {
-                let reason = scheduler.reason_of(run.id)?;
-                if reason.contains("dcrun --attach") {
-                    return Err(RerunError::Unmerged { job: run.id, reason });
+                if let Some(row) = scheduler.row_of(run.id)?
+                    && row.state == dc_model::cluster::JobState::Merging
+                    && !row.reason.is_empty()
+                {
+                    return Err(RerunError::Unmerged { job: run.id, reason: row.reason });
                 }
                 return Err(RerunError::Running { job: run.id.to_string() });
             };

@@ -9,6 +9,7 @@ use crate::prepare::ProcessEnv;
 use crate::request::SchedulerChoice;
 use dc_client::{ClusterError, SchedulerAddressSource, SchedulerConnection, SchedulerTarget};
 use dc_config::UserDirs;
+use dc_model::cluster::query::detail::{JobDetailFilter, NEVER_SATISFIED_REASON};
 use dc_model::cluster::{After, JobRow, RunId, Waits, When};
 use dc_model::{JobId, JobUuid, exit};
 use std::ffi::OsStr;
@@ -76,10 +77,9 @@ impl From<&JobRow> for KnownJob {
 
 fn from_history(connection: &mut SchedulerConnection, id: u64) -> Result<Option<KnownJob>, ClusterError> {
     let Some(history) = connection.job_history(RunId::of_job(JobId(id)), true)? else { return Ok(None) };
-    let records = history.records.unwrap_or_default();
-    let Ok(record) = dc_spool::job::decode_resource_needs(&records.job_record) else { return Ok(None) };
+    let Some(uuid) = crate::naming::uuid_of_history(&history) else { return Ok(None) };
     let status = u8::try_from(history.entry.status).unwrap_or(u8::MAX);
-    Ok(Some(KnownJob { id, uuid: record.uuid, status: Some(status), is_listed: false }))
+    Ok(Some(KnownJob { id, uuid, status: Some(status), is_listed: false }))
 }
 
 /// The scheduler of a saved job, and the jobs that it listed at the connection.
@@ -121,17 +121,22 @@ impl JobScheduler {
         Ok(())
     }
 
-    /// Why a job waits or has failed.
-    pub fn reason_of(&mut self, id: u64) -> Result<String, ClusterError> {
-        let row = self.connection.list_jobs(vec![id], true, &())?.pop();
-        Ok(row.map(|row| row.reason).unwrap_or_default())
+    pub fn row_of(&mut self, id: u64) -> Result<Option<JobRow>, ClusterError> {
+        Ok(self.connection.list_jobs(vec![id], true, &())?.pop())
+    }
+
+    /// Whether a job has failed, or waits for ever, because of a dependency.
+    pub fn has_unmet_dependency(&mut self, id: u64) -> Result<bool, ClusterError> {
+        let filter = JobDetailFilter { ids: vec![id], include_ended: true, ..JobDetailFilter::default() };
+        let details = self.connection.job_details(filter)?;
+        Ok(details.iter().flat_map(|job| &job.runs).any(|run| run.cause == NEVER_SATISFIED_REASON))
     }
 
     pub fn by_id(&mut self, id: u64) -> Result<Option<KnownJob>, ClusterError> {
         if let Some(row) = self.rows.iter().find(|row| row.id == id) {
             return Ok(Some(row.into()));
         }
-        match self.connection.list_jobs(vec![id], true, &())?.first() {
+        match &self.row_of(id)? {
             Some(row) => Ok(Some(row.into())),
             None => from_history(&mut self.connection, id),
         }

@@ -22,6 +22,8 @@ pub enum RerunError {
     NotSaved { job: String },
     #[error("job {job} has not ended: dcctl wait {job} waits for it, and dccancel {job} stops it")]
     Running { job: String },
+    #[error("another command is rerunning job {job}: let that rerun end first")]
+    BeingRerun { job: String },
     #[error("job {job} has not ended: {reason}")]
     Unmerged { job: u64, reason: String },
     #[error(
@@ -61,7 +63,7 @@ impl RerunError {
     #[must_use]
     pub fn exit_status(&self) -> u8 {
         match self {
-            Self::Running { .. } | Self::Unmerged { .. } => exit::ALREADY_RUNNING,
+            Self::Running { .. } | Self::Unmerged { .. } | Self::BeingRerun { .. } => exit::ALREADY_RUNNING,
             Self::Cluster(error) => error.exit_status(),
             _ => exit::DC_ERROR,
         }

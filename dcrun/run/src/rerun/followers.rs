@@ -5,17 +5,20 @@ use super::launch::{collect_done_work, saved_command};
 use super::store::{self, Reruns, SavedJob};
 use super::{RerunError, RerunOrder, environment};
 use crate::messages::print_message;
-use dc_model::cluster::When;
 use dc_model::cluster::query::accounting::{AccountingQuery, NOT_ENDED_MS};
+use dc_model::cluster::query::detail::NEVER_SATISFIED_REASON;
+use dc_model::cluster::{After, When};
 use dc_model::exit;
 use std::collections::{HashMap, HashSet};
 use std::process::Stdio;
 
-/// How the scheduler's reason begins for a job whose dependency cannot be met.
-const UNMET_PREFIX: &str = "dependency ";
-
-/// `rerun` has just been accepted by its scheduler.
-pub(super) fn rerun_followers(rerun: &SavedJob, order: &RerunOrder) -> Result<(), RerunError> {
+/// `rerun` has just begun, or has been accepted by its scheduler.
+pub(super) fn rerun_followers(
+    earlier: &SavedJob,
+    rerun: &SavedJob,
+    order: &RerunOrder,
+) -> Result<(), RerunError> {
+    let Some(earlier_id) = earlier.id else { return Ok(()) };
     let mut candidates = store::jobs_mentioning("\"dependency\":\"after");
     sort_by_first_submission(&mut candidates);
     let mut reruns = Reruns::read();
@@ -23,16 +26,31 @@ pub(super) fn rerun_followers(rerun: &SavedJob, order: &RerunOrder) -> Result<()
     if candidates.is_empty() {
         return Ok(());
     }
-    let Some(mut scheduler) = JobScheduler::connect(rerun, &std::env::vars_os().collect())? else {
+    let Some(mut scheduler) = JobScheduler::connect(earlier, &std::env::vars_os().collect())? else {
         return Ok(());
     };
     let mut new_jobs = HashSet::from([rerun.uuid.clone()]);
     // A job was first submitted after all that it depends on, so one pass finds the followers of followers.
     for job in candidates {
-        let Some(run) = scheduler.latest_run(&job)?.filter(|run| run.status != Some(exit::OK)) else {
+        let Some(run) = scheduler.latest_run(&job)? else { continue };
+        if run.status == Some(exit::OK) {
+            let uses_results = |after: &After| after.job.0 == earlier_id && after.when != When::AfterNotOk;
+            if scheduler.dependencies(&job)?.after.iter().any(uses_results) {
+                order.say(&format!(
+                    "job {0} ran after job {earlier_id}: dcrun --rerun {0} --all runs it again too",
+                    run.id
+                ));
+            }
             continue;
-        };
+        }
         if !has_lost_its_predecessor(&job, run, &new_jobs, &reruns, &mut scheduler)? {
+            continue;
+        }
+        if rerun.id.is_none() {
+            print_message(&format!(
+                "job {0} does not follow a local rerun: type dcrun --rerun {0} afterwards",
+                run.id
+            ));
             continue;
         }
         if let Err(error) = follow(&job, run, order, &reruns, &mut scheduler) {
@@ -80,10 +98,9 @@ fn has_lost_its_predecessor(
         return Ok(false);
     }
     // A job that its user has cancelled, or that has failed by itself, stays as it is.
-    let reason = scheduler.reason_of(run.id)?;
-    let has_lost_tasks =
-        kinds.contains(&When::AfterCorr) && (run.status.is_none() || reason.starts_with("task "));
-    if has_lost_tasks || reason.starts_with(UNMET_PREFIX) {
+    let has_lost_tasks = kinds.contains(&When::AfterCorr)
+        && matches!(scheduler.row_of(run.id)?, Some(row) if row.status.is_none() || row.reason.starts_with("task "));
+    if has_lost_tasks || scheduler.has_unmet_dependency(run.id)? {
         return Ok(true);
     }
     let query = AccountingQuery {
@@ -93,7 +110,7 @@ fn has_lost_its_predecessor(
         ..Default::default()
     };
     let entries = scheduler.connection.accounting_entries(query)?;
-    Ok(entries.iter().any(|entry| entry.cause == "DependencyNeverSatisfied"))
+    Ok(entries.iter().any(|entry| entry.cause == NEVER_SATISFIED_REASON))
 }
 
 fn follow(
@@ -105,7 +122,7 @@ fn follow(
 ) -> Result<(), RerunError> {
     let dependency = scheduler.renewed_dependencies(job, reruns)?.to_string();
     // A job can only wait for older ones, so one that would wait for ever is replaced too.
-    if run.status.is_none() && scheduler.reason_of(run.id)?.starts_with(UNMET_PREFIX) {
+    if run.status.is_none() && scheduler.has_unmet_dependency(run.id)? {
         scheduler.cancel(run.id)?;
     }
     let order = RerunOrder {

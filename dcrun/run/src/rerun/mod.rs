@@ -25,4 +25,5 @@ pub use order::{ORDER_VARIABLE, RerunOptions, RerunOrder};
 pub use recording::{Recording, row_key};
 pub(crate) use recording::{changed_input_warnings, check_not_replaced, rerun_command};
 pub(crate) use results::SweepResults;
+pub(crate) use store::Reruns;
 pub(crate) use sweep::record_dcrun_job;

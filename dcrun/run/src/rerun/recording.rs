@@ -38,6 +38,8 @@ pub struct Recording {
     /// The job that this one reruns, and the order for that.
     earlier: Option<(SavedJob, &'static RerunOrder)>,
     is_saved: bool,
+    /// The lock that keeps others from rerunning the earlier job too.
+    _claim: Option<std::fs::File>,
 }
 
 impl Recording {
@@ -50,12 +52,15 @@ impl Recording {
             return Ok(None);
         }
         let Some(mut job) = describe_own_command(command, uuid, waits, days.max(1)) else { return Ok(None) };
-        let Some(order) = order else { return Ok(Some(Self { job, earlier: None, is_saved: false })) };
+        let Some(order) = order else {
+            return Ok(Some(Self { job, earlier: None, is_saved: false, _claim: None }));
+        };
         let earlier = store::find(&order.of).ok_or_else(|| RerunError::NotSaved { job: order.of.clone() })?;
+        let claim = earlier.claim_rerun()?;
         job.environment = environment::save(&job.directory)?;
         job.options = order.options.clone();
         job.replaces = Some(order.of.clone());
-        Ok(Some(Self { job, earlier: Some((earlier, order)), is_saved: false }))
+        Ok(Some(Self { job, earlier: Some((earlier, order)), is_saved: false, _claim: Some(claim) }))
     }
 
     /// Adds a file whose change makes the job's results outdated.
@@ -158,7 +163,9 @@ impl Recording {
         let new = fates.iter().filter(|fate| **fate == RowFate::New).count();
         let kept = count(rows.len() - again - new);
         order.say(&match again + new {
-            0 => format!("rerun of job {label}: keeps {kept}; none has failed or is new"),
+            0 => format!(
+                "rerun of job {label}: keeps {kept}; none has failed or is new, and --all would run all again"
+            ),
             runs => {
                 format!("rerun of job {label}: keeps {kept}, and runs {runs} ({again} not done, {new} new)")
             }
@@ -174,15 +181,23 @@ impl Recording {
                 "{what} has changed since {outdated} of the kept {noun}s ran: dcrun --rerun {label} --all runs all again"
             ));
         }
-        if outdated < good - dropped
-            && let Some(file) = earlier.programs.iter().find(|file| file.is_written_after(earlier.unix_ms))
-        {
-            order.say(&format!(
-                "{} was written since job {label} was submitted; if it differed while that ran, give --all",
-                short_name(&file.path())
-            ));
+        if outdated < good - dropped {
+            self.mention_written_file(earlier.programs.iter().map(SavedFile::path));
         }
         Ok(fates.iter().map(|fate| matches!(fate, RowFate::Kept(_))).collect())
+    }
+
+    /// Names the first of these files of kept rows that is newer than the earlier job.
+    pub(super) fn mention_written_file(&self, mut paths: impl Iterator<Item = PathBuf>) {
+        if let Some((earlier, _)) = &self.earlier
+            && let Some(path) = paths.find(|path| earlier.is_older_than(path))
+        {
+            crate::messages::print_message(&format!(
+                "{} was written since job {} was submitted; if the kept results depend on that, give --all",
+                short_name(&path),
+                earlier.label()
+            ));
+        }
     }
 
     fn write_new_rows(&self, rows: &[(u32, u128)]) -> Result<(), RerunError> {
@@ -225,9 +240,7 @@ impl Recording {
         self.job.append().ok()?;
         if let Some((earlier, order)) = &self.earlier
             && !order.is_follower
-            && earlier.id.is_some()
-            && self.job.id.is_some()
-            && let Err(error) = followers::rerun_followers(&self.job, order)
+            && let Err(error) = followers::rerun_followers(earlier, &self.job, order)
         {
             crate::messages::print_message(&format!("jobs that depend on this one are not rerun: {error}"));
         }

@@ -10,6 +10,7 @@ use std::fs::{self, DirBuilder, File};
 use std::io::{self, BufRead, BufReader, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
+use std::time::{Duration, UNIX_EPOCH};
 
 const JOBS_FILE: &str = "jobs";
 const DEFAULT_DAYS: u16 = 30;
@@ -32,12 +33,6 @@ impl From<&FileIdentity> for SavedFile {
 impl SavedFile {
     pub fn path(&self) -> PathBuf {
         self.path.clone().into()
-    }
-
-    pub fn is_written_after(&self, unix_ms: u64) -> bool {
-        let written =
-            File::open(self.path()).and_then(|file| dc_node_client::output_file::change_time_ms(&file));
-        matches!(written, Ok(written_ms) if written_ms > unix_ms)
     }
 
     pub fn has_changed(&self) -> bool {
@@ -101,8 +96,27 @@ impl SavedJob {
         }
     }
 
+    /// Whether a file was written after the job's submission.
+    pub fn is_older_than(&self, path: &Path) -> bool {
+        let written = path.metadata().and_then(|metadata| metadata.modified());
+        path.is_file()
+            && matches!(written, Ok(time) if time > UNIX_EPOCH + Duration::from_millis(self.unix_ms + 1))
+    }
+
     pub fn file(&self, extension: &str) -> PathBuf {
         self.directory.join(format!("{}.{extension}", self.uuid))
+    }
+
+    /// Makes this process the only one that reruns the job, for as long as the returned file is open. A file system
+    /// without locks refuses nobody.
+    pub fn claim_rerun(&self) -> Result<File, RerunError> {
+        let path = self.file("lock");
+        let file = File::create(&path).map_err(RerunError::file(path))?;
+        let is_locked = matches!(file.try_lock(), Err(fs::TryLockError::WouldBlock));
+        if is_locked || !Reruns::read().of(&self.uuid).is_empty() {
+            return Err(RerunError::BeingRerun { job: self.label() });
+        }
+        Ok(file)
     }
 
     pub fn append(&self) -> io::Result<()> {
@@ -186,15 +200,24 @@ pub(super) fn find(uuid: &str) -> Option<SavedJob> {
 }
 
 /// The saved jobs that rerun others.
-pub(super) struct Reruns(Vec<SavedJob>);
+pub(crate) struct Reruns(Vec<SavedJob>);
 
 impl Reruns {
     pub fn read() -> Self {
         Self(jobs_mentioning("\"replaces\":\""))
     }
 
+    pub fn count(&self) -> usize {
+        self.0.len()
+    }
+
+    /// The uuid of a job's latest rerun, if it has one.
+    pub fn latest_of(&self, uuid: JobUuid) -> Option<JobUuid> {
+        Some(self.of(&uuid.to_string()).pop()?.job_uuid())
+    }
+
     /// The reruns of a job, and their own reruns, oldest first.
-    pub fn of(&self, uuid: &str) -> Vec<&SavedJob> {
+    pub(super) fn of(&self, uuid: &str) -> Vec<&SavedJob> {
         let mut chain = Vec::new();
         let mut latest = uuid;
         for job in &self.0 {

@@ -7,7 +7,9 @@ use crate::prepare::ProcessEnv;
 use crate::request::{NewJobRequest, SubtaskSource};
 use dc_client::ALLOCATION_VARIABLE;
 use dc_model::args::SubtaskArgEntry;
-use dc_model::job::{FileIdentity, JobRecord, JobSubtasks, OriginalStdin, OutputOpenMode, OutputTarget};
+use dc_model::job::{
+    FileIdentity, JobRecord, JobSubtasks, OriginalStdin, OutputOpenMode, OutputTarget, StdinOption,
+};
 use dc_model::syntax::pattern::{FilePattern, PatternValues};
 use dc_model::{Rank, Subtask, SubtaskId};
 use std::collections::HashSet;
@@ -90,17 +92,20 @@ fn add_rows(recording: &mut Recording, record: &mut JobRecord) -> Result<(), Rer
     }
     let are_kept = recording.add_rows(&rows, "row")?;
     record.options.rows_file = recording.rows_file().unwrap_or_default().into_os_string().into_vec();
+    let running = rows.iter().zip(&are_kept).filter(|(_, is_kept)| !**is_kept);
+    mention_overruled_options(
+        record,
+        running.filter_map(|((number, _), _)| record.subtasks.get(SubtaskId(*number))),
+    );
     if !are_kept.contains(&true) {
         return Ok(());
     }
     let kept = rows.iter().zip(&are_kept).filter(|(_, is_kept)| **is_kept);
-    if let Some(path) = first_missing_output(record, kept.map(|((number, _), _)| SubtaskId(*number))) {
-        // The file may have been moved on purpose, or lie on a node's own disk.
-        crate::messages::print_message(&format!(
-            "{}, the output of a kept row, is missing here: --all runs all rows again",
-            short_name(&path)
-        ));
-    }
+    check_files_of_kept_rows(
+        recording,
+        record,
+        &Vec::from_iter(kept.map(|((number, _), _)| SubtaskId(*number))),
+    );
     let mut are_kept = are_kept.into_iter();
     let subtasks = record.subtasks.iter().map(|subtask| {
         let is_kept = subtask.cells > 0 && are_kept.next() == Some(true);
@@ -115,21 +120,57 @@ fn add_rows(recording: &mut Recording, record: &mut JobRecord) -> Result<(), Rer
     Ok(())
 }
 
-/// Looks for the files of `-o`, if the values of these rows alone name them.
-fn first_missing_output(record: &JobRecord, rows: impl Iterator<Item = SubtaskId>) -> Option<PathBuf> {
-    let Some(OutputTarget::File(text)) = &record.options.streams.stdout else { return None };
-    let pattern = FilePattern::parse(text).ok()?;
-    if !pattern.has_column() || text.windows(2).any(|pair| pair[0] == b'%' && pair[1] != b'{') {
-        return None;
+/// Warns if the input of a kept row has changed, or its output is gone.
+fn check_files_of_kept_rows(recording: &Recording, record: &JobRecord, kept: &[SubtaskId]) {
+    let streams = &record.options.streams;
+    if let StdinOption::File(pattern) = &streams.stdin {
+        recording.mention_written_file(files_of_rows(record, pattern, kept).into_iter());
+    } else if let OriginalStdin::File { path, .. } = &streams.original_stdin {
+        recording.mention_written_file(std::iter::once(path.clone()));
+    }
+    if let Some(OutputTarget::File(pattern)) = &streams.stdout
+        && let Some(path) = files_of_rows(record, pattern, kept).into_iter().find(|path| !path.exists())
+    {
+        // The file may have been moved on purpose, or lie on a node's own disk.
+        crate::messages::print_message(&format!(
+            "{}, the output of a kept row, is missing here: --all runs all rows again",
+            short_name(&path)
+        ));
+    }
+}
+
+/// The files that a pattern names for these rows. There are none if it needs more than their values.
+fn files_of_rows(record: &JobRecord, text: &[u8], rows: &[SubtaskId]) -> Vec<PathBuf> {
+    let mut paths = Vec::new();
+    let Ok(pattern) = FilePattern::parse(text) else { return paths };
+    if text.windows(2).any(|pair| pair[0] == b'%' && pair[1] != b'{') {
+        return paths;
     }
     for id in rows {
-        let values = PatternValues { row: record.subtasks.get(id)?.args.clone(), ..PatternValues::default() };
-        let path = record.cwd.join(OsString::from_vec(pattern.expand(&values, Rank(0), id).ok()?));
-        if !path.exists() {
-            return Some(path);
+        let Some(subtask) = record.subtasks.get(*id) else { continue };
+        let values = PatternValues { row: subtask.args.clone(), ..PatternValues::default() };
+        if let Ok(name) = pattern.expand(&values, Rank(0), *id) {
+            paths.push(record.cwd.join(OsString::from_vec(name)));
         }
     }
-    None
+    paths.dedup();
+    paths
+}
+
+/// Says so if the table overrules the `--mem` or `-c` of a rerun for a row that runs.
+fn mention_overruled_options<'a>(record: &JobRecord, mut running: impl Iterator<Item = &'a Subtask> + Clone) {
+    let Some(order) = super::RerunOrder::current() else { return };
+    let has_own_memory = |subtask: &Subtask| {
+        subtask.args.parameters().any(|(name, value)| name == b"MEM" && !value.is_empty())
+    };
+    if order.options.changes_memory() && running.clone().any(has_own_memory) {
+        crate::messages::print_message("rows with a value in the column mem keep it: change it in the table");
+    }
+    if order.options.cores.is_some() && running.any(|subtask| subtask.cores != record.options.cores) {
+        crate::messages::print_message(
+            "rows with a value in the column cores keep it: change it in the table",
+        );
+    }
 }
 
 /// Whether a row that runs may write into the file of a kept row.

@@ -172,7 +172,9 @@ fn a_rerun_that_has_done_nothing_has_lost_nothing() {
 #[test]
 fn the_missing_output_of_a_kept_row_is_named() {
     let script = "dcrun --subtasks runs.csv -o {x}.txt ./model {x}; rm 2.txt; dcrun --rerun";
-    Desk::on_one_machine().run(script, 0).assert_stderr(&["2.txt, the output of a kept row, is missing"]);
+    let desk = Desk::on_one_machine();
+    desk.run(script, 0).assert_stderr(&["2.txt, the output of a kept row, is missing"]);
+    desk.run("dclog last", 1).assert_stderr(&["2.txt does not exist"]);
 }
 
 #[test]
@@ -181,7 +183,7 @@ fn a_local_rerun_meets_a_dependency() {
     desk.output(
         "touch bad-2; dcbatch -H --wrap true; dcrun --detach -d afterok:1 $SWEEP
         dcbatch -d afterok:2 --wrap './model 9'; dcctl release 1; dcctl wait 3 || rm bad-2 ran
-        dcrun --rerun 2 --local; dcrun --rerun 3; dcctl wait 4",
+        dcrun --rerun 2 --local 2>said; grep 'type dcrun --rerun 3' said; dcrun --rerun 3; dcctl wait 4",
     );
     assert_eq!(desk.take_computed(), "2 9");
 }
@@ -201,4 +203,44 @@ fn a_follower_keeps_its_hold() {
 fn an_edit_that_was_undone_is_mentioned() {
     let script = "dcrun $SWEEP; touch -d '1 second' model; dcrun --rerun";
     Desk::on_one_machine().run(script, 0).assert_stderr(&["model was written since"]);
+}
+
+#[test]
+fn a_changed_input_of_a_kept_row_is_named() {
+    let desk = Desk::on_one_machine();
+    let unchanged = desk.run("touch 1.in 2.in 3.in; dcrun -i {x}.in $SWEEP; dcrun --rerun", 0).stderr_text();
+    assert!(!unchanged.contains("was written"), "{unchanged}");
+    desk.run("touch -d '1 second' 2.in; dcrun --rerun", 0).assert_stderr(&["2.in was written since"]);
+}
+
+#[test]
+fn of_simultaneous_reruns_one_computes() {
+    for desk in [Desk::on_one_machine(), Desk::on_cluster()] {
+        desk.output(
+            "touch bad-2; dcrun $SWEEP || rm bad-2 ran; for n in 1 2 3 4; do dcrun --rerun & done; wait",
+        );
+        assert_eq!(desk.take_computed(), "2");
+    }
+}
+
+#[test]
+fn a_name_stands_for_the_latest_rerun() {
+    for desk in [Desk::on_one_machine(), Desk::on_cluster()] {
+        desk.output("touch bad-2; dcrun -J fit $SWEEP || dcrun --rerun fit || rm bad-2; dcrun --rerun fit; dcctl wait fit");
+        desk.run("dcrun -J fit true; dcrun --rerun fit", 125)
+            .assert_stderr(&["2 of your jobs are called fit"]);
+    }
+}
+
+#[test]
+fn a_follower_that_has_used_the_earlier_results_is_named() {
+    let script = "dcrun $SWEEP; dcbatch -W -d afterok:1 --wrap true; echo 4 >>runs.csv; dcrun --rerun 1";
+    Desk::on_cluster().run(script, 0).assert_stderr(&["dcrun --rerun 2 --all"]);
+}
+
+#[test]
+fn a_column_that_overrules_an_option_is_named() {
+    let script =
+        "printf 'x,mem\\n2,50M\\n' >runs.csv; touch bad-2; dcrun $SWEEP || dcrun --rerun --partial --mem 90M";
+    Desk::on_one_machine().run(script, 1).assert_stderr(&["the column mem", "nothing is merged"]);
 }

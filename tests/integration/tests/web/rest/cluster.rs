@@ -50,6 +50,7 @@ fn every_route_has_a_working_man_page_example() {
     }
     assert_eq!(untried, []);
     wait_for_value(&web, "jobs/2", "/state", "cancelled");
+    assert_eq!(web.request("POST", "jobs/2/rerun", r#"{"all":true}"#).unwrap().status, 400);
     assert_eq!(web.request("POST", "jobs/3/cancel", "").unwrap().status, 200, "the rerun of job 2");
     wait_for_value(&web, "jobs/3", "/state", "cancelled");
 
