@@ -91,7 +91,7 @@ install:
 	done
 	@[ -e $(RELEASE)/dcgather-mpich ] || [ -e $(RELEASE)/dcgather-openmpi ] || \
 		echo "make install: without dcgather, so results come without MPI: make build needs an mpicc and libclang-dev for it" >&2
-	install -m 644 spool/capi/include/dcspool.h spool/capi/include/dcspool.f90 $(INCLUDEDIR)
+	install -m 644 spool/capi/include/*.h spool/capi/include/*.f90 $(INCLUDEDIR)
 	tools/static-library $(RELEASE)/libdcspool.a $(LIBDIR)/libdcspool.a
 	$(INSTALL_PROGRAM) $(RELEASE)/libdcspool.so $(LIBDIR)/libdcspool.so.0
 	ln -sf libdcspool.so.0 $(LIBDIR)/libdcspool.so

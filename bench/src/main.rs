@@ -137,6 +137,8 @@ pub enum BenchFigure {
     Dynamic,
     /// --split dynamic on two ranks that compute, beside xargs and Dask
     Computing,
+    /// The exchange of named arrays beside one by hand, and their restart on other blocks
+    Arrays,
     /// dc.map_blocks beside xarray.map_blocks on Dask, for a model of the land
     MapBlocks,
     /// --rebalance on 64 MPI ranks that sleep for their cost
@@ -256,6 +258,7 @@ fn run(cli: BenchArgs) -> Result<(), BenchError> {
             BenchFigure::Balance => ("balance", figures::domains::balance::measure(&settings)?),
             BenchFigure::Dynamic => ("dynamic", figures::domains::dynamic::measure_dynamic(&settings)?),
             BenchFigure::Computing => ("computing", figures::domains::dynamic::measure_computing(&settings)?),
+            BenchFigure::Arrays => ("arrays", figures::domains::python::measure_arrays(&settings)?),
             BenchFigure::MapBlocks => {
                 ("map_blocks", figures::domains::python::measure_map_blocks(&settings)?)
             }

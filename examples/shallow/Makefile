@@ -13,18 +13,18 @@ CFLAGS ?= -O3 -Wall -Wextra
 FFLAGS ?= -O3 -Wall -Wextra
 LIBS = $(DC_LIB)/libdcspool.a -lm -lpthread -ldl
 
-C = shallow.c halo.c scheme.c
-FORTRAN = scheme.f90 halo.f90 shallow.f90
+C = shallow.c scheme.c
+FORTRAN = $(DC_INCLUDE)/dcspool.f90 $(DC_INCLUDE)/dcarrays.f90 scheme.f90 shallow.f90
 
 all: $(OUT)/shallow $(OUT)/shallow-fortran
 
-$(OUT)/shallow: $(C) scheme.h halo.h $(DC_LIB)/libdcspool.a
+$(OUT)/shallow: $(C) scheme.h $(DC_LIB)/libdcspool.a
 	$(MPICC) -std=c99 -ffp-contract=off $(CFLAGS) -I$(DC_INCLUDE) -o $@ $(C) $(LIBS)
 
-$(OUT)/shallow-fortran: $(FORTRAN) $(DC_INCLUDE)/dcspool.f90 $(DC_LIB)/libdcspool.a
-	$(MPIFC) -ffp-contract=off $(FFLAGS) -J$(OUT) -o $@ $(DC_INCLUDE)/dcspool.f90 $(FORTRAN) $(LIBS)
+$(OUT)/shallow-fortran: $(FORTRAN) $(DC_LIB)/libdcspool.a
+	$(MPIFC) -ffp-contract=off $(FFLAGS) -J$(OUT) -o $@ $(FORTRAN) $(LIBS)
 
 clean:
-	rm -f $(OUT)/shallow $(OUT)/shallow-fortran $(OUT)/dcspool.mod $(OUT)/scheme.mod $(OUT)/halo.mod
+	rm -f $(OUT)/shallow $(OUT)/shallow-fortran $(OUT)/dcspool.mod $(OUT)/scheme.mod $(OUT)/dcarrays.mod
 
 .PHONY: all clean

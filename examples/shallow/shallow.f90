@@ -5,70 +5,40 @@ program shallow
     use, intrinsic :: iso_fortran_env, only: error_unit
     use mpi_f08
     use dcspool
-    use halo
+    use dcarrays
     use scheme
     implicit none
 
     real(real64), parameter :: stages(3) = [1/3.0_real64, 1/2.0_real64, 1.0_real64]
     type(grid_type) :: grid
-    type(block_type), allocatable, target :: blocks(:)
-    logical :: steady, is_due
+    type(block_type) :: b
+    logical :: steady
     real(real64) :: hours, seconds
     integer(int64) :: step, steps
-    integer :: nx, ny, i, stage
+    integer :: x0, x1, y0, y1, nx, ny, stage
 
     call MPI_Init()
     call read_arguments(steady, hours)
-    if (check(dc_grid(nx, ny)) == 0) call fail('there is no domain: use dcrun --domain MASK')
+    call dc_start(MPI_COMM_WORLD, 1, dc_periodic_x)
+    call dc_bounds(x0, x1, y0, y1, nx, ny)
     grid = make_grid(nx, ny)
     steps = ceiling(hours*3600/longest_step(grid), int64)
     seconds = hours*3600/steps
 
-    ! Each subtask of this rank is a block, with a checkpoint and a result of its own.
-    allocate (blocks(0:dc_subtasks() - 1))
-    do i = 0, size(blocks) - 1
-        call select_subtask(i)
-        call make_block(blocks(i))
-    end do
-    call find_neighbours(grid, blocks)
-    call exchange(blocks)
-    step = 0
-    do i = 0, size(blocks) - 1
-        blocks(i)%sea = blocks(i)%state(:, :, 1) > 0
-        call start_from(steady, grid, blocks(i))
-        call select_subtask(i)
-        if (check(dc_restore([dc_region(1, blocks(i)%state)], step)) == 0) step = 0
-    end do
-
-    do while (step < steps)
-        do i = 0, size(blocks) - 1
-            blocks(i)%start = blocks(i)%state
-        end do
+    call make_block()
+    call start_from(steady, grid, b)
+    call dc_array('huv', b%state)
+    do step = dc_state('huv') + 1, steps
+        b%start = b%state
         do stage = 1, 3
-            call exchange(blocks)
-            do i = 0, size(blocks) - 1
-                call advance(grid, blocks(i), stages(stage)*seconds)
-            end do
+            call advance(grid, b, stages(stage)*seconds)
+            call dc_array('huv', b%state) ! A stage leaves the state in other memory.
+            call dc_exchange('huv')
         end do
-        step = step + 1
-
-        ! All ranks save the same step, as a restart needs it, at the pace of the one that writes longest.
-        is_due = dc_checkpoint_due() > 0
-        call MPI_Allreduce(MPI_IN_PLACE, is_due, 1, MPI_LOGICAL, MPI_LAND, MPI_COMM_WORLD)
-        do i = 0, size(blocks) - 1
-            call select_subtask(i)
-            if (is_due) call save(blocks(i))
-            if (dc_progress(dc_cells()*step/steps) < 0) call fail(dc_error())
-        end do
+        call dc_step(step, steps)
     end do
-
-    do i = 0, size(blocks) - 1
-        call select_subtask(i)
-        associate (b => blocks(i))
-            if (dc_result(b%state(1:b%columns, 1:b%rows, 1), layout=dc_whole_block) < 0) call fail(dc_error())
-        end associate
-    end do
-    call free_neighbours()
+    call dc_array('h', b%state(:, :, 1))
+    call dc_finish('h')
     call MPI_Finalize()
 
 contains
@@ -77,18 +47,6 @@ contains
         character(*), intent(in) :: what
         write (error_unit, '(2a)') 'shallow: ', what
         call MPI_Abort(MPI_COMM_WORLD, 1)
-    end subroutine
-
-    ! What dc's library returned, unless it is an error.
-    integer function check(status)
-        integer, intent(in) :: status
-        if (status < 0) call fail(dc_error())
-        check = status
-    end function
-
-    subroutine select_subtask(i)
-        integer, intent(in) :: i
-        if (dc_select(i) < 0) call fail(dc_error())
     end subroutine
 
     subroutine read_arguments(steady, hours)
@@ -107,27 +65,16 @@ contains
             call fail('usage: shallow [steady] [HOURS]')
     end subroutine
 
-    ! The selected subtask's block. The state is the mask for now, so that the first exchange brings the neighbours'.
-    subroutine make_block(b)
-        type(block_type), intent(out) :: b
-        logical, allocatable :: mask(:, :)
-        integer :: y
-        if (check(dc_block(b%corners)) == 0) call fail('there is no domain: use dcrun --domain MASK')
-        b%columns = b%corners(3) - b%corners(1)
-        b%rows = b%corners(4) - b%corners(2)
-        allocate (mask(b%columns, b%rows), b%sea(0:b%columns + 1, 0:b%rows + 1))
-        allocate (b%state(0:b%columns + 1, 0:b%rows + 1, fields), source=0.0_real64)
+    subroutine make_block()
+        integer :: row
+        b%corners = [x0 - 1, y0 - 1, x1, y1]
+        b%columns = x1 - x0 + 1
+        b%rows = y1 - y0 + 1
+        allocate (b%sea(0:b%columns + 1, 0:b%rows + 1), b%state(0:b%columns + 1, 0:b%rows + 1, fields))
         allocate (b%start, b%next, mold=b%state)
-        if (dc_mask(mask) < 0) call fail(dc_error())
-        do y = 1, b%rows
-            if (is_between_walls(grid, b%corners(2) + y - 1)) &
-                b%state(1:b%columns, y, 1) = merge(1.0_real64, 0.0_real64, mask(:, y))
+        call dc_array_mask(b%sea)
+        do row = max(y0 - 1, 1), min(y1 + 1, ny)
+            if (.not. is_between_walls(grid, row - 1)) b%sea(:, row - y0 + 1) = .false.
         end do
-    end subroutine
-
-    subroutine save(b)
-        type(block_type), intent(in), target :: b
-        if (dc_checkpoint(step, [dc_region(1, b%state)]) < 0) &
-            write (error_unit, '(a, i0, 2a)') 'shallow: no checkpoint at step ', step, ': ', dc_error()
     end subroutine
 end program

@@ -20,6 +20,12 @@ pub const DOMAIN_FILE: &str = "domain";
 pub const BCAST_DIR: &str = "bcast";
 /// Input of `--map` from pipes, and the mappers' sorted output for `--reducers`.
 pub const MAP_DIR: &str = "map";
+/// The directory with the snapshots of named arrays, and with the list of their checkpoints.
+pub const ARRAY_DIR: &str = "arrays";
+pub const SNAPSHOTS_PREFIX: &str = "snapshots-";
+pub const SAVED_SETS_FILE: &str = "sets";
+/// The file that describes the others in a directory of `--save-state`.
+pub const STATE_FILE: &str = "dc-state";
 /// The directory of symlinks through which a script finds the Slurm commands where dc is not installed.
 pub const SLURM_COMMANDS_DIR: &str = "slurm-commands";
 /// The Unix socket in dcd's state directory that serves as the peer port if the node has no key.

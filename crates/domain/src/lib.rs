@@ -179,6 +179,15 @@ impl Domain {
         self.mesh.as_ref().and_then(|mesh| Some(mesh.halo.as_ref()?.around(own))).unwrap_or_default()
     }
 
+    /// The number of rings in the halo of a part of a mesh.
+    #[must_use]
+    pub fn mesh_halo_rings(&self) -> u16 {
+        match self.mesh.as_ref().and_then(|mesh| mesh.halo.as_ref()) {
+            Some(halo) => halo.rings,
+            None => 0,
+        }
+    }
+
     /// The user's file of a partitioned mesh, unless that was a pipe.
     #[must_use]
     pub fn mesh_origin(&self) -> Option<&mesh::MeshOrigin> {

@@ -14,6 +14,7 @@ use dc_host::process::tag;
 use dc_model::job::RestartFileOptions;
 use dc_model::wire::{AttemptLaunch, OutputSink, StarterHello, StreamPlan};
 use dc_model::{CpuSet, JobUuid, LaunchStage, Rank, SubtaskId};
+use dc_spool::checkpoint::SavedSet;
 use dc_spool::progress::{ProgressSlots, SlotProgress};
 use dc_spool::result::ResultStore;
 use dc_sys::files::OpenDir;
@@ -70,6 +71,8 @@ pub struct StarterJob {
     gang_count: u64,
     /// Whether the ranks' work is reported for `--rebalance`.
     pub rebalances: bool,
+    /// The checkpoints by cell from before the job's resume on other ranks.
+    pub saved_sets: Vec<SavedSet>,
     /// See [`GangCheckpointSets::awaits_copies`].
     awaits_copies: bool,
     /// Whether other nodes, or the copies on them, decide which of the gang's checkpoint sets may be pruned.
@@ -150,6 +153,7 @@ impl StarterJob {
             gang_subtasks: Vec::new(),
             gang_count: 0,
             rebalances: hello.options.rebalance,
+            saved_sets: SavedSet::in_environment(&hello.env),
             awaits_copies: false,
             needs_agreement: false,
             agreement: None,

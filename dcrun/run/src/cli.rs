@@ -72,6 +72,9 @@ pub struct DcrunArgs {
     #[command(flatten)]
     pub cost: cost::CostOptions,
 
+    #[command(flatten)]
+    pub chain: crate::arrays::ChainOptions,
+
     /// Place ranks by their costs, a number on each line of FILE
     #[arg(long, value_name = "FILE", conflicts_with_all = ["subtasks", "domain", "commands"], help_heading = "Work")]
     pub weights: Option<PathBuf>,

@@ -2,6 +2,7 @@
 //! parses the command line and chooses a back end.
 
 mod abort;
+mod arrays;
 pub mod backend;
 pub mod cli;
 pub mod error;

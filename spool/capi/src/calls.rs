@@ -1,5 +1,6 @@
 //! Safe implementations of the C library's functions. They share the process's one [`Kernel`], behind a lock.
 
+use crate::arrays;
 use crate::error::CApiError;
 use dc_model::KernelStep;
 use dc_spool::checkpoint::{Region, RegionMut};
@@ -13,16 +14,28 @@ use std::sync::{Mutex, PoisonError};
 static KERNEL: Mutex<Option<Kernel>> = Mutex::new(None);
 
 pub fn with_kernel<T>(call: impl FnOnce(&mut Kernel) -> Result<T, KernelError>) -> Result<T, CApiError> {
+    Ok(try_with_kernel(call)?)
+}
+
+pub fn try_with_kernel<T, E: From<KernelError>>(
+    call: impl FnOnce(&mut Kernel) -> Result<T, E>,
+) -> Result<T, E> {
     // The kernel stays usable after a panic: like any failed call, it leaves whole files or none.
     let mut guard = KERNEL.lock().unwrap_or_else(PoisonError::into_inner);
     let kernel = match &mut *guard {
         Some(kernel) => kernel,
         empty => empty.insert(Kernel::from_env()?),
     };
-    Ok(call(kernel)?)
+    call(kernel)
 }
 
 pub fn restore_checkpoint(regions: &mut [RegionMut<'_>]) -> Result<Option<KernelStep>, CApiError> {
+    arrays::check_has_subtasks()?;
+    if with_kernel(|kernel| Ok(kernel.env().is_in_chain()))? {
+        return Err(CApiError::invalid(
+            "--start-from and --save-state need a kernel that calls dc_state: see dcarrays(3)",
+        ));
+    }
     with_kernel(|kernel| kernel.restore(regions))
 }
 
@@ -31,6 +44,7 @@ pub fn checkpoint_due() -> Result<bool, CApiError> {
 }
 
 pub fn write_checkpoint(step: KernelStep, regions: &[Region<'_>]) -> Result<(), CApiError> {
+    arrays::check_has_subtasks()?;
     with_kernel(|kernel| kernel.checkpoint(step, regions))
 }
 
@@ -57,6 +71,7 @@ pub fn write_result(
     layout: Layout,
     data: &[u8],
 ) -> Result<(), CApiError> {
+    arrays::check_has_subtasks()?;
     with_kernel(|kernel| kernel.result(dtype, layout, values_per_cell, data).map(drop))
 }
 
@@ -67,15 +82,23 @@ pub fn write_result_array(
     shape: &[u64],
     data: &[u8],
 ) -> Result<(), CApiError> {
+    arrays::check_has_subtasks()?;
     with_kernel(|kernel| kernel.result_array(dtype, layout, values_per_cell, shape, data).map(drop))
 }
 
 pub fn subtask_count() -> Result<u32, CApiError> {
+    if arrays::has_own_block() {
+        return Ok(1);
+    }
     with_kernel(|kernel| kernel.subtasks())
 }
 
 pub fn select_subtask(index: u32) -> Result<(), CApiError> {
-    with_kernel(|kernel| kernel.select(index))
+    match index {
+        _ if !arrays::has_own_block() => with_kernel(|kernel| kernel.select(index)),
+        0 => Ok(()),
+        _ => Err(KernelError::NoSuchSubtask { index, count: 1 }.into()),
+    }
 }
 
 pub fn current_subtask() -> Result<u32, CApiError> {
@@ -95,6 +118,7 @@ pub fn subtask_cell_count() -> Result<u64, CApiError> {
 }
 
 pub fn subtask_block_bounds() -> Result<Option<[u32; 4]>, CApiError> {
+    arrays::on_block_asked();
     with_kernel(|kernel| Ok(kernel.block_of_domain()?.map(|block| [block.x0, block.y0, block.x1, block.y1])))
 }
 
@@ -109,6 +133,7 @@ pub fn use_domain_file(path: &Path) -> Result<(), CApiError> {
 /// Writes the domain index of each effective cell of the subtask to `out`, unless `out` is empty. Returns the number of
 /// effective cells.
 pub fn fill_cell_indices(out: &mut [u64]) -> Result<u64, CApiError> {
+    arrays::on_block_asked();
     let count = with_kernel(Kernel::effective_cells)?;
     if !out.is_empty() && out.len() as u64 != count {
         return Err(CApiError::invalid(format!(
@@ -157,6 +182,7 @@ pub fn block_with_halo(mask: Option<&mut [u8]>) -> Result<[i64; 4], CApiError> {
 
 /// Returns the number of effective cells in the subtask's block, and fills `mask` if one is given.
 pub fn fill_block_mask(mask: Option<&mut [u8]>) -> Result<u64, CApiError> {
+    arrays::on_block_asked();
     with_kernel(|kernel| match mask {
         Some(mask) => kernel.mask(mask),
         None => kernel.effective_cells(),

@@ -45,6 +45,7 @@ static SUBTASK_LOOP: Mutex<SubtaskLoop> = Mutex::new(SubtaskLoop {
 
 /// Moves this process on to its next subtask. Returns false if there is none.
 pub fn next_subtask() -> Result<bool, CApiError> {
+    crate::arrays::check_has_subtasks()?;
     let mut state = SUBTASK_LOOP.lock().unwrap_or_else(PoisonError::into_inner);
     if state.subtask_count == 0 {
         with_kernel(|kernel| kernel.select(0))?;

@@ -7,6 +7,7 @@ mod files;
 mod prune;
 mod read;
 mod regions;
+mod saved_sets;
 mod set;
 mod write;
 
@@ -14,8 +15,9 @@ pub use choose::{CheckpointChoice, ValidCheckpoint};
 pub use copy::IncomingCheckpoint;
 pub use files::{StoredFile, StoredFiles, StoredGeneration, StoredLink};
 pub use prune::PruneOutcome;
-pub use read::CheckpointReader;
+pub use read::{CheckpointReader, stream_offset};
 pub use regions::{REGIONS_MAX, Region, RegionMut, RegionTableEntry};
+pub use saved_sets::{SAVED_SETS_VARIABLE, SavedSet, SavedSetList};
 pub use set::{CHECKPOINT_SETS_MAX, CheckpointSetChoice};
 
 use crate::layout;
@@ -76,6 +78,10 @@ impl CheckpointStore {
     /// When the directory is missing or may not be read.
     pub fn open(spool: &OpenDir, job: JobUuid) -> Result<Self, FileError> {
         Ok(Self { dir: spool.subdir(layout::CHECKPOINT_DIR)?, job, synced: Mutex::default() })
+    }
+
+    pub(crate) fn job(&self) -> JobUuid {
+        self.job
     }
 
     /// Opens the subtask's checkpoint directory; `None` if the subtask has no checkpoint yet.

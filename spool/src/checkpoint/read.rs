@@ -26,6 +26,11 @@ pub struct CheckpointReader {
     table_crc: u32,
 }
 
+/// Where the bytes of a checkpoint with one region begin in its file. They are not verified.
+pub fn stream_offset(path: &Path) -> Result<u64, RecordFileError> {
+    Ok(RecordFile::open_path(path, RecordFileKind::Checkpoint)?.payload_offset() + REGION_ENTRY_BYTES as u64)
+}
+
 impl CheckpointStore {
     /// Opens a checkpoint and verifies all of it.
     ///

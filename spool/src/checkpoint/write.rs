@@ -186,6 +186,18 @@ impl CheckpointWriter {
     }
 
     pub(super) fn finish(mut self) -> Result<(), CheckpointError> {
+        let name = self.write_front()?;
+        Ok(self.file.commit(name)?)
+    }
+
+    /// For a checkpoint that is written again before each use.
+    pub(super) fn finish_unsynced(mut self) -> Result<(), CheckpointError> {
+        let name = self.write_front()?;
+        Ok(self.file.commit_unsynced(name)?)
+    }
+
+    /// Writes the header and the table, and returns the file's name.
+    fn write_front(&mut self) -> Result<String, CheckpointError> {
         let (front, restart) = encode_header_and_table(
             self.header,
             &self.extension,
@@ -194,8 +206,7 @@ impl CheckpointWriter {
             self.data_bytes,
         );
         self.file.write_all_at(&front, 0)?;
-        self.file.commit(layout::checkpoint(restart))?;
-        Ok(())
+        Ok(layout::checkpoint(restart))
     }
 }
 

@@ -62,9 +62,25 @@ pub struct KernelEnv {
     pub checkpoint_interval: Option<Duration>,
     /// The percentage of the time that checkpoints may take.
     pub checkpoint_budget_percent: Option<f64>,
+    pub rebalances: bool,
+    /// The directories of `--start-from` and `--save-state`.
+    pub start_from: Option<PathBuf>,
+    pub save_state: Option<PathBuf>,
+    /// Where snapshots are kept if the nodes do not share the spool.
+    pub array_directory: Option<PathBuf>,
 }
 
 impl KernelEnv {
+    #[must_use]
+    pub fn is_in_chain(&self) -> bool {
+        self.start_from.is_some() || self.save_state.is_some()
+    }
+
+    #[must_use]
+    pub fn array_directory(&self) -> PathBuf {
+        self.array_directory.clone().unwrap_or_else(|| self.spool.join(crate::layout::ARRAY_DIR))
+    }
+
     /// Reads the kernel's `DC_` environment variables through `get`. An empty variable counts as not set.
     ///
     /// # Errors
@@ -116,6 +132,10 @@ impl KernelEnv {
             restart_from: path("DC_RESTART_FROM"),
             restart_from_older: path("DC_RESTART_FROM_OLDER"),
             progress_file: path("DC_PROGRESS"),
+            rebalances: get("DC_REBALANCE").is_some(),
+            start_from: path("DC_START_FROM"),
+            save_state: path("DC_SAVE_STATE"),
+            array_directory: path("DC_ARRAYS_DIR"),
             checkpoint_interval: parse(&get, "DC_CHECKPOINT_INTERVAL", "a number of seconds", parse_seconds)?,
             checkpoint_budget_percent: parse(
                 &get,

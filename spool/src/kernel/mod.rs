@@ -13,11 +13,14 @@ mod size_limit;
 mod standalone;
 mod store;
 mod subtask_list;
+mod whole_rank;
 
 pub use checkpoint_schedule::CheckpointSchedule;
 pub use env::{DEFAULT_STANDALONE_SPOOL, KernelEnv, KernelEnvError};
 pub use error::{KernelDomainError, KernelError};
 pub use standalone::{StandaloneSpoolError, standalone_job_uuid};
+
+pub use subtask_list::RankSubtask;
 
 use crate::checkpoint::{CheckpointError, Region, RegionMut};
 use crate::progress::ProgressSlot;

@@ -9,19 +9,19 @@ use std::path::PathBuf;
 
 /// One subtask of a rank that has several, parsed from a line of `DC_SUBTASK_FILE`.
 #[derive(Clone, PartialEq, Eq, Debug)]
-struct RankSubtask {
-    subtask: SubtaskId,
-    cells: u64,
-    block: Option<GridBlock>,
-    restart_from: Option<PathBuf>,
+pub struct RankSubtask {
+    pub subtask: SubtaskId,
+    pub cells: u64,
+    pub block: Option<GridBlock>,
+    pub restart_from: Option<PathBuf>,
     /// Cells done, as last reported.
-    cells_done: u64,
+    pub(super) cells_done: u64,
 }
 
 /// All of this rank's subtasks, and the selected one.
 #[derive(Debug)]
 pub(super) struct RankSubtaskList {
-    subtasks: Vec<RankSubtask>,
+    pub subtasks: Vec<RankSubtask>,
     selected: usize,
     /// How often progress was reported.
     report_count: usize,

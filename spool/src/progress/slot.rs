@@ -85,6 +85,13 @@ impl ProgressSlot {
         self.word(POLLING_WORD_INDEX).store(stamp, Ordering::Relaxed);
     }
 
+    /// The rank's time outside MPI so far, if that is measured.
+    #[must_use]
+    pub fn worked_ns(&self) -> Option<u64> {
+        let attempt = Attempt((self.tag >> 32) as u32);
+        Some(super::work_clock::sample_now(&self.words.words()[self.first..], attempt)?.worked_ns)
+    }
+
     /// Clears a checkpoint request for this attempt.
     pub fn clear_checkpoint_request(&self) {
         let _ = self.word(CHECKPOINT_REQUEST_WORD_INDEX).compare_exchange(

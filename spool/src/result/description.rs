@@ -124,6 +124,13 @@ impl ResultDescription {
         }
     }
 
+    /// The beginning of a result that this JSON describes.
+    #[must_use]
+    pub fn encode(json: &Value) -> Vec<u8> {
+        let text = json.to_string();
+        [DESCRIPTION_MAGIC, &(text.len() as u32).to_le_bytes()[..], text.as_bytes()].concat()
+    }
+
     /// Reads the description at the beginning of a result's bytes; `None` if they have none.
     pub fn read(mut bytes: impl Read) -> Result<Option<Self>, ResultDescriptionError> {
         let (mut magic, mut len) = ([0; DESCRIPTION_MAGIC.len()], [0; 4]);

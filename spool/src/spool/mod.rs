@@ -180,6 +180,11 @@ impl Spool {
         Ok(())
     }
 
+    /// Replaces the job record, for a run on other ranks.
+    pub fn replace_record(&self, job: &JobRecord) -> Result<(), SpoolError> {
+        Ok(job::replace(&self.dir, job)?)
+    }
+
     fn sync_journal(&self, replay: &JobJournalReplay) -> Result<(), FileError> {
         // The last run may have been killed between a write and its sync: then the records were read from the
         // page cache, and everything from here on builds on them.

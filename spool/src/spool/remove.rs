@@ -46,7 +46,7 @@ pub(super) fn remove_contents(dir: &OpenDir) -> Result<Vec<PathBuf>, FileError> 
                     layout::parse_result_file_name(name).is_some()
                 })?;
             }
-            Some(layout::BCAST_DIR | layout::MAP_DIR) if is_dir => {
+            Some(layout::BCAST_DIR | layout::MAP_DIR | layout::ARRAY_DIR) if is_dir => {
                 remove_own_files(dir, &entry, &mut left, |_| true)?
             }
             Some(layout::SLURM_COMMANDS_DIR) if is_dir => {
@@ -78,6 +78,7 @@ pub(super) fn may_be_leftover(entry: &OpenDirEntry) -> bool {
         layout::DOMAIN_FILE,
         layout::BCAST_DIR,
         layout::MAP_DIR,
+        layout::ARRAY_DIR,
         layout::SLURM_COMMANDS_DIR,
     ]
     .iter()

@@ -11,6 +11,10 @@ pub fn measure_map_blocks(settings: &BenchSettings) -> Result<Value, BenchError>
     run_script(settings, "map_blocks.py", &[])
 }
 
+pub fn measure_arrays(settings: &BenchSettings) -> Result<Value, BenchError> {
+    run_script(settings, "arrays.py", &[])
+}
+
 /// Runs a script with these arguments and then the mask.
 pub(super) fn run_script(
     settings: &BenchSettings,

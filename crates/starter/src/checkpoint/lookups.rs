@@ -6,7 +6,7 @@ use crate::attempt::table::AttemptKey;
 use crate::launch::env::RestartCheckpoint;
 use crate::stdio::drains::OutputStoreError;
 use dc_model::{Attempt, JobUuid, Restart, SubtaskId};
-use dc_spool::checkpoint::{CheckpointChoice, CheckpointStore, ValidCheckpoint};
+use dc_spool::checkpoint::{CheckpointChoice, CheckpointStore, SavedSet, ValidCheckpoint};
 use dc_spool::layout;
 use dc_sys::files::{FileError, OpenDir};
 use dc_sys::mailbox::Mailbox;
@@ -73,9 +73,24 @@ pub type HelperMailbox = Mailbox<HelperEvent>;
 
 #[derive(Debug)]
 enum CheckpointQuery {
-    Pick { key: AttemptKey, subtask: SubtaskId, attempt: Attempt, before: Option<Restart> },
-    LastCheckpoint { key: AttemptKey, subtask: SubtaskId, attempt: Attempt, is_of_gang: bool },
-    PickSet { of: Vec<(AttemptKey, SubtaskId)>, attempt: Attempt, before: Option<Restart> },
+    Pick {
+        key: AttemptKey,
+        subtask: SubtaskId,
+        attempt: Attempt,
+        before: Option<Restart>,
+    },
+    LastCheckpoint {
+        key: AttemptKey,
+        subtask: SubtaskId,
+        attempt: Attempt,
+        is_of_gang: bool,
+    },
+    PickSet {
+        of: Vec<(AttemptKey, SubtaskId)>,
+        attempt: Attempt,
+        before: Option<Restart>,
+        saved: Vec<SavedSet>,
+    },
 }
 
 /// The event loop's handle of the lookup thread and of the queue of helper events.
@@ -123,8 +138,9 @@ impl CheckpointLookups {
         of: Vec<(AttemptKey, SubtaskId)>,
         attempt: Attempt,
         before: Option<Restart>,
+        saved: Vec<SavedSet>,
     ) {
-        self.submit_query((spool, job), CheckpointQuery::PickSet { of, attempt, before });
+        self.submit_query((spool, job), CheckpointQuery::PickSet { of, attempt, before, saved });
     }
 
     fn submit_query(&mut self, (spool, job): (&Path, JobUuid), query: CheckpointQuery) {
@@ -186,7 +202,14 @@ fn run_checkpoint_query(
     helper_events: &HelperMailbox,
 ) -> Result<HelperEvent, FileError> {
     let checkpoints = CheckpointStore::open(&OpenDir::open(spool)?, job)?;
-    if let CheckpointQuery::PickSet { of, attempt, before } = query {
+    if let CheckpointQuery::PickSet { of, attempt, before, saved } = query {
+        for (_, subtask) in of {
+            if let Err(error) = checkpoints.complete_earlier_sets(*subtask, saved) {
+                helper_events.push(HelperEvent::Notice(format!(
+                    "subtask {subtask} cannot join the earlier checkpoints: {error}"
+                )));
+            }
+        }
         return find_gang_restart_sets(spool, &checkpoints, of, *attempt, *before, helper_events);
     }
     match *query {

@@ -98,7 +98,13 @@ impl Starter {
         if let Some(job) = &mut self.job {
             job.start_pruner();
             let members = keys.into_iter().zip(job.gang_subtasks.iter().copied()).collect();
-            self.lookups.request_restart_sets(job.spool_and_uuid(), members, attempt, resume_before);
+            self.lookups.request_restart_sets(
+                job.spool_and_uuid(),
+                members,
+                attempt,
+                resume_before,
+                job.saved_sets.clone(),
+            );
         }
     }
 

@@ -58,8 +58,10 @@ impl CheckpointFetcher {
             }
         }
         let has = |subtask: &SubtaskId, restart: &Restart| {
-            found.get(subtask).is_some_and(|it| it.contains_key(restart))
-                || here.get(subtask).is_some_and(|it| it.contains(restart))
+            let elsewhere = found.get(subtask).into_iter().flat_map(BTreeMap::keys);
+            let mut known = elsewhere.chain(here.get(subtask).into_iter().flatten());
+            // A subtask that a resume has added has none, and gets empty ones from its starter.
+            known.clone().next().is_none() || known.any(|known| known == restart)
         };
         let mut sets: BTreeSet<Restart> = found.values().flat_map(BTreeMap::keys).copied().collect();
         sets.retain(|restart| all && launches.iter().all(|(subtask, _)| has(subtask, restart)));

@@ -93,7 +93,7 @@ pub(crate) fn prepare_new_cluster_job(
     )?;
     let streams = &mut draft.record.options.streams;
     *streams = adapt_streams_for_detach(std::mem::take(streams), job.nodes.detach);
-    draft.record_for_rerun(at)?;
+    draft.prepare_to_run(at)?;
     let record = &mut draft.record;
     let mut files = broadcast::add_files_to_record(&job.nodes.bcast, &at.cwd, record)?;
     broadcast::use_copied_programs(record, &files);
@@ -107,6 +107,9 @@ pub(crate) fn prepare_new_cluster_job(
     };
     let is_logged = job.options.items.as_ref().is_some_and(|items| items.is_logged);
     let has_home = run_options.continues || is_logged || for_map.is_some();
+    if !has_home {
+        crate::arrays::use_working_directory(&mut draft.record);
+    }
     let home = if has_home {
         Some(draft.create_directory(directory.or(for_map.as_deref()), &files, at)?)
     } else {
@@ -169,7 +172,7 @@ pub(crate) fn resume_from_directory(
     run_options: &mut RunOptions,
     at: &ProcessEnv,
 ) -> Result<ResumeOutcome<PreparedClusterJob>, JobSetupError> {
-    let ResumedSpool { spool, job: record, replay } =
+    let (ResumedSpool { spool, job: record, replay }, on_other_ranks) =
         open_and_lock_job(directory, changes.merges, run_options, at)?;
     let mut job = replay_job(cluster_job_spec(&record), &record, &replay, &spool)?;
     let phase = job.durable().phase;
@@ -183,6 +186,9 @@ pub(crate) fn resume_from_directory(
     // After the end of a run the journal has all attempts.
     let is_complete = matches!(phase, JobPhase::Ended(_));
     let used = if is_complete { Vec::new() } else { used_attempts(spool.dir()).map_err(SpoolError::File)? };
+    if let Some(changed) = &on_other_ranks {
+        spool.replace_record(changed)?;
+    }
     let (mut writer, mut actions) = (spool.start_next_epoch(&replay)?, Vec::new());
     let state = job.hand_over(&used, &mut actions);
     let records: Vec<(u64, Record)> = actions
@@ -200,7 +206,7 @@ pub(crate) fn resume_from_directory(
 
 /// Prepares the next run of a job from the record and state that the scheduler kept. The nodes already have its files.
 pub(crate) fn resume_from_scheduler_state(
-    (mut record, state): (JobRecord, DurableJobState),
+    (mut record, mut state): (JobRecord, DurableJobState),
     changes: ResumeOverrides<'_>,
     (nodes, request): (&[NodeRow], &NodeRequest),
     run_options: &mut RunOptions,
@@ -209,7 +215,11 @@ pub(crate) fn resume_from_scheduler_state(
     // A script's variables of Slurm come from dcbatch, not from an outer job.
     let is_script = record.options.array.is_some() || run_options.resumed_script.is_some();
     let is_done = |phase| matches!(phase, SubtaskPhase::Computed | SubtaskPhase::Merging);
-    follow_tmpdir(&mut record, state.subtasks.iter().any(|subtask| is_done(subtask.phase)), at)?;
+    let has_results = state.subtasks.iter().any(|subtask| is_done(subtask.phase));
+    follow_tmpdir(&mut record, has_results, at)?;
+    super::resume::other_ranks::change_ranks(&mut record, None, has_results, run_options)?;
+    let added = record.subtasks.iter().skip(state.subtasks.len());
+    state.subtasks.extend(added.map(|subtask| dc_job::job::DurableSubtaskState::new(subtask.cells)));
     let of_script = if is_script { Some(record.env.clone()) } else { None };
     apply_run_options(&mut record, changes.merges, run_options, at)?;
     record.env = of_script.unwrap_or(record.env);

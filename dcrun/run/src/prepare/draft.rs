@@ -253,8 +253,10 @@ impl JobDraft {
         })
     }
 
-    /// Prepares to save the job's command. In a rerun, this takes the rows that are kept out of the job.
-    pub(crate) fn record_for_rerun(&mut self, at: &ProcessEnv) -> Result<(), JobSetupError> {
+    /// Does what a plan does not: makes the directory of `--save-state`, and prepares to save the job's command. In a rerun,
+    /// this takes the rows that are kept out of the job.
+    pub(crate) fn prepare_to_run(&mut self, at: &ProcessEnv) -> Result<(), JobSetupError> {
+        self.job.chain.apply(&mut self.record, &at.cwd, !self.job.nodes.dependencies.after.is_empty())?;
         let recording = crate::rerun::record_dcrun_job(&self.job, &mut self.record, self.list.as_ref(), at);
         self.recording = recording.map_err(Box::new)?;
         Ok(())

@@ -23,6 +23,10 @@ use thiserror::Error;
 #[derive(Debug, Error)]
 pub enum JobSetupError {
     #[error(transparent)]
+    Chain(#[from] crate::arrays::ChainError),
+    #[error("-n was fixed when the job was started, since {0}: leave it out")]
+    FixedRanks(super::resume::other_ranks::FixedRanks),
+    #[error(transparent)]
     Rerun(#[from] Box<crate::rerun::RerunError>),
     #[error("row {row}: {source}; name the file by another column")]
     RowFileName { row: String, source: dc_model::syntax::pattern::UnsafePatternValue },

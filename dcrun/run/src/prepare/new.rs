@@ -67,7 +67,7 @@ fn build_local_job(
         at,
         ExecutionSite::Local(machine),
     )?;
-    draft.record_for_rerun(at)?;
+    draft.prepare_to_run(at)?;
     let files = broadcast::add_files_to_record(&job.nodes.bcast, &at.cwd, &mut draft.record)?;
     let record = &draft.record;
     let inventory = fit::check_device_inventory(record)?;

@@ -37,7 +37,8 @@ pub(super) fn check_resume_options(cli: &DcrunArgs) -> Result<(), RequestError> 
     if cli.plan.is_some() {
         return Err(RequestError::PlanWithResume);
     }
-    match start_only_options(cli).find(|(_, given)| *given) {
+    // Only the job can tell whether it takes another -n.
+    match start_only_options(cli).find(|(option, given)| *given && *option != "-n") {
         Some((option, _)) => Err(RequestError::FixedAtStart { option }),
         None => Ok(()),
     }

@@ -55,6 +55,7 @@ pub(crate) struct NewJobRequest {
     pub work: SubtaskSource,
     pub split_options: cost::SplitOptions,
     pub halo: Option<HaloSpec>,
+    pub chain: crate::arrays::ChainOptions,
     /// The job's name, when the user gives one.
     pub name: Option<String>,
     /// The ranks' directory, when it is not dcrun's.
@@ -209,6 +210,7 @@ pub(super) fn parse_new_job_task(
         work,
         split_options,
         halo: cli.halo.map(|width| HaloSpec { width, periodic: cli.periodic.unwrap_or_default() }),
+        chain: cli.chain,
         name: cli.job_name,
         chdir: cli.chdir,
         memory: placement::parse_memory(cli.mem.as_deref(), cli.mem_per_cpu.as_deref())?,
@@ -243,7 +245,7 @@ pub(super) fn parse_cores_option(given: Option<&str>) -> Result<(u32, bool), Req
 }
 
 /// Parses `-n`: the minimum number of ranks, if a range is given, and the maximum.
-fn parse_rank_range(given: Option<&str>) -> Result<(Option<u32>, Option<u32>), RequestError> {
+pub(super) fn parse_rank_range(given: Option<&str>) -> Result<(Option<u32>, Option<u32>), RequestError> {
     match given.filter(|given| given.trim_start_matches('-').contains('-')) {
         None => Ok((None, parse_count("-n", given, RequestError::ZeroRanks)?)),
         Some(given) => match nodes::parse_min_max(given) {

@@ -106,6 +106,10 @@ impl DcrunRequest {
         failure::check_exit_error(exit_error)?;
         let mut run_options = parse_run_options(&cli, grace)?;
         let sched = nodes::parse_scheduler_choice(&cli)?;
+        if cli.resume.is_some() || cli.continue_in.is_some() {
+            let (least, most) = job::parse_rank_range(cli.ntasks.as_deref())?;
+            run_options.resumed_ranks = most.map(|most| (least, most));
+        }
         if let Some(dir) = cli.continue_in.take() {
             run_options.continues = true;
             if has_job_record(&dir) {

@@ -57,6 +57,8 @@ pub struct RunOptions {
     pub(crate) is_elastic: bool,
     /// With `--elastic` in a cluster: the ranks that the job begins with. It has more subtasks, for nodes that join.
     pub(crate) first_ranks: Option<u32>,
+    /// The `-n` of a resume: the least number of ranks, if it is a range, and the most.
+    pub(crate) resumed_ranks: Option<(Option<u32>, u32)>,
     /// The shell command of `--notify`, which runs when the job has ended.
     pub notify: Option<String>,
     /// Whether results come from a cluster's nodes by MPI; `None`: dcrun decides.
@@ -156,6 +158,7 @@ pub fn parse_run_options(cli: &DcrunArgs, grace: Option<&OsStr>) -> Result<RunOp
         dies_with_parent: cli.die_with_parent,
         is_elastic: cli.elastic,
         first_ranks: None,
+        resumed_ranks: None,
         notify: cli.notify.clone(),
         gathers_by_mpi: parse_gather_option(cli.gather.as_deref())?,
         continues: false,

@@ -27,8 +27,8 @@ fn tutorial_runs_as_written() {
         at.write(name, &man_page_blocks(page, Some("EXAMPLES"))[0].text);
     }
     let mut all = man_page_blocks("dc-tutorial.7", None);
-    // science.rs and torch.rs type these sections.
-    for section in ["FROM NETCDF TO A MAP", "PYTORCH"] {
+    // science.rs, torch.rs and the tests of named arrays type these sections.
+    for section in ["FROM NETCDF TO A MAP", "PYTORCH", "A STENCIL IN FORTRAN"] {
         let elsewhere = man_page_blocks("dc-tutorial.7", Some(section));
         all.retain(|block| elsewhere.iter().all(|other| other.text != block.text));
     }

@@ -1,5 +1,6 @@
 //! MPI programs, with MPICH and Open MPI.
 
+mod arrays;
 mod containers;
 mod dynamic_processes;
 mod external_launcher;

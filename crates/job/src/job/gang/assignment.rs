@@ -15,12 +15,17 @@ type SubtasksByRank = Vec<Vec<SubtaskId>>;
 /// cells are assigned to no rank.
 #[must_use]
 pub fn assign_to_ranks(needs: &[SubtaskNeed], ranks: u32) -> SubtasksByRank {
-    assign_by_speed(needs, &vec![1; ranks as usize])
+    assign_by_speed(needs, &vec![1; ranks as usize], false)
 }
 
 /// Assigns subtasks to ranks of these speeds. Each list is ascending. Rank 0's list starts with the first subtask,
 /// which has the standard input.
-pub(crate) fn assign_by_speed(needs: &[SubtaskNeed], speeds: &[u32]) -> SubtasksByRank {
+/// With `keeps_neighbours` a rank's subtasks are consecutive, even if bin packing would balance better.
+pub(crate) fn assign_by_speed(
+    needs: &[SubtaskNeed],
+    speeds: &[u32],
+    keeps_neighbours: bool,
+) -> SubtasksByRank {
     let all = (0..).map(SubtaskId).zip(needs).filter(|(_, need)| need.cells > 0);
     let live: Vec<(SubtaskId, u128)> = all.map(|(id, need)| (id, need.cells.into())).collect();
     if live.len() <= speeds.len() || speeds.is_empty() {
@@ -31,6 +36,9 @@ pub(crate) fn assign_by_speed(needs: &[SubtaskNeed], speeds: &[u32]) -> Subtasks
         ranks.map(|(need, speed)| relative_time(need.cells.into(), *speed)).max().unwrap_or(0)
     };
     let runs = assign_consecutive(&live, speeds);
+    if keeps_neighbours {
+        return runs;
+    }
     let is_better =
         |packed: &SubtasksByRank| longest(packed) * KEEP_NEIGHBOURS_PERMILLE < longest(&runs) * 1000;
     assign_longest_first(live, speeds).filter(is_better).unwrap_or(runs)
@@ -107,7 +115,10 @@ mod tests {
     fn divided(cells: &[u64], speeds: &[u32]) -> Vec<Vec<u32>> {
         let needs: Vec<_> =
             cells.iter().map(|cells| SubtaskNeed { cells: *cells, cores: 1, mem_bytes: 0 }).collect();
-        assign_by_speed(&needs, speeds).iter().map(|list| list.iter().map(|id| id.0).collect()).collect()
+        assign_by_speed(&needs, speeds, false)
+            .iter()
+            .map(|list| list.iter().map(|id| id.0).collect())
+            .collect()
     }
 
     #[test]

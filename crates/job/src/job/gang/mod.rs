@@ -19,7 +19,7 @@ use super::{Job, RunningAttempt};
 use crate::core_pool::RankPlacement;
 use crate::rebalance::RankAssignment;
 use crate::slots::{NodeShareSpec, SlotAllocator};
-use assignment::{assign_to_ranks, needs_per_rank};
+use assignment::{assign_by_speed, needs_per_rank};
 use dc_model::{
     Attempt, CpuBind, GiveUp, LaunchStage, Outcome, Rank, RankDistribution, Record, Restart, StopReason,
     SubtaskId, Topology,
@@ -48,6 +48,8 @@ pub(super) struct GangState {
     pub(super) balances_by_cost: bool,
     /// Whether different attempts may divide the subtasks among the ranks differently.
     pub(super) assignment_may_vary: bool,
+    /// Whether each rank gets consecutive subtasks. The small blocks of `--rebalance` would else lie all over the grid.
+    pub(super) keeps_neighbours: bool,
     /// On a cluster: the current node shares cannot hold all ranks.
     pub(super) is_unplaceable: bool,
     pub(super) current_attempt: Option<GangAttempt>,
@@ -131,7 +133,9 @@ impl GangState {
         // Where fewer ranks are allowed, no rank is left without work.
         let live = spec.needs.iter().filter(|need| need.cells > 0).count() as u32;
         let ranks_max = spec.options.ranks.min(live.max(ranks_min));
-        let subtasks_by_rank = assign_to_ranks(&spec.weighted_needs(), ranks_max);
+        let keeps_neighbours = spec.options.rebalances();
+        let subtasks_by_rank =
+            assign_by_speed(&spec.weighted_needs(), &vec![1; ranks_max as usize], keeps_neighbours);
         let rank_needs = needs_per_rank(&subtasks_by_rank, &spec.weighted_needs());
         let ranks = JobSpec { needs: rank_needs.clone(), ..spec.clone() }
             .with_options(|options| options.ranks = ranks_max);
@@ -151,6 +155,7 @@ impl GangState {
             balances_by_cost: spec.options.distribution == RankDistribution::Cost
                 && !matches!(spec.bind(), CpuBind::Fixed(_)),
             assignment_may_vary: live > ranks_min,
+            keeps_neighbours,
             is_unplaceable: false,
             current_attempt: None,
         }
@@ -164,7 +169,8 @@ impl GangState {
     /// Divides the subtasks among this many ranks.
     pub(super) fn assign_subtasks(&mut self, subtasks: &[SubtaskNeed], ranks: u32) {
         if self.assignment_may_vary {
-            self.subtasks_by_rank = assign_to_ranks(subtasks, ranks);
+            self.subtasks_by_rank =
+                assign_by_speed(subtasks, &vec![1; ranks as usize], self.keeps_neighbours);
             self.rank_needs = needs_per_rank(&self.subtasks_by_rank, subtasks);
         }
     }

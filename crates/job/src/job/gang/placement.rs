@@ -112,7 +112,7 @@ impl GangState {
             })
             .collect();
         if self.subtask_count() > placements.len() && speeds.iter().any(|speed| *speed != speeds[0]) {
-            let lists = assign_by_speed(subtasks, &speeds);
+            let lists = assign_by_speed(subtasks, &speeds, self.keeps_neighbours);
             let needs = needs_per_rank(&lists, subtasks);
             let fits = |(new, old): (&SubtaskNeed, &SubtaskNeed)| {
                 new.cores == old.cores && new.mem_bytes <= old.mem_bytes

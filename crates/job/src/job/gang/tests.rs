@@ -1,6 +1,7 @@
 //! Tests of gangs: placement, assignment of subtasks to ranks, and division of a rank's time.
 
 use super::super::JobEvent;
+use super::assignment::assign_to_ranks;
 use super::*;
 use dc_model::MpiFamily;
 use std::collections::BTreeSet;
@@ -133,4 +134,15 @@ proptest::proptest! {
         let cores = members.iter().flat_map(|one| one.placement.cores.iter().map(|core| (one.placement.node, core)));
         assert_eq!(cores.collect::<BTreeSet<_>>().len() as u32, spec.needs.iter().map(|need| need.cores).sum::<u32>());
     }
+}
+
+#[test]
+fn a_job_that_rebalances_begins_with_consecutive_blocks() {
+    let spec = JobSpec::with_defaults(needs(&[9, 9, 1, 1]), 2);
+    assert_eq!(GangState::new(&spec).subtasks_by_rank, [ids(&[0, 2]), ids(&[1, 3])]);
+    let spec = spec.with_options(|options| {
+        options.node.rebalance = true;
+        options.rebalance_neighbours = [(SubtaskId(0), SubtaskId(1))].into();
+    });
+    assert_eq!(GangState::new(&spec).subtasks_by_rank, [ids(&[0]), ids(&[1, 2, 3])]);
 }

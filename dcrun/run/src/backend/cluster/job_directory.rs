@@ -131,6 +131,9 @@ impl ClusterBackend {
                         .print_unless_quiet(format!("the job's files are on its nodes, not in {directory}"));
                 }
                 self.remove_result_copies(can_resume);
+                if !has_failed || self.target.is_private || self.reporter.record.is_abridged() {
+                    crate::arrays::remove_directory(&self.reporter.record);
+                }
                 can_resume
             }
         };

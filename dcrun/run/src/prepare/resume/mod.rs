@@ -5,6 +5,7 @@
 //! earlier run's segment, so a torn tail is never overwritten.
 
 pub(super) mod edited_domain;
+pub(super) mod other_ranks;
 pub(super) mod past_runs;
 pub(super) mod same_job;
 
@@ -62,7 +63,7 @@ pub(crate) fn resume(
     at: &ProcessEnv,
     machine: &mut LocalMachine,
 ) -> Result<ResumeOutcome<ReadyLocalJob>, JobSetupError> {
-    let ResumedSpool { spool, job: record, replay } =
+    let (ResumedSpool { spool, job: record, replay }, on_other_ranks) =
         open_and_lock_job(directory, changes.merges, run_options, at)?;
     let mut spec = JobSpec::from_record(&record, machine.topology()?);
     fit::check_fits_machine(&mut spec, &record, machine.is_real_machine())?;
@@ -87,6 +88,9 @@ pub(crate) fn resume(
     dc_host::sweep::kill_job_processes(record.uuid)
         .map_err(JobSetupError::system("kill the processes left by the job's last run"))?;
     let starter = machine.take_or_launch_starter(record.options.ranks, record.uuid)?;
+    if let Some(changed) = &on_other_ranks {
+        spool.replace_record(changed)?;
+    }
     let writer = spool.start_next_epoch(&replay)?;
     let mut hello = StarterHello::from_record(record, spool.path(), &prepared.inputs);
     (hello.host, hello.broadcast_dir) = (inventory.host, broadcast::broadcast_dir(spool.dir(), record));
@@ -105,13 +109,14 @@ pub(crate) fn resume(
     }))
 }
 
-/// Opens and locks the job in a directory, and applies this run's options to its record.
+/// Opens and locks the job in a directory, and applies this run's options to its record. With another `-n` it also returns
+/// the record to store, once the run is sure to begin.
 pub(super) fn open_and_lock_job(
     directory: &Path,
     merges: &[MergeTarget],
     run_options: &mut RunOptions,
     at: &ProcessEnv,
-) -> Result<ResumedSpool, JobSetupError> {
+) -> Result<(ResumedSpool, Option<JobRecord>), JobSetupError> {
     let directory = at.cwd.join(directory);
     check_owner(&directory)?;
     let ResumedSpool { spool, job: mut record, replay } = Spool::resume(&directory)?;
@@ -123,8 +128,11 @@ pub(super) fn open_and_lock_job(
             .filter(|_| run_options.verbosity > Verbosity::Quiet)
             .for_each(|note| crate::messages::print_message(note));
     }
+    let has_other_ranks =
+        other_ranks::change_ranks(&mut record, Some(spool.path()), has_done_subtasks, run_options)?;
+    let on_other_ranks = if has_other_ranks { Some(record.clone()) } else { None };
     apply_run_options(&mut record, merges, run_options, at)?;
-    Ok(ResumedSpool { spool, job: record, replay })
+    Ok((ResumedSpool { spool, job: record, replay }, on_other_ranks))
 }
 
 /// Applies this run's environment and options to a job's record.
@@ -330,7 +338,7 @@ const BATCH_JOB_VAR_PREFIXES: [&str; 8] = [
 fn refresh_env(env: &mut Vec<Vec<u8>>, continues: bool, at: &ProcessEnv) {
     let has_prefix = |var: &[u8], names: &[&str]| names.iter().any(|name| var.starts_with(name.as_bytes()));
     let is_new = |var: &[u8]| match continues {
-        true => !has_prefix(var, &["PWD=", "DC_MAP_SCRIPT="]),
+        true => !has_prefix(var, &["PWD=", "DC_MAP_SCRIPT="]) && !crate::arrays::is_own_variable(var),
         false => has_prefix(var, &BATCH_JOB_VAR_PREFIXES),
     };
     env.retain(|var| !is_new(var));

@@ -40,6 +40,7 @@ pub(crate) fn check_same_job(
         .or_else(|| domain_difference(&record, typed, &at.cwd))
         .or_else(|| recipe_input_difference(&record, typed, at))
         .or_else(|| items_difference(&record, typed))
+        .or_else(|| chain_difference(&record, typed, &at.cwd))
         .or_else(|| merges_difference(&record, typed, &at.cwd));
     let Some((what, stored, typed)) = difference else {
         if !is_same_file(&record.cwd, &at.cwd) {
@@ -139,6 +140,21 @@ fn distinct_subtask_arguments(subtasks: &JobSubtasks) -> Vec<Vec<SubtaskArgEntry
         .collect();
     all.dedup();
     all
+}
+
+fn chain_difference(record: &JobRecord, typed: &NewJobRequest, cwd: &Path) -> Option<JobDifference> {
+    let stored = crate::arrays::ChainOptions::of_job(record);
+    for (what, old, new) in [
+        ("another --start-from", stored.start_from, &typed.chain.start_from),
+        ("another --save-state", stored.save_state, &typed.chain.save_state),
+    ] {
+        let [old, new] =
+            [old, new.as_ref().map(|path| cwd.join(path))].map(|path| path.unwrap_or_else(|| "none".into()));
+        if !is_same_file(&old, &new) {
+            return Some((what, quoted(&old), quoted(&new)));
+        }
+    }
+    None
 }
 
 fn image_difference(record: &JobRecord, typed: &NewJobRequest) -> Option<JobDifference> {

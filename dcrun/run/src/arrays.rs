@@ -1,0 +1,136 @@
+//! dcrun's part in a job whose kernel names its arrays (dcarrays(3)). The kernel's library does the work, and gets its
+//! directories in variables of the job.
+
+use dc_model::job::JobRecord;
+use dc_spool::checkpoint::SAVED_SETS_VARIABLE;
+use dc_spool::layout;
+use dc_sys::files::escaped;
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Path, PathBuf};
+use thiserror::Error;
+
+const START_VARIABLE: &str = "DC_START_FROM";
+const SAVE_VARIABLE: &str = "DC_SAVE_STATE";
+const DIRECTORY_VARIABLE: &str = "DC_ARRAYS_DIR";
+
+#[derive(Debug, Error)]
+pub enum ChainError {
+    #[error("--start-from and --save-state are for one MPI program that names its arrays: see dcarrays(3)")]
+    NotMpi,
+    #[error("--start-from: {} has no state: name the directory of an earlier run's --save-state", escaped(.0))]
+    NoState(PathBuf),
+    #[error(
+        "a restart needs the state of --start-from until the job has ended: give --save-state another directory"
+    )]
+    SameDirectory,
+    #[error("--save-state: cannot make {}: {source}", escaped(path))]
+    Directory { path: PathBuf, source: std::io::Error },
+    #[error("--save-state: this job has left no state in {}: its kernel must call dc_state and dc_finish", escaped(.0))]
+    NotSaved(PathBuf),
+}
+
+/// The options by which one run goes on from another.
+#[derive(Clone, Default, PartialEq, Eq, Debug, clap::Args)]
+pub struct ChainOptions {
+    /// Save the last state of the kernel's named arrays in DIR
+    #[arg(long, value_name = "DIR", requires = "domain", help_heading = "Work", hide_short_help = true)]
+    pub save_state: Option<PathBuf>,
+
+    /// Begin with the state that another run has saved in DIR
+    #[arg(long, value_name = "DIR", requires = "domain", help_heading = "Work", hide_short_help = true)]
+    pub start_from: Option<PathBuf>,
+}
+
+fn value_of<'a>(entry: &'a [u8], name: &str) -> Option<&'a [u8]> {
+    entry.strip_prefix(name.as_bytes())?.strip_prefix(b"=")
+}
+
+fn path_in<'a>(record: &'a JobRecord, name: &str) -> Option<&'a Path> {
+    let value = record.env.iter().find_map(|entry| value_of(entry, name))?;
+    Some(Path::new(OsStr::from_bytes(value)))
+}
+
+pub(crate) fn set_variable(record: &mut JobRecord, name: &str, value: impl AsRef<OsStr>) {
+    record.env.retain(|entry| value_of(entry, name).is_none());
+    record.env.push([name.as_bytes(), b"=", value.as_ref().as_bytes()].concat());
+}
+
+/// Whether an entry of the environment is one that this module has set, which every later run keeps.
+pub(crate) fn is_own_variable(entry: &[u8]) -> bool {
+    let names = [START_VARIABLE, SAVE_VARIABLE, DIRECTORY_VARIABLE, SAVED_SETS_VARIABLE];
+    names.iter().any(|name| value_of(entry, name).is_some())
+}
+
+impl ChainOptions {
+    pub(crate) fn of_job(record: &JobRecord) -> Self {
+        let [save_state, start_from] =
+            [SAVE_VARIABLE, START_VARIABLE].map(|name| path_in(record, name).map(Path::to_owned));
+        Self { save_state, start_from }
+    }
+
+    /// Adds the directories to a job that is about to run. The state of one that waits for others may not exist yet.
+    pub(crate) fn apply(&self, record: &mut JobRecord, cwd: &Path, waits: bool) -> Result<(), ChainError> {
+        if *self == Self::default() {
+            return Ok(());
+        }
+        if record.options.mpi.is_none()
+            || record.first_program_subtask_count() != record.subtasks.len() as usize
+        {
+            return Err(ChainError::NotMpi);
+        }
+        let start = self.start_from.as_ref().map(|directory| cwd.join(directory));
+        if let Some(start) = &start {
+            if !waits && !start.join(layout::STATE_FILE).is_file() {
+                return Err(ChainError::NoState(start.clone()));
+            }
+            set_variable(record, START_VARIABLE, start);
+        }
+        let Some(directory) = &self.save_state else { return Ok(()) };
+        let path = cwd.join(directory);
+        let made = std::fs::create_dir_all(&path).and_then(|()| path.canonicalize());
+        let real = made.map_err(|source| ChainError::Directory { path: path.clone(), source })?;
+        if start.and_then(|start| start.canonicalize().ok()) == Some(real) {
+            return Err(ChainError::SameDirectory);
+        }
+        set_variable(record, SAVE_VARIABLE, path);
+        Ok(())
+    }
+}
+
+/// Fails if a job with `--save-state` has succeeded without saving.
+pub(crate) fn check_state_saved(record: &JobRecord) -> Result<(), ChainError> {
+    let Some(directory) = path_in(record, SAVE_VARIABLE) else { return Ok(()) };
+    let uuid = record.uuid.to_string();
+    let mut files = directory.read_dir().into_iter().flatten().flatten();
+    if files.any(|file| file.file_name().as_bytes().starts_with(uuid.as_bytes())) {
+        return Ok(());
+    }
+    Err(ChainError::NotSaved(directory.to_owned()))
+}
+
+fn directory_beside(record: &JobRecord) -> PathBuf {
+    record.cwd.join(format!(".dc-arrays-{}", record.uuid))
+}
+
+/// Gives a job whose files are on its nodes a directory that these may share. Its kernel makes that if it needs it.
+pub(crate) fn use_working_directory(record: &mut JobRecord) {
+    if record.options.mpi.is_some() && record.domain.is_some() {
+        set_variable(record, DIRECTORY_VARIABLE, directory_beside(record));
+    }
+}
+
+/// The directory with a job's snapshots. `spool` is the job's own directory, if it has one.
+pub(crate) fn directory(record: &JobRecord, spool: Option<&Path>) -> PathBuf {
+    match spool {
+        Some(spool) => spool.join(layout::ARRAY_DIR),
+        None => directory_beside(record),
+    }
+}
+
+/// Removes what [`use_working_directory`] has named, for a job that will not run again.
+pub(crate) fn remove_directory(record: &JobRecord) {
+    if path_in(record, DIRECTORY_VARIABLE).is_some() {
+        let _ = std::fs::remove_dir_all(directory_beside(record));
+    }
+}

@@ -1,0 +1,140 @@
+//! A kernel's snapshots. Each attempt appends them to files of its own, and each checkpoint lists those before it. A
+//! restart goes on from that list, so every snapshot counts once.
+
+use super::cells::{packed_count, shared_cells};
+use super::header::{ArrayShape, Piece, SnapshotIndex, SnapshotSeries};
+use super::named::split_names;
+use super::sections::{SectionReader, encode_section, encode_start};
+use super::{ArrayError, Blocks, NamedArrays};
+use dc_domain::Domain;
+use dc_model::{Attempt, GridBlock, SubtaskId};
+use dc_spool::layout;
+use std::fs::File;
+use std::io::Write;
+use std::ops::Range;
+use std::path::PathBuf;
+
+pub struct Snapshots {
+    directory: PathBuf,
+    attempt: Attempt,
+    index: SnapshotIndex,
+    /// This attempt's file for each of the rank's blocks.
+    files: Vec<PathBuf>,
+    is_synced: bool,
+}
+
+impl Snapshots {
+    pub fn new(directory: PathBuf, attempt: Attempt) -> Self {
+        Self { directory, attempt, index: SnapshotIndex::default(), files: Vec::new(), is_synced: true }
+    }
+
+    pub fn go_on_after(&mut self, earlier: SnapshotIndex) {
+        self.index = earlier;
+    }
+
+    pub fn arrays(&self) -> &[ArrayShape] {
+        &self.index.arrays
+    }
+
+    pub fn steps(&self) -> impl DoubleEndedIterator<Item = u64> {
+        self.index.series.iter().flat_map(|series| series.steps.iter().copied())
+    }
+
+    fn path(&self, attempt: u32, subtask: SubtaskId) -> PathBuf {
+        self.directory.join(format!("{}{attempt}-{subtask}", layout::SNAPSHOTS_PREFIX))
+    }
+
+    fn begin_series(&mut self, blocks: &Blocks) -> Result<(), ArrayError> {
+        if !self.directory.is_dir() {
+            return Err(ArrayError::NotShared(self.directory.clone()));
+        }
+        for own in blocks.own() {
+            let path = self.path(self.attempt.0, own.subtask);
+            std::fs::write(&path, encode_start(&[])).map_err(ArrayError::file(&path))?;
+            self.files.push(path);
+        }
+        dc_sys::files::OpenDir::open(&self.directory)?.sync()?;
+        let pieces = Piece::of_computed(blocks);
+        self.index.series.push(SnapshotSeries { attempt: self.attempt.0, pieces, steps: Vec::new() });
+        Ok(())
+    }
+
+    pub fn add(
+        &mut self,
+        blocks: &Blocks,
+        arrays: &NamedArrays,
+        names: &str,
+        step: u64,
+    ) -> Result<(), ArrayError> {
+        let selection = arrays.select(split_names(names))?;
+        selection.check_same_in_all_ranks(blocks.mpi())?;
+        if let Some(before) = self.steps().next_back() {
+            if selection.shapes != self.index.arrays {
+                return Err(ArrayError::OtherSnapshot);
+            }
+            if step <= before {
+                return Err(ArrayError::StepOrder { step, before });
+            }
+        }
+        if self.files.is_empty() {
+            self.begin_series(blocks)?;
+        }
+        for (block, path) in self.files.iter().enumerate() {
+            let mut file = File::options().append(true).open(path).map_err(ArrayError::file(path))?;
+            for level in &selection.levels {
+                file.write_all(&encode_section(&arrays.pack(block, *level)))
+                    .map_err(ArrayError::file(path))?;
+            }
+        }
+        self.is_synced = false;
+        self.index.arrays = selection.shapes;
+        if let Some(series) = self.index.series.last_mut() {
+            series.steps.push(step);
+        }
+        Ok(())
+    }
+
+    /// Makes this rank's snapshots durable, and returns the list for a checkpoint.
+    pub fn sync(&mut self) -> Result<&SnapshotIndex, ArrayError> {
+        if !std::mem::replace(&mut self.is_synced, true) {
+            for path in &self.files {
+                File::open(path).and_then(|file| file.sync_data()).map_err(ArrayError::file(path))?;
+            }
+        }
+        Ok(&self.index)
+    }
+
+    /// Reads some packed cells of a block. Returns the values of each level, by array, then by time.
+    pub fn read(
+        &self,
+        domain: &Domain,
+        block: GridBlock,
+        cells: &Range<usize>,
+    ) -> Result<Vec<Vec<u8>>, ArrayError> {
+        let times = self.steps().count();
+        let empty =
+            |shape: &ArrayShape| vec![vec![0; cells.len() * shape.cell_bytes()]; times * shape.levels];
+        let mut by_array = Vec::from_iter(self.arrays().iter().map(empty));
+        let mut first_time = 0;
+        for series in &self.index.series {
+            for piece in &series.pieces {
+                let shared = shared_cells(domain, piece.block(), block);
+                let spans = Vec::from_iter(shared.into_iter().filter_map(|span| span.within(cells)));
+                if spans.is_empty() {
+                    continue;
+                }
+                let cells_in_file = packed_count(domain, piece.block());
+                let mut reader = SectionReader::open(&self.path(series.attempt, piece.subtask()))?;
+                for time in first_time..first_time + series.steps.len() {
+                    for (shape, levels) in self.arrays().iter().zip(&mut by_array) {
+                        for values in &mut levels[time * shape.levels..][..shape.levels] {
+                            reader.read_spans(cells_in_file, shape.cell_bytes(), &spans, values)?;
+                        }
+                    }
+                }
+            }
+            first_time += series.steps.len();
+        }
+        Ok(by_array.into_iter().flatten().collect())
+    }
+}
