@@ -4,6 +4,7 @@
 
 use crate::history::StoredHistory;
 use crate::history::table::{self as history_table, HistoryBatch};
+use crate::interim;
 use crate::sums::{PeriodSums, SUMMED_COLUMNS};
 use dc_model::cluster::query::accounting::{
     AccountingEntry, AccountingQuery, AccountingRow, AccountingTotals, JOBS_PER_PAGE, NOT_ENDED_MS,
@@ -76,12 +77,13 @@ pub fn write_entries_and_histories(
         transaction
             .execute_batch(&format!("ALTER TABLE jobs ADD {name} {kind} NOT NULL DEFAULT {default}"))?;
     }
-    if !has_runs_table(&transaction)? {
+    if !has_table(&transaction, "runs")? {
         create_table(&transaction, "runs")?;
         transaction.execute_batch(CREATE_ADDED_INDEXES_SQL)?;
     }
     transaction.pragma_update(None, "user_version", SCHEMA_VERSION)?;
-    insert_entries(&transaction, ["jobs", "runs"], entries)?;
+    interim::create_table(&transaction, "interim")?;
+    insert_entries(&transaction, ["jobs", "runs", "interim"], entries)?;
     history_table::write(&transaction, histories)?;
     Ok(transaction.commit()?)
 }
@@ -98,8 +100,8 @@ pub(crate) fn has_jobs_table(connection: &Connection) -> Result<bool, Accounting
     }
 }
 
-fn has_runs_table(connection: &Connection) -> rusqlite::Result<bool> {
-    connection.prepare("SELECT 1 FROM sqlite_master WHERE type = 'table' AND name = 'runs'")?.exists([])
+fn has_table(connection: &Connection, name: &str) -> rusqlite::Result<bool> {
+    connection.prepare("SELECT 1 FROM sqlite_master WHERE type = 'table' AND name = ?")?.exists([name])
 }
 
 /// A column's name, SQL type and default value.
@@ -149,10 +151,11 @@ fn to_sql_integer(number: u64) -> Value {
     Value::Integer(i64::try_from(number).unwrap_or(i64::MAX))
 }
 
-/// Inserts the entries of jobs and tasks into the first table, and those of single runs into the second.
+/// Inserts the entries of jobs and tasks into the first table, those of single runs into the second, and interim ones
+/// into the third.
 fn insert_entries(
     connection: &Connection,
-    [jobs, runs]: [&'static str; 2],
+    [jobs, runs, interims]: [&'static str; 3],
     entries: impl IntoIterator<Item = AccountingEntry>,
 ) -> rusqlite::Result<()> {
     let marks = "?, ".repeat(AccountingEntry::NUMBER_FIELDS.len() + AccountingEntry::TEXT_FIELDS.len());
@@ -165,6 +168,10 @@ fn insert_entries(
     let mut into_jobs = prepare(jobs)?;
     let mut into_runs = prepare(runs)?;
     for entry in entries {
+        if interim::is_interim(&entry) {
+            interim::insert(connection, interims, &entry)?;
+            continue;
+        }
         let statement = if entry.run == 0 { &mut into_jobs } else { &mut into_runs };
         let (numbers, texts) = entry.fields();
         let values = numbers
@@ -190,12 +197,16 @@ impl AccountingReader {
         if !has_jobs_table(&connection)? {
             create_table(&connection, "temp.jobs")?;
         }
-        if !has_runs_table(&connection)? {
+        if !has_table(&connection, "interim")? {
+            interim::create_table(&connection, "temp.interim")?;
+        }
+        interim::create_table(&connection, "temp.recent_interim")?;
+        if !has_table(&connection, "runs")? {
             create_table(&connection, "temp.runs")?;
         }
         create_table(&connection, "temp.recent")?;
         create_table(&connection, "temp.recent_runs")?;
-        insert_entries(&connection, ["recent", "recent_runs"], recent)?;
+        insert_entries(&connection, ["recent", "recent_runs", "recent_interim"], recent)?;
         for (recent, stored) in [("recent", "jobs"), ("recent_runs", "runs")] {
             connection.execute_batch(&format!(
             "DELETE FROM {recent} WHERE EXISTS (SELECT 1 FROM {stored} WHERE ended_ms = {recent}.ended_ms AND id = {recent}.id AND position = {recent}.position)",
@@ -266,8 +277,9 @@ impl AccountingReader {
         let (selected, values) = build_select(&sources, query);
         let mut statement = self.0.prepare(&selected)?;
         let mut rows = statement.query(params_from_iter(values))?;
+        let interims = interim::read_all(&self.0)?;
         while let Some(row) = rows.next()? {
-            sums.add(row, |id| self.times_of_parts(id, &missing))?;
+            sums.add(row, &interims, |id| self.times_of_parts(id, &missing))?;
             if sums.count() > REPORT_ROWS_MAX {
                 return Err(AccountingDbError::TooManySums);
             }
@@ -367,10 +379,15 @@ fn build_select(sources: &[Source], query: &AccountingQuery) -> (String, Vec<Val
     // An array's own row has the usage of its tasks.
     terms.extend((!query.group_by.is_empty()).then(|| "+position = 0".to_owned()));
     terms.extend(query.without_steps.then(|| "+parent = 0".to_owned()));
-    for (column, list) in
-        [("uid", numbers(&query.uids)), ("account", texts(&query.accounts)), ("queue", texts(&query.queues))]
-    {
-        terms.extend(bind(list).map(|marks| format!("{plus}{column} IN ({marks})")));
+    terms.extend(bind(numbers(&query.uids)).map(|marks| format!("{plus}uid IN ({marks})")));
+    for (column, list) in [("account", texts(&query.accounts)), ("queue", texts(&query.queues))] {
+        let Some(marks) = bind(list) else { continue };
+        let mut term = format!("{plus}{column} IN ({marks})");
+        // A sum has the use from before a job was moved.
+        for table in ["interim", "recent_interim"].iter().filter(|_| !query.group_by.is_empty()) {
+            term += &format!(" OR +id IN (SELECT id FROM {table} WHERE {column} IN ({marks}))");
+        }
+        terms.push(format!("({term})"));
     }
     // Steps have their script's user, account and queue, but names and states of their own.
     let mut own_terms = Vec::new();
@@ -468,6 +485,43 @@ mod tests {
         for query in [by_name, by_state] {
             assert_eq!(reader.query_sums(&query, 0).unwrap()[0].core_ms, 50);
         }
+    }
+
+    #[test]
+    fn interim_entries_keep_use_in_its_time_and_account() {
+        let second = |count: u64| entry(1).ended_ms + count * 1000;
+        let used = |account: &str, core_s: u64| AccountingEntry {
+            submitted_ms: second(0),
+            started_ms: second(0),
+            ended_ms: second(100),
+            core_ms: core_s * 1000,
+            charged_ms: core_s * 1000,
+            account: account.to_owned(),
+            ..entry(1)
+        };
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("books");
+        write_entries(&path, [interim::interim_entry(&used("old", 80), second(20))]).unwrap();
+        let continued = interim::interim_entry(&used("old", 0), second(60));
+        let reader = AccountingReader::open(&path, [continued, used("new", 120)]).unwrap();
+        let sums = |accounts: &str, from, until| {
+            let query = AccountingQuery {
+                group_by: vec!["account".into()],
+                accounts: accounts.split_whitespace().map(str::to_owned).collect(),
+                start_key: [second(from), 0, 0],
+                until_ms: second(until),
+                ..query_all()
+            };
+            let sums = reader.query_sums(&query, second(200)).unwrap();
+            sums.iter()
+                .map(|sum| format!("{} {} {};", sum.account, sum.jobs, sum.core_ms / 1000))
+                .collect::<String>()
+        };
+        assert_eq!(sums("", 0, 200), "new 1 40;old 0 80;");
+        assert_eq!(sums("", 10, 70), "new 0 10;old 0 40;");
+        assert_eq!(sums("", 20, 60), "");
+        assert_eq!(sums("old", 0, 200), "old 0 80;");
+        assert_eq!(sums("new", 0, 200), "new 1 40;");
     }
 
     #[test]

@@ -103,6 +103,7 @@ impl UsageLedger {
                 self.bills.entry(job).or_insert(JobBill::new(core_ms, resources)).change(core_ms, resources);
             }
             AccountingRecord::Closing(entries) => self.final_entries = entries,
+            AccountingRecord::Interim(entry) => self.unwritten_entries.push_back(entry.into()),
             AccountingRecord::Cancelled { subtask, entry } => {
                 if let Some(counters) = self.counters_by_job.get_mut(&JobId(entry.id)) {
                     counters.used.add(ResourcesUsed {

@@ -6,6 +6,7 @@ pub mod backup;
 pub mod billing;
 pub mod database;
 pub mod history;
+pub mod interim;
 pub mod ledger;
 pub mod monitor;
 pub mod record;

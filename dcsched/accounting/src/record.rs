@@ -12,7 +12,7 @@ use dc_model::usage::{UsageSeries, UsageTotals};
 use dc_model::{JobId, NodeId, SubtaskId, Tick, layouts};
 
 /// Journal record types used for accounting.
-pub const ACCOUNTING_RECORD_KINDS: [u16; 7] = [55, 56, 57, 58, 59, 60, 87];
+pub const ACCOUNTING_RECORD_KINDS: [u16; 8] = [55, 56, 57, 58, 59, 60, 87, 105];
 
 /// Journal record types used for the history of jobs.
 pub const HISTORY_RECORD_KINDS: [u16; 2] = [91, 92];
@@ -61,6 +61,8 @@ pub enum AccountingRecord {
     /// The accounting entry of an array task that was cancelled by an earlier decision, and has ended since. Only
     /// earlier releases wrote this record.
     Cancelled { subtask: SubtaskId, entry: Box<AccountingEntry> },
+    /// What a job that has not ended has used so far.
+    Interim(Box<AccountingEntry>),
     /// The oldest `count` unwritten accounting entries have been written to the database.
     Booked { count: u32 },
 }
@@ -86,6 +88,7 @@ layouts! { StoredFormat;
         59 => Closing(entries: ItemsToEnd<StoredFormat>),
         60 => Booked { count },
         87 => Billed { job, resources },
+        105 => Interim(entry),
     }
     struct TickAndUnixTime { tick, unix_ms }
     struct ResourcesUsed { core_us, cpu_us, peak_bytes, lost_us, cells }

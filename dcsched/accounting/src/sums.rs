@@ -2,6 +2,7 @@
 //! with a part each. What happens once, such as a job's failure, counts where the job ends.
 
 use crate::database::number_at;
+use crate::interim::InterimUse;
 use dc_model::cluster::query::accounting::{AccountingQuery, AccountingRow, AccountingTotals, NOT_ENDED_MS};
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
@@ -10,6 +11,9 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 const MONTH_KEY: &str = "month";
+
+/// The columns in which an interim entry can differ from its job.
+const LABEL_COLUMNS: [&str; 3] = ["account", "queue", "qos"];
 
 macro_rules! summed_columns {
     ($($name:ident),+) => {
@@ -74,6 +78,45 @@ fn part_within(stretches: &[Stretch], period: &Range<u64>) -> f64 {
     within / all
 }
 
+/// The time between two interim entries of a job, or all of its time.
+struct Interval<'a> {
+    during: Range<u64>,
+    /// The parts, from 0 to 1, of the job's core time, GPU time and charge.
+    parts: [f64; 3],
+    /// The values of [`LABEL_COLUMNS`]; `None` for the job's own.
+    labels: Option<&'a [String; 3]>,
+}
+
+impl SummedJob {
+    fn charge_ms(&self) -> u64 {
+        if self.weighted > 0 { self.billing_ms } else { self.core_ms }
+    }
+
+    fn intervals<'a>(&self, interims: &'a [InterimUse], whole: Range<u64>) -> Vec<Interval<'a>> {
+        let totals = [self.core_ms, self.gpu_ms, self.charge_ms()];
+        let mut intervals = Vec::new();
+        let mut before = [0.0; 3];
+        let mut from_ms = whole.start;
+        // A job that is requeued after its end has several rows under one number.
+        for interim in interims.iter().filter(|interim| whole.contains(&interim.at_ms)) {
+            let mut parts = [0.0; 3];
+            for (at, part) in parts.iter_mut().enumerate() {
+                let so_far = (interim.used_ms[at] as f64 / totals[at].max(1) as f64).clamp(before[at], 1.0);
+                *part = so_far - before[at];
+                before[at] = so_far;
+            }
+            intervals.push(Interval { during: from_ms..interim.at_ms, parts, labels: Some(&interim.labels) });
+            from_ms = interim.at_ms;
+        }
+        intervals.push(Interval {
+            during: from_ms..whole.end,
+            parts: before.map(|part| 1.0 - part),
+            labels: None,
+        });
+        intervals
+    }
+}
+
 /// A month of the scheduler's time zone.
 #[derive(Default)]
 struct Month {
@@ -96,6 +139,8 @@ pub(crate) struct PeriodSums {
     now_ms: u64,
     /// Which of the text fields of [`AccountingTotals`] are keys.
     keys: Vec<&'static str>,
+    /// The query's accounts and queues, sorted. An empty list accepts all.
+    wanted_labels: [Vec<String>; 2],
     /// Whether a script's core time is divided between it and its steps.
     splits_scripts: bool,
     zone: TimeZone,
@@ -110,7 +155,10 @@ impl PeriodSums {
     pub fn new(query: &AccountingQuery, now_ms: u64) -> Self {
         let is_key = |name: &str| query.group_by.iter().any(|key| key == name);
         let selects_steps = !(query.ids.is_empty() && query.names.is_empty() && query.states.is_empty());
+        let mut wanted_labels = [query.accounts.clone(), query.queues.clone()];
+        wanted_labels.iter_mut().for_each(|names| names.sort_unstable());
         Self {
+            wanted_labels,
             period: query.start_key[0]..query.until_ms.min(NOT_ENDED_MS),
             now_ms,
             keys: AccountingTotals::TEXT_FIELDS.iter().copied().filter(|name| is_key(name)).collect(),
@@ -124,7 +172,8 @@ impl PeriodSums {
 
     /// The columns that [`Self::add`] reads after [`SUMMED_COLUMNS`].
     pub fn key_columns(&self) -> impl Iterator<Item = &'static str> {
-        self.keys.iter().copied().filter(|name| *name != MONTH_KEY)
+        let keys = self.keys.iter().copied().filter(|name| *name != MONTH_KEY);
+        LABEL_COLUMNS.into_iter().take(self.wanted_labels.len()).chain(keys)
     }
 
     pub fn count(&self) -> usize {
@@ -135,6 +184,7 @@ impl PeriodSums {
     pub fn add(
         &mut self,
         row: &Row<'_>,
+        interims: &BTreeMap<u64, Vec<InterimUse>>,
         parts_of: impl FnOnce(u64) -> rusqlite::Result<Vec<[u64; 3]>>,
     ) -> rusqlite::Result<()> {
         let job = SummedJob::read(row)?;
@@ -143,41 +193,67 @@ impl PeriodSums {
         let start_ms = if job.started_ms == 0 { end_ms } else { job.started_ms.min(end_ms) };
         // The start of a job that ran again may be that of its last run.
         let earliest_ms = if job.runs > 0 || !has_ended { job.submitted_ms.min(start_ms) } else { start_ms };
-        let mut month_at = None;
-        let mut column = SUMMED_COLUMNS.len();
-        for (at, name) in
-            AccountingTotals::TEXT_FIELDS.iter().enumerate().filter(|(_, name)| self.keys.contains(name))
-        {
-            if *name == MONTH_KEY {
-                month_at = Some(at);
-                continue;
-            }
-            let text = row.get_ref(column)?.as_str()?;
-            let text = if *name == "qos" && text.is_empty() {
-                dc_model::cluster::PolicyRequest::DEFAULT_QOS
-            } else {
-                text
-            };
-            text.clone_into(&mut self.key[at]);
-            column += 1;
-        }
+        let month_at = AccountingTotals::TEXT_FIELDS
+            .iter()
+            .position(|name| *name == MONTH_KEY && self.keys.contains(name));
+        let interims = interims.get(&job.id).map(Vec::as_slice).unwrap_or_default();
         let mut parts_of = Some(parts_of);
         let mut stretches = vec![Stretch { during: start_ms..end_ms, weight: 1 }];
-        let mut from_ms = earliest_ms.max(self.period.start);
-        while from_ms <= end_ms && from_ms < self.period.end {
-            let mut piece = from_ms..self.period.end;
-            if let Some(at) = month_at {
-                piece.end = piece.end.min(self.enter_month(from_ms, at));
+        for Interval { during, parts, labels } in job.intervals(interims, earliest_ms..end_ms + 1) {
+            if !self.enter_labels(row, labels)? {
+                continue;
             }
-            let is_whole = piece.start == earliest_ms && end_ms < piece.end;
-            if !is_whole && let Some(parts_of) = parts_of.take() {
-                self.replace_by_parts(&mut stretches, parts_of(job.id)?);
+            let mut from_ms = during.start.max(self.period.start);
+            let until_ms = during.end.min(self.period.end);
+            while from_ms < until_ms {
+                let mut piece = from_ms..until_ms;
+                if let Some(at) = month_at {
+                    piece.end = piece.end.min(self.enter_month(from_ms, at));
+                }
+                let mut within = 1.0;
+                if piece != during {
+                    if let Some(parts_of) = parts_of.take() {
+                        self.replace_by_parts(&mut stretches, parts_of(job.id)?);
+                    }
+                    let all = part_within(&stretches, &during);
+                    within = if all > 0.0 {
+                        part_within(&stretches, &piece) / all
+                    } else {
+                        f64::from(piece.start == during.start)
+                    };
+                }
+                self.add_part(&job, parts.map(|part| part * within), has_ended && piece.contains(&end_ms));
+                from_ms = piece.end;
             }
-            let part = if is_whole { 1.0 } else { part_within(&stretches, &piece) };
-            self.add_part(&job, part, has_ended && piece.contains(&end_ms));
-            from_ms = piece.end;
         }
         Ok(())
+    }
+
+    /// Puts a row's texts into the key, or these labels in place of its own. Returns whether the query wants them.
+    fn enter_labels(&mut self, row: &Row<'_>, labels: Option<&[String; 3]>) -> rusqlite::Result<bool> {
+        let mut column = SUMMED_COLUMNS.len();
+        let mut next_text = |name: &str| -> rusqlite::Result<&str> {
+            column += 1;
+            match labels.zip(LABEL_COLUMNS.iter().position(|label| *label == name)) {
+                Some((labels, at)) => Ok(&labels[at]),
+                None => Ok(row.get_ref(column - 1)?.as_str()?),
+            }
+        };
+        for (name, wanted) in LABEL_COLUMNS.iter().zip(&self.wanted_labels) {
+            let text = next_text(name)?;
+            if !wanted.is_empty() && wanted.binary_search_by(|other| other.as_str().cmp(text)).is_err() {
+                return Ok(false);
+            }
+        }
+        for (name, key) in AccountingTotals::TEXT_FIELDS.iter().zip(&mut self.key) {
+            if *name != MONTH_KEY && self.keys.contains(name) {
+                match next_text(name)? {
+                    "" if *name == "qos" => dc_model::cluster::PolicyRequest::DEFAULT_QOS.clone_into(key),
+                    text => text.clone_into(key),
+                }
+            }
+        }
+        Ok(true)
     }
 
     /// Puts the month of this time into the key, and returns its end.
@@ -201,7 +277,7 @@ impl PeriodSums {
         }
     }
 
-    fn add_part(&mut self, job: &SummedJob, part: f64, ends_here: bool) {
+    fn add_part(&mut self, job: &SummedJob, [part, gpu_part, charge_part]: [f64; 3], ends_here: bool) {
         if !ends_here && (part <= 0.0 || job.core_ms == 0) {
             return;
         }
@@ -209,10 +285,11 @@ impl PeriodSums {
             self.totals.insert(self.key.clone(), AccountingTotals::default());
         }
         let Some(sum) = self.totals.get_mut(&self.key) else { return };
-        let add = |sum: &mut u64, whole: u64| {
+        let add_part_of = |sum: &mut u64, whole: u64, part: f64| {
             let amount = if part < 1.0 { (whole as f64 * part).round() as u64 } else { whole };
             *sum = sum.saturating_add(amount);
         };
+        let add = |sum: &mut u64, whole: u64| add_part_of(sum, whole, part);
         if ends_here {
             sum.jobs += 1;
             sum.failed += u64::from(job.status != 0);
@@ -231,8 +308,8 @@ impl PeriodSums {
             if !self.splits_scripts {
                 add(&mut sum.core_ms, job.core_ms.max(job.charged_ms));
             }
-            add(&mut sum.gpu_ms, job.gpu_ms);
-            add(&mut sum.billing_ms, if job.weighted > 0 { job.billing_ms } else { job.core_ms });
+            add_part_of(&mut sum.gpu_ms, job.gpu_ms, gpu_part);
+            add_part_of(&mut sum.billing_ms, job.charge_ms(), charge_part);
             let cpus_per_core = job.cpus.max(job.cores).max(1) as f64 / job.cores.max(1) as f64;
             add(&mut sum.allocated_cpu_ms, (job.core_ms as f64 * cpus_per_core) as u64);
         }

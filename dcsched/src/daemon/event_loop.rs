@@ -227,6 +227,7 @@ impl Daemon {
         self.connections.flush(self.journal.backpressure(), now);
         self.close_marked_connections()?;
         self.journal.sync();
+        self.accounting.record_interims_if_due(&self.core, &self.job_cache, &mut self.journal)?;
         self.accounting.write_if_due(&self.journal, self.settings.history_bytes_max);
         self.listeners.resume_if_due(self.connections.poller(), now);
         if std::mem::take(&mut self.needs_heap_trim) {

@@ -69,7 +69,7 @@ impl EntryBuilder<'_> {
     }
 
     /// Adds what the running ranks and tasks of a job have used so far. The ledger counts each at its end.
-    fn with_running_attempts(&self, mut entry: AccountingEntry) -> AccountingEntry {
+    pub(super) fn with_running_attempts(&self, mut entry: AccountingEntry) -> AccountingEntry {
         let id = JobId(entry.id);
         let Some(view) = self.core.jobs().get(id).filter(|view| !pays_for_idle_cores(view)) else {
             return entry;

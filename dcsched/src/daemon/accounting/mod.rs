@@ -4,6 +4,7 @@
 
 mod entries;
 mod history;
+mod interim;
 mod measurements;
 mod recorder;
 mod run_entries;
@@ -46,6 +47,8 @@ pub struct Accounting {
     reported: ReportedEnd,
     /// Why each script's run has stopped. The cause is kept until the script is requeued.
     interruptions: BTreeMap<JobId, Interruption>,
+    /// The hour since 1970 in which interim entries were last due.
+    interim_hour: Option<u64>,
 }
 
 impl Accounting {
@@ -56,6 +59,7 @@ impl Accounting {
             usage: UsageMonitor::default(),
             reported: ReportedEnd::default(),
             interruptions: BTreeMap::new(),
+            interim_hour: None,
         })
     }
 

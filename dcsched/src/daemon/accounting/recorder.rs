@@ -9,6 +9,7 @@ use crate::daemon::query::failure_reason::{cause_of_failure, task_failure};
 use crate::daemon::query::job_cache::JobCache;
 use crate::daemon::{DaemonError, clock};
 use dc_job::job::JobPhase;
+use dc_model::cluster::control::ControlRecord;
 use dc_model::cluster::query::accounting::AccountingEntry;
 use dc_model::cluster::{BilledResources, ClusterRecord};
 use dc_model::wire::AttemptUsage;
@@ -65,6 +66,9 @@ impl DecisionRecorder<'_> {
             | ClusterRecord::MoveNoted { .. }
             | ClusterRecord::WaitOver { .. }
             | ClusterRecord::Changed { .. } => self.record_clock(),
+            ClusterRecord::Control { record: ControlRecord::Suspended { job, since } } => {
+                self.record_interim(job, since.is_none())
+            }
             ClusterRecord::Requeued { job } => self.record_interrupted_run(job),
             ClusterRecord::AllocationBegan { allocation, .. }
                 if self.core.jobs().get(allocation).is_some() =>
@@ -158,6 +162,11 @@ impl DecisionRecorder<'_> {
     /// Journals the entry of the run that a requeue ends. The tasks of an array get theirs as they stop.
     fn record_interrupted_run(&mut self, job: JobId) -> Result<(), DaemonError> {
         self.record_clock()?;
+        // A job that names several queues may get another one for its next run.
+        if matches!(self.core.jobs().get(job), Some(view) if !view.resource_request().policy().queues.is_empty())
+        {
+            self.record_interim(job, false)?;
+        }
         let cause = self.interruptions.remove(&job).unwrap_or(Interruption::Requeued);
         let entries = match self.core.jobs().get(job) {
             Some(view) if !self.job_cache.is_array(job) => {
@@ -298,7 +307,11 @@ impl DecisionRecorder<'_> {
                     BilledResources { cores, mem_bytes, ..meter.held() }
                 }
             };
-            self.record_billing(job, meter.weights.bill(held.cores, held.mem_bytes, held.gpus_milli))?;
+            let repriced = meter.weights.bill(held.cores, held.mem_bytes, held.gpus_milli);
+            if repriced != held {
+                self.record_interim(job, false)?;
+            }
+            self.record_billing(job, repriced)?;
         }
         Ok(())
     }

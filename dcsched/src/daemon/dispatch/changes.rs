@@ -212,6 +212,9 @@ impl Daemon {
                 change.held = Some(Hold::ByOperator);
             }
             info!(%job, uid = caller.principal.uid(), ?change, "change");
+            if change.ticket.is_some() {
+                self.accounting.before_move(&self.core, &self.job_cache, &mut self.journal, job)?;
+            }
             let requeued_tasks = change::requeued_tasks(&self.core, job, &change);
             lines.push(change::describe_change(&self.core, job, &change, requeued_tasks.as_deref()));
             if change.requeue {

@@ -1,0 +1,71 @@
+//! Journals interim entries where the rate of a job's use changes, or the account that it goes to.
+
+use super::Accounting;
+use super::entries::pays_for_idle_cores;
+use super::recorder::DecisionRecorder;
+use crate::daemon::journal::SchedulerJournal;
+use crate::daemon::query::job_cache::JobCache;
+use crate::daemon::{DaemonError, clock};
+use dc_model::cluster::query::accounting::AccountingEntry;
+use dcsched_accounting::interim::interim_entry;
+use dcsched_accounting::record::AccountingRecord;
+use dcsched_core::cluster::{Cluster, JobId};
+
+const HOUR_MS: u64 = 3_600_000;
+
+impl DecisionRecorder<'_> {
+    /// With `ends_suspension` the entry has no use, since the ledger takes the pause off only afterwards.
+    pub(super) fn record_interim(&mut self, job: JobId, ends_suspension: bool) -> Result<(), DaemonError> {
+        let entries = self.entries();
+        if entries.aux_state.ledger.nodes_used_by(job).next().is_none() {
+            return Ok(());
+        }
+        let Some(entry) = entries.accounting_entry(job).filter(|entry| entry.parent == 0) else {
+            return Ok(());
+        };
+        let mut interim = interim_entry(&entries.with_running_attempts(entry), clock::unix_ms());
+        if ends_suspension {
+            interim = AccountingEntry { core_ms: 0, gpu_ms: 0, billing_ms: 0, ..interim };
+        }
+        self.journal.append_aux_record(AccountingRecord::Interim(Box::new(interim)).encode())
+    }
+}
+
+impl Accounting {
+    /// Keeps what a job has used so far with its present account, queue and QOS.
+    pub fn before_move(
+        &mut self,
+        core: &Cluster,
+        job_cache: &JobCache,
+        journal: &mut SchedulerJournal,
+        job: JobId,
+    ) -> Result<(), DaemonError> {
+        self.recorder(core, job_cache, journal).record_interim(job, false)
+    }
+
+    /// Records once an hour the jobs whose cores come and go with subtasks that have no entries of their own.
+    pub fn record_interims_if_due(
+        &mut self,
+        core: &Cluster,
+        job_cache: &JobCache,
+        journal: &mut SchedulerJournal,
+    ) -> Result<(), DaemonError> {
+        let hour = clock::unix_ms() / HOUR_MS;
+        if self.interim_hour.replace(hour).unwrap_or(hour) == hour || journal.is_full() {
+            return Ok(());
+        }
+        let started: Vec<JobId> = journal.aux_state().ledger.started_jobs().collect();
+        for id in started {
+            let Some(view) =
+                core.jobs().get(id).filter(|view| !view.is_script() && !pays_for_idle_cores(view))
+            else {
+                continue;
+            };
+            let Some(job) = view.job().filter(|job| !job.is_idle()) else { continue };
+            if job.spec().needs.len() > 1 && !job.spec().is_gang() {
+                self.recorder(core, job_cache, journal).record_interim(id, false)?;
+            }
+        }
+        Ok(())
+    }
+}
