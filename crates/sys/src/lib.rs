@@ -3,6 +3,7 @@
 
 pub mod library;
 pub mod mailbox;
+pub mod pauses;
 
 #[cfg(any(test, feature = "fakes"))]
 pub mod fakes;

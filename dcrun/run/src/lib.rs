@@ -308,7 +308,20 @@ fn resume_local_step(
     let directory = step.find_earlier_directory(session.at)?;
     let mut run_options = RunOptions { continues_in_rerun: true, ..session.run_options.clone() };
     let changes = ResumeOverrides { force: false, merges: &[], files: &[] };
-    match prepare::resume(&directory, changes, &mut run_options, session.at, machine) {
+    let mut has_waited = false;
+    let resumed = loop {
+        match prepare::resume(&directory, changes, &mut run_options, session.at, machine) {
+            // A lost node may only have paused the earlier run. A new start would overwrite its restart files.
+            Err(error) if error.is_job_running() && step.has_restart_files => {
+                if !std::mem::replace(&mut has_waited, true) {
+                    messages::print_message(&format!("this step waits for its earlier run: {error}"));
+                }
+                signals::with_signals_unblocked(|| std::thread::sleep(std::time::Duration::from_secs(1)));
+            }
+            resumed => break resumed,
+        }
+    };
+    match resumed {
         Ok(ResumeOutcome::Ready(ready)) => {
             if run_options.verbosity > Verbosity::Quiet {
                 messages::print_message("this step goes on from the script's earlier run");

@@ -53,7 +53,7 @@ layouts! { WireFormat;
         0x3d => Silence { ranks, order },
         0x3f => Task(order),
     }
-    struct TaskOrder { subtask, attempt, time_limit_s, is_suspended }
+    struct TaskOrder { subtask, attempt, time_limit_s, is_suspended, has_killed_step }
     struct WatchedRanks { subtask, attempt }
     enum SilenceOrder: u8, "order" { 0 => Say { text: LossyText, is_detached }, 1 => TakeStacks, 2 => Stall(order) }
     struct StallOrder { subtask, stall_s, stacks: LossyText, finding: LossyText, requeues, is_detached }

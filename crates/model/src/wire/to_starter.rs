@@ -92,7 +92,7 @@ pub struct GangLaunch {
     pub nodes: Vec<u32>,
 }
 
-/// The present settings of a running task. An order can be repeated.
+/// The present settings of a running script or task. An order can be repeated.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct TaskOrder {
     pub subtask: SubtaskId,
@@ -100,6 +100,8 @@ pub struct TaskOrder {
     /// 0: none.
     pub time_limit_s: u32,
     pub is_suspended: bool,
+    /// Whether a task of one of the script's steps was killed, so that nobody finishes the save that it was writing.
+    pub has_killed_step: bool,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]

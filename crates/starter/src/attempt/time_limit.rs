@@ -25,6 +25,17 @@ pub fn time_left(table: &AttemptTable, key: AttemptKey) -> Option<Duration> {
     Some(limit.saturating_sub(ran))
 }
 
+/// Takes a pause that has just ended off the run time of the attempts that had begun before it.
+pub fn credit_pause(table: &mut AttemptTable, length: Duration) {
+    for key in table.keys() {
+        if let Some(entry) = table.get_mut(key)
+            && matches!(entry.running_process(), Some(process) if process.started_at.elapsed() >= length)
+        {
+            entry.shift_by_pause(length);
+        }
+    }
+}
+
 /// Gives an attempt a new time limit; 0 means none.
 pub fn change(table: &mut AttemptTable, key: AttemptKey, seconds: u32, timers: &mut StarterTimers) {
     let Some(entry) = table.get_mut(key).filter(|entry| !entry.is_over_time_limit) else { return };

@@ -142,6 +142,9 @@ impl Starter {
         self.sampler.on_attempt_started(script);
         self.file_watches.on_started(key, process.pid);
         self.control.send(&entry.report_start(process.pid));
+        if self.serve.is_none() && entry.launch.resources.time_limit_s.is_some() {
+            self.outer_pauses.get_or_insert_with(dc_sys::pauses::PauseDetector::start);
+        }
         time_limit::arm(&self.table, key, &mut self.timers);
         self.signal_suspended_tasks([key]);
     }

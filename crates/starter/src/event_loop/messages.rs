@@ -130,6 +130,9 @@ impl Starter {
                         suspension::set_suspended(&mut self.table, key, is_suspended);
                         self.signal_suspended_tasks([key]);
                         time_limit::change(&mut self.table, key, order.time_limit_s, &mut self.timers);
+                        if order.has_killed_step {
+                            self.file_watches.on_step_killed(key);
+                        }
                     }
                 }
                 ToStarter::Gpus(host) => {

@@ -24,6 +24,7 @@ use crate::attempt::script::BatchScriptState;
 use crate::attempt::state_machine::{AttemptEvent, AttemptState};
 use crate::attempt::stopping::check_suspended_wrappers;
 use crate::attempt::table::AttemptTable;
+use crate::attempt::time_limit;
 use crate::checkpoint::lookups::{CheckpointLookups, HelperEvent};
 use crate::control::connection::{ClientRefused, ControlLinkArgs, ControlLinkEvent};
 use crate::control::inherited_fds::InheritedFds;
@@ -45,6 +46,7 @@ use crate::timers::{StarterTimer, StarterTimers};
 use crate::usage::{UsageSampler, report_sample};
 use dc_host::launch::ProcessLauncher;
 use dc_model::wire::FromStarter;
+use dc_sys::pauses::PauseDetector;
 use messages::MessageBatchOutcome;
 use std::io::{self, Write};
 use std::os::fd::OwnedFd;
@@ -98,6 +100,8 @@ pub struct Starter {
     footprints: FootprintWatch,
     mpi_libraries: MpiLibraryWatch,
     block_times: BlockTimeLog,
+    /// Set in a private starter with time limits. It is suspended with the task or the Slurm job that it runs in.
+    outer_pauses: Option<PauseDetector>,
 }
 
 /// Runs a private starter on the descriptors that it has inherited from dcrun.
@@ -151,6 +155,7 @@ impl Starter {
             footprints: FootprintWatch::default(),
             mpi_libraries: MpiLibraryWatch::default(),
             block_times: BlockTimeLog::default(),
+            outer_pauses: None,
         })
     }
 
@@ -206,6 +211,11 @@ impl Starter {
         }
         let timeout = if has_more_messages { Some(Duration::ZERO) } else { self.time_until_due(now) };
         let ready = self.poll_descriptors(timeout)?;
+        if let Some(detector) = &mut self.outer_pauses
+            && let Some(length) = detector.take_pause()
+        {
+            time_limit::credit_pause(&mut self.table, length);
+        }
         if ready.output {
             self.io.socket_mut().receive();
         } else if ready.reader_gone {

@@ -5,6 +5,7 @@ use crate::control::batching::SendBatching;
 use crate::control::socket::ClientGone;
 use crate::gang::LocalGang;
 use crate::serve::SOCKET_CHECK_INTERVAL;
+use dc_sys::pauses::PauseDetector;
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use std::os::fd::{AsFd, BorrowedFd};
@@ -40,6 +41,7 @@ impl Starter {
             if polls_execs { Some(EXEC_POLL_INTERVAL) } else { None },
             self.reaper.reap_at().map(|at| at.saturating_duration_since(now)),
             if checks_socket { Some(SOCKET_CHECK_INTERVAL) } else { None },
+            self.outer_pauses.as_ref().map(|_| PauseDetector::INTERVAL),
         ];
         waits.into_iter().flatten().min()
     }

@@ -35,6 +35,13 @@ pub(crate) fn translate_sbatch_options(
     for given in [&mut options.output, &mut options.error, &mut options.input].into_iter().flatten() {
         *given = translate_file_pattern(given, name, is_array);
     }
+    if is_array {
+        let files = &mut options.restart_files;
+        for pattern in &mut files.checkpoint_files {
+            let parts: Vec<String> = pattern.split("%%").map(|part| part.replace("%j", "%i")).collect();
+            *pattern = parts.join("%%");
+        }
+    }
     translate_node_count(options)
 }
 

@@ -163,6 +163,9 @@ impl Daemon {
                 command_outcome,
                 ..
             } => {
+                if leaders_only && let Some(event) = stop::wake_placeholder(&self.core, caller, job, signal) {
+                    self.step_core(event)?;
+                }
                 if let Some(outcome) = command_outcome {
                     let job = caller.authorized_job(&self.core, job, Permission::Signal)?.id;
                     self.step_core(ClusterEvent::CommandFailed { job, outcome })?;

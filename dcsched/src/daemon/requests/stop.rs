@@ -93,3 +93,16 @@ pub fn is_step_of_restarting_script(core: &Cluster, view: &JobView<'_>) -> bool 
     request.step.is_some()
         && matches!(script.job(), Some(job) if job.spec().options.failure.has_restart_files)
 }
+
+/// The event that continues a suspended job of srun or salloc, if this signal for its placeholder ends it.
+pub fn wake_placeholder(core: &Cluster, caller: Caller, which: JobRef, signal: u8) -> Option<ClusterEvent> {
+    let view = caller.authorized_job(core, which, Permission::Signal).ok()?;
+    let is_end = [nix::libc::SIGURG, nix::libc::SIGWINCH].contains(&signal.into());
+    if !is_end || !view.resource_request().is_interactive() || !core.jobs().is_suspended(view.id) {
+        return None;
+    }
+    Some(ClusterEvent::Control(dcsched_core::cluster::ControlEvent::Suspend {
+        job: view.id,
+        is_suspended: false,
+    }))
+}

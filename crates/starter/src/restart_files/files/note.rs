@@ -51,7 +51,7 @@ dc_model::layouts! { NoteFormat;
         unfinished, has_saved, has_overwritten_save, stop_files, extra_files, is_watched_to_end, has_removed_save,
         rejected_save, claim
     }
-    struct FileClaim { patterns, is_of_script, since_ns, shared_since_ns, latest_rival_ns }
+    struct FileClaim { patterns, is_of_script, since_ns, shared_since_ns, latest_rival_ns, until_ns }
 }
 
 impl RestartNote {

@@ -12,6 +12,9 @@ use std::time::{Duration, Instant};
 /// meanwhile.
 const ENDED_WRITER_REST: Duration = Duration::from_millis(500);
 
+/// How long the scheduler may take to tell a script's starter that a task of its step was killed.
+const KILL_REPORT_DELAY_MAX: Duration = Duration::from_secs(2);
+
 /// The files that a search has not found closed.
 #[derive(Default, Debug)]
 pub struct Writers {
@@ -33,11 +36,19 @@ pub struct WriterSearch {
     cwd: PathBuf,
     /// For each file the last process that was seen writing it, and when.
     writers: BTreeMap<String, (Pid, Instant)>,
+    /// The files whose writers were last found to have ended, and when.
+    ended_at: BTreeMap<String, Instant>,
 }
 
 impl WriterSearch {
     pub fn new(cwd: &Path) -> Self {
-        Self { cwd: cwd.to_owned(), writers: BTreeMap::new() }
+        Self { cwd: cwd.to_owned(), writers: BTreeMap::new(), ended_at: BTreeMap::new() }
+    }
+
+    /// The files whose writers have ended just before a kill was reported, without being seen to close them.
+    pub fn open_at_kill(&self, reported_at: Instant) -> BTreeSet<String> {
+        let recent = self.ended_at.iter().filter(|(_, at)| reported_at - **at < KILL_REPORT_DELAY_MAX);
+        recent.map(|(path, _)| path.clone()).collect()
     }
 
     /// Searches all visible processes for writers of these files, because the steps of a script are not its descendants.
@@ -63,10 +74,12 @@ impl WriterSearch {
         }
         let mut found = Writers { open: writers.keys().cloned().collect(), ended: BTreeSet::new() };
         for path in sought.into_values() {
-            if let Some((pid, seen_at)) = self.writers.get(path)
-                && seen_at.elapsed() < ENDED_WRITER_REST
-                && is_exiting(*pid)
-            {
+            let Some((pid, seen_at)) = self.writers.get(path).filter(|(pid, _)| is_exiting(*pid)) else {
+                continue;
+            };
+            self.ended_at.retain(|_, at| at.elapsed() < KILL_REPORT_DELAY_MAX);
+            self.ended_at.insert(path.clone(), Instant::now());
+            if seen_at.elapsed() < ENDED_WRITER_REST {
                 writers.insert(path.clone(), (*pid, *seen_at));
                 found.ended.insert(path.clone());
             }

@@ -67,6 +67,19 @@ fn check(rows: &[(&str, &str, &str)]) {
 }
 
 #[test]
+fn a_marker_vouches_for_neither_another_rank_nor_another_stage() {
+    let stages = "A/c1/w A/c1/end A/c2/w A/c2/end A/c3/w A/c3/end stored B/c1/w B/c1/end B/c2/w";
+    let directories = "c1/r0/w c1/r0/end c1/r1/w c1/r1/end stored c2/r0/w c2/r1/w c2/r0/end";
+    let only_first = "c1/r1/w c1/r0/w c1/r0/end stored c2/r0/w c2/r1/w c2/r0/end";
+    check(&[
+        ("*/c* done=end", stages, "own B/c1 -B/c2/w"),
+        ("c*/r%t done=end", directories, "stored -c2/r0/end -c2/r0/w -c2/r1/w"),
+        ("c*/r%t done=end", only_first, "own c2/r0,c2/r1"),
+        ("c*/r%t done=end.%t", "c1/r0/w c1/r1/w c1/r0/end.0", "nowhere"),
+    ]);
+}
+
+#[test]
 fn files_that_were_not_stored_are_used() {
     check(&[
         ("state", "state", "own state"),

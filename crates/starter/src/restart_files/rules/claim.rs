@@ -1,8 +1,10 @@
 //! Tells which restart files are a job's own, for a program that is told the name of its file: on another job's file it
 //! would go on without an error, and give a wrong result. Jobs compare their claims through their notes. No I/O.
 
+use super::numbers::form;
 use super::saves::{Generation, newest_time};
 use crate::restart_files::files::glob::MatchedFile;
+use std::collections::BTreeSet;
 
 /// In the notices that two jobs write files of the same patterns.
 pub const SHARED_NOTICE: &str = "another job writes files of the same pattern";
@@ -19,6 +21,8 @@ pub struct FileClaim {
     pub shared_since_ns: u64,
     /// The latest `since_ns` of the other jobs. It tells such a job that this one was still running then.
     pub latest_rival_ns: u64,
+    /// The job's last restart file, from the end of an attempt until the next one writes.
+    pub until_ns: u64,
 }
 
 impl FileClaim {
@@ -37,6 +41,32 @@ impl FileClaim {
             self.shared_since_ns = shared_ns;
         }
         self.latest_rival_ns = self.latest_rival_ns.max(other.since_ns);
+    }
+
+    /// Notes a running job that watches the same files. None did when `checked` was stored.
+    pub fn on_other_job(&mut self, checked: Option<&Generation>) {
+        if self.since_ns == 0 || self.is_shared() {
+            return;
+        }
+        self.shared_since_ns = match checked {
+            Some(generation) => u64::try_from(generation.modified_ns() + 1).unwrap_or(self.since_ns),
+            None => self.since_ns,
+        };
+    }
+
+    pub fn on_attempt_ended(&mut self, listing: &[MatchedFile]) {
+        if self.since_ns > 0 && self.until_ns == 0 {
+            self.until_ns = u64::try_from(newest_time(listing)).unwrap_or(0);
+        }
+    }
+
+    /// Leaves out the files with a new kind of name that have appeared while the job did not run.
+    pub fn drop_later_names(&self, listing: &mut Vec<MatchedFile>) {
+        let earlier = listing.iter().filter(|file| file.stamp.modified_ns <= self.until_ns.into());
+        let forms: BTreeSet<String> = earlier.map(|file| form(&file.matched)).collect();
+        if self.until_ns > 0 && !forms.is_empty() {
+            listing.retain(|file| file.pattern > 0 || file.is_named || forms.contains(&form(&file.matched)));
+        }
     }
 
     /// Whether a stored generation is known to be this job's.

@@ -246,10 +246,19 @@ impl<'a> SaveComparison<'a> {
     fn are_markers_complete(&self, files: &[&MatchedFile]) -> bool {
         let markers: Vec<_> = files.iter().filter(|file| file.is_marker).collect();
         let ranks: BTreeSet<u32> = markers.iter().filter_map(|marker| marker.marker_rank).collect();
-        match ranks.is_empty() {
-            true => !markers.is_empty(),
-            false => ranks.len() >= self.rules.ranks as usize,
+        if markers.is_empty() || !ranks.is_empty() && ranks.len() < self.rules.ranks as usize {
+            return false;
         }
+        // Only its files tell which ranks a script has, and only an earlier save whether each directory gets a marker.
+        let mut wanted: BTreeSet<u32> = self.save.files.iter().filter_map(|file| file.rank).collect();
+        if !ranks.is_empty() {
+            return self.rules.ranks > 1 || wanted.is_subset(&ranks);
+        }
+        let own_earlier = self.earlier.filter(|earlier| !earlier.is_from_earlier_job());
+        let earlier_markers =
+            own_earlier.iter().flat_map(|earlier| &earlier.files).filter(|file| file.is_marker);
+        wanted = &wanted & &earlier_markers.filter_map(|marker| marker.rank).collect();
+        wanted.is_subset(&markers.iter().filter_map(|marker| marker.rank).collect())
     }
 
     /// Whether a save under a new number has fewer files than the earlier one. It may be whole all the same.

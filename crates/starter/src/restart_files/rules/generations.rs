@@ -114,6 +114,19 @@ impl GenerationTracker {
         self.listing.iter().any(|file| !file.is_empty_directory && !self.logs.contains(&file.path))
     }
 
+    /// The files of the last listing, without open logs.
+    pub fn listing(&self) -> &[MatchedFile] {
+        &self.listing
+    }
+
+    /// The match of the first pattern that was written last during this attempt.
+    pub fn newest_written_name(&self) -> Option<&str> {
+        let newest =
+            self.listing.iter().filter(|file| file.pattern == 0).max_by_key(|file| file.stamp.modified_ns)?;
+        self.files[&newest.path].changed_at?;
+        Some(&newest.matched)
+    }
+
     pub fn extra_files(&self) -> &BTreeSet<String> {
         &self.rules.extra_files
     }

@@ -10,5 +10,6 @@ pub(super) mod numbers;
 pub(super) mod progress;
 pub(super) mod removal;
 pub(super) mod saves;
+mod stages;
 #[cfg(test)]
 mod test_files;

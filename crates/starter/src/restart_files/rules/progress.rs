@@ -304,7 +304,12 @@ impl<'a> SaveProgress<'a> {
                 let has_new_marker = self.written.iter().any(|written| written.file.is_marker);
                 let is_marker_open =
                     self.written.iter().any(|written| written.file.is_marker && written.history.is_open);
-                is_marker_open || has_open_file && !has_new_marker && self.save.step.is_none()
+                // The marker of one rank says nothing of the file that another has open.
+                let is_of_rank =
+                    |file: &MatchedFile| file.is_marker && file.marker_rank.or(file.rank).is_some();
+                let is_unmarked =
+                    self.save.all_files().any(is_of_rank) || !has_new_marker && self.save.step.is_none();
+                is_marker_open || has_open_file && is_unmarked
             }
             _ if has_open_file || self.written.iter().any(WrittenFile::is_emptied) => true,
             Some(_) => self.last.is_some() || now < self.changed_at() + REST,

@@ -2,6 +2,7 @@
 
 use super::file_history::REST;
 use super::numbers::{self, form};
+use super::stages::forms_of_earlier_stages;
 use crate::restart_files::files::glob::MatchedFile;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -199,6 +200,8 @@ pub fn find_saves<'a>(files: &'a [MatchedFile], rules: &SaveRules) -> Vec<Save<'
     let mut saves: BTreeMap<(Option<u64>, String), Save<'a>> = BTreeMap::new();
     let has_alternatives = rules.names_checkpoint || is_pair_in_turn(files);
     let mut others: BTreeMap<Option<u64>, Vec<&MatchedFile>> = BTreeMap::new();
+    let numbered = files.iter().zip(&numbers).filter_map(|(file, name)| Some((file, name.step?)));
+    let earlier_stages = forms_of_earlier_stages(numbered, rules.has_marker);
     for (file, name) in files.iter().zip(numbers) {
         let step = if is_numbered { name.step } else { None };
 
@@ -207,7 +210,10 @@ pub fn find_saves<'a>(files: &'a [MatchedFile], rules: &SaveRules) -> Vec<Save<'
             others.entry(step).or_default().push(file);
             continue;
         }
-        let letters = if has_alternatives { form(&file.variable_text) } else { String::new() };
+        let mut letters = form(&file.variable_text);
+        if !has_alternatives {
+            letters = if earlier_stages.contains(&letters) { "earlier".to_owned() } else { String::new() };
+        }
         let save = saves.entry((step, letters)).or_default();
         save.step = step;
         save.files.push(file);

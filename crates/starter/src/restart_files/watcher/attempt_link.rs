@@ -18,6 +18,8 @@ const WAIT_INTERVAL: Duration = Duration::from_millis(200);
 pub enum ToWatcher {
     Started(Pid),
     Ended(RankEnd),
+    /// A task of one of the script's steps was killed.
+    StepKilled,
     /// The program was asked to save at this time, and these shells are suspended meanwhile.
     Asked(Instant, Vec<HeldShells>),
     /// The program is to be stopped, and is killed after this time unless it has saved.
@@ -140,6 +142,7 @@ pub struct AttemptLink {
     end: Option<(RankEnd, Instant)>,
     asked_at: Option<Instant>,
     is_stopped: bool,
+    step_killed_at: Option<Instant>,
     new_request: Option<NewRequest>,
     held_shells: Vec<HeldShells>,
     exchanged: Option<Vec<u8>>,
@@ -164,6 +167,7 @@ impl AttemptLink {
             end: None,
             asked_at: None,
             is_stopped: false,
+            step_killed_at: None,
             new_request: None,
             held_shells: Vec::new(),
             exchanged: None,
@@ -195,6 +199,7 @@ impl AttemptLink {
         match message {
             ToWatcher::Started(pid) => self.rank_pids.push(pid),
             ToWatcher::Ended(end) => self.on_rank_ended(end),
+            ToWatcher::StepKilled => _ = self.step_killed_at.get_or_insert(now),
             ToWatcher::Asked(at, shells) => {
                 self.asked_at = Some(at);
                 self.new_request = Some(NewRequest { at, grace: None });
@@ -226,6 +231,10 @@ impl AttemptLink {
         self.is_stopped
     }
 
+    pub fn step_killed_at(&self) -> Option<Instant> {
+        self.step_killed_at
+    }
+
     pub fn end(&self) -> Option<RankEnd> {
         self.end.map(|(end, _)| end)
     }
@@ -245,7 +254,9 @@ impl AttemptLink {
     /// Whether all ranks of this node run. The end of one closes its files, whatever their state.
     pub fn are_ranks_running(&mut self) -> bool {
         self.receive(Duration::ZERO);
-        self.end.is_none() && !self.rank_pids.iter().any(|pid| writers::is_exiting(*pid))
+        self.end.is_none()
+            && self.step_killed_at.is_none()
+            && !self.rank_pids.iter().any(|pid| writers::is_exiting(*pid))
     }
 
     /// Waits for a condition. `None` once the other nodes cannot be expected to answer.

@@ -52,13 +52,14 @@ pub fn lead(setup: &WatcherSetup, link: &mut AttemptLink) -> bool {
     let mut note = NoteFile::open(&setup.cwd, setup.job, setup.subtasks[0]);
     // The node of the last attempt may have been lost after a request.
     clear_stop_files(&setup.cwd, &note.content().stop_files).into_iter().for_each(|text| link.notify(text));
-    // A program that is told its file has a claim instead.
-    let pattern_lock = if rules.names_checkpoint {
-        None
-    } else {
-        PatternLock::acquire(&setup.cwd, setup.job, &options.patterns, setup.is_script)
-    };
-    let has_other_job = matches!(&pattern_lock, Some(lock) if lock.has_other_job());
+    let pattern_lock = PatternLock::acquire(
+        &setup.cwd,
+        setup.job,
+        &setup.relative_patterns(),
+        setup.is_script,
+        rules.names_checkpoint,
+    );
+    let has_other_job = matches!(&pattern_lock, Some(lock) if lock.has_other_job(&patterns.list(&setup.cwd)));
     let mut restart = PreparedRestart::default();
     if setup.is_restart() {
         restart = match prepare_restart(setup, &patterns, &rules, &note, has_other_job) {
@@ -86,6 +87,7 @@ pub fn lead(setup: &WatcherSetup, link: &mut AttemptLink) -> bool {
     rules.extra_files.extend(note.content().extra_files.iter().cloned());
     let start = restart.start.clone();
     let mut leader = Leader::new(setup, link, patterns, rules, note, restart);
+    leader.pattern_lock = pattern_lock;
     leader.remove_request_file();
     if leader.start_ranks(start).is_some() {
         leader.watch();
@@ -118,6 +120,7 @@ struct Leader<'a> {
     store: GenerationStore<'a>,
     note: NoteFile,
     claim: FileClaim,
+    pattern_lock: Option<PatternLock>,
     /// The name of the save that the attempt goes on from, until it has finished another.
     given_save: String,
     /// Those of the setup's stop files that are no restart files, and did not exist when the attempt began.
@@ -165,6 +168,7 @@ impl<'a> Leader<'a> {
         let given_name = restart.generation.as_ref().and_then(|save| save.names.first());
         Self {
             claim: restart.claim,
+            pattern_lock: None,
             given_save: given_name.cloned().unwrap_or_default(),
             test: RestartTest::new(setup, restart.generation.as_ref(), &rules),
             has_save: match restart.generation.as_ref() {
@@ -332,6 +336,11 @@ impl<'a> Leader<'a> {
             self.starts.find_new_starts(&self.setup.cwd, &mut listing);
         }
         let may_be_open = self.tracker.on_listing(self.now(), listing);
+        if let Some(lock) = &mut self.pattern_lock
+            && let Some(name) = self.tracker.newest_written_name()
+        {
+            lock.hold_name(name);
+        }
         if let Some(changed_at) = self.tracker.changed_at() {
             self.changed_at = self.started_at + changed_at;
         }
@@ -443,6 +452,12 @@ impl<'a> Leader<'a> {
     fn look_for_rivals(&mut self) {
         let was_shared = self.claim.is_shared();
         self.claim = self.note.contested_claim();
+        if self.claim.since_ns > 0
+            && let Some(lock) = &self.pattern_lock
+            && lock.has_other_job(self.tracker.listing())
+        {
+            self.claim.on_other_job(self.tracker.last_save());
+        }
         if self.claim.is_shared() && !was_shared {
             self.link.notify(format!(
                 "{SHARED_NOTICE}, so a restart cannot use them; give each job a pattern of its own"
@@ -472,11 +487,17 @@ impl<'a> Leader<'a> {
             && let Some(first_save_ns) = verdict.first_save_ns
         {
             self.claim = FileClaim {
-                patterns: self.setup.options.patterns.clone(),
+                patterns: self.setup.relative_patterns(),
                 is_of_script: self.setup.is_script,
                 since_ns: u64::try_from(first_save_ns).unwrap_or(0),
                 ..FileClaim::default()
             };
+        }
+        if verdict.first_save_ns.is_some() {
+            self.claim.until_ns = 0;
+        }
+        if is_final {
+            self.claim.on_attempt_ended(self.tracker.listing());
         }
         note.claim = self.claim.clone();
         // Without the note a restart tries the program's own files first.
@@ -544,6 +565,10 @@ impl<'a> Leader<'a> {
         if end != RankEnd::Finished && !self.is_request_unread() {
             self.note_request();
             self.list();
+            if let Some(killed_at) = self.link.step_killed_at() {
+                let open = self.writers.open_at_kill(killed_at);
+                self.tracker.on_searched(&Vec::from_iter(open.iter().cloned()), &open, false);
+            }
             let exit = match end {
                 RankEnd::Exited(exit) => Some(exit),
                 _ => None,

@@ -11,6 +11,7 @@ mod store;
 pub(super) mod tmpdir_files;
 
 use crate::restart_files::files::opened::OpenedFiles;
+use crate::restart_files::files::pattern_lock::relative_name;
 use crate::restart_files::files::writers::WriterSearch;
 use attempt_link::{AttemptLink, LeaderMessage, RankEnd, StartKind, TestOrder, Vote, WatcherEvent};
 use dc_model::job::RestartFileOptions;
@@ -58,6 +59,11 @@ pub struct WatcherSetup {
 impl WatcherSetup {
     pub fn is_restart(&self) -> bool {
         self.attempt > Attempt(1)
+    }
+
+    /// The patterns in the spelling by which jobs compare them.
+    pub fn relative_patterns(&self) -> Vec<String> {
+        self.options.patterns.iter().map(|pattern| relative_name(&self.cwd, pattern)).collect()
     }
 
     pub fn open_origin(&self) -> Result<Option<CheckpointReader>, CheckpointError> {

@@ -71,7 +71,7 @@ struct StoredCheckpoint {
     other_links: Vec<StoredLink>,
 }
 
-/// With `has_other_job`, a job that runs in the same directory has the same patterns.
+/// With `has_other_job`, a job that runs in the same directory watches the same files.
 pub fn prepare_restart(
     setup: &WatcherSetup,
     patterns: &FilePatterns,
@@ -80,13 +80,18 @@ pub fn prepare_restart(
     has_other_job: bool,
 ) -> Result<PreparedRestart, RestoreError> {
     let note = note_file.content();
-    let claim = note_file.contested_claim();
+    let mut claim = note_file.contested_claim();
     let mut stored = if note.has_removed_save { None } else { StoredCheckpoint::open(setup, patterns)? };
+    if has_other_job {
+        let generation = stored.as_ref().map(|stored| &stored.generation);
+        claim.on_other_job(generation.filter(|generation| !generation.is_from_earlier_job()));
+    }
     stored.take_if(|stored| !claim.has_generation(&stored.generation));
     let mut listing = patterns.list(&setup.cwd);
     let next_claim = if claim.is_shared() { claim.after(&listing) } else { claim.clone() };
     if rules.names_checkpoint {
         listing.retain(|file| claim.has_file(file, stored.as_ref().map(|stored| &stored.generation)));
+        claim.drop_later_names(&mut listing);
     }
     // A state that the script has copied into its new TMPDIR has a later time than the step's last save.
     if matches!(&stored, Some(stored) if !stored.generation.is_from_earlier_job())
@@ -111,7 +116,7 @@ pub fn prepare_restart(
         rejected_save: &note.rejected_save,
         may_begin_again: setup.options.may_begin_again,
     });
-    if has_other_job {
+    if has_other_job && !rules.names_checkpoint {
         return Ok(restart_beside_other_job(setup, &choice));
     }
     let has_own_stored = matches!(&stored, Some(stored) if !stored.generation.is_from_earlier_job());

@@ -25,6 +25,9 @@ fn classify_end(
     key: AttemptKey,
     report: AttemptEndReport,
 ) -> (RankEnd, bool) {
+    if watch.has_killed_step {
+        return (RankEnd::Killed, false);
+    }
     let signal = report.outcome.signal();
     let is_stopped = report.stopped || entry.is_over_time_limit;
     // The signal has gone only to processes that catch it, and 128 plus its number is their usual status.

@@ -73,6 +73,8 @@ struct RestartFileWatch {
     is_near_time_limit: bool,
     /// Whether the stop file of the last request still exists, so that an exit is due to it however late it comes.
     has_stop_file: bool,
+    /// Whether a task of one of the script's steps was killed. The script then counts as killed too.
+    has_killed_step: bool,
     /// Whether dc has ended the shells around a program that had exited on request.
     has_ended_shells: bool,
     /// The attempts whose stop signal waits for the program to save.
@@ -300,6 +302,13 @@ impl RestartFileWatches {
     pub fn on_started(&self, key: AttemptKey, pid: Pid) {
         if let Some(watch) = self.get(key) {
             watch.send(ToWatcher::Started(pid));
+        }
+    }
+
+    pub fn on_step_killed(&mut self, key: AttemptKey) {
+        if let Some(watch) = self.get_mut(key) {
+            watch.has_killed_step = true;
+            watch.send(ToWatcher::StepKilled);
         }
     }
 

@@ -178,7 +178,9 @@ impl RestartFileWatches {
     /// Whether a program that is being stopped should be asked to save first.
     pub fn wants_save_before_stop(&self, key: AttemptKey) -> bool {
         match self.get(key) {
-            Some(watch) => !watch.deferred_stops.contains(&key) && !watch.has_just_saved(),
+            Some(watch) => {
+                !watch.deferred_stops.contains(&key) && !watch.has_just_saved() && !watch.has_killed_step
+            }
             None => false,
         }
     }

@@ -251,6 +251,12 @@ impl LocalBackend {
 
     fn check_deadlines(&mut self) {
         let now_ns = self.reporter.now_ns();
+        if let Some(limit_ns) = &mut self.time_limit_ns
+            && let Some(detector) = &mut self.outer_pauses
+            && let Some(length) = detector.take_pause()
+        {
+            *limit_ns = limit_ns.saturating_add(length.as_nanos() as u64);
+        }
         if self.time_limit_ns.is_some_and(|limit| now_ns >= limit) {
             self.time_limit_ns = None;
             self.events.push_back(JobEvent::Stop { reason: StopReason::TimeLimit });

@@ -99,6 +99,8 @@ struct LocalBackend {
     time_limit_ns: Option<u64>,
     /// When to kill a starter that has not obeyed the order to kill its ranks.
     starter_kill_deadline_ns: Option<u64>,
+    /// Set inside an array's task, whose suspension does not count against the time limit.
+    outer_pauses: Option<dc_sys::pauses::PauseDetector>,
     /// When a stopping job should have ended. A signal after that makes dcrun exit, whatever it is waiting for.
     stop_deadline_ns: Option<u64>,
     rebound_ranks: BTreeSet<u32>,
@@ -187,6 +189,8 @@ pub(crate) fn run_local_job(session: DcrunSession<'_>, ready: ReadyLocalJob) -> 
             notices: Vec::new(),
             silences: silence::LocalSilences::default(),
             starter_kill_deadline_ns: None,
+            outer_pauses: std::env::var_os("DC_ARRAY_TASK_ID")
+                .map(|_| dc_sys::pauses::PauseDetector::start()),
             stop_deadline_ns: None,
             rebound_ranks: BTreeSet::new(),
             claimed,

@@ -319,13 +319,17 @@ impl Cluster {
         if !job.is_paused() {
             self.end_suspension(now, Target::whole(id), out);
             self.step_job(now, id, JobEvent::Paused(true), out);
-            for job in inside {
+            let spares_steps = self.tables.jobs().stops_its_own_steps(id);
+            for job in inside.into_iter().filter(|_| !spares_steps) {
                 self.stop_job(now, job, STOPPED_BY_SIGTERM, format!("its script {id} was requeued"), out);
             }
             self.dependencies.recheck_held_job(&self.tables, id);
             return false;
         }
         if !job.is_idle() || !live.node_shares.is_empty() || !inside.is_empty() {
+            if job.is_idle() && job.spec().options.failure.has_restart_files {
+                self.stop_remaining_steps(now, id, &format!("its script {id} was requeued"), out);
+            }
             return false;
         }
         if self.tables.allocations().has_array_lanes(id)

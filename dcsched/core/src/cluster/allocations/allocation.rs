@@ -248,7 +248,8 @@ pub(crate) fn free_allocation(
 
 fn stop_allocation(tables: &Tables, id: JobId, reason: StopReason) -> Vec<Request> {
     let mut requests = Vec::new();
-    for job in tables.allocations().jobs_in(id) {
+    let spares_steps = tables.jobs().stops_its_own_steps(id);
+    for job in tables.allocations().jobs_in(id).filter(|job| *job == id || !spares_steps) {
         let why = match reason {
             StopReason::TimeLimit if job == id => "stopped at its time limit (-t)".to_owned(),
             _ => format!("its allocation {id} has ended"),
@@ -327,6 +328,22 @@ impl Cluster {
         }
     }
 
+    /// Stops the jobs that a script has left running in its allocation.
+    pub(crate) fn stop_remaining_steps(
+        &mut self,
+        now: Tick,
+        id: JobId,
+        why: &str,
+        out: &mut Vec<ClusterAction>,
+    ) {
+        let inside: Vec<JobId> = self.tables.allocations().inner_jobs(id).collect();
+        for job in inside {
+            if !self.tables.jobs().is_being_stopped(job) {
+                self.stop_job(now, job, STOPPED_BY_SIGTERM, why.to_owned(), out);
+            }
+        }
+    }
+
     /// Removes an ended job from its allocation. The end of a script also frees the script's allocation.
     pub(crate) fn leave_allocation(&mut self, now: Tick, job: JobId, out: &mut Vec<ClusterAction>) {
         let requests = step::clean_up_steps(&mut self.tables, job);
@@ -344,6 +361,7 @@ impl Cluster {
         if id == job {
             let requests = free_allocation(&mut self.tables, id, STOPPED_BY_SIGTERM, out);
             self.perform(now, requests, out);
+            self.stop_remaining_steps(now, id, &format!("its allocation {id} has ended"), out);
         }
         maybe_end_allocation(&mut self.tables, id, out);
     }

@@ -124,7 +124,12 @@ impl Jobs<'_> {
             self.task_limit_s(id, subtask)
         };
         let is_suspended = self.task_suspended_since(id, subtask).is_some();
-        Some((NodeId(entry.node), TaskOrder { subtask, attempt: entry.attempt, time_limit_s, is_suspended }))
+        let attempt = entry.attempt;
+        let has_killed_step = self.get(id)?.step_history().restarted_attempts(subtask).contains(&attempt);
+        Some((
+            NodeId(entry.node),
+            TaskOrder { subtask, attempt, time_limit_s, is_suspended, has_killed_step },
+        ))
     }
 
     /// The orders for all running tasks of an array that have settings of their own.

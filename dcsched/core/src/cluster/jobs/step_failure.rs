@@ -200,7 +200,11 @@ pub(crate) fn maybe_restart_script(
     if is_ending || !restarts_after_task_end(&script, subtask, outcome) {
         return Vec::new();
     }
+    let uuid = script.uuid();
     tables.commit_record(ClusterRecord::StepKilled { job: id, subtask, attempt, node }, out);
+    if let Some((node, order)) = tables.jobs().task_order(id, subtask) {
+        out.push(ClusterAction::UpdateTask { node, job: uuid, order });
+    }
     tables.jobs.request_script_check(id);
     stop_interrupted_runs(tables, id)
 }

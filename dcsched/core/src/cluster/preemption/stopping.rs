@@ -18,6 +18,13 @@ impl Jobs<'_> {
         !matches!(view.phase(), JobPhase::New | JobPhase::Running)
     }
 
+    /// Whether a script has restart files. Its steps write those, so they get their stop signal from the script's
+    /// starter, which waits for a save.
+    pub(crate) fn stops_its_own_steps(self, id: JobId) -> bool {
+        let Some(job) = self.decoded_job(id) else { return false };
+        job.spec().options.failure.has_restart_files && !job.is_idle() && self.is_script(id)
+    }
+
     /// Whether a script or a task would end by its preemption, because it must not run twice.
     pub(crate) fn is_rerun_forbidden(self, id: JobId) -> bool {
         let Some(view) = self.get(id) else { return false };

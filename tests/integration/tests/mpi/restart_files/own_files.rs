@@ -504,3 +504,35 @@ fn a_restart_moves_no_file_while_another_job_has_the_same_pattern() {
     assert_eq!(read(&test_dir, "save-2/model"), "2\n");
     assert!(!test_dir.path(".dc-watching").exists());
 }
+
+#[test]
+fn a_job_gets_no_file_of_another_whose_pattern_differs() {
+    for other_pattern in ["run10-*", "./run1*"] {
+        let test_dir = with_program(
+            r#"[ -z "$1" ] || exec cat "$1"; echo own >run1-1; stored 1; touch saved
+            until [ -e other ]; do sleep 0.02; done; kill -9 $$"#,
+        );
+        let other = "echo other >run10-5; stored 1; touch other; until [ -e go ]; do sleep 0.02; done";
+        test_dir.write_script("rival", &format!("{FUNCTIONS}{other}"));
+        let told = test_dir.dcrun("--checkpoint-files run1* --restart-with");
+        let own = told.arg("{command} {checkpoint}").arg("./program").start();
+        until("the first save", || test_dir.path("saved").exists().then_some(()));
+        let rival = test_dir.dcrun(&format!("--checkpoint-files {other_pattern} ./rival")).start();
+        assert_eq!(own.finish().assert_status(0).stdout_text(), "own\n");
+        test_dir.write("go", "");
+        let _ = rival.finish().assert_status(0);
+        assert_eq!(read(&test_dir, "run10-5"), "other\n");
+    }
+}
+
+#[test]
+fn a_resume_takes_no_new_kind_of_name_that_has_appeared_meanwhile() {
+    let test_dir = with_program(r#"[ -z "$1" ] || exec cat "$1"; echo own >sA1; stored 1; kill -9 $$"#);
+    let dcrun = || {
+        let line = "--continue job --restart-on none --checkpoint-files s[AB]* --restart-with";
+        test_dir.dcrun(line).arg("{command} {checkpoint}").arg("./program").run()
+    };
+    let _ = dcrun().assert_status(137);
+    test_dir.write("sB5", "other\n");
+    assert_eq!(dcrun().assert_status(0).stdout_text(), "own\n");
+}

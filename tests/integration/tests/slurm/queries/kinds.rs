@@ -292,3 +292,66 @@ fn an_immediate_srun_waits_for_the_victims_that_it_has_preempted() {
     site.wait_for_output("ls up", "up\n");
     site.assert_output("srun -Q -I -q high echo ran", "ran\n");
 }
+
+#[test]
+fn salloc_ends_with_its_command_while_its_job_is_suspended() {
+    let site = start();
+    site.assert_output("salloc -Q sh -c 'scontrol suspend 1; exit 3'", "[3]");
+    site.wait_for_output("sacct -nPX -o state", "FAILED\n");
+}
+
+#[test]
+fn the_step_of_a_script_saves_before_it_is_stopped() {
+    for (array, stop) in
+        [("", "scontrol requeuehold 1"), ("-a 1", "scontrol requeuehold 1"), ("", "dcctl update 1 time=1s")]
+    {
+        let site = start();
+        let program = "trap 'mkdir ck; echo 1 >ck/w; sleep 1; echo >ck/end' USR1; touch up; while :; do sleep 0.1; done";
+        std::fs::write(site.0.path("program"), program).unwrap();
+        let options = "--checkpoint-files ck --checkpoint-done end --save-by USR1";
+        site.assert_output(&format!("DC_GRACE=30 sbatch -Q {array} {options} --wrap 'srun sh program'"), "");
+        site.wait_for_output("ls up", "up\n");
+        site.assert_output(&format!("{stop} >/dev/null"), "");
+        site.wait_for_output("squeue -h -t R,CG", "");
+        site.wait_for_output("ls ck", "end\nw\n");
+    }
+}
+
+#[test]
+fn a_script_does_not_restart_on_the_file_that_its_killed_task_had_open() {
+    let site = start();
+    let program = r#"[ ! -e state ] || exec wc -l <state >lines
+        seq 1000 >state; until find "$1/ckpt" -name '*01.ckpt' ! -name '.*' | grep -q .; do sleep 0.02; done
+        exec 3>state; seq 500 >&3; until grep -q state .dc-saving-* 3>&-; do sleep 0.02 3>&-; done; kill -9 $$"#;
+    std::fs::write(site.0.path("program"), program).unwrap();
+    site.assert_output(
+        "DC_GRACE=30 sbatch -Q --checkpoint-files state --wrap 'srun sh program $DC_SPOOL'",
+        "",
+    );
+    site.wait_for_output("sacct -nPX -o state", "COMPLETED\n");
+    site.assert_output("cat lines", "1000\n");
+}
+
+#[test]
+fn the_suspension_of_a_task_is_no_run_time_of_its_dcrun() {
+    let site = start();
+    std::fs::write(site.0.path("program"), "echo >>runs; eval \"$WAITS\"; sleep 0.5").unwrap();
+    site.assert_output("sbatch -Q -a 1 --wrap 'dcrun -t 10s --subtask-time 10s sh program'", "");
+    site.wait_for_output("ls runs", "runs\n");
+    site.assert_output("scontrol suspend 1_1; sleep 11; touch go; scontrol resume 1_1", "");
+    site.wait_for_output("sacct -nPX -o state; wc -l <runs", "COMPLETED\n1\n");
+}
+
+#[test]
+fn use_stays_with_its_time_and_account() {
+    let site = start();
+    site.assert_output("sbatch -Q -A old -c 2 --wrap \"sleep 2; touch up; $WAITS\"", "");
+    site.wait_for_output("ls up", "up\n");
+    site.assert_output("scontrol suspend 1; sleep 3", "");
+    let report = "sreport -nP -t seconds cluster UserUtilizationByAccount format=Account,Used";
+    site.assert_output(&format!("{report} start=now-1seconds | grep -v '|0$'"), "[1]");
+    site.assert_output("scontrol requeuehold 1", "");
+    site.wait_for_output("squeue -ho %t", "PD\n");
+    site.assert_output("scontrol update jobid=1 account=new", "");
+    site.assert_output(&format!("{report} start=now-1hours | grep -v '|0$' | cut -d'|' -f1"), "old\n");
+}

@@ -343,6 +343,9 @@ fn signal_victim(tables: &Tables, key: Target, signal: u8) -> Vec<Request> {
     let mut stopped = BTreeSet::new();
     for (job, RunningAttempt { subtask, attempt, placement, .. }) in tables.allocations().victim_attempts(key)
     {
+        if job != key.job && signal == SIGTERM && tables.jobs().stops_its_own_steps(key.job) {
+            continue;
+        }
         if job != key.job && !tables.jobs().is_being_stopped(job) && stopped.insert(job) {
             if key.subtask.is_some() {
                 // The task goes on without its step's work, and may end before its own signal arrives.
