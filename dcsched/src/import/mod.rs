@@ -87,7 +87,9 @@ pub fn import_slurm_site(files: &SlurmSiteFiles<'_>, dc_exec: &Path) -> Result<I
     tables.extend(qos.tables(accounts, &partitions, &weights));
     tables.extend(daemons::license_tables(&conf));
     if let Some(path) = files.reservations {
-        tables.extend(reservations::read_reservations(path, &log)?.iter().filter_map(reservations::table));
+        for reservation in reservations::read_reservations(path, &log)? {
+            tables.extend(reservations::table(&reservation, &nodes));
+        }
     }
 
     let settings = log.into_settings();

@@ -1,5 +1,6 @@
 //! Converts the output of `scontrol show reservation` into `[[reservations]]` and `[[maintenance]]`.
 
+use super::nodes::SlurmNodes;
 use super::setting::{NamedSettings, SettingList, SettingLog, SlurmSetting};
 use super::slurm_conf::read_text;
 use super::toml_table::TomlTable;
@@ -53,6 +54,21 @@ fn cores_on_each_node(settings: &SettingList) -> Option<u64> {
     counts.last().copied()
 }
 
+/// The same from the total, for a new reservation whose cores Slurm does not list.
+fn cores_from_total(settings: &SettingList, nodes: &SlurmNodes<'_>) -> Option<u64> {
+    let total = settings.get("CoreCnt")?;
+    let reserved = total.positive()?;
+    let names = BTreeSet::from_iter(settings.get("Nodes")?.hosts());
+    let all: u64 = nodes.all.iter().filter(|node| names.contains(&node.name)).map(|node| node.cores).sum();
+    if reserved >= all {
+        return None;
+    }
+    if names.len() > 1 {
+        total.lost("A reservation has the same number of cores on each node: the mean.");
+    }
+    Some(reserved.div_ceil(names.len() as u64))
+}
+
 /// A list of those who may use a reservation. `None` if it names those who may not.
 fn admitted(settings: &SettingList, key: &str, prefix: &str) -> Option<Vec<String>> {
     let Some(list) = settings.get(key) else { return Some(Vec::new()) };
@@ -63,7 +79,7 @@ fn admitted(settings: &SettingList, key: &str, prefix: &str) -> Option<Vec<Strin
     Some(list.items().map(|name| format!("{prefix}{name}")).collect())
 }
 
-pub fn table(reservation: &NamedSettings) -> Option<TomlTable> {
+pub fn table(reservation: &NamedSettings, nodes: &SlurmNodes<'_>) -> Option<TomlTable> {
     let NamedSettings { name, settings } = reservation;
     settings.all("Duration NodeCnt CoreCnt NodeName TRES State PartitionName Features Watts");
     for key in ["Licenses", "BurstBuffer", "MaxStartDelay"] {
@@ -78,7 +94,7 @@ pub fn table(reservation: &NamedSettings) -> Option<TomlTable> {
     }
     let lists = [("Users", ""), ("Groups", "@"), ("Accounts", "")]
         .map(|(key, prefix)| admitted(settings, key, prefix));
-    let cores = cores_on_each_node(settings);
+    let cores = cores_on_each_node(settings).or_else(|| cores_from_total(settings, nodes));
     let place = ["Nodes", "StartTime", "EndTime"].map(|key| settings.get(key));
     let ([Some(users), Some(groups), Some(accounts)], [Some(nodes), Some(start), Some(end)]) = (lists, place)
     else {

@@ -132,7 +132,7 @@ impl PolicyConverter<'_> {
             users: self.user_list(account.users.as_ref()),
             default_for: self.users.uids_of(&account.default_for),
             shares: account.shares,
-            budget_minutes: account.budget_minutes,
+            budget_minutes: account.budget_minutes.into_iter().chain(account.billing_minutes).min(),
             gpu_budget_minutes: account.gpu_budget_minutes,
             budget_period: account.budget_period,
             qos: account.qos.clone(),

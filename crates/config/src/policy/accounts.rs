@@ -83,6 +83,7 @@ pub(super) fn read_account_table(
         qos: QosChoice {
             allowed: section.value(&keys::ACCOUNT_QOS),
             default: section.value(&keys::ACCOUNT_DEFAULT_QOS),
+            is_relative: false,
         },
         inherits_limits: section.value(&keys::ACCOUNT_INHERIT_LIMITS),
         limits: read_limits(section, &lists, &short_forms, time_max_ms),
@@ -112,6 +113,7 @@ pub(super) fn read_user_table(
         qos: QosChoice {
             allowed: section.value(&keys::USER_QOS),
             default: section.value(&keys::USER_DEFAULT_QOS),
+            is_relative: false,
         },
         limits: read_limits(section, &lists, &[], None),
         grants_access: true,

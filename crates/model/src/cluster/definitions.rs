@@ -24,6 +24,8 @@ pub struct AccountDefinition {
     pub default_for: Vec<String>,
     pub shares: u64,
     pub budget_minutes: Option<u64>,
+    /// A second budget for the charge, which sacctmgr sets and clears apart from the first. The lower one holds.
+    pub billing_minutes: Option<u64>,
     pub gpu_budget_minutes: Option<u64>,
     pub budget_period: Option<BudgetPeriod>,
     pub qos: QosChoice,
@@ -45,6 +47,7 @@ impl AccountDefinition {
             default_for: Vec::new(),
             shares: 1,
             budget_minutes: None,
+            billing_minutes: None,
             gpu_budget_minutes: None,
             budget_period: None,
             qos: QosChoice::default(),
@@ -59,6 +62,8 @@ impl AccountDefinition {
 pub struct QosChoice {
     pub allowed: Option<Vec<String>>,
     pub default: Option<String>,
+    /// Whether `+=` or `-=` has made the list from the inherited one. Later ones on an account above then reach it.
+    pub is_relative: bool,
 }
 
 /// A user in an account, which Slurm calls an association.
@@ -222,10 +227,11 @@ type UserName = BoundedText<256>;
 
 // Messages and files have the same layouts. A definition has its length in front, so that fields can be appended.
 layouts! { [F: ByteFormat] F;
-    struct QosChoice { allowed, default: FlaggedOption<LabelLayout> }
+    struct QosChoice { allowed, default: FlaggedOption<LabelLayout>, is_relative }
     struct AccountDefinition {
         name: LabelLayout, parent: FlaggedOption<LabelLayout>, description: Description, organization: Description, users,
         default_for, shares, budget_minutes, gpu_budget_minutes, budget_period, qos, inherits_limits, limits,
+        billing_minutes,
     }
     struct UserDefinition {
         name: UserName, account: LabelLayout, is_default_account, shares, qos, limits, grants_access,

@@ -58,9 +58,11 @@ impl DumpedSettings {
         let Some(allowed) = &qos.allowed else { return };
         let mut names = self.all_qos.clone();
         names.retain(|name| allowed.contains(name));
-        if names.is_empty() {
-            // An empty list would stand for the inherited one.
-            names = self.all_qos.iter().map(|name| format!("-{name}")).collect();
+        // An empty list would stand for the inherited one.
+        if names.is_empty() || qos.is_relative {
+            let with_sign =
+                |name: &String| format!("{}{name}", if allowed.contains(name) { '+' } else { '-' });
+            names = self.all_qos.iter().map(with_sign).collect();
         }
         self.add_text("QOS", &names.join(","));
     }
@@ -97,6 +99,7 @@ impl DumpedSettings {
 pub fn format_budgets(account: &AccountDefinition) -> String {
     let mut items = Vec::new();
     items.extend(account.budget_minutes.map(|minutes| format!("cpu={minutes}")));
+    items.extend(account.billing_minutes.map(|minutes| format!("billing={minutes}")));
     items.extend(account.gpu_budget_minutes.map(|minutes| format!("gres/gpu={minutes}")));
     items.join(",")
 }
@@ -186,6 +189,8 @@ impl DumpLoader<'_> {
         if !self.editor.exists(&key) {
             self.editor.add(&key)?;
         }
+        // Slurm writes this for a user whose default association was deleted.
+        settings.retain(|(name, value)| plain_key(name) != "defaultaccount" || value != "(null)");
         let names_others =
             |(name, _): &mut (String, String)| matches!(&*plain_key(name), "defaultaccount" | "preempt");
         self.later

@@ -158,6 +158,16 @@ impl AccountEditor {
                         .map_err(|why| AccountError::Setting { setting: format!("{name}={value}"), why })?;
                 }
             }
+            if self.catalog.cpus_per_core > 1
+                && let (Definition::Account(new), Definition::Account(old)) = (&definition, &unchanged)
+                && new.budget_minutes.is_some()
+                && new.budget_minutes != old.budget_minutes
+                && plain_key(name).starts_with("grp")
+            {
+                self.warnings.insert(
+                    "a budget counts the charge of cores: for minutes of CPUs, a queue's charge_per_core must be a core's threads",
+                );
+            }
             if is_shares_of_parent(name, value) {
                 self.warnings.insert(
                     "Fairshare=parent gives one share: dc weighs each user's and account's own usage",
@@ -255,15 +265,28 @@ impl AccountEditor {
         }
         let mut names = self.catalog.allowed_qos(account, user);
         apply_name_list(&mut names, list);
+        choice.is_relative =
+            !is_cleared && is_relative_list(list) && (choice.allowed.is_none() || choice.is_relative);
         if is_cleared {
             choice.allowed = None;
         } else if !matches!(&choice.allowed, Some(own) if names == own.iter().cloned().collect()) {
             choice.allowed = Some(names.into_iter().collect());
         }
         if user.is_none() && !is_cleared && is_relative_list(list) {
-            self.change_qos_lists(self.keys_below(account), list);
+            let mut heirs = self.keys_below(account);
+            heirs.retain(|below| self.inherits_qos_from(below, account));
+            self.change_qos_lists(heirs, list);
         }
         Ok(())
+    }
+
+    /// Whether neither a definition nor an account between it and `above` has a fixed list of QOS.
+    fn inherits_qos_from(&self, key: &DefinitionKey, above: &str) -> bool {
+        let is_fixed = |choice: &QosChoice| choice.allowed.is_some() && !choice.is_relative;
+        let Some((account, _)) = association(key) else { return false };
+        let mut between = self.catalog.ancestry(account).take_while(|account| account.name != above);
+        !between.any(|account| is_fixed(&account.qos))
+            && !matches!(&self.catalog.all[key], Definition::User(user) if is_fixed(&user.qos))
     }
 
     /// Applies a list with + and - to those of these definitions that have a list of their own.
@@ -364,8 +387,9 @@ impl AccountEditor {
 
     /// The account above another one whose budget that one has used, if it is no longer below it.
     fn refunded_account(&self, account: &AccountDefinition) -> Option<&str> {
-        let has_budget =
-            |above: &&AccountDefinition| above.budget_minutes.or(above.gpu_budget_minutes).is_some();
+        let has_budget = |above: &&AccountDefinition| {
+            above.budget_minutes.or(above.billing_minutes).or(above.gpu_budget_minutes).is_some()
+        };
         let is_left = |above: &&AccountDefinition| {
             self.catalog.account(&above.name).is_some()
                 && !self.catalog.ancestry(&account.name).any(|still| still.name == above.name)

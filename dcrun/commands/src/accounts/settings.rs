@@ -110,20 +110,17 @@ fn set_limit(
 }
 
 fn set_budgets(account: &mut AccountDefinition, list: &str) -> Result<(), SettingError> {
-    let mut of_charge = Vec::new();
     for item in list.split(',').filter(|item| !item.is_empty()) {
         let (name, minutes) = item.split_once('=').ok_or(LimitValueError::List)?;
         let minutes = parse_minutes(minutes, 1)?;
         match &*name.to_ascii_lowercase() {
-            "cpu" | "billing" => of_charge.push(minutes),
+            "cpu" => account.budget_minutes = minutes,
+            "billing" => account.billing_minutes = minutes,
             "gres/gpu" => account.gpu_budget_minutes = minutes,
             _ => return Err(SettingError::Wanted("minutes of cpu, billing or gres/gpu")),
         }
     }
-    // dc has one budget for both, so the lower holds.
-    if !of_charge.is_empty() {
-        account.budget_minutes = of_charge.into_iter().flatten().min();
-    }
+
     Ok(())
 }
 

@@ -44,14 +44,14 @@ Cluster - 'c':Fairshare=1:MaxJobs=50
 Parent - 'root'
 Account - 'lab':Fairshare=1
 Account - 'phys':GrpTRESMins=cpu=90:Fairshare=1:GrpTRES=cpu=64,mem=100G:MaxWallDurationPerJob=2-00:00:00:\
-'per_user.gpus:a100'=1:QOS='low,normal'
+'per_user.gpus:a100'=1:QOS='-high,+low,+normal'
 Parent - 'lab'
 User - 'eve':DefaultAccount='lab':Fairshare=1
 Parent - 'phys'
-User - 'ann':DefaultAccount='sub':Fairshare=1:QOS='high,low,normal'
+User - 'ann':DefaultAccount='sub':Fairshare=1:QOS='+high,+low,+normal'
 Account - 'sub':Fairshare=1
 Parent - 'sub'
-User - 'ann':DefaultAccount='sub':Fairshare=1:QOS='high,low,normal'
+User - 'ann':DefaultAccount='sub':Fairshare=1:QOS='+high,+low,+normal'
 User - 'eve':DefaultAccount='lab':Fairshare=1
 ";
     assert_eq!(dump, wanted);
@@ -129,4 +129,22 @@ fn accounts_in_a_circle_can_be_deleted() {
     let mut made = AccountEditor::new(AccountCatalog::new(&site, &[], 2));
     apply(&mut made, "add qos low; delete account a").unwrap();
     assert_eq!(made.catalog().accounts().count(), 0);
+}
+
+#[test]
+fn a_change_of_an_account_leaves_fixed_lists_and_other_budgets() {
+    let mut made = editor();
+    let commands = "add qos low,high; add account top; add account sub parent=top qos=low;
+        add user ann account=top qos=low; add user bob account=top,sub qos+=normal; modify account top qos+=high;
+        modify account top GrpTRESMins=cpu=100; modify account top GrpTRESMins=billing=500";
+    apply(&mut made, commands).unwrap();
+    let has_high = |account, user| made.catalog().allowed_qos(account, Some(user)).contains("high");
+    assert_eq!(
+        [has_high("top", "ann"), has_high("top", "bob"), has_high("sub", "bob")],
+        [false, true, false]
+    );
+    assert_eq!(format_budgets(made.catalog().account("top").unwrap()), "cpu=100,billing=500");
+    assert!(made.warnings()[0].contains("charge_per_core"));
+    apply(&mut made, "modify account top GrpTRESMins=cpu=-1").unwrap();
+    assert_eq!(format_budgets(made.catalog().account("top").unwrap()), "billing=500");
 }

@@ -301,8 +301,11 @@ pub enum ScriptMemoryLimit {
     None,
     /// The job is a script or an array.
     Own,
-    /// The job is one of dcrun, in a queue that gives out memory by rules.
-    OfQueue,
+    /// The job is one of dcrun, in a queue that gives out memory by rules. Its ranks on a node have a limit together,
+    /// unless that is 0.
+    OfQueue {
+        joint_bytes: u64,
+    },
     /// The job is a step of a script with this memory, and has a limit of its own unless that is 0.
     OfParent(dc_model::wire::ScriptMemory, u64),
 }
@@ -345,7 +348,10 @@ pub fn encode_starter_hello(
     }
     match memory {
         ScriptMemoryLimit::None => {}
-        ScriptMemoryLimit::OfQueue => hello.host.enforced.scripts = true,
+        ScriptMemoryLimit::OfQueue { joint_bytes } => {
+            hello.host.enforced.scripts = true;
+            hello.host.step_bytes = joint_bytes;
+        }
         ScriptMemoryLimit::Own => {
             hello.host.enforced.scripts = true;
             hello.host.is_script = true;

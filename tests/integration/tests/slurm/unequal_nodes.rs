@@ -97,6 +97,15 @@ fn an_array_without_memory_escapes_no_limit() {
 }
 
 #[test]
+fn no_job_escapes_the_rules_of_its_second_queue() {
+    let commands = "sed -i /memory_default/d dc.toml
+        printf '[[queues]]\\nname = \"%s\"\\n%s\\n' whole 'allocate = \"nodes\"' free '' ruled 'memory_default = \"1G/cpu\"' >>dc.toml
+        dcctl reload >/dev/null; dcctl stop free >/dev/null; dcrun -q -p free,ruled true; sacct -nPX -o partition,reqmem
+        scontrol update job=$(hold -H -p free -a1-2) partition=whole 2>&1 | grep -o 'submit it there'";
+    assert_prints(1, commands, &["ruled|1G", "submit it there"]);
+}
+
+#[test]
 fn tasks_know_their_process_ids_and_cpu_masks() {
     let commands = r#"run -n2 -c2 -w n2 --wrap 'srun sh -c "echo \$((SLURM_TASK_PID - \$\$)) \$SLURM_CPU_BIND_TYPE\$SLURM_CPU_BIND_LIST"
         srun -n1 --cpu-bind=none printenv SLURM_CPU_BIND_TYPE'"#;

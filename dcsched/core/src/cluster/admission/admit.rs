@@ -98,7 +98,7 @@ impl<'a> Admission<'a> {
     }
 
     /// Returns the indices of those requested queues that admit a job; at least one.
-    fn admitting_queues(
+    pub(crate) fn admitting_queues(
         self,
         uid: u32,
         named: &SchedulingInfo,
@@ -365,6 +365,15 @@ fn admit_to_named_queue(tables: &mut Tables, job: &mut JobSubmission) -> Result<
     let subqueue = index.subqueue(subqueue);
     request.scheduling.submitted = index.now();
     admission.fill_job_size(job, subqueue.queue);
+    let others =
+        job.resource_request.policy().queues.iter().filter_map(|name| index.policy().find_queue(name));
+    let queues = others.chain([subqueue.queue]);
+    if let Some(ranks) = queues.filter_map(|queue| admission.ranks_within_memory_max(job, queue)).min() {
+        job.resource_request.nodes.ranks_per_node = ranks;
+        if let Err(why) = admission.check_job_fits(job) {
+            return Err(format!("its queue's memory_max acts as --ntasks-per-node={ranks}, and {why}"));
+        }
+    }
     let mut demand = admission.demand_on_limits(job, subqueue.queue);
     // Jobs that fill a limit on submissions would otherwise wait for their merges in vain.
     if demand.queued.subtasks == 1 && is_awaited_merge(tables, job) {

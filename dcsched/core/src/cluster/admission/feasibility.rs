@@ -3,6 +3,7 @@
 use crate::cluster::priority::held_resources::count_gpus;
 use crate::cluster::query::wording::{count, there_are};
 use crate::cluster::scheduling::gang::check_gang_layout;
+use crate::cluster::shape::or_unlimited;
 use crate::cluster::{Admission, AllowList, DecodedSubmission, JobId, JobSubmission, NodeId, RunId};
 use dc_job::job::{JobSpec, MaxSubtaskNeed};
 use dc_model::cluster::{MemoryRequest, ResourceRequest};
@@ -35,6 +36,16 @@ impl Admission<'_> {
         if let Some(demand) = self.submitted_demand(request, queue) {
             self.shape_on_idle_nodes(request, &demand, queue)?;
             return self.check_providers_can_serve(job, job.decoded.spec(), queue);
+        }
+        if request.shape.is_some() && policy.queues[queue].shape_rules.has_whole_nodes {
+            return Err(
+                "its tasks share nodes, and that queue gives out whole ones: submit it there".to_owned()
+            );
+        }
+        if self.ranks_within_memory_max(job, queue).is_some() {
+            return Err(
+                "its ranks may need more memory on a node than that queue allows: submit it there".to_owned()
+            );
         }
         let default = policy.queues[queue].shape_rules.memory_default;
         if request.shape.is_some()
@@ -92,6 +103,20 @@ impl Admission<'_> {
             ));
         }
         self.check_fits_nodes(job, queue, eligible_nodes)
+    }
+
+    /// How many ranks of a job of dcrun a queue's `memory_max` for each node allows there, if the job could have more.
+    pub(super) fn ranks_within_memory_max(self, job: &JobSubmission, queue: usize) -> Option<u32> {
+        let rules = self.tables.queue_index.policy().queues[queue].shape_rules;
+        let MemoryRequest::PerNode(allowed_bytes) = rules.memory_max else { return None };
+        let request = &job.resource_request;
+        let options = &job.decoded.spec().options;
+        if request.allocation.is_some() || request.has_allocations() || options.array.is_some() {
+            return None;
+        }
+        let allowed = u32::try_from(allowed_bytes.checked_div(request.scheduling.mem_bytes)?).ok()?;
+        let possible = options.ranks.min(or_unlimited(request.nodes.ranks_per_node));
+        if (1..possible).contains(&allowed) { Some(allowed) } else { None }
     }
 
     /// Fails if the tasks of an array without allocations need more memory than a queue allows.

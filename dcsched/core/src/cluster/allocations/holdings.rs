@@ -157,6 +157,14 @@ impl<'a> Allocations<'a> {
         self.tables.queues().shape_rules_of(id).memory_max_bytes(cpus, gpus)
     }
 
+    /// The most memory that a job's queue allows on a node, however many cores the job has there; 0: no such maximum.
+    pub fn queue_memory_max_per_node(self, id: JobId) -> u64 {
+        match self.tables.queues().shape_rules_of(id).memory_max {
+            MemoryRequest::PerNode(bytes) => bytes,
+            _ => 0,
+        }
+    }
+
     /// The memory that a job without a request gets in its queue.
     #[must_use]
     pub fn queue_memory_default(self, id: JobId) -> MemoryRequest {

@@ -321,6 +321,13 @@ impl Queues<'_> {
         asks_for_shards(&entry.resource_request, self.tables.jobs().gres_request(id))
     }
 
+    /// Whether a job holds GPUs or shards on any node that has some. A whole node comes with all of them.
+    pub(crate) fn gets_gpus_of_node(self, id: JobId) -> bool {
+        self.tables.allocations().holds_whole_nodes(id)
+            || matches!(self.tables.placement().shape_demand(id), Some(demand) if demand.request.is_exclusive)
+            || self.needs_gpus(id)
+    }
+
     /// The cores and devices that each node which could serve a job has at least.
     fn least_of_suitable_nodes(self, id: JobId, demand: Option<&ShapeDemand>) -> HeldAmounts {
         let tables = self.tables;

@@ -110,7 +110,7 @@ impl SchedulingPolicy {
     }
 
     /// The limits of all tables.
-    pub(super) fn all_limits(&self) -> impl Iterator<Item = &Limits> {
+    pub(crate) fn all_limits(&self) -> impl Iterator<Item = &Limits> {
         let mut all = vec![&self.site_limits];
         all.extend(self.queues.iter().map(|queue| &queue.limits));
         all.extend(self.accounts.iter().map(|account| &account.limits));

@@ -17,6 +17,7 @@ pub(crate) struct SitePolicy {
     queue_depths: Vec<u8>,
     qos_depths: Vec<u8>,
     has_preemption: bool,
+    has_preempting_queue: bool,
     /// Whether a limit names shards or a type of GPU, and whether a rule depends on the nodes that jobs have.
     counts_all_devices: bool,
     counts_nodes: bool,
@@ -37,6 +38,8 @@ pub(crate) struct PreemptionClass {
 /// another is always before it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) struct Precedence {
+    /// The depth of the QOS at a site where no queue preempts, and 0 at others.
+    leading_qos_depth: u8,
     tier: Reverse<u32>,
     queue_depth: u8,
     qos_depth: u8,
@@ -67,6 +70,7 @@ impl SitePolicy {
         Self {
             queue_depths: preemption_depths(&of_queues),
             qos_depths: preemption_depths(&of_qos),
+            has_preempting_queue: of_queues.iter().any(|victims| !victims.is_empty()),
             has_preemption: of_queues.iter().chain(&of_qos).any(|victims| !victims.is_empty()),
             counts_all_devices: has_core_caps
                 || !policy.limited_gpu_types.is_empty()
@@ -114,14 +118,16 @@ impl SitePolicy {
 
     #[inline]
     pub fn precedence(&self, class: PreemptionClass) -> Precedence {
+        let qos_depth = class.qos.map(|qos| self.qos_depths[qos]).unwrap_or_default();
         Precedence {
+            leading_qos_depth: if self.has_preempting_queue { 0 } else { qos_depth },
             tier: Reverse(self.policy.queues[class.queue].tier),
             queue_depth: self.queue_depths.get(class.queue).copied().unwrap_or(0),
-            qos_depth: class.qos.map(|qos| self.qos_depths[qos]).unwrap_or_default(),
+            qos_depth,
         }
     }
 
-    /// A QOS preempts no job whose queue goes first, so that no two jobs preempt each other.
+    /// Where queues preempt too, a QOS preempts no job whose queue goes first, so that no two jobs preempt each other.
     pub fn preempts(&self, preemptor: PreemptionClass, victim: PreemptionClass) -> bool {
         if self.policy.queues[preemptor.queue].preempts.contains(&victim.queue) {
             return true;

@@ -1,8 +1,9 @@
-//! Mistakes in a site's policy that only its nodes can show.
+//! Mistakes in a site's policy that only its nodes, or several of its rules together, can show.
 
 use crate::cluster::SiteRules;
 use crate::cluster::priority::amounts::{HeldAmounts, HeldResource};
 use crate::cluster::scheduling::core_caps::{ReservedCores, most_reserved_at_once};
+use dc_model::cluster::{LimitResource, Limits, MemoryRequest};
 use std::collections::BTreeSet;
 
 impl SiteRules<'_> {
@@ -10,7 +11,28 @@ impl SiteRules<'_> {
     pub fn policy_warnings(self) -> Vec<String> {
         let mut warnings = self.unknown_gpu_types();
         warnings.extend(self.overbooked_node());
+        warnings.extend(self.qos_that_queues_overrule());
+        warnings.extend(self.memory_limit_without_default());
         warnings
+    }
+
+    fn qos_that_queues_overrule(self) -> Option<String> {
+        let policy = self.tables.queue_index.policy();
+        let queue = &policy.queues.iter().find(|queue| !queue.preempts.is_empty())?.name;
+        let qos = &policy.qos.iter().find(|qos| !qos.preempts.is_empty())?.name;
+        Some(format!(
+            "queue {queue} and QOS {qos} both preempt, so a QOS preempts no job whose queue goes before its own job's"
+        ))
+    }
+
+    fn memory_limit_without_default(self) -> Option<String> {
+        let policy = self.tables.queue_index.policy();
+        policy
+            .all_limits()
+            .flat_map(Limits::iter)
+            .find(|(_, resource, _)| **resource == LimitResource::Memory)?;
+        policy.queues.iter().find(|queue| queue.shape_rules.memory_default == MemoryRequest::Default)?;
+        Some("a job that names no memory can use more than a limit on memory: give each queue a memory_default".to_owned())
     }
 
     /// A limit on a misspelt type holds nothing back.

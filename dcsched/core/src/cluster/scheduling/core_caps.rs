@@ -148,7 +148,7 @@ impl SiteRules<'_> {
             let cores = count(rules.cores_per_node_max, "core");
             text += &format!("; its queue may use {cores} of a node (cores_per_node in dc.toml)");
         }
-        if rules.cores_kept_per_gpu > 0 && !self.tables.queues().needs_gpus(id) {
+        if rules.cores_kept_per_gpu > 0 && !self.tables.queues().gets_gpus_of_node(id) {
             let cores = count(rules.cores_kept_per_gpu, "core");
             text += &format!("; nodes keep {cores} for each GPU (cores_kept_per_gpu in dc.toml)");
         }

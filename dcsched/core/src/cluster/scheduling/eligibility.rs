@@ -49,7 +49,7 @@ impl JobEligibility {
             can_start_now: false,
             left: HeldAmounts::UNLIMITED,
             is_limited: false,
-            uses_gpus: index.site().counts_nodes() && tables.queues().needs_gpus(priority_key.id),
+            uses_gpus: index.site().counts_nodes() && tables.queues().gets_gpus_of_node(priority_key.id),
             duration,
         }
     }

@@ -411,13 +411,18 @@ impl Admission<'_> {
         Some(ArrayTaskNeed { cores: u32::try_from(cores).ok()?, mem_bytes })
     }
 
-    /// The rules that give memory to a subtask without a request, in the queue of a user's job.
+    /// The rules that give memory to a subtask without a request: those of the job's first queue that has a default.
     #[must_use]
     pub fn subtask_memory_rules(self, uid: u32, request: &ResourceRequest) -> ShapeRules {
         let is_plain =
             request.allocation.is_none() && request.own_allocation.is_none() && request.shape.is_none();
-        if is_plain && let Some(queue) = self.first_admitting_queue(uid, request) {
-            return self.tables.queue_index.policy().queues[queue].shape_rules;
+        if is_plain && let Ok(queues) = self.admitting_queues(uid, &request.scheduling, request.policy()) {
+            for queue in queues {
+                let rules = self.tables.queue_index.policy().queues[queue].shape_rules;
+                if rules.default_memory(true) != MemoryRequest::Default {
+                    return rules;
+                }
+            }
         }
         ShapeRules::default()
     }

@@ -138,6 +138,9 @@ fn what_sites_set_every_week_is_carried_over() {
         "users = [\"ann\"]\ncores = 4\nrepeat = \"weekdays\"\nmagnetic = true",
     ];
     assert_prints(&done, &parts);
+    // Slurm lists the cores of a new reservation only later.
+    test_dir.write("reservations", reservation.replace("NodeName=n1 CoreIDs=0-3", ""));
+    assert_prints(&test_dir.command(built_path("dcsched")).args(command).run().assert_status(0), &parts);
 }
 
 #[test]
