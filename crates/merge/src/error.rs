@@ -108,8 +108,6 @@ pub enum MergeError {
         "{count} names are given, and a cell of the results has {variables}: give a name for each, or none"
     )]
     Names { count: usize, variables: String },
-    #[error("no memory for the {bytes} bytes of the merged file; merge into concat:FILE")]
-    Memory { bytes: u64 },
     /// A table would have too many columns.
     #[error(
         "the results name more than {max} columns, {subtask} the last; in a table each has the same few names"

@@ -3,7 +3,8 @@
 use crate::content::ResultContent;
 use crate::fill::FillValue;
 use crate::grid_file::GridFileWriter;
-use crate::planes::PlaneWriter;
+use crate::planes::PlaneEncoder;
+use crate::reorder::PlaneStack;
 use crate::{Dtype, MergeError, value};
 use dc_domain::geotiff::{GDAL_METADATA_TAG, GDAL_NODATA_TAG, TiffTag, TiffTagValues};
 use dc_domain::{Domain, GeoReference, GridOrientation};
@@ -58,14 +59,14 @@ impl BandType {
 }
 
 impl GeoTiffOutput {
-    /// Writes the whole file with the missing value in place of the results.
-    pub(crate) fn write_skeleton<'a>(
+    /// Writes all of the file but its bands.
+    pub(crate) fn write_skeleton(
         &self,
         file: AtomicFile,
-        domain: &'a Domain,
+        domain: &Domain,
         content: &ResultContent,
         BandType { dtype, nodata }: BandType,
-    ) -> Result<(GridFileWriter<'a>, PlaneWriter), MergeError> {
+    ) -> Result<(GridFileWriter, PlaneEncoder), MergeError> {
         let values = content.value_offsets().count();
         let bands = u16::try_from(values).map_err(|_| MergeError::Bands { values })?;
         let mut fill = nodata.as_ref().map_or(Ok(vec![0; dtype.bytes()]), |it| it.encode(dtype))?;
@@ -86,12 +87,10 @@ impl GeoTiffOutput {
         let data_bytes = domain.full_block().area().checked_mul(u64::from(bands) * dtype.bytes() as u64);
         let header = encode_header(tags, data_bytes.unwrap_or(u64::MAX));
         let file_bytes = data_bytes.and_then(|bytes| bytes.checked_add(header.len() as u64));
-        let mut out =
-            GridFileWriter::try_new(file, (domain, self.orientation), file_bytes, values * dtype.bytes())?;
-        out.append(&header)?;
-        out.fill_to_end(&fill, data_bytes.unwrap_or(0))?;
-        let mut planes = PlaneWriter::default();
-        planes.add(header.len() as u64, (bands.into(), domain.full_block().area()), dtype, &fill);
+        let mut out = GridFileWriter::try_new(file, domain, file_bytes, values * dtype.bytes())?;
+        out.write_at(0, &header)?;
+        let mut planes = PlaneEncoder::default();
+        planes.add(PlaneStack { offset: header.len() as u64, planes: values, fill }, dtype);
         Ok((out, planes))
     }
 }

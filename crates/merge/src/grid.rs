@@ -1,12 +1,14 @@
 //! Merges results onto the grid their blocks were cut from, as an array, raw values, an image, a GeoTIFF file or
 //! NetCDF variables.
-//! Only one row of a block is held in memory, unless the grid is a mesh; each row is written at its place.
+//! The rows of an array or an image are written at their places. Other files go through [`ReorderingWriter`].
 
 use crate::content::ResultContent;
 use crate::encoding::{GridEncoding, GridFormat, ImageScale};
 use crate::fill::FillValue;
 use crate::geotiff::BandType;
 use crate::grid_file::GridFileWriter;
+use crate::planes::PlaneEncoder;
+use crate::reorder::{CellPlacement, PlaneStack, REGION_BYTES, ReorderingWriter};
 use crate::walk::{CellRun, ResultRowReader};
 use crate::{Dtype, MergeError, MergePart, value};
 use dc_domain::{Domain, GridOrientation};
@@ -88,7 +90,7 @@ pub fn merge_grid_into(
         let (mut out, mut planes);
         (out, planes, notes) =
             netcdf.write_skeleton(file, domain, &first, (fill, inputs.integers_fit_f64()?))?;
-        let found = inputs.for_each_row(|_, content, row| planes.write_row(&mut out, content, row))?;
+        let found = inputs.write_planes(&mut out, &mut planes, GridOrientation::default())?;
         notes.extend(planes.fill_note());
         (out, found)
     } else if let GridFormat::GeoTiff(tiff) = format {
@@ -104,7 +106,7 @@ pub fn merge_grid_into(
             (has_gaps, range.map_or((0.0, 0.0), |it| (it.min, it.max))),
         )?;
         let (mut out, mut planes) = tiff.write_skeleton(file, domain, &first, bands)?;
-        let found = inputs.for_each_row(|_, content, row| planes.write_row(&mut out, content, row))?;
+        let found = inputs.write_planes(&mut out, &mut planes, tiff.orientation)?;
         notes.extend(planes.fill_note().filter(|_| fill.is_some()));
         let labelled =
             first.description.axes.iter().filter(|axis| !axis.values.is_empty()).map(|axis| &axis.name);
@@ -122,15 +124,12 @@ pub fn merge_grid_into(
         let form = choose_grid_encoding(domain, format, (dtype, values), fill, scale)?;
         let data_bytes = domain.full_block().area().checked_mul(form.cell_bytes as u64);
         let file_bytes = data_bytes.and_then(|bytes| bytes.checked_add(form.header.len() as u64));
-        let (mut out, mut encoded) = (
-            GridFileWriter::try_new(file, (domain, GridOrientation::default()), file_bytes, form.cell_bytes)?,
-            Vec::new(),
-        );
-        out.append(&form.header)?;
-        out.fill_to_end(&form.fill, data_bytes.unwrap_or(0))?;
-        let found = inputs.for_each_row(|part, content, row| {
-            write_row(&mut out, &form, &mut encoded, part, content, row)
-        })?;
+        let mut out = GridFileWriter::try_new(file, domain, file_bytes, form.cell_bytes)?;
+        out.write_at(0, &form.header)?;
+        let found = match domain.mesh_order() {
+            Some(_) => inputs.write_mesh_array(&mut out, &form)?,
+            None => inputs.write_grid_array(&mut out, &form)?,
+        };
         (out, found)
     };
     if is_whole && found != domain.effective_cells() {
@@ -145,7 +144,7 @@ pub(crate) fn dropped_note(dropped: &[String]) -> Option<String> {
     (!dropped.is_empty()).then(|| format!("it lacks {}", escape_controls(&dropped.join(", "))))
 }
 
-/// One row of a subtask's block: its y coordinate, its runs of effective cells, and the bytes that hold their values.
+/// A piece of a row of a block: its y coordinate, its runs of effective cells, and the bytes that hold their values.
 type BlockRow<'a> = (u32, &'a [CellRun], &'a [u8]);
 
 struct GridInputs<'a> {
@@ -174,6 +173,61 @@ impl GridInputs<'_> {
             })?;
         }
         Ok(found)
+    }
+
+    fn blocks(&self) -> Vec<GridBlock> {
+        self.parts.iter().filter_map(|part| part.block).collect()
+    }
+
+    /// Writes the results as planes. Returns the number of effective cells, as the next two do.
+    fn write_planes(
+        &self,
+        out: &mut GridFileWriter,
+        planes: &mut PlaneEncoder,
+        orientation: GridOrientation,
+    ) -> Result<u64, MergeError> {
+        let placement = CellPlacement { domain: self.domain, orientation };
+        let mut writer = ReorderingWriter::new(placement, planes.stacks(), REGION_BYTES);
+        let mut encoded = Vec::new();
+        let found = self.for_each_row(|_, content, (y, runs, bytes)| {
+            for (columns, values) in runs {
+                encoded.clear();
+                planes.encode(content, &bytes[values.clone()], &mut encoded);
+                writer.push(out, y, columns.clone(), &encoded)?;
+            }
+            Ok(())
+        })?;
+        writer.finish(out, &self.blocks())?;
+        Ok(found)
+    }
+
+    fn write_mesh_array(&self, out: &mut GridFileWriter, encoding: &GridEncoding) -> Result<u64, MergeError> {
+        let placement = CellPlacement { domain: self.domain, orientation: GridOrientation::default() };
+        let array =
+            PlaneStack { offset: encoding.header.len() as u64, planes: 1, fill: encoding.fill.clone() };
+        let mut writer = ReorderingWriter::new(placement, &[array], REGION_BYTES);
+        let mut encoded = Vec::new();
+        let found = self.for_each_row(|part, content, (y, runs, bytes)| {
+            for run @ (columns, _) in runs {
+                encode_row(encoding, &mut encoded, part, content, (y, std::slice::from_ref(run), bytes))?;
+                writer.push(out, y, columns.clone(), &encoded)?;
+            }
+            Ok(())
+        })?;
+        writer.finish(out, &self.blocks())?;
+        Ok(found)
+    }
+
+    fn write_grid_array(&self, out: &mut GridFileWriter, encoding: &GridEncoding) -> Result<u64, MergeError> {
+        let offset = encoding.header.len() as u64;
+        let cell_bytes = encoding.cell_bytes as u64;
+        out.fill(offset, self.domain.full_block().area() * cell_bytes, &encoding.fill)?;
+        let mut encoded = Vec::new();
+        self.for_each_row(|part, content, (y, runs, bytes)| {
+            let Some((columns, _)) = runs.first() else { return Ok(()) };
+            encode_row(encoding, &mut encoded, part, content, (y, runs, bytes))?;
+            out.write_at(offset + self.domain.cell_index(columns.start, y) * cell_bytes, &encoded)
+        })
     }
 
     /// Calls `each` with every value of all results, except those that a result declares as missing.
@@ -244,10 +298,9 @@ pub(crate) fn checked_block(part: &MergePart, domain: &Domain) -> Result<GridBlo
     if inside { Ok(block) } else { Err(MergeError::BlockOutsideDomain { subtask: part.label() }) }
 }
 
-/// Writes a row of a block into an array or an image: from its first effective cell to its last, with the fill value
+/// Encodes a row of a block for an array or an image: from its first effective cell to its last, with the fill value
 /// between.
-fn write_row(
-    out: &mut GridFileWriter<'_>,
+fn encode_row(
     encoding: &GridEncoding,
     encoded: &mut Vec<u8>,
     part: &MergePart,
@@ -274,7 +327,7 @@ fn write_row(
         })?;
         x = run.end;
     }
-    out.write_cells(encoding.header.len() as u64, (begin, y), encoding.cell_bytes, encoded)
+    Ok(())
 }
 
 #[cfg(test)]

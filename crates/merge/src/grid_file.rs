@@ -1,24 +1,24 @@
-//! The file of a merged grid: written once from beginning to end with fill values, then cell by cell.
+//! The file of a merged grid. Writes that follow each other in the file are joined into large ones.
 
 use crate::MergeError;
-use dc_domain::{Domain, GridOrientation};
+use dc_domain::Domain;
 use dc_sys::files::AtomicFile;
 
-const FILL_CHUNK_BYTES: usize = 1 << 20;
+const WRITE_BYTES: usize = 1 << 20;
 
-pub(crate) struct GridFileWriter<'a> {
+pub(crate) struct GridFileWriter {
     file: AtomicFile,
-    domain: &'a Domain,
-    orientation: GridOrientation,
-    /// The whole output file in memory, if adjacent cells are apart in it: for a mesh, or a grid that is turned.
-    buffer: Option<Vec<u8>>,
+    /// Bytes that wait to be written at `pending_offset`.
+    pending: Vec<u8>,
+    pending_offset: u64,
 }
 
-impl<'a> GridFileWriter<'a> {
-    /// Allocates the file. `file_bytes` is `None` if the length overflows with cells of `cell_bytes`.
+impl GridFileWriter {
+    /// Allocates the file, which then reads as zeros. `file_bytes` is `None` if the length overflows with cells of
+    /// `cell_bytes`.
     pub(crate) fn try_new(
         mut file: AtomicFile,
-        (domain, orientation): (&'a Domain, GridOrientation),
+        domain: &Domain,
         file_bytes: Option<u64>,
         cell_bytes: usize,
     ) -> Result<Self, MergeError> {
@@ -26,68 +26,48 @@ impl<'a> GridFileWriter<'a> {
         let bytes = file_bytes.filter(|bytes| *bytes < i64::MAX as u64).ok_or(too_large)?;
         // Detects a full disk early.
         file.allocate(bytes)?;
-        let is_scattered =
-            domain.mesh_order().is_some() || orientation.is_transposed || orientation.flips_columns;
-        let mut buffer = is_scattered.then(Vec::new);
-        if buffer.as_mut().is_some_and(|buffer| buffer.try_reserve_exact(bytes as usize).is_err()) {
-            return Err(MergeError::Memory { bytes });
+        Ok(Self { file, pending: Vec::new(), pending_offset: 0 })
+    }
+
+    pub(crate) fn write_at(&mut self, offset: u64, bytes: &[u8]) -> Result<(), MergeError> {
+        let follows = offset == self.pending_offset + self.pending.len() as u64;
+        if !follows || self.pending.len() + bytes.len() >= WRITE_BYTES {
+            self.flush()?;
+            self.pending_offset = offset;
         }
-        Ok(Self { file, domain, orientation, buffer })
-    }
-
-    pub(crate) fn append(&mut self, bytes: &[u8]) -> Result<(), MergeError> {
-        match &mut self.buffer {
-            Some(buffer) => buffer.extend_from_slice(bytes),
-            None => self.file.append(bytes)?,
-        }
-        Ok(())
-    }
-
-    /// Appends the pattern `values` to the file repeatedly, `bytes` bytes in total.
-    fn append_repeated(&mut self, values: &[u8], bytes: u64) -> Result<(), MergeError> {
-        let piece = values.repeat((FILL_CHUNK_BYTES.min(bytes as usize) / values.len().max(1)).max(1));
-        let mut ends = (0..bytes).step_by(piece.len().max(1)).map(|at| (bytes - at).min(piece.len() as u64));
-        ends.try_for_each(|end| self.append(&piece[..end as usize]))
-    }
-
-    /// Like [`GridFileWriter::append_repeated`], to the end of the file. Zeros are skipped, because allocated space
-    /// reads as zeros.
-    pub(crate) fn fill_to_end(&mut self, values: &[u8], bytes: u64) -> Result<(), MergeError> {
-        if self.buffer.is_none() && values.iter().all(|byte| *byte == 0) {
-            Ok(())
+        if bytes.len() >= WRITE_BYTES {
+            self.file.write_all_at(bytes, offset)?;
         } else {
-            self.append_repeated(values, bytes)
-        }
-    }
-
-    /// Writes adjacent cells of row `y`, from column `x` on, into the domain-shaped array that starts at file offset
-    /// `begin`.
-    pub(crate) fn write_cells(
-        &mut self,
-        begin: u64,
-        (x, y): (u32, u32),
-        cell_bytes: usize,
-        cells: &[u8],
-    ) -> Result<(), MergeError> {
-        let (sides, orientation) = ((self.domain.nx(), self.domain.ny()), self.orientation);
-        let index = |x| {
-            let ((column, row), (width, _)) =
-                (orientation.image_position((x, y), sides), orientation.image_size(sides));
-            let in_image = u64::from(row) * u64::from(width) + u64::from(column);
-            if self.domain.mesh_order().is_some() { self.domain.cell_index(x, y) } else { in_image }
-        };
-        let place = |x| begin + index(x) * cell_bytes as u64;
-        let Some(buffer) = &mut self.buffer else {
-            return Ok(self.file.write_all_at(cells, place(x))?);
-        };
-        for (x, cell) in (x..).zip(cells.chunks_exact(cell_bytes)) {
-            buffer[place(x) as usize..][..cell_bytes].copy_from_slice(cell);
+            self.pending.extend_from_slice(bytes);
         }
         Ok(())
+    }
+
+    /// Repeats `pattern` over so many bytes, of which none was written before.
+    pub(crate) fn fill(&mut self, offset: u64, bytes: u64, pattern: &[u8]) -> Result<(), MergeError> {
+        if pattern.iter().all(|byte| *byte == 0) {
+            return Ok(());
+        }
+        let piece = pattern.repeat(WRITE_BYTES.min(bytes as usize).div_ceil(pattern.len()));
+        for done in (0..bytes).step_by(piece.len()) {
+            self.write_at(offset + done, &piece[..piece.len().min((bytes - done) as usize)])?;
+        }
+        Ok(())
+    }
+
+    pub(crate) fn read_back(&mut self, offset: u64, bytes: &mut [u8]) -> Result<(), MergeError> {
+        self.flush()?;
+        Ok(self.file.open_for_reading()?.read_exact_at(bytes, offset)?)
     }
 
     pub(crate) fn commit(mut self) -> Result<(), MergeError> {
-        self.buffer.iter().try_for_each(|buffer| self.file.append(buffer))?;
+        self.flush()?;
         Ok(self.file.commit_target()?)
+    }
+
+    fn flush(&mut self) -> Result<(), MergeError> {
+        self.file.write_all_at(&self.pending, self.pending_offset)?;
+        self.pending.clear();
+        Ok(())
     }
 }

@@ -4,9 +4,16 @@ use super::*;
 use crate::Layout;
 use crate::npy::NpyReader;
 use crate::test_spool::TestSpool;
-use crate::{IndexCheckError, check_index_grid};
+use crate::{GeoTiffOutput, IndexCheckError, NetCdfOutput, check_index_grid};
+use dc_domain::mesh::{MeshGraph, MeshOrigin, PartitionedMesh};
+use dc_domain::{CellInterpretation, GeoReference, NetCdfOutputLayout, file};
+use dc_sys::files::{DiskIo, RealDisk};
 use proptest::prelude::*;
+use proptest::test_runner::RngSeed;
 use std::fs;
+use std::os::fd::BorrowedFd;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 const LAND: f64 = f64::NAN;
 
@@ -313,5 +320,119 @@ proptest! {
         prop_assert_eq!(found, want);
         let checked = check_index_grid(fs::File::open(spool.merged_file_path()).unwrap(), &domain, None).unwrap();
         prop_assert_eq!(checked.effective, domain.effective_cells());
+    }
+}
+
+/// Writes two stacks of planes through regions of this size, and compares them with planes made cell by cell.
+fn check_reordering(placement: CellPlacement<'_>, blocks: &[GridBlock], region_bytes: usize) {
+    let CellPlacement { domain, orientation } = placement;
+    let sides = (domain.nx(), domain.ny());
+    let cells = domain.full_block().area() as usize;
+    let stacks = [
+        PlaneStack { offset: 0, planes: 3, fill: vec![255; 2] },
+        PlaneStack { offset: 6 * cells as u64, planes: 1, fill: vec![255] },
+    ];
+    let spool = TestSpool::new();
+    let mut expected = vec![255; 7 * cells];
+    let mut out =
+        GridFileWriter::try_new(spool.new_target_file(), domain, Some(7 * cells as u64), 7).unwrap();
+    let mut writer = ReorderingWriter::new(placement, &stacks, region_bytes);
+    for (block, y) in blocks.iter().flat_map(|block| (block.y0..block.y1).map(move |y| (block, y))) {
+        for run in domain.effective_runs_in_row(y, block.x0..block.x1) {
+            let mut values = Vec::new();
+            for x in run.clone() {
+                let (column, row) = orientation.image_position((x, y), sides);
+                let position = match domain.mesh_order() {
+                    Some(order) => order[x as usize] as usize,
+                    None => (row * orientation.image_size(sides).0 + column) as usize,
+                };
+                for plane in 0..3 {
+                    let value = [x as u8, 3 * y as u8 + plane as u8];
+                    expected[2 * (plane * cells + position)..][..2].copy_from_slice(&value);
+                    values.extend(value);
+                }
+                expected[6 * cells + position] = (x + y) as u8;
+                values.push((x + y) as u8);
+            }
+            writer.push(&mut out, y, run, &values).unwrap();
+        }
+    }
+    writer.finish(&mut out, blocks).unwrap();
+    out.commit().unwrap();
+    assert_eq!(fs::read(spool.merged_file_path()).unwrap(), expected);
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..ProptestConfig::with_cases(96) })]
+    #[test]
+    fn turned_and_partial_grids_are_reordered_in_any_memory(
+        (domain, blocks) in masks_and_blocks(),
+        [is_transposed, flips_rows, flips_columns, is_partial] in any::<[bool; 4]>(),
+        region_bits in 4..16,
+    ) {
+        let orientation = GridOrientation { is_transposed, flips_rows, flips_columns };
+        let placement = CellPlacement { domain: &domain, orientation };
+        check_reordering(placement, &blocks[usize::from(is_partial)..], 1usize << region_bits);
+    }
+}
+
+#[test]
+fn meshes_are_reordered_in_any_memory() {
+    let mut mesh = MeshGraph::from_edge_pairs(200, Vec::new()).unwrap();
+    mesh.weights = (0..200).map(|cell| cell % 9).collect();
+    let part_of: Vec<u32> = (0..200).map(|cell| cell * cell % 7).collect();
+    let parts = PartitionedMesh::new(&mesh, &part_of, &MeshOrigin::default(), 0);
+    let selection = PartitionedMesh::selection();
+    let found =
+        file::from_bytes(Path::new("mesh"), &parts.file, CellInterpretation::Mask, selection).unwrap();
+    let placement = CellPlacement { domain: &found.domain, orientation: GridOrientation::default() };
+    for region_bytes in [1, 70, 900, REGION_BYTES] {
+        check_reordering(placement, &parts.blocks, region_bytes);
+    }
+}
+
+#[test]
+fn long_rows_are_read_in_pieces() {
+    const CELL_BYTES: usize = 400_000;
+    let domain = domain(&["###...#"]);
+    let cells =
+        |values: &[u8]| values.iter().map(|value| vec![*value; CELL_BYTES]).collect::<Vec<_>>().concat();
+    let fill = "9".parse().unwrap();
+    for (layout, values) in [(Layout::Effective, &[1, 2, 3, 4][..]), (Layout::Block, &[1, 2, 3, 0, 0, 0, 4])]
+    {
+        let spool = TestSpool::new();
+        let format = (Dtype::U1, layout, CELL_BYTES as u32);
+        let part = spool.add_result(0, Some(domain.full_block()), format, &cells(values));
+        let file = spool.new_target_file();
+        merge_grid_into(file, GridFormat::Raw, &domain, [part], &spool.results, Some(&fill), true).unwrap();
+        assert!(fs::read(spool.merged_file_path()).unwrap() == cells(&[1, 2, 3, 9, 9, 9, 4]));
+    }
+}
+
+#[derive(Debug, Default)]
+struct WriteCountingDisk(AtomicUsize);
+
+impl DiskIo for WriteCountingDisk {
+    fn write(&self, file: BorrowedFd<'_>, bytes: &[u8], offset: u64) -> nix::Result<usize> {
+        self.0.fetch_add(1, Ordering::Relaxed);
+        RealDisk.write(file, bytes, offset)
+    }
+}
+
+#[test]
+fn small_netcdf_and_geotiff_files_take_one_write() {
+    let spool = TestSpool::new();
+    let domain = Domain::from_mask(8, 6, |x, y| x != y).unwrap();
+    let column =
+        |x| spool.add_result(x, Some(block(x, 0, x + 1, 6)), (Dtype::F4, Layout::Block, 30), &[1; 720]);
+    let parts: Vec<MergePart> = (0..8).map(column).collect();
+    let names = NetCdfOutput::parse_variable_names("u,v,w").unwrap();
+    let netcdf = NetCdfOutput::new(NetCdfOutputLayout::for_plain_grid(8, 6), None, names);
+    let tiff = GeoTiffOutput { map: GeoReference::default(), orientation: GridOrientation::default() };
+    for format in [GridFormat::NetCdf(&netcdf), GridFormat::GeoTiff(&tiff)] {
+        let disk = Arc::new(WriteCountingDisk::default());
+        let file = AtomicFile::for_target_on(disk.clone(), &spool.merged_file_path()).unwrap();
+        merge_grid_into(file, format, &domain, parts.clone(), &spool.results, None, true).unwrap();
+        assert_eq!(disk.0.load(Ordering::Relaxed), 1);
     }
 }

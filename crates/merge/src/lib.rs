@@ -17,6 +17,7 @@ pub mod npy;
 mod part;
 mod planes;
 mod reduce;
+mod reorder;
 mod sample;
 mod table;
 #[cfg(test)]

@@ -4,10 +4,11 @@
 use crate::content::ResultContent;
 use crate::fill::{FillValue, encode_fill_value};
 use crate::grid_file::GridFileWriter;
-use crate::planes::PlaneWriter;
+use crate::planes::PlaneEncoder;
+use crate::reorder::PlaneStack;
 use crate::{Dtype, MergeError};
 use dc_domain::netcdf::{NetCdfAttribute, NetCdfDimension, NetCdfType, NetCdfVariable, pad_texts};
-use dc_domain::{ArrayDataset, Domain, GridOrientation, NetCdfOutputLayout, OutputVariableSource};
+use dc_domain::{ArrayDataset, Domain, NetCdfOutputLayout, OutputVariableSource};
 use dc_spool::result::{ResultAxis, ResultDescription, ResultVariable};
 use dc_sys::files::AtomicFile;
 use std::cell::RefCell;
@@ -89,17 +90,18 @@ impl NetCdfOutput {
         Ok(all)
     }
 
-    /// Writes the whole NetCDF file with fill values in place of the results. `are_exact` says whether doubles hold all
+    /// Writes all of the NetCDF file but the variables of the results. `are_exact` says whether doubles hold all
     /// the results' integers exactly. Also returns notes on what was renamed or dropped.
-    pub(crate) fn write_skeleton<'a>(
+    pub(crate) fn write_skeleton(
         &self,
         file: AtomicFile,
-        domain: &'a Domain,
+        domain: &Domain,
         content: &ResultContent,
         (fill, are_exact): (Option<&FillValue>, bool),
-    ) -> Result<(GridFileWriter<'a>, PlaneWriter, Vec<String>), MergeError> {
+    ) -> Result<(GridFileWriter, PlaneEncoder, Vec<String>), MergeError> {
         let (mut frame, mut fields, mut notes) = (self.frame.clone(), Vec::new(), Vec::new());
         let (axes, mut unnamed) = (add_described(&mut frame, &content.description), BTreeMap::new());
+        let coordinate_count = frame.header.variables.len();
         for variable in self.named_variables(content)? {
             let mut own = match variable.values {
                 values if values > 1 && variable.axes.is_empty() => {
@@ -128,28 +130,27 @@ impl NetCdfOutput {
             };
             let name = variable.name.as_deref().unwrap_or(DEFAULT_VARIABLE_NAME);
             let attributes = [vec![attribute], variable.attributes].concat();
-            let nth = frame.add_field(NetCdfVariable::new(name, kind, own, attributes), fill.clone());
+            let nth = frame.add_field(NetCdfVariable::new(name, kind, own, attributes), Vec::new());
             let given = &frame.header.variables[nth].name;
             notes.extend((given != name).then(|| format!("its variable is {given}: {name} is a coordinate")));
             fields.push((nth, variable.values, stored, fill));
         }
         let (file_bytes, cell_bytes) =
             (frame.header.choose_version_and_offsets(), content.description.cell_bytes());
-        let grid = (domain, GridOrientation::default());
-        let mut out = GridFileWriter::try_new(file, grid, Some(file_bytes), cell_bytes as usize)?;
+        let mut out = GridFileWriter::try_new(file, domain, Some(file_bytes), cell_bytes as usize)?;
         let mut written = Ok(());
-        self.write_all(&frame, &mut |bytes| {
-            written = std::mem::replace(&mut written, Ok(())).and_then(|()| out.append(bytes))
+        let mut offset = 0;
+        self.write_first_variables(&frame, coordinate_count, &mut |bytes| {
+            if written.is_ok() {
+                written = out.write_at(offset, bytes);
+            }
+            offset += bytes.len() as u64;
         })?;
         written?;
-        let mut planes = PlaneWriter::default();
+        let mut planes = PlaneEncoder::default();
         for (nth, values, stored, fill) in fields {
-            planes.add(
-                frame.header.variables[nth].begin,
-                (values, domain.full_block().area()),
-                stored,
-                &fill,
-            );
+            let offset = frame.header.variables[nth].begin;
+            planes.add(PlaneStack { offset, planes: values as usize, fill }, stored);
         }
         notes.extend(crate::grid::dropped_note(&frame.dropped));
         Ok((out, planes, notes))
@@ -168,14 +169,19 @@ impl NetCdfOutput {
         let variable = NetCdfVariable::new(name, NetCdfType::Double, Vec::new(), attributes);
         frame.add_field(variable, values.flat_map(f64::to_be_bytes).collect());
         frame.header.choose_version_and_offsets();
-        self.write_all(&frame, &mut |bytes| file.extend(bytes))?;
+        self.write_first_variables(&frame, frame.header.variables.len(), &mut |bytes| file.extend(bytes))?;
         Ok((file, crate::grid::dropped_note(&frame.dropped)))
     }
 
-    /// Appends the header, and the values of all variables, each padded to 4 bytes.
-    fn write_all(&self, frame: &NetCdfOutputLayout, append: &mut dyn FnMut(&[u8])) -> Result<(), MergeError> {
+    /// Appends the header, and the values of the first `count` variables, each padded to 4 bytes.
+    fn write_first_variables(
+        &self,
+        frame: &NetCdfOutputLayout,
+        count: usize,
+        append: &mut dyn FnMut(&[u8]),
+    ) -> Result<(), MergeError> {
         append(&frame.header.encode());
-        for (nth, variable) in frame.header.variables.iter().enumerate() {
+        for (nth, variable) in frame.header.variables[..count].iter().enumerate() {
             frame
                 .for_each_chunk(nth, &mut self.source.borrow_mut(), append)
                 .map_err(MergeError::Coordinates)?;

@@ -87,7 +87,7 @@ impl MergeFailure {
 
     /// Converts an error about the results or the target.
     pub(crate) fn from_merge_error(error: MergeError) -> Self {
-        let is_local = matches!(error, MergeError::Target(_) | MergeError::Memory { .. });
+        let is_local = matches!(error, MergeError::Target(_));
         Self { status: exit::DC_ERROR, text: error.to_string(), is_local }
     }
 
