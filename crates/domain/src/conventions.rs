@@ -3,6 +3,7 @@
 
 use super::cells::CellValue;
 use crate::netcdf::{NetCdfAttribute, NetCdfType, NetCdfVariable};
+use crate::{CellCondition, DomainSelection};
 use dc_model::syntax::escape::escaped;
 
 const PACKING_ATTRIBUTES: [&str; 2] = ["scale_factor", "add_offset"];
@@ -66,8 +67,14 @@ impl CfConventions {
         }
     }
 
+    /// The selection's condition, with its limit as precise as the values.
+    pub(super) fn condition(&self, selection: &DomainSelection) -> Option<CellCondition> {
+        let condition = selection.condition?;
+        Some(if self.is_single_precision() { condition.in_single_precision() } else { condition })
+    }
+
     /// Whether values have 32 bits.
-    pub(super) fn is_single_precision(&self) -> bool {
+    fn is_single_precision(&self) -> bool {
         self.is_single_precision || self.kind == NetCdfType::Float && self.scale == 1.0 && self.offset == 0.0
     }
 

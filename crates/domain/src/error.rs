@@ -136,6 +136,16 @@ pub enum DomainError {
         /// Says whether the variable has too many or too few axes, and gives the remedy.
         what: String,
     },
+    #[error(
+        "{variable} would be cut along {axes}, and a domain is cut between places only, never within a time series \
+         or a profile; give a variable with one value for each station or cell, or a mask as a .npy file"
+    )]
+    NoAxisInSpace { variable: String, axes: String },
+    #[error(
+        "{variable} would be cut along {axes}, which must stay whole; give a variable whose last two axes are \
+         those of the map"
+    )]
+    MapAxesNotLast { variable: String, axes: String },
     #[error("{variable} has fewer axes than the {given} indices that were given")]
     TooManyIndices { variable: String, given: usize },
     #[error("index {index} is beyond the axis {axis} of length {length}; the first is 0")]

@@ -37,6 +37,11 @@ impl LevelCounter {
         self.present.try_increment(at)
     }
 
+    /// Like [`LevelCounter::finish`], for measurements: 0 is a value, such as no rain, unless all are 0 or 1.
+    pub(super) fn finish_with_zeros(self) -> WeightGrid {
+        if self.has_non_binary { self.present } else { self.finish() }
+    }
+
     pub(super) fn finish(self) -> WeightGrid {
         if self.condition.is_some() || self.has_missing && self.has_non_binary {
             self.present

@@ -24,9 +24,10 @@ pub(super) struct GridLocation {
     pub level_bytes: u64,
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) struct VariableAxis<'a> {
     pub dimension: usize,
-    name: &'a str,
+    pub name: &'a str,
     pub length: u64,
     /// Distance in the file between adjacent values on this axis.
     pub stride_bytes: u64,
@@ -94,6 +95,26 @@ pub(super) fn is_coordinate(variable: &NetCdfVariable) -> bool {
     let direction = units.strip_prefix("degrees").or(units.strip_prefix("degree")).unwrap_or_default();
     ["north", "east", "N", "E"].contains(&direction.trim_start_matches('_'))
         || ["latitude", "longitude"].contains(&variable.attribute_text("standard_name").as_str())
+}
+
+/// A variable's dimensions, without the one that counts the bytes of text.
+pub(super) fn value_dimensions(variable: &NetCdfVariable) -> &[usize] {
+    let all = &variable.dimensions[..];
+    if variable.kind == NetCdfType::Char { &all[..all.len().saturating_sub(1)] } else { all }
+}
+
+/// The variable names listed in an attribute.
+pub(super) fn names_in_attribute(variable: &NetCdfVariable, attribute: &str) -> BTreeSet<String> {
+    let text = variable.attribute_text(attribute);
+    text.split([' ', '\n', ':', ','])
+        .filter(|name| !name.is_empty())
+        .map(|name| base_name(name).to_owned())
+        .collect()
+}
+
+/// Strips the group path from a variable name.
+pub(super) fn base_name(name: &str) -> &str {
+    name.rsplit('/').next().unwrap_or(name)
 }
 
 /// A variable with its axes, for messages.

@@ -14,10 +14,10 @@ pub use meshes::{read_mesh, read_mesh_positions};
 pub use openfoam::find_openfoam_mesh;
 
 use super::{
-    ArrayDataset, CellInterpretation, Domain, DomainError, DomainReader, DomainSelection,
+    ArrayDataset, CellInterpretation, CutAxes, Domain, DomainError, DomainReader, DomainSelection,
     DomainSelectionError, grid_chunk, level_axis, packed_limits_warning,
 };
-use crate::mesh::{MeshOrigin, PartitionedMesh};
+use crate::mesh::{MeshOrigin, NetCdfCells, PartitionedMesh};
 use dc_model::format::format_count;
 use dc_model::job::{DomainIdentity, DomainKind, FileIdentity};
 use dc_model::syntax::escape::escaped;
@@ -90,6 +90,26 @@ pub fn split_path_and_selection(given: &Path) -> Result<(PathBuf, DomainSelectio
         }
     }
     Ok((given.to_owned(), DomainSelection::default()))
+}
+
+/// The axes along which a new job cuts a NetCDF file; `None` for other formats. `piped` is the content, if the file is
+/// not a regular one.
+///
+/// # Errors
+/// When the file cannot be read, or an axis would be cut that must stay whole.
+pub fn cut_axes(
+    path: &Path,
+    piped: Option<&[u8]>,
+    selection: &DomainSelection,
+) -> Result<Option<CutAxes>, DomainFileError> {
+    let opened = match piped {
+        Some(bytes) => datasets::open(&memfd_with(bytes)?, None, selection)?,
+        None => datasets::open(&File::open(path)?, Some(path), selection)?,
+    };
+    match opened {
+        Some(opened) if opened.is_netcdf => Ok(CutAxes::find(opened.data.header(), selection)?),
+        _ => Ok(None),
+    }
 }
 
 /// Reads a domain. A pipe or similar file is buffered in memory, because its length is known only at its end.
@@ -194,7 +214,14 @@ pub fn read_domain(
 ) -> Result<Domain, DomainFileError> {
     let file = File::open(path)?;
     let mut opened = datasets::open(&file, Some(path), &selection)?;
-    if let Some(mesh) = meshes::read_mesh_from((&file, path), opened.as_mut(), meaning, &selection)? {
+    // Only a job states the meaning, and a job keeps a list as its parts. So this is a stored job that has cut a
+    // variable with series as a grid.
+    let cells = opened.as_ref().and_then(|opened| NetCdfCells::find(opened.data.header(), &selection));
+    let is_stored_grid =
+        meaning != CellInterpretation::Auto && matches!(cells, Some(NetCdfCells { has_series: true, .. }));
+    if !is_stored_grid
+        && let Some(mesh) = meshes::read_mesh_from((&file, path), opened.as_mut(), meaning, &selection)?
+    {
         let parts = PartitionedMesh::new(&mesh, &vec![0; mesh.weights.len()], &MeshOrigin::default(), 0);
         return Ok(
             from_bytes(path, &parts.file, CellInterpretation::Weights, PartitionedMesh::selection())?.domain

@@ -136,10 +136,7 @@ impl NetCdfGridReader {
             });
         }
         let conventions = CfConventions::from_variable(variable);
-        let narrow = |c: crate::CellCondition| {
-            if conventions.is_single_precision() { c.in_single_precision() } else { c }
-        };
-        let condition = selection.condition.map(narrow);
+        let condition = conventions.condition(selection);
         let cells = match location.level_axis {
             Some(_) => CellCollector::Levels(LevelCounter::new(nx, ny, condition)?),
             None => CellCollector::for_field(nx, ny, meaning, condition)?,

@@ -4,7 +4,9 @@
 use super::{COORDINATES_ATTRIBUTE, GRID_MAPPING_ATTRIBUTE, NetCdfOutputLayout, OutputVariableSource};
 use crate::mesh::{MPAS_COORDINATES, MeshConnectivity, NetCdfCells};
 use crate::netcdf::{NetCdfAttribute, NetCdfHeader, NetCdfType, NetCdfVariable};
-use crate::variable::{find_variable, is_coordinate, locate_grid, variable_axes};
+use crate::variable::{
+    base_name, find_variable, is_coordinate, locate_grid, names_in_attribute, value_dimensions, variable_axes,
+};
 use crate::{DomainError, DomainSelection};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -83,8 +85,13 @@ impl NetCdfOutputLayout {
         selection: &DomainSelection,
     ) -> Self {
         let lies_on = |dimensions: &[usize]| dimensions.iter().all(|dimension| grid.contains(dimension));
+        let mut series = variable_axes(header, field);
+        series.drain(..selection.indices.len());
+        series.retain(|axis| grid.len() == 1 && axis.length > 1);
         // A coordinate of each cell may have further axes, such as time: it is taken at the field's step.
         let indices = |variable: &NetCdfVariable| match value_dimensions(variable).strip_suffix(grid) {
+            // A whole series has no such step.
+            Some(before) if series.iter().any(|axis| before.contains(&axis.dimension)) => None,
             Some(before) => {
                 let of_field =
                     |axis| selection.indices.get(field.dimensions.iter().position(|it| it == axis)?);
@@ -309,26 +316,6 @@ fn select_grid_mappings(
     }
     found.iter_mut().for_each(|(nth, at)| *at = vec![0; header.variables[*nth].dimensions.len()]);
     (found, attribute)
-}
-
-/// A variable's dimensions, without the one that counts the bytes of text.
-fn value_dimensions(variable: &NetCdfVariable) -> &[usize] {
-    let all = &variable.dimensions[..];
-    if variable.kind == NetCdfType::Char { &all[..all.len().saturating_sub(1)] } else { all }
-}
-
-/// The variable names listed in an attribute.
-fn names_in_attribute(variable: &NetCdfVariable, attribute: &str) -> BTreeSet<String> {
-    let text = variable.attribute_text(attribute);
-    text.split([' ', '\n', ':', ','])
-        .filter(|name| !name.is_empty())
-        .map(|name| base_name(name).to_owned())
-        .collect()
-}
-
-/// Strips the group path from a variable name.
-fn base_name(name: &str) -> &str {
-    name.rsplit('/').next().unwrap_or(name)
 }
 
 fn to_classic_attribute(attribute: &NetCdfAttribute) -> NetCdfAttribute {

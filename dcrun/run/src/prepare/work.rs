@@ -296,6 +296,7 @@ fn build_from_domain(
         Ok(meta) if !meta.is_file() => Some(with_signals_unblocked(|| read_user_file(file))?),
         _ => None,
     };
+    let axes = file::cut_axes(file, piped_domain.as_deref(), selection).map_err(domain_file_error(file))?;
     let mesh = file::read_mesh(file, piped_domain.as_deref(), meaning, selection)
         .map_err(domain_file_error(file))?;
     let mut ranks = || {
@@ -316,7 +317,7 @@ fn build_from_domain(
     if let Some(mesh) = mesh {
         let counts = ranks()?;
         let split = if is_dynamic { DomainSplit::Blocks(slots_of(counts)) } else { split };
-        return mesh::build_from_mesh(job, (file, selection), &mesh, split, counts.0);
+        return mesh::build_from_mesh(job, (file, selection), &mesh, axes.as_ref(), split, counts.0);
     }
     let found = match &piped_domain {
         Some(bytes) => {
@@ -334,7 +335,14 @@ fn build_from_domain(
             None => split_domain_into_blocks(&found.domain, split, job, slots)?,
         };
     let reads = chunks::repeated_reads_note(&found, &pieces, is_dynamic && chunk.is_none());
-    let notes = found.notes.iter().chain(&reads).map(|note| format!("{}: {note}", escaped(file))).collect();
+    let axes = axes.map(|axes| axes.to_string());
+    let notes = found
+        .notes
+        .iter()
+        .chain(&axes)
+        .chain(&reads)
+        .map(|note| format!("{}: {note}", escaped(file)))
+        .collect();
     let subtasks = pieces.iter().map(|piece| Subtask {
         block: Some(piece.block),
         args: halo_variables(job.halo, piece.block, (found.domain.nx(), found.domain.ny())),

@@ -6,7 +6,7 @@ use crate::merge::is_geotiff;
 use crate::prepare::learned::{MeshCostFile, scaled_costs};
 use crate::request::{DomainSplit, NewJobRequest};
 use dc_domain::mesh::{MeshGraph, MeshOrigin, PartitionedMesh};
-use dc_domain::{CellInterpretation, DomainError, DomainSelection, PeriodicAxes, file};
+use dc_domain::{CellInterpretation, CutAxes, DomainError, DomainSelection, PeriodicAxes, file};
 use dc_model::Subtask;
 use dc_model::format::{count_with_noun, format_count};
 use dc_model::job::{JobRecord, JobSubtasks};
@@ -19,11 +19,15 @@ pub(super) fn build_from_mesh(
     job: &NewJobRequest,
     (file, selection): (&Path, &DomainSelection),
     mesh: &MeshGraph,
+    axes: Option<&CutAxes>,
     split: DomainSplit,
     ranks: u32,
 ) -> Result<BuiltSubtasks, JobSetupError> {
     let failed = |source| JobSetupError::Domain { path: file.to_owned(), source };
-    let refused = |why: &str| Err(failed(DomainError::Mesh(why.to_owned())));
+    let refused = |why: &str| match axes {
+        Some(axes) => Err(failed(DomainError::Mesh(format!("{why} ({axes})")))),
+        None => Err(failed(DomainError::Mesh(why.to_owned()))),
+    };
     let is_list = mesh.neighbours.is_empty();
     let parts = match split {
         _ if job.halo.is_some() && is_list => {
@@ -86,6 +90,7 @@ pub(super) fn build_from_mesh(
             format!("{}: a mesh of {cells} in {count}; {cut} of its {edges} edges are cut", escaped(file))
         }
     }];
+    notes.extend(axes.map(|axes| format!("{}: {axes}", escaped(file))));
     if learns_cost {
         let note = match measured {
             Some(_) => "the parts are cut by the times of earlier runs",
