@@ -589,6 +589,77 @@ def _positions(with_halo: bool) -> List[Any]:
     return [numpy.arange(own.y0, own.y1) % axes[0].length, numpy.arange(own.x0, own.x1) % axes[1].length]
 
 
+def _halo_ranges() -> List[Any]:
+    """The rows and the columns of the halo, which go beyond the grid on a periodic axis."""
+    wide = halo()
+    return [_numpy().arange(wide.y0, wide.y1), _numpy().arange(wide.x0, wide.x1)]
+
+
+def _whole_turns(longitudes: Any) -> Any:
+    """The multiples of 360 that take the jumps out of the last axis."""
+    numpy = _numpy()
+    steps = numpy.diff(longitudes.astype("f8"), prepend=longitudes[..., :1])
+    # Larger steps lead to or from a missing value.
+    return -360 * numpy.where(abs(steps) < 720, numpy.round(steps / 360), 0).cumsum(axis=-1)
+
+
+def _shifted(values: Any, offsets: Any) -> Any:
+    return (values + offsets).astype(values.dtype if values.dtype.kind == "f" else "i8")
+
+
+def _seam_offsets(axis: _Axis, span: Any) -> Any:
+    """What continues the labels at these indices, modulo the length, beyond the grid. None if the period is not known."""
+    numpy = _numpy()
+    if axis.labels is None or axis.labels.dtype.kind not in "iuf" or axis.time_encoding or axis.length < 2:
+        return None
+    is_longitude = axis.direction == "x" and axis.is_degrees
+    turns = _whole_turns(axis.labels) if is_longitude else numpy.zeros(axis.length)
+    steps = numpy.diff(axis.labels + turns)
+    if is_longitude and abs(steps).min() / 2 < 360 - abs(steps.sum()) < 1.5 * abs(steps).max():
+        period = numpy.copysign(360, steps.sum())
+    elif numpy.ptp(steps) < _LABEL_TOLERANCE * abs(steps.mean()):
+        period = steps.mean() * axis.length
+    else:
+        return None
+    return span // axis.length * period + turns[span % axis.length] - turns[span.clip(0, axis.length - 1)]
+
+
+def _halo_labels(axis: _Axis, span: Any) -> Any:
+    labels = axis.labels[span % axis.length]
+    offsets = _seam_offsets(axis, span)
+    return labels if offsets is None or not offsets.any() else _shifted(labels, offsets)
+
+
+def _across_seams(part: Any, axes: Sequence[_Axis]) -> Any:
+    """Continues the coordinates of a part of a field into a periodic halo. `axes` are the whole rows and columns."""
+    if not hasattr(part, "coords") or len(axes) != 2:
+        return part
+    for axis, span in zip(axes, _halo_ranges()):
+        nearest_inside = span.clip(0, axis.length - 1)
+        if (span == nearest_inside).all():
+            continue
+        variables = dict(part.variables if hasattr(part, "data_vars") else part.coords.variables)
+        label_offsets = _seam_offsets(axis, span)
+        label_names = (axis.name, {**part[axis.name].encoding, **part[axis.name].attrs}.get("bounds"))
+        for name, variable in variables.items():
+            if axis.name not in variable.dims or variable.dtype.kind not in "iuf":
+                continue
+            along = variable.to_base_variable().transpose(..., axis.name)
+            if name in label_names and label_offsets is not None:
+                offsets = label_offsets
+            elif _POINT_NAMES.get(name) == "x" or _direction(str(name), part[name]) == ("x", True):
+                turns = _whole_turns(along.values)
+                offsets = turns - turns[..., nearest_inside - span[0]]
+            else:
+                continue
+            continued = along.copy(data=_shifted(along.values, offsets)).transpose(*variable.dims)
+            part = part.assign_coords({name: continued}) if name in part.coords else part.assign({name: continued})
+            # The field may be this very coordinate.
+            if not hasattr(part, "data_vars") and part.name == name and part.variable.equals(variable):
+                part = part.copy(data=continued.values)
+    return part
+
+
 def _as_key(positions: Any) -> Any:
     """A slice where there is one, because files are read much faster by slices."""
     first, last = int(positions[0]), int(positions[-1])
@@ -805,7 +876,10 @@ def _take_by_points(field: Any, with_halo: bool) -> Any:
     if located is None:
         return None
     _remember_cut(located[0])
-    return _take(field, [names.index(dim) for dim in located[0]], [found[it] for found, it in zip(located[1], here)])
+    part = _take(field, [names.index(dim) for dim in located[0]], [found[it] for found, it in zip(located[1], here)])
+    if not with_halo:
+        return part
+    return _across_seams(part, [_Axis(dim, len(found)) for dim, found in zip(*located)])
 
 
 def _is_time(field: Any, dim: Any) -> bool:
@@ -831,14 +905,16 @@ def _cut_by_labels(field: Any) -> Any:
     positions = _positions(with_halo=True)
     found = [_align(axis, own[at], len(wanted) == 1)[it] for axis, at, it in zip(wanted, paired, positions)]
     part = _take(field, paired, found)
+    whole_axes = []
     for axis, at, here in zip(wanted, paired, positions):
         name = own[at].name
+        whole_axes.append(own[at] if axis.labels is None else axis._replace(name=name))
         if name in getattr(field, "coords", {}) and axis.labels is not None:
             # With the domain's labels, all fields that were cut align with each other.
             labels = _comparable(axis, own[at])[here]
             if not _numpy().array_equal(part[name].values, labels):
                 part = part.assign_coords({name: (name, labels, part[name].attrs)})
-    return part
+    return _across_seams(part, whole_axes)
 
 
 def _result_by_labels(field: Any) -> Any:
@@ -853,15 +929,21 @@ def _result_by_labels(field: Any) -> Any:
         known = [it for it in _cut_names if set(it) <= set(names)] if paired is None else [[names[at] for at in paired]]
         return field.transpose(..., *known[-1]) if known else None
     found = []
-    for axis, at, here, wide in zip(wanted, paired, _positions(with_halo=False), _positions(with_halo=True)):
+    spans = _halo_ranges() if len(wanted) == 2 else _positions(with_halo=True)
+    for axis, at, here, wide in zip(wanted, paired, _positions(with_halo=False), spans):
         if axis.labels is None or own[at].labels is None:
             if own[at].length not in (len(here), len(wide)):
                 raise InvalidError(f"{own[at].name} has {own[at].length} cells and no coordinates, the block has {len(here)}")
-        elif not any(numpy.array_equal(_comparable(axis, own[at])[it], own[at].labels) for it in (wide, here)):
-            if (_locate(own[at], axis) < 0).any():
-                raise _mismatch(axis, own[at], "keep the coordinates that dcspool.cut() gives")
-            found.append(_locate(axis, own[at])[here])
-            continue
+        else:
+            whole = axis._replace(labels=_comparable(axis, own[at]))
+            continued = _halo_labels(whole, wide)
+            in_order = (continued, whole.labels[wide % axis.length], whole.labels[here])
+            if not any(numpy.array_equal(it, own[at].labels) for it in in_order):
+                halo_axis = axis._replace(labels=_halo_labels(axis, wide), length=len(wide))
+                if all((_locate(own[at], it) < 0).any() for it in (axis, halo_axis)):
+                    raise _mismatch(axis, own[at], "keep the coordinates that dcspool.cut() gives")
+                found.append(_locate(axis, own[at])[here])
+                continue
         inner, outer = block(), halo()
         assert inner is not None
         before = inner.x0 - outer.x0 if axis is wanted[-1] else inner.y0 - outer.y0
@@ -1272,17 +1354,24 @@ def cut(field: Any) -> Any:
             raise InvalidError(f"no variable is on the domain, of {whole.ny} rows and {whole.nx} columns")
         names = fitting[0].dims[-len(sizes):]
         _remember_cut(names)
-        return _take(field, [list(field.sizes).index(name) for name in names], _positions(with_halo=True)[-len(sizes):])
+        return _cut_by_position(field, [list(field.sizes).index(name) for name in names])
     shape = tuple(field.shape)
     if shape[-2:] == (whole.ny, whole.nx) and whole.ny > 1:
         _remember_cut(getattr(field, "dims", ())[-2:])
+        if _is_xarray(field):
+            return _cut_by_position(field, [field.ndim - 2, field.ndim - 1])
         rows, columns = _wrapped(wide.y0, wide.y1, whole.ny), _wrapped(wide.x0, wide.x1, whole.nx)
         # numpy would pair two lists.
         if isinstance(rows, slice) or isinstance(columns, slice):
             return field[..., rows, columns]
         return field[..., rows, :][..., columns]
     if whole.ny == 1 and whole.nx in shape:
-        at = len(shape) - 1 - shape[::-1].index(whole.nx)
+        fitting = [at for at, length in enumerate(shape) if length == whole.nx]
+        if _is_xarray(field):
+            fitting = [at for at in fitting if not _is_time(field, field.dims[at])] or fitting
+        if len(fitting) > 1 and whole.nx > 1:
+            warnings.warn(f"several axes of the shape {shape} may be the domain's cells: the last of them is cut")
+        at = fitting[-1]
         dims = getattr(field, "dims", getattr(field, "dimensions", ()))[at:at + 1]
         if any(map(_counts_other_cells, dims)):
             raise InvalidError(f"the field lies on {dims[0]}, and the domain on {_domain_axes()[0].name}")
@@ -1291,8 +1380,14 @@ def cut(field: Any) -> Any:
     by_direction = _pair_axes([_Axis("", 0, "y"), _Axis("", 0, "x")], _field_axes(field))
     if by_direction is not None and [shape[at] for at in by_direction] == [whole.ny, whole.nx]:
         _remember_cut([field.dims[at] for at in by_direction] if _is_xarray(field) else ())
-        return _take(field, by_direction, _positions(with_halo=True))
+        return _cut_by_position(field, by_direction)
     raise InvalidError(f"a field of the shape {shape} is not on the domain, of {whole.ny} rows and {whole.nx} columns")
+
+
+def _cut_by_position(field: Any, paired: Sequence[int]) -> Any:
+    axes = _field_axes(field)
+    part = _take(field, paired, _positions(with_halo=True)[-len(paired):])
+    return _across_seams(part, [axes[at] for at in paired])
 
 
 def _remember_cut(dims: Sequence[Any]) -> None:

@@ -12,7 +12,7 @@ import sys
 import time
 from contextlib import suppress
 from pathlib import Path
-from typing import Any, Callable, Dict, List
+from typing import Any, Callable, Dict, List, Sequence
 
 from . import _job
 
@@ -28,7 +28,8 @@ class RemoteTraceback(Exception):
 
 
 class _ProgressLine:
-    def __init__(self) -> None:
+    def __init__(self, dims: Sequence[str]) -> None:
+        self._axes = " and ".join(map(str, dims))
         self._is_live = sys.stderr.isatty() or "ipykernel" in sys.modules
         self._shown_at, self._shown, self._unread = time.monotonic(), "", ""
 
@@ -38,7 +39,7 @@ class _ProgressLine:
             if event["event"] == "progress" and (self._is_live or time.monotonic() > self._shown_at + _LOG_SECONDS):
                 left = "" if event["left_ns"] is None else f", about {event['left_ns'] / 1e9:,.0f} s left"
                 share = event["cells_done"] / event["cells_total"]
-                self._show(f"map_blocks: {share:.0%} of {event['cells_total']:,} cells{left}")
+                self._show(f"map_blocks: {share:.0%} of {event['cells_total']:,} cells along {self._axes}{left}")
 
     def _show(self, text: str) -> None:
         print(f"\r{text:{len(self._shown)}}" if self._is_live else f"{text}\n", end="", file=sys.stderr, flush=True)
@@ -50,15 +51,15 @@ class _ProgressLine:
             print("\r", end="", file=sys.stderr, flush=True)
 
 
-def run(directory: Path, options: List[str], shows_progress: bool) -> None:
-    """Starts or resumes the job, which writes the file `results`."""
+def run(directory: Path, options: List[str], shows_progress: bool, dims: Sequence[str]) -> None:
+    """Starts or resumes the job, which writes the file `results`. `dims` are the axes that it cuts."""
     with suppress(FileNotFoundError):
         (directory / "error").unlink()
     events, theirs = os.pipe()
     command = [_job.find_dcrun(), "--quiet", "--die-with-parent", "--mpi=none", f"--json=/dev/fd/{theirs}"]
     command += ["--continue", str(directory / "job"), "--domain", str(directory / "mask.npy"), "--split", "dynamic"]
     command += ["--merge", f"concat:{directory / 'results'}", *options, "--", sys.executable, "-c", _WORKER, str(directory)]
-    pipe, line = subprocess.PIPE, _ProgressLine()
+    pipe, line = subprocess.PIPE, _ProgressLine(dims)
     said: List[str] = []
     with open(events, "rb", 0) as event_file:
         with open(theirs, "wb", 0):

@@ -16,11 +16,12 @@ import threading
 import zlib
 from contextlib import contextmanager, nullcontext, suppress
 from pathlib import Path
-from typing import Any, Callable, Dict, Iterator, List, Mapping, Optional, Sequence, Tuple, Union
+from typing import Any, Callable, Dict, Iterator, List, Mapping, NamedTuple, Optional, Sequence, Tuple, Union
 
 from . import _block_job, _job
 from ._block_worker import RESULT_HEAD, BlockResult, BlockTask, numpy, write_task, xarray
 from ._keep import Digest
+from ._space import spatial_dims
 
 dcspool: Any = importlib.import_module("dcspool")
 _HASHED_VALUES = 1 << 24
@@ -45,7 +46,7 @@ def map_blocks(
     """
     if not isinstance(dataset, (xarray.Dataset, xarray.DataArray)):
         raise TypeError(f"map_blocks takes a Dataset or a DataArray of xarray, not {type(dataset).__name__}")
-    dims, cells = _effective_cells(dataset, mask)
+    dims, cells, series_mask = _effective_cells(dataset, mask)
     task = BlockTask(function, dataset, tuple(args), dict(kwargs or {}), dims)
     _check_files_are_in_place(task.as_dataset())
     with _temporary_directory() if keep is None else nullcontext(_kept_directory(Path(keep).absolute(), task, cells)) as directory:
@@ -53,34 +54,59 @@ def map_blocks(
             write_task(directory, task, cells)
             (directory / "path").write_text(json.dumps(_job.search_path()))
             words = shlex.split(options) if isinstance(options, str) else list(options)
-            _block_job.run(directory, [*([] if workers is None else ["-n", str(workers)]), *words], progress)
-        return _assemble(list(_read_results(directory / "results")), task)
+            _block_job.run(directory, [*([] if workers is None else ["-n", str(workers)]), *words], progress, dims)
+        result = _assemble(list(_read_results(directory / "results")), task)
+    return result if series_mask is None else _hide_masked_steps(result, series_mask)
 
 
-def _effective_cells(dataset: Any, mask: Any) -> Tuple[Tuple[str, ...], Any]:
-    """The axes that are cut, and the mask on the dataset's coordinates, with two axes."""
-    own = dcspool._field_axes(dataset)
+class _EffectiveCells(NamedTuple):
+    # The axes that are cut, and the mask of the cells on them, with two axes.
+    dims: Tuple[str, ...]
+    cells: Any
+    # The user's mask, if it also lies on an axis that stays whole.
+    series_mask: Any
+
+
+def _effective_cells(dataset: Any, mask: Any) -> _EffectiveCells:
     mask = dataset[mask] if isinstance(mask, str) else mask
     if isinstance(mask, xarray.DataArray):
         mask = mask.squeeze([dim for dim in mask.dims if mask.sizes[dim] == 1][:max(0, mask.ndim - 2)])
         dims, values = _aligned_mask(dataset, mask)
     else:
-        fields = list(dataset.data_vars.values()) if isinstance(dataset, xarray.Dataset) else [dataset]
-        widest = max((it.dims for it in fields), key=len, default=())
-        paired = dcspool._pair_axes([dcspool._Axis("", 0, way) for way in "yx"], own)
-        points = dcspool._FieldPoints.find(dataset, 2) or dcspool._FieldPoints.find(dataset, 1)
-        names = [own[at].name for at in paired] if paired else points.dims if points else ()
-        dims = tuple(dim for dim in widest if dim in names)
-        dims = dims or tuple(dim for dim in widest if not dcspool._is_time(dataset, dim))[-2:] or widest[-2:]
+        widest = _widest_dims(dataset)
+        dims = spatial_dims(dataset, widest)
+        # An axis such as ocean_time may have nothing but its name. To leave one whole changes no result.
+        dims = (tuple(dim for dim in dims if not dcspool._is_time(dataset, dim)) or dims)[-2:]
         dims = dims if mask is None or numpy.ndim(mask) == len(dims) else widest[-numpy.ndim(mask):]
         shape = tuple(dataset.sizes[dim] for dim in dims)
         values = numpy.ones(shape, bool) if mask is None else numpy.ma.filled(mask, 0)
         if values.shape != shape or len(dims) not in (1, 2):
             raise ValueError(f"a mask without labels must have the shape of the data's axes {dims}, {shape}, not {values.shape}")
-    cells = numpy.atleast_2d((values != 0) & (values == values))
-    if not cells.any():
+    labels = {dim: dataset[dim].values for dim in dims if dim in dataset.indexes}
+    selected = xarray.DataArray((values != 0) & (values == values), labels, dims)
+    if not selected.any():
         raise ValueError("the mask selects no cell")
-    return dims, numpy.ascontiguousarray(cells)
+    cut = spatial_dims(dataset, dims)
+    whole = [dim for dim in dims if dim not in cut]
+    cells = numpy.ascontiguousarray(numpy.atleast_2d(selected.any(whole).values))
+    return _EffectiveCells(cut, cells, selected if whole else None)
+
+
+def _widest_dims(dataset: Any) -> Tuple[str, ...]:
+    """The axes of the first field that has the most. The bounds of a coordinate are no field."""
+    if isinstance(dataset, xarray.DataArray):
+        return tuple(dataset.dims)
+    bounds = {it.attrs.get("bounds") for it in dataset.coords.values()}
+    return max((tuple(it.dims) for name, it in dataset.data_vars.items() if name not in bounds), key=len, default=())
+
+
+def _hide_masked_steps(result: Any, mask: Any) -> Any:
+    """Masks the variables that still have the mask's axes, with the same labels."""
+    if isinstance(result, xarray.Dataset):
+        return result.assign({name: _hide_masked_steps(it, mask) for name, it in result.data_vars.items()})
+    if all(dim in result.dims and result.get_index(dim).equals(mask.get_index(dim)) for dim in mask.dims):
+        return result.where(mask.variable)
+    return result
 
 
 def _aligned_mask(dataset: Any, mask: Any) -> Tuple[Tuple[str, ...], Any]:

@@ -51,6 +51,11 @@ fn map_blocks_gives_what_xarray_gives() {
 }
 
 #[test]
+fn domains_are_cut_in_space_only() {
+    run_python_tests("test_space.py", "-v");
+}
+
+#[test]
 fn plans_follow_the_formats_of_models() {
     run_python_tests("test_models.py", "Plans");
 }

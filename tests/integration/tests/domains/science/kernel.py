@@ -62,4 +62,23 @@ def neighbour_sums() -> None:
     dcspool.result(known[table[own]].sum(axis=1))
 
 
+def running_sums() -> None:
+    import xarray
+
+    while dcspool.next():
+        dcspool.result(dcspool.cut(xarray.open_dataset("data.nc")).cumsum("day"))
+
+
+def slopes() -> None:
+    """The central differences by a coordinate along x, and the same in the opposite order."""
+    import xarray
+
+    while dcspool.next():
+        own = dcspool.cut(xarray.open_dataset("data.nc"))
+        if "lon" in own.coords:
+            assert dcspool.cut(xarray.open_dataset("data.nc").lon).equals(own.lon)
+        slope = own.v.copy(data=numpy.gradient(own.v, axis=-1) / numpy.gradient(own[sys.argv[2]], axis=-1))
+        dcspool.result({"slope": slope, "turned": slope[:, ::-1]})
+
+
 globals()[sys.argv[1]]()
