@@ -68,7 +68,7 @@ pub(super) fn record_script(
         }
         if task_file.is_none() && !recording.is_rerun() {
             recording.add_plain_tasks();
-        } else if !leave_out_done_tasks(&mut recording, record, &array)? {
+        } else if !leave_out_done_tasks(&mut recording, record, &array, script)? {
             return Ok(RecordedScript::AllTasksAreDone);
         }
     }
@@ -81,10 +81,13 @@ fn leave_out_done_tasks(
     recording: &mut Recording,
     record: &mut JobRecord,
     array: &Array,
+    script: &BatchScript,
 ) -> Result<bool, CliError> {
     let patterns =
         Vec::from_iter(record.options.streams.file_patterns().filter(|pattern| !pattern.is_per_job()));
-    let counts_indices = patterns.iter().any(FilePattern::is_per_array_task);
+    // A task whose files are named by its index would lose them to the task that takes its place.
+    let counts_indices = patterns.iter().any(FilePattern::is_per_array_task)
+        || String::from_utf8_lossy(&script.text).contains("_ARRAY_TASK_ID");
     let mut rows = Vec::new();
     for (index, task) in array.indices().zip(record.subtasks.iter()) {
         let key = if task.args.is_empty() {

@@ -11,7 +11,7 @@ use dc_model::format::plural;
 use dc_model::job::FileIdentity;
 use dc_spool::result::{Row, RowFile, RowFileWriter, RowState, StoredRow};
 use dc_sys::files::escaped;
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
@@ -134,6 +134,8 @@ impl Recording {
             return Ok(vec![false; rows.len()]);
         };
         self.job.has_rows = true;
+        let base = job_before_mistake(earlier, rows);
+        let earlier = base.as_ref().unwrap_or(earlier);
         let label = earlier.label();
         let count = |count: usize| format!("{count} {noun}{}", plural(count as u64, "", "s"));
         if order.all || !earlier.has_rows {
@@ -283,6 +285,21 @@ fn describe_own_command(command: &str, uuid: JobUuid, waits: &Waits, days: u16) 
         copied: Vec::new(),
         directory,
     })
+}
+
+/// The job that a rerun has replaced, if that rerun has no result and none of today's rows, as after a typo in the
+/// table's header.
+fn job_before_mistake(rerun: &SavedJob, today: &[(u32, u128)]) -> Option<SavedJob> {
+    let replaced = rerun.replaces.as_ref()?;
+    let files = [RowFile::open(&rerun.file("rows")).ok()?, RowFile::open(&rerun.file("done")).ok()?];
+    let keys: HashSet<u128> = today.iter().map(|(_, key)| *key).collect();
+    if final_rows(&files)
+        .iter()
+        .any(|(key, _, stored)| stored.row.state != RowState::ToRun || keys.contains(key))
+    {
+        return None;
+    }
+    store::find(replaced).filter(|job| job.file("done").exists())
 }
 
 /// Each row of an ended job: its key, and its entry in the file that has its final state.

@@ -46,10 +46,12 @@ pub(crate) fn record_dcrun_job(
     recording.add_program(&record.kernel);
     record.programs.iter().for_each(|file| recording.add_program(file));
     list.iter().for_each(|file| recording.add_copied_file(file));
+    let reads_stdin =
+        !is_sweep || matches!(record.options.streams.stdin, StdinOption::Own(_) | StdinOption::OwnForAll);
     recording.set_input(match &record.options.streams.original_stdin {
         _ if matches!(list_file, Some(file) if file.as_os_str() == "-") => SavedInput::Pipe,
         OriginalStdin::File { path, offset } => SavedInput::File(path.as_path().into(), *offset),
-        OriginalStdin::Stream if !is_sweep && super::launch::is_stdin_given() => SavedInput::Pipe,
+        OriginalStdin::Stream if reads_stdin && super::launch::is_stdin_given() => SavedInput::Pipe,
         OriginalStdin::Stream | OriginalStdin::Nothing => SavedInput::Unused,
     });
     if is_sweep {

@@ -244,3 +244,26 @@ fn a_column_that_overrules_an_option_is_named() {
         "printf 'x,mem\\n2,50M\\n' >runs.csv; touch bad-2; dcrun $SWEEP || dcrun --rerun --partial --mem 90M";
     Desk::on_one_machine().run(script, 1).assert_stderr(&["the column mem", "nothing is merged"]);
 }
+
+#[test]
+fn a_typo_in_the_header_costs_no_result() {
+    let desk = Desk::on_one_machine();
+    desk.run("dcrun --subtasks runs.csv expr {x} + 1", 0);
+    desk.run("sed -i 1s/x/xx/ runs.csv; dcrun --rerun", 2);
+    desk.run("sed -i 1s/xx/x/ runs.csv; dcrun --rerun", 0).assert_stderr(&["keeps 3 rows"]);
+}
+
+#[test]
+fn a_sweep_that_has_read_a_pipe_needs_it_again() {
+    let desk = Desk::on_one_machine();
+    desk.run("seq 5 | dcrun --subtasks runs.csv -i all wc -l", 0);
+    desk.run("echo 4 >>runs.csv; dcrun --rerun </dev/null", 125).assert_stderr(&["from a pipe"]);
+}
+
+#[test]
+fn a_moved_line_runs_again_if_the_script_uses_its_index() {
+    let desk = Desk::on_cluster();
+    desk.run("seq 3 >lines; dcbatch -W -a @lines --wrap 'echo $DC_ARRAY_LINE >out$DC_ARRAY_TASK_ID'", 0);
+    desk.run("sed -i 1d lines; dcrun --rerun", 0);
+    assert_eq!(desk.output("cat out1 out2"), "2 3");
+}
