@@ -510,7 +510,7 @@ fn a_job_gets_no_file_of_another_whose_pattern_differs() {
     for other_pattern in ["run10-*", "./run1*"] {
         let test_dir = with_program(
             r#"[ -z "$1" ] || exec cat "$1"; echo own >run1-1; stored 1; touch saved
-            until [ -e other ]; do sleep 0.02; done; kill -9 $$"#,
+            until [ -e other ]; do sleep 0.02; done; stored 2; kill -9 $$"#,
         );
         let other = "echo other >run10-5; stored 1; touch other; until [ -e go ]; do sleep 0.02; done";
         test_dir.write_script("rival", &format!("{FUNCTIONS}{other}"));
@@ -518,7 +518,7 @@ fn a_job_gets_no_file_of_another_whose_pattern_differs() {
         let own = told.arg("{command} {checkpoint}").arg("./program").start();
         until("the first save", || test_dir.path("saved").exists().then_some(()));
         let rival = test_dir.dcrun(&format!("--checkpoint-files {other_pattern} ./rival")).start();
-        assert_eq!(own.finish().assert_status(0).stdout_text(), "own\n");
+        let _ = own.finish().assert_status(125).assert_stderr(&["another job writes"]);
         test_dir.write("go", "");
         let _ = rival.finish().assert_status(0);
         assert_eq!(read(&test_dir, "run10-5"), "other\n");
