@@ -3,9 +3,11 @@
 use crate::random::XorShiftRng;
 use dc_domain::Domain;
 use dc_model::GridBlock;
-use std::f64::consts::TAU;
+use std::f64::consts::{PI, TAU};
 
 pub const RANKS_PER_NODE: u32 = 8;
+/// The largest factor of a heavy tail. A cell that took longer than the ideal would hide the balance.
+const TAIL_FACTOR_MAX: f64 = 10_000.0;
 
 /// A factor on the cost of cells. Lengths are parts of the grid's width.
 #[derive(Clone, Copy, Debug)]
@@ -41,6 +43,25 @@ enum CostFeature {
         length: f64,
         phase: f64,
         log_height: f64,
+    },
+    /// A straight line through `centre`, such as a river or a front.
+    Line {
+        centre: (f64, f64),
+        angle: f64,
+        length: f64,
+        width: f64,
+        height: f64,
+    },
+    /// Single cells, which are this share of all.
+    Scattered {
+        seed: u64,
+        share: f64,
+        height: f64,
+    },
+    /// Each cell has a factor from a Pareto distribution.
+    HeavyTail {
+        seed: u64,
+        exponent: f64,
     },
 }
 
@@ -82,6 +103,20 @@ impl CostShape {
         }
     }
 
+    /// Draws a few very dear cells: spots, thin lines, scattered cells or a heavy tail, in turn. Half of these shapes
+    /// lie on top of one of [`Self::new`].
+    pub fn harsh(seed: u64, nodes: u32, sea: &Domain) -> Self {
+        let mut rng = XorShiftRng::scrambled(!seed);
+        let mut shape = if rng.below(2) == 0 { Self::new(seed, nodes) } else { Self::even() };
+        let kind = seed % 4;
+        let count = if kind < 2 { 1 + rng.below(3) } else { 1 };
+        for _ in 0..count {
+            shape.features.push(draw_harsh_feature(&mut rng, kind, sea));
+        }
+        shape.name = ["dear spots", "thin lines", "scattered cells", "heavy tail"][kind as usize].to_owned();
+        shape
+    }
+
     /// Equal cells and equal nodes.
     pub fn even() -> Self {
         Self {
@@ -105,10 +140,7 @@ impl CostShape {
     /// One smooth spot on the sea, on equal nodes.
     pub fn moving_spot(seed: u64, sea: &Domain) -> Self {
         let mut rng = XorShiftRng::scrambled(seed);
-        let mut cells =
-            std::iter::repeat_with(|| (rng.below(sea.nx().into()) as u32, rng.below(sea.ny().into()) as u32));
-        let (x, y) = cells.find(|(x, y)| sea.is_effective(*x, *y)).unwrap_or_default();
-        let centre = (f64::from(x) / f64::from(sea.nx()), f64::from(y) / f64::from(sea.nx()));
+        let centre = draw_place_at_sea(&mut rng, sea);
         let spot = CostFeature::Spot {
             centre,
             radius: rng.between(0.04, 0.1),
@@ -131,6 +163,7 @@ impl CostShape {
     pub fn cost_map(&self, sea: &Domain, coast_distances: &[u32], time: f64) -> CostMap {
         let (nx, width) = (sea.nx() as usize, f64::from(sea.nx()));
         let mut sums = vec![0.0; (nx + 1) * (sea.ny() as usize + 1)];
+        let mut dearest_cell = 0.0;
         for y in 0..sea.ny() as usize {
             let mut row = 0.0;
             for x in 0..nx {
@@ -141,12 +174,14 @@ impl CostShape {
                     );
                     let moved = (at.0 - self.velocity.0 * time, at.1 - self.velocity.1 * time);
                     let factor = |it: &CostFeature| it.factor(at, moved, coast, f64::from(sea.ny()) / width);
-                    row += self.features.iter().map(factor).product::<f64>();
+                    let cost = self.features.iter().map(factor).product::<f64>();
+                    dearest_cell = cost.max(dearest_cell);
+                    row += cost;
                 }
                 sums[(y + 1) * (nx + 1) + x + 1] = sums[y * (nx + 1) + x + 1] + row;
             }
         }
-        CostMap { columns: nx + 1, sums }
+        CostMap { columns: nx + 1, sums, dearest_cell }
     }
 }
 
@@ -172,6 +207,52 @@ fn draw_feature(rng: &mut XorShiftRng, kind: u64) -> CostFeature {
     }
 }
 
+fn draw_harsh_feature(rng: &mut XorShiftRng, kind: u64, sea: &Domain) -> CostFeature {
+    let cell = 1.0 / f64::from(sea.nx());
+    let centre = draw_place_at_sea(rng, sea);
+    let height = 20.0 * 50.0_f64.powf(rng.between(0.0, 1.0));
+    // The feature's cost, as a part of that of all other cells.
+    let extra = rng.between(0.03, 0.8);
+    match kind {
+        0 => {
+            let cells = extra * sea.effective_cells() as f64 / height;
+            CostFeature::Spot {
+                centre,
+                radius: cell * (cells / PI).sqrt(),
+                height,
+                is_sharp: rng.below(3) > 0,
+            }
+        }
+        1 => CostFeature::Line {
+            centre,
+            angle: if rng.below(2) == 0 { rng.between(0.0, TAU) } else { rng.below(2) as f64 * PI / 2.0 },
+            length: rng.between(0.1, 0.8),
+            width: cell * rng.between(1.0, 3.0),
+            height,
+        },
+        2 => {
+            let share = 40.0 * 50.0_f64.powf(rng.between(0.0, 1.0)) / sea.effective_cells() as f64;
+            CostFeature::Scattered { seed: rng.below(u64::MAX), share, height: extra / share }
+        }
+        _ => CostFeature::HeavyTail { seed: rng.below(u64::MAX), exponent: rng.between(1.0, 1.8) },
+    }
+}
+
+fn draw_place_at_sea(rng: &mut XorShiftRng, sea: &Domain) -> (f64, f64) {
+    loop {
+        let x = rng.below(sea.nx().into()) as u32;
+        let y = rng.below(sea.ny().into()) as u32;
+        if sea.is_effective(x, y) {
+            return (f64::from(x) / f64::from(sea.nx()), f64::from(y) / f64::from(sea.nx()));
+        }
+    }
+}
+
+/// A number from 0 to 1 that depends only on the seed and the place.
+fn chance_at(seed: u64, (x, y): (f64, f64)) -> f64 {
+    XorShiftRng::scrambled(seed ^ x.to_bits() ^ y.to_bits().rotate_left(29)).between(0.0, 1.0)
+}
+
 impl CostFeature {
     fn factor(self, at: (f64, f64), moved: (f64, f64), coast: f64, grid_height: f64) -> f64 {
         let along = |angle: f64, (x, y): (f64, f64)| x * angle.cos() + y * angle.sin();
@@ -187,6 +268,16 @@ impl CostFeature {
             Self::Poles { width, height } => {
                 1.0 + height * f64::from(at.1 < width || at.1 > grid_height - width)
             }
+            Self::Line { centre, angle, length, width, height } => {
+                let offset = (moved.0 - centre.0, moved.1 - centre.1);
+                let is_on_line = along(angle, offset).abs() < length / 2.0
+                    && along(angle + PI / 2.0, offset).abs() < width / 2.0;
+                1.0 + height * f64::from(is_on_line)
+            }
+            Self::Scattered { seed, share, height } => 1.0 + height * f64::from(chance_at(seed, at) < share),
+            Self::HeavyTail { seed, exponent } => {
+                chance_at(seed, at).powf(-1.0 / exponent).min(TAIL_FACTOR_MAX)
+            }
             Self::Coast { reach, height } => 1.0 + height * (-coast / reach).exp(),
             Self::Slope { angle, ratio } => ratio.powf(along(angle, at)),
             Self::Wave { angle, length, phase, log_height } => {
@@ -201,6 +292,7 @@ impl CostFeature {
 pub struct CostMap {
     pub columns: usize,
     pub sums: Vec<f64>,
+    pub dearest_cell: f64,
 }
 
 impl CostMap {

@@ -2,7 +2,9 @@
 
 use super::SimulatedRun;
 use super::shape::RANKS_PER_NODE;
-use dc_job::cost_field::{SplitConstraints, learn_from_run, split_by_cost_field};
+use super::simulate_dynamic::DynamicRun;
+use dc_domain::Domain;
+use dc_job::cost_field::{SplitConstraints, dynamic_run, learn_from_run, split_by_cost_field};
 use dc_model::GridBlock;
 use dc_model::cost::{KernelMeasurements, RankTiming};
 use std::cmp::Reverse;
@@ -34,6 +36,25 @@ pub fn learned_split_ns(
     let blocks = split_by_cost_field(measurements, run.sea, plain, constraints);
     let timings = measure_blocks(run, blocks.unwrap_or_else(|| plain.to_vec()));
     let ns = longest_ns(&timings);
-    learn_from_run(measurements, run.sea, &|| None, timings);
+    learn_from_run(measurements, run.sea, timings);
     ns
+}
+
+/// What a run with `--split dynamic` on so many ranks teaches.
+pub fn taught_by(dynamic: &DynamicRun, sea: &Domain, ranks: usize) -> KernelMeasurements {
+    let timing = |&(block, ns): &(GridBlock, u64)| RankTiming {
+        key: 0,
+        blocks: vec![block],
+        ns,
+        core_key: 0,
+        may_be_slow_core: false,
+    };
+    let samples = dynamic.times.keys().filter(|subtask| subtask.index() < ranks).count();
+    let mut measurements = KernelMeasurements::default();
+    learn_from_run(
+        &mut measurements,
+        sea,
+        dynamic_run(sea, dynamic.times.values().map(timing).collect(), samples),
+    );
+    measurements
 }

@@ -106,6 +106,9 @@ fn format_record(record: &Record) -> String {
         Record::Merged => "merged".to_owned(),
         Record::Raised { subtask, mem_bytes: 0, time_s } => format!("subtask {subtask} gets {time_s} s"),
         Record::Raised { subtask, mem_bytes, .. } => format!("subtask {subtask} gets {mem_bytes} bytes"),
+        Record::Split(it) if it.keeps_nothing() => {
+            format!("subtask {} hands block {} on to a new one", it.subtask, it.rest.block)
+        }
         Record::Split(it) => {
             format!(
                 "subtask {} keeps block {}, and a new one gets {}",

@@ -134,6 +134,9 @@ impl JournalSummary {
                 self.transition_all(SubtaskDisplayState::Merging, SubtaskDisplayState::Completed);
             }
             Record::Ended { status } => self.job = JobDisplayState::Ended(status),
+            Record::Split(ref split) if split.keeps_nothing() => {
+                self.update_subtask(split.subtask, |s| s.state = SubtaskDisplayState::Completed)
+            }
             // The record that the summary began with has its subtasks.
             Record::Split(_) => {}
             // Only `dcrun --report` uses these.

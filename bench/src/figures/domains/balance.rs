@@ -3,15 +3,15 @@
 use super::split::read_mask;
 use crate::balance::SimulatedRun;
 use crate::balance::shape::{CostShape, coast_distances};
-use crate::balance::simulate_dynamic::{KernelStart, dynamic_split_ns, static_split_ns};
-use crate::balance::simulate_learned::{learned_split_ns, longest_ns, measure_blocks};
+use crate::balance::simulate_dynamic::{KernelStart, run_dynamic_split, static_split_ns};
+use crate::balance::simulate_learned::{learned_split_ns, longest_ns, measure_blocks, taught_by};
 use crate::balance::simulate_rebalance::SteppingJob;
 use crate::error::BenchError;
 use crate::statistics::SortedSample;
 use crate::target::BenchTarget;
 use crate::{BenchSettings, table};
 use dc_domain::Domain;
-use dc_job::dynamic_split::tile_grids;
+use dc_job::dynamic_split::{BlockCutter, region_cells, tile_grids};
 use dc_job::partition::{DomainSplitter, split};
 use dc_model::GridBlock;
 use dc_model::cost::KernelMeasurements;
@@ -21,6 +21,8 @@ use std::collections::BTreeMap;
 pub(super) const RANKS: u32 = 64;
 pub(super) const NODES: u32 = 8;
 pub(super) const IDEAL_NS: f64 = 30e9;
+/// The ideal time of a shape with very dear cells. Its rows are relative to this plus the dearest cell.
+const HARSH_IDEAL_NS: f64 = 100e9;
 /// dc's rules were tuned on seeds below 1000.
 pub(super) const FIRST_SEED: u64 = 7000;
 /// The drift of the cost during an MPI job, in units of a shape's time, and the maps that it is sampled at.
@@ -31,6 +33,8 @@ const RESTART_NS: f64 = 2e9;
 
 const STAYS: &str = "dynamic, a kernel that stays";
 const SLOW_START: &str = "dynamic, 1 s to start, of the default split";
+const QUICK_START: &str = "dynamic, 10 ms to start";
+const HARSH: &str = "dear cells, dynamic, a kernel that stays";
 const LEARNED: &str = "learned, third run, equal nodes";
 const BEHIND: &str = "learned, runs 2 to 5, of equal cells";
 
@@ -55,15 +59,19 @@ struct Sea {
     domain: Domain,
     coast: Vec<u32>,
     plain: Vec<GridBlock>,
+    cutter: BlockCutter,
     mpi_blocks: Vec<(GridBlock, u64)>,
 }
 
 pub fn measure(settings: &BenchSettings) -> Result<Value, BenchError> {
     let domain = read_mask(settings)?;
     let nested = DomainSplitter::new(&domain).split_nested(RANKS * BLOCKS_PER_MPI_RANK);
+    let plain: Vec<GridBlock> = split(&domain, RANKS).iter().map(|it| it.block).collect();
+    let grids = tile_grids(&domain, &plain, (1, 1)).into();
     let sea = Sea {
         coast: coast_distances(&domain),
-        plain: split(&domain, RANKS).iter().map(|it| it.block).collect(),
+        cutter: BlockCutter::new(grids, region_cells(&domain, &plain).into(), &[], |_| true),
+        plain,
         mpi_blocks: nested.iter().map(|it| (it.block, it.cells)).collect(),
         domain,
     };
@@ -71,6 +79,7 @@ pub fn measure(settings: &BenchSettings) -> Result<Value, BenchError> {
     for seed in FIRST_SEED..FIRST_SEED + shapes {
         sea.simulate_dynamic(seed, &mut results);
         sea.simulate_learned(seed, &mut results);
+        sea.simulate_harsh(seed, &mut results);
         // MPI jobs take longest to simulate.
         if seed % 5 == 0 {
             sea.simulate_rebalance(seed, &mut results);
@@ -87,6 +96,9 @@ pub fn measure(settings: &BenchSettings) -> Result<Value, BenchError> {
     let targets = [
         BenchTarget::at_most("dynamic, median", 1.03).check_and_print(results.sample(STAYS).median(), 3),
         BenchTarget::at_most("dynamic, worst", 1.10).check_and_print(results.sample(STAYS).max(), 3),
+        BenchTarget::at_most("dear cells, median", 1.05).check_and_print(results.sample(HARSH).median(), 3),
+        BenchTarget::at_most("dear cells, worst", 1.20).check_and_print(results.sample(HARSH).max(), 3),
+        BenchTarget::at_most(QUICK_START, 1.10).check_and_print(results.sample(QUICK_START).max(), 3),
         BenchTarget::at_most(SLOW_START, 1.05).check_and_print(results.sample(SLOW_START).max(), 3),
         BenchTarget::at_most(LEARNED, 1.05).check_and_print(results.sample(LEARNED).median(), 3),
         BenchTarget::at_most(BEHIND, 1.05).check_and_print(results.sample(BEHIND).max(), 3),
@@ -100,20 +112,45 @@ impl Sea {
         let map = shape.cost_map(&self.domain, &self.coast, 0.0);
         let times = |start: KernelStart| {
             let run = &mut SimulatedRun::new(&self.domain, &shape, &map, RANKS, IDEAL_NS);
-            let grids = tile_grids(&self.domain, &self.plain, (1, 1)).into();
-            (static_split_ns(run, &self.plain, start), dynamic_split_ns(run, &self.plain, grids, start))
+            (
+                static_split_ns(run, &self.plain, start),
+                run_dynamic_split(run, &self.plain, self.cutter.clone(), start).wall_ns,
+            )
         };
         let (plain_ns, dynamic_ns) = times(KernelStart { ns: 0.0, stays: true, block_ns: 0.0 });
         results.add("default split", plain_ns / IDEAL_NS);
         results.add(STAYS, dynamic_ns / IDEAL_NS);
-        results.add(
-            "dynamic, 10 ms to start",
-            times(KernelStart { ns: 1e7, stays: false, block_ns: 0.0 }).1 / IDEAL_NS,
-        );
+        results.add(QUICK_START, times(KernelStart { ns: 1e7, stays: false, block_ns: 0.0 }).1 / IDEAL_NS);
         let (plain_ns, dynamic_ns) = times(KernelStart { ns: 1e9, stays: false, block_ns: 0.0 });
         results.add(SLOW_START, dynamic_ns / plain_ns);
         let (plain_ns, dynamic_ns) = times(KernelStart { ns: 0.0, stays: true, block_ns: 1e9 });
         results.add("dynamic, stays, 1 s for each block, of the default split", dynamic_ns / plain_ns);
+    }
+
+    fn simulate_harsh(&self, seed: u64, results: &mut BalanceResults) {
+        let shape = CostShape::harsh(seed, NODES, &self.domain);
+        let map = shape.cost_map(&self.domain, &self.coast, 0.0);
+        let new_run = || SimulatedRun::new(&self.domain, &shape, &map, RANKS, HARSH_IDEAL_NS);
+        let bound_ns = HARSH_IDEAL_NS + map.dearest_cell * new_run().unit_ns;
+        let stays = KernelStart { ns: 5e6, stays: true, block_ns: 0.0 };
+        let unstopped = run_dynamic_split(&mut new_run(), &self.plain, self.cutter.clone(), stays);
+        results.add("dear cells, dynamic, no block may be stopped", unstopped.wall_ns / bound_ns);
+
+        let mut cutter = self.cutter.clone();
+        cutter.allow_stops();
+        let starts_anew = KernelStart { ns: 1e7, stays: false, block_ns: 0.0 };
+        let anew = run_dynamic_split(&mut new_run(), &self.plain, cutter.clone(), starts_anew);
+        results.add("dear cells, dynamic, 10 ms to start", anew.wall_ns / bound_ns);
+        let run = &mut new_run();
+        let dynamic = run_dynamic_split(run, &self.plain, cutter, stays);
+        results.add(HARSH, dynamic.wall_ns / bound_ns);
+        results.add(&format!("{HARSH}, {}", shape.name), dynamic.wall_ns / bound_ns);
+
+        if shape.slow_node.is_none() {
+            let mut measurements = taught_by(&dynamic, &self.domain, self.plain.len());
+            let learned_ns = learned_split_ns(run, &self.plain, &mut measurements);
+            results.add("dear cells, learned after a dynamic run, equal nodes", learned_ns / bound_ns);
+        }
     }
 
     /// The times of five runs, each over the ideal and over equal cells. `shape_of` gives a run's shape and its time.

@@ -30,6 +30,8 @@ const KEEP_ADJUSTED_SPLIT_PERMILLE: u128 = 1050;
 /// The last run's split is not adjusted if it is slower than a new one by more than this ratio, in thousandths: its
 /// cuts would move too far and distort the blocks.
 const ADJUSTABLE_SPLIT_PERMILLE: u128 = 2200;
+/// An earlier split comes back if it beats equal cells by this ratio, and no new split beats it so, in thousandths.
+const RETURNING_SPLIT_PERMILLE: u128 = 1150;
 
 /// Splits the domain by the cost field into blocks of equal predicted time, as many as the equal-cell split `plain`
 /// has, in the order of their cuts. Returns `None` if `plain` is as good, or the field has failed.
@@ -64,7 +66,18 @@ pub fn split_by_cost_field(
             || own <= ideal * permille || fresh.as_ref().is_none_or(|it| own <= time(it) * permille);
         fits && blocks.len() == plain.len() && is_fast()
     };
-    let last = last_split(measurements, domain).filter(|last| is_within(last, ADJUSTABLE_SPLIT_PERMILLE));
+    let split_of = |run: &Vec<RankTiming>| measured_split(run, domain, plain.len());
+    let last = measurements.runs.last().and_then(split_of);
+    // After a run with equal cells, blocks that were seen to be good come back unchanged, so that their time is known.
+    if matches!(&last, Some(last) if BTreeSet::from_iter(last) == BTreeSet::from_iter(plain))
+        && let Some(seen) = measurements.runs.iter().filter_map(split_of).min_by_key(|blocks| time(blocks))
+        && plain_time * 1000 > time(&seen) * RETURNING_SPLIT_PERMILLE
+        && is_within(&seen, RETURNING_SPLIT_PERMILLE)
+        && node_slowdowns(measurements, domain).is_empty()
+    {
+        return Some(seen);
+    }
+    let last = last.filter(|last| is_within(last, ADJUSTABLE_SPLIT_PERMILLE));
     let moved = last.as_ref().and_then(|last| splitter.move_cuts(last)).map(of);
     let next =
         moved.filter(|moved| is_within(moved, KEEP_ADJUSTED_SPLIT_PERMILLE)).or_else(|| (*fresh).clone())?;
@@ -95,11 +108,12 @@ fn plain_time_beside_slow_node(
     measurements.runs.iter().rfind(is_plain)?.iter().map(time).max()
 }
 
-/// The blocks of the last run in the order of their cuts, if it has a time for all of them.
-fn last_split(measurements: &KernelMeasurements, domain: &Domain) -> Option<Vec<GridBlock>> {
-    let mut last: Vec<_> =
-        measurements.runs.last()?.iter().flat_map(|timing| timing.blocks.iter().copied()).collect();
-    let covered = last.iter().map(|block| domain.effective_cells_in(*block)).sum::<u64>();
+/// The blocks of a run in the order of their cuts, if it has `count` blocks and a time for every cell.
+fn measured_split(run: &[RankTiming], domain: &Domain, count: usize) -> Option<Vec<GridBlock>> {
+    let mut blocks: Vec<_> = run.iter().flat_map(|timing| timing.blocks.iter().copied()).collect();
+    let covered = blocks.iter().map(|block| domain.effective_cells_in(*block)).sum::<u64>();
     // Blocks that have an order of cuts do not overlap.
-    (covered == domain.effective_cells() && sort_by_cut_order(&mut last)).then_some(last)
+    let is_split =
+        blocks.len() == count && covered == domain.effective_cells() && sort_by_cut_order(&mut blocks);
+    if is_split { Some(blocks) } else { None }
 }

@@ -1,18 +1,17 @@
-//! What may explain the cost of a cell: its place, its row, its column, its distance to the coast, and its number in
-//! the domain's file, such as a depth. Each explanation sorts the tiles of the field into classes, and the fit finds a
-//! factor for each class.
+//! What may explain the cost of a cell where only a few large blocks were timed, as in an MPI job: its place, its row,
+//! its column and its distance to the coast. Each explanation sorts the tiles of the field into classes, and the fit
+//! finds a factor for each class.
 
 use dc_domain::Domain;
 use dc_model::GridBlock;
 
-pub(super) const EXPLANATIONS: usize = 5;
+pub(super) const EXPLANATIONS: usize = 4;
 /// The indices of the explanations by row and by column.
 pub(super) const SINGLE_AXES: [usize; 2] = [1, 2];
 /// Tiles across a block. More make sharper edges, and a slower fit.
 const TILES_ACROSS_BLOCK: u32 = 32;
 /// Tiles across a class of places.
 const TILES_ACROSS_PLACE: usize = 3;
-const NUMBER_CLASSES: usize = 16;
 
 /// The classes of one explanation, as a grid in which neighbours are expected to cost alike.
 #[derive(Clone, Copy, Debug)]
@@ -36,8 +35,7 @@ pub(super) struct CostExplanations {
 }
 
 impl CostExplanations {
-    /// `numbers` has the cells of `domain`, with the numbers of its file as weights.
-    pub fn new(domain: &Domain, numbers: &Domain, blocks: usize) -> Self {
+    pub fn new(domain: &Domain, blocks: usize) -> Self {
         let (nx, ny) = (domain.nx(), domain.ny());
         let tiles = (TILES_ACROSS_BLOCK * (blocks.isqrt() as u32).clamp(4, 20)).pow(2);
         // Squares, unless the grid is narrower than those.
@@ -45,7 +43,7 @@ impl CostExplanations {
         let tile_size = (side.max(nx.div_ceil(tiles)), side.max(ny.div_ceil(tiles)));
         let (columns, rows) = (nx.div_ceil(tile_size.0) as usize, ny.div_ceil(tile_size.1) as usize);
         let tiles: Vec<GridBlock> = super::split_by_tiles(domain.full_block(), tile_size).collect();
-        let (coast, number) = (coast_classes(domain, &tiles, columns), number_classes(numbers, &tiles));
+        let coast = coast_classes(domain, &tiles, columns);
         let count = |classes: &[usize]| classes.iter().max().map_or(1, |last| last + 1);
         let places = (columns.div_ceil(TILES_ACROSS_PLACE), rows.div_ceil(TILES_ACROSS_PLACE));
         let mut first = 0;
@@ -55,7 +53,6 @@ impl CostExplanations {
             ((rows, 1), 3.0, 6.0),
             ((columns, 1), 3.0, 6.0),
             ((count(&coast), 1), 1.0, 6.0),
-            ((count(&number), 1), 1.0, 6.0),
         ]
         .map(|((columns, rows), stiffness, steep)| {
             first += columns * rows;
@@ -64,7 +61,7 @@ impl CostExplanations {
         let classes_of = |tile: usize| {
             let (x, y) = (tile % columns, tile / columns);
             let place = y / TILES_ACROSS_PLACE * places.0 + x / TILES_ACROSS_PLACE;
-            let own = [place, y, x, coast[tile], number[tile]];
+            let own = [place, y, x, coast[tile]];
             std::array::from_fn(|at| (classes[at].first + own[at]) as u32)
         };
         Self { tile_size, columns, classes, tiles: (0..tiles.len()).map(classes_of).collect() }
@@ -89,21 +86,6 @@ fn coast_classes(domain: &Domain, tiles: &[GridBlock], columns: usize) -> Vec<us
         distances[at] = distances[at].min(nearest.unwrap_or(0));
     }
     distances.into_iter().map(|distance| (distance as u64 + 1).pow(2).ilog2() as usize).collect()
-}
-
-/// Classes of about equally many tiles, by the mean number of their effective cells.
-fn number_classes(numbers: &Domain, tiles: &[GridBlock]) -> Vec<usize> {
-    if numbers.is_mask() {
-        return vec![0; tiles.len()];
-    }
-    let mean = |tile: &GridBlock| numbers.cost_in(*tile).checked_div(numbers.effective_cells_in(*tile));
-    let means: Vec<Option<u64>> = tiles.iter().map(mean).collect();
-    let mut sorted: Vec<u64> = means.iter().flatten().copied().collect();
-    sorted.sort_unstable();
-    let bound = |class: usize| sorted.get(sorted.len() * class / NUMBER_CLASSES).copied();
-    let mut bounds: Vec<u64> = (1..NUMBER_CLASSES).filter_map(bound).collect();
-    bounds.dedup();
-    means.iter().map(|mean| bounds.partition_point(|bound| Some(*bound) < *mean)).collect()
 }
 
 /// The index `at` and the up to eight around it, in a grid of `count` values.

@@ -19,15 +19,15 @@ pub(super) struct FittedCostField {
     pub is_contradictory: bool,
 }
 
+/// The largest residual of runs that have the same cost.
+pub(super) fn residual_max(noise: f64) -> f64 {
+    3.0 * noise + 0.05
+}
+
 /// `noise` is the most that the fit may leave unexplained.
-pub(super) fn fit_cost_field(
-    domain: &Domain,
-    numbers: &Domain,
-    runs: &[Vec<RankTiming>],
-    noise: f64,
-) -> FittedCostField {
+pub(super) fn fit_cost_field(domain: &Domain, runs: &[Vec<RankTiming>], noise: f64) -> FittedCostField {
     let blocks = runs.iter().flatten().map(|timing| timing.blocks.len()).sum::<usize>() / runs.len().max(1);
-    let explanations = CostExplanations::new(domain, numbers, blocks);
+    let explanations = CostExplanations::new(domain, blocks);
     // A single run cannot distinguish start-up time from cheap cells.
     let ranks = runs.last().map_or(1, Vec::len) as f64;
     let start_cost = if runs.len() > 1 { STARTUP_FRACTION * domain.cost() as f64 / ranks } else { 0.0 };
@@ -53,6 +53,6 @@ pub(super) fn fit_cost_field(
     FittedCostField {
         field: CostField { tile_size: explanations.tile_size, columns: explanations.columns as u32, values },
         start_ns: (last().map(start_ns).sum::<f64>() / last().count().max(1) as f64) as u64,
-        is_contradictory: residual > 3.0 * noise + 0.05,
+        is_contradictory: residual > residual_max(noise),
     }
 }

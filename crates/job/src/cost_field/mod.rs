@@ -6,11 +6,13 @@
 //! as integers, so all decisions based on it are exact.
 
 mod cut;
+mod dynamic_run;
 mod explanations;
 mod fit;
 mod mesh;
 mod nodes;
 mod noise;
+mod proven;
 mod solve;
 
 #[cfg(test)]
@@ -19,9 +21,11 @@ mod tests;
 pub use cut::{SplitConstraints, split_by_cost_field};
 use dc_domain::Domain;
 use dc_model::GridBlock;
-use dc_model::cost::{CostField, KernelMeasurements, RankTiming};
+use dc_model::cost::{CostField, KernelMeasurements, RUNS_MAX, RankTiming};
+pub use dynamic_run::dynamic_run;
 pub use mesh::{PartTime, fit_mesh_factors};
 pub use nodes::node_slowdowns;
+pub use proven::proven_block_times;
 use std::collections::BTreeMap;
 
 /// The largest grid that gets a cost field, in cells. Splitting by the field takes about 3 bytes per cell.
@@ -35,14 +39,14 @@ const CONTRADICTION_MARGIN: f64 = 0.05;
 const TRUSTED_ERROR_SHARE: f64 = 0.55;
 const REGAINED_TRUST_ERROR_SHARE: f64 = 0.2;
 
-/// Adds a run's timings to a kernel's measurements, and refits the cost field if it does not explain them. `numbers`
-/// reads the values of the domain's file, such as depths, as weights.
-pub fn learn_from_run(
-    measurements: &mut KernelMeasurements,
-    domain: &Domain,
-    numbers: &dyn Fn() -> Option<Domain>,
-    mut run: Vec<RankTiming>,
-) {
+/// Adds a run's timings to a kernel's measurements, and refits the cost field if it does not explain them. A
+/// dynamic run that maps the cost replaces all earlier runs.
+pub fn learn_from_run(measurements: &mut KernelMeasurements, domain: &Domain, mut run: Vec<RankTiming>) {
+    if dynamic_run::maps_cost(&run) {
+        measurements.runs = vec![run];
+        measurements.has_failed_prediction = false;
+        return refit(measurements, domain, 0.0);
+    }
     let verdict = noise::assess_run_noise(measurements, domain, &mut run);
     measurements.has_failed_prediction =
         !verdict.is_explained && has_prediction_failed(measurements, domain, &run);
@@ -50,14 +54,26 @@ pub fn learn_from_run(
         measurements.has_failed_prediction = true;
         measurements.runs.clear();
     }
+    if measurements.runs.len() == RUNS_MAX && dynamic_run::maps_cost(&measurements.runs[0]) {
+        measurements.runs.remove(1);
+    }
     measurements.add_run(run);
     measurements.noise_permille = (verdict.noise * 1000.0).round() as u32;
-    if verdict.is_explained || domain.full_block().area() > COST_FIELD_CELLS_MAX {
+    if !verdict.is_explained {
+        refit(measurements, domain, verdict.noise);
+    }
+}
+
+fn refit(measurements: &mut KernelMeasurements, domain: &Domain, noise: f64) {
+    if domain.full_block().area() > COST_FIELD_CELLS_MAX {
         return;
     }
-    let numbers = numbers().filter(|it| it.full_block() == domain.full_block());
-    let fit =
-        |runs: &[_]| fit::fit_cost_field(domain, numbers.as_ref().unwrap_or(domain), runs, verdict.noise);
+    let fit = |runs: &[Vec<RankTiming>]| match runs {
+        [first, later @ ..] if dynamic_run::maps_cost(first) => {
+            dynamic_run::scale_cost_field(domain, first, later, noise)
+        }
+        _ => fit::fit_cost_field(domain, runs, noise),
+    };
     let mut fitted = fit(&measurements.runs);
     if fitted.is_contradictory && measurements.runs.len() > 1 {
         // The cost distribution has changed, for example with other arguments.
@@ -109,8 +125,11 @@ pub fn contradicts_earlier_runs(
     if measurements.runs.is_empty() || predicts_worse_than_cells(measurements, domain, run) {
         return !measurements.runs.is_empty();
     }
+    if dynamic_run::maps_cost(run) {
+        return false;
+    }
     let (mut both, mut last_two) = (measurements.clone(), KernelMeasurements::default());
-    learn_from_run(&mut both, domain, &|| None, run.to_vec());
+    learn_from_run(&mut both, domain, run.to_vec());
     measurements
         .runs
         .last()

@@ -97,7 +97,7 @@ impl SimulatedRuns {
 
     fn run_on(&mut self, shift: usize, slow: Option<usize>) {
         let run = self.measure(shift, slow);
-        learn_from_run(&mut self.measurements, &self.domain, &|| None, run);
+        learn_from_run(&mut self.measurements, &self.domain, run);
     }
 
     fn after_runs(mut self, runs: u32) -> Self {
@@ -262,23 +262,70 @@ fn costs_in_turn_fall_back_to_equal_cells_until_one_stays() {
 }
 
 #[test]
-fn coast_and_depth_explain_the_first_run() {
+fn coast_explains_the_first_run() {
     const NEAR_LAKES: TrueCostFn = |x, y| if is_near_lake(x * 128.0, y * 128.0, 5.0) { 6.0 } else { 1.0 };
-    const DEPTH: TrueCostFn =
-        |x, y| 1.0 + 3.0 * ((x * x * 40.0).sin() * (y * y * 23.0).sin()).abs() * (x * 7.0).sin().abs();
     fn is_near_lake(x: f64, y: f64, radius: f64) -> bool {
         (1..14)
             .any(|i| (x - f64::from(i * i * 7 % 128)).abs().max((y - f64::from(i * 37 % 128)).abs()) < radius)
     }
     let at = |cell: u32| (f64::from(cell % 128) + 0.5, f64::from(cell / 128) + 0.5);
     let domain = Domain::from_mask(128, 128, |x, y| !is_near_lake(at(x).0, at(y).0, 2.0)).unwrap();
-    let depths = (0..128 * 128).map(at).map(|(x, y)| (100.0 * DEPTH(x / 128.0, y / 128.0)) as u16).collect();
-    for (truth, numbers) in [(NEAR_LAKES, None), (DEPTH, Domain::from_weights(128, 128, depths).ok())] {
-        let mut series = SimulatedRuns::new(domain.clone(), truth, 64);
-        let run = series.measure(0, None);
-        learn_from_run(&mut series.measurements, &domain, &|| numbers.clone(), run);
-        let [(first, ideal), (second, _)] =
-            [&series.plain, &series.next_blocks()].map(|it| series.longest_and_ideal(it));
-        assert!(second - ideal < (first - ideal) / 3.0, "{first} {second} {ideal}");
+    let series = SimulatedRuns::new(domain, NEAR_LAKES, 64).after_runs(1);
+    let (first, ideal) = series.longest_and_ideal(&series.plain);
+    let (second, _) = series.longest_and_ideal(&series.next_blocks());
+    assert!(second - ideal < (first - ideal) / 3.0, "{first} {second} {ideal}");
+}
+
+const THIN_LINE: TrueCostFn = |x, y| if (x - 0.6 * y - 0.1).abs() < 0.01 { 30.0 } else { 1.0 };
+
+/// A series that begins with a run of many small blocks, each with a start that takes as long as ten cells.
+fn after_dynamic_run(truth: TrueCostFn) -> SimulatedRuns {
+    let mut series = SimulatedRuns::new(small_domain(), truth, 8);
+    let timing = |block| RankTiming {
+        key: 1,
+        blocks: vec![block],
+        ns: series.true_ns(block) as u64 + 10_000_000,
+        core_key: 0,
+        may_be_slow_core: false,
+    };
+    let timings = split_by_tiles(series.domain.full_block(), (5, 3)).map(timing).collect();
+    learn_from_run(&mut series.measurements, &series.domain, dynamic_run(&series.domain, timings, 8));
+    series
+}
+
+#[test]
+fn dynamic_run_teaches_a_thin_line_and_outlasts_later_runs() {
+    let mut series = after_dynamic_run(THIN_LINE);
+    for _ in 0..=RUNS_MAX {
+        let (longest, ideal) = series.longest_and_ideal(&series.next_blocks());
+        assert!(longest < 1.12 * ideal, "{longest} {ideal}");
+        series.run_on(0, None);
     }
+    assert!(dynamic_run::maps_cost(&series.measurements.runs[0]));
+    let changed = SimulatedRuns { truth: GRADIENT, ..series }.after_runs(1);
+    assert!(!dynamic_run::maps_cost(&changed.measurements.runs[0]));
+}
+
+#[test]
+fn no_block_takes_longer_than_was_proven() {
+    let mut series = SimulatedRuns::new(small_domain(), THIN_LINE, 8);
+    for _ in 0..3 {
+        series.run_on(0, None);
+        let blocks = series.next_blocks();
+        let proven = proven_block_times(&series.measurements, &series.domain, &blocks).unwrap();
+        for (block, proven_ns) in blocks.iter().zip(proven) {
+            assert!(series.true_ns(*block) <= 1.001 * proven_ns as f64, "{block} {proven_ns}");
+        }
+    }
+}
+
+#[test]
+fn good_blocks_come_back_after_equal_cells_with_their_proven_time() {
+    let mut series = SimulatedRuns::new(small_domain(), GRADIENT, 8).after_runs(2);
+    let plain_run = series.measurements.runs[0].clone();
+    learn_from_run(&mut series.measurements, &series.domain, plain_run);
+    let blocks = series.next_blocks();
+    let proven = proven_block_times(&series.measurements, &series.domain, &blocks).unwrap();
+    let (_, ideal) = series.longest_and_ideal(&blocks);
+    assert!(proven.iter().all(|ns| (*ns as f64) < 1.2 * ideal), "{proven:?} {ideal}");
 }

@@ -77,7 +77,7 @@ impl OverheadFit {
 
 #[derive(Clone, Default, Debug)]
 pub(super) struct TimeEstimates {
-    total_cells: f64,
+    pub total_cells: f64,
     regions: Vec<RegionTimes>,
     pub waiting: BTreeMap<SubtaskId, WaitingBlock>,
     /// Waiting blocks by their estimated time, and those without one by their cells. Each with the sum of its keys.
@@ -116,9 +116,13 @@ impl TimeEstimates {
         self.regions[region].waiting.remove(&subtask);
     }
 
-    pub fn add_running(&mut self, subtask: SubtaskId, region: usize, counted: CountedBlock, now: Tick) {
-        let ns = self.estimate_ns(region, counted).unwrap_or(self.mean_ns(counted.cells)) + self.start_ns();
-        let end = now.saturating_add(ns as u64);
+    /// A block's time without a start.
+    pub fn block_ns(&self, region: usize, counted: CountedBlock) -> f64 {
+        self.estimate_ns(region, counted).unwrap_or(self.mean_ns(counted.cells))
+    }
+
+    pub fn add_running(&mut self, subtask: SubtaskId, block_ns: f64, now: Tick) {
+        let end = now.saturating_add((block_ns + self.start_ns()) as u64);
         self.ends.0.insert(subtask, end);
         self.ends.1 += u128::from(end);
     }
@@ -173,6 +177,11 @@ impl TimeEstimates {
         if time.has_process_start { self.in_new_process } else { self.in_same_process }.overhead_ns
     }
 
+    /// The part of a time that even a slow start does not explain.
+    pub fn sure_work_ns(&self, time: &BlockTime) -> f64 {
+        if self.time_count() == 0 { 0.0 } else { time.ns - START_TIME_SPREAD * self.overhead_ns(time) }
+    }
+
     /// A block's time without a start, from the times in its region. Near and large blocks count most.
     fn estimate_ns(&self, region: usize, counted: CountedBlock) -> Option<f64> {
         let (mut ns, mut cells) = (0.0, 0.0);
@@ -223,6 +232,11 @@ impl TimeEstimates {
                 true => self.in_same_process.overhead_ns,
                 false => self.in_new_process.overhead_ns,
             }
+    }
+
+    /// The time that a block costs in a new process.
+    pub fn process_start_ns(&self) -> f64 {
+        self.start_ns().max(self.in_new_process.overhead_ns)
     }
 
     /// The time that all waiting and running blocks still take on one core.

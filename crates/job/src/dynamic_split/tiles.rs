@@ -12,7 +12,7 @@ const TILES_MAX: u64 = 1 << 18;
 const SAMPLE_DIVISOR: u64 = 56;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Axis {
+pub(super) enum Axis {
     X,
     Y,
 }
@@ -26,11 +26,11 @@ impl Axis {
         if self == Self::X { Self::Y } else { Self::X }
     }
 
-    fn extent(self, block: GridBlock) -> Range<u32> {
+    pub fn extent(self, block: GridBlock) -> Range<u32> {
         if self == Self::X { block.x0..block.x1 } else { block.y0..block.y1 }
     }
 
-    fn slice(self, block: GridBlock, from: u32, to: u32) -> GridBlock {
+    pub fn slice(self, block: GridBlock, from: u32, to: u32) -> GridBlock {
         if self == Self::X {
             GridBlock { x0: from, x1: to, ..block }
         } else {
@@ -89,15 +89,24 @@ fn count_tiles(domain: &Domain, x_edges: Vec<u32>, y_edges: Vec<u32>) -> TileGri
     TileGrid { x_edges, y_edges, cells }
 }
 
-/// The rectangle that a grid covers, and its cells.
+/// The rectangle that a grid covers.
+pub(super) fn outline(grid: &TileGrid) -> GridBlock {
+    let last = |edges: &[u32]| edges[edges.len() - 1];
+    GridBlock { x0: grid.x_edges[0], y0: grid.y_edges[0], x1: last(&grid.x_edges), y1: last(&grid.y_edges) }
+}
+
 pub(super) fn whole_block(grid: &TileGrid) -> CountedBlock {
-    let ends = |edges: &[u32]| (edges[0], edges[edges.len() - 1]);
-    let ((x0, x1), (y0, y1)) = (ends(&grid.x_edges), ends(&grid.y_edges));
-    CountedBlock { block: GridBlock { x0, y0, x1, y1 }, cells: grid.cells.iter().sum() }
+    CountedBlock { block: outline(grid), cells: grid.cells.iter().sum() }
+}
+
+/// Whether a block consists of whole tiles.
+pub(super) fn is_on_lines(grid: &TileGrid, block: GridBlock) -> bool {
+    [block.x0, block.x1].iter().all(|x| grid.x_edges.contains(x))
+        && [block.y0, block.y1].iter().all(|y| grid.y_edges.contains(y))
 }
 
 /// The lines of tiles across `axis` that lie in `block` and have cells.
-fn strips(grid: &TileGrid, block: GridBlock, axis: Axis) -> Vec<CountedBlock> {
+pub(super) fn strips(grid: &TileGrid, block: GridBlock, axis: Axis) -> Vec<CountedBlock> {
     let tiles_in = |edges: &[u32], extent: Range<u32>| {
         edges.partition_point(|it| *it < extent.start)
             ..edges.partition_point(|it| *it <= extent.end).saturating_sub(1)
@@ -119,7 +128,7 @@ fn strips(grid: &TileGrid, block: GridBlock, axis: Axis) -> Vec<CountedBlock> {
 }
 
 /// The smallest block around those with cells.
-fn enclose(blocks: impl Iterator<Item = CountedBlock>) -> Option<CountedBlock> {
+pub(super) fn enclose(blocks: impl Iterator<Item = CountedBlock>) -> Option<CountedBlock> {
     blocks.filter(|it| it.cells > 0).reduce(|one, other| {
         let (a, b) = (one.block, other.block);
         let block =
@@ -128,15 +137,23 @@ fn enclose(blocks: impl Iterator<Item = CountedBlock>) -> Option<CountedBlock> {
     })
 }
 
-/// Cuts about `cells` off the start of a block's longer side, at least one line of tiles. Returns that part and the
-/// rest, or `None` for a single tile.
-pub(super) fn cut_off(grid: &TileGrid, block: GridBlock, cells: u64) -> Option<(CountedBlock, CountedBlock)> {
-    let long = Axis::of_longer_side(block);
-    let strips =
-        [long, long.other()].into_iter().map(|axis| strips(grid, block, axis)).find(|it| it.len() > 1)?;
-    let (mut count, mut taken) = (1, strips[0].cells);
+/// Cuts about `cells` off the start of a block's longer side, at least one of the strips that `strips_across` gives.
+/// Returns that part and the rest, or `None` if the block does not consist of several strips.
+pub(super) fn cut_off(
+    whole: CountedBlock,
+    cells: u64,
+    strips_across: impl Fn(Axis) -> Vec<CountedBlock>,
+) -> Option<(CountedBlock, CountedBlock)> {
+    let long = Axis::of_longer_side(whole.block);
+    let strips = [long, long.other()].into_iter().map(strips_across).find(|it| it.len() > 1)?;
+    if strips.iter().map(|it| it.cells).sum::<u64>() != whole.cells {
+        return None;
+    }
+    let mut count = 1;
+    let mut taken = strips[0].cells;
     while count + 1 < strips.len() && taken + strips[count].cells / 2 < cells {
-        (count, taken) = (count + 1, taken + strips[count].cells);
+        taken += strips[count].cells;
+        count += 1;
     }
     enclose(strips[..count].iter().copied()).zip(enclose(strips[count..].iter().copied()))
 }

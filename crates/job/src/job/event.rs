@@ -13,6 +13,8 @@ pub enum JobEvent {
         /// The last durable record.
         seq: u64,
     },
+    /// The time of [`super::next_block_check`] has come.
+    Deadline,
     /// How many grants to keep ahead of the launches; depends on the duration of a sync.
     GrantWindow {
         grants: u32,

@@ -1,6 +1,7 @@
 //! A job's main event handlers. They change the durable state only through `commit_record`.
 
 use super::event::JobAction;
+use super::scheduling::dynamic::try_hand_on_block;
 use super::state::durable::JobPhase;
 use super::{DurableSubtaskState, Job, RunningAttempt};
 use dc_model::{Attempt, GiveUp, Outcome, Record, Restart, ResultMeta, StopReason, SubtaskId, exit};
@@ -82,6 +83,9 @@ impl Job {
             return self.on_gang_subtask_ended(subtask, end.clone(), out);
         }
         let made_progress = self.live.record_progress(subtask, end.progress_cells);
+        if end.stopped && try_hand_on_block(self, subtask, attempt, out) {
+            return;
+        }
         if end.stopped && end.outcome.is_start_failure() {
             return self.return_to_queue(subtask, attempt, GiveUp::Stopped, out);
         }

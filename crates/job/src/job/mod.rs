@@ -24,6 +24,7 @@ pub use gang::preview::plan_gang;
 pub use gang::{fitting_gang_ranks, min_gang_shape, plan_gang_members};
 pub use recovery::restart::is_retryable;
 pub use runtime::running::RunningAttempt;
+pub use scheduling::dynamic::{may_stop_blocks, next_block_check};
 pub use scheduling::node_shares::{CoreDemand, GangShape};
 pub use spec::{JobSpec, MaxSubtaskNeed, SubtaskNeed};
 pub use state::archive::ArchivedJobState;
@@ -203,8 +204,10 @@ impl Job {
         match event {
             JobEvent::Begin => self.on_begin(out),
             JobEvent::Durable { seq } => self.live.on_durable(seq),
+            JobEvent::Deadline => scheduling::dynamic::stop_overdue_blocks(self, out),
             JobEvent::GrantWindow { grants } => self.live.set_grant_window(grants),
             JobEvent::Started { subtask, attempt, from } => {
+                scheduling::dynamic::watch_block(self, subtask, attempt);
                 self.on_attempt_started(subtask, attempt, from, out)
             }
             JobEvent::SlotVacated { subtask, attempt } => self.on_slot_vacated(subtask, attempt),
@@ -291,6 +294,7 @@ impl Job {
                     AdoptedAttempt { subtask, attempt, rank, node_share, cores: &cores },
                     out,
                 );
+                scheduling::dynamic::watch_block(self, subtask, attempt);
             }
             JobEvent::RanWhileDown { subtask, attempt, rank, cpus, node } => {
                 self.on_ran_while_down((subtask, attempt), rank, cpus, node, out)
@@ -402,11 +406,7 @@ impl Job {
             _ if is_new_epoch => self.recount_subtasks(),
             _ => {}
         }
-        if let Some(cutter) = &mut self.cutter
-            && let Record::AttemptFailed { subtask, .. } | Record::GivenUp { subtask, .. } = record
-        {
-            cutter.forget(subtask);
-        }
+        scheduling::dynamic::on_record(self, &record);
         out.push(JobAction::Append { seq: self.durable.seq, record });
     }
 

@@ -34,6 +34,7 @@ impl JobRecord {
                 merge_command: Vec::new(),
                 expected_ns: Vec::new(),
                 tile_grids: Default::default(),
+                region_cells: Default::default(),
                 rebalance_neighbours: Default::default(),
                 ..self.options.clone()
             },

@@ -24,6 +24,24 @@ fn is_valid_grid(grid: &TileGrid) -> bool {
         && grid.cells.iter().try_fold(0, |sum: u64, cells| sum.checked_add(*cells)).is_some()
 }
 
+/// Consecutive cells of one weight. A run goes on from the end of a block's row to the start of the next.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct CellRun {
+    pub length: u64,
+    /// 0 for cells that are not effective.
+    pub weight: u64,
+}
+
+/// The cells of one of a job's first blocks. With them a scheduler cuts inside of a tile.
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub struct RegionCells {
+    /// Empty if the block has too many runs.
+    pub runs: Vec<CellRun>,
+}
+
+/// How many subtasks a job may gain for each of its first blocks by cuts inside of tiles.
+pub const EXTRA_SUBTASKS_PER_REGION: usize = 256;
+
 /// A block and its effective cells.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct CountedBlock {
@@ -31,7 +49,7 @@ pub struct CountedBlock {
     pub cells: u64,
 }
 
-/// The cut of a subtask that has never been granted. The subtask keeps one part, and a new last subtask gets the rest.
+/// The cut of a subtask that waits. The subtask keeps one part, and a new last subtask gets the rest.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct BlockSplit {
     pub subtask: SubtaskId,
@@ -39,11 +57,28 @@ pub struct BlockSplit {
     pub rest: CountedBlock,
 }
 
+impl BlockSplit {
+    /// The only cut of a subtask that has had an attempt: it keeps nothing, so that no other block can get its
+    /// checkpoints or its result.
+    #[must_use]
+    pub fn handing_on(subtask: SubtaskId, whole: CountedBlock) -> Self {
+        let block = GridBlock { x1: whole.block.x0, y1: whole.block.y0, ..whole.block };
+        Self { subtask, kept: CountedBlock { block, cells: 0 }, rest: whole }
+    }
+
+    #[must_use]
+    pub fn keeps_nothing(&self) -> bool {
+        self.kept.cells == 0
+    }
+}
+
 struct VarintLayout;
 layout!(VarintLayout: u64, 1, |number, w| w.varint(*number), |r| r.varint());
 
 layouts! { StoredFormat;
     struct TileGrid if is_valid_grid else "grid of tiles" { x_edges, y_edges, cells: BoundedList<VarintLayout> }
+    struct CellRun { length: VarintLayout, weight: VarintLayout }
+    struct RegionCells { runs }
     struct CountedBlock { block, cells }
     struct BlockSplit { subtask, kept, rest }
 }
@@ -53,6 +88,7 @@ impl JobRecord {
     #[must_use]
     pub fn subtask_count_max(&self) -> u32 {
         let tiles = self.options.tile_grids.iter().flat_map(|grid| &grid.cells).filter(|cells| **cells > 0);
-        self.subtasks.len().max(tiles.take(super::SUBTASKS_MAX as usize).count() as u32)
+        let count = tiles.count() + EXTRA_SUBTASKS_PER_REGION * self.options.region_cells.len();
+        self.subtasks.len().max(count.min(super::SUBTASKS_MAX as usize) as u32)
     }
 }

@@ -31,7 +31,9 @@ pub use array::{Array, ArraySpecError};
 pub use blocks::{BlockVersion, DomainBlocks};
 pub use codec::{RecordDecodeDepth, SECTIONS};
 pub use container::{CONTAINER_VARIABLE, ContainerMount, ContainerOptions, is_system_directory};
-pub use dynamic_split::{BlockSplit, CountedBlock, TileGrid};
+pub use dynamic_split::{
+    BlockSplit, CellRun, CountedBlock, EXTRA_SUBTASKS_PER_REGION, RegionCells, TileGrid,
+};
 pub use hello::OPENMP_VARIABLES;
 pub use identity::{ContentHash, FileIdentity};
 pub use inputs::{GangLauncher, RunInputs};

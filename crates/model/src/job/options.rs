@@ -4,7 +4,7 @@
 //! The core gets all options. One that dcd or the starter obeys belongs in [`NodeOptions`] instead. Options without a
 //! `section` are written by `codec.rs` and `binding.rs`.
 
-use super::dynamic_split::TileGrid;
+use super::dynamic_split::{RegionCells, TileGrid};
 use super::section::options;
 use super::streams::StreamOptions;
 use super::{Array, ItemOptions, NodeOptions};
@@ -60,6 +60,9 @@ options! {
         expected_ns: Vec<u64> = Vec::new(), section 0x8010 "expected" StoredFormat;
         /// With `--split dynamic`: where each of the record's blocks may be cut.
         tile_grids: Arc<[TileGrid]> = Arc::default(), section 0x8011 "tiles" SharedListLayout;
+        /// With `--split dynamic`: the cells of each of the record's blocks. No block of a job without them is stopped,
+        /// because its dcrun is of a release that could not follow that.
+        region_cells: Arc<[RegionCells]> = Arc::default(), section 0x8030 "cell-runs" SharedListLayout;
         /// With `--rebalance`: the pairs of subtasks that are expected to cost alike.
         rebalance_neighbours: Arc<[(SubtaskId, SubtaskId)]> = Arc::default(), section 0x8012 "neighbours" SharedListLayout;
         /// The choice of `--gather` for or against MPI.

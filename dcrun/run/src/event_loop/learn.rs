@@ -3,7 +3,7 @@
 
 use super::{Backend, RunLoop};
 use crate::prepare::JobSetupError;
-use crate::prepare::learned::{LearnedSplitSaving, SlowNode, TimingSaveOutcome};
+use crate::prepare::learned::{LearnedSplitAdvice, SlowNode, TimingSaveOutcome};
 use crate::signals::with_signals_unblocked;
 use crate::ui::events::JsonEvent;
 use crate::ui::reporter::Reporter;
@@ -52,13 +52,19 @@ pub(super) fn report_saved_times(reporter: &Reporter, saved: &TimingSaveOutcome)
         ));
         reporter.emit_event(|| JsonEvent::SlowNode { node: name, slowdown: *slowdown });
     }
-    if let Some(saving @ LearnedSplitSaving { split, predicted_ns, saved_ns }) = &saved.saving {
-        reporter.print_unless_quiet(show::report::saving_line(saving));
-        reporter.emit_event(|| JsonEvent::Learned {
-            split,
-            predicted_ns: *predicted_ns,
-            saved_ns: *saved_ns,
-        });
+    match &saved.advice {
+        Some(LearnedSplitAdvice::Proven(saving)) => {
+            reporter.print_unless_quiet(show::report::saving_line(saving));
+            reporter.emit_event(|| JsonEvent::Learned {
+                split: &saving.split,
+                predicted_ns: saving.predicted_ns,
+                saved_ns: saving.saved_ns,
+            });
+        }
+        Some(LearnedSplitAdvice::Untried { split }) => reporter.print_unless_quiet(format!(
+            "the next run with --split {split} would cut by these times, and may be faster"
+        )),
+        None => {}
     }
     saved.save_cost_error.iter().for_each(|error| reporter.print(error.to_string()));
 }

@@ -20,6 +20,8 @@ pub(crate) fn table_for_job(record: &JobRecord, entries: &[DurableSubtaskState])
         table.rows.sort_by_key(|row| row.part.block.map(|block| (block.y0, block.x0)));
     }
     if record.options.is_dynamic() {
+        // A subtask that was stopped has handed all of its cells on.
+        table.rows.retain(|row| matches!(row.part.block, Some(block) if block.area() > 0));
         table.columns.push(b"block".to_vec());
         for row in &mut table.rows {
             let block = row.part.block.map(|block| block.to_string().into_bytes());

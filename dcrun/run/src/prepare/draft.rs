@@ -16,7 +16,7 @@ use dc_client::JobBuilder;
 use dc_client::environment::{InheritedEnvironment, strip_outer_rank_variables};
 use dc_client::report::JobReportBuilder;
 use dc_domain::file::DomainFile;
-use dc_job::dynamic_split::tile_grids;
+use dc_job::dynamic_split::{region_cells, tile_grids};
 use dc_model::JobUuid;
 use dc_model::cluster::NodeRow;
 use dc_model::format::count_with_noun;
@@ -223,6 +223,7 @@ impl JobDraft {
         if let Some(found) = domain.as_ref().filter(|_| job.split_options.is_dynamic) {
             let blocks: Vec<_> = record.subtasks.iter().filter_map(|subtask| subtask.block).collect();
             record.options.tile_grids = tile_grids(&found.domain, &blocks, cut_step).into();
+            record.options.region_cells = region_cells(&found.domain, &blocks).into();
         }
         if job.options.node.rebalance {
             super::rebalance::prepare_rebalancing(&mut record, &job)?;

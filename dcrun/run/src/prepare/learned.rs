@@ -12,8 +12,8 @@ pub(crate) use apply::apply_learned_times;
 pub(crate) use cell_costs::CellCosts;
 pub(crate) use mesh::{MeshCostFile, scaled_costs};
 pub(crate) use save::{
-    LearnedSplitOptions, LearnedSplitSaving, SlowNode, TimingSaveOutcome, check_save_cost_target,
-    write_stored_cost,
+    LearnedSplitAdvice, LearnedSplitOptions, LearnedSplitSaving, SlowNode, TimingSaveOutcome,
+    check_save_cost_target, write_stored_cost,
 };
 
 use super::ProcessEnv;

@@ -392,6 +392,9 @@ impl Cluster {
             }
             let request = deadlines::on_orphan_deadline(&mut self.tables, now, job);
             self.perform(now, request, out);
+            if deadlines::take_due_block_check(&mut self.tables, now, job) {
+                self.step_job(now, job, JobEvent::Deadline, out);
+            }
             if !has_allocation
                 && let Some(live) = self.tables.jobs.live(job)
                 && let Some(due) = live.next_deadline()

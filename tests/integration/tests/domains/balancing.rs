@@ -45,6 +45,61 @@ fn dynamic_split_survives_a_kill_and_a_resume() {
     }
 }
 
+/// Shell lines for a kernel that never ends a block of more than four cells in the first corner, as the first sample is.
+const STUCK_AT_DEAR_CELL: &str = r#"set -- $DC_BLOCK; echo $DC_BLOCK
+    if [ $1.$2 = 0.0 ] && [ $DC_CELLS -gt 4 ]; then touch stuck; echo busy >&2; exec sleep 1000; fi"#;
+
+#[test]
+fn overdue_block_is_handed_on_and_the_job_resumes() {
+    let test_dir = TestDir::new();
+    test_dir.write("sea.pbm", sea());
+    test_dir.write_script("k", &format!("{STUCK_AT_DEAR_CELL}\n[ $1.$2 != 0.0 ] || [ -e mended ] || exit 3"));
+    let line = "-q -n 2 --oversubscribe --domain sea.pbm --split dynamic --result stdout --merge concat:out --merge table:t.csv";
+    let first = test_dir.dcrun(&format!("{line} --json=events --spool job ./k")).run().assert_status(3);
+    first.assert_stderr_line(&["a block was stopped", "twice"]);
+    test_dir.dcspool("verify job").run().assert_status(0);
+    // A subtask that runs once can give its checkpoints to no other block.
+    let events = parse_events(&fs::read_to_string(test_dir.path("events")).unwrap());
+    assert!(events.iter().all(|event| event["event"] != "started" || event["attempt"] == 1));
+
+    test_dir.write("mended", "");
+    test_dir.dcrun("--resume job").run().assert_status(0);
+    let blocks = blocks_that_cover_the_sea(&fs::read_to_string(test_dir.path("out")).unwrap());
+    assert_eq!(fs::read_to_string(test_dir.path("t.csv")).unwrap().lines().count(), 1 + blocks.len());
+}
+
+#[test]
+fn no_block_is_stopped_without_results_or_restarts() {
+    let test_dir = TestDir::new();
+    test_dir.write("sea.pbm", sea());
+    for options in ["", "--restarts 0 --result stdout --merge concat:out"] {
+        let job = test_dir.dcrun(&format!("-n 2 --oversubscribe --domain sea.pbm --split dynamic {options}"));
+        let done =
+            job.shell_kernel("echo $DC_BLOCK; [ $DC_SUBTASK != 0 ] || sleep 1.5").run().assert_status(0);
+        done.assert_stderr_line(&["nothing lost"]);
+    }
+}
+
+#[test]
+fn restarted_scheduler_stops_an_overdue_block_that_it_has_adopted() {
+    let Some(mut cluster) = TestCluster::start("overdue", ClusterSpec::new(2, 1).lease_ms(20_000)) else {
+        return;
+    };
+    let shared = cluster.net.shared_dir().to_owned();
+    fs::write(shared.join("sea.pbm"), sea()).unwrap();
+    // Until the restart no block gives a result, so none is stopped.
+    let script = format!("{STUCK_AT_DEAR_CELL}\nuntil [ -e go ]; do sleep 0.02; done");
+    let line = "-n 2 --domain sea.pbm --detach --split dynamic --result stdout --merge concat:out sh -c";
+    let id = cluster.command(0, "dcrun").args(line).arg(&script).run().assert_status(0).stdout;
+    dc_integration::until("the dear block", || fs::metadata(shared.join("stuck")).ok());
+    cluster.restart_dcsched();
+    fs::write(shared.join("go"), "").unwrap();
+    cluster.command(0, "dcrun").args(&format!("--attach {}", id.trim())).run().assert_status(0);
+    blocks_that_cover_the_sea(&fs::read_to_string(shared.join("out")).unwrap());
+    cluster.restart_dcsched();
+    cluster.assert_clean_shutdown();
+}
+
 #[test]
 fn events_and_tables_name_the_dynamic_blocks() {
     let test_dir = TestDir::new();

@@ -45,8 +45,8 @@ fn expensive_band_is_learned_and_saved() {
 
     let first =
         test_dir.dcrun(&job("--json=events --merge concat:out --result stdout")).run().assert_status(0);
-    first.assert_stderr_line(&["the next run with --split learned would save"]);
-    assert_eq!(only_event(&events(&test_dir), "learned")["split"], "learned");
+    first.assert_stderr_line(&["the next run with --split learned", "may be faster"]);
+    assert!(events(&test_dir).iter().all(|event| event["event"] != "learned"), "no saving was seen");
     assert_eq!(planned_blocks(&test_dir, &job("")), plain, "the default split never changes");
     let plan = parse_events(&test_dir.dcrun(&job("--plan --json")).run().assert_status(0).stdout_text());
     assert!(only_event(&plan, "plan")["predicted"]["makespan_ns"].as_u64().unwrap() >= 2_000_000_000);
@@ -69,6 +69,23 @@ fn expensive_band_is_learned_and_saved() {
     cells.sort();
     assert_eq!(second.sorted_lines(), cells);
     test_dir.dcspool("verify job").run().assert_status(0);
+}
+
+#[test]
+fn dynamic_run_teaches_the_split_and_proves_a_saving() {
+    let test_dir = TestDir::new();
+    test_dir.write("sea.pbm", sea());
+    let kernel = "set -- $DC_BLOCK; rows=$(($4 - ($2 > 48 ? $2 : 48))); [ $rows -le 0 ] || sleep $((rows * ($3 - $1) * 25))e-3";
+    test_dir.write_script("k", kernel);
+    let job = |options: &str| format!("--oversubscribe -n 4 --domain sea.pbm {options} ./k");
+    test_dir.dcrun(&job("--split dynamic")).run().assert_status(0);
+    let learned = planned_blocks(&test_dir, &job("--split learned"));
+    assert!(in_last_quarter(&learned) >= 2, "{learned:?}");
+
+    test_dir.dcrun(&job("--split learned")).run().assert_status(0);
+    let plain = test_dir.dcrun(&job("--json=events")).run().assert_status(0);
+    plain.assert_stderr_line(&["the next run with --split learned would save"]);
+    assert_eq!(only_event(&events(&test_dir), "learned")["split"], "learned");
 }
 
 #[test]
@@ -121,7 +138,7 @@ fn the_balance_of_an_mpi_job_is_measured_or_unknown() {
         );
 
         run("-n 2 --domain sea.pbm --mpi-time --keep --spool job")
-            .assert_stderr_line(&["--split learned would save"]);
+            .assert_stderr_line(&["--split learned", "may be faster"]);
         let again = parse_events(&test_dir.dcrun("--report job --json").run().assert_status(0).stdout_text());
         assert!(again[0]["balance_time"].as_f64().unwrap() > 1.5, "{again:?}");
         assert!(again[0]["efficiency"].as_f64().unwrap() < 0.7 && again[0]["slowest"]["subtask"] == 1);

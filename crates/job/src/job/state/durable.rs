@@ -152,13 +152,18 @@ impl DurableJobState {
                 }
             }
             (None, Record::Split(split)) => {
-                let is_unstarted =
-                    |it: &DurableSubtaskState| it.phase == SubtaskPhase::Waiting && it.attempt == Attempt(0);
-                if !self.subtasks.get(split.subtask.index()).is_some_and(is_unstarted)
-                    || split.kept.cells.min(split.rest.cells) == 0
-                    || self.subtasks.len() >= SUBTASKS_MAX as usize
+                let is_full = self.subtasks.len() >= SUBTASKS_MAX as usize;
+                let whole = self.subtasks.get_mut(split.subtask.index()).ok_or(InvalidJobRecord)?;
+                let has_had_attempt = whole.attempt > Attempt(0);
+                if whole.phase != SubtaskPhase::Waiting
+                    || has_had_attempt != split.keeps_nothing()
+                    || split.rest.cells == 0
+                    || is_full
                 {
                     return Err(InvalidJobRecord);
+                }
+                if has_had_attempt {
+                    whole.phase = SubtaskPhase::Completed;
                 }
                 self.subtasks.push(DurableSubtaskState::new(split.rest.cells));
                 self.splits.push(**split);

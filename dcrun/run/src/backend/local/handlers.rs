@@ -6,7 +6,7 @@ use crate::backend::journal;
 use crate::ui::events;
 use crate::ui::reporter::{JobControl, Reporter};
 use dc_host::process::syscalls::{ProcessTermination, cpu_affinity};
-use dc_job::job::JobEvent;
+use dc_job::job::{JobEvent, next_block_check};
 use dc_model::job::TimeLimitWarning;
 use dc_model::wire::{FileFootprint, FromStarter, ToStarter};
 use dc_model::{CpuSet, StopReason};
@@ -260,6 +260,9 @@ impl LocalBackend {
         if self.time_limit_ns.is_some_and(|limit| now_ns >= limit) {
             self.time_limit_ns = None;
             self.events.push_back(JobEvent::Stop { reason: StopReason::TimeLimit });
+        }
+        if matches!(next_block_check(&self.job), Some(due) if now_ns >= due) {
+            self.events.push_back(JobEvent::Deadline);
         }
         if self.starter_kill_deadline_ns.is_some_and(|due| now_ns >= due) {
             self.starter_kill_deadline_ns = None;

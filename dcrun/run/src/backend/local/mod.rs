@@ -222,7 +222,8 @@ impl Backend for LocalBackend {
             let out = if link.has_unsent() { PollFlags::POLLOUT } else { PollFlags::empty() };
             fds.push(PollFd::new(link.as_fd(), PollFlags::POLLIN | out));
         }
-        self.time_limit_ns.into_iter().chain(self.starter_kill_deadline_ns).min()
+        let block_check_ns = dc_job::job::next_block_check(&self.job);
+        [self.time_limit_ns, self.starter_kill_deadline_ns, block_check_ns].into_iter().flatten().min()
     }
 
     fn on_signal_action(&mut self, action: SignalAction, signal: u8) {

@@ -61,7 +61,7 @@ pub(crate) fn apply_learned_times(
     }
     let times = times.map(|times| times.with_cells(record, domain));
     if let Some((times, domain)) = times.as_ref().zip(domain) {
-        learn_from_detached_jobs(times, record, domain);
+        learn_from_detached_jobs(times, domain);
     }
     let measurements = match times.map(|times| times.read()).transpose() {
         Err(error) if job.split_options.is_learned => {

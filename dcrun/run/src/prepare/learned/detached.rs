@@ -1,9 +1,8 @@
 //! Learns from the detached jobs that have ended since the last run.
 
-use super::save::reread_domain;
 use super::times::{self, SubtaskTimesFile};
 use super::{KernelTimingStore, MEAN_SUBTASK_NS_MIN, now_unix_s};
-use dc_domain::{CellInterpretation, Domain};
+use dc_domain::Domain;
 use dc_model::cost::{RankTiming, TIMINGS_MAX};
 use dc_model::job::JobRecord;
 use dc_spool::cost::DetachedJobTimes;
@@ -24,7 +23,7 @@ impl KernelTimingStore {
     }
 }
 
-pub(super) fn learn_from_detached_jobs(times: &SubtaskTimesFile, record: &JobRecord, domain: &Domain) {
+pub(super) fn learn_from_detached_jobs(times: &SubtaskTimesFile, domain: &Domain) {
     let is_complete = |job: &DetachedJobTimes| {
         let is_inside = job.blocks.iter().all(|it| it.block.x1 <= domain.nx() && it.block.y1 <= domain.ny());
         let cells = || job.blocks.iter().map(|it| domain.effective_cells_in(it.block)).sum::<u64>();
@@ -44,8 +43,7 @@ pub(super) fn learn_from_detached_jobs(times: &SubtaskTimesFile, record: &JobRec
         let is_significant =
             run.values().map(|it| it.ns / run.len() as u64).sum::<u64>() >= MEAN_SUBTASK_NS_MIN;
         if let Some(mut measurements) = times.read().ok().filter(|_| is_significant) {
-            let numbers = || reread_domain(record, CellInterpretation::Weights);
-            times.add_grid_run(&mut measurements, domain, &numbers, run.into_values().collect());
+            times.add_grid_run(&mut measurements, domain, run.into_values().collect());
             measurements.last_run_end_s = now_unix_s();
             let _ = times.write(&measurements);
         }

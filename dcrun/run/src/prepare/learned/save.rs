@@ -19,11 +19,15 @@ use std::collections::BTreeSet;
 use std::io::{BufWriter, Write};
 use std::path::Path;
 
+/// A dynamic run on a mesh is learned from if it has taken this long for each cell, so that the fit adds little to it.
+const MESH_CELL_NS_MIN: u64 = 50_000;
+
 /// The options with which the user could have this job's domain split by measured times (`--split learned`).
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct LearnedSplitOptions {
     split: String,
     area_max: Option<u64>,
+    is_in_use: bool,
 }
 
 impl LearnedSplitOptions {
@@ -35,17 +39,26 @@ impl LearnedSplitOptions {
             SubtaskSource::Domain { split: DomainSplit::Blocks(blocks), .. } => format!("learned:{blocks}"),
             _ => return None,
         };
-        Some(Self { split, area_max: job.split_options.area_max })
+        Some(Self { split, area_max: job.split_options.area_max, is_in_use: job.split_options.is_learned })
     }
 }
 
-/// The time that splitting the domain by measured times (`--split learned`) is predicted to save.
+/// The time that splitting the domain by measured times (`--split learned`) saves, as far as those times prove it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct LearnedSplitSaving {
     /// The value of `--split`.
     pub split: String,
     pub predicted_ns: u64,
     pub saved_ns: u64,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) enum LearnedSplitAdvice {
+    Proven(LearnedSplitSaving),
+    /// Only the fitted field says that this value of `--split` is faster.
+    Untried {
+        split: String,
+    },
 }
 
 #[derive(Clone, PartialEq, Debug)]
@@ -58,7 +71,7 @@ pub(crate) struct SlowNode {
 /// The outcome of saving a run's timings.
 #[derive(Default, Debug)]
 pub(crate) struct TimingSaveOutcome {
-    pub saving: Option<LearnedSplitSaving>,
+    pub advice: Option<LearnedSplitAdvice>,
     pub slow_nodes: Vec<SlowNode>,
     /// Why the timings could not be stored.
     pub store_error: Option<CostStoreError>,
@@ -76,8 +89,11 @@ impl KernelTimingStore {
         save: Option<&Path>,
     ) -> TimingSaveOutcome {
         let mut outcome = TimingSaveOutcome::default();
-        let is_wanted =
-            |mesh: &mut Domain| save.is_some() || mesh.mesh_origin().is_some_and(|it| it.learns_cost);
+        let wall_ns = account.core_ns() / u64::from(record.options.ranks.max(1));
+        let is_wanted = |mesh: &mut Domain| {
+            let teaches = record.options.is_dynamic() && wall_ns / u64::from(mesh.nx()) >= MESH_CELL_NS_MIN;
+            save.is_some() || teaches || mesh.mesh_origin().is_some_and(|it| it.learns_cost)
+        };
         if let Some(mesh) = self.mesh.take_if(is_wanted) {
             let file = self.dir.as_ref().and_then(|dir| MeshCostFile::for_job(dir, record, &mesh));
             outcome.store_error =
@@ -95,9 +111,11 @@ impl KernelTimingStore {
         };
         let took = account.subtask_timings();
         let sum_ns = took.iter().fold(0, |sum, it| it.ns.saturating_add(sum));
+        // No later run has the blocks of a dynamic split, so they say something only about a grid.
+        let is_worth_keeping = !record.options.balances_itself()
+            || record.options.is_dynamic() && times::job_grid_identity(record).is_some();
         let is_significant = !took.is_empty()
-            && (save.is_some()
-                || sum_ns / took.len() as u64 >= MEAN_SUBTASK_NS_MIN && !record.options.balances_itself());
+            && (save.is_some() || sum_ns / took.len() as u64 >= MEAN_SUBTASK_NS_MIN && is_worth_keeping);
         if !is_significant && save.is_none() {
             return outcome;
         }
@@ -108,11 +126,15 @@ impl KernelTimingStore {
             Err(error) => (KernelMeasurements::default(), matches!(error, CostStoreError::Damaged(_))),
         };
         if is_significant && domain.is_some() == times::job_grid_identity(record).is_some() {
-            let run = times::to_stored_timings(record, &took, host);
-            let numbers = || reread_domain(record, CellInterpretation::Weights);
+            let mut run = times::to_stored_timings(record, &took, host);
             match &domain {
                 Some(domain) => {
-                    times.add_grid_run(&mut measurements, domain, &numbers, run);
+                    if record.options.is_dynamic() {
+                        let regions = record.options.tile_grids.len();
+                        let samples = took.iter().filter(|it| it.subtask.index() < regions).count();
+                        run = cost_field::dynamic_run(domain, run, samples);
+                    }
+                    times.add_grid_run(&mut measurements, domain, run);
                     outcome.slow_nodes =
                         slow_nodes(&measurements, domain, took.iter().map(|it| it.node), host);
                 }
@@ -127,41 +149,48 @@ impl KernelTimingStore {
             }
             outcome.store_error = if is_writable { times.write(&measurements).err() } else { None };
             let is_stored = is_writable && outcome.store_error.is_none() && self.dir.is_some();
-            outcome.saving = domain.as_ref().zip(spans).filter(|_| is_stored).and_then(|(it, spans)| {
-                self.predict_learned_split_saving(&measurements, record, it, spans.0)
-            });
+            outcome.advice = domain
+                .as_ref()
+                .zip(spans)
+                .filter(|_| is_stored)
+                .and_then(|(it, spans)| self.advise_learned_split(&measurements, record, it, spans.0));
         }
         outcome.save_cost_error =
             save.and_then(|file| write_cost_file(file, &measurements, record, domain.as_ref()).err());
         outcome
     }
 
-    fn predict_learned_split_saving(
+    fn advise_learned_split(
         &self,
         measurements: &KernelMeasurements,
         record: &JobRecord,
         domain: &Domain,
         wall_ns: u64,
-    ) -> Option<LearnedSplitSaving> {
-        let (LearnedSplitOptions { split, area_max }, slots) = self.learnable.clone()?;
+    ) -> Option<LearnedSplitAdvice> {
+        let (LearnedSplitOptions { split, area_max, is_in_use }, slots) = self.learnable.clone()?;
         let blocks = cost_field::split_by_cost_field(
             measurements,
             domain,
             &times::subtask_blocks(record),
             SplitConstraints { slots, area_max },
         )?;
-        let longest_ns = longest_first_makespan_ns(
-            &cost_field::predict_block_times(measurements, domain, &blocks)?,
-            slots,
-        );
         let slowdown = cost_field::node_slowdowns(measurements, domain).into_values().fold(1.0, f64::max);
-        let longest_ns = (longest_ns as f64 * slowdown) as u64;
-        let predicted_ns =
-            (longest_ns / u64::from(record.options.cores.max(1))).saturating_add(measurements.extra_ns);
-        if !is_significant_saving(wall_ns, predicted_ns) {
+        let wall_with = |times_ns: Vec<u64>| {
+            let longest_ns = (longest_first_makespan_ns(&times_ns, slots) as f64 * slowdown) as u64;
+            (longest_ns / u64::from(record.options.cores.max(1))).saturating_add(measurements.extra_ns)
+        };
+        if let Some(predicted_ns) =
+            cost_field::proven_block_times(measurements, domain, &blocks).map(wall_with)
+            && is_significant_saving(wall_ns, predicted_ns)
+        {
+            let saving = LearnedSplitSaving { split, predicted_ns, saved_ns: wall_ns - predicted_ns };
+            return Some(LearnedSplitAdvice::Proven(saving));
+        }
+        let fitted_ns = wall_with(cost_field::predict_block_times(measurements, domain, &blocks)?);
+        if is_in_use || !is_significant_saving(wall_ns, fitted_ns) {
             return None;
         }
-        Some(LearnedSplitSaving { split, predicted_ns, saved_ns: wall_ns - predicted_ns })
+        Some(LearnedSplitAdvice::Untried { split })
     }
 }
 
@@ -180,14 +209,11 @@ fn slow_nodes(
     nodes.into_iter().map(host).filter_map(slow).filter(|it| it.slowdown > 1.0).collect()
 }
 
-fn reread_unchanged_domain(record: &JobRecord) -> Option<Domain> {
-    let is_mask = times::job_grid_identity(record)?.kind == DomainKind::Mask;
-    reread_domain(record, if is_mask { CellInterpretation::Mask } else { CellInterpretation::Weights })
-}
-
 /// Rereads the job's domain; `None` unless its file is unchanged.
-pub(super) fn reread_domain(record: &JobRecord, meaning: CellInterpretation) -> Option<Domain> {
+fn reread_unchanged_domain(record: &JobRecord) -> Option<Domain> {
     let grid = times::job_grid_identity(record).filter(|grid| grid.file.path.is_file())?;
+    let meaning =
+        if grid.kind == DomainKind::Mask { CellInterpretation::Mask } else { CellInterpretation::Weights };
     let selection = if grid.selection.is_empty() {
         DomainSelection::default()
     } else {

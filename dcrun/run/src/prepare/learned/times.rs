@@ -113,7 +113,6 @@ impl SubtaskTimesFile {
         &self,
         measurements: &mut KernelMeasurements,
         domain: &Domain,
-        numbers: &dyn Fn() -> Option<Domain>,
         run: Vec<RankTiming>,
     ) {
         if measurements.arguments_key != self.arguments
@@ -122,7 +121,7 @@ impl SubtaskTimesFile {
             // A failure shows when this run's times are written.
             let _ = self.write_apart(&std::mem::take(measurements));
         }
-        cost_field::learn_from_run(measurements, domain, numbers, run);
+        cost_field::learn_from_run(measurements, domain, run);
         measurements.arguments_key = self.arguments;
     }
 

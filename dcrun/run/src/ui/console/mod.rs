@@ -23,6 +23,7 @@ use std::time::{Duration, Instant};
 #[derive(Debug)]
 enum ConsoleCommand {
     PrintMessage(String),
+    PrintNoteOnOutput(&'static str),
     Event(Vec<u8>),
     AttachOutput(UnixStream),
     ShowProgress(JobProgress),
@@ -132,6 +133,11 @@ impl ConsoleHandle {
     /// Prints a dcrun message.
     pub(crate) fn print_message(&self, text: impl Into<String>) {
         self.send_command(ConsoleCommand::PrintMessage(text.into()));
+    }
+
+    /// Prints a dcrun message once a rank has printed anything.
+    pub(crate) fn print_note_on_output(&self, text: &'static str) {
+        self.send_command(ConsoleCommand::PrintNoteOnOutput(text));
     }
 
     #[must_use]

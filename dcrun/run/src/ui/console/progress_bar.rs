@@ -23,8 +23,9 @@ impl TerminalProgressBar {
     pub(crate) fn update(&self, progress: &JobProgress) {
         self.0.set_message(progress.bar_message());
         // The number of items may be unknown, and then the bar stays empty.
-        self.0.set_length(progress.cells_total.max(1));
-        self.0.set_position(progress.cells_done.min(progress.cells_total));
+        let (done, total) = progress.share_done();
+        self.0.set_length(total.max(1));
+        self.0.set_position(done.min(total));
         self.0.tick();
     }
 

@@ -32,6 +32,8 @@ pub(crate) struct ProgressCounters {
     slots: u32,
     /// The start time of each running attempt.
     started_ns: HashMap<SubtaskId, u64>,
+    /// With a dynamic split: the value of `cells_done` before each success of this run, and the time of that success.
+    successes: Vec<(u64, u64)>,
 }
 
 impl ProgressCounters {
@@ -74,11 +76,14 @@ impl ProgressCounters {
         self.started_ns.get(&subtask).copied()
     }
 
-    pub(crate) fn on_record(&mut self, record: &Record, spec: &JobSpec) {
+    pub(crate) fn on_record(&mut self, record: &Record, spec: &JobSpec, now_ns: u64) {
         match record {
             Record::Done { subtask, .. } => {
                 self.started_ns.remove(subtask);
                 self.done += 1;
+                if spec.options.is_dynamic() {
+                    self.successes.push((self.cells_done, now_ns));
+                }
                 self.first_done.get_or_insert(*subtask);
                 if let Some(need) = spec.needs.get(subtask.index()) {
                     self.cells_done += need.cells;
@@ -92,8 +97,12 @@ impl ProgressCounters {
             Record::GivenUp { subtask, .. } => {
                 self.started_ns.remove(subtask);
             }
-            Record::Split(_) => self.total += 1,
+            Record::Split(split) => {
+                self.total += 1;
+                self.done += u64::from(split.keeps_nothing());
+            }
             Record::ResultLost { subtask, .. } => {
+                self.successes.clear();
                 self.done = self.done.saturating_sub(1);
                 if let Some(need) = spec.needs.get(subtask.index()) {
                     self.cells_done = self.cells_done.saturating_sub(need.cells);
@@ -119,7 +128,10 @@ impl ProgressCounters {
             reached.iter_mut().for_each(|(subtask, cells)| *cells = (part * cells_of(subtask)) as u64);
         }
         let cells_done = self.cells_done + reached.values().sum::<u64>();
+        let predicted_ns = self.predict_time_left_ns(job, &reached, cells_done, now_ns);
+        let left_ns = predicted_ns.max(self.time_of_as_many_cells_ns(now_ns));
         JobProgress {
+            is_measured_in_time: job.spec().options.is_dynamic() && self.has_done_more_than_is_left(),
             has_one_subtask_per_rank: self.one_each,
             counts_items: false,
             done: self.done,
@@ -128,11 +140,25 @@ impl ProgressCounters {
             failed: self.failed,
             cells_done,
             cells_total: self.cells_total,
-            left_ns: self.predict_time_left_ns(job, &reached, cells_done, now_ns),
+            left_ns,
             limit_ns: None,
             restarts: self.restarts,
             elapsed_ns: now_ns,
         }
+    }
+
+    fn has_done_more_than_is_left(&self) -> bool {
+        self.cells_done.saturating_sub(self.cells_before) > self.cells_total.saturating_sub(self.cells_done)
+    }
+
+    /// How long the run has taken for its latest cells, as many as are left. The last cells of a dynamic split may be
+    /// far dearer than the mean.
+    fn time_of_as_many_cells_ns(&self, now_ns: u64) -> Option<u64> {
+        let cells_left = self.cells_total.saturating_sub(self.cells_done);
+        let cells_then = self.cells_done.checked_sub(cells_left).filter(|_| cells_left > 0)?;
+        let earlier = self.successes.partition_point(|(cells, _)| *cells <= cells_then);
+        let (_, then_ns) = self.successes[..earlier].last()?;
+        Some(now_ns.saturating_sub(*then_ns))
     }
 
     /// Predicts the remaining time from the kernel's learned cost, or else from the speed so far.
@@ -218,7 +244,19 @@ fn reported_cells(job: &JobReplica, running: &PlacedAttempt) -> Option<u64> {
 
 #[cfg(test)]
 mod tests {
-    use super::estimate_cells_left;
+    use super::*;
+
+    #[test]
+    fn dear_last_cells_are_expected_to_take_as_long_as_those_before() {
+        let counters = ProgressCounters {
+            cells_total: 1000,
+            cells_done: 996,
+            successes: vec![(0, 10), (990, 20), (992, 30), (994, 40)],
+            ..ProgressCounters::default()
+        };
+        assert_eq!(counters.time_of_as_many_cells_ns(50), Some(20));
+        assert_eq!(counters.time_of_as_many_cells_ns(500), Some(470));
+    }
 
     #[test]
     fn progress_of_silent_rank_is_estimated_from_time() {

@@ -9,6 +9,8 @@ pub(crate) struct JobProgress {
     pub has_one_subtask_per_rank: bool,
     /// Whether the counts are of items (`--items`) rather than subtasks. A total of 0 then means unknown.
     pub counts_items: bool,
+    /// Whether the share that is done is that of the time, where that is less than the share of the cells.
+    pub is_measured_in_time: bool,
     pub done: u64,
     pub total: u64,
     pub running: u64,
@@ -40,6 +42,30 @@ impl JobProgress {
     /// Whether cells carry more information than the number of subtasks.
     fn has_cells(&self) -> bool {
         self.cells_total > self.total
+    }
+
+    /// The time so far and the expected time of the run, if those say how far it has come.
+    fn time_share(&self) -> Option<(u64, u64)> {
+        let run_ns = self.elapsed_ns.saturating_add(self.left_ns?);
+        let is_behind_cells = u128::from(self.elapsed_ns) * u128::from(self.cells_total)
+            < u128::from(self.cells_done) * u128::from(run_ns);
+        if self.is_measured_in_time && is_behind_cells && self.done < self.total {
+            Some((self.elapsed_ns, run_ns))
+        } else {
+            None
+        }
+    }
+
+    /// How far the job has come, as a part and its whole.
+    pub(crate) fn share_done(&self) -> (u64, u64) {
+        self.time_share().unwrap_or((self.cells_done, self.cells_total))
+    }
+
+    fn percent_done(&self) -> String {
+        match self.time_share() {
+            Some((elapsed_ns, run_ns)) => format!("{} of the time", format_percent(elapsed_ns, run_ns)),
+            None => format_percent(self.cells_done, self.cells_total),
+        }
     }
 
     fn append_time_and_failures(&self, out: &mut String) {
@@ -85,7 +111,7 @@ impl JobProgress {
                 ", {} of {} cells ({})",
                 format_count(done),
                 format_count(total),
-                format_percent(done, total)
+                self.percent_done()
             ));
         }
         self.append_time_and_failures(&mut out);
@@ -98,13 +124,8 @@ impl JobProgress {
         if self.counts_items {
             return self.items_line();
         }
-        let mut out = format!(
-            "{}, {}/{} {}",
-            format_percent(self.cells_done, self.cells_total),
-            self.done,
-            self.total,
-            self.counted_noun()
-        );
+        let mut out =
+            format!("{}, {}/{} {}", self.percent_done(), self.done, self.total, self.counted_noun());
         if self.has_cells() {
             out.push_str(&format!(
                 ", {}/{} cells",
@@ -120,6 +141,24 @@ impl JobProgress {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn dynamic_split_with_dear_last_cells_shows_its_share_of_the_time() {
+        let progress = JobProgress {
+            is_measured_in_time: true,
+            done: 8,
+            total: 9,
+            cells_done: 995,
+            cells_total: 1000,
+            elapsed_ns: 180_000_000_000,
+            left_ns: Some(120_000_000_000),
+            ..JobProgress::default()
+        };
+        assert_eq!(
+            progress.progress_line(),
+            "8 of 9 subtasks done, 995 of 1,000 cells (60 % of the time), about 2:00 left"
+        );
+    }
 
     #[test]
     fn progress_line_shows_only_known_figures() {

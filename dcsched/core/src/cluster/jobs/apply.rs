@@ -9,7 +9,7 @@ use crate::cluster::occupancy::{begin, end};
 use crate::cluster::priority::fair_share;
 use crate::cluster::state::durable::JobEntry;
 use crate::cluster::{Cluster, ClusterAction, JobId, JobKind, Jobs, NodeId, Tables, Target};
-use dc_job::job::{JobAction, JobEvent, JobRules};
+use dc_job::job::{JobAction, JobEvent, JobRules, next_block_check};
 use dc_model::cluster::ClusterRecord;
 use dc_model::{JobUuid, Rank, Record, SubtaskId, Tick};
 
@@ -126,6 +126,8 @@ impl Cluster {
         let mut actions = std::mem::take(&mut self.scratch_actions);
         let job_time = now.saturating_sub(live.first_cores_at.unwrap_or(now));
         job.step_all(job_time, events, &mut actions);
+        let block_check = next_block_check(job).map(|due| now + due.saturating_sub(job_time));
+        let has_other_check = live.block_check_deadline != block_check;
         let mem_bytes_max = job.max_need().mem_bytes;
         if live.mem_bytes_max != mem_bytes_max {
             self.tables.pass.request_pass();
@@ -133,6 +135,9 @@ impl Cluster {
         live.mem_bytes_max = mem_bytes_max;
         if entry.resource_request.own_allocation.is_some() || !entry.incidents().lost_steps.is_empty() {
             self.tables.jobs.request_script_check(id);
+        }
+        if has_other_check {
+            self.tables.update_job_deadline(id, |live| live.block_check_deadline = block_check);
         }
         for action in actions.drain(..) {
             self.apply_job_action(now, id, action, out);

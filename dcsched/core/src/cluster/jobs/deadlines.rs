@@ -1,4 +1,4 @@
-//! A job's two deadlines: its time limit, and the time by which a client must follow it.
+//! A job's deadlines: its time limit, the time by which a client must follow it, and its next look for overdue blocks.
 
 use crate::cluster::Target;
 use crate::cluster::allocations::allocation::STOPPED_BY_SIGTERM;
@@ -91,6 +91,16 @@ pub(crate) fn on_time_limit_deadline(
         return None;
     }
     Some(Request::StopJob { job: id, reason: StopReason::TimeLimit, why: String::new() })
+}
+
+/// Clears the deadline of a job's look for overdue blocks if that has come, and returns whether it has.
+pub(crate) fn take_due_block_check(tables: &mut Tables, now: Tick, id: JobId) -> bool {
+    let Some(live) = tables.jobs.live(id) else { return false };
+    let is_due = matches!(live.block_check_deadline, Some(due) if due <= now);
+    if is_due {
+        tables.update_job_deadline(id, |live| live.block_check_deadline = None);
+    }
+    is_due
 }
 
 /// Stops a job whose client has been gone for too long.

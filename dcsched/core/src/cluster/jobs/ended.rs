@@ -105,6 +105,7 @@ pub(super) fn finish_job(
 ) {
     tables.update_job_deadline(id, |live| {
         live.orphan_deadline = None;
+        live.block_check_deadline = None;
         live.time_limit_deadline = None;
     });
     tables.jobs.clear_pending(id);

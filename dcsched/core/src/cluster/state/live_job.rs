@@ -83,6 +83,8 @@ pub(crate) struct LiveJob {
     pub is_merge_requested: bool,
     /// When the job is stopped because no client subscribes to it.
     pub orphan_deadline: Option<Tick>,
+    /// When a job with a dynamic split looks for overdue blocks.
+    pub block_check_deadline: Option<Tick>,
     /// When the job first got cores from this scheduler process: the zero of the job's own clock.
     pub first_cores_at: Option<Tick>,
     /// The most cores that the job has had at once.
@@ -135,6 +137,7 @@ impl LiveJob {
             start_proven_at: None,
             is_merge_requested: false,
             orphan_deadline: None,
+            block_check_deadline: None,
             first_cores_at: None,
             peak_cores: 0,
             // No delay for grouping: the daemon syncs the records of a loop turn at its end.
@@ -186,8 +189,11 @@ impl LiveJob {
         matches!(&self.job, Some(job) if job.spec().is_gang())
     }
 
-    /// The earlier of the job's time limit and its orphan deadline.
+    /// The earliest of the job's deadlines.
     pub fn next_deadline(&self) -> Option<Tick> {
-        [self.orphan_deadline, self.time_limit_deadline].into_iter().flatten().min()
+        [self.orphan_deadline, self.time_limit_deadline, self.block_check_deadline]
+            .into_iter()
+            .flatten()
+            .min()
     }
 }
