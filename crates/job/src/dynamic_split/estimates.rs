@@ -8,6 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 const DISPATCH_NS: f64 = 2e6;
 /// A start may take this multiple of the quickest one without showing dear cells.
 const START_TIME_SPREAD: f64 = 1.35;
+/// A busy machine delays any block by up to this many ns, which says nothing about its cells.
+const DELAY_NS: f64 = 30e6;
 /// A block is estimated from so many of the newest times in its region.
 const TIMES_PER_REGION_MAX: usize = 32;
 
@@ -193,7 +195,7 @@ impl TimeEstimates {
             ns += weight
                 * self
                     .mean_ns(time.counted.cells)
-                    .clamp(work_ns - jitter_ns, work_ns + jitter_ns / 2.0)
+                    .clamp(work_ns - jitter_ns - DELAY_NS, work_ns + jitter_ns / 2.0)
                     .max(0.0);
             cells += weight * time.counted.cells as f64;
         }

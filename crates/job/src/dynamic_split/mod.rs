@@ -45,6 +45,8 @@ const ESTIMATE_MARGIN: f64 = 1.25;
 /// No block is cut to less than so many starts, or this share of the run.
 const STARTS_PER_BLOCK_MIN: f64 = 2.0;
 const RUN_SHARE_MIN: f64 = 0.004;
+/// Nor to less than this many ns, unless that is more than `RUN_SHARE_MAX`: dc also stores, merges and removes its result.
+const BLOCK_NS_MIN: f64 = 0.2e9;
 /// With cheap starts a block has at most this multiple of the cells measured in its region, or as many as take the time of
 /// so many starts.
 const GROWTH_MAX: f64 = 2.0;
@@ -65,16 +67,18 @@ const ONE_CUT_SHARE_MIN: f64 = 0.2;
 /// A stopped block is cut into parts that would each have taken so many starts until the stop, within these bounds.
 const STARTS_PER_PART: f64 = 2.0;
 const PARTS_MIN: f64 = 4.0;
-const PARTS_MAX: f64 = 16.0;
+const PARTS_MAX: f64 = 24.0;
 /// A tile is cut only if it would take this multiple of the wanted time, and of the time of usual cells.
 const DEAR_TILE_FACTOR: f64 = 2.0;
-/// Cells are dear if they take this multiple of the mean time.
+/// Cells are dear if they take this multiple of the mean time, in a block that takes too many ns for a mere delay.
 const DEAR_CELL_FACTOR: f64 = 4.0;
-/// A block beside dear cells is halved until it would take this share of the run, or so many starts, if it were as dear.
-const BESIDE_DEAR_RUN_SHARE: f64 = 0.02;
+const DEAR_BLOCK_NS_MIN: f64 = 0.25e9;
+/// A block beside dear cells is halved until it would take `RUN_SHARE_MAX` or so many starts, if it were as dear.
 const BESIDE_DEAR_STARTS: f64 = 20.0;
+/// It is not halved below this area on that suspicion alone: most such cells are cheap, and each block has its price.
+const BESIDE_DEAR_AREA_MIN: u64 = 4;
 /// A stopped block is assumed to need this multiple of its time until the stop.
-const STOPPED_TIME_FACTOR: f64 = 4.0;
+const STOPPED_TIME_FACTOR: f64 = 6.0;
 /// Without times, as after a restart, a block with more than this part of a region's cells may be nearly done, and runs on.
 const UNTIMED_REGION_SHARE_MAX: f64 = 0.1;
 
@@ -247,7 +251,8 @@ impl BlockCutter {
         if block_ns > left_ns * ESTIMATE_MARGIN + STARTS_PER_BLOCK_MIN * start_ns {
             divisor = divisor.max(UNEVEN_DIVISOR);
         }
-        let least_ns = (STARTS_PER_BLOCK_MIN * start_ns).max(RUN_SHARE_MIN * run_ns);
+        let least_ns = (STARTS_PER_BLOCK_MIN * start_ns)
+            .max(BLOCK_NS_MIN.clamp(RUN_SHARE_MIN * run_ns, RUN_SHARE_MAX * run_ns));
         let wanted_ns = (left_ns / divisor).max(least_ns);
         // A cheap block may hide dear cells.
         let careful_ns =
@@ -255,8 +260,9 @@ impl BlockCutter {
         let share =
             if divisor == 1.0 || careful_ns <= wanted_ns + least_ns { 1.0 } else { wanted_ns / careful_ns };
         let cells_max =
-            self.estimates.mean_cells((RUN_SHARE_MAX * run_ns).max(LARGE_BLOCK_STARTS_MIN * start_ns));
-        let grown = (GROWTH_MAX * measured).max(self.estimates.mean_cells(GROWTH_STARTS_MIN * start_ns));
+            self.estimates.mean_cells(large_block_ns(run_ns).max(LARGE_BLOCK_STARTS_MIN * start_ns));
+        let grown = (GROWTH_MAX * measured)
+            .max(self.estimates.mean_cells((GROWTH_STARTS_MIN * start_ns).max(least_ns)));
         let share_max = grown.min(cells_max) / counted.cells as f64;
         match measured == 0.0 && start_ns <= CHEAP_START_NS {
             true => share.min(UNMEASURED_SHARE_MAX),
@@ -294,12 +300,15 @@ impl BlockCutter {
 
     fn may_be_too_dear(&self, region: usize, counted: CountedBlock) -> bool {
         let Some(run_ns) = self.run_ns() else { return false };
-        let mut feared_ns = self.dear_places.cell_ns_beside(counted.block) * counted.cells as f64;
+        let mut feared_ns = 0.0;
+        if counted.block.area() > BESIDE_DEAR_AREA_MIN {
+            feared_ns = self.dear_places.cell_ns_beside(counted.block) * counted.cells as f64;
+        }
         let estimated_ns = self.estimates.block_ns(region, counted);
         if estimated_ns > DEAR_TILE_FACTOR * self.estimates.mean_ns(counted.cells) {
             feared_ns = feared_ns.max(estimated_ns);
         }
-        feared_ns > (BESIDE_DEAR_RUN_SHARE * run_ns).max(BESIDE_DEAR_STARTS * self.estimates.start_ns())
+        feared_ns > large_block_ns(run_ns).max(BESIDE_DEAR_STARTS * self.estimates.start_ns())
     }
 
     /// The estimated time of the whole run; `None` while few blocks have given a time.
@@ -441,8 +450,8 @@ impl BlockCutter {
             let RegionBlock { region, counted, .. } = self.blocks[subtask.index()];
             let time = BlockTime { counted, ns: now.saturating_sub(started_at) as f64, has_process_start };
             let work_ns = self.estimates.sure_work_ns(&time);
-            if work_ns > DEAR_CELL_FACTOR * self.estimates.mean_ns(counted.cells) + self.estimates.start_ns()
-            {
+            let is_long = work_ns > DEAR_BLOCK_NS_MIN.max(self.estimates.start_ns());
+            if is_long && work_ns > DEAR_CELL_FACTOR * self.estimates.mean_ns(counted.cells) {
                 self.dear_places.add(counted.block, work_ns / counted.cells as f64);
             }
             self.estimates.add_time(subtask, region, time, stays);
@@ -461,9 +470,16 @@ impl BlockCutter {
     }
 }
 
+/// The time of the largest blocks, if starts are cheap. In a short run they are up to twice the usual share of it.
+fn large_block_ns(run_ns: f64) -> f64 {
+    RUN_SHARE_MAX * RUN_NS_MIN.clamp(run_ns, 2.0 * run_ns)
+}
+
 /// The numbers of cells that a block is cut down to in turn, so that this share of it is left.
 fn steps_to_share(cells: u64, share: f64) -> Vec<u64> {
     let part = |share: f64| (share * cells as f64) as u64;
+    // Equal parts leave no sliver at the end.
+    let share = 1.0 / (1.0 / share).round().max(1.0);
     if share >= 1.0 {
         Vec::new()
     } else if share >= ONE_CUT_SHARE_MIN {

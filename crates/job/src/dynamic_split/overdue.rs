@@ -9,10 +9,10 @@ use std::collections::BTreeMap;
 /// No block is stopped before it has run this long, in ns. A busy machine delays any process by less.
 const AGE_NS_MIN: f64 = 0.4e9;
 /// While other blocks wait, a block may take this multiple of its expected time, and this share of the run.
-const BUSY_LATENESS: f64 = 3.0;
+const BUSY_LATENESS: f64 = 2.5;
 const BUSY_RUN_SHARE: f64 = 0.02;
 /// That share doubles each time that stops have lost this part of the run's core time.
-const LOSS_SHARE_PER_DOUBLING: f64 = 0.03;
+const LOSS_SHARE_PER_DOUBLING: f64 = 0.05;
 /// A block may also take this multiple of the longest block that cannot be cut, because it may hold such cells too.
 const INDIVISIBLE_FACTOR: f64 = 2.0;
 /// Beside idle cores a block may take this multiple of its expected time, and keep them idle for this multiple of its age.
