@@ -387,7 +387,8 @@ impl BlockCutter {
         let RegionBlock { region, counted, .. } = self.blocks[subtask.index()];
         let is_divisible =
             counted.cells > 1 && self.cut_off(region, counted, counted.cells, CutLines::Cells).is_some();
-        self.watch.on_started(now, subtask, is_divisible);
+        let parts_max = if is_divisible { counted.cells.min(counted.block.area()) } else { 1 };
+        self.watch.on_started(now, subtask, parts_max);
     }
 
     /// Lets the cutter stop blocks from here on.
@@ -410,6 +411,7 @@ impl BlockCutter {
             slots,
             has_waiting_blocks: has_other_work || self.waiting_count() > 0,
             run_ns: self.run_ns(),
+            left_ns: self.estimates.left_ns(now) / slots as f64,
             process_start_ns: self.estimates.process_start_ns(),
         };
         self.watch.check(now, outlook, |subtask| {

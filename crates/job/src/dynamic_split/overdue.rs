@@ -15,6 +15,8 @@ const BUSY_RUN_SHARE: f64 = 0.02;
 const LOSS_SHARE_PER_DOUBLING: f64 = 0.05;
 /// A block may also take this multiple of the longest block that cannot be cut, because it may hold such cells too.
 const INDIVISIBLE_FACTOR: f64 = 2.0;
+/// A block that will end within this share of the time that is left runs on.
+const SOON_SHARE: f64 = 0.8;
 /// Beside idle cores a block may take this multiple of its expected time, and keep them idle for this multiple of its age.
 const IDLE_LATENESS: f64 = 1.5;
 const IDLE_PER_AGE: f64 = 0.5;
@@ -27,7 +29,8 @@ struct WatchedBlock {
     /// The values of the watch's two clocks at the block's start.
     started_ns: f64,
     idle_before_ns: f64,
-    is_divisible: bool,
+    /// The most parts that the block can be cut into.
+    parts_max: u64,
 }
 
 /// What a check has to know of the whole run.
@@ -37,6 +40,7 @@ pub(super) struct RunOutlook {
     pub has_waiting_blocks: bool,
     /// The estimated time of the run; `None` while too few blocks have given a time.
     pub run_ns: Option<f64>,
+    pub left_ns: f64,
     pub process_start_ns: f64,
 }
 
@@ -62,9 +66,8 @@ impl OverdueWatch {
         self.watched_ns + passed_ns.min(2.0 * self.interval_ns.max(CHECK_NS_MIN))
     }
 
-    pub fn on_started(&mut self, now: Tick, subtask: SubtaskId, is_divisible: bool) {
-        let block =
-            WatchedBlock { started_ns: self.clock_ns(now), idle_before_ns: self.idle_ns, is_divisible };
+    pub fn on_started(&mut self, now: Tick, subtask: SubtaskId, parts_max: u64) {
+        let block = WatchedBlock { started_ns: self.clock_ns(now), idle_before_ns: self.idle_ns, parts_max };
         self.running.insert(subtask, block);
     }
 
@@ -105,13 +108,13 @@ impl OverdueWatch {
         let mut overdue = Vec::new();
         for (subtask, block) in &self.running {
             let age_ns = clock_ns - block.started_ns;
-            if !block.is_divisible {
+            if block.parts_max == 1 {
                 self.indivisible_ns_max = self.indivisible_ns_max.max(age_ns);
                 continue;
             }
             let lateness = if has_idle_cores && self.idle_ns - block.idle_before_ns > IDLE_PER_AGE * age_ns {
                 IDLE_LATENESS
-            } else if age_ns > patience_ns {
+            } else if age_ns > patience_ns && !self.may_end_soon(block, age_ns, outlook) {
                 BUSY_LATENESS
             } else {
                 continue;
@@ -124,6 +127,12 @@ impl OverdueWatch {
         }
         self.running.retain(|subtask, _| !self.stopping.contains_key(subtask));
         overdue
+    }
+
+    /// Whether a block would end soon enough even if all of its cells were like the dearest so far.
+    fn may_end_soon(&self, block: &WatchedBlock, age_ns: f64, outlook: RunOutlook) -> bool {
+        let worst_ns = block.parts_max as f64 * self.indivisible_ns_max;
+        age_ns < worst_ns && worst_ns - age_ns < SOON_SHARE * outlook.left_ns
     }
 
     /// How long any block may run while no core waits for it.

@@ -133,11 +133,16 @@ fn no_block_of_an_even_cost_is_stopped() {
 
 #[test]
 fn suspension_does_not_make_a_block_overdue() {
-    let outlook =
-        RunOutlook { slots: 4, has_waiting_blocks: false, run_ns: Some(IDEAL_NS), process_start_ns: 0.0 };
+    let outlook = RunOutlook {
+        slots: 4,
+        has_waiting_blocks: false,
+        run_ns: Some(IDEAL_NS),
+        left_ns: 0.0,
+        process_start_ns: 0.0,
+    };
     let mut watch = OverdueWatch::default();
-    watch.on_started(0, SubtaskId(0), true);
-    watch.on_started(0, SubtaskId(1), false);
+    watch.on_started(0, SubtaskId(0), 100);
+    watch.on_started(0, SubtaskId(1), 1);
     assert_eq!(watch.check(3_600_000_000_000, outlook, |_| 1e9), []);
     let mut stopped = Vec::new();
     for _ in 0..30 {
