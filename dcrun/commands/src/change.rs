@@ -60,7 +60,8 @@ pub(super) fn update_jobs(
     let mut change = Change::default();
     for setting in settings {
         let setting = if setting.to_ascii_lowercase().starts_with("dependency=") {
-            &with_job_numbers(setting, || sched.resolver())?
+            let (key, list) = setting.split_once('=').unwrap_or((setting, ""));
+            &format!("{key}={}", with_job_numbers(list, || sched.resolver())?)
         } else {
             setting
         };

@@ -119,9 +119,16 @@ impl SacctmgrCli {
         let (mut connection, setup) = self.common.connect()?;
         let mut lines = Vec::new();
         let confirm = |printer: &mut CommandPrinter<'_>, keys: &[DefinitionKey]| {
-            lines = std::iter::once(heading.to_owned())
-                .chain(keys.iter().map(|key| format!("  {key}")))
-                .collect();
+            lines = vec![heading.to_owned()];
+            for key in keys {
+                let is_only_changed = matches!(edit, Edit::Request(request) if request.entity == Entity::Qos)
+                    && !matches!(key, DefinitionKey::Qos(_));
+                lines.push(if is_only_changed {
+                    format!("  its entry in the list of {key}")
+                } else {
+                    format!("  {key}")
+                });
+            }
             if self.immediate {
                 return Ok(true);
             }

@@ -51,6 +51,9 @@ impl EntryBuilder<'_> {
             Record::GivenUp { subtask, attempt, why, .. } => (subtask, attempt, why),
             _ => return Interruption::Requeued,
         };
+        if view.follows_lack_of_memory(subtask, dc_model::Attempt(attempt.0 + 1)) {
+            return Interruption::Failed(Outcome::OutOfMemory);
+        }
         let preemptions = view.preemptions();
         if preemptions.is_preemption_open(None) || preemptions.is_preemption_open(Some((subtask, attempt))) {
             return Interruption::Preempted;

@@ -183,7 +183,7 @@ fn jobs_on_one_machine_have_the_same_names() {
 fn dependencies_take_the_names_of_jobs() {
     let cluster = OneHostCluster::start();
     submit(&cluster, "-H -J Mesh", "echo mesh >>order");
-    submit(&cluster, "-J solve -d afterok:Mesh", "echo solve >>order");
+    submit(&cluster, "-J solve -d Mesh", "echo solve >>order");
     fs::write(cluster.path("plot"), "echo plot >>order").unwrap();
     output_of(&cluster, "dcrun --detach -n 1 -J plot -d afterok:last sh plot");
     submit(&cluster, "-H -J mail", "echo mail >>order");

@@ -2,6 +2,7 @@
 //! reservations of a part of each node.
 
 use super::eligibility::JobEligibility;
+use crate::cluster::priority::amounts::HeldResource;
 use crate::cluster::priority::held_resources::count_gpus;
 use crate::cluster::priority::limit_table::JobGroup;
 use crate::cluster::query::wording::count;
@@ -151,6 +152,13 @@ impl SiteRules<'_> {
         if rules.cores_kept_per_gpu > 0 && !self.tables.queues().gets_gpus_of_node(id) {
             let cores = count(rules.cores_kept_per_gpu, "core");
             text += &format!("; nodes keep {cores} for each GPU (cores_kept_per_gpu in dc.toml)");
+        }
+        for (limit, resource) in
+            subqueue.held_limits().filter(|(_, resource)| *resource == HeldResource::Nodes)
+        {
+            if index.used_of(limit, resource, &self.tables.queues().held_by_itself(id)) >= limit.max {
+                text += &format!("; {}", index.limit_reason(limit, resource).text);
+            }
         }
         let duration = self.core_holding_duration(id);
         let owner = (subqueue.rules.membership.uid, subqueue.class.reservation);

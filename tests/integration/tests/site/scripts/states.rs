@@ -126,6 +126,8 @@ fn retry_mem_raises_the_request_up_to_the_queues_limit() {
         let output = read(&one_host, &format!("out{at}"));
         let notice = output.lines().rfind(|line| line.contains("was out of memory, and this one has"));
         assert!(notice.is_some_and(|line| line.ends_with(last)), "{options}: {output}");
+        let (_, runs, _) = one_host.run_captured("dcacct", &["--runs", "-nP", "-o", "state", "-j", &job]);
+        assert!(runs.contains("out-of-memory") && !runs.contains("requeued"), "{runs}");
     }
     for (args, why) in [(&[][..], "add --mem"), (&["--mem=1M", "--no-requeue"], "--no-requeue")] {
         let (status, _, err) =
