@@ -46,7 +46,7 @@ const ESTIMATE_MARGIN: f64 = 1.25;
 const STARTS_PER_BLOCK_MIN: f64 = 2.0;
 const RUN_SHARE_MIN: f64 = 0.004;
 /// Nor to less than this many ns, unless that is more than `RUN_SHARE_MAX`: dc also stores, merges and removes its result.
-const BLOCK_NS_MIN: f64 = 0.2e9;
+const BLOCK_NS_MIN: f64 = 0.3e9;
 /// With cheap starts a block has at most this multiple of the cells measured in its region, or as many as take the time of
 /// so many starts.
 const GROWTH_MAX: f64 = 2.0;
@@ -229,7 +229,7 @@ impl BlockCutter {
         let (subtask, cells_max) = self.suspect_parts.pop_first()?;
         let RegionBlock { region, counted, .. } = self.blocks[subtask.index()];
         let by_time = self.share_to_cut(now, subtask, self.estimates.block_ns(region, counted), slots);
-        let share = by_time.min(cells_max as f64 / counted.cells as f64);
+        let share = by_time.min(equal_share(counted.cells, cells_max as f64));
         let first_rest = self.blocks.len();
         let next = self.take(now, subtask, &steps_to_share(counted.cells, share), CutLines::Cells);
         for rest in first_rest..self.blocks.len() {
@@ -263,7 +263,7 @@ impl BlockCutter {
             self.estimates.mean_cells(large_block_ns(run_ns).max(LARGE_BLOCK_STARTS_MIN * start_ns));
         let grown = (GROWTH_MAX * measured)
             .max(self.estimates.mean_cells((GROWTH_STARTS_MIN * start_ns).max(least_ns)));
-        let share_max = grown.min(cells_max) / counted.cells as f64;
+        let share_max = equal_share(counted.cells, grown.min(cells_max));
         match measured == 0.0 && start_ns <= CHEAP_START_NS {
             true => share.min(UNMEASURED_SHARE_MAX),
             false if divisor > UNEVEN_DIVISOR => share.min(share_max),
@@ -472,16 +472,19 @@ impl BlockCutter {
     }
 }
 
-/// The time of the largest blocks, if starts are cheap. In a short run they are up to twice the usual share of it.
+/// The time of the largest blocks, if starts are cheap. In a short run they are up to three times the usual share of it.
 fn large_block_ns(run_ns: f64) -> f64 {
-    RUN_SHARE_MAX * RUN_NS_MIN.clamp(run_ns, 2.0 * run_ns)
+    RUN_SHARE_MAX * RUN_NS_MIN.clamp(run_ns, 3.0 * run_ns)
+}
+
+/// The share of a block that has about `wanted` of its cells, and that leaves no sliver when it is cut off again and again.
+fn equal_share(cells: u64, wanted: f64) -> f64 {
+    1.0 / (cells as f64 / wanted).round().max(1.0)
 }
 
 /// The numbers of cells that a block is cut down to in turn, so that this share of it is left.
 fn steps_to_share(cells: u64, share: f64) -> Vec<u64> {
     let part = |share: f64| (share * cells as f64) as u64;
-    // Equal parts leave no sliver at the end.
-    let share = 1.0 / (1.0 / share).round().max(1.0);
     if share >= 1.0 {
         Vec::new()
     } else if share >= ONE_CUT_SHARE_MIN {
