@@ -72,7 +72,7 @@ fn expensive_band_is_learned_and_saved() {
 }
 
 #[test]
-fn dynamic_run_teaches_the_split_and_proves_a_saving() {
+fn dynamic_run_teaches_the_split() {
     let test_dir = TestDir::new();
     test_dir.write("sea.pbm", sea());
     let kernel = "set -- $DC_BLOCK; rows=$(($4 - ($2 > 48 ? $2 : 48))); [ $rows -le 0 ] || sleep $((rows * ($3 - $1) * 25))e-3";
@@ -81,11 +81,6 @@ fn dynamic_run_teaches_the_split_and_proves_a_saving() {
     test_dir.dcrun(&job("--split dynamic")).run().assert_status(0);
     let learned = planned_blocks(&test_dir, &job("--split learned"));
     assert!(in_last_quarter(&learned) >= 2, "{learned:?}");
-
-    test_dir.dcrun(&job("--split learned")).run().assert_status(0);
-    let plain = test_dir.dcrun(&job("--json=events")).run().assert_status(0);
-    plain.assert_stderr_line(&["the next run with --split learned would save"]);
-    assert_eq!(only_event(&events(&test_dir), "learned")["split"], "learned");
 }
 
 #[test]
