@@ -69,7 +69,7 @@ pub enum ArrayError {
     )]
     StepOrder { step: u64, before: u64 },
     #[error(
-        "dc_step has ended step {0}, and a restart could miss this snapshot: call dc_snapshot before dc_step"
+        "dc_step has ended step {0}, and a restart could miss its snapshot: call dc_snapshot before dc_step, in a new job"
     )]
     LateSnapshot(u64),
     #[error("earlier snapshots have other arrays: give the same names each time")]

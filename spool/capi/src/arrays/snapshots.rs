@@ -28,8 +28,26 @@ impl Snapshots {
         Self { directory, attempt, index: SnapshotIndex::default(), files: Vec::new(), is_synced: true }
     }
 
-    pub fn go_on_after(&mut self, earlier: SnapshotIndex) {
+    /// Takes the list from the checkpoint of a step.
+    pub fn go_on_after(&mut self, earlier: SnapshotIndex, step: u64) -> Result<(), ArrayError> {
+        if self.refusal_path(step).exists() {
+            return Err(ArrayError::LateSnapshot(step));
+        }
         self.index = earlier;
+        Ok(())
+    }
+
+    /// Refuses a snapshot, and leaves a mark: a restart from this step would succeed without it.
+    pub fn refuse_after(&self, step: u64) -> ArrayError {
+        let path = self.refusal_path(step);
+        match File::create(&path) {
+            Ok(_) => ArrayError::LateSnapshot(step),
+            Err(source) => ArrayError::File { path, source },
+        }
+    }
+
+    fn refusal_path(&self, step: u64) -> PathBuf {
+        self.directory.join(format!("{}late-{step}", layout::SNAPSHOTS_PREFIX))
     }
 
     pub fn arrays(&self) -> &[ArrayShape] {

@@ -44,7 +44,10 @@ pub struct DeclaredState {
     levels: Vec<Level>,
     snapshots: Snapshots,
     work: WorkWindow,
-    has_stepped: bool,
+    /// The end of the run according to this attempt's latest `dc_step`.
+    last_step: Option<u64>,
+    /// The latest step of this attempt that may have a checkpoint.
+    closed_step: Option<u64>,
     /// The step of the checkpoint from which this attempt goes on.
     restarted_at: Option<u64>,
     /// The leader's list of checkpoints, by which a resume may take other ranks.
@@ -85,7 +88,8 @@ impl DeclaredState {
             levels: selection.levels,
             snapshots: Snapshots::new(directory, kernel.attempt()?),
             work: WorkWindow::default(),
-            has_stepped: false,
+            last_step: None,
+            closed_step: None,
             restarted_at: None,
             sets,
         })
@@ -110,7 +114,7 @@ impl DeclaredState {
             self.restarted_at = Some(earlier.step);
             self.header.first_step = earlier.first_step;
             self.header.timings = earlier.timings;
-            self.snapshots.go_on_after(earlier.snapshots);
+            self.snapshots.go_on_after(earlier.snapshots, earlier.step)?;
         }
         Ok(earlier.step)
     }
@@ -122,8 +126,10 @@ impl DeclaredState {
         names: &str,
         step: u64,
     ) -> Result<(), ArrayError> {
-        if self.has_stepped && step <= self.header.step {
-            return Err(ArrayError::LateSnapshot(self.header.step));
+        if let Some(closed) = self.closed_step
+            && step <= closed
+        {
+            return Err(self.snapshots.refuse_after(closed));
         }
         // A restarted kernel passes the snapshot of its initial state again.
         if self.restarted_at >= Some(step) {
@@ -145,7 +151,12 @@ impl DeclaredState {
             return Err(ArrayError::StepOrder { step, before: self.header.step });
         }
         self.header.step = step;
-        self.has_stepped = true;
+        // A kernel that does not know its end may call each step its last, and still needs checkpoints.
+        let announced = self.last_step.replace(last_step).unwrap_or(last_step);
+        let is_last = step == last_step && step == announced;
+        if !is_last {
+            self.closed_step = Some(step);
+        }
 
         kernel.report_steps(
             blocks.own_subtasks(),
@@ -154,8 +165,8 @@ impl DeclaredState {
         );
         let worked_ns = kernel.worked_ns();
         let window_ns = self.work.on_step(worked_ns);
-        // The rank that writes longest sets the pace.
-        if !blocks.mpi().in_any_rank(!kernel.checkpoint_due()) {
+        // The rank that writes longest sets the pace. The last step has no checkpoint, so that a snapshot may follow it.
+        if !blocks.mpi().in_any_rank(is_last || !kernel.checkpoint_due()) {
             self.write_checkpoint(kernel, blocks, arrays, window_ns)?;
             self.work.skip(kernel.worked_ns().saturating_sub(worked_ns));
         }
@@ -218,6 +229,12 @@ impl DeclaredState {
         blocks.mpi().barrier();
         if let Some(directory) = kernel.env().save_state.clone() {
             let mut header = self.current_header(blocks, arrays)?;
+            if blocks.is_leader() && self.last_step > Some(header.step) {
+                eprintln!(
+                    "dc_finish: the state is saved as step {}, before the last: if it is that of a later step, report that with dc_step",
+                    header.step
+                );
+            }
             header.timings.clear();
             header.file_prefix = format!("{}-{}", kernel.job_uuid()?, kernel.attempt()?);
             self.write_last_state(&directory, header, blocks, arrays)?;
@@ -241,7 +258,8 @@ impl DeclaredState {
     ) -> Result<(), ArrayError> {
         let directory = OpenDir::open(path)?;
         for (block, own) in blocks.own().iter().enumerate() {
-            write_file(&directory, &header.file_name(own.subtask), &[], self.sections(arrays, block))?;
+            let name = header.file_name(own.subtask);
+            write_file(&directory, &name, name.as_bytes(), self.sections(arrays, block))?;
         }
         blocks.mpi().barrier();
         if !blocks.is_leader() {

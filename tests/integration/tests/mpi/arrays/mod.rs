@@ -1,6 +1,7 @@
 //! Kernels with named arrays give the bits of a serial run, whatever their ranks and restarts.
 
 mod manual;
+mod order_of_calls;
 mod serial;
 
 use dc_integration::random::{TestRng, count_from_env};
