@@ -39,6 +39,8 @@ class _ProgressLine:
             if event["event"] == "progress" and (self._is_live or time.monotonic() > self._shown_at + _LOG_SECONDS):
                 left = "" if event["left_ns"] is None else f", about {event['left_ns'] / 1e9:,.0f} s left"
                 share = event["cells_done"] / event["cells_total"]
+                if event["left_ns"]:  # The last few cells may take most of the time.
+                    share = min(share, event["t_ns"] / (event["t_ns"] + event["left_ns"]))
                 self._show(f"map_blocks: {share:.0%} of {event['cells_total']:,} cells along {self._axes}{left}")
 
     def _show(self, text: str) -> None:

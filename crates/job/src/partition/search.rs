@@ -46,7 +46,7 @@ pub(super) fn split(sums: &DomainSums<'_>, parts: u32) -> Vec<DomainRegion> {
         search.aspect_limit = aspect;
         // No limit below the mean is possible; `max_cost` has been achieved.
         let mut below = mean - 1;
-        while max_cost - below > 1 && (used < CUT_STEPS_TOTAL_MAX || max_cost == u64::MAX) {
+        while max_cost > below + 1 && (used < CUT_STEPS_TOTAL_MAX || max_cost == u64::MAX) {
             search.cost_limit = if max_cost == u64::MAX { u64::MAX } else { below + (max_cost - below) / 2 };
             // The last aspect ratio must yield a result, so its steps are unlimited.
             search.steps_left = if aspect == u32::MAX && max_cost == u64::MAX { u64::MAX } else { steps };
