@@ -260,7 +260,7 @@ def _lib() -> ctypes.CDLL:
 
 
 def _said() -> str:
-    return _lib().dc_error().decode("utf-8", "replace")
+    return str(_lib().dc_error(), "utf-8", "replace")
 
 
 def _checked(status: int) -> int:
@@ -1229,7 +1229,7 @@ def _variables() -> Set[bytes]:
 def subtasks() -> int:
     """How many subtasks this rank has: one, but several in an MPI job with more subtasks than ranks."""
     _environment()
-    return _lib().dc_subtasks()
+    return int(_lib().dc_subtasks())
 
 
 def select(index: int) -> None:
@@ -1242,25 +1242,25 @@ def select(index: int) -> None:
 def subtask() -> int:
     """This subtask's number, from 0."""
     _environment()
-    return _lib().dc_subtask()
+    return int(_lib().dc_subtask())
 
 
 def rank() -> int:
     """The rank that runs this subtask, from 0."""
     _environment()
-    return _lib().dc_rank()
+    return int(_lib().dc_rank())
 
 
 def attempt() -> int:
     """This subtask's attempt, from 1."""
     _environment()
-    return _lib().dc_attempt()
+    return int(_lib().dc_attempt())
 
 
 def cells() -> int:
     """This subtask's cost in effective cells; 0 where nothing is known."""
     _environment()
-    return _lib().dc_cells()
+    return int(_lib().dc_cells())
 
 
 def _environment() -> None:

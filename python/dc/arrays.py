@@ -72,10 +72,22 @@ class _Messenger:
         self._comm.Allreduce(self._mpi.IN_PLACE, self._buffer(address, length), self._mpi.BOR)
 
 
+def _abort_after_exceptions() -> None:
+    """A rank with an exception would wait in MPI_Finalize, and the others for its halos."""
+    earlier = sys.excepthook
+
+    def hook(kind: type[BaseException], error: BaseException, trace: Any) -> None:
+        importlib.import_module("mpi4py.run").set_abort_status(1)
+        earlier(kind, error, trace)
+
+    sys.excepthook = hook
+
+
 def start(comm: Any, halo: int, periodic: str = "", several_blocks: bool = False) -> None:
     """Gives this rank its block, with a halo of so many cells."""
     if periodic not in _PERIODIC_FLAGS:
         raise dcspool.InvalidError(f"periodic={periodic!r}: give 'x', 'y' or 'xy'")
+    _abort_after_exceptions()
     messenger = _Messenger(comm)
     lent = _LentFunctions(
         comm.rank,

@@ -27,6 +27,8 @@ pub enum ArrayError {
     NotStarted,
     #[error("call dc_state first")]
     NoState,
+    #[error("--start-from needs dc_state, and --save-state needs dc_finish: call it before the kernel ends")]
+    ChainIgnored,
     #[error("call it only once")]
     CalledTwice,
     #[error("an exchange has begun: call dc_exchange_end first")]

@@ -149,6 +149,12 @@ fn halo_spans(blocks: &Blocks) -> BTreeMap<(usize, usize), Vec<Span>> {
     spans
 }
 
+fn sorted_names(names: &str) -> Vec<&str> {
+    let mut sorted = Vec::from_iter(split_names(names));
+    sorted.sort_unstable();
+    sorted
+}
+
 impl HaloExchanges {
     pub fn new(blocks: &Blocks) -> Self {
         let mut sent: BTreeMap<usize, Border> = BTreeMap::new();
@@ -193,8 +199,11 @@ impl HaloExchanges {
     }
 
     fn prepare(&self, names: &str, arrays: &NamedArrays) -> Result<Exchange, ArrayError> {
-        let selection = arrays.select(split_names(names))?;
-        selection.check_same_in_all_ranks(&self.mpi)?;
+        // Ranks may list the same arrays in different orders, and must agree on whether the list is new.
+        let selection = arrays.select(sorted_names(names))?;
+        if self.exchanges.iter().all(|known| sorted_names(&known.names) != sorted_names(names)) {
+            selection.check_same_in_all_ranks(&self.mpi)?;
+        }
         let cell_bytes: usize = selection.levels.iter().map(|level| level.cell_bytes).sum();
         Ok(Exchange {
             names: names.to_owned(),

@@ -72,7 +72,29 @@ fn start(mpi: KernelMpi, width: c_int, flags: c_int) -> Result<(), ArrayError> {
         return Err(ArrayError::CalledTwice);
     }
     *model = Some(try_with_kernel(|kernel| Model::start(kernel, mpi, halo, flags & SEVERAL_BLOCKS != 0))?);
+    // SAFETY: the handler is a function of this library, and its argument is only a number.
+    unsafe { on_exit(check_chain_at_exit, std::process::id() as usize) };
     Ok(())
+}
+
+unsafe extern "C" {
+    fn on_exit(handler: extern "C" fn(c_int, usize), argument: usize) -> c_int;
+}
+
+/// Fails a rank that has ignored its chain. No dcrun checks a detached job, whose follower would take an old state.
+extern "C" fn check_chain_at_exit(status: c_int, process_of_rank: usize) {
+    if status != 0 || process_of_rank != std::process::id() as usize {
+        return;
+    }
+    if let Ok(model) = MODEL.try_lock()
+        && let Some(model) = &*model
+        && model.is_chain_open
+    {
+        crate::flush::flush_output();
+        let _ = writeln!(std::io::stderr(), "dc_start: {}", ArrayError::ChainIgnored);
+        // SAFETY: the process is ending, and `exit` must not be called twice.
+        unsafe { nix::libc::_exit(1) };
+    }
 }
 
 /// # Safety

@@ -63,6 +63,8 @@ struct Model {
     /// The checkpoint or earlier run that `dc_state` will read.
     saved: Option<SavedState>,
     state: Option<DeclaredState>,
+    /// Whether the job's `--start-from` or `--save-state` waits for a call.
+    is_chain_open: bool,
 }
 
 impl Model {
@@ -86,7 +88,14 @@ impl Model {
             HAS_OWN_BLOCK.store(true, Ordering::Relaxed);
         }
         let exchanges = HaloExchanges::new(&blocks);
-        Ok(Self { arrays: NamedArrays::new(&blocks), exchanges, blocks, saved, state: None })
+        Ok(Self {
+            arrays: NamedArrays::new(&blocks),
+            exchanges,
+            blocks,
+            saved,
+            state: None,
+            is_chain_open: kernel.env().is_in_chain(),
+        })
     }
 
     /// Returns the step of the state that was restored, or 0.
@@ -99,9 +108,14 @@ impl Model {
         if let Some(saved) = self.saved.take() {
             step = state.restore(saved, &self.blocks, &mut self.arrays)?;
         }
+        // Without its earlier snapshots the job has no result, so only a last state is worth computing.
+        if kernel.env().save_state.is_none() {
+            state.snapshots().check_files(&self.blocks)?;
+        }
         self.exchanges.begin(&state.array_names(), &mut self.arrays)?;
         self.exchanges.end(&mut self.arrays);
         self.state = Some(state);
+        self.is_chain_open = kernel.env().save_state.is_some();
         Ok(step)
     }
 
@@ -113,6 +127,7 @@ impl Model {
         if let Some(state) = &mut self.state {
             snapshots = Some(state.finish(kernel, &self.blocks, &self.arrays)?);
         }
+        self.is_chain_open = false;
         results::write_results(kernel, &self.blocks, &self.arrays, names, snapshots)
     }
 }

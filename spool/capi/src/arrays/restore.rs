@@ -116,9 +116,8 @@ impl SavedState {
             // One file is open at a time, since a rank may need those of thousands.
             for overlap in overlaps {
                 let mut reader = self.open(&overlap.path)?;
-                let name = overlap.path.file_name().unwrap_or_default();
-                if !self.is_checkpoint && reader.header()? != name.as_encoded_bytes() {
-                    return Err(ArrayError::Damaged(overlap.path.clone()));
+                if !self.is_checkpoint {
+                    reader.check_name()?;
                 }
                 let spans = arrays.spans_into_array(block, &overlap.spans);
                 for level in levels {

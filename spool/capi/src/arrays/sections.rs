@@ -32,6 +32,10 @@ pub fn encode_start(header: &[u8]) -> Vec<u8> {
     [MAGIC, &(header.len() as u64).to_le_bytes()[..], &encode_section(header)].concat()
 }
 
+pub fn name_as_header(path: &Path) -> &[u8] {
+    path.file_name().unwrap_or_default().as_encoded_bytes()
+}
+
 /// Reads the sections of a file in their order.
 pub struct SectionReader {
     file: File,
@@ -72,6 +76,26 @@ impl SectionReader {
     pub fn header(&mut self) -> Result<Vec<u8>, ArrayError> {
         self.offset -= stored_bytes(self.header_bytes) as u64;
         self.read_whole(self.header_bytes)
+    }
+
+    /// Fails unless the header is the file's name. The checksums do not notice a file in another's place.
+    pub fn check_name(&mut self) -> Result<(), ArrayError> {
+        if self.header()? != name_as_header(&self.path) {
+            return Err(ArrayError::Damaged(self.path.clone()));
+        }
+        Ok(())
+    }
+
+    /// Fails if the file ends within the sections that were passed.
+    pub fn check_length(&self) -> Result<(), ArrayError> {
+        if self.file.metadata().map_err(ArrayError::file(&self.path))?.len() < self.offset {
+            return Err(ArrayError::Damaged(self.path.clone()));
+        }
+        Ok(())
+    }
+
+    pub fn skip(&mut self, sections: usize, bytes: usize) {
+        self.offset += (sections * stored_bytes(bytes)) as u64;
     }
 
     pub fn read_whole(&mut self, bytes: usize) -> Result<Vec<u8>, ArrayError> {

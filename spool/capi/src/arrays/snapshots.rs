@@ -4,7 +4,7 @@
 use super::cells::{packed_count, shared_cells};
 use super::header::{ArrayShape, Piece, SnapshotIndex, SnapshotSeries};
 use super::named::split_names;
-use super::sections::{SectionReader, encode_section, encode_start};
+use super::sections::{SectionReader, encode_section, encode_start, name_as_header};
 use super::{ArrayError, Blocks, NamedArrays};
 use dc_domain::Domain;
 use dc_model::{Attempt, GridBlock, SubtaskId};
@@ -34,6 +34,21 @@ impl Snapshots {
             return Err(ArrayError::LateSnapshot(step));
         }
         self.index = earlier;
+        Ok(())
+    }
+
+    /// Fails if one of this rank's share of the files is missing or short.
+    pub fn check_files(&self, blocks: &Blocks) -> Result<(), ArrayError> {
+        for series in &self.index.series {
+            for piece in series.pieces.iter().skip(blocks.mpi().rank()).step_by(blocks.mpi().size()) {
+                let mut reader = SectionReader::open(&self.path(series.attempt, piece.subtask()))?;
+                let cells = packed_count(blocks.domain(), piece.block());
+                for shape in self.arrays() {
+                    reader.skip(series.steps.len() * shape.levels, cells * shape.cell_bytes());
+                }
+                reader.check_length()?;
+            }
+        }
         Ok(())
     }
 
@@ -68,7 +83,7 @@ impl Snapshots {
         }
         for own in blocks.own() {
             let path = self.path(self.attempt.0, own.subtask);
-            std::fs::write(&path, encode_start(&[])).map_err(ArrayError::file(&path))?;
+            std::fs::write(&path, encode_start(name_as_header(&path))).map_err(ArrayError::file(&path))?;
             self.files.push(path);
         }
         dc_sys::files::OpenDir::open(&self.directory)?.sync()?;
@@ -143,6 +158,7 @@ impl Snapshots {
                 }
                 let cells_in_file = packed_count(domain, piece.block());
                 let mut reader = SectionReader::open(&self.path(series.attempt, piece.subtask()))?;
+                reader.check_name()?;
                 for time in first_time..first_time + series.steps.len() {
                     for (shape, levels) in self.arrays().iter().zip(&mut by_array) {
                         for values in &mut levels[time * shape.levels..][..shape.levels] {

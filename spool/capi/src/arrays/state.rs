@@ -95,6 +95,10 @@ impl DeclaredState {
         })
     }
 
+    pub fn snapshots(&self) -> &Snapshots {
+        &self.snapshots
+    }
+
     pub fn array_names(&self) -> String {
         Vec::from_iter(self.header.arrays.iter().map(|shape| shape.name.as_str())).join(" ")
     }
@@ -147,6 +151,9 @@ impl DeclaredState {
         step: u64,
         last_step: u64,
     ) -> Result<(), ArrayError> {
+        if i64::try_from(step).is_err() {
+            return Err(ArrayError::Argument("the step is negative"));
+        }
         if step <= self.header.step {
             return Err(ArrayError::StepOrder { step, before: self.header.step });
         }

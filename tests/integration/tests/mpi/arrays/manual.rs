@@ -28,6 +28,11 @@ print(*whole.time.values, whole.equals(xarray.concat([first, second], 'time')), 
     at.write("compare.py", compare);
     let compared = at.sh("python3 compare.py").env("PYTHONPATH", &wheels).run().assert_status(0);
     assert_eq!(compared.stdout_text().replace(".0", ""), "10 20 30 40 True True\n");
+
+    at.sh("sed -i 's/^arrays.array.*/&; assert MPI.COMM_WORLD.rank == 0/' heat.py").run().assert_status(0);
+    let failing =
+        at.sh("dcrun --oversubscribe --restarts 0 --mpi=native -n 2 --domain plate.pbm python3 heat.py");
+    failing.env("PYTHONPATH", &wheels).run().assert_status(1).assert_stderr(&["AssertionError"]);
 }
 
 #[test]

@@ -57,3 +57,30 @@ fn a_chain_notices_an_unreported_step_and_a_wrong_file() {
     fs::copy(&parts[0], &parts[1]).unwrap();
     run(&dir, "--start-from first", 1, "is damaged");
 }
+
+#[test]
+fn ranks_may_list_their_arrays_in_different_orders() {
+    let body = r#"unsigned char v = 0;
+        dc_array("v", DC_U1, 1, &v, 1);
+        dc_exchange("u v");
+        dc_exchange(dc_rank() == s ? "u v" : "v u");"#;
+    let Some(dir) = with_kernel(body) else { return };
+    run(&dir, "--restarts 0", 0, "");
+}
+
+#[test]
+fn a_resume_notices_a_short_snapshot_before_it_computes() {
+    let body = r#"dc_snapshot("u", s + 1); dc_step(s + 1, 9); MPI_Finalize(); return 3;"#;
+    let Some(dir) = with_kernel(body) else { return };
+    run(&dir, "--continue job --restarts 0", 3, "");
+    let path = dir.path("job/arrays/snapshots-1-1");
+    let whole = fs::read(&path).unwrap();
+    fs::write(path, &whole[..whole.len() - 1]).unwrap();
+    run(&dir, "--continue job --restarts 0", 1, "snapshots-1-1 is damaged");
+}
+
+#[test]
+fn a_kernel_that_ignores_its_chain_fails_by_itself() {
+    let Some(dir) = with_kernel("dc_step(s + 1, 1); return MPI_Finalize();") else { return };
+    run(&dir, "--restarts 0 --save-state first", 1, "--save-state needs dc_finish");
+}
