@@ -34,11 +34,11 @@ pub enum ChainError {
 #[derive(Clone, Default, PartialEq, Eq, Debug, clap::Args)]
 pub struct ChainOptions {
     /// Save the last state of the kernel's named arrays in DIR
-    #[arg(long, value_name = "DIR", requires = "domain", help_heading = "Work", hide_short_help = true)]
+    #[arg(long, value_name = "DIR", requires = "domain", help_heading = "Work")]
     pub save_state: Option<PathBuf>,
 
     /// Begin with the state that another run has saved in DIR
-    #[arg(long, value_name = "DIR", requires = "domain", help_heading = "Work", hide_short_help = true)]
+    #[arg(long, value_name = "DIR", requires = "domain", help_heading = "Work")]
     pub start_from: Option<PathBuf>,
 }
 

@@ -177,7 +177,7 @@ fn resume_rejects_directory_without_a_job() {
         .run()
         .assert_status(125)
         .assert_stderr(&["--resume takes no program"]);
-    test_dir.dcrun("--resume empty -n 4").run().assert_status(125).assert_stderr(&["-n", "--resume"]);
+    test_dir.dcrun("--resume empty -c 4").run().assert_status(125).assert_stderr(&["-c", "--resume"]);
     assert_eq!(fs::read_dir(test_dir.path("empty")).unwrap().count(), 0, "nothing is put there");
 }
 
