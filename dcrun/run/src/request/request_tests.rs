@@ -124,7 +124,7 @@ fn resume_rejects_options_fixed_at_start() {
     assert_eq!(request.run_options.time_limit, Some(Duration::from_secs(300)));
     assert_eq!(check("--resume d k"), Err(RequestError::KernelWithResume));
     assert_eq!(check("--resume d --plan"), Err(RequestError::PlanWithResume));
-    assert_eq!(check("--resume d -n 4"), Err(RequestError::FixedAtStart { option: "-n" }));
+    assert_eq!(check("--resume d -n 4").unwrap().run_options.resumed_ranks, Some((None, 4)));
     assert_eq!(check("--resume d --bind none"), Err(RequestError::FixedAtStart { option: "--bind" }));
 }
 

@@ -98,7 +98,8 @@ fn header() -> String {
 
 #[test]
 fn header_declares_exactly_the_exported_symbols() {
-    let text = header();
+    let of_arrays = std::fs::read_to_string(crate_dir().join("include/dcarrays.h")).unwrap();
+    let text = header() + of_arrays.split_once("static inline").unwrap().0;
     let code: String = text.split("/*").map(|part| part.split_once("*/").map_or(part, |(_, c)| c)).collect();
     let mut declared: Vec<_> = code
         .split(|c: char| !c.is_ascii_alphanumeric() && c != '_' && c != '(')

@@ -6,7 +6,8 @@ use dc_integration::{ClusterSpec, Ledger, LedgerJob, TestCluster};
 use nix::sys::signal::Signal;
 use std::time::Duration;
 
-const SUBTASKS: u32 = 12;
+/// So many that three interrupted runs on a busy machine do not finish the job, after which it would begin anew.
+const SUBTASKS: u32 = 28;
 const STEPS: u64 = 100;
 
 /// The subtasks of all attempts that have computed to the end.

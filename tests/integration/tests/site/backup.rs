@@ -106,7 +106,7 @@ fn restore_recovers_the_accounts_of_commands() {
         "dcctl add qos long; dcctl add account sea cores=4 qos+=long; dcctl add user $(id -un) account=sea",
     );
     let before = shell_output(&cluster, "dcctl accounts; dcsched backup saved >/dev/null");
-    assert!(before.contains("GrpTRES=cpu=4:QOS='long,normal'"), "{before}");
+    assert!(before.contains("GrpTRES=cpu=4:QOS='+long,+normal'"), "{before}");
     lose_state(&mut cluster);
     shell_output(&cluster, "dcsched restore saved");
     cluster.start_dcsched();
