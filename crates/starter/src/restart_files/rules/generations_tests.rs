@@ -355,3 +355,17 @@ fn a_save_does_not_wait_for_the_line_of_a_log_that_has_followed_the_last_one() {
     assert_eq!(unfinished("d", &format!("{first_save} 6000:d/a 6150:d/b"), 6150, ""), "");
     assert_eq!(unfinished("d", &format!("{first_save} 6000:d/a"), 6050, ""), "d/a");
 }
+
+#[test]
+fn the_first_save_after_a_restart_is_stored_although_one_listing_found_it_empty() {
+    let mut player = Player::play("save.*", "0:save.100", 5000);
+    let last = player.tracker.last_save().cloned();
+    player.tracker = GenerationTracker::new(player.files.rules(), player.files.list(), last);
+    for (write, pause_ms) in [("save.200=0", LISTING_MS), ("save.200", 5000)] {
+        player.act(write);
+        player.look();
+        player.now += Duration::from_millis(pause_ms);
+    }
+    player.look();
+    assert_eq!(player.stored.len(), 2, "{:?}", player.stored);
+}

@@ -148,7 +148,10 @@ impl<'a> SaveProgress<'a> {
     /// Whether the program has written a file that can be a restart file.
     pub fn has_restart_file(&self) -> bool {
         self.written.iter().any(|WrittenFile { file, history, is_known }| {
-            let may_be_log = history.is_open || history.is_appended();
+            // A listing may find a numbered save empty, just after it was opened.
+            let was_only_filled =
+                file.has_numbered_match() && !history.has_only_grown && !history.has_grown_from_data;
+            let may_be_log = history.is_open || history.is_appended() && !was_only_filled;
             !file.is_empty_directory && (file.is_named || *is_known || !may_be_log)
         })
     }
