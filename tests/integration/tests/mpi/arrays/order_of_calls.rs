@@ -37,14 +37,14 @@ fn a_snapshot_may_follow_the_last_step() {
     let Some(dir) = with_kernel(r#"while (s < 3) { u++; dc_step(++s, 3); } dc_snapshot("u", 3);"#) else {
         return;
     };
-    run(&dir, "--restarts 0 --merge grid:u.raw", 0, "");
+    run(&dir, "--restarts 0 --fill 0 --merge grid:u.raw", 0, "");
     assert_eq!(fs::read(dir.path("u.raw")).unwrap(), [3, 3]);
 }
 
 #[test]
 fn a_restart_does_not_get_past_a_late_snapshot() {
     let Some(dir) = with_kernel(r#"while (s < 2) { dc_step(++s, 2); dc_snapshot("u", s); }"#) else { return };
-    run(&dir, "--restarts 2 --merge grid:u.raw", 1, "call dc_snapshot before dc_step");
+    run(&dir, "--restarts 2 --fill 0 --merge grid:u.raw", 1, "call dc_snapshot before dc_step");
 }
 
 #[test]
