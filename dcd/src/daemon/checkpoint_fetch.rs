@@ -35,7 +35,44 @@ struct DeferredOrderQueue {
     /// How many orders at the front of the queue the running checkpoint fetch covers.
     covered_orders: usize,
     orders: VecDeque<ToStarter>,
+    /// The attempts whose checkpoints are being fetched, and that were not stopped meanwhile.
+    restarts: BTreeSet<(SubtaskId, Attempt)>,
+    is_gang: bool,
     cancel_fetch: Arc<AtomicBool>,
+}
+
+impl DeferredOrderQueue {
+    /// Queues an order, or returns it if it stops an attempt that runs already. The fetch ends early only if none of its
+    /// attempts will run, since those would begin without their checkpoints.
+    fn push(&mut self, order: ToStarter) -> Option<ToStarter> {
+        match order {
+            ToStarter::Stop { subtask, attempt, .. } => {
+                let is_restart = self.restarts.remove(&(subtask, attempt));
+                if is_restart && self.is_gang {
+                    self.restarts.clear();
+                } else if !is_restart && !self.orders.iter().any(|queued| must_precede_stop(queued, subtask))
+                {
+                    return Some(order);
+                }
+            }
+            ToStarter::KillAll | ToStarter::Close => self.restarts.clear(),
+            _ => {}
+        }
+        if self.restarts.is_empty() {
+            self.cancel_fetch.store(true, Ordering::Relaxed);
+        }
+        self.orders.push_back(order);
+        None
+    }
+}
+
+fn must_precede_stop(order: &ToStarter, stopped: SubtaskId) -> bool {
+    match order {
+        ToStarter::Launch(launch) => launch.subtask == stopped,
+        ToStarter::Save { subtask, .. } | ToStarter::Stop { subtask, .. } => *subtask == stopped,
+        ToStarter::StderrNotice { .. } | ToStarter::Nodes { .. } => false,
+        _ => true,
+    }
 }
 
 impl DeferredLaunches {
@@ -146,8 +183,8 @@ impl NodeSystem {
         }
     }
 
-    /// Returns `orders` if they can go to the starter at once; otherwise queues them until checkpoints have been
-    /// fetched from other nodes, and returns `None`.
+    /// Returns the orders that can go to the starter at once, and queues the others until checkpoints have been fetched
+    /// from other nodes.
     pub(super) fn await_checkpoints(
         &mut self,
         job: JobUuid,
@@ -160,25 +197,8 @@ impl NodeSystem {
             }
         }
         if let Some(queue) = self.deferred_launches.by_job.get_mut(&job) {
-            // Launches, and what belongs to them, can wait; orders that end something should not.
-            let waits = |order: &ToStarter| {
-                matches!(
-                    order,
-                    ToStarter::Launch(_)
-                        | ToStarter::Gang(_)
-                        | ToStarter::StderrNotice { .. }
-                        | ToStarter::Save { .. }
-                        | ToStarter::Nodes { .. }
-                        | ToStarter::FenceWanted(_)
-                        | ToStarter::TimeLimit { .. }
-                        | ToStarter::Task(_)
-                )
-            };
-            if !orders.iter().all(waits) {
-                queue.cancel_fetch.store(true, Ordering::Relaxed);
-            }
-            queue.orders.extend(orders);
-            return None;
+            let urgent = Vec::from_iter(orders.into_iter().filter_map(|order| queue.push(order)));
+            return if urgent.is_empty() { None } else { Some(urgent) };
         }
         let launches: Vec<_> = orders
             .iter()
@@ -198,6 +218,8 @@ impl NodeSystem {
             fetch_number,
             covered_orders: orders.len(),
             orders: orders.into(),
+            restarts: launches.iter().copied().collect(),
+            is_gang: all,
             cancel_fetch: Arc::clone(&cancel_fetch),
         };
         self.deferred_launches.by_job.insert(job, queue);
@@ -206,5 +228,35 @@ impl NodeSystem {
             WorkerMessage::CheckpointsFetched { job, number: fetch_number }
         });
         None
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_fetch_goes_on_while_any_of_its_attempts_will_run() {
+        let stop = |subtask| ToStarter::Stop { subtask: SubtaskId(subtask), attempt: Attempt(2), signal: 15 };
+        for is_gang in [false, true] {
+            let mut queue = DeferredOrderQueue {
+                fetch_number: 1,
+                covered_orders: 0,
+                orders: VecDeque::new(),
+                restarts: [(SubtaskId(0), Attempt(2)), (SubtaskId(1), Attempt(2))].into(),
+                is_gang,
+                cancel_fetch: Arc::default(),
+            };
+            assert!(queue.push(stop(7)).is_some());
+            let signal =
+                ToStarter::Signal { signal: 10, only: None, leaders_only: false, wants_checkpoint: true };
+            let suspension = ToStarter::Suspend { is_suspended: true };
+            for (order, is_cancelled) in
+                [(signal, false), (suspension, false), (stop(0), is_gang), (stop(1), true)]
+            {
+                assert!(queue.push(order).is_none());
+                assert_eq!(queue.cancel_fetch.load(Ordering::Relaxed), is_cancelled);
+            }
+        }
     }
 }
