@@ -1,6 +1,6 @@
 //! Splits the domain into one block for each rank, and with `--rebalance` moves the borders by the ranks' times.
 
-use super::header::Piece;
+use super::header::SavedBlock;
 use dc_domain::Domain;
 use dc_job::partition::DomainSplitter;
 use dc_model::GridBlock;
@@ -13,7 +13,7 @@ const STEPS_PER_WINDOW: u64 = 8;
 
 /// The blocks of one split, each with its time outside MPI for the same steps, in ns.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
-pub struct Timing(pub Vec<(Piece, u64)>);
+pub struct Timing(pub Vec<(SavedBlock, u64)>);
 
 /// This rank's work in its latest steps. The window goes by steps, so that it is the same in all ranks.
 #[derive(Default)]
@@ -101,7 +101,7 @@ mod tests {
             let blocks = split(&domain, 16, &timings);
             assert_eq!(blocks.iter().map(|block| block.area()).sum::<u64>(), 24_000);
             let timed =
-                Vec::from_iter(blocks.iter().map(|block| (Piece::new(0, *block), real.cost_in(*block))));
+                Vec::from_iter(blocks.iter().map(|block| (SavedBlock::new(0, *block), real.cost_in(*block))));
             percents.push(timed.iter().map(|(_, ns)| ns * 1600 / real.cost()).max().unwrap());
             timings.push(Timing(timed));
         }

@@ -7,7 +7,12 @@ use super::cells::{MeshPlaces, Span, mesh_cells};
 use super::mpi::{Direction, Transfer};
 use super::named::{Level, split_names};
 use super::{ArrayError, Blocks, KernelMpi, NamedArrays};
+use dc_sys::hash::hash64;
 use std::collections::BTreeMap;
+
+/// The ranks compare their arrays before so many first exchanges, and then whenever the count has doubled. That depends
+/// on the count alone, since a rank that compares would wait for ever for one that does not.
+const FIRST_COMPARED_EXCHANGES: u64 = 64;
 
 /// Equally long runs of cells at equal distances in one of this rank's blocks, such as a column.
 #[derive(Clone, Copy)]
@@ -99,6 +104,9 @@ impl Border {
 /// The messages for one list of names.
 struct Exchange {
     names: String,
+    /// The arrays with their types and levels, and the hash of that text.
+    description: String,
+    hash: u64,
     levels: Vec<Level>,
     /// A buffer for each of the borders with other ranks.
     buffers: Vec<Vec<u8>>,
@@ -115,6 +123,9 @@ pub struct HaloExchanges {
     local_sent: Border,
     local_received: Border,
     exchanges: Vec<Exchange>,
+    /// How many exchanges have begun, and a hash of the arrays of all of them.
+    count: u64,
+    history: u64,
 }
 
 /// The halo cells that this rank sends or receives, by the indices of their source and target among all blocks.
@@ -177,7 +188,12 @@ impl HaloExchanges {
         let mut borders =
             Vec::from_iter(received.into_iter().map(|(rank, border)| (Direction::Receive, rank, border)));
         borders.extend(sent.into_iter().map(|(rank, border)| (Direction::Send, rank, border)));
-        Self { mpi, borders, local_sent, local_received, exchanges: Vec::new() }
+        Self { mpi, borders, local_sent, local_received, exchanges: Vec::new(), count: 0, history: 0 }
+    }
+
+    /// Fails if the values of one array have gone into the halo of another. Nothing may be saved before this check.
+    pub fn check_same_in_all_ranks(&self) -> Result<(), ArrayError> {
+        self.mpi.check_same(&self.history.to_le_bytes(), "the arrays that they have exchanged")
     }
 
     pub fn check_none_open(&self) -> Result<(), ArrayError> {
@@ -199,14 +215,14 @@ impl HaloExchanges {
     }
 
     fn prepare(&self, names: &str, arrays: &NamedArrays) -> Result<Exchange, ArrayError> {
-        // Ranks may list the same arrays in different orders, and must agree on whether the list is new.
+        // Ranks may list the same arrays in different orders.
         let selection = arrays.select(sorted_names(names))?;
-        if self.exchanges.iter().all(|known| sorted_names(&known.names) != sorted_names(names)) {
-            selection.check_same_in_all_ranks(&self.mpi)?;
-        }
+        let description = selection.describe();
         let cell_bytes: usize = selection.levels.iter().map(|level| level.cell_bytes).sum();
         Ok(Exchange {
             names: names.to_owned(),
+            hash: hash64(description.as_bytes()),
+            description,
             levels: selection.levels,
             buffers: self.borders.iter().map(|(.., border)| vec![0; border.cells * cell_bytes]).collect(),
             local_buffer: vec![0; self.local_sent.cells * cell_bytes],
@@ -221,7 +237,14 @@ impl HaloExchanges {
         if index == self.exchanges.len() {
             self.exchanges.push(self.prepare(names, arrays)?);
         }
-        let Exchange { levels, buffers, local_buffer, transfer, is_open, .. } = &mut self.exchanges[index];
+        let Exchange { description, hash, levels, buffers, local_buffer, transfer, is_open, .. } =
+            &mut self.exchanges[index];
+        self.count += 1;
+        self.history = self.history.wrapping_mul(0x0100_0000_01b3).wrapping_add(*hash);
+        if self.count <= FIRST_COMPARED_EXCHANGES || self.count.is_power_of_two() {
+            let what = format!("the arrays of their exchanges, which are here {description}");
+            self.mpi.check_same(&self.history.to_le_bytes(), &what)?;
+        }
         if std::mem::replace(is_open, true) {
             return Err(ArrayError::OpenExchange);
         }

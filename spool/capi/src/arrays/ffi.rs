@@ -220,7 +220,7 @@ pub unsafe extern "C" fn dc_snapshot(list: *const c_char, step: u64) {
 pub extern "C" fn dc_step(step: u64, last_step: u64) {
     between_exchanges("dc_step", |model, kernel| {
         let state = model.state.as_mut().ok_or(ArrayError::NoState)?;
-        state.end_step(kernel, &model.blocks, &model.arrays, step, last_step)
+        state.end_step(kernel, &model.blocks, &model.arrays, &model.exchanges, step, last_step)
     });
 }
 

@@ -10,9 +10,9 @@ use std::fmt;
 
 /// A block whose cells are in the file of a subtask.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Piece([u32; 5]);
+pub struct SavedBlock([u32; 5]);
 
-impl Piece {
+impl SavedBlock {
     pub fn new(subtask: u32, block: GridBlock) -> Self {
         Self([subtask, block.x0, block.y0, block.x1, block.y1])
     }
@@ -68,7 +68,7 @@ impl fmt::Display for ArrayShape {
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct SnapshotSeries {
     pub attempt: u32,
-    pub pieces: Vec<Piece>,
+    pub pieces: Vec<SavedBlock>,
     pub steps: Vec<u64>,
 }
 
@@ -86,7 +86,7 @@ pub struct StateHeader {
     pub cells_hash: u64,
     pub arrays: Vec<ArrayShape>,
     pub scalars: BTreeMap<String, Vec<u8>>,
-    pub pieces: Vec<Piece>,
+    pub pieces: Vec<SavedBlock>,
     pub snapshots: SnapshotIndex,
     pub timings: Vec<Timing>,
     /// In the state of a finished run: how the names of its files begin.

@@ -123,6 +123,7 @@ impl Model {
         if self.state.is_none() && kernel.env().is_in_chain() {
             return Err(ArrayError::NoState);
         }
+        self.exchanges.check_same_in_all_ranks()?;
         let mut snapshots = None;
         if let Some(state) = &mut self.state {
             snapshots = Some(state.finish(kernel, &self.blocks, &self.arrays)?);

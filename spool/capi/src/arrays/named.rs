@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 
 const NAME_BYTES_MAX: usize = 64;
 
-/// Memory of the kernel.
+/// The address and length of an array or a scalar that the kernel owns.
 #[derive(Clone, Copy)]
 pub struct Memory {
     address: usize,
@@ -83,9 +83,13 @@ pub struct Selection {
 }
 
 impl Selection {
+    pub fn describe(&self) -> String {
+        Vec::from_iter(self.shapes.iter().map(ArrayShape::to_string)).join(", ")
+    }
+
     /// Arrays of other types or levels would be mixed up in silence.
     pub fn check_same_in_all_ranks(&self, mpi: &super::KernelMpi) -> Result<(), ArrayError> {
-        let text = Vec::from_iter(self.shapes.iter().map(ArrayShape::to_string)).join(", ");
+        let text = self.describe();
         mpi.check_same(text.as_bytes(), &format!("the arrays, which are here {text}"))
     }
 }

@@ -3,7 +3,7 @@
 use super::blocks::PlacedBlock;
 use super::borders::Timing;
 use super::cells::{MeshPlaces, Span, packed_count, shared_cells};
-use super::header::{Piece, StateHeader};
+use super::header::{SavedBlock, StateHeader};
 use super::named::Level;
 use super::redistribute::{PackedLevel, Redistribution};
 use super::sections::SectionReader;
@@ -76,7 +76,7 @@ impl SavedState {
         if self.is_checkpoint { SectionReader::open_checkpoint(path) } else { SectionReader::open(path) }
     }
 
-    fn path_of(&self, header: &StateHeader, piece: Piece) -> PathBuf {
+    fn path_of(&self, header: &StateHeader, piece: SavedBlock) -> PathBuf {
         match (self.path.parent(), self.path.file_name()) {
             (Some(own), Some(name)) if self.is_checkpoint => {
                 own.with_file_name(layout::subtask_dir_name(piece.subtask())).join(name)

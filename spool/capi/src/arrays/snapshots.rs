@@ -2,7 +2,7 @@
 //! restart goes on from that list, so every snapshot counts once.
 
 use super::cells::{packed_count, shared_cells};
-use super::header::{ArrayShape, Piece, SnapshotIndex, SnapshotSeries};
+use super::header::{ArrayShape, SavedBlock, SnapshotIndex, SnapshotSeries};
 use super::named::split_names;
 use super::sections::{SectionReader, encode_section, encode_start, name_as_header};
 use super::{ArrayError, Blocks, NamedArrays};
@@ -87,7 +87,7 @@ impl Snapshots {
             self.files.push(path);
         }
         dc_sys::files::OpenDir::open(&self.directory)?.sync()?;
-        let pieces = Piece::of_computed(blocks);
+        let pieces = SavedBlock::of_computed(blocks);
         self.index.series.push(SnapshotSeries { attempt: self.attempt.0, pieces, steps: Vec::new() });
         Ok(())
     }

@@ -2,11 +2,11 @@
 
 use super::borders::{TIMINGS_MAX, Timing, WorkWindow};
 use super::cells::mesh_cells;
-use super::header::{Piece, StateHeader};
+use super::header::{SavedBlock, StateHeader};
 use super::named::{Level, split_names};
 use super::sections::{SectionReader, encode_section, encode_start};
 use super::snapshots::Snapshots;
-use super::{ArrayError, Blocks, NamedArrays, SavedState};
+use super::{ArrayError, Blocks, HaloExchanges, NamedArrays, SavedState};
 use dc_model::Restart;
 use dc_spool::checkpoint::{SavedSet, SavedSetList};
 use dc_spool::kernel::Kernel;
@@ -67,7 +67,7 @@ impl DeclaredState {
         let selection = arrays.select(of_arrays)?;
         let mut header = StateHeader {
             arrays: selection.shapes,
-            pieces: Piece::of_computed(blocks),
+            pieces: SavedBlock::of_computed(blocks),
             ..Default::default()
         };
         header.scalars.extend(scalars.iter().map(|name| ((*name).to_owned(), arrays.scalar(name).to_vec())));
@@ -148,6 +148,7 @@ impl DeclaredState {
         kernel: &mut Kernel,
         blocks: &Blocks,
         arrays: &NamedArrays,
+        exchanges: &HaloExchanges,
         step: u64,
         last_step: u64,
     ) -> Result<(), ArrayError> {
@@ -174,6 +175,7 @@ impl DeclaredState {
         let window_ns = self.work.on_step(worked_ns);
         // The rank that writes longest sets the pace. The last step has no checkpoint, so that a snapshot may follow it.
         if !blocks.mpi().in_any_rank(is_last || !kernel.checkpoint_due()) {
+            exchanges.check_same_in_all_ranks()?;
             self.write_checkpoint(kernel, blocks, arrays, window_ns)?;
             self.work.skip(kernel.worked_ns().saturating_sub(worked_ns));
         }

@@ -84,3 +84,16 @@ fn a_kernel_that_ignores_its_chain_fails_by_itself() {
     let Some(dir) = with_kernel("dc_step(s + 1, 1); return MPI_Finalize();") else { return };
     run(&dir, "--restarts 0 --save-state first", 1, "--save-state needs dc_finish");
 }
+
+#[test]
+fn ranks_that_exchange_different_arrays_save_nothing() {
+    for (earlier_exchanges, step) in [(0, ""), (70, ""), (70, "dc_step(1, 2); return MPI_Finalize();")] {
+        let body = format!(
+            r#"unsigned char v = 0; dc_array("v", DC_U1, 1, &v, 1);
+            while (++s <= {earlier_exchanges}) {{ dc_exchange("u"); }}
+            dc_exchange(dc_rank() ? "u" : "v"); {step}"#
+        );
+        let Some(dir) = with_kernel(&body) else { return };
+        run(&dir, "--restarts 0", 1, "the ranks differ in the arrays");
+    }
+}

@@ -12,7 +12,7 @@ pub struct Problem {
     is_mesh: bool,
     effective: Vec<bool>,
     halo: i64,
-    /// Those of `dc_start`.
+    /// The flags that the kernel gives `dc_start`.
     pub flags: u64,
     levels: usize,
     values: usize,
