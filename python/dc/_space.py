@@ -12,7 +12,7 @@ from typing import Any, Sequence, Tuple
 dcspool: Any = importlib.import_module("dcspool")
 
 _FEATURE_ROLES = ("timeseries_id", "trajectory_id", "profile_id")
-_TIME_NAMES = {"time", "time_counter", "forecast_period", "forecast_reference_time"}
+_TIME_NAMES = {"time", "time_counter", "date", "dayofyear", "month", "season", "year", "forecast_period", "forecast_reference_time"}
 _TIME_UNITS = {"s", "second", "seconds", "minute", "minutes", "hour", "hours", "day", "days"}
 _VERTICAL_NAMES = {"depth", "altitude", "air_pressure", "sea_water_pressure", "model_level_number"}
 _PRESSURE_UNITS = {"pa", "hpa", "kpa", "bar", "mbar", "millibar", "millibars", "dbar", "decibar"}

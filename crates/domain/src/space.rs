@@ -14,7 +14,17 @@ use std::fmt;
 
 /// The roles of the variables that name stations and the like. A station or a trajectory may have many profiles.
 const FEATURE_ROLES: [&str; 3] = ["timeseries_id", "trajectory_id", "profile_id"];
-const TIME_NAMES: [&str; 4] = ["time", "time_counter", "forecast_period", "forecast_reference_time"];
+const TIME_NAMES: [&str; 9] = [
+    "time",
+    "time_counter",
+    "date",
+    "dayofyear",
+    "month",
+    "season",
+    "year",
+    "forecast_period",
+    "forecast_reference_time",
+];
 const TIME_UNITS: [&str; 9] = ["s", "second", "seconds", "minute", "minutes", "hour", "hours", "day", "days"];
 const VERTICAL_NAMES: [&str; 5] =
     ["depth", "altitude", "air_pressure", "sea_water_pressure", "model_level_number"];
@@ -28,7 +38,7 @@ const OTHER_NAMES: [&str; 5] = [
     "sea_surface_wave_frequency",
 ];
 
-/// What a coordinate measures.
+/// The kind of a coordinate's values, which decides whether its axis may be cut.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Quantity {
     Horizontal(MapDirection),

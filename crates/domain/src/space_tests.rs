@@ -84,6 +84,8 @@ fn maps_are_cut_and_single_series_are_refused() {
         ("v(line,pixel); time(line); lon(line,pixel); lat(line,pixel)", "v", "line,pixel"),
         ("v(j,i); depth(j)", "v", "j,i"),
         ("v(Time,lon)", "v", "lon"),
+        ("v(month,s)", "v", "s"),
+        ("v(s,date)", "v", "s"),
         ("v(s,time); height(s)", "", "s"),
         ("v(time,one,s)", "v", "s"),
         ("v(one,obs); time(obs)", "v", "one"),
