@@ -97,14 +97,15 @@ pub fn load(user_dirs: &UserDirs) -> Result<SiteConfig, ConfigError> {
 /// Like [`load`], for users' commands. The settings may lack the policy of dc-queues(7), whose mistakes are ignored.
 pub fn load_without_policy(user_dirs: &UserDirs) -> Result<SiteConfig, ConfigError> {
     let Some(path) = find_config_file(user_dirs)? else { return Ok(SiteConfig::default_for(user_dirs)) };
-    let (absolute, bytes) = read_bytes(&path)?;
-    if bytes.len() as u64 <= CONFIG_FILE_BYTES_MAX
-        && let Ok(config) = SiteConfig::parse(&absolute, &cut_policy_tables(&bytes), user_dirs)
+    if let Ok((absolute, mut file)) = open(&path)
+        && let Ok(text) = cut_policy_tables(&mut file)
+        && file.limit() > 0
+        && let Ok(config) = SiteConfig::parse(&absolute, &text, user_dirs)
     {
         return Ok(config);
     }
     // Only the whole text gives the right line numbers.
-    SiteConfig::parse(&absolute, &bytes, user_dirs)
+    read_config_file(&path, user_dirs)
 }
 
 /// Reads the dc.toml at `path`. Relative paths in it are resolved against its own directory.
@@ -112,21 +113,19 @@ pub fn load_without_policy(user_dirs: &UserDirs) -> Result<SiteConfig, ConfigErr
 /// # Errors
 /// If the file cannot be read, is too long, or is invalid.
 pub fn read_config_file(path: &Path, user_dirs: &UserDirs) -> Result<SiteConfig, ConfigError> {
-    let (absolute, bytes) = read_bytes(path)?;
+    let failed = |source| ConfigError::Read { path: path.to_owned(), source };
+    let (absolute, mut file) = open(path).map_err(failed)?;
+    let mut bytes = Vec::new();
+    file.read_to_end(&mut bytes).map_err(failed)?;
     SiteConfig::parse(&absolute, &bytes, user_dirs)
 }
 
-/// Returns the file's absolute path, and its text up to just beyond the limit.
-fn read_bytes(path: &Path) -> Result<(PathBuf, Vec<u8>), ConfigError> {
-    let failed = |source| ConfigError::Read { path: path.to_owned(), source };
-    // Checked before opening, because opening a pipe waits for a writer.
-    let metadata = fs::metadata(path).map_err(failed)?;
-    if !metadata.is_file() {
-        return Err(failed(io::Error::other("is not a regular file")));
+/// Returns the file's absolute path, and a reader that ends just beyond the limit.
+fn open(path: &Path) -> io::Result<(PathBuf, io::Take<io::BufReader<File>>)> {
+    // To open a pipe would wait for a writer.
+    if !fs::metadata(path)?.is_file() {
+        return Err(io::Error::other("is not a regular file"));
     }
-    let mut bytes = Vec::with_capacity(metadata.len().min(CONFIG_FILE_BYTES_MAX) as usize + 1);
-    let file = File::open(path).map_err(failed)?;
-    file.take(CONFIG_FILE_BYTES_MAX + 1).read_to_end(&mut bytes).map_err(failed)?;
-    // Made absolute, because relative names depend on the current working directory.
-    Ok((std::path::absolute(path).map_err(failed)?, bytes))
+    let file = io::BufReader::new(File::open(path)?);
+    Ok((std::path::absolute(path)?, file.take(CONFIG_FILE_BYTES_MAX + 1)))
 }

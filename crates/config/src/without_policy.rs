@@ -2,6 +2,7 @@
 //! size nor a mistake in them may affect users' commands.
 
 use crate::keys::TABLE_NAMES;
+use std::io::{self, BufRead, Read};
 
 const POLICY_TABLES: [&str; 10] = [
     "priority",
@@ -16,13 +17,30 @@ const POLICY_TABLES: [&str; 10] = [
     "maintenance",
 ];
 
+/// The file is read in pieces of this size into the same memory, because new memory costs more than the search.
+const PIECE_BYTES: u64 = 16 << 10;
+
 /// The text of all other tables. A multi-line string that looks like a table's header can make it invalid.
-pub(crate) fn cut_policy_tables(text: &[u8]) -> Vec<u8> {
+pub(crate) fn cut_policy_tables(file: &mut impl BufRead) -> io::Result<Vec<u8>> {
     let mut kept = Vec::new();
-    let mut kept_from = Some(0);
+    let mut piece = Vec::new();
+    let mut is_kept = true;
+    while file.take(PIECE_BYTES).read_to_end(&mut piece)? > 0 {
+        file.read_until(b'\n', &mut piece)?;
+        is_kept = cut_lines(&piece, is_kept, &mut kept);
+        piece.clear();
+    }
+    Ok(kept)
+}
+
+/// Appends the lines that are outside the policy to `kept`. Returns whether the last one is.
+fn cut_lines(text: &[u8], is_first_kept: bool, kept: &mut Vec<u8>) -> bool {
+    let mut kept_from = if is_first_kept { Some(0) } else { None };
     for bracket in memchr::memchr_iter(b'[', text) {
-        let indent = text[..bracket].iter().rev().take_while(|byte| matches!(byte, b' ' | b'\t')).count();
-        let line_start = bracket - indent;
+        let mut line_start = bracket;
+        while line_start > 0 && matches!(text[line_start - 1], b' ' | b'\t') {
+            line_start -= 1;
+        }
         if line_start > 0 && text[line_start - 1] != b'\n' {
             continue;
         }
@@ -35,11 +53,15 @@ pub(crate) fn cut_policy_tables(text: &[u8]) -> Vec<u8> {
     if let Some(start) = kept_from {
         kept.extend_from_slice(&text[start..]);
     }
-    kept
+    kept_from.is_some()
 }
 
 /// A list of tables with an unknown name counts, since nearly all lists are the policy's.
 fn is_policy_header(line: &[u8]) -> bool {
+    // A site may have thousands of these two.
+    if line.starts_with(b"[[accounts]") || line.starts_with(b"[[users]") {
+        return true;
+    }
     let start = line.iter().take_while(|byte| b"[ \t\"'".contains(byte)).count();
     let length =
         line[start..].iter().take_while(|byte| byte.is_ascii_alphanumeric() || **byte == b'_').count();
@@ -76,6 +98,7 @@ mod tests {
             "[[acounts]]\nname = 'a'\n",
             "[[ accounts ]\r\nname = 'a'\r\n",
             "[accounts]\nname = 'a'\n",
+            &"[[accounts]]\nname = 'a'\n".repeat(3000),
             "\t[limits]\njobs = -1\n[[qos]]\n",
         ] {
             for text in
