@@ -214,10 +214,13 @@ impl StreamFiles {
         (self.is_per_subtask(pattern) || pattern.is_per_rank()) && !self.plan.label
     }
 
+    fn is_single_script(&self) -> bool {
+        self.is_script && self.plan.ranks_are_subtasks && self.ranks == 1
+    }
+
     fn is_per_subtask(&self, pattern: &FilePattern) -> bool {
         // With a mode, a single script has its files to itself, as in Slurm.
-        let is_alone =
-            self.is_script && self.mode.is_some() && self.plan.ranks_are_subtasks && self.ranks == 1;
+        let is_alone = self.is_single_script() && self.mode.is_some();
         pattern.is_per_subtask() || self.is_script && pattern.is_per_array_task() || is_alone
     }
 
@@ -252,6 +255,9 @@ impl StreamFiles {
             }
             () if is_subtask_private => TruncatePolicy::truncate_if(is_first_attempt),
             () if is_node_private => TruncatePolicy::truncate_if(is_first),
+            () if is_first && is_first_attempt && self.is_single_script() && !pattern.is_per_job() => {
+                TruncatePolicy::Truncate
+            }
             // Another node may have written there already. A name with the job's number has no old content.
             () if is_first && !pattern.is_per_job() => TruncatePolicy::TruncateIfOlder(self.plan.since_ns),
             () => TruncatePolicy::Keep,

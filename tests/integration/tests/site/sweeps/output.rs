@@ -93,3 +93,11 @@ fn common_slips_get_a_remedy_in_plain_words() {
         assert!(!["rank", "kernel", "cell"].iter().any(|word| said.contains(word)), "{said}");
     }
 }
+
+#[test]
+fn a_script_empties_the_file_that_another_has_written_while_it_waited() {
+    let desk = Desk::on_cluster();
+    desk.output("dcbatch -H -o log --wrap 'echo second'; dcbatch -W -o log --wrap 'echo first'");
+    desk.output("dcctl release 1; dcctl wait 1");
+    assert_eq!(desk.output("dclog 1"), "second");
+}
