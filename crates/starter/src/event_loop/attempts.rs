@@ -20,6 +20,9 @@ impl Starter {
         let mut pending_event = Some(event);
         while let Some(event) = pending_event.take() {
             let Some(entry) = self.table.get_mut(key) else { return };
+            if self.serve.is_none() && entry.launch.resources.time_limit_s.is_some() {
+                self.outer_pauses.get_or_insert_with(dc_sys::pauses::PauseDetector::start);
+            }
             let had_leftovers = entry.state.has_leftovers();
             let actions = entry.apply_event(event);
             let have_leftovers_ended = had_leftovers && !entry.state.has_leftovers();
@@ -142,9 +145,7 @@ impl Starter {
         self.sampler.on_attempt_started(script);
         self.file_watches.on_started(key, process.pid);
         self.control.send(&entry.report_start(process.pid));
-        if self.serve.is_none() && entry.launch.resources.time_limit_s.is_some() {
-            self.outer_pauses.get_or_insert_with(dc_sys::pauses::PauseDetector::start);
-        }
+
         time_limit::arm(&self.table, key, &mut self.timers);
         self.signal_suspended_tasks([key]);
     }

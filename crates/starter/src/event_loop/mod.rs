@@ -211,11 +211,7 @@ impl Starter {
         }
         let timeout = if has_more_messages { Some(Duration::ZERO) } else { self.time_until_due(now) };
         let ready = self.poll_descriptors(timeout)?;
-        if let Some(detector) = &mut self.outer_pauses
-            && let Some(length) = detector.take_pause()
-        {
-            time_limit::credit_pause(&mut self.table, length);
-        }
+
         if ready.output {
             self.io.socket_mut().receive();
         } else if ready.reader_gone {
@@ -230,6 +226,12 @@ impl Starter {
             }
         }
         let now = Instant::now();
+        // A pause may begin at any instruction, so it is looked for after the clock was read for the timers.
+        if let Some(detector) = &mut self.outer_pauses
+            && let Some(length) = detector.take_pause()
+        {
+            time_limit::credit_pause(&mut self.table, length);
+        }
         while let Some(timer) = self.timers.pop_due(now) {
             self.on_timer(timer, now);
         }

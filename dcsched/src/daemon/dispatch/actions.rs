@@ -125,6 +125,9 @@ impl Daemon {
                 if let Some(notice) = notices::stop_notice(&self.core, job, subtask, attempt) {
                     self.queue_for_starter(node, job, &notice);
                 }
+                if i32::from(signal) != nix::libc::SIGKILL {
+                    self.links.continue_before_stop(&mut self.connections, &self.core, job, subtask);
+                }
                 self.queue_for_starter(node, job, &ToStarter::Stop { subtask, attempt, signal });
             }
             ClusterAction::DismissWorker { node, job, subtask, attempt } => {

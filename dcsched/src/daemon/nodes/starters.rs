@@ -3,9 +3,9 @@
 use super::NodeLinks;
 use crate::daemon::journal::SchedulerJournal;
 use crate::daemon::net::connections::Connections;
-use dc_model::JobUuid;
 use dc_model::cluster::ToNode;
 use dc_model::wire::{FrameBuffer, FromStarter, ToStarter};
+use dc_model::{JobUuid, SubtaskId};
 use dcsched_core::cluster::{Cluster, ClusterEvent, JobId, NodeId};
 use std::ops::RangeInclusive;
 use tracing::error;
@@ -249,6 +249,32 @@ impl NodeLinks {
         } else if signal == SIGCONT && self.suspended_jobs.remove(&job) {
             self.continued_jobs.retain(|continued| self.starter_nodes.contains_key(continued));
             self.continued_jobs.insert(job);
+        }
+    }
+
+    /// Continues what a user's SIGSTOP has stopped of a script or task that is to end, so that it can save.
+    pub fn continue_before_stop(
+        &mut self,
+        connections: &mut Connections,
+        core: &Cluster,
+        uuid: JobUuid,
+        subtask: SubtaskId,
+    ) {
+        if self.suspended_jobs.is_empty() {
+            return;
+        }
+        let script = core.jobs().job_by_uuid(uuid).and_then(|id| core.jobs().get(id));
+        let Some(script) = script.filter(|view| view.is_script()) else { return };
+        let array = script.job().and_then(|job| job.spec().options.array.as_ref());
+        let task = array.and_then(|array| array.index(subtask));
+        for id in self.suspended_jobs.clone() {
+            let Some(view) = core.jobs().get(id) else { continue };
+            let request = view.resource_request();
+            let is_step = request.allocation == Some(script.id) && request.parent_task() == task;
+            if is_step || id == script.id && task.is_none() {
+                self.note_signal(id, SIGCONT);
+                self.queue_for_job_starters(connections, core, id, &signal_for_all_ranks(SIGCONT));
+            }
         }
     }
 

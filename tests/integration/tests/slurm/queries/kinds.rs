@@ -302,9 +302,12 @@ fn salloc_ends_with_its_command_while_its_job_is_suspended() {
 
 #[test]
 fn the_step_of_a_script_saves_before_it_is_stopped() {
-    for (array, stop) in
-        [("", "scontrol requeuehold 1"), ("-a 1", "scontrol requeuehold 1"), ("", "dcctl update 1 time=1s")]
-    {
+    for (array, stop) in [
+        ("", "scontrol requeuehold 1"),
+        ("-a 1", "scontrol requeuehold 1"),
+        ("", "dcctl update 1 time=1s"),
+        ("-a 1", "scancel -s STOP 1_1; scontrol requeuehold 1"),
+    ] {
         let site = start();
         let program = "trap 'mkdir ck; echo 1 >ck/w; sleep 1; echo >ck/end' USR1; touch up; while :; do sleep 0.1; done";
         std::fs::write(site.0.path("program"), program).unwrap();
@@ -354,4 +357,29 @@ fn use_stays_with_its_time_and_account() {
     site.wait_for_output("squeue -ho %t", "PD\n");
     site.assert_output("scontrol update jobid=1 account=new", "");
     site.assert_output(&format!("{report} start=now-1hours | grep -v '|0$' | cut -d'|' -f1"), "old\n");
+}
+
+#[test]
+fn a_step_waits_for_its_paused_earlier_run() {
+    let dir = dc_integration::TestDir::new();
+    let program = r#"[ -z "$1" ] || exec cat "$1"; echo saved >state-1
+        until find $DC_SPOOL/ckpt -name '*.ckpt' ! -name '.*' | grep -q .; do sleep 0.02; done; touch up; exec sleep 600"#;
+    dir.write_script("program", program);
+    std::fs::create_dir(dir.path("script")).unwrap();
+    let step_of_run = |attempt: &str| {
+        let command = dir
+            .dcrun("--checkpoint-files state-* --restart-with")
+            .arg("{command} {checkpoint}")
+            .arg("./program");
+        let command =
+            command.env("DC_JOB_UUID", "1").env("DC_SUBTASK", "0").env("DC_SPOOL", dir.path("script"));
+        command.env("DC_ARRAY_TASK_ID", "1").env("DC_ATTEMPT", attempt).start()
+    };
+    let earlier = step_of_run("1");
+    dc_integration::until("the save", || dir.path("up").exists().then_some(()));
+    let later = step_of_run("2");
+    later.wait_for_stderr("waits for its earlier run");
+    earlier.signal(nix::sys::signal::Signal::SIGTERM);
+    let _ = earlier.finish();
+    assert_eq!(later.finish().assert_status(0).stdout_text(), "saved\n");
 }
