@@ -71,6 +71,14 @@ impl SmallestStart<'_> {
         by_nodes.max(by_tasks + requested_count(&shape.gpus, name))
     }
 
+    fn names_gpu_type(&self) -> bool {
+        let mut requests = Vec::from_iter(self.per_rank);
+        if let Some(ShapeDemand { request, .. }) = self.shape {
+            requests.extend([&request.gres_per_node, &request.gres_per_task, &request.gpus]);
+        }
+        requests.iter().flat_map(|request| request.iter()).any(|(name, _)| name.contains(':'))
+    }
+
     fn mem_bytes(&self, gpus: u64) -> u64 {
         // This is the memory of the largest rank, or of the largest node of a shape.
         let largest_bytes = self.request.scheduling.mem_bytes;
@@ -234,7 +242,15 @@ impl Admission<'_> {
             .keys()
             .for_each(|size| offered.add(&HeldAmounts::of_devices(&size.devices, gpu_types)));
         let are_all_known = queue_size.node_sizes.len() == queue_size.node_count;
+        // On a node with several types it counts for each. Later ranks of dcrun count only as they start.
+        let counts_for_each = are_all_known && (demand.is_some() || ranks == 1) && !start.names_gpu_type();
         for (resource, _) in HeldResource::devices(gpu_types).filter(|(_, name)| name.contains(':')) {
+            if counts_for_each {
+                let with_gpus = queue_size.distinct_sizes.keys().filter(|size| count_gpus(&size.devices) > 0);
+                let least =
+                    fewest_devices(with_gpus, gpu_types).get(resource).min(start.requested_devices(GPU_KIND));
+                *amounts.get_mut(resource) = least.max(amounts.get(resource));
+            }
             if are_all_known && offered.gpus > 0 && offered.get(resource) == offered.gpus {
                 *amounts.get_mut(resource) = amounts.gpus;
             }

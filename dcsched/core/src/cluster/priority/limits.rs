@@ -182,7 +182,12 @@ impl QueueIndex {
             return Ok(());
         }
         let text = self.policy().limit_text(limit);
-        if limit.max == 0 {
+        if matches!(limit.held, Some(HeldResource::GpusOfType(_))) {
+            Err(format!(
+                "the job counts with {}, and {text}: ask for fewer, or name another type",
+                limit.amount_text(more)
+            ))
+        } else if limit.max == 0 {
             Err(format!("{text}: ask an operator"))
         } else if more > limit.max {
             Err(format!("the job needs {}, and {text}: submit a smaller one", limit.amount_text(more)))

@@ -136,6 +136,18 @@ fn a_job_that_names_no_type_of_gpu_gets_one_that_its_limits_allow() {
 }
 
 #[test]
+fn a_job_that_names_no_type_of_gpu_is_refused_if_no_node_suits_its_limits() {
+    let mut cluster = OneHostCluster::without_nodes();
+    cluster.env.push(("DC_GPU_ROOT", cluster.path("empty")));
+    add_node(&mut cluster, "n1", "resources = 'gpu:a100:2,gpu:v100:2'");
+    wait_for_node_state(&cluster, "n1", "up");
+    assert_eq!(cluster.run_captured("dcctl", &["modify", "qos", "normal", "per_user.gpus:a100=1"]).0, 0);
+    for (options, status) in [("--gpus 2", 1), ("-W --gpus v100:2", 0), ("-W --gpus 1", 0)] {
+        assert_eq!(sbatch(&cluster, options, "true"), Some(status), "{options}");
+    }
+}
+
+#[test]
 fn cluster_assigns_each_gpu_once_and_near_the_cores() {
     let mut one_host = cluster();
     let show = "echo $CUDA_VISIBLE_DEVICES on $((DC_CPUS / 2))";
