@@ -34,9 +34,9 @@ pub(crate) fn is_interim(entry: &AccountingEntry) -> bool {
 /// What sums need of an interim entry.
 pub(crate) struct InterimUse {
     pub at_ms: u64,
-    /// Core time, GPU time and charge.
+    /// The job's core time, GPU time and charge up to that time.
     pub used_ms: [u64; 3],
-    /// Account, queue and QOS.
+    /// The names of the account, queue and QOS that the job had until then.
     pub labels: [String; 3],
 }
 

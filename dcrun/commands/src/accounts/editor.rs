@@ -319,7 +319,7 @@ impl AccountEditor {
             DefinitionKey::Qos(name) if name == PolicyRequest::DEFAULT_QOS => {
                 return Err(AccountError::Permanent(key.clone()));
             }
-            DefinitionKey::Account(name) if name == ROOT_ACCOUNT => {
+            DefinitionKey::Account(name) if name == ROOT_ACCOUNT && !self.is_only_account(key) => {
                 return Err(AccountError::Permanent(key.clone()));
             }
             _ if self.catalog.is_of_file(key) => return Err(AccountError::OfFile(key.clone())),
@@ -340,6 +340,11 @@ impl AccountEditor {
         }
         self.catalog.remove(key);
         Ok(())
+    }
+
+    /// A site whose only account is the root must be able to go back to having none.
+    fn is_only_account(&self, key: &DefinitionKey) -> bool {
+        self.catalog.all.contains_key(key) && self.catalog.accounts().count() == 1
     }
 
     fn check_default_qos(&self) -> Result<(), AccountError> {

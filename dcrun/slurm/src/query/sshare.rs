@@ -5,8 +5,11 @@ use super::{SlurmQueryArgs, filter_accepts, json, report_outage, values};
 use clap::Parser;
 use dc_cli::CliError;
 use dc_model::cluster::ShareRow;
+use dcrun_commands::accounts::{self, AccountCatalog};
 use dcrun_commands::{CommandPrinter, filter};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+
+const UNKNOWN_FACTOR: u32 = u32::MAX;
 
 /// sshare's exit status when the controller does not answer.
 const EXIT_NO_SHARES: u8 = 255;
@@ -67,7 +70,7 @@ const SSHARE_FIELDS: &[SlurmTableField<ShareLine>] = &[
     field("RawShares", 10, |line| line.row.shares.to_string()),
     field("RawUsage", 11, |line| (line.row.recent_ms / 1000).to_string()),
     field("FairShare", 10, |line| {
-        line.row.user.map(|(_, fair)| format!("{:.6}", f64::from(fair) / 1e3)).unwrap_or_default()
+        fair_share(&line.row).map(|factor| format!("{factor:.6}")).unwrap_or_default()
     }),
     field("NormShares", 11, |line| format_fraction(line.row.shares, line.level_shares)),
     field("EffectvUsage", 13, |line| format_fraction(line.row.recent_ms, line.level_ms)),
@@ -80,11 +83,44 @@ pub(crate) fn run(cli: SshareCli, printer: &mut CommandPrinter<'_>) -> Result<u8
     })
 }
 
+/// Adds the users who have had no job, of whom the scheduler has no row, and puts each account before its children.
+fn with_new_users(mut rows: Vec<ShareRow>, catalog: &AccountCatalog) -> Vec<ShareRow> {
+    let listed = BTreeSet::from_iter(rows.iter().filter_map(|row| Some((row.account.clone(), row.user?.0))));
+    for user in catalog.users().filter(|user| catalog.account(&user.account).is_some()) {
+        // This host may not know the name.
+        let uids = filter::parse_users(Some(&user.name), false).unwrap_or_default();
+        for uid in uids.into_iter().flatten().filter(|uid| !listed.contains(&(user.account.clone(), *uid))) {
+            let account = user.account.clone();
+            rows.push(ShareRow {
+                account,
+                user: Some((uid, UNKNOWN_FACTOR)),
+                shares: user.shares.max(1),
+                ..ShareRow::default()
+            });
+        }
+    }
+    let places: BTreeMap<&str, usize> =
+        catalog.tree().into_iter().map(|(_, account)| account.name.as_str()).zip(0..).collect();
+    rows.sort_by_key(|row| places.get(row.account.as_str()).copied());
+    rows
+}
+
+/// The fair-share factor of a user. It is known from the user's first job on.
+pub(super) fn fair_share(row: &ShareRow) -> Option<f64> {
+    match row.user? {
+        (_, UNKNOWN_FACTOR) => None,
+        (_, permille) => Some(f64::from(permille) / 1e3),
+    }
+}
+
 fn list_shares(cli: &SshareCli, printer: &mut CommandPrinter<'_>) -> Result<u8, CliError> {
     let table = SlurmTable::parse(&cli.format, SSHARE_FIELDS)?;
     let uids = filter::parse_users(cli.users.as_deref(), cli.users.is_none() && !cli.all)?;
     let (mut connection, setup) = cli.common.connect()?;
-    let all = connection.queues_and_shares()?.1;
+    let mut all = connection.queues_and_shares()?.1;
+    if connection.version() >= dc_model::VERSION_8 {
+        all = with_new_users(all, &accounts::read_catalog(&mut connection, &[])?);
+    }
     let mut rows = all.clone();
     rows.retain(|row| {
         let has_wanted_user = match (row.user, &uids) {

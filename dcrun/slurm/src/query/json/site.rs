@@ -170,7 +170,7 @@ pub(crate) fn shares(rows: &[ShareRow], all: &[ShareRow], cluster: &str) -> Valu
         };
         object! {
             "cluster" => cluster,
-            "fairshare/factor" => number(row.user.map(|(_, permille)| f64::from(permille) / 1e3)),
+            "fairshare/factor" => number(crate::query::sshare::fair_share(row)),
             "name" => name,
             "parent" => values::text_or(parent, "root"),
             "shares" => set(row.shares),

@@ -190,3 +190,19 @@ fn reports_count_a_job_while_it_runs() {
     site.assert_output("sshare -nP -A land -o NormShares", "1.000000\n1.000000\n");
     site.sh("touch go");
 }
+
+#[test]
+fn sshare_lists_users_before_their_first_job() {
+    let site = SlurmCommandCluster::new(OneHostCluster::start());
+    site.sh(
+        "dcctl add account b,c; dcctl add account a parent=b; dcctl add user daemon account=a fairshare=7",
+    );
+    site.assert_output("sshare -anP", "b||1|0|\na||1|0|\na|daemon|7|0|\nc||1|0|\n");
+}
+
+#[test]
+fn a_change_of_the_root_account_can_be_taken_back() {
+    let site = SlurmCommandCluster::new(OneHostCluster::start());
+    site.sh("sacctmgr -i modify account root set maxjobs=3; sacctmgr -i delete account root");
+    site.assert_output("srun -Q echo admitted", "admitted\n");
+}
