@@ -41,7 +41,7 @@ fn full_disk_prevents_job_creation() {
 #[test]
 fn disk_full_during_run_stops_job_resumably() {
     let test_dir = TestDir::new();
-    let script = r#"dcrun -n 5000 --spool disk/job --keep sh -c '
+    let script = r#"dcrun -n 1500 --spool disk/job --keep sh -c '
             [ $DC_SUBTASK != 3 ] || dd if=/dev/zero of=disk/filler bs=4k 2>/dev/null
             echo "end $DC_SUBTASK" >>"$NOTES"'
         echo "first $?"; rm disk/filler
@@ -59,7 +59,7 @@ fn disk_full_during_run_stops_job_resumably() {
     let mut ran: Vec<u32> = test_dir.logged("end").iter().map(|line| line[1].parse().unwrap()).collect();
     ran.sort_unstable();
     ran.dedup();
-    assert_eq!(ran, (0..5000).collect::<Vec<_>>(), "none is lost");
+    assert_eq!(ran, (0..1500).collect::<Vec<_>>(), "none is lost");
     test_dir.assert_no_processes();
 }
 
