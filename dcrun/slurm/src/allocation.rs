@@ -10,8 +10,10 @@ use dc_client::{
     SchedulerAddressSource, SchedulerConnection, SchedulerTarget,
 };
 use dc_model::cluster::client::JobRef;
-use dc_model::cluster::query::detail::{JobDetailFilter, PREEMPTING_REASON_PREFIX};
-use dc_model::cluster::{ANNOTATION_BYTES_MAX, FromClient, SchedulerQuery};
+use dc_model::cluster::query::detail::{
+    JobDetailFilter, JobRunDetail, PREEMPTING_REASON_PREFIX, PROLOG_REASON,
+};
+use dc_model::cluster::{ANNOTATION_BYTES_MAX, FromClient, JobState, SchedulerQuery};
 use dc_model::job::script::PLACEHOLDER_SCRIPT;
 use dc_model::slurm::split_job_id;
 use dc_model::syntax::shell::quoted;
@@ -242,6 +244,41 @@ impl PendingAllocation {
         Err(failed)
     }
 
+    /// Waits until the prologs of the job's nodes have ended, and returns whether any ran. Calls `notify` before it waits.
+    pub(crate) fn wait_for_prologs(
+        &mut self,
+        signals: &SignalReceiver,
+        notify: impl FnOnce(),
+    ) -> Result<bool, CliError> {
+        if !matches!(self.current_run(), Some(run) if run.cause == PROLOG_REASON) {
+            return Ok(false);
+        }
+        notify();
+        let revoked = CliError::WithStatus(1, format!("Job allocation {} has been revoked", self.id));
+        while signals.interrupted().is_none() {
+            self.poll_once(signals.as_fd(), QUEUED_NOTICE_DELAY / 4);
+            for update in self.subscription.pump() {
+                match update {
+                    SubscriptionUpdate::Ended(_) => return Err(revoked),
+                    SubscriptionUpdate::Failed(why) => return Err(CliError::message(why.to_string())),
+                    _ => {}
+                }
+            }
+            if matches!(self.current_run(), Some(run) if run.state == JobState::Running && run.cause != PROLOG_REASON)
+            {
+                return Ok(true);
+            }
+        }
+        cancel_job(&self.target, self.id)?;
+        Err(revoked)
+    }
+
+    fn current_run(&self) -> Option<JobRunDetail> {
+        let filter = JobDetailFilter { ids: vec![self.id], ..JobDetailFilter::default() };
+        let jobs = self.connect_at_once()?.job_details(filter).ok()?;
+        jobs.first()?.runs.first().cloned()
+    }
+
     /// A second connection for a question, unless the scheduler is away.
     fn connect_at_once(&self) -> Option<SchedulerConnection> {
         if !self.subscription.is_connected() {
@@ -260,9 +297,7 @@ impl PendingAllocation {
 
     /// Slurm's line for a job that waits because its partition starts none.
     fn partition_notice(&self) -> Option<&'static str> {
-        let filter = JobDetailFilter { ids: vec![self.id], ..JobDetailFilter::default() };
-        let jobs = self.connect_at_once()?.job_details(filter).ok()?;
-        match jobs.first()?.runs.first()?.cause.as_str() {
+        match self.current_run()?.cause.as_str() {
             "PartitionDown" => Some("Partition in DOWN state"),
             "PartitionInactive" => Some("Partition in INACTIVE state"),
             _ => None,

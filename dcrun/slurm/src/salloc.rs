@@ -127,13 +127,21 @@ fn run() -> Result<u8, CliError> {
         notify(format!("job {id} has been allocated resources"));
     }
     notify(format!("Granted job allocation {id}"));
+    let value =
+        |wanted: &str| variables.iter().find(|(name, _)| name == wanted).map(|(_, value)| value.clone());
+    if pending.wait_for_prologs(&signals, || notify("Waiting for resource configuration".to_owned()))? {
+        notify(format!(
+            "Nodes {} are ready for job",
+            value("SLURM_JOB_NODELIST").unwrap_or_default().display()
+        ));
+    }
     if cli.bell && std::io::stderr().is_terminal() {
         let _ = std::io::stderr().write_all(b"\x07");
     }
     if cli.no_shell {
         return Ok(0);
     }
-    let value = |wanted: &str| variables.iter().find(|(name, _)| name == wanted).map(|it| it.1.clone());
+
     let tasks = value("SLURM_NTASKS").or_else(|| value("SLURM_NNODES")).unwrap_or_default();
     variables.extend([(ALLOCATION_VARIABLE.into(), id.to_string().into()), ("DC_NTASKS".into(), tasks)]);
     variables.extend(search_path_with_srun(&process_env).map(|path| ("PATH".into(), path)));

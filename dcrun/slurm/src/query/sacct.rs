@@ -131,6 +131,7 @@ fn list_jobs(cli: &SacctCli, printer: &mut CommandPrinter<'_>) -> Result<u8, Cli
         return Ok(0);
     }
     let table = SlurmTable::parse(&cli.field_list(), &SACCT_FIELDS)?;
+    super::step_usage::mention_unmeasured_fields(&table, printer)?;
     let ids = SlurmJobIdFilter::parse(&cli.jobs)
         .map_err(|word| CliError::message(format!("Bad job/step specified: {}", escaped(word))))?;
     if !cli.jobs.is_empty() && ids.job_ids().is_empty() {

@@ -79,6 +79,7 @@ impl SstatCli {
         }
         let fields = if self.format.is_empty() { DEFAULT_FIELDS.to_owned() } else { self.format.join(",") };
         let table = SlurmTable::parse(&fields, &SSTAT_FIELDS)?;
+        super::step_usage::mention_unmeasured_fields(&table, printer)?;
         let ids = SlurmJobIdFilter::parse(self.jobs.iter().chain(&self.words))
             .map_err(|word| CliError::message(format!("Bad job/step specified: {}", escaped(word))))?;
         if ids.is_empty() {

@@ -2,10 +2,13 @@
 //! largest task, so a field about one task among several is empty unless it follows from those.
 
 use super::sacct_fields::SacctRow;
-use super::table::{SlurmTableField, field};
+use super::table::{SlurmTable, SlurmTableField, field};
 use super::values::{SlurmSizeUnit, format_size};
+use dc_cli::CliError;
 use dc_model::cluster::query::accounting::NOT_ENDED_MS;
 use dc_model::format::format_padded_clock;
+use dcrun_commands::CommandPrinter;
+use std::io::IsTerminal;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Statistic {
@@ -188,6 +191,37 @@ pub(crate) const USAGE_FIELDS: &[SlurmTableField<SacctRow>] = &[
     field("TRESUsageOutMinTask", 19, |it| tres_out(it.only_task())),
     field("TRESUsageOutTot", 15, |it| it.format_tres_out(Total)),
 ];
+
+/// The fields that are empty for a step of several tasks, and those that are always empty.
+const UNMEASURED_FIELDS: [&str; 14] = [
+    "AveCPUFreq",
+    "AvePages",
+    "AveVMSize",
+    "ConsumedEnergy",
+    "MaxDiskRead",
+    "MaxDiskReadTask",
+    "MaxDiskWrite",
+    "MaxDiskWriteTask",
+    "MaxPages",
+    "MaxRSSTask",
+    "MaxVMSize",
+    "MaxVMSizeTask",
+    "MinCPU",
+    "MinCPUTask",
+];
+
+/// Tells a person why a field may be empty. Programs get no such line, since many read both streams as one.
+pub(crate) fn mention_unmeasured_fields(
+    table: &SlurmTable<SacctRow>,
+    printer: &mut CommandPrinter<'_>,
+) -> Result<(), CliError> {
+    if std::io::stderr().is_terminal() && table.has_any_field(&UNMEASURED_FIELDS) {
+        printer.print_error(
+            "Warning: some fields stay empty: dc measures a step's sums, and of single tasks only the largest RSS",
+        )?;
+    }
+    Ok(())
+}
 
 /// Adds the fields of usage to those of a command, in alphabetical order.
 pub(crate) fn with_usage_fields(own: &[SlurmTableField<SacctRow>]) -> Vec<SlurmTableField<SacctRow>> {

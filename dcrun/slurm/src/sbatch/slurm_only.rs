@@ -48,12 +48,7 @@ const SLURM_ONLY_OPTIONS: &[(&str, Option<char>, OptionArity, SbatchOptionSuppor
     ("get-user-env", None, Optional, Implemented("Add the variables of a login to the script's")),
     ("delay-boot", None, Value, AlreadySatisfied("dc reboots no node for a job's features")),
     ("stepmgr", None, NoValue, AlreadySatisfied("Steps work alike with and without it")),
-    (
-        "oversubscribe",
-        Some('s'),
-        NoValue,
-        AlreadySatisfied("It only permits to share cores, which dc does not"),
-    ),
+    ("oversubscribe", Some('s'), NoValue, Ignored),
     ("wait-all-nodes", None, Value, AlreadySatisfied("A job always starts when all its nodes are up")),
     ("acctg-freq", None, Value, Ignored),
     ("cluster-constraint", None, Value, Ignored),

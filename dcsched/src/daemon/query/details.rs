@@ -12,8 +12,8 @@ use dc_job::job::{JobPhase, SubtaskPhase};
 use dc_model::JobEndState;
 use dc_model::cluster::JobState;
 use dc_model::cluster::query::detail::{
-    JobDetail, JobDetailFilter, JobRecordDetail, JobRunDetail, NEVER_SATISFIED_REASON, ResourceTotals,
-    SUSPENDED_CAUSE,
+    JobDetail, JobDetailFilter, JobRecordDetail, JobRunDetail, NEVER_SATISFIED_REASON, PROLOG_REASON,
+    ResourceTotals, SUSPENDED_CAUSE,
 };
 use dc_model::cluster::{BilledResources, Hold, ResourceRequest, ToClient};
 use dc_model::job::Array;
@@ -294,6 +294,11 @@ impl JobListing<'_> {
             None if !nodes.is_empty() => Some(now.tick),
             first_launch => first_launch,
         };
+        let cause = match state {
+            JobState::Waiting => self.core.status().slurm_reason_code(view.id),
+            JobState::Running if self.core.nodes().runs_prolog_of(view.id) => PROLOG_REASON,
+            _ => cause_of_state(view),
+        };
         JobRunDetail {
             held: match nodes.first() {
                 Some((first, _)) if view.resource_request().shape.is_some() => sum_resources(
@@ -305,8 +310,7 @@ impl JobListing<'_> {
             held_nodes: Vec::new(),
             tasks: None,
             state,
-            cause: if waits { self.core.status().slurm_reason_code(view.id) } else { cause_of_state(view) }
-                .to_owned(),
+            cause: cause.to_owned(),
             signal: 0,
             status: view.status().unwrap_or(0),
             cores: match nodes.iter().map(|(_, cores)| cores).sum() {

@@ -7,6 +7,8 @@ use crate::layouts;
 use crate::wire::WireFormat;
 
 pub const NEVER_SATISFIED_REASON: &str = "DependencyNeverSatisfied";
+/// The reason of a job that has its nodes, and waits for their prologs.
+pub const PROLOG_REASON: &str = "Prolog";
 /// The beginning of the reason of a job that waits only for the victims that it has preempted.
 pub const PREEMPTING_REASON_PREFIX: &str = "preempts ";
 /// The cause of the state "suspended" if an operator, and not a signal, has suspended the job.

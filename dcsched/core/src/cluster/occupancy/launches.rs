@@ -181,6 +181,15 @@ impl HeldLaunches {
 }
 
 impl Nodes<'_> {
+    /// Whether any node runs the prolog of a job that is no array.
+    #[must_use]
+    pub fn runs_prolog_of(self, id: JobId) -> bool {
+        self.tables
+            .occupancies
+            .current(RunId::of_job(id))
+            .any(|(_, live)| live.phase == OccupancyPhase::Prolog)
+    }
+
     /// Whether nothing of a job can have been launched on a node since its last epilog there.
     pub(crate) fn is_before_first_launch(self, id: JobId, node: NodeId) -> bool {
         if self.tables.occupancies.current_of_job(id, node).is_empty() {

@@ -73,6 +73,22 @@ fn a_signal_during_the_prolog_is_refused() {
 }
 
 #[test]
+fn salloc_starts_its_command_only_after_a_good_prolog() {
+    for (status, notes) in [(0, "prolog\ncommand\n"), (1, "prolog\n")] {
+        let mut cluster = OneHostCluster::without_nodes();
+        let prolog =
+            format!("until grep -q Waiting said; do sleep 0.05; done; echo prolog >>notes; exit {status}");
+        let lines = hook(&cluster, "prolog", &prolog);
+        add_node(&mut cluster, "n1", &lines);
+        wait_for_node_state(&cluster, "n1", "up");
+        let mut salloc = cluster.command("dcrun", &["sh", "-c", "echo command >>notes"]);
+        salloc.arg0("salloc").stderr(fs::File::create(cluster.path("said")).unwrap());
+        assert_eq!(salloc.status().unwrap().code(), Some(status), "{}", read(&cluster, "said"));
+        assert_eq!(read(&cluster, "notes"), notes);
+    }
+}
+
+#[test]
 fn unhealthy_node_gets_no_work_and_is_rechecked() {
     let mut cluster = OneHostCluster::without_nodes();
     let lines =
