@@ -32,6 +32,9 @@ fn main() -> ExitCode {
         Some(word) if word == dcrun_run::map::shuffle::SHUFFLE_ROLE_ARG => {
             return dcrun_run::map::shuffle::main(args);
         }
+        Some(word) if word == dcrun_run::map::stream::STREAM_ROLE_ARG => {
+            return dcrun_run::map::stream::main(args);
+        }
         Some(word) if word == dcrun_run::recipe::frames::FRAMES_ROLE_ARG => {
             return dcrun_run::recipe::frames::main(args);
         }

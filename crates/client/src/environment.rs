@@ -139,6 +139,8 @@ const OUTER_RANK_VARIABLES: &[&str] = &[
     "DC_MAP_REDUCERS",
     "DC_MAP_REDUCER",
     "DC_MAP_PARTITIONER",
+    "DC_MAP_OUTPUT",
+    "DC_MAP_WORKERS",
     "DC_MERGE",
     "DC_MERGE_LIST",
     "DC_MERGE_DIR",

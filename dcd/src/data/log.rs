@@ -60,7 +60,7 @@ fn inspect_file<T>(
     if !may_read_output_of(who, owner, serving.exec.is_some()) {
         return Err(OTHER_USER_REFUSAL.to_owned());
     }
-    let file = open_file_of(owner, Path::new(OsStr::from_bytes(path)), serving.exec.as_ref());
+    let file = open_file_of(owner, &serving.jobs.join(OsStr::from_bytes(path)), serving.exec.as_ref());
     match file.and_then(|file| inspect(&file)) {
         Ok(found) => Ok(Some(found)),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),

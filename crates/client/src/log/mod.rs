@@ -5,11 +5,13 @@
 mod cluster;
 mod destination;
 mod files;
+mod mapper_outputs;
 mod names;
 mod nodes;
 mod progress;
 
 pub use destination::StreamDestination;
+pub use mapper_outputs::MapperOutputs;
 pub use names::{OutputNames, OutputStream, OutputWriter, StreamTarget};
 pub use nodes::{FoundPiece, NodeOutputError, NodeOutputReader};
 pub use progress::ProgressError;

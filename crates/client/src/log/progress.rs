@@ -151,6 +151,13 @@ impl JobProgress {
         Ok(())
     }
 
+    /// Queues a message for the job's scheduler, if it has one.
+    pub fn send(&mut self, message: FromClient) {
+        if let RecordSource::Scheduler(subscription) = &mut self.source {
+            subscription.send(|_| message);
+        }
+    }
+
     pub fn take_launches(&mut self) -> Vec<Launch> {
         std::mem::take(&mut self.launches)
     }

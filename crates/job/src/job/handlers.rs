@@ -1,6 +1,7 @@
 //! A job's main event handlers. They change the durable state only through `commit_record`.
 
 use super::event::JobAction;
+use super::recovery::lost_outputs;
 use super::scheduling::dynamic::try_hand_on_block;
 use super::state::durable::JobPhase;
 use super::{DurableSubtaskState, Job, RunningAttempt};
@@ -89,10 +90,14 @@ impl Job {
         if end.stopped && end.outcome.is_start_failure() {
             return self.return_to_queue(subtask, attempt, GiveUp::Stopped, out);
         }
+        if lost_outputs::is_void(self, subtask, attempt) || lost_outputs::is_too_late(self, subtask) {
+            return self.return_to_queue(subtask, attempt, GiveUp::Stopped, out);
+        }
         if end.stopped {
             return self.abandon_attempt(subtask, attempt, GiveUp::Stopped, out);
         }
         if end.outcome.is_success() {
+            lost_outputs::before_success(self, subtask, end.result, out);
             let was_raised = self.durable.sizes.raised.contains_key(&subtask);
             self.live.on_ended(subtask);
             self.live.starter_losses = 0;
@@ -177,11 +182,11 @@ impl Job {
         }
     }
 
-    /// Recomputes subtasks whose results were lost with their nodes, then merges again. Applies only during a merge;
-    /// otherwise the results are not needed. A gang can only run as a whole, so it discards all its results.
+    /// Recomputes subtasks whose results were lost with their nodes, then merges again. Outside a merge only reducers
+    /// need results. A gang can only run as a whole, so it discards all its results.
     pub(super) fn on_results_lost(&mut self, subtasks: &[SubtaskId], out: &mut Vec<JobAction>) {
         if !self.live.is_merging || self.durable.phase != JobPhase::Merging {
-            return;
+            return lost_outputs::on_reported(self, subtasks, out);
         }
         let entries = &self.durable.subtasks;
         let is_merged = |id: &SubtaskId| {

@@ -70,6 +70,7 @@ pub struct Job {
     gang: Option<gang::GangState>,
     /// Chooses the blocks of a job with `--split dynamic`.
     cutter: Option<Box<BlockCutter>>,
+    lost_outputs: Option<Box<recovery::lost_outputs::LostOutputs>>,
     rebalancing: Option<Box<gang::rebalancing::GangRebalancing>>,
     /// The time of the event that is being handled.
     now: Tick,
@@ -153,6 +154,7 @@ impl Job {
         let max_need = MaxSubtaskNeed::from_needs(&spec.needs);
         let mut job = Self {
             cutter: scheduling::dynamic::block_cutter(&spec, &durable),
+            lost_outputs: None,
             rebalancing: gang::rebalancing::GangRebalancing::for_job(&spec),
             now: 0,
             spec: Arc::new(spec),

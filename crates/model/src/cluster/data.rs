@@ -263,7 +263,7 @@ pub enum DataRequest {
     /// Requests a [`DataReply::FilePiece`] of a file that the user `uid` owns. Since version 7.
     ReadFile {
         uid: u32,
-        /// An absolute path.
+        /// An absolute path, or since version 8 one that begins with a job's uuid, for a file in that job's directory.
         path: Vec<u8>,
         offset: u64,
         /// The most bytes to send; at most [`CHUNK_BYTES_MAX`] are.

@@ -79,6 +79,9 @@ impl<B: Backend> RunLoop<B> {
         }
         let saved = self.save_subtask_times(job_status);
         let reporter = self.backend.reporter();
+        if reporter.record.options.declining_status.is_some() {
+            reporter.console.print_counters(reporter.counters.has_seen_all_work() && cut.is_none());
+        }
         let status = cut.map_or_else(
             || reporter.exit_status_after_output(job_status),
             |signal| exit::SIGNAL_BASE.saturating_add(signal),

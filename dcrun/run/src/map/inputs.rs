@@ -1,5 +1,6 @@
 //! The kinds of input of `--map`. A piece is read again after a failure, so what comes from a pipe is stored.
 
+use super::store::StoredObject;
 use crate::prepare::JobSetupError;
 use dc_spool::layout::MAP_DIR;
 use dc_sys::hash::identify_file;
@@ -17,8 +18,30 @@ const URL_PREFIXES: [&str; 9] =
 pub(super) enum MapInput {
     File(Metadata),
     Pipe { file: File, bytes: u64, hash: String },
+    Object(StoredObject),
     Url,
     OnOtherNodes,
+}
+
+/// Makes a file in TMPDIR that goes when it is closed.
+pub(super) fn unnamed_file() -> io::Result<File> {
+    let now_ns = std::time::UNIX_EPOCH.elapsed().unwrap_or_default().as_nanos();
+    let path = std::env::temp_dir().join(format!("dc-map-{}-{now_ns}", std::process::id()));
+    let file = File::options().read(true).write(true).create_new(true).mode(0o600).open(&path)?;
+    std::fs::remove_file(path)?;
+    Ok(file)
+}
+
+/// Whether a name means another file in a rank.
+fn is_of_this_process(path: &Path) -> bool {
+    ["/dev/stdin", "/dev/fd", "/proc"].iter().any(|prefix| path.starts_with(prefix))
+}
+
+pub(super) fn is_pipe(name: &Path, cwd: &Path) -> bool {
+    let path = cwd.join(name);
+    name.as_os_str() == "-"
+        || is_of_this_process(&path)
+        || matches!(path.metadata(), Ok(meta) if !meta.is_file())
 }
 
 impl MapInput {
@@ -28,8 +51,7 @@ impl MapInput {
         if text == b"-" {
             return Self::store(std::io::stdin().as_fd().try_clone_to_owned()?.into());
         }
-        // Such names mean another file in a rank.
-        let is_own = ["/dev/stdin", "/dev/fd", "/proc"].iter().any(|it| path.starts_with(it));
+        let is_own = is_of_this_process(&path);
         match path.metadata() {
             Ok(meta) if meta.is_dir() => {
                 Err(io::Error::other("it is a directory; name its files, as in DIR/*"))
@@ -53,16 +75,7 @@ impl MapInput {
         }
         let in_temporary =
             |error: io::Error| io::Error::other(format!("{error}, while it is copied into TMPDIR"));
-        let now_ns = std::time::UNIX_EPOCH.elapsed().unwrap_or_default().as_nanos();
-        let path = std::env::temp_dir().join(format!("dc-map-{}-{now_ns}", std::process::id()));
-        let mut file = File::options()
-            .read(true)
-            .write(true)
-            .create_new(true)
-            .mode(0o600)
-            .open(&path)
-            .map_err(in_temporary)?;
-        std::fs::remove_file(path)?;
+        let mut file = unnamed_file().map_err(in_temporary)?;
         let bytes = io::copy(&mut pipe, &mut file).map_err(in_temporary)?;
         let identity = identify_file(format!("/proc/self/fd/{}", file.as_raw_fd()).as_ref())
             .map_err(io::Error::other)?;
@@ -74,6 +87,7 @@ impl MapInput {
         match self {
             Self::File(meta) => meta.len(),
             Self::Pipe { bytes, .. } => *bytes,
+            Self::Object(object) => object.size.max(0).cast_unsigned(),
             Self::Url | Self::OnOtherNodes => 0,
         }
     }
@@ -95,7 +109,7 @@ pub(crate) fn is_marked_as_shared(job_directory: &Path) -> bool {
 }
 
 /// The path of a stored pipe below the job's directory.
-pub(super) fn piped_input_name(number: usize) -> PathBuf {
+pub(crate) fn piped_input_name(number: usize) -> PathBuf {
     Path::new(MAP_DIR).join(format!("input-{number}"))
 }
 

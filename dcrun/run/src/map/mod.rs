@@ -1,22 +1,30 @@
 //! `--map`, `--combine` and `--reduce`: an ordinary job whose subtasks are pieces of files, whose results are their
 //! output, and whose merge sorts and reduces. So each piece counts once, whatever is killed. `stages.sh` has the pipelines.
 //!
-//! With `--reducers` the mappers leave their output sorted in the job's directory, and the reducers are further subtasks.
+//! With `--reducers` the mappers leave their output sorted in the job's directory, which may be their node's own, and the
+//! reducers are further subtasks.
 
+mod bgzip;
+pub(crate) mod counters;
 pub(crate) mod inputs;
 pub(crate) mod pieces;
+mod programs;
 mod records;
 pub mod shuffle;
+mod sorted_files;
+mod store;
+pub mod stream;
 
 use super::cli::{DcrunArgs, ResultSourceArg};
-use super::request::{RequestError, SubtaskSource};
+use super::prepare::JobSetupError;
+use super::request::{NewJobRequest, RequestError, SubtaskSource};
 use dc_model::job::{JobOptions, JobRecord, MergeKind, MergeTarget};
 use dc_model::{Outcome, SubtaskId};
 use dc_sys::files::escaped;
-use records::RecordFormat;
+use records::{Header, RecordFormat};
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 const STAGES_SCRIPT: &str = include_str!("stages.sh");
 /// The shell that runs the map and reduce pipelines. They need `pipefail`, which /bin/sh may lack.
@@ -27,6 +35,8 @@ const FILE_MISSING_STATUS: u8 = 66;
 const SORT_LINES: &str = "sort_by=line ";
 const REDUCERS_MAX: u32 = 10_000;
 const COUNT_REDUCER: &str = "count";
+/// The beginning of the job's command line. The mapper and the combiner follow.
+const KERNEL_WORDS: [&str; 4] = [BASH_PATH, "-c", r#"eval "$DC_MAP_SCRIPT"; map_piece "$@""#, "map"];
 
 #[derive(Clone, PartialEq, Eq, Default, Debug, clap::Args)]
 pub struct MapOptions {
@@ -34,7 +44,7 @@ pub struct MapOptions {
     #[arg(
         long,
         value_name = "COMMAND",
-        conflicts_with_all = ["subtasks", "domain", "commands", "weights", "output", "input", "result", "mpi"],
+        conflicts_with_all = ["subtasks", "domain", "commands", "weights", "input", "result", "mpi"],
         help_heading = "Work"
     )]
     pub map: Option<OsString>,
@@ -51,13 +61,13 @@ pub struct MapOptions {
     #[arg(long, value_name = "SIZE", requires = "map", help_heading = "Work")]
     pub(crate) piece: Option<String>,
 
-    /// What a piece keeps whole: lines, csv, fasta, fastq, lines:N, separator:TEXT or file [default: lines]
+    /// What a piece keeps whole: lines, csv, fasta, fastq, sam, vcf, lines:N, separator:TEXT or file [default: lines]
     #[arg(long, value_name = "FORMAT", requires = "map", help_heading = "Work")]
     pub records: Option<OsString>,
 
-    /// Begin every piece with the first N records of its file
-    #[arg(long, value_name = "N", requires = "map", help_heading = "Work")]
-    pub header: Option<u32>,
+    /// Begin every piece with the first N records of its file, or its first lines that match a pattern such as ^#
+    #[arg(long, value_name = "N|^CHARACTER", requires = "map", help_heading = "Work")]
+    pub header: Option<String>,
 
     /// A shell command that prints the mapper's input, given a whole file as $1 and on standard input
     #[arg(long, value_name = "COMMAND", requires = "map", conflicts_with_all = ["records", "header", "piece"], help_heading = "Work")]
@@ -90,7 +100,15 @@ pub(crate) struct MapRequest {
     pub may_be_on_other_nodes: bool,
     piece_bytes: Option<u64>,
     records: RecordFormat,
-    header_records: u32,
+    header: Header,
+    /// The values of `--records` and `--header`, if the user has given one of them or `--piece`.
+    declared_records: Option<[OsString; 2]>,
+    /// Whether the job was begun by a release in which compressed files and objects were one piece each.
+    cuts_only_plain_files: bool,
+    /// The directory in a store that gets the output.
+    output: Option<String>,
+    /// Set if the nodes share no directory: the address at which reducers ask where the mappers have run.
+    scheduler: Option<String>,
     /// 0 if the merge reduces.
     reducers: u32,
     /// Whether the mappers' output is lines, and not bytes that are passed on as they are.
@@ -101,6 +119,39 @@ pub(crate) struct MapRequest {
 }
 
 impl MapRequest {
+    /// Whether the job keeps files in a directory that all its nodes must see, if it has pipes or reducers.
+    pub(crate) fn shares_directory(&self) -> bool {
+        self.scheduler.is_none()
+    }
+
+    pub(crate) fn has_reducers(&self) -> bool {
+        self.reducers > 0
+    }
+
+    pub(crate) fn has_pipes(&self, cwd: &Path) -> bool {
+        self.files.iter().any(|name| inputs::is_pipe(name, cwd))
+    }
+
+    pub(crate) fn keep_files_on_nodes(&mut self, scheduler: String) {
+        self.scheduler = Some(scheduler);
+    }
+
+    /// Lets the request find the pieces that a stored job has.
+    pub(crate) fn cut_like(&mut self, stored: &JobRecord) {
+        let is_current_script = |entry: &Vec<u8>| {
+            entry.starts_with(b"DC_MAP_SCRIPT=") && memchr::memmem::find(entry, b" scheduler=").is_some()
+        };
+        self.cuts_only_plain_files = !stored.env.iter().any(is_current_script);
+        self.may_be_on_other_nodes = true;
+    }
+
+    pub(crate) fn check_output_is_free(&self) -> Result<(), JobSetupError> {
+        let Some(address) = &self.output else { return Ok(()) };
+        let checked = crate::signals::with_signals_unblocked(|| store::check_empty(address));
+        checked
+            .map_err(|error| JobSetupError::Request(map_error(format!("-o {}: {error}", escaped(address)))))
+    }
+
     pub(crate) fn apply_to_job(&self, subtasks: u32, options: &mut JobOptions) {
         options.second_stage = match self.reducers {
             0 => None,
@@ -108,6 +159,47 @@ impl MapRequest {
         };
         options.declining_status = Some(FILE_MISSING_STATUS.into());
     }
+}
+
+/// The same job with the programs that its commands name among the files of `--bcast`. `None` if they name none.
+pub(crate) fn with_programs_sent(job: &NewJobRequest, cwd: &Path) -> Option<NewJobRequest> {
+    let mut sending = job.clone();
+    let SubtaskSource::Pieces(map) = &mut sending.work else { return None };
+    let directory = cwd.join(job.chdir.clone().unwrap_or_default());
+    // What lies elsewhere under an absolute path is taken to be installed on the nodes.
+    let locate = |name: &str| {
+        let is_own =
+            Path::new(name).is_relative() || Path::new(name).starts_with(cwd) && cwd.parent().is_some();
+        [directory.join(name), cwd.join(name)].into_iter().find(|path| is_own && path.is_file())
+    };
+    let is_command = |name: &str| ["DC_MAP_READER", "DC_MAP_PARTITIONER", "DC_MAP_REDUCER"].contains(&name);
+    let settings = map.settings.iter_mut().filter(|(name, _)| is_command(name)).map(|(_, value)| value);
+    let mut sent = Vec::new();
+    for command in sending.kernel.iter_mut().skip(KERNEL_WORDS.len()).chain(settings) {
+        if let Some(line) = command.to_str() {
+            *command = programs::use_copies(line, locate, &mut sent).into();
+        }
+    }
+    if sent.is_empty() {
+        return None;
+    }
+    sent.retain(|file| job.nodes.bcast.iter().all(|given| cwd.join(given) != *file));
+    sending.nodes.bcast.extend(sent);
+    Some(sending)
+}
+
+/// Takes `-o`, which with `--map` names a directory in a store. A reducer then runs on a node, and writes there.
+fn take_output(cli: &mut DcrunArgs) -> Result<Option<String>, RequestError> {
+    let Some(given) = cli.output.take_if(|_| cli.map_options.map.is_some()) else { return Ok(None) };
+    let Some(address) = store::as_address(given.as_ref()).filter(|_| cli.merge.is_empty()) else {
+        return Err(map_error(
+            "with --map, give either -o s3://BUCKET/DIRECTORY for a store, or --merge concat:FILE",
+        ));
+    };
+    if cli.map_options.reduce.is_some() {
+        cli.map_options.reducers.get_or_insert(1);
+    }
+    Ok(Some(address.trim_end_matches('/').to_owned()))
 }
 
 fn map_error(text: impl Into<String>) -> RequestError {
@@ -163,6 +255,7 @@ fn is_blank(command: &OsStr) -> bool {
 
 /// Rewrites a `--map` command line into that of an ordinary job, and returns the source of its subtasks.
 pub(crate) fn expand_map_options(cli: &mut DcrunArgs) -> Result<Option<SubtaskSource>, RequestError> {
+    let output = take_output(cli)?;
     let MapOptions { map, combine, reduce, piece, records, header, reader, sort, reducers, partitioner } =
         &cli.map_options;
     let Some(mapper) = map else {
@@ -182,6 +275,22 @@ pub(crate) fn expand_map_options(cli: &mut DcrunArgs) -> Result<Option<SubtaskSo
     if sort.is_some() && reduce.is_none() && combine.is_none() {
         return Err(map_error("--sort is for a reducer: --reduce cat prints the sorted lines"));
     }
+    let header_text = match (header, records.as_deref().and_then(OsStr::to_str)) {
+        (Some(given), _) => given,
+        (None, Some("sam")) => "^@",
+        (None, Some("vcf")) => "^#",
+        (None, _) => "0",
+    };
+    let mut declared_records = None;
+    if piece.is_some() || records.is_some() || header.is_some() {
+        declared_records = Some([records.clone().unwrap_or_else(|| "lines".into()), header_text.into()]);
+    }
+    let Some(header) = Header::parse(header_text) else {
+        let given = header_text.escape_debug();
+        return Err(map_error(format!(
+            "--header {given}: wanted a number, or the first character of its lines, as in ^# or ^[#@]"
+        )));
+    };
     let records = match (records, reader) {
         (Some(given), _) => RecordFormat::parse(given.as_bytes()).map_err(map_error)?,
         (None, Some(_)) => RecordFormat::WholeFile,
@@ -207,9 +316,9 @@ pub(crate) fn expand_map_options(cli: &mut DcrunArgs) -> Result<Option<SubtaskSo
         })
     };
     let piece_bytes = piece.as_ref().map(bytes).transpose()?;
-    let words = [BASH_PATH, "-c", r#"eval "$DC_MAP_SCRIPT"; map_piece "$@""#, "map"].map(OsString::from);
+    let words = KERNEL_WORDS.map(OsString::from);
     let kernel = words.into_iter().chain([mapper.clone(), combiner]).collect();
-    if (reduce.is_none() || reducers.is_some()) && cli.merge.is_empty() {
+    if (reduce.is_none() || reducers.is_some()) && cli.merge.is_empty() && output.is_none() {
         cli.merge.push("concat:-".into());
     }
     let sorts_lines = *sort == Some(SortOrder::Line);
@@ -219,12 +328,17 @@ pub(crate) fn expand_map_options(cli: &mut DcrunArgs) -> Result<Option<SubtaskSo
         ("DC_MAP_REDUCERS", reducers.map(|count| count.to_string().into())),
         ("DC_MAP_PARTITIONER", partitioner.clone()),
         ("DC_MAP_REDUCER", reducers.and(reduce.clone())),
+        ("DC_MAP_OUTPUT", output.clone().map(OsString::from)),
     ];
     let request = MapRequest {
         may_be_on_other_nodes: false,
         piece_bytes,
         records,
-        header_records: header.unwrap_or(0),
+        header,
+        declared_records,
+        cuts_only_plain_files: false,
+        output,
+        scheduler: None,
         reducers: reducers.unwrap_or(0),
         has_line_output: reduce.is_some() || combine.is_some(),
         settings: settings.into_iter().filter_map(|(name, value)| Some((name, value?))).collect(),
@@ -247,7 +361,10 @@ pub(crate) fn script_env_var(work: &SubtaskSource) -> Option<(OsString, OsString
     let has_line_input = map.has_line_output && map.records.ends_with_newline();
     let [input, output] =
         [has_line_input, map.has_line_output].map(|it| if it { "whole_lines" } else { "cat" });
-    let script = format!("{sort}end_input={input} end_output={output} dcrun='{program}'\n{STAGES_SCRIPT}");
+    let scheduler = map.scheduler.clone().unwrap_or_default().replace('\'', r"'\''");
+    let script = format!(
+        "{sort}end_input={input} end_output={output} dcrun='{program}' scheduler='{scheduler}'\n{STAGES_SCRIPT}"
+    );
     Some(("DC_MAP_SCRIPT".into(), script.into()))
 }
 

@@ -2,8 +2,10 @@
 //! `--continue` finds the same ones with any number of cores.
 
 use super::MapRequest;
+use super::bgzip::BgzipReader;
 use super::inputs::{MapInput, piped_input_name};
 use super::records::RecordFormat;
+use super::store::{self, ObjectReader};
 use crate::prepare::JobSetupError;
 use crate::request::COUNT_MAX;
 use dc_model::Subtask;
@@ -11,7 +13,7 @@ use dc_model::args::VARIABLE_ENTRY_PREFIX;
 use dc_sys::files::escaped;
 use std::ffi::OsStr;
 use std::fs::File;
-use std::io::{self, BufReader};
+use std::io::{self, BufReader, Read, Seek};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -20,10 +22,12 @@ use std::path::{Path, PathBuf};
 const TARGET_PIECE_COUNT: u64 = 64;
 const PIECE_BYTES_MIN: u64 = 1 << 20;
 const PIECE_BYTES_MAX: u64 = 64 << 20;
-/// File extensions that `read_piece` in stages.sh decompresses. Such a file is one piece.
+/// File extensions that `read_piece` in stages.sh decompresses.
 const COMPRESSED_EXTENSIONS: [&str; 4] = [".gz", ".bz2", ".xz", ".zst"];
 /// The assumed compression ratio, for the cost of a compressed piece.
 const COMPRESSION_RATIO: u64 = 4;
+/// The most mappers behind one decompressor. They need their cores on one node at the same time.
+const WORKERS_MAX: u64 = 16;
 
 #[derive(Default, Debug)]
 pub(crate) struct MapPieces {
@@ -33,35 +37,103 @@ pub(crate) struct MapPieces {
     pub notes: Vec<String>,
 }
 
+/// Finds what a name stands for. A directory of a store gives several inputs.
+fn find_inputs(
+    map: &MapRequest,
+    name: &Path,
+    cwd: &Path,
+    notes: &mut Vec<String>,
+) -> io::Result<Vec<(PathBuf, MapInput)>> {
+    let mut input = MapInput::find(name, cwd, map.may_be_on_other_nodes)?;
+    if let Some(address) = store::as_address(name)
+        && matches!(input, MapInput::Url)
+        && !map.cuts_only_plain_files
+    {
+        match store::describe(address) {
+            Ok(found) if found.is_dir => {
+                let objects = store::list_inputs(address)?.into_iter();
+                return Ok(objects
+                    .map(|object| (name.join(&object.name), MapInput::Object(object)))
+                    .collect());
+            }
+            Ok(found) => input = MapInput::Object(found),
+            Err(error) if map.may_be_on_other_nodes && !address.ends_with('/') => {
+                notes.push(format!("{} is left to a node as one piece, since here {error}", escaped(name)));
+            }
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(vec![(name.to_owned(), input)])
+}
+
+/// Each mapper has `cores` cores, and `mappers_per_node` of them may run in one subtask.
 pub(crate) fn split_into_pieces(
     map: &MapRequest,
     cores: u32,
+    mappers_per_node: u32,
     cwd: &Path,
 ) -> Result<MapPieces, JobSetupError> {
     let unreadable = |file: &Path| {
         let path = file.to_owned();
         move |source| JobSetupError::Read { path, source }
     };
-    let find =
-        |file: &PathBuf| MapInput::find(file, cwd, map.may_be_on_other_nodes).map_err(unreadable(file));
-    let inputs: Vec<MapInput> = map.files.iter().map(find).collect::<Result<_, _>>()?;
-    let total = inputs.iter().map(MapInput::known_bytes).fold(0, u64::saturating_add);
+    let mut pieces = MapPieces::default();
+    let mut inputs = Vec::new();
+    for name in &map.files {
+        inputs.extend(find_inputs(map, name, cwd, &mut pieces.notes).map_err(unreadable(name))?);
+    }
+    let total = inputs.iter().map(|(_, input)| input.known_bytes()).fold(0, u64::saturating_add);
     let piece_bytes =
         map.piece_bytes.unwrap_or(total.div_ceil(TARGET_PIECE_COUNT).clamp(PIECE_BYTES_MIN, PIECE_BYTES_MAX));
-    if total / piece_bytes + inputs.len() as u64 + u64::from(map.reducers) > u64::from(COUNT_MAX) {
-        let why = format!("there would be more than {COUNT_MAX} pieces; raise --piece");
-        return Err(unreadable(&map.files[0])(io::Error::other(why)));
-    }
-    let mut cutter = PieceCutter { map, cores, piece_bytes, pieces: MapPieces::default() };
-    for (file, input) in map.files.iter().zip(inputs) {
-        cutter.add_input(file, input, cwd).map_err(unreadable(file))?;
+    let count = inputs.len() as u64;
+    check_count(total / piece_bytes + count + u64::from(map.reducers)).map_err(unreadable(&map.files[0]))?;
+    let mut cutter = PieceCutter { map, cores, piece_bytes, pieces };
+    for (name, input) in inputs {
+        let workers = match input.known_bytes() {
+            0 => u64::from(mappers_per_node) / count,
+            bytes => (f64::from(mappers_per_node) * bytes as f64 / total as f64).round() as u64,
+        };
+        cutter
+            .add_input(&name, input, cwd, workers.clamp(1, WORKERS_MAX) as u32)
+            .map_err(unreadable(&name))?;
     }
     let mappers = cutter.pieces.subtasks.len();
+    check_count(mappers as u64 + u64::from(map.reducers)).map_err(unreadable(&map.files[0]))?;
     for reducer in 0..map.reducers {
         let args = ["reducer".to_owned(), reducer.to_string(), mappers.to_string()].map(String::into_bytes);
         cutter.add_subtask(total / u64::from(map.reducers), &[], args.to_vec());
     }
     Ok(cutter.pieces)
+}
+
+fn check_count(subtasks: u64) -> io::Result<()> {
+    if subtasks > u64::from(COUNT_MAX) {
+        return Err(io::Error::other(format!("there would be more than {COUNT_MAX} pieces; raise --piece")));
+    }
+    Ok(())
+}
+
+/// An input as `map_piece` in stages.sh gets it.
+struct PieceSource<'a> {
+    name: &'a Path,
+    path: PathBuf,
+    /// The length, and what tells this content from a later one. They are unknown if only a node reads the input.
+    identity: Option<(u64, String)>,
+}
+
+impl PieceSource<'_> {
+    fn arguments(&self, offset: u64, length: u64) -> Vec<Vec<u8>> {
+        let mut words = vec![self.path.as_os_str().as_bytes().to_vec()];
+        if let Some((bytes, version)) = &self.identity {
+            words.extend([offset, length, *bytes].map(number_word));
+            words.push(version.clone().into_bytes());
+        }
+        words
+    }
+}
+
+fn number_word(number: u64) -> Vec<u8> {
+    number.to_string().into_bytes()
 }
 
 struct PieceCutter<'a> {
@@ -81,49 +153,130 @@ impl PieceCutter<'_> {
         self.pieces.subtasks.push(Subtask { args, ..Subtask::unnamed(cells.max(1), self.cores) });
     }
 
-    /// The arguments are those of `map_piece` in stages.sh.
-    fn add_input(&mut self, name: &Path, input: MapInput, cwd: &Path) -> io::Result<()> {
-        let named = [("DC_MAP_FILE", name.as_os_str())];
+    fn add_mapper(&mut self, source: &PieceSource<'_>, cells: u64, args: Vec<Vec<u8>>) {
+        self.add_subtask(cells, &[("DC_MAP_FILE", source.name.as_os_str())], args);
+    }
+
+    /// Tells the user something about the first input to which it applies.
+    fn note(&mut self, name: &Path, text: &str) {
+        if !self.pieces.notes.iter().any(|note| note.ends_with(text)) {
+            self.pieces.notes.push(format!("{} {text}", escaped(name)));
+        }
+    }
+
+    fn add_input(&mut self, name: &Path, input: MapInput, cwd: &Path, workers: u32) -> io::Result<()> {
         let bytes = input.known_bytes();
-        let (file, path, version) = match input {
-            MapInput::File(meta) => (File::open(cwd.join(name))?, cwd.join(name), meta.mtime().to_string()),
-            MapInput::Pipe { file, hash, .. } => {
-                self.pieces.piped_inputs.push(file.try_clone()?);
-                (file, piped_input_name(self.pieces.piped_inputs.len() - 1), hash)
+        let mut source = PieceSource { name, path: name.to_owned(), identity: None };
+        let mut file = None;
+        match input {
+            MapInput::File(meta) => {
+                source.path = cwd.join(name);
+                source.identity = Some((bytes, meta.mtime().to_string()));
+                file = Some(File::open(&source.path)?);
             }
-            MapInput::Url | MapInput::OnOtherNodes => {
-                let is_url = matches!(input, MapInput::Url);
-                if !is_url && self.pieces.notes.is_empty() {
-                    self.pieces.notes.push(format!(
-                        "{} is not on this host: it is looked for on the nodes",
-                        escaped(name)
-                    ));
+            MapInput::Pipe { file: stored, hash, .. } => {
+                source.path = piped_input_name(self.pieces.piped_inputs.len());
+                source.identity = Some((bytes, hash));
+                file = Some(stored.try_clone()?);
+                self.pieces.piped_inputs.push(stored);
+            }
+            MapInput::Object(object) if object.size >= 0 => source.identity = Some((bytes, object.version())),
+            MapInput::Object(_) | MapInput::Url => {}
+            MapInput::OnOtherNodes => {
+                source.path = cwd.join(name);
+                self.note(name, "is not on this host: it is looked for on the nodes");
+            }
+        }
+        if COMPRESSED_EXTENSIONS.iter().any(|ending| name.as_os_str().as_bytes().ends_with(ending.as_bytes()))
+        {
+            return self.add_compressed(&source, file.as_ref(), bytes, workers);
+        }
+        match file {
+            Some(file) => self.add_ranges(&source, file, bytes),
+            None if source.identity.is_some() => {
+                self.add_ranges(&source, ObjectReader::new(&name.to_string_lossy(), bytes), bytes)
+            }
+            None => {
+                if self.map.piece_bytes.is_some() {
+                    self.note(name, "is one piece despite --piece, since only its node reads it");
                 }
-                let path = if is_url { name.to_owned() } else { cwd.join(name) };
-                // Its size is not known, so it starts first.
-                self.add_subtask(
-                    self.piece_bytes.saturating_mul(2),
-                    &named,
-                    vec![path.as_os_str().as_bytes().to_vec()],
-                );
-                return Ok(());
+                self.add_mapper(&source, self.cost_of_whole(&source), source.arguments(0, 0));
+                Ok(())
             }
-        };
-        let is_packed = COMPRESSED_EXTENSIONS
-            .iter()
-            .any(|ending| name.as_os_str().as_bytes().ends_with(ending.as_bytes()));
-        let (format, cost) =
-            if is_packed { (&RecordFormat::WholeFile, COMPRESSION_RATIO) } else { (&self.map.records, 1) };
+        }
+    }
+
+    /// The cost of an input that is compressed, or whose size is not known. The latter starts first.
+    fn cost_of_whole(&self, source: &PieceSource<'_>) -> u64 {
+        match source.identity {
+            Some((bytes, _)) => bytes.saturating_mul(COMPRESSION_RATIO),
+            None => self.piece_bytes.saturating_mul(2),
+        }
+    }
+
+    fn add_ranges(&mut self, source: &PieceSource<'_>, text: impl Read + Seek, bytes: u64) -> io::Result<()> {
         let (header, ranges) =
-            format.cut(BufReader::new(file), bytes, self.map.header_records, self.piece_bytes)?;
+            self.map.records.cut(BufReader::new(text), bytes, &self.map.header, self.piece_bytes)?;
         for (offset, length) in ranges {
-            let mut words = vec![offset.to_string(), length.to_string(), bytes.to_string(), version.clone()];
+            let mut args = source.arguments(offset, length);
             if header > 0 && offset > 0 {
-                words.push(header.to_string());
+                args.push(number_word(header));
             }
-            let words = words.into_iter().map(String::into_bytes);
-            let args = std::iter::once(path.as_os_str().as_bytes().to_vec()).chain(words).collect();
-            self.add_subtask(length.saturating_mul(cost), &named, args);
+            self.add_mapper(source, length, args);
+        }
+        Ok(())
+    }
+
+    /// A compressed file is cut only on request, since commands rely on getting it whole, whatever its records.
+    fn add_compressed(
+        &mut self,
+        source: &PieceSource<'_>,
+        file: Option<&File>,
+        bytes: u64,
+        workers: u32,
+    ) -> io::Result<()> {
+        let map = self.map;
+        let cost = self.cost_of_whole(source);
+        let mut args = source.arguments(0, bytes);
+        let may_cut = map.records != RecordFormat::WholeFile && !map.cuts_only_plain_files;
+        let Some(declared) = map.declared_records.as_ref().filter(|_| may_cut) else {
+            if may_cut && workers > 1 && bytes > self.piece_bytes {
+                self.note(source.name, "is one piece: with --records or --piece several cores map it");
+            }
+            self.add_mapper(source, cost, args);
+            return Ok(());
+        };
+        if let Some(reader) = file.and_then(|file| BgzipReader::open(file, bytes)) {
+            return self.add_bgzip(source, reader);
+        }
+        let piece_bytes =
+            map.piece_bytes.unwrap_or((self.piece_bytes * COMPRESSION_RATIO).min(PIECE_BYTES_MAX));
+        args.resize(6, Vec::new());
+        args.extend([b"stream".to_vec(), number_word(piece_bytes)]);
+        args.extend(declared.iter().map(|word| word.as_bytes().to_vec()));
+        let count = workers.to_string();
+        self.add_subtask(
+            cost,
+            &[("DC_MAP_FILE", source.name.as_os_str()), ("DC_MAP_WORKERS", count.as_ref())],
+            args,
+        );
+        if let Some(added) = self.pieces.subtasks.last_mut() {
+            added.cores *= workers;
+        }
+        Ok(())
+    }
+
+    fn add_bgzip(&mut self, source: &PieceSource<'_>, mut reader: BgzipReader<'_>) -> io::Result<()> {
+        let bytes = reader.text_bytes();
+        check_count(bytes / self.piece_bytes)?;
+        let (header, ranges) =
+            self.map.records.cut(BufReader::new(&mut reader), bytes, &self.map.header, self.piece_bytes)?;
+        for (offset, length) in ranges {
+            let (blocks, before) = reader.blocks_of(offset..offset + length);
+            let mut args = source.arguments(offset, length);
+            args.extend([number_word(if offset > 0 { header } else { 0 }), b"bgzip".to_vec()]);
+            args.extend([blocks.start, blocks.end - blocks.start, before].map(number_word));
+            self.add_mapper(source, length, args);
         }
         Ok(())
     }

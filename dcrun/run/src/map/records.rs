@@ -19,19 +19,71 @@ pub(super) enum RecordFormat {
 /// The offset and length of a piece.
 type PieceRange = (u64, u64);
 
+/// The beginning of a file that each of its pieces gets.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(super) enum Header {
+    Records(u32),
+    /// The first lines, as long as they begin with one of these bytes.
+    LinesStartingWith(Vec<u8>),
+}
+
+impl Header {
+    pub fn parse(given: &str) -> Option<Self> {
+        match given.as_bytes() {
+            [b'^', b'[', listed @ .., b']']
+                if !listed.is_empty() && !listed.iter().any(|byte| b"^-[]\\".contains(byte)) =>
+            {
+                Some(Self::LinesStartingWith(listed.to_vec()))
+            }
+            [b'^', first] if !b".$[\\".contains(first) => Some(Self::LinesStartingWith(vec![*first])),
+            _ => given.parse().ok().map(Self::Records),
+        }
+    }
+
+    /// Reads to the end of the header, and returns its length.
+    pub fn skip(&self, format: &RecordFormat, file: &mut impl BufRead) -> io::Result<u64> {
+        let mut length = 0;
+        match self {
+            Self::Records(count) => {
+                for _ in 0..*count {
+                    match format.skip_record(file, length, &mut Vec::new())? {
+                        0 => break,
+                        bytes => length += bytes,
+                    }
+                }
+            }
+            Self::LinesStartingWith(marks) => {
+                while matches!(file.fill_buf()?.first(), Some(first) if marks.contains(first)) {
+                    length += file.skip_until(b'\n')? as u64;
+                }
+            }
+        }
+        Ok(length)
+    }
+}
+
+/// The position after a seek, for readers whose end is never sought.
+pub(super) fn position_after(seek: SeekFrom, position: u64) -> io::Result<u64> {
+    match seek {
+        SeekFrom::Start(offset) => Ok(offset),
+        SeekFrom::Current(distance) => Ok(position.saturating_add_signed(distance)),
+        SeekFrom::End(_) => Err(io::ErrorKind::Unsupported.into()),
+    }
+}
+
 impl RecordFormat {
     pub(crate) fn parse(given: &[u8]) -> Result<Self, String> {
         let lines = || str::from_utf8(given.strip_prefix(b"lines:")?).ok()?.parse().ok().filter(|it| *it > 0);
         let separator = || unescape(given.strip_prefix(b"separator:")?).filter(|it| !it.is_empty());
         match given {
-            b"lines" => Ok(Self::Lines(1)),
+            b"lines" | b"sam" | b"vcf" => Ok(Self::Lines(1)),
             b"csv" => Ok(Self::Csv),
             b"fasta" => Ok(Self::Fasta),
             b"fastq" => Ok(Self::Fastq),
             b"file" => Ok(Self::WholeFile),
             _ => lines().map(Self::Lines).or_else(|| separator().map(Self::Separator)).ok_or_else(|| {
                 format!(
-                    r"--records {}: wanted lines, csv, fasta, fastq, file, lines:N, or separator:TEXT with \n, \r, \t, \0 or \\",
+                    r"--records {}: wanted lines, csv, fasta, fastq, sam, vcf, file, lines:N, or separator:TEXT with \n, \r, \t, \0 or \\",
                     given.escape_ascii()
                 )
             }),
@@ -48,19 +100,16 @@ impl RecordFormat {
         &self,
         mut file: impl BufRead + Seek,
         length: u64,
-        header_records: u32,
+        header: &Header,
         piece_bytes: u64,
     ) -> io::Result<(u64, Vec<PieceRange>)> {
         if *self == Self::WholeFile || length <= piece_bytes {
             return Ok((0, vec![(0, length)]));
         }
-        let (mut header, mut line, mut ranges, mut offset) = (0, Vec::new(), Vec::new(), 0);
-        for _ in 0..header_records {
-            match self.skip_record(&mut file, header, &mut line)? {
-                0 => break,
-                bytes => header += bytes,
-            }
-        }
+        let header = header.skip(self, &mut file)?;
+        let mut line = Vec::new();
+        let mut ranges = Vec::new();
+        let mut offset = 0;
         let mut end = header;
         while offset < length {
             let wanted = end.saturating_add(piece_bytes);
@@ -83,7 +132,7 @@ impl RecordFormat {
     }
 
     /// Reads to the end of the record at `offset`, and returns the number of bytes. `buffer` is scratch.
-    fn skip_record(&self, file: &mut impl BufRead, offset: u64, buffer: &mut Vec<u8>) -> io::Result<u64> {
+    pub fn skip_record(&self, file: &mut impl BufRead, offset: u64, buffer: &mut Vec<u8>) -> io::Result<u64> {
         let next_byte = |file: &mut dyn BufRead| file.fill_buf().map(|it| it.first().copied());
         let mut bytes = 0;
         match self {
@@ -203,8 +252,9 @@ mod tests {
                 (0..=records.len()).map(|count| records[..count].concat().len() as u64).collect();
             let length = text.len() as u64;
             for (piece_bytes, header_records) in (1..=length + 1).flat_map(|bytes| [(bytes, 0), (bytes, 1)]) {
-                let (header, ranges) =
-                    format.cut(io::Cursor::new(&text), length, header_records, piece_bytes).unwrap();
+                let (header, ranges) = format
+                    .cut(io::Cursor::new(&text), length, &Header::Records(header_records), piece_bytes)
+                    .unwrap();
                 assert!(ranges.len() == 1 || header == ends[header_records as usize]);
                 let mut next = 0;
                 for (offset, bytes) in ranges {
@@ -224,7 +274,11 @@ mod tests {
 
     #[test]
     fn wrapped_fastq_and_unknown_formats_are_refused() {
-        assert!(RecordFormat::Fastq.cut(io::Cursor::new("@a\nAC\nGT\n+\nII\nII\n"), 17, 0, 1).is_err());
+        assert!(
+            RecordFormat::Fastq
+                .cut(io::Cursor::new("@a\nAC\nGT\n+\nII\nII\n"), 17, &Header::Records(0), 1)
+                .is_err()
+        );
         for given in ["", "lines:0", "separator:", r"separator:\q", "tsv"] {
             assert!(RecordFormat::parse(given.as_bytes()).is_err(), "{given}");
         }

@@ -4,15 +4,14 @@
 //! lines begin with their reducer's number, in five digits and a tab. Otherwise the bounds are keys that divide the bytes
 //! evenly, so the reducers' inputs in their order are the sorted whole.
 
+use super::sorted_files::{SortedFiles, SortedRange};
+use dc_model::SubtaskId;
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 use std::collections::binary_heap::PeekMut;
 use std::ffi::OsString;
-use std::fs::File;
-use std::io::{self, BufRead, BufReader, BufWriter, Read, Seek, SeekFrom, Write};
+use std::io::{self, BufRead, BufReader, BufWriter, Seek, Write};
 use std::ops::Range;
-use std::os::unix::fs::FileExt;
-use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 /// The first argument that makes dcrun act as this program.
@@ -25,26 +24,38 @@ const READ_BYTES: usize = 64 << 20;
 const READ_BYTES_RANGE: (usize, usize) = (4 << 10, 256 << 10);
 
 struct Shuffle {
-    files: Vec<(PathBuf, u64)>,
+    source: SortedFiles,
+    /// Each mapper, and the length of its file.
+    files: Vec<(SubtaskId, u64)>,
     reducers: u64,
     sorts_lines: bool,
     is_partitioned: bool,
 }
 
-/// The arguments are DIRECTORY MAPPERS REDUCERS REDUCER key|line ranges|partitions.
+/// The arguments are DIRECTORY MAPPERS REDUCERS REDUCER key|line ranges|partitions [SCHEDULER]. With the last one the
+/// files are on the mappers' nodes.
 pub fn main(args: impl Iterator<Item = OsString>) -> ExitCode {
     let run = || {
         let (args, usage) = (args.collect::<Vec<_>>(), || io::Error::other("dcrun starts this by itself"));
-        let [directory, mappers, reducers, reducer, sort, bounds] = &args[..] else { return Err(usage()) };
-        let number = |word: &OsString| word.to_str().and_then(|it| it.parse::<u64>().ok()).ok_or_else(usage);
-        let file = |mapper| {
-            let path = Path::new(directory).join(format!("sorted-{mapper}"));
-            let missing =
-                |error| io::Error::other(format!("{}: {error}; start the job anew", path.display()));
-            path.metadata().map_err(missing).map(|meta| (path.clone(), meta.len()))
+        let [directory, mappers, reducers, reducer, sort, bounds, scheduler @ ..] = &args[..] else {
+            return Err(usage());
         };
+        let number = |word: &OsString| word.to_str().and_then(|it| it.parse::<u64>().ok()).ok_or_else(usage);
+        let mappers = number(mappers)? as u32;
+        let source = match scheduler.first() {
+            Some(address) => {
+                let own = SubtaskId(mappers + number(reducer)? as u32);
+                SortedFiles::on_nodes(directory.as_ref(), &address.to_string_lossy(), own)?
+            }
+            None => SortedFiles::Shared(directory.into()),
+        };
+        let mut files = Vec::new();
+        for mapper in (0..mappers).map(SubtaskId) {
+            files.push((mapper, source.length(mapper)?));
+        }
         let shuffle = Shuffle {
-            files: (0..number(mappers)?).map(file).collect::<io::Result<_>>()?,
+            source,
+            files,
             reducers: number(reducers)?.max(1),
             sorts_lines: sort == "line",
             is_partitioned: bounds == "partitions",
@@ -76,11 +87,11 @@ impl Shuffle {
         let total: u64 = self.files.iter().map(|it| it.1).sum();
         let step = (total / (SAMPLES_PER_REDUCER * self.reducers).min(SAMPLES_MAX)).max(1);
         let mut keys = Vec::new();
-        for (number, (path, length)) in (1..).zip(&self.files) {
+        for (number, (mapper, length)) in (1..).zip(&self.files) {
             // Small files must not all be sampled at their start.
             let first = ((u128::from(0x9e37_79b9_7f4a_7c15_u64.wrapping_mul(number)) * u128::from(step))
                 >> 64) as u64;
-            let mut file = BufReader::new(File::open(path)?);
+            let mut file = BufReader::new(self.source.reader(*mapper, 0..*length));
             for offset in (first..*length).step_by(step as usize) {
                 keys.extend(line_from(&mut file, offset)?.1.map(|line| bound_of(&line).to_vec()));
             }
@@ -94,11 +105,11 @@ impl Shuffle {
         let [first, end] = [reducer, reducer + 1].map(|it| self.first_key(it, &samples));
         let share = (READ_BYTES / self.files.len().max(1)).clamp(READ_BYTES_RANGE.0, READ_BYTES_RANGE.1);
         let (mut readers, mut heads) = (Vec::new(), BinaryHeap::new());
-        for (number, (path, length)) in self.files.iter().enumerate() {
-            let mut file = BufReader::new(File::open(path)?);
+        for (number, (mapper, length)) in self.files.iter().enumerate() {
+            let mut file = BufReader::new(self.source.reader(*mapper, 0..*length));
             let range = offset_of(&mut file, *length, first.as_deref())?
                 ..offset_of(&mut file, *length, end.as_deref())?;
-            readers.push(BufReader::with_capacity(share, FileRange { path, range }));
+            readers.push(BufReader::with_capacity(share, self.source.reader(*mapper, range)));
             let mut head = FirstLine { line: Vec::new(), compared: 0..0, file: number };
             if self.read_next(&mut readers[number], &mut head)? {
                 heads.push(Reverse(head));
@@ -133,7 +144,7 @@ fn bound_of(line: &[u8]) -> &[u8] {
 }
 
 /// The offset of the first line whose key is not before this one.
-fn offset_of(file: &mut BufReader<File>, length: u64, key: Option<&[u8]>) -> io::Result<u64> {
+fn offset_of(file: &mut BufReader<SortedRange<'_>>, length: u64, key: Option<&[u8]>) -> io::Result<u64> {
     let Some(key) = key else { return Ok(length) };
     let (mut low, mut high) = (0, length);
     while low < high {
@@ -147,8 +158,11 @@ fn offset_of(file: &mut BufReader<File>, length: u64, key: Option<&[u8]>) -> io:
 }
 
 /// The first line that begins at or after an offset, and where it begins.
-fn line_from(file: &mut BufReader<File>, offset: u64) -> io::Result<(u64, Option<Vec<u8>>)> {
-    let mut start = file.seek(SeekFrom::Start(offset.saturating_sub(1)))?;
+fn line_from(file: &mut BufReader<SortedRange<'_>>, offset: u64) -> io::Result<(u64, Option<Vec<u8>>)> {
+    let mut start = offset.saturating_sub(1);
+    // A relative seek keeps the buffer, which spares the last steps of a search their reads.
+    let position = file.stream_position()?;
+    file.seek_relative(start.cast_signed() - position.cast_signed())?;
     if offset > 0 {
         start += file.skip_until(b'\n')? as u64;
     }
@@ -156,21 +170,6 @@ fn line_from(file: &mut BufReader<File>, offset: u64) -> io::Result<(u64, Option
     match file.read_until(b'\n', &mut line)? {
         0 => Ok((start, None)),
         _ => Ok((start, Some(line))),
-    }
-}
-
-/// Opens its file for each read, so that any number of files can be merged.
-struct FileRange<'a> {
-    path: &'a Path,
-    range: Range<u64>,
-}
-
-impl Read for FileRange<'_> {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let count = self.range.end.saturating_sub(self.range.start).min(buffer.len() as u64) as usize;
-        File::open(self.path)?.read_exact_at(&mut buffer[..count], self.range.start)?;
-        self.range.start += count as u64;
-        Ok(count)
     }
 }
 

@@ -1,6 +1,7 @@
 # shellcheck shell=bash
 # The stages of dcrun --map, --combine and --reduce. A rank calls map_piece, the merge calls reduce.
-# dcrun sets end_input and end_output, the filters at the ends of a piece; dcrun, its own path; and sort_by.
+# dcrun sets end_input and end_output, the filters at the ends of a piece; dcrun, its own path; sort_by; and scheduler,
+# an address, if the mappers' output stays on their nodes.
 # shellcheck disable=SC2154
 set -o pipefail
 
@@ -9,6 +10,36 @@ user() {
     # The line below must not complete a command that lacks its end.
     [ -z "$("$BASH" -O extglob -n -c "$1" 2>&1)" ] || { "$BASH" -o pipefail -c "$1" bash "${@:2}"; return; }
     "$BASH" -o pipefail -c "$1"$'\n''set -- $? "${PIPESTATUS[-1]}"; [ "$1 $2" = "141 0" ] || exit "$1"' bash "${@:2}"
+}
+
+# dc_program NAME: prints where this node has a program that dcrun has sent. The original may need the files beside it.
+dc_program() {
+    local copy=$DC_BCAST_DIR/${1##*/}
+    if cmp -s -- "$1" "$copy"; then printf %s "$1"; else printf %s "$copy"; fi
+}
+
+# Passes its input on to standard error, except the lines for Hadoop's reporter, and prints the sum of each counter.
+# awk holds its input back, so it starts only at the first such line.
+add_counters() {
+    local LC_ALL=C line
+    while IFS= read -r line && [[ $line != reporter:* ]]; do printf '%s\n' "$line" >&2; done
+    [[ $line = reporter:* ]] || { printf %s "$line" >&2; return; }
+    { printf '%s\n' "$line"; cat; } | LC_ALL=C awk -v whose="$1" '
+        /^reporter:status:/ { next }
+        /^reporter:counter:.*,.*, *[-+]?[0-9]+[ \r]*$/ {
+            match($0, /,[^,]*$/)
+            sums[substr($0, 18, RSTART - 18)] += substr($0, RSTART + 1)
+            next
+        }
+        { print | "cat >&2" }
+        END { for (name in sums) printf "dc: counter of %s: %s = %.0f\n", whose, name, sums[name] }'
+}
+
+# with_counters WHOSE COMMAND...: only a command that succeeds has its counters printed.
+with_counters() {
+    local sums
+    { sums=$("${@:2}" 2>&1 >&3 3>&- | add_counters "$1" 3>&-); } 3>&1 || exit
+    [ -z "$sums" ] || printf '%s\n' "$sums" >&2
 }
 
 # Runs a command whose reader may stop early.
@@ -86,6 +117,33 @@ download() {
     rm -f "$2.version" && mv "$2.new" "$2" && printf %s "$version" >"$2.version"
 }
 
+# rclone_name URL: prints what rclone calls an object in a store.
+rclone_name() {
+    case $1 in
+    s3://*) printf %s ":s3,env_auth:${1#s3://}" ;;
+    gs://*) printf %s ":gcs,env_auth:${1#gs://}" ;;
+    *) printf %s "${1#rclone:}" ;;
+    esac
+}
+
+# run_rclone URL ARGUMENT...: the object takes the place of the argument {}, or comes last.
+run_rclone() (
+    local endpoint=${RCLONE_S3_ENDPOINT:-${AWS_ENDPOINT_URL_S3:-${AWS_ENDPOINT_URL-}}} name words=("${@:2}")
+    name=$(rclone_name "$1")
+    if [[ $1 = s3://* && -n $endpoint ]]; then
+        export RCLONE_S3_ENDPOINT=$endpoint RCLONE_S3_PROVIDER=${RCLONE_S3_PROVIDER:-Other}
+    fi
+    if [ "${3-}" = '{}' ]; then words=("$2" -- "$name" "${@:4}"); else words+=(-- "$name"); fi
+    TZ=UTC RCLONE_LOG_LEVEL=${RCLONE_LOG_LEVEL:-ERROR} exec rclone "${words[@]}"
+)
+
+# describe FILE|URL FORMAT: prints a file's figures as stat does, or an object's size and time.
+describe() {
+    [[ $1 != /* ]] || { stat --dereference --format="$2" "$1"; return; }
+    [[ $(run_rclone "$1" lsjson --stat --no-mimetype) =~ \"Size\":\ *([0-9]+).*\"ModTime\":\ *\"([-0-9T:]{19}) ]] &&
+        echo "${BASH_REMATCH[1]} ${BASH_REMATCH[2]}"
+}
+
 # fetch URL: prints the path of a current copy in this node's cache, from which files go after a week without use.
 fetch() {
     local cache=${DC_MAP_CACHE:-/var/tmp/dc-map-cache-$UID} copy
@@ -98,27 +156,43 @@ fetch() {
     exec 9>"$copy.lock" && flock 9 || return
     find "$cache" -maxdepth 1 -name 'dc-*.lock' -mtime +7 | while read -r old; do rm -f "${old%.lock}"{,.version,.new,.lock}; done
     case $1 in
-    rclone:*) rclone copyto -- "${1#rclone:}" "$copy" && [ -f "$copy" ] || return ;;
-    s3://*) rclone copyto ":s3,env_auth:${1#s3://}" "$copy" && [ -f "$copy" ] || return ;;
-    gs://*) rclone copyto ":gcs,env_auth:${1#gs://}" "$copy" && [ -f "$copy" ] || return ;;
+    rclone:* | s3://* | gs://*) run_rclone "$1" copyto {} "$copy" && [ -f "$copy" ] || return ;;
     *) download "$1" "$copy" || return ;;
     esac
     printf %s "$copy"
 }
 
-# read_piece FILE NAME [OFFSET BYTES [HEADER_BYTES]]
+# read_bytes FILE|URL [OFFSET BYTES]
+read_bytes() {
+    if [ "${3-}" = 0 ]; then
+        return
+    elif [[ $1 = /* ]]; then
+        dd if="$1" iflag=skip_bytes,count_bytes skip="${2:-0}" ${3:+count=$3} bs=128K status=none
+    else
+        run_rclone "$1" cat ${3:+--offset=$2 --count=$3}
+    fi
+}
+
+# read_bgzip FILE BYTES HEADER_BYTES BLOCKS_OFFSET BLOCKS_BYTES SKIPPED. All blocks are read, for their checksums.
+read_bgzip() {
+    [ "$3" = 0 ] || may_be_cut gzip -dc <"$1" | head -c "$3" || return
+    read_bytes "$1" "$4" "$5" | gzip -dc | { dd iflag=skip_bytes,count_bytes,fullblock skip="$6" count="$2" bs=128K status=none && cat >/dev/null; }
+}
+
+# read_piece FILE NAME, and the arguments of map_piece from OFFSET on.
 read_piece() {
     if [ -n "$reader" ]; then
         # shellcheck disable=SC2094
         user "$reader" "$1" <"$1"
         return
     fi
-    case $2 in
-    *.gz) gzip -dc <"$1" ;;
-    *.bz2) bzip2 -dc <"$1" ;;
-    *.xz) xz -dc <"$1" ;;
-    *.zst) zstd -dc <"$1" ;;
-    *) head -c "${5:-0}" <"$1" && dd if="$1" iflag=skip_bytes,count_bytes skip="${3:-0}" ${4:+count=$4} bs=128K status=none ;;
+    case ${8-}:$2 in
+    bgzip:*) read_bgzip "$1" "$4" "$7" "${@:9}" ;;
+    *.gz) read_bytes "$1" | gzip -dc ;;
+    *.bz2) read_bytes "$1" | bzip2 -dc ;;
+    *.xz) read_bytes "$1" | xz -dc ;;
+    *.zst) read_bytes "$1" | zstd -dc ;;
+    *) read_bytes "$1" 0 "${7:-0}" && read_bytes "$1" "${3-}" "${4-}" ;;
     esac | "$end_input"
 }
 
@@ -159,10 +233,22 @@ number_partitions() {
         { printf "%05d%s\n", $1, substr($0, length($1) + 1) }'
 }
 
-# store FILE: sorts the lines for the reducers, or else passes them on.
+# deliver FILE: passes a subtask's output on, or keeps it for the store.
+deliver() {
+    if [ -z "$output" ]; then cat; else cat >"$1"; fi
+}
+
+# upload FILE NUMBER COUNT: the name tells a reader how many parts there must be.
+upload() {
+    local part
+    printf -v part 'part-%07d-of-%07d' "$2" "$3"
+    run_rclone "$output/$part" moveto --ignore-times "$1"
+}
+
+# store FILE: sorts the lines for the reducers, or else delivers them.
 store() {
     if [ "$reducers" = 0 ]; then
-        cat
+        deliver "$1"
     elif [ -z "$partitioner" ]; then
         by_key >"$1"
     else
@@ -188,46 +274,87 @@ describe_task() {
     hadoop job_reduces mapred_reduce_tasks "$([ "$reducers$end_output" = 0whole_lines ] && echo 1 || echo "$reducers")"
 }
 
-# map_piece MAPPER COMBINER FILE [OFFSET BYTES SIZE MTIME [HEADER_BYTES]]
+# map_part MAPPER COMBINER OFFSET BYTES: maps one piece of a decompressor's output.
+map_part() {
+    hadoop map_input_start map_input_start "$3"
+    hadoop map_input_length map_input_length "$4"
+    user "$1" | combine "$2"
+    finish " on $name, unpacked bytes $3 to $(($3 + $4))" 'the mapper' "${PIPESTATUS[0]}" 'the combiner' "${PIPESTATUS[1]}"
+}
+
+# map_stream MAPPER COMBINER PIECE_BYTES RECORDS HEADER
+map_stream() {
+    local script
+    script="set -o pipefail; sort_by=${sort_by-}; $(declare -p name end_output; declare -f); map_part \"\$@\""
+    "$dcrun" --dc-map-stream "$workers" "${@:3}" "$BASH" -c "$script" map "$1" "$2"
+}
+
+# commit_output FILE: makes the whole output of a mapper available.
+commit_output() {
+    if [ "$reducers" = 0 ]; then
+        [ -z "$output" ] || upload "$1" "$DC_SUBTASK" "$DC_SUBTASKS_TOTAL"
+    elif [ -n "$scheduler" ]; then
+        # The scheduler knows which attempt counts, and compares this result with that of a lost one.
+        sync "$1" "${1%/*}" "$DC_SPOOL" && cksum <"$1"
+    else
+        # The first whole output stays, so that all reducers read the same.
+        sync "$1" && { ln "$1" "${1%.*}" 2>/dev/null || mv -n "$1" "${1%.*}"; } && rm -f "$1" && sync "${1%/*}" "$DC_SPOOL"
+    fi
+}
+
+# map_piece MAPPER COMBINER FILE [OFFSET BYTES SIZE MTIME [HEADER_BYTES [HOW]]]
 # map_piece MAPPER COMBINER reducer NUMBER MAPPERS
 # FILE is an absolute path, a URL, or a path in the job's directory.
+# HOW is "bgzip BLOCKS_OFFSET BLOCKS_BYTES SKIPPED" or "stream PIECE_BYTES RECORDS HEADER".
 map_piece() {
     local reader=${DC_MAP_READER-} reducers=${DC_MAP_REDUCERS-0} partitioner=${DC_MAP_PARTITIONER-} reducer=${DC_MAP_REDUCER-}
-    unset DC_MAP_SCRIPT DC_MAP_READER DC_MAP_REDUCERS DC_MAP_PARTITIONER DC_MAP_REDUCER DC_MAP_SORT
-    [ "$3" != reducer ] || reduce_range "$4" "$5"
-    local file=$3 ending=$3 format='%s %Y' known=${6:+$6 $7} sorted=$DC_SPOOL/map/sorted-$DC_SUBTASK statuses name found before
+    local output=${DC_MAP_OUTPUT-} workers=${DC_MAP_WORKERS-1} kept=$DC_SPOOL/map/sorted-$DC_SUBTASK.$DC_ATTEMPT
+    unset DC_MAP_{SCRIPT,READER,REDUCERS,PARTITIONER,REDUCER,SORT,OUTPUT,WORKERS}
+    [ -x "$dcrun" ] || dcrun=dcrun
+    [ -z "${DC_BCAST_DIR-}" ] || export -f dc_program
+    [ "$reducers$output" = 0 ] || { mkdir -p "${kept%/*}" && rm -f "${kept%.*}".*; } || exit
+    if [ "$3" = reducer ]; then
+        with_counters "subtask $DC_SUBTASK" reduce_range "$4" "$5"
+    else
+        with_counters "subtask $DC_SUBTASK" map_range "$@"
+    fi
+}
+
+map_range() {
+    local file=$3 ending=$3 format='%s %Y' known=${6:+$6 $7} statuses name found before=
     printf -v name %q "$DC_MAP_FILE"
     [[ $file != file://* ]] || { file=/${file#file://*/} && printf -v file %b "${file//%/\\x}"; }
-    case $file in
-    map/*) file=$DC_SPOOL/$file format=%s known=$6 ;;
-    /*)
+    [[ $file != map/* ]] || file=$DC_SPOOL/$file format=%s known=$6
+    if [[ $file = /* ]]; then
         if [ ! -e "$file" ] && [ -e "${DC_BCAST_DIR:-/nonexistent}/${file##*/}" ]; then
             file=$DC_BCAST_DIR/${file##*/} format=%s known=${6-}
         fi
         [ -e "$file" ] || exit 66
-        ;;
-    *) file=$(fetch "$3") ending=${3%%[?#]*} || finish " on $HOSTNAME" "fetching $name" $? ;;
-    esac
+    elif [[ -z $known || -n $reader ]]; then
+        file=$(fetch "$3") ending=${3%%[?#]*} format=%s known=${6-} || finish " on $HOSTNAME" "fetching $name" $?
+    fi
     describe_task m "$DC_SUBTASK"
     hadoop map_input_file map_input_file "$DC_MAP_FILE"
-    hadoop map_input_start map_input_start "${4-0}"
-    hadoop map_input_length map_input_length "${5-$(stat --dereference --format=%s "$file")}"
-    [ "$reducers" = 0 ] || { mkdir -p "${sorted%/*}" && rm -f "$sorted".*; } || exit
-    before=$(stat --dereference --format='%s %y' "$file")
-    may_be_cut read_piece "$file" "$ending" "${4-}" "${5-}" "${8-}" | user "$1" | combine "$2" | store "$sorted.$DC_ATTEMPT"
-    statuses=("${PIPESTATUS[@]}")
-    found=$(stat --dereference --format="$format" "$file")
-    if [[ -n $known && $found != "$known" || $3 = /* && $before != "$(stat --dereference --format='%s %y' "$file")" ]]; then
+    hadoop map_input_start map_input_start "${4:-0}"
+    hadoop map_input_length map_input_length "${5:-$(describe "$file" %s)}"
+    [[ $3 != /* ]] || before=$(describe "$file" '%s %y')
+    if [ "${9-}" = stream ]; then
+        may_be_cut read_piece "$file" "$ending" | map_stream "$1" "$2" "${@:10}" | store "$kept"
+        statuses=("${PIPESTATUS[@]:0:2}" 0 "${PIPESTATUS[2]}")
+    else
+        may_be_cut read_piece "$file" "$ending" "${@:4}" | user "$1" | combine "$2" | store "$kept"
+        statuses=("${PIPESTATUS[@]}")
+    fi
+    found=$(describe "$file" "$format") || finish " on $HOSTNAME" "looking for $name" 1
+    if [[ -n $known && $found != "$known" || -n $before && $before != "$(describe "$file" '%s %y')" ]]; then
         echo "dc: $name has changed since the job began, or on $HOSTNAME is a copy with another size or date" >&2
         exit 1
     fi
-    if [ "$reducers" != 0 ] && [ "${statuses[*]}" = '0 0 0 0' ]; then
-        # The first whole output stays, so that all reducers read the same.
-        sync "$sorted.$DC_ATTEMPT" && { ln "$sorted.$DC_ATTEMPT" "$sorted" 2>/dev/null || mv -n "$sorted.$DC_ATTEMPT" "$sorted"; } &&
-            rm -f "$sorted.$DC_ATTEMPT" && sync "${sorted%/*}" "$DC_SPOOL"
+    if [ "${statuses[*]}" = '0 0 0 0' ]; then
+        commit_output "$kept"
         statuses[3]=$?
     fi
-    finish " on $name${4:+, bytes $4 to $((${4-0} + ${5-0}))}" reading "${statuses[0]}" 'the mapper' "${statuses[1]}" \
+    finish " on $name${4:+, bytes $4 to $((${4:-0} + ${5:-0}))}" reading "${statuses[0]}" 'the mapper' "${statuses[1]}" \
         'the combiner' "${statuses[2]}" "${partitioner:+the partitioner or }storing the output" "${statuses[3]}"
 }
 
@@ -242,16 +369,27 @@ run_reducer() {
 
 # reduce_range NUMBER MAPPERS
 reduce_range() {
-    local bounds=ranges
+    local bounds=ranges address=$scheduler statuses
     [ -z "$partitioner" ] || bounds=partitions
-    [ -x "$dcrun" ] || dcrun=dcrun
+    # The submitting host may have used a socket of its own.
+    [[ -z $scheduler || -z ${DC_VOUCH-} ]] || address=${DC_VOUCH%% *}
     describe_task r "$1"
-    "$dcrun" --dc-shuffle "$DC_SPOOL/map" "$2" "$reducers" "$1" "${sort_by-key}" $bounds | run_reducer "$reducer"
-    finish " in reducer $1" reading "${PIPESTATUS[0]}" 'the reducer' "${PIPESTATUS[1]}"
+    "$dcrun" --dc-shuffle "$DC_SPOOL/map" "$2" "$reducers" "$1" "${sort_by-key}" $bounds ${address:+"$address"} |
+        run_reducer "$reducer" | deliver "$kept"
+    statuses=("${PIPESTATUS[@]}")
+    if [[ -n $output && ${statuses[*]} = '0 0 0' ]]; then
+        upload "$kept" "$1" "$reducers"
+        statuses[2]=$?
+    fi
+    finish " in reducer $1" reading "${statuses[0]}" 'the reducer' "${statuses[1]}" 'storing the output' "${statuses[2]}"
 }
 
 # reduce REDUCER
 reduce() {
+    with_counters 'the reducer' reduce_all "$1"
+}
+
+reduce_all() {
     local partitioner=
     hadoop task_ismap mapred_task_is_map false
     hadoop task_partition mapred_task_partition 0

@@ -66,7 +66,7 @@ pub(crate) fn add_spare_ranks(job: &mut NewJobRequest, nodes: &[NodeRow]) -> Res
 }
 
 /// Prepares a new job for submission to a scheduler. It gets a directory on this host only with `--continue`, or to
-/// store a domain read from a pipe.
+/// store what it has read from a pipe.
 ///
 /// # Errors
 /// If the request is invalid.
@@ -100,11 +100,13 @@ pub(crate) fn prepare_new_cluster_job(
     let (source, kept_bytes) = draft.stdin_source(at)?;
     let input = (stdin::relay_for_cluster(source)?, kept_bytes);
     // Nodes are more likely to share the working directory than the user's home.
-    let for_map = if draft.record.options.second_stage.is_some() || !draft.piped_inputs.is_empty() {
-        Some(PathBuf::from(format!("dc-map-{:.8}.job", draft.record.uuid.to_string())))
-    } else {
-        None
-    };
+    let is_shared = matches!(&job.work, crate::request::SubtaskSource::Pieces(map) if map.shares_directory());
+    let for_map =
+        if is_shared && (draft.record.options.second_stage.is_some() || !draft.piped_inputs.is_empty()) {
+            Some(PathBuf::from(format!("dc-map-{:.8}.job", draft.record.uuid.to_string())))
+        } else {
+            None
+        };
     let is_logged = job.options.items.as_ref().is_some_and(|items| items.is_logged);
     let has_home = run_options.continues || is_logged || for_map.is_some();
     if !has_home {
@@ -130,14 +132,20 @@ pub(crate) fn prepare_new_cluster_job(
             return Err(dc_spool::SpoolError::NotEmpty(results).into());
         }
     }
-    if home.is_none() && draft.piped_domain.is_some() {
+    if home.is_none() && (draft.piped_domain.is_some() || !draft.piped_inputs.is_empty()) {
         let OwnedJobDirectory { spool, .. } = draft.create_directory(directory, &[], at)?;
-        let path = spool.path().join(layout::DOMAIN_FILE);
-        if let Err(error) = broadcast::add_piped_domain(&path, &mut draft.record) {
+        let mut piped =
+            Vec::from_iter((0..draft.piped_inputs.len()).map(crate::map::inputs::piped_input_name));
+        let mut added = broadcast::add_files_to_record(&piped, spool.path(), &mut draft.record).map(drop);
+        if draft.piped_domain.is_some() {
+            piped.push(layout::DOMAIN_FILE.into());
+            added = broadcast::add_piped_domain(&spool.path().join(layout::DOMAIN_FILE), &mut draft.record);
+        }
+        if let Err(error) = added {
             let _ = spool.remove(); // Only what was just made is in it; the first error is the one to tell.
             return Err(error);
         }
-        files.push(path);
+        files.extend(piped.iter().map(|name| spool.path().join(name)));
     }
     let node_request = draft.job.nodes.node_request.clone();
     let prediction = RunPrediction::for_new_job(

@@ -257,6 +257,9 @@ impl JobDraft {
     /// Does what a plan does not: makes the directory of `--save-state`, and prepares to save the job's command. In a rerun,
     /// this takes the rows that are kept out of the job.
     pub(crate) fn prepare_to_run(&mut self, at: &ProcessEnv) -> Result<(), JobSetupError> {
+        if let SubtaskSource::Pieces(map) = &self.job.work {
+            map.check_output_is_free()?;
+        }
         self.job.chain.apply(&mut self.record, &at.cwd, !self.job.nodes.dependencies.after.is_empty())?;
         let recording = crate::rerun::record_dcrun_job(&self.job, &mut self.record, self.list.as_ref(), at);
         self.recording = recording.map_err(Box::new)?;

@@ -86,7 +86,8 @@ pub(crate) fn build_subtasks(
 ) -> Result<BuiltSubtasks, JobSetupError> {
     let mut is_first = true;
     let mut built = mpi::build_mpmd_subtasks(job, |job| {
-        let (built, is_first) = (build_for_program(job, cwd, topology)?, std::mem::take(&mut is_first));
+        let (built, is_first) =
+            (build_for_program(job, cwd, nodes, topology)?, std::mem::take(&mut is_first));
         match built.domain.as_ref().filter(|found| !is_first && found.domain.mesh_order().is_some()) {
             Some(found) => Err(JobSetupError::Domain {
                 path: found.file.path.clone(),
@@ -102,9 +103,24 @@ pub(crate) fn build_subtasks(
     Ok(BuiltSubtasks { subtasks: apply_default_memory(built.subtasks, job.memory)?, ..built })
 }
 
+/// How many mappers fit on each of these nodes, or else on this machine. Memory and devices are asked for one.
+fn mappers_per_node(
+    job: &NewJobRequest,
+    nodes: &[u32],
+    topology: TopologyProvider<'_>,
+) -> Result<u32, JobSetupError> {
+    if job.memory.bytes_for(1) != Some(0) || !job.options.resources.is_empty() {
+        return Ok(1);
+    }
+    let cores = nodes.iter().copied().fold(allowed_cores(job, &topology()?), u32::min);
+    let limits = [job.ranks.unwrap_or(0), job.nodes.node_request.ranks_per_node];
+    Ok(limits.into_iter().filter(|limit| *limit > 0).fold(cores / job.options.cores.max(1), u32::min))
+}
+
 fn build_for_program(
     job: &NewJobRequest,
     cwd: &Path,
+    nodes: &[u32],
     topology: TopologyProvider<'_>,
 ) -> Result<BuiltSubtasks, JobSetupError> {
     match &job.work {
@@ -141,8 +157,9 @@ fn build_for_program(
             .map(|built| BuiltSubtasks { list: Some(dc_sys::hash::identify_bytes(&path, &bytes)), ..built })
         }
         SubtaskSource::Pieces(map) => {
+            let mappers = mappers_per_node(job, nodes, topology)?;
             let MapPieces { subtasks, piped_inputs, notes } =
-                with_signals_unblocked(|| split_into_pieces(map, job.options.cores, cwd))?;
+                with_signals_unblocked(|| split_into_pieces(map, job.options.cores, mappers, cwd))?;
             let list = SubtaskList {
                 subtasks,
                 shared_word_count: job.kernel.len(),

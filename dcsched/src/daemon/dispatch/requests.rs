@@ -128,6 +128,16 @@ impl Daemon {
                 self.on_merge_finished(caller, job, |job| ClusterEvent::MergeEnded { job, status })?
             }
             FromClient::ResultsLost { job, subtasks } => {
+                // A reducer reports the lost output of mappers while its job runs.
+                if let Ok(view) = caller.authorized_job(
+                    &self.core,
+                    dc_model::cluster::client::JobRef::Uuid(job),
+                    Permission::Merge,
+                ) && view.phase() == dc_job::job::JobPhase::Running
+                {
+                    self.step_core(ClusterEvent::ResultsLost { job: view.id, subtasks })?;
+                    return Ok(Reply::None);
+                }
                 self.on_merge_finished(caller, job, |job| ClusterEvent::ResultsLost { job, subtasks })?
             }
             FromClient::ResultsRefused { job, subtasks } => {

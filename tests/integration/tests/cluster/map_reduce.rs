@@ -1,5 +1,6 @@
 //! `dcrun --map` on several hosts: reducers on the nodes, and files that only some nodes have.
 
+use dc_integration::hosts::HostCommand;
 use dc_integration::random::count_from_env;
 use dc_integration::wait::within;
 use dc_integration::{ClusterSpec, TestCluster};
@@ -98,4 +99,66 @@ fn a_file_is_mapped_on_a_node_that_has_it() {
     let kept = format!("{} && ls -d dc-map-*", detached.replace("--detach", "--detach --keep"));
     let _ = cluster.command(0, "sh").arg("-c").arg(kept).run().assert_status(0);
     cluster.assert_clean_shutdown();
+}
+
+/// A shell script in the directory that each host has for itself. `SHARED` serves the test alone.
+fn on_own_disk<'a>(cluster: &'a TestCluster, script: &str) -> HostCommand<'a> {
+    let directory = cluster.host(0).private_dir();
+    let script = format!(
+        "cd {}; export LC_ALL=C SHARED={}\n{script}",
+        directory.display(),
+        cluster.net.shared_dir().display()
+    );
+    cluster.command(0, "bash").arg("-ec").arg(script)
+}
+
+#[test]
+fn a_lost_node_costs_only_its_own_pieces_unless_they_come_out_differently() {
+    for (line_start, reducer_runs) in [("", "0 1 2"), ("$DC_ATTEMPT", "0 0 1 2")] {
+        let spec = ClusterSpec::new(3, 1).lease_ms(6000).keep("local");
+        let Some(cluster) = TestCluster::start("reducers without a shared directory", spec) else { return };
+        // Each node maps one piece. Then only the first node takes work, so the reducers run there in turn.
+        let script = format!(
+            r#"echo 'sed "s/^/{line_start}:/"; hostname >>$SHARED/mapped; until [ -e $SHARED/drained ]; do sleep 0.05; done' >map.sh
+            echo 'cat; echo $mapreduce_task_partition >>$SHARED/reduced; until [ -e $SHARED/go ]; do sleep 0.05; done' >reduce.sh
+            seq 1000 1599 | dcrun --piece 1K --map 'sh map.sh' --reducers 3 --reduce 'sh reduce.sh' - >out &
+            until [ "$(sort -u $SHARED/mapped 2>&- | wc -l)" = 3 ]; do kill -0 $!; sleep 0.05; done
+            dcctl drain n2,n3 >&2; touch $SHARED/drained; wait $!
+            sort -c out; cut -d: -f2 out | sort | cmp - <(seq 1000 1599); sort $SHARED/mapped $SHARED/reduced | xargs"#
+        );
+        let job = on_own_disk(&cluster, &script).start();
+        let shared = cluster.net.shared_dir();
+        let first = within(Duration::from_secs(60), || shared.join("reduced").metadata().ok());
+        assert!(first.is_some(), "{}", job.diagnostics());
+        cluster.host(2).power_off();
+        std::fs::write(shared.join("go"), "").unwrap();
+        let ended = job.finish_within(Duration::from_secs(120)).assert_status(0);
+        assert_eq!(ended.stdout, format!("{reducer_runs} n1 n1 n2 n3\n"), "{ended:?}");
+    }
+}
+
+#[test]
+fn a_directory_that_no_node_sees_is_refused() {
+    let Some(cluster) = TestCluster::start("a map to continue", ClusterSpec::new(2, 1)) else { return };
+    let refused =
+        on_own_disk(&cluster, "seq 9 | dcrun -w n2 --continue job --map cat -").run().assert_status(125);
+    assert!(refused.stderr.contains("no node sees"), "{refused:?}");
+}
+
+/// DC_PAGES is 2 million for 2 GB.
+#[test]
+#[ignore = "needs SeaweedFS: make trust runs it"]
+fn pagerank_through_a_store_equals_the_serial_one_although_a_node_is_lost() {
+    let Some(cluster) = TestCluster::start("PageRank", ClusterSpec::new(3, 1).lease_ms(20_000)) else {
+        return;
+    };
+    let pages = count_from_env("DC_PAGES", 20_000);
+    let limit = Duration::from_secs(300 + pages / 500);
+    let command = on_own_disk(&cluster, include_str!("map_reduce/pagerank.sh"));
+    let job = command.env("PAGES", &pages.to_string()).env("ADDRESS", cluster.host(0).address()).start();
+    let waiting = within(limit, || cluster.net.shared_dir().join("victim").metadata().ok());
+    assert!(waiting.is_some(), "{}", job.diagnostics());
+    cluster.host(2).power_off();
+    let ended = job.finish_within(limit).assert_status(0);
+    println!("trust: three rounds of PageRank through S3 with a lost node: {} bytes", ended.stdout.trim());
 }

@@ -109,6 +109,66 @@ fn reducers_give_what_one_reducer_gives() {
 }
 
 #[test]
+fn compressed_files_give_the_pieces_of_plain_ones() {
+    let test_dir = with_text();
+    let bgzip = r"import struct, sys, zlib
+for text in [*iter(lambda: sys.stdin.buffer.read(700), b''), b'']:
+    body = zlib.compress(text)[2:-4] + struct.pack('<II', zlib.crc32(text), len(text))
+    sys.stdout.buffer.write(b'\x1f\x8b\x08\x04\0\0\0\0\0\xff\x06\0BC\x02\0' + struct.pack('<H', len(body) + 17) + body)";
+    test_dir.write("bgzip.py", bgzip);
+    compare(
+        &test_dir,
+        r#"seq 300 | sed 's/.*/@&\nAC\n+\n@&/' >fastq; { echo '##a'; echo '#b'; seq 1200; printf '#c'; } >vcf
+        for format in fastq vcf; do
+            gzip -k $format; python3 bgzip.py <$format >blocks.gz
+            same "map 'cksum; echo \$map_input_start' --records $format $format.gz blocks.gz" \
+                "map 'cksum; echo \$map_input_start' --records $format $format $format"
+        done
+        same "map 'grep -c ^#' --header '^#' vcf.gz | xargs" 'echo 2 2 3'
+        same 'dcrun -q --map cksum vcf.gz blocks.gz' 'cksum <vcf; cksum <vcf'
+        printf x | dd of=blocks.gz bs=1 seek=99 conv=notrunc status=none; head -c 999 vcf.gz >cut.gz
+        for input in blocks.gz cut.gz; do ! map cat --spool job $input 2>said || exit; rm -rf job; done"#,
+    );
+}
+
+#[test]
+fn mappers_behind_one_decompressor_run_side_by_side() {
+    let test_dir = with_text();
+    let cluster = OneHostCluster::start();
+    test_dir.command("gzip").arg("in").run().assert_status(0);
+    let mapper = "[ $map_input_start = 0 ] || touch later; until [ -e later ]; do sleep 0.02; done; cat";
+    let job = map(&test_dir, &["--map", mapper], "in.gz").env("DC_CONFIG", cluster.path("dc.toml"));
+    assert_eq!(job.run().assert_status(0).stdout_text(), text());
+}
+
+#[test]
+fn counters_count_each_piece_once() {
+    let test_dir = with_text();
+    let mapper = "echo before >&2; sed 's/.*/reporter:counter:Text,lines,1/' >&2; echo reporter:status:x >&2; echo after >&2
+        [ $DC_ATTEMPT != 1 ] || kill -9 $$";
+    let ended = map(&test_dir, &["--map", mapper], "--reduce cat in").run().assert_status(0);
+    let said = ended.assert_stderr(&["before", "after", "dcrun: counter Text,lines = 600\n"]).stderr_text();
+    assert!(!said.contains("reporter:") && !said.contains("counter of"), "{said}");
+}
+
+#[test]
+fn a_store_holds_the_output_that_the_next_job_reads() {
+    if dc_test_support::skip::lacks_programs(&["rclone"]) {
+        return;
+    }
+    let test_dir = with_text();
+    for script in [
+        r#"seq 900 >numbers; same "map cksum --header 1 $store/numbers" 'map cksum --header 1 numbers'"#,
+        r#"map cat --reducers 2 --reduce cat -o $store/sorted numbers; same "map cat $store/sorted" 'sort numbers'"#,
+        "! map cat -o $store/sorted numbers 2>said || exit; grep 'not empty' said",
+        "rm sorted/part-0000001-*; ! map cat $store/sorted/ 2>said || exit; grep 'lacks part-0000001' said",
+        "echo >a; ! map 'echo >>a' --spool job $store/a 2>said || exit; grep 'has changed' said; rm -r job",
+    ] {
+        compare(&test_dir, &format!("export RCLONE_CONFIG=/dev/null; store=rclone:$PWD; {script}"));
+    }
+}
+
+#[test]
 fn a_url_is_fetched_once_until_it_changes() {
     let test_dir = with_text();
     let server = "import http.server as h; s = h.HTTPServer(('127.0.0.1', 0), h.SimpleHTTPRequestHandler); print(s.server_port, flush=True); s.serve_forever()";

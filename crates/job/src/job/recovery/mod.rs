@@ -3,5 +3,6 @@
 pub(super) mod adopt;
 pub(super) mod file_protection;
 pub(super) mod hand_over;
+pub(super) mod lost_outputs;
 pub(super) mod resize;
 pub(super) mod restart;

@@ -18,6 +18,7 @@ mod private_cluster;
 mod results;
 mod resume;
 mod savings;
+mod sharing;
 mod stranded;
 mod submit;
 mod target;

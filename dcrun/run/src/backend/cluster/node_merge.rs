@@ -6,8 +6,7 @@ use crate::prepare::ProcessEnv;
 use crate::prepare::cluster::PreparedClusterJob;
 use dc_client::ClusterError;
 use dc_client::history::JobLogPath;
-use dc_client::log::NodeOutputReader;
-use dc_client::nodes::SocketNodeConnector;
+
 use dc_model::cluster::data::SharedFileId;
 use dc_model::job::MergeKind;
 use dc_model::notify::MERGE_DIRECTORIES_VARIABLE;
@@ -18,12 +17,7 @@ use std::ffi::{OsStr, OsString};
 use std::fs::File;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::time::{Duration, Instant};
 use thiserror::Error;
-
-/// After this time the nodes that were not asked count as unknown.
-const PROBE_TIME_MAX: Duration = Duration::from_secs(3);
 
 /// The arguments are dc.toml, dcrun and its arguments, which end with the job's number. Status 75 asks for another node.
 const MERGE_SCRIPT: &str = r#"[ ! -e "$1" ] || export DC_CONFIG="$1"
@@ -61,7 +55,7 @@ pub(super) fn merge_command(
     dc_client::enrol_for_nodes(&scheduler.nodes, &mut scheduler.connection, &scheduler.target)?;
     let mut directories = Vec::new();
     for directory in needed_directories(job)? {
-        let id = directory_id(directory).filter(|_| may_a_node_see(directory, job, scheduler));
+        let id = directory_id(directory).filter(|_| may_a_node_see(directory, scheduler));
         let id = id.ok_or_else(|| NoNodeMerge::Unseen(directory.to_owned()))?;
         directories.push((JobLogPath::from(directory), id.inode, id.disk));
     }
@@ -107,24 +101,11 @@ fn needed_directories(job: &PreparedClusterJob) -> Result<BTreeSet<&Path>, NoNod
 }
 
 /// Asks the nodes for a new file in a directory. Returns false only if some have answered, and all of these lack it.
-fn may_a_node_see(directory: &Path, job: &PreparedClusterJob, scheduler: &SchedulerSession) -> bool {
-    let Ok(connector) = SocketNodeConnector::new(&scheduler.target, |_| {}) else { return true };
-    let mut reader = NodeOutputReader::new(Some(Arc::new(connector)), nix::unistd::geteuid().as_raw());
-    let probe = directory.join(format!(".dc-probe-{}", job.prepared.record.uuid));
-    if File::create_new(&probe).is_err() {
-        return true;
+fn may_a_node_see(directory: &Path, scheduler: &SchedulerSession) -> bool {
+    match super::sharing::DirectoryProbe::new(directory, scheduler) {
+        Some(mut probe) => !probe.is_seen_nowhere(&scheduler.nodes),
+        None => true,
     }
-    let deadline = Instant::now() + PROBE_TIME_MAX;
-    let mut may_be_seen = true;
-    for node in scheduler.nodes.iter().take_while(|_| Instant::now() < deadline) {
-        let Ok(found) = reader.change_time_on(node, &probe) else { continue };
-        may_be_seen = found.is_some();
-        if may_be_seen {
-            break;
-        }
-    }
-    let _ = std::fs::remove_file(probe);
-    may_be_seen
 }
 
 pub(super) fn is_merge_job() -> bool {

@@ -147,6 +147,9 @@ pub(crate) fn submit(
         // An earlier scheduler would protect the job's files after a lost node too, and so never restart it.
         job.to_mut().wants_restarts = true;
     }
+    if matches!(job.work, crate::request::SubtaskSource::Pieces(_)) {
+        super::sharing::adapt_map(job.to_mut(), spool, &mut scheduler, &session)?;
+    }
     let made = cluster::prepare_new_cluster_job(
         step.map(ScriptStep::uuid),
         &job,

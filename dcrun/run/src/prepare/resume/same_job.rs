@@ -63,6 +63,9 @@ fn command_difference(
     machine: &mut LocalMachine,
 ) -> Option<JobDifference> {
     let mut job = typed.clone();
+    if let SubtaskSource::Pieces(map) = &mut job.work {
+        map.cut_like(record);
+    }
     let built =
         find_mpmd_programs(&mut job, at, false).ok().and_then(|()| rebuild_subtasks(job, &at.cwd, machine));
     // Arguments after the shared ones are stored with the subtasks.
@@ -111,7 +114,7 @@ fn rebuild_subtasks(mut job: NewJobRequest, cwd: &Path, machine: &mut LocalMachi
                 return None;
             }
         }
-        SubtaskSource::Pieces(map) => map.may_be_on_other_nodes = true,
+        SubtaskSource::Pieces(_) => {}
         SubtaskSource::Plain | SubtaskSource::Domain { .. } | SubtaskSource::Weights { .. } => {
             job.work = SubtaskSource::Plain
         }
@@ -128,10 +131,13 @@ fn rebuild_subtasks(mut job: NewJobRequest, cwd: &Path, machine: &mut LocalMachi
 
 /// The subtasks' own arguments and variables, without consecutive repeats, whose number depends on the ranks.
 fn distinct_subtask_arguments(subtasks: &JobSubtasks) -> Vec<Vec<SubtaskArgEntry<'_>>> {
-    // A program's path depends on `--bcast`; its name as typed is among the arguments. A halo depends on its block.
+    // A program's path depends on `--bcast`; its name as typed is among the arguments. A halo depends on its block,
+    // and the mappers behind a decompressor on the machine.
     let counts = |entry: &SubtaskArgEntry<'_>| match entry {
         SubtaskArgEntry::Program { .. } => false,
-        SubtaskArgEntry::Variable(variable) => !variable.starts_with(b"DC_HALO"),
+        SubtaskArgEntry::Variable(variable) => {
+            !variable.starts_with(b"DC_HALO") && !variable.starts_with(b"DC_MAP_WORKERS=")
+        }
         SubtaskArgEntry::Argument(_) => true,
     };
     let mut all: Vec<Vec<_>> = subtasks

@@ -24,6 +24,9 @@ use std::time::{Duration, Instant};
 enum ConsoleCommand {
     PrintMessage(String),
     PrintNoteOnOutput(&'static str),
+    PrintCounters {
+        is_whole: bool,
+    },
     Event(Vec<u8>),
     AttachOutput(UnixStream),
     ShowProgress(JobProgress),
@@ -133,6 +136,11 @@ impl ConsoleHandle {
     /// Prints a dcrun message.
     pub(crate) fn print_message(&self, text: impl Into<String>) {
         self.send_command(ConsoleCommand::PrintMessage(text.into()));
+    }
+
+    /// Prints the totals of the Hadoop counters that ranks have reported.
+    pub(crate) fn print_counters(&self, is_whole: bool) {
+        self.send_command(ConsoleCommand::PrintCounters { is_whole });
     }
 
     /// Prints a dcrun message once a rank has printed anything.

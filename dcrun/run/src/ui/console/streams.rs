@@ -23,6 +23,7 @@ pub(crate) struct ConsoleStreams {
     /// The first failure to write standard output, until it is taken.
     failure: Option<io::Error>,
     has_rank_output: bool,
+    pub hadoop_counters: crate::map::counters::HadoopCounters,
 }
 
 #[derive(Debug)]
@@ -47,6 +48,7 @@ impl ConsoleStreams {
             label,
             failure,
             has_rank_output: false,
+            hadoop_counters: Default::default(),
         }
     }
 

@@ -140,6 +140,11 @@ impl<F: Fn(ConsoleEvent)> ConsoleThread<F> {
     fn on_command(&mut self, command: ConsoleCommand, buffer: &mut [u8]) -> bool {
         match command {
             ConsoleCommand::PrintMessage(text) => self.print_message(&text),
+            ConsoleCommand::PrintCounters { is_whole } => {
+                for line in self.streams.hadoop_counters.totals(is_whole) {
+                    self.print_message(&line);
+                }
+            }
             ConsoleCommand::PrintNoteOnOutput(text) => self.note_on_output = Some(text),
             ConsoleCommand::Event(line) => match self.events {
                 EventSink::Stderr => self.streams.push_messages(|out| out.extend_from_slice(&line)),
@@ -255,9 +260,12 @@ fn drain_frames(frames: &mut FrameBuffer, streams: &mut ConsoleStreams, event_ns
         match frames.next_frame() {
             Ok(None) => return true,
             Ok(Some((kind, body))) => match OutputFrame::decode(kind, body) {
-                Ok(piece) => match event_ns.filter(|_| piece.is_stderr) {
+                Ok(mut piece) => match event_ns.filter(|_| piece.is_stderr) {
                     Some(t_ns) => streams.push_messages(|out| append_output_events(out, &piece, t_ns)),
-                    None => streams.push_rank_output(&piece),
+                    None => {
+                        streams.hadoop_counters.take_from(&mut piece);
+                        streams.push_rank_output(&piece);
+                    }
                 },
                 Err(_) => return false,
             },

@@ -147,6 +147,10 @@ impl ProgressCounters {
         }
     }
 
+    pub(crate) fn has_seen_all_work(&self) -> bool {
+        self.cells_before == 0 && self.done == self.total
+    }
+
     fn has_done_more_than_is_left(&self) -> bool {
         self.cells_done.saturating_sub(self.cells_before) > self.cells_total.saturating_sub(self.cells_done)
     }
