@@ -4,7 +4,7 @@ use crate::netcdf;
 use crate::npy::NpyHeaderError;
 use dc_model::syntax::escape::escaped;
 
-const SUPPORTED_FORMATS_TEXT: &str = "PBM, PGM, .npy, NetCDF, GeoTIFF, ESRI ASCII grids and the meshes of dc-inputs(7) are read, and raw values \
+const SUPPORTED_FORMATS_TEXT: &str = "PBM, PGM, .npy, NetCDF, Zarr, GeoTIFF, ESRI ASCII grids and the meshes of dc-inputs(7) are read, and raw values \
     with their shape and type, as in FILE:90x40,f4be";
 
 /// Why bytes are not a valid domain.

@@ -42,7 +42,7 @@ pub struct DcrunArgs {
     )]
     pub ntasks: Option<String>,
 
-    /// Cut the subtasks from a grid: PBM, PGM, .npy, NetCDF or ESRI ASCII
+    /// Cut the subtasks from a grid: PBM, PGM, .npy, NetCDF, Zarr or ESRI ASCII
     #[arg(
         long,
         value_name = "[mask:|weights:]FILE[:VARIABLE[:CONDITION]]",

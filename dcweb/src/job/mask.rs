@@ -10,7 +10,9 @@ const IMAGE_SIDE_MAX: u32 = 2048;
 /// domain file cannot be read or has changed.
 pub fn render_mask_png(identity: &DomainIdentity) -> Option<Vec<u8>> {
     // Reading a pipe would block, or take another reader's data.
-    std::fs::metadata(&identity.file.path).ok().filter(std::fs::Metadata::is_file)?;
+    if !dc_domain::file::is_stored(&identity.file.path) {
+        return None;
+    }
     let meaning = if identity.kind == DomainKind::Mask {
         CellInterpretation::Mask
     } else {

@@ -182,9 +182,8 @@ fn read_domain_file(
     meaning: CellInterpretation,
     selection: DomainSelection,
 ) -> Result<Domain, KernelDomainError> {
-    let is_file =
-        std::fs::metadata(path).map_err(|error| KernelDomainError::Read(error.to_string()))?.is_file();
-    if !is_file {
+    std::fs::metadata(path).map_err(|error| KernelDomainError::Read(error.to_string()))?;
+    if !file::is_stored(path) {
         return Err(KernelDomainError::Read("it is not a regular file".to_owned()));
     }
     match file::read_domain(path, meaning, selection) {

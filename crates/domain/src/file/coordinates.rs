@@ -11,7 +11,6 @@ use crate::{
 };
 use dc_model::job::FileIdentity;
 use dc_model::syntax::escape::escaped;
-use dc_sys::hash::identify_file;
 use std::ffi::OsString;
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -98,7 +97,6 @@ impl DomainCoordinates {
             Err(_) if selection.variable.is_none() => return plain(false),
             file => file?,
         };
-        let prefix = datasets::read_prefix(&file)?;
         match datasets::open(&file, Some(path), selection)? {
             Some(OpenDataset { data, is_netcdf: true, .. }) => {
                 let layout = NetCdfOutputLayout::for_selected_grid(data.header(), selection)?;
@@ -110,8 +108,8 @@ impl DomainCoordinates {
                 raster(if asks_gdal { tiff::complete_georeference(path, map) } else { map })
             }
             Some(_) => plain(true),
-            None if prefix.starts_with(b"P") => raster(GeoReference::default()),
-            None => match GeoReference::from_esri_header(&prefix, ny) {
+            None if datasets::read_prefix(&file)?.starts_with(b"P") => raster(GeoReference::default()),
+            None => match GeoReference::from_esri_header(&datasets::read_prefix(&file)?, ny) {
                 Some(map) => raster(with_projection(map, path)),
                 None => plain(false),
             },
@@ -316,11 +314,11 @@ pub fn mesh_origin(path: &Path) -> Option<MeshOrigin> {
 }
 
 fn is_pipe(path: &Path) -> bool {
-    path.metadata().is_ok_and(|it| !it.is_file())
+    path.exists() && !super::is_stored(path)
 }
 
 fn check_file_unchanged(path: &Path, hash: &str) -> Result<(), DomainError> {
-    if identify_file(path).is_ok_and(|file| file.hash.to_string() == hash) {
+    if super::identify(path).is_ok_and(|file| file.hash.to_string() == hash) {
         return Ok(());
     }
     Err(DomainError::Unreadable(format!(

@@ -1,6 +1,6 @@
-//! Opens the formats that have variables: NetCDF, GeoTIFF and raw values.
+//! Opens the formats that have variables: NetCDF, Zarr, GeoTIFF and raw values.
 
-use super::{netcdf4, raw, tiff};
+use super::{netcdf4, raw, tiff, zarr};
 use crate::netcdf::{NETCDF_MAGIC, NetCdfHeader};
 use crate::{ArrayDataset, DomainError, DomainSelection, GeoReference};
 use std::fs::File;
@@ -16,7 +16,7 @@ const FORMAT_PREFIX_BYTES: u64 = 4096;
 #[derive(Debug)]
 pub(super) struct OpenDataset {
     pub data: Box<dyn ArrayDataset>,
-    /// Whether the file is NetCDF; other formats have a single variable, named by dc.
+    /// Whether the file is NetCDF or Zarr; other formats have a single variable, named by dc.
     pub is_netcdf: bool,
     pub map: Option<GeoReference>,
 }
@@ -27,7 +27,10 @@ pub(super) fn open(
     path: Option<&Path>,
     selection: &DomainSelection,
 ) -> Result<Option<OpenDataset>, DomainError> {
-    let netcdf = |data| Ok(Some(OpenDataset { data, is_netcdf: true, map: None }));
+    let netcdf = |data: Box<dyn ArrayDataset>| Ok(Some(OpenDataset { data, is_netcdf: true, map: None }));
+    if let Some(store) = path.filter(|path| zarr::is_store(path)) {
+        return netcdf(Box::new(zarr::open(store)?));
+    }
     let own = || file.try_clone().map_err(unreadable);
     if let Some(shape) = selection.variable.as_deref().and_then(raw::RawArrayShape::parse) {
         return Ok(Some(OpenDataset { data: Box::new(shape?.open(own()?)?), is_netcdf: false, map: None }));

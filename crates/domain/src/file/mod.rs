@@ -8,6 +8,7 @@ mod netcdf4;
 mod openfoam;
 mod raw;
 mod tiff;
+mod zarr;
 
 pub use coordinates::{DomainCoordinates, mesh_origin};
 pub use meshes::{read_mesh, read_mesh_positions};
@@ -21,7 +22,8 @@ use crate::mesh::{MeshOrigin, NetCdfCells, PartitionedMesh};
 use dc_model::format::format_count;
 use dc_model::job::{DomainIdentity, DomainKind, FileIdentity};
 use dc_model::syntax::escape::escaped;
-use dc_sys::hash::hash_chunks;
+use dc_sys::files::FileError;
+use dc_sys::hash::{hash_chunks, identify_file};
 use nix::sys::memfd::{MFdFlags, memfd_create};
 use std::ffi::OsStr;
 use std::fs::File;
@@ -67,6 +69,20 @@ impl DomainFile {
     }
 }
 
+/// Whether a domain can be read from `path` again and again, as from a regular file or a Zarr store.
+#[must_use]
+pub fn is_stored(path: &Path) -> bool {
+    path.is_file() || zarr::is_store(path)
+}
+
+/// Computes the identity of a domain's regular file or Zarr store.
+///
+/// # Errors
+/// When it cannot be read, or is neither.
+pub fn identify(path: &Path) -> Result<FileIdentity, FileError> {
+    if zarr::is_store(path) { zarr::identify(path) } else { identify_file(path) }
+}
+
 /// Splits `FILE:SELECTION`. File names may contain colons, so the longest prefix that names an existing file wins. If
 /// none exists, the whole argument is the file name.
 ///
@@ -74,7 +90,9 @@ impl DomainFile {
 /// When the text after the file name is not a valid selection.
 pub fn split_path_and_selection(given: &Path) -> Result<(PathBuf, DomainSelection), DomainSelectionError> {
     let bytes = given.as_os_str().as_bytes();
-    let exists = |path: &Path| std::fs::metadata(path).is_ok_and(|metadata| !metadata.is_dir());
+    let exists = |path: &Path| {
+        std::fs::metadata(path).is_ok_and(|metadata| !metadata.is_dir() || zarr::is_store(path))
+    };
     let colons = bytes.iter().enumerate().rev().filter(|(_, byte)| **byte == b':').map(|(at, _)| at);
     let colons = if exists(given) { None } else { Some(colons) };
     for at in colons.into_iter().flatten() {
@@ -122,7 +140,7 @@ pub fn read(
     selection: DomainSelection,
 ) -> Result<DomainFile, DomainFileError> {
     let mut file = File::open(path)?;
-    if file.metadata()?.is_file() {
+    if is_stored(path) {
         return read_with_identity(file, path, Some(path), meaning, selection);
     }
     let mut bytes = Vec::new();
@@ -167,8 +185,12 @@ fn read_with_identity(
         header.variable(name).and_then(packed_limits_warning),
         ineffective_zeros_note(&domain),
     ];
-    (&file).rewind()?;
-    let file = identity(hash_chunks(file, |_| io::Result::Ok(()))?);
+    let file = if file.metadata()?.is_dir() {
+        zarr::identify(path).map_err(io::Error::other)?
+    } else {
+        (&file).rewind()?;
+        identity(hash_chunks(file, |_| io::Result::Ok(()))?)
+    };
     let chunk = grid_chunk(&*opened.data, &selection);
     Ok(DomainFile { domain, file, selection, chunk, notes: notes.into_iter().flatten().collect() })
 }

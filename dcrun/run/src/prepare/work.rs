@@ -310,7 +310,7 @@ fn build_from_domain(
     topology: TopologyProvider<'_>,
 ) -> Result<BuiltSubtasks, JobSetupError> {
     let piped_domain = match std::fs::metadata(file) {
-        Ok(meta) if !meta.is_file() => Some(with_signals_unblocked(|| read_user_file(file))?),
+        Ok(_) if !file::is_stored(file) => Some(with_signals_unblocked(|| read_user_file(file))?),
         _ => None,
     };
     let axes = file::cut_axes(file, piped_domain.as_deref(), selection).map_err(domain_file_error(file))?;

@@ -211,7 +211,7 @@ fn slow_nodes(
 
 /// Rereads the job's domain; `None` unless its file is unchanged.
 fn reread_unchanged_domain(record: &JobRecord) -> Option<Domain> {
-    let grid = times::job_grid_identity(record).filter(|grid| grid.file.path.is_file())?;
+    let grid = times::job_grid_identity(record).filter(|grid| dc_domain::file::is_stored(&grid.file.path))?;
     let meaning =
         if grid.kind == DomainKind::Mask { CellInterpretation::Mask } else { CellInterpretation::Weights };
     let selection = if grid.selection.is_empty() {

@@ -16,7 +16,6 @@ use dc_model::{GridBlock, Subtask, SubtaskId};
 use dc_spool::journal::JobJournalReplay;
 use dc_spool::spool::Spool;
 use dc_sys::files::escaped;
-use dc_sys::hash;
 use std::collections::BTreeSet;
 
 /// The domain's identity for a new job's record, with block hashes if the job uses `--continue`.
@@ -57,7 +56,7 @@ pub(crate) fn apply_domain_edit(
     let Some(old) = record.domain.clone() else { return Ok(None) };
     if crate::prepare::work::is_mesh(&old)
         && let Some(MeshOrigin { path, hash: old_hash, .. }) = file::mesh_origin(&old.file.path)
-        && let Ok(current) = hash::identify_file(&path)
+        && let Ok(current) = file::identify(&path)
         && current.hash.to_string() != old_hash
     {
         return Err(JobSetupError::DomainChanged {
@@ -66,7 +65,7 @@ pub(crate) fn apply_domain_edit(
         });
     }
     // A file that cannot be read is reported later, if the job still needs it.
-    match hash::identify_file(&old.file.path) {
+    match file::identify(&old.file.path) {
         Ok(current) if !current.has_same_content(&old.file) => {}
         _ => return Ok(None),
     }

@@ -302,8 +302,7 @@ pub(super) fn check_domain_unchanged(
     let Some(identity) = &record.domain else { return Ok(None) };
     let path = identity.file.path.clone();
     let changed = |remedy| JobSetupError::DomainChanged { path: path.clone(), remedy };
-    if !dc_sys::hash::identify_file(&path).map_err(SpoolError::File)?.has_same_content(&identity.file)
-        && !force
+    if !dc_domain::file::identify(&path).map_err(SpoolError::File)?.has_same_content(&identity.file) && !force
     {
         return Err(changed("--force resumes anyway"));
     }

@@ -44,11 +44,10 @@ pub(super) fn build_from_mesh(
         DomainSplit::Default | DomainSplit::Auto => ranks,
         _ => return refused("a mesh is cut into a number of parts: give --split M, or leave it out"),
     };
-    let hash = match std::fs::metadata(file) {
-        Ok(meta) if meta.is_file() => {
-            dc_sys::hash::identify_file(file).map_err(dc_spool::SpoolError::File)?.hash.to_string()
-        }
-        _ => String::new(),
+    let hash = if dc_domain::file::is_stored(file) {
+        dc_domain::file::identify(file).map_err(dc_spool::SpoolError::File)?.hash.to_string()
+    } else {
+        String::new()
     };
     let selection = selection.to_string();
     let learns_cost = job.split_options.is_learned;
