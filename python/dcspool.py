@@ -634,7 +634,12 @@ def _across_seams(part: Any, axes: Sequence[_Axis]) -> Any:
     """Continues the coordinates of a part of a field into a periodic halo. `axes` are the whole rows and columns."""
     if not hasattr(part, "coords") or len(axes) != 2:
         return part
-    for axis, span in zip(axes, _halo_ranges()):
+    return _continue_coordinates(part, axes, _halo_ranges())
+
+
+def _continue_coordinates(part: Any, axes: Sequence[_Axis], spans: Sequence[Any]) -> Any:
+    """`spans` are the indices of the part on these whole axes, and may lie beyond them."""
+    for axis, span in zip(axes, spans):
         nearest_inside = span.clip(0, axis.length - 1)
         if (span == nearest_inside).all():
             continue

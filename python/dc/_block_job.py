@@ -53,13 +53,13 @@ class _ProgressLine:
             print("\r", end="", file=sys.stderr, flush=True)
 
 
-def run(directory: Path, options: List[str], shows_progress: bool, dims: Sequence[str]) -> None:
+def run(directory: Path, domain: Path, options: List[str], shows_progress: bool, dims: Sequence[str]) -> None:
     """Starts or resumes the job, which writes the file `results`. `dims` are the axes that it cuts."""
     with suppress(FileNotFoundError):
         (directory / "error").unlink()
     events, theirs = os.pipe()
     command = [_job.find_dcrun(), "--quiet", "--die-with-parent", "--mpi=none", f"--json=/dev/fd/{theirs}"]
-    command += ["--continue", str(directory / "job"), "--domain", str(directory / "mask.npy"), "--split", "dynamic"]
+    command += ["--continue", str(directory / "job"), "--domain", str(domain), "--split", "dynamic"]
     command += ["--merge", f"concat:{directory / 'results'}", *options, "--", sys.executable, "-c", _WORKER, str(directory)]
     pipe, line = subprocess.PIPE, _ProgressLine(dims)
     said: List[str] = []

@@ -1,71 +1,52 @@
-"""The kernel of `map_blocks`, and the files by which it gets its task and returns its results."""
+"""The kernel of `map_blocks`, and the results that it returns."""
 
 from __future__ import annotations
 
 import importlib
-import mmap
+import math
 import os
 import pickle
 import struct
 import sys
 import time
 import traceback
+import uuid
 import zlib
 from contextlib import suppress
 from pathlib import Path
-from typing import Any, Callable, Dict, Iterator, List, NamedTuple, Optional, Tuple
+from typing import Any, BinaryIO, Callable, Dict, Iterator, List, Optional, Sequence, Tuple
 
-try:
-    numpy: Any = importlib.import_module("numpy")
-    xarray: Any = importlib.import_module("xarray")
-except ImportError as error:
-    raise ImportError(f"dc.map_blocks needs the package xarray: {sys.executable} -m pip install xarray") from error
+from ._block_call import BlockCaller, Call, Windows
+from ._block_check import EdgeCheck
+from ._block_pieces import SLAB_BYTES, Box, Piece, bounding_box, box_shape, sync, whole_box
+from ._block_task import as_dataset, dcspool, numpy, read_task, xarray
 
 # A rectangle is divided if its cells outside the mask take as long as so many calls of the function.
 _CALLS_PER_DIVISION = 4
 # The first calls are on at most so many cells, until the time of a cell is known.
 _FIRST_CELLS = 64
-_ALIGNMENT = 64
+# A cell's result is taken to be so large until the first one is known.
+_FIRST_CELL_BYTES = 16 << 10
 # Before each pickled result: its length and checksum.
 RESULT_HEAD = struct.Struct("<QI")
-Rectangle = Tuple[slice, slice]
-
-
-class BlockTask(NamedTuple):
-    function: Callable[..., Any]
-    dataset: Any
-    args: Tuple[Any, ...]
-    kwargs: Dict[str, Any]
-    # The axes that are cut. With one, the mask has a single row.
-    dims: Tuple[str, ...]
-
-    def as_dataset(self) -> Any:
-        return _as_dataset(self.dataset)
-
-
-def _as_dataset(data: Any) -> Any:
-    return data.to_dataset(name=BlockResult.ARRAY) if isinstance(data, xarray.DataArray) else data
 
 
 class BlockResult:
-    """What the function has returned for the cells of one subtask."""
-
-    ARRAY = "__array__"
+    """What the function has returned for the cells of one subtask. Kept results name this class and its module."""
 
     def __init__(self, returned: Any, given: Any, dims: Tuple[str, ...]) -> None:
-        if not isinstance(returned, (xarray.Dataset, xarray.DataArray)):
-            raise TypeError(f"the function must return a Dataset or a DataArray, not {type(returned).__name__}")
         # For a DataArray: its name.
         self.array_name: Optional[Tuple[Any]] = (returned.name,) if isinstance(returned, xarray.DataArray) else None
-        returned, given = _as_dataset(returned), _as_dataset(given)
+        returned = as_dataset(returned)
+        given = as_dataset(given)
         self.attributes, self.coordinate_names = returned.attrs, list(returned.coords)
         # Variables on the cells, without cells; those that are the same for all; and the attributes of those that the
         # input has whole.
         self.empty_fields: Dict[Any, Any] = {}
         self.constants: Dict[Any, Any] = {}
         self.unchanged: Dict[Any, Any] = {}
-        # For each call and field: the indices of its cells, and its values with those as the last axis.
-        self.pieces: List[Dict[Any, Tuple[Any, Any]]] = []
+        # For each call and field: a `Piece`. Kept results may have the arguments of `scatter` instead: indices and values.
+        self.pieces: List[Dict[Any, Any]] = []
         for name, variable in returned.variables.items():
             shared = [dim for dim in dims if dim in variable.dims]
             may_be_input = name in given.variables and (name in returned.coords or len(shared) < len(dims))
@@ -76,7 +57,7 @@ class BlockResult:
                 self.unchanged[name] = variable.attrs
             # A data variable may equal the input in one block by chance, as twice zero does.
             if name not in self.unchanged or name not in returned.coords:
-                self.empty_fields[name] = variable.isel({dim: slice(0) for dim in shared}).compute()
+                self.empty_fields[name] = variable.isel({dim: slice(0) for dim in shared}).compute().copy()
         if not any(set(dims) <= set(it.dims) for it in self.empty_fields.values()):
             raise ValueError(f"the function must return a variable on the block's axes {dims}")
 
@@ -91,36 +72,13 @@ class BlockResult:
         self.unchanged = {name: it for name, it in self.unchanged.items() if name in other.unchanged}
 
 
-def _unsendable(error: Exception) -> TypeError:
-    return TypeError(f"function and data cannot be sent to workers ({error}): load() data that no file name opens")
-
-
-def write_task(directory: Path, task: BlockTask, cells: Any) -> None:
-    """Arrays in memory are written beside the pickle, so that a worker maps them and reads only its blocks."""
-    buffers: List[pickle.PickleBuffer] = []
-    try:
-        pickled = importlib.import_module("dc._pack").dumps_by_value(task, buffers.append)
-    except Exception as error:
-        raise _unsendable(error) from error
-    spans = []
-    with open(directory / "arrays", "wb") as file:
-        for buffer in buffers:
-            file.write(bytes(-file.tell() % _ALIGNMENT))
-            spans.append((file.tell(), file.write(buffer.raw())))
-        file.write(b"\0")
-    (directory / "task").write_bytes(pickle.dumps((pickled, spans)))
-    numpy.save(directory / "mask.npy", cells)
-
-
-def _read_task(directory: Path) -> BlockTask:
-    pickled, spans = pickle.loads((directory / "task").read_bytes())
-    with open(directory / "arrays", "rb") as file:
-        arrays = memoryview(mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_COPY))
-    try:
-        task: BlockTask = pickle.loads(pickled, buffers=[arrays[at:at + length] for at, length in spans])
-    except AttributeError as error:
-        raise _unsendable(error) from error
-    return task
+def scatter(indices: Any, values: Any, shape: Sequence[int]) -> Tuple[Box, Any]:
+    """Spreads the last axis of `values` over the box around these flat indices into `shape`. Returns the box and its values."""
+    positions = numpy.unravel_index(indices, shape)
+    box = (*whole_box(values.shape[:-1]), *(slice(int(along.min()), int(along.max()) + 1) for along in positions))
+    spread = numpy.zeros(box_shape(box), values.dtype)
+    spread[(..., *(along - along.min() for along in positions))] = values
+    return box, spread
 
 
 class _CallTimes:
@@ -143,90 +101,98 @@ class _CallTimes:
         return wasted * cell_seconds > _CALLS_PER_DIVISION * self.quickest
 
 
-def _rectangles(cells: Any, times: _CallTimes) -> Iterator[Rectangle]:
-    """Covers the effective cells. Each rectangle is chosen after the one before was timed."""
-    waiting = [(0, cells.shape[0], 0, cells.shape[1])]
-    while waiting:
-        y0, y1, x0, x1 = waiting.pop()
-        rows, columns = (numpy.flatnonzero(cells[y0:y1, x0:x1].any(axis)) for axis in (1, 0))
-        if not len(rows):
-            continue
-        y0, y1, x0, x1 = y0 + int(rows[0]), y0 + int(rows[-1]) + 1, x0 + int(columns[0]), x0 + int(columns[-1]) + 1
-        area = (y1 - y0) * (x1 - x0)
-        if not times.is_worth_dividing(area, area - int(cells[y0:y1, x0:x1].sum())):
-            yield slice(y0, y1), slice(x0, x1)
-        elif y1 - y0 > x1 - x0:
-            waiting += [((y0 + y1) // 2, y1, x0, x1), (y0, (y0 + y1) // 2, x0, x1)]
+def _cover(cells: Any, box: Box, steps: Sequence[int], is_divided: Callable[[Box], bool]) -> Iterator[Box]:
+    """Covers the effective cells by halving at multiples of `steps`. Each box is chosen after the one before was used."""
+    if not cells[box].any():
+        return
+    box = bounding_box(cells, box)
+    counts = [(span.stop - 1) // step - span.start // step + 1 for span, step in zip(box, steps)]
+    if max(counts) == 1 or not is_divided(box):
+        yield box
+        return
+    axis = counts.index(max(counts))
+    middle = (box[axis].start // steps[axis] + counts[axis] // 2) * steps[axis]
+    for half in (slice(box[axis].start, middle), slice(middle, box[axis].stop)):
+        yield from _cover(cells, (*box[:axis], half, *box[axis + 1:]), steps, is_divided)
+
+
+class _Worker:
+    def __init__(self, directory: Path) -> None:
+        self._task = read_task(directory)
+        grid = numpy.asarray(numpy.load(directory / "mask.npy", mmap_mode="r"))
+        self._cells = grid if len(self._task.dims) == 2 else grid[0]
+        self._windows = Windows(self._task, self._cells)
+        self._caller = BlockCaller(self._task, self._windows)
+        self._check = EdgeCheck(directory, self._cells)
+        self._times = _CallTimes()
+        self._input_cell_bytes: float = sum(field.nbytes for field in self._task.fields()) / self._cells.size
+        self._result_cell_bytes: float = _FIRST_CELL_BYTES
+
+    def compute(self, block: Any, file: BinaryIO) -> BlockResult:
+        """Computes a subtask. Its values go to `file` after each call, so that they are never all in memory."""
+        result = None
+        done = 0
+        for box in self._loaded_boxes((slice(block.y0, block.y1), slice(block.x0, block.x1))[-self._cells.ndim:]):
+            begun = time.perf_counter()
+            call = self._caller.call(box)
+            own = BlockResult(call.returned, call.given, self._task.dims)
+            result = result or own
+            result.compare_with(own)
+            variables = as_dataset(call.returned).variables
+            result.pieces.append({name: self._write(variables[name], call, file) for name in own.empty_fields})
+            done += int(self._cells[box].sum())
+            dcspool.progress(done)
+            area = math.prod(map(len, call.own.values()))
+            self._result_cell_bytes = sum(variables[name].nbytes for name in own.empty_fields) / area
+            self._times.add(area, call.seconds, time.perf_counter() - begun - call.seconds)
+            self._check.maybe_check(call, self._caller)
+            del call, variables
+        assert result is not None
+        return result
+
+    def _loaded_boxes(self, block: Box) -> Iterator[Box]:
+        anywhere = [1] * len(block)
+        for part in _cover(self._cells, block, self._task.chunk or anywhere, self._is_too_large_to_load):
+            self._caller.load(part)
+            yield from _cover(self._cells, part, anywhere, self._needs_several_calls)
+
+    def _is_too_large(self, box: Box, cell_bytes: float) -> bool:
+        """To divide a box that is smaller than its halo would save little memory, and repeat much work."""
+        shape = box_shape(box)
+        return math.prod(shape) * cell_bytes > SLAB_BYTES and max(shape) > 4 * max(self._task.halo)
+
+    def _is_too_large_to_load(self, box: Box) -> bool:
+        return self._is_too_large(box, self._input_cell_bytes)
+
+    def _needs_several_calls(self, box: Box) -> bool:
+        if self._is_too_large(box, self._result_cell_bytes):
+            return True
+        cells = self._cells[box]
+        return not self._windows.is_list() and self._times.is_worth_dividing(cells.size, cells.size - int(cells.sum()))
+
+    def _write(self, field: Any, call: Call, file: BinaryIO) -> Piece:
+        if self._windows.is_list():
+            field = field.transpose(..., *call.own)
+            box, values = scatter(call.own[field.dims[-1]], field.values, self._cells.shape)
         else:
-            waiting += [(y0, y1, (x0 + x1) // 2, x1), (y0, y1, x0, (x0 + x1) // 2)]
-
-
-def _part(value: Any, keys: Dict[str, Any]) -> Any:
-    is_labelled = isinstance(value, (xarray.Dataset, xarray.DataArray))
-    return value.isel(keys, missing_dims="ignore") if is_labelled else value
-
-
-def _read_block(task: BlockTask, value: Any, keys: Dict[str, Any]) -> Any:
-    """The block of the data, or of an argument on the same axes."""
-    if not isinstance(value, (xarray.Dataset, xarray.DataArray)):
-        return value
-    labels = {dim: task.dataset[dim][keys[dim]] for dim in keys if dim in value.indexes and dim in task.dataset.indexes}
-    if all(value.indexes[dim].equals(task.dataset.indexes[dim]) for dim in labels):
-        return _part(value, keys).compute(scheduler="synchronous")
-    return _part(value.reindex(labels), {dim: keys[dim] for dim in keys if dim not in labels}).compute(scheduler="synchronous")
-
-
-def _compute(task: BlockTask, mask: Any, block: Any, times: _CallTimes, report: Callable[[int], None]) -> BlockResult:
-    cells, dims = mask[block.y0:block.y1, block.x0:block.x1], task.dims
-    keys = dict(zip(dims[::-1], (slice(block.x0, block.x1), slice(block.y0, block.y1))))
-    inputs = [_read_block(task, it, keys) for it in (task.dataset, *task.args)]
-    result, done = None, 0
-    # On a single axis the effective cells are taken alone.
-    for rows, columns in _rectangles(cells, times) if len(dims) == 2 else [(slice(0, 1), numpy.flatnonzero(cells))]:
-        begun, here = time.perf_counter(), cells[rows, columns]
-        given = [_part(it, dict(zip(dims[::-1], (columns, rows)))) for it in inputs]
-        called = time.perf_counter()
-        # A function may assign to its block.
-        returned = task.function(given[0].copy(deep=False), *given[1:], **task.kwargs)
-        seconds = time.perf_counter() - called
-        if isinstance(returned, (xarray.Dataset, xarray.DataArray)):
-            returned = _aligned(returned, given[0], dims)
-        own = BlockResult(returned, given[0], dims)
-        result = result or own
-        result.compare_with(own)
-        lines = numpy.arange(block.y0, block.y1)[rows], numpy.arange(block.x0, block.x1)[columns]
-        index, variables, piece = numpy.add.outer(lines[0] * mask.shape[1], lines[1])[here], _as_dataset(returned).variables, {}
-        for name in own.empty_fields:
-            shared = [dim for dim in dims if dim in variables[name].dims]
-            values = variables[name].transpose(..., *shared).values
-            piece[name] = (index, values[..., here]) if len(shared) == 2 else (lines[-len(dims):][dims.index(shared[0])], values)
-        result.pieces.append(piece)
-        done += int(here.sum())
-        report(done)
-        times.add(here.size, seconds, time.perf_counter() - begun - seconds)
-    assert result is not None
-    return result
-
-
-def _aligned(returned: Any, given: Any, dims: Tuple[str, ...]) -> Any:
-    """The function's result in the order of its block."""
-    for dim in dims:
-        if dim in returned.indexes and dim in given.indexes and not returned.indexes[dim].equals(given.indexes[dim]):
-            if not returned.indexes[dim].isin(given.indexes[dim]).all():
-                raise ValueError(f"the function has changed the coordinates of {dim}")
-            returned = returned.reindex({dim: given.indexes[dim]})
-        if returned.sizes.get(dim, given.sizes[dim]) != given.sizes[dim]:
-            raise ValueError(f"the function has changed the length of {dim}")
-    return returned
+            starts = [int(call.own[dim][0]) if dim in call.own else 0 for dim in field.dims]
+            box = tuple(slice(start, start + length) for start, length in zip(starts, field.shape))
+            values = field.values
+        return Piece.write(file, field.dims, box, values, with_checksum=True)
 
 
 def main() -> None:
-    dcspool, directory = importlib.import_module("dcspool"), Path(sys.argv[1])
+    directory = Path(sys.argv[1])
     try:
-        task, mask, times = _read_task(directory), numpy.load(directory / "mask.npy", mmap_mode="r"), _CallTimes()
-        while dcspool.next():
-            pickled = pickle.dumps(_compute(task, numpy.asarray(mask), dcspool.block(), times, dcspool.progress), 5)
-            dcspool.result(RESULT_HEAD.pack(len(pickled), zlib.crc32(pickled)) + pickled)
+        worker = _Worker(directory)
+        with open(directory / f"values-{uuid.uuid4().hex}", "wb") as file:
+            sync(directory)
+            while dcspool.next():
+                pickled = pickle.dumps(worker.compute(dcspool.block(), file), 5)
+                # The result refers to these values, so they are on disk first.
+                file.flush()
+                os.fsync(file.fileno())
+                dcspool.result(RESULT_HEAD.pack(len(pickled), zlib.crc32(pickled)) + pickled)
     except Exception as error:
         text, pickled = traceback.format_exc(), b""
         with suppress(Exception):

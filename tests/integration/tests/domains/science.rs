@@ -51,6 +51,21 @@ fn map_blocks_gives_what_xarray_gives() {
 }
 
 #[test]
+fn stencils_on_seeded_blocks_equal_the_whole_field() {
+    run_python_tests("test_stencils.py", "SeededBlocks");
+}
+
+#[test]
+fn halos_and_accessors_reach_the_workers() {
+    run_python_tests("test_stencils.py", "Jobs");
+}
+
+#[test]
+fn zarr_stores_are_domains() {
+    run_python_tests("test_zarr.py", "-v");
+}
+
+#[test]
 fn domains_are_cut_in_space_only() {
     run_python_tests("test_space.py", "-v");
 }

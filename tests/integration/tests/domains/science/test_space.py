@@ -9,7 +9,7 @@ from typing import Any, Dict, List, Tuple
 import dc
 import numpy
 import xarray
-from dc._blocks import _effective_cells
+from dc._block_mask import effective_cells
 from numpy.testing import assert_allclose, assert_array_equal
 from test_science import BY_SHELL, KERNEL, dcrun, refused
 
@@ -80,7 +80,7 @@ class MapBlocks(unittest.TestCase):
             data = xarray.DataArray(RAIN.values, coordinates, RAIN.dims)
             for stored in (data, data.T):
                 for mask in (None, stored > 0, stored.values > 0, numpy.ones(6)):
-                    self.assertEqual(_effective_cells(stored, mask).dims, ("station",), coordinates)
+                    self.assertEqual(effective_cells(stored, mask).dims, ("station",), coordinates)
 
     def test_mask_along_time_hides_values_and_cuts_no_series(self) -> None:
         result = dc.map_blocks(lambda it: it.cumsum("day"), RAIN, mask=RAIN.T > 2, workers=1)

@@ -1,0 +1,123 @@
+"""Notices a function of `map_blocks` whose values depend on the block, such as a stencil without a halo.
+
+A few cells from within a block are computed again as a block of their own, at whose edge they then lie. The second values are
+never used.
+"""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any, Optional, Tuple
+
+from ._block_call import BlockCaller, Call, select
+from ._block_pieces import Box
+from ._block_task import as_dataset, numpy
+
+# The file exists once the job's check is done, and has a line for each difference that was found.
+_VERDICT_FILE = "checked"
+_SIDE_MAX = 16
+# How often a worker tries a block that is too thin or too even for agreement to mean anything.
+_WEAK_CHECKS_MAX = 2
+# The differences that count as rounding, relative to the largest value, by the bytes of a float.
+_ROUNDING = {2: 1e-2, 4: 1e-5, 8: 1e-10}
+# Rounding in large inputs explains a difference of at most this share of a small result, such as an anomaly.
+_CANCELLATION_MAX = 1e-2
+
+
+def found_difference(directory: Path) -> str:
+    verdict = directory / _VERDICT_FILE
+    return verdict.read_text("utf-8").partition("\n")[0] if verdict.exists() else ""
+
+
+class EdgeCheck:
+    def __init__(self, directory: Path, cells: Any) -> None:
+        self._verdict = directory / _VERDICT_FILE
+        self._cells = cells
+        self._weak_checks = 0
+
+    def maybe_check(self, call: Call, caller: BlockCaller) -> None:
+        if self._verdict.exists() or all(len(positions) < 3 for positions in call.own.values()):
+            return
+        dims = tuple(call.own)
+        effective = self._cells[numpy.ix_(*call.own.values())]
+        is_thin = any(own < 3 <= whole for own, whole in zip(effective.shape, self._cells.shape))
+        if is_thin and self._weak_checks >= _WEAK_CHECKS_MAX:
+            return
+        uneven = effective & _uneven_cells(as_dataset(call.returned), dims)
+        box = _inner_box(call, uneven)
+        is_weak = is_thin or box is None
+        box = box or _inner_box(call, effective)
+        if box is None or is_weak and self._weak_checks >= _WEAK_CHECKS_MAX:
+            return
+        self._weak_checks += is_weak
+        try:
+            first = call._replace(returned=call.returned.copy(deep=True))
+            second = caller.call(box)
+            difference = self._compare(first, second)
+            # Near the grid's edge the halos of both blocks may end at the same cell.
+            for dim, length in zip(dims, self._cells.shape):
+                is_weak |= len(second.seen[dim]) == len(call.seen[dim]) < length
+        except Exception:
+            # The job does not need this block, so a function that refuses it must not fail the job.
+            difference = ""
+        if difference or not is_weak:
+            with open(self._verdict, "a", encoding="utf-8") as file:
+                file.write(difference)
+
+    def _compare(self, first: Call, second: Call) -> str:
+        dims = tuple(second.own)
+        effective = self._cells[numpy.ix_(*second.own.values())]
+        before = as_dataset(select(first.returned, second.own, first.own))
+        inputs = [field.values for field in as_dataset(second.given).data_vars.values() if field.dtype.kind == "f"]
+        for name, field in as_dataset(second.returned).data_vars.items():
+            if not set(dims) <= set(field.dims):
+                continue
+            field = field.transpose(..., *dims)
+            new = field.values[..., effective]
+            old = before[name].transpose(*field.dims).values[..., effective]
+            if new.dtype.kind in "fc":
+                differs = ~numpy.isclose(old, new, 0, _tolerance(old, inputs), equal_nan=True)
+            else:
+                differs = (old != new) & ((old == old) | (new == new))
+            if differs.any():
+                what = name if hasattr(second.returned, "data_vars") else "the result"
+                return f"a cell of {what} is {old[differs][:1].tolist()[0]!r} in one block and {new[differs][:1].tolist()[0]!r} in another\n"
+        return ""
+
+
+def _uneven_cells(returned: Any, dims: Tuple[str, ...]) -> Any:
+    """The cells whose value differs from the one before. Where all is missing or dry, any stencil agrees with itself."""
+    uneven = numpy.zeros([returned.sizes[dim] for dim in dims], bool)
+    for field in returned.data_vars.values():
+        if set(dims) <= set(field.dims) and field.dtype.kind != "O":
+            values = field.variable.transpose(..., *dims).values
+            for axis in range(-len(dims), 0):
+                before = numpy.roll(values, 1, axis)
+                differs = (values != before) & (values == values) & (before == before)
+                uneven |= differs.reshape(-1, *uneven.shape).any(axis=0)
+    return uneven
+
+
+def _inner_box(call: Call, candidates: Any) -> Optional[Box]:
+    """A small box off the block's edges, whose corner is the candidate nearest to the middle."""
+    margins = [int(length > 2) for length in candidates.shape]
+    inner = candidates[tuple(slice(margin, length - margin) for margin, length in zip(margins, candidates.shape))]
+    if not inner.any():
+        return None
+    box = []
+    for positions, margin in zip(call.own.values(), margins):
+        side = min(_SIDE_MAX, max(2, len(positions) // 3))
+        lines = numpy.flatnonzero(inner.reshape(len(inner), -1).any(axis=1))
+        corner = lines[abs(lines - (len(inner) - side) // 2).argmin()]
+        chosen = positions[margin:len(positions) - margin][corner:corner + side]
+        box.append(slice(int(chosen[0]), int(chosen[-1]) + 1))
+        inner = inner[corner]
+    return tuple(box)
+
+
+def _tolerance(result: Any, inputs: list[Any]) -> float:
+    def largest(values: Any) -> float:
+        return float(abs(values[numpy.isfinite(values)]).max(initial=0))
+
+    rounding = max(_ROUNDING[min(8, values.real.itemsize)] for values in (result, *inputs))
+    return min(rounding * max(map(largest, (result, *inputs))), _CANCELLATION_MAX * largest(result))
