@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 import time
 from contextlib import suppress
 from typing import Any, Dict, List, NamedTuple, Tuple
@@ -66,8 +67,7 @@ class BlockCaller:
         self._windows = windows
         self._loaded: Window = {}
         self._inputs: List[Any] = []
-        # rioxarray finds a block's place from two cells on each axis. With one it takes that of the whole raster.
-        self._length_min = 2 if hasattr(xarray.DataArray, "rio") and len(task.dims) == 2 else 1
+        self._length_min = 1
 
     def load(self, box: Box) -> None:
         self._inputs = []
@@ -82,7 +82,9 @@ class BlockCaller:
             # squeeze() takes an axis of one cell away. Only a function that minds gets a second cell, which may be dear.
             with suppress(Exception):
                 call = self._call_on(box, window)
-                if not _has_lost(call, thin_dims):
+                # rioxarray finds a block's place from two cells on each axis. With one it takes that of the whole raster.
+                may_be_misplaced = len(window) == 2 and "rioxarray" in sys.modules
+                if not may_be_misplaced and not _has_lost(call, thin_dims):
                     return call
             self._length_min = 2
         return self._call_on(box, wider)

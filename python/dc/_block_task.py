@@ -2,19 +2,28 @@
 
 from __future__ import annotations
 
+import functools
+import gc
 import importlib
 import mmap
 import pickle
 import sys
+import warnings
 from contextlib import suppress
 from pathlib import Path
 from typing import Any, Callable, Dict, List, NamedTuple, Tuple
 
+# Searching for garbage among the new modules would take a good part of a worker's start.
+_was_collecting = gc.isenabled()
+gc.disable()
 try:
     numpy: Any = importlib.import_module("numpy")
     xarray: Any = importlib.import_module("xarray")
 except ImportError as error:
     raise ImportError(f"dc.map_blocks needs the package xarray: {sys.executable} -m pip install xarray") from error
+finally:
+    if _was_collecting:
+        gc.enable()
 dcspool: Any = importlib.import_module("dcspool")
 
 LABELLED = (xarray.Dataset, xarray.DataArray)
@@ -93,7 +102,16 @@ def _pickled_accessors() -> Dict[Tuple[str, str], bytes]:
 
 def _register_accessors(accessors: Dict[Tuple[str, str], bytes]) -> None:
     for (owner, name), pickled in accessors.items():
-        with suppress(Exception):
-            accessor = pickle.loads(pickled)
-            if not hasattr(getattr(xarray, owner), name):
-                getattr(xarray, f"register_{owner.lower()}_accessor")(name)(accessor)
+        if not hasattr(getattr(xarray, owner), name):
+            # Its module may take a second to import, and so waits for the first use. It then registers the name again.
+            warnings.filterwarnings("ignore", f"registration of accessor .* under name {name!r}")
+            getattr(xarray, f"register_{owner.lower()}_accessor")(name)(functools.partial(_make_accessor, pickled))
+
+
+def _make_accessor(pickled: bytes, data: Any) -> Any:
+    return _accessor_class(pickled)(data)
+
+
+@functools.lru_cache(maxsize=None)
+def _accessor_class(pickled: bytes) -> Any:
+    return pickle.loads(pickled)

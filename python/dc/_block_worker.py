@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import importlib
 import math
 import os
@@ -182,6 +183,8 @@ class _Worker:
 
 
 def main() -> None:
+    # The modules stay to the end, so no collection needs to visit them.
+    gc.freeze()
     directory = Path(sys.argv[1])
     try:
         worker = _Worker(directory)
