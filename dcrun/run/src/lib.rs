@@ -221,6 +221,9 @@ fn run_task(
             }
             request::adapt_to_single_machine(&mut job, &history::local_host_name())?;
             let mut session = prepare_local_session(session, machine)?;
+            if session.run_options.may_use_idle_cores {
+                prepare::share_idle_cores(&mut job, at, machine)?;
+            }
             let uuid = step.map(ScriptStep::uuid);
             let ready = match step.and_then(|step| resume_local_step(step, &mut session, machine)) {
                 Some(resumed) => resumed,

@@ -30,6 +30,7 @@ pub(crate) use new::{PlannedJob, new, plan_without_running};
 pub(crate) use resources::claim::HostClaim;
 pub(crate) use resources::machine::{LocalMachine, PrelaunchedStarter};
 pub(crate) use resources::offer::ClusterOffer;
+pub(crate) use resources::small_pool::share_idle_cores;
 pub(crate) use restart_files::recipe_options;
 pub(crate) use resume::past_runs::read_job_report_data;
 pub(crate) use resume::same_job::check_same_job;

@@ -237,14 +237,16 @@ fn effective_share_note(domain: &Domain) -> String {
     )
 }
 
+/// Other batch systems, each with the variable that it sets in its jobs.
+pub(super) const OUTER_JOB_VARIABLES: [(&str, &str); 4] =
+    [("Slurm", "SLURM_JOB_ID"), ("PBS", "PBS_JOBID"), ("Flux", "FLUX_JOB_ID"), ("LSF", "LSB_JOBID")];
+
 /// Describes what the job inherits from the environment, for verbose output.
 fn inherited_env_notes(environment: &InheritedEnvironment, topology: &dc_model::Topology) -> Vec<String> {
     let mut lines = vec![format!("CPUs {} are allowed, by this process's affinity", topology.cpus())];
     let value =
         |wanted: &str| environment.vars.iter().find(|(name, _)| name == wanted).map(|(_, value)| value);
-    let around =
-        [("Slurm", "SLURM_JOB_ID"), ("PBS", "PBS_JOBID"), ("Flux", "FLUX_JOB_ID"), ("LSF", "LSB_JOBID")];
-    for (system, name) in around {
+    for (system, name) in OUTER_JOB_VARIABLES {
         if let Some(job) = value(name).filter(|job| Some(*job) != value(dc_model::slurm::DC_JOB_ID_VARIABLE))
         {
             let job = job.to_string_lossy().escape_debug().to_string();

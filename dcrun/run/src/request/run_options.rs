@@ -55,6 +55,8 @@ pub struct RunOptions {
     /// Whether the job is stopped when the process that started dcrun ends.
     pub(crate) dies_with_parent: bool,
     pub(crate) is_elastic: bool,
+    /// Whether the job is a pool of `--elastic` for which the user has chosen neither cores nor a binding.
+    pub(crate) may_use_idle_cores: bool,
     /// With `--elastic` in a cluster: the ranks that the job begins with. It has more subtasks, for nodes that join.
     pub(crate) first_ranks: Option<u32>,
     /// The `-n` of a resume: the least number of ranks, if it is a range, and the most.
@@ -157,6 +159,7 @@ pub fn parse_run_options(cli: &DcrunArgs, grace: Option<&OsStr>) -> Result<RunOp
         partial: cli.partial,
         dies_with_parent: cli.die_with_parent,
         is_elastic: cli.elastic,
+        may_use_idle_cores: cli.elastic && cli.cores.is_none() && cli.bind.is_none(),
         first_ranks: None,
         resumed_ranks: None,
         notify: cli.notify.clone(),

@@ -5,3 +5,4 @@ pub(super) mod claim;
 pub(super) mod fit;
 pub(super) mod machine;
 pub(super) mod offer;
+pub(super) mod small_pool;
