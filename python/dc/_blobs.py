@@ -13,6 +13,8 @@ from ._pack import Blob
 
 # Unused blobs are kept for later calls, up to this number and size; the latest is always kept.
 _KEPT, _KEPT_BYTES = 8, 1 << 30
+# Smaller ones are not kept, since they would push the large ones out.
+_KEPT_BYTES_MIN = 1 << 15
 
 
 class _Copy:
@@ -50,6 +52,8 @@ class Blobs:
                 key = blob.key
                 self._by_key[key] = self._by_sample[sample] = blob
                 weakref.finalize(blob, self._soon, lambda: self._drop(key)).atexit = False
+            if len(data) < _KEPT_BYTES_MIN:
+                return blob
             if blob in self._recent:
                 self._recent.remove(blob)
             self._recent.append(blob)

@@ -4,12 +4,15 @@ from __future__ import annotations
 
 import ctypes
 import logging
+import operator
 import os
+import pickle
 import sys
 import time
+import warnings
 from typing import Any, Callable, Dict, List, Set
 
-from . import _logs
+from . import _filters, _logs
 from ._context import Context
 
 
@@ -30,28 +33,64 @@ class _ImportWatcher:
         _is_outdated = True
 
 
+class _DecimalWatcher:
+    _FIELDS = operator.attrgetter("prec", "rounding", "Emin", "Emax", "capitals", "clamp", "traps")
+    _DEFAULTS = 28, "ROUND_HALF_EVEN", -999999, 999999, 1, 0
+    _DEFAULT_TRAPS = {"InvalidOperation", "DivisionByZero", "Overflow"}
+
+    def __init__(self) -> None:
+        # The fields, the pickle, and the copy of the context in which the traps live.
+        self._known: Any = None, b"", None
+
+    def pickled(self) -> bytes:
+        """This thread's context, as in `Context.decimals`."""
+        try:
+            context = sys.modules["decimal"].getcontext()
+        except AttributeError:  # Another thread is importing the module.
+            return b""
+        known = self._known
+        if self._FIELDS(context) != known[0]:
+            context = context.copy()
+            context.clear_flags()
+            fields = self._FIELDS(context)
+            traps = {signal.__name__ for signal, is_set in context.traps.items() if is_set}
+            is_default = fields[:-1] == self._DEFAULTS and traps == self._DEFAULT_TRAPS
+            known = self._known = fields, b"" if is_default else pickle.dumps(context), context
+        pickled: bytes = known[1]
+        return pickled
+
+
 # os.getcwd would release the GIL at each call, and the executor's thread would then send calls one by one.
 _getcwd, _buffer = ctypes.PyDLL(None).getcwd, ctypes.create_string_buffer(4096)
 _getcwd.restype = ctypes.c_char_p
 _imports = _ImportWatcher()
 # logging empties this logger's cache whenever any level changes.
 _probe: Any = logging.getLogger("dc")
-_known = Context([], None, {}, False, 0, 0)
+_known = Context([], None, {}, False, 0, 0, [], b"", {})
+_decimals = _DecimalWatcher()
+_warning_filters: List[Any] = []
 _path: List[str] = []
 _is_outdated = True
 
 
 def current() -> Context:
     """The same object for as long as nothing changes."""
-    global _known, _path, _is_outdated
+    global _known, _path, _warning_filters, _is_outdated
     known, directory, has_handlers = _known, _getcwd(_buffer, 4096), bool(logging.root.handlers)
-    if _is_outdated or not _probe._cache or sys.path != _path or (directory, has_handlers) != (known.directory, known.has_root_handlers):
+    decimals = _decimals.pickled() if "decimal" in sys.modules else b""
+    has_changed = _is_outdated or decimals != known.decimals or warnings.filters != _warning_filters
+    if has_changed or not _probe._cache or sys.path != _path or (directory, has_handlers) != (known.directory, known.has_root_handlers):
         _is_outdated, _path, _imports.loaded = False, list(sys.path), set(sys.modules.copy())
         _probe.isEnabledFor(logging.INFO)
         path = [entry for entry in _path if isinstance(entry, str)]
-        new = Context(path, directory, _logs.levels(), has_handlers, _imports.reloads, known.cell)
-        _known = known if new == known else new
-    return _known
+        _warning_filters = list(warnings.filters)
+        new = Context(path, directory, _logs.levels(), has_handlers, _imports.reloads, known.cell, _filters.describe(), decimals, {})
+        known = _known = known if new == known else new
+    return known
+
+
+def reloads() -> int:
+    return _imports.reloads
 
 
 def check_files(files: Dict[str, str]) -> None:

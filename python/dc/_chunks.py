@@ -74,9 +74,10 @@ class Chunks:
         self._items: Union[range, Iterator[Any]] = items if isinstance(items, range) else iter(items)
         self._name = f"a map of {name_of(chunk.function)}"
         self._seconds = self._per_item = chunk.limit / 4
+        self._context = backend.context()
         # The function goes with every chunk, so that it becomes a blob early.
         self._function = backend.pack(chunk, limit=1 << 15)
-        self._context, self._time_limit = backend.context(), options.time_limit
+        self._time_limit = options.time_limit
         self._items_max = 1 if options.time_limit is not None else options.size if backend.counts_calls else _ITEMS
         # Items that are to be sent again: the index of the first, and how often they were running at a death.
         self._again: Deque[Tuple[int, Sequence[Any], int]] = deque()

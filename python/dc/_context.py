@@ -1,11 +1,25 @@
-"""What a worker takes over from the caller for each call: search path, working directory and levels of logging."""
+"""What a worker takes over from the caller for each call: search path, working directory, and the settings of modules."""
 
 from __future__ import annotations
 
 import importlib
 import os
+import pickle
 import sys
-from typing import Any, Callable, Dict, List, NamedTuple, Optional
+from typing import Any, Callable, Dict, List, NamedTuple, Optional, Tuple
+
+from . import _filters
+
+
+class Setting(NamedTuple):
+    """An attribute of one of the user's own modules."""
+
+    # None if the value is too large to be compared.
+    checksum: Optional[Tuple[int, int, int]]
+    # A pickle of `Definitions`. It is empty if workers keep their own value.
+    definitions: bytes
+    # Whether those have the contents of the object that an import makes, and not another object.
+    is_in_place: bool
 
 
 class Context(NamedTuple):
@@ -18,6 +32,10 @@ class Context(NamedTuple):
     reloads: int
     # Counts a notebook's cells.
     cell: int
+    warning_filters: List[_filters.Filter]
+    # A pickle of the context of `decimal`. It is empty while the caller has the default one.
+    decimals: bytes
+    settings: Dict[str, Setting]
 
     def apply(self, before: Optional[Context]) -> None:
         """In a worker. What a task has changed stays, unless the caller changes the same."""
@@ -27,6 +45,16 @@ class Context(NamedTuple):
         # dcrun chooses the first directory, as by --chdir.
         if before is not None and self.directory is not None and self.directory != before.directory:
             os.chdir(os.fsdecode(self.directory))
+        filters = _filters.describe() if before is None else before.warning_filters
+        if self.warning_filters != filters:
+            _filters.apply(self.warning_filters, filters)
+        if self.decimals != (b"" if before is None else before.decimals):
+            self.apply_decimals()
+
+    def apply_decimals(self) -> None:
+        """Each thread has a context of its own."""
+        decimal = importlib.import_module("decimal")
+        decimal.setcontext(pickle.loads(self.decimals) if self.decimals else decimal.Context())
 
 
 class WorkerLogging:

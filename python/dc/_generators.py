@@ -6,6 +6,7 @@ import importlib
 import sys
 from typing import Any
 
+TYPE_NAMES = ("Random", "RandomState", "Generator")
 # The generators behind the functions of `random` and `numpy.random`.
 _DEFAULTS = (("random", "_inst"), ("numpy.random.mtrand", "_rand"))
 # A seed of more bits is taken to come from the system.
@@ -27,20 +28,6 @@ def reduce(generator: Any, is_global: bool) -> Any:
         if isinstance(entropy, int) and entropy.bit_length() > _SEED_BITS:
             return unseeded, (kind, type(bits))
     return NotImplemented
-
-
-class _Reduced:
-    def __init__(self, reduced: Any) -> None:
-        self._reduced = reduced
-
-    def __reduce__(self) -> Any:
-        return self._reduced
-
-
-def as_global(generator: Any) -> Any:
-    """For one in a function's closure."""
-    reduced = reduce(generator, True)
-    return generator if reduced is NotImplemented else _Reduced(reduced)
 
 
 def _is_unseeded_twister(state: Any) -> bool:

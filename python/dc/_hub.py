@@ -16,17 +16,20 @@ from concurrent.futures import CancelledError, Future
 from concurrent.futures.process import BrokenProcessPool
 from typing import Any, Callable, Deque, Dict, List, Optional, Sequence, Set
 
-from . import _changes, _frames, _future, _job, _logs, _memmaps, _pack, _proxies, _unpack
+from . import _changes, _frames, _future, _job, _logs, _memmaps, _proxies, _unpack
 from ._actors import Actors
 from ._blobs import Blobs
 from ._calls import DEATHS, Backend, Call, hubs, unpack_error
+from ._context import Context
 from ._dispatcher import Dispatcher
 from ._elastic import RankLimit
 from ._frames import CALL, GONE, NOTE, PIECE, RANKS, STARTED
+from ._globals import Globals
 from ._large import LargeResults
 from ._output import TaskOutput
 from ._pack import Packed
 from ._scopes import Scopes
+from ._settings import ModuleSettings
 from ._workers import Workers
 
 # Time limits and other timers are looked at this often, in seconds; and without work twenty times as seldom.
@@ -53,14 +56,6 @@ class Hub(Backend):
         self.growing = set()
         self.cuts: Dict[int, Callable[[int], None]] = {}
         self.counts_calls = calls_max is not None
-        self._outbox = _frames.Outbox()
-        self._blobs = Blobs(self._outbox.tell, self.soon)
-        self._functions = _pack.Functions(self._blobs.store)
-        self._initializer = Call("initializer", _changes.watch(_on_interrupt))
-        if initializer is not None:
-            function, arguments = self.pack(initializer), self.pack((tuple(initargs), {}))
-            self._initializer.data = CALL.pack(len(function[0])) + function[0] + arguments[0]
-            self._initializer.blobs = function[1] + arguments[1]
 
         # Shared with other threads. The lock is reentrant because finalizers take it.
         self._lock = threading.RLock()
@@ -69,6 +64,19 @@ class Hub(Backend):
         self._is_closed = False
         self._broken: Optional[BaseException] = None
         self._has_size = threading.Event()
+        # It is None while there is no loop. Packing the initializer may already release blobs.
+        self._waker: Optional[int] = None
+
+        self._outbox = _frames.Outbox()
+        self._blobs = Blobs(self._outbox.tell, self.soon)
+        self._globals = Globals(self._blobs.store)
+        self._settings = ModuleSettings(self._globals)
+        self._initializer = Call("initializer", self._settings.add_to(_changes.watch(_on_interrupt)))
+        if initializer is not None:
+            function = self._globals.pack(initializer, shares=False)
+            arguments = self._globals.pack((tuple(initargs), {}), shares=False)
+            self._initializer.data = CALL.pack(len(function[0])) + function[0] + arguments[0]
+            self._initializer.blobs = function[1] + arguments[1]
 
         self._output = TaskOutput(lambda error: self._break(BrokenProcessPool(f"cannot write the output of a task: {error}"), error))
         self._workers = Workers(self._outbox, self._output.warn)
@@ -95,8 +103,7 @@ class Hub(Backend):
         }
 
         self._process = _job.start(workers, options)
-        self._wakeups, waker = os.pipe()
-        self._waker: Optional[int] = waker
+        self._wakeups, self._waker = os.pipe()
         self._thread = threading.Thread(target=self._run, name="dc executor", daemon=True)
         hubs[self.token] = self
         _running.add(self)
@@ -105,12 +112,13 @@ class Hub(Backend):
     # For any thread.
 
     def pack(self, value: Any, futures: Optional[List[Future[Any]]] = None, limit: int = PIECE) -> Packed:
-        return _pack.pack(value, self._blobs.store, None, futures, limit)
+        return self._globals.pack(value, futures, limit)
 
     def pack_function(self, function: Any) -> Packed:
-        return self._functions.pack(function)
+        return self._globals.pack_function(function)
 
-    context = staticmethod(_changes.current)
+    def context(self) -> Context:
+        return self._settings.add_to(_changes.current())
 
     def initializer(self) -> Any:
         parts = _frames.split_call(self._initializer.data) if self._initializer.data else ()
@@ -204,6 +212,7 @@ class Hub(Backend):
                     self._waker = None
                     break
         os.close(self._wakeups)
+        self._globals.clear()
         self._blobs.clear()
         self._objects.close()
         self._has_size.set()
@@ -390,7 +399,7 @@ class Hub(Backend):
 
     def on_hello(self, number: int, request: int, greeting: bytes) -> None:
         worker = self._workers.by_number[number]
-        worker.reloads = _changes.current().reloads
+        worker.reloads = _changes.reloads()
         self._outbox.send(NOTE, number, greeting)
         package = getattr(sys.modules["__main__"], "__package__", None)
         facts = self.token, worker.rank.node, self._workers.expected_ranks, self.counts_calls, sys.argv, package

@@ -9,7 +9,6 @@ import importlib.util
 import io
 import os
 import pickle
-import re
 import sqlite3
 import sys
 import threading
@@ -25,6 +24,7 @@ from . import _changes, _pack, _proxies, _unpack
 from ._calls import Backend
 from ._chunks import name_of
 from ._map import Results
+from ._own_modules import is_users
 from ._running import pack_result
 
 _APPLICATION = int.from_bytes(b"dcKp", "big")
@@ -93,12 +93,6 @@ class _ReleasedDigest(pickle.Pickler):
             return b""
 
 
-def _is_users(file: Any) -> bool:
-    """Whether a module's file is the user's own, and not of Python, of an installed package or of dc."""
-    installed = (os.path.dirname(os.__file__) + "/", os.path.dirname(__file__) + "/")
-    return isinstance(file, str) and not file.startswith(installed) and not re.search("/(site|dist)-packages/", file)
-
-
 class Digest(_ReleasedDigest):
     """Also covers all attributes of classes, and what code uses of the user's own modules."""
 
@@ -119,7 +113,7 @@ class Digest(_ReleasedDigest):
 
     def _functions(self) -> List[types.FunctionType]:
         functions = [it for it in self._seen.values() if type(it) is types.FunctionType]
-        return [it for it in functions if it.__globals__ is _pack.main_globals() or _is_users(it.__globals__.get("__file__"))]
+        return [it for it in functions if it.__globals__ is _pack.main_globals() or is_users(it.__globals__.get("__file__"))]
 
     def _imported_files(self) -> Dict[str, str]:
         """The user's modules that functions import when they run, which the caller may never load."""
@@ -129,9 +123,9 @@ class Digest(_ReleasedDigest):
                 with suppress(Exception):
                     name = importlib.util.resolve_name(relative, function.__globals__.get("__package__"))
                     top: Any = importlib.util.find_spec(name.partition(".")[0])
-                    if _is_users(top.origin or next(iter(top.submodule_search_locations))):
+                    if is_users(top.origin or next(iter(top.submodule_search_locations))):
                         files[name] = getattr(importlib.util.find_spec(name), "origin")
-        return {name: file for name, file in files.items() if _is_users(file) and os.path.isfile(file)}
+        return {name: file for name, file in files.items() if is_users(file) and os.path.isfile(file)}
 
     def module_files(self) -> Dict[str, str]:
         """Of the user's modules that the digest covers."""
@@ -150,9 +144,9 @@ class Digest(_ReleasedDigest):
         if isinstance(obj, io.IOBase) and not isinstance(obj, (io.BytesIO, io.StringIO)) or kind.__module__ in _UNPICKLED:
             # What stands beside a file or a lock still counts.
             return [kind.__name__]
-        if kind is types.ModuleType and _is_users(getattr(obj, "__file__", None) or next(iter(getattr(obj, "__path__", ())), None)):
+        if kind is types.ModuleType and is_users(getattr(obj, "__file__", None) or next(iter(getattr(obj, "__path__", ())), None)):
             self._seen[id(obj)] = obj
-        elif isinstance(obj, type) and _is_users(getattr(sys.modules.get(obj.__module__), "__file__", None)):
+        elif isinstance(obj, type) and is_users(getattr(sys.modules.get(obj.__module__), "__file__", None)):
             return self._definition(obj)
         return super().persistent_id(obj)
 
@@ -161,7 +155,7 @@ class Digest(_ReleasedDigest):
             hidden = sorted(name for name in vars(obj) if name[0] == "_" and not name.endswith("__"))
             return [super()._parts(obj), [self._lenient(vars(obj)[name]) for name in hidden]]
         is_script = obj.__globals__ is _pack.main_globals()
-        if not is_script and not _is_users(obj.__globals__.get("__file__")):
+        if not is_script and not is_users(obj.__globals__.get("__file__")):
             return super()._parts(obj)
         used = () if is_script else _pack.names_in(obj.__code__)[0]
         values = [obj.__dict__, *map(obj.__globals__.get, used)]

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, Callable, Dict, Generator, Iterator, List
 from ._calls import Backend
 from ._chunks import ChunkOptions, Chunks
 from ._running import Chunk
+from ._watch import is_named
 
 if TYPE_CHECKING:
     from ._keep import Keep
@@ -95,8 +96,12 @@ class Map:
             items, costs = [items[at] for at in order], [costs[at] for at in order] if costs else []
         self._order = order
         self._chunks: Optional[Chunks] = None
+        chunk = Chunk(function, star, _CUT)
+        if not isinstance(items, range):
+            kinds = set(map(type, chain.from_iterable(items) if star else items))
+            chunk.item_types = [kind for kind in kinds if kind.__module__ == "__main__" and is_named(kind)]
         try:
-            self._chunks = Chunks(backend, self, Chunk(function, star, _CUT), items, options, costs)
+            self._chunks = Chunks(backend, self, chunk, items, options, costs)
         except Exception as error:
             self._results.end(error)
         backend.soon(self._begin, new=True)

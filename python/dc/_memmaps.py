@@ -68,6 +68,13 @@ def reduce(array: Any) -> Any:
     return open_shared, (str(root.filename), identity, start, before + after, type(array), layout)
 
 
+def is_shared(value: Any) -> bool:
+    """In a worker: whether this is an array whose writes go to the caller's file."""
+    if type(value).__name__ not in ("ndarray", "memmap") or value.base is None:
+        return False
+    return any(value.base is copy.used() for copy in copies) or reduce(value) is not NotImplemented
+
+
 def read_only(array: Any) -> Any:
     """For a file without a name, to which no write could get."""
     array.flags.writeable = False

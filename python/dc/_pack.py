@@ -8,6 +8,7 @@ from __future__ import annotations
 import copyreg
 import dis
 import functools
+import gc
 import importlib
 import io
 import marshal
@@ -19,7 +20,8 @@ from typing import Any, Callable, Dict, Iterable, List, Optional, Set, Tuple
 
 from . import _generators, _memmaps, _proxies, _unpack
 from ._frames import PIECE
-from ._unpack import ENVELOPE, Body, Definitions
+from ._unpack import ENVELOPE, Body, Definitions, Reference
+from ._watch import LRU_CACHE as LRU_CACHE
 
 try:
     cloudpickle: Any = importlib.import_module("cloudpickle")
@@ -38,13 +40,10 @@ class Blob:
 Store = Callable[[memoryview], Blob]
 Packed = Tuple[bytes, Tuple[Blob, ...]]
 
-LRU_CACHE = type(functools.lru_cache()(len))
 # Types that pickle would copy, although that may be wrong.
-_GENERATORS, _ARRAYS = ("Random", "RandomState", "Generator"), ("ndarray", "memmap")
+_ARRAYS = ("ndarray", "memmap")
 _ATTRIBUTES = ("__name__", "__qualname__", "__module__", "__doc__", "__defaults__", "__kwdefaults__", "__dict__")
-_SCALARS = {type(None), bool, int, float, complex, str, bytes, range, types.ModuleType}
 _PLAIN_ARGUMENTS = {type(None), bool, int, float}
-_ABSENT = object()
 
 
 def main_globals() -> Dict[str, Any]:
@@ -101,15 +100,19 @@ def _reduce_shared(obj: Any, is_global: bool = False) -> Any:
         return _proxies.reduce(obj)
     if name in _ARRAYS:
         return _memmaps.reduce(obj)
-    return _generators.reduce(obj, is_global) if name in _GENERATORS else NotImplemented
+    return _generators.reduce(obj, is_global) if name in _generators.TYPE_NAMES else NotImplemented
 
 
-def _submodules(values: Iterable[Any], names: Iterable[str]) -> List[str]:
+def _submodules(values: Iterable[Any], names: Iterable[str], missing: Set[str]) -> List[str]:
     """After `import scipy.optimize` a function uses the global `scipy`, and needs the submodule imported too."""
     found = [value.__name__ for value in values if isinstance(value, types.ModuleType)]
     packages = len(found)
     for package in found:
-        found.extend(module for module in (f"{package}.{name}" for name in names) if module in sys.modules)
+        for module in (f"{package}.{name}" for name in names):
+            if module in sys.modules:
+                found.append(module)
+            else:
+                missing.add(module)
     return found[packages:]
 
 
@@ -132,12 +135,17 @@ def dumps_by_value(value: Any, buffer: Callable[[pickle.PickleBuffer], None]) ->
 
 
 class _Pickler(_ScriptPickler):
-    """Adds the globals of `__main__` that the pickle needs to `names`."""
+    """Also collects what the pickle needs."""
 
-    def __init__(self, file: io.BytesIO, packer: _Packer, buffer: Callable[[Any], bool], by_value: bool) -> None:
+    def __init__(self, file: io.BytesIO, buffer: Callable[[Any], bool], futures: Optional[List[Future[Any]]], by_value: bool) -> None:
         super().__init__(file, protocol=5, buffer_callback=buffer)
-        self._packer = packer
+        self._futures = futures
         self._by_value = by_value
+        # The ids of the cells of the script's functions, and of their contents.
+        self._enclosed: Set[int] = set()
+        self.names: List[str] = []
+        self.captured: List[Any] = []
+        self.missing_modules: Set[str] = set()
 
     def reducer_override(self, obj: Any) -> Any:
         main = main_globals()
@@ -145,21 +153,22 @@ class _Pickler(_ScriptPickler):
             definition: Any = obj
             name = getattr(obj, "__qualname__", "")
             if definition.__module__ == "__main__" and main.get(name) is obj:
-                self._packer.need([name])
-                if isinstance(obj, type):
-                    # Pickling an instance adds this attribute, and a worker would take the class for a changed one.
-                    getattr(copyreg, "_slotnames")(obj)
+                self.names.append(name)
                 if not self._by_value:
                     return NotImplemented
             if isinstance(obj, types.FunctionType) and obj.__globals__ is main:
                 return self._main_function(obj)
+            if isinstance(obj, type) and self._by_value:
+                return self._class(obj)
+        elif type(obj) is types.CellType and id(obj) in self._enclosed:
+            return _unpack.empty_cell, (), tuple(gc.get_referents(obj)), None, None, _unpack.fill_cell
         elif isinstance(obj, types.ModuleType):
             is_imported = sys.modules.get(obj.__name__) is obj and obj.__spec__ is not None
             if is_imported and not cloudpickle.list_registry_pickle_by_value():
                 # As cloudpickle would, but the worker need not import that.
                 return importlib.import_module, (obj.__name__,)
         elif isinstance(obj, Future):
-            futures = self._packer.futures
+            futures = self._futures
             if futures is None or self._by_value:
                 raise pickle.PicklingError("a future can only be passed as an argument")
             futures.append(obj)
@@ -172,76 +181,89 @@ class _Pickler(_ScriptPickler):
         elif type(obj).__name__ == "TypeAliasType" and obj.__module__ == "__main__":
             # Its value may name the alias itself, so the alias is made again from that value's text.
             value = _alias_text(obj)
-            self._packer.need(names_in(compile(value, "", "eval"))[0])
+            self.names.extend(names_in(compile(value, "", "eval"))[0])
             return _unpack.type_alias, (obj.__name__, [it.__name__ for it in obj.__type_params__], value)
         elif type(obj).__module__ == "annotationlib" and hasattr(obj, "__forward_arg__"):
             # It holds all globals.
             return type(obj), (obj.__forward_arg__,)
-        shared = _reduce_shared(obj, self._by_value)
+        shared = _reduce_shared(obj, self._by_value or id(obj) in self._enclosed)
         return super().reducer_override(obj) if shared is NotImplemented else shared
+
+    def _class(self, kind: type) -> Any:
+        if kind.__module__ == "__main__":
+            # Pickling an instance adds this attribute, and the class would count as changed.
+            getattr(copyreg, "_slotnames")(kind)
+        reduced = super().reducer_override(kind)
+        if reduced is NotImplemented or len(reduced) < 6:
+            return reduced
+        make, arguments, state, _, _, fill = reduced
+        return make, arguments, (fill, state), None, None, _unpack.fill_class
 
     def _main_function(self, function: types.FunctionType) -> Any:
         used, every = names_in(function.__code__)
-        self._packer.need(used)
-        cells = {index: _generators.as_global(it) if type(it).__name__ in _GENERATORS else it for index, it in closure_of(function).items()}
+        self.names.extend(used)
+        cells = function.__closure__ or ()
+        contents = list(closure_of(function).values())
+        self._enclosed.update(map(id, (*cells, *contents)))
+        bound = (*contents, *(function.__defaults__ or ()), *(function.__kwdefaults__ or {}).values())
+        self.captured.extend(value for value in bound if type(value) not in _PLAIN_ARGUMENTS)
         attributes = {"__annotations__": _annotations(function), **{name: getattr(function, name) for name in _ATTRIBUTES}}
-        state = attributes, cells, _submodules([*map(function.__globals__.get, used), *cells.values()], every)
+        submodules = _submodules([*map(function.__globals__.get, used), *contents], every, self.missing_modules)
         code = _marshalled(function.__code__, function.__code__.co_filename)
-        return _unpack.main_function, (code,), state, None, None, _unpack.fill_function
+        return _unpack.main_function, (code, cells), (attributes, {}, submodules), None, None, _unpack.fill_function
 
 
-class _Packer:
-    def __init__(self, store: Optional[Store], futures: Optional[List[Future[Any]]] = None, limit: int = PIECE) -> None:
-        self.store = store
-        self.futures = futures
-        self.limit = limit
-        self.names: List[str] = []
-        self.blobs: List[Blob] = []
-        self._seen: Set[str] = set()
+class _ReferringPickler(_Pickler):
+    references: Dict[int, Reference]
 
-    def need(self, names: Iterable[str]) -> None:
-        self.names.extend(name for name in names if name not in self._seen)
-        self._seen.update(names)
+    def persistent_id(self, obj: Any) -> Optional[Reference]:
+        return self.references.get(id(obj))
 
-    def _blob(self, data: memoryview) -> Optional[int]:
-        if self.store is None or data.nbytes < self.limit:
-            return None
-        self.blobs.append(self.store(data))
-        return self.blobs[-1].key
 
-    def body(self, value: Any, by_value: bool = False) -> Body:
-        keys = []
+class Pickled:
+    """One pickle. Its buffers and the pickle itself go to `store` if they reach their limits in bytes.
+
+    The script's functions and classes are pickled by name, unless `by_value`. `references` replace objects by their ids.
+    """
+
+    def __init__(
+        self,
+        value: Any,
+        store: Optional[Store],
+        futures: Optional[List[Future[Any]]] = None,
+        buffer_limit: int = PIECE,
+        pickle_limit: int = PIECE,
+        by_value: bool = False,
+        references: Optional[Dict[int, Reference]] = None,
+    ) -> None:
+        blobs: List[Blob] = []
 
         def in_band(buffer: pickle.PickleBuffer) -> bool:
-            key = self._blob(buffer.raw())
-            if key is not None:
-                keys.append(key)
-            return key is None
+            if store is None or buffer.raw().nbytes < buffer_limit:
+                return True
+            blobs.append(store(buffer.raw()))
+            return False
 
         file = io.BytesIO()
-        _Pickler(file, self, in_band, by_value).dump(value)
-        return self._blob(file.getbuffer()) or file.getvalue(), tuple(keys)
+        self._pickler = (_ReferringPickler if references else _Pickler)(file, in_band, futures, by_value)
+        self._pickler.references = references
+        self._pickler.dump(value)
+        keys = tuple(blob.key for blob in blobs)
+        if store is None or file.tell() < pickle_limit:
+            self.body: Body = file.getvalue(), keys
+        else:
+            blobs.append(store(file.getbuffer()))
+            self.body = blobs[-1].key, keys
+        self.blobs = blobs
+        # The globals that it needs, what its functions have in closures and as defaults, and submodules that they may name.
+        self.names = list(dict.fromkeys(self._pickler.names))
+        self.captured = self._pickler.captured
+        self.missing_modules = self._pickler.missing_modules
 
-    def definitions(self) -> Definitions:
-        definitions: Definitions = {}
-        main = main_globals()
-        for name in self.names:  # The list grows meanwhile.
-            if name in main:
-                try:
-                    definitions[name] = self.body(main[name], by_value=True)
-                except Exception as error:
-                    # No error yet: the initializer may give workers a value of their own, such as a connection.
-                    definitions[name] = f"the global {name!r} could not be pickled: {error}"
-        # What a value needs comes before it.
-        return dict(reversed(definitions.items()))
-
-    def pack(self, value: Any, inherited: Optional[Definitions]) -> Packed:
-        body = self.body(value)
-        definitions = self.definitions() if inherited is None else inherited
-        for definition in (inherited or {}).values():
-            if not isinstance(definition, str):
-                self.blobs.extend(Blob(key) for key in (definition[0], *definition[1]) if isinstance(key, int))
-        return ENVELOPE + pickle.dumps((definitions, body), 5), tuple(self.blobs)
+    def memo(self) -> Dict[int, Tuple[int, Any]]:
+        """Its objects by their ids, each with the position that it has in the memo of an unpickler."""
+        memo: Dict[int, Tuple[int, Any]] = self._pickler.memo.copy()
+        return memo
 
 
 def _small(buffer: pickle.PickleBuffer) -> bool:
@@ -285,81 +307,18 @@ def plain(value: Any) -> Optional[bytes]:
 def pack(
     value: Any,
     store: Optional[Store],
-    inherited: Optional[Definitions] = None,
+    inherited: Definitions,
     futures: Optional[List[Future[Any]]] = None,
     limit: int = PIECE,
 ) -> Packed:
-    """Parts of `limit` bytes go to `store`, futures to `futures`. A task passes on the definitions that it `inherited`."""
-    return _Packer(store, futures, limit).pack(value, inherited)
-
-
-class _Snapshot:
-    """What the packed form of a function depends on, if all of that is immutable."""
-
-    def __init__(self) -> None:
-        self.main = main_globals()
-        self.globals: Dict[str, Any] = {}
-        self.functions: Dict[types.FunctionType, Tuple[Any, Any]] = {}
-        self.cells: List[Tuple[Any, Any]] = []
-
-    def add(self, value: Any) -> bool:
-        """False if the value may change unnoticed."""
-        kind = type(value)
-        if kind in _SCALARS:
-            return True
-        if kind in (tuple, frozenset):
-            return all(map(self.add, value))
-        if kind is types.FunctionType and value.__globals__ is self.main:
-            return value in self.functions or self._add_function(value)
-        if kind is types.BuiltinFunctionType:
-            return self.add(value.__self__)
-        is_named = kind is types.FunctionType or isinstance(value, type) or kind.__name__ == "ufunc"
-        return is_named and plain(value) is not None
-
-    def _add_function(self, function: types.FunctionType) -> bool:
-        self.functions[function] = function.__code__, function.__defaults__
-        used = {name: self.main.get(name, _ABSENT) for name in names_in(function.__code__)[0]}
-        self.globals.update(used)
-        # A function is packed by name only while it has that name.
-        self.globals.setdefault(function.__qualname__, self.main.get(function.__qualname__, _ABSENT))
-        cells = closure_of(function)
-        self.cells.extend(zip(function.__closure__ or (), cells.values()))
-        values = (function.__defaults__, *cells.values(), *(value for value in used.values() if value is not _ABSENT))
-        is_whole = len(cells) == len(function.__closure__ or ())
-        return is_whole and not function.__dict__ and not function.__kwdefaults__ and self.add(values)
-
-    def holds(self) -> bool:
-        for function, (code, defaults) in self.functions.items():
-            if function.__code__ is not code or function.__defaults__ is not defaults or function.__dict__:
-                return False
-        for name, value in self.globals.items():
-            if self.main.get(name, _ABSENT) is not value:
-                return False
-        try:
-            return not self.cells or all(cell.cell_contents is value for cell, value in self.cells)
-        except ValueError:  # Deleted.
-            return False
-
-
-class Functions:
-    """Packs functions. Packing takes longer than a short task, so the result is used again while nothing has changed."""
-
-    MOST = 64
-
-    def __init__(self, store: Store) -> None:
-        self._store = store
-        self._packed: Dict[int, Tuple[Any, _Snapshot, Packed]] = {}
-
-    def pack(self, function: Any) -> Packed:
-        known = self._packed.get(id(function))
-        if known is not None and known[1].holds():
-            return known[2]
-        data = plain(function)
-        packed = pack(function, self._store) if data is None else (data, ())
-        snapshot = _Snapshot()
-        if snapshot.add(function):
-            if len(self._packed) >= self.MOST:
-                self._packed.clear()
-            # The function is kept, so that no other gets its id.
-            self._packed[id(function)] = function, snapshot, packed
-        return packed
+    """For a task, which passes on the definitions that it has `inherited`. The caller packs with _globals.py."""
+    pickled = Pickled(value, store, futures, limit, limit)
+    waiting = [part for part in inherited.values() if not isinstance(part, str)]
+    seen: Set[int] = set()
+    while waiting:
+        number, (data, buffers), lenders = waiting.pop()
+        if number not in seen:
+            seen.add(number)
+            waiting.extend(lenders)
+            pickled.blobs.extend(Blob(key) for key in (data, *buffers) if isinstance(key, int))
+    return ENVELOPE + pickle.dumps((inherited, pickled.body), 5), tuple(pickled.blobs)

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import pickle
 import threading
-import types
 from itertools import chain
 from time import perf_counter
-from typing import TYPE_CHECKING, Any, Callable, Dict, Iterator, List, Optional, Sequence, Tuple
+from typing import TYPE_CHECKING, Any, Callable, Container, Dict, Iterator, List, Optional, Sequence, Tuple
 
 from . import _memmaps, _unpack
+from ._bound import FreshFunction, is_stateless
 from ._frames import CALL, ERROR, LARGE, MISSING, OUTCOME, VALUE
 from ._large import ResultWriter
 
@@ -93,6 +93,11 @@ class Chunk:
 
     The value is the list of results; or, with `reduce`, the packed dict of the combined pairs that the function yields.
     """
+
+    # The script's classes among the items, so that the globals of their methods are packed when the map begins.
+    item_types: Sequence[type] = ()
+    # In a worker: the globals that came with this. Items are packed later, when the caller may have changed those.
+    global_names: Container[str] = ()
 
     def __init__(self, function: Any, star: bool, limit: float, reduce: Optional[Callable[[Any, Any], Any]] = None):
         self.function, self.star, self.limit, self.reduce = function, star, limit, reduce
@@ -181,7 +186,7 @@ class Runner:
             function = _unpack.functions.get(packed)
             if function is None:
                 function = _load_function(packed)
-            args, kwargs = _unpack.unpack(call[end:])
+            args, kwargs = _unpack.unpack(call[end:], function.global_names if type(function) is Chunk else ())
             try:
                 value = function(*args, **kwargs) if invoke is None else invoke(function, args, kwargs)
             finally:
@@ -203,9 +208,13 @@ class Runner:
 
 def _load_function(packed: bytes) -> Any:
     function = _unpack.unpack(packed)
-    # Other callables, and closures, may have state, of which each call gets a fresh copy.
-    is_plain = isinstance(function, types.FunctionType) and not function.__closure__
-    if is_plain or isinstance(function, Chunk) or isinstance(getattr(function, "__self__", 0), types.ModuleType):
+    if isinstance(function, Chunk):
+        function.global_names = set(_unpack.definitions_of(packed))
+        if not is_stateless(function.function):
+            load = _unpack.loader(packed)
+            function.function = FreshFunction(function.function, lambda: load().function).call
+    # Other callables may have state, of which each call gets a fresh copy.
+    if is_stateless(function.reduce if isinstance(function, Chunk) else function):
         if len(_unpack.functions) >= _FUNCTIONS:
             _unpack.functions.clear()
         _unpack.functions[packed] = function

@@ -2,27 +2,34 @@
 
 A packed value is a plain pickle, or `ENVELOPE` and a pickle of (definitions, body).
 
-A definition is a global of the caller's `__main__`. A worker's `__main__` mirrors these, and takes a definition only
-when it differs from the last one of that name. So the functions of a script share their globals as after a fork, what an
-initializer or a task assigns stays, and what a notebook assigns later arrives.
+A definition is a global of the caller's `__main__`, as a part of the graph that _globals.py keeps. A worker's `__main__`
+mirrors these, and takes a definition only when it differs from the last one of that name. So the functions of a script
+share their globals as after a fork, what an initializer or a task assigns stays, and what a notebook assigns later arrives.
 """
 
 from __future__ import annotations
 
 import importlib
+import io
 import marshal
 import pickle
 import sys
 import threading
 import types
-from typing import Any, Callable, Dict, List, Optional, Sequence, Tuple, Union
+import weakref
+from typing import Any, Callable, Container, Dict, List, Optional, Sequence, Tuple, Union
 
 ENVELOPE = b"E"
 
-# A pickle, or the key of a blob that holds it; and the keys of its out-of-band buffers.
+# A pickle, or the key of a blob that holds it; and the keys of its out-of-band buffers. The body of an envelope has a third
+# element if its pickle has references.
 Body = Tuple[Union[bytes, int], Tuple[int, ...]]
-# In place of a body, a text says why the global could not be pickled.
-Definitions = Dict[str, Union[Body, str]]
+# Its number, its body, and the parts that the body refers to.
+Part = Tuple[int, Body, Tuple[Any, ...]]
+# The number of a part and a position in the memo of its pickle; or an attribute, as "module:name" or "module:Class.name".
+Reference = Union[Tuple[int, int], str]
+# In place of a part, a text says why the global could not be pickled.
+Definitions = Dict[str, Union[Part, str]]
 
 
 def _no_blobs(key: int) -> Any:
@@ -33,15 +40,103 @@ map_blob: Callable[[int], Any] = _no_blobs
 # In a worker: the name of its node, and the function that sends the caller a note and returns the reply.
 node = ""
 ask: Optional[Callable[..., Any]] = None
-defined: Definitions = {}
+defined: Dict[str, Union[LoadedPart, str]] = {}
+_parts: weakref.WeakValueDictionary[int, LoadedPart] = weakref.WeakValueDictionary()
+# cloudpickle has one class for all its pickles. This is the state that each has been given last.
+_class_states: weakref.WeakKeyDictionary[type, int] = weakref.WeakKeyDictionary()
 # Functions by their packed form, valid until a definition changes.
 functions: Dict[bytes, Any] = {}
 _local = threading.local()
 
 
+def owner_of(attribute: str) -> Tuple[Any, str]:
+    """The module or class that has the attribute, and the attribute's name there."""
+    module, _, path = attribute.partition(":")
+    *classes, name = path.split(".")
+    owner = importlib.import_module(module)
+    for step in classes:
+        owner = getattr(owner, step)
+    return owner, name
+
+
+class _Unpickler(pickle.Unpickler):
+    def __init__(self, body: Body) -> None:
+        data = map_blob(body[0]) if isinstance(body[0], int) else body[0]
+        super().__init__(io.BytesIO(data), buffers=[map_blob(key) for key in body[1]])
+
+    def persistent_load(self, reference: Any) -> Any:
+        if isinstance(reference, str):
+            return getattr(*owner_of(reference))
+        return _parts[reference[0]].objects[reference[1]]
+
+
+class LoadedPart:
+    """It lives for as long as a global has its value, or a later part refers to it."""
+
+    def __init__(self, part: Part) -> None:
+        self.number, body, lenders = part
+        self._lenders = [_loaded(lender) for lender in lenders]
+        self._classes: Dict[type, Tuple[Any, Any]] = {}
+        outer = getattr(_local, "classes", None)
+        _local.classes = self._classes
+        try:
+            unpickler: Any = _Unpickler(body)
+            self.value = unpickler.load()
+        finally:
+            _local.classes = outer
+        self.objects = {position: value for position, value in unpickler.memo.copy().items() if type(value) is not bytes}
+        _class_states.update(dict.fromkeys(self._classes, self.number))
+
+    def restore_class(self, kind: type) -> None:
+        """Another part may have brought an earlier or a later state of the class."""
+        if kind not in self._classes:
+            for lender in self._lenders:
+                if kind in lender._classes:
+                    return lender.restore_class(kind)
+        elif _class_states[kind] != self.number:
+            fill, state = self._classes[kind]
+            fill(kind, state)
+            _class_states[kind] = self.number
+            functions.clear()
+
+
+def _loaded(part: Part) -> LoadedPart:
+    return _parts.get(part[0]) or _parts.setdefault(part[0], LoadedPart(part))
+
+
+def define(definitions: Definitions) -> None:
+    classes = []
+    # A new part may refer to one that is replaced before it.
+    replaced = []
+    for name, part in definitions.items():
+        known = defined.get(name)
+        if isinstance(part, str):
+            defined[name] = part
+            continue
+        if not isinstance(known, LoadedPart) or known.number != part[0]:
+            functions.clear()
+            replaced.append(known)
+            known = defined[name] = _loaded(part)
+            if ":" not in name:
+                setattr(sys.modules["__main__"], name, known.value)
+        if isinstance(known.value, type):
+            classes.append(known)
+    for known in classes:
+        known.restore_class(known.value)
+
+
 def _load(body: Body, find: Optional[Callable[[int], Any]] = None) -> Any:
-    (data, buffers), find = body, find or map_blob
+    if body[2:]:
+        return _Unpickler(body).load()
+    data, buffers = body
+    find = find or map_blob
     return pickle.loads(find(data) if isinstance(data, int) else data, buffers=[find(key) for key in buffers])
+
+
+def loader(packed: bytes) -> Callable[[], Any]:
+    """A function that gives further copies of an envelope's value, with the globals that this process has."""
+    body = pickle.loads(packed[1:])[1]
+    return lambda: _load(body)
 
 
 def without_definitions(packed: bytes, find: Optional[Callable[[int], Any]] = None) -> Any:
@@ -49,16 +144,12 @@ def without_definitions(packed: bytes, find: Optional[Callable[[int], Any]] = No
     return _load(pickle.loads(packed[1:])[1], find)
 
 
-def unpack(packed: bytes) -> Any:
+def unpack(packed: bytes, settled: Container[str] = ()) -> Any:
+    """The globals that are `settled` stay as they are."""
     if packed[:1] != ENVELOPE:
         return pickle.loads(packed)
     definitions, body = pickle.loads(packed[1:])
-    for name, definition in definitions.items():
-        if defined.get(name) != definition:
-            functions.clear()
-            if not isinstance(definition, str):
-                setattr(sys.modules["__main__"], name, _load(definition))
-            defined[name] = definition
+    define({name: part for name, part in definitions.items() if name not in settled} if settled else definitions)
     return _load(body)
 
 
@@ -67,12 +158,12 @@ def definitions_of(packed: bytes) -> Definitions:
     return definitions
 
 
-# Pickles call the functions below.
+# Pickles call the functions below, also those that earlier releases have stored for `keep`.
 
 
-def main_function(code: bytes) -> types.FunctionType:
+def main_function(code: bytes, cells: Optional[Tuple[types.CellType, ...]] = None) -> types.FunctionType:
     loaded = marshal.loads(code)
-    cells = tuple(types.CellType() for _ in loaded.co_freevars)
+    cells = cells or tuple(types.CellType() for _ in loaded.co_freevars)
     return types.FunctionType(loaded, vars(sys.modules["__main__"]), None, None, cells)
 
 
@@ -84,6 +175,21 @@ def fill_function(function: types.FunctionType, state: Tuple[Dict[str, Any], Dic
         setattr(function, name, value)
     for index, value in cells.items():
         (function.__closure__ or ())[index].cell_contents = value
+
+
+def empty_cell() -> types.CellType:
+    return types.CellType()
+
+
+def fill_cell(cell: types.CellType, contents: Tuple[Any, ...]) -> None:
+    if contents:
+        cell.cell_contents = contents[0]
+
+
+def fill_class(kind: type, filling: Tuple[Any, Any]) -> None:
+    fill, state = filling
+    fill(kind, state)
+    _local.classes[kind] = filling
 
 
 def cached_function(function: Callable[..., Any], maxsize: Optional[int], typed: bool) -> Any:

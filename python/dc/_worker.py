@@ -12,6 +12,7 @@ from queue import Empty, SimpleQueue
 from typing import TYPE_CHECKING, Any, Callable, Dict, List, Optional, Set, Tuple
 
 from . import _running, _unpack
+from ._applying import WorkerSettings
 from ._context import Context, ImportHooks, WorkerLogging
 from ._frames import ERROR, NOTE, OUTCOME, RETURNED, VALUE, Reader
 from ._link import Closed, Link
@@ -39,6 +40,7 @@ class Worker:
         self._has_ended = threading.Event()
         self._mapped = Mapped(self.link.ask, self.link.tell)
         self._logs = WorkerLogging(self.link.tell)
+        self._settings = WorkerSettings(self.link.tell)
         ImportHooks({"logging": self._logs.on_import, "multiprocessing.resource_tracker": _leave_shared_memory})
         self._calls: SimpleQueue[Optional[Tuple[int, bytes, Any]]] = SimpleQueue()
         self._is_actor = False
@@ -64,6 +66,7 @@ class Worker:
         self.token, _unpack.node, self.peers, self.counts_calls, sys.argv[:], package, context, self.initializer = facts
         sys.modules["__main__"].__package__ = package
         context.apply(None)
+        self._settings.follow(context.settings)
         self._logs.follow(context, is_ready=False)
         self._context = context
         answer = self.runner.run(None, self.initializer, _without_result) if self.initializer else bytes([VALUE])
@@ -84,6 +87,7 @@ class Worker:
         except OSError as error:
             return OUTCOME.pack(ERROR, 0) + _running.pack_error(error)
         self._context = context
+        self._settings.follow(context.settings)
         self._logs.follow(context, is_ready=True)
         return None
 
@@ -123,6 +127,8 @@ class Worker:
         """The task that waits in this process keeps its random numbers, at least."""
         states = [(sys.modules.get(module), get, put) for module, get, put in _RANDOM_STATES if module in sys.modules]
         saved = [functools.partial(getattr(module, put), getattr(module, get)()) for module, get, put in states]
+        if self._context is not None and self._context.decimals:
+            self._context.apply_decimals()
         answer = _running.Runner(self.link).run(number, call)
         for restore in saved:
             restore()

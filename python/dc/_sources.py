@@ -1,0 +1,78 @@
+"""Reads from a module's text where the values of its attributes come from, since dc may be imported after the module."""
+
+from __future__ import annotations
+
+import ast
+import functools
+import linecache
+import warnings
+from typing import Any, Dict, List, Set
+
+_NEW_OBJECTS = (ast.Dict, ast.List, ast.Set, ast.DictComp, ast.ListComp, ast.SetComp, ast.Call)
+_FUNCTIONS = (ast.FunctionDef, ast.AsyncFunctionDef)
+
+
+class Source:
+    def __init__(self, text: str) -> None:
+        # The attributes of any module or class that this text assigns after an import, by their last names.
+        self.assigned: Set[str] = set()
+        # The module's attributes whose values may depend on the process, such as the name of the host.
+        self.computed: Set[str] = set()
+        # Those that each import binds to an object of their own.
+        self.created: Set[str] = set()
+        # Those that it imports, each with its module; a relative one is "".
+        self.imported: Dict[str, str] = {}
+        try:
+            with warnings.catch_warnings():
+                warnings.simplefilter("ignore")
+                tree = ast.parse(text)
+        except (SyntaxError, ValueError):
+            return
+        self._read_body(tree.body, "")
+        for node in ast.walk(tree):
+            self._read_assignment(node)
+
+    def _read_assignment(self, node: ast.AST) -> None:
+        if isinstance(node, ast.Attribute):
+            if isinstance(node.ctx, ast.Store) and getattr(node.value, "id", "") != "self":
+                self.assigned.add(node.attr)
+        elif isinstance(node, ast.Global):
+            self.assigned.update(node.names)
+        elif isinstance(node, ast.Call) and getattr(node.func, "id", "") == "setattr":
+            self.assigned.update(str(name.value) for name in node.args[1:2] if isinstance(name, ast.Constant))
+
+    def _read_body(self, body: List[ast.stmt], prefix: str) -> None:
+        for statement in body:
+            if isinstance(statement, ast.ClassDef):
+                self._read_body(statement.body, f"{prefix}{statement.name}.")
+            elif not isinstance(statement, _FUNCTIONS):
+                self._read_statement(statement, prefix)
+
+    def _read_statement(self, statement: Any, prefix: str) -> None:
+        nodes = list(ast.walk(statement))
+        for node in nodes:
+            if isinstance(node, ast.ImportFrom):
+                module = "" if node.level else node.module or ""
+                self.imported.update({prefix + (alias.asname or alias.name): module for alias in node.names})
+        names = {prefix + node.id for node in nodes if isinstance(node, ast.Name) and isinstance(node.ctx, ast.Store)}
+        if not isinstance(statement, (ast.Assign, ast.AnnAssign)):
+            self.computed |= names
+        elif statement.value is not None:
+            if any(map(self._may_vary, ast.walk(statement.value))):
+                self.computed |= names
+            self.created -= names
+            if isinstance(statement.value, _NEW_OBJECTS):
+                self.created |= names
+
+    def _may_vary(self, node: ast.AST) -> bool:
+        return isinstance(node, (ast.Call, ast.Subscript)) or isinstance(node, ast.Name) and node.id in self.computed
+
+
+@functools.lru_cache(maxsize=4096)
+def of_text(text: str) -> Source:
+    return Source(text)
+
+
+def of_file(file: str) -> Source:
+    linecache.checkcache(file)
+    return of_text("".join(linecache.getlines(file)))
