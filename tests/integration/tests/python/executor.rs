@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 const LONG_DEADLINE: Duration = Duration::from_secs(600);
+const LOCAL_MODULES: &str = "test_calls test_beyond test_endings test_scripts test_state test_random_scripts";
 
 /// A Python that has cloudpickle.
 fn python(test_dir: &TestDir) -> Option<&'static str> {
@@ -36,7 +37,7 @@ fn unittest_with(python: TestCommand, modules: &str) -> TestCommand {
 #[test]
 fn python_executor_runs_locally() {
     let test_dir = TestDir::new();
-    let Some(tests) = unittest(&test_dir, "test_calls test_beyond test_endings test_scripts") else { return };
+    let Some(tests) = unittest(&test_dir, LOCAL_MODULES) else { return };
     tests.start().finish_within(LONG_DEADLINE).assert_status(0);
     test_dir.assert_no_processes();
     test_dir.assert_no_leftovers();
@@ -97,8 +98,7 @@ fn the_oldest_and_the_newest_python_run_the_executor() {
         let Some(python) = conda_python(&test_dir.path("conda"), &format!("{version} cloudpickle")) else {
             return;
         };
-        let tests =
-            unittest_with(test_dir.command(python), "test_calls test_beyond test_endings test_scripts");
+        let tests = unittest_with(test_dir.command(python), LOCAL_MODULES);
         tests.start().finish_within(LONG_DEADLINE).assert_status(0);
     }
     println!("trust: the executor on Python 3.8 and the newest: 2 versions");
