@@ -104,7 +104,7 @@ class BlockCaller:
             raise TypeError(f"the function must return a Dataset or a DataArray, not {type(returned).__name__}")
         for dim, positions in self._windows.around(box, 2).items():
             if len(positions) == 1 and dim not in returned.dims and dim in returned.coords:
-                returned = returned.expand_dims(dim)
+                returned = returned.expand_dims(dim).transpose(..., *inputs[0].dims, missing_dims="ignore")
         own = self._windows.own(box)
         returned = select(_aligned(returned, inputs[0], task.dims), own, window)
         return Call(own, window, select(inputs[0], own, window), returned, seconds)

@@ -1,11 +1,13 @@
 """Notices a function of `map_blocks` whose values depend on the block, such as a stencil without a halo.
 
-A few cells from within a block are computed again as a block of their own, at whose edge they then lie. The second values are
-never used.
+A few cells from within a block are computed again as a block of their own, at whose edge they then lie. Where blocks are too
+small for that, a corner is computed again among its neighbours. The second values are never used.
 """
 
 from __future__ import annotations
 
+import itertools
+import math
 from pathlib import Path
 from typing import Any, Optional, Tuple
 
@@ -18,6 +20,8 @@ _VERDICT_FILE = "checked"
 _SIDE_MAX = 16
 # How often a worker tries a block that is too thin or too even for agreement to mean anything.
 _WEAK_CHECKS_MAX = 2
+# A job of a few dear cells would take several times as long with those tries.
+_WEAK_CELL_SECONDS_MAX = 0.1
 # The differences that count as rounding, relative to the largest value, by the bytes of a float.
 _ROUNDING = {2: 1e-2, 4: 1e-5, 8: 1e-10}
 # Rounding in large inputs explains a difference of at most this share of a small result, such as an anomaly.
@@ -36,40 +40,54 @@ class EdgeCheck:
         self._weak_checks = 0
 
     def maybe_check(self, call: Call, caller: BlockCaller) -> None:
-        if self._verdict.exists() or all(len(positions) < 3 for positions in call.own.values()):
+        if self._verdict.exists():
             return
-        dims = tuple(call.own)
-        effective = self._cells[numpy.ix_(*call.own.values())]
-        is_thin = any(own < 3 <= whole for own, whole in zip(effective.shape, self._cells.shape))
-        if is_thin and self._weak_checks >= _WEAK_CHECKS_MAX:
+        box = self._box_within(call)
+        is_conclusive = box is not None
+        if box is None and self._weak_checks < _WEAK_CHECKS_MAX:
+            box = self._box_across_corner(call)
+        if box is None:
             return
-        uneven = effective & _uneven_cells(as_dataset(call.returned), dims)
-        box = _inner_box(call, uneven)
-        is_weak = is_thin or box is None
-        box = box or _inner_box(call, effective)
-        if box is None or is_weak and self._weak_checks >= _WEAK_CHECKS_MAX:
-            return
-        self._weak_checks += is_weak
         try:
             first = call._replace(returned=call.returned.copy(deep=True))
             second = caller.call(box)
             difference = self._compare(first, second)
             # Near the grid's edge the halos of both blocks may end at the same cell.
-            for dim, length in zip(dims, self._cells.shape):
-                is_weak |= len(second.seen[dim]) == len(call.seen[dim]) < length
+            for dim, length in zip(call.own, self._cells.shape):
+                is_conclusive &= not len(second.seen[dim]) == len(call.seen[dim]) < length
         except Exception:
             # The job does not need this block, so a function that refuses it must not fail the job.
             difference = ""
-        if difference or not is_weak:
+        if difference or is_conclusive:
             with open(self._verdict, "a", encoding="utf-8") as file:
                 file.write(difference)
+        else:
+            self._weak_checks += 1
+
+    def _box_within(self, call: Call) -> Optional[Box]:
+        effective = self._cells[numpy.ix_(*call.own.values())]
+        if max(effective.shape) < 3 or any(own < 3 <= whole for own, whole in zip(effective.shape, self._cells.shape)):
+            return None
+        return _inner_box(call, effective & _uneven_cells(as_dataset(call.returned), tuple(call.own)))
+
+    def _box_across_corner(self, call: Call) -> Optional[Box]:
+        """A corner of the block with its neighbours on all sides, if they are effective and cheap."""
+        cell_seconds = call.seconds / math.prod(map(len, call.own.values()))
+        if cell_seconds > _WEAK_CELL_SECONDS_MAX:
+            return None
+        for corner in itertools.product(*((int(positions[0]), int(positions[-1])) for positions in call.own.values())):
+            box = tuple(slice(max(0, at - 1), min(length, at + 2)) for at, length in zip(corner, self._cells.shape))
+            if self._cells[box].sum() == math.prod(min(3, length) for length in self._cells.shape):
+                return box
+        return None
 
     def _compare(self, first: Call, second: Call) -> str:
         dims = tuple(second.own)
-        effective = self._cells[numpy.ix_(*second.own.values())]
-        before = as_dataset(select(first.returned, second.own, first.own))
+        shared = {dim: numpy.intersect1d(first.own[dim], second.own[dim]) for dim in dims}
+        effective = self._cells[numpy.ix_(*shared.values())]
+        before, after = (as_dataset(select(call.returned, shared, call.own)) for call in (first, second))
         inputs = [field.values for field in as_dataset(second.given).data_vars.values() if field.dtype.kind == "f"]
-        for name, field in as_dataset(second.returned).data_vars.items():
+        for name, field in after.data_vars.items():
             if not set(dims) <= set(field.dims):
                 continue
             field = field.transpose(..., *dims)

@@ -7,6 +7,8 @@ from __future__ import annotations
 
 import json
 import math
+import shutil
+import warnings
 from pathlib import Path
 from typing import Any, BinaryIO, Optional, Tuple
 
@@ -53,11 +55,16 @@ def write_domain(directory: Path, cells: Any, chunk: Tuple[int, ...]) -> Path:
     return store if (store / ".zarray").exists() else plain
 
 
-def _chunk_shape(field: Any) -> Optional[Tuple[int, ...]]:
+def _chunk_shape(field: Any, dims: Tuple[str, ...]) -> Optional[Tuple[int, ...]]:
     """The box of values that is read in order to get one; None if any box is read at its own cost."""
-    if field._in_memory or not field.size or field.dtype.hasobject:
+    if field._in_memory or isinstance(field, xarray.IndexVariable) or not field.size or field.dtype.hasobject:
         return None
     stored = field.encoding.get("preferred_chunks") or {}
+    if not stored and not field.chunks:
+        # libnetcdf reads far around each short row of a block, so small maps that follow each other act as chunks.
+        one_map = tuple(length if dim in dims else 1 for dim, length in field.sizes.items())
+        is_small = math.prod(one_map) * field.dtype.itemsize <= SLAB_BYTES
+        return one_map if is_small and field.dims[-1] in dims else None
     # An axis that was renamed has its length under the former name.
     renamed = [length for dim, length in stored.items() if dim not in field.dims]
     lengths = []
@@ -66,12 +73,12 @@ def _chunk_shape(field: Any) -> Optional[Tuple[int, ...]]:
         lengths.append(min(field.sizes[dim], max(int(numpy.max(length)), *field.chunksizes.get(dim, [1]))))
     if field.chunks and math.prod(lengths) * field.dtype.itemsize > _CROSSED_CHUNK_BYTES_MAX:
         return tuple(map(max, field.chunks))
-    return tuple(reversed(lengths)) if stored or field.chunks else None
+    return tuple(reversed(lengths))
 
 
 def _coarse_chunk(field: Any, dims: Tuple[str, ...]) -> Tuple[int, ...]:
     """The lengths of a field's chunks on the cut axes; none if blocks need not mind them."""
-    shape = _chunk_shape(field) if set(dims) <= set(field.dims) else None
+    shape = _chunk_shape(field, dims) if set(dims) <= set(field.dims) else None
     if shape is None:
         return ()
     chunk = tuple(shape[field.get_axis_num(dim)] for dim in dims)
@@ -100,7 +107,11 @@ def _with_copies(data: Any, task: BlockTask, cells: Any, file: BinaryIO) -> Any:
     for field in dataset.variables.values():
         if _coarse_chunk(field, task.dims) not in ((), task.chunk):
             box = _needed_box(field, task, cells) if data is task.dataset else whole_box(field.shape)
-            field.data = _copy_into_tiles(field, box, task.dims, file)
+            # The results need room too.
+            if 2 * field[box].nbytes < shutil.disk_usage(file.name).free:
+                field.data = _copy_into_tiles(field, box, task.dims, file)
+            else:
+                warnings.warn("map_blocks has no room to rearrange its input, and reads it many times: give keep= on a larger disk")
     return dataset[ARRAY].rename(data.name) if isinstance(data, xarray.DataArray) else dataset
 
 
@@ -115,7 +126,7 @@ def _needed_box(field: Any, task: BlockTask, cells: Any) -> Box:
 
 
 def _copy_into_tiles(field: Any, box: Box, dims: Tuple[str, ...], file: BinaryIO) -> Any:
-    chunk = _chunk_shape(field)
+    chunk = _chunk_shape(field, dims)
     assert chunk is not None
     slab = slab_shape(field.shape, chunk, SLAB_BYTES // field.dtype.itemsize)
     cell_bytes = field.dtype.itemsize * math.prod(length for dim, length in zip(field.dims, slab) if dim not in dims)

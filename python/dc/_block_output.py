@@ -85,7 +85,7 @@ class OutputFile:
         writer = _SlabWriter(self._engine == "zarr")
         for name, variable in dataset.variables.items():
             _reset_encoding(variable)
-            if not variable._in_memory and variable.size and variable.dtype.kind in "biufcmM":
+            if name not in dataset.xindexes and not variable._in_memory and variable.size and variable.dtype.kind in "biufcmM":
                 writer.take_over(name, variable)
             else:
                 variable.load()

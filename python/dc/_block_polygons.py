@@ -6,7 +6,7 @@ import importlib
 import json
 import os
 from pathlib import Path
-from typing import Any, Iterator, List, Mapping, NamedTuple, Tuple
+from typing import Any, Iterable, Iterator, List, Mapping, NamedTuple, Tuple
 
 from ._block_pieces import slab_shape, tiles, whole_box
 from ._block_task import LABELLED, as_dataset, dcspool, numpy
@@ -25,7 +25,7 @@ def is_geometry(mask: Any) -> bool:
         return False
     if isinstance(mask, (list, tuple, numpy.ndarray)):
         return getattr(mask, "ndim", 1) == 1 and any(is_geometry(first) for first in mask[:1])
-    return isinstance(mask, (Mapping, str, os.PathLike)) or hasattr(mask, "__geo_interface__")
+    return isinstance(mask, (Mapping, str, os.PathLike)) or hasattr(mask, "to_crs") or hasattr(mask, "__geo_interface__")
 
 
 def cells_in_polygons(mask: Any, data: Any, dims: Tuple[str, ...]) -> Any:
@@ -65,7 +65,7 @@ def _polygons(shape: Any, system: Any) -> Iterator[List[Any]]:
         shape = shape.to_crs(system)
     shape = getattr(shape, "__geo_interface__", shape)
     kind = shape.get("type") if isinstance(shape, Mapping) else type(shape).__name__
-    if isinstance(shape, (list, tuple, numpy.ndarray)):
+    if isinstance(shape, Iterable) and not isinstance(shape, Mapping):
         for member in shape:
             yield from _polygons(member, system)
     elif kind in ("Feature", "FeatureCollection", "GeometryCollection"):

@@ -50,7 +50,12 @@ class SeededBlocks(Case):
     def setUp(self) -> None:
         super().setUp()
         self.random = numpy.random.default_rng(0)
-        for name, stand_in in [("dc._block_job.run", self.run_job), ("dcspool.progress", int), ("dc._block_worker._CallTimes.is_worth_dividing", lambda *_: False)]:
+        for name, stand_in in [
+            ("dc._block_job.run", self.run_job),
+            ("dcspool.progress", int),
+            ("dc._block_worker._CallTimes.is_worth_dividing", lambda *_: False),
+            ("dc._block_check._WEAK_CELL_SECONDS_MAX", numpy.inf),
+        ]:
             patch = mock.patch(name, stand_in)
             patch.start()
             self.addCleanup(patch.stop)
@@ -108,6 +113,7 @@ class SeededBlocks(Case):
         for function, given, halo in [
             (smooth, data, 0),
             (smooth, coast, 0),
+            (smooth, field(3, 3), 0),
             (smooth, coast.fillna(0), 0),
             (lambda block: smooth(block, 5), data, 1),
             (lambda block: block.shift(lat=-1), data, {"lon": 1}),
@@ -126,8 +132,8 @@ class SeededBlocks(Case):
 
     def test_input_is_followed_or_copied_once(self) -> None:
         data = field()
-        for chunk, expected in [((1, 12, 18), ("mask.npy", data.nbytes)), ((3, 3, 3), ("mask.zarr", 0))]:
-            data.to_netcdf("in.nc", encoding={"heat": {"chunksizes": chunk, "zlib": True}})
+        for chunk, expected in [(None, ("mask.npy", data.nbytes)), ((1, 12, 18), ("mask.npy", data.nbytes)), ((3, 3, 3), ("mask.zarr", 0))]:
+            data.to_netcdf("in.nc", encoding={"heat": {"chunksizes": chunk, "zlib": bool(chunk)}})
             with xarray.open_dataarray("in.nc") as stored:
                 assert_identical(dc.map_blocks(abs, stored.rename(lat="y"), workers=1), data.rename(lat="y"))
             self.assertEqual((self.domain, self.copied_bytes), expected)
