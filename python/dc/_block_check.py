@@ -99,7 +99,7 @@ class EdgeCheck:
                 differs = (old != new) & ((old == old) | (new == new))
             if differs.any():
                 what = name if hasattr(second.returned, "data_vars") else "the result"
-                return f"a cell of {what} is {old[differs][:1].tolist()[0]!r} in one block and {new[differs][:1].tolist()[0]!r} in another\n"
+                return f"a cell of {what} is {old[differs].item(0)!r} in one block and {new[differs].item(0)!r} in another\n"
         return ""
 
 

@@ -31,7 +31,8 @@ def is_geometry(mask: Any) -> bool:
 def cells_in_polygons(mask: Any, data: Any, dims: Tuple[str, ...]) -> Any:
     centres = _find_centres(data, dims)
     systems = (variable.attrs["crs_wkt"] for variable in as_dataset(data).variables.values() if "crs_wkt" in variable.attrs)
-    polygons = list(_polygons(mask, "EPSG:4326" if centres.is_degrees else next(systems, None)))
+    system = next(systems, None)
+    polygons = list(_polygons(mask, "EPSG:4326" if centres.is_degrees else system))
     cells = numpy.zeros(centres.x.shape, bool)
     for box in tiles(whole_box(cells.shape), slab_shape(cells.shape, [1] * cells.ndim, _CELLS_AT_ONCE)):
         order = centres.y[box].argsort(axis=None)

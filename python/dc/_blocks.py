@@ -114,7 +114,8 @@ def _deferred_termination() -> Iterator[None]:
 
 def _kept_directory(directory: Path, task: BlockTask, cells: Any) -> Path:
     """Makes the directory, or checks that it is of the same call."""
-    call = [task.function, task.dataset, task.args, task.kwargs, task.dims, getattr(task.function, "__dict__", None), numpy.atleast_2d(cells)]
+    call = [task.function, task.dataset, task.args, task.kwargs, task.dims]
+    call += [getattr(task.function, "__dict__", None), numpy.atleast_2d(cells)]
     if any(task.halo):
         call += [task.halo, task.periodic]
     digest = _DataDigest({}).of_code(call).hex()

@@ -28,7 +28,6 @@ DASK = "heat = xarray.open_dataarray('days.nc', chunks={{}}).chunk(time=-1, lat=
 SCRIPTS = {
     "maximum, dc": OWN.format("peak"),
     "maximum, map_blocks on Dask's threads": DASK.format("peak") + ".compute().to_netcdf('dask.nc')",
-    "maximum, map_blocks on Dask's processes": DASK.format("peak") + ".compute(scheduler='processes').to_netcdf('dask.nc')",
     "maximum, Dask's own reduction": "peak(xarray.open_dataarray('days.nc', chunks={})).to_netcdf('dask.nc')",
     "anomaly, dc": OWN.format("anomaly"),
     "anomaly, map_blocks on Dask's threads": DASK.format("anomaly") + ".drop_encoding().to_netcdf('dask.nc')",
