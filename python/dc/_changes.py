@@ -76,10 +76,12 @@ _is_outdated = True
 def current() -> Context:
     """The same object for as long as nothing changes."""
     global _known, _path, _warning_filters, _is_outdated
-    known, directory, has_handlers = _known, _getcwd(_buffer, 4096), bool(logging.root.handlers)
+    known = _known
+    directory = _getcwd(_buffer, 4096)
+    has_handlers = len(logging.root.handlers) > 0
     decimals = _decimals.pickled() if "decimal" in sys.modules else b""
     has_changed = _is_outdated or decimals != known.decimals or warnings.filters != _warning_filters
-    if has_changed or not _probe._cache or sys.path != _path or (directory, has_handlers) != (known.directory, known.has_root_handlers):
+    if has_changed or not _probe._cache or sys.path != _path or directory != known.directory or has_handlers != known.has_root_handlers:
         _is_outdated, _path, _imports.loaded = False, list(sys.path), set(sys.modules.copy())
         _probe.isEnabledFor(logging.INFO)
         path = [entry for entry in _path if isinstance(entry, str)]

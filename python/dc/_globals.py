@@ -180,7 +180,8 @@ class Globals:
         if cached is not None and self._module_count == len(sys.modules) and cached[1].holds():
             return cached[2]
         with self._lock:
-            data = _pack.plain(function)
+            is_of_script = type(function) is types.FunctionType and function.__module__ == "__main__"
+            data = None if is_of_script else _pack.plain(function)
             if data is None:
                 packed, needed = self._pack(function, None, PIECE, True)
             else:

@@ -186,7 +186,10 @@ class Runner:
             function = _unpack.functions.get(packed)
             if function is None:
                 function = _load_function(packed)
-            args, kwargs = _unpack.unpack(call[end:], function.global_names if type(function) is Chunk else ())
+            if call.startswith(_unpack.ENVELOPE, end):
+                args, kwargs = _unpack.unpack(call[end:], function.global_names if type(function) is Chunk else ())
+            else:
+                args, kwargs = pickle.loads(call[end:])
             try:
                 value = function(*args, **kwargs) if invoke is None else invoke(function, args, kwargs)
             finally:

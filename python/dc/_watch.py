@@ -110,6 +110,7 @@ class Watch:
 
     def __init__(self) -> None:
         self.opaque: List[Any] = []
+        self._functions: List[Tuple[Any, ...]] = []
         self._containers: List[Any] = []
         self._dicts: List[Any] = []
         # The members are kept, so that no other objects get their addresses.
@@ -139,12 +140,12 @@ class Watch:
             return list(value)
         if is_transparent_type(kind):
             # An object may make its dict only when it is asked for it, and has other referents from then on.
-            attributes = [object.__getattribute__(value, "__dict__")] if kind.__dictoffset__ else []
-            return self.add_shallow(value) + attributes
+            dicts = [object.__getattribute__(value, "__dict__")] if kind.__dictoffset__ else []
+            return self.add_shallow(value) + dicts
         if kind is types.FunctionType:
-            members = [value.__dict__, value.__defaults__, value.__kwdefaults__, value.__closure__]
-            self.add_shallow(value)
-            return members
+            attributes = value.__dict__ or None
+            self._functions.append((value, value.__code__, value.__defaults__, value.__kwdefaults__, attributes))
+            return [attributes, value.__defaults__, value.__kwdefaults__, value.__closure__]
         if kind is LRU_CACHE:
             return [value.__wrapped__]
         if isinstance(value, type):
@@ -182,6 +183,7 @@ class Watch:
     def include(self, other: Watch) -> None:
         """One watch of many objects is quicker than many watches."""
         self.opaque += other.opaque
+        self._functions += other._functions
         self._containers += other._containers
         self._dicts += other._dicts
         self._members += other._members
@@ -193,9 +195,19 @@ class Watch:
 
     def holds(self) -> bool:
         """Whether all but the opaque objects are unchanged."""
+        for function, code, defaults, keywords, attributes in self._functions:
+            if function.__code__ is not code or function.__defaults__ is not defaults:
+                return False
+            if function.__kwdefaults__ is not keywords or (function.__dict__ or None) is not attributes:
+                return False
         for version, known, _ in self._versions:
             if version.value != known:
                 return False
+        if self._long_lists or self._arrays or self._containers:
+            return self._has_same_data()
+        return True
+
+    def _has_same_data(self) -> bool:
         for container, addresses, _ in self._long_lists:
             if _addresses(tuple(container)) != addresses:
                 return False
