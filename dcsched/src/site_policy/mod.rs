@@ -146,14 +146,11 @@ impl PolicyConverter<'_> {
         let Some(uid) = self.users.uid_of(&user.name) else { return };
         let at = if user.account.is_empty() { Some(0) } else { policy.accounts.index_of(&user.account) };
         let Some(at) = at else { return };
-        let account = &mut policy.accounts[at];
-        if user.grants_access
-            && let AllowList::Only(uids) = &mut account.users
-        {
-            uids.insert(uid);
+        if user.grants_access {
+            policy.accounts.admit(at, uid);
         }
         if user.is_default_account {
-            account.default_for.insert(uid);
+            policy.accounts.make_default(at, uid);
         }
         let own = UserPolicy {
             shares: user.shares,
@@ -349,12 +346,13 @@ impl SitePolicy {
     /// that it was made from.
     #[must_use]
     pub fn with_group_members(&self, settings: &PolicySettings, members: &BTreeMap<&str, Vec<u32>>) -> Self {
-        let add = |uids: &mut BTreeSet<u32>, names: &[String]| {
-            uids.extend(names.iter().filter_map(|name| members.get(group_name(name)?)).flatten());
+        let members_of = |names: &[String]| -> Vec<u32> {
+            let groups = names.iter().filter_map(|name| members.get(group_name(name)?));
+            groups.flatten().copied().collect()
         };
         let admit = |list: &mut AllowList<u32>, names: &Option<Vec<String>>| {
             if let (AllowList::Only(uids), Some(names)) = (list, names) {
-                add(uids, names);
+                uids.extend(members_of(names));
             }
         };
         let mut all = self.clone();
@@ -371,9 +369,13 @@ impl SitePolicy {
         for ((_, window), set) in zip(&mut all.dated.maintenance, &settings.maintenance) {
             admit(&mut window.exempt_users, &set.users);
         }
-        for (account, set) in zip(&mut accounts[1..], &settings.definitions.accounts) {
-            admit(&mut account.users, &set.users);
-            add(&mut account.default_for, &set.default_for);
+        for (account, set) in zip(1..accounts.len(), &settings.definitions.accounts) {
+            for uid in members_of(set.users.as_deref().unwrap_or_default()) {
+                accounts.admit(account, uid);
+            }
+            for uid in members_of(&set.default_for) {
+                accounts.make_default(account, uid);
+            }
         }
         all
     }

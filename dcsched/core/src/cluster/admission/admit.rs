@@ -13,17 +13,10 @@ use dc_model::job::JobOptions;
 use std::sync::Arc;
 
 impl SchedulingPolicy {
-    /// The accounts that list a user, the default first.
-    pub(crate) fn accessible_accounts(&self, uid: u32) -> impl Iterator<Item = usize> {
-        let own = (1..self.accounts.len()).filter(move |at| self.accounts[*at].users.contains(&uid));
-        let default = own.clone().find(|at| self.accounts[*at].default_for.contains(&uid));
-        default.into_iter().chain(own.filter(move |at| Some(*at) != default))
-    }
-
     /// Returns the named account, or the user's default. At a site without accounts a name is only a label.
     pub(super) fn choose_account(&self, uid: u32, name: &str) -> Result<usize, String> {
         let chosen = if name.is_empty() {
-            self.accessible_accounts(uid).next()
+            self.accounts.of_user(uid).first().copied()
         } else {
             self.find_account(name).filter(|account| self.accounts[*account].users.contains(&uid))
         };
@@ -33,7 +26,7 @@ impl SchedulingPolicy {
         if self.accounts.len() == 1 {
             return Ok(0);
         }
-        let accessible = self.accessible_accounts(uid).map(|account| &*self.accounts[account].name);
+        let accessible = self.accounts.of_user(uid).into_iter().map(|account| &*self.accounts[account].name);
         Err(no_access_message("-A", name, ("account", "accounts"), accessible.collect()))
     }
 

@@ -10,7 +10,7 @@ use dc_model::cluster::control::QueueState;
 use dc_model::cluster::definitions::QosChoice;
 use dc_model::cluster::{BudgetPeriod, ChargeWeights, Limits};
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::{Deref, DerefMut, Range};
+use std::ops::{Deref, Range};
 
 pub(crate) const SECOND_NS: u64 = 1_000_000_000;
 pub(crate) const DAY_NS: u64 = 86_400 * SECOND_NS;
@@ -209,14 +209,45 @@ pub struct QueuePolicy {
 pub struct AccountList {
     accounts: Vec<AccountPolicy>,
     index_by_name: BTreeMap<String, usize>,
+    /// Pairs of a user and an account that lists the user. An account that is open to all is paired with `None`.
+    members: BTreeSet<(Option<u32>, usize)>,
 }
 
 impl AccountList {
-    /// Adds an account and returns its index. Its name must not change afterwards.
+    /// Adds an account and returns its index.
     pub fn push(&mut self, account: AccountPolicy) -> usize {
-        self.index_by_name.insert(account.name.clone(), self.accounts.len());
+        let at = self.accounts.len();
+        match &account.users {
+            AllowList::All => self.members.extend([(None, at)]),
+            AllowList::Only(uids) => self.members.extend(uids.iter().map(|uid| (Some(*uid), at))),
+        }
+        self.index_by_name.insert(account.name.clone(), at);
         self.accounts.push(account);
-        self.accounts.len() - 1
+        at
+    }
+
+    pub fn admit(&mut self, account: usize, uid: u32) {
+        if let AllowList::Only(uids) = &mut self.accounts[account].users {
+            uids.insert(uid);
+            self.members.insert((Some(uid), account));
+        }
+    }
+
+    pub fn make_default(&mut self, account: usize, uid: u32) {
+        self.accounts[account].default_for.insert(uid);
+    }
+
+    /// The accounts that admit a user, the default first.
+    pub(crate) fn of_user(&self, uid: u32) -> Vec<usize> {
+        let mut own = Vec::new();
+        for member in [None, Some(uid)] {
+            own.extend(self.members.range((member, 0)..(member, usize::MAX)).map(|(_, account)| *account));
+        }
+        own.sort_unstable();
+        if let Some(default) = own.iter().position(|at| self.accounts[*at].default_for.contains(&uid)) {
+            own[..=default].rotate_right(1);
+        }
+        own
     }
 
     #[must_use]
@@ -227,7 +258,11 @@ impl AccountList {
 
 impl Default for AccountList {
     fn default() -> Self {
-        Self { accounts: vec![AccountPolicy::default()], index_by_name: BTreeMap::new() }
+        Self {
+            accounts: vec![AccountPolicy::default()],
+            index_by_name: BTreeMap::new(),
+            members: BTreeSet::new(),
+        }
     }
 }
 
@@ -236,12 +271,6 @@ impl Deref for AccountList {
 
     fn deref(&self) -> &[AccountPolicy] {
         &self.accounts
-    }
-}
-
-impl DerefMut for AccountList {
-    fn deref_mut(&mut self) -> &mut [AccountPolicy] {
-        &mut self.accounts
     }
 }
 

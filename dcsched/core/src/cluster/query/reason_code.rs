@@ -36,7 +36,7 @@ impl Queues<'_> {
     #[must_use]
     pub fn accounts_of_user(self, uid: u32) -> Vec<String> {
         let policy = self.tables.queue_index.policy();
-        policy.accessible_accounts(uid).map(|at| policy.accounts[at].name.clone()).collect()
+        policy.accounts.of_user(uid).into_iter().map(|at| policy.accounts[at].name.clone()).collect()
     }
 
     #[must_use]
