@@ -3,6 +3,7 @@
 use dc_integration::fixtures::python_with;
 use dc_integration::hosts::HostCommand;
 use dc_integration::installation::{Installation, man_page_blocks};
+use dc_integration::random::count_from_env;
 use dc_integration::slurm::{SlurmCluster, SlurmProctrack};
 use dc_integration::{
     ClusterSpec, OneHostCluster, TestCluster, TestCommand, TestDir, built_path, workspace_root,
@@ -11,7 +12,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 const LONG_DEADLINE: Duration = Duration::from_secs(600);
-const LOCAL_MODULES: &str = "test_calls test_beyond test_endings test_scripts test_state test_random_scripts";
+const LOCAL_MODULES: &str = "test_calls test_beyond test_endings test_scripts test_state";
 
 /// A Python that has cloudpickle.
 fn python(test_dir: &TestDir) -> Option<&'static str> {
@@ -41,6 +42,17 @@ fn python_executor_runs_locally() {
     tests.start().finish_within(LONG_DEADLINE).assert_status(0);
     test_dir.assert_no_processes();
     test_dir.assert_no_leftovers();
+}
+
+#[test]
+fn generated_scripts_print_what_a_serial_run_or_a_process_pool_prints() {
+    let test_dir = TestDir::new();
+    let Some(tests) = unittest(&test_dir, "test_random_scripts") else { return };
+    let count = count_from_env("DC_PYTHON_SCRIPTS", 6);
+    let tests = tests.env("DC_PYTHON_SCRIPTS", count.to_string());
+    let tests = tests.env("DC_TEST_SEED", count_from_env("DC_TEST_SEED", 0).to_string());
+    tests.start().finish_within(LONG_DEADLINE + Duration::from_secs(10 * count)).assert_status(0);
+    println!("trust: generated Python scripts beside a serial run or a process pool: {count} scripts");
 }
 
 #[test]

@@ -1,4 +1,4 @@
-"""Generated scripts print the same with dc as without. DC_SCRIPTS is their number, and DC_SCRIPTS_SEED the first seed."""
+"""Generated scripts print the same with dc as without. DC_PYTHON_SCRIPTS is their number, and DC_TEST_SEED the first seed."""
 
 from __future__ import annotations
 
@@ -21,8 +21,8 @@ class RandomScripts(Case):
         return ended.stdout.splitlines()
 
     def test_results_equal_those_of_a_serial_run_or_a_process_pool(self) -> None:
-        first = int(os.environ.get("DC_SCRIPTS_SEED", 0))
-        for seed in range(first, first + int(os.environ.get("DC_SCRIPTS", 6))):
+        first = int(os.environ.get("DC_TEST_SEED", 0))
+        for seed in range(first, first + int(os.environ.get("DC_PYTHON_SCRIPTS", 6))):
             with self.subTest(seed=seed):
                 random_scripts.write(seed, self.place)
                 self.assertEqual(self.output("dc"), self.output(random_scripts.reference_pool(seed)))
