@@ -323,7 +323,7 @@ fn spread_within(
     total: u32,
 ) -> Vec<u32> {
     let counts = spread_evenly(&preferred.collect::<Vec<_>>(), total);
-    if counts.iter().copied().map(u64::from).sum::<u64>() == total.into() {
+    if counts.iter().copied().map(u64::from).sum::<u64>() == u64::from(total) {
         counts
     } else {
         spread_evenly(required, total)
