@@ -105,6 +105,8 @@ pub(crate) struct MapRequest {
     declared_records: Option<[OsString; 2]>,
     /// Whether the job was begun by a release in which compressed files and objects were one piece each.
     cuts_only_plain_files: bool,
+    /// Whether each merge only joins results, so that the outputs of several mappers can be one result.
+    only_joins_results: bool,
     /// The directory in a store that gets the output.
     output: Option<String>,
     /// Set if the nodes share no directory: the address at which reducers ask where the mappers have run.
@@ -337,6 +339,7 @@ pub(crate) fn expand_map_options(cli: &mut DcrunArgs) -> Result<Option<SubtaskSo
         header,
         declared_records,
         cuts_only_plain_files: false,
+        only_joins_results: cli.merge.iter().all(|merge| merge.as_bytes().starts_with(b"concat:")),
         output,
         scheduler: None,
         reducers: reducers.unwrap_or(0),

@@ -191,6 +191,9 @@ impl PieceCutter<'_> {
         {
             return self.add_compressed(&source, file.as_ref(), bytes, workers);
         }
+        if name.extension() == Some("bgz".as_ref()) && self.map.records != RecordFormat::WholeFile {
+            self.note(name, "is not unpacked: give it a name that ends with .gz");
+        }
         match file {
             Some(file) => self.add_ranges(&source, file, bytes),
             None if source.identity.is_some() => {
@@ -248,6 +251,11 @@ impl PieceCutter<'_> {
         };
         if let Some(reader) = file.and_then(|file| BgzipReader::open(file, bytes)) {
             return self.add_bgzip(source, reader);
+        }
+        if !map.only_joins_results && !map.has_reducers() {
+            self.note(source.name, "is one piece for this kind of --merge: a file of bgzip can be cut");
+            self.add_mapper(source, cost, args);
+            return Ok(());
         }
         let piece_bytes =
             map.piece_bytes.unwrap_or((self.piece_bytes * COMPRESSION_RATIO).min(PIECE_BYTES_MAX));

@@ -6,6 +6,8 @@ use std::path::PathBuf;
 /// Programs whose first operand is a script. Their names may end with a version.
 const INTERPRETERS: [&str; 11] =
     ["bash", "sh", "python", "pypy", "perl", "ruby", "Rscript", "julia", "node", "lua", "php"];
+/// Words that stand before a command.
+const PREFIXES: [&str; 8] = ["env", "exec", "time", "timeout", "nice", "{", "then", "do"];
 /// Programs whose script follows `-f` or `-jar`.
 const WITH_SCRIPT_OPTION: [&str; 6] = ["awk", "gawk", "mawk", "sed", "jq", "java"];
 
@@ -39,16 +41,17 @@ fn simple_commands(line: &str) -> Vec<Vec<Range<usize>>> {
 
 /// The index of the word that names a command's own program or script.
 fn program_index(words: &[&str]) -> Option<usize> {
-    let is_prefix =
-        |word: &&str| word.contains('=') || ["env", "exec", "time", "nice", "{", "then", "do"].contains(word);
-    let first = words.iter().position(|word| !is_prefix(word))?;
+    let is_value = |at: usize| at > 0 && ["timeout", "-W", "-X"].contains(&words[at - 1]);
+    let is_prefix = |at: usize| words[at].contains('=') || PREFIXES.contains(&words[at]) || is_value(at);
+    let first = (0..words.len()).find(|at| !is_prefix(*at))?;
     let name = words[first]
         .rsplit('/')
         .next()?
         .trim_end_matches(|letter: char| letter.is_ascii_digit() || letter == '.');
     let mut later = first + 1..words.len();
     if INTERPRETERS.contains(&name) {
-        return later.find(|at| !words[*at].starts_with('-') || ["-c", "-e", "-m"].contains(&words[*at]));
+        let is_operand = |at: usize| !(words[at].starts_with('-') || name.starts_with("py") && is_value(at));
+        return later.find(|at| is_operand(*at) || ["-c", "-e", "-m"].contains(&words[*at]));
     }
     if WITH_SCRIPT_OPTION.contains(&name) {
         return later.find(|at| ["-f", "-jar"].contains(&words[at - 1]));
@@ -91,6 +94,7 @@ mod tests {
                 "/usr/bin/python3.11 -u <'m'> m; awk -F , -f <m>",
             ),
             ("m; grep m | echo '; ./m' \\; ./m; python -m m; ./other", ""),
+            ("timeout 5 ./m | python3 -W ignore m", "timeout 5 <./m> | python3 -W ignore <m>"),
             ("cat <<end\n./m\nend", ""),
         ] {
             let mut sent = Vec::new();

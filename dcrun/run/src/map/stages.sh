@@ -274,8 +274,11 @@ describe_task() {
     hadoop job_reduces mapred_reduce_tasks "$([ "$reducers$end_output" = 0whole_lines ] && echo 1 || echo "$reducers")"
 }
 
-# map_part MAPPER COMBINER OFFSET BYTES: maps one piece of a decompressor's output.
+# map_part MAPPER COMBINER OFFSET BYTES NUMBER: maps one piece of a decompressor's output.
 map_part() {
+    # A mapper may name files by its number, so no other mapper of the job has the same.
+    DC_SUBTASK=$((DC_SUBTASK + $5 * DC_SUBTASKS_TOTAL))
+    describe_task m "$DC_SUBTASK"
     hadoop map_input_start map_input_start "$3"
     hadoop map_input_length map_input_length "$4"
     user "$1" | combine "$2"
@@ -285,7 +288,7 @@ map_part() {
 # map_stream MAPPER COMBINER PIECE_BYTES RECORDS HEADER
 map_stream() {
     local script
-    script="set -o pipefail; sort_by=${sort_by-}; $(declare -p name end_output; declare -f); map_part \"\$@\""
+    script="set -o pipefail; sort_by=${sort_by-}; $(declare -p name end_output reducers; declare -f); map_part \"\$@\""
     "$dcrun" --dc-map-stream "$workers" "${@:3}" "$BASH" -c "$script" map "$1" "$2"
 }
 

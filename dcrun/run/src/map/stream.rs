@@ -6,10 +6,11 @@ use super::records::{Header, RecordFormat};
 use std::collections::VecDeque;
 use std::ffi::OsString;
 use std::fs::File;
-use std::io::{self, BufRead, BufReader, Read, Seek, StdinLock, Write};
+use std::io::{self, BufRead, BufReader, PipeReader, Read, Seek, StdinLock, Write};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::process::ExitStatusExt;
 use std::process::{Child, Command, ExitCode};
+use std::thread::{self, JoinHandle};
 
 /// The first argument that makes dcrun act as this program.
 pub const STREAM_ROLE_ARG: &str = "--dc-map-stream";
@@ -66,17 +67,44 @@ impl CopiedInput {
     }
 }
 
-/// The mappers that run, oldest first, each with the file of its output.
+/// Passes a mapper's standard error on in whole lines, so that the counters of several mappers do not mix.
+fn forward_lines(errors: PipeReader) -> io::Result<()> {
+    for line in BufReader::new(errors).split(b'\n') {
+        let mut line = line?;
+        line.push(b'\n');
+        io::stderr().write_all(&line)?;
+    }
+    Ok(())
+}
+
+struct Mapper {
+    process: Child,
+    output: File,
+    forwarder: JoinHandle<io::Result<()>>,
+}
+
+impl Mapper {
+    fn start(mut command: Command, piece: File) -> io::Result<Self> {
+        let output = unnamed_file()?;
+        let (errors, writer) = io::pipe()?;
+        let forwarder = thread::Builder::new().spawn(move || forward_lines(errors))?;
+        let process = command.stdin(piece).stdout(output.try_clone()?).stderr(writer).spawn()?;
+        Ok(Self { process, output, forwarder })
+    }
+}
+
+/// The mappers that run, oldest first.
 #[derive(Default)]
-struct RunningMappers(VecDeque<(Child, File)>);
+struct RunningMappers(VecDeque<Mapper>);
 
 impl RunningMappers {
     /// Prints the output of the oldest mappers until at most `left` run. Returns the status of the first that has failed.
     fn finish_all_but(&mut self, left: usize) -> io::Result<Option<u8>> {
         while self.0.len() > left
-            && let Some((mut mapper, mut output)) = self.0.pop_front()
+            && let Some(Mapper { mut process, mut output, forwarder }) = self.0.pop_front()
         {
-            let status = mapper.wait()?;
+            let status = process.wait()?;
+            forwarder.join().map_err(|_| io::Error::other("a mapper's messages are lost"))??;
             if !status.success() {
                 return Ok(Some(status.code().unwrap_or(128 + status.signal().unwrap_or(0)) as u8));
             }
@@ -88,7 +116,7 @@ impl RunningMappers {
     }
 }
 
-/// The arguments are WORKERS PIECE_BYTES RECORDS HEADER COMMAND... The command gets a piece's offset and length too.
+/// The arguments are WORKERS PIECE_BYTES RECORDS HEADER COMMAND... The command gets a piece's offset, length and number too.
 pub fn main(args: impl Iterator<Item = OsString>) -> ExitCode {
     match map_pieces(&Vec::from_iter(args)) {
         Ok(status) => status.into(),
@@ -114,6 +142,7 @@ fn map_pieces(args: &[OsString]) -> io::Result<u8> {
     let header = std::mem::take(&mut input.copy);
     let mut mappers = RunningMappers::default();
     let mut offset = 0;
+    let mut count = 0;
     loop {
         let mut piece = unnamed_file()?;
         piece.write_all(&header)?;
@@ -122,10 +151,10 @@ fn map_pieces(args: &[OsString]) -> io::Result<u8> {
         if let Some(status) = mappers.finish_all_but(workers.saturating_sub(1))? {
             return Ok(status);
         }
-        let output = unnamed_file()?;
         let mut command = Command::new(program);
-        command.args(words).args([offset, end - offset].map(|number| number.to_string()));
-        mappers.0.push_back((command.stdin(piece).stdout(output.try_clone()?).spawn()?, output));
+        command.args(words).args([offset, end - offset, count].map(|number| number.to_string()));
+        mappers.0.push_back(Mapper::start(command, piece)?);
+        count += 1;
         offset = end;
         if input.fill_buf()?.is_empty() {
             return Ok(mappers.finish_all_but(0)?.unwrap_or(0));

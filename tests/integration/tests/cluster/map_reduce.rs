@@ -155,7 +155,7 @@ fn pagerank_through_a_store_equals_the_serial_one_although_a_node_is_lost() {
     let pages = count_from_env("DC_PAGES", 20_000);
     let limit = Duration::from_secs(300 + pages / 500);
     let command = on_own_disk(&cluster, include_str!("map_reduce/pagerank.sh"));
-    let job = command.env("PAGES", &pages.to_string()).env("ADDRESS", cluster.host(0).address()).start();
+    let job = command.env("PAGES", pages.to_string()).env("ADDRESS", cluster.host(0).address()).start();
     let waiting = within(limit, || cluster.net.shared_dir().join("victim").metadata().ok());
     assert!(waiting.is_some(), "{}", job.diagnostics());
     cluster.host(2).power_off();

@@ -142,6 +142,18 @@ fn mappers_behind_one_decompressor_run_side_by_side() {
 }
 
 #[test]
+fn mappers_behind_one_decompressor_keep_their_files_counters_and_results_apart() {
+    compare(
+        &with_text(),
+        r#"seq 2000 | gzip >a.gz
+        map 'tee own-$DC_SUBTASK >$mapreduce_task_id' a.gz a.gz
+        same 'cat own-* task_* | wc -l' 'echo 8000'
+        dcrun --piece 2K --map 'printf reporter:counter:g,n,$(wc -l) >&2' a.gz 2>said; grep 'g,n = 2000$' said
+        map 'echo n=$(wc -l)' --merge table:t.csv a.gz; grep ,2000 t.csv"#,
+    );
+}
+
+#[test]
 fn counters_count_each_piece_once() {
     let test_dir = with_text();
     let mapper = "echo before >&2; sed 's/.*/reporter:counter:Text,lines,1/' >&2; echo reporter:status:x >&2; echo after >&2

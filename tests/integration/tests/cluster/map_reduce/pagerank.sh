@@ -10,15 +10,15 @@ trap 'kill -9 $!' EXIT
 store=":s3,env_auth,provider=Other,endpoint='$AWS_ENDPOINT_URL':web"
 until echo ready | rclone -q --retries=1 --low-level-retries=1 rcat "$store/ready" 2>said; do kill -0 $!; sleep 1; done
 
-cat >map.awk <<'END'
+cat >map.awk <<'EOF'
 { print $1 "\t0\t" $3 "\t" $4; links = split($3, to, ","); for (i = 1; i <= links; i++) print to[i] "\t" int($2 / links) }
-END
-cat >reduce.awk <<'END'
+EOF
+cat >reduce.awk <<'EOF'
 function flush() { printf "%s\t%.0f\t%s\n", page, 1500 + int(sum * 85 / 100), rest; sum = 0 }
 NR > 1 && $1 != page { flush() }
 { page = $1; sum += $2; if (NF > 2) rest = $3 "\t" $4 }
 END { if (NR) flush() }
-END
+EOF
 pages() {
     awk -v pages="$PAGES" 'function page() { return "p" int(rand() * rand() * pages) }
         BEGIN { srand(1); for (i = 0; i < pages; i++) printf "p%d\t10000\t%s,%s,%s\t%0962d\n", i, page(), page(), page(), i }'
