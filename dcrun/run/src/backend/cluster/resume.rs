@@ -6,10 +6,13 @@ use super::submit::submit_and_follow;
 use crate::error::DcrunError;
 use crate::event_loop::DcrunSession;
 use crate::prepare::{ResumeOutcome, ResumeOverrides, cluster};
+use crate::request::Verbosity;
 use dc_client::{ClusterError, SchedulerTarget};
 use dc_job::job::DurableJobState;
 use dc_model::cluster::client::JobRef;
-use dc_model::cluster::{AllocationRequest, NodeRequest, ResourceRequest, SchedulingInfo, Waits};
+use dc_model::cluster::{
+    AllocationRequest, NodeRequest, NodeRow, NodeState, ResourceRequest, SchedulingInfo, Waits,
+};
 use dc_model::codec::{ByteReader, DecodeError};
 use dc_model::exit;
 use dc_spool::lock::JobLock;
@@ -72,6 +75,9 @@ pub(super) fn prepare_resumed_job(
     // This connection would next deliver the end of the old run, so open a new one.
     connection.close();
     let scheduler = SchedulerSession::connect_and_wait_for_nodes(target, session)?;
+    if session.run_options.verbosity > Verbosity::Quiet {
+        warn_of_absent_nodes(&state, &scheduler.nodes);
+    }
     record.options.node.resumed_job = Some(id);
     inherit_scheduling_options(&mut session.run_options, &attached.resource_request);
     if attached.resource_request.own_allocation.is_some() {
@@ -86,6 +92,23 @@ pub(super) fn prepare_resumed_job(
         session.at,
     )?;
     Ok(Some((scheduler, job)))
+}
+
+/// Names the nodes that may have the only copies of the job's work, and cannot be asked for them.
+fn warn_of_absent_nodes(state: &DurableJobState, nodes: &[NodeRow]) {
+    let mut absent = Vec::new();
+    for node in nodes {
+        let answers = matches!(node.state, NodeState::Up | NodeState::Draining | NodeState::Drained);
+        if !answers && state.nodes.contains(&node.number) {
+            absent.push(node.name.as_str());
+        }
+    }
+    if !absent.is_empty() {
+        crate::messages::print_message(&format!(
+            "the job ran on nodes that are not up ({}): checkpoints and results without a copy elsewhere are computed again",
+            absent.join(",")
+        ));
+    }
 }
 
 /// Adds to the request for a resumed batch script what only dcbatch can ask for. `-t` limits its allocation.

@@ -3,6 +3,7 @@
 use super::check_domain_unchanged;
 use crate::arrays;
 use crate::prepare::JobSetupError;
+use crate::prepare::mpi::MpiSetupError;
 use crate::prepare::rebalance::BLOCKS_PER_RANK;
 use crate::request::{COUNT_MAX, RunOptions};
 use dc_domain::{HaloSpec, halo_variables};
@@ -80,6 +81,11 @@ pub(in crate::prepare) fn change_ranks(
     if let Some(saved_sets) = saved_sets.filter(|_| wanted > record.subtasks.len()) {
         split_anew(record, wanted.min(COUNT_MAX))?;
         arrays::set_variable(record, SAVED_SETS_VARIABLE, saved_sets);
+        let subtasks = record.subtasks.iter().filter(|subtask| subtask.cells > 0).count();
+        if subtasks < least.unwrap_or(ranks) as usize {
+            return Err(MpiSetupError::IdleRanks { ranks, subtasks }.into());
+        }
+        record.options.ranks = ranks.min(subtasks as u32);
     }
     Ok(true)
 }

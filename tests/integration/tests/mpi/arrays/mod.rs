@@ -162,6 +162,27 @@ fn after_a_lost_node_the_others_share_the_cells_evenly() {
 }
 
 #[test]
+fn a_resume_refuses_ranks_without_cells_and_names_absent_nodes() {
+    let spec = ClusterSpec::new(2, 2).lease_ms(5000);
+    let Some(cluster) = TestCluster::start("a resume without a node", spec) else { return };
+    let mut site = Site::Hosts(cluster.into());
+    if !build_stencil("mpich", &site) {
+        return;
+    }
+    site.write("a.pbm", "P1 3 1 111");
+    site.write("fail-3", "");
+    site.dcrun("-n 3 --restarts 0 --domain a.pbm ./stencil 4 1 0 1 1 0", 3);
+    fs::remove_file(site.path("fail-3")).unwrap();
+    site.dcrun("--resume 1 -n 4", 125);
+
+    let Site::Hosts(cluster) = &mut site else { unreachable!() };
+    cluster.kill_dcd(1);
+    cluster.wait_for_node_state(&[1], "lost");
+    let said = cluster.command(0, "dcrun").args("--resume 1 -n 2").run().assert_status(0).stderr;
+    assert!(said.contains(&format!("not up ({})", cluster.host(1).name())), "{said}");
+}
+
+#[test]
 fn a_state_that_does_not_fit_is_refused() {
     let site = Site::OneMachine(TestDir::new());
     let (Site::OneMachine(dir), true) = (&site, build_stencil("mpich", &site)) else { return };
