@@ -19,7 +19,7 @@ pub enum ArrayError {
     File { path: PathBuf, source: std::io::Error },
     #[error("{} is damaged, or was written by a later release", escaped(.0))]
     Damaged(PathBuf),
-    #[error("not all nodes can write into {}: use a directory that they share", escaped(.0))]
+    #[error("not all nodes can write into {}: make it on a file system that they share", escaped(.0))]
     NotShared(PathBuf),
     #[error("{0}: see dcarrays(3)")]
     Argument(&'static str),
@@ -29,6 +29,10 @@ pub enum ArrayError {
     NoState,
     #[error("--start-from needs dc_state, and --save-state needs dc_finish: call it before the kernel ends")]
     ChainIgnored,
+    #[error(
+        "an earlier program of this job has declared its state, and a restart would mix the two: give each a dcrun of its own"
+    )]
+    SecondProgram,
     #[error("call it only once")]
     CalledTwice,
     #[error("an exchange has begun: call dc_exchange_end first")]

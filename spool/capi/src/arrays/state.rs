@@ -54,6 +54,20 @@ pub struct DeclaredState {
     sets: Option<SavedSetList>,
 }
 
+/// Fails for the second program of a script that declares a state, since a job has only one series of checkpoints.
+fn claim_checkpoints(kernel: &mut Kernel) -> Result<(), ArrayError> {
+    let attempt = kernel.attempt()?;
+    let directory = kernel.env().spool.join(layout::ARRAY_DIR);
+    let mark =
+        directory.join(format!("{}begun-{attempt}-{}", layout::SNAPSHOTS_PREFIX, kernel.env().subtask));
+    let made = std::fs::create_dir_all(&directory).and_then(|()| std::fs::File::create_new(mark));
+    match made {
+        Err(error) if error.kind() == std::io::ErrorKind::AlreadyExists => Err(ArrayError::SecondProgram),
+        // A job whose directory takes no files runs on without checkpoints.
+        _ => Ok(()),
+    }
+}
+
 impl DeclaredState {
     pub fn new(
         kernel: &mut Kernel,
@@ -77,6 +91,7 @@ impl DeclaredState {
             header.cells_hash = blocks.cells_hash();
             // Only snapshots and a resume on other ranks need the directory, and both say so.
             sets = SavedSetList::create(&directory).ok();
+            claim_checkpoints(kernel)?;
         }
         let contents = header.contents();
         blocks.mpi().check_same(contents.as_bytes(), &format!("the state, which is here {contents}"))?;

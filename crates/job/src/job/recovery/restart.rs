@@ -65,6 +65,10 @@ impl Job {
     pub(crate) fn restart_limit(&self, subtask: SubtaskId) -> Option<Restart> {
         let state = self.restart_state(subtask);
         if !self.spec.options.failure.has_restart_files {
+            // The user may have removed another cause before a resume, so the newest checkpoint gets one more try.
+            if state.failures == 0 && !state.has_failed_restart() {
+                return None;
+            }
             return state.restart_before();
         }
         // After a resume or a stop the program's own files get another try.

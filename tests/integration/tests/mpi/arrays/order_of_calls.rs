@@ -80,6 +80,28 @@ fn a_resume_notices_a_short_snapshot_before_it_computes() {
 }
 
 #[test]
+fn a_second_program_cannot_take_the_checkpoints_of_the_first() {
+    let Some(dir) = with_kernel("dc_step(s + 1, 9);") else { return };
+    dir.write_script("twice", "$1 && $1");
+    run(&dir, "--restarts 0 --mpi=native ./twice", 1, "give each a dcrun of its own");
+}
+
+#[test]
+fn a_resume_tries_the_checkpoints_from_which_restarts_have_failed() {
+    let body = r#"if (s == 0) { dc_step(1, 9); dc_step(2, 9); }
+        int ranks;
+        MPI_Comm_size(MPI_COMM_WORLD, &ranks);
+        if (ranks != 2 || s != 2) { MPI_Finalize(); return 3; }"#;
+    let Some(dir) = with_kernel(body) else { return };
+    let job = "--continue job --restarts 0";
+    run(&dir, job, 3, "");
+    for _ in 0..4 {
+        dir.dcrun("--resume job -n 1").run().assert_status(3);
+    }
+    run(&dir, job, 0, "");
+}
+
+#[test]
 fn a_kernel_that_ignores_its_chain_fails_by_itself() {
     let Some(dir) = with_kernel("dc_step(s + 1, 1); return MPI_Finalize();") else { return };
     run(&dir, "--restarts 0 --save-state first", 1, "--save-state needs dc_finish");
