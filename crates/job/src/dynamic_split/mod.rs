@@ -57,6 +57,8 @@ const RUN_SHARE_MAX: f64 = 0.02;
 const LARGE_BLOCK_STARTS_MIN: f64 = 35.0;
 /// A start that takes at most this long is not worth a wait for a sample, in ns.
 const CHEAP_START_NS: f64 = 50e6;
+/// No core waits for a sample that has taken so many starts, since that may have hit a dear spot.
+const SAMPLE_WAIT_STARTS: f64 = 4.0;
 /// How many single tiles show the overhead of a block in a kernel that stays. One alone may be of dear cells.
 const HANDOVER_PROBES: usize = 8;
 /// With cheap starts, the most that is cut from a region before its first time.
@@ -201,7 +203,7 @@ impl BlockCutter {
         let (subtask, block_ns) = self.estimates.costliest_waiting(is_sample_running)?;
         let is_unmeasured = self.estimates.measured_cells(self.blocks[subtask.index()].region) == 0;
         let has_few_times = self.estimates.time_count() <= 1 + self.grids.len() / 4;
-        if is_unmeasured && is_sample_running && has_few_times && self.estimates.start_ns() > CHEAP_START_NS {
+        if is_unmeasured && is_sample_running && has_few_times && self.is_sample_worth_waiting_for(now) {
             return None;
         }
         if self.probes.len() == HANDOVER_PROBES
@@ -222,6 +224,13 @@ impl BlockCutter {
         };
         let is_dear = block_ns > DEAR_TILE_FACTOR * self.estimates.mean_ns(cells) && !is_probe;
         Some(self.take(now, subtask, &steps, if is_dear { CutLines::Cells } else { CutLines::Tiles }))
+    }
+
+    fn is_sample_worth_waiting_for(&self, now: Tick) -> bool {
+        let Some(sample) = self.started.values().next() else { return false };
+        let age_ns = now.saturating_sub(sample.started_at) as f64;
+        self.estimates.start_ns() > CHEAP_START_NS
+            && age_ns < SAMPLE_WAIT_STARTS * self.estimates.process_start_ns()
     }
 
     /// Parts that may have dear cells go first, because nobody knows how long they take.

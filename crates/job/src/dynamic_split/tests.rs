@@ -234,3 +234,18 @@ fn large_block_of_unknown_age_runs_on_after_a_restart() {
         assert_eq!(cutter.overdue_blocks(cutter.next_check().unwrap(), false), []);
     }
 }
+
+#[test]
+fn a_free_core_does_not_wait_long_for_dear_samples() {
+    const START_NS: u64 = 200_000_000;
+    let job = SimulatedJob::new((1, 1));
+    let slots = job.grids.len() as u32;
+    let mut cutter = BlockCutter::new(job.grids, job.cells, &[], |_| true);
+    for _ in 0..slots {
+        let sample = cutter.next_block(0, slots).unwrap();
+        cutter.on_launched(0, sample.subtask, true);
+    }
+    cutter.on_computed(START_NS, SubtaskId(1), false);
+    assert!(cutter.next_block(START_NS, slots).is_none());
+    assert!(cutter.next_block(5 * START_NS, slots).is_some());
+}

@@ -53,7 +53,12 @@ const STUCK_AT_DEAR_CELL: &str = r#"set -- $DC_BLOCK; echo $DC_BLOCK
 fn overdue_block_is_handed_on_and_the_job_resumes() {
     let test_dir = TestDir::new();
     test_dir.write("sea.pbm", sea());
-    test_dir.write_script("k", &format!("{STUCK_AT_DEAR_CELL}\n[ $1.$2 != 0.0 ] || [ -e mended ] || exit 3"));
+    // After a slow start the other core waits for the time of the first sample.
+    let slow_start = "[ $DC_SUBTASK != 1 ] || sleep 0.1";
+    test_dir.write_script(
+        "k",
+        &format!("{slow_start}\n{STUCK_AT_DEAR_CELL}\n[ $1.$2 != 0.0 ] || [ -e mended ] || exit 3"),
+    );
     let line = "-q -n 2 --oversubscribe --domain sea.pbm --split dynamic --result stdout --merge concat:out --merge table:t.csv";
     let first = test_dir.dcrun(&format!("{line} --json=events --spool job ./k")).run().assert_status(3);
     first.assert_stderr_line(&["a block was stopped", "twice"]);
