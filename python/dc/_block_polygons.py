@@ -63,7 +63,10 @@ def _polygons(shape: Any, system: Any) -> Iterator[List[Any]]:
     if isinstance(shape, (str, os.PathLike)):
         shape = _read_file(Path(shape), system)
     if system and getattr(shape, "crs", None) and hasattr(shape, "to_crs"):
+        is_projected = shape.crs.is_projected
         shape = shape.to_crs(system)
+        if is_projected and shape.crs.is_geographic:
+            _check_date_line(shape)
     shape = getattr(shape, "__geo_interface__", shape)
     kind = shape.get("type") if isinstance(shape, Mapping) else type(shape).__name__
     if isinstance(shape, Iterable) and not isinstance(shape, Mapping):
@@ -79,6 +82,14 @@ def _polygons(shape: Any, system: Any) -> Iterator[List[Any]]:
             yield [ring[:, :2] for ring in arrays]
     else:
         raise ValueError(f"the mask has a geometry of the type {kind}: give polygons, as buffer() makes of points and lines")
+
+
+def _check_date_line(converted: Any) -> None:
+    """The conversion to degrees turns a polygon across the date line inside out."""
+    for rings in _polygons(converted, None):
+        steps = abs(numpy.diff(rings[0][:, 0]))
+        if (steps[~numpy.isclose(steps, 360)] > 180).any():
+            raise ValueError("a projected polygon crosses the date line or holds a pole: give it in degrees, such as from 160 to 200")
 
 
 def _read_file(path: Path, system: Any) -> Any:

@@ -20,6 +20,7 @@ from typing import Any, BinaryIO, Callable, Dict, Iterator, List, Optional, Sequ
 from ._block_call import BlockCaller, Call, Windows
 from ._block_check import EdgeCheck
 from ._block_pieces import SLAB_BYTES, Box, Piece, bounding_box, box_shape, sync, whole_box
+from ._block_settings import follow_settings
 from ._block_task import as_dataset, dcspool, numpy, read_task, xarray
 
 # A rectangle is divided if its cells outside the mask take as long as so many calls of the function.
@@ -187,6 +188,7 @@ def main() -> None:
     gc.freeze()
     directory = Path(sys.argv[1])
     try:
+        follow_settings(directory)
         worker = _Worker(directory)
         with open(directory / f"values-{uuid.uuid4().hex}", "wb") as file:
             sync(directory)

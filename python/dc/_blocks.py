@@ -21,6 +21,7 @@ from ._block_mask import effective_cells
 from ._block_options import BlockOptions, Halo, Periodic
 from ._block_output import OutputFile
 from ._block_result import assemble
+from ._block_settings import write_settings
 from ._block_task import LABELLED, BlockTask, as_dataset, numpy, write_task, xarray
 from ._keep import Digest
 
@@ -72,6 +73,7 @@ def _compute(directory: Path, task: BlockTask, cells: Any, options: BlockOptions
     try:
         task = _block_input.arrange(directory, task, cells, options.workers() or len(os.sched_getaffinity(0)))
         write_task(directory, task)
+        write_settings(directory)
         (directory / "path").write_text(json.dumps(_job.search_path()))
         domain = _block_input.write_domain(directory, cells, task.chunk)
         _block_job.run(directory, domain, options.for_dcrun(), shows_progress, task.dims)
@@ -163,7 +165,21 @@ def _source_files(*inputs: Any) -> Set[str]:
             for variable in as_dataset(data).variables.values():
                 if not variable._in_memory:
                     sources.add(variable.encoding.get("source") or data.encoding.get("source"))
+                    sources.update(_zarr_stores(variable._data))
     return {source for source in sources if source}
+
+
+def _zarr_stores(array: Any) -> Iterator[str]:
+    """xarray names no source for a variable of a Zarr store, so the store is looked for behind its lazy array."""
+    for name, layer in getattr(getattr(array, "dask", None), "layers", {}).items():
+        if name.startswith("original-"):
+            for task in layer.values():
+                yield from _zarr_stores(getattr(task, "value", task))
+    while hasattr(array, "array"):
+        array = array.array
+    store = getattr(getattr(array, "_array", None), "store", None)
+    if root := getattr(store, "root", None) or getattr(store, "path", None):
+        yield str(root)
 
 
 def _check_files_are_in_place(data: Any) -> None:

@@ -33,7 +33,7 @@ def is_users(file: Any) -> bool:
 
 def is_own_source(module: str, file: Any) -> bool:
     """Packages may also be installed in any other directory, as by `pip install --target`."""
-    if not is_users(file) or not file.endswith(".py"):
+    if not is_users(file) or not file.endswith(".py") or module == "dcspool":
         return False
     depth = module.count(".") + 1 + file.endswith("/__init__.py")
     directory, *steps = file.rsplit("/", depth)

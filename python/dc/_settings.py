@@ -34,6 +34,10 @@ class _Attribute:
         self.blobs: Tuple[Blob, ...] = ()
         self.dependencies: Optional[Dependencies] = None
 
+    def leave_to_workers(self) -> None:
+        self.is_sent = False
+        self.is_in_place = False
+
     def is_watched(self) -> bool:
         return self.fingerprint.is_small and not self.watch.opaque
 
@@ -127,6 +131,8 @@ class ModuleSettings:
         return True
 
     def _scan(self) -> None:
+        # A notebook has new cells.
+        self._assigned.update(name for source in _script_sources() for name in source.assigned)
         watch = Watch()
         attributes = {}
         for name, module in self._modules.items():
@@ -139,6 +145,9 @@ class ModuleSettings:
                 except Exception:  # A proxy may refuse even to tell its class.
                     continue
                 if attribute is not None:
+                    last_name = key.partition(":")[2].rpartition(".")[2]
+                    if last_name in self._sources[name].internal and last_name not in self._assigned:
+                        attribute.leave_to_workers()
                     attributes[key] = attribute
                     watch.include(attribute.watch)
         self._attributes = attributes

@@ -16,6 +16,8 @@ class Source:
     def __init__(self, text: str) -> None:
         # The attributes of any module or class that this text assigns after an import, by their last names.
         self.assigned: Set[str] = set()
+        # Those that its functions assign for their own ends, such as a flag that says that this process is initialised.
+        self.internal: Set[str] = set()
         # The module's attributes whose values may depend on the process, such as the name of the host.
         self.computed: Set[str] = set()
         # Those that each import binds to an object of their own.
@@ -34,12 +36,26 @@ class Source:
 
     def _read_assignment(self, node: ast.AST) -> None:
         if isinstance(node, ast.Attribute):
-            if isinstance(node.ctx, ast.Store) and getattr(node.value, "id", "") != "self":
+            if isinstance(node.ctx, ast.Store) and getattr(node.value, "id", "") not in ("self", "cls"):
                 self.assigned.add(node.attr)
-        elif isinstance(node, ast.Global):
-            self.assigned.update(node.names)
+        elif isinstance(node, _FUNCTIONS):
+            self._read_function(node)
         elif isinstance(node, ast.Call) and getattr(node.func, "id", "") == "setattr":
             self.assigned.update(str(name.value) for name in node.args[1:2] if isinstance(name, ast.Constant))
+
+    def _read_function(self, function: Any) -> None:
+        """A setting is what a function copies from an argument, without a condition."""
+        names: Set[str] = set()
+        for node in ast.walk(function):
+            if isinstance(node, ast.Global):
+                names.update(node.names)
+            elif isinstance(node, ast.Attribute) and isinstance(node.ctx, ast.Store) and getattr(node.value, "id", "") == "cls":
+                names.add(node.attr)
+        self.internal |= names
+        arguments = {node.arg for node in ast.walk(function.args) if isinstance(node, ast.arg)}
+        for statement in function.body:
+            if isinstance(statement, ast.Assign) and getattr(statement.value, "id", "") in arguments:
+                self.assigned |= names & {getattr(target, "id", getattr(target, "attr", "")) for target in statement.targets}
 
     def _read_body(self, body: List[ast.stmt], prefix: str) -> None:
         for statement in body:

@@ -7,11 +7,13 @@ import json
 import os
 import pickle
 import subprocess
+import sys
 import tracemalloc
 import unittest
 import warnings
 import zlib
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any, List
 from unittest import mock
 
@@ -225,6 +227,25 @@ class Jobs(Case):
         with xarray.open_dataset("tiles.nc", decode_coords="all") as data:
             mask = (data.heat[0] > 0.1).reset_coords(drop=True) & (data.x > 30)
             assert_identical(dc.map_blocks(locate, data.heat, mask=mask, workers=1), locate(data.heat).where(mask.variable))
+
+    def test_settings_of_own_modules_arrive(self) -> None:
+        Path("tuning.py").write_text("GAIN = 1")
+        with mock.patch("sys.path", [os.getcwd(), *sys.path]):
+            tuning: Any = __import__("tuning")
+            tuning.GAIN = 5
+            assert_allclose(dc.map_blocks(lambda block: block * tuning.GAIN, field(), workers=1), field() * 5)
+
+    def test_the_store_of_a_variable_is_not_replaced(self) -> None:
+        field().to_zarr("own.zarr", consolidated=False)
+        with self.assertRaisesRegex(ValueError, "own input"):
+            dc.map_blocks(abs, xarray.open_zarr("own.zarr", consolidated=False).heat, out="own.zarr")
+
+    def test_a_projected_polygon_across_the_date_line_is_refused(self) -> None:
+        polygon = {"type": "Polygon", "coordinates": [[(160, 40), (-160, 40), (-160, 50), (160, 50)]]}
+        converted = SimpleNamespace(crs=SimpleNamespace(is_geographic=True), __geo_interface__=polygon)
+        projected = SimpleNamespace(crs=SimpleNamespace(is_projected=True), to_crs=lambda _: converted)
+        with self.assertRaisesRegex(ValueError, "date line"):
+            dc.map_blocks(abs, field(), mask=projected)
 
     def test_dcrun_knows_the_listed_options(self) -> None:
         for option in (*_block_options._WITH_VALUE, *_block_options._FLAGS):

@@ -111,6 +111,19 @@ class State(test_scripts.ScriptCase):
         self.assertEqual(out.splitlines(), ["True (2, ['plugin'])", "2 FutureWarning('soon')", "2", "1"], err)
         self.assertEqual([line.split()[1] for line in err.splitlines() if "differs" in line], ["base.PID", "base.GUARD"])
 
+    def test_a_module_initialises_itself_in_each_process(self) -> None:
+        setter = "def scale(value):\n global SCALE\n SCALE = value"
+        lazy = "def use():\n global DONE\n if not DONE: sys.mark = 2\n DONE = True\n return sys.mark * SCALE"
+        (self.place / "lazy.py").write_text(f"import sys\nDONE = False\nSCALE = 1\n{setter}\n{lazy}")
+        script = """
+            import lazy
+            lazy.scale(3)
+            print(lazy.use(), Executor(1).submit(lazy.use).result())
+        """
+        out, err = self.start(script).communicate(timeout=DEADLINE)
+        self.assertEqual(out, "6 6\n", err)
+        self.assertIn("lazy.DONE differs", err)
+
     def test_a_small_pool_uses_idle_cores(self) -> None:
         script = """
             def cores(): return len(os.sched_getaffinity(0)), os.environ["OMP_NUM_THREADS"], "OMP_PLACES" in os.environ
