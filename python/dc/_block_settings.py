@@ -24,14 +24,17 @@ def write_settings(directory: Path) -> None:
         return blobs[-1]
 
     context = ModuleSettings(Globals(store)).add_to(Context([], None, {}, False, 0, 0, [], b"", {}))
+    decimals = sys.modules["decimal"].getcontext() if "decimal" in sys.modules else None
     with open(directory / _FILE, "wb") as file:
-        pickle.dump((context.settings, [blob.data for blob in blobs]), file, 5)
+        pickle.dump((context.settings, [blob.data for blob in blobs], decimals), file, 5)
 
 
 def follow_settings(directory: Path) -> None:
     """A worker calls this before it imports any of the user's modules."""
     with open(directory / _FILE, "rb") as file:
-        settings, blobs = pickle.load(file)
+        settings, blobs, decimals = pickle.load(file)
+    if decimals is not None:
+        sys.modules["decimal"].setcontext(decimals)
     if settings:
         from . import _unpack
         from ._applying import WorkerSettings

@@ -84,6 +84,7 @@ class ModuleSettings:
         self._modules: Dict[str, types.ModuleType] = {}
         self._sources: Dict[str, _sources.Source] = {}
         self._assigned: Set[str] = set()
+        self._mentioned: Set[str] = set()
         self._module_count = 0
         self._reloads = 0
         self._watch = Watch()
@@ -127,12 +128,12 @@ class ModuleSettings:
             return False
         self._modules = modules
         self._sources = {name: _sources.of_file(str(module.__file__)) for name, module in modules.items()}
-        self._assigned = {name for source in (*self._sources.values(), *_script_sources()) for name in source.assigned}
         return True
 
     def _scan(self) -> None:
-        # A notebook has new cells.
-        self._assigned.update(name for source in _script_sources() for name in source.assigned)
+        for source in (*self._sources.values(), *_script_sources()):
+            self._assigned |= source.assigned
+            self._mentioned |= source.mentioned
         watch = Watch()
         attributes = {}
         for name, module in self._modules.items():
@@ -145,8 +146,7 @@ class ModuleSettings:
                 except Exception:  # A proxy may refuse even to tell its class.
                     continue
                 if attribute is not None:
-                    last_name = key.partition(":")[2].rpartition(".")[2]
-                    if last_name in self._sources[name].internal and last_name not in self._assigned:
+                    if self._is_internal(key.partition(":")[2], self._sources[name]):
                         attribute.leave_to_workers()
                     attributes[key] = attribute
                     watch.include(attribute.watch)
@@ -158,6 +158,13 @@ class ModuleSettings:
         self._dependencies = [attribute.dependencies for attribute in attributes.values() if attribute.dependencies]
         self._watch = watch
         self._thorough_scans = max(self._thorough_scans - 1, 0)
+
+    def _is_internal(self, path: str, source: _sources.Source) -> bool:
+        """Whether an attribute may describe the caller's process, and is not known to be a setting."""
+        name = path.rpartition(".")[2]
+        if name in self._assigned:
+            return False
+        return name in source.internal or path in source.with_computed_members and name not in self._mentioned
 
     def _look_at(self, key: str, value: Any, source: _sources.Source) -> Optional[_Attribute]:
         path = key.partition(":")[2]

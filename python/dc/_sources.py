@@ -20,7 +20,11 @@ class Source:
         self.internal: Set[str] = set()
         # The module's attributes whose values may depend on the process, such as the name of the host.
         self.computed: Set[str] = set()
-        # Those that each import binds to an object of their own.
+        # Those of them that hold the result of a call, such as a dict with a temporary directory.
+        self.with_computed_members: Set[str] = set()
+        # The attributes of other modules and objects that this text names.
+        self.mentioned: Set[str] = set()
+        # The module's attributes that each import binds to an object of their own.
         self.created: Set[str] = set()
         # Those that it imports, each with its module; a relative one is "".
         self.imported: Dict[str, str] = {}
@@ -35,7 +39,10 @@ class Source:
             self._read_assignment(node)
 
     def _read_assignment(self, node: ast.AST) -> None:
-        if isinstance(node, ast.Attribute):
+        if isinstance(node, ast.alias):
+            self.mentioned.add(node.name)
+        elif isinstance(node, ast.Attribute):
+            self.mentioned.add(node.attr)
             if isinstance(node.ctx, ast.Store) and getattr(node.value, "id", "") not in ("self", "cls"):
                 self.assigned.add(node.attr)
         elif isinstance(node, _FUNCTIONS):
@@ -79,6 +86,8 @@ class Source:
             self.created -= names
             if isinstance(statement.value, _NEW_OBJECTS):
                 self.created |= names
+                if any(isinstance(node, ast.Call) and node is not statement.value for node in nodes):
+                    self.with_computed_members |= names
 
     def _may_vary(self, node: ast.AST) -> bool:
         return isinstance(node, (ast.Call, ast.Subscript)) or isinstance(node, ast.Name) and node.id in self.computed

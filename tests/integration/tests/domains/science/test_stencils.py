@@ -3,6 +3,7 @@
 Run by science.rs, in an empty directory. DC_MAP_CASES multiplies the number of seeds.
 """
 
+import decimal
 import json
 import os
 import pickle
@@ -230,10 +231,10 @@ class Jobs(Case):
 
     def test_settings_of_own_modules_arrive(self) -> None:
         Path("tuning.py").write_text("GAIN = 1")
-        with mock.patch("sys.path", [os.getcwd(), *sys.path]):
+        with mock.patch("sys.path", [os.getcwd(), *sys.path]), decimal.localcontext(decimal.Context(2)):
             tuning: Any = __import__("tuning")
             tuning.GAIN = 5
-            assert_allclose(dc.map_blocks(lambda block: block * tuning.GAIN, field(), workers=1), field() * 5)
+            assert_allclose(dc.map_blocks(lambda block: block * tuning.GAIN * decimal.getcontext().prec, field(), workers=1), field() * 10)
 
     def test_the_store_of_a_variable_is_not_replaced(self) -> None:
         field().to_zarr("own.zarr", consolidated=False)

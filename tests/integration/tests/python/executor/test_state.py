@@ -113,8 +113,8 @@ class State(test_scripts.ScriptCase):
 
     def test_a_module_initialises_itself_in_each_process(self) -> None:
         setter = "def scale(value):\n global SCALE\n SCALE = value"
-        lazy = "def use():\n global DONE\n if not DONE: sys.mark = 2\n DONE = True\n return sys.mark * SCALE"
-        (self.place / "lazy.py").write_text(f"import sys\nDONE = False\nSCALE = 1\n{setter}\n{lazy}")
+        lazy = "def use():\n global DONE\n if not DONE: sys.mark = 2\n DONE = True\n return sys.mark * SCALE + OWN[0] - os.getpid()"
+        (self.place / "lazy.py").write_text(f"import os, sys\nOWN = [os.getpid()]\nDONE = False\nSCALE = 1\n{setter}\n{lazy}")
         script = """
             import lazy
             lazy.scale(3)
