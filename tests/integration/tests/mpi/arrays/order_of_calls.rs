@@ -10,6 +10,8 @@ fn with_kernel(body: &str) -> Option<TestDir> {
     let source = format!(
         r#"#include <mpi.h>
         #include <dcarrays.h>
+        #include <signal.h>
+        #include <unistd.h>
         int main(void) {{
             unsigned char u = 0;
             MPI_Init(0, 0);
@@ -82,6 +84,10 @@ fn a_resume_notices_a_short_snapshot_before_it_computes() {
 #[test]
 fn a_second_program_cannot_take_the_checkpoints_of_the_first() {
     let Some(dir) = with_kernel("dc_step(s + 1, 9);") else { return };
+    // A rank of MPICH cannot start a second MPI program.
+    if !compile("openmpi", &dir.path("kernel.c"), &dir.path("kernel")) {
+        return;
+    }
     dir.write_script("twice", "$1 && $1");
     run(&dir, "--restarts 0 --mpi=native ./twice", 1, "give each a dcrun of its own");
 }
@@ -89,15 +95,11 @@ fn a_second_program_cannot_take_the_checkpoints_of_the_first() {
 #[test]
 fn a_resume_tries_the_checkpoints_from_which_restarts_have_failed() {
     let body = r#"if (s == 0) { dc_step(1, 9); dc_step(2, 9); }
-        int ranks;
-        MPI_Comm_size(MPI_COMM_WORLD, &ranks);
-        if (ranks != 2 || s != 2) { MPI_Finalize(); return 3; }"#;
+        if (s != 2 || access("mended", F_OK) != 0) { MPI_Barrier(MPI_COMM_WORLD); raise(SIGKILL); }"#;
     let Some(dir) = with_kernel(body) else { return };
-    let job = "--continue job --restarts 0";
-    run(&dir, job, 3, "");
-    for _ in 0..4 {
-        dir.dcrun("--resume job -n 1").run().assert_status(3);
-    }
+    let job = "--continue job --restarts 4";
+    run(&dir, job, 137, "a checkpoint before");
+    dir.write("mended", "");
     run(&dir, job, 0, "");
 }
 
