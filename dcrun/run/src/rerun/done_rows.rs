@@ -28,7 +28,7 @@ use std::sync::Arc;
 /// A saved job that has ended.
 pub(super) struct EndedJob<'a> {
     saved: &'a SavedJob,
-    has_succeeded: bool,
+    status: Option<u8>,
     /// The directory with the job's journal, if it has one.
     directory: Option<PathBuf>,
     at_scheduler: Option<(&'a mut JobScheduler, KnownJob)>,
@@ -54,7 +54,7 @@ impl Drop for Remains {
 impl<'a> EndedJob<'a> {
     pub fn find(saved: &'a SavedJob, scheduler: Option<&'a mut JobScheduler>) -> Result<Self, RerunError> {
         let local = JobResolver::new(|| Ok(None)).refresh(saved.job_uuid());
-        let mut job = Self { saved, has_succeeded: false, directory: None, at_scheduler: None };
+        let mut job = Self { saved, status: None, directory: None, at_scheduler: None };
         if let Some(logged) = &local.logged {
             if logged.id.is_none() {
                 job.directory.clone_from(&local.directory);
@@ -64,7 +64,7 @@ impl<'a> EndedJob<'a> {
             if is_running && scheduler.is_none() {
                 return Err(RerunError::Running { job: saved.label() });
             }
-            job.has_succeeded = logged.status == Some(exit::OK);
+            job.status = logged.status;
         }
         if let Some(scheduler) = scheduler
             && let Some(run) = scheduler.latest_run(saved)?
@@ -78,14 +78,20 @@ impl<'a> EndedJob<'a> {
                 }
                 return Err(RerunError::Running { job: run.id.to_string() });
             };
-            job.has_succeeded = status == exit::OK;
+            job.status = Some(status);
             job.at_scheduler = Some((scheduler, run));
         }
         Ok(job)
     }
 
     pub fn has_succeeded(&self) -> bool {
-        self.has_succeeded
+        self.status == Some(exit::OK)
+    }
+
+    /// Whether the job was cancelled before it had done a row. Its done rows must have been saved.
+    pub fn was_cancelled_without_rows(&self) -> bool {
+        matches!(self.status, Some(exit::INTERRUPTED | exit::CANCELLED))
+            && matches!(RowFile::open(&self.saved.file("done")), Ok(file) if file.rows().is_empty())
     }
 
     fn unreadable(&self, why: impl Display) -> RerunError {
@@ -230,7 +236,7 @@ pub(crate) fn write_partial_tables(
     let mut job = EndedJob::find(&saved, scheduler.as_mut())?;
     let option = if saved.has_rows { "--rerun" } else { "--resume" };
     let no_table = || RerunError::NoPartialTable { job: saved.label(), option };
-    let remains = job.remains()?.filter(|remains| !job.has_succeeded && !remains.record.is_abridged());
+    let remains = job.remains()?.filter(|remains| !job.has_succeeded() && !remains.record.is_abridged());
     let mut remains = remains.ok_or_else(no_table)?;
     let sweep = SweepResults::of_job(&remains.record, &remains.states).ok_or_else(no_table)?;
     let results = job.open_results(&mut remains, &sweep)?;

@@ -125,7 +125,7 @@ fn follow(
     if run.status.is_none() && scheduler.has_unmet_dependency(run.id)? {
         scheduler.cancel(run.id)?;
     }
-    let order = RerunOrder {
+    let mut order = RerunOrder {
         is_follower: true,
         // What the follower has done was made from results that are computed again.
         all: leading.all,
@@ -135,7 +135,7 @@ fn follow(
         quiet: true,
         ..RerunOrder::default()
     };
-    collect_done_work(job, &order, Some(scheduler))?;
+    collect_done_work(job, &mut order, Some(scheduler))?;
     let mut command = saved_command(job, order, environment::for_rerun(job, &[])?.variables)?;
     // Standard output has the number of the job that the user has named, and no other.
     if !command.stdout(Stdio::null()).status().map_err(RerunError::file(&job.command))?.success() {

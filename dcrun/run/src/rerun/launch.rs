@@ -54,7 +54,7 @@ pub(crate) fn rerun_job(
     }
     let environment = environment::for_rerun(job, &cli.export)?;
     let mut scheduler = JobScheduler::connect(job, &environment.variables)?;
-    if !collect_done_work(job, &order, scheduler.as_mut())? {
+    if !collect_done_work(job, &mut order, scheduler.as_mut())? {
         return Ok(());
     }
     if let Some(scheduler) = &mut scheduler {
@@ -126,15 +126,27 @@ fn change_note(job: &SavedJob) -> String {
 /// Saves the rows that the job has done. Returns whether its command has to run.
 pub(super) fn collect_done_work(
     job: &SavedJob,
-    order: &RerunOrder,
-    scheduler: Option<&mut JobScheduler>,
+    order: &mut RerunOrder,
+    mut scheduler: Option<&mut JobScheduler>,
 ) -> Result<bool, RerunError> {
-    let mut ended = EndedJob::find(job, scheduler)?;
+    let mut ended = EndedJob::find(job, scheduler.as_deref_mut())?;
     if order.all {
         return Ok(true);
     }
     if job.has_rows {
         ended.save_done_rows()?;
+        if job.repeats_current_rows
+            && ended.was_cancelled_without_rows()
+            && let Some(earlier) = job.replaces.as_deref().and_then(super::store::find)
+        {
+            crate::messages::print_message(&format!(
+                "job {} was cancelled before its --all had done anything, so the results of job {} still count",
+                job.label(),
+                earlier.label()
+            ));
+            order.rows_of = Some(earlier.uuid.clone());
+            return collect_done_work(&earlier, order, scheduler);
+        }
     } else if ended.has_succeeded() {
         let label = job.label();
         order.say(&format!(

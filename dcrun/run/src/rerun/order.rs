@@ -121,6 +121,8 @@ pub struct RerunOrder {
     /// Whether the job is rerun because one that it depends on is.
     pub is_follower: bool,
     pub(super) all: bool,
+    /// The uuid of the job whose rows are kept, if that is not the earlier job.
+    pub(super) rows_of: Option<String>,
     pub(super) has_exports: bool,
     pub options: RerunOptions,
     /// The job's dependencies, on the reruns of the jobs that it has named.

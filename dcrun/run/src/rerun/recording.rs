@@ -134,11 +134,16 @@ impl Recording {
             return Ok(vec![false; rows.len()]);
         };
         self.job.has_rows = true;
-        let base = job_before_mistake(earlier, rows);
+        let base = match &order.rows_of {
+            Some(uuid) => store::find(uuid),
+            None => job_before_mistake(earlier, rows),
+        };
         let earlier = base.as_ref().unwrap_or(earlier);
         let label = earlier.label();
         let count = |count: usize| format!("{count} {noun}{}", plural(count as u64, "", "s"));
         if order.all || !earlier.has_rows {
+            self.job.repeats_current_rows =
+                earlier.has_rows && !order.is_follower && self.describe_change(earlier, order).is_none();
             self.write_new_rows(rows)?;
             order.say(&format!("rerun of job {label}: keeps nothing, and runs {}", count(rows.len())));
             return Ok(vec![false; rows.len()]);
@@ -280,6 +285,7 @@ fn describe_own_command(command: &str, uuid: JobUuid, waits: &Waits, days: u16) 
         options: Default::default(),
         dependency: waits.to_string(),
         replaces: None,
+        repeats_current_rows: false,
         has_rows: false,
         programs: Vec::new(),
         copied: Vec::new(),

@@ -72,6 +72,9 @@ pub(super) struct SavedJob {
     pub dependency: String,
     /// The uuid of the job that this one reruns.
     pub replaces: Option<String>,
+    /// Whether only `--all` has kept the rows of that job from counting.
+    #[serde(default)]
+    pub repeats_current_rows: bool,
     /// Whether the job is a sweep or an array.
     pub has_rows: bool,
     /// The programs and scripts that results depend on.

@@ -254,6 +254,27 @@ fn a_typo_in_the_header_costs_no_result() {
 }
 
 #[test]
+fn a_cancelled_rerun_of_all_rows_costs_no_current_result() {
+    for desk in [Desk::on_one_machine(), Desk::on_cluster()] {
+        let cancel_all = || {
+            desk.output(
+                "touch slow; dcrun --rerun --all & until [ -e begun ]; do sleep 0.05; done
+                kill $!; wait $! || rm slow begun",
+            )
+        };
+        desk.output("sed -i '1a [ ! -e slow ] || { : >begun; exec sleep 600; }' model");
+        desk.run("touch bad-2; dcrun $SWEEP", 1);
+        cancel_all();
+        cancel_all();
+        desk.run("rm bad-2; dcrun --rerun", 0).assert_stderr(&["still count", "keeps 2 rows"]);
+        assert_eq!(desk.take_computed(), "1 2 2 3");
+        desk.output("sed -i 's/\\* 2/* 3/' model");
+        cancel_all();
+        assert_eq!(desk.output("dcrun --rerun; cat out.csv"), "x,y,status 1,3,done 2,6,done 3,9,done");
+    }
+}
+
+#[test]
 fn a_sweep_that_has_read_a_pipe_needs_it_again() {
     let desk = Desk::on_one_machine();
     desk.run("seq 5 | dcrun --subtasks runs.csv -i all wc -l", 0);
