@@ -78,6 +78,11 @@ pub enum ArrayError {
         "dc_step has ended step {0}, and a restart could miss its snapshot: call dc_snapshot before dc_step, in a new job"
     )]
     LateSnapshot(u64),
+    #[error(
+        "{source}: restore the file; or, for a result without the snapshots of steps {first} to {last}, resume after touch {}",
+        escaped(mark)
+    )]
+    LostSnapshots { source: Box<ArrayError>, first: u64, last: u64, mark: PathBuf },
     #[error("earlier snapshots have other arrays: give the same names each time")]
     OtherSnapshot,
 }

@@ -108,10 +108,7 @@ impl Model {
         if let Some(saved) = self.saved.take() {
             step = state.restore(saved, &self.blocks, &mut self.arrays)?;
         }
-        // Without its earlier snapshots the job has no result, so only a last state is worth computing.
-        if kernel.env().save_state.is_none() {
-            state.snapshots().check_files(&self.blocks)?;
-        }
+
         self.exchanges.begin(&state.array_names(), &mut self.arrays)?;
         self.exchanges.end(&mut self.arrays);
         self.state = Some(state);

@@ -23,33 +23,59 @@ pub struct Snapshots {
     is_synced: bool,
 }
 
+fn first_and_last_step(series: &SnapshotSeries) -> (u64, u64) {
+    (series.steps.first().copied().unwrap_or(0), series.steps.last().copied().unwrap_or(0))
+}
+
 impl Snapshots {
     pub fn new(directory: PathBuf, attempt: Attempt) -> Self {
         Self { directory, attempt, index: SnapshotIndex::default(), files: Vec::new(), is_synced: true }
     }
 
     /// Takes the list from the checkpoint of a step.
-    pub fn go_on_after(&mut self, earlier: SnapshotIndex, step: u64) -> Result<(), ArrayError> {
+    pub fn go_on_after(
+        &mut self,
+        earlier: SnapshotIndex,
+        step: u64,
+        blocks: &Blocks,
+    ) -> Result<(), ArrayError> {
         if self.refusal_path(step).exists() {
             return Err(ArrayError::LateSnapshot(step));
         }
-        self.index = earlier;
+        for series in earlier.series {
+            if !blocks.mpi().in_any_rank(self.omission_path(&series).exists()) {
+                self.index.arrays.clone_from(&earlier.arrays);
+                self.check_files(&series, blocks).map_err(|error| self.loss_of(&series, error))?;
+                self.index.series.push(series);
+            } else if blocks.is_leader() {
+                let (first, last) = first_and_last_step(&series);
+                eprintln!("dc_state: the snapshots of steps {first} to {last} are left out");
+            }
+        }
         Ok(())
     }
 
     /// Fails if one of this rank's share of the files is missing or short.
-    pub fn check_files(&self, blocks: &Blocks) -> Result<(), ArrayError> {
-        for series in &self.index.series {
-            for piece in series.pieces.iter().skip(blocks.mpi().rank()).step_by(blocks.mpi().size()) {
-                let mut reader = SectionReader::open(&self.path(series.attempt, piece.subtask()))?;
-                let cells = packed_count(blocks.domain(), piece.block());
-                for shape in self.arrays() {
-                    reader.skip(series.steps.len() * shape.levels, cells * shape.cell_bytes());
-                }
-                reader.check_length()?;
+    fn check_files(&self, series: &SnapshotSeries, blocks: &Blocks) -> Result<(), ArrayError> {
+        for piece in series.pieces.iter().skip(blocks.mpi().rank()).step_by(blocks.mpi().size()) {
+            let mut reader = SectionReader::open(&self.path(series.attempt, piece.subtask()))?;
+            let cells = packed_count(blocks.domain(), piece.block());
+            for shape in self.arrays() {
+                reader.skip(series.steps.len() * shape.levels, cells * shape.cell_bytes());
             }
+            reader.check_length()?;
         }
         Ok(())
+    }
+
+    /// The file by which the user gives up these snapshots.
+    fn omission_path(&self, series: &SnapshotSeries) -> PathBuf {
+        self.directory.join(format!("{}omit-{}", layout::SNAPSHOTS_PREFIX, series.attempt))
+    }
+
+    fn loss_of(&self, series: &SnapshotSeries, cause: ArrayError) -> ArrayError {
+        let (first, last) = first_and_last_step(series);
+        ArrayError::LostSnapshots { source: Box::new(cause), first, last, mark: self.omission_path(series) }
     }
 
     /// Refuses a snapshot, and leaves a mark: a restart from this step would succeed without it.
@@ -99,7 +125,10 @@ impl Snapshots {
         names: &str,
         step: u64,
     ) -> Result<(), ArrayError> {
-        let selection = arrays.select(split_names(names))?;
+        // The first snapshot sets the order of the arrays.
+        let mut names = Vec::from_iter(split_names(names));
+        names.sort_by_key(|name| self.arrays().iter().position(|shape| shape.name == *name));
+        let selection = arrays.select(names)?;
         selection.check_same_in_all_ranks(blocks.mpi())?;
         if let Some(before) = self.steps().next_back() {
             if selection.shapes != self.index.arrays {
@@ -157,12 +186,16 @@ impl Snapshots {
                     continue;
                 }
                 let cells_in_file = packed_count(domain, piece.block());
-                let mut reader = SectionReader::open(&self.path(series.attempt, piece.subtask()))?;
-                reader.check_name()?;
+                let lost = |error| self.loss_of(series, error);
+                let mut reader =
+                    SectionReader::open(&self.path(series.attempt, piece.subtask())).map_err(lost)?;
+                reader.check_name().map_err(lost)?;
                 for time in first_time..first_time + series.steps.len() {
                     for (shape, levels) in self.arrays().iter().zip(&mut by_array) {
                         for values in &mut levels[time * shape.levels..][..shape.levels] {
-                            reader.read_spans(cells_in_file, shape.cell_bytes(), &spans, values)?;
+                            reader
+                                .read_spans(cells_in_file, shape.cell_bytes(), &spans, values)
+                                .map_err(lost)?;
                         }
                     }
                 }

@@ -110,10 +110,6 @@ impl DeclaredState {
         })
     }
 
-    pub fn snapshots(&self) -> &Snapshots {
-        &self.snapshots
-    }
-
     pub fn array_names(&self) -> String {
         Vec::from_iter(self.header.arrays.iter().map(|shape| shape.name.as_str())).join(" ")
     }
@@ -133,7 +129,7 @@ impl DeclaredState {
             self.restarted_at = Some(earlier.step);
             self.header.first_step = earlier.first_step;
             self.header.timings = earlier.timings;
-            self.snapshots.go_on_after(earlier.snapshots, earlier.step)?;
+            self.snapshots.go_on_after(earlier.snapshots, earlier.step, blocks)?;
         }
         Ok(earlier.step)
     }

@@ -65,20 +65,33 @@ fn ranks_may_list_their_arrays_in_different_orders() {
     let body = r#"unsigned char v = 0;
         dc_array("v", DC_U1, 1, &v, 1);
         dc_exchange("u v");
-        dc_exchange(dc_rank() == s ? "u v" : "v u");"#;
+        dc_exchange(dc_rank() == s ? "u v" : "v u");
+        dc_snapshot("v u", 1);
+        dc_snapshot("u v", 2);"#;
     let Some(dir) = with_kernel(body) else { return };
     run(&dir, "--restarts 0", 0, "");
 }
 
 #[test]
-fn a_resume_notices_a_short_snapshot_before_it_computes() {
-    let body = r#"dc_snapshot("u", s + 1); dc_step(s + 1, 9); MPI_Finalize(); return 3;"#;
-    let Some(dir) = with_kernel(body) else { return };
-    run(&dir, "--continue job --restarts 0", 3, "");
-    let path = dir.path("job/arrays/snapshots-1-1");
-    let whole = fs::read(&path).unwrap();
-    fs::write(path, &whole[..whole.len() - 1]).unwrap();
-    run(&dir, "--continue job --restarts 0", 1, "snapshots-1-1 is damaged");
+fn a_job_with_a_damaged_snapshot_finishes_once_the_user_gives_that_up() {
+    let body = r#"u++; dc_snapshot("u", s + 1); dc_step(s + 1, 3); if (s < 2) { MPI_Finalize(); return 3; }"#;
+    let job = "--continue job --restarts 0 --fill 0 --merge grid:u.raw";
+    for is_short in [true, false] {
+        let Some(dir) = with_kernel(body) else { return };
+        run(&dir, job, 3, "");
+        run(&dir, job, 3, "");
+        let path = dir.path("job/arrays/snapshots-1-1");
+        let mut bytes = fs::read(&path).unwrap();
+        let last = bytes.pop().unwrap();
+        if !is_short {
+            bytes.push(!last);
+        }
+        fs::write(path, bytes).unwrap();
+        run(&dir, job, 1, if is_short { "dc_state: " } else { "job/arrays/snapshots-omit-1" });
+        dir.write("job/arrays/snapshots-omit-1", "");
+        run(&dir, job, 0, "steps 1 to 1 are left out");
+        assert_eq!(fs::read(dir.path("u.raw")).unwrap(), [2, 3, 2, 3]);
+    }
 }
 
 #[test]
