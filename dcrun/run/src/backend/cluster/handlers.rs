@@ -203,7 +203,10 @@ impl ClusterBackend {
                 self.streams.on_attempt_ended(rank_slot)
             }
         }
-        self.has_checkpoints |= matches!(report, FromStarter::Ended { checkpoint: Some(_), .. });
+        self.has_checkpoints |= matches!(
+            report,
+            FromStarter::Started { from: Some(_), .. } | FromStarter::Ended { checkpoint: Some(_), .. }
+        );
         // The scheduler passes reports on at once, and records at the end of its turn or within the window.
         if let FromStarter::Started { subtask, attempt, .. } | FromStarter::Ended { subtask, attempt, .. } =
             *report

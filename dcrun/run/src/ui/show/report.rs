@@ -217,6 +217,8 @@ fn core_time_line(report: &JobRunReport) -> String {
     }
     if report.attempts_lost == 0 {
         line.push_str(&match report.lost_ns {
+            // A resume may lack the records that say what its earlier runs had computed.
+            0 if report.runs > 1 => String::new(),
             0 => ", nothing lost".to_owned(),
             ns => format!(", {} of work repeated", format_precise_duration(ns)),
         });
