@@ -200,7 +200,7 @@ impl Spool {
     /// # Errors
     /// When a file cannot be removed; the others may be gone.
     pub fn remove(self) -> Result<SpoolRemoval, FileError> {
-        remove::remove(&self.dir)
+        remove::remove(&self.dir, Some(self._lock))
     }
 
     /// Removes the spool at `path` like [`Spool::remove`], even if it is half removed. `also` names files that the

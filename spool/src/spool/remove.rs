@@ -4,6 +4,13 @@ use crate::layout;
 use dc_sys::files::{DirEntryKind, FileError, OpenDir, OpenDirEntry, TMP_PREFIX};
 use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
+/// NFS and FUSE keep a removed file under such a name for as long as it is open.
+const REMOVED_FILE_PREFIXES: [&str; 2] = [".nfs", ".fuse_hidden"];
+/// How long the removal of a directory waits for such files to be closed, and how often it tries meanwhile.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
+const CLOSE_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct SpoolRemoval {
@@ -11,11 +18,12 @@ pub struct SpoolRemoval {
     pub foreign_files: Vec<PathBuf>,
 }
 
-pub(super) fn remove(dir: &OpenDir) -> Result<SpoolRemoval, FileError> {
+pub(super) fn remove(dir: &OpenDir, lock: Option<super::JobLock>) -> Result<SpoolRemoval, FileError> {
     let foreign_files = remove_contents(dir)?;
+    drop(lock);
     if foreign_files.is_empty() {
         let (parent, name) = OpenDir::open_parent_on(dir.shared_disk(), dir.path())?;
-        parent.remove_subdir(name)?;
+        remove_emptied_dir(&parent, name.as_ref())?;
     }
     Ok(SpoolRemoval { foreign_files })
 }
@@ -25,7 +33,26 @@ pub(super) fn remove_with_extra_files(dir: &OpenDir, also: &[&str]) -> Result<Sp
     for name in also {
         dir.remove(name)?;
     }
-    remove(dir)
+    remove(dir, None)
+}
+
+/// Removes a directory whose files are removed, once the threads and processes that are ending have closed them.
+fn remove_emptied_dir(parent: &OpenDir, name: &std::ffi::OsStr) -> Result<(), FileError> {
+    let began = Instant::now();
+    loop {
+        let Err(error) = parent.remove_subdir(name) else { return Ok(()) };
+        if error.errno() != Some(nix::errno::Errno::ENOTEMPTY)
+            || began.elapsed() > CLOSE_TIMEOUT
+            || !parent.subdir(name)?.list()?.iter().all(is_removed_but_open)
+        {
+            return Err(error);
+        }
+        std::thread::sleep(CLOSE_POLL_INTERVAL);
+    }
+}
+
+fn is_removed_but_open(entry: &OpenDirEntry) -> bool {
+    REMOVED_FILE_PREFIXES.iter().any(|prefix| entry.name.as_bytes().starts_with(prefix.as_bytes()))
 }
 
 /// Removes dc's files from the directory. The job record goes first, so that a crash leaves no job. The lock
@@ -60,6 +87,7 @@ pub(super) fn remove_contents(dir: &OpenDir) -> Result<Vec<PathBuf>, FileError> 
             _ if !is_dir && (is_temp_file(&entry) || is_journal_or_answer_log(&entry)) => {
                 dir.remove(&entry.name)?;
             }
+            _ if is_removed_but_open(&entry) => {}
             _ => left.push(dir.path_of(&entry.name)),
         }
     }
@@ -123,7 +151,7 @@ fn remove_own_files(
         let Some(kind) = sub.kind(&file.name)? else { continue };
         if kind == DirEntryKind::File && (is_temp_file(&file) || is_own_file(&file.name)) {
             sub.remove(&file.name)?;
-        } else {
+        } else if !is_removed_but_open(&file) {
             left.push(sub.path_of(&file.name));
         }
     }
@@ -132,7 +160,7 @@ fn remove_own_files(
 
 fn remove_if_empty(dir: &OpenDir, entry: &OpenDirEntry, empty: bool) -> Result<(), FileError> {
     if empty {
-        dir.remove_subdir(&entry.name)?;
+        remove_emptied_dir(dir, &entry.name)?;
     }
     Ok(())
 }
