@@ -1,5 +1,5 @@
-//! Receives the starter's signals, finds the children that have ended, and tells why a rank has ended. Inside a job of
-//! Slurm it waits a moment first: Slurm may be signalling all processes, and their ends are then no failures.
+//! Receives the starter's signals, finds the children that have ended, and tells why a rank has ended. It may wait a
+//! moment first: Slurm or a shutdown may be signalling all processes, and their ends are then no failures.
 
 use super::outcome::exit_outcome;
 use super::state_machine::AttemptState;
@@ -38,6 +38,17 @@ pub enum Sigterm {
     ForStarter,
     /// Slurm has sent the signal to the ranks too.
     FromSlurm,
+}
+
+/// Which ends of ranks may be due to a SIGTERM that has yet to reach the starter.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum SuspectEnds {
+    None,
+    /// A script has died of SIGTERM, or has run for long enough that a short wait does not count.
+    OfScript,
+    InsideSlurm,
+    /// dcd is gone, as at a shutdown. Nobody waits for the report.
+    All,
 }
 
 #[derive(Debug)]
@@ -136,16 +147,15 @@ impl Reaper {
         }
     }
 
-    /// The next child that has ended, which is not reaped yet. With `may_delay` its turn may come later.
+    /// The next child that has ended, which is not reaped yet. If its end is suspect, its turn comes later.
     pub fn next_exited_child(
         &mut self,
-        may_delay: bool,
+        suspects: SuspectEnds,
         table: &AttemptTable,
     ) -> Option<(Pid, ProcessTermination)> {
         let (pid, end) = peek_exited_child(WaitTarget::Any).ok()??;
-        if may_delay
-            && is_inside_slurm()
-            && let Some(delay) = reap_delay(pid, end, table)
+        if suspects != SuspectEnds::None
+            && let Some(delay) = reap_delay(pid, end, suspects, table)
         {
             self.reap_at = Some(Instant::now() + delay);
             return None;
@@ -207,16 +217,28 @@ impl Reaper {
     }
 }
 
-/// How long to delay handling a child's exit, in case Slurm is sending SIGTERM to all processes of the step.
-fn reap_delay(pid: Pid, end: ProcessTermination, table: &AttemptTable) -> Option<Duration> {
+/// How long to delay handling a child's exit, in case all processes of the job are getting SIGTERM.
+fn reap_delay(
+    pid: Pid,
+    end: ProcessTermination,
+    suspects: SuspectEnds,
+    table: &AttemptTable,
+) -> Option<Duration> {
     const TERM: u8 = SIGTERM as u8;
     let entry = table.get(table.find_by_pid(pid)?)?;
     if entry.state != AttemptState::Running {
         return None;
     }
     let ran = entry.process?.started_at.elapsed();
-    if end == ProcessTermination::Signalled(TERM) || end == ProcessTermination::Exited(SIGNAL_BASE + TERM) {
+    if suspects == SuspectEnds::All
+        || end == ProcessTermination::Signalled(TERM)
+        || end == ProcessTermination::Exited(SIGNAL_BASE + TERM)
+    {
         return Some(SIGTERM_WAIT_AFTER_KILL);
+    }
+    if suspects == SuspectEnds::OfScript {
+        return Some((ran / 1000).min(SIGTERM_WAIT_AFTER_KILL))
+            .filter(|delay| *delay >= SIGTERM_WAIT_AFTER_EXIT[0]);
     }
     let [least, most] = SIGTERM_WAIT_AFTER_EXIT;
     let delay = (ran / 100).min(most);

@@ -4,7 +4,7 @@ use super::Starter;
 use crate::attempt::leftovers::{self, LeftoverVerdict};
 use crate::attempt::outcome::exit_outcome;
 use crate::attempt::prelaunch;
-use crate::attempt::reaper::Sigterm;
+use crate::attempt::reaper::{Sigterm, SuspectEnds};
 use crate::attempt::state_machine::{AttemptEvent, AttemptState};
 use crate::attempt::table::AttemptKey;
 use crate::resources::cpu_binding::rebind_if_cpus_gone;
@@ -19,15 +19,21 @@ impl Starter {
     /// Handles all children that have ended: ranks, and orphans reparented to the starter.
     pub(super) fn reap_exited_children(&mut self) {
         self.read_signals();
-        self.reap_children(false);
+        self.reap_children(SuspectEnds::None);
     }
 
-    /// Like [`Self::reap_exited_children`], but inside Slurm reaping may be delayed.
+    /// Like [`Self::reap_exited_children`], but reaping may be delayed.
     pub(super) fn on_signals(&mut self) {
         self.read_signals();
+        let suspects = match &self.job {
+            _ if crate::inside_slurm::is_inside_slurm() => SuspectEnds::InsideSlurm,
+            _ if self.serve.is_some() && self.control.socket().is_none() => SuspectEnds::All,
+            Some(job) if job.is_script() => SuspectEnds::OfScript,
+            _ => SuspectEnds::None,
+        };
         match self.reaper.reap_at() {
-            None => self.reap_children(true),
-            Some(at) if at <= Instant::now() => self.reap_children(false),
+            None => self.reap_children(suspects),
+            Some(at) if at <= Instant::now() => self.reap_children(SuspectEnds::None),
             Some(_) => {}
         }
     }
@@ -58,9 +64,9 @@ impl Starter {
         }
     }
 
-    fn reap_children(&mut self, may_delay: bool) {
+    fn reap_children(&mut self, suspects: SuspectEnds) {
         self.reaper.end_delay();
-        while let Some((pid, end)) = self.reaper.next_exited_child(may_delay, &self.table) {
+        while let Some((pid, end)) = self.reaper.next_exited_child(suspects, &self.table) {
             match self.table.find_by_pid(pid) {
                 Some(key) => self.on_rank_exited(key, end, child_usage(pid)),
                 None => self.on_other_child_exited(pid, end),
