@@ -1,6 +1,6 @@
 //! `dcd ephemeral`: a node of a private cluster, which its scheduler has started through srun, ssh or PBS.
 
-use super::{CliError, log};
+use super::CliError;
 use dc_model::exit;
 use std::path::PathBuf;
 
@@ -13,7 +13,7 @@ pub struct DcdEphemeralArgs {
 
 pub(super) fn run(args: &DcdEphemeralArgs) -> Result<u8, CliError> {
     if std::env::var_os("DC_LOG").is_some() {
-        log::init_logging();
+        dc_config::log::init_logging();
     }
     Ok(if dcd::daemon::ephemeral::run(args.from.as_deref()) { exit::OK } else { exit::DC_ERROR })
 }

@@ -17,7 +17,7 @@ pub struct DcdHookArgs {
 }
 
 pub(super) fn run(DcdHookArgs { name, program, timeout_ms, uid, exec }: DcdHookArgs) -> u8 {
-    super::log::init_logging();
+    dc_config::log::init_logging();
     let variables =
         std::env::vars_os().map(|(name, value)| format!("{}={}", name.display(), value.display()));
     let hook = HookCommand {

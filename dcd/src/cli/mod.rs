@@ -7,7 +7,6 @@ mod ephemeral;
 mod hook;
 mod join;
 mod keygen;
-mod log;
 mod member;
 mod node;
 mod run;

@@ -1,7 +1,7 @@
 //! `dcd run`: runs the daemon with the settings of dc.toml.
 
 use super::node::NodeArgs;
-use super::{CliError, log, topology};
+use super::{CliError, topology};
 use dc_host::abilities::HostCapabilities;
 use dc_model::exit;
 use dcd::daemon::{NodeDaemon, NodeDaemonExit, NodeSettings};
@@ -24,7 +24,7 @@ pub(super) fn run(args: &NodeArgs) -> Result<u8, CliError> {
         NodeSettings::from_config(&node, !source.is_local_machine()).with_checkpoints(&config.checkpoints);
     settings.config_file = config.file.as_deref().and_then(|file| std::path::absolute(file).ok());
     settings.tmp_dir = config.scheduler.job_tmp_dir.clone().unwrap_or(settings.tmp_dir);
-    log::init_logging();
+    dc_config::log::init_logging();
     let again = args.clone();
     let read = move || {
         let config = again.load_site_config().and_then(|config| again.node_config(&config));

@@ -40,7 +40,7 @@ pub fn run(args: PrivateArgs, out: &mut dyn Write) -> Result<u8, CliError> {
     if !matches!(args.what, Some(PrivateCommand::Hosts { .. })) && !dc_cli::slurm::is_in_real_slurm_job() {
         return Err(CliError::message("not inside a Slurm allocation"));
     }
-    super::run::init_logging();
+    dc_config::log::init_logging();
     match args.what {
         None => {
             let (_, ready) = discovery::connect_or_start_scheduler()

@@ -17,7 +17,7 @@ pub struct RelayArgs {
 
 /// Runs the relay until a signal ends it.
 pub fn run(args: RelayArgs) -> Result<u8, CliError> {
-    super::run::init_logging();
+    dc_config::log::init_logging();
     let options = RelayOptions { config: args.config, listen: args.listen };
     let failed = |failed: relay::RelayServerError| CliError::message(failed.to_string());
     relay::open(&options).map_err(failed)?.run().map_err(failed)?;

@@ -17,7 +17,7 @@ pub fn run(args: VouchArgs) -> Result<u8, CliError> {
     if let Ok(config) = super::state_paths::load_config(args.config.as_deref()) {
         dc_net::switch_to_owner_of(&config.submit.key)?;
     }
-    super::run::init_logging();
+    dc_config::log::init_logging();
     let failed = |failed: vouch::EnrolmentProxyError| CliError::message(failed.to_string());
     vouch::open(args.config).map_err(failed)?.run().map_err(failed)?;
     Ok(exit::OK)
