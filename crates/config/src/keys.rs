@@ -13,7 +13,7 @@ use crate::kinds::{
 };
 use crate::operation::{RemoteDirKind, ShellCommandKind};
 use crate::policy::keys as order;
-use crate::policy::kinds::{HostListKind, KeywordOrKind, ListKind};
+use crate::policy::kinds::{HostListKind, KeywordOrKind, LimitSetKind, ListKind};
 use crate::provider::{LongOptionsKind, ProviderKind};
 use dc_model::GresCounts;
 use dc_model::lease::LeaseExpiryAction;
@@ -270,6 +270,14 @@ pub static NODE_MEMORY: ConfigKey<AllOrSizeKind> = reloadable_key(
     AllOrSizeKind(ByteSizeKind { min_bytes: 16 * MIB, max_bytes: 1024 * TIB }),
     None,
 );
+pub static NODE_MEMORY_RESERVE: ConfigKey<KeywordOrKind<KeywordOrKind<ByteSizeKind>>> = restart_key(
+    "node",
+    "memory_reserve",
+    KeywordOrKind("none", KeywordOrKind("auto", ByteSizeKind { min_bytes: 16 * MIB, max_bytes: 1024 * TIB })),
+    None,
+);
+pub static NODE_PROPAGATE: ConfigKey<LimitSetKind> =
+    reloadable_key("node", "propagate", LimitSetKind, dc_model::node::limits::LimitSet::DEFAULT);
 pub static NODE_RESOURCES: ConfigKey<ResourcesKind> =
     restart_key("node", "resources", ResourcesKind, GresCounts::NONE);
 pub static NODE_GPUS_EXCLUDED: ConfigKey<crate::policy::kinds::ListKind<CountKind>> = restart_key(
@@ -494,6 +502,8 @@ pub static ALL_CONFIG_KEYS: &[&dyn AnyConfigKey] = &[
     &NODE_TOPOLOGY,
     &NODE_CPUS,
     &NODE_MEMORY,
+    &NODE_MEMORY_RESERVE,
+    &NODE_PROPAGATE,
     &NODE_RESOURCES,
     &NODE_GPUS_EXCLUDED,
     &NODE_GPU_IDS,

@@ -51,7 +51,7 @@ pub use find::{
     read_config_file,
 };
 pub use key::{AnyConfigKey, ConfigKey};
-pub use node::{NODES_MAX, NodeConfigSettings, NodeHookSettings};
+pub use node::{MemoryReserveSetting, NODES_MAX, NodeConfigSettings, NodeHookSettings};
 pub use operation::{AlarmSettings, BackupDestination};
 pub use provider::ProviderSettings;
 pub use user_dirs::UserDirs;

@@ -9,6 +9,7 @@ use crate::pattern::expand_pattern;
 use crate::policy::keys::{NODE_FEATURES, NODE_WEIGHT};
 use crate::reader::ConfigSection;
 use crate::{ConfigError, ConfigKey, SiteConfig, keys};
+use dc_model::node::limits::LimitSet;
 use dc_model::wire::EnforcedLimits;
 use dc_model::{CpuSet, GresCounts};
 use dc_net::PeerName;
@@ -20,6 +21,9 @@ pub const NODES_MAX: usize = 65_536;
 
 /// The default peer port of a node: any free one. The scheduler passes the actual port to the other nodes and clients.
 const ANY_PORT: u16 = 0;
+
+/// The bytes that a node keeps for its system. `None` keeps none, and `Some(None)` leaves the amount to dcd.
+pub type MemoryReserveSetting = Option<Option<u64>>;
 
 /// The node settings written in one `[node]` or `[[nodes]]` table of dc.toml, without defaults.
 #[derive(Clone, PartialEq, Debug, Default)]
@@ -34,6 +38,8 @@ pub(crate) struct NodeTable {
     topology: Option<TopologySetting>,
     cpus: Option<Option<CpuSet>>,
     memory: Option<Option<u64>>,
+    memory_reserve: Option<MemoryReserveSetting>,
+    propagate: Option<LimitSet>,
     resources: Option<GresCounts>,
     gpus_excluded: Option<Vec<u64>>,
     gpu_ids: Option<GpuIdSetting>,
@@ -70,6 +76,8 @@ impl NodeTable {
             topology: section.take(&keys::NODE_TOPOLOGY),
             cpus: section.take(&keys::NODE_CPUS),
             memory: section.take(&keys::NODE_MEMORY),
+            memory_reserve: section.take(&keys::NODE_MEMORY_RESERVE),
+            propagate: section.take(&keys::NODE_PROPAGATE),
             resources: section.take(&keys::NODE_RESOURCES),
             gpus_excluded: section.take(&keys::NODE_GPUS_EXCLUDED),
             gpu_ids: section.take(&keys::NODE_GPU_IDS),
@@ -116,6 +124,8 @@ impl NodeTable {
         push_if_set(&mut out, &keys::NODE_TOPOLOGY, self.topology.as_ref());
         push_if_set(&mut out, &keys::NODE_CPUS, self.cpus.as_ref());
         push_if_set(&mut out, &keys::NODE_MEMORY, self.memory.as_ref());
+        push_if_set(&mut out, &keys::NODE_MEMORY_RESERVE, self.memory_reserve.as_ref());
+        push_if_set(&mut out, &keys::NODE_PROPAGATE, self.propagate.as_ref());
         push_if_set(&mut out, &keys::NODE_RESOURCES, self.resources.as_ref());
         push_if_set(&mut out, &keys::NODE_GPUS_EXCLUDED, self.gpus_excluded.as_ref());
         push_if_set(&mut out, &keys::NODE_GPU_IDS, self.gpu_ids.as_ref());
@@ -177,6 +187,9 @@ pub struct NodeConfigSettings {
     pub cpus: Option<CpuSet>,
     /// The memory that jobs may use, in bytes; `None`: all memory.
     pub memory_bytes: Option<u64>,
+    pub memory_reserve: MemoryReserveSetting,
+    /// The submitter's limits that a job gets unless it has `--propagate`.
+    pub propagate: LimitSet,
     pub resources: GresCounts,
     /// The numbers of the GPUs that no job gets.
     pub gpus_excluded: Vec<u64>,
@@ -245,6 +258,8 @@ impl SiteConfig {
             topology: said!(topology).unwrap_or_else(|| keys::NODE_TOPOLOGY.default_value.clone()),
             cpus: said!(cpus).flatten(),
             memory_bytes: said!(memory).flatten(),
+            memory_reserve: said!(memory_reserve).flatten(),
+            propagate: said!(propagate).unwrap_or(LimitSet::DEFAULT),
             resources: said!(resources).unwrap_or_default(),
             gpus_excluded: said!(gpus_excluded).unwrap_or_default(),
             gpu_ids: said!(gpu_ids).unwrap_or(keys::NODE_GPU_IDS.default_value),
@@ -314,6 +329,8 @@ fn effective_node_settings(node: &NodeConfigSettings) -> Vec<EffectiveSetting> {
         topology: Some(node.topology.clone()),
         cpus: Some(node.cpus.clone()),
         memory: Some(node.memory_bytes),
+        memory_reserve: Some(node.memory_reserve),
+        propagate: Some(node.propagate),
         resources: Some(node.resources.clone()),
         gpus_excluded: Some(node.gpus_excluded.clone()),
         gpu_ids: Some(node.gpu_ids),

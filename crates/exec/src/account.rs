@@ -1,5 +1,5 @@
 //! Identifies the caller and the job's user, from the system's accounts alone. Groups are looked up here, before
-//! privileges are dropped, and never taken from a request.
+//! privileges are dropped, and a request can only choose among them.
 
 use crate::config::{DcExecConfig, NameOrId};
 use crate::stage::{DcExecRefusal, Stage};
@@ -21,6 +21,16 @@ pub struct JobUserAccount {
     pub name: String,
     pub home: PathBuf,
     pub shell: PathBuf,
+}
+
+impl JobUserAccount {
+    /// The account with another of its groups as the primary one.
+    pub fn with_group(&self, group: Option<u32>) -> Self {
+        match group.map(Gid::from_raw) {
+            Some(gid) if gid.as_raw() != 0 && self.groups.contains(&gid) => Self { gid, ..self.clone() },
+            _ => self.clone(),
+        }
+    }
 }
 
 /// Checks that `uid` is the configured caller, and returns it.

@@ -64,13 +64,23 @@ impl JobCgroupParent {
     ///
     /// # Errors
     /// When the cgroup cannot be created, delegated or entered, or is another user's.
-    pub fn enter(&self, request: &DcExecRequest, user: &JobUserAccount) -> Result<(), DcExecRefusal> {
-        let attempt = || self.try_enter(request, user);
+    pub fn enter(
+        &self,
+        request: &DcExecRequest,
+        user: &JobUserAccount,
+        processes_max: Option<u64>,
+    ) -> Result<(), DcExecRefusal> {
+        let attempt = || self.try_enter(request, user, processes_max);
         let tries = if request.name.is_empty() { 1 } else { ENTER_TRIES_MAX };
         (1..tries).fold(attempt(), |result, _| result.or_else(|_| attempt()))
     }
 
-    fn try_enter(&self, request: &DcExecRequest, user: &JobUserAccount) -> Result<(), DcExecRefusal> {
+    fn try_enter(
+        &self,
+        request: &DcExecRequest,
+        user: &JobUserAccount,
+        processes_max: Option<u64>,
+    ) -> Result<(), DcExecRefusal> {
         let name = request.cgroup_name();
         let refusal = |what: &str| DcExecRefusal::from_errno(Stage::Cgroup, format!("cannot {what} {name}"));
         if request.verb == DcExecVerb::Sweep
@@ -97,6 +107,7 @@ impl JobCgroupParent {
             }
         }
         let group = self.create(within, &name, request.uid).map_err(refusal("make"))?;
+        crate::protection::limit_processes(&group, processes_max)?;
         delegate_cgroup(&group, &[], user.uid, Some(user.gid)).map_err(refusal("delegate"))?;
         match write_cgroup_file(&group, "cgroup.procs", "0") {
             // A step of an earlier starter is still there.

@@ -52,6 +52,10 @@ pub struct DcExecConfig {
     pub limits: Vec<StarterResourceLimit>,
     /// The programs, directories and patterns of hooks that run as root.
     pub root_hooks: Vec<PathBuf>,
+    /// The most processes and threads of a job, if the file says so.
+    pub processes: Option<u64>,
+    /// The directories of which each job gets its own.
+    pub private_dirs: Vec<PathBuf>,
 }
 
 /// An error in exec.conf, with its line.
@@ -73,7 +77,9 @@ impl fmt::Display for DcExecConfigError {
 
 impl std::error::Error for DcExecConfigError {}
 
-const CONFIG_KEYS: [&str; 12] = [
+const CONFIG_KEYS: [&str; 14] = [
+    "processes",
+    "private",
     "caller",
     "starter",
     "jobs",
@@ -102,6 +108,12 @@ const RLIMIT_CONFIG_KEYS: [(&str, Resource); 10] = [
 ];
 
 impl DcExecConfig {
+    /// The configuration as dcd sees it. dc-exec itself checks the file's owner too.
+    #[must_use]
+    pub fn installed() -> Option<Self> {
+        Self::parse(&std::fs::read(CONFIG_PATH).ok()?).ok()
+    }
+
     /// Parses the content of exec.conf.
     pub fn parse(bytes: &[u8]) -> Result<Self, DcExecConfigError> {
         let whole = |why: &str| DcExecConfigError { line: 0, why: why.to_owned() };
@@ -161,9 +173,9 @@ impl DcExecConfig {
                 None | Some(("none", _)) => None,
                 Some(value) => Some(parse_path(value)?),
             },
-            cgroups_v1: value("cgroups_v1").map_or(Ok(Vec::new()), |(text, line)| {
-                text.split_ascii_whitespace().map(|word| parse_path((word, line))).collect()
-            })?,
+            cgroups_v1: parse_paths(value("cgroups_v1").unwrap_or_default())?,
+            private_dirs: parse_paths(value("private").unwrap_or_default())?,
+            processes: value("processes").map(parse_limit).transpose()?,
             limits,
             root_hooks,
         })
@@ -213,6 +225,10 @@ fn parse_path((text, line): ExecConfValue<'_>) -> Result<PathBuf, DcExecConfigEr
         return Err(line_error(line, format!("{text:?} is not a plain absolute path")));
     }
     Ok(path.to_owned())
+}
+
+fn parse_paths((text, line): ExecConfValue<'_>) -> Result<Vec<PathBuf>, DcExecConfigError> {
+    text.split_ascii_whitespace().map(|word| parse_path((word, line))).collect()
 }
 
 fn parse_uid_min(value: ExecConfValue<'_>) -> Result<u32, DcExecConfigError> {

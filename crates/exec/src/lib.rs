@@ -19,12 +19,15 @@ mod kill;
 mod login;
 mod pam;
 mod pass_fd;
+mod private_dirs;
+mod protection;
 mod remove;
 mod reply;
 mod request;
 mod script_cgroup;
 mod stage;
 mod start;
+mod start_options;
 mod syscalls;
 mod trusted;
 mod user;
@@ -44,10 +47,12 @@ pub use hook_variables::{
 pub use invoke::{DcExecCall, DcExecOutcome};
 pub use login::LoginLimits;
 pub use pam::answer::LoginAnswer;
+pub use protection::{MemoryOrder, job_processes_max};
 pub use reply::{DcExecReply, DcExecReplyStatus, REPLY_BYTES};
 pub use request::{
     DcExecRequest, DcExecRequestError, DcExecVerb, HOOK_BYTES_MAX, NAME_BYTES_MAX, REQUEST_BYTES,
 };
 pub use script_cgroup::{SCRIPT_CGROUP_SUFFIX, set_memory_limit};
 pub use stage::{DcExecRefusal, Stage};
+pub use start_options::StartOptions;
 pub use syscalls::matches_glob;

@@ -14,7 +14,7 @@ use crate::request::{DcExecRequest, DcExecVerb, HOOK_BYTES_MAX, REQUEST_BYTES};
 use crate::stage::{DcExecRefusal, Stage};
 use crate::start::{exec_sweep_helper, open_starter, set_limits, start};
 use crate::trusted::{self, TrustedFileKind, TrustedOwners};
-use crate::{account, pass_fd, syscalls};
+use crate::{account, pass_fd, private_dirs, protection, syscalls};
 use nix::errno::Errno;
 use nix::sys::socket::{ControlMessage, MsgFlags, Shutdown, sendmsg, shutdown};
 use nix::sys::stat::{Mode, umask};
@@ -26,7 +26,7 @@ use std::path::Path;
 use std::process::ExitCode;
 
 const USAGE: &str = "usage: dc-exec check | start | kill | remove | open | connect | sweep | devices | read\n\
-    \x20            | hook | login | logout\n\
+    \x20            | hook | login | logout | bound | protect | clear\n\
     All but check take a request from standard input, as dcd writes it, and answer on standard\n\
     output. What is allowed stands in /etc/dc/exec.conf. See dc-exec(8).\n\
     ssh-admit, ssh-prepare and ssh-adopt are for PAM. See dc-ssh(7).\n";
@@ -165,6 +165,13 @@ fn try_serve_request(
         }
         DcExecVerb::Login => prepare_login_cgroup(&config, &request, caller).map(|()| VerbCompletion::Done),
         DcExecVerb::Logout => end_logins(&config, &request, &user()?, caller).map(|()| VerbCompletion::Done),
+        DcExecVerb::Bound => {
+            protection::bound_all_jobs(&config, &request, caller).map(|()| VerbCompletion::Done)
+        }
+        DcExecVerb::Protect => {
+            protection::protect_job(&config, &request, &user()?, caller).map(|()| VerbCompletion::Done)
+        }
+        DcExecVerb::Clear => private_dirs::clear(&config, &request, &user()?).map(|()| VerbCompletion::Done),
         DcExecVerb::Open => {
             pass_fd::open_job_file(&config, &request, &user()?, caller).map(VerbCompletion::PassFd)
         }

@@ -5,13 +5,13 @@
 //! at  0  4 bytes  magic "DCXR"
 //!     4  u16      version, 1
 //!     6  u8       verb: 1 start, 2 kill, 3 remove, 4 open, 5 connect, 6 sweep, 7 devices, 8 read,
-//!                 9 hook, 11 login, 12 logout
+//!                 9 hook, 11 login, 12 logout, 13 bound, 14 protect, 15 clear
 //!     7  u8       kind of proof: 0 none
 //!     8  u32      user id
 //!    12  u32      signal (kill), else 0
 //!    16  16 bytes uuid of the job
 //!    32  32 bytes digest of the job record (start), else 0
-//!    64  u32      length of the name (start, open, devices, read, hook, login), else 0
+//!    64  u32      length of the name (start, open, devices, read, hook, login, bound, protect), else 0
 //!    68  u32      first lease in milliseconds (start; 0: the starter's own), timeout (hook), else 0
 //!    72  ...      the name
 //! ```
@@ -56,10 +56,16 @@ pub enum DcExecVerb {
     Login = 11,
     /// Kills what runs in that group, and removes it.
     Logout = 12,
+    /// Limits the memory of all jobs together.
+    Bound = 13,
+    /// Protects a job's booked memory, and says whether the job dies first when memory runs out.
+    Protect = 14,
+    /// Removes a job's private directories.
+    Clear = 15,
 }
 
 impl DcExecVerb {
-    pub const ALL: [Self; 11] = [
+    pub const ALL: [Self; 14] = [
         Self::Start,
         Self::Kill,
         Self::Remove,
@@ -71,6 +77,9 @@ impl DcExecVerb {
         Self::Devices,
         Self::Read,
         Self::Hook,
+        Self::Bound,
+        Self::Protect,
+        Self::Clear,
     ];
 
     /// The verb as it appears on the command line.
@@ -88,6 +97,9 @@ impl DcExecVerb {
             Self::Devices => "devices",
             Self::Read => "read",
             Self::Hook => "hook",
+            Self::Bound => "bound",
+            Self::Protect => "protect",
+            Self::Clear => "clear",
         }
     }
 }
@@ -104,7 +116,7 @@ pub struct DcExecRequest {
     /// For start: how long the starter waits for its first lease; 0 means the starter's default. For hook: its timeout.
     pub first_lease_ms: u32,
     /// For `open`, the file's path below the job's directory; for `devices`, the list of allowed and denied devices;
-    /// for the `start` of a step, its script's control group and memory; for `read`, an absolute path; for `login`,
+    /// for `start`, its options; for `bound` and `protect`, the memory; for `read`, an absolute path; for `login`,
     /// the limits; for `hook`, the program and its variables; else empty.
     pub name: String,
 }
@@ -189,7 +201,8 @@ impl DcExecRequest {
             DcExecVerb::Read | DcExecVerb::Hook => name.starts_with('/') && !name.contains('\0'),
             DcExecVerb::Devices => crate::devices::parse_device_request(name).is_some(),
             DcExecVerb::Login => crate::login::LoginLimits::parse(name).is_some(),
-            DcExecVerb::Start => name.is_empty() || crate::script_cgroup::parse_script_limit(name).is_some(),
+            DcExecVerb::Start => crate::StartOptions::parse(name).is_some(),
+            DcExecVerb::Bound | DcExecVerb::Protect => crate::MemoryOrder::parse(name).is_some(),
             _ => name.is_empty(),
         };
         if !name_belongs {

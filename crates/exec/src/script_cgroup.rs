@@ -64,6 +64,8 @@ pub fn open_script_cgroup(
     }
     let group = parent.create(&parent.fd, name, 0)?;
     set_memory_limit(parent.is_v2, bytes, |file, value| write_cgroup_file(&group, file, value))?;
+    // Only version 2 can protect memory.
+    let _ = write_cgroup_file(&group, "memory.low", bytes.to_string());
     // Only version 1 has it, and from Linux 5.11 it is always on.
     let _ = write_cgroup_file(&group, "memory.use_hierarchy", "1");
     for controller in enabled.split_whitespace() {

@@ -51,8 +51,23 @@ pub fn start(
     let argv: Vec<_> =
         first.into_iter().map(c_string).take(if request.first_lease_ms == 0 { 3 } else { 5 }).collect();
     let environment = starter_environment(request, user, directory.as_os_str());
-    let before = || groups.iter().try_for_each(|groups| groups.enter(request, user));
-    become_starter(config, user, reply_channel, &starter, (&argv, &environment), before)
+    let options = crate::StartOptions::parse(&request.name).unwrap_or_default();
+    let in_script = DcExecRequest { name: options.script_limit, ..request.clone() };
+    let outermost = DcExecRequest { job: options.outer_job.unwrap_or(request.job), ..request.clone() };
+    let before = || {
+        for parent in &groups {
+            parent.enter(&in_script, user, crate::job_processes_max(config))?;
+        }
+        crate::private_dirs::enter(config, &outermost, user)
+    };
+    become_starter(
+        config,
+        &user.with_group(options.group),
+        reply_channel,
+        &starter,
+        (&argv, &environment),
+        before,
+    )
 }
 
 /// Runs the starter's program as the job's user, to inspect the job's directory or to kill what a starter
@@ -77,7 +92,8 @@ pub fn exec_sweep_helper(
     let environment = [c_string(OsStr::from_bytes(&[b"PATH=", STARTER_PATH_VALUE.as_bytes()].concat()))];
     // Version 1 cannot kill a group at once: the sweep kills the ranks' groups, which it finds below its own.
     let groups = if request.signal == 0 { Vec::new() } else { JobCgroupParent::open(config, caller)? };
-    let before = || groups.iter().filter(|it| !it.is_v2).try_for_each(|groups| groups.enter(request, user));
+    let before =
+        || groups.iter().filter(|it| !it.is_v2).try_for_each(|groups| groups.enter(request, user, None));
     become_starter(config, user, reply_channel, &starter, (&argv, &environment), before)
 }
 

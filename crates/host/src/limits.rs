@@ -1,9 +1,11 @@
-//! Resource limits and the umask: recorded when a job starts, and restored when it is resumed from another
-//! shell.
+//! Resource limits, the umask and the group: recorded when a job starts, and restored on its nodes, or when it is resumed
+//! from another shell.
 
+use dc_model::node::limits::LimitSet;
 use dc_model::{ProcessLimits, ResourceLimit};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use nix::sys::stat::{Mode, umask};
+use nix::unistd::{User, getegid, geteuid, getgroups};
 
 /// All resource limits of Linux, by number, with the names used by a shell's `ulimit`.
 const RLIMIT_NAMES: [(Resource, &str); 16] = [
@@ -35,38 +37,65 @@ pub fn current_limits() -> ProcessLimits {
     });
     let mask = umask(Mode::from_bits_truncate(0o077));
     umask(mask);
-    ProcessLimits { umask: mask.bits(), rlimits: list.collect() }
+    let mut limits = ProcessLimits { umask: mask.bits(), rlimits: list.collect() };
+    limits.set_group(changed_group());
+    limits
+}
+
+/// The group of this process, unless it is that of the user's account.
+fn changed_group() -> Option<u32> {
+    let gid = getegid();
+    // A user who has only a personal group needs no question to the directory service.
+    if gid.as_raw() == geteuid().as_raw() && getgroups().ok()?.iter().all(|other| *other == gid) {
+        return None;
+    }
+    let account = User::from_uid(geteuid()).ok()??;
+    if account.gid == gid { None } else { Some(gid.as_raw()) }
 }
 
 /// Sets the limits of this process, which its children inherit. A value that the system does not permit is replaced by
-/// the nearest one, and a warning is returned. A cluster node keeps its own limit on locked memory, which its network
-/// needs and a login host lacks.
+/// the nearest one, and a warning is returned. As in Slurm, a node keeps its hard limits.
 #[must_use]
 pub fn apply_limits(limits: &ProcessLimits, is_node: bool) -> Vec<String> {
     umask(Mode::from_bits_truncate(limits.umask));
-    let is_taken = |limit: &&ResourceLimit| !is_node || limit.resource != Resource::RLIMIT_MEMLOCK as u8;
-    limits.rlimits.iter().filter(is_taken).filter_map(|limit| try_apply_limit(*limit).err()).collect()
+    let mut limits = limits.clone();
+    if is_node {
+        limits.choose(LimitSet::DEFAULT);
+    }
+    let mut warnings = Vec::from_iter(limits.rlimits.iter().filter_map(|limit| apply_limit(*limit, is_node)));
+    let own = getegid().as_raw();
+    if let Some(group) = limits.group()
+        && group != own
+    {
+        warnings.push(format!(
+            "the job began with group {group}, which it cannot have here: its files get group {own}"
+        ));
+    }
+    warnings
 }
 
-fn try_apply_limit(wanted: ResourceLimit) -> Result<(), String> {
-    let known = RLIMIT_NAMES.iter().find(|(resource, _)| *resource as u8 == wanted.resource);
-    let Some((resource, name)) = known else { return Ok(()) };
-    let Ok((soft, hard)) = getrlimit(*resource) else { return Ok(()) };
-    if (soft, hard) == (wanted.soft, wanted.hard) || setrlimit(*resource, wanted.soft, wanted.hard).is_ok() {
-        return Ok(());
+/// Returns a warning if the limit is out of reach.
+fn apply_limit(wanted: ResourceLimit, is_node: bool) -> Option<String> {
+    let (resource, name) = RLIMIT_NAMES.iter().find(|(resource, _)| *resource as u8 == wanted.resource)?;
+    let (soft, hard) = getrlimit(*resource).ok()?;
+    let wanted_hard = if is_node { hard } else { wanted.hard };
+    if (soft, hard) == (wanted.soft, wanted_hard) || setrlimit(*resource, wanted.soft, wanted_hard).is_ok() {
+        return None;
     }
     let reachable = wanted.soft.min(hard);
-    let set = setrlimit(*resource, reachable, hard.min(wanted.hard));
-    if set.is_ok() && reachable == wanted.soft || *resource == Resource::RLIMIT_RSS {
-        // Either only the hard limit is lower than before, or this is RSS, which Linux ignores and Slurm sets on each
-        // node.
-        return Ok(());
+    let reached =
+        if setrlimit(*resource, reachable, hard.min(wanted_hard)).is_ok() { reachable } else { soft };
+    // Linux ignores the limit on resident memory, and derives that on processes from each host's memory.
+    if reached == wanted.soft
+        || *resource == Resource::RLIMIT_RSS
+        || is_node && *resource == Resource::RLIMIT_NPROC
+    {
+        return None;
     }
-    let now = if set.is_ok() { reachable } else { soft };
-    Err(format!(
+    Some(format!(
         "the job began with a limit of {} on {name}; here only {} is allowed",
         format_limit(wanted.soft),
-        format_limit(now)
+        format_limit(reached)
     ))
 }
 
@@ -81,15 +110,13 @@ mod tests {
     #[test]
     fn current_limits_are_complete_and_apply_without_warning() {
         let own = current_limits();
-        assert_eq!(own.rlimits.len(), RLIMIT_NAMES.len());
+        assert_eq!(own.rlimits.len(), RLIMIT_NAMES.len() + usize::from(own.group().is_some()));
         assert!(own.rlimits.is_sorted_by_key(|limit| limit.resource));
         assert_eq!(apply_limits(&own, false), Vec::<String>::new());
         assert_eq!(super::current_limits(), own);
-        let none = ResourceLimit { resource: Resource::RLIMIT_MEMLOCK as u8, soft: 0, hard: 0 };
-        assert_eq!(
-            apply_limits(&ProcessLimits { rlimits: vec![none], ..own.clone() }, true),
-            Vec::<String>::new()
-        );
+        let mut of_login = own.clone();
+        of_login.rlimits[Resource::RLIMIT_MEMLOCK as usize].soft = 0;
+        assert_eq!(apply_limits(&of_login, true), Vec::<String>::new());
         assert_eq!(super::current_limits(), own, "a node keeps its locked memory");
     }
 }

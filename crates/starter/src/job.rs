@@ -61,6 +61,7 @@ pub struct StarterJob {
     pub syncing_results_max: usize,
     /// Whether the system lets ranks prefer memory from a NUMA node, as far as is known.
     pub prefers_memory: bool,
+    pub memory_binding: Option<crate::resources::memory_binding::MemoryBinding>,
     /// The progress that ranks report.
     pub progress_slots: Option<ProgressSlots>,
     pub results: Option<ResultStore>,
@@ -148,6 +149,7 @@ impl StarterJob {
             syncing_results_max: syncing_results_max(hello.ranks, &hello.streams),
             files: StreamFiles::new(hello, host),
             prefers_memory: true,
+            memory_binding: crate::resources::memory_binding::MemoryBinding::of_step(hello),
             progress_slots: slots.ok(),
             results: try_open_results(&spool, hello.job, missing),
             gang_subtasks: Vec::new(),

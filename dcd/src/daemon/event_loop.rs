@@ -39,6 +39,12 @@ impl NodeDaemon {
                         self.kill_all_jobs();
                     }
                     NodeDaemonExit::Signalled(signal) => {
+                        let known = self
+                            .agent
+                            .jobs
+                            .iter()
+                            .filter_map(|(uuid, job)| Some((*uuid, job.known_attempts()?)));
+                        super::handover::save(self.system.state.path(), known);
                         info!(%signal, jobs, "dcd exits; starters and their ranks keep running, and the next dcd takes them over");
                     }
                     NodeDaemonExit::PollFailed(errno) => {
@@ -112,7 +118,7 @@ impl NodeDaemon {
     pub(super) fn kill_all_jobs(&self) {
         for (uuid, job) in &self.agent.jobs {
             if let Err(error) = job.job_dir().clean_up(true) {
-                warn!(job = %uuid, "cannot kill the job's processes: {error}");
+                warn!(job = %crate::job_label(uuid), "cannot kill the job's processes: {error}");
             }
         }
     }
@@ -194,7 +200,7 @@ impl NodeDaemon {
                     if cleaned.as_ref().is_err_and(|why| why.contains(Errno::ETIMEDOUT.desc())) {
                         self.system.checks.unkillable.on_reported(
                             job,
-                            format!("left by job {job}"),
+                            format!("left by job {}", crate::job_label(job)),
                             now,
                             now,
                         );

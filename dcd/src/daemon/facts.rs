@@ -21,6 +21,8 @@ pub struct NodeHostFacts {
     incarnation: NodeIncarnation,
     abilities: HostCapabilities,
     pub enforced: EnforcedLimits,
+    /// `None` on a node without a reserve.
+    pub memory: Option<super::memory::NodeMemory>,
 }
 
 /// The kernel's boot ID cannot be read.
@@ -39,6 +41,10 @@ impl NodeHostFacts {
     ) -> Result<Self, BootIdError> {
         Ok(Self {
             enforced: parents::enforceable_on_node(settings.enforce, settings.exec.is_some()),
+            memory: super::memory::NodeMemory::new(
+                discovered.topology.numa.iter().map(|numa| numa.memory_bytes).sum(),
+                settings.memory_reserve,
+            ),
             discovered,
             incarnation: NodeIncarnation {
                 boot_id: boot_id()?,
@@ -91,7 +97,11 @@ impl NodeHostFacts {
             topology,
             synthetic: settings.synthetic,
             speed_permille: settings.speed_permille,
-            memory_max_bytes: settings.memory_max_bytes,
+            memory_max_bytes: match (self.memory, settings.memory_max_bytes) {
+                (None, configured) => configured,
+                (Some(memory), 0) => memory.offered_bytes(),
+                (Some(memory), configured) => memory.offered_bytes().min(configured),
+            },
             // The kill mode's availability was checked at startup.
             kill: self.abilities.choose_kill_mode(settings.kill).unwrap_or(self.abilities.kill),
             limits: CgroupLimitSupport {

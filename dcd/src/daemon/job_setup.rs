@@ -56,7 +56,7 @@ pub struct JobOpenParams {
     pub own_spool: Option<PathBuf>,
     /// Whether ranks are bound to their CPUs.
     pub binds: bool,
-    pub script_memory: Option<dc_model::wire::ScriptMemory>,
+    pub start_options: dc_exec::StartOptions,
 }
 
 /// Creates the job's directory with its record, and starts a starter there. Returns the number of the job's
@@ -192,7 +192,7 @@ fn ensure_other_users_starter(
     let first_lease = FIRST_LEASE_TIMEOUT + Duration::from_secs(bytes / FILE_BYTES_PER_SECOND);
     let begun = match params
         .job_dir
-        .start_as_user(first_lease, params.script_memory)
+        .start_as_user(first_lease, &params.start_options)
         .map(|started| accept_rival_starter(params, started))
     {
         Some(Ok(())) => {
@@ -270,6 +270,9 @@ pub fn clean_up_after_starter(params: &StarterCleanup, numbers_dir: &Path) -> Re
         if life == StarterLiveness::Alive {
             return Err(format!("{}: its starter does not exit", escaped(path)));
         }
+    }
+    if let Err(error) = params.job_dir.clear_private_dirs() {
+        tracing::warn!(job = %crate::job_label(params.job_dir.job()), "its private directories are not removed: {error}");
     }
     if !params.remove {
         return Ok(Vec::new());

@@ -12,11 +12,13 @@ pub mod ephemeral;
 mod error;
 mod event_loop;
 mod facts;
+mod handover;
 mod hardware;
 mod hooks;
 mod job_files;
 mod job_setup;
 mod logins;
+pub(crate) mod memory;
 mod occupancies;
 mod reboot;
 mod reload;
@@ -98,7 +100,7 @@ enum WorkerMessage {
         job: JobUuid,
         text: String,
     },
-    /// The service for ssh logins wants the scheduler's list of this node's jobs.
+    /// The service for ssh logins, or the guard of memory, wants the scheduler's list of this node's jobs.
     ListJobs {
         number: u64,
     },
@@ -143,6 +145,7 @@ struct NodeSystem {
     vouch_variable: Option<String>,
     /// The service for ssh logins, on a node that has one.
     logins: Option<dc_sys::mailbox::Mailbox<logins::LoginEvent>>,
+    memory_guard: Option<memory::MemoryGuard>,
     spool_percent: dc_sys::files::BackgroundSampler<u8>,
     /// Extra state of an ephemeral node (one of a private cluster); `None` on other nodes.
     ephemeral_host: Option<ephemeral::EphemeralHost>,
@@ -205,7 +208,12 @@ impl NodeDaemon {
         let agent = NodeAgent::new(state.start_count(), facts.allowed_cpus(), close_wait_ns);
         let spool_percent = facts::start_disk_usage_sampler(state.jobs_dir().to_owned());
         let occupancies = occupancies::NodeOccupancies::load(state.path(), clock::boottime_ns());
+        let memory_guard = match (facts.memory, &exec) {
+            (Some(memory), Some(exec)) => memory::MemoryGuard::start(memory, exec, workers.results.clone()),
+            _ => None,
+        };
         let mut system = NodeSystem {
+            memory_guard,
             settings,
             state,
             facts,
@@ -243,6 +251,7 @@ impl NodeDaemon {
         let has_jobs = found.iter().any(|it| it.liveness == StarterLiveness::Alive);
         system.hardware = hardware::NodeHardware::discover(&system.settings, has_jobs, clock::boottime_ns());
         let now = clock::boottime_ns();
+        let mut handed_over = handover::take(system.state.path());
         for client::DiscoveredJobDir { job, job_dir, liveness } in found {
             system.copies.on_job_inherited(&job_dir, liveness == StarterLiveness::Alive);
             let starter = match liveness {
@@ -261,6 +270,7 @@ impl NodeDaemon {
                 StarterLiveness::Alive => InheritedStarter::Alive {
                     number: job_setup::read_starter_number(&job_dir, &system.state.starter_numbers_dir()),
                     had_reader: system.reader_marker_path(job).exists(),
+                    attempts: handed_over.remove(&job),
                 },
                 StarterLiveness::Dead => InheritedStarter::Dead,
             };

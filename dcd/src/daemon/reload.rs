@@ -81,6 +81,7 @@ impl NodeDaemon {
         self.system.settings.speed_permille = new.speed_permille;
         self.system.settings.memory_max_bytes = new.memory_max_bytes;
         self.system.settings.retry_max = new.retry_max;
+        self.system.settings.propagate = new.propagate;
         self.system.uplink.set_retry_max(new.retry_max);
         self.system.settings.hooks = new.hooks;
         if needs_registration {

@@ -4,6 +4,7 @@ use dc_config::{
     CheckpointSettings, CheckpointStorage, GpuIdSetting, KillSetting, NodeConfigSettings, NodeHookSettings,
     PartnerSetting, ServiceEndpoint,
 };
+use dc_model::node::limits::LimitSet;
 use dc_model::wire::EnforcedLimits;
 use dc_model::{CpuSet, GresCounts};
 use std::net::SocketAddr;
@@ -41,6 +42,8 @@ pub struct NodeSettings {
     pub speed_permille: u32,
     /// Memory limit for all ranks together, in bytes; 0: all of the node's.
     pub memory_max_bytes: u64,
+    pub memory_reserve: dc_config::MemoryReserveSetting,
+    pub propagate: LimitSet,
     pub resources: GresCounts,
     pub gpus_excluded: Vec<u64>,
     pub gpu_ids: GpuIdSetting,
@@ -89,6 +92,8 @@ impl NodeSettings {
             synthetic: false,
             speed_permille: 0,
             memory_max_bytes: 0,
+            memory_reserve: None,
+            propagate: LimitSet::DEFAULT,
             resources: GresCounts::NONE,
             gpus_excluded: Vec::new(),
             gpu_ids: GpuIdSetting::Number,
@@ -128,6 +133,8 @@ impl NodeSettings {
             synthetic: is_synthetic,
             speed_permille: node.speed_permille,
             memory_max_bytes: node.memory_bytes.unwrap_or(0),
+            memory_reserve: node.memory_reserve,
+            propagate: node.propagate,
             resources: node.resources.clone(),
             gpus_excluded: node.gpus_excluded.clone(),
             gpu_ids: node.gpu_ids,
@@ -140,6 +147,18 @@ impl NodeSettings {
             retry_max: node.retry_max,
             hooks: node.hooks.clone(),
             ..Self::new(node.name.as_str(), node.state.clone(), node.schedulers.clone())
+        }
+    }
+
+    /// Leaves those of the submitter's limits that a job gets on this node.
+    pub fn adapt_limits(&self, limits: &mut dc_model::ProcessLimits) {
+        limits.choose(self.propagate);
+        if self.exec.is_some()
+            && let Some(config) = dc_exec::DcExecConfig::installed()
+        {
+            limits
+                .rlimits
+                .retain(|limit| config.limits.iter().all(|fixed| fixed.resource as u8 != limit.resource));
         }
     }
 

@@ -6,7 +6,7 @@ use super::{NodeSystem, WorkerMessage, clock, facts, job_files, job_setup};
 use dc_model::JobUuid;
 use dc_model::cluster::files::JobFile;
 use dc_model::cluster::node::{FromNode, ToNode};
-use dc_model::wire::{FromStarter, MpiFence, ScriptMemory, StarterHello, StarterHost, ToStarter};
+use dc_model::wire::{FromStarter, MpiFence, StarterHello, StarterHost, ToStarter};
 use dc_net::PeersChange;
 use dc_starter::client;
 use dc_starter::client::{
@@ -26,7 +26,7 @@ pub struct PreparedNodeJob {
     own_spool: Option<PathBuf>,
     /// Files that the job needs on this node.
     files: Vec<JobFile>,
-    script_memory: Option<ScriptMemory>,
+    start_options: dc_exec::StartOptions,
 }
 
 impl StarterChannel for StarterControlClient {
@@ -36,6 +36,10 @@ impl StarterChannel for StarterControlClient {
 
     fn waiting_bytes(&self) -> usize {
         StarterControlClient::unsent_bytes(self)
+    }
+
+    fn has_unread(&self) -> bool {
+        dc_host::process::syscalls::has_unread_output(self)
     }
 
     fn next_event(&mut self) -> Result<Option<StarterControlEvent>, StarterDisconnect> {
@@ -146,7 +150,20 @@ impl AgentHost for NodeSystem {
             hello.spool = spool.as_os_str().as_bytes().to_vec();
         }
         let files = job_files::localize_broadcast_paths(hello, &self.state.job_dir(uuid));
-        Ok(PreparedNodeJob { uid, record, own_spool, files, script_memory: hello.host.script_memory })
+        let mut start_options =
+            dc_exec::StartOptions { outer_job: asked.outer_job.map(|job| job.0), ..Default::default() };
+        if let Some(memory) = hello.host.script_memory {
+            let group = dc_host::cgroup::script::ScriptCgroup::new(memory, &self.state.job_dir(uuid));
+            start_options.script_limit = format!("{}/{}", group.name, group.mem_bytes);
+        }
+        if let Some(limits) = &mut hello.limits {
+            self.settings.adapt_limits(limits);
+            start_options.group = limits.group();
+        }
+        if let Some(place) = &hello.placement {
+            crate::job_labels::remember(uuid, place.job);
+        }
+        Ok(PreparedNodeJob { uid, record, own_spool, files, start_options })
     }
 
     fn open(&mut self, uuid: JobUuid, open: PreparedNodeJob, number: u64) -> NodeJobDir {
@@ -167,7 +184,7 @@ impl AgentHost for NodeSystem {
             binds: !self.settings.synthetic,
             shared: self.shared_dir().filter(|_| open.own_spool.is_none()),
             own_spool: open.own_spool,
-            script_memory: open.script_memory,
+            start_options: open.start_options,
         };
         // A job's own directory is shared by all nodes, and needs no copies.
         let copies = opening.own_spool.is_none().then(|| self.copies.clone());
@@ -242,6 +259,9 @@ impl AgentHost for NodeSystem {
             (ToNode::Reboot, _) => self.reboot_host(),
             (ToNode::FetchCheckpoints { job }, _) => drop(self.deferred_launches.resumed.insert(job)),
             (ToNode::Jobs(list), _) => {
+                if let Some(guard) = &self.memory_guard {
+                    guard.on_listed(&list);
+                }
                 self.notify_logins(LoginEvent::Listed(list, Box::new(self.starter_host())))
             }
             (ToNode::Peers { mut nodes }, _) => {

@@ -24,6 +24,7 @@ fn healthy_host() -> DoctorHostFacts {
     DoctorHostFacts {
         uid: 1000,
         kernel: "6.1.0".to_owned(),
+        service: None,
         groups: CgroupProbe { v2: Some(v2), v1: Vec::new() },
         kill: KillSetting::Auto,
         namespaces: NamespaceSupport::Allowed,

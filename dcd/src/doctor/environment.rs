@@ -8,6 +8,9 @@ pub(super) fn check_port(facts: &DoctorHostFacts) -> DoctorFinding {
     const CHECK: &str = "port";
     match &facts.port {
         PortAvailability::Free(location) => DoctorFinding::good(CHECK, format!("can listen at {location}")),
+        PortAvailability::OfService(location) => {
+            DoctorFinding::good(CHECK, format!("dcd listens at {location}"))
+        }
         PortAvailability::InUse(location) => {
             let message = format!("a process listens at {location}: dcd itself, if it runs");
             DoctorFinding::weak(
@@ -77,6 +80,9 @@ pub(super) fn check_topology(facts: &DoctorHostFacts) -> DoctorFinding {
 
 pub(super) fn check_mpi_launchers(facts: &DoctorHostFacts) -> DoctorFinding {
     const CHECK: &str = "MPI";
+    if facts.launchers.is_empty() && facts.service.is_some() {
+        return DoctorFinding::good(CHECK, "none is in this PATH; jobs bring their own");
+    }
     if facts.launchers.is_empty() {
         let message = "no MPI launcher is in PATH: MPI kernels cannot be run on this node";
         return DoctorFinding::weak(

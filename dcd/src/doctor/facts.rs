@@ -37,6 +37,8 @@ pub struct DoctorHostFacts {
     /// Paths of the installed MPI launchers.
     pub launchers: Vec<PathBuf>,
     pub cores: Result<CoreFacts, String>,
+    /// `None` for a node of one user.
+    pub service: Option<super::service::ServiceFacts>,
 }
 
 /// Size and free space of a file system, in bytes.
@@ -89,6 +91,8 @@ pub enum PortAvailability {
     Free(String),
     /// In use by a process, perhaps dcd itself.
     InUse(String),
+    /// In use while the service runs, which needs the port to start.
+    OfService(String),
     Unavailable(String, String),
 }
 

@@ -9,6 +9,8 @@ use dc_model::cluster::node::KillMode;
 /// The remedy for a user who has no control group of their own.
 const DELEGATE_REMEDY: &str = "start dcd by systemd with Delegate=yes (contrib/systemd), or by `systemd-run --user --scope -p Delegate=yes`";
 
+const EXEC_CONF_REMEDY: &str = "see cgroup, cgroups_v1 and processes in dc-exec(8)";
+
 pub(super) fn check_kill_mode(facts: &DoctorHostFacts) -> DoctorFinding {
     const CHECK: &str = "kill";
     let abilities = HostCapabilities::from_probe(&facts.groups);
@@ -39,6 +41,7 @@ pub(super) fn check_kill_mode(facts: &DoctorHostFacts) -> DoctorFinding {
         ),
         KillMode::Subreaper => {
             let (why, remedy) = match v2 {
+                _ if facts.service.is_some() => ("exec.conf names no group of version 2", EXEC_CONF_REMEDY),
                 Some(_) => ("this user cannot create child cgroups", DELEGATE_REMEDY),
                 None if facts.groups.v1.iter().any(|v1| v1.controller == FREEZER_CONTROLLER) => (
                     "this user cannot create freezer cgroups",
@@ -100,6 +103,7 @@ fn check_controller(
     }
     let v1 = groups.v1.iter().any(|v1| v1.controller == controller);
     let (why, remedy) = match v2 {
+        _ if facts.service.is_some() => ("dc-exec sets none".to_owned(), EXEC_CONF_REMEDY.to_owned()),
         _ if v1 => {
             let remedy = format!("have root give a group of {controller} to this user");
             (format!("version 1 has {controller}, and this user cannot create cgroups there"), remedy)
@@ -122,7 +126,7 @@ pub(super) fn check_namespaces(facts: &DoctorHostFacts) -> DoctorFinding {
         NamespaceSupport::Allowed => DoctorFinding::good(CHECK, "user and process namespaces can be made"),
         NamespaceSupport::Forbidden(setting) => DoctorFinding::weak(
             CHECK,
-            format!("no user or process namespace can be made ({setting}): nothing needs one now"),
+            format!("no user or process namespace can be made ({setting}): containers may need one"),
             format!("have root change {setting}"),
         ),
     }

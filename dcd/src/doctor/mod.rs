@@ -1,5 +1,5 @@
 //! Checks whether a host is fit to be a node, and suggests remedies. The checks are functions of plain facts;
-//! only [`probe`] accesses the host.
+//! only the probes access the host.
 
 mod environment;
 mod facts;
@@ -8,6 +8,7 @@ mod kernel;
 mod probe;
 mod probe_disk;
 mod resources;
+mod service;
 mod syscalls;
 
 pub use facts::{
@@ -87,7 +88,11 @@ const DOCTOR_CHECKS: [DoctorCheckFn; 18] = [
 
 #[must_use]
 pub fn run_checks(facts: &DoctorHostFacts) -> Vec<DoctorFinding> {
-    DOCTOR_CHECKS.iter().map(|check| check(facts)).collect()
+    let mut findings = Vec::from_iter(DOCTOR_CHECKS.iter().map(|check| check(facts)));
+    if let Some(service) = &facts.service {
+        findings.extend([service::check_reserve(service), service::check_logout(service)]);
+    }
+    findings
 }
 
 /// Whether the host meets all requirements for a node: no finding is bad.

@@ -26,7 +26,7 @@ const MPI_LAUNCHERS: [&str; 5] = ["mpirun.openmpi", "mpirun.mpich", "mpiexec.hyd
 #[must_use]
 pub fn probe(node: &NodeConfigSettings, source: &TopologySource, path: Option<&OsStr>) -> DoctorHostFacts {
     let uid = geteuid().as_raw();
-    DoctorHostFacts {
+    let mut facts = DoctorHostFacts {
         uid,
         kernel: nix::sys::utsname::uname()
             .map_or_else(|_| String::new(), |name| name.release().to_string_lossy().into_owned()),
@@ -52,7 +52,12 @@ pub fn probe(node: &NodeConfigSettings, source: &TopologySource, path: Option<&O
         port: probe_peer_port(node),
         launchers: find_mpi_launchers(path),
         cores: probe_cores(source, node.cpus.as_ref()),
+        service: None,
+    };
+    if node.exec.is_some() {
+        super::service::probe_service(node, &mut facts);
     }
+    facts
 }
 
 fn read_number(path: &str) -> Option<u32> {

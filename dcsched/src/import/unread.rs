@@ -164,7 +164,7 @@ const LOST_KEYS: &[(&str, &str, &str)] = &[
     (
         "PropagateResourceLimits PropagateResourceLimitsExcept PropagatePrioProcess VSizeFactor",
         "ALL",
-        "Jobs get the limits of the shell that submits them. For fixed ones see limit.NAME in dc-exec(8).",
+        "Jobs get the soft limits that propagate of [node] names. For fixed ones see limit.NAME in dc-exec(8).",
     ),
     ("ReqResv", "", "The queue admits jobs without a reservation too. Limit its users."),
     ("RequeueExit RequeueExitHold", "", "Let the script call scontrol requeue."),

@@ -188,7 +188,11 @@ impl ClusterSimulation {
         for job in machine.directories.keys().copied().collect::<Vec<_>>() {
             let (job_dir, directory) = (machine.job_dir_of(job), &machine.directories[&job]);
             let starter = match machine.starters.contains_key(&job) {
-                true => InheritedStarter::Alive { number: Some(directory.starter_number), had_reader: false },
+                true => InheritedStarter::Alive {
+                    number: Some(directory.starter_number),
+                    had_reader: false,
+                    attempts: None,
+                },
                 false if directory.has_leftovers => InheritedStarter::Dead,
                 false if directory.starter_number == 0 => InheritedStarter::NeverStarted,
                 false => InheritedStarter::Absent(directory.load_ends(clock)),

@@ -120,6 +120,27 @@ impl ValueKind for CheckedWordKind {
     }
 }
 
+/// Value kind of dc.toml: names of resource limits.
+#[derive(Clone, Copy, Debug)]
+pub struct LimitSetKind;
+
+impl ValueKind for LimitSetKind {
+    type Value = dc_model::node::limits::LimitSet;
+
+    fn describe_accepted_values(&self) -> String {
+        format!("\"all\", \"none\" or some of \"{}\"", Self::Value::ALL)
+    }
+
+    fn parse(&self, value: &DeValue<'_>, _: &Path) -> Result<Self::Value, String> {
+        let found = expect_string(self, value)?;
+        Self::Value::parse(found).ok_or_else(|| invalid_value_error(self, found))
+    }
+
+    fn format(&self, limits: &Self::Value) -> String {
+        toml_string(&limits.to_string())
+    }
+}
+
 /// Value kind of dc.toml: a host list such as `n[01-16]`, checked and kept as text.
 #[derive(Clone, Copy, Debug)]
 pub struct HostListKind;

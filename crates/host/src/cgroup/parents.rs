@@ -97,9 +97,7 @@ pub fn enforceable_on_node(wanted: EnforcedLimits, has_exec: bool) -> EnforcedLi
     if !has_exec {
         return enforceable_limits(&prepare_parent_cgroups(&controllers, None), wanted);
     }
-    let config =
-        fs::read(dc_exec::CONFIG_PATH).ok().and_then(|text| dc_exec::DcExecConfig::parse(&text).ok());
-    let Some(config) = config else { return EnforcedLimits::default() };
+    let Some(config) = dc_exec::DcExecConfig::installed() else { return EnforcedLimits::default() };
     let mut parents = Vec::new();
     for dir in config.cgroups_v1 {
         let files =

@@ -21,6 +21,7 @@ pub const CPU_MASK_WORDS: usize = dc_model::node::cpuset::CPUS_MAX as usize / 64
 pub const NUMA_MASK_WORDS: usize = 16;
 pub const PID_DIGITS_MAX: usize = 10;
 const MPOL_PREFERRED: usize = 1;
+const MPOL_BIND: usize = 2;
 const FALLBACK_SHELL_PATH: &std::ffi::CStr = c"/bin/sh";
 /// Bytes of the kernel's signal set.
 const KERNEL_SIGSET_BYTES: usize = 8;
@@ -56,6 +57,8 @@ pub struct ChildParams {
     /// The CPU mask to bind to; empty means unbound.
     pub cpus: Vec<u64>,
     pub nodes: Option<[c_ulong; NUMA_MASK_WORDS]>,
+    /// Whether the process gets no memory of other nodes.
+    pub binds_memory: bool,
     pub stdin: Option<RawFd>,
     pub stdout: RawFd,
     pub stderr: RawFd,
@@ -200,10 +203,12 @@ unsafe fn set_up_and_exec(params: &ChildParams) -> Result<(), LaunchStageFailure
             report.bound_bytes.store(bytes, Release);
         }
         if let Some(nodes) = &params.nodes {
-            match raw_syscall(
-                libc::SYS_set_mempolicy,
-                [MPOL_PREFERRED, nodes.as_ptr() as usize, NUMA_MASK_WORDS * 64],
-            ) {
+            let mode = if params.binds_memory { MPOL_BIND } else { MPOL_PREFERRED };
+            match raw_syscall(libc::SYS_set_mempolicy, [mode, nodes.as_ptr() as usize, NUMA_MASK_WORDS * 64])
+            {
+                Err(Errno::EINVAL) if params.binds_memory => {
+                    return Err((LaunchStage::Memory, Errno::EINVAL));
+                }
                 // EINVAL: the NUMA node has CPUs but no memory, so there is none to prefer.
                 Ok(_) | Err(Errno::EINVAL) => {}
                 Err(errno @ (Errno::EPERM | Errno::ENOSYS)) => {

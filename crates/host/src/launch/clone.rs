@@ -127,6 +127,7 @@ impl LaunchContext {
             groups: Vec::new(),
             cpus: Vec::new(),
             nodes: None,
+            binds_memory: false,
             stdin: None,
             stdout: -1,
             stderr: -1,
@@ -165,7 +166,11 @@ impl LaunchContext {
         }
         self.envp.push(null());
         params.nodes = None;
-        if let Some(node) = plan.numa {
+        params.binds_memory = false;
+        if let Some(super::MemoryPolicy::Bind(mask)) = plan.numa {
+            params.nodes.insert([0; NUMA_MASK_WORDS])[0] = mask;
+            params.binds_memory = true;
+        } else if let Some(super::MemoryPolicy::Prefer(node)) = plan.numa {
             let nodes = params.nodes.insert([0; NUMA_MASK_WORDS]);
             let stage = ProcessLaunchError { stage: LaunchStage::Memory, errno: Errno::EINVAL as i32 };
             *nodes.get_mut(node as usize / 64).ok_or(stage)? = 1 << (node % 64);

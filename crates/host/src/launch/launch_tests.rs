@@ -75,7 +75,10 @@ fn launch_error_names_failed_stage() {
         refused(LaunchStage::Directory, Errno::ENOENT)
     );
     assert_eq!(
-        launcher.launch(&ProcessLaunchPlan { numa: Some(1 << 20), ..fixture.plan(c"/bin/true") }),
+        launcher.launch(&ProcessLaunchPlan {
+            numa: Some(crate::launch::MemoryPolicy::Prefer(1 << 20)),
+            ..fixture.plan(c"/bin/true")
+        }),
         refused(LaunchStage::Memory, Errno::EINVAL)
     );
     fixture.cpus = CpuSet::from_iter([60_000]);
@@ -97,7 +100,10 @@ fn memoryless_numa_node_keeps_default_policy() {
     let with = CpuSet::parse(memory.trim()).unwrap_or_else(|| CpuSet::from_iter([0]));
     let without = (0..64).find(|node| !with.contains(*node)).unwrap();
     let fixture = LaunchFixture::new(&[c"true"]);
-    let plan = ProcessLaunchPlan { numa: Some(without), ..fixture.plan(c"/bin/true") };
+    let plan = ProcessLaunchPlan {
+        numa: Some(crate::launch::MemoryPolicy::Prefer(without)),
+        ..fixture.plan(c"/bin/true")
+    };
     let launched = ProcessLauncher::new().unwrap().launch(&plan).unwrap();
     assert_eq!(launched.mempolicy_errno, None);
     assert_eq!(wait_for_exit(launched.pid), ProcessTermination::Exited(0));

@@ -33,7 +33,7 @@ pub struct ProcessLaunchPlan<'a> {
     /// CPUs to bind the process to; empty: not bound.
     pub cpus: &'a CpuSet,
     /// The NUMA node to prefer memory from.
-    pub numa: Option<u32>,
+    pub numa: Option<MemoryPolicy>,
     /// Standard input; `None`: the launcher's own.
     pub stdin: Option<BorrowedFd<'a>>,
     pub stdout: BorrowedFd<'a>,
@@ -67,3 +67,12 @@ pub struct ProcessLaunchError {
 #[cfg(test)]
 #[path = "launch_tests.rs"]
 mod tests;
+
+/// Where a process takes its memory.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum MemoryPolicy {
+    /// From the NUMA node with this number, while that has any.
+    Prefer(u32),
+    /// Only from the NUMA nodes whose bits are set.
+    Bind(u64),
+}

@@ -216,6 +216,14 @@ pub fn signal_next_creation(dir: BorrowedFd<'_>) -> nix::Result<()> {
     Errno::result(unsafe { libc::fcntl(dir.as_raw_fd(), libc::F_NOTIFY, DN_CREATE) }).map(drop)
 }
 
+/// Whether the peer of a Unix socket has yet to read something.
+pub fn has_unread_output(socket: &impl AsFd) -> bool {
+    let mut bytes: libc::c_int = 0;
+    // SAFETY: an open descriptor, and a place for the one number that is written.
+    unsafe { libc::ioctl(socket.as_fd().as_raw_fd(), libc::TIOCOUTQ, &raw mut bytes) };
+    bytes > 0
+}
+
 /// How many bytes can be read from a pipe at once.
 pub fn bytes_readable(pipe: &impl AsFd) -> nix::Result<usize> {
     let mut bytes: libc::c_int = 0;

@@ -120,7 +120,7 @@ layouts! { WireFormat;
     enum KillMode: u8, "kill mode" { 1 => Subreaper, 2 => Cgroup1, 3 => Cgroup2 }
     struct SchedulerPosition { history, run, record }
     struct HeldAttempt { subtask, attempt, rank, cpus, devices, ended, from }
-    struct NodeJobList { number, is_complete, jobs; job_numbers }
+    struct NodeJobList { number, is_complete, jobs; job_numbers, bookings }
     struct JobOnNode { id, task, run, uid, cpus, gpus, mem_bytes, script_memory, number: crate::codec::NotEncoded }
     struct RankProgress { subtask, attempt, cells, checkpoints }
     struct NodeAddress { name: NodeName, address: AddressText, fingerprint: FingerprintText }

@@ -35,4 +35,6 @@ pub struct NodeJobList {
     pub jobs: Vec<JobOnNode>,
     /// [`JobOnNode::number`] of each job, or nothing. Since version 8.
     pub job_numbers: Vec<u64>,
+    /// The bytes of the node's memory that each job has booked. Since version 8.
+    pub bookings: Vec<(crate::JobUuid, u64)>,
 }

@@ -4,6 +4,7 @@ pub mod bind;
 pub mod distribution;
 pub mod escape;
 pub mod hostlist;
+pub mod mem_bind;
 mod option_error;
 pub mod pattern;
 pub mod restart_on;

@@ -67,7 +67,7 @@ layouts! { WireFormat;
     struct StarterHost {
         enforced, step_bytes, gpus, are_gpus_amd, hides_gpus;
         is_script: LenientFlagLayout, linger_ms, script_memory, gpu_details, prefers_gpu_uuids, reports_usage,
-        throttled_tasks, container_runtime, silence_look_ms,
+        throttled_tasks, container_runtime, silence_look_ms, outer_job,
     }
     struct ScriptMemory { script, task_key, bytes }
     struct HostGpuDetails { number, capabilities }

@@ -76,11 +76,11 @@ impl DcExecClient {
         user_job: UserJob,
         digest: [u8; 32],
         first_lease: Duration,
-        script: Option<ScriptCgroup>,
+        options: &dc_exec::StartOptions,
         stderr: BorrowedFd<'_>,
     ) -> Result<Pid, DcExecClientError> {
         let first_lease_ms = u32::try_from(first_lease.as_millis()).unwrap_or(u32::MAX);
-        let name = script.map(|it| format!("{}/{}", it.name, it.mem_bytes)).unwrap_or_default();
+        let name = options.to_string();
         let request =
             DcExecRequest { name, digest, first_lease_ms, ..new_job_request(DcExecVerb::Start, user_job) };
         let (pid, reply) = self.send_request(&request, stderr, None)?;
@@ -192,6 +192,29 @@ impl DcExecClient {
         )
     }
 
+    /// Limits the memory of all jobs together.
+    pub fn bound_memory(&self, bytes: u64) -> Result<(), DcExecClientError> {
+        self.call(
+            &DcExecRequest { name: bytes.to_string(), ..DcExecRequest::new(DcExecVerb::Bound, 0, [0; 16]) },
+            None,
+        )
+    }
+
+    pub fn protect_memory(
+        &self,
+        user_job: UserJob,
+        order: dc_exec::MemoryOrder,
+    ) -> Result<(), DcExecClientError> {
+        self.call(
+            &DcExecRequest { name: order.to_string(), ..new_job_request(DcExecVerb::Protect, user_job) },
+            None,
+        )
+    }
+
+    pub fn clear_private_dirs(&self, user_job: UserJob) -> Result<(), DcExecClientError> {
+        self.call(&new_job_request(DcExecVerb::Clear, user_job), None)
+    }
+
     /// Makes the control group with this UUID for a user's ssh logins, or changes its limits.
     pub fn prepare_logins(&self, group: UserJob, limits: &LoginLimits) -> Result<(), DcExecClientError> {
         self.call(
@@ -297,7 +320,8 @@ mod tests {
         let other = DcExecClient::new(Path::new("/bin/true"));
         assert!(matches!(other.connect(USER_JOB), Err(DcExecClientError::NoReply { .. })));
         let null = File::options().write(true).open("/dev/null").unwrap();
-        let started = other.start(USER_JOB, [0; 32], Duration::from_secs(1), None, null.as_fd());
+        let started =
+            other.start(USER_JOB, [0; 32], Duration::from_secs(1), &Default::default(), null.as_fd());
         assert!(matches!(started, Err(DcExecClientError::NoReply { .. })), "{started:?}");
     }
 }

@@ -8,10 +8,10 @@ use super::gpus::GpuAccessController;
 use super::start::{PendingStarter, StarterStartError};
 use super::{StarterLiveness, clean_up_dead_starter, starter_liveness, sweep_helper};
 use dc_exec::Stage;
-use dc_host::cgroup::script::ScriptCgroup;
+
 use dc_host::sweep::kill_job_processes_in;
 use dc_model::JobUuid;
-use dc_model::wire::{ScriptMemory, StarterHost};
+use dc_model::wire::StarterHost;
 use nix::errno::Errno;
 use nix::fcntl::OFlag;
 use std::fs::File;
@@ -104,13 +104,13 @@ impl NodeJobDir {
     pub fn start_as_user(
         &self,
         first_lease: Duration,
-        script: Option<ScriptMemory>,
+        options: &dc_exec::StartOptions,
     ) -> Option<Result<(), StarterStartError>> {
         let (exec, of) = self.privileged.as_ref()?;
-        let script = script.map(|it| ScriptCgroup::new(it, &self.dir));
+
         let started = PendingStarter::spawn_with(|output| {
             // The starter has no proof of identity yet, so that there is no digest to compare.
-            exec.start(*of, [0; 32], first_lease, script, output).map_err(StarterStartError::from)
+            exec.start(*of, [0; 32], first_lease, options, output).map_err(StarterStartError::from)
         });
         Some(started.and_then(|starting| self.with_timeout(exec, *of, starting).wait()))
     }
@@ -200,6 +200,17 @@ impl NodeJobDir {
                 let _ = exec.kill(of, signal, Some(process));
             }
         })
+    }
+
+    /// Removes the job's private /tmp and the like, if the node gives it any.
+    pub fn clear_private_dirs(&self) -> Result<(), DcExecClientError> {
+        if let Some((exec, of)) = &self.privileged
+            && let Some(config) = dc_exec::DcExecConfig::installed()
+            && !config.private_dirs.is_empty()
+        {
+            exec.clear_private_dirs(*of)?;
+        }
+        Ok(())
     }
 
     /// Removes another user's directory. `None` if the job is this user's own.

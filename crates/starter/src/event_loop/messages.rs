@@ -38,7 +38,10 @@ impl Starter {
                 }
             };
             match message {
-                ToStarter::Hello(hello) => self.on_hello(&hello)?,
+                ToStarter::Hello(mut hello) => {
+                    crate::launch::tmpdir::drop_missing_runtime_dir(&mut hello);
+                    self.on_hello(&hello)?;
+                }
                 ToStarter::Launch(launch) => {
                     launches += 1;
                     self.on_launch(launch)?;

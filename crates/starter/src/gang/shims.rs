@@ -38,7 +38,11 @@ impl ShimLaunch {
             env,
             cwd: plan.cwd.map(|cwd| cwd.to_bytes().to_vec()),
             cpus: plan.cpus.clone(),
-            numa: plan.numa,
+            numa: match plan.numa {
+                Some(dc_host::launch::MemoryPolicy::Prefer(node)) => Some(node),
+                // Only steps bind memory, and they have no shims.
+                _ => None,
+            },
             groups: to_bytes(plan.cgroup_join_files),
             files_max: plan.files_max,
         };

@@ -116,7 +116,10 @@ impl RankCommand {
             plan.cpus = &entry.launch.cpus;
         }
         if job.binds_cpus && job.prefers_memory {
-            plan.numa = entry.launch.numa;
+            plan.numa = match &job.memory_binding {
+                Some(binding) => binding.policy_of(entry.local_rank as usize, &entry.launch.cpus),
+                None => entry.launch.numa.map(dc_host::launch::MemoryPolicy::Prefer),
+            };
         }
         plan
     }

@@ -168,6 +168,17 @@ pub fn run_name(launch: &AttemptLaunch) -> String {
     }
 }
 
+/// Removes `XDG_RUNTIME_DIR` on a node that lacks the directory of the submitter's login. Programs cannot make it, and
+/// use another if the variable is unset.
+pub fn drop_missing_runtime_dir(hello: &mut StarterHello) {
+    if hello.placement.is_some()
+        && let Some(directory) = env_value(&hello.env, "XDG_RUNTIME_DIR")
+        && !path_from_bytes(directory).is_dir()
+    {
+        hello.env.retain(|variable| !variable.starts_with(b"XDG_RUNTIME_DIR="));
+    }
+}
+
 /// Creates the TMPDIR that a step inherited from its script; returns the variables that name it.
 pub fn create_step_tmpdir(hello: &StarterHello) -> io::Result<Vec<(&'static str, PathBuf)>> {
     let inherited = env_value(&hello.env, TMPDIR_VARIABLES[0]).filter(|_| !hello.host.is_script);

@@ -207,7 +207,7 @@ fn launch_kernel(
         cwd: cwd.as_deref(),
         cgroup_join_files: &strings(&spec.groups)?,
         cpus: &spec.cpus,
-        numa: spec.numa,
+        numa: spec.numa.map(dc_host::launch::MemoryPolicy::Prefer),
         stdin: Some(streams.get(2).unwrap_or(&null).as_fd()),
         stdout: streams[0].as_fd(),
         stderr: streams[1].as_fd(),

@@ -11,6 +11,10 @@ pub trait StarterChannel: Debug {
     fn send(&mut self, message: &ToStarter);
     /// Bytes that the starter has not read yet.
     fn waiting_bytes(&self) -> usize;
+    /// Whether a message lies in the starter's socket.
+    fn has_unread(&self) -> bool {
+        false
+    }
     /// Returns the next message received from the starter; an error once all are returned and the connection has ended.
     fn next_event(&mut self) -> Result<Option<StarterControlEvent>, StarterDisconnect>;
 }

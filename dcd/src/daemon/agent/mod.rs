@@ -56,6 +56,8 @@ pub enum InheritedStarter {
         number: Option<u64>,
         /// A client command was attached to the job's standard streams.
         had_reader: bool,
+        /// The attempts that the earlier dcd has known.
+        attempts: Option<Vec<dc_model::cluster::node::HeldAttempt>>,
     },
     Dead,
 }
@@ -111,13 +113,14 @@ impl<H: AgentHost> NodeAgent<H> {
             InheritedStarter::NeverStarted => {
                 self.leftovers.insert(job, LeftoverJob { ends: Vec::new(), since_ns: now, is_unused: true });
             }
-            InheritedStarter::Alive { number, had_reader } => {
-                info!(%job, "found its starter");
+            InheritedStarter::Alive { number, had_reader, attempts } => {
+                info!(job = %crate::job_label(job), "found its starter");
                 let number = number.unwrap_or_else(|| self.next_starter_number());
-                self.jobs.insert(job, NodeJob::with_running_starter(job_dir, number, had_reader, now));
+                self.jobs
+                    .insert(job, NodeJob::with_running_starter(job_dir, number, had_reader, attempts, now));
             }
             InheritedStarter::Dead => {
-                warn!(%job, "its starter is dead: killing the remaining processes");
+                warn!(job = %crate::job_label(job), "its starter is dead: killing the remaining processes");
                 let mut actions = Vec::new();
                 self.jobs.insert(job, NodeJob::without_starter(job_dir, None, &mut actions));
                 self.perform_actions(host, job, &mut actions, now);

@@ -73,6 +73,10 @@ impl<H: AgentHost> NodeAgent<H> {
         {
             return;
         }
+        if self.jobs.values().any(NodeJob::may_have_unlisted_attempts) {
+            *settle_by_ns = now.saturating_add(INVENTORY_TIMEOUT_NS);
+            return;
+        }
         *is_settled = true;
         let left: Vec<_> =
             self.leftovers.iter().flat_map(|(job, left)| left.messages_for_scheduler(*job, now)).collect();

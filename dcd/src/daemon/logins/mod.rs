@@ -130,7 +130,7 @@ impl LoginService {
 
     fn on_event(&mut self, event: LoginEvent) {
         match event {
-            LoginEvent::Listed(NodeJobList { number, is_complete, mut jobs, job_numbers }, host) => {
+            LoginEvent::Listed(NodeJobList { number, is_complete, mut jobs, job_numbers, .. }, host) => {
                 for (job, job_number) in jobs.iter_mut().zip(job_numbers) {
                     job.number = job_number;
                 }

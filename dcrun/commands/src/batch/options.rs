@@ -184,6 +184,8 @@ pub struct SlurmResourceOptions {
     /// `--gres-flags=enforce-binding`.
     pub enforces_binding: bool,
     pub oom_kill_step: Option<bool>,
+    pub propagate: Option<dc_model::node::limits::LimitSet>,
+    pub mem_bind: Option<String>,
     pub tres_per_task: Option<String>,
     /// What `--tres-per-task` names besides CPUs and GPUs.
     pub gres_per_task: dc_model::GresCounts,

@@ -45,6 +45,11 @@ impl BatchRequest {
         let keeps_tmpdir = exports_tmpdir(&from.vars, options);
         let (mut record, mut inputs, exports) =
             record::build_job_record(script, args, options, &asked, array.as_ref(), &from)?;
+        if let Some(chosen) = options.slurm_only.propagate
+            && let Some(limits) = &mut record.limits
+        {
+            limits.choose(chosen);
+        }
         record.options.failure.warning = options.signal;
         record.options.failure.stall_s = options.stall.seconds();
         if let Some(text) = dcrun_run::cli::stall::needed_upgrade(&record.options, version) {
@@ -199,7 +204,7 @@ fn flag_value(is_on: bool) -> Option<String> {
 }
 
 /// Returns the `SLURM_*` environment variables through which srun inherits the batch script's options.
-fn srun_default_variables(options: &BatchOptions) -> [(&'static str, Option<String>); 12] {
+fn srun_default_variables(options: &BatchOptions) -> [(&'static str, Option<String>); 13] {
     let megabytes = |given: &String| Some((dc_model::syntax::size::parse(given).ok()? >> 20).to_string());
     let [distribution, plane_size] = options.distribution_variables();
     let one_thread = flag_value(options.uses_one_thread_per_core());
@@ -212,6 +217,7 @@ fn srun_default_variables(options: &BatchOptions) -> [(&'static str, Option<Stri
         ("SLURM_DISTRIBUTION", distribution),
         ("SLURM_DIST_PLANESIZE", plane_size),
         ("SLURM_GPU_BIND", options.gpu_bind.clone()),
+        (dc_model::syntax::mem_bind::MEM_BIND_VARIABLE, options.slurm_only.mem_bind.clone()),
         ("SLURM_NTASKS_PER_GPU", options.ntasks_per_gpu.map(|count| count.to_string())),
         ("SLURM_CPUS_PER_GPU", options.cpus_per_gpu.map(|count| count.to_string())),
         ("SLURM_MEM_PER_GPU", options.mem_per_gpu.as_ref().and_then(megabytes)),

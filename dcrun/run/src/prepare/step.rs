@@ -28,6 +28,7 @@ pub struct SrunStepRequest {
     pub cwd: PathBuf,
     pub vars: Vec<(OsString, OsString)>,
     /// The job options, including ranks, cores and streams.
+    pub limits: dc_model::ProcessLimits,
     pub options: JobOptions,
     pub nodes: NodeRequest,
 }
@@ -55,7 +56,7 @@ pub fn prepare_step(
     run_options: &RunOptions,
     at: &ProcessEnv,
 ) -> Result<PreparedClusterJob, JobSetupError> {
-    let SrunStepRequest { name, argv, cwd, vars, mut options, nodes } = step;
+    let SrunStepRequest { name, argv, cwd, vars, limits, mut options, nodes } = step;
     let path =
         if options.has_container { PathBuf::from(&argv[0]) } else { find_task_program(&argv[0], &cwd, at) };
     let (launcher, is_mpi) = match options.node.mpi {
@@ -81,7 +82,7 @@ pub fn prepare_step(
     let record =
         JobBuilder::new(draft::generate_job_uuid()?, dc_sys::hash::identify_bytes(&path, &[]), argv, cwd)
             .name(Some(name))
-            .environment_and_limits(&vars, at.limits.clone())
+            .environment_and_limits(&vars, limits)
             .options(options)
             .subtasks_and_domain(subtasks, None)
             .build();

@@ -4,6 +4,8 @@ use clap::ArgMatches;
 use dc_model::GresCounts;
 use dc_model::cluster::NearnessRequest;
 use dc_model::node::gres::{GPU_KIND, split_gres_name};
+use dc_model::node::limits::LimitSet;
+use dc_model::syntax::mem_bind::MemBind;
 use dc_model::syntax::timespec;
 use dcrun_commands::batch::options::{BatchOptions, SlurmResourceOptions};
 use dcrun_commands::batch::shape::parse_count_option;
@@ -22,7 +24,29 @@ pub(crate) fn apply_resource_options(matches: &ArgMatches, options: &mut BatchOp
         None => NearnessRequest::default(),
     };
     nearness.is_contiguous = matches.contains_id("contiguous");
+    let propagate = match matches.get_one::<String>("propagate") {
+        None => None,
+        Some(given) if given.is_empty() => Some(LimitSet::ALL),
+        Some(given) => match LimitSet::parse(given) {
+            None => {
+                return Err(format!(
+                    "--propagate={}: wanted all, none or some of {}",
+                    given.escape_debug(),
+                    LimitSet::ALL
+                ));
+            }
+            chosen => chosen,
+        },
+    };
+    let mem_bind = value("mem-bind");
+    if let Some(given) = &mem_bind
+        && MemBind::parse(given).is_none()
+    {
+        return Err(format!("--mem-bind {}: wanted {}", given.escape_debug(), MemBind::SYNTAX));
+    }
     options.slurm_only = SlurmResourceOptions {
+        propagate,
+        mem_bind,
         mincpus: value("mincpus"),
         uses_min_nodes: matches.contains_id("use-min-nodes"),
         overcommits: matches.contains_id("overcommit"),
@@ -74,7 +98,7 @@ fn parse_switches(given: &str) -> Result<NearnessRequest, String> {
     Ok(NearnessRequest { is_contiguous: false, switches_max, switch_wait_s })
 }
 
-/// Returns the values of `--gres-flags` and `--gpu-bind` that dc ignores, written as options.
+/// Returns the values of `--gres-flags`, `--gpu-bind` and `--mem-bind` that dc ignores, written as options.
 pub(crate) fn values_without_effect(matches: &ArgMatches, options: &BatchOptions) -> Vec<String> {
     let mut unused = Vec::new();
     for flag in matches.get_one::<String>("gres-flags").into_iter().flat_map(|flags| flags.split(',')) {
@@ -85,6 +109,11 @@ pub(crate) fn values_without_effect(matches: &ArgMatches, options: &BatchOptions
     }
     if matches!(&options.gpu_bind, Some(method) if method.starts_with("verbose")) {
         unused.push("--gpu-bind=verbose".to_owned());
+    }
+    if let Some(bind) = options.slurm_only.mem_bind.as_deref().and_then(MemBind::parse)
+        && bind.has_ignored_word
+    {
+        unused.push("verbose and sort of --mem-bind".to_owned());
     }
     unused
 }

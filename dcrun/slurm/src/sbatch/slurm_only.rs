@@ -59,14 +59,14 @@ const SLURM_ONLY_OPTIONS: &[(&str, Option<char>, OptionArity, SbatchOptionSuppor
     ("extra-node-info", Some('B'), Value, Ignored),
     ("gpu-freq", None, Value, Ignored),
     ("mcs-label", None, Value, Ignored),
-    ("mem-bind", None, Value, Ignored),
+    ("mem-bind", None, Value, Implemented("NUMA nodes for the memory of tasks: local, rank, map_mem:LIST")),
     ("network", None, Value, Ignored),
     ("ntasks-per-socket", None, Value, Ignored),
     ("power", None, Value, Ignored),
     ("prefer", None, Value, Ignored),
     ("priority", None, Value, Ignored),
     ("profile", None, Value, Ignored),
-    ("propagate", None, Optional, Ignored),
+    ("propagate", None, Optional, Implemented("The soft limits that the job gets: ALL, NONE or a list")),
     ("segment", None, Value, Ignored),
     ("sockets-per-node", None, Value, Ignored),
     ("switches", None, Value, Implemented("COUNT[@TIME]: wait up to TIME for nodes on COUNT switches")),
@@ -80,7 +80,7 @@ const SLURM_ONLY_OPTIONS: &[(&str, Option<char>, OptionArity, SbatchOptionSuppor
     ("gid", None, Value, Refused),
     ("reboot", None, NoValue, Refused),
     ("uid", None, Value, Refused),
-    ("x11", None, Optional, Refused),
+    ("x11", None, Optional, Ignored),
 ];
 
 pub(crate) fn slurm_only_clap_args() -> impl Iterator<Item = Arg> {

@@ -105,7 +105,7 @@ const UNSUPPORTED_OPTIONS: [&str; 9] = [
 
 /// The environment variables that set the value of an srun option, each with that option. Those for the job's tasks and
 /// nodes are read in `job.rs`.
-const OPTION_VARIABLES: [(&str, &str); 18] = [
+const OPTION_VARIABLES: [(&str, &str); 19] = [
     ("SLURM_CONTAINER", "container"),
     ("SLURM_CPU_BIND", "cpu-bind"),
     ("SLURM_DISTRIBUTION", "distribution"),
@@ -113,6 +113,7 @@ const OPTION_VARIABLES: [(&str, &str); 18] = [
     ("SLURM_GPU_BIND", "gpu-bind"),
     ("SLURM_HINT", "hint"),
     ("SLURM_KILL_BAD_EXIT", "kill-on-bad-exit"),
+    ("SLURM_MEM_BIND", "mem-bind"),
     ("SLURM_MPI_TYPE", "mpi"),
     ("SLURM_NTASKS_PER_GPU", "ntasks-per-gpu"),
     ("SLURM_OOM_KILL_STEP", "oom-kill-step"),

@@ -161,8 +161,12 @@ pub(crate) fn build_step_job(
         vars.push(variable);
     }
     let name = cli.options.job_name.unwrap_or(program);
+    let mut limits = process_env.limits.clone();
+    if let Some(chosen) = cli.options.slurm_only.propagate {
+        limits.choose(chosen);
+    }
     Ok(step::prepare_step(
-        SrunStepRequest { name, argv, cwd, vars, options, nodes: plan.nodes },
+        SrunStepRequest { name, argv, cwd, vars, limits, options, nodes: plan.nodes },
         run_options,
         process_env,
     )?)

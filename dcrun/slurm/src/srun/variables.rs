@@ -87,6 +87,7 @@ pub(crate) fn task_environment(
         ("SLURM_GPUS_PER_TASK", options.gpus_per_task.clone()),
         ("SLURM_DISTRIBUTION", distribution.or(Some("block".to_owned()))),
         ("SLURM_DIST_PLANESIZE", plane_size),
+        (dc_model::syntax::mem_bind::MEM_BIND_VARIABLE, options.slurm_only.mem_bind.clone()),
         ("SLURM_LABELIO", if cli.label { Some("1".to_owned()) } else { None }),
         ("SLURM_UMASK", Some(format!("{:04o}", process_env.limits.umask))),
         ("SLURM_NTASKS_PER_TRES", options.ntasks_per_gpu.map(|it| it.to_string())),

@@ -25,7 +25,15 @@ impl Daemon {
         let is_first = self.job_cache.record_starter_node(job, node);
         let place = self.links.starter_placement(&self.core, node, job);
         let Some(view) = self.core.jobs().get(job) else { return };
-        let open = launch::open_message(&self.core, &self.settings, &view, &described, node, is_first, place);
+        let open = launch::open_message(
+            &self.core,
+            &self.settings,
+            &view,
+            &described,
+            (node, self.links.version(node)),
+            is_first,
+            place,
+        );
         self.links.open_starter(&mut self.connections, node, job, view.uuid(), &open);
         // Subscribers must know the node before a decision names it.
         self.subscriptions.on_node_changed(node);

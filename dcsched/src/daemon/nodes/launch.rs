@@ -52,7 +52,7 @@ pub fn open_message(
     settings: &DaemonSettings,
     view: &JobView<'_>,
     described: &DecodedJob,
-    node: NodeId,
+    (node, version): (NodeId, u16),
     is_first: bool,
     place: Option<StarterPlacement>,
 ) -> ToNode {
@@ -61,6 +61,7 @@ pub fn open_message(
         tmp_dir: settings.job_tmp_dir.as_deref(),
         grace_max_ms: settings.grace_max_ms,
         silence_look_ms: look_interval_of(core, view),
+        version,
     };
     ToNode::Open {
         job: view.uuid(),

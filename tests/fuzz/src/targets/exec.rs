@@ -46,7 +46,8 @@ pub fn request_seeds() -> Vec<Vec<u8>> {
                 DcExecVerb::Devices => request.name = "+195:0-195:1".into(),
                 DcExecVerb::Read => request.name = "/home/ann/dc-7.out".into(),
                 DcExecVerb::Hook => request.name = "/etc/dc/epilog\nSLURM_JOB_ID=7".into(),
-                DcExecVerb::Remove | DcExecVerb::Connect | DcExecVerb::Logout => {}
+                DcExecVerb::Bound | DcExecVerb::Protect => request.name = "4096,first".into(),
+                DcExecVerb::Clear | DcExecVerb::Remove | DcExecVerb::Connect | DcExecVerb::Logout => {}
             }
             request.encode()
         })

@@ -7,6 +7,7 @@ mod exec_sessions;
 mod failing_host;
 mod faults;
 mod follow;
+mod host_events;
 mod hostfile;
 mod job_ends;
 mod joining;

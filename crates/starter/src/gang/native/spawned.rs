@@ -211,7 +211,11 @@ impl NativeGang {
             cwd: command.directory.as_deref().or(job.cwd.as_deref()),
             cgroup_join_files: entry.cgroup_join_files(),
             cpus: &place.cpus,
-            numa: if prefers_memory { entry.launch.numa } else { None },
+            numa: if prefers_memory {
+                entry.launch.numa.map(dc_host::launch::MemoryPolicy::Prefer)
+            } else {
+                None
+            },
             stderr: stderr.as_fd(),
             pmi: Some(socket.as_fd()),
             ..job.unbound_plan(&command.file, &command.argv, stdout.as_fd())

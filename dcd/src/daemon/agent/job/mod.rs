@@ -2,12 +2,13 @@
 //! the caller are returned as [`NodeJobAction`]s.
 
 mod end;
+mod known_attempts;
 mod progress;
 mod reconnect;
 mod serve;
 
 use super::{StarterChannel, StarterCleanup};
-use dc_model::cluster::node::FromNode;
+use dc_model::cluster::node::{FromNode, HeldAttempt};
 use dc_model::lease::LeaseTerms;
 use dc_model::wire::{FromStarter, StarterHello, ToStarter};
 use dc_model::{Attempt, JobUuid, SubtaskId};
@@ -16,8 +17,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// Delay before connecting again to a starter that does not answer yet, in ns.
 const CONNECT_RETRY_NS: u64 = 20_000_000;
-/// A starter that does not answer for this long is killed with all its ranks, in ns.
+/// A starter that takes no connection for this long, or is new and does not answer, is killed, in ns.
 const STARTER_TIMEOUT_NS: u64 = 20_000_000_000;
+/// dcd lists the attempts of a starter that has not answered for this long, in ns.
+const LISTING_TIMEOUT_NS: u64 = 5_000_000_000;
+/// If dcd does not know them, the node gets no work until the starter answers, or is killed after this long, in ns.
+const UNKNOWN_STARTER_TIMEOUT_NS: u64 = 900_000_000_000;
 /// Delay before retrying a failed cleanup, in ns.
 const CLEANUP_RETRY_NS: u64 = 1_000_000_000;
 /// Limit of the send queue to a starter, in bytes: above what a working starter leaves unread.
@@ -113,6 +118,7 @@ pub struct NodeJob<C> {
     replaced_control: Option<C>,
     closing: Option<JobCloseRequest>,
     running: BTreeSet<(SubtaskId, Attempt)>,
+    known: known_attempts::KnownAttempts,
     /// Progress of the running ranks.
     progress_tracker: progress::RankProgressTracker,
     /// Sequence number of the starter's newest report that was counted, so that repeated reports are not counted twice.
@@ -145,13 +151,23 @@ impl<C: StarterChannel> NodeJob<C> {
 
     /// Creates the state of a job whose starter was found running when dcd started.
     #[must_use]
-    pub fn with_running_starter(job_dir: NodeJobDir, number: u64, had_reader: bool, now_ns: u64) -> Self {
+    pub fn with_running_starter(
+        job_dir: NodeJobDir,
+        number: u64,
+        had_reader: bool,
+        attempts: Option<Vec<HeldAttempt>>,
+        now_ns: u64,
+    ) -> Self {
         let state = NodeJobState::Connecting {
             pending: QueuedStarterMessages::default(),
             retry_at_ns: now_ns,
             since_ns: now_ns,
         };
-        Self { had_reader, ..Self::new(job_dir, number, state) }
+        let mut job = Self { had_reader, ..Self::new(job_dir, number, state) };
+        if let Some(attempts) = attempts {
+            job.known.replace(attempts);
+        }
+        job
     }
 
     /// Creates the state of a job that has no starter, and requests its cleanup.
@@ -183,6 +199,7 @@ impl<C: StarterChannel> NodeJob<C> {
             replaced_control: None,
             closing: None,
             running: BTreeSet::new(),
+            known: Default::default(),
             progress_tracker: progress::RankProgressTracker::default(),
             counted_seq: 0,
             input_requests: BTreeMap::new(),
@@ -228,6 +245,16 @@ impl<C: StarterChannel> NodeJob<C> {
         self.is_unreported && !matches!(self.state, NodeJobState::Gone)
     }
 
+    /// Whether a starter that may have work has yet to say which.
+    pub fn may_have_unlisted_attempts(&self) -> bool {
+        self.is_unreported
+            && matches!(&self.state, NodeJobState::AwaitingState { pending, .. } if pending.hello.is_none())
+    }
+
+    pub fn known_attempts(&self) -> Option<Vec<HeldAttempt>> {
+        if self.known.is_complete() { Some(self.known.list()) } else { None }
+    }
+
     pub fn job_dir(&self) -> &NodeJobDir {
         &self.job_dir
     }
@@ -263,12 +290,22 @@ impl<C: StarterChannel> NodeJob<C> {
     /// Latest time to call [`NodeJob::on_time`], in ns.
     #[must_use]
     pub fn deadline_ns(&self, close_wait_ns: u64) -> Option<u64> {
+        let look_ns = self.starter_channel().and(self.known.next_look_ns());
+        self.state_deadline_ns(close_wait_ns).into_iter().chain(look_ns).min()
+    }
+
+    fn state_deadline_ns(&self, close_wait_ns: u64) -> Option<u64> {
         match &self.state {
             NodeJobState::Connecting { .. } if self.is_dialling => None,
             NodeJobState::Connecting { retry_at_ns, .. } | NodeJobState::CleanupFailed { retry_at_ns } => {
                 Some(*retry_at_ns)
             }
-            NodeJobState::AwaitingState { since_ns, .. } => Some(since_ns.saturating_add(STARTER_TIMEOUT_NS)),
+            NodeJobState::AwaitingState { since_ns, pending, .. } => match self.known.is_complete() {
+                false if pending.hello.is_some() => Some(since_ns + STARTER_TIMEOUT_NS),
+                false => Some(since_ns + UNKNOWN_STARTER_TIMEOUT_NS),
+                true if self.is_unreported => Some(since_ns + LISTING_TIMEOUT_NS),
+                true => None,
+            },
             NodeJobState::Serving { .. } => {
                 let closing = self.closing.filter(|closing| !closing.is_forced)?;
                 closing.idle_since_ns.map(|since| since.saturating_add(self.close_wait_ns(close_wait_ns)))
@@ -284,15 +321,36 @@ impl<C: StarterChannel> NodeJob<C> {
         is_attached: bool,
         actions: &mut Vec<NodeJobAction>,
     ) {
+        if let Some(has_unread) = self.starter_channel().map(C::has_unread)
+            && self.known.is_stop_unheard(has_unread, now_ns)
+        {
+            actions.push(NodeJobAction::Log(
+                "its starter does not read the order to stop: killing it and its ranks".to_owned(),
+            ));
+            return self.clean_up(true, actions);
+        }
+        let is_due = matches!(self.state_deadline_ns(close_wait_ns), Some(due) if due <= now_ns);
         let close_wait_ns = self.close_wait_ns(close_wait_ns);
         match &mut self.state {
             NodeJobState::Connecting { retry_at_ns, .. } if *retry_at_ns <= now_ns && !self.is_dialling => {
                 self.is_dialling = true;
                 actions.push(NodeJobAction::ConnectStarter(self.job_dir.clone()));
             }
-            NodeJobState::AwaitingState { since_ns, .. }
-                if since_ns.saturating_add(STARTER_TIMEOUT_NS) <= now_ns =>
-            {
+            NodeJobState::AwaitingState { .. } if is_due && self.known.is_complete() => {
+                actions.push(NodeJobAction::Log(
+                    "its starter does not answer, as when a file system hangs: the job waits".to_owned(),
+                ));
+                let running = FromNode::Running {
+                    job: self.uuid,
+                    starter: self.starter_number,
+                    attempts: self.known.list(),
+                };
+                actions.push(NodeJobAction::SendToScheduler(running));
+                self.is_unreported = false;
+                // Not every launch may have reached the starter.
+                self.needs_resync = true;
+            }
+            NodeJobState::AwaitingState { .. } if is_due => {
                 actions.push(NodeJobAction::Log(
                     "its starter does not answer: killing it and its ranks".to_owned(),
                 ));

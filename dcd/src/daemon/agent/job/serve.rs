@@ -26,6 +26,7 @@ impl<C: StarterChannel> NodeJob<C> {
                 continue;
             }
             self.progress_tracker.add_launches_of(&order);
+            self.known.on_order(&order);
             match &mut self.state {
                 NodeJobState::Opening(pending)
                 | NodeJobState::Connecting { pending, .. }
@@ -72,6 +73,7 @@ impl<C: StarterChannel> NodeJob<C> {
             && let NodeJobState::Serving { control } = &mut self.state
         {
             control.send(&ToStarter::Ack { seq });
+            self.known.on_acknowledged(seq);
         }
     }
 
@@ -182,22 +184,24 @@ impl<C: StarterChannel> NodeJob<C> {
             }
         }
         self.terms.iter().for_each(|terms| control.send(&ToStarter::LeaseTerms(*terms)));
+        let held = state.attempts.iter().map(|known| HeldAttempt {
+            subtask: known.subtask,
+            attempt: known.attempt,
+            rank: known.rank,
+            cpus: known.cpus.clone(),
+            devices: known.devices.clone(),
+            ended: known.phase == StarterAttemptPhase::Ended,
+            from: known.from,
+        });
+        self.known.replace(held.clone());
         if self.is_unreported {
-            let held = state.attempts.iter().map(|known| HeldAttempt {
-                subtask: known.subtask,
-                attempt: known.attempt,
-                rank: known.rank,
-                cpus: known.cpus.clone(),
-                devices: known.devices.clone(),
-                ended: known.phase == StarterAttemptPhase::Ended,
-                from: known.from,
-            });
             let running =
                 FromNode::Running { job: self.uuid, starter: self.starter_number, attempts: held.collect() };
             actions.push(NodeJobAction::SendToScheduler(running));
         }
         self.is_unreported = false;
         for order in pending.orders.drain(..) {
+            self.known.on_order(&order);
             control.send(&order);
         }
         if self.closing.is_some() {
@@ -213,6 +217,7 @@ impl<C: StarterChannel> NodeJob<C> {
         now_ns: u64,
         actions: &mut Vec<NodeJobAction>,
     ) {
+        self.known.on_report(seq, &report);
         let is_new = seq > self.counted_seq;
         self.counted_seq = self.counted_seq.max(seq);
         match &report {

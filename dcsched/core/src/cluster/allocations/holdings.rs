@@ -135,6 +135,13 @@ impl<'a> Allocations<'a> {
         pools.map(|pool| pool.carved_core_count()).sum()
     }
 
+    /// The same for memory, in bytes.
+    pub(crate) fn allocation_memory_on(self, id: JobId, node: NodeId) -> u64 {
+        let pools =
+            self.tables.allocations.of_job(id).filter_map(|(_, allocation)| allocation.pools.get(&node));
+        pools.map(|pool| pool.memory_bytes()).sum()
+    }
+
     /// The limit on the memory of a running script or task, and of all jobs in it, on one of its nodes; 0: none.
     #[must_use]
     pub fn script_memory_limit(self, script: JobId, task: Option<u32>, node: NodeId) -> u64 {

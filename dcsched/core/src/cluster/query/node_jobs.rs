@@ -7,6 +7,25 @@ use dc_model::wire::ScriptMemory;
 use dc_model::{CpuSet, GresDevice, SubtaskId};
 
 impl Nodes<'_> {
+    /// The memory that each job has of a node, in bytes. That of steps is part of their script's.
+    #[must_use]
+    pub fn memory_bookings(self, node: NodeId) -> Vec<(dc_model::JobUuid, u64)> {
+        let tables = self.tables;
+        let mut bookings = Vec::new();
+        for &id in tables.nodes.live(node).into_iter().flat_map(|live| &live.jobs) {
+            let Some(view) = tables.jobs().get(id) else { continue };
+            let Some(live) = tables.jobs.live(id) else { continue };
+            if tables.jobs().allocation_of(id).unwrap_or(id) != id {
+                continue;
+            }
+            let shares = live.node_shares.iter().filter(|(_, share)| share.node == node);
+            let of_ranks: u64 = shares.map(|(_, share)| share.memory_bytes).sum();
+            let of_allocations = tables.allocations().allocation_memory_on(id, node);
+            bookings.push((view.uuid(), of_ranks.max(of_allocations)));
+        }
+        bookings
+    }
+
     /// The jobs, allocations and tasks of arrays on a node, in the order of the jobs' starts.
     #[must_use]
     pub fn jobs_on_node(self, node: NodeId) -> Vec<JobOnNode> {
