@@ -510,6 +510,7 @@ pub static ALL_CONFIG_KEYS: &[&dyn AnyConfigKey] = &[
     &NODE_CONTAINER,
     &order::NODE_FEATURES,
     &order::NODE_WEIGHT,
+    &order::NODE_TMP_DISK,
     &NODE_ENFORCE,
     &NODE_SPEED,
     &NODE_KILL,

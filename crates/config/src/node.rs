@@ -6,7 +6,7 @@ use crate::endpoint::{HostPort, ServiceEndpoint};
 use crate::key::AnyConfigKey;
 use crate::kinds::{AdvertisedAddressKind, ValueKind};
 use crate::pattern::expand_pattern;
-use crate::policy::keys::{NODE_FEATURES, NODE_WEIGHT};
+use crate::policy::keys::{NODE_FEATURES, NODE_TMP_DISK, NODE_WEIGHT};
 use crate::reader::ConfigSection;
 use crate::{ConfigError, ConfigKey, SiteConfig, keys};
 use dc_model::node::limits::LimitSet;
@@ -46,6 +46,7 @@ pub(crate) struct NodeTable {
     container: Option<Option<PathBuf>>,
     features: Option<Vec<String>>,
     weight: Option<u64>,
+    tmp_disk: Option<Option<u64>>,
     enforce: Option<EnforcedLimits>,
     speed: Option<u32>,
     kill: Option<crate::KillSetting>,
@@ -84,6 +85,7 @@ impl NodeTable {
             container: section.take(&keys::NODE_CONTAINER),
             features: section.take(&NODE_FEATURES),
             weight: section.take(&NODE_WEIGHT),
+            tmp_disk: section.take(&NODE_TMP_DISK),
             enforce: section.take(&keys::NODE_ENFORCE),
             speed: section.take(&keys::NODE_SPEED),
             kill: section.take(&keys::NODE_KILL),
@@ -132,6 +134,7 @@ impl NodeTable {
         push_if_set(&mut out, &keys::NODE_CONTAINER, self.container.as_ref());
         push_if_set(&mut out, &NODE_FEATURES, self.features.as_ref());
         push_if_set(&mut out, &NODE_WEIGHT, self.weight.as_ref());
+        push_if_set(&mut out, &NODE_TMP_DISK, self.tmp_disk.as_ref());
         push_if_set(&mut out, &keys::NODE_ENFORCE, self.enforce.as_ref());
         push_if_set(&mut out, &keys::NODE_SPEED, self.speed.as_ref());
         push_if_set(&mut out, &keys::NODE_KILL, self.kill.as_ref());
@@ -198,6 +201,7 @@ pub struct NodeConfigSettings {
     pub container: Option<PathBuf>,
     pub features: Vec<String>,
     pub weight: u64,
+    pub tmp_disk_bytes: Option<u64>,
     pub enforce: EnforcedLimits,
     /// The node's speed, in thousandths of a typical node's; 0 means that it is measured.
     pub speed_permille: u32,
@@ -266,6 +270,7 @@ impl SiteConfig {
             container: said!(container).flatten(),
             features: said!(features).unwrap_or_default(),
             weight: said!(weight).unwrap_or_default(),
+            tmp_disk_bytes: said!(tmp_disk).flatten(),
             enforce: said!(enforce).unwrap_or(keys::NODE_ENFORCE.default_value),
             speed_permille: said!(speed).unwrap_or(keys::NODE_SPEED.default_value),
             kill: said!(kill).unwrap_or(keys::NODE_KILL.default_value),
@@ -296,6 +301,12 @@ impl SiteConfig {
     pub fn node_features(&self) -> (&[String], impl Iterator<Item = (&PeerName, &[String])>) {
         let own = self.nodes.iter().filter_map(|(name, table)| Some((name, table.features.as_deref()?)));
         (self.node.features.as_deref().unwrap_or_default(), own)
+    }
+
+    /// Returns the bytes of local scratch set in `[node]`, and the nodes that have their own in `[[nodes]]`.
+    pub fn node_tmp_disks(&self) -> (u64, impl Iterator<Item = (&PeerName, u64)>) {
+        let own = self.nodes.iter().filter_map(|(name, table)| Some((name, table.tmp_disk?.unwrap_or(0))));
+        (self.node.tmp_disk.flatten().unwrap_or(0), own)
     }
 
     /// Returns the weight set in `[node]`, and the nodes that have their own in `[[nodes]]`.
@@ -337,6 +348,7 @@ fn effective_node_settings(node: &NodeConfigSettings) -> Vec<EffectiveSetting> {
         container: Some(node.container.clone()),
         features: Some(node.features.clone()),
         weight: Some(node.weight),
+        tmp_disk: Some(node.tmp_disk_bytes),
         enforce: Some(node.enforce),
         speed: Some(node.speed_permille),
         kill: Some(node.kill),

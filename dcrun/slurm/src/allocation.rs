@@ -23,6 +23,7 @@ use dcrun_commands::batch::options::BatchOptions;
 use dcrun_commands::batch::record::SubmitContext;
 use dcrun_commands::batch::request::BatchRequest;
 use dcrun_commands::batch::script::BatchScript;
+use dcrun_commands::batch::tmp_disk;
 use dcrun_commands::{SchedulerArgs, filter};
 use dcrun_run::prepare::ProcessEnv;
 use dcrun_run::signals::SignalReceiver;
@@ -174,9 +175,10 @@ impl PendingAllocation {
             filter::expand_hosts(options.nodelist.iter().chain(&options.exclude))?,
         );
         let nodes = |connection: &mut SchedulerConnection| {
-            connection.queue_nodes(&scheduling, policy.as_deref(), &named, &())
+            let nodes = connection.queue_nodes(&scheduling, policy.as_deref(), &named, &())?;
+            Ok((nodes, tmp_disk::scheduled_bytes(&options, connection)?))
         };
-        let (mut connection, nodes) =
+        let (mut connection, (nodes, tmp_bytes)) =
             SchedulerConnection::retry_until_answered(None, &target, PRE_SUBMIT_RETRY_TIMEOUT, &(), nodes)?;
         let vars = process_env.vars.iter().filter(|(name, _)| name == "PATH").cloned().collect();
         let from = SubmitContext { cwd: process_env.cwd.clone(), vars, scheduler: None, config: None };
@@ -188,6 +190,10 @@ impl PendingAllocation {
             from,
         )?;
         resource_request.detached = is_detached;
+        resource_request.tmp_bytes = tmp_bytes;
+        if let Some(text) = tmp_disk::warning(&options, tmp_bytes) {
+            print_error_line(name, &format!("Warning: {text}"));
+        }
         let version = connection.version();
         let (connection, accepted, attached) =
             PreparedSubmission::new(&record, resource_request)?.send_and_attach(connection, &target, &())?;

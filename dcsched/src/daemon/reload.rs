@@ -156,6 +156,9 @@ impl Daemon {
         if new.site_policy.policy.node_weights != self.settings.site_policy.policy.node_weights {
             diff.live.push("weight".to_owned());
         }
+        if new.site_policy.policy.tmp_disks != self.settings.site_policy.policy.tmp_disks {
+            diff.live.push("tmp_disk".to_owned());
+        }
         lines.extend(describe_changes(&diff, &self.config, &config));
         let has_new_lease = new.lease_ms() != self.settings.lease_ms()
             || new.core.lease_terms != self.settings.core.lease_terms;

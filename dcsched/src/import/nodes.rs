@@ -11,6 +11,7 @@ use dc_model::syntax::{hostlist, size::format_size};
 use std::collections::{BTreeMap, BTreeSet};
 
 const MEMORY_MIN_MB: u64 = 16;
+const TMP_DISK_MAX_MB: u64 = 1 << 30;
 const WEIGHT_MAX: u64 = 1_000_000;
 const DRAIN_REMARK: &str = "dc.toml has no states of nodes: type dcctl drain NODES once they have joined.";
 const NODE_NAME_REMARK: &str = "A node has its host's name, up to the first dot. Write these names into dc.toml, or give dcd --name NODE.";
@@ -39,6 +40,7 @@ pub struct SlurmNode<'a> {
     pub memory_bytes: Option<u64>,
     features: Vec<&'a str>,
     weight: u64,
+    tmp_disk_bytes: Option<u64>,
     pub gres: NodeGres,
     gpus_excluded: Vec<u32>,
 }
@@ -105,6 +107,7 @@ fn read_node_line(line: &NamedSettings) -> Vec<SlurmNode<'_>> {
         memory_bytes: memory_mb.filter(|it| *it >= MEMORY_MIN_MB).map(|it| it << 20),
         features: read_features(settings),
         weight: settings.number("Weight").unwrap_or(1),
+        tmp_disk_bytes: settings.positive("TmpDisk").map(|it| it.min(TMP_DISK_MAX_MB) << 20),
         gres: settings.get("Gres").map(NodeGres::read).unwrap_or_default(),
         gpus_excluded: Vec::new(),
     };
@@ -243,6 +246,7 @@ impl<'a> SlurmNodes<'a> {
             if weights.len() > 1 {
                 table.count("weight", Some(weight(node.weight)));
             }
+            table.text("tmp_disk", node.tmp_disk_bytes.map(format_size));
             (&*node.name, table)
         });
         let named = |(names, keys): (String, TomlTable)| {

@@ -179,7 +179,6 @@ const LOST_KEYS: &[(&str, &str, &str)] = &[
     ),
     ("SuspendExcStates", "", "dc stops the nodes of a provider when they are idle."),
     ("SwitchType SwitchParameters", "", "dc does not configure the network for jobs."),
-    ("TmpDisk", "", "dc does not count disk space. Give nodes with large disks a feature."),
     (
         "TopologyPlugin",
         "topology/default topology/flat",

@@ -15,7 +15,7 @@ use dc_model::cluster::{LimitResource, LimitScope, Limits, PolicyRequest};
 use dc_model::node::gres::GPU_KIND;
 use dc_model::syntax::hostlist;
 use dcsched_core::cluster::{
-    AccountPolicy, AllowList, ClusterEvent, MaintenanceWindow, NodeFeatures, NodeWeights,
+    AccountPolicy, AllowList, ClusterEvent, MaintenanceWindow, NodeFeatures, NodeTmpDisks, NodeWeights,
     OperatorReservation, QosPolicy, QueuePolicy, SchedulingPolicy, ShapeRules, SiteLicense, SiteSwitch,
     UserPolicy,
 };
@@ -280,6 +280,7 @@ fn policy_without_definitions(config: &SiteConfig) -> SchedulingPolicy {
     let file = &config.policy;
     let (usual_features, features) = config.node_features();
     let (usual_weight, weights) = config.node_weights();
+    let (usual_tmp_bytes, tmp_disks) = config.node_tmp_disks();
     SchedulingPolicy {
         licenses: file
             .licenses
@@ -289,6 +290,10 @@ fn policy_without_definitions(config: &SiteConfig) -> SchedulingPolicy {
         features: NodeFeatures::new(
             usual_features.to_vec(),
             features.map(|(node, names)| (node.to_string(), names.into())).collect(),
+        ),
+        tmp_disks: NodeTmpDisks::new(
+            usual_tmp_bytes,
+            tmp_disks.map(|(node, bytes)| (node.to_string(), bytes)).collect(),
         ),
         node_weights: NodeWeights {
             by_node: weights.map(|(node, weight)| (node.to_string(), weight as u32)).collect(),

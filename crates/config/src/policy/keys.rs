@@ -284,6 +284,13 @@ pub static NODE_FEATURES: ConfigKey<ListKind<CheckedWordKind>> =
 
 pub static NODE_WEIGHT: ConfigKey<CountKind> = reloadable_key("node", "weight", WEIGHT_RANGE, 0);
 
+pub static NODE_TMP_DISK: ConfigKey<KeywordOrKind<ByteSizeKind>> = reloadable_key(
+    "node",
+    "tmp_disk",
+    KeywordOrKind("none", ByteSizeKind { min_bytes: 1 << 20, max_bytes: 1 << 50 }),
+    None,
+);
+
 pub static MAINTENANCE_NAME: ConfigKey<NameKind> =
     required_key("maintenance", "name", NameKind::ANY, String::new());
 pub static MAINTENANCE_NODES: ConfigKey<KeywordOrKind<HostListKind>> =

@@ -185,7 +185,7 @@ layouts! { WireFormat;
         nodes, time_limit_ns, detached, keep_dirs, inputs;
         allocation: ZeroIsNone<WireFormat>, resume_state, own_allocation: OwnAllocationLayout<WireFormat>, waits, scheduling, no_requeue | priority | task_time_s,
         policy, annotations, step, no_kill, array_task, shape, step_layout, time_min_ns, continues_in_rerun, ranks_max,
-        allows_moves, first_task_number, nearness, nice, top_rank,
+        allows_moves, first_task_number, nearness, nice, top_rank, tmp_bytes,
     }
     struct StepRequest { task, overlaps, plane, resources, gpu_masks, mem_bytes, number, cpus, devices }
     struct PolicyRequest {
@@ -299,7 +299,10 @@ layouts! { WireFormat;
         subtask, state: StateText, cells, cells_done, attempt, rank, node: NodeName, ran_ms, left_ms,
     }
     struct QueueRow { name: LabelLayout, nodes: NodeNames, priority, opens_ms, jobs, cores, time_default_ms, time_max_ms }
-    struct SiteStatus { features, qos, licenses, reservations, queue_gpus, share_gpu_ms; queue_rules, share_budgets, reservation_rules }
+    struct SiteStatus {
+        features, qos, licenses, reservations, queue_gpus, share_gpu_ms;
+        queue_rules, share_budgets, reservation_rules, schedules_tmp, tmp_disks,
+    }
     struct QueueRulesRow { memory_default, memory_max, cores_per_gpu, charge_weights, state, has_whole_nodes, nodes_max, access }
     struct QueueAccessRow { users, accounts, qos }
     struct BudgetRow { gpu_budget, period, used }

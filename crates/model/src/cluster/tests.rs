@@ -18,6 +18,7 @@ fn sample_request() -> Box<ResourceRequest> {
         shape: None,
         nice: 0,
         top_rank: 0,
+        tmp_bytes: 0,
         step_layout: None,
         time_min_ns: None,
         continues_in_rerun: false,

@@ -10,6 +10,7 @@ mod sbatch_compat;
 pub mod script;
 pub mod shape;
 mod stored;
+pub mod tmp_disk;
 mod variables;
 mod wait;
 
@@ -149,12 +150,15 @@ pub fn submit_script(
     let lists = options.nodelist.iter().chain(&options.exclude);
     let named = super::filter::expand_hosts(lists).unwrap_or_default();
     let target = cli.sched.scheduler_target_for_dirs(&user_dirs)?;
-    let (mut connection, nodes) = SchedulerConnection::retry_until_answered(
+    let (mut connection, (nodes, tmp_bytes)) = SchedulerConnection::retry_until_answered(
         None,
         &target,
         PRE_SUBMIT_RETRY_TIMEOUT,
         &(),
-        |connection| connection.queue_nodes(&scheduling, policy.as_deref(), &named, &()),
+        |connection| {
+            let nodes = connection.queue_nodes(&scheduling, policy.as_deref(), &named, &())?;
+            Ok((nodes, tmp_disk::scheduled_bytes(options, connection)?))
+        },
     )?;
     let from = record::SubmitContext {
         cwd: std::env::current_dir()?,
@@ -169,7 +173,9 @@ pub fn submit_script(
         (&nodes, connection.version()),
         from,
     )?;
+    request.resource_request.tmp_bytes = tmp_bytes;
     let mut warnings = Vec::from_iter(request::save_by_warning(options));
+    warnings.extend(tmp_disk::warning(options, tmp_bytes));
     warnings.extend(dcrun_run::cli::stall::hidden_hang_warning(&request.record.options));
     // Slurm's sbatch says nothing of this, and tools take its standard error for a failure.
     if !options.is_slurm && (options.mem.is_some() || options.mem_per_cpu.is_some()) && !cli.test_only {

@@ -186,6 +186,8 @@ pub struct SlurmResourceOptions {
     pub oom_kill_step: Option<bool>,
     pub propagate: Option<dc_model::node::limits::LimitSet>,
     pub mem_bind: Option<String>,
+    /// `--tmp`, of which 0 asks for nothing.
+    pub tmp_bytes: u64,
     pub tres_per_task: Option<String>,
     /// What `--tres-per-task` names besides CPUs and GPUs.
     pub gres_per_task: dc_model::GresCounts,

@@ -36,6 +36,8 @@ pub struct RunOptions {
     pub(crate) continues_in_rerun: bool,
     /// The request of the batch script that is resumed.
     pub(crate) resumed_script: Option<Box<dc_model::cluster::ResourceRequest>>,
+    /// The `--tmp` of a resumed script or array.
+    pub(crate) tmp_bytes: u64,
     /// The shortest gap in a cluster's schedule that the job starts in.
     pub time_min: Option<Duration>,
     /// What is subtracted from the job's priority in a cluster.
@@ -149,6 +151,7 @@ pub fn parse_run_options(cli: &DcrunArgs, grace: Option<&OsStr>) -> Result<RunOp
         time_limit: time_limit.flatten(),
         continues_in_rerun: false,
         resumed_script: None,
+        tmp_bytes: 0,
         nice: cli.nice.unwrap_or(0),
         time_min: parse_time_min(cli.time_min.as_deref(), time_limit.flatten())?,
         subtask_time_s: parse_subtask_time(cli.subtask_time.as_deref())?,

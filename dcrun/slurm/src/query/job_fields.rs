@@ -3,7 +3,10 @@
 use super::format::{SlurmFormatField, field};
 use super::job::{self, SlurmJobRow};
 use super::state::{CANCELLED, COMPLETED, PENDING};
-use super::values::{NULL_TEXT, format_date, format_host_list, format_time_limit, look_up_user, text_or};
+use super::values::{
+    NULL_TEXT, SlurmSizeUnit, format_date, format_host_list, format_size, format_time_limit, look_up_user,
+    text_or,
+};
 use dc_model::GresCounts;
 use dc_model::cluster::JobAnnotations;
 use dc_model::format::format_clock;
@@ -23,8 +26,8 @@ fn annotation_or_null(job: &SlurmJobRow, text: fn(&JobAnnotations) -> &String) -
     }
 }
 
-fn always_zero(_: &SlurmJobRow) -> String {
-    "0".to_owned()
+fn format_tmp_disk(job: &SlurmJobRow) -> String {
+    format_size(job.detail.resource_request.tmp_bytes, 'M', SlurmSizeUnit::LargestExact)
 }
 
 fn always_asterisk(_: &SlurmJobRow) -> String {
@@ -103,7 +106,7 @@ pub(crate) const SQUEUE_FIELDS: &[SlurmFormatField<SlurmJobRow>] = &[
     field('a', "Account", "ACCOUNT", |it| text_or(&it.detail.resource_request.scheduling.account, NULL_TEXT)),
     field('b', "tres-per-node", "TRES_PER_NODE", format_gres_per_node),
     field('c', "MinCpus", "MIN_CPUS", |it| it.cpus_per_node_min().to_string()),
-    field('d', "MinTmpDisk", "MIN_TMP_DISK", always_zero),
+    field('d', "MinTmpDisk", "MIN_TMP_DISK", format_tmp_disk),
     field('e', "EndTime", "END_TIME", format_end_time),
     field('f', "Feature", "FEATURES", |it| {
         text_or(&it.detail.resource_request.policy().constraint.to_string(), NULL_TEXT)
@@ -205,6 +208,7 @@ pub(crate) const SQUEUE_FIELDS: &[SlurmFormatField<SlurmJobRow>] = &[
 pub(crate) fn numeric_sort_key(letter: char, job: &SlurmJobRow) -> Option<u64> {
     let late = |ms| if ms == 0 { u64::MAX } else { ms };
     Some(match letter {
+        'd' => job.detail.resource_request.tmp_bytes,
         'e' => late(job.end_ms()),
         'l' => late(job.detail.limit_ms),
         'L' if job.detail.limit_ms == 0 => u64::MAX,

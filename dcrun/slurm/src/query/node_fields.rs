@@ -39,11 +39,12 @@ pub(crate) const GROUPING_FIELDS: &[&str] = &[
 ];
 /// The sinfo fields by which nodes are grouped only with `--exact`. Otherwise a line shows their range.
 pub(crate) const EXACT_GROUPING_FIELDS: &[&str] =
-    &["Cores", "CPUs", "CPUsLoad", "FreeMem", "Memory", "SocketCoreThread", "Threads", "Weight"];
+    &["Cores", "CPUs", "CPUsLoad", "Disk", "FreeMem", "Memory", "SocketCoreThread", "Threads", "Weight"];
 
 pub(crate) struct SinfoNode {
     pub row: NodeRow,
     pub features: String,
+    pub tmp_bytes: u64,
 }
 
 #[derive(Clone)]
@@ -64,7 +65,13 @@ pub(crate) fn fetch_partitions(
     let mut rows = connection.listed_nodes()?;
     rows.sort_by(|a, b| natural_sort_key(&a.name).cmp(&natural_sort_key(&b.name)));
     let site = connection.site_policy()?;
-    let node = |row: NodeRow| Rc::new(SinfoNode { features: site.features_of(&row.name).join(","), row });
+    let node = |row: NodeRow| {
+        Rc::new(SinfoNode {
+            features: site.features_of(&row.name).join(","),
+            tmp_bytes: site.tmp_bytes_of(&row.name),
+            row,
+        })
+    };
     let nodes: Vec<_> = rows.into_iter().map(node).collect();
     let index_by_name: BTreeMap<&str, usize> =
         nodes.iter().zip(0..).map(|(node, at)| (&*node.row.name, at)).collect();
@@ -287,6 +294,12 @@ fn format_load_range(group: &SinfoNodeGroup) -> String {
     if min == max { format_load(min) } else { format!("{}-{}", format_load(min), format_load(max)) }
 }
 
+fn format_tmp_disk(group: &SinfoNodeGroup) -> String {
+    let megabytes = || group.nodes.iter().map(|node| node.tmp_bytes >> 20);
+    let min = megabytes().min().unwrap_or(0);
+    if megabytes().any(|size| size > min) { format!("{min}+") } else { min.to_string() }
+}
+
 fn format_features(group: &SinfoNodeGroup) -> String {
     group.common_value(|node| text_or(&node.features, NULL_TEXT))
 }
@@ -298,7 +311,7 @@ pub(crate) const SINFO_FIELDS: &[SlurmFormatField<SinfoNodeGroup>] = &[
     }),
     field('b', "features_act", "ACTIVE_FEATURES", format_features),
     field('c', "CPUs", "CPUS", |it| it.format_minimum(|row| row.cpus().into())),
-    field('d', "Disk", "TMP_DISK", |_| "0".to_owned()),
+    field('d', "Disk", "TMP_DISK", format_tmp_disk),
     field('e', "FreeMem", "FREE_MEM", |it| match it.free_memory_range() {
         (Some(min), Some(max)) if min < max => format!("{min}-{max}"),
         (min, _) => format_free_memory(min),

@@ -84,7 +84,7 @@ pub(crate) fn job_record(job: &SlurmJobRow) -> ScontrolRecord {
     lines.extend([
         format!("NumNodes={} NumCPUs={}{}", job.node_count(), text('C'), tasks.unwrap_or_default()),
         format!("TRES={}", job.format_tres()),
-        format!("MinCPUsNode={} {memory_key}={memory} MinTmpDiskNode=0", text('c')),
+        format!("MinCPUsNode={} {memory_key}={memory} MinTmpDiskNode={}", text('c'), text('d')),
         format!("Features={} DelayBoot=00:00:00", text('f')),
     ]);
     lines.extend(optional("Reservation", text('v')));
@@ -164,9 +164,10 @@ pub(crate) fn node_record(node: &SinfoNode, partitions: &[SinfoNodeGroup]) -> Sc
             format_free_memory(node.free_megabytes())
         ),
         format!(
-            "State={} ThreadsPerCore={} TmpDisk=0 Weight={}",
+            "State={} ThreadsPerCore={} TmpDisk={} Weight={}",
             node.complete_state().to_uppercase(),
             row.cpus_per_core(),
+            node.tmp_bytes >> 20,
             added.weight.max(1)
         ),
         format!("Partitions={}", partitions_of(node, partitions).join(",")),

@@ -8,7 +8,7 @@ use dc_model::node::limits::LimitSet;
 use dc_model::syntax::mem_bind::MemBind;
 use dc_model::syntax::timespec;
 use dcrun_commands::batch::options::{BatchOptions, SlurmResourceOptions};
-use dcrun_commands::batch::shape::parse_count_option;
+use dcrun_commands::batch::shape::{parse_count_option, parse_size_option};
 
 /// The error is a one-line message.
 pub(crate) fn apply_resource_options(matches: &ArgMatches, options: &mut BatchOptions) -> Result<(), String> {
@@ -44,7 +44,9 @@ pub(crate) fn apply_resource_options(matches: &ArgMatches, options: &mut BatchOp
     {
         return Err(format!("--mem-bind {}: wanted {}", given.escape_debug(), MemBind::SYNTAX));
     }
+    let tmp_bytes = parse_size_option("--tmp", value("tmp").as_deref())?.unwrap_or(0);
     options.slurm_only = SlurmResourceOptions {
+        tmp_bytes,
         propagate,
         mem_bind,
         mincpus: value("mincpus"),

@@ -71,7 +71,7 @@ const SLURM_ONLY_OPTIONS: &[(&str, Option<char>, OptionArity, SbatchOptionSuppor
     ("sockets-per-node", None, Value, Ignored),
     ("switches", None, Value, Implemented("COUNT[@TIME]: wait up to TIME for nodes on COUNT switches")),
     ("thread-spec", None, Value, Ignored),
-    ("tmp", None, Value, Ignored),
+    ("tmp", None, Value, Implemented("Only nodes with at least this much local scratch")),
     ("batch", None, Value, Refused),
     ("bb", None, Value, Refused),
     ("bbf", None, Value, Refused),

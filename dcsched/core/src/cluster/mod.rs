@@ -64,6 +64,7 @@ pub use scheduling::forecast::ForecastStart;
 pub use scheduling::licenses::SiteLicense;
 pub use scheduling::operator_reservations::OperatorReservation;
 pub use scheduling::pass_state::PassCounts;
+pub use scheduling::tmp_disks::NodeTmpDisks;
 pub use shape::{ArrayTaskNeed, ShapeRules};
 pub use state::durable::ClusterReplayError;
 pub use state::incidents::PreemptionHistory;

@@ -19,6 +19,7 @@ fn submitted(record: &[u8]) -> ClusterRecord {
             step_layout: None,
             nice: 0,
             top_rank: 0,
+            tmp_bytes: 0,
             time_min_ns: None,
             continues_in_rerun: false,
             allows_moves: false,

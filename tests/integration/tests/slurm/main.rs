@@ -9,4 +9,5 @@ mod random_policies;
 mod random_requests;
 mod sbatch;
 mod steps;
+mod tmp_disk;
 mod unequal_nodes;

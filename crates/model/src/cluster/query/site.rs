@@ -20,6 +20,10 @@ pub struct SiteStatus {
     pub share_budgets: Vec<BudgetRow>,
     /// For each reservation. Since version 8.
     pub reservation_rules: Vec<ReservationRules>,
+    /// Whether dc.toml gives `tmp_disk` to any node, which need not have joined. Since version 8.
+    pub schedules_tmp: bool,
+    /// Nodes that have local scratch, with its bytes, in the order of their names. Since version 8.
+    pub tmp_disks: Vec<(String, u64)>,
 }
 
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
@@ -101,6 +105,14 @@ pub struct ReservationRules {
 }
 
 impl SiteStatus {
+    #[must_use]
+    pub fn tmp_bytes_of(&self, node: &str) -> u64 {
+        match self.tmp_disks.binary_search_by(|(name, _)| name.as_str().cmp(node)) {
+            Ok(at) => self.tmp_disks[at].1,
+            Err(_) => 0,
+        }
+    }
+
     #[must_use]
     pub fn features_of(&self, node: &str) -> &[String] {
         let found = self.features.binary_search_by(|(name, _)| name.as_str().cmp(node));

@@ -88,6 +88,8 @@ pub struct ResourceRequest {
     pub nice: i32,
     /// Set by `scontrol top`: among its user's jobs, one with a higher rank goes first. Since version 8.
     pub top_rank: u32,
+    /// `--tmp`: the least local scratch that each of the job's nodes must have. Since version 8.
+    pub tmp_bytes: u64,
 }
 
 /// The resources that an allocation requests: equal nodes. With a [`ResourceRequest::shape`], only the names of nodes
@@ -153,6 +155,7 @@ impl ResourceRequest {
         self.nearness = NearnessRequest::default();
         self.nice = 0;
         self.top_rank = 0;
+        self.tmp_bytes = 0;
     }
 
     /// Index of the array task that this job runs in, as an srun step or as another job.

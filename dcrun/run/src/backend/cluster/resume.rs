@@ -152,6 +152,7 @@ fn inherit_scheduling_options(run_options: &mut crate::request::RunOptions, befo
         policy.licenses = old.licenses.clone();
     }
     run_options.policy = policy.into_shared();
+    run_options.tmp_bytes = before.tmp_bytes;
 }
 
 /// # Errors

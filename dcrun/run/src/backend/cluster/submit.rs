@@ -349,6 +349,7 @@ fn send_submission(
         time_limit_ns: run_options.time_limit.map(saturating_ns),
         time_min_ns: run_options.time_min.map(saturating_ns),
         nice: run_options.nice,
+        tmp_bytes: run_options.tmp_bytes,
         continues_in_rerun: run_options.continues_in_rerun,
         ranks_max: run_options.first_ranks,
         detached,

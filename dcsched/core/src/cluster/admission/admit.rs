@@ -127,7 +127,7 @@ impl<'a> Admission<'a> {
         Ok(move |node: &String| {
             queues.iter().any(|queue| policy.queues[*queue].nodes.contains(node))
                 && (0..request.constraint.alternative_count())
-                    .any(|choice| policy.allows_node(request, choice, node))
+                    .any(|choice| policy.matches_node(request, choice, node))
         })
     }
 

@@ -2,6 +2,7 @@
 
 use crate::cluster::priority::held_resources::count_gpus;
 use crate::cluster::query::wording::{count, there_are};
+use crate::cluster::scheduling::features::narrowing_options_text;
 use crate::cluster::scheduling::gang::check_gang_layout;
 use crate::cluster::shape::or_unlimited;
 use crate::cluster::{Admission, AllowList, DecodedSubmission, JobId, JobSubmission, NodeId, RunId};
@@ -60,8 +61,11 @@ impl Admission<'_> {
         if request.allocation.is_none() {
             self.check_subtask_memory(job.decoded.spec(), usize::MAX, queue)?;
         }
+        if let Some(why) = policy.tmp_disks.refusal_reason(request.tmp_bytes) {
+            return Err(why);
+        }
         let asked = request.policy();
-        if asked.constraint.is_empty() && asked.reservation.is_empty() && asked.queues.is_empty() {
+        if narrowing_options_text(request).is_none() && asked.queues.is_empty() {
             return self.check_fits_nodes(job, queue, self.unconstrained_nodes(job, queue));
         }
         let mut first_refusal = Ok(());
@@ -215,14 +219,14 @@ impl Admission<'_> {
     /// `None` if their sizes are unknown.
     fn constrained_nodes(self, job: &JobSubmission, queue: usize, choice: usize) -> Option<EligibleNodes> {
         let request = &job.resource_request;
-        let asked = request.policy();
         let policy = self.tables.queue_index.policy();
         let allocations = self.tables.allocations();
         let rules = self.tables.rules();
         let mut only = BTreeSet::new();
         let mut sizes = Vec::new();
         for (&node, record) in &self.tables.durable.nodes {
-            if !request.nodes.allows_node(&record.name) || !policy.allows_node(asked, choice, &record.name) {
+            if !request.nodes.allows_node(&record.name) || !policy.allows_node(request, choice, &record.name)
+            {
                 continue;
             }
             if let Some(outer) = request.allocation {
@@ -244,18 +248,13 @@ impl Admission<'_> {
             only.insert(node);
         }
         let may_grow = request.allocation.is_none() && request.nodes.only.is_empty();
-        if may_grow && policy.allows_new_nodes(asked) {
+        if may_grow && policy.allows_new_nodes(request) {
             sizes.extend(rules.on_demand_node_sizes(queue));
         }
-        if sizes.is_empty() && may_grow && rules.may_suitable_node_join(asked, choice, queue) {
+        if sizes.is_empty() && may_grow && rules.may_suitable_node_join(request, choice, queue) {
             return None;
         }
-        let scope_text = match (asked.constraint.is_empty(), asked.reservation.is_empty()) {
-            (false, true) => " within its --constraint",
-            (true, false) => " within its reservation",
-            (true, true) => " in its queue",
-            (false, false) => " within its --constraint and reservation",
-        };
+        let scope_text = narrowing_options_text(request).unwrap_or(" in its queue");
         Some(EligibleNodes { only: Some(only), node_count: sizes.len(), sizes, scope_text })
     }
 

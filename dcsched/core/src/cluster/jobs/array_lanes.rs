@@ -150,7 +150,7 @@ impl<'a> Allocations<'a> {
         let wanted_nodes = lanes_max * nodes_per_lane;
         let mut possible_nodes = 0;
         for subqueue in tables.queue_index.subqueues_of(id) {
-            let may_grow = allocation.nodes.only.is_empty() && policy.allows_new_nodes(asked);
+            let may_grow = allocation.nodes.only.is_empty() && policy.allows_new_nodes(request);
             if may_grow && !tables.rules().on_demand_node_sizes(subqueue.queue).is_empty() {
                 possible_nodes = wanted_nodes;
             }
@@ -161,7 +161,7 @@ impl<'a> Allocations<'a> {
                     && let Some(node) = candidates.next()
                 {
                     *scan_budget = scan_budget.saturating_sub(1);
-                    if policy.allows_node(asked, choice, tables.nodes().node_name(node))
+                    if policy.allows_node(request, choice, tables.nodes().node_name(node))
                         && suits_lane(tables, id, allocation, request.scheduling.mem_bytes, node)
                     {
                         found += 1;

@@ -3,7 +3,8 @@
 
 use super::predict::DurationEstimate;
 use crate::cluster::{
-    BudgetPeriodStart, NodeFeatures, OperatorReservation, QosPolicy, ShapeRules, SiteLicense, SiteSwitch,
+    BudgetPeriodStart, NodeFeatures, NodeTmpDisks, OperatorReservation, QosPolicy, ShapeRules, SiteLicense,
+    SiteSwitch,
 };
 use dc_model::Tick;
 use dc_model::cluster::control::QueueState;
@@ -28,6 +29,7 @@ pub struct SchedulingPolicy {
     pub operator_reservations: Vec<OperatorReservation>,
     pub features: NodeFeatures,
     pub node_weights: NodeWeights,
+    pub tmp_disks: NodeTmpDisks,
     /// The site's network. Parents come before their children.
     pub switches: Vec<SiteSwitch>,
     /// The longest that a job waits for its `--switches`.
@@ -64,6 +66,7 @@ impl Default for SchedulingPolicy {
             operator_reservations: Vec::new(),
             features: NodeFeatures::default(),
             node_weights: NodeWeights::default(),
+            tmp_disks: NodeTmpDisks::default(),
             switches: Vec::new(),
             switch_wait_max_s: 300,
             counts_threads: false,

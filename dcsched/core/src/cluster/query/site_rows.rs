@@ -76,6 +76,13 @@ impl SiteRules<'_> {
         let policy = index.policy();
         let all_names = self.tables.durable.node_by_name.keys();
         let features = all_names.map(|name| (name.clone(), policy.features.for_node(name).to_vec()));
+        let mut tmp_disks = Vec::new();
+        for name in self.tables.durable.node_by_name.keys() {
+            let bytes = policy.tmp_disks.bytes_of(name);
+            if bytes > 0 {
+                tmp_disks.push((name.clone(), bytes));
+            }
+        }
         let gpu_ms_by_account = self.gpu_ms_by_account();
         let mut share_gpu_ms = Vec::new();
         let mut share_budgets = Vec::new();
@@ -108,6 +115,8 @@ impl SiteRules<'_> {
             queue_rules: (0..policy.queues.len()).map(|at| self.queue_rules_row(at)).collect(),
             share_budgets,
             reservation_rules: Vec::new(),
+            schedules_tmp: policy.tmp_disks.is_scheduled(),
+            tmp_disks,
         }
     }
 

@@ -1,8 +1,8 @@
-//! Features of nodes, and the nodes that a job's constraint and reservation allow.
+//! Features of nodes, and the nodes that a job's constraint, `--tmp` and reservation allow.
 
 use crate::cluster::priority::policy::SchedulingPolicy;
 use crate::cluster::{JobId, NodeId, SiteRules, Tables};
-use dc_model::cluster::{Constraint, PolicyRequest};
+use dc_model::cluster::{Constraint, PolicyRequest, ResourceRequest};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -14,12 +14,13 @@ pub struct NodeFeatures {
     all: BTreeSet<String>,
 }
 
-/// A queue, reservation and constraint whose nodes had no free core in the current scheduling pass.
+/// A queue, reservation, constraint and `--tmp` whose nodes had no free core in the current scheduling pass.
 #[derive(Debug)]
 pub(crate) struct ExhaustedNodeSet {
     queue: usize,
     reservation: Option<usize>,
     constraint: Constraint,
+    tmp_bytes: u64,
 }
 
 impl NodeFeatures {
@@ -46,7 +47,7 @@ impl NodeFeatures {
 
 impl SchedulingPolicy {
     /// Whether a node is within a job's reservation and matches alternative number `choice` of its constraint.
-    pub(crate) fn allows_node(&self, request: &PolicyRequest, choice: usize, node: &str) -> bool {
+    pub(crate) fn matches_node(&self, request: &PolicyRequest, choice: usize, node: &str) -> bool {
         if let Some(at) = self.reservation_of(request)
             && !self.operator_reservations[at].nodes.contains(&node.to_owned())
         {
@@ -55,16 +56,29 @@ impl SchedulingPolicy {
         request.constraint.is_met(choice, self.features.for_node(node))
     }
 
-    /// Whether a job's reservation and constraint allow the nodes that providers add.
-    pub(crate) fn allows_new_nodes(&self, request: &PolicyRequest) -> bool {
-        request.reservation.is_empty()
-            && request.constraint.is_met_by_any_alternative(&self.features.default_features)
+    /// Like [`Self::matches_node`], but the node must also have the scratch of the job's `--tmp`.
+    pub(crate) fn allows_node(&self, request: &ResourceRequest, choice: usize, node: &str) -> bool {
+        self.matches_node(request.policy(), choice, node)
+            && self.tmp_disks.is_enough_on(node, request.tmp_bytes)
+    }
+
+    /// Whether a job's reservation, `--tmp` and constraint allow the nodes that providers add.
+    pub(crate) fn allows_new_nodes(&self, request: &ResourceRequest) -> bool {
+        let asked = request.policy();
+        asked.reservation.is_empty()
+            && self.tmp_disks.is_enough_by_default(request.tmp_bytes)
+            && asked.constraint.is_met_by_any_alternative(&self.features.default_features)
     }
 }
 
 impl<'a> SiteRules<'a> {
     /// Whether a node that has not joined would suit a job, so that the job can wait for it.
-    pub(crate) fn may_suitable_node_join(self, request: &PolicyRequest, choice: usize, queue: usize) -> bool {
+    pub(crate) fn may_suitable_node_join(
+        self,
+        request: &ResourceRequest,
+        choice: usize,
+        queue: usize,
+    ) -> bool {
         let policy = self.tables.queue_index.policy();
         let suits = |name: &String| {
             !self.tables.durable.node_by_name.contains_key(name)
@@ -74,13 +88,17 @@ impl<'a> SiteRules<'a> {
         if policy.features.by_node.keys().any(suits) {
             return true;
         }
-        if let Some(at) = policy.reservation_of(request)
+        if request.tmp_bytes > 0 && policy.tmp_disks.listed_nodes().any(suits) {
+            return true;
+        }
+        if let Some(at) = policy.reservation_of(request.policy())
             && policy.operator_reservations[at].nodes.listed().any(suits)
         {
             return true;
         }
         self.tables.queues().queue_size(queue).node_count == 0
-            && request.constraint.is_met(choice, &policy.features.default_features)
+            && policy.tmp_disks.is_enough_by_default(request.tmp_bytes)
+            && request.policy().constraint.is_met(choice, &policy.features.default_features)
     }
 
     fn active_constraint(self, id: JobId) -> Option<&'a Constraint> {
@@ -89,9 +107,25 @@ impl<'a> SiteRules<'a> {
             return None;
         }
         let constraint = &self.tables.durable.jobs.get(&id)?.resource_request.policy.as_ref()?.constraint;
-        // A script stays on the nodes that it holds.
-        let is_placed = self.tables.allocations.has_own(id) && !self.tables.jobs().is_waiting_for_nodes(id);
-        if constraint.is_empty() || is_placed { None } else { Some(constraint) }
+        if constraint.is_empty() || self.stays_on_its_nodes(id) { None } else { Some(constraint) }
+    }
+
+    /// A script stays on the nodes that it holds, whatever a reload says of them.
+    fn stays_on_its_nodes(self, id: JobId) -> bool {
+        self.tables.allocations.has_own(id) && !self.tables.jobs().is_waiting_for_nodes(id)
+    }
+
+    fn has_scratch(self, node: NodeId, wanted_bytes: u64) -> bool {
+        let disks = &self.tables.queue_index.policy().tmp_disks;
+        wanted_bytes == 0 || disks.is_enough_on(self.tables.nodes().node_name(node), wanted_bytes)
+    }
+
+    fn meets_tmp(self, id: JobId, node: NodeId) -> bool {
+        if !self.tables.queue_index.policy().tmp_disks.is_scheduled() {
+            return true;
+        }
+        let Some(entry) = self.tables.durable.jobs.get(&id) else { return true };
+        self.has_scratch(node, entry.resource_request.tmp_bytes) || self.stays_on_its_nodes(id)
     }
 
     fn features_of(self, node: NodeId) -> &'a [String] {
@@ -115,7 +149,11 @@ impl<'a> SiteRules<'a> {
         (0..constraint.alternative_count()).filter(agrees).collect()
     }
 
+    /// Whether a node has the features and the scratch that a job asks for.
     pub(crate) fn meets_constraint(self, id: JobId, node: NodeId) -> bool {
+        if !self.meets_tmp(id, node) {
+            return false;
+        }
         let Some(constraint) = self.active_constraint(id) else { return true };
         match self.tables.pass.constraint_choice() {
             Some((job, choice)) if job == id => constraint.is_met(choice, self.features_of(node)),
@@ -124,9 +162,25 @@ impl<'a> SiteRules<'a> {
     }
 }
 
+/// Names the options that narrow a job's nodes, as a phrase for its refusal.
+pub(crate) fn narrowing_options_text(request: &ResourceRequest) -> Option<&'static str> {
+    let has_constraint = !request.policy().constraint.is_empty();
+    let has_reservation = !request.policy().reservation.is_empty();
+    match (has_constraint, request.tmp_bytes > 0, has_reservation) {
+        (false, false, false) => None,
+        (false, false, true) => Some(" within its reservation"),
+        (false, true, false) => Some(" within its --tmp"),
+        (false, true, true) => Some(" within its --tmp and reservation"),
+        (true, false, false) => Some(" within its --constraint"),
+        (true, false, true) => Some(" within its --constraint and reservation"),
+        (true, true, false) => Some(" within its --constraint and --tmp"),
+        (true, true, true) => Some(" within its --constraint, --tmp and reservation"),
+    }
+}
+
 /// Skips the search for nodes if constraints and reservations leave the job being scheduled no free core. A backlog
 /// for a few nodes would otherwise examine all idle ones, for each of its jobs in each pass.
-pub(super) fn block_if_no_free_core(tables: &mut Tables, request: Option<&PolicyRequest>) {
+pub(super) fn block_if_no_free_core(tables: &mut Tables, request: Option<&PolicyRequest>, tmp_bytes: u64) {
     let Some(&eligibility) = tables.pass.eligibility() else { return };
     let none = Constraint::NONE;
     let constraint = match request {
@@ -137,6 +191,7 @@ pub(super) fn block_if_no_free_core(tables: &mut Tables, request: Option<&Policy
         set.queue == eligibility.queue
             && set.reservation == eligibility.reservation
             && set.constraint == *constraint
+            && set.tmp_bytes == tmp_bytes
     };
     if !tables.pass.exhausted_node_sets().iter().any(is_same) {
         let rules = tables.rules();
@@ -144,6 +199,7 @@ pub(super) fn block_if_no_free_core(tables: &mut Tables, request: Option<&Policy
         let is_open = |node: NodeId| {
             rules.subqueue_has_node(subqueue, node)
                 && constraint.is_met_by_any_alternative(rules.features_of(node))
+                && rules.has_scratch(node, tmp_bytes)
                 && (eligibility.reservation.is_some() || !rules.is_reserved_now(node))
         };
         if tables.nodes.free().iter().any(|room| is_open(room.node)) {
@@ -153,6 +209,7 @@ pub(super) fn block_if_no_free_core(tables: &mut Tables, request: Option<&Policy
             queue: eligibility.queue,
             reservation: eligibility.reservation,
             constraint: constraint.clone(),
+            tmp_bytes,
         });
     }
     tables.pass.forbid_start();

@@ -20,4 +20,5 @@ pub(super) mod pass_state;
 pub(super) mod placement;
 pub(crate) mod releases;
 mod site_rules;
+pub(super) mod tmp_disks;
 mod turn_limits;

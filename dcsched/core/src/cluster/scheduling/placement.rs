@@ -221,8 +221,15 @@ impl Cluster {
     ) -> PlacementResult {
         let policy =
             self.tables.durable.jobs.get(&id).and_then(|entry| entry.resource_request.policy.clone());
-        if policy.is_some() || !self.tables.queue_index.policy().operator_reservations.is_empty() {
-            features::block_if_no_free_core(&mut self.tables, policy.as_deref());
+        let tmp_bytes = match self.tables.durable.jobs.get(&id) {
+            Some(entry) => entry.resource_request.tmp_bytes,
+            None => 0,
+        };
+        if policy.is_some()
+            || tmp_bytes > 0
+            || !self.tables.queue_index.policy().operator_reservations.is_empty()
+        {
+            features::block_if_no_free_core(&mut self.tables, policy.as_deref(), tmp_bytes);
         }
         if policy.is_none() {
             return self.place_job(now, id, scan_budget, out);

@@ -182,7 +182,7 @@ impl<'a> SiteRules<'a> {
             return false;
         }
         if let Some(entry) = self.tables.durable.jobs.get(&id)
-            && !index.policy().allows_new_nodes(entry.resource_request.policy())
+            && !index.policy().allows_new_nodes(&entry.resource_request)
         {
             return false;
         }

@@ -4,6 +4,7 @@ use super::need::or_unlimited;
 use super::{NodeOffer, NodeShape, ShapeDemand, ShapeLimits, ShapeRules, choose_shape};
 use crate::cluster::nearness::NearnessRule;
 use crate::cluster::query::wording::{count, there_are};
+use crate::cluster::scheduling::features::narrowing_options_text;
 use crate::cluster::{Admission, AllowList, JobId, NodeId, Nodes};
 use dc_model::GresCounts;
 use dc_model::cluster::{MemoryRequest, NodeSize, ResourceRequest, ShapeRequest};
@@ -192,6 +193,7 @@ impl Admission<'_> {
             && shape.required_nodes.is_empty()
             && !shape.binds_cores_to_gpus
             && demand.nearness.is_none()
+            && request.tmp_bytes == 0
             && asked.constraint.is_empty()
             && asked.reservation.is_empty();
         let mut offers = Vec::new();
@@ -206,7 +208,7 @@ impl Admission<'_> {
         } else {
             for node in tables.queues().nodes_in_queue(queue) {
                 let name = tables.nodes().node_name(node);
-                if nodes.allows_node(name) && policy.allows_node(asked, choice, name) {
+                if nodes.allows_node(name) && policy.allows_node(request, choice, name) {
                     match self.idle_offer_of_node(demand, node) {
                         Some(offer) => offers.push(offer),
                         None => is_open = true,
@@ -216,7 +218,7 @@ impl Admission<'_> {
         }
         let may_grow = nodes.only.is_empty();
         let on_demand_sizes = tables.rules().on_demand_node_sizes(queue);
-        if may_grow && !on_demand_sizes.is_empty() && policy.allows_new_nodes(asked) {
+        if may_grow && !on_demand_sizes.is_empty() && policy.allows_new_nodes(request) {
             for &(cores, mem_bytes) in on_demand_sizes {
                 let size = NodeSize { cores, threads_per_core: 1, mem_bytes, devices: Vec::new() };
                 offers.push(demand.idle_offer(NodeId::NONE, &size));
@@ -224,7 +226,7 @@ impl Admission<'_> {
         }
         if offers.is_empty() {
             is_open |= queue_size.node_count == 0 && is_plain
-                || may_grow && tables.rules().may_suitable_node_join(asked, choice, queue)
+                || may_grow && tables.rules().may_suitable_node_join(request, choice, queue)
                 || tables.durable.nodes.is_empty();
         }
         if let Some(reserved) = policy.reserved_cores_of(asked) {
@@ -256,6 +258,9 @@ impl Admission<'_> {
         demand: &ShapeDemand,
         queue: usize,
     ) -> Result<Option<Vec<NodeShape>>, String> {
+        if let Some(why) = self.tables.queue_index.policy().tmp_disks.refusal_reason(request.tmp_bytes) {
+            return Err(why);
+        }
         let asked = request.policy();
         let policy = &self.tables.queue_index.policy().queues[queue];
         let demand = &*demand.without_nearness();
@@ -276,12 +281,10 @@ impl Admission<'_> {
         if is_open {
             return Ok(None);
         }
-        let scope = match (asked.constraint.is_empty(), asked.reservation.is_empty()) {
-            (false, true) => " within its --constraint",
-            (true, false) => " within its reservation",
-            (false, false) => " within its --constraint and reservation",
-            (true, true) if policy.nodes == AllowList::All => "",
-            (true, true) => " of its queue",
+        let scope = match narrowing_options_text(request) {
+            Some(text) => text,
+            None if policy.nodes == AllowList::All => "",
+            None => " of its queue",
         };
         if fits_with_gaps {
             return Err(format!(
