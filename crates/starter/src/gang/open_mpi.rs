@@ -38,6 +38,8 @@ pub struct OpenMpiContext<'a> {
     pub is_on_one_node: bool,
     pub may_spawn: bool,
     pub are_cpus_shared: bool,
+    /// Open MPI may reach the memory of GPUs only through UCX, so it chooses its transports itself.
+    pub may_use_gpus: bool,
 }
 
 pub fn open_mpi_env_vars(context: &OpenMpiContext<'_>) -> Vec<String> {
@@ -76,7 +78,7 @@ pub fn open_mpi_env_vars(context: &OpenMpiContext<'_>) -> Vec<String> {
         if let Some(interfaces) = context.interfaces.filter(|_| may_choose_interfaces) {
             set(&format!("btl_tcp_if_exclude=127.0.0.1/8,sppp,{}", interfaces.host_only.join(",")));
         }
-    } else if !has(&TRANSPORT_MCA_PARAMS) {
+    } else if !context.may_use_gpus && !has(&TRANSPORT_MCA_PARAMS) {
         // Without probing for networks Open MPI starts in half the time. Spawned processes are reachable only by TCP.
         set("pml=ob1");
         set(if context.may_spawn { "btl=^uct,openib,ofi,usnic" } else { "btl=^tcp,uct,openib,ofi,usnic" });

@@ -6,16 +6,34 @@ use dc_host::cgroup::ranks::RankCgroup;
 use dc_host::devices::{GPU_SELECTOR_VARIABLES, INTEL_SELECTOR_VARIABLE, gpu_selector_variable};
 use dc_model::args::{encode_variable_entry, variable_value};
 use dc_model::node::gres::{GPU_NUMBERS_REQUEST, gpu_indices};
+use dc_model::node::tmpdir::env_value;
 use dc_model::wire::{AttemptLaunch, StarterHello, StarterHost};
 use std::ffi::CString;
+use std::path::Path;
 
 /// In a launch, the GPUs to which dc-exec has confined the rank. Ranks do not get it.
 pub const ALLOWED_GPUS_VARIABLE: &str = "DC_ALLOWED_GPUS";
 const ORDER_VARIABLE: &str = "CUDA_DEVICE_ORDER";
+/// The devices through which programs reach NVIDIA's and AMD's drivers.
+const DRIVER_DEVICES: [&str; 2] = ["/dev/nvidiactl", "/dev/kfd"];
 
 /// `None`: the GPUs that the rank can open may change while it runs.
 pub fn allowed_gpus_entry(gpus: Option<&[u32]>) -> Vec<u8> {
     encode_variable_entry(ALLOWED_GPUS_VARIABLE, &join(gpus.unwrap_or_default()))
+}
+
+/// Whether a rank was given GPUs, or can use those of a host that does not hide them.
+pub fn may_use_gpus(hello: &StarterHello, launch: &AttemptLaunch) -> bool {
+    if !gpu_indices(&launch.resources.devices).is_empty() {
+        return true;
+    }
+    if hello.host.hides_gpus {
+        return false;
+    }
+    let selects_some = |name: &&str| !env_value(&hello.env, name).unwrap_or_default().is_empty();
+    !hello.host.gpus.is_empty()
+        || GPU_SELECTOR_VARIABLES.iter().any(selects_some)
+        || DRIVER_DEVICES.iter().any(|device| Path::new(device).exists())
 }
 
 fn join(items: impl IntoIterator<Item = impl ToString>) -> String {

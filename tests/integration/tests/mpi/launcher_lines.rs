@@ -270,3 +270,11 @@ fn parameter_files_of_open_mpi_win() {
     std::fs::rename(file, test_dir.path(".openmpi/mca-params.conf")).unwrap();
     assert_eq!(transports(dcmpiexec(&test_dir, "").env("HOME", test_dir.path(""))), [""]);
 }
+
+#[test]
+fn open_mpi_chooses_its_transports_for_gpus() {
+    let test_dir = prepare();
+    let ask = dcmpiexec(&test_dir, "").env("ROCR_VISIBLE_DEVICES", "0");
+    let ended = ask.shell_kernel("echo $OMPI_MCA_pml $OMPI_MCA_btl").run().assert_status(0);
+    assert_eq!(ended.sorted_lines(), [""]);
+}

@@ -11,6 +11,7 @@ use crate::gang::ranks::GangRanks;
 use crate::gang::services::MpiServicePost;
 use crate::gang::{GangEffects, launcher_command, launcher_failure, own_executable_path};
 use crate::job::StarterJob;
+use crate::launch::gpu_env;
 use crate::pmix::protocol;
 use crate::pmix::protocol::{
     FromPmixServer, JOB_WORLD_NUMBER, Member, PMIX_ROLE_ARG, PmixJobInfo, PmixWorldInfo, SESSION_DIR,
@@ -69,8 +70,10 @@ impl NativeGang {
         ranks.listener.watch_pmix_socket(&ours).map_err(launcher_failure)?;
         let mut all_cpus = CpuSet::new();
         let mut bindings = Vec::new();
+        let mut may_use_gpus = false;
         for lead in ranks.slots.iter().filter_map(|slot| slot.lead(effects.table)) {
             all_cpus = all_cpus.union(job.env.cpus(&lead.launch));
+            may_use_gpus |= gpu_env::may_use_gpus(&job.hello, &lead.launch);
             bindings.push(if job.binds_cpus { lead.launch.cpus.clone() } else { CpuSet::new() });
         }
         let settings = open_mpi::open_mpi_env_vars(&OpenMpiContext {
@@ -83,6 +86,7 @@ impl NativeGang {
             is_on_one_node: self.node_count == 1,
             may_spawn: self.may_spawn(),
             are_cpus_shared: all_cpus.len() < ranks.slots.len(),
+            may_use_gpus,
         });
         let job_info = self.pmix_job_info(directory, ranks, job);
         let program = own_executable_path().map_err(launcher_failure)?;
