@@ -188,6 +188,12 @@ impl RankEnvironment {
         &self.position.placement().host
     }
 
+    /// The names of the job's nodes; those of a gang are in the order of their first ranks.
+    #[must_use]
+    pub fn node_names(&self) -> &[Vec<u8>] {
+        self.position.node_names()
+    }
+
     /// Whether ranks also get the variables of other launchers (Slurm, Open MPI, PMI, Flux).
     #[must_use]
     pub fn sets_compat_vars(&self) -> bool {

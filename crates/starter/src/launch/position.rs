@@ -59,6 +59,11 @@ impl NodePosition {
         &self.place
     }
 
+    #[must_use]
+    pub fn node_names(&self) -> &[Vec<u8>] {
+        &self.nodes
+    }
+
     /// How many nodes the job has had so far.
     #[must_use]
     pub fn node_count(&self) -> u32 {

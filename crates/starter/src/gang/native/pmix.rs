@@ -52,6 +52,19 @@ pub(super) struct PmixServerConnection {
     pub settings: Vec<String>,
 }
 
+/// The names under which Open MPI knows the gang's nodes. libpmix may cut a name at its first dot, and takes equal names
+/// for one host. So the other nodes get numbered names if the `listed` ones would not tell them apart.
+fn host_names(listed: &[Vec<u8>], own_name: &[u8], own_index: u32, count: u32) -> Vec<Vec<u8>> {
+    let short_names: BTreeSet<_> =
+        listed.iter().map(|name| name.split(|byte| *byte == b'.').next()).collect();
+    if listed.len() == count as usize && short_names.len() == listed.len() {
+        return listed.to_vec();
+    }
+    let name =
+        |index| if index == own_index { own_name.to_vec() } else { format!("dc-node{index}").into_bytes() };
+    (0..count).map(name).collect()
+}
+
 impl NativeGang {
     /// Starts the PMIx server; ranks are launched when it is ready.
     pub(in crate::gang) fn start_pmix_server(
@@ -117,16 +130,9 @@ impl NativeGang {
     }
 
     fn pmix_job_info(&self, directory: PathBuf, ranks: &GangRanks, job: &StarterJob) -> PmixJobInfo {
-        let host_name = |node| {
-            if node == self.node {
-                job.env.node_name().to_vec()
-            } else {
-                format!("dc-node{node}").into_bytes()
-            }
-        };
         PmixJobInfo {
             nspace: self.name.clone(),
-            hosts: (0..self.node_count).map(host_name).collect(),
+            hosts: host_names(job.env.node_names(), job.env.node_name(), self.node, self.node_count),
             node: self.node,
             directory,
             library: ranks.spec.launcher.clone(),
@@ -277,5 +283,20 @@ impl NativeGang {
         let _ = pmix.socket.set_nonblocking(false);
         let _ = pmix.socket.write_all(&protocol::encode(message));
         let _ = pmix.socket.set_nonblocking(true);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn hosts_have_their_real_names_if_those_differ() {
+        for (listed, expected) in
+            [("a.x,b.x", "a.x,b.x"), ("a.x,a.y", "a.x,dc-node1"), ("a.x", "a.x,dc-node1")]
+        {
+            let listed: Vec<Vec<u8>> = listed.split(',').map(Vec::from).collect();
+            assert_eq!(host_names(&listed, b"a.x", 0, 2).join(&b','), expected.as_bytes());
+        }
     }
 }
