@@ -7,8 +7,8 @@ use super::entry::shares_namespace;
 use super::images::ImageStore;
 use super::libraries::{LIBRARY_CHECK, LIBRARY_DIRECTORY, NEEDS_LIBRARIES_LINE};
 use super::mounts::ContainerFiles;
-use super::runtime::{ContainerPlan, ContainerRuntime, RuntimeCommand, last_error_line};
-use super::{PROGRESS_LINK, setuid};
+use super::runtime::{ContainerPlan, ContainerRuntime, RuntimeCommand, RuntimeKind, last_error_line};
+use super::{PROGRESS_LINK, enroot, setuid};
 use crate::{PROGRESS_FD, STARTER_ROLE_ARG};
 use dc_host::process::children::descendants;
 use dc_model::job::{CONTAINER_VARIABLE, ContainerOptions};
@@ -181,7 +181,7 @@ fn start(args: &KeeperArgs) -> Result<RunningContainer, String> {
         ));
     }
 
-    let answer = describe_container(command, files.search_dirs);
+    let answer = describe_container(&runtime, command, files.search_dirs);
     let progress = answer.shell.zip(progress_fd).map(|(shell, fd)| format!("/proc/{shell}/fd/{fd}"));
     let link = args.directory.join(PROGRESS_LINK);
     // An earlier keeper may have left it.
@@ -191,7 +191,11 @@ fn start(args: &KeeperArgs) -> Result<RunningContainer, String> {
 }
 
 /// Finds the waiting shell, and decides whether ranks join it or each start the runtime.
-fn describe_container(command: RuntimeCommand, search_dirs: Vec<(OsString, OsString)>) -> KeeperAnswer {
+fn describe_container(
+    runtime: &ContainerRuntime,
+    command: RuntimeCommand,
+    search_dirs: Vec<(OsString, OsString)>,
+) -> KeeperAnswer {
     let read = |pid: u32, file: &str| fs::read(format!("/proc/{pid}/{file}")).unwrap_or_default();
     let command_line = waiting_shell().map(|word| format!("{word}\0")).concat();
     let mut pids = descendants(getpid()).into_iter().map(|pid| pid.as_raw().unsigned_abs());
@@ -208,8 +212,12 @@ fn describe_container(command: RuntimeCommand, search_dirs: Vec<(OsString, OsStr
         let has_right = shares("user") == Some(false) || shares("mnt") == Some(true) || geteuid().is_root();
         has_right && shares("pid") == Some(true) && shares("net") == Some(true)
     };
-    let answer =
+    let mut answer =
         KeeperAnswer { shell: shell.filter(can_join), image_vars, search_dirs, ..Default::default() };
+    if let Some(pid) = shell {
+        let root = PathBuf::from(format!("/proc/{pid}/root"));
+        enroot::add_variables(&mut answer, &root, matches!(runtime.kind, RuntimeKind::SiteCommand));
+    }
     match answer.shell {
         Some(_) => answer,
         None => KeeperAnswer { command: command.words, command_vars: command.vars, ..answer },

@@ -6,6 +6,7 @@
 
 mod answer;
 mod charliecloud;
+mod enroot;
 pub(crate) mod entry;
 mod images;
 pub(crate) mod keeper;
