@@ -90,7 +90,10 @@ const NODE_COLUMNS: &[TableColumn<ListedNode>] = &[
     TableColumn::numeric("read", |n| format_bytes(n.usage.map(|it| it.read_bytes_per_s))),
     TableColumn::numeric("written", |n| format_bytes(n.usage.map(|it| it.written_bytes_per_s))),
     TableColumn::numeric("gpu", |n| {
-        format_busy(n.usage.map(|it| it.gpus_milli), n.resources_used.get(GPU_KIND).unwrap_or(0).into())
+        format_busy(
+            n.usage.and_then(|it| it.known_gpus_milli()),
+            n.resources_used.get(GPU_KIND).unwrap_or(0).into(),
+        )
     }),
     TableColumn::numeric("gpumem", |n| format_bytes(n.usage.map(|it| it.gpu_bytes).filter(|it| *it > 0))),
     TableColumn::numeric("speed", |n| format!("{:.2}", fixed_point_to_f64(n.speed_permille, 1000))),

@@ -22,6 +22,8 @@ const NVML: LibrarySpec = LibrarySpec {
     dependency: None,
 };
 const NVML_SUCCESS: c_int = 0;
+/// The status of a list without entries, as when no process has computed.
+const NVML_NOT_FOUND: c_int = 6;
 /// The most processes on one shared GPU that are measured.
 const GPU_PROCESSES_MAX: usize = 256;
 /// The time over which the load of processes on a shared GPU is taken.
@@ -65,11 +67,15 @@ fn gpu_usage(percent: u64, gpu_bytes: u64) -> CurrentUsage {
 }
 
 /// Calls a function of NVML that fills a list, and sets its length.
-fn read_list<T: Copy + Default>(call: impl FnOnce(*mut T, *mut c_uint) -> c_int) -> Vec<T> {
+fn read_list<T: Copy + Default>(call: impl FnOnce(*mut T, *mut c_uint) -> c_int) -> Option<Vec<T>> {
     let (mut list, mut count) = (vec![T::default(); GPU_PROCESSES_MAX], GPU_PROCESSES_MAX as c_uint);
     let status = call(list.as_mut_ptr(), &raw mut count);
-    list.truncate(if status == NVML_SUCCESS { count as usize } else { 0 });
-    list
+    list.truncate(count as usize);
+    match status {
+        NVML_SUCCESS => Some(list),
+        NVML_NOT_FOUND => Some(Vec::new()),
+        _ => None,
+    }
 }
 
 impl Nvml {
@@ -90,36 +96,39 @@ impl Nvml {
         (status == NVML_SUCCESS).then_some(device)
     }
 
-    fn measure_whole(&self, device: Device) -> CurrentUsage {
+    fn measure_whole(&self, device: Device) -> Option<CurrentUsage> {
         let (mut percents, mut memory) = ([0; 2], [0; 3]);
         // SAFETY: NVML's own handle, and arrays with the layout of its structs. A failed call leaves them at 0.
         unsafe {
-            (self.nvmlDeviceGetUtilizationRates)(device, &raw mut percents);
+            if (self.nvmlDeviceGetUtilizationRates)(device, &raw mut percents) != NVML_SUCCESS {
+                return None;
+            }
             (self.nvmlDeviceGetMemoryInfo)(device, &raw mut memory);
         }
         let ([compute_percent, _], [_, _, used_bytes]) = (percents, memory);
-        gpu_usage(compute_percent.into(), used_bytes)
+        Some(gpu_usage(compute_percent.into(), used_bytes))
     }
 
-    fn measure_processes(&self, device: Device, pids: &[Pid]) -> CurrentUsage {
+    fn measure_processes(&self, device: Device, pids: &[Pid]) -> Option<CurrentUsage> {
         let since = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().saturating_sub(PROCESS_LOAD_PERIOD);
         // SAFETY: NVML's own handle, and lists with room for `count` items.
         let (memory, mut loads) = unsafe {
             (
-                read_list(|list, count| (self.nvmlDeviceGetComputeRunningProcesses_v2)(device, count, list)),
+                read_list(|list, count| (self.nvmlDeviceGetComputeRunningProcesses_v2)(device, count, list))
+                    .unwrap_or_default(),
                 read_list(|list, count| {
                     (self.nvmlDeviceGetProcessUtilization)(device, list, count, since.as_micros() as u64)
-                }),
+                })?,
             )
         };
         let is_own = |pid: c_uint| pids.iter().any(|own| own.as_raw().unsigned_abs() == pid);
         loads.sort_by_key(|it| (it.pid, std::cmp::Reverse(it.unix_us)));
         loads.dedup_by_key(|it| it.pid);
-        gpu_usage(
+        Some(gpu_usage(
             loads.iter().filter(|it| is_own(it.pid)).map(|it| u64::from(it.compute_percent)).sum(),
             // The highest number stands for an unknown amount.
             memory.iter().filter(|it| is_own(it.pid) && it.bytes != u64::MAX).map(|it| it.bytes).sum(),
-        )
+        ))
     }
 }
 
@@ -133,22 +142,20 @@ fn measure_amd_card(device_dir: &Path) -> Option<CurrentUsage> {
 pub struct GpuMeter(OnceCell<Option<Nvml>>);
 
 impl GpuMeter {
-    /// The load and memory of a GPU; 0 if they cannot be measured. Of a shared GPU only what `users` use counts, which
-    /// AMD's files do not tell.
+    /// The load and memory of a GPU; `None` if its load cannot be measured, as under MIG. Of a shared GPU only what
+    /// `users` use counts, which AMD's files do not tell.
     #[must_use]
-    pub fn measure(&self, gpu: &HostGpu, is_amd: bool, users: Option<&[Pid]>) -> CurrentUsage {
-        let measured = || {
-            if is_amd {
-                let (major, minor) = gpu.device_number.filter(|_| users.is_none())?;
-                return measure_amd_card(format!("/sys/dev/char/{major}:{minor}/device").as_ref());
-            }
-            let nvml = self.0.get_or_init(Nvml::start).as_ref()?;
-            let device = nvml.device(&gpu.id)?;
-            Some(
-                users.map_or_else(|| nvml.measure_whole(device), |pids| nvml.measure_processes(device, pids)),
-            )
-        };
-        measured().unwrap_or_default()
+    pub fn measure(&self, gpu: &HostGpu, is_amd: bool, users: Option<&[Pid]>) -> Option<CurrentUsage> {
+        if is_amd {
+            let (major, minor) = gpu.device_number.filter(|_| users.is_none())?;
+            return measure_amd_card(format!("/sys/dev/char/{major}:{minor}/device").as_ref());
+        }
+        let nvml = self.0.get_or_init(Nvml::start).as_ref()?;
+        let device = nvml.device(&gpu.id)?;
+        match users {
+            Some(pids) => nvml.measure_processes(device, pids),
+            None => nvml.measure_whole(device),
+        }
     }
 }
 

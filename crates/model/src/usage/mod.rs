@@ -81,6 +81,12 @@ impl CurrentUsage {
         }
     }
 
+    /// The load of the GPUs. Those that cannot be measured report neither load nor memory.
+    #[must_use]
+    pub fn known_gpus_milli(self) -> Option<u64> {
+        if self.gpus_milli == 0 && self.gpu_bytes == 0 { None } else { Some(self.gpus_milli) }
+    }
+
     fn to_array(self) -> [u64; 6] {
         let Self { cores_milli, gpus_milli, read_bytes_per_s, written_bytes_per_s, mem_bytes, gpu_bytes } =
             self;

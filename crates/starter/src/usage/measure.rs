@@ -105,7 +105,9 @@ pub(super) fn take_sample(request: SampleRequest, gpu_meter: &GpuMeter) -> Sampl
         let own_pids = if *is_shared { Some(&pids[..]) } else { None };
         gpu_meter.measure(gpu, are_gpus_amd, own_pids)
     };
-    let of_gpus = gpus.iter().map(of_gpu).fold(CurrentUsage::default(), CurrentUsage::plus);
+    // A sum without one of the GPUs would show that one as idle.
+    let measured: Option<Vec<_>> = gpus.iter().map(of_gpu).collect();
+    let of_gpus = measured.into_iter().flatten().fold(CurrentUsage::default(), CurrentUsage::plus);
     let cost = thread_cpu_time().saturating_sub(before);
 
     let unconfined = || trees.iter().filter(|(_, of_cgroup)| of_cgroup.is_none()).map(|(tree, _)| tree);

@@ -90,7 +90,10 @@ pub(super) const JOB_COLUMNS: &[TableColumn<DcqueueJobRow>] = &[
     TableColumn::numeric("read", |l| format_bytes(l.usage.map(|it| it.totals.read_bytes))),
     TableColumn::numeric("written", |l| format_bytes(l.usage.map(|it| it.totals.written_bytes))),
     TableColumn::numeric("gpu", |l| {
-        format_busy(l.usage.map(|it| it.current.gpus_milli), l.request.map_or(0, |it| it.held_gpus.into()))
+        format_busy(
+            l.usage.and_then(|it| it.current.known_gpus_milli()),
+            l.request.map_or(0, |it| it.held_gpus.into()),
+        )
     }),
     TableColumn::numeric("gpumem", |l| {
         format_bytes(l.usage.map(|it| it.current.gpu_bytes).filter(|it| *it > 0))

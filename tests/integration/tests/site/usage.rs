@@ -121,6 +121,22 @@ fn a_script_that_ran_again_has_the_nodes_of_its_last_run() {
 }
 
 #[test]
+fn gpu_without_a_known_load_is_not_called_idle() {
+    let mut cluster = OneHostCluster::without_nodes();
+    let config = fs::read_to_string(cluster.path("dc.toml")).unwrap() + "resources = 'gpu:1'\n";
+    fs::write(cluster.path("dc.toml"), config).unwrap();
+    cluster.env = vec![("DC_NVML_LIBRARY", library_fixture("nvml")), ("NVML_MIG", "1".into())];
+    cluster.spawn("dcd", &["--name", "n1"]);
+    until("the node", || cluster.json_rows("dcinfo", &["-t", "up"], "nodes").pop());
+    let wait = "while [ ! -e go ]; do sleep 0.05; done";
+    let job = submit(&cluster, "dcbatch", &["--parsable", "--gres", "gpu:1", "--wrap", wait]);
+    let usage = running_usage(&mut connect(&cluster), job, |it| it.current.mem_bytes > 0);
+    assert_eq!(usage.current.known_gpus_milli(), None);
+    fs::write(cluster.path("go"), "").unwrap();
+    assert_eq!(ended_history(&cluster, job).entry.gpu_peak_bytes, 0);
+}
+
+#[test]
 fn gpus_are_measured_whole_or_by_process() {
     let mut cluster = OneHostCluster::without_nodes();
     let config = fs::read_to_string(cluster.path("dc.toml")).unwrap() + "resources = 'gpu:2,shard:4'\n";
