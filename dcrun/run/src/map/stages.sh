@@ -300,8 +300,9 @@ commit_output() {
         # The scheduler knows which attempt counts, and compares this result with that of a lost one.
         sync "$1" "${1%/*}" "$DC_SPOOL" && cksum <"$1"
     else
-        # The first whole output stays, so that all reducers read the same.
-        sync "$1" && { ln "$1" "${1%.*}" 2>/dev/null || mv -n "$1" "${1%.*}"; } && rm -f "$1" && sync "${1%/*}" "$DC_SPOOL"
+        # The first whole output stays, so that all reducers read the same. Some releases of mv fail if they skip.
+        sync "$1" && { ln "$1" "${1%.*}" 2>/dev/null || [ -e "${1%.*}" ] || mv -n "$1" "${1%.*}" || [ -e "${1%.*}" ]; } &&
+            rm -f "$1" && sync "${1%/*}" "$DC_SPOOL"
     fi
 }
 

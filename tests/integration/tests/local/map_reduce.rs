@@ -272,3 +272,19 @@ fn pieces_of_a_lost_node_are_mapped_again() {
     assert!(test_dir.logged("mapped").len() >= 2 * text().len().div_ceil(2048) + 2);
     test_dir.assert_no_processes();
 }
+
+/// Runs a script that has the functions of stages.sh, and finds its own programs first.
+fn with_stages(script: &str) {
+    let stages = dc_integration::workspace_root().join("dcrun/run/src/map/stages.sh");
+    let script = format!(r#"PATH=$PWD:/usr/bin:/bin HOME=$PWD; . "$0"; {script}"#);
+    let test_dir = TestDir::new();
+    test_dir.command("env").args("-i /bin/bash -c").arg(script).arg(stages).run().assert_status(0);
+}
+
+#[test]
+fn second_output_of_a_mapper_is_dropped_whatever_mv_returns() {
+    with_stages(
+        r#"ln -s /bin/false mv; echo first >out; echo second >out.2; reducers=1 DC_SPOOL=.
+        commit_output ./out.2 && [ "$(cat out*)" = first ]"#,
+    );
+}
