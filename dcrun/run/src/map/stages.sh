@@ -117,13 +117,32 @@ download() {
     rm -f "$2.version" && mv "$2.new" "$2" && printf %s "$version" >"$2.version"
 }
 
-# rclone_name URL: prints what rclone calls an object in a store.
+# rclone_name URL [public]: prints what rclone calls an object in a store.
 rclone_name() {
-    case $1 in
-    s3://*) printf %s ":s3,env_auth:${1#s3://}" ;;
-    gs://*) printf %s ":gcs,env_auth:${1#gs://}" ;;
+    case ${2-}:$1 in
+    public:s3://*) printf %s ":s3:${1#s3://}" ;;
+    public:gs://*) printf %s ":gcs,anonymous:${1#gs://}" ;;
+    :s3://*) printf %s ":s3,env_auth:${1#s3://}" ;;
+    :gs://*) printf %s ":gcs,env_auth:${1#gs://}" ;;
     *) printf %s "${1#rclone:}" ;;
     esac
+}
+
+# has_keys URL: whether the user's variables or files say how to sign in to the store.
+has_keys() {
+    case $1 in
+    s3://*)
+        [ -n "${!AWS_ACCESS_KEY*}${!AWS_PROFILE*}${!AWS_WEB_IDENTITY*}${!AWS_CONTAINER*}${RCLONE_S3_PROFILE-}${RCLONE_S3_ENV_AUTH-}" ] ||
+            grep -q -s -i -E '^ *(aws_access_key|credential_|role_arn|sso_)' \
+                "${AWS_SHARED_CREDENTIALS_FILE:-$HOME/.aws/credentials}" "${AWS_CONFIG_FILE:-$HOME/.aws/config}"
+        ;;
+    gs://*) [[ -n ${GOOGLE_APPLICATION_CREDENTIALS-}${!RCLONE_GCS_*} || -e ~/.config/gcloud/application_default_credentials.json ]] ;;
+    esac
+}
+
+# is_public URL: whether the store answers without keys. Status 3 is the answer that there is no such directory.
+is_public() {
+    rclone lsjson --stat --no-mimetype --retries=1 -- "$(rclone_name "$1" public)" &>/dev/null </dev/null || [ $? = 3 ]
 }
 
 # run_rclone URL ARGUMENT...: the object takes the place of the argument {}, or comes last.
@@ -132,6 +151,10 @@ run_rclone() (
     name=$(rclone_name "$1")
     if [[ $1 = s3://* && -n $endpoint ]]; then
         export RCLONE_S3_ENDPOINT=$endpoint RCLONE_S3_PROVIDER=${RCLONE_S3_PROVIDER:-Other}
+    fi
+    # A cloud's machine may have keys of its own. Elsewhere the search for those is slow, so it comes last.
+    if [ "$2" != moveto ] && ! has_keys "$1" && is_public "$1"; then
+        name=$(rclone_name "$1" public)
     fi
     if [ "${3-}" = '{}' ]; then words=("$2" -- "$name" "${@:4}"); else words+=(-- "$name"); fi
     TZ=UTC RCLONE_LOG_LEVEL=${RCLONE_LOG_LEVEL:-ERROR} exec rclone "${words[@]}"

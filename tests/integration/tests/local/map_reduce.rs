@@ -288,3 +288,15 @@ fn second_output_of_a_mapper_is_dropped_whatever_mv_returns() {
         commit_output ./out.2 && [ "$(cat out*)" = first ]"#,
     );
 }
+
+#[test]
+fn public_objects_are_read_without_keys() {
+    with_stages(
+        r#"printf '%s\n' '#!/bin/bash' '[[ ${!#} != :s3:private ]] && echo "${!#}"' >rclone; chmod +x rclone
+        [ "$(run_rclone s3://open cat)" = :s3:open ] &&
+        [ "$(run_rclone gs://open cat)" = :gcs,anonymous:open ] &&
+        [ "$(run_rclone s3://private cat)" = :s3,env_auth:private ] &&
+        [ "$(run_rclone s3://open moveto file)" = :s3,env_auth:open ] &&
+        [ "$(export AWS_ACCESS_KEY_ID=a; run_rclone s3://open cat)" = :s3,env_auth:open ]"#,
+    );
+}
