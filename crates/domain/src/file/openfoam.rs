@@ -132,8 +132,7 @@ impl FoamFile {
         if !self.header.contains("format binary") {
             return (0..count).map(|_| self.number()).collect();
         }
-        let is_wide =
-            if are_scalars { !self.header.contains("scalar=32") } else { self.header.contains("label=64") };
+        let is_wide = self.has_wide_numbers(count, are_scalars)?;
         let values = self.bytes.get(self.at..)?.get(..count * if is_wide { 8 } else { 4 })?;
         self.at += values.len();
         let (narrow, wide) = (values.as_chunks::<4>().0.iter(), values.as_chunks::<8>().0.iter());
@@ -143,6 +142,24 @@ impl FoamFile {
             (false, true) => wide.map(|it| i64::from_le_bytes(*it) as f64).collect(),
             (false, false) => narrow.map(|it| i32::from_le_bytes(*it).into()).collect(),
         })
+    }
+
+    /// Whether the binary list that begins here has numbers of 8 bytes or of 4. The releases of openfoam.org do not say
+    /// that in the header, so the place of the closing bracket decides. `None` if it is at neither.
+    fn has_wide_numbers(&self, count: usize, are_scalars: bool) -> Option<bool> {
+        let rest = self.bytes.get(self.at..)?;
+        let key = if are_scalars { "scalar=" } else { "label=" };
+        let may_have = |bytes: usize| {
+            let fits_header =
+                !self.header.contains(key) || self.header.contains(&format!("{key}{}", 8 * bytes));
+            fits_header && rest.get(count * bytes) == Some(&b')')
+        };
+        // A byte of a number may look like the bracket, but two narrow labels make a huge wide one.
+        let is_label = |bytes: &[u8; 8]| (-1..=i64::from(u32::MAX)).contains(&i64::from_le_bytes(*bytes));
+        if may_have(8) && (are_scalars || rest[..count * 8].as_chunks::<8>().0.iter().all(is_label)) {
+            return Some(true);
+        }
+        if may_have(4) { Some(false) } else { None }
     }
 
     /// The points of each face: a list of lists, or a list of offsets into a second one.
@@ -155,5 +172,26 @@ impl FoamFile {
             .windows(2)
             .map(|ends| Some(points.get(ends[0] as usize..ends[1] as usize)?.to_vec()))
             .collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn width_of_binary_numbers_is_found_without_the_header() {
+        let read = |numbers: Vec<u8>, are_scalars| {
+            let bytes = [b"2(", &numbers[..], b")\n2(1 22)\n"].concat();
+            let mut file =
+                FoamFile { path: PathBuf::new(), bytes, at: 0, header: "format binary;".to_owned() };
+            file.list(1, are_scalars)
+        };
+        // 41 is the code of the closing bracket, so each list of labels has one at both places.
+        let expected = Some(vec![7.0, 41.0]);
+        assert_eq!(read([7, 41].map(i64::to_le_bytes).concat(), false), expected);
+        assert_eq!(read([7, 41].map(i32::to_le_bytes).concat(), false), expected);
+        assert_eq!(read([7.0, 41.0].map(f64::to_le_bytes).concat(), true), expected);
+        assert_eq!(read(vec![0; 12], false), None);
     }
 }
