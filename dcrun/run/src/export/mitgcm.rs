@@ -134,6 +134,10 @@ pub(crate) fn write_blank_list(export: &PlanExport<'_>, out: &mut impl Write) ->
         "\n# SIZE.h: sNx = {width}, sNy = {height}, nSx = {}, nSy = 1, nPx = {ranks}, nPy = 1",
         computed / ranks
     )?;
+    // By default MITgcm has room for as many blank tiles as computed ones.
+    if blank_count > computed {
+        writeln!(out, "# W2_EXCH2_SIZE.h: W2_maxNbTiles = {}", wet.len())?;
+    }
     writeln!(out, " &W2_EXCH2_PARM01")?;
     match given.len() {
         0 | 1 => writeln!(out, "  preDefTopol = 1,\n  dimsFacets = {}, {},", domain.nx(), domain.ny())?,

@@ -119,6 +119,8 @@ class Plans(unittest.TestCase):
         self.assertEqual(self.blank_tiles("36x18", "--split", "12x9"), [1, 4])
         self.assertEqual(self.blank_tiles("36x18", "--split", "12x9", "-n", "5"), [1])
         self.assertIn("sNx = 12, sNy = 9, nSx = 1, nSy = 1, nPx = 4", plan("mitgcm", "bathy:36x18,f4be:<0", "-n", "4"))
+        (-1 * (INDEX[:18, :36] % NX < 12)).astype(">f4").tofile("bathy")
+        self.assertIn("W2_maxNbTiles = 6\n", plan("mitgcm", "bathy:36x18,f4be:<0", "--split", "12x9"))
 
     def test_cice_and_pictures_of_grids(self) -> None:
         levels = xarray.DataArray(LEVELS * (INDEX >= 9 * NX), {"lat": LAT, "lon": LON}, name="levels")
