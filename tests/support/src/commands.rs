@@ -88,7 +88,7 @@ fn build(directory: &Path) {
         }
     }
     // The whole workspace, as .ci/run builds it: for single packages cargo would choose other features.
-    command.args(["build", "--quiet", "--workspace", "--profile", profile, "--target-dir"]);
+    command.args(["build", "--quiet", "--locked", "--workspace", "--profile", profile, "--target-dir"]);
     command.arg(directory.parent().unwrap());
     let output = command.current_dir(workspace_root()).output().unwrap();
     let stderr = String::from_utf8_lossy(&output.stderr);
