@@ -15,8 +15,9 @@ mod x11;
 
 use std::process::ExitCode;
 
-/// What the Slurm commands print for `--version`. Programs that call them choose their options by this Slurm release.
-pub(crate) const SLURM_VERSION: &str = concat!("slurm 22.05.8 (dc ", env!("CARGO_PKG_VERSION"), ")");
+/// What the Slurm commands print for `--version`. Programs that call them choose their options by this Slurm release,
+/// and also how they read `--json`, so it is the release whose JSON dc prints.
+pub(crate) const SLURM_VERSION: &str = concat!("slurm 25.05.0 (dc ", env!("CARGO_PKG_VERSION"), ")");
 
 /// The number in [`SLURM_VERSION`].
 fn slurm_release() -> &'static str {

@@ -42,7 +42,7 @@ fn commands() -> [Command; 14] {
 /// The source of a command's files, and of the options that the commands share.
 fn source_of(command: &str) -> String {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
-    let mut source = [include_str!("mod.rs"), include_str!("table.rs")].concat();
+    let mut source = [include_str!("mod.rs"), include_str!("table.rs"), include_str!("json/mod.rs")].concat();
     for entry in [root.join("query"), root].iter().flat_map(|dir| dir.read_dir().unwrap()) {
         let path = entry.unwrap().path();
         let stem = path.file_stem().unwrap().to_str().unwrap();

@@ -72,9 +72,8 @@ pub(crate) struct SacctCli {
     /// These jobs, tasks such as 12_3, or steps such as 12.0
     #[arg(short, long, value_name = "JOBS")]
     jobs: Vec<String>,
-    /// One JSON document, as Slurm 25.05 prints it
-    #[arg(long)]
-    json: bool,
+    #[command(flatten)]
+    json: json::JsonOption,
     /// More fields
     #[arg(short, long)]
     long: bool,
@@ -148,7 +147,7 @@ fn list_jobs(cli: &SacctCli, printer: &mut CommandPrinter<'_>) -> Result<u8, Cli
     let window = cli.time_window(&Zoned::now())?;
     let is_own = cli.user.is_none() && cli.jobs.is_empty() && !nix::unistd::getuid().is_root();
     let uids = if cli.allusers { None } else { filter::parse_users(cli.user.as_deref(), is_own)? };
-    let needs_files = cli.json || cli.batch_script || table.has_any_field(FIELDS_NEEDING_FILES);
+    let needs_files = cli.json.is_given() || cli.batch_script || table.has_any_field(FIELDS_NEEDING_FILES);
     let (mut connection, setup) = cli.common.connect()?;
     let ids = ids.resolved(&mut connection)?;
     let selection = JobDetailFilter {
@@ -164,7 +163,7 @@ fn list_jobs(cli: &SacctCli, printer: &mut CommandPrinter<'_>) -> Result<u8, Cli
     add_unstarted_jobs(&mut connection, &mut entries, &open)?;
     let mut known: BTreeMap<u64, Rc<SlurmJobRow>> =
         open.into_iter().map(|job| (job.detail.id, Rc::new(job))).collect();
-    if cli.json || table.has_any_field(FIELDS_NEEDING_SCHEDULER) || selection.include_files {
+    if cli.json.is_given() || table.has_any_field(FIELDS_NEEDING_SCHEDULER) || selection.include_files {
         let ended = job::fetch_job_rows(
             &mut connection,
             setup,
@@ -252,7 +251,7 @@ fn list_jobs(cli: &SacctCli, printer: &mut CommandPrinter<'_>) -> Result<u8, Cli
         rows.dedup_by_key(|row| row.id);
         return rows.iter().try_for_each(|row| print_script(row, printer)).map(|()| 0);
     }
-    let needs_steps = !cli.allocations || cli.json || table.has_any_field(&["TotalCPU"]);
+    let needs_steps = !cli.allocations || cli.json.is_given() || table.has_any_field(&["TotalCPU"]);
     let mut steps =
         if needs_steps { StepEntries::fetch(&mut connection, &rows)? } else { StepEntries::default() };
     let is_shown = |row: &SacctRow| match &row.step {
@@ -272,10 +271,9 @@ fn list_jobs(cli: &SacctCli, printer: &mut CommandPrinter<'_>) -> Result<u8, Cli
         }
         rows
     });
-    if cli.json {
+    if cli.json.is_given() {
         let jobs = jobs.filter(|rows| rows.iter().any(is_shown));
-        let job =
-            |rows: Vec<SacctRow>| json::accounting::job(&rows[0], rows[1..].iter().filter(|it| is_shown(it)));
+        let job = |rows: Vec<SacctRow>| json::accounting::job(&rows[0], &rows[1..], is_shown);
         return json::print_list(printer, &cluster, "jobs", jobs.map(job));
     }
     table.write_rows(printer.out, &cli.style, jobs.flatten().filter(is_shown))?;

@@ -72,9 +72,8 @@ pub(crate) struct ScontrolCli {
     /// With show job: the CPUs, memory and devices on each node
     #[arg(short, long, action = clap::ArgAction::Count)]
     details: u8,
-    /// With show and ping: one JSON document, as Slurm 25.05 prints it
-    #[arg(long)]
-    json: bool,
+    #[command(flatten)]
+    json: json::JsonOption,
     /// Each record in one line
     #[arg(short, long)]
     oneliner: bool,
@@ -271,7 +270,7 @@ impl ScontrolCli {
         let is_named = |name: &str| named.as_deref().is_none_or(|named| named == name);
         let cluster = setup.name.clone();
         let (key, records, none): (_, Records, _) = match entity {
-            "config" if self.json => return Err(CliError::message("show config has no --json")),
+            "config" if self.json.is_given() => return Err(CliError::message("show config has no --json")),
             "config" => {
                 scontrol_config::print(&mut connection, &setup, printer)?;
                 return self.ping(printer);
@@ -283,7 +282,7 @@ impl ScontrolCli {
                 };
                 (
                     "steps",
-                    self.records(&steps, scontrol_steps::record, json::jobs::step),
+                    self.records(&steps, scontrol_steps::record, |step| json::jobs::step(step, &cluster)),
                     "No job steps in the system",
                 )
             }
@@ -294,7 +293,7 @@ impl ScontrolCli {
                 let selection = JobDetailFilter {
                     include_ended: true,
                     include_files: true,
-                    include_held_nodes: self.details > 0,
+                    include_held_nodes: self.details > 0 || self.json.is_given(),
                     ..JobDetailFilter::default()
                 };
                 let mut jobs = job::fetch_recent_jobs(&mut connection, setup.clone(), selection, &ids)?;
@@ -389,7 +388,7 @@ impl ScontrolCli {
         text: impl Fn(&T) -> show::ScontrolRecord,
         json: impl Fn(&T) -> serde_json::Value,
     ) -> Records {
-        match self.json {
+        match self.json.is_given() {
             true => Records::Json(rows.iter().map(json).collect()),
             false => Records::Text(rows.iter().map(text).collect()),
         }
@@ -406,7 +405,7 @@ impl ScontrolCli {
             Ok((_, setup)) => (setup.name.as_str(), "UP"),
             Err(_) => ("", "DOWN"),
         };
-        if self.json {
+        if self.json.is_given() {
             json::print_list(printer, cluster, "pings", std::iter::once(json::site::ping(place, state)))?;
         } else {
             printer.print_line(&format!("Slurmctld(primary) at {place} is {state}"))?;

@@ -55,14 +55,19 @@ fn held_node_lines(nodes: &[HeldNode]) -> Vec<String> {
     lines
 }
 
-fn format_share(node: &HeldNode) -> String {
+/// The devices with their indices, such as `gpu:a100:2(IDX:0,3)`.
+pub(super) fn format_held_devices(node: &HeldNode) -> String {
     let mut devices = Vec::new();
     for same in node.devices.chunk_by(|a, b| a.0 == b.0) {
         let indices = number_ranges(same.iter().map(|(_, index)| u64::from(*index)));
         devices.push(format!("{}:{}(IDX:{indices})", same[0].0, same.len()));
     }
+    devices.join(",")
+}
+
+fn format_share(node: &HeldNode) -> String {
     let cpus = number_ranges(node.cpu_ids.iter().map(u64::from));
-    format!("CPU_IDs={cpus} Mem={} GRES={}", node.mem_bytes >> 20, devices.join(","))
+    format!("CPU_IDs={cpus} Mem={} GRES={}", node.mem_bytes >> 20, format_held_devices(node))
 }
 
 #[cfg(test)]

@@ -59,9 +59,8 @@ pub(crate) struct SinfoCli {
     /// Repeat every so many seconds
     #[arg(short, long, value_name = "SECONDS")]
     iterate: Option<u32>,
-    /// One JSON document, as Slurm 25.05 prints it
-    #[arg(long)]
-    json: bool,
+    #[command(flatten)]
+    json: json::JsonOption,
     /// Nodes that are down or drained, with the reasons
     #[arg(short = 'R', long)]
     list_reasons: bool,
@@ -149,7 +148,7 @@ impl SinfoCli {
     fn print_listing(&self, printer: &mut CommandPrinter<'_>) -> Result<u8, CliError> {
         let (mut connection, setup) = self.common.connect()?;
         let cluster = setup.name.clone();
-        if self.reservation && self.json {
+        if self.reservation && self.json.is_given() {
             let all = connection.site_policy()?.reservations;
             return json::print_list(
                 printer,
@@ -169,9 +168,11 @@ impl SinfoCli {
         // A # stands for the width of the longest name.
         let node_width = nodes.iter().map(|node| node.row.name.len()).fold(9, usize::max);
         let queue_width = partitions.iter().map(|it| it.partition_name().len() + 1).fold(9, usize::max);
-        let whole_partitions = if self.json { partitions.clone() } else { Vec::new() };
+        let whole_partitions = if self.json.is_given() { partitions.clone() } else { Vec::new() };
         let format = match (&self.format, &self.fields) {
-            _ if self.json => SlurmOutputFormat::parse_name_format(JSON_GROUPING, SINFO_FIELDS, "node")?,
+            _ if self.json.is_given() => {
+                SlurmOutputFormat::parse_name_format(JSON_GROUPING, SINFO_FIELDS, "node")?
+            }
             (None, Some(given)) => SlurmOutputFormat::parse_name_format(given, SINFO_FIELDS, "node")?,
             (given, _) => {
                 let given = given.as_deref().unwrap_or(self.default_format());
@@ -215,7 +216,7 @@ impl SinfoCli {
             'l' => Some(group.queue.time_max_ms.unwrap_or(u64::MAX)),
             _ => None,
         });
-        if self.json {
+        if self.json.is_given() {
             let rows =
                 groups.iter().map(|group| json::site::node_group(group, &whole_partitions[group.position]));
             return json::print_list(printer, &cluster, "sinfo", rows);

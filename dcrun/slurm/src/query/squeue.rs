@@ -53,9 +53,8 @@ pub(crate) struct SqueueCli {
     /// These jobs, or tasks such as 12_3
     #[arg(short, long, value_name = "JOBS", num_args = 0..=1, default_missing_value = "")]
     jobs: Option<String>,
-    /// One JSON document, as Slurm 25.05 prints it
-    #[arg(long)]
-    json: bool,
+    #[command(flatten)]
+    json: json::JsonOption,
     /// Jobs that ask for one of these licenses
     #[arg(short = 'L', long, value_name = "LICENSES")]
     licenses: Option<String>,
@@ -74,6 +73,12 @@ pub(crate) struct SqueueCli {
     /// Jobs that run on one of these nodes
     #[arg(short = 'w', long, alias = "nodes", value_name = "NODES")]
     nodelist: Option<String>,
+    /// The jobs of other users
+    #[arg(long)]
+    notme: bool,
+    /// With --json: only the number and state of each job
+    #[arg(long)]
+    only_job_state: bool,
     /// Jobs in these partitions
     #[arg(short, long, alias = "partitions", value_name = "PARTITIONS")]
     partition: Option<String>,
@@ -138,6 +143,10 @@ impl SqueueCli {
             default_from_env(&mut self.user, "SQUEUE_USERS");
         }
         self.array |= std::env::var_os("SQUEUE_ARRAY").is_some();
+    }
+
+    fn shows_user(&self, uid: u32) -> bool {
+        !self.notme || uid != nix::unistd::getuid().as_raw()
     }
 
     fn output_format<R>(
@@ -227,7 +236,8 @@ impl SqueueCli {
             uids: uids.to_vec(),
             names: comma_list_items(self.name.as_deref()).map(str::to_owned).collect(),
             include_ended: states.iter().flatten().any(|state| state.has_ended()),
-            include_files: self.json || format.has_any_field(FIELDS_NEEDING_FILES),
+            include_files: self.json.is_given() || format.has_any_field(FIELDS_NEEDING_FILES),
+            include_held_nodes: self.json.is_given(),
             ..JobDetailFilter::default()
         };
         let cluster = setup.name.clone();
@@ -241,6 +251,7 @@ impl SqueueCli {
                 None => !job.state.has_ended(),
             };
             has_wanted_state
+                && self.shows_user(job.detail.uid)
                 && (nodes.is_empty() || job.run.nodes.iter().any(|node| nodes.contains(node)))
                 && job.matches_filter(self.account.as_deref(), 'a')
                 && job.matches_filter(self.partition.as_deref(), 'P')
@@ -248,7 +259,7 @@ impl SqueueCli {
                 && job.matches_filter(self.reservation.as_deref(), 'v')
                 && job.matches_filter(self.licenses.as_deref(), 'W')
         });
-        if self.json
+        if self.json.is_given()
             || format.has_any_field(FIELDS_NEEDING_STARTS)
             || self.sort.as_ref().is_some_and(|letters| letters.contains(['S', 'e']))
             || self.start
@@ -266,8 +277,9 @@ impl SqueueCli {
             Some(sort) => jobs = sort.sort_rows(jobs, job_fields::numeric_sort_key),
             None => jobs.sort_by(|a, b| default_sort_key(a).cmp(&default_sort_key(b))),
         }
-        if self.json {
-            return json::print_list(printer, &cluster, "jobs", jobs.iter().map(json::jobs::job));
+        if self.json.is_given() {
+            let describe = if self.only_job_state { json::jobs::job_state } else { json::jobs::job };
+            return json::print_list(printer, &cluster, "jobs", jobs.iter().map(describe));
         }
         self.print_rows(&format, &jobs, &cluster, printer)
     }
@@ -291,6 +303,7 @@ impl SqueueCli {
         steps.retain(|step| {
             let scheduling = &step.detail.resource_request.scheduling;
             ids.accepts_step(step.job, step.task, &step.label)
+                && self.shows_user(step.detail.uid)
                 && (uids.is_empty() || uids.contains(&step.detail.uid))
                 && (nodes.is_empty() || first_run(step).nodes.iter().any(|node| nodes.contains(node)))
                 && filter_accepts(self.name.as_deref(), &step.detail.name)
@@ -303,8 +316,13 @@ impl SqueueCli {
             'M' => Some(first_run(step).elapsed_ms),
             _ => None,
         });
-        if self.json {
-            return json::print_list(printer, &setup.name, "steps", steps.iter().map(json::jobs::step));
+        if self.json.is_given() {
+            return json::print_list(
+                printer,
+                &setup.name,
+                "steps",
+                steps.iter().map(|step| json::jobs::step(step, &setup.name)),
+            );
         }
         self.print_rows(&format, &steps, &setup.name, printer)
     }

@@ -31,9 +31,8 @@ pub(crate) struct SshareCli {
         default_value = "Account,User,RawShares,RawUsage,FairShare"
     )]
     format: String,
-    /// One JSON document, as Slurm 25.05 prints it
-    #[arg(long)]
-    json: bool,
+    #[command(flatten)]
+    json: json::JsonOption,
     /// These users [default: yourself]
     #[arg(short, long, value_name = "USERS")]
     users: Option<String>,
@@ -130,7 +129,7 @@ fn list_shares(cli: &SshareCli, printer: &mut CommandPrinter<'_>) -> Result<u8, 
         };
         has_wanted_user && filter_accepts(cli.accounts.as_deref(), &row.account)
     });
-    if cli.json {
+    if cli.json.is_given() {
         return json::print_document(
             printer,
             &setup.name,

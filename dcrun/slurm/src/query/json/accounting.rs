@@ -42,7 +42,16 @@ fn end_ms(row: &SacctRow) -> u64 {
     if row.entry.ended_ms == NOT_ENDED_MS { 0 } else { row.entry.ended_ms }
 }
 
-pub(crate) fn job<'a>(row: &SacctRow, steps: impl Iterator<Item = &'a SacctRow>) -> Value {
+/// The highest exit code of the steps, among which the script does not count.
+fn derived_exit_code(steps: &[SacctRow]) -> Value {
+    let steps = steps.iter().filter(|step| !step.field_text("JobIDRaw").ends_with(".batch"));
+    let codes = steps.map(|step| exit_code(&step.field_text("ExitCode")));
+    let order =
+        |code: &Value| (code["return_code"]["number"].as_u64(), code["signal"]["id"]["number"].as_u64());
+    codes.max_by_key(order).unwrap_or_else(|| exit_code("0:0"))
+}
+
+pub(crate) fn job(row: &SacctRow, steps: &[SacctRow], is_shown: impl Fn(&SacctRow) -> bool) -> Value {
     let (entry, task, field) = (&row.entry, row.single_task_index(), |name| text(row.field_text(name)));
     let waiting_tasks = row.tasks.as_ref().filter(|_| task.is_none());
     object! {
@@ -57,8 +66,11 @@ pub(crate) fn job<'a>(row: &SacctRow, steps: impl Iterator<Item = &'a SacctRow>)
         "cluster" => *row.cluster,
         "comment/job" => entry.comment,
         "constraints" => entry.features,
+        "derived_exit_code" => derived_exit_code(steps),
         "exit_code" => exit_code(&field("ExitCode")),
+        "flags" => [if entry.started_ms > 0 { "START_RECEIVED" } else { "NONE" }],
         "group" => field("Group"),
+        "hold" => field("Reason").starts_with("JobHeld"),
         "job_id" => row.number,
         "licenses" => entry.licenses,
         "name" => entry.name,
@@ -70,6 +82,7 @@ pub(crate) fn job<'a>(row: &SacctRow, steps: impl Iterator<Item = &'a SacctRow>)
         "required/memory_per_cpu" => unset(),
         "required/memory_per_node" => set((row.mem_bytes() / row.node_count()) >> 20),
         "reservation/name" => entry.reservation,
+        "reservation/requested" => entry.reservation,
         "restart_cnt" => entry.restarts,
         "state/current" => [row.state.long_name],
         "state/reason" => field("Reason"),
@@ -79,7 +92,7 @@ pub(crate) fn job<'a>(row: &SacctRow, steps: impl Iterator<Item = &'a SacctRow>)
         "stdin_expanded" => field("StdIn"),
         "stdout" => field("StdOut"),
         "stdout_expanded" => field("StdOut"),
-        "steps" => steps.map(step).collect::<Vec<_>>(),
+        "steps" => steps.iter().filter(|it| is_shown(it)).map(step).collect::<Vec<_>>(),
         "submit_line" => field("SubmitLine"),
         "time/elapsed" => entry.elapsed_ms / 1000,
         "time/eligible" => row.eligible_ms() / 1000,
@@ -95,6 +108,7 @@ pub(crate) fn job<'a>(row: &SacctRow, steps: impl Iterator<Item = &'a SacctRow>)
         "user" => entry.user,
         "wckey/wckey" => entry.wckey,
         "working_directory" => field("WorkDir"),
+        ..ACCOUNTED_JOB
     }
 }
 
@@ -120,6 +134,7 @@ fn step(row: &SacctRow) -> Value {
         "tasks/count" => entry.subtasks,
         "time/elapsed" => entry.elapsed_ms / 1000,
         "time/end" => date(end_ms(row)),
+        "time/limit" => limit_minutes(entry.limit_ms),
         "time/start" => date(entry.started_ms),
         "time/suspended" => 0,
         "time/total" => cpu_time(entry.cpu_ms),
@@ -132,5 +147,6 @@ fn step(row: &SacctRow) -> Value {
         "tres/requested/max" => usage_in(Statistic::Max),
         "tres/requested/min" => usage_in(Statistic::Min),
         "tres/requested/total" => usage_in(Statistic::Total),
+        ..ACCOUNTED_STEP
     }
 }

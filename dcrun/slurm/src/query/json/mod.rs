@@ -1,9 +1,10 @@
-//! `--json` of Slurm's lists, with the keys and types of Slurm 25.05 (`data_parser/v0.0.43`). Keys that mean nothing in
-//! dc are left out.
+//! `--json` of Slurm's lists, with the keys and types of Slurm 25.05 (`data_parser/v0.0.43`). Tools index them without
+//! a check, so a key for which dc has no value is there too.
 
 pub(crate) mod accounting;
 pub(crate) mod jobs;
 pub(crate) mod site;
+mod unset_keys;
 
 use super::values::{NULL_TEXT, look_up_user};
 use dc_cli::CliError;
@@ -13,11 +14,37 @@ use serde::Serialize;
 use serde_json::{Value, json};
 use std::cell::RefCell;
 
-/// Builds an object from `"path/to/key" => value` pairs.
+// A doc comment would replace the descriptions of the commands.
+#[derive(clap::Args, Debug)]
+pub(crate) struct JsonOption {
+    /// One JSON document, as Slurm 25.05 prints it
+    #[arg(long, value_name = "VERSION", num_args = 0..=1, require_equals = true, default_missing_value = "latest")]
+    #[arg(value_parser = ["latest", "v0.0.40", "v0.0.41", "v0.0.42", "v0.0.43"], hide_possible_values = true)]
+    json: Option<String>,
+}
+
+impl JsonOption {
+    pub(crate) fn is_given(&self) -> bool {
+        self.json.is_some()
+    }
+}
+
+/// The value at `path/to/key`, which is created if it is missing.
+fn entry<'a>(object: &'a mut Value, path: &str) -> &'a mut Value {
+    path.split('/').fold(object, |inner, key| &mut inner[key])
+}
+
+/// Builds an object from `"path/to/key" => value` pairs. A last `..KEYS` adds the keys that have no value.
 macro_rules! object {
+    ($($path:literal => $value:expr,)* ..$unset:ident) => {
+        $crate::query::json::unset_keys::add(
+            object! { $($path => $value),* },
+            $crate::query::json::unset_keys::$unset,
+        )
+    };
     ($($path:literal => $value:expr),* $(,)?) => {{
         let mut object = serde_json::json!({});
-        $(*$path.split('/').fold(&mut object, |it, key| &mut it[key]) = serde_json::json!($value);)*
+        $(*$crate::query::json::entry(&mut object, $path) = serde_json::json!($value);)*
         object
     }};
 }
@@ -108,17 +135,19 @@ pub(crate) fn print_document(
         rest: Value,
     }
     let user = look_up_user(nix::unistd::getuid().as_raw());
+    let version: Vec<_> = crate::slurm_release().split('.').collect();
     let rest = object! {
         "last_update" => date(jiff::Timestamp::now().as_millisecond() as u64),
         "meta/plugin/data_parser" => "data_parser/v0.0.43",
         "meta/client/user" => user.name,
         "meta/client/group" => user.group,
         "meta/command" => std::env::args_os().map(|it| it.to_string_lossy().into_owned()).collect::<Vec<_>>(),
-        "meta/slurm/version" => json!({ "major": "25", "minor": "05", "micro": "0" }),
-        "meta/slurm/release" => "25.05.0",
+        "meta/slurm/version" => json!({ "major": version[0], "minor": version[1], "micro": version[2] }),
+        "meta/slurm/release" => crate::slurm_release(),
         "meta/slurm/cluster" => cluster,
         "errors" => [0; 0],
         "warnings" => [0; 0],
+        ..DOCUMENT
     };
     let document = Document { content: [(key, content)].into(), rest };
     serde_json::to_writer_pretty(&mut *printer.out, &document).map_err(std::io::Error::from)?;

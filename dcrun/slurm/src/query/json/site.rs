@@ -35,6 +35,7 @@ pub(crate) fn node(node: &SinfoNode, partitions: &[SinfoNodeGroup], cluster: &st
         "gres_used" => text(node.gres_used()),
         "hostname" => row.name,
         "name" => row.name,
+        "next_state_after_reboot" => ["INVALID"],
         "partitions" => partitions_of(node, partitions),
         "real_memory" => row.memory_bytes >> 20,
         "reason" => node_reason(node),
@@ -44,7 +45,18 @@ pub(crate) fn node(node: &SinfoNode, partitions: &[SinfoNodeGroup], cluster: &st
         "threads" => row.cpus_per_core(),
         "tres" => node_tres(row),
         "tres_used" => node_tres_used(row),
+        "version" => crate::slurm_release(),
         "weight" => row.added.weight.max(1),
+        ..NODE
+    }
+}
+
+/// A rule for memory in megabytes. Slurm sets the highest bit if it is for each CPU.
+fn raw_memory(rule: MemoryRequest) -> i64 {
+    match rule {
+        MemoryRequest::PerCpu(bytes) => (bytes >> 20) as i64 | i64::MIN,
+        MemoryRequest::PerNode(bytes) => (bytes >> 20) as i64,
+        _ => 0,
     }
 }
 
@@ -67,14 +79,19 @@ pub(crate) fn partition(partition: &SinfoNodeGroup) -> Value {
         "accounts/allowed" => accounts,
         "cluster" => partition.setup.name,
         "cpus/total" => partition.counts_by_state(true)[3],
+        "defaults/memory_per_cpu" => raw_memory(partition.rules.memory_default),
         "defaults/partition_memory_per_cpu" => per_cpu(partition.rules.memory_default),
         "defaults/partition_memory_per_node" => per_node(partition.rules.memory_default),
         "defaults/time" => default_time,
         "groups/allowed" => partition.allowed_groups().unwrap_or_default(),
         "maximums/cpus_per_node" => infinite(),
+        "maximums/cpus_per_socket" => infinite(),
+        "maximums/memory_per_cpu" => raw_memory(partition.rules.memory_max),
         "maximums/nodes" => nodes_max,
+        "maximums/oversubscribe/jobs" => 1,
         "maximums/partition_memory_per_cpu" => per_cpu(partition.rules.memory_max),
         "maximums/partition_memory_per_node" => per_node(partition.rules.memory_max),
+        "maximums/shares" => 1,
         "maximums/time" => limit_minutes(partition.queue.time_max_ms.unwrap_or(0)),
         "minimums/nodes" => 0,
         "name" => partition.partition_name(),
@@ -85,6 +102,7 @@ pub(crate) fn partition(partition: &SinfoNodeGroup) -> Value {
         "priority/tier" => 1,
         "qos/allowed" => qos,
         "tres/configured" => partition_tres(partition),
+        ..PARTITION
     }
 }
 
@@ -105,6 +123,7 @@ pub(crate) fn node_group(group: &SinfoNodeGroup, whole: &SinfoNodeGroup) -> Valu
         "cpus/allocated" => cpus[0],
         "cpus/idle" => cpus[1],
         "cpus/other" => cpus[2],
+        "cpus/per_node/max" => infinite(),
         "cpus/total" => cpus[3],
         "cpus/load" => range(|row| row.load_centi.into()),
         "disk" => range(|_| 0),
@@ -129,6 +148,7 @@ pub(crate) fn node_group(group: &SinfoNodeGroup, whole: &SinfoNodeGroup) -> Valu
         "sockets" => range(|_| 1),
         "threads" => range(|row| row.cpus_per_core().into()),
         "weight" => range(|row| row.added.weight.max(1).into()),
+        ..NODE_GROUP
     }
 }
 
@@ -142,6 +162,7 @@ pub(crate) fn reservation(it: &ReservationRow) -> Value {
         "node_list" => values::format_host_list(it.nodes.iter().map(String::as_str)),
         "start_time" => date(it.from_ms),
         "users" => it.users.join(","),
+        ..RESERVATION
     }
 }
 
@@ -153,11 +174,19 @@ pub(crate) fn license(it: &LicenseRow) -> Value {
         "Free" => it.total.saturating_sub(it.used),
         "Remote" => false,
         "Reserved" => 0,
+        ..LICENSE
     }
 }
 
 pub(crate) fn ping(place: &str, state: &str) -> Value {
-    object! { "hostname" => place, "pinged" => state, "responding" => state == "UP", "mode" => "primary", "primary" => true }
+    object! {
+        "hostname" => place,
+        "latency" => 0,
+        "mode" => "primary",
+        "pinged" => state,
+        "primary" => true,
+        "responding" => state == "UP",
+    }
 }
 
 /// The shares of `rows`, which are among `all`.
@@ -177,6 +206,7 @@ pub(crate) fn shares(rows: &[ShareRow], all: &[ShareRow], cluster: &str) -> Valu
             "type" => [kind],
             "usage" => row.recent_ms / 1000,
             "usage_normalized" => set(row.recent_ms as f64 / usage.max(1) as f64),
+            ..SHARE
         }
     };
     object! {

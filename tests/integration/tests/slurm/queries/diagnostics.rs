@@ -85,7 +85,7 @@ fn scontrol_shows_cpus_steps_scripts_and_free_memory() {
     );
     site.assert_output(
         "scontrol show config | grep -E '^(GresTypes|PreemptMode|SLURM_VERSION) ' | tr -s ' '",
-        "GresTypes = (null)\nPreemptMode = OFF\nSLURM_VERSION = 22.05.8\n",
+        "GresTypes = (null)\nPreemptMode = OFF\nSLURM_VERSION = 25.05.0\n",
     );
     site.assert_output("touch go", "");
 }

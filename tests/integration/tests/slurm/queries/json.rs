@@ -25,6 +25,19 @@ fn lists_are_json_in_the_shape_of_slurm() {
                 "/meta/plugin/data_parser": "data_parser/v0.0.43",
             }),
         ),
+        (
+            "squeue --json=v0.0.40 -j 2",
+            json!({
+                "/jobs/0/job_resources/nodes/allocation/0/cpus/count": 1, "/jobs/0/gres_detail": [],
+                "/jobs/0/admin_comment": "", "/jobs/0/tasks_per_board/set": false,
+                "/meta/slurm/release": site.sh("sinfo --version").split(' ').nth(1),
+            }),
+        ),
+        ("squeue --json --notme", json!({ "/jobs": [] })),
+        (
+            "squeue --json --only-job-state -j 2",
+            json!({ "/jobs": [{ "job_id": "2", "state": ["RUNNING"] }] }),
+        ),
         ("squeue --json -n nothing", json!({ "/jobs": [] })),
         (
             "scontrol --json show job 1",
@@ -34,6 +47,7 @@ fn lists_are_json_in_the_shape_of_slurm() {
             "sacct --json -j 1",
             json!({
                 "/jobs/0/state/current": ["FAILED"], "/jobs/0/exit_code/status": ["ERROR"], "/jobs/0/time/limit": set(90),
+                "/jobs/0/flags": ["START_RECEIVED"], "/jobs/0/derived_exit_code/return_code": set(0),
                 "/jobs/0/tres/allocated/1": { "type": "mem", "name": "", "id": 2, "count": 100 },
                 "/jobs/0/steps/0/step/id": "1.batch", "/jobs/0/steps/0/nodes/list": ["n1"], "/jobs/1": null,
             }),
