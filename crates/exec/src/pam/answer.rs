@@ -1,5 +1,5 @@
 //! dcd's answer to the question whether a user has a job on the node. The question is the user id (u32,
-//! little-endian). The answer is lines of text, the last of which is empty.
+//! little-endian) and the host from which the login comes. The answer is lines of text, the last of which is empty.
 
 use crate::request::uuid_text;
 use std::fmt;

@@ -10,6 +10,7 @@ use crate::config::{CONFIG_PATH, DcExecConfig};
 use crate::request::{DcExecRequest, DcExecVerb};
 use crate::stage::{DcExecRefusal, Stage};
 use answer::{LOGIN_ANSWER_BYTES_MAX, LoginAnswer};
+use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::socket::sockopt::PeerCredentials;
 use nix::sys::socket::{
@@ -91,20 +92,32 @@ fn ask_for_job(config: &DcExecConfig, uid: u32, caller: u32) -> Result<LoginAnsw
     Err(refusal("dcd does not answer on this node; try again later"))
 }
 
+/// The host from which the login comes. The environment has been cleared, but the kernel still shows the one from PAM.
+fn remote_host() -> Vec<u8> {
+    let environment = std::fs::read("/proc/self/environ").unwrap_or_default();
+    let host = environment.split(|byte| *byte == 0).find_map(|entry| entry.strip_prefix(b"PAM_RHOST="));
+    host.unwrap_or_default().to_vec()
+}
+
 fn ask_dcd(path: &Path, uid: u32, caller: u32, deadline: Instant) -> Option<LoginAnswer> {
     let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
     let stream = socket(AddressFamily::Unix, SockType::Stream, flags, None).ok()?;
     connect(stream.as_raw_fd(), &UnixAddr::new(path).ok()?).ok()?;
     // The path is in dcd's directory, and could lead to another service.
     getsockopt(&stream, PeerCredentials).ok().filter(|peer| peer.uid() == caller)?;
-    send(stream.as_raw_fd(), &uid.to_le_bytes(), MsgFlags::MSG_NOSIGNAL).ok()?;
+    let question = [&uid.to_le_bytes()[..], &remote_host()].concat();
+    send(stream.as_raw_fd(), &question, MsgFlags::MSG_NOSIGNAL).ok()?;
     let (mut bytes, mut length) = ([0; LOGIN_ANSWER_BYTES_MAX], 0);
     loop {
         let left = PollTimeout::try_from(deadline.checked_duration_since(Instant::now())?).ok()?;
         poll(&mut [PollFd::new(stream.as_fd(), PollFlags::POLLIN)], left).ok()?;
-        match read(&stream, &mut bytes[length..]).ok()? {
-            0 => return LoginAnswer::parse(std::str::from_utf8(&bytes[..length]).ok()?),
-            count => length += count,
+        match read(&stream, &mut bytes[length..]) {
+            // A dcd that reads only the user's id resets the connection after its answer.
+            Ok(0) | Err(Errno::ECONNRESET) => {
+                return LoginAnswer::parse(std::str::from_utf8(&bytes[..length]).ok()?);
+            }
+            Ok(count) => length += count,
+            Err(_) => return None,
         }
     }
 }

@@ -120,8 +120,8 @@ layouts! { WireFormat;
     enum KillMode: u8, "kill mode" { 1 => Subreaper, 2 => Cgroup1, 3 => Cgroup2 }
     struct SchedulerPosition { history, run, record }
     struct HeldAttempt { subtask, attempt, rank, cpus, devices, ended, from }
-    struct NodeJobList { number, is_complete, jobs; job_numbers }
-    struct JobOnNode { id, task, run, uid, cpus, gpus, mem_bytes, script_memory, number: crate::codec::NotEncoded }
+    struct NodeJobList { number, is_complete, jobs; job_numbers, job_addresses: BoundedList<BoundedList<AddressText>> }
+    struct JobOnNode { id, task, run, uid, cpus, gpus, mem_bytes, script_memory, number: crate::codec::NotEncoded, addresses: crate::codec::NotEncoded }
     struct RankProgress { subtask, attempt, cells, checkpoints }
     struct NodeAddress { name: NodeName, address: AddressText, fingerprint: FingerprintText }
 }

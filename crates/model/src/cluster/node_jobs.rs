@@ -22,6 +22,9 @@ pub struct JobOnNode {
     pub script_memory: Option<ScriptMemory>,
     /// The value of `SLURM_JOB_ID`; 0 if the scheduler is of version 7. It is sent in [`NodeJobList::job_numbers`].
     pub number: u64,
+    /// The addresses of the job's nodes, beginning with its script's; empty if the user has no other job on this node.
+    /// They are sent in [`NodeJobList::job_addresses`].
+    pub addresses: Vec<String>,
 }
 
 /// The answer to [`super::FromNode::ListJobs`].
@@ -35,4 +38,6 @@ pub struct NodeJobList {
     pub jobs: Vec<JobOnNode>,
     /// [`JobOnNode::number`] of each job, or nothing. Since version 8.
     pub job_numbers: Vec<u64>,
+    /// [`JobOnNode::addresses`] of each job, or nothing. Since version 8.
+    pub job_addresses: Vec<Vec<String>>,
 }

@@ -403,6 +403,7 @@ fn cluster_messages_round_trip() {
             is_complete: true,
             jobs: vec![Default::default()],
             job_numbers: Vec::new(),
+            job_addresses: Vec::new(),
         }),
         ToNode::Occupancy(OccupancyOrder::End { number: 1, status: Default::default() }),
     ];

@@ -2,6 +2,7 @@
 //! thread answers dc-exec's PAM steps at a socket, and asks the scheduler for the node's jobs through the event loop.
 
 mod groups;
+mod origin;
 
 use super::{NodeStateDir, WorkerMessage};
 use dc_exec::LoginAnswer;
@@ -28,6 +29,10 @@ const LOGINS_ASK_INTERVAL: Duration = Duration::from_secs(1);
 const IDLE_ASK_INTERVAL: Duration = Duration::from_secs(5);
 /// How long dc-exec, which only root runs at this socket, may take for its question.
 const QUESTION_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long after a login's arrival the names of nodes are still looked up.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
+/// A question has a user's id and a host's name.
+const QUESTION_BYTES_MAX: usize = 4 + 255;
 
 #[derive(Debug)]
 pub enum LoginEvent {
@@ -43,9 +48,11 @@ pub enum LoginEvent {
 struct WaitingLogin {
     socket: UnixStream,
     uid: u32,
+    /// The name or address of the host from which the login comes, or empty.
+    origin: String,
     /// The first question to the scheduler whose answer is newer than this login.
     question: u64,
-    deadline: Instant,
+    arrived: Instant,
 }
 
 #[derive(Debug)]
@@ -108,7 +115,10 @@ impl LoginService {
             events.take().into_iter().for_each(|event| self.on_event(event));
             self.accept_logins();
             let now = Instant::now();
-            self.answer_logins(|login, _| login.deadline <= now, &LoginAnswer::NoScheduler);
+            self.answer_logins(
+                |login, _| login.arrived + SCHEDULER_TIMEOUT <= now,
+                &LoginAnswer::NoScheduler,
+            );
         }
     }
 
@@ -130,9 +140,15 @@ impl LoginService {
 
     fn on_event(&mut self, event: LoginEvent) {
         match event {
-            LoginEvent::Listed(NodeJobList { number, is_complete, mut jobs, job_numbers }, host) => {
+            LoginEvent::Listed(
+                NodeJobList { number, is_complete, mut jobs, job_numbers, job_addresses },
+                host,
+            ) => {
                 for (job, job_number) in jobs.iter_mut().zip(job_numbers) {
                     job.number = job_number;
+                }
+                for (job, addresses) in jobs.iter_mut().zip(job_addresses) {
+                    job.addresses = addresses;
                 }
                 let is_listed =
                     |old: &JobOnNode| jobs.iter().any(|it| JobRunKey::of(it) == JobRunKey::of(old));
@@ -163,9 +179,9 @@ impl LoginService {
                 // Without a free descriptor the listener stays readable.
                 return std::thread::sleep(WAITING_ASK_INTERVAL);
             };
-            if let Ok(uid) = read_question(&socket) {
-                let (question, deadline) = (self.last_question + 1, Instant::now() + SCHEDULER_TIMEOUT);
-                self.waiting.push(WaitingLogin { socket, uid, question, deadline });
+            if let Ok((uid, origin)) = read_question(&socket) {
+                let question = self.last_question + 1;
+                self.waiting.push(WaitingLogin { socket, uid, origin, question, arrived: Instant::now() });
                 self.asked_at = None;
             }
         }
@@ -174,9 +190,12 @@ impl LoginService {
     /// Answers the logins that `is_due` selects, given whether the user has a known job. The others get `refusal`.
     fn answer_logins(&mut self, is_due: impl Fn(&WaitingLogin, bool) -> bool, refusal: &LoginAnswer) {
         for mut login in std::mem::take(&mut self.waiting) {
-            let newest = self.jobs.iter().rfind(|job| job.uid == login.uid).cloned();
-            if is_due(&login, newest.is_some()) {
-                let answer = newest.map_or_else(|| refusal.clone(), |job| self.admit(&job));
+            let own: Vec<_> = self.jobs.iter().filter(|job| job.uid == login.uid).cloned().collect();
+            if is_due(&login, !own.is_empty()) {
+                let answer = match origin::calling_job(own, login.origin, login.arrived + LOOKUP_TIMEOUT) {
+                    Some(job) => self.admit(&job),
+                    None => refusal.clone(),
+                };
                 // dc-exec may have given up.
                 let _ = login.socket.write_all(answer.to_string().as_bytes());
             } else {
@@ -200,10 +219,12 @@ impl LoginService {
     }
 }
 
-/// Reads the id of the user who logs in.
-fn read_question(mut socket: &UnixStream) -> io::Result<u32> {
-    let mut uid = [0; 4];
+/// Reads the id of the user who logs in, and the login's origin. dc-exec sends both in one call.
+fn read_question(mut socket: &UnixStream) -> io::Result<(u32, String)> {
+    let mut bytes = [0; QUESTION_BYTES_MAX];
     socket.set_nonblocking(false)?;
     socket.set_read_timeout(Some(QUESTION_TIMEOUT))?;
-    socket.read_exact(&mut uid).map(|()| u32::from_le_bytes(uid))
+    let length = socket.read(&mut bytes)?;
+    let (uid, origin) = bytes[..length].split_first_chunk().ok_or(io::ErrorKind::UnexpectedEof)?;
+    Ok((u32::from_le_bytes(*uid), String::from_utf8_lossy(origin).into_owned()))
 }

@@ -66,12 +66,14 @@ impl Daemon {
                     self.core.nodes().is_node_ready(node) && self.core.nodes().unreported_nodes().is_empty();
                 let jobs = self.core.nodes().jobs_on_node(node);
                 let mut job_numbers = Vec::new();
+                let mut job_addresses = Vec::new();
                 if self.links.version(node) >= dc_model::VERSION_8 {
                     job_numbers.extend(jobs.iter().map(|job| job.number));
+                    job_addresses = self.links.job_addresses(&self.core, node, &jobs);
                 }
                 self.send_to_node(
                     node,
-                    &ToNode::Jobs(NodeJobList { number, is_complete, jobs, job_numbers }),
+                    &ToNode::Jobs(NodeJobList { number, is_complete, jobs, job_numbers, job_addresses }),
                 );
             }
             FromNode::Heartbeat {

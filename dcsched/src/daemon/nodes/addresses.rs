@@ -6,12 +6,16 @@ use crate::daemon::net::connections::Connections;
 use crate::daemon::net::listeners::SchedulerListeners;
 use dc_model::cluster::ToNode;
 use dc_model::cluster::data::NodeAddress;
+use dc_model::cluster::node_jobs::JobOnNode;
 use dc_model::{Attempt, Tick};
 use dcsched_core::cluster::{Cluster, NodeId};
 
 /// Delay between a node connecting or disconnecting and the broadcast of node addresses, so that a thousand nodes that
 /// register together cause one broadcast.
 const ADDRESS_BROADCAST_DELAY_NS: u64 = 200_000_000;
+
+/// The most addresses in a list of a node's jobs. Each node may ask for its list every second.
+const JOB_ADDRESSES_MAX: usize = 1024;
 
 impl NodeLinks {
     pub fn address_broadcast_due(&self) -> Option<Tick> {
@@ -81,6 +85,22 @@ impl NodeLinks {
             facts.early_peers = Some(due);
             self.send_to_node(connections, node, &self.node_address_list(core, listeners));
         }
+    }
+
+    /// [`JobOnNode::addresses`] of each of a node's jobs.
+    pub fn job_addresses(&self, core: &Cluster, node: NodeId, jobs: &[JobOnNode]) -> Vec<Vec<String>> {
+        let address = |node: &NodeId| match self.node_facts.get(node) {
+            Some(facts) => facts.address.clone(),
+            None => String::new(),
+        };
+        let of_job = |job: &JobOnNode| {
+            if jobs.iter().filter(|other| other.uid == job.uid).nth(1).is_none() {
+                return Vec::new();
+            }
+            let nodes = core.nodes().nodes_of_listed_job(job, node);
+            nodes.iter().take(JOB_ADDRESSES_MAX.div_ceil(jobs.len())).map(address).collect()
+        };
+        jobs.iter().map(of_job).collect()
     }
 
     fn node_address_list(&self, core: &Cluster, listeners: &SchedulerListeners) -> ToNode {

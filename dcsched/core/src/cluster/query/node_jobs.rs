@@ -33,6 +33,28 @@ impl Nodes<'_> {
         }
         jobs
     }
+
+    /// All nodes of a job that is on `node`, beginning with the one where its script or first rank runs.
+    #[must_use]
+    pub fn nodes_of_listed_job(self, job: &JobOnNode, node: NodeId) -> Vec<NodeId> {
+        let tables = self.tables;
+        let id = JobId(job.id);
+        let Some(view) = tables.jobs().get(id) else { return Vec::new() };
+        if !view.is_script() {
+            return view
+                .job()
+                .into_iter()
+                .flat_map(|job| &job.durable().nodes)
+                .copied()
+                .map(NodeId)
+                .collect();
+        }
+        let first = match tables.jobs().placement_of(id, job.task) {
+            Some(placement) => NodeId(placement.node),
+            None => node,
+        };
+        tables.allocations().nodes_of_task_with_lost(id, job.task, first)
+    }
 }
 
 fn shares_on_node(tables: &Tables, id: JobId, node: NodeId) -> impl Iterator<Item = u32> {
@@ -95,6 +117,7 @@ fn scripts_on_node(tables: &Tables, view: &JobView<'_>, node: NodeId) -> Vec<Job
             mem_bytes: 0,
             script_memory,
             number: view.number_of(tables.jobs().decoded_array(id), task),
+            addresses: Vec::new(),
         }
     };
 

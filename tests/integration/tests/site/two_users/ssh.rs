@@ -224,6 +224,17 @@ fn login_goes_to_the_newest_job_of_any_kind() {
     ssh.assert_nothing_is_left();
 }
 
+#[test]
+fn login_goes_to_the_job_of_its_origin() {
+    let Some(ssh) = SshSite::start("ssh from a job's node") else { return };
+    if ssh.site.as_user("ann", "dcinfo").args("-h -o cores").run().stdout.contains("/1\n") {
+        return dc_test_support::skip!("two jobs on a node: there is one core");
+    }
+    let (_older, id) = ssh.hold("ann", "salloc -N 2 --mem 40M");
+    let _newer = ssh.hold("ann", "salloc -w n2 --mem 40M");
+    assert_eq!(ssh.ssh("ann", "echo $SLURM_JOB_ID").run().assert_status(0).stdout.trim(), id);
+}
+
 /// Operators log in without dcd and without dc-exec, and dc-setup removes exactly its lines.
 fn check_operators_and_removal(ssh: &SshSite) {
     let node = ssh.site.net.host(1);
