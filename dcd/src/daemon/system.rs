@@ -258,10 +258,12 @@ impl AgentHost for NodeSystem {
             (ToNode::Occupancy(order), _) => self.on_occupancy_order(order, clock::boottime_ns()),
             (ToNode::Reboot, _) => self.reboot_host(),
             (ToNode::FetchCheckpoints { job }, _) => drop(self.deferred_launches.resumed.insert(job)),
-            (ToNode::Jobs(list), _) => {
+            (ToNode::Jobs(list), _) if list.number == dc_model::cluster::node_jobs::BOOKINGS_QUESTION => {
                 if let Some(guard) = &self.memory_guard {
                     guard.on_listed(&list);
                 }
+            }
+            (ToNode::Jobs(list), _) => {
                 self.notify_logins(LoginEvent::Listed(list, Box::new(self.starter_host())))
             }
             (ToNode::Peers { mut nodes }, _) => {

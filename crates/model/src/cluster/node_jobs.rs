@@ -22,7 +22,13 @@ pub struct JobOnNode {
     pub script_memory: Option<ScriptMemory>,
     /// The value of `SLURM_JOB_ID`; 0 if the scheduler is of version 7. It is sent in [`NodeJobList::job_numbers`].
     pub number: u64,
+    /// The addresses of the job's nodes, beginning with its script's; empty if the user has no other job on this node.
+    /// They are sent in [`NodeJobList::job_addresses`].
+    pub addresses: Vec<String>,
 }
+
+/// The number of the question that asks for [`NodeJobList::bookings`]. The questions about logins count from 1.
+pub const BOOKINGS_QUESTION: u64 = 0;
 
 /// The answer to [`super::FromNode::ListJobs`].
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
@@ -37,4 +43,6 @@ pub struct NodeJobList {
     pub job_numbers: Vec<u64>,
     /// The bytes of the node's memory that each job has booked. Since version 8.
     pub bookings: Vec<(crate::JobUuid, u64)>,
+    /// [`JobOnNode::addresses`] of each job, or nothing. Since version 8.
+    pub job_addresses: Vec<Vec<String>>,
 }

@@ -405,6 +405,7 @@ fn cluster_messages_round_trip() {
             jobs: vec![Default::default()],
             job_numbers: Vec::new(),
             bookings: Vec::new(),
+            job_addresses: Vec::new(),
         }),
         ToNode::Occupancy(OccupancyOrder::End { number: 1, status: Default::default() }),
     ];

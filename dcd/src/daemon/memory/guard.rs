@@ -4,7 +4,7 @@ use super::{MemoryGroups, NodeMemory, orders};
 use crate::daemon::WorkerMessage;
 use dc_exec::MemoryOrder;
 use dc_model::JobUuid;
-use dc_model::cluster::node_jobs::NodeJobList;
+use dc_model::cluster::node_jobs::{BOOKINGS_QUESTION, NodeJobList};
 use dc_starter::client::dc_exec_client::{DcExecClient, DcExecClientError, UserJob};
 use dc_sys::mailbox::Mailbox;
 use std::collections::BTreeMap;
@@ -103,7 +103,7 @@ impl Watch {
             self.asked_at = Instant::now();
             self.given
                 .retain(|job, order| jobs.contains_key(job) && !(order.dies_first && used >= bound / 4));
-            self.event_loop.push(WorkerMessage::ListJobs { number: 0 });
+            self.event_loop.push(WorkerMessage::ListJobs { number: BOOKINGS_QUESTION });
         }
         let booked = match &self.bookings {
             _ if jobs.is_empty() => &Bookings::new(),

@@ -66,14 +66,24 @@ impl Daemon {
                     self.core.nodes().is_node_ready(node) && self.core.nodes().unreported_nodes().is_empty();
                 let jobs = self.core.nodes().jobs_on_node(node);
                 let mut job_numbers = Vec::new();
+                let mut job_addresses = Vec::new();
                 let mut bookings = Vec::new();
-                if self.links.version(node) >= dc_model::VERSION_8 {
-                    job_numbers.extend(jobs.iter().map(|job| job.number));
+                if number == dc_model::cluster::node_jobs::BOOKINGS_QUESTION {
                     bookings = self.core.nodes().memory_bookings(node);
+                } else if self.links.version(node) >= dc_model::VERSION_8 {
+                    job_numbers.extend(jobs.iter().map(|job| job.number));
+                    job_addresses = self.links.job_addresses(&self.core, node, &jobs);
                 }
                 self.send_to_node(
                     node,
-                    &ToNode::Jobs(NodeJobList { number, is_complete, jobs, job_numbers, bookings }),
+                    &ToNode::Jobs(NodeJobList {
+                        number,
+                        is_complete,
+                        jobs,
+                        job_numbers,
+                        bookings,
+                        job_addresses,
+                    }),
                 );
             }
             FromNode::Heartbeat {
