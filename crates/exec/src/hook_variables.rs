@@ -61,5 +61,7 @@ pub fn slurm_command_variables(dir: Option<&Path>) -> Vec<(&'static str, String)
         ("SLURM_SINFO", format!("{dir}/sinfo")),
         ("SLURM_SCONTROL", format!("{dir}/scontrol")),
         ("SQUEUE_CMD", format!("{dir}/squeue")),
+        // NHC takes a process for a rogue unless this is among its ancestors.
+        ("RM_DAEMON_MATCH", "/dc-starter/".to_owned()),
     ]
 }

@@ -1,27 +1,26 @@
 //! The file in which a dcd that is stopped tells the next one about its jobs, for starters that cannot answer then.
 
 use dc_model::JobUuid;
-use dc_model::cluster::node::HeldAttempt;
-use dc_model::codec::ByteLayout;
-use dc_model::wire::WireFormat;
+use dc_model::cluster::node::{FromNode, HeldAttempt};
+use dc_model::codec::{ByteReader, ByteWriter};
 use std::collections::BTreeMap;
 use std::path::Path;
 
-/// The name has the protocol version, because the file has the layout of a message.
-const FILE_NAME: &str = "handover-8";
-
-/// Each job with its number, or 0, and its attempts.
-type Handover = Vec<(JobUuid, (u64, Vec<HeldAttempt>))>;
+/// For each job the file has its number, or 0, and the message that lists its attempts.
+const FILE_NAME: &str = "handover";
 
 /// The file is not synced: a crash of the host ends the starters too.
 pub fn save(state: &Path, jobs: impl Iterator<Item = (JobUuid, Vec<HeldAttempt>)>) {
-    let mut handover = Handover::new();
+    let mut handover = ByteWriter::new();
     for (job, attempts) in jobs {
-        handover.push((job, (crate::job_labels::number_of(job).unwrap_or(0), attempts)));
+        let message = FromNode::Running { job, starter: 0, attempts };
+        handover.u64(crate::job_labels::number_of(job).unwrap_or(0));
+        handover.u8(message.kind());
+        handover.bytes(&message.body());
     }
-    if !handover.is_empty() {
+    if !handover.bytes.is_empty() {
         // Without the file the next dcd waits for the starters.
-        let _ = std::fs::write(state.join(FILE_NAME), WireFormat::to_bytes(&handover));
+        let _ = std::fs::write(state.join(FILE_NAME), handover.bytes);
     }
 }
 
@@ -32,8 +31,10 @@ pub fn take(state: &Path) -> BTreeMap<JobUuid, Vec<HeldAttempt>> {
     if let Ok(bytes) = std::fs::read(&path)
         && std::fs::remove_file(&path).is_ok()
     {
-        let handover: Handover = WireFormat::from_bytes(&bytes).unwrap_or_default();
-        for (job, (number, attempts)) in handover {
+        let mut reader = ByteReader::new(&bytes);
+        while let (Ok(number), Ok(kind), Ok(body)) = (reader.u64(), reader.u8(), reader.bytes())
+            && let Ok(FromNode::Running { job, attempts, .. }) = FromNode::decode(kind, body)
+        {
             if number > 0 {
                 crate::job_labels::remember(job, number);
             }

@@ -39,7 +39,7 @@ impl StarterChannel for StarterControlClient {
     }
 
     fn has_unread(&self) -> bool {
-        dc_host::process::syscalls::has_unread_output(self)
+        dc_host::process::syscalls::has_unread_output(&self.as_fd())
     }
 
     fn next_event(&mut self) -> Result<Option<StarterControlEvent>, StarterDisconnect> {

@@ -106,7 +106,17 @@ fn probe(directory: &Path) -> PathBuf {
         let profile = if directory.ends_with("debug") { "dev" } else { "release" };
         let mut command = Command::new(cargo);
         command.env_remove("CARGO_MANIFEST_DIR"); // This test's; build scripts depend on it.
-        command.args(["build", "--quiet", "-p", "dc-exec", "--example", "probe", "--profile", profile]);
+        command.args([
+            "build",
+            "--locked",
+            "--quiet",
+            "-p",
+            "dc-exec",
+            "--example",
+            "probe",
+            "--profile",
+            profile,
+        ]);
         command.arg("--target-dir").arg(directory.parent().unwrap()).current_dir(env!("CARGO_MANIFEST_DIR"));
         assert!(command.status().unwrap().success(), "{command:?}");
     }

@@ -41,7 +41,7 @@ pub(crate) fn node(node: &SinfoNode, partitions: &[SinfoNodeGroup], cluster: &st
         "reason" => node_reason(node),
         "sockets" => 1,
         "state" => node_state(node),
-        "temporary_disk" => 0,
+        "temporary_disk" => node.tmp_bytes >> 20,
         "threads" => row.cpus_per_core(),
         "tres" => node_tres(row),
         "tres_used" => node_tres_used(row),
