@@ -191,7 +191,8 @@ impl PendingAllocation {
         )?;
         resource_request.detached = is_detached;
         resource_request.tmp_bytes = tmp_bytes;
-        if let Some(text) = tmp_disk::warning(&options, tmp_bytes) {
+        let of_partition = dcrun_commands::batch::policy::partition_warning(&options, &mut connection);
+        for text in tmp_disk::warning(&options, tmp_bytes).into_iter().chain(of_partition) {
             print_error_line(name, &format!("Warning: {text}"));
         }
         let version = connection.version();

@@ -102,10 +102,15 @@ fn expand_brackets(part: &str, hosts_max: usize) -> Result<Vec<String>, HostList
         if names.len().saturating_mul(numbers.len()) > hosts_max {
             return Err(HostListError::TooMany(hosts_max));
         }
-        names = names
-            .iter()
-            .flat_map(|name| numbers.iter().map(move |number| format!("{name}{before}{number}")))
-            .collect();
+        // As in Slurm, the last bracket counts fastest, then the first, the second and so on.
+        let join = |name, number| format!("{name}{before}{number}");
+        let mut longer = Vec::new();
+        if after.contains('[') {
+            numbers.iter().for_each(|number| longer.extend(names.iter().map(|name| join(name, number))));
+        } else {
+            names.iter().for_each(|name| longer.extend(numbers.iter().map(|number| join(name, number))));
+        }
+        names = longer;
         rest = after;
     }
     for name in &mut names {

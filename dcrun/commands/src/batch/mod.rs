@@ -176,6 +176,7 @@ pub fn submit_script(
     request.resource_request.tmp_bytes = tmp_bytes;
     let mut warnings = Vec::from_iter(request::save_by_warning(options));
     warnings.extend(tmp_disk::warning(options, tmp_bytes));
+    warnings.extend(policy::partition_warning(options, &mut connection));
     warnings.extend(dcrun_run::cli::stall::hidden_hang_warning(&request.record.options));
     // Slurm's sbatch says nothing of this, and tools take its standard error for a failure.
     if !options.is_slurm && (options.mem.is_some() || options.mem_per_cpu.is_some()) && !cli.test_only {

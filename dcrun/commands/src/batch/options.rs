@@ -85,8 +85,8 @@ pub struct BatchOptions {
     pub exclude: Option<String>,
     /// Whole nodes
     #[arg(long, action = ArgAction::Set, num_args = 0..=1, require_equals = true, value_name = "user",
-        default_value = "no", default_missing_value = "user", hide_default_value = true, hide_possible_values = true,
-        value_parser = PossibleValuesParser::new(["no", "user", "mcs", "topo"]).map(|word| word != "no"))]
+        default_value = "no", default_missing_value = "exclusive", hide_default_value = true, hide_possible_values = true,
+        value_parser = PossibleValuesParser::new(["no", "exclusive", "user", "mcs", "topo"]).map(|word| word != "no"))]
     pub exclusive: bool,
     /// Memory on each node, for the script and its jobs together
     #[arg(long, value_name = "SIZE")]
@@ -211,7 +211,10 @@ impl BatchOptions {
     pub fn distribution_variables(&self) -> [Option<String>; 2] {
         let size =
             self.distribution.as_deref().and_then(|given| given.strip_prefix("plane=")?.parse::<u32>().ok());
-        [size.map(|_| "plane".to_owned()).or(self.distribution.clone()), size.map(|it| it.to_string())]
+        [
+            size.map(|_| "plane".to_owned()).or(self.distribution.as_deref().map(spell_out_distribution)),
+            size.map(|it| it.to_string()),
+        ]
     }
 
     /// Whether processes get one hardware thread of each core.
@@ -222,6 +225,22 @@ impl BatchOptions {
             (None, None) => false,
         }
     }
+}
+
+/// Replaces each `*` by Slurm's default: block over nodes, cyclic over sockets, and over cores the same as over sockets.
+fn spell_out_distribution(given: &str) -> String {
+    let given = given.to_ascii_lowercase();
+    let (levels, packing) = given.split_at(given.find(',').unwrap_or(given.len()));
+    let mut methods: Vec<&str> = Vec::new();
+    for method in levels.split(':') {
+        methods.push(match (method, &methods[..]) {
+            ("*", []) => "block",
+            ("*", [_]) => "cyclic",
+            ("*", [.., of_sockets]) => *of_sockets,
+            _ => method,
+        });
+    }
+    methods.join(":") + packing
 }
 
 fn parse_hint_option(text: &str) -> Result<String, String> {

@@ -34,3 +34,22 @@ impl PolicyOptions {
             .map_err(CliError::message)
     }
 }
+
+/// Tells somebody at a terminal that `-p` of Slurm's commands chooses nothing at a site without queues.
+pub fn partition_warning(
+    options: &super::options::BatchOptions,
+    connection: &mut dc_client::SchedulerConnection,
+) -> Option<String> {
+    let name = options.queue.as_deref()?;
+    if !options.is_slurm
+        || name == dc_model::slurm::DEFAULT_PARTITION
+        || !std::io::IsTerminal::is_terminal(&std::io::stderr())
+    {
+        return None;
+    }
+    let (queues, _) = connection.queues_and_shares().ok()?;
+    if queues.iter().any(|queue| !queue.name.is_empty()) {
+        return None;
+    }
+    Some(format!("this site has no partitions, so -p {name} is only a label"))
+}

@@ -166,6 +166,8 @@ fn cancel_selected_jobs(cli: &ScancelCli, printer: &mut CommandPrinter<'_>) -> R
         let selection =
             JobDetailFilter { names: cli.name.iter().cloned().collect(), ..JobDetailFilter::default() };
         let mut jobs = job::fetch_job_rows(&mut connection, setup.clone(), selection, ids)?;
+        // Slurm does not ask about a job that is ending.
+        jobs.retain(|job| !cli.interactive || job.state != super::state::COMPLETING);
         found.extend(jobs.iter().map(|job| job.detail.id));
         jobs.retain(|job| {
             uids.as_ref().is_none_or(|uids| uids.contains(&job.detail.uid))

@@ -121,7 +121,13 @@ pub(crate) fn run(cli: ScontrolCli, printer: &mut CommandPrinter<'_>) -> Result<
                     }
                 }
             }
-            change(printer, &jobs, "", operation)
+            let status = change(printer, &jobs, "", operation)?;
+            if status == 0 && command == "requeue" && std::io::IsTerminal::is_terminal(&std::io::stderr()) {
+                printer.print_error(
+                    "Warning: in dc a requeued job may start again at once: requeuehold makes it wait",
+                )?;
+            }
+            Ok(status)
         }
         Some("top") => {
             // Each job goes before all others, so the first must be the last to move.

@@ -272,6 +272,7 @@ impl SqueueCli {
         if self.noconvert {
             jobs.iter_mut().for_each(|job| job.unit = SlurmSizeUnit::Native);
         }
+        raise_jobs_moved_to_the_top(&mut jobs);
         jobs.sort_by_key(|job| (job.detail.id, job.single_task_index()));
         match sort {
             Some(sort) => jobs = sort.sort_rows(jobs, job_fields::numeric_sort_key),
@@ -325,6 +326,24 @@ impl SqueueCli {
             );
         }
         self.print_rows(&format, &steps, &setup.name, printer)
+    }
+}
+
+/// Shows a job that `scontrol top` has moved with a priority above the other waiting jobs of its user.
+fn raise_jobs_moved_to_the_top(jobs: &mut [SlurmJobRow]) {
+    let is_moved = |job: &SlurmJobRow| job.state == PENDING && job.detail.resource_request.top_rank > 0;
+    if !jobs.iter().any(is_moved) {
+        return;
+    }
+    let mut highest = std::collections::BTreeMap::new();
+    for job in jobs.iter().filter(|job| job.state == PENDING) {
+        let of_user = highest.entry((job.detail.uid, job.partition().to_owned())).or_insert(0);
+        *of_user = job.priority().max(*of_user);
+    }
+    for job in jobs.iter_mut().filter(|job| is_moved(job)) {
+        let priority = highest[&(job.detail.uid, job.partition().to_owned())];
+        let detail = std::rc::Rc::make_mut(&mut job.detail);
+        detail.priority = priority + u64::from(detail.resource_request.top_rank);
     }
 }
 

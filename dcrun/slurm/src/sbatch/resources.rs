@@ -109,6 +109,11 @@ pub(crate) fn values_without_effect(matches: &ArgMatches, options: &BatchOptions
             unused.push(format!("--gres-flags={flag}"));
         }
     }
+    if let Some(hint) = &options.hint
+        && (hint == "multithread") == options.uses_one_thread_per_core()
+    {
+        unused.push(format!("--hint={hint} beside --threads-per-core"));
+    }
     if matches!(&options.gpu_bind, Some(method) if method.starts_with("verbose")) {
         unused.push("--gpu-bind=verbose".to_owned());
     }

@@ -1,5 +1,6 @@
 //! Slurm's commands as dc provides them, and dc inside a real Slurm.
 
+mod details;
 mod from_slurm;
 mod inside_slurm;
 mod near_nodes;

@@ -1,0 +1,45 @@
+//! Small things in which dc answers as Slurm 22.05 does, or says at a terminal that it differs.
+
+use dc_integration::one_host_cluster::OneHostCluster;
+
+/// The words that a script prints. It runs in a job, which has Slurm's commands.
+fn output(script: &str) -> String {
+    let cluster = OneHostCluster::start();
+    cluster.run("dcbatch", &["-W", "-o", "out", "--wrap", script]);
+    Vec::from_iter(std::fs::read_to_string(cluster.path("out")).unwrap().split_whitespace()).join(" ")
+}
+
+#[test]
+fn lists_and_variables_are_spelled_as_in_slurm() {
+    let script = "scontrol show hostnames a[0-1]b[2-3]c[4-5] | sed -n 2,5p
+        for method in '*:*' '*:block:*' '*,Pack'; do srun -m $method printenv SLURM_DISTRIBUTION; done
+        sacct -lP | head -n 1 | cut -d '|' -f 24,54-";
+    assert_eq!(
+        output(script),
+        "a0b2c5 a1b2c4 a1b2c5 a0b3c4 block:cyclic block:block:block block,pack State|TRESUsageOutTot"
+    );
+}
+
+#[test]
+fn a_job_at_the_top_is_listed_first() {
+    let script = "for job in 2 3 4; do sbatch -Q -N 2 --exclusive --wrap true; done; scontrol top 4; squeue -h -t PD -o %i";
+    assert_eq!(output(script), "4 2 3");
+}
+
+#[test]
+fn scancel_does_not_ask_about_a_job_that_is_ending() {
+    let script = "sbatch -Q --wrap 'trap \"\" TERM; touch begun; until [ -e go ]; do sleep 0.05; done'
+        until [ -e begun ]; do sleep 0.05; done; scancel 2; scancel -i 2; echo $?; touch go";
+    assert_eq!(output(script), "scancel: error: Kill job error on job id 2: Invalid job id specified 1");
+}
+
+#[test]
+fn differences_are_said_at_a_terminal() {
+    let said = output(
+        "script -qc 'sbatch -W -p none --hint=multithread --threads-per-core=1 --wrap true
+        scontrol requeue 2; sacct -o MaxVMSize' /dev/null",
+    );
+    for part in ["only a label", "--hint=multithread beside", "again at once", "sacct: "] {
+        assert!(said.contains(part), "{part}: {said}");
+    }
+}
