@@ -12,7 +12,7 @@ import time
 import warnings
 from typing import Any, Callable, Dict, List, Set
 
-from . import _filters, _logs
+from . import _caches, _filters, _logs
 from ._context import Context
 
 
@@ -80,13 +80,14 @@ def current() -> Context:
     directory = _getcwd(_buffer, 4096)
     has_handlers = len(logging.root.handlers) > 0
     decimals = _decimals.pickled() if "decimal" in sys.modules else b""
-    has_changed = _is_outdated or decimals != known.decimals or warnings.filters != _warning_filters
+    has_changed = _is_outdated or decimals != known.decimals or warnings.filters != _warning_filters or _caches.clearings != known.cache_clearings
     if has_changed or not _probe._cache or sys.path != _path or directory != known.directory or has_handlers != known.has_root_handlers:
         _is_outdated, _path, _imports.loaded = False, list(sys.path), set(sys.modules.copy())
         _probe.isEnabledFor(logging.INFO)
         path = [entry for entry in _path if isinstance(entry, str)]
         _warning_filters = list(warnings.filters)
-        new = Context(path, directory, _logs.levels(), has_handlers, _imports.reloads, known.cell, _filters.describe(), decimals, {})
+        clearings = dict(_caches.clearings)
+        new = Context(path, directory, _logs.levels(), has_handlers, _imports.reloads, known.cell, _filters.describe(), decimals, {}, clearings)
         known = _known = known if new == known else new
     return known
 

@@ -36,6 +36,7 @@ class Context(NamedTuple):
     # A pickle of the context of `decimal`. It is empty while the caller has the default one.
     decimals: bytes
     settings: Dict[str, Setting]
+    cache_clearings: Dict[Tuple[str, str], int] = {}
 
     def apply(self, before: Optional[Context]) -> None:
         """In a worker. What a task has changed stays, unless the caller changes the same."""
@@ -50,6 +51,10 @@ class Context(NamedTuple):
             _filters.apply(self.warning_filters, filters)
         if self.decimals != (b"" if before is None else before.decimals):
             self.apply_decimals()
+        if before is not None and self.cache_clearings != before.cache_clearings:
+            from . import _caches
+
+            _caches.apply(self.cache_clearings, before.cache_clearings)
 
     def apply_decimals(self) -> None:
         """Each thread has a context of its own."""

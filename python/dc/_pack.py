@@ -18,7 +18,7 @@ import types
 from concurrent.futures import Future
 from typing import Any, Callable, Dict, Iterable, List, Optional, Set, Tuple
 
-from . import _generators, _memmaps, _proxies, _unpack
+from . import _caches, _generators, _memmaps, _proxies, _unpack
 from ._frames import PIECE
 from ._unpack import ENVELOPE, Body, Definitions, Reference
 from ._watch import LRU_CACHE as LRU_CACHE
@@ -122,6 +122,7 @@ class _ScriptPickler(cloudpickle.CloudPickler):  # type: ignore[misc]
     def reducer_override(self, obj: Any) -> Any:
         cached: Any = obj
         if isinstance(obj, LRU_CACHE) and cached.__module__ == "__main__":
+            _caches.watch(cached)
             typed = sys.version_info >= (3, 9) and cached.cache_parameters()["typed"]
             return _unpack.cached_function, (cached.__wrapped__, cached.cache_info().maxsize, typed)
         return super().reducer_override(obj)

@@ -7,7 +7,7 @@ import threading
 import types
 from typing import Any, Dict, List, Optional, Set, Tuple
 
-from . import _sources
+from . import _caches, _sources
 from ._context import Context, Setting
 from ._globals import Dependencies, Globals, is_imported
 from ._own_modules import Fingerprint, attributes_of, contents_of, is_own_source
@@ -139,7 +139,8 @@ class ModuleSettings:
         for name, module in self._modules.items():
             values, owners = attributes_of(module)
             for owner in owners:
-                watch.add_shallow(namespace_of(owner), is_namespace=True)
+                for member in watch.add_shallow(namespace_of(owner), is_namespace=True):
+                    _caches.watch(member)
             for key, value in values.items():
                 try:
                     attribute = self._look_at(key, value, self._sources[name])

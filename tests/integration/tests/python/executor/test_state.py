@@ -124,6 +124,28 @@ class State(test_scripts.ScriptCase):
         self.assertEqual(out, "6 6\n", err)
         self.assertIn("lazy.DONE differs", err)
 
+    def test_workers_clear_the_caches_that_the_caller_clears(self) -> None:
+        (self.place / "own.py").write_text("import functools\nSCALE = 2\n@functools.lru_cache\ndef read(): return SCALE")
+        script = """
+            import functools, own
+            @functools.lru_cache
+            def read(): return SCALE
+            @functools.lru_cache
+            def kept(): return SCALE
+            class Model:
+                @staticmethod
+                @functools.lru_cache
+                def read(): return SCALE
+            def look(): return read(), Model.read(), own.read(), kept()
+            pool = Executor(1)
+            for SCALE in (2, 3, 4):
+                own.SCALE = SCALE
+                for cached in (read, Model.read, own.read):
+                    cached.cache_clear()
+                print(*pool.submit(look).result())
+        """
+        self.prints(script, "2 2 2 2 | 3 3 3 2 | 4 4 4 2")
+
     def test_a_small_pool_uses_idle_cores(self) -> None:
         script = """
             def cores(): return len(os.sched_getaffinity(0)), os.environ["OMP_NUM_THREADS"], "OMP_PLACES" in os.environ
