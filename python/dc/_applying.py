@@ -5,6 +5,7 @@ from __future__ import annotations
 import pickle
 import sys
 import types
+from contextlib import suppress
 from typing import Any, Callable, Dict, List, Optional
 
 from . import _unpack
@@ -78,15 +79,17 @@ class WorkerSettings:
                 continue
             self._seen[key] = setting
             if setting.checksum is None:
-                differs = bool(setting.definitions) or imported.get(key) is not None
+                differs = setting.is_deleted or bool(setting.definitions) or imported.get(key) is not None
             else:
                 differs = key in self._replaced or setting.checksum != imported.get(key)
             if differs:
                 self._apply(key, setting)
 
     def _apply(self, key: str, setting: Setting) -> None:
+        if setting.is_deleted:
+            return self._delete(key)
         if not setting.definitions:
-            return self._warn(key, "the module computes it, and tasks keep that value; assign it in the script to send it")
+            return self._warn(key, "the module computes it, and tasks keep that value; assign or delete it in the script to change that")
         try:
             _unpack.define(pickle.loads(setting.definitions))
             part = _unpack.defined[key]
@@ -99,6 +102,13 @@ class WorkerSettings:
             _unpack.functions.clear()
         except Exception as error:
             self._warn(key, f"it could not be set: {error!r}")
+
+    def _delete(self, key: str) -> None:
+        with suppress(AttributeError, KeyError):  # This process lacks it too.
+            owner, name = _unpack.owner_of(key)
+            self._replaced.setdefault(key, vars(owner)[name])
+            delattr(owner, name)
+            _unpack.functions.clear()
 
     def _withdraw(self, key: str) -> None:
         """The caller has deleted an attribute that it had added, or has put back the module's own function."""

@@ -20,6 +20,7 @@ class Setting(NamedTuple):
     definitions: bytes
     # Whether those have the contents of the object that an import makes, and not another object.
     is_in_place: bool
+    is_deleted: bool = False
 
 
 class Context(NamedTuple):

@@ -85,6 +85,9 @@ class ModuleSettings:
         self._sources: Dict[str, _sources.Source] = {}
         self._assigned: Set[str] = set()
         self._mentioned: Set[str] = set()
+        self._deleted: Set[str] = set()
+        # These attributes have existed at some scan.
+        self._existed: Set[str] = set()
         self._module_count = 0
         self._reloads = 0
         self._watch = Watch()
@@ -106,6 +109,7 @@ class ModuleSettings:
                 self._reloads = context.reloads
                 self._attributes = {}
                 self._modules = {}
+                self._existed = set()
             if self._find_modules() or not self._holds():
                 self._scan()
             with_settings = context._replace(settings=self._settings)
@@ -134,10 +138,13 @@ class ModuleSettings:
         for source in (*self._sources.values(), *_script_sources()):
             self._assigned |= source.assigned
             self._mentioned |= source.mentioned
+            self._deleted |= source.deleted
         watch = Watch()
         attributes = {}
+        absent = {}
         for name, module in self._modules.items():
             values, owners = attributes_of(module)
+            absent.update(self._absent(name, owners))
             for owner in owners:
                 for member in watch.add_shallow(namespace_of(owner), is_namespace=True):
                     _caches.watch(member)
@@ -154,11 +161,27 @@ class ModuleSettings:
         self._attributes = attributes
         self._refer()
         settings = _Held({key: self._pack(key, attribute) for key, attribute in attributes.items()})
+        settings.update(absent)
         settings.blobs = [blob for attribute in attributes.values() for blob in attribute.blobs]
         self._settings = settings
         self._dependencies = [attribute.dependencies for attribute in attributes.values() if attribute.dependencies]
         self._watch = watch
         self._thorough_scans = max(self._thorough_scans - 1, 0)
+
+    def _absent(self, module: str, owners: Tuple[Any, ...]) -> Dict[str, Setting]:
+        """Returns settings for what the module's text binds and the caller lacks. Its import may never have bound that."""
+        source = self._sources[module]
+        namespaces = {owner.__qualname__ if isinstance(owner, type) else "": vars(owner) for owner in owners}
+        absent = {}
+        for path in source.bound:
+            owner, _, name = path.rpartition(".")
+            key = f"{module}:{path}"
+            if name in namespaces.get(owner, ()):
+                self._existed.add(key)
+            elif owner in namespaces:
+                is_deleted = name in self._deleted or key in self._existed and name not in source.internal
+                absent[key] = Setting(None, b"", False, is_deleted)
+        return absent
 
     def _is_internal(self, path: str, source: _sources.Source) -> bool:
         """Whether an attribute may describe the caller's process, and is not known to be a setting."""
@@ -171,7 +194,8 @@ class ModuleSettings:
         path = key.partition(":")[2]
         known = self._attributes.get(key)
         if known is None:
-            is_assigned = path.rpartition(".")[2] in self._assigned
+            was_deleted = key in self._settings and self._settings[key].is_deleted
+            is_assigned = was_deleted or path.rpartition(".")[2] in self._assigned
             origin = source.imported.get(path)
             if origin and origin not in self._modules and not is_assigned and not callable(value):
                 # It is the state of an installed package, such as `sys.path`.

@@ -18,6 +18,10 @@ class Source:
         self.assigned: Set[str] = set()
         # Those that its functions assign for their own ends, such as a flag that says that this process is initialised.
         self.internal: Set[str] = set()
+        # These are the attributes of any module or class that this text deletes, by their last names.
+        self.deleted: Set[str] = set()
+        # These are the attributes that an import of the module may bind.
+        self.bound: Set[str] = set()
         # The module's attributes whose values may depend on the process, such as the name of the host.
         self.computed: Set[str] = set()
         # Those of them that hold the result of a call, such as a dict with a temporary directory.
@@ -43,12 +47,14 @@ class Source:
             self.mentioned.add(node.name)
         elif isinstance(node, ast.Attribute):
             self.mentioned.add(node.attr)
-            if isinstance(node.ctx, ast.Store) and getattr(node.value, "id", "") not in ("self", "cls"):
-                self.assigned.add(node.attr)
+            if not isinstance(node.ctx, ast.Load) and getattr(node.value, "id", "") not in ("self", "cls"):
+                names = self.assigned if isinstance(node.ctx, ast.Store) else self.deleted
+                names.add(node.attr)
         elif isinstance(node, _FUNCTIONS):
             self._read_function(node)
-        elif isinstance(node, ast.Call) and getattr(node.func, "id", "") == "setattr":
-            self.assigned.update(str(name.value) for name in node.args[1:2] if isinstance(name, ast.Constant))
+        elif isinstance(node, ast.Call) and getattr(node.func, "id", "") in ("setattr", "delattr"):
+            names = self.assigned if getattr(node.func, "id") == "setattr" else self.deleted
+            names.update(str(name.value) for name in node.args[1:2] if isinstance(name, ast.Constant))
 
     def _read_function(self, function: Any) -> None:
         """A setting is what a function copies from an argument, without a condition."""
@@ -66,6 +72,8 @@ class Source:
 
     def _read_body(self, body: List[ast.stmt], prefix: str) -> None:
         for statement in body:
+            if isinstance(statement, (ast.ClassDef, ast.FunctionDef, ast.AsyncFunctionDef)):
+                self.bound.add(prefix + statement.name)
             if isinstance(statement, ast.ClassDef):
                 self._read_body(statement.body, f"{prefix}{statement.name}.")
             elif not isinstance(statement, _FUNCTIONS):
@@ -78,6 +86,8 @@ class Source:
                 module = "" if node.level else node.module or ""
                 self.imported.update({prefix + (alias.asname or alias.name): module for alias in node.names})
         names = {prefix + node.id for node in nodes if isinstance(node, ast.Name) and isinstance(node.ctx, ast.Store)}
+        self.bound |= names
+        self.bound.update(prefix + (node.asname or node.name) for node in nodes if isinstance(node, ast.alias))
         if not isinstance(statement, (ast.Assign, ast.AnnAssign)):
             self.computed |= names
         elif statement.value is not None:

@@ -146,6 +146,24 @@ class State(test_scripts.ScriptCase):
         """
         self.prints(script, "2 2 2 2 | 3 3 3 2 | 4 4 4 2")
 
+    def test_a_deleted_attribute_is_deleted_or_named(self) -> None:
+        (self.place / "own.py").write_text("EARLY = LATE = HIDDEN = 1\ndef hook(): pass\nclass Model: rate = 1")
+        script = """
+            import own
+            def look(): return [name for name in ("EARLY", "LATE", "hook", "rate") if name in dir(own) + dir(own.Model)]
+            hook = own.hook
+            del own.EARLY, own.hook, own.Model.rate, vars(own)["HIDDEN"]
+            pool = Executor(1)
+            print(pool.submit(look).result())
+            del vars(own)["LATE"]
+            print(pool.submit(look).result())
+            vars(own).update(EARLY=1, hook=hook)
+            print(pool.submit(look).result())
+        """
+        out, err = self.start(script).communicate(timeout=DEADLINE)
+        self.assertEqual(out.splitlines(), ["['LATE']", "[]", "['EARLY', 'hook']"], err)
+        self.assertEqual([line.split()[1] for line in err.splitlines() if "differs" in line], ["own.HIDDEN"])
+
     def test_a_small_pool_uses_idle_cores(self) -> None:
         script = """
             def cores(): return len(os.sched_getaffinity(0)), os.environ["OMP_NUM_THREADS"], "OMP_PLACES" in os.environ
