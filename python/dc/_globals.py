@@ -12,9 +12,9 @@ import sys
 import threading
 import types
 from concurrent.futures import Future
-from typing import Any, Dict, Iterable, Iterator, List, NamedTuple, Optional, Set, Tuple
+from typing import Any, Callable, Dict, Iterable, Iterator, List, NamedTuple, Optional, Set, Tuple
 
-from . import _pack, _unpack
+from . import _pack, _unpack, _views
 from ._frames import PIECE
 from ._pack import Blob, Packed, Pickled, Store, main_globals
 from ._unpack import ENVELOPE, Definitions, Reference
@@ -69,6 +69,7 @@ class _Global:
         self.names: List[str] = []
         self.missing_modules: Set[str] = set()
         self.has_script_objects = False
+        self.arrays_by_owner: Dict[int, List[Any]] = {}
 
     def parts(self) -> List[_Part]:
         return [] if self.part is None else [self.part, *self.part.ancestors]
@@ -141,7 +142,8 @@ def _shareable(pickled: Pickled) -> Dict[int, Tuple[int, Any]]:
 class Globals:
     """Packs values with the globals that they need. It is for any thread."""
 
-    def __init__(self, store: Store) -> None:
+    def __init__(self, store: Store, warn: Callable[[str], None]) -> None:
+        self._warn = warn
         self._store = store
         self._lock = threading.RLock()
         self._numbers = itertools.count()
@@ -319,7 +321,21 @@ class Globals:
         self._is_unchanged[name] = True
         if is_new and ":" not in name:
             self._forget([other for other in self._known.keys() - main_globals().keys() if ":" not in other])
+        if ":" not in name:
+            known.arrays_by_owner = _views.by_owner(known.watch.arrays())
+            self._warn_of_views(known)
         return known
+
+    def _warn_of_views(self, new: _Global) -> None:
+        groups: Dict[int, List[Tuple[str, Any]]] = {}
+        for name, known in self._known.items() if new.arrays_by_owner else ():
+            if known.value is self._value(name):
+                for owner in known.arrays_by_owner.keys() & new.arrays_by_owner.keys():
+                    groups.setdefault(owner, []).extend((name, array) for array in known.arrays_by_owner[owner])
+        for group in groups.values():
+            for pair in _views.overlaps(group):
+                names = " and ".join(map(repr, sorted(set(pair))))
+                self._warn(f"arrays in {names} share memory, but tasks get separate copies: if a task writes to one, take the view in the task")
 
     def _pickle(self, name: str, known: _Global) -> None:
         value = known.value

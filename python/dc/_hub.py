@@ -69,7 +69,8 @@ class Hub(Backend):
 
         self._outbox = _frames.Outbox()
         self._blobs = Blobs(self._outbox.tell, self.soon)
-        self._globals = Globals(self._blobs.store)
+        self._output = TaskOutput(lambda error: self._break(BrokenProcessPool(f"cannot write the output of a task: {error}"), error))
+        self._globals = Globals(self._blobs.store, self._output.warn)
         self._settings = ModuleSettings(self._globals)
         self._initializer = Call("initializer", self._settings.add_to(_changes.watch(_on_interrupt)))
         if initializer is not None:
@@ -78,7 +79,6 @@ class Hub(Backend):
             self._initializer.data = CALL.pack(len(function[0])) + function[0] + arguments[0]
             self._initializer.blobs = function[1] + arguments[1]
 
-        self._output = TaskOutput(lambda error: self._break(BrokenProcessPool(f"cannot write the output of a task: {error}"), error))
         self._workers = Workers(self._outbox, self._output.warn)
         large = LargeResults(self._outbox.tell)
         self._dispatcher = Dispatcher(self._workers, large, calls_max)

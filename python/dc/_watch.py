@@ -180,6 +180,10 @@ class Watch:
             self._keys += keys
         return members
 
+    def arrays(self) -> List[Any]:
+        kind = getattr(sys.modules.get("numpy"), "ndarray", ())
+        return [array for array, _ in self._arrays] + [value for value in self.opaque if issubclass(type(value), kind)]
+
     def include(self, other: Watch) -> None:
         """One watch of many objects is quicker than many watches."""
         self.opaque += other.opaque

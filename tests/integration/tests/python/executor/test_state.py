@@ -2,6 +2,10 @@
 
 from __future__ import annotations
 
+import importlib.util
+import re
+import unittest
+
 import test_scripts
 from support import DEADLINE
 
@@ -163,6 +167,22 @@ class State(test_scripts.ScriptCase):
         out, err = self.start(script).communicate(timeout=DEADLINE)
         self.assertEqual(out.splitlines(), ["['LATE']", "[]", "['EARLY', 'hook']"], err)
         self.assertEqual([line.split()[1] for line in err.splitlines() if "differs" in line], ["own.HIDDEN"])
+
+    @unittest.skipUnless(importlib.util.find_spec("numpy"), "needs numpy")
+    def test_globals_that_share_memory_are_named(self) -> None:
+        script = """
+            import numpy
+            whole = alias = numpy.zeros(100_000)
+            left, right = numpy.zeros((4, 2)).T
+            field = numpy.zeros(4)
+            parts = {"inner": field[1:3]}
+            pool = Executor(1)
+            for field[1] in (1, 2):
+                print(pool.submit(lambda: whole[0] + alias[0] + left[0] + right[0] + field[1] + parts["inner"][0]).result())
+        """
+        out, err = self.start(script).communicate(timeout=DEADLINE)
+        self.assertEqual(out, "2.0\n4.0\n", err)
+        self.assertEqual(re.findall("arrays in (.*) share memory", err), ["'field' and 'parts'"])
 
     def test_a_small_pool_uses_idle_cores(self) -> None:
         script = """
