@@ -14,7 +14,7 @@ import gc
 import operator
 import sys
 import types
-from itertools import chain
+from itertools import chain, starmap
 from typing import Any, Callable, Dict, Iterable, List, Set, Tuple
 
 LRU_CACHE = type(functools.lru_cache()(len))
@@ -46,6 +46,7 @@ _ARRAY_BYTES_MAX = 1 << 18
 # Up to Python 3.12 a dict counts its changes in the field after its length (PEP 509).
 _DICTS_HAVE_VERSIONS = sys.version_info < (3, 13) and sys.maxsize > 1 << 32
 _VERSION_OFFSET = object.__basicsize__ + 8
+_HAS_GIL = "t" not in sys.abiflags
 # This stands between containers, so that a member that moves from one to the next is noticed.
 _SEPARATOR = [object()]
 
@@ -105,6 +106,30 @@ def _addresses(objects: Tuple[Any, ...]) -> bytes:
     return ctypes.string_at(id(objects) + tuple.__basicsize__, tuple.__itemsize__ * len(objects))
 
 
+@functools.lru_cache(maxsize=None)
+def _memcmp() -> Any:
+    import ctypes
+
+    # Unlike CDLL, this keeps the GIL during a call.
+    return ctypes.PyDLL(None).memcmp
+
+
+def _list_comparisons(container: List[Any], members: Tuple[Any, ...]) -> List[Tuple[Any, ...]]:
+    """Returns arguments for memcmp that compare a list's length, and then its array of pointers, with those of the tuple.
+
+    The second reads wherever the array is at that time, so it may run only if the first has just found no difference.
+    """
+    import ctypes
+
+    word = tuple.__itemsize__
+    length_offset = object.__basicsize__
+    length = ctypes.c_void_p(id(container) + length_offset)
+    known_length = ctypes.c_void_p(id(members) + length_offset)
+    array = ctypes.c_void_p.from_address(id(container) + length_offset + word)
+    known_array = ctypes.c_void_p(id(members) + tuple.__basicsize__)
+    return [(length, known_length, ctypes.c_size_t(word)), (array, known_array, ctypes.c_size_t(word * len(members)))]
+
+
 class Watch:
     """Begins empty, and takes each object as it is when it is added."""
 
@@ -118,7 +143,8 @@ class Watch:
         self._keys: List[Any] = []
         self._addresses = b""
         self._versions: List[Tuple[Any, int, Any]] = []
-        self._long_lists: List[Tuple[List[Any], bytes, Any]] = []
+        self._long_lists: List[Tuple[List[Any], Tuple[Any, ...]]] = []
+        self._comparisons: List[Tuple[Any, ...]] = []
         self._arrays: List[Tuple[Any, Any]] = []
 
     def add(self, values: Iterable[Any], is_fixed: Callable[[Any], bool]) -> None:
@@ -161,8 +187,10 @@ class Watch:
     def add_shallow(self, container: Any, is_namespace: bool = False) -> List[Any]:
         """Watches which members it has, and returns them."""
         members = gc.get_referents(container)
-        if type(container) is list and len(members) >= _LONG:
-            self._long_lists.append((container, _addresses(tuple(container)), members))
+        if _HAS_GIL and type(container) is list and len(members) >= _LONG:
+            known = tuple(container)
+            self._long_lists.append((container, known))
+            self._comparisons += _list_comparisons(container, known)
             return members
         # The collector leaves out keys that are strings.
         keys = list(dict.keys(container)) if isinstance(container, dict) else []
@@ -194,6 +222,7 @@ class Watch:
         self._keys += other._keys
         self._versions += other._versions
         self._long_lists += other._long_lists
+        self._comparisons += other._comparisons
         self._arrays += other._arrays
         self._addresses = b""
 
@@ -212,9 +241,9 @@ class Watch:
         return True
 
     def _has_same_data(self) -> bool:
-        for container, addresses, _ in self._long_lists:
-            if _addresses(tuple(container)) != addresses:
-                return False
+        # No bytecode runs between these comparisons, so no other thread can shorten a list meanwhile.
+        if self._comparisons and any(starmap(_memcmp(), self._comparisons)):
+            return False
         for array, state in self._arrays:
             if _array_state(array) != state:
                 return False

@@ -184,6 +184,20 @@ class State(test_scripts.ScriptCase):
         self.assertEqual(out, "2.0\n4.0\n", err)
         self.assertEqual(re.findall("arrays in (.*) share memory", err), ["'field' and 'parts'"])
 
+    def test_every_change_to_a_long_bound_list_is_undone(self) -> None:
+        script = """
+            import functools
+            def use(table, change, index):
+                seen = len(table), repr(table[-1:])
+                if index > 2:
+                    exec(change)
+                return seen
+            pool = Executor(1)
+            changes = "table[-1] = 999.0", "table.clear()", "table *= 100", "table.pop()", "table.reverse()"
+            print({seen for change in changes for seen in pool.map(functools.partial(use, list(range(1000)), change), range(9))})
+        """
+        self.prints(script, "{(1000, '[999]')}")
+
     def test_a_small_pool_uses_idle_cores(self) -> None:
         script = """
             def cores(): return len(os.sched_getaffinity(0)), os.environ["OMP_NUM_THREADS"], "OMP_PLACES" in os.environ
