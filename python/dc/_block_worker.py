@@ -19,6 +19,7 @@ from typing import Any, BinaryIO, Callable, Dict, Iterator, List, Optional, Sequ
 
 from ._block_call import BlockCaller, Call, Windows
 from ._block_check import EdgeCheck
+from ._block_imports import defer_dask
 from ._block_pieces import SLAB_BYTES, Box, Piece, bounding_box, box_shape, sync, whole_box
 from ._block_settings import follow_settings
 from ._block_task import as_dataset, dcspool, numpy, read_task, xarray
@@ -186,6 +187,7 @@ class _Worker:
 def main() -> None:
     # The modules stay to the end, so no collection needs to visit them.
     gc.freeze()
+    defer_dask()
     directory = Path(sys.argv[1])
     try:
         follow_settings(directory)

@@ -4,6 +4,7 @@ Run by science.rs, in an empty directory. DC_MAP_CASES multiplies the number of 
 """
 
 import decimal
+import importlib.util
 import json
 import os
 import pickle
@@ -235,6 +236,18 @@ class Jobs(Case):
             tuning: Any = __import__("tuning")
             tuning.GAIN = 5
             assert_allclose(dc.map_blocks(lambda block: block * tuning.GAIN * decimal.getcontext().prec, field(), workers=1), field() * 10)
+
+    def test_a_worker_imports_dask_only_for_a_function_that_uses_it(self) -> None:
+        if importlib.util.find_spec("dask") is None:
+            self.skipTest("needs Dask")
+
+        def lazily(block: Any) -> Any:
+            doubled = block.chunk() * 2
+            assert "dask.array<" in repr(doubled.to_dataset(name="doubled"))
+            return doubled
+
+        assert_allclose(dc.map_blocks(lambda block: block * 2 + ("dask" in sys.modules), field(), workers=1), field() * 2)
+        assert_allclose(dc.map_blocks(lazily, field(), workers=1), field() * 2)
 
     def test_the_store_of_a_variable_is_not_replaced(self) -> None:
         field().to_zarr("own.zarr", consolidated=False)
