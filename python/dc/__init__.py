@@ -8,6 +8,7 @@
 
 from __future__ import annotations
 
+import gc
 from typing import TYPE_CHECKING
 
 # `import *` leaves map_blocks out, which needs xarray.
@@ -29,6 +30,12 @@ else:
             return _blocks.map_blocks
         if name not in __all__:
             raise AttributeError(f"module 'dc' has no attribute {name!r}")
-        from . import _calls, _executor
-
+        # The imports leave little garbage, and searching for it would slow the start of a pool.
+        was_collecting = gc.isenabled()
+        gc.disable()
+        try:
+            from . import _calls, _executor
+        finally:
+            if was_collecting:
+                gc.enable()
         return getattr(_calls if name == "WorkerDied" else _executor, name)

@@ -10,7 +10,7 @@ from typing import Any, Callable, Dict, List, Optional
 
 from . import _unpack
 from ._context import Setting
-from ._own_modules import Fingerprint, attributes_of, is_own_source, refill
+from ._own_files import is_own_source
 
 _ABSENT = object()
 
@@ -50,6 +50,9 @@ class WorkerSettings:
 
     def _import(self, module: types.ModuleType, execute: Callable[[types.ModuleType], None]) -> None:
         """Settings wait for the end of the outermost import, since they may refer to any of its modules."""
+        # A worker that imports none of the user's modules starts sooner without this one.
+        from ._own_modules import Fingerprint, attributes_of
+
         loading = self._loading
         if loading is not None:
             execute(module)
@@ -86,6 +89,8 @@ class WorkerSettings:
                 self._apply(key, setting)
 
     def _apply(self, key: str, setting: Setting) -> None:
+        from ._own_modules import refill
+
         if setting.is_deleted:
             return self._delete(key)
         if not setting.definitions:
@@ -130,6 +135,8 @@ class WorkerSettings:
 
 
 def _checksum(key: str) -> Any:
+    from ._own_modules import Fingerprint
+
     try:
         return Fingerprint(getattr(*_unpack.owner_of(key))).checksum
     except AttributeError:

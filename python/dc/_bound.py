@@ -3,21 +3,23 @@
 from __future__ import annotations
 
 import functools
-import opcode
 import types
 from typing import Any, Callable, Optional
 
 from . import _memmaps
 from ._watch import SCALARS, Watch, is_immutable_type, is_named
 
-_CELL_WRITES = {opcode.opmap["STORE_DEREF"], opcode.opmap["DELETE_DEREF"]}
 # Deeper values, and so those that refer to themselves, count as having state.
 _DEPTH_MAX = 6
 
 
 def _writes_cells(code: types.CodeType) -> bool:
-    if code.co_freevars and not _CELL_WRITES.isdisjoint(code.co_code[::2]):
-        return True
+    if code.co_freevars:
+        from opcode import opmap
+
+        operations = code.co_code[::2]
+        if opmap["STORE_DEREF"] in operations or opmap["DELETE_DEREF"] in operations:
+            return True
     return any(_writes_cells(inner) for inner in code.co_consts if isinstance(inner, types.CodeType))
 
 

@@ -7,7 +7,8 @@ import subprocess
 import sys
 from typing import List, Optional, Sequence
 
-_WORKER = "import sys; sys.path[:] = sys.argv[1:]; from dc._worker import main; main()"
+# The imports leave little garbage, so the collector waits for `main`.
+_WORKER = "import gc, sys; gc.disable(); sys.path[:] = sys.argv[1:]; from dc._worker import main; main()"
 
 
 def find_dcrun() -> str:

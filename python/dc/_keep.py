@@ -24,7 +24,7 @@ from . import _changes, _pack, _proxies, _unpack
 from ._calls import Backend
 from ._chunks import name_of
 from ._map import Results
-from ._own_modules import is_users
+from ._own_files import is_users
 from ._running import pack_result
 
 _APPLICATION = int.from_bytes(b"dcKp", "big")

@@ -1,54 +1,25 @@
-"""The user's own modules: which they are, which of their attributes are settings, and whether two processes have the same."""
+"""The user's own modules: which of their attributes are settings, and whether two processes have the same."""
 
 from __future__ import annotations
 
 import copyreg
 import enum
-import functools
 import gc
-import os
 import pickle
 import sys
 import types
 import zlib
-from contextlib import suppress
-from typing import Any, Dict, Iterator, List, Optional, Set, Tuple
+from typing import Any, Dict, Iterator, List, Optional, Tuple
 
 from . import _generators
 from ._watch import LRU_CACHE, is_transparent_type
 
-_INSTALLED = (os.path.dirname(os.__file__) + "/", os.path.dirname(__file__) + "/")
 _PLAIN = {int, float, bool, type(None), tuple, list, dict}
 # Larger values are not compared, because each process would have to read them at its start.
 _OBJECTS_MAX = 200_000
 _BYTES_MAX = 16 << 20
 _SMALL_OBJECTS_MAX = 1000
 _SMALL_BYTES_MAX = 32 << 10
-
-
-def is_users(file: Any) -> bool:
-    """Whether a module's file is the user's own, and not of Python, of an installed package or of dc."""
-    return isinstance(file, str) and not file.startswith(_INSTALLED) and "/site-packages/" not in file and "/dist-packages/" not in file
-
-
-def is_own_source(module: str, file: Any) -> bool:
-    """Packages may also be installed in any other directory, as by `pip install --target`."""
-    if not is_users(file) or not file.endswith(".py") or module == "dcspool":
-        return False
-    depth = module.count(".") + 1 + file.endswith("/__init__.py")
-    directory, *steps = file.rsplit("/", depth)
-    return "/".join(steps) not in _installed_files(directory)
-
-
-@functools.lru_cache(maxsize=None)
-def _installed_files(directory: str) -> Set[str]:
-    files: Set[str] = set()
-    with suppress(OSError):
-        for name in os.listdir(directory):
-            if name.endswith(".dist-info"):
-                with suppress(OSError), open(f"{directory}/{name}/RECORD", encoding="utf-8", errors="replace") as record:
-                    files.update(line.partition(",")[0] for line in record)
-    return files
 
 
 def attributes_of(module: types.ModuleType) -> Tuple[Dict[str, Any], Tuple[Any, ...]]:

@@ -10,7 +10,8 @@ from typing import Any, Dict, List, Optional, Set, Tuple
 from . import _caches, _sources
 from ._context import Context, Setting
 from ._globals import Dependencies, Globals, is_imported
-from ._own_modules import Fingerprint, attributes_of, contents_of, is_own_source
+from ._own_files import is_own_source
+from ._own_modules import Fingerprint, attributes_of, contents_of
 from ._pack import Blob, main_globals
 from ._unpack import Reference
 from ._watch import Watch, namespace_of
@@ -135,7 +136,8 @@ class ModuleSettings:
         return True
 
     def _scan(self) -> None:
-        for source in (*self._sources.values(), *_script_sources()):
+        scripts = _script_sources() if self._modules else []
+        for source in (*self._sources.values(), *scripts):
             self._assigned |= source.assigned
             self._mentioned |= source.mentioned
             self._deleted |= source.deleted

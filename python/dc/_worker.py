@@ -232,8 +232,10 @@ def start_thread(name: str, work: Callable[[], None]) -> threading.Thread:
 def main() -> None:
     global current
     # The globals of `__main__` become the caller's.
-    for name in ("main", "sys"):
+    for name in ("gc", "main", "sys"):
         delattr(sys.modules["__main__"], name)
+    gc.freeze()
+    gc.enable()
     current = Worker()
     current.run()
     # Python's last collections take a tenth of the time of importing numpy, and the caller waits for them.
