@@ -51,12 +51,15 @@ class Backlog:
         """Begins at most `count` calls of one context, for a worker that holds this weight."""
         taken: List[Call] = []
         plain, ranked, times = self._plain, self._ranked, self._seconds
+        name = None
+        weight = ALONE
         while (ranked or plain) and len(taken) < count:
             call = ranked[0][2] if ranked else plain[0]
-            seconds = times.get(call.name)
+            if call.name != name:
+                name = call.name
+                weight = 1 + int(times[name] * (WEIGHT_MAX / _AHEAD)) if name in times else ALONE
             # A call that may have killed a worker runs alone, so that a second death tells.
-            is_alone = seconds is None or call.deaths or call.time_limit
-            call.weight = ALONE if is_alone else 1 + int((seconds or 0) * (WEIGHT_MAX / _AHEAD))
+            call.weight = ALONE if call.deaths or call.time_limit else weight
             if load and load + call.weight > WEIGHT_MAX or taken and call.context is not taken[0].context:
                 break
             heapq.heappop(ranked) if ranked else plain.popleft()

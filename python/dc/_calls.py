@@ -55,25 +55,13 @@ def error_of(future: Future[Any]) -> Optional[BaseException]:
 
 
 class Call:
-    # Empty while futures among the arguments are not done.
-    data = b""
-    blobs: Tuple[Blob, ...] = ()
-    cost = 0.0
-    time_limit: Optional[float] = None
-    # The actor's id, and CREATE, METHOD or STOP.
-    actor: Optional[Tuple[str, str]] = None
-    begun = False
-
-    # The rest is for the caller's loop.
-    weight = 0
+    # These are for the caller's loop. What every call needs is set in `__init__`, since Python reads a class's defaults slowly.
     deadline = 0.0
-    deaths = 0
     deaths_max = DEATHS
     # How often its node was lost, or its rank was stopped.
     losses = 0
-    # The call that has submitted this one, and how many are above it.
+    # The call that has submitted this one.
     parent: Optional[Call] = None
-    depth = 0
     # Of the present attempt, once that has submitted a call.
     scope: Optional[CallScope] = None
     # How many calls below this one are unfinished, and whether any has been for an actor.
@@ -87,6 +75,18 @@ class Call:
         # Calls of one name are expected to take the same time.
         self.name = name
         self.context = context
+        # These are empty while futures among the arguments are not done.
+        self.data = b""
+        self.blobs: Tuple[Blob, ...] = ()
+        self.cost = 0.0
+        self.time_limit: Optional[float] = None
+        # The actor's id, and CREATE, METHOD or STOP.
+        self.actor: Optional[Tuple[str, str]] = None
+        self.begun = False
+        self.weight = 0
+        self.deaths = 0
+        # This counts the calls above this one.
+        self.depth = 0
 
     def begin(self) -> bool:
         """False if the call has ended. Otherwise `Future.cancel` can no longer end it."""

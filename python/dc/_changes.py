@@ -62,6 +62,8 @@ class _DecimalWatcher:
 
 # os.getcwd would release the GIL at each call, and the executor's thread would then send calls one by one.
 _getcwd, _buffer = ctypes.PyDLL(None).getcwd, ctypes.create_string_buffer(4096)
+# ctypes would convert plain arguments at each call.
+_getcwd_arguments = ctypes.byref(_buffer), ctypes.c_size_t.from_param(len(_buffer))
 _getcwd.restype = ctypes.c_char_p
 _imports = _ImportWatcher()
 # logging empties this logger's cache whenever any level changes.
@@ -77,7 +79,7 @@ def current() -> Context:
     """The same object for as long as nothing changes."""
     global _known, _path, _warning_filters, _is_outdated
     known = _known
-    directory = _getcwd(_buffer, 4096)
+    directory = _getcwd(*_getcwd_arguments)
     has_handlers = len(logging.root.handlers) > 0
     decimals = _decimals.pickled() if "decimal" in sys.modules else b""
     has_changed = _is_outdated or decimals != known.decimals or warnings.filters != _warning_filters or _caches.clearings != known.cache_clearings

@@ -34,12 +34,11 @@ class _LazyCondition(_RLock):  # type: ignore[misc]
 
 
 class Future(concurrent.futures.Future):  # type: ignore[type-arg]  # Python 3.8 takes no parameter here.
-    # The attributes of the base class, which `wait` and `as_completed` use too.
-    _result: Any = None
-    _exception: Optional[BaseException] = None
-    _done_callbacks: Any = ()
-
     def __init__(self) -> None:
+        # These are the attributes of the base class, which `wait` and `as_completed` use too.
+        self._result: Any = None
+        self._exception: Optional[BaseException] = None
+        self._done_callbacks: Any = ()
         self._condition = _LazyCondition()
         self._state = "PENDING"
         self._waiters: Any = []

@@ -18,6 +18,7 @@ if TYPE_CHECKING:
     from ._nested import Scope
 
 _FUNCTIONS = 32
+_ENVELOPE_BYTE = _unpack.ENVELOPE[0]
 _IMMUTABLE = {int, float, str, bytes, bool, complex, type(None)}
 
 local = threading.local()
@@ -186,7 +187,7 @@ class Runner:
             function = _unpack.functions.get(packed)
             if function is None:
                 function = _load_function(packed)
-            if call.startswith(_unpack.ENVELOPE, end):
+            if call[end] == _ENVELOPE_BYTE:
                 args, kwargs = _unpack.unpack(call[end:], function.global_names if type(function) is Chunk else ())
             else:
                 args, kwargs = pickle.loads(call[end:])
