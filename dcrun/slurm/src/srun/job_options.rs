@@ -8,8 +8,8 @@ use super::super::sbatch::slurm_only;
 const STEP_OPTIONS: &str = "begin chdir clusters constraint cpu-bind cpus-per-gpu cpus-per-task dependency \
     disable-status distribution error exact exclude exclusive export external-launcher get-user-env gpu-bind gpus \
     gpus-per-node gpus-per-socket gpus-per-task gres hint hold ignore-pbs immediate input job-name jobid \
-    kill-on-bad-exit label mem mem-per-cpu mem-per-gpu mpi msg-timeout multi-prog no-kill nodefile nodelist nodes \
-    ntasks ntasks-per-gpu ntasks-per-node oom-kill-step open-mode output overcommit overlap preserve-env pty quiet \
+    kill-on-bad-exit label mem mem-bind mem-per-cpu mem-per-gpu mpi msg-timeout multi-prog no-kill nodefile nodelist nodes \
+    ntasks ntasks-per-gpu ntasks-per-node oom-kill-step open-mode output overcommit overlap preserve-env propagate pty quiet \
     quit-on-interrupt relative requeue retry-mem slurmd-debug threads threads-per-core time tres-bind tres-per-task \
     unbuffered verbose wait whole x11";
 

@@ -71,10 +71,10 @@ fn a_run_leaves_no_directory_on_a_network_file_system() {
         return dc_test_support::skip!("there is no /dev/fuse");
     }
     let Some(cluster) = TestCluster::create("a home on NFS", ClusterSpec::new(1, 1)) else { return };
-    sh(&cluster, "mkdir served; bindfs served /mnt; echo P1 2 1 11 >a.pbm; seq 3 >lines");
+    sh(&cluster, "mkdir served home; bindfs served home; echo P1 2 1 11 >a.pbm; seq 3 >lines");
     for job in ["true", "--items lines cat", "--domain a.pbm --result stdout --merge concat:all echo"] {
-        let script = format!("dcrun --local -q -n 1 --spool /mnt/job {job} 2>&1 >/dev/null; ls -A served");
+        let script = format!("dcrun --local -q -n 1 --spool home/job {job} 2>&1 >/dev/null; ls -A served");
         assert_eq!(sh(&cluster, &script), "", "{job}");
     }
-    sh(&cluster, "umount -l /mnt");
+    sh(&cluster, "umount -l home");
 }

@@ -12,11 +12,11 @@ fn output(script: &str) -> String {
 #[test]
 fn lists_and_variables_are_spelled_as_in_slurm() {
     let script = "scontrol show hostnames a[0-1]b[2-3]c[4-5] | sed -n 2,5p
-        for method in '*:*' '*:block:*' '*,Pack'; do srun -m $method printenv SLURM_DISTRIBUTION; done
+        for method in '*:*' '*:block:*' 'cyclic:*'; do srun -m $method printenv SLURM_DISTRIBUTION; done
         sacct -lP | head -n 1 | cut -d '|' -f 24,54-";
     assert_eq!(
         output(script),
-        "a0b2c5 a1b2c4 a1b2c5 a0b3c4 block:cyclic block:block:block block,pack State|TRESUsageOutTot"
+        "a0b2c5 a1b2c4 a1b2c5 a0b3c4 block:cyclic block:block:block cyclic:cyclic State|TRESUsageOutTot"
     );
 }
 

@@ -270,7 +270,7 @@ fn a_cancelled_rerun_of_all_rows_costs_no_current_result() {
         assert_eq!(desk.take_computed(), "1 2 2 3");
         desk.output("sed -i 's/\\* 2/* 3/' model");
         cancel_all();
-        assert_eq!(desk.output("dcrun --rerun; cat out.csv"), "x,y,status 1,3,done 2,6,done 3,9,done");
+        assert_eq!(desk.output("dcrun --rerun >&2; cat out.csv"), "x,y,status 1,3,done 2,6,done 3,9,done");
     }
 }
 
