@@ -84,13 +84,26 @@ pub fn protect_job(
 ) -> Result<(), DcExecRefusal> {
     let order = MemoryOrder::parse(&request.name).unwrap_or_default();
     let mut pids = std::collections::BTreeSet::new();
+    let mut groups = Vec::new();
     for parent in JobCgroupParent::open(config, caller)? {
         let Some(group) = parent.find(request)? else { continue };
         set_limit(&group, "memory.low", order.bytes)?;
         // The job may end meanwhile.
         pids.extend(cgroup_processes(&group, 0).unwrap_or_default());
+        groups.push(group);
     }
     become_user(user, config.no_new_privs)?;
+    // In version 2 a script or rank then dies whole, and does not go on without one of its processes.
+    for group in groups {
+        for name in crate::script_cgroup::subgroup_names(&group).iter().filter(|name| name.ends_with(".rank"))
+        {
+            let _ = write_cgroup_file(
+                &group,
+                &format!("{name}/memory.oom.group"),
+                if order.dies_first { "1" } else { "0" },
+            );
+        }
+    }
     for pid in pids {
         // The starter has to report the end.
         let command = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();

@@ -103,7 +103,7 @@ pub fn has_job_directory(cgroup_name: &str, jobs: &JobsRootDir) -> bool {
     uuid.is_some_and(|uuid| fstatat(&jobs.0, uuid, AtFlags::AT_SYMLINK_NOFOLLOW).is_ok())
 }
 
-fn subgroup_names(group: &OwnedFd) -> Vec<String> {
+pub fn subgroup_names(group: &OwnedFd) -> Vec<String> {
     let listing = Dir::openat(group, ".", OFlag::O_RDONLY | OFlag::O_CLOEXEC, Mode::empty());
     let entries = listing.into_iter().flatten().map_while(Result::ok);
     let names = entries.filter_map(|entry| entry.file_name().to_str().ok().map(str::to_owned));
