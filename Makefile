@@ -84,7 +84,7 @@ install:
 	$(INSTALL_PROGRAM) $(RELEASE)/dc-starter $(RELEASE)/dc-exec $(RELEASE)/libdcmpitime.so $(LIBEXECDIR)
 	install -m 755 contrib/slurm/dc-slurm contrib/hosts/dc-hosts $(LIBEXECDIR)
 	install -m 755 contrib/systemd/dc-certificates contrib/systemd/dc-etcd $(LIBEXECDIR)
-	install -m 644 contrib/systemd/dc-setup-etcd contrib/systemd/dc-setup-heads contrib/systemd/dc-setup-ssh $(LIBEXECDIR)
+	install -m 644 contrib/systemd/dc-setup-* $(LIBEXECDIR)
 	tools/slurm-links ../../../bin/dcrun $(LIBEXECDIR)/slurm
 	for mpi in mpich openmpi; do \
 		[ ! -e $(RELEASE)/dcgather-$$mpi ] || $(INSTALL_PROGRAM) $(RELEASE)/dcgather-$$mpi $(LIBEXECDIR) || exit; \

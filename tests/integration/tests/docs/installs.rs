@@ -74,6 +74,13 @@ man -w dcrun dcsched >/dev/null || test ! -e /usr/bin/man
 bash -eu -c ". /usr/share/bash-completion/completions/dcctl
     COMP_LINE=\"dcctl dr\" COMP_POINT=8; _dc dcctl dr; echo completes \${COMPREPLY[*]}
     COMP_LINE=\"dcrun --res\" COMP_POINT=11; _dc dcrun --res; echo completes \${COMPREPLY[*]}"
+dpkg-statoverride --add root root 4750 /usr/libexec/dc/dc-exec
+rm -f /usr/bin/srun
+dc-setup links
+env PATH=/usr/bin:/bin sbatch --version
+dpkg --purge dcrun
+test -z "$(dpkg-statoverride --list /usr/libexec/dc/dc-exec)"
+test ! -L /usr/bin/sbatch -a ! -e /usr/libexec/dc -a ! -e /usr/lib/dc
 '
 "##;
 

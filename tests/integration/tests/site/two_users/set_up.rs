@@ -99,6 +99,15 @@ fn dc_setup_creates_a_site_that_enforces_limits() {
 }
 
 #[test]
+fn dc_setup_links_refreshes_and_uninstalls() {
+    let Some(site) = MultiUserSite::installed("the package's scripts", 1) else { return };
+    let contrib = workspace_root().join("contrib/systemd");
+    let _ = site.host().sh(PREPARE).arg("sh").arg(contrib.join("dc-setup")).run().assert_status(0);
+    let checks = site.host().command("unshare").args("--mount sh -c").arg(include_str!("package.sh"));
+    let _ = checks.arg("sh").arg(contrib).run().assert_status(0);
+}
+
+#[test]
 fn jobs_run_as_their_users_on_linux_4_18() {
     if !nix::unistd::geteuid().is_root() {
         return dc_test_support::skip!("dc-exec under a filter of system calls takes root");
