@@ -41,6 +41,12 @@ test "$(sed -n 's/^restart //p' /run/systemctl | xargs)" = 'dcsched.service dcsc
 test -L srun
 test -e /etc/systemd/logind.conf.d/dc.conf
 
+# The profile is written only if the parser accepts it.
+test ! -e /etc/apparmor.d/dc-starter
+ln -sf /bin/true apparmor_parser
+dc-setup refresh
+grep '^profile .*/usr/local/libexec/dc/dc-starter' /etc/apparmor.d/dc-starter
+
 # A removal that cannot mend the PAM file changes nothing.
 printf '%s\n' before '# BEGIN dc-setup ssh' ours >/etc/pam.d/sshd
 fails dc-setup uninstall
@@ -58,5 +64,6 @@ test ! -u ../libexec/dc/dc-exec
 test ! -e /etc/systemd/logind.conf.d/dc.conf
 test ! -e /etc/systemd/system/system.slice.d/10-dc.conf
 test ! -e /run/systemd/system/dcd.service.d
+test ! -e /etc/apparmor.d/dc-starter
 grep -x site seff
 ls /var/lib/dc/scheduler/accounting /etc/dc/dc.toml
