@@ -49,12 +49,12 @@ fuzz:
 
 # All that proves a promise, with counts and seeds; DC_TRUST=quick for less than a minute of it.
 trust:
-	tools/deps --for check
+	tools/deps --for trust
 	tools/trust
 
 # The same for DC_SOAK_HOURS (2), with new seeds each time.
 soak:
-	tools/deps --for check
+	tools/deps --for trust
 	tools/trust --soak
 
 bench:
