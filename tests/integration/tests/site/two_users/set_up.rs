@@ -60,6 +60,7 @@ fn dc_setup_creates_a_site_that_enforces_limits() {
     let said = on_node("root", &format!("{apptainer}; {line}")).assert_status(0).stderr;
     assert!(said.contains("/usr/local/libexec/apptainer/bin/starter-suid: dc-setup allow-setuid"), "{said}");
     let _ = on_node("root", "grep -x RemoveIPC=no /etc/systemd/logind.conf.d/dc.conf").assert_status(0);
+    let _ = on_node("root", "grep ^memory_reserve /etc/dc/dc.toml").assert_status(0);
     let _ = on_node("root", "grep 'HUP systemd-logind' /run/systemctl").assert_status(0);
     if site.net.host(1).outside_path("/sys/fs/cgroup/pids/tasks").exists() {
         let _ = on_node("root", "grep '^cgroups_v1 =.*/pids/dc' /etc/dc/exec.conf").assert_status(0);
