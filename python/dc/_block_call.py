@@ -105,9 +105,18 @@ class BlockCaller:
         for dim, positions in self._windows.around(box, 2).items():
             if len(positions) == 1 and dim not in returned.dims and dim in returned.coords:
                 returned = returned.expand_dims(dim).transpose(..., *inputs[0].dims, missing_dims="ignore")
+        self._check_seams(returned, inputs[0], window)
         own = self._windows.own(box)
         returned = select(_aligned(returned, inputs[0], task.dims), own, window)
         return Call(own, window, select(inputs[0], own, window), returned, seconds)
+
+    def _check_seams(self, returned: Any, given: Any, window: Window) -> None:
+        """Arithmetic with an array of the whole grid drops the cells beyond a seam, since it lacks their labels."""
+        for dim, positions in window.items():
+            beyond = (positions < 0) | (positions >= self._task.dataset.sizes[dim])
+            if beyond.any() and dim in returned.indexes and dim in given.indexes:
+                if not given.indexes[dim][beyond].isin(returned.indexes[dim]).all():
+                    raise ValueError(f"the function has dropped the halo across the seam of {dim}: give it other arrays on the grid by args=")
 
     def _read_inputs(self, window: Window) -> List[Any]:
         return [self._read(data, window) for data in (self._task.dataset, *self._task.args)]

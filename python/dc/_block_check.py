@@ -100,7 +100,17 @@ class EdgeCheck:
             if differs.any():
                 what = name if hasattr(second.returned, "data_vars") else "the result"
                 return f"a cell of {what} is {old[differs].item(0)!r} in one block and {new[differs].item(0)!r} in another\n"
-        return ""
+        return _differing_attribute(before, after)
+
+
+def _differing_attribute(before: Any, after: Any) -> str:
+    """Texts are not compared, because they often have the time of day."""
+    for old, new in [(before, after), *((before[name], after[name]) for name in after.data_vars)]:
+        for name, value in new.attrs.items():
+            other = old.attrs.get(name, value)
+            if numpy.asarray(value).dtype.kind in "iuf" and not numpy.array_equal(other, value, equal_nan=True):
+                return f"the attribute {name} is {other} in one block and {value} in another\n"
+    return ""
 
 
 def _uneven_cells(returned: Any, dims: Tuple[str, ...]) -> Any:

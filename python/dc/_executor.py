@@ -8,6 +8,7 @@ import inspect
 import math
 import numbers
 import os
+import sys
 import shlex
 import time
 import weakref
@@ -22,6 +23,8 @@ from ._calls import CREATE, METHOD, STOP, Backend, Call, hubs
 from ._chunks import ChunkOptions, name_of
 from ._hub import Hub
 from ._map import Map
+from ._pack import main_globals
+from ._unpack import definitions_of
 
 T = TypeVar("T")
 K = TypeVar("K")
@@ -237,8 +240,9 @@ class Executor(concurrent.futures.Executor):
         backend = self._hub or _backend(self._token)
         name = os.urandom(8).hex()
         call = _actor_call(backend, name_of(cls), name, CREATE)
-        backend.submit(call, backend.pack_function(cls), args, kwargs)
-        return Actor(self._token, name)
+        packed = backend.pack_function(cls)
+        backend.submit(call, packed, args, kwargs)
+        return Actor(self._token, name, definitions_of(packed[0]))
 
     def stop_actor(self, actor: Actor) -> Future[None]:
         """Frees the object after the calls that were made so far."""
@@ -274,8 +278,18 @@ class Executor(concurrent.futures.Executor):
 class Actor:
     """An object in a process of its own. `actor.method(...)` returns a future; calls run one at a time, in order. Tasks may use it too."""
 
-    def __init__(self, token: str, name: str) -> None:
+    def __init__(self, token: str, name: str, global_names: Iterable[str] = ()) -> None:
         self._dc_token, self._dc_name = token, name
+        self._dc_globals = {used: main_globals().get(used) for used in global_names}
+
+    def __reduce__(self) -> Any:
+        return Actor, (self._dc_token, self._dc_name)
+
+    def _dc_warn_of_new_globals(self) -> None:
+        for name, value in list(self._dc_globals.items()):
+            if main_globals().get(name, value) is not value:
+                self._dc_globals.pop(name, None)
+                print(f"dc: an actor keeps the global {name!r} as it was at its start: pass the new value to a method", file=sys.stderr)
 
     def __getattr__(self, method: str) -> Callable[..., Future[Any]]:
         if method.startswith(("__", "_dc_", "_repr_", "_ipython_")):
@@ -283,6 +297,7 @@ class Actor:
 
         def call(*args: Any, **kwargs: Any) -> Future[Any]:
             backend = _backend(self._dc_token)
+            self._dc_warn_of_new_globals()
             return _submit(backend, _actor_call(backend, method, self._dc_name, METHOD), method, args, kwargs)
 
         return call

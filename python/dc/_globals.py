@@ -143,7 +143,7 @@ class Globals:
     """Packs values with the globals that they need. It is for any thread."""
 
     def __init__(self, store: Store, warn: Callable[[str], None]) -> None:
-        self._warn = warn
+        self.warn = warn
         self._store = store
         self._lock = threading.RLock()
         self._numbers = itertools.count()
@@ -335,7 +335,7 @@ class Globals:
         for group in groups.values():
             for pair in _views.overlaps(group):
                 names = " and ".join(map(repr, sorted(set(pair))))
-                self._warn(f"arrays in {names} share memory, but tasks get separate copies: if a task writes to one, take the view in the task")
+                self.warn(f"arrays in {names} share memory, but tasks get separate copies: if a task writes to one, take the view in the task")
 
     def _pickle(self, name: str, known: _Global) -> None:
         value = known.value
@@ -383,8 +383,12 @@ class Globals:
         return borrowed
 
     def _part(self, name: str, pickled: Pickled, lenders: Set[_Part]) -> _Part:
-        """An equal value is no change, unless another global has objects of the earlier one."""
+        """An equal value is no change, unless another global has objects of the earlier one, or tasks may have changed that."""
         earlier = self._known[name].part if name in self._known else None
+        value = self._value(name)
+        if earlier is not None and ":" not in name and value is not self._known[name].value:
+            if not is_named(value) and type(value) not in SCALARS:
+                earlier = None
         if earlier is not None and earlier.sent[1] == pickled.body:
             if not any(earlier in known.parts() for other, known in self._known.items() if other != name):
                 return earlier

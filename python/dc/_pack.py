@@ -13,6 +13,7 @@ import importlib
 import io
 import marshal
 import pickle
+import re
 import sys
 import types
 from concurrent.futures import Future
@@ -43,6 +44,7 @@ Packed = Tuple[bytes, Tuple[Blob, ...]]
 # Types that pickle would copy, although that may be wrong.
 _ARRAYS = ("ndarray", "memmap")
 _ATTRIBUTES = ("__name__", "__qualname__", "__module__", "__doc__", "__defaults__", "__kwdefaults__", "__dict__")
+_EVALUATORS = {"eval", "exec", "evaluate", "globals"}
 _PLAIN_ARGUMENTS = {type(None), bool, int, float}
 
 
@@ -60,6 +62,20 @@ def names_in(code: types.CodeType) -> Tuple[Tuple[str, ...], Tuple[str, ...]]:
             used.update(names_in(inner)[0])
             every.update(names_in(inner)[1])
     return tuple(sorted(used - {"__builtins__"})), tuple(sorted(every))
+
+
+@functools.lru_cache(maxsize=1024)
+def _names_in_texts(code: types.CodeType) -> Tuple[str, ...]:
+    """The globals that the code may reach through a text, as in `eval("a + b")` and pandas' `query("x > @limit")`."""
+    names: List[str] = []
+    for constant in code.co_consts:
+        if isinstance(constant, types.CodeType):
+            names += _names_in_texts(constant)
+        elif isinstance(constant, str) and not _EVALUATORS.isdisjoint(code.co_names):
+            names += re.findall(r"\b(?!__)\w+", constant)
+        elif isinstance(constant, str) and "query" in code.co_names:
+            names += re.findall(r"@(\w+)", constant)
+    return tuple(names)
 
 
 def closure_of(function: types.FunctionType) -> Dict[int, Any]:
@@ -202,7 +218,7 @@ class _Pickler(_ScriptPickler):
 
     def _main_function(self, function: types.FunctionType) -> Any:
         used, every = names_in(function.__code__)
-        self.names.extend(used)
+        self.names.extend((*used, *_names_in_texts(function.__code__)))
         cells = function.__closure__ or ()
         contents = list(closure_of(function).values())
         self._enclosed.update(map(id, (*cells, *contents)))

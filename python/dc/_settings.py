@@ -14,7 +14,7 @@ from ._own_files import is_own_source
 from ._own_modules import Fingerprint, attributes_of, contents_of
 from ._pack import Blob, main_globals
 from ._unpack import Reference
-from ._watch import Watch, namespace_of
+from ._watch import LRU_CACHE, Watch, namespace_of
 
 
 class _Attribute:
@@ -147,6 +147,8 @@ class ModuleSettings:
         for name, module in self._modules.items():
             values, owners = attributes_of(module)
             absent.update(self._absent(name, owners))
+            for script in scripts:
+                self._warn_of_hidden_settings(module, script)
             for owner in owners:
                 for member in watch.add_shallow(namespace_of(owner), is_namespace=True):
                     _caches.watch(member)
@@ -169,6 +171,13 @@ class ModuleSettings:
         self._dependencies = [attribute.dependencies for attribute in attributes.values() if attribute.dependencies]
         self._watch = watch
         self._thorough_scans = max(self._thorough_scans - 1, 0)
+
+    def _warn_of_hidden_settings(self, module: types.ModuleType, script: _sources.Source) -> None:
+        attributes = vars(module)
+        hidden = [f"{name}()" for name in script.with_changed_results if type(attributes.get(name)) is LRU_CACHE]
+        hidden += [name for name in script.mentioned if type(attributes.get(name)).__name__ in ("ContextVar", "_local")]
+        for name in hidden:
+            self._graph.warn(f"what the script sets in {module.__name__}.{name} does not reach tasks: set it in the initializer")
 
     def _absent(self, module: str, owners: Tuple[Any, ...]) -> Dict[str, Setting]:
         """Returns settings for what the module's text binds and the caller lacks. Its import may never have bound that."""

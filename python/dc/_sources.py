@@ -32,6 +32,8 @@ class Source:
         self.created: Set[str] = set()
         # Those that it imports, each with its module; a relative one is "".
         self.imported: Dict[str, str] = {}
+        # These are the functions whose results this text changes, as by `settings().size = 7`.
+        self.with_changed_results: Set[str] = set()
         try:
             with warnings.catch_warnings():
                 warnings.simplefilter("ignore")
@@ -39,8 +41,15 @@ class Source:
         except (SyntaxError, ValueError):
             return
         self._read_body(tree.body, "")
-        for node in ast.walk(tree):
+        nodes = list(ast.walk(tree))
+        for node in nodes:
             self._read_assignment(node)
+        changed = [node.value for node in nodes if isinstance(node, (ast.Attribute, ast.Subscript)) and isinstance(node.ctx, ast.Store)]
+        variables = {node.id for node in changed if isinstance(node, ast.Name)}
+        changed += [node.value for node in nodes if isinstance(node, ast.Assign) and getattr(node.targets[0], "id", "") in variables]
+        for call in changed:
+            if isinstance(call, ast.Call):
+                self.with_changed_results.add(getattr(call.func, "attr", getattr(call.func, "id", "")))
 
     def _read_assignment(self, node: ast.AST) -> None:
         if isinstance(node, ast.alias):

@@ -111,6 +111,11 @@ class SeededBlocks(Case):
         result = dc.map_blocks(lambda block: block.differentiate("lon"), data, options="--halo=1 --periodic x")
         assert_allclose(result, (data.roll(lon=-1) - data.roll(lon=1)) / 40)
 
+    def test_a_halo_that_arithmetic_drops_at_the_seam_is_refused(self) -> None:
+        data = field()
+        with self.assertRaisesRegex(ValueError, "seam of lon.*args="):
+            dc.map_blocks(lambda block: (block * data).roll(lon=1), data, halo=1, periodic="lon")
+
     def test_dependence_on_the_block_is_a_warning_and_rounding_is_none(self) -> None:
         data = field(30, 40)
         coast = data.where((data.lat < 26) & (data.lon > 290))
@@ -122,6 +127,7 @@ class SeededBlocks(Case):
             (lambda block: smooth(block, 5), data, 1),
             (lambda block: block.shift(lat=-1), data, {"lon": 1}),
             (lambda block: block - block.mean(), data, 0),
+            (lambda block: block.assign_attrs(total=float(block.sum())), data, 0),
             (lambda block: block.cumsum("lon"), data[:, 0], 0),
         ]:
             with self.assertWarnsRegex(UserWarning, "depend on the block.*halo="):

@@ -38,7 +38,7 @@ class State(test_scripts.ScriptCase):
                 def read(self): return rate.value, model.version
             print(pool.actor(Reader).read().result())
         """
-        self.prints(script, "(1, True, 5, [5], 1) | True | (2, True, 5, [5], 1) | (2, True, 5, [5], 1.0) | (5, 2)")
+        self.prints(script, "(1, True, 5, [5], 1) | True | (2, True, 5, [], 1) | (2, True, 5, [], 1.0) | (5, 2)")
 
     def test_globals_that_hand_objects_on_and_maps_that_overlap(self) -> None:
         script = """
@@ -169,6 +169,34 @@ class State(test_scripts.ScriptCase):
         self.assertEqual([line.split()[1] for line in err.splitlines() if "differs" in line], ["own.HIDDEN"])
 
     @unittest.skipUnless(importlib.util.find_spec("numpy"), "needs numpy")
+    def test_a_new_equal_global_and_one_in_a_text_arrive(self) -> None:
+        script = """
+            def grow(): items.append(0); return len(items), eval("limit")
+            pool = Executor(1)
+            for limit in (5, 6, 7):
+                items = []
+                print(*pool.submit(grow).result())
+        """
+        self.prints(script, "1 5 | 1 6 | 1 7")
+
+    def test_changes_that_cannot_arrive_are_named(self) -> None:
+        (self.place / "own.py").write_text("import functools, threading\nmine = threading.local()\n@functools.lru_cache\ndef settings(): return {}")
+        script = """
+            import own
+            chosen = own.settings()
+            chosen["size"] = 7
+            own.mine.size = scale = 1
+            class Model:
+                def read(self): return scale
+            pool = Executor(1)
+            model = pool.actor(Model)
+            for scale in (2, 3):
+                model.read().result()
+        """
+        _, err = self.start(script).communicate(timeout=DEADLINE)
+        for part in ("own.settings() does not", "own.mine does not", "the global 'scale'"):
+            self.assertEqual(err.count(part), 1, err)
+
     def test_globals_that_share_memory_are_named(self) -> None:
         script = """
             import numpy
