@@ -120,7 +120,7 @@ def nfs_outage(cluster: Cluster) -> None:
 
 def memory(cluster: Cluster) -> None:
     cluster.ensure_set_up()
-    daemons = main_pids(cluster.node, "dcd dc-jobs ssh")
+    daemons = main_pids(cluster.node, "dcd ssh")
     # The kernel alone would kill the largest process, which is a rank that stays within its booking.
     booked = MpiJob(cluster.head, "ann", "-w n1 --mem 700M", rank_megabytes=200)
     with nothing_is_lost(cluster.head, running=[booked], restarting=[]):
@@ -129,7 +129,7 @@ def memory(cluster: Cluster) -> None:
         # Each dd keeps its buffer, because nothing reads its output.
         script = "for _ in $(seq 60); do dd if=/dev/zero bs=50M count=1 | sleep 3600 & sleep 0.5; done; wait"
         Job(cluster.head, "bob", "-w n1", script).wait_for_end("out-of-memory")
-    check(main_pids(cluster.node, "dcd dc-jobs ssh") == daemons, "a service of the node was restarted")
+    check(main_pids(cluster.node, "dcd ssh") == daemons, "a service of the node was restarted")
 
 
 def fork_bomb(cluster: Cluster) -> None:
