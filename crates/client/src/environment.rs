@@ -141,6 +141,7 @@ const OUTER_RANK_VARIABLES: &[&str] = &[
     "DC_MAP_PARTITIONER",
     "DC_MAP_OUTPUT",
     "DC_MAP_WORKERS",
+    "DC_MAP_SENT",
     "DC_MERGE",
     "DC_MERGE_LIST",
     "DC_MERGE_DIR",

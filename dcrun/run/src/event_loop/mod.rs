@@ -86,7 +86,11 @@ pub(crate) fn print_startup_warnings(prepared: &PreparedJob, run_options: &RunOp
         return;
     }
     prepared.warnings.iter().for_each(|text| messages::print_message(text));
-    if record.options.streams.result_stdout && record.options.merges.is_empty() && !run_options.keep {
+    if record.options.streams.result_stdout
+        && record.options.merges.is_empty()
+        && !run_options.keep
+        && crate::map::resume::output_address(record).is_none()
+    {
         messages::print_message(
             "--result stdout without --merge: after a success the results are removed with the job's files; --keep keeps them",
         );

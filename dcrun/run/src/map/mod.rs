@@ -10,6 +10,7 @@ pub(crate) mod inputs;
 pub(crate) mod pieces;
 mod programs;
 mod records;
+pub(crate) mod resume;
 pub mod shuffle;
 mod sorted_files;
 mod store;
@@ -380,6 +381,19 @@ pub(crate) fn reduce_command(reducer: &OsStr, env: &[Vec<u8>]) -> Vec<Vec<u8>> {
     [BASH_PATH.as_bytes(), b"-c", script.as_bytes(), b"reduce", reducer.as_bytes()]
         .map(<[u8]>::to_vec)
         .to_vec()
+}
+
+/// The variable with the paths of `--bcast`, between newlines. A node may have other files under them.
+pub(crate) fn sent_files_env_var(job: &NewJobRequest, cwd: &Path) -> Option<(OsString, OsString)> {
+    if !matches!(job.work, SubtaskSource::Pieces(_)) || job.nodes.bcast.is_empty() {
+        return None;
+    }
+    let mut list = OsString::from("\n");
+    for file in &job.nodes.bcast {
+        list.push(cwd.join(file));
+        list.push("\n");
+    }
+    Some(("DC_MAP_SENT".into(), list))
 }
 
 /// Explains the failure of a mapper whose file no node has.

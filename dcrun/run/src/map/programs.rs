@@ -18,10 +18,21 @@ fn simple_commands(line: &str) -> Vec<Vec<Range<usize>>> {
     let mut start = 0;
     let mut quote = None;
     let mut is_escaped = false;
+    // The commands that are interrupted by a `$(` within double quotes.
+    let mut outer = Vec::new();
     for (at, byte) in line.bytes().chain(*b"\n").enumerate() {
         match byte {
             _ if is_escaped => is_escaped = false,
             b'\\' if quote != Some(b'\'') => is_escaped = true,
+            b'(' if quote == Some(b'"')
+                && line[..at].ends_with('$')
+                && !line[..at].ends_with("\\$")
+                && !line[at..].starts_with("((") =>
+            {
+                outer.push((std::mem::take(&mut words), start));
+                start = at + 1;
+                quote = None;
+            }
             _ if quote.is_some() => quote = quote.filter(|opened| *opened != byte),
             b'\'' | b'"' => quote = Some(byte),
             b' ' | b'\t' | b'\n' | b'|' | b'&' | b';' | b'(' | b')' => {
@@ -31,6 +42,12 @@ fn simple_commands(line: &str) -> Vec<Vec<Range<usize>>> {
                 start = at + 1;
                 if !matches!(byte, b' ' | b'\t') {
                     commands.push(std::mem::take(&mut words));
+                }
+                if byte == b')'
+                    && let Some(interrupted) = outer.pop()
+                {
+                    (words, start) = interrupted;
+                    quote = Some(b'"');
                 }
             }
             _ => {}
@@ -59,6 +76,30 @@ fn program_index(words: &[&str]) -> Option<usize> {
     if words[first].contains('/') { Some(first) } else { None }
 }
 
+/// The places of the words that name programs, each with the quote of the `sh -c` in whose line it stands.
+fn program_places(line: &str) -> Vec<(Range<usize>, &str)> {
+    let mut found = Vec::new();
+    for places in simple_commands(line) {
+        let words = Vec::from_iter(places.iter().map(|place| &line[place.clone()]));
+        let Some(index) = program_index(&words) else { continue };
+        found.push((places[index].clone(), ""));
+        if let [shell, "-c", text, ..] = words[index.saturating_sub(1)..]
+            && shell.ends_with("sh")
+            && let Some((quote @ ("'" | "\""), rest)) = text.split_at_checked(1)
+            && let Some(inner) = rest.strip_suffix(quote)
+            && !inner.contains(quote)
+            && !inner.contains("$(")
+        {
+            let offset = places[index + 1].start + 1;
+            for (place, _) in program_places(inner).into_iter().filter(|(_, within)| within.is_empty()) {
+                found.push((offset + place.start..offset + place.end, quote));
+            }
+        }
+    }
+    found.sort_by_key(|(place, _)| place.start);
+    found
+}
+
 /// Rewrites a line so that its programs are found by `dc_program` of stages.sh, and adds their files to `sent`. `locate`
 /// gives the file of a name that is to be sent.
 pub(super) fn use_copies(
@@ -68,12 +109,10 @@ pub(super) fn use_copies(
 ) -> String {
     let mut rewritten = line.to_owned();
     // The lines of a here-document are no commands.
-    let commands = simple_commands(line.split("<<").next().unwrap_or_default());
-    for places in commands.iter().rev() {
-        let words = Vec::from_iter(places.iter().map(|place| &line[place.clone()]));
-        let Some(index) = program_index(&words) else { continue };
-        let Some(file) = locate(words[index].trim_matches(['"', '\''])) else { continue };
-        rewritten.replace_range(places[index].clone(), &format!("\"$(dc_program {})\"", words[index]));
+    for (place, quote) in program_places(line.split("<<").next().unwrap_or_default()).into_iter().rev() {
+        let word = &line[place.clone()];
+        let Some(file) = locate(word.trim_matches(['"', '\''])) else { continue };
+        rewritten.replace_range(place, &format!("{quote}\"$(dc_program {word})\"{quote}"));
         if !sent.contains(&file) {
             sent.push(file);
         }
@@ -95,6 +134,8 @@ mod tests {
             ),
             ("m; grep m | echo '; ./m' \\; ./m; python -m m; ./other", ""),
             ("timeout 5 ./m | python3 -W ignore m", "timeout 5 <./m> | python3 -W ignore <m>"),
+            ("echo \"$(./m | python m) ./m\" ./m; ./m", "echo \"$(<./m> | python <m>) ./m\" ./m; <./m>"),
+            ("sh -c 'python m m'; python -c './m'", "sh -c 'python '<m>' m'; python -c './m'"),
             ("cat <<end\n./m\nend", ""),
         ] {
             let mut sent = Vec::new();

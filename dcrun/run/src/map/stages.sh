@@ -179,7 +179,11 @@ fetch() {
     exec 9>"$copy.lock" && flock 9 || return
     find "$cache" -maxdepth 1 -name 'dc-*.lock' -mtime +7 | while read -r old; do rm -f "${old%.lock}"{,.version,.new,.lock}; done
     case $1 in
-    rclone:* | s3://* | gs://*) run_rclone "$1" copyto {} "$copy" && [ -f "$copy" ] || return ;;
+    rclone:* | s3://* | gs://*)
+        # An upload may keep its file's date, and a store may lack checksums, so both are compared.
+        [ ! -f "$copy" ] || RCLONE_CHECKSUM=true run_rclone "$1" copyto {} "$copy" || return
+        run_rclone "$1" copyto {} "$copy" && [ -f "$copy" ] || return
+        ;;
     *) download "$1" "$copy" || return ;;
     esac
     printf %s "$copy"
@@ -336,7 +340,8 @@ commit_output() {
 map_piece() {
     local reader=${DC_MAP_READER-} reducers=${DC_MAP_REDUCERS-0} partitioner=${DC_MAP_PARTITIONER-} reducer=${DC_MAP_REDUCER-}
     local output=${DC_MAP_OUTPUT-} workers=${DC_MAP_WORKERS-1} kept=$DC_SPOOL/map/sorted-$DC_SUBTASK.$DC_ATTEMPT
-    unset DC_MAP_{SCRIPT,READER,REDUCERS,PARTITIONER,REDUCER,SORT,OUTPUT,WORKERS}
+    local sent=${DC_MAP_SENT-}
+    unset DC_MAP_{SCRIPT,SENT,READER,REDUCERS,PARTITIONER,REDUCER,SORT,OUTPUT,WORKERS}
     [ -x "$dcrun" ] || dcrun=dcrun
     [ -z "${DC_BCAST_DIR-}" ] || export -f dc_program
     [ "$reducers$output" = 0 ] || { mkdir -p "${kept%/*}" && rm -f "${kept%.*}".*; } || exit
@@ -353,7 +358,7 @@ map_range() {
     [[ $file != file://* ]] || { file=/${file#file://*/} && printf -v file %b "${file//%/\\x}"; }
     [[ $file != map/* ]] || file=$DC_SPOOL/$file format=%s known=$6
     if [[ $file = /* ]]; then
-        if [ ! -e "$file" ] && [ -e "${DC_BCAST_DIR:-/nonexistent}/${file##*/}" ]; then
+        if [[ ! -e $file || ${sent-} = *$'\n'"$file"$'\n'* ]] && [ -e "${DC_BCAST_DIR:-/nonexistent}/${file##*/}" ]; then
             file=$DC_BCAST_DIR/${file##*/} format=%s known=${6-}
         fi
         [ -e "$file" ] || exit 66

@@ -56,7 +56,7 @@ pub(super) fn describe(address: &str) -> io::Result<StoredObject> {
     Ok(serde_json::from_slice(&rclone(address, &["lsjson", "--stat", "--no-mimetype"])?)?)
 }
 
-fn list(address: &str) -> io::Result<Vec<StoredObject>> {
+pub(super) fn list(address: &str) -> io::Result<Vec<StoredObject>> {
     match rclone(address, &["lsjson", "--no-mimetype"]) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
         listed => Ok(serde_json::from_slice(&listed?)?),

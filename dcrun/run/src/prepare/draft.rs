@@ -410,6 +410,7 @@ fn resolve_merge_targets(
 fn rank_environment(job: &NewJobRequest, cwd: &Path, at: &ProcessEnv) -> InheritedEnvironment {
     let mut environment = strip_outer_rank_variables(at.vars.iter().cloned());
     environment.vars.extend(crate::map::script_env_var(&job.work));
+    environment.vars.extend(crate::map::sent_files_env_var(job, &at.cwd));
     if job.chdir.is_some() {
         for (name, value) in &mut environment.vars {
             if name == "PWD" {

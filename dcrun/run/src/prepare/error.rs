@@ -33,6 +33,8 @@ pub enum JobSetupError {
     /// An option given with a resume does not fit the existing job.
     #[error(transparent)]
     Request(RequestError),
+    #[error("{0}: start the job anew, or give --force to go on all the same")]
+    OutdatedMap(String),
     /// An option about measured cost or the shape of blocks cannot be followed.
     #[error("{0}")]
     Cost(String),

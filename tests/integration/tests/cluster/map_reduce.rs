@@ -138,6 +138,15 @@ fn a_lost_node_costs_only_its_own_pieces_unless_they_come_out_differently() {
 }
 
 #[test]
+fn an_input_that_is_sent_along_counts_before_a_file_of_the_node() {
+    let Some(cluster) = TestCluster::start("two files under one path", ClusterSpec::new(2, 1)) else {
+        return;
+    };
+    let script = "dcrun -w n2 -n 1 sh -c 'echo older >d'; echo new >d; dcrun -w n2 --map cat --bcast d d";
+    assert_eq!(on_own_disk(&cluster, script).run().assert_status(0).stdout, "new\n");
+}
+
+#[test]
 fn a_directory_that_no_node_sees_is_refused() {
     let Some(cluster) = TestCluster::start("a map to continue", ClusterSpec::new(2, 1)) else { return };
     let refused =

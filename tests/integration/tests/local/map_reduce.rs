@@ -300,3 +300,21 @@ fn public_objects_are_read_without_keys() {
         [ "$(export AWS_ACCESS_KEY_ID=a; run_rclone s3://open cat)" = :s3,env_auth:open ]"#,
     );
 }
+
+#[test]
+fn a_resume_is_refused_if_finished_pieces_no_longer_hold() {
+    let dir = TestDir::new();
+    let run = |script: &str| dir.command("sh").arg("-c").arg(script).run();
+    let job = "dcrun --keep-going --continue job --map 'grep old' -o rclone:$PWD/out a b";
+    run(&format!("echo old >a; echo other >b; {job}")).assert_status(1);
+    run("rm out/*; dcrun --resume job").assert_status(125).assert_stderr(&["lacks part-0000000"]);
+    run("echo corrected >a; dcrun --resume job").assert_status(125).assert_stderr(&["/a has changed"]);
+}
+
+#[test]
+fn a_cached_object_with_the_same_size_and_date_is_fetched_again() {
+    with_stages(
+        r#"export DC_MAP_CACHE=$PWD/cache
+        for text in 1 2; do echo $text >a; touch -d 2020-01-01 a; grep $text "$(fetch rclone:$PWD/a)" || exit; done"#,
+    );
+}

@@ -207,6 +207,10 @@ pub(super) fn prepare_resumed_run(
         crate::rerun::check_not_replaced(record.uuid).map_err(Box::new)?;
     }
     with_signals_unblocked(|| check_kernel_unchanged(&mut record, force))?;
+    if !force && let Some(why) = with_signals_unblocked(|| crate::map::resume::outdated_work(&record, state))
+    {
+        return Err(JobSetupError::OutdatedMap(why));
+    }
     let launcher = record
         .options
         .mpi
