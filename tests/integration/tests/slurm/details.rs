@@ -27,6 +27,12 @@ fn a_job_at_the_top_is_listed_first() {
 }
 
 #[test]
+fn jobs_that_wait_for_a_time_go_to_the_top_in_the_given_order() {
+    let script = "for job in 2 3 4; do sbatch -Q -b now+1hour --wrap true; done; scontrol top 4,3; squeue -h -t PD -o %i";
+    assert_eq!(output(script), "4 3 2");
+}
+
+#[test]
 fn scancel_does_not_ask_about_a_job_that_is_ending() {
     let script = "sbatch -Q --wrap 'trap \"\" TERM; touch begun; until [ -e go ]; do sleep 0.05; done'
         until [ -e begun ]; do sleep 0.05; done; scancel 2; scancel -i 2; echo $?; touch go";

@@ -214,13 +214,14 @@ impl Queues<'_> {
     /// Completes the change that puts a job before its user's other jobs. It gives up its `--nice` for that.
     pub(crate) fn complete_move_to_top(self, id: JobId, change: &mut Change) {
         let index = &self.tables.queue_index;
-        let Some(own) = index.subqueue_of(id) else { return };
+        let jobs = &self.tables.durable.jobs;
+        let Some(own) = jobs.get(&id) else { return };
         if matches!(index.job(id), Some(indexed) if indexed.order.nice > 0) {
             change.nice = Some(0);
         }
-        let all = (0..index.pending.subqueue_count()).map(|at| index.subqueue(at));
-        let of_user = all.filter(|subqueue| subqueue.association == own.association);
-        let highest = of_user.map(|subqueue| subqueue.pending.highest_top_rank()).max().unwrap_or(0);
+        // The index of pending jobs lacks those that are held or wait for a time, and these keep their rank.
+        let of_user = jobs.values().filter(|job| job.uid == own.uid && job.end.is_none());
+        let highest = of_user.map(|job| job.resource_request.top_rank).max().unwrap_or(0);
         change.top_rank = Some(highest.saturating_add(1));
     }
 

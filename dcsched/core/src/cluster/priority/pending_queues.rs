@@ -70,13 +70,6 @@ impl PendingJobs {
         let (_, next) = self.in_order.range((order, id.next())..).next()?;
         Some(*next)
     }
-
-    pub fn highest_top_rank(&self) -> u32 {
-        match self.in_order.first() {
-            Some((order, _)) => order.top_rank.0,
-            None => 0,
-        }
-    }
 }
 
 /// The rules that follow from a subqueue's user, account, queue and QOS.
