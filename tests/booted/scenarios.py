@@ -135,7 +135,8 @@ def memory(cluster: Cluster) -> None:
 def fork_bomb(cluster: Cluster) -> None:
     cluster.ensure_set_up()
     with nothing_is_lost(cluster.head, running=[job_on_node(cluster)], restarting=[]):
-        bomb = Job(cluster.head, "bob", "-w n1", "fork_bomb --in-a-test-machine")
+        # The job inherits the head's soft limit of processes, which is below the job's bound.
+        bomb = Job(cluster.head, "bob", "-w n1", "bash -c 'ulimit -S -u hard; exec fork_bomb --in-a-test-machine'")
         bomb.wait_for_output("fork is refused")
         # The job's own bound must have stopped it, and not one of its user or of the machine.
         cluster.node.run(f"grep -r --include pids.events '^max [1-9]' {JOBS_GROUP}")
