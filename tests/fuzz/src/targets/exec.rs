@@ -20,6 +20,7 @@ pub fn request(data: &[u8]) {
             DcExecVerb::Start | DcExecVerb::Open | DcExecVerb::Devices => {
                 assert!(!request.name.split('/').any(bad));
             }
+            DcExecVerb::Bound | DcExecVerb::Protect => assert!(!request.name.contains(['/', '.', '\n'])),
             _ => assert!(request.name.is_empty()),
         }
         assert_eq!(request.job_uuid_text().len(), 36);
