@@ -5,6 +5,3 @@
 pub mod daemon;
 pub mod data;
 pub mod doctor;
-mod job_labels;
-
-use job_labels::job_label;

@@ -118,7 +118,7 @@ impl NodeDaemon {
     pub(super) fn kill_all_jobs(&self) {
         for (uuid, job) in &self.agent.jobs {
             if let Err(error) = job.job_dir().clean_up(true) {
-                warn!(job = %crate::job_label(uuid), "cannot kill the job's processes: {error}");
+                warn!(job = %crate::data::job_label(uuid), "cannot kill the job's processes: {error}");
             }
         }
     }
@@ -200,7 +200,7 @@ impl NodeDaemon {
                     if cleaned.as_ref().is_err_and(|why| why.contains(Errno::ETIMEDOUT.desc())) {
                         self.system.checks.unkillable.on_reported(
                             job,
-                            format!("left by job {}", crate::job_label(job)),
+                            format!("left by job {}", crate::data::job_label(job)),
                             now,
                             now,
                         );

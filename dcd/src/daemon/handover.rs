@@ -14,7 +14,7 @@ pub fn save(state: &Path, jobs: impl Iterator<Item = (JobUuid, Vec<HeldAttempt>)
     let mut handover = ByteWriter::new();
     for (job, attempts) in jobs {
         let message = FromNode::Running { job, starter: 0, attempts };
-        handover.u64(crate::job_labels::number_of(job).unwrap_or(0));
+        handover.u64(crate::data::job_labels::number_of(job).unwrap_or(0));
         handover.u8(message.kind());
         handover.bytes(&message.body());
     }
@@ -36,7 +36,7 @@ pub fn take(state: &Path) -> BTreeMap<JobUuid, Vec<HeldAttempt>> {
             && let Ok(FromNode::Running { job, attempts, .. }) = FromNode::decode(kind, body)
         {
             if number > 0 {
-                crate::job_labels::remember(job, number);
+                crate::data::job_labels::remember(job, number);
             }
             attempts_by_job.insert(job, attempts);
         }

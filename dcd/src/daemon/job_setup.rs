@@ -272,7 +272,7 @@ pub fn clean_up_after_starter(params: &StarterCleanup, numbers_dir: &Path) -> Re
         }
     }
     if let Err(error) = params.job_dir.clear_private_dirs() {
-        tracing::warn!(job = %crate::job_label(params.job_dir.job()), "its private directories are not removed: {error}");
+        tracing::warn!(job = %crate::data::job_label(params.job_dir.job()), "its private directories are not removed: {error}");
     }
     if !params.remove {
         return Ok(Vec::new());

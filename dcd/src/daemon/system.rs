@@ -161,7 +161,7 @@ impl AgentHost for NodeSystem {
             start_options.group = limits.group();
         }
         if let Some(place) = &hello.placement {
-            crate::job_labels::remember(uuid, place.job);
+            crate::data::job_labels::remember(uuid, place.job);
         }
         Ok(PreparedNodeJob { uid, record, own_spool, files, start_options })
     }

@@ -14,6 +14,7 @@ pub mod broadcast;
 pub(crate) mod copies;
 mod events;
 mod exec_session;
+pub(crate) mod job_labels;
 mod log;
 pub(crate) mod nodes;
 mod port;
@@ -27,6 +28,7 @@ mod trust;
 
 pub(crate) use events::PeerPortEvent;
 pub use events::PeerPortEventSender;
+pub(crate) use job_labels::job_label;
 pub use port::{PeerPortAddress, PeerPortError, RunningPeerPort};
 pub use serve::PeerPortContext;
 pub(crate) use stream::StreamNotice;

@@ -218,7 +218,7 @@ fn store_checkpoint_copy(
             Ok(())
         }
         Err(error) => {
-            warn!(job = %crate::job_label(job), "cannot store a checkpoint copy: {error}");
+            warn!(job = %crate::data::job_label(job), "cannot store a checkpoint copy: {error}");
             channel.send(&DataReply::Refused(error.to_string()))
         }
     }

@@ -55,9 +55,10 @@ fn a_killed_dcd_loses_nothing() {
     drop(session);
     std::fs::write(tmp.path().join("go"), "").unwrap();
     let starter = starter_of(&node.job_dir(job.uuid));
-    until("the ends of two ranks", || {
+    // Without dcd the starter waits a moment before it reaps a rank, because the host may be shutting down.
+    until("the reaping of two ranks", || {
         let children = std::fs::read_to_string(format!("/proc/{starter}/task/{starter}/children")).unwrap();
-        children.split_whitespace().filter(|pid| is_alive(pid.parse().unwrap())).count() <= 1
+        children.split_whitespace().count() <= 1
     });
     node.restart();
     let (mut session, register, reported) = sched.accept_and_settle(1);

@@ -24,7 +24,7 @@ impl<H: AgentHost> NodeAgent<H> {
         let open = match host.prepare_job(uid, record, &mut hello) {
             Ok(opening) => PendingJobOpen { opening, hello, orders: Vec::new() },
             Err(JobOpenRefusal { why, is_user_denied: of_user }) => {
-                warn!(job = %crate::job_label(uuid), "cannot set up the job: {why}");
+                warn!(job = %crate::data::job_label(uuid), "cannot set up the job: {why}");
                 return self.send(
                     host,
                     &FromNode::CannotOpen { job: uuid, why, is_user_refused: of_user },
@@ -38,7 +38,7 @@ impl<H: AgentHost> NodeAgent<H> {
                 self.open(host, uuid, open, now);
             }
             Some(job) if job.is_closing() => drop(self.reopen.insert(uuid, open)),
-            Some(_) => debug!(job = %crate::job_label(uuid), "the job is already open on this node"),
+            Some(_) => debug!(job = %crate::data::job_label(uuid), "the job is already open on this node"),
         }
     }
 
@@ -125,7 +125,7 @@ impl<H: AgentHost> NodeAgent<H> {
         }
         let allowed = self.allowed_cpus.clone();
         if !self.with_job(host, uuid, now, |job, actions| job.on_orders(orders, &allowed, actions)) {
-            debug!(job = %crate::job_label(uuid), "an order for a job that is not open here");
+            debug!(job = %crate::data::job_label(uuid), "an order for a job that is not open here");
         }
     }
 
@@ -191,7 +191,7 @@ impl<H: AgentHost> NodeAgent<H> {
                     }
                 }
                 NodeJobAction::Log(line) => {
-                    warn!(job = %crate::job_label(uuid), "{}", escape_controls(&line))
+                    warn!(job = %crate::data::job_label(uuid), "{}", escape_controls(&line))
                 }
                 NodeJobAction::CountSuccess => self.subtasks_done += 1,
                 NodeJobAction::AttemptEnded(report) => host.on_attempt_ended(uuid, &report),
@@ -212,7 +212,7 @@ impl<H: AgentHost> NodeAgent<H> {
         }
         if self.jobs.get(&uuid).is_some_and(NodeJob::is_gone) {
             self.jobs.remove(&uuid);
-            debug!(job = %crate::job_label(uuid), "the job was removed from this node");
+            debug!(job = %crate::data::job_label(uuid), "the job was removed from this node");
             host.on_job_gone(uuid);
             self.open_again(host, uuid, now);
         }

@@ -114,13 +114,13 @@ impl<H: AgentHost> NodeAgent<H> {
                 self.leftovers.insert(job, LeftoverJob { ends: Vec::new(), since_ns: now, is_unused: true });
             }
             InheritedStarter::Alive { number, had_reader, attempts } => {
-                info!(job = %crate::job_label(job), "found its starter");
+                info!(job = %crate::data::job_label(job), "found its starter");
                 let number = number.unwrap_or_else(|| self.next_starter_number());
                 self.jobs
                     .insert(job, NodeJob::with_running_starter(job_dir, number, had_reader, attempts, now));
             }
             InheritedStarter::Dead => {
-                warn!(job = %crate::job_label(job), "its starter is dead: killing the remaining processes");
+                warn!(job = %crate::data::job_label(job), "its starter is dead: killing the remaining processes");
                 let mut actions = Vec::new();
                 self.jobs.insert(job, NodeJob::without_starter(job_dir, None, &mut actions));
                 self.perform_actions(host, job, &mut actions, now);

@@ -176,7 +176,7 @@ impl CopyService {
                     }
                     replicator.push(ReplicatorMessage::NewCheckpoint(job_dir.job(), subtask, restart));
                 });
-                debug!(job = %crate::job_label(job_dir.job()), "the starter has stopped reporting checkpoints: {over}");
+                debug!(job = %crate::data::job_label(job_dir.job()), "the starter has stopped reporting checkpoints: {over}");
                 if !matches!(job_dir.liveness(), Ok(StarterLiveness::Alive)) {
                     return;
                 }

@@ -104,7 +104,7 @@ impl PartnerNodes {
                         }
                         Err(error) => return Err(error),
                     };
-                    debug!(job = %crate::job_label(job), ?item, ?outcome, "a copy was offered");
+                    debug!(job = %crate::data::job_label(job), ?item, ?outcome, "a copy was offered");
                     open.pop_front();
                     channel.send_keep_alive_if_due(clock::boottime_ns())?;
                 }

@@ -300,7 +300,7 @@ impl CopyReplicator {
                     escape_controls(&why)
                 );
                 if !self.partners.are_disabled() {
-                    warn!(job = %crate::job_label(uuid), "{text}");
+                    warn!(job = %crate::data::job_label(uuid), "{text}");
                 }
                 (self.notify)(uuid, CopyEvent::Notice(text));
             }

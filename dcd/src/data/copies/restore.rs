@@ -176,7 +176,7 @@ impl CheckpointFetcher {
             && copy_checkpoint(&mut CheckpointLocation::Local(local_copies), own, subtask, restart)
                 .is_ok_and(|is_copied| is_copied)
         {
-            info!(job = %crate::job_label(job), %subtask, %restart, "resuming from a checkpoint copy on this node");
+            info!(job = %crate::data::job_label(job), %subtask, %restart, "resuming from a checkpoint copy on this node");
             return true;
         }
         nodes.iter().filter_map(|index| self.nodes.get(*index)).any(|node| {
@@ -184,10 +184,10 @@ impl CheckpointFetcher {
             let fetched = CheckpointLocation::from_remote_node(self.known_nodes.dial_target(node), job, &mut conn)
                 .and_then(|mut there| copy_checkpoint(&mut there, own, subtask, restart));
             match &fetched {
-                Ok(true) => info!(job = %crate::job_label(job), %subtask, %restart, node = %node.name, "resuming from a checkpoint copy"),
-                Ok(false) => debug!(job = %crate::job_label(job), %subtask, %restart, node = %node.name, "the node no longer has the copy"),
+                Ok(true) => info!(job = %crate::data::job_label(job), %subtask, %restart, node = %node.name, "resuming from a checkpoint copy"),
+                Ok(false) => debug!(job = %crate::data::job_label(job), %subtask, %restart, node = %node.name, "the node no longer has the copy"),
                 Err(error) => {
-                    debug!(job = %crate::job_label(job), %subtask, %restart, node = %node.name, "cannot fetch a checkpoint copy: {error}");
+                    debug!(job = %crate::data::job_label(job), %subtask, %restart, node = %node.name, "cannot fetch a checkpoint copy: {error}");
                 }
             }
             matches!(fetched, Ok(true))
