@@ -38,7 +38,11 @@ fn unittest_with(python: TestCommand, modules: &str) -> TestCommand {
 #[test]
 fn python_executor_runs_locally() {
     let test_dir = TestDir::new();
-    let Some(tests) = unittest(&test_dir, LOCAL_MODULES) else { return };
+    let python = python_with("cloudpickle, numpy");
+    if test_dir.command(python).arg("-c").arg("import cloudpickle, numpy").run().code() != 0 {
+        return dc_test_support::skip!("needs cloudpickle and numpy: run tools/deps --for check");
+    }
+    let tests = unittest_with(test_dir.command(python), LOCAL_MODULES);
     tests.start().finish_within(LONG_DEADLINE).assert_status(0);
     test_dir.assert_no_processes();
     test_dir.assert_no_leftovers();

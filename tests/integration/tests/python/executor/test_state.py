@@ -197,6 +197,7 @@ class State(test_scripts.ScriptCase):
         for part in ("own.settings() does not", "own.mine does not", "the global 'scale'"):
             self.assertEqual(err.count(part), 1, err)
 
+    @unittest.skipUnless(importlib.util.find_spec("numpy"), "needs numpy")
     def test_globals_that_share_memory_are_named(self) -> None:
         script = """
             import numpy
