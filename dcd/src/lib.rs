@@ -1,6 +1,6 @@
 //! The node daemon of dc. It only carries out orders; scheduling decisions are made elsewhere.
 //!
-//! Imports point one way: [`daemon`] → [`data`] → the crate [`dc_starter`]. [`doctor`] stands alone.
+//! Imports point one way: [`doctor`] → [`daemon`] → [`data`] → the crate [`dc_starter`].
 
 pub mod daemon;
 pub mod data;

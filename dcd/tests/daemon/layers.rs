@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 
 /// Each part of the library, and the others that it may import.
-const PARTS: [(&str, &[&str]); 3] = [("daemon", &["data"]), ("data", &[]), ("doctor", &[])];
+const PARTS: [(&str, &[&str]); 3] = [("daemon", &["data"]), ("data", &[]), ("doctor", &["daemon"])];
 
 /// What follows each path to the crate's root in a module that is `depth` levels below it: a part, or "" for a
 /// list or a glob, which could hide one.

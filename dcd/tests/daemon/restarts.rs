@@ -57,8 +57,11 @@ fn a_killed_dcd_loses_nothing() {
     let starter = starter_of(&node.job_dir(job.uuid));
     // Without dcd the starter waits a moment before it reaps a rank, because the host may be shutting down.
     until("the reaping of two ranks", || {
-        let children = std::fs::read_to_string(format!("/proc/{starter}/task/{starter}/children")).unwrap();
-        children.split_whitespace().count() <= 1
+        let mut children = String::new();
+        for thread in std::fs::read_dir(format!("/proc/{starter}/task")).unwrap().flatten() {
+            children += &std::fs::read_to_string(thread.path().join("children")).unwrap_or_default();
+        }
+        children.split_whitespace().count() == 1
     });
     node.restart();
     let (mut session, register, reported) = sched.accept_and_settle(1);
