@@ -46,7 +46,9 @@ fn only_edited_blocks_are_computed_again() {
         drop(test_dir.dcrun(OPTIONS).shell_kernel(KERNEL).run().assert_status(0))
     });
     test_dir.dcspool("verify job").run().assert_status(0);
-    assert!(test_dir.dcrun("--report job").run().assert_status(0).stdout_text().contains("nothing lost"));
+    // Work that is lost or repeated would follow the core-hours.
+    let report = test_dir.dcrun("--report job").run().assert_status(0);
+    assert!(report.stdout_text().contains(" core-hours\n"), "{}", report.stdout_text());
     assert_eq!(fs::read_dir(test_dir.path("job/result")).unwrap().count(), 3);
 
     let record = fs::read(test_dir.path("job/job")).unwrap();
