@@ -16,6 +16,7 @@ use dc_net::{
     KeyAdmission, LinkConn, LinkError, LinkSession, LinkSettings, LocalSocketError, LocalSocketPolicy,
     NotLeaderReason, PeerRole, TlsEndpoint, TrustedPeers, UnixSeconds, has_had_listener,
 };
+use nix::errno::Errno;
 use nix::poll::{PollTimeout, poll};
 use nix::unistd::User;
 use std::fmt;
@@ -204,13 +205,26 @@ fn is_possible_local_leader(attempt: &SchedulerDialAttempt<'_>) -> bool {
         }
 }
 
+/// Whether this dial attempt is at the Unix socket of a scheduler that has ended, is ending or does not answer.
+fn is_down_here(attempt: &SchedulerDialAttempt<'_>) -> bool {
+    let (ServiceEndpoint::Unix(path), Some(failure)) = (attempt.place, &attempt.failure) else {
+        return false;
+    };
+    match failure {
+        SchedulerDialError::Local(LocalSocketError::NotListening(_)) => has_had_listener(path),
+        SchedulerDialError::Local(LocalSocketError::Os { errno, .. }) => *errno != Errno::EACCES,
+        SchedulerDialError::Link(LinkError::NotLeader { .. }) => false,
+        other => other.is_transient(),
+    }
+}
+
 fn to_search_error<E>(
     attempts: Vec<SchedulerDialAttempt<'_>>,
     is_several: bool,
     no_tls: Option<E>,
 ) -> LeaderSearchError<E> {
     // A user on the host of the only scheduler needs no key: that scheduler is down.
-    let is_down_here = |it: &SchedulerDialAttempt<'_>| matches!(&it.failure, Some(SchedulerDialError::Local(LocalSocketError::NotListening(path))) if has_had_listener(path));
+
     if no_tls.is_some() && !is_several && attempts.iter().any(is_down_here) {
         return to_search_error(attempts.into_iter().filter(is_down_here).collect(), false, None);
     }
@@ -228,5 +242,26 @@ fn to_search_error<E>(
         (Some(error), _) => LeaderSearchError::NoTls(error, None),
         (None, Some((place, failure))) => LeaderSearchError::At(place.clone(), failure),
         (None, None) => LeaderSearchError::Stopped,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::io::ErrorKind;
+
+    #[test]
+    fn a_local_scheduler_that_dies_in_the_greeting_is_no_lack_of_a_key() {
+        let socket = ServiceEndpoint::Unix("/run/dc/sched.sock".into());
+        for failure in [
+            SchedulerDialError::Connect(ErrorKind::ConnectionReset.into()),
+            SchedulerDialError::Link(LinkError::HandshakeTimeout),
+            SchedulerDialError::Silent,
+        ] {
+            let mut attempt = SchedulerDialAttempt::new(&socket, false);
+            attempt.failure = Some(failure);
+            let error = to_search_error(vec![attempt], false, Some("no key"));
+            assert!(matches!(&error, LeaderSearchError::At(_, cause) if cause.is_transient()), "{error}");
+        }
     }
 }
