@@ -2,6 +2,7 @@
 //! and environment. Named after the job, so that a resume finds it when both dcrun and the starter are dead.
 
 use super::own::{CgroupVersion, own_cgroup_dir};
+use crate::process::exiting::only_closes_files;
 use crate::process::syscalls::PidFd;
 use dc_model::JobUuid;
 use nix::errno::Errno;
@@ -123,6 +124,7 @@ impl JobCgroup {
     }
 
     /// Kills all processes in the group and removes it. Returns how many processes were seen.
+    /// The group stays while its dead processes wait for a file server.
     ///
     /// # Errors
     /// When the group cannot be read, or some processes are stuck in the kernel (ETIMEDOUT).
@@ -147,6 +149,9 @@ impl JobCgroup {
             if pids.iter().filter(|pid| seen.insert(**pid)).count() > 0 {
                 last_change = Instant::now();
             } else if last_change.elapsed() > KILL_STALL_TIMEOUT {
+                if only_closes_files_below(&self.dir) {
+                    return Ok(seen.len());
+                }
                 return Err(Errno::ETIMEDOUT.into());
             }
             match fds.first() {
@@ -174,6 +179,19 @@ impl JobCgroup {
     pub fn remove(&self) {
         let _ = fs::remove_dir(&self.dir);
     }
+}
+
+/// Whether all processes in a group and its subgroups are dead, and wait for a file server.
+fn only_closes_files_below(dir: &Path) -> bool {
+    let Ok(pids) = fs::read_to_string(dir.join("cgroup.procs")) else { return false };
+    let Ok(entries) = fs::read_dir(dir) else { return false };
+    for entry in entries.flatten() {
+        let path = entry.path();
+        if path.is_dir() && !only_closes_files_below(&path) {
+            return false;
+        }
+    }
+    pids.lines().all(|pid| matches!(pid.parse(), Ok(pid) if only_closes_files(Pid::from_raw(pid))))
 }
 
 fn job_cgroup_name(job: JobUuid) -> String {

@@ -2,6 +2,7 @@
 
 pub mod activity;
 pub mod children;
+pub mod exiting;
 mod pidfd;
 pub mod syscalls;
 pub mod tag;

@@ -2,7 +2,7 @@
 //! its directory. A starter that exits normally kills everything it ever started, so that nothing is looked
 //! for.
 
-use super::lock::{StarterLock, open_dir, read_cgroup_path};
+use super::lock::{StarterLock, is_held_by_dead_process, open_dir, read_cgroup_path};
 use super::{LOCK_FILE, SOCKET_FILE, StarterLiveness, starter_liveness};
 use dc_host::cgroup::group::JobCgroup;
 use dc_host::sweep::kill_job_processes_in;
@@ -27,7 +27,10 @@ pub fn clean_up_dead_starter(job: JobUuid, dir: &Path) -> io::Result<usize> {
     let fd = open_dir(dir)?;
     let group = read_cgroup_path(&fd)?;
     // The lock is held until cleanup is done, so that no other starter starts meanwhile.
-    let Ok(_lock) = StarterLock::try_acquire(&fd)? else { return Ok(0) };
+    let lock = StarterLock::try_acquire(&fd)?;
+    if lock.is_err() && !is_held_by_dead_process(&fd)? {
+        return Ok(0);
+    }
     let group = PathBuf::from(OsString::from_vec(group));
     // The user may have written anything into the lock file: only a cgroup named after the job is accepted. The cgroup
     // was recorded when all processes were in it; without one, all processes of this host are checked.

@@ -195,7 +195,7 @@ impl NodeJobDir {
     /// would also hit the job's cgroup.
     fn with_timeout(&self, exec: &DcExecClient, of: UserJob, starting: PendingStarter) -> PendingStarter {
         starting.terminate_after(HELPER_TIMEOUT_MS, |process| {
-            tracing::warn!(job = %self.job, "a helper process of user {} has timed out: terminating it", of.uid);
+            tracing::warn!(dir = %self.dir.display(), "a helper process of user {} has timed out: terminating it", of.uid);
             for signal in [nix::libc::SIGTERM, nix::libc::SIGCONT] {
                 let _ = exec.kill(of, signal, Some(process));
             }
