@@ -193,6 +193,11 @@ fn list_jobs(cli: &SacctCli, printer: &mut CommandPrinter<'_>) -> Result<u8, Cli
         let (id, job) = (entry.id, known.get(&entry.id).cloned());
 
         if let Some(job) = job.as_ref().filter(|_| state == PENDING) {
+            // As in Slurm, a job is pending for -s from the time at which it may start.
+            let is_eligible = job.reason() != "BeginTime" && (1..window.1).contains(&job.eligible_ms());
+            if states.is_some() && !is_eligible {
+                continue;
+            }
             let waiting = entry_from_job(job);
             entry = AccountingEntry {
                 tasks: entry.tasks,

@@ -313,6 +313,19 @@ fn scripts_that_lose_their_second_node_are_booked_as_they_ran() {
 }
 
 #[test]
+fn a_job_is_pending_in_the_books_once_it_may_start() {
+    let site = start();
+    site.assert_output("sbatch -Q -w n1 --exclusive --wrap 'sleep 600'", "");
+    site.wait_for_output("squeue -h -o %t", "R\n");
+    site.assert_output(
+        "for wait in -H -dafterok:1 -bnow+1hour ''; do sbatch -Q -w n1 $wait --wrap true; done",
+        "",
+    );
+    site.assert_output("sacct -XnP -o jobid -s PD -j 2,3,4,5", "5\n");
+    site.assert_output("scancel 5 4 3 2 1", "");
+}
+
+#[test]
 fn a_state_that_ends_as_the_window_begins_is_not_in_it() {
     let site = start();
     site.assert_output("sbatch -Q -W --wrap true", "");
