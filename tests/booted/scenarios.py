@@ -109,8 +109,8 @@ def nfs_outage(cluster: Cluster) -> None:
             cluster.wait_for_nodes()
             writer.check(not writer.has_ended(), "has not waited for the server")
             writer.cancel()
-            # This job needs the writer's cores, and no home.
-            Job(cluster.head, "bob", "-w n1 -c 2 --mem 100M -D /tmp -o /dev/null", "true").wait_for_end()
+            # This job needs the writer's cores, and no home. A shell looks at the directory in PWD.
+            Job(cluster.head, "bob", "-w n1 -c 2 --mem 100M -D /tmp --export PWD=/tmp -o /dev/null", "true").wait_for_end()
             time.sleep(max(0, end - time.monotonic()))
         finally:
             cluster.head.run("systemctl start nfs-server")
