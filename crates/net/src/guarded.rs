@@ -30,7 +30,7 @@ pub enum UntrustedFileError {
     },
     /// The file has a second hard link, which may be in another user's directory.
     #[error("{} has {links} hard links, so it is not trusted: remove the other links", escaped(.path))]
-    Links { path: PathBuf, links: u64 },
+    Links { path: PathBuf, links: nix::libc::nlink_t },
 }
 
 fn trusted_owners_text(me: u32) -> String {
