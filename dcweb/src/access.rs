@@ -40,7 +40,9 @@ impl WebAccessToken {
 }
 
 fn read_token_file(path: &Path) -> io::Result<String> {
-    let file = File::options().read(true).custom_flags(nix::libc::O_NONBLOCK).open(path)?;
+    let file = dc_sys::files::open_after_lease(|| {
+        File::options().read(true).custom_flags(nix::libc::O_NONBLOCK).open(path)
+    })?;
     let metadata = file.metadata()?;
     if metadata.mode() & 0o077 != 0 || metadata.uid() != nix::unistd::geteuid().as_raw() {
         return Err(io::Error::other("it must be your own, with mode 0600; remove it to get a new token"));

@@ -59,8 +59,7 @@ pub fn open_own_file(
         return Err(DcExecRefusal::by_policy(Stage::Open, "it is not a regular file that the user owns"));
     }
     let checked = format!("/proc/self/fd/{}", path.as_raw_fd());
-    open(checked.as_str(), OFlag::O_RDONLY | OFlag::O_NONBLOCK | OFlag::O_CLOEXEC, Mode::empty())
-        .map_err(refusal())
+    open(checked.as_str(), OFlag::O_RDONLY | OFlag::O_CLOEXEC, Mode::empty()).map_err(refusal())
 }
 
 /// Connects to the job's starter.

@@ -181,7 +181,10 @@ pub(crate) fn lock(dir: &OpenDir, name: &str, how: FlockArg) -> Result<Flock<Fil
     let path = dir.path_of(name);
     let failed = |errno: Errno| FileError::os(FileOp::Lock, &path, errno);
     let flags = OFlag::O_RDWR | OFlag::O_CREAT | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC | OFlag::O_NONBLOCK;
-    let fd = nix::fcntl::openat(dir, name, flags, Mode::S_IRUSR | Mode::S_IWUSR).map_err(failed)?;
+    let fd = dc_sys::files::open_after_lease(|| {
+        nix::fcntl::openat(dir, name, flags, Mode::S_IRUSR | Mode::S_IWUSR)
+    })
+    .map_err(failed)?;
     let file = File::from(fd);
     check_owner(&path, fstat(&file).map_err(failed)?.st_uid)?;
     let mut file = file;

@@ -26,7 +26,9 @@ pub fn open_regular(path: &Path) -> io::Result<File> {
     if !path.metadata()?.is_file() {
         return Err(io::Error::other("it is not a regular file"));
     }
-    File::options().read(true).custom_flags(nix::libc::O_NONBLOCK | nix::libc::O_NOCTTY).open(path)
+    dc_sys::files::open_after_lease(|| {
+        File::options().read(true).custom_flags(nix::libc::O_NONBLOCK | nix::libc::O_NOCTTY).open(path)
+    })
 }
 
 /// Reads at most `limit` bytes, and at most [`CHUNK_BYTES_MAX`], from `offset`.

@@ -26,7 +26,9 @@ pub fn hash64(bytes: &[u8]) -> u64 {
 /// When the file cannot be read, or is not a regular file.
 pub fn identify_file(path: &Path) -> Result<FileIdentity, FileError> {
     // A pipe must not block here.
-    let open = OpenOptions::new().read(true).custom_flags(OFlag::O_NONBLOCK.bits()).open(path);
+    let open = crate::files::open_after_lease(|| {
+        OpenOptions::new().read(true).custom_flags(OFlag::O_NONBLOCK.bits()).open(path)
+    });
     let file = open.map_err(|error| FileError::io(FileOp::Open, path, error))?;
     if !file.metadata().map_err(|error| FileError::io(FileOp::Open, path, error))?.is_file() {
         return Err(FileError {

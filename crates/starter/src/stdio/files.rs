@@ -358,7 +358,7 @@ fn open_for_writing(name: &[u8], truncate: bool) -> Result<OwnedFd, StreamFileEr
     let mut flags = STREAM_FILE_OPEN_FLAGS | OFlag::O_WRONLY | OFlag::O_CREAT | OFlag::O_APPEND;
     flags.set(OFlag::O_TRUNC, truncate);
     let mode = Mode::from_bits_truncate(0o666);
-    open(path_from_bytes(name), flags, mode).map_err(failed)
+    dc_sys::files::open_after_lease(|| open(path_from_bytes(name), flags, mode)).map_err(failed)
 }
 
 /// Makes writes blocking, as programs expect.
@@ -413,7 +413,10 @@ fn line_cursor_at_file_end(fd: &OwnedFd, name: &[u8]) -> LineCursor {
 
 /// Opens the same file for reading; `None` if the name belongs to another file by now.
 fn reopen_for_reading(fd: &OwnedFd, name: &[u8]) -> Option<File> {
-    let file = open(path_from_bytes(name), STREAM_FILE_OPEN_FLAGS | OFlag::O_RDONLY, Mode::empty()).ok()?;
+    let file = dc_sys::files::open_after_lease(|| {
+        open(path_from_bytes(name), STREAM_FILE_OPEN_FLAGS | OFlag::O_RDONLY, Mode::empty())
+    })
+    .ok()?;
     let own = fstat(fd).ok()?;
     let found = fstat(&file).ok()?;
     if own.st_dev == found.st_dev && own.st_ino == found.st_ino { Some(file.into()) } else { None }
@@ -421,8 +424,10 @@ fn reopen_for_reading(fd: &OwnedFd, name: &[u8]) -> Option<File> {
 
 fn open_for_reading(name: &[u8], offset: u64) -> Result<OwnedFd, StreamFileError> {
     let failed = |errno| StreamFileError::new("open", name, errno);
-    let fd = open(path_from_bytes(name), STREAM_FILE_OPEN_FLAGS | OFlag::O_RDONLY, Mode::empty())
-        .map_err(failed)?;
+    let fd = dc_sys::files::open_after_lease(|| {
+        open(path_from_bytes(name), STREAM_FILE_OPEN_FLAGS | OFlag::O_RDONLY, Mode::empty())
+    })
+    .map_err(failed)?;
     match file_type(fstat(&fd).map_err(failed)?.st_mode) {
         SFlag::S_IFREG | SFlag::S_IFCHR | SFlag::S_IFBLK => {}
         SFlag::S_IFDIR => return Err(failed(Errno::EISDIR)),

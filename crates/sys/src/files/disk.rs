@@ -108,19 +108,19 @@ pub trait DiskIo: Send + Sync + fmt::Debug {
     /// Opens an existing file for reading; a link is not followed, and a pipe does not block.
     fn open(&self, dir: BorrowedFd<'_>, name: &OsStr) -> nix::Result<OwnedFd> {
         let flags = OFlag::O_RDONLY | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC | OFlag::O_NONBLOCK;
-        nix::fcntl::openat(dir, name, flags, Mode::empty())
+        super::open_after_lease(|| nix::fcntl::openat(dir, name, flags, Mode::empty()))
     }
 
     /// Opens an existing file for writing; a link is not followed, and a pipe does not block.
     fn open_to_write(&self, dir: BorrowedFd<'_>, name: &OsStr) -> nix::Result<OwnedFd> {
         let flags = OFlag::O_WRONLY | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC | OFlag::O_NONBLOCK;
-        nix::fcntl::openat(dir, name, flags, Mode::empty())
+        super::open_after_lease(|| nix::fcntl::openat(dir, name, flags, Mode::empty()))
     }
 
     /// Opens a lock file, creating it if missing; a link is not followed.
     fn open_lock(&self, dir: BorrowedFd<'_>, name: &OsStr, mode: u32) -> nix::Result<OwnedFd> {
         let flags = OFlag::O_RDWR | OFlag::O_CREAT | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC | OFlag::O_NONBLOCK;
-        nix::fcntl::openat(dir, name, flags, Mode::from_bits_truncate(mode))
+        super::open_after_lease(|| nix::fcntl::openat(dir, name, flags, Mode::from_bits_truncate(mode)))
     }
 
     /// Takes an exclusive lock on a file; never waits. On failure returns the file with the errno.

@@ -51,7 +51,9 @@ impl ItemReader {
         };
         let opened = match path {
             // A named pipe may have no writer yet.
-            Some(path) => File::options().read(true).custom_flags(nix::libc::O_NONBLOCK).open(path),
+            Some(path) => dc_sys::files::open_after_lease(|| {
+                File::options().read(true).custom_flags(nix::libc::O_NONBLOCK).open(path)
+            }),
             None => io::stdin().as_fd().try_clone_to_owned().map(File::from),
         };
         let mut file = opened.map_err(|error| format!("cannot read {name}: {error}"))?;

@@ -72,7 +72,7 @@ impl PatternLock {
         options.read(true).write(true).create(true).custom_flags(libc::O_NOFOLLOW | libc::O_NONBLOCK);
         for _ in 0..TRIES_MAX {
             let lock = Self {
-                file: options.open(&path).ok()?,
+                file: dc_sys::files::open_after_lease(|| options.open(&path)).ok()?,
                 cwd: cwd.to_owned(),
                 path: path.clone(),
                 is_script,

@@ -47,7 +47,10 @@ fn truncate_file(path: &Path) -> Option<u64> {
     let mut options = File::options();
     let options = options.write(true).create(true).truncate(true);
     // Without waiting for a named pipe's reader.
-    let file = options.custom_flags(libc::O_NONBLOCK | libc::O_NOCTTY).open(path).ok()?;
+    let file = dc_sys::files::open_after_lease(|| {
+        options.custom_flags(libc::O_NONBLOCK | libc::O_NOCTTY).open(path)
+    })
+    .ok()?;
     let meta = file.metadata().ok().filter(std::fs::Metadata::is_file)?;
     let ns = i128::from(meta.mtime()) * 1_000_000_000 + i128::from(meta.mtime_nsec());
     u64::try_from(ns).ok()

@@ -97,7 +97,9 @@ impl EventFile {
 
 /// Opens a named pipe for writing; `None` if it has no reader yet.
 fn open_pipe(path: &Path) -> io::Result<Option<File>> {
-    let opened = File::options().write(true).custom_flags(libc::O_NONBLOCK | libc::O_NOCTTY).open(path);
+    let opened = dc_sys::files::open_after_lease(|| {
+        File::options().write(true).custom_flags(libc::O_NONBLOCK | libc::O_NOCTTY).open(path)
+    });
     match opened {
         Err(error) if error.raw_os_error() == Some(libc::ENXIO) => Ok(None),
         opened => opened.map(Some),
