@@ -6,7 +6,7 @@ use crate::directory::open_beneath;
 use nix::dir::Dir;
 use nix::errno::Errno;
 use nix::fcntl::{AT_FDCWD, OFlag, renameat};
-use nix::sys::stat::{FchmodatFlags, Mode, fchmodat};
+use nix::sys::stat::{FchmodatFlags, Mode, fchmod, fchmodat};
 use nix::unistd::{UnlinkatFlags, unlinkat};
 use std::ffi::CStr;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
@@ -23,6 +23,8 @@ const REMOVAL_PASSES_MAX: u32 = 10_000;
 /// # Errors
 /// ENOTEMPTY where entries keep reappearing; else the system's error.
 pub fn clear_directory(top: &OwnedFd) -> nix::Result<()> {
+    // The job may have made the directory read-only. If it stays so, the removal says it.
+    let _ = fchmod(top, Mode::S_IRWXU);
     let mut sweep = TreeRemoval { top: top.as_fd(), removed: 0, moved: 0 };
     for _ in 0..REMOVAL_PASSES_MAX {
         let before = (sweep.removed, sweep.moved);

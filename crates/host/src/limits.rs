@@ -63,15 +63,22 @@ pub fn apply_limits(limits: &ProcessLimits, is_node: bool) -> Vec<String> {
         limits.choose(LimitSet::DEFAULT);
     }
     let mut warnings = Vec::from_iter(limits.rlimits.iter().filter_map(|limit| apply_limit(*limit, is_node)));
-    let own = getegid().as_raw();
-    if let Some(group) = limits.group()
-        && group != own
-    {
-        warnings.push(format!(
-            "the job began with group {group}, which it cannot have here: its files get group {own}"
-        ));
-    }
+    warnings.extend(group_warning(&limits));
     warnings
+}
+
+/// The beginning of the warning that a job lacks its submitter's group.
+pub const OTHER_GROUP_NOTICE: &str = "the job began with group";
+
+/// Returns a warning if this process lacks the submitter's group.
+#[must_use]
+pub fn group_warning(limits: &ProcessLimits) -> Option<String> {
+    let group = limits.group()?;
+    let own = getegid().as_raw();
+    if group == own {
+        return None;
+    }
+    Some(format!("{OTHER_GROUP_NOTICE} {group}, which it cannot have here: its files get group {own}"))
 }
 
 /// Returns a warning if the limit is out of reach.

@@ -79,6 +79,12 @@ impl BatchScriptState {
         if job.is_script() || remark.is_some() || !restart_lines.is_empty() {
             entry.stderr = stderr.try_clone_to_owned().ok().map(File::from);
         }
+        if job.is_script()
+            && let Some(limits) = &job.hello.limits
+            && let Some(warning) = dc_host::limits::group_warning(limits)
+        {
+            table.write_to_script_stderr(key, &warning);
+        }
         for text in remark.into_iter().chain(restart_lines) {
             table.write_to_script_stderr(key, &text);
         }
@@ -124,6 +130,12 @@ impl BatchScriptState {
             job.env.set_shared_path_var(name, None);
         }
         match tmpdir::create_step_tmpdir(&job.hello) {
+            Ok(variables) if variables.is_empty() && !job.is_script() => {
+                if let Err(error) = tmpdir::create_submitters_tmpdir(&job.hello) {
+                    job.env.set_shared_path_var("TMPDIR", Some(Path::new("/tmp")));
+                    control.send_notice(format!("cannot make the job's TMPDIR, so it is /tmp: {error}"));
+                }
+            }
             Ok(variables) => {
                 for (name, dir) in variables {
                     job.env.set_shared_path_var(name, Some(&dir));

@@ -179,6 +179,16 @@ pub fn drop_missing_runtime_dir(hello: &mut StarterHello) {
     }
 }
 
+/// Creates the submitter's TMPDIR on a node that lacks it, as Slurm does.
+pub fn create_submitters_tmpdir(hello: &StarterHello) -> io::Result<()> {
+    let Some(given) = env_value(&hello.env, "TMPDIR") else { return Ok(()) };
+    let dir = path_from_bytes(given);
+    if dir.is_absolute() && matches!(dir.try_exists(), Ok(false)) {
+        DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
+    }
+    Ok(())
+}
+
 /// Creates the TMPDIR that a step inherited from its script; returns the variables that name it.
 pub fn create_step_tmpdir(hello: &StarterHello) -> io::Result<Vec<(&'static str, PathBuf)>> {
     let inherited = env_value(&hello.env, TMPDIR_VARIABLES[0]).filter(|_| !hello.host.is_script);

@@ -35,8 +35,11 @@ fn a_job_has_the_submitters_group_if_its_user_is_a_member() {
     let script =
         "dcbatch -W -o out --wrap 'id -g; srun id -g' >&2; cat out; stat -c %g out; dcrun -n 1 id -g";
     assert_eq!(with_group(4300, script).stdout, "4300\n".repeat(4));
-    let foreign = with_group(4202, "dcrun -n 1 id -g");
-    assert!(foreign.stdout == "4201\n" && foreign.stderr.contains("group 4202"), "{foreign:?}");
+    for script in ["dcrun -q -n 1 id -g", "dcbatch -W -o out -e err --wrap 'id -g' >&2; cat out; cat err >&2"]
+    {
+        let foreign = with_group(4202, script);
+        assert!(foreign.stdout == "4201\n" && foreign.stderr.contains("group 4202"), "{foreign:?}");
+    }
 }
 
 #[test]
@@ -63,6 +66,14 @@ fn a_runtime_directory_is_named_only_where_it_exists() {
 }
 
 #[test]
+fn a_missing_tmpdir_is_made_or_replaced() {
+    let Some(site) = MultiUserSite::start("a missing TMPDIR") else { return };
+    let script =
+        "for path in ~/new/tmp /proc/tmp; do srun --export=ALL,TMPDIR=$path sh -c 'ls -d $TMPDIR'; done";
+    assert_eq!(site.ann_sees(script), "/home/ann/new/tmp /tmp");
+}
+
+#[test]
 fn mem_bind_reaches_the_tasks_of_steps() {
     if !std::path::Path::new("/proc/self/numa_maps").exists() {
         return dc_test_support::skip!("this kernel has no NUMA");
@@ -81,7 +92,7 @@ fn a_script_and_its_steps_share_private_directories() {
     site.host().sh("mount -t tmpfs none /mnt; touch /mnt/of-the-host").run().assert_status(0);
     site.reconfigure("private = /mnt /dev/shm", "");
     let script = "batch --wrap 'touch /mnt/a /dev/shm/b; srun ls /mnt /dev/shm/b'
-        dcrun -n 1 sh -c 'ls /mnt; touch /mnt/c; false' || ls /mnt";
+        dcrun -n 1 sh -c 'ls /mnt; touch /mnt/c; chmod 500 /mnt; false' || ls /mnt";
     assert_eq!(site.ann_sees(script), "/dev/shm/b /mnt: a dc-jobs of-the-host");
     let left = || site.host().sh("find /mnt/dc-jobs /dev/shm/dc-jobs -mindepth 1").run().stdout;
     until("the removal", || left().is_empty().then_some(()));
