@@ -158,10 +158,11 @@ impl DcExecConfig {
                 limits.push(StarterResourceLimit { resource, max: parse_limit(value)? });
             }
         }
+        let jobs = parse_path(must("jobs")?)?;
         Ok(Self {
             caller: parse_name_or_id(must("caller")?)?,
             starter: parse_path(must("starter")?)?,
-            jobs: parse_path(must("jobs")?)?,
+
             ssh_socket: value("ssh_socket").map(parse_path).transpose()?,
             uid_min: value("uid_min").map_or(Ok(DEFAULT_UID_MIN), parse_uid_min)?,
             allow_users: list("allow_users")?,
@@ -174,8 +175,9 @@ impl DcExecConfig {
                 Some(value) => Some(parse_path(value)?),
             },
             cgroups_v1: parse_paths(value("cgroups_v1").unwrap_or_default())?,
-            private_dirs: parse_paths(value("private").unwrap_or_default())?,
-            processes: value("processes").map(parse_limit).transpose()?,
+            private_dirs: parse_private_dirs(value("private").unwrap_or_default(), &jobs)?,
+            processes: value("processes").map(parse_processes).transpose()?,
+            jobs,
             limits,
             root_hooks,
         })
@@ -183,6 +185,31 @@ impl DcExecConfig {
 }
 
 type ExecConfValue<'a> = (&'a str, usize);
+
+fn parse_private_dirs(
+    value: ExecConfValue<'_>,
+    jobs: &std::path::Path,
+) -> Result<Vec<PathBuf>, DcExecConfigError> {
+    let dirs = parse_paths(value)?;
+    for dir in &dirs {
+        let hidden = dirs.iter().filter(|other| other.starts_with(dir));
+        if jobs.starts_with(dir) || hidden.count() > 1 {
+            let why = format!("{} would hide the directory of jobs or another private one", dir.display());
+            return Err(line_error(value.1, why));
+        }
+    }
+    Ok(dirs)
+}
+
+fn parse_processes(value: ExecConfValue<'_>) -> Result<u64, DcExecConfigError> {
+    /// The threads of a job's starter count too.
+    const PROCESSES_MIN: u64 = 32;
+    let most = parse_limit(value)?;
+    if most < PROCESSES_MIN {
+        return Err(line_error(value.1, format!("a job needs at least {PROCESSES_MIN} processes")));
+    }
+    Ok(most)
+}
 
 fn line_error(line: usize, why: impl Into<String>) -> DcExecConfigError {
     DcExecConfigError { line, why: why.into() }

@@ -79,3 +79,15 @@ fn invalid_line_is_rejected_with_its_number() {
         assert_eq!(DcExecConfig::parse(bytes).unwrap_err().line, 0);
     }
 }
+
+#[test]
+fn settings_under_which_no_job_starts_are_refused() {
+    let parse = |line: &str| {
+        let text = format!("caller = dc\nstarter = /usr/dc-starter\njobs = /var/lib/dc/jobs\n{line}\n");
+        DcExecConfig::parse(text.as_ref())
+    };
+    for line in ["processes = 2", "private = /var/lib", "private = /tmp /tmp", "private = /tmp/a /tmp"] {
+        assert_eq!(parse(line).unwrap_err().line, 4, "{line}");
+    }
+    assert_eq!(parse("private = /tmp /var/tmp").unwrap().private_dirs.len(), 2);
+}

@@ -4,6 +4,7 @@
 
 use super::file_lock::SharedFileLock;
 use super::label::LineCursor;
+use super::private_dirs::PrivateDirs;
 use super::shared_file::SharedOutputFile;
 use dc_model::SubtaskId;
 use dc_model::job::{Array, OutputOpenMode, StdinSource};
@@ -111,6 +112,7 @@ pub struct StreamFiles {
     shared: HashMap<Vec<u8>, Weak<SharedOutputFile>>,
     /// Whether the user was warned that files cannot be locked.
     is_lock_error_reported: Arc<AtomicBool>,
+    private_dirs: PrivateDirs,
 }
 
 impl StreamFiles {
@@ -151,6 +153,7 @@ impl StreamFiles {
             opened_names: HashSet::new(),
             shared: HashMap::new(),
             is_lock_error_reported: Arc::default(),
+            private_dirs: PrivateDirs::new(hello.job),
             plan: plan.clone(),
         }
     }
@@ -238,6 +241,15 @@ impl StreamFiles {
         let pattern = if stderr { &self.stderr } else { &self.stdout };
         let pattern = pattern.as_ref().ok_or_else(nameless)?;
         let name = self.expand_name(pattern, launch)?;
+        if self.is_in_cluster
+            && let Some(dir) = self.private_dirs.containing(path_from_bytes(&name))
+        {
+            let text = format!(
+                "its output would be deleted with its private {}: name a file elsewhere with -o and -e",
+                dir.display()
+            );
+            return Err(StreamFileError { text, errno: Errno::EINVAL });
+        }
         let is_subtask_private =
             self.is_per_subtask(pattern) || (pattern.is_per_rank() && self.plan.ranks_are_subtasks);
         // Whether only this node writes the file.

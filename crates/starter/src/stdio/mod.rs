@@ -8,6 +8,7 @@ pub mod label;
 pub(super) mod lines;
 pub(super) mod output_socket;
 pub(super) mod pipes;
+mod private_dirs;
 pub mod pty;
 pub(super) mod rank_io;
 pub(super) mod setup;
