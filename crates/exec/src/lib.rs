@@ -51,6 +51,7 @@ pub use protection::{MemoryOrder, job_processes_max};
 pub use reply::{DcExecReply, DcExecReplyStatus, REPLY_BYTES};
 pub use request::{
     DcExecRequest, DcExecRequestError, DcExecVerb, HOOK_BYTES_MAX, NAME_BYTES_MAX, REQUEST_BYTES,
+    parse_attempt,
 };
 pub use script_cgroup::{SCRIPT_CGROUP_SUFFIX, set_memory_limit};
 pub use stage::{DcExecRefusal, Stage};

@@ -117,7 +117,8 @@ pub struct DcExecRequest {
     pub first_lease_ms: u32,
     /// For `open`, the file's path below the job's directory; for `devices`, the list of allowed and denied devices;
     /// for `start`, its options; for `bound` and `protect`, the memory; for `read`, an absolute path; for `login`,
-    /// the limits; for `hook`, the program and its variables; else empty.
+    /// the limits; for `hook`, the program and its variables; for a `sweep` that kills one attempt,
+    /// `SUBTASK.ATTEMPT`; else empty.
     pub name: String,
 }
 
@@ -203,6 +204,7 @@ impl DcExecRequest {
             DcExecVerb::Login => crate::login::LoginLimits::parse(name).is_some(),
             DcExecVerb::Start => crate::StartOptions::parse(name).is_some(),
             DcExecVerb::Bound | DcExecVerb::Protect => crate::MemoryOrder::parse(name).is_some(),
+            DcExecVerb::Sweep if signal != 0 => name.is_empty() || parse_attempt(name).is_some(),
             _ => name.is_empty(),
         };
         if !name_belongs {
@@ -241,6 +243,13 @@ impl DcExecRequest {
     pub(crate) fn cgroup_owner(&self) -> u32 {
         if self.is_for_logins() { 0 } else { self.uid }
     }
+}
+
+/// Parses `SUBTASK.ATTEMPT`.
+#[must_use]
+pub fn parse_attempt(name: &str) -> Option<(u32, u32)> {
+    let (subtask, attempt) = name.split_once('.')?;
+    Some((subtask.parse().ok()?, attempt.parse().ok()?))
 }
 
 pub(crate) fn uuid_text(uuid: &[u8; 16]) -> String {

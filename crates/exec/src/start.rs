@@ -85,8 +85,9 @@ pub fn exec_sweep_helper(
         return Ok(());
     }
     let (directory, job) = (config.jobs.join(request.job_uuid_text()), request.job_uuid_text());
+    let victims = if request.name.is_empty() { "kill" } else { &request.name };
     let args: [&OsStr; 5] =
-        ["dc-starter".as_ref(), "sweep".as_ref(), directory.as_os_str(), job.as_ref(), "kill".as_ref()];
+        ["dc-starter".as_ref(), "sweep".as_ref(), directory.as_os_str(), job.as_ref(), victims.as_ref()];
     let argv: Vec<_> = args.into_iter().map(c_string).take(if request.signal == 0 { 4 } else { 5 }).collect();
     // Without the job's tag: with it, this process would be among those to be killed.
     let environment = [c_string(OsStr::from_bytes(&[b"PATH=", STARTER_PATH_VALUE.as_bytes()].concat()))];

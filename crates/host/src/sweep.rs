@@ -4,7 +4,7 @@
 use crate::cgroup::group::JobCgroup;
 use crate::process::syscalls::{PidFd, WaitTarget, reap, signal_group, signal_process};
 use crate::process::{children, tag};
-use dc_model::JobUuid;
+use dc_model::{Attempt, JobUuid, SubtaskId};
 use nix::errno::Errno;
 use nix::libc::SIGKILL;
 use nix::unistd::Pid;
@@ -130,6 +130,12 @@ pub fn kill_job_processes_in(job: JobUuid, dir: &Path) -> io::Result<usize> {
         tag::read_job_tag(pid).is_some_and(|tag| tag.job == job)
             && tag::spool_dir_of_process(pid).is_some_and(is_here)
     })
+}
+
+/// Kills the processes that carry the tag of one attempt. Returns how many were killed.
+pub fn kill_attempt_processes(job: JobUuid, subtask: SubtaskId, attempt: Attempt) -> io::Result<usize> {
+    let wanted = tag::ProcessJobTag { job, subtask: Some(subtask), attempt: Some(attempt) };
+    kill_matching_processes(|pid| tag::read_job_tag(pid) == Some(wanted))
 }
 
 fn kill_matching_processes(is_selected: impl Fn(Pid) -> bool) -> io::Result<usize> {

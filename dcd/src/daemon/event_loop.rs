@@ -207,6 +207,14 @@ impl NodeDaemon {
                     }
                     self.agent.on_cleaned_up(&mut self.system, job, cleaned, did_remove, ends, now);
                 }
+                WorkerMessage::AttemptKilled { job, attempt, killed } => match killed {
+                    Ok(true) => self.agent.on_attempt_killed(&mut self.system, job, attempt, now),
+                    // The attempt has ended by itself, and only its starter knows how.
+                    Ok(false) => {}
+                    Err(error) => {
+                        tracing::warn!(job = %crate::data::job_label(job), "cannot kill subtask {}: {error}", attempt.0)
+                    }
+                },
                 WorkerMessage::CheckpointsFetched { job, number } => {
                     self.on_checkpoints_fetched(job, number, now)
                 }

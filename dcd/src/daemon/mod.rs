@@ -40,7 +40,7 @@ use crate::data::PeerPortEvent;
 use crate::data::copies::CopyService;
 use agent::{InheritedStarter, NodeAgent};
 use dc_host::topology::DiscoveredTopology;
-use dc_model::JobUuid;
+use dc_model::{Attempt, JobUuid, SubtaskId};
 use dc_net::PeerName;
 use dc_node_client::clock;
 use dc_starter::client;
@@ -70,6 +70,12 @@ enum WorkerMessage {
         cleaned: Result<Vec<PathBuf>, String>,
         /// The attempt-end reports that the starter saved.
         ends: Vec<dc_model::wire::FromStarter>,
+    },
+    /// Killing one attempt has ended; `killed` says whether it had processes.
+    AttemptKilled {
+        job: JobUuid,
+        attempt: (SubtaskId, Attempt),
+        killed: std::io::Result<bool>,
     },
     /// Connecting to a starter has succeeded or failed.
     StarterConnected {

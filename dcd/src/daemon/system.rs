@@ -3,10 +3,10 @@
 use super::agent::{AgentHost, JobOpenRefusal, StarterChannel, StarterCleanup};
 use super::logins::LoginEvent;
 use super::{NodeSystem, WorkerMessage, clock, facts, job_files, job_setup};
-use dc_model::JobUuid;
 use dc_model::cluster::files::JobFile;
 use dc_model::cluster::node::{FromNode, ToNode};
 use dc_model::wire::{FromStarter, MpiFence, StarterHello, StarterHost, ToStarter};
+use dc_model::{Attempt, JobUuid, SubtaskId};
 use dc_net::PeersChange;
 use dc_starter::client;
 use dc_starter::client::{
@@ -233,6 +233,13 @@ impl AgentHost for NodeSystem {
             }
             let ends = if did_remove { Vec::new() } else { client::saved_ends::load(&cleanup.job_dir) };
             WorkerMessage::CleanedUp { job, did_remove, cleaned, ends }
+        });
+    }
+
+    fn kill_attempt(&mut self, job_dir: NodeJobDir, subtask: SubtaskId, attempt: Attempt) {
+        self.workers.start(move || {
+            let killed = job_dir.kill_attempt(subtask, attempt);
+            WorkerMessage::AttemptKilled { job: job_dir.job(), attempt: (subtask, attempt), killed }
         });
     }
 

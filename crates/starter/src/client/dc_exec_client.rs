@@ -2,6 +2,7 @@
 //! connect to it, open files, kill, remove. Each request runs a process for a few milliseconds; only that for
 //! GPUs is on the launch path.
 
+use super::sweep_helper::SweepVictims;
 use dc_exec::{DcExecCall, DcExecOutcome, DcExecRequest, DcExecVerb, DeviceAccess, LoginLimits, Stage};
 use dc_host::cgroup::script::ScriptCgroup;
 use dc_host::process::syscalls::{WaitTarget, reap_blocking};
@@ -98,12 +99,16 @@ impl DcExecClient {
     pub fn sweep(
         &self,
         user_job: UserJob,
-        does_kill: bool,
+        victims: SweepVictims,
         stderr: BorrowedFd<'_>,
     ) -> Result<Option<Pid>, DcExecClientError> {
-        let signal = if does_kill { nix::libc::SIGKILL } else { 0 };
+        let (signal, name) = match victims {
+            SweepVictims::Nothing => (0, String::new()),
+            SweepVictims::Job => (nix::libc::SIGKILL, String::new()),
+            SweepVictims::Attempt(subtask, attempt) => (nix::libc::SIGKILL, format!("{subtask}.{attempt}")),
+        };
         let (pid, reply) = self.send_request(
-            &DcExecRequest { signal, ..new_job_request(DcExecVerb::Sweep, user_job) },
+            &DcExecRequest { signal, name, ..new_job_request(DcExecVerb::Sweep, user_job) },
             stderr,
             None,
         )?;

@@ -6,12 +6,13 @@ use super::connect::{StarterConnectError, connect_socket};
 use super::dc_exec_client::{DcExecClient, DcExecClientError, UserJob};
 use super::gpus::GpuAccessController;
 use super::start::{PendingStarter, StarterStartError};
+use super::sweep_helper::SweepVictims;
 use super::{StarterLiveness, clean_up_dead_starter, starter_liveness, sweep_helper};
 use dc_exec::Stage;
 
 use dc_host::sweep::kill_job_processes_in;
-use dc_model::JobUuid;
 use dc_model::wire::StarterHost;
+use dc_model::{Attempt, JobUuid, SubtaskId};
 use nix::errno::Errno;
 use nix::fcntl::OFlag;
 use std::fs::File;
@@ -142,7 +143,7 @@ impl NodeJobDir {
     pub fn liveness(&self) -> io::Result<StarterLiveness> {
         match &self.privileged {
             None => starter_liveness(&self.dir),
-            Some((exec, of)) => self.run_sweep_helper(exec, *of, false),
+            Some((exec, of)) => self.run_sweep_helper(exec, *of, SweepVictims::Nothing),
         }
     }
 
@@ -156,25 +157,35 @@ impl NodeJobDir {
             clean_up_dead_starter(self.job, &self.dir)?;
             return starter_liveness(&self.dir);
         };
-        let found = self.run_sweep_helper(exec, *of, false)?;
+        let found = self.run_sweep_helper(exec, *of, SweepVictims::Nothing)?;
         if found == StarterLiveness::Absent || found == StarterLiveness::Alive && !by_force {
             return Ok(found);
         }
         // Processes that have cleared their environment are found by the control group, if there is one;
         // fails if there is none.
         let _ = exec.kill(*of, nix::libc::SIGKILL, None);
-        self.run_sweep_helper(exec, *of, true)
+        self.run_sweep_helper(exec, *of, SweepVictims::Job)
+    }
+
+    /// Kills one attempt in the place of its starter. Returns whether it had processes.
+    pub fn kill_attempt(&self, subtask: SubtaskId, attempt: Attempt) -> io::Result<bool> {
+        let victims = SweepVictims::Attempt(subtask, attempt);
+        let found = match &self.privileged {
+            Some((exec, of)) => self.run_sweep_helper(exec, *of, victims)?,
+            None => sweep_helper::check_or_kill(&self.dir, self.job, victims)?,
+        };
+        Ok(found == StarterLiveness::Dead)
     }
 
     fn run_sweep_helper(
         &self,
         exec: &DcExecClient,
         of: UserJob,
-        does_kill: bool,
+        victims: SweepVictims,
     ) -> io::Result<StarterLiveness> {
         let other = |error: StarterStartError| io::Error::other(error.to_string());
         let mut is_there = true;
-        let started = PendingStarter::spawn_with(|output| match exec.sweep(of, does_kill, output)? {
+        let started = PendingStarter::spawn_with(|output| match exec.sweep(of, victims, output)? {
             Some(pid) => Ok(pid),
             None => {
                 is_there = false;

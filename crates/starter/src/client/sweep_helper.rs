@@ -3,8 +3,8 @@
 //! itself.
 
 use super::{StarterLiveness, clean_up_dead_starter, starter_liveness};
-use dc_host::sweep::kill_job_processes_in;
-use dc_model::{JobUuid, exit};
+use dc_host::sweep::{kill_attempt_processes, kill_job_processes_in};
+use dc_model::{Attempt, JobUuid, SubtaskId, exit};
 use std::ffi::OsString;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
@@ -23,17 +23,36 @@ pub(crate) fn liveness_from_status(status: u8) -> Option<StarterLiveness> {
     LIVENESS_BY_EXIT_STATUS.iter().find(|row| row.0 == status).map(|row| row.1)
 }
 
-/// Runs the sweep helper, with the arguments after `sweep`: DIRECTORY JOB [kill].
+/// What the sweep helper kills.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum SweepVictims {
+    Nothing,
+    Job,
+    /// The helper's result is `Dead` if it has killed processes of the attempt, and otherwise `Absent`.
+    Attempt(SubtaskId, Attempt),
+}
+
+impl SweepVictims {
+    fn parse(argument: &str) -> Self {
+        match dc_exec::parse_attempt(argument) {
+            Some((subtask, attempt)) => Self::Attempt(SubtaskId(subtask), Attempt(attempt)),
+            None if argument == KILL_ARG => Self::Job,
+            None => Self::Nothing,
+        }
+    }
+}
+
+/// Runs the sweep helper, with the arguments after `sweep`: DIRECTORY JOB [kill | SUBTASK.ATTEMPT].
 #[must_use]
 pub fn main(mut args: impl Iterator<Item = OsString>) -> ExitCode {
     let dir = args.next().map(PathBuf::from);
     let job = args.next().and_then(|job| JobUuid::parse(job.to_str()?));
-    let does_kill = args.next().unwrap_or_default() == KILL_ARG;
+    let victims = SweepVictims::parse(&args.next().unwrap_or_default().to_string_lossy());
     let (Some(dir), Some(job)) = (dir, job) else {
-        let _ = writeln!(io::stderr(), "usage: dc-starter sweep DIRECTORY JOB [kill]");
+        let _ = writeln!(io::stderr(), "usage: dc-starter sweep DIRECTORY JOB [kill | SUBTASK.ATTEMPT]");
         return ExitCode::from(exit::DC_ERROR);
     };
-    match check_or_kill(&dir, job, does_kill) {
+    match check_or_kill(&dir, job, victims) {
         Ok(life) => {
             let status = match LIVENESS_BY_EXIT_STATUS.iter().find(|row| row.1 == life) {
                 Some(row) => row.0,
@@ -48,8 +67,12 @@ pub fn main(mut args: impl Iterator<Item = OsString>) -> ExitCode {
     }
 }
 
-fn check_or_kill(dir: &Path, job: JobUuid, does_kill: bool) -> io::Result<StarterLiveness> {
-    if does_kill {
+pub(super) fn check_or_kill(dir: &Path, job: JobUuid, victims: SweepVictims) -> io::Result<StarterLiveness> {
+    if let SweepVictims::Attempt(subtask, attempt) = victims {
+        let killed = kill_attempt_processes(job, subtask, attempt)?;
+        return Ok(if killed > 0 { StarterLiveness::Dead } else { StarterLiveness::Absent });
+    }
+    if victims == SweepVictims::Job {
         if starter_liveness(dir)? == StarterLiveness::Alive {
             kill_job_processes_in(job, dir)?;
         }

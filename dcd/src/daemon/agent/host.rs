@@ -1,8 +1,8 @@
 //! All I/O that the agent needs. dcd implements it with the system, the cluster simulator with a model.
 
-use dc_model::JobUuid;
 use dc_model::cluster::node::{FromNode, ToNode};
 use dc_model::wire::{FromStarter, MpiFence, StarterHello, ToStarter};
+use dc_model::{Attempt, JobUuid, SubtaskId};
 use dc_starter::client::{NodeJobDir, StarterConnectError, StarterControlEvent, StarterDisconnect};
 use std::fmt::Debug;
 
@@ -57,6 +57,8 @@ pub trait AgentHost {
     /// Starts cleaning up after a starter; `NodeAgent::on_cleaned_up` follows.
     fn clean_up(&mut self, cleanup: StarterCleanup);
 
+    /// Starts killing one attempt of a starter that hangs; `NodeAgent::on_attempt_killed` follows if it had processes.
+    fn kill_attempt(&mut self, _job_dir: NodeJobDir, _subtask: SubtaskId, _attempt: Attempt) {}
     /// Whether dcsched accepts no more data at the moment.
     fn is_congested(&mut self) -> bool {
         false

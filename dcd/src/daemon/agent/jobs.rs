@@ -2,10 +2,10 @@
 
 use super::job::{NodeJob, NodeJobAction};
 use super::{AgentHost, JobOpenRefusal, NodeAgent, PendingJobOpen, SchedulerLinkState};
-use dc_model::JobUuid;
 use dc_model::cluster::node::FromNode;
 use dc_model::syntax::escape::escape_controls;
 use dc_model::wire::{FromStarter, StarterHello, ToStarter};
+use dc_model::{Attempt, JobUuid, SubtaskId};
 use dc_starter::client::StarterConnectError;
 use std::path::PathBuf;
 use tracing::{debug, info, warn};
@@ -98,6 +98,20 @@ impl<H: AgentHost> NodeAgent<H> {
     ) {
         self.with_job(host, uuid, now, |job, actions| {
             job.on_cleaned_up(cleaned, did_remove, ends, now, actions)
+        });
+    }
+
+    pub fn on_attempt_killed(
+        &mut self,
+        host: &mut H,
+        uuid: JobUuid,
+        attempt: (SubtaskId, Attempt),
+        now: u64,
+    ) {
+        self.with_job(host, uuid, now, |job, actions| {
+            let text = format!("its starter does not read the order to stop: killed subtask {}", attempt.0);
+            actions.push(NodeJobAction::Log(text));
+            job.give_up_attempt(attempt, now, actions);
         });
     }
 

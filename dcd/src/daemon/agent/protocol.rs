@@ -35,7 +35,11 @@ impl<H: AgentHost> NodeAgent<H> {
         *next_heartbeat_ns = now.saturating_add(*heartbeat_ns);
         let ranks: usize = self.jobs.values().map(NodeJob::running_attempt_count).sum();
         let number = self.lease.on_heartbeat(now);
-        self.jobs.values_mut().for_each(|job| job.on_heartbeat(number));
+        for job in self.jobs.values_mut() {
+            for (subtask, attempt) in job.on_heartbeat(number, now) {
+                host.kill_attempt(job.job_dir().clone(), subtask, attempt);
+            }
+        }
         let (load_centi, memory_free_bytes) = host.load_and_free_memory();
         let heartbeat = FromNode::Heartbeat {
             number,

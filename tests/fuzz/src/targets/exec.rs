@@ -21,6 +21,7 @@ pub fn request(data: &[u8]) {
                 assert!(!request.name.split('/').any(bad));
             }
             DcExecVerb::Bound | DcExecVerb::Protect => assert!(!request.name.contains(['/', '.', '\n'])),
+            DcExecVerb::Sweep => assert!(request.name.bytes().all(|byte| b"0123456789.+".contains(&byte))),
             _ => assert!(request.name.is_empty()),
         }
         assert_eq!(request.job_uuid_text().len(), 36);

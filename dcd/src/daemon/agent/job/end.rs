@@ -26,7 +26,7 @@ impl<C: StarterChannel> NodeJob<C> {
         }
     }
 
-    /// Reports the end of an attempt whose process does not end after SIGKILL, and so runs no more of its code.
+    /// Reports the end of an attempt that has got SIGKILL, and whose starter cannot report it.
     pub fn give_up_attempt(
         &mut self,
         attempt: (SubtaskId, Attempt),

@@ -23,6 +23,8 @@ pub(super) struct KnownAttempts {
     stopping: BTreeSet<Key>,
     unread_looks: u32,
     next_look_ns: u64,
+    /// The first of the heartbeats in a row at which a stop was pending and the starter had not read its orders.
+    unread_since_ns: Option<u64>,
 }
 
 impl KnownAttempts {
@@ -69,6 +71,7 @@ impl KnownAttempts {
 
     pub fn on_report(&mut self, seq: u64, report: &FromStarter) {
         self.unread_looks = 0;
+        self.unread_since_ns = None;
         if let FromStarter::Ended { subtask, attempt, .. } = *report
             && let Some(held) = self.held.get_mut(&(subtask, attempt))
         {
@@ -92,6 +95,20 @@ impl KnownAttempts {
         let are_all_stopping =
             self.is_complete && !self.held.is_empty() && self.stopping.len() == self.held.len();
         if are_all_stopping { Some(self.next_look_ns) } else { None }
+    }
+
+    /// The attempts that dcd has to stop itself while others are still wanted. This is asked at each heartbeat.
+    pub fn unheard_single_stops(&mut self, has_unread: impl FnOnce() -> bool, now_ns: u64) -> Vec<Key> {
+        if self.stopping.is_empty() || self.next_look_ns().is_some() || !has_unread() {
+            self.unread_since_ns = None;
+            return Vec::new();
+        }
+        let since_ns = *self.unread_since_ns.get_or_insert(now_ns);
+        if now_ns < since_ns + u64::from(UNREAD_LOOKS_MAX) * LOOK_INTERVAL_NS {
+            return Vec::new();
+        }
+        self.unread_since_ns = None;
+        self.stopping.iter().copied().collect()
     }
 
     /// Whether dcd has to carry out the stop itself.

@@ -6,7 +6,7 @@ use super::{
 use crate::daemon::agent::{StarterChannel, orders};
 use dc_model::cluster::node::{FromNode, HeldAttempt};
 use dc_model::wire::{FromStarter, StarterAttemptPhase, StarterState, ToStarter};
-use dc_model::{CpuSet, Outcome};
+use dc_model::{Attempt, CpuSet, Outcome, SubtaskId};
 use dc_starter::client::{NodeJobDir, StarterControlEvent};
 
 impl<C: StarterChannel> NodeJob<C> {
@@ -93,10 +93,15 @@ impl<C: StarterChannel> NodeJob<C> {
         }
     }
 
-    pub fn on_heartbeat(&mut self, number: u64) {
+    /// Returns the attempts that dcd has to kill, because their starter does not read the order to stop them.
+    pub fn on_heartbeat(&mut self, number: u64, now_ns: u64) -> Vec<(SubtaskId, Attempt)> {
         if !self.is_unreported {
             self.reconciled_by.get_or_insert(number);
         }
+        let NodeJobState::Serving { control } = &self.state else { return Vec::new() };
+        let mut unheard = self.known.unheard_single_stops(|| control.has_unread(), now_ns);
+        unheard.retain(|attempt| self.running.contains(attempt));
+        unheard
     }
 
     /// Handles dcsched's answer to a heartbeat: lets the starter resume if the heartbeat was sent after the job's state

@@ -87,6 +87,20 @@ fn mem_bind_reaches_the_tasks_of_steps() {
 }
 
 #[test]
+fn one_task_of_a_hanging_starter_is_cancelled_and_the_others_complete() {
+    let Some(site) = MultiUserSite::start("a task of a hanging starter") else { return };
+    let script = "task='trap \"touch signalled\" USR1
+        echo $PPID >starter$SLURM_ARRAY_TASK_ID; until [ -e go ]; do sleep 0.1; done'
+        job=$(sbatch --parsable -a 1-3%2 --wrap \"$task\")
+        until [ -s starter1 -a -s starter2 ]; do sleep 0.1; done
+        # A starter that passes a signal on has reported the task's start.
+        dccancel -s USR1 ${job}_2 >&2; until [ -e signalled ]; do sleep 0.1; done
+        kill -STOP $(cat starter1); dccancel ${job}_2 >&2; dcctl wait ${job}_2 >&2 || echo cancelled
+        kill -CONT $(cat starter1); touch go; dcctl wait ${job}_1 ${job}_3 >&2";
+    assert_eq!(site.ann_sees(script), "cancelled");
+}
+
+#[test]
 fn a_script_and_its_steps_share_private_directories() {
     let Some(mut site) = MultiUserSite::start("a private /tmp") else { return };
     site.host().sh("mount -t tmpfs none /mnt; touch /mnt/of-the-host").run().assert_status(0);
@@ -94,6 +108,8 @@ fn a_script_and_its_steps_share_private_directories() {
     let script = "batch --wrap 'touch /mnt/a /dev/shm/b; srun ls /mnt /dev/shm/b'
         dcrun -n 1 sh -c 'ls /mnt; touch /mnt/c; chmod 500 /mnt; false' || ls /mnt";
     assert_eq!(site.ann_sees(script), "/dev/shm/b /mnt: a dc-jobs of-the-host");
+    let refused = site.ann_sees("job=$(sbatch --parsable -W -D /mnt --wrap true) || dcctl explain $job");
+    assert!(refused.contains("deleted with its private /mnt"), "{refused}");
     let left = || site.host().sh("find /mnt/dc-jobs /dev/shm/dc-jobs -mindepth 1").run().stdout;
     until("the removal", || left().is_empty().then_some(()));
 }
