@@ -352,7 +352,6 @@ fn output_before_kill_reaches_the_file() {
 fn leased_files_are_waited_for() {
     let test_dir = TestDir::new();
     test_dir.write("in", "new\n");
-    test_dir.write("out", "old\n");
     let dcrun = dc_integration::built_path("dcrun");
     let leased = |file: &str, line: &str| {
         let mut command = test_dir.command(fixture("leaseholder"));
@@ -360,9 +359,10 @@ fn leased_files_are_waited_for() {
         command.run().assert_status(0)
     };
     for file in ["in", "out"] {
-        let _ = leased(file, "-n 1 -i in -o out --open-mode append cat");
+        test_dir.write("out", "old\n");
+        let _ = leased(file, "-n 1 -i in -o out cat");
+        assert_eq!(text(&test_dir, "out"), "new\n");
     }
-    assert_eq!(text(&test_dir, "out"), "old\nnew\nnew\n");
     let _ = test_dir.dcrun("-n 1 --spool job cat later").run().assert_status(1);
     test_dir.write("later", "resumed\n");
     assert_eq!(leased("job/journal", "--resume job").stdout_text(), "resumed\n");
