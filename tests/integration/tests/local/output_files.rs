@@ -365,5 +365,5 @@ fn leased_files_are_waited_for() {
     }
     let _ = test_dir.dcrun("-n 1 --spool job cat later").run().assert_status(1);
     test_dir.write("later", "resumed\n");
-    assert_eq!(leased("job/journal", "--resume job").stdout_text(), "resumed\n");
+    assert_eq!(leased("job/journal.000001", "--resume job").stdout_text(), "resumed\n");
 }
