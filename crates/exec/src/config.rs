@@ -162,7 +162,6 @@ impl DcExecConfig {
         Ok(Self {
             caller: parse_name_or_id(must("caller")?)?,
             starter: parse_path(must("starter")?)?,
-
             ssh_socket: value("ssh_socket").map(parse_path).transpose()?,
             uid_min: value("uid_min").map_or(Ok(DEFAULT_UID_MIN), parse_uid_min)?,
             allow_users: list("allow_users")?,

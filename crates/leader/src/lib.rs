@@ -224,7 +224,6 @@ fn to_search_error<E>(
     no_tls: Option<E>,
 ) -> LeaderSearchError<E> {
     // A user on the host of the only scheduler needs no key: that scheduler is down.
-
     if no_tls.is_some() && !is_several && attempts.iter().any(is_down_here) {
         return to_search_error(attempts.into_iter().filter(is_down_here).collect(), false, None);
     }
