@@ -13,7 +13,14 @@ const RESTART_DELAY_MAX: Duration = Duration::from_secs(5 + 5);
 
 /// Starts four hosts of four cores, all working on a job of some seconds.
 fn start_busy_cluster(what: &str) -> Option<(TestCluster, LedgerJob, dc_integration::hosts::HostProcess)> {
-    let cluster = TestCluster::start(what, ClusterSpec::new(4, 4).lease_ms(LEASE_MS))?;
+    start_busy_cluster_with_lease(what, LEASE_MS)
+}
+
+fn start_busy_cluster_with_lease(
+    what: &str,
+    lease_ms: u64,
+) -> Option<(TestCluster, LedgerJob, dc_integration::hosts::HostProcess)> {
+    let cluster = TestCluster::start(what, ClusterSpec::new(4, 4).lease_ms(lease_ms))?;
     let job = LedgerJob::new("job", 48, 200);
     let dcrun = job.start(&cluster, 0, "-n 16");
     cluster.wait_for_ranks_on(&[0, 1, 2, 3]);
@@ -92,12 +99,15 @@ fn job_survives_host_that_cannot_receive() {
 /// A network cut shorter than the lease has no effect on ranks.
 #[test]
 fn brief_network_cut_affects_no_rank() {
-    let Some((mut cluster, job, dcrun)) = start_busy_cluster("a host that is cut off for a moment") else {
+    // TCP sends again after 0.2, 0.6, 1.4, 3 and 6.2 s, and a busy machine stretches the cut. The lease has to
+    // outlast those tries.
+    let started = start_busy_cluster_with_lease("a host that is cut off for a moment", 9000);
+    let Some((mut cluster, job, dcrun)) = started else {
         return;
     };
     cluster.net.isolate(2);
     let cut = Instant::now();
-    until("a moment", || (cut.elapsed() > Duration::from_millis(LEASE_MS / 3)).then_some(()));
+    until("a moment", || (cut.elapsed() > Duration::from_millis(1500)).then_some(()));
     cluster.net.heal(2);
     job.assert_completes(&cluster, dcrun);
     cluster.ledger.assert_consistent();
