@@ -351,7 +351,7 @@ fn use_stays_with_its_time_and_account() {
     site.assert_output("sbatch -Q -A old -c 2 --wrap \"sleep 2; touch up; $WAITS\"", "");
     site.wait_for_output("ls up", "up\n");
     site.assert_output("scontrol suspend 1; sleep 3", "");
-    let report = "sreport -nP -t seconds cluster UserUtilizationByAccount format=Account,Used";
+    let report = "sreport -nP -t seconds cluster UserUtilizationByAccount format=Account,Used end=now";
     site.assert_output(&format!("{report} start=now-1seconds | grep -v '|0$'"), "[1]");
     site.assert_output("scontrol requeuehold 1", "");
     site.wait_for_output("squeue -ho %t", "PD\n");
