@@ -171,17 +171,16 @@ fn reports_count_a_job_while_it_runs() {
     site.submit("-N2 -c2 --wrap \"$WAITS\"", 1);
     site.submit("--nice=7 -H --wrap true", 2);
     site.assert_output("squeue -hj2 -o %y; scontrol update job=2 nice=9; squeue -hj2 -o %y; scontrol top 2; squeue -hj2 -o %y", "7\n9\n0\n");
-    let by_account =
-        "sreport -nP -t seconds cluster AccountUtilizationByUser start=now-1hours format=Account,Used";
+    let by_account = "sreport -nP -t seconds cluster AccountUtilizationByUser start=now-1hours end=now format=Account,Used";
     let equal_and_used =
         "awk -F'|' '{ print $1 } $2 < 4 || NR > 1 && $2 != last { print \"wrong\" } { last = $2 }'";
     site.wait_for_output(&format!("{by_account} | {equal_and_used}"), "root\nsea\nland\nland\n");
     site.assert_output(
-        "sreport -nP -t hours cluster utilization start=now-2hours format=Down,Reported",
+        "sreport -nP -t hours cluster utilization start=now-2hours end=now format=Down,Reported",
         "|8\n",
     );
     site.assert_output("sreport -nP user top start=1/1/20 end=now accounts=SEA format=Account", "land\n");
-    site.assert_output("sreport -nP user top start=now-1hours format=Account", "land\n");
+    site.assert_output("sreport -nP user top start=now-1hours end=now format=Account", "land\n");
     site.assert_output("dcacct -nP --by account,qos --children -o account,qos", "land|normal\nsea|normal\n");
     site.assert_output(
         "sdiag | grep -E '^Jobs (submitted|running|pending)'",
