@@ -223,6 +223,11 @@ fn filter_accepts(filter: Option<&str>, value: &str) -> bool {
     filter.is_none() || comma_list_items(filter).any(|word| word == value)
 }
 
+/// Whether a comma-separated filter contains an account. Slurm ignores the case of accounts' names.
+fn account_filter_accepts(filter: Option<&str>, account: &str) -> bool {
+    filter.is_none() || comma_list_items(filter).any(|word| word.eq_ignore_ascii_case(account))
+}
+
 /// Fills an unset option from its environment variable.
 fn default_from_env(option: &mut Option<String>, variable: &str) {
     if option.is_none() {

@@ -193,9 +193,13 @@ fn list_jobs(cli: &SacctCli, printer: &mut CommandPrinter<'_>) -> Result<u8, Cli
         let (id, job) = (entry.id, known.get(&entry.id).cloned());
 
         if let Some(job) = job.as_ref().filter(|_| state == PENDING) {
-            // As in Slurm, a job is pending for -s from the time at which it may start.
-            let is_eligible = job.reason() != "BeginTime" && (1..window.1).contains(&job.eligible_ms());
-            if states.is_some() && !is_eligible {
+            // As in Slurm, a job enters the time window when it may start. Only -j finds it before that.
+            let is_eligible = match job.reason() {
+                "BeginTime" if window.1 == NOT_ENDED_MS => false,
+                "JobArrayTaskLimit" => true,
+                _ => (1..window.1).contains(&job.eligible_ms()),
+            };
+            if !is_eligible && (states.is_some() || cli.jobs.is_empty()) {
                 continue;
             }
             let waiting = entry_from_job(job);
@@ -221,7 +225,7 @@ fn list_jobs(cli: &SacctCli, printer: &mut CommandPrinter<'_>) -> Result<u8, Cli
             && filter_accepts(cli.qos.as_deref(), &values::text_or(&entry.qos, PolicyRequest::DEFAULT_QOS))
             && (gids.is_empty() || gids.contains(&values::look_up_user(entry.uid as u32).gid))
             && filter_accepts(cli.wckeys.as_deref(), &entry.wckey)
-            && filter_accepts(cli.accounts.as_deref(), &entry.account)
+            && super::account_filter_accepts(cli.accounts.as_deref(), &entry.account)
             && partition_name(&entry.queue)
                 .split(',')
                 .any(|queue| filter_accepts(cli.partition.as_deref(), queue))

@@ -60,6 +60,14 @@ impl SprioRow {
         self.job.as_ref().map(|(job, _)| text(job)).unwrap_or_default()
     }
 
+    /// The sum of the factors, or what squeue shows for a job that `scontrol top` has moved.
+    fn priority(&self) -> u64 {
+        match &self.job {
+            Some((job, _)) if job.detail.resource_request.top_rank > 0 => job.priority(),
+            _ => self.factors.sum(),
+        }
+    }
+
     fn normalized(&self, factor: fn(&PriorityFactors) -> u64) -> String {
         match &self.job {
             Some(_) => format!("{:.7}", factor(&self.factors) as f64 / factor(&self.weights).max(1) as f64),
@@ -72,7 +80,7 @@ impl SprioRow {
         let PriorityFactors { age, size, fair_share, queue, qos, boost, .. } = row.factors;
         let numbers =
             [("aA", age), ("jJ", size), ("fF", fair_share), ("pP", queue), ("qQ", qos), ("S", boost)];
-        numbers.into_iter().chain([("yY", row.factors.sum())]).find(|it| it.0.contains(letter)).map(|it| it.1)
+        numbers.into_iter().chain([("yY", row.priority())]).find(|it| it.0.contains(letter)).map(|it| it.1)
     }
 }
 
@@ -104,9 +112,9 @@ const SPRIO_FIELDS: &[SlurmFormatField<SprioRow>] = &[
     field('T', "", "TRES", |_| String::new()),
     field('u', "", "USER", |it| it.of_job(|job| job.field_text('u'))),
     field('y', "", "PRIORITY", |it| {
-        it.of_job(|_| format!("{:.14}", it.factors.sum() as f64 / f64::from(u32::MAX)))
+        it.of_job(|_| format!("{:.14}", it.priority() as f64 / f64::from(u32::MAX)))
     }),
-    field('Y', "", "PRIORITY", |it| it.of_job(|_| it.factors.sum().max(1).to_string())),
+    field('Y', "", "PRIORITY", |it| it.of_job(|_| it.priority().max(1).to_string())),
 ];
 
 pub(crate) fn run(mut cli: SprioCli, printer: &mut CommandPrinter<'_>) -> Result<u8, CliError> {
@@ -154,6 +162,7 @@ impl SprioCli {
             JobDetailFilter { uids, ..Default::default() },
             &ids,
         )?;
+        super::squeue::raise_jobs_moved_to_the_top(&mut jobs);
         jobs.retain(|job| job.state == PENDING && job.eligible_ms() > 0 && job.reason() != "BeginTime");
         let (weights, all) =
             connection.priority_factors(&jobs.iter().map(|job| job.detail.id).collect::<Vec<_>>())?;

@@ -253,7 +253,8 @@ impl SqueueCli {
             has_wanted_state
                 && self.shows_user(job.detail.uid)
                 && (nodes.is_empty() || job.run.nodes.iter().any(|node| nodes.contains(node)))
-                && job.matches_filter(self.account.as_deref(), 'a')
+                && (self.account.is_none()
+                    || super::account_filter_accepts(self.account.as_deref(), &job.field_text('a')))
                 && job.matches_filter(self.partition.as_deref(), 'P')
                 && job.matches_filter(self.qos.as_deref(), 'q')
                 && job.matches_filter(self.reservation.as_deref(), 'v')
@@ -308,7 +309,7 @@ impl SqueueCli {
                 && (uids.is_empty() || uids.contains(&step.detail.uid))
                 && (nodes.is_empty() || first_run(step).nodes.iter().any(|node| nodes.contains(node)))
                 && filter_accepts(self.name.as_deref(), &step.detail.name)
-                && filter_accepts(self.account.as_deref(), &scheduling.account)
+                && super::account_filter_accepts(self.account.as_deref(), &scheduling.account)
                 && partition_name(&scheduling.queue)
                     .split(',')
                     .any(|queue| filter_accepts(self.partition.as_deref(), queue))
@@ -330,7 +331,7 @@ impl SqueueCli {
 }
 
 /// Shows a job that `scontrol top` has moved with a priority above the other waiting jobs of its user.
-fn raise_jobs_moved_to_the_top(jobs: &mut [SlurmJobRow]) {
+pub(super) fn raise_jobs_moved_to_the_top(jobs: &mut [SlurmJobRow]) {
     let is_moved = |job: &SlurmJobRow| job.state == PENDING && job.detail.resource_request.top_rank > 0;
     if !jobs.iter().any(is_moved) {
         return;

@@ -1,7 +1,7 @@
 //! `sshare`: lists the shares and recent usage of accounts and their users.
 
 use super::table::{SlurmTable, SlurmTableField, SlurmTableStyle, field};
-use super::{SlurmQueryArgs, filter_accepts, json, report_outage, values};
+use super::{SlurmQueryArgs, account_filter_accepts, json, report_outage, values};
 use clap::Parser;
 use dc_cli::CliError;
 use dc_model::cluster::ShareRow;
@@ -127,7 +127,7 @@ fn list_shares(cli: &SshareCli, printer: &mut CommandPrinter<'_>) -> Result<u8, 
             (Some(_), None) => true,
             (None, _) => !cli.only_users,
         };
-        has_wanted_user && filter_accepts(cli.accounts.as_deref(), &row.account)
+        has_wanted_user && account_filter_accepts(cli.accounts.as_deref(), &row.account)
     });
     if cli.json.is_given() {
         return json::print_document(

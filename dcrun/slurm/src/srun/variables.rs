@@ -10,7 +10,7 @@ use dcrun_commands::batch::ALWAYS_EXPORTED_VARIABLES;
 use dcrun_run::prepare::ProcessEnv;
 use std::collections::BTreeMap;
 use std::ffi::OsString;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr, ToSocketAddrs, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, ToSocketAddrs, UdpSocket};
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
@@ -25,6 +25,13 @@ fn launch_address(rows: &[NodeRow], process_env: &ProcessEnv) -> Option<IpAddr> 
     // This looks up the route, and sends nothing.
     let socket = UdpSocket::bind(if other.is_ipv6() { "[::]:0" } else { "0.0.0.0:0" }).ok()?;
     socket.connect(other).and_then(|()| socket.local_addr()).ok().map(|own| own.ip())
+}
+
+/// A port that is free on this host. srun needs none, but programs take Slurm's variable as one on which all tasks agree.
+fn free_port() -> Option<String> {
+    let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, 0)).ok()?;
+    let address = listener.local_addr().ok()?;
+    Some(address.port().to_string())
 }
 
 /// The step's tasks on each node, in the order of `SLURM_STEP_NODELIST`.
@@ -82,6 +89,7 @@ pub(crate) fn task_environment(
         ("SLURM_STEP_TASKS_PER_NODE", Some(each)),
         ("SLURM_LAUNCH_NODE_IPADDR", address.clone()),
         ("SLURM_SRUN_COMM_HOST", address),
+        ("SLURM_SRUN_COMM_PORT", free_port()),
         ("SLURM_NTASKS_PER_NODE", options.ntasks_per_node.clone()),
         ("SLURM_CPUS_PER_TASK", options.cpus_per_task.clone()),
         ("SLURM_GPUS_PER_TASK", options.gpus_per_task.clone()),

@@ -22,8 +22,32 @@ fn lists_and_variables_are_spelled_as_in_slurm() {
 
 #[test]
 fn a_job_at_the_top_is_listed_first() {
-    let script = "for job in 2 3 4; do sbatch -Q -N 2 --exclusive --wrap true; done; scontrol top 4; squeue -h -t PD -o %i";
-    assert_eq!(output(script), "4 2 3");
+    let script = "for job in 2 3 4; do sbatch -Q -N 2 --exclusive --wrap true; done; scontrol top 4; squeue -h -t PD -o %i
+        sprio -h -S -y -o %i | head -n 1";
+    assert_eq!(output(script), "4 2 3 4");
+}
+
+#[test]
+fn sacct_lists_a_job_that_may_not_start_only_by_its_number() {
+    let script =
+        "for option in -H --begin=now+1hour --dependency=afterok:1; do sbatch -Q $option --wrap true; done
+        sacct -nXo jobid; echo and; sacct -nXo jobid -j 2,3,4";
+    assert_eq!(output(script), "1 and 2 3 4");
+}
+
+#[test]
+fn filters_ignore_the_case_of_an_account() {
+    let script =
+        "sbatch -Q -H -A OCEAN --wrap true; squeue -h -A ocean -o %i; sacct -nXo jobid -j 1,2 -A Ocean";
+    assert_eq!(output(script), "2 2");
+}
+
+#[test]
+fn all_tasks_of_a_step_have_the_same_port() {
+    let ports = output("srun -O -n 2 printenv SLURM_SRUN_COMM_PORT");
+    let (first, second) = ports.split_once(' ').unwrap();
+    assert_eq!(first, second);
+    assert!(first.parse::<u16>().unwrap() >= 1024);
 }
 
 #[test]
