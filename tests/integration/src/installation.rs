@@ -32,6 +32,12 @@ impl Installation {
         Self { test_dir, dir }
     }
 
+    /// Makes an empty directory in the home, in which later commands run.
+    pub fn enter_new_directory(&mut self, name: &str) {
+        self.dir.set_file_name(name);
+        fs::create_dir(&self.dir).unwrap();
+    }
+
     /// Builds a shell command that finds the installed commands, not those of the source tree.
     #[must_use]
     pub fn sh(&self, line: &str) -> TestCommand {

@@ -1,6 +1,7 @@
 //! The manual pages, the tutorial and the installation steps, typed as they are written.
 
 mod architecture;
+mod first_examples;
 mod fortran;
 mod help;
 mod howto;

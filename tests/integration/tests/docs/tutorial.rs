@@ -172,15 +172,16 @@ fn single_machine_man_page_examples_run() {
     at.test_dir.assert_no_processes();
 }
 
-/// Starts a cluster with room for any example, and installs commands that use it.
-fn with_cluster() -> (OneHostCluster, Installation) {
-    let (mut cluster, at) = (OneHostCluster::without_nodes(), Installation::new());
+/// Starts a cluster with room for any example, and lets the installed commands use it.
+pub fn with_cluster(at: &Installation) -> OneHostCluster {
+    let mut cluster = OneHostCluster::without_nodes();
     let config = fs::read_to_string(cluster.path("dc.toml")).unwrap().replace("core:2", "core:8");
     fs::write(cluster.path("dc.toml"), &config).unwrap();
-    at.write("dc.toml", &config);
+    // An example may add to the file, and let the scheduler read it again.
+    fs::hard_link(cluster.path("dc.toml"), at.dir.join("dc.toml")).unwrap();
     ["n1", "n2"].iter().for_each(|name| cluster.spawn("dcd", &["--name", name]));
     until("two nodes", || (cluster.json_rows("dcinfo", &["-t", "up"], "nodes").len() == 2).then_some(()));
-    (cluster, at)
+    cluster
 }
 
 /// All commands of a page's examples, as a script that stops at the first failure.
@@ -191,7 +192,8 @@ fn examples_script(page: &str) -> String {
 
 #[test]
 fn batch_accounting_and_cron_examples_run() {
-    let (cluster, at) = with_cluster();
+    let at = Installation::new();
+    let cluster = with_cluster(&at);
     ["job.sh", "next.sh", "kernel"].iter().for_each(|name| at.write(name, "#!/bin/sh\n"));
     at.run_ok(&examples_script("dcbatch.1"));
     // Four scripts and the dcrun in one of them.
@@ -209,7 +211,8 @@ fn batch_accounting_and_cron_examples_run() {
 #[test]
 fn mpi_man_page_examples_run() {
     let Some(kernel) = dc_integration::mpi_fixture("mpi_parts", "mpicc.openmpi") else { return };
-    let (_cluster, at) = with_cluster();
+    let at = Installation::new();
+    let _cluster = with_cluster(&at);
     let prepare = r#"ln -s "$1/examples" .; cp "$2" ocean; cp "$2" atm
         make -sC examples/shallow MPICC=mpicc.openmpi DC_LIB="${3%/*}" OUT="$PWD" "$PWD/shallow""#;
     at.sh(prepare)
