@@ -68,7 +68,7 @@ pub fn dump(
         Ok(opened) => opened,
         Err(error) => return Ok(Err(error)),
     };
-    let found = read::scan_state_dir(&dir, cluster);
+    let found = read::scan_unlocked_state_dir(&dir, cluster);
     if let Some(snapshot) = &found.snapshot {
         let (name, bytes, seq) =
             (layout::snapshot_name(snapshot.position.number), snapshot.state.len(), snapshot.position.seq);

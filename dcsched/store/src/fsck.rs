@@ -86,7 +86,7 @@ pub(crate) fn open_state_dir(path: &Path) -> Result<OpenDir, StoreError> {
 
 fn check_open_state_dir(dir: &OpenDir) -> Result<FsckReport, StoreError> {
     let cluster = read_cluster_id(dir)?;
-    let found = read::scan_state_dir(dir, cluster);
+    let found = read::scan_unlocked_state_dir(dir, cluster);
     let snapshots = found.snapshots.iter().rev().map(|number| {
         let read = snapshot::read(dir, cluster, *number);
         let found = read.map(|s| (s.position.seq, s.position.epoch, s.state.len(), s.digest));

@@ -12,7 +12,7 @@ use crate::{ClusterUuid, StoreError, layout};
 use dc_spool::header::HeaderError;
 use dc_spool::journal::SegmentEnd;
 use dc_spool::journal::frame::{self, SegmentFrameParams};
-use dc_sys::files::{FileError, OpenDir, ReadOnlyFile};
+use dc_sys::files::{FileError, FileErrorCause, OpenDir, ReadOnlyFile};
 use nix::errno::Errno;
 use std::fmt;
 
@@ -135,6 +135,19 @@ pub(crate) fn scan_state_dir(dir: &OpenDir, cluster: ClusterUuid) -> StateDirSca
     let mut reader = StateDirReader { dir, cluster, is_snapshot_matched: false, found };
     reader.found.error = reader.scan_state_dir().err();
     reader.found
+}
+
+/// Scans a directory without its lock, and again if a running scheduler has shortened or removed a file meanwhile.
+pub(crate) fn scan_unlocked_state_dir(dir: &OpenDir, cluster: ClusterUuid) -> StateDirScan {
+    let found = scan_state_dir(dir, cluster);
+    match &found.error {
+        Some(StoreError::File(error))
+            if error.reason == FileErrorCause::Truncated || error.is_not_found() =>
+        {
+            scan_state_dir(dir, cluster)
+        }
+        _ => found,
+    }
 }
 
 /// Lists the numbers of the snapshots and of the segments, ascending.
@@ -473,8 +486,8 @@ pub(crate) fn record_crc(dir: &OpenDir, cluster: ClusterUuid, seq: u64) -> Resul
 }
 
 /// Returns the CRC of record `seq` in a journal segment. Reads through a window that holds the longest record, because
-/// most of the current segment is reserved space.
-fn record_crc_in_segment(
+/// most of the current segment is reserved space. The journal's thread frees that space when it begins the next segment.
+pub(crate) fn record_crc_in_segment(
     segment: &ReadOnlyFile,
     shared: SegmentFrameParams,
     seq: u64,
@@ -482,8 +495,8 @@ fn record_crc_in_segment(
     let (mut window, mut at) = (vec![0; 2 * PAYLOAD_BYTES_MAX], SEGMENT_HEADER_BYTES as u64);
     loop {
         let from = at;
-        window.truncate(usize::try_from(segment.len_bytes().saturating_sub(from)).unwrap_or(usize::MAX));
-        segment.read_exact_at(&mut window, from)?;
+        let filled = segment.read_up_to_end_at(&mut window, from)?;
+        window.truncate(filled);
         while let Some(frame) = window
             .get((at - from) as usize..)
             .and_then(|rest| frame::parse_with_payload_limit(shared, PAYLOAD_BYTES_MAX, rest))

@@ -67,17 +67,29 @@ impl ReadOnlyFile {
     /// # Errors
     /// When the file cannot be read; [`FileErrorCause::Truncated`] when it ends too early.
     pub fn read_exact_at(&self, out: &mut [u8], at: u64) -> Result<(), FileError> {
-        let failed = |reason| FileError { op: FileOp::Read, path: self.path.clone(), reason };
+        if self.read_up_to_end_at(out, at)? < out.len() {
+            return Err(FileError {
+                op: FileOp::Read,
+                path: self.path.clone(),
+                reason: FileErrorCause::Truncated,
+            });
+        }
+        Ok(())
+    }
+
+    /// Reads from offset `at` until `out` is full or the file ends, and returns the number of bytes. This is for a file
+    /// whose writer may shorten it, and whose content shows by itself whether it is whole.
+    pub fn read_up_to_end_at(&self, out: &mut [u8], at: u64) -> Result<usize, FileError> {
         let mut filled = 0;
         while let Some(rest) = out.get_mut(filled..).filter(|rest| !rest.is_empty()) {
             match self.dir.disk().read(self.fd.as_fd(), rest, at + filled as u64) {
-                Ok(0) => return Err(failed(FileErrorCause::Truncated)),
+                Ok(0) => break,
                 Ok(n) => filled += n,
                 Err(Errno::EINTR) => {}
-                Err(errno) => return Err(failed(FileErrorCause::Os(errno))),
+                Err(errno) => return Err(FileError::os(FileOp::Read, &self.path, errno)),
             }
         }
-        Ok(())
+        Ok(filled)
     }
 
     /// Reads the first `bytes` bytes, or the whole file if it is shorter.

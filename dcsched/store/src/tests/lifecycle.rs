@@ -29,6 +29,23 @@ fn appended_records_survive_reopening() {
 }
 
 #[test]
+fn a_snapshot_finds_its_record_in_a_segment_that_is_shortened_meanwhile() {
+    let tmp = tempdir_in_memory();
+    let path = tmp.path().join("state");
+    let cluster = init(&path).unwrap();
+    let (mut store, _) = open_small(&path);
+    let seq = append(&mut store, 3, 1);
+    let dir = OpenDir::open(&path).unwrap();
+    let expected = read::record_crc(&dir, cluster, seq).unwrap();
+    let header = read::read_segment_header(&dir, cluster, 1).unwrap().unwrap();
+    let segment = dir.open_file(crate::layout::segment_name(1)).unwrap();
+
+    append(&mut store, 60, 10);
+    assert!(std::fs::metadata(segment.path()).unwrap().len() < segment.len_bytes());
+    assert_eq!(read::record_crc_in_segment(&segment, header.frame_params(cluster), seq), Ok(expected));
+}
+
+#[test]
 fn snapshot_removes_all_but_one_older_generation() {
     let tmp = tempdir_in_memory();
     let dir = tmp.path().join("state");
