@@ -33,7 +33,7 @@ fn only_unread_output_keeps_a_starter_alive() {
     node.restart();
     let (mut session, ..) = sched.accept_and_settle(1);
     let starters = [unread, read].map(|job| starter_of(&node.job_dir(job)));
-    session.send(&ToNode::Close { job: unread, remove: true });
+    session.send(&ToNode::Close { job: unread, remove: true, is_removed_later: false });
     session.close(read, true);
     until("the starter and the note are gone", || !is_alive(starters[1]) && !marker.exists());
     assert!(is_alive(starters[0]));

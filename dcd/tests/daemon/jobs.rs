@@ -56,7 +56,7 @@ fn reopened_job_keeps_its_files() {
     session.close(job.uuid, false);
     assert!(node.job_dir(job.uuid).join("job").exists());
     // Closed and reopened immediately.
-    session.send(&ToNode::Close { job: job.uuid, remove: false });
+    session.send(&ToNode::Close { job: job.uuid, remove: false, is_removed_later: false });
     session.open(&job);
     session.order(job.uuid, &[shell(0, 2, "test -d $DC_SPOOL/ckpt/00000007")]);
     assert_eq!(session.next(), FromNode::Closed { job: job.uuid, asked: true, is_unused: false });

@@ -368,7 +368,7 @@ fn unread_output_is_kept_after_the_job_ends() {
     let job = start_printing_job(&mut session, tmp.path(), 3);
     let (starter, seq, _) = session.wait_for_end(job.uuid, 0, 1);
     session.send(&ToNode::Acknowledge { job: job.uuid, starter, seq });
-    session.send(&ToNode::Close { job: job.uuid, remove: true });
+    session.send(&ToNode::Close { job: job.uuid, remove: true, is_removed_later: false });
     // The job has ended long before a command fetches its output.
     session.idle(Duration::from_millis(500));
     let started_at = Instant::now();

@@ -44,6 +44,17 @@ impl ClusterSimulation {
                 let due = quiet.max(link.since) + HOOKS_END_WITHIN;
                 self.checker.require(now < due, ClusterViolation::OccupancyRemains { node: at, job });
             }
+            // A job that has failed may keep its files for a resume.
+            let mut directories = node.machine.directories.keys().map(|job| job_index(*job));
+            if let Some(job) = directories.find(|job| self.jobs[*job].status == Some(0))
+                && let Some(link) = &node.link
+                && !link.has_fault
+                && self.links[at] == Some(link.number)
+            {
+                is_clean = false;
+                let due = quiet.max(link.since) + LEASE;
+                self.checker.require(now < due, ClusterViolation::DirectoryRemains { node: at, job });
+            }
             let Some(job) = node.machine.starters.keys().next() else { continue };
             is_clean = false;
             // Without a scheduler, a starter has to end by its own timers.

@@ -253,7 +253,11 @@ impl ClusterSimulation {
             }
             ClusterAction::CloseStarter { node, job, remove } => {
                 self.send_orders(node, job);
-                self.send_to_node(node, ToNode::Close { job, remove });
+                let is_removed_later = match &self.scheduler {
+                    Some(scheduler) => !remove && scheduler.cluster.jobs().will_remove_directories(job),
+                    None => false,
+                };
+                self.send_to_node(node, ToNode::Close { job, remove, is_removed_later });
                 if let Some(&at) = self.node_indices.get(&node) {
                     self.maybe_crash_soon(at);
                 }

@@ -139,6 +139,11 @@ pub enum ClusterViolation {
     ReplayFailed(String),
     /// These jobs never ended.
     Stuck(Vec<usize>),
+    /// A node still has the directory of a job that has completed.
+    DirectoryRemains {
+        node: usize,
+        job: usize,
+    },
     /// A starter is still there after all jobs have ended.
     StarterRemains {
         node: usize,

@@ -98,7 +98,7 @@ layouts! { WireFormat;
         0x22 => Open { job, id, uid, record, hello },
         0x23 => StarterFrames { job, frames },
         0x24 => Acknowledge { job, starter, seq },
-        0x25 => Close { job, remove },
+        0x25 => Close { job, remove; is_removed_later },
         0x26 => Peers { nodes: BoundedList<WireFormat, FORWARD_NODES_MAX> },
         0x27 => Keys { all, revoked: KeyLines, lines: KeyLines },
         0x2d => Reboot,

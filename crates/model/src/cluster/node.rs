@@ -258,6 +258,9 @@ pub enum ToNode {
         job: JobUuid,
         /// Whether to remove the job's directory on this node too.
         remove: bool,
+        /// The directory stays only for a while, so the node reports it whenever it registers: the order to remove it may
+        /// be lost with a connection or a scheduler. Since version 8.
+        is_removed_later: bool,
     },
     /// All nodes of the cluster, including this one: sent after [`ToNode::Welcome`], and when they change.
     Peers {

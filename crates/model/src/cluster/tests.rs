@@ -135,7 +135,7 @@ fn sample_to_node_messages() -> Vec<ToNode> {
         ToNode::Open { job: JOB, id: 6, uid: 7, record: vec![8], hello: vec![9, 10] },
         ToNode::StarterFrames { job: JOB, frames: vec![1] },
         ToNode::Acknowledge { job: JOB, starter: 2, seq: 3 },
-        ToNode::Close { job: JOB, remove: true },
+        ToNode::Close { job: JOB, remove: true, is_removed_later: false },
         ToNode::Peers { nodes: vec![super::data::NodeAddress { name: "n1".into(), ..Default::default() }] },
         ToNode::Keys { all: true, revoked: vec!["dc:a".into()], lines: vec!["client ann dc:b".into()] },
     ]

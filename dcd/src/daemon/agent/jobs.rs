@@ -1,6 +1,7 @@
 //! The jobs of this node: opening them, forwarding orders, closing them, and carrying out their [`NodeJobAction`]s.
 
 use super::job::{NodeJob, NodeJobAction};
+use super::leftovers::LeftoverJob;
 use super::{AgentHost, JobOpenRefusal, NodeAgent, PendingJobOpen, SchedulerLinkState};
 use dc_model::cluster::node::FromNode;
 use dc_model::syntax::escape::escape_controls;
@@ -143,10 +144,24 @@ impl<H: AgentHost> NodeAgent<H> {
         }
     }
 
-    pub(super) fn on_close(&mut self, host: &mut H, uuid: JobUuid, remove: bool, now: u64) {
+    pub(super) fn on_close(
+        &mut self,
+        host: &mut H,
+        uuid: JobUuid,
+        remove: bool,
+        is_removed_later: bool,
+        now: u64,
+    ) {
         self.reopen.remove(&uuid);
-        self.leftovers.remove(&uuid);
         host.on_close(uuid, remove);
+        if !is_removed_later {
+            self.leftovers.remove(&uuid);
+        } else if self.leftovers.insert(uuid, LeftoverJob::unused(now)).is_some()
+            && !self.jobs.contains_key(&uuid)
+        {
+            // The last starter has been cleaned up already.
+            return self.send(host, &FromNode::Closed { job: uuid, asked: true, is_unused: false }, now);
+        }
         if self.with_job(host, uuid, now, |job, _| job.on_close(remove, now)) {
             return;
         }
@@ -190,13 +205,16 @@ impl<H: AgentHost> NodeAgent<H> {
                     }
                 }
                 NodeJobAction::Leftovers(ends) => {
-                    let left = super::leftovers::LeftoverJob { ends, since_ns: now, is_unused: false };
+                    let left = LeftoverJob { ends, since_ns: now, is_unused: false };
                     if matches!(self.link_state, SchedulerLinkState::Accepted { is_settled: true, .. }) {
                         left.messages_for_scheduler(uuid, now)
                             .iter()
                             .for_each(|message| self.send(host, message, now));
                     }
                     self.leftovers.insert(uuid, left);
+                }
+                NodeJobAction::ReportDirectory => {
+                    self.leftovers.insert(uuid, LeftoverJob::unused(now));
                 }
                 NodeJobAction::CleanUp(cleanup) => host.clean_up(cleanup),
                 NodeJobAction::ConnectStarter(job_dir) => {

@@ -11,11 +11,15 @@ pub struct LeftoverJob {
     pub ends: Vec<FromStarter>,
     /// When the end reports were read.
     pub since_ns: u64,
-    /// No starter has run in the directory, so nothing has died.
+    /// No starter has run in the directory, or the last one was closed, so nothing has died.
     pub is_unused: bool,
 }
 
 impl LeftoverJob {
+    pub fn unused(now_ns: u64) -> Self {
+        Self { ends: Vec::new(), since_ns: now_ns, is_unused: true }
+    }
+
     pub fn messages_for_scheduler(&self, job: JobUuid, now_ns: u64) -> Vec<FromNode> {
         let (mut attempts, mut reports) = (Vec::new(), Vec::new());
         for end in &self.ends {

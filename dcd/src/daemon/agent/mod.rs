@@ -111,7 +111,7 @@ impl<H: AgentHost> NodeAgent<H> {
                 drop(self.leftovers.insert(job, LeftoverJob { ends, since_ns: now, is_unused: false }))
             }
             InheritedStarter::NeverStarted => {
-                self.leftovers.insert(job, LeftoverJob { ends: Vec::new(), since_ns: now, is_unused: true });
+                self.leftovers.insert(job, LeftoverJob::unused(now));
             }
             InheritedStarter::Alive { number, had_reader, attempts } => {
                 info!(job = %crate::data::job_label(job), "found its starter");

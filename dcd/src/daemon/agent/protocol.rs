@@ -82,8 +82,13 @@ impl<H: AgentHost> NodeAgent<H> {
             return;
         }
         *is_settled = true;
-        let left: Vec<_> =
-            self.leftovers.iter().flat_map(|(job, left)| left.messages_for_scheduler(*job, now)).collect();
+        let mut left = Vec::new();
+        for (job, leftover) in &self.leftovers {
+            // A starter that is still being closed has reported its job.
+            if !self.jobs.contains_key(job) {
+                left.extend(leftover.messages_for_scheduler(*job, now));
+            }
+        }
         left.iter().for_each(|message| self.send(host, message, now));
         if !self.jobs.is_empty() {
             // The answer to this heartbeat resumes paused starters before the first launch reaches them.
@@ -163,7 +168,9 @@ impl<H: AgentHost> NodeAgent<H> {
                     job.on_acknowledged(starter, seq);
                 }
             }
-            ToNode::Close { job, remove } => self.on_close(host, job, remove, now),
+            ToNode::Close { job, remove, is_removed_later } => {
+                self.on_close(host, job, remove, is_removed_later, now)
+            }
             ToNode::Position(_)
             | ToNode::Reboot
             | ToNode::Jobs(_)

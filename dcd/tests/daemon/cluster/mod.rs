@@ -343,7 +343,7 @@ impl FakeSchedulerSession {
         if let Some((starter, seq)) = self.last_reports.remove(&job) {
             self.send(&ToNode::Acknowledge { job, starter, seq });
         }
-        self.send(&ToNode::Close { job, remove });
+        self.send(&ToNode::Close { job, remove, is_removed_later: false });
         self.wait_for_job_closed(job);
     }
 

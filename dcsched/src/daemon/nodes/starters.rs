@@ -91,7 +91,8 @@ impl NodeLinks {
     ) {
         self.flush_starter_outbox(connections, node, job);
         self.remove_starter_node(core, node, job);
-        self.send_to_node(connections, node, &ToNode::Close { job, remove });
+        let is_removed_later = !remove && self.version(node) >= 8 && core.jobs().will_remove_directories(job);
+        self.send_to_node(connections, node, &ToNode::Close { job, remove, is_removed_later });
     }
 
     /// Forgets a starter that has ended, or that could not be started.

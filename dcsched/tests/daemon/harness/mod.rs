@@ -504,7 +504,7 @@ impl FakeClusterNode {
                 frames(&bytes).into_iter().map(message).collect()
             }
             ToNode::Acknowledge { job, seq, .. } => vec![FakeNodeMessage::Acknowledged(job, seq)],
-            ToNode::Close { job, remove } => vec![FakeNodeMessage::Closed(job, remove)],
+            ToNode::Close { job, remove, .. } => vec![FakeNodeMessage::Closed(job, remove)],
             ToNode::Peers { .. } | ToNode::Reboot => Vec::new(),
             ToNode::Keys { all, revoked, lines } => vec![FakeNodeMessage::Keys { all, gone: revoked, lines }],
         }

@@ -84,7 +84,9 @@ impl<C: StarterChannel> NodeJob<C> {
                 self.state = NodeJobState::Gone;
                 match self.closing {
                     None => actions.push(NodeJobAction::Leftovers(ends)),
-                    Some(JobCloseRequest { is_silent: true, .. }) => {}
+                    Some(JobCloseRequest { is_silent: true, .. }) => {
+                        actions.push(NodeJobAction::ReportDirectory)
+                    }
                     Some(_) => actions.push(NodeJobAction::SendToScheduler(FromNode::Closed {
                         job: self.uuid,
                         asked: true,

@@ -36,6 +36,8 @@ pub enum NodeJobAction {
     SendToScheduler(FromNode),
     /// The starter died unexpectedly, and saved these attempt-end reports.
     Leftovers(Vec<FromStarter>),
+    /// The job has a directory of which dcsched may not know.
+    ReportDirectory,
     /// Clean up after the starter outside the loop; then call [`NodeJob::on_cleaned_up`].
     CleanUp(StarterCleanup),
     /// Connect to the starter; then call [`NodeJob::on_starter_connected`].

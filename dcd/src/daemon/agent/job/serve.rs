@@ -184,7 +184,6 @@ impl<C: StarterChannel> NodeJob<C> {
                     is_forced: true,
                     is_silent: true,
                 });
-                self.is_unreported = false;
                 return;
             }
         }

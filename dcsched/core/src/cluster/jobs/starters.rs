@@ -7,6 +7,13 @@ use dc_job::job::JobEvent;
 use dc_model::{GiveUp, JobUuid, Tick};
 
 impl Jobs<'_> {
+    /// Whether nodes lose a job's directories at the latest when it is forgotten. With `--keep` they do not.
+    #[must_use]
+    pub fn will_remove_directories(self, uuid: JobUuid) -> bool {
+        let Some(&id) = self.durable.job_by_uuid.get(&uuid) else { return false };
+        matches!(self.require_entry(id), Some(entry) if !entry.resource_request.keep_dirs)
+    }
+
     /// Returns the unfinished job with this UUID. If there is none, the error says whether nodes should remove the
     /// job's directories.
     pub(crate) fn unfinished_job_by_uuid(self, uuid: JobUuid) -> Result<JobId, bool> {
@@ -84,7 +91,9 @@ impl Cluster {
             return;
         }
         match self.tables.jobs().unfinished_job_by_uuid(uuid) {
-            Ok(id) if self.tables.nodes().is_before_first_launch(id, node) => {}
+            Ok(id) if self.tables.nodes().is_before_first_launch(id, node) => {
+                note_leftover_directory(&mut self.tables, id, node);
+            }
             Ok(id) => {
                 note_leftover_directory(&mut self.tables, id, node);
                 // A node that is just back may have lost the starter at any time of its absence.
