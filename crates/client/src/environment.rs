@@ -261,9 +261,9 @@ fn matches_any(name: &OsStr, table: &[&str]) -> bool {
     if !matches!(name.first(), Some(b'A' | b'D' | b'F' | b'H' | b'I' | b'J' | b'M' | b'O' | b'P' | b'S')) {
         return false;
     }
-    table.iter().any(|entry| match entry.strip_suffix('*') {
-        Some(prefix) => name.starts_with(prefix.as_bytes()),
-        None => name == entry.as_bytes(),
+    table.iter().any(|entry| match entry.as_bytes() {
+        [prefix @ .., b'*'] => name.starts_with(prefix),
+        whole => name == whole,
     })
 }
 

@@ -63,6 +63,10 @@ pub(super) fn new_files_of_descendants(
 ) -> Vec<(ShmFile, Option<ShmFileOwner>)> {
     let oldest = (since - CLOCK_TICK).max(SystemTime::now() - AGE_MAX);
     let recent = fs::read_dir(SHM_DIR).into_iter().flatten().flatten().filter_map(|entry| {
+        // Every MPI job of the host has a directory here. Its type is known without a system call.
+        if !entry.file_type().ok()?.is_file() {
+            return None;
+        }
         let found = entry.metadata().ok().filter(|it| it.is_file() && it.uid() == geteuid().as_raw())?;
         let is_recent = matches!(found.created().or_else(|_| found.modified()), Ok(at) if at >= oldest);
         if is_recent && !entry.file_name().as_bytes().starts_with(b".") {
