@@ -8,4 +8,5 @@ mod howto;
 mod installs;
 mod pages;
 mod systemd_guide;
+mod trust;
 mod tutorial;
