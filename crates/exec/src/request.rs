@@ -8,10 +8,10 @@
 //!                 9 hook, 11 login, 12 logout, 13 bound, 14 protect, 15 clear
 //!     7  u8       kind of proof: 0 none
 //!     8  u32      user id
-//!    12  u32      signal (kill), else 0
+//!    12  u32      signal (kill, sweep), else 0
 //!    16  16 bytes uuid of the job
 //!    32  32 bytes digest of the job record (start), else 0
-//!    64  u32      length of the name (start, open, devices, read, hook, login, bound, protect), else 0
+//!    64  u32      length of the name (start, open, sweep, devices, read, hook, login, bound, protect), else 0
 //!    68  u32      first lease in milliseconds (start; 0: the starter's own), timeout (hook), else 0
 //!    72  ...      the name
 //! ```

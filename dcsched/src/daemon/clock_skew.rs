@@ -1,5 +1,5 @@
 //! Compares the clocks of this host and the nodes. Maintains the cluster's date, passes the nodes' boot times to the
-//! core, and journals the time while jobs run. The core's `date` module decides; see docs/design/time-states.md.
+//! core, and journals the time while jobs run. The core's `wall_clock` decides; see docs/design/time-states.md.
 
 use super::journal::SchedulerJournal;
 use super::{DaemonError, clock};
