@@ -76,7 +76,6 @@ fn plans_follow_the_formats_of_models() {
 }
 
 #[test]
-#[ignore = "needs Debian's openfoam; a part of tools/trust"]
 fn openfoam_runs_a_decomposed_case() {
     if !dc_test_support::skip::lacks_programs(&["icoFoam", "mpirun.openmpi"]) {
         run_python_tests("test_models.py", "OpenFoam");

@@ -81,19 +81,21 @@ fn upgrade(what: &str, first: fn(&mut TestCluster), second: fn(&mut TestCluster)
 }
 
 #[test]
-#[ignore = "needs a build of the last release; a part of tools/trust"]
 fn jobs_survive_upgrade_with_scheduler_first() {
+    if std::env::var_os("DC_RELEASED").is_none() {
+        return dc_test_support::skip!("the upgrade needs DC_RELEASED=$(tools/released)");
+    }
     upgrade("an upgrade, the scheduler first", upgrade_scheduler, upgrade_nodes);
 }
 
 #[test]
-#[ignore = "needs a build of the last release; a part of tools/trust"]
+#[ignore = "slow; a part of tools/trust"]
 fn jobs_survive_upgrade_with_nodes_first() {
     upgrade("an upgrade, the nodes first", upgrade_nodes, upgrade_scheduler);
 }
 
 #[test]
-#[ignore = "needs a build of the last release; a part of tools/trust"]
+#[ignore = "slow; a part of tools/trust"]
 fn stall_waits_for_the_upgrade() {
     let plan = ClusterSpec { release_dir: Some(released_dir()), ..ClusterSpec::new(3, 1).lease_ms(30_000) };
     let Some(mut cluster) = TestCluster::start("--stall and an old release", plan) else { return };
@@ -187,7 +189,7 @@ fn unequal_cluster(what: &str) -> Option<TestCluster> {
 }
 
 #[test]
-#[ignore = "needs a build of the last release; a part of tools/trust"]
+#[ignore = "slow; a part of tools/trust"]
 fn allocations_survive_upgrade_with_either_client() {
     let Some(mut cluster) = unequal_cluster("allocations across an upgrade") else { return };
     let (old, new) = (released_dir().join("dcbatch"), built_path("dcbatch"));
@@ -247,7 +249,7 @@ fn allocations_survive_upgrade_with_either_client() {
 }
 
 #[test]
-#[ignore = "needs a build of the last release; a part of tools/trust"]
+#[ignore = "slow; a part of tools/trust"]
 fn memory_is_not_promised_twice_after_upgrade() {
     let Some(mut cluster) = unequal_cluster("memory across an upgrade") else { return };
     let (old, new) = (released_dir().join("dcbatch"), built_path("dcbatch"));

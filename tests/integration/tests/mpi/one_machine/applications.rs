@@ -23,7 +23,6 @@ fn lammps_keeps_its_files_after_a_killed_rank() {
 }
 
 #[test]
-#[ignore = "needs the package gromacs; a part of tools/trust"]
 fn gromacs_saves_behind_a_shell() {
     run("gromacs.sh", "gmx_mpi");
 }

@@ -36,7 +36,6 @@ fn responses_match_the_openapi_description() {
 }
 
 #[test]
-#[ignore = "needs nginx"]
 fn nginx_proxies_dcweb_with_kept_or_stripped_prefix() {
     if Command::new("nginx").arg("-v").output().is_err() {
         return dc_test_support::skip!("nginx is not installed: apt-get install nginx-light");
