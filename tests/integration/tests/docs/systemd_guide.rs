@@ -360,7 +360,7 @@ fn single_user_config_from_man_page_starts() {
     };
     let home = net.shared_dir().join("home");
     fs::create_dir_all(home.join(".config/dc")).unwrap();
-    fs::write(home.join(".config/dc/dc.toml"), &man_page_blocks("dc.toml.5", Some("EXAMPLES"))[0].text)
+    fs::write(home.join(".config/dc/dc.toml"), &man_page_blocks("dc.toml.5", Some("DESCRIPTION"))[0].text)
         .unwrap();
     let ask = |host: usize, line: &str| {
         let line = format!("export HOME={}; cd; {line}", home.display());
