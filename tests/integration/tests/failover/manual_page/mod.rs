@@ -11,7 +11,7 @@ use page::TypedPage;
 const HOSTS: &[&str] = &["head1", "head2", "head3", "head4", "n1", "login"];
 const HEADS: [&str; 3] = ["head1", "head2", "head3"];
 const BARE_HOSTS_SECTION: &str = "FROM BARE HOSTS";
-const TURN_ON_SECTION: &str = "TURNING IT ON";
+const TURN_ON_SECTION: &str = "DESCRIPTION";
 const REPLACING_SECTION: &str = "REPLACING AND ADDING HEADS";
 const NO_QUORUM_SECTION: &str = "WITHOUT A QUORUM";
 
@@ -41,7 +41,7 @@ impl FailoverPageCluster {
         let mut page = TypedPage::new("dc-failover.7");
         page.run_example(&hosts, BARE_HOSTS_SECTION, 0);
         hosts.run("n1", IN_A_CONTAINER);
-        page.run_example(&hosts, BARE_HOSTS_SECTION, 1);
+        TypedPage::new("dc-setup.8").run_example(&hosts, "DESCRIPTION", 0);
         let rank = until("the long job", || ranks(&hosts).first().copied());
         Some(Self { hosts, page, rank, jobs: vec!["long".to_owned()] })
     }
@@ -101,7 +101,7 @@ impl FailoverPageCluster {
         self.assert_refuses("n1", "dc-setup address head1:7700,", "must be HOST:PORT");
         self.assert_refuses("n1", "dc-setup address head1:7700,head1:7700", "twice");
         self.run_example(TURN_ON_SECTION, 0);
-        self.run_example(TURN_ON_SECTION, 1);
+        self.run_example("HOW ETCD RUNS", 0);
         let processes = "systemctl show -p MainPID dcsched dc-etcd";
         let before = HEADS.map(|head| self.hosts.run(head, processes));
         self.run_example(TURN_ON_SECTION, 0);

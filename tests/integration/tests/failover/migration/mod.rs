@@ -75,7 +75,7 @@ fn migration_man_page_runs_as_written() {
         expected.starts_with("sea debug gpu\n") && expected.ends_with("30:00\nGPU 0 of n2\n"),
         "{expected}"
     );
-    page.run_example(&hosts, "IMPORTING", 0);
+    page.run_example(&hosts, "DESCRIPTION", 0);
     let under_slurm = job_outputs(&hosts);
     take_epilog_logs(&hosts);
 
