@@ -331,7 +331,7 @@ fn examples_of_the_daemons(site: &ReadmeCluster) {
     for (command, _) in examples("dcsched.8") {
         let _ = run_as_root(site.login(), &command.replace("dc:4oym-iquy-7qob-...", &key));
     }
-    let [conf, rights] = &man_page_blocks("dc-exec.8", Some("EXAMPLES"))[..] else { panic!("two blocks") };
+    let [conf, rights] = &man_page_blocks("dc-exec.8", None)[..] else { panic!("two blocks") };
     fs::write(site.login().outside_path("/etc/dc/exec.conf"), &conf.text).unwrap();
     let _ = run_as_root(site.login(), &rights.text.replace("# ", ""));
 

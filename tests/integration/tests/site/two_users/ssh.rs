@@ -5,6 +5,7 @@ use super::set_up::{GPUS, OPENS, PREPARE};
 use super::site::MultiUserSite;
 use super::two_nodes::{join_two_nodes, start_dcd};
 use dc_integration::hosts::{HostCommand, HostOutput, HostProcess};
+use dc_integration::installation::man_page_blocks;
 use dc_integration::{until, workspace_root};
 use nix::sys::signal::Signal;
 use std::fs;
@@ -238,11 +239,12 @@ fn login_goes_to_the_job_of_its_origin() {
 /// Operators log in without dcd and without dc-exec, and dc-setup removes exactly its lines.
 fn check_operators_and_removal(ssh: &SshSite) {
     let node = ssh.site.net.host(1);
+    let example = man_page_blocks("dc-ssh.7", Some("DESCRIPTION")).remove(0).text;
     let set_up = |words| ssh.site.as_user_on(1, "root", "dc-setup").args(words).run();
     let pam_file = || fs::read_to_string(node.outside_path("/etc/pam.d/sshd")).unwrap();
     let installed = pam_file();
     let _ = set_up("ssh --operators nosuch").assert_status(125);
-    let _ = set_up("ssh --operators sudo").assert_status(0);
+    let _ = set_up(example.strip_prefix("n1# dc-setup ").unwrap()).assert_status(0);
     assert_eq!(pam_file(), installed);
     let of_dcd = ssh.site.as_user_on(1, "dc", "/usr/local/libexec/dc/dc-exec").arg("ssh-adopt").run();
     assert!(of_dcd.assert_status(125).stdout.contains("only root"));
