@@ -305,7 +305,7 @@ pub static NODE_KILL: ConfigKey<KeywordKind<KillSetting>> =
     restart_key("node", "kill", keyword_kind(), KillSetting::Auto);
 pub static NODE_EXEC: ConfigKey<NodePathKind> = node_path_key("exec", "none: all jobs belong to dcd's user");
 pub static NODE_PARTNER: ConfigKey<PartnerKind> =
-    reloadable_key("node", "partner", PartnerKind, PartnerSetting::Auto);
+    restart_key("node", "partner", PartnerKind, PartnerSetting::Auto);
 pub static NODE_RETRY_MAX: ConfigKey<DurationKind> =
     reloadable_key("node", "retry_max", DurationKind { min_ms: 100, max_ms: 10 * MINUTE_MS }, 10 * SECOND_MS);
 pub static NODE_REBOOT: ConfigKey<NodePathKind> = hook_key("reboot");
@@ -322,8 +322,8 @@ pub static NODE_HOOK_TIMEOUT: ConfigKey<DurationKind> =
     reloadable_key("node", "hook_timeout", DurationKind { min_ms: 100, max_ms: HOUR_MS }, MINUTE_MS);
 
 pub static CHECKPOINTS_KEEP: ConfigKey<KeywordKind<CheckpointStorage>> =
-    reloadable_key("checkpoints", "keep", keyword_kind(), CheckpointStorage::PartnerSetting);
-pub static SHARED_DIR: ConfigKey<PathKind> = reloadable_path_key("checkpoints", "shared_dir", "none");
+    restart_key("checkpoints", "keep", keyword_kind(), CheckpointStorage::PartnerSetting);
+pub static SHARED_DIR: ConfigKey<PathKind> = path_key("checkpoints", "shared_dir", "none");
 
 pub static STREAM_BUFFER: ConfigKey<ByteSizeKind> =
     reloadable_key("streams", "buffer", ByteSizeKind { min_bytes: 64 * KIB, max_bytes: GIB }, 4 * MIB);
