@@ -33,7 +33,7 @@ pub enum KeyFileError {
     /// The file is not trustworthy, or cannot be read or written.
     #[error(transparent)]
     Guard(#[from] UntrustedFileError),
-    #[error("there is no key file {}: make one (dcd keygen does)", escaped(.0))]
+    #[error("there is no key file {}: make one (dcd keygen does, or dcsched init for a scheduler)", escaped(.0))]
     Missing(PathBuf),
     /// The file does not contain a secret key.
     #[error("{} is not a secret key of dc: make a new one (dcd keygen does)", escaped(.0))]

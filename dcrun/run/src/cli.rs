@@ -42,7 +42,7 @@ pub struct DcrunArgs {
     )]
     pub ntasks: Option<String>,
 
-    /// Cut the subtasks from a grid: PBM, PGM, .npy, NetCDF, Zarr or ESRI ASCII
+    /// Cut the subtasks from a grid: PBM, PGM, .npy, NetCDF, Zarr, GeoTIFF or ESRI ASCII; or from a mesh
     #[arg(
         long,
         value_name = "[mask:|weights:]FILE[:VARIABLE[:CONDITION]]",
@@ -51,7 +51,7 @@ pub struct DcrunArgs {
     )]
     pub domain: Option<PathBuf>,
 
-    /// Cut into M blocks of equal cost, or into tiles of W columns and H rows; dynamic: while the job runs; learned: by earlier runs [default: auto]
+    /// Cut into M blocks of equal cost, or into tiles of W columns and H rows; dynamic: while the job runs; learned: by earlier runs [default: a block for each rank of -n, or auto]
     #[arg(
         long,
         value_name = "M|auto|WxH|dynamic|learned[:M]",
@@ -282,7 +282,7 @@ pub struct DcrunArgs {
     #[arg(short = 'e', long, value_name = "PATTERN", help_heading = "Output")]
     pub error: Option<OsString>,
 
-    /// Give standard input to none, rank N or all; or a file to all
+    /// Give standard input to none, subtask N or all; or a file to all
     #[arg(
         short = 'i',
         long,
@@ -421,7 +421,7 @@ pub struct DcrunArgs {
     )]
     pub continue_in: Option<PathBuf>,
 
-    /// At SIGUSR1 stop the job, and requeue the enclosing Slurm job
+    /// At SIGUSR1 stop the job, and requeue the enclosing batch job
     #[arg(long, requires = "continue", help_heading = "Files")]
     pub requeue: bool,
 

@@ -88,6 +88,14 @@ impl HistoryWriter {
             command.push_str(if command.is_empty() { "" } else { " " });
             command.push_str(&word);
         }
+        let is_argument = |entry: &[u8]| matches!(entry.into(), dc_model::args::SubtaskArgEntry::Argument(_));
+        if let Some(first) = record.subtasks.first()
+            && first.args.iter().any(is_argument)
+            && !command.ends_with('…')
+        {
+            // The remaining arguments differ from subtask to subtask.
+            command.push_str(" …");
+        }
         let output = match id {
             Some(_) => None,
             None => Some(Box::new(OutputNames::new(record, None, 0).for_job_log())),

@@ -45,7 +45,7 @@ const EXAMPLES: &str = "Examples:
   dcsched dump --json DIR              # its journal, for a program
   dcsched simulate jobs.txt            # replay an export of sacct
   dcsched trust node n1 FINGERPRINT    # as dcd keygen has printed it
-  dcsched untrust n1                   # revoke its key
+  dcsched untrust node n1              # revoke its key
   dcsched peers                        # the keys that count
   dcsched mail -s Test root <text      # try mail_server
 

@@ -370,6 +370,12 @@ fn plan_in_cells(
     let mean = sum / real().count().max(1) as f64;
     let dearest = real().max().unwrap_or(0) as f64;
     let used = play.peak_cores;
+    // The makespan counts whole cells for each core, so the work is rounded in the same way.
+    let mut work = 0.0;
+    for need in costs {
+        let cores = need.cores.max(1);
+        work += need.cells.div_ceil(cores.into()) as f64 * f64::from(cores);
+    }
     JobPlan {
         cores: cores.core_count(),
         ranks: spec.options.ranks,
@@ -379,7 +385,7 @@ fn plan_in_cells(
         is_dynamic: spec.options.is_dynamic(),
         is_by_time: spec.expected_ns(0).is_some(),
         makespan,
-        efficiency: if makespan == 0 { 1.0 } else { sum / (makespan as f64 * used.max(1) as f64) },
+        efficiency: if makespan == 0 { 1.0 } else { work / (makespan as f64 * used.max(1) as f64) },
         better_split,
         forecast: None,
         assignments: play.assignments,
@@ -522,6 +528,13 @@ mod tests {
             plan.assignments().flatten().map(|(rank, cpus)| (rank, cpus.to_string())).collect();
         let wanted = [(0, "3"), (1, "1"), (2, "3"), (3, "1")].map(|(rank, cpus)| (rank, cpus.to_owned()));
         assert_eq!(seen, wanted);
+    }
+
+    #[test]
+    fn ranks_with_more_cores_than_cells_are_not_called_idle() {
+        let mut threaded = spec(&[1; 4], 4, 8);
+        threaded.needs.iter_mut().for_each(|need| need.cores = 2);
+        assert_eq!(predict(&threaded, None, None).efficiency, 1.0);
     }
 
     #[test]

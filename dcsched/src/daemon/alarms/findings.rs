@@ -182,7 +182,7 @@ impl HealthView<'_> {
             add(
                 AlarmCondition::DiskFull,
                 &format_args!("{name}:books"),
-                check_disk_usage(limits, host.accounting_percent, "the books"),
+                check_disk_usage(limits, host.accounting_percent, "the accounting database"),
             );
         }
         if !check.is_takeover_handled

@@ -193,3 +193,12 @@ fn dependencies_take_the_names_of_jobs() {
     output_of(&cluster, "dcctl wait mail");
     assert_eq!(fs::read_to_string(cluster.path("order")).unwrap(), "mesh\nsolve\nplot\nmail\n");
 }
+
+#[test]
+fn the_list_shows_that_a_sweeps_command_goes_on() {
+    let test_dir = dc_integration::TestDir::new();
+    fs::write(test_dir.path("runs.csv"), "x\n2\n5\n").unwrap();
+    let _ = test_dir.dcrun("--subtasks runs.csv expr 100 / {x}").run().assert_status(0);
+    let listed = test_dir.dcrun("--list").run().assert_status(0).stdout_text();
+    assert!(listed.contains("expr 100 / …"), "{listed}");
+}
