@@ -49,7 +49,7 @@ pub(crate) struct DccancelCli {
     name: Option<String>,
     #[command(flatten)]
     labels: LabelFilter,
-    /// Only jobs in these states: waiting, running, stopping, merging
+    /// Only jobs in these states: waiting, running, suspended, stopping, merging
     #[arg(short = 't', long, alias = "states", value_name = "STATES")]
     state: Option<String>,
     /// Send this signal to the first process of each rank, and let the jobs go on

@@ -65,7 +65,7 @@ pub(super) fn next_runs_footer(
 ) -> Result<String, CliError> {
     let is_narrowed =
         [&cli.jobs, &cli.name, &cli.states, &cli.list.form.output].iter().any(|it| it.is_some());
-    if is_narrowed {
+    if is_narrowed || !cli.labels.is_empty() {
         return Ok(String::new());
     }
     let runs = fetch_next_runs(cli, connection, FOOTER_RUNS_MAX)?;

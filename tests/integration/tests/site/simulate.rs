@@ -208,7 +208,7 @@ fn the_manuals_commands_replay_dcs_own_jobs() {
         workspace_root().join("tools/slurm-links"),
         built_path("dcrun"),
         built_path("dcsched").parent().unwrap(),
-        commands.replace("\\e", "\\").replace("-aPD", "-aP")
+        commands.replace("\\e", "\\")
     );
     until("all five runs in the report", || {
         let mut shell = std::process::Command::new("sh");
