@@ -89,7 +89,7 @@ impl HistoryWriter {
             command.push_str(&word);
         }
         let is_argument = |entry: &[u8]| matches!(entry.into(), dc_model::args::SubtaskArgEntry::Argument(_));
-        if let Some(first) = record.subtasks.first()
+        if let Some(first) = record.subtasks.iter().next()
             && first.args.iter().any(is_argument)
             && !command.ends_with('…')
         {
