@@ -9,6 +9,11 @@ use serde_json::{Map, Value, json};
 use std::time::Duration;
 
 const DEADLINE: Duration = Duration::from_secs(900);
+const TARGETS: [BenchTarget; 3] = [
+    BenchTarget::at_most("start, dc / Slurm", 1.0),
+    BenchTarget::at_most("steps, dc / Slurm", 0.2),
+    BenchTarget::at_most("squeue, dc / Slurm", 1.0),
+];
 
 pub fn measure(settings: &BenchSettings) -> Result<Value, BenchError> {
     settings.dcrun()?;
@@ -35,9 +40,8 @@ pub fn measure(settings: &BenchSettings) -> Result<Value, BenchError> {
         ratios.push(dc / slurm);
     }
     table::print(&["ms", "dc", "Slurm"], &rows);
-    let aims = ["start, dc / Slurm", "steps, dc / Slurm", "squeue, dc / Slurm"].into_iter().zip(ratios);
     let targets: Vec<_> =
-        aims.map(|(what, ratio)| BenchTarget::at_most(what, 1.0).check_and_print(ratio, 2)).collect();
+        TARGETS.iter().zip(ratios).map(|(target, ratio)| target.check_and_print(ratio, 2)).collect();
     all.insert("targets".to_owned(), json!(targets));
     Ok(Value::Object(all))
 }

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 const LAUNCH_COUNT: usize = 10_000;
 const LAUNCH_RATE_TARGET: BenchTarget =
-    BenchTarget::at_least("launches a second, of the floor's (median of pairs)", 0.80);
+    BenchTarget::at_least("launches a second, of the floor's (median of pairs)", 0.9);
 const DEADLINE: Duration = Duration::from_secs(300);
 
 pub fn measure(settings: &BenchSettings) -> Result<Value, BenchError> {
