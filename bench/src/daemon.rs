@@ -2,8 +2,10 @@
 
 use crate::BenchSettings;
 use crate::error::BenchError;
+use nix::unistd::Pid;
 use std::fs;
 use std::io::{BufRead, BufReader};
+use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
@@ -67,7 +69,7 @@ impl BenchCluster {
         Self::start_with(settings, (nodes, cores), lease_s, "")
     }
 
-    /// Like [`Self::start`], with further tables in dc.toml.
+    /// Like [`Self::start`], with further keys of `[node]` or further tables in dc.toml.
     pub fn start_with(
         settings: &BenchSettings,
         (nodes, cores): (usize, u32),
@@ -96,13 +98,22 @@ impl BenchCluster {
     /// Starts the scheduler, killing a running one first.
     pub fn start_scheduler(&mut self) -> Result<(), BenchError> {
         self.scheduler = None;
-        self.scheduler = Some(BenchDaemon::start(&mut self.command("dcsched")?, "listens at")?.0);
+        self.scheduler = Some(BenchDaemon::start(&mut self.daemon_command("dcsched")?, "listens at")?.0);
         Ok(())
     }
 
     pub fn scheduler_peak_mb(&self) -> f64 {
         let bytes = self.scheduler.as_ref().and_then(|it| crate::usage::peak_bytes(it.child.id() as i32));
         bytes.map_or(f64::NAN, |bytes| bytes as f64 / 1e6)
+    }
+
+    pub fn scheduler_pid(&self) -> Option<Pid> {
+        let scheduler = self.scheduler.as_ref()?;
+        Some(Pid::from_raw(scheduler.child.id() as i32))
+    }
+
+    pub fn dir(&self) -> &Path {
+        self.dir.path()
     }
 
     fn config(&self) -> PathBuf {
@@ -115,18 +126,39 @@ impl BenchCluster {
 
     /// One of dc's programs, configured for this cluster.
     pub fn command(&self, program: &str) -> Result<Command, BenchError> {
-        let path = self.bin.join(program);
-        if !path.is_file() {
-            return Err(BenchError::NotBuilt(path));
-        }
-        let mut command = Command::new(path);
-        command.env("DC_CONFIG", self.config()).env("XDG_STATE_HOME", self.dir.path());
+        Ok(self.configured(&self.find(program)?))
+    }
+
+    /// dc's version of one of Slurm's commands.
+    pub fn slurm_command(&self, name: &str) -> Result<Command, BenchError> {
+        let mut command = self.command("dcrun")?;
+        command.arg0(name);
         Ok(command)
+    }
+
+    /// A daemon that ends with the calling thread, even if this program is killed.
+    pub fn daemon_command(&self, program: &str) -> Result<Command, BenchError> {
+        let mut command = self.configured(Path::new("setpriv"));
+        command.args(["--pdeathsig", "KILL"]).arg(self.find(program)?);
+        Ok(command)
+    }
+
+    fn find(&self, program: &str) -> Result<PathBuf, BenchError> {
+        let path = self.bin.join(program);
+        if path.is_file() { Ok(path) } else { Err(BenchError::NotBuilt(path)) }
+    }
+
+    fn configured(&self, program: &Path) -> Command {
+        let mut command = Command::new(program);
+        command.env("DC_CONFIG", self.config()).env("XDG_STATE_HOME", self.dir.path());
+        // It would send the commands, scancel among them, to the user's real cluster.
+        command.env_remove("DC_SCHED");
+        command
     }
 
     /// Starts a node, for the first time or again.
     pub fn start_node(&mut self, number: usize) -> Result<(), BenchError> {
-        let mut command = self.command("dcd")?;
+        let mut command = self.daemon_command("dcd")?;
         command.args(["run", "--name", &format!("n{number}")]);
         self.nodes[number] = Some(BenchDaemon::start(&mut command, "registered")?.0);
         Ok(())
@@ -138,8 +170,7 @@ impl BenchCluster {
         let starters = self.starters(&self.dir.path().join(format!("n{number}")))?;
         self.nodes[number] = None;
         for pid in &starters {
-            let _ =
-                nix::sys::signal::kill(nix::unistd::Pid::from_raw(*pid), nix::sys::signal::Signal::SIGKILL);
+            let _ = nix::sys::signal::kill(Pid::from_raw(*pid), nix::sys::signal::Signal::SIGKILL);
         }
         Ok(!starters.is_empty())
     }

@@ -18,6 +18,18 @@ pub enum BenchError {
     Mask { path: PathBuf, why: String },
     #[error("the split is not what it says: {0}")]
     Split(String),
+    #[error("{name} must be {expected}")]
+    Variable { name: &'static str, expected: &'static str },
+    #[error("{nodes} nodes need {needed} {what}, but only {available} are available")]
+    NoRoom { nodes: u32, what: &'static str, needed: u64, available: u64 },
+    #[error("{what} took more than {seconds} s")]
+    TimedOut { what: &'static str, seconds: u64 },
+    #[error("{submitted} jobs were waiting before the scheduler's restart, but {waiting} after it")]
+    QueueChanged { submitted: usize, waiting: usize },
+    #[error("{} has no place for the table: add the lines {begin} and {end}", .path.display())]
+    NoMarkers { path: PathBuf, begin: &'static str, end: &'static str },
+    #[error("--write needs a spool on a disk: name a directory on one with --dir")]
+    NotOnDisk,
 }
 
 impl BenchError {

@@ -11,9 +11,11 @@ mod figures;
 mod floor;
 mod job_mix;
 mod kernels;
+mod large_cluster;
 mod machine;
 mod notes;
 mod random;
+mod report;
 mod runner;
 mod statistics;
 mod submitter;
@@ -24,9 +26,10 @@ mod usage;
 use clap::{Parser, Subcommand, ValueEnum};
 use error::BenchError;
 use kernels::print::PrintMode;
+use report::Report;
 use serde_json::{Map, Value, json};
 use std::path::{Path, PathBuf};
-use std::process::ExitCode;
+use std::process::{Command, ExitCode};
 use std::time::Duration;
 
 /// Measure dc beside a floor and its peers.
@@ -47,6 +50,9 @@ struct BenchArgs {
     /// Write the figures as one JSON object too
     #[arg(long, value_name = "FILE")]
     json: Option<PathBuf>,
+    /// Replace these benchmarks' rows in the table of a page, such as docs/benchmarks.md
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["quick", "part"])]
+    write: Option<PathBuf>,
     /// Where jobs keep their files; on a disk [default: beside this program]
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
@@ -185,9 +191,18 @@ pub enum BenchFigure {
     Shapes,
     /// A million queued subtasks on a thousand nodes: time and memory of the scheduler's decisions
     Decide,
+    /// This build beside the earlier releases in DC_BENCH_RELEASES
+    Releases,
+    /// Short scripts, and an array with a prolog and an epilog, beside a Slurm tuned for throughput
+    Throughput,
+    /// The CPU time of srun for each of 32 and 128 real nodes, beside dcrun's
+    StepCpu,
+    /// A thousand real dcd: registration, a step, an MPI job, 100,000 waiting jobs and a restart
+    Scale,
 }
 
 /// Settings shared by all benchmarks.
+#[derive(Clone)]
 pub struct BenchSettings {
     /// The directory with dc's executables.
     pub bin: PathBuf,
@@ -203,6 +218,12 @@ impl BenchSettings {
     /// The number of repeats: `full`, or 2 with `--quick`.
     pub fn repeats(&self, full: usize) -> usize {
         if self.quick { 2 } else { full }
+    }
+
+    /// The version of the measured programs.
+    pub fn version(&self) -> Result<String, BenchError> {
+        let line = runner::output(Command::new(self.dcrun()?).arg("--version"), Duration::from_secs(60))?;
+        Ok(line.trim_start_matches("dcrun").trim().to_owned())
     }
 
     /// The path of dcrun, or an error if it is not built.
@@ -235,6 +256,11 @@ fn run(cli: BenchArgs) -> Result<(), BenchError> {
     let machine = machine::describe();
     println!("{machine}");
     println!("spool on {disk}{}", if durable { "" } else { ": NOT A DISK, so that rates do not count" });
+    let report = match cli.write {
+        Some(_) if !durable => return Err(BenchError::NotOnDisk),
+        Some(page) => Some(Report::open(page, settings.version()?, machine.clone())?),
+        None => None,
+    };
     let mut all = Map::new();
     all.insert("machine".to_owned(), json!(machine));
     all.insert("spool".to_owned(), json!({ "file_system": disk, "on_disk": durable }));
@@ -284,7 +310,14 @@ fn run(cli: BenchArgs) -> Result<(), BenchError> {
             BenchFigure::Fill => ("fill", figures::fill::measure(&settings)?),
             BenchFigure::Shapes => ("shapes", figures::shapes::measure(&settings)?),
             BenchFigure::Decide => ("decide", figures::decide::measure(&settings)?),
+            BenchFigure::Releases => ("releases", figures::releases::measure(&settings)?),
+            BenchFigure::Throughput => ("throughput", figures::throughput::measure(&settings)?),
+            BenchFigure::StepCpu => ("step-cpu", figures::step_cpu::measure(&settings)?),
+            BenchFigure::Scale => ("scale", figures::scale::measure(&settings)?),
         };
+        if let Some(report) = &report {
+            report.record(name, &value)?;
+        }
         all.insert(name.to_owned(), value);
     }
     if let Some(path) = cli.json {

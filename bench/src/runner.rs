@@ -44,6 +44,17 @@ pub fn took_with_usage(
     RunningCommand::start(command.stdout(Stdio::null()))?.took_with_usage(deadline)
 }
 
+/// Like [`took`], but returns the command's standard output.
+pub fn output(command: &mut Command, deadline: Duration) -> Result<String, BenchError> {
+    let program = command.get_program().to_owned();
+    let failed = || BenchError::io("keep the output of", program.as_ref());
+    let mut file = tempfile::tempfile().map_err(failed())?;
+    command.stdout(file.try_clone().map_err(failed())?);
+    RunningCommand::start(command)?.took(deadline)?;
+    file.rewind().map_err(failed())?;
+    std::io::read_to_string(file).map_err(failed())
+}
+
 /// A running command, in a process group of its own.
 pub struct RunningCommand {
     program: String,

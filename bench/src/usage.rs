@@ -3,6 +3,8 @@
 use crate::error::BenchError;
 use nix::sys::resource::{Usage as Resources, UsageWho, getrusage};
 use nix::sys::time::TimeVal;
+use nix::time::ClockId;
+use nix::unistd::Pid;
 use std::collections::BTreeMap;
 use std::fs;
 use std::time::Duration;
@@ -76,6 +78,14 @@ fn cpu_times(pid: i32) -> Option<(Duration, Duration)> {
     let ticks = |field: usize| fields.get(field - 3)?.parse::<u64>().ok();
     let time = |a: usize, b: usize| Some(Duration::from_millis(1000 * (ticks(a)? + ticks(b)?) / hertz()));
     Some((time(14, 15)?, time(16, 17)?))
+}
+
+/// The CPU time of a process and its reaped children. Its own time is exact; theirs is in clock ticks.
+pub fn cpu_with_children(pid: Pid) -> Result<Duration, BenchError> {
+    let clock = ClockId::pid_cpu_clock_id(pid).map_err(BenchError::os("clock_getcpuclockid"))?;
+    let own = clock.now().map_err(BenchError::os("clock_gettime"))?;
+    let (_, children) = cpu_times(pid.as_raw()).unwrap_or_default();
+    Ok(Duration::from(own) + children)
 }
 
 /// Clock ticks per second in /proc.

@@ -244,7 +244,7 @@ pub fn measure(settings: &BenchSettings) -> Result<Value, BenchError> {
     ];
     Ok(json!({
         "targets": targets,
-        "alone": { "bytes_per_s": alone.rate, "bare_bytes_per_s": bare_alone },
+        "alone": { "gb_per_s": alone.rate / 1e9, "bare_gb_per_s": bare_alone / 1e9 },
         "bare_spin": { "short_per_s": bare_spin, "short_gap_p99_ms": bare_spin_ms.percentile(99.0) },
         "bare_flood": {
             "bytes_per_s": bare_bytes, "short_per_s": bare_flood, "short_gap_p99_ms": bare_flood_ms.percentile(99.0),
