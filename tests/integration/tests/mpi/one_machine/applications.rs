@@ -1,5 +1,5 @@
-//! Debian's LAMMPS and GROMACS keep their restart files and get their grace, as under mpirun. The scripts and inputs are
-//! in `applications/`.
+//! Debian's LAMMPS, GROMACS and Quantum ESPRESSO keep their restart files and get their grace. The scripts and inputs
+//! are in `applications/`.
 
 use dc_integration::{TestDir, workspace_root};
 use std::time::Duration;
@@ -7,7 +7,7 @@ use std::time::Duration;
 fn run(script: &str, program: &str) {
     let test_dir = TestDir::new();
     if test_dir.command("sh").arg("-c").arg(format!("command -v {program}")).run().code() != 0 {
-        return dc_test_support::skip!("needs {program}: apt-get install lammps gromacs");
+        return dc_test_support::skip!("needs {program}: apt-get install lammps gromacs quantum-espresso");
     }
     let bash = test_dir
         .command("bash")
@@ -25,4 +25,9 @@ fn lammps_keeps_its_files_after_a_killed_rank() {
 #[test]
 fn gromacs_saves_behind_a_shell() {
     run("gromacs.sh", "gmx_mpi");
+}
+
+#[test]
+fn quantum_espresso_goes_on_after_a_stop() {
+    run("espresso.sh", "pw.x");
 }

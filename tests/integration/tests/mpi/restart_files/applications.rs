@@ -117,11 +117,6 @@ fn gromacs_survives_all_faults() {
 }
 
 #[test]
-fn quantum_espresso_survives_a_killed_rank() {
-    check("qe", "pw.x", &[Fault::KilledRank]);
-}
-
-#[test]
 #[ignore = "takes minutes: make trust"]
 fn quantum_espresso_survives_all_faults() {
     check("qe", "pw.x", &ALL_FAULTS);

@@ -44,9 +44,7 @@ prepare_qe() {
         'Si 28.086 Si.pz-vbc.UPF' 'ATOMIC_POSITIONS alat' 'Si 0 0 0' 'Si 0.25 0.25 0.25' 'K_POINTS automatic' '6 6 6 1 1 1' >si.in
 }
 run_qe() {
-    local interval=1.5
-    [ -z "${PREFIX-}" ] || interval=$(interval_for_this_load)
-    DC_CHECKPOINT_INTERVAL=$interval exec dcrun "$@" pw.x -in si.in >>si.out
+    DC_CHECKPOINT_INTERVAL=$(interval_for_this_load) exec dcrun "$@" pw.x -in si.in >>si.out
 }
 # pw.x gets nowhere if it is asked to stop sooner than it takes to start.
 interval_for_this_load() {

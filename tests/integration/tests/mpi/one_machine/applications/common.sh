@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# What both scripts need. They run in an empty directory, with dcrun on PATH.
+# What the scripts need. They run in an empty directory, with dcrun on PATH.
 set -euo pipefail
 export OMPI_ALLOW_RUN_AS_ROOT=1 OMPI_ALLOW_RUN_AS_ROOT_CONFIRM=1 OMPI_MCA_mpi_yield_when_idle=1 OMP_NUM_THREADS=1
 
