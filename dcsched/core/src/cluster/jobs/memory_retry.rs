@@ -38,6 +38,10 @@ pub(crate) fn retry_with_more_memory(
     if permille <= 1000 {
         return false;
     }
+    // A node repeats the saved end of a run at each registration. Its rerun is decided, and may have its raise already.
+    if matches!(view.interruption(subtask), Some(interruption) if interruption.attempt == Some(attempt)) {
+        return true;
+    }
     let Some(live) = tables.jobs.require_live(id) else { return false };
     // `began` is only as exact as the node's clock, and a script has no run that overlaps a raise.
     let had_less = tables.jobs().decoded_kind(id) == Some(JobKind::Array)
