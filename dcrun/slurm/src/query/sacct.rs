@@ -192,14 +192,18 @@ fn list_jobs(cli: &SacctCli, printer: &mut CommandPrinter<'_>) -> Result<u8, Cli
         let Some(tasks) = ids.accepted_tasks(entry.id, Array::parse(&entry.tasks).ok()) else { continue };
         let (id, job) = (entry.id, known.get(&entry.id).cloned());
 
+        // As in Slurm, a job enters the time window when it may start. Only -j finds it before that.
+        let must_be_eligible = states.is_some() || cli.jobs.is_empty();
+        if must_be_eligible && entry.started_ms > 0 && entry.eligible_ms.min(entry.started_ms) >= window.1 {
+            continue;
+        }
         if let Some(job) = job.as_ref().filter(|_| state == PENDING) {
-            // As in Slurm, a job enters the time window when it may start. Only -j finds it before that.
             let is_eligible = match job.reason() {
                 "BeginTime" if window.1 == NOT_ENDED_MS => false,
                 "JobArrayTaskLimit" => true,
                 _ => (1..window.1).contains(&job.eligible_ms()),
             };
-            if !is_eligible && (states.is_some() || cli.jobs.is_empty()) {
+            if must_be_eligible && !is_eligible {
                 continue;
             }
             let waiting = entry_from_job(job);

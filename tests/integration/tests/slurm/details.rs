@@ -36,6 +36,15 @@ fn sacct_lists_a_job_that_may_not_start_only_by_its_number() {
 }
 
 #[test]
+fn sacct_leaves_a_job_out_of_the_time_in_which_it_was_held() {
+    let script =
+        "sbatch -Q -H --wrap true; held=$(date +%FT%T); while [ $(date +%FT%T) = $held ]; do sleep 0.1; done
+        scontrol release 2; dcctl wait 2 >/dev/null 2>&1
+        sacct -nXo jobid -S now-1days -E $held; echo and; sacct -nXo jobid -S now-1days";
+    assert_eq!(output(script), "1 and 1 2");
+}
+
+#[test]
 fn filters_ignore_the_case_of_an_account() {
     let script =
         "sbatch -Q -H -A OCEAN --wrap true; squeue -h -A ocean -o %i; sacct -nXo jobid -j 1,2 -A Ocean";
