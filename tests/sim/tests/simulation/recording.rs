@@ -128,6 +128,7 @@ fn seeds_of_mended_bugs_pass() {
         ("hooks-restarts", 3, "a gang waits for the prologs of all its nodes"),
         ("hooks-faults", 25, "a task that loses a node during its prologs is not launched"),
         ("hooks-faults", 50, "a prolog whose order was lost runs, though the node has an earlier starter"),
+        ("hooks-faults", 28, "a directory is removed although its starter was closed before the job's end"),
         ("features", 28, "a task whose step was stopped for its move does not count as done"),
         (
             "features-outages",
