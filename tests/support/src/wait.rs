@@ -2,8 +2,9 @@
 
 use std::time::{Duration, Instant};
 
-/// The limit for any wait. Generous, because test machines are busy.
-pub const DEADLINE: Duration = Duration::from_secs(60);
+/// The limit for any wait. Generous, because test machines are busy. The machine of tools/aarch64 is many times slower.
+pub const DEADLINE: Duration =
+    Duration::from_secs(if option_env!("DC_TEST_EMULATED").is_some() { 600 } else { 60 });
 const PAUSE_MIN: Duration = Duration::from_millis(3);
 const PAUSE_MAX: Duration = Duration::from_millis(250);
 
