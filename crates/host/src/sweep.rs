@@ -42,7 +42,8 @@ pub fn kill_descendants(keep: &[Pid]) -> io::Result<usize> {
         if children.is_empty() {
             return Ok(reaped);
         }
-        for &child in &children {
+        // The newest child goes first. One that forks and exits in a loop is long gone once its dead ancestors are searched.
+        for &child in children.iter().rev() {
             kill_tree(child);
             if seen.insert(child) {
                 last_change = Instant::now();
@@ -65,7 +66,7 @@ pub fn kill_descendants(keep: &[Pid]) -> io::Result<usize> {
 
 /// Kills all descendants of this process once. Reaps none: that is left to the code that waits for them.
 pub fn kill_descendants_once() {
-    for child in children::children_of(nix::unistd::getpid()).unwrap_or_default() {
+    for child in children::children_of(nix::unistd::getpid()).unwrap_or_default().into_iter().rev() {
         kill_tree(child);
     }
 }

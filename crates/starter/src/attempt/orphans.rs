@@ -162,6 +162,10 @@ fn find_orphan_owner(pid: Pid, context: OrphanContext<'_>) -> OrphanOwner {
     if let Some(key) = getpgid(Some(pid)).ok().and_then(|group| context.table.find_by_group(group)) {
         return OrphanOwner::Attempt(key);
     }
+    // A zombie has none either, and a job may leave thousands of them.
+    if matches!(peek_exited_child(WaitTarget::Pid(pid)), Ok(Some(_))) {
+        return OrphanOwner::LaunchedUpTo(context.table.newest_serial());
+    }
     match tag::read_job_tag(pid) {
         Some(tag::ProcessJobTag { job, subtask: Some(subtask), attempt: Some(attempt) })
             if Some(job) == context.job =>

@@ -92,6 +92,11 @@ impl Reaper {
         self.reap_at
     }
 
+    /// Makes [`Self::wakeup`] readable, for children that are left for the loop's next turn.
+    pub fn wake_again(&self) {
+        let _ = nix::sys::signal::kill(Pid::this(), nix::sys::signal::Signal::SIGCHLD);
+    }
+
     pub fn end_delay(&mut self) {
         self.reap_at = None;
     }

@@ -65,11 +65,19 @@ impl Starter {
     }
 
     fn reap_children(&mut self, suspects: SuspectEnds) {
+        // A job can make orphans faster than they are reaped, and the loop must still get to kill them.
+        const ORPHANS_PER_TURN_MAX: u32 = 64;
+
         self.reaper.end_delay();
+        let mut orphan_count = 0;
         while let Some((pid, end)) = self.reaper.next_exited_child(suspects, &self.table) {
             match self.table.find_by_pid(pid) {
                 Some(key) => self.on_rank_exited(key, end, child_usage(pid)),
-                None => self.on_other_child_exited(pid, end),
+                None if orphan_count == ORPHANS_PER_TURN_MAX => return self.reaper.wake_again(),
+                None => {
+                    orphan_count += 1;
+                    self.on_other_child_exited(pid, end);
+                }
             }
         }
     }

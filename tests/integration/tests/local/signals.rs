@@ -169,6 +169,18 @@ fn leftover_processes_of_a_rank_are_killed() {
     test_dir.assert_no_processes();
 }
 
+/// strace slows each open, so that the leftover process forks and exits faster than the starter reaps.
+#[test]
+fn a_flood_of_orphans_does_not_hold_up_the_starter() {
+    if dc_test_support::skip::lacks_programs(&["strace"]) {
+        return;
+    }
+    let test_dir = TestDir::new();
+    let slowly = "-f --seccomp-bpf -o /dev/null -e trace=openat -e inject=openat:delay_enter=300 dcrun -n 1";
+    test_dir.command("strace").args(slowly).arg(fixture("detach")).args("end move").run().assert_status(0);
+    test_dir.assert_no_processes();
+}
+
 /// Processes left by an ended rank are killed while other ranks still run.
 #[test]
 fn leftover_processes_are_killed_when_their_rank_ends() {
