@@ -42,15 +42,22 @@ pub fn kill_descendants(keep: &[Pid]) -> io::Result<usize> {
         if children.is_empty() {
             return Ok(reaped);
         }
-        // The newest child goes first. One that forks and exits in a loop is long gone once its dead ancestors are searched.
+        // The newest child goes first, and before any search: one that forks and exits in a loop would be gone by then.
         for &child in children.iter().rev() {
+            let _ = signal_process(child, SIGKILL as u8);
+            let _ = signal_group(child, SIGKILL as u8);
+        }
+        let mut ended = 0;
+        for &child in &children {
+            if matches!(reap(WaitTarget::Pid(child)), Ok(Some(_))) {
+                ended += 1;
+                continue;
+            }
             kill_tree(child);
             if seen.insert(child) {
                 last_change = Instant::now();
             }
         }
-        let ended =
-            children.iter().filter(|child| matches!(reap(WaitTarget::Pid(**child)), Ok(Some(_)))).count();
         reaped += ended;
         if ended > 0 {
             last_change = Instant::now();
@@ -66,7 +73,7 @@ pub fn kill_descendants(keep: &[Pid]) -> io::Result<usize> {
 
 /// Kills all descendants of this process once. Reaps none: that is left to the code that waits for them.
 pub fn kill_descendants_once() {
-    for child in children::children_of(nix::unistd::getpid()).unwrap_or_default().into_iter().rev() {
+    for child in children::children_of(nix::unistd::getpid()).unwrap_or_default() {
         kill_tree(child);
     }
 }
