@@ -254,7 +254,7 @@ impl ClusterSimulation {
             ClusterAction::CloseStarter { node, job, remove } => {
                 self.send_orders(node, job);
                 let is_removed_later = match &self.scheduler {
-                    Some(scheduler) => !remove && scheduler.cluster.jobs().will_remove_directories(job),
+                    Some(scheduler) => !remove && scheduler.cluster.nodes().will_remove_directories(job),
                     None => false,
                 };
                 self.send_to_node(node, ToNode::Close { job, remove, is_removed_later });

@@ -92,7 +92,7 @@ impl NodeLinks {
         self.flush_starter_outbox(connections, node, job);
         self.remove_starter_node(core, node, job);
         let is_removed_later =
-            !remove && self.version(node) >= dc_model::VERSION_8 && core.jobs().will_remove_directories(job);
+            !remove && self.version(node) >= dc_model::VERSION_8 && core.nodes().will_remove_directories(job);
         self.send_to_node(connections, node, &ToNode::Close { job, remove, is_removed_later });
     }
 

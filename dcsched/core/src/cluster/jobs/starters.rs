@@ -7,13 +7,6 @@ use dc_job::job::JobEvent;
 use dc_model::{GiveUp, JobUuid, Tick};
 
 impl Jobs<'_> {
-    /// Whether nodes lose a job's directories at the latest when it is forgotten. With `--keep` they do not.
-    #[must_use]
-    pub fn will_remove_directories(self, uuid: JobUuid) -> bool {
-        let Some(&id) = self.durable.job_by_uuid.get(&uuid) else { return false };
-        matches!(self.require_entry(id), Some(entry) if !entry.resource_request.keep_dirs)
-    }
-
     /// Returns the unfinished job with this UUID. If there is none, the error says whether nodes should remove the
     /// job's directories.
     pub(crate) fn unfinished_job_by_uuid(self, uuid: JobUuid) -> Result<JobId, bool> {
@@ -31,6 +24,14 @@ impl Jobs<'_> {
 }
 
 impl Nodes<'_> {
+    /// Whether nodes lose a job's directories at the latest when it is forgotten. With `--keep` they do not.
+    #[must_use]
+    pub fn will_remove_directories(self, uuid: JobUuid) -> bool {
+        let jobs = self.tables.jobs();
+        let Some(id) = jobs.job_by_uuid(uuid) else { return false };
+        matches!(jobs.require_entry(id), Some(entry) if !entry.resource_request.keep_dirs)
+    }
+
     /// The event that tells a job whether it may launch on a node.
     pub(crate) fn node_usability_event(self, id: JobId, node: NodeId) -> JobEvent {
         JobEvent::NodeWithdrawn {
