@@ -208,7 +208,8 @@ fn a_held_task_has_priority_zero() {
 fn sacct_lists_a_cancelled_task_of_an_array_that_has_not_started() {
     let site = start();
     site.assert_output("sbatch -Q -a 1-3 -b now+1hour --wrap true; scancel 1_2", "");
-    site.assert_output("sacct -nP -o state | cut -d' ' -f1 | sort", "CANCELLED\nPENDING\n");
+    site.assert_output("sacct -nP -j 1 -o state | cut -d' ' -f1 | sort", "CANCELLED\nPENDING\n");
+    site.assert_output("sacct -nP -o state | cut -d' ' -f1", "CANCELLED\n");
 }
 
 #[test]

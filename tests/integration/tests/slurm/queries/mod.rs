@@ -235,7 +235,9 @@ fn sacct_state_reflects_the_cause_of_the_end() {
     );
     let snakemake = "sacct -X --parsable2 --clusters all --noheader --format=JobIdRaw,State --starttime 2020-01-01T10:00 \
                      --endtime now --name flow";
-    site.assert_output(snakemake, "1|PENDING\n2|PENDING\n");
+    // As in Slurm, only -j finds a held job.
+    site.assert_output(snakemake, "");
+    site.assert_output(&format!("{snakemake} -j 1,2"), "1|PENDING\n2|PENDING\n");
     let submitit = "sacct -o JobID,State,NodeList --parsable2 -j 1 -j 2";
     site.assert_output(
         submitit,
