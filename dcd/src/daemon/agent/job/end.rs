@@ -4,9 +4,11 @@ use super::{CLEANUP_RETRY_NS, JobCloseRequest, NodeJob, NodeJobAction, NodeJobSt
 use crate::daemon::agent::{StarterChannel, StarterCleanup, orders};
 use crate::daemon::job_setup::escaped;
 use dc_model::cluster::node::FromNode;
-use dc_model::wire::ToStarter;
+use dc_model::wire::{FromStarter, ToStarter};
 use dc_model::{Attempt, Outcome, SubtaskId};
 use std::path::PathBuf;
+
+const KILLED: Outcome = Outcome::Signalled(nix::libc::SIGKILL as u8);
 
 impl<C: StarterChannel> NodeJob<C> {
     /// Handles dcsched's order to close the job.
@@ -34,8 +36,7 @@ impl<C: StarterChannel> NodeJob<C> {
         actions: &mut Vec<NodeJobAction>,
     ) {
         if self.running.remove(&attempt) {
-            let killed = Outcome::Signalled(nix::libc::SIGKILL as u8);
-            self.send_report(0, &orders::end_report(attempt, killed, true), actions);
+            self.send_report(0, &orders::end_report(attempt, KILLED, true), actions);
             self.update_idle_since(now_ns);
         }
     }
@@ -58,12 +59,26 @@ impl<C: StarterChannel> NodeJob<C> {
         }));
     }
 
+    /// Adds the ends of the attempts that dcd has stopped itself, which dcsched would take for lost with their node.
+    fn with_ends_of_killed(&self, mut ends: Vec<FromStarter>) -> Vec<FromStarter> {
+        let mut killed = self.known.killed_for_unheard_stop();
+        for end in &ends {
+            if let FromStarter::Ended { subtask, attempt, .. } = *end {
+                killed.remove(&(subtask, attempt));
+            }
+        }
+        for attempt in killed {
+            ends.push(orders::end_report(attempt, KILLED, true));
+        }
+        ends
+    }
+
     /// Handles a finished cleanup: the starter's processes are killed, and the directory is removed if requested.
     pub fn on_cleaned_up(
         &mut self,
         cleaned: Result<Vec<PathBuf>, String>,
         did_remove: bool,
-        ends: Vec<dc_model::wire::FromStarter>,
+        ends: Vec<FromStarter>,
         now_ns: u64,
         actions: &mut Vec<NodeJobAction>,
     ) {
@@ -83,7 +98,7 @@ impl<C: StarterChannel> NodeJob<C> {
                 }
                 self.state = NodeJobState::Gone;
                 match self.closing {
-                    None => actions.push(NodeJobAction::Leftovers(ends)),
+                    None => actions.push(NodeJobAction::Leftovers(self.with_ends_of_killed(ends))),
                     Some(JobCloseRequest { is_silent: true, .. }) => {
                         actions.push(NodeJobAction::ReportDirectory)
                     }

@@ -111,6 +111,11 @@ impl KnownAttempts {
         self.stopping.iter().copied().collect()
     }
 
+    /// The attempts that have died with their starter, if dcd has killed it for not reading their stop.
+    pub fn killed_for_unheard_stop(&self) -> BTreeSet<Key> {
+        if self.unread_looks > UNREAD_LOOKS_MAX { self.stopping.clone() } else { BTreeSet::new() }
+    }
+
     /// Whether dcd has to carry out the stop itself.
     pub fn is_stop_unheard(&mut self, has_unread: bool, now_ns: u64) -> bool {
         if !matches!(self.next_look_ns(), Some(due) if due <= now_ns) {
