@@ -11,7 +11,9 @@ use dc_starter::client;
 use dc_starter::client::dc_exec_client::DcExecClientError;
 use dc_starter::client::{NodeJobDir, StarterLiveness, StarterStartError};
 use dc_sys::files::{FileError, OpenDir};
+use std::fs::DirBuilder;
 use std::io::Write;
+use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -98,6 +100,14 @@ pub fn open_job(
 /// Creates the job's directory if missing; returns whether it was created.
 fn create_job_dir(params: &JobOpenParams, record: &JobRecord) -> Result<bool, String> {
     let path = params.job_dir.dir();
+    if record.options.node.mpi.is_step() {
+        // A step of srun is never resumed, so it needs no durable record.
+        return match DirBuilder::new().mode(layout::DIR_MODE).create(path) {
+            Ok(()) => Ok(true),
+            Err(error) if error.kind() == std::io::ErrorKind::AlreadyExists => Ok(false),
+            Err(error) => Err(format!("cannot create {}: {error}", escaped(path))),
+        };
+    }
     if let Ok(dir) = OpenDir::open(path) {
         match job::load(&dir) {
             Ok(found) if found.uuid == record.uuid => return Ok(false),

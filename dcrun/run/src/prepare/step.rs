@@ -27,10 +27,12 @@ pub struct SrunStepRequest {
     pub argv: Vec<OsString>,
     pub cwd: PathBuf,
     pub vars: Vec<(OsString, OsString)>,
-    /// The job options, including ranks, cores and streams.
     pub limits: dc_model::ProcessLimits,
+    /// The job options, including ranks, cores and streams.
     pub options: JobOptions,
     pub nodes: NodeRequest,
+    /// Whether the user has given `--mpi`.
+    pub has_mpi_option: bool,
 }
 
 /// Finds the executable of an srun task. A name without a directory is looked for in PATH, then in the working
@@ -56,20 +58,16 @@ pub fn prepare_step(
     run_options: &RunOptions,
     at: &ProcessEnv,
 ) -> Result<PreparedClusterJob, JobSetupError> {
-    let SrunStepRequest { name, argv, cwd, vars, limits, mut options, nodes } = step;
+    let SrunStepRequest { name, argv, cwd, vars, limits, mut options, nodes, has_mpi_option } = step;
     let path =
         if options.has_container { PathBuf::from(&argv[0]) } else { find_task_program(&argv[0], &cwd, at) };
+    let without_pmix =
+        MpiLauncher { family: MpiFamily::Pmi, path: PathBuf::new(), timeout: mpi::parse_mpi_timeout(None)? };
     let (launcher, is_mpi) = match options.node.mpi {
-        NodeMpiHint::StepWithoutPmi => (
-            MpiLauncher {
-                family: MpiFamily::Pmi,
-                path: PathBuf::new(),
-                timeout: mpi::parse_mpi_timeout(None)?,
-            },
-            false,
-        ),
+        NodeMpiHint::StepWithoutPmi => (without_pmix, false),
         // This host's program of that name tells nothing about the image's.
         _ if options.has_container => mpi::launcher_for_step(&argv, Path::new(""), at, &cwd)?,
+        _ if !has_mpi_option && mpi::is_self_contained(&path, &vars) => (without_pmix, false),
         _ => mpi::launcher_for_step(&argv, &path, at, &cwd)?,
     };
     options.node.output_is_data = !run_options.unbuffered && is_output_data();

@@ -166,7 +166,16 @@ pub(crate) fn build_step_job(
         limits.choose(chosen);
     }
     Ok(step::prepare_step(
-        SrunStepRequest { name, argv, cwd, vars, limits, options, nodes: plan.nodes },
+        SrunStepRequest {
+            name,
+            argv,
+            cwd,
+            vars,
+            limits,
+            options,
+            nodes: plan.nodes,
+            has_mpi_option: cli.mpi.is_some(),
+        },
         run_options,
         process_env,
     )?)

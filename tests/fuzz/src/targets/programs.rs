@@ -7,6 +7,7 @@ mod elf_file;
 pub fn elf(data: &[u8]) {
     let facts = elf_file::read_link_info(data);
     let _ = elf_file::first_defined_function(data, &["MPI_Init", "MPI_Init_thread"]);
+    let _ = elf_file::dynamic_symbol_names(data);
     let Some(facts) = facts else { return };
     let names = [&facts.needed, &facts.rpath, &facts.runpath];
     assert!(names.iter().all(|names| names.iter().all(|name| !name.contains('\0'))));

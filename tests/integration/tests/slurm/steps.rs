@@ -187,3 +187,29 @@ fn a_step_that_never_ran_names_its_job() {
         "srun: error: the step of job 1 has failed: its allocation 1 has ended",
     );
 }
+
+/// A stopped starter is as silent as one in a file system that hangs.
+#[test]
+fn a_step_that_is_cancelled_under_a_silent_starter_is_no_node_failure() {
+    let commands = r#"
+        srun sh -c 'echo $PPID >new; mv new starter; exec sleep 600' 2>said &
+        after starter; kill -STOP $(cat starter); kill $!; wait
+        grep -c 'Node failure' said; sacct -n -P -o state | grep -c NODE_FAIL; squeue -h | wc -l
+    "#;
+    assert_lines(&run_in_login_shell(&OneHostCluster::start(), "", commands), "0 | 0 | 0");
+}
+
+#[test]
+fn only_a_program_that_cannot_use_pmix_gets_no_server() {
+    let commands = "
+        srun printenv PMIX_RANK 2>/dev/null || echo none
+        srun printenv PMI_RANK
+        srun --mpi=pmix printenv PMIX_RANK
+        srun env printenv PMIX_RANK
+        srun awk 'BEGIN { print ENVIRON[\"PMIX_RANK\"] }'
+        srun --export=ALL,LD_PRELOAD=libm.so.6 printenv PMIX_RANK
+        chmod +x job; srun ./job
+    ";
+    let found = run_in_login_shell(&OneHostCluster::start(), "echo $PMIX_RANK", commands);
+    assert_lines(&found, "none | 0 | 0 | 0 | 0 | 0 | 0");
+}

@@ -38,6 +38,15 @@ pub(crate) fn read_link_info<'d, R: ReadRef<'d>>(data: R) -> Option<ElfLinkInfo>
     }
 }
 
+/// The names of what a 64-bit program imports and exports, separated by zero bytes.
+pub(crate) fn dynamic_symbol_names(data: &[u8]) -> Option<&str> {
+    let header = FileHeader64::<Endianness>::parse(data).ok()?;
+    let endian = header.endian().ok()?;
+    let sections = header.sections(endian, data).ok()?;
+    let (_, strings) = sections.section_by_name(endian, b".dynstr")?;
+    std::str::from_utf8(strings.data(endian, data).ok()?).ok()
+}
+
 /// Returns the first of the functions in `names` that the ELF file itself defines.
 pub(crate) fn first_defined_function<'d, R: ReadRef<'d>>(
     data: R,

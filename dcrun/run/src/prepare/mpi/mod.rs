@@ -10,6 +10,7 @@ mod libraries;
 mod programs;
 mod protection;
 mod recognise;
+mod self_contained;
 mod shell_variables;
 mod wrapped;
 
@@ -24,6 +25,7 @@ pub(crate) use gang_fit::check_gang;
 pub(crate) use programs::build_mpmd_subtasks;
 pub(crate) use protection::FileProtection;
 use recognise::{DetectedMpi, recognise};
+pub(crate) use self_contained::is_self_contained;
 use std::ffi::{OsStr, OsString};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
