@@ -33,7 +33,13 @@ pub(crate) fn fetch_requests(
     connection: &mut SchedulerConnection,
     selection: JobDetailFilter,
 ) -> Result<BTreeMap<u64, JobRequest>, ClusterError> {
-    Ok(connection.job_details(selection)?.iter().map(|job| (job.id, request_of(job))).collect())
+    let mut requests = BTreeMap::new();
+    connection.job_detail_pages(selection, &mut |jobs| {
+        for job in jobs {
+            requests.insert(job.id, request_of(&job));
+        }
+    })?;
+    Ok(requests)
 }
 
 fn unless_zero(value: u64) -> Option<u64> {

@@ -15,8 +15,18 @@ impl SchedulerConnection {
     }
 
     /// Fetches the details of the selected jobs, ordered by job number.
-    pub fn job_details(&mut self, mut selection: JobDetailFilter) -> Result<Vec<JobDetail>, ClusterError> {
+    pub fn job_details(&mut self, selection: JobDetailFilter) -> Result<Vec<JobDetail>, ClusterError> {
         let mut all = Vec::new();
+        self.job_detail_pages(selection, &mut |jobs| all.extend(jobs))?;
+        Ok(all)
+    }
+
+    /// Like [`Self::job_details`], for a caller that need not keep a long queue in memory.
+    pub fn job_detail_pages(
+        &mut self,
+        mut selection: JobDetailFilter,
+        on_page: &mut dyn FnMut(Vec<JobDetail>),
+    ) -> Result<(), ClusterError> {
         loop {
             let ToClient::Details { mut jobs, next, held, numbers, limits_ms, held_nodes, .. } =
                 self.query(SchedulerQuery::Details(selection.clone()))?
@@ -33,9 +43,9 @@ impl SchedulerConnection {
                 run.limit_ms = limits_ms.next().flatten();
                 run.held_nodes = held_nodes.next().unwrap_or_default();
             }
-            all.extend(jobs);
+            on_page(jobs);
             if next <= selection.first_id {
-                return Ok(all);
+                return Ok(());
             }
             selection.first_id = next;
         }

@@ -1,8 +1,6 @@
 //! dcqueue's list of jobs.
 
-use super::super::{
-    CliError, CommandPrinter, EXIT_PARTIAL_FAILURE, filter, format_state_summary, to_json_line, watch,
-};
+use super::super::{CliError, CommandPrinter, EXIT_PARTIAL_FAILURE, filter, format_state_summary, watch};
 use super::DcqueueCli;
 use crate::list::ColumnPresets;
 use crate::requests::{JobRequest, RequestedResources, fetch_requests};
@@ -18,8 +16,9 @@ use dc_model::cluster::query::history::JobUsageFilter;
 use dc_model::usage::Usage;
 use dc_model::{JobEndState, JobId};
 use dcrun_run::naming::Purpose;
-use serde::Serialize;
+use serde::{Serialize, Serializer};
 use std::collections::{BTreeMap, BTreeSet};
+use std::io;
 
 pub(crate) fn job_state_name(row: &JobRow) -> &'static str {
     JobState::from_row(row).word()
@@ -110,10 +109,12 @@ const PRESETS: ColumnPresets = ColumnPresets {
 const REQUEST_COLUMNS: [&str; 4] = ["limit", "reqmem", "gpus", "submitted"];
 const USAGE_COLUMNS: [&str; 8] = ["cpu", "mem", "peak", "totalcpu", "read", "written", "gpu", "gpumem"];
 
-#[derive(Serialize)]
-struct DcqueueJobsJson {
-    v: u32,
-    jobs: Vec<DcqueueJobJson>,
+/// Writes one job after the other, so that a long queue is not in memory three times.
+fn format_jobs_json(lines: impl Iterator<Item = DcqueueJobRow>) -> io::Result<String> {
+    let mut bytes = br#"{"v":1,"jobs":"#.to_vec();
+    serde_json::Serializer::new(&mut bytes).collect_seq(lines.map(DcqueueJobJson::from_row))?;
+    bytes.extend_from_slice(b"}\n");
+    String::from_utf8(bytes).map_err(io::Error::other)
 }
 
 #[derive(Serialize)]
@@ -243,26 +244,18 @@ pub(super) fn list_jobs(cli: &DcqueueCli, printer: &mut CommandPrinter<'_>) -> R
         cli.labels.warn_about_unknown(&mut connection, labels.iter().map(<[_; 2]>::each_ref), printer)?;
         let now = ListingTime::now_local();
         let mut users = BTreeMap::new();
-        let lines: Vec<DcqueueJobRow> = rows
-            .into_iter()
-            .zip(labels)
-            .filter(|(_, labels)| cli.labels.accepts(labels))
-            .map(|(row, [queue, account])| {
+        let lines = rows.into_iter().zip(labels).filter(|(_, labels)| cli.labels.accepts(labels)).map(
+            |(row, [queue, account])| {
                 let user: &String = users.entry(row.uid).or_insert_with(|| filter::user_name(row.uid));
                 let (request, usage) = (requests.get(&row.id).copied(), usages.get(&JobId(row.id)).copied());
                 DcqueueJobRow { user: user.clone(), queue, account, request, usage, row, now: now.clone() }
-            })
-            .collect();
+            },
+        );
         let status = if absent.is_empty() { 0 } else { EXIT_PARTIAL_FAILURE };
         if is_json {
-            return Ok((
-                to_json_line(&DcqueueJobsJson {
-                    v: 1,
-                    jobs: lines.into_iter().map(DcqueueJobJson::from_row).collect(),
-                })?,
-                status,
-            ));
+            return Ok((format_jobs_json(lines)?, status));
         }
+        let lines: Vec<DcqueueJobRow> = lines.collect();
         let mut text = layout.render(&lines)?;
         if layout.has_summary() {
             let count =

@@ -25,7 +25,8 @@ use std::collections::{BTreeMap, BTreeSet};
 const WAITING_TASK_ROWS_MAX: usize = 10_000;
 
 /// Size limit of one page of job details. A page ends with the job that takes its estimated size above this.
-const JOB_DETAILS_PAGE_BYTES: usize = 4 << 20;
+/// A small page stays in the processor's cache, and does not hold up other requests.
+const JOB_DETAILS_PAGE_BYTES: usize = 256 << 10;
 
 /// The scheduler's tick and the date, read at the same moment.
 #[derive(Clone, Copy)]
@@ -109,7 +110,7 @@ impl JobListing<'_> {
                 && (names.is_empty() || names.contains(self.job_cache.name(view.uuid())))
         };
         let candidates: Box<dyn Iterator<Item = JobId>> = if ids.is_empty() || selection.include_steps {
-            Box::new(self.core.jobs().all().skip_while(|id| *id < JobId(selection.first_id)))
+            Box::new(self.core.job_ids_from(JobId(selection.first_id)))
         } else {
             Box::new(ids.range(JobId(selection.first_id)..).copied())
         };

@@ -116,7 +116,8 @@ impl<'a> AllocationView<'a> {
 
 impl<'a> Allocations<'a> {
     fn view(self, key: AllocationKey, live: &'a Allocation) -> AllocationView<'a> {
-        let entry = if key.is_own() { self.tables.durable.allocations.get(&key.job) } else { None };
+        let entry =
+            if key.is_own() { self.tables.durable.allocations.get(&key.job).map(Box::as_ref) } else { None };
         AllocationView { key, live, entry }
     }
 

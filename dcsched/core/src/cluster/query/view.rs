@@ -343,6 +343,11 @@ impl<'a> Jobs<'a> {
 }
 
 impl Cluster {
+    /// The known jobs with this number or a higher one.
+    pub fn job_ids_from(&self, first: JobId) -> impl Iterator<Item = JobId> {
+        self.tables.jobs.ids_from(first)
+    }
+
     /// Sequence number of the last journal record.
     #[must_use]
     pub fn last_seq(&self) -> u64 {

@@ -49,7 +49,7 @@ pub(crate) struct JobEntry {
     pub incidents: Option<Box<JobIncidents>>,
     /// When the job's first attempt ran, plus the time for which the job was paused.
     pub started_at: Option<Tick>,
-    pub end: Option<JobEndInfo>,
+    pub end: Option<Box<JobEndInfo>>,
     /// The job's state after replay, until the live job takes it over.
     pub replayed: Option<ReplayedJobState>,
 }
@@ -199,7 +199,7 @@ pub(crate) struct NodeRecord {
 #[derive(Clone, Default, Debug)]
 pub(crate) struct DurableClusterState {
     pub jobs: BTreeMap<JobId, Box<JobEntry>>,
-    pub allocations: BTreeMap<JobId, AllocationEntry>,
+    pub allocations: BTreeMap<JobId, Box<AllocationEntry>>,
     /// What the running tasks of arrays hold, if each has an allocation.
     pub task_holdings: BTreeMap<(JobId, SubtaskId), Vec<NodeHolding>>,
     pub job_by_uuid: BTreeMap<JobUuid, JobId>,
@@ -300,7 +300,7 @@ impl DurableClusterState {
             ClusterRecord::JobOver { job, at, reason, state } => {
                 self.control.on_job_ended(*job);
                 let entry = self.job_mut(*job)?;
-                entry.end = Some(JobEndInfo { at: *at, reason: reason.clone(), state: *state });
+                entry.end = Some(Box::new(JobEndInfo { at: *at, reason: reason.clone(), state: *state }));
                 let task = entry.resource_request.parent_task();
                 if let Some(script) =
                     entry.resource_request.allocation.filter(|_| *state == Some(JobEndState::OutOfMemory))
@@ -381,7 +381,7 @@ impl DurableClusterState {
                     incidents.preemptions.on_run_ended();
                 }
                 if let Some(held) = self.allocations.get_mut(job) {
-                    *held = AllocationEntry::new(held.key, held.uid, held.request.clone());
+                    **held = AllocationEntry::new(held.key, held.uid, held.request.clone());
                 }
             }
             ClusterRecord::Preempted { job, subtask, by, at, lost_ms, attempt } => {
@@ -442,8 +442,10 @@ impl DurableClusterState {
                     return refused("an allocation's number appears twice");
                 }
                 self.last_job = *allocation;
-                self.allocations
-                    .insert(*allocation, AllocationEntry::new(*key, *uid, resource_request.clone()));
+                self.allocations.insert(
+                    *allocation,
+                    Box::new(AllocationEntry::new(*key, *uid, resource_request.clone())),
+                );
             }
             ClusterRecord::AllocationHolds { allocation, node, cpus, devices, share } => {
                 if let Some(share) = share {
@@ -644,7 +646,7 @@ impl DurableClusterState {
     pub fn create_script_allocation(&mut self, job: JobId) -> bool {
         let Some(entry) = self.jobs.get(&job) else { return false };
         let Some(holds) = &entry.resource_request.own_allocation else { return false };
-        self.allocations.insert(job, AllocationEntry::new(entry.key, entry.uid, holds.clone()));
+        self.allocations.insert(job, Box::new(AllocationEntry::new(entry.key, entry.uid, holds.clone())));
         true
     }
 
@@ -665,6 +667,7 @@ impl DurableClusterState {
     fn allocation_mut(&mut self, allocation: JobId) -> Result<&mut AllocationEntry, ClusterReplayError> {
         self.allocations
             .get_mut(&allocation)
+            .map(Box::as_mut)
             .ok_or(ClusterReplayError { why: "no allocation has that number" })
     }
 

@@ -313,13 +313,13 @@ fn write_job_times(w: &mut ByteWriter, entry: &JobEntry) {
         | u8::from(state.is_some()) << 2);
     state.iter().for_each(|state| StoredFormat::put(state, w));
     entry.started_at.iter().for_each(|at| w.u64(*at));
-    if let Some(JobEndInfo { at, reason, .. }) = &entry.end {
+    if let Some(JobEndInfo { at, reason, .. }) = entry.end.as_deref() {
         w.u64(*at);
         w.bytes(reason.as_bytes());
     }
 }
 
-fn read_job_times(r: &mut ByteReader<'_>) -> Result<(Option<Tick>, Option<JobEndInfo>), DecodeError> {
+fn read_job_times(r: &mut ByteReader<'_>) -> Result<(Option<Tick>, Option<Box<JobEndInfo>>), DecodeError> {
     let bits = r.u8()?;
     if bits > 7 {
         return Err(DecodeError::Invalid("times of a job"));
@@ -327,7 +327,7 @@ fn read_job_times(r: &mut ByteReader<'_>) -> Result<(Option<Tick>, Option<JobEnd
     let state = if bits & 4 != 0 { Some(StoredFormat::get(r)?) } else { None };
     let started_at = if bits & 1 != 0 { Some(r.u64()?) } else { None };
     let over = if bits & 2 != 0 {
-        Some(JobEndInfo { at: r.u64()?, reason: StoredFormat::get(r)?, state })
+        Some(Box::new(JobEndInfo { at: r.u64()?, reason: StoredFormat::get(r)?, state }))
     } else {
         None
     };

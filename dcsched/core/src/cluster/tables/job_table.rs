@@ -80,6 +80,10 @@ impl JobTable {
         self.live.keys().copied()
     }
 
+    pub fn ids_from(&self, first: JobId) -> impl Iterator<Item = JobId> {
+        self.live.range(first..).map(|(id, _)| *id)
+    }
+
     #[inline]
     pub fn iter(&self) -> impl Iterator<Item = (&JobId, &LiveJob)> {
         self.live.iter().map(|(id, live)| (id, live.as_ref()))
