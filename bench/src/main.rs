@@ -26,7 +26,7 @@ mod usage;
 use clap::{Parser, Subcommand, ValueEnum};
 use error::BenchError;
 use kernels::print::PrintMode;
-use report::Report;
+use report::FigurePage;
 use serde_json::{Map, Value, json};
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
@@ -258,7 +258,7 @@ fn run(cli: BenchArgs) -> Result<(), BenchError> {
     println!("spool on {disk}{}", if durable { "" } else { ": NOT A DISK, so that rates do not count" });
     let report = match cli.write {
         Some(_) if !durable => return Err(BenchError::NotOnDisk),
-        Some(page) => Some(Report::open(page, settings.version()?, machine.clone())?),
+        Some(page) => Some(FigurePage::open(page, settings.version()?, machine.clone())?),
         None => None,
     };
     let mut all = Map::new();

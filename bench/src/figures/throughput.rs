@@ -24,7 +24,7 @@ MinJobAge=2
 MessageTimeout=60";
 
 struct Workload {
-    /// The argument of `throughput.sh`.
+    /// The word by which `throughput.sh` chooses this workload.
     kind: &'static str,
     title: &'static str,
     jobs: u32,

@@ -4,7 +4,7 @@
 mod rows;
 
 use crate::error::BenchError;
-use rows::{BENCHMARKS, Row};
+use rows::{BENCHMARKS, FigureRow};
 use serde_json::Value;
 use std::fs;
 use std::path::PathBuf;
@@ -16,13 +16,13 @@ const HEADING: &str = "\
 |---|---|---|---|---|---|---|
 ";
 
-pub struct Report {
+pub struct FigurePage {
     path: PathBuf,
     version: String,
     machine: String,
 }
 
-impl Report {
+impl FigurePage {
     /// Checks the page at once, so that no measurement is taken in vain.
     pub fn open(path: PathBuf, version: String, machine: String) -> Result<Self, BenchError> {
         let this = Self { path, version, machine };
@@ -73,7 +73,7 @@ fn replace_rows(page: &str, benchmark: &str, lines: &[String]) -> Option<String>
 }
 
 /// A row's label, dc's value, the peer's value and their ratio, or `None` if dc's value was not measured.
-fn cells(row: &Row, results: &Value) -> Option<String> {
+fn cells(row: &FigureRow, results: &Value) -> Option<String> {
     let dc = number_at(results, row.dc)?;
     let mut comparison = String::new();
     let mut ratio = String::new();
@@ -170,7 +170,8 @@ mod tests {
     fn skipped_benchmark_keeps_its_rows_and_their_version() {
         let file = tempfile::NamedTempFile::new().unwrap();
         fs::write(&file, format!("{BEGIN}\n{END}\n")).unwrap();
-        let open = |version: &str| Report::open(file.path().into(), version.into(), "box".into()).unwrap();
+        let open =
+            |version: &str| FigurePage::open(file.path().into(), version.into(), "box".into()).unwrap();
         let results = json!({ "dcrun_per_s": { "median": 1800.2 }, "floor_per_s": 2000 });
         open("1.0.0").record("launch", &results).unwrap();
         open("2.0.0").record("launch", &Value::Null).unwrap();
@@ -180,7 +181,7 @@ mod tests {
 
     #[test]
     fn missing_peer_is_named_and_has_no_ratio() {
-        let row = Row { label: "{/nodes} nodes, s", dc: "/s", peer: Some(("dc {/release}", "/peer")) };
+        let row = FigureRow { label: "{/nodes} nodes, s", dc: "/s", peer: Some(("dc {/release}", "/peer")) };
         let results = json!({ "nodes": 1000, "s": 0.01234, "release": "0.4.0" });
         assert_eq!(cells(&row, &results).unwrap(), "1,000 nodes, s | 0.0123 | dc 0.4.0: not measured | ");
     }

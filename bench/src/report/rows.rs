@@ -1,7 +1,7 @@
 //! The figures that the table shows, in its order. Values are named by JSON pointers into the benchmark's results,
 //! which `--json` shows.
 
-pub struct Row {
+pub struct FigureRow {
     /// What was measured, with its unit. A reader must understand it without the other rows.
     pub label: &'static str,
     /// The pointer to dc's value.
@@ -10,17 +10,17 @@ pub struct Row {
     pub peer: Option<(&'static str, &'static str)>,
 }
 
-const fn row(label: &'static str, dc: &'static str) -> Row {
-    Row { label, dc, peer: None }
+const fn row(label: &'static str, dc: &'static str) -> FigureRow {
+    FigureRow { label, dc, peer: None }
 }
 
-impl Row {
+impl FigureRow {
     const fn beside(self, name: &'static str, pointer: &'static str) -> Self {
         Self { peer: Some((name, pointer)), ..self }
     }
 }
 
-pub const BENCHMARKS: &[(&str, &[Row])] = &[
+pub const BENCHMARKS: &[(&str, &[FigureRow])] = &[
     (
         "launch",
         &[row("Launches per second of `dcrun -n 10000 /bin/true`", "/dcrun_per_s")
