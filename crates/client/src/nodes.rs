@@ -8,7 +8,7 @@ use dc_model::wire::OutputPosition;
 use dc_net::{KeyFingerprint, KeyPair, LinkError, TlsEndpoint};
 use dc_node_client::client::{JobStreamClient, NodeDialTarget};
 use dc_node_client::relay::RelayDialer;
-use nix::unistd::User;
+
 use std::net::ToSocketAddrs;
 use std::path::Path;
 use std::sync::Arc;
@@ -45,7 +45,6 @@ fn own_endpoint(target: &SchedulerTarget) -> Result<TlsEndpoint, ClusterError> {
 pub struct SocketNodeConnector {
     own_endpoint: Option<TlsEndpoint>,
     relay: Option<Arc<RelayDialer>>,
-    trusted_uids: Vec<u32>,
 }
 
 impl SocketNodeConnector {
@@ -65,11 +64,10 @@ impl SocketNodeConnector {
             // Without a key, nodes of this host are still reached by their sockets.
             Err(_) => None,
         };
-        let users = User::from_name("dc").ok().flatten().map(|user| user.uid.as_raw());
         let relay = target.relay.as_ref().zip(own.as_ref());
         let relay =
             relay.map(|(at, own)| Arc::new(RelayDialer::new(at.to_string(), own.clone(), on_relayed)));
-        Ok(Self { own_endpoint: own, relay, trusted_uids: users.into_iter().collect() })
+        Ok(Self { own_endpoint: own, relay })
     }
 }
 
@@ -91,7 +89,7 @@ impl NodeConnector for SocketNodeConnector {
         }
         let place = ServiceEndpoint::parse(&node.address, Path::new("/"));
         match place.map_err(|_| failed("it has no peer port".to_owned()))? {
-            ServiceEndpoint::Unix(path) => Ok(NodeDialTarget::Local(path, self.trusted_uids.clone())),
+            ServiceEndpoint::Unix(path) => Ok(NodeDialTarget::Local(path)),
             ServiceEndpoint::Tcp(HostPort { host, port }) => {
                 let endpoint = self.own_endpoint.clone();
                 let endpoint = endpoint

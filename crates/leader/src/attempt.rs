@@ -121,7 +121,7 @@ impl<'a> SchedulerDialAttempt<'a> {
             | (DialAttemptState::Finished, ..) => DialAttemptState::Finished,
             (DialAttemptState::Due(at), ..) if at > now => DialAttemptState::Due(at),
             (DialAttemptState::Due(_), ServiceEndpoint::Unix(path), _) => {
-                let (stream, credentials) = dial_local(path, &(search.policy)())?;
+                let (stream, credentials) = dial_local(path, &search.policy)?;
                 let session = LinkSession::local(credentials, search.settings.clone(), (search.clock)());
                 DialAttemptState::Greeting(
                     Box::new(LinkConn::new(StreamSocket::Unix(stream), session)),

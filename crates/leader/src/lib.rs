@@ -18,7 +18,7 @@ use dc_net::{
 };
 use nix::errno::Errno;
 use nix::poll::{PollTimeout, poll};
-use nix::unistd::User;
+
 use std::fmt;
 use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
@@ -33,8 +33,6 @@ pub const LEADER_SILENCE_TIMEOUT: Duration = Duration::from_secs(2);
 const UNIX_SOCKET_HEAD_START: Duration = Duration::from_millis(50);
 /// The longest wait between two checks of [`LeaderSearch::is_stopped`].
 const STOP_POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// The Unix user that dc's daemons run as in a system-wide installation.
-const DAEMON_USER: &str = "dc";
 
 /// A monotonic clock, in ns.
 #[must_use]
@@ -57,22 +55,12 @@ pub fn tls_as_member(endpoint: TlsEndpoint, peers: Arc<TrustedPeers>) -> impl Tl
     }
 }
 
-/// The users that a client command accepts as the owner of a scheduler's Unix socket: its own user, root, and the
-/// daemons' system user.
-#[must_use]
-pub fn default_local_policy() -> LocalSocketPolicy {
-    match User::from_name(DAEMON_USER) {
-        Ok(Some(user)) => LocalSocketPolicy::Listed(vec![user.uid.as_raw()]),
-        _ => LocalSocketPolicy::Own,
-    }
-}
-
 /// Where and how long to look for the leading scheduler.
 pub struct LeaderSearch<'a> {
     pub addresses: &'a [ServiceEndpoint],
     pub settings: LinkSettings,
     /// The users that a scheduler at a Unix socket may run as.
-    pub policy: fn() -> LocalSocketPolicy,
+    pub policy: LocalSocketPolicy,
     /// The monotonic clock for the connection's session, in ns.
     pub clock: fn() -> u64,
     /// How long one address may take to connect and greet.
@@ -124,7 +112,7 @@ impl<'a> LeaderSearch<'a> {
             addresses,
             timeout: Duration::from_nanos(settings.handshake_timeout_ns),
             settings,
-            policy: default_local_policy,
+            policy: LocalSocketPolicy::Daemons,
             clock: now_ns,
             search_timeout: LEADER_SEARCH_TIMEOUT,
             excluded_address: None,

@@ -9,7 +9,7 @@ use nix::sys::socket::{
     AddressFamily, Backlog, SockFlag, SockType, UnixAddr, bind, connect, getsockopt, listen, socket,
 };
 use nix::sys::stat::{FchmodatFlags, Mode, SFlag, fchmodat, fstat, lstat};
-use nix::unistd::geteuid;
+use nix::unistd::{User, geteuid};
 use std::fs::File;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
 use std::os::unix::ffi::OsStrExt;
@@ -38,12 +38,15 @@ pub struct UnixPeerCredentials {
     pub pid: i32,
 }
 
+/// The Unix user that dc's daemons run as in a system-wide installation.
+const DAEMON_USER: &str = "dc";
+
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum LocalSocketPolicy {
     /// This process's own user, and root.
     Own,
-    /// These users, this process's own, and root.
-    Listed(Vec<u32>),
+    /// The daemons' system user, this process's own, and root.
+    Daemons,
     /// Every user of the host; what each may request depends on the user.
     Everyone,
 }
@@ -55,7 +58,9 @@ impl LocalSocketPolicy {
         let own = uid == 0 || uid == geteuid().as_raw();
         own || match self {
             Self::Own => false,
-            Self::Listed(uids) => uids.contains(&uid),
+            Self::Daemons => {
+                matches!(User::from_name(DAEMON_USER), Ok(Some(user)) if user.uid.as_raw() == uid)
+            }
             // These numbers stand for unknown users.
             Self::Everyone => uid != OVERFLOW_UID && uid != u32::MAX,
         }
@@ -66,7 +71,7 @@ impl LocalSocketPolicy {
     fn socket_mode(&self) -> Mode {
         match self {
             Self::Own => Mode::from_bits_truncate(0o600),
-            Self::Listed(_) | Self::Everyone => Mode::from_bits_truncate(0o666),
+            Self::Daemons | Self::Everyone => Mode::from_bits_truncate(0o666),
         }
     }
 }

@@ -113,9 +113,8 @@ fn local_policy_allows_expected_users() {
         (LocalSocketPolicy::Own, 0, true),
         (LocalSocketPolicy::Own, me, true),
         (LocalSocketPolicy::Own, me + 1, false),
-        (LocalSocketPolicy::Listed(vec![me + 1]), me + 1, true),
-        (LocalSocketPolicy::Listed(vec![me + 1]), me + 2, false),
-        (LocalSocketPolicy::Listed(vec![]), 0, true),
+        (LocalSocketPolicy::Daemons, 54_321, false),
+        (LocalSocketPolicy::Daemons, 0, true),
         (LocalSocketPolicy::Everyone, me + 7, true),
         (LocalSocketPolicy::Everyone, OVERFLOW_UID, false),
         (LocalSocketPolicy::Everyone, u32::MAX, false),
@@ -126,7 +125,7 @@ fn local_policy_allows_expected_users() {
 
 /// Uses a real process of another user, which only root can start.
 #[test]
-fn unlisted_user_is_refused() {
+fn unknown_user_is_refused() {
     if !geteuid().is_root() {
         dc_test_support::skip!("needs root: a client of another user");
         return;
@@ -134,7 +133,7 @@ fn unlisted_user_is_refused() {
     let tmp = tempfile::tempdir().unwrap();
     std::fs::set_permissions(tmp.path(), std::fs::Permissions::from_mode(0o755)).unwrap();
     let path = tmp.path().join("s");
-    let listener = LocalListener::bind(&path, LocalSocketPolicy::Listed(vec![54_321])).unwrap();
+    let listener = LocalListener::bind(&path, LocalSocketPolicy::Everyone).unwrap();
     let connect_as = |uid: u32| {
         use std::os::unix::process::CommandExt as _;
         let script = "import socket,sys; s=socket.socket(socket.AF_UNIX); s.connect(sys.argv[1]); s.recv(1)";
@@ -146,7 +145,7 @@ fn unlisted_user_is_refused() {
             .stderr(std::process::Stdio::null())
             .spawn()
     };
-    for (uid, allowed) in [(54_321, true), (12_345, false)] {
+    for (uid, allowed) in [(54_321, true), (OVERFLOW_UID, false)] {
         let Ok(mut child) = connect_as(uid) else {
             dc_test_support::skip!("needs python3: a client of another user");
             return;

@@ -45,9 +45,8 @@ pub enum NodeDialTarget {
         /// The node's key as announced by the scheduler; no other is accepted.
         key: KeyFingerprint,
     },
-    /// A Unix socket on this host. The listening process must belong to this user, root or one of these
-    /// users.
-    Local(PathBuf, Vec<u32>),
+    /// A Unix socket on this host. The listening process must belong to this user, root or the daemons' user.
+    Local(PathBuf),
 }
 
 /// Why a connection for a job's output and input on a node could not be opened, or has ended.

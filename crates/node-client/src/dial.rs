@@ -69,8 +69,8 @@ pub(crate) fn dial_with_kinds(
             let socket = connect_tcp(*to).map_err(|source| NodeDialError::Connect { to: *to, source })?;
             LinkConn::new(StreamSocket::Tcp(socket), session)
         }
-        NodeDialTarget::Local(path, users) => {
-            let (socket, who) = dial_local(path, &LocalSocketPolicy::Listed(users.clone()))?;
+        NodeDialTarget::Local(path) => {
+            let (socket, who) = dial_local(path, &LocalSocketPolicy::Daemons)?;
             LinkConn::new(StreamSocket::Unix(socket), LinkSession::local(who, settings, now))
         }
     })

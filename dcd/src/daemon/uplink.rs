@@ -127,7 +127,7 @@ impl UplinkSearch {
     pub fn run(self) -> UplinkSearchResult {
         let Self { places, settings, keys, except, epoch_min, stop } = self;
         let search = dc_leader::LeaderSearch {
-            policy: || LocalSocketPolicy::Own,
+            policy: LocalSocketPolicy::Own,
             clock: clock::boottime_ns,
             search_timeout: LEADER_SEARCH_TIMEOUT,
             excluded_address: except.as_ref(),

@@ -82,7 +82,7 @@ impl KnownNodes {
     pub fn dial_target(&self, node: &NodeAddress) -> Option<NodeDialTarget> {
         let node = self.await_announced(&node.name)?;
         if node.address.starts_with('/') {
-            return Some(NodeDialTarget::Local(node.address.into(), Vec::new()));
+            return Some(NodeDialTarget::Local(node.address.into()));
         }
         let (endpoint, trust) = self.0.tls.as_ref()?;
         let key = KeyFingerprint::parse(&node.fingerprint).ok()?;

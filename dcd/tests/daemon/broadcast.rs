@@ -52,7 +52,7 @@ impl BroadcastCluster {
 }
 
 fn at(node: &NodeAddress) -> Option<NodeDialTarget> {
-    Some(NodeDialTarget::Local(PathBuf::from(&node.address), Vec::new()))
+    Some(NodeDialTarget::Local(PathBuf::from(&node.address)))
 }
 
 fn dead_node(name: &str) -> NodeAddress {

@@ -22,8 +22,7 @@ fn only_unread_output_keeps_a_starter_alive() {
         job.uuid
     });
     let mut stream =
-        JobStreamClient::dial(&NodeDialTarget::Local(register.address.into(), Vec::new()), read, None)
-            .unwrap();
+        JobStreamClient::dial(&NodeDialTarget::Local(register.address.into()), read, None).unwrap();
     while !matches!(stream.wait(DEADLINE).unwrap().unwrap(), JobStreamEvent::Output { .. }) {}
     let marker = node.state.join(format!("starters/{read}.read"));
     until("the attachment is noted", || marker.exists());

@@ -97,7 +97,7 @@ fn many_small_results_and_a_large_one_are_fetched() {
     assert!(matches!(outcomes[&9000], ResultFetchOutcome::Lost(_)));
     assert!(why(&outcomes[&5002]).contains("not match the journal"), "{:?}", outcomes[&5002]);
     // Results that are already here are not requested again: no node is contacted.
-    let nobody = NodeDialTarget::Local("/nonexistent/socket".into(), Vec::new());
+    let nobody = NodeDialTarget::Local("/nonexistent/socket".into());
     let again = fetch(job, &wanted[..5000], nobody, &into, SHORT);
     assert!(again.values().all(|outcome| *outcome == ResultFetchOutcome::Fetched));
 }
@@ -208,7 +208,7 @@ impl FakeResultNode {
     }
 
     fn at(&self) -> NodeDialTarget {
-        NodeDialTarget::Local(self.dir.path().join("node.sock"), Vec::new())
+        NodeDialTarget::Local(self.dir.path().join("node.sock"))
     }
 
     fn end(mut self) {

@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 
 fn local(address: &str) -> NodeDialTarget {
     assert!(address.starts_with('/'), "{address}");
-    NodeDialTarget::Local(PathBuf::from(address), Vec::new())
+    NodeDialTarget::Local(PathBuf::from(address))
 }
 
 fn tls(sched: &FakeNodeScheduler, address: &str, key: &str) -> NodeDialTarget {

@@ -110,12 +110,8 @@ impl NodeConnector for FakeNodeConnector {
         }
         let path = self.dir.path().join(number.to_string());
         let listener = LocalListener::bind(&path, LocalSocketPolicy::Own).unwrap();
-        let stream = JobStreamClient::dial(
-            &dc_node_client::client::NodeDialTarget::Local(path, Vec::new()),
-            job,
-            have,
-        )
-        .unwrap();
+        let stream =
+            JobStreamClient::dial(&dc_node_client::client::NodeDialTarget::Local(path), job, have).unwrap();
         let (socket, who) = listener.accept().unwrap().unwrap();
         let from = FrameSenderSet::new(&[FrameSender::Local]);
         let rule =

@@ -227,7 +227,7 @@ fn asks_the_node_for_anothers_job() {
             let (endpoint, key) = (TlsEndpoint::new(&pair).unwrap(), KeyFingerprint::parse(&key).unwrap());
             NodeDialTarget::Tls { to: site::NODE.parse().unwrap(), endpoint, key }
         }
-        Err(_) => NodeDialTarget::Local("/var/lib/dc/node/peer.sock".into(), vec![4100]),
+        Err(_) => NodeDialTarget::Local("/var/lib/dc/node/peer.sock".into()),
     };
     let mut stream = JobStreamClient::dial(&node, job, None).unwrap();
     let streams = until("an answer", || stream.wait(Duration::from_secs(1)).err()).to_string();
