@@ -21,7 +21,7 @@ use std::collections::BTreeMap;
 pub(super) const RANKS: u32 = 64;
 pub(super) const NODES: u32 = 8;
 pub(super) const IDEAL_NS: f64 = 30e9;
-/// The ideal time of a shape with very dear cells. Its rows are relative to this plus the dearest cell.
+/// The ideal time of a shape with very costly cells. Its rows are relative to this plus the dearest cell.
 const HARSH_IDEAL_NS: f64 = 100e9;
 /// dc's rules were tuned on seeds below 1000.
 pub(super) const FIRST_SEED: u64 = 7000;
@@ -31,10 +31,10 @@ pub(super) const DRIFT_MAPS: u32 = 9;
 const BLOCKS_PER_MPI_RANK: u32 = 16;
 const RESTART_NS: f64 = 2e9;
 
-const STAYS: &str = "dynamic, a kernel that stays";
+const STAYS: &str = "dynamic, a persistent kernel";
 const SLOW_START: &str = "dynamic, 1 s to start, of the default split";
 const QUICK_START: &str = "dynamic, 10 ms to start";
-const HARSH: &str = "dear cells, dynamic, a kernel that stays";
+const HARSH: &str = "costly cells, dynamic, a persistent kernel";
 const LEARNED: &str = "learned, third run, equal nodes";
 const BEHIND: &str = "learned, runs 2 to 5, of equal cells";
 
@@ -96,8 +96,8 @@ pub fn measure(settings: &BenchSettings) -> Result<Value, BenchError> {
     let targets = [
         BenchTarget::at_most("dynamic, median", 1.03).check_and_print(results.sample(STAYS).median(), 3),
         BenchTarget::at_most("dynamic, worst", 1.10).check_and_print(results.sample(STAYS).max(), 3),
-        BenchTarget::at_most("dear cells, median", 1.05).check_and_print(results.sample(HARSH).median(), 3),
-        BenchTarget::at_most("dear cells, worst", 1.20).check_and_print(results.sample(HARSH).max(), 3),
+        BenchTarget::at_most("costly cells, median", 1.05).check_and_print(results.sample(HARSH).median(), 3),
+        BenchTarget::at_most("costly cells, worst", 1.20).check_and_print(results.sample(HARSH).max(), 3),
         BenchTarget::at_most(QUICK_START, 1.10).check_and_print(results.sample(QUICK_START).max(), 3),
         BenchTarget::at_most(SLOW_START, 1.05).check_and_print(results.sample(SLOW_START).max(), 3),
         BenchTarget::at_most(LEARNED, 1.05).check_and_print(results.sample(LEARNED).median(), 3),
@@ -134,13 +134,13 @@ impl Sea {
         let bound_ns = HARSH_IDEAL_NS + map.dearest_cell * new_run().unit_ns;
         let stays = KernelStart { ns: 5e6, stays: true, block_ns: 0.0 };
         let unstopped = run_dynamic_split(&mut new_run(), &self.plain, self.cutter.clone(), stays);
-        results.add("dear cells, dynamic, no block may be stopped", unstopped.wall_ns / bound_ns);
+        results.add("costly cells, dynamic, no block may be stopped", unstopped.wall_ns / bound_ns);
 
         let mut cutter = self.cutter.clone();
         cutter.allow_stops();
         let starts_anew = KernelStart { ns: 1e7, stays: false, block_ns: 0.0 };
         let anew = run_dynamic_split(&mut new_run(), &self.plain, cutter.clone(), starts_anew);
-        results.add("dear cells, dynamic, 10 ms to start", anew.wall_ns / bound_ns);
+        results.add("costly cells, dynamic, 10 ms to start", anew.wall_ns / bound_ns);
         let run = &mut new_run();
         let dynamic = run_dynamic_split(run, &self.plain, cutter, stays);
         results.add(HARSH, dynamic.wall_ns / bound_ns);
@@ -149,7 +149,7 @@ impl Sea {
         if shape.slow_node.is_none() {
             let mut measurements = taught_by(&dynamic, &self.domain, self.plain.len());
             let learned_ns = learned_split_ns(run, &self.plain, &mut measurements);
-            results.add("dear cells, learned after a dynamic run, equal nodes", learned_ns / bound_ns);
+            results.add("costly cells, learned after a dynamic run, equal nodes", learned_ns / bound_ns);
         }
     }
 

@@ -87,8 +87,8 @@ pub fn measure_dynamic(settings: &BenchSettings) -> Result<Value, BenchError> {
         behind = behind.max(ratio);
     }
     let targets = [
-        BenchTarget::at_most("a kernel that stays, median", 1.03).check_and_print(staying.median(), 3),
-        BenchTarget::at_most("a kernel that stays, worst", 1.10).check_and_print(staying.max(), 3),
+        BenchTarget::at_most("a persistent kernel, median", 1.03).check_and_print(staying.median(), 3),
+        BenchTarget::at_most("a persistent kernel, worst", 1.10).check_and_print(staying.max(), 3),
         BenchTarget::at_most("1 s to start, of the default split", 1.05).check_and_print(behind, 3),
     ];
     Ok(json!({ "targets": targets, "staying": staying.to_json() }))
