@@ -6,6 +6,8 @@ use super::job_files::JobBroadcastFiles;
 use dc_exec::Stage;
 use dc_model::JobUuid;
 use dc_model::job::JobRecord;
+use dc_model::job::script::is_placeholder_script;
+use dc_model::wire::StarterHello;
 use dc_spool::{Spool, job, layout};
 use dc_starter::client;
 use dc_starter::client::dc_exec_client::DcExecClientError;
@@ -59,6 +61,14 @@ pub struct JobOpenParams {
     /// Whether ranks are bound to their CPUs.
     pub binds: bool,
     pub start_options: dc_exec::StartOptions,
+    pub needs_durable_dir: bool,
+}
+
+/// Whether a job's directory may have to outlive a power cut. A step of srun, and the script that only holds the
+/// allocation of an srun or salloc, are never resumed.
+pub fn needs_durable_dir(hello: &StarterHello) -> bool {
+    let is_placeholder = hello.host.is_script && hello.argv.iter().any(|word| is_placeholder_script(word));
+    !is_placeholder && !hello.options.mpi.is_step()
 }
 
 /// Creates the job's directory with its record, and starts a starter there. Returns the number of the job's
@@ -100,8 +110,7 @@ pub fn open_job(
 /// Creates the job's directory if missing; returns whether it was created.
 fn create_job_dir(params: &JobOpenParams, record: &JobRecord) -> Result<bool, String> {
     let path = params.job_dir.dir();
-    if record.options.node.mpi.is_step() {
-        // A step of srun is never resumed, so it needs no durable record.
+    if !params.needs_durable_dir {
         return match DirBuilder::new().mode(layout::DIR_MODE).create(path) {
             Ok(()) => Ok(true),
             Err(error) if error.kind() == std::io::ErrorKind::AlreadyExists => Ok(false),

@@ -27,6 +27,7 @@ pub struct PreparedNodeJob {
     /// Files that the job needs on this node.
     files: Vec<JobFile>,
     start_options: dc_exec::StartOptions,
+    needs_durable_dir: bool,
 }
 
 impl StarterChannel for StarterControlClient {
@@ -163,7 +164,8 @@ impl AgentHost for NodeSystem {
         if let Some(place) = &hello.placement {
             crate::data::job_labels::remember(uuid, place.job);
         }
-        Ok(PreparedNodeJob { uid, record, own_spool, files, start_options })
+        let needs_durable_dir = job_setup::needs_durable_dir(hello);
+        Ok(PreparedNodeJob { uid, record, own_spool, files, start_options, needs_durable_dir })
     }
 
     fn open(&mut self, uuid: JobUuid, open: PreparedNodeJob, number: u64) -> NodeJobDir {
@@ -185,6 +187,7 @@ impl AgentHost for NodeSystem {
             shared: self.shared_dir().filter(|_| open.own_spool.is_none()),
             own_spool: open.own_spool,
             start_options: open.start_options,
+            needs_durable_dir: open.needs_durable_dir,
         };
         // A job's own directory is shared by all nodes, and needs no copies.
         let copies = opening.own_spool.is_none().then(|| self.copies.clone());

@@ -98,9 +98,10 @@ impl CheckpointFetcher {
         conn: &'a mut Option<LinkConn>,
         stop: &AtomicBool,
     ) -> Option<CheckpointLocation<'a>> {
-        let exists = |job_dir: &NodeJobDir| match job_dir.belongs_to_other_user() {
-            true => job_dir.connect().is_ok(),
-            false => job_dir.dir().join(layout::JOB_FILE).exists(),
+        let exists = |job_dir: &NodeJobDir| {
+            let has_record =
+                !job_dir.belongs_to_other_user() && job_dir.dir().join(layout::JOB_FILE).exists();
+            has_record || job_dir.connect().is_ok()
         };
         let end = clock::boottime_ns().saturating_add(JOB_DIR_TIMEOUT_NS);
         loop {

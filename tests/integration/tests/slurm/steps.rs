@@ -213,3 +213,10 @@ fn only_a_program_that_cannot_use_pmix_gets_no_server() {
     let found = run_in_login_shell(&OneHostCluster::start(), "echo $PMIX_RANK", commands);
     assert_lines(&found, "none | 0 | 0 | 0 | 0 | 0 | 0");
 }
+
+#[test]
+fn only_a_job_that_can_be_resumed_has_a_record_on_its_node() {
+    let job = "ls $DC_SPOOL/../*/job 2>/dev/null | wc -l";
+    let commands = "srun sh job; sbatch -Q -W -o out --wrap 'srun sh job'; cat out";
+    assert_lines(&run_in_login_shell(&OneHostCluster::start(), job, commands), "0 | 1");
+}
