@@ -57,10 +57,12 @@ soak:
 	tools/deps --for trust
 	tools/trust --soak
 
+# Without the links of an installation, each script and step would make its own.
 bench:
 	tools/deps --for build
 	cargo build --locked --release --workspace
 	-tools/gather
+	tools/slurm-links ../../../release/dcrun $(RELEASE)/../libexec/dc/slurm
 	$(RELEASE)/dc-bench $(BENCH)
 
 # A Debian package in target/ of what `make build` left.
