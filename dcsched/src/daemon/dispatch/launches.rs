@@ -101,11 +101,13 @@ impl Daemon {
             warn!(%job, "an MPI job without a launcher");
             return;
         };
-        let mut gang = gang_launch_order(record, launcher, attempt, members, nodes, before);
+        let nodes = self.links.latest_gang.nodes(&self.core, job, record, nodes);
+        let mut gang = gang_launch_order(record, launcher, attempt, members, &[], before);
+        gang.nodes.clone_from(&nodes.indices);
         for order in gang.ranks.iter_mut().flatten() {
             launch::limit_to_memory_max(&self.core, job, node, order);
         }
-        slurm_variables::add_step_variables(&self.core, job, node, nodes, record, &mut gang);
+        slurm_variables::add_step_variables(&self.core, job, node, &nodes, record, &mut gang);
         if record.options.is_step {
             // A restarted scheduler treats a step as unstarted if its launch is not in the journal.
             self.links.hold_frames_until_durable(&self.journal, record.uuid);
@@ -118,7 +120,7 @@ impl Daemon {
         if let Some(first) = gang.ranks.iter().flatten().next() {
             self.prepare_restart(node, job, first.subtask, attempt, first.rank.0 == 0);
         }
-        self.links.send_gang_nodes(&mut self.connections, &self.core, node, record.uuid, nodes);
+        self.queue_for_starter(node, record.uuid, &nodes.names);
         self.links.send_addresses_before_restart(
             &mut self.connections,
             &self.core,

@@ -4,6 +4,7 @@
 
 mod addresses;
 mod fences;
+mod gang_nodes;
 pub(super) mod hook_variables;
 pub(super) mod journal_position;
 mod large_fences;
@@ -79,6 +80,7 @@ pub struct NodeLinks {
     launch_marks: BTreeMap<JobUuid, u64>,
     /// For each starter, the list of the job's nodes that it was sent.
     sent_node_lists: SentNodeLists,
+    pub latest_gang: gang_nodes::LatestGang,
     /// The newest report of each starter that was forwarded, so that none is forwarded twice.
     last_forwarded_reports: BTreeMap<(JobUuid, NodeId, u64), u64>,
     fences: MpiFences,

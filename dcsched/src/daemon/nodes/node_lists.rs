@@ -4,8 +4,6 @@
 use super::NodeLinks;
 use crate::daemon::net::connections::Connections;
 use dc_job::core_pool::CpuBind;
-use dc_job::job::launch_order;
-use dc_model::JobUuid;
 use dc_model::wire::{StarterPlacement, ToStarter};
 use dcsched_core::cluster::{Cluster, JobId, NodeId};
 use std::collections::BTreeMap;
@@ -35,7 +33,7 @@ impl SentNodeLists {
     }
 }
 
-fn node_name_bytes(core: &Cluster, nodes: &[u32]) -> Vec<Vec<u8>> {
+pub(super) fn node_name_bytes(core: &Cluster, nodes: &[u32]) -> Vec<Vec<u8>> {
     let name = |node: &u32| match core.nodes().get(NodeId(*node)) {
         Some(view) => view.name().as_bytes().to_vec(),
         None => Vec::new(),
@@ -88,18 +86,5 @@ impl NodeLinks {
         let first = std::mem::replace(sent, nodes.len() as u32);
         let names = node_name_bytes(core, &nodes[first as usize..]);
         self.queue_for_starter(connections, node, view.uuid(), &ToStarter::Nodes { first, names });
-    }
-
-    /// Sends a starter the names of a gang's nodes, before the gang is launched. `nodes` has the node of each rank.
-    pub fn send_gang_nodes(
-        &mut self,
-        connections: &mut Connections,
-        core: &Cluster,
-        node: NodeId,
-        job: JobUuid,
-        nodes: &[u32],
-    ) {
-        let names = node_name_bytes(core, &launch_order::distinct_nodes(nodes));
-        self.queue_for_starter(connections, node, job, &ToStarter::Nodes { first: 0, names });
     }
 }

@@ -1,10 +1,10 @@
 //! Slurm's environment variables that depend on where a script or step runs. They are sent with each launch; the
 //! submitting command sets all others.
 
+use super::gang_nodes::GangNodes;
 use super::node_name;
 use crate::daemon::DaemonSettings;
 use crate::daemon::query::job_cache::JobCache;
-use dc_job::job::launch_order;
 use dc_model::GresDevice;
 use dc_model::SubtaskId;
 use dc_model::args::encode_variable_entry;
@@ -25,7 +25,7 @@ const STEP_GPUS: &str = "SLURM_STEP_GPUS";
 
 type SlurmVariables = Vec<(&'static str, String)>;
 
-fn job_env_value<'a>(record: &'a JobRecord, name: &str) -> Option<&'a str> {
+pub(super) fn job_env_value<'a>(record: &'a JobRecord, name: &str) -> Option<&'a str> {
     let found = record.env.iter().find_map(|var| var.strip_prefix(name.as_bytes())?.strip_prefix(b"="));
     std::str::from_utf8(found?).ok()
 }
@@ -241,24 +241,18 @@ pub fn add_script_variables(
     prepend_variables(launch, &variables);
 }
 
-/// Adds Slurm's step variables to each rank. `task_nodes` has the node of each task.
+/// Adds Slurm's step variables to each rank.
 pub fn add_step_variables(
     core: &Cluster,
     id: JobId,
     node: NodeId,
-    task_nodes: &[u32],
+    nodes: &GangNodes,
     record: &JobRecord,
     gang: &mut GangLaunch,
 ) {
     let Some(view) = core.jobs().get(id) else { return };
     let Some(step) = &view.resource_request().step else { return };
     let layout = view.resource_request().step_layout.as_deref();
-    let mut nodes = launch_order::distinct_nodes(task_nodes);
-    if job_env_value(record, "SLURM_DISTRIBUTION") == Some("arbitrary") {
-        nodes.sort_by_cached_key(|node| {
-            core.nodes().get(NodeId(*node)).map(|view| hostlist::natural_sort_key(view.name()))
-        });
-    }
     let mut devices: Vec<GresDevice> = Vec::new();
     let mut ranks = Vec::new();
     for task in gang.ranks.iter().flatten() {
@@ -272,14 +266,13 @@ pub fn add_step_variables(
     shared.extend([
         ("SLURM_STEP_ID", step.number.to_string()),
         ("SLURM_STEPID", step.number.to_string()),
-        ("SLURM_STEP_NODELIST", hostlist::compress(nodes.iter().map(|node| node_name(core, NodeId(*node))))),
-        ("SLURM_NODEID", nodes.iter().position(|listed| *listed == node.0).unwrap_or(0).to_string()),
+        ("SLURM_STEP_NODELIST", nodes.hostlist.clone()),
+        ("SLURM_NODEID", nodes.slurm_ids.get(&node.0).unwrap_or(&0).to_string()),
         ("SLURM_GTIDS", ranks.join(",")),
         ("SLURM_CPUS_ON_NODE", core.allocations().step_cpus_on(id, node).to_string()),
     ]);
     if matches!(layout, Some(layout) if layout.may_shift_tasks) {
-        let runs = dc_model::task_layout::runs_on_nodes(task_nodes);
-        let counts = format_per_node_counts(dc_model::slurm::tasks_per_node(&runs));
+        let counts = nodes.task_counts.clone();
         // srun has set these for the layout that it asked for, but with --preserve-env only the first.
         shared.push(("SLURM_STEP_TASKS_PER_NODE", counts.clone()));
         if job_env_value(record, "SLURM_TASKS_PER_NODE") == job_env_value(record, "SLURM_STEP_TASKS_PER_NODE")
