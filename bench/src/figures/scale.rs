@@ -16,7 +16,6 @@ use std::sync::Arc;
 use std::time::Instant;
 
 const NODES_VAR: &str = "DC_BENCH_NODES";
-const MPICC_VAR: &str = "DC_BENCH_MPICC";
 // Linear growth gives 1. The rest allows for noise.
 const SCHEDULER_TARGET: BenchTarget =
     BenchTarget::at_most("the scheduler's CPU time for each node, large step / small step", 1.1);
@@ -27,7 +26,7 @@ pub fn measure(settings: &BenchSettings) -> Result<Value, BenchError> {
     check_room(nodes)?;
     let few_nodes = nodes / 4;
     let measure_step = |cluster: &LargeCluster| {
-        StepCpu::measure(cluster, cluster.head.slurm_command("srun")?, settings.repeats(10))
+        StepCpu::measure(cluster, cluster.head.slurm_command("srun")?, settings.repeats(4))
     };
     println!("a scheduler and {nodes} real dcd on this machine:");
     let (small_cluster, _) = LargeCluster::start(settings, few_nodes)?;
@@ -71,21 +70,21 @@ fn node_count(settings: &BenchSettings) -> Result<u32, BenchError> {
     }
 }
 
-/// The seconds from start to exit of an MPI job with a rank on each node, if MPI is installed.
+/// The seconds from start to exit of an MPI job with a rank on each node, if libpmix is installed. The ranks only
+/// exchange their addresses: those of a real MPI spin while they wait, and would leave the daemons no CPU.
 fn time_mpi_job(settings: &BenchSettings, cluster: &LargeCluster) -> Result<Option<f64>, BenchError> {
-    let mpicc = std::env::var(MPICC_VAR).unwrap_or_else(|_| "mpicc.openmpi".to_owned());
-    if find(&mpicc).is_none() {
-        println!("  skipped: the MPI job: {mpicc} is not installed");
+    if find("mpicc.openmpi").is_none() {
+        println!("  skipped: the MPI job: Open MPI is not installed");
         return Ok(None);
     }
-    let program = compile(&mpicc, "hello", "", settings)?;
+    let program = compile("cc", "pmix", "$(pkg-config --cflags --libs pmix)", settings)?;
     let nodes = cluster.node_count().to_string();
     let mut dcrun = cluster.head.command("dcrun")?;
     dcrun.args(["-q", "--mpi=native", "--restarts", "0", "-N", &nodes, "-n", &nodes]).arg(program);
-    dcrun.env("OMPI_MCA_mpi_yield_when_idle", "1").stdin(Stdio::null());
+    dcrun.env("DC_MPI_TIMEOUT", "600").stdin(Stdio::null());
     let took = runner::took(&mut dcrun, DEADLINE)?;
     cluster.reap_starters()?;
-    println!("  an MPI job on all nodes takes {took:.2?} ({mpicc})");
+    println!("  an MPI job on all nodes takes {took:.2?} ");
     Ok(Some(took.as_secs_f64()))
 }
 

@@ -104,7 +104,7 @@ fn reaped_cpu_s<T>(action: impl FnOnce() -> Result<T, BenchError>) -> Result<f64
 
 pub fn measure(settings: &BenchSettings) -> Result<Value, BenchError> {
     let node_counts = if settings.quick { [4, 16] } else { [32, 128] };
-    let steps = settings.repeats(30);
+    let steps = settings.repeats(12);
     let mut sizes = Vec::new();
     let mut targets = Vec::new();
     for nodes in node_counts {

@@ -244,7 +244,10 @@ pub const BENCHMARKS: &[(&str, &[FigureRow])] = &[
         &[
             row("Start and registration of {/nodes} dcd on one machine, s", "/registration_s"),
             row("The scheduler's peak memory with {/nodes} idle nodes, MB", "/idle_mb"),
-            row("An empty MPI program on {/nodes} nodes that share one machine, s", "/mpi_s"),
+            row(
+                "An MPI job that only exchanges addresses by PMIx, on {/nodes} nodes that share one machine, s",
+                "/mpi_s",
+            ),
             row(
                 "The scheduler's CPU time for each node of `srun true` on {/nodes} nodes, ms",
                 "/large_step/scheduler_ms",
