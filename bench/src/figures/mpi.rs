@@ -11,6 +11,9 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
+/// By these functions dcrun knows a program of MPICH's family, for which it starts no PMIx server.
+pub const AS_MPICH_PROGRAM: &str = "-Wl,--defsym=MPI_Init=main,--defsym=MPID_Init=main";
+
 pub(super) const DEADLINE: Duration = Duration::from_secs(120);
 const PROGRAM: &str = "program";
 
@@ -77,8 +80,7 @@ pub fn measure(settings: &BenchSettings) -> Result<Value, BenchError> {
     for (source, mpi, name, libraries, counts) in [
         ("hello", "mpich", "mpiexec.hydra", "", [2, 4]),
         ("hello", "openmpi", "mpirun.openmpi", "", [2, 4]),
-        // By these functions dcrun knows a program of MPICH's family, for which it starts no PMIx server.
-        ("pmi", "mpich", "mpiexec.hydra", "-Wl,--defsym=MPI_Init=main,--defsym=MPID_Init=main", [16, 64]),
+        ("pmi", "mpich", "mpiexec.hydra", AS_MPICH_PROGRAM, [16, 64]),
         ("pmix", "openmpi", "mpirun.openmpi", "$(pkg-config --cflags --libs pmix)", [16, 64]),
     ] {
         let mpicc = format!("mpicc.{mpi}");

@@ -2,7 +2,6 @@
 //! long queue, and a restart of the scheduler.
 
 use super::mpi::compile;
-use super::start::find;
 use super::step_cpu::StepCpu;
 use crate::error::BenchError;
 use crate::large_cluster::{DEADLINE, LargeCluster, check_room, wait_until};
@@ -26,7 +25,7 @@ pub fn measure(settings: &BenchSettings) -> Result<Value, BenchError> {
     check_room(nodes)?;
     let few_nodes = nodes / 4;
     let measure_step = |cluster: &LargeCluster| {
-        StepCpu::measure(cluster, cluster.head.slurm_command("srun")?, settings.repeats(4))
+        StepCpu::measure(cluster, cluster.head.slurm_command("srun")?, settings.repeats(10))
     };
     println!("a scheduler and {nodes} real dcd on this machine:");
     let (small_cluster, _) = LargeCluster::start(settings, few_nodes)?;
@@ -70,14 +69,10 @@ fn node_count(settings: &BenchSettings) -> Result<u32, BenchError> {
     }
 }
 
-/// The seconds from start to exit of an MPI job with a rank on each node, if libpmix is installed. The ranks only
-/// exchange their addresses: those of a real MPI spin while they wait, and would leave the daemons no CPU.
-fn time_mpi_job(settings: &BenchSettings, cluster: &LargeCluster) -> Result<Option<f64>, BenchError> {
-    if find("mpicc.openmpi").is_none() {
-        println!("  skipped: the MPI job: Open MPI is not installed");
-        return Ok(None);
-    }
-    let program = compile("cc", "pmix", "$(pkg-config --cflags --libs pmix)", settings)?;
+/// The seconds from start to exit of an MPI job with a rank on each node. The ranks only exchange their addresses, by
+/// PMI-1. Those of a real MPI spin and leave the daemons no CPU, and a thousand PMIx servers take 20 GB.
+fn time_mpi_job(settings: &BenchSettings, cluster: &LargeCluster) -> Result<f64, BenchError> {
+    let program = compile("cc", "pmi", super::mpi::AS_MPICH_PROGRAM, settings)?;
     let nodes = cluster.node_count().to_string();
     let mut dcrun = cluster.head.command("dcrun")?;
     dcrun.args(["-q", "--mpi=native", "--restarts", "0", "-N", &nodes, "-n", &nodes]).arg(program);
@@ -85,7 +80,7 @@ fn time_mpi_job(settings: &BenchSettings, cluster: &LargeCluster) -> Result<Opti
     let took = runner::took(&mut dcrun, DEADLINE)?;
     cluster.reap_starters()?;
     println!("  an MPI job on all nodes takes {took:.2?} ");
-    Ok(Some(took.as_secs_f64()))
+    Ok(took.as_secs_f64())
 }
 
 /// Queues scripts behind a job that has all nodes, and then kills the scheduler.

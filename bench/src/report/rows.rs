@@ -245,7 +245,7 @@ pub const BENCHMARKS: &[(&str, &[FigureRow])] = &[
             row("Start and registration of {/nodes} dcd on one machine, s", "/registration_s"),
             row("The scheduler's peak memory with {/nodes} idle nodes, MB", "/idle_mb"),
             row(
-                "An MPI job that only exchanges addresses by PMIx, on {/nodes} nodes that share one machine, s",
+                "An MPI job that only exchanges addresses by PMI-1, on {/nodes} nodes that share one machine, s",
                 "/mpi_s",
             ),
             row(
