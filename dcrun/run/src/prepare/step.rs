@@ -61,16 +61,21 @@ pub fn prepare_step(
     let SrunStepRequest { name, argv, cwd, vars, limits, mut options, nodes, has_mpi_option } = step;
     let path =
         if options.has_container { PathBuf::from(&argv[0]) } else { find_task_program(&argv[0], &cwd, at) };
+    options.node.output_is_data = !run_options.unbuffered && is_output_data();
     let without_pmix =
         MpiLauncher { family: MpiFamily::Pmi, path: PathBuf::new(), timeout: mpi::parse_mpi_timeout(None)? };
     let (launcher, is_mpi) = match options.node.mpi {
         NodeMpiHint::StepWithoutPmi => (without_pmix, false),
         // This host's program of that name tells nothing about the image's.
         _ if options.has_container => mpi::launcher_for_step(&argv, Path::new(""), at, &cwd)?,
-        _ if !has_mpi_option && mpi::is_self_contained(&path, &vars) => (without_pmix, false),
+        _ if !has_mpi_option && mpi::is_self_contained(&path, &vars) => {
+            // Tasks with PMIx get a terminal, so that their lines appear at once. These need it as much.
+            options.node.output_is_terminal |= !options.node.output_is_data;
+            (without_pmix, false)
+        }
         _ => mpi::launcher_for_step(&argv, &path, at, &cwd)?,
     };
-    options.node.output_is_data = !run_options.unbuffered && is_output_data();
+
     options.mpi = Some(launcher.family);
     // The other ranks of an MPI program would wait for one that has failed.
     options.failure.keep_going = !is_mpi;
