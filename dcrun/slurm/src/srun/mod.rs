@@ -77,7 +77,8 @@ fn run() -> Result<u8, CliError> {
     if cli.x11_nodes.is_some() {
         super::x11::check_display(&process_env)?;
     }
-    // Checked before the wait for an allocation.
+    // Streams and container are checked before the wait for an allocation.
+    step::check_streams(&cli, &process_env)?;
     cli.options.container.resolve(inherited_container(), &process_env.cwd).map_err(slurm_error)?;
     let own = number_in(&process_env, DC_JOB_ID_VARIABLE).filter(|_| dc_cli::slurm::is_in_dc_job());
     let Some(mut id) = explicit_job_id(&cli, &process_env)?.or(own) else {

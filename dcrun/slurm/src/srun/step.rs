@@ -181,6 +181,12 @@ pub(crate) fn build_step_job(
     )?)
 }
 
+/// Refuses a bad -o, -e or -i. The job's number plays no part in that.
+pub(super) fn check_streams(cli: &SrunCli, process_env: &ProcessEnv) -> Result<(), CliError> {
+    stream_options(cli, 0, process_env)?;
+    Ok(())
+}
+
 fn stream_options(cli: &SrunCli, id: u64, process_env: &ProcessEnv) -> Result<StreamOptions, CliError> {
     let options = &cli.options;
     let script = super::script_of(id, process_env);
