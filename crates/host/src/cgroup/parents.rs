@@ -1,7 +1,7 @@
 //! Finds the directories in which this process can create control groups with limits.
 
 use super::own::{CgroupVersion, own_cgroup_dir};
-use crate::abilities::{CPUSET_CONTROLLER, MEMORY_CONTROLLER};
+use crate::abilities::{CPUSET_CONTROLLER, MEMORY_CONTROLLER, PIDS_CONTROLLER};
 use dc_exec::MAIN_LEAF_CGROUP_NAME;
 use dc_model::wire::EnforcedLimits;
 use nix::unistd::{AccessFlags, Pid, access, getpid};
@@ -76,6 +76,17 @@ pub fn prepare_parent_cgroups(controllers: &[&'static str], companion: Option<Pi
         }
     }
     parents
+}
+
+/// The limit on processes that dc-exec has set for this process's job, if any.
+#[must_use]
+pub fn dc_exec_processes_max(job: dc_model::JobUuid) -> Option<u64> {
+    let parent = locate_parent_cgroup(PIDS_CONTROLLER)?;
+    if !parent.dir.ends_with(format!("dc-{job}")) {
+        return None;
+    }
+    let limit = fs::read_to_string(parent.dir.join("pids.max")).ok()?;
+    limit.trim().parse().ok()
 }
 
 /// The groups in which dc-exec restricts this job's devices, in hierarchies that `known` lacks.

@@ -4,7 +4,7 @@
 use super::group::JobCgroup;
 use super::parents::{CgroupParent, DEVICES_CONTROLLER, SUBTREE_CONTROL_FILE, locate_parent_cgroup};
 use super::script::{ScriptCgroup, subgroups};
-use crate::abilities::{CPUSET_CONTROLLER, MEMORY_CONTROLLER};
+use crate::abilities::{CPUSET_CONTROLLER, MEMORY_CONTROLLER, PIDS_CONTROLLER};
 use dc_exec::{SCRIPT_CGROUP_SUFFIX, set_memory_limit};
 use dc_model::{CpuSet, JobUuid};
 use std::collections::VecDeque;
@@ -28,6 +28,8 @@ pub struct RankCgroupLimits {
     pub cpus: CpuSet,
     /// The memory limit; 0 means none.
     pub mem_bytes: u64,
+    /// The limit on processes and threads; 0 means none.
+    pub processes: u64,
     /// Character devices that cannot be opened, by major and minor number.
     pub denied_devices: Vec<(u32, u32)>,
     pub has_gpus: bool,
@@ -218,9 +220,10 @@ impl RankCgroup {
         let cpus = has(CPUSET_CONTROLLER) && !limits.cpus.is_empty();
         let memory = has(MEMORY_CONTROLLER) && limits.mem_bytes > 0;
         let devices = has(DEVICES_CONTROLLER) && !limits.denied_devices.is_empty();
+        let processes = has(PIDS_CONTROLLER) && limits.processes > 0;
         let dir = parent.dir.join(name);
         // In version 2 the group also finds what is left of a rank.
-        if !(cpus || memory || devices || parent.is_v2 || self.dirs_in_script.contains(&dir)) {
+        if !(cpus || memory || devices || processes || parent.is_v2 || self.dirs_in_script.contains(&dir)) {
             return Ok(());
         }
         fs::create_dir(&dir)?;
@@ -232,6 +235,11 @@ impl RankCgroup {
         }
         if memory {
             set_memory_limit(parent.is_v2, limits.mem_bytes, set)?;
+        }
+        if processes {
+            // The script's group also holds its steps.
+            let file = if self.dirs_in_script.contains(&dir) { "../pids.max" } else { "pids.max" };
+            set(file, &limits.processes.to_string())?;
         }
         if has(MEMORY_CONTROLLER) {
             let files = if parent.is_v2 {
@@ -310,10 +318,11 @@ fn rank_cgroup_name_prefix(job: JobUuid, node_job_dir: Option<&Path>) -> String 
 
 /// Kills and removes the rank control groups that a dead starter left; returns how many processes were seen.
 pub fn kill_leftover_cgroups(job: JobUuid, node_job_dir: Option<&Path>) -> io::Result<usize> {
-    let parents: Vec<CgroupParent> = [CPUSET_CONTROLLER, MEMORY_CONTROLLER, DEVICES_CONTROLLER]
-        .into_iter()
-        .filter_map(locate_parent_cgroup)
-        .collect();
+    let parents: Vec<CgroupParent> =
+        [CPUSET_CONTROLLER, MEMORY_CONTROLLER, DEVICES_CONTROLLER, PIDS_CONTROLLER]
+            .into_iter()
+            .filter_map(locate_parent_cgroup)
+            .collect();
     kill_groups_with_prefix(&parents, &rank_cgroup_name_prefix(job, node_job_dir), "dc-")
 }
 

@@ -3,6 +3,7 @@
 use super::JobCgroups;
 use crate::attempt::table::AttemptEntry;
 use crate::control::socket::ControlSocket;
+use dc_host::abilities::PIDS_CONTROLLER;
 use dc_host::cgroup::parents;
 use dc_host::cgroup::parents::DEVICES_CONTROLLER;
 use dc_host::cgroup::ranks::{RankCgroup, RankCgroupLimits, RankCgroupPool};
@@ -22,6 +23,8 @@ pub struct RankConfinement {
     host: StarterHost,
     /// The job and its directory, if it is a script or an array.
     script: Option<(JobUuid, PathBuf)>,
+    /// The limit on the processes of each task of an array; 0 means none.
+    task_processes: u64,
     has_failed: bool,
 }
 
@@ -48,11 +51,20 @@ impl RankConfinement {
         RankCgroupLimits {
             cpus: launch.cpus.union(&launch.resources.allowed_cpus),
             mem_bytes: bytes,
+            processes: self.task_processes,
             denied_devices: denied.map(|(file, _)| file).collect(),
             has_gpus: !own.is_empty(),
             script,
         }
     }
+}
+
+/// A task of an array gets half of the job's processes, so that the other tasks can go on if it forks without end.
+fn task_processes_max(hello: &StarterHello) -> u64 {
+    if !hello.host.is_script || hello.ranks <= 1 {
+        return 0;
+    }
+    parents::dc_exec_processes_max(hello.job).unwrap_or(0) / 2
 }
 
 impl JobCgroups {
@@ -65,10 +77,15 @@ impl JobCgroups {
     ) {
         let host = &hello.host;
         let requested = EnforcedLimits { scripts: host.step_bytes > 0, ..host.enforced };
-        if requested == EnforcedLimits::default() && (host.gpus.is_empty() || !host.enforced.scripts) {
+        let task_processes = task_processes_max(hello);
+        let restricts_gpus = !host.gpus.is_empty() && host.enforced.scripts;
+        if requested == EnforcedLimits::default() && !restricts_gpus && task_processes == 0 {
             return;
         }
         let mut controllers = parents::controllers_for_limits(requested);
+        if task_processes > 0 {
+            controllers.push(PIDS_CONTROLLER);
+        }
         // Only root may deny devices.
         if !host.gpus.is_empty() && nix::unistd::geteuid().is_root() {
             controllers.push(DEVICES_CONTROLLER);
@@ -103,7 +120,8 @@ impl JobCgroups {
             Some(dir) if host.is_script => Some((hello.job, dir.to_owned())),
             _ => None,
         };
-        self.confinement = Some(RankConfinement { groups, host: host.clone(), script, has_failed: false });
+        self.confinement =
+            Some(RankConfinement { groups, host: host.clone(), script, task_processes, has_failed: false });
     }
 
     pub fn set_gpus(&mut self, host: &StarterHost) {

@@ -55,4 +55,15 @@ fn a_job_has_a_limit_on_processes() {
         site.run_job("ann", "-n 1", &format!("for i in $(seq {count}); do sleep 600 >&- 2>&- & done; kill 0"))
     };
     assert!(!forks(10).stderr.contains("fork") && forks(50).stderr.contains("fork"));
+
+    // The first task holds all the processes that it can get, while the second one forks.
+    let script = "if [ $SLURM_ARRAY_TASK_ID = 1 ]; then
+            sh -c 'for i in $(seq 50); do sleep 600 & done' && exit 1
+            echo >full; read line <finished
+        else
+            read line <full; sh -c 'true | true | true | true'; status=$?
+            echo >finished; exit $status
+        fi";
+    site.as_user("ann", "mkfifo").args("full finished").run().assert_status(0);
+    site.as_user("ann", "dcbatch").args("-W -a 1-2 --wrap").arg(script).run().assert_status(0);
 }
