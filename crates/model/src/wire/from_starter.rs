@@ -9,6 +9,7 @@ use crate::{Attempt, CpuSet, Outcome, Rank, Restart, ResultMeta, SubtaskId};
 
 pub(super) const SILENCES_KIND: u8 = 0x79;
 pub(super) const STACKS_KIND: u8 = 0x7a;
+pub(super) const STOPPED_BY_SIGNAL_KIND: u8 = 0x7b;
 
 /// The usage of an attempt's process and of the children that it waited for; zero if unknown.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
@@ -179,6 +180,9 @@ pub enum FromStarter {
         length_ns: u64,
         age_ns: u64,
     },
+    /// All ranks were sent a user's SIGSTOP, and no SIGCONT since. It follows the state, because the scheduler does not
+    /// journal signals. Since version 8.
+    StoppedBySignal,
     /// From a serving starter: the first message on a control connection.
     State(Box<StarterState>),
     /// A report that the starter keeps until it is acknowledged.
@@ -210,7 +214,7 @@ impl FromStarter {
     /// Whether an encoded message is one that a peer before version 8 cannot read.
     #[must_use]
     pub fn is_frame_of_version_8(frame: &[u8]) -> bool {
-        matches!(frame.get(size_of::<u32>()), Some(&(SILENCES_KIND | STACKS_KIND)))
+        matches!(frame.get(size_of::<u32>()), Some(&(SILENCES_KIND | STACKS_KIND | STOPPED_BY_SIGNAL_KIND)))
     }
 
     /// Appends the message to `out` as a frame.

@@ -1,6 +1,6 @@
 //! The wire encoding of messages to and from a starter. Nothing that is stored uses these layouts.
 
-use super::from_starter::{SILENCES_KIND, STACKS_KIND};
+use super::from_starter::{SILENCES_KIND, STACKS_KIND, STOPPED_BY_SIGNAL_KIND};
 use super::{
     AttemptLaunch, AttemptUsage, EnforcedLimits, FileFootprint, FromStarter, GangLaunch, HostGpu,
     HostGpuDetails, InputContinuation, LaunchResources, MpiFence, MpiFenceId, NodeStacks, OpenMpSetup,
@@ -112,6 +112,7 @@ layouts! { WireFormat;
         0x6e => Usage(sample),
         SILENCES_KIND => Silences(reports),
         STACKS_KIND => Stacks { ranks, stacks },
+        STOPPED_BY_SIGNAL_KIND => StoppedBySignal,
     }
     struct SilenceReport { ranks, state, silent_ms }
     enum WatchedState: u8, "state of ranks" { 0 => Running, 1 => Stopped, 2 => Ended }

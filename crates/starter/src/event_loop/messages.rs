@@ -260,6 +260,11 @@ impl Starter {
                 }
                 ControlLinkAction::Repeat => {
                     self.control.resend_unacked();
+                    let is_suspended = matches!(&self.serve, Some(serve) if serve.is_suspended());
+                    let is_stopped = self.table.is_frozen() && !self.table.is_empty() && !is_suspended;
+                    if is_stopped && self.control.client_version() >= dc_model::VERSION_8 {
+                        self.control.send(&FromStarter::StoppedBySignal);
+                    }
                     for entry in self.table.values() {
                         let Some(at) = entry.wants_input_at else { continue };
                         let AttemptLaunch { subtask, attempt, .. } = *entry.launch;

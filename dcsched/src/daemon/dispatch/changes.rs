@@ -123,7 +123,9 @@ impl Daemon {
                 node_name(&self.core, node)
             )
         } else {
-            self.links.note_signal(job, signal);
+            if view.status().is_none() {
+                self.links.note_signal(job, signal);
+            }
             match self.links.queue_for_job_starters(&mut self.connections, &self.core, job, &message) {
                 0 => format!("signal {signal} reaches no process: job {job} does not run"),
                 nodes => format!(

@@ -232,6 +232,7 @@ impl Daemon {
             FromStarter::Usage(sample) => {
                 self.accounting.on_usage_sample(&self.core, &mut self.journal, node, starter, job, sample)?;
             }
+            FromStarter::StoppedBySignal => self.links.on_stopped_ranks(&self.core, job),
             FromStarter::Silences(_) | FromStarter::Stacks { .. } => {
                 for (part, order) in
                     silence::judge_report(&mut self.silences, &self.core, &self.job_cache, node, job, report)

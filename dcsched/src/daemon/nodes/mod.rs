@@ -88,7 +88,7 @@ pub struct NodeLinks {
     outdated_nodes: Vec<(NodeId, JobUuid, &'static str)>,
     /// Jobs suspended by a signal: ranks that start later are suspended too.
     suspended_jobs: BTreeSet<JobId>,
-    /// Jobs continued after a suspension. A node that registers again may have missed the signal.
+    /// Jobs that were sent SIGCONT. A node that registers again may have missed the signal.
     continued_jobs: BTreeSet<JobId>,
 }
 

@@ -113,6 +113,7 @@ impl NodeLinks {
 
     pub fn on_job_ended(&mut self, job: JobId, uuid: JobUuid) {
         self.suspended_jobs.remove(&job);
+        self.continued_jobs.remove(&job);
         self.starter_nodes.remove(&job);
         self.sent_node_lists.on_ended(job);
         self.fences.on_ended(uuid);
@@ -248,9 +249,19 @@ impl NodeLinks {
     pub fn note_signal(&mut self, job: JobId, signal: u8) {
         if signal == SIGSTOP {
             self.suspended_jobs.insert(job);
-        } else if signal == SIGCONT && self.suspended_jobs.remove(&job) {
-            self.continued_jobs.retain(|continued| self.starter_nodes.contains_key(continued));
+        } else if signal == SIGCONT {
+            self.suspended_jobs.remove(&job);
             self.continued_jobs.insert(job);
+        }
+    }
+
+    /// Learns from a starter of a SIGSTOP that an earlier scheduler has sent. Any SIGCONT of this scheduler is newer.
+    pub fn on_stopped_ranks(&mut self, core: &Cluster, job: JobUuid) {
+        if let Some(id) = core.jobs().job_by_uuid(job)
+            && matches!(core.jobs().get(id), Some(view) if view.status().is_none())
+            && !self.continued_jobs.contains(&id)
+        {
+            self.suspended_jobs.insert(id);
         }
     }
 

@@ -97,14 +97,18 @@ fn a_running_task_keeps_its_memory_when_its_array_is_changed() {
 
 #[test]
 fn a_job_whose_steps_are_stopped_is_listed_as_stopped() {
-    let site = start();
+    let mut site = start();
     site.assert_output(
-        "for array in '' -a1-2; do sbatch -Q -H $array --wrap 'srun sh -c \"echo >>up; sleep 600\"'; done",
+        "for array in '' -a1-2; do sbatch -Q -H $array --wrap 'srun sh -c \"echo \\$\\$ >>up; exec sleep 600\"'; done",
         "",
     );
     site.assert_output("scontrol release 1,2", "");
     site.wait_for_output("cat up | wc -l", "3\n");
     site.assert_output("scancel -s STOP 1 2_1; squeue -h -o %i,%t | sort | xargs", "1,ST 2_1,ST 2_2,R\n");
+    site.wait_for_output("ps -o state= -p \"$(xargs <up)\" | grep -c T", "2\n");
+    site.0.kill_dcsched();
+    site.0.start_dcsched();
+    site.wait_for_output("squeue -h -o %i,%t | sort | xargs", "1,ST 2_1,ST 2_2,R\n");
     site.assert_output("scancel -s CONT 1 2_1; squeue -h -o %t | xargs", "R R R\n");
 }
 
@@ -382,4 +386,14 @@ fn a_step_waits_for_its_paused_earlier_run() {
     earlier.signal(nix::sys::signal::Signal::SIGTERM);
     let _ = earlier.finish();
     assert_eq!(later.finish().assert_status(0).stdout_text(), "saved\n");
+}
+
+#[test]
+fn srun_refuses_its_streams_before_it_makes_a_job() {
+    let site = start();
+    site.assert_output(
+        "for option in -o -e; do srun $option 0 true; done 2>&1 | grep -c 'number of a task'",
+        "2\n",
+    );
+    site.assert_output("sbatch --parsable -H --wrap true", "1\n");
 }
