@@ -296,6 +296,7 @@ impl Cluster {
                 self.tables.set_has_starter(id, node, false);
             }
         }
+        let unsent = self.held_launches.waiting_on(node);
         for id in jobs {
             let listed = held.remove(&id).unwrap_or_default();
             if listed.is_empty() {
@@ -314,6 +315,9 @@ impl Cluster {
             let mut missing = self.tables.jobs().expected_attempts_on(id, node);
             missing.retain(|(subtask, _)| !listed.contains(subtask));
             for attempt in missing {
+                if unsent.iter().any(|(task, waiting)| task.job == id && *waiting == attempt) {
+                    continue;
+                }
                 let outcome = if self.tables.jobs().is_script(id)
                     && was_lost_in_transit(&self.tables, id, attempt, booted)
                 {
@@ -331,6 +335,9 @@ impl Cluster {
             }
         }
         self.match_occupancies(now, node, out);
+        for (task, _) in unsent {
+            self.held_launches.release_launches(&mut self.tables.effects(out), task);
+        }
         self.notify_node_usability(now, node, out);
         self.mark_node_reported(now, node, out);
         self.reboot_timers.queue_reboot_order(&self.tables, node);

@@ -24,13 +24,14 @@ impl Cluster {
             self.close_axis_gap(now, error_ns, out);
         }
         listing::suspend_occupancies(&mut self.tables, id);
-        self.held_launches.drop_node(id);
+        self.held_launches.keep_only_tasks(id);
         let away_since = self.downtime.last_node_contact(&self.tables, now, id);
         self.downtime.on_node_reconnected(&self.tables, now, id, away_since);
         let live = self.tables.nodes.ensure_live(id);
         let is_rebooted = live.is_rebooted(&registration);
         let is_changed = is_rebooted && !live.cores.has_same_cores(&registration.topology);
         if is_rebooted {
+            self.held_launches.drop_node(id);
             // Changed cores cannot be matched with the old ones. After a reboot all that ran there is dead, but the
             // node may have saved the ends of scripts.
             for job in live.jobs.iter().copied().collect::<Vec<_>>() {

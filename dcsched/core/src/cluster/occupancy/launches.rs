@@ -85,6 +85,29 @@ impl HeldLaunches {
         self.orders.retain(|(_, other), _| *other != node);
     }
 
+    /// Drops the launches for a node that registers again, except those of array tasks. A task that lost its launch
+    /// would give its cores back, and its prolog would run twice.
+    pub fn keep_only_tasks(&mut self, node: NodeId) {
+        self.orders.retain(|(occupant, at), held| {
+            if *at != node {
+                return true;
+            }
+            held.retain(|order| occupant.task.is_some() && order.job == occupant.job);
+            !held.is_empty()
+        });
+    }
+
+    /// The occupants whose launches wait for a node, each with its attempt.
+    pub fn waiting_on(&self, node: NodeId) -> Vec<(RunId, (SubtaskId, Attempt))> {
+        let mut waiting = Vec::new();
+        for ((occupant, at), held) in &self.orders {
+            if *at == node {
+                waiting.extend(held.iter().map(|order| (*occupant, order.attempt)));
+            }
+        }
+        waiting
+    }
+
     /// Sends a launch to its node, or holds it until the prologs have ended. `attempt` is that of any of its ranks.
     pub(crate) fn send_launch(
         &mut self,
@@ -136,6 +159,11 @@ impl HeldLaunches {
 
     pub(crate) fn release_launches(&mut self, effects: &mut Effects<'_>, occupant: RunId) {
         for node in self.nodes_of(occupant) {
+            // A task that is launched before the node has listed its attempts would be missed in that list.
+            let has_listed = matches!(effects.nodes.live(node), Some(live) if live.has_listed_attempts());
+            if occupant.task.is_some() && !has_listed {
+                continue;
+            }
             let key = (occupant, node);
             if let Some(held) = self.orders.get(&key)
                 && let Some(first) = held.first()

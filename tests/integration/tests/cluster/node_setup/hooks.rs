@@ -339,6 +339,18 @@ fn with_job_in_prolog(options: &str) -> OneHostCluster {
 }
 
 #[test]
+fn a_restart_of_dcd_repeats_no_prolog() {
+    for options in ["-n 1", "-a 1", "-a 1 -n 2"] {
+        let mut cluster = with_job_in_prolog(options);
+        cluster.kill("dcd");
+        cluster.spawn("dcd", &["--name", "n1"]);
+        fs::write(cluster.path("go"), "").unwrap();
+        assert_eq!(cluster.run_captured("dcctl", &["wait", "1"]).0, 0);
+        assert_eq!(read(&cluster, "notes") + &read(&cluster, "runs"), "prolog\nfirst\n", "{options}");
+    }
+}
+
+#[test]
 fn a_task_that_is_suspended_in_its_prolog_stays_so_across_a_restart() {
     let mut cluster = with_job_in_prolog("-a 1");
     assert_eq!(cluster.run_captured("dcctl", &["suspend", "1_1"]).0, 0);
