@@ -211,6 +211,8 @@ pub enum TaskChange {
     },
     /// The task's allocation has got another node for a lost one.
     NodeReplaced,
+    /// `--retry-mem` has raised the array's memory while the task runs with less.
+    MemoryRaised,
     /// The next record ends the task's attempt. Its gap, suspension and other marks are dropped, and its time limit stays.
     RunEnded,
 }
@@ -261,7 +263,7 @@ layouts! { StoredFormat;
     }
     enum TaskChange: u8, "change of tasks" {
         1 => TimeLimit { seconds }, 2 => GapTaken(gap), 3 => CanSave, 4 => Suspended { since }, 5 => Continued { ns },
-        6 => NodeReplaced, 7 => RunEnded,
+        6 => NodeReplaced, 7 => RunEnded, 8 => MemoryRaised,
     }
     struct TaskGap { length_s, end, whole_s }
 }

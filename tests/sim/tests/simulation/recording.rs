@@ -124,6 +124,7 @@ fn seeds_of_mended_bugs_pass() {
         ("memory-restarts", 13, "a restart stops no dcrun in the task of an array"),
         ("memory-restarts", 0, "an attempt that ran out of memory during an outage gets more"),
         ("memory-restarts", 3, "each rerun of a script gets more memory"),
+        ("features-outages", 2, "a task that began before a raise of memory runs again after a restart"),
         ("gaps", 22, "a job that is launched as it gets its gap is stopped at the gap's end"),
         ("hooks-restarts", 3, "a gang waits for the prologs of all its nodes"),
         ("hooks-faults", 25, "a task that loses a node during its prologs is not launched"),

@@ -17,6 +17,8 @@ pub(crate) struct TaskRun {
     pub can_save: bool,
     pub suspended_since: Option<Tick>,
     pub has_lost_node: bool,
+    /// The task was launched with less memory than its array asks for.
+    pub has_less_memory: bool,
 }
 
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
@@ -29,7 +31,7 @@ pub(crate) struct TaskStates {
 
 layouts! { StoredFormat;
     struct TaskStates { limits_s, runs }
-    struct TaskRun { gap, can_save, suspended_since, has_lost_node }
+    struct TaskRun { gap, can_save, suspended_since, has_lost_node, has_less_memory }
 }
 
 fn tasks_of(job: JobId) -> RangeInclusive<TaskKey> {
@@ -89,6 +91,7 @@ impl TaskStates {
                 }
             }
             TaskChange::NodeReplaced => self.runs.entry(key).or_default().has_lost_node = true,
+            TaskChange::MemoryRaised => self.runs.entry(key).or_default().has_less_memory = true,
             TaskChange::RunEnded => {
                 self.runs.remove(&key);
             }

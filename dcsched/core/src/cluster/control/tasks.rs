@@ -207,7 +207,10 @@ pub(crate) fn change_tasks(
         | TaskChange::Suspended { .. }
         | TaskChange::Continued { .. } => true,
         // The launch has the length of the gap.
-        TaskChange::GapTaken(_) | TaskChange::NodeReplaced | TaskChange::RunEnded => false,
+        TaskChange::GapTaken(_)
+        | TaskChange::NodeReplaced
+        | TaskChange::MemoryRaised
+        | TaskChange::RunEnded => false,
     };
     if needs_order && let Some(entry) = tables.jobs().require_entry(job) {
         for subtask in subtasks {

@@ -2,28 +2,16 @@
 //! An array has one request, so its later tasks get more too.
 
 use crate::cluster::admission::transfer;
-use crate::cluster::{ClusterAction, JobId, JobKind, Tables};
-use dc_job::job::JobPhase;
+use crate::cluster::control::tasks::change_tasks;
+use crate::cluster::{ClusterAction, JobId, Tables};
+use dc_job::job::{JobPhase, SubtaskPhase};
+use dc_model::cluster::control::TaskChange;
 use dc_model::cluster::{Change, ClusterRecord, MemoryRequest, SchedulingInfo};
-use dc_model::{Attempt, SubtaskId, Tick};
-use std::collections::BTreeMap;
+use dc_model::{Attempt, SubtaskId};
 
-/// The retries of one job since the scheduler's start.
-#[derive(Clone, Default, Debug)]
-pub(crate) struct MemoryRetries {
-    raised_at: Option<Tick>,
-    /// The last attempt of each script or task that ran out of memory.
-    pub attempts: BTreeMap<SubtaskId, Attempt>,
-}
-
-impl MemoryRetries {
-    pub const NONE: Self = Self { raised_at: None, attempts: BTreeMap::new() };
-}
-
-/// Decides whether a run that `began` then, and is out of memory, is repeated with more.
+/// Decides whether a run that is out of memory is repeated with more.
 pub(crate) fn retry_with_more_memory(
     tables: &mut Tables,
-    (now, began): (Tick, Tick),
     id: JobId,
     (subtask, attempt): (SubtaskId, Attempt),
     out: &mut Vec<ClusterAction>,
@@ -42,24 +30,31 @@ pub(crate) fn retry_with_more_memory(
     if matches!(view.interruption(subtask), Some(interruption) if interruption.attempt == Some(attempt)) {
         return true;
     }
-    let Some(live) = tables.jobs.require_live(id) else { return false };
-    // `began` is only as exact as the node's clock, and a script has no run that overlaps a raise.
-    let had_less = tables.jobs().decoded_kind(id) == Some(JobKind::Array)
-        && matches!(live.faults().memory_retries.raised_at, Some(raised_at) if began < raised_at);
+    let had_less = matches!(tables.durable.tasks.run(id, subtask), Some(run) if run.has_less_memory);
     if !had_less {
         let Some(change) = largest_memory_change(tables, id, memory, permille) else { return false };
         tables.commit_record(ClusterRecord::Changed { job: id, change: Box::new(change) }, out);
+        let others = other_running_tasks(tables, id, subtask);
+        change_tasks(tables, id, others, TaskChange::MemoryRaised, out);
         tables.pass.drop_previous_backfill(id);
         tables.jobs.mark_changed(id);
     }
     if let Some(live) = tables.jobs.require_live_mut(id) {
-        let retries = &mut live.faults_mut().memory_retries;
-        if !had_less {
-            retries.raised_at = Some(now);
-        }
-        retries.attempts.insert(subtask, attempt);
+        live.faults_mut().memory_retries.insert(subtask, attempt);
     }
     true
+}
+
+/// The list includes tasks whose nodes have not reported since a restart.
+fn other_running_tasks(tables: &Tables, id: JobId, own: SubtaskId) -> Vec<SubtaskId> {
+    let mut others = Vec::new();
+    let Some(job) = tables.jobs().decoded_job(id) else { return others };
+    for (index, entry) in job.durable().subtasks.iter().enumerate() {
+        if entry.phase == SubtaskPhase::Computing && index != own.index() {
+            others.push(SubtaskId(index as u32));
+        }
+    }
+    others
 }
 
 /// The change to `permille` thousandths of the job's memory, or to the most that its nodes, queue and limits allow.

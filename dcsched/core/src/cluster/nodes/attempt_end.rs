@@ -58,8 +58,7 @@ impl AttemptEnd {
                 now.saturating_sub(usage.age_ns).saturating_sub(usage.paused_ns).saturating_sub(ran_ns);
             self.outcome = tables.jobs().effective_outcome(id, subtask, began, reported);
             if is_heard && self.outcome == Outcome::OutOfMemory {
-                self.stopped =
-                    memory_retry::retry_with_more_memory(tables, (now, began), id, (subtask, attempt), out);
+                self.stopped = memory_retry::retry_with_more_memory(tables, id, (subtask, attempt), out);
             }
         }
         end::record_status_for_epilogs(tables, id, subtask, reported);

@@ -84,7 +84,7 @@ impl<'a> JobView<'a> {
     /// Whether the run of a script or task before this attempt was out of memory, and is repeated for that.
     #[must_use]
     pub fn follows_lack_of_memory(&self, subtask: SubtaskId, attempt: Attempt) -> bool {
-        let Some(last) = self.live.faults().memory_retries.attempts.get(&subtask) else { return false };
+        let Some(last) = self.live.faults().memory_retries.get(&subtask) else { return false };
         last.0 + 1 == attempt.0
     }
 

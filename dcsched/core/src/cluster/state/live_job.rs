@@ -2,7 +2,6 @@
 
 use super::node_shares::JobNodeShares;
 use crate::cluster::NodeId;
-use crate::cluster::jobs::memory_retry::MemoryRetries;
 use dc_job::grant_window::GrantWindow;
 use dc_job::job::{ArchivedJobState, CoreDemand, DurableJobState, Job, JobPhase};
 use dc_model::cluster::node::NodeIncarnation;
@@ -46,7 +45,8 @@ pub(crate) struct JobNodeFaults {
     pub last_notice: String,
     /// The reason to report should the job fail: why a rank could not be launched.
     pub failure_reason: String,
-    pub memory_retries: MemoryRetries,
+    /// The last attempt of each script or task that ran out of memory and is repeated.
+    pub memory_retries: BTreeMap<SubtaskId, Attempt>,
     /// The job is stopped because one of its nodes is down, or cannot start it.
     pub is_node_down: bool,
     /// How the command of an srun or salloc has failed.
@@ -107,7 +107,7 @@ impl LiveJob {
             suspect_nodes: BTreeMap::new(),
             last_notice: String::new(),
             failure_reason: String::new(),
-            memory_retries: MemoryRetries::NONE,
+            memory_retries: BTreeMap::new(),
             is_node_down: false,
             command_outcome: None,
         };
