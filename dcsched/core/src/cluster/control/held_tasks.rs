@@ -10,7 +10,7 @@ use dc_model::job::Array;
 use std::collections::BTreeSet;
 
 /// Keeps a record within the journal's limit.
-const TASKS_PER_RECORD_MAX: usize = 65_536;
+pub(super) const TASKS_PER_RECORD_MAX: usize = 65_536;
 
 impl Jobs<'_> {
     /// The hold of a task by itself, whatever that of its array.

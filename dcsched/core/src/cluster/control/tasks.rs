@@ -200,7 +200,9 @@ pub(crate) fn change_tasks(
     if subtasks.is_empty() {
         return;
     }
-    tables.record_control(ControlRecord::TasksChanged { job, subtasks: subtasks.clone(), change }, out);
+    for chunk in subtasks.chunks(super::held_tasks::TASKS_PER_RECORD_MAX) {
+        tables.record_control(ControlRecord::TasksChanged { job, subtasks: chunk.to_vec(), change }, out);
+    }
     let needs_order = match change {
         TaskChange::TimeLimit { .. }
         | TaskChange::CanSave
