@@ -126,6 +126,7 @@ fn a_step_in_tmpdir_keeps_what_it_flushes_at_its_stop() {
 fn a_step_in_tmpdir_keeps_the_redirected_output_of_each_run() {
     let site = start(1);
     let program = r#"run=$(($(cat state 2>/dev/null) + 1)); echo "run $run"; [ $run -lt 3 ] || exit 0
+        until grep -q "run $run" out; do sleep 0.05; done
         trap 'echo $run >state; exit 0' TERM; echo >>"$top/began"; while :; do sleep 0.05; done"#;
     write_script(&site, "program", program);
     let step = r#"dcrun -n 1 --checkpoint-files state "$top/program" >out"#;
