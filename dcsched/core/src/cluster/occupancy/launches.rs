@@ -242,7 +242,9 @@ fn awaits_prolog(tables: &Tables, job: JobId, occupant: RunId, node: NodeId) -> 
     }
     let Some(key) = tables.occupancies.current_on(occupant, node) else { return false };
     let Some(own) = tables.occupancies.get(key) else { return false };
-    own.phase == OccupancyPhase::Prolog
+    // A step may arrive between a failed prolog and the end of its job, which then withdraws the launch.
+    let is_late_step = job != occupant.job && own.has_failed && jobs.is_being_stopped(occupant.job);
+    own.phase == OccupancyPhase::Prolog || is_late_step
 }
 
 /// Whether a node of a batch script or task was lost while its launch waited. It starts on all its nodes or not at all.

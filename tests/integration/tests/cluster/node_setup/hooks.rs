@@ -282,6 +282,22 @@ fn srun_fails_after_a_failed_prolog() {
     assert_eq!(read(&cluster, "notes"), format!("{}\n", dir.display()).repeat(3));
 }
 
+/// A quick prolog fails at about the time at which srun submits its step, so the order varies.
+#[test]
+fn no_step_starts_after_a_failed_prolog() {
+    let mut cluster = OneHostCluster::without_nodes();
+    let lines = hook(&cluster, "prolog", "exit 1");
+    add_node(&mut cluster, "n1", &lines);
+    for _ in 0..20 {
+        wait_for_node_state(&cluster, "n1", "up");
+        let output = cluster.command("dcrun", &["echo", "ran"]).arg0("srun").output().unwrap();
+        assert!(!output.status.success() && output.stdout.is_empty(), "{output:?}");
+        until("no job", || squeue_states(&cluster).is_empty().then_some(()));
+        wait_for_node_state(&cluster, "n1", "drained");
+        assert_eq!(cluster.run_captured("dcctl", &["resume", "n1"]).0, 0);
+    }
+}
+
 #[test]
 fn job_that_is_suspended_in_its_prolog_starts_when_it_continues() {
     let mut cluster = OneHostCluster::without_nodes();
