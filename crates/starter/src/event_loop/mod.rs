@@ -203,6 +203,9 @@ impl Starter {
         if output.has_unsent_bytes() && (output.batching().is_due(now) || has_received_bye) {
             output.flush();
         }
+        if self.io.is_idle() && self.io.socket().is_empty() {
+            self.file_watches.on_output_delivered();
+        }
         if let Some(reason) = self.exit_reason() {
             return Ok(Some(reason));
         }

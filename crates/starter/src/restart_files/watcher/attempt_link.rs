@@ -2,6 +2,7 @@
 
 use super::held_shells::HeldShells;
 use super::restore::StartPoint;
+use super::tmpdir_files::LEFT_OUT_NOTICE;
 use crate::attempt::table::AttemptKey;
 use crate::checkpoint::lookups::{HelperEvent, HelperMailbox};
 use crate::restart_files::files::writers;
@@ -13,11 +14,15 @@ use std::time::{Duration, Instant};
 
 /// How often a waiting thread looks whether its time is over.
 const WAIT_INTERVAL: Duration = Duration::from_millis(200);
+/// The time that dcrun, and a filter such as tee(1), get to write the output that dcrun has taken.
+const OUTPUT_WRITE_TIME: Duration = Duration::from_millis(500);
 
 #[derive(Debug)]
 pub enum ToWatcher {
     Started(Pid),
     Ended(RankEnd),
+    /// All ranks have ended, and dcrun has taken all of their output.
+    OutputDelivered,
     /// A task of one of the script's steps was killed.
     StepKilled,
     /// The program was asked to save at this time, and these shells are suspended meanwhile.
@@ -142,6 +147,7 @@ pub struct AttemptLink {
     end: Option<(RankEnd, Instant)>,
     asked_at: Option<Instant>,
     is_stopped: bool,
+    is_output_delivered: bool,
     step_killed_at: Option<Instant>,
     new_request: Option<NewRequest>,
     held_shells: Vec<HeldShells>,
@@ -167,6 +173,7 @@ impl AttemptLink {
             end: None,
             asked_at: None,
             is_stopped: false,
+            is_output_delivered: false,
             step_killed_at: None,
             new_request: None,
             held_shells: Vec::new(),
@@ -199,6 +206,7 @@ impl AttemptLink {
         match message {
             ToWatcher::Started(pid) => self.rank_pids.push(pid),
             ToWatcher::Ended(end) => self.on_rank_ended(end),
+            ToWatcher::OutputDelivered => self.is_output_delivered = true,
             ToWatcher::StepKilled => _ = self.step_killed_at.get_or_insert(now),
             ToWatcher::Asked(at, shells) => {
                 self.asked_at = Some(at);
@@ -226,9 +234,27 @@ impl AttemptLink {
         self.end.get_or_insert((end, Instant::now()));
     }
 
-    /// Whether dc is stopping the program.
+    /// Whether dc is stopping the program, or it has exited on request.
     pub fn is_stopped(&self) -> bool {
-        self.is_stopped
+        self.is_stopped || self.end() == Some(RankEnd::Exited(ProgramExit::Clean))
+    }
+
+    /// Waits until the last output of a stopped program has passed through dcrun, because the script may redirect it to
+    /// a file that is stored with the restart files. Most of the grace period is left for the copy.
+    pub fn wait_for_last_output(&mut self) {
+        if !self.is_stopped() {
+            return;
+        }
+        let deadline = Instant::now() + self.grace / 4;
+        self.receive(Duration::ZERO);
+        while !self.is_output_delivered && Instant::now() < deadline {
+            self.receive(WAIT_INTERVAL);
+        }
+        if self.is_output_delivered {
+            std::thread::sleep(OUTPUT_WRITE_TIME.min(self.grace / 4));
+        } else {
+            self.notify(format!("the last lines of output {LEFT_OUT_NOTICE} if they go to a file there"));
+        }
     }
 
     pub fn step_killed_at(&self) -> Option<Instant> {

@@ -546,10 +546,9 @@ impl<'a> Leader<'a> {
 
     /// Tells the other nodes that the attempt is over. A step in its TMPDIR stores its last save again, because a program
     /// flushes its other files only when it exits.
-    fn end_without_new_save(&mut self, end: RankEnd) -> Option<()> {
+    fn end_without_new_save(&mut self) -> Option<()> {
         let message = LeaderMessage { is_last: true, ..LeaderMessage::default() };
-        let is_stopped = end == RankEnd::Exited(ProgramExit::Clean) || self.link.is_stopped();
-        let is_stopped_in_tmpdir = is_stopped && self.store.keeps_tmpdir_files();
+        let is_stopped_in_tmpdir = self.link.is_stopped() && self.store.keeps_tmpdir_files();
         match self.tracker.last_save().cloned() {
             Some(save) if is_stopped_in_tmpdir => {
                 self.store_on_all_nodes(&save, LeaderMessage { step: self.step + 1, ..message }).map(drop)
@@ -583,13 +582,16 @@ impl<'a> Leader<'a> {
             if verdict.has_answered {
                 self.link.send(WatcherEvent::Answered);
             }
+            if self.store.keeps_tmpdir_files() {
+                self.link.wait_for_last_output();
+            }
             match generation {
                 Some(generation) => {
                     if self.store_generation(generation, true) == Some(StoreOutcome::Stored) {
                         verdict = self.tracker.judge(self.now(), None);
                     }
                 }
-                None => _ = self.end_without_new_save(end),
+                None => _ = self.end_without_new_save(),
             }
         }
         let has_failed = self.has_failed();

@@ -117,6 +117,9 @@ fn follow(setup: &WatcherSetup, link: &mut AttemptLink) -> Option<()> {
         }
         if !message.paths.is_empty() {
             let own_vote = vote_on(&message, &mut writers, link)?;
+            if message.is_last && store.keeps_tmpdir_files() {
+                link.wait_for_last_output();
+            }
             if link.vote(own_vote)? == Vote::Closed {
                 let names = StoredFiles { names: message.names, ..StoredFiles::default() };
                 store.store(message.step, names, &OpenedFiles::new(&setup.cwd, &[]), link);

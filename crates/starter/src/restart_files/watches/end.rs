@@ -81,6 +81,15 @@ impl RestartFileWatches {
         lines
     }
 
+    /// Tells the watchers whose attempts have all ended that no output is under way.
+    pub fn on_output_delivered(&self) {
+        for watch in self.watches.values() {
+            if watch.ends.len() >= watch.keys.len() {
+                watch.send(ToWatcher::OutputDelivered);
+            }
+        }
+    }
+
     /// Tells the watcher of an attempt's end. Returns whether the report has to wait for it; if not, completes the report.
     pub fn delays_report(
         &mut self,

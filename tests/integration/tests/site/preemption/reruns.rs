@@ -126,17 +126,21 @@ fn a_step_in_tmpdir_keeps_what_it_flushes_at_its_stop() {
 fn a_step_in_tmpdir_keeps_the_redirected_output_of_each_run() {
     let site = start(1);
     let program = r#"run=$(($(cat state 2>/dev/null) + 1)); echo "run $run"; [ $run -lt 3 ] || exit 0
-        until grep -q "run $run" out; do sleep 0.05; done
-        trap 'echo $run >state; exit 0' TERM; echo >>"$top/began"; while :; do sleep 0.05; done"#;
+        trap 'echo $run >state; yes "stop $run" | head -n 100000; exit 0' TERM; echo >>"$top/began"; while :; do sleep 0.05; done"#;
     write_script(&site, "program", program);
     let step = r#"dcrun -n 1 --checkpoint-files state "$top/program" >out"#;
-    let job = sbatch(&site, "", &format!(r#"export top=$PWD; cd "$TMPDIR"; {step}; sort out* >"$top/all""#));
+    let job = sbatch(
+        &site,
+        "",
+        &format!(r#"export top=$PWD; cd "$TMPDIR"; {step}; sort out* | uniq -c | xargs >"$top/all""#),
+    );
     for runs in [1, 2] {
         wait_for_lines(&site, "began", runs);
         site.run_line(&format!("dcctl requeue {job}"));
     }
     assert_eq!(site.accounting(&job, "state"), "completed", "{}", output(&site));
-    assert_eq!(site.lines("all"), ["run 1", "run 2", "run 3"], "{}", output(&site));
+    let counts = "1 run 1 1 run 2 1 run 3 100000 stop 1 100000 stop 2";
+    assert_eq!(site.lines("all"), [counts], "{}", output(&site));
 }
 
 #[test]
