@@ -153,6 +153,7 @@ impl PendingAllocation {
         process_env: &ProcessEnv,
         name: &str,
         is_detached: bool,
+        signals: &SignalReceiver,
     ) -> Result<Self, CliError> {
         refuse_restart_files(options)?;
         let mut options =
@@ -175,11 +176,16 @@ impl PendingAllocation {
             filter::expand_hosts(options.nodelist.iter().chain(&options.exclude))?,
         );
         let nodes = |connection: &mut SchedulerConnection| {
-            let nodes = connection.queue_nodes(&scheduling, policy.as_deref(), &named, &())?;
+            let nodes = connection.queue_nodes(&scheduling, policy.as_deref(), &named, signals)?;
             Ok((nodes, tmp_disk::scheduled_bytes(&options, connection)?))
         };
-        let (mut connection, (nodes, tmp_bytes)) =
-            SchedulerConnection::retry_until_answered(None, &target, PRE_SUBMIT_RETRY_TIMEOUT, &(), nodes)?;
+        let (mut connection, (nodes, tmp_bytes)) = SchedulerConnection::retry_until_answered(
+            None,
+            &target,
+            PRE_SUBMIT_RETRY_TIMEOUT,
+            signals,
+            nodes,
+        )?;
         let vars = process_env.vars.iter().filter(|(name, _)| name == "PATH").cloned().collect();
         let from = SubmitContext { cwd: process_env.cwd.clone(), vars, scheduler: None, config: None };
         let BatchRequest { record, mut resource_request, .. } = BatchRequest::new(
@@ -196,8 +202,8 @@ impl PendingAllocation {
             print_error_line(name, &format!("Warning: {text}"));
         }
         let version = connection.version();
-        let (connection, accepted, attached) =
-            PreparedSubmission::new(&record, resource_request)?.send_and_attach(connection, &target, &())?;
+        let (connection, accepted, attached) = PreparedSubmission::new(&record, resource_request)?
+            .send_and_attach(connection, &target, signals)?;
         dcrun_run::naming::record_submission(record.uuid, accepted.id);
         accepted.warning.iter().for_each(|text| print_error_line(name, &format!("Warning: {text}")));
         let target = Arc::new(target);
@@ -216,14 +222,15 @@ impl PendingAllocation {
     ) -> Result<JobVariables, CliError> {
         let (started_at, id, mut notify) = (Instant::now(), self.id, Some(notify));
         let revoked = format!("Job allocation {id} has been revoked");
-        let failed = loop {
+        let failed = 'waiting: loop {
             for update in self.subscription.pump() {
                 match update {
                     SubscriptionUpdate::Record(_, Record::Launched { .. })
                     | SubscriptionUpdate::State(..) => {
                         // The job may have been stopped meanwhile; then its end is the next update.
                         match fetch_job_variables(&self.target, id, signals) {
-                            Err(ClusterError::Refused { .. } | ClusterError::Signal(_)) => {}
+                            Err(ClusterError::Refused { .. }) => {}
+                            Err(ClusterError::Signal(_)) => break 'waiting CliError::WithStatus(1, revoked),
                             found => return Ok(found?),
                         }
                     }
@@ -384,7 +391,7 @@ impl HeldAllocation {
         timeout_s: Option<u32>,
         signals: &SignalReceiver,
     ) -> Result<Self, CliError> {
-        let mut pending = PendingAllocation::submit(options, command, process_env, name, false)?;
+        let mut pending = PendingAllocation::submit(options, command, process_env, name, false, signals)?;
         let id = pending.id;
         let notify = |text: &str| {
             if !is_quiet {

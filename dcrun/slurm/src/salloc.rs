@@ -112,7 +112,7 @@ fn run() -> Result<u8, CliError> {
         ));
     }
     let mut pending =
-        PendingAllocation::submit(options, &cli.command, &process_env, COMMAND_NAME, cli.no_shell)?;
+        PendingAllocation::submit(options, &cli.command, &process_env, COMMAND_NAME, cli.no_shell, &signals)?;
     let id = pending.id;
     let mut has_waited = false;
     let mut variables = pending.wait_until_running(cli.immediate, &signals, |reason| {

@@ -78,10 +78,11 @@ impl PreparedSubmission {
             let (submit, request) = (self.enqueue_request(connection)?, connection.next_request_id());
             connection.send(&FromClient::Attach { request, job: JobRef::Uuid(self.job), after: 0 })?;
             let accepted = self.wait_for_acceptance(connection, submit, signals)?;
-            Ok((
-                accepted,
-                connection.wait_for_answer(request, signals).ok().and_then(JobAttachment::from_answer),
-            ))
+            match connection.wait_for_answer(request, signals) {
+                Ok(answer) => Ok((accepted, JobAttachment::from_answer(answer))),
+                Err(signal @ ClusterError::Signal(_)) => Err(signal),
+                Err(_) => Ok((accepted, None)),
+            }
         };
         let (connection, (accepted, attached)) = retry_until_accepted(connection, target, signals, both)?;
         if let Some(attached) = attached.filter(|attached| attached.id == accepted.id) {

@@ -174,6 +174,21 @@ fn the_jobs_of_a_killed_srun_and_salloc_are_cancelled() {
     assert_lines(&run_in_login_shell(&cluster, "", commands), "CANCELLED | CANCELLED");
 }
 
+/// The signals come at all stages of the submission. Status 137 would mean that one was lost.
+#[test]
+fn srun_and_salloc_end_at_a_signal_during_their_submission() {
+    let commands = r#"
+        for command in srun salloc; do
+            for ms in 5 10 15 20 30 40 50 70 100 150 200; do
+                timeout --foreground -k 40 ${ms}e-3 $command sleep 600 2>/dev/null
+                echo $?
+            done
+        done | sort -u
+        while [ "$(squeue -h)" ]; do sleep 0.1; done
+    "#;
+    assert_lines(&run_in_login_shell(&OneHostCluster::start(), "", commands), "124");
+}
+
 #[test]
 fn a_step_that_never_ran_names_its_job() {
     let job = r#"
