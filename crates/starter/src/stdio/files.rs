@@ -153,7 +153,7 @@ impl StreamFiles {
             opened_names: HashSet::new(),
             shared: HashMap::new(),
             is_lock_error_reported: Arc::default(),
-            private_dirs: PrivateDirs::new(hello.job),
+            private_dirs: PrivateDirs::new(hello),
             plan: plan.clone(),
         }
     }

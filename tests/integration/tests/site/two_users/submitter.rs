@@ -110,6 +110,11 @@ fn a_script_and_its_steps_share_private_directories() {
     assert_eq!(site.ann_sees(script), "/dev/shm/b /mnt: a dc-jobs of-the-host");
     let refused = site.ann_sees("job=$(sbatch --parsable -W -D /mnt --wrap true) || dcctl explain $job");
     assert!(refused.contains("deleted with its private /mnt"), "{refused}");
+    for command in ["srun", "salloc srun", "salloc dcrun -n 1"] {
+        let refused = site.ann_sees(&format!("! {command} -o /mnt/out echo lost 2>&1"));
+        assert!(refused.contains("deleted with its private /mnt"), "{command}: {refused}");
+    }
+    assert_eq!(site.ann_sees("batch --wrap 'srun -o /mnt/out echo kept; cat /mnt/out'"), "kept");
     let left = || site.host().sh("find /mnt/dc-jobs /dev/shm/dc-jobs -mindepth 1").run().stdout;
     until("the removal", || left().is_empty().then_some(()));
 }
