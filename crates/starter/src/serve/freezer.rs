@@ -28,10 +28,22 @@ impl RankFreezer {
     /// Stops all descendants. Parents are stopped first and continued last, so that shells do not see their children
     /// stop.
     pub fn stop_descendants(&mut self) {
+        self.stop_descendants_except(|_| false);
+    }
+
+    /// Stops the descendants from another thread than the event loop's. Those that run the starter's own program are
+    /// spared, such as a rank before its exec: the loop may be waiting for them, and only the loop continues them.
+    pub fn stop_other_programs(&mut self) {
+        let program_of = |pid: Pid| std::fs::read_link(format!("/proc/{pid}/exe")).ok();
+        let own_program = program_of(getpid());
+        self.stop_descendants_except(|pid| own_program.is_some() && program_of(pid) == own_program);
+    }
+
+    fn stop_descendants_except(&mut self, is_spared: impl Fn(Pid) -> bool) {
         for _ in 0..STOP_PASSES_MAX {
             let count = self.stopped.len();
             for pid in children::descendants(getpid()) {
-                if !activity::is_stopped(pid) && signal_descendant(pid, SIGSTOP) {
+                if !activity::is_stopped(pid) && !is_spared(pid) && signal_descendant(pid, SIGSTOP) {
                     self.stopped.insert(pid);
                 }
             }

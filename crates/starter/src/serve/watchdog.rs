@@ -92,7 +92,7 @@ impl WatchdogShared {
         match on_end {
             _ if self.suspension.extension_until_ns().is_some() => {}
             LeaseExpiryAction::Kill => kill_descendants_from_other_thread(),
-            LeaseExpiryAction::Pause => lock(&self.freezer).stop_descendants(),
+            LeaseExpiryAction::Pause => lock(&self.freezer).stop_other_programs(),
             LeaseExpiryAction::Run => {}
         }
         true
