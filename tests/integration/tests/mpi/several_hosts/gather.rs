@@ -49,6 +49,8 @@ fn job_of<'a>(cluster: &'a TestCluster, program: &Path, bytes: usize, kernel: &s
 
 /// Checks the merged file, and returns dcrun's messages.
 fn finish(cluster: &TestCluster, dcrun: HostProcess) -> String {
+    let has_ended = dcrun.wait_timeout(Duration::from_secs(60)).is_some();
+    assert!(has_ended, "{}\n{:?}\n{}", dcrun.diagnostics(), cluster.jobs(), cluster.daemon_logs());
     let said = dcrun.finish().assert_status(0).stderr;
     let merged = cluster.net.shared_dir().join("merged");
     assert!(
