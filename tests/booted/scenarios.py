@@ -132,6 +132,18 @@ def memory(cluster: Cluster) -> None:
     check(main_pids(cluster.node, "dcd ssh") == daemons, "a service of the node was restarted")
 
 
+def shared_memory(cluster: Cluster) -> None:
+    cluster.ensure_set_up()
+    for launcher in ["", "srun"]:
+        # No kill frees this file. The second run of the script removes it.
+        Job(cluster.head, "ann", "-w n1", "fallocate -l 900M /dev/shm/full").wait_for_end()
+        script = f"mkdir began || rm /dev/shm/full; {launcher} dd if=/dev/zero of=/dev/null bs=1000M count=1; echo done"
+        booked = Job(cluster.head, "ann", "-w n1 --mem 1200M", script)
+        booked.wait_for_end()
+        booked.wait_for_output("the node ran out of memory")
+        booked.wait_for_output("1+0 records out")
+
+
 def fork_bomb(cluster: Cluster) -> None:
     cluster.ensure_set_up()
     with nothing_is_lost(cluster.head, running=[job_on_node(cluster)], restarting=[]):
@@ -197,6 +209,7 @@ SCENARIOS: dict[str, Callable[[Cluster], None]] = {
     "shutdown": shutdown,
     "nfs-outage": nfs_outage,
     "memory": memory,
+    "shared-memory": shared_memory,
     "fork-bomb": fork_bomb,
     "purge": purge,
     "upgrade": upgrade,

@@ -45,7 +45,7 @@ pub use hook_variables::{
     JOB_UID_VARIABLE, is_allowed_hook_variable, slurm_command_variables, user_variables,
 };
 pub use invoke::{DcExecCall, DcExecOutcome};
-pub use login::LoginLimits;
+pub use login::{LOGIN_CGROUP_SUFFIX, LoginLimits};
 pub use pam::answer::LoginAnswer;
 pub use protection::{MemoryOrder, job_processes_max};
 pub use reply::{DcExecReply, DcExecReplyStatus, REPLY_BYTES};

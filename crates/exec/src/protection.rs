@@ -3,7 +3,7 @@
 use crate::account::JobUserAccount;
 use crate::cgroup::{JobCgroupParent, cgroup_processes, write_cgroup_file};
 use crate::config::DcExecConfig;
-use crate::request::DcExecRequest;
+use crate::request::{DcExecRequest, DcExecVerb};
 use crate::stage::{DcExecRefusal, Stage};
 use crate::user::become_user;
 use nix::errno::Errno;
@@ -86,7 +86,11 @@ pub fn protect_job(
     let mut pids = std::collections::BTreeSet::new();
     let mut groups = Vec::new();
     for parent in JobCgroupParent::open(config, caller)? {
-        let Some(group) = parent.find(request)? else { continue };
+        let found = match parent.find(request)? {
+            Some(group) => Some(group),
+            None => parent.find(&DcExecRequest::new(DcExecVerb::Login, request.uid, request.job))?,
+        };
+        let Some(group) = found else { continue };
         set_limit(&group, "memory.low", order.bytes)?;
         // The job may end meanwhile.
         pids.extend(cgroup_processes(&group, 0).unwrap_or_default());

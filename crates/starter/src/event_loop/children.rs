@@ -8,6 +8,7 @@ use crate::attempt::reaper::{Sigterm, SuspectEnds};
 use crate::attempt::state_machine::{AttemptEvent, AttemptState};
 use crate::attempt::table::AttemptKey;
 use crate::resources::cpu_binding::rebind_if_cpus_gone;
+use crate::resources::node_oom::{NODE_OOM_NOTICE, is_killed_by_node};
 use dc_host::launch::HeldLaunchState;
 use dc_host::process::syscalls::{ProcessTermination, child_usage};
 use dc_model::wire::AttemptUsage;
@@ -99,7 +100,12 @@ impl Starter {
         }
     }
 
-    pub(super) fn on_rank_exited(&mut self, key: AttemptKey, end: ProcessTermination, usage: AttemptUsage) {
+    pub(super) fn on_rank_exited(
+        &mut self,
+        key: AttemptKey,
+        mut end: ProcessTermination,
+        usage: AttemptUsage,
+    ) {
         self.workers.dismiss(&self.table, key);
         if !self.has_become_rank(key) {
             return;
@@ -111,6 +117,18 @@ impl Starter {
             && serve.may_watchdog_have_killed()
         {
             self.stop_with_signal(key, SIGKILL as u8);
+        }
+        // A shell goes on after one of its commands was killed.
+        let may_have_failed =
+            !exit_outcome(end).is_success() || matches!(&self.job, Some(job) if job.is_script());
+        if may_have_failed
+            && self.table.state(key) == AttemptState::Running
+            && self.table.get(key).is_some_and(is_killed_by_node)
+        {
+            self.table.write_to_script_stderr(key, NODE_OOM_NOTICE);
+            self.control.send_notice(NODE_OOM_NOTICE);
+            self.stop_with_signal(key, SIGKILL as u8);
+            end = ProcessTermination::Signalled(SIGKILL as u8);
         }
         let now = self.table.rank_clock();
         let exited = exit_outcome(end);

@@ -1,5 +1,6 @@
 //! Reads the memory of the control groups that dc-exec makes for jobs.
 
+use dc_exec::LOGIN_CGROUP_SUFFIX;
 use dc_model::JobUuid;
 use std::collections::BTreeMap;
 use std::fs;
@@ -41,16 +42,21 @@ impl MemoryGroups {
         used_in(&self.parent)
     }
 
-    pub fn used_by(&self, job: JobUuid) -> u64 {
-        used_in(&self.parent.join(format!("dc-{job}")))
+    pub fn used_by(&self, job: JobUuid, uid: u32) -> u64 {
+        let names = [format!("dc-{job}"), format!("dc-{job}.{uid}{LOGIN_CGROUP_SUFFIX}")];
+        names.iter().map(|name| used_in(&self.parent.join(name))).sum()
     }
 
-    /// The user of each job that has a group. Steps that are within the limit of their script have none here.
+    /// The user of each job that has a group. A group of ssh logins counts as a job. Steps and logins that are within the
+    /// limit of their script are left out.
     pub fn jobs(&self) -> BTreeMap<JobUuid, u32> {
         let mut jobs = BTreeMap::new();
         for entry in fs::read_dir(&self.parent).into_iter().flatten().flatten() {
-            if let Some(job) =
-                entry.file_name().to_string_lossy().strip_prefix("dc-").and_then(JobUuid::parse)
+            let name = entry.file_name().to_string_lossy().into_owned();
+            let Some(name) = name.strip_prefix("dc-") else { continue };
+            if let Some((group, uid)) = parse_login_group(name) {
+                jobs.insert(group, uid);
+            } else if let Some(job) = JobUuid::parse(name)
                 && let Ok(metadata) = entry.metadata()
                 && metadata.uid() != 0
             {
@@ -59,6 +65,12 @@ impl MemoryGroups {
         }
         jobs
     }
+}
+
+/// Parses `UUID.UID.login`.
+fn parse_login_group(name: &str) -> Option<(JobUuid, u32)> {
+    let (uuid, uid) = name.strip_suffix(LOGIN_CGROUP_SUFFIX)?.split_once('.')?;
+    Some((JobUuid::parse(uuid)?, uid.parse().ok()?))
 }
 
 fn used_in(group: &Path) -> u64 {

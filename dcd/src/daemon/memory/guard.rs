@@ -115,7 +115,7 @@ impl Watch {
             self.exec.bound_memory(bound)?;
         }
         // Nobody needs a mark while most of the charge is cache.
-        let used_by = |job| if used < bound / 4 { 0 } else { self.groups.used_by(job) };
+        let used_by = |job| if used < bound / 4 { 0 } else { self.groups.used_by(job, jobs[&job]) };
         let mut orders =
             Vec::from_iter(orders(&jobs.keys().map(|job| (*job, used_by(*job))).collect(), booked));
         orders.sort_by_key(|(_, order)| !order.dies_first);

@@ -9,6 +9,13 @@ const HOLD: &str = "set -o pipefail; hold() {
     dd if=/dev/zero bs=$1 count=1 status=none | { head -c 1; touch $2; until [ -e go ]; do sleep 0.2; done; cat; } >/dev/null
 }";
 
+/// Runs the script `$1` as bob, in a control group like that of his ssh logins, below one of the directories in `$0`.
+const IN_LOGIN_GROUP: &str = r#"for parent in $0; do [ ! -e $parent/memory.stat ] || break; done
+    group=$parent/dc-00000000-0000-0000-0000-000000000001.$(id -u bob).login
+    mkdir $group
+    sh -c 'echo $$ >$0/cgroup.procs; exec setpriv --reuid bob --regid $(id -g bob) --clear-groups sh -c "$1"' $group "$1"
+    echo $?; rmdir $group"#;
+
 #[test]
 fn the_job_above_its_booking_is_killed_and_not_the_largest() {
     let Some(is_v2) = has_version_2() else { return };
@@ -34,6 +41,8 @@ fn the_job_above_its_booking_is_killed_and_not_the_largest() {
     let script = "until [ $(cat /proc/$$/oom_score_adj) = 1000 ]; do sleep 0.05; done
         exec dd if=/dev/zero of=/dev/null bs=400M count=1";
     site.run_job("bob", "-n 1 --restarts 0", script).assert_status(253);
+    let login = site.host().sh(IN_LOGIN_GROUP).arg(dirs).arg(script).run();
+    assert_eq!(login.stdout, "137\n", "{}", login.stderr);
     site.release_jobs("ann");
     booked.finish().assert_status(0);
 }
