@@ -194,12 +194,17 @@ fn watchdog_kills_ranks_when_the_event_loop_hangs() {
     job.notice("the lease of this node has expired");
 }
 
-/// The lease ends while a rank waits for its working directory, and the event loop for that rank's exec.
+/// The lease ends while a new rank hangs in a system call, and the event loop waits for that rank's exec.
 #[test]
 fn watchdog_does_not_pause_a_rank_before_its_exec() {
     let mut job = ServingStarterHarness::start();
     let mut strace = std::process::Command::new("strace");
-    strace.args(["-fq", "-o/dev/null", "-echdir", "-einject=chdir:delay_exit=4s", &format!("-p{}", job.pid)]);
+    strace.args([
+        "-fq",
+        "-o/dev/null",
+        "-einject=setpgid,setsid:delay_exit=4s:when=1",
+        &format!("-p{}", job.pid),
+    ]);
     let mut strace = strace.spawn().unwrap();
     let is_traced = |thread: std::fs::DirEntry| {
         let status = std::fs::read_to_string(thread.path().join("status")).unwrap_or_default();
@@ -210,9 +215,12 @@ fn watchdog_does_not_pause_a_rank_before_its_exec() {
     });
     let outage_max_ns = LONG_LEASE.as_nanos() as u64;
     job.send(&ToStarter::LeaseTerms(LeaseTerms { on_expiry: LeaseExpiryAction::Pause, outage_max_ns }));
-    job.lease(Duration::from_secs(3));
+    let lease = Duration::from_secs(3);
+    let began = Instant::now();
+    job.lease(lease);
     job.run(0, "exec sleep 600");
     assert!(process::is_alive(job.wait_for_start(0)));
+    assert!(began.elapsed() > lease, "the rank has not hung");
     strace.kill().unwrap();
     strace.wait().unwrap();
 }
