@@ -135,9 +135,9 @@ def memory(cluster: Cluster) -> None:
 def shared_memory(cluster: Cluster) -> None:
     cluster.ensure_set_up()
     for launcher in ["", "srun"]:
-        # No kill frees this file. The second run of the script removes it.
-        Job(cluster.head, "ann", "-w n1", "fallocate -l 900M /dev/shm/full").wait_for_end()
-        script = f"mkdir began || rm /dev/shm/full; {launcher} dd if=/dev/zero of=/dev/null bs=1000M count=1; echo done"
+        # dc leaves a directory, and no kill frees it. The second run of the script removes it.
+        Job(cluster.head, "ann", "-w n1", "mkdir /dev/shm/full; fallocate -l 900M /dev/shm/full/file").wait_for_end()
+        script = f"mkdir began || rm -r /dev/shm/full; {launcher} dd if=/dev/zero of=/dev/null bs=1000M count=1; echo done"
         booked = Job(cluster.head, "ann", "-w n1 --mem 1200M", script)
         booked.wait_for_end()
         booked.wait_for_output("the node ran out of memory")
