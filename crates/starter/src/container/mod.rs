@@ -24,6 +24,7 @@ use crate::stdio::pty::PTY_ROLE_ARG;
 use dc_host::launch::{ProcessLaunchError, ProcessLaunchPlan, ProcessLauncher};
 use dc_host::process::children::descendants;
 use dc_host::process::syscalls::{WaitTarget, peek_exited_child, signal_process};
+use dc_host::process::tree::has_sigkill_pending;
 use dc_model::CpuSet;
 use dc_model::job::{CONTAINER_VARIABLE, ContainerOptions};
 use dc_model::node::tmpdir::{FALLBACK_TMPDIR_BASE, env_value};
@@ -41,12 +42,14 @@ use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::os::unix::net::{SocketAddr, UnixListener};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
 
 const DIRECTORY_PREFIX: &str = "dc-container-";
 /// In a container's directory: a link to the progress file that can be followed from inside.
 const PROGRESS_LINK: &str = "progress";
 /// In a job's directory: a link to its container's directory. The prefix has it removed with the job.
 const DIRECTORY_LINK: &str = ".tmp-container";
+const KEEPER_EXIT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The private directory of one container. It is removed from outside the container, where nothing is mounted in it.
 #[derive(Debug)]
@@ -116,6 +119,19 @@ fn starter_executable() -> CString {
     c_string(format!("/proc/{}/exe", std::process::id()))
 }
 
+/// Whether a keeper will answer further ranks. One that was killed is awaited, because its successor needs the name of
+/// its socket.
+fn keeps_running(keeper: Pid) -> bool {
+    let deadline = Instant::now() + KEEPER_EXIT_TIMEOUT;
+    while has_sigkill_pending(keeper) {
+        if Instant::now() > deadline {
+            return false;
+        }
+        std::thread::sleep(Duration::from_millis(1));
+    }
+    matches!(peek_exited_child(WaitTarget::Pid(keeper)), Ok(None))
+}
+
 impl JobContainer {
     /// `None` if the job has no container. `job_dir` is that of a serving starter.
     pub fn new(hello: &StarterHello, job_dir: Option<&Path>) -> Option<Self> {
@@ -158,9 +174,7 @@ impl JobContainer {
         cwd: Option<&CStr>,
         files_max: Option<(u64, u64)>,
     ) -> Result<(), ProcessLaunchError> {
-        if let Some(pid) = self.keeper
-            && matches!(peek_exited_child(WaitTarget::Pid(pid)), Ok(None))
-        {
+        if self.keeper.is_some_and(keeps_running) {
             return Ok(());
         }
         let failed = |error: io::Error| ProcessLaunchError {
