@@ -90,7 +90,7 @@ impl OrphanTracker {
     /// The live orphans of an attempt.
     pub fn owned_by(&mut self, key: AttemptKey, context: OrphanContext<'_>) -> Vec<Pid> {
         let list = || {
-            let orphans = self.current_orphans(context).into_iter();
+            let orphans = self.current_orphans(context);
             orphans.filter(|(_, owner)| *owner == OrphanOwner::Attempt(key)).map(|(pid, _)| pid).collect()
         };
         live_processes(list, |pid| matches!(peek_exited_child(WaitTarget::Pid(pid)), Ok(None)))
@@ -98,19 +98,19 @@ impl OrphanTracker {
 
     /// Reassigns the orphans of one attempt to another.
     pub fn reassign_orphans(&mut self, from: AttemptKey, to: AttemptKey, context: OrphanContext<'_>) {
-        for (pid, _) in self
-            .current_orphans(context)
-            .into_iter()
-            .filter(|(_, owner)| *owner == OrphanOwner::Attempt(from))
-        {
-            self.known.insert(pid, OrphanOwner::Attempt(to));
+        let orphans: Vec<_> = self.current_orphans(context).collect();
+        for (pid, owner) in orphans {
+            if owner == OrphanOwner::Attempt(from) {
+                self.known.insert(pid, OrphanOwner::Attempt(to));
+            }
         }
     }
 
     /// Kills the orphans whose attempt is over. Returns whether there are any.
     pub fn kill_orphans_of_ended_attempts(&mut self, context: OrphanContext<'_>) -> bool {
         let mut has_killed = false;
-        for (pid, owner) in self.current_orphans(context) {
+        // A process that forks and exits in a loop is the newest, and would be gone after a walk through its zombies.
+        for (pid, owner) in self.current_orphans(context).rev() {
             let should_kill = match owner {
                 OrphanOwner::Attempt(key) => !context.table.state(key).holds_cores(),
                 OrphanOwner::Nobody => true,
@@ -132,15 +132,18 @@ impl OrphanTracker {
         has_killed
     }
 
-    fn current_orphans(&mut self, context: OrphanContext<'_>) -> Vec<(Pid, OrphanOwner)> {
+    /// Lists the orphans from the oldest to the newest.
+    fn current_orphans(
+        &mut self,
+        context: OrphanContext<'_>,
+    ) -> impl DoubleEndedIterator<Item = (Pid, OrphanOwner)> {
         let children = self.children.read().unwrap_or_default().into_iter();
-        let orphans = children.filter(|pid| {
+        let orphans = children.filter(move |pid| {
             context.table.find_by_pid(*pid).is_none()
                 && ![context.launcher, context.container].contains(&Some(*pid))
         });
         orphans
-            .map(|pid| (pid, *self.known.entry(pid).or_insert_with(|| find_orphan_owner(pid, context))))
-            .collect()
+            .map(move |pid| (pid, *self.known.entry(pid).or_insert_with(|| find_orphan_owner(pid, context))))
     }
 }
 
