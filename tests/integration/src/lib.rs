@@ -35,4 +35,4 @@ pub use memory_cgroup::MemoryCgroup;
 pub use one_host_cluster::OneHostCluster;
 pub use terminal::PtySession;
 pub use test_dir::TestDir;
-pub use wait::{DEADLINE, until};
+pub use wait::{DEADLINE, SLOWDOWN, until};

@@ -2,9 +2,10 @@
 
 use std::time::{Duration, Instant};
 
-/// The limit for any wait. Generous, because test machines are busy. The machine of tools/aarch64 is many times slower.
-pub const DEADLINE: Duration =
-    Duration::from_secs(if option_env!("DC_TEST_EMULATED").is_some() { 600 } else { 60 });
+/// The factor for times within which a program must have started. The machine of tools/aarch64 is many times slower.
+pub const SLOWDOWN: u64 = if option_env!("DC_TEST_EMULATED").is_some() { 10 } else { 1 };
+/// The limit for any wait. Generous, because test machines are busy.
+pub const DEADLINE: Duration = Duration::from_secs(60 * SLOWDOWN);
 const PAUSE_MIN: Duration = Duration::from_millis(3);
 const PAUSE_MAX: Duration = Duration::from_millis(250);
 

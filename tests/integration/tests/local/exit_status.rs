@@ -1,6 +1,6 @@
 //! dcrun's exit statuses, which are a public interface, and the message that explains each.
 
-use dc_integration::{TestDir, fixture};
+use dc_integration::{SLOWDOWN, TestDir, fixture};
 use nix::sys::signal::Signal;
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -138,7 +138,10 @@ fn time_limit_exits_with_124() {
 #[test]
 fn time_limit_kills_ranks_that_ignore_sigterm() {
     let test_dir = TestDir::new();
-    let ask = test_dir.dcrun("-n 2 -t 0:01 --oversubscribe").env("DC_GRACE", "0.5").arg(fixture("stubborn"));
+    let ask = test_dir
+        .dcrun(&format!("-n 2 -t 0:{SLOWDOWN:02} --oversubscribe"))
+        .env("DC_GRACE", "0.5")
+        .arg(fixture("stubborn"));
     ask.run().assert_status(124);
     // TERM first, then KILL.
     assert_eq!(test_dir.logged("got").iter().map(|line| line[4].as_str()).collect::<Vec<_>>(), ["15", "15"]);

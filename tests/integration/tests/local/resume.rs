@@ -1,6 +1,6 @@
 //! `--resume`: completed subtasks are kept, the rest continues; and changes made in between are reported.
 
-use dc_integration::{TestDir, fixture, linked_fixture, only_event, process};
+use dc_integration::{SLOWDOWN, TestDir, fixture, linked_fixture, only_event, process};
 use nix::sys::signal::Signal;
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -290,9 +290,9 @@ fn bump_record_version(path: &Path) {
 #[test]
 fn resume_accepts_a_new_time_limit() {
     let test_dir = TestDir::new();
-    let run = test_dir.dcrun("-n 1 -t 1s --spool job").arg(fixture("hang"));
+    let run = test_dir.dcrun(&format!("-n 1 -t {SLOWDOWN}s --spool job")).arg(fixture("hang"));
     run.run().assert_status(124);
-    test_dir.dcrun("--resume job -t 1s").run().assert_status(124);
+    test_dir.dcrun(&format!("--resume job -t {SLOWDOWN}s")).run().assert_status(124);
     assert_eq!(test_dir.logged("start").len(), 2);
     let pid: i32 = test_dir.logged("start")[1][3].parse().unwrap();
     assert!(!process::is_alive(pid));

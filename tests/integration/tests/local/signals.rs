@@ -2,7 +2,7 @@
 
 use dc_integration::command::RunningCommand;
 use dc_integration::terminal::in_own_session;
-use dc_integration::{TestDir, fixture, process, until};
+use dc_integration::{SLOWDOWN, TestDir, fixture, process, until};
 use nix::sys::signal::Signal;
 use std::time::{Duration, Instant};
 
@@ -70,7 +70,11 @@ fn a_warning_comes_before_the_time_limit() {
             r#"trap "echo got 0 1 $$ first >>\"$NOTES\"" USR1; sh -c '{child}' & echo start >>"$NOTES"
             until [ -e go ]; do sleep 0.01; done; wait"#
         );
-        let run = test_dir.dcrun("-n 1 -t 6s --signal").arg(signal).shell_kernel(&script).start();
+        let run = test_dir
+            .dcrun(&format!("-n 1 -t {}s --signal", 4 + 2 * SLOWDOWN))
+            .arg(signal)
+            .shell_kernel(&script)
+            .start();
         let _ = test_dir.wait_for_logged("child", 1);
         let _ = test_dir.wait_for_logged("got", wanted);
         test_dir.write("go", "");
