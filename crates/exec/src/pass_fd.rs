@@ -11,6 +11,7 @@ use nix::fcntl::{OFlag, open};
 use nix::libc;
 use nix::sys::socket::{AddressFamily, SockFlag, SockType, UnixAddr, connect as connect_to, socket};
 use nix::sys::stat::{FileStat, Mode, fstat};
+use std::fs;
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 
 /// The starter's socket in a job's directory.
@@ -60,6 +61,29 @@ pub fn open_own_file(
     }
     let checked = format!("/proc/self/fd/{}", path.as_raw_fd());
     open(checked.as_str(), OFlag::O_RDONLY | OFlag::O_CLOEXEC, Mode::empty()).map_err(refusal())
+}
+
+/// Opens the environment of a process of the user that has the socket with the request's inode.
+///
+/// # Errors
+/// When the user sees no such process.
+pub fn open_environment(
+    config: &DcExecConfig,
+    request: &DcExecRequest,
+    user: &JobUserAccount,
+) -> Result<OwnedFd, DcExecRefusal> {
+    become_user(user, config.no_new_privs)?;
+    let socket = format!("socket:[{}]", request.name);
+    for process in fs::read_dir("/proc").into_iter().flatten().flatten() {
+        for descriptor in fs::read_dir(process.path().join("fd")).into_iter().flatten().flatten() {
+            if fs::read_link(descriptor.path()).unwrap_or_default().as_os_str() == socket.as_str()
+                && let Ok(file) = fs::File::open(process.path().join("environ"))
+            {
+                return Ok(file.into());
+            }
+        }
+    }
+    Err(DcExecRefusal::by_policy(Stage::Open, "no process of the user has this socket"))
 }
 
 /// Connects to the job's starter.

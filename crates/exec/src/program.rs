@@ -26,7 +26,7 @@ use std::path::Path;
 use std::process::ExitCode;
 
 const USAGE: &str = "usage: dc-exec check | start | kill | remove | open | connect | sweep | devices | read\n\
-    \x20            | hook | login | logout | bound | protect | clear\n\
+    \x20            | hook | login | logout | bound | protect | clear | environ\n\
     All but check take a request from standard input, as dcd writes it, and answer on standard\n\
     output. What is allowed stands in /etc/dc/exec.conf. See dc-exec(8).\n\
     ssh-admit, ssh-prepare and ssh-adopt are for PAM. See dc-ssh(7).\n";
@@ -174,6 +174,9 @@ fn try_serve_request(
         DcExecVerb::Clear => private_dirs::clear(&config, &request, &user()?).map(|()| VerbCompletion::Done),
         DcExecVerb::Open => {
             pass_fd::open_job_file(&config, &request, &user()?, caller).map(VerbCompletion::PassFd)
+        }
+        DcExecVerb::Environ => {
+            pass_fd::open_environment(&config, &request, &user()?).map(VerbCompletion::PassFd)
         }
         DcExecVerb::Read => pass_fd::open_own_file(&config, &request, &user()?).map(VerbCompletion::PassFd),
         DcExecVerb::Hook => {

@@ -5,13 +5,13 @@
 //! at  0  4 bytes  magic "DCXR"
 //!     4  u16      version, 1
 //!     6  u8       verb: 1 start, 2 kill, 3 remove, 4 open, 5 connect, 6 sweep, 7 devices, 8 read,
-//!                 9 hook, 11 login, 12 logout, 13 bound, 14 protect, 15 clear
+//!                 9 hook, 11 login, 12 logout, 13 bound, 14 protect, 15 clear, 16 environ
 //!     7  u8       kind of proof: 0 none
 //!     8  u32      user id
 //!    12  u32      signal (kill, sweep), else 0
 //!    16  16 bytes uuid of the job
 //!    32  32 bytes digest of the job record (start), else 0
-//!    64  u32      length of the name (start, open, sweep, devices, read, hook, login, bound, protect), else 0
+//!    64  u32      length of the name (start, open, sweep, devices, read, hook, login, bound, protect, environ), else 0
 //!    68  u32      first lease in milliseconds (start; 0: the starter's own), timeout (hook), else 0
 //!    72  ...      the name
 //! ```
@@ -62,10 +62,12 @@ pub enum DcExecVerb {
     Protect = 14,
     /// Removes a job's private directories.
     Clear = 15,
+    /// Returns the environment of the user's process that has a socket, opened for reading.
+    Environ = 16,
 }
 
 impl DcExecVerb {
-    pub const ALL: [Self; 14] = [
+    pub const ALL: [Self; 15] = [
         Self::Start,
         Self::Kill,
         Self::Remove,
@@ -80,6 +82,7 @@ impl DcExecVerb {
         Self::Bound,
         Self::Protect,
         Self::Clear,
+        Self::Environ,
     ];
 
     /// The verb as it appears on the command line.
@@ -100,6 +103,7 @@ impl DcExecVerb {
             Self::Bound => "bound",
             Self::Protect => "protect",
             Self::Clear => "clear",
+            Self::Environ => "environ",
         }
     }
 }
@@ -118,7 +122,7 @@ pub struct DcExecRequest {
     /// For `open`, the file's path below the job's directory; for `devices`, the list of allowed and denied devices;
     /// for `start`, its options; for `bound` and `protect`, the memory; for `read`, an absolute path; for `login`,
     /// the limits; for `hook`, the program and its variables; for a `sweep` that kills one attempt,
-    /// `SUBTASK.ATTEMPT`; else empty.
+    /// `SUBTASK.ATTEMPT`; for `environ`, the socket's inode; else empty.
     pub name: String,
 }
 
@@ -199,6 +203,7 @@ impl DcExecRequest {
         let name = std::str::from_utf8(name).map_err(|_| DcExecRequestError::Name)?;
         let name_belongs = match verb {
             DcExecVerb::Open => is_valid_file_name(name),
+            DcExecVerb::Environ => name.parse::<u64>().is_ok(),
             DcExecVerb::Read | DcExecVerb::Hook => name.starts_with('/') && !name.contains('\0'),
             DcExecVerb::Devices => crate::devices::parse_device_request(name).is_some(),
             DcExecVerb::Login => crate::login::LoginLimits::parse(name).is_some(),

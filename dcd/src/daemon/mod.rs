@@ -208,8 +208,9 @@ impl NodeDaemon {
             workers.results.clone(),
         );
         let vouch_variable = vouch::start_enrolment_proxy(&settings, state.path());
-        let logins =
-            exec.as_ref().and_then(|exec| logins::start_login_service(exec, &state, workers.results.clone()));
+        let logins = exec.as_ref().and_then(|exec| {
+            logins::start_login_service(exec, &state, copies.known_nodes().clone(), workers.results.clone())
+        });
         let close_wait_ns = u64::try_from(settings.close_wait.as_nanos()).unwrap_or(u64::MAX);
         let agent = NodeAgent::new(state.start_count(), facts.allowed_cpus(), close_wait_ns);
         let spool_percent = facts::start_disk_usage_sampler(state.jobs_dir().to_owned());

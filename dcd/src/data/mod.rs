@@ -7,10 +7,11 @@
 //! - `stream`: a job's output and standard input. `receipts`: which of that output was fetched.
 //!   `tails`: copies of its end.
 //! - `requests`: everything else, namely `results`, `copies` of checkpoints and results, files of a `broadcast`, an
-//!   `exec_session` in a running job, and a job's `log`.
+//!   `exec_session` in a running job, a job's `log`, and the `caller` of an ssh login.
 
 mod access;
 pub mod broadcast;
+pub(crate) mod caller;
 pub(crate) mod copies;
 mod events;
 mod exec_session;

@@ -69,6 +69,10 @@ impl KnownNodes {
         after.into_iter().chain(before).collect()
     }
 
+    pub fn find_by_address(&self, address: &str) -> Option<NodeAddress> {
+        self.nodes().iter().find(|node| node.address == address).cloned()
+    }
+
     /// Looks up a node by name, waiting briefly for dcsched to announce it.
     fn await_announced(&self, name: &str) -> Option<NodeAddress> {
         let is_missing = |nodes: &mut Vec<NodeAddress>| !nodes.iter().any(|node| node.name == name);

@@ -3,7 +3,7 @@
 use super::access::{is_node, may_access_files_of, may_access_job, owner_of_file};
 use super::copies::{CopyStore, ResultOwner, StoredCopy};
 use super::serve::{PeerConnectionEnd, PeerPortContext};
-use super::{broadcast, exec_session, log, results};
+use super::{broadcast, caller, exec_session, log, results};
 use dc_model::cluster::data::{DATA_REQUEST_KINDS, DataReply, DataRequest};
 use dc_model::codec::DecodeError;
 use dc_model::{Attempt, JobUuid, Restart, SubtaskId};
@@ -147,6 +147,11 @@ fn handle_request(
             Ok(unix_ms) => channel.send(&DataReply::ChangeTime(unix_ms)),
             Err(why) => channel.send(&DataReply::Refused(why)),
         },
+        DataRequest::JobOfConnection { uid, port } if is_node(who) => channel
+            .send(&DataReply::JobOfConnection(caller::job_of_connection(serving.exec.as_ref(), uid, port))),
+        DataRequest::JobOfConnection { .. } => {
+            Err(BlockingConnError::Refused("only nodes may ask for the job of a connection".to_owned()))
+        }
         DataRequest::ReadOutput { job, after } => {
             let output = log::read_held_output(who, job, after, serving);
             channel.send(&output.map_or_else(DataReply::Refused, DataReply::HeldOutput))

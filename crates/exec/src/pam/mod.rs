@@ -92,11 +92,16 @@ fn ask_for_job(config: &DcExecConfig, uid: u32, caller: u32) -> Result<LoginAnsw
     Err(refusal("dcd does not answer on this node; try again later"))
 }
 
-/// The host from which the login comes. The environment has been cleared, but the kernel still shows the one from PAM.
-fn remote_host() -> Vec<u8> {
+/// The host and the port from which the login comes, with a space between them. The environment has been cleared, but
+/// the kernel still shows the one from PAM.
+fn origin() -> Vec<u8> {
     let environment = std::fs::read("/proc/self/environ").unwrap_or_default();
-    let host = environment.split(|byte| *byte == 0).find_map(|entry| entry.strip_prefix(b"PAM_RHOST="));
-    host.unwrap_or_default().to_vec()
+    let value =
+        |prefix: &[u8]| environment.split(|byte| *byte == 0).find_map(|entry| entry.strip_prefix(prefix));
+    let host = value(b"PAM_RHOST=").unwrap_or_default();
+    let connection = value(b"SSH_CONNECTION=").unwrap_or_default();
+    let port = connection.split(|byte| *byte == b' ').nth(1).unwrap_or_default();
+    [host, port].join(&b' ')
 }
 
 fn ask_dcd(path: &Path, uid: u32, caller: u32, deadline: Instant) -> Option<LoginAnswer> {
@@ -105,7 +110,7 @@ fn ask_dcd(path: &Path, uid: u32, caller: u32, deadline: Instant) -> Option<Logi
     connect(stream.as_raw_fd(), &UnixAddr::new(path).ok()?).ok()?;
     // The path is in dcd's directory, and could lead to another service.
     getsockopt(&stream, PeerCredentials).ok().filter(|peer| peer.uid() == caller)?;
-    let question = [&uid.to_le_bytes()[..], &remote_host()].concat();
+    let question = [&uid.to_le_bytes()[..], &origin()].concat();
     send(stream.as_raw_fd(), &question, MsgFlags::MSG_NOSIGNAL).ok()?;
     let (mut bytes, mut length) = ([0; LOGIN_ANSWER_BYTES_MAX], 0);
     loop {

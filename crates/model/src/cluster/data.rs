@@ -51,6 +51,7 @@ pub const DATA_REQUEST_KINDS: &[MessageKindSpec] = &[
     (0xe1, "read output", 64),
     (0xe2, "x11", 64),
     (0xe3, "change time", 8 << 10),
+    (0xe4, "job of connection", 64),
 ];
 
 /// The data message kinds that the accepting node may send.
@@ -70,6 +71,7 @@ pub const DATA_REPLY_KINDS: &[MessageKindSpec] = &[
     (0xbc, "file piece", CHUNK_BYTES_MAX + 64),
     (0xbd, "held output", 2 * CHUNK_BYTES_MAX),
     (0xbe, "change time", 64),
+    (0xbf, "job of connection", 64),
 ];
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -255,6 +257,11 @@ pub enum DataRequest {
         /// The sending node's name; if that node is lost, the copy is forwarded.
         from: String,
     },
+    /// Asks which job of the user `uid` has the TCP connection from this port of the node. Since version 8.
+    JobOfConnection {
+        uid: u32,
+        port: u16,
+    },
     /// Requests the [`DataReply::ChangeTime`] of a file that the user `uid` owns. Since version 8.
     ChangeTime {
         uid: u32,
@@ -324,5 +331,7 @@ pub enum DataReply {
     FilePiece(Option<FilePiece>),
     /// When a file was last written, in milliseconds since 1970; `None` if there is no such file.
     ChangeTime(Option<u64>),
+    /// The job's number, as `SLURM_JOB_ID` has it; `None` if that is unknown.
+    JobOfConnection(Option<u64>),
     HeldOutput(HeldOutput),
 }

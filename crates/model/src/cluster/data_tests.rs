@@ -110,6 +110,14 @@ fn change_times_match_golden_bytes() {
 }
 
 #[test]
+fn jobs_of_connections_match_golden_bytes() {
+    let request = DataRequest::JobOfConnection { uid: 1, port: 2 };
+    let reply = DataReply::JobOfConnection(Some(3));
+    let text = hex_line((request.kind(), request.body())) + &hex_line((reply.kind(), reply.body()));
+    assert_eq!(text, "e4 010000000200\nbf 010300000000000000\n");
+}
+
+#[test]
 fn log_messages_match_golden_bytes() {
     let (requests, replies) = sample_log_messages();
     let mut text: String = requests.iter().map(|m| hex_line((m.kind(), m.body()))).collect();
@@ -132,6 +140,7 @@ fn data_messages_round_trip() {
             vec![PUT_RESULT, DataRequest::X11 { job: JOB }],
             sample_log_messages().0,
             vec![DataRequest::ChangeTime { uid: 1, path: b"/o".to_vec() }],
+            vec![DataRequest::JobOfConnection { uid: 1, port: 2 }],
         ]
         .concat(),
         DATA_REQUEST_KINDS,
@@ -143,7 +152,7 @@ fn data_messages_round_trip() {
             sample_replies(),
             sample_replies_v6(),
             sample_log_messages().1,
-            vec![DataReply::ChangeTime(Some(2))],
+            vec![DataReply::ChangeTime(Some(2)), DataReply::JobOfConnection(Some(3))],
         ]
         .concat(),
         DATA_REPLY_KINDS,

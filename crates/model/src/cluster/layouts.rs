@@ -416,6 +416,7 @@ layouts! { WireFormat;
         0xe1 => ReadOutput { job, after },
         0xe2 => X11 { job },
         0xe3 => ChangeTime { uid, path },
+        0xe4 => JobOfConnection { uid, port },
     }
     struct ResultRequest { subtask, attempt, offset, meta }
     enum DataReply: u8, "message" {
@@ -434,6 +435,7 @@ layouts! { WireFormat;
         0xbc => FilePiece(piece),
         0xbd => HeldOutput(output),
         0xbe => ChangeTime(unix_ms),
+        0xbf => JobOfConnection(number),
     }
     struct SharedFileId { inode, disk }
     struct FilePiece { file, file_bytes, bytes: ChunkBytes }

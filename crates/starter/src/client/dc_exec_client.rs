@@ -166,6 +166,15 @@ impl DcExecClient {
         self.call_for_fd(&request).map(File::from)
     }
 
+    /// Opens the environment of the process of the user `uid` that has the socket with this inode.
+    pub fn open_environment(&self, uid: u32, inode: u64) -> Result<File, DcExecClientError> {
+        let request = DcExecRequest {
+            name: inode.to_string(),
+            ..DcExecRequest::new(DcExecVerb::Environ, uid, [0; 16])
+        };
+        self.call_for_fd(&request).map(File::from)
+    }
+
     /// Sends a signal to the process of a pidfd, as the job's user; SIGKILL also goes to the job's control
     /// group, if there is one.
     ///

@@ -5,6 +5,8 @@ mod groups;
 mod origin;
 
 use super::{NodeStateDir, WorkerMessage};
+use crate::data::caller::CallerLookup;
+use crate::data::nodes::KnownNodes;
 use dc_exec::LoginAnswer;
 use dc_model::cluster::node_jobs::{JobOnNode, NodeJobList};
 use dc_model::slurm::{DC_JOB_ID_VARIABLE, job_id};
@@ -29,10 +31,10 @@ const LOGINS_ASK_INTERVAL: Duration = Duration::from_secs(1);
 const IDLE_ASK_INTERVAL: Duration = Duration::from_secs(5);
 /// How long dc-exec, which only root runs at this socket, may take for its question.
 const QUESTION_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long after a login's arrival the names of nodes are still looked up.
-const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
-/// A question has a user's id and a host's name.
-const QUESTION_BYTES_MAX: usize = 4 + 255;
+/// How long after a login's arrival its origin is still looked up and asked.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
+/// A question has a user's id, a host's name and a port.
+const QUESTION_BYTES_MAX: usize = 4 + 255 + 6;
 
 #[derive(Debug)]
 pub enum LoginEvent {
@@ -48,11 +50,21 @@ pub enum LoginEvent {
 struct WaitingLogin {
     socket: UnixStream,
     uid: u32,
-    /// The name or address of the host from which the login comes, or empty.
+    /// The host and the port from which the login comes, with a space between them. Each may be empty.
     origin: String,
     /// The first question to the scheduler whose answer is newer than this login.
     question: u64,
     arrived: Instant,
+}
+
+impl WaitingLogin {
+    fn choose_job(&self, jobs: Vec<JobOnNode>, callers: CallerLookup) -> Option<JobOnNode> {
+        let (host, port) = self.origin.split_once(' ').unwrap_or_default();
+        let port = port.parse().ok();
+        let uid = self.uid;
+        let ask = move |address: &str| callers.job_at(address, uid, port?);
+        origin::calling_job(jobs, host.to_owned(), ask, self.arrived + LOOKUP_TIMEOUT)
+    }
 }
 
 #[derive(Debug)]
@@ -60,6 +72,7 @@ struct LoginService {
     listener: Option<LocalListener>,
     event_loop: Mailbox<WorkerMessage>,
     groups: LoginGroups,
+    callers: CallerLookup,
     waiting: Vec<WaitingLogin>,
     /// The node's jobs as last heard, oldest first.
     jobs: Vec<JobOnNode>,
@@ -73,6 +86,7 @@ struct LoginService {
 pub(super) fn start_login_service(
     exec: &DcExecClient,
     state: &NodeStateDir,
+    nodes: KnownNodes,
     event_loop: Mailbox<WorkerMessage>,
 ) -> Option<Mailbox<LoginEvent>> {
     let refuses = |error: &dyn std::error::Error| warn!("users cannot log in to their jobs by ssh: {error}");
@@ -90,6 +104,7 @@ pub(super) fn start_login_service(
         listener,
         event_loop,
         groups,
+        callers: CallerLookup::new(nodes, exec.clone()),
         waiting: Vec::new(),
         jobs: Vec::new(),
         host: StarterHost::default(),
@@ -192,7 +207,7 @@ impl LoginService {
         for mut login in std::mem::take(&mut self.waiting) {
             let own: Vec<_> = self.jobs.iter().filter(|job| job.uid == login.uid).cloned().collect();
             if is_due(&login, !own.is_empty()) {
-                let answer = match origin::calling_job(own, login.origin, login.arrived + LOOKUP_TIMEOUT) {
+                let answer = match login.choose_job(own, self.callers.clone()) {
                     Some(job) => self.admit(&job),
                     None => refusal.clone(),
                 };

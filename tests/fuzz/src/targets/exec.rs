@@ -21,7 +21,9 @@ pub fn request(data: &[u8]) {
                 assert!(!request.name.split('/').any(bad));
             }
             DcExecVerb::Bound | DcExecVerb::Protect => assert!(!request.name.contains(['/', '.', '\n'])),
-            DcExecVerb::Sweep => assert!(request.name.bytes().all(|byte| b"0123456789.+".contains(&byte))),
+            DcExecVerb::Sweep | DcExecVerb::Environ => {
+                assert!(request.name.bytes().all(|byte| b"0123456789.+".contains(&byte)))
+            }
             _ => assert!(request.name.is_empty()),
         }
         assert_eq!(request.job_uuid_text().len(), 36);
@@ -46,6 +48,7 @@ pub fn request_seeds() -> Vec<Vec<u8>> {
                 DcExecVerb::Open => request.name = "ckpt/00000001/a000001-s00000000000000000002.ckpt".into(),
                 DcExecVerb::Login => request.name = "0-3;+195:0;dc-a.0.1.script/4096".into(),
                 DcExecVerb::Devices => request.name = "+195:0-195:1".into(),
+                DcExecVerb::Environ => request.name = "4711".into(),
                 DcExecVerb::Read => request.name = "/home/ann/dc-7.out".into(),
                 DcExecVerb::Hook => request.name = "/etc/dc/epilog\nSLURM_JOB_ID=7".into(),
                 DcExecVerb::Bound | DcExecVerb::Protect => request.name = "4096,first".into(),

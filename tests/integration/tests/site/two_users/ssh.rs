@@ -236,6 +236,35 @@ fn login_goes_to_the_job_of_its_origin() {
     assert_eq!(ssh.ssh("ann", "echo $SLURM_JOB_ID").run().assert_status(0).stdout.trim(), id);
 }
 
+#[test]
+fn login_goes_to_the_calling_job_among_jobs_with_the_same_nodes() {
+    let Some(ssh) = SshSite::start("ssh from jobs that share their nodes") else { return };
+    if ssh.site.as_user("ann", "dcinfo").args("-h -o cores").run().stdout.contains("/1\n") {
+        return dc_test_support::skip!("two jobs on a node: there is one core");
+    }
+    let call = r#"until [ -e go ]; do sleep 0.05; done; [ "$(ssh -n n2 'echo $SLURM_JOB_ID')" = ${SLURM_JOB_ID-$DC_JOB_ID} ]"#;
+    let options = "-N 2 -n 2 --mem 200M";
+    for line in [
+        format!("salloc {options} sh -c"),
+        format!("dcbatch -W -a 3 {options} --wrap"),
+        format!("dcrun {options} sh -c"),
+    ] {
+        let older = ssh.site.as_user("ann", "env").args(&line).arg(format!("touch runs; {call}")).start();
+        let files =
+            |name| [0, 1].map(|host| ssh.site.net.host(host).outside_path(format!("/home/ann/{name}")));
+        until("the older job", || files("runs").into_iter().find(|file| file.exists()));
+        let (_newer, id) = ssh.hold("ann", "salloc -N 2 --mem 40M");
+        for file in files("go") {
+            fs::write(file, "").unwrap();
+        }
+        let _ = older.finish().assert_status(0);
+        let _ = ssh.site.as_user("ann", "dccancel").arg(id).run().assert_status(0);
+        for file in [files("go"), files("runs")].concat() {
+            let _ = fs::remove_file(file);
+        }
+    }
+}
+
 /// Operators log in without dcd and without dc-exec, and dc-setup removes exactly its lines.
 fn check_operators_and_removal(ssh: &SshSite) {
     let node = ssh.site.net.host(1);
