@@ -293,3 +293,18 @@ pub fn run_in_container(
         Err(ContainerRunError::Failed(line.trim_start_matches("dc: ").to_owned()))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_keeper_that_was_just_killed_does_not_count_as_running() {
+        let mut keeper = Command::new("cat").stdin(Stdio::piped()).spawn().unwrap();
+        let pid = Pid::from_raw(keeper.id().cast_signed());
+        assert!(keeps_running(pid));
+        keeper.kill().unwrap();
+        assert!(!keeps_running(pid));
+        keeper.wait().unwrap();
+    }
+}
