@@ -210,7 +210,11 @@ fn items_run_stops_like_any_job() {
     place.write_script("worker", r#"while read a; do [ $a != 3 ] || [ -e go ] || sleep 600; echo $a; done"#);
     let limited = place.dcrun("-n 1 -t 1s --spool job --items - ./worker").run_with_stdin(b"1\n2\n3\n4\n");
     limited.assert_status(124).assert_stderr(&["the time limit is reached", "dcrun --resume"]);
-    place.dcrun("--resume job").run().assert_status(125).assert_stderr(&["standard input is not the input"]);
+    place
+        .dcrun("--resume job -t 0")
+        .run()
+        .assert_status(125)
+        .assert_stderr(&["standard input is not the input"]);
     place.write("in", "1\n2\n3\n4\n");
     let running = place.command("sh").arg("-c").arg("exec dcrun --resume job -t 0 <in").start();
     running.wait_for_stdout("2");
