@@ -16,6 +16,11 @@ const CGROUP_CREATION_DELAY: Duration = Duration::from_secs(1);
 /// Maximum number of passes that move newly found processes into the job's cgroup.
 const CGROUP_MIGRATION_ROUNDS_MAX: usize = 64;
 
+fn v2_group_of(pid: Pid) -> Option<String> {
+    let groups = std::fs::read_to_string(format!("/proc/{pid}/cgroup")).ok()?;
+    groups.lines().find(|line| line.starts_with("0::")).map(str::to_owned)
+}
+
 impl JobCgroups {
     /// Schedules the creation of the job's cgroup. Returns whether the user wants it at once instead.
     pub fn schedule_creation(&self, timers: &mut StarterTimers) -> bool {
@@ -42,6 +47,7 @@ impl JobCgroups {
             None => JobCgroup::create(job)?,
         };
         let me = nix::unistd::getpid();
+        let inherited = v2_group_of(me);
         if group.add_process(me).is_err() {
             group.remove();
             return None;
@@ -54,6 +60,10 @@ impl JobCgroups {
                 break;
             }
             for pid in unmoved {
+                // A process that has entered another group, as under systemd-run, would lose that group's limits.
+                if v2_group_of(pid) != inherited {
+                    continue;
+                }
                 // This fails if the process has ended meanwhile.
                 let _ = group.add_process(pid);
             }

@@ -47,6 +47,27 @@ fn oom_killed_rank_is_reported_and_retried() {
     test_dir.assert_no_processes();
 }
 
+/// The starter moves a job's processes into a control group after a second, the rank's children in their order.
+#[test]
+fn a_process_stays_in_the_control_group_that_it_has_entered() {
+    const CANNOT_MAKE_GROUP: &str = "no control group of version 2 can be made here";
+    let test_dir = TestDir::new();
+    let rank = r#"sleep 600 & entered=$!
+        echo $entered >$GROUP/cgroup.procs
+        sleep 600 &
+        while [ "$(grep ^0:: /proc/$!/cgroup)" = "$INHERITED" ]; do sleep 0.05; done
+        grep -cx $entered $GROUP/cgroup.procs; kill $entered $!; wait"#;
+    let script = format!(
+        r#"top=$(findmnt -nfo TARGET -t cgroup2) && GROUP=$(mktemp -d $top/dc-test-XXXXXX) || exec echo {CANNOT_MAKE_GROUP}
+        GROUP=$GROUP INHERITED=$(grep ^0:: /proc/self/cgroup) dcrun -n 1 sh -c '{rank}'; rmdir $GROUP"#
+    );
+    let done = test_dir.command("sh").arg("-c").arg(script).run().assert_status(0);
+    if done.stdout_text().contains(CANNOT_MAKE_GROUP) {
+        return dc_test_support::skip!("{CANNOT_MAKE_GROUP}");
+    }
+    assert_eq!(done.stdout_text(), "1\n", "{done}");
+}
+
 /// The rank is a shell: its command is killed, and the shell exits with 137.
 #[test]
 fn oom_kill_of_script_child_counts_as_oom() {
