@@ -9,7 +9,7 @@ use super::x11::{self, X11Nodes};
 use clap::{CommandFactory, FromArgMatches, Parser};
 use dc_cli::{CliError, print_error_line};
 use dc_client::ALLOCATION_VARIABLE;
-use dc_host::process::syscalls::{PidFd, signal_text};
+use dc_host::process::syscalls::{PidFd, signal_text, unblock_signals_in_child};
 use dc_model::job::CONTAINER_VARIABLE;
 use dc_model::{Outcome, exit};
 use dc_sys::files::escaped;
@@ -18,7 +18,7 @@ use dcrun_commands::batch::options::BatchOptions;
 use dcrun_run::prepare::ProcessEnv;
 use dcrun_run::signals::SignalReceiver;
 use nix::poll::{PollFd, PollFlags, poll};
-use nix::sys::signal::{SigSet, SigmaskHow, Signal, kill};
+use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use std::ffi::OsString;
 use std::io::{IsTerminal, Write};
@@ -199,11 +199,8 @@ fn supervise_command(
     on_end: Option<u8>,
     signals: &SignalReceiver,
 ) -> std::io::Result<ExitStatus> {
-    // Unblock all signals during the spawn: the command would inherit the mask.
-    let blocked = SigSet::empty().thread_swap_mask(SigmaskHow::SIG_SETMASK)?;
-    let child = command.spawn();
-    blocked.thread_set_mask()?;
-    let mut child = child?;
+    unblock_signals_in_child(&mut command);
+    let mut child = command.spawn()?;
     let pid = Pid::from_raw(child.id().cast_signed());
     let end = PidFd::open(pid).ok();
     let send = |signal: u8| Signal::try_from(i32::from(signal)).and_then(|signal| kill(pid, signal));

@@ -74,6 +74,14 @@ pub fn make_session_leader(command: &mut std::process::Command) {
     unsafe { command.pre_exec(lead) };
 }
 
+/// Has a command begin without blocked signals. They stay blocked in this process, which one of them would otherwise kill.
+pub fn unblock_signals_in_child(command: &mut std::process::Command) {
+    use std::os::unix::process::CommandExt;
+    let unblock = || Ok(nix::sys::signal::SigSet::empty().thread_set_mask()?);
+    // SAFETY: between fork and exec the closure makes one system call, and neither allocates nor locks.
+    unsafe { command.pre_exec(unblock) };
+}
+
 fn wait_for_child(target: WaitTarget, flags: libc::c_int) -> nix::Result<Option<(Pid, ProcessTermination)>> {
     let (kind, id) = match target {
         WaitTarget::Any => (libc::P_ALL, 0),
