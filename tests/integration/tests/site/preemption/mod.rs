@@ -9,6 +9,7 @@ mod reruns;
 
 use dc_integration::wait::within;
 use dc_integration::{ClusterSpec, DEADLINE, TestCluster, linked_fixture, mpi_fixture};
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 
@@ -47,21 +48,44 @@ impl PreemptionCluster {
 
     #[track_caller]
     fn wait_for<T>(&self, look: impl FnMut() -> Option<T>) -> T {
-        let story = || self.sh("dcqueue --all; tail -n 20 notes *.out; true") + &self.0.daemon_logs();
+        let story = || self.0.daemon_logs() + &self.sh("dcqueue --all; tail -n 20 *.out notes; true");
         within(DEADLINE, look).unwrap_or_else(|| panic!("it did not happen\n{}", story()))
+    }
+
+    /// The logged lines that start with `word`.
+    fn logged(&self, word: &str) -> Vec<KernelLogLine> {
+        let mut lines = Vec::new();
+        for line in self.read("notes").lines() {
+            let fields: Vec<_> = line.split(' ').collect();
+            if fields[0] == word {
+                lines.push((fields[1].parse().unwrap(), fields[4].parse().unwrap(), fields[5].to_owned()));
+            }
+        }
+        lines
     }
 
     /// Waits for exactly `count` logged lines that start with `word`.
     #[track_caller]
     fn wait_for_logged(&self, word: &str, count: usize) -> Vec<KernelLogLine> {
         self.wait_for(|| {
-            let text = self.read("notes");
-            let lines =
-                text.lines().map(|line| line.split(' ').collect::<Vec<_>>()).filter(|it| it[0] == word);
-            let notes: Vec<_> =
-                lines.map(|it| (it[1].parse().unwrap(), it[4].parse().unwrap(), it[5].to_owned())).collect();
-            (notes.len() == count).then_some(notes)
+            let lines = self.logged(word);
+            (lines.len() == count).then_some(lines)
         })
+    }
+
+    /// The newest checkpoint that all of `ranks` stopped ranks have written. A checkpoint is due once more just before
+    /// the stop signal, so a rank may have saved twice.
+    #[track_caller]
+    fn newest_save(&self, ranks: usize) -> KernelLogLine {
+        let saves = self.logged("saved");
+        let savers: BTreeSet<_> = saves.iter().map(|(subtask, ..)| subtask).collect();
+        assert_eq!(savers.len(), ranks, "{saves:?}");
+        for save in saves.iter().rev() {
+            if saves.iter().filter(|other| other.1 == save.1).count() == ranks {
+                return save.clone();
+            }
+        }
+        panic!("the ranks have no step in common: {saves:?}");
     }
 
     #[track_caller]
@@ -99,8 +123,8 @@ fn preempted_work_resumes_from_requested_checkpoints() {
         let first = site.wait_for_logged("start", 1).remove(0).2;
         site.wait_for_explanation(&job, "queue urgent may preempt it: it saves on request");
         let urgent = site.submit_urgent(&format!("-w {first}"));
-        let (again, saved) =
-            (site.wait_for_logged("start", 2).remove(1), site.wait_for_logged("saved", 1).remove(0));
+        let again = site.wait_for_logged("start", 2).remove(1);
+        let saved = site.newest_save(1);
         assert!(again.1 == saved.1 && saved.1 > 0 && again.2 != first, "{saved:?} {again:?}");
         site.wait_for_explanation(&job, &format!("it was preempted once, by job {urgent}"));
         assert_eq!(site.finish(&job, "state,preemptions,preemptedby"), format!("completed|1|{urgent}"));
@@ -121,8 +145,8 @@ fn preempted_work_resumes_from_requested_checkpoints() {
         let hosts: Vec<_> = site.wait_for_logged("start", 3).into_iter().map(|it| it.2).collect();
         let full = hosts.iter().find(|host| hosts.iter().filter(|it| it == host).count() == 2).unwrap();
         site.submit_urgent(&format!("-w {full}"));
-        let (again, saved) =
-            (site.wait_for_logged("start", 4).remove(3), site.wait_for_logged("saved", 1).remove(0));
+        let again = site.wait_for_logged("start", 4).remove(3);
+        let saved = site.newest_save(1);
         assert!((again.0, again.1) == (saved.0, saved.1) && again.2 != saved.2, "{saved:?} {again:?}");
         let books = site.finish(&job, "state,preemptions");
         assert!(books.lines().all(|it| it.starts_with("completed|")) && books.contains("|1"), "{books}");
@@ -185,10 +209,10 @@ fn preempted_mpi_job_saves_a_checkpoint_set_and_resumes() {
     let job = site.sh("dcrun --detach --restarts 0 -n 4 ./kernel");
     site.wait_for_logged("start", 4);
     let urgent = site.submit_urgent("-w n1");
-    let step = site.wait_for_logged("saved", 4)[0].1;
     site.wait_for_explanation(&job, "waits for 4 cores at once");
     site.sh(&format!("dccancel {urgent}"));
     let starts = site.wait_for_logged("start", 8);
+    let step = site.newest_save(4).1;
     assert!(step > 0 && starts[4..].iter().all(|it| it.1 == step), "{step} {starts:?}");
     assert_eq!(site.finish(&job, "state,preemptions"), "completed|1");
     assert!(site.read(&format!("dc-{job}.out")).contains(&format!("was preempted by job {urgent}")));

@@ -19,7 +19,6 @@ fn jobs_that_save_leave_a_drained_node_ahead_of_the_queue() {
     let answer = site.sh("dcctl drain --move n1");
     assert!(answer.contains(&format!("job {stays} stays: it is not known to save")), "{answer}");
     assert!(answer.contains(&format!("1 subtask of job {moves} s")), "{answer}");
-    let saved = site.wait_for_logged("saved", 1).remove(0);
     site.wait_for_explanation(&moves, "it is ahead of the queue");
     site.0.restart_dcsched();
     site.wait_for_explanation(&moves, "it is ahead of the queue");
@@ -27,6 +26,7 @@ fn jobs_that_save_leave_a_drained_node_ahead_of_the_queue() {
 
     site.sh(&format!("dccancel {blocker}"));
     let again = site.wait_for_logged("start", 2).remove(1);
+    let saved = site.newest_save(1);
     assert!(again.1 == saved.1 && saved.1 > 0 && again.2 != first, "{saved:?} {again:?}");
     site.wait_for_explanation(&older, "waits for 1 node with 2 free cores");
     assert_eq!(site.finish(&format!("{stays},{moves}"), "state,preemptions"), "completed|0\ncompleted|0");
@@ -37,8 +37,8 @@ fn jobs_that_save_leave_a_drained_node_ahead_of_the_queue() {
     let job = site.sh("dcbatch --parsable --requeue --wrap 'dcrun --continue state -n 1 ./kernel'");
     let first = site.wait_for_logged("start", 1).remove(0).2;
     site.sh(&format!("dcctl drain --move {first}"));
-    let (again, saved) =
-        (site.wait_for_logged("start", 2).remove(1), site.wait_for_logged("saved", 1).remove(0));
+    let again = site.wait_for_logged("start", 2).remove(1);
+    let saved = site.newest_save(1);
     assert!(again.1 == saved.1 && saved.1 > 0 && again.2 != first, "{saved:?} {again:?}");
     assert_eq!(site.finish(&job, "state"), "completed");
     assert!(site.read(&format!("dc-{job}.out")).contains("has saved and leaves a drained node"));
@@ -55,10 +55,10 @@ fn job_with_time_min_saves_at_the_end_of_a_gap_and_continues() {
          ./sbatch --parsable --tim 60 --time-min 0:04 -o out --open-mode append --wrap ./kernel"
     ));
     let [first, wide, job] = jobs.lines().collect::<Vec<_>>()[..] else { panic!("{jobs}") };
-    let saved = site.wait_for_logged("saved", 1).remove(0);
     site.wait_for_explanation(job, "it has moved once");
     site.sh(&format!("dccancel {wide}; dccancel {first}; true"));
     let again = site.wait_for_logged("start", 2).remove(1);
+    let saved = site.newest_save(1);
     assert!(again.1 == saved.1 && saved.1 > 0, "{saved:?} {again:?}");
     let limit = site.sh(&format!("./squeue -h -j {job} -o %l"));
     assert!(limit.starts_with("59:5"), "{limit}");

@@ -356,7 +356,7 @@ fn a_step_that_exits_early_at_scancels_signal_runs_again() {
         ("-a 1", "--skip-if-done", "-s USR1"),
         ("", "--checkpoint-files saved", "-f -s TERM"),
     ] {
-        let script = format!("trap : TERM; dcrun {step_options} -n 1 ./saver; {REQUEUE_ONCE}");
+        let script = format!("trap : TERM; dcrun {step_options} -n 1 ./saver; trap - TERM; {REQUEUE_ONCE}");
         let job = sbatch(&site, options, &script);
         wait_for_lines(&site, "notes", 1);
         site.run_line(&format!("{} {signal} {job}", site.0.path("bin/scancel").display()));
