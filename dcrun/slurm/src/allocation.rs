@@ -26,15 +26,18 @@ use dcrun_commands::batch::script::BatchScript;
 use dcrun_commands::batch::tmp_disk;
 use dcrun_commands::{SchedulerArgs, filter};
 use dcrun_run::prepare::ProcessEnv;
-use dcrun_run::signals::SignalReceiver;
+use dcrun_run::signals::{SignalReceiver, with_signals_unblocked};
 use nix::libc::{SIGTERM, SIGURG, SIGWINCH};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use std::ffi::OsString;
 use std::os::fd::{AsFd, BorrowedFd};
 use std::sync::Arc;
+use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
 const SIGNAL_RETRY_INTERVAL: Duration = Duration::from_millis(50);
+/// How long the release of an allocation holds signals back.
+const SIGNAL_DELAY: Duration = Duration::from_secs(2);
 /// How long a job may wait for cores before the user is told that it is queued.
 const QUEUED_NOTICE_DELAY: Duration = Duration::from_secs(1);
 /// Environment variables that describe a batch script's own process. Commands that run in the allocation but outside
@@ -416,13 +419,28 @@ impl HeldAllocation {
 
     /// Has the job booked as cancelled. If that fails, [`Self::release`] still ends it.
     pub(crate) fn cancel(&self) {
-        let _ = dcrun_run::signals::with_signals_unblocked(|| cancel_job(&self.target, self.id));
+        let _ = with_signals_delayed(|| cancel_job(&self.target, self.id));
     }
 
     /// Ends the placeholder job, and waits until it has ended.
     pub(crate) fn release(self, outcome: Outcome) {
         self.outcome_mailbox.push(outcome);
-        let _ = dcrun_run::signals::with_signals_unblocked(|| self.thread.join());
+        let _ = with_signals_delayed(|| self.thread.join());
+    }
+}
+
+/// Waits for the scheduler to end an allocation. A signal must not end the process before the request is sent, since
+/// the cores would stay allocated. It takes effect after [`SIGNAL_DELAY`], in case the scheduler does not answer.
+fn with_signals_delayed<T>(wait: impl FnOnce() -> T) -> T {
+    let (_waiting, end_of_wait) = mpsc::channel::<()>();
+    let timer = std::thread::Builder::new().spawn(move || {
+        if end_of_wait.recv_timeout(SIGNAL_DELAY) == Err(RecvTimeoutError::Timeout) {
+            let _ = with_signals_unblocked(|| end_of_wait.recv());
+        }
+    });
+    match timer {
+        Ok(_) => wait(),
+        Err(_) => with_signals_unblocked(wait),
     }
 }
 

@@ -190,6 +190,20 @@ fn srun_and_salloc_end_at_a_signal_during_their_submission() {
 }
 
 #[test]
+fn repeated_signals_do_not_keep_salloc_from_releasing_its_allocation() {
+    let commands = r#"
+        for round in 1 2 3 4 5; do
+            salloc -Q sh -c 'touch up; exec sleep 600' 2>/dev/null &
+            after up; rm up
+            while kill $! 2>/dev/null; do :; done
+            timeout 20 sh -c 'while [ "$(squeue -h)" ]; do sleep 0.1; done' || break
+        done
+        squeue -h | wc -l
+    "#;
+    assert_lines(&run_in_login_shell(&OneHostCluster::start(), "", commands), "0");
+}
+
+#[test]
 fn a_step_that_never_ran_names_its_job() {
     let job = r#"
         srun sh -c 'touch up; exec sleep 600' 2>/dev/null & after up
