@@ -119,6 +119,13 @@ pub fn peak_kib(pid: i32) -> Option<u64> {
     status_field(pid, "VmHWM:")?.strip_suffix(" kB")?.parse().ok()
 }
 
+/// A process's peak resident memory without its mapped files, in KiB. A debug build of dcrun alone maps 40 MiB.
+#[must_use]
+pub fn peak_data_kib(pid: i32) -> Option<u64> {
+    let files_kib: u64 = status_field(pid, "RssFile:")?.strip_suffix(" kB")?.parse().ok()?;
+    Some(peak_kib(pid)?.saturating_sub(files_kib))
+}
+
 /// Sends a signal; false if there is no such process.
 pub fn signal(pid: i32, signal: Signal) -> bool {
     assert!(pid > 1, "a process of a test, not {pid}");

@@ -179,9 +179,9 @@ fn long_subtask_list_uses_bounded_memory() {
     let script = r#"echo start >>"$NOTES"; exec sleep 1000"#;
     let run = test_dir.dcrun("-n 1 --spool job --subtasks list").shell_kernel(script).start();
     let _ = test_dir.wait_for_logged("start", 1);
-    let peak = process::peak_kib(run.pid()).unwrap();
+    let peak = process::peak_data_kib(run.pid()).unwrap();
     run.kill();
-    assert!(peak < 40 * 1024 + 4 * list.len() as u64 / 1024, "{peak} KiB for a list of {} bytes", list.len());
+    assert!(peak < 8 * 1024 + 4 * list.len() as u64 / 1024, "{peak} KiB for a list of {} bytes", list.len());
 }
 
 /// A resume reads the array in the same way as the start, and detects changes.

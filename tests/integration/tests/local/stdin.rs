@@ -155,14 +155,14 @@ fn rank_that_ignores_stdin_delays_no_other() {
 #[test]
 fn long_stdin_uses_bounded_memory() {
     let test_dir = TestDir::new();
-    let command = "head -c 400000000 /dev/zero | dcrun -q -n 1 sh -c 'wc -c; echo start >>\"$NOTES\"; until [ -e go ]; do sleep 0.01; done'";
+    let command = "head -c 100000000 /dev/zero | dcrun -q -n 1 sh -c 'wc -c; echo start >>\"$NOTES\"; until [ -e go ]; do sleep 0.01; done'";
     let run = test_dir.command("sh").arg("-c").arg(command).env("DC_STDIN_KEEP", "4M").start();
-    run.wait_for_stdout("400000000");
+    run.wait_for_stdout("100000000");
     let dcrun = process::children(run.pid()).into_iter().find(|child| child.name == "dcrun").unwrap();
-    let peak = process::peak_kib(dcrun.pid).unwrap();
+    let peak = process::peak_data_kib(dcrun.pid).unwrap();
     test_dir.write("go", "");
     run.finish().assert_status(0);
-    assert!(peak < 64 << 10, "{peak} KiB");
+    assert!(peak < 32 << 10, "{peak} KiB");
 }
 
 #[test]
