@@ -13,7 +13,7 @@ from dataclasses import asdict, replace
 from pathlib import Path
 from typing import Optional
 
-from differences import is_plain_srun_refused, job_differences, may_be_refused, may_differ_in_size
+from differences import do_tasks_follow_gpus, is_plain_srun_refused, job_differences, may_be_refused, may_differ_in_size
 from generate import NODES, Request, random_request, words
 from meaning import broken, job_promises, task_promises
 from observe import NEVER_STARTS, JobResult, Variables, run_request
@@ -91,7 +91,7 @@ def check_request(request: Request, slurm: Optional[JobResult], threads: int) ->
         faults += broken_promises(request, dc, threads) if dc else []
     if not dc:
         return "refused by dc", [why] * (why == NEVER_STARTS or not may_be_refused(request.header))
-    if dc["nodes"] == slurm["nodes"]:
+    if dc["nodes"] == slurm["nodes"] and not do_tasks_follow_gpus(request.header, slurm, dc):
         return "compared in full", faults + list(job_differences(request, slurm, dc))
     if set(dc["nodes"]) == set(slurm["nodes"]) and totals(dc) != totals(slurm) and not may_differ_in_size(request.header, threads):
         faults.append(f"it holds {dc['nodes']}, and under Slurm {slurm['nodes']}")

@@ -4,7 +4,7 @@ from collections import Counter
 from collections.abc import Iterator
 
 from generate import Options, Request, words
-from meaning import broken, count, gpus_of, task_promises, tasks_by_node
+from meaning import CORES, broken, count, gpus_of, task_promises, tasks_by_node
 from observe import JobResult, Variables
 
 GPU_OPTIONS = {"gres", "gpus", "gpus-per-node", "gpus-per-task"}
@@ -80,6 +80,10 @@ def step_differences(header: Options, step: Options, slurm: list[Variables], dc:
     excused = excused | {f"SLURM_{name.upper().replace('-', '_')}" for name in ("gpus-per-task", "ntasks-per-node") if name in step}
     if inherits_cpus and {"exact", "exclusive"} & set(step) or "overcommit" in header:
         excused.add("SLURM_CPUS_ON_NODE")
+    is_exact = bool({"exact", "exclusive", "cpus-per-task"} & set(step))
+    if is_exact and any(len(own) == CORES[name] for name, own in tasks_by_node(slurm).items()):
+        # Slurm gives a step all threads of a node on which it has as many tasks as there are cores.
+        excused.add("SLURM_CPUS_ON_NODE")
     if len(dc) == len(tasks_by_node(dc)):
         excused.add("SLURM_DISTRIBUTION")
     is_total_divided = "gpus" in {**header, **step} and len(gpus_of(dc)) >= len(gpus_of(slurm)) and dc[0]["SLURM_JOB_NUM_NODES"] != "1"
@@ -87,6 +91,14 @@ def step_differences(header: Options, step: Options, slurm: list[Variables], dc:
     if is_total_divided or not gpus_of(slurm) and ("exclusive" in header or ":" in header.get("gpus-per-task", "")):
         excused |= GPU_VARIABLES
     yield from sorted({line for pair in zip(slurm, dc) for line in variable_differences(*pair, excused)})
+
+
+def do_tasks_follow_gpus(header: Options, slurm: JobResult, dc: JobResult) -> bool:
+    """Whether dc's tasks are on other nodes than Slurm's, because dc divides them as it divides the GPUs of --gpus."""
+    if not {"ntasks", "gpus"} <= set(header) or slurm["script"]["SLURM_TASKS_PER_NODE"] == dc["script"]["SLURM_TASKS_PER_NODE"]:
+        return False
+    nodes = tasks_by_node(dc["steps"][0]["tasks"]).values()
+    return all(len(own) >= count(header, "ntasks") * len(gpus_of(own)) // count(header, "gpus") for own in nodes)
 
 
 def job_differences(request: Request, slurm: JobResult, dc: JobResult) -> Iterator[str]:

@@ -82,7 +82,11 @@ def job_promises(header: Options, job: JobResult, threads: int) -> Promises:
         if "DC_CPUS" in own[0] and not {"overcommit", "hint"} & set(header):
             yield "tasks divide all CPUs", all(len(bound_cpus(task)) >= cpus // len(own) for task in own)
         yield "whole nodes", "exclusive" not in header or cpus == CORES[name] * threads
-        least = max(count(header, "mem"), of_tasks * count(header, "mem-per-cpu"), gpus * count(header, "mem-per-gpu"))
+        of_gpus = gpus * count(header, "mem-per-gpu")
+        if "exclusive" in header:
+            # A whole node may have more GPUs than the job has asked for.
+            of_gpus = min(of_gpus, MEMORY_MIB[name])
+        least = max(count(header, "mem"), of_tasks * count(header, "mem-per-cpu"), of_gpus)
         yield "memory on a node", (MEMORY_MIB[name] if header.get("mem") == "0" else least) <= memory <= MEMORY_MIB[name]
 
 
