@@ -208,6 +208,16 @@ impl TestCluster {
         self.start_dcd(index);
     }
 
+    /// Restarts a host's dcd with the fake clock of [`Self::clock`].
+    pub fn restart_dcd_with_fake_clock(&mut self, index: usize) {
+        stop_daemon(self.dcd(index));
+        let mut dcd = self.command(index, "dcd").args(self.spec.dcd_args);
+        for (name, value) in self.clock(index).env() {
+            dcd = dcd.env(name, value);
+        }
+        self.dcds[index] = Some(dcd.start());
+    }
+
     /// Kills dcsched alone with SIGKILL.
     pub fn kill_dcsched(&mut self) {
         self.dcsched.take().expect("a dcsched").kill();

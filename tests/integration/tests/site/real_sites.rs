@@ -68,15 +68,14 @@ fn an_mpi_job_that_lost_a_node_is_requeued() {
     else {
         return;
     };
-    slurm.write_script(
-        "job",
-        "exec dcrun --continue a.job --requeue --mpi=native -n 4 sh -c 'echo >>began; sleep 600'",
-    );
-    let job = slurm.submit("-N2 -n4 --no-kill --requeue -o out job");
+    // An MPI job without a checkpoint would fail, since it may have written files.
+    slurm.write_script("kernel", "echo | dcspool save --step 1; echo >>began; sleep 600");
+    slurm.write_script("job", "exec dcrun --continue a.job --requeue --mpi=native -n 4 ./kernel");
+    let job = slurm.submit("-N2 -n4 --no-kill --requeue -o job.out job");
     slurm.retry_until_ok("test $(wc -l <began) = 4");
     slurm.net.host(2).power_off();
     slurm.run("scontrol update NodeName=n3 State=DOWN Reason=off");
-    slurm.retry_until_ok("grep 'cannot run without n3' out");
+    slurm.retry_until_ok("grep 'cannot run without n3' job.out");
     slurm.retry_until_ok(&format!("squeue -h -j {job} -t PD | grep -q ."));
     println!("trust: an MPI job that lost a node: 1 job");
 }

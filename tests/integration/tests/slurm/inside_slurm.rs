@@ -125,6 +125,8 @@ fn with_gpus_and_prolog() -> Option<SlurmCluster> {
 fn dcrun_uses_what_the_header_asks_for_or_says_why_not() {
     let Some(slurm) = with_gpus_and_prolog() else { return };
     let said = |header: &str, script: &str| {
+        // Slurm would choose other nodes while the job before is completing.
+        slurm.retry_until_ok("test -z \"$(squeue -h)\"");
         let ended = slurm.sh(&format!("salloc -Q {header} bash -c '{script}' 2>&1")).run();
         (ended.stdout, ended.code)
     };

@@ -109,9 +109,8 @@ fn a_real_prometheus_fires_each_rule_once() {
     }
     let tables = "[alarms]\ncommand = \"false\"\nhold = \"0s\"\n".to_owned();
     let plan = ClusterSpec::with_heads(3, 1).lease_ms(10_000).disk(3, 300 << 20).disk(4, 300 << 20);
-    let Some(mut heads) =
-        FailoverCluster::start(what, ClusterSpec { scheduler: METRICS.to_owned(), tables, ..plan })
-    else {
+    let plan = ClusterSpec { scheduler: METRICS.to_owned(), tables, has_wrong_clocks: true, ..plan };
+    let Some(mut heads) = FailoverCluster::start(what, plan) else {
         return;
     };
     let proxy = format!("-l 0.0.0.0:9770 {PROXY} 127.0.0.1:9771");
@@ -130,6 +129,12 @@ fn a_real_prometheus_fires_each_rule_once() {
     };
     fire(&heads, "DcBackupOld DcEtcdLogLarge DcEtcdSpace");
 
+    heads.restart_dcd_with_fake_clock(5);
+    heads.clock(5).set_offset(7200);
+    heads.clock(2).set_offset(-7200);
+    fire(&heads, "DcNodeClockWrong DcClockWrong");
+    heads.clock(2).set_offset(0);
+
     heads.command(0, "dcctl").args("drain n6").run().assert_status(0);
     heads.command(0, "dcbatch").args("-w n6 --wrap true").run().assert_status(0);
     heads.host(6).power_off();
@@ -145,7 +150,7 @@ fn a_real_prometheus_fires_each_rule_once() {
         "alertname=~\"DcNode.*|DcIdleCores|DcBackupOld|DcSchedulerDiskFull|DcNewLeader|DcStandbyLags\"";
     let by_changes =
         |test: &str| alerts(&heads, &format!("changes(ALERTS_FOR_STATE{{{lasting}}}[1h]) {test}"));
-    assert_eq!((by_changes("== 0").len(), by_changes("> 0")), (8, BTreeSet::new()));
+    assert_eq!((by_changes("== 0").len(), by_changes("> 0")), (9, BTreeSet::new()));
 
     heads.etcd.kill(1);
     heads.etcd.kill(2);

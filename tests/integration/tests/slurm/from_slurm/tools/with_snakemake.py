@@ -43,6 +43,8 @@ run = snakemake("hangs", minutes=1)
 said = run.communicate()[0]
 shown("time-out", run.returncode == 1 and "'TIMEOUT'" in said, said)
 
+# A shell's background job ignores SIGINT, and Snakemake would inherit that.
+signal.signal(signal.SIGINT, signal.default_int_handler)
 Path("runs").unlink()
 run = snakemake("hangs")
 until("the rule's start", Path("runs").exists)
