@@ -30,7 +30,7 @@ pub struct NodeHostFacts {
 #[error("cannot read {BOOT_ID_PATH}: {0}; see that /proc is mounted")]
 pub struct BootIdError(String);
 
-const BOOT_ID_PATH: &str = "/proc/sys/kernel/random/boot_id";
+pub(super) const BOOT_ID_PATH: &str = "/proc/sys/kernel/random/boot_id";
 
 impl NodeHostFacts {
     /// Collects the facts of this host.

@@ -8,6 +8,7 @@ pub mod agent;
 mod backoff;
 mod checkpoint_fetch;
 mod checks;
+mod closed_starters;
 pub mod ephemeral;
 mod error;
 mod event_loop;
@@ -268,10 +269,12 @@ impl NodeDaemon {
                     let has_number =
                         job_setup::read_starter_number(&job_dir, &system.state.starter_numbers_dir())
                             .is_some();
-                    if has_number || !ends.is_empty() {
+                    let closed =
+                        closed_starters::ClosedMarker::of_job(&system.state.starter_numbers_dir(), job);
+                    if !closed.is_set() && (has_number || !ends.is_empty()) {
                         InheritedStarter::Absent(ends)
                     } else {
-                        InheritedStarter::NeverStarted
+                        InheritedStarter::Unused
                     }
                 }
                 StarterLiveness::Alive => InheritedStarter::Alive {

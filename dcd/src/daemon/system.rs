@@ -1,6 +1,7 @@
 //! Carries out the agent's decisions with this node's sockets, files and worker threads.
 
 use super::agent::{AgentHost, JobOpenRefusal, StarterChannel, StarterCleanup};
+use super::closed_starters::ClosedMarker;
 use super::logins::LoginEvent;
 use super::{NodeSystem, WorkerMessage, clock, facts, job_files, job_setup};
 use dc_model::cluster::files::JobFile;
@@ -174,6 +175,7 @@ impl AgentHost for NodeSystem {
         if self.streams.is_attached(uuid) {
             self.create_reader_marker(uuid);
         }
+        ClosedMarker::of_job(&self.state.starter_numbers_dir(), uuid).clear();
         let exe = self.starter.clone();
         let by = self.exec.as_ref().map(|exec| (exec, open.uid));
         let job_dir = NodeJobDir::new(uuid, self.state.job_dir(uuid), by);
@@ -311,6 +313,12 @@ impl AgentHost for NodeSystem {
 
     fn on_close(&mut self, job: JobUuid, remove: bool) {
         self.deferred_launches.drop_job(job);
+        let marker = ClosedMarker::of_job(&self.state.starter_numbers_dir(), job);
+        if remove {
+            marker.clear();
+        } else if self.state.job_dir(job).exists() {
+            marker.set();
+        }
         self.copies.on_closed(job, remove);
         self.notify_logins(LoginEvent::JobsChanged);
     }

@@ -194,7 +194,7 @@ impl ClusterSimulation {
                     attempts: None,
                 },
                 false if directory.has_leftovers => InheritedStarter::Dead,
-                false if directory.starter_number == 0 => InheritedStarter::NeverStarted,
+                false if directory.starter_number == 0 => InheritedStarter::Unused,
                 false => InheritedStarter::Absent(directory.load_ends(clock)),
             };
             agent.recover_job(machine, job_dir, starter, clock);

@@ -50,8 +50,8 @@ enum SchedulerLinkState {
 pub enum InheritedStarter {
     /// No starter is running; an earlier one saved these attempt-end reports.
     Absent(Vec<FromStarter>),
-    /// The earlier dcd died between making the directory and starting the starter.
-    NeverStarted,
+    /// No starter has run in the directory, or the scheduler has closed the last one.
+    Unused,
     Alive {
         number: Option<u64>,
         /// A client command was attached to the job's standard streams.
@@ -110,7 +110,7 @@ impl<H: AgentHost> NodeAgent<H> {
             InheritedStarter::Absent(ends) => {
                 drop(self.leftovers.insert(job, LeftoverJob { ends, since_ns: now, is_unused: false }))
             }
-            InheritedStarter::NeverStarted => {
+            InheritedStarter::Unused => {
                 self.leftovers.insert(job, LeftoverJob::unused(now));
             }
             InheritedStarter::Alive { number, had_reader, attempts } => {

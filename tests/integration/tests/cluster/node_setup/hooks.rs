@@ -366,6 +366,22 @@ fn a_restart_of_dcd_repeats_no_prolog() {
     }
 }
 
+/// The new dcd finds the directory of the first task's starter, which has ended.
+#[test]
+fn a_restart_of_dcd_in_the_prolog_of_a_later_task_fails_no_task() {
+    let mut cluster = OneHostCluster::without_nodes();
+    let prolog = "echo prolog >>notes; until [ $SLURM_ARRAY_TASK_ID = 1 -o -e go ]; do sleep 0.05; done";
+    let lines = hook(&cluster, "prolog", prolog);
+    add_node(&mut cluster, "n1", &lines);
+    assert_eq!(sbatch(&cluster, "-a 1-2 --exclusive --no-requeue", "echo task >>notes"), Some(0));
+    wait_for_notes(&cluster, 3);
+    cluster.kill("dcd");
+    cluster.spawn("dcd", &["--name", "n1"]);
+    fs::write(cluster.path("go"), "").unwrap();
+    assert_eq!(cluster.run_captured("dcctl", &["wait", "1"]).0, 0);
+    assert_eq!(read(&cluster, "notes"), "prolog\ntask\nprolog\ntask\n");
+}
+
 #[test]
 fn a_task_that_is_suspended_in_its_prolog_stays_so_across_a_restart() {
     let mut cluster = with_job_in_prolog("-a 1");
