@@ -373,9 +373,13 @@ fn open_for_writing(name: &[u8], truncate: bool) -> Result<OwnedFd, StreamFileEr
     dc_sys::files::open_after_lease(|| open(path_from_bytes(name), flags, mode)).map_err(failed)
 }
 
-/// Makes writes blocking, as programs expect.
+/// Makes writes blocking, as programs expect, and marks the descriptor as the job's log.
 fn set_blocking(fd: &OwnedFd, name: &[u8]) -> Result<(), StreamFileError> {
-    let set = fcntl(fd, FcntlArg::F_SETFL(OFlag::O_APPEND));
+    // Only the file's owner may set the mark.
+    let mut set = fcntl(fd, FcntlArg::F_SETFL(OFlag::O_APPEND | dc_sys::files::JOB_LOG_MARK));
+    if set.is_err() {
+        set = fcntl(fd, FcntlArg::F_SETFL(OFlag::O_APPEND));
+    }
     set.map(drop).map_err(|errno| StreamFileError::new("open", name, errno))
 }
 

@@ -131,8 +131,7 @@ pub(super) fn open_streams(
         };
         let (pipe, peer_end) = pipe2(OFlag::O_CLOEXEC)?;
         if matches!(target, DrainTarget::File(..)) {
-            // An srun tells its script's log from a pipe of data by this flag.
-            fcntl(&peer_end, FcntlArg::F_SETFL(OFlag::O_APPEND))?;
+            fcntl(&peer_end, FcntlArg::F_SETFL(dc_sys::files::JOB_LOG_MARK))?;
         }
         drains.start(
             key,

@@ -34,5 +34,9 @@ pub use space::{BackgroundSampler, disk_used_percent};
 /// Prefix of the names of unfinished files. They are never read; a crash may leave some.
 pub const TMP_PREFIX: &str = ".tmp-";
 
+/// The flag by which srun tells the descriptor of a job's log from a redirection. No shell sets it, and it does not
+/// affect writes.
+pub const JOB_LOG_MARK: nix::fcntl::OFlag = nix::fcntl::OFlag::O_NOATIME;
+
 #[cfg(test)]
 mod tests;

@@ -42,13 +42,21 @@ pub fn find_task_program(name: &OsString, cwd: &Path, at: &ProcessEnv) -> PathBu
     kernel::find_executable(name, at.var("PATH"), cwd).unwrap_or_else(|_| cwd.join(name))
 }
 
-/// Whether standard output is a pipe or a file of its own. A log is appended to, or has standard error too.
+/// Whether standard output is a pipe or a file of its own. A log is the job's output file, or has standard error too.
 fn is_output_data() -> bool {
     let Ok(output) = fstat(io::stdout()) else { return false };
     let Ok(flags) = fcntl(io::stdout(), FcntlArg::F_GETFL) else { return false };
     let has_errors = matches!(fstat(io::stderr()), Ok(errors) if errors.st_ino == output.st_ino);
-    let is_appended = OFlag::from_bits_truncate(flags).contains(OFlag::O_APPEND);
-    !has_errors && !is_appended && !io::stdout().is_terminal()
+    let is_job_log = OFlag::from_bits_truncate(flags).contains(dc_sys::files::JOB_LOG_MARK);
+    !has_errors && !is_job_log && !io::stdout().is_terminal()
+}
+
+/// The terminal of the tasks has no keys, so a pager would drop all output after its first page.
+fn disable_pagers(vars: &mut Vec<(OsString, OsString)>) {
+    for name in ["PAGER", "GIT_PAGER"] {
+        vars.retain(|(other, _)| other != name);
+        vars.push((name.into(), "cat".into()));
+    }
 }
 
 /// # Errors
@@ -58,10 +66,13 @@ pub fn prepare_step(
     run_options: &RunOptions,
     at: &ProcessEnv,
 ) -> Result<PreparedClusterJob, JobSetupError> {
-    let SrunStepRequest { name, argv, cwd, vars, limits, mut options, nodes, has_mpi_option } = step;
+    let SrunStepRequest { name, argv, cwd, mut vars, limits, mut options, nodes, has_mpi_option } = step;
     let path =
         if options.has_container { PathBuf::from(&argv[0]) } else { find_task_program(&argv[0], &cwd, at) };
     options.node.output_is_data = !run_options.unbuffered && is_output_data();
+    if !options.node.output_is_data && !crate::pty::is_pty_enabled() {
+        disable_pagers(&mut vars);
+    }
     let without_pmix =
         MpiLauncher { family: MpiFamily::Pmi, path: PathBuf::new(), timeout: mpi::parse_mpi_timeout(None)? };
     let (launcher, is_mpi) = match options.node.mpi {

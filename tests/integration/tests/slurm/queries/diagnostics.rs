@@ -304,5 +304,7 @@ fn tasks_see_a_terminal_unless_their_output_is_piped_or_redirected() {
     let site = start();
     site.assert_output("mkdir two; touch two/a two/b; srun ls two | wc -l", "2\n");
     site.assert_output("echo text | srun gzip >packed; gunzip <packed", "text\n");
+    site.assert_output("sbatch -QW --wrap 'srun ls two >>list'; srun ls two >>list; wc -l <list", "4\n");
+    site.assert_output("PAGER=less sbatch -QW -o pager --wrap 'srun printenv PAGER'; cat pager", "cat\n");
     site.assert_output("srun -u test -t 1 >out && sbatch -QW -e errors --wrap 'srun test -t 1'", "");
 }
