@@ -5,10 +5,11 @@ use super::table::{ListRow, SubtaskListBuilder};
 use super::{ListLineError, SubtaskList, SubtaskListError, SubtaskListOptions};
 use serde::de::{Deserialize, Deserializer, MapAccess, Visitor};
 use serde_json::Value;
+use serde_json::value::RawValue;
 use std::fmt;
 
 /// The keys and values of an object, in their order.
-struct OrderedJsonObject(Vec<(String, Value)>);
+struct OrderedJsonObject(Vec<(String, Box<RawValue>)>);
 
 impl<'de> Deserialize<'de> for OrderedJsonObject {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
@@ -80,6 +81,21 @@ fn json_error(column: usize, why: impl Into<String>) -> ListLineError {
     ListLineError::InvalidJson { column, why: why.into() }
 }
 
+fn syntax_error(error: serde_json::Error) -> ListLineError {
+    let message = error.to_string();
+    let why = message.split(" at line ").next().unwrap_or_default();
+    json_error(error.column(), format!("invalid JSON: {}", why.escape_debug()))
+}
+
+/// Parses a value. A whole number stays text, because one of more than 64 bits would be rounded.
+fn parse_value(raw: &RawValue) -> Result<Value, ListLineError> {
+    let text = raw.get();
+    if text.bytes().all(|byte| byte.is_ascii_digit() || byte == b'-') {
+        return Ok(Value::String(text.to_owned()));
+    }
+    serde_json::from_str(text).map_err(syntax_error)
+}
+
 /// Adds one JSON object to the list as a row. `all` is the whole input, passed with the first object only.
 fn add_object(
     table: &mut SubtaskListBuilder<'_>,
@@ -87,11 +103,7 @@ fn add_object(
     line: u64,
     all: Option<&[u8]>,
 ) -> Result<(), ListLineError> {
-    let OrderedJsonObject(pairs) = serde_json::from_slice(object).map_err(|error| {
-        let message = error.to_string();
-        let why = message.split(" at line ").next().unwrap_or_default();
-        json_error(error.column(), format!("invalid JSON: {}", why.escape_debug()))
-    })?;
+    let OrderedJsonObject(pairs) = serde_json::from_slice(object).map_err(syntax_error)?;
     let keys: Vec<&[u8]> = pairs.iter().map(|(key, _)| key.as_bytes()).collect();
     if let Some(all) = all {
         // Later objects may have dc's optional keys even if the first one does not.
@@ -106,12 +118,13 @@ fn add_object(
     for (key, value) in pairs {
         let at = table.column_index(key.as_bytes());
         let at = at.ok_or_else(|| ListLineError::UnexpectedKey { column: key.escape_debug().to_string() })?;
-        let text = match value {
+        let text = match parse_value(&value)? {
             Value::Null => String::new(),
             Value::String(text) => text,
             Value::Number(number) => number.to_string(),
             Value::Bool(value) => value.to_string(),
-            Value::Array(items) if key.eq_ignore_ascii_case("args") => {
+            Value::Array(_) if key.eq_ignore_ascii_case("args") => {
+                let items: Vec<&RawValue> = serde_json::from_str(value.get()).map_err(syntax_error)?;
                 args = Some(
                     items.into_iter().map(|item| json_to_argument(&key, item)).collect::<Result<_, _>>()?,
                 );
@@ -133,8 +146,8 @@ fn add_object(
 }
 
 /// Converts a JSON value to an argument.
-fn json_to_argument(key: &str, item: Value) -> Result<Vec<u8>, ListLineError> {
-    match item {
+fn json_to_argument(key: &str, item: &RawValue) -> Result<Vec<u8>, ListLineError> {
+    match parse_value(item)? {
         Value::String(text) => Ok(text.into_bytes()),
         Value::Number(number) => Ok(number.to_string().into_bytes()),
         _ => Err(json_error(1, format!("{key} must be a list of texts and numbers"))),

@@ -208,3 +208,12 @@ fn resume_reads_domain_array_like_the_first_run() {
     let cells = (0..NX * NY).map(|i| if weight(i % NX, i / NX) > 0 { 0 } else { 255 });
     assert!(found.ends_with(&cells.collect::<Vec<u8>>()));
 }
+
+#[test]
+fn whole_numbers_of_a_json_table_keep_all_their_digits() {
+    let test_dir = TestDir::new();
+    let seed = u128::MAX;
+    test_dir.write("table.json", format!(r#"[{{"seed": {seed} , "eta": 1e-3, "args": [ -{seed}0 ]}}]"#));
+    let ended = test_dir.dcrun("--subtasks table.json echo {seed} {eta}").run().assert_status(0);
+    assert_eq!(ended.stdout_text(), format!("{seed} 0.001 -{seed}0\n"));
+}
