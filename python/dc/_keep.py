@@ -188,7 +188,12 @@ class Keep:
     def __init__(self, path: str, function: Any, initializer: Any) -> None:
         self._path, self._function = path, function
         digest = Digest({})
-        self._key = name_of(function), digest.of_code([function, initializer])
+        inputs = [function, initializer]
+        # The workers compute with the caller's context of `decimal`.
+        decimals = _changes.current().decimals
+        if decimals:
+            inputs.append(decimals)
+        self._key = name_of(function), digest.of_code(inputs)
         _changes.check_files(digest.module_files())
         self._arguments: List[bytes] = []
         self._queue: SimpleQueue[Optional[Tuple[Sequence[int], Sequence[Any]]]] = SimpleQueue()

@@ -6,6 +6,7 @@ import asyncio
 import collections
 import concurrent.futures as futures
 import contextlib
+import decimal
 import io
 import itertools
 import multiprocessing
@@ -243,6 +244,17 @@ class Map(Case):
         self.assertEqual(list(pool.map(scaled[0], [1], keep=keep)), [2])
         with self.assertWarnsRegex(RuntimeWarning, "1 results in .* are not used"):
             self.assertEqual(list(pool.map(scaled[1], [1], keep=keep)), [3])
+
+    def test_keep_notices_another_decimal_context(self) -> None:
+        def third(digits: int) -> str:
+            with decimal.localcontext() as context:
+                context.prec = digits
+                (result,) = pool_of(1).map(operator.truediv, [decimal.Decimal(1)], [3], keep=self.place / "keep")
+            return str(result)
+
+        self.assertEqual(third(2), "0.33")
+        with self.assertWarnsRegex(RuntimeWarning, "not used"):
+            self.assertEqual(third(4), "0.3333")
 
     def test_keep_stores_what_ends_after_an_error(self) -> None:
         pool, place = pool_of(2), self.place
