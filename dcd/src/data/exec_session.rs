@@ -29,7 +29,11 @@ pub(super) fn serve_exec_session(
     ) {
         return client.send(&DataReply::Refused("the job belongs to another user".to_owned()));
     }
-    let why = match open_starter_connection(&dir, StarterConnectionKind::ExecSession) {
+    let kind = match *request {
+        DataRequest::Run { task: Some(task), .. } => StarterConnectionKind::TaskExecSession { task },
+        _ => StarterConnectionKind::ExecSession,
+    };
+    let why = match open_starter_connection(&dir, kind) {
         Err(error) => format!("the job's starter does not answer: {error}"),
         Ok(mut conn) => match BlockingConn::dialled(&mut conn, CONNECT_TIMEOUT_NS) {
             Err(error) => {

@@ -228,6 +228,8 @@ pub enum DataRequest {
     Run {
         job: JobUuid,
         argv: Vec<Vec<u8>>,
+        /// The one task of an array beside which it runs. Since version 8.
+        task: Option<SubtaskId>,
     },
     /// Sends a signal to the process group of the command started by [`DataRequest::Run`].
     Signal(u8),

@@ -51,7 +51,7 @@ fn sample_replies() -> Vec<DataReply> {
 }
 
 fn sample_requests_v6() -> Vec<DataRequest> {
-    let run = DataRequest::Run { job: JOB, argv: vec![b"ps".to_vec()] };
+    let run = DataRequest::Run { job: JOB, argv: vec![b"ps".to_vec()], task: None };
     let items = DataRequest::Items { job: JOB, is_framed: true, deaths_max: 3 };
     vec![DataRequest::Stacks { job: JOB }, run, DataRequest::Signal(2), DataRequest::Written, items]
 }

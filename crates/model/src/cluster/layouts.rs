@@ -407,7 +407,7 @@ layouts! { WireFormat;
         0xa8 => PutFile { name: FileNameLayout, bytes },
         0xa9 => WatchCopies { job },
         0xaa => Stacks { job },
-        0xab => Run { job, argv },
+        0xab => Run { job, argv; task },
         0xac => Signal(signal),
         0xad => Written,
         0xae => Items { job, is_framed, deaths_max },

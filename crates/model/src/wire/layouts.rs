@@ -78,7 +78,7 @@ layouts! { WireFormat;
     struct GridBlock { x0, y0, x1, y1 }
     struct GangLaunch { family, launcher, timeout_ms, verbose, ranks, nodes }
     enum InputContinuation: u8, "end of input" { 0 => More, 1 => End, 2 => Lost }
-    enum StarterConnectionKind: u8, "kind of connection" { 1 => Control, 2 => Output { received }, 3 => Data, 4 => ExecSession }
+    enum StarterConnectionKind: u8, "kind of connection" { 1 => Control, 2 => Output { received }, 3 => Data, 4 => ExecSession, 5 => TaskExecSession { task } }
     struct OutputPosition { starter_incarnation, offset }
     struct MpiFenceId { attempt, group, number }
     struct MpiFence { id, nodes, bytes; accepts_chunks, bytes_before, bytes_after }

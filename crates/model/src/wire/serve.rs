@@ -20,6 +20,8 @@ pub enum StarterConnectionKind {
     Data,
     /// Like [`StarterConnectionKind::Data`], for one request to show the ranks' stacks or to run a command.
     ExecSession,
+    /// The same for one task of an array. Since version 8.
+    TaskExecSession { task: SubtaskId },
 }
 
 /// A position in a starter's output.

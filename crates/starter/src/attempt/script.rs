@@ -9,6 +9,7 @@ use crate::launch::env::path_var;
 use crate::launch::tmpdir::{self, ScriptTmpDirs};
 use crate::shm_files::{ShmFileWatch, remove_shm_files};
 use dc_host::launch::ProcessLaunchError;
+use dc_model::args::SubtaskArgEntry;
 use dc_model::job::OutputOpenMode;
 use dc_model::wire::AttemptLaunch;
 use dc_model::{Attempt, JobUuid, LaunchStage, Outcome, SubtaskId};
@@ -143,6 +144,26 @@ impl BatchScriptState {
             }
             Err(error) => control.send_notice(format!("cannot make the job's TMPDIR: {error}")),
         }
+    }
+
+    /// The variables that one run of a script has beyond those of its job; none for other jobs.
+    pub fn variables_of_run(&self, launch: &AttemptLaunch, control: &mut ControlSocket) -> Vec<CString> {
+        if self.tmpdirs.is_none() {
+            return Vec::new();
+        }
+        let mut variables = self.make_tmpdir(launch, control).unwrap_or_default();
+        for entry in &launch.args {
+            if let SubtaskArgEntry::Variable(text) = SubtaskArgEntry::from(&entry[..])
+                && (text.starts_with(b"SLURM") || text.starts_with(b"DC_ARRAY_"))
+            {
+                variables.extend(CString::new(text));
+                // The script's shell makes the same copy.
+                if let Some(index) = text.strip_prefix(b"DC_ARRAY_TASK_ID=") {
+                    variables.extend(CString::new([b"SLURM_ARRAY_TASK_ID=", index].concat()));
+                }
+            }
+        }
+        variables
     }
 
     /// Creates the TMPDIR of a script's attempt; returns the variables that name it.

@@ -31,7 +31,7 @@ impl Starter {
                     self.io.socket_mut().attach_reader(socket, frames, have)
                 }
                 IncomingStarterConnection::Data(socket) => transfer::serve_data_connection(socket, &dir),
-                IncomingStarterConnection::ExecSession(socket) => self.on_exec_session(&socket),
+                IncomingStarterConnection::ExecSession(socket, only) => self.on_exec_session(&socket, only),
             }
         }
     }

@@ -258,7 +258,7 @@ impl Starter {
         if ready.serve {
             self.on_serve_ready();
             if let Some(socket) = self.exec_sessions.accept() {
-                self.on_exec_session(&socket);
+                self.on_exec_session(&socket, None);
             }
         }
         Ok(None)

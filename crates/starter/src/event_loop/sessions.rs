@@ -12,8 +12,8 @@ use std::io;
 use std::os::unix::net::UnixStream;
 
 impl Starter {
-    pub(super) fn on_exec_session(&mut self, socket: &UnixStream) {
-        if let Err(error) = self.launch_exec_session_helper(socket, None) {
+    pub(super) fn on_exec_session(&mut self, socket: &UnixStream, only: Option<SubtaskId>) {
+        if let Err(error) = self.launch_exec_session_helper(socket, only) {
             self.control
                 .send_notice(format!("cannot start a process for dcctl stacks, --overlap or --x11: {error}"));
         }
@@ -22,7 +22,10 @@ impl Starter {
     /// With `only`, the helper knows no other subtask.
     fn launch_exec_session_helper(&mut self, socket: &UnixStream, only: Option<SubtaskId>) -> io::Result<()> {
         let Some(job) = &self.job else { return Ok(()) };
-        let target = SessionTarget::new(&self.table, self.gang.as_ref(), only);
+        let mut target = SessionTarget::new(&self.table, self.gang.as_ref(), only);
+        if let Some(launch) = target.sole_launch(&self.table) {
+            target.variables = self.scripts.variables_of_run(launch, &mut self.control);
+        }
         let count = target.processes.len().max(1) as u64;
         let group = target.resources.as_ref().and_then(|all| self.cgroups.for_exec_session(all, count));
         self.exec_sessions.launch_helper(socket, &target, group, job, &mut self.launcher)

@@ -121,6 +121,7 @@ impl ExecSessions {
             });
             variables.extend(job.env.gpus.vars(all, group.as_ref()));
         }
+        variables.extend(target.variables.iter().cloned());
         let null = File::options().write(true).open("/dev/null")?;
         let mut plan = job.unbound_plan(c"/proc/self/exe", &argv, null.as_fd());
         plan.env[1] = &variables;
@@ -187,6 +188,8 @@ pub(super) struct SessionTarget {
     /// The running processes with their rank and subtask. Those of MPI_Comm_spawn count for the rank whose cores they
     /// use.
     pub processes: BTreeSet<(Rank, SubtaskId, Pid)>,
+    /// Further variables for the helper's command.
+    pub variables: Vec<CString>,
 }
 
 impl SessionTarget {
@@ -207,7 +210,17 @@ impl SessionTarget {
                 processes.extend(gang.spawned_pids(key).into_iter().map(|pid| (rank, subtask, pid)));
             }
         }
-        Self { resources: combined_rank_resources(table), processes }
+        Self { resources: combined_rank_resources(table, only), processes, variables: Vec::new() }
+    }
+
+    /// The launch of the running process, if there is just one.
+    pub(super) fn sole_launch<'a>(&self, table: &'a AttemptTable) -> Option<&'a AttemptLaunch> {
+        if self.processes.len() != 1 {
+            return None;
+        }
+        let (_, subtask, _) = self.processes.first()?;
+        let key = table.find_by_subtask(*subtask)?;
+        Some(&table.get(key)?.launch)
     }
 
     /// The helper's arguments: whether the job has cores here, and RANK:SUBTASK:PID of each process.
@@ -226,8 +239,9 @@ impl SessionTarget {
 
 /// Returns a launch that combines the cores, memory and devices of all ranks on this node: the memory is that of the
 /// largest.
-fn combined_rank_resources(table: &AttemptTable) -> Option<AttemptLaunch> {
-    let mut launches = table.values().map(|entry| &entry.launch);
+fn combined_rank_resources(table: &AttemptTable, only: Option<SubtaskId>) -> Option<AttemptLaunch> {
+    let launches = table.values().map(|entry| &entry.launch);
+    let mut launches = launches.filter(|launch| only.is_none() || only == Some(launch.subtask));
     let mut all = AttemptLaunch::clone(launches.next()?);
     for launch in launches {
         all.cpus = all.cpus.union(&launch.cpus);

@@ -61,7 +61,7 @@ pub enum IncomingStarterConnection {
     Output(UnixStream, FrameBuffer, Option<OutputPosition>),
     /// Access to the files of the job's directory.
     Data(UnixStream),
-    ExecSession(UnixStream),
+    ExecSession(UnixStream, Option<dc_model::SubtaskId>),
 }
 
 #[derive(Debug)]
@@ -194,7 +194,12 @@ impl StarterListener {
                 Some(IncomingStarterConnection::Data(socket))
             }
             Ok(ToStarter::Open(StarterConnectionKind::ExecSession)) if !frames.has_partial_frame() => {
-                Some(IncomingStarterConnection::ExecSession(socket))
+                Some(IncomingStarterConnection::ExecSession(socket, None))
+            }
+            Ok(ToStarter::Open(StarterConnectionKind::TaskExecSession { task }))
+                if !frames.has_partial_frame() =>
+            {
+                Some(IncomingStarterConnection::ExecSession(socket, Some(task)))
             }
             Ok(_) => send_refusal(&socket, "the first message must say what the connection is for"),
             Err(e) => send_refusal(&socket, &format!("the first message {e}")),

@@ -69,7 +69,11 @@ fn try_run_overlap(cli: DcrunArgs, signals: &SignalReceiver) -> Result<u8, CliEr
     }
     let mut status = exit::OK;
     for (job, host) in &chosen {
-        let request = DataRequest::Run { job: job.uuid, argv: argv.clone() };
+        let task = match &job.tasks {
+            Some(tasks) if tasks.len() == 1 => tasks.keys().next().copied(),
+            _ => None,
+        };
+        let request = DataRequest::Run { job: job.uuid, argv: argv.clone(), task };
         if request.body().len() > RUN_REQUEST_BYTES_MAX {
             return Err(CliError::message(format!(
                 "the command exceeds {} KiB: use a script",

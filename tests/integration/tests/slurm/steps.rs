@@ -249,3 +249,18 @@ fn only_a_job_that_can_be_resumed_has_a_record_on_its_node() {
     let commands = "srun sh job; sbatch -Q -W -o out --wrap 'srun sh job'; cat out";
     assert_lines(&run_in_login_shell(&OneHostCluster::start(), job, commands), "0 | 1");
 }
+
+#[test]
+fn a_command_beside_a_task_has_that_tasks_processes_cores_and_variables() {
+    let job = r#"
+        echo $$ $DC_CPUS $SLURM_JOB_ID $SLURM_ARRAY_TASK_ID $TMPDIR >$TMPDIR/own
+        touch up$SLURM_ARRAY_TASK_ID; exec sleep 600
+    "#;
+    let commands = r#"
+        sbatch -Q -a 1-2 --wrap 'exec bash job'; after up1; after up2
+        beside='echo $DC_PIDS $DC_CPUS $SLURM_JOB_ID $SLURM_ARRAY_TASK_ID $TMPDIR | diff - $TMPDIR/own'
+        for task in 1 2; do dcrun --overlap 1_$task sh -c "$beside && printenv SLURM_ARRAY_TASK_ID"; done
+        scancel 1
+    "#;
+    assert_lines(&run_in_login_shell(&OneHostCluster::start(), job, commands), "1 | 2");
+}
