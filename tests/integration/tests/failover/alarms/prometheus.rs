@@ -132,7 +132,7 @@ fn a_real_prometheus_fires_each_rule_once() {
     heads.restart_dcd_with_fake_clock(5);
     heads.clock(5).set_offset(7200);
     heads.clock(2).set_offset(-7200);
-    fire(&heads, "DcNodeClockWrong DcClockWrong");
+    fire(&heads, "DcNodeClockWrong DcClockWrong DcCommandFailed");
     heads.clock(2).set_offset(0);
 
     heads.command(0, "dcctl").args("drain n6").run().assert_status(0);
@@ -142,7 +142,7 @@ fn a_real_prometheus_fires_each_rule_once() {
         let fill = "fallocate -l $(($(df --output=avail . | tail -n 1) - 20000))K filler";
         heads.host(host).sh(fill).run().assert_status(0);
     }
-    fire(&heads, "DcNodeDrained DcIdleCores DcNodeLost DcNodeDiskFull DcSchedulerDiskFull DcCommandFailed");
+    fire(&heads, "DcNodeDrained DcIdleCores DcNodeLost DcNodeDiskFull DcSchedulerDiskFull");
 
     heads.dcsched(1).kill();
     fire(&heads, "DcNewLeader DcStandbyLags");
