@@ -153,14 +153,13 @@ impl BatchScriptState {
         }
         let mut variables = self.make_tmpdir(launch, control).unwrap_or_default();
         for entry in &launch.args {
-            if let SubtaskArgEntry::Variable(text) = SubtaskArgEntry::from(&entry[..])
-                && (text.starts_with(b"SLURM") || text.starts_with(b"DC_ARRAY_"))
-            {
+            let SubtaskArgEntry::Variable(text) = SubtaskArgEntry::from(&entry[..]) else { continue };
+            if let Some(index) = text.strip_prefix(b"DC_ARRAY_TASK_ID=") {
                 variables.extend(CString::new(text));
                 // The script's shell makes the same copy.
-                if let Some(index) = text.strip_prefix(b"DC_ARRAY_TASK_ID=") {
-                    variables.extend(CString::new([b"SLURM_ARRAY_TASK_ID=", index].concat()));
-                }
+                variables.extend(CString::new([b"SLURM_ARRAY_TASK_ID=", index].concat()));
+            } else if text.starts_with(b"SLURM") {
+                variables.extend(CString::new(text));
             }
         }
         variables
