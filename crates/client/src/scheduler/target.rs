@@ -57,6 +57,10 @@ pub struct SchedulerTarget {
     pub has_node_key: bool,
 }
 
+/// How long a job that merges waits for its scheduler. There is a limit, because it holds a core, and the submitter's
+/// address of the scheduler may never work on its node.
+const MERGE_OUTAGE_WAIT: Duration = Duration::from_secs(900);
+
 /// The job that this process runs in, on a node whose dcd enrols the job's user.
 struct NodeJobContext {
     id: u64,
@@ -156,6 +160,9 @@ impl SchedulerTarget {
             var("DC_JOB_ID").is_some() && (target.allocation.is_some() || var("DC_ARRAY_TASK_ID").is_some());
         let task = var("DC_ARRAY_TASK_ID").and_then(|index| index.to_str()?.parse().ok());
         target.own_job = var("DC_JOB_ID").and_then(|id| Some((id.to_str()?.parse().ok()?, task)));
+        if var(dc_model::notify::MERGE_DIRECTORIES_VARIABLE).is_some() {
+            target.outage_wait = Some(MERGE_OUTAGE_WAIT);
+        }
         if let Some(job) = job {
             job.apply_to_target(&mut target, named);
         }

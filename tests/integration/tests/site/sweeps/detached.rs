@@ -19,6 +19,23 @@ fn a_merge_outlasts_a_restart_of_the_scheduler() {
 }
 
 #[test]
+fn a_merge_that_begins_in_an_outage_waits_for_the_scheduler() {
+    let mut desk = Desk::on_cluster();
+    // The merge calls the dcrun that has submitted the job, so a script in its place can delay it.
+    let late = "#!/bin/sh\ntouch began; until [ -e go ]; do sleep 0.05; done; exec dcrun \"$@\"";
+    desk.dir.write("late", late);
+    desk.output(
+        "cp \"$(command -v dcrun)\" .; dcbatch -H --wrap 'chmod +x late; mv late dcrun'
+        ./dcrun --detach -d afterok:1 $SWEEP; dcctl release 1; until [ -e began ]; do sleep 0.05; done",
+    );
+    desk.cluster.as_mut().unwrap().kill_dcsched();
+    // The outage lasts until an ordinary attach, which began later, has given up.
+    desk.run("touch go; sleep 1; dcrun --attach 2", 125);
+    desk.cluster.as_mut().unwrap().start_dcsched();
+    assert_eq!(desk.output("dcctl wait 2; cat out.csv"), TABLE);
+}
+
+#[test]
 fn a_merge_that_fails_ends_the_job_and_loses_no_result() {
     let desk = Desk::on_cluster();
     desk.run(
