@@ -336,7 +336,7 @@ impl Daemon {
             );
         }
         info!(%job, status, "ended");
-        self.job_cache.on_ended(job, view.uuid(), subtasks.into());
+        self.job_cache.on_ended(job, subtasks.into());
         self.needs_heap_trim |= is_large_job(subtasks as usize);
         self.links.on_job_ended(job, view.uuid());
         self.silences.on_job_ended(job.0);

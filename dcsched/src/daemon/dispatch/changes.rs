@@ -229,10 +229,8 @@ impl Daemon {
             if is_of_all_tasks {
                 self.links.send_task_time_limit(&mut self.connections, &self.core, job, None);
             }
-            if let Some(name) = new_name
-                && let Some(view) = self.core.jobs().get(job)
-            {
-                self.job_cache.on_renamed(job, view.uuid(), name);
+            if let Some(name) = new_name {
+                self.job_cache.on_renamed(job, name);
             }
         }
         Ok(Reply::WhenDurable(caller.text(lines.join("\n"))))

@@ -16,7 +16,7 @@ pub fn hook_variables(
     node: NodeId,
     occupancy: &Occupancy,
 ) -> Vec<String> {
-    let Occupancy { job, task, uuid, .. } = *occupancy;
+    let Occupancy { job, task, .. } = *occupancy;
     let Some(described) = job_cache.decoded_job(core, job) else { return Vec::new() };
     let Some(view) = core.jobs().get(job) else { return Vec::new() };
     let request = view.resource_request();
@@ -37,7 +37,7 @@ pub fn hook_variables(
     let subtask = task.and_then(|index| record.options.array.as_ref()?.subtask(index));
     // A script gets its nodes before the launch that counts as its rerun.
     let reruns = view.run_count_before(subtask.unwrap_or(SubtaskId(0)));
-    let name = match job_cache.name(uuid) {
+    let name = match job_cache.name(job) {
         "" => &record.name,
         cached => cached,
     };

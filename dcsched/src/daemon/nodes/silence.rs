@@ -113,7 +113,7 @@ pub fn judge_report(
             orders
         }
         FromStarter::Stacks { ranks, stacks } => {
-            let title = format!("job {job} ({})", job_cache.name(view.uuid()));
+            let title = format!("job {job} ({})", job_cache.name(view.id));
             let stacks = PartStacks { title, host: node_name(core, node), stacks };
             judge.on_stacks(now_ms, JobPart { job: job.0, ranks, node: node.0 }, &stacks)
         }

@@ -107,7 +107,7 @@ impl JobListing<'_> {
                     || ids.contains(&view.id)
                     || matches!(outer, Some(id) if ids.contains(&id)))
                 && (uids.is_empty() || uids.contains(&view.uid()))
-                && (names.is_empty() || names.contains(self.job_cache.name(view.uuid())))
+                && (names.is_empty() || names.contains(self.job_cache.name(view.id)))
         };
         let candidates: Box<dyn Iterator<Item = JobId>> = if ids.is_empty() || selection.include_steps {
             Box::new(self.core.job_ids_from(JobId(selection.first_id)))
@@ -193,7 +193,7 @@ impl JobListing<'_> {
         JobDetail {
             id: id.0,
             uid: view.uid(),
-            name: truncate_text(self.job_cache.name(view.uuid())),
+            name: truncate_text(self.job_cache.name(view.id)),
             resource_request: Box::new(shown),
             is_array: array.is_some(),
             ranks,

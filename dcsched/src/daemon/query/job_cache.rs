@@ -5,7 +5,7 @@ use super::failure_reason::cause_of_failure;
 use dc_job::job::{DurableSubtaskState, SubtaskPhase};
 use dc_model::job::RunInputs;
 use dc_model::job::{Array, JobRecord};
-use dc_model::{JobUuid, Record, SubtaskId};
+use dc_model::{Record, SubtaskId};
 use dcsched_core::cluster::{Cluster, JobId, JobView, NodeId, is_large_job};
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -60,9 +60,8 @@ impl JobCompletion {
 
 #[derive(Debug, Default)]
 pub struct JobCache {
-    names: BTreeMap<JobUuid, String>,
-    /// UUIDs of ended jobs.
-    uuids: BTreeMap<JobId, JobUuid>,
+    names: BTreeMap<JobId, String>,
+    ended: BTreeSet<JobId>,
     decoded: RefCell<BTreeMap<JobId, Arc<DecodedJob>>>,
     job_sizes: BTreeMap<JobId, JobSize>,
     completions: RefCell<BTreeMap<JobId, JobCompletion>>,
@@ -78,7 +77,7 @@ pub struct JobCache {
 impl JobCache {
     pub fn on_job_accepted(&mut self, job: JobId, decoded: DecodedJob) {
         let job_size = JobSize::from_record(&decoded.record);
-        self.names.insert(decoded.record.uuid, decoded.record.name.clone());
+        self.names.insert(job, decoded.record.name.clone());
         self.past_starter_nodes.insert(job, BTreeSet::new());
         self.job_sizes.insert(job, job_size);
         self.arrays.extend(decoded.record.options.array.clone().map(|array| (job, array)));
@@ -97,9 +96,9 @@ impl JobCache {
             let job_size = JobSize::from_record(&record);
             self.job_sizes.insert(id, job_size);
             self.arrays.extend(record.options.array.clone().map(|array| (id, array)));
-            self.names.insert(record.uuid, record.name);
+            self.names.insert(id, record.name);
             if view.status().is_some() {
-                self.uuids.insert(id, view.uuid());
+                self.ended.insert(id);
                 continue;
             }
             self.live_subtask_count += u64::from(job_size.subtasks);
@@ -110,8 +109,8 @@ impl JobCache {
         }
     }
 
-    pub fn on_renamed(&mut self, job: JobId, uuid: JobUuid, name: String) {
-        self.names.insert(uuid, name);
+    pub fn on_renamed(&mut self, job: JobId, name: String) {
+        self.names.insert(job, name);
         self.decoded.get_mut().remove(&job);
     }
 
@@ -210,8 +209,8 @@ impl JobCache {
     }
 
     #[must_use]
-    pub fn name(&self, uuid: JobUuid) -> &str {
-        self.names.get(&uuid).map(String::as_str).unwrap_or_default()
+    pub fn name(&self, job: JobId) -> &str {
+        self.names.get(&job).map(String::as_str).unwrap_or_default()
     }
 
     /// Returns how many of a job's subtasks and cells are done. They are counted once, then updated by
@@ -264,7 +263,7 @@ impl JobCache {
             Record::Requeued { .. } => {
                 self.completions.get_mut().remove(&id);
                 self.failure_reasons.get_mut().remove(&id);
-                if self.uuids.remove(&id).is_some() {
+                if self.ended.remove(&id) {
                     self.live_subtask_count += u64::from(self.job_size(id).subtasks);
                 }
             }
@@ -276,8 +275,8 @@ impl JobCache {
         }
     }
 
-    pub fn on_ended(&mut self, id: JobId, uuid: JobUuid, subtasks: u64) {
-        self.uuids.insert(id, uuid);
+    pub fn on_ended(&mut self, id: JobId, subtasks: u64) {
+        self.ended.insert(id);
         self.decoded.get_mut().remove(&id);
         self.past_starter_nodes.remove(&id);
         self.live_subtask_count = self.live_subtask_count.saturating_sub(subtasks);
@@ -289,8 +288,7 @@ impl JobCache {
         self.failure_reasons.get_mut().remove(&id);
         self.job_sizes.remove(&id);
         self.arrays.remove(&id);
-        if let Some(uuid) = self.uuids.remove(&id) {
-            self.names.remove(&uuid);
-        }
+        self.ended.remove(&id);
+        self.names.remove(&id);
     }
 }

@@ -103,7 +103,7 @@ impl JobListing<'_> {
         Some(JobRow {
             id: id.0,
             uuid: view.uuid(),
-            name: truncate_text(self.job_cache.name(view.uuid())),
+            name: truncate_text(self.job_cache.name(view.id)),
             uid: view.uid(),
             state: listed_state(&view),
             reason,
