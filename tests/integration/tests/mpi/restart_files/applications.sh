@@ -15,7 +15,8 @@ prepare_lammps() {
         'fix 1 all nvt temp 1.2 0.8 0.5' 'run 15000 upto' 'print "result $(pe:%.7f)"' >in.lj
 }
 run_lammps() { exec dcrun "$@" lmp -in in.lj -screen none; }
-result_lammps() { grep '^result' log.lammps; }
+# A run that is stopped between its last line and its exit logs that line again.
+result_lammps() { grep '^result' log.lammps | uniq; }
 
 prepare_gromacs() {
     printf '%s\n' '[ defaults ]' '1 2' '[ atomtypes ]' 'Ar 18 39.948 0 A 0.34 0.996' '[ moleculetype ]' 'Ar 1' '[ atoms ]' \

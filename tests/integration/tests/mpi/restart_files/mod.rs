@@ -126,10 +126,13 @@ fn ranks_on_several_nodes_and_scripts_restart_from_their_files() {
 }
 
 /// The program writes its file in place, in pieces, for most of its time. `DC_KILLS` sets the number of runs.
+/// On a busy host no search for writers may fall into so short a write. A file that lacks a quarter or less then looks like
+/// a smaller save, so the program rejects that one itself.
 #[test]
 fn kills_at_random_moments_leave_a_whole_recent_file() {
     let (mut random, runs) = (TestRng::for_test("restart files"), count_from_env("DC_KILLS", 1));
     let program = "step=0; [ ! -e state ] || { step=$(uniq state); [ $(wc -l <state) = 8 ] || step=damaged; }
+        [ $step != damaged ] || [ $(wc -l <state) -lt 6 ] || exit 3
         echo from $step; [ $DC_ATTEMPT = 1 ] || exit 0
         piece=0; while :; do step=$((step + 1))
             for it in 1 2 3 4 5 6 7 8; do
