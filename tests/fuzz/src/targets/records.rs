@@ -71,7 +71,10 @@ pub fn cost(data: &[u8]) {
         checksums::fix_trailing_crc(&mut file);
     }
     if let Ok(times) = cost::decode_times(&file) {
-        assert_eq!(cost::encode_times(&times), file, "one content has one spelling");
+        // The last field is read even if it has its default, but is then not written.
+        let written = cost::encode_times(&times);
+        let (content, _checksum) = written.split_last_chunk::<4>().unwrap();
+        assert!(matches!(file.strip_prefix(content), Some([_, _, _, _] | [0, _, _, _, _])));
     }
     let Ok(cost) = cost::decode(KERNEL, &file) else { return };
     assert_eq!(cost::encode(&cost), file, "one content has one spelling");
