@@ -41,16 +41,16 @@ result_gromacs() { grep -A 1 ' Potential ' md.log | tail -n 1 | awk '{ printf "r
 prepare_qe() {
     printf '%s\n' "&control prefix = 'si', outdir = 'scratch', pseudo_dir = '/usr/share/espresso/pseudo' /" \
         '&system ibrav = 2, celldm(1) = 10.2, nat = 2, ntyp = 1, ecutwfc = 30 /' \
-        '&electrons conv_thr = 1e-11, mixing_beta = 0.3, mixing_ndim = 1, electron_maxstep = 500 /' ATOMIC_SPECIES \
+        '&electrons conv_thr = 1e-11, mixing_beta = 0.1, mixing_ndim = 1, electron_maxstep = 500 /' ATOMIC_SPECIES \
         'Si 28.086 Si.pz-vbc.UPF' 'ATOMIC_POSITIONS alat' 'Si 0 0 0' 'Si 0.25 0.25 0.25' 'K_POINTS automatic' '6 6 6 1 1 1' >si.in
 }
 run_qe() {
     DC_CHECKPOINT_INTERVAL=$(interval_for_this_load) exec dcrun "$@" pw.x -in si.in >>si.out
 }
-# pw.x gets nowhere if it is asked to stop sooner than it takes to start.
+# pw.x gets nowhere if it is asked to stop sooner than its start and first iteration take.
 interval_for_this_load() {
     local begun=$EPOCHREALTIME
-    sed "s/&control/& nstep = 0,/; s/'scratch'/'dry-run'/" si.in | dcrun -q pw.x >dry-run.out 2>&1 || true
+    sed "s/electron_maxstep = 500/electron_maxstep = 1/; s/'scratch'/'dry-run'/" si.in | dcrun -q pw.x >dry-run.out 2>&1 || true
     awk "BEGIN { print 1 + 2 * ($EPOCHREALTIME - $begun) }"
 }
 result_qe() { awk '/^!/ { energy = $5 } END { printf "result %.6f\n", energy }' si.out; }
