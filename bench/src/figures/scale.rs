@@ -25,7 +25,7 @@ pub fn measure(settings: &BenchSettings) -> Result<Value, BenchError> {
     check_room(nodes)?;
     let few_nodes = nodes / 4;
     let measure_step = |cluster: &LargeCluster| {
-        StepCpu::measure(cluster, cluster.head.slurm_command("srun")?, settings.repeats(10))
+        StepCpu::measure(cluster, cluster.head.slurm_command("srun")?, settings.repeats(4))
     };
     println!("a scheduler and {nodes} real dcd on this machine:");
     let (small_cluster, _) = LargeCluster::start(settings, few_nodes)?;
