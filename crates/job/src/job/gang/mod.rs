@@ -52,6 +52,9 @@ pub(super) struct GangState {
     pub(super) keeps_neighbours: bool,
     /// On a cluster: the current node shares cannot hold all ranks.
     pub(super) is_unplaceable: bool,
+    /// Whether cores have joined or become free since the last release. Without this, the end of each rank would
+    /// look at all nodes of the gang.
+    pub(super) has_new_free_cores: bool,
     pub(super) current_attempt: Option<GangAttempt>,
 }
 
@@ -157,6 +160,7 @@ impl GangState {
             assignment_may_vary: live > ranks_min,
             keeps_neighbours,
             is_unplaceable: false,
+            has_new_free_cores: true,
             current_attempt: None,
         }
     }

@@ -22,6 +22,7 @@ impl GangState {
         if slots.has_node_shares() {
             self.node_shares.entry(node_share.node_share).or_insert(slots);
             self.is_unplaceable = false;
+            self.has_new_free_cores = true;
         }
     }
 
@@ -45,6 +46,9 @@ impl GangState {
     /// Releases free cores: the unused ones while the gang runs, or all if the gang does not fit or needs no more
     /// cores.
     pub fn release_cores(&mut self, is_over: bool) -> Vec<(u32, Vec<u32>)> {
+        if !self.has_new_free_cores {
+            return Vec::new();
+        }
         let is_placed = |(slot, list): (&Option<_>, &Vec<_>)| slot.is_some() || list.is_empty();
         let is_known = self.current_attempt.as_ref().is_none_or(|gang_attempt| {
             gang_attempt.placements.iter().zip(&self.subtasks_by_rank).all(is_placed)
@@ -53,6 +57,7 @@ impl GangState {
         if !is_due || !is_known {
             return Vec::new();
         }
+        self.has_new_free_cores = false;
         let retained = BTreeSet::new();
         let released = self
             .node_shares

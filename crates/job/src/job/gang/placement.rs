@@ -150,6 +150,7 @@ impl GangState {
                 .and_then(|placement| Some((placement, self.node_shares.get_mut(&placement.node_share)?)))
             {
                 node_share.free_slot(rank, placement);
+                self.has_new_free_cores = true;
             }
         }
     }

@@ -6,6 +6,7 @@ use crate::cluster::{Admission, JobSubmission, NodeId, RunId};
 use dc_job::job::{JobPhase, JobSpec};
 use dc_model::cluster::{ResourceRequest, StepRequest};
 use dc_model::{CpuBind, CpuSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 const SCRIPT_IS_OVER: &str = "Job/step already completing or completed";
@@ -74,8 +75,9 @@ impl Admission<'_> {
         }
         request.no_kill &= script.resource_request().no_kill;
         let own_nodes = allocations.nodes_of_script(run.job, run.task, NodeId(placement.node));
-        let is_own =
-            |name: &String| own_nodes.iter().any(|own| self.tables.nodes().node_name(own.node) == name);
+        let own_names: BTreeSet<&str> =
+            own_nodes.iter().map(|own| self.tables.nodes().node_name(own.node)).collect();
+        let is_own = |name: &String| own_names.contains(name.as_str());
         let has_lost_node = matches!(allocations.of_run(run), Some(held) if held.has_lost_node());
         // The script's variables still name a lost node. `place_step` decides if the step can do without it.
         let names_lost_node = has_lost_node && !request.nodes.only.iter().all(is_own);
