@@ -83,12 +83,7 @@ pub(super) fn give_back_task_pool(tables: &mut Tables, array: JobId, node: NodeI
 /// Gives allocations back their cores on a node that has just registered with all cores free, before any job can
 /// take them.
 pub(crate) fn restore_node(tables: &mut Tables, node: NodeId) {
-    let mut keys = Vec::new();
-    for (id, entry) in &tables.durable.allocations {
-        if entry.cpus_by_node.contains_key(&node) {
-            keys.push(AllocationKey::own(*id));
-        }
-    }
+    let mut keys: Vec<_> = tables.durable.allocations_on(node).map(AllocationKey::own).collect();
     keys.extend(tables.allocations.task_keys());
     for key in keys {
         carve(tables, key, node);

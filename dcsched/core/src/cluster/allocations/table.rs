@@ -79,6 +79,8 @@ pub(super) enum PoolsKey {
 pub(crate) struct AllocationTable {
     /// The entries are boxed, because rising keys leave the nodes of a map half empty.
     all: BTreeMap<AllocationKey, Box<Allocation>>,
+    /// The keys of tasks' allocations, which are few among those of a long queue.
+    task_keys: BTreeSet<AllocationKey>,
     by_subtask: BTreeMap<(JobId, SubtaskId), AllocationKey>,
     /// The allocation of each job that a task has submitted.
     by_inner_job: BTreeMap<JobId, AllocationKey>,
@@ -151,6 +153,7 @@ impl AllocationTable {
         let key = AllocationKey { job: array, number: self.last_number };
         let task = Box::new(Task { holdings, ..Task::default() });
         self.all.insert(key, Box::new(Allocation { task: Some(task), ..Allocation::default() }));
+        self.task_keys.insert(key);
         key
     }
 
@@ -168,6 +171,7 @@ impl AllocationTable {
 
     pub(super) fn remove(&mut self, key: AllocationKey) -> Option<Box<Allocation>> {
         let allocation = self.all.remove(&key)?;
+        self.task_keys.remove(&key);
         if let Some(task) = &allocation.task
             && let Some(subtask) = task.subtask
         {
@@ -208,7 +212,7 @@ impl AllocationTable {
     }
 
     pub(super) fn task_keys(&self) -> impl Iterator<Item = AllocationKey> {
-        self.all.keys().copied().filter(|key| !key.is_own())
+        self.task_keys.iter().copied()
     }
 
     pub(super) fn of_job(&self, job: JobId) -> impl Iterator<Item = (AllocationKey, &Allocation)> {

@@ -48,10 +48,8 @@ pub(crate) fn on_forget_node(tables: &mut Tables, id: NodeId, out: &mut Vec<Clus
     if node_record.is_up {
         return;
     }
-    for (&holder, held) in &tables.durable.allocations {
-        if held.cpus_by_node.contains_key(&id) {
-            tables.jobs.mark_pending(holder);
-        }
+    for holder in tables.durable.allocations_on(id) {
+        tables.jobs.mark_pending(holder);
     }
     tables.pass.request_pass();
     tables.commit_record(ClusterRecord::NodeForgotten { node: id }, out);

@@ -153,10 +153,8 @@ impl Cluster {
             self.dependencies.recheck_held_job(&self.tables, occupant.job);
             self.held_launches.release_launches(&mut self.tables.effects(out), occupant);
         }
-        for (&script, held) in &self.tables.durable.allocations {
-            if held.cpus_by_node.contains_key(&id) {
-                self.tables.jobs.request_script_check(script);
-            }
+        for script in self.tables.durable.allocations_on(id) {
+            self.tables.jobs.request_script_check(script);
         }
         self.tables.update_free_node(id);
         self.mark_node_reported(now, id, out);

@@ -16,7 +16,7 @@ use dc_model::cluster::{
     ResourceRequest, StopNote,
 };
 use dc_model::{CpuSet, JobEndState, JobUuid, Record, SubtaskId, Tick};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// The error for a journal record that contradicts the cluster's state before it.
@@ -200,6 +200,8 @@ pub(crate) struct NodeRecord {
 pub(crate) struct DurableClusterState {
     pub jobs: BTreeMap<JobId, Box<JobEntry>>,
     pub allocations: BTreeMap<JobId, Box<AllocationEntry>>,
+    /// The allocations that have or had a node. All others wait, and a long queue has very many of them.
+    placed_allocations: BTreeSet<JobId>,
     /// What the running tasks of arrays hold, if each has an allocation.
     pub task_holdings: BTreeMap<(JobId, SubtaskId), Vec<NodeHolding>>,
     pub job_by_uuid: BTreeMap<JobUuid, JobId>,
@@ -457,6 +459,7 @@ impl DurableClusterState {
                     self.allocation_mut(*allocation)?.devices.insert(*node, devices.clone());
                 }
                 self.allocation_mut(*allocation)?.cpus_by_node.insert(*node, cpus.clone());
+                self.placed_allocations.insert(*allocation);
                 self.assign_lane_positions(*allocation);
             }
             ClusterRecord::TaskHolds { job, subtask, holdings } if holdings.is_empty() => {
@@ -479,6 +482,7 @@ impl DurableClusterState {
             ClusterRecord::AllocationEnded { allocation } => {
                 self.allocation_mut(*allocation)?;
                 self.allocations.remove(allocation);
+                self.placed_allocations.remove(allocation);
             }
             ClusterRecord::NodeSeen { node, name } => {
                 if *node <= self.last_node || self.node_by_name.contains_key(name) {
@@ -583,7 +587,7 @@ impl DurableClusterState {
     }
 
     /// Assigns an array lane position to each node without one, if the allocation is a started array's.
-    pub fn assign_lane_positions(&mut self, id: JobId) {
+    fn assign_lane_positions(&mut self, id: JobId) {
         let Some(held) = self.allocations.get_mut(&id).filter(|held| held.started_at.is_some()) else {
             return;
         };
@@ -648,6 +652,23 @@ impl DurableClusterState {
         let Some(holds) = &entry.resource_request.own_allocation else { return false };
         self.allocations.insert(job, Box::new(AllocationEntry::new(entry.key, entry.uid, holds.clone())));
         true
+    }
+
+    /// Adds an allocation from a snapshot, after the jobs and the nodes.
+    pub fn insert_allocation(&mut self, id: JobId, entry: Box<AllocationEntry>) {
+        if !entry.cpus_by_node.is_empty() {
+            self.placed_allocations.insert(id);
+        }
+        self.allocations.insert(id, entry);
+        self.assign_lane_positions(id);
+    }
+
+    /// The allocations that hold CPUs of a node, in the order of their numbers.
+    pub fn allocations_on(&self, node: NodeId) -> impl Iterator<Item = JobId> {
+        self.placed_allocations.iter().copied().filter(move |id| match self.allocations.get(id) {
+            Some(entry) => entry.cpus_by_node.contains_key(&node),
+            None => false,
+        })
     }
 
     pub fn insert_node(&mut self, id: NodeId, node_record: NodeRecord) {

@@ -12,6 +12,7 @@ use dc_model::cluster::{AllocationRequest, ResourceRequest};
 use dc_model::codec::{ByteLayout, ByteReader, ByteWriter, DecodeError, LengthPrefixed};
 use dc_model::stored::StoredFormat;
 use dc_model::{SegmentedBuffer, Tick, layout};
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
 const SNAPSHOT_VERSION: u16 = 3;
@@ -173,14 +174,10 @@ impl Cluster {
             );
         }
         if version > SNAPSHOT_VERSION_1 {
-            durable.allocations = StoredFormat::get(r)?;
-            durable
-                .allocations
-                .keys()
-                .copied()
-                .collect::<Vec<_>>()
-                .into_iter()
-                .for_each(|id| durable.assign_lane_positions(id));
+            let allocations: BTreeMap<JobId, Box<AllocationEntry>> = StoredFormat::get(r)?;
+            for (id, entry) in allocations {
+                durable.insert_allocation(id, entry);
+            }
         }
         durable.history.gpu_ms = r.read_if_remaining(StoredFormat::get)?.unwrap_or_default();
         durable.axis_check = r.read_if_remaining(StoredFormat::get)?.unwrap_or_default();
