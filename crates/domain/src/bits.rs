@@ -78,6 +78,7 @@ impl BitMask {
     }
 
     /// 64 cells from column `64 * word` on, the leftmost in the highest bit; 0 beyond the row.
+    #[inline]
     pub(super) fn word(&self, y: u32, word: u32) -> u64 {
         let row = y as usize * self.stride;
         let at = row + word as usize * 8;

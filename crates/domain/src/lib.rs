@@ -312,24 +312,28 @@ impl Domain {
     /// 64 cells of row `y` from column `64 * word` on, the leftmost in the highest bit: set where effective.
     /// Bits outside the grid are 0.
     #[must_use]
+    #[inline]
     pub fn row_mask_word(&self, y: u32, word: u32) -> u64 {
         if y >= self.ny {
             return 0;
         }
         match &self.cells {
             DomainCells::Mask(bits) => bits.word(y, word),
-            DomainCells::Weights(_) => {
-                let first = word.saturating_mul(64);
-                let columns = first..first.saturating_add(64).min(self.nx).max(first);
-                let row = self.weights_in(y, &columns);
-                let bit = |i: u32| u64::from(row.get(i as usize) != 0) << (63 - i);
-                (0..columns.end - first).fold(0, |w, i| w | bit(i))
-            }
+            DomainCells::Weights(_) => self.mask_word_of_weights(y, word),
         }
+    }
+
+    fn mask_word_of_weights(&self, y: u32, word: u32) -> u64 {
+        let first = word.saturating_mul(64);
+        let columns = first..first.saturating_add(64).min(self.nx).max(first);
+        let row = self.weights_in(y, &columns);
+        let bit = |i: u32| u64::from(row.get(i as usize) != 0) << (63 - i);
+        (0..columns.end - first).fold(0, |w, i| w | bit(i))
     }
 
     /// The weights of row `y`; `None` for a mask or a row outside the grid.
     #[must_use]
+    #[inline]
     pub fn row_weights(&self, y: u32) -> Option<RowWeights<'_>> {
         (!self.is_mask() && y < self.ny).then(|| self.weights_in_row(y))
     }
