@@ -1,11 +1,13 @@
-/* Linked into a kernel with --wrap=dc_checkpoint: at its end each rank prints its checkpoints, the seconds in them, and the
- * seconds from its start to the end of the last. */
-#include "dcspool.h"
+/* Linked into a kernel with --wrap=dc_step and --wrap=fsync: at its end each rank prints its checkpoints, the seconds in them,
+ * and the seconds from its start to the end of the last. A call of dc_step that syncs a file has written a checkpoint. */
+#include <stdint.h>
 #include <stdio.h>
 #include <time.h>
 
-extern __typeof__(dc_checkpoint) __real_dc_checkpoint, __wrap_dc_checkpoint;
+void __real_dc_step(uint64_t step, uint64_t last_step);
+int __real_fsync(int file);
 
+static _Thread_local int has_synced;
 static int calls;
 static double start, spent, last;
 
@@ -16,14 +18,22 @@ static double now(void)
     return time.tv_sec + time.tv_nsec / 1e9;
 }
 
-int __wrap_dc_checkpoint(uint64_t step, const struct dc_region *regions, size_t count)
+int __wrap_fsync(int file)
+{
+    has_synced = 1;
+    return __real_fsync(file);
+}
+
+void __wrap_dc_step(uint64_t step, uint64_t last_step)
 {
     const double began = now();
-    const int status = __real_dc_checkpoint(step, regions, count);
+    has_synced = 0;
+    __real_dc_step(step, last_step);
+    if (!has_synced)
+        return;
     last = now();
     spent += last - began;
     calls++;
-    return status;
 }
 
 __attribute__((constructor)) static void begin(void)

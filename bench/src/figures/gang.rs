@@ -63,7 +63,7 @@ fn measure_checkpoints(settings: &BenchSettings) -> Result<Value, BenchError> {
     }
     let library = settings.bin.join("libdcspool.a").display().to_string().replace('\'', r"'\''");
     let model = format!(
-        "-Wl,--wrap=dc_checkpoint -Ispool/capi/include examples/shallow/*.c '{library}' -lm -lpthread -ldl"
+        "-Wl,--wrap=dc_step,--wrap=fsync -Ispool/capi/include examples/shallow/*.c '{library}' -lm -lpthread -ldl"
     );
     let program = compile("mpicc.mpich", "timed_checkpoint", &model, settings)?;
     let mut command = dcrun(settings)?;

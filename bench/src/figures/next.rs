@@ -21,7 +21,7 @@ const PROCESS_POOL_SCRIPT: &str = "import concurrent.futures, sys
 def task(n):
     import numpy
     return float(numpy.sqrt(n))
-with futures.ProcessPoolExecutor(int(sys.argv[2])) as pool:
+with concurrent.futures.ProcessPoolExecutor(int(sys.argv[2])) as pool:
     print(*pool.map(task, range(int(sys.argv[1]))), sep='\\n')";
 
 pub fn measure(settings: &BenchSettings) -> Result<Value, BenchError> {
