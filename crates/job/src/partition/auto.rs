@@ -1,6 +1,6 @@
 //! Chooses the number of blocks so that all slots finish at about the same time.
 
-use super::DomainSplitter;
+use super::{DomainBlock, DomainSplitter};
 use crate::cost::makespan;
 use std::cmp::Reverse;
 
@@ -37,7 +37,12 @@ impl DomainSplitter<'_> {
     /// Predicts the makespan of `parts` blocks on `slots` slots (0 counts as 1).
     #[must_use]
     pub fn predict_makespan(&self, parts: u32, slots: u32) -> BlockCountChoice {
-        let pieces = self.split(parts);
+        self.makespan_of(&self.split(parts), slots)
+    }
+
+    /// Predicts the makespan of a split that is at hand.
+    #[must_use]
+    pub fn makespan_of(&self, pieces: &[DomainBlock], slots: u32) -> BlockCountChoice {
         let mut costs: Vec<u64> = pieces.iter().map(|piece| piece.cells).collect();
         costs.sort_unstable_by_key(|cost| Reverse(*cost));
         // No makespan is longer than the sum, which fits.

@@ -392,15 +392,18 @@ fn split_domain_into_blocks(
         return Ok((split_into_tiles(domain, width, height), None));
     }
     let splitter = DomainSplitter::new(domain);
-    let (parts, better_split) = match (split, job.ranks) {
-        (DomainSplit::Blocks(parts), _) | (DomainSplit::Default, Some(parts)) => {
-            (parts, better_block_count(&splitter, parts, slots))
-        }
-        _ => (splitter.choose_block_count(slots).block_count, None),
+    let (parts, is_requested) = match (split, job.ranks) {
+        (DomainSplit::Blocks(parts), _) | (DomainSplit::Default, Some(parts)) => (parts, true),
+        _ => (splitter.choose_block_count(slots).block_count, false),
     };
     let pieces =
         if has_nested_blocks(&job.options) { splitter.split_nested(parts) } else { splitter.split(parts) };
-    Ok((pieces, better_split))
+    if !is_requested {
+        return Ok((pieces, None));
+    }
+    let requested = splitter.makespan_of(&pieces, slots);
+    let better = splitter.better_block_count(&requested);
+    Ok((pieces, better.map(|choice| choice.block_count)))
 }
 
 /// Whether neighbouring blocks get near numbers, so that they are placed together and exchange their halos nearby. Merges
@@ -408,16 +411,6 @@ fn split_domain_into_blocks(
 pub(super) fn has_nested_blocks(options: &JobOptions) -> bool {
     options.mpi.is_some()
         && (options.node.rebalance || options.merges.iter().all(|merge| merge.kind.is_grid()))
-}
-
-/// Returns a block count with a shorter predicted run time, if the requested count is not good.
-fn better_block_count(splitter: &DomainSplitter<'_>, parts: u32, slots: u32) -> Option<u32> {
-    let asked = splitter.predict_makespan(parts, slots);
-    if asked.is_good() {
-        return None;
-    }
-    let best = splitter.choose_block_count(slots);
-    if best.makespan < asked.makespan { Some(best.block_count) } else { None }
 }
 
 /// Reads a domain, and identifies its file.
