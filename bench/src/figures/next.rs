@@ -24,6 +24,11 @@ def task(n):
 with concurrent.futures.ProcessPoolExecutor(int(sys.argv[2])) as pool:
     print(*pool.map(task, range(int(sys.argv[1]))), sep='\\n')";
 
+/// Without its cache, Python would compile numpy in each run, which hides the difference that is measured.
+fn cache_bytecode(command: &mut Command, settings: &BenchSettings) {
+    command.env("PYTHONPYCACHEPREFIX", &settings.dir).env_remove("PYTHONDONTWRITEBYTECODE");
+}
+
 pub fn measure(settings: &BenchSettings) -> Result<Value, BenchError> {
     let has_numpy =
         |python: &&str| runner::took(Command::new(python).args(["-c", "import numpy"]), DEADLINE).is_ok();
@@ -35,14 +40,15 @@ pub fn measure(settings: &BenchSettings) -> Result<Value, BenchError> {
         command.args(["-q", "-n", SUBTASKS, "--bind", "thread", python, "-c", kernel]);
         command.env("XDG_STATE_HOME", &settings.dir).env("DC_LIB", dcrun.with_file_name("libdcspool.so"));
         command.env("PYTHONPATH", concat!(env!("CARGO_MANIFEST_DIR"), "/../python"));
-        command.env("PYTHONPYCACHEPREFIX", &settings.dir);
+        cache_bytecode(&mut command, settings);
         runner::took(&mut command, DEADLINE).map(|took| took.as_secs_f64())
     };
     let (mut persistent, mut pool) = (Vec::new(), Vec::new());
     for _ in 0..ROUNDS {
         persistent.push(by_dcrun(PERSISTENT_WORKER_SCRIPT)?);
         let mut command = Command::new(python);
-        command.args(["-c", PROCESS_POOL_SCRIPT, SUBTASKS, &cpus]).env("PYTHONPYCACHEPREFIX", &settings.dir);
+        command.args(["-c", PROCESS_POOL_SCRIPT, SUBTASKS, &cpus]);
+        cache_bytecode(&mut command, settings);
         pool.push(runner::took(command.env("OMP_NUM_THREADS", "1"), DEADLINE)?.as_secs_f64());
     }
     let (each, persistent, pool) = (
