@@ -39,7 +39,7 @@ pub const BENCHMARKS: &[(&str, &[FigureRow])] = &[
         "many",
         &[
             row("dc's own CPU time for each of 100,000 subtasks, µs", "/many/cpu_us")
-                .beside("a loop of posix_spawn and wait", "/bare/cpu_us"),
+                .beside("a loop of posix_spawn and wait", "/bare/0/cpu_us"),
             row("dc's own memory for each of 100,000 subtasks, bytes", "/bytes_a_subtask"),
         ],
     ),
