@@ -508,7 +508,8 @@ fn preempt_at_random(seed: u64) -> Result<u64, String> {
         let starts = soon.any(|it| matches!(it.1, SiteObservation::Launched(other, _) if other == by));
         if !starts || queues[job.0 as usize - 1] >= queues[by.0 as usize - 1] {
             let history = site.observations.iter().filter(|it| it.0.abs_diff(*at) <= parse_time_ns("3m"));
-            let jobs: BTreeSet<_> = history.clone().map(|it| job_of(&it.1).0 as usize).collect();
+            let mut jobs: BTreeSet<_> = history.clone().map(|it| job_of(&it.1).0 as usize).collect();
+            jobs.insert(by.0 as usize);
             let jobs = jobs.into_iter().map(|job| lines[job - 1].clone());
             let history = jobs.chain(history.map(|(at, seen)| format!("{} s: {seen:?}", at / SECOND_NS)));
             let history = history.collect::<Vec<_>>().join("\n");
@@ -529,8 +530,8 @@ fn random_preemptions_are_all_needed_and_jobs_succeed() {
     let (mut preemptions, mut failures) = (0, Vec::new());
     // Rare cases: two jobs claim one node (11, 34), and a preempting job meets its limit of cores (63, 89). In 34 the older
     // claim needs one of a victim's three cores, and the younger counts on the other two. In 745 and 988 a job of the top queue
-    // has yet to run for a second; in 909 one could wait for a job that ends soon.
-    for seed in (first..first + count).chain([11, 34, 63, 89, 745, 909, 988]) {
+    // has yet to run for a second; in 909 one could wait for a job that ends soon. In 270571 one has yet to start.
+    for seed in (first..first + count).chain([11, 34, 63, 89, 745, 909, 988, 270_571]) {
         match preempt_at_random(seed) {
             Ok(count) => preemptions += count,
             Err(history) => failures.push(format!("DC_SEED={seed}: {history}")),

@@ -42,6 +42,8 @@ pub(crate) struct PreemptionClaim {
     /// The victims whose cores the preempting job counts on; some may have been chosen by another job.
     pub victims: BTreeSet<Target>,
     pub stop_group: VictimStopGroup,
+    /// Whether the claim is for the job's first start only, after which the job will want more.
+    pub is_partial: bool,
 }
 
 /// Which victims of a preempting job are stopped together, because their cores are of no use to it without each other.

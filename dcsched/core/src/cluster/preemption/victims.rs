@@ -91,6 +91,7 @@ pub(crate) fn preempt_for_job(
         Some(job) => job.spec().is_gang() || tables.allocations().uses_allocations(id),
         None => true,
     };
+    let wanted_cores = placed_cores(&plan.slots);
     if scope == PreemptionScope::OneStart && !is_whole {
         // These are taken from the victims for the whole job, so that the later ones do not make them needless.
         plan = minimal_victims(tables, id, 1, &leaving, &plan.chosen);
@@ -118,7 +119,8 @@ pub(crate) fn preempt_for_job(
         claims::override_preemption_claims(tables, node);
         claimed.insert(node, slot.takes);
     }
-    tables.pass.add_claim(PreemptionClaim { priority_key, claimed, runs, victims, stop_group });
+    let is_partial = cores < wanted_cores;
+    tables.pass.add_claim(PreemptionClaim { priority_key, claimed, runs, victims, stop_group, is_partial });
     licenses::claim_licenses(tables, id, 0);
     Some(requests)
 }

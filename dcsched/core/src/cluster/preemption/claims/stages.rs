@@ -7,6 +7,7 @@ use super::{
 use crate::cluster::allocations::AllocationView;
 use crate::cluster::allocations::allocation::STOPPED_BY_SIGTERM;
 use crate::cluster::preemption::unsaved_work;
+use crate::cluster::priority::policy::SECOND_NS;
 use crate::cluster::request::Request;
 use crate::cluster::{Cluster, ClusterAction, Effects, JobId, NodeId, Tables, Target};
 use dc_job::job::{JobAction, JobEvent, RunningAttempt};
@@ -35,7 +36,10 @@ impl Cluster {
         };
         self.preemption.update_checkpointing_victims(&mut self.tables.effects(out), now, &mut confirm_move);
         for (key, waits) in self.preemption.victims_with_waits(&self.tables) {
-            if !waits {
+            if self.preemption.awaits_urgent_start(&self.tables, key) {
+                // No pass need follow the one in which that job starts.
+                self.tables.pass.schedule_pass_at(now + SECOND_NS);
+            } else if !waits {
                 let requests = self.preemption.stop_victim_if_ready(&mut self.tables.effects(out), now, key);
                 self.perform(now, requests, out);
             }
@@ -126,6 +130,31 @@ impl PreemptionState {
         self.classes_awaiting_proof
             .iter()
             .any(|class| tables.queue_index.site().preempts(*class, subqueue.preemption_class()))
+    }
+
+    /// Whether a ready victim waits for the first start of a more urgent job than its preemptor, which would then take
+    /// its cores. The victims that this start needs do not wait.
+    fn awaits_urgent_start(&self, tables: &Tables, key: Target) -> bool {
+        let Some(victim) = self.victims.get(&key) else { return false };
+        if victim.stage != VictimStage::Checkpointing || !victim.is_ready() {
+            return false;
+        }
+        let Some(preemptor) = victim.preemptor() else { return false };
+        let index = &tables.queue_index;
+        let Some(own) = index.subqueue_of(preemptor) else { return false };
+        let mut waits = false;
+        for claim in tables.pass.claims() {
+            if claim.is_partial
+                && let Some(other) = index.subqueue_of(claim.priority_key.id)
+                && index.site().preempts(other.preemption_class(), own.preemption_class())
+            {
+                if claim.victims.contains(&key) {
+                    return false;
+                }
+                waits = true;
+            }
+        }
+        waits
     }
 
     /// All victims, each with whether it waits for others even if it is ready to stop.
