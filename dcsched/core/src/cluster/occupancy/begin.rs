@@ -245,7 +245,7 @@ fn end_replaced_tasks(tables: &mut Tables, occupant: RunId, node: NodeId, part: 
             continue;
         }
         if old.occupant() == occupant || part.cores.iter().any(|core| old.held.contains(core)) {
-            tables.occupancies.mark_left(key);
+            tables.occupancies.mark_replaced(key);
         }
     }
 }

@@ -37,7 +37,7 @@ pub(crate) fn give_back_to_node(tables: &mut Tables, id: JobId, node: NodeId, co
     }
     let mut rest = cores.to_vec();
     let mut rest_bytes = mem_bytes;
-    for key in tables.occupancies.current_of_job(id, node) {
+    for key in tables.occupancies.holding_cores_of_job(id, node) {
         let Some(live) = tables.occupancies.get_mut(key) else { continue };
         let count = rest.len() as u64;
         let own: Vec<u32> = rest.extract_if(.., |core| live.held.contains(core)).collect();
@@ -48,7 +48,7 @@ pub(crate) fn give_back_to_node(tables: &mut Tables, id: JobId, node: NodeId, co
         for core in cores {
             live.held.remove(core);
         }
-        if live.held.is_empty() {
+        if live.held.is_empty() && !live.has_left {
             tables.occupancies.mark_left(key);
         }
     }

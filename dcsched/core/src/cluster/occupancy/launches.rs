@@ -237,6 +237,13 @@ fn awaits_prolog(tables: &Tables, job: JobId, occupant: RunId, node: NodeId) -> 
     if jobs.is_suspended(job) || is_task_suspended {
         return true;
     }
+    // A node that registers may have listed a failed prolog, which is handled after its lost launches are repeated.
+    if !tables.occupancies.is_tracked(node)
+        && let Some(key) = tables.occupancies.current_on(occupant, node)
+        && matches!(tables.occupancies.get(key), Some(own) if own.has_failed)
+    {
+        return true;
+    }
     if job == occupant.job && (jobs.is_script(job) || jobs.is_decoded_gang(job)) {
         return tables.occupancies.current(occupant).any(|(_, live)| live.phase == OccupancyPhase::Prolog);
     }

@@ -162,6 +162,27 @@ impl OccupancyTable {
         keys
     }
 
+    /// The occupancies of a node whose cores a job has not given back, the newest first.
+    pub(super) fn holding_cores_of_job(&self, id: JobId, node: NodeId) -> Vec<OccupancyKey> {
+        let mut keys = Vec::new();
+        for (key, live) in self.on_node(node) {
+            if live.occupant().job == id && (!live.has_left || !live.held.is_empty()) {
+                keys.push(key);
+            }
+        }
+        keys.reverse();
+        keys
+    }
+
+    /// Ends the occupancy of a task's run while its array still has the cores. They wait for the epilog when the
+    /// array gives them back.
+    pub(super) fn mark_replaced(&mut self, key: OccupancyKey) {
+        if let Some(live) = self.all.get_mut(&key) {
+            live.has_left = true;
+        }
+        self.unsent_ends.insert(key);
+    }
+
     pub(super) fn mark_left(&mut self, key: OccupancyKey) {
         if let Some(live) = self.all.get_mut(&key) {
             live.has_left = true;
