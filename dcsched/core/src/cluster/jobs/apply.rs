@@ -177,6 +177,7 @@ impl Cluster {
                         step::restart_step_numbers(&mut self.tables, id, subtask);
                     }
                     Record::Requeued { subtask } => {
+                        script::on_task_rerun(&mut self.tables, id, subtask);
                         let applied = self.tables.durable.on_ended_run_requeued(id, subtask);
                         assert!(applied.is_ok(), "the core proposed what cannot stand: {record:?}");
                     }

@@ -130,8 +130,38 @@ fn the_job_of_a_lost_task_is_killed_and_not_restarted() {
         lose_node(&mut world, NodeId(1));
         assert!(is_killed(&world, 2));
         assert_eq!(world.nodes_of(job), [NodeId(3)]);
+        assert!(!world.launched.contains_key(&(array, SubtaskId(0))), "the rerun waits for the job");
+        let &(_, left) = world.launched.keys().find(|(id, _)| *id == job).unwrap();
+        world.end_by_ordered_stop(job, left.0);
         let rerun = world.launched.get(&(array, SubtaskId(0))).map(|it| it.0);
         assert_eq!(rerun, (!no_requeue).then_some(NodeId(5)));
+    }
+}
+
+#[test]
+fn a_step_out_of_memory_fails_only_its_own_run_of_a_task() {
+    let run_out_of_memory = |world: &mut TestCluster, key: u8, array: JobId| {
+        let step = world.submit_with(key, &[1], request_in_task(array, 0));
+        while !world.nodes_of(step).is_empty() {
+            world.end_attempt(step, 0, Outcome::OutOfMemory);
+        }
+    };
+    for (restarts, lacks_again) in [(false, false), (false, true), (true, false), (true, true)] {
+        let mut world = with_nodes(5);
+        let array = submit_array(&mut world, 2, false);
+        run_out_of_memory(&mut world, 2, array);
+        lose_node(&mut world, NodeId(1));
+        if lacks_again {
+            run_out_of_memory(&mut world, 3, array);
+        }
+        if restarts {
+            world = restart(&world);
+        }
+        // By the times in its report, the rerun has begun after the end of its step.
+        world.wait(5 * SECOND);
+        world.end_attempt(array, 0, Outcome::Exited(0));
+        let job = world.cluster.jobs().decoded_job(array).unwrap();
+        assert_eq!(job.durable().subtasks[0].failures, u32::from(lacks_again));
     }
 }
 

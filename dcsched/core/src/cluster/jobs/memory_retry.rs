@@ -33,9 +33,11 @@ pub(crate) fn retry_with_more_memory(
     let had_less = matches!(tables.durable.tasks.run(id, subtask), Some(run) if run.has_less_memory);
     if !had_less {
         let Some(change) = largest_memory_change(tables, id, memory, permille) else { return false };
+        // The runs are marked first, and this one too. A crash may keep the raise and lose the run's end, which must
+        // not count as a failure with the raised memory when its node repeats it.
+        let running = running_tasks(tables, id);
+        change_tasks(tables, id, running, TaskChange::MemoryRaised, out);
         tables.commit_record(ClusterRecord::Changed { job: id, change: Box::new(change) }, out);
-        let others = other_running_tasks(tables, id, subtask);
-        change_tasks(tables, id, others, TaskChange::MemoryRaised, out);
         tables.pass.drop_previous_backfill(id);
         tables.jobs.mark_changed(id);
     }
@@ -46,15 +48,15 @@ pub(crate) fn retry_with_more_memory(
 }
 
 /// The list includes tasks whose nodes have not reported since a restart.
-fn other_running_tasks(tables: &Tables, id: JobId, own: SubtaskId) -> Vec<SubtaskId> {
-    let mut others = Vec::new();
-    let Some(job) = tables.jobs().decoded_job(id) else { return others };
+fn running_tasks(tables: &Tables, id: JobId) -> Vec<SubtaskId> {
+    let mut running = Vec::new();
+    let Some(job) = tables.jobs().decoded_job(id) else { return running };
     for (index, entry) in job.durable().subtasks.iter().enumerate() {
-        if entry.phase == SubtaskPhase::Computing && index != own.index() {
-            others.push(SubtaskId(index as u32));
+        if entry.phase == SubtaskPhase::Computing {
+            running.push(SubtaskId(index as u32));
         }
     }
-    others
+    running
 }
 
 /// The change to `permille` thousandths of the job's memory, or to the most that its nodes, queue and limits allow.

@@ -45,7 +45,7 @@ impl Jobs<'_> {
         }
         let Some(array) = self.decoded_array(id) else { return false };
         let Some(task) = array.index(subtask) else { return false };
-        // `began` comes from the node's clock, so it is only used to tell a task's runs apart.
+        // `began` comes from the node's clock, so it decides only for an entry of release 0.4.0.
         let is_first_run = incidents.interruptions.get(subtask).is_none();
         matches!(incidents.tasks_out_of_memory.get(&task), Some(at) if is_first_run || *at > began)
     }
@@ -157,6 +157,16 @@ pub(super) fn record_rerun_if_interrupted(
         && lost < attempt
     {
         tables.commit_record(ClusterRecord::Rerun { job: id, subtask }, out);
+        on_task_rerun(tables, id, subtask);
+    }
+}
+
+/// Forgets that a step of a task's last run was out of memory, as the replay of the rerun's record does.
+pub(super) fn on_task_rerun(tables: &mut Tables, id: JobId, subtask: SubtaskId) {
+    if let Some(array) = tables.jobs().decoded_array(id)
+        && let Some(index) = array.index(subtask)
+    {
+        tables.durable.on_task_rerun(id, index);
     }
 }
 

@@ -335,6 +335,10 @@ pub(crate) fn clean_up_steps(tables: &mut Tables, id: JobId) -> Vec<Request> {
             tables.allocations.remove_copy(PoolCopy::Steps(script));
             requests.extend(step_failure::allow_lost_task_rerun(tables.jobs(), script.job));
         }
+    } else if let Some(view) = tables.jobs().get(id)
+        && let Some(script) = view.resource_request().allocation
+    {
+        requests.extend(step_failure::allow_lost_task_rerun(tables.jobs(), script));
     }
     let counted: Vec<RunId> =
         tables.steps.counts.range(RunId::all_of(id)).map(|(script, _)| *script).collect();
@@ -372,7 +376,7 @@ fn end_steps(tables: &mut Tables, run: RunId, reason: StopReason) -> Vec<Request
     for job in tables.steps.steps_of_run(run) {
         requests.push(Request::StopJob { job, reason, why: why() });
     }
-    // A rerun waits only for the steps of srun.
+
     for job in tables.allocations().jobs_of_task(run.job, index) {
         requests.push(Request::StopJob { job, reason: STOPPED_BY_SIGKILL, why: why() });
     }

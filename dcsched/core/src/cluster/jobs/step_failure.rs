@@ -2,6 +2,7 @@
 //! script is stopped, and counts as interrupted whatever its status. docs/design/cluster-states.md has the table.
 
 use super::step::script_subtask;
+use crate::cluster::allocations::AllocationView;
 use crate::cluster::allocations::allocation::STOPPED_BY_SIGTERM;
 use crate::cluster::preemption::stop_notes;
 use crate::cluster::request::Request;
@@ -145,18 +146,29 @@ impl Jobs<'_> {
 }
 
 impl Allocations<'_> {
-    /// Whether a lost run of an array's task has steps that are not over. No task is launched until they are, so a
-    /// step never meets a later run than its own.
+    /// Whether a lost run of an array's task has steps of srun or dcrun that are not over. No task is launched until
+    /// they are, so a step never meets a later run than its own.
     pub(super) fn has_steps_of_lost_run(self, id: JobId) -> bool {
         let jobs = self.tables.jobs();
         let steps = &self.tables.steps;
-        if !steps.has_steps_of(id) {
-            return false;
-        }
         let Some(array) = jobs.decoded_array(id) else { return false };
         let Some(entry) = jobs.require_entry(id) else { return false };
-        let mut lost = entry.incidents().interruptions.awaiting_rerun().iter();
-        lost.any(|subtask| steps.steps_of_run(RunId::new(id, array.index(*subtask))).next().is_some())
+        let lost = entry.incidents().interruptions.awaiting_rerun();
+        if lost.is_empty() {
+            return false;
+        }
+        for inner in self.of_job(id).flat_map(AllocationView::jobs) {
+            if let Some(index) = jobs.array_task_of(*inner)
+                && let Some(subtask) = array.subtask(index)
+                && lost.contains(&subtask)
+                && jobs.is_unfinished(*inner)
+            {
+                return true;
+            }
+        }
+        let has_steps =
+            |subtask: &SubtaskId| steps.steps_of_run(RunId::new(id, array.index(*subtask))).next().is_some();
+        steps.has_steps_of(id) && lost.iter().any(has_steps)
     }
 
     /// The running steps of a script's task that may be lost unnoticed: those with tasks on other nodes than `node`,

@@ -296,6 +296,7 @@ impl DurableClusterState {
                     .map_err(|_| ClusterReplayError { why: "a decision is invalid at that point" })?;
                 if let Record::Requeued { subtask } = record {
                     self.on_ended_run_requeued(*job, *subtask)?;
+                    self.replay_task_rerun(*job, *subtask);
                 }
             }
             ClusterRecord::JobBegan { job, at } => self.job_mut(*job)?.started_at = Some(*at),
@@ -309,7 +310,7 @@ impl DurableClusterState {
                     && let Ok(incidents) = self.incidents_mut(script)
                 {
                     incidents.has_step_out_of_memory = true;
-                    incidents.tasks_out_of_memory.extend(task.map(|task| (task, *at)));
+                    incidents.tasks_out_of_memory.extend(task.map(|task| (task, Tick::MAX)));
                 }
             }
             ClusterRecord::Paused { job, until, ns } => {
@@ -339,6 +340,7 @@ impl DurableClusterState {
                 incidents.has_step_out_of_memory = false;
                 incidents.preemptions.on_run_ended();
                 incidents.interruptions.on_rerun(*subtask);
+                self.replay_task_rerun(*job, *subtask);
             }
             ClusterRecord::Restored { last_job, attempts } => {
                 self.last_job = self.last_job.max(*last_job);
@@ -562,6 +564,27 @@ impl DurableClusterState {
             self.create_script_allocation(id);
         }
         Ok(())
+    }
+
+    /// Forgets that a step of the last run of the task with this index was out of memory.
+    pub fn on_task_rerun(&mut self, id: JobId, index: u32) {
+        if let Some(entry) = self.jobs.get_mut(&id)
+            && let Some(incidents) = &mut entry.incidents
+        {
+            incidents.tasks_out_of_memory.remove(&index);
+        }
+    }
+
+    /// Only an array's state machine knows the index of a task, and it is here only during the replay.
+    fn replay_task_rerun(&mut self, id: JobId, subtask: SubtaskId) {
+        let Some(entry) = self.jobs.get(&id) else { return };
+        let Some(ReplayedJobState::Unfinished(job)) = &entry.replayed else { return };
+        let (spec, _) = job.as_ref();
+        if let Some(array) = &spec.options.array
+            && let Some(index) = array.index(subtask)
+        {
+            self.on_task_rerun(id, index);
+        }
     }
 
     fn apply_change(&mut self, id: JobId, change: &Change) -> Result<(), ClusterReplayError> {

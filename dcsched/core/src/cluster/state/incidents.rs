@@ -19,7 +19,8 @@ pub(crate) struct JobIncidents {
     pub attempt_min: u32,
     /// A step of this run of the script has ended out of memory.
     pub has_step_out_of_memory: bool,
-    /// When a step of an array's task last ended out of memory, by the task's index.
+    /// The tasks of an array, by index, in whose last run a step has ended out of memory. The value is `Tick::MAX`.
+    /// A snapshot of release 0.4.0 has the time of the step's end instead, which may be that of an earlier run.
     pub tasks_out_of_memory: BTreeMap<u32, Tick>,
     pub interruptions: ScriptInterruptions,
     pub preemptions: PreemptionHistory,
