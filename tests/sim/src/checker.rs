@@ -6,7 +6,7 @@
 use crate::features::gathers::GatherTrace;
 use crate::random_jobs::{SimJob, job_index};
 use crate::violation::{ClusterViolation, SimAttemptKey};
-use crate::work::SimJobKind;
+use crate::work::{SimJobKind, SimSubmitCommand};
 use dc_model::cluster::ClusterRecord;
 use dc_model::{Attempt, CpuSet, GiveUp, JobId, NodeId, Record, SubtaskId, Tick};
 use std::collections::{BTreeMap, BTreeSet};
@@ -187,6 +187,14 @@ impl InvariantChecker {
                     return Some(ClusterViolation::StepOutlived(step));
                 }
                 _ if jobs[step.0].gather.is_some() => return None,
+                // The step of mpirun overlaps those that a moved placeholder has left running.
+                Some(run)
+                    if jobs[step.0].work.launcher == SimSubmitCommand::Mpirun
+                        && jobs[run.0].has_movable_placeholder()
+                        && matches!(jobs[script.0].parent_run, Some(other) if other.0 == run.0) =>
+                {
+                    return None;
+                }
                 _ => {}
             }
         }

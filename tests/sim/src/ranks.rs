@@ -81,6 +81,7 @@ impl SimStarter {
         }
         self.newest_attempts.insert(subtask, attempt);
         if !self.has_lease() {
+            cx.checker.attempt_mut((self.job, subtask, attempt)).is_excused = true;
             return self.report_end(&launch, Outcome::Signalled(SIGKILL), true, 0, cx);
         }
         if let Some(older) = self.processes.get(&subtask) {

@@ -149,7 +149,10 @@ impl ClusterSimulation {
             // The steps of a job that is stopped for good end with it.
             ClusterRecord::Job { job, record: Record::Stopping { reason } } => {
                 let Some(at) = self.job_index_of(job) else { return };
-                if reason == StopReason::TimeLimit || self.jobs[at].request.is_interactive() {
+                // A crash may lose this record after the ranks were stopped, and they then run again.
+                let has_failed =
+                    reason == StopReason::SubtaskFailed && self.jobs[at].work.kind == SimJobKind::Plain;
+                if has_failed || reason == StopReason::TimeLimit || self.jobs[at].request.is_interactive() {
                     self.checker.excuse_attempts(|key, _| key.0 == at);
                 }
             }

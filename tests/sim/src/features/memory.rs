@@ -95,11 +95,16 @@ pub fn check_start(checker: &mut InvariantChecker, jobs: &[SimJob], key: SimAtte
     let Some((_, last)) = checker.attempts_of_job(key.0).rfind(is_earlier) else { return };
     // The memory of a job with wide subtasks grows only while a node that is wide enough for them is in service.
     if last.is_out_of_memory && !last.is_excused && jobs[key.0].work.cores_needed_at_once() == 1 {
-        // A task that seems to have begun before the last raise, by its node's clock, runs once more with as much.
+        // A run that is marked as older than the last raise is repeated once with as much. A crash may keep the mark
+        // of a script, and lose the raise.
+        let may_be_marked = match jobs[key.0].work.kind {
+            SimJobKind::Array => true,
+            SimJobKind::Script => checker.counts.contains_key("schedulers killed"),
+            SimJobKind::Plain | SimJobKind::Gang => false,
+        };
         let equal_runs = checker.attempts_of_job(key.0).filter(is_earlier);
         let equal_count = equal_runs.filter(|(_, run)| run.mem_bytes >= mem_bytes && !run.is_excused).count();
-        let has_more =
-            mem_bytes > last.mem_bytes || jobs[key.0].work.kind == SimJobKind::Array && equal_count == 1;
+        let has_more = mem_bytes > last.mem_bytes || may_be_marked && equal_count == 1;
         checker.require(has_more, ClusterViolation::MemoryNotRaised(key));
         checker.count(match jobs[key.0].work.kind {
             SimJobKind::Plain | SimJobKind::Gang => "subtasks rerun with more memory",

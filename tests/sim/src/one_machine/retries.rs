@@ -1,7 +1,7 @@
 //! Checks retries and their checkpoints: the documented policy, computed from the records alone.
 
 use dc_job::job::JobSpec;
-use dc_model::{Attempt, LaunchStage, Outcome, Record, Restart, RestartCause, SubtaskId};
+use dc_model::{Attempt, GiveUp, LaunchStage, Outcome, Record, Restart, RestartCause, SubtaskId};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The owner of a retry budget: a subtask, or `None` for the gang, whose subtasks share one.
@@ -22,6 +22,8 @@ pub(super) struct RetryChecker {
     failed_from: BTreeMap<RetryOwner, (Restart, u32)>,
     /// Restarts must use a checkpoint older than this.
     older_than: BTreeMap<RetryOwner, Restart>,
+    /// The launched attempts that have not failed.
+    launched: BTreeSet<(RetryOwner, Attempt)>,
 }
 
 fn retry_owner(subtask: SubtaskId, gang: bool) -> RetryOwner {
@@ -62,11 +64,22 @@ impl RetryChecker {
 
     pub fn on_durable(&mut self, record: &Record, gang: bool) {
         match record {
+            Record::Launched { subtask, attempt, .. } => {
+                self.launched.insert((retry_owner(*subtask, gang), *attempt));
+            }
+            // An interrupted attempt may have written checkpoints beyond the limit, which must not be lost.
+            Record::GivenUp { subtask, attempt, why } if *why != GiveUp::Gang => {
+                let whose = retry_owner(*subtask, gang);
+                if self.launched.contains(&(whose, *attempt)) {
+                    self.older_than.remove(&whose);
+                }
+            }
             Record::Started { subtask, attempt, from } => {
                 self.from.insert((*subtask, *attempt), *from);
             }
             Record::AttemptFailed { subtask, attempt, checkpoint, .. } => {
                 let whose = retry_owner(*subtask, gang);
+                self.launched.remove(&(whose, *attempt));
                 if checkpoint.is_some() {
                     self.failed_from.remove(&whose);
                     self.older_than.remove(&whose);
@@ -78,6 +91,7 @@ impl RetryChecker {
                     self.failed_from.insert(whose, (from, count));
                     if count >= FAILURES_PER_CHECKPOINT_MAX {
                         self.older_than.insert(whose, from);
+                        self.failed_from.remove(&whose);
                     }
                 }
             }
@@ -86,7 +100,12 @@ impl RetryChecker {
     }
 
     pub fn is_checkpoint_suspect(&self, subtask: SubtaskId, from: Option<Restart>, gang: bool) -> bool {
-        let older_than = self.older_than.get(&retry_owner(subtask, gang));
+        let whose = retry_owner(subtask, gang);
+        // After a resume the newest checkpoint gets one more try.
+        if !self.failures.contains_key(&whose) && !self.failed_from.contains_key(&whose) {
+            return false;
+        }
+        let older_than = self.older_than.get(&whose);
         from.zip(older_than.copied()).is_some_and(|(from, older_than)| from >= older_than)
     }
 }

@@ -96,6 +96,16 @@ fn invariants_hold_with_all_features_together() {
 }
 
 #[test]
+fn a_crash_after_the_last_raise_of_memory_fails_no_script() {
+    run_seeds("with a crash after a raise", 270_364..270_365, FaultRates::RESTARTS.with(SimFeatures::ALL));
+}
+
+#[test]
+fn a_lost_launch_is_not_repeated_after_a_failed_prolog() {
+    run_seeds("with a failed prolog", 271_726..271_727, FaultRates::RESTARTS.with(SimFeatures::ALL));
+}
+
+#[test]
 fn planted_bugs_of_features_are_found() {
     use ClusterViolation as Violation;
     type IsExpected = fn(&Violation) -> bool;

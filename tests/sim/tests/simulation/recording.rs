@@ -130,6 +130,8 @@ fn seeds_of_mended_bugs_pass() {
         ("hooks-faults", 25, "a task that loses a node during its prologs is not launched"),
         ("hooks-faults", 50, "a prolog whose order was lost runs, though the node has an earlier starter"),
         ("hooks-faults", 28, "a directory is removed although its starter was closed before the job's end"),
+        ("hooks-faults", 271_739, "the CPUs of a task that is requeued in its prolog wait for its epilog"),
+        ("hooks-faults", 271_455, "a requeued task waits for the dcrun of its last run"),
         ("features", 28, "a task whose step was stopped for its move does not count as done"),
         (
             "features-outages",
