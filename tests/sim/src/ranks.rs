@@ -192,8 +192,8 @@ impl SimStarter {
             } else {
                 let status = if subtask.0 == 0 { cx.jobs[job].exit_status } else { 0 };
                 cx.checker.attempt_mut(key).exit_status = Some(status);
-                cx.checker.attempt_mut(key).has_lost_step = process.step.is_some_and(|it| {
-                    ![Some(0), Some(cx.jobs[it].exit_status)].contains(&cx.jobs[it].status)
+                cx.checker.attempt_mut(key).has_lost_step = cx.jobs.iter().any(|step| {
+                    step.parent_run == Some(key) && ![Some(0), Some(step.exit_status)].contains(&step.status)
                 });
                 Outcome::Exited(status)
             };

@@ -384,8 +384,10 @@ impl ClusterSimulation {
     }
 
     fn on_message(&mut self, node: NodeId, message: FromNode) {
-        if let (FromNode::Closed { job, .. } | FromNode::CannotOpen { job, .. }, Some(scheduler)) =
-            (&message, &mut self.scheduler)
+        if let (
+            FromNode::Closed { job, asked: false, .. } | FromNode::CannotOpen { job, .. },
+            Some(scheduler),
+        ) = (&message, &mut self.scheduler)
         {
             scheduler.orders.remove(&(node, *job));
         }

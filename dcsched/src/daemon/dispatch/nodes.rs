@@ -136,7 +136,11 @@ impl Daemon {
                 self.step_core(ClusterEvent::Control(ControlEvent::RebootFailed { node, reason }))?;
             }
             FromNode::Closed { job, asked, is_unused } => {
-                self.links.forget_starter(&self.core, node, job);
+                if asked {
+                    self.links.on_close_confirmed(node, job);
+                } else {
+                    self.links.forget_starter(&self.core, node, job);
+                }
                 self.accounting.on_starter_gone(&self.core, node, job);
                 if is_unused {
                     self.step_core(ClusterEvent::UnusedDirectory { node, job })?;

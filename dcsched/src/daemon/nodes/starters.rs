@@ -96,7 +96,13 @@ impl NodeLinks {
         self.send_to_node(connections, node, &ToNode::Close { job, remove, is_removed_later });
     }
 
-    /// Forgets a starter that has ended, or that could not be started.
+    /// Handles a node's answer to [`Self::close_starter`]. Orders that were queued since then are for the job's next
+    /// starter there, so they stay.
+    pub fn on_close_confirmed(&mut self, node: NodeId, job: JobUuid) {
+        self.forget_forwarded_reports((job, node, 0)..=(job, node, u64::MAX));
+    }
+
+    /// Forgets a starter that has ended unasked, or that could not be started.
     pub fn forget_starter(&mut self, core: &Cluster, node: NodeId, job: JobUuid) {
         self.forget_forwarded_reports((job, node, 0)..=(job, node, u64::MAX));
         self.remove_starter_node(core, node, job);

@@ -139,6 +139,7 @@ fn seeds_of_mended_bugs_pass() {
             "a task that was stopped during an outage has a new prolog for its next run",
         ),
         ("everything", 39, "that task gets another allocation"),
+        ("everything", 271_303, "a task's launch outlives the close of its array's last starter"),
         ("everything", 66, "an interactive job ends if its node cannot start it"),
         ("operators-outages", 28, "a node is not rebooted while it keeps the ends of a gang's ranks"),
     ];
