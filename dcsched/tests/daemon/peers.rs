@@ -2,7 +2,7 @@
 
 use crate::harness::*;
 use dc_model::cluster::client::JobRef;
-use dc_model::cluster::{FromClient, ToClient};
+use dc_model::cluster::{FromClient, FromNode, ToClient};
 use dc_model::{PROTOCOL_VERSIONS, ProtocolVersions};
 use dc_net::{
     JoinToken, KeyAdmission, KeyFingerprint, KeyPair, LinkConn, LinkEvent, LinkSession, PeerName, PeerRole,
@@ -598,4 +598,26 @@ fn alarms_for_thousand_lost_nodes_are_batched() {
     std::io::Write::write_all(&mut scrape, b"GET /metrics HTTP/1.1\r\n\r\n").unwrap();
     scrape.read_to_string(&mut text).unwrap();
     assert!(text.matches("dc_node_lost{").count() == names.len() && text.ends_with("# EOF\n"));
+}
+
+#[test]
+fn a_late_answer_to_a_close_drops_no_launch() {
+    use nix::sys::signal::Signal;
+    const SUBTASKS: u32 = 8;
+    let scheduler = TestScheduler::started("");
+    let mut node = scheduler.node("n1", 1);
+    scheduler.client().submit_ok(&record(1, SUBTASKS));
+    let mut launches = 0;
+    while launches < SUBTASKS {
+        for message in node.receive_messages().unwrap() {
+            let FakeNodeMessage::Launch(job, launch) = message else { continue };
+            launches += 1;
+            node.send_heartbeat().unwrap();
+            // The scheduler reads both messages at once, so the next launch is still queued at the second.
+            scheduler.signal(Signal::SIGSTOP);
+            node.complete_attempt(job, &launch).unwrap();
+            node.send(&FromNode::Closed { job, asked: true, is_unused: false }).unwrap();
+            scheduler.signal(Signal::SIGCONT);
+        }
+    }
 }
