@@ -6,7 +6,7 @@ use crate::cluster::priority::amounts::QueuedAmounts;
 use crate::cluster::priority::charge::asks_for_shards;
 use crate::cluster::priority::policy::{QueuePolicy, SECOND_NS, SchedulingPolicy};
 use crate::cluster::shape::describe_shape;
-use crate::cluster::state::durable::JobEntry;
+use crate::cluster::state::entries::JobEntry;
 use crate::cluster::{Admission, Cluster, JobId, JobSubmission, NodeId, Queues, Refusal, Tables};
 use dc_model::cluster::{PolicyRequest, ResourceRequest, SchedulingInfo};
 use dc_model::job::JobOptions;

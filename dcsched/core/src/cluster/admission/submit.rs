@@ -5,7 +5,7 @@ use crate::cluster::allocations::NodePools;
 use crate::cluster::jobs::{ended, gather};
 use crate::cluster::preemption::stop_notes;
 use crate::cluster::request::Request;
-use crate::cluster::state::durable::JobEntry;
+use crate::cluster::state::entries::JobEntry;
 use crate::cluster::state::task_numbers::next_job_number;
 use crate::cluster::{
     ClientRequestId, Cluster, ClusterAction, DecodedSubmission, JobId, JobKind, JobSubmission, Jobs, NodeId,

@@ -2,7 +2,7 @@
 
 use super::table::{Allocation, AllocationKey, NodePools};
 use crate::cluster::jobs::step::script_subtask;
-use crate::cluster::state::durable::AllocationEntry;
+use crate::cluster::state::entries::AllocationEntry;
 use crate::cluster::{Allocations, JobId, NodeId, RunId, Target};
 use dc_model::cluster::{HoldingShare, NodeHolding};
 use dc_model::{CpuSet, GresDevice, SubtaskId};

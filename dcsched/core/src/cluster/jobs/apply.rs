@@ -7,7 +7,7 @@ use crate::cluster::control::tasks;
 use crate::cluster::nodes::outage;
 use crate::cluster::occupancy::{begin, end};
 use crate::cluster::priority::fair_share;
-use crate::cluster::state::durable::JobEntry;
+use crate::cluster::state::entries::JobEntry;
 use crate::cluster::{Cluster, ClusterAction, JobId, JobKind, Jobs, NodeId, Tables, Target};
 use dc_job::job::{JobAction, JobEvent, JobRules, next_block_check};
 use dc_model::cluster::ClusterRecord;

@@ -4,7 +4,7 @@ use super::{file_protection, resume};
 use crate::cluster::occupancy::end;
 use crate::cluster::preemption::stop_notes;
 use crate::cluster::priority::predict;
-use crate::cluster::state::durable::ReplayedJobState;
+use crate::cluster::state::entries::ReplayedJobState;
 use crate::cluster::state::job_records::StoredJobRecord;
 use crate::cluster::{Cluster, ClusterAction, JobId, Jobs, NodeId, Tables};
 use dc_job::job::{ArchivedJobState, SubtaskPhase};

@@ -2,7 +2,7 @@
 //! cluster sends them, and how they end.
 
 use crate::cluster::request::Request;
-use crate::cluster::state::durable::JobEntry;
+use crate::cluster::state::entries::JobEntry;
 use crate::cluster::{JobId, Jobs, NodeId, Tables};
 use dc_job::job::JobEvent;
 use dc_model::Outcome;

@@ -1,7 +1,7 @@
 //! Jobs that end early and can be resumed (`dcrun --resume JOB`): the scheduler keeps their whole records, and nodes
 //! their checkpoints and results, until they are forgotten. docs/design/cluster-states.md has the rules.
 
-use crate::cluster::state::durable::JobEntry;
+use crate::cluster::state::entries::JobEntry;
 use crate::cluster::{ClusterAction, JobId, Jobs, NodeId, Tables};
 use dc_job::job::{ArchivedJobState, DurableSubtaskState, SubtaskPhase};
 use dc_model::cluster::ClusterRecord;

@@ -3,7 +3,7 @@
 use super::step_failure;
 use crate::cluster::allocations::allocation;
 use crate::cluster::request::Request;
-use crate::cluster::state::durable::AllocationEntry;
+use crate::cluster::state::entries::AllocationEntry;
 use crate::cluster::{Allocations, Cluster, ClusterAction, JobId, JobKind, Jobs, NodeId, Tables};
 use dc_job::job::{JobEvent, JobPhase};
 use dc_model::cluster::ClusterRecord;

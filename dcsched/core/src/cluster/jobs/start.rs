@@ -3,7 +3,7 @@
 use super::{ended, step};
 use crate::cluster::allocations::allocation;
 use crate::cluster::priority::limits::ChargedLoad;
-use crate::cluster::state::durable::ReplayedJobState;
+use crate::cluster::state::entries::ReplayedJobState;
 use crate::cluster::state::live_job::LiveJob;
 use crate::cluster::{Cluster, ClusterAction, JobId, Tables};
 use dc_job::job::{ArchivedJobState, Job, JobEvent, JobPhase};

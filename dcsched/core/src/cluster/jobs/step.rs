@@ -376,7 +376,6 @@ fn end_steps(tables: &mut Tables, run: RunId, reason: StopReason) -> Vec<Request
     for job in tables.steps.steps_of_run(run) {
         requests.push(Request::StopJob { job, reason, why: why() });
     }
-
     for job in tables.allocations().jobs_of_task(run.job, index) {
         requests.push(Request::StopJob { job, reason: STOPPED_BY_SIGKILL, why: why() });
     }

@@ -2,7 +2,7 @@
 
 use crate::cluster::JobId;
 use crate::cluster::priority::predict::time_limit_ns;
-use crate::cluster::state::durable::JobEntry;
+use crate::cluster::state::entries::JobEntry;
 use dc_model::cluster::{Change, MoveCause, MoveNote};
 use dc_model::layouts;
 use dc_model::stored::StoredFormat;

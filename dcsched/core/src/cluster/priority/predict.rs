@@ -3,7 +3,7 @@
 
 use super::policy::SECOND_NS;
 use crate::cluster::scheduling::releases::{EndBasis, ExpectedRelease};
-use crate::cluster::state::durable::JobEntry;
+use crate::cluster::state::entries::JobEntry;
 use crate::cluster::state::live_job::LiveJob;
 use crate::cluster::state::resource_amount::ResourceAmount;
 use crate::cluster::{ClusterAction, JobId, Jobs, Queues, Tables, Target};

@@ -8,7 +8,7 @@ use super::limits::{CoresByNode, HeldLoad, JobLoad};
 use super::pending_queues::{QueuePosition, Subqueue, UserOrder};
 use super::queue_index::{IndexedJob, SKIPPED_JOBS_MAX, update_subqueue_head};
 use crate::cluster::scheduling::licenses;
-use crate::cluster::state::durable::JobEntry;
+use crate::cluster::state::entries::JobEntry;
 use crate::cluster::{ClusterAction, JobId, JobKind, Queues, Tables};
 use dc_model::cluster::ResourceRequest;
 use std::cmp::Reverse;

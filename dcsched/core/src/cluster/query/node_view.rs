@@ -1,6 +1,6 @@
 //! Read-only views of nodes, for the daemon.
 
-use crate::cluster::state::durable::NodeRecord;
+use crate::cluster::state::entries::NodeRecord;
 use crate::cluster::state::live_node::LiveNode;
 use crate::cluster::{JobId, NodeId, Nodes};
 use dc_model::cluster::node::NodeIncarnation;

@@ -4,7 +4,7 @@ pub use super::node_view::NodeView;
 
 use crate::cluster::control::state::ControlState;
 use crate::cluster::priority::predict;
-use crate::cluster::state::durable::JobEntry;
+use crate::cluster::state::entries::JobEntry;
 use crate::cluster::state::live_job::{JobStateRef, LiveJob};
 use crate::cluster::{
     Cluster, JobId, JobKind, Jobs, NodeId, PreemptionHistory, ScriptInterruption, ScriptStepHistory,

@@ -1,6 +1,7 @@
 //! The cluster's state: what the journal and snapshots store, and the live state of jobs and nodes.
 
 pub(super) mod durable;
+pub(super) mod entries;
 pub(super) mod history;
 pub(super) mod incidents;
 pub(super) mod interruptions;

@@ -1,8 +1,7 @@
 //! The durable state of a cluster as bytes, for snapshots, and as text ordered by job and node number, for tests.
 
-use super::durable::{
-    AllocationEntry, DurableClusterState, JobEndInfo, JobEntry, NodeRecord, ReplayedJobState,
-};
+use super::durable::DurableClusterState;
+use super::entries::{AllocationEntry, JobEndInfo, JobEntry, NodeRecord, ReplayedJobState};
 use super::live_job::{JobStateRef, LiveJob};
 use crate::cluster::jobs::array_lanes::ArrayLanePositions;
 use crate::cluster::moves::history::MoveHistory;

@@ -4,7 +4,7 @@
 //! The place that is reported is the caller's, so call these directly and do not pass them as functions.
 
 use super::{Jobs, Nodes, Tables};
-use crate::cluster::state::durable::{JobEntry, NodeRecord};
+use crate::cluster::state::entries::{JobEntry, NodeRecord};
 use crate::cluster::{ClusterAction, JobId, JobView, NodeId};
 use std::cell::RefCell;
 use std::fmt;
