@@ -58,12 +58,20 @@ impl JobCompletion {
     }
 }
 
+/// What the cache has of every job. It is small, because a queue may be very long.
+#[derive(Debug)]
+struct CachedJob {
+    name: Box<str>,
+    size: JobSize,
+    has_ended: bool,
+    /// Whether all starters of the job since its submission are known.
+    knows_starters: bool,
+}
+
 #[derive(Debug, Default)]
 pub struct JobCache {
-    names: BTreeMap<JobId, String>,
-    ended: BTreeSet<JobId>,
+    jobs: BTreeMap<JobId, CachedJob>,
     decoded: RefCell<BTreeMap<JobId, Arc<DecodedJob>>>,
-    job_sizes: BTreeMap<JobId, JobSize>,
     completions: RefCell<BTreeMap<JobId, JobCompletion>>,
     arrays: BTreeMap<JobId, Array>,
     /// Reasons of failed jobs, looked up on the first request.
@@ -77,9 +85,8 @@ pub struct JobCache {
 impl JobCache {
     pub fn on_job_accepted(&mut self, job: JobId, decoded: DecodedJob) {
         let job_size = JobSize::from_record(&decoded.record);
-        self.names.insert(job, decoded.record.name.clone());
-        self.past_starter_nodes.insert(job, BTreeSet::new());
-        self.job_sizes.insert(job, job_size);
+        let name = decoded.record.name.as_str().into();
+        self.jobs.insert(job, CachedJob { name, size: job_size, has_ended: false, knows_starters: true });
         self.arrays.extend(decoded.record.options.array.clone().map(|array| (job, array)));
         self.live_subtask_count += u64::from(job_size.subtasks);
         if is_large_job(job_size.subtasks as usize) {
@@ -93,32 +100,32 @@ impl JobCache {
         for id in core.jobs().all() {
             let Some(view) = core.jobs().get(id) else { continue };
             let Ok(record) = dc_spool::job::decode_resource_needs(&view.record()) else { continue };
-            let job_size = JobSize::from_record(&record);
-            self.job_sizes.insert(id, job_size);
+            let size = JobSize::from_record(&record);
             self.arrays.extend(record.options.array.clone().map(|array| (id, array)));
-            self.names.insert(id, record.name);
-            if view.status().is_some() {
-                self.ended.insert(id);
-                continue;
+            let has_ended = view.status().is_some();
+            if !has_ended {
+                self.live_subtask_count += u64::from(size.subtasks);
             }
-            self.live_subtask_count += u64::from(job_size.subtasks);
             let has_attempts = matches!(view.job(), Some(job) if job.durable().subtasks.iter().any(|entry| entry.attempt.0 > 0));
-            if !has_attempts {
-                self.past_starter_nodes.insert(id, BTreeSet::new());
-            }
+            let knows_starters = !has_ended && !has_attempts;
+            self.jobs.insert(id, CachedJob { name: record.name.into(), size, has_ended, knows_starters });
         }
     }
 
     pub fn on_renamed(&mut self, job: JobId, name: String) {
-        self.names.insert(job, name);
+        if let Some(cached) = self.jobs.get_mut(&job) {
+            cached.name = name.into();
+        }
         self.decoded.get_mut().remove(&job);
     }
 
     /// Records that a job gets a starter on a node. Returns true if that is certainly the first time.
     pub fn record_starter_node(&mut self, job: JobId, node: NodeId) -> bool {
-        match self.past_starter_nodes.get_mut(&job) {
-            Some(nodes) => nodes.insert(node),
-            None => false,
+        match self.jobs.get(&job) {
+            Some(cached) if cached.knows_starters => {
+                self.past_starter_nodes.entry(job).or_default().insert(node)
+            }
+            _ => false,
         }
     }
 
@@ -195,7 +202,10 @@ impl JobCache {
 
     #[must_use]
     pub fn job_size(&self, id: JobId) -> JobSize {
-        self.job_sizes.get(&id).copied().unwrap_or_default()
+        match self.jobs.get(&id) {
+            Some(cached) => cached.size,
+            None => JobSize::default(),
+        }
     }
 
     /// The number of a job's subtasks so far: `--split dynamic` adds some.
@@ -210,7 +220,10 @@ impl JobCache {
 
     #[must_use]
     pub fn name(&self, job: JobId) -> &str {
-        self.names.get(&job).map(String::as_str).unwrap_or_default()
+        match self.jobs.get(&job) {
+            Some(cached) => &cached.name,
+            None => "",
+        }
     }
 
     /// Returns how many of a job's subtasks and cells are done. They are counted once, then updated by
@@ -263,8 +276,11 @@ impl JobCache {
             Record::Requeued { .. } => {
                 self.completions.get_mut().remove(&id);
                 self.failure_reasons.get_mut().remove(&id);
-                if self.ended.remove(&id) {
-                    self.live_subtask_count += u64::from(self.job_size(id).subtasks);
+                if let Some(cached) = self.jobs.get_mut(&id)
+                    && cached.has_ended
+                {
+                    cached.has_ended = false;
+                    self.live_subtask_count += u64::from(cached.size.subtasks);
                 }
             }
             // Finished subtasks may not count any more: count again when asked.
@@ -276,7 +292,10 @@ impl JobCache {
     }
 
     pub fn on_ended(&mut self, id: JobId, subtasks: u64) {
-        self.ended.insert(id);
+        if let Some(cached) = self.jobs.get_mut(&id) {
+            cached.has_ended = true;
+            cached.knows_starters = false;
+        }
         self.decoded.get_mut().remove(&id);
         self.past_starter_nodes.remove(&id);
         self.live_subtask_count = self.live_subtask_count.saturating_sub(subtasks);
@@ -286,9 +305,7 @@ impl JobCache {
         self.decoded.get_mut().remove(&id);
         self.completions.get_mut().remove(&id);
         self.failure_reasons.get_mut().remove(&id);
-        self.job_sizes.remove(&id);
         self.arrays.remove(&id);
-        self.ended.remove(&id);
-        self.names.remove(&id);
+        self.jobs.remove(&id);
     }
 }
