@@ -371,11 +371,12 @@ fn the_report_of_a_sleeping_job_shows_a_low_load() {
 #[ignore = "takes twelve minutes"]
 fn without_an_option_a_silence_is_only_told() {
     let cluster = OneHostCluster::start();
-    let id = sbatch(&cluster, "-o out", "until test -e end; do sleep 1; done");
+    // A loop that starts programs would read files, which can end a silence.
+    let id = sbatch(&cluster, "-o out", "mkfifo end; read line <end");
     let is_told = || text(&cluster, "out").contains("dc: the job has been silent for 10:");
     holds_within(Duration::from_secs(720), "the line", is_told);
     assert!(job_field(&cluster, &id, "reason").as_str().unwrap().starts_with("silent for 10:"));
-    fs::write(cluster.path("end"), "").unwrap();
+    fs::write(cluster.path("end"), "\n").unwrap();
     assert_eq!(wait_for_status(&cluster, &id), 0);
 }
 
