@@ -23,7 +23,6 @@ pub mod orders;
 mod personal;
 mod queue;
 mod queues_and_shares;
-mod requests;
 mod site;
 mod states;
 mod usage;

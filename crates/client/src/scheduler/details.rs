@@ -4,10 +4,15 @@ use crate::{ClusterError, SchedulerConnection};
 use dc_model::cluster::query::accounting::{AccountingQuery, NOT_ENDED_MS};
 use dc_model::cluster::query::cores::NodeCores;
 use dc_model::cluster::query::detail::{ClusterInfo, JobDetail, JobDetailFilter};
+use dc_model::cluster::query::job_request::JobRequest;
 use dc_model::cluster::query::pending::{ExpectedStart, PriorityFactors};
 use dc_model::cluster::script_run::ScriptRunState;
-use dc_model::cluster::{FromClient, RunId, SchedulerQuery, ToClient};
+use dc_model::cluster::{FromClient, JobRow, RunId, SchedulerQuery, ToClient};
 use dc_model::{JobId, slurm};
+use std::collections::BTreeMap;
+
+/// A small page does not hold up the scheduler's other clients.
+const REQUESTS_PER_PAGE: usize = 1000;
 
 impl SchedulerConnection {
     pub(super) fn query(&mut self, query: SchedulerQuery) -> Result<ToClient, ClusterError> {
@@ -15,18 +20,8 @@ impl SchedulerConnection {
     }
 
     /// Fetches the details of the selected jobs, ordered by job number.
-    pub fn job_details(&mut self, selection: JobDetailFilter) -> Result<Vec<JobDetail>, ClusterError> {
+    pub fn job_details(&mut self, mut selection: JobDetailFilter) -> Result<Vec<JobDetail>, ClusterError> {
         let mut all = Vec::new();
-        self.job_detail_pages(selection, &mut |jobs| all.extend(jobs))?;
-        Ok(all)
-    }
-
-    /// Like [`Self::job_details`], for a caller that need not keep a long queue in memory.
-    pub fn job_detail_pages(
-        &mut self,
-        mut selection: JobDetailFilter,
-        on_page: &mut dyn FnMut(Vec<JobDetail>),
-    ) -> Result<(), ClusterError> {
         loop {
             let ToClient::Details { mut jobs, next, held, numbers, limits_ms, held_nodes, .. } =
                 self.query(SchedulerQuery::Details(selection.clone()))?
@@ -43,12 +38,43 @@ impl SchedulerConnection {
                 run.limit_ms = limits_ms.next().flatten();
                 run.held_nodes = held_nodes.next().unwrap_or_default();
             }
-            on_page(jobs);
+            all.extend(jobs);
             if next <= selection.first_id {
-                return Ok(());
+                return Ok(all);
             }
             selection.first_id = next;
         }
+    }
+
+    /// Fetches the request of each of these jobs. A job that the scheduler has forgotten has `None`.
+    pub fn job_requests(&mut self, rows: &[JobRow]) -> Result<Vec<Option<JobRequest>>, ClusterError> {
+        let mut all = Vec::with_capacity(rows.len());
+        for page in rows.chunks(REQUESTS_PER_PAGE) {
+            let ids: Vec<u64> = page.iter().map(|row| row.id).collect();
+            if self.version() < dc_model::VERSION_8 {
+                all.extend(self.job_requests_from_details(&ids)?);
+                continue;
+            }
+            match self.query(SchedulerQuery::JobRequests(ids))? {
+                ToClient::JobRequests { jobs, .. } if jobs.len() == page.len() => all.extend(jobs),
+                _ => return self.unexpected_answer(),
+            }
+        }
+        Ok(all)
+    }
+
+    fn job_requests_from_details(&mut self, ids: &[u64]) -> Result<Vec<Option<JobRequest>>, ClusterError> {
+        let selection = JobDetailFilter {
+            ids: ids.to_vec(),
+            include_ended: true,
+            include_steps: true,
+            ..JobDetailFilter::default()
+        };
+        let mut requests = BTreeMap::new();
+        for job in self.job_details(selection)? {
+            requests.insert(job.id, JobRequest::from_detail(&job));
+        }
+        Ok(ids.iter().map(|id| requests.remove(id)).collect())
     }
 
     /// Finds the job or task that a value of `SLURM_JOB_ID` names. An array's own number names the whole array, and an

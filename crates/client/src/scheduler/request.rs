@@ -251,6 +251,7 @@ pub(crate) fn answered_request_id(message: &ToClient) -> Option<u64> {
         | ToClient::Attached { request, .. }
         | ToClient::Nodes { request, .. }
         | ToClient::Labels { request, .. }
+        | ToClient::JobRequests { request, .. }
         | ToClient::QueueStatus { request, .. }
         | ToClient::Site { request, .. }
         | ToClient::Alarms { request, .. }

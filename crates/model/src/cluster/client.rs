@@ -100,6 +100,7 @@ pub const TO_CLIENT_KINDS: &[MessageKindSpec] = &[
     (0x7f, "task", 64),
     (0xe8, "definitions", 15 << 20),
     (0xe9, "statistics", 1 << 10),
+    (0xea, "job requests", 4 << 20),
 ];
 
 /// The request number of a [`ToClient::Text`] that warns about a job before it is accepted.
@@ -411,6 +412,8 @@ pub enum ToClient {
     Alarms { request: u64, alarms: Vec<super::query::alarms::AlarmRow> },
     /// Reply to [`SchedulerQuery::Labels`], in the order asked; an unknown job has empty names.
     Labels { request: u64, jobs: Vec<[String; 2]> },
+    /// Reply to [`SchedulerQuery::JobRequests`], in the order asked; an unknown job has `None`.
+    JobRequests { request: u64, jobs: Vec<Option<super::query::job_request::JobRequest>> },
     /// Reply to [`SchedulerQuery::Details`]. `next` is the first job of the next page, or 0 on the last page.
     /// `held`, `numbers`, `limits_ms` and `held_nodes` have that field of each run of each job, or nothing.
     Details {

@@ -219,7 +219,7 @@ layouts! { WireFormat;
         50 => Alarms,
         60 => JobUsage(filter), 61 => NodeUsage { names: NodeNames, with_series }, 62 => History { of, with_records },
         70 => Priorities(jobs), 71 => Starts,
-        80 => TaskOfNumber(number), 81 => Definitions, 82 => Statistics,
+        80 => TaskOfNumber(number), 81 => Definitions, 82 => Statistics, 83 => JobRequests(jobs),
     }
     struct AccountingQuery {
         ids, uids, positions, names: FilterValues, accounts: FilterValues, queues: FilterValues, states: FilterValues, group_by: FilterValues,
@@ -273,6 +273,7 @@ layouts! { WireFormat;
         0x7f => Task { request, task },
         0xe8 => Definitions { request, definitions },
         0xe9 => Statistics { request, statistics },
+        0xea => JobRequests { request, jobs },
     }
     struct FailoverMemberRow {
         name: BoundedText<64>, is_leader, is_lost, last_record, records_behind, lag_ms, version: BoundedText<64>, has_other_settings, host,

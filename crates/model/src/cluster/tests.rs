@@ -466,6 +466,7 @@ fn cluster_messages_round_trip() {
         },
         ToClient::Definitions { request: 1, definitions: Default::default() },
         ToClient::Statistics { request: 1, statistics: Default::default() },
+        ToClient::JobRequests { request: 1, jobs: vec![None, Some(Default::default())] },
         ToClient::Starts { request: 1, starts: vec![Default::default()] },
         ToClient::Members { request: 1, members: vec![Default::default()] },
         ToClient::JobUsage { request: 1, jobs: vec![Default::default()], next: None },

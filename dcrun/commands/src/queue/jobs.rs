@@ -3,7 +3,6 @@
 use super::super::{CliError, CommandPrinter, EXIT_PARTIAL_FAILURE, filter, format_state_summary, watch};
 use super::DcqueueCli;
 use crate::list::ColumnPresets;
-use crate::requests::{JobRequest, RequestedResources, fetch_requests};
 use crate::states::StateNames;
 use crate::usage::{UsageJson, format_busy, format_bytes, format_memory_use};
 use dc_cli::columns::TableColumn;
@@ -11,8 +10,8 @@ use dc_cli::table;
 use dc_cli::times::{ListingTime, format_optional_clock, format_rfc3339};
 use dc_client::{JobFields, JobState, SchedulerConnection};
 use dc_model::cluster::JobRow;
-use dc_model::cluster::query::detail::JobDetailFilter;
 use dc_model::cluster::query::history::JobUsageFilter;
+use dc_model::cluster::query::job_request::JobRequest;
 use dc_model::usage::Usage;
 use dc_model::{JobEndState, JobId};
 use dcrun_run::naming::Purpose;
@@ -28,8 +27,6 @@ pub(crate) fn job_state_name(row: &JobRow) -> &'static str {
 pub(super) struct DcqueueJobRow {
     row: JobRow,
     user: String,
-    queue: String,
-    account: String,
     request: Option<JobRequest>,
     usage: Option<Usage>,
     now: ListingTime,
@@ -37,7 +34,15 @@ pub(super) struct DcqueueJobRow {
 
 impl DcqueueJobRow {
     fn requested(&self) -> Option<RequestedResources> {
-        self.request.map(|request| request.resources)
+        let JobRequest { cores, nodes, memory_bytes, gpus, limit_ms, .. } = *self.request.as_ref()?;
+        Some(RequestedResources { cores, nodes, memory_bytes, gpus, limit_ms })
+    }
+
+    fn labels(&self) -> [String; 2] {
+        match &self.request {
+            Some(request) => [request.queue.clone(), request.account.clone()],
+            None => Default::default(),
+        }
     }
 
     /// The cores and nodes that the job has, or waits for.
@@ -65,15 +70,18 @@ pub(super) const JOB_COLUMNS: &[TableColumn<DcqueueJobRow>] = &[
         l.now.format_clock_ago(l.row.ran_ms.filter(|_| l.row.status.is_none()))
     }),
     TableColumn::numeric("status", |l| l.row.status.map(|status| status.to_string()).unwrap_or_default()),
-    TableColumn::left_aligned("queue", |l| l.queue.clone()),
-    TableColumn::left_aligned("account", |l| l.account.clone()),
+    TableColumn::left_aligned("queue", |l| l.labels()[0].clone()),
+    TableColumn::left_aligned("account", |l| l.labels()[1].clone()),
     TableColumn::numeric("limit", |l| format_optional_clock(l.requested().and_then(|it| it.limit_ms))),
     TableColumn::numeric("reqmem", |l| format_bytes(l.requested().and_then(|it| it.memory_bytes))),
     TableColumn::numeric("gpus", |l| {
         l.requested().filter(|it| it.gpus > 0).map(|it| it.gpus.to_string()).unwrap_or_default()
     }),
     TableColumn::left_aligned("submitted", |l| {
-        l.request.map(|it| l.now.format_clock_at((it.submitted_ms / 1000).cast_signed())).unwrap_or_default()
+        l.request
+            .as_ref()
+            .map(|it| l.now.format_clock_at((it.submitted_ms / 1000).cast_signed()))
+            .unwrap_or_default()
     }),
     TableColumn::numeric("cpu", |l| {
         format_busy(l.usage.map(|it| it.current.cores_milli), l.row.cores.into())
@@ -81,7 +89,7 @@ pub(super) const JOB_COLUMNS: &[TableColumn<DcqueueJobRow>] = &[
     TableColumn::numeric("mem", |l| {
         format_memory_use(
             l.usage.map(|it| it.current.mem_bytes),
-            l.request.and_then(|it| it.held_memory_bytes),
+            l.request.as_ref().and_then(|it| it.held_memory_bytes),
         )
     }),
     TableColumn::numeric("peak", |l| format_bytes(l.usage.map(|it| it.totals.peak_bytes))),
@@ -91,7 +99,7 @@ pub(super) const JOB_COLUMNS: &[TableColumn<DcqueueJobRow>] = &[
     TableColumn::numeric("gpu", |l| {
         format_busy(
             l.usage.and_then(|it| it.current.known_gpus_milli()),
-            l.request.map_or(0, |it| it.held_gpus.into()),
+            l.request.as_ref().map_or(0, |it| it.held_gpus.into()),
         )
     }),
     TableColumn::numeric("gpumem", |l| {
@@ -106,7 +114,7 @@ const PRESETS: ColumnPresets = ColumnPresets {
     terminal: "id,name,user,state,ranks,cores,nodes,gpus,cpu,mem,gpu,cells,subtasks,time,limit,end,reason",
     optional: &["reason", "cpu", "mem", "gpus", "gpu", "limit", "nodes", "subtasks", "end", "ranks", "cells"],
 };
-const REQUEST_COLUMNS: [&str; 4] = ["limit", "reqmem", "gpus", "submitted"];
+const REQUEST_COLUMNS: [&str; 6] = ["queue", "account", "limit", "reqmem", "gpus", "submitted"];
 const USAGE_COLUMNS: [&str; 8] = ["cpu", "mem", "peak", "totalcpu", "read", "written", "gpu", "gpumem"];
 
 /// Writes one job after the other, so that a long queue is not in memory three times.
@@ -115,6 +123,15 @@ fn format_jobs_json(lines: impl Iterator<Item = DcqueueJobRow>) -> io::Result<St
     serde_json::Serializer::new(&mut bytes).collect_seq(lines.map(DcqueueJobJson::from_row))?;
     bytes.extend_from_slice(b"}\n");
     String::from_utf8(bytes).map_err(io::Error::other)
+}
+
+#[derive(Serialize)]
+struct RequestedResources {
+    cores: u32,
+    nodes: u32,
+    memory_bytes: Option<u64>,
+    gpus: u32,
+    limit_ms: Option<u64>,
 }
 
 #[derive(Serialize)]
@@ -134,14 +151,18 @@ struct DcqueueJobJson {
 }
 
 impl DcqueueJobJson {
-    fn from_row(DcqueueJobRow { row, user, queue, account, request, usage, now }: DcqueueJobRow) -> Self {
+    fn from_row(line: DcqueueJobRow) -> Self {
+        let labels = line.labels();
+        let requested = line.requested();
+        let DcqueueJobRow { row, user, request, usage, now } = line;
+        let request = request.as_ref();
         let predicted_end_ms = now.unix_ms_ahead(row.left_ms);
         let submitted_ms = request.map(|it| it.submitted_ms);
         let started_ms = request.and_then(|it| it.started_ms);
         let started_ms = started_ms.or(now.unix_ms_ago(row.ran_ms.filter(|_| row.status.is_none())));
         let ended_ms = request.and_then(|it| it.ended_ms);
         Self {
-            fields: JobFields::from_row(&row, user, [queue, account]),
+            fields: JobFields::from_row(&row, user, labels),
             predicted_end: format_rfc3339(predicted_end_ms),
             predicted_end_ms,
             submitted: format_rfc3339(submitted_ms),
@@ -150,7 +171,7 @@ impl DcqueueJobJson {
             started_ms,
             ended: format_rfc3339(ended_ms),
             ended_ms,
-            requested: request.map(|it| it.resources),
+            requested,
             used: usage.map(|it| UsageJson::new(it.current, Some(it.totals))),
         }
     }
@@ -180,16 +201,6 @@ impl<'a> DcqueueJobFilter<'a> {
             name: cli.name.as_deref(),
             states,
         })
-    }
-
-    fn detail_filter(&self) -> JobDetailFilter {
-        JobDetailFilter {
-            ids: self.ids.clone(),
-            uids: self.users.iter().flatten().copied().collect(),
-            include_ended: self.includes_ended,
-            include_steps: true,
-            ..JobDetailFilter::default()
-        }
     }
 
     /// Fetches the matching jobs. Also returns the requested job numbers that do not exist.
@@ -222,35 +233,30 @@ pub(super) fn list_jobs(cli: &DcqueueCli, printer: &mut CommandPrinter<'_>) -> R
         let mut connection = cli.sched.connect()?;
         let (rows, absent) = job_filter.fetch_jobs(&mut connection)?;
         // On a long queue each further question takes as long as the list itself.
-        let labels = match is_json || !cli.labels.is_empty() || layout.has_any(&["queue", "account"]) {
-            true => connection.job_queues_and_accounts(&rows)?,
-            false => vec![Default::default(); rows.len()],
-        };
         let needs_usage = is_json || layout.has_any(&USAGE_COLUMNS);
-        let needs_requests = needs_usage || layout.has_any(&REQUEST_COLUMNS);
-        let requests = match needs_requests {
-            true => fetch_requests(&mut connection, job_filter.detail_filter())?,
-            false => BTreeMap::new(),
-        };
+        let needs_requests = needs_usage || !cli.labels.is_empty() || layout.has_any(&REQUEST_COLUMNS);
+        let requests = if needs_requests { connection.job_requests(&rows)? } else { Vec::new() };
         let mut usages = BTreeMap::new();
         if needs_usage && rows.iter().any(|row| row.cores > 0) {
-            let has_steps = rows.iter().any(|row| requests.get(&row.id).is_some_and(|it| it.is_step));
+            let has_steps = requests.iter().flatten().any(|request| request.is_step);
             let selection =
                 JobUsageFilter { ids: job_filter.ids.clone(), is_detailed: has_steps, ..Default::default() };
             let of_jobs = connection.job_usage(selection)?.into_iter().filter(|it| it.of.task.is_none());
             usages.extend(of_jobs.map(|it| (it.of.job, it.usage)));
         }
         absent.iter().try_for_each(|id| printer.print_error(&filter::unknown_job_message(*id)))?;
-        cli.labels.warn_about_unknown(&mut connection, labels.iter().map(<[_; 2]>::each_ref), printer)?;
+        let labels = requests.iter().flatten().map(|request| [&request.queue, &request.account]);
+        cli.labels.warn_about_unknown(&mut connection, labels, printer)?;
         let now = ListingTime::now_local();
         let mut users = BTreeMap::new();
-        let lines = rows.into_iter().zip(labels).filter(|(_, labels)| cli.labels.accepts(labels)).map(
-            |(row, [queue, account])| {
-                let user: &String = users.entry(row.uid).or_insert_with(|| filter::user_name(row.uid));
-                let (request, usage) = (requests.get(&row.id).copied(), usages.get(&JobId(row.id)).copied());
-                DcqueueJobRow { user: user.clone(), queue, account, request, usage, row, now: now.clone() }
-            },
-        );
+        let mut requests = requests.into_iter();
+        let lines = rows.into_iter().map(|row| {
+            let user: &String = users.entry(row.uid).or_insert_with(|| filter::user_name(row.uid));
+            let request = requests.next().flatten();
+            let usage = usages.get(&JobId(row.id)).copied();
+            DcqueueJobRow { user: user.clone(), request, usage, row, now: now.clone() }
+        });
+        let lines = lines.filter(|line| cli.labels.is_empty() || cli.labels.accepts(&line.labels()));
         let status = if absent.is_empty() { 0 } else { EXIT_PARTIAL_FAILURE };
         if is_json {
             return Ok((format_jobs_json(lines)?, status));
@@ -297,8 +303,6 @@ mod tests {
         DcqueueJobRow {
             row,
             user: "ann".to_owned(),
-            queue: String::new(),
-            account: String::new(),
             request: None,
             usage: None,
             now: ListingTime::now_local(),

@@ -108,6 +108,10 @@ impl Daemon {
                     ids.map(|id| site::queue_and_account_labels(&self.core, JobId(*id)).unwrap_or_default());
                 ToClient::Labels { request, jobs: jobs.collect() }
             }
+            SchedulerQuery::JobRequests(mut ids) => {
+                ids.truncate(SchedulerQuery::LABEL_JOBS_MAX);
+                ToClient::JobRequests { request, jobs: self.job_listing().job_requests(&ids) }
+            }
             SchedulerQuery::Priorities(ids) => {
                 let jobs = ids
                     .iter()

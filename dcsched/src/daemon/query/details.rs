@@ -15,6 +15,7 @@ use dc_model::cluster::query::detail::{
     JobDetail, JobDetailFilter, JobRecordDetail, JobRunDetail, NEVER_SATISFIED_REASON, PROLOG_REASON,
     ResourceTotals, SUSPENDED_CAUSE,
 };
+use dc_model::cluster::query::job_request::JobRequest;
 use dc_model::cluster::{BilledResources, Hold, ResourceRequest, ToClient};
 use dc_model::job::Array;
 use dc_model::{GresCounts, SubtaskId, Tick};
@@ -129,6 +130,7 @@ impl JobListing<'_> {
             let may_see_files = caller.may(Permission::Attach, Some(view.uid()))
                 || matches!(own_node, Some(node) if self.core.nodes().occupies_node(view.id, node));
             let mut job = self.job_detail(&view, selection.include_files && may_see_files, now);
+            job.priority = self.core.queues().job_priority(view.id);
             if !may_see_files && let Some(annotations) = &mut job.resource_request.annotations {
                 annotations.command.clear();
             }
@@ -157,6 +159,23 @@ impl JobListing<'_> {
         ToClient::Details { request, jobs, next, held, numbers, limits_ms, held_nodes }
     }
 
+    pub fn job_requests(&self, ids: &[u64]) -> Vec<Option<JobRequest>> {
+        let now = ClockReading { tick: clock::now(), unix_ms: clock::unix_ms() };
+        ids.iter().map(|id| self.job_request(JobId(*id), now)).collect()
+    }
+
+    fn job_request(&self, id: JobId, now: ClockReading) -> Option<JobRequest> {
+        let view = self.core.jobs().get(id)?;
+        let detail = self.job_detail(&view, false, now);
+        let mut request = JobRequest::from_detail(&detail);
+        if detail.is_array && view.status().is_some() {
+            request.started_ms = view.first_launch().map(|tick| now.to_unix_ms(tick));
+            request.ended_ms = view.ended_at().map(|tick| now.to_unix_ms(tick));
+        }
+        Some(request)
+    }
+
+    /// Leaves out the priority, which takes long to compute.
     fn job_detail(&self, view: &JobView<'_>, has_files: bool, now: ClockReading) -> JobDetail {
         let id = view.id;
         let wants = view.resource_request();
@@ -198,7 +217,7 @@ impl JobListing<'_> {
             is_array: array.is_some(),
             ranks,
             resources: resources.cloned().unwrap_or_default(),
-            priority: self.core.queues().job_priority(id),
+            priority: 0,
             submitted_ms: now.to_unix_ms(wants.scheduling.submitted),
             begin_ms: now.to_unix_ms_or_zero(wants.waits.begin_ns).max(released_ms),
             limit_ms: match array {
@@ -279,13 +298,13 @@ impl JobListing<'_> {
     }
 
     fn job_run_detail(&self, view: &JobView<'_>, now: ClockReading) -> JobRunDetail {
-        let are_steps_stopped = self.tasks_with_stopped_steps(view.id).contains(&None);
+        let are_steps_stopped = || self.tasks_with_stopped_steps(view.id).contains(&None);
         let state = match rows::listed_state(view) {
             // A script keeps its allocation while its node reconnects.
             JobState::Waiting if view.is_script() && view.first_launch().is_some() => {
-                self.running_state(view, are_steps_stopped)
+                self.running_state(view, are_steps_stopped())
             }
-            JobState::Running => self.running_state(view, are_steps_stopped),
+            JobState::Running => self.running_state(view, are_steps_stopped()),
             state => state,
         };
         let waits = state == JobState::Waiting;

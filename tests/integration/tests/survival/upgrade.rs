@@ -52,6 +52,16 @@ fn old_commands_see_other_ends(cluster: &TestCluster, old: &Path) {
     }
 }
 
+/// dcqueue must ask an old scheduler for the jobs' requests in another way.
+fn new_dcqueue_shows_requests(cluster: &TestCluster) {
+    let listed = cluster.command(1, built_path("dcqueue")).arg("--json").run().assert_status(0);
+    let jobs = rows(&listed.stdout, "jobs");
+    assert!(!jobs.is_empty());
+    for job in jobs {
+        assert!(job["submitted_ms"].is_u64() && job["requested"]["cores"].is_u64(), "{job}");
+    }
+}
+
 fn released_dir() -> PathBuf {
     std::env::var_os("DC_RELEASED").expect("DC_RELEASED, which tools/trust sets").into()
 }
@@ -63,6 +73,7 @@ fn upgrade(what: &str, first: fn(&mut TestCluster), second: fn(&mut TestCluster)
     let Some(mut cluster) = TestCluster::start(what, plan) else { return };
     let throughout = JobsOfEachKind::start(&cluster, "throughout");
     let before = JobsOfEachKind::start(&cluster, "before");
+    new_dcqueue_shows_requests(&cluster);
     first(&mut cluster);
     let mut processes = before.finish(&cluster);
     let between = JobsOfEachKind::start(&cluster, "between");

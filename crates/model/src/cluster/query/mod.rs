@@ -5,6 +5,7 @@ pub mod alarms;
 pub mod cores;
 pub mod detail;
 pub mod history;
+pub mod job_request;
 pub mod job_state;
 pub mod members;
 pub mod pending;

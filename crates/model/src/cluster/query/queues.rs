@@ -15,8 +15,10 @@ pub enum SchedulerQuery {
     ClusterInfo { uid: u32 },
     /// The nodes of the queue that a job with this scheduling info would get.
     Nodes(SchedulingInfo),
-    /// Queue and account of at most [`SchedulerQuery::JOBS_MAX`] jobs.
+    /// Queue and account of at most [`SchedulerQuery::LABEL_JOBS_MAX`] jobs.
     Labels(Vec<u64>),
+    /// The requests of at most [`SchedulerQuery::LABEL_JOBS_MAX`] jobs. Since version 8.
+    JobRequests(Vec<u64>),
     /// Asks for the `SLURM_*` variables of the user's running script. The answer is a text with a zero byte after each
     /// variable.
     Variables { job: u64, task: Option<u32> },

@@ -68,6 +68,16 @@ fn tables_fit_80_columns_with_whole_words() {
 }
 
 #[test]
+fn an_ended_array_has_its_dates() {
+    let cluster = start();
+    output_of(&cluster, "dccancel 1 2 3");
+    output_of(&cluster, "dcbatch -W -a 1-2 -o /dev/null --wrap true");
+    let array = &cluster.json_rows("dcqueue", &["-j", "4"], "jobs")[0];
+    let dates = ["submitted_ms", "started_ms", "ended_ms"].map(|name| array[name].as_u64().unwrap());
+    assert!(dates.is_sorted(), "{array}");
+}
+
+#[test]
 fn the_lists_take_each_others_names_and_show_requests() {
     let cluster = start();
     for (line, wanted) in [
