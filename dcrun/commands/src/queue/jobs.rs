@@ -17,7 +17,7 @@ use dc_model::{JobEndState, JobId};
 use dcrun_run::naming::Purpose;
 use serde::{Serialize, Serializer};
 use std::collections::{BTreeMap, BTreeSet};
-use std::io;
+use std::io::{self, Write};
 
 pub(crate) fn job_state_name(row: &JobRow) -> &'static str {
     JobState::from_row(row).word()
@@ -117,12 +117,13 @@ const PRESETS: ColumnPresets = ColumnPresets {
 const REQUEST_COLUMNS: [&str; 6] = ["queue", "account", "limit", "reqmem", "gpus", "submitted"];
 const USAGE_COLUMNS: [&str; 8] = ["cpu", "mem", "peak", "totalcpu", "read", "written", "gpu", "gpumem"];
 
-/// Writes one job after the other, so that a long queue is not in memory three times.
-fn format_jobs_json(lines: impl Iterator<Item = DcqueueJobRow>) -> io::Result<String> {
-    let mut bytes = br#"{"v":1,"jobs":"#.to_vec();
-    serde_json::Serializer::new(&mut bytes).collect_seq(lines.map(DcqueueJobJson::from_row))?;
-    bytes.extend_from_slice(b"}\n");
-    String::from_utf8(bytes).map_err(io::Error::other)
+/// Writes one job after the other, so that the text of a long queue is never in memory.
+fn write_jobs_json(lines: impl Iterator<Item = DcqueueJobRow>, out: &mut dyn Write) -> io::Result<()> {
+    let mut out = io::BufWriter::with_capacity(64 << 10, out);
+    out.write_all(br#"{"v":1,"jobs":"#)?;
+    serde_json::Serializer::new(&mut out).collect_seq(lines.map(DcqueueJobJson::from_row))?;
+    out.write_all(b"}\n")?;
+    out.flush()
 }
 
 #[derive(Serialize)]
@@ -259,7 +260,8 @@ pub(super) fn list_jobs(cli: &DcqueueCli, printer: &mut CommandPrinter<'_>) -> R
         let lines = lines.filter(|line| cli.labels.is_empty() || cli.labels.accepts(&line.labels()));
         let status = if absent.is_empty() { 0 } else { EXIT_PARTIAL_FAILURE };
         if is_json {
-            return Ok((format_jobs_json(lines)?, status));
+            write_jobs_json(lines, printer.out)?;
+            return Ok((String::new(), status));
         }
         let lines: Vec<DcqueueJobRow> = lines.collect();
         let mut text = layout.render(&lines)?;
