@@ -6,14 +6,15 @@ use std::sync::Arc;
 
 /// The minimum length of a piece that the buffer shares. Shorter pieces are copied, which is faster than sharing them.
 const SHARED_BYTES_MIN: usize = 256;
+/// Written bytes become a segment at this length. One growing vector would be in memory twice while it moves.
+const SEGMENT_BYTES: usize = 64 << 10;
 
 /// A byte sequence made of copied and shared segments.
 #[derive(Default, Debug)]
 pub struct SegmentedBuffer {
-    owned: ByteWriter,
-    /// The shared segments, each with the number of owned bytes before it.
-    shared: Vec<(usize, Arc<[u8]>)>,
-    shared_bytes: usize,
+    segments: Vec<Arc<[u8]>>,
+    /// The bytes after the last segment.
+    tail: ByteWriter,
 }
 
 impl SegmentedBuffer {
@@ -24,21 +25,29 @@ impl SegmentedBuffer {
 
     /// Returns a writer that appends to the buffer. The caller must not remove existing bytes.
     pub fn writer(&mut self) -> &mut ByteWriter {
-        &mut self.owned
+        if self.tail.bytes.len() >= SEGMENT_BYTES {
+            self.end_segment();
+        }
+        &mut self.tail
     }
 
     pub fn push(&mut self, bytes: &Arc<[u8]>) {
         if bytes.len() < SHARED_BYTES_MIN {
-            return self.owned.raw(bytes);
+            return self.writer().raw(bytes);
         }
-        self.shared_bytes += bytes.len();
-        self.shared.push((self.owned.bytes.len(), Arc::clone(bytes)));
+        self.end_segment();
+        self.segments.push(Arc::clone(bytes));
+    }
+
+    fn end_segment(&mut self) {
+        self.segments.push(Arc::from(self.tail.bytes.as_slice()));
+        self.tail.bytes.clear();
     }
 
     /// The number of bytes.
     #[must_use]
     pub fn len(&self) -> usize {
-        self.owned.bytes.len() + self.shared_bytes
+        self.iter().map(<[u8]>::len).sum()
     }
 
     #[must_use]
@@ -48,14 +57,8 @@ impl SegmentedBuffer {
 
     /// The contents, piece by piece.
     pub fn iter(&self) -> impl Iterator<Item = &[u8]> {
-        let ends = self.shared.iter().map(|(at, piece)| (*at, &**piece));
-        let ends = ends.chain([(self.owned.bytes.len(), &[][..])]);
-        let mut from = 0;
-        ends.flat_map(move |(at, piece)| {
-            let own = self.owned.bytes.get(from..at).unwrap_or_default();
-            from = at;
-            [own, piece]
-        })
+        let segments = self.segments.iter().map(|segment| &**segment);
+        segments.chain([self.tail.bytes.as_slice()])
     }
 
     /// Copies the contents into one vector.
@@ -69,7 +72,7 @@ impl SegmentedBuffer {
 
 impl From<Vec<u8>> for SegmentedBuffer {
     fn from(bytes: Vec<u8>) -> Self {
-        Self { owned: ByteWriter { bytes }, ..Self::default() }
+        Self { segments: Vec::new(), tail: ByteWriter { bytes } }
     }
 }
 
@@ -93,5 +96,17 @@ mod tests {
         assert_eq!((pieces.len(), pieces.to_vec() == expected), (expected.len(), true));
         assert_eq!(Arc::strong_count(&long), 7, "long ones are shared");
         assert_eq!(SegmentedBuffer::from(expected.clone()).to_vec(), expected);
+    }
+
+    #[test]
+    fn many_writes_give_short_segments() {
+        let mut buffer = SegmentedBuffer::new();
+        let mut expected = ByteWriter::new();
+        for number in 0..100_000 {
+            buffer.writer().u32(number);
+            expected.u32(number);
+        }
+        assert!(buffer.to_vec() == expected.bytes);
+        assert!(buffer.iter().all(|segment| segment.len() <= SEGMENT_BYTES));
     }
 }

@@ -57,7 +57,12 @@ impl Cluster {
                 None => {}
             }
         }
-        StoredFormat::put(&self.tables.durable.allocations, state.writer());
+        // The map is written entry by entry, which keeps the segments of the buffer short.
+        state.writer().u32(self.tables.durable.allocations.len() as u32);
+        for (id, entry) in &self.tables.durable.allocations {
+            StoredFormat::put(id, state.writer());
+            StoredFormat::put(entry, state.writer());
+        }
         let task_numbers_end = self.tables.durable.task_numbers.latest_end();
         let has_tasks = task_numbers_end > 0 || !self.tables.durable.tasks.is_empty();
         let has_control = self.tables.durable.control != Default::default() || has_tasks;
