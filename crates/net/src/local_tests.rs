@@ -116,7 +116,7 @@ fn local_policy_allows_expected_users() {
         (LocalSocketPolicy::Daemons, 54_321, false),
         (LocalSocketPolicy::Daemons, 0, true),
         (LocalSocketPolicy::Everyone, me + 7, true),
-        (LocalSocketPolicy::Everyone, OVERFLOW_UID, false),
+        (LocalSocketPolicy::Everyone, OVERFLOW_UID, me == OVERFLOW_UID),
         (LocalSocketPolicy::Everyone, u32::MAX, false),
     ] {
         assert_eq!(policy.allows(uid), allowed, "{policy:?} {uid}");
