@@ -8,8 +8,10 @@ use crate::cluster::preemption::preemptor;
 use crate::cluster::{Cluster, ClusterAction, Effects, JobId, JobKind, NodeId, Nodes, RunId, Tables};
 use dc_job::job::JobEvent;
 use dc_model::cluster::occupancy::OccupancyPhase;
-use dc_model::{Attempt, StopReason, SubtaskId, Tick};
+use dc_model::{Attempt, Outcome, StopReason, SubtaskId, Tick};
 use std::collections::{BTreeMap, BTreeSet};
+
+const SIGTERM: u8 = 15;
 
 /// A launch, with the attempt of its first subtask.
 #[derive(Debug)]
@@ -79,6 +81,17 @@ impl HeldLaunches {
             }
         }
         (scripts, others)
+    }
+
+    /// The subtasks whose launches wait, with their jobs.
+    pub fn subtasks(&self) -> BTreeSet<(JobId, SubtaskId)> {
+        let mut subtasks = BTreeSet::new();
+        for order in self.orders.values().flatten() {
+            for (subtask, _) in order.attempts() {
+                subtasks.insert((order.job, subtask));
+            }
+        }
+        subtasks
     }
 
     pub fn drop_node(&mut self, node: NodeId) {
@@ -337,6 +350,10 @@ impl Cluster {
         while let Some((id, attempt)) = self.held_launches.pop_withdrawn() {
             let (subtask, _) = attempt;
             let outcome = outcome_of_stop_before_start(self.tables.jobs(), id, attempt);
+            if self.tables.jobs().kind(id) == Some(JobKind::Array) {
+                // The epilog of any other job gets the job's status.
+                end::record_status_for_epilogs(&mut self.tables, id, subtask, Outcome::Signalled(SIGTERM));
+            }
             let mut events = vec![abandoned_end_event(attempt, outcome)];
             events.extend(release_of_task(&self.tables, id, subtask));
             self.step_job_with_events(now, id, events, out);

@@ -344,6 +344,42 @@ fn a_dcrun_that_is_cancelled_in_its_prolog_starts_nothing() {
     }
 }
 
+#[test]
+fn the_epilog_of_a_task_that_is_cancelled_in_its_prolog_sees_no_success() {
+    let mut cluster = OneHostCluster::without_nodes();
+    let lines = hook(&cluster, "prolog", "echo prolog >>notes; until [ -e go ]; do sleep 0.05; done")
+        + &hook(&cluster, "epilog", "echo $SLURM_JOB_EXIT_CODE2 >>notes");
+    add_node(&mut cluster, "n1", &lines);
+    assert_eq!(sbatch(&cluster, "-a 1", "true"), Some(0));
+    wait_for_notes(&cluster, 1);
+    assert_eq!(cluster.run_captured("dccancel", &["1"]).0, 0);
+    fs::write(cluster.path("go"), "").unwrap();
+    assert_eq!(wait_for_notes(&cluster, 2), "prolog\n0:15\n");
+}
+
+#[test]
+fn a_job_that_is_preempted_in_its_prolog_needs_no_grace() {
+    let queues =
+        "[[queues]]\nname = 'main'\npreempt_grace = '1h'\n[[queues]]\nname = 'urgent'\npreempts = ['main']\n";
+    for options in ["-c 2", "-c 2 -a 1", "-n 2 -a 1"] {
+        let mut cluster = OneHostCluster::without_nodes();
+        cluster.kill_dcsched();
+        let prolog = hook(&cluster, "prolog", "echo prolog >>notes; until [ -e go ]; do sleep 0.05; done");
+        fs::write(cluster.path("dc.toml"), read(&cluster, "dc.toml") + &prolog + queues).unwrap();
+        cluster.start_dcsched();
+        cluster.spawn("dcd", &["--name", "n1"]);
+        assert_eq!(sbatch(&cluster, options, "echo victim >>runs"), Some(0));
+        wait_for_notes(&cluster, 1);
+        assert_eq!(sbatch(&cluster, "-p urgent -c 2", "echo urgent >>runs"), Some(0));
+        let is_preempted =
+            || cluster.run_captured("dcacct", &["-nPX", "-j1", "-o", "preemptions"]).1.contains('1');
+        until("the preemption", || is_preempted().then_some(()));
+        fs::write(cluster.path("go"), "").unwrap();
+        assert_eq!(cluster.run_captured("dcctl", &["wait", "1"]).0, 0);
+        assert_eq!(read(&cluster, "runs"), "urgent\nvictim\n", "{options}");
+    }
+}
+
 /// A cluster whose job 1 waits in its prolog until the file `go` exists.
 fn with_job_in_prolog(options: &str) -> OneHostCluster {
     let mut cluster = OneHostCluster::without_nodes();

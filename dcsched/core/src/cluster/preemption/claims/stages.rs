@@ -11,8 +11,8 @@ use crate::cluster::priority::policy::SECOND_NS;
 use crate::cluster::request::Request;
 use crate::cluster::{Cluster, ClusterAction, Effects, JobId, NodeId, Tables, Target};
 use dc_job::job::{JobAction, JobEvent, RunningAttempt};
-use dc_model::Tick;
 use dc_model::cluster::{ClusterRecord, MoveCause, StopNote};
+use dc_model::{SubtaskId, Tick};
 use std::collections::{BTreeMap, BTreeSet};
 
 const SIGKILL: u8 = 9;
@@ -34,7 +34,9 @@ impl Cluster {
         let mut confirm_move = |tables: &Tables, key, victim: &PreemptionVictim, cause| {
             self.moves.confirm_move(tables, key, victim, cause)
         };
-        self.preemption.update_checkpointing_victims(&mut self.tables.effects(out), now, &mut confirm_move);
+        let in_prolog = self.held_launches.subtasks();
+        let effects = &mut self.tables.effects(out);
+        self.preemption.update_checkpointing_victims(effects, now, &in_prolog, &mut confirm_move);
         for (key, waits) in self.preemption.victims_with_waits(&self.tables) {
             if self.preemption.awaits_urgent_start(&self.tables, key) {
                 // No pass need follow the one in which that job starts.
@@ -59,10 +61,12 @@ impl Cluster {
 
 impl PreemptionState {
     /// Spares the checkpointing victims that nobody needs, and sends the others their `--signal` where that is due.
+    /// A subtask that waits for a prolog has no process that could save or get a signal.
     fn update_checkpointing_victims(
         &mut self,
         effects: &mut Effects<'_>,
         now: Tick,
+        in_prolog: &BTreeSet<(JobId, SubtaskId)>,
         confirm_move: ConfirmMove<'_>,
     ) {
         let mut victims = std::mem::take(&mut self.victims);
@@ -70,9 +74,12 @@ impl PreemptionState {
             if victim.stage != VictimStage::Checkpointing {
                 return true;
             }
+            if victim.preemptor().is_some() {
+                victim.unanswered.retain(|subtask, _| !in_prolog.contains(subtask));
+            }
             let is_needed = update_checkpointing_victim(effects, now, *key, victim, confirm_move);
             if is_needed {
-                self.maybe_send_user_signal(effects, now, *key, victim);
+                self.maybe_send_user_signal(effects, now, *key, victim, in_prolog);
             }
             is_needed
         });
@@ -86,6 +93,7 @@ impl PreemptionState {
         now: Tick,
         key: Target,
         victim: &mut PreemptionVictim,
+        in_prolog: &BTreeSet<(JobId, SubtaskId)>,
     ) {
         let Target { job: id, subtask } = key;
         let Some(by) = victim.preemptor() else { return };
@@ -99,7 +107,7 @@ impl PreemptionState {
             return;
         }
         let mut own = effects.allocations().victim_attempts(key);
-        own.retain(|(job, _)| *job == id);
+        own.retain(|(job, running)| *job == id && !in_prolog.contains(&(id, running.subtask)));
         if own.is_empty() {
             return;
         }
