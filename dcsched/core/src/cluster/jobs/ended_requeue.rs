@@ -62,7 +62,9 @@ impl Admission<'_> {
             _ => return Err(format!("job {id} has ended, and only a batch script can run again")),
         }
         if !jobs.has_whole_record(id) {
-            return Err(format!("job {id} ended too long ago (min_job_age in dc.toml): submit it again"));
+            return Err(format!(
+                "job {id} ended too long ago (min_job_age in dc.toml), or later jobs have filled ended_jobs_bytes_max: submit it again"
+            ));
         }
         if jobs.ended_runs(id, tasks).is_empty() {
             return Err(format!("job {id} has no such task: dcacct -j {id} lists them"));
