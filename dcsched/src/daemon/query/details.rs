@@ -19,7 +19,9 @@ use dc_model::cluster::query::job_request::JobRequest;
 use dc_model::cluster::{BilledResources, Hold, ResourceRequest, ToClient};
 use dc_model::job::Array;
 use dc_model::{GresCounts, SubtaskId, Tick};
-use dcsched_core::cluster::{JobId, JobView, NodeId, ScriptNode, UNMET_DEPENDENCY_PREFIX, is_large_job};
+use dcsched_core::cluster::{
+    Cluster, JobId, JobView, NodeId, ScriptNode, UNMET_DEPENDENCY_PREFIX, is_large_job,
+};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Beyond this many rows, the requeued tasks of an array share one, so that the answer fits into a message.
@@ -82,6 +84,22 @@ pub(crate) fn cause_of_end(view: &JobView<'_>) -> &'static str {
 
 pub(crate) fn cause_of_state(view: &JobView<'_>) -> &'static str {
     if view.suspended_since().is_some() { SUSPENDED_CAUSE } else { cause_of_end(view) }
+}
+
+/// The nodes of a job, each with its cores. A script's node that has not registered since a restart has 0.
+fn nodes_of_job(core: &Cluster, view: &JobView<'_>) -> Vec<(NodeId, u32)> {
+    let mut nodes: BTreeMap<NodeId, u32> = core.allocations().nodes_in_use(view.id).into_iter().collect();
+    if view.is_script()
+        && let Some(script) = view.job().and_then(|job| job.durable().subtasks.first())
+        && script.phase == SubtaskPhase::Computing
+    {
+        for node in core.allocations().nodes_of_task_with_lost(view.id, None, NodeId(script.node)) {
+            if matches!(core.nodes().get(node), Some(known) if known.is_up()) {
+                nodes.entry(node).or_insert(0);
+            }
+        }
+    }
+    nodes.into_iter().collect()
 }
 
 impl JobListing<'_> {
@@ -308,7 +326,7 @@ impl JobListing<'_> {
             state => state,
         };
         let waits = state == JobState::Waiting;
-        let nodes = if waits { Vec::new() } else { self.core.allocations().nodes_in_use(view.id) };
+        let nodes = if waits { Vec::new() } else { nodes_of_job(self.core, view) };
         let started = match view.first_launch() {
             _ if waits => None,
             None if !nodes.is_empty() => Some(now.tick),
@@ -335,6 +353,9 @@ impl JobListing<'_> {
             status: view.status().unwrap_or(0),
             cores: match nodes.iter().map(|(_, cores)| cores).sum() {
                 0 => view.resource_request().scheduling.cores_min,
+                known if nodes.iter().any(|(_, cores)| *cores == 0) => {
+                    view.resource_request().scheduling.cores_min.max(known)
+                }
                 cores => cores,
             },
             nodes: nodes.into_iter().map(|(node, _)| node_name(self.core, node)).collect(),

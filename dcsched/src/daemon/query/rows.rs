@@ -186,7 +186,9 @@ impl JobListing<'_> {
         let is_done =
             matches!(entry.phase, SubtaskPhase::Computed | SubtaskPhase::Merging | SubtaskPhase::Completed);
         let node = if entry.node == 0 { String::new() } else { node_name(self.core, NodeId(entry.node)) };
-        let started = running.and(self.attempts.start_time(id, subtask));
+        // Only the ledger knows the launches from before a restart.
+        let journalled = self.ledger.running_attempt(id, subtask).map(|attempt| attempt.since);
+        let started = running.and(self.attempts.start_time(id, subtask).or(journalled));
         let ran_ms = started.map(|started| ns_to_ms(clock::now().saturating_sub(started)));
         let reported_cells =
             running.and_then(|running| self.attempts.cells_done(id, subtask, running.attempt));

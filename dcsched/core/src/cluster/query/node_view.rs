@@ -40,6 +40,12 @@ impl<'a> NodeView<'a> {
         None
     }
 
+    /// Whether the node has not been given up as lost. It need not be connected.
+    #[must_use]
+    pub fn is_up(&self) -> bool {
+        self.node_record.is_up
+    }
+
     #[must_use]
     pub fn is_connected(&self) -> bool {
         matches!(self.live, Some(node) if node.connection.is_some())
