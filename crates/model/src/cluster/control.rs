@@ -190,6 +190,10 @@ pub enum ControlRecord {
         subtasks: Vec<SubtaskId>,
         change: TaskChange,
     },
+    /// A restore has skipped so many job numbers of array tasks.
+    TaskNumbersSkipped {
+        count: u64,
+    },
 }
 
 /// What happens to single tasks of an array. Times are on the scheduler's axis, and a limit of 0 is none.
@@ -213,6 +217,8 @@ pub enum TaskChange {
     NodeReplaced,
     /// `--retry-mem` has raised the array's memory while the task runs with less.
     MemoryRaised,
+    /// A user has asked that the task's attempt be stopped, and that the task run again.
+    Requeued,
     /// The next record ends the task's attempt. Its gap, suspension and other marks are dropped, and its time limit stays.
     RunEnded,
 }
@@ -259,11 +265,11 @@ layouts! { StoredFormat;
         4 => Power { node, state },
         5 => Suspended { job, since },
         6 => TasksHeld { job, subtasks, held },
-        7 => TasksChanged { job, subtasks, change },
+        7 => TasksChanged { job, subtasks, change }, 8 => TaskNumbersSkipped { count },
     }
     enum TaskChange: u8, "change of tasks" {
         1 => TimeLimit { seconds }, 2 => GapTaken(gap), 3 => CanSave, 4 => Suspended { since }, 5 => Continued { ns },
-        6 => NodeReplaced, 7 => RunEnded, 8 => MemoryRaised,
+        6 => NodeReplaced, 7 => RunEnded, 8 => MemoryRaised, 9 => Requeued,
     }
     struct TaskGap { length_s, end, whole_s }
 }

@@ -7,6 +7,7 @@ use super::{exists, set_umask_and_block_sigxfsz, unix_time};
 use crate::cli::state_paths::{StatePathArgs, StatePaths};
 use crate::cli::{CliError, print_notice};
 use dc_model::cluster::ClusterRecord;
+use dc_model::cluster::control::ControlRecord;
 use dc_model::{JobId, exit};
 use dc_sys::files::{FileError, FileOp, OpenDir, RealDisk, escaped};
 use dcsched::daemon::journal::records;
@@ -162,11 +163,13 @@ fn record_restore(
         print_notice("the backup is dated in the future, so its age counts as 0: check this host's clock");
     }
     let age_s = now_s.saturating_sub(taken_s);
-    let last_job = last_job
-        .saturating_add(args.skip_jobs.unwrap_or(JOB_IDS_SKIPPED_BASE + JOB_IDS_SKIPPED_PER_S * age_s));
+    let skipped_jobs = args.skip_jobs.unwrap_or(JOB_IDS_SKIPPED_BASE + JOB_IDS_SKIPPED_PER_S * age_s);
+    let last_job = last_job.saturating_add(skipped_jobs);
     let attempts =
         args.skip_attempts.unwrap_or(ATTEMPT_NUMBERS_SKIPPED_BASE + age_s).min(ATTEMPTS_SKIPPED_MAX) as u32;
     let mut records = records::encode(&ClusterRecord::Restored { last_job: JobId(last_job), attempts });
+    let record = ControlRecord::TaskNumbersSkipped { count: skipped_jobs };
+    records.extend(records::encode(&ClusterRecord::Control { record }));
     // Whether jobs kept running after the backup is unknown, so that time counts as a pause.
     let [taken, until] = [taken_s, now_s].map(|seconds| seconds.saturating_mul(1_000_000_000));
     for (job, began) in core.jobs().launched_jobs() {

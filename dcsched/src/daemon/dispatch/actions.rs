@@ -200,7 +200,7 @@ impl Daemon {
         self.journal.append(seq, decision, &self.core)?;
         if let ClusterRecord::Control { record: ControlRecord::TasksChanged { job, subtasks, change } } =
             decision
-            && !matches!(change, TaskChange::RunEnded | TaskChange::MemoryRaised)
+            && !matches!(change, TaskChange::RunEnded | TaskChange::MemoryRaised | TaskChange::Requeued)
         {
             // The ledger has the start of a task's clock, so it must have seen the record.
             for subtask in subtasks {

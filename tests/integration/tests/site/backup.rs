@@ -62,6 +62,19 @@ fn lose_state(cluster: &mut OneHostCluster) {
 }
 
 #[test]
+fn restored_cluster_repeats_no_job_number_of_a_task() {
+    let mut cluster = OneHostCluster::start();
+    let array = "-W -a 1-3 --wrap 'echo $SLURM_JOB_ID >>numbers'";
+    shell_output(&cluster, "dcsched backup saved");
+    submit(&cluster, array);
+    lose_state(&mut cluster);
+    shell_output(&cluster, "dcsched restore saved");
+    cluster.start_dcsched();
+    submit(&cluster, array);
+    assert_eq!(shell_output(&cluster, "sort -u numbers | wc -l"), "6");
+}
+
+#[test]
 fn restored_cluster_repeats_neither_work_nor_job_ids() {
     let mut cluster = OneHostCluster::start();
     submit(&cluster, "-W --wrap true");

@@ -33,6 +33,11 @@ impl Job {
                 let (attempt, node_share) = (running.attempt, running.placement.node_share);
                 self.requeued.insert(subtask, attempt);
                 out.push(JobAction::Stop { subtask, attempt, node_share, signal: SIGTERM });
+            } else if let Some(entry) = self.durable.subtasks.get(subtask.index())
+                && self.is_unreported(subtask, entry.attempt)
+            {
+                // An attempt from before a restart is stopped when its node reports it.
+                self.requeued.insert(subtask, entry.attempt);
             }
         }
     }

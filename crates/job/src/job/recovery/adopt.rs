@@ -49,7 +49,7 @@ impl Job {
             .running(subtask)
             .is_some_and(|running| (running.attempt, running.placement.node_share) == (attempt, node_share));
         if is_known || self.try_adopt_attempt(adopted, out) {
-            if self.is_paused || self.is_cancelled(subtask) {
+            if self.is_requeued(subtask, attempt) || self.is_cancelled(subtask) {
                 out.push(JobAction::Stop { subtask, attempt, node_share, signal: SIGTERM });
             }
             return;

@@ -250,6 +250,7 @@ impl Cluster {
             }
             let subtasks =
                 if change.requeue { self.tables.jobs().running_tasks(id, tasks) } else { Vec::new() };
+            tasks::change_tasks(&mut self.tables, id, subtasks.clone(), TaskChange::Requeued, out);
             return self.step_job(now, id, JobEvent::Requeue { subtasks }, out);
         }
         if change.top_rank.is_some() {

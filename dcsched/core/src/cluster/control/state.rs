@@ -49,8 +49,8 @@ impl ControlState {
             ControlRecord::Suspended { job, since } => {
                 self.suspended.insert(*job, *since);
             }
-            // `TaskStates` has these.
-            ControlRecord::TasksChanged { .. } => {}
+            // `TaskStates` and `TaskNumbers` have these.
+            ControlRecord::TasksChanged { .. } | ControlRecord::TaskNumbersSkipped { .. } => {}
             ControlRecord::TasksHeld { job, subtasks, held } => {
                 let tasks = Arc::make_mut(self.held_tasks.entry(*job).or_default());
                 let hold = if *held == Hold::No { None } else { Some(*held) };

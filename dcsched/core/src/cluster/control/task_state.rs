@@ -19,6 +19,7 @@ pub(crate) struct TaskRun {
     pub has_lost_node: bool,
     /// The task was launched with less memory than its array asks for.
     pub has_less_memory: bool,
+    pub is_requeued: bool,
 }
 
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
@@ -31,7 +32,7 @@ pub(crate) struct TaskStates {
 
 layouts! { StoredFormat;
     struct TaskStates { limits_s, runs }
-    struct TaskRun { gap, can_save, suspended_since, has_lost_node, has_less_memory }
+    struct TaskRun { gap, can_save, suspended_since, has_lost_node, has_less_memory, is_requeued }
 }
 
 fn tasks_of(job: JobId) -> RangeInclusive<TaskKey> {
@@ -65,6 +66,11 @@ impl TaskStates {
         self.runs.range(tasks_of(job)).map(|((_, subtask), run)| (*subtask, run))
     }
 
+    pub fn requeued_tasks(&self, job: JobId) -> Vec<SubtaskId> {
+        let requeued = self.runs_of(job).filter(|(_, run)| run.is_requeued);
+        requeued.map(|(subtask, _)| subtask).collect()
+    }
+
     pub fn tasks_in_gaps(&self) -> impl Iterator<Item = TaskKey> {
         self.runs.iter().filter(|(_, run)| run.gap.is_some()).map(|(key, _)| *key)
     }
@@ -92,6 +98,7 @@ impl TaskStates {
             }
             TaskChange::NodeReplaced => self.runs.entry(key).or_default().has_lost_node = true,
             TaskChange::MemoryRaised => self.runs.entry(key).or_default().has_less_memory = true,
+            TaskChange::Requeued => self.runs.entry(key).or_default().is_requeued = true,
             TaskChange::RunEnded => {
                 self.runs.remove(&key);
             }

@@ -212,6 +212,7 @@ pub(crate) fn change_tasks(
         TaskChange::GapTaken(_)
         | TaskChange::NodeReplaced
         | TaskChange::MemoryRaised
+        | TaskChange::Requeued
         | TaskChange::RunEnded => false,
     };
     if needs_order && let Some(entry) = tables.jobs().require_entry(job) {

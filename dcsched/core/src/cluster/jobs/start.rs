@@ -66,7 +66,8 @@ impl Cluster {
         let since = self.downtime.previous_scheduler_seen(now);
         self.downtime.suspect_stall(&self.tables, id, since, ChargedLoad::default());
         let Some(entry) = self.tables.jobs().require_entry(id) else { return };
-        let subtasks = entry.incidents().stops.cancelled_subtasks();
-        self.step_job_with_events(now, id, [JobEvent::Recover, JobEvent::Cancel { subtasks }], out);
+        let cancel = JobEvent::Cancel { subtasks: entry.incidents().stops.cancelled_subtasks() };
+        let requeue = JobEvent::Requeue { subtasks: self.tables.durable.tasks.requeued_tasks(id) };
+        self.step_job_with_events(now, id, [JobEvent::Recover, cancel, requeue], out);
     }
 }

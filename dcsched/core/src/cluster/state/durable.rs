@@ -377,6 +377,9 @@ impl DurableClusterState {
                         self.tasks.apply(*job, *subtask, *change);
                     }
                 }
+                if let ControlRecord::TaskNumbersSkipped { count } = record {
+                    self.task_numbers.skip(*count);
+                }
                 self.control.apply(record);
             }
             ClusterRecord::MoveOrdered { node } => self.node_mut(*node)?.moves_jobs = true,

@@ -30,6 +30,14 @@ impl TaskNumbers {
         self.latest_end = end;
     }
 
+    /// Skips numbers that may have been used since a backup. It skips at most half of all, since they begin anew at their
+    /// end.
+    pub fn skip(&mut self, count: u64) {
+        let all = TASK_NUMBERS.end - TASK_NUMBERS.start;
+        let used = self.latest_end.saturating_sub(TASK_NUMBERS.start) % all;
+        self.latest_end = TASK_NUMBERS.start + (used + count.min(all / 2)) % all;
+    }
+
     /// The first number of the next free range for so many tasks; `None` if known arrays leave no room.
     pub fn free_range(&self, tasks: u32) -> Option<u32> {
         let tasks = u64::from(tasks);
@@ -161,6 +169,16 @@ mod tests {
             ]
         );
         assert_eq!(numbers.free_range((TASK_NUMBERS.end - start) as u32), None);
+    }
+
+    #[test]
+    fn a_skip_goes_on_at_the_first_number() {
+        let mut numbers = TaskNumbers::default();
+        numbers.set_latest_end(TASK_NUMBERS.end - 5);
+        numbers.skip(7);
+        assert_eq!(numbers.latest_end(), TASK_NUMBERS.start + 2);
+        numbers.skip(u64::MAX);
+        assert_eq!(numbers.latest_end(), TASK_NUMBERS.start.midpoint(TASK_NUMBERS.end) + 2);
     }
 
     #[test]

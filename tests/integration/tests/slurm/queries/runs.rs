@@ -35,6 +35,37 @@ fn each_run_has_its_own_row_node_and_steps() {
 }
 
 #[test]
+fn the_requeue_of_a_task_outlasts_an_outage_of_both_daemons() {
+    for (options, job) in [("", "1_1"), ("-n 2", "1")] {
+        let mut site = start();
+        let script = "[ -e began ] || { touch began; sleep 600; }";
+        site.assert_output(&format!("sbatch --parsable -w n1 -a 1 {options} --wrap '{script}'"), "1\n");
+        site.wait_for_output("ls began", "began\n");
+        site.0.kill("dcd");
+        site.assert_output(&format!("scontrol requeue {job}"), "");
+        site.0.kill_dcsched();
+        site.0.start_dcsched();
+        site.0.spawn("dcd", &["--name", "n1"]);
+        site.wait_for_output("sacct -DXnP -j 1 -o state", "REQUEUED\nCOMPLETED\n");
+    }
+}
+
+#[test]
+fn a_restarted_scheduler_lists_the_nodes_and_the_start_of_a_script() {
+    let mut site = start();
+    site.assert_output("sbatch --parsable -N 2 --wrap 'touch began; sleep 600'", "1\n");
+    site.wait_for_output("ls began", "began\n");
+    site.0.kill("dcd");
+    site.0.kill_dcsched();
+    site.0.start_dcsched();
+    site.assert_output("squeue -h -o %t,%N,%C", "R,n[1-2],2\n");
+    site.0.spawn("dcd", &["--name", "n1"]);
+    let ran_ms = || site.0.json_rows("dcqueue", &["-s"], "subtasks")[0]["ran_ms"].as_u64();
+    assert!(dc_integration::until("the script's run time", ran_ms) < 600_000);
+    site.assert_output("scancel 1", "");
+}
+
+#[test]
 fn a_run_on_a_failed_node_says_so() {
     let site = start();
     site.assert_output("sbatch --parsable --wrap '[ -e began ] || { touch began; sleep 600; }'", "1\n");
