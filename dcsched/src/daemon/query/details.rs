@@ -327,6 +327,7 @@ impl JobListing<'_> {
         };
         let waits = state == JobState::Waiting;
         let nodes = if waits { Vec::new() } else { nodes_of_job(self.core, view) };
+        let awaits_node = nodes.iter().any(|(_, cores)| *cores == 0);
         let started = match view.first_launch() {
             _ if waits => None,
             None if !nodes.is_empty() => Some(now.tick),
@@ -339,7 +340,7 @@ impl JobListing<'_> {
         };
         JobRunDetail {
             held: match nodes.first() {
-                Some((first, _)) if view.resource_request().shape.is_some() => sum_resources(
+                Some((first, _)) if view.resource_request().shape.is_some() && !awaits_node => sum_resources(
                     &self.core.allocations().nodes_of_script(view.id, None, *first),
                     Some(self.core.allocations().meter(view.id).held()),
                 ),
@@ -353,9 +354,7 @@ impl JobListing<'_> {
             status: view.status().unwrap_or(0),
             cores: match nodes.iter().map(|(_, cores)| cores).sum() {
                 0 => view.resource_request().scheduling.cores_min,
-                known if nodes.iter().any(|(_, cores)| *cores == 0) => {
-                    view.resource_request().scheduling.cores_min.max(known)
-                }
+                known if awaits_node => view.resource_request().scheduling.cores_min.max(known),
                 cores => cores,
             },
             nodes: nodes.into_iter().map(|(node, _)| node_name(self.core, node)).collect(),

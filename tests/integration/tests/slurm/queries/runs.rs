@@ -59,6 +59,8 @@ fn a_restarted_scheduler_lists_the_nodes_and_the_start_of_a_script() {
     site.0.kill_dcsched();
     site.0.start_dcsched();
     site.assert_output("squeue -h -o %t,%N,%C", "R,n[1-2],2\n");
+    site.assert_output("srun -Q -w n2 true", "");
+    site.assert_output("squeue -h -o %t,%N,%C", "R,n[1-2],2\n");
     site.0.spawn("dcd", &["--name", "n1"]);
     let ran_ms = || site.0.json_rows("dcqueue", &["-s"], "subtasks")[0]["ran_ms"].as_u64();
     assert!(dc_integration::until("the script's run time", ran_ms) < 600_000);
