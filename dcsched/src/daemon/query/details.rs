@@ -317,7 +317,7 @@ impl JobListing<'_> {
 
     fn job_run_detail(&self, view: &JobView<'_>, now: ClockReading) -> JobRunDetail {
         let are_steps_stopped = || self.tasks_with_stopped_steps(view.id).contains(&None);
-        let state = match rows::listed_state(view) {
+        let state = match rows::listed_state(self.core, view) {
             // A script keeps its allocation while its node reconnects.
             JobState::Waiting if view.is_script() && view.first_launch().is_some() => {
                 self.running_state(view, are_steps_stopped())

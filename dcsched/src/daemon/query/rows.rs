@@ -8,7 +8,7 @@ use crate::daemon::text::truncate_text;
 use dc_job::job::{JobPhase, SubtaskPhase};
 use dc_model::SubtaskId;
 use dc_model::cluster::{JobRow, JobState, SubtaskRow};
-use dcsched_core::cluster::{JobId, JobView, NodeId};
+use dcsched_core::cluster::{Cluster, JobId, JobView, NodeId};
 
 fn ns_to_ms(ns: u64) -> u64 {
     ns / 1_000_000
@@ -30,11 +30,23 @@ pub(crate) fn job_state(view: &JobView<'_>) -> JobState {
 }
 
 /// The state that listings show. A job is stopping until its end is on disk, because it has no status before.
-pub(crate) fn listed_state(view: &JobView<'_>) -> JobState {
+pub(crate) fn listed_state(core: &Cluster, view: &JobView<'_>) -> JobState {
     match job_state(view) {
+        JobState::Running if are_all_tasks_suspended(core, view) => JobState::Suspended,
         JobState::Ended(_) if view.status().is_none() => JobState::Stopping,
         state => state,
     }
+}
+
+/// Whether an array has tasks with processes, and an operator has suspended each of them.
+fn are_all_tasks_suspended(core: &Cluster, view: &JobView<'_>) -> bool {
+    let Some(job) = view.job() else { return false };
+    let suspended = core.jobs().suspended_tasks(view.id);
+    if suspended.is_empty() {
+        return false;
+    }
+    let started = job.durable().subtasks.iter().filter(|task| task.phase == SubtaskPhase::Computing);
+    started.count() == suspended.len()
 }
 
 /// Remaining time at the rate so far, in ms; `None` before anything is done.
@@ -105,7 +117,7 @@ impl JobListing<'_> {
             uuid: view.uuid(),
             name: truncate_text(self.job_cache.name(view.id)),
             uid: view.uid(),
-            state: listed_state(&view),
+            state: listed_state(self.core, &view),
             reason,
             status: view.status(),
             ranks: match view.resource_request().ranks_max {

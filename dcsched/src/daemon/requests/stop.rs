@@ -47,7 +47,9 @@ pub fn cancel_outcome(core: &Cluster, caller: Caller, id: JobId, states: &[Strin
     }
     match view.status() {
         Some(status) => CancelOutcome::AlreadyEnded(status),
-        None if states.is_empty() || states.iter().any(|state| state == rows::job_state(&view).word()) => {
+        None if states.is_empty()
+            || states.iter().any(|state| state == rows::listed_state(core, &view).word()) =>
+        {
             CancelOutcome::Stopping
         }
         None => CancelOutcome::Skipped,

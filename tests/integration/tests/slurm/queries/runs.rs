@@ -119,10 +119,14 @@ fn a_single_task_is_suspended_and_given_a_time_limit() {
     site.assert_output("scontrol suspend 1_1; scontrol update job=1_2 TimeLimit=30", "");
     site.wait_for_output("squeue -h -o %i,%T,%l | sort", "1_1,SUSPENDED,1:00:00\n1_2,RUNNING,30:00\n");
     site.assert_output("sacct -XnP -j 1 -o state | xargs", "SUSPENDED RUNNING\n");
+    let state = "dcqueue -j 1 -h -o state";
+    site.assert_output(state, "running\n");
+    site.assert_output(&format!("scontrol suspend 1_2; {state}; scontrol resume 1_2"), "suspended\n");
     site.assert_output("scontrol resume 1", "1_2: Job is not suspended\n[1]");
     site.assert_output("dcctl update 1_1 time=1s >/dev/null", "");
     site.wait_for_output("sacct -XnP -j 1 -o jobid,state", "1_1|TIMEOUT\n1_2|RUNNING\n");
-    site.assert_output("scancel 1", "");
+    site.assert_output("scontrol suspend 1_2; dccancel -t suspended 1 >/dev/null", "");
+    site.wait_for_output("squeue -h", "");
 }
 
 #[test]
