@@ -48,6 +48,17 @@ pub enum AccountingDbError {
     TooManySums,
 }
 
+impl AccountingDbError {
+    /// Whether another process is using the database, so that the same call can succeed later.
+    #[must_use]
+    pub fn is_locked(&self) -> bool {
+        match self {
+            Self::Sqlite(error) => error.sqlite_error_code() == Some(rusqlite::ErrorCode::DatabaseBusy),
+            _ => false,
+        }
+    }
+}
+
 /// Writes accounting entries durably to the database in one transaction, and creates the file if it is missing. Skips
 /// entries that are already stored.
 pub fn write_entries(

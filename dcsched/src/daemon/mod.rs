@@ -39,6 +39,7 @@ pub use journal::replay::JournalReplay;
 pub use settings::DaemonSettings;
 pub use startup::{check_config, run};
 
+pub(crate) use accounting::format_db_error;
 pub(crate) use clock::now;
 pub(crate) use journal::is_snapshot_due;
 pub(crate) use leadership::DaemonLeadership;

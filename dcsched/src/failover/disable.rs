@@ -1,7 +1,7 @@
 //! Turns fail-over off: one member takes the rest of the log and ends it, so that no other member can lead.
 
 use super::log::{EtcdLogError, HeadSwapOutcome};
-use super::log_follower::{LogFollower, LogPollOutcome};
+use super::log_follower::{DATABASE_LOCKED_MESSAGE, LogFollower, LogPollOutcome};
 use super::member::FailoverMember;
 use super::standby_state::StandbyState;
 use crate::daemon::{DaemonError, DaemonSettings, clock};
@@ -79,6 +79,7 @@ fn wait_until_no_leader(follower: &mut LogFollower) -> Result<Option<LogHead>, D
                 continue;
             }
             LogPollOutcome::NoAnswer(error) => error.message_with_remedy(),
+            LogPollOutcome::DatabaseLocked => DATABASE_LOCKED_MESSAGE.to_owned(),
             LogPollOutcome::Behind | LogPollOutcome::UpToDate => {
                 has_caught_up = true;
                 let leader = match follower.standby.head() {

@@ -2,7 +2,7 @@
 
 use super::log::{EtcdLogEntry, EtcdLogError, HeadSwapOutcome, log_entry_bytes};
 use super::member::FailoverMember;
-use super::standby_state::StandbyState;
+use super::standby_state::{AppendOutcome, StandbyState};
 use crate::daemon::{DaemonError, clock};
 use dc_model::Tick;
 use dcsched_core::failover::{CommitSpan, LogHead, LogPoint, Standby, StandbyFault, StandbyStep};
@@ -16,6 +16,9 @@ const READ_ENTRIES_MAX: u32 = 1024;
 /// How often the etcd request that claims the leadership is tried, since a response may be lost.
 const LEADERSHIP_CLAIM_TRIES: usize = 3;
 
+pub const DATABASE_LOCKED_MESSAGE: &str =
+    "another process keeps the accounting database locked: end it, or wait for it";
+
 /// The result of reading the etcd log once.
 pub enum LogPollOutcome {
     /// More entries are waiting.
@@ -24,6 +27,8 @@ pub enum LogPollOutcome {
     /// The leadership may be claimed by replacing this head of the etcd log, which may be absent.
     Claimable(Option<LogHead>),
     NoAnswer(EtcdLogError),
+    /// The next record has to wait until another process unlocks the accounting database.
+    DatabaseLocked,
 }
 
 /// A standby's claim to the leadership, once etcd has confirmed it.
@@ -74,7 +79,10 @@ impl LogFollower {
         let now = clock::ns_since_boot();
         let mut step = self.standby.on_log_head(now, head.as_ref(), self.copy.local_journal_state());
         if step == StandbyStep::Read {
-            self.apply(&entries)?;
+            if self.apply(&entries)? == AppendOutcome::DatabaseLocked {
+                self.read_entries = 1;
+                return Ok(LogPollOutcome::DatabaseLocked);
+            }
             step = self.standby.on_log_head(now, head.as_ref(), self.copy.local_journal_state());
         }
         Ok(match step {
@@ -90,7 +98,7 @@ impl LogFollower {
         })
     }
 
-    fn apply(&mut self, entries: &[EtcdLogEntry]) -> Result<(), DaemonError> {
+    fn apply(&mut self, entries: &[EtcdLogEntry]) -> Result<AppendOutcome, DaemonError> {
         let mut own = self.copy.local_journal_state();
         let Some(last) = entries.last() else { return Err(self.fault_to_error(&StandbyFault::Gap)) };
         for of_epoch in entries.chunk_by(|a, b| a.span.end.position.epoch == b.span.end.position.epoch) {
@@ -104,7 +112,9 @@ impl LogFollower {
                 own.position = span.end.position;
                 own.run_id = span.run_id;
             }
-            self.copy.append(of_epoch, skipped as usize)?;
+            if self.copy.append(of_epoch, skipped as usize)? == AppendOutcome::DatabaseLocked {
+                return Ok(AppendOutcome::DatabaseLocked);
+            }
         }
         let old_epoch = self.confirmed_end.replace(last.span.end).map(|old| old.position.epoch);
         if old_epoch != Some(own.position.epoch) {
@@ -113,7 +123,7 @@ impl LogFollower {
         let bytes: u64 = entries.iter().map(|entry| log_entry_bytes(&entry.records)).sum();
         let fitting = READ_TARGET_BYTES * entries.len() as u64 / bytes.max(1);
         self.read_entries = fitting.clamp(1, (4 * self.read_entries).min(READ_ENTRIES_MAX).into()) as u32;
-        Ok(())
+        Ok(AppendOutcome::Complete)
     }
 
     /// Publishes the standby's position once per heartbeat. A failure shows at the next read.

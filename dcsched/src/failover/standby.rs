@@ -1,7 +1,7 @@
 //! The loop of a member that does not lead: follows the log, turns connections away, and serves its metrics.
 
 use super::log::EtcdLogError;
-use super::log_follower::{LeadershipClaim, LogFollower, LogPollOutcome};
+use super::log_follower::{DATABASE_LOCKED_MESSAGE, LeadershipClaim, LogFollower, LogPollOutcome};
 use super::standby_listener::StandbyListener;
 use crate::daemon::{
     DaemonError, DaemonSettings, DaemonSignals, MetricsServer, SignalAction, clock, cluster_id,
@@ -22,6 +22,8 @@ enum StandbyPhase {
     Following(String),
     /// No member can lead, because etcd is failing for this cause.
     Blocked(EtcdErrorCause),
+    /// This member waits for another process that uses its accounting database.
+    DatabaseLocked,
 }
 
 pub struct StandbyLoop<'a> {
@@ -68,6 +70,7 @@ impl<'a> StandbyLoop<'a> {
                     self.on_read(false);
                 }
                 LogPollOutcome::UpToDate => self.on_read(true),
+                LogPollOutcome::DatabaseLocked => self.on_database_locked(),
             }
             let fds = [Some(signals.as_fd()), metrics.ready_fd()].into_iter().flatten();
             let mut fds: Vec<_> = fds.map(|fd| PollFd::new(fd, PollFlags::POLLIN)).collect();
@@ -90,6 +93,7 @@ impl<'a> StandbyLoop<'a> {
     fn health(&self) -> Result<(), String> {
         match self.state {
             StandbyPhase::Following(_) => Ok(()),
+            StandbyPhase::DatabaseLocked => Err(DATABASE_LOCKED_MESSAGE.to_owned()),
             StandbyPhase::Starting | StandbyPhase::CatchingUp => {
                 Err("this standby has not caught up".to_owned())
             }
@@ -131,6 +135,16 @@ impl<'a> StandbyLoop<'a> {
             info!(leader, record, "{name} catches up to record {}", head.end.position.record);
         }
         self.enter_phase(state, text);
+    }
+
+    fn on_database_locked(&mut self) {
+        self.failing_since = None;
+        if self.state != StandbyPhase::DatabaseLocked {
+            let name = &self.follower.member.name;
+            let text = format!("{name} is a standby that falls behind, because {DATABASE_LOCKED_MESSAGE}");
+            warn!("{text}");
+            self.enter_phase(StandbyPhase::DatabaseLocked, text);
+        }
     }
 
     fn on_failure(&mut self, started: Tick, error: &EtcdLogError) {

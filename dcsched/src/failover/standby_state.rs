@@ -2,9 +2,12 @@
 
 use super::keys::ReplicatedKeyFiles;
 use super::log::EtcdLogEntry;
-use crate::daemon::{DaemonError, DaemonSettings, JournalReplay, is_snapshot_due, store_options};
+use crate::daemon::{
+    DaemonError, DaemonSettings, JournalReplay, format_db_error, is_snapshot_due, store_options,
+};
 use dc_model::Record;
 use dc_model::cluster::ClusterRecord;
+use dcsched_accounting::database::AccountingDbError;
 use dcsched_accounting::record;
 use dcsched_accounting::record::AccountingRecord;
 use dcsched_core::failover::{JournalPosition, LocalJournalState};
@@ -12,6 +15,13 @@ use dcsched_store::{FailoverMembership, JournalRecordRef, StoreError, StoreRepli
 use std::path::PathBuf;
 use std::sync::Arc;
 use tracing::{info, warn};
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum AppendOutcome {
+    Complete,
+    /// A record needs the accounting database, which another process has locked. Only the records before it are stored.
+    DatabaseLocked,
+}
 
 pub struct StandbyState {
     pub replica: StoreReplica,
@@ -82,15 +92,26 @@ impl StandbyState {
     /// Applies and stores the journal records of consecutive etcd log entries of one epoch, skipping the first
     /// `overlap` records. The accounting database and the key files are written first, so that a crash repeats their
     /// changes and never skips them.
-    pub fn append(&mut self, entries: &[EtcdLogEntry], overlap: usize) -> Result<(), DaemonError> {
-        let Some(EtcdLogEntry { span, .. }) = entries.first() else { return Ok(()) };
+    pub fn append(&mut self, entries: &[EtcdLogEntry], overlap: usize) -> Result<AppendOutcome, DaemonError> {
+        let mut outcome = AppendOutcome::Complete;
+        let Some(EtcdLogEntry { span, .. }) = entries.first() else { return Ok(outcome) };
         let epoch = span.end.position.epoch;
         self.mark_as_member(epoch, span.run_id)?;
         let all = entries.iter().flat_map(|entry| &entry.records).skip(overlap);
         let records = all.map(|(kind, payload)| (*kind, &payload[..]));
+        let mut applied = 0;
         for (seq, (kind, payload)) in (self.local_journal_state().position.record + 1..).zip(records.clone())
         {
-            self.mirror_accounting_write(kind, payload)?;
+            match self.mirror_accounting_write(kind, payload) {
+                Ok(()) => applied += 1,
+                Err(error) if error.is_locked() => {
+                    outcome = AppendOutcome::DatabaseLocked;
+                    break;
+                }
+                Err(error) => {
+                    return Err(DaemonError::System(format_db_error("write", &self.accounting_db, &error)));
+                }
+            }
             self.keys.apply(kind, payload).map_err(DaemonError::System)?;
             let decision =
                 self.replay.apply_record(JournalRecordRef { seq, epoch, kind, payload }).map_err(|why| {
@@ -102,14 +123,16 @@ impl StandbyState {
                 self.replay.core.shrink_replayed_job(job);
             }
         }
-        self.replica.append(epoch, records)?;
+        if applied > 0 {
+            self.replica.append(epoch, records.take(applied))?;
+        }
         self.replica.warnings.drain(..).for_each(|note| warn!("{note}"));
-        Ok(())
+        Ok(outcome)
     }
 
     /// If the record says that the leader has written ended jobs to its accounting database, writes the same jobs to
     /// this standby's.
-    fn mirror_accounting_write(&self, kind: u16, payload: &[u8]) -> Result<(), DaemonError> {
+    fn mirror_accounting_write(&self, kind: u16, payload: &[u8]) -> Result<(), AccountingDbError> {
         if !record::ACCOUNTING_RECORD_KINDS.contains(&kind) {
             return Ok(());
         }
@@ -117,7 +140,7 @@ impl StandbyState {
             return Ok(());
         };
         let closed = self.replay.aux_state.unwritten_jobs(count as usize, self.history_bytes_max);
-        closed.write(&self.accounting_db).map_err(DaemonError::System)
+        closed.write(&self.accounting_db)
     }
 
     pub fn maybe_snapshot(&mut self) {

@@ -15,7 +15,7 @@ mod worker;
 
 pub use history::request_for_history;
 pub use recorder::clock_record;
-pub(crate) use worker::UnwrittenJobs;
+pub(crate) use worker::{UnwrittenJobs, format_db_error};
 
 use super::DaemonError;
 use super::journal::SchedulerJournal;

@@ -101,7 +101,7 @@ impl AccountingWorker {
     }
 }
 
-fn format_db_error(verb: &str, path: &Path, error: &database::AccountingDbError) -> String {
+pub(crate) fn format_db_error(verb: &str, path: &Path, error: &database::AccountingDbError) -> String {
     format!("cannot {verb} the accounting database, {}: {error}", path.display())
 }
 
@@ -112,18 +112,18 @@ pub(crate) struct UnwrittenJobs {
 }
 
 impl UnwrittenJobs {
-    /// Writes them durably to the database at `path`. An error is one line.
-    pub fn write(&self, path: &Path) -> Result<(), String> {
+    /// Writes them durably to the database at `path`.
+    pub fn write(&self, path: &Path) -> Result<(), database::AccountingDbError> {
         database::write_entries_and_histories(path, with_user_names(&self.entries), &self.histories)
-            .map_err(|error| format_db_error("write", path, &error))
     }
 }
 
 fn run_accounting_task(path: &Path, work: AccountingTask) -> AccountingResult {
     match work {
-        AccountingTask::Write(jobs) => {
-            AccountingResult::Written(jobs.write(path).map(|()| jobs.entries.len() as u32))
-        }
+        AccountingTask::Write(jobs) => AccountingResult::Written(match jobs.write(path) {
+            Ok(()) => Ok(jobs.entries.len() as u32),
+            Err(error) => Err(format_db_error("write", path, &error)),
+        }),
         AccountingTask::AnswerHistory(query) => {
             let client = query.caller.client();
             let reader = AccountingReader::open(path, with_user_names(&query.recent));
