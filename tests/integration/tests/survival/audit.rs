@@ -47,7 +47,10 @@ impl<'a> LedgerAudit<'a> {
             let name = job.name.as_str();
             let entries = self.entries.iter().filter(|entry| entry.job.split('-').next() == Some(name));
             let entries: String = entries.map(|entry| format!("  {entry:?}\n")).collect();
-            let records = journal.iter().filter(|row| row["fields"]["job"] == job.id);
+            let family =
+                self.accounting_rows.iter().filter(|row| row["id"] == job.id || row["parent"] == job.id);
+            let ids: Vec<&Value> = family.map(|row| &row["id"]).collect();
+            let records = journal.iter().filter(|row| ids.contains(&&row["fields"]["job"]));
             let records: String = records.map(|row| format!("  {row}\n")).collect();
             let out = read(self.cluster, &format!("{name}.0.out"));
             wrongs.push(format!(
