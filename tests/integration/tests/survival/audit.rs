@@ -1,12 +1,13 @@
 //! Compares the ledger of a run under faults with the jobs' states, accounting and output.
 
-use crate::faults::{MixedJob, MixedJobKind, NodeAbsence, TASKS};
+use crate::faults::{FaultHistory, MixedJob, MixedJobKind, NodeAbsence, TASKS};
 use crate::site::LEASE_MS;
 use crate::{read, results};
 use dc_integration::cluster::field;
 use dc_integration::ledger::LedgerEntry;
 use dc_integration::{DEADLINE, Ledger, TestCluster};
 use serde_json::Value;
+use std::ops::Range;
 
 const LEASE_NS: u64 = LEASE_MS * 1_000_000;
 
@@ -22,12 +23,13 @@ macro_rules! ensure {
 pub struct LedgerAudit<'a> {
     cluster: &'a TestCluster,
     absences: &'a [NodeAbsence],
+    double_restarts: &'a [Range<u64>],
     entries: Vec<LedgerEntry>,
     accounting_rows: Vec<Value>,
 }
 
 impl<'a> LedgerAudit<'a> {
-    pub fn new(cluster: &'a TestCluster, absences: &'a [NodeAbsence]) -> Self {
+    pub fn new(cluster: &'a TestCluster, history: &'a FaultHistory) -> Self {
         let (mut entries, jobs) = (cluster.ledger.entries(), cluster.jobs().unwrap());
         // The kernel in C logs its job's UUID, scripts log names.
         for entry in &mut entries {
@@ -35,7 +37,14 @@ impl<'a> LedgerAudit<'a> {
                 entry.job = field(job, "name");
             }
         }
-        Self { cluster, absences, entries, accounting_rows: cluster.accounting_rows().unwrap() }
+        let FaultHistory { absences, double_restarts } = history;
+        Self {
+            cluster,
+            absences,
+            double_restarts,
+            entries,
+            accounting_rows: cluster.accounting_rows().unwrap(),
+        }
     }
 
     /// Panics with all violations; otherwise returns counts of what happened.
@@ -141,6 +150,24 @@ impl<'a> LedgerAudit<'a> {
         self.absence_of(run).into_iter().chain(causes.next()).any(|it| it.from_ns < until_ns)
     }
 
+    /// Whether a script was stopped because two restarts of the scheduler, over more than two leases, left it unknown
+    /// whether a launch of its step had arrived.
+    fn was_launch_in_doubt(&self, run: &LedgerEntry, next: &LedgerEntry) -> bool {
+        let out = read(self.cluster, &format!("{}.0.out", run.job));
+        let is_cause = |restarts: &Range<u64>| {
+            run.start_ns + 2 * LEASE_NS < restarts.end && restarts.start < next.start_ns
+        };
+        out.contains("step has lost")
+            && !self.have_all_step_tasks_begun(run)
+            && self.double_restarts.iter().any(is_cause)
+    }
+
+    fn have_all_step_tasks_begun(&self, run: &LedgerEntry) -> bool {
+        let nodes = read(self.cluster, &format!("{}.{}.nodes", run.job, run.attempt)).lines().count();
+        let steps = format!("{}-step{}-", run.job, run.attempt);
+        self.entries.iter().filter(|task| task.job.starts_with(&steps)).count() == 2 * nodes
+    }
+
     fn check_job(&self, job: &MixedJob) -> Result<(), String> {
         let (name, row) = (job.name.as_str(), self.accounting_row(&job.name));
         let runs = self.runs(name, 0);
@@ -222,10 +249,12 @@ impl<'a> LedgerAudit<'a> {
         self.entries.iter().all(|entry| entry.job != name || entry.alive_ns <= at_ns)
     }
 
-    /// Checks that the last run of a task finished, and that each earlier one lost a node or was preempted.
+    /// Checks that the last run of a task finished, and that each earlier one lost a node or a launch, or was preempted.
     fn check_repeats(&self, runs: &[&LedgerEntry]) -> Result<(), String> {
         ensure!(runs.last().is_some_and(|run| run.has_ended), "its last run has not finished");
-        let mut unexplained = runs.windows(2).filter(|pair| !self.was_node_absent(pair[0], pair[1].start_ns));
+        let mut unexplained = runs.windows(2).filter(|pair| {
+            !self.was_node_absent(pair[0], pair[1].start_ns) && !self.was_launch_in_doubt(pair[0], pair[1])
+        });
         if let Some(pair) = unexplained.nth(self.preemptions(&runs[0].job)) {
             return Err(format!("repeated although its node was there: {:?}", pair[0]));
         }

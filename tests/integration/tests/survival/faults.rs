@@ -12,6 +12,7 @@ use dc_integration::random::{TestRng, count_from_env};
 use dc_integration::wait::within;
 use dc_integration::{DEADLINE, Ledger, LedgerJob, TestCluster, until};
 use serde_json::Value;
+use std::ops::Range;
 use std::time::{Duration, Instant};
 
 pub const TASKS: u32 = 3;
@@ -104,7 +105,7 @@ use ClusterFault::{
     DcdDown, DcdKilled, Handover, Partition, PowerOff, SchedulerDown, SchedulerKilled, WrongClock,
 };
 
-/// A period in which the scheduler may have declared a node lost: the only valid reason for running anything again.
+/// A period in which the scheduler may have declared a node lost, which is a valid reason for running something again.
 pub struct NodeAbsence {
     pub host: String,
     /// Time of the first fault of the round.
@@ -115,8 +116,16 @@ pub struct NodeAbsence {
     pub exited: Vec<LedgerEntry>,
 }
 
+/// The faults of a run that may make a job run again.
+#[derive(Default)]
+pub struct FaultHistory {
+    pub absences: Vec<NodeAbsence>,
+    /// The periods, in ns, of rounds in which two schedulers started.
+    pub double_restarts: Vec<Range<u64>>,
+}
+
 /// The processes of a host that wrote their end between these times, and are gone.
-fn exited(cluster: &TestCluster, index: usize, times: std::ops::Range<u64>) -> Vec<LedgerEntry> {
+fn exited(cluster: &TestCluster, index: usize, times: Range<u64>) -> Vec<LedgerEntry> {
     let host = cluster.host(index);
     let mut entries = cluster.ledger.entries();
     entries.retain(|it| it.has_ended && it.host == host.name() && times.contains(&it.alive_ns));
@@ -125,7 +134,12 @@ fn exited(cluster: &TestCluster, index: usize, times: std::ops::Range<u64>) -> V
 }
 
 /// Injects two faults, and repairs them. Faults of nodes spare the first one, which may be the scheduler's host.
-fn round(cluster: &mut FaultCluster, faults: [ClusterFault; 2], random: &mut TestRng) -> Vec<NodeAbsence> {
+fn round(
+    cluster: &mut FaultCluster,
+    faults: [ClusterFault; 2],
+    random: &mut TestRng,
+    history: &mut FaultHistory,
+) {
     let (nodes, first) = (cluster.node_hosts(), random.below(3) as usize);
     let mut events = Vec::new();
     for (fault, host) in faults.into_iter().zip([first, (first + 1) % 3].map(|at| nodes.start + 1 + at)) {
@@ -138,6 +152,7 @@ fn round(cluster: &mut FaultCluster, faults: [ClusterFault; 2], random: &mut Tes
     events.sort_by_key(|event| event.0);
     let (began, from_ns) = (Instant::now(), Ledger::now_ns());
     let (mut absent, mut scheduler_faults) = (Vec::new(), 0);
+    let mut scheduler_starts = 0;
     for (at_ms, begins, fault, host) in events {
         std::thread::sleep(Duration::from_millis(at_ms).saturating_sub(began.elapsed()));
         let now_ns = Ledger::now_ns();
@@ -155,13 +170,20 @@ fn round(cluster: &mut FaultCluster, faults: [ClusterFault; 2], random: &mut Tes
                 scheduler_faults += if begins { 1 } else { -1 };
                 match (scheduler_faults, begins) {
                     (1, true) => cluster.kill_scheduler(),
-                    (0, false) => cluster.start_scheduler(),
+                    (0, false) => {
+                        cluster.start_scheduler();
+                        scheduler_starts += 1;
+                    }
                     _ => {}
                 }
             }
-            (Handover, true) if scheduler_faults == 0 => cluster.hand_over(0),
+            (Handover, true) if scheduler_faults == 0 => {
+                cluster.hand_over(0);
+                scheduler_starts += 1;
+            }
             (WrongClock, true) if scheduler_faults == 0 => {
-                cluster.hand_over([7200, -7200][random.below(2) as usize])
+                cluster.hand_over([7200, -7200][random.below(2) as usize]);
+                scheduler_starts += 1;
             }
             (WrongClock, false) => cluster.correct_clocks(),
             (Handover | WrongClock, _) => {}
@@ -177,6 +199,9 @@ fn round(cluster: &mut FaultCluster, faults: [ClusterFault; 2], random: &mut Tes
             (PowerOff, false) => cluster.power_on(host),
         }
     }
+    if scheduler_starts > 1 {
+        history.double_restarts.push(from_ns..Ledger::now_ns());
+    }
     // A node is still listed as up when a partition was short: only a job shows that it is back.
     cluster.wait_until_up(&nodes.collect::<Vec<_>>());
     for (host, _) in &absent {
@@ -186,12 +211,14 @@ fn round(cluster: &mut FaultCluster, faults: [ClusterFault; 2], random: &mut Tes
     let to_ns = Ledger::now_ns();
     let absence =
         |(host, exited)| NodeAbsence { host: cluster.host(host).name().to_owned(), from_ns, to_ns, exited };
-    absent.into_iter().map(absence).collect()
+    history.absences.extend(absent.into_iter().map(absence));
 }
 
 fn run(what: &str, mut site: FaultCluster) {
     let (mut random, total) = (TestRng::for_test(what), count_from_env("DC_JOBS", 56) as usize);
-    let (mut jobs, mut absences, mut deck) = (Vec::new(), Vec::new(), Vec::new());
+    let mut jobs = Vec::new();
+    let mut deck = Vec::new();
+    let mut history = FaultHistory::default();
     while jobs.len() < total {
         for _ in 0..JOBS_PER_ROUND.min(total - jobs.len()) {
             jobs.push(submit_next(&site, &jobs, &mut random));
@@ -210,13 +237,13 @@ fn run(what: &str, mut site: FaultCluster) {
             ];
         }
         let faults = [(); 2].map(|()| deck.swap_remove(random.below(deck.len() as u64) as usize));
-        absences.extend(round(&mut site, faults, &mut random));
+        round(&mut site, faults, &mut random, &mut history);
         let unfinished = |jobs: Vec<Value>| jobs.iter().filter(|job| job["status"].is_null()).count();
         let has_room = within(2 * DEADLINE, || (unfinished(site.jobs()?) < 3 * JOBS_PER_ROUND).then_some(()));
         assert!(has_room.is_some(), "jobs pile up\n{}", site.command(0, "dcqueue").run().stdout);
     }
     site.wait_for_all_jobs(total, 2 * DEADLINE);
-    let counts = LedgerAudit::new(&site, &absences).check(&jobs);
+    let counts = LedgerAudit::new(&site, &history).check(&jobs);
     site.assert_clean_shutdown();
     println!("trust: {what}, seed {}: {total} jobs, {counts}", random.seed());
 }

@@ -5,6 +5,7 @@ use crate::{read, submit};
 use dc_integration::cluster::field;
 use dc_integration::random::{TestRng, count_from_env};
 use dc_integration::{ClusterSpec, DEADLINE, TestCluster, until};
+use nix::sys::signal::Signal;
 use std::fs;
 use std::time::Duration;
 
@@ -99,6 +100,48 @@ fn restarts_of_daemons_fail_no_step() {
     }
     cluster.assert_clean_shutdown();
     println!("trust: {what}, seed {}: {restarts} restarts under {all} steps", random.seed());
+}
+
+/// Loses a step's launch on its way to n3, and the scheduler with it for more than two leases. Returns the script's state
+/// and reruns, and its output. With `crashes_again` the next scheduler dies before n3 has registered.
+fn lose_launch_in_long_outage(crashes_again: bool) -> Option<((String, u64), String)> {
+    const LEASE_MS: u64 = 10_000;
+    let mut cluster = TestCluster::start("a lost launch", ClusterSpec::new(3, 1).lease_ms(LEASE_MS))?;
+    let text = "echo >script.begun; until [ -e go ]; do sleep 0.1; done; srun sh -c 'hostname >>tasks'";
+    submit(&cluster, "script", "-N 2 -n 2 -x n1", text);
+    until("the script", || (!read(&cluster, "script.begun").is_empty()).then_some(()));
+    cluster.dcd(2).signal(Signal::SIGSTOP);
+    touch(&cluster, "go");
+    until("the task on n2", || (read(&cluster, "tasks") == "n2\n").then_some(()));
+    // A submission is answered when all earlier records are on disk, and so the step's start.
+    submit(&cluster, "other", "-w n1", "true");
+    cluster.kill_dcsched();
+    cluster.kill_dcd(2);
+    std::thread::sleep(Duration::from_millis(2 * LEASE_MS + 1000));
+    cluster.start_dcsched();
+    submit(&cluster, "later", "-w n1", "true");
+    if crashes_again {
+        cluster.kill_dcsched();
+        cluster.start_dcsched();
+    }
+    cluster.start_dcd(2);
+    cluster.wait_for_all_jobs(3, DEADLINE);
+    assert_eq!(read(&cluster, "tasks").matches("n3").count(), 1);
+    Some((accounted_state(&cluster, "script"), read(&cluster, "script.0.out")))
+}
+
+#[test]
+fn a_lost_launch_is_repeated_after_a_long_outage() {
+    let Some((state, out)) = lose_launch_in_long_outage(false) else { return };
+    assert_eq!(state, ("completed".to_owned(), 0), "{out}");
+}
+
+/// The third scheduler cannot know whether the second one has started the task, so it must not start it again.
+#[test]
+fn a_launch_in_doubt_after_two_restarts_requeues_its_script() {
+    let Some((state, out)) = lose_launch_in_long_outage(true) else { return };
+    assert_eq!(state, ("completed".to_owned(), 1), "{out}");
+    assert!(out.contains("step has lost n3"), "{out}");
 }
 
 #[test]
