@@ -1,7 +1,7 @@
 //! The stencils of the manual, typed as shown, and the slips that it says are refused.
 
 use dc_integration::installation::{Installation, man_page_blocks};
-use dc_integration::{TestDir, built_path};
+use dc_integration::{TestDir, workspace_root};
 use dc_test_support::skip::lacks_programs;
 
 #[test]
@@ -9,8 +9,11 @@ fn the_stencils_in_fortran_and_python_give_the_same_bits() {
     if lacks_programs(&["mpifort", "mpicc.openmpi"]) {
         return;
     }
+    let wheels = workspace_root().join("target/wheels");
+    if !wheels.join("stamp").exists() {
+        return dc_test_support::skip!("needs mpi4py and xarray: run tools/wheels");
+    }
     let at = Installation::new();
-    let wheels = built_path("dcrun").parent().unwrap().with_file_name("wheels");
     let mut blocks = man_page_blocks("dc-tutorial.7", Some("A STENCIL IN FORTRAN"));
     assert!(blocks[0].text.lines().filter(|line| line.contains("dc")).count() <= 30);
     blocks.extend(man_page_blocks("dcarrays.3", Some("EXAMPLES")));
