@@ -128,6 +128,8 @@ fn output_flood_arrives_complete_without_blocking_commands() {
     let script = format!("{{ dcrun -n 1 -w n2 {seq}; echo status $? >&2; }} | {reader}");
     let flood = cluster.command(0, "sh").arg("-c").arg(script).start();
     let _ = cluster.host(1).wait_for_process("seq");
+    // The right digest is computed meanwhile, because a GiB may take longer than a command's deadline.
+    let without_dc = cluster.command(0, "sh").arg("-c").arg(format!("{seq} | sha256sum")).start();
 
     // Short commands, both while the reader waits and while output flows.
     let mut peaks = BTreeMap::new();
@@ -152,9 +154,7 @@ fn output_flood_arrives_complete_without_blocking_commands() {
     }
     let flood = flood.finish().assert_status(0);
     assert!(flood.stderr.contains("status 0"), "{}", flood.stderr);
-    let wanted =
-        cluster.command(0, "sh").arg("-c").arg(format!("{seq} | sha256sum")).run().assert_status(0).stdout;
-    assert_eq!(flood.stdout, wanted);
+    assert_eq!(flood.stdout, without_dc.finish().assert_status(0).stdout);
     assert!(slowest < Duration::from_secs(10), "a short command took {slowest:?}");
     assert_eq!(peaks.len(), 4, "{peaks:?}");
     assert!(peaks.values().all(|kib| *kib < 64 << 10), "KiB of memory: {peaks:?}");
