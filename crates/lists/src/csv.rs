@@ -11,6 +11,8 @@ use std::borrow::Cow;
 /// How many rows at the top of a CSV file are searched for the header.
 const HEADER_SEARCH_ROWS: usize = 10;
 
+const ROW_NAMES_NOTE: &str = "the rows have one field more than the header, so the first is skipped as an index; name all columns to use it";
+
 pub(super) fn parse_csv(text: &[u8], options: &SubtaskListOptions) -> Result<SubtaskList, SubtaskListError> {
     let text = &uncomment_header(text)[..];
     let at = |line: u64| move |problem| SubtaskListError::InvalidLine { line, problem };
@@ -34,7 +36,9 @@ pub(super) fn parse_csv(text: &[u8], options: &SubtaskListOptions) -> Result<Sub
     }
     // R writes a column of row names without a name in the header.
     let mut below = below.chain(rows).peekable();
-    if below.peek().is_some_and(|(_, row)| row.len() == header.len() + 1 && !is_last_field_blank(row)) {
+    let has_row_names =
+        below.peek().is_some_and(|(_, row)| row.len() == header.len() + 1 && !is_last_field_blank(row));
+    if has_row_names {
         names.insert(0, b"");
     }
     let mut table = SubtaskListBuilder::new(options);
@@ -59,6 +63,9 @@ pub(super) fn parse_csv(text: &[u8], options: &SubtaskListOptions) -> Result<Sub
     let note = decimals.check_ambiguous_numbers()?;
     let mut list = table.finish()?;
     list.notes.extend(note);
+    if has_row_names {
+        list.notes.push(ROW_NAMES_NOTE.to_owned());
+    }
     Ok(list)
 }
 

@@ -56,6 +56,15 @@ fn csv_json_and_plain_lists_are_equivalent() {
 }
 
 #[test]
+fn a_skipped_index_column_is_noted() {
+    let longer_rows = list(SubtaskListFormat::Csv, "x,y\n1,2,3\n").unwrap();
+    let even_rows = list(SubtaskListFormat::Csv, "x,y\n2,3\n").unwrap();
+    assert_eq!(longer_rows.subtasks, even_rows.subtasks);
+    assert!(longer_rows.notes.concat().contains("skipped as an index"));
+    assert!(!even_rows.notes.concat().contains("index"));
+}
+
+#[test]
 fn table_errors_name_their_line() {
     let name = "is not a name: 1 to 64 bytes of text on one line, the first neither '.' nor '-'";
     for (text, expected) in [
