@@ -7,6 +7,7 @@ use super::{CliError, CommandPrinter, EXIT_PARTIAL_FAILURE, SchedulerArgs, filte
 use clap::Parser;
 use dc_client::{ClusterError, SchedulerConnection};
 use dc_model::SubtaskId;
+use dc_model::cluster::query::detail::JobDetailFilter;
 use dc_model::cluster::{CancelOutcome, FromClient, JobRow};
 use dc_model::job::Array;
 use dc_spool::lock::JobLock;
@@ -115,12 +116,15 @@ pub(crate) fn run(cli: DccancelCli, printer: &mut CommandPrinter<'_>) -> Result<
         users.as_ref().is_none_or(|users| users.contains(&row.uid))
             && !excluded.contains(&row.id)
             && cli.name.as_ref().is_none_or(|name| *name == row.name)
-            && states.as_ref().is_none_or(|states| states.contains(job_state_name(row)))
     };
     let is_named = !numbers.is_empty();
     let mut targets = if is_named { given } else { rows.keys().map(|id| (*id, None)).collect() };
     targets.retain(|(id, _)| rows.get(id).is_none_or(is_wanted));
     arrays.retain(|(id, _)| rows.get(id).is_none_or(is_wanted));
+    if let Some(states) = &states {
+        targets.retain(|(id, _)| rows.get(id).is_none_or(|row| states.contains(job_state_name(row))));
+        arrays = tasks_in_states(&mut connection, arrays, states)?;
+    }
     let done = match signal {
         None => {
             let has_cores = |id: &u64| rows.get(id).is_some_and(|row| row.cores > 0);
@@ -189,6 +193,36 @@ fn resolve_targets(cli: &DccancelCli, has_signal: bool) -> Result<NamedTargets, 
         }
     }
     Ok(targets)
+}
+
+/// Keeps those of the named tasks whose own state is one of `states`.
+fn tasks_in_states(
+    connection: &mut SchedulerConnection,
+    arrays: Vec<(u64, Array)>,
+    states: &BTreeSet<String>,
+) -> Result<Vec<(u64, Array)>, CliError> {
+    let mut selected = Vec::new();
+    for (id, named) in arrays {
+        let selection = JobDetailFilter { ids: vec![id], include_ended: true, ..JobDetailFilter::default() };
+        let details = connection.job_details(selection)?;
+        let Some(job) = details.first() else {
+            // An unknown job is reported with the other failures.
+            selected.push((id, named));
+            continue;
+        };
+        let mut matching = BTreeSet::new();
+        for run in &job.runs {
+            if states.contains(run.state.word()) {
+                let tasks = run.tasks.as_ref().unwrap_or(&named);
+                matching.extend(tasks.indices());
+            }
+        }
+        let indices: Vec<u32> = named.indices().filter(|index| matching.contains(index)).collect();
+        if !indices.is_empty() {
+            selected.push((id, Array::from_indices(indices)?));
+        }
+    }
+    Ok(selected)
 }
 
 /// The dcrun that holds the lock of the job's directory.

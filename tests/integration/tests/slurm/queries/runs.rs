@@ -109,6 +109,20 @@ fn the_last_task_requeues_only_itself_by_its_number() {
 }
 
 #[test]
+fn dccancel_selects_named_tasks_by_their_own_states() {
+    let site = start();
+    let list = "squeue -rh -o %i,%t | sort | xargs";
+    site.assert_output("sbatch --parsable -a 1-4%2 --wrap 'sleep 1000'", "1\n");
+    site.wait_for_output(list, "1_1,R 1_2,R 1_3,PD 1_4,PD\n");
+    site.assert_output("dccancel -t running 1_4 2>&1 | grep -c 'no job matches'", "1\n");
+    site.assert_output("dccancel -t waiting '1_[1-4]' >/dev/null", "");
+    site.wait_for_output(list, "1_1,R 1_2,R\n");
+    site.assert_output("scontrol suspend 1_2; dccancel -t suspended '1_[1-4]' >/dev/null", "");
+    site.wait_for_output(list, "1_1,R\n");
+    site.assert_output("scancel 1", "");
+}
+
+#[test]
 fn a_single_task_is_suspended_and_given_a_time_limit() {
     let site = start();
     site.assert_output(
