@@ -161,7 +161,11 @@ fn killed_dcrun_leaves_no_job_process() {
     let script = r#"echo "start $DC_JOB_UUID" >>"$NOTES"; sleep 1000 & exec sleep 1000"#;
     let run = test_dir.dcrun("-n 2 --oversubscribe --spool job").shell_kernel(script).start();
     let uuid = test_dir.wait_for_logged("start", 2)[0][1].clone();
-    assert!(process::with_env_variable("DC_JOB_UUID", &uuid).len() >= 4);
+    until("two sleeps of each rank", || {
+        let processes = process::with_env_variable("DC_JOB_UUID", &uuid);
+        let sleeps = processes.iter().filter(|process| process.name == "sleep");
+        (sleeps.count() == 4).then_some(())
+    });
     run.kill();
     until("all of the job to be gone", || {
         process::with_env_variable("DC_JOB_UUID", &uuid).is_empty().then_some(())
