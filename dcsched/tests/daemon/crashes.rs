@@ -306,3 +306,46 @@ fn daemon_writes_snapshot_and_restarts_from_it() {
     daemon.start();
     assert_jobs_present(&daemon, &acknowledged);
 }
+
+/// A client that kept an outdated address could fetch neither output nor results from that node.
+#[test]
+fn node_rows_reach_a_subscriber_in_order_on_a_slow_disk() {
+    if !has_strace() {
+        return;
+    }
+    let mut daemon = TestScheduler::configured("");
+    let config = daemon.dir.join("dc.toml");
+    let with_long_lease = std::fs::read_to_string(&config).unwrap().replace("\"2s\"", "\"60s\"");
+    std::fs::write(config, with_long_lease).unwrap();
+    daemon.wrapper_command = strace("inject=fdatasync:delay_enter=300000");
+    daemon.start();
+    let mut client = daemon.client();
+    client.submit_ok(&record(1, 1));
+    let _before = daemon.node("n1", 1);
+
+    // The answer to the attach waits until the submission before it is on disk.
+    let submit = FromClient::Submit {
+        request: 2,
+        key: uuid(2).0,
+        resource_request: Box::new(resource_request()),
+        record: dc_spool::job::encode(&record(2, 1)),
+    };
+    client.send(&submit).unwrap();
+    client.send(&FromClient::Attach { request: 3, job: JobRef::Uuid(uuid(1)), after: 0 }).unwrap();
+    client.send(&FromClient::ListNodes { request: 4 }).unwrap();
+    let mut addresses = Vec::new();
+    let mut _after = None;
+    while addresses.len() < 2 {
+        match client.receive().unwrap() {
+            ToClient::Nodes { request: 4, .. } => {
+                let mut moved = registration("n1", 1, 1);
+                moved.address = "127.0.0.1:8".to_owned();
+                _after = Some(FakeClusterNode::try_connect(&daemon.socket(), moved, &[]).unwrap());
+            }
+            ToClient::Nodes { nodes, .. } => addresses.push(nodes[0].address.clone()),
+            _ => {}
+        }
+        addresses.dedup();
+    }
+    assert_eq!(addresses, ["127.0.0.1:7", "127.0.0.1:8"]);
+}

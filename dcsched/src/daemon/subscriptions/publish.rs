@@ -48,7 +48,8 @@ impl Subscriptions {
         if !changed_nodes.is_empty() {
             let message = ToClient::Nodes { request: 0, nodes: changed_nodes };
             for connection in self.subscribers.connections() {
-                connections.send_to_client(connection, &message);
+                // The older rows in the answer to an attach may still wait for the journal.
+                connections.send_after_deferred_replies(connection, &message);
             }
         }
         self.subscribers.mark_dirty(std::mem::take(&mut self.congested));

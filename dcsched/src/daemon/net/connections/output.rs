@@ -66,6 +66,17 @@ impl Connections {
         self.send_durable_replies(journal);
     }
 
+    /// Sends a message that must not overtake the replies which are held back for this client.
+    pub fn send_after_deferred_replies(&mut self, connection: ConnectionId, message: &ToClient) {
+        let Some(last) = self.deferred_replies.iter().rposition(|reply| reply.connection == connection)
+        else {
+            return self.send_to_client(connection, message);
+        };
+        let mark = self.deferred_replies[last].mark;
+        let reply = DeferredReply { mark, connection, kind: message.kind(), body: message.body() };
+        self.deferred_replies.insert(last + 1, reply);
+    }
+
     pub fn send_durable_replies(&mut self, journal: &SchedulerJournal) {
         while matches!(self.deferred_replies.front(), Some(reply) if journal.is_durable(reply.mark))
             && let Some(reply) = self.deferred_replies.pop_front()
