@@ -335,7 +335,9 @@ fn node_rows_reach_a_subscriber_in_order_on_a_slow_disk() {
     client.send(&FromClient::ListNodes { request: 4 }).unwrap();
     let mut addresses = Vec::new();
     let mut _after = None;
+    let until = Instant::now() + DEADLINE;
     while addresses.len() < 2 {
+        assert!(Instant::now() < until, "the subscriber got only {addresses:?}");
         match client.receive().unwrap() {
             ToClient::Nodes { request: 4, .. } => {
                 let mut moved = registration("n1", 1, 1);
