@@ -43,7 +43,7 @@ pub use personal_queue::PersonalQueue;
 pub use scheduler::connection::SchedulerConnection;
 pub use scheduler::definitions::DefineOutcome;
 pub use scheduler::enrol::enrol_for_nodes;
-pub use scheduler::latest_entries::{latest_entries, without_relisted_tasks};
+pub use scheduler::latest_entries::{latest_entries, without_relisted_tasks, without_replaced_runs};
 pub use scheduler::request::{InterruptSource, PRE_SUBMIT_RETRY_TIMEOUT, REQUEST_RETRY_TIMEOUT};
 pub use scheduler::submit::{AcceptedSubmission, PreparedSubmission};
 pub use scheduler::target::{ALLOCATION_VARIABLE, SchedulerAddressSource, SchedulerTarget};

@@ -37,6 +37,30 @@ pub fn without_relisted_tasks(entries: Vec<AccountingEntry>) -> Vec<AccountingEn
     kept
 }
 
+/// Leaves out each run that was given up with its node, if the node later reported its end: the next entry of that job
+/// or task has the whole run. The entries are in the order of their ends.
+#[must_use]
+pub fn without_replaced_runs(mut entries: Vec<AccountingEntry>) -> Vec<AccountingEntry> {
+    if !entries.iter().any(AccountingEntry::is_interrupted_run) {
+        return entries;
+    }
+    let mut next_starts: BTreeMap<(u64, u64), u64> = BTreeMap::new();
+    entries.reverse();
+    entries.retain(|entry| {
+        let key = (entry.id, entry.position);
+        if let Some(next_started_ms) = next_starts.get(&key)
+            && entry.is_interrupted_run()
+            && (1..entry.ended_ms).contains(next_started_ms)
+        {
+            return false;
+        }
+        next_starts.insert(key, entry.started_ms);
+        true
+    });
+    entries.reverse();
+    entries
+}
+
 /// Keeps the latest entry of each job and task. The entries are in the order of their ends.
 #[must_use]
 pub fn latest_entries(entries: Vec<AccountingEntry>) -> Vec<AccountingEntry> {

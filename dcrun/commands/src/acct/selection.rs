@@ -47,7 +47,8 @@ impl AcctJobSelection {
     /// returns the selected jobs and tasks that have no entry, at most one per job.
     pub(crate) fn filter_entries(self, entries: Vec<AccountingEntry>) -> (Vec<AccountingEntry>, Vec<String>) {
         let mut selected = Vec::new();
-        for entry in dc_client::without_relisted_tasks(entries) {
+        let entries = dc_client::without_relisted_tasks(entries);
+        for entry in dc_client::without_replaced_runs(entries) {
             if let Some(wanted) = self.array_tasks.get(&entry.id) {
                 let Ok(tasks) = Array::parse(&entry.tasks) else { continue };
                 let single = |index: u32| AccountingEntry {

@@ -30,19 +30,11 @@ impl Run {
 /// Links the runs among entries that are in the order of their ends.
 pub(super) fn link_runs(entries: Vec<AccountingEntry>) -> Vec<Run> {
     let mut runs: Vec<Run> = Vec::new();
-    // When the latest run that was seen of each job or task was queued, and when it started.
-    let mut next_runs: BTreeMap<(u64, u64), (u64, u64)> = BTreeMap::new();
-    for entry in dc_client::without_relisted_tasks(entries).into_iter().rev() {
-        let key = (entry.id, entry.position);
-        let mut next_submitted_ms = None;
-        if let Some(&(submitted_ms, started_ms)) = next_runs.get(&key) {
-            // This run was given up when its node was lost. The node later reported its end, so the next entry covers it.
-            if entry.is_interrupted_run() && (1..entry.ended_ms).contains(&started_ms) {
-                continue;
-            }
-            next_submitted_ms = Some(submitted_ms);
-        }
-        next_runs.insert(key, (entry.submitted_ms, entry.started_ms));
+    // When the latest run that was seen of each job or task was queued.
+    let mut next_submissions: BTreeMap<(u64, u64), u64> = BTreeMap::new();
+    let entries = dc_client::without_relisted_tasks(entries);
+    for entry in dc_client::without_replaced_runs(entries).into_iter().rev() {
+        let next_submitted_ms = next_submissions.insert((entry.id, entry.position), entry.submitted_ms);
         runs.push(Run { entry, next_submitted_ms });
     }
     runs.reverse();

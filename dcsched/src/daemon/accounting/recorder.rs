@@ -148,15 +148,22 @@ impl DecisionRecorder<'_> {
         self.interruptions.remove(&view.id);
         let Some(mut entry) = self.entries().final_accounting_entry(view, status) else { return Ok(()) };
         let mut entries = self.entries().provisional_task_entries(&entry);
-        // A lost node may report the end of a run that was given up. Then the job's entry stands for all its runs.
-        let is_end_of_earlier_run = self.reported.run.is_some()
-            && matches!(self.ledger().reruns.job(view.id), Some(requeued) if requeued.started_ms == 0);
-        if !is_end_of_earlier_run {
-            entries.extend(self.entries().split_off_last_run(&mut entry));
+        match self.ledger().reruns.job(view.id) {
+            // The job's entry stands for all its runs. Lists go by the ends, so it must follow the run that it replaces.
+            Some(requeued) if self.has_given_up_run_ended(view, SubtaskId(0)) => {
+                entry.ended_ms = entry.ended_ms.max(requeued.earlier.ended_ms + 1);
+            }
+            _ => entries.extend(self.entries().split_off_last_run(&mut entry)),
         }
         self.close_history(&entry, cause_of_failure(self.core, view, status))?;
         entries.push(entry);
         self.append(AccountingRecord::Closing(entries))
+    }
+
+    /// Whether a node that was lost reports the end of a script or task that has not been launched again.
+    fn has_given_up_run_ended(&self, view: &JobView<'_>, subtask: SubtaskId) -> bool {
+        self.reported.run.is_some()
+            && matches!(view.interruption(subtask), Some(interruption) if interruption.attempt.is_some())
     }
 
     /// Journals the entry of the run that a requeue ends. The tasks of an array get theirs as they stop.
@@ -239,9 +246,18 @@ impl DecisionRecorder<'_> {
         let entries = self.entries();
         let array = entries.accounting_entry(job)?;
         let mut task = with_outcome(entries.running_task_entry(&array, subtask)?, outcome, ended_ms);
+        let view = self.core.jobs().get(job)?;
+        if self.has_given_up_run_ended(&view, subtask)
+            && let Some(requeued_ms) = self.ledger().reruns.task_requeued_ms(job, subtask)
+        {
+            // The entry replaces that of the run which was given up, so it must begin before that one's end.
+            task.started_ms = ended_ms.saturating_sub(task.elapsed_ms).max(array.started_ms);
+            task.submitted_ms = task.submitted_ms.min(task.started_ms);
+            task.ended_ms = ended_ms.max(requeued_ms + 1);
+        }
         if task.preemptions > 0
             && task.status == u64::from(exit::CANCELLED)
-            && self.core.jobs().get(job)?.resource_request().no_requeue
+            && view.resource_request().no_requeue
         {
             JobEndState::Preempted.as_str().clone_into(&mut task.state);
         }

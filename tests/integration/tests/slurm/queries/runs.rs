@@ -1,6 +1,6 @@
 //! Requeues of ended jobs, single tasks, and the rows that sacct has for each run.
 
-use super::SlurmCommandCluster;
+use super::{SlurmCommandCluster, WAITS};
 use dc_integration::one_host_cluster::OneHostCluster;
 
 fn start() -> SlurmCommandCluster {
@@ -75,6 +75,26 @@ fn a_run_on_a_failed_node_says_so() {
     site.assert_output("scontrol update NodeName=n1 State=DOWN Reason=test", "");
     site.wait_for_output("sacct -DXnP -j 1 -o state,nodelist", "NODE_FAIL|n1\nCOMPLETED|n2\n");
     site.assert_output("sacct -XnP -S now-1hours -E now+1hours -s NODE_FAIL -o jobid,state", "1|NODE_FAIL\n");
+}
+
+#[test]
+fn a_run_that_has_ended_on_a_lost_node_is_listed_once() {
+    let mut cluster = OneHostCluster::without_nodes();
+    cluster.kill_dcsched();
+    cluster.configure("lease = '3s'");
+    cluster.start_dcsched();
+    cluster.spawn("dcd", &["--name", "n1"]);
+    let mut site = SlurmCommandCluster::new(cluster);
+    let script = format!("--wrap 'echo $$ >>began; {WAITS}'");
+    site.assert_output(&format!("sbatch -Q {script}; sbatch -Q -a 7 {script}"), "");
+    site.wait_for_output("cat began | wc -l", "2\n");
+    site.0.kill("dcd");
+    site.assert_output("touch go", "");
+    site.wait_for_output("sacct -DXnP -o state | xargs", "NODE_FAIL PENDING NODE_FAIL PENDING\n");
+    site.0.spawn("dcd", &["--name", "n1"]);
+    site.wait_for_output("sacct -DXnP -o jobid,state", "1|COMPLETED\n2_7|COMPLETED\n");
+    site.wait_for_output("dcacct --runs -nP -o jobid,state", "1|completed\n2|completed\n2_7|completed\n");
+    site.assert_output("cat began | wc -l", "2\n");
 }
 
 #[test]
