@@ -180,9 +180,12 @@ pub enum FromStarter {
         length_ns: u64,
         age_ns: u64,
     },
-    /// All ranks were sent a user's SIGSTOP, and no SIGCONT since. It follows the state, because the scheduler does not
+    /// Ranks were sent a user's SIGSTOP, and no SIGCONT since. It follows the state, because the scheduler does not
     /// journal signals. Since version 8.
-    StoppedBySignal,
+    StoppedBySignal {
+        /// The one attempt that the signal was for; `None`: all.
+        only: Option<(SubtaskId, Attempt)>,
+    },
     /// From a serving starter: the first message on a control connection.
     State(Box<StarterState>),
     /// A report that the starter keeps until it is acknowledged.

@@ -112,7 +112,7 @@ layouts! { WireFormat;
         0x6e => Usage(sample),
         SILENCES_KIND => Silences(reports),
         STACKS_KIND => Stacks { ranks, stacks },
-        STOPPED_BY_SIGNAL_KIND => StoppedBySignal,
+        STOPPED_BY_SIGNAL_KIND => StoppedBySignal { only },
     }
     struct SilenceReport { ranks, state, silent_ms }
     enum WatchedState: u8, "state of ranks" { 0 => Running, 1 => Stopped, 2 => Ended }

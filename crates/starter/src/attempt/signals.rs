@@ -31,6 +31,23 @@ impl ForwardedSignal {
         }
     }
 
+    /// Notes in the table what this signal stops or continues.
+    pub fn note_stop_or_continue(&self, table: &mut AttemptTable) {
+        let is_stop = match i32::from(self.signal) {
+            SIGSTOP => true,
+            SIGCONT => false,
+            _ => return,
+        };
+        if self.only.is_none() {
+            table.set_frozen(is_stop);
+        }
+        for key in self.targets(table) {
+            if let Some(entry) = table.get_mut(key) {
+                entry.has_own_sigstop = is_stop && self.only.is_some();
+            }
+        }
+    }
+
     pub fn deliver(&self, finder: &mut ProcessFinder<'_>, job: &StarterJob, table: &AttemptTable) {
         let signal = self.signal;
         let mut with_leftovers = Vec::new();

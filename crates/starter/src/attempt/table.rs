@@ -102,6 +102,8 @@ pub struct AttemptEntry {
     pub stop_signal: u8,
     /// Whether the attempt is being stopped for exceeding its time limit.
     pub is_over_time_limit: bool,
+    /// Whether a user has sent SIGSTOP to this attempt alone, and no SIGCONT since.
+    pub has_own_sigstop: bool,
     /// Whether dc has sent SIGKILL to the attempt's processes.
     pub was_killed: bool,
     /// For a preempted attempt, the end of its queue's grace period. The job's own grace period does not end earlier.
@@ -337,6 +339,7 @@ impl AttemptTable {
             is_start_reported: false,
             stop_signal: 0,
             is_over_time_limit: false,
+            has_own_sigstop: false,
             was_killed: false,
             grace_end: None,
             wants_input_at: None,

@@ -10,7 +10,7 @@ use crate::inside_slurm::is_inside_slurm;
 use crate::restart_files::pass_on_request_of_script;
 use dc_host::sweep::kill_tree;
 use dc_model::{Attempt, SubtaskId};
-use nix::libc::{SIGCONT, SIGINT, SIGKILL, SIGSTOP, SIGTERM};
+use nix::libc::{SIGCONT, SIGINT, SIGKILL, SIGTERM};
 use std::time::Duration;
 
 impl Starter {
@@ -177,11 +177,7 @@ impl Starter {
         {
             return;
         }
-        match i32::from(signal) {
-            SIGSTOP if only.is_none() => self.table.set_frozen(true),
-            SIGCONT if only.is_none() => self.table.set_frozen(false),
-            _ => {}
-        }
+        forwarded.note_stop_or_continue(&mut self.table);
         if let Some(job) = &self.job {
             forwarded.deliver(&mut self.leftovers.finder(job, self.gang.as_ref()), job, &self.table);
         }

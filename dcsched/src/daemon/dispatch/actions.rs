@@ -126,7 +126,13 @@ impl Daemon {
                     self.queue_for_starter(node, job, &notice);
                 }
                 if i32::from(signal) != nix::libc::SIGKILL {
-                    self.links.continue_before_stop(&mut self.connections, &self.core, job, subtask);
+                    self.links.continue_before_stop(
+                        &mut self.connections,
+                        &self.core,
+                        node,
+                        job,
+                        (subtask, attempt),
+                    );
                 }
                 self.queue_for_starter(node, job, &ToStarter::Stop { subtask, attempt, signal });
             }

@@ -3,6 +3,7 @@
 use crate::daemon::net::authorization::Permission;
 use crate::daemon::nodes::node_name;
 use crate::daemon::nodes::self_drain::requested_drain_reason;
+use crate::daemon::nodes::stop_signals::StopSignal;
 use crate::daemon::requests::caller::{Caller, HandlerError, Reply};
 use crate::daemon::requests::{array_tasks, change, operator, self_stop, stop};
 use crate::daemon::submit_filter::{self, FilterSubject, JobUpdate, UpdateAnswers};
@@ -117,14 +118,21 @@ impl Daemon {
             let Some(node) = only.and_then(|subtask| stop::node_of_subtask(&view, subtask)) else {
                 return Err(format!("subtask {shown} does not run now: dcqueue -s {job} shows which do"));
             };
+            if let Some(signal) = StopSignal::from_number(signal)
+                && let Some(running) = only.and_then(|subtask| view.job()?.running(subtask))
+            {
+                self.links.stop_signals.on_sent(job, Some((running.subtask, running.attempt)), signal);
+            }
             self.queue_for_starter(node, view.uuid(), &message);
             format!(
                 "signal {signal} is sent to subtask {shown} of job {job} on {}",
                 node_name(&self.core, node)
             )
         } else {
-            if view.status().is_none() {
-                self.links.note_signal(job, signal);
+            if let Some(signal) = StopSignal::from_number(signal)
+                && view.status().is_none()
+            {
+                self.links.stop_signals.on_sent(job, None, signal);
             }
             match self.links.queue_for_job_starters(&mut self.connections, &self.core, job, &message) {
                 0 => format!("signal {signal} reaches no process: job {job} does not run"),

@@ -59,7 +59,7 @@ impl Daemon {
             }
             FromNode::InventoryComplete => {
                 self.step_core(ClusterEvent::ListingComplete { node })?;
-                self.links.resend_suspend_signals(&mut self.connections, &self.core, node);
+                self.links.resend_stop_signals(&mut self.connections, &self.core, node);
             }
             FromNode::ListJobs { number } => {
                 let is_complete =
@@ -236,7 +236,13 @@ impl Daemon {
             FromStarter::Usage(sample) => {
                 self.accounting.on_usage_sample(&self.core, &mut self.journal, node, starter, job, sample)?;
             }
-            FromStarter::StoppedBySignal => self.links.on_stopped_ranks(&self.core, job),
+            FromStarter::StoppedBySignal { only } => {
+                if let Some(id) = self.core.jobs().job_by_uuid(job)
+                    && matches!(self.core.jobs().get(id), Some(view) if view.status().is_none())
+                {
+                    self.links.stop_signals.on_reported_stop(id, only);
+                }
+            }
             FromStarter::Silences(_) | FromStarter::Stacks { .. } => {
                 for (part, order) in
                     silence::judge_report(&mut self.silences, &self.core, &self.job_cache, node, job, report)

@@ -17,6 +17,7 @@ pub(super) mod self_drain;
 pub(super) mod silence;
 pub(super) mod slurm_variables;
 pub(super) mod starters;
+pub(super) mod stop_signals;
 
 use super::net::connections::{ConnectionId, Connections};
 use dc_model::JobUuid;
@@ -28,6 +29,7 @@ use fences::MpiFences;
 use node_lists::SentNodeLists;
 use self_drain::MissingHardware;
 use std::collections::{BTreeMap, BTreeSet};
+use stop_signals::StopSignals;
 use tracing::info;
 
 /// Data about a node that is kept outside the core, for listings and clients.
@@ -86,10 +88,7 @@ pub struct NodeLinks {
     fences: MpiFences,
     /// Nodes on which a job's starter was not launched, because their version lacks the named option.
     outdated_nodes: Vec<(NodeId, JobUuid, &'static str)>,
-    /// Jobs suspended by a signal: ranks that start later are suspended too.
-    suspended_jobs: BTreeSet<JobId>,
-    /// Jobs that were sent SIGCONT. A node that registers again may have missed the signal.
-    continued_jobs: BTreeSet<JobId>,
+    pub stop_signals: StopSignals,
 }
 
 /// A node's name, or its number if it has been forgotten.

@@ -1,11 +1,13 @@
 //! Where jobs have starters, the frames that are queued for them, and which of their reports are new.
 
 use super::NodeLinks;
+use super::stop_signals::StopSignal;
 use crate::daemon::journal::SchedulerJournal;
 use crate::daemon::net::connections::Connections;
+use crate::daemon::requests::stop::node_of_subtask;
 use dc_model::cluster::ToNode;
 use dc_model::wire::{FrameBuffer, FromStarter, ToStarter};
-use dc_model::{JobUuid, SubtaskId};
+use dc_model::{Attempt, JobUuid, SubtaskId};
 use dcsched_core::cluster::{Cluster, ClusterEvent, JobId, NodeId};
 use std::ops::RangeInclusive;
 use tracing::error;
@@ -14,12 +16,6 @@ use tracing::error;
 const STARTER_BATCH_BYTES: usize = 1 << 20;
 /// The longest frame that a starter accepts.
 pub(super) const FRAME_BYTES_MAX: usize = (15 << 20) - 64;
-const SIGSTOP: u8 = 19;
-const SIGCONT: u8 = 18;
-
-fn signal_for_all_ranks(signal: u8) -> ToStarter {
-    ToStarter::Signal { signal, only: None, leaders_only: false, wants_checkpoint: false }
-}
 
 /// Decodes a starter's report, which must fill the frame.
 pub fn decode_starter_report(frame: &[u8]) -> Result<FromStarter, String> {
@@ -54,8 +50,8 @@ impl NodeLinks {
         self.flush_starter_outbox(connections, node, uuid);
         self.send_to_node(connections, node, open);
         self.starter_nodes.entry(job).or_default().insert(node);
-        if self.suspended_jobs.contains(&job) {
-            self.queue_for_starter(connections, node, uuid, &signal_for_all_ranks(SIGSTOP));
+        if self.stop_signals.is_job_stopped(job) {
+            self.queue_for_starter(connections, node, uuid, &StopSignal::Stop.to_message(None));
         }
     }
 
@@ -118,8 +114,7 @@ impl NodeLinks {
     }
 
     pub fn on_job_ended(&mut self, job: JobId, uuid: JobUuid) {
-        self.suspended_jobs.remove(&job);
-        self.continued_jobs.remove(&job);
+        self.stop_signals.on_job_ended(job);
         self.starter_nodes.remove(&job);
         self.sent_node_lists.on_ended(job);
         self.fences.on_ended(uuid);
@@ -251,65 +246,55 @@ impl NodeLinks {
         }
     }
 
-    /// Remembers a SIGSTOP or SIGCONT for a whole job, for starters that come later or have missed it.
-    pub fn note_signal(&mut self, job: JobId, signal: u8) {
-        if signal == SIGSTOP {
-            self.suspended_jobs.insert(job);
-        } else if signal == SIGCONT {
-            self.suspended_jobs.remove(&job);
-            self.continued_jobs.insert(job);
-        }
-    }
-
-    /// Learns from a starter of a SIGSTOP that an earlier scheduler has sent. Any SIGCONT of this scheduler is newer.
-    pub fn on_stopped_ranks(&mut self, core: &Cluster, job: JobUuid) {
-        if let Some(id) = core.jobs().job_by_uuid(job)
-            && matches!(core.jobs().get(id), Some(view) if view.status().is_none())
-            && !self.continued_jobs.contains(&id)
-        {
-            self.suspended_jobs.insert(id);
-        }
-    }
-
     /// Continues what a user's SIGSTOP has stopped of a script or task that is to end, so that it can save.
     pub fn continue_before_stop(
         &mut self,
         connections: &mut Connections,
         core: &Cluster,
+        node: NodeId,
         uuid: JobUuid,
-        subtask: SubtaskId,
+        (subtask, attempt): (SubtaskId, Attempt),
     ) {
-        if self.suspended_jobs.is_empty() {
+        let signalled = self.stop_signals.signalled_jobs();
+        if signalled.is_empty() {
             return;
         }
         let script = core.jobs().job_by_uuid(uuid).and_then(|id| core.jobs().get(id));
         let Some(script) = script.filter(|view| view.is_script()) else { return };
         let array = script.job().and_then(|job| job.spec().options.array.as_ref());
         let task = array.and_then(|array| array.index(subtask));
-        for id in self.suspended_jobs.clone() {
+        for id in signalled {
             let Some(view) = core.jobs().get(id) else { continue };
             let request = view.resource_request();
             let is_step = request.allocation == Some(script.id) && request.parent_task() == task;
-            if is_step || id == script.id && task.is_none() {
-                self.note_signal(id, SIGCONT);
-                self.queue_for_job_starters(connections, core, id, &signal_for_all_ranks(SIGCONT));
+            if (is_step || id == script.id && task.is_none()) && self.stop_signals.is_job_stopped(id) {
+                self.stop_signals.on_sent(id, None, StopSignal::Continue);
+                self.queue_for_job_starters(connections, core, id, &StopSignal::Continue.to_message(None));
             }
+        }
+        if self.stop_signals.is_attempt_stopped(script.id, subtask, attempt) {
+            self.stop_signals.on_sent(script.id, Some((subtask, attempt)), StopSignal::Continue);
+            self.queue_for_starter(connections, node, uuid, &StopSignal::Continue.to_message(Some(subtask)));
         }
     }
 
-    pub fn is_suspended_by_signal(&self, job: JobId) -> bool {
-        self.suspended_jobs.contains(&job)
-    }
-
-    /// Repeats the last SIGSTOP or SIGCONT of each job for a node that has registered.
-    pub fn resend_suspend_signals(&mut self, connections: &mut Connections, core: &Cluster, node: NodeId) {
-        let signalled: Vec<JobId> = self.suspended_jobs.union(&self.continued_jobs).copied().collect();
-        for job in signalled {
-            if self.has_starter(job, node)
-                && let Some(view) = core.jobs().get(job)
-            {
-                let signal = if self.suspended_jobs.contains(&job) { SIGSTOP } else { SIGCONT };
-                self.queue_for_starter(connections, node, view.uuid(), &signal_for_all_ranks(signal));
+    /// Repeats the last SIGSTOP or SIGCONT of each job and subtask for a node that has registered, and may have missed it.
+    pub fn resend_stop_signals(&mut self, connections: &mut Connections, core: &Cluster, node: NodeId) {
+        for job in self.stop_signals.signalled_jobs() {
+            let Some(view) = core.jobs().get(job) else { continue };
+            if !self.has_starter(job, node) {
+                continue;
+            }
+            if let Some(signal) = self.stop_signals.last_to_all(job) {
+                self.queue_for_starter(connections, node, view.uuid(), &signal.to_message(None));
+            }
+            for (subtask, attempt, signal) in self.stop_signals.last_to_attempts(job) {
+                let running = view.job().and_then(|job| job.running(subtask));
+                if matches!(running, Some(running) if running.attempt == attempt)
+                    && node_of_subtask(&view, subtask) == Some(node)
+                {
+                    self.queue_for_starter(connections, node, view.uuid(), &signal.to_message(Some(subtask)));
+                }
             }
         }
     }

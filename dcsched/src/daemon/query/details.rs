@@ -291,14 +291,11 @@ impl JobListing<'_> {
     }
 
     /// Returns the state (running, suspended or stopping) of a job or array task whose processes exist.
-    fn running_state(&self, view: &JobView<'_>, are_steps_stopped: bool) -> JobState {
+    fn running_state(&self, view: &JobView<'_>, is_stopped_by_signal: bool) -> JobState {
         match view.phase() {
             _ if view.resource_request().waits.is_requeued => JobState::Stopping,
             JobPhase::Stopping(_) => JobState::Stopping,
-            _ if are_steps_stopped => JobState::Suspended,
-            _ if self.links.is_suspended_by_signal(view.id) || view.suspended_since().is_some() => {
-                JobState::Suspended
-            }
+            _ if is_stopped_by_signal || view.suspended_since().is_some() => JobState::Suspended,
             _ => JobState::Running,
         }
     }
@@ -309,20 +306,23 @@ impl JobListing<'_> {
         let mut running = BTreeSet::new();
         for id in self.core.allocations().steps_of(script, None) {
             let Some(step) = self.core.jobs().get(id) else { continue };
-            let tasks = if self.links.is_suspended_by_signal(id) { &mut stopped } else { &mut running };
+            let tasks = if self.links.stop_signals.is_job_stopped(id) { &mut stopped } else { &mut running };
             tasks.insert(step.resource_request().parent_task());
         }
         &stopped - &running
     }
 
     fn job_run_detail(&self, view: &JobView<'_>, now: ClockReading) -> JobRunDetail {
-        let are_steps_stopped = || self.tasks_with_stopped_steps(view.id).contains(&None);
+        let is_stopped = || {
+            self.links.stop_signals.is_job_stopped(view.id)
+                || self.tasks_with_stopped_steps(view.id).contains(&None)
+        };
         let state = match rows::listed_state(self.core, view) {
             // A script keeps its allocation while its node reconnects.
             JobState::Waiting if view.is_script() && view.first_launch().is_some() => {
-                self.running_state(view, are_steps_stopped())
+                self.running_state(view, is_stopped())
             }
-            JobState::Running => self.running_state(view, are_steps_stopped()),
+            JobState::Running => self.running_state(view, is_stopped()),
             state => state,
         };
         let waits = state == JobState::Waiting;
@@ -400,7 +400,11 @@ impl JobListing<'_> {
                 }
                 SubtaskPhase::Computing if view.is_cancelled(subtask) => JobState::Stopping,
                 SubtaskPhase::Computing if suspended_since.is_some() => JobState::Suspended,
-                SubtaskPhase::Computing => self.running_state(view, stopped_tasks.contains(&Some(index))),
+                SubtaskPhase::Computing => {
+                    let is_stopped =
+                        self.links.stop_signals.is_attempt_stopped(view.id, subtask, entry.attempt);
+                    self.running_state(view, is_stopped || stopped_tasks.contains(&Some(index)))
+                }
                 _ => continue,
             };
             let since = match self.ledger.running_attempt(view.id, subtask) {

@@ -285,7 +285,7 @@ impl<C: StarterChannel> NodeJob<C> {
             | FromStarter::Usage(_)
             | FromStarter::Silences(_)
             | FromStarter::Stacks { .. }
-            | FromStarter::StoppedBySignal
+            | FromStarter::StoppedBySignal { .. }
             | FromStarter::Work { .. } => self.send_report(0, &message, actions),
             _ => {}
         }

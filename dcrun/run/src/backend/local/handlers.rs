@@ -191,7 +191,7 @@ impl LocalBackend {
             | FromStarter::Numbered { .. }
             | FromStarter::OutputFrom(_)
             | FromStarter::Paused { .. }
-            | FromStarter::StoppedBySignal
+            | FromStarter::StoppedBySignal { .. }
             | FromStarter::Fence(_) => {}
         }
     }

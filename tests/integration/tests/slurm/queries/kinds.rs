@@ -113,6 +113,22 @@ fn a_job_whose_steps_are_stopped_is_listed_as_stopped() {
 }
 
 #[test]
+fn a_task_whose_script_is_stopped_is_listed_as_stopped() {
+    let mut site = start();
+    let states = "squeue -h -o %i,%t | sort | xargs";
+    site.assert_output("sbatch -Q -a1-2 --wrap 'echo $$ >>up; exec sleep 600'", "");
+    site.wait_for_output("cat up | wc -l", "2\n");
+    site.assert_output(&format!("scancel -f -s STOP 1_1; {states}"), "1_1,ST 1_2,R\n");
+    site.wait_for_output("ps -o state= -p \"$(xargs <up)\" | grep -c T", "1\n");
+    site.0.kill_dcsched();
+    site.0.start_dcsched();
+    site.wait_for_output(states, "1_1,ST 1_2,R\n");
+    site.assert_output(&format!("scancel -f -s STOP 1; {states}"), "1_1,ST 1_2,ST\n");
+    site.assert_output(&format!("scancel -f -s CONT 1_1; {states}"), "1_1,R 1_2,ST\n");
+    site.assert_output("scancel 1", "");
+}
+
+#[test]
 fn a_dcrun_in_a_task_of_two_nodes_is_a_step_of_that_task() {
     let site = start();
     site.assert_output("sbatch -Q -W -a 7 -N2 --wrap 'dcrun -n1 true'", "");
