@@ -66,6 +66,12 @@ pub(super) fn parse_csv(text: &[u8], options: &SubtaskListOptions) -> Result<Sub
     if has_row_names {
         list.notes.push(ROW_NAMES_NOTE.to_owned());
     }
+    let commented_rows = count_commented_rows(text, line, separator);
+    if commented_rows > 0 {
+        list.notes.push(format!(
+            "rows that are left out because they begin with #: {commented_rows}; quote a value that begins so"
+        ));
+    }
     Ok(list)
 }
 
@@ -78,12 +84,30 @@ fn is_last_field_blank(row: &ByteRecord) -> bool {
 }
 
 /// The index of the header among the first rows: the first row that names one of dc's columns; else the first
-/// with two names; else the first.
+/// with two names, or with an index and one name; else the first.
 fn find_header_row(rows: &[(u64, ByteRecord)]) -> usize {
     let has_known = |(_, row): &(u64, ByteRecord)| row.iter().any(|field| builtin_column(field).is_some());
     let has_two =
         |(_, row): &(u64, ByteRecord)| row.iter().filter(|field| !field.trim_ascii().is_empty()).count() > 1;
-    rows.iter().position(has_known).or_else(|| rows.iter().position(has_two)).unwrap_or(0)
+    if let Some(index) = rows.iter().position(has_known) {
+        return index;
+    }
+    let Some(index) = rows.iter().position(has_two) else { return 0 };
+    match index.checked_sub(1) {
+        Some(above) if is_header_of_indexed_column(&rows[above].1) => above,
+        _ => index,
+    }
+}
+
+/// Whether a row is the header that pandas and R write for an index and a single column.
+fn is_header_of_indexed_column(row: &ByteRecord) -> bool {
+    row.len() == 2 && row[0].trim_ascii().is_empty()
+}
+
+/// How many lines below the header look like rows, and are comments.
+fn count_commented_rows(text: &[u8], header_line: u64, separator: u8) -> usize {
+    let lines = text.split(|byte| *byte == b'\n').skip(header_line as usize);
+    lines.filter(|line| line.starts_with(b"#") && line.contains(&separator)).count()
 }
 
 /// Removes the leading `#` if the first line is a header written as a comment.

@@ -65,6 +65,26 @@ fn a_skipped_index_column_is_noted() {
 }
 
 #[test]
+fn an_index_with_a_single_column_keeps_its_header() {
+    let plain = list(SubtaskListFormat::Csv, "opt\nadam\nsgd\n").unwrap();
+    for text in [
+        ",opt\nsmall,adam\nmid,sgd\n",
+        "\"\",\"opt\"\n\"1\",\"adam\"\n\"2\",\"sgd\"\n",
+        "Title,\n,opt\n0,adam\n1,sgd\n",
+    ] {
+        assert_eq!(list(SubtaskListFormat::Csv, text).unwrap().subtasks, plain.subtasks, "{text}");
+    }
+}
+
+#[test]
+fn rows_that_are_taken_for_comments_are_counted() {
+    let colours =
+        list(SubtaskListFormat::Csv, "# a, b\ncolor,n\n#ff0000,1\n\"#00ff00\",2\n# a remark\n").unwrap();
+    assert_eq!(colours.subtasks.len(), 1);
+    assert!(colours.notes.concat().contains("begin with #: 1;"), "{:?}", colours.notes);
+}
+
+#[test]
 fn table_errors_name_their_line() {
     let name = "is not a name: 1 to 64 bytes of text on one line, the first neither '.' nor '-'";
     for (text, expected) in [
