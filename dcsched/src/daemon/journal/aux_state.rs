@@ -207,7 +207,12 @@ mod tests {
                 0,
                 &tables::CronRunHistory { until_s: 2000, job: JobId(3), note: "why".into() },
             ),
-            notify::encode_notification_record(JobId(7), 5, &ResourceRequest::default(), b"record"),
+            notify::encode_notification_record(
+                notify::NotificationId::new(JobId(7), 0),
+                5,
+                &ResourceRequest::default(),
+                b"record",
+            ),
             alarms::encode_alarm_record(
                 alarms::BACKUP_TIMES_RECORD_TYPE,
                 &alarms::BackupTimes { taken_s: 8, watched_s: 9 },

@@ -27,15 +27,32 @@ const ENV_BYTES_MAX: usize = 512 << 10;
 const NOTIFY_SCRIPT: &str = r#"out=$(/bin/sh -c "$1" 2>&1); status=$?
 [ -z "$out" ] || printf '%s\n' "$out" >"dc-$DC_NOTIFY_JOB.notify"; exit $status"#;
 
+/// Names the notification of one end of a job. A script that is requeued after its end has another end.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct NotificationId(u64);
+
+impl NotificationId {
+    /// The job's number has the low bits, and the count of its reruns the others.
+    const JOB_BITS: u32 = 40;
+
+    pub fn new(job: JobId, reruns: u64) -> Self {
+        Self(job.0 | reruns << Self::JOB_BITS)
+    }
+
+    fn job(self) -> JobId {
+        JobId(self.0 & ((1 << Self::JOB_BITS) - 1))
+    }
+}
+
 /// Encodes the journal record of a notification that is due once the job has ended.
 pub fn encode_notification_record(
-    job: JobId,
+    id: NotificationId,
     uid: u32,
     wants: &ResourceRequest,
     record: &[u8],
 ) -> (u16, Vec<u8>) {
     let mut w = ByteWriter::new();
-    w.u64(job.0);
+    w.u64(id.0);
     w.u32(uid);
     w.bytes(&wants.to_bytes());
     w.raw(record);
@@ -52,8 +69,7 @@ pub struct NotifyJob {
 /// A notification whose job is to be submitted.
 #[derive(Clone, Copy)]
 pub struct DueNotification {
-    /// The job that has ended.
-    job: JobId,
+    id: NotificationId,
     refusals: u32,
 }
 
@@ -62,45 +78,45 @@ impl DueNotification {
     pub fn key(self) -> [u8; 16] {
         let mut key = [0; 16];
         key[..8].copy_from_slice(notify::NOTIFY_KEY_PREFIX);
-        key[8..].copy_from_slice(&self.job.0.to_le_bytes());
+        key[8..].copy_from_slice(&self.id.0.to_le_bytes());
         key
     }
 
     /// Has a refused submission tried again later, or gives it up.
     pub fn on_refused(self, journal: &mut SchedulerJournal, uid: u32, why: &str) -> Result<(), DaemonError> {
-        let Self { job, refusals } = self;
+        let Self { id, refusals } = self;
         if refusals < NOTIFY_SUBMIT_TRIES_MAX {
             journal.notifications_mut().submit_queue.insert((
                 clock::now() + NOTIFY_RETRY_INTERVAL_NS,
-                job,
+                id,
                 refusals + 1,
             ));
             return Ok(());
         }
-        warn!(%job, uid, "its --notify command was refused for an hour, and will not run: {why}");
-        journal.append_aux_record((NOTIFICATION_RECORD_TYPE, job.0.to_le_bytes().to_vec()))
+        warn!(job = %id.job(), uid, "its --notify command was refused for an hour, and will not run: {why}");
+        journal.append_aux_record((NOTIFICATION_RECORD_TYPE, id.0.to_le_bytes().to_vec()))
     }
 }
 
 #[derive(Default, Debug)]
 pub struct PendingNotifications {
     /// The notification just journalled. It is confirmed or dropped by the next decision.
-    announced: Option<(JobId, NotifyJob)>,
-    by_job: BTreeMap<JobId, NotifyJob>,
-    /// Next submission time, job and number of refusals of each notification. Not durable.
-    submit_queue: BTreeSet<(Tick, JobId, u32)>,
+    announced: Option<(NotificationId, NotifyJob)>,
+    by_id: BTreeMap<NotificationId, NotifyJob>,
+    /// Next submission time, id and number of refusals of each notification. Not durable.
+    submit_queue: BTreeSet<(Tick, NotificationId, u32)>,
 }
 
 impl PendingNotifications {
-    /// Applies a journal record about a job's `--notify` command. A record with only the job id abandons that command.
+    /// Applies a journal record about a job's `--notify` command. A record with only the id abandons that command.
     pub fn on_aux_record(&mut self, payload: &[u8]) -> Result<(), DecodeError> {
         let r = &mut ByteReader::new(payload);
-        let job = JobId(r.u64()?);
-        self.by_job.remove(&job);
+        let id = NotificationId(r.u64()?);
+        self.by_id.remove(&id);
         if !r.rest().is_empty() {
             let uid = r.u32()?;
             let wants = ResourceRequest::from_bytes(r.bytes()?)?;
-            self.announced = Some((job, NotifyJob { uid, wants, record: r.rest().to_vec() }));
+            self.announced = Some((id, NotifyJob { uid, wants, record: r.rest().to_vec() }));
         }
         Ok(())
     }
@@ -109,25 +125,25 @@ impl PendingNotifications {
         let announced = self.announced.take();
         match decision {
             ClusterRecord::Job { job, record: Record::Ended { .. } } => {
-                self.add(announced.filter(|(announced_job, _)| announced_job == job))
+                self.add(announced.filter(|(id, _)| id.job() == *job))
             }
             ClusterRecord::Submitted { key, uid, .. } => {
-                if let Some(job) = key
+                if let Some(id) = key
                     .strip_prefix(notify::NOTIFY_KEY_PREFIX)
-                    .and_then(|job| ByteReader::new(job).u64().ok())
-                    .map(JobId)
-                    && matches!(self.by_job.get(&job), Some(pending) if pending.uid == *uid)
+                    .and_then(|id| ByteReader::new(id).u64().ok())
+                    .map(NotificationId)
+                    && matches!(self.by_id.get(&id), Some(pending) if pending.uid == *uid)
                 {
-                    self.by_job.remove(&job);
+                    self.by_id.remove(&id);
                 }
             }
             _ => {}
         }
     }
 
-    fn add(&mut self, announced: Option<(JobId, NotifyJob)>) {
-        self.submit_queue.extend(announced.iter().map(|(job, _)| (0, *job, 0)));
-        self.by_job.extend(announced);
+    fn add(&mut self, announced: Option<(NotificationId, NotifyJob)>) {
+        self.submit_queue.extend(announced.iter().map(|(id, _)| (0, *id, 0)));
+        self.by_id.extend(announced);
     }
 
     pub fn next_submission_due(&self) -> Option<Tick> {
@@ -139,19 +155,19 @@ impl PendingNotifications {
         if self.next_submission_due()? > clock::now() {
             return None;
         }
-        let (_, job, refusals) = self.submit_queue.pop_first()?;
-        Some(DueNotification { job, refusals })
+        let (_, id, refusals) = self.submit_queue.pop_first()?;
+        Some(DueNotification { id, refusals })
     }
 
     /// The job that runs a notification's command; `None` if it has been submitted.
     pub fn job_of(&self, due: DueNotification) -> Option<NotifyJob> {
-        self.by_job.get(&due.job).cloned()
+        self.by_id.get(&due.id).cloned()
     }
 
     pub fn encode(&self, w: &mut ByteWriter) {
-        w.u32(self.by_job.len() as u32);
-        for (job, pending) in &self.by_job {
-            let (_, payload) = encode_notification_record(*job, pending.uid, &pending.wants, &pending.record);
+        w.u32(self.by_id.len() as u32);
+        for (id, pending) in &self.by_id {
+            let (_, payload) = encode_notification_record(*id, pending.uid, &pending.wants, &pending.record);
             w.bytes(&payload);
         }
     }
@@ -232,7 +248,7 @@ pub fn journal_notification(
     };
     let record = notify_job_record(view.id, &described.record, command, status, view.end_state(status));
     journal.append_aux_record(encode_notification_record(
-        view.id,
+        NotificationId::new(view.id, view.rerun_count()),
         view.uid(),
         &wants,
         &dc_spool::job::encode(&record),

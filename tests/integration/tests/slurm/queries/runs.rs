@@ -98,6 +98,15 @@ fn a_run_that_has_ended_on_a_lost_node_is_listed_once() {
 }
 
 #[test]
+fn each_end_of_a_script_is_notified() {
+    let site = start();
+    site.submit("--notify 'echo $DC_NOTIFY_STATE >>told' --wrap 'test -e repaired'", 1);
+    site.wait_for_output("cat told", "failed\n");
+    site.assert_output("touch repaired; scontrol requeue 1", "");
+    site.wait_for_output("cat told", "failed\ncompleted\n");
+}
+
+#[test]
 fn a_task_is_requeued_after_the_end_of_its_array() {
     let site = start();
     let script =
