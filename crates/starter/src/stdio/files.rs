@@ -397,7 +397,12 @@ fn open_direct(
     {
         ftruncate(&fd, 0).map_err(|errno| StreamFileError::new("write", name, errno))?;
     }
-    if let Some(mark) = mark {
+    // An empty file has no earlier output to set apart. After a crash, a subtask's first run may be its second attempt.
+    let is_empty =
+        || matches!(fstat(&fd), Ok(stat) if file_type(stat.st_mode) == SFlag::S_IFREG && stat.st_size == 0);
+    if let Some(mark) = mark
+        && !is_empty()
+    {
         let mut line = Vec::new();
         line_cursor_at_file_end(&fd, name).terminate_line(&mut line);
         line.extend_from_slice(mark.as_bytes());

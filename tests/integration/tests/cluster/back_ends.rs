@@ -131,6 +131,10 @@ scenarios! {
         run -n 1 --restarts 1 --restart-on exit sh -c 'exit 7'; field end restarts; said 'resume with'"#
         => "status 7; 1; 0";
 
+    a_second_attempt_puts_no_line_into_an_empty_file on ALL, r#"
+        run -n 1 --restarts 1 --restart-on exit -o of-%T sh -c '[ $DC_ATTEMPT != 1 ] && echo data'; cat of-0"#
+        => "status 0; data";
+
     a_process_takes_subtask_after_subtask on ALL, concat!(
         "export PYTHONPATH=", env!("CARGO_MANIFEST_DIR"), r#"/../../python DC_LIB=$(dirname $(command -v dcrun))
         k='import dcspool as d, os\nn = 0\nwhile d.next():\n  n += 1; print(os.environ["DC_CELLS"], n)'

@@ -292,11 +292,11 @@ fn full_disk_under_own_output_file_fails_the_rank() {
     let test_dir = TestDir::new();
     let script = r#"dcrun -n 1 --spool job -o disk/out.%T sh -c '
             [ $DC_ATTEMPT = 1 ] && head -c 300000 /dev/zero 2>/dev/null; echo "did $DC_ATTEMPT" >>"$NOTES"; exit 0'
-        echo "first $?"; : >disk/out.0; dcrun --resume job; echo "second $?"; cat disk/out.0"#;
+        echo "first $?"; echo freed >disk/out.0; dcrun --resume job; echo "second $?"; cat disk/out.0"#;
     let Some(ask) = with_disk(&test_dir, script) else { return };
     let done = ask.run().assert_status(0);
     assert!(
-        done.stdout_text().starts_with("first 125\nsecond 0\n-- dcrun: subtask 0, attempt 2 --\n"),
+        done.stdout_text().starts_with("first 125\nsecond 0\nfreed\n-- dcrun: subtask 0, attempt 2 --\n"),
         "{done}"
     );
     assert_eq!(test_dir.logged("did").len(), 2, "{done}");
