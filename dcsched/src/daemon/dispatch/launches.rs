@@ -25,6 +25,8 @@ impl Daemon {
         let is_first = self.job_cache.record_starter_node(job, node);
         let place = self.links.starter_placement(&self.core, node, job);
         let Some(view) = self.core.jobs().get(job) else { return };
+        // The earlier runs of a resumed job may have written this node's output files.
+        let is_first = is_first && view.resource_request().resume_state.is_empty();
         let open = launch::open_message(
             &self.core,
             &self.settings,

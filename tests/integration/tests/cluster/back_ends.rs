@@ -131,6 +131,12 @@ scenarios! {
         run -n 1 --restarts 1 --restart-on exit sh -c 'exit 7'; field end restarts; said 'resume with'"#
         => "status 7; 1; 0";
 
+    a_resume_appends_to_the_file_of_a_node on ALL, r#"
+        k='echo $DC_CELLS; [ $DC_CELLS != 20 ] || [ -e fixed ]'
+        again() { run --continue job -n 1 --keep-going -o on-%N --subtasks list sh -c "$k"; }
+        again; touch fixed; again; cat on-* | grep -v dcrun | sort; rm on-*"#
+        => "status 1; status 0; 10; 20; 20; 30";
+
     a_second_attempt_puts_no_line_into_an_empty_file on ALL, r#"
         run -n 1 --restarts 1 --restart-on exit -o of-%T sh -c '[ $DC_ATTEMPT != 1 ] && echo data'; cat of-0"#
         => "status 0; data";
