@@ -182,6 +182,11 @@ fn is_in_script(at: &ProcessEnv) -> bool {
     is_in_job && at.var("SLURM_STEP_ID").is_none()
 }
 
+/// Whether the enclosing script, of dc or of Slurm, has run before.
+pub(crate) fn is_script_requeued(at: &ProcessEnv) -> bool {
+    matches!(at.var("SLURM_RESTART_COUNT"), Some(count) if !count.is_empty() && count != "0")
+}
+
 /// A file for this run of the script. Its prefix has it removed with the job.
 fn log_of_run(name: &str, at: &ProcessEnv) -> Option<PathBuf> {
     let subtask = at.var("DC_SUBTASK")?.to_str()?;
@@ -189,13 +194,14 @@ fn log_of_run(name: &str, at: &ProcessEnv) -> Option<PathBuf> {
     Some(Path::new(at.var("DC_SPOOL")?).join(format!(".tmp-{name}-{subtask}-{attempt}")))
 }
 
-/// A hash of each variable that a script may have set as a parameter of its step.
+/// Whether a script may have set this variable as a parameter of its step.
+pub(crate) fn is_parameter(name: &[u8]) -> bool {
+    !name.starts_with(b"DC_") && !name.starts_with(b"SLURM_") && !matches!(name, b"_" | b"OLDPWD" | b"SHLVL")
+}
+
+/// A hash of each variable that may be a parameter.
 fn hash_variables(at: &ProcessEnv) -> Vec<u64> {
-    let is_parameter = |name: &OsStr| {
-        !["DC_", "SLURM_"].iter().any(|prefix| name.as_bytes().starts_with(prefix.as_bytes()))
-            && !["_", "OLDPWD", "SHLVL"].map(OsStr::new).contains(&name)
-    };
-    let variables = at.vars.iter().filter(|(name, _)| is_parameter(name));
+    let variables = at.vars.iter().filter(|(name, _)| is_parameter(name.as_bytes()));
     let mut hashes: Vec<_> = variables
         .map(|variable| hash64(&without_tmpdir_name(format!("{variable:?}").as_bytes(), at)))
         .collect();

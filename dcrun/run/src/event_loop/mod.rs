@@ -130,8 +130,7 @@ pub(crate) fn run_job_to_end<B: Backend>(
         rerun_command,
     } = start;
     print_startup_warnings(&prepared, &run_options, is_resumable);
-    let is_requeued = at.var("SLURM_RESTART_COUNT").is_some_and(|count| !count.is_empty() && count != "0");
-    let begins_anew = is_requeued
+    let begins_anew = crate::script_step::is_script_requeued(at)
         && !run_options.continues
         && !run_options.continues_in_rerun
         && prepared.account.next_run() <= 1;

@@ -228,9 +228,13 @@ pub(crate) fn resume_from_scheduler_state(
     super::resume::other_ranks::change_ranks(&mut record, None, has_results, run_options)?;
     let added = record.subtasks.iter().skip(state.subtasks.len());
     state.subtasks.extend(added.map(|subtask| dc_job::job::DurableSubtaskState::new(subtask.cells)));
-    let of_script = if is_script { Some(record.env.clone()) } else { None };
+    let earlier_env = record.env.clone();
     apply_run_options(&mut record, changes.merges, run_options, at)?;
-    record.env = of_script.unwrap_or(record.env);
+    if is_script {
+        record.env = earlier_env;
+    } else if has_results && run_options.continues_in_rerun {
+        super::resume::finished_subtasks::check_finished_subtasks(&record, &earlier_env)?;
+    }
     let account = report_builder_from_state(&record, &state, state.epoch.div_ceil(2));
     let prepared = prepare_next_run(record, account, &state, changes, (nodes, request), run_options, at)?;
     let state = Job::from_durable(cluster_job_spec(&prepared.record), state).into_resume_state();

@@ -203,6 +203,13 @@ pub enum JobSetupError {
     #[error("its finished subtasks have worked in the TMPDIR of the script's earlier run, which is gone")]
     ResultsInOldTmpdir,
     #[error(
+        "the output of its finished subtasks went into a pipe, or a file that the script has emptied; \
+         with -o, --merge or >> it would resume"
+    )]
+    OutputOfEarlierRun,
+    #[error("its finished subtasks had another value of ${name}")]
+    VariableChanged { name: String },
+    #[error(
         "the job in {} has {what}: {stored}, and this command has {typed}; --force goes on with that job, or remove \
          the directory to start this one",
         escaped(dir)

@@ -16,7 +16,7 @@ use dc_model::cluster::NodeRequest;
 use dc_model::job::{JobOptions, JobSubtasks, NodeMpiHint, OutputOpenMode};
 use dc_model::wire::StarterHello;
 use nix::fcntl::{FcntlArg, OFlag, fcntl};
-use nix::sys::stat::fstat;
+use nix::sys::stat::{SFlag, fstat};
 use std::ffi::OsString;
 use std::io::{self, IsTerminal};
 use std::os::unix::ffi::OsStringExt;
@@ -42,13 +42,34 @@ pub fn find_task_program(name: &OsString, cwd: &Path, at: &ProcessEnv) -> PathBu
     kernel::find_executable(name, at.var("PATH"), cwd).unwrap_or_else(|_| cwd.join(name))
 }
 
-/// Whether standard output is a pipe or a file of its own. A log is the job's output file, or has standard error too.
-fn is_output_data() -> bool {
-    let Ok(output) = fstat(io::stdout()) else { return false };
-    let Ok(flags) = fcntl(io::stdout(), FcntlArg::F_GETFL) else { return false };
-    let has_errors = matches!(fstat(io::stderr()), Ok(errors) if errors.st_ino == output.st_ino);
-    let is_job_log = OFlag::from_bits_truncate(flags).contains(dc_sys::files::JOB_LOG_MARK);
-    !has_errors && !is_job_log && !io::stdout().is_terminal()
+/// Where this process's standard output goes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum StdoutKind {
+    /// A terminal, the job's output file, or a place that has standard error too.
+    Log,
+    /// A pipe, or a file of its own.
+    Data,
+    /// A file of its own that was opened as by `>>`.
+    AppendedData,
+    /// A device such as /dev/null.
+    Device,
+}
+
+impl StdoutKind {
+    pub(crate) fn of_this_process() -> Self {
+        let Ok(output) = fstat(io::stdout()) else { return Self::Log };
+        let Ok(flags) = fcntl(io::stdout(), FcntlArg::F_GETFL) else { return Self::Log };
+        let flags = OFlag::from_bits_truncate(flags);
+        let has_errors = matches!(fstat(io::stderr()), Ok(errors) if errors.st_ino == output.st_ino);
+        if has_errors || flags.contains(dc_sys::files::JOB_LOG_MARK) || io::stdout().is_terminal() {
+            return Self::Log;
+        }
+        match SFlag::from_bits_truncate(output.st_mode) & SFlag::S_IFMT {
+            SFlag::S_IFCHR => Self::Device,
+            SFlag::S_IFREG if flags.contains(OFlag::O_APPEND) => Self::AppendedData,
+            _ => Self::Data,
+        }
+    }
 }
 
 /// The terminal of the tasks has no keys, so a pager would drop all output after its first page.
@@ -69,7 +90,7 @@ pub fn prepare_step(
     let SrunStepRequest { name, argv, cwd, mut vars, limits, mut options, nodes, has_mpi_option } = step;
     let path =
         if options.has_container { PathBuf::from(&argv[0]) } else { find_task_program(&argv[0], &cwd, at) };
-    options.node.output_is_data = !run_options.unbuffered && is_output_data();
+    options.node.output_is_data = !run_options.unbuffered && StdoutKind::of_this_process() != StdoutKind::Log;
     if !options.node.output_is_data && !crate::pty::is_pty_enabled() {
         disable_pagers(&mut vars);
     }

@@ -252,14 +252,19 @@ fn hash_program(job: &NewJobRequest, at: &ProcessEnv) -> Option<u64> {
     Some(hash64(file_fingerprint(&program)?.as_bytes()))
 }
 
-/// The variables that the command line names as `$NAME` or `${NAME}`. They are arguments in all but form.
+/// The names that a word has as `$NAME` or `${NAME}`.
+pub(crate) fn variable_names_in(word: &[u8]) -> impl Iterator<Item = &[u8]> {
+    word.split(|byte| *byte == b'$').skip(1).filter_map(|after_dollar| {
+        let text = after_dollar.strip_prefix(b"{").unwrap_or(after_dollar);
+        text.split(|byte| !byte.is_ascii_alphanumeric() && *byte != b'_').next()
+    })
+}
+
+/// The variables that the command line names. They are arguments in all but form.
 fn named_variables<'a>(kernel: &[OsString], at: &'a ProcessEnv) -> Vec<&'a (OsString, OsString)> {
     let mut names = Vec::new();
     for word in kernel {
-        for after_dollar in word.as_bytes().split(|byte| *byte == b'$').skip(1) {
-            let text = after_dollar.strip_prefix(b"{").unwrap_or(after_dollar);
-            names.extend(text.split(|byte| !byte.is_ascii_alphanumeric() && *byte != b'_').next());
-        }
+        names.extend(variable_names_in(word.as_bytes()));
     }
     // These differ from run to run.
     names.retain(|name| !name.starts_with(b"DC_") && !name.starts_with(b"SLURM") && *name != b"HOSTNAME");

@@ -5,6 +5,7 @@
 //! earlier run's segment, so a torn tail is never overwritten.
 
 pub(super) mod edited_domain;
+pub(super) mod finished_subtasks;
 pub(super) mod other_ranks;
 pub(super) mod past_runs;
 pub(super) mod same_job;
@@ -131,7 +132,13 @@ pub(super) fn open_and_lock_job(
     let has_other_ranks =
         other_ranks::change_ranks(&mut record, Some(spool.path()), has_done_subtasks, run_options)?;
     let on_other_ranks = if has_other_ranks { Some(record.clone()) } else { None };
+    let earlier_env = record.env.clone();
     apply_run_options(&mut record, merges, run_options, at)?;
+    if has_done_subtasks && run_options.continues_in_rerun {
+        finished_subtasks::check_finished_subtasks(&record, &earlier_env)?;
+    } else if has_done_subtasks && run_options.continues && crate::script_step::is_script_requeued(at) {
+        finished_subtasks::warn_of_earlier_output(&record);
+    }
     Ok((ResumedSpool { spool, job: record, replay }, on_other_ranks))
 }
 

@@ -533,3 +533,52 @@ fn a_step_that_waits_for_its_hung_script_does_not_hide_the_hang() {
     assert_eq!(site.accounting(&job, "state"), "failed");
     assert!(output(&site).contains("has been silent"), "{}", output(&site));
 }
+
+/// Logs and prints its row, and has the script requeued in the first run's third row.
+const ROW_KERNEL: &str = r#"echo "$1" >>"ran$NAME"
+[ "$1" != 3 ] || [ -e "again$NAME" ] || { touch "again$NAME"; scontrol requeue "$JOB"; sleep 600; }
+echo "$1""#;
+
+#[test]
+fn a_sweep_starts_over_if_its_finished_rows_do_not_count() {
+    let site = start(2);
+    write_script(&site, "row", ROW_KERNEL);
+    fs::write(site.0.path("rows.csv"), "x\n1\n2\n3\n").unwrap();
+    let resumed = "1 2 3 3";
+    let repeated = "1 2 3 1 2 3";
+    let cases = [
+        ("", ">res$NAME", repeated, "starts anew: the output of its finished subtasks"),
+        ("", "| cat >res$NAME", repeated, "starts anew: the output of its finished subtasks"),
+        ("", ">>res$NAME", resumed, "goes on from"),
+        ("export SEED=$$", ">>res$NAME", resumed, "variables have changed since: SEED\n"),
+        ("export SEED=$$; rm -f res$NAME", "'$SEED' >>res$NAME", repeated, "another value of $SEED"),
+    ];
+    // The steps of a script go through the scheduler, and those of a plain task run on its own cores.
+    for (kind, options) in ["-N 1", "-a 1"].into_iter().enumerate() {
+        for (case, (before, after, rows, message)) in cases.into_iter().enumerate() {
+            let name = format!("{kind}-{case}");
+            let job = "${DC_ARRAY_JOB_ID:-$DC_JOB_ID}${DC_ARRAY_TASK_ID:+_$DC_ARRAY_TASK_ID}";
+            let step = "dcrun -n 1 --subtasks rows.csv ./row {x}";
+            fs::write(site.0.path("out"), "").unwrap();
+            let script = format!("export NAME={name} JOB={job}\n{before}\n{step} {after}");
+            sbatch(&site, &format!("-W {options}"), &script);
+            let output = output(&site);
+            assert_eq!(site.lines(&format!("ran{name}")).join(" "), rows, "{name}: {output}");
+            assert_eq!(site.lines(&format!("res{name}")), ["1", "2", "3"], "{name}: {output}");
+            assert!(output.contains(message), "{name}: {output}");
+        }
+    }
+}
+
+#[test]
+fn a_resumed_sweep_warns_that_its_scripts_log_lacks_rows() {
+    let site = start(1);
+    write_script(&site, "row", ROW_KERNEL);
+    fs::write(site.0.path("rows.csv"), "x\n1\n2\n3\n").unwrap();
+    for (name, options) in [("plain", ""), ("continued", "--continue sweep")] {
+        let step = format!("dcrun -q {options} -n 1 --subtasks rows.csv ./row {{x}}");
+        sbatch(&site, "-W --open-mode=truncate", &format!("export NAME={name} JOB=$DC_JOB_ID\n{step}"));
+        assert_eq!(site.lines(&format!("ran{name}")).join(" "), "1 2 3 3");
+        assert!(output(&site).contains("had finished is not printed again"), "{name}: {}", output(&site));
+    }
+}
