@@ -13,7 +13,7 @@ use dc_client::JobBuilder;
 use dc_client::report::JobReportBuilder;
 use dc_model::MpiFamily;
 use dc_model::cluster::NodeRequest;
-use dc_model::job::{JobOptions, JobSubtasks, NodeMpiHint, OutputOpenMode};
+use dc_model::job::{JobOptions, JobSubtasks, NodeMpiHint, OutputOpenMode, StdinSource};
 use dc_model::wire::StarterHello;
 use nix::fcntl::{FcntlArg, OFlag, fcntl};
 use nix::sys::stat::{SFlag, fstat};
@@ -121,12 +121,12 @@ pub fn prepare_step(
             .options(options)
             .subtasks_and_domain(subtasks, None)
             .build();
-    let mut inputs = build_run_inputs(
-        &record,
-        run_options,
-        Some(&launcher),
-        stdin::relay_for_cluster(stdin::rank_stdin_source(&record, false)?)?,
-    );
+    let input = match stdin::rank_stdin_source(&record, false)? {
+        // As in Slurm, srun consumes a file on its standard input.
+        StdinSource::FileAt { only, .. } => StdinSource::Relay { only },
+        other => other,
+    };
+    let mut inputs = build_run_inputs(&record, run_options, Some(&launcher), input);
     if record.options.node.open_mode != Some(OutputOpenMode::Append) {
         inputs.since_ns = truncate_shared_outputs(
             &StarterHello::from_record(&record, Path::new(""), &inputs).streams,

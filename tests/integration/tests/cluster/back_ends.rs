@@ -131,6 +131,10 @@ scenarios! {
         run -n 1 --restarts 1 --restart-on exit sh -c 'exit 7'; field end restarts; said 'resume with'"#
         => "status 7; 1; 0";
 
+    a_loop_keeps_the_lines_of_its_file on ALL, r#"
+        while read name cells; do run -n 1 echo $name; done <list; { read line; run -n 1 cat; } <list"#
+        => "a; status 0; b; status 0; c; status 0; b 20; c 10; status 0";
+
     a_resume_appends_to_the_file_of_a_node on ALL, r#"
         k='echo $DC_CELLS; [ $DC_CELLS != 20 ] || [ -e fixed ]'
         again() { run --continue job -n 1 --keep-going -o on-%N --subtasks list sh -c "$k"; }

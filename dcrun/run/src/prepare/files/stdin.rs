@@ -126,13 +126,12 @@ pub(crate) fn rank_stdin_source(record: &JobRecord, resumed: bool) -> Result<Std
 pub(crate) fn relay_for_cluster(source: StdinSource) -> Result<StdinSource, JobSetupError> {
     let StdinSource::FileAt { path, offset, only } = source else { return Ok(source) };
     let path = Path::new(std::ffi::OsStr::from_bytes(&path));
-    if !path.starts_with("/proc") {
-        let opened = File::open(path).and_then(|mut file| {
-            file.seek(SeekFrom::Start(offset))?;
-            Ok(dup2_stdin(file)?)
-        });
-        opened.map_err(|source| JobSetupError::Read { path: path.to_owned(), source })?;
-    }
+    // The file is opened anew, so that the offset of a loop which reads it does not advance.
+    let opened = File::open(path).and_then(|mut file| {
+        file.seek(SeekFrom::Start(offset))?;
+        Ok(dup2_stdin(file)?)
+    });
+    opened.map_err(|source| JobSetupError::Read { path: path.to_owned(), source })?;
     Ok(StdinSource::Relay { only })
 }
 
