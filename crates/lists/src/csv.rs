@@ -94,14 +94,18 @@ fn find_header_row(rows: &[(u64, ByteRecord)]) -> usize {
     }
     let Some(index) = rows.iter().position(has_two) else { return 0 };
     match index.checked_sub(1) {
-        Some(above) if is_header_of_indexed_column(&rows[above].1) => above,
+        Some(above) if is_header_of_indexed_column(&rows[above].1, &rows[index].1) => above,
         _ => index,
     }
 }
 
 /// Whether a row is the header that pandas and R write for an index and a single column.
-fn is_header_of_indexed_column(row: &ByteRecord) -> bool {
-    row.len() == 2 && row[0].trim_ascii().is_empty()
+fn is_header_of_indexed_column(row: &ByteRecord, next: &ByteRecord) -> bool {
+    filled_columns(row) == [1] && filled_columns(next) == [0, 1]
+}
+
+fn filled_columns(row: &ByteRecord) -> Vec<usize> {
+    (0..row.len()).filter(|column| !row[*column].trim_ascii().is_empty()).collect()
 }
 
 /// How many lines below the header look like rows, and are comments.

@@ -70,6 +70,8 @@ fn an_index_with_a_single_column_keeps_its_header() {
     for text in [
         ",opt\nsmall,adam\nmid,sgd\n",
         "\"\",\"opt\"\n\"1\",\"adam\"\n\"2\",\"sgd\"\n",
+        ",opt,\n0,adam,\n1,sgd,\n",
+        ",Title\n,opt,\n0,adam,\n1,sgd,\n",
         "Title,\n,opt\n0,adam\n1,sgd\n",
     ] {
         assert_eq!(list(SubtaskListFormat::Csv, text).unwrap().subtasks, plain.subtasks, "{text}");
