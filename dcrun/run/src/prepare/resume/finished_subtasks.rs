@@ -29,7 +29,9 @@ pub(crate) fn check_finished_subtasks(
             return Err(JobSetupError::VariableChanged { name: name.escape_ascii().to_string() });
         }
     }
-    if prints_its_results(record) && StdoutKind::of_this_process() == StdoutKind::Data {
+    // A new start would cost a simulation its checkpoints, and what it prints is a log.
+    let is_simulation = record.expects_checkpoints_or_results();
+    if !is_simulation && prints_its_results(record) && StdoutKind::of_this_process() == StdoutKind::Data {
         return Err(JobSetupError::OutputOfEarlierRun);
     }
     warn_of_earlier_output(record);

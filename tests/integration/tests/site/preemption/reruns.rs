@@ -575,8 +575,13 @@ fn a_resumed_sweep_warns_that_its_scripts_log_lacks_rows() {
     let site = start(1);
     write_script(&site, "row", ROW_KERNEL);
     fs::write(site.0.path("rows.csv"), "x\n1\n2\n3\n").unwrap();
-    for (name, options) in [("plain", ""), ("continued", "--continue sweep")] {
-        let step = format!("dcrun -q {options} -n 1 --subtasks rows.csv ./row {{x}}");
+    let cases = [
+        ("plain", "", ""),
+        ("continued", "--continue sweep", ""),
+        ("saving", "--checkpoint-files saved.%T", ">log"),
+    ];
+    for (name, options, redirection) in cases {
+        let step = format!("dcrun -q {options} -n 1 --subtasks rows.csv ./row {{x}} {redirection}");
         sbatch(&site, "-W --open-mode=truncate", &format!("export NAME={name} JOB=$DC_JOB_ID\n{step}"));
         assert_eq!(site.lines(&format!("ran{name}")).join(" "), "1 2 3 3");
         assert!(output(&site).contains("had finished is not printed again"), "{name}: {}", output(&site));
