@@ -1,4 +1,4 @@
-//! Remembers across a restart of dcd which starters the scheduler has closed. The next dcd would otherwise report such a
+//! Remembers across a restart of dcd which starters were closed. The next dcd would otherwise report such a
 //! starter as dead, and the scheduler would fail the attempts that it is about to launch in a new one.
 
 use super::facts::BOOT_ID_PATH;

@@ -262,6 +262,8 @@ impl NodeDaemon {
         let mut handed_over = handover::take(system.state.path());
         for client::DiscoveredJobDir { job, job_dir, liveness } in found {
             system.copies.on_job_inherited(&job_dir, liveness == StarterLiveness::Alive);
+            let was_closed =
+                closed_starters::ClosedMarker::of_job(&system.state.starter_numbers_dir(), job).is_set();
             let starter = match liveness {
                 StarterLiveness::Absent => {
                     system.remove_reader_marker(job);
@@ -269,9 +271,7 @@ impl NodeDaemon {
                     let has_number =
                         job_setup::read_starter_number(&job_dir, &system.state.starter_numbers_dir())
                             .is_some();
-                    let closed =
-                        closed_starters::ClosedMarker::of_job(&system.state.starter_numbers_dir(), job);
-                    if !closed.is_set() && (has_number || !ends.is_empty()) {
+                    if !was_closed && (has_number || !ends.is_empty()) {
                         InheritedStarter::Absent(ends)
                     } else {
                         InheritedStarter::Unused
@@ -280,6 +280,7 @@ impl NodeDaemon {
                 StarterLiveness::Alive => InheritedStarter::Alive {
                     number: job_setup::read_starter_number(&job_dir, &system.state.starter_numbers_dir()),
                     had_reader: system.reader_marker_path(job).exists(),
+                    was_closed,
                     attempts: handed_over.remove(&job),
                 },
                 StarterLiveness::Dead => InheritedStarter::Dead,

@@ -1,15 +1,17 @@
 //! Crashes, lost connections and restarts of dcd, its scheduler and a starter.
 
 use crate::cluster::*;
-use dc_model::Outcome;
 use dc_model::cluster::node::{FromNode, ToNode};
 use dc_model::wire::FromStarter;
+use dc_model::{JobUuid, Outcome};
 use dc_test_support::process::is_alive;
 use dc_test_support::sample::unique_job_uuid;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use std::io::{BufRead, BufReader};
+use std::os::unix::fs::DirBuilderExt;
 use std::os::unix::process::ExitStatusExt;
+use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
@@ -364,4 +366,57 @@ fn starter_of_another_release_is_killed() {
     assert_eq!(starter.wait().unwrap().signal(), Some(9));
     let (_, _, reported) = sched.accept_and_settle(1);
     assert!(reported_attempts(&reported, job).is_none_or(|(_, held)| held.is_empty()));
+}
+
+/// Restarts dcd, and returns whether it reports the job's directory as one in which nothing has died.
+fn is_unused_after_restart(sched: &mut FakeNodeScheduler, node: &mut DcdProcess, job: JobUuid) -> bool {
+    node.restart();
+    let (_, _, reported) = sched.accept_and_settle(1);
+    node.kill();
+    reported.contains(&FromNode::Closed { job, asked: false, is_unused: true })
+}
+
+#[test]
+fn a_starter_that_never_got_its_job_counts_as_unused_under_every_later_dcd() {
+    let mut sched = FakeNodeScheduler::local();
+    let tmp = tempfile::tempdir().unwrap();
+    let mut node = DcdProcess::start(&sched, tmp.path());
+    drop(sched.accept_and_settle(1));
+    node.kill();
+    // This is what a dcd leaves that is stopped between a starter's start and its first message.
+    let job = unique_job_uuid();
+    let dir = node.job_dir(job);
+    std::fs::DirBuilder::new().mode(0o700).create(&dir).unwrap();
+    let program = Path::new(env!("CARGO_BIN_EXE_dc-starter"));
+    dc_starter::client::start(program, job, &dir, Duration::from_secs(600)).unwrap().wait().unwrap();
+    std::fs::write(dir.join("starter"), "7\n").unwrap();
+
+    assert!(is_unused_after_restart(&mut sched, &mut node, job), "under the dcd that closes it");
+    assert!(is_unused_after_restart(&mut sched, &mut node, job), "under the next dcd");
+}
+
+#[test]
+fn a_closed_starter_that_ends_under_the_next_dcd_has_not_died() {
+    let mut sched = FakeNodeScheduler::local();
+    let tmp = tempfile::tempdir().unwrap();
+    let mut node = DcdProcess::start(&sched, tmp.path());
+    let (mut session, ..) = sched.accept_and_settle(1);
+    let job = NodeTestJob::quiet(tmp.path());
+    session.open(&job);
+    session.order(job.uuid, &[shell(0, 1, "true")]);
+    session.wait_for_end(job.uuid, 0, 1);
+    let starter = Pid::from_raw(starter_of(&node.job_dir(job.uuid)));
+    kill(starter, Signal::SIGSTOP).unwrap();
+    session.send(&ToNode::Close { job: job.uuid, remove: false, is_removed_later: false });
+    let marker = node.state.join(format!("starters/{}.closed", job.uuid));
+    until("the marker", || std::fs::metadata(&marker).is_ok_and(|file| file.len() > 0));
+    node.kill();
+    drop(session);
+
+    node.restart();
+    node.wait_for_log("found its starter");
+    kill(starter, Signal::SIGKILL).unwrap();
+    let (_, _, reported) = sched.accept_and_settle(1);
+    let unused = FromNode::Closed { job: job.uuid, asked: false, is_unused: true };
+    assert!(reported.contains(&unused), "{reported:?}");
 }

@@ -191,6 +191,7 @@ impl ClusterSimulation {
                 true => InheritedStarter::Alive {
                     number: Some(directory.starter_number),
                     had_reader: false,
+                    was_closed: false,
                     attempts: None,
                 },
                 false if directory.has_leftovers => InheritedStarter::Dead,

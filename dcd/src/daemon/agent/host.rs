@@ -91,7 +91,7 @@ pub trait AgentHost {
     /// Starts copying the checkpoints offered in a part of a gang's MPI fence; `NodeAgent::report` then forwards that
     /// part to dcsched.
     fn await_copies(&mut self, _job: JobUuid, _part: MpiFence) {}
-    /// Called when dcsched closes a job.
+    /// Called before a job's starter is closed, by dcsched's order or because it has never got the job.
     fn on_close(&mut self, _job: JobUuid, _remove: bool) {}
     /// Called when no process of the job is left.
     fn on_job_gone(&mut self, _job: JobUuid) {}

@@ -2,7 +2,7 @@
 
 use super::job::{NodeJob, NodeJobAction};
 use super::leftovers::LeftoverJob;
-use super::{AgentHost, JobOpenRefusal, NodeAgent, PendingJobOpen, SchedulerLinkState};
+use super::{AgentHost, JobOpenRefusal, NodeAgent, PendingJobOpen, SchedulerLinkState, StarterChannel};
 use dc_model::cluster::node::FromNode;
 use dc_model::syntax::escape::escape_controls;
 use dc_model::wire::{FromStarter, StarterHello, ToStarter};
@@ -215,6 +215,13 @@ impl<H: AgentHost> NodeAgent<H> {
                 }
                 NodeJobAction::ReportDirectory => {
                     self.leftovers.insert(uuid, LeftoverJob::unused(now));
+                }
+                NodeJobAction::CloseUnusedStarter => {
+                    // In this order, a later dcd cannot take the starter for one that has died with attempts.
+                    host.on_close(uuid, false);
+                    if let Some(control) = self.jobs.get_mut(&uuid).and_then(NodeJob::starter_channel_mut) {
+                        control.send(&ToStarter::Close);
+                    }
                 }
                 NodeJobAction::CleanUp(cleanup) => host.clean_up(cleanup),
                 NodeJobAction::ConnectStarter(job_dir) => {

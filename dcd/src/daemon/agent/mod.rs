@@ -50,12 +50,14 @@ enum SchedulerLinkState {
 pub enum InheritedStarter {
     /// No starter is running; an earlier one saved these attempt-end reports.
     Absent(Vec<FromStarter>),
-    /// No starter has run in the directory, or the scheduler has closed the last one.
+    /// No starter has run in the directory, or the last one was closed.
     Unused,
     Alive {
         number: Option<u64>,
         /// A client command was attached to the job's standard streams.
         had_reader: bool,
+        /// The earlier dcd has closed the starter.
+        was_closed: bool,
         /// The attempts that the earlier dcd has known.
         attempts: Option<Vec<dc_model::cluster::node::HeldAttempt>>,
     },
@@ -113,11 +115,14 @@ impl<H: AgentHost> NodeAgent<H> {
             InheritedStarter::Unused => {
                 self.leftovers.insert(job, LeftoverJob::unused(now));
             }
-            InheritedStarter::Alive { number, had_reader, attempts } => {
+            InheritedStarter::Alive { number, had_reader, was_closed, attempts } => {
                 info!(job = %crate::data::job_label(job), "found its starter");
                 let number = number.unwrap_or_else(|| self.next_starter_number());
-                self.jobs
-                    .insert(job, NodeJob::with_running_starter(job_dir, number, had_reader, attempts, now));
+                let mut inherited = NodeJob::with_running_starter(job_dir, number, had_reader, attempts, now);
+                if was_closed {
+                    inherited.expect_exit();
+                }
+                self.jobs.insert(job, inherited);
             }
             InheritedStarter::Dead => {
                 warn!(job = %crate::data::job_label(job), "its starter is dead: killing the remaining processes");

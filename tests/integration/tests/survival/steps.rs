@@ -36,6 +36,24 @@ const LAUNCHERS: [(&str, usize); 8] = [
     (MPIRUNS[1], 4),
 ];
 
+/// Stops or kills dcsched or this node's dcd, and starts it again.
+fn restart_random_daemon(cluster: &mut TestCluster, node: usize, random: &mut TestRng) {
+    match random.below(4) {
+        0 => cluster.restart_dcsched(),
+        1 => cluster.restart_dcd(node),
+        2 => {
+            cluster.kill_dcsched();
+            cluster.start_dcsched();
+        }
+        _ => {
+            cluster.kill_dcd(node);
+            cluster.start_dcd(node);
+        }
+    }
+    // Before this line, SIGTERM would end dcd with a status of failure.
+    cluster.dcd(node).wait_for_stderr("begins");
+}
+
 #[test]
 fn restarts_of_daemons_fail_no_step() {
     let what = "steps under restarts";
@@ -55,27 +73,25 @@ fn restarts_of_daemons_fail_no_step() {
     submit(&cluster, "second", "-N 2 -n 4 -x n1", &steps(&LAUNCHERS[4..]));
     submit(&cluster, "task", "-a 0 -n 2 -x n1", &steps(&[("srun", 2)]));
 
-    let restarts = count_from_env("DC_RESTARTS", 8);
-    for _ in 0..restarts {
+    let mut restarts = 0;
+    while restarts < count_from_env("DC_RESTARTS", 8) {
         // A step is on its way when its script has just asked for it.
         let file = ["first.asked", "second.asked", "task.asked"][random.below(3) as usize];
         let asked = read(&cluster, file).len();
         until("the next step", || (read(&cluster, file).len() > asked).then_some(()));
-        std::thread::sleep(Duration::from_millis(random.below(120)));
         let node = 1 + random.below(2) as usize;
-        match random.below(4) {
-            0 => cluster.restart_dcsched(),
-            1 => cluster.restart_dcd(node),
-            2 => {
-                cluster.kill_dcsched();
-                cluster.start_dcsched();
-            }
-            _ => {
-                cluster.kill_dcd(node);
-                cluster.start_dcd(node);
-            }
+        // A further restart often comes before the node has reported what the first one has left.
+        for _ in 0..=random.below(3) {
+            std::thread::sleep(Duration::from_millis(random.below(120)));
+            restart_random_daemon(&mut cluster, node, &mut random);
+            restarts += 1;
         }
         cluster.wait_until_up(&[1, 2]);
+        // The daemons' logs are of use only soon after a fault.
+        for name in ["first", "second", "task"] {
+            let out = read(&cluster, &format!("{name}.0.out"));
+            assert!(!out.contains("is stopped"), "{name}: {out}\n{}", cluster.daemon_logs());
+        }
     }
     touch(&cluster, "stop");
     cluster.wait_for_all_jobs(3, 2 * DEADLINE);

@@ -38,6 +38,8 @@ pub enum NodeJobAction {
     Leftovers(Vec<FromStarter>),
     /// The job has a directory of which dcsched may not know.
     ReportDirectory,
+    /// Remember that the starter is closed, and then order it to exit.
+    CloseUnusedStarter,
     /// Clean up after the starter outside the loop; then call [`NodeJob::on_cleaned_up`].
     CleanUp(StarterCleanup),
     /// Connect to the starter; then call [`NodeJob::on_starter_connected`].
@@ -102,6 +104,11 @@ struct JobCloseRequest {
     is_forced: bool,
     /// Do not report the end: dcsched never knew of this starter.
     is_silent: bool,
+}
+
+impl JobCloseRequest {
+    /// The request for a starter that dcd closes by itself, or that was closed under an earlier dcd.
+    const SILENT: Self = Self { remove: false, idle_since_ns: None, is_forced: false, is_silent: true };
 }
 
 #[derive(Debug)]
@@ -170,6 +177,19 @@ impl<C: StarterChannel> NodeJob<C> {
             job.known.replace(attempts);
         }
         job
+    }
+
+    /// Takes a starter that was closed under an earlier dcd for one that is exiting, until it shows otherwise.
+    pub fn expect_exit(&mut self) {
+        self.closing = Some(JobCloseRequest::SILENT);
+    }
+
+    /// Tells dcsched the starter's attempts. From then on dcsched must also hear of the starter's end.
+    fn report_attempts(&mut self, attempts: Vec<HeldAttempt>, actions: &mut Vec<NodeJobAction>) {
+        self.closing.take_if(|closing| closing.is_silent);
+        self.is_unreported = false;
+        let running = FromNode::Running { job: self.uuid, starter: self.starter_number, attempts };
+        actions.push(NodeJobAction::SendToScheduler(running));
     }
 
     /// Creates the state of a job that has no starter, and requests its cleanup.
@@ -342,13 +362,7 @@ impl<C: StarterChannel> NodeJob<C> {
                 actions.push(NodeJobAction::Log(
                     "its starter does not answer, as when a file system hangs: the job waits".to_owned(),
                 ));
-                let running = FromNode::Running {
-                    job: self.uuid,
-                    starter: self.starter_number,
-                    attempts: self.known.list(),
-                };
-                actions.push(NodeJobAction::SendToScheduler(running));
-                self.is_unreported = false;
+                self.report_attempts(self.known.list(), actions);
                 // Not every launch may have reached the starter.
                 self.needs_resync = true;
             }

@@ -177,14 +177,8 @@ impl<C: StarterChannel> NodeJob<C> {
             (Some(_), _) => {}
             // A dcd that was then killed started this starter without a job. dcsched will repeat the orders it needs.
             (None, None) => {
-                control.send(&ToStarter::Close);
-                self.closing = Some(JobCloseRequest {
-                    remove: false,
-                    idle_since_ns: None,
-                    is_forced: true,
-                    is_silent: true,
-                });
-                return;
+                self.closing.get_or_insert(JobCloseRequest::SILENT).is_forced = true;
+                return actions.push(NodeJobAction::CloseUnusedStarter);
             }
         }
         self.terms.iter().for_each(|terms| control.send(&ToStarter::LeaseTerms(*terms)));
@@ -199,11 +193,9 @@ impl<C: StarterChannel> NodeJob<C> {
         });
         self.known.replace(held.clone());
         if self.is_unreported {
-            let running =
-                FromNode::Running { job: self.uuid, starter: self.starter_number, attempts: held.collect() };
-            actions.push(NodeJobAction::SendToScheduler(running));
+            self.report_attempts(held.collect(), actions);
         }
-        self.is_unreported = false;
+        let NodeJobState::Serving { control } = &mut self.state else { return };
         for order in pending.orders.drain(..) {
             self.known.on_order(&order);
             control.send(&order);
