@@ -8,7 +8,7 @@ use crate::random_jobs::{SimJob, job_index};
 use crate::violation::{ClusterViolation, SimAttemptKey};
 use crate::work::{SimJobKind, SimSubmitCommand};
 use dc_model::cluster::ClusterRecord;
-use dc_model::{Attempt, CpuSet, GiveUp, JobId, NodeId, Record, SubtaskId, Tick};
+use dc_model::{Attempt, CpuBind, CpuSet, GiveUp, JobId, NodeId, Record, SubtaskId, Tick};
 use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Default, Debug)]
@@ -201,7 +201,8 @@ impl InvariantChecker {
         let (a, b) = (&self.attempts[&key], &self.attempts[&other]);
         // The subtasks of a gang's rank are one process.
         let is_same = key.0 == other.0 && jobs[key.0].work.kind == SimJobKind::Gang && a.cpus == b.cpus;
-        (a.node == b.node && a.cpus.intersects(&b.cpus) && !is_same)
+        let may_share = key.0 == other.0 && jobs[key.0].work.bind() != CpuBind::Core;
+        (a.node == b.node && a.cpus.intersects(&b.cpus) && !is_same && !may_share)
             .then_some(ClusterViolation::Overbooked(key, other))
     }
 

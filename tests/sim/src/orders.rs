@@ -55,7 +55,7 @@ impl ClusterSimulation {
         placement: &RankPlacement,
     ) -> AttemptLaunch {
         let (job, subtask, attempt) = key;
-        let cpus = &placement.cpus;
+        let cpus = &placement.cpus.union(&placement.allowed_cpus);
         let mut mem_bytes = 0;
         if let Some((world, checker)) = self.observe() {
             moves::check_launch(&world, checker, key, node);
@@ -82,14 +82,15 @@ impl ClusterSimulation {
         }
         self.maybe_crash_soon(self.node_indices[&node]);
         let need = self.jobs[job].work.needs[subtask.index()];
+        let allowed_cpus = placement.allowed_cpus.clone();
         AttemptLaunch {
             subtask,
             attempt,
             rank,
-            cpus: cpus.clone(),
+            cpus: placement.cpus.clone(),
             cores: need.cores,
             numa: None,
-            resources: LaunchResources { mem_bytes, ..LaunchResources::default() },
+            resources: LaunchResources { mem_bytes, allowed_cpus, ..LaunchResources::default() },
             cells: need.cells,
             block: None,
             args: Vec::new(),

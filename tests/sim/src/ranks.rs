@@ -50,7 +50,7 @@ pub fn known_attempt(launch: &AttemptLaunch, phase: StarterAttemptPhase) -> Star
         subtask,
         attempt,
         rank,
-        cpus: launch.cpus.clone(),
+        cpus: launch.usable_cpus(),
         devices: Vec::new(),
         phase,
         from: None,

@@ -3,7 +3,7 @@
 use dc_job::job::{JobSpec, SubtaskNeed};
 use dc_model::codec::{ByteReader, ByteWriter};
 use dc_model::job::{Array, MergeTarget};
-use dc_model::{MpiFamily, RankDistribution, RestartCauseSet};
+use dc_model::{CpuBind, MpiFamily, RankDistribution, RestartCauseSet};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum SimJobKind {
@@ -97,12 +97,26 @@ impl SimWorkload {
         Some(Self { kind, launcher, ranks, ranks_min, needs, retry_mem_permille, has_merge })
     }
 
+    /// How the ranks are bound. The cost of the first subtask decides, which is random.
+    pub fn bind(&self) -> CpuBind {
+        if self.kind.is_script() || self.launcher == SimSubmitCommand::Gather {
+            return CpuBind::Core;
+        }
+        match self.needs[0].cells % 8 {
+            1 => CpuBind::Numa,
+            2 => CpuBind::Socket,
+            3 => CpuBind::None,
+            _ => CpuBind::Core,
+        }
+    }
+
     pub fn spec(&self) -> JobSpec {
         let mut spec = JobSpec::with_defaults(self.needs.clone(), self.ranks);
         spec.topology.cores.clear();
         spec.topology.numa.clear();
         spec.releases_cores = true;
         let options = &mut spec.options;
+        options.bind = Some(self.bind());
         options.failure.restarts = 20;
         options.failure.growth.mem_permille = self.retry_mem_permille;
         if self.has_merge {

@@ -126,7 +126,7 @@ pub struct HeldAttempt {
     pub subtask: SubtaskId,
     pub attempt: Attempt,
     pub rank: Rank,
-    /// The attempt's CPUs; empty if unbound.
+    /// The CPUs on which the attempt may run; empty if nothing restricts it.
     pub cpus: CpuSet,
     pub devices: Vec<GresDevice>,
     /// Whether the attempt has ended; its report follows.

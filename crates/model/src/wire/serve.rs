@@ -50,7 +50,7 @@ pub struct StarterAttempt {
     pub subtask: SubtaskId,
     pub attempt: Attempt,
     pub rank: Rank,
-    /// The CPUs that the attempt is bound to; empty if unbound.
+    /// The CPUs on which the attempt may run; empty if nothing restricts it.
     pub cpus: CpuSet,
     pub devices: Vec<GresDevice>,
     pub phase: StarterAttemptPhase,

@@ -76,6 +76,14 @@ pub struct AttemptLaunch {
     pub predecessor: Option<(SubtaskId, Attempt)>,
 }
 
+impl AttemptLaunch {
+    /// The CPUs on which the attempt may run, whether or not it is bound; empty if nothing restricts it.
+    #[must_use]
+    pub fn usable_cpus(&self) -> CpuSet {
+        self.cpus.union(&self.resources.allowed_cpus)
+    }
+}
+
 /// A gang to be launched: all of its ranks, or none.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct GangLaunch {

@@ -115,7 +115,7 @@ pub(crate) fn attempt_summary(
         subtask: launch.subtask,
         attempt: launch.attempt,
         rank: launch.rank,
-        cpus: launch.cpus.clone(),
+        cpus: launch.usable_cpus(),
         devices: launch.resources.devices.clone(),
         phase,
         from,

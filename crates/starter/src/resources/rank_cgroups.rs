@@ -49,7 +49,7 @@ impl RankConfinement {
             ScriptCgroup::new(ScriptMemory { script: *script, task_key, bytes }, dir)
         });
         RankCgroupLimits {
-            cpus: launch.cpus.union(&launch.resources.allowed_cpus),
+            cpus: launch.usable_cpus(),
             mem_bytes: bytes,
             processes: self.task_processes,
             denied_devices: denied.map(|(file, _)| file).collect(),

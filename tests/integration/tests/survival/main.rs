@@ -2,6 +2,7 @@
 //! ledger that the jobs write themselves, on hosts in namespaces.
 
 mod audit;
+mod bindings;
 mod faults;
 mod outage;
 mod reboot;

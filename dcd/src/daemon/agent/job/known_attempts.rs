@@ -45,7 +45,7 @@ impl KnownAttempts {
 
     fn on_launch(&mut self, launch: &AttemptLaunch) {
         let AttemptLaunch { subtask, attempt, rank, .. } = *launch;
-        let cpus = launch.cpus.clone();
+        let cpus = launch.usable_cpus();
         let devices = launch.resources.devices.clone();
         self.held.insert(
             (subtask, attempt),

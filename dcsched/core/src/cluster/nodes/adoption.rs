@@ -1,14 +1,91 @@
 //! Attempts that have outlived the scheduler's restart get their cores and memory again.
+//!
+//! A node reports the CPUs on which each attempt may run. With a binding to sockets or NUMA domains, or with none, those
+//! are shared by several ranks, so the cores that count as each rank's own are dealt out again.
 
 use super::reconcile::SIGKILL;
 use crate::cluster::request::Request;
 use crate::cluster::scheduling::placement;
 use crate::cluster::{ClusterAction, JobId, NodeId, Tables};
-use dc_job::job::JobEvent;
+use dc_job::core_pool::units_of_cpus;
+use dc_job::job::{JobEvent, JobSpec};
+use dc_job::node_pool::NodeCorePool;
 use dc_model::cluster::node::HeldAttempt;
-use dc_model::{JobUuid, Tick};
+use dc_model::{CpuBind, JobUuid, Rank, Tick};
+use std::collections::{BTreeMap, BTreeSet};
 
-/// Gives cores again to attempts that have run on a node since before the scheduler's restart.
+/// The cores of one node share, and which of them each of its ranks has.
+struct ShareCores<'a> {
+    pool: &'a NodeCorePool,
+    spec: &'a JobSpec,
+    /// The number of ranks that have each core of the share.
+    ranks_of_core: BTreeMap<u32, u32>,
+    cores_of_rank: BTreeMap<Rank, Vec<u32>>,
+}
+
+impl<'a> ShareCores<'a> {
+    fn new(pool: &'a NodeCorePool, spec: &'a JobSpec) -> Self {
+        Self { pool, spec, ranks_of_core: BTreeMap::new(), cores_of_rank: BTreeMap::new() }
+    }
+
+    /// Adds the free cores on which an attempt may run.
+    fn add_reachable(&mut self, held: &HeldAttempt) {
+        for core in self.pool.cores_with_cpus(&held.cpus) {
+            if self.pool.are_free(&[core]) {
+                self.ranks_of_core.entry(core).or_default();
+            }
+        }
+    }
+
+    /// Adds the cores of an attempt that is bound to its own ones. Returns them, unless another job has one.
+    fn take_exact(&mut self, held: &HeldAttempt) -> Option<Vec<u32>> {
+        let cores = self.pool.cores_with_cpus(&held.cpus);
+        if cores.is_empty() || !self.pool.are_free(&cores) {
+            return None;
+        }
+        self.add_reachable(held);
+        Some(cores)
+    }
+
+    /// Deals an attempt as many cores as it needs. All attempts of a rank get the same ones. Returns them, unless no
+    /// core is free.
+    fn take_needed(&mut self, held: &HeldAttempt) -> Option<Vec<u32>> {
+        if let Some(cores) = self.cores_of_rank.get(&held.rank) {
+            return Some(cores.clone());
+        }
+        let wanted = match self.spec.needs.get(held.subtask.index()) {
+            Some(need) => need.cores.max(1),
+            None => 1,
+        };
+        // The starters of 0.4.0 name no CPUs for an unbound attempt.
+        let mut cores = if held.cpus.is_empty() {
+            self.pool.pick_free_cores(self.pool.free_count())
+        } else {
+            self.pool.cores_with_cpus(&held.cpus)
+        };
+        cores.retain(|core| self.pool.are_free(&[*core]));
+        // Other ranks may have been dealt this one's cores, and then theirs are left.
+        let reachable: BTreeSet<u32> = cores.iter().copied().collect();
+        cores.extend(self.ranks_of_core.keys().filter(|core| !reachable.contains(core)));
+        cores.sort_by_key(|core| self.ranks_of_core.get(core).copied().unwrap_or(0));
+        cores.truncate(wanted as usize);
+        if cores.is_empty() {
+            return None;
+        }
+        cores.sort_unstable();
+        for core in &cores {
+            *self.ranks_of_core.entry(*core).or_default() += 1;
+        }
+        self.cores_of_rank.insert(held.rank, cores.clone());
+        Some(cores)
+    }
+
+    fn into_cores(self) -> Vec<u32> {
+        self.ranks_of_core.into_keys().collect()
+    }
+}
+
+/// Gives cores again to attempts that have run on a node since before the scheduler's restart. They get one node share.
 pub(super) fn adopt_attempts(
     tables: &mut Tables,
     now: Tick,
@@ -22,80 +99,97 @@ pub(super) fn adopt_attempts(
     if held.is_empty() {
         return requests;
     }
-    // Bound attempts have fixed cores; the others take what is left.
-    held.sort_by_key(|held| held.cpus.is_empty());
-    let mut all: Vec<u32> = Vec::new();
-    let mut adopted: Vec<(HeldAttempt, Vec<u32>)> = Vec::new();
-    let mut memory_bytes: u64 = 0;
-    for held in held {
-        let HeldAttempt { subtask, attempt, .. } = held;
-        let Some((cores, mem_bytes)) = resources_of_attempt(tables, id, node, &held, &all) else {
-            out.push(ClusterAction::Stop { node, job: uuid, subtask, attempt, signal: SIGKILL });
-            continue;
-        };
-        let new: Vec<u32> = cores.iter().copied().filter(|core| !all.contains(core)).collect();
-        all.extend(new);
-        memory_bytes = memory_bytes.saturating_add(mem_bytes);
-        adopted.push((held, cores));
+    // Attempts with the least choice of cores come first.
+    held.sort_by_key(|held| (held.cpus.is_empty(), held.cpus.len()));
+    let Adoption { cores, memory_bytes, attempts } = plan_adoption(tables, id, node, &held);
+    let mut adopted = Vec::new();
+    for (at, held) in held.into_iter().enumerate() {
+        match attempts.get(&at) {
+            Some(units) => adopted.push((held, units)),
+            None => {
+                let HeldAttempt { subtask, attempt, .. } = held;
+                out.push(ClusterAction::Stop { node, job: uuid, subtask, attempt, signal: SIGKILL });
+            }
+        }
     }
-    all.sort_unstable();
-    if !adopted.is_empty() {
-        requests.push(Request::RecordJobStart(id));
+    if adopted.is_empty() {
+        return requests;
     }
+    requests.push(Request::RecordJobStart(id));
     if (tables.jobs().job_with_gres(id).is_some() || tables.jobs().step_shares_devices(id))
         && let Some(pool) = tables.core_pool_for_job_mut(id, node)
     {
         let devices = adopted.iter().flat_map(|(held, _)| held.devices.clone()).collect();
-        pool.device_pool.assign_with_cores(&all, devices);
+        pool.device_pool.assign_with_cores(&cores, devices);
     }
     let events = |node_share: u32| {
         let mut events = vec![JobEvent::NodeWithdrawn { node: node.0, is_withdrawn: true }];
-        for (held, cores) in &adopted {
+        for (held, units) in &adopted {
             let HeldAttempt { subtask, attempt, rank, .. } = *held;
-            let indices = cores.iter().filter_map(|core| all.binary_search(core).ok());
-            let cores = indices.map(|index| index as u32).collect();
-            events.push(JobEvent::Adopted { subtask, attempt, rank, node_share, cores });
+            events.push(JobEvent::Adopted { subtask, attempt, rank, node_share, cores: units.to_vec() });
         }
         events
     };
-    requests.extend(placement::add_node_share(tables, now, id, node, &all, memory_bytes, events));
+    requests.extend(placement::add_node_share(tables, now, id, node, &cores, memory_bytes, events));
     requests.push(Request::RecordSuccessfulStart(id));
     requests
 }
 
-/// The cores and the memory in bytes of a running attempt; `None` if its cores are not free. Other attempts of its job
-/// have the cores in `taken`.
-fn resources_of_attempt(
-    tables: &Tables,
-    id: JobId,
-    node: NodeId,
-    held: &HeldAttempt,
-    taken: &[u32],
-) -> Option<(Vec<u32>, u64)> {
-    let live = tables.jobs.live(id)?;
-    let pool = tables.allocations().core_pool_for_job(id, node)?;
-    let mut wanted = 1;
-    let mut mem_bytes = 0;
-    if let Some(job) = &live.job
-        && let Some(need) = job.spec().needs.get(held.subtask.index())
-    {
-        wanted = need.cores.max(1) as usize;
-        mem_bytes = need.mem_bytes;
+/// A node share for attempts that run already.
+#[derive(Default)]
+struct Adoption {
+    /// The node's cores, ascending.
+    cores: Vec<u32>,
+    memory_bytes: u64,
+    /// The cores or hardware threads of the share for each attempt that gets any, by its position in the node's list.
+    attempts: BTreeMap<usize, Vec<u32>>,
+}
+
+fn plan_adoption(tables: &Tables, id: JobId, node: NodeId, all: &[HeldAttempt]) -> Adoption {
+    let mut adoption = Adoption::default();
+    let Some(job) = tables.jobs().decoded_job(id) else { return adoption };
+    let Some(pool) = tables.allocations().core_pool_for_job(id, node) else { return adoption };
+    let spec = job.spec();
+    // A script with a shape is bound to all its cores on the node, and its job needs only one.
+    let is_script = tables.allocations.has_own(id);
+    let has_share_per_rank = !spec.is_gang() && tables.jobs().job_with_gres(id).is_some();
+    let is_by_thread = matches!(spec.bind(), CpuBind::Thread | CpuBind::Fixed(_));
+    let is_exact = !is_script && (is_by_thread || *spec.bind() == CpuBind::Core);
+
+    let mut share = ShareCores::new(pool, spec);
+    if !is_exact && !is_script && !has_share_per_rank {
+        // No other job may get a core on which one of these ranks may run.
+        all.iter().for_each(|held| share.add_reachable(held));
     }
-    let mut cores;
-    if held.cpus.is_empty() {
-        cores = pool.pick_free_cores(pool.free_count());
-        cores.retain(|core| !taken.contains(core));
-        cores.truncate(wanted);
-    } else {
-        cores = pool.cores_with_cpus(&held.cpus);
-        // A script with a shape is bound to all its cores on the node, and its job needs only one.
-        if tables.allocations.has_own(id) {
-            cores.truncate(wanted);
+    let mut node_cores = Vec::new();
+    for (at, held) in all.iter().enumerate() {
+        let cores = if is_exact { share.take_exact(held) } else { share.take_needed(held) };
+        let Some(cores) = cores else { continue };
+        node_cores.push((at, cores));
+        if let Some(need) = spec.needs.get(held.subtask.index()) {
+            adoption.memory_bytes = adoption.memory_bytes.saturating_add(need.mem_bytes);
         }
     }
-    if cores.is_empty() || !pool.are_free(&cores) {
-        return None;
+    adoption.cores = share.into_cores();
+
+    let topology = pool.sub_topology(&adoption.cores);
+    for (at, cores) in node_cores {
+        let units = match &topology {
+            Some(topology) if is_exact && is_by_thread => units_of_cpus(topology, &all[at].cpus),
+            _ => positions_in(&adoption.cores, &cores),
+        };
+        adoption.attempts.insert(at, units);
     }
-    Some((cores, mem_bytes))
+    adoption
+}
+
+/// The positions of `cores` in the ascending list `all`.
+fn positions_in(all: &[u32], cores: &[u32]) -> Vec<u32> {
+    let mut positions = Vec::new();
+    for core in cores {
+        if let Ok(position) = all.binary_search(core) {
+            positions.push(position as u32);
+        }
+    }
+    positions
 }

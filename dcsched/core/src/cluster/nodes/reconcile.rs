@@ -12,7 +12,7 @@ use crate::cluster::{Cluster, ClusterAction, JobId, NodeId, Tables};
 use dc_job::job::JobEvent;
 use dc_model::cluster::node::HeldAttempt;
 use dc_model::wire::FileFootprint;
-use dc_model::{Attempt, GiveUp, JobUuid, Outcome, SubtaskId, Tick};
+use dc_model::{Attempt, CpuBind, CpuSet, GiveUp, JobUuid, Outcome, SubtaskId, Tick};
 use std::collections::BTreeSet;
 
 pub(super) const SIGKILL: u8 = 9;
@@ -196,7 +196,8 @@ fn sort_listed_attempts(
         listed.known.insert(subtask);
         if held.ended {
             listed.outstanding.insert((subtask, attempt));
-            listed.ran.push(JobEvent::RanWhileDown { subtask, attempt, rank, cpus: held.cpus, node: node.0 });
+            let cpus = if *job.spec().bind() == CpuBind::None { CpuSet::new() } else { held.cpus };
+            listed.ran.push(JobEvent::RanWhileDown { subtask, attempt, rank, cpus, node: node.0 });
         } else if !is_here {
             listed.adoptable.push(held);
         } else if let Some(signals) = stop_signals
