@@ -153,13 +153,7 @@ impl WorkerSupervisor {
                         self.worker = Some(self.start_worker(input, output)?)
                     }
                     Some((ADD_SUPERVISOR_COMMAND, [connection])) => self.start_extra_supervisor(connection),
-                    Some((KILL_WORKER_COMMAND, _)) => {
-                        for pid in
-                            self.worker.into_iter().flat_map(|pid| [vec![pid], descendants(pid)].concat())
-                        {
-                            let _ = signal_process(pid, Signal::SIGKILL as u8);
-                        }
-                    }
+                    Some((KILL_WORKER_COMMAND, _)) => self.worker.into_iter().for_each(kill_with_descendants),
                     other => return Ok(matches!(other, Some((RELEASE_RANK_COMMAND, _)))),
                 }
             }
@@ -216,8 +210,16 @@ impl WorkerSupervisor {
 
     fn kill_worker(&mut self) {
         if let Some(pid) = self.worker.take() {
-            let _ = signal_process(pid, Signal::SIGKILL as u8).and_then(|()| reap_blocking(pid));
+            kill_with_descendants(pid);
+            let _ = reap_blocking(pid);
         }
+    }
+}
+
+/// Kills a worker and its descendants, which would otherwise work on an item beside the worker's successor.
+fn kill_with_descendants(worker: Pid) {
+    for pid in [vec![worker], descendants(worker)].concat() {
+        let _ = signal_process(pid, Signal::SIGKILL as u8);
     }
 }
 
