@@ -5,7 +5,8 @@ use dc_integration::{ClusterSpec, DEADLINE, TestCluster, until};
 use std::fs;
 
 /// The options of dcrun, and the number of ranks. `--mpi=torch` starts them together, like those of an MPI job.
-const DCRUNS: [(&str, usize); 18] = [
+const DCRUNS: [(&str, usize); 19] = [
+    ("--bind map_cpu:300,309", 2),
     ("--bind none", 3),
     ("--bind core", 2),
     ("--bind none -c 2", 2),
