@@ -2,6 +2,7 @@
 //! script is a placeholder that only waits. docs/design/cluster-states.md has the table.
 
 use crate::cluster::{Allocations, JobId, JobKind, Jobs, Tables};
+use dc_job::job::JobPhase;
 use dc_model::{Outcome, SubtaskId};
 
 /// Notes how the command of an interactive job has failed. Its placeholder can only end with status 1.
@@ -54,6 +55,20 @@ impl Allocations<'_> {
     /// job's steps run on.
     pub(crate) fn is_moving_placeholder(self, id: JobId) -> bool {
         self.has_lost_placeholder(id) && self.can_move_placeholder(id)
+    }
+
+    /// Whether an interactive job has started, and its placeholder script is about to be launched again. That happens
+    /// when a restart of the scheduler has lost the launch, as during a prolog.
+    pub(super) fn awaits_placeholder(self, id: JobId) -> bool {
+        let jobs = self.tables.jobs();
+        let Some(view) = jobs.get(id) else { return false };
+        let has_started =
+            matches!(self.tables.durable.allocations.get(&id), Some(held) if held.started_at.is_some());
+        view.kind() == JobKind::Interactive
+            && view.phase() == JobPhase::Running
+            && has_started
+            && !jobs.is_waiting_for_nodes(id)
+            && jobs.placement_of(id, None).is_none()
     }
 
     /// Whether an interactive job's latest launch only moved its placeholder script to another node, and so is not the

@@ -124,7 +124,7 @@ impl Allocations<'_> {
     }
 
     /// Whether a script or task, or one of its nodes, has not been reported since the scheduler's restart, or its
-    /// placeholder is moving. Its steps cannot be judged until then.
+    /// placeholder is to be launched again. Its steps cannot be judged until then.
     #[must_use]
     pub fn is_script_unreported(self, script: JobId, task: Option<u32>) -> bool {
         if let Some(allocation) = self.of_run(RunId::new(script, task))
@@ -139,7 +139,7 @@ impl Allocations<'_> {
         {
             return true;
         }
-        self.is_moving_placeholder(script)
+        self.is_moving_placeholder(script) || self.awaits_placeholder(script)
     }
 
     /// The copy of its script's cores that a step uses; `None` if the job uses the pools of its allocation.

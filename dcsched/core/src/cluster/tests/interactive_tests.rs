@@ -79,6 +79,19 @@ fn time_limit_survives_removal_of_equal_client_deadline() {
 }
 
 #[test]
+fn steps_wait_while_a_lost_launch_of_the_placeholder_is_repeated() {
+    let mut world = TestCluster::with_nodes(1);
+    let job = world.salloc(script_request(1));
+    let mut world = TestCluster::from_journal(world.records, 5 * SECOND);
+    world.set_subscribers(job, 1);
+    let node = world.register("n1", 1, 1);
+    world.step(ClusterEvent::ListingComplete { node });
+    assert!(world.launched.is_empty() && world.cluster.allocations().is_script_unreported(job, None));
+    world.sync();
+    assert!(!world.launched.is_empty() && !world.cluster.allocations().is_script_unreported(job, None));
+}
+
+#[test]
 fn no_kill_job_continues_on_remaining_nodes() {
     let mut request = ResourceRequest { no_kill: true, ..script_request(3) };
     std::sync::Arc::make_mut(request.own_allocation.as_mut().unwrap()).time_limit_ns = None;
