@@ -21,6 +21,8 @@ const RECONNECT_DELAY_MAX: Duration = Duration::from_secs(5);
 const OUTAGE_REPORT_DELAY: Duration = Duration::from_secs(2);
 /// With several schedulers, the leader is pinged after this time without a message.
 const PING_AFTER_SILENCE: Duration = Duration::from_secs(1);
+/// The signals that are sent again if their answer is lost. Twice does the same as once.
+const REPEATABLE_SIGNALS: [i32; 3] = [nix::libc::SIGKILL, nix::libc::SIGSTOP, nix::libc::SIGCONT];
 
 #[derive(Debug)]
 struct SubscriptionOutage {
@@ -142,7 +144,7 @@ impl ReconnectingLink {
         }
         for (_, order) in std::mem::take(&mut self.unanswered).into_iter().rev() {
             match order {
-                FromClient::Signal { signal, .. } if i32::from(signal) != nix::libc::SIGKILL => {
+                FromClient::Signal { signal, .. } if !REPEATABLE_SIGNALS.contains(&signal.into()) => {
                     let text = format!(
                         "the scheduler was lost: it is unknown whether the ranks got signal {signal}"
                     );

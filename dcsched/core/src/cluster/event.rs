@@ -169,6 +169,8 @@ pub enum ClusterEvent {
         request: ClientRequestId,
         job: Box<JobSubmission>,
     },
+    /// A node that registers has this job or task, which a user's SIGSTOP has stopped, as after Ctrl-Z.
+    FoundStopped(super::Target),
     /// The number of clients subscribed to a job has changed.
     SubscriberCount {
         job: JobId,

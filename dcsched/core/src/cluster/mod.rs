@@ -237,6 +237,9 @@ impl Cluster {
                 self.on_node_refused_job(now, node, job, why, out)
             }
             ClusterEvent::Submit { request, job } => self.on_submit(now, request, *job, out),
+            ClusterEvent::FoundStopped(target) => {
+                deadlines::wait_for_stopped_clients(&mut self.tables, target)
+            }
             ClusterEvent::SubscriberCount { job, count } => {
                 if count > 0 {
                     stop_notes::on_step_subscribed(&mut self.tables, job, out);

@@ -123,7 +123,7 @@ impl Daemon {
             {
                 self.links.stop_signals.on_sent(job, Some((running.subtask, running.attempt)), signal);
             }
-            self.queue_for_starter(node, view.uuid(), &message);
+            self.links.send_signal(&mut self.connections, &self.core, job, Some(node), &message);
             format!(
                 "signal {signal} is sent to subtask {shown} of job {job} on {}",
                 node_name(&self.core, node)
@@ -134,7 +134,7 @@ impl Daemon {
             {
                 self.links.stop_signals.on_sent(job, None, signal);
             }
-            match self.links.queue_for_job_starters(&mut self.connections, &self.core, job, &message) {
+            match self.links.send_signal(&mut self.connections, &self.core, job, None, &message) {
                 0 => format!("signal {signal} reaches no process: job {job} does not run"),
                 nodes => format!(
                     "signal {signal} is sent to job {job} on {}",

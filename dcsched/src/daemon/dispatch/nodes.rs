@@ -12,7 +12,7 @@ use dc_model::cluster::{RankProgress, ToClient, ToNode};
 use dc_model::wire::{FromStarter, ToStarter};
 use dc_model::{JobUuid, StopReason};
 use dc_sys::files::escaped;
-use dcsched_core::cluster::{ClusterEvent, ControlEvent, DuplicateNode, JobId, NodeId};
+use dcsched_core::cluster::{ClusterEvent, ControlEvent, DuplicateNode, JobId, NodeId, Target};
 use tracing::{info, warn};
 
 const REBOOT_FAILURE_CHARS_MAX: usize = 200;
@@ -59,7 +59,7 @@ impl Daemon {
             }
             FromNode::InventoryComplete => {
                 self.step_core(ClusterEvent::ListingComplete { node })?;
-                self.links.resend_stop_signals(&mut self.connections, &self.core, node);
+                self.links.resend_signals(&mut self.connections, &self.core, node);
             }
             FromNode::ListJobs { number } => {
                 let is_complete =
@@ -241,6 +241,8 @@ impl Daemon {
                     && matches!(self.core.jobs().get(id), Some(view) if view.status().is_none())
                 {
                     self.links.stop_signals.on_reported_stop(id, only);
+                    let subtask = only.map(|(subtask, _)| subtask);
+                    self.step_core(ClusterEvent::FoundStopped(Target { job: id, subtask }))?;
                 }
             }
             FromStarter::Silences(_) | FromStarter::Stacks { .. } => {

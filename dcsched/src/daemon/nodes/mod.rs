@@ -9,6 +9,7 @@ pub(super) mod hook_variables;
 pub(super) mod journal_position;
 mod large_fences;
 pub(super) mod launch;
+mod missed_signals;
 mod node_lists;
 pub(super) mod notices;
 pub(super) mod preemption;
@@ -26,6 +27,7 @@ use dc_model::wire::EnforcedLimits;
 use dc_sys::files::escaped;
 use dcsched_core::cluster::{Cluster, ClusterEvent, JobId, NodeId};
 use fences::MpiFences;
+use missed_signals::MissedSignals;
 use node_lists::SentNodeLists;
 use self_drain::MissingHardware;
 use std::collections::{BTreeMap, BTreeSet};
@@ -89,6 +91,7 @@ pub struct NodeLinks {
     /// Nodes on which a job's starter was not launched, because their version lacks the named option.
     outdated_nodes: Vec<(NodeId, JobUuid, &'static str)>,
     pub stop_signals: StopSignals,
+    missed_signals: MissedSignals,
 }
 
 /// A node's name, or its number if it has been forgotten.

@@ -6,6 +6,7 @@ mod bindings;
 mod faults;
 mod outage;
 mod reboot;
+mod signals;
 mod site;
 mod steps;
 mod upgrade;

@@ -65,6 +65,26 @@ pub(crate) fn on_subscriber_count(tables: &mut Tables, now: Tick, id: JobId, cou
     });
 }
 
+/// Keeps the jobs whose clients may have been stopped with this job or task, if this scheduler has never seen those
+/// clients. They connect only when they are continued.
+pub(crate) fn wait_for_stopped_clients(tables: &mut Tables, stopped: Target) {
+    // The clients of a script's steps are processes of the script.
+    let mut jobs = tables.allocations().jobs_inside(stopped);
+    if stopped.subtask.is_none() {
+        // Ctrl-Z stops a job and its client. An srun with an allocation of its own is also the client of that.
+        jobs.push(stopped.job);
+        let allocation = tables.jobs().allocation_of(stopped.job);
+        jobs.extend(allocation.filter(|outer| tables.jobs().is_client_absent(*outer)));
+    }
+    for job in jobs {
+        tables.update_job_deadline(job, |live| {
+            if !live.had_subscriber {
+                live.orphan_deadline = None;
+            }
+        });
+    }
+}
+
 /// Stops a job at its time limit. While its run time is uncertain, the limit is checked again later.
 pub(crate) fn on_time_limit_deadline(
     tables: &mut Tables,
