@@ -249,7 +249,11 @@ impl Cluster {
                 self.perform(now, request, out);
             }
             ClusterEvent::Stop { job, reason } => {
-                self.perform(now, [Request::RevokeGrace(Target::whole(job))], out);
+                // The srun or dcrun of a step passes on the SIGTERM of its script's preemption.
+                let is_step = matches!(self.tables.jobs().allocation_of(job), Some(script) if script != job);
+                if !is_step || reason != STOPPED_BY_SIGTERM {
+                    self.perform(now, [Request::RevokeGrace(Target::whole(job))], out);
+                }
                 self.stop_job(now, job, reason, String::new(), out);
             }
             ClusterEvent::Cancel { jobs } => {

@@ -73,6 +73,29 @@ fn cancel_and_time_limit_cut_a_preemptions_grace_short() {
 }
 
 #[test]
+fn the_steps_of_a_preempted_script_have_the_grace_of_its_queue() {
+    let mut one_host = cluster("grace_max = \"1s\"");
+    add_node(&mut one_host, "n2");
+    let queues =
+        "[[queues]]\nname = 'main'\npreempt_grace = '1h'\n[[queues]]\nname = 'urgent'\npreempts = ['main']\n";
+    fs::write(one_host.path("dc.toml"), read(&one_host, "dc.toml") + queues).unwrap();
+    run_ok(&one_host, "dcctl", "reload");
+    // The save takes longer than `grace_max`.
+    let task = "trap 'sleep 3; echo saved >>saves; exit' TERM; echo $$ >>began; while :; do sleep 0.05; done";
+    fs::write(one_host.path("task"), task).unwrap();
+    let dcrun = built_path("dcrun").display().to_string();
+    for options in ["", "-a 1"] {
+        for launcher in ["srun", &dcrun] {
+            submit(&one_host, &format!("--no-requeue {options}"), &format!("{launcher} sh task; true"));
+        }
+    }
+    wait_for_pid(&one_host, "began", 4);
+    let urgent = submit(&one_host, "-p urgent -n 4", "true");
+    assert_eq!(wait_for_job_end(&one_host, &urgent), "completed|0");
+    assert_eq!(read(&one_host, "saves"), "saved\n".repeat(4));
+}
+
+#[test]
 fn script_that_left_a_monitor_loop_is_not_repeated_after_a_power_cut() {
     let mut one_host = cluster("grace_max = \"1h\"");
     one_host.env.push(("DC_GRACE", "3600".into()));
