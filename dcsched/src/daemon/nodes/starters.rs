@@ -205,14 +205,11 @@ impl NodeLinks {
             && let Some(decoded) = view.job()
         {
             let unreported = core.nodes().unreported_nodes();
-            nodes.extend(
-                decoded
-                    .durable()
-                    .nodes
-                    .iter()
-                    .map(|node| NodeId(*node))
-                    .filter(|node| unreported.contains(node)),
-            );
+            for &node in &decoded.durable().nodes {
+                if unreported.contains(&NodeId(node)) {
+                    nodes.insert(NodeId(node));
+                }
+            }
         }
         if let Some(node) = only_on {
             nodes = [node].into();
