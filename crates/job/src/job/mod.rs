@@ -21,7 +21,7 @@ pub use control::rules::JobRules;
 pub use event::{GangMember, JobAction, JobEvent};
 pub use gang::assignment::assign_to_ranks;
 pub use gang::preview::plan_gang;
-pub use gang::{fitting_gang_ranks, min_gang_shape, plan_gang_members};
+pub use gang::{fitting_gang_ranks, gang_shape_with_ranks, min_gang_shape, plan_gang_members};
 pub use recovery::restart::is_retryable;
 pub use runtime::running::RunningAttempt;
 pub use scheduling::dynamic::{may_stop_blocks, next_block_check};

@@ -180,6 +180,19 @@ impl JobSpec {
         self.options.bind.as_ref().unwrap_or(&CpuBind::Core)
     }
 
+    /// The entries of `map_cpu` or `mask_cpu` that ranks use. Rank r has entry r modulo their number.
+    #[must_use]
+    pub fn cpu_map(&self) -> Option<&[dc_model::CpuSet]> {
+        let CpuBind::Fixed(entries) = self.bind() else { return None };
+        Some(&entries[..entries.len().min(self.options.ranks.max(1) as usize)])
+    }
+
+    /// Whether rank i runs subtask i. Otherwise a subtask takes any free rank.
+    #[must_use]
+    pub fn has_rank_per_subtask(&self) -> bool {
+        self.options.ranks as usize == self.needs.len() && !self.options.is_dynamic()
+    }
+
     /// Whether the job is a gang: an MPI job, whose ranks all run at once.
     #[must_use]
     pub fn is_gang(&self) -> bool {

@@ -91,7 +91,7 @@ impl SlotAllocator {
     #[must_use]
     pub fn new(spec: &JobSpec) -> Self {
         let rank_slots = RankSlots::new(spec);
-        let mut node_shares = NodeShareSet::new(spec, rank_slots.cpu_map_entries().unwrap_or(0) as usize);
+        let mut node_shares = NodeShareSet::new(spec);
         let machine = NodeShareSpec::whole_machine(&spec.topology, spec.memory_max_bytes);
         node_shares.add(&NodeShareSpec { devices: spec.devices.clone(), ..machine }, &spec.core_contention);
         Self {
@@ -194,6 +194,23 @@ impl SlotAllocator {
     #[must_use]
     pub fn free_rank_count(&self) -> u32 {
         self.rank_slots.free_count()
+    }
+
+    /// The number of free ranks of a CPU map entry; `None` if each subtask has its own rank.
+    #[must_use]
+    pub fn free_ranks_of_entry(&self, entry: u32) -> Option<u32> {
+        self.rank_slots.free_count_of_entry(entry)
+    }
+
+    /// The number of node shares in which the CPUs of a CPU map entry are free.
+    #[must_use]
+    pub fn shares_with_free_entry(&self, entry: u32) -> u32 {
+        self.node_shares.count_with_free_entry(entry)
+    }
+
+    #[must_use]
+    pub fn ranks_on_node(&self, node: u32) -> u32 {
+        self.node_shares.ranks_on_node(node)
     }
 
     /// Adds ranks until there are this many. Returns whether any were added.

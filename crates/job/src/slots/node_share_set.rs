@@ -8,7 +8,7 @@
 use super::capacity_index::FreeCapacityIndex;
 use super::layout::RankLayoutSettings;
 use super::node_share::{NodeShareSlots, NodeShareSpec};
-use crate::core_pool::{CpuBind, PlacementHint, PlacementShortage, RankDistribution, RankPlacement};
+use crate::core_pool::{PlacementHint, PlacementShortage, RankDistribution, RankPlacement};
 use crate::job::{JobSpec, SubtaskNeed};
 use dc_model::CpuSet;
 use std::collections::{BTreeMap, BTreeSet};
@@ -67,11 +67,9 @@ pub(super) struct NodeShareSet {
 }
 
 impl NodeShareSet {
-    pub fn new(spec: &JobSpec, entries: usize) -> Self {
-        let cpu_map = match spec.bind() {
-            CpuBind::Fixed(cpu_map) => cpu_map.iter().take(entries).cloned().collect(),
-            _ => Vec::new(),
-        };
+    pub fn new(spec: &JobSpec) -> Self {
+        let cpu_map = spec.cpu_map().unwrap_or_default().to_vec();
+        let entries = cpu_map.len();
         let has_memory = spec.needs.iter().any(|need| need.mem_bytes > 0);
         Self {
             settings: RankLayoutSettings::from_spec(spec),
@@ -100,6 +98,18 @@ impl NodeShareSet {
     /// The number of cores that can take another rank.
     pub fn available_cores(&self) -> u64 {
         self.available_cores
+    }
+
+    /// The number of node shares in which the CPUs of a CPU map entry are free.
+    pub fn count_with_free_entry(&self, entry: u32) -> u32 {
+        self.capacity_index.with_free_map_entry(entry as usize).count() as u32
+    }
+
+    pub fn ranks_on_node(&self, node: u32) -> u32 {
+        match self.nodes.get(&node) {
+            Some(on_node) => on_node.ranks,
+            None => 0,
+        }
     }
 
     pub fn get(&self, number: u32) -> Option<&NodeShareSlots> {

@@ -1,7 +1,6 @@
 //! Assigns rank numbers. With as many ranks as subtasks each subtask has its own; otherwise it gets the lowest free
 //! one. If the user maps ranks to CPUs, each rank is tied to an entry of that map.
 
-use crate::core_pool::CpuBind;
 use crate::job::JobSpec;
 use dc_model::SubtaskId;
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,12 +23,8 @@ pub(super) struct RankSlots {
 
 impl RankSlots {
     pub fn new(spec: &JobSpec) -> Self {
-        let is_one_per_subtask =
-            spec.options.ranks as usize == spec.needs.len() && !spec.options.is_dynamic();
-        let entries = match spec.bind() {
-            CpuBind::Fixed(entries) => entries.len().min(spec.options.ranks.max(1) as usize) as u32,
-            _ => 0,
-        };
+        let is_one_per_subtask = spec.has_rank_per_subtask();
+        let entries = spec.cpu_map().unwrap_or_default().len() as u32;
         let mut free = vec![BTreeSet::new(); entries.max(1) as usize];
         if !is_one_per_subtask {
             let classes = free.len() as u32;
@@ -76,6 +71,11 @@ impl RankSlots {
     /// The number of free ranks; all of them if each subtask has its own.
     pub fn free_count(&self) -> u32 {
         if self.is_one_per_subtask { self.count } else { self.free_count }
+    }
+
+    /// The number of free ranks of a CPU map entry; `None` if each subtask has its own rank.
+    pub fn free_count_of_entry(&self, entry: u32) -> Option<u32> {
+        if self.is_one_per_subtask { None } else { Some(self.free.get(entry as usize)?.len() as u32) }
     }
 
     /// The ranks that a subtask could take, best first: the lowest free one of each CPU map entry.

@@ -62,6 +62,11 @@ impl StartOrderQueue {
     }
 
     #[must_use]
+    pub fn len_of_class(&self, class: u32) -> usize {
+        self.classes.get(class as usize).unwrap_or(&self.all).len()
+    }
+
+    #[must_use]
     pub fn classes(&self) -> u32 {
         self.classes.len().max(1) as u32
     }

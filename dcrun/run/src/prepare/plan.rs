@@ -157,7 +157,11 @@ impl<'a> PredictionCores<'a> {
             Some(&spec).filter(|spec| spec.may_span_nodes() && request.nodes_min > 1).and_then(min_gang_shape)
         {
             let spread = GangShape { extra_ranks_per_core: spec.ranks_per_core.saturating_sub(1), ..spread };
-            ranks_max = spread.distribute_over_nodes(&cores, request).0.into_iter().map(Some).collect();
+            let (even, is_all) = spread.distribute_over_nodes(&cores, request);
+            // If small nodes cannot take an equal part, the scheduler gives the large ones more.
+            if is_all {
+                ranks_max = even.into_iter().map(Some).collect();
+            }
         }
         let part = |((number, node), ranks_max): ((u32, &NodeRow), Option<u32>)| {
             let cores = node.cores.max(1);

@@ -5,8 +5,10 @@ use dc_integration::{ClusterSpec, DEADLINE, TestCluster, until};
 use std::fs;
 
 /// The options of dcrun, and the number of ranks. `--mpi=torch` starts them together, like those of an MPI job.
-const DCRUNS: [(&str, usize); 19] = [
+const DCRUNS: [(&str, usize); 21] = [
     ("--bind map_cpu:300,309", 2),
+    ("--bind map_cpu:302,307 --gres fpga", 2),
+    ("--mpi=torch --bind map_cpu:311,304", 2),
     ("--bind none", 3),
     ("--bind core", 2),
     ("--bind none -c 2", 2),
@@ -56,7 +58,7 @@ fn used_cores(cluster: &TestCluster) -> u64 {
 fn ranks_of_every_binding_survive_a_restart_of_the_scheduler() {
     let mut spec = ClusterSpec::new(1, 1).lease_ms(60_000);
     spec.topology = "package:10 numa:2 core:8 pu:2".to_owned();
-    spec.node = "resources = 'fpga:8'\n".to_owned();
+    spec.node = "resources = 'fpga:10'\n".to_owned();
     let Some(mut cluster) = TestCluster::start("bindings under a restart", spec) else { return };
     let rank = script(&cluster, "rank", "echo >>$1.begun; until [ -e go ]; do sleep 1; done");
     let mut jobs = Vec::new();

@@ -130,6 +130,18 @@ pub fn min_gang_shape(spec: &JobSpec) -> Option<GangShape> {
     GangState::new(spec).min_shape(&spec.weighted_needs())
 }
 
+/// The needs of a gang with this many ranks, or with all its ranks if it cannot run with so few.
+#[must_use]
+pub fn gang_shape_with_ranks(spec: &JobSpec, ranks: u32) -> GangShape {
+    let gang = GangState::new(spec);
+    if ranks < gang.ranks_max
+        && let Some(fewer) = gang.shape_with_ranks(&spec.needs, ranks)
+    {
+        return fewer;
+    }
+    node_shares::shape_of_needs(&gang.rank_needs)
+}
+
 impl GangState {
     pub(super) fn new(spec: &JobSpec) -> Self {
         let ranks_min = spec.ranks_min();

@@ -17,8 +17,11 @@ pub fn plan_gang(spec: &JobSpec, request: &NodeRequest) -> Option<Vec<GangMember
     for node in 0..request.nodes_min {
         let (ranks, count) =
             left.place_ranks(idle.free_count(), max_ranks_on_node(request, node as usize, left.rank_count()));
-        let cores = (ranks > 0)
-            .then(|| idle.pick_free_cores(if request.exclusive { idle.free_count() } else { count }))?;
+        if ranks == 0 {
+            return None;
+        }
+        let may_use_any_core = request.exclusive || spec.cpu_map().is_some();
+        let cores = idle.pick_free_cores(if may_use_any_core { idle.free_count() } else { count });
         node_shares.push(NodeShareSpec {
             node_share: node,
             node,

@@ -160,9 +160,40 @@ impl JobRuntime {
             _ => (u128::from(self.queue.total_cores()) * u128::from(rank_slots)).div_ceil(u128::from(queued))
                 as u64,
         };
-        // Free cores on which no ready subtask fits are of no use now.
-        let is_useless = self.none_fits && self.queue.ready_count() > 0;
-        wanted.saturating_sub(if is_useless { 0 } else { self.allocator.available_cores() })
+        wanted.saturating_sub(if self.are_free_cores_useless() {
+            0
+        } else {
+            self.allocator.available_cores()
+        })
+    }
+
+    /// Whether subtasks are ready, and none of them fits on the job's free cores.
+    fn are_free_cores_useless(&self) -> bool {
+        self.none_fits && self.queue.ready_count() > 0
+    }
+
+    /// How many more ranks could start if the job got the CPUs of this entry of its CPU map.
+    #[must_use]
+    pub fn ranks_waiting_for_map_entry(&self, spec: &JobSpec, entry: u32) -> u32 {
+        let has_entry = |subtask: &&SubtaskId| {
+            self.allocator.resource_class(**subtask, spec.needs[subtask.index()]) == entry
+        };
+        let waiting = match self.allocator.free_ranks_of_entry(entry) {
+            Some(ranks) => ranks,
+            None => {
+                self.queue.len_of_class(entry)
+                    + self.declines.set_aside.iter().filter(has_entry).count() as u32
+            }
+        };
+        if self.are_free_cores_useless() {
+            return waiting;
+        }
+        waiting.saturating_sub(self.allocator.shares_with_free_entry(entry))
+    }
+
+    #[must_use]
+    pub fn ranks_on_node(&self, node: u32) -> u32 {
+        self.allocator.ranks_on_node(node)
     }
 
     /// The subtask that is to start next, granted or not.
@@ -182,7 +213,7 @@ impl JobRuntime {
         let withdrawn = self.allocator.release_withdrawn_cores(&retained);
         if !withdrawn.is_empty() {
             withdrawn
-        } else if self.none_fits && self.queue.ready_count() > 0 {
+        } else if self.are_free_cores_useless() {
             // An idle node share on which nothing fits is too small. Releasing it lets the cluster offer another.
             self.allocator.release_free_cores(true, &retained)
         } else {

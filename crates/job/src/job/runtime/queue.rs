@@ -207,6 +207,12 @@ impl SubtaskQueue {
         self.waiting.len() + self.unsynced_grants.len() + self.ready.len()
     }
 
+    /// Number of subtasks of a resource class in the queue, granted or not.
+    #[must_use]
+    pub fn len_of_class(&self, class: u32) -> u32 {
+        self.waiting.len_of_class(class) as u32 + self.granted_by_class.get(class as usize).unwrap_or(&0)
+    }
+
     /// Cores that all subtasks in the queue need together.
     #[must_use]
     pub fn total_cores(&self) -> u64 {

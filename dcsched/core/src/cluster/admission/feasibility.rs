@@ -1,5 +1,6 @@
 //! Refuses a job that can never run on the nodes that its queue, constraint and reservation allow.
 
+use super::idle_nodes::IdleCheck;
 use crate::cluster::priority::held_resources::count_gpus;
 use crate::cluster::query::wording::{count, there_are};
 use crate::cluster::scheduling::features::narrowing_options_text;
@@ -275,13 +276,14 @@ impl Admission<'_> {
             DecodedSubmission::Large(job) => job.max_need(),
         };
         let is_step = job.resource_request.allocation.is_some();
-        self.check_gres_fits(job, spec, |node| match &only {
+        let may_use = |node| match &only {
             Some(only) => only.contains(&node),
             None => {
                 request.allows_node(self.tables.nodes().node_name(node))
                     && (is_step || self.tables.rules().queue_has_node(queue, node))
             }
-        })?;
+        };
+        self.check_gres_fits(job, spec, may_use)?;
         let cores_max = if is_step { u32::MAX } else { self.cores_allowed_on_a_node(job, queue)? };
         sizes.iter_mut().for_each(|(cores, _)| *cores = cores_max.min(*cores));
         let is_on_one = spec.is_gang() && !spec.may_span_nodes() && !spec.options.oversubscribe;
@@ -319,6 +321,14 @@ impl Admission<'_> {
                 sizes.iter_mut().for_each(|(cores, _)| *cores = cores_max.min(*cores));
             }
             check_gang_layout(spec, request, sizes, scope_text)?;
+        }
+        let may_grow = !is_step
+            && request.only.is_empty()
+            && !self.tables.rules().on_demand_node_sizes(queue).is_empty();
+        if !may_grow && !job.resource_request.has_allocations() && job.resource_request.step_layout.is_none()
+        {
+            let on_idle_nodes = IdleCheck { admission: self, job, cores_max };
+            on_idle_nodes.check(most, may_use).map_err(|misfit| misfit.to_string())?;
         }
         self.check_providers_can_serve(job, spec, queue)
     }

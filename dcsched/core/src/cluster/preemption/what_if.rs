@@ -2,6 +2,7 @@
 //! is asked, so the answer obeys every rule that a scheduling pass does.
 
 use crate::cluster::scheduling::free_nodes::NodeOfferMode;
+use crate::cluster::scheduling::gang::slots_of;
 use crate::cluster::state::resource_amount::ResourceAmount;
 use crate::cluster::{JobId, NodeId, Placement, Tables};
 use dc_job::cost::mul_div;
@@ -95,6 +96,23 @@ impl Placement<'_> {
         job: &Job,
         request: &NodeRequest,
     ) -> Option<Vec<(NodeId, u32, u32)>> {
+        if job.spec().cpu_map().is_none()
+            && let Some(slots) = self.trial_on_first_nodes(id, job, request)
+        {
+            return Some(slots);
+        }
+        let mut scan_budget = u32::MAX;
+        let fewest = job.min_shape().or_else(|| job.gang_shape())?;
+        let (_, nodes) = self.search_gang_layout(id, request, fewest, &mut scan_budget)?;
+        Some(slots_of(&nodes))
+    }
+
+    fn trial_on_first_nodes(
+        self,
+        id: JobId,
+        job: &Job,
+        request: &NodeRequest,
+    ) -> Option<Vec<(NodeId, u32, u32)>> {
         let mut scan_budget = u32::MAX;
         let shared = self.oversubscribed_layout(id, request);
         let (request, spread) = match &shared {
@@ -151,7 +169,11 @@ impl Placement<'_> {
             let fitting = self.available_cores(id, request, node, demand) / piece;
             let ranks = wanted.min(fitting.into()) as u32;
             if ranks > 0 {
-                slots.push((node, ranks, ranks * piece));
+                let cores = match self.mapped_subtasks_on(id, request, node, demand, ranks) {
+                    Some(placed) => placed.cores,
+                    None => ranks * piece,
+                };
+                slots.push((node, ranks, cores));
             }
             left -= u64::from(ranks);
         }

@@ -247,6 +247,9 @@ fn core_shortage_text(
     nodes: &[NodeId],
 ) -> String {
     let demand = live.core_demand();
+    if live.cpu_map().is_some() {
+        return format!("waits for the CPUs that its --bind names{}", turn_suffix(tables, id));
+    }
     if live.is_gang() {
         return format!("waits for {} at once{}", count(demand.cores, "core"), turn_suffix(tables, id));
     }

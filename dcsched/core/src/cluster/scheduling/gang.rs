@@ -4,7 +4,8 @@
 use super::backfill::WholeJobRequest;
 use super::free_nodes::NodeOfferMode;
 use super::placement::PlacementResult;
-use super::{backfill, gres, placement};
+use super::rank_layout::{NodeRanks, RankMemory};
+use super::{backfill, gres, placement, unequal_nodes};
 use crate::cluster::nearness::NodeRoom;
 use crate::cluster::query::wording::count;
 use crate::cluster::request::Request;
@@ -78,6 +79,11 @@ pub(crate) fn check_gang_layout(
 /// The number of ranks in a result of [`Placement::distribute_ranks`].
 fn placed_ranks(slots: &[(NodeId, u32, u32)]) -> u32 {
     slots.iter().map(|(_, ranks, _)| ranks).sum()
+}
+
+/// Each node of a layout with its rank and core counts.
+pub(crate) fn slots_of(nodes: &[NodeRanks]) -> Vec<(NodeId, u32, u32)> {
+    nodes.iter().map(|placed| (placed.node, placed.ranks, placed.cores)).collect()
 }
 
 impl Admission<'_> {
@@ -314,6 +320,37 @@ impl Placement<'_> {
             }
         }
     }
+
+    /// Spreads a gang over the nodes that are offered first, or over nearer ones.
+    fn spread_on_first_nodes(
+        self,
+        id: JobId,
+        request: &NodeRequest,
+        spread: &mut GangShape,
+        has_layout: bool,
+        scan_budget: &mut u32,
+    ) -> Option<(GangShape, Vec<NodeRanks>)> {
+        let mut slots = self.distribute_or_shrink(id, request, spread, scan_budget);
+        if slots.is_empty() {
+            return None;
+        }
+        if !has_layout && let Some(nearer) = self.nearer_slots(id, request, spread, &slots) {
+            slots = nearer;
+        }
+        let mut nodes = Vec::with_capacity(slots.len());
+        for (node, ranks, cores) in slots {
+            nodes.push(NodeRanks::on_any_cores(node, ranks, cores));
+        }
+        Some((spread.clone(), nodes))
+    }
+
+    fn do_limits_allow(self, id: JobId, shape: &GangShape, nodes: &[NodeRanks]) -> bool {
+        if !self.is_turn_limited() {
+            return true;
+        }
+        let takes = self.takes_of_ranks(id, shape.mem_bytes, &slots_of(nodes));
+        self.exceeded_resource(id, &takes).is_none()
+    }
 }
 
 pub(super) fn place_gang(
@@ -324,52 +361,80 @@ pub(super) fn place_gang(
     demand: CoreDemand,
     scan_budget: &mut u32,
 ) -> (PlacementResult, Option<Request>) {
+    let Some(job) = tables.jobs().decoded_job(id) else { return (PlacementResult::NoFit, None) };
     let shared = tables.placement().oversubscribed_layout(id, request);
-    let (spread, request) = match &shared {
+    let (mut spread, request) = match &shared {
         Some((spread, request)) => (Some(spread.clone()), request),
-        None => (tables.jobs().decoded_job(id).and_then(Job::multi_node_shape), request),
+        None => (job.multi_node_shape(), request),
     };
     let layout =
         spread.as_ref().and_then(|spread| tables.placement().ranks_by_layout(id, spread.rank_count()));
-    let single_node = tables.placement().single_node_for_gang(
-        id,
-        request,
-        demand,
-        spread.as_ref(),
-        layout.is_some(),
-        scan_budget,
-    );
-    if let Some(node) = single_node {
-        let (_, step) = placement::assign_cores(tables, now, id, node, demand.piece, request, demand);
-        return (PlacementResult::Placed, step);
-    }
-    let Some(mut spread) = spread else {
-        backfill::reserve_for_backfill(tables, id, request, WholeJobRequest::for_pieces(1, request, demand));
-        return (PlacementResult::NeedsReservation, None);
-    };
-    let mut slots = tables.placement().distribute_or_shrink(id, request, &mut spread, scan_budget);
-    if slots.is_empty() {
-        reserve_for_fewest_ranks(tables, id, request, spread);
-        return (PlacementResult::NeedsReservation, None);
-    }
-    if layout.is_none()
-        && let Some(nearer) = tables.placement().nearer_slots(id, request, &spread, &slots)
-    {
-        slots = nearer;
-    }
-    if tables.placement().is_turn_limited() {
-        let takes = tables.placement().takes_of_ranks(id, spread.mem_bytes, &slots);
-        if tables.placement().exceeded_resource(id, &takes).is_some() {
-            reserve_for_fewest_ranks(tables, id, request, spread);
-            return (PlacementResult::NeedsReservation, None);
+    let mut found = None;
+    if job.spec().cpu_map().is_none() {
+        let single_node = tables.placement().single_node_for_gang(
+            id,
+            request,
+            demand,
+            spread.as_ref(),
+            layout.is_some(),
+            scan_budget,
+        );
+        if let Some(node) = single_node {
+            let (_, step) = placement::assign_cores(tables, now, id, node, demand.piece, request, demand);
+            return (PlacementResult::Placed, step);
+        }
+        if let Some(spread) = &mut spread {
+            found =
+                tables.placement().spread_on_first_nodes(id, request, spread, layout.is_some(), scan_budget);
         }
     }
+    if found.is_none()
+        && let Some(shape) = job.gang_shape()
+    {
+        found = tables.placement().search_gang_layout(id, request, shape, scan_budget);
+    }
+    if let Some((shape, nodes)) = found
+        && tables.placement().do_limits_allow(id, &shape, &nodes)
+    {
+        let memory = RankMemory::of_gang(job.spec(), &shape);
+        let events = take_gang_shares(tables, now, id, memory, &nodes, layout.as_deref().unwrap_or_default());
+        return (PlacementResult::Placed, Some(Request::step(id, events)));
+    }
+    match spread {
+        Some(spread) => reserve_for_fewest_ranks(tables, id, request, spread),
+        None => backfill::reserve_for_backfill(
+            tables,
+            id,
+            request,
+            WholeJobRequest::for_pieces(1, request, demand),
+        ),
+    }
+    (PlacementResult::NeedsReservation, None)
+}
+
+/// Takes a node share on each node of a gang, and returns the events for the job. `layout` has the ranks of each node
+/// if the user has chosen them.
+fn take_gang_shares(
+    tables: &mut Tables,
+    now: Tick,
+    id: JobId,
+    memory: RankMemory,
+    nodes: &[NodeRanks],
+    layout: &[(NodeId, Vec<u32>)],
+) -> Vec<JobEvent> {
     let mut events = Vec::new();
-    for (at, (node, ranks, cores)) in slots.into_iter().enumerate() {
+    for (at, placed) in nodes.iter().enumerate() {
+        let NodeRanks { node, ranks, .. } = *placed;
         let Some(pool) = tables.allocations().core_pool_for_job(id, node) else { continue };
-        let core_count = if request.exclusive { pool.free_count() } else { cores };
-        let cores = gres::pick_share_cores(tables, id, node, core_count, ranks);
-        let memory_bytes = u64::from(ranks).saturating_mul(spread.mem_bytes);
+        let mapped: Vec<_> = placed.cores_of_rank.values().collect();
+        let cores = if tables.jobs().is_exclusive(id) {
+            gres::pick_share_cores(tables, id, node, pool.free_count(), ranks)
+        } else if mapped.is_empty() {
+            gres::pick_share_cores(tables, id, node, placed.cores, ranks)
+        } else {
+            unequal_nodes::pick_mapped_cores(tables, id, node, &mapped)
+        };
+        let memory_bytes = memory.for_ranks(ranks);
         let Some((_, share_events)) = placement::take_node_share(tables, now, id, node, &cores, memory_bytes)
         else {
             continue;
@@ -378,8 +443,9 @@ pub(super) fn place_gang(
             if let JobEvent::NodeShareJoined(node_share) = &mut event {
                 // A whole node may have room for the ranks of the others too.
                 node_share.ranks_max = Some(ranks);
-                node_share.fixed_ranks = match layout.as_ref().and_then(|layout| layout.get(at)) {
+                node_share.fixed_ranks = match layout.get(at) {
                     Some((_, ranks)) => ranks.clone(),
+                    None if !mapped.is_empty() => placed.cores_of_rank.keys().copied().collect(),
                     None if at == 0 && tables.placement().has_ordered_nodes(id) => vec![0],
                     None => Vec::new(),
                 };
@@ -387,7 +453,7 @@ pub(super) fn place_gang(
             events.push(event);
         }
     }
-    (PlacementResult::Placed, Some(Request::step(id, events)))
+    events
 }
 
 /// Makes a backfill reservation for the fewest ranks that a gang can run with.

@@ -8,7 +8,7 @@ use crate::cluster::{Admission, JobId, JobSubmission, Jobs, NodeId, Placement, R
 use dc_job::core_pool::RankPlacement;
 use dc_job::job::{CoreDemand, Job, JobSpec};
 use dc_job::node_pool::NodeCorePool;
-use dc_model::{CpuBind, CpuSet, GresCounts, GresDevice, Tick};
+use dc_model::{CpuSet, GresCounts, GresDevice, Tick};
 
 impl<'a> Jobs<'a> {
     /// The job, if its ranks ask for counted resources.
@@ -161,29 +161,6 @@ impl Placement<'_> {
     }
 }
 
-/// The CPUs to which `map_cpu` or `mask_cpu` binds a job's ranks.
-fn named_cpus(jobs: Jobs<'_>, id: JobId) -> CpuSet {
-    let mut named = CpuSet::new();
-    if let Some(job) = jobs.decoded_job(id)
-        && let CpuBind::Fixed(entries) = job.spec().bind()
-    {
-        for entry in entries.iter().take(job.spec().options.ranks as usize) {
-            named = named.union(entry);
-        }
-    }
-    named
-}
-
-/// Picks `count` free cores, and among them those that have the named CPUs. The job can use no others.
-fn pick_named_cores_first(pool: &NodeCorePool, named: &CpuSet, count: u32) -> Vec<u32> {
-    let wanted = pool.cores_with_cpus(named);
-    let mut cores = pool.pick_free_cores(pool.free_count());
-    cores.sort_by_key(|core| wanted.binary_search(core).is_err());
-    cores.truncate(count as usize);
-    cores.sort_unstable();
-    cores
-}
-
 /// Picks cores for a node share, and takes the devices for this many ranks. The caller takes the cores.
 pub(super) fn pick_share_cores(
     tables: &mut Tables,
@@ -193,11 +170,7 @@ pub(super) fn pick_share_cores(
     ranks: u32,
 ) -> Vec<u32> {
     let each = tables.jobs().gres_request(id).cloned().unwrap_or_default();
-    let named = named_cpus(tables.jobs(), id);
     let Some(pool) = tables.core_pool_for_job_mut(id, node) else { return Vec::new() };
-    if !named.is_empty() && each.is_empty() {
-        return pick_named_cores_first(pool, &named, count);
-    }
     let (cores, devices) = pool.pick_with_devices(count, &each, ranks);
     pool.device_pool.assign_with_cores(&cores, devices);
     cores

@@ -35,7 +35,9 @@ impl Placement<'_> {
         let has_gres = tables.jobs().gres_request(id).is_some();
         let mut was_refused = false;
         let mut declining_job = None;
+        let mut cpu_map = None;
         if let Some(live) = tables.jobs.live(id) {
+            cpu_map = live.cpu_map();
             was_refused = !live.faults().refused_by.is_empty();
             declining_job = live.job.as_deref().filter(|job| job.spec().options.declining_status.is_some());
         }
@@ -63,6 +65,15 @@ impl Placement<'_> {
                 && !job.has_use_for_node(node.0)
             {
                 return false;
+            }
+            if let Some(entries) = cpu_map
+                && let Some(live) = tables.nodes.live(node)
+                && let Some(topology) = live.cores.topology()
+            {
+                let cpus = topology.cpus();
+                if !entries.iter().any(|entry| entry.is_subset(&cpus)) {
+                    return false;
+                }
             }
             tables.nodes().does_node_outlast_job(node, id)
                 && (!has_gres || self.has_requested_gres(id, node))
@@ -150,6 +161,11 @@ impl Placement<'_> {
             return 0;
         }
         let piece = demand.piece.max(1);
+        if live.cpu_map().is_some()
+            && let Some(placed) = self.mapped_subtasks_on(id, request, node, demand, u32::MAX)
+        {
+            return placed.ranks.saturating_mul(piece);
+        }
         let mut slots = self.free_cores_for(id, node) / piece;
         if request.ranks_per_node > 0 {
             slots = slots.min(request.ranks_per_node.saturating_sub(live.node_shares.cores_on(node) / piece));

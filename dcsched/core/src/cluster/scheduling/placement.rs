@@ -3,7 +3,7 @@
 
 use super::backfill::WholeJobRequest;
 use super::free_nodes::NodeOfferMode;
-use super::{backfill, eligibility, features, gang, gres, licenses};
+use super::{backfill, eligibility, features, gang, gres, licenses, unequal_nodes};
 use crate::cluster::admission::multi_queue;
 use crate::cluster::allocations::allocation;
 use crate::cluster::jobs::step;
@@ -41,6 +41,13 @@ pub(super) fn assign_cores(
     demand: CoreDemand,
 ) -> (u32, Option<Request>) {
     let piece = demand.piece.max(1);
+    if !request.exclusive
+        && let Some(placed) =
+            tables.placement().mapped_subtasks_on(id, request, node, demand, cores_max.div_ceil(piece))
+    {
+        let step = unequal_nodes::assign_mapped_shares(tables, now, id, &placed, demand.piece_mem_bytes);
+        return (placed.ranks * piece, Some(step));
+    }
     let available = tables.placement().available_cores(id, request, node, demand);
     let available = available.min(cores_max.next_multiple_of(piece));
     if tables.jobs().job_with_gres(id).is_some() && !request.exclusive {
@@ -151,7 +158,13 @@ fn choose_subtask_nodes(
     spreads: bool,
     scan_budget: &mut u32,
 ) -> Result<Vec<NodeId>, WholeJobRequest> {
-    let offer = if spreads || request.nodes_max > 0 { NodeOfferMode::All } else { NodeOfferMode::Enough };
+    // Several nodes may have room for the same entries of a CPU map, and none for the others.
+    let has_cpu_map = live.cpu_map().is_some();
+    let offer = if spreads || has_cpu_map || request.nodes_max > 0 {
+        NodeOfferMode::All
+    } else {
+        NodeOfferMode::Enough
+    };
     let mut nodes = tables.placement().offered_nodes(id, request, demand, offer, scan_budget);
     let nodes_min = if request.nodes_min > 1 { tables.placement().nodes_needed(id) as usize } else { 1 };
     let is_new = live.node_shares.is_empty();

@@ -189,6 +189,10 @@ impl LiveJob {
         matches!(&self.job, Some(job) if job.spec().is_gang())
     }
 
+    pub fn cpu_map(&self) -> Option<&[dc_model::CpuSet]> {
+        self.job.as_ref()?.spec().cpu_map()
+    }
+
     /// The earliest of the job's deadlines.
     pub fn next_deadline(&self) -> Option<Tick> {
         [self.orphan_deadline, self.time_limit_deadline, self.block_check_deadline]

@@ -16,6 +16,8 @@ use std::collections::BTreeMap;
 mod ended;
 #[path = "failure_tests.rs"]
 mod failure;
+#[path = "idle_nodes_tests.rs"]
+mod idle_nodes;
 #[path = "reconcile_tests.rs"]
 mod reconcile;
 

@@ -1,0 +1,204 @@
+//! Refuses a job of dcrun that would wait for ever on idle nodes, although each of its requests can be met by some node.
+
+use crate::cluster::query::wording::{count, there_are};
+use crate::cluster::scheduling::rank_layout::{GangLayout, RankMemory, RankRoom};
+use crate::cluster::{Admission, JobSubmission, NodeId, RunId};
+use dc_job::cost::longest_first_order;
+use dc_job::job::{JobSpec, MaxSubtaskNeed, gang_shape_with_ranks};
+use dc_job::node_pool::NodeCorePool;
+use dc_model::CpuSet;
+use dc_model::cluster::NodeRequest;
+use dc_model::syntax::size::format_size;
+use std::fmt;
+
+/// Why a job could not start even on idle nodes.
+pub(super) enum IdleMisfit {
+    /// No node has the CPUs of an entry of the CPU map.
+    Cpus(CpuSet),
+    /// Too few nodes have all that one subtask needs.
+    Nodes { wanted: u32, found: u32, need: String },
+    /// The ranks of a gang do not fit at once.
+    Gang { ranks: u32, options: Vec<&'static str> },
+}
+
+impl fmt::Display for IdleMisfit {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Cpus(cpus) => write!(
+                f,
+                "--bind names CPUs {cpus} for a rank, and the job can get those on none of its nodes: name others, or use --bind core"
+            ),
+            Self::Nodes { wanted, found, need } => write!(
+                f,
+                "it needs {} with {need}, and {} that it may use: ask for less; dcinfo lists the nodes",
+                count(*wanted, "node"),
+                there_are(*found)
+            ),
+            Self::Gang { ranks, options } => write!(
+                f,
+                "the nodes that it may use have no room for {} at once: change {}",
+                count(*ranks, "MPI rank"),
+                options.join(" or ")
+            ),
+        }
+    }
+}
+
+/// A submitted job, and the most cores that it may take of a node.
+#[derive(Clone, Copy)]
+pub(super) struct IdleCheck<'a> {
+    pub admission: Admission<'a>,
+    pub job: &'a JobSubmission,
+    pub cores_max: u32,
+}
+
+impl<'a> IdleCheck<'a> {
+    /// Checks the job on the nodes that it may use. It passes if the hardware of one of them is unknown.
+    pub fn check(self, most: MaxSubtaskNeed, may_use: impl Fn(NodeId) -> bool) -> Result<(), IdleMisfit> {
+        let tables = self.admission.tables;
+        let request = &self.job.resource_request;
+        let is_own = |node: &NodeId| match request.allocation {
+            Some(outer) => {
+                tables.allocations().task_has_node(outer, request.array_task, *node)
+                    && tables.allocations().script_holds_node(outer, *node)
+            }
+            None => true,
+        };
+        let nodes = tables.durable.nodes.keys().copied().filter(|node| is_own(node) && may_use(*node));
+        let misfit = if self.spec().is_gang() {
+            self.gang_misfit(nodes.collect())
+        } else {
+            self.subtask_misfit(most, nodes)
+        };
+        match misfit {
+            Some(misfit) => Err(misfit),
+            None => Ok(()),
+        }
+    }
+
+    fn spec(self) -> &'a JobSpec {
+        self.job.decoded.spec()
+    }
+
+    fn pool(self, node: NodeId) -> Option<&'a NodeCorePool> {
+        let tables = self.admission.tables;
+        let request = &self.job.resource_request;
+        match request.allocation {
+            Some(outer) => {
+                tables.allocations().of_run(RunId::new(outer, request.array_task))?.pools().get(&node)
+            }
+            None => Some(&tables.nodes.live(node)?.cores),
+        }
+    }
+
+    /// The room of an idle node; `None` if the node has not told this scheduler its hardware.
+    fn room(self, node: NodeId, memory: RankMemory) -> Option<RankRoom> {
+        let pool = self.pool(node)?;
+        pool.topology()?;
+        let mut room = RankRoom::of_idle_pool(node, pool, self.spec(), memory);
+        room.cores = room.cores.min(self.cores_max);
+        Some(room)
+    }
+
+    fn gang_misfit(self, mut nodes: Vec<NodeId>) -> Option<IdleMisfit> {
+        let spec = self.spec();
+        let gang = GangLayout { spec, request: &self.job.resource_request.nodes };
+        self.admission.tables.placement().sort_for_layout(&mut nodes);
+        let mut ranks = spec.options.ranks;
+        loop {
+            let mut shape = gang_shape_with_ranks(spec, ranks);
+            let memory = RankMemory::of_gang(spec, &shape);
+            let mut rooms = Vec::new();
+            for node in &nodes {
+                rooms.push(self.room(*node, memory)?);
+            }
+            let Err(fitting) = gang.with_least_sharing(&mut shape, &rooms) else { return None };
+            if let Some(fewer) = gang.fewer_ranks(&shape, fitting)
+                && fewer < ranks
+            {
+                ranks = fewer;
+                continue;
+            }
+            for cpus in spec.cpu_map().unwrap_or_default().iter().take(ranks as usize) {
+                if rooms.iter().all(|room| room.cores_of(cpus).is_none()) {
+                    return Some(IdleMisfit::Cpus(cpus.clone()));
+                }
+            }
+            return Some(IdleMisfit::Gang {
+                ranks,
+                options: limiting_options(spec, gang.request, shape.mem_bytes),
+            });
+        }
+    }
+
+    fn subtask_misfit(self, most: MaxSubtaskNeed, nodes: impl Iterator<Item = NodeId>) -> Option<IdleMisfit> {
+        let spec = self.spec();
+        let wanted = self.job.resource_request.nodes.nodes_min.max(1);
+        let entries = spec.cpu_map().unwrap_or_default();
+        let mut rooms = Vec::new();
+        let mut wide_count = 0;
+        for node in nodes {
+            let room = self.room(node, RankMemory::of_subtasks(most.mem_bytes))?;
+            if room.ranks_max > 0 {
+                wide_count += u32::from(room.cores >= most.cores);
+                rooms.push(room);
+            }
+            if wide_count == wanted && entries.is_empty() {
+                return None;
+            }
+        }
+        if wide_count == 0 {
+            return Some(IdleMisfit::Nodes { wanted: 1, found: 0, need: need_text(spec, most) });
+        }
+        let has_cpus = |room: &RankRoom, cpus: &CpuSet| room.cores_of(cpus).is_some();
+        let mut missing: Vec<&CpuSet> = entries.iter().collect();
+        missing.retain(|cpus| !rooms.iter().any(|room| room.cores >= most.cores && has_cpus(room, cpus)));
+        // Where subtasks take any free rank, the ranks that have CPUs do all the work.
+        if let Some(cpus) = missing.first()
+            && (spec.has_rank_per_subtask() || missing.len() == entries.len())
+        {
+            return Some(IdleMisfit::Cpus((*cpus).clone()));
+        }
+        // The nodes of `-N` are needed only by the subtask that starts first.
+        let order = longest_first_order(spec.weighted_needs().iter().map(|need| (need.cells, need.cores)));
+        let cores = spec.needs[order.first()?.index()].cores;
+        rooms.retain(|room| room.cores >= cores);
+        rooms.retain(|room| entries.is_empty() || entries.iter().any(|cpus| has_cpus(room, cpus)));
+        let found = rooms.len() as u32;
+        if found >= wanted {
+            return None;
+        }
+        Some(IdleMisfit::Nodes { wanted, found, need: need_text(spec, MaxSubtaskNeed { cores, ..most }) })
+    }
+}
+
+fn need_text(spec: &JobSpec, need: MaxSubtaskNeed) -> String {
+    let mut parts = vec![count(need.cores, "core")];
+    if need.mem_bytes > 0 {
+        parts.push(format!("{} of memory", format_size(need.mem_bytes)));
+    }
+    if !spec.options.resources.is_empty() {
+        parts.push(spec.options.resources.to_string());
+    }
+    if spec.cpu_map().is_some() {
+        parts.push("CPUs of its --bind".to_owned());
+    }
+    parts.join(" and ")
+}
+
+/// The options that decide whether a gang fits.
+fn limiting_options(spec: &JobSpec, request: &NodeRequest, mem_bytes: u64) -> Vec<&'static str> {
+    let mut options = vec!["-n"];
+    for (is_set, option) in [
+        (request.nodes_min > 0, "-N"),
+        (request.ranks_per_node > 0, "--ntasks-per-node"),
+        (mem_bytes > 0, "--mem"),
+        (!spec.options.resources.is_empty(), "--gres"),
+        (spec.cpu_map().is_some(), "--bind"),
+    ] {
+        if is_set {
+            options.push(option);
+        }
+    }
+    options
+}

@@ -1,0 +1,195 @@
+//! Places jobs for which it is not enough to count free cores: those with a CPU map, and gangs that do not fit evenly
+//! on the nodes that are offered first. `rank_layout.rs` has the rules.
+
+use super::free_nodes::NodeOfferMode;
+use super::placement;
+use super::rank_layout::{GangLayout, MappedRanks, NodeRanks, RankMemory, RankRoom};
+use crate::cluster::request::Request;
+use crate::cluster::shape::or_unlimited;
+use crate::cluster::{JobId, NodeId, Placement, Tables};
+use dc_job::job::{CoreDemand, GangShape, JobSpec};
+use dc_model::Tick;
+use dc_model::cluster::NodeRequest;
+use std::collections::{BTreeMap, BTreeSet};
+
+fn most_ranks_on_a_node(layout: &[NodeRanks]) -> Option<u32> {
+    layout.iter().map(|placed| placed.ranks).max()
+}
+
+impl Placement<'_> {
+    /// What a job may take of a node now.
+    fn free_room(self, id: JobId, spec: &JobSpec, node: NodeId, memory: RankMemory) -> RankRoom {
+        let has_all_memory =
+            memory.all_bytes < u64::MAX && self.ranks_fitting_besides_cores(id, node, memory.all_bytes) > 0;
+        let mem_bytes = if has_all_memory { 0 } else { memory.each_bytes };
+        let mut room = RankRoom {
+            node,
+            cores: self.free_cores_for(id, node),
+            ranks_max: self.ranks_fitting_besides_cores(id, node, mem_bytes),
+            core_of_cpu: BTreeMap::new(),
+        };
+        if spec.cpu_map().is_some()
+            && let Some(pool) = self.tables.allocations().core_pool_for_job(id, node)
+        {
+            room.add_cpus(pool, pool.pick_free_cores(pool.free_count()));
+        }
+        room
+    }
+
+    /// Up to `ranks_max` waiting subtasks whose CPUs are free on a node; `None` unless the job has independent subtasks
+    /// and a CPU map.
+    pub(crate) fn mapped_subtasks_on(
+        self,
+        id: JobId,
+        request: &NodeRequest,
+        node: NodeId,
+        demand: CoreDemand,
+        ranks_max: u32,
+    ) -> Option<NodeRanks> {
+        let job = self.tables.jobs().decoded_job(id)?;
+        if job.spec().is_gang() {
+            return None;
+        }
+        let mut waiting = MappedRanks::new(job.spec(), |entry| job.ranks_waiting_for_map_entry(entry))?;
+        let room = self.free_room(id, job.spec(), node, RankMemory::of_subtasks(demand.piece_mem_bytes));
+        let allowed = or_unlimited(request.ranks_per_node).saturating_sub(job.ranks_on_node(node.0));
+        Some(waiting.place(&room, ranks_max.min(allowed)))
+    }
+
+    /// Sorts nodes in an order that does not depend on what runs on them.
+    pub(crate) fn sort_for_layout(self, nodes: &mut [NodeId]) {
+        nodes.sort_by_cached_key(|node| {
+            let tier = self.tables.nodes.live(*node).map(|live| live.tier);
+            (tier, self.host_order_key(*node))
+        });
+    }
+
+    /// The rooms of all nodes that a job may use, as if they were idle.
+    fn idle_rooms(self, id: JobId, gang: GangLayout<'_>, memory: RankMemory) -> Vec<RankRoom> {
+        let is_eligible = self.node_eligibility(id, gang.request);
+        let mut nodes: Vec<NodeId> = self.tables.nodes.all_live().keys().copied().collect();
+        nodes.retain(|node| self.tables.nodes().is_node_usable_for(id, *node) && is_eligible(*node));
+        self.sort_for_layout(&mut nodes);
+        let mut rooms = Vec::new();
+        for node in nodes {
+            if let Some(pool) = self.tables.allocations().core_pool_for_job(id, node) {
+                rooms.push(RankRoom::of_idle_pool(node, pool, gang.spec, memory));
+            }
+        }
+        rooms
+    }
+
+    /// Lays out one shape of a gang on these free nodes. The error is the number of ranks that fit.
+    fn lay_out_shape(
+        self,
+        id: JobId,
+        gang: GangLayout<'_>,
+        shape: &mut GangShape,
+        nodes: &[NodeId],
+    ) -> Result<Vec<NodeRanks>, u32> {
+        let memory = RankMemory::of_gang(gang.spec, shape);
+        let mut rooms = Vec::new();
+        for node in nodes {
+            rooms.push(self.free_room(id, gang.spec, *node, memory));
+        }
+        // Most waiting gangs fail here, which saves the look at all busy nodes.
+        gang.with_least_sharing(shape, &rooms)?;
+        // A busy cluster is no reason to share cores, or to spread the ranks less evenly than the nodes allow.
+        let best = gang.with_least_sharing(shape, &self.idle_rooms(id, gang, memory))?;
+        let layout = gang.on_rooms(shape, &rooms)?;
+        if gang.request.nodes_min > 1 && most_ranks_on_a_node(&layout) > most_ranks_on_a_node(&best) {
+            return Err(0);
+        }
+        Ok(layout)
+    }
+
+    /// Searches all free nodes for a gang's ranks, or for as many as fit if the job can run with fewer than `shape`.
+    pub(crate) fn search_gang_layout(
+        self,
+        id: JobId,
+        request: &NodeRequest,
+        mut shape: GangShape,
+        scan_budget: &mut u32,
+    ) -> Option<(GangShape, Vec<NodeRanks>)> {
+        let job = self.tables.jobs().decoded_job(id)?;
+        if self.ranks_by_layout(id, shape.rank_count()).is_some() {
+            return None;
+        }
+        let options = &job.spec().options;
+        let is_counting_enough = request.nodes_max == 0
+            && request.nodes_min <= 1
+            && shape.ranks.len() == 1
+            && !options.oversubscribe
+            && options.ranks_min.is_none();
+        if is_counting_enough && job.spec().cpu_map().is_none() {
+            // The caller has tried that, and a second search would only take time.
+            return None;
+        }
+        let gang = GangLayout { spec: job.spec(), request };
+        let piece = if job.spec().cpu_map().is_some() { 1 } else { shape.min_cores_per_rank() };
+        let one_rank = CoreDemand { cores: u64::MAX, piece, piece_mem_bytes: 0 };
+        let mut nodes = self.offered_nodes(id, request, one_rank, NodeOfferMode::All, scan_budget);
+        if nodes.len() < request.nodes_min as usize {
+            return None;
+        }
+        self.sort_for_layout(&mut nodes);
+        loop {
+            match self.lay_out_shape(id, gang, &mut shape, &nodes) {
+                Ok(mut layout) => {
+                    if shape.ranks.len() == 1 && self.has_ordered_nodes(id) {
+                        layout.sort_by_cached_key(|placed| self.host_order_key(placed.node));
+                    }
+                    return Some((shape, layout));
+                }
+                Err(fitting) => shape = job.shape_with_ranks(gang.fewer_ranks(&shape, fitting)?)?,
+            }
+        }
+    }
+}
+
+/// Takes devices near the cores of each rank, and returns the cores of all ranks. The caller takes the cores.
+pub(super) fn pick_mapped_cores(
+    tables: &mut Tables,
+    id: JobId,
+    node: NodeId,
+    ranks: &[&BTreeSet<u32>],
+) -> Vec<u32> {
+    let each = tables.jobs().gres_request(id).cloned().unwrap_or_default();
+    let Some(pool) = tables.core_pool_for_job_mut(id, node) else { return Vec::new() };
+    let mut free = pool.device_pool.free.clone();
+    let mut devices = Vec::new();
+    let mut all_cores = BTreeSet::new();
+    for cores in ranks {
+        let numa = cores.first().and_then(|core| pool.numa_node_of(*core));
+        devices.extend(each.take_devices(&mut free, |device| device.numa == numa));
+        all_cores.extend(*cores);
+    }
+    let all_cores: Vec<u32> = all_cores.into_iter().collect();
+    pool.device_pool.assign_with_cores(&all_cores, devices);
+    all_cores
+}
+
+/// Gives independent subtasks the cores of their CPUs. Each gets its own node share unless they share cores, so that
+/// its memory and devices are free again as soon as its cores are.
+pub(super) fn assign_mapped_shares(
+    tables: &mut Tables,
+    now: Tick,
+    id: JobId,
+    placed: &NodeRanks,
+    rank_mem_bytes: u64,
+) -> Request {
+    let ranks: Vec<&BTreeSet<u32>> = placed.cores_of_rank.values().collect();
+    let cores_of_all: usize = ranks.iter().map(|cores| cores.len()).sum();
+    let ranks_per_share = if cores_of_all == placed.cores as usize { 1 } else { ranks.len() };
+    let mut events = Vec::new();
+    for of_share in ranks.chunks(ranks_per_share) {
+        let cores = pick_mapped_cores(tables, id, placed.node, of_share);
+        let mem_bytes = rank_mem_bytes.saturating_mul(of_share.len() as u64);
+        if let Some((_, share_events)) =
+            placement::take_node_share(tables, now, id, placed.node, &cores, mem_bytes)
+        {
+            events.extend(share_events);
+        }
+    }
+    Request::step(id, events)
+}

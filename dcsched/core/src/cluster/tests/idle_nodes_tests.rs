@@ -1,0 +1,310 @@
+//! A job on idle nodes runs to its end or is refused, however unequal the nodes are.
+
+use super::{SECOND, TestCluster, spec};
+use crate::cluster::{
+    ClusterAction, ClusterEvent, DecodedSubmission, JobId, JobSubmission, NodeRegistration,
+};
+use dc_job::job::JobSpec;
+use dc_model::cluster::node::NodeIncarnation;
+use dc_model::cluster::{NodeRequest, ResourceRequest};
+use dc_model::syntax::bind;
+use dc_model::{
+    CpuBind, CpuSet, GresCounts, GresDevice, JobUuid, MpiFamily, Outcome, RankDistribution, Topology,
+};
+use proptest::collection::vec;
+use proptest::prelude::*;
+use proptest::sample::select;
+use proptest::test_runner::RngSeed;
+
+#[derive(Clone, Copy, Debug)]
+struct Node {
+    cores: u32,
+    threads: u32,
+    mem_gib: u64,
+    gpus: u32,
+}
+
+fn node(cores: u32) -> Node {
+    Node { cores, threads: 1, mem_gib: 1, gpus: 0 }
+}
+
+#[derive(Clone, Default, Debug)]
+struct Work {
+    /// The cores and the GiB of memory of each subtask.
+    subtasks: Vec<(u8, u64)>,
+    ranks: u32,
+    ranks_min: Option<u32>,
+    mpi: Option<MpiFamily>,
+    bind: Option<CpuBind>,
+    has_gpu: bool,
+    is_cyclic: bool,
+    oversubscribes: bool,
+    nodes: NodeRequest,
+}
+
+impl Work {
+    fn new(ranks: u32, binding: &str) -> Self {
+        let bind = Some(bind::parse(binding).unwrap().bind);
+        Self { subtasks: vec![(1, 0); ranks as usize], ranks, bind, ..Self::default() }
+    }
+
+    fn gang_on(mut self, nodes: u32) -> Self {
+        self.mpi = Some(MpiFamily::Pmi);
+        self.nodes.nodes_min = nodes;
+        self.nodes.nodes_max = nodes;
+        self
+    }
+
+    fn spec(&self) -> JobSpec {
+        let cores: Vec<u8> = self.subtasks.iter().map(|(cores, _)| *cores).collect();
+        let mut spec = spec(&cores);
+        for (need, (_, mem_gib)) in spec.needs.iter_mut().zip(&self.subtasks) {
+            need.mem_bytes = mem_gib << 30;
+        }
+        spec.options.ranks = self.ranks;
+        spec.options.ranks_min = self.ranks_min;
+        spec.options.mpi = self.mpi;
+        spec.options.bind = self.bind.clone();
+        if self.has_gpu {
+            spec.options.resources = GresCounts::parse("gpu:1").unwrap();
+        }
+        if self.is_cyclic {
+            spec.options.distribution = RankDistribution::Cyclic;
+        }
+        if self.oversubscribes {
+            spec.options.oversubscribe = true;
+            spec.ranks_per_core = self.ranks * u32::from(*cores.iter().max().unwrap());
+        }
+        spec
+    }
+}
+
+fn cluster_of(nodes: &[Node]) -> TestCluster {
+    let mut world = TestCluster::new();
+    for (at, node) in nodes.iter().enumerate() {
+        let name = format!("n{}", at + 1);
+        let mut topology = Topology::uniform(node.cores, 2, 2);
+        for core in &mut topology.cores {
+            core.cpus = (0..node.threads).map(|thread| core.logical + thread * node.cores).collect();
+        }
+        let gpu = |index| GresDevice { kind: "gpu".to_owned(), index, numa: None, model: String::new() };
+        world.step(ClusterEvent::Registered(Box::new(NodeRegistration {
+            name: name.clone(),
+            incarnation: NodeIncarnation { boot_id: [1; 16], start_count: 1, state_dir_id: [1; 16] },
+            uptime_ns: 0,
+            topology,
+            speed_permille: 0,
+            memory_max_bytes: node.mem_gib << 30,
+            devices: (0..node.gpus).map(gpu).collect(),
+        })));
+        let node = world.cluster.nodes().node_by_name(&name).unwrap();
+        world.step(ClusterEvent::ListingComplete { node });
+    }
+    world.sync();
+    world
+}
+
+/// Submits a job. The error is the scheduler's refusal.
+fn submit(world: &mut TestCluster, key: u8, work: &Work) -> Result<JobId, String> {
+    let request = ResourceRequest { nodes: work.nodes.clone(), detached: true, ..ResourceRequest::default() };
+    let job = JobSubmission {
+        uuid: JobUuid([key; 16]),
+        key: [key; 16],
+        uid: 1000,
+        resource_request: Box::new(request),
+        record: [key][..].into(),
+        decoded: DecodedSubmission::from_spec(work.spec()),
+    };
+    world.step(ClusterEvent::Submit { request: key.into(), job: Box::new(job) });
+    world.sync();
+    for action in note_gangs(world) {
+        match action {
+            ClusterAction::Accepted { job, .. } => return Ok(job),
+            ClusterAction::Refused { text, .. } => return Err(text),
+            _ => {}
+        }
+    }
+    panic!("the submission got no answer");
+}
+
+/// Adds the ranks of gangs to the launched attempts, and returns all actions.
+fn note_gangs(world: &mut TestCluster) -> Vec<ClusterAction> {
+    let actions = world.take_actions();
+    for action in &actions {
+        let ClusterAction::LaunchGang { node, job, attempt, members, .. } = action else { continue };
+        for member in members {
+            for subtask in &member.subtasks {
+                world
+                    .launched
+                    .insert((*job, *subtask), (*node, *attempt, member.placement.cpus.clone(), member.rank));
+            }
+        }
+    }
+    actions
+}
+
+/// The node and the CPUs of each running subtask of a job.
+fn places(world: &mut TestCluster, job: JobId) -> String {
+    note_gangs(world);
+    let mut places = Vec::new();
+    for ((id, _), (node, _, cpus, _)) in &world.launched {
+        if *id == job {
+            places.push(format!("n{node}:{cpus}"));
+        }
+    }
+    places.join(" ")
+}
+
+/// The places of a job's subtasks on idle nodes, or the refusal.
+fn start(nodes: &[Node], work: &Work) -> String {
+    let mut world = cluster_of(nodes);
+    match submit(&mut world, 1, work) {
+        Ok(job) => places(&mut world, job),
+        Err(refusal) => refusal,
+    }
+}
+
+#[test]
+fn ranks_get_the_cpus_of_their_map() {
+    let nodes = [Node { gpus: 2, ..node(8) }; 2];
+    assert_eq!(start(&nodes, &Work { has_gpu: true, ..Work::new(2, "map_cpu:7,5") }), "n1:7 n1:5");
+    assert_eq!(start(&nodes, &Work::new(2, "mask_cpu:0xf0,0x6")), "n1:4-7 n1:1,2");
+    assert_eq!(start(&nodes, &Work::new(4, "map_cpu:7,5")), "n1:7 n1:5 n2:7 n2:5");
+    assert_eq!(start(&nodes, &Work::new(4, "map_cpu:7,5,3,1").gang_on(2)), "n1:7 n1:5 n2:3 n2:1");
+    assert_eq!(start(&nodes, &Work::new(4, "map_cpu:7,5").gang_on(0)), "n1:7 n1:5 n2:7 n2:5");
+}
+
+#[test]
+fn a_rank_waits_for_its_busy_cpu_and_holds_no_other() {
+    let mut world = cluster_of(&[node(2)]);
+    let first = submit(&mut world, 1, &Work::new(1, "map_cpu:1")).unwrap();
+    let second = submit(&mut world, 2, &Work::new(1, "map_cpu:1")).unwrap();
+    let third = submit(&mut world, 3, &Work::new(1, "core")).unwrap();
+    assert_eq!(
+        world.cluster.status().pending_reason_text(second),
+        "waits for the CPUs that its --bind names"
+    );
+    assert_eq!(places(&mut world, third), "n1:0");
+    world.end_attempt(first, 0, Outcome::Exited(0));
+    assert_eq!(places(&mut world, second), "n1:1");
+}
+
+#[test]
+fn a_gang_is_spread_as_evenly_as_its_nodes_allow() {
+    let gang = Work::new(4, "none").gang_on(2);
+    assert_eq!(start(&[node(4), node(1)], &gang), "n1: n1: n1: n2:");
+    let with_gpus = Node { gpus: 1, ..node(2) };
+    assert_eq!(start(&[node(1), with_gpus, with_gpus], &gang), "n2: n2: n3: n3:");
+
+    let mut world = cluster_of(&[node(4), node(4)]);
+    let other = world.submit(1, &[3]);
+    world.take_actions();
+    let job = submit(&mut world, 2, &gang).unwrap();
+    assert_eq!(places(&mut world, job), "");
+    world.end_attempt(other, 0, Outcome::Exited(0));
+    assert_eq!(places(&mut world, job), "n1: n1: n2: n2:");
+}
+
+#[test]
+fn unequal_ranks_on_one_node_need_only_the_sum_of_their_memory() {
+    for binding in ["core", "map_cpu:0,1"] {
+        let gang =
+            Work { subtasks: vec![(1, 3), (1, 1)], mpi: Some(MpiFamily::OpenMpi), ..Work::new(2, binding) };
+        assert_eq!(start(&[Node { mem_gib: 4, ..node(2) }], &gang), "n1:0 n1:1");
+    }
+}
+
+#[test]
+fn a_job_that_idle_nodes_cannot_run_is_refused() {
+    let nodes = [node(4), Node { gpus: 1, ..node(2) }];
+    let wide = Work { subtasks: vec![(3, 0); 2], ..Work::new(2, "core") };
+    for (work, words) in [
+        (Work::new(2, "map_cpu:0,4"), "--bind names CPUs 4 "),
+        (Work::new(2, "map_cpu:0,4").gang_on(0), "--bind names CPUs 4 "),
+        (Work::new(3, "map_cpu:0").gang_on(0), "no room for 3 MPI ranks at once: change -n or --bind"),
+        (Work { has_gpu: true, ..wide.clone() }, "it needs 1 node with 3 cores and gpu"),
+        (Work { mpi: None, ..wide.gang_on(2) }, "it needs 2 nodes with 3 cores, and there is 1"),
+    ] {
+        let refusal = start(&nodes, &work);
+        assert!(refusal.contains(words), "{refusal}");
+    }
+}
+
+prop_compose! {
+    fn any_node()(cores in 1..9u32, threads in 1..3u32, mem_gib in 1..13u64, gpus in 0..4u32) -> Node {
+        Node { cores, threads, mem_gib, gpus }
+    }
+}
+
+prop_compose! {
+    fn any_node_request()(
+        (nodes_min, nodes_max) in select(&[(0, 0), (0, 0), (1, 1), (2, 2), (3, 3), (1, 2), (2, 3)]),
+        ranks_per_node in select(&[0, 0, 0, 1, 2, 3]),
+        excludes_first in prop::bool::weighted(0.1),
+        exclusive in prop::bool::weighted(0.15),
+    ) -> NodeRequest {
+        let except = if excludes_first { vec!["n1".to_owned()] } else { Vec::new() };
+        NodeRequest { nodes_min, nodes_max, ranks_per_node, only: Vec::new(), except, exclusive }
+    }
+}
+
+fn any_binding() -> impl Strategy<Value = CpuBind> {
+    let entry = vec(0..7u32, 1..3).prop_map(CpuSet::from_iter);
+    prop_oneof![
+        select(vec![CpuBind::Core, CpuBind::Thread, CpuBind::Numa, CpuBind::None]),
+        vec(entry, 1..5).prop_map(CpuBind::Fixed),
+    ]
+}
+
+prop_compose! {
+    fn any_work()(
+        mut subtasks in vec((select(&[1u8, 1, 1, 2, 3]), select(&[0u64, 0, 1, 3])), 1..9),
+        are_equal in any::<bool>(),
+        ranks in 1..9u32,
+        ranks_min in prop::option::weighted(0.3, 1..5u32),
+        mpi in select(&[None, None, Some(MpiFamily::Pmi), Some(MpiFamily::Pmi), Some(MpiFamily::OpenMpi)]),
+        bind in any_binding(),
+        has_gpu in prop::bool::weighted(0.25),
+        is_cyclic in prop::bool::weighted(0.2),
+        oversubscribes in prop::bool::weighted(0.2),
+        nodes in any_node_request(),
+    ) -> Work {
+        if are_equal {
+            subtasks = vec![subtasks[0]; subtasks.len()];
+        }
+        let ranks = ranks.min(subtasks.len() as u32);
+        let ranks_min = ranks_min.filter(|least| *least < ranks && mpi == Some(MpiFamily::Pmi));
+        Work { subtasks, ranks, ranks_min, mpi, bind: Some(bind), has_gpu, is_cyclic, oversubscribes, nodes }
+    }
+}
+
+/// Ends attempts until nothing runs. Returns the jobs that have succeeded.
+fn run_all(world: &mut TestCluster) -> Vec<JobId> {
+    let mut succeeded = Vec::new();
+    loop {
+        world.wait(SECOND / 10);
+        for action in note_gangs(world) {
+            if let ClusterAction::Ended { job, status: 0 } = action {
+                succeeded.push(job);
+            }
+        }
+        let Some(&(job, subtask)) = world.launched.keys().next() else { break };
+        world.end_attempt(job, subtask.0, Outcome::Exited(0));
+    }
+    succeeded.sort_unstable();
+    succeeded
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { cases: 2000, rng_seed: RngSeed::Fixed(1), failure_persistence: None, ..ProptestConfig::default() })]
+
+    #[test]
+    fn every_accepted_job_runs_to_its_end(nodes in vec(any_node(), 1..5), jobs in vec(any_work(), 1..4)) {
+        let mut world = cluster_of(&nodes);
+        let mut accepted = Vec::new();
+        for (key, work) in (1..).zip(&jobs) {
+            accepted.extend(submit(&mut world, key, work));
+        }
+        prop_assert_eq!(run_all(&mut world), accepted);
+    }
+}
