@@ -485,16 +485,19 @@ pub(crate) fn record_crc(dir: &OpenDir, cluster: ClusterUuid, seq: u64) -> Resul
     })
 }
 
-/// Returns the CRC of record `seq` in a journal segment. Reads through a window that holds the longest record, because
+/// Returns the CRC of record `seq` in a journal segment. Reads through a window that grows for long records, because
 /// most of the current segment is reserved space. The journal's thread frees that space when it begins the next segment.
 pub(crate) fn record_crc_in_segment(
     segment: &ReadOnlyFile,
     shared: SegmentFrameParams,
     seq: u64,
 ) -> Result<u32, StoreError> {
-    let (mut window, mut at) = (vec![0; 2 * PAYLOAD_BYTES_MAX], SEGMENT_HEADER_BYTES as u64);
+    let mut window_bytes = PAYLOAD_BYTES_MAX / 16;
+    let mut window = Vec::new();
+    let mut at = SEGMENT_HEADER_BYTES as u64;
     loop {
         let from = at;
+        window.resize(window_bytes, 0);
         let filled = segment.read_up_to_end_at(&mut window, from)?;
         window.truncate(filled);
         while let Some(frame) = window
@@ -506,7 +509,9 @@ pub(crate) fn record_crc_in_segment(
             }
             at += frame.len_bytes as u64;
         }
-        if at == from {
+        if at == from && window_bytes <= PAYLOAD_BYTES_MAX {
+            window_bytes *= 2;
+        } else if at == from {
             let why = "a record that is durable cannot be read back";
             return Err(StoreError::Corrupt { path: segment.path().to_owned(), at, why });
         }
