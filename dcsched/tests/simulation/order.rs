@@ -73,6 +73,8 @@ pub(super) fn submit(site: &mut SimSite, command: &str, words: &[&str]) -> Strin
             ..ResourceRequest::default()
         };
         wants.nodes.exclusive = keys.contains_key("exclusive");
+        wants.nodes.nodes_min = number("nodes", 0);
+        wants.nodes.except.extend(keys.get("x").map(|name| (*name).to_owned()));
     }
     (wants.scheduling, wants.policy) = texts(|key| keys.get(key).copied()).parse().unwrap();
     wants.time_min_ns = keys.get("time-min").copied().map(parse_time_ns);
@@ -151,6 +153,10 @@ fn play_transcript(transcript: &str) -> String {
                     more.first().map_or(0, |it| it.strip_prefix("gpus=").unwrap().parse().unwrap()),
                 );
                 site.add_nodes(count.parse().unwrap(), cores.parse().unwrap(), &devices);
+            }
+            ["gpu-node", name, "x", cores] => {
+                let cores = cores.parse().unwrap();
+                site.add_node(name, dc_model::Topology::uniform(cores, cores, cores), &gpu_devices(1));
             }
             ["update", jobs, ..] => answer = update(&mut site, jobs, &words[2..]).err().unwrap_or_default(),
             [command @ ("dcrun" | "dcbatch"), ..] => answer = submit(&mut site, command, &words[1..]),

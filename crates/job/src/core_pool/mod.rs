@@ -49,6 +49,8 @@ pub struct PlacementHint<'a> {
     /// Use the lowest cores of the first of these NUMA domains with capacity. If empty, choose by cost.
     pub domains: &'a [u32],
     pub excluded_domain: Option<u32>,
+    /// Take memory from other NUMA domains if those with free cores have too little.
+    pub allows_remote_memory: bool,
 }
 
 /// The cores and memory of one node share, and their current use.
@@ -297,9 +299,17 @@ impl CorePool {
         let near = self.domains_by_devices();
         let hint =
             &PlacementHint { domains: if hint.domains.is_empty() { &near } else { hint.domains }, ..*hint };
-        let (units, memory) = match hint.units {
-            Some(units) => self.choose_exact_units(units, need)?,
-            None => self.choose_units(need, hint)?,
+        let choose = |need| match hint.units {
+            Some(units) => self.choose_exact_units(units, need),
+            None => self.choose_units(need, hint),
+        };
+        let (units, memory) = match choose(need) {
+            Err(PlacementShortage::Memory) if hint.allows_remote_memory => {
+                let (units, _) = choose(SubtaskNeed { mem_bytes: 0, ..need })?;
+                let memory = self.memory.split_over_domains(need.mem_bytes, &self.domains_of(&units), true);
+                (units, memory.ok_or(PlacementShortage::Memory)?)
+            }
+            chosen => chosen?,
         };
         Ok(self.occupy_units(units, memory, need))
     }

@@ -187,6 +187,13 @@ impl JobSpec {
         Some(&entries[..entries.len().min(self.options.ranks.max(1) as usize)])
     }
 
+    /// Whether a cluster may give the job cores with too little memory for its largest subtask. With a CPU map those
+    /// could be that subtask's cores, and the cores of an array all have the same memory.
+    #[must_use]
+    pub fn takes_cores_with_less_memory(&self) -> bool {
+        !self.is_gang() && self.cpu_map().is_none() && self.options.array.is_none()
+    }
+
     /// Whether rank i runs subtask i. Otherwise a subtask takes any free rank.
     #[must_use]
     pub fn has_rank_per_subtask(&self) -> bool {

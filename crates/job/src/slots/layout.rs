@@ -12,6 +12,8 @@ pub(super) struct RankLayoutSettings {
     pub bind: CpuBind,
     pub ranks_per_core: u32,
     pub is_step: bool,
+    /// A cluster counts a gang's memory for the whole node, and its ranks cannot wait for each other's.
+    pub allows_remote_memory: bool,
     pub resources: dc_model::GresCounts,
     /// The job's number of ranks; `None` on a cluster, where the number per node share is unknown.
     rank_count: Option<u32>,
@@ -30,6 +32,7 @@ impl RankLayoutSettings {
             } else {
                 spec.bind().clone()
             },
+            allows_remote_memory: spec.is_gang() && spec.releases_cores,
             is_step: spec.options.is_step,
             resources: spec.options.resources.clone(),
             ranks_per_core: spec.ranks_per_core.max(1),

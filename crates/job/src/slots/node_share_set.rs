@@ -313,7 +313,12 @@ impl NodeShareSet {
         });
         let units = units.transpose()?;
         let (node, open) = (node_share.node, node_share.pool.available_units());
-        let hint = PlacementHint { units: units.as_deref(), domains: &domains, excluded_domain };
+        let hint = PlacementHint {
+            units: units.as_deref(),
+            domains: &domains,
+            excluded_domain,
+            allows_remote_memory: self.settings.allows_remote_memory,
+        };
         let placement = node_share.pool.allocate(need, &hint)?;
         self.on_share_changed(number, open, 1);
         Ok(RankPlacement { node_share: number, node, ..placement })

@@ -315,20 +315,24 @@ impl Admission<'_> {
                 there_are(node_count as u64)
             ));
         }
-        if spec.is_gang() {
+        let may_grow = !is_step
+            && request.only.is_empty()
+            && !self.tables.rules().on_demand_node_sizes(queue).is_empty();
+        let mut verdict = None;
+        if !may_grow && !job.resource_request.has_allocations() && job.resource_request.step_layout.is_none()
+        {
+            verdict = IdleCheck { admission: self, job, cores_max }.check(most, may_use);
+        }
+        // The sizes are known for nodes that are down too, and give the plainer message.
+        if spec.is_gang() && !matches!(verdict, Some(Ok(()))) {
             if !is_step && only.is_none() {
                 sizes = self.allowed_node_sizes(queue, request, (largest, largest_bytes));
                 sizes.iter_mut().for_each(|(cores, _)| *cores = cores_max.min(*cores));
             }
             check_gang_layout(spec, request, sizes, scope_text)?;
         }
-        let may_grow = !is_step
-            && request.only.is_empty()
-            && !self.tables.rules().on_demand_node_sizes(queue).is_empty();
-        if !may_grow && !job.resource_request.has_allocations() && job.resource_request.step_layout.is_none()
-        {
-            let on_idle_nodes = IdleCheck { admission: self, job, cores_max };
-            on_idle_nodes.check(most, may_use).map_err(|misfit| misfit.to_string())?;
+        if let Some(Err(misfit)) = verdict {
+            return Err(misfit.to_string());
         }
         self.check_providers_can_serve(job, spec, queue)
     }

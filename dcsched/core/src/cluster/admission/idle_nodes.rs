@@ -9,6 +9,7 @@ use dc_job::node_pool::NodeCorePool;
 use dc_model::CpuSet;
 use dc_model::cluster::NodeRequest;
 use dc_model::syntax::size::format_size;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 /// Why a job could not start even on idle nodes.
@@ -20,6 +21,9 @@ pub(super) enum IdleMisfit {
     /// The ranks of a gang do not fit at once.
     Gang { ranks: u32, options: Vec<&'static str> },
 }
+
+/// Whether a job can start on idle nodes; `None` if the hardware of one of them is unknown.
+pub(super) type IdleVerdict = Option<Result<(), IdleMisfit>>;
 
 impl fmt::Display for IdleMisfit {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -53,8 +57,8 @@ pub(super) struct IdleCheck<'a> {
 }
 
 impl<'a> IdleCheck<'a> {
-    /// Checks the job on the nodes that it may use. It passes if the hardware of one of them is unknown.
-    pub fn check(self, most: MaxSubtaskNeed, may_use: impl Fn(NodeId) -> bool) -> Result<(), IdleMisfit> {
+    /// Checks the job on the nodes that it may use.
+    pub fn check(self, most: MaxSubtaskNeed, may_use: impl Fn(NodeId) -> bool) -> IdleVerdict {
         let tables = self.admission.tables;
         let request = &self.job.resource_request;
         let is_own = |node: &NodeId| match request.allocation {
@@ -65,14 +69,10 @@ impl<'a> IdleCheck<'a> {
             None => true,
         };
         let nodes = tables.durable.nodes.keys().copied().filter(|node| is_own(node) && may_use(*node));
-        let misfit = if self.spec().is_gang() {
-            self.gang_misfit(nodes.collect())
+        if self.spec().is_gang() {
+            self.check_gang(nodes.collect())
         } else {
-            self.subtask_misfit(most, nodes)
-        };
-        match misfit {
-            Some(misfit) => Err(misfit),
-            None => Ok(()),
+            self.check_subtasks(most, nodes)
         }
     }
 
@@ -96,11 +96,14 @@ impl<'a> IdleCheck<'a> {
         let pool = self.pool(node)?;
         pool.topology()?;
         let mut room = RankRoom::of_idle_pool(node, pool, self.spec(), memory);
+        if self.job.resource_request.nodes.exclusive && room.cores > self.cores_max {
+            room.ranks_max = 0;
+        }
         room.cores = room.cores.min(self.cores_max);
         Some(room)
     }
 
-    fn gang_misfit(self, mut nodes: Vec<NodeId>) -> Option<IdleMisfit> {
+    fn check_gang(self, mut nodes: Vec<NodeId>) -> IdleVerdict {
         let spec = self.spec();
         let gang = GangLayout { spec, request: &self.job.resource_request.nodes };
         self.admission.tables.placement().sort_for_layout(&mut nodes);
@@ -112,7 +115,7 @@ impl<'a> IdleCheck<'a> {
             for node in &nodes {
                 rooms.push(self.room(*node, memory)?);
             }
-            let Err(fitting) = gang.with_least_sharing(&mut shape, &rooms) else { return None };
+            let Err(fitting) = gang.with_least_sharing(&mut shape, &rooms) else { return Some(Ok(())) };
             if let Some(fewer) = gang.fewer_ranks(&shape, fitting)
                 && fewer < ranks
             {
@@ -121,69 +124,100 @@ impl<'a> IdleCheck<'a> {
             }
             for cpus in spec.cpu_map().unwrap_or_default().iter().take(ranks as usize) {
                 if rooms.iter().all(|room| room.cores_of(cpus).is_none()) {
-                    return Some(IdleMisfit::Cpus(cpus.clone()));
+                    return Some(Err(IdleMisfit::Cpus(cpus.clone())));
                 }
             }
-            return Some(IdleMisfit::Gang {
-                ranks,
-                options: limiting_options(spec, gang.request, shape.mem_bytes),
-            });
+            let options = limiting_options(spec, gang.request, shape.mem_bytes);
+            return Some(Err(IdleMisfit::Gang { ranks, options }));
         }
     }
 
-    fn subtask_misfit(self, most: MaxSubtaskNeed, nodes: impl Iterator<Item = NodeId>) -> Option<IdleMisfit> {
+    fn check_subtasks(
+        self,
+        most: MaxSubtaskNeed,
+        nodes: impl Iterator<Item = NodeId> + Clone,
+    ) -> IdleVerdict {
         let spec = self.spec();
-        let wanted = self.job.resource_request.nodes.nodes_min.max(1);
         let entries = spec.cpu_map().unwrap_or_default();
-        let mut rooms = Vec::new();
-        let mut wide_count = 0;
-        for node in nodes {
-            let room = self.room(node, RankMemory::of_subtasks(most.mem_bytes))?;
-            if room.ranks_max > 0 {
-                wide_count += u32::from(room.cores >= most.cores);
-                rooms.push(room);
-            }
-            if wide_count == wanted && entries.is_empty() {
-                return None;
-            }
-        }
-        if wide_count == 0 {
-            return Some(IdleMisfit::Nodes { wanted: 1, found: 0, need: need_text(spec, most) });
-        }
-        let has_cpus = |room: &RankRoom, cpus: &CpuSet| room.cores_of(cpus).is_some();
-        let mut missing: Vec<&CpuSet> = entries.iter().collect();
-        missing.retain(|cpus| !rooms.iter().any(|room| room.cores >= most.cores && has_cpus(room, cpus)));
         // Where subtasks take any free rank, the ranks that have CPUs do all the work.
-        if let Some(cpus) = missing.first()
-            && (spec.has_rank_per_subtask() || missing.len() == entries.len())
-        {
-            return Some(IdleMisfit::Cpus((*cpus).clone()));
+        let required = if spec.has_rank_per_subtask() { entries } else { &[] };
+        for cpus in BTreeSet::from_iter(required) {
+            if let Err(misfit) = self.find_nodes(1, most, std::slice::from_ref(cpus), nodes.clone())? {
+                return Some(Err(misfit));
+            }
+        }
+        let wanted = self.job.resource_request.nodes.nodes_min.max(1);
+        if self.find_nodes(wanted, most, entries, nodes.clone())?.is_ok() {
+            return Some(Ok(()));
+        }
+        // The most cores and the most memory may be the needs of different subtasks.
+        let least_bytes = if spec.takes_cores_with_less_memory() { 0 } else { most.mem_bytes };
+        let mut bytes_by_cores = BTreeMap::new();
+        for need in spec.needs.iter().filter(|need| need.cells > 0) {
+            let bytes = bytes_by_cores.entry(need.cores).or_insert(least_bytes);
+            *bytes = need.mem_bytes.max(*bytes);
+        }
+        for (cores, mem_bytes) in bytes_by_cores {
+            if let Err(misfit) =
+                self.find_nodes(1, MaxSubtaskNeed { cores, mem_bytes }, entries, nodes.clone())?
+            {
+                return Some(Err(misfit));
+            }
         }
         // The nodes of `-N` are needed only by the subtask that starts first.
         let order = longest_first_order(spec.weighted_needs().iter().map(|need| (need.cells, need.cores)));
-        let cores = spec.needs[order.first()?.index()].cores;
-        rooms.retain(|room| room.cores >= cores);
-        rooms.retain(|room| entries.is_empty() || entries.iter().any(|cpus| has_cpus(room, cpus)));
-        let found = rooms.len() as u32;
-        if found >= wanted {
-            return None;
-        }
-        Some(IdleMisfit::Nodes { wanted, found, need: need_text(spec, MaxSubtaskNeed { cores, ..most }) })
+        let first = spec.needs[order.first()?.index()];
+        let need = MaxSubtaskNeed { cores: first.cores, mem_bytes: first.mem_bytes.max(least_bytes) };
+        self.find_nodes(wanted, need, entries, nodes)
     }
-}
 
-fn need_text(spec: &JobSpec, need: MaxSubtaskNeed) -> String {
-    let mut parts = vec![count(need.cores, "core")];
-    if need.mem_bytes > 0 {
-        parts.push(format!("{} of memory", format_size(need.mem_bytes)));
+    /// Looks for so many nodes with room for a subtask, and with the CPUs of one of `entries` if there are any.
+    fn find_nodes(
+        self,
+        wanted: u32,
+        need: MaxSubtaskNeed,
+        entries: &[CpuSet],
+        nodes: impl Iterator<Item = NodeId>,
+    ) -> IdleVerdict {
+        let mut found = 0;
+        let mut missing_cpus = entries.first();
+        for node in nodes {
+            let room = self.room(node, RankMemory::of_subtasks(need.mem_bytes))?;
+            if !entries.is_empty() && entries.iter().all(|cpus| room.cores_of(cpus).is_none()) {
+                continue;
+            }
+            missing_cpus = None;
+            found += u32::from(room.ranks_max > 0 && room.cores >= need.cores);
+            if found == wanted {
+                return Some(Ok(()));
+            }
+        }
+        match missing_cpus {
+            Some(cpus) => Some(Err(IdleMisfit::Cpus(cpus.clone()))),
+            None => Some(Err(IdleMisfit::Nodes { wanted, found, need: self.need_text(need) })),
+        }
     }
-    if !spec.options.resources.is_empty() {
-        parts.push(spec.options.resources.to_string());
+
+    fn need_text(self, need: MaxSubtaskNeed) -> String {
+        let spec = self.spec();
+        let mut parts = vec![count(need.cores, "core")];
+        if self.job.resource_request.nodes.exclusive && self.cores_max < u32::MAX {
+            parts.push(format!(
+                "no more than the {} that its queue or reservation allows (--exclusive)",
+                self.cores_max
+            ));
+        }
+        if need.mem_bytes > 0 {
+            parts.push(format!("{} of memory", format_size(need.mem_bytes)));
+        }
+        if !spec.options.resources.is_empty() {
+            parts.push(spec.options.resources.to_string());
+        }
+        if spec.cpu_map().is_some() {
+            parts.push("CPUs of its --bind".to_owned());
+        }
+        parts.join(" and ")
     }
-    if spec.cpu_map().is_some() {
-        parts.push("CPUs of its --bind".to_owned());
-    }
-    parts.join(" and ")
 }
 
 /// The options that decide whether a gang fits.
@@ -192,6 +226,7 @@ fn limiting_options(spec: &JobSpec, request: &NodeRequest, mem_bytes: u64) -> Ve
     for (is_set, option) in [
         (request.nodes_min > 0, "-N"),
         (request.ranks_per_node > 0, "--ntasks-per-node"),
+        (request.exclusive, "--exclusive"),
         (mem_bytes > 0, "--mem"),
         (!spec.options.resources.is_empty(), "--gres"),
         (spec.cpu_map().is_some(), "--bind"),

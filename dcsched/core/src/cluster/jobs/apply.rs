@@ -32,6 +32,15 @@ impl Tables {
     }
 }
 
+/// The cores and the memory of the next independent subtask that waits for cores.
+fn next_subtask_size(job: &dc_job::job::Job) -> Option<(u32, u64)> {
+    if job.spec().is_gang() {
+        return None;
+    }
+    let demand = job.core_demand();
+    if demand.cores > 0 { Some((demand.piece, demand.piece_mem_bytes)) } else { None }
+}
+
 /// Returns cores of a node share to their pool.
 fn release_cores(tables: &mut Tables, id: JobId, number: u32, released: &[u32]) {
     let Some(live) = tables.jobs.require_live_mut(id) else { return };
@@ -125,7 +134,15 @@ impl Cluster {
         let is_paused = job.is_paused();
         let mut actions = std::mem::take(&mut self.scratch_actions);
         let job_time = now.saturating_sub(live.first_cores_at.unwrap_or(now));
+        let demand_before = next_subtask_size(job);
         job.step_all(job_time, events, &mut actions);
+        if let Some((cores_before, bytes_before)) = demand_before
+            && let Some((cores, bytes)) = next_subtask_size(job)
+            && (cores < cores_before || bytes < bytes_before)
+        {
+            // Free cores that were of no use to the last subtask may serve this one.
+            self.tables.pass.request_pass();
+        }
         let block_check = next_block_check(job).map(|due| now + due.saturating_sub(job_time));
         let has_other_check = live.block_check_deadline != block_check;
         let mem_bytes_max = job.max_need().mem_bytes;

@@ -4,6 +4,7 @@ use super::amounts::{HeldAmounts, HeldResource};
 use super::charge::asks_for_shards;
 use super::limits::CoresByNode;
 use crate::cluster::shape::ShapeDemand;
+use crate::cluster::shape::or_unlimited;
 use crate::cluster::{Admission, Allocations, JobId, JobKind, JobSubmission, NodeId, Queues};
 use dc_job::job::Job;
 use dc_model::cluster::{MemoryRequest, NodeSize, ResourceRequest};
@@ -209,14 +210,20 @@ impl Admission<'_> {
         let gpu_types = &self.tables.queue_index.policy().limited_gpu_types;
         let queue_size = self.tables.queues().queue_size(queue);
         let demand = self.submitted_demand(request, queue);
-        let cores = request.scheduling.cores_min.into();
+        let cores = u64::from(request.scheduling.cores_min);
         let mut nodes = u64::from(request.node_request().nodes_min.max(1));
         let mut ranks = nodes;
         if spec.is_gang() && demand.is_none() {
             ranks = spec.options.ranks.max(1).into();
             let mem_bytes = spec.needs.iter().map(|need| need.mem_bytes).min().unwrap_or(0);
-            nodes = nodes.max(queue_size.fewest_nodes_with(cores));
-            nodes = nodes.max(queue_size.fewest_nodes_for_ranks(ranks, mem_bytes, &spec.options.resources));
+            // A range of ranks shrinks to the nodes that a limit allows.
+            let fewest_ranks = u64::from(spec.ranks_min());
+            nodes = nodes.max(queue_size.fewest_nodes_with(cores * fewest_ranks / ranks));
+            nodes = nodes.max(queue_size.fewest_nodes_for_ranks(
+                fewest_ranks,
+                mem_bytes,
+                &spec.options.resources,
+            ));
         }
         let mut of_whole_node = HeldAmounts::NONE;
         if request.nodes.exclusive && demand.is_none() {
@@ -225,6 +232,7 @@ impl Admission<'_> {
                 |size: &&NodeSize| per_rank.is_empty() || per_rank.times_fitting_in(&size.devices) > 0;
             of_whole_node = fewest_devices(queue_size.distinct_sizes.keys().filter(suits), gpu_types);
         }
+        let cores = if demand.is_none() { self.cores_of_whole_nodes(job, queue).max(cores) } else { cores };
         let per_rank = Some(&spec.options.resources);
         let start =
             SmallestStart { request, shape: demand.as_ref(), cores, nodes, ranks, per_rank, of_whole_node };
@@ -256,6 +264,41 @@ impl Admission<'_> {
             }
         }
         amounts
+    }
+
+    /// The fewest cores that a job of dcrun holds because it fills its nodes: with `--exclusive`, or as a gang with
+    /// `--oversubscribe`. It is 0 for other jobs, and if a node's size is unknown.
+    fn cores_of_whole_nodes(self, job: &JobSubmission, queue: usize) -> u64 {
+        let spec = job.decoded.spec();
+        let request = &job.resource_request.nodes;
+        let may_share_cores = spec.is_gang() && spec.options.oversubscribe && spec.cpu_map().is_none();
+        if !(request.exclusive || may_share_cores)
+            || !self.tables.rules().on_demand_node_sizes(queue).is_empty()
+        {
+            return 0;
+        }
+        let policy = self.tables.queue_index.policy();
+        let choices = 0..job.resource_request.policy().constraint.alternative_count();
+        let mut sizes = Vec::new();
+        for node in self.tables.queues().nodes_in_queue(queue) {
+            let Some(size) = self.tables.nodes().node_size(node) else { return 0 };
+            let name = self.tables.nodes().node_name(node);
+            if request.allows_node(name)
+                && choices.clone().any(|choice| policy.allows_node(&job.resource_request, choice, name))
+                && spec.options.resources.times_fitting_in(&size.devices) > 0
+            {
+                sizes.push(u64::from(size.cores));
+            }
+        }
+        sizes.sort_unstable();
+        if request.exclusive {
+            return sizes.iter().take(request.nodes_min.max(1) as usize).sum();
+        }
+        // Ranks share cores only if the nodes have too few.
+        let nodes_max = if spec.may_span_nodes() { or_unlimited(request.nodes_max) } else { 1 };
+        let all: u64 = sizes.iter().rev().take(nodes_max as usize).sum();
+        let wanted = u64::from(spec.ranks_min());
+        if wanted <= all { wanted } else { 0 }
     }
 }
 

@@ -21,13 +21,29 @@ pub(crate) struct QueueSize {
 }
 
 impl QueueSize {
+    /// The fewest nodes that have so much together, or one more than all; 1 while a node's size is unknown.
+    fn fewest_nodes(&self, wanted: u64, amount_of: impl Fn(&NodeSize) -> u64) -> u64 {
+        if self.node_sizes.len() < self.node_count || self.node_count == 0 {
+            return 1;
+        }
+        let mut kinds: Vec<(u64, u64)> = Vec::new();
+        for (size, count) in &self.distinct_sizes {
+            kinds.push((amount_of(size).max(1), *count as u64));
+        }
+        kinds.sort_unstable();
+        let mut nodes = 0;
+        let mut left = wanted;
+        for (amount, count) in kinds.into_iter().rev() {
+            let taken = count.min(left.div_ceil(amount));
+            nodes += taken;
+            left = left.saturating_sub(taken.saturating_mul(amount));
+        }
+        nodes + u64::from(left > 0)
+    }
+
     /// A lower bound on the number of nodes that have so many cores together.
     pub fn fewest_nodes_with(&self, cores: u64) -> u64 {
-        let largest = self.distinct_sizes.keys().map(|size| u64::from(size.cores)).max();
-        match largest {
-            Some(largest) if self.node_sizes.len() == self.node_count => cores.div_ceil(largest.max(1)),
-            _ => 1,
-        }
+        self.fewest_nodes(cores, |size| size.cores.into())
     }
 
     /// The fewest nodes that have the memory and the devices for so many ranks; 1 while a node's size is unknown.
@@ -41,10 +57,7 @@ impl QueueSize {
                 by_memory.min(devices.times_fitting_in(&size.devices).into())
             }
         };
-        match self.distinct_sizes.keys().map(ranks_on).max() {
-            Some(most) if self.node_sizes.len() == self.node_count => ranks.div_ceil(most.max(1)),
-            _ => 1,
-        }
+        self.fewest_nodes(ranks, ranks_on)
     }
 }
 

@@ -104,6 +104,9 @@ impl Status<'_> {
             let cores = count(demand.cores, if nodes.is_empty() { "core" } else { "more core" });
             text += &match demand.piece {
                 ..2 => format!("it has work for {cores}\n"),
+                _ if matches!(&live.job, Some(job) if job.spec().may_span_nodes()) => {
+                    format!("it has work for {cores}\n")
+                }
                 piece => format!("it has work for {cores}, and needs {piece} of them on one node\n"),
             };
         }

@@ -155,7 +155,14 @@ impl Placement<'_> {
         }
         cores.sort_unstable_by(|a, b| b.cmp(a));
         cores.truncate(or_unlimited(nodes_max) as usize);
-        let spread = job.gang_shape()?.oversubscribed_to_fit(&cores, request);
+        let shape = job.gang_shape()?;
+        // An even spread over the nodes of `-N` is no reason to share cores.
+        let uneven = NodeRequest { ranks_per_node: request.ranks_per_node, ..NodeRequest::default() };
+        let (_, do_all_fit) = shape.clone().distribute_over_nodes(&cores, &uneven);
+        if do_all_fit {
+            return None;
+        }
+        let spread = shape.oversubscribed_to_fit(&cores, request);
         if spread.extra_ranks_per_core == 0 {
             return None;
         }
@@ -344,7 +351,7 @@ impl Placement<'_> {
         Some((spread.clone(), nodes))
     }
 
-    fn do_limits_allow(self, id: JobId, shape: &GangShape, nodes: &[NodeRanks]) -> bool {
+    pub(super) fn do_limits_allow(self, id: JobId, shape: &GangShape, nodes: &[NodeRanks]) -> bool {
         if !self.is_turn_limited() {
             return true;
         }
@@ -388,14 +395,19 @@ pub(super) fn place_gang(
                 tables.placement().spread_on_first_nodes(id, request, spread, layout.is_some(), scan_budget);
         }
     }
-    if found.is_none()
-        && let Some(shape) = job.gang_shape()
+    found.take_if(|(shape, nodes)| !tables.placement().do_limits_allow(id, shape, nodes));
+    let found_ranks = match &found {
+        Some((shape, _)) => shape.rank_count(),
+        None => 0,
+    };
+    if let Some(all) = job.gang_shape()
+        && found_ranks < all.rank_count()
+        && let Some((shape, nodes)) = tables.placement().search_gang_layout(id, request, all, scan_budget)
+        && shape.rank_count() > found_ranks
     {
-        found = tables.placement().search_gang_layout(id, request, shape, scan_budget);
+        found = Some((shape, nodes));
     }
-    if let Some((shape, nodes)) = found
-        && tables.placement().do_limits_allow(id, &shape, &nodes)
-    {
+    if let Some((shape, nodes)) = found {
         let memory = RankMemory::of_gang(job.spec(), &shape);
         let events = take_gang_shares(tables, now, id, memory, &nodes, layout.as_deref().unwrap_or_default());
         return (PlacementResult::Placed, Some(Request::step(id, events)));

@@ -57,7 +57,14 @@ pub(super) fn assign_cores(
     let count = if request.exclusive { pool.free_count() } else { available };
     let pieces = available / piece;
     let memory_bytes = if request.exclusive && demand.piece_mem_bytes > 0 {
-        pool.memory_free_bytes().min(tables.placement().amounts_left_for_run().mem_bytes)
+        // The other nodes of `-N` need their part of a limit on memory.
+        let held_nodes = match tables.jobs.live(id) {
+            Some(live) => live.node_shares.node_count(),
+            None => 0,
+        };
+        let missing_nodes = request.nodes_min.saturating_sub(held_nodes).max(1);
+        let part_bytes = tables.placement().amounts_left_for_run().mem_bytes / u64::from(missing_nodes);
+        pool.memory_free_bytes().min(part_bytes.max(demand.piece_mem_bytes))
     } else {
         u64::from(pieces).saturating_mul(demand.piece_mem_bytes).min(pool.memory_free_bytes())
     };
@@ -320,32 +327,54 @@ impl Cluster {
             self.perform(now, step, out);
             return result;
         }
-        let demand = CoreDemand { piece_mem_bytes: live.mem_bytes_max, ..demand };
-        let spreads = request.nodes_min > 1 || spec.options.distribution == RankDistribution::Cyclic;
-        let nodes = match choose_subtask_nodes(&self.tables, id, live, &request, demand, spreads, scan_budget)
+        // Cores with the memory of the largest subtask serve all others too.
+        let for_largest = CoreDemand { piece_mem_bytes: live.mem_bytes_max, ..demand };
+        let mut result = self.place_subtasks(now, id, &request, for_largest, scan_budget, out);
+        if let Some(for_next) = self.tables.jobs.live(id).and_then(LiveJob::demand_with_less_memory)
+            && self.place_subtasks(now, id, &request, for_next, scan_budget, out)
+                == Ok(PlacementResult::Placed)
         {
-            Ok(nodes) => nodes,
+            result = Ok(PlacementResult::Placed);
+        }
+        match result {
+            Ok(result) => result,
             Err(needed) => {
                 backfill::reserve_for_backfill(&mut self.tables, id, &request, needed);
-                return PlacementResult::NeedsReservation;
+                PlacementResult::NeedsReservation
             }
-        };
+        }
+    }
+
+    /// Gives cores to a job of independent subtasks. The error is what backfill should reserve for it.
+    fn place_subtasks(
+        &mut self,
+        now: Tick,
+        id: JobId,
+        request: &NodeRequest,
+        demand: CoreDemand,
+        scan_budget: &mut u32,
+        out: &mut Vec<ClusterAction>,
+    ) -> Result<PlacementResult, WholeJobRequest> {
+        let Some(live) = self.tables.jobs.live(id) else { return Ok(PlacementResult::NoFit) };
+        let Some(job) = &live.job else { return Ok(PlacementResult::NoFit) };
+        let spreads = request.nodes_min > 1 || job.spec().options.distribution == RankDistribution::Cyclic;
+        let nodes = choose_subtask_nodes(&self.tables, id, live, request, demand, spreads, scan_budget)?;
         if nodes.is_empty() {
-            return PlacementResult::NoFit;
+            return Ok(PlacementResult::NoFit);
         }
         let mut left = cores_within_limits(&self.tables, id, demand);
         for (at, &node) in nodes.iter().enumerate() {
-            if left == 0 || request.exclusive && is_node_spent(&self.tables, id, &request, node, demand) {
+            if left == 0 || request.exclusive && is_node_spent(&self.tables, id, request, node, demand) {
                 break;
             }
             if !self.tables.placement().limits_allow_node(id, node, None) {
                 continue;
             }
             let most = cores_for_next_node(left, if spreads { nodes.len() - at } else { 1 }, demand);
-            let (given, step) = assign_cores(&mut self.tables, now, id, node, most, &request, demand);
+            let (given, step) = assign_cores(&mut self.tables, now, id, node, most, request, demand);
             self.perform(now, step, out);
             left = left.saturating_sub(u64::from(given));
         }
-        PlacementResult::Placed
+        Ok(PlacementResult::Placed)
     }
 }

@@ -100,7 +100,7 @@ impl Placement<'_> {
         if gang.request.nodes_min > 1 && most_ranks_on_a_node(&layout) > most_ranks_on_a_node(&best) {
             return Err(0);
         }
-        Ok(layout)
+        if self.do_limits_allow(id, shape, &layout) { Ok(layout) } else { Err(0) }
     }
 
     /// Searches all free nodes for a gang's ranks, or for as many as fit if the job can run with fewer than `shape`.
@@ -115,6 +115,11 @@ impl Placement<'_> {
         if self.ranks_by_layout(id, shape.rank_count()).is_some() {
             return None;
         }
+        let mut request = request.clone();
+        if let Ok(allowed) = u32::try_from(self.amounts_left_for_run().nodes) {
+            request.nodes_max = allowed.clamp(1, or_unlimited(request.nodes_max));
+        }
+        let request = &request;
         let options = &job.spec().options;
         let is_counting_enough = request.nodes_max == 0
             && request.nodes_min <= 1

@@ -189,6 +189,19 @@ impl LiveJob {
         matches!(&self.job, Some(job) if job.spec().is_gang())
     }
 
+    /// The job's demand, if its next subtask could start with less memory than its largest.
+    pub fn demand_with_less_memory(&self) -> Option<CoreDemand> {
+        if self.mem_bytes_max == 0 || !self.job.as_ref()?.spec().takes_cores_with_less_memory() {
+            return None;
+        }
+        let demand = self.core_demand();
+        if demand.cores == 0 || demand.piece_mem_bytes >= self.mem_bytes_max {
+            return None;
+        }
+        // A node share without any memory has no limit, so the large subtasks would start in it too.
+        Some(CoreDemand { piece_mem_bytes: demand.piece_mem_bytes.max(1), ..demand })
+    }
+
     pub fn cpu_map(&self) -> Option<&[dc_model::CpuSet]> {
         self.job.as_ref()?.spec().cpu_map()
     }

@@ -15,6 +15,7 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::sample::select;
 use proptest::test_runner::RngSeed;
+use std::collections::BTreeSet;
 
 #[derive(Clone, Copy, Debug)]
 struct Node {
@@ -86,6 +87,10 @@ fn cluster_of(nodes: &[Node]) -> TestCluster {
         let mut topology = Topology::uniform(node.cores, 2, 2);
         for core in &mut topology.cores {
             core.cpus = (0..node.threads).map(|thread| core.logical + thread * node.cores).collect();
+        }
+        let domain_bytes = (node.mem_gib << 30).div_ceil(topology.numa.len() as u64);
+        for domain in &mut topology.numa {
+            domain.memory_bytes = domain_bytes;
         }
         let gpu = |index| GresDevice { kind: "gpu".to_owned(), index, numa: None, model: String::new() };
         world.step(ClusterEvent::Registered(Box::new(NodeRegistration {
@@ -212,6 +217,41 @@ fn unequal_ranks_on_one_node_need_only_the_sum_of_their_memory() {
             Work { subtasks: vec![(1, 3), (1, 1)], mpi: Some(MpiFamily::OpenMpi), ..Work::new(2, binding) };
         assert_eq!(start(&[Node { mem_gib: 4, ..node(2) }], &gang), "n1:0 n1:1");
     }
+}
+
+#[test]
+fn an_exclusive_gang_may_use_the_memory_of_all_numa_domains() {
+    let mut gang = Work { subtasks: vec![(1, 2); 3], ..Work::new(3, "none").gang_on(0) };
+    gang.nodes.exclusive = true;
+    assert_eq!(start(&[Node { mem_gib: 6, ..node(4) }], &gang), "n1: n1: n1:");
+}
+
+#[test]
+fn one_large_subtask_does_not_keep_small_ones_from_small_nodes() {
+    let nodes = [Node { mem_gib: 8, ..node(1) }, Node { mem_gib: 2, ..node(2) }];
+    for (subtasks, wanted) in [
+        (vec![(1, 8), (1, 1), (1, 1)], "n1: n2: n2:"),
+        (vec![(1, 8), (2, 1)], "n1: n2:"),
+        (vec![(1, 8), (1, 0), (1, 8)], "n1: n2:"),
+    ] {
+        let ranks = subtasks.len() as u32;
+        assert_eq!(start(&nodes, &Work { subtasks, ..Work::new(ranks, "none") }), wanted);
+    }
+}
+
+#[test]
+fn a_gang_gets_a_core_for_each_rank_if_unequal_nodes_have_enough() {
+    let nodes = [node(1), node(1), Node { gpus: 1, ..node(3) }];
+    let gang = Work::new(4, "core").gang_on(2);
+    let range = Work { ranks_min: Some(2), ..gang.clone() };
+    let sharing = Work { oversubscribes: true, ..gang };
+    for work in [range, sharing] {
+        let places = start(&nodes, &work);
+        assert_eq!(BTreeSet::from_iter(places.split(' ')).len(), 4, "{places}");
+    }
+    let too_large_for_one =
+        Work { subtasks: vec![(1, 1); 3], ranks_min: Some(1), ..Work::new(3, "none").gang_on(0) };
+    assert_eq!(start(&[node(1); 3], &too_large_for_one), "n1: n2: n3:");
 }
 
 #[test]
