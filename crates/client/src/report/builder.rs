@@ -181,7 +181,12 @@ impl JobReportBuilder {
                 self.runs += u64::from(!std::mem::replace(&mut self.is_epoch_unused, true));
             }
             Record::Node { host, cores, usable, predicted_ns } => {
-                (self.host, self.cores, self.usable) = (host.clone(), *cores, *usable);
+                // A restarted scheduler reports only the cores that the job still has.
+                if self.wall_ns == 0 || *usable >= self.usable {
+                    self.host.clone_from(host);
+                    self.cores = *cores;
+                    self.usable = *usable;
+                }
                 if self.runs <= 1 {
                     self.predicted_ns = *predicted_ns;
                 }

@@ -73,6 +73,18 @@ fn report_counts_lost_time_of_failed_attempt() {
 }
 
 #[test]
+fn a_run_keeps_its_most_cores_after_a_restart_of_the_scheduler() {
+    let mut records = vec![Record::Epoch { epoch: 1 }, node(None)];
+    records.extend(launched(0, 1, 0));
+    records.extend(launched(1, 1, 2));
+    records.extend([measured(0, 1, SECOND_NS, SECOND_NS, 0), done(0, 1)]);
+    records.push(Record::Node { host: "n1".to_owned(), cores: 2, usable: 2, predicted_ns: None });
+    records.extend([measured(1, 1, 2 * SECOND_NS, 2 * SECOND_NS, 0), done(1, 1)]);
+    let report = report_builder(&job(&[10, 20], 2), &records).report().unwrap();
+    assert!((report.efficiency - 0.75).abs() < 1e-9, "{}", report.efficiency);
+}
+
+#[test]
 fn report_sums_runs_and_keeps_first_prediction() {
     let mut records = vec![Record::Epoch { epoch: 1 }, node(Some(9 * SECOND_NS))];
     records.extend(launched(0, 1, 0));

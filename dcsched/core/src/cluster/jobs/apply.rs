@@ -133,7 +133,7 @@ impl Cluster {
         }
         let is_paused = job.is_paused();
         let mut actions = std::mem::take(&mut self.scratch_actions);
-        let job_time = now.saturating_sub(live.first_cores_at.unwrap_or(now));
+        let job_time = now.saturating_sub(live.recovered_start.or(live.first_cores_at).unwrap_or(now));
         let demand_before = next_subtask_size(job);
         job.step_all(job_time, events, &mut actions);
         if let Some((cores_before, bytes_before)) = demand_before

@@ -53,6 +53,7 @@ impl Cluster {
             return recover_ended_job(&mut self.tables, now, id, past);
         }
         let phase = durable.phase;
+        let epoch = durable.epoch;
         let job = Job::from_durable(self.tables.jobs().with_present_size(id, spec), durable);
         if phase == JobPhase::New {
             return self.start_job(now, id, job, out);
@@ -68,6 +69,13 @@ impl Cluster {
         let Some(entry) = self.tables.jobs().require_entry(id) else { return };
         let cancel = JobEvent::Cancel { subtasks: entry.incidents().stops.cancelled_subtasks() };
         let requeue = JobEvent::Requeue { subtasks: self.tables.durable.tasks.requeued_tasks(id) };
+        let started_at = entry.started_at;
         self.step_job_with_events(now, id, [JobEvent::Recover, cancel, requeue], out);
+        // Reports add up the wall times of epochs, so the job's clock starts again only with a new one.
+        if let Some(live) = self.tables.jobs.require_live_mut(id)
+            && matches!(&live.job, Some(job) if job.durable().epoch == epoch)
+        {
+            live.recovered_start = started_at;
+        }
     }
 }

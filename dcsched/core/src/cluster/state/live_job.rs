@@ -85,8 +85,10 @@ pub(crate) struct LiveJob {
     pub orphan_deadline: Option<Tick>,
     /// When a job with a dynamic split looks for overdue blocks.
     pub block_check_deadline: Option<Tick>,
-    /// When the job first got cores from this scheduler process: the zero of the job's own clock.
+    /// When the job first got cores from this scheduler process.
     pub first_cores_at: Option<Tick>,
+    /// The start of a run that has outlived an earlier scheduler process.
+    pub recovered_start: Option<Tick>,
     /// The most cores that the job has had at once.
     pub peak_cores: u32,
     /// How many attempts to grant ahead of their launch.
@@ -139,6 +141,7 @@ impl LiveJob {
             orphan_deadline: None,
             block_check_deadline: None,
             first_cores_at: None,
+            recovered_start: None,
             peak_cores: 0,
             // No delay for grouping: the daemon syncs the records of a loop turn at its end.
             grant_window: GrantWindow::new(0, 0),

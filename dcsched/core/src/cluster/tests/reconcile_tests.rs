@@ -28,6 +28,26 @@ fn abandoned_count(world: &TestCluster) -> usize {
 }
 
 #[test]
+fn the_wall_time_of_a_job_includes_the_time_before_a_restart() {
+    let mut before = TestCluster::new();
+    let node = before.add_node("a", 1);
+    let job = before.submit(1, &[1]);
+    let mut world = restarted(before);
+    world.register("a", 1, 1);
+    list_attempts(&mut world, node, 1, vec![listed_attempt(0, 1, &[0], 0)]);
+    world.step(ClusterEvent::ListingComplete { node });
+    world.wait(SECOND);
+    world.end_attempt(job, 0, OK);
+    let mut ends = Vec::new();
+    for record in &world.records {
+        if let ClusterRecord::Job { record: Record::Measured { ended_ns, .. }, .. } = record {
+            ends.push(*ended_ns);
+        }
+    }
+    assert_eq!(ends, [6 * SECOND]);
+}
+
+#[test]
 fn end_report_may_overtake_another_starters_listing() {
     let mut before = TestCluster::new();
     let node = before.add_node("a", 2);
