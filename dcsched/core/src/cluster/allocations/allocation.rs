@@ -33,13 +33,16 @@ impl Jobs<'_> {
         matches!(self.durable.allocations.get(&id), Some(allocation) if allocation.missing_node_count() > 0)
     }
 
-    /// The memory that a script needs on each node, or another job for one subtask.
+    /// The memory that a script needs on each node, or another job for its next subtask.
     pub(crate) fn requested_memory_bytes(self, id: JobId) -> u64 {
         if let Some(live) = self.jobs.live(id)
             && live.job.is_some()
             && !self.is_waiting_for_nodes(id)
         {
-            return live.mem_bytes_max;
+            return match live.demand_with_less_memory() {
+                Some(demand) => demand.piece_mem_bytes,
+                None => live.mem_bytes_max,
+            };
         }
         match self.durable.jobs.get(&id) {
             Some(entry) => entry.resource_request.scheduling.mem_bytes,

@@ -64,12 +64,13 @@ impl Placement<'_> {
         }
         let job = self.tables.jobs().decoded_job(id)?;
         let request = &self.tables.jobs().require_entry(id)?.resource_request.nodes;
+        let mem_bytes = self.trial_memory_bytes(id, job, request);
         let slots = if job.spec().is_gang() {
             self.trial_gang_slots(id, job, request)?
         } else {
-            self.trial_subtask_slots(id, job, request)?
+            self.trial_subtask_slots(id, job, request, mem_bytes)?
         };
-        let mut takes = self.takes_of_ranks(id, job.max_need().mem_bytes, &slots);
+        let mut takes = self.takes_of_ranks(id, mem_bytes, &slots);
         if request.exclusive {
             for (node, take) in &mut takes {
                 take.cores = self.tables.nodes.require_live(*node)?.cores.core_count();
@@ -86,6 +87,29 @@ impl Placement<'_> {
             takes.truncate(allowed);
         }
         Some(takes)
+    }
+
+    /// The memory that victims must free for each rank. It is that of the largest subtask, which the placement tries
+    /// first, unless too few nodes have that beside the cores of the next subtask.
+    fn trial_memory_bytes(self, id: JobId, job: &Job, request: &NodeRequest) -> u64 {
+        let largest_bytes = job.max_need().mem_bytes;
+        let Some(next) = self.tables.jobs.live(id).and_then(|live| live.demand_with_less_memory()) else {
+            return largest_bytes;
+        };
+        let mut missing_nodes = self.nodes_needed(id);
+        for (&node, live) in self.tables.nodes.all_live() {
+            if live.cores.core_count() >= next.piece
+                && live.cores.memory_bytes() >= largest_bytes
+                && self.tables.nodes().is_node_usable(node)
+                && self.is_node_eligible(id, request, node)
+            {
+                missing_nodes -= 1;
+            }
+            if missing_nodes == 0 {
+                return largest_bytes;
+            }
+        }
+        next.piece_mem_bytes
     }
 
     /// Simulates placing an MPI job with the fewest ranks that it can start with. Returns each node with its rank and
@@ -137,9 +161,10 @@ impl Placement<'_> {
         id: JobId,
         job: &Job,
         request: &NodeRequest,
+        mem_bytes: u64,
     ) -> Option<Vec<(NodeId, u32, u32)>> {
         let node_shares = &self.tables.jobs.require_live(id)?.node_shares;
-        let demand = CoreDemand { piece_mem_bytes: job.max_need().mem_bytes, ..job.core_demand() };
+        let demand = CoreDemand { piece_mem_bytes: mem_bytes, ..job.core_demand() };
         let mut scan_budget = u32::MAX;
         let mut nodes = self.offered_nodes(id, request, demand, NodeOfferMode::All, &mut scan_budget);
         if request.nodes_max > 0 {

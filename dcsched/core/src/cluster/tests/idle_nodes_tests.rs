@@ -2,7 +2,8 @@
 
 use super::{SECOND, TestCluster, spec};
 use crate::cluster::{
-    ClusterAction, ClusterEvent, DecodedSubmission, JobId, JobSubmission, NodeRegistration,
+    ClusterAction, ClusterEvent, DecodedSubmission, JobId, JobSubmission, NodeRegistration, QueuePolicy,
+    SchedulingPolicy, SiteCalendar,
 };
 use dc_job::job::JobSpec;
 use dc_model::cluster::node::NodeIncarnation;
@@ -40,6 +41,7 @@ struct Work {
     has_gpu: bool,
     is_cyclic: bool,
     oversubscribes: bool,
+    queue: String,
     nodes: NodeRequest,
 }
 
@@ -111,7 +113,9 @@ fn cluster_of(nodes: &[Node]) -> TestCluster {
 
 /// Submits a job. The error is the scheduler's refusal.
 fn submit(world: &mut TestCluster, key: u8, work: &Work) -> Result<JobId, String> {
-    let request = ResourceRequest { nodes: work.nodes.clone(), detached: true, ..ResourceRequest::default() };
+    let mut request =
+        ResourceRequest { nodes: work.nodes.clone(), detached: true, ..ResourceRequest::default() };
+    request.scheduling.queue = work.queue.as_str().into();
     let job = JobSubmission {
         uuid: JobUuid([key; 16]),
         key: [key; 16],
@@ -240,6 +244,28 @@ fn one_large_subtask_does_not_keep_small_ones_from_small_nodes() {
 }
 
 #[test]
+fn a_wide_subtask_reserves_or_preempts_a_node_without_the_memory_of_the_largest() {
+    for queue in ["normal", "urgent"] {
+        let mut world = cluster_of(&[Node { mem_gib: 2, ..node(2) }, Node { mem_gib: 8, ..node(1) }]);
+        let normal = QueuePolicy { name: "normal".to_owned(), ..QueuePolicy::default() };
+        let urgent = QueuePolicy { name: "urgent".to_owned(), preempts: vec![0], ..QueuePolicy::default() };
+        let policy = SchedulingPolicy { queues: vec![normal, urgent], ..SchedulingPolicy::default() };
+        world.step(ClusterEvent::Policy(Box::new((policy, SiteCalendar::default()))));
+        let mut small = Work::new(1, "none");
+        small.nodes.only.push("n1".to_owned());
+        let first = submit(&mut world, 1, &small).unwrap();
+        let sweep = Work { subtasks: vec![(1, 8), (2, 1)], queue: queue.to_owned(), ..Work::new(2, "none") };
+        let sweep = submit(&mut world, 2, &sweep).unwrap();
+        world.end_attempt(sweep, 0, Outcome::Exited(0));
+        world.wait(10 * SECOND);
+        let later = submit(&mut world, 3, &small).unwrap();
+        assert_eq!(places(&mut world, later), "");
+        let is_preempted = world.cluster.preemption.victims().keys().any(|victim| victim.job == first);
+        assert_eq!(is_preempted, queue == "urgent");
+    }
+}
+
+#[test]
 fn a_gang_gets_a_core_for_each_rank_if_unequal_nodes_have_enough() {
     let nodes = [node(1), node(1), Node { gpus: 1, ..node(3) }];
     let gang = Work::new(4, "core").gang_on(2);
@@ -314,7 +340,7 @@ prop_compose! {
         }
         let ranks = ranks.min(subtasks.len() as u32);
         let ranks_min = ranks_min.filter(|least| *least < ranks && mpi == Some(MpiFamily::Pmi));
-        Work { subtasks, ranks, ranks_min, mpi, bind: Some(bind), has_gpu, is_cyclic, oversubscribes, nodes }
+        Work { subtasks, ranks, ranks_min, mpi, bind: Some(bind), has_gpu, is_cyclic, oversubscribes, nodes, ..Work::default() }
     }
 }
 
