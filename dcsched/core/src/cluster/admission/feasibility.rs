@@ -136,21 +136,30 @@ impl Admission<'_> {
         self.check_subtask_memory(job.spec(), 1, queue)
     }
 
-    /// Fails if one of a job's first `count` subtasks asks for more memory than a queue allows.
-    fn check_subtask_memory(self, spec: &JobSpec, count: usize, queue: usize) -> Result<(), String> {
+    /// The memory that a queue's `memory_max` allows on a node to so many ranks with so many cores each.
+    pub(crate) fn memory_max_of_ranks(
+        self,
+        spec: &JobSpec,
+        queue: usize,
+        ranks: u32,
+        cores: u32,
+    ) -> Option<u64> {
         let policy = self.tables.queue_index.policy();
         let gpus = spec.options.resources.get(GPU_KIND).unwrap_or(1);
-        let sizes = &self.tables.queues().queue_size(queue).distinct_sizes;
-        let cpus_per_core = if policy.counts_threads {
-            sizes.keys().map(|size| size.threads_per_core).max().unwrap_or(1)
-        } else {
-            1
-        };
+        let mut cpus = u64::from(cores);
+        if policy.counts_threads {
+            let sizes = &self.tables.queues().queue_size(queue).distinct_sizes;
+            cpus *= u64::from(sizes.keys().map(|size| size.threads_per_core).max().unwrap_or(1));
+        }
+        let ranks = u64::from(ranks);
+        policy.queues[queue].shape_rules.memory_max_bytes(cpus.saturating_mul(ranks), u64::from(gpus) * ranks)
+    }
+
+    /// Fails if one of a job's first `count` subtasks asks for more memory than a queue allows.
+    fn check_subtask_memory(self, spec: &JobSpec, count: usize, queue: usize) -> Result<(), String> {
         for need in spec.needs.iter().take(count) {
-            let cpus = u64::from(need.cores) * u64::from(cpus_per_core);
             if need.mem_bytes > 0
-                && let Some(allowed_bytes) =
-                    policy.queues[queue].shape_rules.memory_max_bytes(cpus, gpus.into())
+                && let Some(allowed_bytes) = self.memory_max_of_ranks(spec, queue, 1, need.cores)
                 && need.mem_bytes > allowed_bytes
             {
                 return Err(format!(

@@ -113,12 +113,24 @@ impl AttemptEnd {
         } else {
             tables.nodes.all_live().keys().copied().filter(may_use).filter_map(memory).max()
         };
-        let mut allowed_bytes = match tables.queue_index.subqueue_of(id) {
-            Some(subqueue) if !tables.allocations().is_inside_allocation(id) => subqueue.most_memory_bytes(),
-            _ => u64::MAX,
-        };
-        if job.spec().is_gang() {
-            allowed_bytes /= u64::from(live.node_shares.node_count().max(1));
+        let mut allowed_bytes = u64::MAX;
+        if let Some(subqueue) = tables.queue_index.subqueue_of(id)
+            && !tables.allocations().is_inside_allocation(id)
+        {
+            allowed_bytes = subqueue.most_memory_bytes();
+            let cores = job.max_need().cores;
+            let mut ranks = 1;
+            if job.spec().is_gang() {
+                allowed_bytes /= u64::from(live.node_shares.node_count().max(1));
+                for (_, node_share) in live.node_shares.iter() {
+                    ranks = ranks.max(live.node_shares.cores_on(node_share.node).div_ceil(cores));
+                }
+            }
+            if let Some(of_queue) =
+                tables.admission().memory_max_of_ranks(job.spec(), subqueue.queue, ranks, cores)
+            {
+                allowed_bytes = allowed_bytes.min(of_queue);
+            }
         }
         Some(Request::step(id, bytes.map(|bytes| JobEvent::NodeMemory { bytes: bytes.min(allowed_bytes) })))
     }

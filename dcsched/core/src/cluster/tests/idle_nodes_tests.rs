@@ -7,7 +7,7 @@ use crate::cluster::{
 };
 use dc_job::job::JobSpec;
 use dc_model::cluster::node::NodeIncarnation;
-use dc_model::cluster::{NodeRequest, ResourceRequest};
+use dc_model::cluster::{MemoryRequest, NodeRequest, ResourceRequest};
 use dc_model::syntax::bind;
 use dc_model::{
     CpuBind, CpuSet, GresCounts, GresDevice, JobUuid, MpiFamily, Outcome, RankDistribution, Topology,
@@ -42,6 +42,7 @@ struct Work {
     is_cyclic: bool,
     oversubscribes: bool,
     queue: String,
+    retry_mem_permille: u32,
     nodes: NodeRequest,
 }
 
@@ -67,6 +68,7 @@ impl Work {
         spec.options.ranks = self.ranks;
         spec.options.ranks_min = self.ranks_min;
         spec.options.mpi = self.mpi;
+        spec.options.failure.growth.mem_permille = self.retry_mem_permille;
         spec.options.bind = self.bind.clone();
         if self.has_gpu {
             spec.options.resources = GresCounts::parse("gpu:1").unwrap();
@@ -262,6 +264,20 @@ fn a_wide_subtask_reserves_or_preempts_a_node_without_the_memory_of_the_largest(
         assert_eq!(places(&mut world, later), "");
         let is_preempted = world.cluster.preemption.victims().keys().any(|victim| victim.job == first);
         assert_eq!(is_preempted, queue == "urgent");
+    }
+}
+
+#[test]
+fn a_retry_gets_no_more_than_the_memory_max_of_its_queue() {
+    for memory_max in [MemoryRequest::PerNode(4 << 30), MemoryRequest::PerCpu(2 << 30)] {
+        let mut world = cluster_of(&[Node { mem_gib: 16, ..node(2) }]);
+        let mut policy = SchedulingPolicy::default();
+        policy.queues[0].shape_rules.memory_max = memory_max;
+        world.step(ClusterEvent::Policy(Box::new((policy, SiteCalendar::default()))));
+        let work = Work { subtasks: vec![(2, 1)], retry_mem_permille: 10_000, ..Work::new(1, "core") };
+        let job = submit(&mut world, 1, &work).unwrap();
+        world.end_attempt(job, 0, Outcome::OutOfMemory);
+        assert_eq!(world.cluster.jobs().requested_memory_bytes(job), 4 << 30);
     }
 }
 
