@@ -8,6 +8,7 @@ use crate::cluster::preemption::victims;
 use crate::cluster::priority::policy::SECOND_NS;
 use crate::cluster::request::Request;
 use crate::cluster::scheduling::gang::check_gang_layout;
+use crate::cluster::scheduling::rank_layout::{GangLayout, RankMemory, RankRoom};
 use crate::cluster::shape::ShapeDemand;
 use crate::cluster::{Effects, JobId, JobKind, JobView, NodeId, Nodes, Tables, Target};
 use dc_job::job::Job;
@@ -304,7 +305,7 @@ impl<'a> Nodes<'a> {
 }
 
 /// Whether a job could start on the nodes that are in service or will return to it, if they were idle.
-fn fits_on_other_nodes(tables: &Tables, id: JobId) -> bool {
+pub(crate) fn fits_on_other_nodes(tables: &Tables, id: JobId) -> bool {
     let Some(request) = tables.jobs().node_request_of(id) else { return false };
     let Some(job) = tables.jobs().decoded_job(id) else { return false };
     let nodes = tables.nodes();
@@ -321,8 +322,36 @@ fn fits_on_other_nodes(tables: &Tables, id: JobId) -> bool {
             let demand = ShapeDemand::new(shape, tables.queues().shape_rules_of(id));
             tables.placement().fits_on_idle(&demand, open)
         }
+        None if job.spec().cpu_map().is_some() => does_cpu_map_fit_on_idle(tables, job, request, open),
         None => do_ranks_fit_on_idle(tables, job, request, open),
     }
+}
+
+/// Whether idle nodes have the CPUs that a job's `map_cpu` or `mask_cpu` names, and room for its ranks there.
+fn does_cpu_map_fit_on_idle(
+    tables: &Tables,
+    job: &Job,
+    request: &NodeRequest,
+    nodes: impl Iterator<Item = NodeId>,
+) -> bool {
+    let spec = job.spec();
+    let shape = job.min_shape().or_else(|| job.gang_shape());
+    let memory = match &shape {
+        Some(shape) => RankMemory::of_gang(spec, shape),
+        None => RankMemory::of_subtasks(job.max_need().mem_bytes),
+    };
+    let mut rooms = Vec::new();
+    for node in nodes {
+        if let Some(live) = tables.nodes.live(node) {
+            rooms.push(RankRoom::of_idle_pool(node, &live.cores, spec, memory));
+        }
+    }
+    if let Some(shape) = shape {
+        return GangLayout { spec, request }.on_rooms(&shape, &rooms).is_ok();
+    }
+    rooms.retain(|room| room.ranks_max > 0 && room.cores >= job.max_need().cores);
+    let entries = spec.cpu_map().unwrap_or_default();
+    entries.iter().all(|cpus| rooms.iter().any(|room| room.cores_of(cpus).is_some()))
 }
 
 /// Whether idle nodes have room for the fewest ranks of an MPI job, or for the largest subtask of another job.

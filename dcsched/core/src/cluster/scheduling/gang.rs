@@ -412,6 +412,10 @@ pub(super) fn place_gang(
         let events = take_gang_shares(tables, now, id, memory, &nodes, layout.as_deref().unwrap_or_default());
         return (PlacementResult::Placed, Some(Request::step(id, events)));
     }
+    if let Some((on_its_nodes, whole)) = tables.placement().reservation_for_cpu_map(id, request) {
+        backfill::reserve_for_backfill(tables, id, &on_its_nodes, whole);
+        return (PlacementResult::NeedsReservation, None);
+    }
     match spread {
         Some(spread) => reserve_for_fewest_ranks(tables, id, request, spread),
         None => backfill::reserve_for_backfill(

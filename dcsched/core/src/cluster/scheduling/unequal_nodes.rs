@@ -1,6 +1,7 @@
 //! Places jobs for which it is not enough to count free cores: those with a CPU map, and gangs that do not fit evenly
 //! on the nodes that are offered first. `rank_layout.rs` has the rules.
 
+use super::backfill::WholeJobRequest;
 use super::free_nodes::NodeOfferMode;
 use super::placement;
 use super::rank_layout::{GangLayout, MappedRanks, NodeRanks, RankMemory, RankRoom};
@@ -73,10 +74,42 @@ impl Placement<'_> {
         let mut rooms = Vec::new();
         for node in nodes {
             if let Some(pool) = self.tables.allocations().core_pool_for_job(id, node) {
-                rooms.push(RankRoom::of_idle_pool(node, pool, gang.spec, memory));
+                let mut room = RankRoom::of_idle_pool(node, pool, gang.spec, memory);
+                if let Some(eligibility) = self.tables.pass.eligibility() {
+                    for cap in self.tables.rules().core_caps(eligibility, node) {
+                        room.cores = room.cores.min(cap.max);
+                    }
+                }
+                rooms.push(room);
             }
         }
         rooms
+    }
+
+    /// The nodes to reserve for a gang with a CPU map. Backfill counts only cores, and could choose nodes that lack
+    /// some of the CPUs.
+    pub(super) fn reservation_for_cpu_map(
+        self,
+        id: JobId,
+        request: &NodeRequest,
+    ) -> Option<(NodeRequest, WholeJobRequest)> {
+        let job = self.tables.jobs().decoded_job(id)?;
+        job.spec().cpu_map()?;
+        let gang = GangLayout { spec: job.spec(), request };
+        let shape = job.min_shape().or_else(|| job.gang_shape())?;
+        let rooms = self.idle_rooms(id, gang, RankMemory::of_gang(gang.spec, &shape));
+        let layout = gang.on_rooms(&shape, &rooms).ok()?;
+        let mut only = Vec::new();
+        for placed in &layout {
+            only.push(self.tables.nodes().node_name(placed.node).to_owned());
+        }
+        let whole = WholeJobRequest {
+            nodes_min: layout.len(),
+            cores_per_node: 1,
+            ranks: shape,
+            is_exclusive: request.exclusive,
+        };
+        Some((NodeRequest { only, ..request.clone() }, whole))
     }
 
     /// Lays out one shape of a gang on these free nodes. The error is the number of ranks that fit.

@@ -1,9 +1,10 @@
 //! A job on idle nodes runs to its end or is refused, however unequal the nodes are.
 
 use super::{SECOND, TestCluster, spec};
+use crate::cluster::moves::drain::fits_on_other_nodes;
 use crate::cluster::{
-    ClusterAction, ClusterEvent, DecodedSubmission, JobId, JobSubmission, NodeRegistration, QueuePolicy,
-    SchedulingPolicy, SiteCalendar,
+    ClusterAction, ClusterEvent, DecodedSubmission, JobId, JobSubmission, NodeId, NodeRegistration,
+    QueuePolicy, SchedulingPolicy, SiteCalendar,
 };
 use dc_job::job::JobSpec;
 use dc_model::cluster::node::NodeIncarnation;
@@ -198,6 +199,38 @@ fn a_rank_waits_for_its_busy_cpu_and_holds_no_other() {
     assert_eq!(places(&mut world, third), "n1:0");
     world.end_attempt(first, 0, Outcome::Exited(0));
     assert_eq!(places(&mut world, second), "n1:1");
+}
+
+#[test]
+fn a_gang_reserves_only_nodes_with_the_cpus_of_its_map() {
+    let mut world = cluster_of(&[node(2), node(4)]);
+    submit(&mut world, 1, &Work::new(1, "map_cpu:3")).unwrap();
+    let gang = submit(&mut world, 2, &Work::new(2, "map_cpu:0,3").gang_on(1)).unwrap();
+    let reserved = &world.cluster.tables.pass.backfill_of(gang).unwrap().nodes;
+    assert_eq!(Vec::from_iter(reserved.keys()), [&NodeId(2)]);
+}
+
+#[test]
+fn a_drain_moves_no_job_whose_cpus_the_other_nodes_lack() {
+    for (other_cores, stays) in [(2, true), (4, false)] {
+        for work in [Work::new(1, "map_cpu:3"), Work::new(1, "map_cpu:3").gang_on(0)] {
+            let mut world = cluster_of(&[node(4), node(other_cores)]);
+            let job = submit(&mut world, 1, &work).unwrap();
+            world.step(ClusterEvent::Drain { node: NodeId(1), drain: true, reason: String::new() });
+            assert_eq!(fits_on_other_nodes(&world.cluster.tables, job), !stays);
+        }
+    }
+}
+
+#[test]
+fn a_gang_shares_the_cores_that_its_queue_may_use() {
+    let mut world = cluster_of(&[node(4)]);
+    let mut policy = SchedulingPolicy::default();
+    policy.queues[0].shape_rules.cores_per_node_max = 1;
+    world.step(ClusterEvent::Policy(Box::new((policy, SiteCalendar::default()))));
+    let gang =
+        submit(&mut world, 1, &Work { oversubscribes: true, ..Work::new(2, "core").gang_on(0) }).unwrap();
+    assert_eq!(places(&mut world, gang), "n1:0 n1:0");
 }
 
 #[test]
