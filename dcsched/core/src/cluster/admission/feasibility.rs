@@ -330,7 +330,7 @@ impl Admission<'_> {
         let mut verdict = None;
         if !may_grow && !job.resource_request.has_allocations() && job.resource_request.step_layout.is_none()
         {
-            verdict = IdleCheck { admission: self, job, cores_max }.check(most, may_use);
+            verdict = IdleCheck { admission: self, job, queue, cores_max }.check(most, may_use);
         }
         // The sizes are known for nodes that are down too, and give the plainer message.
         if spec.is_gang() && !matches!(verdict, Some(Ok(()))) {

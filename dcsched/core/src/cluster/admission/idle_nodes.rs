@@ -1,13 +1,16 @@
 //! Refuses a job of dcrun that would wait for ever on idle nodes, although each of its requests can be met by some node.
 
+use crate::cluster::priority::held_resources::count_gpus;
 use crate::cluster::query::wording::{count, there_are};
 use crate::cluster::scheduling::rank_layout::{GangLayout, RankMemory, RankRoom};
+use crate::cluster::scheduling::unequal_nodes::LayoutSearch;
 use crate::cluster::{Admission, JobSubmission, NodeId, RunId};
 use dc_job::cost::longest_first_order;
 use dc_job::job::{JobSpec, MaxSubtaskNeed, gang_shape_with_ranks};
 use dc_job::node_pool::NodeCorePool;
 use dc_model::CpuSet;
 use dc_model::cluster::NodeRequest;
+use dc_model::node::gres::{GPU_KIND, SHARD_KIND, split_gres_name};
 use dc_model::syntax::size::format_size;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -48,11 +51,12 @@ impl fmt::Display for IdleMisfit {
     }
 }
 
-/// A submitted job, and the most cores that it may take of a node.
+/// A submitted job, its queue, and the most cores that it may take of a node.
 #[derive(Clone, Copy)]
 pub(super) struct IdleCheck<'a> {
     pub admission: Admission<'a>,
     pub job: &'a JobSubmission,
+    pub queue: usize,
     pub cores_max: u32,
 }
 
@@ -100,13 +104,22 @@ impl<'a> IdleCheck<'a> {
             room.ranks_max = 0;
         }
         room.cores = room.cores.min(self.cores_max);
+        let request = &self.job.resource_request;
+        let devices = &self.spec().options.resources;
+        let gets_gpus = request.nodes.exclusive
+            || devices.iter().any(|(name, _)| matches!(split_gres_name(name).0, GPU_KIND | SHARD_KIND));
+        if request.allocation.is_none() && !gets_gpus {
+            let rules = self.admission.tables.queue_index.policy().queues[self.queue].shape_rules;
+            let gpus = count_gpus(&pool.device_pool.all) as u32;
+            room.cores = room.cores.min(rules.cores_without_gpus(pool.core_count(), gpus));
+        }
         Some(room)
     }
 
     fn check_gang(self, mut nodes: Vec<NodeId>) -> IdleVerdict {
         let spec = self.spec();
         let gang = GangLayout { spec, request: &self.job.resource_request.nodes };
-        self.admission.tables.placement().sort_for_layout(&mut nodes);
+        LayoutSearch::new(self.admission.tables).sort_for_layout(&mut nodes);
         let mut ranks = spec.options.ranks;
         loop {
             let mut shape = gang_shape_with_ranks(spec, ranks);

@@ -3,6 +3,7 @@
 
 use crate::cluster::scheduling::free_nodes::NodeOfferMode;
 use crate::cluster::scheduling::gang::slots_of;
+use crate::cluster::scheduling::unequal_nodes::LayoutSearch;
 use crate::cluster::state::resource_amount::ResourceAmount;
 use crate::cluster::{JobId, NodeId, Placement, Tables};
 use dc_job::cost::mul_div;
@@ -127,7 +128,8 @@ impl Placement<'_> {
         }
         let mut scan_budget = u32::MAX;
         let fewest = job.min_shape().or_else(|| job.gang_shape())?;
-        let (_, nodes) = self.search_gang_layout(id, request, fewest, &mut scan_budget)?;
+        let (_, nodes) =
+            LayoutSearch::new(self.tables).search_gang_layout(id, request, fewest, &mut scan_budget)?;
         Some(slots_of(&nodes))
     }
 
@@ -194,7 +196,9 @@ impl Placement<'_> {
             let fitting = self.available_cores(id, request, node, demand) / piece;
             let ranks = wanted.min(fitting.into()) as u32;
             if ranks > 0 {
-                let cores = match self.mapped_subtasks_on(id, request, node, demand, ranks) {
+                let cores = match LayoutSearch::new(self.tables)
+                    .mapped_subtasks_on(id, request, node, demand, ranks)
+                {
                     Some(placed) => placed.cores,
                     None => ranks * piece,
                 };

@@ -3,13 +3,13 @@
 use super::amounts::{HeldAmounts, HeldResource};
 use super::charge::asks_for_shards;
 use super::limits::CoresByNode;
-use crate::cluster::shape::ShapeDemand;
-use crate::cluster::shape::or_unlimited;
+use crate::cluster::shape::{ShapeDemand, or_unlimited};
 use crate::cluster::{Admission, Allocations, JobId, JobKind, JobSubmission, NodeId, Queues};
 use dc_job::job::Job;
 use dc_model::cluster::{MemoryRequest, NodeSize, ResourceRequest};
 use dc_model::node::gres::{GPU_KIND, gres_request_matches, split_gres_name};
-use dc_model::{GresCounts, GresDevice};
+use dc_model::{CpuSet, GresCounts, GresDevice};
+use std::collections::{BTreeMap, BTreeSet};
 
 pub(crate) fn count_gpus(devices: &[GresDevice]) -> u64 {
     devices.iter().filter(|device| device.kind == GPU_KIND).count() as u64
@@ -210,7 +210,7 @@ impl Admission<'_> {
         let gpu_types = &self.tables.queue_index.policy().limited_gpu_types;
         let queue_size = self.tables.queues().queue_size(queue);
         let demand = self.submitted_demand(request, queue);
-        let cores = u64::from(request.scheduling.cores_min);
+        let mut cores = u64::from(request.scheduling.cores_min);
         let mut nodes = u64::from(request.node_request().nodes_min.max(1));
         let mut ranks = nodes;
         if spec.is_gang() && demand.is_none() {
@@ -232,7 +232,11 @@ impl Admission<'_> {
                 |size: &&NodeSize| per_rank.is_empty() || per_rank.times_fitting_in(&size.devices) > 0;
             of_whole_node = fewest_devices(queue_size.distinct_sizes.keys().filter(suits), gpu_types);
         }
-        let cores = if demand.is_none() { self.cores_of_whole_nodes(job, queue).max(cores) } else { cores };
+        if demand.is_none() {
+            let (mapped_cores, mapped_nodes) = self.least_of_cpu_map(job, queue);
+            cores = cores.max(mapped_cores).max(self.cores_of_whole_nodes(job, queue));
+            nodes = nodes.max(mapped_nodes);
+        }
         let per_rank = Some(&spec.options.resources);
         let start =
             SmallestStart { request, shape: demand.as_ref(), cores, nodes, ranks, per_rank, of_whole_node };
@@ -264,6 +268,46 @@ impl Admission<'_> {
             }
         }
         amounts
+    }
+
+    /// The fewest cores and nodes that a job's CPU map needs at once. Both are 0 without a map, and if a node's
+    /// topology is unknown.
+    fn least_of_cpu_map(self, job: &JobSubmission, queue: usize) -> (u64, u64) {
+        let spec = job.decoded.spec();
+        let Some(entries) = spec.cpu_map() else { return (0, 0) };
+        let mut cpu_sets = BTreeSet::from_iter(entries.iter().cloned());
+        let mut ranks_of_cpu: BTreeMap<u32, u64> = BTreeMap::new();
+        if spec.is_gang() {
+            for cpus in entries.iter().cycle().take(spec.ranks_min() as usize) {
+                for cpu in cpus.iter() {
+                    *ranks_of_cpu.entry(cpu).or_default() += 1;
+                }
+            }
+            cpu_sets = BTreeSet::from([CpuSet::from_iter(ranks_of_cpu.keys().copied())]);
+        }
+        let mut fewest_cores: BTreeMap<&CpuSet, u64> = BTreeMap::new();
+        for node in self.tables.queues().nodes_in_queue(queue) {
+            if !job.resource_request.nodes.allows_node(self.tables.nodes().node_name(node)) {
+                continue;
+            }
+            let Some(live) = self.tables.nodes.live(node) else { return (0, 0) };
+            let Some(topology) = live.cores.topology() else { return (0, 0) };
+            let all = topology.cpus();
+            for cpus in cpu_sets.iter().filter(|cpus| cpus.is_subset(&all)) {
+                let cores = topology.cores.iter().filter(|core| core.cpus.intersects(cpus)).count() as u64;
+                let fewest = fewest_cores.entry(cpus).or_insert(cores);
+                *fewest = cores.min(*fewest);
+            }
+        }
+        let counts = fewest_cores.into_values();
+        let cores = if spec.has_rank_per_subtask() { counts.max() } else { counts.min() };
+        let cores = cores.unwrap_or(0);
+        if spec.options.oversubscribe {
+            return (cores, 0);
+        }
+        // Ranks with the same CPU need a node each.
+        let repeats = ranks_of_cpu.values().copied().min().unwrap_or(1);
+        (cores * repeats, ranks_of_cpu.into_values().max().unwrap_or(0))
     }
 
     /// The fewest cores that a job of dcrun holds because it fills its nodes: with `--exclusive`, or as a gang with

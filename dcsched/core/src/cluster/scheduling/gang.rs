@@ -5,6 +5,7 @@ use super::backfill::WholeJobRequest;
 use super::free_nodes::NodeOfferMode;
 use super::placement::PlacementResult;
 use super::rank_layout::{NodeRanks, RankMemory};
+use super::unequal_nodes::LayoutSearch;
 use super::{backfill, gres, placement, unequal_nodes};
 use crate::cluster::nearness::NodeRoom;
 use crate::cluster::query::wording::count;
@@ -402,7 +403,8 @@ pub(super) fn place_gang(
     };
     if let Some(all) = job.gang_shape()
         && found_ranks < all.rank_count()
-        && let Some((shape, nodes)) = tables.placement().search_gang_layout(id, request, all, scan_budget)
+        && let Some((shape, nodes)) =
+            LayoutSearch::new(tables).search_gang_layout(id, request, all, scan_budget)
         && shape.rank_count() > found_ranks
     {
         found = Some((shape, nodes));
@@ -412,7 +414,7 @@ pub(super) fn place_gang(
         let events = take_gang_shares(tables, now, id, memory, &nodes, layout.as_deref().unwrap_or_default());
         return (PlacementResult::Placed, Some(Request::step(id, events)));
     }
-    if let Some((on_its_nodes, whole)) = tables.placement().reservation_for_cpu_map(id, request) {
+    if let Some((on_its_nodes, whole)) = LayoutSearch::new(tables).reservation_for_cpu_map(id, request) {
         backfill::reserve_for_backfill(tables, id, &on_its_nodes, whole);
         return (PlacementResult::NeedsReservation, None);
     }

@@ -23,4 +23,4 @@ pub(crate) mod releases;
 mod site_rules;
 pub(super) mod tmp_disks;
 mod turn_limits;
-mod unequal_nodes;
+pub(super) mod unequal_nodes;

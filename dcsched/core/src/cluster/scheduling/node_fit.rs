@@ -1,5 +1,6 @@
 //! Which nodes a job may use, and how many of their cores it could have.
 
+use super::unequal_nodes::LayoutSearch;
 use crate::cluster::{JobId, Jobs, NodeId, Nodes, Placement};
 use dc_job::job::CoreDemand;
 use dc_model::cluster::NodeRequest;
@@ -162,7 +163,8 @@ impl Placement<'_> {
         }
         let piece = demand.piece.max(1);
         if live.cpu_map().is_some()
-            && let Some(placed) = self.mapped_subtasks_on(id, request, node, demand, u32::MAX)
+            && let Some(placed) =
+                LayoutSearch::new(self.tables).mapped_subtasks_on(id, request, node, demand, u32::MAX)
         {
             return placed.ranks.saturating_mul(piece);
         }

@@ -3,6 +3,7 @@
 
 use super::backfill::WholeJobRequest;
 use super::free_nodes::NodeOfferMode;
+use super::unequal_nodes::LayoutSearch;
 use super::{backfill, eligibility, features, gang, gres, licenses, unequal_nodes};
 use crate::cluster::admission::multi_queue;
 use crate::cluster::allocations::allocation;
@@ -43,7 +44,7 @@ pub(super) fn assign_cores(
     let piece = demand.piece.max(1);
     if !request.exclusive
         && let Some(placed) =
-            tables.placement().mapped_subtasks_on(id, request, node, demand, cores_max.div_ceil(piece))
+            LayoutSearch::new(tables).mapped_subtasks_on(id, request, node, demand, cores_max.div_ceil(piece))
     {
         let step = unequal_nodes::assign_mapped_shares(tables, now, id, &placed, demand.piece_mem_bytes);
         return (placed.ranks * piece, Some(step));
@@ -327,54 +328,45 @@ impl Cluster {
             self.perform(now, step, out);
             return result;
         }
-        // Cores with the memory of the largest subtask serve all others too.
+        let spreads = request.nodes_min > 1 || spec.options.distribution == RankDistribution::Cyclic;
+        // Cores with the memory of the largest subtask serve all others too, so those are tried first.
         let for_largest = CoreDemand { piece_mem_bytes: live.mem_bytes_max, ..demand };
-        let mut result = self.place_subtasks(now, id, &request, for_largest, scan_budget, out);
-        if let Some(for_next) = self.tables.jobs.live(id).and_then(LiveJob::demand_with_less_memory)
-            && self.place_subtasks(now, id, &request, for_next, scan_budget, out)
-                == Ok(PlacementResult::Placed)
+        let mut result = PlacementResult::NoFit;
+        let mut to_reserve = None;
+        for is_for_largest in [true, false] {
+            let Some(live) = self.tables.jobs.live(id) else { break };
+            let demand = if is_for_largest { Some(for_largest) } else { live.demand_with_less_memory() };
+            let Some(demand) = demand else { break };
+            let nodes =
+                match choose_subtask_nodes(&self.tables, id, live, &request, demand, spreads, scan_budget) {
+                    Ok(nodes) if nodes.is_empty() => continue,
+                    Ok(nodes) => nodes,
+                    Err(needed) => {
+                        to_reserve = Some(needed);
+                        continue;
+                    }
+                };
+            result = PlacementResult::Placed;
+            let mut left = cores_within_limits(&self.tables, id, demand);
+            for (at, &node) in nodes.iter().enumerate() {
+                if left == 0 || request.exclusive && is_node_spent(&self.tables, id, &request, node, demand) {
+                    break;
+                }
+                if !self.tables.placement().limits_allow_node(id, node, None) {
+                    continue;
+                }
+                let most = cores_for_next_node(left, if spreads { nodes.len() - at } else { 1 }, demand);
+                let (given, step) = assign_cores(&mut self.tables, now, id, node, most, &request, demand);
+                self.perform(now, step, out);
+                left = left.saturating_sub(u64::from(given));
+            }
+        }
+        if result == PlacementResult::NoFit
+            && let Some(needed) = to_reserve
         {
-            result = Ok(PlacementResult::Placed);
+            backfill::reserve_for_backfill(&mut self.tables, id, &request, needed);
+            return PlacementResult::NeedsReservation;
         }
-        match result {
-            Ok(result) => result,
-            Err(needed) => {
-                backfill::reserve_for_backfill(&mut self.tables, id, &request, needed);
-                PlacementResult::NeedsReservation
-            }
-        }
-    }
-
-    /// Gives cores to a job of independent subtasks. The error is what backfill should reserve for it.
-    fn place_subtasks(
-        &mut self,
-        now: Tick,
-        id: JobId,
-        request: &NodeRequest,
-        demand: CoreDemand,
-        scan_budget: &mut u32,
-        out: &mut Vec<ClusterAction>,
-    ) -> Result<PlacementResult, WholeJobRequest> {
-        let Some(live) = self.tables.jobs.live(id) else { return Ok(PlacementResult::NoFit) };
-        let Some(job) = &live.job else { return Ok(PlacementResult::NoFit) };
-        let spreads = request.nodes_min > 1 || job.spec().options.distribution == RankDistribution::Cyclic;
-        let nodes = choose_subtask_nodes(&self.tables, id, live, request, demand, spreads, scan_budget)?;
-        if nodes.is_empty() {
-            return Ok(PlacementResult::NoFit);
-        }
-        let mut left = cores_within_limits(&self.tables, id, demand);
-        for (at, &node) in nodes.iter().enumerate() {
-            if left == 0 || request.exclusive && is_node_spent(&self.tables, id, request, node, demand) {
-                break;
-            }
-            if !self.tables.placement().limits_allow_node(id, node, None) {
-                continue;
-            }
-            let most = cores_for_next_node(left, if spreads { nodes.len() - at } else { 1 }, demand);
-            let (given, step) = assign_cores(&mut self.tables, now, id, node, most, request, demand);
-            self.perform(now, step, out);
-            left = left.saturating_sub(u64::from(given));
-        }
-        Ok(PlacementResult::Placed)
+        result
     }
 }

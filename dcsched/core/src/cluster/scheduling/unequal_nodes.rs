@@ -17,16 +17,27 @@ fn most_ranks_on_a_node(layout: &[NodeRanks]) -> Option<u32> {
     layout.iter().map(|placed| placed.ranks).max()
 }
 
-impl Placement<'_> {
+/// Searches the nodes of a cluster for room for a job's ranks.
+#[derive(Clone, Copy)]
+pub(crate) struct LayoutSearch<'a> {
+    tables: &'a Tables,
+    placement: Placement<'a>,
+}
+
+impl<'a> LayoutSearch<'a> {
+    pub fn new(tables: &'a Tables) -> Self {
+        Self { tables, placement: tables.placement() }
+    }
+
     /// What a job may take of a node now.
     fn free_room(self, id: JobId, spec: &JobSpec, node: NodeId, memory: RankMemory) -> RankRoom {
-        let has_all_memory =
-            memory.all_bytes < u64::MAX && self.ranks_fitting_besides_cores(id, node, memory.all_bytes) > 0;
+        let has_all_memory = memory.all_bytes < u64::MAX
+            && self.placement.ranks_fitting_besides_cores(id, node, memory.all_bytes) > 0;
         let mem_bytes = if has_all_memory { 0 } else { memory.each_bytes };
         let mut room = RankRoom {
             node,
-            cores: self.free_cores_for(id, node),
-            ranks_max: self.ranks_fitting_besides_cores(id, node, mem_bytes),
+            cores: self.placement.free_cores_for(id, node),
+            ranks_max: self.placement.ranks_fitting_besides_cores(id, node, mem_bytes),
             core_of_cpu: BTreeMap::new(),
         };
         if spec.cpu_map().is_some()
@@ -61,13 +72,13 @@ impl Placement<'_> {
     pub(crate) fn sort_for_layout(self, nodes: &mut [NodeId]) {
         nodes.sort_by_cached_key(|node| {
             let tier = self.tables.nodes.live(*node).map(|live| live.tier);
-            (tier, self.host_order_key(*node))
+            (tier, self.placement.host_order_key(*node))
         });
     }
 
     /// The rooms of all nodes that a job may use, as if they were idle.
     fn idle_rooms(self, id: JobId, gang: GangLayout<'_>, memory: RankMemory) -> Vec<RankRoom> {
-        let is_eligible = self.node_eligibility(id, gang.request);
+        let is_eligible = self.placement.node_eligibility(id, gang.request);
         let mut nodes: Vec<NodeId> = self.tables.nodes.all_live().keys().copied().collect();
         nodes.retain(|node| self.tables.nodes().is_node_usable_for(id, *node) && is_eligible(*node));
         self.sort_for_layout(&mut nodes);
@@ -133,7 +144,7 @@ impl Placement<'_> {
         if gang.request.nodes_min > 1 && most_ranks_on_a_node(&layout) > most_ranks_on_a_node(&best) {
             return Err(0);
         }
-        if self.do_limits_allow(id, shape, &layout) { Ok(layout) } else { Err(0) }
+        if self.placement.do_limits_allow(id, shape, &layout) { Ok(layout) } else { Err(0) }
     }
 
     /// Searches all free nodes for a gang's ranks, or for as many as fit if the job can run with fewer than `shape`.
@@ -145,11 +156,11 @@ impl Placement<'_> {
         scan_budget: &mut u32,
     ) -> Option<(GangShape, Vec<NodeRanks>)> {
         let job = self.tables.jobs().decoded_job(id)?;
-        if self.ranks_by_layout(id, shape.rank_count()).is_some() {
+        if self.placement.ranks_by_layout(id, shape.rank_count()).is_some() {
             return None;
         }
         let mut request = request.clone();
-        if let Ok(allowed) = u32::try_from(self.amounts_left_for_run().nodes) {
+        if let Ok(allowed) = u32::try_from(self.placement.amounts_left_for_run().nodes) {
             request.nodes_max = allowed.clamp(1, or_unlimited(request.nodes_max));
         }
         let request = &request;
@@ -166,7 +177,7 @@ impl Placement<'_> {
         let gang = GangLayout { spec: job.spec(), request };
         let piece = if job.spec().cpu_map().is_some() { 1 } else { shape.min_cores_per_rank() };
         let one_rank = CoreDemand { cores: u64::MAX, piece, piece_mem_bytes: 0 };
-        let mut nodes = self.offered_nodes(id, request, one_rank, NodeOfferMode::All, scan_budget);
+        let mut nodes = self.placement.offered_nodes(id, request, one_rank, NodeOfferMode::All, scan_budget);
         if nodes.len() < request.nodes_min as usize {
             return None;
         }
@@ -174,8 +185,8 @@ impl Placement<'_> {
         loop {
             match self.lay_out_shape(id, gang, &mut shape, &nodes) {
                 Ok(mut layout) => {
-                    if shape.ranks.len() == 1 && self.has_ordered_nodes(id) {
-                        layout.sort_by_cached_key(|placed| self.host_order_key(placed.node));
+                    if shape.ranks.len() == 1 && self.placement.has_ordered_nodes(id) {
+                        layout.sort_by_cached_key(|placed| self.placement.host_order_key(placed.node));
                     }
                     return Some((shape, layout));
                 }

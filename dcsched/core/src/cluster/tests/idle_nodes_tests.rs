@@ -114,19 +114,23 @@ fn cluster_of(nodes: &[Node]) -> TestCluster {
     world
 }
 
-/// Submits a job. The error is the scheduler's refusal.
-fn submit(world: &mut TestCluster, key: u8, work: &Work) -> Result<JobId, String> {
+fn submission(key: u8, work: &Work) -> JobSubmission {
     let mut request =
         ResourceRequest { nodes: work.nodes.clone(), detached: true, ..ResourceRequest::default() };
     request.scheduling.queue = work.queue.as_str().into();
-    let job = JobSubmission {
+    JobSubmission {
         uuid: JobUuid([key; 16]),
         key: [key; 16],
         uid: 1000,
         resource_request: Box::new(request),
         record: [key][..].into(),
         decoded: DecodedSubmission::from_spec(work.spec()),
-    };
+    }
+}
+
+/// Submits a job. The error is the scheduler's refusal.
+fn submit(world: &mut TestCluster, key: u8, work: &Work) -> Result<JobId, String> {
+    let job = submission(key, work);
     world.step(ClusterEvent::Submit { request: key.into(), job: Box::new(job) });
     world.sync();
     for action in note_gangs(world) {
@@ -231,6 +235,27 @@ fn a_gang_shares_the_cores_that_its_queue_may_use() {
     let gang =
         submit(&mut world, 1, &Work { oversubscribes: true, ..Work::new(2, "core").gang_on(0) }).unwrap();
     assert_eq!(places(&mut world, gang), "n1:0 n1:0");
+}
+
+#[test]
+fn a_cpu_map_counts_against_limits_with_its_cores_and_nodes() {
+    let world = cluster_of(&[Node { threads: 2, ..node(4) }; 3]);
+    let amounts = |work| world.cluster.admission().amounts_at_start(&submission(1, &work), 0);
+    assert_eq!(amounts(Work::new(2, "mask_cpu:0x77,0x8")).cores, 3);
+    assert_eq!(amounts(Work::new(2, "mask_cpu:0x77,0x8").gang_on(0)).cores, 4);
+    assert_eq!(amounts(Work::new(2, "mask_cpu:0x77").gang_on(0)).cores, 6);
+    assert_eq!(amounts(Work::new(3, "map_cpu:0").gang_on(0)).nodes, 3);
+}
+
+#[test]
+fn a_gang_that_needs_the_cores_kept_for_gpus_is_refused() {
+    let mut world = cluster_of(&[node(4), Node { gpus: 1, ..node(4) }]);
+    let mut policy = SchedulingPolicy::default();
+    policy.queues[0].shape_rules.cores_kept_per_gpu = 3;
+    world.step(ClusterEvent::Policy(Box::new((policy, SiteCalendar::default()))));
+    assert!(submit(&mut world, 1, &Work::new(6, "none").gang_on(0)).is_err());
+    let gang = submit(&mut world, 2, &Work::new(5, "none").gang_on(0)).unwrap();
+    assert_eq!(places(&mut world, gang), "n1: n1: n1: n1: n2:");
 }
 
 #[test]
