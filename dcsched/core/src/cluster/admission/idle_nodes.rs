@@ -1,6 +1,6 @@
 //! Refuses a job of dcrun that would wait for ever on idle nodes, although each of its requests can be met by some node.
 
-use crate::cluster::priority::held_resources::count_gpus;
+use crate::cluster::priority::held_resources::{count_gpus, has_gpus_or_shards};
 use crate::cluster::query::wording::{count, there_are};
 use crate::cluster::scheduling::rank_layout::{GangLayout, RankMemory, RankRoom};
 use crate::cluster::scheduling::unequal_nodes::LayoutSearch;
@@ -10,7 +10,6 @@ use dc_job::job::{JobSpec, MaxSubtaskNeed, gang_shape_with_ranks};
 use dc_job::node_pool::NodeCorePool;
 use dc_model::CpuSet;
 use dc_model::cluster::NodeRequest;
-use dc_model::node::gres::{GPU_KIND, SHARD_KIND, split_gres_name};
 use dc_model::syntax::size::format_size;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -105,9 +104,7 @@ impl<'a> IdleCheck<'a> {
         }
         room.cores = room.cores.min(self.cores_max);
         let request = &self.job.resource_request;
-        let devices = &self.spec().options.resources;
-        let gets_gpus = request.nodes.exclusive
-            || devices.iter().any(|(name, _)| matches!(split_gres_name(name).0, GPU_KIND | SHARD_KIND));
+        let gets_gpus = request.nodes.exclusive || has_gpus_or_shards(&self.spec().options.resources);
         if request.allocation.is_none() && !gets_gpus {
             let rules = self.admission.tables.queue_index.policy().queues[self.queue].shape_rules;
             let gpus = count_gpus(&pool.device_pool.all) as u32;

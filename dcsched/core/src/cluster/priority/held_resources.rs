@@ -7,12 +7,16 @@ use crate::cluster::shape::{ShapeDemand, or_unlimited};
 use crate::cluster::{Admission, Allocations, JobId, JobKind, JobSubmission, NodeId, Queues};
 use dc_job::job::Job;
 use dc_model::cluster::{MemoryRequest, NodeSize, ResourceRequest};
-use dc_model::node::gres::{GPU_KIND, gres_request_matches, split_gres_name};
+use dc_model::node::gres::{GPU_KIND, SHARD_KIND, gres_request_matches, split_gres_name};
 use dc_model::{CpuSet, GresCounts, GresDevice};
 use std::collections::{BTreeMap, BTreeSet};
 
 pub(crate) fn count_gpus(devices: &[GresDevice]) -> u64 {
     devices.iter().filter(|device| device.kind == GPU_KIND).count() as u64
+}
+
+pub(crate) fn has_gpus_or_shards(request: &GresCounts) -> bool {
+    request.get(GPU_KIND).is_some() || request.get(SHARD_KIND).is_some()
 }
 
 /// How many of the requested devices are known to have this name, such as `gpu` or `gpu:a100`.

@@ -2,7 +2,7 @@
 
 use crate::cluster::NodeId;
 use crate::cluster::nearness::NearnessRule;
-use crate::cluster::priority::held_resources::count_gpus;
+use crate::cluster::priority::held_resources::{count_gpus, has_gpus_or_shards};
 use crate::cluster::scheduling::free_nodes::NodeTier;
 use dc_model::cluster::{MemoryRequest, NodeSize, ShapeRequest};
 use dc_model::node::gres::GPU_KIND;
@@ -167,7 +167,11 @@ impl ShapeDemand {
     pub fn offer_without_devices(&self, node: NodeId, size: &NodeSize) -> NodeOffer {
         let all_gpus = count_gpus(&size.devices) as u32;
         let mut cores = size.cores.min(or_unlimited(self.rules.cores_per_node_max));
-        if !self.request.has_gres() && !self.request.is_exclusive {
+        let devices = [&self.request.gres_per_node, &self.request.gres_per_task, &self.request.gpus];
+        if self.rules.cores_kept_per_gpu > 0
+            && !devices.into_iter().any(has_gpus_or_shards)
+            && !self.request.is_exclusive
+        {
             cores = cores.min(self.rules.cores_without_gpus(size.cores, all_gpus));
         }
         NodeOffer {

@@ -2,13 +2,14 @@
 
 use super::{SECOND, TestCluster, spec};
 use crate::cluster::moves::drain::fits_on_other_nodes;
+use crate::cluster::shape::{ShapeDemand, ShapeRules};
 use crate::cluster::{
     ClusterAction, ClusterEvent, DecodedSubmission, JobId, JobSubmission, NodeId, NodeRegistration,
     QueuePolicy, SchedulingPolicy, SiteCalendar,
 };
 use dc_job::job::JobSpec;
 use dc_model::cluster::node::NodeIncarnation;
-use dc_model::cluster::{MemoryRequest, NodeRequest, ResourceRequest};
+use dc_model::cluster::{MemoryRequest, NodeRequest, ResourceRequest, ShapeRequest};
 use dc_model::syntax::bind;
 use dc_model::{
     CpuBind, CpuSet, GresCounts, GresDevice, JobUuid, MpiFamily, Outcome, RankDistribution, Topology,
@@ -256,6 +257,18 @@ fn a_gang_that_needs_the_cores_kept_for_gpus_is_refused() {
     assert!(submit(&mut world, 1, &Work::new(6, "none").gang_on(0)).is_err());
     let gang = submit(&mut world, 2, &Work::new(5, "none").gang_on(0)).unwrap();
     assert_eq!(places(&mut world, gang), "n1: n1: n1: n1: n2:");
+}
+
+#[test]
+fn only_a_script_with_gpus_or_shards_is_offered_the_cores_kept_for_gpus() {
+    let world = cluster_of(&[Node { gpus: 1, ..node(4) }]);
+    let size = world.cluster.nodes().node_size(NodeId(1)).unwrap();
+    for (gres, cores) in [("fpga:1", 1), ("gpu:a100:1", 4), ("shard:1", 4)] {
+        let request =
+            ShapeRequest { gres_per_node: GresCounts::parse(gres).unwrap(), ..ShapeRequest::default() };
+        let demand = ShapeDemand::new(request, ShapeRules { cores_kept_per_gpu: 3, ..ShapeRules::default() });
+        assert_eq!(demand.idle_offer(NodeId(1), size).cores, cores, "{gres}");
+    }
 }
 
 #[test]
