@@ -41,11 +41,10 @@ impl<B: Backend> RunLoop<B> {
             return exit::DC_ERROR;
         }
         let (mut there, missing) = partition_by_result(reporter);
-        reporter.print(format!(
-            "{} of {} results can be merged; missing are",
-            there.len(),
-            there.len() + missing.len()
-        ));
+        let has_kept_rows = reporter.record.options.has_kept_rows;
+        let subject = if has_kept_rows { "the kept rows and " } else { "" };
+        let computed = there.len() + missing.len();
+        reporter.print(format!("{subject}{} of {computed} results can be merged; missing are", there.len()));
         missing
             .iter()
             .take(LISTED_SUBTASKS_MAX)
@@ -53,7 +52,6 @@ impl<B: Backend> RunLoop<B> {
         if let Some(more) = missing.len().checked_sub(LISTED_SUBTASKS_MAX).filter(|more| *more > 0) {
             reporter.print(format!("and {more} more: {lister} lists them"));
         }
-        let has_kept_rows = reporter.record.options.has_kept_rows;
         while !there.is_empty() || has_kept_rows {
             self.start_merge(Some(there.clone()));
             match self.await_merge() {

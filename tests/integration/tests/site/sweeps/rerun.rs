@@ -239,6 +239,12 @@ fn a_follower_that_has_used_the_earlier_results_is_named() {
 }
 
 #[test]
+fn a_partial_merge_of_a_rerun_mentions_the_kept_rows() {
+    let script = "touch bad-2; dcrun $SWEEP || dcrun --rerun --partial";
+    Desk::on_one_machine().run(script, 1).assert_stderr(&["the kept rows and 0 of 1 results can be merged"]);
+}
+
+#[test]
 fn a_column_that_overrules_an_option_is_named() {
     let script =
         "printf 'x,mem\\n2,50M\\n' >runs.csv; touch bad-2; dcrun $SWEEP || dcrun --rerun --partial --mem 90M";
