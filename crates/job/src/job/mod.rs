@@ -25,6 +25,7 @@ pub use gang::{fitting_gang_ranks, gang_shape_with_ranks, min_gang_shape, plan_g
 pub use recovery::restart::is_retryable;
 pub use runtime::running::RunningAttempt;
 pub use scheduling::dynamic::{may_stop_blocks, next_block_check};
+pub use scheduling::job_ranks::JobRanks;
 pub use scheduling::node_shares::{CoreDemand, GangShape};
 pub use spec::{JobSpec, MaxSubtaskNeed, SubtaskNeed};
 pub use state::archive::ArchivedJobState;

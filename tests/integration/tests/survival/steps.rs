@@ -1,7 +1,7 @@
 //! Steps of srun and mpirun under restarts of the daemons, and under the loss of a node. The states after a loss are
 //! those of Slurm 22.05.
 
-use crate::{read, submit};
+use crate::{read, script, submit};
 use dc_integration::cluster::field;
 use dc_integration::random::{TestRng, count_from_env};
 use dc_integration::{ClusterSpec, DEADLINE, TestCluster, until};
@@ -158,6 +158,32 @@ fn a_launch_in_doubt_after_two_restarts_requeues_its_script() {
     let Some((state, out)) = lose_launch_in_long_outage(true) else { return };
     assert_eq!(state, ("completed".to_owned(), 1), "{out}");
     assert!(out.contains("step has lost n3"), "{out}");
+}
+
+#[test]
+fn the_lost_launch_of_an_mpi_job_is_repeated_after_a_restart() {
+    const OPTIONS: [&str; 4] = ["-n 2 --bind map_cpu:$CPU", "-n 2", "-n 2-6", "-n 2 --mem 1M"];
+    let spec = ClusterSpec::new(3, 4).lease_ms(60_000);
+    let Some(mut cluster) = TestCluster::start("a lost launch of dcrun", spec) else { return };
+    let rank = script(&cluster, "rank", "echo $(hostname) $DC_ATTEMPT >>ranks");
+    let cpus = cluster.command(0, "dcrun").args("-q -w n3 printenv DC_CPUS").run().assert_status(0).stdout;
+    let cpu = cpus.split([',', '-', '\n']).next().unwrap().to_owned();
+    cluster.dcd(2).signal(Signal::SIGSTOP);
+    for options in OPTIONS {
+        let options = options.replace("$CPU", &cpu);
+        let arguments = format!("--detach --mpi=native -N 2 --ppn 1 -x n1 {options} sh {rank}");
+        cluster.command(0, "dcrun").args(&arguments).run().assert_status(0);
+    }
+    until("the ranks on n2", || (read(&cluster, "ranks").lines().count() == OPTIONS.len()).then_some(()));
+    // A submission is answered when all earlier records are on disk, and so the launches.
+    submit(&cluster, "other", "-w n1", "true");
+    cluster.kill_dcsched();
+    cluster.kill_dcd(2);
+    cluster.start_dcsched();
+    cluster.start_dcd(2);
+    let failed = cluster.wait_for_all_jobs(OPTIONS.len() + 2, DEADLINE);
+    assert!(failed.is_empty(), "{failed:?}");
+    assert_eq!(read(&cluster, "ranks"), "n2 1\n".repeat(OPTIONS.len()) + &"n3 1\n".repeat(OPTIONS.len()));
 }
 
 #[test]

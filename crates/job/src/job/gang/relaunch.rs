@@ -4,6 +4,7 @@
 use crate::core_pool::RankPlacement;
 use crate::job::event::{GangMember, JobAction};
 use crate::job::{DurableSubtaskState, Job, JobPhase, RunningAttempt, SubtaskPhase};
+use dc_model::wire::FileFootprint;
 use dc_model::{GiveUp, Rank, Record, SubtaskId};
 
 impl Job {
@@ -16,7 +17,9 @@ impl Job {
             let entry = &self.durable.subtasks[subtasks.first()?.index()];
             (entry.phase == SubtaskPhase::Computing).then_some(entry.node)
         };
-        gang.subtasks_by_rank.iter().map(node).collect()
+        // After a restart of the scheduler, a range of ranks ends with those that this attempt did not get.
+        let last = gang.subtasks_by_rank.iter().rposition(|subtasks| !subtasks.is_empty())?;
+        gang.subtasks_by_rank[..=last].iter().map(node).collect()
     }
 
     pub(crate) fn on_relaunch(&mut self, node: u32, out: &mut Vec<JobAction>) {
@@ -24,8 +27,13 @@ impl Job {
         let ranks = (0..).map(Rank).zip(&nodes).filter(|(_, of_rank)| **of_rank == node);
         let members: Option<Vec<GangMember>> =
             ranks.map(|(rank, _)| self.member_on_node(rank, node)).collect();
-        // Ranks that found no cores stay unreported, and are abandoned later.
-        let Some(members) = members.filter(|members| !members.is_empty()) else { return };
+        let Some(members) = members.filter(|members| !members.is_empty()) else {
+            // Ranks that found no cores stay unreported, and are abandoned later. They have written nothing.
+            for (subtask, attempt) in self.unreported_attempts_on(node) {
+                self.on_footprint(subtask, attempt, FileFootprint::NoFiles);
+            }
+            return;
+        };
         let attempt = self.durable.subtasks[members[0].subtasks[0].index()].attempt;
         for GangMember { rank, placement, subtasks } in &members {
             for subtask in subtasks.iter().copied() {

@@ -2,6 +2,7 @@
 
 pub(super) mod dynamic;
 pub(super) mod horizon;
+pub(super) mod job_ranks;
 pub(super) mod node_shares;
 pub(super) mod propose;
 pub(super) mod workers;

@@ -145,18 +145,6 @@ impl Job {
         CoreDemand { cores, piece: need.cores.max(1), piece_mem_bytes: need.mem_bytes }
     }
 
-    /// How many more independent subtasks could start if the job got the CPUs of this entry of its CPU map.
-    #[must_use]
-    pub fn ranks_waiting_for_map_entry(&self, entry: u32) -> u32 {
-        self.live.ranks_waiting_for_map_entry(&self.spec, entry)
-    }
-
-    /// The number of independent subtasks that run on a node.
-    #[must_use]
-    pub fn ranks_on_node(&self, node: u32) -> u32 {
-        self.live.ranks_on_node(node)
-    }
-
     /// Adds cores that the job may use from now on.
     pub(crate) fn on_node_share_joined(&mut self, node_share: &NodeShareSpec) {
         match &mut self.gang {

@@ -120,7 +120,11 @@ impl<'a> IdleCheck<'a> {
         let mut ranks = spec.options.ranks;
         loop {
             let mut shape = gang_shape_with_ranks(spec, ranks);
-            let memory = RankMemory::of_gang(spec, &shape);
+            let mut memory = RankMemory::of_gang(spec, &shape);
+            if self.job.resource_request.allocation.is_none() {
+                memory =
+                    memory.within(self.admission.tables.queue_index.policy().queues[self.queue].shape_rules);
+            }
             let mut rooms = Vec::new();
             for node in &nodes {
                 rooms.push(self.room(*node, memory)?);

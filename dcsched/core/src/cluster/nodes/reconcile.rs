@@ -7,11 +7,11 @@ use crate::cluster::allocations::task_allocations;
 use crate::cluster::control::suspend;
 use crate::cluster::jobs::{script, step};
 use crate::cluster::request::Request;
+use crate::cluster::scheduling::gang;
 use crate::cluster::state::live_node::LiveNode;
 use crate::cluster::{Cluster, ClusterAction, JobId, NodeId, Tables};
 use dc_job::job::JobEvent;
 use dc_model::cluster::node::HeldAttempt;
-use dc_model::wire::FileFootprint;
 use dc_model::{Attempt, CpuBind, CpuSet, GiveUp, JobUuid, Outcome, SubtaskId, Tick};
 use std::collections::BTreeSet;
 
@@ -47,14 +47,10 @@ fn repeat_lost_gang_launch(
         return Some(Request::step(id, ends));
     };
     let mut events = Vec::new();
-    if needs_cores {
+    if needs_cores && job.spec().options.is_step {
         events = step::recover_step_cores(tables, now, id, node, &nodes);
-        if events.is_empty() {
-            // Gangs that are not steps get no cores here, and start anew. These ranks have written nothing.
-            for (subtask, attempt) in lost {
-                events.push(JobEvent::Footprint { subtask, attempt, footprint: FileFootprint::NoFiles });
-            }
-        }
+    } else if needs_cores {
+        events = gang::recover_gang_cores(tables, now, id, node, &nodes);
     }
     events.push(JobEvent::Relaunch { node: node.0 });
     Some(Request::step(id, events))

@@ -127,7 +127,8 @@ impl Placement<'_> {
             return Some(slots);
         }
         let mut scan_budget = u32::MAX;
-        let fewest = job.min_shape().or_else(|| job.gang_shape())?;
+        let fewest =
+            LayoutSearch::new(self.tables).shape_to_wait_for(id, request).or_else(|| job.gang_shape())?;
         let (_, nodes) =
             LayoutSearch::new(self.tables).search_gang_layout(id, request, fewest, &mut scan_budget)?;
         Some(slots_of(&nodes))
@@ -143,7 +144,7 @@ impl Placement<'_> {
         let shared = self.oversubscribed_layout(id, request);
         let (request, spread) = match &shared {
             Some((spread, request)) => (request, Some(spread.clone())),
-            None => (request, job.min_shape()),
+            None => (request, LayoutSearch::new(self.tables).shape_to_wait_for(id, request)),
         };
         let Some(spread) = spread else {
             let demand = job.core_demand();

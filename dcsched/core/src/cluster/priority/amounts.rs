@@ -142,6 +142,10 @@ impl HeldAmounts {
         self.combine(other, u64::min);
     }
 
+    pub fn raise_to(&mut self, other: &Self) {
+        self.combine(other, u64::max);
+    }
+
     pub fn lower(&mut self, resource: HeldResource, max: u64) {
         let own = self.get_mut(resource);
         *own = max.min(*own);

@@ -3,9 +3,10 @@
 use super::amounts::{HeldAmounts, HeldResource};
 use super::charge::asks_for_shards;
 use super::limits::CoresByNode;
+use crate::cluster::scheduling::rank_layout::gang_memory_bytes;
 use crate::cluster::shape::{ShapeDemand, or_unlimited};
 use crate::cluster::{Admission, Allocations, JobId, JobKind, JobSubmission, NodeId, Queues};
-use dc_job::job::Job;
+use dc_job::job::{Job, JobSpec, MaxSubtaskNeed, gang_shape_with_ranks};
 use dc_model::cluster::{MemoryRequest, NodeSize, ResourceRequest};
 use dc_model::node::gres::{GPU_KIND, SHARD_KIND, gres_request_matches, split_gres_name};
 use dc_model::{CpuSet, GresCounts, GresDevice};
@@ -206,7 +207,7 @@ impl Allocations<'_> {
     }
 }
 
-impl Admission<'_> {
+impl<'a> Admission<'a> {
     /// The least that a submitted job, or one task of an array, can start with.
     pub(crate) fn amounts_at_start(self, job: &JobSubmission, queue: usize) -> HeldAmounts {
         let spec = job.decoded.spec();
@@ -222,6 +223,7 @@ impl Admission<'_> {
             let mem_bytes = spec.needs.iter().map(|need| need.mem_bytes).min().unwrap_or(0);
             // A range of ranks shrinks to the nodes that a limit allows.
             let fewest_ranks = u64::from(spec.ranks_min());
+            nodes = nodes.max(fewest_ranks.div_ceil(or_unlimited(request.nodes.ranks_per_node).into()));
             nodes = nodes.max(queue_size.fewest_nodes_with(cores * fewest_ranks / ranks));
             nodes = nodes.max(queue_size.fewest_nodes_for_ranks(
                 fewest_ranks,
@@ -238,13 +240,20 @@ impl Admission<'_> {
         }
         if demand.is_none() {
             let (mapped_cores, mapped_nodes) = self.least_of_cpu_map(job, queue);
-            cores = cores.max(mapped_cores).max(self.cores_of_whole_nodes(job, queue));
+            cores = cores.max(mapped_cores);
             nodes = nodes.max(mapped_nodes);
         }
         let per_rank = Some(&spec.options.resources);
         let start =
             SmallestStart { request, shape: demand.as_ref(), cores, nodes, ranks, per_rank, of_whole_node };
         let mut amounts = start.amounts(gpu_types);
+        if demand.is_none() {
+            amounts.raise_to(&self.least_on_suitable_nodes(job, queue, nodes));
+        }
+        if spec.is_gang() && demand.is_none() {
+            // A rank with several subtasks needs the memory of them all.
+            amounts.mem_bytes = amounts.mem_bytes.max(gang_memory_bytes(spec));
+        }
         amounts.runs = request.policy().array_lanes.max(1).into();
         if let Some(demand) = &demand
             && (demand.request.has_gres() || demand.request.is_exclusive)
@@ -314,40 +323,101 @@ impl Admission<'_> {
         (cores * repeats, ranks_of_cpu.into_values().max().unwrap_or(0))
     }
 
-    /// The fewest cores that a job of dcrun holds because it fills its nodes: with `--exclusive`, or as a gang with
-    /// `--oversubscribe`. It is 0 for other jobs, and if a node's size is unknown.
-    fn cores_of_whole_nodes(self, job: &JobSubmission, queue: usize) -> u64 {
+    /// The least that a job of dcrun holds because it fills its nodes: with `--exclusive`, or as a gang with
+    /// `--oversubscribe`. It is nothing for other jobs.
+    fn least_on_suitable_nodes(self, job: &JobSubmission, queue: usize, nodes: u64) -> HeldAmounts {
         let spec = job.decoded.spec();
-        let request = &job.resource_request.nodes;
+        let is_exclusive = job.resource_request.nodes.exclusive;
         let may_share_cores = spec.is_gang() && spec.options.oversubscribe && spec.cpu_map().is_none();
-        if !(request.exclusive || may_share_cores)
-            || !self.tables.rules().on_demand_node_sizes(queue).is_empty()
-        {
-            return 0;
+        if !is_exclusive && !may_share_cores {
+            return HeldAmounts::NONE;
         }
+        let Some(sizes) = self.suitable_node_sizes(job, queue) else { return HeldAmounts::NONE };
+        if is_exclusive {
+            least_of_whole_nodes(spec, &sizes, nodes, &self.tables.queue_index.policy().limited_gpu_types)
+        } else {
+            HeldAmounts { cores: cores_of_sharing_ranks(job, &sizes), ..HeldAmounts::NONE }
+        }
+    }
+
+    /// The sizes of the nodes that could run a rank of a job of dcrun, by rising cores. The result is `None` if a size
+    /// is unknown, or if other nodes may join.
+    fn suitable_node_sizes(self, job: &JobSubmission, queue: usize) -> Option<Vec<&'a NodeSize>> {
+        if !self.tables.rules().on_demand_node_sizes(queue).is_empty() {
+            return None;
+        }
+        let spec = job.decoded.spec();
+        let request = &*job.resource_request;
         let policy = self.tables.queue_index.policy();
-        let choices = 0..job.resource_request.policy().constraint.alternative_count();
+        let choices = 0..request.policy().constraint.alternative_count();
         let mut sizes = Vec::new();
         for node in self.tables.queues().nodes_in_queue(queue) {
-            let Some(size) = self.tables.nodes().node_size(node) else { return 0 };
+            let size = self.tables.nodes().node_size(node)?;
             let name = self.tables.nodes().node_name(node);
-            if request.allows_node(name)
-                && choices.clone().any(|choice| policy.allows_node(&job.resource_request, choice, name))
+            if request.nodes.allows_node(name)
+                && choices.clone().any(|choice| policy.allows_node(request, choice, name))
                 && spec.options.resources.times_fitting_in(&size.devices) > 0
+                && !self.tables.nodes().lacks_cpus_of_map(node, spec.cpu_map())
             {
-                sizes.push(u64::from(size.cores));
+                sizes.push(size);
             }
         }
-        sizes.sort_unstable();
-        if request.exclusive {
-            return sizes.iter().take(request.nodes_min.max(1) as usize).sum();
-        }
-        // Ranks share cores only if the nodes have too few.
-        let nodes_max = if spec.may_span_nodes() { or_unlimited(request.nodes_max) } else { 1 };
-        let all: u64 = sizes.iter().rev().take(nodes_max as usize).sum();
-        let wanted = u64::from(spec.ranks_min());
-        if wanted <= all { wanted } else { 0 }
+        sizes.sort_by_key(|size| size.cores);
+        Some(sizes)
     }
+}
+
+/// The fewest cores and devices that a job holds with so many whole nodes.
+fn least_of_whole_nodes(
+    spec: &JobSpec,
+    sizes: &[&NodeSize],
+    nodes: u64,
+    gpu_types: &[String],
+) -> HeldAmounts {
+    let mut most = MaxSubtaskNeed::from_needs(&spec.needs);
+    if spec.is_gang() && spec.options.oversubscribe {
+        most.cores = 1;
+    }
+    let mut of_nodes = Vec::new();
+    for size in sizes {
+        let devices = HeldAmounts::of_devices(&size.devices, gpu_types);
+        of_nodes.push((size, HeldAmounts { cores: size.cores.into(), ..devices }));
+    }
+    let mut resources = vec![HeldResource::Cores];
+    resources.extend(HeldResource::devices(gpu_types).map(|(resource, _)| resource));
+    let mut least = HeldAmounts::NONE;
+    for resource in resources {
+        of_nodes.sort_by_key(|(_, held)| held.get(resource));
+        let mut amount = 0;
+        for (_, held) in of_nodes.iter().take(nodes as usize) {
+            amount += held.get(resource);
+        }
+        // The widest and the largest subtask each need a node with room for it.
+        let for_cores = of_nodes.iter().find(|(size, _)| size.cores >= most.cores);
+        let for_memory = of_nodes.iter().find(|(size, _)| size.mem_bytes >= most.mem_bytes);
+        for (_, held) in [for_cores, for_memory].into_iter().flatten() {
+            amount = amount.max(held.get(resource));
+        }
+        *least.get_mut(resource) = amount;
+    }
+    least
+}
+
+/// The fewest cores of a gang with `--oversubscribe`. Its ranks share cores only as far as the nodes have too few.
+fn cores_of_sharing_ranks(job: &JobSubmission, sizes: &[&NodeSize]) -> u64 {
+    let spec = job.decoded.spec();
+    let nodes_max =
+        if spec.may_span_nodes() { or_unlimited(job.resource_request.nodes.nodes_max) } else { 1 };
+    let mut all_cores = 0;
+    for size in sizes.iter().rev().take(nodes_max as usize) {
+        all_cores += u64::from(size.cores);
+    }
+    let mut wanted = 0;
+    for (ranks, cores) in gang_shape_with_ranks(spec, spec.ranks_min()).ranks {
+        wanted += u64::from(ranks) * u64::from(cores);
+    }
+    let ranks_per_core = wanted.div_ceil(all_cores.max(1));
+    wanted.div_ceil(ranks_per_core.max(1))
 }
 
 impl Queues<'_> {

@@ -5,6 +5,7 @@ use super::backfill::WholeJobRequest;
 use super::backfill_request::BackfillRequest;
 use super::eligibility::JobEligibility;
 use super::releases::{EndBasis, ExpectedReleases};
+use super::unequal_nodes::LayoutSearch;
 use crate::cluster::priority::multifactor::{PriorityKey, PriorityWalk};
 use crate::cluster::state::resource_amount::ResourceAmount;
 use crate::cluster::{JobId, JobKind, NodeId, Placement, Tables};
@@ -224,7 +225,7 @@ fn least_request(tables: &Tables, id: JobId) -> Option<BackfillRequest<'_>> {
     };
     if let Some(job) = tables.jobs().decoded_job(id) {
         if job.spec().is_gang()
-            && let Some(ranks) = job.min_shape().or_else(|| job.multi_node_shape())
+            && let Some(ranks) = LayoutSearch::new(tables).shape_to_wait_for(id, request)
         {
             whole.cores_per_node = ranks.min_cores_per_rank();
             whole.ranks = ranks;

@@ -13,7 +13,7 @@ use crate::cluster::request::Request;
 use crate::cluster::shape::or_unlimited;
 use crate::cluster::{Admission, JobId, NodeId, Placement, Tables};
 use dc_job::auto_cores::max_ranks_on_node;
-use dc_job::job::{CoreDemand, GangShape, Job, JobEvent, JobSpec, min_gang_shape};
+use dc_job::job::{CoreDemand, GangShape, JobEvent, JobSpec, min_gang_shape};
 use dc_model::Tick;
 use dc_model::cluster::NodeRequest;
 use std::cmp::Reverse;
@@ -351,14 +351,6 @@ impl Placement<'_> {
         }
         Some((spread.clone(), nodes))
     }
-
-    pub(super) fn do_limits_allow(self, id: JobId, shape: &GangShape, nodes: &[NodeRanks]) -> bool {
-        if !self.is_turn_limited() {
-            return true;
-        }
-        let takes = self.takes_of_ranks(id, shape.mem_bytes, &slots_of(nodes));
-        self.exceeded_resource(id, &takes).is_none()
-    }
 }
 
 pub(super) fn place_gang(
@@ -387,7 +379,9 @@ pub(super) fn place_gang(
             layout.is_some(),
             scan_budget,
         );
-        if let Some(node) = single_node {
+        if let Some(node) = single_node
+            && LayoutSearch::new(tables).may_use_one_node(id, job.spec())
+        {
             let (_, step) = placement::assign_cores(tables, now, id, node, demand.piece, request, demand);
             return (PlacementResult::Placed, step);
         }
@@ -396,7 +390,7 @@ pub(super) fn place_gang(
                 tables.placement().spread_on_first_nodes(id, request, spread, layout.is_some(), scan_budget);
         }
     }
-    found.take_if(|(shape, nodes)| !tables.placement().do_limits_allow(id, shape, nodes));
+    found.take_if(|(shape, nodes)| !LayoutSearch::new(tables).is_allowed(id, shape, nodes));
     let found_ranks = match &found {
         Some((shape, _)) => shape.rank_count(),
         None => 0,
@@ -474,10 +468,31 @@ fn take_gang_shares(
     events
 }
 
+/// Takes cores again for the ranks of a gang whose launch on a node was lost with an earlier scheduler. `nodes` has the
+/// node of each rank. Returns the events for the job, or none if the node lacks the room.
+pub(crate) fn recover_gang_cores(
+    tables: &mut Tables,
+    now: Tick,
+    id: JobId,
+    node: NodeId,
+    nodes: &[u32],
+) -> Vec<JobEvent> {
+    let mut ranks = Vec::new();
+    for (rank, of_rank) in (0..).zip(nodes) {
+        if *of_rank == node.0 {
+            ranks.push(rank);
+        }
+    }
+    match LayoutSearch::new(tables).launched_ranks_on(id, node, &ranks) {
+        Some((placed, memory)) => take_gang_shares(tables, now, id, memory, &[placed], &[(node, ranks)]),
+        None => Vec::new(),
+    }
+}
+
 /// Makes a backfill reservation for the fewest ranks that a gang can run with.
 fn reserve_for_fewest_ranks(tables: &mut Tables, id: JobId, request: &NodeRequest, mut ranks: GangShape) {
     if ranks.extra_ranks_per_core == 0
-        && let Some(fewest) = tables.jobs().decoded_job(id).and_then(Job::min_shape)
+        && let Some(fewest) = LayoutSearch::new(tables).shape_to_wait_for(id, request)
     {
         ranks = fewest;
     }

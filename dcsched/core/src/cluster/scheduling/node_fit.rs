@@ -3,6 +3,7 @@
 use super::unequal_nodes::LayoutSearch;
 use crate::cluster::{JobId, Jobs, NodeId, Nodes, Placement};
 use dc_job::job::CoreDemand;
+use dc_model::CpuSet;
 use dc_model::cluster::NodeRequest;
 
 impl Jobs<'_> {
@@ -13,6 +14,15 @@ impl Jobs<'_> {
 }
 
 impl Nodes<'_> {
+    /// Whether a node is known to have the CPUs of no entry of a CPU map.
+    pub(crate) fn lacks_cpus_of_map(self, node: NodeId, cpu_map: Option<&[CpuSet]>) -> bool {
+        let Some(entries) = cpu_map else { return false };
+        let Some(live) = self.tables.nodes.live(node) else { return false };
+        let Some(topology) = live.cores.topology() else { return false };
+        let cpus = topology.cpus();
+        !entries.iter().any(|entry| entry.is_subset(&cpus))
+    }
+
     /// Whether the node's current dcd has reported that it cannot run this job.
     pub(crate) fn has_node_refused(self, node: NodeId, id: JobId) -> bool {
         let Some(live) = self.tables.jobs.live(id) else { return false };
@@ -67,16 +77,8 @@ impl Placement<'_> {
             {
                 return false;
             }
-            if let Some(entries) = cpu_map
-                && let Some(live) = tables.nodes.live(node)
-                && let Some(topology) = live.cores.topology()
-            {
-                let cpus = topology.cpus();
-                if !entries.iter().any(|entry| entry.is_subset(&cpus)) {
-                    return false;
-                }
-            }
-            tables.nodes().does_node_outlast_job(node, id)
+            !tables.nodes().lacks_cpus_of_map(node, cpu_map)
+                && tables.nodes().does_node_outlast_job(node, id)
                 && (!has_gres || self.has_requested_gres(id, node))
                 && tables.rules().meets_constraint(id, node)
         }

@@ -2,14 +2,21 @@
 //! placement both use these functions, so an accepted job starts at the latest when its nodes are idle.
 
 use crate::cluster::NodeId;
-use crate::cluster::shape::or_unlimited;
+use crate::cluster::shape::{ShapeRules, or_unlimited};
+use crate::cluster::state::resource_amount::ResourceAmount;
 use dc_job::auto_cores::max_ranks_on_node;
 use dc_job::job::{GangShape, JobSpec};
 use dc_job::node_pool::NodeCorePool;
 use dc_model::CpuSet;
-use dc_model::cluster::NodeRequest;
+use dc_model::cluster::{MemoryRequest, NodeRequest};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
+
+/// The memory that all ranks of a gang need together.
+pub(crate) fn gang_memory_bytes(spec: &JobSpec) -> u64 {
+    let with_work = spec.needs.iter().filter(|need| need.cells > 0);
+    with_work.fold(0u64, |sum, need| sum.saturating_add(need.mem_bytes))
+}
 
 /// The memory that ranks need.
 #[derive(Clone, Copy)]
@@ -18,17 +25,48 @@ pub(crate) struct RankMemory {
     pub each_bytes: u64,
     /// What all ranks need together. With unequal ranks that is less than `each_bytes` for each.
     pub all_bytes: u64,
+    /// The most that the job's queue allows on one node.
+    pub node_max_bytes: u64,
 }
 
 impl RankMemory {
     pub fn of_subtasks(each_bytes: u64) -> Self {
-        Self { each_bytes, all_bytes: u64::MAX }
+        Self { each_bytes, all_bytes: u64::MAX, node_max_bytes: u64::MAX }
     }
 
     pub fn of_gang(spec: &JobSpec, shape: &GangShape) -> Self {
-        let with_work = spec.needs.iter().filter(|need| need.cells > 0);
-        let all_bytes = with_work.fold(0u64, |sum, need| sum.saturating_add(need.mem_bytes));
-        Self { each_bytes: shape.mem_bytes, all_bytes }
+        Self { each_bytes: shape.mem_bytes, all_bytes: gang_memory_bytes(spec), node_max_bytes: u64::MAX }
+    }
+
+    /// Adds a queue's `memory_max` for each node. Admission has applied it only to ranks with one subtask each.
+    pub fn within(mut self, rules: ShapeRules) -> Self {
+        if let MemoryRequest::PerNode(bytes @ 1..) = rules.memory_max {
+            self.node_max_bytes = bytes;
+        }
+        self
+    }
+
+    /// How many ranks may be on a node that has so much memory for them.
+    pub fn ranks_fitting_in(self, bytes: u64) -> u32 {
+        let bytes = bytes.min(self.node_max_bytes);
+        match bytes.checked_div(self.each_bytes) {
+            Some(fitting) if bytes < self.all_bytes => u32::try_from(fitting).unwrap_or(u32::MAX),
+            _ => u32::MAX,
+        }
+    }
+
+    /// Lowers the memory that a gang takes of nodes to what its ranks need together. Nodes keep that of the largest
+    /// rank for each, which can exceed a limit that the job has passed at its submission.
+    pub fn counted_against_limits(
+        self,
+        mut takes: Vec<(NodeId, ResourceAmount)>,
+    ) -> Vec<(NodeId, ResourceAmount)> {
+        let mut left_bytes = self.all_bytes;
+        for (_, take) in &mut takes {
+            take.mem_bytes = take.mem_bytes.min(left_bytes);
+            left_bytes -= take.mem_bytes;
+        }
+        takes
     }
 
     pub fn for_ranks(self, ranks: u32) -> u64 {
@@ -49,12 +87,8 @@ pub(crate) struct RankRoom {
 impl RankRoom {
     /// The room of a pool if it were idle.
     pub fn of_idle_pool(node: NodeId, pool: &NodeCorePool, spec: &JobSpec, memory: RankMemory) -> Self {
-        let mut ranks_max = spec.options.resources.times_fitting_in(&pool.device_pool.all);
-        if pool.memory_bytes() < memory.all_bytes
-            && let Some(fitting) = pool.memory_bytes().checked_div(memory.each_bytes)
-        {
-            ranks_max = fitting.min(ranks_max.into()) as u32;
-        }
+        let by_devices = spec.options.resources.times_fitting_in(&pool.device_pool.all);
+        let ranks_max = by_devices.min(memory.ranks_fitting_in(pool.memory_bytes()));
         let mut room = Self { node, cores: pool.own_core_count(), ranks_max, core_of_cpu: BTreeMap::new() };
         if spec.cpu_map().is_some() {
             match pool.carved_cores() {

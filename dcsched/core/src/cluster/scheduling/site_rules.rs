@@ -30,9 +30,23 @@ impl<'a> SiteRules<'a> {
         }
         let Some(live) = self.tables.jobs.live(id) else { return 1 };
         if live.is_gang() {
-            return live.core_demand().cores;
+            return live.core_demand().cores.div_ceil(self.most_ranks_per_core(id));
         }
         u64::from(live.core_demand().piece.max(1)) * u64::from(self.tables.placement().nodes_needed(id))
+    }
+
+    /// The most ranks of a gang that would share a core.
+    fn most_ranks_per_core(self, id: JobId) -> u64 {
+        let Some(job) = self.tables.jobs().decoded_job(id) else { return 1 };
+        let Some(request) = self.tables.jobs().node_request_of(id) else { return 1 };
+        let options = &job.spec().options;
+        if options.oversubscribe && job.spec().cpu_map().is_some() {
+            return options.ranks.max(1).into();
+        }
+        match self.tables.placement().oversubscribed_layout(id, request) {
+            Some((shape, _)) => u64::from(shape.extra_ranks_per_core) + 1,
+            None => 1,
+        }
     }
 
     /// How long a job would hold its cores if it started in this subqueue's queue; see [`SiteRules::core_holding_duration`].

@@ -3,12 +3,13 @@
 
 use super::backfill::WholeJobRequest;
 use super::free_nodes::NodeOfferMode;
+use super::gang::slots_of;
 use super::placement;
-use super::rank_layout::{GangLayout, MappedRanks, NodeRanks, RankMemory, RankRoom};
+use super::rank_layout::{GangLayout, MappedRanks, NodeRanks, RankMemory, RankRoom, gang_memory_bytes};
 use crate::cluster::request::Request;
 use crate::cluster::shape::or_unlimited;
 use crate::cluster::{JobId, NodeId, Placement, Tables};
-use dc_job::job::{CoreDemand, GangShape, JobSpec};
+use dc_job::job::{CoreDemand, GangShape, JobRanks, JobSpec};
 use dc_model::Tick;
 use dc_model::cluster::NodeRequest;
 use std::collections::{BTreeMap, BTreeSet};
@@ -29,15 +30,70 @@ impl<'a> LayoutSearch<'a> {
         Self { tables, placement: tables.placement() }
     }
 
+    /// The memory of a gang's ranks. Inside a batch job the rules of its queue apply to that job as a whole.
+    fn gang_memory(self, id: JobId, spec: &JobSpec, shape: &GangShape) -> RankMemory {
+        let memory = RankMemory::of_gang(spec, shape);
+        if self.tables.allocations().is_inside_allocation(id) {
+            return memory;
+        }
+        memory.within(self.tables.queues().shape_rules_of(id))
+    }
+
+    /// Whether the `memory_max` of its queue allows all ranks of a gang on one node.
+    pub(super) fn may_use_one_node(self, id: JobId, spec: &JobSpec) -> bool {
+        let memory = self.gang_memory(id, spec, &GangShape::default());
+        memory.all_bytes <= memory.node_max_bytes
+    }
+
+    /// Whether the limits of a gang and the `memory_max` of its queue allow this layout.
+    pub(super) fn is_allowed(self, id: JobId, shape: &GangShape, layout: &[NodeRanks]) -> bool {
+        let Some(job) = self.tables.jobs().decoded_job(id) else { return false };
+        let memory = self.gang_memory(id, job.spec(), shape);
+        if most_ranks_on_a_node(layout) > Some(memory.ranks_fitting_in(u64::MAX)) {
+            return false;
+        }
+        if !self.placement.is_turn_limited() {
+            return true;
+        }
+        let takes = self.placement.takes_of_ranks(id, shape.mem_bytes, &slots_of(layout));
+        self.placement.exceeded_resource(id, &memory.counted_against_limits(takes)).is_none()
+    }
+
+    /// The ranks that a waiting gang has nodes reserved or preempts for. These are the fewest that it can run with,
+    /// unless each of so few needs more memory than even idle nodes have.
+    pub(crate) fn shape_to_wait_for(self, id: JobId, request: &NodeRequest) -> Option<GangShape> {
+        let job = self.tables.jobs().decoded_job(id)?;
+        let fewest = job.min_shape()?;
+        let gang = GangLayout { spec: job.spec(), request };
+        if fewest.mem_bytes == 0 || gang.spec.options.ranks_min.is_none() {
+            return Some(fewest);
+        }
+        let lay_out = |shape: &GangShape| {
+            gang.on_rooms(shape, &self.idle_rooms(id, gang, self.gang_memory(id, gang.spec, shape)))
+        };
+        if lay_out(&fewest).is_ok() {
+            return Some(fewest);
+        }
+        let mut shape = job.gang_shape()?;
+        while let Err(fitting) = lay_out(&shape) {
+            match gang.fewer_ranks(&shape, fitting) {
+                Some(ranks) => shape = job.shape_with_ranks(ranks)?,
+                None => return Some(fewest),
+            }
+        }
+        Some(shape)
+    }
+
     /// What a job may take of a node now.
     fn free_room(self, id: JobId, spec: &JobSpec, node: NodeId, memory: RankMemory) -> RankRoom {
         let has_all_memory = memory.all_bytes < u64::MAX
             && self.placement.ranks_fitting_besides_cores(id, node, memory.all_bytes) > 0;
         let mem_bytes = if has_all_memory { 0 } else { memory.each_bytes };
+        let ranks_max = self.placement.ranks_fitting_besides_cores(id, node, mem_bytes);
         let mut room = RankRoom {
             node,
             cores: self.placement.free_cores_for(id, node),
-            ranks_max: self.placement.ranks_fitting_besides_cores(id, node, mem_bytes),
+            ranks_max: ranks_max.min(memory.ranks_fitting_in(u64::MAX)),
             core_of_cpu: BTreeMap::new(),
         };
         if spec.cpu_map().is_some()
@@ -62,10 +118,49 @@ impl<'a> LayoutSearch<'a> {
         if job.spec().is_gang() {
             return None;
         }
-        let mut waiting = MappedRanks::new(job.spec(), |entry| job.ranks_waiting_for_map_entry(entry))?;
+        let ranks = JobRanks::of(job);
+        let mut waiting = MappedRanks::new(job.spec(), |entry| ranks.waiting_for_map_entry(entry))?;
         let room = self.free_room(id, job.spec(), node, RankMemory::of_subtasks(demand.piece_mem_bytes));
-        let allowed = or_unlimited(request.ranks_per_node).saturating_sub(job.ranks_on_node(node.0));
+        let allowed = or_unlimited(request.ranks_per_node).saturating_sub(ranks.running_on_node(node.0));
         Some(waiting.place(&room, ranks_max.min(allowed)))
+    }
+
+    /// Finds free room for these ranks of a gang on the node where they were launched.
+    pub(super) fn launched_ranks_on(
+        self,
+        id: JobId,
+        node: NodeId,
+        ranks: &[u32],
+    ) -> Option<(NodeRanks, RankMemory)> {
+        let job = self.tables.jobs().decoded_job(id)?;
+        let spec = job.spec();
+        let pool = self.tables.allocations().core_pool_for_job(id, node)?;
+        let mut placed = NodeRanks::on_any_cores(node, ranks.len() as u32, 0);
+        let mut memory = RankMemory::of_subtasks(0);
+        let mut mapped_cores = BTreeSet::new();
+        for &rank in ranks {
+            let need = JobRanks::of(job).gang_needs().get(rank as usize)?;
+            placed.cores += need.cores.max(1);
+            memory.each_bytes = memory.each_bytes.max(need.mem_bytes);
+            if let Some(entries) = spec.cpu_map() {
+                let cores = pool.cores_with_cpus(entries.get(rank as usize % entries.len().max(1))?);
+                if cores.is_empty() || !pool.are_free(&cores) {
+                    return None;
+                }
+                mapped_cores.extend(cores.iter().copied());
+                placed.cores_of_rank.insert(rank, BTreeSet::from_iter(cores));
+            }
+        }
+        memory.all_bytes = gang_memory_bytes(spec);
+        if !mapped_cores.is_empty() {
+            placed.cores = mapped_cores.len() as u32;
+        } else if spec.options.oversubscribe {
+            placed.cores = placed.cores.min(pool.free_count()).max(1);
+        }
+        let has_room = placed.cores <= pool.free_count()
+            && memory.for_ranks(placed.ranks) <= pool.memory_free_bytes()
+            && placed.ranks <= spec.options.resources.times_fitting_in(&pool.device_pool.free);
+        if has_room && placed.ranks > 0 { Some((placed, memory)) } else { None }
     }
 
     /// Sorts nodes in an order that does not depend on what runs on them.
@@ -107,8 +202,8 @@ impl<'a> LayoutSearch<'a> {
         let job = self.tables.jobs().decoded_job(id)?;
         job.spec().cpu_map()?;
         let gang = GangLayout { spec: job.spec(), request };
-        let shape = job.min_shape().or_else(|| job.gang_shape())?;
-        let rooms = self.idle_rooms(id, gang, RankMemory::of_gang(gang.spec, &shape));
+        let shape = self.shape_to_wait_for(id, request).or_else(|| job.gang_shape())?;
+        let rooms = self.idle_rooms(id, gang, self.gang_memory(id, gang.spec, &shape));
         let layout = gang.on_rooms(&shape, &rooms).ok()?;
         let mut only = Vec::new();
         for placed in &layout {
@@ -131,7 +226,7 @@ impl<'a> LayoutSearch<'a> {
         shape: &mut GangShape,
         nodes: &[NodeId],
     ) -> Result<Vec<NodeRanks>, u32> {
-        let memory = RankMemory::of_gang(gang.spec, shape);
+        let memory = self.gang_memory(id, gang.spec, shape);
         let mut rooms = Vec::new();
         for node in nodes {
             rooms.push(self.free_room(id, gang.spec, *node, memory));
@@ -144,7 +239,7 @@ impl<'a> LayoutSearch<'a> {
         if gang.request.nodes_min > 1 && most_ranks_on_a_node(&layout) > most_ranks_on_a_node(&best) {
             return Err(0);
         }
-        if self.placement.do_limits_allow(id, shape, &layout) { Ok(layout) } else { Err(0) }
+        if self.is_allowed(id, shape, &layout) { Ok(layout) } else { Err(0) }
     }
 
     /// Searches all free nodes for a gang's ranks, or for as many as fit if the job can run with fewer than `shape`.
@@ -169,7 +264,8 @@ impl<'a> LayoutSearch<'a> {
             && request.nodes_min <= 1
             && shape.ranks.len() == 1
             && !options.oversubscribe
-            && options.ranks_min.is_none();
+            && options.ranks_min.is_none()
+            && job.spec().has_rank_per_subtask();
         if is_counting_enough && job.spec().cpu_map().is_none() {
             // The caller has tried that, and a second search would only take time.
             return None;

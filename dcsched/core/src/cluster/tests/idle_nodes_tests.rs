@@ -9,7 +9,9 @@ use crate::cluster::{
 };
 use dc_job::job::JobSpec;
 use dc_model::cluster::node::NodeIncarnation;
-use dc_model::cluster::{MemoryRequest, NodeRequest, ResourceRequest, ShapeRequest};
+use dc_model::cluster::{
+    LimitResource, LimitScope, MemoryRequest, NodeRequest, ResourceRequest, ShapeRequest,
+};
 use dc_model::syntax::bind;
 use dc_model::{
     CpuBind, CpuSet, GresCounts, GresDevice, JobUuid, MpiFamily, Outcome, RankDistribution, Topology,
@@ -112,6 +114,16 @@ fn cluster_of(nodes: &[Node]) -> TestCluster {
         world.step(ClusterEvent::ListingComplete { node });
     }
     world.sync();
+    world
+}
+
+/// Idle nodes in the queue `normal`, and in the queue `urgent` that preempts it.
+fn cluster_with_urgent_queue(nodes: &[Node]) -> TestCluster {
+    let mut world = cluster_of(nodes);
+    let normal = QueuePolicy { name: "normal".to_owned(), ..QueuePolicy::default() };
+    let urgent = QueuePolicy { name: "urgent".to_owned(), preempts: vec![0], ..QueuePolicy::default() };
+    let policy = SchedulingPolicy { queues: vec![normal, urgent], ..SchedulingPolicy::default() };
+    world.step(ClusterEvent::Policy(Box::new((policy, SiteCalendar::default()))));
     world
 }
 
@@ -319,11 +331,8 @@ fn one_large_subtask_does_not_keep_small_ones_from_small_nodes() {
 #[test]
 fn a_wide_subtask_reserves_or_preempts_a_node_without_the_memory_of_the_largest() {
     for queue in ["normal", "urgent"] {
-        let mut world = cluster_of(&[Node { mem_gib: 2, ..node(2) }, Node { mem_gib: 8, ..node(1) }]);
-        let normal = QueuePolicy { name: "normal".to_owned(), ..QueuePolicy::default() };
-        let urgent = QueuePolicy { name: "urgent".to_owned(), preempts: vec![0], ..QueuePolicy::default() };
-        let policy = SchedulingPolicy { queues: vec![normal, urgent], ..SchedulingPolicy::default() };
-        world.step(ClusterEvent::Policy(Box::new((policy, SiteCalendar::default()))));
+        let mut world =
+            cluster_with_urgent_queue(&[Node { mem_gib: 2, ..node(2) }, Node { mem_gib: 8, ..node(1) }]);
         let mut small = Work::new(1, "none");
         small.nodes.only.push("n1".to_owned());
         let first = submit(&mut world, 1, &small).unwrap();
@@ -335,6 +344,87 @@ fn a_wide_subtask_reserves_or_preempts_a_node_without_the_memory_of_the_largest(
         assert_eq!(places(&mut world, later), "");
         let is_preempted = world.cluster.preemption.victims().keys().any(|victim| victim.job == first);
         assert_eq!(is_preempted, queue == "urgent");
+    }
+}
+
+/// Idle nodes in one queue, with a limit for each user.
+fn limited_cluster(nodes: &[Node], resource: LimitResource, max: u64) -> TestCluster {
+    let mut world = cluster_of(nodes);
+    let mut policy = SchedulingPolicy::default();
+    policy.queues[0].limits.add(LimitScope::User, resource, max);
+    world.step(ClusterEvent::Policy(Box::new((policy, SiteCalendar::default()))));
+    world
+}
+
+#[test]
+fn a_gang_starts_if_what_it_holds_is_within_a_limit() {
+    let mut world = limited_cluster(&[node(2)], LimitResource::Cores, 3);
+    let gang = submit(&mut world, 1, &Work { oversubscribes: true, ..Work::new(4, "none").gang_on(0) });
+    assert_eq!(places(&mut world, gang.unwrap()), "n1: n1: n1: n1:");
+
+    let mut world = limited_cluster(&[Node { mem_gib: 8, ..node(3) }], LimitResource::Memory, 4 << 30);
+    let range = Work { subtasks: vec![(1, 1); 4], ranks_min: Some(3), ..Work::new(4, "none").gang_on(0) };
+    let gang = submit(&mut world, 1, &range);
+    assert_eq!(places(&mut world, gang.unwrap()), "n1: n1: n1: n1:");
+}
+
+#[test]
+fn an_exclusive_job_is_refused_if_its_only_nodes_exceed_a_limit() {
+    let nodes = [node(2), Node { gpus: 2, mem_gib: 8, ..node(8) }];
+    let mut on_second = Work::new(1, "core");
+    on_second.nodes.only.push("n2".to_owned());
+    for (mut work, resource, max) in [
+        (Work::new(1, "map_cpu:7"), LimitResource::Cores, 6),
+        (Work { subtasks: vec![(3, 0)], ..Work::new(1, "core") }, LimitResource::Cores, 6),
+        (Work { subtasks: vec![(1, 4)], ..Work::new(1, "core") }, LimitResource::Cores, 6),
+        (Work::new(9, "core").gang_on(0), LimitResource::Cores, 9),
+        (on_second, LimitResource::Gpus, 1),
+    ] {
+        work.nodes.exclusive = true;
+        let refusal = submit(&mut limited_cluster(&nodes, resource, max), 1, &work).unwrap_err();
+        assert!(refusal.contains("the job needs"), "{refusal}");
+    }
+}
+
+#[test]
+fn ranks_with_several_subtasks_keep_to_the_memory_max_of_each_node() {
+    let range = Work { subtasks: vec![(1, 1); 6], ranks_min: Some(2), ..Work::new(6, "none").gang_on(0) };
+    let pairs = Work { ranks: 3, ranks_min: None, ..range.clone() };
+    for (work, cores, wanted) in [
+        (&range, &[4][..], None),
+        (&range, &[1, 4], Some("n1: n1: n1: n2: n2: n2:")),
+        (&pairs, &[4], None),
+        (&pairs, &[4, 4, 4], Some("n1: n1: n2: n2: n3: n3:")),
+    ] {
+        let nodes = Vec::from_iter(cores.iter().map(|cores| Node { mem_gib: 16, ..node(*cores) }));
+        let mut world = cluster_of(&nodes);
+        let mut policy = SchedulingPolicy::default();
+        policy.queues[0].shape_rules.memory_max = MemoryRequest::PerNode(3 << 30);
+        world.step(ClusterEvent::Policy(Box::new((policy, SiteCalendar::default()))));
+        let job = submit(&mut world, 1, work).ok();
+        let started = job.map(|job| places(&mut world, job));
+        let sorted = started.map(|places| {
+            let mut nodes = Vec::from_iter(places.split(' '));
+            nodes.sort_unstable();
+            nodes.join(" ")
+        });
+        assert_eq!(sorted.as_deref(), wanted);
+    }
+}
+
+#[test]
+fn a_range_whose_fewest_ranks_fit_no_node_reserves_or_preempts_for_more() {
+    for queue in ["normal", "urgent"] {
+        let mut world = cluster_with_urgent_queue(&[Node { mem_gib: 8, ..node(4) }; 2]);
+        let small = Work { subtasks: vec![(1, 6)], ..Work::new(1, "none") };
+        submit(&mut world, 1, &small).unwrap();
+        let gang = Work::new(4, "none").gang_on(0);
+        let range = Work { subtasks: vec![(1, 3); 4], ranks_min: Some(1), queue: queue.to_owned(), ..gang };
+        submit(&mut world, 2, &range).unwrap();
+        world.wait(10 * SECOND);
+        let later = submit(&mut world, 3, &small).unwrap();
+        assert_eq!(places(&mut world, later), "");
+        assert_eq!(world.cluster.preemption.victims().len(), usize::from(queue == "urgent"));
     }
 }
 
