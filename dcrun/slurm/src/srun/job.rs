@@ -4,6 +4,7 @@ use dc_model::cluster::NodeRow;
 use dc_model::slurm;
 use dc_model::syntax::hostlist;
 use dcrun_run::prepare::ProcessEnv;
+use std::collections::BTreeMap;
 
 const NODES_MAX: usize = 1 << 16;
 /// The environment variables that list the enclosing job's nodes and the cores on each.
@@ -17,7 +18,7 @@ pub(crate) struct JobNode {
     /// The job's own tasks there; 0 if unknown.
     pub tasks: u32,
     pub gpus: Option<u32>,
-    /// The job's memory limit there, if it depends on the node.
+    /// The most memory that the job has there, if it depends on the node.
     pub mem_bytes: Option<u64>,
 }
 
@@ -73,6 +74,10 @@ impl EnclosingJob {
             // As in Slurm, a job with `--no-kill` shrinks by the nodes that it loses.
             nodes.retain(|it| held.contains(&it.name));
         }
+        let mem_bytes = number("SLURM_MEM_PER_NODE").map(|megabytes| u64::from(megabytes) << 20);
+        if mem_bytes.is_none() && bytes_per_cpu.is_none() {
+            add_memory_of_nodes(&mut nodes, rows);
+        }
         let counts_cores = number("SLURM_THREADS_PER_CORE") == Some(1)
             || number("SLURM_NTASKS_PER_CORE") == Some(1) && number("SLURM_CPUS_PER_TASK") <= Some(1);
         let names: std::collections::BTreeSet<_> = nodes.iter().map(|it| &it.name).collect();
@@ -90,7 +95,44 @@ impl EnclosingJob {
             gpus: text("SLURM_GPUS").map(str::to_owned),
             gpus_per_node: text("SLURM_GPUS_PER_NODE").map(str::to_owned),
             gpus_on_node: number("SLURM_GPUS_ON_NODE"),
-            mem_bytes: number("SLURM_MEM_PER_NODE").map(|megabytes| u64::from(megabytes) << 20),
+            mem_bytes,
         })
+    }
+}
+
+/// Notes the memory of each node, which is the most that a job without a limit of its own can have.
+fn add_memory_of_nodes(nodes: &mut [JobNode], rows: &[NodeRow]) {
+    let mut bytes_by_name = BTreeMap::new();
+    for row in rows {
+        if row.memory_bytes > 0 {
+            bytes_by_name.insert(&row.name, row.memory_bytes);
+        }
+    }
+    for node in nodes {
+        node.mem_bytes = bytes_by_name.get(&node.name).copied();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::plan::tests::{cli, job};
+    use super::super::plan::{MEMORY_UNAVAILABLE_MESSAGE, SrunStepPlan};
+    use super::*;
+
+    #[test]
+    fn a_step_avoids_nodes_that_lack_its_memory() {
+        let row = |name: &str, gib: u64| NodeRow {
+            name: name.to_owned(),
+            memory_bytes: gib << 30,
+            ..NodeRow::default()
+        };
+        let mut job = job();
+        add_memory_of_nodes(&mut job.nodes, &[row("a", 2), row("b", 16), row("c", 2)]);
+        for option in ["--mem=3G", "--mem-per-cpu=3G"] {
+            let plan = SrunStepPlan::new(&cli(&format!("-N1 -n1 {option}")), &job).unwrap();
+            assert_eq!(plan.nodes.only, ["b"], "{option}");
+        }
+        let refusal = SrunStepPlan::new(&cli("-N1 -n1 --mem=17G"), &job).err();
+        assert_eq!(refusal.as_deref(), Some(MEMORY_UNAVAILABLE_MESSAGE));
     }
 }

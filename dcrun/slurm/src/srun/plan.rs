@@ -274,7 +274,7 @@ fn candidate_nodes<'a>(
     Ok(nodes)
 }
 
-/// Drops the nodes on which the job lacks a step's `--mem`. If `count` nodes with equal parts of `--gpus` are lacking,
+/// Drops the nodes on which the job lacks the memory for one task of a step. If `count` nodes with equal parts of `--gpus` are lacking,
 /// keeps those with the most GPUs.
 fn keep_nodes_with_resources(
     cli: &SrunCli,
@@ -282,7 +282,9 @@ fn keep_nodes_with_resources(
     count: usize,
     wanted: &[String],
 ) -> Result<(), String> {
-    let mem_bytes = parse_size_option("--mem", cli.options.mem.as_deref())?.unwrap_or(0);
+    let of_node = parse_size_option("--mem", cli.options.mem.as_deref())?;
+    let of_cpu = parse_size_option("--mem-per-cpu", cli.options.mem_per_cpu.as_deref())?;
+    let mem_bytes = of_node.or(of_cpu).unwrap_or(0);
     let (kept, short): (Vec<_>, Vec<_>) =
         nodes.iter().partition(|node| node.mem_bytes.is_none_or(|limit| limit >= mem_bytes));
     if kept.len() < count || short.iter().any(|node: &&JobNode| wanted.contains(&node.name)) {
