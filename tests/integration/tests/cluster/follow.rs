@@ -131,6 +131,10 @@ fn rank_count_defaults_to_cluster_core_count() {
     let job = asks("--domain mask.pbm -- true");
     assert_eq!((job.record.options.ranks, job.record.subtasks.len() % 8), (8, 0));
     assert_eq!(asks("-c 2 --domain mask.pbm -- true").record.options.ranks, 4);
+    for (options, ranks) in [("-c 3", 2), ("--mem 300M", 6)] {
+        let job = asks(&format!("--mpi=native {options} --domain mask.pbm -- true"));
+        assert_eq!((job.record.options.ranks, job.record.subtasks.len()), (ranks, ranks), "{options}");
+    }
     assert_eq!(asks("-N 2 -- true").record.options.ranks, 2, "as srun: one on each node");
     assert_eq!(asks("-N 2 --ppn 3 -- true").record.options.ranks, 6);
     assert_eq!(asks("-- true").record.options.ranks, 1);

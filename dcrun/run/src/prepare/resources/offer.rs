@@ -21,7 +21,8 @@ pub(crate) struct ClusterOffer {
     nodes: Vec<NodeRow>,
     /// The cores of each node.
     cores: Vec<u32>,
-    /// The most memory of one node, in bytes.
+    /// The most cores and memory of one node. Drained and lost nodes count too, since a job can wait for them.
+    cores_max: u32,
     memory_bytes_max: u64,
 }
 
@@ -36,6 +37,7 @@ impl ClusterOffer {
             return Ok(Self {
                 nodes: Vec::new(),
                 cores: vec![ASSUMED_CLUSTER_CORES],
+                cores_max: ASSUMED_CLUSTER_CORES,
                 memory_bytes_max: u64::MAX,
             });
         }
@@ -64,13 +66,19 @@ impl ClusterOffer {
         };
         let there: Vec<&NodeRow> = allowed.iter().filter(is_there).copied().collect();
         let of = if there.is_empty() { &allowed } else { &there };
-        let memory_bytes_max = of.iter().map(|node| node.memory_bytes).max().unwrap_or(0);
+        let cores_max = allowed.iter().map(|node| node.cores.max(1)).max().unwrap_or(1);
+        let memory_bytes_max = allowed.iter().map(|node| node.memory_bytes).max().unwrap_or(0);
         let mut nodes: Vec<NodeRow> = of.iter().copied().cloned().collect();
         nodes.sort_by(|a, b| b.cores.cmp(&a.cores).then_with(|| a.name.cmp(&b.name)));
         if request.nodes_max > 0 {
             nodes.truncate(request.nodes_max as usize);
         }
-        Ok(Self { cores: nodes.iter().map(|node| node.cores.max(1)).collect(), nodes, memory_bytes_max })
+        Ok(Self {
+            cores: nodes.iter().map(|node| node.cores.max(1)).collect(),
+            nodes,
+            cores_max,
+            memory_bytes_max,
+        })
     }
 
     /// Builds the subtasks, and sets the number of ranks if the user left it open.
@@ -141,8 +149,37 @@ fn set_default_rank_count(job: &mut NewJobRequest, offer: &ClusterOffer, is_on_o
         (SubtaskSource::Domain { .. }, None) if is_on_one => {
             job.ranks = Some((offer.largest_node_cores() / job.options.cores.max(1)).max(1));
         }
+        (SubtaskSource::Domain { .. }, None) if job.options.mpi.is_some() => {
+            job.ranks = fewer_ranks_than_cores_allow(job, offer);
+        }
         _ => {}
     }
+}
+
+/// The MPI ranks that the nodes have room for, if those are fewer than the sum of their cores suggests.
+fn fewer_ranks_than_cores_allow(job: &NewJobRequest, offer: &ClusterOffer) -> Option<u32> {
+    if job.options.oversubscribe || job.options.node.rebalance || auto_cores::uses_auto_cores(job) {
+        return None;
+    }
+    let cores = job.options.cores.max(1);
+    let ranks_per_node = job.nodes.node_request.ranks_per_node;
+    let rank_bytes = job.memory.bytes_for(cores)?;
+    let mut ranks = 0u32;
+    for node in &offer.nodes {
+        let mut fitting = node.cores / cores;
+        if ranks_per_node > 0 {
+            fitting = fitting.min(ranks_per_node);
+        }
+        if let Some(by_memory) = node.memory_bytes.checked_div(rank_bytes) {
+            fitting = by_memory.min(fitting.into()) as u32;
+        }
+        for (name, count) in job.options.resources.iter() {
+            fitting = fitting.min(node.resources.get(name).unwrap_or(0) / count.max(1));
+        }
+        ranks = ranks.saturating_add(fitting);
+    }
+    let by_all_cores = offer.combined_topology(ranks_per_node, cores).cores.len() as u32 / cores;
+    if (1..by_all_cores).contains(&ranks) { Some(ranks) } else { None }
 }
 
 /// Checks that some node has enough cores.
@@ -154,8 +191,8 @@ fn check_node_has_cores(
 ) -> Result<(), JobSetupError> {
     // Hardware threads and CPUs by number are the nodes' own; the scheduler knows them.
     let counts_cores = !matches!(job.options.bind, Some(CpuBind::Thread | CpuBind::Fixed(_)));
-    if counts_cores && cores > offer.largest_node_cores() {
-        return Err(JobSetupError::NodeCores { what: what(), cores, most: offer.largest_node_cores() });
+    if counts_cores && cores > offer.cores_max {
+        return Err(JobSetupError::NodeCores { what: what(), cores, most: offer.cores_max });
     }
     Ok(())
 }
@@ -215,8 +252,16 @@ mod tests {
     }
 
     #[test]
+    fn a_subtask_may_be_as_large_as_a_node_that_is_away() {
+        let large = NodeRow { memory_bytes: 8 << 30, ..node("b", 8, NodeState::Lost) };
+        let offer =
+            ClusterOffer::new(&[node("a", 2, NodeState::Up), large], &NodeRequest::default()).unwrap();
+        assert_eq!((offer.cores, offer.cores_max, offer.memory_bytes_max), (vec![2], 8, 8 << 30));
+    }
+
+    #[test]
     fn ranks_per_node_limits_offered_cores() {
-        let offer = ClusterOffer { nodes: Vec::new(), cores: vec![8, 2], memory_bytes_max: 0 };
+        let offer = ClusterOffer { nodes: Vec::new(), cores: vec![8, 2], cores_max: 8, memory_bytes_max: 0 };
         assert_eq!(offer.combined_topology(0, 1).cores.len(), 10);
         assert_eq!(offer.combined_topology(1, 2).cores.len(), 4);
         assert_eq!(offer.combined_topology(4, 1).cores.len(), 6);
