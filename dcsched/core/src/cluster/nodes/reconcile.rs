@@ -49,7 +49,8 @@ fn repeat_lost_gang_launch(
     let mut events = Vec::new();
     if needs_cores && job.spec().options.is_step {
         events = step::recover_step_cores(tables, now, id, node, &nodes);
-    } else if needs_cores {
+    } else if needs_cores && !nodes.iter().any(|node| tables.occupancies.has_hooks(NodeId(*node))) {
+        // With hooks the launch may have waited for any node's prolog, so such a gang starts anew instead.
         events = gang::recover_gang_cores(tables, now, id, node, &nodes);
     }
     events.push(JobEvent::Relaunch { node: node.0 });

@@ -91,6 +91,11 @@ impl OccupancyTable {
         self.nodes.get(&node) == Some(&true)
     }
 
+    /// Whether a node has asked for occupancies. This is known before the end of its registration.
+    pub fn has_hooks(&self, node: NodeId) -> bool {
+        self.nodes.contains_key(&node)
+    }
+
     pub fn has_kept_cores(&self, node: NodeId) -> bool {
         self.on_node(node).any(|(_, live)| !live.kept.cores.is_empty())
     }
