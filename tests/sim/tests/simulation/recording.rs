@@ -141,6 +141,7 @@ fn seeds_of_mended_bugs_pass() {
         ("everything", 39, "that task gets another allocation"),
         ("everything", 271_303, "a task's launch outlives the close of its array's last starter"),
         ("everything", 66, "an interactive job ends if its node cannot start it"),
+        ("moves-faults", 62, "a task is not launched in an allocation that has lost a node"),
         ("operators-outages", 28, "a node is not rebooted while it keeps the ends of a gang's ranks"),
     ];
     for (kind, seed, promise) in mended {

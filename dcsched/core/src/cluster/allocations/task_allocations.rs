@@ -6,6 +6,7 @@ use super::allocation::STOPPED_BY_SIGTERM;
 use super::node_cores;
 use super::table::AllocationKey;
 use super::view::AllocationView;
+use crate::cluster::jobs::apply;
 use crate::cluster::moves::gaps;
 use crate::cluster::request::Request;
 use crate::cluster::scheduling::backfill;
@@ -18,7 +19,7 @@ use dc_job::slots::NodeShareSpec;
 use dc_model::cluster::ClusterRecord;
 use dc_model::cluster::node::HeldAttempt;
 use dc_model::syntax::hostlist;
-use dc_model::{JobUuid, SubtaskId, Tick};
+use dc_model::{GiveUp, JobUuid, SubtaskId, Tick};
 use std::collections::BTreeSet;
 
 const SIGKILL: u8 = 9;
@@ -101,6 +102,26 @@ pub(crate) fn on_task_launch(
         gaps::on_task_launched_in_gap(tables, array, subtask, end, out);
     }
     tables.journal.request_sync(out);
+}
+
+/// Gives up the allocations of an array that include a lost node and have no task yet, so that no task starts with too
+/// few nodes. Returns the events for the array.
+pub(crate) fn give_up_unused_allocations(tables: &mut Tables, array: JobId, lost: NodeId) -> Vec<JobEvent> {
+    let mut shares = Vec::new();
+    for (_, allocation) in tables.allocations.of_job(array) {
+        if let Some(task) = &allocation.task
+            && task.subtask.is_none()
+            && allocation.pools.contains_key(&lost)
+        {
+            shares.extend(task.script_share);
+        }
+    }
+    let mut events = Vec::new();
+    for node_share in shares {
+        apply::release_cores(tables, array, node_share, &[0]);
+        events.push(JobEvent::NodeShareLost { node_share, why: GiveUp::NodeLost });
+    }
+    events
 }
 
 /// Takes up a task that has run since before the scheduler's restart. Without its allocation it is killed.

@@ -42,7 +42,7 @@ fn next_subtask_size(job: &dc_job::job::Job) -> Option<(u32, u64)> {
 }
 
 /// Returns cores of a node share to their pool.
-fn release_cores(tables: &mut Tables, id: JobId, number: u32, released: &[u32]) {
+pub(crate) fn release_cores(tables: &mut Tables, id: JobId, number: u32, released: &[u32]) {
     let Some(live) = tables.jobs.require_live_mut(id) else { return };
     let Some(released) = live.node_shares.release(number, released) else { return };
     end::give_back_share(tables, id, released.node, &released.cores, released.memory_bytes);

@@ -1,5 +1,6 @@
 //! A job on one node: its starter, its directory, and what the job learns when it cannot use the node any more.
 
+use crate::cluster::allocations::task_allocations;
 use crate::cluster::nodes::reconcile;
 use crate::cluster::occupancy::end;
 use crate::cluster::{Cluster, ClusterAction, JobId, Jobs, NodeId, Nodes, Tables};
@@ -134,6 +135,7 @@ impl Cluster {
             // A starter is lost only once, however many node shares it had.
             why = GiveUp::NodeLost;
         }
+        events.extend(task_allocations::give_up_unused_allocations(&mut self.tables, id, node));
         self.tables.update_free_node(node);
         // All events at once: the job must not launch in one lost node share because another is gone.
         self.step_job_with_events(now, id, events, out);
