@@ -63,8 +63,7 @@ fn find_cluster_offer(
 ) -> Option<(ClusterOffer, bool)> {
     let target = cluster::find_scheduler(sched, at).map_err(DcrunError::from);
     let ask = |target| {
-        cluster::query_cluster_offer(&target, &job.nodes.node_request, run_options)
-            .map(|offer| (offer, target.is_private))
+        cluster::query_cluster_offer(&target, job, run_options).map(|offer| (offer, target.is_private))
     };
     let offer = target.and_then(|target| target.map(ask).transpose());
     offer.unwrap_or_else(|error| {

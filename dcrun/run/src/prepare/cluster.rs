@@ -78,7 +78,7 @@ pub(crate) fn prepare_new_cluster_job(
     run_options: &RunOptions,
     at: &ProcessEnv,
 ) -> Result<PreparedClusterJob, JobSetupError> {
-    let offer = ClusterOffer::new(nodes, &job.nodes.node_request)?;
+    let offer = ClusterOffer::for_new_job(nodes, job)?;
     let uuid = match uuid {
         Some(uuid) => uuid,
         None => generate_job_uuid()?,

@@ -87,16 +87,17 @@ fn candidate_nodes(
 /// If the scheduler is unreachable, or has no nodes for the job.
 pub(crate) fn query_cluster_offer(
     target: &SchedulerTarget,
-    request: &NodeRequest,
+    job: &NewJobRequest,
     run_options: &RunOptions,
 ) -> Result<ClusterOffer, DcrunError> {
+    let request = &job.nodes.node_request;
     let mut connection = SchedulerConnection::connect(target)?;
     let nodes = candidate_nodes(&mut connection, target.allocation.is_some(), (request, run_options), &())?;
     connection.close();
     if nodes.is_empty() {
         return Err(JobSetupError::NoNodes.into());
     }
-    Ok(ClusterOffer::new(&nodes, request)?)
+    Ok(ClusterOffer::for_new_job(&nodes, job)?)
 }
 
 /// Submits a new job. `spool`: the directory that the user has named. `step`: the job as a step of the enclosing script.

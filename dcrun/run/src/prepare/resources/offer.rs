@@ -21,8 +21,7 @@ pub(crate) struct ClusterOffer {
     nodes: Vec<NodeRow>,
     /// The cores of each node.
     cores: Vec<u32>,
-    /// The most cores and memory of one node. Drained and lost nodes count too, since a job can wait for them.
-    cores_max: u32,
+    /// The most memory of one node, in bytes.
     memory_bytes_max: u64,
 }
 
@@ -32,12 +31,27 @@ impl ClusterOffer {
     /// # Errors
     /// If no node, or too few, can ever run the job.
     pub(crate) fn new(nodes: &[NodeRow], request: &NodeRequest) -> Result<Self, JobSetupError> {
+        Self::for_subtask(nodes, request, 0, 0)
+    }
+
+    /// Like [`Self::new`], but a job whose `-c` or `--mem` fits no present node is offered those that are away too.
+    pub(crate) fn for_new_job(nodes: &[NodeRow], job: &NewJobRequest) -> Result<Self, JobSetupError> {
+        let cores = job.options.cores;
+        let mem_bytes = job.memory.bytes_for(cores).unwrap_or(u64::MAX);
+        Self::for_subtask(nodes, &job.nodes.node_request, cores, mem_bytes)
+    }
+
+    fn for_subtask(
+        nodes: &[NodeRow],
+        request: &NodeRequest,
+        cores: u32,
+        mem_bytes: u64,
+    ) -> Result<Self, JobSetupError> {
         if nodes.is_empty() {
             // The scheduler lets the job wait until nodes come that can run it.
             return Ok(Self {
                 nodes: Vec::new(),
                 cores: vec![ASSUMED_CLUSTER_CORES],
-                cores_max: ASSUMED_CLUSTER_CORES,
                 memory_bytes_max: u64::MAX,
             });
         }
@@ -65,20 +79,15 @@ impl ClusterOffer {
                 || node.shown_state() == NodeState::Rebooting
         };
         let there: Vec<&NodeRow> = allowed.iter().filter(is_there).copied().collect();
-        let of = if there.is_empty() { &allowed } else { &there };
-        let cores_max = allowed.iter().map(|node| node.cores.max(1)).max().unwrap_or(1);
-        let memory_bytes_max = allowed.iter().map(|node| node.memory_bytes).max().unwrap_or(0);
+        let has_room = there.iter().any(|node| node.cores >= cores && node.memory_bytes >= mem_bytes);
+        let of = if has_room { &there } else { &allowed };
+        let memory_bytes_max = of.iter().map(|node| node.memory_bytes).max().unwrap_or(0);
         let mut nodes: Vec<NodeRow> = of.iter().copied().cloned().collect();
         nodes.sort_by(|a, b| b.cores.cmp(&a.cores).then_with(|| a.name.cmp(&b.name)));
         if request.nodes_max > 0 {
             nodes.truncate(request.nodes_max as usize);
         }
-        Ok(Self {
-            cores: nodes.iter().map(|node| node.cores.max(1)).collect(),
-            nodes,
-            cores_max,
-            memory_bytes_max,
-        })
+        Ok(Self { cores: nodes.iter().map(|node| node.cores.max(1)).collect(), nodes, memory_bytes_max })
     }
 
     /// Builds the subtasks, and sets the number of ranks if the user left it open.
@@ -191,8 +200,8 @@ fn check_node_has_cores(
 ) -> Result<(), JobSetupError> {
     // Hardware threads and CPUs by number are the nodes' own; the scheduler knows them.
     let counts_cores = !matches!(job.options.bind, Some(CpuBind::Thread | CpuBind::Fixed(_)));
-    if counts_cores && cores > offer.cores_max {
-        return Err(JobSetupError::NodeCores { what: what(), cores, most: offer.cores_max });
+    if counts_cores && cores > offer.largest_node_cores() {
+        return Err(JobSetupError::NodeCores { what: what(), cores, most: offer.largest_node_cores() });
     }
     Ok(())
 }
@@ -254,14 +263,16 @@ mod tests {
     #[test]
     fn a_subtask_may_be_as_large_as_a_node_that_is_away() {
         let large = NodeRow { memory_bytes: 8 << 30, ..node("b", 8, NodeState::Lost) };
-        let offer =
-            ClusterOffer::new(&[node("a", 2, NodeState::Up), large], &NodeRequest::default()).unwrap();
-        assert_eq!((offer.cores, offer.cores_max, offer.memory_bytes_max), (vec![2], 8, 8 << 30));
+        let nodes = [node("a", 2, NodeState::Up), large];
+        for (cores, mem_bytes, wanted) in [(2, 0, vec![2]), (3, 0, vec![8, 2]), (1, 2 << 30, vec![8, 2])] {
+            let offer = ClusterOffer::for_subtask(&nodes, &NodeRequest::default(), cores, mem_bytes).unwrap();
+            assert_eq!(offer.cores, wanted);
+        }
     }
 
     #[test]
     fn ranks_per_node_limits_offered_cores() {
-        let offer = ClusterOffer { nodes: Vec::new(), cores: vec![8, 2], cores_max: 8, memory_bytes_max: 0 };
+        let offer = ClusterOffer { nodes: Vec::new(), cores: vec![8, 2], memory_bytes_max: 0 };
         assert_eq!(offer.combined_topology(0, 1).cores.len(), 10);
         assert_eq!(offer.combined_topology(1, 2).cores.len(), 4);
         assert_eq!(offer.combined_topology(4, 1).cores.len(), 6);
