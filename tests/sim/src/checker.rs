@@ -142,7 +142,7 @@ impl InvariantChecker {
         };
         let Some((&earlier, run)) = self.attempts_of_job(key.0).rfind(is_earlier) else { return };
         let is_broken = |(other, run): (&SimAttemptKey, &AttemptTrace)| {
-            other.2 == earlier.2 && (run.is_excused || !run.has_started)
+            other.2 == earlier.2 && (run.is_excused || !run.has_started || run.has_failed_to_start)
         };
         let may_repeat = match job.work.kind {
             SimJobKind::Gang => job.request.step.is_none() && self.attempts_of_job(key.0).any(is_broken),
