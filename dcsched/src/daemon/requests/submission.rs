@@ -198,7 +198,7 @@ pub fn validate_submission(
     record: Result<JobRecord, HeaderError>,
     is_known: impl FnOnce(JobUuid) -> bool,
 ) -> Result<ValidatedSubmission, String> {
-    let RawSubmission { uid, key, wants: mut resource_request, record: mut bytes, needs, remarks } = sent;
+    let RawSubmission { uid, key, wants: mut resource_request, record: mut bytes, needs, mut remarks } = sent;
     if bytes.len() > limits.bytes_max {
         let has = size::format_size(bytes.len() as u64);
         let most = size::format_size(limits.bytes_max as u64);
@@ -222,8 +222,13 @@ pub fn validate_submission(
     if gets_time {
         record.options.failure.subtask_time_s = limits.task_time_s;
     }
-    if needs.apply_to(&mut record) || gets_time {
+    let gets_needs = needs.apply_to(&mut record);
+    if gets_needs || gets_time {
         bytes = dc_spool::job::encode(&record);
+    }
+    if gets_needs && needs.of_array_task.is_none() && resource_request.policy().queues.len() > 1 {
+        remarks.refusal_suffix +=
+            "; without --mem, its ranks get the first memory_default of its queues in all of them";
     }
     check_job_record_lengths(&record)?;
     let lists =

@@ -1,6 +1,7 @@
 //! Invalid submissions are refused with one line each, before anything is kept.
 
 use super::*;
+use dc_model::cluster::PolicyRequest;
 use dc_model::job::JobSubtasks;
 use dc_model::job::RunInputs;
 
@@ -113,4 +114,21 @@ fn large_records_are_not_decoded_in_event_loop() {
         decode_job_record_if_small(&[1]).is_some_and(|record| record.is_err()),
         "what is wrong is said at once"
     );
+}
+
+#[test]
+fn a_refusal_explains_a_memory_default_that_binds_in_several_queues() {
+    let limits = SubmissionLimits {
+        task_time_s: None,
+        user_subtasks_max: None,
+        bytes_max: 1 << 20,
+        subtasks_left: 10,
+    };
+    for (queues, is_explained) in [(vec!["small".to_owned(), "big".to_owned()], true), (Vec::new(), false)] {
+        let mut sent = RawSubmission::new(1000, [1; 16], request(), dc_spool::job::encode(&record()));
+        sent.wants.policy = PolicyRequest { queues, ..PolicyRequest::default() }.into_shared();
+        sent.needs.memory_rules.memory_default = MemoryRequest::PerCpu(1 << 30);
+        let validated = validate_submission(limits, sent, Ok(record()), |_| false).unwrap();
+        assert_eq!(validated.remarks.refusal_suffix.contains("memory_default"), is_explained);
+    }
 }

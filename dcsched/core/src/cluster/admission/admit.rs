@@ -381,7 +381,8 @@ fn admit_to_named_queue(tables: &mut Tables, job: &mut JobSubmission) -> Result<
     if let Some(budget) = index.exhausted_budget(subqueue, needs_gpus) {
         return Err(format!("{}: ask an operator for more, or choose another account with -A", budget.text));
     }
-    index.check_limits(&subqueue.rules.limits, &demand)
+    index.check_limits(&subqueue.rules.limits, &demand)?;
+    admission.check_nodes_within_limits(job, &subqueue.rules.limits)
 }
 
 impl Cluster {

@@ -1,7 +1,9 @@
 //! Refuses a job that can never run on the nodes that its queue, constraint and reservation allow.
 
+use super::idle_limits::IdleLimits;
 use super::idle_nodes::IdleCheck;
 use crate::cluster::priority::held_resources::count_gpus;
+use crate::cluster::priority::limit_table::AppliedLimit;
 use crate::cluster::query::wording::{count, there_are};
 use crate::cluster::scheduling::features::narrowing_options_text;
 use crate::cluster::scheduling::gang::check_gang_layout;
@@ -27,6 +29,37 @@ struct EligibleNodes {
 impl Admission<'_> {
     /// Refuses a job that can never run: nodes are known, and none of them is large enough.
     pub(super) fn check_job_fits(self, job: &JobSubmission) -> Result<(), String> {
+        self.check_fits_within(job, None)
+    }
+
+    /// Refuses a job of dcrun that would exceed one of these limits on any nodes that suit it.
+    pub(super) fn check_nodes_within_limits(
+        self,
+        job: &JobSubmission,
+        limits: &[AppliedLimit],
+    ) -> Result<(), String> {
+        let request = &job.resource_request;
+        if request.allocation.is_some() || request.has_allocations() {
+            return Ok(());
+        }
+        let fits = |limits| match IdleLimits::new(self.tables, job, limits) {
+            Some(limits) => self.check_fits_within(job, Some(&limits)).is_ok(),
+            None => true,
+        };
+        // A job that fits nowhere has a refusal of its own.
+        if fits(limits) || self.check_job_fits(job).is_err() {
+            return Ok(());
+        }
+        let mut last = 0;
+        while fits(&limits[..=last]) {
+            last += 1;
+        }
+        let text = self.tables.queue_index.policy().limit_text(&limits[last]);
+        let remedy = if request.nodes.exclusive { ", or leave out --exclusive" } else { "" };
+        Err(format!("{text}, and the job needs more on the nodes that suit it: submit a smaller one{remedy}"))
+    }
+
+    fn check_fits_within(self, job: &JobSubmission, limits: Option<&IdleLimits<'_>>) -> Result<(), String> {
         let request = &*job.resource_request;
         if request.step.is_some() {
             // `admit_step` has checked it against its script's CPUs.
@@ -67,11 +100,11 @@ impl Admission<'_> {
         }
         let asked = request.policy();
         if narrowing_options_text(request).is_none() && asked.queues.is_empty() {
-            return self.check_fits_nodes(job, queue, self.unconstrained_nodes(job, queue));
+            return self.check_fits_nodes(job, queue, self.unconstrained_nodes(job, queue), limits);
         }
         let mut first_refusal = Ok(());
         for choice in 0..asked.constraint.alternative_count() {
-            let checked = self.check_fits_alternative(job, queue, choice);
+            let checked = self.check_fits_alternative(job, queue, choice, limits);
             if checked.is_ok() {
                 return Ok(());
             }
@@ -99,7 +132,13 @@ impl Admission<'_> {
     }
 
     /// Checks a job against the nodes of alternative number `choice` of its constraint.
-    fn check_fits_alternative(self, job: &JobSubmission, queue: usize, choice: usize) -> Result<(), String> {
+    fn check_fits_alternative(
+        self,
+        job: &JobSubmission,
+        queue: usize,
+        choice: usize,
+        limits: Option<&IdleLimits<'_>>,
+    ) -> Result<(), String> {
         let Some(eligible_nodes) = self.constrained_nodes(job, queue, choice) else { return Ok(()) };
         if eligible_nodes.node_count == 0 {
             return Err(format!(
@@ -107,7 +146,7 @@ impl Admission<'_> {
                 eligible_nodes.scope_text
             ));
         }
-        self.check_fits_nodes(job, queue, eligible_nodes)
+        self.check_fits_nodes(job, queue, eligible_nodes, limits)
     }
 
     /// How many ranks of a job of dcrun a queue's `memory_max` for each node allows there, if the job could have more.
@@ -273,6 +312,7 @@ impl Admission<'_> {
         job: &JobSubmission,
         queue: usize,
         eligible_nodes: EligibleNodes,
+        limits: Option<&IdleLimits<'_>>,
     ) -> Result<(), String> {
         let EligibleNodes { only, mut sizes, node_count, scope_text } = eligible_nodes;
         let request = &job.resource_request.nodes;
@@ -330,7 +370,7 @@ impl Admission<'_> {
         let mut verdict = None;
         if !may_grow && !job.resource_request.has_allocations() && job.resource_request.step_layout.is_none()
         {
-            verdict = IdleCheck { admission: self, job, queue, cores_max }.check(most, may_use);
+            verdict = IdleCheck { admission: self, job, queue, cores_max, limits }.check(most, may_use);
         }
         // The sizes are known for nodes that are down too, and give the plainer message.
         if spec.is_gang() && !matches!(verdict, Some(Ok(()))) {

@@ -1,12 +1,14 @@
 //! Refuses a job of dcrun that would wait for ever on idle nodes, although each of its requests can be met by some node.
 
+use super::idle_limits::IdleLimits;
 use crate::cluster::priority::held_resources::{count_gpus, has_gpus_or_shards};
 use crate::cluster::query::wording::{count, there_are};
-use crate::cluster::scheduling::rank_layout::{GangLayout, RankMemory, RankRoom};
+use crate::cluster::scheduling::limited_layout::LimitedLayout;
+use crate::cluster::scheduling::rank_layout::{GangLayout, NodeRanks, RankMemory, RankRoom};
 use crate::cluster::scheduling::unequal_nodes::LayoutSearch;
 use crate::cluster::{Admission, JobSubmission, NodeId, RunId};
 use dc_job::cost::longest_first_order;
-use dc_job::job::{JobSpec, MaxSubtaskNeed, gang_shape_with_ranks};
+use dc_job::job::{GangShape, JobSpec, MaxSubtaskNeed, gang_shape_with_ranks};
 use dc_job::node_pool::NodeCorePool;
 use dc_model::CpuSet;
 use dc_model::cluster::NodeRequest;
@@ -50,13 +52,14 @@ impl fmt::Display for IdleMisfit {
     }
 }
 
-/// A submitted job, its queue, and the most cores that it may take of a node.
+/// A submitted job, its queue, the most cores that it may take of a node, and the limits to check it against.
 #[derive(Clone, Copy)]
 pub(super) struct IdleCheck<'a> {
     pub admission: Admission<'a>,
     pub job: &'a JobSubmission,
     pub queue: usize,
     pub cores_max: u32,
+    pub limits: Option<&'a IdleLimits<'a>>,
 }
 
 impl<'a> IdleCheck<'a> {
@@ -129,7 +132,7 @@ impl<'a> IdleCheck<'a> {
             for node in &nodes {
                 rooms.push(self.room(*node, memory)?);
             }
-            let Err(fitting) = gang.with_least_sharing(&mut shape, &rooms) else { return Some(Ok(())) };
+            let Err(fitting) = self.lay_out(gang, &mut shape, &rooms) else { return Some(Ok(())) };
             if let Some(fewer) = gang.fewer_ranks(&shape, fitting)
                 && fewer < ranks
             {
@@ -144,6 +147,24 @@ impl<'a> IdleCheck<'a> {
             let options = limiting_options(spec, gang.request, shape.mem_bytes);
             return Some(Err(IdleMisfit::Gang { ranks, options }));
         }
+    }
+
+    /// Lays out a shape as the placement does on idle nodes. The error is the number of ranks that fit.
+    fn lay_out(
+        self,
+        gang: GangLayout<'_>,
+        shape: &mut GangShape,
+        rooms: &[RankRoom],
+    ) -> Result<Vec<NodeRanks>, u32> {
+        let Some(limits) = self.limits else { return gang.with_least_sharing(shape, rooms) };
+        let mut allowed_rooms = rooms.to_vec();
+        for room in &mut allowed_rooms {
+            limits.limit_room(room);
+        }
+        let gang = GangLayout { request: &limits.node_request(), ..gang };
+        let exceeded = |layout: &[NodeRanks]| limits.exceeded_by(layout);
+        let limited = LimitedLayout::new(gang, self.admission.tables.nodes(), &exceeded);
+        limited.lay_out(shape, &allowed_rooms, || rooms.to_vec())
     }
 
     fn check_subtasks(
@@ -193,18 +214,32 @@ impl<'a> IdleCheck<'a> {
         entries: &[CpuSet],
         nodes: impl Iterator<Item = NodeId>,
     ) -> IdleVerdict {
-        let mut found = 0;
+        let mut suitable = Vec::new();
         let mut missing_cpus = entries.first();
+        // Which nodes the job takes matters only to the limits on several at once.
+        let limits_on_all = self.limits.filter(|_| wanted > 1);
         for node in nodes {
-            let room = self.room(node, RankMemory::of_subtasks(need.mem_bytes))?;
+            let mut room = self.room(node, RankMemory::of_subtasks(need.mem_bytes))?;
+            if let Some(limits) = self.limits {
+                limits.limit_room(&mut room);
+            }
             if !entries.is_empty() && entries.iter().all(|cpus| room.cores_of(cpus).is_none()) {
                 continue;
             }
             missing_cpus = None;
-            found += u32::from(room.ranks_max > 0 && room.cores >= need.cores);
-            if found == wanted {
+            if room.ranks_max > 0 && room.cores >= need.cores {
+                suitable.push(node);
+            }
+            if suitable.len() == wanted as usize && limits_on_all.is_none() {
                 return Some(Ok(()));
             }
+        }
+        let found = suitable.len() as u32;
+        if let Some(limits) = limits_on_all
+            && found >= wanted
+            && limits.allows_some_of(&suitable, wanted as usize)
+        {
+            return Some(Ok(()));
         }
         match missing_cpus {
             Some(cpus) => Some(Err(IdleMisfit::Cpus(cpus.clone()))),

@@ -6,6 +6,7 @@ pub(super) mod change;
 pub(super) mod dependencies;
 mod dependency_checks;
 mod feasibility;
+mod idle_limits;
 mod idle_nodes;
 mod job_size;
 pub(super) mod multi_queue;

@@ -89,12 +89,24 @@ pub(super) fn retain_admitting_queues(
     }
     let mut admitting = Vec::new();
     let mut first_refusal = None;
-    for name in names {
-        job.resource_request.scheduling.queue.clone_from(&name);
+    for name in &names {
+        job.resource_request.scheduling.queue.clone_from(name);
         match check(tables, job) {
-            Ok(()) => admitting.push(name),
+            Ok(()) => admitting.push(name.clone()),
             Err(why) if first_refusal.is_none() => first_refusal = Some(why),
             Err(_) => {}
+        }
+        job.resource_request.clone_from(&asked);
+    }
+    // The `memory_max` of one queue binds a job in all its queues. A queue may still take the job if it is the only one.
+    for name in names {
+        if !admitting.is_empty() {
+            break;
+        }
+        job.resource_request.scheduling.queue.clone_from(&name);
+        edit_policy_request(&mut job.resource_request, |policy| policy.queues.clear());
+        if check(tables, job).is_ok() {
+            admitting.push(name);
         }
         job.resource_request.clone_from(&asked);
     }

@@ -130,7 +130,8 @@ pub(crate) fn check_size_limits(tables: &mut Tables, job: &JobSubmission) -> Res
     let subqueue = tables.queue_index.subqueue(subqueue);
     let mut demand = tables.admission().demand_on_limits(job, subqueue.queue);
     demand.queued = QueuedAmounts::default();
-    tables.queue_index.check_limits(&subqueue.rules.limits, &demand)
+    tables.queue_index.check_limits(&subqueue.rules.limits, &demand)?;
+    tables.admission().check_nodes_within_limits(job, &subqueue.rules.limits)
 }
 
 /// Checks a moved job against the limits that did not apply to it before. `arrived` holds, by group, the jobs that were

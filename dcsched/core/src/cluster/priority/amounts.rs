@@ -1,8 +1,10 @@
 //! What jobs hold and what they have submitted, in the units of limits.
 
+use crate::cluster::shape::or_unlimited;
+use crate::cluster::state::resource_amount::ResourceAmount;
 use dc_model::GresDevice;
 use dc_model::cluster::limits::LIMITED_GPU_TYPES_MAX;
-use dc_model::cluster::{LimitResource, ResourceRequest};
+use dc_model::cluster::{LimitResource, NodeRequest, NodeSize, ResourceRequest};
 use dc_model::node::gres::{GPU_KIND, SHARD_KIND, gres_request_matches};
 
 /// A resource that a job holds only while it runs. At a limit on it a job waits instead of being refused.
@@ -92,6 +94,41 @@ impl HeldAmounts {
         amounts
     }
 
+    /// What counts if a job takes this of a node, or with `is_whole` all its cores and devices. Devices of any type
+    /// count for each type that the node may give for them.
+    pub fn of_take(
+        take: &ResourceAmount,
+        size: Option<&NodeSize>,
+        is_whole: bool,
+        gpu_types: &[String],
+    ) -> Self {
+        let (all_cores, all_devices): (u32, &[GresDevice]) = match size {
+            Some(size) => (size.cores, &size.devices),
+            None => (take.cores, &[]),
+        };
+        let mut amounts = Self::NONE;
+        if is_whole {
+            amounts = Self::of_devices(all_devices, gpu_types);
+            amounts.cores = all_cores.into();
+        } else {
+            amounts.cores = take.cores.into();
+            for (resource, name) in HeldResource::devices(gpu_types) {
+                *amounts.get_mut(resource) = take.most_devices_named(name, all_devices);
+            }
+        }
+        amounts.mem_bytes = take.mem_bytes;
+        amounts
+    }
+
+    /// A copy of a request that asks for no more nodes than these amounts allow.
+    pub fn limit_node_request(&self, request: &NodeRequest) -> NodeRequest {
+        let mut limited = request.clone();
+        if let Ok(allowed) = u32::try_from(self.nodes) {
+            limited.nodes_max = allowed.clamp(1, or_unlimited(request.nodes_max));
+        }
+        limited
+    }
+
     pub fn get(&self, resource: HeldResource) -> u64 {
         match resource {
             HeldResource::Cores => self.cores,
@@ -140,10 +177,6 @@ impl HeldAmounts {
 
     pub fn lower_to(&mut self, other: &Self) {
         self.combine(other, u64::min);
-    }
-
-    pub fn raise_to(&mut self, other: &Self) {
-        self.combine(other, u64::max);
     }
 
     pub fn lower(&mut self, resource: HeldResource, max: u64) {

@@ -6,11 +6,10 @@ use super::limits::CoresByNode;
 use crate::cluster::scheduling::rank_layout::gang_memory_bytes;
 use crate::cluster::shape::{ShapeDemand, or_unlimited};
 use crate::cluster::{Admission, Allocations, JobId, JobKind, JobSubmission, NodeId, Queues};
-use dc_job::job::{Job, JobSpec, MaxSubtaskNeed, gang_shape_with_ranks};
+use dc_job::job::Job;
 use dc_model::cluster::{MemoryRequest, NodeSize, ResourceRequest};
 use dc_model::node::gres::{GPU_KIND, SHARD_KIND, gres_request_matches, split_gres_name};
-use dc_model::{CpuSet, GresCounts, GresDevice};
-use std::collections::{BTreeMap, BTreeSet};
+use dc_model::{GresCounts, GresDevice};
 
 pub(crate) fn count_gpus(devices: &[GresDevice]) -> u64 {
     devices.iter().filter(|device| device.kind == GPU_KIND).count() as u64
@@ -207,7 +206,7 @@ impl Allocations<'_> {
     }
 }
 
-impl<'a> Admission<'a> {
+impl Admission<'_> {
     /// The least that a submitted job, or one task of an array, can start with.
     pub(crate) fn amounts_at_start(self, job: &JobSubmission, queue: usize) -> HeldAmounts {
         let spec = job.decoded.spec();
@@ -215,7 +214,7 @@ impl<'a> Admission<'a> {
         let gpu_types = &self.tables.queue_index.policy().limited_gpu_types;
         let queue_size = self.tables.queues().queue_size(queue);
         let demand = self.submitted_demand(request, queue);
-        let mut cores = u64::from(request.scheduling.cores_min);
+        let cores = u64::from(request.scheduling.cores_min);
         let mut nodes = u64::from(request.node_request().nodes_min.max(1));
         let mut ranks = nodes;
         if spec.is_gang() && demand.is_none() {
@@ -238,18 +237,10 @@ impl<'a> Admission<'a> {
                 |size: &&NodeSize| per_rank.is_empty() || per_rank.times_fitting_in(&size.devices) > 0;
             of_whole_node = fewest_devices(queue_size.distinct_sizes.keys().filter(suits), gpu_types);
         }
-        if demand.is_none() {
-            let (mapped_cores, mapped_nodes) = self.least_of_cpu_map(job, queue);
-            cores = cores.max(mapped_cores);
-            nodes = nodes.max(mapped_nodes);
-        }
         let per_rank = Some(&spec.options.resources);
         let start =
             SmallestStart { request, shape: demand.as_ref(), cores, nodes, ranks, per_rank, of_whole_node };
         let mut amounts = start.amounts(gpu_types);
-        if demand.is_none() {
-            amounts.raise_to(&self.least_on_suitable_nodes(job, queue, nodes));
-        }
         if spec.is_gang() && demand.is_none() {
             // A rank with several subtasks needs the memory of them all.
             amounts.mem_bytes = amounts.mem_bytes.max(gang_memory_bytes(spec));
@@ -282,142 +273,6 @@ impl<'a> Admission<'a> {
         }
         amounts
     }
-
-    /// The fewest cores and nodes that a job's CPU map needs at once. Both are 0 without a map, and if a node's
-    /// topology is unknown.
-    fn least_of_cpu_map(self, job: &JobSubmission, queue: usize) -> (u64, u64) {
-        let spec = job.decoded.spec();
-        let Some(entries) = spec.cpu_map() else { return (0, 0) };
-        let mut cpu_sets = BTreeSet::from_iter(entries.iter().cloned());
-        let mut ranks_of_cpu: BTreeMap<u32, u64> = BTreeMap::new();
-        if spec.is_gang() {
-            for cpus in entries.iter().cycle().take(spec.ranks_min() as usize) {
-                for cpu in cpus.iter() {
-                    *ranks_of_cpu.entry(cpu).or_default() += 1;
-                }
-            }
-            cpu_sets = BTreeSet::from([CpuSet::from_iter(ranks_of_cpu.keys().copied())]);
-        }
-        let mut fewest_cores: BTreeMap<&CpuSet, u64> = BTreeMap::new();
-        for node in self.tables.queues().nodes_in_queue(queue) {
-            if !job.resource_request.nodes.allows_node(self.tables.nodes().node_name(node)) {
-                continue;
-            }
-            let Some(live) = self.tables.nodes.live(node) else { return (0, 0) };
-            let Some(topology) = live.cores.topology() else { return (0, 0) };
-            let all = topology.cpus();
-            for cpus in cpu_sets.iter().filter(|cpus| cpus.is_subset(&all)) {
-                let cores = topology.cores.iter().filter(|core| core.cpus.intersects(cpus)).count() as u64;
-                let fewest = fewest_cores.entry(cpus).or_insert(cores);
-                *fewest = cores.min(*fewest);
-            }
-        }
-        let counts = fewest_cores.into_values();
-        let cores = if spec.has_rank_per_subtask() { counts.max() } else { counts.min() };
-        let cores = cores.unwrap_or(0);
-        if spec.options.oversubscribe {
-            return (cores, 0);
-        }
-        // Ranks with the same CPU need a node each.
-        let repeats = ranks_of_cpu.values().copied().min().unwrap_or(1);
-        (cores * repeats, ranks_of_cpu.into_values().max().unwrap_or(0))
-    }
-
-    /// The least that a job of dcrun holds because it fills its nodes: with `--exclusive`, or as a gang with
-    /// `--oversubscribe`. It is nothing for other jobs.
-    fn least_on_suitable_nodes(self, job: &JobSubmission, queue: usize, nodes: u64) -> HeldAmounts {
-        let spec = job.decoded.spec();
-        let is_exclusive = job.resource_request.nodes.exclusive;
-        let may_share_cores = spec.is_gang() && spec.options.oversubscribe && spec.cpu_map().is_none();
-        if !is_exclusive && !may_share_cores {
-            return HeldAmounts::NONE;
-        }
-        let Some(sizes) = self.suitable_node_sizes(job, queue) else { return HeldAmounts::NONE };
-        if is_exclusive {
-            least_of_whole_nodes(spec, &sizes, nodes, &self.tables.queue_index.policy().limited_gpu_types)
-        } else {
-            HeldAmounts { cores: cores_of_sharing_ranks(job, &sizes), ..HeldAmounts::NONE }
-        }
-    }
-
-    /// The sizes of the nodes that could run a rank of a job of dcrun, by rising cores. The result is `None` if a size
-    /// is unknown, or if other nodes may join.
-    fn suitable_node_sizes(self, job: &JobSubmission, queue: usize) -> Option<Vec<&'a NodeSize>> {
-        if !self.tables.rules().on_demand_node_sizes(queue).is_empty() {
-            return None;
-        }
-        let spec = job.decoded.spec();
-        let request = &*job.resource_request;
-        let policy = self.tables.queue_index.policy();
-        let choices = 0..request.policy().constraint.alternative_count();
-        let mut sizes = Vec::new();
-        for node in self.tables.queues().nodes_in_queue(queue) {
-            let size = self.tables.nodes().node_size(node)?;
-            let name = self.tables.nodes().node_name(node);
-            if request.nodes.allows_node(name)
-                && choices.clone().any(|choice| policy.allows_node(request, choice, name))
-                && spec.options.resources.times_fitting_in(&size.devices) > 0
-                && !self.tables.nodes().lacks_cpus_of_map(node, spec.cpu_map())
-            {
-                sizes.push(size);
-            }
-        }
-        sizes.sort_by_key(|size| size.cores);
-        Some(sizes)
-    }
-}
-
-/// The fewest cores and devices that a job holds with so many whole nodes.
-fn least_of_whole_nodes(
-    spec: &JobSpec,
-    sizes: &[&NodeSize],
-    nodes: u64,
-    gpu_types: &[String],
-) -> HeldAmounts {
-    let mut most = MaxSubtaskNeed::from_needs(&spec.needs);
-    if spec.is_gang() && spec.options.oversubscribe {
-        most.cores = 1;
-    }
-    let mut of_nodes = Vec::new();
-    for size in sizes {
-        let devices = HeldAmounts::of_devices(&size.devices, gpu_types);
-        of_nodes.push((size, HeldAmounts { cores: size.cores.into(), ..devices }));
-    }
-    let mut resources = vec![HeldResource::Cores];
-    resources.extend(HeldResource::devices(gpu_types).map(|(resource, _)| resource));
-    let mut least = HeldAmounts::NONE;
-    for resource in resources {
-        of_nodes.sort_by_key(|(_, held)| held.get(resource));
-        let mut amount = 0;
-        for (_, held) in of_nodes.iter().take(nodes as usize) {
-            amount += held.get(resource);
-        }
-        // The widest and the largest subtask each need a node with room for it.
-        let for_cores = of_nodes.iter().find(|(size, _)| size.cores >= most.cores);
-        let for_memory = of_nodes.iter().find(|(size, _)| size.mem_bytes >= most.mem_bytes);
-        for (_, held) in [for_cores, for_memory].into_iter().flatten() {
-            amount = amount.max(held.get(resource));
-        }
-        *least.get_mut(resource) = amount;
-    }
-    least
-}
-
-/// The fewest cores of a gang with `--oversubscribe`. Its ranks share cores only as far as the nodes have too few.
-fn cores_of_sharing_ranks(job: &JobSubmission, sizes: &[&NodeSize]) -> u64 {
-    let spec = job.decoded.spec();
-    let nodes_max =
-        if spec.may_span_nodes() { or_unlimited(job.resource_request.nodes.nodes_max) } else { 1 };
-    let mut all_cores = 0;
-    for size in sizes.iter().rev().take(nodes_max as usize) {
-        all_cores += u64::from(size.cores);
-    }
-    let mut wanted = 0;
-    for (ranks, cores) in gang_shape_with_ranks(spec, spec.ranks_min()).ranks {
-        wanted += u64::from(ranks) * u64::from(cores);
-    }
-    let ranks_per_core = wanted.div_ceil(all_cores.max(1));
-    wanted.div_ceil(ranks_per_core.max(1))
 }
 
 impl Queues<'_> {

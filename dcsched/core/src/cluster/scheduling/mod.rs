@@ -13,6 +13,7 @@ pub(super) mod gres;
 pub(super) mod host_order;
 mod latest_start;
 pub(super) mod licenses;
+pub(super) mod limited_layout;
 mod node_fit;
 pub(super) mod operator_reservations;
 pub(super) mod pass;

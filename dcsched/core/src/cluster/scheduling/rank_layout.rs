@@ -75,6 +75,7 @@ impl RankMemory {
 }
 
 /// What a job may take of one node.
+#[derive(Clone)]
 pub(crate) struct RankRoom {
     pub node: NodeId,
     pub cores: u32,
@@ -130,6 +131,10 @@ impl NodeRanks {
     pub fn on_any_cores(node: NodeId, ranks: u32, cores: u32) -> Self {
         Self { node, ranks, cores, cores_of_rank: BTreeMap::new() }
     }
+}
+
+pub(crate) fn most_ranks_on_a_node(layout: &[NodeRanks]) -> Option<u32> {
+    layout.iter().map(|placed| placed.ranks).max()
 }
 
 /// Ranks that wait for the CPUs which `map_cpu` or `mask_cpu` names.
@@ -235,7 +240,11 @@ pub(crate) struct GangLayout<'a> {
 impl GangLayout<'_> {
     /// Lays out all ranks of a shape, on the nodes with the most room. Among equal nodes the order of `rooms` counts.
     /// The error is the number of ranks that fit.
-    pub fn on_rooms(self, shape: &GangShape, rooms: &[RankRoom]) -> Result<Vec<NodeRanks>, u32> {
+    pub fn on_rooms<'r>(
+        self,
+        shape: &GangShape,
+        rooms: impl IntoIterator<Item = &'r RankRoom>,
+    ) -> Result<Vec<NodeRanks>, u32> {
         let all = UnplacedRanks::new(self.spec, shape);
         let mut useful = Vec::new();
         for room in rooms {

@@ -1,6 +1,7 @@
 //! What a job's queue, its reservation and maintenance allow it: on which nodes it may run, and for how long.
 
 use super::eligibility::JobEligibility;
+use super::rank_layout::gang_memory_bytes;
 use crate::cluster::priority::limit_table::AppliedLimit;
 use crate::cluster::priority::pending_queues::Subqueue;
 use crate::cluster::priority::policy::AllowList;
@@ -40,7 +41,9 @@ impl<'a> SiteRules<'a> {
         let Some(job) = self.tables.jobs().decoded_job(id) else { return 1 };
         let Some(request) = self.tables.jobs().node_request_of(id) else { return 1 };
         let options = &job.spec().options;
-        if options.oversubscribe && job.spec().cpu_map().is_some() {
+        // With these needs, the cores of the largest nodes do not tell how many ranks will share one.
+        let has_other_needs = || job.spec().cpu_map().is_some() || gang_memory_bytes(job.spec()) > 0;
+        if options.oversubscribe && has_other_needs() {
             return options.ranks.max(1).into();
         }
         match self.tables.placement().oversubscribed_layout(id, request) {

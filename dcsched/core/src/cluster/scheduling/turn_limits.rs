@@ -9,7 +9,6 @@ use crate::cluster::priority::pending_queues::Subqueue;
 use crate::cluster::shape::{NodeShape, ShapeDemand, ShapeLimits};
 use crate::cluster::state::resource_amount::ResourceAmount;
 use crate::cluster::{JobId, JobKind, NodeId, Placement};
-use dc_model::GresDevice;
 use std::collections::BTreeSet;
 
 /// What a job would take of each of its nodes.
@@ -31,26 +30,14 @@ impl<'a> Placement<'a> {
         self.tables.allocations().holds_whole_nodes(id) && self.tables.jobs().cores_on(id, node) > 0
     }
 
-    /// What counts against limits if a job takes this of a node. Devices of any type count for each type that the node
-    /// may give for them.
+    /// What counts against limits if a job takes this of a node.
     pub(crate) fn amounts_of_take(self, id: JobId, node: NodeId, take: &ResourceAmount) -> HeldAmounts {
-        let gpu_types = &self.tables.queue_index.policy().limited_gpu_types;
-        let (all_cores, all_devices): (u32, &[GresDevice]) = match self.tables.nodes().node_size(node) {
-            Some(size) => (size.cores, &size.devices),
-            None => (take.cores, &[]),
-        };
-        let mut amounts = HeldAmounts::NONE;
-        if !self.tables.allocations().holds_whole_nodes(id) {
-            amounts.cores = take.cores.into();
-            for (resource, name) in HeldResource::devices(gpu_types) {
-                *amounts.get_mut(resource) = take.most_devices_named(name, all_devices);
-            }
-        } else if !self.has_whole_node(id, node) {
-            amounts = HeldAmounts::of_devices(all_devices, gpu_types);
-            amounts.cores = all_cores.into();
+        if self.has_whole_node(id, node) {
+            return HeldAmounts { mem_bytes: take.mem_bytes, ..HeldAmounts::NONE };
         }
-        amounts.mem_bytes = take.mem_bytes;
-        amounts
+        let gpu_types = &self.tables.queue_index.policy().limited_gpu_types;
+        let is_whole = self.tables.allocations().holds_whole_nodes(id);
+        HeldAmounts::of_take(take, self.tables.nodes().node_size(node), is_whole, gpu_types)
     }
 
     /// What the job may still take, or what the next task may take if it is an array.

@@ -4,8 +4,12 @@
 use super::backfill::WholeJobRequest;
 use super::free_nodes::NodeOfferMode;
 use super::gang::slots_of;
+use super::limited_layout::LimitedLayout;
 use super::placement;
-use super::rank_layout::{GangLayout, MappedRanks, NodeRanks, RankMemory, RankRoom, gang_memory_bytes};
+use super::rank_layout::{
+    GangLayout, MappedRanks, NodeRanks, RankMemory, RankRoom, gang_memory_bytes, most_ranks_on_a_node,
+};
+use crate::cluster::priority::amounts::HeldResource;
 use crate::cluster::request::Request;
 use crate::cluster::shape::or_unlimited;
 use crate::cluster::{JobId, NodeId, Placement, Tables};
@@ -13,10 +17,6 @@ use dc_job::job::{CoreDemand, GangShape, JobRanks, JobSpec};
 use dc_model::Tick;
 use dc_model::cluster::NodeRequest;
 use std::collections::{BTreeMap, BTreeSet};
-
-fn most_ranks_on_a_node(layout: &[NodeRanks]) -> Option<u32> {
-    layout.iter().map(|placed| placed.ranks).max()
-}
 
 /// Searches the nodes of a cluster for room for a job's ranks.
 #[derive(Clone, Copy)]
@@ -49,14 +49,17 @@ impl<'a> LayoutSearch<'a> {
     pub(super) fn is_allowed(self, id: JobId, shape: &GangShape, layout: &[NodeRanks]) -> bool {
         let Some(job) = self.tables.jobs().decoded_job(id) else { return false };
         let memory = self.gang_memory(id, job.spec(), shape);
-        if most_ranks_on_a_node(layout) > Some(memory.ranks_fitting_in(u64::MAX)) {
-            return false;
-        }
+        most_ranks_on_a_node(layout) <= Some(memory.ranks_fitting_in(u64::MAX))
+            && self.exceeded_by(id, memory, layout).is_none()
+    }
+
+    /// The resource of which a gang would hold too much with a layout.
+    fn exceeded_by(self, id: JobId, memory: RankMemory, layout: &[NodeRanks]) -> Option<HeldResource> {
         if !self.placement.is_turn_limited() {
-            return true;
+            return None;
         }
-        let takes = self.placement.takes_of_ranks(id, shape.mem_bytes, &slots_of(layout));
-        self.placement.exceeded_resource(id, &memory.counted_against_limits(takes)).is_none()
+        let takes = self.placement.takes_of_ranks(id, memory.each_bytes, &slots_of(layout));
+        self.placement.exceeded_resource(id, &memory.counted_against_limits(takes))
     }
 
     /// The ranks that a waiting gang has nodes reserved or preempts for. These are the fewest that it can run with,
@@ -231,15 +234,9 @@ impl<'a> LayoutSearch<'a> {
         for node in nodes {
             rooms.push(self.free_room(id, gang.spec, *node, memory));
         }
-        // Most waiting gangs fail here, which saves the look at all busy nodes.
-        gang.with_least_sharing(shape, &rooms)?;
-        // A busy cluster is no reason to share cores, or to spread the ranks less evenly than the nodes allow.
-        let best = gang.with_least_sharing(shape, &self.idle_rooms(id, gang, memory))?;
-        let layout = gang.on_rooms(shape, &rooms)?;
-        if gang.request.nodes_min > 1 && most_ranks_on_a_node(&layout) > most_ranks_on_a_node(&best) {
-            return Err(0);
-        }
-        if self.is_allowed(id, shape, &layout) { Ok(layout) } else { Err(0) }
+        let exceeded = |layout: &[NodeRanks]| self.exceeded_by(id, memory, layout);
+        let limited = LimitedLayout::new(gang, self.tables.nodes(), &exceeded);
+        limited.lay_out(shape, &rooms, || self.idle_rooms(id, gang, memory))
     }
 
     /// Searches all free nodes for a gang's ranks, or for as many as fit if the job can run with fewer than `shape`.
@@ -254,13 +251,12 @@ impl<'a> LayoutSearch<'a> {
         if self.placement.ranks_by_layout(id, shape.rank_count()).is_some() {
             return None;
         }
-        let mut request = request.clone();
-        if let Ok(allowed) = u32::try_from(self.placement.amounts_left_for_run().nodes) {
-            request.nodes_max = allowed.clamp(1, or_unlimited(request.nodes_max));
-        }
-        let request = &request;
+        let request = &self.placement.amounts_left_for_run().limit_node_request(request);
         let options = &job.spec().options;
+        let do_nodes_decide_limits =
+            self.placement.is_turn_limited() && (request.exclusive || !options.resources.is_empty());
         let is_counting_enough = request.nodes_max == 0
+            && !do_nodes_decide_limits
             && request.nodes_min <= 1
             && shape.ranks.len() == 1
             && !options.oversubscribe

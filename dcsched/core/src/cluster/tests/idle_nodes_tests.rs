@@ -10,7 +10,7 @@ use crate::cluster::{
 use dc_job::job::JobSpec;
 use dc_model::cluster::node::NodeIncarnation;
 use dc_model::cluster::{
-    LimitResource, LimitScope, MemoryRequest, NodeRequest, ResourceRequest, ShapeRequest,
+    LimitResource, LimitScope, MemoryRequest, NodeRequest, PolicyRequest, ResourceRequest, ShapeRequest,
 };
 use dc_model::syntax::bind;
 use dc_model::{
@@ -130,7 +130,11 @@ fn cluster_with_urgent_queue(nodes: &[Node]) -> TestCluster {
 fn submission(key: u8, work: &Work) -> JobSubmission {
     let mut request =
         ResourceRequest { nodes: work.nodes.clone(), detached: true, ..ResourceRequest::default() };
-    request.scheduling.queue = work.queue.as_str().into();
+    let queues = Vec::from_iter(work.queue.split(',').map(str::to_owned));
+    request.scheduling.queue.clone_from(&queues[0]);
+    if queues.len() > 1 {
+        request.policy = PolicyRequest { queues, ..PolicyRequest::default() }.into_shared();
+    }
     JobSubmission {
         uuid: JobUuid([key; 16]),
         key: [key; 16],
@@ -252,12 +256,18 @@ fn a_gang_shares_the_cores_that_its_queue_may_use() {
 
 #[test]
 fn a_cpu_map_counts_against_limits_with_its_cores_and_nodes() {
-    let world = cluster_of(&[Node { threads: 2, ..node(4) }; 3]);
-    let amounts = |work| world.cluster.admission().amounts_at_start(&submission(1, &work), 0);
-    assert_eq!(amounts(Work::new(2, "mask_cpu:0x77,0x8")).cores, 3);
-    assert_eq!(amounts(Work::new(2, "mask_cpu:0x77,0x8").gang_on(0)).cores, 4);
-    assert_eq!(amounts(Work::new(2, "mask_cpu:0x77").gang_on(0)).cores, 6);
-    assert_eq!(amounts(Work::new(3, "map_cpu:0").gang_on(0)).nodes, 3);
+    let nodes = [Node { threads: 2, ..node(4) }; 3];
+    for (work, resource, least) in [
+        (Work::new(2, "mask_cpu:0x77,0x8"), LimitResource::Cores, 3),
+        (Work::new(2, "mask_cpu:0x77,0x8").gang_on(0), LimitResource::Cores, 4),
+        (Work::new(2, "mask_cpu:0x77").gang_on(0), LimitResource::Cores, 6),
+        (Work::new(3, "map_cpu:0").gang_on(0), LimitResource::Nodes, 3),
+    ] {
+        assert!(submit(&mut limited_cluster(&nodes, resource.clone(), least - 1), 1, &work).is_err());
+        let mut world = limited_cluster(&nodes, resource, least);
+        let job = submit(&mut world, 1, &work).unwrap();
+        assert_eq!(run_all(&mut world), [job]);
+    }
 }
 
 #[test]
@@ -349,9 +359,15 @@ fn a_wide_subtask_reserves_or_preempts_a_node_without_the_memory_of_the_largest(
 
 /// Idle nodes in one queue, with a limit for each user.
 fn limited_cluster(nodes: &[Node], resource: LimitResource, max: u64) -> TestCluster {
+    cluster_with_limits(nodes, vec![(LimitScope::User, (resource, max))])
+}
+
+fn cluster_with_limits(nodes: &[Node], limits: Vec<(LimitScope, (LimitResource, u64))>) -> TestCluster {
     let mut world = cluster_of(nodes);
     let mut policy = SchedulingPolicy::default();
-    policy.queues[0].limits.add(LimitScope::User, resource, max);
+    for (scope, (resource, max)) in limits {
+        policy.queues[0].limits.add(scope, resource, max);
+    }
     world.step(ClusterEvent::Policy(Box::new((policy, SiteCalendar::default()))));
     world
 }
@@ -384,6 +400,49 @@ fn an_exclusive_job_is_refused_if_its_only_nodes_exceed_a_limit() {
         let refusal = submit(&mut limited_cluster(&nodes, resource, max), 1, &work).unwrap_err();
         assert!(refusal.contains("the job needs"), "{refusal}");
     }
+}
+
+#[test]
+fn an_exclusive_gang_takes_the_nodes_that_its_limit_allows() {
+    let mut gang = Work::new(8, "none").gang_on(2);
+    gang.nodes.exclusive = true;
+    let mut world = limited_cluster(&[node(6), node(2), node(5)], LimitResource::Cores, 8);
+    let job = submit(&mut world, 1, &gang).unwrap();
+    assert_eq!(places(&mut world, job), "n1: n1: n1: n1: n1: n1: n2: n2:");
+
+    let mut world = limited_cluster(&[node(6), node(3), node(5)], LimitResource::Cores, 7);
+    gang.ranks = 7;
+    let refusal = submit(&mut world, 1, &gang).unwrap_err();
+    assert!(refusal.contains("may have 7 cores") && refusal.ends_with("leave out --exclusive"), "{refusal}");
+}
+
+#[test]
+fn a_wide_exclusive_gang_finds_the_nodes_without_gpus() {
+    let mut nodes = vec![Node { gpus: 1, ..node(2) }; 100];
+    nodes.extend([node(1); 200]);
+    let mut gang = Work::new(200, "none").gang_on(0);
+    gang.nodes.exclusive = true;
+    let mut world = limited_cluster(&nodes, LimitResource::Gpus, 1);
+    let job = submit(&mut world, 1, &gang).unwrap();
+    assert_eq!(places(&mut world, job).split(' ').count(), 200);
+}
+
+#[test]
+fn a_job_with_several_queues_runs_in_one_that_would_take_it_alone() {
+    let mut world = cluster_of(&[Node { mem_gib: 8, ..node(4) }]);
+    let free = QueuePolicy { name: "free".to_owned(), ..QueuePolicy::default() };
+    let mut capped = QueuePolicy { name: "capped".to_owned(), ..QueuePolicy::default() };
+    capped.shape_rules.memory_max = MemoryRequest::PerNode(1 << 30);
+    let policy = SchedulingPolicy { queues: vec![capped, free], ..SchedulingPolicy::default() };
+    world.step(ClusterEvent::Policy(Box::new((policy, SiteCalendar::default()))));
+    let gang = Work {
+        subtasks: vec![(1, 1); 4],
+        queue: "capped,free".to_owned(),
+        ..Work::new(4, "none").gang_on(0)
+    };
+    let job = submit(&mut world, 1, &gang).unwrap();
+    assert_eq!(places(&mut world, job), "n1: n1: n1: n1:");
+    assert_eq!(world.cluster.jobs().queue_label(job), "free");
 }
 
 #[test]
@@ -521,6 +580,16 @@ prop_compose! {
     }
 }
 
+fn any_limit() -> impl Strategy<Value = (LimitScope, (LimitResource, u64))> {
+    let amount = prop_oneof![
+        (1..13u64).prop_map(|cores| (LimitResource::Cores, cores)),
+        (1..13u64).prop_map(|gib| (LimitResource::Memory, gib << 30)),
+        (0..5u64).prop_map(|gpus| (LimitResource::Gpus, gpus)),
+        (1..4u64).prop_map(|nodes| (LimitResource::Nodes, nodes)),
+    ];
+    (select(vec![LimitScope::User, LimitScope::Job]), amount)
+}
+
 /// Ends attempts until nothing runs. Returns the jobs that have succeeded.
 fn run_all(world: &mut TestCluster) -> Vec<JobId> {
     let mut succeeded = Vec::new();
@@ -539,11 +608,11 @@ fn run_all(world: &mut TestCluster) -> Vec<JobId> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 2000, rng_seed: RngSeed::Fixed(1), failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: 4000, rng_seed: RngSeed::Fixed(1), failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn every_accepted_job_runs_to_its_end(nodes in vec(any_node(), 1..5), jobs in vec(any_work(), 1..4)) {
-        let mut world = cluster_of(&nodes);
+    fn every_accepted_job_runs_to_its_end(nodes in vec(any_node(), 1..5), jobs in vec(any_work(), 1..4), limits in vec(any_limit(), 0..3)) {
+        let mut world = cluster_with_limits(&nodes, limits);
         let mut accepted = Vec::new();
         for (key, work) in (1..).zip(&jobs) {
             accepted.extend(submit(&mut world, key, work));
