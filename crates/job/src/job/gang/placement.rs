@@ -13,19 +13,34 @@ use std::collections::{BTreeMap, BTreeSet};
 /// Node speeds are rounded to multiples of this many thousandths before a gang is balanced.
 const SPEED_STEP_PERMILLE: u32 = 50;
 
+const SMALLEST_RANK: SubtaskNeed = SubtaskNeed { cells: 1, cores: 1, mem_bytes: 0 };
+
 impl GangState {
     /// Places as many ranks as fit and are allowed. Returns `None` if fewer than the minimum fit.
     pub(crate) fn try_place_ranks(&mut self, subtasks: &[SubtaskNeed]) -> Option<Vec<RankPlacement>> {
         loop {
             match self.try_place_all_ranks() {
                 Ok(placements) => return Some(self.balance_by_cost(subtasks, placements)),
-                // Fewer ranks have more subtasks each, which may need more memory.
-                Err(fitting) if fitting >= self.ranks_min => self.assign_subtasks(subtasks, fitting),
-                Err(_) => break,
+                Err(fitting) => match self.fewer_ranks(fitting) {
+                    // Fewer ranks have more subtasks each, which may need more memory.
+                    Some(ranks) => self.assign_subtasks(subtasks, ranks),
+                    None => break,
+                },
             }
         }
         self.assign_subtasks(subtasks, self.ranks_max);
         None
+    }
+
+    /// The number of ranks to try after only `fitting` had room; `None` if the gang cannot run with so few. The number
+    /// that the node shares were made for comes first, because those ranks have other needs and may all fit.
+    fn fewer_ranks(&self, fitting: u32) -> Option<u32> {
+        let mut capacity: u32 = 0;
+        for node_share in self.node_shares.values() {
+            capacity = capacity.saturating_add(node_share.max_concurrent_ranks(SMALLEST_RANK));
+        }
+        let ranks = if (capacity as usize) < self.rank_needs.len() { capacity } else { fitting };
+        if ranks >= self.ranks_min { Some(ranks) } else { None }
     }
 
     /// Places every rank: in the first node share that holds all, else across several. The error is the number of ranks
@@ -38,9 +53,8 @@ impl GangState {
         let mut most = 0;
         for node_share in self.node_shares.values_mut() {
             // Skip shares that are too small: a try takes time per rank, and a gang may have hundreds of shares.
-            let least = SubtaskNeed { cells: 1, cores: 1, mem_bytes: 0 };
             if self.may_span_nodes
-                && (node_share.max_concurrent_ranks(least) as usize) < self.rank_needs.len()
+                && (node_share.max_concurrent_ranks(SMALLEST_RANK) as usize) < self.rank_needs.len()
             {
                 continue;
             }

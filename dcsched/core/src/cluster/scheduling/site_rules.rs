@@ -1,7 +1,6 @@
 //! What a job's queue, its reservation and maintenance allow it: on which nodes it may run, and for how long.
 
 use super::eligibility::JobEligibility;
-use super::rank_layout::gang_memory_bytes;
 use crate::cluster::priority::limit_table::AppliedLimit;
 use crate::cluster::priority::pending_queues::Subqueue;
 use crate::cluster::priority::policy::AllowList;
@@ -30,25 +29,15 @@ impl<'a> SiteRules<'a> {
             return entry.resource_request.scheduling.cores_min.into();
         }
         let Some(live) = self.tables.jobs.live(id) else { return 1 };
-        if live.is_gang() {
-            return live.core_demand().cores.div_ceil(self.most_ranks_per_core(id));
+        let nodes = u64::from(self.tables.placement().nodes_needed(id));
+        let demand = live.core_demand();
+        if !live.is_gang() {
+            return u64::from(demand.piece.max(1)) * nodes;
         }
-        u64::from(live.core_demand().piece.max(1)) * u64::from(self.tables.placement().nodes_needed(id))
-    }
-
-    /// The most ranks of a gang that would share a core.
-    fn most_ranks_per_core(self, id: JobId) -> u64 {
-        let Some(job) = self.tables.jobs().decoded_job(id) else { return 1 };
-        let Some(request) = self.tables.jobs().node_request_of(id) else { return 1 };
-        let options = &job.spec().options;
-        // With these needs, the cores of the largest nodes do not tell how many ranks will share one.
-        let has_other_needs = || job.spec().cpu_map().is_some() || gang_memory_bytes(job.spec()) > 0;
-        if options.oversubscribe && has_other_needs() {
-            return options.ranks.max(1).into();
-        }
-        match self.tables.placement().oversubscribed_layout(id, request) {
-            Some((shape, _)) => u64::from(shape.extra_ranks_per_core) + 1,
-            None => 1,
+        match self.tables.jobs().decoded_job(id) {
+            // How many ranks share a core depends on the nodes that the gang gets.
+            Some(job) if job.spec().options.oversubscribe => nodes.min(demand.cores),
+            _ => demand.cores,
         }
     }
 

@@ -255,10 +255,13 @@ impl<'a> LayoutSearch<'a> {
         let options = &job.spec().options;
         let do_nodes_decide_limits =
             self.placement.is_turn_limited() && (request.exclusive || !options.resources.is_empty());
+        let has_equal_memory =
+            gang_memory_bytes(job.spec()) >= shape.mem_bytes.saturating_mul(shape.rank_count().into());
         let is_counting_enough = request.nodes_max == 0
             && !do_nodes_decide_limits
             && request.nodes_min <= 1
             && shape.ranks.len() == 1
+            && has_equal_memory
             && !options.oversubscribe
             && options.ranks_min.is_none()
             && job.spec().has_rank_per_subtask();

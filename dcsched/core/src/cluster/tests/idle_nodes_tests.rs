@@ -319,6 +319,22 @@ fn unequal_ranks_on_one_node_need_only_the_sum_of_their_memory() {
 }
 
 #[test]
+fn a_gang_with_one_large_rank_runs_on_nodes_that_hold_all_its_memory() {
+    let mut gang = Work { subtasks: vec![(1, 0), (1, 0), (1, 0), (1, 3)], ..Work::new(4, "none").gang_on(0) };
+    gang.nodes.ranks_per_node = 2;
+    assert_eq!(start(&[Node { mem_gib: 3, ..node(2) }; 2], &gang), "n1: n1: n2: n2:");
+}
+
+#[test]
+fn a_range_starts_with_the_ranks_that_its_nodes_were_taken_for() {
+    let subtasks = vec![(1, 0), (1, 1), (1, 3), (2, 1), (2, 3), (2, 0), (1, 0)];
+    let range = Work { subtasks, ranks_min: Some(2), ..Work::new(3, "mask_cpu:0x12,0x2").gang_on(2) };
+    let mut world = cluster_of(&[Node { mem_gib: 9, ..node(8) }; 2]);
+    let job = submit(&mut world, 1, &range).unwrap();
+    assert_eq!(run_all(&mut world), [job]);
+}
+
+#[test]
 fn an_exclusive_gang_may_use_the_memory_of_all_numa_domains() {
     let mut gang = Work { subtasks: vec![(1, 2); 3], ..Work::new(3, "none").gang_on(0) };
     gang.nodes.exclusive = true;
@@ -377,6 +393,11 @@ fn a_gang_starts_if_what_it_holds_is_within_a_limit() {
     let mut world = limited_cluster(&[node(2)], LimitResource::Cores, 3);
     let gang = submit(&mut world, 1, &Work { oversubscribes: true, ..Work::new(4, "none").gang_on(0) });
     assert_eq!(places(&mut world, gang.unwrap()), "n1: n1: n1: n1:");
+
+    let mut world = limited_cluster(&[node(8)], LimitResource::Cores, 2);
+    let range = Work { oversubscribes: true, ranks_min: Some(1), ..Work::new(3, "none").gang_on(0) };
+    let gang = submit(&mut world, 1, &range).unwrap();
+    assert_eq!(run_all(&mut world), [gang]);
 
     let mut world = limited_cluster(&[Node { mem_gib: 8, ..node(3) }], LimitResource::Memory, 4 << 30);
     let range = Work { subtasks: vec![(1, 1); 4], ranks_min: Some(3), ..Work::new(4, "none").gang_on(0) };
