@@ -33,6 +33,15 @@ pub(crate) fn print_job_plan(
         return exit_status_of_write(export::export_plan(format, job, &planned, at)?);
     }
     let prepare::PlannedJob { record, plan, machine: found, .. } = planned;
+    let options = &record.options;
+    let ranks_min = options.ranks_min.unwrap_or(options.ranks);
+    // Only the scheduler decides whether an MPI job fits its nodes, so the plan can merely warn.
+    if offer.is_some() && options.mpi.is_some() && !options.oversubscribe && plan.slots < ranks_min {
+        messages::print_message(&format!(
+            "the nodes seem to have room for {} of the {ranks_min} MPI ranks, so the job may be refused: lower -n, or ask for less for each",
+            plan.slots
+        ));
+    }
     if run_options.json.is_some() {
         return write_output_with(run_options, at, |out| {
             show::plan::write_plan_events(&record, &plan, &found, out)

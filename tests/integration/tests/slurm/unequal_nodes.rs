@@ -229,3 +229,11 @@ fn a_script_that_cannot_start_on_the_only_node_of_its_size_fails() {
         run -d afternotok:$job --wrap 'echo it has failed'";
     assert_prints(1, commands, &["it has failed"]);
 }
+
+#[test]
+fn a_plan_warns_of_mpi_ranks_that_do_not_fit_at_once() {
+    let commands = "for mem in 1G 9G; do
+            dcrun --plan --mpi=native -n 8 --mem $mem true 2>&1 | grep -c 'may be refused' || true
+        done";
+    assert_prints(1, commands, &["0", "1"]);
+}
