@@ -50,6 +50,7 @@ impl Admission<'_> {
         if fits(limits) || self.check_job_fits(job).is_err() {
             return Ok(());
         }
+        // The refusal names the first limit that leaves no room together with those before it.
         let mut last = 0;
         while fits(&limits[..=last]) {
             last += 1;
