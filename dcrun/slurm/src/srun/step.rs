@@ -190,15 +190,15 @@ pub(super) fn check_streams(cli: &SrunCli, process_env: &ProcessEnv) -> Result<(
 fn stream_options(cli: &SrunCli, id: u64, process_env: &ProcessEnv) -> Result<StreamOptions, CliError> {
     let options = &cli.options;
     let script = super::script_of(id, process_env);
-    let of_job = process_env.var("SLURM_JOB_NAME").unwrap_or_default().to_string_lossy();
-    let name = options.job_name.as_deref().unwrap_or(&of_job);
+    // As in Slurm, `%x` is the name of the job, and not that of the step.
+    let name = process_env.var("SLURM_JOB_NAME").unwrap_or_default().to_string_lossy();
     let file = |option: &str, given: &str| {
         // As in Slurm, a backslash turns the placeholders off.
         let text =
             if given.contains('\\') { given.replace('\\', "").replace('%', "%%") } else { given.to_owned() };
         let pattern = FilePattern::parse(text.as_bytes())
             .map_err(|why| slurm_error(format!("{option} {}: {why}", escaped(given))))?;
-        Ok::<_, CliError>(pattern.for_script_step(id, script, name))
+        Ok::<_, CliError>(pattern.for_script_step(id, script, &name))
     };
     let output = |option: &str, given: &str| match given {
         "all" | "-" => Ok(None),
