@@ -47,8 +47,12 @@ impl Requested {
             Some(_) => (MemoryUnit::Node, nodes.max(1)),
             None => (MemoryUnit::Rank, detail.ranks.into()),
         };
-        let held_bytes =
-            held().next().zip(runs.first()).map(|(it, run)| it.mem_bytes / run.nodes.len().max(1) as u64);
+        let held_bytes = match held().next().zip(runs.first()) {
+            Some((totals, run)) if request.shape.is_some() => {
+                Some(totals.mem_bytes / run.nodes.len().max(1) as u64)
+            }
+            _ => None,
+        };
         Self {
             cores: runs.iter().map(|run| u64::from(run.cores)).sum(),
             nodes,

@@ -1,4 +1,4 @@
-//! The CPUs, tasks, memory and GPUs in a job's row: what a running script holds, and else what the job asks for.
+//! The CPUs, tasks, memory and GPUs in a job's row: what a running job holds, and else what the job asks for.
 
 use super::job::SlurmJobRow;
 use super::values;

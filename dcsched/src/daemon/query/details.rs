@@ -20,7 +20,7 @@ use dc_model::cluster::{BilledResources, Hold, ResourceRequest, ToClient};
 use dc_model::job::Array;
 use dc_model::{GresCounts, SubtaskId, Tick};
 use dcsched_core::cluster::{
-    Cluster, JobId, JobView, NodeId, ScriptNode, UNMET_DEPENDENCY_PREFIX, is_large_job,
+    Cluster, JobId, JobKind, JobView, NodeId, ScriptNode, UNMET_DEPENDENCY_PREFIX, is_large_job,
 };
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -73,6 +73,37 @@ fn sum_resources(nodes: &[ScriptNode], billed: Option<BilledResources>) -> Optio
         cpus: nodes.iter().map(|held| held.allocated_cpus).sum(),
         tasks: nodes.iter().map(|held| held.tasks).sum(),
         mem_bytes: nodes.iter().fold(0, |sum, held| sum.saturating_add(held.mem_bytes)),
+        gres: gres.iter().map(|(name, count)| (name.to_owned(), count)).collect(),
+    })
+}
+
+/// What a running job of dcrun holds on its nodes. An exclusive one holds all their cores and devices.
+fn resources_of_ranks(core: &Cluster, view: &JobView<'_>, nodes: &[(NodeId, u32)]) -> Option<ResourceTotals> {
+    let job = view.job()?;
+    let billed = core.allocations().meter(view.id).held();
+    if billed.cores == 0 {
+        return None;
+    }
+    let mut devices = BTreeSet::new();
+    if view.resource_request().nodes.exclusive {
+        for (node, _) in nodes {
+            for device in &core.nodes().get(*node)?.size()?.devices {
+                devices.insert((*node, device.clone()));
+            }
+        }
+    } else if !job.spec().options.resources.is_empty() {
+        for running in job.all_running() {
+            for device in running.placement.devices {
+                devices.insert((NodeId(running.placement.node), device));
+            }
+        }
+    }
+    let gres = GresCounts::from_devices(devices.iter().map(|(_, device)| device));
+    Some(ResourceTotals {
+        billing: Some(billed.billing_milli / 1000),
+        cpus: u32::try_from(billed.cores).unwrap_or(u32::MAX),
+        tasks: job.spec().options.ranks,
+        mem_bytes: billed.mem_bytes,
         gres: gres.iter().map(|(name, count)| (name.to_owned(), count)).collect(),
     })
 }
@@ -344,6 +375,7 @@ impl JobListing<'_> {
                     &self.core.allocations().nodes_of_script(view.id, None, *first),
                     Some(self.core.allocations().meter(view.id).held()),
                 ),
+                Some(_) if view.kind() == JobKind::Direct => resources_of_ranks(self.core, view, &nodes),
                 _ => None,
             },
             held_nodes: Vec::new(),

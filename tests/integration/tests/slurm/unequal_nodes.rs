@@ -237,3 +237,29 @@ fn a_plan_warns_of_mpi_ranks_that_do_not_fit_at_once() {
         done";
     assert_prints(1, commands, &["0", "1"]);
 }
+
+#[test]
+fn a_dcrun_is_listed_with_all_that_it_holds() {
+    let commands = "for options in '-n 2 --gpus 1 --mem 1G' '-n 2 --exclusive'; do
+            dcrun -q --detach --mpi=native -w n4 $options sleep 600 >/dev/null; running 1
+            squeue -h -O tres-alloc:80; sinfo -h -n n4 -o '%t %C'
+            scancel --me; until [ -z \"$(squeue -h)\" ]; do sleep 0.05; done
+        done";
+    assert_prints(
+        1,
+        commands,
+        &[
+            "cpu=2,mem=2G,node=1,billing=2,gres/gpu=2,gres/gpu:a100=2",
+            "mix 2/6/0/8",
+            "cpu=8,mem=16G,node=1,billing=8,gres/gpu=4,gres/gpu:a100=4",
+            "alloc 8/0/0/8",
+        ],
+    );
+}
+
+#[test]
+fn the_files_of_a_step_have_the_name_of_its_job() {
+    let commands = "srun -J alone -o %x.log true
+        sbatch -QW -J job -o /dev/null --wrap 'srun -J step -o %x.log true'; ls alone.log job.log";
+    assert_prints(1, commands, &["alone.log", "job.log"]);
+}

@@ -125,7 +125,7 @@ pub struct JobRunDetail {
     pub ended_ms: u64,
     pub elapsed_ms: u64,
     pub restarts: u32,
-    /// Set for a running script or task. It is sent after the page of jobs, since version 7.
+    /// Set for a running script, task or dcrun outside a script. It is sent after the page of jobs, since version 7.
     pub held: Option<ResourceTotals>,
     /// The job number of the last of its tasks; 0 in an array of an earlier release, and for
     /// other jobs. It is sent after the page of jobs, since version 8.
@@ -148,7 +148,7 @@ pub struct HeldNode {
     pub devices: Vec<(String, u32)>,
 }
 
-/// A script's resources, summed over its nodes.
+/// A job's resources, summed over its nodes.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct ResourceTotals {
     /// Cores, or hardware threads at a site that counts those.
@@ -157,7 +157,7 @@ pub struct ResourceTotals {
     /// 0: no limit.
     pub mem_bytes: u64,
     pub gres: Vec<(String, u32)>,
-    /// The cores that the script pays for, once it runs.
+    /// The cores that the job pays for, once it runs.
     pub billing: Option<u64>,
 }
 

@@ -2,7 +2,7 @@
 
 use crate::cluster::state::entries::NodeRecord;
 use crate::cluster::state::live_node::LiveNode;
-use crate::cluster::{JobId, NodeId, Nodes};
+use crate::cluster::{JobId, NodeId, Nodes, Tables};
 use dc_model::cluster::node::NodeIncarnation;
 use dc_model::cluster::{NodeSize, NodeState};
 use dc_model::{GresCounts, Tick, Topology};
@@ -14,6 +14,7 @@ pub struct NodeView<'a> {
     pub state: NodeState,
     node_record: &'a NodeRecord,
     live: Option<&'a LiveNode>,
+    tables: &'a Tables,
 }
 
 impl<'a> NodeView<'a> {
@@ -57,6 +58,11 @@ impl<'a> NodeView<'a> {
         self.live.map(|node| node.incarnation).filter(|incarnation| incarnation.start_count > 0)
     }
 
+    /// Whether an exclusive job keeps all others off the node, also off the cores and devices that it does not use.
+    fn is_held_whole(&self) -> bool {
+        matches!(self.tables.nodes().sole_job_on(self.id), Some(job) if self.tables.allocations().holds_whole_nodes(job))
+    }
+
     /// The node's total number of cores, and how many are allocated.
     #[must_use]
     pub fn total_and_used_cores(&self) -> (u32, u32) {
@@ -65,6 +71,9 @@ impl<'a> NodeView<'a> {
             None => 0,
         };
         let Some(node) = self.live else { return (total, 0) };
+        if self.is_held_whole() {
+            return (total, total);
+        }
         (total, node.cores.core_count() - node.cores.free_count())
     }
 
@@ -95,9 +104,12 @@ impl<'a> NodeView<'a> {
     /// The node's counted resources: all of them, and those assigned to jobs.
     #[must_use]
     pub fn resources(&self) -> (GresCounts, GresCounts) {
-        let all = self.size().into_iter().flat_map(|size| &size.devices);
+        let all = GresCounts::from_devices(self.size().into_iter().flat_map(|size| &size.devices));
+        if self.is_held_whole() {
+            return (all.clone(), all);
+        }
         let used = self.live.into_iter().flat_map(|node| node.cores.device_pool.used_devices());
-        (GresCounts::from_devices(all), GresCounts::from_devices(used))
+        (all, GresCounts::from_devices(used))
     }
 
     /// Subtasks finished on the node since this scheduler started.
@@ -148,7 +160,13 @@ impl<'a> Nodes<'a> {
     #[must_use]
     pub fn get(self, id: NodeId) -> Option<NodeView<'a>> {
         let node_record = self.tables.durable.nodes.get(&id)?;
-        Some(NodeView { id, state: self.node_state(id), node_record, live: self.tables.nodes.live(id) })
+        Some(NodeView {
+            id,
+            state: self.node_state(id),
+            node_record,
+            live: self.tables.nodes.live(id),
+            tables: self.tables,
+        })
     }
 
     #[must_use]
