@@ -14,16 +14,17 @@ use dcsched_core::cluster::{Cluster, JobId};
 const HOUR_MS: u64 = 3_600_000;
 
 impl DecisionRecorder<'_> {
+    /// What a job has used so far. A step has no such entry, and neither has a job that has not run.
+    pub(super) fn interim(&self, job: JobId) -> Option<AccountingEntry> {
+        let entries = self.entries();
+        entries.aux_state.ledger.nodes_used_by(job).next()?;
+        let entry = entries.accounting_entry(job).filter(|entry| entry.parent == 0)?;
+        Some(interim_entry(&entries.with_running_attempts(entry), clock::unix_ms()))
+    }
+
     /// With `ends_suspension` the entry has no use, since the ledger takes the pause off only afterwards.
     pub(super) fn record_interim(&mut self, job: JobId, ends_suspension: bool) -> Result<(), DaemonError> {
-        let entries = self.entries();
-        if entries.aux_state.ledger.nodes_used_by(job).next().is_none() {
-            return Ok(());
-        }
-        let Some(entry) = entries.accounting_entry(job).filter(|entry| entry.parent == 0) else {
-            return Ok(());
-        };
-        let mut interim = interim_entry(&entries.with_running_attempts(entry), clock::unix_ms());
+        let Some(mut interim) = self.interim(job) else { return Ok(()) };
         if ends_suspension {
             interim = AccountingEntry { core_ms: 0, gpu_ms: 0, billing_ms: 0, ..interim };
         }

@@ -170,17 +170,28 @@ impl DecisionRecorder<'_> {
     fn record_interrupted_run(&mut self, job: JobId) -> Result<(), DaemonError> {
         self.record_clock()?;
         // A job that names several queues may get another one for its next run.
-        if matches!(self.core.jobs().get(job), Some(view) if !view.resource_request().policy().queues.is_empty())
+        let earlier = self.core.jobs().queue_of_requeued_run(job);
+        if let Some((queue, _)) = &earlier
+            && let Some(interim) = self.interim(job)
         {
-            self.record_interim(job, false)?;
+            self.append(AccountingRecord::Interim(Box::new(AccountingEntry {
+                queue: queue.clone(),
+                ..interim
+            })))?;
         }
         let cause = self.interruptions.remove(&job).unwrap_or(Interruption::Requeued);
-        let entries = match self.core.jobs().get(job) {
+        let mut entries = match self.core.jobs().get(job) {
             Some(view) if !self.job_cache.is_array(job) => {
                 self.entries().interrupted_run_entries(&view, cause)
             }
             _ => None,
         };
+        if let Some([run, _]) = &mut entries
+            && let Some((queue, limit_ns)) = earlier
+        {
+            run.queue = queue;
+            run.limit_ms = limit_ns.unwrap_or(0) / 1_000_000;
+        }
         self.append(AccountingRecord::Closing(entries.into_iter().flatten().collect()))
     }
 

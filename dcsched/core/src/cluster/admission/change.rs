@@ -1,6 +1,6 @@
 //! Changes of single jobs: hold, release, update and requeue.
 
-use super::{resize, transfer};
+use super::{multi_queue, resize, transfer};
 use crate::cluster::allocations::allocation;
 use crate::cluster::allocations::allocation::STOPPED_BY_SIGTERM;
 use crate::cluster::control::{held_tasks, tasks};
@@ -11,7 +11,7 @@ use dc_job::job::{JobEvent, JobPhase};
 use dc_model::cluster::control::TaskChange;
 use dc_model::cluster::{Change, ClusterRecord, Hold};
 use dc_model::job::Array;
-use dc_model::{SubtaskId, Tick};
+use dc_model::{StopReason, SubtaskId, Tick};
 
 /// A function that returns a copy of an encoded job record with another job name. Must be deterministic.
 pub type RenameJobFn = fn(&[u8], &str) -> Option<Vec<u8>>;
@@ -46,6 +46,16 @@ impl Jobs<'_> {
         subtasks
     }
 
+    /// Whether a batch script is being stopped only because of its time limit. It can still be requeued, as its trap of
+    /// SIGTERM may do.
+    fn is_script_at_time_limit(self, id: JobId) -> bool {
+        let Some(view) = self.get(id) else { return false };
+        let is_cancelled = matches!(self.jobs.live(id), Some(live) if live.faults().is_cancelled_late);
+        view.kind() == JobKind::Script
+            && view.phase() == JobPhase::Stopping(StopReason::TimeLimit)
+            && !is_cancelled
+    }
+
     /// Whether a job is being stopped in order to be requeued.
     pub(crate) fn is_being_requeued(self, id: JobId) -> bool {
         matches!(self.durable.jobs.get(&id), Some(entry) if entry.resource_request.waits.is_requeued)
@@ -67,7 +77,8 @@ impl Admission<'_> {
             }
             return Err(format!("job {id} has ended, and cannot be changed: submit it again").into());
         }
-        if !matches!(view.phase(), JobPhase::New | JobPhase::Running) {
+        let is_late_requeue = change.requeue && jobs.is_script_at_time_limit(id);
+        if !matches!(view.phase(), JobPhase::New | JobPhase::Running) && !is_late_requeue {
             return Err(format!("job {id} is ending, and cannot be changed any more").into());
         }
         if let Some(ranks_max) = change.ranks_max {
@@ -314,10 +325,14 @@ impl Cluster {
         let inside: Vec<JobId> = self.tables.allocations().inner_jobs(id).collect();
         let Some(live) = self.tables.jobs.require_live(id) else { return false };
         let Some(job) = &live.job else { return false };
-        if job.durable().phase != JobPhase::Running {
+        let takes_back_stop = !job.is_paused() && self.tables.jobs().is_script_at_time_limit(id);
+        if job.durable().phase != JobPhase::Running && !takes_back_stop {
             return false;
         }
         if !job.is_paused() {
+            if takes_back_stop && let Some(live) = self.tables.jobs.require_live_mut(id) {
+                live.faults_mut().failure_reason.clear();
+            }
             self.end_suspension(now, Target::whole(id), out);
             self.step_job(now, id, JobEvent::Paused(true), out);
             let spares_steps = self.tables.jobs().stops_its_own_steps(id);
@@ -344,6 +359,7 @@ impl Cluster {
         self.tables.update_job_deadline(id, |live| live.time_limit_deadline = None);
         allocation::release_allocation_cores(&mut self.tables, id);
 
+        multi_queue::remember_queue_of_run(&mut self.tables, id);
         self.tables.commit_record(ClusterRecord::Requeued { job: id }, out);
         self.step_job(now, id, JobEvent::Paused(false), out);
         true

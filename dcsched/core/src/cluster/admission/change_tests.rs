@@ -3,7 +3,7 @@
 use crate::cluster::tests::{SECOND, TestCluster, documented_table};
 use crate::cluster::{ClusterEvent, JobId};
 use dc_model::cluster::{AllocationRequest, Change, Hold, NodeRequest, ResourceRequest, Waits};
-use dc_model::{Outcome, SubtaskId};
+use dc_model::{Outcome, StopReason, SubtaskId};
 
 fn plain_request() -> ResourceRequest {
     ResourceRequest { detached: true, ..ResourceRequest::default() }
@@ -95,6 +95,49 @@ fn holding_a_running_script_neither_stops_nor_reruns_it() {
         }
         world.end_attempt(job, 0, Outcome::Exited(0));
         assert_eq!(world.cluster.jobs().get(job).unwrap().status(), Some(0));
+    }
+}
+
+fn script_at_its_time_limit() -> (TestCluster, JobId) {
+    let mut world = TestCluster::new();
+    world.add_node("a", 1);
+    let job = world.submit_with(1, &[1], script_request());
+    assert!(change(&mut world, job, "update"));
+    world.wait(5 * SECOND);
+    assert!(!change(&mut world, job, "update"));
+    (world, job)
+}
+
+#[test]
+fn a_script_can_be_requeued_at_its_time_limit() {
+    for is_restarted in [false, true] {
+        let (mut world, job) = script_at_its_time_limit();
+        assert!(change(&mut world, job, "requeue"));
+        if is_restarted {
+            world = TestCluster::from_journal(world.records, 6 * SECOND);
+            world.add_node("a", 1);
+        } else {
+            world.end_by_ordered_stop(job, 0);
+        }
+        assert_eq!(job_state(&world, job), "running");
+        world.wait(4 * SECOND);
+        world.end_attempt(job, 0, Outcome::Exited(0));
+        assert_eq!(world.cluster.jobs().get(job).unwrap().status(), Some(0));
+    }
+}
+
+#[test]
+fn a_cancel_wins_over_a_requeue_at_the_time_limit() {
+    for is_cancel_first in [false, true] {
+        let (mut world, job) = script_at_its_time_limit();
+        let cancel = || ClusterEvent::Stop { job, reason: StopReason::Signal(15) };
+        if is_cancel_first {
+            world.step(cancel());
+        }
+        assert_eq!(change(&mut world, job, "requeue"), !is_cancel_first);
+        world.step(cancel());
+        world.end_by_ordered_stop(job, 0);
+        assert_eq!(job_state(&world, job), "ended");
     }
 }
 

@@ -35,6 +35,15 @@ impl Jobs<'_> {
         }
     }
 
+    /// The queue and the time limit of the run that a requeue has just ended, if the job names several queues.
+    #[must_use]
+    pub fn queue_of_requeued_run(self, id: JobId) -> Option<(String, Option<u64>)> {
+        if self.durable.jobs.get(&id)?.resource_request.policy().queues.is_empty() {
+            return None;
+        }
+        self.jobs.live(id)?.faults().requeued_from.clone()
+    }
+
     /// The queue name to show for a job. A job that names several queues shows all, separated by commas, until it has
     /// started in one.
     #[must_use]
@@ -119,6 +128,17 @@ pub(super) fn retain_admitting_queues(
         policy.queues = if has_choice { admitting } else { Vec::new() };
     });
     Ok(())
+}
+
+/// Keeps the queue of a run that is requeued. The job may start in another one before that run is accounted for.
+pub(super) fn remember_queue_of_run(tables: &mut Tables, id: JobId) {
+    let Some(entry) = tables.durable.jobs.get(&id) else { return };
+    let request = &entry.resource_request;
+    if !request.policy().queues.is_empty()
+        && let Some(live) = tables.jobs.live_mut(id)
+    {
+        live.faults_mut().requeued_from = Some((request.scheduling.queue.clone(), time_limit_ns(request)));
+    }
 }
 
 /// Journals the queue in which a multi-queue job has just got cores.

@@ -246,6 +246,11 @@ impl Cluster {
             let phase = live.state().map(|state| state.phase());
             if matches!(phase, None | Some(JobPhase::Running)) {
                 live.faults_mut().failure_reason = why;
+                live.faults_mut().is_cancelled_late = false;
+            } else if phase == Some(JobPhase::Stopping(StopReason::TimeLimit))
+                && reason != StopReason::TimeLimit
+            {
+                live.faults_mut().is_cancelled_late = true;
             }
         }
         self.end_suspension(now, Target::whole(id), out);

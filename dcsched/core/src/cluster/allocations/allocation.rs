@@ -321,6 +321,10 @@ impl Cluster {
         let freed = self.tables.durable.allocations.iter().filter(|(_, allocation)| allocation.is_freed);
         let freed: Vec<JobId> = freed.map(|(id, _)| *id).collect();
         for id in freed {
+            if self.tables.jobs().is_being_requeued(id) && self.tables.jobs().is_unfinished(id) {
+                // The script was requeued at its time limit, and the requeue stops it.
+                continue;
+            }
             let reason = if self.tables.allocations().is_past_time_limit(now, id) {
                 StopReason::TimeLimit
             } else {

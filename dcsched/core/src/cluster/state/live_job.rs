@@ -51,6 +51,10 @@ pub(crate) struct JobNodeFaults {
     pub is_node_down: bool,
     /// How the command of an srun or salloc has failed.
     pub command_outcome: Option<dc_model::Outcome>,
+    /// The job was cancelled while it was being stopped for another reason.
+    pub is_cancelled_late: bool,
+    /// The queue and the time limit of the last requeued run of a job that names several queues.
+    pub requeued_from: Option<(String, Option<u64>)>,
 }
 
 #[derive(Clone, Debug)]
@@ -112,6 +116,8 @@ impl LiveJob {
             memory_retries: BTreeMap::new(),
             is_node_down: false,
             command_outcome: None,
+            is_cancelled_late: false,
+            requeued_from: None,
         };
         self.faults.as_deref().unwrap_or(&NONE)
     }

@@ -261,3 +261,34 @@ fn task_with_no_kill_outlives_a_down_node_and_gets_it_back() {
     release_jobs(&one_host);
     run_ok(&one_host, "dcctl", &format!("wait {job}"));
 }
+
+#[test]
+fn script_requeues_itself_at_its_time_limit() {
+    let one_host = cluster("");
+    let dcctl = dc_integration::built_path("dcctl");
+    let script = format!(
+        "[ -e again ] && exit 0; touch again; trap '{} requeue $SLURM_JOB_ID; exit 0' TERM; sleep 600 & wait",
+        dcctl.display()
+    );
+    let job = submit(&one_host, "-t 0:03", &script);
+    let successor = submit(&one_host, &format!("-d afterok:{job}"), "true");
+    assert_eq!(wait_for_job_end(&one_host, &job), "completed|1");
+    assert_eq!(wait_for_job_end(&one_host, &successor), "completed|0");
+}
+
+#[test]
+fn each_run_is_booked_in_the_queue_where_it_ran() {
+    let mut one_host = cluster(
+        "[[queues]]\nname = 'a'\nnodes = 'n1'\ntime_default = '10m'\n[[queues]]\nname = 'b'\nnodes = 'n2'\ntime_default = '1h'\n",
+    );
+    let job = submit(&one_host, "-p a,b", WAITS);
+    wait_for_pid(&one_host, "began", 1);
+    add_node(&mut one_host, "n2");
+    run_ok(&one_host, "dcctl", "drain n1");
+    run_ok(&one_host, "dcctl", &format!("requeue {job}"));
+    wait_for_pid(&one_host, "began", 2);
+    release_jobs(&one_host);
+    assert_eq!(wait_for_job_end(&one_host, &job), "completed|1");
+    let runs = slurm(&one_host, "sacct", "-XDnP -o partition,timelimit,nodelist");
+    assert_eq!(runs, "a|00:10:00|n1\nb|01:00:00|n2");
+}
