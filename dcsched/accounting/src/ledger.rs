@@ -104,6 +104,13 @@ impl UsageLedger {
             }
             AccountingRecord::Closing(entries) => self.final_entries = entries,
             AccountingRecord::Interim(entry) => self.unwritten_entries.push_back(entry.into()),
+            AccountingRecord::TaskBegan { job, subtask } => {
+                if let Some(counters) = self.counters_by_job.get_mut(&job)
+                    && let Some(running) = counters.running.get_mut(&subtask)
+                {
+                    running.since = self.clock.tick;
+                }
+            }
             AccountingRecord::Cancelled { subtask, entry } => {
                 if let Some(counters) = self.counters_by_job.get_mut(&JobId(entry.id)) {
                     counters.used.add(ResourcesUsed {

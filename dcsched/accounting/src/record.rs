@@ -12,7 +12,7 @@ use dc_model::usage::{UsageSeries, UsageTotals};
 use dc_model::{JobId, NodeId, SubtaskId, Tick, layouts};
 
 /// Journal record types used for accounting.
-pub const ACCOUNTING_RECORD_KINDS: [u16; 8] = [55, 56, 57, 58, 59, 60, 87, 105];
+pub const ACCOUNTING_RECORD_KINDS: [u16; 9] = [55, 56, 57, 58, 59, 60, 87, 105, 106];
 
 /// Journal record types used for the history of jobs.
 pub const HISTORY_RECORD_KINDS: [u16; 2] = [91, 92];
@@ -63,6 +63,8 @@ pub enum AccountingRecord {
     Cancelled { subtask: SubtaskId, entry: Box<AccountingEntry> },
     /// What a job that has not ended has used so far.
     Interim(Box<AccountingEntry>),
+    /// The launch of an array's task has waited for a prolog or an epilog. The task runs since the last clock record.
+    TaskBegan { job: JobId, subtask: SubtaskId },
     /// The oldest `count` unwritten accounting entries have been written to the database.
     Booked { count: u32 },
 }
@@ -89,6 +91,7 @@ layouts! { StoredFormat;
         60 => Booked { count },
         87 => Billed { job, resources },
         105 => Interim(entry),
+        106 => TaskBegan { job, subtask },
     }
     struct TickAndUnixTime { tick, unix_ms }
     struct ResourcesUsed { core_us, cpu_us, peak_bytes, lost_us, cells }

@@ -6,6 +6,7 @@ use super::recorder::DecisionRecorder;
 use crate::daemon::journal::SchedulerJournal;
 use crate::daemon::query::job_cache::JobCache;
 use crate::daemon::{DaemonError, clock};
+use dc_model::SubtaskId;
 use dc_model::cluster::query::accounting::AccountingEntry;
 use dcsched_accounting::interim::interim_entry;
 use dcsched_accounting::record::AccountingRecord;
@@ -42,6 +43,18 @@ impl Accounting {
         job: JobId,
     ) -> Result<(), DaemonError> {
         self.recorder(core, job_cache, journal).record_interim(job, false)
+    }
+
+    /// Takes the wait for a prolog or an epilog off the time of an array's task.
+    pub fn on_late_task_launch(
+        &mut self,
+        core: &Cluster,
+        job_cache: &JobCache,
+        journal: &mut SchedulerJournal,
+        job: JobId,
+        subtask: SubtaskId,
+    ) -> Result<(), DaemonError> {
+        self.recorder(core, job_cache, journal).record_task_began(job, subtask)
     }
 
     /// Records once an hour the jobs whose cores come and go with subtasks that have no entries of their own.

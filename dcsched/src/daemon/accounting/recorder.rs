@@ -289,6 +289,12 @@ impl DecisionRecorder<'_> {
         reported
     }
 
+    /// Lets the time of an array's task count from now.
+    pub fn record_task_began(&mut self, job: JobId, subtask: SubtaskId) -> Result<(), DaemonError> {
+        self.record_clock()?;
+        self.append(AccountingRecord::TaskBegan { job, subtask })
+    }
+
     fn record_clock(&mut self) -> Result<(), DaemonError> {
         let tick = clock::now();
         if tick.abs_diff(self.ledger().clock().tick) < clock::CLOCK_RECORD_RESOLUTION_NS {

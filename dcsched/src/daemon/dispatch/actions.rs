@@ -115,7 +115,7 @@ impl Daemon {
                         after,
                     )
                 {
-                    self.launch_attempt(node, job, &described.record, order);
+                    self.launch_attempt(node, job, &described.record, order)?;
                 }
             }
             ClusterAction::LaunchGang { node, job, attempt, members, nodes, before } => {

@@ -1,7 +1,7 @@
 //! Opens starters and launches ranks. A launch is the last of several messages to its node, and needs the earlier ones.
 
-use crate::daemon::Daemon;
 use crate::daemon::nodes::{launch, notices, preemption, slurm_variables};
+use crate::daemon::{Daemon, DaemonError, clock};
 use dc_job::job::GangMember;
 use dc_job::job::launch_order::gang_launch_order;
 use dc_model::cluster::ToNode;
@@ -10,6 +10,10 @@ use dc_model::wire::{AttemptLaunch, ToStarter};
 use dc_model::{Attempt, Restart, SubtaskId};
 use dcsched_core::cluster::{JobId, NodeId, Target};
 use tracing::{debug, error, warn};
+
+/// A launch that is sent so long after its decision has waited for a prolog or an epilog. A shorter wait is not worth
+/// a record in the journal.
+const LATE_LAUNCH_NS: u64 = 500_000_000;
 
 impl Daemon {
     /// Has a node start a starter for a job.
@@ -47,9 +51,25 @@ impl Daemon {
         job: JobId,
         record: &JobRecord,
         mut order: AttemptLaunch,
-    ) {
+    ) -> Result<(), DaemonError> {
         let AttemptLaunch { subtask, attempt, .. } = order;
-        let Some(view) = self.core.jobs().get(job) else { return };
+        let Some(view) = self.core.jobs().get(job) else { return Ok(()) };
+        let is_late = match self.journal.aux_state().ledger.running_attempt(job, subtask) {
+            Some(running) => clock::now().saturating_sub(running.since) > LATE_LAUNCH_NS,
+            None => false,
+        };
+        if is_late && record.options.array.is_some() && view.time_limit_ns().is_none() {
+            // The node counts a task's time limit from its launch, so its warnings and its run time must do so too.
+            self.accounting.on_late_task_launch(
+                &self.core,
+                &self.job_cache,
+                &mut self.journal,
+                job,
+                subtask,
+            )?;
+            self.attempts.on_started(job, subtask);
+            self.warnings.on_ended(job, Some(subtask));
+        }
         launch::apply_task_time_limit(&self.core, &view, &mut order);
         if launch::launch_waits_for_journal(&view, subtask) {
             self.links.hold_frames_until_durable(&self.journal, record.uuid);
@@ -70,6 +90,9 @@ impl Daemon {
         self.prepare_restart(node, job, subtask, attempt, true);
         debug!(%job, %subtask, %attempt, %node, "launch");
         self.warnings.plan_for_attempt(&self.core, &self.journal.aux_state().ledger, job, subtask);
+        if is_late {
+            self.warnings.wait_for_script_startup(&self.core, job);
+        }
         self.links.send_job_nodes(&mut self.connections, &self.core, node, job);
         self.links.send_addresses_before_restart(
             &mut self.connections,
@@ -85,6 +108,7 @@ impl Daemon {
         {
             self.queue_for_starter(node, record.uuid, &ToStarter::Task(order));
         }
+        Ok(())
     }
 
     /// Launches the `members` of a gang that run on `node`. `nodes` has the node of each rank.

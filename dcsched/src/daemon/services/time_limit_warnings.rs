@@ -156,6 +156,20 @@ impl TimeLimitWarnings {
         }
     }
 
+    /// Delays the signal of a script that is launched after a prolog, if it would come before the script has its traps.
+    pub fn wait_for_script_startup(&mut self, core: &Cluster, job: JobId) {
+        let Some(view) = core.jobs().get(job).filter(JobView::is_script) else { return };
+        let key = (job, None, TimeLimitWarningKind::Signal);
+        let Some((started, limit_ns)) = view.first_launch().zip(view.time_limit_ns()) else { return };
+        let now = clock::now();
+        let left_ns = started.saturating_add(limit_ns).saturating_sub(now);
+        if let Some(Some(due)) = self.planned.get(&key)
+            && *due < now + SECOND_NS
+        {
+            self.plan(key, Some(now + SCRIPT_STARTUP_NS.min(left_ns / 2)));
+        }
+    }
+
     /// Schedules the warnings again for a job that ran before this scheduler started, or whose deadline has moved.
     pub fn plan_for_job(&mut self, core: &Cluster, ledger: &UsageLedger, job: JobId) {
         let Some(view) = core.jobs().get(job).filter(wants_warnings) else { return };

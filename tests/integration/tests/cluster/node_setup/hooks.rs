@@ -73,6 +73,18 @@ fn a_signal_during_the_prolog_is_refused() {
 }
 
 #[test]
+fn the_warning_before_a_time_limit_reaches_a_script_that_has_waited_for_its_prolog() {
+    for options in ["-a 1 -t 0:10 --signal B:USR1@6", "-t 0:14 --signal B:USR1@10"] {
+        let mut cluster = OneHostCluster::without_nodes();
+        let lines = hook(&cluster, "prolog", "sleep 5");
+        add_node(&mut cluster, "n1", &lines);
+        let script = "sleep 0.5; trap 'echo warned >>notes; exit' USR1; sleep 600 & wait";
+        assert_eq!(sbatch(&cluster, options, script), Some(0));
+        assert_eq!(wait_for_notes(&cluster, 1), "warned\n", "{options}");
+    }
+}
+
+#[test]
 fn salloc_starts_its_command_only_after_a_good_prolog() {
     for (status, notes) in [(0, "prolog\ncommand\n"), (1, "prolog\n")] {
         let mut cluster = OneHostCluster::without_nodes();
