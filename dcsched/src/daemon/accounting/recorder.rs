@@ -170,7 +170,7 @@ impl DecisionRecorder<'_> {
     fn record_interrupted_run(&mut self, job: JobId) -> Result<(), DaemonError> {
         self.record_clock()?;
         // A job that names several queues may get another one for its next run.
-        let earlier = self.core.jobs().queue_of_requeued_run(job);
+        let earlier = self.core.jobs().get(job).and_then(|view| view.queue_of_requeued_run());
         if let Some((queue, _)) = &earlier
             && let Some(interim) = self.interim(job)
         {

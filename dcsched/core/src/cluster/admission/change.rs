@@ -16,6 +16,16 @@ use dc_model::{StopReason, SubtaskId, Tick};
 /// A function that returns a copy of an encoded job record with another job name. Must be deterministic.
 pub type RenameJobFn = fn(&[u8], &str) -> Option<Vec<u8>>;
 
+/// Whether a batch script is being stopped only because of its time limit. It can still be requeued, as its trap of
+/// SIGTERM may do.
+fn is_script_at_time_limit(jobs: Jobs<'_>, id: JobId) -> bool {
+    let Some(view) = jobs.get(id) else { return false };
+    let is_cancelled = matches!(jobs.jobs.live(id), Some(live) if live.faults().is_cancelled_late);
+    view.kind() == JobKind::Script
+        && view.phase() == JobPhase::Stopping(StopReason::TimeLimit)
+        && !is_cancelled
+}
+
 impl Jobs<'_> {
     /// Whether a job is running: it has had cores since it was last queued.
     #[must_use]
@@ -46,16 +56,6 @@ impl Jobs<'_> {
         subtasks
     }
 
-    /// Whether a batch script is being stopped only because of its time limit. It can still be requeued, as its trap of
-    /// SIGTERM may do.
-    fn is_script_at_time_limit(self, id: JobId) -> bool {
-        let Some(view) = self.get(id) else { return false };
-        let is_cancelled = matches!(self.jobs.live(id), Some(live) if live.faults().is_cancelled_late);
-        view.kind() == JobKind::Script
-            && view.phase() == JobPhase::Stopping(StopReason::TimeLimit)
-            && !is_cancelled
-    }
-
     /// Whether a job is being stopped in order to be requeued.
     pub(crate) fn is_being_requeued(self, id: JobId) -> bool {
         matches!(self.durable.jobs.get(&id), Some(entry) if entry.resource_request.waits.is_requeued)
@@ -77,7 +77,7 @@ impl Admission<'_> {
             }
             return Err(format!("job {id} has ended, and cannot be changed: submit it again").into());
         }
-        let is_late_requeue = change.requeue && jobs.is_script_at_time_limit(id);
+        let is_late_requeue = change.requeue && is_script_at_time_limit(jobs, id);
         if !matches!(view.phase(), JobPhase::New | JobPhase::Running) && !is_late_requeue {
             return Err(format!("job {id} is ending, and cannot be changed any more").into());
         }
@@ -325,7 +325,7 @@ impl Cluster {
         let inside: Vec<JobId> = self.tables.allocations().inner_jobs(id).collect();
         let Some(live) = self.tables.jobs.require_live(id) else { return false };
         let Some(job) = &live.job else { return false };
-        let takes_back_stop = !job.is_paused() && self.tables.jobs().is_script_at_time_limit(id);
+        let takes_back_stop = !job.is_paused() && is_script_at_time_limit(self.tables.jobs(), id);
         if job.durable().phase != JobPhase::Running && !takes_back_stop {
             return false;
         }

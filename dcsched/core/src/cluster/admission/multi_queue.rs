@@ -35,15 +35,6 @@ impl Jobs<'_> {
         }
     }
 
-    /// The queue and the time limit of the run that a requeue has just ended, if the job names several queues.
-    #[must_use]
-    pub fn queue_of_requeued_run(self, id: JobId) -> Option<(String, Option<u64>)> {
-        if self.durable.jobs.get(&id)?.resource_request.policy().queues.is_empty() {
-            return None;
-        }
-        self.jobs.live(id)?.faults().requeued_from.clone()
-    }
-
     /// The queue name to show for a job. A job that names several queues shows all, separated by commas, until it has
     /// started in one.
     #[must_use]

@@ -236,6 +236,15 @@ impl<'a> JobView<'a> {
         self.live.subscriber_count
     }
 
+    /// The queue and the time limit of the run that a requeue has just ended, if the job names several queues.
+    #[must_use]
+    pub fn queue_of_requeued_run(&self) -> Option<(String, Option<u64>)> {
+        if self.resource_request().policy().queues.is_empty() {
+            return None;
+        }
+        self.live.faults().requeued_from.clone()
+    }
+
     /// Whether the job waits for a subscriber to merge its results.
     #[must_use]
     pub fn waits_for_merge(&self) -> bool {

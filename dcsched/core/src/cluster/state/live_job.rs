@@ -51,7 +51,7 @@ pub(crate) struct JobNodeFaults {
     pub is_node_down: bool,
     /// How the command of an srun or salloc has failed.
     pub command_outcome: Option<dc_model::Outcome>,
-    /// The job was cancelled while it was being stopped for another reason.
+    /// The job was cancelled while it was being stopped at its time limit.
     pub is_cancelled_late: bool,
     /// The queue and the time limit of the last requeued run of a job that names several queues.
     pub requeued_from: Option<(String, Option<u64>)>,
