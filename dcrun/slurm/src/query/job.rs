@@ -361,9 +361,10 @@ impl SlurmJobRow {
         super::partition_name(&self.detail.resource_request.scheduling.queue)
     }
 
-    /// The job's partitions, comma-separated. Only a pending job can have several.
+    /// The job's partitions, comma-separated. Only a pending job can have several. An array's tasks wait only in the
+    /// partition of its first task; until that has started, the scheduler names all of them.
     pub(crate) fn partitions(&self) -> String {
-        let all = if self.state == PENDING {
+        let all = if self.state == PENDING && !self.detail.is_array {
             self.detail.resource_request.policy().queues.join(",")
         } else {
             String::new()

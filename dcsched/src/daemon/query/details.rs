@@ -17,7 +17,7 @@ use dc_model::cluster::query::detail::{
 };
 use dc_model::cluster::query::job_request::JobRequest;
 use dc_model::cluster::{BilledResources, Hold, ResourceRequest, ToClient};
-use dc_model::job::Array;
+use dc_model::job::{Array, JobRecord};
 use dc_model::{GresCounts, SubtaskId, Tick};
 use dcsched_core::cluster::{
     Cluster, JobId, JobKind, JobView, NodeId, ScriptNode, UNMET_DEPENDENCY_PREFIX, is_large_job,
@@ -106,6 +106,16 @@ fn resources_of_ranks(core: &Cluster, view: &JobView<'_>, nodes: &[(NodeId, u32)
         mem_bytes: billed.mem_bytes,
         gres: gres.iter().map(|(name, count)| (name.to_owned(), count)).collect(),
     })
+}
+
+/// A job of dcrun has its own ranks and cores as tasks. Slurm's variables in its record describe the job around it.
+fn record_detail(view: &JobView<'_>, record: &JobRecord) -> JobRecordDetail {
+    let mut detail = JobRecordDetail::from_record(record);
+    if matches!(view.kind(), JobKind::Direct | JobKind::Nested) && !record.is_abridged() {
+        let cores = record.subtasks.iter().map(|subtask| subtask.cores).max();
+        detail.tasks = Some((record.options.ranks, cores.unwrap_or(0)));
+    }
+    detail
 }
 
 /// Returns Slurm's reason for a job's end, where the job's state does not show it.
@@ -274,7 +284,7 @@ impl JobListing<'_> {
                 None => view.time_limit_ns().unwrap_or(0) / 1_000_000,
             },
             files: match &record {
-                Some(record) if has_files => Some(Box::new(JobRecordDetail::from_record(record))),
+                Some(record) if has_files => Some(Box::new(record_detail(view, record))),
                 _ => None,
             },
             runs: match array {

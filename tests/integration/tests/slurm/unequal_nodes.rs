@@ -263,3 +263,10 @@ fn the_files_of_a_step_have_the_name_of_its_job() {
         sbatch -QW -J job -o /dev/null --wrap 'srun -J step -o %x.log true'; ls alone.log job.log";
     assert_prints(1, commands, &["alone.log", "job.log"]);
 }
+
+#[test]
+fn a_dcrun_is_listed_with_its_own_tasks() {
+    let commands = "SLURM_NTASKS=7 SLURM_CPUS_PER_TASK=5 dcrun -q --detach -n 2 -c 3 sleep 600 >/dev/null
+        running 1; scontrol show job | grep -o 'NumTasks.*'";
+    assert_prints(1, commands, &["NumTasks=2 CPUs/Task=3"]);
+}

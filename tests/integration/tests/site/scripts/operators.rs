@@ -292,3 +292,16 @@ fn each_run_is_booked_in_the_queue_where_it_ran() {
     let runs = slurm(&one_host, "sacct", "-XDnP -o partition,timelimit,nodelist");
     assert_eq!(runs, "a|00:10:00|n1\nb|01:00:00|n2");
 }
+
+#[test]
+fn waiting_tasks_are_listed_in_the_queue_of_the_first() {
+    let one_host = cluster("[[queues]]\nname = 'a'\nnodes = 'n1'\n[[queues]]\nname = 'b'\nnodes = 'n1'\n");
+    let job = submit(&one_host, "-H -p a,b -a 1-2%1", WAITS);
+    assert_eq!(slurm(&one_host, "squeue", "-h -t PD -o %P"), "a,b");
+    run_ok(&one_host, "dcctl", &format!("release {job}"));
+    until("the first task", || (slurm(&one_host, "squeue", "-h -t R -o %P") == "a").then_some(()));
+    assert_eq!(slurm(&one_host, "squeue", "-h -t PD -o %P"), "a");
+    assert_eq!(slurm(&one_host, "squeue", "-h -p b"), "");
+    release_jobs(&one_host);
+    run_ok(&one_host, "dcctl", &format!("wait {job}"));
+}
