@@ -128,6 +128,12 @@ def xdmod_line(row: Row, job: LiveJob) -> str:
     return "|".join(values)
 
 
+def lacks_start_time(line: str) -> bool:
+    """Takes a line of `xdmod_lines`, which lists only runs that have started."""
+    row = dict(zip(XDMOD_FIELDS, line.split("|"), strict=False))
+    return row.get("start") == "None"
+
+
 def xdmod_lines(job: LiveJob, is_slurm: bool) -> list[str]:
     # XDMoD asks up to the present, which would miss a job of this very second.
     end = time.strftime("%Y-%m-%dT%H:%M:%S", time.gmtime(time.time() + 6 * 3600))

@@ -16,7 +16,7 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Optional
 
-from books import ALL_RUNS, LAST_RUNS, XDMOD, Books, read_books
+from books import ALL_RUNS, LAST_RUNS, XDMOD, Books, lacks_start_time, read_books
 from drive import LiveJob, NotSubmitted, operation_words, poll, submit_words, submitted
 from generate import Sequence, random_sequence
 from model import Job, Operation, Submission
@@ -88,6 +88,9 @@ def are_complete(books: Books, model: Job) -> bool:
     # A stand-in for a job of which the database has only heard through a step.
     if any(line.endswith("|allocation") for line in books.get(XDMOD, [])):
         return False
+    # Slurm sometimes books a requeued run without its start time, although the script has logged its start.
+    if any(lacks_start_time(line) for line in books.get(XDMOD, [])):
+        return False
     # The status of an srun or salloc that still runs.
     return ["None"] not in books.values()
 
@@ -112,7 +115,7 @@ def try_record(sequence: Sequence, patience_s: float) -> Recording:
         # The lists above were read one after the other, the first ones perhaps too early.
         recording.books = read_books(job, is_slurm=True)
     if not are_complete(recording.books, model):
-        raise NotForeseen({len(sequence.operations): ["Slurm has lost or repeated rows:", *recording.books[ALL_RUNS]]})
+        raise NotForeseen({len(sequence.operations): ["Slurm has lost or repeated rows, or lost a start time:", *recording.books[ALL_RUNS]]})
     return recording
 
 
