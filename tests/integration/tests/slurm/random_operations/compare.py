@@ -85,6 +85,9 @@ def are_complete(books: Books, model: Job) -> bool:
             return False
         if any(row[1] in ("PENDING", "RUNNING", "SUSPENDED") for row in rows):
             return False
+        # On a loaded machine, Slurm sometimes books a failed salloc without its exit code.
+        if any(row[1:] == ["FAILED", "0:0"] for row in rows):
+            return False
     # A stand-in for a job of which the database has only heard through a step.
     if any(line.endswith("|allocation") for line in books.get(XDMOD, [])):
         return False
@@ -115,7 +118,7 @@ def try_record(sequence: Sequence, patience_s: float) -> Recording:
         # The lists above were read one after the other, the first ones perhaps too early.
         recording.books = read_books(job, is_slurm=True)
     if not are_complete(recording.books, model):
-        raise NotForeseen({len(sequence.operations): ["Slurm has lost or repeated rows, or lost a start time:", *recording.books[ALL_RUNS]]})
+        raise NotForeseen({len(sequence.operations): ["Slurm has lost or repeated rows, or lost a value:", *recording.books[ALL_RUNS]]})
     return recording
 
 
