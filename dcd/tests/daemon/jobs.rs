@@ -202,4 +202,8 @@ fn full_disk_is_reported_and_leaves_no_files() {
     session.open(&job);
     session.order(job.uuid, &[shell(0, 1, "exit 0")]);
     assert_eq!(session.wait_for_end(job.uuid, 0, 1).2, Outcome::Exited(0));
+    // `DcdProcess` ends only the starters in its default spool, and a starter does not notice the lazy unmount.
+    let starter = starter_of(&jobs.join(job.uuid.to_string()));
+    session.close(job.uuid, true);
+    until("the starter's end", || !is_alive(starter));
 }
