@@ -6,6 +6,7 @@ use dc_integration::slurm::{SlurmCluster, SlurmProctrack};
 use dc_integration::{ClusterSpec, TestCluster, workspace_root};
 use dc_test_support::random::{TestRng, count_from_env};
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::time::Duration;
 
 pub const SUITE_DIR: &str = "tests/integration/tests/slurm/random_operations";
@@ -58,6 +59,13 @@ fn check_dc(file: &Path) {
 #[test]
 fn recorded_operations_give_slurms_answers() {
     check_dc(&recorded_file());
+}
+
+#[test]
+fn the_recorder_notices_values_that_slurm_has_lost() {
+    let script = workspace_root().join(SUITE_DIR).join("test_compare.py");
+    let output = Command::new("python3").arg("-B").arg(script).output().unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 }
 
 #[test]
