@@ -1,6 +1,7 @@
 //! Jobs as Slurm lists them: one row per job, one per started array task, and one for an array's waiting tasks.
 
 use super::ids::{self, SlurmJobIdFilter};
+use super::job_resources::booked_totals;
 use super::state::{PENDING, SlurmJobState};
 use super::values::{self, SlurmSizeUnit};
 use dc_cli::CliError;
@@ -161,7 +162,7 @@ pub(crate) fn fetch_accounting_entries(
     Ok(all)
 }
 
-/// Completes job details from the accounting database: adds the nodes of ended jobs, and the ended tasks of arrays.
+/// Completes job details from the accounting database: adds what ended jobs have held, and the ended tasks of arrays.
 fn add_ended_from_accounting(
     connection: &mut SchedulerConnection,
     details: &mut [JobDetail],
@@ -187,7 +188,9 @@ fn add_ended_from_accounting(
         };
         job.begin_ms = job.begin_ms.max(entry.eligible_ms);
         let nodes: Vec<_> = entry.nodelist.split_terminator(',').map(str::to_owned).collect();
+        let held = booked_totals(job, &entry);
         if let (false, [run]) = (job.is_array, &mut job.runs[..]) {
+            run.held = held;
             run.signal = entry.signal as u8;
             (run.nodes, run.cores) = (nodes, run.cores.max(entry.cores as u32));
         } else if let Ok(tasks) = Array::parse(&entry.tasks)
@@ -199,6 +202,7 @@ fn add_ended_from_accounting(
                 status: entry.status as u8,
                 signal: entry.signal as u8,
                 nodes,
+                held,
                 cores: entry.cores.max(1) as u32,
                 started_ms: entry.started_ms,
                 ended_ms: if entry.ended_ms == NOT_ENDED_MS { 0 } else { entry.ended_ms },

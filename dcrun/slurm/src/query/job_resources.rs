@@ -1,9 +1,54 @@
-//! The CPUs, tasks, memory and GPUs in a job's row: what a running job holds, and else what the job asks for.
+//! The CPUs, tasks, memory and GPUs in a job's row: what the job holds or has held, and else what it asks for.
 
 use super::job::SlurmJobRow;
+use super::state::PENDING;
 use super::values;
-use dc_model::cluster::query::detail::ResourceTotals;
+use dc_model::cluster::query::accounting::AccountingEntry;
+use dc_model::cluster::query::detail::{JobDetail, ResourceTotals};
 use dc_model::cluster::{MemoryRequest, ShapeRequest};
+use dc_model::node::gres::{GPU_KIND, split_gres_name};
+
+/// What a job asks for, if it has so many nodes and cores.
+fn requested_totals(job: &JobDetail, nodes: u32, cores: u32) -> ResourceTotals {
+    let mut totals = match &job.resource_request.shape {
+        Some(shape) => shape.totals_on(nodes, cores),
+        None => {
+            let per_node = job.resources.iter();
+            let gres = per_node.map(|(name, count)| (name.to_owned(), count.saturating_mul(nodes)));
+            ResourceTotals { cpus: cores, gres: gres.collect(), ..ResourceTotals::default() }
+        }
+    };
+    if totals.mem_bytes == 0 {
+        totals.mem_bytes = job.resource_request.scheduling.mem_bytes.saturating_mul(nodes.into());
+    }
+    totals
+}
+
+/// What an ended job or task has held; `None` if it never started. The request supplies what accounting lacks.
+pub(super) fn booked_totals(job: &JobDetail, entry: &AccountingEntry) -> Option<ResourceTotals> {
+    if entry.started_ms == 0 || entry.cores == 0 {
+        return None;
+    }
+    let mut totals = requested_totals(job, entry.nodes.max(1) as u32, entry.cpu_count() as u32);
+    totals.billing = Some(entry.peak_billing_milli() / 1000);
+    if entry.mem_bytes > 0 {
+        totals.mem_bytes = entry.mem_bytes;
+    }
+    set_booked_gpus(&mut totals.gres, entry.gpus);
+    Some(totals)
+}
+
+/// Replaces the requested GPUs by the booked number, if that differs. Nodes may have unequal numbers of GPUs, and whole
+/// nodes have more than were asked for. Accounting does not keep their types.
+pub(super) fn set_booked_gpus(devices: &mut Vec<(String, u32)>, booked: u64) {
+    let is_gpu = |name: &str| split_gres_name(name).0 == GPU_KIND;
+    let gpus = devices.iter().filter(|(name, _)| is_gpu(name));
+    let requested: u64 = gpus.map(|(_, count)| u64::from(*count)).sum();
+    if booked > 0 && booked != requested {
+        devices.retain(|(name, _)| !is_gpu(name));
+        devices.push((GPU_KIND.to_owned(), booked as u32));
+    }
+}
 
 impl SlurmJobRow {
     pub(crate) fn shape(&self) -> Option<&ShapeRequest> {
@@ -19,22 +64,20 @@ impl SlurmJobRow {
     }
 
     pub(crate) fn totals(&self) -> ResourceTotals {
-        if let Some(held) = &self.run.held {
-            return held.clone();
+        match &self.run.held {
+            Some(held) => held.clone(),
+            None => requested_totals(&self.detail, self.node_count(), self.run.cores),
         }
-        let nodes = self.node_count();
-        let mut totals = match self.shape() {
-            Some(shape) => shape.totals_on(nodes, self.run.cores),
-            None => {
-                let per_node = self.detail.resources.iter();
-                let gres = per_node.map(|(name, count)| (name.to_owned(), count.saturating_mul(nodes)));
-                ResourceTotals { cpus: self.run.cores, gres: gres.collect(), ..ResourceTotals::default() }
+    }
+
+    /// The number of nodes as scontrol shows it: a range while the job waits for one.
+    pub(crate) fn format_node_range(&self) -> String {
+        match self.shape() {
+            Some(shape) if self.state == PENDING && shape.nodes_max > shape.nodes_min => {
+                format!("{}-{}", shape.nodes_min.max(1), shape.nodes_max)
             }
-        };
-        if totals.mem_bytes == 0 {
-            totals.mem_bytes = self.detail.resource_request.scheduling.mem_bytes.saturating_mul(nodes.into());
+            _ => self.node_count().to_string(),
         }
-        totals
     }
 
     pub(crate) fn cpus_per_node_min(&self) -> u32 {
@@ -77,9 +120,9 @@ impl SlurmJobRow {
         match self.shape().map(|shape| shape.memory) {
             Some(MemoryRequest::PerCpu(bytes)) => ("MinMemoryCPU", bytes),
             Some(MemoryRequest::All) => ("MinMemoryNode", 0),
-            // The queue's default may have changed between submission and start.
-            Some(MemoryRequest::Default) if self.node_count() == 1 => {
-                ("MinMemoryNode", self.totals().mem_bytes)
+            // The default may have changed since the submission, or be that of another of the job's queues.
+            Some(MemoryRequest::Default) => {
+                ("MinMemoryNode", self.totals().mem_bytes / u64::from(self.node_count()))
             }
             _ => ("MinMemoryNode", self.detail.resource_request.scheduling.mem_bytes),
         }

@@ -2,6 +2,7 @@
 
 use super::ids;
 use super::job::{self, SlurmJobRow};
+use super::job_resources::set_booked_gpus;
 use super::state::{CANCELLED, REQUEUED, RUNNING, SlurmJobState, TIMEOUT};
 use super::step_usage::{not_measured, with_usage_fields};
 use super::submission::JobSubmission;
@@ -14,7 +15,6 @@ use dc_model::cluster::query::accounting::AccountingEntry;
 use dc_model::cluster::query::detail::JobRecordDetail;
 use dc_model::format::format_padded_clock;
 use dc_model::job::Array;
-use dc_model::node::gres::{GPU_KIND, split_gres_name};
 use std::rc::Rc;
 use std::sync::LazyLock;
 
@@ -153,7 +153,7 @@ impl SacctRow {
 
     pub(crate) fn mem_bytes(&self) -> u64 {
         match (self.entry.asked_bytes, self.entry.mem_bytes) {
-            (1.., held @ 1..) if self.step.is_none() => held,
+            (1.., held @ 1..) => held,
             (_, held @ 1..) if self.entry.parent > 0 => held,
             (asked, _) => asked.saturating_mul(self.node_count()),
         }
@@ -161,21 +161,16 @@ impl SacctRow {
 
     fn format_tres(&self) -> String {
         let (entry, nodes, cpus) = (&self.entry, self.node_count(), self.requested_cpus());
-        let asked = self.job.as_ref().filter(|_| self.step.is_none()).map(|job| &job.detail.resources);
-        let mut devices: Vec<_> = asked
-            .iter()
-            .flat_map(|it| it.iter())
-            .map(|(name, count)| (name, u64::from(count) * nodes))
-            .collect();
-        // Nodes may have unequal numbers of GPUs, and whole nodes have more than were asked for.
-        if entry.gpus > 0
-            && entry.gpus != u64::from(asked.and_then(|it| it.get(GPU_KIND)).unwrap_or(0)) * nodes
+        let mut devices = Vec::new();
+        if let Some(job) = &self.job
+            && self.step.is_none()
         {
-            devices.retain(|(name, _)| split_gres_name(name).0 != GPU_KIND);
-            devices.push((GPU_KIND, entry.gpus));
+            for (name, count) in job.detail.resources.iter() {
+                devices.push((name.to_owned(), count.saturating_mul(nodes as u32)));
+            }
         }
-        let devices =
-            values::format_device_tres(devices.into_iter().map(|(name, count)| (name, count as u32)));
+        set_booked_gpus(&mut devices, entry.gpus);
+        let devices = values::format_device_tres(devices.iter().map(|(name, count)| (&**name, *count)));
         let billing = match entry.cores {
             _ if entry.weighted > 0 && self.step.is_none() => entry.billing_milli / 1000,
             0 => cpus,

@@ -142,6 +142,7 @@ fn batch_step_entry(job: AccountingEntry) -> AccountingEntry {
         cores,
         cpus,
         asked_bytes,
+        mem_bytes: asked_bytes,
         gpus,
         nodelist,
         ..job

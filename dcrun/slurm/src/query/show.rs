@@ -82,7 +82,7 @@ pub(crate) fn job_record(job: &SlurmJobRow) -> ScontrolRecord {
     lines.extend(optional("SchedNodeList", text('Y')));
     lines.extend(optional("BatchHost", text('B')));
     lines.extend([
-        format!("NumNodes={} NumCPUs={}{}", job.node_count(), text('C'), tasks.unwrap_or_default()),
+        format!("NumNodes={} NumCPUs={}{}", job.format_node_range(), text('C'), tasks.unwrap_or_default()),
         format!("TRES={}", job.format_tres()),
         format!("MinCPUsNode={} {memory_key}={memory} MinTmpDiskNode={}", text('c'), text('d')),
         format!("Features={} DelayBoot=00:00:00", text('f')),

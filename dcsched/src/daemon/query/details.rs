@@ -406,7 +406,12 @@ impl JobListing<'_> {
                 Some(started) => view.run_time_end(now.tick).saturating_sub(started) / 1_000_000,
                 None => 0,
             },
-            restarts: u32::try_from(view.rerun_count()).unwrap_or(u32::MAX),
+            // As in Slurm, a restart counts from the requeue.
+            restarts: if waits && view.is_script() {
+                view.run_count_before(SubtaskId(0))
+            } else {
+                u32::try_from(view.rerun_count()).unwrap_or(u32::MAX)
+            },
             number: 0,
             limit_ms: None,
         }

@@ -270,3 +270,40 @@ fn a_dcrun_is_listed_with_its_own_tasks() {
         running 1; scontrol show job | grep -o 'NumTasks.*'";
     assert_prints(1, commands, &["NumTasks=2 CPUs/Task=3"]);
 }
+
+#[test]
+fn an_ended_dcrun_is_listed_with_all_that_it_held() {
+    let commands = "dcrun -q --mpi=native -w n4 -n 2 --gpus 1 --mem 1G true
+        squeue -h -t all -O tres-alloc:80; sacct -nP -o alloctres";
+    let rows = [
+        "cpu=2,mem=2G,node=1,billing=2,gres/gpu=2",
+        "billing=2,cpu=2,gres/gpu=2,mem=2G,node=1",
+        "cpu=2,gres/gpu=2,mem=2G,node=1",
+    ];
+    assert_prints(1, commands, &rows);
+}
+
+#[test]
+fn a_job_is_listed_with_the_default_memory_of_the_queue_where_it_ran() {
+    let commands = r#"printf '[[queues]]\nname = "b"\nmemory_default = "1G/cpu"\n' >>dc.toml
+        dcctl reload >/dev/null; dcctl stop all >/dev/null
+        for options in -N1 -N2 -a1; do run -p all,b $options --wrap 'squeue -h -o "%P %m"'; done
+        squeue -h -t all -S i -o '%P %m'"#;
+    assert_prints(1, commands, &["b 1G"; 6]);
+}
+
+#[test]
+fn scontrol_shows_the_node_range_and_the_restarts_of_a_waiting_job() {
+    let commands = r#"job=$(hold -H -N1-3)
+        show() { scontrol show job $job | grep -o 'Restarts=[0-9]*\|NumNodes=[^ ]*' | xargs; }
+        show; scontrol release $job; running 1; show
+        scontrol requeuehold $job; until [ -n "$(squeue -h -t PD)" ]; do sleep 0.05; done; show
+        scontrol release $job; running 1; show"#;
+    let rows = [
+        "Restarts=0 NumNodes=1-3",
+        "Restarts=0 NumNodes=3",
+        "Restarts=1 NumNodes=1-3",
+        "Restarts=1 NumNodes=3",
+    ];
+    assert_prints(1, commands, &rows);
+}
