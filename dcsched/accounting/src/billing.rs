@@ -9,7 +9,7 @@ use dc_model::stored::StoredFormat;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct JobBill {
     pub current: BilledResources,
-    /// The most of each resource.
+    /// The most of each resource in the present run. It is zero from a requeue until the next run is billed.
     pub peak: BilledResources,
     /// The job's core time when `current` began, and the charge and GPU time until then.
     core_ms: u64,
@@ -26,13 +26,14 @@ impl JobBill {
 
     pub(crate) fn change(&mut self, core_ms: u64, current: BilledResources) {
         let [charge_ms, gpu_ms] = self.charge_and_gpu_ms(core_ms);
-        let peak = BilledResources {
-            cores: self.peak.cores.max(current.cores),
-            mem_bytes: self.peak.mem_bytes.max(current.mem_bytes),
-            gpus_milli: self.peak.gpus_milli.max(current.gpus_milli),
-            billing_milli: self.peak.billing_milli.max(current.billing_milli),
-        };
+        let peak = self.peak.max_of_each(current);
         *self = Self { current, peak, core_ms, charge_ms, gpu_ms };
+    }
+
+    /// Whether the present run has been billed.
+    #[must_use]
+    pub fn has_peak(&self) -> bool {
+        self.peak.cores > 0
     }
 
     /// The charge and the GPU time that go with this core time.

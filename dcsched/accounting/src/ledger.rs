@@ -6,7 +6,7 @@ use crate::record::{AccountingRecord, ResourcesUsed, TickAndUnixTime};
 use crate::reruns::Reruns;
 use dc_model::cluster::control::{ControlRecord, TaskChange};
 use dc_model::cluster::query::accounting::{AccountingEntry, NOT_ENDED_MS};
-use dc_model::cluster::{ClusterRecord, Hold, correct_for_axis_gap};
+use dc_model::cluster::{BilledResources, ClusterRecord, Hold, correct_for_axis_gap};
 use dc_model::codec::NotEncoded;
 use dc_model::stored::StoredFormat;
 use dc_model::{GiveUp, JobId, NodeId, Rank, Record, SubtaskId, Tick, exit, layouts};
@@ -187,6 +187,9 @@ impl UsageLedger {
                 {
                     self.unwritten_entries.push_back(Arc::new(run));
                     self.reruns.on_job_requeued(total);
+                    if let Some(bill) = self.bills.get_mut(job) {
+                        bill.peak = BilledResources::default();
+                    }
                 }
             }
             ClusterRecord::Control {

@@ -22,6 +22,18 @@ pub struct BilledResources {
     pub billing_milli: u64,
 }
 
+impl BilledResources {
+    #[must_use]
+    pub fn max_of_each(self, other: Self) -> Self {
+        Self {
+            cores: self.cores.max(other.cores),
+            mem_bytes: self.mem_bytes.max(other.mem_bytes),
+            gpus_milli: self.gpus_milli.max(other.gpus_milli),
+            billing_milli: self.billing_milli.max(other.billing_milli),
+        }
+    }
+}
+
 impl Default for ChargeWeights {
     fn default() -> Self {
         Self { per_core: 1000, per_gib: 0, per_gpu: None }

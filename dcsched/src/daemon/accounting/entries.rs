@@ -133,7 +133,7 @@ impl EntryBuilder<'_> {
         let (gpus, gpu_ms) = self.gpu_usage(&view, &used);
         let bill = self.aux_state.ledger.bills.get(&job);
         let peak = match bill {
-            Some(bill) if pays_for_idle_cores(&view) => bill.peak,
+            Some(bill) if pays_for_idle_cores(&view) => self.peak_of_all_runs(job, bill),
             _ => peak_of_ranks(&view, self.core.allocations().meter(job), used.cores, gpus),
         };
         let entry = AccountingEntry {

@@ -315,9 +315,11 @@ impl DecisionRecorder<'_> {
     }
 
     fn record_billing(&mut self, job: JobId, resources: BilledResources) -> Result<(), DaemonError> {
-        if resources.cores == 0
-            || matches!(self.ledger().bills.get(&job), Some(bill) if bill.current == resources)
-        {
+        let is_billed = match self.ledger().bills.get(&job) {
+            Some(bill) => bill.has_peak() && bill.current == resources,
+            None => false,
+        };
+        if resources.cores == 0 || is_billed {
             return Ok(());
         }
         self.record_clock()?;
@@ -330,6 +332,8 @@ impl DecisionRecorder<'_> {
             let Some(view) = self.core.jobs().get(job).filter(pays_for_idle_cores) else { continue };
             let meter = self.core.allocations().meter(job);
             let held = match self.ledger().bills.get(&job) {
+                // A requeued job is billed when it starts again.
+                Some(bill) if !bill.has_peak() && !self.ledger().is_running(job) => continue,
                 Some(bill) => bill.current,
                 None if view.resource_request().own_allocation.is_none() => continue,
                 // An earlier release has started the script, on equal nodes.

@@ -1,10 +1,11 @@
 //! Accounting entries of the single runs of a job that was requeued. docs/design/accounting.md has the rules.
 
-use super::entries::{EntryBuilder, format_node_list};
+use super::entries::{EntryBuilder, format_node_list, pays_for_idle_cores};
 use crate::daemon::nodes::node_name;
-use dc_model::cluster::NodeState;
 use dc_model::cluster::query::accounting::{AccountingEntry, NOT_ENDED_MS, REQUEUED_STATE};
+use dc_model::cluster::{BilledResources, NodeState};
 use dc_model::{GiveUp, JobEndState, Outcome, Record, SubtaskId};
+use dcsched_accounting::billing::JobBill;
 use dcsched_core::cluster::{JobId, JobView, NodeId};
 
 /// Why a run has stopped that its job or task repeats.
@@ -114,7 +115,38 @@ impl EntryBuilder<'_> {
             self.booked_node_count(JobId(total.id), requeued.nodes.len())
         };
         run.nodelist = format_node_list(requeued.nodes.iter().map(|node| node_name(self.core, *node)));
-        Some(run)
+        Some(self.with_size_of_present_run(run))
+    }
+
+    /// Gives a run its own size. Other nodes or another queue may make it smaller than the runs before it.
+    fn with_size_of_present_run(&self, run: AccountingEntry) -> AccountingEntry {
+        let job = JobId(run.id);
+        let is_billed_whole = matches!(self.core.jobs().get(job), Some(view) if pays_for_idle_cores(&view));
+        let peak = match self.aux_state.ledger.bills.get(&job) {
+            Some(bill) if is_billed_whole && bill.has_peak() => bill.peak,
+            _ => return run,
+        };
+        let charge_ms = run.charge_ms();
+        let run = AccountingEntry {
+            cores: peak.cores,
+            cpus: run.cpus.saturating_mul(peak.cores) / run.cores.max(1),
+            mem_bytes: peak.mem_bytes,
+            gpus: peak.gpus_milli / 1000,
+            ..run
+        };
+        run.with_billing(peak.billing_milli, charge_ms)
+    }
+
+    /// The most of each resource that a job with this bill has held in any run.
+    pub(super) fn peak_of_all_runs(&self, job: JobId, bill: &JobBill) -> BilledResources {
+        let Some(requeued) = self.aux_state.ledger.reruns.job(job) else { return bill.peak };
+        let earlier = &requeued.earlier;
+        bill.peak.max_of_each(BilledResources {
+            cores: earlier.cores,
+            mem_bytes: earlier.mem_bytes,
+            gpus_milli: earlier.gpus.saturating_mul(1000),
+            billing_milli: earlier.peak_billing_milli(),
+        })
     }
 
     /// The entries that close the present run of a job that is requeued: its own, and that of all runs so far.

@@ -307,3 +307,18 @@ fn scontrol_shows_the_node_range_and_the_restarts_of_a_waiting_job() {
     ];
     assert_prints(1, commands, &rows);
 }
+
+#[test]
+fn each_run_is_booked_with_its_own_size() {
+    let commands = "job=$(hold --exclusive --mem=0 -x n2,n5 -c7); running 1
+        rerun() {
+            scontrol requeuehold $job; until [ -n \"$(squeue -h -t PD)\" ]; do sleep 0.05; done
+            dcctl reload >/dev/null; scontrol update job=$job $1; scontrol release $job; running 1
+        }
+        rerun 'CPUsPerTask=1 ReqNodeList=n3'; rerun ReqNodeList=n3
+        scancel $job; until [ -z \"$(squeue -h)\" ]; do sleep 0.05; done
+        sacct -XDnP -o nodelist,alloctres; dcacct --json | grep -o '\"cores\": *[0-9]*' | tr -dc 0-9";
+    let large = "n4|billing=8,cpu=8,gres/gpu=4,mem=16G,node=1";
+    let small = "n3|billing=6,cpu=6,mem=12G,node=1";
+    assert_prints(1, commands, &[large, small, small, "8"]);
+}
