@@ -119,9 +119,10 @@ impl Daemon {
                 return Err(format!("subtask {shown} does not run now: dcqueue -s {job} shows which do"));
             };
             if let Some(signal) = StopSignal::from_number(signal)
-                && let Some(running) = only.and_then(|subtask| view.job()?.running(subtask))
+                && let Some(subtask) = only
+                && let Some(entry) = view.job().and_then(|job| job.durable().subtasks.get(subtask.index()))
             {
-                self.links.stop_signals.on_sent(job, Some((running.subtask, running.attempt)), signal);
+                self.links.stop_signals.on_sent(job, Some((subtask, entry.attempt)), signal);
             }
             self.links.send_signal(&mut self.connections, &self.core, job, Some(node), &message);
             format!(

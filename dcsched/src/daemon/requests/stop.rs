@@ -82,9 +82,13 @@ pub fn may_end_program(signal: u8) -> bool {
     !matches!(i32::from(signal), SIGSTOP | SIGTSTP | SIGCONT | SIGWINCH)
 }
 
-/// The node on which a subtask's attempt runs.
+/// The node on which a subtask's attempt runs. After a restart, the journal names it until the node reports.
 pub fn node_of_subtask(view: &JobView<'_>, subtask: SubtaskId) -> Option<NodeId> {
-    let running = view.job()?.running(subtask).filter(|running| running.predecessor.is_none())?;
+    let job = view.job()?;
+    if let Some(node) = job.unreported_node(subtask) {
+        return Some(NodeId(node));
+    }
+    let running = job.running(subtask).filter(|running| running.predecessor.is_none())?;
     view.node_of_share(running.placement.node_share)
 }
 

@@ -53,8 +53,11 @@ impl Job {
     }
 
     pub fn can_requeue(&self, subtask: SubtaskId) -> bool {
-        let runs = self.live.running(subtask).is_some() && !self.is_cancelled(subtask);
-        runs && self.durable.phase == JobPhase::Running && self.gang.is_none()
+        let may_run = self.live.running(subtask).is_some() || self.unreported_node(subtask).is_some();
+        may_run
+            && !self.is_cancelled(subtask)
+            && self.durable.phase == JobPhase::Running
+            && self.gang.is_none()
     }
 
     /// Whether a user has asked for this attempt to be stopped and run again.

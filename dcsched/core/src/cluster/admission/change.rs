@@ -39,18 +39,19 @@ impl Jobs<'_> {
         has_started && !self.is_being_requeued(id)
     }
 
-    /// Returns the running tasks of an array job among these indices.
+    /// Returns the running tasks of an array job among these indices, also on nodes that have not reported since a
+    /// restart.
     #[must_use]
     pub fn running_tasks(self, id: JobId, tasks: &Array) -> Vec<SubtaskId> {
         let Some(job) = self.decoded_job(id) else { return Vec::new() };
         let Some(array) = &job.spec().options.array else { return Vec::new() };
         let mut subtasks = Vec::new();
-        for running in job.all_running() {
-            if job.can_requeue(running.subtask)
-                && let Some(index) = array.index(running.subtask)
+        for subtask in job.running_subtasks() {
+            if job.can_requeue(subtask)
+                && let Some(index) = array.index(subtask)
                 && tasks.subtask(index).is_some()
             {
-                subtasks.push(running.subtask);
+                subtasks.push(subtask);
             }
         }
         subtasks
