@@ -205,7 +205,7 @@ impl DaemonStartup {
         let providers = NodeProviders::new(&config.providers, &cluster.to_string(), &mut core);
         let connections = Connections::new().map_err(system_error)?;
         let groups = GroupLookups::new(config.policy.group_names()).map_err(system_error)?;
-        let warnings = TimeLimitWarnings::new(&journal.aux_state().ledger);
+        let warnings = TimeLimitWarnings::new(&journal.aux_state().sent_signals);
         let settings_reader = SettingsReader::new(options, config.clone()).map_err(system_error)?;
         let of_commands = journal.aux_state().definitions.definitions().clone();
         if !of_commands.is_empty()

@@ -14,7 +14,6 @@ mod usage;
 mod worker;
 
 pub use history::request_for_history;
-pub use recorder::clock_record;
 pub(crate) use worker::{UnwrittenJobs, format_db_error};
 
 use super::DaemonError;

@@ -22,7 +22,7 @@ use std::collections::BTreeMap;
 
 const SIGKILL: u8 = 9;
 
-pub fn clock_record(tick: Tick) -> AccountingRecord {
+fn clock_record(tick: Tick) -> AccountingRecord {
     AccountingRecord::Clock(TickAndUnixTime { tick, unix_ms: clock::unix_ms_at_tick(tick) })
 }
 

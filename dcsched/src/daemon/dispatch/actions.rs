@@ -146,7 +146,7 @@ impl Daemon {
             ClusterAction::SendUserSignal { job, subtask } => {
                 // As in Slurm, a run gets its `--signal` only once.
                 if self.warnings.take_signal(job, subtask) {
-                    self.send_user_signal(job, subtask);
+                    self.send_user_signal(job, subtask)?;
                 }
             }
             ClusterAction::Suspend { node, job, is_suspended } => {

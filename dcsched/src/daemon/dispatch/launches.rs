@@ -1,6 +1,7 @@
 //! Opens starters and launches ranks. A launch is the last of several messages to its node, and needs the earlier ones.
 
 use crate::daemon::nodes::{launch, notices, preemption, slurm_variables};
+use crate::daemon::services::time_limit_warnings::LATE_LAUNCH_NS;
 use crate::daemon::{Daemon, DaemonError, clock};
 use dc_job::job::GangMember;
 use dc_job::job::launch_order::gang_launch_order;
@@ -10,10 +11,6 @@ use dc_model::wire::{AttemptLaunch, ToStarter};
 use dc_model::{Attempt, Restart, SubtaskId};
 use dcsched_core::cluster::{JobId, NodeId, Target};
 use tracing::{debug, error, warn};
-
-/// A launch that is sent so long after its decision has waited for a prolog or an epilog. A shorter wait is not worth
-/// a record in the journal.
-const LATE_LAUNCH_NS: u64 = 500_000_000;
 
 impl Daemon {
     /// Has a node start a starter for a job.
@@ -90,9 +87,7 @@ impl Daemon {
         self.prepare_restart(node, job, subtask, attempt, true);
         debug!(%job, %subtask, %attempt, %node, "launch");
         self.warnings.plan_for_attempt(&self.core, &self.journal.aux_state().ledger, job, subtask);
-        if is_late {
-            self.warnings.wait_for_script_startup(&self.core, job);
-        }
+        self.warnings.on_launch(&self.core, job);
         self.links.send_job_nodes(&mut self.connections, &self.core, node, job);
         self.links.send_addresses_before_restart(
             &mut self.connections,
@@ -143,6 +138,7 @@ impl Daemon {
         }
         debug!(%job, %attempt, %node, ranks = gang.ranks.len(), "launch a gang");
         self.replan_time_limit_warnings(job);
+        self.warnings.on_launch(&self.core, job);
         if let Some(first) = gang.ranks.iter().flatten().next() {
             self.prepare_restart(node, job, first.subtask, attempt, first.rank.0 == 0);
         }

@@ -1,7 +1,6 @@
 //! The work that falls due by time, or that helper threads report: the date, the policy, warnings, providers, alarms and
 //! metrics.
 
-use crate::daemon::accounting::clock_record;
 use crate::daemon::alarms::findings::HealthView;
 use crate::daemon::groups::records::UserGroupTable;
 use crate::daemon::requests::queues;
@@ -60,11 +59,7 @@ impl Daemon {
         let now = clock::now();
         while let Some((job, task, kind)) = self.warnings.take_due(&self.core, now) {
             match kind {
-                TimeLimitWarningKind::Signal => {
-                    self.send_user_signal(job, task);
-                    // The journal gets the time, so that the next scheduler does not send this signal again.
-                    self.journal.append_aux_record(clock_record(now).encode())?;
-                }
+                TimeLimitWarningKind::Signal => self.send_user_signal(job, task)?,
                 TimeLimitWarningKind::Mail(percent) => {
                     let event = format!("Reached {percent}% of time limit");
                     if let Some(mail) =
@@ -79,10 +74,16 @@ impl Daemon {
     }
 
     /// Sends a job or task its `--signal`.
-    pub(super) fn send_user_signal(&mut self, job: JobId, task: Option<SubtaskId>) {
+    pub(super) fn send_user_signal(
+        &mut self,
+        job: JobId,
+        task: Option<SubtaskId>,
+    ) -> Result<(), DaemonError> {
         for (receiver, signal) in self.warnings.user_signals(&self.core, &self.job_cache, job, task) {
-            self.links.queue_for_job_starters(&mut self.connections, &self.core, receiver, &signal);
+            self.links.send_signal(&mut self.connections, &self.core, receiver, None, &signal);
         }
+        self.journal.append_aux_record(self.warnings.sent_signal(job, task).to_record())?;
+        Ok(())
     }
 
     /// Runs the due work of the providers of on-demand nodes: handles the results of Slurm commands, and requests,

@@ -9,6 +9,7 @@ use crate::daemon::definitions::records::{DEFINITIONS_RECORD_TYPE, DefinitionTab
 use crate::daemon::groups::records::{USER_GROUPS_RECORD_TYPE, UserGroupTable};
 use crate::daemon::services::notify;
 use crate::daemon::services::notify::PendingNotifications;
+use crate::daemon::services::sent_signals::{SENT_SIGNAL_RECORD_TYPE, SentSignals};
 use dc_model::SegmentedBuffer;
 use dc_model::cluster::ClusterRecord;
 
@@ -22,10 +23,8 @@ use dcsched_accounting::record;
 use dcsched_accounting::record::{AccountingRecord, HistoryRecord};
 use dcsched_core::cluster::Cluster;
 
-/// Trailer of a snapshot that includes auxiliary state. A byte with the version follows: 6 if the definitions of
-/// commands follow all that version 5 has, 5 if the earlier
-/// runs of jobs follow all that version 4 has, 4 if bills,
-/// histories and users' groups follow the ledger, 3 if bills and histories do, 2 if only bills do, else 1.
+/// Trailer of a snapshot that includes auxiliary state. A byte with the version follows, which is the lowest that has
+/// all parts in use. docs/design/accounting.md lists the parts of each version.
 const AUX_SNAPSHOT_MAGIC: &[u8] = b"dcnotes";
 
 /// The name of an auxiliary record type; `None` for other types.
@@ -36,6 +35,7 @@ pub fn aux_record_name(kind: u16) -> Option<&'static str> {
         notify::NOTIFICATION_RECORD_TYPE => Some("notification"),
         USER_GROUPS_RECORD_TYPE => Some("user-groups"),
         DEFINITIONS_RECORD_TYPE => Some("definitions"),
+        SENT_SIGNAL_RECORD_TYPE => Some("sent-signal"),
         alarms::ALARM_RECORD_TYPE => Some("alarm"),
         alarms::BACKUP_TIMES_RECORD_TYPE => Some("backup"),
         crate::failover::keys::KEY_FILE_CHANGE_RECORD_TYPE => Some("keys"),
@@ -51,6 +51,7 @@ pub struct AuxiliaryJournalState {
     pub histories: JobHistories,
     pub groups: UserGroupTable,
     pub definitions: DefinitionTable,
+    pub sent_signals: SentSignals,
     pub cron: CronTables,
     pub notifications: PendingNotifications,
     pub alarms: DurableAlarmState,
@@ -64,6 +65,7 @@ impl AuxiliaryJournalState {
             tables::CRON_RAN_RECORD_TYPE => self.cron.apply_ran_record(payload),
             USER_GROUPS_RECORD_TYPE => self.groups.on_aux_record(payload),
             DEFINITIONS_RECORD_TYPE => self.definitions.on_aux_record(payload),
+            SENT_SIGNAL_RECORD_TYPE => self.sent_signals.on_aux_record(payload),
             notify::NOTIFICATION_RECORD_TYPE => self.notifications.on_aux_record(payload),
             alarms::ALARM_RECORD_TYPE | alarms::BACKUP_TIMES_RECORD_TYPE => {
                 self.alarms.on_aux_record(kind, payload)
@@ -89,6 +91,7 @@ impl AuxiliaryJournalState {
     pub fn on_decision(&mut self, decision: &ClusterRecord) {
         self.ledger.on_decision(decision);
         self.notifications.on_decision(decision);
+        self.sent_signals.on_decision(decision);
     }
 
     /// Adds a decision to its job's history. `core` must still have the job's whole record.
@@ -121,6 +124,7 @@ impl AuxiliaryJournalState {
         let version = if self.groups.is_empty() && self.ledger.released_ms.is_empty() { version } else { 4 };
         let version = if self.ledger.reruns.is_empty() { version } else { 5 };
         let version = if self.definitions.version() == 0 { version } else { 6 };
+        let version = if self.sent_signals.is_empty() { version } else { 7 };
         if version > 1 {
             StoredFormat::put(&self.ledger.bills, w);
         }
@@ -137,6 +141,9 @@ impl AuxiliaryJournalState {
         if version > 5 {
             self.definitions.encode(w);
         }
+        if version > 6 {
+            self.sent_signals.encode(w);
+        }
         self.cron.encode(w);
         self.notifications.encode(w);
         self.alarms.encode(w);
@@ -151,7 +158,7 @@ impl AuxiliaryJournalState {
     pub fn split_snapshot(state: &[u8]) -> Result<(&[u8], Self), DecodeError> {
         let trailer =
             state.split_last().map(|(version, rest)| (*version, rest.strip_suffix(AUX_SNAPSHOT_MAGIC)));
-        let Some((version @ 1..=6, Some(rest))) = trailer else { return Ok((state, Self::default())) };
+        let Some((version @ 1..=7, Some(rest))) = trailer else { return Ok((state, Self::default())) };
         let (both, core_bytes) = rest.split_last_chunk().ok_or(DecodeError::Truncated)?;
         let r = &mut ByteReader::new(both);
         let core = r.raw(u64::from_le_bytes(*core_bytes) as usize)?;
@@ -169,8 +176,10 @@ impl AuxiliaryJournalState {
             ledger.reruns = StoredFormat::get(r)?;
         }
         let definitions = if version > 5 { DefinitionTable::decode(r)? } else { DefinitionTable::default() };
+        let sent_signals = if version > 6 { SentSignals::decode(r)? } else { SentSignals::default() };
         let aux_state = Self {
             definitions,
+            sent_signals,
             ledger,
             histories,
             groups,
@@ -186,6 +195,7 @@ impl AuxiliaryJournalState {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::daemon::services::sent_signals::SentSignal;
     use dc_model::JobId;
     use dc_model::Record;
     use dc_model::cluster::definitions::{Definition, DefinitionChange, QosDefinition};
@@ -217,6 +227,7 @@ mod tests {
                 alarms::BACKUP_TIMES_RECORD_TYPE,
                 &alarms::BackupTimes { taken_s: 8, watched_s: 9 },
             ),
+            SentSignal { job: JobId(8), task: None, has_reached_steps: true }.to_record(),
             UserGroupTable::record(5, &["hpc".to_owned()].into()),
             DefinitionTable::record(&vec![DefinitionChange::Put(Definition::Qos(QosDefinition::new(
                 "q".into(),

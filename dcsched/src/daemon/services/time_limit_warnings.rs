@@ -2,8 +2,10 @@
 //! whether or not a client is attached.
 
 use super::mail::mail_events;
+use super::sent_signals::{SentSignal, SentSignals};
 use crate::daemon::clock;
 use crate::daemon::query::job_cache::JobCache;
+use dc_job::job::Job;
 use dc_model::cluster::MailEvents;
 use dc_model::job::TimeLimitWarning;
 use dc_model::wire::ToStarter;
@@ -14,9 +16,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use tracing::info;
 
 const SECOND_NS: u64 = 1_000_000_000;
-/// The time that a job script gets to install its signal handlers if its `--signal` would be due before it starts. At
-/// most half of its time limit is used.
-const SCRIPT_STARTUP_NS: u64 = 30 * SECOND_NS;
+/// The time that a script or a rank gets to install its signal handlers if its `--signal` would be due before it starts.
+/// At most half of its time is used.
+const STARTUP_NS: u64 = 30 * SECOND_NS;
+/// A launch that is sent so long after its decision has waited for a prolog or an epilog.
+pub const LATE_LAUNCH_NS: u64 = SECOND_NS / 2;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum TimeLimitWarningKind {
@@ -29,28 +33,37 @@ pub enum TimeLimitWarningKind {
 type TimeLimitWarningKey = (JobId, Option<SubtaskId>, TimeLimitWarningKind);
 
 /// The schedule of the signals and mails that warn jobs before their time limits.
-#[derive(Debug)]
+#[derive(Default, Debug)]
 pub struct TimeLimitWarnings {
-    /// The last time that an earlier scheduler has journalled. It has sent the signals that were due by then.
-    sent_until: Tick,
     due: BTreeSet<(Tick, TimeLimitWarningKey)>,
-    /// Due times of the warnings planned since this scheduler started; `None` if already sent.
+    /// The due time of each warning; `None` if it has been sent.
     planned: BTreeMap<TimeLimitWarningKey, Option<Tick>>,
     /// The scripts and tasks whose steps were sent a signal in the present run.
     steps_signalled: BTreeSet<(JobId, Option<SubtaskId>)>,
+    /// The launched jobs that await a signal, each with the time from which its ranks may get it.
+    ready_at: BTreeMap<JobId, Tick>,
 }
 
 impl TimeLimitWarnings {
-    /// Call with the ledger as it was recovered.
+    /// Begins with the signals that earlier schedulers have sent.
     #[must_use]
-    pub fn new(ledger: &UsageLedger) -> Self {
-        Self {
-            sent_until: ledger.clock().tick,
-            due: BTreeSet::new(),
-            planned: BTreeMap::new(),
-            steps_signalled: BTreeSet::new(),
+    pub fn new(sent: &SentSignals) -> Self {
+        let mut warnings = Self::default();
+        for SentSignal { job, task, has_reached_steps } in sent.iter() {
+            warnings.planned.insert((job, task, TimeLimitWarningKind::Signal), None);
+            if has_reached_steps {
+                warnings.steps_signalled.insert((job, task));
+            }
         }
+        warnings
     }
+
+    /// The journal's entry for a signal that has just been sent.
+    #[must_use]
+    pub fn sent_signal(&self, job: JobId, task: Option<SubtaskId>) -> SentSignal {
+        SentSignal { job, task, has_reached_steps: self.steps_signalled.contains(&(job, task)) }
+    }
+
     /// When the next warning is due.
     #[must_use]
     pub fn due(&self) -> Option<Tick> {
@@ -70,6 +83,9 @@ impl TimeLimitWarnings {
         }
         while let Some(&signalled) = self.steps_signalled.range((job, task)..=(job, last.1)).next() {
             self.steps_signalled.remove(&signalled);
+        }
+        if task.is_none() {
+            self.ready_at.remove(&job);
         }
     }
 
@@ -121,24 +137,11 @@ impl TimeLimitWarnings {
             let due = run.map(|(started, limit_ns)| {
                 let mut delay_ns = limit_ns.saturating_sub(warning.before_ms.saturating_mul(1_000_000));
                 if delay_ns == 0 && view.is_script() {
-                    delay_ns = SCRIPT_STARTUP_NS.min(limit_ns / 2);
+                    delay_ns = STARTUP_NS.min(limit_ns / 2);
                 }
                 started.saturating_add(delay_ns)
             });
-            let key = (job, task, TimeLimitWarningKind::Signal);
-            // No signal was sent during a suspension.
-            let suspensions = [view.suspended_since(), core.jobs().task_suspended_since(job, subtask)];
-            let sent_until = suspensions.into_iter().flatten().fold(self.sent_until, Tick::min);
-            match due {
-                // A signal that this scheduler has planned is still to be sent, even if a lower limit makes it overdue.
-                Some(due) if due <= sent_until && !self.planned.contains_key(&key) => {
-                    self.planned.insert(key, None);
-                    if view.is_script() && !warning.leaders_only {
-                        self.steps_signalled.insert((job, task));
-                    }
-                }
-                _ => self.plan(key, due),
-            }
+            self.plan((job, task, TimeLimitWarningKind::Signal), due);
         }
         let wanted = mail_events(&view);
         if has_limit_per_task && !wanted.contains(MailEvents::ARRAY_TASKS) {
@@ -156,18 +159,37 @@ impl TimeLimitWarnings {
         }
     }
 
-    /// Delays the signal of a script that is launched after a prolog, if it would come before the script has its traps.
-    pub fn wait_for_script_startup(&mut self, core: &Cluster, job: JobId) {
-        let Some(view) = core.jobs().get(job).filter(JobView::is_script) else { return };
-        let key = (job, None, TimeLimitWarningKind::Signal);
+    /// Call after a launch and its planning. If a prolog has used up the time until the job's signal, the signal is
+    /// delayed, since it would kill ranks that have no handlers yet.
+    pub fn on_launch(&mut self, core: &Cluster, job: JobId) {
+        let Some(&Some(due)) = self.planned.get(&(job, None, TimeLimitWarningKind::Signal)) else { return };
+        let Some(view) = core.jobs().get(job) else { return };
         let Some((started, limit_ns)) = view.first_launch().zip(view.time_limit_ns()) else { return };
+        if self.has_ranks_to_warn(core, job) {
+            return;
+        }
         let now = clock::now();
         let left_ns = started.saturating_add(limit_ns).saturating_sub(now);
-        if let Some(Some(due)) = self.planned.get(&key)
-            && *due < now + SECOND_NS
-        {
-            self.plan(key, Some(now + SCRIPT_STARTUP_NS.min(left_ns / 2)));
+        let is_late = now.saturating_sub(started) > LATE_LAUNCH_NS;
+        let startup_ns = if is_late && due < now + SECOND_NS { STARTUP_NS.min(left_ns / 2) } else { 0 };
+        self.ready_at.insert(job, now + startup_ns);
+    }
+
+    /// Whether a job may have ranks that run while others are launched. Those must get their signal in time.
+    fn has_ranks_to_warn(&self, core: &Cluster, job: JobId) -> bool {
+        let Some(spec) = core.jobs().get(job).and_then(|view| view.job()).map(Job::spec) else {
+            return false;
+        };
+        self.ready_at.contains_key(&job) && !spec.is_gang() && spec.needs.len() > 1
+    }
+
+    /// Whether the signal of a job or task would come before its processes can handle it.
+    fn is_starting(&self, core: &Cluster, now: Tick, job: JobId, task: Option<SubtaskId>) -> bool {
+        if task.is_some() {
+            return core.waits_for_prolog(job, task);
         }
+        matches!(self.ready_at.get(&job), Some(ready_at) if now < *ready_at)
+            || core.waits_for_prolog(job, None) && !self.has_ranks_to_warn(core, job)
     }
 
     /// Schedules the warnings again for a job that ran before this scheduler started, or whose deadline has moved.
@@ -189,8 +211,9 @@ impl TimeLimitWarnings {
             let (_, key @ (job, subtask, kind)) = self.due.pop_first()?;
             let is_suspended =
                 matches!(subtask, Some(task) if core.jobs().task_suspended_since(job, task).is_some());
-            if is_suspended || kind == TimeLimitWarningKind::Signal && core.status().may_be_stalled(now, job)
-            {
+            let must_wait = kind == TimeLimitWarningKind::Signal
+                && (core.status().may_be_stalled(now, job) || self.is_starting(core, now, job, subtask));
+            if is_suspended || must_wait {
                 self.plan(key, Some(now + SECOND_NS / 4));
                 continue;
             }

@@ -85,6 +85,34 @@ fn the_warning_before_a_time_limit_reaches_a_script_that_has_waited_for_its_prol
 }
 
 #[test]
+fn the_warning_before_a_time_limit_reaches_ranks_that_have_waited_for_their_prolog() {
+    for mpi in ["none", "native"] {
+        let mut cluster = OneHostCluster::without_nodes();
+        let lines = hook(&cluster, "prolog", "sleep 5");
+        add_node(&mut cluster, "n1", &lines);
+        let rank = "sleep 0.5; trap 'echo warned >>notes; exit 0' USR1; sleep 600 & wait";
+        let options = format!("-q -n 2 --mpi={mpi} --restarts 0 -t 14s --signal USR1@10");
+        assert_eq!(dcrun(&cluster, &options, rank).0, 0, "{mpi}");
+        assert_eq!(read(&cluster, "notes"), "warned\nwarned\n", "{mpi}");
+    }
+}
+
+#[test]
+fn a_warning_that_a_prolog_has_delayed_outlasts_a_restart_of_the_scheduler() {
+    let mut cluster = OneHostCluster::without_nodes();
+    let lines = hook(&cluster, "prolog", "sleep 2");
+    add_node(&mut cluster, "n1", &lines);
+    let script = "trap 'echo warned >>notes; exit' USR1; echo began >>notes; sleep 600 & wait";
+    assert_eq!(sbatch(&cluster, "-t 10 --signal B:USR1@599", script), Some(0));
+    wait_for_notes(&cluster, 1);
+    // An accepted job has put a later time into the journal.
+    assert_eq!(sbatch(&cluster, "-H", "true"), Some(0));
+    cluster.kill_dcsched();
+    cluster.start_dcsched();
+    assert_eq!(wait_for_notes(&cluster, 2), "began\nwarned\n");
+}
+
+#[test]
 fn salloc_starts_its_command_only_after_a_good_prolog() {
     for (status, notes) in [(0, "prolog\ncommand\n"), (1, "prolog\n")] {
         let mut cluster = OneHostCluster::without_nodes();

@@ -51,6 +51,34 @@ fn the_requeue_of_a_task_outlasts_an_outage_of_both_daemons() {
 }
 
 #[test]
+fn tasks_obey_orders_that_come_before_their_node_is_back() {
+    let mut site = start();
+    let script = "task=$SLURM_ARRAY_TASK_ID; trap \"echo signal >>$task\" USR1; echo $$ >pid
+        echo run >>$task; until [ -e go ]; do sleep 0.1 & wait; done";
+    for (job, order, wanted) in [
+        (1, "scontrol requeue 1_1", "run\nrun\n"),
+        (2, "scancel -b -s USR1 2_2", "run\nsignal\n"),
+        (3, "scontrol suspend 3_3", "run\n"),
+    ] {
+        site.assert_output(&format!("sbatch -Q -w n1 -a {job} --wrap '{script}'"), "");
+        site.wait_for_output(&format!("cat {job}"), "run\n");
+        site.0.kill("dcd");
+        site.0.kill_dcsched();
+        site.0.start_dcsched();
+        site.assert_output(order, "");
+        site.0.spawn("dcd", &["--name", "n1"]);
+        site.wait_for_output(&format!("cat {job}"), wanted);
+        if job == 3 {
+            site.wait_for_output("ps -o state= -p $(cat pid)", "T\n");
+            site.assert_output("scontrol resume 3_3", "");
+        }
+        site.assert_output("touch go", "");
+        site.wait_for_output(&format!("sacct -XnP -j {job} -o state"), "COMPLETED\n");
+        site.assert_output("rm go", "");
+    }
+}
+
+#[test]
 fn a_restarted_scheduler_lists_the_nodes_and_the_start_of_a_script() {
     let mut site = start();
     site.assert_output("sbatch --parsable -N 2 --wrap 'touch began; sleep 600'", "1\n");
@@ -273,6 +301,25 @@ fn a_suspended_task_starts_no_step_and_its_time_stands_still() {
     site.assert_output("scontrol resume 1_1", "");
     site.wait_for_output("ls stepped", "stepped\n");
     site.assert_output("scancel 1 2", "");
+}
+
+#[test]
+fn steps_get_the_signal_that_fell_due_while_the_scheduler_was_down() {
+    let mut site = start();
+    let task =
+        "trap 'touch warned.$SLURMD_NODENAME; exit' USR1; touch began.$SLURMD_NODENAME; sleep 600 & wait";
+    std::fs::write(site.0.path("task"), task).unwrap();
+    site.assert_output("sbatch -Q -N 2 -t 10 --signal=USR1@595 --wrap 'srun sh task'", "");
+    site.wait_for_output("echo began.*", "began.n1 began.n2\n");
+    site.0.kill_dcsched();
+    site.0.kill("dcd");
+    site.0.kill("dcd");
+    site.assert_output("sleep 5", "");
+    site.0.start_dcsched();
+    for node in ["n1", "n2"] {
+        site.0.spawn("dcd", &["--name", node]);
+        site.wait_for_output(&format!("ls warned.{node}"), &format!("warned.{node}\n"));
+    }
 }
 
 #[test]
