@@ -1,7 +1,8 @@
 //! Refuses a job that can never run on the nodes that its queue, constraint and reservation allow.
 
-use super::idle_limits::IdleLimits;
+use super::idle_limits::{IdleLimits, amounts_allowed_alone};
 use super::idle_nodes::IdleCheck;
+use crate::cluster::priority::amounts::HeldResource;
 use crate::cluster::priority::held_resources::count_gpus;
 use crate::cluster::priority::limit_table::AppliedLimit;
 use crate::cluster::query::wording::{count, there_are};
@@ -32,19 +33,26 @@ impl Admission<'_> {
         self.check_fits_within(job, None)
     }
 
-    /// Refuses a job of dcrun that would exceed one of these limits on any nodes that suit it.
+    /// Refuses a job that would exceed one of these limits on any nodes that suit it.
     pub(super) fn check_nodes_within_limits(
         self,
         job: &JobSubmission,
         limits: &[AppliedLimit],
     ) -> Result<(), String> {
         let request = &job.resource_request;
-        if request.allocation.is_some() || request.has_allocations() {
+        if request.allocation.is_some() {
             return Ok(());
         }
-        let fits = |limits| match IdleLimits::new(self.tables, job, limits) {
-            Some(limits) => self.check_fits_within(job, Some(&limits)).is_ok(),
-            None => true,
+        let queue = self.tables.queue_index.policy().find_queue(&request.scheduling.queue).unwrap_or(0);
+        let demand = self.submitted_demand(request, queue);
+        let fits = |limits| {
+            if let Some(demand) = &demand {
+                return self.has_shape_within(request, demand, queue, amounts_allowed_alone(limits));
+            }
+            match IdleLimits::new(self.tables, job, limits) {
+                Some(limits) => self.check_fits_within(job, Some(&limits)).is_ok(),
+                None => true,
+            }
         };
         // A job that fits nowhere has a refusal of its own.
         if fits(limits) || self.check_job_fits(job).is_err() {
@@ -56,7 +64,13 @@ impl Admission<'_> {
             last += 1;
         }
         let text = self.tables.queue_index.policy().limit_text(&limits[last]);
-        let remedy = if request.nodes.exclusive { ", or leave out --exclusive" } else { "" };
+        let is_exclusive =
+            request.nodes.exclusive || matches!(&request.shape, Some(shape) if shape.is_exclusive);
+        let remedy = match limits[last].held {
+            _ if is_exclusive => ", or leave out --exclusive",
+            Some(HeldResource::GpusOfType(_)) => ", or name another type",
+            _ => "",
+        };
         Err(format!("{text}, and the job needs more on the nodes that suit it: submit a smaller one{remedy}"))
     }
 

@@ -7,6 +7,17 @@ use crate::cluster::state::resource_amount::ResourceAmount;
 use crate::cluster::{JobSubmission, NodeId, Tables};
 use dc_model::cluster::NodeRequest;
 
+/// What these limits allow a job while no other runs.
+pub(super) fn amounts_allowed_alone(limits: &[AppliedLimit]) -> HeldAmounts {
+    let mut allowed = HeldAmounts::UNLIMITED;
+    for limit in limits {
+        if let Some(resource) = limit.held {
+            allowed.lower(resource, limit.max);
+        }
+    }
+    allowed
+}
+
 /// The limits of a submitted job that bound its choice of nodes.
 #[derive(Clone, Copy)]
 pub(super) struct IdleLimits<'a> {
@@ -18,13 +29,7 @@ pub(super) struct IdleLimits<'a> {
 impl<'a> IdleLimits<'a> {
     /// The result is `None` if none of these limits bounds the choice.
     pub fn new(tables: &'a Tables, job: &'a JobSubmission, limits: &[AppliedLimit]) -> Option<Self> {
-        let mut allowed = HeldAmounts::UNLIMITED;
-        for limit in limits {
-            match limit.held {
-                None | Some(HeldResource::Runs | HeldResource::Memory) => {}
-                Some(resource) => allowed.lower(resource, limit.max),
-            }
-        }
+        let allowed = HeldAmounts { runs: u64::MAX, mem_bytes: u64::MAX, ..amounts_allowed_alone(limits) };
         if allowed == HeldAmounts::UNLIMITED { None } else { Some(Self { tables, job, allowed }) }
     }
 

@@ -178,8 +178,9 @@ impl<'a> NodePlan<'a> {
         let mut demand = node_demand(self.tables, key.id)?;
         let mut nodes = BTreeSet::new();
         while demand.count > 0 && self.scans < NODE_SCANS_MAX {
-            let HeldAmounts { cores, gpus, runs, mem_bytes, nodes: nodes_left, .. } = self.limits_left(key);
-            let limits = ShapeLimits { cores, gpus, mem_bytes, nodes: nodes_left };
+            let left = self.limits_left(key);
+            let HeldAmounts { cores, gpus, runs, .. } = left;
+            let limits = &ShapeLimits::new(self.tables, left);
             let mut shape = Vec::new();
             if demand.is_divisible {
                 shape = self.spread_subtasks(key, &demand, [cores, gpus, runs]);
@@ -270,7 +271,7 @@ impl<'a> NodePlan<'a> {
         &mut self,
         key: PriorityKey,
         demand: &ShapeDemand,
-        limits: ShapeLimits,
+        limits: &ShapeLimits<'_>,
     ) -> Option<Vec<NodeShape>> {
         let mut offers = Vec::new();
         let mut enough = demand.request.nodes_min as usize;
@@ -342,7 +343,7 @@ impl<'a> NodePlan<'a> {
         &mut self,
         key: PriorityKey,
         demand: &ShapeDemand,
-        limits: ShapeLimits,
+        limits: &ShapeLimits<'_>,
     ) -> Option<BTreeSet<NodeId>> {
         self.reservations_left = self.reservations_left.checked_sub(1)?;
         let nodes = self.tables.nodes();

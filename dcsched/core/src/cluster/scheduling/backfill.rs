@@ -410,13 +410,20 @@ fn reserve_nodes(
     };
     backfill_request.limits = placement.shape_limits();
     let mut reservation = reserve(&backfill_request, true);
+    let mut exceeded = None;
     if reservation.is_none() && eligibility.is_limited {
+        // A reservation of whole nodes does not tell how much of their memory a script would hold.
+        let has_whole_nodes = matches!(&backfill_request.shape, Some(demand) if demand.request.is_exclusive);
+        if has_whole_nodes && backfill_request.limits.allowed().mem_bytes < u64::MAX {
+            exceeded = Some(HeldResource::Memory);
+        }
         // Nodes that exceed a limit show which limit the job waits at.
         backfill_request.limits = ShapeLimits::NONE;
         reservation = reserve(&backfill_request, false);
     }
-    let exceeded =
-        reservation.as_ref().and_then(|found| placement.exceeded_by_reservation(&backfill_request, found));
+    if let Some(found) = &reservation {
+        exceeded = placement.exceeded_by_reservation(&backfill_request, found).or(exceeded);
+    }
     tables.pass.keep_expected_releases(releases);
     let Some(reservation) = reservation else { return };
     // A job that waits at a limit keeps no core from later jobs.

@@ -19,13 +19,13 @@ pub(super) struct BackfillRequest<'a> {
     pub per_rank: ResourceAmount,
     /// Takes the place of the two above for a script.
     pub shape: Option<ShapeDemand>,
-    pub limits: ShapeLimits,
+    pub limits: ShapeLimits<'a>,
 }
 
 /// Fits a shape onto the candidate nodes at time `at`, like [`BackfillRequest::fit_on_nodes_at`].
 fn fit_shape_at<'a>(
     demand: &ShapeDemand,
-    limits: ShapeLimits,
+    limits: &ShapeLimits<'_>,
     candidates: &'a [BackfillCandidate<'a>],
     at: Tick,
 ) -> Option<Vec<(&'a BackfillCandidate<'a>, ResourceAmount)>> {
@@ -57,7 +57,7 @@ impl BackfillRequest<'_> {
     ) -> Option<Vec<(&'a BackfillCandidate<'a>, ResourceAmount)>> {
         let Self { request, whole, per_rank, shape, limits } = self;
         if let Some(demand) = shape {
-            return fit_shape_at(demand, *limits, candidates, at);
+            return fit_shape_at(demand, limits, candidates, at);
         }
         let mut left = whole.ranks.clone();
         let mut slots = Vec::new();

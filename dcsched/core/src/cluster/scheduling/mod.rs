@@ -11,6 +11,7 @@ pub(super) mod free_nodes;
 pub(super) mod gang;
 pub(super) mod gres;
 pub(super) mod host_order;
+pub(super) mod kind_search;
 mod latest_start;
 pub(super) mod licenses;
 pub(super) mod limited_layout;

@@ -133,9 +133,8 @@ impl<'a> Placement<'a> {
     }
 
     /// The bounds within which a shape is searched. They count on nodes that other jobs under the same limit have.
-    pub(crate) fn shape_limits(self) -> ShapeLimits {
-        let left = self.amounts_left_for_run();
-        ShapeLimits { cores: left.cores, gpus: left.gpus, mem_bytes: left.mem_bytes, nodes: left.nodes }
+    pub(crate) fn shape_limits(self) -> ShapeLimits<'a> {
+        ShapeLimits::new(self.tables, self.amounts_left_for_run())
     }
 
     /// How many nodes a job may get that no limit on nodes counts yet.

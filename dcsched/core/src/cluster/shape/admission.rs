@@ -3,6 +3,7 @@
 use super::need::or_unlimited;
 use super::{NodeOffer, NodeShape, ShapeDemand, ShapeLimits, ShapeRules, choose_shape};
 use crate::cluster::nearness::NearnessRule;
+use crate::cluster::priority::amounts::HeldAmounts;
 use crate::cluster::query::wording::{count, there_are};
 use crate::cluster::scheduling::features::narrowing_options_text;
 use crate::cluster::{Admission, AllowList, JobId, NodeId, Nodes};
@@ -90,7 +91,7 @@ impl ShapeDemand {
 
     /// The queue's rule that alone keeps the job off these idle nodes, if one does: Slurm's reason code, and a text.
     fn broken_rule(&self, offers: &[NodeOffer]) -> Option<(&'static str, String)> {
-        let fits = |demand: Self| choose_shape(&demand, offers, ShapeLimits::NONE).is_some();
+        let fits = |demand: Self| choose_shape(&demand, offers, &ShapeLimits::NONE).is_some();
         if fits(self.without_memory_max()) {
             return Some(("MaxMemPerLimit", self.memory_max_text()));
         }
@@ -98,7 +99,7 @@ impl ShapeDemand {
         for offer in &mut whole_nodes {
             offer.cores = offer.all_cores;
         }
-        if choose_shape(self, &whole_nodes, ShapeLimits::NONE).is_some() {
+        if choose_shape(self, &whole_nodes, &ShapeLimits::NONE).is_some() {
             let text = format!(
                 "{}: its queue or reservation may not use so many cores of a node (cores_per_node, cores_kept_per_gpu or cores in dc.toml); \
                  ask for less, or choose another queue with -p",
@@ -173,7 +174,7 @@ impl Admission<'_> {
     }
 
     /// The offers of the nodes that match alternative number `choice` of a job's constraint, the smallest first. With
-    /// `is_abridged`, equal nodes are left out beyond the number that the job could use.
+    /// `is_abridged`, the offers may lack their nodes' numbers, and the equal nodes that the job has no use for.
     fn idle_offers(
         self,
         request: &ResourceRequest,
@@ -198,11 +199,13 @@ impl Admission<'_> {
             && asked.reservation.is_empty();
         let mut offers = Vec::new();
         let mut is_open = false;
-        if is_plain {
+        if is_plain && is_abridged {
             let usable_count = shape.nodes_min.max(shape.tasks).max(shape.gpu_total()) as usize;
             for (size, &count) in &queue_size.distinct_sizes {
-                let count = if is_abridged { count.min(usable_count) } else { count };
-                offers.extend(std::iter::repeat_n(demand.idle_offer(NodeId::NONE, size), count));
+                offers.extend(std::iter::repeat_n(
+                    demand.idle_offer(NodeId::NONE, size),
+                    count.min(usable_count),
+                ));
             }
             is_open = queue_size.node_sizes.len() < queue_size.node_count;
         } else {
@@ -270,7 +273,7 @@ impl Admission<'_> {
         let mut fits_with_gaps = false;
         for choice in 0..asked.constraint.alternative_count() {
             let idle = self.idle_offers(request, demand, queue, choice, true);
-            if let Some(shape) = choose_shape(&fewest, &idle.offers, ShapeLimits::NONE) {
+            if let Some(shape) = choose_shape(&fewest, &idle.offers, &ShapeLimits::NONE) {
                 if shape.len() == 1 || self.may_be_contiguous(request, &fewest, queue, choice) {
                     return Ok(Some(shape));
                 }
@@ -296,6 +299,31 @@ impl Admission<'_> {
         Err(demand.refusal(&offers, scope))
     }
 
+    /// False if a script would hold more than `allowed` on any idle nodes that suit it.
+    pub(crate) fn has_shape_within(
+        self,
+        request: &ResourceRequest,
+        demand: &ShapeDemand,
+        queue: usize,
+        allowed: HeldAmounts,
+    ) -> bool {
+        let limits = ShapeLimits::new(self.tables, allowed);
+        if !limits.depend_on_nodes(demand) || !self.tables.rules().on_demand_node_sizes(queue).is_empty() {
+            return true;
+        }
+        let mut demand = demand.clone();
+        if request.nearness.is_contiguous {
+            demand.nearness = Some(NearnessRule::contiguous(self.tables));
+        }
+        for choice in 0..request.policy().constraint.alternative_count() {
+            let idle = self.idle_offers(request, &demand, queue, choice, false);
+            if idle.is_open || limits.search(&demand, &idle.offers).is_some() {
+                return true;
+            }
+        }
+        false
+    }
+
     /// False only for a job with `--contiguous` that fits on no consecutive nodes, and that no further node may serve.
     fn may_be_contiguous(
         self,
@@ -310,7 +338,7 @@ impl Admission<'_> {
         let mut contiguous = demand.clone();
         contiguous.nearness = Some(NearnessRule::contiguous(self.tables));
         let idle = self.idle_offers(request, &contiguous, queue, choice, false);
-        idle.is_open || choose_shape(&contiguous, &idle.offers, ShapeLimits::NONE).is_some()
+        idle.is_open || choose_shape(&contiguous, &idle.offers, &ShapeLimits::NONE).is_some()
     }
 
     /// Why a job waits, if it lacks nothing but a higher `memory_max` or `nodes_max`, which was lowered after its submission.
@@ -328,7 +356,7 @@ impl Admission<'_> {
         let demand = demand.without_nearness();
         let request = &self.tables.durable.jobs.get(&id)?.resource_request;
         let offers = self.idle_offers(request, &demand, queue, 0, true).offers;
-        let fits = choose_shape(&demand, &offers, ShapeLimits::NONE).is_some();
+        let fits = choose_shape(&demand, &offers, &ShapeLimits::NONE).is_some();
         if fits { None } else { demand.broken_rule(&offers) }
     }
 

@@ -1,5 +1,6 @@
 //! Chooses a job's nodes among those offered, and divides its tasks and GPUs between them.
 
+use super::ShapeLimits;
 use super::need::{NodeCapacity, NodeOffer, ShapeDemand, or_unlimited};
 use crate::cluster::NodeId;
 use crate::cluster::nearness::{NearnessRule, NodeNeed, NodeRoom};
@@ -21,31 +22,12 @@ pub(crate) struct NodeShape {
     pub gpus: u64,
 }
 
-/// What a job may have in all.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct ShapeLimits {
-    pub cores: u64,
-    pub gpus: u64,
-    pub mem_bytes: u64,
-    pub nodes: u64,
-}
-
-impl ShapeLimits {
-    pub const NONE: Self = Self { cores: u64::MAX, gpus: u64::MAX, mem_bytes: u64::MAX, nodes: u64::MAX };
-
-    pub(super) fn is_unlimited(self) -> bool {
-        self.cores == u64::MAX && self.gpus == u64::MAX
-    }
-
-    pub(super) fn allows(self, shape: &[NodeShape]) -> bool {
-        let cores: u64 = shape.iter().map(|part| u64::from(part.cores)).sum();
-        let gpus: u64 = shape.iter().map(|part| part.gpus).sum();
-        let mem_bytes = shape.iter().map(|part| part.mem_bytes).fold(0, u64::saturating_add);
-        cores <= self.cores
-            && gpus <= self.gpus
-            && mem_bytes <= self.mem_bytes
-            && shape.len() as u64 <= self.nodes
-    }
+/// Why the preferred choice has found no shape.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum ShapeObstacle {
+    Room,
+    /// A limit has ruled out some nodes or shapes, so that others may do.
+    Limit,
 }
 
 #[derive(Clone, Copy)]
@@ -76,40 +58,55 @@ impl Candidate<'_> {
 /// Chooses a shape on the offered nodes, which are in the order of preference, and so of their tiers. The job stays in
 /// the lowest tiers that are enough, and takes as few nodes as it can there, unless it prefers many. Earlier
 /// offers get more tasks, and the shape has their order. `None` if the offers are not enough.
+///
+/// If that shape exceeds a limit, the job takes any nodes that the limits allow.
 pub(crate) fn choose_shape(
     demand: &ShapeDemand,
     offers: &[NodeOffer],
-    limits: ShapeLimits,
+    limits: &ShapeLimits<'_>,
 ) -> Option<Vec<NodeShape>> {
+    match choose_preferred(demand, offers, limits) {
+        Ok(shape) => Some(shape),
+        Err(ShapeObstacle::Limit) if limits.depend_on_nodes(demand) => limits.search(demand, offers),
+        Err(_) => None,
+    }
+}
+
+pub(super) fn choose_preferred<'a>(
+    demand: &ShapeDemand,
+    offers: impl IntoIterator<Item = &'a NodeOffer>,
+    limits: &ShapeLimits<'_>,
+) -> Result<Vec<NodeShape>, ShapeObstacle> {
     let request = &demand.request;
+    let allowed = limits.allowed();
     let nodes_min = (request.nodes_min as usize).max(request.required_nodes.len());
-    let is_allowed = |offer: &NodeOffer| {
+    let exceeds_equal_part = |offer: &NodeOffer| {
         let nodes = nodes_min as u64;
-        !request.is_exclusive
-            || u64::from(offer.all_cores) * nodes <= limits.cores
-                && u64::from(offer.all_gpus) * nodes <= limits.gpus
+        u64::from(offer.all_cores) * nodes > allowed.cores || u64::from(offer.all_gpus) * nodes > allowed.gpus
     };
+    let mut obstacle = ShapeObstacle::Room;
     let mut candidates = Vec::new();
-    for (rank, offer) in offers.iter().enumerate() {
-        if is_allowed(offer)
-            && let Some(capacity) = demand.capacity(offer)
-        {
+    for (rank, offer) in offers.into_iter().enumerate() {
+        if request.is_exclusive && exceeds_equal_part(offer) {
+            obstacle = ShapeObstacle::Limit;
+        } else if let Some(capacity) = demand.capacity(offer) {
             candidates.push(Candidate { rank, offer, capacity });
         }
     }
     if candidates.iter().filter(|candidate| candidate.is_required()).count() < request.required_nodes.len() {
-        return None;
+        return Err(obstacle);
     }
     // Each node needs a task, and one of the GPUs in total.
     let nodes_max =
         [request.nodes_max, demand.queue_nodes_max(), request.tasks, demand.gpu_total].map(or_unlimited);
     let nodes_max = (nodes_max.into_iter().min().unwrap_or(0) as usize).min(candidates.len());
-    let nodes_max = (nodes_max as u64).min(limits.nodes) as usize;
+    let nodes_max = (nodes_max as u64).min(allowed.nodes) as usize;
     let wanted = [request.tasks.into(), demand.gpu_total.into()];
     let mut tiers: Vec<_> = candidates.iter().map(|candidate| candidate.offer.tier).collect();
     tiers.sort_unstable();
     tiers.dedup();
     let with_at_least = |least: usize| {
+        let mut obstacle = obstacle;
         for tier in &tiers {
             let within = candidates
                 .iter()
@@ -121,12 +118,14 @@ pub(crate) fn choose_shape(
             };
             if let Some(nodes) = selected
                 && let Some(shape) = divide(demand, &nodes)
-                && limits.allows(&shape)
             {
-                return Some(shape);
+                if limits.allows(demand, &shape) {
+                    return Ok(shape);
+                }
+                obstacle = ShapeObstacle::Limit;
             }
         }
-        None
+        Err(obstacle)
     };
     let mut best = with_at_least(nodes_min)?;
     // Only a limit keeps a job from the most nodes.
@@ -134,12 +133,12 @@ pub(crate) fn choose_shape(
     let mut next = most;
     while best.len() < most {
         match with_at_least(next) {
-            Some(shape) => best = shape,
-            None => most = next - 1,
+            Ok(shape) => best = shape,
+            Err(_) => most = next - 1,
         }
         next = best.len().midpoint(most + 1).max(best.len() + 1);
     }
-    Some(best)
+    Ok(best)
 }
 
 /// Like [`select_nodes`], within a job's `--contiguous` and `--switches`.

@@ -4,12 +4,14 @@
 
 pub(super) mod admission;
 mod choose;
+mod limits;
 mod near;
 mod need;
 pub(super) mod start;
 
 pub use admission::ArrayTaskNeed;
 pub(crate) use admission::describe_shape;
-pub(crate) use choose::{NodeShape, ShapeLimits, choose_shape};
+pub(crate) use choose::{NodeShape, choose_shape};
+pub(crate) use limits::ShapeLimits;
 pub use need::ShapeRules;
 pub(crate) use need::{NodeOffer, ShapeDemand, or_unlimited};

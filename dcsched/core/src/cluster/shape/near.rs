@@ -23,7 +23,7 @@ impl Placement<'_> {
         self,
         demand: &ShapeDemand,
         first: &OfferedShape,
-        limits: ShapeLimits,
+        limits: &ShapeLimits<'_>,
         offer_of: impl Fn(NodeId) -> Option<NodeOffer>,
     ) -> Option<OfferedShape> {
         if first.shape.len() <= demand.request.required_nodes.len().max(1) {

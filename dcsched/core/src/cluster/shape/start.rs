@@ -3,8 +3,7 @@
 use super::near::OfferedShape;
 use super::{NodeOffer, NodeShape, ShapeDemand, ShapeLimits, ShapeRules, choose_shape, or_unlimited};
 use crate::cluster::nearness::NearnessRule;
-use crate::cluster::priority::amounts::HeldResource;
-use crate::cluster::scheduling::free_nodes::NodeTier;
+use crate::cluster::priority::amounts::{HeldAmounts, HeldResource};
 use crate::cluster::state::resource_amount::ResourceAmount;
 use crate::cluster::{JobId, Jobs, NodeId, Placement, Queues};
 use dc_job::cost::mul_div;
@@ -56,29 +55,11 @@ impl ShapeDemand {
     }
 }
 
-/// Whole nodes of unequal sizes that are within the limits together, though one of them exceeds its equal part.
-fn smallest_whole_nodes(
-    demand: &ShapeDemand,
-    mut offers: Vec<NodeOffer>,
-    limits: ShapeLimits,
-) -> Option<Vec<NodeShape>> {
-    if !demand.request.is_exclusive || limits.is_unlimited() {
-        return None;
-    }
-    let mut fewest = demand.clone();
-    fewest.request.prefers_most_nodes = false;
-    for offer in &mut offers {
-        offer.tier = NodeTier::default();
-    }
-    offers.sort_by_key(|offer| (offer.all_gpus, offer.all_cores));
-    choose_shape(&fewest, &offers, ShapeLimits::NONE).filter(|shape| limits.allows(shape))
-}
-
 /// After how many nodes that each have room for an equal part of a job the search for offers ends. Most jobs need only
 /// the first few nodes that suit them.
-fn ample_nodes_wanted(request: &NodeRequest, asked: &ShapeRequest, limits: ShapeLimits) -> usize {
+fn ample_nodes_wanted(request: &NodeRequest, asked: &ShapeRequest) -> usize {
     let names_nodes = !request.only.is_empty() || !asked.required_nodes.is_empty();
-    if names_nodes || asked.is_exclusive && !limits.is_unlimited() {
+    if names_nodes {
         usize::MAX
     } else if asked.prefers_most_nodes {
         or_unlimited(asked.nodes_max) as usize
@@ -197,12 +178,8 @@ impl Placement<'_> {
             let fit_count = |asked: &GresCounts| ResourceAmount::new(0, 0, asked).guaranteed_fit_count(&left);
             offer = demand.reduced_offer(offer, (left.cores, left.mem_bytes), fit_count);
         }
-        if self.is_turn_limited() && !self.tables.queue_index.policy().limited_gpu_types.is_empty() {
-            let left = self.amounts_left_for_run();
-            let fit_count = |asked: &GresCounts| {
-                self.amounts_of_take(id, node, &ResourceAmount::new(0, 0, asked)).fit_count(&left)
-            };
-            offer = demand.reduced_offer(offer, (u32::MAX, u64::MAX), fit_count);
+        if self.is_turn_limited() {
+            offer = self.shape_limits().reduce_offer(demand, offer)?;
         }
         offer.cores = offer.cores.min(self.free_cores_for(id, node));
         demand.bind_offer(&mut offer, pool);
@@ -212,22 +189,21 @@ impl Placement<'_> {
         if is_allowed { Some(offer) } else { None }
     }
 
-    /// The offers of the nodes with at least `cores_per_node` free cores, in the order of preference.
+    /// The offers of the nodes with at least `cores_per_node` free cores, in the order of preference. The search ends
+    /// after `enough` nodes with room for an equal part of the job.
     fn free_offers(
         self,
         id: JobId,
         demand: &ShapeDemand,
         request: &NodeRequest,
         cores_per_node: u32,
-        limits: ShapeLimits,
+        enough: usize,
         scan_budget: &mut u32,
     ) -> Vec<NodeOffer> {
         let asked = &demand.request;
         let free = self.tables.nodes.free();
         let tasks_per_node = asked.tasks.div_ceil(asked.nodes_min);
         let gpus_per_node = demand.gpu_total.div_ceil(asked.nodes_min);
-        let enough =
-            if demand.nearness.is_some() { usize::MAX } else { ample_nodes_wanted(request, asked, limits) };
         let mut offers = Vec::new();
         'tiers: for tier in free.tiers() {
             let mut ample = 0;
@@ -266,11 +242,11 @@ impl Placement<'_> {
         demand: &ShapeDemand,
         scan_budget: &mut u32,
     ) -> Option<Vec<NodeShape>> {
-        let mut limits = self.shape_limits();
-        let mut shape = self.shape_within(id, demand, limits, scan_budget)?;
+        let limits = self.shape_limits();
+        let mut shape = self.shape_within(id, demand, &limits, scan_budget)?;
         if self.exceeded_by_shape(id, demand, &shape) == Some(HeldResource::Nodes) {
-            limits.nodes = self.new_nodes_left(id);
-            shape = self.shape_within(id, demand, limits, scan_budget)?;
+            let allowed = HeldAmounts { nodes: self.new_nodes_left(id), ..*limits.allowed() };
+            shape = self.shape_within(id, demand, &ShapeLimits::new(self.tables, allowed), scan_budget)?;
         }
         if self.exceeded_by_shape(id, demand, &shape).is_none() { Some(shape) } else { None }
     }
@@ -279,7 +255,7 @@ impl Placement<'_> {
         self,
         id: JobId,
         demand: &ShapeDemand,
-        limits: ShapeLimits,
+        limits: &ShapeLimits<'_>,
         scan_budget: &mut u32,
     ) -> Option<Vec<NodeShape>> {
         let request = self.tables.jobs().node_request_of(id)?;
@@ -300,11 +276,17 @@ impl Placement<'_> {
             return None;
         }
         let anywhere = demand.without_nearness();
-        let offers = self.free_offers(id, &anywhere, request, cores_per_node, limits, scan_budget);
-        let Some(shape) = choose_shape(&anywhere, &offers, limits) else {
-            return smallest_whole_nodes(demand, offers, limits);
+        let mut choose_among = |demand: &ShapeDemand, enough: usize| {
+            let mut offers = self.free_offers(id, demand, request, cores_per_node, enough, scan_budget);
+            let mut shape = choose_shape(demand, &offers, limits);
+            // The first nodes may have room, and exceed a limit that later ones do not.
+            if shape.is_none() && offers.len() >= enough && limits.depend_on_nodes(demand) {
+                offers = self.free_offers(id, demand, request, cores_per_node, usize::MAX, scan_budget);
+                shape = choose_shape(demand, &offers, limits);
+            }
+            Some(OfferedShape { shape: shape?, offers })
         };
-        let mut found = OfferedShape { shape, offers };
+        let mut found = choose_among(&anywhere, ample_nodes_wanted(request, asked))?;
         let offer_of = |node| self.free_offer(id, demand, request, node);
         if let Some(nearer) = self.nearer_shape(&anywhere, &found, limits, offer_of) {
             found = nearer;
@@ -313,11 +295,7 @@ impl Placement<'_> {
         if let Some(rule) = &demand.nearness
             && !rule.is_met_by(&found.nodes())
         {
-            let offers = self.free_offers(id, demand, request, cores_per_node, limits, scan_budget);
-            let Some(shape) = choose_shape(demand, &offers, limits) else {
-                return smallest_whole_nodes(demand, offers, limits);
-            };
-            found = OfferedShape { shape, offers };
+            found = choose_among(demand, usize::MAX)?;
         }
         let OfferedShape { shape, mut offers } = found;
         if shape.len() == 1 || !asked.spreads_tasks && asked.tasks_per_node == 0 {
@@ -387,6 +365,6 @@ impl Placement<'_> {
             .filter_map(|node| Some(demand.idle_offer(node, self.tables.nodes().node_size(node)?)))
             .collect();
         self.mark_required_offers(demand, &mut offers);
-        choose_shape(&demand.as_of(Tick::MAX), &offers, ShapeLimits::NONE).is_some()
+        choose_shape(&demand.as_of(Tick::MAX), &offers, &ShapeLimits::NONE).is_some()
     }
 }

@@ -18,6 +18,8 @@ mod ended;
 mod failure;
 #[path = "idle_nodes_tests.rs"]
 mod idle_nodes;
+#[path = "idle_scripts_tests.rs"]
+mod idle_scripts;
 #[path = "reconcile_tests.rs"]
 mod reconcile;
 
