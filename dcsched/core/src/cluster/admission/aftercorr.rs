@@ -107,7 +107,7 @@ impl DependencyTracker {
         for after in dependencies {
             if effects.jobs().is_unfinished(after.job) {
                 self.aftercorr.dependents.entry(after.job).or_default().insert(id);
-            } else if !has_failed(effects.jobs(), after.job) {
+            } else if !has_failed(effects.jobs(), after.job) && !stays_for_forgotten_job(effects.jobs(), id) {
                 effects.commit(ClusterRecord::WaitOver { job: id, after });
             }
         }
@@ -120,6 +120,21 @@ pub(crate) fn has_aftercorr_dependency(jobs: Jobs<'_>, id: JobId) -> bool {
 
 fn has_failed(jobs: Jobs<'_>, id: JobId) -> bool {
     matches!(jobs.get(id), Some(view) if view.status() != Some(exit::OK))
+}
+
+/// Whether a job's tasks stay pending where a failed dependency would cancel them: `--kill-on-invalid-dep=no`.
+fn stays(jobs: Jobs<'_>, id: JobId) -> bool {
+    matches!(jobs.durable.jobs.get(&id), Some(entry) if entry.resource_request.waits.stays)
+}
+
+/// Whether a job's tasks may have stayed for a failure of which nothing is known any more. None of them may start.
+fn stays_for_forgotten_job(jobs: Jobs<'_>, id: JobId) -> bool {
+    stays(jobs, id) && forgotten_counterpart(jobs, id).is_some()
+}
+
+/// Whether the blocked tasks of an array have stayed, and wait only for jobs that have ended.
+pub(crate) fn is_never_satisfied(jobs: Jobs<'_>, id: JobId) -> bool {
+    stays(jobs, id) && aftercorr_dependencies(jobs, id).all(|after| !jobs.is_unfinished(after.job))
 }
 
 /// The jobs that a job names with `aftercorr`.
@@ -163,10 +178,14 @@ fn tasks_by_verdict(jobs: Jobs<'_>, id: JobId, index: Option<u32>) -> Option<Tas
     let array = independent_array_tasks(jobs, id)?;
     let targets: Vec<_> =
         aftercorr_dependencies(jobs, id).map(|after| aftercorr_target(jobs, after.job)).collect();
+    let is_undecidable = stays_for_forgotten_job(jobs, id);
+    let stays = stays(jobs, id);
     let mut tasks = TasksByVerdict::default();
     let mut add = |index| {
         let verdict = targets.iter().map(|target| target.verdict_for_task(index)).max();
         let list = match verdict {
+            _ if is_undecidable => &mut tasks.waiting,
+            Some(AftercorrVerdict::Cancelled) if stays => &mut tasks.waiting,
             None | Some(AftercorrVerdict::Runs) => &mut tasks.running,
             Some(AftercorrVerdict::Waits) => &mut tasks.waiting,
             Some(AftercorrVerdict::Cancelled) => &mut tasks.cancelled,

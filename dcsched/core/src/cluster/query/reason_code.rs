@@ -76,7 +76,8 @@ impl Status<'_> {
             };
         }
         if aftercorr::aftercorr_wait_text(self.tables, id).is_some() {
-            return "Dependency";
+            let is_never_satisfied = aftercorr::is_never_satisfied(self.tables.jobs(), id);
+            return if is_never_satisfied { NEVER_SATISFIED_REASON } else { "Dependency" };
         }
         if let Some(pending_reason) = self.tables.rules().blocking_rule(id) {
             return pending_reason.code;

@@ -45,8 +45,8 @@ fn gres(text: &str) -> GresCounts {
 /// Idle nodes in one queue, with limits for each user.
 fn cluster_of(nodes: &[Node], limits: &[(LimitResource, u64)], memory_max: MemoryRequest) -> TestCluster {
     let mut world = TestCluster::new();
-    let mut policy = SchedulingPolicy::default();
-    policy.limited_gpu_types = vec!["gpu:a".to_owned(), "gpu:b".to_owned()];
+    let limited_gpu_types = vec!["gpu:a".to_owned(), "gpu:b".to_owned()];
+    let mut policy = SchedulingPolicy { limited_gpu_types, ..SchedulingPolicy::default() };
     policy.queues[0].shape_rules.memory_max = memory_max;
     for (resource, max) in limits {
         policy.queues[0].limits.add(LimitScope::User, resource.clone(), *max);

@@ -210,6 +210,36 @@ fn a_job_that_has_stayed_starts_when_its_requeued_dependency_succeeds() {
 }
 
 #[test]
+fn a_task_that_has_stayed_starts_when_its_requeued_counterpart_succeeds() {
+    let site = start();
+    site.assert_output("touch ok.2; sbatch -QW -a 1-2 --wrap 'test -e ok.$SLURM_ARRAY_TASK_ID'", "[1]");
+    let job = site.sh("sbatch --parsable -a 1-2 --kill-on-invalid-dep=no -d aftercorr:1 --wrap true");
+    let states = format!("squeue -rh -t all -S K -o '%K %T %r' -j {job}");
+    site.wait_for_output(&states, "1 PENDING DependencyNeverSatisfied\n2 COMPLETED None\n");
+    site.assert_output("touch ok.1; scontrol requeue 1_1", "");
+    site.wait_for_output(&states, "1 COMPLETED None\n2 COMPLETED None\n");
+}
+
+#[test]
+fn tasks_stay_after_their_failed_counterparts_are_forgotten() {
+    let mut site = start();
+    site.0.kill_dcsched();
+    site.0.configure("ended_jobs_max = 1");
+    site.0.start_dcsched();
+    site.assert_output("sbatch -QW -a 1 --wrap false", "[1]");
+    site.assert_output("sbatch --parsable -a 1 --kill-on-invalid-dep=no -d aftercorr:1 --wrap true", "2\n");
+    site.assert_output(
+        "sbatch -QW --wrap true; sbatch -d afterok:1 --wrap true 2>&1 | grep -c 'no longer kept'",
+        "1\n",
+    );
+    site.0.kill_dcsched();
+    site.0.start_dcsched();
+    site.assert_output("sbatch -QW --wrap true; squeue -h -o '%T %r'", "PENDING DependencyNeverSatisfied\n");
+    site.assert_output("scontrol update job=2 Dependency=", "");
+    site.wait_for_output("sacct -XnP -j 2 -o state", "COMPLETED\n");
+}
+
+#[test]
 fn an_array_that_ends_at_its_submission_is_listed() {
     let site = start();
     site.assert_output("sbatch -W --parsable --wrap false", "1\n[1]");
