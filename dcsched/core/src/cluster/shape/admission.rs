@@ -82,6 +82,13 @@ impl ShapeDemand {
         parts.join(" and ") + &nodes
     }
 
+    /// The most nodes that the job can need, even if each has room for only one task or GPU.
+    fn usable_node_count(&self) -> u32 {
+        let request = &self.request;
+        let needed = request.tasks.max(self.gpu_total).min(or_unlimited(request.nodes_max));
+        needed.max(request.nodes_min).max(request.required_nodes.len() as u32)
+    }
+
     fn memory_max_text(&self) -> String {
         format!(
             "{}: that is more memory than its queue allows (memory_max in dc.toml); ask for less, or choose another queue with -p",
@@ -174,7 +181,7 @@ impl Admission<'_> {
     }
 
     /// The offers of the nodes that match alternative number `choice` of a job's constraint, the smallest first. With
-    /// `is_abridged`, the offers may lack their nodes' numbers, and the equal nodes that the job has no use for.
+    /// `is_abridged`, the offers may lack node numbers, and equal nodes that the job cannot need are left out.
     fn idle_offers(
         self,
         request: &ResourceRequest,
@@ -200,12 +207,10 @@ impl Admission<'_> {
         let mut offers = Vec::new();
         let mut is_open = false;
         if is_plain && is_abridged {
-            let usable_count = shape.nodes_min.max(shape.tasks).max(shape.gpu_total()) as usize;
+            let usable_count = demand.usable_node_count() as usize;
             for (size, &count) in &queue_size.distinct_sizes {
-                offers.extend(std::iter::repeat_n(
-                    demand.idle_offer(NodeId::NONE, size),
-                    count.min(usable_count),
-                ));
+                let offer = demand.idle_offer(NodeId::NONE, size);
+                offers.extend(std::iter::repeat_n(offer, count.min(usable_count)));
             }
             is_open = queue_size.node_sizes.len() < queue_size.node_count;
         } else {
@@ -309,6 +314,11 @@ impl Admission<'_> {
     ) -> bool {
         let limits = ShapeLimits::new(self.tables, allowed);
         if !limits.depend_on_nodes(demand) || !self.tables.rules().on_demand_node_sizes(queue).is_empty() {
+            return true;
+        }
+        // Most jobs are far from their limits, which saves the look at each node.
+        let mut sizes = self.tables.queues().queue_size(queue).distinct_sizes.keys();
+        if sizes.all(|size| limits.whole_node_count(size) >= demand.usable_node_count()) {
             return true;
         }
         let mut demand = demand.clone();

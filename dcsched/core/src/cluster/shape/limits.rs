@@ -2,15 +2,18 @@
 
 use super::choose::choose_preferred;
 use super::{NodeOffer, NodeShape, ShapeDemand};
-use crate::cluster::priority::amounts::HeldAmounts;
+use crate::cluster::priority::amounts::{HeldAmounts, HeldResource};
 use crate::cluster::scheduling::free_nodes::NodeTier;
 use crate::cluster::scheduling::kind_search::{OnNode, search_by_kinds};
 use crate::cluster::state::resource_amount::ResourceAmount;
 use crate::cluster::{NodeId, Tables};
 use dc_model::GresCounts;
-use dc_model::cluster::MemoryRequest;
+use dc_model::cluster::{MemoryRequest, NodeSize};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
+
+/// The most divisions of a job's GPUs that are tried on one choice of nodes, in the scheduler's event loop.
+const DIVISIONS_MAX: usize = 16;
 
 /// What a job may have in all. Limits other than [`Self::NONE`] need offers with the numbers of real nodes.
 #[derive(Clone, Copy, Debug)]
@@ -49,6 +52,14 @@ impl<'a> ShapeLimits<'a> {
         !self.is_unlimited() && (takes_by_size || request.has_gres() && self.counts_device_names())
     }
 
+    /// How many whole nodes of this size the limits allow.
+    pub(super) fn whole_node_count(&self, size: &NodeSize) -> u32 {
+        let Some(tables) = self.tables else { return u32::MAX };
+        let devices = HeldAmounts::of_devices(&size.devices, &tables.queue_index.policy().limited_gpu_types);
+        let whole = HeldAmounts { cores: size.cores.into(), mem_bytes: size.mem_bytes, nodes: 1, ..devices };
+        whole.fit_count(&self.allowed)
+    }
+
     /// The devices that count if a job asks for these on a node, or takes it whole.
     fn devices_on(&self, node: NodeId, asked: &GresCounts, is_whole: bool) -> HeldAmounts {
         let Some(tables) = self.tables else { return HeldAmounts::NONE };
@@ -58,9 +69,10 @@ impl<'a> ShapeLimits<'a> {
     }
 
     pub(super) fn allows(&self, demand: &ShapeDemand, shape: &[NodeShape]) -> bool {
-        if self.is_unlimited() {
-            return true;
-        }
+        self.is_unlimited() || self.exceeded_by(demand, shape).is_none()
+    }
+
+    fn exceeded_by(&self, demand: &ShapeDemand, shape: &[NodeShape]) -> Option<HeldResource> {
         let mut sum = HeldAmounts::NONE;
         for part in shape {
             let mut held = HeldAmounts::NONE;
@@ -70,14 +82,22 @@ impl<'a> ShapeLimits<'a> {
             let NodeShape { cores, gpus, mem_bytes, .. } = *part;
             sum.add(&HeldAmounts { cores: cores.into(), gpus, mem_bytes, nodes: 1, ..held });
         }
-        sum.first_above(&self.allowed).is_none()
+        sum.first_above(&self.allowed)
     }
 
     /// An offer without the devices that would exceed a limit on this node alone; `None` if nothing of use is left.
     pub(super) fn reduce_offer(&self, demand: &ShapeDemand, mut offer: NodeOffer) -> Option<NodeOffer> {
         if self.counts_device_names() {
             let node = offer.node;
-            let fit_count = |asked: &GresCounts| self.devices_on(node, asked, false).fit_count(&self.allowed);
+            let all = self.devices_on(node, &GresCounts::NONE, true);
+            // A limit that allows all such devices of the node bounds no request there.
+            let mut allowed = self.allowed;
+            for resource in HeldResource::all() {
+                if all.get(resource) <= allowed.get(resource) {
+                    *allowed.get_mut(resource) = u64::MAX;
+                }
+            }
+            let fit_count = |asked: &GresCounts| self.devices_on(node, asked, false).fit_count(&allowed);
             offer = demand.reduced_offer(offer, (u32::MAX, u64::MAX), fit_count);
         }
         let least = self.devices_on(offer.node, &demand.gres(1, 1), demand.request.is_exclusive);
@@ -101,12 +121,59 @@ impl<'a> ShapeLimits<'a> {
         let mut shape = search_by_kinds(
             &usable,
             |offer| (nodes.node_size(offer.node), offer.required_tasks),
-            |chosen| choose_preferred(&fewest, chosen, &Self::NONE).ok(),
+            |chosen| self.lay_out(&fewest, chosen),
             |shape| self.allows(demand, shape),
         )?;
         let ranks: BTreeMap<NodeId, usize> = offers.iter().map(|offer| offer.node).zip(0..).collect();
         shape.sort_by_key(|part| ranks[&part.node]);
         Some(shape)
+    }
+
+    /// Lays out a job on some of these offers. While it exceeds a limit, devices move off the nodes where they count.
+    fn lay_out(&self, demand: &ShapeDemand, offers: Vec<&NodeOffer>) -> Option<Vec<NodeShape>> {
+        let nodes = self.tables?.nodes();
+        let mut offers: Vec<NodeOffer> = offers.into_iter().cloned().collect();
+        let even = choose_preferred(demand, &offers, &Self::NONE).ok()?;
+        let mut shape = even.clone();
+        for _ in 0..DIVISIONS_MAX {
+            let Some(resource) = self.exceeded_by(demand, &shape) else { return Some(shape) };
+            let lighter =
+                shape.iter().find_map(|part| Some((part.node, self.fewer_devices(demand, part, resource)?)));
+            let Some((node, most)) = lighter else { break };
+            for offer in &mut offers {
+                if nodes.node_size(offer.node) == nodes.node_size(node) {
+                    offer.device_fits = [0, 1, 2].map(|at| offer.device_fits[at].min(most[at]));
+                }
+            }
+            match choose_preferred(demand, &offers, &Self::NONE) {
+                Ok(uneven) => shape = uneven,
+                Err(_) => break,
+            }
+        }
+        Some(even)
+    }
+
+    /// Bounds like [`NodeOffer::device_fits`] that take one GPU or one task's devices off a part, if it then counts less.
+    fn fewer_devices(
+        &self,
+        demand: &ShapeDemand,
+        part: &NodeShape,
+        resource: HeldResource,
+    ) -> Option<[u32; 3]> {
+        if demand.request.is_exclusive || !matches!(resource, HeldResource::GpusOfType(_)) {
+            return None;
+        }
+        let counted =
+            |tasks, gpus| self.devices_on(part.node, &demand.gres(tasks, gpus), false).get(resource);
+        let gpus = if demand.gpu_total > 0 { part.gpus as u32 } else { 0 };
+        let present = counted(part.tasks, gpus);
+        if gpus > 1 && counted(part.tasks, gpus - 1) < present {
+            Some([u32::MAX, u32::MAX, gpus - 1])
+        } else if part.tasks > 1 && counted(part.tasks - 1, gpus) < present {
+            Some([u32::MAX, part.tasks - 1, u32::MAX])
+        } else {
+            None
+        }
     }
 }
 

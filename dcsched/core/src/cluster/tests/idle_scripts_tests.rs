@@ -172,6 +172,26 @@ fn a_script_that_exceeds_the_limit_of_a_gpu_type_on_any_nodes_is_refused() {
     assert_eq!(start(&nodes, &limits, &one_of_each), Ok(vec![2, 3]));
 }
 
+#[test]
+fn a_script_gets_both_gpus_of_a_node_if_the_limit_allows_the_one_of_its_type() {
+    for is_exclusive in [false, true] {
+        let shape = ShapeRequest { gpus: gres("gpu:2"), is_exclusive, ..on_nodes(1) };
+        assert_eq!(start(&[node(4, 8, "ab")], &[of_type("a", 1)], &shape), Ok(vec![1]));
+    }
+}
+
+#[test]
+fn gpus_are_divided_unevenly_if_only_that_meets_the_limit_of_a_type() {
+    let in_total = ShapeRequest { gpus: gres("gpu:3"), ..on_nodes(2) };
+    let per_task = ShapeRequest { gres_per_task: gres("gpu:1"), tasks: 3, ..on_nodes(2) };
+    for shape in [in_total, per_task] {
+        for (one, other) in [("ab", "aa"), ("aa", "ab"), ("bbbb", "aaa"), ("aaa", "bbbb")] {
+            let limit = of_type("a", if one.len() == 2 { 2 } else { 1 });
+            assert_eq!(start(&[node(4, 8, one), node(3, 8, other)], &[limit], &shape), Ok(vec![1, 2]));
+        }
+    }
+}
+
 prop_compose! {
     fn any_node()(cores in 1..9u32, mem_gib in 1..9u64, gpus in select(&["", "", "a", "aa", "b", "bbbb", "ab"])) -> Node {
         Node { cores, mem_gib, gpus }
