@@ -154,7 +154,10 @@ impl Admission<'_> {
         {
             return true;
         }
-        change.begin_ns.is_some() || change.others.is_some() || change.name.is_some()
+        // An array that has begun may lose its dependencies, which frees the tasks that `aftercorr` blocks.
+        let frees_tasks = jobs.kind(id) == Some(JobKind::Array)
+            && matches!(&change.others, Some(others) if others.after.is_empty() && !others.is_singleton);
+        change.begin_ns.is_some() || change.others.is_some() && !frees_tasks || change.name.is_some()
     }
 
     fn check_throttle_change(self, id: JobId, change: &Change, ranks_max: u32) -> Result<(), Refusal> {

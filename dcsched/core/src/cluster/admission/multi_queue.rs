@@ -71,7 +71,7 @@ impl Admission<'_> {
 pub(super) fn retain_admitting_queues(
     tables: &mut Tables,
     job: &mut JobSubmission,
-    check: fn(&mut Tables, &mut JobSubmission) -> Result<(), String>,
+    check: impl Fn(&mut Tables, &mut JobSubmission) -> Result<(), String>,
 ) -> Result<(), String> {
     if job.resource_request.policy().queues.is_empty() {
         return Ok(());

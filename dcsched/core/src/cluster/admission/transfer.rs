@@ -117,8 +117,11 @@ pub(crate) fn changed_job_as_submission(
         record: entry.record.bytes().into(),
         decoded: DecodedSubmission::Small(Box::new(spec)),
     };
+    // As at a submission, a job that may still choose leaves out the queues whose limits it exceeds.
+    let may_choose = tables.jobs().is_queue_undecided(id) || lists_queues;
     multi_queue::retain_admitting_queues(tables, &mut job, |tables, job| {
-        tables.admission().readmit_job(job)
+        tables.admission().readmit_job(job)?;
+        if may_choose { check_size_limits(tables, job) } else { Ok(()) }
     })?;
     tables.admission().readmit_job(&mut job)?;
     Ok(job)
@@ -140,12 +143,17 @@ fn check_destination_limits(
     tables: &mut Tables,
     id: JobId,
     job: &JobSubmission,
-    is_resized: bool,
+    change: &Change,
     arrived: &mut BTreeMap<JobGroup, QueuedAmounts>,
 ) -> Result<(), String> {
     let at = tables.queue_index.ensure_subqueue(job.uid, &job.resource_request);
     let membership = tables.queue_index.subqueue(at).rules.membership;
-    if is_resized || tables.queue_index.subqueues_of(id).all(|old| old.rules.membership != membership) {
+    let has_other_nodes =
+        matches!(&change.policy, Some(policy) if policy.constraint.is_some() || policy.reservation.is_some());
+    if change.size.is_some()
+        || has_other_nodes
+        || tables.queue_index.subqueues_of(id).all(|old| old.rules.membership != membership)
+    {
         check_size_limits(tables, job)?;
     }
     let index = &tables.queue_index;
@@ -192,8 +200,7 @@ impl Cluster {
             let Some(named) = &change.ticket else { continue };
             let refusal = |why: String| format!("job {id}: {why}");
             let job = changed_job_as_submission(&mut self.tables, *id, change, named).map_err(refusal)?;
-            check_destination_limits(&mut self.tables, *id, &job, change.size.is_some(), &mut arrived)
-                .map_err(refusal)?;
+            check_destination_limits(&mut self.tables, *id, &job, change, &mut arrived).map_err(refusal)?;
         }
         Ok(())
     }
