@@ -173,8 +173,13 @@ fn add_ended_from_accounting(
         return Ok(());
     }
     let ids = jobs.keys().copied().collect();
-    let query =
-        AccountingQuery { ids, without_steps: true, until_ms: NOT_ENDED_MS, ..AccountingQuery::default() };
+    let query = AccountingQuery {
+        ids,
+        without_steps: true,
+        until_ms: NOT_ENDED_MS,
+        by_run: true,
+        ..AccountingQuery::default()
+    };
     // A task that changed its state between the two answers is listed in the earlier state.
     let open: BTreeMap<u64, BTreeSet<u32>> = jobs
         .iter()

@@ -134,6 +134,10 @@ impl SacctRow {
     }
 
     pub(crate) fn node_count(&self) -> u64 {
+        // The job's request may have changed since an earlier run.
+        if self.next_submitted_ms.is_some() && self.entry.nodes > 0 {
+            return self.entry.nodes;
+        }
         let asked = self
             .job
             .as_ref()

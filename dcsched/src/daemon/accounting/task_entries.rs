@@ -105,7 +105,9 @@ impl EntryBuilder<'_> {
         let used = running.used.unwrap_or_default();
         let age_ms = clock::now().saturating_sub(running.since) / 1_000_000;
         let elapsed_ms = match running.used {
-            Some(used) => used.core_us / u64::from(options.cores.max(1)) / 1000,
+            Some(used) => {
+                used.core_us / u64::from(job.spec().needs.get(subtask.index())?.cores.max(1)) / 1000
+            }
             None => {
                 let suspended_since = self.core.jobs().task_suspended_since(id, subtask);
                 let counted_until = suspended_since.unwrap_or(view.run_time_end(clock::now()));

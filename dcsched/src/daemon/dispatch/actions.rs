@@ -12,7 +12,7 @@ use dc_model::cluster::occupancy::OccupancyOrder;
 use dc_model::cluster::{ClusterRecord, MoveNote, ToNode};
 use dc_model::wire::ToStarter;
 use dc_model::{JobUuid, Record};
-use dcsched_core::cluster::{Cluster, ClusterAction, JobId, NodeId, is_large_job};
+use dcsched_core::cluster::{Cluster, ClusterAction, JobId, JobKind, NodeId, is_large_job};
 use tracing::{info, warn};
 
 /// Logs the decisions that an operator may look for.
@@ -237,6 +237,10 @@ impl Daemon {
                     | Record::GivenUp { subtask, .. } => {
                         self.attempts.on_ended(job, subtask);
                         self.warnings.on_ended(job, Some(subtask));
+                        // A script's next run must not start with the SIGSTOP of this one.
+                        if matches!(self.core.jobs().get(job), Some(view) if view.kind() == JobKind::Script) {
+                            self.links.stop_signals.on_job_ended(job);
+                        }
                     }
                     _ => {}
                 }

@@ -188,8 +188,13 @@ impl TimeLimitWarnings {
         if task.is_some() {
             return core.waits_for_prolog(job, task);
         }
-        matches!(self.ready_at.get(&job), Some(ready_at) if now < *ready_at)
-            || core.waits_for_prolog(job, None) && !self.has_ranks_to_warn(core, job)
+        if matches!(self.ready_at.get(&job), Some(ready_at) if now < *ready_at) {
+            return true;
+        }
+        // A restart of dcd during the prolog takes the launch back for a moment.
+        let machine = core.jobs().get(job).and_then(|view| view.job());
+        let is_unlaunched = matches!(machine, Some(machine) if machine.launched_count() == 0);
+        (is_unlaunched || core.waits_for_prolog(job, None)) && !self.has_ranks_to_warn(core, job)
     }
 
     /// Schedules the warnings again for a job that ran before this scheduler started, or whose deadline has moved.

@@ -317,8 +317,29 @@ fn each_run_is_booked_with_its_own_size() {
         }
         rerun 'CPUsPerTask=1 ReqNodeList=n3'; rerun ReqNodeList=n3
         scancel $job; until [ -z \"$(squeue -h)\" ]; do sleep 0.05; done
-        sacct -XDnP -o nodelist,alloctres; dcacct --json | grep -o '\"cores\": *[0-9]*' | tr -dc 0-9";
+        sacct -XDnP -o nodelist,alloctres; squeue -h -t all -o '%N %C'
+        dcacct --json | grep -o '\"cores\": *[0-9]*' | tr -dc 0-9";
     let large = "n4|billing=8,cpu=8,gres/gpu=4,mem=16G,node=1";
     let small = "n3|billing=6,cpu=6,mem=12G,node=1";
-    assert_prints(1, commands, &[large, small, small, "8"]);
+    assert_prints(1, commands, &[large, small, small, "n3 6", "8"]);
+}
+
+#[test]
+fn an_update_is_checked_against_limits_like_a_submission() {
+    let commands = r#"sed -i "/^name = 'n4'/a features = ['large']" dc.toml
+        printf '[[queues]]\nname = "%s"\n%s\n' tight 'per_job = { "gpus:a100" = 0 }' free '' >>dc.toml; dcctl reload >/dev/null
+        job=$(hold -H -p tight,free -G1); scontrol update job=$job excnodelist=n5; squeue -h -j $job -o %P
+        scontrol update job=$(hold -H -p tight -G1) features=large 2>&1 | grep -o 'name another type'"#;
+    assert_prints(1, commands, &["free", "name another type"]);
+}
+
+#[test]
+fn an_update_changes_neither_earlier_runs_nor_the_pace_of_the_next() {
+    let commands = r#"requeue() { running 1; scontrol requeuehold $1; until [ -n "$(squeue -h -t PD)" ]; do sleep 0.05; done; }
+        job=$(hold -N1); requeue $job; scontrol update job=$job numnodes=2
+        sacct -XDnP -j $job -o nnodes,alloctres | head -n 1 | grep -o '^.\|node=.' | xargs; scancel $job
+        job=$(sbatch --parsable -o /dev/null -a1 -c4 --wrap '[ -e again ] || exec sleep 600; sleep 2'); requeue $job
+        touch again; scontrol update job=$job cpuspertask=1 numcpus=1 mincpusnode=1; scontrol release $job
+        run -d afterok:$job --wrap true; [ "$(sacct -XnP -j $job -o elapsedraw)" -ge 2 ] && echo whole"#;
+    assert_prints(1, commands, &["1 node=1", "whole"]);
 }

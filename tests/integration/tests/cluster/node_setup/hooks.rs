@@ -113,6 +113,24 @@ fn a_warning_that_a_prolog_has_delayed_outlasts_a_restart_of_the_scheduler() {
 }
 
 #[test]
+fn a_warning_that_fell_due_in_the_prolog_outlasts_a_restart_of_dcd() {
+    let mut cluster = OneHostCluster::without_nodes();
+    let lines = hook(&cluster, "prolog", "sleep 2; touch due; until [ -e go ]; do sleep 0.05; done");
+    add_node(&mut cluster, "n1", &lines);
+    let script = "trap 'echo warned >>notes; exit' USR1; sleep 600 & wait";
+    assert_eq!(sbatch(&cluster, "-t 10 --signal B:USR1@599", script), Some(0));
+    until("the prolog", || cluster.path("due").exists().then_some(()));
+    cluster.kill("dcd");
+    cluster.spawn("dcd", &["--name", "n1"]);
+    // This job starts its prolog only when the node is back.
+    fs::remove_file(cluster.path("due")).unwrap();
+    assert_eq!(sbatch(&cluster, "", "true"), Some(0));
+    until("the next prolog", || cluster.path("due").exists().then_some(()));
+    fs::write(cluster.path("go"), "").unwrap();
+    assert_eq!(wait_for_notes(&cluster, 1), "warned\n");
+}
+
+#[test]
 fn salloc_starts_its_command_only_after_a_good_prolog() {
     for (status, notes) in [(0, "prolog\ncommand\n"), (1, "prolog\n")] {
         let mut cluster = OneHostCluster::without_nodes();

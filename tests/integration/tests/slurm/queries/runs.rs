@@ -221,6 +221,31 @@ fn a_task_that_has_stayed_starts_when_its_requeued_counterpart_succeeds() {
 }
 
 #[test]
+fn an_update_frees_the_task_that_has_stayed() {
+    let site = start();
+    site.assert_output("sbatch -QW -a 0-1 --wrap 'exit $SLURM_ARRAY_TASK_ID'", "[1]");
+    let job = site.sh("sbatch --parsable -a 0-1 --kill-on-invalid-dep=no -d aftercorr:1 --wrap true");
+    let states = format!("squeue -rh -t all -S K -o %T -j {job}");
+    site.wait_for_output(&states, "COMPLETED\nPENDING\n");
+    site.assert_output(&format!("scontrol update Dependency= job={}_1", job.trim()), "");
+    site.wait_for_output(&states, "COMPLETED\nCOMPLETED\n");
+}
+
+#[test]
+fn a_stopped_script_that_loses_its_node_runs_again_unstopped() {
+    let mut site = SlurmCommandCluster::new(OneHostCluster::without_nodes());
+    site.0.configure("lease = '6s'");
+    site.assert_output("scontrol reconfigure", "");
+    site.0.spawn("dcd", &["--name", "n1"]);
+    site.assert_output("sbatch -Q --wrap '[ -e began ] || { touch began; sleep 600; }; sleep 0.5'", "");
+    site.wait_for_output("ls began", "began\n");
+    site.assert_output("scancel -f -s STOP 1", "");
+    site.0.spawn("dcd", &["--name", "n2"]);
+    site.0.kill("dcd");
+    site.wait_for_output("sacct -XnP -j 1 -o state", "COMPLETED\n");
+}
+
+#[test]
 fn tasks_stay_after_their_failed_counterparts_are_forgotten() {
     let mut site = start();
     site.0.kill_dcsched();
