@@ -17,22 +17,6 @@ impl Job {
         self.live.unreported.contains(subtask) && entry.is_some_and(|entry| entry.attempt == attempt)
     }
 
-    /// The node on which a subtask was launched before the scheduler's restart, until that node reports.
-    #[must_use]
-    pub fn unreported_node(&self, subtask: SubtaskId) -> Option<u32> {
-        self.live.unreported.node(subtask)
-    }
-
-    /// The subtasks that run, or were launched before the scheduler's restart and may run, in order.
-    #[must_use]
-    pub fn running_subtasks(&self) -> Vec<SubtaskId> {
-        let mut subtasks = self.live.unreported.subtasks_on(None);
-        subtasks.retain(|subtask| self.unreported_node(*subtask).is_some());
-        subtasks.extend(self.all_running().iter().map(|running| running.subtask));
-        subtasks.sort_unstable();
-        subtasks
-    }
-
     /// How many subtasks have not finished and do not run.
     pub fn waiting_count(&self) -> usize {
         self.unfinished_count.saturating_sub(self.live.all_running().len())

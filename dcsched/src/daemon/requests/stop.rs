@@ -3,6 +3,7 @@
 use super::caller::{Caller, Reply};
 use crate::daemon::net::authorization::Permission;
 use crate::daemon::query::rows;
+use dc_job::job::SubtaskPhase;
 use dc_model::cluster::CancelOutcome;
 use dc_model::cluster::client::JobRef;
 use dc_model::{StopReason, SubtaskId};
@@ -85,8 +86,9 @@ pub fn may_end_program(signal: u8) -> bool {
 /// The node on which a subtask's attempt runs. After a restart, the journal names it until the node reports.
 pub fn node_of_subtask(view: &JobView<'_>, subtask: SubtaskId) -> Option<NodeId> {
     let job = view.job()?;
-    if let Some(node) = job.unreported_node(subtask) {
-        return Some(NodeId(node));
+    let entry = job.durable().subtasks.get(subtask.index())?;
+    if entry.phase == SubtaskPhase::Computing && job.is_unreported(subtask, entry.attempt) {
+        return Some(NodeId(entry.node));
     }
     let running = job.running(subtask).filter(|running| running.predecessor.is_none())?;
     view.node_of_share(running.placement.node_share)

@@ -52,8 +52,9 @@ impl Job {
         self.live.has_use_for_node(node)
     }
 
+    /// Whether a subtask runs, or may run on a node that has not reported since the scheduler's restart.
     pub fn can_requeue(&self, subtask: SubtaskId) -> bool {
-        let may_run = self.live.running(subtask).is_some() || self.unreported_node(subtask).is_some();
+        let may_run = self.live.running(subtask).is_some() || self.live.unreported.node(subtask).is_some();
         may_run
             && !self.is_cancelled(subtask)
             && self.durable.phase == JobPhase::Running

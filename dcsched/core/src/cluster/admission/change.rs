@@ -44,16 +44,10 @@ impl Jobs<'_> {
     #[must_use]
     pub fn running_tasks(self, id: JobId, tasks: &Array) -> Vec<SubtaskId> {
         let Some(job) = self.decoded_job(id) else { return Vec::new() };
-        let Some(array) = &job.spec().options.array else { return Vec::new() };
-        let mut subtasks = Vec::new();
-        for subtask in job.running_subtasks() {
-            if job.can_requeue(subtask)
-                && let Some(index) = array.index(subtask)
-                && tasks.subtask(index).is_some()
-            {
-                subtasks.push(subtask);
-            }
-        }
+        let is_prelaunched =
+            |subtask| matches!(job.running(subtask), Some(running) if running.predecessor.is_some());
+        let mut subtasks = self.unfinished_tasks(id, Some(tasks));
+        subtasks.retain(|subtask| job.can_requeue(*subtask) && !is_prelaunched(*subtask));
         subtasks
     }
 
