@@ -72,7 +72,7 @@ impl AttemptEndReport {
 pub struct RankProcess {
     /// The pid, which is also the process group's number.
     pub pid: Pid,
-    /// The time of the exec, plus the time for which the process was paused.
+    /// A time just before the exec, plus the time for which the process was paused.
     pub started_at: Instant,
     pub streams: [Option<StreamKey>; 2],
 }

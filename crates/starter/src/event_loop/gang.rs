@@ -4,7 +4,7 @@ use super::Starter;
 use crate::attempt::outcome::launch_failure;
 use crate::attempt::signals::{freeze_if_job_frozen, kill_process_group};
 use crate::attempt::state_machine::{AttemptEvent, AttemptState};
-use crate::attempt::table::{AttemptEndReport, AttemptKey, RankProcess};
+use crate::attempt::table::{AttemptEndReport, AttemptKey};
 use crate::gang::{
     FenceContributions, GangAction, GangEffects, GangEnd, KernelLaunch, LocalGang, ShimLaunch,
     launcher_error, launcher_failure,
@@ -15,7 +15,6 @@ use dc_host::launch::{LaunchedProcess, ProcessLaunchError};
 use dc_model::Attempt;
 use dc_model::wire::{AttemptLaunch, GangLaunch};
 use nix::errno::Errno;
-use std::time::Instant;
 
 impl Starter {
     /// Calls the gang, if there is one, and then performs the actions that it has asked for.
@@ -142,7 +141,7 @@ impl Starter {
         match kernel {
             KernelLaunch::Native(rank) => {
                 let made = self.prepare_and_launch(key, |launcher, plan| rank.launch(launcher, plan))?;
-                self.gang.as_mut().ok_or(no_gang)?.set_streams(slot, &made.stdio);
+                self.gang.as_mut().ok_or(no_gang)?.on_launching(slot, &made.stdio, made.started_at);
                 if let Some(entry) = self.table.get_mut(key) {
                     entry.direct_files = made.stdio.direct_files;
                 }
@@ -160,7 +159,7 @@ impl Starter {
                     self.io.discard(key, made.stdio.streams);
                     return Err(launcher_error(errno));
                 }
-                gang.set_streams(slot, &made.stdio);
+                gang.on_launching(slot, &made.stdio, made.started_at);
                 self.io.request_input(key, 0, &mut self.table, &mut self.control);
             }
         }
@@ -174,8 +173,7 @@ impl Starter {
         let Some((&lead_key, secondary_keys)) = keys.split_first() else { return };
         let Some(lead) = self.table.get(lead_key).filter(|entry| entry.process.is_none()) else { return };
         let state_before = lead.state;
-        let process =
-            RankProcess { pid: launched.pid, started_at: Instant::now(), streams: gang.streams(slot) };
+        let process = gang.rank_process(slot, launched.pid);
         self.table.set_process(lead_key, process);
         cpu_binding::on_launched(&mut self.table, lead_key, launched, job, &mut self.control);
         freeze_if_job_frozen(&self.table, lead_key);

@@ -28,6 +28,8 @@ use std::time::Instant;
 pub(super) struct PreparedLaunch<T> {
     pub process: T,
     pub stdio: RankStdio,
+    /// A time before the process was created. On a busy node, it may run long before the starter does again.
+    pub started_at: Instant,
     command: RankCommand,
 }
 
@@ -163,7 +165,7 @@ impl Starter {
     fn try_launch(&mut self, key: AttemptKey) -> Result<RankProcess, ProcessLaunchError> {
         let made = self.prepare_and_launch(key, |launcher, plan| launcher.launch(plan))?;
         let process =
-            RankProcess { pid: made.process.pid, started_at: Instant::now(), streams: made.stdio.streams };
+            RankProcess { pid: made.process.pid, started_at: made.started_at, streams: made.stdio.streams };
         if let Some(entry) = self.table.get_mut(key) {
             entry.direct_files = made.stdio.direct_files;
         }
@@ -217,8 +219,9 @@ impl Starter {
         self.scripts.keep_stderr(job, &mut self.table, key, stdio.stderr(), restart_lines);
         let entry = self.table.get(key).ok_or(UNKNOWN_ATTEMPT_ERROR)?;
         self.footprints.watch_writes(&entry.launch, job);
+        let started_at = Instant::now();
         match create(&mut self.launcher, &command.plan(job, entry, &stdio)) {
-            Ok(process) => Ok(PreparedLaunch { process, stdio, command }),
+            Ok(process) => Ok(PreparedLaunch { process, stdio, started_at, command }),
             Err(refused) => {
                 self.io.discard(key, stdio.streams);
                 Err(refused)
@@ -241,10 +244,10 @@ impl Starter {
         else {
             return false;
         };
-        let PreparedLaunch { process: pid, stdio, command } = made;
+        let PreparedLaunch { process: pid, stdio, started_at, command } = made;
         self.launcher.keep_strings(pid, command.into_strings());
         self.io.on_prelaunched(stdio.streams);
-        self.table.set_process(key, RankProcess { pid, started_at: Instant::now(), streams: stdio.streams });
+        self.table.set_process(key, RankProcess { pid, started_at, streams: stdio.streams });
         freeze_if_job_frozen(&self.table, key);
         true
     }

@@ -4,13 +4,14 @@ use super::native::NativeRankLaunch;
 use super::work_reports::WORK_REPORT_INTERVAL_MIN;
 use super::{GangAction, GangEffects, LocalGang, launcher_error, memfd_with_content, subtask_list};
 use crate::attempt::state_machine::{AttemptEvent, AttemptState};
-use crate::attempt::table::{AttemptKey, AttemptTable};
-use crate::stdio::pipes::StreamKey;
+use crate::attempt::table::{AttemptKey, AttemptTable, RankProcess};
 use crate::stdio::setup::RankStdio;
 use dc_host::launch::ProcessLaunchError;
 use dc_model::Outcome;
 use nix::errno::Errno;
+use nix::unistd::Pid;
 use std::os::fd::AsRawFd;
+use std::time::Instant;
 
 /// How the kernel of a rank is launched.
 #[derive(Debug)]
@@ -74,9 +75,10 @@ impl LocalGang {
         Ok(variable.into_bytes())
     }
 
-    /// Records the streams of a kernel that is being launched. Processes that it spawns write to them too.
-    pub fn set_streams(&mut self, slot: usize, stdio: &RankStdio) {
+    /// Records the start and the streams of a kernel that is being launched. Processes that it spawns write to them too.
+    pub fn on_launching(&mut self, slot: usize, stdio: &RankStdio, started_at: Instant) {
         let slot = &mut self.ranks.slots[slot];
+        slot.started_at = Some(started_at);
         slot.streams = stdio.streams;
         if let Some(native) = &self.native
             && native.may_spawn()
@@ -87,8 +89,10 @@ impl LocalGang {
         }
     }
 
-    pub fn streams(&self, slot: usize) -> [Option<StreamKey>; 2] {
-        self.ranks.slots[slot].streams
+    pub fn rank_process(&self, slot: usize, pid: Pid) -> RankProcess {
+        let slot = &self.ranks.slots[slot];
+        let started_at = slot.started_at.unwrap_or_else(Instant::now);
+        RankProcess { pid, started_at, streams: slot.streams }
     }
 
     /// Ends all subtasks of a rank that will not start.

@@ -28,6 +28,8 @@ pub(super) struct GangRankSlot {
     /// The attempts of the rank's subtasks; the first one owns the process.
     pub keys: Vec<AttemptKey>,
     pub shim: Option<usize>,
+    /// When the launch of the rank's kernel began.
+    pub started_at: Option<Instant>,
     pub streams: [Option<StreamKey>; 2],
     /// The file that lists the rank's subtasks, kept open while it runs.
     pub subtask_list: Option<OwnedFd>,
