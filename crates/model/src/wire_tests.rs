@@ -93,6 +93,7 @@ fn sample_to_starter_messages() -> Vec<ToStarter> {
         only: Some(SubtaskId(4)),
         leaders_only: true,
         wants_checkpoint: false,
+        number: 0,
     };
     let gang = GangLaunch {
         family: MpiFamily::Mpich,
@@ -359,6 +360,16 @@ fn version_8_messages_match_golden_bytes() {
     order.encode(&mut bytes);
     assert_eq!(bytes[4..], [0x3d, 0, 2, 0, 0, 0, 1]);
     assert!(order.is_supported_by(8) && !order.is_supported_by(7));
+
+    let order =
+        ToStarter::Signal { signal: 10, only: None, leaders_only: true, wants_checkpoint: false, number: 3 };
+    let mut bytes = Vec::new();
+    order.encode(&mut bytes);
+    assert_eq!(bytes[4..], [0x08, 10, 0, 1, 0, 3, 0, 0, 0, 0, 0, 0, 0]);
+    let mut bytes = Vec::new();
+    FromStarter::SignalDelivered { number: 3 }.encode(&mut bytes);
+    assert_eq!(bytes[4..], [0x7c, 3, 0, 0, 0, 0, 0, 0, 0]);
+    assert!(FromStarter::is_frame_of_version_8(&bytes));
 
     let report =
         FromStarter::Silences(vec![SilenceReport { ranks, state: WatchedState::Stopped, silent_ms: 9 }]);

@@ -248,8 +248,13 @@ mod tests {
                 cancel_fetch: Arc::default(),
             };
             assert!(queue.push(stop(7)).is_some());
-            let signal =
-                ToStarter::Signal { signal: 10, only: None, leaders_only: false, wants_checkpoint: true };
+            let signal = ToStarter::Signal {
+                signal: 10,
+                only: None,
+                leaders_only: false,
+                wants_checkpoint: true,
+                number: 0,
+            };
             let suspension = ToStarter::Suspend { is_suspended: true };
             for (order, is_cancelled) in
                 [(signal, false), (suspension, false), (stop(0), is_gang), (stop(1), true)]

@@ -36,6 +36,10 @@ impl StarterChannel for StarterControlClient {
         StarterControlClient::send(self, message);
     }
 
+    fn confirms_signals(&self) -> bool {
+        self.version() >= dc_model::VERSION_8
+    }
+
     fn waiting_bytes(&self) -> usize {
         StarterControlClient::unsent_bytes(self)
     }

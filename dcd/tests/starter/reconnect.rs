@@ -13,6 +13,7 @@ use dc_starter::client::{
 };
 use dc_test_support::process;
 use dc_test_support::random::TestRng;
+use nix::libc::{SIGCONT, SIGKILL, SIGTERM};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -376,4 +377,26 @@ fn an_attempt_that_has_freed_its_cores_is_not_reported_as_running() {
     job.disconnect();
     job.connect();
     assert_eq!(job.phase(0), Some(StarterAttemptPhase::Ended));
+}
+
+#[test]
+fn a_repeated_signal_is_confirmed_and_not_delivered() {
+    let mut job = ServingStarterHarness::start();
+    job.run(0, "exec sleep 600");
+    job.wait_for_start(0);
+    for (signal, number) in [(SIGCONT, 7), (SIGKILL, 7), (SIGKILL, 6), (SIGTERM, 8)] {
+        job.disconnect();
+        job.connect();
+        let signal = signal as u8;
+        job.send(&ToStarter::Signal {
+            signal,
+            only: None,
+            leaders_only: false,
+            wants_checkpoint: false,
+            number,
+        });
+        let answer = StarterControlEvent::Transient(FromStarter::SignalDelivered { number });
+        job.wait_for(|event| (*event == answer).then_some(()));
+    }
+    assert_eq!(job.wait_for_end(0, 1).1, Outcome::Signalled(SIGTERM as u8));
 }

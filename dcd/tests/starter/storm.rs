@@ -188,6 +188,7 @@ impl StarterStressTest {
             only: None,
             leaders_only,
             wants_checkpoint: false,
+            number: 0,
         });
     }
 
@@ -218,6 +219,7 @@ impl StarterStressTest {
                     only: None,
                     leaders_only: false,
                     wants_checkpoint: false,
+                    number: 0,
                 });
             }
             72..76 => {
@@ -305,6 +307,7 @@ impl StarterStressTest {
             only: None,
             leaders_only: false,
             wants_checkpoint: false,
+            number: 0,
         });
         for key in self.live.clone() {
             if self.all[&key].expected.is_none() {

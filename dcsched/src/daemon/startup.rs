@@ -263,6 +263,7 @@ impl DaemonStartup {
         daemon.on_journal_progress()?;
         daemon.update_cluster_date()?;
         daemon.job_cache.rebuild(&daemon.core);
+        daemon.signal_delivery().on_scheduler_start();
         if daemon.leadership.is_some() {
             // dc.toml may have changed while this member was a standby.
             let mut changes = Vec::new();

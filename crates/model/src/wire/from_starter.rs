@@ -10,6 +10,7 @@ use crate::{Attempt, CpuSet, Outcome, Rank, Restart, ResultMeta, SubtaskId};
 pub(super) const SILENCES_KIND: u8 = 0x79;
 pub(super) const STACKS_KIND: u8 = 0x7a;
 pub(super) const STOPPED_BY_SIGNAL_KIND: u8 = 0x7b;
+pub(super) const SIGNAL_DELIVERED_KIND: u8 = 0x7c;
 
 /// The usage of an attempt's process and of the children that it waited for; zero if unknown.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
@@ -181,10 +182,14 @@ pub enum FromStarter {
         age_ns: u64,
     },
     /// Ranks were sent a user's SIGSTOP, and no SIGCONT since. It follows the state, because the scheduler does not
-    /// journal signals. Since version 8.
+    /// store delivered signals. Since version 8.
     StoppedBySignal {
         /// The one attempt that the signal was for; `None`: all.
         only: Option<(SubtaskId, Attempt)>,
+    },
+    /// Answers a [`super::ToStarter::Signal`] that has a number. Since version 8.
+    SignalDelivered {
+        number: u64,
     },
     /// From a serving starter: the first message on a control connection.
     State(Box<StarterState>),
@@ -217,7 +222,10 @@ impl FromStarter {
     /// Whether an encoded message is one that a peer before version 8 cannot read.
     #[must_use]
     pub fn is_frame_of_version_8(frame: &[u8]) -> bool {
-        matches!(frame.get(size_of::<u32>()), Some(&(SILENCES_KIND | STACKS_KIND | STOPPED_BY_SIGNAL_KIND)))
+        matches!(
+            frame.get(size_of::<u32>()),
+            Some(&(SILENCES_KIND | STACKS_KIND | STOPPED_BY_SIGNAL_KIND | SIGNAL_DELIVERED_KIND))
+        )
     }
 
     /// Appends the message to `out` as a frame.

@@ -1,6 +1,6 @@
 //! The wire encoding of messages to and from a starter. Nothing that is stored uses these layouts.
 
-use super::from_starter::{SILENCES_KIND, STACKS_KIND, STOPPED_BY_SIGNAL_KIND};
+use super::from_starter::{SIGNAL_DELIVERED_KIND, SILENCES_KIND, STACKS_KIND, STOPPED_BY_SIGNAL_KIND};
 use super::{
     AttemptLaunch, AttemptUsage, EnforcedLimits, FileFootprint, FromStarter, GangLaunch, HostGpu,
     HostGpuDetails, InputContinuation, LaunchResources, MpiFence, MpiFenceId, NodeStacks, OpenMpSetup,
@@ -31,7 +31,7 @@ layouts! { WireFormat;
         0x04 => KillAll,
         0x05 => Bye,
         0x06 => Gang(gang),
-        0x08 => Signal { signal, only, leaders_only, wants_checkpoint },
+        0x08 => Signal { signal, only, leaders_only, wants_checkpoint; number },
         0x09 => Nodes { first, names },
         0x10 => Input { subtask, attempt, at, bytes, then },
         0x20 => Open(opening: VersionPrefixedLayout),
@@ -113,6 +113,7 @@ layouts! { WireFormat;
         SILENCES_KIND => Silences(reports),
         STACKS_KIND => Stacks { ranks, stacks },
         STOPPED_BY_SIGNAL_KIND => StoppedBySignal { only },
+        SIGNAL_DELIVERED_KIND => SignalDelivered { number },
     }
     struct SilenceReport { ranks, state, silent_ms }
     enum WatchedState: u8, "state of ranks" { 0 => Running, 1 => Stopped, 2 => Ended }

@@ -158,6 +158,9 @@ pub enum ToStarter {
         leaders_only: bool,
         /// Whether the ranks are asked for a checkpoint too.
         wants_checkpoint: bool,
+        /// If this is not 0, the signal is ignored unless its number is the highest so far, and
+        /// [`super::FromStarter::SignalDelivered`] answers. Since version 8.
+        number: u64,
     },
     /// Every node of a gang has sent its [`crate::wire::MpiFence`] of this number. Carries all contributions, or their
     /// next chunk.

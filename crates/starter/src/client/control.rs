@@ -91,6 +91,12 @@ impl StarterControlClient {
         self.connection.unsent_bytes()
     }
 
+    /// The newest protocol version that the starter knows; 0 before its state is received.
+    #[must_use]
+    pub fn version(&self) -> u16 {
+        self.version
+    }
+
     /// Reads from the socket. To be called when it is readable, or closed by the starter.
     pub fn on_readable(&mut self) {
         self.connection.on_readable();

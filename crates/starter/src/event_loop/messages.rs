@@ -63,8 +63,14 @@ impl Starter {
                         job.env.set_node_names(first, names);
                     }
                 }
-                ToStarter::Signal { signal, only, leaders_only, wants_checkpoint } => {
-                    self.forward_signal(ForwardedSignal { signal, only, leaders_only, wants_checkpoint });
+                ToStarter::Signal { signal, only, leaders_only, wants_checkpoint, number } => {
+                    if number == 0 || number > self.last_signal_number {
+                        self.forward_signal(ForwardedSignal { signal, only, leaders_only, wants_checkpoint });
+                    }
+                    if number != 0 {
+                        self.last_signal_number = self.last_signal_number.max(number);
+                        self.control.send(&FromStarter::SignalDelivered { number });
+                    }
                 }
                 ToStarter::FenceComplete(piece) => {
                     if let Some(answer) = self.fences.on_answer_chunk(piece)

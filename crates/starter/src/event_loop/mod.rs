@@ -102,6 +102,8 @@ pub struct Starter {
     block_times: BlockTimeLog,
     /// Set in a private starter with time limits. It is suspended with the task or the Slurm job that it runs in.
     outer_pauses: Option<PauseDetector>,
+    /// The highest number of a signal so far. dcsched repeats a signal if it has missed the answer.
+    last_signal_number: u64,
 }
 
 /// Runs a private starter on the descriptors that it has inherited from dcrun.
@@ -156,6 +158,7 @@ impl Starter {
             mpi_libraries: MpiLibraryWatch::default(),
             block_times: BlockTimeLog::default(),
             outer_pauses: None,
+            last_signal_number: 0,
         })
     }
 

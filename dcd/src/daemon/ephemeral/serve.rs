@@ -215,6 +215,7 @@ impl NodeDaemon {
                     only: None,
                     leaders_only: true,
                     wants_checkpoint: false,
+                    number: 0,
                 }],
             };
             self.agent.forward_orders(&mut self.system, uuid, orders, now);

@@ -102,7 +102,10 @@ impl Daemon {
                 }
                 self.send_to_node(node, &ToNode::Occupancy(order));
             }
-            ClusterAction::OpenStarter { node, job } => self.open_starter(node, job),
+            ClusterAction::OpenStarter { node, job } => {
+                self.signal_delivery().on_new_starter(job, node)?;
+                self.open_starter(node, job);
+            }
             ClusterAction::Launch { node, job, subtask, attempt, rank, placement, before, after } => {
                 if let Some(described) = self.job_cache.decoded_job(&self.core, job)
                     && let Some(order) = attempt_launch_order(

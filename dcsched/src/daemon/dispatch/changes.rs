@@ -2,8 +2,8 @@
 
 use crate::daemon::net::authorization::Permission;
 use crate::daemon::nodes::node_name;
+use crate::daemon::nodes::pending_signals::UserSignal;
 use crate::daemon::nodes::self_drain::requested_drain_reason;
-use crate::daemon::nodes::stop_signals::StopSignal;
 use crate::daemon::requests::caller::{Caller, HandlerError, Reply};
 use crate::daemon::requests::{array_tasks, change, operator, self_stop, stop};
 use crate::daemon::submit_filter::{self, FilterSubject, JobUpdate, UpdateAnswers};
@@ -14,7 +14,6 @@ use dc_model::cluster::client::JobRef;
 use dc_model::cluster::{CancelOutcome, Change, Hold, ToClient};
 use dc_model::format::count_with_noun;
 use dc_model::job::Array;
-use dc_model::wire::ToStarter;
 use dcsched_core::cluster::{ClusterEvent, ControlEvent, JobId};
 use std::time::Instant;
 use tracing::info;
@@ -90,7 +89,7 @@ impl Daemon {
         signal: u8,
         leaders_only: bool,
         wants_checkpoint: bool,
-    ) -> Result<Reply, String> {
+    ) -> Result<Reply, HandlerError> {
         let view = stop::job_to_signal(&self.core, caller, which, signal)?;
         let job = view.id;
         // The task that its owner kills must not restart a script with restart files, as one that crashes does.
@@ -102,7 +101,7 @@ impl Daemon {
         {
             return Err(format!(
                 "that task of job {job} is suspended, and gets no signal: cancel it, or have an operator continue it"
-            ));
+            ).into());
         }
         let may_end_program = stop::may_end_program(signal);
         if may_end_program && let Some(script) = view.resource_request().allocation {
@@ -113,29 +112,20 @@ impl Daemon {
             self.warnings.on_step_signalled(job, only);
         }
         let is_missed = may_end_program && !stops_step && self.core.waits_for_prolog(job, only);
-        let message = ToStarter::Signal { signal, only, leaders_only, wants_checkpoint };
+        let message = UserSignal { signal, only, leaders_only, wants_checkpoint };
         let text = if let Some(shown) = shown {
             let Some(node) = only.and_then(|subtask| stop::node_of_subtask(&view, subtask)) else {
-                return Err(format!("subtask {shown} does not run now: dcqueue -s {job} shows which do"));
+                return Err(
+                    format!("subtask {shown} does not run now: dcqueue -s {job} shows which do").into()
+                );
             };
-            if let Some(signal) = StopSignal::from_number(signal)
-                && let Some(subtask) = only
-                && let Some(entry) = view.job().and_then(|job| job.durable().subtasks.get(subtask.index()))
-            {
-                self.links.stop_signals.on_sent(job, Some((subtask, entry.attempt)), signal);
-            }
-            self.links.send_signal(&mut self.connections, &self.core, job, Some(node), &message);
+            self.signal_delivery().send(job, message)?;
             format!(
                 "signal {signal} is sent to subtask {shown} of job {job} on {}",
                 node_name(&self.core, node)
             )
         } else {
-            if let Some(signal) = StopSignal::from_number(signal)
-                && view.status().is_none()
-            {
-                self.links.stop_signals.on_sent(job, None, signal);
-            }
-            match self.links.send_signal(&mut self.connections, &self.core, job, None, &message) {
+            match self.signal_delivery().send(job, message)? {
                 0 => format!("signal {signal} reaches no process: job {job} does not run"),
                 nodes => format!(
                     "signal {signal} is sent to job {job} on {}",
@@ -146,13 +136,13 @@ impl Daemon {
         if is_missed {
             return Err(format!(
                 "job {job} waits for a prolog, and what has not started gets no signal: try again, or cancel the job"
-            ));
+            ).into());
         }
         if stops_step {
             let stop = ClusterEvent::Stop { job, reason: StopReason::Signal(signal) };
             return Ok(Reply::AfterEvents(vec![stop], caller.text(text)));
         }
-        Ok(Reply::Now(caller.text(text)))
+        Ok(Reply::WhenDurable(caller.text(text)))
     }
 
     /// Handles a client's change of jobs, after the submit filter if it concerns what they ask for.

@@ -58,8 +58,9 @@ impl Daemon {
                 self.links.flush_starter_outbox(&mut self.connections, node, job);
             }
             FromNode::InventoryComplete => {
+                self.signal_delivery().on_jobs_listed(node)?;
                 self.step_core(ClusterEvent::ListingComplete { node })?;
-                self.links.resend_signals(&mut self.connections, &self.core, node);
+                self.links.resend_stop_signals(&mut self.connections, &self.core, node);
             }
             FromNode::ListJobs { number } => {
                 let is_complete =
@@ -243,6 +244,11 @@ impl Daemon {
                     self.links.stop_signals.on_reported_stop(id, only);
                     let subtask = only.map(|(subtask, _)| subtask);
                     self.step_core(ClusterEvent::FoundStopped(Target { job: id, subtask }))?;
+                }
+            }
+            FromStarter::SignalDelivered { number } => {
+                if let Some(id) = self.core.jobs().job_by_uuid(job) {
+                    self.signal_delivery().on_delivered(id, node, number)?;
                 }
             }
             FromStarter::Silences(_) | FromStarter::Stacks { .. } => {

@@ -3,6 +3,7 @@
 
 use crate::daemon::alarms::findings::HealthView;
 use crate::daemon::groups::records::UserGroupTable;
+use crate::daemon::nodes::signal_delivery::SignalDelivery;
 use crate::daemon::requests::queues;
 use crate::daemon::services::mail;
 use crate::daemon::services::metrics::LeaderFigures;
@@ -73,6 +74,10 @@ impl Daemon {
         Ok(())
     }
 
+    pub(in crate::daemon) fn signal_delivery(&mut self) -> SignalDelivery<'_> {
+        SignalDelivery::new(&mut self.links, &mut self.connections, &self.core, &mut self.journal)
+    }
+
     /// Sends a job or task its `--signal`.
     pub(super) fn send_user_signal(
         &mut self,
@@ -80,7 +85,7 @@ impl Daemon {
         task: Option<SubtaskId>,
     ) -> Result<(), DaemonError> {
         for (receiver, signal) in self.warnings.user_signals(&self.core, &self.job_cache, job, task) {
-            self.links.send_signal(&mut self.connections, &self.core, receiver, None, &signal);
+            self.signal_delivery().send(receiver, signal)?;
         }
         self.journal.append_aux_record(self.warnings.sent_signal(job, task).to_record())?;
         Ok(())

@@ -7,6 +7,9 @@ use crate::daemon::alarms::records as alarms;
 use crate::daemon::alarms::records::DurableAlarmState;
 use crate::daemon::definitions::records::{DEFINITIONS_RECORD_TYPE, DefinitionTable};
 use crate::daemon::groups::records::{USER_GROUPS_RECORD_TYPE, UserGroupTable};
+use crate::daemon::nodes::pending_signals::{
+    DELIVERED_SIGNALS_RECORD_TYPE, PENDING_SIGNAL_RECORD_TYPE, PendingSignals,
+};
 use crate::daemon::services::notify;
 use crate::daemon::services::notify::PendingNotifications;
 use crate::daemon::services::sent_signals::{SENT_SIGNAL_RECORD_TYPE, SentSignals};
@@ -36,6 +39,8 @@ pub fn aux_record_name(kind: u16) -> Option<&'static str> {
         USER_GROUPS_RECORD_TYPE => Some("user-groups"),
         DEFINITIONS_RECORD_TYPE => Some("definitions"),
         SENT_SIGNAL_RECORD_TYPE => Some("sent-signal"),
+        PENDING_SIGNAL_RECORD_TYPE => Some("pending-signal"),
+        DELIVERED_SIGNALS_RECORD_TYPE => Some("delivered-signals"),
         alarms::ALARM_RECORD_TYPE => Some("alarm"),
         alarms::BACKUP_TIMES_RECORD_TYPE => Some("backup"),
         crate::failover::keys::KEY_FILE_CHANGE_RECORD_TYPE => Some("keys"),
@@ -52,6 +57,7 @@ pub struct AuxiliaryJournalState {
     pub groups: UserGroupTable,
     pub definitions: DefinitionTable,
     pub sent_signals: SentSignals,
+    pub pending_signals: PendingSignals,
     pub cron: CronTables,
     pub notifications: PendingNotifications,
     pub alarms: DurableAlarmState,
@@ -66,6 +72,9 @@ impl AuxiliaryJournalState {
             USER_GROUPS_RECORD_TYPE => self.groups.on_aux_record(payload),
             DEFINITIONS_RECORD_TYPE => self.definitions.on_aux_record(payload),
             SENT_SIGNAL_RECORD_TYPE => self.sent_signals.on_aux_record(payload),
+            PENDING_SIGNAL_RECORD_TYPE | DELIVERED_SIGNALS_RECORD_TYPE => {
+                self.pending_signals.on_aux_record(kind, payload)
+            }
             notify::NOTIFICATION_RECORD_TYPE => self.notifications.on_aux_record(payload),
             alarms::ALARM_RECORD_TYPE | alarms::BACKUP_TIMES_RECORD_TYPE => {
                 self.alarms.on_aux_record(kind, payload)
@@ -92,6 +101,7 @@ impl AuxiliaryJournalState {
         self.ledger.on_decision(decision);
         self.notifications.on_decision(decision);
         self.sent_signals.on_decision(decision);
+        self.pending_signals.on_decision(decision);
     }
 
     /// Adds a decision to its job's history. `core` must still have the job's whole record.
@@ -124,7 +134,8 @@ impl AuxiliaryJournalState {
         let version = if self.groups.is_empty() && self.ledger.released_ms.is_empty() { version } else { 4 };
         let version = if self.ledger.reruns.is_empty() { version } else { 5 };
         let version = if self.definitions.version() == 0 { version } else { 6 };
-        let version = if self.sent_signals.is_empty() { version } else { 7 };
+        let version =
+            if self.sent_signals.is_empty() && self.pending_signals.is_empty() { version } else { 7 };
         if version > 1 {
             StoredFormat::put(&self.ledger.bills, w);
         }
@@ -143,6 +154,7 @@ impl AuxiliaryJournalState {
         }
         if version > 6 {
             self.sent_signals.encode(w);
+            self.pending_signals.encode(w);
         }
         self.cron.encode(w);
         self.notifications.encode(w);
@@ -177,9 +189,12 @@ impl AuxiliaryJournalState {
         }
         let definitions = if version > 5 { DefinitionTable::decode(r)? } else { DefinitionTable::default() };
         let sent_signals = if version > 6 { SentSignals::decode(r)? } else { SentSignals::default() };
+        let pending_signals =
+            if version > 6 { PendingSignals::decode(r)? } else { PendingSignals::default() };
         let aux_state = Self {
             definitions,
             sent_signals,
+            pending_signals,
             ledger,
             histories,
             groups,
@@ -195,6 +210,7 @@ impl AuxiliaryJournalState {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::daemon::nodes::pending_signals::{NumberedSignal, PendingSignal, UserSignal};
     use crate::daemon::services::sent_signals::SentSignal;
     use dc_model::JobId;
     use dc_model::Record;
@@ -205,6 +221,8 @@ mod tests {
     #[test]
     fn aux_state_round_trips_through_snapshot() {
         let entry = cron::CronEntry { line: 2, schedule: "@daily".into(), ..cron::CronEntry::default() };
+        let signal = UserSignal { signal: 10, only: None, leaders_only: true, wants_checkpoint: false };
+        let signal = NumberedSignal { number: 5, signal };
         let mut aux_state = AuxiliaryJournalState::default();
         for (kind, payload) in [
             tables::encode_installed_record(
@@ -228,6 +246,7 @@ mod tests {
                 &alarms::BackupTimes { taken_s: 8, watched_s: 9 },
             ),
             SentSignal { job: JobId(8), task: None, has_reached_steps: true }.to_record(),
+            PendingSignal { job: JobId(8), nodes: vec![1, 2], signal }.to_record(),
             UserGroupTable::record(5, &["hpc".to_owned()].into()),
             DefinitionTable::record(&vec![DefinitionChange::Put(Definition::Qos(QosDefinition::new(
                 "q".into(),

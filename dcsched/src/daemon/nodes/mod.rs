@@ -9,12 +9,13 @@ pub(super) mod hook_variables;
 pub(super) mod journal_position;
 mod large_fences;
 pub(super) mod launch;
-mod missed_signals;
 mod node_lists;
 pub(super) mod notices;
+pub(super) mod pending_signals;
 pub(super) mod preemption;
 pub(super) mod registration;
 pub(super) mod self_drain;
+pub(super) mod signal_delivery;
 pub(super) mod silence;
 pub(super) mod slurm_variables;
 pub(super) mod starters;
@@ -27,7 +28,6 @@ use dc_model::wire::EnforcedLimits;
 use dc_sys::files::escaped;
 use dcsched_core::cluster::{Cluster, ClusterEvent, JobId, NodeId};
 use fences::MpiFences;
-use missed_signals::MissedSignals;
 use node_lists::SentNodeLists;
 use self_drain::MissingHardware;
 use std::collections::{BTreeMap, BTreeSet};
@@ -63,6 +63,8 @@ pub struct NodeRuntimeInfo {
     /// The due time of the last address broadcast that this node was sent early, ahead of the other nodes.
     early_peers: Option<u64>,
     missing_hardware: MissingHardware,
+    /// Whether the node has listed all its jobs on its present connection.
+    has_listed_jobs: bool,
 }
 
 #[derive(Default, Debug)]
@@ -91,7 +93,8 @@ pub struct NodeLinks {
     /// Nodes on which a job's starter was not launched, because their version lacks the named option.
     outdated_nodes: Vec<(NodeId, JobUuid, &'static str)>,
     pub stop_signals: StopSignals,
-    missed_signals: MissedSignals,
+    /// The number of users' signals that this run of dcsched has accepted.
+    signal_count: u64,
 }
 
 /// A node's name, or its number if it has been forgotten.
@@ -196,6 +199,9 @@ impl NodeLinks {
             return None;
         }
         self.node_connections.remove(&node);
+        if let Some(facts) = self.node_facts.get_mut(&node) {
+            facts.has_listed_jobs = false;
+        }
         self.schedule_address_broadcast();
         self.starter_outbox.retain(|(receiver, _), _| *receiver != node);
         let why = why.unwrap_or("it has ended the connection");

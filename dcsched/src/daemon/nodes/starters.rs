@@ -115,7 +115,6 @@ impl NodeLinks {
 
     pub fn on_job_ended(&mut self, job: JobId, uuid: JobUuid) {
         self.stop_signals.on_job_ended(job);
-        self.missed_signals.on_job_ended(job);
         self.starter_nodes.remove(&job);
         self.sent_node_lists.on_ended(job);
         self.fences.on_ended(uuid);
@@ -184,45 +183,6 @@ impl NodeLinks {
         let nodes = self.starter_nodes.get(&job).cloned().unwrap_or_default();
         for node in &nodes {
             self.queue_for_starter(connections, *node, view.uuid(), message);
-        }
-        nodes.len()
-    }
-
-    /// Sends a user's signal to a job's starters, or to the one on a node, and keeps it for those that are out of reach.
-    /// Returns the number of nodes.
-    pub fn send_signal(
-        &mut self,
-        connections: &mut Connections,
-        core: &Cluster,
-        job: JobId,
-        only_on: Option<NodeId>,
-        message: &ToStarter,
-    ) -> usize {
-        let Some(view) = core.jobs().get(job) else { return 0 };
-        let mut nodes = self.starter_nodes.get(&job).cloned().unwrap_or_default();
-        // A restarted scheduler knows only from its journal where the job may still run.
-        if view.status().is_none()
-            && let Some(decoded) = view.job()
-        {
-            let unreported = core.nodes().unreported_nodes();
-            for &node in &decoded.durable().nodes {
-                if unreported.contains(&NodeId(node)) {
-                    nodes.insert(NodeId(node));
-                }
-            }
-        }
-        if let Some(node) = only_on {
-            nodes = [node].into();
-        }
-        // `stop_signals` repeats the last SIGSTOP or SIGCONT.
-        let is_repeated =
-            matches!(message, ToStarter::Signal { signal, .. } if StopSignal::from_number(*signal).is_some());
-        for &node in &nodes {
-            if self.is_connected(node) && self.has_starter(job, node) {
-                self.queue_for_starter(connections, node, view.uuid(), message);
-            } else if !is_repeated {
-                self.missed_signals.keep(job, node, message);
-            }
         }
         nodes.len()
     }
@@ -318,16 +278,8 @@ impl NodeLinks {
         }
     }
 
-    /// Sends a node that has registered the signals that were kept for it, and the last SIGSTOP or SIGCONT of each job and
-    /// subtask, which it may have missed.
-    pub fn resend_signals(&mut self, connections: &mut Connections, core: &Cluster, node: NodeId) {
-        for (job, message) in self.missed_signals.take(node) {
-            if let Some(view) = core.jobs().get(job)
-                && self.has_starter(job, node)
-            {
-                self.queue_for_starter(connections, node, view.uuid(), &message);
-            }
-        }
+    /// Sends a node that has registered the last SIGSTOP or SIGCONT of each job and subtask, which it may have missed.
+    pub fn resend_stop_signals(&mut self, connections: &mut Connections, core: &Cluster, node: NodeId) {
         for job in self.stop_signals.signalled_jobs() {
             let Some(view) = core.jobs().get(job) else { continue };
             if !self.has_starter(job, node) {

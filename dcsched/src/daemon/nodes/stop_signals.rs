@@ -1,5 +1,5 @@
-//! The last SIGSTOP or SIGCONT that users have sent to each job, and to single subtasks. Signals are not journalled, so
-//! a new scheduler learns from the starters what is stopped.
+//! The last SIGSTOP or SIGCONT that users have sent to each job, and to single subtasks. Delivered signals are not
+//! stored, so a new scheduler learns from the starters what is stopped.
 
 use dc_model::wire::ToStarter;
 use dc_model::{Attempt, JobId, SubtaskId};
@@ -26,7 +26,13 @@ impl StopSignal {
             Self::Stop => nix::libc::SIGSTOP,
             Self::Continue => nix::libc::SIGCONT,
         };
-        ToStarter::Signal { signal: signal as u8, only, leaders_only: false, wants_checkpoint: false }
+        ToStarter::Signal {
+            signal: signal as u8,
+            only,
+            leaders_only: false,
+            wants_checkpoint: false,
+            number: 0,
+        }
     }
 }
 

@@ -4,11 +4,11 @@
 use super::mail::mail_events;
 use super::sent_signals::{SentSignal, SentSignals};
 use crate::daemon::clock;
+use crate::daemon::nodes::pending_signals::UserSignal;
 use crate::daemon::query::job_cache::JobCache;
 use dc_job::job::Job;
 use dc_model::cluster::MailEvents;
 use dc_model::job::TimeLimitWarning;
-use dc_model::wire::ToStarter;
 use dc_model::{SubtaskId, Tick};
 use dcsched_accounting::ledger::UsageLedger;
 use dcsched_core::cluster::{Cluster, JobId, JobView, Target};
@@ -239,11 +239,11 @@ impl TimeLimitWarnings {
         job_cache: &JobCache,
         job: JobId,
         task: Option<SubtaskId>,
-    ) -> Vec<(JobId, ToStarter)> {
+    ) -> Vec<(JobId, UserSignal)> {
         let Some(view) = core.jobs().get(job) else { return Vec::new() };
         let warning = view.job().and_then(|machine| machine.spec().options.failure.warning);
         let Some(TimeLimitWarning { signal, leaders_only, .. }) = warning else { return Vec::new() };
-        let message = |only| ToStarter::Signal { signal, only, leaders_only, wants_checkpoint: true };
+        let message = |only| UserSignal { signal, only, leaders_only, wants_checkpoint: true };
         if view.is_script() && has_save_method(core, job_cache, job) {
             // The script's starter asks for a save, and sends the signal only with `B:`.
             return vec![(job, message(task))];

@@ -41,21 +41,52 @@ fn end_ranks(cluster: &TestCluster) {
     fs::write(cluster.net.shared_dir().join("go"), "").unwrap();
 }
 
+fn send(cluster: &TestCluster, signal: &str) {
+    cluster.command(0, "dccancel").args(&format!("--signal {signal} 1")).run().assert_status(0);
+}
+
 #[test]
-fn a_signal_reaches_a_node_that_is_away() {
+fn a_signal_reaches_a_node_that_is_away_or_hangs() {
     let spec = ClusterSpec::new(1, 1).lease_ms(60_000);
     let Some(mut cluster) = TestCluster::start("signals in an outage", spec) else { return };
     let shell = start(&cluster, "dcrun", "job");
     let mut notes = "begun\n".to_owned();
-    for restarts_scheduler in [false, true] {
-        cluster.kill_dcd(0);
-        if restarts_scheduler {
-            cluster.restart_dcsched();
+    for outage in [
+        "kill signal",
+        "kill restart signal",
+        "kill signal restart",
+        "hang signal kill",
+        "hang signal kill restart restart",
+    ] {
+        for event in outage.split(' ') {
+            match event {
+                "hang" => cluster.dcd(0).signal(Signal::SIGSTOP),
+                "kill" => cluster.kill_dcd(0),
+                "restart" => cluster.restart_dcsched(),
+                _ => send(&cluster, "USR1"),
+            }
         }
-        cluster.command(0, "dccancel").args("--signal USR1 1").run().assert_status(0);
         cluster.start_dcd(0);
         notes += "signal\n";
         wait_for_notes(&cluster, "job", &notes);
+    }
+    end_ranks(&cluster);
+    shell.finish().assert_status(0);
+    assert_eq!(read(&cluster, "job.notes"), notes);
+    cluster.assert_clean_shutdown();
+}
+
+#[test]
+fn a_stop_or_continue_for_a_node_that_is_away_outlasts_the_scheduler() {
+    let spec = ClusterSpec::new(1, 1).lease_ms(60_000);
+    let Some(mut cluster) = TestCluster::start("SIGSTOP in an outage", spec) else { return };
+    let shell = start(&cluster, "dcrun", "job");
+    for (signal, is_stopped) in [("STOP", true), ("CONT", false)] {
+        cluster.kill_dcd(0);
+        send(&cluster, signal);
+        cluster.restart_dcsched();
+        cluster.start_dcd(0);
+        until(signal, || ((count_stopped(&cluster, "sh") > 0) == is_stopped).then_some(()));
     }
     end_ranks(&cluster);
     shell.finish().assert_status(0);

@@ -123,6 +123,31 @@ fn stall_waits_for_the_upgrade() {
     assert!(cluster.net.shared_dir().join("ran").exists());
 }
 
+#[test]
+#[ignore = "slow; a part of tools/trust"]
+fn an_old_starter_gets_each_signal_once() {
+    let plan = ClusterSpec { release_dir: Some(released_dir()), ..ClusterSpec::new(3, 1).lease_ms(30_000) };
+    let Some(mut cluster) = TestCluster::start("signals and an old release", plan) else { return };
+    let rank = "for name in USR1 USR2 HUP; do trap \"echo $name >>notes\" $name; done
+                echo begun >>notes; until [ -e go ]; do sleep 0.1 || :; done";
+    let rank = script(&cluster, "rank", rank);
+    let dcrun = cluster.command(0, "dcrun").args(&format!("-n 1 sh {rank}")).start();
+    let mut notes = "begun\n".to_owned();
+    until("the rank", || (read(&cluster, "notes") == notes).then_some(()));
+    let changes: [fn(&mut TestCluster); 3] = [upgrade_scheduler, upgrade_nodes, TestCluster::restart_dcsched];
+    for (change, signal) in changes.into_iter().zip(["USR1", "USR2", "HUP"]) {
+        change(&mut cluster);
+        cluster.command(0, "dccancel").args(&format!("--signal {signal} 1")).run().assert_status(0);
+        notes += &format!("{signal}\n");
+        until(&notes, || (read(&cluster, "notes") == notes).then_some(()));
+        // This job is durable after the starter's answer, so that the next scheduler knows of it.
+        cluster.command(0, "dcrun").args("-n 1 true").run().assert_status(0);
+    }
+    fs::write(cluster.net.shared_dir().join("go"), "").unwrap();
+    dcrun.finish().assert_status(0);
+    assert_eq!(read(&cluster, "notes"), notes);
+}
+
 /// n1 and n2 have 8 cores and 16 GiB, and n2 two GPUs; n3 has 8 cores and 64 GiB.
 const UNEQUAL_NODES: &str = r#"
 [[nodes]]

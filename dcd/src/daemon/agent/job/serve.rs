@@ -35,7 +35,7 @@ impl<C: StarterChannel> NodeJob<C> {
                         pending.orders.push(order);
                     }
                 }
-                NodeJobState::Serving { control } => control.send(&order),
+                NodeJobState::Serving { .. } => self.send_order(&order, actions),
                 NodeJobState::Cleaning | NodeJobState::CleanupFailed { .. } | NodeJobState::Gone => {}
             }
         }
@@ -46,6 +46,17 @@ impl<C: StarterChannel> NodeJob<C> {
                 "its starter does not accept messages: killing it and its ranks".to_owned(),
             ));
             self.clean_up(true, actions);
+        }
+    }
+
+    fn send_order(&mut self, order: &ToStarter, actions: &mut Vec<NodeJobAction>) {
+        let NodeJobState::Serving { control } = &mut self.state else { return };
+        control.send(order);
+        // Without an answer, dcsched would repeat the signal.
+        if let ToStarter::Signal { number: number @ 1.., .. } = *order
+            && !control.confirms_signals()
+        {
+            self.send_report(0, &FromStarter::SignalDelivered { number }, actions);
         }
     }
 
@@ -195,11 +206,11 @@ impl<C: StarterChannel> NodeJob<C> {
         if self.is_unreported {
             self.report_attempts(held.collect(), actions);
         }
-        let NodeJobState::Serving { control } = &mut self.state else { return };
         for order in pending.orders.drain(..) {
             self.known.on_order(&order);
-            control.send(&order);
+            self.send_order(&order, actions);
         }
+        let NodeJobState::Serving { control } = &mut self.state else { return };
         if self.closing.is_some() {
             control.send(&ToStarter::Bye);
             self.update_idle_since(now_ns);
@@ -258,6 +269,8 @@ impl<C: StarterChannel> NodeJob<C> {
             FromStarter::Vacated { .. } => self.send_report(0, &message, actions),
             // If this message is lost, the attempt is stopped at the end of its grace.
             FromStarter::Saved { .. } => self.send_report(0, &message, actions),
+            // If this message is lost, dcsched repeats the signal.
+            FromStarter::SignalDelivered { .. } => self.send_report(0, &message, actions),
             FromStarter::Fence(part)
                 if part.id.group == dc_starter::checkpoint::safe_sets::SAFE_SET_FENCE_GROUP =>
             {

@@ -192,6 +192,7 @@ impl LocalBackend {
             | FromStarter::OutputFrom(_)
             | FromStarter::Paused { .. }
             | FromStarter::StoppedBySignal { .. }
+            | FromStarter::SignalDelivered { .. }
             | FromStarter::Fence(_) => {}
         }
     }
@@ -275,7 +276,7 @@ impl LocalBackend {
 
     fn send_signal_to_ranks(&mut self, signal: u8, leaders_only: bool, wants_checkpoint: bool) {
         if let Some(link) = &mut self.starter {
-            link.send(&ToStarter::Signal { signal, only: None, leaders_only, wants_checkpoint });
+            link.send(&ToStarter::Signal { signal, only: None, leaders_only, wants_checkpoint, number: 0 });
             link.flush();
         }
     }
