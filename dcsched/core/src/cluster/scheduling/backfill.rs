@@ -412,7 +412,7 @@ fn reserve_nodes(
     let mut reservation = reserve(&backfill_request, true);
     let mut exceeded = None;
     if reservation.is_none() && eligibility.is_limited {
-        // A reservation of whole nodes does not tell how much of their memory a script would hold.
+        // Some limit is in the way. The check below finds any but that of the memory which a script holds on whole nodes.
         let has_whole_nodes = matches!(&backfill_request.shape, Some(demand) if demand.request.is_exclusive);
         if has_whole_nodes && backfill_request.limits.allowed().mem_bytes < u64::MAX {
             exceeded = Some(HeldResource::Memory);

@@ -1,6 +1,7 @@
 //! The limits on a script's shape, and the search for other nodes if the preferred ones exceed them.
 
 use super::choose::choose_preferred;
+use super::need::DeviceFits;
 use super::{NodeOffer, NodeShape, ShapeDemand};
 use crate::cluster::priority::amounts::{HeldAmounts, HeldResource};
 use crate::cluster::scheduling::free_nodes::NodeTier;
@@ -142,7 +143,7 @@ impl<'a> ShapeLimits<'a> {
             let Some((node, most)) = lighter else { break };
             for offer in &mut offers {
                 if nodes.node_size(offer.node) == nodes.node_size(node) {
-                    offer.device_fits = [0, 1, 2].map(|at| offer.device_fits[at].min(most[at]));
+                    offer.device_fits = offer.device_fits.min(most);
                 }
             }
             match choose_preferred(demand, &offers, &Self::NONE) {
@@ -153,13 +154,13 @@ impl<'a> ShapeLimits<'a> {
         Some(even)
     }
 
-    /// Bounds like [`NodeOffer::device_fits`] that take one GPU or one task's devices off a part, if it then counts less.
+    /// Bounds that take one GPU or one task's devices off a part, if it then counts less.
     fn fewer_devices(
         &self,
         demand: &ShapeDemand,
         part: &NodeShape,
         resource: HeldResource,
-    ) -> Option<[u32; 3]> {
+    ) -> Option<DeviceFits> {
         if demand.request.is_exclusive || !matches!(resource, HeldResource::GpusOfType(_)) {
             return None;
         }
@@ -168,9 +169,9 @@ impl<'a> ShapeLimits<'a> {
         let gpus = if demand.gpu_total > 0 { part.gpus as u32 } else { 0 };
         let present = counted(part.tasks, gpus);
         if gpus > 1 && counted(part.tasks, gpus - 1) < present {
-            Some([u32::MAX, u32::MAX, gpus - 1])
+            Some(DeviceFits { gpus: gpus - 1, ..DeviceFits::UNLIMITED })
         } else if part.tasks > 1 && counted(part.tasks - 1, gpus) < present {
-            Some([u32::MAX, part.tasks - 1, u32::MAX])
+            Some(DeviceFits { per_task: part.tasks - 1, ..DeviceFits::UNLIMITED })
         } else {
             None
         }

@@ -86,12 +86,33 @@ pub(crate) struct NodeOffer {
     pub all_mem_bytes: u64,
     pub all_gpus: u32,
     pub cpus_per_core: u32,
-    /// How often the devices for a node fit, those for a task, and one of the GPUs in total.
-    pub device_fits: [u32; 3],
+    pub device_fits: DeviceFits,
     /// If cores are bound to GPUs: the cores of each NUMA domain that has such a GPU, the most first.
     pub cores_near_gpus: Option<Vec<u32>>,
     /// Set if the job requires the node: its exact number of tasks, or 0 for any.
     pub required_tasks: Option<u32>,
+}
+
+/// How often each of a job's requests for devices fits on a node.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct DeviceFits {
+    pub per_node: u32,
+    pub per_task: u32,
+    /// How many of the job's GPUs in total fit.
+    pub gpus: u32,
+}
+
+impl DeviceFits {
+    pub const UNLIMITED: Self = Self { per_node: u32::MAX, per_task: u32::MAX, gpus: u32::MAX };
+
+    /// The lower count for each request.
+    pub fn min(self, other: Self) -> Self {
+        Self {
+            per_node: self.per_node.min(other.per_node),
+            per_task: self.per_task.min(other.per_task),
+            gpus: self.gpus.min(other.gpus),
+        }
+    }
 }
 
 /// The most tasks, and GPUs of the total, that a node has room for.
@@ -183,7 +204,7 @@ impl ShapeDemand {
             all_mem_bytes: size.mem_bytes,
             all_gpus,
             cpus_per_core: if self.request.counts_threads { size.threads_per_core.max(1) } else { 1 },
-            device_fits: [u32::MAX; 3],
+            device_fits: DeviceFits::UNLIMITED,
             cores_near_gpus: None,
             required_tasks: None,
         }
@@ -196,11 +217,14 @@ impl ShapeDemand {
         (cores, mem_bytes): (u32, u64),
         fit_count: impl Fn(&GresCounts) -> u32,
     ) -> NodeOffer {
-        let asked = [&self.request.gres_per_node, &self.request.gres_per_task, &self.one_gpu];
-        let fits = |at: usize| {
-            if asked[at].is_empty() { u32::MAX } else { fit_count(asked[at]).min(offer.device_fits[at]) }
+        let fits = |asked: &GresCounts, most: u32| {
+            if asked.is_empty() { u32::MAX } else { fit_count(asked).min(most) }
         };
-        let device_fits = [0, 1, 2].map(fits);
+        let device_fits = DeviceFits {
+            per_node: fits(&self.request.gres_per_node, offer.device_fits.per_node),
+            per_task: fits(&self.request.gres_per_task, offer.device_fits.per_task),
+            gpus: fits(&self.one_gpu, offer.device_fits.gpus),
+        };
         NodeOffer {
             cores: cores.min(offer.cores),
             mem_bytes: mem_bytes.min(offer.mem_bytes),
@@ -283,7 +307,7 @@ impl ShapeDemand {
     /// The room for the job on a node; `None` if the node cannot be one of the job's.
     pub fn capacity(&self, offer: &NodeOffer) -> Option<NodeCapacity> {
         let request = &self.request;
-        let [nodes, by_devices, gpus] = offer.device_fits;
+        let DeviceFits { per_node: nodes, per_task: by_devices, gpus } = offer.device_fits;
         // A job without a request would use memory that is promised to others.
         let lacks_memory = offer.mem_bytes == 0 && offer.all_mem_bytes > 0;
         if nodes == 0 || lacks_memory || request.is_exclusive && offer.cores < offer.all_cores {

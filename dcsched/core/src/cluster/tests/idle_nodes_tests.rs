@@ -88,6 +88,26 @@ impl Work {
     }
 }
 
+pub(super) fn add_idle_node(
+    world: &mut TestCluster,
+    name: &str,
+    topology: Topology,
+    memory_max_bytes: u64,
+    devices: Vec<GresDevice>,
+) {
+    world.step(ClusterEvent::Registered(Box::new(NodeRegistration {
+        name: name.to_owned(),
+        incarnation: NodeIncarnation { boot_id: [1; 16], start_count: 1, state_dir_id: [1; 16] },
+        uptime_ns: 0,
+        topology,
+        speed_permille: 0,
+        memory_max_bytes,
+        devices,
+    })));
+    let node = world.cluster.nodes().node_by_name(name).unwrap();
+    world.step(ClusterEvent::ListingComplete { node });
+}
+
 fn cluster_of(nodes: &[Node]) -> TestCluster {
     let mut world = TestCluster::new();
     for (at, node) in nodes.iter().enumerate() {
@@ -101,17 +121,7 @@ fn cluster_of(nodes: &[Node]) -> TestCluster {
             domain.memory_bytes = domain_bytes;
         }
         let gpu = |index| GresDevice { kind: "gpu".to_owned(), index, numa: None, model: String::new() };
-        world.step(ClusterEvent::Registered(Box::new(NodeRegistration {
-            name: name.clone(),
-            incarnation: NodeIncarnation { boot_id: [1; 16], start_count: 1, state_dir_id: [1; 16] },
-            uptime_ns: 0,
-            topology,
-            speed_permille: 0,
-            memory_max_bytes: node.mem_gib << 30,
-            devices: (0..node.gpus).map(gpu).collect(),
-        })));
-        let node = world.cluster.nodes().node_by_name(&name).unwrap();
-        world.step(ClusterEvent::ListingComplete { node });
+        add_idle_node(&mut world, &name, topology, node.mem_gib << 30, (0..node.gpus).map(gpu).collect());
     }
     world.sync();
     world
@@ -145,10 +155,13 @@ fn submission(key: u8, work: &Work) -> JobSubmission {
     }
 }
 
-/// Submits a job. The error is the scheduler's refusal.
 fn submit(world: &mut TestCluster, key: u8, work: &Work) -> Result<JobId, String> {
-    let job = submission(key, work);
-    world.step(ClusterEvent::Submit { request: key.into(), job: Box::new(job) });
+    try_submit(world, submission(key, work))
+}
+
+/// Submits a job. The error is the scheduler's refusal.
+pub(super) fn try_submit(world: &mut TestCluster, job: JobSubmission) -> Result<JobId, String> {
+    world.step(ClusterEvent::Submit { request: job.key[0].into(), job: Box::new(job) });
     world.sync();
     for action in note_gangs(world) {
         match action {

@@ -1,11 +1,8 @@
 //! A script on idle nodes starts within its limits or is refused, however unequal the nodes are.
 
+use super::idle_nodes_tests::{add_idle_node, try_submit};
 use super::{SECOND, TestCluster, spec};
-use crate::cluster::{
-    ClusterAction, ClusterEvent, DecodedSubmission, JobId, JobSubmission, NodeRegistration, SchedulingPolicy,
-    SiteCalendar,
-};
-use dc_model::cluster::node::NodeIncarnation;
+use crate::cluster::{ClusterEvent, DecodedSubmission, JobId, JobSubmission, SchedulingPolicy, SiteCalendar};
 use dc_model::cluster::{
     AllocationRequest, LimitResource, LimitScope, MemoryRequest, NodeRequest, RequiredNode, ResourceRequest,
     ShapeRequest,
@@ -60,17 +57,7 @@ fn cluster_of(nodes: &[Node], limits: &[(LimitResource, u64)], memory_max: Memor
         for (index, model) in (0..).zip(node.gpus.chars()) {
             devices.push(GresDevice { kind: "gpu".to_owned(), index, numa: None, model: model.to_string() });
         }
-        world.step(ClusterEvent::Registered(Box::new(NodeRegistration {
-            name: name.clone(),
-            incarnation: NodeIncarnation { boot_id: [1; 16], start_count: 1, state_dir_id: [1; 16] },
-            uptime_ns: 0,
-            topology,
-            speed_permille: 0,
-            memory_max_bytes: node.mem_gib * GIB,
-            devices,
-        })));
-        let node = world.cluster.nodes().node_by_name(&name).unwrap();
-        world.step(ClusterEvent::ListingComplete { node });
+        add_idle_node(&mut world, &name, topology, node.mem_gib * GIB, devices);
     }
     world.sync();
     world
@@ -93,16 +80,7 @@ fn submit(world: &mut TestCluster, key: u8, shape: &ShapeRequest) -> Result<JobI
         record: [1][..].into(),
         decoded: DecodedSubmission::from_spec(spec(&[1])),
     };
-    world.step(ClusterEvent::Submit { request: key.into(), job: Box::new(job) });
-    world.sync();
-    for action in world.take_actions() {
-        match action {
-            ClusterAction::Accepted { job, .. } => return Ok(job),
-            ClusterAction::Refused { text, .. } => return Err(text),
-            _ => {}
-        }
-    }
-    panic!("the submission got no answer");
+    try_submit(world, job)
 }
 
 fn nodes_of(world: &TestCluster, job: JobId) -> Vec<u32> {
