@@ -21,7 +21,7 @@ impl Jobs<'_> {
     /// A job, and the unfinished jobs in its allocation or in its tasks.
     fn jobs_suspended_with(self, id: JobId) -> Vec<JobId> {
         let mut jobs = Vec::new();
-        for (&job, entry) in self.durable.jobs.range(id..) {
+        for (job, entry) in self.durable.jobs.iter_from(id) {
             if entry.end.is_none() && (job == id || entry.resource_request.allocation == Some(id)) {
                 jobs.push(job);
             }

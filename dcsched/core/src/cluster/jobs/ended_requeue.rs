@@ -132,7 +132,7 @@ pub(crate) fn requeue_ended_runs(tables: &mut Tables, id: JobId, subtasks: Vec<S
     if has_ended {
         requests.extend([Request::HoldBackIfWaiting(id), Request::RefreshJob(id)]);
         // Jobs that still depend on this job must watch it again. They have higher numbers.
-        for (&other, entry) in tables.durable.jobs.range(id..) {
+        for (other, entry) in tables.durable.jobs.iter_from(id) {
             let waits_for_job = entry.resource_request.waits.after.iter().any(|after| after.job == id);
             if entry.end.is_some() || !waits_for_job {
                 continue;

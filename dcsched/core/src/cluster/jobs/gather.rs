@@ -205,7 +205,7 @@ pub(super) fn end_gather(tables: &mut Tables, of: JobId) -> Option<Request> {
 /// results directly.
 pub(crate) fn stop_gathers(tables: &mut Tables) -> Vec<Request> {
     let mut requests = Vec::new();
-    for (&job, entry) in &tables.durable.jobs {
+    for (job, entry) in tables.durable.jobs.iter() {
         let request = &entry.resource_request;
         if entry.end.is_none()
             && request.step.is_none()

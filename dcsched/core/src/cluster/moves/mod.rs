@@ -76,7 +76,7 @@ impl Queues<'_> {
 }
 
 pub(crate) fn recover_moved_jobs(tables: &mut Tables) {
-    for (&id, entry) in &tables.durable.jobs {
+    for (id, entry) in tables.durable.jobs.iter() {
         if entry.end.is_none() {
             tables.jobs.index_moves(id, &entry.incidents().moves);
         }

@@ -22,7 +22,7 @@ impl Cluster {
         queues::update_stopped_queues(&mut self.tables, out);
         self.power.recover_power_saving(&mut self.tables.effects(out));
         task_allocations::recover_task_allocations(&mut self.tables);
-        for id in self.tables.durable.jobs.keys().copied().collect::<Vec<_>>() {
+        for id in self.tables.durable.jobs.ids().collect::<Vec<_>>() {
             self.recover_job(now, id, out);
         }
         self.resume_freeing_allocations(now, out);

@@ -200,7 +200,7 @@ impl<'a> Queues<'a> {
         let mut task_length = None;
         for allocation in self.tables.allocations().of_job(id) {
             let end = if allocation.target() == Some(Target::whole(id)) {
-                let entry = self.tables.durable.jobs.get(&id).map(Box::as_ref);
+                let entry = self.tables.durable.jobs.get(&id);
                 self.expected_job_end(id, entry, u64::MAX, self.time_limit_start(id), basis)
             } else if let Some(number) = allocation.script_share()
                 && let Some(live) = self.tables.jobs.require_live(id)

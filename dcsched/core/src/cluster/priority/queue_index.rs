@@ -18,6 +18,7 @@ use crate::cluster::control::queues;
 use crate::cluster::nearness::NodeMap;
 use crate::cluster::request::Request;
 use crate::cluster::scheduling::licenses::{LicenseClaim, LicenseUsage};
+use crate::cluster::tables::job_map::JobMap;
 use crate::cluster::{ClusterAction, JobId, Tables};
 use dc_model::Tick;
 use dc_model::cluster::ResourceRequest;
@@ -49,9 +50,9 @@ pub(crate) struct QueueIndex {
     pub(super) fair_share: FairShare,
     pub(super) limits: LimitCounters,
     pub(super) pending: PendingQueues,
-    jobs: BTreeMap<JobId, IndexedJob>,
+    jobs: JobMap<IndexedJob>,
     /// The loads of the jobs that hold anything. Pending jobs are many, and need no room for this.
-    held_loads: BTreeMap<JobId, HeldLoad>,
+    held_loads: JobMap<HeldLoad>,
     /// Jobs that hold cores of the cluster.
     jobs_with_cores: BTreeSet<JobId>,
     /// Operators' reservations, and the jobs that run in them.
@@ -153,7 +154,7 @@ impl QueueIndex {
 
     #[inline]
     pub(super) fn insert_job(&mut self, id: JobId, indexed: IndexedJob) {
-        self.jobs.insert(id, indexed);
+        self.jobs.set(id, indexed);
     }
 
     #[inline]
@@ -348,7 +349,7 @@ impl QueueIndex {
         if load.held == HeldLoad::default() {
             self.held_loads.remove(&id);
         } else {
-            self.held_loads.insert(id, load.held);
+            self.held_loads.set(id, load.held);
         }
     }
 
@@ -376,24 +377,20 @@ impl QueueIndex {
     /// Gives the jobs and subqueues of a rebuilt index the waiting times that they had in the `old` one.
     fn keep_waiting_times(&mut self, old: &Self) {
         let mut restored = BTreeSet::new();
-        for (id, indexed) in &mut self.jobs {
-            let Some(before) = old.jobs.get(id) else { continue };
+        for (id, before) in old.jobs.iter() {
+            let Some(indexed) = self.jobs.get_mut(&id) else { continue };
             indexed.waiting_since = before.waiting_since;
             let mut pairs = vec![(indexed.subqueue, before.subqueue)];
             pairs.extend(
-                self.pending
-                    .other_subqueues(*id)
-                    .iter()
-                    .copied()
-                    .zip(old.other_subqueues(*id).iter().copied()),
+                self.pending.other_subqueues(id).iter().copied().zip(old.other_subqueues(id).iter().copied()),
             );
             for (at, old_at) in pairs {
                 let old_subqueue = old.subqueue(old_at);
                 if restored.insert(at) {
                     self.pending.set_last_start_times(at, old_subqueue.last_start_times.clone());
                 }
-                if old_subqueue.pending.first() == Some(*id)
-                    && self.pending.subqueue(at).pending.first() == Some(*id)
+                if old_subqueue.pending.first() == Some(id)
+                    && self.pending.subqueue(at).pending.first() == Some(id)
                 {
                     self.pending.set_head_since(at, old_subqueue.head_since);
                 }
@@ -412,7 +409,7 @@ pub(crate) fn on_policy_changed(
     let mut requests = Vec::new();
     if policy != *tables.queue_index.policy() {
         fair_share::save_all_usage(tables, out);
-        tables.jobs.mark_all_changed(tables.queue_index.jobs.keys().copied());
+        tables.jobs.mark_all_changed(tables.queue_index.jobs.ids());
         tables.pass.on_policy_changed();
         let incomplete_allocations = std::mem::take(&mut tables.queue_index.incomplete_allocations);
         let rebuilt = QueueIndex {
@@ -430,7 +427,7 @@ pub(crate) fn on_policy_changed(
         }
         rebuild_queue_index(tables, out);
         tables.queue_index.keep_waiting_times(&old);
-        let jobs: Vec<_> = tables.queue_index.jobs.keys().copied().collect();
+        let jobs: Vec<_> = tables.queue_index.jobs.ids().collect();
         for id in jobs {
             if tables.admission().policy_hold_reason(id).is_some() {
                 requests.push(Request::HoldBackIfWaiting(id));

@@ -315,7 +315,7 @@ impl<'a> Jobs<'a> {
     /// The unfinished jobs that have been launched, and when. Works before `ClusterEvent::Start`.
     pub fn launched_jobs(self) -> impl Iterator<Item = (JobId, Tick)> {
         let unfinished = self.durable.jobs.iter().filter(|(_, entry)| entry.end.is_none());
-        unfinished.filter_map(|(id, entry)| Some((*id, entry.started_at?)))
+        unfinished.filter_map(|(id, entry)| Some((id, entry.started_at?)))
     }
 
     /// The highest job number given so far.

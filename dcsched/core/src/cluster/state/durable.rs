@@ -6,6 +6,7 @@ use super::incidents::JobIncidents;
 use super::job_records::JobRecordBases;
 use crate::cluster::jobs::array_lanes::set_array_lanes;
 use crate::cluster::preemption::preemptor::PreemptorState;
+use crate::cluster::tables::job_map::JobMap;
 use crate::cluster::{JobId, JobKind, NodeId, RenameJobFn};
 use dc_job::job::{self, JobSpec};
 use dc_model::cluster::control::ControlRecord;
@@ -32,7 +33,7 @@ const UNKNOWN_JOB_ERROR: ClusterReplayError = ClusterReplayError { why: "no job 
 
 #[derive(Clone, Default, Debug)]
 pub(crate) struct DurableClusterState {
-    pub jobs: BTreeMap<JobId, Box<JobEntry>>,
+    pub jobs: JobMap<JobEntry>,
     pub allocations: BTreeMap<JobId, Box<AllocationEntry>>,
     /// The allocations that have or had a node. All others wait, and a long queue has very many of them.
     placed_allocations: BTreeSet<JobId>,
@@ -60,6 +61,12 @@ pub(crate) struct DurableClusterState {
     /// Whether replay leaves jobs undecoded until their first decision.
     pub defers_decoding: bool,
     pub rename: Option<RenameJobFn>,
+}
+
+fn share_if_equal<T: Clone + PartialEq>(own: &mut T, shared: &T) {
+    if own == shared {
+        own.clone_from(shared);
+    }
 }
 
 fn initial_replay_state(spec: JobSpec) -> ReplayedJobState {
@@ -475,29 +482,11 @@ impl DurableClusterState {
 
     pub fn insert_job(&mut self, id: JobId, mut entry: JobEntry) {
         // Scripts that are submitted in a row mostly have equal requests, which can share memory.
-        if let Some(last) = self
-            .jobs
-            .values()
-            .next_back()
-            .filter(|last| last.resource_request.own_allocation == entry.resource_request.own_allocation)
-        {
-            entry.resource_request.own_allocation.clone_from(&last.resource_request.own_allocation);
-        }
-        if let Some(last) = self
-            .jobs
-            .values()
-            .next_back()
-            .filter(|last| last.resource_request.policy == entry.resource_request.policy)
-        {
-            entry.resource_request.policy.clone_from(&last.resource_request.policy);
-        }
-        if let Some(last) = self
-            .jobs
-            .values()
-            .next_back()
-            .filter(|last| last.resource_request.shape == entry.resource_request.shape)
-        {
-            entry.resource_request.shape.clone_from(&last.resource_request.shape);
+        if let Some(last) = self.jobs.last() {
+            let request = &mut entry.resource_request;
+            share_if_equal(&mut request.own_allocation, &last.resource_request.own_allocation);
+            share_if_equal(&mut request.policy, &last.resource_request.policy);
+            share_if_equal(&mut request.shape, &last.resource_request.shape);
         }
         self.last_job = self.last_job.max(id);
         self.task_numbers.on_job_added(id, &entry.resource_request);
@@ -538,7 +527,7 @@ impl DurableClusterState {
     }
 
     fn job_mut(&mut self, job: JobId) -> Result<&mut JobEntry, ClusterReplayError> {
-        self.jobs.get_mut(&job).map(Box::as_mut).ok_or(UNKNOWN_JOB_ERROR)
+        self.jobs.get_mut(&job).ok_or(UNKNOWN_JOB_ERROR)
     }
 
     fn incidents_mut(&mut self, job: JobId) -> Result<&mut JobIncidents, ClusterReplayError> {

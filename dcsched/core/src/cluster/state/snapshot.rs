@@ -41,9 +41,9 @@ impl Cluster {
         let mut put_record = super::job_records::job_record_encoder();
         // Both maps are ordered by job number, and every live job is in `durable.jobs`.
         let mut live = self.tables.jobs.iter().peekable();
-        for (id, entry) in &self.tables.durable.jobs {
+        for (id, entry) in self.tables.durable.jobs.iter() {
             let w = state.writer();
-            StoredFormat::put(&((*id, entry.uuid), (entry.key, entry.uid)), w);
+            StoredFormat::put(&((id, entry.uuid), (entry.key, entry.uid)), w);
             LengthPrefixed::<StoredFormat>::put(&entry.resource_request, w);
             put_record(&mut state, &entry.record);
             write_job_times(state.writer(), entry);
@@ -237,7 +237,7 @@ impl Cluster {
         for (task, holdings) in &self.tables.durable.task_holdings {
             let _ = writeln!(text, "task {task:?} {holdings:?}");
         }
-        for (id, entry) in &self.tables.durable.jobs {
+        for (id, entry) in self.tables.durable.jobs.iter() {
             let _ = writeln!(text, "job {id} {:?} {:?} {}", entry.uuid, entry.key, entry.uid);
             let _ = writeln!(text, "began {:?} over {:?}", entry.started_at, entry.end);
             let no_moves = format!(", moves: {:?}", MoveHistory::NONE);
@@ -245,7 +245,7 @@ impl Cluster {
             if let Some(incidents) = &entry.incidents {
                 text += &format!("{incidents:?}\n").replace(&no_moves, "").replace(&no_steps, "");
             }
-            match job_state(self.tables.jobs.live(*id), entry) {
+            match job_state(self.tables.jobs.live(id), entry) {
                 Some(JobStateRef::Unfinished(durable)) => text += &durable.projection(),
                 Some(JobStateRef::Archived(past)) => {
                     text += &past.decode().map(|it| it.projection()).unwrap_or_default()

@@ -171,9 +171,9 @@ fn correct_live_times(tables: &mut Tables, now: Tick, until: Tick, error_ns: i64
     let correct = |at| correct_for_axis_gap(at, until, error_ns);
     tables.jobs.correct_end_times(correct);
     let mut timed_jobs = Vec::new();
-    for (id, entry) in &tables.durable.jobs {
+    for (id, entry) in tables.durable.jobs.iter() {
         if entry.end.is_none() && (entry.started_at.is_some() || !entry.resource_request.waits.is_empty()) {
-            timed_jobs.push(*id);
+            timed_jobs.push(id);
         }
     }
     let mut requests = Vec::new();

@@ -1,5 +1,6 @@
 //! The live half of all jobs, and the sets that index them. The durable half is in the journalled state.
 
+use super::job_map::JobMap;
 use super::lookups::{FailedLookups, Missing};
 use crate::cluster::moves::history::{MoveHistory, MovedJobs};
 use crate::cluster::preemption::unsaved_work::CheckpointProgressMap;
@@ -7,12 +8,11 @@ use crate::cluster::state::live_job::LiveJob;
 use crate::cluster::{ClusterAction, DecodeSpecFn, JobId, NodeId, ShortenRecordFn};
 use dc_model::cluster::RankProgress;
 use dc_model::{Record, SubtaskId, Tick};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 #[derive(Default, Debug)]
 pub(crate) struct JobTable {
-    /// The entries are boxed, because rising keys leave the nodes of a map half empty.
-    live: BTreeMap<JobId, Box<LiveJob>>,
+    live: JobMap<LiveJob>,
     /// Jobs and allocations that could use more cores.
     pending: BTreeSet<JobId>,
     /// Jobs that the queue index has to read again.
@@ -46,12 +46,12 @@ impl JobTable {
 
     #[inline]
     pub fn live(&self, id: JobId) -> Option<&LiveJob> {
-        self.live.get(&id).map(Box::as_ref)
+        self.live.get(&id)
     }
 
     #[inline]
     pub fn live_mut(&mut self, id: JobId) -> Option<&mut LiveJob> {
-        self.live.get_mut(&id).map(Box::as_mut)
+        self.live.get_mut(&id)
     }
 
     #[track_caller]
@@ -61,7 +61,7 @@ impl JobTable {
 
     #[track_caller]
     pub fn require_live_mut(&mut self, id: JobId) -> Option<&mut LiveJob> {
-        self.failed_lookups.check(self.live.get_mut(&id).map(Box::as_mut), Missing::Job(id))
+        self.failed_lookups.check(self.live.get_mut(&id), Missing::Job(id))
     }
 
     /// Notes a failed lookup if nothing was found for a job that must exist.
@@ -77,16 +77,16 @@ impl JobTable {
 
     #[inline]
     pub fn ids(&self) -> impl Iterator<Item = JobId> {
-        self.live.keys().copied()
+        self.live.ids()
     }
 
     pub fn ids_from(&self, first: JobId) -> impl Iterator<Item = JobId> {
-        self.live.range(first..).map(|(id, _)| *id)
+        self.live.iter_from(first).map(|(id, _)| id)
     }
 
     #[inline]
-    pub fn iter(&self) -> impl Iterator<Item = (&JobId, &LiveJob)> {
-        self.live.iter().map(|(id, live)| (id, live.as_ref()))
+    pub fn iter(&self) -> impl Iterator<Item = (JobId, &LiveJob)> {
+        self.live.iter()
     }
 
     #[inline]

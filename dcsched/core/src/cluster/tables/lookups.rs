@@ -74,7 +74,7 @@ impl<'a> Jobs<'a> {
 
     #[track_caller]
     pub(crate) fn require_entry(self, id: JobId) -> Option<&'a JobEntry> {
-        let entry = self.durable.jobs.get(&id).map(Box::as_ref);
+        let entry = self.durable.jobs.get(&id);
         self.jobs.check_found(entry, id)
     }
 }
