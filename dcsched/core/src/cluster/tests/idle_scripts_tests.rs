@@ -1,6 +1,6 @@
 //! A script on idle nodes starts within its limits or is refused, however unequal the nodes are.
 
-use super::idle_nodes_tests::{add_idle_node, try_submit};
+use super::idle_nodes::{add_idle_node, try_submit};
 use super::{SECOND, TestCluster, spec};
 use crate::cluster::{ClusterEvent, DecodedSubmission, JobId, JobSubmission, SchedulingPolicy, SiteCalendar};
 use dc_model::cluster::{

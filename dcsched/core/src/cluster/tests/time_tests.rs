@@ -172,7 +172,7 @@ fn wait_for_a_node_is_credited_whole_whatever_its_length() {
         world.advance_seconds(seconds, &[]);
         world.wait(SECOND / 2);
         world.add_node("n2", 1);
-        let started_at = world.cluster.tables.durable.jobs[&job].started_at.unwrap();
+        let started_at = world.cluster.tables.durable.jobs.get(&job).unwrap().started_at.unwrap();
         assert_eq!(world.now - started_at, 10 * SECOND, "after {seconds} s");
     }
 }
