@@ -9,6 +9,7 @@ use dc_integration::{DEADLINE, Ledger, TestCluster};
 use serde_json::Value;
 use std::ops::Range;
 
+const RECONNECT_DELAY_MAX_NS: u64 = 5_000_000_000;
 const LEASE_NS: u64 = LEASE_MS * 1_000_000;
 
 macro_rules! ensure {
@@ -232,17 +233,31 @@ impl<'a> LedgerAudit<'a> {
                 Ok(())
             }
             MixedJobKind::Dcrun(job, dcrun) => {
-                ensure!(
-                    dcrun.wait_timeout(DEADLINE) == Some(0) && row["state"] == "completed",
-                    "{}",
-                    dcrun.diagnostics()
-                );
+                let status = dcrun.wait_timeout(DEADLINE);
+                let wanted = if self.has_missed_output(name, &dcrun.stderr_text()) { 125 } else { 0 };
+                ensure!(status == Some(wanted) && row["state"] == "completed", "{}", dcrun.diagnostics());
                 let merged = read(self.cluster, &format!("{name}.merged"));
                 let wrongs = Ledger::merged_file_errors(&merged, TASKS, |_| job.steps);
                 ensure!(wrongs.is_empty(), "{wrongs:?}");
                 (0..TASKS).try_for_each(|subtask| self.check_repeats(&self.runs(name, subtask)))
             }
         }
+    }
+
+    /// Whether a dcrun names a node that was lost with its ranks' output. A dcrun that waits to reconnect to the
+    /// scheduler does not know where ranks start, so it cannot fetch their output in time.
+    fn has_missed_output(&self, name: &str, stderr: &str) -> bool {
+        let is_named = |run: &LedgerEntry| {
+            let start = format!("dcrun: output of ranks on {} (", run.host);
+            stderr.lines().any(|line| line.starts_with(&start) && line.ends_with("the node is lost"))
+        };
+        let was_lost_soon = |run: &LedgerEntry| {
+            let starts_by_ns = run.alive_ns + RECONNECT_DELAY_MAX_NS;
+            let mut absences = self.absences.iter().filter(|absence| absence.host == run.host);
+            absences.any(|absence| run.start_ns < absence.to_ns && absence.from_ns < starts_by_ns)
+        };
+        stderr.contains("reconnected to the scheduler")
+            && self.entries.iter().any(|run| run.job == name && is_named(run) && was_lost_soon(run))
     }
 
     fn is_over(&self, name: &str, at_ns: u64) -> bool {
