@@ -155,8 +155,9 @@ impl AttemptEntry {
         };
         // Stopped for running too long: this counts as the attempt's own failure.
         report.stopped &= !self.is_over_time_limit;
-        if was == AttemptState::Lingering
-            && event == AttemptEvent::Exited
+        // A script is charged for its cores, however its leftover processes end.
+        let is_charged = was.has_leftovers() && self.meter.is_script();
+        if (is_charged || was == AttemptState::Lingering && event == AttemptEvent::Exited)
             && let Some(process) = self.process
         {
             // The leftover processes count towards the attempt's run time.

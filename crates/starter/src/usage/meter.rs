@@ -37,6 +37,10 @@ impl AttemptMeter {
         self.is_script || ran_ns >= MEASURED_RUN_NS_MIN || self.sampled != self.before
     }
 
+    pub fn is_script(&self) -> bool {
+        self.is_script
+    }
+
     pub fn on_measured(&mut self, totals: UsageTotals) {
         self.sampled = self.sampled.max(totals);
     }

@@ -247,7 +247,15 @@ impl DecisionRecorder<'_> {
         record: &Record,
     ) -> Option<AccountingEntry> {
         let entries = self.entries();
-        let cause = entries.interruption(&self.core.jobs().get(job)?, record);
+        let view = self.core.jobs().get(job)?;
+        if let Record::GivenUp { attempt, .. } = *record
+            && view.is_script()
+            && !matches!(view.interruption(subtask), Some(lost) if lost.attempt == Some(attempt))
+        {
+            // The launch was taken back before the script began, so there was no run.
+            return None;
+        }
+        let cause = entries.interruption(&view, record);
         let task = entries.running_task_entry(&entries.accounting_entry(job)?, subtask)?;
         Some(cause.close(AccountingEntry { run: task.restarts + 1, ..task }, self.ledger().clock().unix_ms))
     }
@@ -257,6 +265,12 @@ impl DecisionRecorder<'_> {
         let entries = self.entries();
         let array = entries.accounting_entry(job)?;
         let mut task = with_outcome(entries.running_task_entry(&array, subtask)?, outcome, ended_ms);
+        if outcome == Outcome::Exited(exit::CANCELLED)
+            && let Some((Outcome::Signalled(signal), _)) = self.reported.run
+        {
+            // The journal has a status in place of SIGTERM, which there stands for a cancelled task.
+            task.signal = signal.into();
+        }
         let view = self.core.jobs().get(job)?;
         if self.has_given_up_run_ended(&view, subtask)
             && let Some(requeued_ms) = self.ledger().reruns.task_requeued_ms(job, subtask)

@@ -216,6 +216,7 @@ impl Daemon {
                 self.warnings.plan_for_attempt(&self.core, &self.journal.aux_state().ledger, *job, *subtask);
             }
         }
+        self.signal_delivery().on_decision(decision)?;
         if let Some(mail) = mail::mail_for_decision(&self.core, &self.job_cache, &self.settings, decision) {
             self.mails.push(&self.journal, mail);
         }
@@ -255,6 +256,7 @@ impl Daemon {
             }
             // A merge must not wait for results that were on a lost node.
             ClusterRecord::NodeUp { node } | ClusterRecord::NodeLost { node } => {
+                self.links.unanswered_launches.forget_node(node);
                 self.subscriptions.on_node_changed(node)
             }
             ClusterRecord::NodeForgotten { node } => {

@@ -7,7 +7,7 @@ use crate::daemon::nodes::self_drain::requested_drain_reason;
 use crate::daemon::requests::caller::{Caller, HandlerError, Reply};
 use crate::daemon::requests::{array_tasks, change, operator, self_stop, stop};
 use crate::daemon::submit_filter::{self, FilterSubject, JobUpdate, UpdateAnswers};
-use crate::daemon::{Daemon, DaemonError};
+use crate::daemon::{Daemon, DaemonError, clock};
 use dc_model::StopReason;
 use dc_model::SubtaskId;
 use dc_model::cluster::client::JobRef;
@@ -103,6 +103,16 @@ impl Daemon {
                 "that task of job {job} is suspended, and gets no signal: cancel it, or have an operator continue it"
             ).into());
         }
+        let only_on = only.and_then(|subtask| stop::node_of_subtask(&view, subtask));
+        if i32::from(signal) != nix::libc::SIGCONT
+            && let Some(node) = self.links.unanswered_launches.overdue_node(clock::now(), job, only_on)
+        {
+            let name = node_name(&self.core, node);
+            return Err(format!(
+                "{name} has not answered the launch, so no signal is sent: try again, or cancel the job"
+            )
+            .into());
+        }
         let may_end_program = stop::may_end_program(signal);
         if may_end_program && let Some(script) = view.resource_request().allocation {
             let index = view.resource_request().parent_task().map(SubtaskId);
@@ -114,7 +124,7 @@ impl Daemon {
         let is_missed = may_end_program && !stops_step && self.core.waits_for_prolog(job, only);
         let message = UserSignal { signal, only, leaders_only, wants_checkpoint };
         let text = if let Some(shown) = shown {
-            let Some(node) = only.and_then(|subtask| stop::node_of_subtask(&view, subtask)) else {
+            let Some(node) = only_on else {
                 return Err(
                     format!("subtask {shown} does not run now: dcqueue -s {job} shows which do").into()
                 );

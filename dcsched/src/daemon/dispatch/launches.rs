@@ -96,6 +96,9 @@ impl Daemon {
             node,
             attempt,
         );
+        if order.predecessor.is_none() {
+            self.links.unanswered_launches.on_launch(clock::now(), node, job);
+        }
         self.queue_for_starter(node, record.uuid, &ToStarter::Launch(Box::new(order)));
         // A task may have changed while its launch waited for a prolog.
         if self.core.jobs().continues_after_gap(Target::subtask(job, subtask))
@@ -142,6 +145,7 @@ impl Daemon {
         if let Some(first) = gang.ranks.iter().flatten().next() {
             self.prepare_restart(node, job, first.subtask, attempt, first.rank.0 == 0);
         }
+        self.links.unanswered_launches.on_launch(clock::now(), node, job);
         self.queue_for_starter(node, record.uuid, &nodes.names);
         self.links.send_addresses_before_restart(
             &mut self.connections,

@@ -42,6 +42,7 @@ impl Daemon {
         }
         let node =
             self.connections.node(connection).ok_or("a node must register before it sends other messages")?;
+        self.links.unanswered_launches.forget_node(node);
         match message {
             FromNode::Register(_) => {}
             FromNode::Running { job, starter, attempts } => {

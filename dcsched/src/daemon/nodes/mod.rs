@@ -20,6 +20,7 @@ pub(super) mod silence;
 pub(super) mod slurm_variables;
 pub(super) mod starters;
 pub(super) mod stop_signals;
+mod unanswered_launches;
 
 use super::net::connections::{ConnectionId, Connections};
 use dc_model::JobUuid;
@@ -33,6 +34,7 @@ use self_drain::MissingHardware;
 use std::collections::{BTreeMap, BTreeSet};
 use stop_signals::StopSignals;
 use tracing::info;
+use unanswered_launches::UnansweredLaunches;
 
 /// Data about a node that is kept outside the core, for listings and clients.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
@@ -93,6 +95,7 @@ pub struct NodeLinks {
     /// Nodes on which a job's starter was not launched, because their version lacks the named option.
     outdated_nodes: Vec<(NodeId, JobUuid, &'static str)>,
     pub stop_signals: StopSignals,
+    pub unanswered_launches: UnansweredLaunches,
     /// The number of users' signals that this run of dcsched has accepted.
     signal_count: u64,
 }

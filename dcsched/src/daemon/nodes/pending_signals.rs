@@ -11,6 +11,8 @@ use std::collections::BTreeMap;
 pub const PENDING_SIGNAL_RECORD_TYPE: u16 = 108;
 pub const DELIVERED_SIGNALS_RECORD_TYPE: u16 = 109;
 
+const FIRST_REAL_TIME_SIGNAL: u8 = 32;
+
 /// A signal of `scancel` or `--signal`. [`ToStarter::Signal`] describes the fields.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct UserSignal {
@@ -142,8 +144,10 @@ impl PendingSignals {
     fn insert(&mut self, pending: &PendingSignal) {
         for &node in &pending.nodes {
             let signals = self.by_starter.entry((pending.job, NodeId(node))).or_default();
-            // As in Unix, a signal is not pending twice. The later one stays, since the earlier one may have arrived.
-            signals.retain(|earlier| earlier.signal != pending.signal.signal);
+            // As in Unix, only real-time signals are queued. The later one stays, since the earlier may have arrived.
+            if pending.signal.signal.signal < FIRST_REAL_TIME_SIGNAL {
+                signals.retain(|earlier| earlier.signal != pending.signal.signal);
+            }
             signals.push(pending.signal);
         }
     }
@@ -188,6 +192,11 @@ mod tests {
         let mut signals = pending(&[19, 18, 19]);
         apply(&mut signals, DeliveredSignals { job: JOB, node: 1, number: 2 }.to_record());
         assert_eq!((numbers(&signals, 1), numbers(&signals, 2)), (vec![3], vec![2, 3]));
+    }
+
+    #[test]
+    fn real_time_signals_are_queued() {
+        assert_eq!(numbers(&pending(&[40, 10, 40, 10]), 1), [1, 3, 4]);
     }
 
     #[test]

@@ -8,6 +8,9 @@ use crate::daemon::DaemonError;
 use crate::daemon::journal::SchedulerJournal;
 use crate::daemon::net::connections::Connections;
 use crate::daemon::requests::stop::node_of_subtask;
+use dc_model::SubtaskId;
+use dc_model::cluster::ClusterRecord;
+use dc_model::cluster::control::{ControlRecord, TaskChange};
 use dcsched_core::cluster::{Cluster, JobId, JobView, NodeId};
 use std::collections::BTreeSet;
 
@@ -79,6 +82,36 @@ impl<'a> SignalDelivery<'a> {
         for (job, signal) in repeated {
             if let Some(view) = self.core.jobs().get(job) {
                 self.send_to_starter(&view, node, signal)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Ends a user's SIGSTOP if this decision ends the suspension of a job or of tasks, since that continues all processes.
+    pub fn on_decision(&mut self, decision: &ClusterRecord) -> Result<(), DaemonError> {
+        let ClusterRecord::Control { record } = decision else { return Ok(()) };
+        match record {
+            ControlRecord::Suspended { job, since: None } => self.continue_if_stopped(*job, None),
+            ControlRecord::TasksChanged { job, subtasks, change: TaskChange::Continued { .. } } => {
+                subtasks.iter().try_for_each(|subtask| self.continue_if_stopped(*job, Some(*subtask)))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Sends SIGCONT to a job or task, and to its steps, where a user's SIGSTOP holds.
+    fn continue_if_stopped(&mut self, job: JobId, only: Option<SubtaskId>) -> Result<(), DaemonError> {
+        let array = self.core.jobs().get(job).and_then(|view| view.job()?.spec().options.array.as_ref());
+        let task = only.and_then(|subtask| array?.index(subtask));
+        let mut receivers = vec![(job, only)];
+        receivers.extend(self.core.allocations().steps_of(job, task).into_iter().map(|step| (step, None)));
+        for (receiver, only) in receivers {
+            if self.links.stop_signals.has_stopped_part(receiver) {
+                let signal = nix::libc::SIGCONT as u8;
+                self.send(
+                    receiver,
+                    UserSignal { signal, only, leaders_only: false, wants_checkpoint: false },
+                )?;
             }
         }
         Ok(())

@@ -86,6 +86,13 @@ impl StopSignals {
         self.last_to_all(job) == Some(StopSignal::Stop)
     }
 
+    /// Whether a SIGSTOP holds for the job, or for any of its subtasks.
+    pub(super) fn has_stopped_part(&self, job: JobId) -> bool {
+        let Some(signals) = self.jobs.get(&job) else { return false };
+        signals.to_all == Some(StopSignal::Stop)
+            || signals.to_subtasks.values().any(|(_, signal)| *signal == StopSignal::Stop)
+    }
+
     pub fn is_attempt_stopped(&self, job: JobId, subtask: SubtaskId, attempt: Attempt) -> bool {
         let Some(signals) = self.jobs.get(&job) else { return false };
         match signals.to_subtasks.get(&subtask) {

@@ -94,6 +94,25 @@ fn a_stop_or_continue_for_a_node_that_is_away_outlasts_the_scheduler() {
 }
 
 #[test]
+fn a_launch_that_a_hung_dcd_has_not_read_takes_no_signal_and_is_no_run() {
+    let spec = ClusterSpec::new(1, 1).lease_ms(60_000);
+    let Some(mut cluster) = TestCluster::start("a lost launch", spec) else { return };
+    cluster.dcd(0).signal(Signal::SIGSTOP);
+    submit(&cluster, "task", "-a 1", "echo begun >>task.notes");
+    until("the refusal", || {
+        let sent = cluster.command(0, "dccancel").args("--signal WINCH 1").run();
+        sent.stderr.contains("has not answered the launch").then_some(())
+    });
+    cluster.kill_dcd(0);
+    cluster.start_dcd(0);
+    assert!(cluster.wait_for_all_jobs(1, DEADLINE).is_empty());
+    assert_eq!(read(&cluster, "task.notes"), "begun\n");
+    let sacct = cluster.command(0, "bash").arg("-c").arg("exec -a sacct dcrun -DXnP -o state").run();
+    assert_eq!(sacct.stdout, "COMPLETED\n");
+    cluster.assert_clean_shutdown();
+}
+
+#[test]
 fn jobs_that_ctrl_z_has_stopped_survive_a_restart_of_the_scheduler() {
     let mut spec = ClusterSpec::new(1, 4).lease_ms(60_000);
     spec.scheduler = "client_lost = '5s'\n".to_owned();

@@ -60,7 +60,7 @@ fn restarts_after_task_end(script: &JobView<'_>, subtask: SubtaskId, outcome: Ou
 }
 
 impl DeferredScriptEnds {
-    /// Defers the end of a script if its steps may turn out to be lost. Returns the requests that stop them; none if
+    /// Defers the end of a script if steps must be over first. Returns the requests that stop them; none if
     /// the end is not deferred.
     pub(crate) fn defer_script_end(
         &mut self,
@@ -74,7 +74,7 @@ impl DeferredScriptEnds {
         if !tables.steps.has_steps_of(id) {
             return Vec::new();
         }
-        let steps = tables.allocations().steps_possibly_lost(id, subtask, node);
+        let steps = tables.allocations().steps_before_end(id, subtask, node);
         if steps.is_empty() {
             return Vec::new();
         }
@@ -96,7 +96,7 @@ impl DeferredScriptEnds {
     fn due_script_ends(&self, tables: &Tables) -> Vec<((JobId, SubtaskId), DeferredScriptEnd)> {
         let mut due = Vec::new();
         for (&(id, subtask), end) in &self.ends {
-            if tables.allocations().steps_possibly_lost(id, subtask, end.node).is_empty() {
+            if tables.allocations().steps_before_end(id, subtask, end.node).is_empty() {
                 due.push(((id, subtask), end.clone()));
             }
         }
@@ -171,25 +171,27 @@ impl Allocations<'_> {
         steps.has_steps_of(id) && lost.iter().any(has_steps)
     }
 
-    /// The running steps of a script's task that may be lost unnoticed: those with tasks on other nodes than `node`,
-    /// and those of mpirun, which overlap.
-    fn steps_possibly_lost(self, script: JobId, subtask: SubtaskId, node: NodeId) -> Vec<JobId> {
+    /// The running steps that must be over before the end of a script's task counts. Steps with tasks on other nodes than
+    /// `node`, and those of mpirun, which overlap, may be lost unnoticed. The steps of an array's task need their grace
+    /// period before their cores go to the next task.
+    fn steps_before_end(self, script: JobId, subtask: SubtaskId, node: NodeId) -> Vec<JobId> {
         let jobs = self.tables.jobs();
         let Some(view) = jobs.get(script) else { return Vec::new() };
-        if view.resource_request().no_kill {
-            return Vec::new();
-        }
         let Some(job) = view.job() else { return Vec::new() };
         let task = job.spec().options.array.as_ref().and_then(|array| array.index(subtask));
-        let mut uncertain = Vec::new();
+        if view.resource_request().no_kill && task.is_none() {
+            return Vec::new();
+        }
+        let mut awaited = Vec::new();
         for id in self.tables.steps.steps_of_run(RunId::new(script, task)) {
             let Some(step) = jobs.decoded_job(id) else { continue };
             let overlaps = matches!(jobs.step_request_of(id), Some((.., request)) if request.overlaps);
-            if !step.is_idle() && (overlaps || step.durable().nodes.iter().any(|other| *other != node.0)) {
-                uncertain.push(id);
+            let may_be_lost = overlaps || step.durable().nodes.iter().any(|other| *other != node.0);
+            if !step.is_idle() && (may_be_lost || task.is_some()) {
+                awaited.push(id);
             }
         }
-        uncertain
+        awaited
     }
 }
 

@@ -8,6 +8,7 @@ mod kinds;
 mod outage;
 mod pending;
 mod runs;
+mod task_ends;
 mod usage;
 
 use dc_integration::one_host_cluster::OneHostCluster;
