@@ -369,6 +369,15 @@ impl UsageLedger {
         self.counters_by_job.get(&job)?.running.get(&subtask).copied()
     }
 
+    /// The subtasks of a job that have a [`Self::running_attempt`].
+    #[must_use]
+    pub fn running_subtasks(&self, job: JobId) -> Vec<SubtaskId> {
+        match self.counters_by_job.get(&job) {
+            Some(counters) => counters.running.keys().copied().collect(),
+            None => Vec::new(),
+        }
+    }
+
     /// Whether an array task already has an accounting entry that marks it as cancelled.
     #[must_use]
     pub fn has_cancelled_task_entry(&self, job: JobId, subtask: SubtaskId) -> bool {

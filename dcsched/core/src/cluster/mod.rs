@@ -221,6 +221,7 @@ impl Cluster {
                 self.perform(now, requests, out);
             }
             ClusterEvent::NodeDisconnected { node } => {
+                self.process_deferred_ends(now, Some(node), out);
                 let requests = lease::on_node_disconnected(&mut self.tables, node);
                 self.perform(now, requests, out);
             }
@@ -228,6 +229,9 @@ impl Cluster {
                 self.on_starter_report(now, node, job, (starter, seq), *report, out);
             }
             ClusterEvent::StarterClosed { node, job, asked } => {
+                if !asked {
+                    self.process_deferred_ends(now, Some(node), out);
+                }
                 self.on_starter_closed(now, node, job, asked, out);
             }
             ClusterEvent::UnusedDirectory { node, job } => {
@@ -328,7 +332,7 @@ impl Cluster {
     /// Does what is due after any event: deadlines, dependencies, a scheduling pass, and the sync that answers wait for.
     fn after_event(&mut self, now: Tick, out: &mut Vec<ClusterAction>) {
         self.on_deadlines(now, out);
-        self.process_deferred_ends(now, out);
+        self.process_deferred_ends(now, None, out);
         if time_axis::accepts_outage_estimate(&self.tables, self.power.has_providers()) {
             self.close_axis_gap(now, 0, out);
         }

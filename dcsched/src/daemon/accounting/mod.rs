@@ -10,6 +10,7 @@ mod recorder;
 mod run_entries;
 mod step_entries;
 mod task_entries;
+mod task_runs;
 mod usage;
 mod worker;
 
@@ -46,6 +47,7 @@ pub struct Accounting {
     reported: ReportedEnd,
     /// Why each script's run has stopped. The cause is kept until the script is requeued.
     interruptions: BTreeMap<JobId, Interruption>,
+    task_runs: task_runs::TaskRuns,
     /// The hour since 1970 in which interim entries were last due.
     interim_hour: Option<u64>,
 }
@@ -58,6 +60,7 @@ impl Accounting {
             usage: UsageMonitor::default(),
             reported: ReportedEnd::default(),
             interruptions: BTreeMap::new(),
+            task_runs: Default::default(),
             interim_hour: None,
         })
     }
@@ -109,6 +112,7 @@ impl Accounting {
             usage: &mut self.usage,
             reported: &mut self.reported,
             interruptions: &mut self.interruptions,
+            task_runs: &mut self.task_runs,
         }
     }
 

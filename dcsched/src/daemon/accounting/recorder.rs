@@ -4,12 +4,13 @@ use super::ReportedEnd;
 use super::entries::{EntryBuilder, pays_for_idle_cores};
 use super::run_entries::Interruption;
 use super::task_entries::with_outcome;
+use super::task_runs::TaskRuns;
 use crate::daemon::journal::SchedulerJournal;
 use crate::daemon::query::failure_reason::{cause_of_failure, task_failure};
 use crate::daemon::query::job_cache::JobCache;
 use crate::daemon::{DaemonError, clock};
 use dc_job::job::JobPhase;
-use dc_model::cluster::control::ControlRecord;
+use dc_model::cluster::control::{ControlRecord, TaskChange};
 use dc_model::cluster::query::accounting::AccountingEntry;
 use dc_model::cluster::{BilledResources, ClusterRecord};
 use dc_model::wire::AttemptUsage;
@@ -34,6 +35,7 @@ pub(super) struct DecisionRecorder<'a> {
     pub usage: &'a mut UsageMonitor,
     pub reported: &'a mut ReportedEnd,
     pub interruptions: &'a mut BTreeMap<JobId, Interruption>,
+    pub task_runs: &'a mut TaskRuns,
 }
 
 impl DecisionRecorder<'_> {
@@ -60,12 +62,27 @@ impl DecisionRecorder<'_> {
             ClusterRecord::Submitted { .. }
             | ClusterRecord::JobBegan { .. }
             | ClusterRecord::JobOver { .. }
-            | ClusterRecord::Paused { .. }
-            | ClusterRecord::NodeDown { .. }
             | ClusterRecord::Preempted { .. }
             | ClusterRecord::MoveNoted { .. }
             | ClusterRecord::WaitOver { .. }
             | ClusterRecord::Changed { .. } => self.record_clock(),
+            ClusterRecord::NodeDown { job, ref subtasks, .. } => {
+                subtasks.iter().for_each(|subtask| self.keep_start_of_task(job, *subtask));
+                self.record_clock()
+            }
+            ClusterRecord::Paused { job, .. } => {
+                for subtask in self.ledger().running_subtasks(job) {
+                    self.keep_start_of_task(job, subtask);
+                }
+                self.record_clock()
+            }
+            ClusterRecord::Control {
+                record:
+                    ControlRecord::TasksChanged { job, change: TaskChange::Continued { .. }, ref subtasks },
+            } => {
+                subtasks.iter().for_each(|subtask| self.keep_start_of_task(job, *subtask));
+                Ok(())
+            }
             ClusterRecord::Control { record: ControlRecord::Suspended { job, since } } => {
                 self.record_interim(job, since.is_none())
             }
@@ -90,6 +107,14 @@ impl DecisionRecorder<'_> {
                 self.account_task_end(job, record)
             }
             _ => Ok(()),
+        }
+    }
+
+    fn keep_start_of_task(&mut self, job: JobId, subtask: SubtaskId) {
+        if self.job_cache.is_array(job)
+            && let Some(running) = self.ledger().running_attempt(job, subtask)
+        {
+            self.task_runs.keep_start(job, subtask, clock::unix_ms_at_tick(running.since));
         }
     }
 
@@ -146,6 +171,7 @@ impl DecisionRecorder<'_> {
 
     fn record_job_end(&mut self, view: &JobView<'_>, status: u8) -> Result<(), DaemonError> {
         self.interruptions.remove(&view.id);
+        self.task_runs.on_job_ended(view.id);
         let Some(mut entry) = self.entries().final_accounting_entry(view, status) else { return Ok(()) };
         let mut entries = self.entries().provisional_task_entries(&entry);
         match self.ledger().reruns.job(view.id) {
@@ -225,16 +251,27 @@ impl DecisionRecorder<'_> {
         if self.ledger().running_attempt(job, subtask).is_none() {
             return Ok(());
         }
+        let kept_start_ms = self.task_runs.take_start(job, subtask).unwrap_or(u64::MAX);
+        let with_true_start = |task: AccountingEntry| AccountingEntry {
+            started_ms: task.started_ms.min(kept_start_ms.max(task.submitted_ms)),
+            ..task
+        };
         let mut entries = Vec::new();
         if let Some(outcome) = outcome
-            && let Some(task) = self.final_task_entry(job, subtask, outcome)
+            && let Some(task) = self.final_task_entry(job, subtask, outcome).map(with_true_start)
         {
             let has_failed = !outcome.is_success() && outcome != Outcome::CANCELLED;
             self.close_history(&task, if has_failed { task_failure(outcome) } else { String::new() })?;
             entries.push(task);
         } else if outcome.is_none() {
             self.record_clock()?;
-            entries.extend(self.interrupted_task_entry(job, subtask, record));
+            let is_new = match *record {
+                Record::GivenUp { attempt, .. } => self.task_runs.note_interruption(job, subtask, attempt),
+                _ => true,
+            };
+            if is_new {
+                entries.extend(self.interrupted_task_entry(job, subtask, record).map(with_true_start));
+            }
         }
         // An empty record replaces one whose decision was cut off the journal.
         self.append(AccountingRecord::Closing(entries))

@@ -55,6 +55,11 @@ pub fn check_changes(
             own.task_time_s = Some(u32::try_from(ns.div_ceil(SECOND_NS)).unwrap_or(u32::MAX));
         }
         core.admission().check_change(id, &own).map_err(|why| refusal(why.to_string()))?;
+        if own.requeue {
+            core.status()
+                .check_no_deferred_end(id, requeued_tasks(core, id, &own).as_deref())
+                .map_err(refusal)?;
+        }
         changes.push((id, own));
     }
     if let Err(why) = core.check_transfers(&changes) {

@@ -113,7 +113,7 @@ impl Admission<'_> {
     }
 }
 
-fn still_stopping(id: JobId) -> String {
+pub(crate) fn still_stopping(id: JobId) -> String {
     format!("steps of job {id} are still being stopped: try again when they have ended")
 }
 

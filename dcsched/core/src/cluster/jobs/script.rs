@@ -119,7 +119,8 @@ pub(crate) fn reinstate_attempts(
     }
     let mut events = Vec::new();
     for &HeldAttempt { subtask, attempt, ended, .. } in held.iter().rev() {
-        if !ended {
+        // The end of a run that has lost a step cannot count.
+        if !ended || view.node_of_lost_step(subtask, attempt).is_some() {
             continue;
         }
         let interruption = view.interruption(subtask);

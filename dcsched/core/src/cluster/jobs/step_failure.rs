@@ -35,6 +35,8 @@ struct DeferredScriptEnd {
     node: NodeId,
     received: Tick,
     report: FromStarter,
+    /// Whether the end also waits for the grace period of steps that cannot be lost unnoticed.
+    gives_grace: bool,
 }
 
 /// Whether a script restarts after a task of one of its srun steps has ended in this way.
@@ -74,7 +76,7 @@ impl DeferredScriptEnds {
         if !tables.steps.has_steps_of(id) {
             return Vec::new();
         }
-        let steps = tables.allocations().steps_before_end(id, subtask, node);
+        let steps = tables.allocations().steps_before_end(id, subtask, node, true);
         if steps.is_empty() {
             return Vec::new();
         }
@@ -83,7 +85,10 @@ impl DeferredScriptEnds {
         if !is_current {
             return Vec::new();
         }
-        self.ends.insert((id, subtask), DeferredScriptEnd { node, received: now, report: report.clone() });
+        self.ends.insert(
+            (id, subtask),
+            DeferredScriptEnd { node, received: now, report: report.clone(), gives_grace: true },
+        );
         let stop = |job| Request::StopJob {
             job,
             reason: STOPPED_BY_SIGTERM,
@@ -96,7 +101,7 @@ impl DeferredScriptEnds {
     fn due_script_ends(&self, tables: &Tables) -> Vec<((JobId, SubtaskId), DeferredScriptEnd)> {
         let mut due = Vec::new();
         for (&(id, subtask), end) in &self.ends {
-            if tables.allocations().steps_before_end(id, subtask, end.node).is_empty() {
+            if tables.allocations().steps_before_end(id, subtask, end.node, end.gives_grace).is_empty() {
                 due.push(((id, subtask), end.clone()));
             }
         }
@@ -108,8 +113,16 @@ impl DeferredScriptEnds {
         if matches!(tables.jobs().decoded_job(id), Some(job) if job.has_unrecorded_ends()) {
             return true;
         }
-        let of_job = (id, SubtaskId(0))..=(id, SubtaskId(u32::MAX));
-        !self.ends.is_empty() && self.ends.range(of_job).next().is_some()
+        !self.ends.is_empty() && self.has_end_of(id, None)
+    }
+
+    /// Whether a script, or one of these tasks of it, has ended and waits for its steps.
+    pub(crate) fn has_end_of(&self, id: JobId, subtasks: Option<&[SubtaskId]>) -> bool {
+        let mut ends = self.ends.range((id, SubtaskId(0))..=(id, SubtaskId(u32::MAX)));
+        match subtasks {
+            Some(subtasks) => ends.any(|((_, subtask), _)| subtasks.contains(subtask)),
+            None => ends.next().is_some(),
+        }
     }
 
     fn remove(&mut self, script: JobId, subtask: SubtaskId) {
@@ -174,20 +187,24 @@ impl Allocations<'_> {
     /// The running steps that must be over before the end of a script's task counts. Steps with tasks on other nodes than
     /// `node`, and those of mpirun, which overlap, may be lost unnoticed. The steps of an array's task need their grace
     /// period before their cores go to the next task.
-    fn steps_before_end(self, script: JobId, subtask: SubtaskId, node: NodeId) -> Vec<JobId> {
+    fn steps_before_end(
+        self,
+        script: JobId,
+        subtask: SubtaskId,
+        node: NodeId,
+        gives_grace: bool,
+    ) -> Vec<JobId> {
         let jobs = self.tables.jobs();
         let Some(view) = jobs.get(script) else { return Vec::new() };
         let Some(job) = view.job() else { return Vec::new() };
         let task = job.spec().options.array.as_ref().and_then(|array| array.index(subtask));
-        if view.resource_request().no_kill && task.is_none() {
-            return Vec::new();
-        }
+        let minds_losses = !view.resource_request().no_kill;
         let mut awaited = Vec::new();
         for id in self.tables.steps.steps_of_run(RunId::new(script, task)) {
             let Some(step) = jobs.decoded_job(id) else { continue };
             let overlaps = matches!(jobs.step_request_of(id), Some((.., request)) if request.overlaps);
             let may_be_lost = overlaps || step.durable().nodes.iter().any(|other| *other != node.0);
-            if !step.is_idle() && (may_be_lost || task.is_some()) {
+            if !step.is_idle() && (minds_losses && may_be_lost || gives_grace && task.is_some()) {
                 awaited.push(id);
             }
         }
@@ -323,8 +340,17 @@ pub(crate) fn stop_interrupted_runs(tables: &Tables, id: JobId) -> Vec<Request> 
 }
 
 impl Cluster {
-    /// Handles the deferred ends of scripts whose steps are over.
-    pub(crate) fn process_deferred_ends(&mut self, now: Tick, out: &mut Vec<ClusterAction>) {
+    /// Handles the deferred ends of scripts whose steps are over. The ends on a `failing` node no longer wait for a
+    /// grace period: if the node or a starter on it is lost first, tasks that have finished would run again.
+    pub(crate) fn process_deferred_ends(
+        &mut self,
+        now: Tick,
+        failing: Option<NodeId>,
+        out: &mut Vec<ClusterAction>,
+    ) {
+        for end in self.deferred_ends.ends.values_mut() {
+            end.gives_grace &= Some(end.node) != failing;
+        }
         for ((id, subtask), end) in self.deferred_ends.due_script_ends(&self.tables) {
             let report = end.report.with_added_age(now.saturating_sub(end.received));
             if let FromStarter::Ended { usage, outcome, ran_ns, .. } = report {

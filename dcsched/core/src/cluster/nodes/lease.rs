@@ -126,6 +126,7 @@ pub(crate) fn on_node_disconnected(tables: &mut Tables, id: NodeId) -> Vec<Reque
 impl Cluster {
     /// Marks a node as lost at the end of its lease, and reassigns its work.
     pub(crate) fn on_lease_ended(&mut self, now: Tick, id: NodeId, out: &mut Vec<ClusterAction>) {
+        self.process_deferred_ends(now, Some(id), out);
         if let Some(node_record) = self.tables.durable.nodes.get(&id)
             && node_record.is_up
         {

@@ -12,6 +12,8 @@ pub(super) mod view;
 pub(crate) mod wording;
 
 use super::admission::dependencies::DependencyTracker;
+use super::jobs::ended_requeue::still_stopping;
+use super::jobs::step_failure::DeferredScriptEnds;
 use super::moves::drain::MovingDrains;
 use super::nodes::downtime::JobDowntimes;
 use super::power::PowerSaving;
@@ -20,7 +22,7 @@ use super::{
     Admission, Allocations, Cluster, JobId, Jobs, NodeId, Nodes, Placement, Queues, SiteRules, Tables,
 };
 use crate::cluster::Refusal;
-use dc_model::Tick;
+use dc_model::{SubtaskId, Tick};
 
 /// Why jobs wait and what happens to nodes, as far as that takes the components' state too.
 #[derive(Clone, Copy, Debug)]
@@ -31,6 +33,7 @@ pub struct Status<'a> {
     moves: &'a MovingDrains,
     pub(super) power: &'a PowerSaving,
     downtime: &'a JobDowntimes,
+    deferred_ends: &'a DeferredScriptEnds,
 }
 
 impl Status<'_> {
@@ -38,6 +41,12 @@ impl Status<'_> {
     #[must_use]
     pub fn may_be_stalled(self, now: Tick, id: JobId) -> bool {
         self.downtime.may_be_stalled(self.tables, now, id)
+    }
+
+    /// Checks that a script, or these tasks, can be requeued. One that has ended and waits for its steps would keep its
+    /// end.
+    pub fn check_no_deferred_end(self, id: JobId, subtasks: Option<&[SubtaskId]>) -> Result<(), String> {
+        if self.deferred_ends.has_end_of(id, subtasks) { Err(still_stopping(id)) } else { Ok(()) }
     }
 
     /// For each job on these drained nodes, whether it moves, or why it stays.
@@ -55,8 +64,8 @@ impl Status<'_> {
 impl Cluster {
     #[must_use]
     pub fn status(&self) -> Status<'_> {
-        let Self { tables, dependencies, preemption, moves, power, downtime, .. } = self;
-        Status { tables, dependencies, preemption, moves, power, downtime }
+        let Self { tables, dependencies, preemption, moves, power, downtime, deferred_ends, .. } = self;
+        Status { tables, dependencies, preemption, moves, power, downtime, deferred_ends }
     }
 
     #[must_use]

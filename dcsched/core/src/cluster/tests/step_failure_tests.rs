@@ -215,7 +215,10 @@ fn a_late_end_does_not_count_if_a_step_was_lost_with_the_script() {
         }
         world.advance_seconds(80, &[NodeId(2)]);
         world.register("n1", 1, 1);
+        let first_launch = world.launched[&(job, super::FIRST_SUBTASK)].clone();
         world.list_attempt(job, true);
+        // The late end is that of the first attempt, whatever was launched since.
+        world.launched.insert((job, super::FIRST_SUBTASK), first_launch);
         world.run_to_success(job);
         assert_eq!(world.end_state(job), state);
     }

@@ -20,6 +20,52 @@ fn a_step_that_outlives_its_task_can_save() {
 }
 
 #[test]
+fn a_task_that_waits_for_its_steps_grace_has_ended_for_good() {
+    let mut site = start();
+    let rank = "trap 'touch stopping' TERM; touch began; until [ -e go ]; do sleep 0.05; done";
+    std::fs::write(site.0.path("rank"), rank).unwrap();
+    let script = "echo run >>runs; srun sh rank & until [ -e began ]; do sleep 0.05; done";
+    site.assert_output(&format!("sbatch -Q -w n1 -a1 --wrap '{script}'"), "");
+    site.wait_for_output("ls stopping", "stopping\n");
+    site.assert_output(
+        "for job in 1 1_1; do scontrol requeue $job; done 2>&1 | grep -c 'still being stopped'",
+        "2\n",
+    );
+    site.0.kill("dcd");
+    site.wait_for_output("sacct -DXnP -o state", "COMPLETED\n");
+    site.assert_output("touch go; cat runs", "run\n");
+    site.0.spawn("dcd", &["--name", "n1"]);
+    site.wait_for_output("sinfo -h -t idle -o %D", "2\n");
+}
+
+#[test]
+fn a_run_that_loses_its_node_has_one_row_with_its_start() {
+    for options in ["", "-a1"] {
+        let mut site = SlurmCommandCluster::new(OneHostCluster::without_nodes());
+        site.0.configure("lease = '6s'");
+        site.assert_output("scontrol reconfigure", "");
+        for node in ["n1", "n2"] {
+            site.0.spawn("dcd", &["--name", node]);
+        }
+        site.wait_for_output("sinfo -h -t idle -o %D", "2\n");
+        let rank =
+            "trap 'touch stopping' TERM; touch began.$SLURM_PROCID; until [ -e go ]; do sleep 0.05; done";
+        std::fs::write(site.0.path("rank"), rank).unwrap();
+        let script = "[ -e start ] && exit; date +%s >start
+                      srun sh rank & until [ -e began.0 ] && [ -e began.1 ]; do sleep 0.05; done";
+        site.assert_output(&format!("sbatch -Q -N2 {options} --wrap '{script}'"), "");
+        site.wait_for_output("ls stopping", "stopping\n");
+        site.0.kill("dcd");
+        site.wait_for_output("sacct -DXnP -o state", "NODE_FAIL\nPENDING\n");
+        site.assert_output("touch go", "");
+        site.0.spawn("dcd", &["--name", "n1"]);
+        site.wait_for_output("sacct -DXnP -o state", "NODE_FAIL\nCOMPLETED\n");
+        let start = "$(SLURM_TIME_FORMAT=%s sacct -DXnP -o start | head -n 1)";
+        site.assert_output(&format!("[ {start} -le $(cat start) ]"), "");
+    }
+}
+
+#[test]
 fn a_task_that_dies_of_sigterm_shows_the_signal() {
     let site = start();
     let script = "[ $SLURM_ARRAY_TASK_ID = 1 ] && kill $$; exit 143";
