@@ -300,6 +300,21 @@ fn paused() -> (ServingStarterHarness, i32) {
     (job, pid)
 }
 
+/// If the starter were gone, the next dcd would report it as lost, and a job whose launch never arrived would count as
+/// interrupted.
+#[test]
+fn an_idle_starter_stays_for_the_longest_outage() {
+    const OUTAGE_MAX: Duration = Duration::from_secs(2);
+    let mut job = ServingStarterHarness::start();
+    let outage_max_ns = OUTAGE_MAX.as_nanos() as u64;
+    job.send(&ToStarter::LeaseTerms(LeaseTerms { on_expiry: LeaseExpiryAction::Pause, outage_max_ns }));
+    let began = Instant::now();
+    job.lease(LEASE);
+    job.disconnect();
+    job.wait_gone();
+    assert!(began.elapsed() >= OUTAGE_MAX, "{:?}", began.elapsed());
+}
+
 #[test]
 fn paused_ranks_are_not_kept_after_sigterm_or_without_their_directory() {
     let ends: [fn(&ServingStarterHarness); 2] =

@@ -88,10 +88,10 @@ pub fn transition(
             StarterLeaseState::Over,
             &[StarterLeaseAction::KillAll, StarterLeaseAction::Thaw, StarterLeaseAction::Stay],
         ),
-        (StarterLeaseState::Over, StarterLeaseEvent::RanOut | StarterLeaseEvent::Expired)
-        | (StarterLeaseState::Lapsed | StarterLeaseState::Over, StarterLeaseEvent::Unneeded) => {
-            (StarterLeaseState::Ended, &[StarterLeaseAction::End])
-        }
+        (
+            StarterLeaseState::Over,
+            StarterLeaseEvent::RanOut | StarterLeaseEvent::Expired | StarterLeaseEvent::Unneeded,
+        ) => (StarterLeaseState::Ended, &[StarterLeaseAction::End]),
         (StarterLeaseState::Lapsed, StarterLeaseEvent::Renewed)
         | (_, StarterLeaseEvent::Unneeded | StarterLeaseEvent::Resumed)
         | (StarterLeaseState::Ended, _) => (state, &[]),

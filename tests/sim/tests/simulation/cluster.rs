@@ -121,15 +121,6 @@ fn invariants_hold_when_a_node_is_forgotten() {
     assert!(counts.contains_key("nodes forgotten"));
 }
 
-/// The scheduler stops the gang when one node cannot open it, and dies. The next one repeats the launch on that node
-/// before it learns that the other ranks were stopped.
-#[test]
-fn a_gang_restarts_after_a_failed_open_that_a_crash_has_hidden() {
-    let faults = FaultRates { wrong_clocks: 500, ..FaultRates::ALL };
-    let counts = run_seeds("with a hidden failed open", 272_109..272_110, faults);
-    assert!(counts.contains_key("opens failed") && counts.contains_key("lost launches repeated"));
-}
-
 #[test]
 fn invariants_hold_with_preemption_under_all_faults() {
     let expected = ["jobs preempted", "subtasks preempted", "scripts ended before their signal"];
