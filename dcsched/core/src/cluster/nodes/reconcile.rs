@@ -35,9 +35,12 @@ fn repeat_lost_gang_launch(
     let needs_cores = lost.is_empty();
     lost.extend(job.unreported_attempts_on(node.0));
     let is_unsent = |&(subtask, attempt): &(SubtaskId, Attempt)| {
+        // Of its own launches this scheduler knows whether they have arrived, however old they are.
+        let may_have_arrived =
+            job.is_unreported(subtask, attempt) && is_launch_old(tables, id, attempt, last_contact);
         job.accepts_reports_of(subtask, attempt)
             && was_lost_in_transit(tables, id, (subtask, attempt), booted)
-            && !is_launch_old(tables, id, attempt, last_contact)
+            && !may_have_arrived
     };
     if lost.is_empty() || !lost.iter().all(is_unsent) {
         return None;

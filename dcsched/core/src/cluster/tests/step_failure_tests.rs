@@ -5,6 +5,7 @@ use crate::cluster::{ClusterAction, ClusterEvent, DecodedSubmission, JobId, JobS
 use dc_model::cluster::{Change, Hold, NodeRequest, ResourceRequest, StepRequest};
 use dc_model::job::Array;
 use dc_model::{Attempt, JobEndState, JobUuid, MpiFamily, Outcome, RankDistribution, StopReason};
+use std::sync::Arc;
 
 impl TestCluster {
     fn submit_decoded(
@@ -55,7 +56,10 @@ impl TestCluster {
 
     /// Starts an srun of one task on each of these nodes.
     pub(super) fn srun(&mut self, script: JobId, task: Option<u32>, nodes: &[NodeId]) -> JobId {
-        let step = StepRequest { task, ..StepRequest::default() };
+        self.start_step(script, StepRequest { task, ..StepRequest::default() }, nodes)
+    }
+
+    fn start_step(&mut self, script: JobId, step: StepRequest, nodes: &[NodeId]) -> JobId {
         let step = self.submit_step(script, step, nodes.len(), nodes.len(), nodes);
         for running in self.cluster.jobs().get(step).unwrap().job().unwrap().all_running() {
             let launch =
@@ -196,7 +200,7 @@ fn pending_job_does_not_block_a_scripts_replacement_node() {
     let mut world = TestCluster::with_nodes(2);
     // Without time limits nothing is backfilled.
     let mut request = script_request(2);
-    request.own_allocation.iter_mut().for_each(|holds| std::sync::Arc::make_mut(holds).time_limit_ns = None);
+    request.own_allocation.iter_mut().for_each(|holds| Arc::make_mut(holds).time_limit_ns = None);
     let job = world.submit_batch(1, 1, request.clone());
     let urgent = world.submit_batch(2, 1, ResourceRequest { priority: u32::MAX, ..request });
     world.advance_seconds(80, &[NodeId(1)]);
@@ -247,4 +251,26 @@ fn requeued_script_refuses_jobs_until_its_rerun() {
     world.step(change(Some(Hold::No), false));
     world.wait(SECOND);
     assert!(world.has_rerun(job) && is_accepted(&mut world));
+}
+
+#[test]
+fn a_launch_that_is_lost_again_and_again_does_not_stop_the_script() {
+    for overlaps in [false, true] {
+        let mut world = TestCluster::with_nodes(2);
+        let mut request = script_request(2);
+        request.own_allocation.iter_mut().for_each(|holds| Arc::make_mut(holds).time_limit_ns = None);
+        let job = world.submit_batch(1, 1, request);
+        world.start_step(job, StepRequest { overlaps, ..StepRequest::default() }, &[NodeId(2)]);
+        // These starts of dcd take more than three leases.
+        for start_count in 2..12 {
+            world.advance_seconds(20, &[NodeId(1), NodeId(2)]);
+            world.step(ClusterEvent::NodeDisconnected { node: NodeId(2) });
+            world.take_actions();
+            world.register("n2", 1, start_count);
+            world.step(ClusterEvent::ListingComplete { node: NodeId(2) });
+            world.sync();
+            let is_launch = |action: &ClusterAction| matches!(action, ClusterAction::LaunchGang { .. });
+            assert!(world.actions.iter().any(is_launch) && !world.has_stopped(), "{overlaps} {start_count}");
+        }
+    }
 }
