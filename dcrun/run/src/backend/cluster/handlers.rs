@@ -193,13 +193,14 @@ impl ClusterBackend {
             ));
         }
         // A step's successful tasks are abandoned along with a failed one, but their output is still expected.
-        if let (FromStarter::Ended { subtask, outcome, .. }, Some(_)) =
+        if let (FromStarter::Ended { subtask, outcome, ran_ns, .. }, Some(_)) =
             (report, &self.reporter.run_options.step)
             && let Some((rank_slot, _)) = self.reporter.job.running_attempt(*subtask)
         {
             if outcome.is_start_failure() {
                 self.streams.on_attempt_abandoned(rank_slot)
-            } else {
+            } else if *ran_ns > 0 {
+                // A task that was stopped before it began has no streams.
                 self.streams.on_attempt_ended(rank_slot)
             }
         }

@@ -2,6 +2,7 @@
 
 use super::SlurmCommandCluster;
 use dc_integration::one_host_cluster::OneHostCluster;
+use nix::sys::signal::{Signal, kill};
 
 fn start() -> SlurmCommandCluster {
     SlurmCommandCluster::new(OneHostCluster::start())
@@ -63,6 +64,24 @@ fn a_run_that_loses_its_node_has_one_row_with_its_start() {
         let start = "$(SLURM_TIME_FORMAT=%s sacct -DXnP -o start | head -n 1)";
         site.assert_output(&format!("[ {start} -le $(cat start) ]"), "");
     }
+}
+
+#[test]
+fn a_step_that_is_stopped_before_it_begins_misses_no_output() {
+    let site = start();
+    let script = "touch began; until [ -e go ]; do sleep 0.05; done
+                  srun --mpi=pmi2 -N1 -n1 -w n2 sleep 600; echo over";
+    site.assert_output(&format!("sbatch -Q -N2 -o out --wrap '{script}'"), "");
+    site.wait_for_output("ls began", "began\n");
+    // The launch and the stop wait in the socket of this dcd, and reach the starter together.
+    let second_node = site.0.pids()[2];
+    kill(second_node, Signal::SIGSTOP).unwrap();
+    site.sh("touch go");
+    site.wait_for_output("squeue -hs -o %i,%N | grep -F 1.0", "1.0,n2\n");
+    site.sh("scancel 1.0");
+    kill(second_node, Signal::SIGCONT).unwrap();
+    site.wait_for_output("tail -n 1 out", "over\n");
+    site.assert_output("grep missing out || true", "");
 }
 
 #[test]
