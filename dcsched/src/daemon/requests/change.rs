@@ -56,9 +56,10 @@ pub fn check_changes(
         }
         core.admission().check_change(id, &own).map_err(|why| refusal(why.to_string()))?;
         if own.requeue {
+            let tasks = requeued_tasks(core, id, &own);
             core.status()
-                .check_no_deferred_end(id, requeued_tasks(core, id, &own).as_deref())
-                .map_err(refusal)?;
+                .check_no_deferred_end(id, tasks.as_deref())
+                .map_err(|why| refusal(why.to_string()))?;
         }
         changes.push((id, own));
     }

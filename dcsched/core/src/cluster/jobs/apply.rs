@@ -162,6 +162,7 @@ impl Cluster {
         self.scratch_actions = actions;
         self.release_task_allocations(now, id, out);
         self.acknowledge_gang_reports(id, out);
+        self.deferred_ends.on_job_changed(id);
         self.downtime.mark_changed(id);
         self.tables.update_job_demand(id);
         if is_paused {

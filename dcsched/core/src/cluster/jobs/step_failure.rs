@@ -14,7 +14,7 @@ use dc_model::cluster::ClusterRecord;
 use dc_model::job::FailurePolicy;
 use dc_model::wire::FromStarter;
 use dc_model::{Attempt, Outcome, SubtaskId, Tick};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 const SIGTERM: u8 = 15;
 /// SIGILL, SIGABRT, SIGBUS, SIGFPE, SIGKILL and SIGSEGV. Users send the other signals to end a step on purpose.
@@ -28,6 +28,19 @@ const SCRIPT_RERUNS_MAX: u32 = 8;
 #[derive(Default, Debug)]
 pub(crate) struct DeferredScriptEnds {
     ends: BTreeMap<(JobId, SubtaskId), DeferredScriptEnd>,
+    /// The script or task whose end waits for each step. An array can have thousands of ends here, so an event checks
+    /// only those whose steps it has changed.
+    waiting_for_step: BTreeMap<JobId, (JobId, SubtaskId)>,
+    ends_to_check: BTreeSet<(JobId, SubtaskId)>,
+}
+
+/// The running steps for which the end of a script or task waits.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum AwaitedSteps {
+    /// Steps with tasks on other nodes, and those of mpirun, which overlap. They may be lost unnoticed.
+    AtRisk,
+    /// Also all steps of an array's task. They need their grace period before their cores go to the next task.
+    AtRiskOrInGrace,
 }
 
 #[derive(Clone, Debug)]
@@ -35,8 +48,7 @@ struct DeferredScriptEnd {
     node: NodeId,
     received: Tick,
     report: FromStarter,
-    /// Whether the end also waits for the grace period of steps that cannot be lost unnoticed.
-    gives_grace: bool,
+    awaited: AwaitedSteps,
 }
 
 /// Whether a script restarts after a task of one of its srun steps has ended in this way.
@@ -76,7 +88,8 @@ impl DeferredScriptEnds {
         if !tables.steps.has_steps_of(id) {
             return Vec::new();
         }
-        let steps = tables.allocations().steps_before_end(id, subtask, node, true);
+        let awaited = AwaitedSteps::AtRiskOrInGrace;
+        let steps = tables.allocations().steps_before_end(id, subtask, node, awaited);
         if steps.is_empty() {
             return Vec::new();
         }
@@ -85,10 +98,11 @@ impl DeferredScriptEnds {
         if !is_current {
             return Vec::new();
         }
-        self.ends.insert(
-            (id, subtask),
-            DeferredScriptEnd { node, received: now, report: report.clone(), gives_grace: true },
-        );
+        let end = DeferredScriptEnd { node, received: now, report: report.clone(), awaited };
+        self.ends.insert((id, subtask), end);
+        for &step in &steps {
+            self.waiting_for_step.insert(step, (id, subtask));
+        }
         let stop = |job| Request::StopJob {
             job,
             reason: STOPPED_BY_SIGTERM,
@@ -97,15 +111,36 @@ impl DeferredScriptEnds {
         steps.into_iter().map(stop).collect()
     }
 
-    /// The deferred ends of scripts whose steps are over.
-    fn due_script_ends(&self, tables: &Tables) -> Vec<((JobId, SubtaskId), DeferredScriptEnd)> {
-        let mut due = Vec::new();
-        for (&(id, subtask), end) in &self.ends {
-            if tables.allocations().steps_before_end(id, subtask, end.node, end.gives_grace).is_empty() {
-                due.push(((id, subtask), end.clone()));
+    pub(super) fn on_job_changed(&mut self, id: JobId) {
+        if let Some(script) = self.waiting_for_step.remove(&id) {
+            self.ends_to_check.insert(script);
+        }
+    }
+
+    /// Lets the ends on a node stop waiting for a grace period. If the node or a starter on it were lost first, tasks
+    /// that have finished would run again.
+    fn on_node_failing(&mut self, node: NodeId) {
+        for (&script, end) in &mut self.ends {
+            if end.node == node {
+                end.awaited = AwaitedSteps::AtRisk;
+                self.ends_to_check.insert(script);
             }
         }
-        due
+    }
+
+    /// The next deferred end whose steps are over.
+    fn next_due_end(&mut self, tables: &Tables) -> Option<((JobId, SubtaskId), DeferredScriptEnd)> {
+        while let Some((id, subtask)) = self.ends_to_check.pop_first() {
+            let Some(end) = self.ends.get(&(id, subtask)) else { continue };
+            let steps = tables.allocations().steps_before_end(id, subtask, end.node, end.awaited);
+            if steps.is_empty() {
+                return Some(((id, subtask), end.clone()));
+            }
+            for step in steps {
+                self.waiting_for_step.insert(step, (id, subtask));
+            }
+        }
+        None
     }
 
     /// Whether a job has reported ends that the journal lacks, so that its starters must keep their reports.
@@ -184,27 +219,26 @@ impl Allocations<'_> {
         steps.has_steps_of(id) && lost.iter().any(has_steps)
     }
 
-    /// The running steps that must be over before the end of a script's task counts. Steps with tasks on other nodes than
-    /// `node`, and those of mpirun, which overlap, may be lost unnoticed. The steps of an array's task need their grace
-    /// period before their cores go to the next task.
+    /// The running steps that must be over before the end of a script or task on `node` counts.
     fn steps_before_end(
         self,
         script: JobId,
         subtask: SubtaskId,
         node: NodeId,
-        gives_grace: bool,
+        which: AwaitedSteps,
     ) -> Vec<JobId> {
         let jobs = self.tables.jobs();
         let Some(view) = jobs.get(script) else { return Vec::new() };
         let Some(job) = view.job() else { return Vec::new() };
         let task = job.spec().options.array.as_ref().and_then(|array| array.index(subtask));
         let minds_losses = !view.resource_request().no_kill;
+        let gives_grace = which == AwaitedSteps::AtRiskOrInGrace && task.is_some();
         let mut awaited = Vec::new();
         for id in self.tables.steps.steps_of_run(RunId::new(script, task)) {
             let Some(step) = jobs.decoded_job(id) else { continue };
             let overlaps = matches!(jobs.step_request_of(id), Some((.., request)) if request.overlaps);
             let may_be_lost = overlaps || step.durable().nodes.iter().any(|other| *other != node.0);
-            if !step.is_idle() && (minds_losses && may_be_lost || gives_grace && task.is_some()) {
+            if !step.is_idle() && (minds_losses && may_be_lost || gives_grace) {
                 awaited.push(id);
             }
         }
@@ -340,18 +374,17 @@ pub(crate) fn stop_interrupted_runs(tables: &Tables, id: JobId) -> Vec<Request> 
 }
 
 impl Cluster {
-    /// Handles the deferred ends of scripts whose steps are over. The ends on a `failing` node no longer wait for a
-    /// grace period: if the node or a starter on it is lost first, tasks that have finished would run again.
+    /// Handles the deferred ends of scripts whose steps are over. A `failing` node may be about to be lost.
     pub(crate) fn process_deferred_ends(
         &mut self,
         now: Tick,
         failing: Option<NodeId>,
         out: &mut Vec<ClusterAction>,
     ) {
-        for end in self.deferred_ends.ends.values_mut() {
-            end.gives_grace &= Some(end.node) != failing;
+        if let Some(node) = failing {
+            self.deferred_ends.on_node_failing(node);
         }
-        for ((id, subtask), end) in self.deferred_ends.due_script_ends(&self.tables) {
+        while let Some(((id, subtask), end)) = self.deferred_ends.next_due_end(&self.tables) {
             let report = end.report.with_added_age(now.saturating_sub(end.received));
             if let FromStarter::Ended { usage, outcome, ran_ns, .. } = report {
                 out.push(ClusterAction::DeferredEnd { usage, outcome, ran_ns });

@@ -45,8 +45,8 @@ impl Status<'_> {
 
     /// Checks that a script, or these tasks, can be requeued. One that has ended and waits for its steps would keep its
     /// end.
-    pub fn check_no_deferred_end(self, id: JobId, subtasks: Option<&[SubtaskId]>) -> Result<(), String> {
-        if self.deferred_ends.has_end_of(id, subtasks) { Err(still_stopping(id)) } else { Ok(()) }
+    pub fn check_no_deferred_end(self, id: JobId, subtasks: Option<&[SubtaskId]>) -> Result<(), Refusal> {
+        if self.deferred_ends.has_end_of(id, subtasks) { Err(still_stopping(id).into()) } else { Ok(()) }
     }
 
     /// For each job on these drained nodes, whether it moves, or why it stays.
