@@ -22,9 +22,7 @@ pub fn encode_alarm_record<T>(kind: u16, value: &T) -> (u16, Vec<u8>)
 where
     StoredFormat: ByteLayout<T>,
 {
-    let mut w = ByteWriter::new();
-    StoredFormat::put(value, &mut w);
-    (kind, w.bytes)
+    (kind, StoredFormat::to_bytes(value))
 }
 
 #[derive(Clone, PartialEq, Eq, Default, Debug)]

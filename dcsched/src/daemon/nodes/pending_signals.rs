@@ -60,17 +60,13 @@ impl NumberedSignal {
 
 impl PendingSignal {
     pub fn to_record(&self) -> (u16, Vec<u8>) {
-        let mut writer = ByteWriter::new();
-        StoredFormat::put(self, &mut writer);
-        (PENDING_SIGNAL_RECORD_TYPE, writer.bytes)
+        (PENDING_SIGNAL_RECORD_TYPE, StoredFormat::to_bytes(self))
     }
 }
 
 impl DeliveredSignals {
     pub fn to_record(self) -> (u16, Vec<u8>) {
-        let mut writer = ByteWriter::new();
-        StoredFormat::put(&self, &mut writer);
-        (DELIVERED_SIGNALS_RECORD_TYPE, writer.bytes)
+        (DELIVERED_SIGNALS_RECORD_TYPE, StoredFormat::to_bytes(&self))
     }
 }
 
@@ -99,13 +95,12 @@ impl PendingSignals {
     }
 
     pub fn on_aux_record(&mut self, kind: u16, payload: &[u8]) -> Result<(), DecodeError> {
-        let mut reader = ByteReader::new(payload);
         if kind == PENDING_SIGNAL_RECORD_TYPE {
-            self.insert(&StoredFormat::get(&mut reader)?);
+            self.insert(&StoredFormat::from_bytes(payload)?);
         } else {
-            self.remove(StoredFormat::get(&mut reader)?);
+            self.remove(StoredFormat::from_bytes(payload)?);
         }
-        reader.expect_end()
+        Ok(())
     }
 
     /// Forgets the signals for processes that have ended or are given up, so that no later run gets them.

@@ -22,9 +22,7 @@ layouts! { StoredFormat; struct SentSignal { job, task, has_reached_steps } }
 
 impl SentSignal {
     pub fn to_record(self) -> (u16, Vec<u8>) {
-        let mut writer = ByteWriter::new();
-        StoredFormat::put(&self, &mut writer);
-        (SENT_SIGNAL_RECORD_TYPE, writer.bytes)
+        (SENT_SIGNAL_RECORD_TYPE, StoredFormat::to_bytes(&self))
     }
 }
 
@@ -43,10 +41,7 @@ impl SentSignals {
     }
 
     pub fn on_aux_record(&mut self, payload: &[u8]) -> Result<(), DecodeError> {
-        let mut reader = ByteReader::new(payload);
-        let sent = StoredFormat::get(&mut reader)?;
-        reader.expect_end()?;
-        self.insert(sent);
+        self.insert(StoredFormat::from_bytes(payload)?);
         Ok(())
     }
 

@@ -11,7 +11,7 @@ type Page<V> = [Option<Box<V>>; PAGE_SLOTS];
 
 #[derive(Clone, Debug)]
 pub(crate) struct JobMap<V> {
-    /// No page is empty.
+    /// A page is removed with its last job, so memory follows the jobs that exist.
     pages: BTreeMap<u64, Box<Page<V>>>,
     len: usize,
 }
