@@ -4,6 +4,7 @@ use super::job;
 use super::sacct::SCRIPT_KERNEL;
 use super::sacct_fields::SacctRow;
 use super::state::{CANCELLED, FAILED, NODE_FAIL, PREEMPTED, REQUEUED, RUNNING, SlurmJobState, TIMEOUT};
+use super::values;
 use dc_cli::CliError;
 use dc_client::SchedulerConnection;
 use dc_model::cluster::query::accounting::{AccountingEntry, AccountingQuery, NOT_ENDED_MS};
@@ -126,7 +127,7 @@ fn batch_step_entry(job: AccountingEntry) -> AccountingEntry {
         0 => {
             let first = job.nodelist.split(',').next().unwrap_or_default();
             (
-                first.to_owned(),
+                values::text_or(&job.batch_host, first),
                 job.cpu_count() / job.nodes.max(1),
                 job.asked_bytes,
                 job.gpus / job.nodes.max(1),

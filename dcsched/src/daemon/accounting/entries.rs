@@ -227,13 +227,15 @@ impl EntryBuilder<'_> {
         task: Option<u32>,
         first: NodeId,
     ) -> AccountingEntry {
-        let nodes = self.core.allocations().nodes_of_script(JobId(entry.id), task, first);
-        let Some(own) = nodes.first().filter(|own| first != NodeId::NONE && own.node == first) else {
+        if first == NodeId::NONE {
             return entry;
-        };
+        }
+        // The allocation of a requeued script is gone, but its node is still known.
+        let entry = AccountingEntry { batch_host: node_name(self.core, first), ..entry };
+        let nodes = self.core.allocations().nodes_of_script(JobId(entry.id), task, first);
+        let Some(own) = nodes.first().filter(|own| own.node == first) else { return entry };
         AccountingEntry {
             cpus: entry.cpus.max(nodes.iter().map(|held| u64::from(held.allocated_cpus)).sum()),
-            batch_host: node_name(self.core, first),
             batch_cpus: own.allocated_cpus.into(),
             batch_bytes: own.mem_bytes,
             batch_gpus: own.gpu_count().into(),

@@ -314,7 +314,9 @@ impl DecisionRecorder<'_> {
         {
             // The entry replaces that of the run which was given up, so it must begin before that one's end.
             task.started_ms = ended_ms.saturating_sub(task.elapsed_ms).max(array.started_ms);
-            task.submitted_ms = task.submitted_ms.min(task.started_ms);
+            // Steps belong to a run from its submission on, and this start is only estimated.
+            let submitted_ms = if task.restarts == 0 { array.submitted_ms } else { task.submitted_ms };
+            task.submitted_ms = submitted_ms.min(task.started_ms);
             task.ended_ms = ended_ms.max(requeued_ms + 1);
         }
         if task.preemptions > 0

@@ -152,6 +152,31 @@ fn a_lost_launch_is_repeated_after_a_long_outage() {
     assert_eq!(state, ("completed".to_owned(), 0), "{out}");
 }
 
+/// dcd opens the step, and drops its launch with the connection. The starter's lease ends, and then dcd is replaced.
+#[test]
+fn a_lost_launch_is_repeated_after_its_starter_has_lost_lease_and_dcd() {
+    const LEASE_MS: u64 = 10_000;
+    let spec = ClusterSpec::new(3, 1).lease_ms(LEASE_MS);
+    let Some(mut cluster) = TestCluster::start("an idle starter in an outage", spec) else { return };
+    let text = "echo >script.begun; until [ -e go ]; do sleep 0.1; done; srun sh -c 'hostname >>tasks'";
+    submit(&cluster, "script", "-N 2 -n 2 -x n1", text);
+    until("the script", || (!read(&cluster, "script.begun").is_empty()).then_some(()));
+    cluster.dcd(2).signal(Signal::SIGSTOP);
+    touch(&cluster, "go");
+    until("the task on n2", || (read(&cluster, "tasks") == "n2\n").then_some(()));
+    // A submission is answered when all earlier records are on disk, and so the step's start.
+    submit(&cluster, "other", "-w n1", "true");
+    cluster.kill_dcsched();
+    cluster.dcd(2).signal(Signal::SIGCONT);
+    std::thread::sleep(Duration::from_millis(LEASE_MS + 1000));
+    cluster.kill_dcd(2);
+    cluster.start_dcd(2);
+    cluster.start_dcsched();
+    cluster.wait_for_all_jobs(2, DEADLINE);
+    let found = (accounted_state(&cluster, "script"), read(&cluster, "tasks"));
+    assert_eq!(found, (("completed".to_owned(), 0), "n2\nn3\n".to_owned()));
+}
+
 /// The third scheduler cannot know whether the second one has started the task, so it must not start it again.
 #[test]
 fn a_launch_in_doubt_after_two_restarts_requeues_its_script() {

@@ -85,6 +85,41 @@ fn a_step_that_is_stopped_before_it_begins_misses_no_output() {
 }
 
 #[test]
+fn a_task_whose_lost_node_reports_its_end_keeps_its_submission_and_steps() {
+    let mut site = SlurmCommandCluster::new(OneHostCluster::without_nodes());
+    site.0.configure("lease = '6s'");
+    site.assert_output("scontrol reconfigure", "");
+    site.0.spawn("dcd", &["--name", "n1"]);
+    site.wait_for_output("sinfo -h -t idle -o %D", "1\n");
+    let script = "srun true; touch began; until [ -e go ]; do sleep 0.05; done";
+    site.assert_output(&format!("sbatch -Q -a1 --begin=now+2 --wrap '{script}'"), "");
+    site.wait_for_output("ls began", "began\n");
+    let submission = site.sh("sacct -XnP -o submit");
+    site.0.kill("dcd");
+    site.wait_for_output("touch go; sacct -DXnP -o state", "NODE_FAIL\nPENDING\n");
+    site.0.spawn("dcd", &["--name", "n1"]);
+    site.wait_for_output(
+        "sacct -DnP -o jobid,state | xargs",
+        "1_1|COMPLETED 1_1.batch|COMPLETED 1_1.0|COMPLETED\n",
+    );
+    site.assert_output("sacct -XnP -o submit", &submission);
+}
+
+#[test]
+fn the_batch_step_of_an_interrupted_run_names_the_scripts_node() {
+    let mut site = SlurmCommandCluster::new(OneHostCluster::without_nodes());
+    // The node that registers first is the first in the accounting's list, but the script runs on n1.
+    for (node, count) in [("n2", "1\n"), ("n1", "2\n")] {
+        site.0.spawn("dcd", &["--name", node]);
+        site.wait_for_output("sinfo -h -t idle -o %D", count);
+    }
+    site.assert_output("sbatch -Q -N2 --wrap 'echo $SLURMD_NODENAME >host; exec sleep 600'", "");
+    site.wait_for_output("cat host", "n1\n");
+    site.assert_output("scontrol requeuehold 1", "");
+    site.wait_for_output("sacct -DnP -o jobid,state,nodelist | grep batch", "1.batch|CANCELLED|n1\n");
+}
+
+#[test]
 fn a_task_that_dies_of_sigterm_shows_the_signal() {
     let site = start();
     let script = "[ $SLURM_ARRAY_TASK_ID = 1 ] && kill $$; exit 143";
