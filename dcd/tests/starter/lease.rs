@@ -1,6 +1,6 @@
 //! The lease of a serving starter: at its end all ranks are killed, and the ends are reported later.
 
-use crate::harness::served::{LONG_LEASE, ServingStarterHarness};
+use crate::harness::served::{LONG_LEASE, ServingStarterHarness, output_frame};
 use crate::harness::{DEADLINE, proc, shell_launch};
 use dc_host::process::children;
 use dc_host::process::syscalls::signal_process;
@@ -313,6 +313,35 @@ fn an_idle_starter_stays_for_the_longest_outage() {
     job.disconnect();
     job.wait_gone();
     assert!(began.elapsed() >= OUTAGE_MAX, "{:?}", began.elapsed());
+}
+
+#[test]
+fn output_waits_for_a_late_reader_when_the_job_has_ended_without_the_node() {
+    for has_reader in [true, false] {
+        let mut job = ServingStarterHarness::start();
+        let outage_max_ns = LONG_LEASE.as_nanos() as u64;
+        job.send(&ToStarter::LeaseTerms(LeaseTerms { on_expiry: LeaseExpiryAction::Pause, outage_max_ns }));
+        job.run(0, "echo said");
+        job.wait_for_end(0, 1);
+        job.lease(LEASE);
+        job.send_hello();
+        proc::until("the end of the lease", || job.connect().is_lease_expired);
+        job.send_hello();
+        job.ack(job.last_report.unwrap().seq);
+        job.send(&ToStarter::Bye);
+        job.send_hello();
+        if has_reader {
+            let mut reader = client::StarterOutputReader::connect(&job.dir, None).unwrap();
+            let mut frames = std::iter::repeat_with(|| output_frame(&mut reader).0);
+            assert_eq!(frames.find(|frame| !frame.bytes.is_empty()).unwrap().bytes, b"said\n");
+        }
+        while let Ok(event) = job.read_event() {
+            if let client::StarterControlEvent::Report { seq, .. } = event {
+                job.ack(seq);
+            }
+        }
+        job.wait_gone();
+    }
 }
 
 #[test]

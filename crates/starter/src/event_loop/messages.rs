@@ -92,11 +92,8 @@ impl Starter {
                 ToStarter::KillAll => return Ok(MessageBatchOutcome::Exit(StarterExitReason::KillAll)),
                 ToStarter::Bye => {
                     self.control.on_bye();
-                    if let Some(serve) = &mut self.serve
-                        && serve.lease().has_lapsed()
-                    {
-                        // The job has ended without this node.
-                        serve.on_ranks_lost();
+                    if let Some(serve) = &mut self.serve {
+                        serve.on_bye();
                     }
                 }
                 ToStarter::Ack { seq } => {

@@ -273,9 +273,8 @@ impl Starter {
             && self.gang.is_none()
             && self.admission.pending_launches().next().is_none();
         let output = self.io.socket();
-        // The ranks' output is never read if the job has ended without this node, and no reader is attached.
-        let has_lost_ranks = matches!(&self.serve, Some(serve) if serve.has_lost_ranks());
-        let is_output_done = output.is_empty() || has_lost_ranks && output.socket().is_none();
+        let may_drop_output = matches!(&self.serve, Some(serve) if serve.may_drop_output());
+        let is_output_done = output.is_empty() || may_drop_output && output.socket().is_none();
         if self.control.has_received_bye() && is_idle && is_output_done && self.control.is_all_acknowledged()
         {
             return Some(StarterExitReason::Finished);

@@ -41,6 +41,7 @@ impl Starter {
             if polls_execs { Some(EXEC_POLL_INTERVAL) } else { None },
             self.reaper.reap_at().map(|at| at.saturating_duration_since(now)),
             if checks_socket { Some(SOCKET_CHECK_INTERVAL) } else { None },
+            self.serve.as_ref().and_then(|serve| serve.time_until_output_is_dropped(now)),
             self.outer_pauses.as_ref().map(|_| PauseDetector::INTERVAL),
         ];
         waits.into_iter().flatten().min()

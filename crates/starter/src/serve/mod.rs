@@ -19,10 +19,13 @@ use lease::{StarterLease, StarterLeaseAction, StarterLeaseEvent};
 use listener::StarterListener;
 use std::os::fd::{AsFd, BorrowedFd};
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// Interval at which a starter without lease and client checks that its socket still exists.
 pub(super) const SOCKET_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// How long output is kept after a job has ended without this node. A dcrun that waits for the node tries to connect
+/// every two seconds.
+const LATE_READER_WAIT: Duration = Duration::from_secs(5);
 
 /// The additional state of a starter that outlives its clients: its listening socket and its lease.
 #[derive(Debug)]
@@ -37,8 +40,9 @@ pub(super) struct ServingState {
     pause: pause::LeasePause,
     /// End reports up to this sequence number are on disk.
     saved_seq: u64,
-    /// Ranks were abandoned because the lease expired, and nothing was launched since.
-    has_lost_ranks: bool,
+    /// When unread output may be dropped. It is set if ranks were abandoned because the lease expired, and nothing was
+    /// launched since.
+    output_kept_until: Option<Instant>,
     /// SIGTERM was received, and nothing was launched since.
     is_terminated: bool,
 }
@@ -53,7 +57,7 @@ impl ServingState {
             should_exit: false,
             pause: pause::LeasePause::default(),
             saved_seq: 0,
-            has_lost_ranks: false,
+            output_kept_until: None,
             is_terminated: false,
         }
     }
@@ -142,7 +146,7 @@ impl ServingState {
     pub fn use_lease_for_launch(&mut self) -> bool {
         let is_held = self.lease.allows_launch();
         if is_held {
-            self.has_lost_ranks = false;
+            self.output_kept_until = None;
             self.is_terminated = false;
         }
         is_held
@@ -156,11 +160,23 @@ impl ServingState {
 
     /// Records that the job goes on, or has ended, without this node's ranks.
     pub fn on_ranks_lost(&mut self) {
-        self.has_lost_ranks = true;
+        self.output_kept_until = Some(Instant::now() + LATE_READER_WAIT);
     }
 
-    pub fn has_lost_ranks(&self) -> bool {
-        self.has_lost_ranks
+    /// Handles the end of the job on this node. If the lease had ended, the job has ended without this node.
+    pub fn on_bye(&mut self) {
+        if self.lease.has_lapsed() || self.output_kept_until.is_some() {
+            self.on_ranks_lost();
+        }
+    }
+
+    /// Whether no reader is expected any more, because the job has ended without this node.
+    pub fn may_drop_output(&self) -> bool {
+        matches!(self.output_kept_until, Some(until) if until <= Instant::now())
+    }
+
+    pub fn time_until_output_is_dropped(&self, now: Instant) -> Option<Duration> {
+        self.output_kept_until?.checked_duration_since(now)
     }
 
     pub fn on_sigterm(&mut self) {
