@@ -112,6 +112,13 @@ impl JobReplica {
         self.nodes.get(&number)
     }
 
+    /// Whether a node's state, address and key are the same in this row as in its last one.
+    #[must_use]
+    pub fn knows_how_to_reach(&self, row: &NodeRow) -> bool {
+        let Some(known) = self.node(row.number) else { return false };
+        known.state == row.state && known.address == row.address && known.fingerprint == row.fingerprint
+    }
+
     /// Whether the job is a gang that has run on a lost node, and node `number` is not itself lost. All ranks of an MPI
     /// job are abandoned when one node is lost.
     #[must_use]
@@ -317,6 +324,23 @@ impl JobReplica {
 mod tests {
     use super::*;
     use dc_job::job::SubtaskNeed;
+
+    #[test]
+    fn the_use_of_a_node_does_not_change_how_it_is_reached() {
+        let spec = JobSpec::with_defaults(vec![SubtaskNeed { cells: 1, cores: 1, mem_bytes: 0 }], 1);
+        let mut job = JobReplica::new(Arc::new(spec), CostModel::default());
+        let known = NodeRow { number: 1, state: NodeState::Suspect, ..NodeRow::default() };
+        job.on_nodes(vec![known.clone()]);
+        assert!(job.knows_how_to_reach(&NodeRow { cores_used: 1, heartbeats: 1, ..known.clone() }));
+        for changed in [
+            NodeRow { number: 2, ..known.clone() },
+            NodeRow { state: NodeState::Lost, ..known.clone() },
+            NodeRow { address: "n1:7200".to_owned(), ..known.clone() },
+            NodeRow { fingerprint: "other".to_owned(), ..known },
+        ] {
+            assert!(!job.knows_how_to_reach(&changed), "{changed:?}");
+        }
+    }
 
     #[test]
     fn only_the_lost_node_of_an_mpi_job_is_blamed() {

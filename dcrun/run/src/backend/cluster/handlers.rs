@@ -42,7 +42,11 @@ impl ClusterBackend {
             },
             SubscriptionUpdate::Ended(status) => drop(self.finish.get_or_insert(RunEnd::Job(status))),
             SubscriptionUpdate::Nodes(nodes) => {
-                nodes.iter().for_each(|row| self.streams.update_node(row));
+                // Rows also come when other jobs start and end. Waking the output thread for those would make an idle
+                // srun look active to the starter of a script that has left it behind.
+                for row in nodes.iter().filter(|row| !self.reporter.job.knows_how_to_reach(row)) {
+                    self.streams.update_node(row);
+                }
                 self.request_node_output(nodes.iter());
                 self.reporter.job.on_nodes(nodes);
                 self.nodes.set(self.reporter.job.nodes());
