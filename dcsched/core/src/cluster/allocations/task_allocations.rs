@@ -14,7 +14,7 @@ use crate::cluster::scheduling::placement::PlacementResult;
 use crate::cluster::state::node_shares::NodeShare;
 use crate::cluster::{Cluster, ClusterAction, JobId, Jobs, NodeId, Tables, Target};
 use dc_job::core_pool::RankPlacement;
-use dc_job::job::JobEvent;
+use dc_job::job::{JobEvent, SubtaskPhase};
 use dc_job::slots::NodeShareSpec;
 use dc_model::cluster::ClusterRecord;
 use dc_model::cluster::node::HeldAttempt;
@@ -162,7 +162,9 @@ fn has_script(tables: &Tables, allocation: AllocationView<'_>) -> bool {
         && let Some(Target { subtask: Some(subtask), .. }) = allocation.target()
         && let Some(entry) = job.durable().subtasks.get(subtask.index())
     {
-        return job.is_unreported(subtask, entry.attempt);
+        // A task is launched only once that is in the journal. An allocation with a mere grant is that of an earlier
+        // run, and another job may have its cores.
+        return entry.phase == SubtaskPhase::Computing && job.is_unreported(subtask, entry.attempt);
     }
     false
 }
