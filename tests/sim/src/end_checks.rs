@@ -123,7 +123,11 @@ impl ClusterSimulation {
         let is_in_doubt = |run: &AttemptTrace| {
             !run.has_started && (Some(self.nodes[run.node].booted) > since || self.faults.wrong_clocks > 0)
         };
-        let is_interrupted = job.request.no_requeue && runs().any(|run| run.is_excused || is_in_doubt(run));
+        // A script that has ended by itself is interrupted too, if one of its steps was lost.
+        let has_lost_step =
+            || self.checker.attempts_of_job(at).any(|(key, _)| self.has_fault_hit_steps(*key));
+        let is_interrupted = job.request.no_requeue
+            && (runs().any(|run| run.is_excused || is_in_doubt(run)) || has_lost_step());
         // Without other faults, a job that fits on any node must find a good one.
         let is_narrow = job.work.cores_needed_at_once() == 1
             && job.request.allocation.is_none()
