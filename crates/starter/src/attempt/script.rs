@@ -6,7 +6,7 @@ use crate::container::SetuidWarning;
 use crate::control::socket::ControlSocket;
 use crate::job::StarterJob;
 use crate::launch::env::path_var;
-use crate::launch::tmpdir::{self, ScriptTmpDirs};
+use crate::launch::tmpdir::{self, ScriptTmpDirs, StepTmpDir};
 use crate::shm_files::{ShmFileWatch, remove_shm_files};
 use dc_host::launch::ProcessLaunchError;
 use dc_model::args::SubtaskArgEntry;
@@ -24,6 +24,7 @@ pub struct BatchScriptState {
     /// Messages to write to a script's standard error when its rerun is launched, by subtask.
     remarks: HashMap<SubtaskId, String>,
     tmpdirs: Option<ScriptTmpDirs>,
+    step_tmpdir: Option<StepTmpDir>,
     /// Set in a serving starter.
     shm_watch: Option<ShmFileWatch>,
     setuid_warning: SetuidWarning,
@@ -130,17 +131,19 @@ impl BatchScriptState {
         for name in self.tmpdirs.iter().flat_map(ScriptTmpDirs::variable_names) {
             job.env.set_shared_path_var(name, None);
         }
-        match tmpdir::create_step_tmpdir(&job.hello) {
-            Ok(variables) if variables.is_empty() && !job.is_script() => {
+        match StepTmpDir::create(&job.hello) {
+            Ok(None) if job.is_script() => {}
+            Ok(None) => {
                 if let Err(error) = tmpdir::create_submitters_tmpdir(&job.hello) {
                     job.env.set_shared_path_var("TMPDIR", Some(Path::new("/tmp")));
                     control.send_notice(format!("cannot make the job's TMPDIR, so it is /tmp: {error}"));
                 }
             }
-            Ok(variables) => {
-                for (name, dir) in variables {
-                    job.env.set_shared_path_var(name, Some(&dir));
+            Ok(Some(dir)) => {
+                for name in StepTmpDir::variable_names(&job.hello) {
+                    job.env.set_shared_path_var(name, Some(dir.path()));
                 }
+                self.step_tmpdir = Some(dir);
             }
             Err(error) => control.send_notice(format!("cannot make the job's TMPDIR: {error}")),
         }
@@ -184,6 +187,15 @@ impl BatchScriptState {
         }
     }
 
+    /// Keeps a script's TMPDIR for as long as its step has tasks on this node.
+    pub fn on_attempts_changed(&mut self, table: &AttemptTable) {
+        match &mut self.step_tmpdir {
+            Some(dir) if table.is_empty() => dir.release(),
+            Some(dir) => dir.keep(),
+            None => {}
+        }
+    }
+
     /// Handles the signal that a file has appeared in /dev/shm.
     pub fn on_sigio(&mut self) {
         if let Some(watch) = &mut self.shm_watch {
@@ -204,6 +216,9 @@ impl BatchScriptState {
         }
         if let Some(dirs) = self.tmpdirs.take() {
             dirs.finish();
+        }
+        if let Some(dir) = self.step_tmpdir.take() {
+            dir.finish();
         }
     }
 }

@@ -220,6 +220,7 @@ impl Starter {
             entry.footprint.get_or_insert(FileFootprint::NoFiles);
         }
         self.scripts.remove_files_of_run(job.uuid, &entry.launch);
+        self.scripts.on_attempts_changed(&self.table);
         if let Some(message) = entry.end_message() {
             let summary = StarterAttempt { phase: StarterAttemptPhase::Ended, ..entry.summary() };
             self.control.send_end_report(&message, summary);

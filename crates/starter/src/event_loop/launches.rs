@@ -196,6 +196,7 @@ impl Starter {
         key: AttemptKey,
         create: impl FnOnce(&mut ProcessLauncher, &ProcessLaunchPlan<'_>) -> Result<T, ProcessLaunchError>,
     ) -> Result<PreparedLaunch<T>, ProcessLaunchError> {
+        self.scripts.on_attempts_changed(&self.table);
         let entry = self.table.get_mut(key).ok_or(UNKNOWN_ATTEMPT_ERROR)?;
         let tmpdir = self.scripts.make_tmpdir(&entry.launch, &mut self.control)?;
         self.cgroups.assign(entry, &mut self.control);

@@ -4,6 +4,9 @@
 //! BASE may be shared, so a node removes only the runs that it has made. Each has an empty directory of its name in
 //! `BASE/dc-JOB-UUID/@NODE`, the node's *list*. The script has a starter on each node of its steps, which links the list in
 //! the job's directory, and removes these runs at its end. If that starter dies, its clean-up follows the link.
+//!
+//! A step may outlive its script by its grace period. While it has tasks, its starter holds a shared lock on the run's entry
+//! in the list. The script's starter removes only the entry of such a run, and the last of the steps removes the run.
 
 use dc_model::job::Array;
 use dc_model::node::tmpdir::{
@@ -11,7 +14,7 @@ use dc_model::node::tmpdir::{
 };
 use dc_model::wire::{AttemptLaunch, StarterHello};
 use std::ffi::OsStr;
-use std::fs::{self, DirBuilder, Permissions};
+use std::fs::{self, DirBuilder, File, Permissions, TryLockError};
 use std::io::{self, ErrorKind};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt, symlink};
@@ -29,6 +32,17 @@ pub struct ScriptTmpDirs {
     /// Whether TMPDIR stays as the user has set it.
     keeps_tmpdir: bool,
     removals: Vec<JoinHandle<()>>,
+}
+
+/// The TMPDIR that a step has inherited from its script.
+#[derive(Debug)]
+pub struct StepTmpDir {
+    dir: PathBuf,
+    /// The run's entry in this node's list. It is missing if another node has made the directory.
+    listed: PathBuf,
+    /// The open entry, while the step has tasks.
+    lock: Option<File>,
+    removal: Option<JoinHandle<()>>,
 }
 
 fn path_from_bytes(bytes: &[u8]) -> &Path {
@@ -101,6 +115,21 @@ fn existing_lists(list: &Path) -> impl Iterator<Item = PathBuf> {
     })
 }
 
+/// Whether a step holds a lock on a run's entry. A file system without locks knows of none.
+fn is_used_by_step(entry: &File) -> bool {
+    matches!(entry.try_lock(), Err(TryLockError::WouldBlock))
+}
+
+/// Removes a run's entry from the list if steps still use the run. Returns whether they will remove its directory.
+fn leave_to_steps(listed: &Path) -> bool {
+    let Ok(entry) = File::open(listed) else { return false };
+    if !is_used_by_step(&entry) || fs::remove_dir(listed).is_err() {
+        return false;
+    }
+    // The last step may have ended while the entry was still there.
+    is_used_by_step(&entry)
+}
+
 /// Removes the temporary directories that the job with this directory has on this node.
 pub fn remove_job_tmpdirs(job_dir: &Path) {
     fs::read_link(job_dir.join(RUN_LIST_LINK)).iter().for_each(|list| remove_listed_tmpdirs(list));
@@ -108,8 +137,10 @@ pub fn remove_job_tmpdirs(job_dir: &Path) {
 
 fn remove_listed_tmpdirs(list: &Path) {
     for list in existing_lists(list) {
-        for run_name in fs::read_dir(&list).into_iter().flatten().flatten() {
-            remove_tree(&list.with_file_name(run_name.file_name()));
+        for entry in fs::read_dir(&list).into_iter().flatten().flatten() {
+            if !leave_to_steps(&entry.path()) {
+                remove_tree(&list.with_file_name(entry.file_name()));
+            }
         }
         remove_tree(&list);
         // Removal fails while other nodes have runs there.
@@ -147,6 +178,9 @@ impl ScriptTmpDirs {
     pub fn remove_for_attempt(&mut self, launch: &AttemptLaunch) {
         self.removals.retain(|removal| !removal.is_finished());
         for listed in existing_lists(&self.run_list).map(|list| list.join(run_name(launch))) {
+            if leave_to_steps(&listed) {
+                continue;
+            }
             let dir = listed.ancestors().nth(2).unwrap_or(&listed).join(run_name(launch));
             if fs::rename(dir, &listed).is_ok() && fs::remove_dir(&listed).is_err() {
                 self.removals.extend(std::thread::Builder::new().spawn(move || remove_tree(&listed)));
@@ -189,20 +223,66 @@ pub fn create_submitters_tmpdir(hello: &StarterHello) -> io::Result<()> {
     Ok(())
 }
 
-/// Creates the TMPDIR that a step inherited from its script; returns the variables that name it.
-pub fn create_step_tmpdir(hello: &StarterHello) -> io::Result<Vec<(&'static str, PathBuf)>> {
-    let inherited = env_value(&hello.env, TMPDIR_VARIABLES[0]).filter(|_| !hello.host.is_script);
-    let (Some(place), Some(given)) = (&hello.placement, inherited) else { return Ok(Vec::new()) };
-    let (Some(top), Some(run_name)) = (path_from_bytes(given).parent(), path_from_bytes(given).file_name())
-    else {
-        return Ok(Vec::new());
-    };
-    let dir = create_run_dir(&run_list_path(top, &place.host), run_name)?;
-    let names = TMPDIR_VARIABLES
-        .into_iter()
-        .chain(["TMPDIR"])
-        .filter(|name| env_value(&hello.env, name) == Some(given));
-    Ok(names.map(|name| (name, dir.clone())).collect())
+impl StepTmpDir {
+    /// Creates the directory on this node. `None` if the job is no step of a script.
+    pub fn create(hello: &StarterHello) -> io::Result<Option<Self>> {
+        if hello.host.is_script {
+            return Ok(None);
+        }
+        let Some(place) = &hello.placement else { return Ok(None) };
+        let Some(inherited) = env_value(&hello.env, TMPDIR_VARIABLES[0]) else { return Ok(None) };
+        let inherited = path_from_bytes(inherited);
+        let (Some(top), Some(run_name)) = (inherited.parent(), inherited.file_name()) else {
+            return Ok(None);
+        };
+        let dir = create_run_dir(&run_list_path(top, &place.host), run_name)?;
+        let list = run_list_path(dir.parent().unwrap_or(top), &place.host);
+        Ok(Some(Self { dir, listed: list.join(run_name), lock: None, removal: None }))
+    }
+
+    pub fn path(&self) -> &Path {
+        &self.dir
+    }
+
+    /// The environment variables of a step that name its script's directory.
+    pub fn variable_names(hello: &StarterHello) -> Vec<&'static str> {
+        let inherited = env_value(&hello.env, TMPDIR_VARIABLES[0]);
+        let names = TMPDIR_VARIABLES.into_iter().chain(["TMPDIR"]);
+        names.filter(|name| env_value(&hello.env, name) == inherited).collect()
+    }
+
+    /// Keeps the directory beyond the script's end, until `release`.
+    pub fn keep(&mut self) {
+        if self.lock.is_none()
+            && let Ok(entry) = File::open(&self.listed)
+            && entry.try_lock_shared().is_ok()
+        {
+            self.lock = Some(entry);
+        }
+    }
+
+    /// Removes the directory in a background thread, if the script has ended and no other step uses it.
+    pub fn release(&mut self) {
+        let Some(entry) = self.lock.take() else { return };
+        let _ = entry.unlock();
+        if !matches!(self.listed.try_exists(), Ok(false)) || is_used_by_step(&entry) {
+            return;
+        }
+        let dir = self.dir.clone();
+        let remove = move || {
+            remove_tree(&dir);
+            // Removal fails while the job has other runs there.
+            let _ = dir.parent().map(fs::remove_dir);
+        };
+        self.removal = std::thread::Builder::new().spawn(remove).ok();
+    }
+
+    pub fn finish(mut self) {
+        self.release();
+        if let Some(removal) = self.removal {
+            let _ = removal.join();
+        }
+    }
 }
 
 /// Creates a directory that a script and its steps share on this node until the script's job ends. `None` for other jobs.

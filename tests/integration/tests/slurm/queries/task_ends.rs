@@ -21,6 +21,24 @@ fn a_step_that_outlives_its_task_can_save() {
 }
 
 #[test]
+fn the_last_step_that_outlives_its_script_removes_tmpdir() {
+    for options in ["", "-a1"] {
+        let site = start();
+        let rank = r#"trap 'touch stopping.$1' TERM; echo $1 >$TMPDIR/$1; touch began.$1
+                      until [ -e go.$1 ]; do sleep 0.05; done; cat $TMPDIR/$1 >>saved"#;
+        std::fs::write(site.0.path("rank"), rank).unwrap();
+        let script = "for name in a b; do srun -n1 --exact sh rank $name & done
+                      until [ -e began.a ] && [ -e began.b ]; do sleep 0.05; done";
+        let submit = format!("mkdir tmp; TMPDIR=$PWD/tmp sbatch -Q -N1 -n2 {options} --wrap '{script}'");
+        site.assert_output(&submit, "");
+        site.wait_for_output("ls stopping.a stopping.b", "stopping.a\nstopping.b\n");
+        site.wait_for_output("touch go.a; cat saved", "a\n");
+        site.wait_for_output("touch go.b; cat saved", "a\nb\n");
+        site.wait_for_output("ls tmp; echo listed", "listed\n");
+    }
+}
+
+#[test]
 fn a_task_that_waits_for_its_steps_grace_has_ended_for_good() {
     let mut site = start();
     let rank = "trap 'touch stopping' TERM; touch began; until [ -e go ]; do sleep 0.05; done";
