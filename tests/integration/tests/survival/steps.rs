@@ -118,11 +118,11 @@ fn restarts_of_daemons_fail_no_step() {
     println!("trust: {what}, seed {}: {restarts} restarts under {all} steps", random.seed());
 }
 
-/// Loses a step's launch on its way to n3, and the scheduler with it for more than two leases. Returns the script's state
-/// and reruns, and its output. With `crashes_again` the next scheduler dies before n3 has registered.
-fn lose_launch_in_long_outage(crashes_again: bool) -> Option<((String, u64), String)> {
-    const LEASE_MS: u64 = 10_000;
-    let mut cluster = TestCluster::start("a lost launch", ClusterSpec::new(3, 1).lease_ms(LEASE_MS))?;
+const OUTAGE_LEASE_MS: u64 = 10_000;
+
+/// Starts a script's step on n2 and n3, and kills the scheduler. The launch for n3 waits in the socket of its stopped dcd.
+fn kill_scheduler_during_launch() -> Option<TestCluster> {
+    let mut cluster = TestCluster::start("a lost launch", ClusterSpec::new(3, 1).lease_ms(OUTAGE_LEASE_MS))?;
     let text = "echo >script.begun; until [ -e go ]; do sleep 0.1; done; srun sh -c 'hostname >>tasks'";
     submit(&cluster, "script", "-N 2 -n 2 -x n1", text);
     until("the script", || (!read(&cluster, "script.begun").is_empty()).then_some(()));
@@ -132,8 +132,15 @@ fn lose_launch_in_long_outage(crashes_again: bool) -> Option<((String, u64), Str
     // A submission is answered when all earlier records are on disk, and so the step's start.
     submit(&cluster, "other", "-w n1", "true");
     cluster.kill_dcsched();
+    Some(cluster)
+}
+
+/// Loses a step's launch on its way to n3, and the scheduler with it for more than two leases. Returns the script's state
+/// and reruns, and its output. With `crashes_again` the next scheduler dies before n3 has registered.
+fn lose_launch_in_long_outage(crashes_again: bool) -> Option<((String, u64), String)> {
+    let mut cluster = kill_scheduler_during_launch()?;
     cluster.kill_dcd(2);
-    std::thread::sleep(Duration::from_millis(2 * LEASE_MS + 1000));
+    std::thread::sleep(Duration::from_millis(2 * OUTAGE_LEASE_MS + 1000));
     cluster.start_dcsched();
     submit(&cluster, "later", "-w n1", "true");
     if crashes_again {
@@ -155,20 +162,10 @@ fn a_lost_launch_is_repeated_after_a_long_outage() {
 /// dcd opens the step, and drops its launch with the connection. The starter's lease ends, and then dcd is replaced.
 #[test]
 fn a_lost_launch_is_repeated_after_its_starter_has_lost_lease_and_dcd() {
-    const LEASE_MS: u64 = 10_000;
-    let spec = ClusterSpec::new(3, 1).lease_ms(LEASE_MS);
-    let Some(mut cluster) = TestCluster::start("an idle starter in an outage", spec) else { return };
-    let text = "echo >script.begun; until [ -e go ]; do sleep 0.1; done; srun sh -c 'hostname >>tasks'";
-    submit(&cluster, "script", "-N 2 -n 2 -x n1", text);
-    until("the script", || (!read(&cluster, "script.begun").is_empty()).then_some(()));
-    cluster.dcd(2).signal(Signal::SIGSTOP);
-    touch(&cluster, "go");
-    until("the task on n2", || (read(&cluster, "tasks") == "n2\n").then_some(()));
-    // A submission is answered when all earlier records are on disk, and so the step's start.
-    submit(&cluster, "other", "-w n1", "true");
-    cluster.kill_dcsched();
+    let Some(mut cluster) = kill_scheduler_during_launch() else { return };
     cluster.dcd(2).signal(Signal::SIGCONT);
-    std::thread::sleep(Duration::from_millis(LEASE_MS + 1000));
+    // The outage must outlast the lease, whose end an idle starter does not show.
+    std::thread::sleep(Duration::from_millis(OUTAGE_LEASE_MS + 1000));
     cluster.kill_dcd(2);
     cluster.start_dcd(2);
     cluster.start_dcsched();
