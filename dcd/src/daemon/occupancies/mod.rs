@@ -17,6 +17,13 @@ use tracing::{info, warn};
 /// How long an epilog waits for starters that only have output to deliver, in ns.
 const STARTER_EXIT_WAIT_NS: u64 = 3_000_000_000;
 
+/// Until when the epilog of a job waits for a starter that has only output left. A starter whose reader has died stays
+/// much longer, and must not delay the epilog of each later job.
+fn end_of_wait_for_output(job_ended_ns: u64, starter_idle_since_ns: Option<u64>) -> u64 {
+    let since_ns = starter_idle_since_ns.unwrap_or(job_ended_ns);
+    since_ns.min(job_ended_ns) + STARTER_EXIT_WAIT_NS
+}
+
 impl NodeDaemon {
     /// Starts the hooks that are due, and tells the scheduler of changes.
     pub(super) fn advance_occupancies(&mut self, now: u64) {
@@ -59,13 +66,17 @@ impl NodeDaemon {
             return Some(0);
         }
         let has_left = self.system.occupancies.current().all(|it| it.uuid != own);
-        let awaited =
-            self.agent.jobs.iter().filter(|(uuid, job)| job.is_closing() || **uuid == own && has_left);
-        let wait_ns = |may_have_processes| match may_have_processes {
-            true => self.system.settings.stall_timeout_ns().max(STARTER_EXIT_WAIT_NS),
-            false => STARTER_EXIT_WAIT_NS,
-        };
-        Some(awaited.map(|(_, job)| ended_ns + wait_ns(job.may_have_processes())).max().unwrap_or(0))
+        let stall_ns = self.system.settings.stall_timeout_ns();
+        let mut due_ns = 0;
+        for (uuid, job) in &self.agent.jobs {
+            let is_awaited = job.is_closing() || *uuid == own && has_left;
+            if is_awaited && job.may_have_processes() {
+                due_ns = due_ns.max(ended_ns + stall_ns.max(STARTER_EXIT_WAIT_NS));
+            } else if is_awaited {
+                due_ns = due_ns.max(end_of_wait_for_output(ended_ns, job.idle_since_ns()));
+            }
+        }
+        Some(due_ns)
     }
 
     fn start_hook(&mut self, number: u64, hook: JobHook) {
@@ -136,6 +147,21 @@ impl super::NodeSystem {
             }
             OccupancyOrder::End { number, status } => self.occupancies.end(number, status, now),
             OccupancyOrder::Forget { number } => self.occupancies.forget(number),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unread_output_of_an_earlier_job_delays_no_epilog() {
+        let ended_ns = 10 * STARTER_EXIT_WAIT_NS;
+        let long_before_ns = ended_ns - STARTER_EXIT_WAIT_NS;
+        assert_eq!(end_of_wait_for_output(ended_ns, Some(long_before_ns)), ended_ns);
+        for idle_since_ns in [None, Some(ended_ns), Some(2 * ended_ns)] {
+            assert_eq!(end_of_wait_for_output(ended_ns, idle_since_ns), ended_ns + STARTER_EXIT_WAIT_NS);
         }
     }
 }

@@ -254,6 +254,12 @@ impl<C: StarterChannel> NodeJob<C> {
         self.closing.is_some()
     }
 
+    /// Since when a job that is being closed has only waited for a reader of its output, in ns.
+    #[must_use]
+    pub fn idle_since_ns(&self) -> Option<u64> {
+        self.closing?.idle_since_ns
+    }
+
     /// Whether attempts run, or what they have left is still being killed.
     #[must_use]
     pub fn may_have_processes(&self) -> bool {
