@@ -11,6 +11,7 @@ use super::given_options::GivenOptions;
 use super::outage::{self, SchedulerOutage};
 use clap::{ArgMatches, Command, CommandFactory, FromArgMatches};
 use dc_cli::CliError;
+use dc_model::exit::DC_ERROR;
 use dc_sys::files::escaped;
 use dcrun_commands::batch::script::{BatchScript, DirectivePrefix};
 use dcrun_commands::batch::{DcbatchCli, options, script};
@@ -135,17 +136,17 @@ fn run(output: &mut CommandPrinter<'_>) -> Result<u8, CliError> {
         .iter()
         .chain(&submitted.warnings)
         .try_for_each(|text| output.print_error(&format!("Warning: {text}")))?;
-    match submitted.id.filter(|_| cli.wait) {
-        Some(id) => {
-            let retrying = "error: Currently unable to load job state information, retrying";
-            let warn_outage =
-                || dc_cli::print_error_line(COMMAND_NAME, &format!("{retrying}: {}", SchedulerOutage::DOWN));
-            Ok(batch::wait_until_ended(submitted.target, id, warn_outage)
-                .map_err(|why| slurm_error(why.to_string()))?
-                .script_status)
-        }
-        None => Ok(0),
+    let Some(id) = submitted.id.filter(|_| cli.wait) else { return Ok(0) };
+    let retrying = "error: Currently unable to load job state information, retrying";
+    let warn_outage =
+        || dc_cli::print_error_line(COMMAND_NAME, &format!("{retrying}: {}", SchedulerOutage::DOWN));
+    let end = batch::wait_until_ended(submitted.target, id, warn_outage)
+        .map_err(|why| slurm_error(why.to_string()))?;
+    // A script that could not start has no output file in which its user would find the reason.
+    if end.status == DC_ERROR && end.script_status != DC_ERROR && !end.reason.is_empty() {
+        output.print_error(&format!("error: job {id} has failed: {}", end.reason))?;
     }
+    Ok(end.script_status)
 }
 
 fn read_script(cli: &DcbatchCli) -> Result<BatchScript, CliError> {

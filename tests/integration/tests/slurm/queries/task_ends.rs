@@ -138,6 +138,17 @@ fn the_batch_step_of_an_interrupted_run_names_the_scripts_node() {
 }
 
 #[test]
+fn sbatch_that_waits_says_why_a_script_could_not_start() {
+    let site = start();
+    for options in ["-D /missing", "-a1 -D /missing", "-o /missing/out"] {
+        let submit = format!("sbatch -QW {options} --wrap true 2>error; echo $?");
+        site.assert_output(&submit, "1\n");
+        site.assert_output("grep -c '^sbatch: error: job . has failed: .*/missing' error", "1\n");
+    }
+    site.assert_output("sbatch -QW --wrap 'exit 125' 2>&1; echo $?", "125\n");
+}
+
+#[test]
 fn a_task_that_dies_of_sigterm_shows_the_signal() {
     let site = start();
     let script = "[ $SLURM_ARRAY_TASK_ID = 1 ] && kill $$; exit 143";
