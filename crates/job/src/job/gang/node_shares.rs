@@ -152,7 +152,8 @@ impl Job {
         // A crash may also have kept only the first records of lost results: then the others are abandoned too.
         if open == 0 && (done.is_empty() || done.len() == subtasks.len()) {
             self.align_gang_attempts(out);
-            if self.has_protected_end() {
+            // A crash may have lost the stop that follows the last failure. The gang could never be launched again.
+            if self.has_protected_end() || self.failed_count > 0 {
                 self.on_stop(StopReason::SubtaskFailed, out);
             }
         } else if open + done.len() == subtasks.len() {
