@@ -10,7 +10,6 @@ use dc_model::wire::{
     AttemptLaunch, FrameBuffer, FromStarter, LaunchResources, OpenMpSetup, StarterHello, ToStarter,
 };
 use dc_model::{JobId, JobUuid, NodeId, Rank};
-use dcsched_core::cluster::Cluster;
 
 pub fn read_report(frame: &[u8]) -> Option<FromStarter> {
     let mut buffer = FrameBuffer::default();
@@ -69,14 +68,9 @@ impl ClusterSimulation {
         }
         self.check_script_nodes(node, id, key);
         self.checker.on_launch_ordered(key, self.node_indices[&node], node, cpus, self.queue.now);
-        let is_rerun = |cluster: &Cluster| {
-            cluster.jobs().get(id).is_some_and(|view| view.interruption(subtask).is_some())
-        };
         if let Some(scheduler) = &mut self.scheduler
-            && (self.jobs[job].request.no_requeue
-                || self.jobs[job].request.has_task_allocations()
-                || self.jobs[job].request.step.is_some()
-                || is_rerun(&scheduler.cluster))
+            && let Some(view) = scheduler.cluster.jobs().get(id)
+            && (view.launch_waits_for_journal(subtask) || view.resource_request().step.is_some())
         {
             scheduler.held_until_durable.insert(job_uuid(job), self.disk.records.len());
         }

@@ -60,6 +60,7 @@ pub struct SimStarter {
     timer: Tick,
     /// Start and end of the latest pause.
     pause: Option<(Tick, Option<Tick>)>,
+    previous_pause: Option<(Tick, Option<Tick>)>,
 }
 
 impl SimStarter {
@@ -81,6 +82,7 @@ impl SimStarter {
             lease_until: clock + FIRST_LEASE,
             timer: clock + FIRST_LEASE,
             pause: None,
+            previous_pause: None,
         }
     }
 
@@ -140,7 +142,8 @@ impl SimStarter {
     fn accept(&mut self, cx: &mut SimStarterContext) {
         let Some(socket) = self.backlog.take() else { return };
         self.socket = Some(socket);
-        self.report_pause(cx.clock);
+        self.report_pause(self.previous_pause, cx.clock);
+        self.report_pause(self.pause, cx.clock);
         let phase = |process: &SimProcess| {
             process.ends_at.map_or(StarterAttemptPhase::Waiting, |_| StarterAttemptPhase::Running)
         };
@@ -188,8 +191,8 @@ impl SimStarter {
         self.send(StarterControlEvent::Report { seq, report });
     }
 
-    fn report_pause(&self, clock: Tick) {
-        let Some((start, end)) = self.pause else { return };
+    fn report_pause(&self, pause: Option<(Tick, Option<Tick>)>, clock: Tick) {
+        let Some((start, end)) = pause else { return };
         let end = end.unwrap_or(clock);
         self.send(StarterControlEvent::Transient(FromStarter::Paused {
             length_ns: end - start,
@@ -299,7 +302,7 @@ impl SimStarter {
                     self.timer = cx.clock + self.terms.outage_max_ns;
                     self.drop_unstarted(cx);
                     for key in self.started_attempts() {
-                        self.pause = Some((cx.clock, None));
+                        self.previous_pause = self.pause.replace((cx.clock, None));
                         cx.checker.count("ranks paused");
                         cx.checker.on_halted(key);
                     }
@@ -315,7 +318,7 @@ impl SimStarter {
                         cx.checker.count("ranks resumed");
                         cx.checker.on_running(key, cx.jobs);
                     }
-                    self.report_pause(cx.clock);
+                    self.report_pause(self.pause, cx.clock);
                 }
             }
         }

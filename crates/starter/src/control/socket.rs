@@ -177,10 +177,12 @@ impl ControlSocket {
         &mut self,
         socket: UnixStream,
         frames: FrameBuffer,
-        pause: Option<FromStarter>,
+        pauses: &[FromStarter],
         mut state: StarterState,
     ) {
-        pause.iter().for_each(|pause| pause.encode(&mut self.send_buffer));
+        for pause in pauses {
+            pause.encode(&mut self.send_buffer);
+        }
         self.socket = Some(socket);
         self.frames = frames;
         state.attempts.extend(self.ledger.unacked_ended_attempts().cloned());

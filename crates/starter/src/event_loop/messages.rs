@@ -255,8 +255,11 @@ impl Starter {
                         self.io.socket().starter_inc(),
                         is_lease_over,
                     );
-                    let pause = self.serve.as_deref().and_then(ServingState::pause_report);
-                    self.control.attach_client(socket, frames, pause, state);
+                    let pauses = match &self.serve {
+                        Some(serve) => serve.pause_reports(),
+                        None => Vec::new(),
+                    };
+                    self.control.attach_client(socket, frames, &pauses, state);
                     if self.job.is_some() {
                         self.control.attach_fd(&self.progress);
                     }

@@ -9,12 +9,28 @@ use crate::timers::StarterTimers;
 use dc_host::cgroup::group::JobCgroup;
 use dc_model::wire::FromStarter;
 
+/// Start and end of a pause, by CLOCK_BOOTTIME.
+#[derive(Clone, Copy, Debug)]
+struct PauseTimes {
+    start_ns: u64,
+    end_ns: Option<u64>,
+}
+
+impl PauseTimes {
+    fn report(self) -> FromStarter {
+        let now = boottime_ns();
+        let end = self.end_ns.unwrap_or(now);
+        FromStarter::Paused { length_ns: end.saturating_sub(self.start_ns), age_ns: now.saturating_sub(end) }
+    }
+}
+
 #[derive(Debug, Default)]
 pub struct LeasePause {
     /// The timers that are suspended during the current pause.
     suspended_timers: Option<StarterTimers>,
-    /// Start and end of the latest pause, by CLOCK_BOOTTIME.
-    latest: Option<(u64, Option<u64>)>,
+    latest: Option<PauseTimes>,
+    /// The pause before that. A scheduler's crash may have lost its record, and so caused the latest one.
+    previous: Option<PauseTimes>,
     /// The pause lasts whatever becomes of the lease.
     is_suspended: bool,
 }
@@ -40,7 +56,7 @@ impl ServingState {
         }
         table.stop_clocks();
         self.pause.suspended_timers = Some(timers.suspend());
-        self.pause.latest = Some((boottime_ns(), None));
+        self.pause.previous = self.pause.latest.replace(PauseTimes { start_ns: boottime_ns(), end_ns: None });
         let mut freezer = self.lease.freezer();
         let is_frozen = match job_cgroup {
             Some(group) => group.leave().is_ok() && freezer.freeze(group.dir()),
@@ -69,8 +85,8 @@ impl ServingState {
         }
         self.lease.freezer().thaw();
         let Some(suspended_timers) = self.pause.suspended_timers.take() else { return };
-        if let Some((_, end)) = &mut self.pause.latest {
-            *end = Some(boottime_ns());
+        if let Some(latest) = &mut self.pause.latest {
+            latest.end_ns = Some(boottime_ns());
         }
         if let Some(group) = job_cgroup
             && let Err(error) = group.add_process(nix::unistd::getpid())
@@ -78,17 +94,15 @@ impl ServingState {
             control.send_notice(format!("later ranks run outside the job's control group: {error}"));
         }
         timers.resume(suspended_timers, table.restart_clocks());
-        if let Some(report) = self.pause_report() {
-            control.send(&report);
+        if let Some(latest) = self.pause.latest {
+            control.send(&latest.report());
         }
     }
 
-    /// Builds the report of the latest pause of the ranks after a lease expiry. Every new connection gets it, because a
-    /// scheduler may have crashed before recording it.
-    pub fn pause_report(&self) -> Option<FromStarter> {
-        let (start, end) = self.pause.latest?;
-        let now = boottime_ns();
-        let end = end.unwrap_or(now);
-        Some(FromStarter::Paused { length_ns: end.saturating_sub(start), age_ns: now.saturating_sub(end) })
+    /// Builds the reports of the last two pauses of the ranks, in their order. Every new connection gets them, because a
+    /// scheduler may have crashed before recording them.
+    pub fn pause_reports(&self) -> Vec<FromStarter> {
+        let pauses = self.pause.previous.into_iter().chain(self.pause.latest);
+        pauses.map(PauseTimes::report).collect()
     }
 }

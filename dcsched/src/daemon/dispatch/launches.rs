@@ -68,7 +68,7 @@ impl Daemon {
             self.warnings.on_ended(job, Some(subtask));
         }
         launch::apply_task_time_limit(&self.core, &view, &mut order);
-        if launch::launch_waits_for_journal(&view, subtask) {
+        if view.launch_waits_for_journal(subtask) {
             self.links.hold_frames_until_durable(&self.journal, record.uuid);
         }
         launch::limit_to_memory_max(&self.core, job, node, &mut order);

@@ -9,7 +9,7 @@ use dc_model::cluster::{ClusterRecord, MoveNote, ToNode};
 use dc_model::job::JobRecord;
 use dc_model::node::gres::gpu_indices;
 use dc_model::wire::{AttemptLaunch, GangLaunch, ScriptMemory, StarterPlacement};
-use dc_model::{Record, SubtaskId, VERSION_8};
+use dc_model::{Record, VERSION_8};
 use dcsched_core::cluster::{Cluster, JobId, JobView, NodeId};
 use tracing::error;
 
@@ -107,12 +107,6 @@ pub fn fits_into_frame(job: JobId, gang: &GangLaunch) -> bool {
         error!(%job, bytes, "the ranks of an MPI job do not fit into one message: it cannot be launched");
     }
     bytes <= FRAME_BYTES_MAX
-}
-
-/// Whether a restarted scheduler must know that this launch was sent, so that the launch waits for the journal.
-pub fn launch_waits_for_journal(view: &JobView<'_>, subtask: SubtaskId) -> bool {
-    let request = view.resource_request();
-    request.no_requeue || request.has_task_allocations() || view.interruption(subtask).is_some()
 }
 
 /// The job whose starters must not be sent anything before this decision is durable.

@@ -74,6 +74,18 @@ impl<'a> JobView<'a> {
         self.entry.incidents().interruptions.get(subtask)
     }
 
+    /// Whether a restarted scheduler must know that this launch was sent, so that the launch waits for the journal.
+    #[must_use]
+    pub fn launch_waits_for_journal(&self, subtask: SubtaskId) -> bool {
+        let request = self.resource_request();
+        // A late launch is credited as it is made. Without that record the script would reach its time limit early.
+        let may_be_late = self.kind() == JobKind::Script && self.entry.incidents().paused_until > 0;
+        request.no_requeue
+            || request.has_task_allocations()
+            || self.interruption(subtask).is_some()
+            || may_be_late
+    }
+
     /// The node whose loss interrupted this attempt of a script, by taking tasks of one of its srun steps with it.
     #[must_use]
     pub fn node_of_lost_step(&self, subtask: SubtaskId, attempt: Attempt) -> Option<NodeId> {
