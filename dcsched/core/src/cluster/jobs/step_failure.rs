@@ -117,6 +117,25 @@ impl DeferredScriptEnds {
         }
     }
 
+    /// Interrupts an ended script if a task of its step was killed while its node was away. The end of the node's lease
+    /// may have killed the task, and the script may have ended only for that reason.
+    pub(crate) fn on_task_killed(
+        &self,
+        tables: &mut Tables,
+        step: JobId,
+        node: NodeId,
+        task: (SubtaskId, Attempt),
+        out: &mut Vec<ClusterAction>,
+    ) {
+        let Some((run, ..)) = tables.jobs().step_request_of(step) else { return };
+        let Some((subtask, _)) = tables.jobs().current_script_run(run.job, run.task) else { return };
+        let Some(live_node) = tables.nodes.live(node) else { return };
+        let was_away = matches!(live_node.outstanding_ends.get(&step), Some(ends) if ends.contains(&task));
+        if was_away && self.ends.contains_key(&(run.job, subtask)) {
+            interrupt_script(tables, step, node, out);
+        }
+    }
+
     /// Lets the ends on a node stop waiting for a grace period. If the node or a starter on it were lost first, tasks
     /// that have finished would run again.
     fn on_node_failing(&mut self, node: NodeId) {

@@ -9,7 +9,7 @@ use crate::cluster::preemption::{claims, preemptor};
 
 use dc_job::job::JobEvent;
 use dc_model::wire::{FileFootprint, FromStarter};
-use dc_model::{JobUuid, Tick};
+use dc_model::{JobUuid, Outcome, Tick};
 use std::collections::BTreeMap;
 
 impl Cluster {
@@ -134,6 +134,10 @@ impl Cluster {
                     let requests =
                         step_failure::maybe_restart_script(&mut self.tables, id, node, outcome, out);
                     self.perform(now, requests, out);
+                }
+
+                if stopped && outcome == Outcome::Signalled(reconcile::SIGKILL) {
+                    self.deferred_ends.on_task_killed(&mut self.tables, id, node, (subtask, attempt), out);
                 }
 
                 let mut is_retried = false;
