@@ -238,6 +238,9 @@ impl Cluster {
                 starters::on_unused_directory(&mut self.tables, node, job, out)
             }
             ClusterEvent::NodeRefusedJob { node, job, why } => {
+                if let Some(id) = self.tables.jobs().job_by_uuid(job) {
+                    self.tables.set_has_starter(id, node, false);
+                }
                 self.on_node_refused_job(now, node, job, why, out)
             }
             ClusterEvent::Submit { request, job } => self.on_submit(now, request, *job, out),

@@ -128,6 +128,7 @@ pub(super) fn finish_job(
     for node in nodes {
         if let Some(live_node) = tables.nodes.live_mut(node) {
             live_node.starter_jobs.remove(&id);
+            live_node.idle_starter_jobs.remove(&id);
         }
         out.push(ClusterAction::CloseStarter { node, job: uuid, remove });
     }

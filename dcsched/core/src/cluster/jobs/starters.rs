@@ -94,9 +94,11 @@ impl Cluster {
         }
         match self.tables.jobs().unfinished_job_by_uuid(uuid) {
             Ok(id) if self.tables.nodes().is_before_first_launch(id, node) => {
+                self.tables.set_has_starter(id, node, false);
                 note_leftover_directory(&mut self.tables, id, node);
             }
             Ok(id) => {
+                self.tables.set_has_starter(id, node, false);
                 note_leftover_directory(&mut self.tables, id, node);
                 // A node that is just back may have lost the starter at any time of its absence.
                 if let Some(live_node) = self.tables.nodes.live(node)
@@ -117,7 +119,7 @@ impl Cluster {
         self.perform(now, requests, out);
     }
 
-    /// Removes a job's cores on a node, and abandons all attempts that it ran there.
+    /// Removes a job's cores on a node, and abandons all attempts that it ran there. Its starter may still be there.
     pub(crate) fn lose_node_shares(
         &mut self,
         now: Tick,
@@ -126,7 +128,6 @@ impl Cluster {
         mut why: GiveUp,
         out: &mut Vec<ClusterAction>,
     ) {
-        self.tables.set_has_starter(id, node, false);
         let Some(live) = self.tables.jobs.live_mut(id) else { return };
         let mut events = Vec::new();
         for (number, share) in live.node_shares.remove_on_node(node) {

@@ -21,8 +21,11 @@ impl Nodes<'_> {
     #[must_use]
     pub fn duplicate_node(self, registration: &NodeRegistration, now: Tick) -> Option<DuplicateNode> {
         let id = *self.tables.durable.node_by_name.get(&registration.name)?;
-        self.tables.nodes.leases().expiry_of(id)?;
         let home = self.require_record(id)?.state_dir_id?;
+        if self.tables.nodes.leases().expiry_of(id).is_none() {
+            let must_wait = registration.incarnation.state_dir_id != home && self.has_ending_gang(id);
+            return must_wait.then_some(DuplicateNode::HasLease);
+        }
         let known = self.tables.nodes.require_live(id)?;
         let new = &registration.incarnation;
         let old = &known.incarnation;
@@ -38,6 +41,20 @@ impl Nodes<'_> {
         } else {
             Some(DuplicateNode::HasLease)
         }
+    }
+
+    /// Whether the journal still has ranks of an MPI job on a lost node, because the job's other ranks have not ended.
+    /// A restarted scheduler would launch them again if the node came back without their files.
+    fn has_ending_gang(self, node: NodeId) -> bool {
+        for (_, live) in self.tables.jobs.iter() {
+            if let Some(job) = &live.job
+                && job.has_unrecorded_ends()
+                && job.durable().subtasks.iter().any(|subtask| subtask.node == node.0)
+            {
+                return true;
+            }
+        }
+        false
     }
 }
 

@@ -147,6 +147,7 @@ impl Cluster {
             self.downtime.credit_downtime(&mut self.tables.effects(out), now, job, id, since);
         }
         for job in jobs {
+            self.tables.set_has_starter(job, id, false);
             self.lose_node_shares(now, job, id, GiveUp::NodeLost, out);
         }
         node_cores::drop_node(&mut self.tables, id);

@@ -37,6 +37,7 @@ impl Cluster {
             for job in live.jobs.iter().copied().collect::<Vec<_>>() {
                 if is_changed || !self.tables.jobs().is_script(job) {
                     self.downtime.credit_downtime(&mut self.tables.effects(out), now, job, id, away_since);
+                    self.tables.set_has_starter(job, id, false);
                     self.lose_node_shares(now, job, id, GiveUp::NodeLost, out);
                 }
             }
@@ -44,18 +45,23 @@ impl Cluster {
         if is_changed {
             node_cores::drop_node(&mut self.tables, id);
         }
+        let home = registration.incarnation.state_dir_id;
+        let Some(node_record) = self.tables.nodes().require_record(id) else { return };
+        let is_up = node_record.is_up;
+        let is_at_home = node_record.state_dir_id == Some(home);
+        let has_new_home = node_record.state_dir_id.is_some() && !is_at_home;
         if let Some(live) = self.tables.nodes.require_live_mut(id) {
             live.register(now, &registration, self.tables.config.lease_ns);
+            if has_new_home && let Some(link) = &mut live.connection {
+                // As after a reboot, the node cannot tell whether an earlier launch has reached it.
+                link.booted_at = now;
+            }
             live.away_since.get_or_insert(away_since);
         }
         let request = on_node_cores_set(&mut self.tables, id, out);
         self.perform(now, [request], out);
         // The lease must be durable before anything is launched on the node.
         record_longest_lease(&mut self.tables, out);
-        let home = registration.incarnation.state_dir_id;
-        let Some(node_record) = self.tables.nodes().require_record(id) else { return };
-        let is_up = node_record.is_up;
-        let is_at_home = node_record.state_dir_id == Some(home);
         if !is_at_home {
             self.tables.commit_record(ClusterRecord::NodeHome { node: id, home }, out);
         }

@@ -221,10 +221,23 @@ fn add_occupancy(
     let description =
         Occupancy { number, job, uuid, task, uid, cpus: CpuSet::new(), devices: Vec::new(), mem_bytes: 0 };
     if needs_prolog && tables.occupancies.current_of_job(job, node).is_empty() {
-        // A starter from an earlier occupancy may be closing, or was killed by the epilog.
-        forget_idle_starter(tables, job, node);
+        note_earlier_starter(tables, job, node);
     }
     Some(tables.occupancies.insert(node, LiveOccupancy::new(description, needs_prolog)))
+}
+
+/// Notes that a job's starter is from an earlier occupancy, whose epilog may have killed it.
+fn note_earlier_starter(tables: &mut Tables, id: JobId, node: NodeId) {
+    if tables.jobs().is_script(id) {
+        // A script's starter is being closed.
+        forget_idle_starter(tables, id, node);
+    } else if let Some(live) = tables.nodes.live_mut(node)
+        && live.starter_jobs.contains(&id)
+    {
+        // No other starter is requested until this one's end is reported. If that report crossed the request, a launch
+        // that counts as lost would run.
+        live.idle_starter_jobs.insert(id);
+    }
 }
 
 /// Makes the next launch of a job on a node ask for a starter again. Returns whether the job had one.

@@ -1,11 +1,11 @@
 //! Launches that wait for prologs. A script, a task and a gang wait for those of all their nodes.
 
-use crate::cluster::allocations::allocation;
+use crate::cluster::allocations::{allocation, replacement};
 use crate::cluster::nodes::start_failure;
 use crate::cluster::nodes::start_failure::{abandoned_end_event, outcome_of_stop_before_start};
 use crate::cluster::occupancy::end;
 use crate::cluster::preemption::preemptor;
-use crate::cluster::{Cluster, ClusterAction, Effects, JobId, JobKind, NodeId, Nodes, RunId, Tables};
+use crate::cluster::{Cluster, ClusterAction, Effects, JobId, JobKind, NodeId, Nodes, RunId, Tables, Target};
 use dc_job::job::JobEvent;
 use dc_model::cluster::occupancy::OccupancyPhase;
 use dc_model::{Attempt, Outcome, StopReason, SubtaskId, Tick};
@@ -237,7 +237,8 @@ impl Nodes<'_> {
             return false;
         }
         let Some(live) = self.tables.nodes.live(node) else { return false };
-        live.has_listed_attempts() && !live.starter_jobs.contains(&id)
+        let has_launch = live.starter_jobs.contains(&id) && !live.idle_starter_jobs.contains(&id);
+        live.has_listed_attempts() && !has_launch
     }
 }
 
@@ -286,6 +287,17 @@ fn release_of_task(tables: &Tables, id: JobId, subtask: SubtaskId) -> Option<Job
     Some(JobEvent::Yield(node))
 }
 
+/// Makes a running script or task wait for another node in place of this one.
+fn give_up_further_node(tables: &mut Tables, run: RunId, node: NodeId, out: &mut Vec<ClusterAction>) {
+    allocation::request_replacement_node(tables, run.job, node, out);
+    if let Some(task) = tables.allocations().of_run(run)
+        && let Some(Target { subtask: Some(subtask), .. }) = task.target()
+        && task.holdings().skip(1).any(|holding| holding.node == node)
+    {
+        replacement::give_up_node(tables, run.job, subtask, node);
+    }
+}
+
 impl Cluster {
     /// Whether a launch of a job, or of this subtask of it, waits for a prolog.
     #[must_use]
@@ -324,7 +336,7 @@ impl Cluster {
             None => false,
         };
         if runs {
-            allocation::request_replacement_node(&mut self.tables, id, node, out);
+            give_up_further_node(&mut self.tables, occupant, node, out);
         }
         // An srun or salloc has already got its list of nodes.
         let must_end = match self.tables.jobs().require(id) {

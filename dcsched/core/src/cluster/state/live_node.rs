@@ -53,6 +53,8 @@ pub(crate) struct LiveNode {
     pub jobs: BTreeSet<JobId>,
     /// Jobs that have a starter here, or have asked for one.
     pub starter_jobs: BTreeSet<JobId>,
+    /// Those of them whose starter is left from an earlier occupancy, and has got no launch in the current one.
+    pub idle_starter_jobs: BTreeSet<JobId>,
     /// Ended attempts that a job's starter has announced and not reported yet.
     pub outstanding_ends: BTreeMap<JobId, BTreeSet<(SubtaskId, Attempt)>>,
     /// The last signal sent to each attempt. Stored because the order may be lost with a connection.
@@ -83,6 +85,7 @@ impl LiveNode {
             speed_permille: 1000,
             jobs: BTreeSet::new(),
             starter_jobs: BTreeSet::new(),
+            idle_starter_jobs: BTreeSet::new(),
             outstanding_ends: BTreeMap::new(),
             stop_signals: BTreeMap::new(),
             subtasks_done: 0,
@@ -218,6 +221,7 @@ impl Tables {
         // A node may report a starter of a job that has been forgotten.
         let Some(live) = self.jobs.live_mut(id) else { return false };
         let Some(live_node) = self.nodes.live_mut(node) else { return false };
+        live_node.idle_starter_jobs.remove(&id);
         if is_opened {
             live_node.starter_jobs.insert(id);
             live.starter_nodes.insert(node)

@@ -1,16 +1,16 @@
 //! Tests of outages, lost scripts and bad nodes.
 
-use super::{SECOND, TestCluster, spec};
+use super::{ARRAY_RECORD_TAG, SECOND, TestCluster, spec};
 use crate::cluster::{
     ClusterAction, ClusterConfig, ClusterEvent, DecodedSubmission, JobId, JobSubmission, NodeId,
     SchedulingPolicy, SiteCalendar,
 };
-use dc_model::cluster::node::HeldAttempt;
-use dc_model::cluster::{AllocationRequest, ClusterRecord, NodeRequest, ResourceRequest};
+use dc_model::cluster::node::{HeldAttempt, NodeIncarnation};
+use dc_model::cluster::{AllocationRequest, ClusterRecord, NodeRequest, ResourceRequest, ShapeRequest};
 use dc_model::job::Array;
 use dc_model::lease::{LeaseExpiryAction, LeaseTerms};
 use dc_model::wire::FromStarter;
-use dc_model::{JobEndState, JobUuid, LaunchStage, Outcome, RestartCauseSet, SubtaskId};
+use dc_model::{Attempt, JobEndState, JobUuid, LaunchStage, Outcome, Record, RestartCauseSet, SubtaskId};
 
 #[path = "interactive_tests.rs"]
 mod interactive;
@@ -161,8 +161,7 @@ fn replacements_for_all_nodes_are_accepted_after_a_lease() {
     let mut world = TestCluster::with_nodes(2);
     world.submit_batch(1, 1, script_request(1));
     world.advance_seconds(200, &[]);
-    let replacement =
-        dc_model::cluster::node::NodeIncarnation { boot_id: [2; 16], start_count: 1, state_dir_id: [2; 16] };
+    let replacement = NodeIncarnation { boot_id: [2; 16], start_count: 1, state_dir_id: [2; 16] };
     // The dcd tries less often than twice in a lease.
     let refusals = (0..10).find(|_| {
         let is_accepted = world.register_as("n1", 1, replacement, SECOND);
@@ -216,6 +215,48 @@ fn no_requeue_forbids_a_second_run_but_not_a_first() {
     assert_eq!(world.nodes_of(job), [NodeId(2)]);
     world.advance_seconds(70, &[NodeId(1), NodeId(3)]);
     assert_eq!(world.end_state(job), Some(JobEndState::NodeFailed));
+}
+
+#[test]
+fn a_launch_is_not_repeated_on_a_node_with_another_state_directory() {
+    let mut before = TestCluster::with_nodes(2);
+    before.wait(SECOND);
+    let job = before.submit_batch(1, 1, ResourceRequest { no_requeue: true, ..script_request(1) });
+    before.advance_seconds(70, &[NodeId(2)]);
+    // The crash keeps the node's loss, but not what follows from it for the script.
+    let loss = before.records.iter().position(|record| matches!(record, ClusterRecord::NodeLost { .. }));
+    before.records.truncate(loss.unwrap() + 1);
+    let mut world = TestCluster::from_journal(before.records, 80 * SECOND);
+    let other = NodeIncarnation { boot_id: [1; 16], start_count: 2, state_dir_id: [2; 16] };
+    assert!(world.register_as("n1", 1, other, world.now));
+    world.step(ClusterEvent::ListingComplete { node: NodeId(1) });
+    world.add_node("n2", 1);
+    assert_eq!((world.nodes_of(job), world.end_state(job)), (vec![], Some(JobEndState::NodeFailed)));
+}
+
+#[test]
+fn a_restart_keeps_no_cores_for_a_task_that_waits_for_its_next_run() {
+    let mut before = TestCluster::with_nodes(2);
+    let shape = ShapeRequest {
+        nodes_min: 1,
+        nodes_max: 1,
+        is_exclusive: true,
+        has_task_allocations: true,
+        ..ShapeRequest::default()
+    };
+    let request = ResourceRequest { shape: Some(shape.into()), detached: true, ..ResourceRequest::default() };
+    let array = before.submit_with(1, &[ARRAY_RECORD_TAG, 1, 1], request);
+    before.end_attempt(array, 0, NO_DIRECTORY);
+    // The crash keeps the grant of the next run, but not the end of the first one's allocation.
+    let is_end = |record: &ClusterRecord| matches!(record, ClusterRecord::TaskHolds { holdings, .. } if holdings.is_empty());
+    let is_launch = |record: &ClusterRecord| {
+        matches!(record, ClusterRecord::Job { record: Record::Launched { attempt: Attempt(2), .. }, .. })
+    };
+    let end = before.records.iter().position(|record| is_end(record) || is_launch(record));
+    before.records.truncate(end.unwrap());
+    let mut world = TestCluster::from_journal(before.records, 5 * SECOND);
+    world.sync();
+    assert!(world.records.iter().any(is_end));
 }
 
 #[test]
