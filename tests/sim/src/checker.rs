@@ -29,6 +29,8 @@ pub struct AttemptTrace {
     pub exit_status: Option<u8>,
     pub is_excused: bool,
     has_lost_cores: bool,
+    /// The starter has got an order to kill the attempt.
+    pub is_killed: bool,
     /// A user has requeued the attempt's job.
     pub is_requeued: bool,
     /// The attempt was stopped for a preemption or a move.
@@ -133,6 +135,8 @@ impl InvariantChecker {
             self.committed.retain(|it| it.0 != key.0);
         }
         let is_again = std::mem::replace(&mut self.attempt_mut(key).has_started, true);
+        // An attempt that has failed to start may be launched again under its number.
+        self.attempt_mut(key).is_acknowledged = false;
         self.require(!is_again, ClusterViolation::StartedTwice(key));
         self.require(self.granted.contains(&key), ClusterViolation::LaunchedBeforeDurable(key));
         self.require(!self.committed.contains(&(key.0, key.1)), ClusterViolation::RanAfterCommit(key));
@@ -144,10 +148,15 @@ impl InvariantChecker {
         let is_broken = |(other, run): (&SimAttemptKey, &AttemptTrace)| {
             other.2 == earlier.2 && (run.is_excused || !run.has_started || run.has_failed_to_start)
         };
+        let is_lost_task = |(task, run): (&SimAttemptKey, &AttemptTrace)| {
+            run.is_excused && jobs[task.0].parent_run == Some(earlier)
+        };
         let may_repeat = match job.work.kind {
             SimJobKind::Gang => job.request.step.is_none() && self.attempts_of_job(key.0).any(is_broken),
             _ if run.is_out_of_memory => true,
             _ if run.is_stopped_for_step || run.is_cut_short() => true,
+            // The script's starter is lost while its end waits for a step that is lost too.
+            _ if run.has_lost_step && self.attempts.iter().any(is_lost_task) => true,
             _ => run.is_excused && run.reported_at_seq.is_none(),
         };
         let is_forbidden = job.request.no_requeue && !run.is_requeued && !job.has_movable_placeholder();
@@ -159,6 +168,15 @@ impl InvariantChecker {
         self.require(!is_forbidden, ClusterViolation::RerunForbidden(key));
         self.require(may_repeat, loss(earlier));
         self.count(if job.work.kind.is_script() { "scripts rerun" } else { "ranks restarted" });
+    }
+
+    /// Notes that a gang's lost launch is repeated. An earlier scheduler may have given it up and killed the other ranks,
+    /// and crashed before the gang's end. The gang then starts anew all the same.
+    pub fn on_gang_launch_repeated(&mut self, key: SimAttemptKey) {
+        self.count("lost launches repeated");
+        if self.attempts_of_job(key.0).any(|(other, run)| other.2 == key.2 && run.is_killed) {
+            self.attempt_mut(key).is_excused = true;
+        }
     }
 
     /// Checks an attempt that starts, or resumes after a pause, for conflicts with running ones.

@@ -121,7 +121,9 @@ impl ClusterSimulation {
         let since = if was_paused { job.submitted } else { runs().map(|run| run.ordered_at).min() };
         // A wrong clock may hide the time of a boot.
         let is_in_doubt = |run: &AttemptTrace| {
-            !run.has_started && (Some(self.nodes[run.node].booted) > since || self.faults.wrong_clocks > 0)
+            // A slow registration makes the boot look up to a second later.
+            !run.has_started
+                && (Some(self.nodes[run.node].booted + SECOND) > since || self.faults.wrong_clocks > 0)
         };
         // A script that has ended by itself is interrupted too, if one of its steps was lost.
         let has_lost_step =

@@ -140,6 +140,7 @@ impl SimStarter {
             return;
         };
         process.signal = Some(signal);
+        cx.checker.attempt_mut((self.job, subtask, attempt)).is_killed |= signal == SIGKILL;
         match &mut process.ends_at {
             Some(ends) if signal != SIGKILL => *ends = (*ends).min(from + cx.random.below(SECOND)),
             _ => self.end_process(subtask, Outcome::Signalled(signal), cx),

@@ -14,9 +14,9 @@ use dc_model::cluster::{ClusterRecord, FromNode, MoveNote, ToNode};
 use dc_model::wire::{AttemptLaunch, FromStarter, GangLaunch, ToStarter};
 use dc_model::{JobId, JobUuid, MpiFamily, NodeId, Tick};
 use dcsched_core::cluster::{
-    Cluster, ClusterAction, ClusterEvent, NodeRegistration, SchedulingPolicy, SiteCalendar,
+    Cluster, ClusterAction, ClusterEvent, DuplicateNode, NodeRegistration, SchedulingPolicy, SiteCalendar,
 };
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Debug)]
 pub struct SimScheduler {
@@ -297,7 +297,10 @@ impl ClusterSimulation {
                     scheduler.held_until_durable.insert(job_uuid(at), self.disk.records.len() + 1);
                 }
             }
-            ClusterRecord::NodeLost { node } if self.faults.loses_nodes() => {
+            // A scheduler that is cut off cannot tell so from the silence of a single node.
+            ClusterRecord::NodeLost { node }
+                if self.faults.loses_nodes() || self.is_cut_off_from_last_node() =>
+            {
                 self.checker.excuse_attempts(|_, run| run.node_id == *node)
             }
             ClusterRecord::NodeDrain { node, drain: true, reason }
@@ -329,11 +332,10 @@ impl ClusterSimulation {
         for action in actions {
             if let ClusterAction::LaunchGang { job, attempt, members, nodes, .. } = action {
                 let key = self.job_index_of(*job).map(|at| (at, members[0].subtasks[0], *attempt));
-                if key
-                    .and_then(|key| self.checker.attempts.get(&key))
-                    .is_some_and(|run| !run.has_started && !run.is_held)
+                if let Some(key) = key
+                    && matches!(self.checker.attempts.get(&key), Some(run) if !run.has_started && !run.is_held)
                 {
-                    self.checker.count("lost launches repeated");
+                    self.checker.on_gang_launch_repeated(key);
                     continue;
                 }
                 let count = launched.entry((*job, *attempt)).or_insert((0, nodes.len()));
@@ -352,6 +354,19 @@ impl ClusterSimulation {
         }
     }
 
+    /// Whether the scheduler is cut off from all nodes, of which only one is up by its journal.
+    fn is_cut_off_from_last_node(&self) -> bool {
+        let mut up = BTreeSet::new();
+        for record in &self.disk.records {
+            match record {
+                ClusterRecord::NodeUp { node } => _ = up.insert(*node),
+                ClusterRecord::NodeLost { node } => _ = up.remove(node),
+                _ => {}
+            }
+        }
+        up.len() <= 1 && self.nodes.iter().all(|node| node.cut_until + LEASE > self.queue.now)
+    }
+
     pub fn job_index_of(&self, job: JobId) -> Option<usize> {
         self.scheduler.as_ref()?.cluster.jobs().get(job).map(|job| job_index(job.uuid()))
     }
@@ -366,12 +381,14 @@ impl ClusterSimulation {
     }
 
     fn on_register(&mut self, at: usize, link: u64, registration: Box<NodeRegistration>) {
-        if self
-            .scheduler
-            .as_ref()
-            .is_some_and(|it| it.cluster.nodes().duplicate_node(&registration, self.axis_now()).is_some())
+        if let Some(scheduler) = &self.scheduler
+            && let Some(duplicate) = scheduler.cluster.nodes().duplicate_node(&registration, self.axis_now())
         {
             self.checker.count("twins turned away");
+            if duplicate == DuplicateNode::HasLease {
+                // As in dcsched, the core hears of it, so that the old lease ends also if no other node is heard.
+                self.step(ClusterEvent::Registered(registration));
+            }
             return self.deliver(at, link, None);
         }
         for other in 0..self.nodes.len() {

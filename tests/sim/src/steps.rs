@@ -167,11 +167,14 @@ impl ClusterSimulation {
         // a wrong clock hides the time of the node's boot.
         let is_time_guessed =
             self.scheduler.as_ref().is_some_and(|it| it.cluster.jobs().is_outage_length_estimated());
+        let began = self.checker.attempts.get(&script).map_or(0, |run| run.ordered_at);
         let is_in_doubt = |task: &AttemptTrace| {
             let starts = self.scheduler_starts.iter().filter(|at| **at > task.ordered_at).count();
             // The scheduler learns of a reboot up to a lease later.
             let booted = self.nodes[task.node].booted;
-            let has_rebooted = booted > 0 && booted + LEASE > task.ordered_at;
+            // After a pause only a step's submission is known to precede its launch.
+            let has_rebooted =
+                booted > 0 && (booted + LEASE > task.ordered_at || starts > 0 && booted > began);
             let is_old = starts > 1 && self.queue.now > task.ordered_at + 2 * LEASE;
             !task.has_started && (has_rebooted || is_old || is_time_guessed)
         };

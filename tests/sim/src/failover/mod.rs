@@ -25,6 +25,8 @@ const FAULTS_END: Tick = 90 * SECOND;
 const FAULT_DURATION_NS_MAX: u64 = 12 * SECOND;
 /// After the last fault, a submission must be acknowledged within this time.
 const RECOVERY_NS: u64 = 15 * SECOND;
+/// Members that have resigned for lack of nodes may lead again after 200 takeover times, on a clock that may be slow.
+const ISOLATION_RETRY_NS: u64 = 220 * TIMING.takeover_ns;
 
 /// A bug planted in the fail-over model, which the checkers must find.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -133,6 +135,12 @@ pub fn run(seed: u64, planted_bug: PlantedFailoverBug) -> Result<FailoverCounts,
         }
         world.step()?;
     }
+    if world.have_all_others_resigned() {
+        while world.true_time < end + ISOLATION_RETRY_NS {
+            world.true_time += STEP_NS;
+            world.step()?;
+        }
+    }
     world.check_end()
 }
 
@@ -145,6 +153,12 @@ impl FailoverSimulation {
     fn leader(&self) -> usize {
         let name = self.etcd.head.as_ref().map(|head| &head.member);
         self.members.iter().position(|(it, _)| Some(&it.name) == name).unwrap_or(0)
+    }
+
+    /// Whether the leader has no successor, because each other member has handed over for lack of nodes.
+    fn have_all_others_resigned(&self) -> bool {
+        let (member, _) = &self.members[self.leader()];
+        matches!(&member.role, SimMemberRole::Leader(leader) if leader.deaf.len() + 1 >= self.members.len())
     }
 
     fn step(&mut self) -> Result<(), FailoverViolation> {

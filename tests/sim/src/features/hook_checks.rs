@@ -116,7 +116,10 @@ pub fn check_launch(world: &WorldView, checker: &mut InvariantChecker, key: SimA
     let mut since_grant = world.records.iter().rev().take_while(|record| !is_grant(record));
     let is_broken = checker.attempts_of_job(key.0).any(|(other, run)| other.2 == key.2 && run.is_excused)
  || since_grant.any(|record| matches!(record, ClusterRecord::NodeDrain { node, drain: true, reason } if nodes.contains(node) && reason.contains("hook")));
+    // An interactive job that loses a node in its prologs starts, and gets another node. Its steps wait for that one.
+    let has_lost_node = |record: &ClusterRecord| matches!(record, ClusterRecord::NodeDown { job: id, .. } if Some(*id) == job.id);
     if job.request.allocation.is_some()
+        || job.request.is_interactive() && world.records.iter().any(has_lost_node)
         || job.has_movable_placeholder()
         || job.work.kind == SimJobKind::Gang && is_broken
     {

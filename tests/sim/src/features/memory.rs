@@ -146,6 +146,11 @@ pub fn check_record(world: &WorldView, checker: &mut InvariantChecker, record: &
             let key = (at, *subtask, *attempt);
             // With `--no-kill` a fault may hide what has become of a step.
             let may_be_hidden = world.jobs[at].request.no_kill && !world.faults.is_undisturbed();
+            // A step that a node refuses fails for that reason, whatever has become of its other tasks.
+            let is_refused = |(task, run): (&SimAttemptKey, &AttemptTrace)| {
+                run.has_failed_to_start && world.jobs[task.0].parent_run == Some(key)
+            };
+            let may_be_hidden = may_be_hidden || checker.attempts.iter().any(is_refused);
             let is_right = may_be_hidden || !checker.attempt_mut(key).is_out_of_memory;
             checker.require(is_right, ClusterViolation::WrongResult(key));
         }

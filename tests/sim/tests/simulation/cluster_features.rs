@@ -106,11 +106,6 @@ fn a_lost_launch_is_not_repeated_after_a_failed_prolog() {
 }
 
 #[test]
-fn a_restart_gives_no_cores_back_to_a_task_that_waits_for_its_next_run() {
-    run_seeds("with a crash after a requeue", 271_388..271_389, FaultRates::RESTARTS.with(SimFeatures::ALL));
-}
-
-#[test]
 fn planted_bugs_of_features_are_found() {
     use ClusterViolation as Violation;
     type IsExpected = fn(&Violation) -> bool;

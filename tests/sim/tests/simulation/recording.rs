@@ -142,6 +142,17 @@ fn seeds_of_mended_bugs_pass() {
         ("everything", 271_303, "a task's launch outlives the close of its array's last starter"),
         ("everything", 66, "an interactive job ends if its node cannot start it"),
         ("moves-faults", 62, "a task is not launched in an allocation that has lost a node"),
+        ("hooks-faults", 281_536, "a launch that has crossed the end of an idle starter does not run"),
+        ("gaps-faults", 281_111, "a starter that a gang's launch has not reached is closed at the job's end"),
+        (
+            "preemption-faults",
+            303_219,
+            "a gang's launch is not repeated on a node with another state directory",
+        ),
+        ("everything", 311_662, "a task does not keep a further node whose prolog has failed"),
+        ("preemption-outages", 292_198, "a crash does not lose the credit for a script's late launch"),
+        ("everything", 280_683, "a script does not complete if a lease's end has killed a task of its step"),
+        ("everything", 304_471, "a gang ends although a crash has lost the stop after its last failure"),
         ("operators-outages", 28, "a node is not rebooted while it keeps the ends of a gang's ranks"),
     ];
     for (kind, seed, promise) in mended {
