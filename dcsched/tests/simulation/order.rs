@@ -470,7 +470,7 @@ fn job_of(seen: &SiteObservation) -> JobId {
 }
 
 /// Runs random jobs of all kinds in three queues, and returns the number of preemptions. Each must be for a job of a
-/// higher queue, which starts within the grace period.
+/// higher queue, which starts within the grace period, unless a later job of a still higher queue overtakes it.
 fn preempt_at_random(seed: u64) -> Result<u64, String> {
     const RULES: &str = "queues = [{ name = 'a' }, { name = 'b', preempts = ['a'], nodes = 'n[2-4]' }, \
         { name = 'c', preempts = ['a', 'b'], cores_per_user = 12 }]";
@@ -491,6 +491,7 @@ fn preempt_at_random(seed: u64) -> Result<u64, String> {
     let (mut site, mut random) = (SimSite::default(), dc_test_support::random::TestRng::from_seed(seed));
     let mut pick = |count: usize| random.below(count as u64) as usize;
     let (mut queues, mut lines, mut preemptions) = (Vec::new(), Vec::new(), 0);
+    let mut submitted = Vec::new();
     site.step(policy_event(RULES));
     site.add_nodes(4, 4, &gpu_devices(2));
     for job in 1..=60 {
@@ -500,6 +501,7 @@ fn preempt_at_random(seed: u64) -> Result<u64, String> {
         let words: Vec<_> = line.split_whitespace().collect();
         assert!(submit(&mut site, words[0], &words[1..]).starts_with("job"), "{line}");
         queues.push(queue);
+        submitted.push(site.now);
         lines.push(format!("job {job}, at {} s: {line}", site.now / SECOND_NS));
         site.run_until(site.now + pick(400) as u64 * SECOND_NS);
     }
@@ -511,7 +513,12 @@ fn preempt_at_random(seed: u64) -> Result<u64, String> {
         let SiteObservation::Preempted(job, by) = *seen else { continue };
         let mut soon =
             site.observations[index..].iter().take_while(|(later, _)| *later <= at + parse_time_ns("2m"));
-        let starts = soon.any(|it| matches!(it.1, SiteObservation::Launched(other, _) if other == by));
+        let overtakes = |other: JobId| {
+            let position = other.0 as usize - 1;
+            submitted[position] > *at && queues[position] > queues[by.0 as usize - 1]
+        };
+        let starts = soon
+            .any(|it| matches!(it.1, SiteObservation::Launched(other, _) if other == by || overtakes(other)));
         if !starts || queues[job.0 as usize - 1] >= queues[by.0 as usize - 1] {
             let history = site.observations.iter().filter(|it| it.0.abs_diff(*at) <= parse_time_ns("3m"));
             let mut jobs: BTreeSet<_> = history.clone().map(|it| job_of(&it.1).0 as usize).collect();

@@ -16,8 +16,9 @@ pub(super) struct RetryChecker {
     failures: BTreeMap<RetryOwner, u32>,
     /// Subtasks that may not be retried in this run.
     exhausted: BTreeSet<RetryOwner>,
-    /// The checkpoint that each attempt restarted from, by the durable records.
-    from: BTreeMap<(SubtaskId, Attempt), Option<Restart>>,
+    /// The checkpoint that each attempt restarted from, by the durable records. That of a gang counts also if the
+    /// rank that fails has not started.
+    from: BTreeMap<(RetryOwner, Attempt), Option<Restart>>,
     /// How often in a row attempts have failed from a checkpoint without leaving a new one.
     failed_from: BTreeMap<RetryOwner, (Restart, u32)>,
     /// Restarts must use a checkpoint older than this.
@@ -75,7 +76,7 @@ impl RetryChecker {
                 }
             }
             Record::Started { subtask, attempt, from } => {
-                self.from.insert((*subtask, *attempt), *from);
+                self.from.insert((retry_owner(*subtask, gang), *attempt), *from);
             }
             Record::AttemptFailed { subtask, attempt, checkpoint, .. } => {
                 let whose = retry_owner(*subtask, gang);
@@ -83,7 +84,7 @@ impl RetryChecker {
                 if checkpoint.is_some() {
                     self.failed_from.remove(&whose);
                     self.older_than.remove(&whose);
-                } else if let Some(from) = self.from.get(&(*subtask, *attempt)).copied().flatten() {
+                } else if let Some(from) = self.from.get(&(whose, *attempt)).copied().flatten() {
                     let count = match self.failed_from.get(&whose) {
                         Some((same, count)) if *same == from => count + 1,
                         _ => 1,
