@@ -88,9 +88,10 @@ fn gathers_and_interactive_jobs_follow_their_commands() {
 
 #[test]
 fn invariants_hold_with_all_features_together() {
-    // With seed 5 a node reports three times that one run was out of memory.
-    let mut counts =
-        run_seeds("with all features and restarts", seeds(9), FaultRates::RESTARTS.with(SimFeatures::ALL));
+    let restarts = FaultRates::RESTARTS.with(SimFeatures::ALL);
+    let mut counts = run_seeds("with all features and restarts", seeds(9), restarts);
+    // Few seeds have a gap before a reservation.
+    counts.extend(run_seeds("with a gap before a reservation", 14..15, restarts));
     counts.extend(run_seeds("with all features and all faults", seeds(2), EVERYTHING));
     require_counts(2, &counts, &["gaps before reservations"]);
 }
