@@ -153,6 +153,9 @@ fn seeds_of_mended_bugs_pass() {
         ("preemption-outages", 292_198, "a crash does not lose the credit for a script's late launch"),
         ("everything", 280_683, "a script does not complete if a lease's end has killed a task of its step"),
         ("everything", 304_471, "a gang ends although a crash has lost the stop after its last failure"),
+        ("memory-faults", 4_100_381, "a restart does not let a requeued task run beside its earlier step"),
+        ("hooks-faults", 4_100_298, "the CPUs that a step keeps for an ended array wait for the epilog"),
+        ("hooks-faults", 310_558, "a script whose launch and starter are lost leaves no dcrun behind"),
         ("operators-outages", 28, "a node is not rebooted while it keeps the ends of a gang's ranks"),
     ];
     for (kind, seed, promise) in mended {

@@ -354,6 +354,21 @@ fn script_survives_scheduler_restart() {
 }
 
 #[test]
+fn dcrun_in_a_script_waits_until_the_script_is_reported() {
+    let mut before = TestCluster::new();
+    before.add_node("a", 2);
+    let script = submit_script(&mut before, 1, 1, 2, None);
+    let request = ResourceRequest { allocation: Some(script), ..ResourceRequest::default() };
+    let mut world = TestCluster::from_journal(before.records, 5 * SECOND);
+    assert!(world.cluster.admission().must_step_wait(&request));
+    let node = world.register("a", 2, 1);
+    let held = vec![listed_attempt(0, 1, &[0], 0)];
+    world.step(ClusterEvent::AttemptsListed { node, job: JobUuid([1; 16]), starter: 1, held });
+    world.step(ClusterEvent::ListingComplete { node });
+    assert!(!world.cluster.admission().must_step_wait(&request));
+}
+
+#[test]
 fn snapshot_preserves_allocations() {
     let mut world = TestCluster::new();
     world.add_node("a", 2);

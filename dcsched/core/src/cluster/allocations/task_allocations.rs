@@ -231,7 +231,8 @@ impl Cluster {
 
     /// Ends the allocations of an array's tasks in which nothing runs any more.
     pub(crate) fn release_task_allocations(&mut self, now: Tick, array: JobId, out: &mut Vec<ClusterAction>) {
-        if !self.tables.allocations.has_any_of_tasks(array) {
+        // An array is recovered before its steps, so its allocations look empty until the scheduler has started.
+        if !self.has_started || !self.tables.allocations.has_any_of_tasks(array) {
             return;
         }
         let mut over = Vec::new();

@@ -33,8 +33,8 @@ fn valid_step(spec: &JobSpec, request: &ResourceRequest) -> Option<(RunId, StepR
 }
 
 impl Admission<'_> {
-    /// Whether the submission of an srun step or of a task's job has to wait, as it would be refused for a transient
-    /// reason.
+    /// Whether the submission of a step of srun or dcrun has to wait. After a restart only the script's node can tell
+    /// whether the run that submits it still exists.
     #[must_use]
     pub fn must_step_wait(self, request: &ResourceRequest) -> bool {
         let allocations = self.tables.allocations();
@@ -44,7 +44,7 @@ impl Admission<'_> {
         {
             return true;
         }
-        request.array_task.is_some() && allocations.is_script_unreported(script, request.array_task)
+        allocations.is_script_unreported(script, request.array_task)
     }
 
     /// Admits a submitted step and gives it its number. Refuses a step that would not fit into its script's cores even

@@ -12,7 +12,6 @@ use dc_model::cluster::ClusterRecord;
 impl Cluster {
     /// Starts the scheduler after replay: recovers all jobs, and waits up to a lease for the nodes that were up.
     pub(crate) fn on_start(&mut self, now: Tick, out: &mut Vec<ClusterAction>) {
-        self.has_started = true;
         self.downtime.on_start(now);
         await_nodes_that_were_up(&mut self.tables, now);
         mend_torn_allocations(&mut self.tables, now, out);
@@ -25,6 +24,7 @@ impl Cluster {
         for id in self.tables.durable.jobs.ids().collect::<Vec<_>>() {
             self.recover_job(now, id, out);
         }
+        self.has_started = true;
         self.resume_freeing_allocations(now, out);
         for array in task_allocations::arrays_with_allocations(&self.tables) {
             self.release_task_allocations(now, array, out);

@@ -166,7 +166,13 @@ fn occupant_of_allocation(
     let Some(subtask) = target.subtask else {
         return Some((RunId::of_job(target.job), OccupiedPart::from_pool(pool, None)));
     };
-    let state = tables.jobs().decoded_job(target.job)?.durable().subtasks.get(subtask.index())?;
+    let Some(array) = tables.jobs().decoded_job(target.job) else {
+        // The array has ended, and a step that is still being stopped keeps the task's allocation.
+        let step = *allocation.jobs().first()?;
+        let occupant = RunId::new(target.job, tables.jobs().get(step)?.resource_request().parent_task());
+        return Some((occupant, OccupiedPart::from_pool(pool, None)));
+    };
+    let state = array.durable().subtasks.get(subtask.index())?;
     // A granted attempt has no allocation yet, so this allocation belongs to the previous attempt.
     let is_granted = state.phase == dc_job::job::SubtaskPhase::Granted;
     let attempt = Attempt(state.attempt.0.saturating_sub(is_granted.into()));
