@@ -13,6 +13,8 @@ use dc_starter::rules::REPORT_RETENTION_LEASES;
 
 /// Jobs that have not ended by then are stuck.
 const STUCK_AFTER: Tick = FAULTS_END + 3600 * SECOND;
+/// Each finished subtask puts that off by this time, since a cluster of one core can have more than an hour of work.
+const TIME_PER_SUBTASK: Tick = 60 * SECOND;
 /// The last epilogs end within this time, though each may wait for a prolog and for other epilogs.
 const HOOKS_END_WITHIN: Tick = 10 * LEASE;
 
@@ -22,7 +24,7 @@ impl ClusterSimulation {
         let now = self.queue.now;
         if !self.jobs.iter().all(SimJob::is_finished) {
             self.last_busy_at = now;
-            if now > STUCK_AFTER {
+            if now > STUCK_AFTER + self.checker.committed.len() as u64 * TIME_PER_SUBTASK {
                 let left = (0..self.jobs.len()).filter(|job| !self.jobs[*job].is_finished());
                 self.checker.fail(ClusterViolation::Stuck(left.collect()));
             }
