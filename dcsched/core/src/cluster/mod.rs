@@ -108,6 +108,7 @@ pub struct Cluster {
     /// Decisions of jobs, each with its sequence number within its job.
     unsynced_decisions: AfterSync<(JobId, u64)>,
     unsynced_node_ups: AfterSync<NodeId>,
+    torn_gap_stop: moves::gaps::TornGapStop,
     has_started: bool,
     /// When the nodes that are down, reboot or have a provider are next examined.
     next_node_check: Tick,
@@ -136,6 +137,7 @@ impl Cluster {
         spec: impl FnOnce(&ResourceRequest, &[u8]) -> Option<JobSpec>,
     ) -> Result<(), ClusterReplayError> {
         self.tables.queue_index.drop_node_map();
+        self.torn_gap_stop.on_replayed(record);
         self.tables.durable.apply_record(record, spec)
     }
 

@@ -107,6 +107,12 @@ fn a_lost_launch_is_not_repeated_after_a_failed_prolog() {
 }
 
 #[test]
+fn a_crash_at_the_end_of_a_gap_takes_its_time_off_the_limit_once() {
+    let restarts = FaultRates::RESTARTS.with(SimFeatures::ALL);
+    run_seeds("with a crash at a gap's end", 7_901_404..7_901_405, restarts);
+}
+
+#[test]
 fn planted_bugs_of_features_are_found() {
     use ClusterViolation as Violation;
     type IsExpected = fn(&Violation) -> bool;

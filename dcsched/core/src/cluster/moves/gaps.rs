@@ -13,7 +13,7 @@ use crate::cluster::scheduling::eligibility::JobEligibility;
 use crate::cluster::scheduling::placement::PlacementResult;
 use crate::cluster::{Cluster, ClusterAction, JobId, JobKind, Jobs, Tables, Target, moves};
 use dc_model::cluster::control::{TaskChange, TaskGap};
-use dc_model::cluster::{MoveCause, MoveNote};
+use dc_model::cluster::{Change, ClusterRecord, MoveCause, MoveNote};
 use dc_model::{SubtaskId, Tick};
 use std::collections::BTreeSet;
 
@@ -136,6 +136,32 @@ fn gap_end_and_length(tables: &Tables, Target { job: id, subtask }: Target) -> O
     let length_ns = view.time_limit_ns()?;
     let end = tables.queues().time_limit_start(id).saturating_add(length_ns);
     Some((end, length_ns))
+}
+
+/// A job's stop at the end of its gap, if that is the journal's last record. A crash has then lost the job's requeue,
+/// and a second stop would take the gap's time off the job's limit again.
+#[derive(Default, Debug)]
+pub(crate) struct TornGapStop {
+    job: Option<JobId>,
+}
+
+impl TornGapStop {
+    pub fn on_replayed(&mut self, record: &ClusterRecord) {
+        self.job = match *record {
+            ClusterRecord::MoveNoted {
+                job,
+                note: MoveNote::Stopped { subtask: None, cause: MoveCause::GapEnd, .. },
+            } => Some(job),
+            _ => None,
+        };
+    }
+
+    /// Journals the lost requeue. Call it before the jobs are recovered.
+    pub fn mend(&mut self, tables: &mut Tables, out: &mut Vec<ClusterAction>) {
+        let Some(job) = self.job.take() else { return };
+        let change = Box::new(Change { requeue: true, ..Change::default() });
+        tables.commit_record(ClusterRecord::Changed { job, change }, out);
+    }
 }
 
 /// Has a job or task save if the end of its gap is near.

@@ -15,6 +15,7 @@ impl Cluster {
         self.downtime.on_start(now);
         await_nodes_that_were_up(&mut self.tables, now);
         mend_torn_allocations(&mut self.tables, now, out);
+        self.torn_gap_stop.mend(&mut self.tables, out);
         allocation::recover_allocations(&mut self.tables);
         moves::recover_moved_jobs(&mut self.tables);
         self.moves.recover_moves(&self.tables);
