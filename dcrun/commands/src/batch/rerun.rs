@@ -85,18 +85,13 @@ fn leave_out_done_tasks(
 ) -> Result<bool, CliError> {
     let patterns =
         Vec::from_iter(record.options.streams.file_patterns().filter(|pattern| !pattern.is_per_job()));
-    // A task whose files are named by its index would lose them to the task that takes its place.
-    let counts_indices = patterns.iter().any(FilePattern::is_per_array_task)
-        || String::from_utf8_lossy(&script.text).contains("_ARRAY_TASK_ID");
+    if patterns.iter().any(FilePattern::is_per_array_task) {
+        recording.add_numbered_files();
+    }
+    recording.add_code(&script.text);
     let mut rows = Vec::new();
     for (index, task) in array.indices().zip(record.subtasks.iter()) {
-        let key = if task.args.is_empty() {
-            index.into()
-        } else if counts_indices {
-            row_key(task.args.iter().chain([&index.to_le_bytes()[..]]))
-        } else {
-            row_key(task.args.iter())
-        };
+        let key = if task.args.is_empty() { index.into() } else { row_key(task.args.iter()) };
         rows.push((index, key));
     }
     let are_kept = recording.add_rows(&rows, "task")?;

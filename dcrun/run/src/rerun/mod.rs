@@ -14,6 +14,7 @@ mod matching;
 mod order;
 mod recording;
 mod results;
+mod row_numbers;
 mod store;
 mod sweep;
 

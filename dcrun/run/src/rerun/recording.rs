@@ -1,6 +1,7 @@
 //! Saves the command of a new job. In a rerun it also chooses the rows that are kept, and says so.
 
 use super::matching::{RowFate, match_rows};
+use super::row_numbers::{is_number_in_code, is_number_in_script};
 use super::store::{self, SavedFile, SavedInput, SavedJob};
 use super::{RerunError, RerunOrder, environment, followers};
 use crate::prepare::kernel::program::find_wrapped_program;
@@ -38,6 +39,8 @@ pub struct Recording {
     /// The job that this one reruns, and the order for that.
     earlier: Option<(SavedJob, &'static RerunOrder)>,
     is_saved: bool,
+    /// Whether the job's own code, or the name of one of its files, has the number of a row.
+    uses_numbers: bool,
     /// The lock that keeps others from rerunning the earlier job too.
     _claim: Option<std::fs::File>,
 }
@@ -53,14 +56,20 @@ impl Recording {
         }
         let Some(mut job) = describe_own_command(command, uuid, waits, days.max(1)) else { return Ok(None) };
         let Some(order) = order else {
-            return Ok(Some(Self { job, earlier: None, is_saved: false, _claim: None }));
+            return Ok(Some(Self { job, earlier: None, is_saved: false, uses_numbers: false, _claim: None }));
         };
         let earlier = store::find(&order.of).ok_or_else(|| RerunError::NotSaved { job: order.of.clone() })?;
         let claim = earlier.claim_rerun()?;
         job.environment = environment::save(&job.directory)?;
         job.options = order.options.clone();
         job.replaces = Some(order.of.clone());
-        Ok(Some(Self { job, earlier: Some((earlier, order)), is_saved: false, _claim: Some(claim) }))
+        Ok(Some(Self {
+            job,
+            earlier: Some((earlier, order)),
+            is_saved: false,
+            uses_numbers: false,
+            _claim: Some(claim),
+        }))
     }
 
     /// Adds a file whose change makes the job's results outdated.
@@ -69,6 +78,18 @@ impl Recording {
         if !self.job.programs.contains(&file) {
             self.job.programs.push(file);
         }
+    }
+
+    /// Adds a script, or a word of a command line, that may use the number of its row.
+    pub fn add_code(&mut self, code: &[u8]) {
+        if self.is_rerun() && is_number_in_code(code) {
+            self.uses_numbers = true;
+        }
+    }
+
+    /// Notes that each row has a file that is named by its number.
+    pub fn add_numbered_files(&mut self) {
+        self.uses_numbers = true;
     }
 
     /// Adds the programs that shell code plainly names, as in `./fit` and `python3 fit.py`.
@@ -150,8 +171,12 @@ impl Recording {
         }
         let files = [RowFile::open(&earlier.file("rows"))?, RowFile::open(&earlier.file("done"))?];
         let earlier_rows = final_rows(&files);
-        let states = earlier_rows.iter().map(|(key, _, stored)| (*key, stored.row.state != RowState::ToRun));
-        let fates = match_rows(&Vec::from_iter(states), &Vec::from_iter(rows.iter().map(|(_, key)| *key)));
+        let mut fates = fates_of_rows(&earlier_rows, rows, false);
+        let unchanged = count_kept(&fates);
+        if self.uses_numbers || self.job.programs.iter().any(|file| is_number_in_script(&file.path())) {
+            fates = fates_of_rows(&earlier_rows, rows, true);
+        }
+        let moved = unchanged.saturating_sub(count_kept(&fates));
         let change = self.describe_change(earlier, order);
         let mut writer = RowFileWriter::create(&self.job.file("rows"))?;
         let mut outdated = 0;
@@ -168,7 +193,7 @@ impl Recording {
         writer.commit(true)?;
         let again = fates.iter().filter(|fate| **fate == RowFate::Again).count();
         let new = fates.iter().filter(|fate| **fate == RowFate::New).count();
-        let kept = count(rows.len() - again - new);
+        let kept = count(count_kept(&fates));
         order.say(&match again + new {
             0 => format!(
                 "rerun of job {label}: keeps {kept}; none has failed or is new, and --all would run all again"
@@ -178,9 +203,18 @@ impl Recording {
             }
         });
         let good = earlier_rows.iter().filter(|(_, _, stored)| stored.row.state != RowState::ToRun).count();
-        let dropped = good - (rows.len() - again - new);
+        let dropped = good - count_kept(&fates) - moved;
         if dropped > 0 {
             order.say(&format!("it drops the results of {} that it no longer has", count(dropped)));
+        }
+        if moved > 0 {
+            order.say(&format!(
+                "the job uses the numbers of its {noun}s, so those that have moved count as new ({moved})"
+            ));
+        } else if takes_number_of_kept_row(&earlier_rows, rows, &fates) {
+            order.say(&format!(
+                "kept {noun}s have moved: if the program names files by their numbers, give --all"
+            ));
         }
         if outdated > 0 {
             let what = change.unwrap_or_else(|| "the program".to_owned());
@@ -188,7 +222,7 @@ impl Recording {
                 "{what} has changed since {outdated} of the kept {noun}s ran: dcrun --rerun {label} --all runs all again"
             ));
         }
-        if outdated < good - dropped {
+        if outdated < count_kept(&fates) {
             self.mention_written_file(earlier.programs.iter().map(SavedFile::path));
         }
         Ok(fates.iter().map(|fate| matches!(fate, RowFate::Kept(_))).collect())
@@ -308,8 +342,42 @@ fn job_before_mistake(rerun: &SavedJob, today: &[(u32, u128)]) -> Option<SavedJo
     store::find(replaced).filter(|job| job.file("done").exists())
 }
 
-/// Each row of an ended job: its key, and its entry in the file that has its final state.
-fn final_rows([at_start, done]: &[RowFile; 2]) -> Vec<(u128, &RowFile, &StoredRow)> {
+/// A row of an ended job: its key, and its entry in the file that has its final state.
+type FinalRow<'a> = (u128, &'a RowFile, &'a StoredRow);
+
+/// Pairs today's rows with the earlier ones. With `uses_numbers`, only rows that have not moved are equal.
+fn fates_of_rows(earlier: &[FinalRow<'_>], today: &[(u32, u128)], uses_numbers: bool) -> Vec<RowFate> {
+    let compared_key = |number: u32, key: u128| {
+        if uses_numbers { row_key([&number.to_le_bytes()[..], &key.to_le_bytes()]) } else { key }
+    };
+    let mut states = Vec::new();
+    for (key, _, stored) in earlier {
+        states.push((compared_key(stored.row.number, *key), stored.row.state != RowState::ToRun));
+    }
+    let keys = Vec::from_iter(today.iter().map(|&(number, key)| compared_key(number, key)));
+    match_rows(&states, &keys)
+}
+
+fn count_kept(fates: &[RowFate]) -> usize {
+    fates.iter().filter(|fate| matches!(fate, RowFate::Kept(_))).count()
+}
+
+/// Whether a row runs under the number that a kept row had.
+fn takes_number_of_kept_row(earlier: &[FinalRow<'_>], today: &[(u32, u128)], fates: &[RowFate]) -> bool {
+    let mut kept = HashSet::new();
+    let mut running = HashSet::new();
+    for (&(number, _), fate) in today.iter().zip(fates) {
+        if let RowFate::Kept(position) = *fate {
+            let (_, _, stored) = earlier[position];
+            kept.insert(stored.row.number);
+        } else {
+            running.insert(number);
+        }
+    }
+    !kept.is_disjoint(&running)
+}
+
+fn final_rows([at_start, done]: &[RowFile; 2]) -> Vec<FinalRow<'_>> {
     let by_number: HashMap<u32, _> = done.rows().iter().map(|stored| (stored.row.number, stored)).collect();
     let mut rows = Vec::new();
     for stored in at_start.rows() {

@@ -65,10 +65,10 @@ fn arguments(subtask: &Subtask) -> impl Iterator<Item = &[u8]> {
 }
 
 /// A row is known by what its program gets. The order of the columns does not count, nor do cores and memory.
-fn key_of(subtask: &Subtask, number: Option<u32>) -> u128 {
+fn key_of(subtask: &Subtask) -> u128 {
     let mut parameters = Vec::from_iter(subtask.args.parameters().filter(|(name, _)| name != b"MEM"));
     parameters.sort_unstable();
-    let head = format!("{number:?} {} {}", subtask.cells, parameters.len());
+    let head = format!("{} {}", subtask.cells, parameters.len());
     let mut values = vec![head.as_bytes(), subtask.name.as_deref().unwrap_or_default().as_bytes()];
     values.extend(parameters.into_iter().flat_map(|(name, value)| [name, value]));
     values.extend(arguments(subtask));
@@ -84,13 +84,18 @@ fn add_rows(recording: &mut Recording, record: &mut JobRecord) -> Result<(), Rer
             recording.add_programs_in(pair[1], &record.cwd);
         }
     }
+    if recording.is_rerun() {
+        record.argv.iter().for_each(|word| recording.add_code(word));
+        record.subtasks.iter().flat_map(arguments).for_each(|word| recording.add_code(word));
+    }
     let patterns =
         Vec::from_iter(record.options.streams.file_patterns().filter(|pattern| !pattern.is_per_job()));
-    // A row whose file is named by its number would lose that file to the row that takes its place.
-    let counts_numbers = patterns.iter().any(FilePattern::is_per_subtask);
+    if patterns.iter().any(FilePattern::is_per_subtask) {
+        recording.add_numbered_files();
+    }
     let mut rows = Vec::new();
     for (number, subtask) in (0..).zip(record.subtasks.iter()).filter(|(_, subtask)| subtask.cells > 0) {
-        rows.push((number, key_of(subtask, counts_numbers.then_some(number))));
+        rows.push((number, key_of(subtask)));
     }
     let are_kept = recording.add_rows(&rows, "row")?;
     record.options.rows_file = recording.rows_file().unwrap_or_default().into_os_string().into_vec();

@@ -294,3 +294,24 @@ fn a_moved_line_runs_again_if_the_script_uses_its_index() {
     desk.run("sed -i 1d lines; dcrun --rerun", 0);
     assert_eq!(desk.output("cat out1 out2"), "2 3");
 }
+
+#[test]
+fn a_moved_row_runs_again_if_a_called_script_or_the_command_uses_its_number() {
+    let desk = Desk::on_cluster();
+    desk.dir.write("task", "#!/bin/sh\necho $DC_ARRAY_LINE >out$DC_ARRAY_TASK_ID\n");
+    desk.run("chmod +x task; seq 2 >lines; dcbatch -W -a @lines --wrap ./task", 0);
+    desk.run("seq 0 2 >lines; dcrun --rerun", 0).assert_stderr(&["have moved count as new (2)"]);
+    assert_eq!(desk.output("cat out1 out2 out3"), "0 1 2");
+    desk.run("dcrun --subtasks runs.csv sh -c 'echo {x} >row$DC_SUBTASK'", 0);
+    desk.run("sed -i '2a 9' runs.csv; dcrun --rerun", 0).assert_stderr(&["keeps 1 row,"]);
+    assert_eq!(desk.output("cat row0 row1 row2 row3"), "1 9 2 3");
+}
+
+#[test]
+fn a_row_that_takes_the_number_of_a_kept_row_is_mentioned() {
+    let desk = Desk::on_one_machine();
+    let appended = desk.run("dcrun $SWEEP; echo 4 >>runs.csv; dcrun --rerun", 0).stderr_text();
+    assert!(!appended.contains("moved"), "{appended}");
+    desk.run("sed -i '1a 9' runs.csv; dcrun --rerun", 0)
+        .assert_stderr(&["keeps 4 rows", "kept rows have moved"]);
+}
