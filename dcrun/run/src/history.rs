@@ -4,9 +4,9 @@
 //! It has the start, end and report of each run, and is read by `--list`, `--report` and a `--resume` without a directory.
 
 use super::job_report::{FormattedReport, MeasuredRun};
-use super::prepare::{JobSetupError, ProcessEnv, read_job_report_data, state_directory};
+use super::prepare::{ProcessEnv, read_job_report_data, state_directory};
 pub use dc_client::history::LoggedJob;
-use dc_client::history::{JOB_LOG_FILE, JobLogLine, latest_resumable_job, parse_job_log};
+use dc_client::history::{JOB_LOG_FILE, JobLogLine, parse_job_log};
 use dc_client::log::OutputNames;
 use dc_client::report::{JobRunProgress, JobRunState};
 use dc_model::job::JobRecord;
@@ -212,12 +212,6 @@ pub fn local_host_name() -> String {
         Ok(name) => name.to_string_lossy().into_owned(),
         Err(_) => "localhost".to_owned(),
     }
-}
-
-/// The latest job that was started in dcrun's working directory and can be resumed.
-pub(crate) fn job_to_resume(at: &ProcessEnv) -> Result<LoggedJob, JobSetupError> {
-    let found = latest_resumable_job(&list_jobs(at), &at.cwd).cloned();
-    found.ok_or_else(|| JobSetupError::NoJobHere { dir: at.cwd.clone() })
 }
 
 /// Lists this user's jobs on this machine, oldest first, with the status found in each job's directory.

@@ -232,7 +232,8 @@ fn run_task(
             backend::local::run_local_job(session, ready)
         }
         DcrunTask::Resume { spool: None, force, merges, nodes, typed } => {
-            let past = history::job_to_resume(at)?;
+            let found = signals::with_signals_unblocked(|| named_task::latest_job_to_resume(sched, at))?;
+            let past = found.ok_or_else(|| JobSetupError::NoJobHere { dir: at.cwd.clone() })?;
             let task = match past.id {
                 Some(id) if matches!(sched, SchedulerChoice::Hostfile(_)) => {
                     return Err(RequestError::ResumeOnHosts { id }.into());

@@ -1,10 +1,14 @@
 //! The jobs that `--attach` and `--resume` name.
 
+use crate::history::{self, LoggedJob};
 use crate::naming::{JobPlace, JobResolver, NamedJob, NamingError, Purpose, ScheduledJob};
 use crate::prepare::ProcessEnv;
 use crate::request::SchedulerChoice;
 use dc_client::SchedulerTarget;
+use dc_client::history::latest_resumable_job;
 use dc_model::cluster::client::JobRef;
+use dc_model::exit;
+use std::collections::HashSet;
 use std::path::{Path, PathBuf};
 
 pub(crate) enum ResumedJob {
@@ -34,6 +38,38 @@ pub(crate) fn job_to_attach(word: &str, target: &SchedulerTarget) -> Result<JobR
         }
         NamedJob::Identified(job) => Ok(JobRef::Uuid(job.uuid)),
     }
+}
+
+/// The latest job that dcrun has started in its working directory, and that can be resumed.
+pub(crate) fn latest_job_to_resume(
+    sched: &SchedulerChoice,
+    at: &ProcessEnv,
+) -> Result<Option<LoggedJob>, NamingError> {
+    let jobs = history::list_jobs(at);
+    let logged = latest_resumable_job(&jobs, &at.cwd);
+    // Only the scheduler knows how a job has ended that no dcrun has followed to its end.
+    let mut unfollowed = Vec::new();
+    for job in jobs.iter().rev().take_while(|job| Some(*job) != logged) {
+        if job.cwd == at.cwd && job.id.is_some() && job.progress.is_none() {
+            unfollowed.push(job);
+        }
+    }
+    let mut resolver = JobResolver::for_dcrun(sched, at);
+    if !unfollowed.is_empty()
+        && let Some(connection) = resolver.connection()?
+    {
+        let ids = Vec::from_iter(unfollowed.iter().filter_map(|job| job.id));
+        let mut failed = HashSet::new();
+        for row in connection.list_jobs(ids, true, &())? {
+            if matches!(row.status, Some(status) if status != exit::OK) {
+                failed.insert(row.uuid.to_string());
+            }
+        }
+        if let Some(job) = unfollowed.into_iter().find(|job| failed.contains(&job.uuid)) {
+            return Ok(Some(job.clone()));
+        }
+    }
+    Ok(logged.cloned())
 }
 
 pub(crate) fn job_to_resume(

@@ -204,7 +204,7 @@ impl<'a> JobResolver<'a> {
     }
 
     /// `None` if no scheduler is named.
-    fn connection(&mut self) -> Result<Option<&mut SchedulerConnection>, ClusterError> {
+    pub(crate) fn connection(&mut self) -> Result<Option<&mut SchedulerConnection>, ClusterError> {
         if self.connection.is_none()
             && let Some(target) = (self.find_scheduler)()?
         {

@@ -137,3 +137,13 @@ fn a_merge_runs_in_its_jobs_reservation_and_beyond_a_limit_on_submissions() {
     desk.output("dcrun --detach --reservation r --qos course $SWEEP; dcctl wait 1; dcctl wait 2");
     assert_eq!(desk.output("cat out.csv; dcacct -nP -j 2 -o qos"), format!("{TABLE} course"));
 }
+
+#[test]
+fn a_resume_without_a_job_finds_the_latest_detached_one_that_has_failed() {
+    let desk = Desk::on_cluster();
+    desk.run("touch bad-2 bad-7; dcrun --local --subtasks runs.csv --keep-going ./model 7", 1);
+    desk.run("dcrun --detach $SWEEP; dcrun --detach true; dcctl wait 2; dcctl wait 1", 1);
+    desk.take_computed();
+    desk.output("rm bad-2 bad-7; dcrun --resume");
+    assert_eq!(desk.take_computed(), "2");
+}
