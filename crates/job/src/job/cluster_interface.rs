@@ -19,7 +19,7 @@ impl Job {
 
     /// How many subtasks have not finished and do not run.
     pub fn waiting_count(&self) -> usize {
-        self.unfinished_count.saturating_sub(self.live.all_running().len())
+        self.unfinished_count.saturating_sub(self.live.all_running_count())
     }
 
     /// How many subtasks are neither done nor have failed.
@@ -37,6 +37,6 @@ impl Job {
 
     /// The number of attempts that run, or were launched before the scheduler's restart and may run.
     pub fn launched_count(&self) -> usize {
-        self.live.all_running().len() + self.live.unreported.launched_count()
+        self.live.all_running_count() + self.live.unreported.launched_count()
     }
 }

@@ -433,7 +433,7 @@ fn aftercorr_dependency_survives_scheduler_restart() {
     let chain = [follow(&cluster, "aftercorr:1"), follow(&cluster, "aftercorr:2")];
     let single = submit(&cluster, &["-d", "aftercorr:1", "--wrap", "true"]);
     let freed = submit(&cluster, &["-a", "1-2", "-d", "aftercorr:1", "--wrap", "true"]);
-    assert_eq!(cluster.run_captured("dcctl", &["update", &freed, "dependency=after:2"]).0, 0);
+    assert_eq!(cluster.run_captured("dcctl", &["update", &freed, "dependency=after:2_1"]).0, 0);
     assert_eq!(cluster.run_captured("dcctl", &["release", "1"]).0, 0);
     wait_for_file_text(&cluster, "dc-3_1.out", "made\n");
     assert_eq!(wait_for_job_end(&cluster, &freed)["status"], 0);

@@ -487,6 +487,12 @@ impl JobRuntime {
         self.running.unchained_attempts(cores.len(), mem_bytes, usize::MAX).find(is_it)
     }
 
+    /// The number of running attempts, with those that have given up their slots.
+    #[must_use]
+    pub fn all_running_count(&self) -> usize {
+        self.running.len() + self.vacated.len()
+    }
+
     /// All running attempts, by subtask.
     #[must_use]
     pub fn all_running(&self) -> Vec<RunningAttempt> {

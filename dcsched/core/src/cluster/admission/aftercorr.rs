@@ -87,7 +87,10 @@ impl DependencyTracker {
                 self.aftercorr.to_check.insert((*id, Some(index)));
             }
         }
-        self.notify_dependents_of_task(other, index);
+        self.notify_dependents_of_task(other, Some(index));
+        if !tables.jobs().has_pending_subtasks(other) {
+            self.notify_dependents_of_task(other, None);
+        }
     }
 
     pub(super) fn on_aftercorr_target_ended(&mut self, other: JobId) {

@@ -30,11 +30,12 @@ pub(crate) struct DependencyTracker {
     to_check: BTreeSet<JobId>,
     /// For each job, the jobs that depend on it.
     dependents: BTreeMap<JobId, BTreeSet<JobId>>,
-    /// Dependencies on single array tasks, each as the array job, the task's index, and the dependent job.
-    task_dependents: BTreeSet<(JobId, u32, JobId)>,
-    /// When a dependent job first saw that the array task it waits for had started. No record has that time, so a
+    /// Dependencies on array tasks, each as the array job, the task's index, and the dependent job. One without an
+    /// index waits for the start of all tasks.
+    task_dependents: BTreeSet<(JobId, Option<u32>, JobId)>,
+    /// When a dependent job first saw that the array tasks it waits for had started. No record has that time, so a
     /// dependency's delay restarts with the scheduler.
-    task_start_times: BTreeMap<(JobId, JobId, u32), Tick>,
+    task_start_times: BTreeMap<(JobId, JobId, Option<u32>), Tick>,
     /// Jobs that have not ended, by user and name; without those in another job's allocation.
     jobs_by_name: BTreeSet<SingletonKey>,
     read_job_name: Option<JobNameFn>,
@@ -84,8 +85,8 @@ impl DependencyTracker {
         let waits = &entry.resource_request.waits;
         for after in &waits.after {
             self.dependents.entry(after.job).or_default().insert(id);
-            if let Some(index) = after.task {
-                self.task_dependents.insert((after.job, index, id));
+            if after.task.is_some() || after.when == When::After {
+                self.task_dependents.insert((after.job, after.task, id));
             }
         }
         if let Some(due) = waits.begin_ns {
@@ -143,19 +144,20 @@ impl DependencyTracker {
         }
     }
 
-    /// Queues checks of the jobs that depend on an array task that has started or ended.
-    pub(super) fn notify_dependents_of_task(&mut self, id: JobId, index: u32) {
+    /// Queues checks of the jobs that depend on an array task that has started or ended. Without an index, these are
+    /// the jobs that wait for the start of all tasks.
+    pub(super) fn notify_dependents_of_task(&mut self, id: JobId, index: Option<u32>) {
         let jobs = self.task_dependents.range((id, index, JobId::MIN)..=(id, index, JobId::MAX));
         self.to_check.extend(jobs.map(|(.., job)| *job));
     }
 
     /// Queues checks of the jobs that depend on a job that has ended.
     pub(crate) fn notify_dependents_of_end(&mut self, tables: &Tables, id: JobId) {
-        let of_job = (id, 0, JobId::MIN)..(id.next(), 0, JobId::MIN);
+        let of_job = (id, None, JobId::MIN)..(id.next(), None, JobId::MIN);
         while let Some(&key) = self.task_dependents.range(of_job.clone()).next() {
             self.task_dependents.remove(&key);
         }
-        let of_job = (id, JobId::MIN, 0)..(id.next(), JobId::MIN, 0);
+        let of_job = (id, JobId::MIN, None)..(id.next(), JobId::MIN, None);
         while let Some((&key, _)) = self.task_start_times.range(of_job.clone()).next() {
             self.task_start_times.remove(&key);
         }
@@ -202,8 +204,8 @@ impl DependencyTracker {
             match self.dependency_status(effects, id, after) {
                 DependencyStatus::MetAt(due) if !is_over => {
                     self.start_times.insert((due, id));
-                    if let Some(index) = after.task {
-                        self.task_start_times.entry((id, after.job, index)).or_insert(now);
+                    if after.task.is_some() || effects.jobs().decoded_array(after.job).is_some() {
+                        self.task_start_times.entry((id, after.job, after.task)).or_insert(now);
                     }
                 }
                 DependencyStatus::NotYet | DependencyStatus::Never(_) if !is_over => {}
@@ -285,8 +287,18 @@ impl DependencyTracker {
             has_ended: ended_at.is_some(),
             status: view.status(),
         };
-        let Some(index) = after.task else { return of_job };
-        let seen_at = self.task_start_times.get(&(id, after.job, index)).copied().or(ended_at);
+        let seen_at = self.task_start_times.get(&(id, after.job, after.task)).copied();
+        let Some(index) = after.task else {
+            // As in Slurm, an array has started when none of its tasks is pending.
+            let started_at = match jobs.decoded_array(after.job) {
+                _ if seen_at.is_some() => seen_at,
+                None => of_job.started_at,
+                Some(_) if jobs.has_pending_subtasks(after.job) => None,
+                Some(_) => Some(self.checked_at),
+            };
+            return Progress { started_at, ..of_job };
+        };
+        let seen_at = seen_at.or(ended_at);
         let started_at = Some(seen_at.unwrap_or(self.checked_at));
         let ended_with = |status| Progress { started_at, has_ended: true, status: Some(status) };
         let target = aftercorr::aftercorr_target(jobs, after.job);

@@ -1,6 +1,6 @@
 //! Tests of job dependencies, checked against docs/design/cluster-states.md.
 
-use crate::cluster::tests::{SECOND, TestCluster, documented_table, spec};
+use crate::cluster::tests::{ARRAY_RECORD_TAG, SECOND, TestCluster, documented_table, spec};
 use crate::cluster::{ClusterConfig, ClusterEvent, JobId, NodeId};
 use dc_model::Outcome;
 use dc_model::cluster::{ResourceRequest, Waits};
@@ -175,6 +175,41 @@ fn dependency_delay_counts_from_other_jobs_start() {
         if number == 1 {
             finish_job(&mut world, other, 0);
         }
+    }
+}
+
+/// An array of three tasks that run one at a time, of which the first runs, and a job that waits for it.
+fn array_with_dependent(waits: &str) -> (TestCluster, JobId, JobId) {
+    let mut world = cluster_with_job_names();
+    world.add_node("a", 2);
+    let detached = ResourceRequest { detached: true, ..ResourceRequest::default() };
+    let array = world.submit_with(1, &[ARRAY_RECORD_TAG, 1, 3], detached);
+    let job = submit(&mut world, 2, waits);
+    (world, array, job)
+}
+
+#[test]
+fn after_waits_for_the_start_of_an_arrays_last_task() {
+    let (mut world, array, job) = array_with_dependent("after:1");
+    for task in [0, 1] {
+        assert_eq!(table_state(&world, job), "waits", "{task}");
+        world.end_attempt(array, task, Outcome::Exited(0));
+    }
+    assert_eq!(table_state(&world, job), "begins");
+}
+
+#[test]
+fn dependency_delay_counts_from_the_start_of_an_arrays_last_task() {
+    let (mut world, array, job) = array_with_dependent("after:1+1");
+    // One task ends in each of the first three rounds, so the last starts in the second.
+    for (round, wanted) in (0..).zip(["waits", "waits", "waits", "waits", "begins"]) {
+        world.wait(21 * SECOND);
+        world.step(ClusterEvent::Heartbeat { node: NodeId(1), number: (round + 1).into() });
+        world.sync();
+        if round < 3 {
+            world.end_attempt(array, round, Outcome::Exited(0));
+        }
+        assert_eq!(table_state(&world, job), wanted, "{round}");
     }
 }
 
