@@ -16,6 +16,8 @@ pub(crate) struct BatchArray {
     pub indices: Array,
     /// The maximum number of tasks that run at a time.
     pub(crate) concurrency_limit: Option<u32>,
+    /// Slurm's value of `SLURM_ARRAY_TASK_STEP`.
+    slurm_step: u32,
     /// For `-a @FILE`, the variable that holds each task's line; otherwise empty.
     line_variables: Vec<SubtaskArgs>,
 }
@@ -30,7 +32,8 @@ impl BatchArray {
             None => (Array::parse(tasks).map_err(|error| wrong(error.to_string()))?, Vec::new()),
         };
         let concurrency_limit = if limit > 0 { Some(limit) } else { None };
-        Ok(Self { indices, concurrency_limit, line_variables })
+        let slurm_step = if line_variables.is_empty() { first_typed_step(tasks) } else { indices.step() };
+        Ok(Self { indices, concurrency_limit, slurm_step, line_variables })
     }
 
     pub(crate) fn max_concurrent_tasks(&self) -> u32 {
@@ -59,12 +62,20 @@ impl BatchArray {
             ("DC_ARRAY_TASK_COUNT", count.to_string()),
             ("DC_ARRAY_TASK_MIN", index(0)),
             ("DC_ARRAY_TASK_MAX", index(count - 1)),
-            ("DC_ARRAY_TASK_STEP", self.indices.step().to_string()),
         ];
         let both =
             variables.map(|(name, value)| format!("{name}={value} {}={value}", name.replace("DC", "SLURM")));
-        format!("export {};", both.join(" "))
+        let steps =
+            format!("DC_ARRAY_TASK_STEP={} SLURM_ARRAY_TASK_STEP={}", self.indices.step(), self.slurm_step);
+        format!("export {} {steps};", both.join(" "))
     }
+}
+
+/// The number after the first colon in a list of indices, or 1 if it has no colon.
+fn first_typed_step(tasks: &str) -> u32 {
+    let Some((_, rest)) = tasks.split_once(':') else { return 1 };
+    let step = rest.split([',', ']']).next().unwrap_or_default();
+    step.trim().parse().unwrap_or(1)
 }
 
 /// Splits the value of `-a` into its tasks and the number after `%`, which is 0 if there is none.

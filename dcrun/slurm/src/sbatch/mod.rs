@@ -18,7 +18,7 @@ use dcrun_commands::batch::{DcbatchCli, options, script};
 use dcrun_commands::{CommandPrinter, SchedulerArgs, batch};
 use std::ffi::OsString;
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 const COMMAND_NAME: &str = "sbatch";
@@ -153,7 +153,8 @@ fn read_script(cli: &DcbatchCli) -> Result<BatchScript, CliError> {
     if let Some(command) = &cli.wrap {
         return Ok(BatchScript::from_wrap_command(command));
     }
-    let file = cli.script.first().map(resolve_script_path);
+    let chdir = cli.options.chdir.as_deref();
+    let file = cli.script.first().map(|given| resolve_script_path(given, chdir));
     let text = script::read_script(file.as_deref()).map_err(|failed| match cli.script.first() {
         Some(given) => slurm_error(format!("Unable to open file {}", escaped(given))),
         None => slurm_error(failed.to_string()),
@@ -171,8 +172,17 @@ fn read_script(cli: &DcbatchCli) -> Result<BatchScript, CliError> {
     Ok(if file.is_some() { script } else { BatchScript { name: COMMAND_NAME.to_owned(), ..script } })
 }
 
-/// Resolves a script's path. A name without a directory is also searched in PATH.
-fn resolve_script_path(given: &OsString) -> PathBuf {
+/// Resolves a script's path. As in Slurm, one that does not begin with a dot is first looked for in the directory of
+/// the command line's `-D`. A name without a directory is also searched in PATH.
+fn resolve_script_path(given: &OsString, chdir: Option<&str>) -> PathBuf {
+    if let Some(directory) = chdir
+        && !given.as_encoded_bytes().starts_with(b".")
+    {
+        let file = Path::new(directory).join(given);
+        if file.is_file() {
+            return file;
+        }
+    }
     let here = PathBuf::from(given);
     let path = std::env::var_os("PATH").filter(|_| !here.exists() && here.components().count() == 1);
     let mut elsewhere = path.iter().flat_map(std::env::split_paths).map(|dir| dir.join(&here));

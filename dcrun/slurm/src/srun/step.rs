@@ -24,6 +24,7 @@ use dcrun_run::ui::reporter::{CtrlCPolicy, SrunStepOptions, TaskFailurePolicy};
 use nix::unistd::{getpgrp, tcgetpgrp};
 use std::ffi::OsString;
 use std::io::{self, IsTerminal};
+use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
 const SECOND_NS: u64 = 1_000_000_000;
@@ -198,7 +199,11 @@ fn stream_options(cli: &SrunCli, id: u64, process_env: &ProcessEnv) -> Result<St
             if given.contains('\\') { given.replace('\\', "").replace('%', "%%") } else { given.to_owned() };
         let pattern = FilePattern::parse(text.as_bytes())
             .map_err(|why| slurm_error(format!("{option} {}: {why}", escaped(given))))?;
-        Ok::<_, CliError>(pattern.for_script_step(id, script, &name))
+        let mut path = pattern.for_script_step(id, script, &name);
+        if options.chdir.is_some() && !path.starts_with(b"/") && !is_in_task_directory(&pattern) {
+            path.splice(..0, directory_as_pattern(&process_env.cwd));
+        }
+        Ok::<_, CliError>(path)
     };
     let output = |option: &str, given: &str| match given {
         "all" | "-" => Ok(None),
@@ -222,4 +227,22 @@ fn stream_options(cli: &SrunCli, id: u64, process_env: &ProcessEnv) -> Result<St
         given => given.parse().map(StdinOption::Own).or_else(|_| file("-i", given).map(StdinOption::File))?,
     };
     Ok(StreamOptions { stdout, stderr, stdin, ..StreamOptions::default() })
+}
+
+/// Whether a file's name is relative to the directory of `-D`. In Slurm the nodes open such files, and srun opens the
+/// others in its own directory.
+fn is_in_task_directory(pattern: &FilePattern) -> bool {
+    pattern.is_per_rank() || pattern.is_per_node() || pattern.has_user_placeholder()
+}
+
+/// The beginning of a pattern for the files in a directory.
+fn directory_as_pattern(directory: &Path) -> Vec<u8> {
+    let mut pattern = Vec::new();
+    for &byte in directory.join("").as_os_str().as_bytes() {
+        if byte == b'%' {
+            pattern.push(b'%');
+        }
+        pattern.push(byte);
+    }
+    pattern
 }
