@@ -10,6 +10,7 @@ mod watcher;
 mod watches;
 
 pub use files::glob::FileGlob;
+pub use files::numbered::numbered_restart_files;
 pub(crate) use watcher::attempt_link::WatcherEvent;
 pub use watcher::restore::{BEGINS_AGAIN_NOTICE, NO_RESTART_NOTICE};
 pub(crate) use watches::{RestartFileWatches, WatchAction, pass_on_request_of_script};

@@ -94,6 +94,10 @@ fn leave_out_done_tasks(
         let key = if task.args.is_empty() { index.into() } else { row_key(task.args.iter()) };
         rows.push((index, key));
     }
+    // Without lines, a task is known by its index, and the files of that index are its own.
+    if record.subtasks.iter().any(|task| !task.args.is_empty()) {
+        recording.check_restart_files(record, &rows)?;
+    }
     let are_kept = recording.add_rows(&rows, "task")?;
     if !are_kept.contains(&true) {
         return Ok(true);

@@ -30,6 +30,10 @@ pub enum RerunError {
         "job {job} was rerun as job {latest}, whose output this would replace: type dcrun --rerun {latest}, or add --force"
     )]
     Replaced { job: String, latest: String },
+    #[error(
+        "new or moved rows ({rows}) would start from the restart files of other rows, such as {file}: move those files away, or put new rows at the end"
+    )]
+    ForeignRestartFiles { rows: usize, file: String },
     #[error("{option} cannot be changed by a rerun{of}: start a new job")]
     FixedOption { option: String, of: &'static str },
     #[error("job {job} depends on job {other}, which has failed: dcrun --rerun {other} runs both")]

@@ -9,8 +9,9 @@ use dc_client::SchedulerTarget;
 use dc_model::JobUuid;
 use dc_model::cluster::Waits;
 use dc_model::format::plural;
-use dc_model::job::FileIdentity;
+use dc_model::job::{FileIdentity, JobRecord};
 use dc_spool::result::{Row, RowFile, RowFileWriter, RowState, StoredRow};
+use dc_starter::restart_files::numbered_restart_files;
 use dc_sys::files::escaped;
 use std::collections::{HashMap, HashSet};
 use std::ffi::{OsStr, OsString};
@@ -92,7 +93,36 @@ impl Recording {
         self.uses_numbers = true;
     }
 
-    /// Adds the programs that shell code plainly names, as in `./fit` and `python3 fit.py`.
+    /// Refuses a rerun in which a row would start from the restart files that another row has left under its number.
+    /// `rows` is as for [`Self::add_rows`], which comes after this.
+    pub fn check_restart_files(
+        &mut self,
+        record: &JobRecord,
+        rows: &[(u32, u128)],
+    ) -> Result<(), RerunError> {
+        let Some((earlier, _)) = &self.earlier else { return Ok(()) };
+        let Some(options) = &record.options.node.restart_files else { return Ok(()) };
+        let Some(files) = numbered_restart_files(options, &record.cwd) else { return Ok(()) };
+        self.uses_numbers = true;
+        if !earlier.has_rows {
+            return Ok(());
+        }
+        let earlier_rows = RowFile::open(&earlier.file("rows"))?;
+        let unmoved: HashSet<_> =
+            earlier_rows.rows().iter().map(|stored| (stored.row.number, stored.row.key)).collect();
+        let mut foreign = Vec::new();
+        for row in rows.iter().filter(|row| !unmoved.contains(row)) {
+            foreign.extend(files.get(&row.0));
+        }
+        match foreign.first() {
+            Some(file) => {
+                Err(RerunError::ForeignRestartFiles { rows: foreign.len(), file: escaped(file).to_string() })
+            }
+            None => Ok(()),
+        }
+    }
+
+    /// Adds the programs that shell code plainly names, as in `./fit`, `python3 fit.py` and `. ./setup.sh`.
     pub fn add_programs_in(&mut self, code: &[u8], cwd: &Path) {
         let lines = code.split(|byte| *byte == b'\n').filter(|line| !line.trim_ascii().starts_with(b"#"));
         let commands = lines.flat_map(|line| line.split(|byte| b";|&(".contains(byte)));
@@ -101,6 +131,10 @@ impl Recording {
             let words = command.split(u8::is_ascii_whitespace).filter(|word| !word.is_empty());
             let words = words.take_while(|word| !word.contains(&b'>'));
             argv.extend(words.map(|word| OsStr::from_bytes(word).to_owned()));
+            // A file that the shell reads itself need not be executable.
+            if matches!(argv.get(1), Some(word) if word == "." || word == "source") {
+                argv[1] = "sh".into();
+            }
             self.add_program_of(&argv, cwd);
         }
     }

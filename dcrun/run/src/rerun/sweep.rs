@@ -97,6 +97,7 @@ fn add_rows(recording: &mut Recording, record: &mut JobRecord) -> Result<(), Rer
     for (number, subtask) in (0..).zip(record.subtasks.iter()).filter(|(_, subtask)| subtask.cells > 0) {
         rows.push((number, key_of(subtask)));
     }
+    recording.check_restart_files(record, &rows)?;
     let are_kept = recording.add_rows(&rows, "row")?;
     record.options.rows_file = recording.rows_file().unwrap_or_default().into_os_string().into_vec();
     let running = rows.iter().zip(&are_kept).filter(|(_, is_kept)| !**is_kept);

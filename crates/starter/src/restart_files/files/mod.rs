@@ -5,6 +5,7 @@ pub(super) mod aside;
 pub(super) mod file_starts;
 pub(super) mod glob;
 pub(super) mod note;
+pub(super) mod numbered;
 pub(super) mod opened;
 pub(super) mod pattern_lock;
 pub(super) mod stop_files;

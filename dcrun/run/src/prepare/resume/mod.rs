@@ -210,7 +210,7 @@ pub(super) fn prepare_resumed_run(
         merge_target::files_of_resumed_job(&record, run_options, &at.cwd),
     )?;
     // The step of a script is resumed by its script, to which nobody can add --force.
-    if !force && !record.options.merges.is_empty() && at.var(dc_client::ALLOCATION_VARIABLE).is_none() {
+    if !force && at.var(dc_client::ALLOCATION_VARIABLE).is_none() {
         crate::rerun::check_not_replaced(record.uuid).map_err(Box::new)?;
     }
     with_signals_unblocked(|| check_kernel_unchanged(&mut record, force))?;

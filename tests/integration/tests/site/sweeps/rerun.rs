@@ -315,3 +315,38 @@ fn a_row_that_takes_the_number_of_a_kept_row_is_mentioned() {
     desk.run("sed -i '1a 9' runs.csv; dcrun --rerun", 0)
         .assert_stderr(&["keeps 4 rows", "kept rows have moved"]);
 }
+
+#[test]
+fn a_moved_line_runs_again_if_a_sourced_file_uses_its_index() {
+    let desk = Desk::on_cluster();
+    desk.dir.write("setup.sh", "echo $DC_ARRAY_LINE >out$SLURM_ARRAY_TASK_ID\n");
+    desk.run("seq 2 >lines; dcbatch -W -a @lines --wrap '. ./setup.sh'; seq 0 2 >lines; dcrun --rerun", 0);
+    assert_eq!(desk.output("cat out1 out2 out3"), "0 1 2");
+}
+
+#[test]
+fn no_row_starts_from_the_restart_files_of_another() {
+    let sweep = "dcrun --subtasks list.csv --checkpoint-files 'state.%2T*' sh -c './save $DC_SUBTASK {x}'";
+    let array = "dcbatch -W -a @list --checkpoint-files 'state.%2a*' --wrap './save $DC_ARRAY_TASK_ID $DC_ARRAY_LINE'";
+    for command in [sweep, array] {
+        let desk = Desk::on_cluster();
+        desk.dir.write("save", "#!/bin/sh\n[ -e state.0$1 ] || echo $2 >state.0$1\n");
+        desk.dir.write("rows", "seq $@ >list; (echo x; cat list) >list.csv");
+        desk.output(&format!(
+            "chmod +x save; sh rows 2; {command}; sh rows 3; dcrun --rerun; dcctl wait last"
+        ));
+        for rerun in ["sh rows 0 3; dcrun --rerun", "dcrun --rerun --all"] {
+            desk.run(rerun, 125).assert_stderr(&["rows (3) would start from the restart files", "state.0"]);
+        }
+        assert_eq!(desk.output("rm state.*; dcrun --rerun >/dev/null; cat state.*"), "0 1 2 3", "{command}");
+    }
+}
+
+#[test]
+fn a_job_that_was_rerun_does_not_replace_the_newer_files() {
+    let desk = Desk::on_one_machine();
+    desk.run("touch bad-2; dcrun --keep-going --subtasks runs.csv -o y.%T ./model {x}", 1);
+    desk.output("rm bad-2; sed -i s/2/4/ runs.csv; dcrun --rerun");
+    desk.run("dcrun --resume", 125).assert_stderr(&["was rerun as job"]);
+    assert_eq!(desk.output("cat y.1"), "y=8");
+}
