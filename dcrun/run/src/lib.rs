@@ -173,7 +173,9 @@ fn try_main(started_at: Instant, overlap: OverlapHandler) -> Result<u8, DcrunErr
         (Some(kernel), DcrunTask::Resume { typed, .. }) => {
             skip::decide(kernel, typed.as_deref(), &run_options, &at)?
         }
-        (Some(kernel), DcrunTask::ResumeNamed { .. }) => skip::decide(kernel, None, &run_options, &at)?,
+        (Some(kernel), DcrunTask::ResumeNamed { .. } | DcrunTask::ResumeLatest { .. }) => {
+            skip::decide(kernel, None, &run_options, &at)?
+        }
         _ => SkipDecision::Run,
     };
     if matches!(decision, SkipDecision::Skip) {
@@ -231,19 +233,26 @@ fn run_task(
             };
             backend::local::run_local_job(session, ready)
         }
-        DcrunTask::Resume { spool: None, force, merges, nodes, typed } => {
+        DcrunTask::ResumeLatest { force, merges, detach } => {
             let found = signals::with_signals_unblocked(|| named_task::latest_job_to_resume(sched, at))?;
             let past = found.ok_or_else(|| JobSetupError::NoJobHere { dir: at.cwd.clone() })?;
             let task = match past.id {
                 Some(id) if matches!(sched, SchedulerChoice::Hostfile(_)) => {
                     return Err(RequestError::ResumeOnHosts { id }.into());
                 }
-                Some(id) => DcrunTask::ResumeJob { id, force, merges, detach: false },
-                None => DcrunTask::Resume { spool: Some(past.spool), force, merges, nodes, typed },
+                Some(id) => DcrunTask::ResumeJob { id, force, merges, detach },
+                None if detach => return Err(RequestError::FixedAtStart { option: "--detach" }.into()),
+                None => DcrunTask::Resume {
+                    spool: past.spool,
+                    force,
+                    merges,
+                    nodes: Default::default(),
+                    typed: None,
+                },
             };
             run_task(task, step, sched, session, machine)
         }
-        DcrunTask::Resume { spool: Some(spool), force, merges, nodes, typed } => {
+        DcrunTask::Resume { spool, force, merges, nodes, typed } => {
             typed.iter().try_for_each(|typed| prepare::check_same_job(&spool, typed, at, machine))?;
             let changes = ResumeOverrides { force, merges: &merges, files: &nodes.bcast };
             let is_anywhere = session.run_options.continues
@@ -279,13 +288,9 @@ fn run_task(
                 signals::with_signals_unblocked(|| named_task::job_to_resume(&word, detach, sched, at))?;
             let task = match found {
                 ResumedJob::Number(id) => DcrunTask::ResumeJob { id, force, merges, detach },
-                ResumedJob::Directory(spool) => DcrunTask::Resume {
-                    spool: Some(spool),
-                    force,
-                    merges,
-                    nodes: Default::default(),
-                    typed: None,
-                },
+                ResumedJob::Directory(spool) => {
+                    DcrunTask::Resume { spool, force, merges, nodes: Default::default(), typed: None }
+                }
             };
             run_task(task, step, sched, session, machine)
         }

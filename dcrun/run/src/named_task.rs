@@ -1,14 +1,16 @@
 //! The jobs that `--attach` and `--resume` name.
 
 use crate::history::{self, LoggedJob};
+use crate::messages::print_message;
 use crate::naming::{JobPlace, JobResolver, NamedJob, NamingError, Purpose, ScheduledJob};
 use crate::prepare::ProcessEnv;
 use crate::request::SchedulerChoice;
 use dc_client::SchedulerTarget;
 use dc_client::history::latest_resumable_job;
+use dc_client::report::JobRunState;
 use dc_model::cluster::client::JobRef;
 use dc_model::exit;
-use std::collections::HashSet;
+use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 
 pub(crate) enum ResumedJob {
@@ -45,31 +47,52 @@ pub(crate) fn latest_job_to_resume(
     sched: &SchedulerChoice,
     at: &ProcessEnv,
 ) -> Result<Option<LoggedJob>, NamingError> {
-    let jobs = history::list_jobs(at);
-    let logged = latest_resumable_job(&jobs, &at.cwd);
-    // Only the scheduler knows how a job has ended that no dcrun has followed to its end.
-    let mut unfollowed = Vec::new();
-    for job in jobs.iter().rev().take_while(|job| Some(*job) != logged) {
-        if job.cwd == at.cwd && job.id.is_some() && job.progress.is_none() {
-            unfollowed.push(job);
-        }
-    }
-    let mut resolver = JobResolver::for_dcrun(sched, at);
-    if !unfollowed.is_empty()
-        && let Some(connection) = resolver.connection()?
-    {
-        let ids = Vec::from_iter(unfollowed.iter().filter_map(|job| job.id));
-        let mut failed = HashSet::new();
-        for row in connection.list_jobs(ids, true, &())? {
-            if matches!(row.status, Some(status) if status != exit::OK) {
-                failed.insert(row.uuid.to_string());
+    let mut jobs = history::list_jobs(at);
+    jobs.retain(|job| job.cwd == at.cwd && (job.id.is_none() || *sched != SchedulerChoice::Local));
+    let mut chosen = latest_resumable_job(&jobs, &at.cwd);
+    let later = Vec::from_iter(jobs.iter().rev().take_while(|job| Some(*job) != chosen));
+    let statuses = statuses_of_unfollowed_jobs(&later, sched, at)?;
+    let mut is_later_job_running = false;
+    for job in later {
+        match statuses.get(&job.uuid) {
+            Some(Some(exit::OK)) => {}
+            Some(Some(_)) => {
+                chosen = Some(job);
+                break;
+            }
+            Some(None) => is_later_job_running = true,
+            None => {
+                is_later_job_running |= matches!(job.progress, Some(run) if run.state == JobRunState::Running)
             }
         }
-        if let Some(job) = unfollowed.into_iter().find(|job| failed.contains(&job.uuid)) {
-            return Ok(Some(job.clone()));
+    }
+    if is_later_job_running && let Some(job) = chosen {
+        print_message(&format!(
+            "a later job of this directory has not ended; this resumes the earlier {}",
+            job.command
+        ));
+    }
+    Ok(chosen.cloned())
+}
+
+/// The exit statuses, by uuid, of those jobs that no dcrun has followed to their end. Only the scheduler knows them. A
+/// job that has not ended has `None`, and one that the scheduler does not know is left out.
+fn statuses_of_unfollowed_jobs(
+    jobs: &[&LoggedJob],
+    sched: &SchedulerChoice,
+    at: &ProcessEnv,
+) -> Result<HashMap<String, Option<u8>>, NamingError> {
+    let mut statuses = HashMap::new();
+    let unfollowed = jobs.iter().filter(|job| job.progress.is_none());
+    let ids = Vec::from_iter(unfollowed.filter_map(|job| job.id));
+    if !ids.is_empty()
+        && let Some(connection) = JobResolver::for_dcrun(sched, at).connection()?
+    {
+        for row in connection.list_jobs(ids, true, &())? {
+            statuses.insert(row.uuid.to_string(), row.status);
         }
     }
-    Ok(logged.cloned())
+    Ok(statuses)
 }
 
 pub(crate) fn job_to_resume(

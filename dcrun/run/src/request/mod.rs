@@ -79,12 +79,14 @@ pub(crate) enum DcrunTask {
     Attach(String),
     /// Resume the job that a word names, which is not a job's directory.
     ResumeNamed { word: PathBuf, force: bool, merges: Vec<MergeTarget>, detach: bool },
+    /// Resume the latest job that was started here.
+    ResumeLatest { force: bool, merges: Vec<MergeTarget>, detach: bool },
     /// Resume an ended cluster job by its id.
     ResumeJob { id: u64, force: bool, merges: Vec<MergeTarget>, detach: bool },
     /// Resume a job from its directory.
     Resume {
-        /// The job's directory; `None` for the latest job started here.
-        spool: Option<PathBuf>,
+        /// The job's directory.
+        spool: PathBuf,
         /// Whether to accept a changed kernel or domain.
         force: bool,
         /// New merge targets, if any are given.
@@ -122,7 +124,7 @@ impl DcrunRequest {
                         _ => None,
                     },
                 };
-                let task = DcrunTask::Resume { spool: Some(dir), force, merges: Vec::new(), nodes, typed };
+                let task = DcrunTask::Resume { spool: dir, force, merges: Vec::new(), nodes, typed };
                 return Ok(Self { run_options, sched, task });
             }
             cli.spool = Some(dir);
@@ -154,7 +156,12 @@ impl DcrunRequest {
                 check_report_options(&cli, "--list")?;
                 DcrunTask::List
             }
-            (None, Some(spool)) => {
+            (None, Some(None)) => {
+                let detach = std::mem::take(&mut cli.detach);
+                check_resume_options(&cli)?;
+                DcrunTask::ResumeLatest { force: cli.force, merges: parse_merge_targets(&cli)?, detach }
+            }
+            (None, Some(Some(spool))) => {
                 check_resume_options(&cli)?;
                 let (spool, force, merges) = (spool.clone(), cli.force, parse_merge_targets(&cli)?);
                 DcrunTask::Resume { spool, force, merges, nodes: ClusterOptions::default(), typed: None }

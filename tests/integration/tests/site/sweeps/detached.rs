@@ -147,3 +147,15 @@ fn a_resume_without_a_job_finds_the_latest_detached_one_that_has_failed() {
     desk.output("rm bad-2 bad-7; dcrun --resume");
     assert_eq!(desk.take_computed(), "2");
 }
+
+#[test]
+fn a_resume_without_a_job_obeys_local_and_detach_and_mentions_a_later_job() {
+    let desk = Desk::on_cluster();
+    desk.run("touch bad-2 bad-7; dcrun --local --keep ./model 7", 1);
+    desk.run("dcrun --detach $SWEEP; dcrun --detach sleep 600; dcctl wait 1", 1);
+    desk.take_computed();
+    desk.output("rm bad-2 bad-7; dcrun --resume --local");
+    assert_eq!(desk.take_computed(), "7");
+    desk.run("dcrun --resume --detach; dccancel 2; dcctl wait 3", 0).assert_stderr(&["a later job"]);
+    assert_eq!(desk.take_computed(), "2");
+}
