@@ -2,7 +2,7 @@
 //! follows from the states of both jobs, so only the end of the whole wait is a record. docs/design/cluster-states.md
 //! has the table.
 
-use super::dependencies::DependencyTracker;
+use super::dependencies::{DependencyTracker, has_pending_tasks};
 use crate::cluster::state::live_job::LiveJob;
 use crate::cluster::{Cluster, ClusterAction, Effects, JobId, Jobs, Tables};
 use dc_job::job::{DurableJobState, DurableSubtaskState, JobEvent, SubtaskPhase};
@@ -72,7 +72,7 @@ impl DependencyTracker {
     }
 
     /// Queues checks of the tasks and jobs that may wait for the task that this record is about.
-    pub(crate) fn on_task_record(&mut self, tables: &Tables, other: JobId, record: &Record) {
+    pub(crate) fn on_task_record(&mut self, tables: &mut Tables, now: Tick, other: JobId, record: &Record) {
         let (Record::Launched { subtask, .. }
         | Record::Done { subtask, .. }
         | Record::AttemptFailed { subtask, retry: false, .. }) = record
@@ -81,6 +81,11 @@ impl DependencyTracker {
         };
         let Some(array) = tables.jobs().decoded_array(other) else { return };
         let Some(index) = array.index(*subtask) else { return };
+        if !matches!(record, Record::Done { .. })
+            && let Some(live) = tables.jobs.live_mut(other)
+        {
+            live.last_task_start = now;
+        }
         let has_ended = !matches!(record, Record::Launched { .. });
         if has_ended && let Some(dependents) = self.aftercorr.dependents.get(&other) {
             for id in dependents {
@@ -88,7 +93,7 @@ impl DependencyTracker {
             }
         }
         self.notify_dependents_of_task(other, Some(index));
-        if !tables.jobs().has_pending_subtasks(other) {
+        if !has_pending_tasks(tables.jobs(), other) {
             self.notify_dependents_of_task(other, None);
         }
     }

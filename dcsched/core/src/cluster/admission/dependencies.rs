@@ -33,8 +33,8 @@ pub(crate) struct DependencyTracker {
     /// Dependencies on array tasks, each as the array job, the task's index, and the dependent job. One without an
     /// index waits for the start of all tasks.
     task_dependents: BTreeSet<(JobId, Option<u32>, JobId)>,
-    /// When a dependent job first saw that the array tasks it waits for had started. No record has that time, so a
-    /// dependency's delay restarts with the scheduler.
+    /// The start of the array tasks that a job waits for, as known when that job first saw them started. No record has
+    /// that time, so a dependency's delay restarts with the scheduler.
     task_start_times: BTreeMap<(JobId, JobId, Option<u32>), Tick>,
     /// Jobs that have not ended, by user and name; without those in another job's allocation.
     jobs_by_name: BTreeSet<SingletonKey>,
@@ -205,7 +205,8 @@ impl DependencyTracker {
                 DependencyStatus::MetAt(due) if !is_over => {
                     self.start_times.insert((due, id));
                     if after.task.is_some() || effects.jobs().decoded_array(after.job).is_some() {
-                        self.task_start_times.entry((id, after.job, after.task)).or_insert(now);
+                        let started_at = last_task_start(effects, after.job).unwrap_or(now);
+                        self.task_start_times.entry((id, after.job, after.task)).or_insert(started_at);
                     }
                 }
                 DependencyStatus::NotYet | DependencyStatus::Never(_) if !is_over => {}
@@ -288,18 +289,18 @@ impl DependencyTracker {
             status: view.status(),
         };
         let seen_at = self.task_start_times.get(&(id, after.job, after.task)).copied();
+        let last_start = last_task_start(tables, after.job);
         let Some(index) = after.task else {
             // As in Slurm, an array has started when none of its tasks is pending.
             let started_at = match jobs.decoded_array(after.job) {
                 _ if seen_at.is_some() => seen_at,
-                None => of_job.started_at,
-                Some(_) if jobs.has_pending_subtasks(after.job) => None,
-                Some(_) => Some(self.checked_at),
+                None => last_start.or(of_job.started_at),
+                Some(_) if has_pending_tasks(jobs, after.job) => None,
+                Some(_) => last_start.or(Some(self.checked_at)),
             };
             return Progress { started_at, ..of_job };
         };
-        let seen_at = seen_at.or(ended_at);
-        let started_at = Some(seen_at.unwrap_or(self.checked_at));
+        let started_at = seen_at.or(last_start).or(ended_at).or(Some(self.checked_at));
         let ended_with = |status| Progress { started_at, has_ended: true, status: Some(status) };
         let target = aftercorr::aftercorr_target(jobs, after.job);
         match target.task_state(index).map(|task| (task.phase, task.last_outcome)) {
@@ -308,7 +309,7 @@ impl DependencyTracker {
             }
             Some((SubtaskPhase::Failed, Some(outcome))) => ended_with(outcome.exit_status()),
             Some((SubtaskPhase::Computing, _)) => Progress { started_at, ..of_job },
-            _ => Progress { started_at: seen_at, ..of_job },
+            _ => Progress { started_at: seen_at.or(ended_at), ..of_job },
         }
     }
 
@@ -381,6 +382,17 @@ impl DependencyTracker {
         let left = TimeSpec { ms: left_ns.div_ceil(SECOND_NS) * 1000 };
         Some(format!("waits for its start time (--begin), in {left}"))
     }
+}
+
+/// Whether an array has unfinished tasks that are not launched.
+pub(super) fn has_pending_tasks(jobs: Jobs<'_>, id: JobId) -> bool {
+    matches!(jobs.decoded_job(id), Some(job) if job.unfinished_count() > job.launched_count())
+}
+
+/// The latest start of a task of an array, if this scheduler has seen one.
+fn last_task_start(tables: &Tables, id: JobId) -> Option<Tick> {
+    let live = tables.jobs.live(id)?;
+    if live.last_task_start == 0 { None } else { Some(live.last_task_start) }
 }
 
 impl Jobs<'_> {

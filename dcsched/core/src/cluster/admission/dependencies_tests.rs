@@ -214,6 +214,27 @@ fn dependency_delay_counts_from_the_start_of_an_arrays_last_task() {
 }
 
 #[test]
+fn dependency_delay_does_not_count_from_a_later_submission() {
+    for waits in ["after:1+1", "after:1_0+1"] {
+        let mut world = cluster_with_job_names();
+        world.add_node("a", 3);
+        world.wait(SECOND);
+        world.submit_with(
+            1,
+            &[ARRAY_RECORD_TAG, 2, 2],
+            ResourceRequest { detached: true, ..ResourceRequest::default() },
+        );
+        for number in 1..=3 {
+            world.wait(21 * SECOND);
+            world.step(ClusterEvent::Heartbeat { node: NodeId(1), number });
+            world.sync();
+        }
+        let job = submit(&mut world, 2, waits);
+        assert_eq!(table_state(&world, job), "begins", "{waits}");
+    }
+}
+
+#[test]
 fn job_can_stay_pending_after_dependency_failed() {
     let mut world = cluster_with_job_names();
     world.add_node("a", 2);

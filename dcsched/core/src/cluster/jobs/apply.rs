@@ -202,7 +202,7 @@ impl Cluster {
                     Record::ResultLost { .. } => set_merge_requested(&mut self.tables, id, false),
                     _ => {}
                 }
-                self.dependencies.on_task_record(&self.tables, id, &record);
+                self.dependencies.on_task_record(&mut self.tables, now, id, &record);
                 let requests = step::stop_steps_of_task(&mut self.tables, id, &record);
                 self.perform(now, requests, out);
                 tasks::on_task_record(&mut self.tables, id, &record, out);

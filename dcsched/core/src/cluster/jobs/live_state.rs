@@ -24,11 +24,6 @@ impl<'a> Jobs<'a> {
         matches!(self.decoded_job(id), Some(job) if !job.is_idle())
     }
 
-    /// Whether a decoded job has unfinished subtasks that are not launched.
-    pub(crate) fn has_pending_subtasks(self, id: JobId) -> bool {
-        matches!(self.decoded_job(id), Some(job) if job.unfinished_count() > job.launched_count())
-    }
-
     /// Whether a job has cores in its node shares. What its allocation holds does not count.
     pub(crate) fn has_cores(self, id: JobId) -> bool {
         matches!(self.jobs.live(id), Some(live) if live.node_shares.cores() > 0)

@@ -73,6 +73,9 @@ pub(crate) struct LiveJob {
     pub started_attempts: BTreeMap<SubtaskId, Attempt>,
     /// Time of the latest reported end of an attempt.
     pub last_end: Tick,
+    /// When a task of an array was last launched, or failed; 0 if none has since the scheduler started. No task that
+    /// has stopped being pending has done so later.
+    pub last_task_start: Tick,
     /// The job is in the set of pending jobs, which could use more cores.
     pub needs_cores: bool,
     /// The job waits for a dependency, a start time or a release, and gets no cores.
@@ -137,6 +140,7 @@ impl LiveJob {
             is_at_fault: false,
             started_attempts: BTreeMap::new(),
             last_end: 0,
+            last_task_start: 0,
             needs_cores: false,
             is_held_back: false,
             has_checkpoints: false,
