@@ -105,7 +105,7 @@ const UNSUPPORTED_OPTIONS: [&str; 9] = [
 
 /// The environment variables that set the value of an srun option, each with that option. Those for the job's tasks and
 /// nodes are read in `job.rs`.
-const OPTION_VARIABLES: [(&str, &str); 19] = [
+const OPTION_VARIABLES: [(&str, &str); 21] = [
     ("SLURM_CONTAINER", "container"),
     ("SLURM_CPU_BIND", "cpu-bind"),
     ("SLURM_DISTRIBUTION", "distribution"),
@@ -118,11 +118,13 @@ const OPTION_VARIABLES: [(&str, &str); 19] = [
     ("SLURM_NTASKS_PER_GPU", "ntasks-per-gpu"),
     ("SLURM_OOM_KILL_STEP", "oom-kill-step"),
     ("SLURM_OPEN_MODE", "open-mode"),
+    ("SLURM_REMOTE_CWD", "chdir"),
     ("SLURM_STDERRMODE", "error"),
     ("SLURM_STDINMODE", "input"),
     ("SLURM_STDOUTMODE", "output"),
     ("SLURM_THREADS_PER_CORE", "threads-per-core"),
     ("SLURM_WAIT", "wait"),
+    ("SLURM_WORKING_DIR", "chdir"),
     ("SRUN_CPUS_PER_TASK", "cpus-per-task"),
     ("SRUN_EXPORT_ENV", "export"),
 ];

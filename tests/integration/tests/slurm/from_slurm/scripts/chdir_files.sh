@@ -3,6 +3,8 @@
 srun -D work -i in -o out cat
 srun -D work -i in%t -o out%t cat
 srun -D work -o node%n -e error%s sh -c 'echo output; echo error >&2'
+SLURM_WORKING_DIR=work srun touch by-one-variable
+SLURM_REMOTE_CWD=work srun touch by-the-other
 #$ mkdir -p 100%/work; cd 100%
 #$ echo outer | tee in >in0; echo inner | tee work/in >work/in0
 #$ run ../job.sh; cd ..
@@ -16,6 +18,8 @@ srun -D work -o node%n -e error%s sh -c 'echo output; echo error >&2'
 #> outer
 #> --- 100%/out
 #> outer
+#> --- 100%/work/by-one-variable
+#> --- 100%/work/by-the-other
 #> --- 100%/work/in
 #> inner
 #> --- 100%/work/in0
