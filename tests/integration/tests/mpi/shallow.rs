@@ -130,32 +130,20 @@ fn readme_runs_from_installation_to_mpi_results() {
     assert_eq!(npy::read(&test_dir.path("h.npy")).values.len(), 360 * 180);
 }
 
-/// Kills a rank once every subtask has a checkpoint. Returns whether it was still running then.
-fn run_with_a_kill(test_dir: &TestDir, mask: &Path, model: &Path, hours: &str) -> bool {
-    let rough = run(test_dir, "-n 2 --split 3", mask, "rough.npy", model).arg(hours);
-    let running = rough.env("DC_CHECKPOINT_INTERVAL", "0").start();
-    let is_saved = |subtask: u32| {
-        let dir = test_dir.job_dirs().first().map(|job| job.join(format!("ckpt/{subtask:08}")));
-        dir.is_some_and(|dir| fs::read_dir(dir).is_ok_and(|mut files| files.next().is_some()))
-    };
-    until("checkpoints, or the end", || {
-        ((0..3).all(is_saved) || !process::is_alive(running.pid())).then_some(())
-    });
-    let rank = test_dir.live_processes().into_iter().find(|process| process.name.starts_with("shallow"));
-    let is_killed = rank.is_some_and(|rank| process::signal(rank.pid, Signal::SIGKILL));
-    let done = running.finish().assert_status(0);
-    is_killed && done.stderr_text().contains("resumes from step")
-}
-
 #[test]
 fn field_is_bit_identical_after_a_rank_kill() {
     let test_dir = TestDir::new();
     let mask = mask(&test_dir, "mask.pbm", (36, 18), is_sea);
     for model in &models(&test_dir, &["mpich"]) {
-        // On a fast machine a short run ends before the kill.
-        let hours =
-            ["12", "100", "1000"].into_iter().find(|hours| run_with_a_kill(&test_dir, &mask, model, hours));
-        let hours = hours.unwrap_or_else(|| panic!("{}: no rank was killed in time", model.display()));
+        let hours = "12";
+        let rough = test_dir.dcrun("--oversubscribe --spool job --merge grid:rough.npy -n 2 --split 3");
+        let rough = rough.arg("--domain").arg(&mask).args("--mpi=native sh -c").arg(UNTIL_KILLED);
+        let running = rough.arg(model).arg(hours).start();
+        until("a checkpoint of each block", || all_have_checkpoints(&test_dir.path("job"), 3).then_some(()));
+        let mut processes = test_dir.live_processes().into_iter();
+        let rank = processes.find(|process| process.name == "sh" || process.name == "tail").unwrap();
+        assert!(process::signal(rank.pid, Signal::SIGKILL));
+        running.finish().assert_status(0).assert_stderr(&["resumes from step"]);
         run(&test_dir, "-n 2 --split 3", &mask, "calm.npy", model).arg(hours).run().assert_status(0);
         let bits = |name| fs::read(test_dir.path(name)).unwrap();
         assert!(bits("calm.npy") == bits("rough.npy"), "{}", model.display());
