@@ -194,6 +194,12 @@ pub enum ControlRecord {
     TaskNumbersSkipped {
         count: u64,
     },
+    /// The delay of a job's dependency on an array or task counts from `at`, a time on the scheduler's axis.
+    DelayBegan {
+        job: JobId,
+        after: super::After,
+        at: u64,
+    },
 }
 
 /// What happens to single tasks of an array. Times are on the scheduler's axis, and a limit of 0 is none.
@@ -266,6 +272,7 @@ layouts! { StoredFormat;
         5 => Suspended { job, since },
         6 => TasksHeld { job, subtasks, held },
         7 => TasksChanged { job, subtasks, change }, 8 => TaskNumbersSkipped { count },
+        9 => DelayBegan { job, after, at },
     }
     enum TaskChange: u8, "change of tasks" {
         1 => TimeLimit { seconds }, 2 => GapTaken(gap), 3 => CanSave, 4 => Suspended { since }, 5 => Continued { ns },

@@ -10,6 +10,7 @@ use crate::cluster::priority::policy::SECOND_NS;
 use crate::cluster::request::Request;
 use crate::cluster::{Cluster, ClusterAction, Effects, JobId, Jobs, Tables};
 use dc_job::job::SubtaskPhase;
+use dc_model::cluster::control::ControlRecord;
 use dc_model::cluster::{After, ClusterRecord, Hold, When};
 use dc_model::{StopReason, Tick, TimeSpec, exit};
 use std::collections::{BTreeMap, BTreeSet};
@@ -33,9 +34,6 @@ pub(crate) struct DependencyTracker {
     /// Dependencies on array tasks, each as the array job, the task's index, and the dependent job. One without an
     /// index waits for the start of all tasks.
     task_dependents: BTreeSet<(JobId, Option<u32>, JobId)>,
-    /// The start of the array tasks that a job waits for, as known when that job first saw them started. No record has
-    /// that time, so a dependency's delay restarts with the scheduler.
-    task_start_times: BTreeMap<(JobId, JobId, Option<u32>), Tick>,
     /// Jobs that have not ended, by user and name; without those in another job's allocation.
     jobs_by_name: BTreeSet<SingletonKey>,
     read_job_name: Option<JobNameFn>,
@@ -157,10 +155,6 @@ impl DependencyTracker {
         while let Some(&key) = self.task_dependents.range(of_job.clone()).next() {
             self.task_dependents.remove(&key);
         }
-        let of_job = (id, JobId::MIN, None)..(id.next(), JobId::MIN, None);
-        while let Some((&key, _)) = self.task_start_times.range(of_job.clone()).next() {
-            self.task_start_times.remove(&key);
-        }
         if let Some(dependents) = self.dependents.remove(&id) {
             self.to_check.extend(dependents);
         }
@@ -196,7 +190,7 @@ impl DependencyTracker {
     }
 
     /// Records the dependencies of a job that are met, and sets the timers of those with a delay.
-    fn record_met_dependencies(&mut self, effects: &mut Effects<'_>, now: Tick, id: JobId) {
+    fn record_met_dependencies(&mut self, effects: &mut Effects<'_>, id: JobId) {
         let Some(entry) = effects.jobs().require_entry(id) else { return };
         let waits = entry.resource_request.waits.clone();
         let is_over = waits.is_any && waits.is_singleton && self.job_before_singleton(effects, id).is_none();
@@ -204,10 +198,7 @@ impl DependencyTracker {
             match self.dependency_status(effects, id, after) {
                 DependencyStatus::MetAt(due) if !is_over => {
                     self.start_times.insert((due, id));
-                    if after.task.is_some() || effects.jobs().decoded_array(after.job).is_some() {
-                        let started_at = last_task_start(effects, after.job).unwrap_or(now);
-                        self.task_start_times.entry((id, after.job, after.task)).or_insert(started_at);
-                    }
+                    record_delay_start(effects, id, after, due.saturating_sub(delay_ns(after)));
                 }
                 DependencyStatus::NotYet | DependencyStatus::Never(_) if !is_over => {}
                 _ => {
@@ -267,7 +258,7 @@ impl DependencyTracker {
     /// The status of a dependency on another job's start.
     fn status_after_start(&self, started_at: Option<Tick>, after: After) -> DependencyStatus {
         let Some(started_at) = started_at else { return DependencyStatus::NotYet };
-        let due = started_at.saturating_add(u64::from(after.delay_min) * MINUTE_NS);
+        let due = started_at.saturating_add(delay_ns(after));
         if after.delay_min > 0 && due > self.checked_at {
             DependencyStatus::MetAt(due)
         } else {
@@ -283,34 +274,27 @@ impl DependencyTracker {
             return Progress { started_at: Some(0), has_ended: true, status: None };
         };
         let ended_at = tables.jobs.live(after.job).and_then(|live| live.ended_at);
-        let of_job = Progress {
-            started_at: view.first_launch().or(ended_at),
-            has_ended: ended_at.is_some(),
-            status: view.status(),
+        let of_job = Progress { started_at: None, has_ended: ended_at.is_some(), status: view.status() };
+        // No task has started later than this, so no delay ends too early.
+        let latest_start = match last_task_start(tables, after.job) {
+            Some(started_at) => started_at,
+            None => ended_at.unwrap_or(self.checked_at),
         };
-        let seen_at = self.task_start_times.get(&(id, after.job, after.task)).copied();
-        let last_start = last_task_start(tables, after.job);
-        let Some(index) = after.task else {
+        let mut progress = match after.task {
+            Some(index) => task_progress(jobs, after.job, index, latest_start, of_job),
             // As in Slurm, an array has started when none of its tasks is pending.
-            let started_at = match jobs.decoded_array(after.job) {
-                _ if seen_at.is_some() => seen_at,
-                None => last_start.or(of_job.started_at),
-                Some(_) if has_pending_tasks(jobs, after.job) => None,
-                Some(_) => last_start.or(Some(self.checked_at)),
-            };
-            return Progress { started_at, ..of_job };
-        };
-        let started_at = seen_at.or(last_start).or(ended_at).or(Some(self.checked_at));
-        let ended_with = |status| Progress { started_at, has_ended: true, status: Some(status) };
-        let target = aftercorr::aftercorr_target(jobs, after.job);
-        match target.task_state(index).map(|task| (task.phase, task.last_outcome)) {
-            Some((SubtaskPhase::Computed | SubtaskPhase::Merging | SubtaskPhase::Completed, _)) => {
-                ended_with(exit::OK)
+            None if !is_known_array(tables, after.job) => {
+                Progress { started_at: view.first_launch(), ..of_job }
             }
-            Some((SubtaskPhase::Failed, Some(outcome))) => ended_with(outcome.exit_status()),
-            Some((SubtaskPhase::Computing, _)) => Progress { started_at, ..of_job },
-            _ => Progress { started_at: seen_at.or(ended_at), ..of_job },
+            None if has_pending_tasks(jobs, after.job) => of_job,
+            None => Progress { started_at: Some(latest_start), ..of_job },
+        };
+        if let Some(recorded) = tables.durable.tasks.delay_starts.get(id, after) {
+            progress.started_at = Some(recorded);
+        } else if progress.started_at.is_none() {
+            progress.started_at = ended_at;
         }
+        progress
     }
 
     /// The job of the same user and name that a singleton waits for: an earlier one, or a later one that had begun or
@@ -382,6 +366,40 @@ impl DependencyTracker {
         let left = TimeSpec { ms: left_ns.div_ceil(SECOND_NS) * 1000 };
         Some(format!("waits for its start time (--begin), in {left}"))
     }
+}
+
+/// How far a task has got. `of_job` is the progress of its array, without a start.
+fn task_progress(jobs: Jobs<'_>, array: JobId, index: u32, latest_start: Tick, of_job: Progress) -> Progress {
+    let started_at = Some(latest_start);
+    let ended_with = |status| Progress { started_at, has_ended: true, status: Some(status) };
+    let target = aftercorr::aftercorr_target(jobs, array);
+    let Some(task) = target.task_state(index) else {
+        // An array that has succeeded keeps no states of its tasks.
+        return if of_job.has_ended { Progress { started_at, ..of_job } } else { of_job };
+    };
+    match (task.phase, task.last_outcome) {
+        (SubtaskPhase::Computed | SubtaskPhase::Merging | SubtaskPhase::Completed, _) => ended_with(exit::OK),
+        (SubtaskPhase::Failed, Some(outcome)) => ended_with(outcome.exit_status()),
+        (SubtaskPhase::Computing, _) => Progress { started_at, ..of_job },
+        _ => of_job,
+    }
+}
+
+fn delay_ns(after: After) -> u64 {
+    u64::from(after.delay_min) * MINUTE_NS
+}
+
+/// Records the time from which a delay on an array or task counts, so that neither later tasks nor a restart move it.
+fn record_delay_start(effects: &mut Effects<'_>, id: JobId, after: After, at: Tick) {
+    let is_on_tasks = after.task.is_some() || is_known_array(effects, after.job);
+    if is_on_tasks && effects.durable.tasks.delay_starts.get(id, after).is_none() {
+        effects.commit(ClusterRecord::Control { record: ControlRecord::DelayBegan { job: id, after, at } });
+    }
+}
+
+/// Whether a job is an array that is decoded, or of which this scheduler has seen a task start.
+fn is_known_array(tables: &Tables, id: JobId) -> bool {
+    tables.jobs().decoded_array(id).is_some() || last_task_start(tables, id).is_some()
 }
 
 /// Whether an array has unfinished tasks that are not launched.
@@ -462,7 +480,7 @@ impl Cluster {
                 }
                 self.dependencies.on_job_held_back(&self.tables, id);
             }
-            self.dependencies.record_met_dependencies(&mut self.tables.effects(out), now, id);
+            self.dependencies.record_met_dependencies(&mut self.tables.effects(out), id);
             let Some(entry) = self.tables.jobs().require_entry(id) else { continue };
             if !entry.resource_request.waits.stays
                 && let Some(why) = self.dependencies.unsatisfiable_dependency(&self.tables, id)

@@ -214,6 +214,29 @@ fn dependency_delay_counts_from_the_start_of_an_arrays_last_task() {
 }
 
 #[test]
+fn dependency_delay_on_a_task_outlasts_later_tasks_and_a_restart() {
+    for (waits, is_restarted) in [("after:1_0+1", false), ("after:1_0+1", true), ("after:1_1+1", true)] {
+        let (mut world, array, job) = array_with_dependent(waits);
+        world.end_attempt(array, 0, Outcome::Exited(0));
+        for number in 1..=2 {
+            world.wait(21 * SECOND);
+            world.step(ClusterEvent::Heartbeat { node: NodeId(1), number });
+            world.sync();
+        }
+        for task in [1, 2] {
+            world.end_attempt(array, task, Outcome::Exited(0));
+        }
+        if is_restarted {
+            world = TestCluster::from_journal(world.records, world.now);
+        }
+        world.wait(17 * SECOND);
+        assert!(world.cluster.jobs().is_held_back(job), "{waits}");
+        world.wait(2 * SECOND);
+        assert!(!world.cluster.jobs().is_held_back(job), "{waits}");
+    }
+}
+
+#[test]
 fn dependency_delay_does_not_count_from_a_later_submission() {
     for waits in ["after:1+1", "after:1_0+1"] {
         let mut world = cluster_with_job_names();

@@ -3,6 +3,7 @@
 pub(super) mod admit;
 pub(super) mod aftercorr;
 pub(super) mod change;
+pub(super) mod delay_starts;
 pub(super) mod dependencies;
 mod dependency_checks;
 mod feasibility;

@@ -50,7 +50,9 @@ impl ControlState {
                 self.suspended.insert(*job, *since);
             }
             // `TaskStates` and `TaskNumbers` have these.
-            ControlRecord::TasksChanged { .. } | ControlRecord::TaskNumbersSkipped { .. } => {}
+            ControlRecord::TasksChanged { .. }
+            | ControlRecord::TaskNumbersSkipped { .. }
+            | ControlRecord::DelayBegan { .. } => {}
             ControlRecord::TasksHeld { job, subtasks, held } => {
                 let tasks = Arc::make_mut(self.held_tasks.entry(*job).or_default());
                 let hold = if *held == Hold::No { None } else { Some(*held) };

@@ -1,6 +1,7 @@
 //! The journalled state that single tasks of arrays have for themselves. Most tasks have none.
 
 use crate::cluster::JobId;
+use crate::cluster::admission::delay_starts::DelayStarts;
 use crate::cluster::priority::policy::SECOND_NS;
 use dc_model::cluster::control::{TaskChange, TaskGap};
 use dc_model::stored::StoredFormat;
@@ -28,10 +29,11 @@ pub(crate) struct TaskStates {
     limits_s: BTreeMap<TaskKey, u32>,
     /// A resumed task keeps its entry, so that the order to resume is repeated when its node registers again.
     runs: BTreeMap<TaskKey, TaskRun>,
+    pub delay_starts: DelayStarts,
 }
 
 layouts! { StoredFormat;
-    struct TaskStates { limits_s, runs }
+    struct TaskStates { limits_s, runs, delay_starts }
     struct TaskRun { gap, can_save, suspended_since, has_lost_node, has_less_memory, is_requeued }
 }
 
@@ -47,7 +49,7 @@ fn remove_job<V>(map: &mut BTreeMap<TaskKey, V>, job: JobId) {
 
 impl TaskStates {
     pub fn is_empty(&self) -> bool {
-        self.limits_s.is_empty() && self.runs.is_empty()
+        self.limits_s.is_empty() && self.runs.is_empty() && self.delay_starts.is_empty()
     }
 
     pub fn limit_s(&self, job: JobId, subtask: SubtaskId) -> Option<u32> {
@@ -130,10 +132,12 @@ impl TaskStates {
     pub fn on_job_forgotten(&mut self, job: JobId) {
         remove_job(&mut self.limits_s, job);
         remove_job(&mut self.runs, job);
+        self.delay_starts.remove_job(job);
     }
 
     /// The stored times, for a correction of the time axis.
     pub fn times_mut(&mut self) -> impl Iterator<Item = &mut Tick> {
-        self.runs.values_mut().filter_map(|run| run.suspended_since.as_mut())
+        let suspensions = self.runs.values_mut().filter_map(|run| run.suspended_since.as_mut());
+        suspensions.chain(self.delay_starts.times_mut())
     }
 }

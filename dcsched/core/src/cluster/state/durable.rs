@@ -384,6 +384,10 @@ impl DurableClusterState {
                         self.tasks.apply(*job, *subtask, *change);
                     }
                 }
+                if let ControlRecord::DelayBegan { job, after, at } = record {
+                    self.job_mut(*job)?;
+                    self.tasks.delay_starts.insert(*job, *after, *at);
+                }
                 if let ControlRecord::TaskNumbersSkipped { count } = record {
                     self.task_numbers.skip(*count);
                 }
