@@ -2,6 +2,7 @@
 //! wherever the journal was cut. See the table in docs/design/accounting.md.
 
 use crate::billing::JobBill;
+use crate::cancelled_tasks::CancelledTasks;
 use crate::record::{AccountingRecord, ResourcesUsed, TickAndUnixTime};
 use crate::reruns::Reruns;
 use dc_model::cluster::control::{ControlRecord, TaskChange};
@@ -9,7 +10,7 @@ use dc_model::cluster::query::accounting::{AccountingEntry, NOT_ENDED_MS};
 use dc_model::cluster::{BilledResources, ClusterRecord, Hold, correct_for_axis_gap};
 use dc_model::codec::NotEncoded;
 use dc_model::stored::StoredFormat;
-use dc_model::{GiveUp, JobId, NodeId, Rank, Record, SubtaskId, Tick, exit, layouts};
+use dc_model::{GiveUp, JobId, NodeId, Outcome, Rank, Record, SubtaskId, Tick, exit, layouts};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
@@ -77,6 +78,8 @@ pub struct UsageLedger {
     pub released_ms: BTreeMap<JobId, u64>,
     /// Snapshots store these apart too.
     pub reruns: Reruns,
+    /// Snapshots store these apart too.
+    pub cancelled_tasks: CancelledTasks,
     // These two fields live only until the next decision, so snapshots omit them.
     final_entries: Vec<AccountingEntry>,
     last_launch: Option<(JobId, Rank)>,
@@ -270,6 +273,11 @@ impl UsageLedger {
             Record::Ended { .. } => return self.finish_job(job, closing),
             Record::Requeued { subtask } => return self.reopen(job, subtask, closing),
             Record::Done { subtask, .. } => (subtask, true, false),
+            Record::AttemptFailed { subtask, outcome: Outcome::CANCELLED, retry: false, .. }
+                if self.running_attempt(job, subtask).is_none() =>
+            {
+                return self.cancelled_tasks.on_task_cancelled(job, subtask, self.clock.unix_ms);
+            }
             Record::AttemptFailed { subtask, retry, .. } => (subtask, false, retry),
             Record::GivenUp { subtask, why, .. } => {
                 (subtask, false, !matches!(why, GiveUp::Stopped | GiveUp::Gang))
@@ -302,6 +310,7 @@ impl UsageLedger {
         // Queries list the jobs that have counters.
         self.counters_by_job.entry(job).or_default().stopped_tasks.remove(&subtask);
         self.reruns.on_task_requeued(job, subtask, requeued_ms, had_ended);
+        self.cancelled_tasks.on_task_requeued(job, subtask);
     }
 
     fn finish_job(&mut self, job: JobId, entries: Vec<AccountingEntry>) {
@@ -310,6 +319,7 @@ impl UsageLedger {
         self.bills.remove(&job);
         self.released_ms.remove(&job);
         self.reruns.on_job_ended(job);
+        self.cancelled_tasks.on_job_ended(job);
         for entry in entries {
             if let Some(parent) = self.counters_by_job.get_mut(&JobId(entry.parent)) {
                 parent.steps_ms = parent.steps_ms.saturating_add(entry.charged_ms);
@@ -414,7 +424,7 @@ impl UsageLedger {
 }
 
 layouts! { StoredFormat;
-    struct UsageLedger { clock, submitted_ms, counters_by_job, unwritten_entries, bills: NotEncoded, released_ms: NotEncoded, reruns: NotEncoded, final_entries: NotEncoded, last_launch: NotEncoded }
+    struct UsageLedger { clock, submitted_ms, counters_by_job, unwritten_entries, bills: NotEncoded, released_ms: NotEncoded, reruns: NotEncoded, cancelled_tasks: NotEncoded, final_entries: NotEncoded, last_launch: NotEncoded }
     struct JobUsageCounters {
         started_ms, counted_until, elapsed_us, held_cores, held_us, steps_ms, cores_max, restarts, used, nodes, stopped_tasks,
         running,

@@ -4,6 +4,7 @@
 
 pub mod backup;
 pub mod billing;
+pub mod cancelled_tasks;
 pub mod database;
 pub mod history;
 pub mod interim;

@@ -249,7 +249,8 @@ impl DecisionRecorder<'_> {
             _ => return Ok(()),
         };
         if self.ledger().running_attempt(job, subtask).is_none() {
-            return Ok(());
+            // The ledger takes the end of a task that is cancelled while pending from the clock.
+            return self.record_clock();
         }
         let kept_start_ms = self.task_runs.take_start(job, subtask).unwrap_or(u64::MAX);
         let with_true_start = |task: AccountingEntry| AccountingEntry {

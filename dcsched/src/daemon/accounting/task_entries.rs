@@ -9,12 +9,15 @@ use dc_model::cluster::query::accounting::{AccountingEntry, NOT_ENDED_MS};
 use dc_model::cluster::query::detail::{NEVER_SATISFIED_REASON, SUSPENDED_CAUSE};
 use dc_model::job::Array;
 use dc_model::{JobEndState, JobId, LaunchStage, NodeId, Outcome, SubtaskId};
+use std::collections::BTreeMap;
 
 /// Maximum number of ranges of array indices in one accounting entry. Each takes up to 33 bytes of its text.
 const RANGES_PER_ENTRY_MAX: usize = 30;
 /// Maximum number of accounting entries that list the indices of an array's tasks in one state, so that all fit into
 /// one journal record.
 const INDEX_LIST_ENTRIES_MAX: usize = 200;
+/// Maximum number of further such entries for tasks that were cancelled before their array's end.
+const CANCELLATION_ENTRIES_MAX: usize = 100;
 /// Maximum number of waiting tasks that get an entry each, because they were requeued or have their own time limits.
 /// Further ones are listed.
 const WAITING_TASK_ENTRIES_MAX: usize = 200;
@@ -67,6 +70,37 @@ fn index_list_entries(array: &AccountingEntry, indices: Vec<u32>) -> Vec<Account
     index_list_entries
         .map(|(first, texts)| empty_task_entry(array, first, format!("[{}]", texts.join(","))))
         .collect()
+}
+
+fn as_cancelled(tasks: AccountingEntry, ended_ms: u64) -> AccountingEntry {
+    let ended_ms = ended_ms.max(tasks.submitted_ms);
+    with_outcome(tasks, Outcome::CANCELLED, ended_ms)
+}
+
+/// Lists the indices of cancelled tasks by their ends. Those for which there are too many lists end with their array.
+fn cancelled_list_entries(
+    array: &AccountingEntry,
+    indices_by_end: BTreeMap<u64, Vec<u32>>,
+) -> Vec<AccountingEntry> {
+    let mut entries = Vec::new();
+    let mut ending_with_array = Vec::new();
+    for (ended_ms, indices) in indices_by_end {
+        if ended_ms == array.ended_ms || entries.len() >= CANCELLATION_ENTRIES_MAX {
+            ending_with_array.extend(indices);
+            continue;
+        }
+        let lists = index_list_entries(array, indices.clone());
+        if entries.len() + lists.len() > CANCELLATION_ENTRIES_MAX {
+            ending_with_array.extend(indices);
+            continue;
+        }
+        entries.extend(lists.into_iter().map(|list| as_cancelled(list, ended_ms)));
+    }
+    ending_with_array.sort_unstable();
+    for list in index_list_entries(array, ending_with_array) {
+        entries.push(as_cancelled(list, array.ended_ms));
+    }
+    entries
 }
 
 impl EntryBuilder<'_> {
@@ -169,10 +203,8 @@ impl EntryBuilder<'_> {
         let mut single_count = 0;
         let mut entries = Vec::new();
         let mut waiting = Vec::new();
-        let mut cancelled = Vec::new();
+        let mut cancelled_by_end: BTreeMap<u64, Vec<u32>> = BTreeMap::new();
         let as_waiting = |tasks| AccountingEntry { state: "waiting".to_owned(), ..tasks };
-        // Cancelled tasks end with their array: a time that changed between two pages would list them twice.
-        let cancel = |tasks| with_outcome(tasks, Outcome::CANCELLED, array.ended_ms);
         for (subtask, index) in (0..).map(SubtaskId).zip(indices.indices()) {
             let state = states.and_then(|states| states.get(subtask.index()));
             let outcome = state.and_then(|state| state.last_outcome);
@@ -197,17 +229,23 @@ impl EntryBuilder<'_> {
                 _ if reruns.is_task_booked(id, subtask) => {}
                 SubtaskPhase::Waiting | SubtaskPhase::Granted | SubtaskPhase::Failed => {
                     let is_waiting = phase != SubtaskPhase::Failed && array.ended_ms == NOT_ENDED_MS;
+                    let cancelled_ms = self.aux_state.ledger.cancelled_tasks.ended_ms(id, subtask);
+                    let ended_ms = cancelled_ms.unwrap_or(array.ended_ms).min(array.ended_ms);
                     if single_count < WAITING_TASK_ENTRIES_MAX
                         && (reruns.task_requeued_ms(id, subtask).is_some()
                             || self.core.jobs().own_task_limit_s(id, subtask).is_some())
                         && let Some(task) = self.unstarted_task_entry(array, subtask)
                     {
                         single_count += 1;
-                        entries.push(if is_waiting { as_waiting(task) } else { cancel(task) });
+                        entries.push(if is_waiting {
+                            as_waiting(task)
+                        } else {
+                            as_cancelled(task, ended_ms)
+                        });
                     } else if is_waiting {
                         waiting.push(index);
                     } else {
-                        cancelled.push(index);
+                        cancelled_by_end.entry(ended_ms).or_default().push(index);
                     }
                 }
             }
@@ -226,7 +264,7 @@ impl EntryBuilder<'_> {
             entries
                 .push(as_waiting(AccountingEntry { limit_ms: u64::from(limit_s) * 1000, ..numbered(list) }));
         }
-        entries.extend(index_list_entries(array, cancelled).into_iter().map(numbered).map(cancel));
+        entries.extend(cancelled_list_entries(array, cancelled_by_end).into_iter().map(numbered));
         entries
     }
 }

@@ -136,6 +136,7 @@ impl AuxiliaryJournalState {
         let version = if self.definitions.version() == 0 { version } else { 6 };
         let version =
             if self.sent_signals.is_empty() && self.pending_signals.is_empty() { version } else { 7 };
+        let version = if self.ledger.cancelled_tasks.is_empty() { version } else { 8 };
         if version > 1 {
             StoredFormat::put(&self.ledger.bills, w);
         }
@@ -156,6 +157,9 @@ impl AuxiliaryJournalState {
             self.sent_signals.encode(w);
             self.pending_signals.encode(w);
         }
+        if version > 7 {
+            StoredFormat::put(&self.ledger.cancelled_tasks, w);
+        }
         self.cron.encode(w);
         self.notifications.encode(w);
         self.alarms.encode(w);
@@ -170,7 +174,7 @@ impl AuxiliaryJournalState {
     pub fn split_snapshot(state: &[u8]) -> Result<(&[u8], Self), DecodeError> {
         let trailer =
             state.split_last().map(|(version, rest)| (*version, rest.strip_suffix(AUX_SNAPSHOT_MAGIC)));
-        let Some((version @ 1..=7, Some(rest))) = trailer else { return Ok((state, Self::default())) };
+        let Some((version @ 1..=8, Some(rest))) = trailer else { return Ok((state, Self::default())) };
         let (both, core_bytes) = rest.split_last_chunk().ok_or(DecodeError::Truncated)?;
         let r = &mut ByteReader::new(both);
         let core = r.raw(u64::from_le_bytes(*core_bytes) as usize)?;
@@ -191,6 +195,9 @@ impl AuxiliaryJournalState {
         let sent_signals = if version > 6 { SentSignals::decode(r)? } else { SentSignals::default() };
         let pending_signals =
             if version > 6 { PendingSignals::decode(r)? } else { PendingSignals::default() };
+        if version > 7 {
+            ledger.cancelled_tasks = StoredFormat::get(r)?;
+        }
         let aux_state = Self {
             definitions,
             sent_signals,

@@ -199,7 +199,7 @@ fn each_task_of_an_array_has_its_state_and_exit_code() {
     output_of(&cluster, "dccancel", &["1"]);
     until("the end", || shown(&cluster, "1").starts_with("1|cancelled").then_some(()));
     restart_dcsched(&mut cluster);
-    let rest = ["2", "3", "4", "[5-9]"].map(|tasks| format!("1_{tasks}|cancelled|0:15 ")).concat();
+    let rest = ["2", "3", "4", "[5-8]", "[9]"].map(|tasks| format!("1_{tasks}|cancelled|0:15 ")).concat();
     assert_eq!(shown(&cluster, "1"), format!("1|cancelled|0:15 {first} {rest}"));
     assert_eq!(shown(&cluster, "1_[1,7]"), "1_1|failed|1:0 1_7|cancelled|0:15 ");
     let failed = accounting_rows(&cluster, &["-s", "failed"]).remove(0);

@@ -71,6 +71,23 @@ fn the_number_of_an_array_stays_with_its_unfinished_tasks() {
 }
 
 #[test]
+fn a_pending_task_ends_when_it_is_cancelled() {
+    let site = start();
+    site.assert_output("sbatch -Q -a 1-4%1 --wrap 'sleep 600'; scancel '1_[3-4]'", "");
+    site.assert_output(
+        "sacct -nXP -o JobID,End -j 1 | grep -F '1_[3-4]' >before; grep -c Unknown before",
+        "0\n[1]",
+    );
+    site.wait_for_output(
+        "test $(date +%s) -gt $(date +%s -d $(cut -d '|' -f 2 before)) && echo later",
+        "later\n",
+    );
+    site.assert_output("scancel 1", "");
+    site.wait_for_output("sacct -nXP -o End -j 1 | grep -c Unknown", "0\n[1]");
+    site.assert_output("sacct -nXP -o JobID,End -j 1 | grep -cxFf before", "1\n");
+}
+
+#[test]
 fn a_task_of_one_node_reports_on_the_jobs_of_its_cluster() {
     let site = start();
     site.assert_output("sbatch -Q -W -J first --wrap true", "");
