@@ -200,7 +200,7 @@ fn stream_options(cli: &SrunCli, id: u64, process_env: &ProcessEnv) -> Result<St
         let pattern = FilePattern::parse(text.as_bytes())
             .map_err(|why| slurm_error(format!("{option} {}: {why}", escaped(given))))?;
         let mut path = pattern.for_script_step(id, script, &name);
-        if options.chdir.is_some() && !path.starts_with(b"/") && !is_in_task_directory(&pattern) {
+        if options.chdir.is_some() && !path.starts_with(b"/") && !is_in_task_directory(given) {
             path.splice(..0, directory_as_pattern(&process_env.cwd));
         }
         Ok::<_, CliError>(path)
@@ -230,9 +230,16 @@ fn stream_options(cli: &SrunCli, id: u64, process_env: &ProcessEnv) -> Result<St
 }
 
 /// Whether a file's name is relative to the directory of `-D`. In Slurm the nodes open such files, and srun opens the
-/// others in its own directory.
-fn is_in_task_directory(pattern: &FilePattern) -> bool {
-    pattern.is_per_rank() || pattern.is_per_node() || pattern.has_user_placeholder()
+/// others in its own directory. It looks only at the letter after each `%`, so `%%t` counts too.
+fn is_in_task_directory(name: &str) -> bool {
+    if name.contains('\\') {
+        return false;
+    }
+    let mut after_percent_signs = name.split('%').skip(1);
+    after_percent_signs.any(|rest| {
+        let without_width = rest.trim_start_matches(|digit: char| digit.is_ascii_digit());
+        without_width.starts_with(['t', 'n', 'N', 'u'])
+    })
 }
 
 /// The beginning of a pattern for the files in a directory.

@@ -3,6 +3,7 @@
 srun -D work -i in -o out cat
 srun -D work -i in%t -o out%t cat
 srun -D work -o node%n -e error%s sh -c 'echo output; echo error >&2'
+srun -D work -o 'plain%%t' -e 'plain%%j' true
 SLURM_WORKING_DIR=work srun touch by-one-variable
 SLURM_REMOTE_CWD=work srun touch by-the-other
 #$ mkdir -p 100%/work; cd 100%
@@ -18,6 +19,7 @@ SLURM_REMOTE_CWD=work srun touch by-the-other
 #> outer
 #> --- 100%/out
 #> outer
+#> --- 100%/plain%j
 #> --- 100%/work/by-one-variable
 #> --- 100%/work/by-the-other
 #> --- 100%/work/in
@@ -28,3 +30,4 @@ SLURM_REMOTE_CWD=work srun touch by-the-other
 #> output
 #> --- 100%/work/out0
 #> inner
+#> --- 100%/work/plain%t
