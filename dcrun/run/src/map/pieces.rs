@@ -26,6 +26,8 @@ const PIECE_BYTES_MAX: u64 = 64 << 20;
 const COMPRESSED_EXTENSIONS: [&str; 4] = [".gz", ".bz2", ".xz", ".zst"];
 /// The assumed compression ratio, for the cost of a compressed piece.
 const COMPRESSION_RATIO: u64 = 4;
+/// The highest ratio that gzip can reach. Other formats exceed it only for text that is almost all repetition.
+const COMPRESSION_RATIO_MAX: u64 = 1032;
 /// The most mappers behind one decompressor. They need their cores on one node at the same time.
 const WORKERS_MAX: u64 = 16;
 
@@ -259,6 +261,12 @@ impl PieceCutter<'_> {
         }
         let piece_bytes =
             map.piece_bytes.unwrap_or((self.piece_bytes * COMPRESSION_RATIO).min(PIECE_BYTES_MAX));
+        let mut workers = workers;
+        if source.identity.is_some() {
+            // A small file does not wait for more cores than it can have pieces.
+            let pieces_max = bytes.saturating_mul(COMPRESSION_RATIO_MAX).div_ceil(piece_bytes);
+            workers = pieces_max.clamp(1, workers.into()) as u32;
+        }
         args.resize(6, Vec::new());
         args.extend([b"stream".to_vec(), number_word(piece_bytes)]);
         args.extend(declared.iter().map(|word| word.as_bytes().to_vec()));

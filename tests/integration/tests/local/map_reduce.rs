@@ -142,6 +142,19 @@ fn mappers_behind_one_decompressor_run_side_by_side() {
 }
 
 #[test]
+fn a_compressed_file_of_one_piece_takes_one_core() {
+    let test_dir = with_text();
+    let cluster = OneHostCluster::start();
+    test_dir.command("gzip").arg("in").run().assert_status(0);
+    for (options, cores) in [("--records lines", "1\n"), ("--piece 2K", "2\n")] {
+        let job = test_dir.dcrun(options).args("--map cat in.gz").env("DC_CONFIG", cluster.path("dc.toml"));
+        assert_eq!(job.run().assert_status(0).stdout_text(), text());
+        let (_, listed, _) = cluster.run_captured("dcacct", &["-nPo", "cores"]);
+        assert!(listed.ends_with(cores), "{options}: {listed}");
+    }
+}
+
+#[test]
 fn mappers_behind_one_decompressor_keep_their_files_counters_and_results_apart() {
     compare(
         &with_text(),
