@@ -3,7 +3,7 @@
 use dc_model::cluster::Waits;
 use dc_model::syntax::timespec;
 use jiff::civil::{DateTime, Time};
-use jiff::{SignedDuration, Timestamp, ToSpan, Zoned};
+use jiff::{SignedDuration, Timestamp, Zoned};
 
 /// Parses a `--begin` value into nanoseconds since 1970.
 pub(crate) fn parse_begin_time(given: &str, now: &Zoned) -> Result<u64, String> {
@@ -38,25 +38,74 @@ fn parse_zoned_begin_time(given: &str, now: &Zoned) -> Option<Zoned> {
         };
     }
     let zone = now.time_zone().clone();
-    let clock = match given {
-        "midnight" | "tomorrow" => Some(Time::midnight()),
-        "noon" => Time::new(12, 0, 0, 0).ok(),
-        _ => given.parse().ok().filter(|_| given.contains(':') && !given.contains(['-', 'T'])),
-    };
-    if let Some(clock) = clock {
-        let today = now.date().to_datetime(clock).to_zoned(zone.clone()).ok()?;
-        // As with at(1), a time of day that has passed means tomorrow.
-        return if today >= *now {
-            Some(today)
-        } else {
-            now.date().checked_add(1.day()).ok()?.to_datetime(clock).to_zoned(zone).ok()
+    let today = now.date();
+    let tomorrow = today.tomorrow().ok()?;
+    let lowercase = given.to_ascii_lowercase();
+    for (word, date) in [("today", today), ("tomorrow", tomorrow)] {
+        let Some(rest) = lowercase.strip_prefix(word) else { continue };
+        let clock = match rest.trim_start_matches([' ', '-']) {
+            "" => Time::midnight(),
+            clock => parse_time_of_day(clock).or_else(|| parse_time_of_day(clock.strip_prefix('t')?))?,
         };
+        return date.to_datetime(clock).to_zoned(zone).ok();
+    }
+    if let Some(clock) = parse_time_of_day(&lowercase) {
+        let at = today.to_datetime(clock).to_zoned(zone.clone()).ok()?;
+        // As with at(1), a time of day that has passed means tomorrow.
+        return if at >= *now { Some(at) } else { tomorrow.to_datetime(clock).to_zoned(zone).ok() };
     }
     if let Ok(with_offset) = given.parse::<Timestamp>() {
         return Some(with_offset.to_zoned(zone));
     }
-    let date: DateTime = given.parse().ok()?;
+    if let Ok(date) = given.parse::<DateTime>() {
+        return date.to_zoned(zone).ok();
+    }
+    // A date without a year that has passed means next year.
+    let mut date: DateTime = slurm_date_as_iso(given, now.year()).parse().ok()?;
+    if date < now.datetime() {
+        date = slurm_date_as_iso(given, now.year() + 1).parse().ok()?;
+    }
     date.to_zoned(zone).ok()
+}
+
+/// Parses `HH:MM[:SS]`, with or without `am` or `pm`, and the names that Slurm has for some hours.
+fn parse_time_of_day(lowercase: &str) -> Option<Time> {
+    let named_hours = [("midnight", 0), ("elevenses", 11), ("noon", 12), ("fika", 15), ("teatime", 16)];
+    if let Some((_, hour)) = named_hours.into_iter().find(|(name, _)| *name == lowercase) {
+        return Time::new(hour, 0, 0, 0).ok();
+    }
+    let (digits, added_hours) = match (lowercase.strip_suffix("am"), lowercase.strip_suffix("pm")) {
+        (Some(digits), _) => (digits.trim_end(), Some(0)),
+        (_, Some(digits)) => (digits.trim_end(), Some(12)),
+        _ => (lowercase, None),
+    };
+    if digits.contains(['-', 't']) {
+        return None;
+    }
+    let (hour, rest) = digits.split_once(':')?;
+    let clock: Time = format!("{hour:0>2}:{rest}").parse().ok()?;
+    match added_hours {
+        None => Some(clock),
+        Some(_) if clock.hour() > 12 => None,
+        Some(added_hours) => clock.with().hour(clock.hour() % 12 + added_hours).build().ok(),
+    }
+}
+
+/// Rewrites Slurm's `MMDD[YY]`, `MM/DD[/YY]`, `MM.DD[.YY]` and `DATE-HH:MM` as `YYYY-MM-DDTHH:MM`. The result is not
+/// checked.
+#[must_use]
+pub fn slurm_date_as_iso(given: &str, default_year: i16) -> String {
+    let (day, clock) = match given.rsplit_once('-') {
+        Some((day, clock)) if clock.contains(':') && !clock.contains('T') => (day, clock),
+        _ => (given, "00:00"),
+    };
+    let digits = day.replace(['/', '.'], "");
+    let is_number = digits.bytes().all(|byte| byte.is_ascii_digit());
+    match digits.len() {
+        4 if is_number => format!("{default_year}-{}-{}T{clock}", &digits[..2], &digits[2..]),
+        6 if is_number => format!("20{}-{}-{}T{clock}", &digits[4..], &digits[..2], &digits[2..4]),
+        _ => format!("{day}T{clock}"),
+    }
 }
 
 /// Parses a duration into seconds: a plain number, or a number with one of sbatch's or dc's units.
@@ -103,12 +152,36 @@ mod tests {
             ("2026-12-24T20:00", "2026-12-24 20:00:00"),
             ("2026-12-24T20:00-05:00", "2026-12-25 02:00:00"),
             ("2026-12-24", "2026-12-24 00:00:00"),
+            ("today", "2026-10-24 00:00:00"),
+            ("tomorrow", "2026-10-25 00:00:00"),
+            ("tomorrowT10:00", "2026-10-25 10:00:00"),
+            ("tomorrow 18:00", "2026-10-25 18:00:00"),
+            ("teatime", "2026-10-24 16:00:00"),
+            ("fika", "2026-10-25 15:00:00"),
+            ("4:30PM", "2026-10-24 16:30:00"),
+            ("12:30 am", "2026-10-25 00:30:00"),
+            ("02/03/27", "2027-02-03 00:00:00"),
+            ("020327", "2027-02-03 00:00:00"),
+            ("02.03", "2027-02-03 00:00:00"),
+            ("12/03-10:00", "2026-12-03 10:00:00"),
         ] {
             assert_eq!(read(given).as_deref(), Ok(wanted), "{given}");
         }
-        for bad in
-            ["", "now+", "now-1hour", "nowhere", "25:00", "soon", "now+1parsec", "2026-13-01", "-5", "12"]
-        {
+        for bad in [
+            "",
+            "now+",
+            "now-1hour",
+            "nowhere",
+            "25:00",
+            "soon",
+            "now+1parsec",
+            "2026-13-01",
+            "-5",
+            "12",
+            "todays",
+            "13:00pm",
+            "1345",
+        ] {
             assert!(read(bad).is_err(), "{bad}");
         }
     }

@@ -29,7 +29,12 @@ impl BatchArray {
         let (tasks, limit) = split_limit(given);
         let (indices, line_variables) = match tasks.strip_prefix('@') {
             Some(path) => read_task_file(path).and_then(|bytes| parse_task_lines(&bytes)).map_err(wrong)?,
-            None => (Array::parse(tasks).map_err(|error| wrong(error.to_string()))?, Vec::new()),
+            None => {
+                // Lists that a shell loop has built often end with a comma. Slurm skips empty items.
+                let items: Vec<&str> = tasks.split(',').filter(|item| !item.is_empty()).collect();
+                let indices = Array::parse(&items.join(",")).map_err(|error| wrong(error.to_string()))?;
+                (indices, Vec::new())
+            }
         };
         let concurrency_limit = if limit > 0 { Some(limit) } else { None };
         let slurm_step = if line_variables.is_empty() { first_typed_step(tasks) } else { indices.step() };
@@ -124,6 +129,13 @@ fn parse_task_lines(bytes: &[u8]) -> Result<(Array, Vec<SubtaskArgs>), String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn empty_items_of_a_list_are_skipped() {
+        let array = BatchArray::parse(",1,,4,%2").unwrap();
+        assert_eq!(array.indices.indices().collect::<Vec<_>>(), [1, 4]);
+        assert!(BatchArray::parse(",").is_err());
+    }
 
     #[test]
     fn array_file_lines_keep_their_numbers_and_text() {

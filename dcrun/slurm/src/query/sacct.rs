@@ -19,6 +19,7 @@ use dc_model::cluster::query::accounting::{AccountingEntry, AccountingQuery, NOT
 use dc_model::cluster::query::detail::JobDetailFilter;
 use dc_model::job::Array;
 use dc_model::syntax::escape::escaped;
+use dcrun_commands::begin_time::slurm_date_as_iso;
 use dcrun_commands::{CommandPrinter, acct, filter};
 use jiff::Zoned;
 use std::collections::{BTreeMap, BTreeSet};
@@ -495,19 +496,8 @@ impl SacctCli {
 
 /// Parses dcacct's time formats, and Slurm's `MMDD[YY]`, `MM/DD[/YY]`, `MM.DD[.YY]` and `DATE-HH:MM`.
 fn parse_slurm_time(given: &str, now: &Zoned) -> Option<jiff::Timestamp> {
-    let (day, clock) = given
-        .rsplit_once('-')
-        .filter(|(_, clock)| clock.contains(':') && !clock.contains('T'))
-        .unwrap_or((given, "00:00"));
-    let digits: String = day.chars().filter(|c| !"/.".contains(*c)).collect();
-    let day = match digits.len() {
-        4 | 6 if digits.bytes().all(|byte| byte.is_ascii_digit()) => {
-            let year = if digits.len() == 4 { now.year().to_string() } else { format!("20{}", &digits[4..]) };
-            format!("{year}-{}-{}", &digits[..2], &digits[2..4])
-        }
-        _ => day.to_owned(),
-    };
-    acct::parse_query_time(&format!("{day}T{clock}"), now).or_else(|| acct::parse_query_time(given, now))
+    let as_iso = slurm_date_as_iso(given, now.year());
+    acct::parse_query_time(&as_iso, now).or_else(|| acct::parse_query_time(given, now))
 }
 
 #[cfg(test)]
