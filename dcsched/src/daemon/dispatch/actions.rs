@@ -125,6 +125,7 @@ impl Daemon {
                 self.launch_gang(node, job, attempt, &members, &nodes, before);
             }
             ClusterAction::Stop { node, job, subtask, attempt, signal } => {
+                self.links.hold_frames_for_iteration(job);
                 if let Some(notice) = notices::stop_notice(&self.core, job, subtask, attempt) {
                     self.queue_for_starter(node, job, &notice);
                 }
@@ -153,9 +154,11 @@ impl Daemon {
                 }
             }
             ClusterAction::Suspend { node, job, is_suspended } => {
+                self.links.hold_frames_for_iteration(job);
                 self.queue_for_starter(node, job, &ToStarter::Suspend { is_suspended });
             }
             ClusterAction::UpdateTask { node, job, order } => {
+                self.links.hold_frames_for_iteration(job);
                 self.queue_for_starter(node, job, &ToStarter::Task(order))
             }
             ClusterAction::Reboot { node } => self.send_to_node(node, &ToNode::Reboot),

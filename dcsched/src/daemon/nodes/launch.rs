@@ -5,11 +5,11 @@ use super::starters::FRAME_BYTES_MAX;
 use crate::daemon::DaemonSettings;
 use crate::daemon::query::job_cache::DecodedJob;
 use crate::daemon::requests::submission::{HelloSettings, ScriptMemoryLimit, encode_starter_hello};
+use dc_model::VERSION_8;
 use dc_model::cluster::{ClusterRecord, MoveNote, ToNode};
 use dc_model::job::JobRecord;
 use dc_model::node::gres::gpu_indices;
 use dc_model::wire::{AttemptLaunch, GangLaunch, ScriptMemory, StarterPlacement};
-use dc_model::{Record, VERSION_8};
 use dcsched_core::cluster::{Cluster, JobId, JobView, NodeId};
 use tracing::error;
 
@@ -119,16 +119,6 @@ pub fn job_that_awaits<'a>(core: &'a Cluster, decision: &ClusterRecord) -> Optio
         ClusterRecord::Preempted { job, .. }
         | ClusterRecord::MoveNoted { job, note: MoveNote::GapTaken { .. } | MoveNote::Stopped { .. } } => {
             core.jobs().get(*job)
-        }
-        ClusterRecord::Job { job, record: Record::Stopping { .. } } => {
-            let view = core.jobs().get(*job)?;
-            let request = view.resource_request();
-            // Without it the stop of an srun would count as the failure of a node.
-            if request.step.is_some() {
-                return Some(view);
-            }
-            let script = core.jobs().get(request.allocation?)?;
-            if script.resource_request().waits.is_requeued { Some(view) } else { None }
         }
         _ => None,
     }

@@ -86,6 +86,8 @@ pub struct NodeLinks {
     /// `--no-requeue` jobs wait, because a launch that a crash erased would be repeated. So do those of tasks with
     /// an allocation, which are killed if a crash erases its record.
     launch_marks: BTreeMap<JobUuid, u64>,
+    /// The jobs whose frames wait for all decisions of this loop iteration.
+    jobs_to_hold: BTreeSet<JobUuid>,
     /// For each starter, the list of the job's nodes that it was sent.
     sent_node_lists: SentNodeLists,
     pub latest_gang: gang_nodes::LatestGang,

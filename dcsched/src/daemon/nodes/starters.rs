@@ -227,6 +227,12 @@ impl NodeLinks {
         self.launch_marks.insert(job, journal.last_appended_record());
     }
 
+    /// Keeps a job's queued frames back until the decisions of this loop iteration are durable. An order that stops ranks
+    /// needs that: a scheduler that does not know its cause would run them again, or never let them continue.
+    pub fn hold_frames_for_iteration(&mut self, job: JobUuid) {
+        self.jobs_to_hold.insert(job);
+    }
+
     /// Sends the queued frames of one starter.
     pub fn flush_starter_outbox(&mut self, connections: &mut Connections, node: NodeId, job: JobUuid) {
         if let Some(frames) = self.starter_outbox.remove(&(node, job)) {
@@ -236,6 +242,9 @@ impl NodeLinks {
 
     /// Sends the queued frames of all starters, except those that wait for the journal.
     pub fn flush_all_starter_outboxes(&mut self, connections: &mut Connections, journal: &SchedulerJournal) {
+        for job in std::mem::take(&mut self.jobs_to_hold) {
+            self.hold_frames_until_durable(journal, job);
+        }
         self.launch_marks.retain(|_, mark| !journal.is_durable(*mark));
         for ((node, job), frames) in std::mem::take(&mut self.starter_outbox) {
             if self.launch_marks.contains_key(&job) {

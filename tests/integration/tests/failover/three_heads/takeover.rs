@@ -3,7 +3,7 @@
 use super::audit::JournalAudit;
 use super::load::BackgroundSubmitters;
 use super::work::LongJobs;
-use super::{cluster_spec, keys, load, on_leader, output_of, sh};
+use super::{cluster_spec, keys, load, on_leader, output_of, read, sh};
 use dc_integration::FailoverCluster;
 use dc_integration::http::WebServer;
 
@@ -78,4 +78,19 @@ fn standby_takes_over_from_killed_and_erased_leader() {
     heads.wait_until_settled();
     audit.assert_members_agree(&heads);
     heads.assert_clean_shutdown();
+}
+
+#[test]
+fn a_leader_without_etcd_stops_no_job() {
+    let Some(mut heads) = FailoverCluster::start("a stop without etcd", cluster_spec()) else { return };
+    let leader = heads.wait_until_settled();
+    let script = "echo began >>events; until [ -e go ]; do sleep 0.05; done; echo ended >>events";
+    let job = output_of(&heads, &format!("dcbatch --parsable --wrap '{script}'"));
+    heads.wait_for("the script's start", || read(&heads, "events").find("began"));
+    heads.cut_from_etcd(leader);
+    // The command must be gone before the next leader could hear it.
+    sh(&heads, leader, &format!("timeout -s KILL 1 dccancel {job}")).run();
+    heads.wait_for_new_leader(leader);
+    output_of(&heads, &format!("touch go; dcctl wait {job}"));
+    assert_eq!(read(&heads, "events"), "began\nended\n");
 }
