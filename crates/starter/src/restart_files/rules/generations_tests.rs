@@ -188,6 +188,16 @@ fn a_stop_waits_for_the_save_as_long_as_its_end_is_unknown() {
 }
 
 #[test]
+fn a_request_keeps_no_periodic_save_from_being_stored() {
+    let saves = |growth: u64| {
+        let writes = (1..12).map(|step| format!("{}:state={}", step * 5000, 100 + step * growth));
+        format!("0:stop {}", writes.collect::<Vec<_>>().join(" "))
+    };
+    assert_eq!(stored("state", &saves(0))[0], "15000:state");
+    assert_eq!(stored("state", &saves(50))[0], "37000:state");
+}
+
+#[test]
 fn a_stop_signal_waits_only_while_a_save_may_be_written() {
     let is_saving = |options, actions, at_ms| Player::play(options, actions, at_ms).verdict.is_saving;
     assert!(is_saving("c*", "0:c1/a", 1000) && !is_saving("c*", "0:c1/a", 2000));

@@ -210,8 +210,12 @@ impl<'a> SaveProgress<'a> {
             return Some(changed_at + self.rest());
         };
         // The program is stopped once this save is stored. Without an earlier one nothing says how many files it gets.
-        if self.comparison.has_earlier_size() {
+        if self.comparison.has_earlier_size() || self.has_saved_often() {
             return Some(changed_at + self.rest().min(grace / 3));
+        }
+        // A program that outlives the grace period was not stopped, and its later saves are ordinary ones.
+        if changed_at > at + grace {
+            return Some(changed_at + self.rest());
         }
         let due = changed_at + (grace / 3).max(2 * self.longest_pause());
         if self.has_own_last() || self.has_fixed_names() {
