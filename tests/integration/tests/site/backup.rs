@@ -112,6 +112,26 @@ fn restored_cluster_repeats_neither_work_nor_job_ids() {
 }
 
 #[test]
+fn restore_holds_jobs_that_may_not_be_requeued() {
+    let mut cluster = OneHostCluster::start();
+    let script = "--wrap 'echo ran >>ledger; until [ -e go ]; do sleep 0.05; done'";
+    submit(&cluster, &format!("--no-requeue {script}"));
+    submit(&cluster, &format!("--no-requeue -a 1 {script}"));
+    submit(&cluster, "-d afterok:1:2 --wrap 'echo next >>ledger'");
+    wait_for_output(&cluster, "cat ledger", "ran\nran");
+    shell_output(&cluster, "dcsched backup saved; touch go");
+    wait_for_output(&cluster, "dcqueue -h", "");
+    lose_state(&mut cluster);
+    shell_output(&cluster, "rm ledger; dcsched restore saved");
+    cluster.start_dcsched();
+    wait_for_output(&cluster, "dcinfo -h -o state", "up\nup");
+    submit(&cluster, "-W -N 2 --exclusive --wrap true");
+    assert_eq!(shell_output(&cluster, "test ! -e ledger && dcqueue -h -j 1,2,3 | grep -c held"), "3");
+    shell_output(&cluster, "dcctl release 1 2 3");
+    wait_for_output(&cluster, "dcqueue -h; cat ledger", "ran\nran\nnext");
+}
+
+#[test]
 fn restore_recovers_the_accounts_of_commands() {
     let mut cluster = OneHostCluster::without_nodes();
     shell_output(

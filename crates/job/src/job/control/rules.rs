@@ -9,6 +9,8 @@ use std::sync::Arc;
 pub struct JobRules {
     pub is_script: bool,
     pub no_requeue: bool,
+    /// The job waits for a user's release, so a run whose end a restore has erased can be left to that user.
+    pub awaits_release: bool,
     /// A step's tasks on a lost node fail, and its other tasks run on.
     pub no_kill: bool,
     /// A step that loses tasks also ends its script's run, so its other tasks get time to save their work.
@@ -65,7 +67,8 @@ impl Job {
         {
             return false;
         }
-        if !self.rules.no_requeue || self.is_requeued(subtask, attempt) {
+        let is_left_to_user = self.rules.awaits_release && attempt.0 < self.rules.attempt_min;
+        if !self.rules.no_requeue || is_left_to_user || self.is_requeued(subtask, attempt) {
             out.push(JobAction::Interrupted { subtask, attempt, node });
             return false;
         }

@@ -79,6 +79,7 @@ fn job_rules(tables: &Tables, id: JobId, entry: &JobEntry) -> JobRules {
     JobRules {
         is_script: entry.kind.runs_script(),
         no_requeue: request.no_requeue && !can_move,
+        awaits_release: request.detached && request.waits.held != dc_model::cluster::Hold::No,
         no_kill: request.no_kill,
         requeues_script: request.step.is_some() && tables.jobs().does_step_loss_requeue_script(id),
         is_preempted: entry.is_run_preempted(),
