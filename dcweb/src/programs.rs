@@ -55,6 +55,12 @@ pub fn submit_script(
             option.escape_debug()
         )));
     }
+    // dcbatch takes abbreviations of `--wrap`.
+    if !script.trim().is_empty() && options.iter().any(|word| word.starts_with("--wr")) {
+        return Err(HttpError::bad_request(
+            "--wrap would take the place of the script: leave one of them out",
+        ));
+    }
     let mut command = sibling_program("dcbatch")?;
     if let Some(directory) = directory {
         if !directory.starts_with('/') || !std::path::Path::new(&directory).is_dir() {

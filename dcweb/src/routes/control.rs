@@ -8,7 +8,9 @@ use crate::cluster::WebSchedulerClient;
 use crate::error::{HttpError, Result};
 use crate::programs::{self, Submission};
 use axum::Json;
-use axum::extract::{Path, Query};
+use axum::body::Bytes;
+use axum::extract::rejection::BytesRejection;
+use axum::extract::{FromRequest, Path, Query, Request};
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
 use dc_client::SchedulerConnection;
@@ -75,7 +77,8 @@ fn control_job(
     Ok(Done { message: if message.is_empty() { format!("job {id}: done") } else { message } })
 }
 
-fn change_job(app: &WebApp, key: &str, change: Change) -> Result<Done> {
+fn change_job(app: &WebApp, key: &str, body: &[u8], change: Change) -> Result<Done> {
+    check_no_body(body, "dcctl changes single tasks")?;
     let Some(job @ (_, id)) = app.resolve_job_key(key)? else {
         app.job_detail(key)?;
         return Err(HttpError::refused("a local job has no queue: it can be cancelled or signalled"));
@@ -87,6 +90,31 @@ fn change_job(app: &WebApp, key: &str, change: Change) -> Result<Done> {
             change: Box::new(change),
         })?)
     })
+}
+
+/// Refuses the parameters of a route that has none. A client may mean to select tasks, and would hit the whole array.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct NoParameters {}
+
+/// A request's body, in a type that the OpenAPI description leaves out.
+#[derive(Debug)]
+pub struct RawBody(Bytes);
+
+impl<S: Send + Sync> FromRequest<S> for RawBody {
+    type Rejection = BytesRejection;
+
+    async fn from_request(request: Request, state: &S) -> std::result::Result<Self, BytesRejection> {
+        Ok(Self(Bytes::from_request(request, state).await?))
+    }
+}
+
+/// Refuses the body of a route that takes none, for the same reason. Some clients cannot send less than an empty object.
+fn check_no_body(body: &[u8], what_to_do: &str) -> Result<()> {
+    match body.trim_ascii() {
+        b"" | b"{}" | b"null" => Ok(()),
+        _ => Err(HttpError::bad_request(format!("this route takes no body: {what_to_do}"))),
+    }
 }
 
 #[derive(Deserialize, IntoParams)]
@@ -104,8 +132,10 @@ pub async fn cancel(
     app: SharedWebApp,
     Path(Key { job: key }): Path<Key>,
     Query(query): Query<CancelledTasks>,
+    RawBody(body): RawBody,
 ) -> Response {
     respond_json(app, move |app| {
+        check_no_body(&body, "select tasks with the parameter task")?;
         if query.task.is_some() {
             let tasks = parse_tasks(query.task.as_ref())?.ok_or_else(|| {
                 HttpError::bad_request("task is empty: leave it out to cancel the whole job")
@@ -138,27 +168,44 @@ pub async fn cancel(
 
 /// Keeps a waiting job from starting.
 #[utoipa::path(post, path = "/jobs/{job}/hold", params(Key), responses((status = OK, body = Done)))]
-pub async fn hold(app: SharedWebApp, Path(key): Path<Key>) -> Response {
+pub async fn hold(
+    app: SharedWebApp,
+    Path(key): Path<Key>,
+    _: Query<NoParameters>,
+    RawBody(body): RawBody,
+) -> Response {
     respond_json(app, move |app| {
-        change_job(app, &key.job, Change { held: Some(Hold::ByUser), ..Change::default() })
+        change_job(app, &key.job, &body, Change { held: Some(Hold::ByUser), ..Change::default() })
     })
     .await
 }
 
 /// Lets a held job start.
 #[utoipa::path(post, path = "/jobs/{job}/release", params(Key), responses((status = OK, body = Done)))]
-pub async fn release(app: SharedWebApp, Path(key): Path<Key>) -> Response {
+pub async fn release(
+    app: SharedWebApp,
+    Path(key): Path<Key>,
+    _: Query<NoParameters>,
+    RawBody(body): RawBody,
+) -> Response {
     respond_json(app, move |app| {
-        change_job(app, &key.job, Change { held: Some(Hold::No), ..Change::default() })
+        change_job(app, &key.job, &body, Change { held: Some(Hold::No), ..Change::default() })
     })
     .await
 }
 
 /// Stops a batch script, which then waits again.
 #[utoipa::path(post, path = "/jobs/{job}/requeue", params(Key), responses((status = OK, body = Done)))]
-pub async fn requeue(app: SharedWebApp, Path(key): Path<Key>) -> Response {
-    respond_json(app, move |app| change_job(app, &key.job, Change { requeue: true, ..Change::default() }))
-        .await
+pub async fn requeue(
+    app: SharedWebApp,
+    Path(key): Path<Key>,
+    _: Query<NoParameters>,
+    RawBody(body): RawBody,
+) -> Response {
+    respond_json(app, move |app| {
+        change_job(app, &key.job, &body, Change { requeue: true, ..Change::default() })
+    })
+    .await
 }
 
 /// Runs again what has failed or is new in a job that has ended, as `dcrun --rerun` does.
@@ -166,14 +213,11 @@ pub async fn requeue(app: SharedWebApp, Path(key): Path<Key>) -> Response {
 pub async fn rerun(
     app: SharedWebApp,
     Path(Key { job: key }): Path<Key>,
-    request: axum::extract::Request,
+    _: Query<NoParameters>,
+    RawBody(body): RawBody,
 ) -> Response {
-    // Some clients cannot send less than an empty object.
-    let has_options = axum::body::to_bytes(request.into_body(), "{}\n".len()).await.is_err();
     respond_json(app, move |app| {
-        if has_options {
-            return Err(HttpError::bad_request("a rerun takes no options here: give them to dcrun --rerun"));
-        }
+        check_no_body(&body, "give options to dcrun --rerun")?;
         let detail = app.job_detail(&key)?;
         if !detail.job.actions.contains(&"rerun") {
             return Err(HttpError::refused(format!(
@@ -205,6 +249,7 @@ pub struct Signalling {
 pub async fn signal(
     app: SharedWebApp,
     Path(Key { job: key }): Path<Key>,
+    _: Query<NoParameters>,
     Json(body): Json<Signalling>,
 ) -> Response {
     respond_json(app, move |app| {

@@ -59,6 +59,17 @@ fn array_tasks_are_selected_by_their_indices() {
     assert_eq!((column(&files, "task"), column(&files, "index")), (json!([30]), json!([4])));
     assert_eq!(web.request("GET", "jobs/1/output/4/raw", "").unwrap().body, b"\xff 30");
 
+    for (route, body) in [
+        ("jobs/1/hold?task=30", ""),
+        ("jobs/1/release?task=30", ""),
+        ("jobs/1/requeue?task=30", ""),
+        ("jobs/1/rerun?task=30", ""),
+        ("jobs/1/signal?task=30", r#"{"signal": "KILL"}"#),
+        ("jobs/1/requeue", r#"{"task": "30"}"#),
+        ("jobs/1/cancel", r#"{"task": "30"}"#),
+    ] {
+        assert_eq!(web.request("POST", route, body).unwrap().status, 400, "{route}");
+    }
     for (route, status) in
         [("jobs/1/cancel?task=", 400), ("jobs/1/cancel?tasks=30", 400), ("jobs/1/cancel?task=30", 200)]
     {
