@@ -225,6 +225,25 @@ fn dcrun_steps_continue_on_remaining_nodes() {
 }
 
 #[test]
+fn a_script_that_is_stopped_for_a_lost_node_gets_no_other() {
+    let Some(mut cluster) = TestCluster::start("no replacement", ClusterSpec::new(3, 2).lease_ms(2000))
+    else {
+        return;
+    };
+    cluster.command(0, "dcctl").args("drain n1").run().assert_status(0);
+    let script = "set +e; trap 'sleep 1; exit' TERM; srun sh -c 'echo >>begun; sleep 600' & sleep 600 & wait";
+    submit(&cluster, "stopped", "--no-requeue -N 2 -n 2", script);
+    until("the step", || (read(&cluster, "begun").len() == 2).then_some(()));
+    cluster.command(0, "dcctl").args("resume n1").run().assert_status(0);
+    cluster.kill_dcd(2);
+    cluster.kill_starters(2);
+    cluster.wait_for_all_jobs(1, DEADLINE);
+    let listed = cluster.command(0, "dcacct").args("-nP -j 1 -o state,nodelist").run().assert_status(0);
+    let row = listed.stdout.lines().next().unwrap_or_default();
+    assert!(["node-failed|n2,n3", "node-failed|n3,n2"].contains(&row), "{row}");
+}
+
+#[test]
 fn a_lost_node_requeues_the_script_of_an_srun_or_mpirun() {
     let Some(mut cluster) =
         TestCluster::start("steps on a lost node", ClusterSpec::new(3, 16).lease_ms(4000))

@@ -171,8 +171,15 @@ pub(super) fn on_task_rerun(tables: &mut Tables, id: JobId, subtask: SubtaskId) 
     }
 }
 
-/// Makes a running script wait for other nodes in place of those that are lost.
+/// Makes a running script wait for other nodes in place of those that are lost, unless the loss has ended its run.
 fn replace_lost_nodes(tables: &mut Tables, id: JobId, out: &mut Vec<ClusterAction>) {
+    let jobs = tables.jobs();
+    if let Some(job) = jobs.decoded_job(id)
+        && let Some(script) = job.running(SubtaskId(0))
+        && jobs.has_lost_step(id, SubtaskId(0), script.attempt)
+    {
+        return;
+    }
     let Some(held) = tables.jobs().allocation_cpus(id) else { return };
     let is_lost = |node: &NodeId| matches!(tables.durable.nodes.get(node), Some(record) if !record.is_up);
     let lost: Vec<NodeId> = held.keys().copied().filter(is_lost).collect();
