@@ -14,17 +14,20 @@ pub const UNACKED_REPORTS_MAX: usize = 32 << 10;
 struct UnackedReport {
     frame: Vec<u8>,
     ended: Option<StarterAttempt>,
-    /// The end of an attempt that dc did not stop: losing this report would lose work.
-    natural_end: Option<(FromStarter, Instant)>,
+    /// The report if it is an attempt's end, and when it was made.
+    end: Option<(FromStarter, Instant)>,
 }
 
 impl UnackedReport {
-    /// Returns the end report of an attempt that dc did not stop, with the time since then added in whole seconds: a
-    /// shorter delay is not worth correcting in the accounting.
+    /// Whether this is the end of an attempt that dc did not stop. Losing such a report would lose work.
+    fn is_natural_end(&self) -> bool {
+        matches!(self.end, Some((FromStarter::Ended { stopped: false, .. }, _)))
+    }
+
+    /// Returns an end report with the time since then added in whole seconds: a shorter delay is not worth correcting
+    /// in the accounting.
     fn end_report_with_age(&self) -> Option<FromStarter> {
-        self.natural_end
-            .clone()
-            .map(|(end, since)| end.with_added_age(since.elapsed().as_secs() * 1_000_000_000))
+        self.end.clone().map(|(end, since)| end.with_added_age(since.elapsed().as_secs() * 1_000_000_000))
     }
 }
 
@@ -68,11 +71,11 @@ impl ReportLog {
         if let Some(known) = &ended {
             self.ends.insert((known.subtask, known.attempt), seq);
         }
-        let is_own_end = matches!(report, FromStarter::Ended { stopped: false, .. });
+        let is_end = matches!(report, FromStarter::Ended { .. });
         self.unacked.push_back(UnackedReport {
             frame,
             ended,
-            natural_end: if is_own_end { Some((report.clone(), Instant::now())) } else { None },
+            end: if is_end { Some((report.clone(), Instant::now())) } else { None },
         });
         self.unacked.back().map(|kept| &kept.frame[..])
     }
@@ -86,11 +89,12 @@ impl ReportLog {
     /// Whether the log holds the end of an attempt that dc did not stop.
     #[must_use]
     pub fn has_natural_end(&self) -> bool {
-        self.unacked.iter().any(|report| report.natural_end.is_some())
+        self.unacked.iter().any(UnackedReport::is_natural_end)
     }
 
     pub fn natural_ends(&self) -> impl Iterator<Item = FromStarter> {
-        self.unacked.iter().filter_map(UnackedReport::end_report_with_age)
+        let natural = self.unacked.iter().filter(|report| report.is_natural_end());
+        natural.filter_map(UnackedReport::end_report_with_age)
     }
 
     #[must_use]

@@ -213,6 +213,25 @@ fn each_task_of_an_array_has_its_state_and_exit_code() {
 }
 
 #[test]
+fn a_cancelled_task_that_ends_in_an_outage_keeps_its_end() {
+    let mut cluster = OneHostCluster::start();
+    let task = format!("trap '' TERM; echo >began; {WAIT_FOR_GO}; echo >ended");
+    output_of(&cluster, "dcbatch", &["-a", "1", "--wrap", &task]);
+    until("the task's start", || cluster.path("began").exists().then_some(()));
+    output_of(&cluster, "dccancel", &["1_1"]);
+    cluster.kill_dcsched();
+    std::fs::write(cluster.path("go"), "").unwrap();
+    let ended_at = until("the task's end", || cluster.path("ended").metadata().ok()?.modified().ok());
+    until("an outage of 4 s", || (ended_at.elapsed().ok()?.as_secs() >= 4).then_some(()));
+    let restarted_ms = std::time::UNIX_EPOCH.elapsed().unwrap().as_millis() as u64;
+    cluster.start_dcsched();
+    let is_cancelled_task = |row: &serde_json::Value| row["tasks"] == "1" && row["state"] == "cancelled";
+    let task =
+        until("the task's entry", || accounting_rows(&cluster, &[]).into_iter().find(is_cancelled_task));
+    assert!(number(&task, "ended_ms") < restarted_ms, "{restarted_ms}: {task}");
+}
+
+#[test]
 fn an_attempt_that_times_out_is_charged() {
     let cluster = OneHostCluster::start();
     assert_eq!(
