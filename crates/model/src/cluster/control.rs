@@ -194,11 +194,12 @@ pub enum ControlRecord {
     TaskNumbersSkipped {
         count: u64,
     },
-    /// The delay of a job's dependency on an array or task counts from `at`, a time on the scheduler's axis.
+    /// The delay of a job's dependency on an array or task counts from `at`, a time on the scheduler's axis. `None`: a task
+    /// is pending again.
     DelayBegan {
         job: JobId,
         after: super::After,
-        at: u64,
+        at: Option<u64>,
     },
 }
 

@@ -2,7 +2,7 @@
 //! follows from the states of both jobs, so only the end of the whole wait is a record. docs/design/cluster-states.md
 //! has the table.
 
-use super::dependencies::{DependencyTracker, has_pending_tasks};
+use super::dependencies::{DependencyTracker, has_no_pending_task};
 use crate::cluster::state::live_job::LiveJob;
 use crate::cluster::{Cluster, ClusterAction, Effects, JobId, Jobs, Tables};
 use dc_job::job::{DurableJobState, DurableSubtaskState, JobEvent, SubtaskPhase};
@@ -73,6 +73,15 @@ impl DependencyTracker {
 
     /// Queues checks of the tasks and jobs that may wait for the task that this record is about.
     pub(crate) fn on_task_record(&mut self, tables: &mut Tables, now: Tick, other: JobId, record: &Record) {
+        if let Record::GivenUp { subtask, .. }
+        | Record::Requeued { subtask }
+        | Record::AttemptFailed { subtask, retry: true, .. } = record
+            && let Some(array) = tables.jobs().decoded_array(other)
+        {
+            // The task is pending again, so the delays that count from its start begin anew.
+            self.notify_dependents_of_task(other, array.index(*subtask));
+            self.notify_dependents_of_task(other, None);
+        }
         let (Record::Launched { subtask, .. }
         | Record::Done { subtask, .. }
         | Record::AttemptFailed { subtask, retry: false, .. }) = record
@@ -93,7 +102,7 @@ impl DependencyTracker {
             }
         }
         self.notify_dependents_of_task(other, Some(index));
-        if !has_pending_tasks(tables.jobs(), other) {
+        if has_no_pending_task(tables.jobs(), other) {
             self.notify_dependents_of_task(other, None);
         }
     }

@@ -24,8 +24,12 @@ impl DelayStarts {
         self.by_job.get(&job)?.get(&(after.job, after.task)).copied()
     }
 
-    pub fn insert(&mut self, job: JobId, after: After, at: Tick) {
-        self.by_job.entry(job).or_default().insert((after.job, after.task), at);
+    pub fn set(&mut self, job: JobId, after: After, at: Option<Tick>) {
+        let starts = self.by_job.entry(job).or_default();
+        match at {
+            Some(at) => starts.insert((after.job, after.task), at),
+            None => starts.remove(&(after.job, after.task)),
+        };
     }
 
     pub fn remove_job(&mut self, job: JobId) {

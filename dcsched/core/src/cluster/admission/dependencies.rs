@@ -8,7 +8,7 @@ use super::aftercorr;
 use super::aftercorr::AftercorrTracker;
 use crate::cluster::priority::policy::SECOND_NS;
 use crate::cluster::request::Request;
-use crate::cluster::{Cluster, ClusterAction, Effects, JobId, Jobs, Tables};
+use crate::cluster::{Cluster, ClusterAction, Effects, JobId, JobKind, Jobs, Tables};
 use dc_job::job::SubtaskPhase;
 use dc_model::cluster::control::ControlRecord;
 use dc_model::cluster::{After, ClusterRecord, Hold, When};
@@ -198,7 +198,10 @@ impl DependencyTracker {
             match self.dependency_status(effects, id, after) {
                 DependencyStatus::MetAt(due) if !is_over => {
                     self.start_times.insert((due, id));
-                    record_delay_start(effects, id, after, due.saturating_sub(delay_ns(after)));
+                    record_delay_start(effects, id, after, Some(due.saturating_sub(delay_ns(after))));
+                }
+                DependencyStatus::NotYet if !is_over && after.delay_min > 0 => {
+                    record_delay_start(effects, id, after, None)
                 }
                 DependencyStatus::NotYet | DependencyStatus::Never(_) if !is_over => {}
                 _ => {
@@ -282,17 +285,17 @@ impl DependencyTracker {
         };
         let mut progress = match after.task {
             Some(index) => task_progress(jobs, after.job, index, latest_start, of_job),
+            None if !is_array(tables, after.job) => Progress { started_at: view.first_launch(), ..of_job },
             // As in Slurm, an array has started when none of its tasks is pending.
-            None if !is_known_array(tables, after.job) => {
-                Progress { started_at: view.first_launch(), ..of_job }
+            None if ended_at.is_some() || has_no_pending_task(jobs, after.job) => {
+                Progress { started_at: Some(latest_start), ..of_job }
             }
-            None if has_pending_tasks(jobs, after.job) => of_job,
-            None => Progress { started_at: Some(latest_start), ..of_job },
+            None => of_job,
         };
-        if let Some(recorded) = tables.durable.tasks.delay_starts.get(id, after) {
-            progress.started_at = Some(recorded);
-        } else if progress.started_at.is_none() {
+        if progress.started_at.is_none() {
             progress.started_at = ended_at;
+        } else if let Some(recorded) = tables.durable.tasks.delay_starts.get(id, after) {
+            progress.started_at = Some(recorded);
         }
         progress
     }
@@ -390,21 +393,22 @@ fn delay_ns(after: After) -> u64 {
 }
 
 /// Records the time from which a delay on an array or task counts, so that neither later tasks nor a restart move it.
-fn record_delay_start(effects: &mut Effects<'_>, id: JobId, after: After, at: Tick) {
-    let is_on_tasks = after.task.is_some() || is_known_array(effects, after.job);
-    if is_on_tasks && effects.durable.tasks.delay_starts.get(id, after).is_none() {
+/// Without a time, a task is pending again.
+fn record_delay_start(effects: &mut Effects<'_>, id: JobId, after: After, at: Option<Tick>) {
+    if is_array(effects, after.job)
+        && effects.durable.tasks.delay_starts.get(id, after).is_some() != at.is_some()
+    {
         effects.commit(ClusterRecord::Control { record: ControlRecord::DelayBegan { job: id, after, at } });
     }
 }
 
-/// Whether a job is an array that is decoded, or of which this scheduler has seen a task start.
-fn is_known_array(tables: &Tables, id: JobId) -> bool {
-    tables.jobs().decoded_array(id).is_some() || last_task_start(tables, id).is_some()
+fn is_array(tables: &Tables, id: JobId) -> bool {
+    matches!(tables.durable.jobs.get(&id), Some(entry) if entry.kind == JobKind::Array)
 }
 
-/// Whether an array has unfinished tasks that are not launched.
-pub(super) fn has_pending_tasks(jobs: Jobs<'_>, id: JobId) -> bool {
-    matches!(jobs.decoded_job(id), Some(job) if job.unfinished_count() > job.launched_count())
+/// Whether all unfinished tasks of an array are launched. An array that is not decoded has launched none.
+pub(super) fn has_no_pending_task(jobs: Jobs<'_>, id: JobId) -> bool {
+    matches!(jobs.decoded_job(id), Some(job) if job.unfinished_count() <= job.launched_count())
 }
 
 /// The latest start of a task of an array, if this scheduler has seen one.

@@ -2,8 +2,9 @@
 
 use crate::cluster::tests::{ARRAY_RECORD_TAG, SECOND, TestCluster, documented_table, spec};
 use crate::cluster::{ClusterConfig, ClusterEvent, JobId, NodeId};
-use dc_model::Outcome;
-use dc_model::cluster::{ResourceRequest, Waits};
+use dc_model::cluster::{Change, ResourceRequest, Waits};
+use dc_model::job::Array;
+use dc_model::{Outcome, SubtaskId};
 
 /// A cluster in which a job's name is its first subtask's number of cores.
 fn cluster_with_job_names() -> TestCluster {
@@ -218,11 +219,7 @@ fn dependency_delay_on_a_task_outlasts_later_tasks_and_a_restart() {
     for (waits, is_restarted) in [("after:1_0+1", false), ("after:1_0+1", true), ("after:1_1+1", true)] {
         let (mut world, array, job) = array_with_dependent(waits);
         world.end_attempt(array, 0, Outcome::Exited(0));
-        for number in 1..=2 {
-            world.wait(21 * SECOND);
-            world.step(ClusterEvent::Heartbeat { node: NodeId(1), number });
-            world.sync();
-        }
+        wait_with_heartbeats(&mut world, 1..=2);
         for task in [1, 2] {
             world.end_attempt(array, task, Outcome::Exited(0));
         }
@@ -233,6 +230,48 @@ fn dependency_delay_on_a_task_outlasts_later_tasks_and_a_restart() {
         assert!(world.cluster.jobs().is_held_back(job), "{waits}");
         world.wait(2 * SECOND);
         assert!(!world.cluster.jobs().is_held_back(job), "{waits}");
+    }
+}
+
+fn wait_with_heartbeats(world: &mut TestCluster, numbers: std::ops::RangeInclusive<u64>) {
+    for number in numbers {
+        world.wait(21 * SECOND);
+        world.step(ClusterEvent::Heartbeat { node: NodeId(1), number });
+        world.sync();
+    }
+}
+
+#[test]
+fn dependency_delay_on_an_ended_array_does_not_count_from_its_first_task_after_a_restart() {
+    let (mut world, array, _) = array_with_dependent("afterany:1");
+    wait_with_heartbeats(&mut world, 1..=3);
+    for task in 0..3 {
+        world.end_attempt(array, task, Outcome::Exited(0));
+    }
+    let mut world = TestCluster::from_journal(world.records, world.now);
+    let job = submit(&mut world, 3, "after:1+1");
+    assert!(world.cluster.jobs().is_held_back(job));
+}
+
+#[test]
+fn dependency_delay_begins_anew_when_its_task_runs_again() {
+    for waits in ["after:1+1", "after:1_0+1"] {
+        let mut world = cluster_with_job_names();
+        world.add_node("a", 3);
+        let detached = ResourceRequest { detached: true, ..ResourceRequest::default() };
+        let array = world.submit_with(1, &[ARRAY_RECORD_TAG, 2, 2], detached);
+        let job = submit(&mut world, 2, waits);
+        wait_with_heartbeats(&mut world, 1..=2);
+        let change = Change { requeue: true, tasks: Array::parse("0").ok(), ..Change::default() };
+        world.step(ClusterEvent::Change { job: array, change: Box::new(change) });
+        world.sync();
+        world.end_by_ordered_stop(array, 0);
+        world.sync();
+        assert!(world.cluster.jobs().decoded_job(array).unwrap().running(SubtaskId(0)).is_some());
+        wait_with_heartbeats(&mut world, 3..=4);
+        assert_eq!(table_state(&world, job), "waits", "{waits}");
+        wait_with_heartbeats(&mut world, 5..=5);
+        assert_eq!(table_state(&world, job), "begins", "{waits}");
     }
 }
 
@@ -247,11 +286,7 @@ fn dependency_delay_does_not_count_from_a_later_submission() {
             &[ARRAY_RECORD_TAG, 2, 2],
             ResourceRequest { detached: true, ..ResourceRequest::default() },
         );
-        for number in 1..=3 {
-            world.wait(21 * SECOND);
-            world.step(ClusterEvent::Heartbeat { node: NodeId(1), number });
-            world.sync();
-        }
+        wait_with_heartbeats(&mut world, 1..=3);
         let job = submit(&mut world, 2, waits);
         assert_eq!(table_state(&world, job), "begins", "{waits}");
     }

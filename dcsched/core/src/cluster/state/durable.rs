@@ -386,7 +386,7 @@ impl DurableClusterState {
                 }
                 if let ControlRecord::DelayBegan { job, after, at } = record {
                     self.job_mut(*job)?;
-                    self.tasks.delay_starts.insert(*job, *after, *at);
+                    self.tasks.delay_starts.set(*job, *after, *at);
                 }
                 if let ControlRecord::TaskNumbersSkipped { count } = record {
                     self.task_numbers.skip(*count);
