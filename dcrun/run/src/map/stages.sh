@@ -308,8 +308,10 @@ map_part() {
     describe_task m "$DC_SUBTASK"
     hadoop map_input_start map_input_start "$3"
     hadoop map_input_length map_input_length "$4"
-    user "$1" | combine "$2"
-    finish " on $name, unpacked bytes $3 to $(($3 + $4))" 'the mapper' "${PIPESTATUS[0]}" 'the combiner' "${PIPESTATUS[1]}"
+    # The piece is a file, which a mapper that opens /dev/stdin would read from its beginning again.
+    may_be_cut cat | user "$1" | combine "$2"
+    finish " on $name, unpacked bytes $3 to $(($3 + $4))" reading "${PIPESTATUS[0]}" 'the mapper' "${PIPESTATUS[1]}" \
+        'the combiner' "${PIPESTATUS[2]}"
 }
 
 # map_stream MAPPER COMBINER PIECE_BYTES RECORDS HEADER

@@ -125,6 +125,7 @@ for text in [*iter(lambda: sys.stdin.buffer.read(700), b''), b'']:
                 "map 'cksum; echo \$map_input_start' --records $format $format $format"
         done
         same "map 'grep -c ^#' --header '^#' vcf.gz | xargs" 'echo 2 2 3'
+        same "map 'read line; cat /dev/stdin' --header 1 vcf.gz" "map 'read line; cat /dev/stdin' --header 1 vcf"
         same 'dcrun -q --map cksum vcf.gz blocks.gz' 'cksum <vcf; cksum <vcf'
         printf x | dd of=blocks.gz bs=1 seek=99 conv=notrunc status=none; head -c 999 vcf.gz >cut.gz
         for input in blocks.gz cut.gz; do ! map cat --spool job $input 2>said || exit; rm -rf job; done"#,
