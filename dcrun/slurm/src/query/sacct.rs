@@ -167,8 +167,20 @@ fn list_jobs(cli: &SacctCli, printer: &mut CommandPrinter<'_>) -> Result<u8, Cli
     let open = job::fetch_job_rows(&mut connection, setup.clone(), selection.clone(), &ids)?;
     let mut entries = fetch_accounted_jobs(&mut connection, &selection, &ids, window)?;
     add_unstarted_jobs(&mut connection, &mut entries, &open)?;
-    let mut known: BTreeMap<u64, Rc<SlurmJobRow>> =
-        open.into_iter().map(|job| (job.detail.id, Rc::new(job))).collect();
+    // As in Slurm, a job enters the time window when it may start. Only -j finds it before that.
+    let must_be_eligible = states.is_some() || cli.jobs.is_empty();
+    let mut known: BTreeMap<u64, Rc<SlurmJobRow>> = BTreeMap::new();
+    let mut blocked_tasks: BTreeMap<u64, BTreeSet<u32>> = BTreeMap::new();
+    for job in open {
+        let id = job.detail.id;
+        if must_be_eligible && job.state == PENDING && !is_eligible(&job, window) {
+            let tasks = job.run.tasks.iter().flat_map(Array::indices);
+            blocked_tasks.entry(id).or_default().extend(tasks);
+            known.entry(id).or_insert_with(|| Rc::new(job));
+        } else {
+            known.insert(id, Rc::new(job));
+        }
+    }
     if cli.json.is_given() || table.has_any_field(FIELDS_NEEDING_SCHEDULER) || selection.include_files {
         let ended = job::fetch_job_rows(
             &mut connection,
@@ -190,22 +202,18 @@ fn list_jobs(cli: &SacctCli, printer: &mut CommandPrinter<'_>) -> Result<u8, Cli
         if next_submitted_ms.is_some() && !cli.duplicates && states.is_none() {
             continue;
         }
-        let Some(tasks) = ids.accepted_tasks(entry.id, Array::parse(&entry.tasks).ok()) else { continue };
+        let Some(mut tasks) = ids.accepted_tasks(entry.id, Array::parse(&entry.tasks).ok()) else { continue };
         let (id, job) = (entry.id, known.get(&entry.id).cloned());
 
-        // As in Slurm, a job enters the time window when it may start. Only -j finds it before that.
-        let must_be_eligible = states.is_some() || cli.jobs.is_empty();
         if must_be_eligible && entry.started_ms > 0 && entry.eligible_ms.min(entry.started_ms) >= window.1 {
             continue;
         }
         if let Some(job) = job.as_ref().filter(|_| state == PENDING) {
-            let is_eligible = match job.reason() {
-                "BeginTime" if window.1 == NOT_ENDED_MS => false,
-                "JobArrayTaskLimit" => true,
-                _ => (1..window.1).contains(&job.eligible_ms()),
-            };
-            if must_be_eligible && !is_eligible {
-                continue;
+            if let Some(blocked) = blocked_tasks.get(&id) {
+                let mut eligible: Vec<u32> = tasks.iter().flat_map(Array::indices).collect();
+                eligible.retain(|index| !blocked.contains(index));
+                let Ok(eligible) = Array::from_indices(eligible) else { continue };
+                tasks = Some(eligible);
             }
             let waiting = entry_from_job(job);
             entry = AccountingEntry {
@@ -297,6 +305,15 @@ fn list_jobs(cli: &SacctCli, printer: &mut CommandPrinter<'_>) -> Result<u8, Cli
     }
     table.write_rows(printer.out, &cli.style, jobs.flatten().filter(is_shown))?;
     Ok(0)
+}
+
+/// Whether a pending job may start before the end of the time window.
+fn is_eligible(job: &SlurmJobRow, (_, until_ms): (u64, u64)) -> bool {
+    match job.reason() {
+        "BeginTime" if until_ms == NOT_ENDED_MS => false,
+        "JobArrayTaskLimit" => true,
+        _ => (1..until_ms).contains(&job.eligible_ms()),
+    }
 }
 
 fn parse_groups(given: Option<&str>) -> Result<Vec<u32>, CliError> {
