@@ -22,7 +22,11 @@ pub(crate) fn parse_begin_time(given: &str, now: &Zoned) -> Result<u64, String> 
 /// Converts a begin time given as `now+…` into a delay, since this host's clock may be wrong. Other begin times are
 /// returned unchanged.
 pub(crate) fn relative_begin_to_delay(given: &str, at_ns: u64) -> u64 {
-    if given.starts_with("now") { at_ns.saturating_sub(now_ns()) | Waits::RELATIVE_BEGIN_FLAG } else { at_ns }
+    if given.to_ascii_lowercase().starts_with("now") {
+        at_ns.saturating_sub(now_ns()) | Waits::RELATIVE_BEGIN_FLAG
+    } else {
+        at_ns
+    }
 }
 
 fn now_ns() -> u64 {
@@ -30,20 +34,25 @@ fn now_ns() -> u64 {
 }
 
 fn parse_zoned_begin_time(given: &str, now: &Zoned) -> Option<Zoned> {
-    if let Some(rest) = given.strip_prefix("now") {
-        return match rest.strip_prefix('+') {
-            Some(span) => now.checked_add(SignedDuration::from_secs(parse_duration_seconds(span)?)).ok(),
-            None if rest.is_empty() => Some(now.clone()),
-            None => None,
+    let lowercase = given.to_ascii_lowercase();
+    if let Some(rest) = lowercase.replace(' ', "").strip_prefix("now") {
+        let seconds = match rest.split_at_checked(1) {
+            Some(("+", span)) => parse_duration_seconds(span)?,
+            Some(("-", span)) => -parse_duration_seconds(span)?,
+            _ if rest.is_empty() => 0,
+            _ => return None,
         };
+        return now.checked_add(SignedDuration::from_secs(seconds)).ok();
     }
     let zone = now.time_zone().clone();
+    if let Some(seconds) = lowercase.strip_prefix("uts") {
+        return Some(Timestamp::from_second(seconds.parse().ok()?).ok()?.to_zoned(zone));
+    }
     let today = now.date();
     let tomorrow = today.tomorrow().ok()?;
-    let lowercase = given.to_ascii_lowercase();
     for (word, date) in [("today", today), ("tomorrow", tomorrow)] {
-        let Some(rest) = lowercase.strip_prefix(word) else { continue };
-        let clock = match rest.trim_start_matches([' ', '-']) {
+        let Some(rest) = lowercase.strip_prefix(word).or(lowercase.strip_suffix(word)) else { continue };
+        let clock = match rest.trim_matches([' ', '-']) {
             "" => Time::midnight(),
             clock => parse_time_of_day(clock).or_else(|| parse_time_of_day(clock.strip_prefix('t')?))?,
         };
@@ -156,6 +165,10 @@ mod tests {
             ("tomorrow", "2026-10-25 00:00:00"),
             ("tomorrowT10:00", "2026-10-25 10:00:00"),
             ("tomorrow 18:00", "2026-10-25 18:00:00"),
+            ("noon tomorrow", "2026-10-25 12:00:00"),
+            ("NOW+1 HOUR", "2026-10-24 16:30:00"),
+            ("now-60", "2026-10-24 15:29:00"),
+            ("uts1800000000", "2027-01-15 09:00:00"),
             ("teatime", "2026-10-24 16:00:00"),
             ("fika", "2026-10-25 15:00:00"),
             ("4:30PM", "2026-10-24 16:30:00"),
@@ -170,7 +183,7 @@ mod tests {
         for bad in [
             "",
             "now+",
-            "now-1hour",
+            "now-",
             "nowhere",
             "25:00",
             "soon",
