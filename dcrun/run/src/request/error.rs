@@ -22,6 +22,8 @@ pub enum RequestError {
     NoKernel,
     #[error("{0}")]
     Container(ContainerOptionError),
+    #[error("{option} {}: ranks cannot use this descriptor; name a file, or use a pipe of the shell", given.escape_debug())]
+    Descriptor { option: &'static str, given: String },
     #[error("--pty {0}")]
     Pty(&'static str),
     #[error(

@@ -22,6 +22,7 @@ pub struct RunOptions {
     pub label: bool,
     /// Whether ranks' output is passed on as it is read, rather than line by line.
     pub unbuffered: bool,
+    pub redirects: super::StreamRedirects,
     pub verbosity: Verbosity,
     /// JSON events: none, to the default stream, or to a file.
     pub json: Option<Option<PathBuf>>,
@@ -34,7 +35,7 @@ pub struct RunOptions {
     pub(crate) lifts_time_limit: bool,
     /// Whether the job is a step that its script resumes when it runs again.
     pub(crate) continues_in_rerun: bool,
-    /// The request of the batch script that is resumed.
+    /// The request of the batch script or array that is resumed.
     pub(crate) resumed_script: Option<Box<dc_model::cluster::ResourceRequest>>,
     /// The `--tmp` of a resumed script or array.
     pub(crate) tmp_bytes: u64,
@@ -139,8 +140,12 @@ pub fn parse_run_options(cli: &DcrunArgs, grace: Option<&OsStr>) -> Result<RunOp
             .map(Option::as_deref);
     let texts = PolicyOptionTexts { queue, account, constraint, qos, reservation, licenses };
     let (scheduling, policy) = texts.parse().map_err(RequestError::Scheduling)?;
+    // With these options `-o` names the job's result, and not a stream of its ranks.
+    let has_result_file = cli.items.is_some() || cli.map_options.map.is_some();
+    let output = if has_result_file { None } else { cli.output.as_deref() };
     Ok(RunOptions {
         label: cli.label,
+        redirects: super::StreamRedirects::new(output, cli.error.as_deref()),
         unbuffered: cli.unbuffered,
         verbosity,
         json: cli.json.clone(),

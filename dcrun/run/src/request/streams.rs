@@ -32,10 +32,10 @@ pub(super) fn parse_stream_options(
     let is_list = cli.subtasks.as_ref().is_some_and(|file| file.as_os_str() == "-");
     let stdin = match stdin {
         StdinOption::Default if is_list => StdinOption::Nowhere,
-        StdinOption::Own(_) | StdinOption::OwnForAll if is_list => return Err(RequestError::InputIsList),
+        StdinOption::Own(_) if is_list => return Err(RequestError::InputIsList),
         stdin => stdin,
     };
-    Ok(StreamOptions {
+    let mut streams = StreamOptions {
         // As in srun: both go into the one file.
         stderr: stderr.or_else(|| stdout.clone()),
         stdout,
@@ -43,7 +43,12 @@ pub(super) fn parse_stream_options(
         original_stdin: OriginalStdin::Nothing,
         unbuffered: cli.unbuffered,
         result_stdout,
-    })
+    };
+    super::use_own_streams(&mut streams)?;
+    if is_list && streams.stdin == StdinOption::OwnForAll {
+        return Err(RequestError::InputIsList);
+    }
+    Ok(streams)
 }
 
 fn parse_file_pattern(option: &'static str, given: &OsString) -> Result<Vec<u8>, RequestError> {

@@ -30,6 +30,7 @@ use dcrun_run::{pty, request};
 use nix::libc::{SIGINT, SIGKILL};
 use nix::sys::signal::Signal;
 use options::SrunCli;
+use std::ffi::OsStr;
 use std::ffi::OsString;
 use std::process::ExitCode;
 use std::time::Instant;
@@ -215,6 +216,9 @@ fn run_step(
         process_env.var("DC_GRACE"),
     );
     let mut run_options = run_options.map_err(|why| slurm_error(why.to_string()))?;
+    let [output, error] =
+        [&cli.options.output, &cli.options.error].map(|name| name.as_deref().map(OsStr::new));
+    run_options.redirects = request::StreamRedirects::new(output, error);
     run_options.warning = cli.options.signal.filter(|_| run_options.time_limit.is_some());
     let session = DcrunSession {
         run_options,

@@ -207,7 +207,8 @@ fn stream_options(cli: &SrunCli, id: u64, process_env: &ProcessEnv) -> Result<St
     };
     let output = |option: &str, given: &str| match given {
         "all" | "-" => Ok(None),
-        "none" | "/dev/null" => Ok(Some(OutputTarget::Nowhere)),
+        "/dev/null" => Ok(Some(OutputTarget::Nowhere)),
+        _ if given.eq_ignore_ascii_case("none") => Ok(Some(OutputTarget::Nowhere)),
         _ if given.parse::<u32>().is_ok() => {
             Err(unsupported_error(&format!("{option} with the number of a task")))
         }
@@ -226,7 +227,9 @@ fn stream_options(cli: &SrunCli, id: u64, process_env: &ProcessEnv) -> Result<St
         "all" | "-" => StdinOption::OwnForAll,
         given => given.parse().map(StdinOption::Own).or_else(|_| file("-i", given).map(StdinOption::File))?,
     };
-    Ok(StreamOptions { stdout, stderr, stdin, ..StreamOptions::default() })
+    let mut streams = StreamOptions { stdout, stderr, stdin, ..StreamOptions::default() };
+    dcrun_run::request::use_own_streams(&mut streams).map_err(|why| slurm_error(why.to_string()))?;
+    Ok(streams)
 }
 
 /// Whether a file's name is relative to the directory of `-D`. In Slurm the nodes open such files, and srun opens the

@@ -68,6 +68,7 @@ pub enum EventSink {
 pub(crate) struct ConsoleOptions {
     /// The number of ranks, if each line is to be prefixed with its rank.
     pub label: Option<u32>,
+    pub redirects: crate::request::StreamRedirects,
     pub style: ProgressDisplay,
     pub events: EventSink,
     pub started_at: Instant,

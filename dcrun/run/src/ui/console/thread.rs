@@ -4,6 +4,7 @@ use super::progress_bar::TerminalProgressBar;
 use super::streams::ConsoleStreams;
 use super::{ConsoleCommand, ConsoleEvent, ConsoleOptions, EventSink, ProgressDisplay};
 use crate::messages;
+use crate::request::StreamRedirects;
 use crate::ui::events;
 use crate::ui::events::JsonEvent;
 use crate::ui::show::progress::JobProgress;
@@ -27,6 +28,7 @@ pub(crate) struct ConsoleThread<F> {
     commands: Mailbox<ConsoleCommand>,
     on_event: F,
     streams: ConsoleStreams,
+    redirects: StreamRedirects,
     style: ProgressDisplay,
     bar: Option<TerminalProgressBar>,
     /// The subtasks and cells that were done at the last progress line.
@@ -52,6 +54,7 @@ impl<F: Fn(ConsoleEvent)> ConsoleThread<F> {
         Self {
             commands,
             on_event,
+            redirects: setup.redirects,
             streams: ConsoleStreams::new(out, err, setup.label.map(label::label_width)),
             style: setup.style,
             bar: None,
@@ -203,7 +206,7 @@ impl<F: Fn(ConsoleEvent)> ConsoleThread<F> {
             Ok(0) => {}
             Ok(n) => {
                 source.frames.push(&buffer[..n]);
-                if drain_frames(&mut source.frames, &mut self.streams, event_ns) {
+                if drain_frames(&mut source.frames, &mut self.streams, self.redirects, event_ns) {
                     return false;
                 }
             }
@@ -255,18 +258,26 @@ fn append_output_events(out: &mut Vec<u8>, piece: &OutputFrame, t_ns: u64) {
 
 /// Passes all complete frames of rank output to the console streams. Returns false on a malformed frame. With
 /// `event_ns`, stderr output becomes JSON events with that timestamp.
-fn drain_frames(frames: &mut FrameBuffer, streams: &mut ConsoleStreams, event_ns: Option<u64>) -> bool {
+fn drain_frames(
+    frames: &mut FrameBuffer,
+    streams: &mut ConsoleStreams,
+    redirects: StreamRedirects,
+    event_ns: Option<u64>,
+) -> bool {
     loop {
         match frames.next_frame() {
             Ok(None) => return true,
             Ok(Some((kind, body))) => match OutputFrame::decode(kind, body) {
-                Ok(mut piece) => match event_ns.filter(|_| piece.is_stderr) {
-                    Some(t_ns) => streams.push_messages(|out| append_output_events(out, &piece, t_ns)),
-                    None => {
-                        streams.hadoop_counters.take_from(&mut piece);
-                        streams.push_rank_output(&piece);
+                Ok(mut piece) => {
+                    piece.is_stderr = redirects.goes_to_stderr(piece.is_stderr);
+                    match event_ns.filter(|_| piece.is_stderr) {
+                        Some(t_ns) => streams.push_messages(|out| append_output_events(out, &piece, t_ns)),
+                        None => {
+                            streams.hadoop_counters.take_from(&mut piece);
+                            streams.push_rank_output(&piece);
+                        }
                     }
-                },
+                }
                 Err(_) => return false,
             },
             Err(_) => return false,

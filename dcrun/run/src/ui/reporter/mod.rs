@@ -169,7 +169,8 @@ impl Reporter {
         let ranks = record.options.ranks;
         let time_limit = time_limit::TimeLimitTracker::new(run_options.requeues);
         let label = if run_options.label { Some(ranks) } else { None };
-        let setup = console::ConsoleOptions { label, style, events, started_at };
+        let setup =
+            console::ConsoleOptions { label, redirects: run_options.redirects, style, events, started_at };
         Ok(Self {
             console: ConsoleHandle::start(setup, move |what| {
                 console_mailbox.push(ReporterMessage::Console(what))
