@@ -19,6 +19,7 @@ fn link_targets(program: &Path) -> impl Iterator<Item = PathBuf> {
 }
 
 fn main() -> ExitCode {
+    dcrun_run::rerun::RerunOrder::restore_umask();
     let mut args = std::env::args_os();
     let path = PathBuf::from(args.next().unwrap_or_default());
     let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();

@@ -82,6 +82,14 @@ fn from_history(connection: &mut SchedulerConnection, id: u64) -> Result<Option<
     Ok(Some(KnownJob { id, uuid, status: Some(status), is_listed: false }))
 }
 
+/// The conditions for the start of a resumed job: its unmet ones, on the latest runs of the jobs that they name.
+pub(crate) fn renewed_waits(target: &SchedulerTarget, id: u64, unmet: Waits) -> Result<Waits, RerunError> {
+    if unmet.after.is_empty() {
+        return Ok(unmet);
+    }
+    JobScheduler::connect_to(target.clone())?.renew(unmet, id.to_string(), &Reruns::read())
+}
+
 /// The scheduler of a saved job, and the jobs that it listed at the connection.
 pub(super) struct JobScheduler {
     pub target: SchedulerTarget,
@@ -103,9 +111,13 @@ impl JobScheduler {
         let cwd = PathBuf::from(job.cwd.clone());
         let target = SchedulerTarget::find(named, &UserDirs::from_variables(var), var, &cwd)?;
         let target = target.ok_or(NamingError::NoScheduler)?;
+        Ok(Some(Self::connect_to(target)?))
+    }
+
+    fn connect_to(target: SchedulerTarget) -> Result<Self, ClusterError> {
         let mut connection = SchedulerConnection::connect(&target)?;
         let rows = connection.list_jobs(Vec::new(), true, &())?;
-        Ok(Some(Self { target, connection, rows }))
+        Ok(Self { target, connection, rows })
     }
 
     /// Cancels a job that waits, and returns once it has ended or after some seconds.
@@ -167,7 +179,11 @@ impl JobScheduler {
 
     /// The dependencies for the rerun of a job: on the latest runs of the jobs that it has named, unless they are met.
     pub fn renewed_dependencies(&mut self, job: &SavedJob, reruns: &Reruns) -> Result<Waits, RerunError> {
-        let mut waits = self.dependencies(job)?;
+        let waits = self.dependencies(job)?;
+        self.renew(waits, job.label(), reruns)
+    }
+
+    fn renew(&mut self, mut waits: Waits, job: String, reruns: &Reruns) -> Result<Waits, RerunError> {
         let mut failed = None;
         for after in std::mem::take(&mut waits.after) {
             let Some(other) = self.current_target(after, reruns)? else {
@@ -178,13 +194,15 @@ impl JobScheduler {
             match (other.status, after.when) {
                 (None, _) | (Some(1..), When::AfterCorr) => waits.after.push(renewed),
                 (Some(1..), When::AfterOk) => failed = Some(other.id),
-                (Some(_), _) if waits.is_any => return Ok(Waits::default()),
+                (Some(_), _) if waits.is_any => {
+                    return Ok(Waits { begin_ns: waits.begin_ns, ..Waits::default() });
+                }
                 (Some(_), _) => {}
             }
         }
         match failed {
             Some(other) if !waits.is_any || waits.after.is_empty() => {
-                Err(RerunError::FailedDependency { job: job.label(), other })
+                Err(RerunError::FailedDependency { job, other })
             }
             _ => Ok(waits),
         }

@@ -165,6 +165,7 @@ pub(super) fn saved_command(
 ) -> Result<Command, RerunError> {
     order.pid = std::process::id();
     order.of.clone_from(&job.uuid);
+    order.umask = job.umask;
     order.dependency.take_if(|list| list.is_empty());
     // All commands are one executable, which goes by its first argument.
     let mut command = Command::new(std::env::current_exe().map_err(RerunError::file("dcrun"))?);

@@ -19,6 +19,7 @@ mod store;
 mod sweep;
 
 pub(crate) use done_rows::write_partial_tables;
+pub(crate) use earlier_job::renewed_waits;
 pub(crate) use environment::leave_enclosing_job;
 pub use error::RerunError;
 pub(crate) use launch::rerun_job;

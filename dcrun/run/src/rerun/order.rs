@@ -124,6 +124,7 @@ pub struct RerunOrder {
     /// The uuid of the job whose rows are kept, if that is not the earlier job.
     pub(super) rows_of: Option<String>,
     pub(super) has_exports: bool,
+    pub(super) umask: Option<u32>,
     pub options: RerunOptions,
     /// The job's dependencies, on the reruns of the jobs that it has named.
     pub dependency: Option<String>,
@@ -146,6 +147,13 @@ impl RerunOrder {
             if order.pid == pid { Some(order) } else { None }
         });
         ORDER.as_ref()
+    }
+
+    /// Gives this process the earlier job's umask, if it is a rerun.
+    pub fn restore_umask() {
+        if let Some(Self { umask: Some(umask), .. }) = Self::current() {
+            nix::sys::stat::umask(nix::sys::stat::Mode::from_bits_truncate(*umask));
+        }
     }
 
     /// Changes the saved command line of a dcrun.

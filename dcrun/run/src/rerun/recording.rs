@@ -354,6 +354,7 @@ fn describe_own_command(command: &str, uuid: JobUuid, waits: &Waits, days: u16) 
         dependency: waits.to_string(),
         replaces: None,
         repeats_current_rows: false,
+        umask: Some(dc_host::limits::current_limits().umask),
         has_rows: false,
         programs: Vec::new(),
         copied: Vec::new(),

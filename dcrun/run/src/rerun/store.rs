@@ -75,6 +75,8 @@ pub(super) struct SavedJob {
     /// Whether only `--all` has kept the rows of that job from counting.
     #[serde(default)]
     pub repeats_current_rows: bool,
+    #[serde(default)]
+    pub umask: Option<u32>,
     /// Whether the job is a sweep or an array.
     pub has_rows: bool,
     /// The programs and scripts that results depend on.

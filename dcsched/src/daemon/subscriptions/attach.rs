@@ -3,6 +3,7 @@
 use super::registry::SubscriberCatchUp;
 use super::subscriber::JobSubscriber;
 use super::{SubscriptionSource, Subscriptions};
+use crate::daemon::clock;
 use crate::daemon::net::authorization::Permission;
 use crate::daemon::net::connections::{Connections, WaitingClient};
 use crate::daemon::requests::caller::Caller;
@@ -34,12 +35,14 @@ pub fn job_failure_report(view: &JobView<'_>, reason: &str) -> ToClient {
 
 /// The job's request, as a subscriber of this protocol version gets it.
 fn request_for_subscriber(view: &JobView<'_>, version: u16) -> ResourceRequest {
-    let mut request = ResourceRequest { waits: Waits::default(), ..view.resource_request().clone() };
-    let is_ended_script = request.own_allocation.is_some() && request.detached && view.status().is_some();
-    if is_ended_script && version >= VERSION_8 {
-        // `dcrun --resume` submits a script again with all that it has asked for.
+    let mut request = view.resource_request().clone();
+    if request.detached && view.status().is_some() && version >= VERSION_8 {
+        // `dcrun --resume` submits a job again with all that it has asked for, and has still waited for.
+        let begin = request.waits.begin_ns.filter(|tick| *tick > clock::now());
+        request.waits.begin_ns = begin.map(|tick| clock::unix_ms_at_tick(tick).saturating_mul(1_000_000));
         return request;
     }
+    request.waits = Waits::default();
     // The allocation marks a job of srun or salloc, which `dcrun --attach` only watches.
     if request.detached {
         request.own_allocation = None;

@@ -7,11 +7,12 @@ use crate::error::DcrunError;
 use crate::event_loop::DcrunSession;
 use crate::prepare::{ResumeOutcome, ResumeOverrides, cluster};
 use crate::request::Verbosity;
+use crate::rerun::renewed_waits;
 use dc_client::{ClusterError, SchedulerTarget};
 use dc_job::job::DurableJobState;
 use dc_model::cluster::client::JobRef;
 use dc_model::cluster::{
-    AllocationRequest, NodeRequest, NodeRow, NodeState, ResourceRequest, SchedulingInfo, Waits,
+    AllocationRequest, Hold, NodeRequest, NodeRow, NodeState, ResourceRequest, SchedulingInfo, Waits,
 };
 use dc_model::codec::{ByteReader, DecodeError};
 use dc_model::exit;
@@ -28,22 +29,24 @@ pub(crate) fn resume_job(
     detach: bool,
 ) -> Result<u8, DcrunError> {
     match prepare_resumed_job(&mut session, target, id, changes, detach)? {
-        Some((scheduler, job)) => {
-            let detach = detach || session.run_options.resumed_script.is_some();
-            submit_and_follow(session, scheduler, job, (detach, &Waits::default()), None)
+        Some((scheduler, job, waits)) => {
+            let is_single_script = matches!(&session.run_options.resumed_script, Some(script) if script.own_allocation.is_some());
+            let waits =
+                if changes.force { Waits::default() } else { renewed_waits(&scheduler.target, id, waits)? };
+            submit_and_follow(session, scheduler, job, (detach || is_single_script, &waits), None)
         }
         None => Ok(crate::print_already_succeeded(&format!("job {id}"), &session.run_options)),
     }
 }
 
-/// Returns `None` if the job has succeeded.
+/// Returns `None` if the job has succeeded. The conditions are those for its start that were never met.
 pub(super) fn prepare_resumed_job(
     session: &mut DcrunSession<'_>,
     target: SchedulerTarget,
     id: u64,
     changes: ResumeOverrides<'_>,
     detach: bool,
-) -> Result<Option<(SchedulerSession, cluster::PreparedClusterJob)>, DcrunError> {
+) -> Result<Option<(SchedulerSession, cluster::PreparedClusterJob, Waits)>, DcrunError> {
     let refused = |exit_status, why: &str| {
         Err(ClusterError::Refused { exit_status, text: format!("job {id} {why}") }.into())
     };
@@ -80,8 +83,10 @@ pub(super) fn prepare_resumed_job(
     }
     record.options.node.resumed_job = Some(id);
     inherit_scheduling_options(&mut session.run_options, &attached.resource_request);
-    if attached.resource_request.own_allocation.is_some() {
-        session.run_options.resumed_script = Some(attached.resource_request.clone().into());
+    let before = &attached.resource_request;
+    session.run_options.subtask_time_s = session.run_options.subtask_time_s.or(before.task_time_s);
+    if before.own_allocation.is_some() || before.shape.is_some() {
+        session.run_options.resumed_script = Some(before.clone().into());
     }
     let site = (&scheduler.nodes[..], &attached.resource_request.nodes);
     let job = cluster::resume_from_scheduler_state(
@@ -91,7 +96,8 @@ pub(super) fn prepare_resumed_job(
         &mut session.run_options,
         session.at,
     )?;
-    Ok(Some((scheduler, job)))
+    let unmet = Waits { held: Hold::No, is_requeued: false, awaits_resume: false, ..before.waits.clone() };
+    Ok(Some((scheduler, job, unmet)))
 }
 
 /// Names the nodes that may have the only copies of the job's work, and cannot be asked for them.
@@ -111,7 +117,8 @@ fn warn_of_absent_nodes(state: &DurableJobState, nodes: &[NodeRow]) {
     }
 }
 
-/// Adds to the request for a resumed batch script what only dcbatch can ask for. `-t` limits its allocation.
+/// Adds to the request for a resumed batch script or array what only dcbatch can ask for. `-t` limits a script's
+/// allocation.
 pub(super) fn with_script_request(new: ResourceRequest, old: &ResourceRequest) -> ResourceRequest {
     let with_limit = |holds: &AllocationRequest| AllocationRequest {
         time_limit_ns: new.time_limit_ns.or(holds.time_limit_ns),
@@ -120,7 +127,8 @@ pub(super) fn with_script_request(new: ResourceRequest, old: &ResourceRequest) -
     ResourceRequest {
         own_allocation: old.own_allocation.as_deref().map(|holds| with_limit(holds).into()),
         shape: old.shape.clone(),
-        time_limit_ns: None,
+        time_limit_ns: if old.own_allocation.is_some() { None } else { new.time_limit_ns },
+        ranks_max: old.ranks_max,
         time_min_ns: new.time_min_ns.or(old.time_min_ns),
         nice: if new.nice == 0 { old.nice } else { new.nice },
         inputs: old.inputs.clone(),

@@ -187,7 +187,8 @@ fn resume_interrupted_step(
                             "this step goes on from job {id} of the script's earlier run"
                         ));
                     }
-                    return resumed;
+                    let (scheduler, job, _) = resumed?;
+                    return Some((scheduler, job));
                 }
                 Err(error) => {
                     session.run_options = own_options;

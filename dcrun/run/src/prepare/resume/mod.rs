@@ -152,7 +152,9 @@ pub(super) fn apply_run_options(
     refresh_env(&mut record.env, run_options.continues || run_options.continues_in_rerun, at);
     let warns_anew = run_options.warning.is_some();
     run_options.inherit_from_job(&record.options);
-    if let Err(error) = check_time_limit_warning(run_options.warning, run_options.time_limit) {
+    // The scheduler knows the time limit of a script or task, and sends its signal.
+    let is_script = run_options.resumed_script.is_some() || record.options.array.is_some();
+    if !is_script && let Err(error) = check_time_limit_warning(run_options.warning, run_options.time_limit) {
         if warns_anew {
             return Err(JobSetupError::Request(error));
         }

@@ -313,7 +313,12 @@ pub(super) fn admit_job(tables: &mut Tables, job: &mut JobSubmission) -> Result<
             "--nice must not be negative: an operator may raise the job's priority afterwards".to_owned()
         );
     }
-    if options.items.is_none() {
+    if let Some(array) = &options.array
+        && request.shape.is_some()
+    {
+        // A resumed array keeps a throttle that its user has changed.
+        request.ranks_max = request.ranks_max.filter(|most| (1..=array.count()).contains(most));
+    } else if options.items.is_none() {
         request.ranks_max = None;
     }
     let is_array = options.array.is_some();

@@ -88,6 +88,77 @@ fn a_pending_task_ends_when_it_is_cancelled() {
 }
 
 #[test]
+fn a_held_task_hides_no_other_task_from_sacct() {
+    let site = start();
+    site.assert_output("sbatch -Q -a 1-5%1 --wrap 'sleep 600'; scontrol hold 1_4", "");
+    site.wait_for_output("sacct -nXP -o JobID,State | xargs", "1_1|RUNNING 1_[2-3,5]|PENDING\n");
+}
+
+#[test]
+fn a_resumed_array_keeps_the_size_of_its_tasks() {
+    let site = start();
+    let script = "'echo $SLURM_NTASKS $(srun printenv SLURMD_NODENAME | sort -u | wc -l) >>seen; test $SLURM_ARRAY_TASK_ID = 1 -o -e ok'";
+    site.assert_output(
+        &format!("sbatch -Q -W -a 1-2 -N2 -n2 -t 5 --signal B:CONT --no-requeue --wrap {script}"),
+        "[1]",
+    );
+    site.assert_output("touch ok; id=$(dcrun -q --resume 1 --detach); dcctl wait $id >/dev/null; scontrol show job $id | grep -c Requeue=1; cat seen", "0\n2 2\n2 2\n2 2\n");
+}
+
+#[test]
+fn a_resumed_array_waits_for_what_it_has_waited_for() {
+    let site = start();
+    site.assert_output("sbatch -Q -H -a 1-2 --wrap 'test $SLURM_ARRAY_TASK_ID = 1 -o -e ok'", "");
+    site.assert_output(
+        "sbatch -Q -a 1-2 -d aftercorr:1 --wrap 'echo $SLURM_ARRAY_TASK_ID >>ran'; scontrol release 1",
+        "",
+    );
+    site.wait_for_output("squeue -h; cat ran", "1\n");
+    site.assert_output("dcctl wait $(dcrun -q --resume 2 --detach) >/dev/null 2>&1; cat ran", "1\n");
+    site.assert_output("touch ok; dcrun -q --resume 1 --detach; dcctl wait $(dcrun -q --resume 3 --detach) >/dev/null; cat ran", "4\n1\n2\n");
+}
+
+#[test]
+fn a_resumed_array_keeps_its_begin_time_and_its_changed_limits() {
+    let site = start();
+    site.assert_output("sbatch -Q -a 1-4 -t 5 -b now+1hour --wrap true", "");
+    site.assert_output(
+        "scontrol update job=1 ArrayTaskThrottle=2; scontrol update job=1 TimeLimit=7; scancel 1",
+        "",
+    );
+    site.wait_for_output("squeue -h", "");
+    site.assert_output(
+        "dcrun -q --resume 1 --detach; squeue -h -o %i,%l,%r",
+        "2\n2_[1-4%2],7:00,BeginTime\n",
+    );
+}
+
+#[test]
+fn a_rerun_has_the_umask_of_its_job() {
+    let site = start();
+    site.assert_output("(umask 077; sbatch -Q -W -a 1 --wrap 'umask >>seen; false'); dcrun -q --rerun 1 >/dev/null 2>&1; cat seen", "0077\n0077\n");
+}
+
+#[test]
+fn the_names_of_standard_streams_are_those_of_the_command() {
+    let site = start();
+    for command in ["srun -n1", "dcrun -q -n1", "dcrun -q --local -n1"] {
+        for (options, wanted) in [
+            ("-o /dev/stdout", "out:e\nout:o\n"),
+            ("-o /dev/stderr", "err:e\nerr:o\n"),
+            ("-o /dev/fd/1 -e /dev/stderr", "err:e\nout:o\n"),
+            ("-o none -e /dev/stdout", "out:e\n"),
+        ] {
+            let line =
+                format!("{command} {options} sh -c 'echo o; echo e >&2' >out 2>err; grep . out err | sort");
+            site.assert_output(&line, wanted);
+        }
+        site.assert_output(&format!("seq 3 | {command} -i /dev/stdin wc -l"), "3\n");
+        site.assert_output(&format!("{command} -o /dev/fd/3 true 3>out 2>&1 | grep -c descriptor"), "1\n");
+    }
+}
+
+#[test]
 fn a_task_of_one_node_reports_on_the_jobs_of_its_cluster() {
     let site = start();
     site.assert_output("sbatch -Q -W -J first --wrap true", "");
