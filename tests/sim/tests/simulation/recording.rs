@@ -132,6 +132,7 @@ fn seeds_of_mended_bugs_pass() {
         ("hooks-faults", 28, "a directory is removed although its starter was closed before the job's end"),
         ("hooks-faults", 271_739, "the CPUs of a task that is requeued in its prolog wait for its epilog"),
         ("hooks-faults", 271_455, "a requeued task waits for the dcrun of its last run"),
+        ("hooks-faults", 15_100_932, "the prolog of a task's new node waits for no epilog of the same run"),
         ("features", 28, "a task whose step was stopped for its move does not count as done"),
         (
             "features-outages",

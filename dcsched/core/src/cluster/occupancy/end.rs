@@ -5,7 +5,7 @@ use crate::cluster::occupancy::begin;
 use crate::cluster::request::Request;
 use crate::cluster::{ClusterAction, JobId, NodeId, RunId, Tables};
 use dc_job::cost::mul_div;
-use dc_model::cluster::occupancy::{JobWaitStatus, OccupancyOrder, OccupancyRecord};
+use dc_model::cluster::occupancy::{JobWaitStatus, OccupancyOrder, OccupancyPhase, OccupancyRecord};
 use dc_model::{Outcome, SubtaskId, exit};
 
 fn wait_status(outcome: Outcome) -> u16 {
@@ -107,7 +107,16 @@ pub(crate) fn send_occupancy_orders(tables: &mut Tables, out: &mut Vec<ClusterAc
 fn send_occupancy_begin(tables: &mut Tables, key: OccupancyKey, out: &mut Vec<ClusterAction>) {
     let Some(live) = tables.occupancies.get(key) else { return };
     let is_of_script = tables.jobs().is_script(live.occupant().job);
-    if is_of_script && !live.is_known_to_node && tables.occupancies.has_due_epilog(live.occupant()) {
+    // A run that replaces a node must not wait: the epilog of the old node may wait for its steps.
+    let has_begun = || {
+        let mut others = tables.occupancies.current(live.occupant());
+        others.any(|(_, other)| other.is_known_to_node && other.phase == OccupancyPhase::Running)
+    };
+    if is_of_script
+        && !live.is_known_to_node
+        && tables.occupancies.has_due_epilog(live.occupant())
+        && !has_begun()
+    {
         // A task's next run waits for all epilogs of its last, which may remove a shared directory.
         tables.occupancies.unsent_begins.insert(key);
         return;
