@@ -13,7 +13,8 @@ const SYMLINKS_MAX: usize = 40;
 #[must_use]
 pub(crate) fn resolve_descriptor(path: &Path) -> Option<i32> {
     let own = PathBuf::from(format!("/proc/{}/fd", std::process::id()));
-    let mut path = path.to_owned();
+    // A name without a directory has an empty parent.
+    let mut path = Path::new(".").join(path);
     for _ in 0..SYMLINKS_MAX {
         let (dir, name) = (fs::canonicalize(path.parent()?).ok()?, path.file_name()?);
         if dir == own {

@@ -20,10 +20,10 @@ pub struct StreamRedirects {
 }
 
 impl StreamRedirects {
-    /// `output` and `error` are the values of `-o` and `-e`.
+    /// `output` and `error` are the values of `-o` and `-e`, which are relative to `directory`.
     #[must_use]
-    pub fn new(output: Option<&OsStr>, error: Option<&OsStr>) -> Self {
-        let descriptor = |name: Option<&OsStr>| resolve_descriptor(Path::new(name?));
+    pub fn new(output: Option<&OsStr>, error: Option<&OsStr>, directory: &Path) -> Self {
+        let descriptor = |name: Option<&OsStr>| resolve_descriptor(&directory.join(name?));
         Self {
             stdout_to_stderr: descriptor(output) == Some(STDERR),
             stderr_to_stdout: descriptor(error.or(output)) == Some(STDOUT),
@@ -36,28 +36,34 @@ impl StreamRedirects {
     }
 }
 
-/// Replaces the files that are standard streams of this command by those streams.
+/// Replaces the files that are standard streams of this command by those streams. Their names are relative to
+/// `directory`.
 ///
 /// # Errors
 /// If a file is another descriptor of this command.
-pub fn use_own_streams(streams: &mut StreamOptions) -> Result<(), RequestError> {
+pub fn use_own_streams(streams: &mut StreamOptions, directory: &Path) -> Result<(), RequestError> {
     for (option, target) in [("-o", &mut streams.stdout), ("-e", &mut streams.stderr)] {
         if let Some(OutputTarget::File(name)) = target
-            && is_own_stream(option, name, &[STDOUT, STDERR])?
+            && is_own_stream(option, name, directory, &[STDOUT, STDERR])?
         {
             *target = None;
         }
     }
     if let StdinOption::File(name) = &streams.stdin
-        && is_own_stream("-i", name, &[STDIN])?
+        && is_own_stream("-i", name, directory, &[STDIN])?
     {
         streams.stdin = StdinOption::OwnForAll;
     }
     Ok(())
 }
 
-fn is_own_stream(option: &'static str, name: &[u8], usable: &[i32]) -> Result<bool, RequestError> {
-    match resolve_descriptor(Path::new(OsStr::from_bytes(name))) {
+fn is_own_stream(
+    option: &'static str,
+    name: &[u8],
+    directory: &Path,
+    usable: &[i32],
+) -> Result<bool, RequestError> {
+    match resolve_descriptor(&directory.join(OsStr::from_bytes(name))) {
         None => Ok(false),
         Some(descriptor) if usable.contains(&descriptor) => Ok(true),
         Some(_) => {

@@ -145,7 +145,11 @@ pub fn parse_run_options(cli: &DcrunArgs, grace: Option<&OsStr>) -> Result<RunOp
     let output = if has_result_file { None } else { cli.output.as_deref() };
     Ok(RunOptions {
         label: cli.label,
-        redirects: super::StreamRedirects::new(output, cli.error.as_deref()),
+        redirects: super::StreamRedirects::new(
+            output,
+            cli.error.as_deref(),
+            &cli.chdir.clone().unwrap_or_default(),
+        ),
         unbuffered: cli.unbuffered,
         verbosity,
         json: cli.json.clone(),

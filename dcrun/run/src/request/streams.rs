@@ -44,7 +44,7 @@ pub(super) fn parse_stream_options(
         unbuffered: cli.unbuffered,
         result_stdout,
     };
-    super::use_own_streams(&mut streams)?;
+    super::use_own_streams(&mut streams, &cli.chdir.clone().unwrap_or_default())?;
     if is_list && streams.stdin == StdinOption::OwnForAll {
         return Err(RequestError::InputIsList);
     }

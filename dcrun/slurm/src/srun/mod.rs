@@ -218,7 +218,7 @@ fn run_step(
     let mut run_options = run_options.map_err(|why| slurm_error(why.to_string()))?;
     let [output, error] =
         [&cli.options.output, &cli.options.error].map(|name| name.as_deref().map(OsStr::new));
-    run_options.redirects = request::StreamRedirects::new(output, error);
+    run_options.redirects = request::StreamRedirects::new(output, error, &process_env.cwd);
     run_options.warning = cli.options.signal.filter(|_| run_options.time_limit.is_some());
     let session = DcrunSession {
         run_options,

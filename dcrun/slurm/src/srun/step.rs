@@ -228,7 +228,8 @@ fn stream_options(cli: &SrunCli, id: u64, process_env: &ProcessEnv) -> Result<St
         given => given.parse().map(StdinOption::Own).or_else(|_| file("-i", given).map(StdinOption::File))?,
     };
     let mut streams = StreamOptions { stdout, stderr, stdin, ..StreamOptions::default() };
-    dcrun_run::request::use_own_streams(&mut streams).map_err(|why| slurm_error(why.to_string()))?;
+    dcrun_run::request::use_own_streams(&mut streams, &process_env.cwd)
+        .map_err(|why| slurm_error(why.to_string()))?;
     Ok(streams)
 }
 
