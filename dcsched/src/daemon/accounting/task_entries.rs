@@ -6,9 +6,10 @@ use crate::daemon::nodes::node_name;
 use dc_job::job::SubtaskPhase;
 use dc_model::cluster::JobState;
 use dc_model::cluster::query::accounting::{AccountingEntry, NOT_ENDED_MS};
-use dc_model::cluster::query::detail::{NEVER_SATISFIED_REASON, SUSPENDED_CAUSE};
+use dc_model::cluster::query::detail::SUSPENDED_CAUSE;
 use dc_model::job::Array;
 use dc_model::{JobEndState, JobId, LaunchStage, NodeId, Outcome, SubtaskId};
+use dcsched_core::cluster::JobKind;
 use std::collections::BTreeMap;
 
 /// Maximum number of ranges of array indices in one accounting entry. Each takes up to 33 bytes of its text.
@@ -191,8 +192,12 @@ impl EntryBuilder<'_> {
     pub(super) fn provisional_task_entries(&self, array: &AccountingEntry) -> Vec<AccountingEntry> {
         let id = JobId(array.id);
         // An unmet dependency may end an array in the step that submits it, before the cache has its indices.
-        let is_unmet = array.cause == NEVER_SATISFIED_REASON;
-        let described = if is_unmet { self.job_cache.decoded_job(self.core, id) } else { None };
+        let is_array = matches!(self.core.jobs().get(id), Some(view) if view.kind() == JobKind::Array);
+        let described = if is_array && !self.job_cache.is_array(id) {
+            self.job_cache.decoded_job(self.core, id)
+        } else {
+            None
+        };
         let indices = match &described {
             Some(described) => described.record.options.array.as_ref(),
             None => self.job_cache.array(id),

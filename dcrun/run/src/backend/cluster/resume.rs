@@ -6,7 +6,7 @@ use super::submit::submit_and_follow;
 use crate::error::DcrunError;
 use crate::event_loop::DcrunSession;
 use crate::prepare::{ResumeOutcome, ResumeOverrides, cluster};
-use crate::request::Verbosity;
+use crate::request::{RunOptions, Verbosity};
 use crate::rerun::renewed_waits;
 use dc_client::{ClusterError, SchedulerTarget};
 use dc_job::job::DurableJobState;
@@ -16,6 +16,7 @@ use dc_model::cluster::{
 };
 use dc_model::codec::{ByteReader, DecodeError};
 use dc_model::exit;
+use dc_model::job::RunInputs;
 use dc_spool::lock::JobLock;
 use dc_sys::files::OpenDir;
 use std::path::Path;
@@ -30,7 +31,8 @@ pub(crate) fn resume_job(
 ) -> Result<u8, DcrunError> {
     match prepare_resumed_job(&mut session, target, id, changes, detach)? {
         Some((scheduler, job, waits)) => {
-            let is_single_script = matches!(&session.run_options.resumed_script, Some(script) if script.own_allocation.is_some());
+            let script = session.run_options.resumed_script.as_deref();
+            let is_single_script = matches!(script, Some(script) if script.own_allocation.is_some());
             let waits =
                 if changes.force { Waits::default() } else { renewed_waits(&scheduler.target, id, waits)? };
             submit_and_follow(session, scheduler, job, (detach || is_single_script, &waits), None)
@@ -84,7 +86,9 @@ pub(super) fn prepare_resumed_job(
     record.options.node.resumed_job = Some(id);
     inherit_scheduling_options(&mut session.run_options, &attached.resource_request);
     let before = &attached.resource_request;
-    session.run_options.subtask_time_s = session.run_options.subtask_time_s.or(before.task_time_s);
+    if record.options.array.is_some() {
+        apply_time_limit_to_tasks(&mut session.run_options, before);
+    }
     if before.own_allocation.is_some() || before.shape.is_some() {
         session.run_options.resumed_script = Some(before.clone().into());
     }
@@ -127,11 +131,11 @@ pub(super) fn with_script_request(new: ResourceRequest, old: &ResourceRequest) -
     ResourceRequest {
         own_allocation: old.own_allocation.as_deref().map(|holds| with_limit(holds).into()),
         shape: old.shape.clone(),
-        time_limit_ns: if old.own_allocation.is_some() { None } else { new.time_limit_ns },
+        time_limit_ns: None,
         ranks_max: old.ranks_max,
         time_min_ns: new.time_min_ns.or(old.time_min_ns),
         nice: if new.nice == 0 { old.nice } else { new.nice },
-        inputs: old.inputs.clone(),
+        inputs: with_new_notify_command(&old.inputs, &new.inputs),
         annotations: old.annotations.clone(),
         no_requeue: old.no_requeue,
         no_kill: old.no_kill,
@@ -143,9 +147,29 @@ pub(super) fn with_script_request(new: ResourceRequest, old: &ResourceRequest) -
     }
 }
 
+/// A script's encoded inputs, with the `--notify` of its resume if that has one.
+fn with_new_notify_command(old: &[u8], new: &[u8]) -> Vec<u8> {
+    match (RunInputs::decode(old), RunInputs::decode(new)) {
+        (Ok(old), Ok(RunInputs { notify_command, .. })) if !notify_command.is_empty() => {
+            RunInputs { notify_command, ..old }.encode()
+        }
+        _ => old.to_vec(),
+    }
+}
+
+/// Makes `-t` the limit of each task, as it is for dcbatch. Without it the tasks keep the array's latest limit.
+fn apply_time_limit_to_tasks(run_options: &mut RunOptions, before: &ResourceRequest) {
+    let of_tasks = match run_options.time_limit.take() {
+        Some(limit) => Some(u32::try_from(limit.as_millis().div_ceil(1000)).unwrap_or(u32::MAX)),
+        None if run_options.lifts_time_limit => Some(0),
+        None => before.task_time_s,
+    };
+    run_options.subtask_time_s = run_options.subtask_time_s.or(of_tasks);
+}
+
 /// Fills in the scheduling options that the command line omits from the job's earlier run. The reservation is not
 /// inherited, because it may be over.
-fn inherit_scheduling_options(run_options: &mut crate::request::RunOptions, before: &ResourceRequest) {
+fn inherit_scheduling_options(run_options: &mut RunOptions, before: &ResourceRequest) {
     let (old, mut policy) = (before.policy(), run_options.policy.as_deref().cloned().unwrap_or_default());
     if run_options.scheduling == SchedulingInfo::default() {
         (run_options.scheduling, policy.queues) = (before.scheduling.clone(), old.queues.clone());

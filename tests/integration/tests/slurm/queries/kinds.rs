@@ -115,6 +115,7 @@ fn a_resumed_array_waits_for_what_it_has_waited_for() {
     );
     site.wait_for_output("squeue -h; cat ran", "1\n");
     site.assert_output("dcctl wait $(dcrun -q --resume 2 --detach) >/dev/null 2>&1; cat ran", "1\n");
+    site.assert_output("sacct -nXP -j 3 -o State | sort -u", "CANCELLED\n");
     site.assert_output("touch ok; dcrun -q --resume 1 --detach; dcctl wait $(dcrun -q --resume 3 --detach) >/dev/null; cat ran", "4\n1\n2\n");
 }
 
@@ -134,6 +135,15 @@ fn a_resumed_array_keeps_its_begin_time_and_its_changed_limits() {
 }
 
 #[test]
+fn a_resume_gives_an_array_another_task_limit_and_notification() {
+    let site = start();
+    site.assert_output("sbatch -Q -W -a 1-2 -t 5 --wrap 'test -e ok'", "[1]");
+    site.assert_output("touch ok; dcrun -q --resume 1 --detach -t 9 --notify 'echo told >told'", "2\n");
+    site.wait_for_output("cat told", "told\n");
+    site.assert_output("sacct -nXP -j 2 -o State,Timelimit | sort -u", "COMPLETED|00:09:00\n");
+}
+
+#[test]
 fn a_rerun_has_the_umask_of_its_job() {
     let site = start();
     site.assert_output("(umask 077; sbatch -Q -W -a 1 --wrap 'umask >>seen; false'); dcrun -q --rerun 1 >/dev/null 2>&1; cat seen", "0077\n0077\n");
@@ -142,9 +152,12 @@ fn a_rerun_has_the_umask_of_its_job() {
 #[test]
 fn the_names_of_standard_streams_are_those_of_the_command() {
     let site = start();
+    site.assert_output("mkdir sub; ln -s /dev/stdout link; ln -s /dev/stdout sub/inner", "");
+    site.assert_output("dcrun -q -n1 -D sub -o inner echo o", "o\n");
     for command in ["srun -n1", "dcrun -q -n1", "dcrun -q --local -n1"] {
         for (options, wanted) in [
             ("-o /dev/stdout", "out:e\nout:o\n"),
+            ("-o link", "out:e\nout:o\n"),
             ("-o /dev/stderr", "err:e\nerr:o\n"),
             ("-o /dev/fd/1 -e /dev/stderr", "err:e\nout:o\n"),
             ("-o none -e /dev/stdout", "out:e\n"),
