@@ -5,7 +5,7 @@ use crate::cluster::occupancy::begin;
 use crate::cluster::request::Request;
 use crate::cluster::{ClusterAction, JobId, NodeId, RunId, Tables};
 use dc_job::cost::mul_div;
-use dc_model::cluster::occupancy::{JobWaitStatus, OccupancyOrder, OccupancyPhase, OccupancyRecord};
+use dc_model::cluster::occupancy::{JobWaitStatus, OccupancyOrder, OccupancyRecord};
 use dc_model::{Outcome, SubtaskId, exit};
 
 fn wait_status(outcome: Outcome) -> u16 {
@@ -104,19 +104,22 @@ pub(crate) fn send_occupancy_orders(tables: &mut Tables, out: &mut Vec<ClusterAc
     requests
 }
 
+/// Whether an occupant has left a node whose epilog is due. An epilog that waits for a job of the present run does not
+/// count, since that job may need the new node in order to end.
+fn awaits_earlier_epilog(tables: &Tables, occupant: RunId) -> bool {
+    for node in tables.occupancies.nodes_with_due_epilog(occupant) {
+        let of_task = jobs_of_task_on(tables, occupant, node);
+        if of_task.iter().all(|id| tables.jobs().is_being_stopped(*id)) {
+            return true;
+        }
+    }
+    false
+}
+
 fn send_occupancy_begin(tables: &mut Tables, key: OccupancyKey, out: &mut Vec<ClusterAction>) {
     let Some(live) = tables.occupancies.get(key) else { return };
     let is_of_script = tables.jobs().is_script(live.occupant().job);
-    // A run that replaces a node must not wait: the epilog of the old node may wait for its steps.
-    let has_begun = || {
-        let mut others = tables.occupancies.current(live.occupant());
-        others.any(|(_, other)| other.is_known_to_node && other.phase == OccupancyPhase::Running)
-    };
-    if is_of_script
-        && !live.is_known_to_node
-        && tables.occupancies.has_due_epilog(live.occupant())
-        && !has_begun()
-    {
+    if is_of_script && !live.is_known_to_node && awaits_earlier_epilog(tables, live.occupant()) {
         // A task's next run waits for all epilogs of its last, which may remove a shared directory.
         tables.occupancies.unsent_begins.insert(key);
         return;
@@ -139,7 +142,8 @@ fn send_occupancy_end(tables: &mut Tables, key: OccupancyKey, out: &mut Vec<Clus
     let Some(live) = tables.occupancies.get(key) else { return };
     let RunId { job: id, task } = live.occupant();
     let uuid = live.description.uuid;
-    if task.is_some() && has_jobs_of_task_on(tables, id, task, node) {
+    // Steps of a task's ended run may still be being killed there.
+    if !jobs_of_task_on(tables, live.occupant(), node).is_empty() {
         tables.occupancies.unsent_ends.insert(key);
         return;
     }
@@ -161,17 +165,21 @@ fn send_occupancy_end(tables: &mut Tables, key: OccupancyKey, out: &mut Vec<Clus
     out.push(ClusterAction::Occupancy { node, order: OccupancyOrder::End { number, status } });
 }
 
-/// Whether steps of a task's ended run are still being killed on a node.
-fn has_jobs_of_task_on(tables: &Tables, array: JobId, task: Option<u32>, node: NodeId) -> bool {
-    let Some(live) = tables.nodes.live(node) else { return false };
-    for &id in &live.starter_jobs {
-        let Some(view) = tables.jobs().get(id) else { continue };
-        let request = view.resource_request();
-        if request.allocation == Some(array) && request.parent_task() == task {
-            return true;
+/// The steps and dcruns of a task that have a starter on a node; none if the occupant is no task.
+fn jobs_of_task_on(tables: &Tables, occupant: RunId, node: NodeId) -> Vec<JobId> {
+    let mut found = Vec::new();
+    if occupant.task.is_some()
+        && let Some(live) = tables.nodes.live(node)
+    {
+        for &id in &live.starter_jobs {
+            let Some(view) = tables.jobs().get(id) else { continue };
+            let request = view.resource_request();
+            if request.allocation == Some(occupant.job) && request.parent_task() == occupant.task {
+                found.push(id);
+            }
         }
     }
-    false
+    found
 }
 
 /// The node keeps a failure until its drain is durable, and would report it to a restarted scheduler.

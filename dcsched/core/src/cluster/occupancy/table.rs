@@ -144,11 +144,11 @@ impl OccupancyTable {
         all.map(|(_, key)| (*key, &self.all[key])).filter(|(_, live)| !live.has_left)
     }
 
-    /// Whether an occupant has left a node whose epilog is yet to end.
-    pub(super) fn has_due_epilog(&self, occupant: RunId) -> bool {
-        let mut all =
-            self.by_occupant.range((occupant, (NodeId::MIN, 0))..=(occupant, (NodeId::MAX, u64::MAX)));
-        all.any(|&(_, (node, number))| self.all[&(node, number)].has_left && self.is_tracked(node))
+    /// The nodes that an occupant has left, and whose epilogs are yet to end.
+    pub(super) fn nodes_with_due_epilog(&self, occupant: RunId) -> impl Iterator<Item = NodeId> {
+        let all = self.by_occupant.range((occupant, (NodeId::MIN, 0))..=(occupant, (NodeId::MAX, u64::MAX)));
+        let left = all.filter(|(_, key)| self.all[key].has_left);
+        left.map(|(_, (node, _))| *node).filter(|node| self.is_tracked(*node))
     }
 
     pub(super) fn current_on(&self, occupant: RunId, node: NodeId) -> Option<OccupancyKey> {
