@@ -71,6 +71,8 @@ fn every_route_has_a_working_man_page_example() {
     assert!(
         refused.status == 409 && refused.json()["error"]["message"].as_str().unwrap().contains("--colour")
     );
+    let two_scripts = r#"{"script":"true","options":["--wrap=false"]}"#;
+    assert_eq!(web.request("POST", "jobs", two_scripts).unwrap().status, 400);
 
     let node = get(&web, "jobs/1/subtasks?state=computing")["subtasks"][0]["node"].clone();
     let node = get(&web, &format!("nodes/{}", node.as_str().unwrap()));
