@@ -17,6 +17,9 @@ pub const ACCOUNTING_RECORD_KINDS: [u16; 9] = [55, 56, 57, 58, 59, 60, 87, 105, 
 /// Journal record types used for the history of jobs.
 pub const HISTORY_RECORD_KINDS: [u16; 2] = [91, 92];
 
+/// The types of the records that take effect with the next decision. No snapshot has them before that.
+pub const CLOSING_RECORD_KINDS: [u16; 2] = [59, 92];
+
 /// A reading of both clocks. Durations are taken from `tick`, which never jumps; dates from `unix_ms`.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct TickAndUnixTime {

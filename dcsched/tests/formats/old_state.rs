@@ -3,7 +3,7 @@
 use dc_job::job::{JobPhase, JobSpec};
 use dc_model::cluster::ResourceRequest;
 use dc_model::{JobId, StopReason, Topology};
-use dcsched::daemon::journal::records::DecisionAssembler;
+use dcsched::daemon::journal::records;
 use dcsched_core::cluster::{Cluster, ClusterConfig, ClusterEvent};
 use dcsched_store::JournalStore;
 use std::fs;
@@ -59,10 +59,10 @@ fn journal_of_earlier_release_is_replayed() {
     fs::write(dir.join("snapshot.000001"), include_bytes!("old/cluster.snapshot")).unwrap();
     fs::write(dir.join("journal.000001"), include_bytes!("old/cluster.journal")).unwrap();
     let (_store, recovered) = JournalStore::open(&dir).unwrap();
-    let (mut core, mut assembler) = (Cluster::new(ClusterConfig::default()), DecisionAssembler::default());
+    let mut core = Cluster::new(ClusterConfig::default());
     for record in recovered.records.iter() {
-        if let Some(decision) = assembler.push(record).unwrap() {
-            core.replay(&decision, spec).unwrap();
+        if records::is_decision(record.kind) {
+            core.replay(&records::decode(record.kind, record.payload).unwrap(), spec).unwrap();
         }
     }
     let ended = [(3, Some(0)), (4, Some(125)), (5, Some(7)), (6, Some(143))];

@@ -14,8 +14,8 @@ use std::collections::BTreeMap;
 
 /// Maximum number of ranges of array indices in one accounting entry. Each takes up to 33 bytes of its text.
 const RANGES_PER_ENTRY_MAX: usize = 30;
-/// Maximum number of accounting entries that list the indices of an array's tasks in one state, so that all fit into
-/// one journal record.
+/// Maximum number of accounting entries that list the indices of an array's tasks in one state. The loop builds
+/// them, so their number must be small.
 const INDEX_LIST_ENTRIES_MAX: usize = 200;
 /// Maximum number of further such entries for tasks that were cancelled before their array's end.
 const CANCELLATION_ENTRIES_MAX: usize = 100;

@@ -5,6 +5,7 @@
 //! each decision's last record is kept until it is durable.
 
 pub(super) mod aux_state;
+pub mod pieces;
 pub mod records;
 pub(super) mod replay;
 
@@ -201,8 +202,10 @@ impl SchedulerJournal {
         if let Err(error) = self.aux_state.on_record(kind, &payload) {
             return Err(DaemonError::System(format!("its own record of type {kind} {error}")));
         }
-        self.queued_bytes += payload.len();
-        self.queued.push_back(QueuedJournalRecord { kind, payload, completes: None });
+        for (kind, payload) in pieces::split(kind, payload) {
+            self.queued_bytes += payload.len();
+            self.queued.push_back(QueuedJournalRecord { kind, payload, completes: None });
+        }
         Ok(self.flush_queued()?)
     }
 

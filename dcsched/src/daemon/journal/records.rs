@@ -1,26 +1,16 @@
-//! Encodes the scheduler's decisions as journal records, each a type and a payload (docs/formats/journal-format.md). A
-//! submission too long for one record is split into pieces, which count only once the last is written.
+//! Encodes the scheduler's decisions as journal records, each a type and a payload (docs/formats/journal-format.md).
 
+use super::pieces;
 use dc_model::cluster::{ClusterRecord, MoveCause, MoveNote, StopNote};
 use dc_model::codec::{
-    BoundedText, ByteFormat, ByteReader, ByteWriter, DecodeError, EnumLayout, LengthPrefixed,
-    UnflaggedOption, ZeroIsNone,
+    BoundedText, ByteFormat, DecodeError, EnumLayout, LengthPrefixed, UnflaggedOption, ZeroIsNone,
 };
 use dc_model::stored::StoredFormat;
 use dc_model::{GresCounts, Record, layout, layouts};
-use dcsched_store::{
-    EPOCH_RECORD_TYPE, JournalRecordRef, PAYLOAD_BYTES_MAX, RecordDescription, describe_record_as_hex,
-};
+use dcsched_store::{EPOCH_RECORD_TYPE, RecordDescription, describe_record_as_hex};
 use serde_json::{Value, json};
 
 pub const SUBMITTED_KIND: u16 = 16;
-/// Journal record type of each piece but the last of a job submission that is too long for one record.
-pub const SUBMISSION_PIECE_RECORD_TYPE: u16 = 17;
-pub const LAST_SUBMISSION_PIECE_RECORD_TYPE: u16 = 18;
-
-/// How many bytes of a long job submission go into one piece, so that the piece, its number and the framing fit into a
-/// journal record.
-const SUBMISSION_PIECE_BYTES: usize = PAYLOAD_BYTES_MAX - 4;
 
 /// The format of the scheduler's journal.
 struct DecisionFormat;
@@ -96,83 +86,18 @@ layout!(DecisionFormat: Record, 2,
 #[must_use]
 pub fn encode(record: &ClusterRecord) -> Vec<(u16, Vec<u8>)> {
     let (kind, payload) = DecisionFormat::to_payload(record);
-    if payload.len() <= PAYLOAD_BYTES_MAX {
-        return vec![(kind, payload)];
-    }
-    let pieces = payload.chunks(SUBMISSION_PIECE_BYTES);
-    let last = pieces.len().saturating_sub(1);
-    pieces
-        .enumerate()
-        .map(|(number, piece)| {
-            let mut w = ByteWriter { bytes: Vec::with_capacity(piece.len() + 4) };
-            w.u32(number as u32);
-            w.raw(piece);
-            (
-                if number == last { LAST_SUBMISSION_PIECE_RECORD_TYPE } else { SUBMISSION_PIECE_RECORD_TYPE },
-                w.bytes,
-            )
-        })
-        .collect()
+    pieces::split(kind, payload)
 }
 
-/// Decodes a scheduler decision from a journal record's type and payload. Does not handle the pieces of a split
-/// submission.
+/// Decodes a scheduler decision from a journal record's type and payload. Pieces must be joined first.
 pub fn decode(kind: u16, payload: &[u8]) -> Result<ClusterRecord, DecodeError> {
     DecisionFormat::from_payload(kind, payload)
 }
 
-/// Reassembles decisions from the journal's records. Pieces without a last one are from a run that was
-/// killed, and were never acknowledged.
-#[derive(Default, Debug)]
-pub struct DecisionAssembler {
-    pieces: Vec<u8>,
-    count: u32,
-}
-
-impl DecisionAssembler {
-    /// Consumes the next record, and returns a decision once it is complete. Skips the store's own records and
-    /// auxiliary records.
-    ///
-    /// # Errors
-    /// Fails on an undecodable record, or a piece out of order.
-    pub fn push(&mut self, record: JournalRecordRef<'_>) -> Result<Option<ClusterRecord>, DecodeError> {
-        if !matches!(record.kind, SUBMISSION_PIECE_RECORD_TYPE | LAST_SUBMISSION_PIECE_RECORD_TYPE) {
-            self.clear();
-            return if record.kind == EPOCH_RECORD_TYPE
-                || super::aux_state::aux_record_name(record.kind).is_some()
-            {
-                Ok(None)
-            } else {
-                decode(record.kind, record.payload).map(Some)
-            };
-        }
-        let r = &mut ByteReader::new(record.payload);
-        let number = r.u32()?;
-        if number == 0 {
-            self.clear();
-        }
-        if number != self.count {
-            return Err(DecodeError::Invalid("piece of a submission"));
-        }
-        self.pieces.extend_from_slice(r.rest());
-        self.count += 1;
-        if record.kind == SUBMISSION_PIECE_RECORD_TYPE {
-            return Ok(None);
-        }
-        let whole = decode(SUBMITTED_KIND, &self.pieces);
-        self.clear();
-        whole.map(Some)
-    }
-
-    #[must_use]
-    pub fn has_partial_submission(&self) -> bool {
-        self.count > 0
-    }
-
-    fn clear(&mut self) {
-        self.pieces = Vec::new();
-        self.count = 0;
-    }
+/// Whether a whole record of this type is a decision, and not the store's own record or an auxiliary one.
+#[must_use]
+pub fn is_decision(kind: u16) -> bool {
+    kind != EPOCH_RECORD_TYPE && super::aux_state::aux_record_name(kind).is_none()
 }
 
 fn to_hex(bytes: &[u8]) -> String {
@@ -186,11 +111,9 @@ pub fn describe_journal_record(kind: u16, payload: &[u8]) -> RecordDescription {
         name: name.to_owned(),
         fields: fields.into_iter().map(|(name, value)| (name.to_owned(), value)).collect(),
     };
-    if let (SUBMISSION_PIECE_RECORD_TYPE | LAST_SUBMISSION_PIECE_RECORD_TYPE, Some((number, rest))) =
-        (kind, payload.split_first_chunk::<4>())
+    if let Some(name) = pieces::piece_name(kind)
+        && let Some((number, rest)) = payload.split_first_chunk::<4>()
     {
-        let name =
-            if kind == SUBMISSION_PIECE_RECORD_TYPE { "submitted-piece" } else { "submitted-last-piece" };
         let number = u32::from_le_bytes(*number);
         return named(name, vec![("piece", json!(number)), ("bytes", json!(rest.len()))]);
     }

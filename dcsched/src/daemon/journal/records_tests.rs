@@ -265,45 +265,6 @@ fn truncated_or_corrupt_records_never_panic() {
     assert!(decode(15, &[]).is_err() && decode(99, &[]).is_err());
 }
 
-fn push(
-    assembler: &mut DecisionAssembler,
-    kind: u16,
-    payload: &[u8],
-) -> Result<Option<ClusterRecord>, DecodeError> {
-    assembler.push(JournalRecordRef { seq: 1, epoch: 1, kind, payload })
-}
-
-#[test]
-fn large_submission_is_split_and_reassembled() {
-    let long = submitted(&vec![5; 3 * PAYLOAD_BYTES_MAX]);
-    let pieces = encode(&long);
-    assert_eq!(
-        pieces.iter().map(|(kind, _)| *kind).collect::<Vec<_>>(),
-        [
-            SUBMISSION_PIECE_RECORD_TYPE,
-            SUBMISSION_PIECE_RECORD_TYPE,
-            SUBMISSION_PIECE_RECORD_TYPE,
-            LAST_SUBMISSION_PIECE_RECORD_TYPE
-        ]
-    );
-    assert!(pieces.iter().all(|(_, payload)| payload.len() <= PAYLOAD_BYTES_MAX));
-    let assembler = &mut DecisionAssembler::default();
-    let mut got = Vec::new();
-    for (kind, payload) in &pieces {
-        got.extend(push(assembler, *kind, payload).unwrap());
-    }
-    assert_eq!(got, std::slice::from_ref(&long));
-    // The writer was killed midway: these pieces are discarded.
-    push(assembler, pieces[0].0, &pieces[0].1).unwrap();
-    assert_eq!(push(assembler, EPOCH_RECORD_TYPE, &[]), Ok(None));
-    assert!(push(assembler, pieces[1].0, &pieces[1].1).is_err(), "a piece without those before it");
-    let mut again = Vec::new();
-    for (kind, payload) in &pieces {
-        again.extend(push(assembler, *kind, payload).unwrap());
-    }
-    assert_eq!(again, [long]);
-}
-
 #[test]
 fn dump_describes_every_record_type() {
     let described = |record: &ClusterRecord| {

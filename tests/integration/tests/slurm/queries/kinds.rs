@@ -172,6 +172,29 @@ fn the_names_of_standard_streams_are_those_of_the_command() {
 }
 
 #[test]
+fn the_entries_of_an_array_may_be_longer_than_a_journal_record() {
+    let mut site = start();
+    let mut ranges = Vec::new();
+    let mut middles = Vec::new();
+    for number in 0..3000 {
+        let first = 1_000_000_000 + 8 * number;
+        ranges.push(format!("{first}-{}", first + 5));
+        middles.push(format!("{}-{}", first + 2, first + 3));
+    }
+    let name = "n".repeat(1024);
+    let label = "c".repeat(256);
+    let options = format!("-Q -H -J {name} --comment {label} --wckey {label}");
+    site.assert_output(&format!("sbatch {options} -a 1-200,{} --wrap true", ranges.join(",")), "");
+    // Each task with its own limit gets an entry, and so does each list of 30 ranges.
+    site.assert_output("scontrol update 'JobId=1_[1-200]' TimeLimit=5", "");
+    site.assert_output(&format!("scancel '1_[{}]'", middles.join(",")), "");
+    site.assert_output("scancel 1", "");
+    site.0.kill_dcsched();
+    site.0.start_dcsched();
+    site.assert_output("sacct -nXP -o State -j 1 | grep -c CANCELLED", "500\n");
+}
+
+#[test]
 fn a_task_of_one_node_reports_on_the_jobs_of_its_cluster() {
     let site = start();
     site.assert_output("sbatch -Q -W -J first --wrap true", "");
