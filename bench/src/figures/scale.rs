@@ -40,8 +40,12 @@ pub fn measure(settings: &BenchSettings) -> Result<Value, BenchError> {
         (&format!("srun on {few_nodes} nodes"), &small_step),
         (&format!("srun on {nodes} nodes"), &large_step),
     ]);
+    // The scheduler's time is a difference from its idle time, which noise can make negative.
+    let is_measured = large_step.scheduler_ms > 0.0 && small_step.scheduler_ms > 0.0;
+    let scheduler_growth =
+        if is_measured { large_step.scheduler_ms / small_step.scheduler_ms } else { f64::NAN };
     let targets = [
-        SCHEDULER_TARGET.check_and_print(large_step.scheduler_ms / small_step.scheduler_ms, 2),
+        SCHEDULER_TARGET.check_and_print(scheduler_growth, 2),
         NODE_TARGET.check_and_print(large_step.node_ms / small_step.node_ms, 2),
     ];
     let mpi_s = time_mpi_job(settings, &cluster)?;

@@ -248,11 +248,6 @@ pub const BENCHMARKS: &[(&str, &[FigureRow])] = &[
                 "An MPI job that only exchanges addresses by PMI-1, on {/nodes} nodes that share one machine, s",
                 "/mpi_s",
             ),
-            row(
-                "The scheduler's CPU time for each node of `srun true` on {/nodes} nodes, ms",
-                "/large_step/scheduler_ms",
-            )
-            .beside("on {/few_nodes} nodes", "/small_step/scheduler_ms"),
             row("One node's CPU time for `srun true` on {/nodes} nodes, ms", "/large_step/node_ms")
                 .beside("on {/few_nodes} nodes", "/small_step/node_ms"),
             row("Submitting 100,000 jobs to a full cluster of {/nodes} nodes, s", "/queue/submission_s"),
