@@ -1,6 +1,6 @@
 //! Copies a job's results into a directory on this host, from the nodes that made them or from nodes that hold copies.
 
-use crate::nodes::NodeConnector;
+use crate::nodes::{NodeConnector, SharedNodeList};
 use dc_model::cluster::{NodeRow, NodeState};
 use dc_model::{Attempt, JobUuid, ResultMeta, SubtaskId};
 use dc_node_client::client::NodeDialTarget;
@@ -8,29 +8,13 @@ use dc_node_client::fetch::{FetchRetryTimeout, ResultFetchOutcome, ResultToFetch
 use dc_spool::result::ResultStore;
 use dc_sys::files::OpenDir;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// How long an unresponsive node is tried before checking whether it is lost.
 const NODE_FETCH_TRY_DURATION: Duration = Duration::from_secs(1);
 /// How long to keep asking for a result that no node delivers, although no node is lost.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(60);
-
-/// The nodes as last reported by the scheduler. Clones share the list, so it can be updated during a fetch.
-#[derive(Clone, Default, Debug)]
-pub struct SharedNodeList(Arc<Mutex<BTreeMap<u32, NodeRow>>>);
-
-impl SharedNodeList {
-    pub fn set<'a>(&self, rows: impl Iterator<Item = &'a NodeRow>) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) =
-            rows.map(|row| (row.number, row.clone())).collect();
-    }
-
-    #[must_use]
-    pub fn get(&self) -> BTreeMap<u32, NodeRow> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
-    }
-}
 
 /// A subtask's committed result, with the attempt and the node that made it.
 #[derive(Clone, Copy, Debug)]

@@ -9,9 +9,10 @@ use dc_net::{KeyFingerprint, KeyPair, LinkError, TlsEndpoint};
 use dc_node_client::client::{JobStreamClient, NodeDialTarget};
 use dc_node_client::relay::RelayDialer;
 
+use std::collections::BTreeMap;
 use std::net::ToSocketAddrs;
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use thiserror::Error;
 
 /// Why a node cannot be connected to, in one line.
@@ -31,6 +32,58 @@ pub trait NodeConnector: Send + Sync {
 
     /// Resolves a node's address, and how to connect to it.
     fn resolve_address(&self, node: &NodeRow) -> Result<NodeDialTarget, NodeUnreachable>;
+}
+
+/// The nodes as last reported by the scheduler. Clones share the list, so other threads see its updates.
+#[derive(Clone, Default, Debug)]
+pub struct SharedNodeList(Arc<Mutex<BTreeMap<u32, NodeRow>>>);
+
+impl SharedNodeList {
+    fn rows(&self) -> MutexGuard<'_, BTreeMap<u32, NodeRow>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub fn set<'a>(&self, rows: impl Iterator<Item = &'a NodeRow>) {
+        *self.rows() = rows.map(|row| (row.number, row.clone())).collect();
+    }
+
+    #[must_use]
+    pub fn get(&self) -> BTreeMap<u32, NodeRow> {
+        self.rows().clone()
+    }
+
+    fn latest_row(&self, node: &NodeRow) -> NodeRow {
+        self.rows().get(&node.number).unwrap_or(node).clone()
+    }
+}
+
+/// Connects to each node at the address that the scheduler has reported last. A dcd without a fixed port has another
+/// address after a restart.
+pub struct LatestAddressConnector {
+    connector: Arc<dyn NodeConnector>,
+    nodes: SharedNodeList,
+}
+
+impl LatestAddressConnector {
+    #[must_use]
+    pub fn new(connector: Arc<dyn NodeConnector>, nodes: SharedNodeList) -> Self {
+        Self { connector, nodes }
+    }
+}
+
+impl NodeConnector for LatestAddressConnector {
+    fn open_streams(
+        &self,
+        node: &NodeRow,
+        job: JobUuid,
+        have: Option<OutputPosition>,
+    ) -> Result<JobStreamClient, NodeUnreachable> {
+        self.connector.open_streams(&self.nodes.latest_row(node), job, have)
+    }
+
+    fn resolve_address(&self, node: &NodeRow) -> Result<NodeDialTarget, NodeUnreachable> {
+        self.connector.resolve_address(&self.nodes.latest_row(node))
+    }
 }
 
 fn own_endpoint(target: &SchedulerTarget) -> Result<TlsEndpoint, ClusterError> {

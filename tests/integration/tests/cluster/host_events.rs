@@ -57,6 +57,21 @@ fn a_silent_starter_keeps_its_job_over_restarts_unless_that_is_cancelled() {
 }
 
 #[test]
+fn items_follow_a_dcd_to_its_new_port() {
+    let Some(mut cluster) = one_node("a new port") else { return };
+    let worker = "while read item; do touch begun; until [ -e go ]; do sleep 0.02; done; echo $item; done";
+    sh(&cluster, "seq 5 >items");
+    let dcrun = cluster.command(0, "dcrun").args("-n 1 --items items sh -c").arg(worker).start();
+    sh(&cluster, "until [ -e begun ]; do sleep 0.02; done");
+    let config = std::fs::read_to_string(cluster.config_path()).unwrap();
+    assert!(config.contains(":7200"), "{config}");
+    std::fs::write(cluster.config_path(), config.replace(":7200", ":7201")).unwrap();
+    cluster.restart_dcd(0);
+    sh(&cluster, "touch go");
+    assert_eq!(dcrun.finish().assert_status(0).stdout, "1\n2\n3\n4\n5\n");
+}
+
+#[test]
 fn lines_for_the_journal_have_priorities() {
     let Some(cluster) = TestCluster::create("the journal", ClusterSpec::new(1, 1)) else { return };
     let script = ": >log; JOURNAL_STREAM=$(stat -c %d:%i log) exec dcsched 2>>log";

@@ -11,9 +11,8 @@ use crate::event_loop::{
 };
 use crate::ui::reporter::{AttachRole, JobControl, Reporter};
 use dc_client::SchedulerTarget;
-use dc_client::fetch::SharedNodeList;
 use dc_client::follow::JobSubscription;
-use dc_client::nodes::NodeConnector;
+use dc_client::nodes::{LatestAddressConnector, NodeConnector, SharedNodeList};
 use dc_client::output::{self, OutputReaderHandle};
 use dc_items::input::RankLimitRequest;
 use dc_job::job::JobPhase;
@@ -161,6 +160,8 @@ impl ClusterBackend {
             may_have_run_before: is_resumed || home.is_some(),
         };
         let event = mailbox.clone();
+        let nodes = SharedNodeList::default();
+        let reach: Arc<dyn NodeConnector> = Arc::new(LatestAddressConnector::new(reach, nodes.clone()));
         let streams_per_attempt = OutputReaderHandle::start(Arc::clone(&reach), plan, ours, move |what| {
             event.push(ClusterBackendMessage::Streams(what))
         })?;
@@ -197,7 +198,7 @@ impl ClusterBackend {
             merging: ClusterMergeState::NotStarted,
             early_gather,
             spent_gather: None,
-            nodes: SharedNodeList::default(),
+            nodes,
             has_recomputed: false,
             finish: None,
             is_closed: false,
