@@ -423,7 +423,15 @@ impl Job {
                 .ends
                 .values()
                 .all(|end| end.stopped && end.outcome != Outcome::Signalled(SIGKILL));
-        let why = gang_attempt.abandoned.unwrap_or(if is_stopping || has_saved {
+        // A launch that was lost, or that moves to another node, is no failure of the program. Another rank's failure
+        // still counts, or a job that starts nowhere would be tried for ever.
+        let is_unstarted = match (gang_attempt.first_failed, gang_attempt.first_lost) {
+            (None, Some(lost)) if !self.spec.options.is_step => {
+                matches!(gang_attempt.ends.get(&lost), Some(end) if end.outcome.is_start_failure())
+            }
+            _ => false,
+        };
+        let why = gang_attempt.abandoned.unwrap_or(if is_stopping || has_saved || is_unstarted {
             GiveUp::Stopped
         } else {
             GiveUp::Gang
@@ -432,7 +440,7 @@ impl Job {
         let first_failed = gang_attempt
             .first_failed
             .or(gang_attempt.first_lost)
-            .filter(|_| gang_attempt.abandoned.is_none() && !self.is_paused && !has_saved);
+            .filter(|_| gang_attempt.abandoned.is_none() && !self.is_paused && !has_saved && !is_unstarted);
         if let Some(failed) = first_failed {
             let checkpoint = newest_common_checkpoint(&gang_attempt);
             let advanced = checkpoint.is_some() || gang_attempt.made_progress;

@@ -12,6 +12,8 @@ use dc_model::lease::{LeaseExpiryAction, LeaseTerms};
 use dc_model::wire::FromStarter;
 use dc_model::{Attempt, JobEndState, JobUuid, LaunchStage, Outcome, Record, RestartCauseSet, SubtaskId};
 
+#[path = "gang_start_tests.rs"]
+mod gang_start;
 #[path = "interactive_tests.rs"]
 mod interactive;
 #[path = "step_failure_tests.rs"]
