@@ -101,16 +101,14 @@ impl PreparedSubmission {
 
     /// Queues the submit request, and returns its id.
     fn enqueue_request(&self, connection: &mut SchedulerConnection) -> Result<u64, ClusterError> {
-        let (Self { idempotency_key, resource_request, record, .. }, request) =
-            (self.clone(), connection.next_request_id());
-        connection
-            .send(&FromClient::Submit {
-                request,
-                key: idempotency_key,
-                resource_request: Box::new(resource_request),
-                record,
-            })
-            .map(|()| request)
+        let Self { idempotency_key: key, mut resource_request, record, .. } = self.clone();
+        if connection.version() < dc_model::VERSION_8 {
+            resource_request.downgrade_to_version_7();
+        }
+        let request = connection.next_request_id();
+        let resource_request = Box::new(resource_request);
+        connection.send(&FromClient::Submit { request, key, resource_request, record })?;
+        Ok(request)
     }
 
     fn wait_for_acceptance(

@@ -154,6 +154,14 @@ impl JobOptions {
         if self.streams.file_patterns().any(|pattern| pattern.has_column()) {
             return Some("a column in a file name");
         }
+        if let Some(files) = &self.node.restart_files {
+            if files.done_pattern.is_some() {
+                return Some("--checkpoint-done");
+            }
+            if files.tests_restart {
+                return Some("--test-restart");
+            }
+        }
         self.failure.stall_s.map(|_| "--stall")
     }
 

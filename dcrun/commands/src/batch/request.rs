@@ -52,9 +52,6 @@ impl BatchRequest {
         }
         record.options.failure.warning = options.signal;
         record.options.failure.stall_s = options.stall.seconds();
-        if let Some(text) = dcrun_run::cli::stall::needed_upgrade(&record.options, version) {
-            return Err(CliError::message(text));
-        }
         // A script that goes on from its restart files does not write its earlier output again. That of a stalled run
         // says where it hung.
         let is_truncated = options.is_slurm
@@ -64,7 +61,10 @@ impl BatchRequest {
             None if is_truncated => Some(OutputOpenMode::Truncate),
             given => given,
         };
-        set_restart_files(&mut record, options, &exports, version)?;
+        set_restart_files(&mut record, options, &exports)?;
+        if let Some(text) = dcrun_run::cli::stall::needed_upgrade(&record.options, version) {
+            return Err(CliError::message(text));
+        }
         let container = options.container.resolve(None, &from.cwd)?;
         record.options.set_container(container);
         record.options.node.one_thread = options.uses_one_thread_per_core();
@@ -140,14 +140,8 @@ pub(crate) fn save_by_warning(options: &BatchOptions) -> Option<String> {
     Some("with --no-requeue the job ends if its program exits after the save of --save-by".to_owned())
 }
 
-fn set_restart_files(
-    record: &mut JobRecord,
-    options: &BatchOptions,
-    exports: &str,
-    version: u16,
-) -> Result<(), CliError> {
+fn set_restart_files(record: &mut JobRecord, options: &BatchOptions, exports: &str) -> Result<(), CliError> {
     let Some(mut files) = options.restart_files.resolve(Default::default())? else { return Ok(()) };
-    restart_files::check_scheduler_version(&files, version)?;
     if files.tests_restart && options.no_requeue {
         return Err(CliError::message("--test-restart runs the script again; remove --no-requeue"));
     }

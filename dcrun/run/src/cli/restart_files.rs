@@ -43,8 +43,6 @@ pub enum RestartFileOptionError {
     EmptyCommand,
     #[error("--save-by {}: wanted a signal that a program can catch, or a command", .0.escape_debug())]
     SaveMethod(String),
-    #[error("--checkpoint-done and --test-restart need an upgraded scheduler and nodes")]
-    NeedsUpgrade,
     #[error(
         "--checkpoint-files {}: several independent tasks would share these files; put {placeholder} into the name",
         .pattern.escape_debug()
@@ -110,17 +108,6 @@ fn check_pattern(option: &'static str, pattern: &str) -> Result<(), RestartFileO
         pattern: pattern.to_owned(),
         why: why.to_string(),
     })
-}
-
-/// Refuses options that a scheduler of this protocol version would ignore.
-pub fn check_scheduler_version(
-    options: &RestartFileOptions,
-    version: u16,
-) -> Result<(), RestartFileOptionError> {
-    if version < dc_model::VERSION_8 && (options.done_pattern.is_some() || options.tests_restart) {
-        return Err(RestartFileOptionError::NeedsUpgrade);
-    }
-    Ok(())
 }
 
 /// Parses a signal's name or number; any other text is a command.

@@ -105,22 +105,56 @@ fn jobs_survive_upgrade_with_nodes_first() {
     upgrade("an upgrade, the nodes first", upgrade_nodes, upgrade_scheduler);
 }
 
+/// Options that the last release lacks, each with the words that follow it on the command line.
+const NEW_OPTIONS: [(&str, &str); 4] = [
+    ("--stall", "1h"),
+    ("--mpi=torch", "--restarts 0"),
+    ("--checkpoint-done", "a.done --checkpoint-files a.chk"),
+    ("--test-restart", "--checkpoint-files b.chk"),
+];
+
 #[test]
 #[ignore = "slow; a part of tools/trust"]
-fn stall_waits_for_the_upgrade() {
+fn new_options_wait_for_the_upgrade() {
     let plan = ClusterSpec { release_dir: Some(released_dir()), ..ClusterSpec::new(3, 1).lease_ms(30_000) };
-    let Some(mut cluster) = TestCluster::start("--stall and an old release", plan) else { return };
-    let start =
-        |cluster: &TestCluster| cluster.command(0, built_path("dcrun")).args("--stall 1h touch ran").start();
-    let refusal = start(&cluster).finish().assert_status(125).stderr;
-    assert!(refusal.contains("the scheduler must be upgraded for --stall"), "{refusal}");
+    let Some(mut cluster) = TestCluster::start("new options and an old release", plan) else { return };
+    let start = |cluster: &TestCluster, option: &str, rest: &str| {
+        let words = format!("-n 1 {option} {rest} touch ran{option}");
+        cluster.command(0, built_path("dcrun")).args(&words).start()
+    };
+    let has_run =
+        |cluster: &TestCluster, option: &str| cluster.net.shared_dir().join(format!("ran{option}")).exists();
+    for (option, rest) in NEW_OPTIONS {
+        let refusal = start(&cluster, option, rest).finish().assert_status(125).stderr;
+        assert!(refusal.contains(&format!("the scheduler must be upgraded for {option}")), "{refusal}");
+    }
     upgrade_scheduler(&mut cluster);
-    let waiting = start(&cluster);
-    waiting.wait_for_stderr("its dcd must be upgraded for --stall");
-    assert!(!cluster.net.shared_dir().join("ran").exists());
+    let mut waiting = Vec::new();
+    for (option, rest) in NEW_OPTIONS {
+        let dcrun = start(&cluster, option, rest);
+        dcrun.wait_for_stderr(&format!("its dcd must be upgraded for {option}"));
+        assert!(!has_run(&cluster, option), "{option}");
+        waiting.push((option, dcrun));
+    }
     upgrade_nodes(&mut cluster);
-    waiting.finish().assert_status(0);
-    assert!(cluster.net.shared_dir().join("ran").exists());
+    for (option, dcrun) in waiting {
+        dcrun.finish().assert_status(0);
+        assert!(has_run(&cluster, option), "{option}");
+    }
+}
+
+#[test]
+#[ignore = "slow; a part of tools/trust"]
+fn an_old_scheduler_runs_a_job_without_its_nice_value() {
+    let plan = ClusterSpec { release_dir: Some(released_dir()), ..ClusterSpec::new(1, 1).lease_ms(30_000) };
+    let Some(cluster) = TestCluster::start("--nice and an old release", plan) else { return };
+    for (program, words) in [("dcrun", "-n 1 --nice=3 true"), ("dcbatch", "--nice=3 -W --wrap true")] {
+        let warning = cluster.command(0, built_path(program)).args(words).run().assert_status(0).stderr;
+        assert!(warning.contains("--nice has no effect"), "{program}: {warning}");
+    }
+    fs::write(cluster.net.shared_dir().join("table"), "#DC --nice=3\n0 0 * * * true\n").unwrap();
+    let refusal = cluster.command(0, built_path("dccron")).arg("table").run().assert_status(125).stderr;
+    assert!(refusal.contains("the scheduler must be upgraded for --nice"), "{refusal}");
 }
 
 #[test]

@@ -2,7 +2,6 @@
 
 use super::resume::prepare_resumed_job;
 use super::{SchedulerSession, follow_job, output_files_message, savings};
-use crate::cli::restart_files::check_scheduler_version;
 use crate::error::DcrunError;
 use crate::event_loop::{DcrunSession, print_startup_warnings};
 use crate::history::HistoryWriter;
@@ -335,13 +334,6 @@ fn send_submission(
     }
     let names_task = scheduler.target.allocation.is_some() && run_options.step.is_none();
     let saturating_ns = |time: std::time::Duration| u64::try_from(time.as_nanos()).unwrap_or(u64::MAX);
-    if let Some(files) = &record.options.node.restart_files {
-        let version = scheduler.connection.version();
-        check_scheduler_version(files, version).map_err(|error| ClusterError::Refused {
-            exit_status: exit::DC_ERROR,
-            text: error.to_string(),
-        })?;
-    }
     if let Some(text) = crate::cli::stall::needed_upgrade(&record.options, scheduler.connection.version()) {
         return Err(ClusterError::Refused { exit_status: exit::DC_ERROR, text }.into());
     }
