@@ -213,6 +213,9 @@ impl SchedulerConnection {
         mut resource_request: ResourceRequest,
         mut record: JobRecord,
     ) -> Result<Option<String>, ClusterError> {
+        if self.version() < dc_model::VERSION_8 {
+            resource_request.downgrade_to_version_7();
+        }
         resource_request.scheduling.subtasks = record.subtasks.len();
         // The scheduler checks a trial in its main loop, so only an array's first task is sent.
         record.subtasks = JobSubtasks::from_list(record.subtasks.iter().take(1).cloned()).unwrap_or_default();

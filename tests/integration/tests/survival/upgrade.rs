@@ -152,6 +152,7 @@ fn an_old_scheduler_runs_a_job_without_its_nice_value() {
         let warning = cluster.command(0, built_path(program)).args(words).run().assert_status(0).stderr;
         assert!(warning.contains("--nice has no effect"), "{program}: {warning}");
     }
+    cluster.command(0, built_path("dcbatch")).args("--nice=3 --test-only --wrap true").run().assert_status(0);
     fs::write(cluster.net.shared_dir().join("table"), "#DC --nice=3\n0 0 * * * true\n").unwrap();
     let refusal = cluster.command(0, built_path("dccron")).arg("table").run().assert_status(125).stderr;
     assert!(refusal.contains("the scheduler must be upgraded for --nice"), "{refusal}");
