@@ -10,7 +10,7 @@ use thiserror::Error;
 pub enum MergeError {
     /// The subtask completed without a result, or the file is gone.
     #[error(
-        "{subtask} left no result: its program must commit one (dcspool result, dc_result), or print it: up to 1 MiB for a table, else with --result stdout"
+        "{subtask} left no result: its program must commit one (dcspool result, dc_result), or print it: up to 1 MiB for a table (dc 1.0 on its node), else with --result stdout"
     )]
     Missing { subtask: String },
     /// The result file's header or payload is damaged or unreadable.
