@@ -13,8 +13,19 @@ use crate::daemon::{Daemon, definitions};
 use dc_model::JobUuid;
 use dc_model::cluster::{PolicyRequest, SchedulerQuery, ToClient};
 use dc_sys::files::escaped;
-use dcsched_core::cluster::{ClusterEvent, JobId, NodeId};
+use dcsched_core::cluster::{Cluster, ClusterEvent, JobId, NodeId, RunId};
 use std::time::Instant;
+
+/// Refuses the job number of an array's task. A command before protocol 8 would take it for a job that has ended, so
+/// that its scancel would leave the task running.
+fn refuse_task_numbers(core: &Cluster, numbers: &[u64]) -> Result<(), String> {
+    for &number in numbers {
+        if let Some(RunId { job, task: Some(index) }) = core.jobs().task_of_number(number) {
+            return Err(format!("this command is too old for the job number {number}: write {job}_{index}"));
+        }
+    }
+    Ok(())
+}
 
 impl Daemon {
     pub(in crate::daemon) fn node_listing(&self) -> NodeListing<'_> {
@@ -93,6 +104,9 @@ impl Daemon {
             },
             SchedulerQuery::Details(selection) => {
                 let version = self.connections.protocol_version(caller.connection);
+                if version < dc_model::VERSION_8 {
+                    refuse_task_numbers(&self.core, &selection.ids)?;
+                }
                 let own_node = self
                     .connections
                     .name_of_node_key(caller.connection)
