@@ -110,7 +110,7 @@ options! {
         protects_files: bool = false, section 0x8020 "protects-files" StoredFormat;
         /// Whether `protects_files` also applies once a node has seen the kernel start an MPI launcher.
         protects_launched_mpi: bool = false, section 0x8021 "protects-launched-mpi" StoredFormat;
-        /// Whether the job has [`NodeOptions::restart_files`], which a scheduler does not decode.
+        /// Whether the job has [`NodeOptions::restart_files`], which a partial decoding leaves out.
         has_restart_files: bool = false, section 0x8022 "has-restart-files" StoredFormat;
     }
 }

@@ -19,6 +19,7 @@ impl Daemon {
             error!(%job, "its record cannot be read any more");
             return;
         };
+        // Placement avoids outdated nodes, but a node may have got an older dcd since.
         if let Some(option) = launch::option_unknown_to(self.links.version(node), &described.record) {
             self.links.note_outdated_node(node, described.record.uuid, option);
             return;

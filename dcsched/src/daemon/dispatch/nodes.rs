@@ -169,7 +169,8 @@ impl Daemon {
         let NodeRegisterMessage { incarnation, keys_digest, up_ns, .. } = register;
         let info = NodeConnectionInfo { name: register.name.clone(), incarnation, keys_digest };
         self.connections.mark_registering(connection, info);
-        let registration = registration::registration_for_core(&register);
+        let version = self.connections.protocol_version(connection);
+        let registration = registration::registration_for_core(&register, version);
         if let Some(duplicate) = self.core.nodes().duplicate_node(&registration, clock::now()) {
             let why = self.links.refuse_duplicate_node(
                 &self.connections,

@@ -169,7 +169,13 @@ pub fn spec_from_record(wants: &ResourceRequest, record: &JobRecord) -> Option<J
 /// Builds the core's job spec from an encoded job record. Returns `None` if the bytes are not a job record.
 #[must_use]
 pub fn spec_from_bytes(wants: &ResourceRequest, bytes: &[u8]) -> Option<JobSpec> {
-    dc_spool::job::decode_resource_needs(bytes).ok().and_then(|record| spec_from_record(wants, &record))
+    let mut record = dc_spool::job::decode_resource_needs(bytes).ok()?;
+    // The options of restart files tell which nodes are too old for the job. They are stored in its environment.
+    if record.options.failure.has_restart_files {
+        let whole = dc_spool::job::decode(bytes).ok()?;
+        record.options.node.restart_files = whole.options.node.restart_files;
+    }
+    spec_from_record(wants, &record)
 }
 
 /// Checks the number of subtasks against the limit; an error is one line.

@@ -119,8 +119,8 @@ fn new_options_wait_for_the_upgrade() {
     let plan = ClusterSpec { release_dir: Some(released_dir()), ..ClusterSpec::new(3, 1).lease_ms(30_000) };
     let Some(mut cluster) = TestCluster::start("new options and an old release", plan) else { return };
     let start = |cluster: &TestCluster, option: &str, rest: &str| {
-        let words = format!("-n 1 {option} {rest} touch ran{option}");
-        cluster.command(0, built_path("dcrun")).args(&words).start()
+        let program = script(cluster, &format!("note{option}"), &format!("echo $DC_ATTEMPT >ran{option}"));
+        cluster.command(0, built_path("dcrun")).args(&format!("-n 1 {option} {rest} sh {program}")).start()
     };
     let has_run =
         |cluster: &TestCluster, option: &str| cluster.net.shared_dir().join(format!("ran{option}")).exists();
@@ -139,8 +139,40 @@ fn new_options_wait_for_the_upgrade() {
     upgrade_nodes(&mut cluster);
     for (option, dcrun) in waiting {
         dcrun.finish().assert_status(0);
-        assert!(has_run(&cluster, option), "{option}");
+        assert_eq!(read(&cluster, &format!("ran{option}")), "1\n", "{option}");
     }
+}
+
+#[test]
+#[ignore = "slow; a part of tools/trust"]
+fn a_script_does_not_keep_old_nodes_while_it_waits_for_their_upgrade() {
+    let plan = ClusterSpec { release_dir: Some(released_dir()), ..ClusterSpec::new(3, 1).lease_ms(30_000) };
+    let Some(mut cluster) = TestCluster::start("new options in a script on old nodes", plan) else { return };
+    upgrade_scheduler(&mut cluster);
+    let dcrun = built_path("dcrun");
+    for (option, rest) in NEW_OPTIONS {
+        let file =
+            script(&cluster, "nested", &format!("'{}' -n 1 {option} {rest} touch ran", dcrun.display()));
+        let words = format!("-W -o nested.out {file}");
+        cluster.command(0, built_path("dcbatch")).args(&words).run().assert_status(125);
+        let output = read(&cluster, "nested.out");
+        assert!(output.contains(&format!("its allocation must be upgraded for {option}")), "{output}");
+    }
+    assert!(!cluster.net.shared_dir().join("ran").exists());
+}
+
+#[test]
+#[ignore = "slow; a part of tools/trust"]
+fn an_old_scancel_fails_with_the_job_number_of_a_task() {
+    let plan = ClusterSpec { release_dir: Some(released_dir()), ..ClusterSpec::new(3, 1).lease_ms(30_000) };
+    let Some(mut cluster) = TestCluster::start("task numbers and an old scancel", plan) else { return };
+    upgrade_scheduler(&mut cluster);
+    let array = submit(&cluster, "array", "-a 4-6 -H", "true");
+    let scancel = cluster.net.shared_dir().join("scancel");
+    std::os::unix::fs::symlink(released_dir().join("dcrun"), &scancel).unwrap();
+    let refusal = cluster.command(0, &scancel).arg("1000000001").run().assert_status(1).stderr;
+    assert!(refusal.contains(&format!("write {array}_5")), "{refusal}");
+    cluster.command(0, &scancel).arg(format!("{array}_5")).run().assert_status(0);
 }
 
 #[test]

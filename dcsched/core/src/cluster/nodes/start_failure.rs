@@ -114,7 +114,8 @@ impl Placement<'_> {
         if suits { Some(u64::from(cores - cores % most.cores)) } else { None }
     }
 
-    fn has_enough_other_nodes(self, id: JobId, counts: impl Fn(NodeId) -> bool) -> bool {
+    /// Whether a job could run on those nodes that `counts` accepts and that have not refused it, if they were idle.
+    pub(crate) fn has_enough_other_nodes(self, id: JobId, counts: impl Fn(NodeId) -> bool) -> bool {
         let Some(entry) = self.tables.durable.jobs.get(&id) else { return false };
         let Some(live) = self.tables.jobs.live(id) else { return false };
         if live.job.is_none() || live.faults().suspect_nodes.len() >= START_FAILURE_NODES_MAX {

@@ -98,6 +98,7 @@ impl Status<'_> {
                 "{name} could not run it, and is not asked again before its dcd is started again: {why}\n"
             );
         }
+        text.extend(outdated_nodes_text(self.tables, live));
         let demand = live.core_demand();
         // A script's own demand is the one core that it is launched on.
         if live.ended_at.is_none() && demand.cores > 0 && self.tables.placement().shape_demand(id).is_none() {
@@ -192,11 +193,13 @@ fn node_wait_text(tables: &Tables, id: JobId, live: &LiveJob, resource_request: 
         return "none of the nodes that it may use is up: dcinfo shows why; dccancel it, or wait for them"
             .to_owned();
     }
+    let refuser = eligible.iter().copied().find(|node| nodes.has_node_refused(*node, id));
     eligible.retain(|node| !nodes.has_node_refused(*node, id));
-    if eligible.is_empty()
-        && let Some((node, (_, why))) = live.faults().refused_by.first_key_value()
+    if let Some(node) = refuser
+        && (eligible.is_empty() || !tables.placement().has_enough_other_nodes(id, |_| true))
+        && let Some(why) = refusal_text(live, node)
     {
-        return format!("{} cannot run it: {why}", nodes.node_name(*node));
+        return format!("{} cannot run it: {why}", nodes.node_name(node));
     }
     if let Some((_, reason)) = tables.admission().lowered_maximum_reason(id) {
         return reason;
@@ -215,6 +218,25 @@ fn node_wait_text(tables: &Tables, id: JobId, live: &LiveJob, resource_request: 
         return reason + &tables.rules().backfill_reservation_text(id).unwrap_or_default();
     }
     core_shortage_text(tables, id, live, request, &eligible)
+}
+
+/// Why a node that has refused a job cannot run it.
+fn refusal_text(live: &LiveJob, node: NodeId) -> Option<String> {
+    if let Some((_, why)) = live.faults().refused_by.get(&node) {
+        return Some(why.clone());
+    }
+    let option = live.job.as_ref()?.spec().options.option_of_version_8()?;
+    Some(format!("its dcd must be upgraded for {option}"))
+}
+
+/// A line that counts the nodes whose dcd is too old for a job, if there are any.
+fn outdated_nodes_text(tables: &Tables, live: &LiveJob) -> Option<String> {
+    let option = live.job.as_ref()?.spec().options.option_of_version_8()?;
+    let outdated = tables.nodes.all_live().values().filter(|node| node.is_outdated).count();
+    if outdated == 0 {
+        return None;
+    }
+    Some(format!("it avoids {} where dcd must be upgraded for {option}\n", count(outdated as u64, "node")))
 }
 
 fn no_usable_node_text(tables: &Tables, id: JobId, request: &ResourceRequest) -> String {

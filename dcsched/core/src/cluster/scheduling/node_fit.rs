@@ -23,9 +23,12 @@ impl Nodes<'_> {
         !entries.iter().any(|entry| entry.is_subset(&cpus))
     }
 
-    /// Whether the node's current dcd has reported that it cannot run this job.
+    /// Whether the node's current dcd has reported that it cannot run this job, or is too old for it.
     pub(crate) fn has_node_refused(self, node: NodeId, id: JobId) -> bool {
         let Some(live) = self.tables.jobs.live(id) else { return false };
+        if live.needs_upgraded_nodes && self.is_node_outdated(node) {
+            return true;
+        }
         let Some((refuser, _)) = live.faults().refused_by.get(&node) else { return false };
         let Some(live_node) = self.tables.nodes.live(node) else { return false };
         live_node.incarnation == *refuser
@@ -44,12 +47,12 @@ impl Placement<'_> {
         let is_inside = tables.allocations().is_inside_allocation(id);
         let held = tables.jobs().allocation_cpus(id);
         let has_gres = tables.jobs().gres_request(id).is_some();
-        let mut was_refused = false;
+        let mut may_be_refused = false;
         let mut declining_job = None;
         let mut cpu_map = None;
         if let Some(live) = tables.jobs.live(id) {
             cpu_map = live.cpu_map();
-            was_refused = !live.faults().refused_by.is_empty();
+            may_be_refused = live.needs_upgraded_nodes || !live.faults().refused_by.is_empty();
             declining_job = live.job.as_deref().filter(|job| job.spec().options.declining_status.is_some());
         }
         move |node| {
@@ -69,7 +72,7 @@ impl Placement<'_> {
             if !request.allows_node(&node_record.name) || !tables.rules().is_node_in_job_queue(id, node) {
                 return false;
             }
-            if was_refused && tables.nodes().has_node_refused(node, id) {
+            if may_be_refused && tables.nodes().has_node_refused(node, id) {
                 return false;
             }
             if let Some(job) = declining_job

@@ -8,7 +8,7 @@ use dc_model::{Attempt, JobEndState, JobUuid, MpiFamily, Outcome, RankDistributi
 use std::sync::Arc;
 
 impl TestCluster {
-    pub(super) fn submit_decoded(
+    pub(in crate::cluster) fn submit_decoded(
         &mut self,
         record: &[u8],
         request: ResourceRequest,
