@@ -118,6 +118,7 @@ pub(super) fn has_enough_nodes(tables: &Tables, id: JobId, request: &NodeRequest
     let usable = tables.durable.nodes.keys().copied().filter(|&node| {
         (nodes.is_node_usable_for(id, node) || nodes.will_node_return(node))
             && request.allows_node(nodes.node_name(node))
+            && !nodes.has_node_refused(node, id)
             && rules.is_node_in_job_queue(id, node)
             && rules.meets_constraint(id, node)
             && rules.blocking_maintenance(id, node).is_none()

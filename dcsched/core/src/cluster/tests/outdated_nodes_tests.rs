@@ -32,7 +32,8 @@ fn submit_with_stall(world: &mut TestCluster, ranks: usize, mpi: Option<MpiFamil
         options.mpi = mpi;
         options.failure.stall_s = Some(60);
     }));
-    let request = ResourceRequest { detached: true, ..ResourceRequest::default() };
+    let mut request = ResourceRequest { detached: true, ..ResourceRequest::default() };
+    request.nodes.nodes_min = u32::try_from(ranks).unwrap();
     world.submit_decoded(&record, request, decoded)
 }
 
@@ -73,6 +74,7 @@ fn an_mpi_job_says_that_it_waits_for_an_upgrade_and_then_has_its_first_attempt()
     let job = submit_with_stall(&mut world, 2, Some(MpiFamily::Pmi));
     assert_eq!(starter_nodes(&world, job), []);
     assert_eq!(world.cluster.status().pending_reason_text(job), REASON);
+    assert_eq!(world.cluster.status().slurm_reason_code(job), "ReqNodeNotAvail");
     start_dcd(&mut world, "n1", 2, false);
     assert_eq!(starter_nodes(&world, job), [old, new]);
     let view = world.cluster.jobs().get(job).unwrap();
@@ -87,5 +89,8 @@ fn a_job_that_waits_for_a_busy_node_does_not_blame_an_outdated_one() {
     start_dcd(&mut world, "n2", 1, false);
     submit_with_stall(&mut world, 1, None);
     let second = submit_with_stall(&mut world, 1, None);
-    assert_eq!(world.cluster.status().pending_reason_text(second), "waits for 1 free core on a node");
+    assert_eq!(
+        world.cluster.status().pending_reason_text(second),
+        "waits for 1 node with 1 free core; 0 have that"
+    );
 }
