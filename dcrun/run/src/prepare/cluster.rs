@@ -8,8 +8,7 @@ use super::resume::{
     prepare_resumed_run, replay_job,
 };
 use super::{
-    ClusterOffer, JobSetupError, OwnedJobDirectory, PreparedJob, ProcessEnv, RunPrediction,
-    truncate_shared_outputs,
+    ClusterOffer, JobSetupError, OldOutputs, OwnedJobDirectory, PreparedJob, ProcessEnv, RunPrediction,
 };
 use crate::request::{NewJobRequest, RunOptions};
 use crate::script_step::tmpdir::follow_tmpdir;
@@ -35,6 +34,7 @@ pub struct PreparedClusterJob {
     pub(crate) home: Option<OwnedJobDirectory>,
     /// The files to broadcast to the nodes, in record order.
     pub files: Vec<PathBuf>,
+    pub(crate) old_outputs: OldOutputs,
 }
 
 impl PreparedClusterJob {
@@ -160,12 +160,15 @@ pub(crate) fn prepare_new_cluster_job(
     let mut prepared = draft.into_prepared(input, prediction, run_options);
     let streams = StarterHello::from_record(&prepared.record, Path::new(""), &prepared.inputs).streams;
     let record = &prepared.record;
+    let mut old_outputs = OldOutputs::default();
     if record.options.node.open_mode.is_none()
         && let Some(first) = record.subtasks.iter().find(|subtask| subtask.cells > 0)
     {
-        prepared.inputs.since_ns = truncate_shared_outputs(&streams, &record.cwd, first.args.clone());
+        old_outputs = OldOutputs::open(&streams, &record.cwd, first.args.clone());
+        prepared.inputs.since_ns = old_outputs.since_ns();
     }
-    let job = PreparedClusterJob { prepared, node_request, state: Vec::new(), home: None, files };
+    let job =
+        PreparedClusterJob { prepared, node_request, state: Vec::new(), home: None, files, old_outputs };
     Ok(home.into_iter().fold(job, PreparedClusterJob::with_directory))
 }
 
@@ -207,7 +210,14 @@ pub(crate) fn resume_from_directory(
         .collect();
     let written = writer.append(&records).and_then(|()| writer.sync());
     written.map_err(|error| SpoolError::Journal { dir: spool.path().to_owned(), error })?;
-    let mut job = PreparedClusterJob { prepared, node_request: request.clone(), state, home: None, files };
+    let mut job = PreparedClusterJob {
+        prepared,
+        node_request: request.clone(),
+        state,
+        home: None,
+        files,
+        old_outputs: OldOutputs::default(),
+    };
     records.iter().for_each(|(_, record)| job.prepared.account.on_record(record));
     Ok(ResumeOutcome::Ready(job.with_directory(OwnedJobDirectory { spool, writer })))
 }
@@ -238,7 +248,14 @@ pub(crate) fn resume_from_scheduler_state(
     let account = report_builder_from_state(&record, &state, state.epoch.div_ceil(2));
     let prepared = prepare_next_run(record, account, &state, changes, (nodes, request), run_options, at)?;
     let state = Job::from_durable(cluster_job_spec(&prepared.record), state).into_resume_state();
-    Ok(PreparedClusterJob { prepared, node_request: request.clone(), state, home: None, files: Vec::new() })
+    Ok(PreparedClusterJob {
+        prepared,
+        node_request: request.clone(),
+        state,
+        home: None,
+        files: Vec::new(),
+        old_outputs: OldOutputs::default(),
+    })
 }
 
 /// Prepares to follow a job that another dcrun submitted. `before`: the state that the job resumed from.

@@ -5,8 +5,7 @@ use super::cluster::PreparedClusterJob;
 use super::files::stdin;
 use super::mpi::{self, MpiLauncher};
 use super::{
-    JobSetupError, PreparedJob, ProcessEnv, RunPrediction, build_run_inputs, draft, kernel,
-    truncate_shared_outputs,
+    JobSetupError, OldOutputs, PreparedJob, ProcessEnv, RunPrediction, build_run_inputs, draft, kernel,
 };
 use crate::request::RunOptions;
 use dc_client::JobBuilder;
@@ -127,12 +126,14 @@ pub fn prepare_step(
         other => other,
     };
     let mut inputs = build_run_inputs(&record, run_options, Some(&launcher), input);
+    let mut old_outputs = OldOutputs::default();
     if record.options.node.open_mode != Some(OutputOpenMode::Append) {
-        inputs.since_ns = truncate_shared_outputs(
+        old_outputs = OldOutputs::open(
             &StarterHello::from_record(&record, Path::new(""), &inputs).streams,
             &record.cwd,
             Default::default(),
         );
+        inputs.since_ns = old_outputs.since_ns();
     }
     let prepared = PreparedJob {
         recording: None,
@@ -145,5 +146,12 @@ pub fn prepare_step(
         stdin_buffer_bytes: stdin::DEFAULT_STDIN_BUFFER_BYTES,
         warnings: Vec::new(),
     };
-    Ok(PreparedClusterJob { prepared, node_request: nodes, state: Vec::new(), home: None, files: Vec::new() })
+    Ok(PreparedClusterJob {
+        prepared,
+        node_request: nodes,
+        state: Vec::new(),
+        home: None,
+        files: Vec::new(),
+        old_outputs,
+    })
 }

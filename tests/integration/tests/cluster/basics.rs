@@ -131,3 +131,18 @@ fn ranks_on_two_hosts_are_bound_to_disjoint_cpus() {
     );
     cluster.assert_clean_shutdown();
 }
+
+#[test]
+fn only_an_accepted_job_truncates_its_output_file() {
+    let Some(cluster) = TestCluster::start("an earlier job's output", ClusterSpec::new(2, 1)) else { return };
+    let path = cluster.net.shared_dir().join("out");
+    let dcrun = |words: &str| cluster.command(0, "dcrun").args(&format!("-o out {words}")).run();
+    fs::write(&path, "old\n").unwrap();
+    dcrun("--gpus 1 true").assert_status(125);
+    assert_eq!(fs::read_to_string(&path).unwrap(), "old\n");
+    dcrun("-N 2 -n 2 echo new").assert_status(0);
+    assert_eq!(fs::read_to_string(&path).unwrap(), "new\nnew\n");
+    let held = cluster.command(0, "dcbatch").args("--parsable -H --wrap true").run().assert_status(0).stdout;
+    dcrun(&format!("--detach -d afterok:{} true", held.trim())).assert_status(0);
+    assert_eq!(fs::read_to_string(&path).unwrap(), "");
+}

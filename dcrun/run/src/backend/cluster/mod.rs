@@ -186,7 +186,14 @@ pub(crate) fn attach_to_job(
             .iter()
             .for_each(|text| messages::print_message(text));
     }
-    let job = PreparedClusterJob { prepared, node_request, state, home: None, files: Vec::new() };
+    let job = PreparedClusterJob {
+        prepared,
+        node_request,
+        state,
+        home: None,
+        files: Vec::new(),
+        old_outputs: Default::default(),
+    };
     follow_job(session, scheduler, (job, attached), None, role)
 }
 

@@ -1,100 +1,217 @@
-//! Truncates output files that several nodes write, on the submitting host, as a shell's `>` does. No node could know
-//! whether another has written already.
+//! Truncates output files that several nodes write, on the submitting host, once the scheduler has accepted the job.
+//!
+//! The nodes may be faster than dcrun. So whoever first locks such a file truncates it, if it was last written before
+//! the submission.
 
 use dc_model::syntax::pattern::{FilePattern, PatternValues};
 use dc_model::wire::{OutputSink, StreamPlan};
 use dc_model::{Rank, SubtaskArgs, SubtaskId};
+use dc_starter::client::whole_file_lock;
+use nix::errno::Errno;
+use nix::fcntl::{FcntlArg, fcntl};
 use nix::libc;
+use nix::sys::stat::futimens;
+use nix::sys::time::TimeSpec;
 use std::ffi::OsStr;
 use std::fs::File;
+use std::io;
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// Assumed limit on clock skew between a node and this host, used when no file gives the time.
 const CLOCK_SKEW_MAX: Duration = Duration::from_secs(1);
+/// Some file systems round the time of a file to this interval.
+const FILE_TIME_STEP_MAX: Duration = Duration::from_secs(2);
 
-/// Creates or truncates the output files that several nodes write to. Returns a time in ns since 1970: data written
-/// before it is not this job's. `row` is a row that runs, for files that are named by columns.
-#[must_use]
-pub(crate) fn truncate_shared_outputs(plan: &StreamPlan, cwd: &Path, row: SubtaskArgs) -> u64 {
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    let unseen = u64::try_from(now.saturating_sub(CLOCK_SKEW_MAX).as_nanos()).unwrap_or(0);
-    let files = [&plan.stdout, &plan.stderr].into_iter().filter_map(|sink| match sink {
-        OutputSink::File(pattern) => FilePattern::parse(pattern).ok(),
-        _ => None,
-    });
-    // Of ranks' files the first is enough: all of them are in one place.
-    let names =
-        PatternValues { name: plan.name.clone(), user: plan.user.clone(), row, ..PatternValues::default() };
-    let is_subtasks = |pattern: &FilePattern| {
-        pattern.is_per_subtask() || (pattern.is_per_rank() && plan.ranks_are_subtasks)
-    };
-    let of_nodes =
-        files.filter(|pattern| !is_subtasks(pattern) && !pattern.is_per_node() && !pattern.is_per_job());
-    let of_nodes = of_nodes.filter(|pattern| !pattern.is_per_step());
-    let begun = of_nodes.map(|pattern| {
-        let name = pattern.expand(&names, Rank(0), SubtaskId(0)).ok();
-        // The directory may exist on the nodes only.
-        name.and_then(|name| truncate_file(&cwd.join(OsStr::from_bytes(&name)))).unwrap_or(unseen)
-    });
-    begun.min().unwrap_or(unseen)
+/// The output files of a new job that several nodes write, with what an earlier job has left in them.
+#[derive(Debug, Default)]
+pub(crate) struct OldOutputs {
+    files: Vec<File>,
+    since_ns: u64,
 }
 
-/// Creates or truncates a file. Returns its modification time, by its file system's clock.
-fn truncate_file(path: &Path) -> Option<u64> {
+impl OldOutputs {
+    /// Opens or creates the files. `row` is a row that runs, for files that are named by columns.
+    pub(crate) fn open(plan: &StreamPlan, cwd: &Path, row: SubtaskArgs) -> Self {
+        let unseen = SystemTime::now() - CLOCK_SKEW_MAX;
+        let names = PatternValues {
+            name: plan.name.clone(),
+            user: plan.user.clone(),
+            row,
+            ..PatternValues::default()
+        };
+        let mut opened = Vec::new();
+        let mut times = Vec::new();
+        for sink in [&plan.stdout, &plan.stderr] {
+            let Some(pattern) = shared_pattern(plan, sink) else { continue };
+            // Of ranks' files the first tells the time: all of them are in one place.
+            if let Ok(name) = pattern.expand(&names, Rank(0), SubtaskId(0))
+                && let Ok((file, now)) = open_output(&cwd.join(OsStr::from_bytes(&name)))
+            {
+                times.push(now);
+                opened.push((file, pattern));
+            } else {
+                // The directory may exist on the nodes only.
+                times.push(unseen);
+            }
+        }
+        let since = times.into_iter().min().unwrap_or(unseen);
+        let mut files = Vec::new();
+        for (file, pattern) in opened {
+            if date_content_before(&file, since).is_err() {
+                let _ = file.set_len(0);
+            }
+            // A rank writes its own file without the lock, so only its node may truncate it.
+            if !pattern.is_per_rank() {
+                files.push(file);
+            }
+        }
+        Self { files, since_ns: epoch_ns(since) }
+    }
+
+    /// The time of the submission in ns since 1970, by the clock of the file system. Older data is not this job's.
+    pub(crate) fn since_ns(&self) -> u64 {
+        self.since_ns
+    }
+
+    /// Truncates the files that no node has truncated yet. If that fails, the first node does it, or reports the error.
+    pub(crate) fn truncate(self) {
+        for file in self.files {
+            // Closing the file releases the lock.
+            if fcntl(&file, FcntlArg::F_OFD_SETLK(&whole_file_lock(libc::F_WRLCK))).is_ok()
+                && matches!(modified(&file), Ok(written) if epoch_ns(written) < self.since_ns)
+            {
+                let _ = file.set_len(0);
+            }
+        }
+    }
+}
+
+/// The name of a stream's file, if several nodes may write it and an earlier job may have had the same name.
+fn shared_pattern(plan: &StreamPlan, sink: &OutputSink) -> Option<FilePattern> {
+    let OutputSink::File(text) = sink else { return None };
+    let pattern = FilePattern::parse(text).ok()?;
+    let is_subtasks = pattern.is_per_subtask() || (pattern.is_per_rank() && plan.ranks_are_subtasks);
+    if is_subtasks || pattern.is_per_node() || pattern.is_per_job() || pattern.is_per_step() {
+        return None;
+    }
+    Some(pattern)
+}
+
+/// Opens or creates a regular file. Returns it with the present time of its file system.
+fn open_output(path: &Path) -> io::Result<(File, SystemTime)> {
     let mut options = File::options();
-    let options = options.write(true).create(true).truncate(true);
-    // Without waiting for a named pipe's reader.
-    let file = dc_sys::files::open_after_lease(|| {
-        options.custom_flags(libc::O_NONBLOCK | libc::O_NOCTTY).open(path)
-    })
-    .ok()?;
-    let meta = file.metadata().ok().filter(std::fs::Metadata::is_file)?;
-    let ns = i128::from(meta.mtime()) * 1_000_000_000 + i128::from(meta.mtime_nsec());
-    u64::try_from(ns).ok()
+    // Opening a named pipe must not wait for its reader.
+    options.write(true).create(true).custom_flags(libc::O_NONBLOCK | libc::O_NOCTTY);
+    let file = dc_sys::files::open_after_lease(|| options.open(path))?;
+    if !file.metadata()?.is_file() {
+        return Err(Errno::EINVAL.into());
+    }
+    let has_locks = fcntl(&file, FcntlArg::F_OFD_GETLK(&mut whole_file_lock(libc::F_WRLCK))).is_ok();
+    if has_locks && let Ok(now) = read_clock(&file) {
+        return Ok((file, now));
+    }
+    // The nodes could not safely tell old content from each other's, so it has to go before the submission.
+    file.set_len(0)?;
+    let now = modified(&file)?;
+    Ok((file, now))
+}
+
+/// Reads the file system's clock by touching a file, which then gets its old time again. Only its owner may do that.
+fn read_clock(file: &File) -> io::Result<SystemTime> {
+    let written = modified(file)?;
+    futimens(file, &TimeSpec::UTIME_OMIT, &TimeSpec::UTIME_NOW)?;
+    let now = modified(file)?;
+    file.set_modified(written)?;
+    Ok(now)
+}
+
+/// Makes the content of a file count as old, even if it was written a moment ago.
+fn date_content_before(file: &File, since: SystemTime) -> io::Result<()> {
+    let metadata = file.metadata()?;
+    if metadata.len() > 0 && metadata.modified()? >= since {
+        file.set_modified(since - FILE_TIME_STEP_MAX)?;
+    }
+    Ok(())
+}
+
+fn modified(file: &File) -> io::Result<SystemTime> {
+    file.metadata()?.modified()
+}
+
+fn epoch_ns(time: SystemTime) -> u64 {
+    let elapsed = time.duration_since(UNIX_EPOCH).unwrap_or_default();
+    u64::try_from(elapsed.as_nanos()).unwrap_or(0)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn file(name: &str) -> OutputSink {
-        OutputSink::File(name.as_bytes().to_vec())
+    /// Writes "old" into the files of these names, and opens the outputs of a job named k.
+    fn open_over_old(dir: &Path, names: &[&str], stdout: &str, stderr: &str) -> OldOutputs {
+        for name in names {
+            std::fs::write(dir.join(name), "old").unwrap();
+        }
+        let plan = StreamPlan {
+            stdout: OutputSink::File(stdout.into()),
+            stderr: OutputSink::File(stderr.into()),
+            name: b"k".to_vec(),
+            ..StreamPlan::default()
+        };
+        OldOutputs::open(&plan, dir, SubtaskArgs::default())
+    }
+
+    fn read(dir: &Path, name: &str) -> String {
+        std::fs::read_to_string(dir.join(name)).unwrap()
     }
 
     #[test]
-    fn outputs_shared_by_nodes_are_truncated() {
-        let dir = tempfile::tempdir().unwrap();
-        let old = |name: &str| std::fs::write(dir.path().join(name), "old").unwrap();
-        let len = |name: &str| std::fs::metadata(dir.path().join(name)).ok().map(|meta| meta.len());
-        for name in ["all.k", "out.0", "out.1", "sub.0", "n.", "j.0"] {
-            old(name);
+    fn a_shared_output_is_old_until_it_is_truncated() {
+        let temporary = tempfile::tempdir().unwrap();
+        let dir = temporary.path();
+        let outputs = open_over_old(dir, &["all.k", "out.0"], "all.%x", "out.%t");
+        for name in ["all.k", "out.0"] {
+            assert_eq!(read(dir, name), "old");
+            let written = modified(&File::open(dir.join(name)).unwrap()).unwrap();
+            assert!(epoch_ns(written) < outputs.since_ns(), "{name}");
         }
-        let plan =
-            |stdout, stderr| StreamPlan { stdout, stderr, name: b"k".to_vec(), ..StreamPlan::default() };
-        let since = truncate_shared_outputs(
-            &plan(file("all.%x"), file("out.%t")),
-            dir.path(),
-            SubtaskArgs::default(),
-        );
-        assert_eq!((len("all.k"), len("out.0"), len("out.1")), (Some(0), Some(0), Some(3)));
-        let meta = std::fs::metadata(dir.path().join("all.k")).unwrap();
-        assert!(
-            since > 0
-                && i128::from(since)
-                    <= i128::from(meta.mtime()) * 1_000_000_000 + i128::from(meta.mtime_nsec())
-        );
+        outputs.truncate();
+        assert_eq!([read(dir, "all.k"), read(dir, "out.0")], ["", "old"]);
+    }
+
+    #[test]
+    fn content_is_old_by_the_earlier_of_two_clocks() {
+        let temporary = tempfile::tempdir().unwrap();
+        let dir = temporary.path();
+        let outputs = open_over_old(dir, &["all"], "all", "on/the/nodes");
+        let written = modified(&File::open(dir.join("all")).unwrap()).unwrap();
+        assert!(epoch_ns(written) < outputs.since_ns());
+    }
+
+    #[test]
+    fn what_a_faster_node_has_written_stays() {
+        let temporary = tempfile::tempdir().unwrap();
+        let dir = temporary.path();
+        let outputs = open_over_old(dir, &["all"], "all", "all");
+        std::fs::write(dir.join("all"), "new").unwrap();
+        outputs.truncate();
+        assert_eq!(read(dir, "all"), "new");
+    }
+
+    #[test]
+    fn other_outputs_are_left_to_the_nodes() {
+        let temporary = tempfile::tempdir().unwrap();
+        let dir = temporary.path();
+        let names = ["sub.0", "n.", "j.0"];
         for (stdout, stderr) in [("sub.%T", "n.%N"), ("j.%j", "no/such")] {
-            assert!(
-                truncate_shared_outputs(
-                    &plan(file(stdout), file(stderr)),
-                    dir.path(),
-                    SubtaskArgs::default()
-                ) > 0
-            );
+            let outputs = open_over_old(dir, &names, stdout, stderr);
+            assert!(outputs.since_ns() > 0);
+            outputs.truncate();
+            assert_eq!(names.map(|name| read(dir, name)), ["old"; 3]);
         }
-        assert_eq!((len("sub.0"), len("n."), len("j.0"), len("no")), (Some(3), Some(3), Some(3), None));
+        assert!(!dir.join("no").exists());
     }
 }
