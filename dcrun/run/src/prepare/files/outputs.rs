@@ -16,14 +16,12 @@ use std::ffi::OsStr;
 use std::fs::File;
 use std::io;
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::OpenOptionsExt;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// Assumed limit on clock skew between a node and this host, used when no file gives the time.
 const CLOCK_SKEW_MAX: Duration = Duration::from_secs(1);
-/// Some file systems round the time of a file to this interval.
-const FILE_TIME_STEP_MAX: Duration = Duration::from_secs(2);
 
 /// The output files of a new job that several nodes write, with what an earlier job has left in them.
 #[derive(Debug, Default)]
@@ -48,10 +46,10 @@ impl OldOutputs {
             let Some(pattern) = shared_pattern(plan, sink) else { continue };
             // Of ranks' files the first tells the time: all of them are in one place.
             if let Ok(name) = pattern.expand(&names, Rank(0), SubtaskId(0))
-                && let Ok((file, now)) = open_output(&cwd.join(OsStr::from_bytes(&name)))
+                && let Ok(output) = open_output(&cwd.join(OsStr::from_bytes(&name)))
             {
-                times.push(now);
-                opened.push((file, pattern));
+                times.push(output.now);
+                opened.push((output, pattern));
             } else {
                 // The directory may exist on the nodes only.
                 times.push(unseen);
@@ -59,8 +57,8 @@ impl OldOutputs {
         }
         let since = times.into_iter().min().unwrap_or(unseen);
         let mut files = Vec::new();
-        for (file, pattern) in opened {
-            if date_content_before(&file, since).is_err() {
+        for (OpenOutput { file, written, .. }, pattern) in opened {
+            if date_content_before(&file, written, since).is_err() {
                 let _ = file.set_len(0);
             }
             // A rank writes its own file without the lock, so only its node may truncate it.
@@ -100,39 +98,50 @@ fn shared_pattern(plan: &StreamPlan, sink: &OutputSink) -> Option<FilePattern> {
     Some(pattern)
 }
 
-/// Opens or creates a regular file. Returns it with the present time of its file system.
-fn open_output(path: &Path) -> io::Result<(File, SystemTime)> {
-    let mut options = File::options();
-    // Opening a named pipe must not wait for its reader.
-    options.write(true).create(true).custom_flags(libc::O_NONBLOCK | libc::O_NOCTTY);
-    let file = dc_sys::files::open_after_lease(|| options.open(path))?;
-    if !file.metadata()?.is_file() {
+/// An output file, with two times by the clock of its file system.
+struct OpenOutput {
+    file: File,
+    /// The file's modification time before `now` was read.
+    written: SystemTime,
+    now: SystemTime,
+}
+
+/// Opens or creates a regular file.
+fn open_output(path: &Path) -> io::Result<OpenOutput> {
+    // The reader of a named pipe would take its closing for the end of the output.
+    if matches!(path.metadata(), Ok(metadata) if !metadata.is_file()) {
         return Err(Errno::EINVAL.into());
     }
+    let mut options = File::options();
+    options.write(true).create(true).custom_flags(libc::O_NONBLOCK | libc::O_NOCTTY);
+    let file = dc_sys::files::open_after_lease(|| options.open(path))?;
+    let written = modified(&file)?;
     let has_locks = fcntl(&file, FcntlArg::F_OFD_GETLK(&mut whole_file_lock(libc::F_WRLCK))).is_ok();
     if has_locks && let Ok(now) = read_clock(&file) {
-        return Ok((file, now));
+        return Ok(OpenOutput { file, written, now });
     }
     // The nodes could not safely tell old content from each other's, so it has to go before the submission.
     file.set_len(0)?;
     let now = modified(&file)?;
-    Ok((file, now))
+    Ok(OpenOutput { file, written, now })
 }
 
-/// Reads the file system's clock by touching a file, which then gets its old time again. Only its owner may do that.
+/// Reads the file system's clock by setting a file's access time, which only its owner may do. The modification time must
+/// stay, because the nodes of a job that is writing the file go by it.
 fn read_clock(file: &File) -> io::Result<SystemTime> {
-    let written = modified(file)?;
-    futimens(file, &TimeSpec::UTIME_OMIT, &TimeSpec::UTIME_NOW)?;
-    let now = modified(file)?;
-    file.set_modified(written)?;
-    Ok(now)
+    futimens(file, &TimeSpec::UTIME_NOW, &TimeSpec::UTIME_OMIT)?;
+    let metadata = file.metadata()?;
+    let seconds = u64::try_from(metadata.ctime()).map_err(io::Error::other)?;
+    let nanoseconds = u32::try_from(metadata.ctime_nsec()).map_err(io::Error::other)?;
+    Ok(UNIX_EPOCH + Duration::new(seconds, nanoseconds))
 }
 
-/// Makes the content of a file count as old, even if it was written a moment ago.
-fn date_content_before(file: &File, since: SystemTime) -> io::Result<()> {
+/// Makes content count as old that was `written` a moment ago, or is dated in the future. What a running job writes must stay
+/// new for that job's nodes, so the time goes back as little as possible, and not at all after another write.
+fn date_content_before(file: &File, written: SystemTime, since: SystemTime) -> io::Result<()> {
     let metadata = file.metadata()?;
-    if metadata.len() > 0 && metadata.modified()? >= since {
-        file.set_modified(since - FILE_TIME_STEP_MAX)?;
+    if written >= since && metadata.len() > 0 && metadata.modified()? == written {
+        file.set_modified(since - Duration::from_nanos(1))?;
     }
     Ok(())
 }
@@ -199,6 +208,28 @@ mod tests {
         std::fs::write(dir.join("all"), "new").unwrap();
         outputs.truncate();
         assert_eq!(read(dir, "all"), "new");
+    }
+
+    #[test]
+    fn the_output_of_a_running_job_stays_new_for_its_nodes() {
+        let temporary = tempfile::tempdir().unwrap();
+        let dir = temporary.path();
+        let file = File::create(dir.join("all")).unwrap();
+        let began = modified(&file).unwrap() - Duration::from_millis(100);
+        drop(open_over_old(dir, &["all"], "all", "all"));
+        assert!(modified(&file).unwrap() > began);
+    }
+
+    #[test]
+    fn the_reader_of_a_named_pipe_sees_no_end() {
+        use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+        let temporary = tempfile::tempdir().unwrap();
+        let pipe = temporary.path().join("pipe");
+        nix::unistd::mkfifo(&pipe, nix::sys::stat::Mode::S_IRWXU).unwrap();
+        let reader = File::options().read(true).custom_flags(libc::O_NONBLOCK).open(&pipe).unwrap();
+        open_over_old(temporary.path(), &[], "pipe", "pipe").truncate();
+        let events = PollFd::new(std::os::fd::AsFd::as_fd(&reader), PollFlags::POLLIN);
+        assert_eq!(poll(&mut [events], PollTimeout::ZERO), Ok(0));
     }
 
     #[test]
