@@ -55,13 +55,18 @@ pub fn lock(directory: &Path) -> Flock<File> {
     Flock::lock(file, FlockArg::LockExclusive).map_err(|(_, errno)| errno).unwrap()
 }
 
-/// `target/debug` for `target/debug/deps/launch-0123`.
+/// Returns `target/debug` for the test `target/debug/build/PACKAGE/HASH/out/launch-0123`. For a program that stands
+/// elsewhere, it returns that program's directory.
 #[must_use]
 pub fn profile_directory() -> PathBuf {
     let test = std::env::current_exe().unwrap();
-    let deps = test.parent().unwrap();
-    let directory = if deps.ends_with("deps") { deps.parent().unwrap() } else { deps };
-    directory.to_owned()
+    let directory = test.parent().unwrap();
+    match directory.ancestors().nth(3) {
+        Some(build) if directory.ends_with("out") && build.ends_with("build") => {
+            build.parent().unwrap().to_owned()
+        }
+        _ => directory.to_owned(),
+    }
 }
 
 /// An id of this test run; `None` if unknown, as for a test started by hand.
