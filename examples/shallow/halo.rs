@@ -51,8 +51,8 @@ impl<'a> Halo<'a> {
             &mut PartitionMut::new(&mut all[..], &lengths[..], &places[..]),
         );
         let owners = (0..).zip(&lengths).flat_map(|(rank, length)| (0..length / 4).map(move |_| rank));
-        let all: Vec<([i32; 4], i32)> =
-            all.chunks_exact(4).map(|c| [c[0], c[1], c[2], c[3]]).zip(owners).collect();
+        let (corners, _) = all.as_chunks();
+        let all: Vec<([i32; 4], i32)> = corners.iter().copied().zip(owners).collect();
 
         // All ranks go through the pairs in the same order, so that messages between two ranks need no tags. The grid is a
         // ring: its first column is a neighbour of its last.

@@ -59,9 +59,8 @@ fn run(world: &SimpleCommunicator) -> Result<(), Box<dyn Error>> {
         let mut saved = bytes(&block.state);
         if let Some(at) = dc.restore(&mut [RegionMut { id: 1, data: &mut saved }])? {
             step = at;
-            let values =
-                saved.chunks_exact(8).map(|value| f64::from_ne_bytes(value.try_into().unwrap_or_default()));
-            block.state = values.collect();
+            let (values, _) = saved.as_chunks();
+            block.state = values.iter().copied().map(f64::from_ne_bytes).collect();
         }
     }
 

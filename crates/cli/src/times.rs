@@ -58,7 +58,8 @@ impl ListingTime {
 
     fn format_clock(&self, at: Option<Timestamp>) -> String {
         let Some(at) = at else { return String::new() };
-        let (at, now) = (at.to_zoned(self.zone.clone()), self.at.to_zoned(self.zone.clone()));
+        let (at, now) =
+            (at.to_zoned_datetime(self.zone.clone()), self.at.to_zoned_datetime(self.zone.clone()));
         let format = if at.date() == now.date() { "%H:%M:%S" } else { "%Y-%m-%dT%H:%M" };
         at.strftime(format).to_string()
     }
@@ -71,7 +72,7 @@ impl ListingTime {
 
     #[must_use]
     pub fn format_date_time(&self) -> String {
-        self.at.to_zoned(self.zone.clone()).strftime("%Y-%m-%d %H:%M:%S").to_string()
+        self.at.to_zoned_datetime(self.zone.clone()).strftime("%Y-%m-%d %H:%M:%S").to_string()
     }
 }
 

@@ -193,7 +193,10 @@ impl JobReplica {
     /// Fails, without changing anything, if the record contradicts the state.
     pub fn apply(&mut self, record: &Record) -> Result<Option<ReplicaEndedAttempt>, InconsistentRecordError> {
         if let JobPhase::Stopping(reason) = self.durable.phase {
-            self.stop_reason = Some(reason).filter(|_| !matches!(record, Record::Epoch { .. }));
+            self.stop_reason = match record {
+                Record::Epoch { .. } => None,
+                _ => Some(reason),
+            };
         }
         self.durable.update(record).map_err(|_| InconsistentRecordError)?;
         self.apply_block_splits();

@@ -124,9 +124,8 @@ pub enum DomainError {
     },
     /// A variable's name that would be parsed as a condition or an index when the selection is read back.
     #[error(
-        "the name of the variable {} looks like a condition; add one, as in FILE:{}:!=0",
-        escaped(name),
-        escaped(name)
+        "the name of the variable {shown} looks like a condition; add one, as in FILE:{shown}:!=0",
+        shown = escaped(name)
     )]
     AmbiguousVariableName { name: String },
     #[error("{variable} has {what}")]

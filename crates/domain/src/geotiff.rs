@@ -53,7 +53,8 @@ impl GeoReference {
         let doubles =
             |number| if let Some(TiffTagValues::Doubles(all)) = values(number) { &all[..] } else { &[] };
         let keys = if let Some(TiffTagValues::Shorts(all)) = values(GEO_KEYS_TAG) { &all[..] } else { &[] };
-        let key = |id| keys.chunks_exact(4).skip(1).find(|key| key[0] == id && key[1] == 0).map(|key| key[3]);
+        let (keys, _) = keys.as_chunks::<4>();
+        let key = |id| keys.iter().skip(1).find(|key| key[0] == id && key[1] == 0).map(|key| key[3]);
         let shift = if key(RASTER_TYPE_KEY) == Some(PIXEL_IS_POINT) { 0.5 } else { 0.0 };
         let ties = doubles(TIE_POINTS_TAG);
         let transform = match (doubles(PIXEL_SCALE_TAG), ties, doubles(TRANSFORMATION_TAG)) {
@@ -63,7 +64,7 @@ impl GeoReference {
             (_, _, &[a, b, _, x, c, d, _, y, ..]) => Some([x, a, b, y, c, d]),
             _ => None,
         };
-        let point = |it: &[f64]| ControlPoint {
+        let point = |it: &[f64; 6]| ControlPoint {
             column: it[0] + shift,
             row: it[1] + shift,
             xyz: [it[3], it[4], it[5]],
@@ -73,7 +74,13 @@ impl GeoReference {
         Self {
             transform: transform
                 .map(|[x, a, b, y, c, d]| [x - shift * (a + b), a, b, y - shift * (c + d), c, d]),
-            control_points: ties.chunks_exact(6).filter(|_| transform.is_none()).map(point).collect(),
+            control_points: ties
+                .as_chunks::<6>()
+                .0
+                .iter()
+                .filter(|_| transform.is_none())
+                .map(point)
+                .collect(),
             is_geographic,
             wkt: None,
             epsg: code.filter(|code| (1..USER_DEFINED).contains(code)),
@@ -85,11 +92,11 @@ impl GeoReference {
     /// Whether the tags have a reference system, with or without a code.
     #[must_use]
     pub fn has_tiff_system(&self) -> bool {
-        let names_system = |key: &[u16]| {
+        let names_system = |key: &[u16; 4]| {
             [MODEL_KEY, CITATION_KEY, GEOGRAPHIC_SYSTEM_KEY, PROJECTED_SYSTEM_KEY].contains(&key[0])
         };
         self.tiff_tags.iter().any(|tag| match &tag.values {
-            TiffTagValues::Shorts(keys) => keys.chunks_exact(4).skip(1).any(names_system),
+            TiffTagValues::Shorts(keys) => keys.as_chunks::<4>().0.iter().skip(1).any(names_system),
             _ => false,
         })
     }

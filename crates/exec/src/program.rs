@@ -64,7 +64,6 @@ impl DcExecReplyChannel {
     }
 }
 
-#[must_use]
 pub fn main() -> ExitCode {
     let args: Vec<_> = std::env::args_os().skip(1).take(2).collect();
     let word = match &args[..] {

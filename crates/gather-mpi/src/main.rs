@@ -155,12 +155,13 @@ fn tell_wanted(world: &SimpleCommunicator, root: i32, text: Option<String>) -> R
     root.broadcast_into(&mut count);
     all.resize(count as usize, 0);
     root.broadcast_into(&mut all[..]);
-    let wanted = |one: &[u64]| Wanted {
+    let wanted = |one: &[u64; FIELDS]| Wanted {
         subtask: SubtaskId(one[0] as u32),
         attempt: Attempt(one[1] as u32),
         meta: ResultMeta { len: one[2], crc: one[3] as u32 },
     };
-    Ok(all.chunks_exact(FIELDS).map(wanted).collect())
+    let (results, _) = all.as_chunks();
+    Ok(results.iter().map(wanted).collect())
 }
 
 /// Returns the results that each process reads, and the first that none has. With a shared directory several processes

@@ -47,7 +47,6 @@ pub trait TlsSessionFactory: Fn(LinkSettings, u64) -> Result<LinkSession, LinkEr
 impl<T: Fn(LinkSettings, u64) -> Result<LinkSession, LinkError>> TlsSessionFactory for T {}
 
 /// Returns a factory of TLS sessions for a member of the cluster, which accept only a scheduler listed in `peers`.
-#[must_use]
 pub fn tls_as_member(endpoint: TlsEndpoint, peers: Arc<TrustedPeers>) -> impl TlsSessionFactory {
     move |settings, now_ns| {
         let admission = KeyAdmission::from_peers(Arc::clone(&peers), &[PeerRole::Scheduler]);

@@ -137,7 +137,7 @@ fn detect_delimiter(text: &[u8]) -> u8 {
         }
         let plain: Vec<u8> = line.split(|byte| *byte == b'"').step_by(2).flatten().copied().collect();
         let count = |delimiter: u8| plain.iter().filter(|byte| **byte == delimiter).count();
-        let most = [b'\t', b';', b','].into_iter().max_by_key(|delimiter| count(*delimiter));
+        let most = b"\t;,".iter().copied().max_by_key(|delimiter| count(*delimiter));
         if let Some(delimiter) = most.filter(|delimiter| count(*delimiter) > 0) {
             return delimiter;
         }

@@ -25,7 +25,8 @@ pub fn normalize_text(bytes: &[u8]) -> Cow<'_, [u8]> {
 }
 
 fn from_utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Vec<u8> {
-    let units = bytes.chunks_exact(2).filter_map(|pair| pair.try_into().ok().map(unit));
+    let (pairs, _) = bytes.as_chunks();
+    let units = pairs.iter().copied().map(unit);
     let text: String = char::decode_utf16(units).map(|c| c.unwrap_or(char::REPLACEMENT_CHARACTER)).collect();
     text.into_bytes()
 }

@@ -32,7 +32,8 @@ fn reduce_floats(how: ReductionOp, arrays: &[&[f64]]) -> Vec<f64> {
     let payloads: Vec<_> = arrays.iter().map(|values| f8(values)).collect();
     let (dtype, bytes) = reduce_raw(how, F8, &payloads).unwrap();
     assert_eq!(dtype, Dtype::F8);
-    bytes.chunks_exact(8).map(|v| value::to_f64(Dtype::F8, v)).collect()
+    let (values, _) = bytes.as_chunks::<8>();
+    values.iter().map(|v| value::to_f64(Dtype::F8, v)).collect()
 }
 
 #[test]

@@ -145,8 +145,9 @@ impl JobUuid {
         }
         let digit = |b: u8| (b as char).to_digit(16).map(|d| d as u8);
         let mut out = [0; 16];
-        for (byte, pair) in out.iter_mut().zip(hex.chunks_exact(2)) {
-            *byte = digit(pair[0])? << 4 | digit(pair[1])?;
+        let (pairs, _) = hex.as_chunks();
+        for (byte, &[high, low]) in out.iter_mut().zip(pairs) {
+            *byte = digit(high)? << 4 | digit(low)?;
         }
         Some(Self(out))
     }

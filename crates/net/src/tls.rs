@@ -136,6 +136,10 @@ impl TlsEndpoint {
     /// # Errors
     /// When the TLS library rejects the key, which would be a bug in dc.
     pub fn new(pair: &KeyPair) -> Result<Self, Error> {
+        #[expect(
+            deprecated,
+            reason = "ring lacks post-quantum key exchange, but the alternative is a large C library"
+        )]
         let mut provider = ring_provider::default_provider();
         provider.cipher_suites.retain(|suite| suite.tls13().is_some());
         let der = PrivateKeyDer::Pkcs8(PrivatePkcs8KeyDer::from(pair.pkcs8()));

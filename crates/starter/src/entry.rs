@@ -10,7 +10,6 @@ pub const STARTER_ROLE_ARG: &str = "--starter";
 /// The starter's program: takes over descriptors 3, 4 and 5 from dcrun, and runs until everything has ended.
 /// With `serve DIRECTORY` it outlives the process that started it, and accepts connections on a socket there.
 /// Started by an MPI's launcher it is a rank's shim; with `pmix` it is a PMIx server for ranks of Open MPI.
-#[must_use]
 pub fn main() -> ExitCode {
     let mut args = std::env::args_os().skip(1).skip_while(|arg| arg == STARTER_ROLE_ARG);
     match args.next() {

@@ -132,7 +132,8 @@ pub fn parse_uuid(text: &str) -> Option<[u8; 16]> {
         return None;
     }
     let mut id = [0; 16];
-    for (byte, pair) in id.iter_mut().zip(digits.chunks_exact(2)) {
+    let (pairs, _) = digits.as_chunks::<2>();
+    for (byte, pair) in id.iter_mut().zip(pairs) {
         *byte = u8::try_from(pair.iter().fold(0, |value, digit| value << 4 | digit)).ok()?;
     }
     Some(id)

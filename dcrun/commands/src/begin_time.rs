@@ -3,10 +3,10 @@
 use dc_model::cluster::Waits;
 use dc_model::syntax::timespec;
 use jiff::civil::{DateTime, Time};
-use jiff::{SignedDuration, Timestamp, Zoned};
+use jiff::{SignedDuration, Timestamp, ZonedDateTime};
 
 /// Parses a `--begin` value into nanoseconds since 1970.
-pub(crate) fn parse_begin_time(given: &str, now: &Zoned) -> Result<u64, String> {
+pub(crate) fn parse_begin_time(given: &str, now: &ZonedDateTime) -> Result<u64, String> {
     let form = || {
         format!(
             "--begin {}: wanted now+2h, 16:00, or 2026-12-24T20:00 (also with seconds)",
@@ -33,7 +33,7 @@ fn now_ns() -> u64 {
     u64::try_from(Timestamp::now().as_nanosecond()).unwrap_or(0)
 }
 
-fn parse_zoned_begin_time(given: &str, now: &Zoned) -> Option<Zoned> {
+fn parse_zoned_begin_time(given: &str, now: &ZonedDateTime) -> Option<ZonedDateTime> {
     let lowercase = given.to_ascii_lowercase();
     if let Some(rest) = lowercase.replace(' ', "").strip_prefix("now") {
         let seconds = match rest.split_at_checked(1) {
@@ -46,7 +46,7 @@ fn parse_zoned_begin_time(given: &str, now: &Zoned) -> Option<Zoned> {
     }
     let zone = now.time_zone().clone();
     if let Some(seconds) = lowercase.strip_prefix("uts") {
-        return Some(Timestamp::from_second(seconds.parse().ok()?).ok()?.to_zoned(zone));
+        return Some(Timestamp::from_second(seconds.parse().ok()?).ok()?.to_zoned_datetime(zone));
     }
     let today = now.date();
     let tomorrow = today.tomorrow().ok()?;
@@ -56,25 +56,25 @@ fn parse_zoned_begin_time(given: &str, now: &Zoned) -> Option<Zoned> {
             "" => Time::midnight(),
             clock => parse_time_of_day(clock).or_else(|| parse_time_of_day(clock.strip_prefix('t')?))?,
         };
-        return date.to_datetime(clock).to_zoned(zone).ok();
+        return date.to_datetime(clock).to_zoned_datetime(zone).ok();
     }
     if let Some(clock) = parse_time_of_day(&lowercase) {
-        let at = today.to_datetime(clock).to_zoned(zone.clone()).ok()?;
+        let at = today.to_datetime(clock).to_zoned_datetime(zone.clone()).ok()?;
         // As with at(1), a time of day that has passed means tomorrow.
-        return if at >= *now { Some(at) } else { tomorrow.to_datetime(clock).to_zoned(zone).ok() };
+        return if at >= *now { Some(at) } else { tomorrow.to_datetime(clock).to_zoned_datetime(zone).ok() };
     }
     if let Ok(with_offset) = given.parse::<Timestamp>() {
-        return Some(with_offset.to_zoned(zone));
+        return Some(with_offset.to_zoned_datetime(zone));
     }
     if let Ok(date) = given.parse::<DateTime>() {
-        return date.to_zoned(zone).ok();
+        return date.to_zoned_datetime(zone).ok();
     }
     // A date without a year that has passed means next year.
     let mut date: DateTime = slurm_date_as_iso(given, now.year()).parse().ok()?;
     if date < now.datetime() {
         date = slurm_date_as_iso(given, now.year() + 1).parse().ok()?;
     }
-    date.to_zoned(zone).ok()
+    date.to_zoned_datetime(zone).ok()
 }
 
 /// Parses `HH:MM[:SS]`, with or without `am` or `pm`, and the names that Slurm has for some hours.
@@ -142,11 +142,11 @@ mod tests {
 
     #[test]
     fn begin_times_parse_in_local_time_zone() {
-        let now: Zoned = "2026-10-24T15:30:00[Europe/Berlin]".parse().unwrap();
+        let now: ZonedDateTime = "2026-10-24T15:30:00[Europe/Berlin]".parse().unwrap();
         let read = |given: &str| {
             let ns = parse_begin_time(given, &now)?;
             let at = jiff::Timestamp::from_nanosecond(i128::from(ns)).unwrap();
-            Ok::<_, String>(at.to_zoned(now.time_zone().clone()).strftime("%F %T").to_string())
+            Ok::<_, String>(at.to_zoned_datetime(now.time_zone().clone()).strftime("%F %T").to_string())
         };
         for (given, wanted) in [
             ("now", "2026-10-24 15:30:00"),

@@ -13,7 +13,7 @@ use dc_model::job::Array;
 use dc_model::syntax::timespec;
 use dc_sys::files::escaped;
 use dcrun_run::naming::{Purpose, ScheduledJob, with_job_numbers};
-use jiff::Zoned;
+use jiff::ZonedDateTime;
 use std::sync::Arc;
 
 pub(super) fn set_job_hold(
@@ -154,7 +154,7 @@ fn add_setting(mut change: Change, setting: &String) -> Result<Change, String> {
         "begin" | "starttime" => {
             change.begin_ns = Some(begin_time::relative_begin_to_delay(
                 value,
-                begin_time::parse_begin_time(value, &Zoned::now())?,
+                begin_time::parse_begin_time(value, &ZonedDateTime::now())?,
             ))
         }
         "priority" => {

@@ -49,7 +49,7 @@ fn timestamp_from_ms(unix_ms: u64) -> Timestamp {
 }
 
 pub(super) fn format_local_date(unix_ms: u64) -> String {
-    timestamp_from_ms(unix_ms).to_zoned(TimeZone::system()).strftime("%Y-%m-%dT%H:%M:%S").to_string()
+    timestamp_from_ms(unix_ms).to_zoned_datetime(TimeZone::system()).strftime("%Y-%m-%dT%H:%M:%S").to_string()
 }
 
 fn reservation_state(row: &ReservationRow) -> &'static str {

@@ -354,7 +354,7 @@ impl PendingAllocation {
                 if outcome.is_success() {
                     self.subscription.end_placeholder(SIGURG as u8, None);
                 } else {
-                    let failure = Some(outcome).filter(|_| self.version >= dc_model::VERSION_8);
+                    let failure = (self.version >= dc_model::VERSION_8).then_some(outcome);
                     self.subscription.end_placeholder(SIGWINCH as u8, failure);
                 }
                 sent = Some(Instant::now());

@@ -22,6 +22,10 @@ impl EtcdCredentials<'_> {
             return Err(EtcdError(format!("{} has no private key in PEM", self.key.display())));
         };
         let chain = read_certificates(self.certificate)?;
+        #[expect(
+            deprecated,
+            reason = "ring lacks post-quantum key exchange, but the alternative is a large C library"
+        )]
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         // ureq panics at its first connection if key and certificate do not match.
         let ders = chain.iter().map(|it| it.der().to_vec().into()).collect();

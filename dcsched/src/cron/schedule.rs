@@ -1,12 +1,10 @@
 //! The times of a crontab line. croner reads and searches the fields, jiff knows the time zone.
 
+use croner::Cron;
 use croner::parser::{CronParser, FixedTimeRule, Seconds, Year};
-use croner::{CivilDate, CivilDateTime, CivilTime, Cron, CronDateTime, CronError, Resolution, Weekday};
 use dc_model::syntax::timespec;
-use jiff::civil::DateTime;
-use jiff::tz::{AmbiguousOffset, TimeZone};
-use jiff::{SignedDuration, Timestamp, Zoned};
-use std::cmp::Ordering;
+use jiff::Timestamp;
+use jiff::tz::TimeZone;
 
 const SCHEDULE_BYTES_MAX: usize = 500;
 
@@ -63,14 +61,10 @@ impl CronSchedule {
         let next = || match self {
             Self::Every(s) => (after_s - after_s % s).checked_add(*s),
             Self::Fields(cron, zone) => {
-                let after = Timestamp::from_second(after_s.try_into().ok()?).ok()?.to_zoned(zone.clone());
-                cron.find_next_occurrence(&CronZonedTime(after), false)
-                    .ok()?
-                    .0
-                    .timestamp()
-                    .as_second()
-                    .try_into()
-                    .ok()
+                let after =
+                    Timestamp::from_second(after_s.try_into().ok()?).ok()?.to_zoned_datetime(zone.clone());
+                let run = cron.find_next_occurrence(&after, false).ok()?;
+                run.timestamp().as_second().try_into().ok()
             }
         };
         next().ok_or_else(|| "no date matches its schedule".to_owned())
@@ -102,49 +96,6 @@ pub fn to_display_form(text: &str) -> String {
     match split_weekday_if_day_step(text) {
         Some((front, weekday)) => format!("{front} {weekday}"),
         None => text.to_owned(),
-    }
-}
-
-/// Adapts jiff's `Zoned` to croner, whose own adapter is for another major version of jiff.
-#[derive(Clone)]
-struct CronZonedTime(Zoned);
-
-impl CronDateTime for CronZonedTime {
-    fn to_civil(&self) -> CivilDateTime {
-        let it = &self.0;
-        CivilDateTime::new(
-            CivilDate::from_parts_unchecked(it.year().into(), it.month() as u32, it.day() as u32),
-            CivilTime::from_parts_unchecked(it.hour() as u32, it.minute() as u32, it.second() as u32),
-        )
-    }
-
-    fn civil_weekday(&self) -> Weekday {
-        Weekday::from_days_from_sunday(self.0.weekday().to_sunday_zero_offset() as u32)
-    }
-
-    fn resolve_civil(&self, it: CivilDateTime) -> Result<Resolution<Self>, CronError> {
-        let [month, day, hour, minute, second] =
-            [it.month(), it.day(), it.hour(), it.minute(), it.second()].map(|n| n as i8);
-        let resolved =
-            DateTime::new(it.year() as i16, month, day, hour, minute, second, 0).and_then(|civil| {
-                let time = self.0.time_zone().to_ambiguous_zoned(civil);
-                Ok(match time.offset() {
-                    AmbiguousOffset::Gap { .. } => Resolution::Gap,
-                    AmbiguousOffset::Fold { .. } => {
-                        Resolution::Ambiguous(Self(time.clone().earlier()?), Self(time.later()?))
-                    }
-                    AmbiguousOffset::Unambiguous { .. } => Resolution::Single(Self(time.earlier()?)),
-                })
-            });
-        resolved.map_err(|_| CronError::InvalidTime)
-    }
-
-    fn checked_add_seconds(&self, seconds: i64) -> Option<Self> {
-        self.0.checked_add(SignedDuration::from_secs(seconds)).ok().map(Self)
-    }
-
-    fn cmp_instant(&self, other: &Self) -> Ordering {
-        self.0.cmp(&other.0)
     }
 }
 

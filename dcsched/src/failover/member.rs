@@ -105,6 +105,6 @@ fn etcd_endpoints_nearest_first(failover: &FailoverSettings, name: &str) -> Vec<
 
 fn shared_settings_digest(config: &SiteConfig) -> u64 {
     // Cron tables and queues' hours are in local time.
-    let offset = jiff::Zoned::now().offset();
+    let offset = jiff::ZonedDateTime::now().offset();
     xxh3_64(format!("{}{offset}", config.shared_settings()).as_bytes())
 }

@@ -114,7 +114,7 @@ pub fn table(reservation: &NamedSettings, nodes: &SlurmNodes<'_>) -> Option<Toml
         table.list_if_any("accounts", &accounts);
         table.count("cores", cores);
         table.text("repeat", repeat.map(|(_, word)| word));
-        table.plain("magnetic", Some(true).filter(|_| settings.has("Flags", "MAGNETIC")));
+        table.plain("magnetic", settings.has("Flags", "MAGNETIC").then_some(true));
     }
     Some(table)
 }

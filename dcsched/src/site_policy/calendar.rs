@@ -5,7 +5,7 @@ use dc_model::Tick;
 use dc_model::cluster::BudgetPeriod;
 use dcsched_core::cluster::{BudgetPeriodStart, MaintenanceWindow, SiteCalendar};
 use jiff::civil::{Date, DateTime};
-use jiff::{ToSpan, Zoned};
+use jiff::{ToSpan, ZonedDateTime};
 use std::collections::BTreeSet;
 use std::ops::Range;
 
@@ -36,7 +36,7 @@ pub(super) fn first_day_of(period: BudgetPeriod, day: Date) -> Date {
 
 /// One instant, as a local time and on the scheduler's axis.
 pub(super) struct LocalClock<'a> {
-    pub local: &'a Zoned,
+    pub local: &'a ZonedDateTime,
     pub now: Tick,
 }
 

@@ -19,7 +19,7 @@ use dcsched_core::cluster::{
     OperatorReservation, QosPolicy, QueuePolicy, SchedulingPolicy, ShapeRules, SiteLicense, SiteSwitch,
     UserPolicy,
 };
-use jiff::Zoned;
+use jiff::ZonedDateTime;
 use merge::{CommandDefinitions, MergedDefinitions};
 use std::collections::{BTreeMap, BTreeSet};
 use std::iter::zip;
@@ -396,7 +396,7 @@ impl SitePolicy {
 
     /// Returns the event that applies this policy. `local` and `now` are the same instant.
     #[must_use]
-    pub fn into_cluster_event(self, local: &Zoned, now: Tick) -> ClusterEvent {
+    pub fn into_cluster_event(self, local: &ZonedDateTime, now: Tick) -> ClusterEvent {
         let calendar = self.dated.calendar(&LocalClock { local, now });
         ClusterEvent::Policy(Box::new((self.policy, calendar)))
     }
@@ -442,7 +442,7 @@ mod tests {
     fn night_window_is_shorter_when_dst_starts() {
         const HOUR: u64 = 3_600_000 * NS_PER_MS;
         let zone = jiff::tz::TimeZone::posix("CET-1CEST,M3.5.0,M10.5.0/3").unwrap();
-        let saturday = jiff::civil::date(2027, 3, 27).to_zoned(zone).unwrap();
+        let saturday = jiff::civil::date(2027, 3, 27).to_zoned_datetime(zone).unwrap();
         let event = rules("[[queues]]\nname = 'night'\nhours = ['Sat-Sun 20:00-06:00']")
             .into_cluster_event(&saturday, 0);
         let ClusterEvent::Policy(both) = event else { panic!() };

@@ -169,7 +169,7 @@ impl SmtpSession {
             }
         }
         if !accepted.is_empty() {
-            let now = jiff::Zoned::now();
+            let now = jiff::ZonedDateTime::now();
             let date = jiff::fmt::rfc2822::to_string(&now).map_err(|error| error.to_string())?;
             let id =
                 format!("{}.{:x}@{host}", now.timestamp().as_second(), getrandom::u64().unwrap_or_default());

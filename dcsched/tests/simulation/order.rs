@@ -25,8 +25,10 @@ pub(super) fn parse_time_ns(time: &str) -> u64 {
 pub(super) fn policy_event(text: &str) -> ClusterEvent {
     let config =
         dc_config::SiteConfig::parse("/dc.toml".as_ref(), text.as_bytes(), &Default::default()).unwrap();
-    SitePolicy::from_config(&config)
-        .into_cluster_event(&jiff::civil::date(2027, 3, 1).to_zoned(jiff::tz::TimeZone::UTC).unwrap(), 0)
+    SitePolicy::from_config(&config).into_cluster_event(
+        &jiff::civil::date(2027, 3, 1).to_zoned_datetime(jiff::tz::TimeZone::UTC).unwrap(),
+        0,
+    )
 }
 
 fn texts<'a>(value: impl Fn(&str) -> Option<&'a str>) -> PolicyOptionTexts<'a> {

@@ -49,10 +49,9 @@ impl ProgressFileReader {
         let mut bytes = [0; PROGRESS_SLOT_BYTES];
         self.0.read_exact_at(&mut bytes, u64::from(rank.0) * PROGRESS_SLOT_BYTES as u64).ok()?;
         let mut words = [0; PROGRESS_SLOT_WORDS];
-        for (word, bytes) in words.iter_mut().zip(bytes.chunks_exact(size_of::<u64>())) {
-            let mut raw = [0; size_of::<u64>()];
-            raw.copy_from_slice(bytes);
-            *word = u64::from_ne_bytes(raw);
+        let (raw_words, _) = bytes.as_chunks();
+        for (word, raw) in words.iter_mut().zip(raw_words) {
+            *word = u64::from_ne_bytes(*raw);
         }
         Some(words)
     }

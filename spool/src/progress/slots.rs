@@ -75,7 +75,8 @@ impl ProgressSlots {
         if rank.0 >= self.ranks {
             return None;
         }
-        self.words.words().chunks_exact(PROGRESS_SLOT_WORDS).nth(rank.0 as usize)
+        let (slots, _) = self.words.words().as_chunks::<PROGRESS_SLOT_WORDS>();
+        Some(slots.get(rank.0 as usize)?)
     }
 
     /// The progress in a rank's slot; `None` if the slot is unused or a new attempt is just taking it over. The values

@@ -53,7 +53,8 @@ impl GeoReference {
             begin.iter().skip(detect_esri_encoding(begin)?.bom_bytes as usize).filter(|byte| **byte != 0);
         let text: String = text.map(|byte| char::from(byte.to_ascii_lowercase())).collect();
         let words: Vec<&str> = text.split_ascii_whitespace().take(2 * HEADER_KEYS.len()).collect();
-        let number = |key: &str| words.chunks_exact(2).find(|pair| pair[0] == key)?[1].parse::<f64>().ok();
+        let (pairs, _) = words.as_chunks::<2>();
+        let number = |key: &str| pairs.iter().find(|pair| pair[0] == key)?[1].parse::<f64>().ok();
         let (dx, dy) = (number("dx").or(number("cellsize"))?, number("dy").or(number("cellsize"))?);
         let west = number("xllcenter").or(number("xllcorner").map(|x| x + dx / 2.0))?;
         let south = number("yllcenter").or(number("yllcorner").map(|y| y + dy / 2.0))?;

@@ -127,7 +127,8 @@ impl NetCdfOutputLayout {
             let fill = self.header.variables[nth].attribute("_FillValue").and_then(|it| it.numbers().next());
             let mut largest = 0.0_f64;
             self.copy_chunks(nth, source, &mut |chunk| {
-                let values = chunk.chunks_exact(8).map(|value| NetCdfType::Double.decode_number(value));
+                let (doubles, _) = chunk.as_chunks::<8>();
+                let values = doubles.iter().map(|value| NetCdfType::Double.decode_number(value));
                 largest =
                     values.filter(|value| Some(*value) != fill).fold(largest, |most, it| most.max(it.abs()));
             })?;

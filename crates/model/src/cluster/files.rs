@@ -42,8 +42,9 @@ fn hash_from_hex(text: &str) -> Option<[u8; 32]> {
     if bytes.len() != 64 {
         return None;
     }
-    for (out, pair) in out.iter_mut().zip(bytes.chunks_exact(2)) {
-        *out = digit(*pair.first()?)? << 4 | digit(*pair.get(1)?)?;
+    let (pairs, _) = bytes.as_chunks();
+    for (out, &[high, low]) in out.iter_mut().zip(pairs) {
+        *out = digit(high)? << 4 | digit(low)?;
     }
     Some(out)
 }

@@ -57,7 +57,7 @@ pub fn shell_code_for_script(prelude: &str, file: &str, text: &[u8], interpreter
     let mut code = format!("{prelude}[ -s {file} ] || {{ printf %s ").into_bytes();
     code.extend(posix_quote(text));
     code.extend(format!(" >{new} && command -p mv -f {new} {file}; }} || exit 125\nexec ").as_bytes());
-    interpreter.iter().for_each(|word| code.extend(posix_quote(word).into_iter().chain([b' '])));
+    interpreter.iter().for_each(|word| code.extend(posix_quote(word).into_iter().chain(*b" ")));
     code.extend(format!("{file} \"$@\"").as_bytes());
     code
 }

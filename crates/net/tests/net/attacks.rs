@@ -86,9 +86,14 @@ fn a_known_key_in_another_role_is_refused_both_ways() {
     assert!(matches!(theirs, Some(LinkError::Refused(KeyRejection::Pinned { .. }))), "{theirs:?}");
 }
 
+#[expect(deprecated, reason = "dc uses ring too")]
+fn ring_provider() -> std::sync::Arc<rustls::crypto::CryptoProvider> {
+    std::sync::Arc::new(rustls::crypto::ring::default_provider())
+}
+
 /// A TLS client built with the library, with options that dc never uses.
 fn foreign_client_hello(versions: &[&'static rustls::SupportedProtocolVersion], alpn: &[u8]) -> Vec<u8> {
-    let provider = std::sync::Arc::new(rustls::crypto::ring::default_provider());
+    let provider = ring_provider();
     let builder = rustls::ClientConfig::builder_with_provider(provider)
         .with_protocol_versions(versions)
         .unwrap()
@@ -197,7 +202,7 @@ impl rustls::client::ResolvesClientCert for NoKeyResolver {
 #[test]
 fn client_without_key_is_refused() {
     let cluster = TestKeyCluster::new();
-    let provider = std::sync::Arc::new(rustls::crypto::ring::default_provider());
+    let provider = ring_provider();
     let keyless = AcceptAnyServerVerifier(provider.signature_verification_algorithms);
     let mut config = rustls::ClientConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&rustls::version::TLS13])

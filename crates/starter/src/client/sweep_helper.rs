@@ -43,7 +43,6 @@ impl SweepVictims {
 }
 
 /// Runs the sweep helper, with the arguments after `sweep`: DIRECTORY JOB [kill | SUBTASK.ATTEMPT].
-#[must_use]
 pub fn main(mut args: impl Iterator<Item = OsString>) -> ExitCode {
     let dir = args.next().map(PathBuf::from);
     let job = args.next().and_then(|job| JobUuid::parse(job.to_str()?));

@@ -130,8 +130,7 @@ impl GangListener {
     fn accept(&mut self) {
         let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
         let Some(listener) = &self.listener else { return };
-        while let Ok(fd) = accept4(listener.as_raw_fd(), flags) {
-            let connection = dc_host::process::syscalls::own_received_fd(fd);
+        while let Ok(connection) = accept4(listener, flags) {
             let peer = getsockopt(&connection, sockopt::PeerCredentials);
             if !matches!(peer, Ok(peer) if peer.uid() == nix::unistd::geteuid().as_raw()) {
                 continue;

@@ -14,7 +14,6 @@ use crate::job::StarterJob;
 use crate::stdio::setup::RankStdio;
 use crate::timers::{StarterTimer, StarterTimers};
 use crate::usage::AttemptMeter;
-use dc_host::process::syscalls::own_received_fd;
 use dc_model::wire::{AttemptLaunch, AttemptUsage, FromStarter};
 use dc_model::{JobUuid, Outcome};
 use dc_spool::kernel::next::{
@@ -178,8 +177,8 @@ impl PersistentWorkers {
     /// Accepts the connection of a process of the job's user.
     pub(super) fn accept(&mut self, control: &mut ControlSocket) -> Option<(Pid, OwnedFd)> {
         let (_, listener) = self.sockets.as_ref()?;
-        let socket = match accept4(listener.as_raw_fd(), SOCKET_FLAGS) {
-            Ok(fd) => own_received_fd(fd),
+        let socket = match accept4(listener, SOCKET_FLAGS) {
+            Ok(socket) => socket,
             Err(Errno::EMFILE | Errno::ENFILE) => {
                 // The listener would stay readable, and the loop would spin.
                 let pids: Vec<Pid> = self.by_pid.keys().copied().collect();

@@ -21,7 +21,6 @@ use std::sync::mpsc::{Receiver, channel};
 const SOCKET_READ_BYTES: usize = 64 << 10;
 
 /// The entry point when the first argument is [`protocol::PMIX_ROLE_ARG`].
-#[must_use]
 pub fn main() -> ExitCode {
     match serve(&UnixStream::from(own_received_fd(PMI_FD))) {
         Ok(()) => ExitCode::SUCCESS,

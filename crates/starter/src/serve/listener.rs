@@ -135,14 +135,12 @@ impl StarterListener {
 
     fn accept(&mut self) {
         let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
-        let fd = match accept4(self.listener.as_raw_fd(), flags) {
-            Ok(fd) => dc_host::process::syscalls::own_received_fd(fd),
+        let fd = match accept4(&self.listener, flags) {
+            Ok(fd) => fd,
             Err(Errno::EMFILE | Errno::ENFILE) => {
                 self.unidentified.clear();
                 self.spare_fd = None;
-                if let Ok(fd) = accept4(self.listener.as_raw_fd(), flags) {
-                    drop(dc_host::process::syscalls::own_received_fd(fd));
-                }
+                drop(accept4(&self.listener, flags));
                 self.spare_fd = File::open("/dev/null").ok();
                 return;
             }

@@ -72,7 +72,6 @@ fn parse(mut args: impl Iterator<Item = OsString>) -> Result<ServeArgs, ServeSta
 }
 
 /// The entry point of a serving starter; takes the arguments after `serve`.
-#[must_use]
 pub fn main(args: impl Iterator<Item = OsString>) -> ExitCode {
     match parse(args).and_then(|request| daemonize_and_serve(&request)) {
         Ok(code) => code,

@@ -36,7 +36,6 @@ const RANK_VARIABLES: [(&str, &str); 4] = [
 ];
 
 /// The entry point when the first argument is [`protocol::SHIM_ROLE_ARG`].
-#[must_use]
 pub fn main() -> ExitCode {
     // The exit status is not the kernel's, since launchers react to it: the starter gets the kernel's status.
     match run_shim() {

@@ -105,7 +105,7 @@ fn format_exit_code(job: &AccountingEntry) -> String {
 }
 
 fn format_local_date(ms: u64) -> String {
-    let time = Timestamp::from_millisecond(ms as i64).map(|at| at.to_zoned(TimeZone::system()));
+    let time = Timestamp::from_millisecond(ms as i64).map(|at| at.to_zoned_datetime(TimeZone::system()));
     time.map(|time| time.strftime("%FT%T").to_string()).unwrap_or_default()
 }
 

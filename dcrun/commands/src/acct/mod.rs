@@ -119,7 +119,7 @@ pub(crate) fn run(cli: DcacctCli, printer: &mut CommandPrinter<'_>) -> Result<u8
         }
         None => selection::AcctJobSelection::default(),
     };
-    let mut query = query::build_accounting_query(&cli, &named, &jiff::Zoned::now())?;
+    let mut query = query::build_accounting_query(&cli, &named, &jiff::ZonedDateTime::now())?;
     let mut tree = None;
     if cli.children {
         let accounts = tree.insert(children::AccountTree::read(&mut cli.sched.connect()?, &cli.accounts)?);

@@ -7,12 +7,12 @@ use crate::{CliError, begin_time, filter};
 use dc_model::cluster::query::accounting::{AccountingQuery, NOT_ENDED_MS};
 use dc_sys::files::escaped;
 use jiff::civil::{DateTime, Time};
-use jiff::{SignedDuration, Timestamp, Zoned};
+use jiff::{SignedDuration, Timestamp, ZonedDateTime};
 
 pub(crate) fn build_accounting_query(
     cli: &DcacctCli,
     named: &AcctJobSelection,
-    now: &Zoned,
+    now: &ZonedDateTime,
 ) -> Result<AccountingQuery, CliError> {
     if named.has_tasks() && !cli.by.is_empty() {
         return Err(CliError::message("--by sums whole jobs: name the array without tasks"));
@@ -55,7 +55,7 @@ pub(crate) fn build_accounting_query(
     })
 }
 
-pub fn parse_query_time(given: &str, now: &Zoned) -> Option<Timestamp> {
+pub fn parse_query_time(given: &str, now: &ZonedDateTime) -> Option<Timestamp> {
     if let Some(span) = given.strip_prefix("now-") {
         return now
             .timestamp()

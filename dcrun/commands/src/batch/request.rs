@@ -16,7 +16,7 @@ use dc_model::syntax::timespec::TimeLimit;
 use dc_sys::files::escaped;
 use dcrun_run::cli::restart_files;
 use dcrun_run::request::{RequestError, parse_retry_factor};
-use jiff::Zoned;
+use jiff::ZonedDateTime;
 use std::ffi::OsString;
 
 pub struct BatchRequest {
@@ -172,7 +172,8 @@ fn request_with_shape(asked: ScriptResources, is_array: bool) -> ResourceRequest
 
 fn parse_start_conditions(options: &BatchOptions) -> Result<Waits, String> {
     let read = |given: &str| Waits::parse(given).map_err(|error| format!("-d {}: {error}", escaped(given)));
-    let begin = options.begin.as_deref().map(|given| begin_time::parse_begin_time(given, &Zoned::now()));
+    let begin =
+        options.begin.as_deref().map(|given| begin_time::parse_begin_time(given, &ZonedDateTime::now()));
     Ok(Waits {
         begin_ns: begin.transpose()?,
         held: if options.hold { Hold::ByUser } else { Hold::No },

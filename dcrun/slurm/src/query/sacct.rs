@@ -21,7 +21,7 @@ use dc_model::job::Array;
 use dc_model::syntax::escape::escaped;
 use dcrun_commands::begin_time::slurm_date_as_iso;
 use dcrun_commands::{CommandPrinter, acct, filter};
-use jiff::Zoned;
+use jiff::ZonedDateTime;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
@@ -152,7 +152,7 @@ fn list_jobs(cli: &SacctCli, printer: &mut CommandPrinter<'_>) -> Result<u8, Cli
         .map_err(|word| CliError::message(format!("Invalid job state specified: {}", escaped(word))))?;
     let nodes = filter::expand_hosts(&cli.nodelist)?;
     let gids = parse_groups(cli.group.as_deref())?;
-    let window = cli.time_window(&Zoned::now())?;
+    let window = cli.time_window(&ZonedDateTime::now())?;
     let is_own = cli.user.is_none() && cli.jobs.is_empty() && !nix::unistd::getuid().is_root();
     let uids = if cli.allusers { None } else { filter::parse_users(cli.user.as_deref(), is_own)? };
     let needs_files = cli.json.is_given() || cli.batch_script || table.has_any_field(FIELDS_NEEDING_FILES);
@@ -489,7 +489,7 @@ impl SacctCli {
 
     /// Returns the start and end of the time window that sacct lists, in ms. As in Slurm, the defaults depend on `-j`
     /// and `-s`.
-    fn time_window(&self, now: &Zoned) -> Result<(u64, u64), CliError> {
+    fn time_window(&self, now: &ZonedDateTime) -> Result<(u64, u64), CliError> {
         let ms = |given: &str| {
             let at = parse_slurm_time(given, now)
                 .ok_or_else(|| CliError::message(format!("Invalid time specification: {}", escaped(given))));
@@ -514,7 +514,7 @@ impl SacctCli {
 }
 
 /// Parses dcacct's time formats, and Slurm's `MMDD[YY]`, `MM/DD[/YY]`, `MM.DD[.YY]` and `DATE-HH:MM`.
-fn parse_slurm_time(given: &str, now: &Zoned) -> Option<jiff::Timestamp> {
+fn parse_slurm_time(given: &str, now: &ZonedDateTime) -> Option<jiff::Timestamp> {
     let as_iso = slurm_date_as_iso(given, now.year());
     acct::parse_query_time(&as_iso, now).or_else(|| acct::parse_query_time(given, now))
 }

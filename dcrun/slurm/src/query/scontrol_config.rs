@@ -60,7 +60,8 @@ pub(super) fn print(
     settings.extend(node_settings(&connection.listed_nodes()?));
     settings.push(("Licenses", format_licenses(&connection.site_policy()?.licenses)));
     settings.sort_by_key(|(key, _)| key.to_ascii_lowercase());
-    printer.print_line(&format!("Configuration data as of {}", jiff::Zoned::now().strftime("%FT%T")))?;
+    printer
+        .print_line(&format!("Configuration data as of {}", jiff::ZonedDateTime::now().strftime("%FT%T")))?;
     for (key, value) in settings {
         printer.print_line(&format!("{key:<23} = {value}"))?;
     }

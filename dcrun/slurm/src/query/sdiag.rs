@@ -25,7 +25,11 @@ pub(crate) fn run(cli: SdiagCli, printer: &mut CommandPrinter<'_>) -> Result<u8,
 
 fn format_time(unix_ms: u64) -> String {
     let time = Timestamp::from_millisecond(unix_ms.cast_signed()).unwrap_or_default();
-    format!("{} ({})", time.to_zoned(TimeZone::system()).strftime("%a %b %e %T %Y"), time.as_second())
+    format!(
+        "{} ({})",
+        time.to_zoned_datetime(TimeZone::system()).strftime("%a %b %e %T %Y"),
+        time.as_second()
+    )
 }
 
 fn show_statistics(cli: &SdiagCli, printer: &mut CommandPrinter<'_>) -> Result<u8, CliError> {

@@ -11,7 +11,7 @@ use dc_model::syntax::sacctmgr::ROOT_ACCOUNT;
 use dcrun_commands::CommandPrinter;
 use dcrun_commands::accounts::{self, AccountCatalog, abbreviates};
 use dcrun_commands::acct::parse_query_time;
-use jiff::Zoned;
+use jiff::ZonedDateTime;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -140,7 +140,7 @@ struct ReportOptions<'a> {
 }
 
 /// Rewrites Slurm's dates MMDD[YY] and MM/DD[/YY] as YYYY-MM-DD. Any other text stays.
-fn with_year_first(given: &str, now: &Zoned) -> String {
+fn with_year_first(given: &str, now: &ZonedDateTime) -> String {
     let parts: Vec<&str> = match given.len() {
         4 | 6 if given.bytes().all(|byte| byte.is_ascii_digit()) => {
             (0..given.len()).step_by(2).map(|at| &given[at..at + 2]).collect()
@@ -186,7 +186,7 @@ impl<'a> ReportOptions<'a> {
     }
 
     /// The period in ms since 1970. As in Slurm it is yesterday by default, and it ends no later than now.
-    fn period(&self, now: &Zoned) -> Result<[u64; 2], CliError> {
+    fn period(&self, now: &ZonedDateTime) -> Result<[u64; 2], CliError> {
         let ms = |given: &str| match parse_query_time(&with_year_first(given, now), now) {
             Some(time) => Ok(time.min(now.timestamp()).as_millisecond().max(0).cast_unsigned()),
             None => {
@@ -370,7 +370,7 @@ impl SreportCli {
         let options = ReportOptions::parse(&self.words[2..])?;
         let unit = TimeUnit::parse(&self.time_unit)?;
         let resources = self.resources()?;
-        let [start_ms, end_ms] = options.period(&Zoned::now())?;
+        let [start_ms, end_ms] = options.period(&ZonedDateTime::now())?;
         let top_count = options.top_count.unwrap_or(10);
         let (title, format) = report.title_and_format(top_count);
         let format = format.replace(if self.tres.is_some() { ",Energy" } else { ",TRES" }, "");

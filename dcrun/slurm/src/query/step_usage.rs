@@ -58,9 +58,9 @@ impl SacctRow {
             mem_bytes: match statistic {
                 Max => Some(largest),
                 Min if tasks == 1 => Some(largest),
-                Min => None,
-                Average => Some(mean).filter(|_| is_measured || tasks == 1),
-                Total => Some(mean * at_once).filter(|_| is_measured || tasks == 1),
+                Average if is_measured || tasks == 1 => Some(mean),
+                Total if is_measured || tasks == 1 => Some(mean * at_once),
+                Min | Average | Total => None,
             },
             read_bytes: of_sum(entry.read_bytes).filter(|_| is_measured),
             written_bytes: of_sum(entry.written_bytes).filter(|_| is_measured),

@@ -3,7 +3,7 @@
 use dc_model::syntax::hostlist;
 use dcrun_commands::filter;
 use jiff::tz::TimeZone;
-use jiff::{Timestamp, Zoned};
+use jiff::{Timestamp, ZonedDateTime};
 use nix::unistd::{Group, Uid, User};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -21,9 +21,9 @@ pub(crate) fn format_date(ms: u64, absent: &str) -> String {
     static TIME_FORMAT: LazyLock<String> =
         LazyLock::new(|| std::env::var("SLURM_TIME_FORMAT").unwrap_or_default());
     let at = i64::try_from(ms).ok().filter(|ms| *ms > 0).and_then(|ms| Timestamp::from_millisecond(ms).ok());
-    let Some(at) = at.map(|at| at.to_zoned(TimeZone::system())) else { return absent.to_owned() };
+    let Some(at) = at.map(|at| at.to_zoned_datetime(TimeZone::system())) else { return absent.to_owned() };
     let form = match TIME_FORMAT.as_str() {
-        "relative" => match (at.date() - Zoned::now().date()).get_days() {
+        "relative" => match (at.date() - ZonedDateTime::now().date()).get_days() {
             0 => "%H:%M:%S",
             -1 => "Ystday %H:%M",
             1 => "Tomorr %H:%M",
@@ -39,7 +39,7 @@ pub(crate) fn format_date(ms: u64, absent: &str) -> String {
 
 /// Formats the current time for the line above a long listing.
 pub(crate) fn timestamp_heading() -> String {
-    Zoned::now().strftime("%a %b %d %T %Y").to_string()
+    ZonedDateTime::now().strftime("%a %b %d %T %Y").to_string()
 }
 
 /// Formats a time limit; 0 means unlimited.

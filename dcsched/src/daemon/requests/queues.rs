@@ -61,7 +61,7 @@ pub fn policy_event(
     now: Tick,
 ) -> ClusterEvent {
     let date_ns = i128::from(now) + i128::from(clock::date_offset_ns());
-    let local = Timestamp::from_nanosecond(date_ns).unwrap_or_default().to_zoned(TimeZone::system());
+    let local = Timestamp::from_nanosecond(date_ns).unwrap_or_default().to_zoned_datetime(TimeZone::system());
     site.with_group_members(settings, &groups.members_by_group()).into_cluster_event(&local, now)
 }
 

@@ -169,7 +169,7 @@ impl ExportReplay<'_> {
             self.site.run_until(now);
             let local = Timestamp::from_second(self.next_calendar as i64)
                 .unwrap_or_default()
-                .to_zoned(self.zone.clone());
+                .to_zoned_datetime(self.zone.clone());
             self.site.step(self.policy.clone().into_cluster_event(&local, now));
             self.next_calendar += DAY_S;
         }

@@ -191,7 +191,7 @@ impl<'a> WaitReport<'a> {
         let date = |s: u64| {
             Timestamp::from_second(s as i64)
                 .unwrap_or_default()
-                .to_zoned(zone.clone())
+                .to_zoned_datetime(zone.clone())
                 .strftime("%F %T")
                 .to_string()
         };

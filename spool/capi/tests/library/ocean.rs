@@ -106,7 +106,8 @@ impl OceanFixture {
 }
 
 fn doubles(bytes: &[u8]) -> Vec<f64> {
-    bytes.chunks_exact(8).map(|b| f64::from_le_bytes(b.try_into().unwrap())).collect()
+    let (values, _) = bytes.as_chunks();
+    values.iter().copied().map(f64::from_le_bytes).collect()
 }
 
 fn result(spool: &Path, subtask: u32, attempt: u32) -> Vec<u8> {

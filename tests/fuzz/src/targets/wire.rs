@@ -70,7 +70,8 @@ fn split_frames<'a>(pieces: impl Iterator<Item = &'a [u8]>) -> SplitFrames {
 
 fn decode_hex(hex: &str) -> Vec<u8> {
     let digits: Vec<u8> = hex.chars().filter_map(|c| c.to_digit(16)).map(|digit| digit as u8).collect();
-    digits.chunks_exact(2).map(|pair| pair[0] << 4 | pair[1]).collect()
+    let (pairs, _) = digits.as_chunks();
+    pairs.iter().map(|[high, low]| high << 4 | low).collect()
 }
 
 /// The golden messages as inputs: kind and body.

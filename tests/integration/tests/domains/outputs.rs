@@ -55,9 +55,9 @@ fn float_image_states_its_value_range() {
     assert!(
         image.starts_with(b"P5\n# f8: 1 is 0e0, 65535 is 3.5e1, linear between; 0 is no value\n9 4\n65535\n")
     );
-    let values = image[image.len() - (NX * NY * 2) as usize..].chunks_exact(2);
+    let (values, _) = image[image.len() - (NX * NY * 2) as usize..].as_chunks();
     for ((x, y), gray) in cells().zip(values) {
-        let gray = u16::from_be_bytes(gray.try_into().unwrap());
+        let gray = u16::from_be_bytes(*gray);
         let wanted = 1 + (f64::from(y * NX + x) / 35.0 * 65534.0).round() as u16;
         assert_eq!(gray, if is_sea(x, y) { wanted } else { 0 }, "cell {x}, {y}");
     }

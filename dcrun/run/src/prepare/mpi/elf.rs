@@ -74,11 +74,11 @@ fn parse_dynamic_section<'d, E: FileHeader<Endian = Endianness>, R: ReadRef<'d>>
     let entries = || {
         let some = dynamic.iter().take(DYNAMIC_ENTRIES_MAX).map(|entry| {
             let value: u64 = entry.d_val(endian).into();
-            (Into::<u64>::into(entry.d_tag(endian)), value)
+            (entry.d_tag(endian), value)
         });
-        some.take_while(|(tag, _)| *tag != u64::from(elf::DT_NULL))
+        some.take_while(|(tag, _)| *tag != elf::DT_NULL)
     };
-    let value = |wanted: u32| entries().find(|(tag, _)| *tag == u64::from(wanted)).map(|(_, value)| value);
+    let value = |wanted: elf::DynamicTag| entries().find(|(tag, _)| *tag == wanted).map(|(_, value)| value);
     let (address, size) = (value(elf::DT_STRTAB)?, value(elf::DT_STRSZ)?.min(STRING_TABLE_BYTES_MAX));
     // Only the start of the string table need be in a segment: patchelf can leave one that reaches beyond it.
     let start =
@@ -94,12 +94,10 @@ fn parse_dynamic_section<'d, E: FileHeader<Endian = Endianness>, R: ReadRef<'d>>
         strings.windows(SPAWN_SYMBOL.len()).any(|name| name.eq_ignore_ascii_case(SPAWN_SYMBOL));
     let text = |offset: u64| string_at(strings, offset);
     for (tag, offset) in entries() {
-        match u32::try_from(tag) {
-            Ok(elf::DT_NEEDED) if facts.needed.len() < NEEDED_LIBRARIES_MAX => {
-                facts.needed.extend(text(offset))
-            }
-            Ok(elf::DT_RPATH) => facts.rpath = text(offset).map(split_paths).unwrap_or_default(),
-            Ok(elf::DT_RUNPATH) => facts.runpath = text(offset).map(split_paths).unwrap_or_default(),
+        match tag {
+            elf::DT_NEEDED if facts.needed.len() < NEEDED_LIBRARIES_MAX => facts.needed.extend(text(offset)),
+            elf::DT_RPATH => facts.rpath = text(offset).map(split_paths).unwrap_or_default(),
+            elf::DT_RUNPATH => facts.runpath = text(offset).map(split_paths).unwrap_or_default(),
             _ => {}
         }
     }

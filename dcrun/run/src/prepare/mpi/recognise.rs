@@ -173,9 +173,9 @@ mod tests {
         let number = |at: usize| u64::from_ne_bytes(bytes[at..at + 8].try_into().unwrap()) as usize;
         let mut headers = (number(32)..).step_by(56);
         let dynamic =
-            headers.find(|at| bytes[*at..*at + 4] == object::elf::PT_DYNAMIC.to_ne_bytes()).unwrap();
+            headers.find(|at| bytes[*at..*at + 4] == object::elf::PT_DYNAMIC.0.to_ne_bytes()).unwrap();
         let mut entries = (number(dynamic + 8)..).step_by(16);
-        let size = entries.find(|at| number(*at) == object::elf::DT_STRSZ as usize).unwrap() + 8;
+        let size = entries.find(|at| number(*at) == object::elf::DT_STRSZ.0 as usize).unwrap() + 8;
         bytes[size..size + 8].copy_from_slice(&u64::MAX.to_ne_bytes());
         assert_eq!(read_link_info(&bytes[..]).unwrap().needed, before);
     }
