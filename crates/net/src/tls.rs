@@ -142,6 +142,8 @@ impl TlsEndpoint {
         )]
         let mut provider = ring_provider::default_provider();
         provider.cipher_suites.retain(|suite| suite.tls13().is_some());
+        // Every release of dc offers X25519 first. rustls would choose P-384, which takes more CPU time for each link.
+        provider.kx_groups = vec![ring_provider::kx_group::X25519];
         let der = PrivateKeyDer::Pkcs8(PrivatePkcs8KeyDer::from(pair.pkcs8()));
         let signer = provider.key_provider.load_private_key(der)?;
         let key = CertifiedKey::new(vec![CertificateDer::from(pair.spki().to_vec())], signer);

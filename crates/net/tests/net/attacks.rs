@@ -86,9 +86,13 @@ fn a_known_key_in_another_role_is_refused_both_ways() {
     assert!(matches!(theirs, Some(LinkError::Refused(KeyRejection::Pinned { .. }))), "{theirs:?}");
 }
 
+/// Offers the groups in the order of dc 0.4.0. A server that prefers P-384 would ask for another hello.
 #[expect(deprecated, reason = "dc uses ring too")]
 fn ring_provider() -> std::sync::Arc<rustls::crypto::CryptoProvider> {
-    std::sync::Arc::new(rustls::crypto::ring::default_provider())
+    use rustls::crypto::ring::kx_group::{SECP256R1, SECP384R1, X25519};
+    let mut provider = rustls::crypto::ring::default_provider();
+    provider.kx_groups = vec![X25519, SECP256R1, SECP384R1];
+    std::sync::Arc::new(provider)
 }
 
 /// A TLS client built with the library, with options that dc never uses.
