@@ -64,6 +64,7 @@ impl GeoReference {
             (_, _, &[a, b, _, x, c, d, _, y, ..]) => Some([x, a, b, y, c, d]),
             _ => None,
         };
+        let (tie_points, _) = ties.as_chunks();
         let point = |it: &[f64; 6]| ControlPoint {
             column: it[0] + shift,
             row: it[1] + shift,
@@ -74,13 +75,7 @@ impl GeoReference {
         Self {
             transform: transform
                 .map(|[x, a, b, y, c, d]| [x - shift * (a + b), a, b, y - shift * (c + d), c, d]),
-            control_points: ties
-                .as_chunks::<6>()
-                .0
-                .iter()
-                .filter(|_| transform.is_none())
-                .map(point)
-                .collect(),
+            control_points: tie_points.iter().filter(|_| transform.is_none()).map(point).collect(),
             is_geographic,
             wkt: None,
             epsg: code.filter(|code| (1..USER_DEFINED).contains(code)),
