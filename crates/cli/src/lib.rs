@@ -10,6 +10,8 @@ pub mod table;
 #[cfg(feature = "tables")]
 pub mod times;
 pub mod usage;
+#[cfg(feature = "zone")]
+pub mod zone;
 
 use clap::Parser;
 use dc_model::exit;

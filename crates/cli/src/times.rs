@@ -14,7 +14,7 @@ impl ListingTime {
     /// Returns the current time in the local time zone.
     #[must_use]
     pub fn now_local() -> Self {
-        Self { at: Timestamp::now(), zone: TimeZone::system() }
+        Self { at: Timestamp::now(), zone: crate::zone::local_zone() }
     }
 
     fn offset_by_ms(&self, ms: i64) -> Option<Timestamp> {

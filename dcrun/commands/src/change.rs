@@ -3,6 +3,7 @@
 use super::batch::shape::{COUNT_MAX, parse_node_count_range};
 use super::ctl::print_scheduler_answer;
 use super::{CliError, CommandPrinter, SchedulerArgs, begin_time, filter};
+use dc_cli::zone::local_now;
 use dc_client::{ClusterError, SchedulerConnection};
 use dc_model::GresCounts;
 use dc_model::cluster::{
@@ -13,7 +14,6 @@ use dc_model::job::Array;
 use dc_model::syntax::timespec;
 use dc_sys::files::escaped;
 use dcrun_run::naming::{Purpose, ScheduledJob, with_job_numbers};
-use jiff::ZonedDateTime;
 use std::sync::Arc;
 
 pub(super) fn set_job_hold(
@@ -154,7 +154,7 @@ fn add_setting(mut change: Change, setting: &String) -> Result<Change, String> {
         "begin" | "starttime" => {
             change.begin_ns = Some(begin_time::relative_begin_to_delay(
                 value,
-                begin_time::parse_begin_time(value, &ZonedDateTime::now())?,
+                begin_time::parse_begin_time(value, &local_now())?,
             ))
         }
         "priority" => {

@@ -5,9 +5,9 @@ use super::queues_and_shares::abbreviate_list;
 use super::{CliError, CommandPrinter, SchedulerArgs};
 use dc_cli::columns::TableColumn;
 use dc_cli::times::{format_optional_clock, format_rfc3339};
+use dc_cli::zone::local_zone;
 use dc_model::cluster::{LicenseRow, QosRow, ReservationRow};
 use jiff::Timestamp;
-use jiff::tz::TimeZone;
 use serde_json::json;
 use std::collections::BTreeMap;
 
@@ -49,7 +49,7 @@ fn timestamp_from_ms(unix_ms: u64) -> Timestamp {
 }
 
 pub(super) fn format_local_date(unix_ms: u64) -> String {
-    timestamp_from_ms(unix_ms).to_zoned_datetime(TimeZone::system()).strftime("%Y-%m-%dT%H:%M:%S").to_string()
+    timestamp_from_ms(unix_ms).to_zoned_datetime(local_zone()).strftime("%Y-%m-%dT%H:%M:%S").to_string()
 }
 
 fn reservation_state(row: &ReservationRow) -> &'static str {

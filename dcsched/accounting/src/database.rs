@@ -11,6 +11,7 @@ use dc_model::cluster::query::accounting::{
 };
 
 use dc_model::cluster::RunId;
+use jiff::tz::TimeZone;
 use rusqlite::types::Value;
 use rusqlite::{Connection, OpenFlags, params_from_iter};
 use std::fs::File;
@@ -268,14 +269,15 @@ impl AccountingReader {
     }
 
     /// Returns what the jobs that match `query` have used in its period, one row per group. Jobs that have not ended
-    /// count until `now_ms`.
+    /// count until `now_ms`. Months are those of `zone`.
     pub fn query_sums(
         &self,
         query: &AccountingQuery,
         now_ms: u64,
+        zone: TimeZone,
     ) -> Result<Vec<AccountingTotals>, AccountingDbError> {
         let missing = missing_columns(&self.0)?;
-        let mut sums = PeriodSums::new(query, now_ms);
+        let mut sums = PeriodSums::new(query, now_ms, zone);
         let columns = |missing: &[SqlColumn]| {
             let numbers = SUMMED_COLUMNS.iter().map(|name| column_or_default(name, missing));
             numbers
@@ -475,7 +477,11 @@ mod tests {
         assert_eq!(ids(AccountingQuery { ids: vec![0, 2], ..query_all() }), [2, 8]);
         assert_eq!(ids(AccountingQuery { ids: vec![2], without_steps: true, ..query_all() }), [2]);
         let sums = view
-            .query_sums(&AccountingQuery { group_by: vec!["month".into(), "user".into()], ..query_all() }, 0)
+            .query_sums(
+                &AccountingQuery { group_by: vec!["month".into(), "user".into()], ..query_all() },
+                0,
+                TimeZone::UTC,
+            )
             .unwrap();
         let sums: Vec<_> =
             sums.iter().map(|it| (&*it.user, &*it.month, it.jobs, it.core_ms, it.peak_bytes)).collect();
@@ -494,7 +500,7 @@ mod tests {
         let by_name = AccountingQuery { names: vec![script.name], ..sums.clone() };
         let by_state = AccountingQuery { states: vec![script.state], ..sums };
         for query in [by_name, by_state] {
-            assert_eq!(reader.query_sums(&query, 0).unwrap()[0].core_ms, 50);
+            assert_eq!(reader.query_sums(&query, 0, TimeZone::UTC).unwrap()[0].core_ms, 50);
         }
     }
 
@@ -523,7 +529,7 @@ mod tests {
                 until_ms: second(until),
                 ..query_all()
             };
-            let sums = reader.query_sums(&query, second(200)).unwrap();
+            let sums = reader.query_sums(&query, second(200), TimeZone::UTC).unwrap();
             sums.iter()
                 .map(|sum| format!("{} {} {};", sum.account, sum.jobs, sum.core_ms / 1000))
                 .collect::<String>()
@@ -571,7 +577,7 @@ mod tests {
                 until_ms: day(until),
                 ..query_all()
             };
-            let sums = reader.query_sums(&query, day(55)).unwrap();
+            let sums = reader.query_sums(&query, day(55), TimeZone::UTC).unwrap();
             sums.iter().map(|sum| (sum.jobs, (sum.core_ms + DAY_MS / 2) / DAY_MS)).collect::<Vec<_>>()
         };
         assert_eq!(sums("user", 1, 10), [(0, 72), (0, 1), (0, 1), (0, 5)]);
@@ -643,7 +649,11 @@ mod tests {
             let reader = AccountingReader::open(&path, recent.to_vec()).unwrap();
             assert_eq!(reader.query_jobs(&query_all()).unwrap(), all);
             let sums = reader
-                .query_sums(&AccountingQuery { group_by: vec!["month".into()], ..query_all() }, 0)
+                .query_sums(
+                    &AccountingQuery { group_by: vec!["month".into()], ..query_all() },
+                    0,
+                    TimeZone::UTC,
+                )
                 .unwrap();
             assert_eq!((sums[0].billing_ms, sums[0].gpu_ms), (600, 14));
         };
@@ -678,8 +688,11 @@ mod tests {
                 found(AccountingQuery { numbers: vec![77], ..query_all() }),
                 std::slice::from_ref(&task)
             );
-            let sums =
-                reader.query_sums(&AccountingQuery { group_by: vec!["month".into()], ..query_all() }, 0);
+            let sums = reader.query_sums(
+                &AccountingQuery { group_by: vec!["month".into()], ..query_all() },
+                0,
+                TimeZone::UTC,
+            );
             assert_eq!(sums.unwrap()[0].jobs, 2);
         };
         check();

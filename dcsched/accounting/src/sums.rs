@@ -152,7 +152,7 @@ pub(crate) struct PeriodSums {
 }
 
 impl PeriodSums {
-    pub fn new(query: &AccountingQuery, now_ms: u64) -> Self {
+    pub fn new(query: &AccountingQuery, now_ms: u64, zone: TimeZone) -> Self {
         let is_key = |name: &str| query.group_by.iter().any(|key| key == name);
         let selects_steps = !(query.ids.is_empty() && query.names.is_empty() && query.states.is_empty());
         let mut wanted_labels = [query.accounts.clone(), query.queues.clone()];
@@ -163,7 +163,7 @@ impl PeriodSums {
             now_ms,
             keys: AccountingTotals::TEXT_FIELDS.iter().copied().filter(|name| is_key(name)).collect(),
             splits_scripts: !query.without_steps && (is_key("kernel") || selects_steps),
-            zone: TimeZone::system(),
+            zone,
             month: Month::default(),
             totals: BTreeMap::new(),
             key: vec![String::new(); AccountingTotals::TEXT_FIELDS.len()],

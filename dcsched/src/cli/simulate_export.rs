@@ -1,10 +1,10 @@
 //! `dcsched simulate` with an export of sacct: the waits that were, beside those under one or two dc.toml.
 
 use super::{CliError, state_paths};
+use dc_cli::zone::local_zone;
 use dc_model::exit;
 use dc_sys::files::escaped;
 use dcsched::sim::sacct::{SacctExport, SiteNodes, WaitReport, parse_date, parse_node_list, replay_export};
-use jiff::tz::TimeZone;
 use std::io::{BufRead, Write};
 use std::path::{Path, PathBuf};
 
@@ -34,7 +34,7 @@ pub fn run(
     (path, input): (&Path, impl BufRead),
     out: &mut dyn Write,
 ) -> Result<u8, CliError> {
-    let zone = &TimeZone::system();
+    let zone = &local_zone();
     let from = args.from.as_deref().map(|given| {
         parse_date(given, zone, 0).ok().flatten().ok_or_else(|| {
             CliError::message(format!(

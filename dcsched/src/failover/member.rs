@@ -2,6 +2,7 @@
 
 use super::log::{EtcdLog, EtcdLogError};
 use crate::daemon::{self, DaemonOptions, clock};
+use dc_cli::zone::local_now;
 use dc_config::{FailoverSettings, SiteConfig};
 use dc_model::Tick;
 use dc_model::cluster::query::members::HeadHostStatus;
@@ -105,6 +106,6 @@ fn etcd_endpoints_nearest_first(failover: &FailoverSettings, name: &str) -> Vec<
 
 fn shared_settings_digest(config: &SiteConfig) -> u64 {
     // Cron tables and queues' hours are in local time.
-    let offset = jiff::ZonedDateTime::now().offset();
+    let offset = local_now().offset();
     xxh3_64(format!("{}{offset}", config.shared_settings()).as_bytes())
 }

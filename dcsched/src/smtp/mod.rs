@@ -5,6 +5,7 @@ mod message;
 
 pub use message::MailMessage;
 
+use dc_cli::zone::local_now;
 use dc_config::HostPort;
 use dc_model::cluster::is_mail_address;
 use dc_model::syntax::escape::escape_controls;
@@ -169,7 +170,7 @@ impl SmtpSession {
             }
         }
         if !accepted.is_empty() {
-            let now = jiff::ZonedDateTime::now();
+            let now = local_now();
             let date = jiff::fmt::rfc2822::to_string(&now).map_err(|error| error.to_string())?;
             let id =
                 format!("{}.{:x}@{host}", now.timestamp().as_second(), getrandom::u64().unwrap_or_default());

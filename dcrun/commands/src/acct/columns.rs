@@ -1,12 +1,12 @@
 //! The columns of dcacct. Names and formats follow sacct where it has the same column.
 
 use dc_cli::columns::TableColumn;
+use dc_cli::zone::local_zone;
 use dc_model::Outcome;
 use dc_model::cluster::query::accounting::{AccountingEntry, AccountingTotals, NOT_ENDED_MS};
 use dc_model::format::format_padded_clock;
 use dc_model::format::format_short_memory;
 use jiff::Timestamp;
-use jiff::tz::TimeZone;
 
 pub(crate) const JOB_COLUMNS: &[TableColumn<AccountingEntry>] = &[
     TableColumn::left_aligned("jobid", |it| {
@@ -105,7 +105,7 @@ fn format_exit_code(job: &AccountingEntry) -> String {
 }
 
 fn format_local_date(ms: u64) -> String {
-    let time = Timestamp::from_millisecond(ms as i64).map(|at| at.to_zoned_datetime(TimeZone::system()));
+    let time = Timestamp::from_millisecond(ms as i64).map(|at| at.to_zoned_datetime(local_zone()));
     time.map(|time| time.strftime("%FT%T").to_string()).unwrap_or_default()
 }
 

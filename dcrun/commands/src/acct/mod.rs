@@ -13,6 +13,7 @@ use super::{CliError, CommandPrinter, EXIT_PARTIAL_FAILURE, SchedulerArgs, to_js
 use clap::Parser;
 use dc_cli::columns::{TableColumn, names_of, select_columns};
 use dc_cli::times::format_rfc3339;
+use dc_cli::zone::local_now;
 use dc_client::{JobState, SchedulerConnection};
 use dc_model::cluster::JobRow;
 use dc_model::cluster::query::accounting::{
@@ -119,7 +120,7 @@ pub(crate) fn run(cli: DcacctCli, printer: &mut CommandPrinter<'_>) -> Result<u8
         }
         None => selection::AcctJobSelection::default(),
     };
-    let mut query = query::build_accounting_query(&cli, &named, &jiff::ZonedDateTime::now())?;
+    let mut query = query::build_accounting_query(&cli, &named, &local_now())?;
     let mut tree = None;
     if cli.children {
         let accounts = tree.insert(children::AccountTree::read(&mut cli.sched.connect()?, &cli.accounts)?);

@@ -6,6 +6,7 @@ use super::record;
 use super::script::BatchScript;
 use super::shape::ScriptResources;
 use crate::{CliError, begin_time};
+use dc_cli::zone::local_now;
 use dc_model::cluster::{
     AllocationRequest, Hold, JobAnnotations, NearnessRequest, NodeRequest, NodeRow, ResourceRequest, Waits,
 };
@@ -16,7 +17,6 @@ use dc_model::syntax::timespec::TimeLimit;
 use dc_sys::files::escaped;
 use dcrun_run::cli::restart_files;
 use dcrun_run::request::{RequestError, parse_retry_factor};
-use jiff::ZonedDateTime;
 use std::ffi::OsString;
 
 pub struct BatchRequest {
@@ -172,8 +172,7 @@ fn request_with_shape(asked: ScriptResources, is_array: bool) -> ResourceRequest
 
 fn parse_start_conditions(options: &BatchOptions) -> Result<Waits, String> {
     let read = |given: &str| Waits::parse(given).map_err(|error| format!("-d {}: {error}", escaped(given)));
-    let begin =
-        options.begin.as_deref().map(|given| begin_time::parse_begin_time(given, &ZonedDateTime::now()));
+    let begin = options.begin.as_deref().map(|given| begin_time::parse_begin_time(given, &local_now()));
     Ok(Waits {
         begin_ns: begin.transpose()?,
         held: if options.hold { Hold::ByUser } else { Hold::No },

@@ -5,12 +5,12 @@ mod parse;
 
 use super::{CliError, CommandPrinter, EXIT_PARTIAL_FAILURE, SchedulerArgs, batch, filter};
 use clap::Parser;
+use dc_cli::zone::local_zone;
 use dc_client::{SchedulerConnection, enrol_for_nodes};
 use dc_model::cluster::FromClient;
 use dc_model::cluster::cron::{CRON_TABLE_BYTES_MAX, CRON_TEXT_BYTES_MAX, CronEntry, CronRequest, CronTable};
 use dc_model::codec::ByteWriter;
 use dc_sys::files::escaped;
-use jiff::tz::TimeZone;
 use nix::unistd::getuid;
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -138,7 +138,7 @@ impl DccronCli {
                 "the new table is empty, so the old one stays; dccron -r removes it",
             ));
         }
-        let zone = TimeZone::system();
+        let zone = local_zone();
         let (lines, ignored) =
             parse::parse_cron_table(&text, base_environment(), zone.iana_name().unwrap_or_default())
                 .map_err(CliError::message)?;

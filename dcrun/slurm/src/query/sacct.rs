@@ -13,6 +13,7 @@ use super::{
 };
 use clap::Parser;
 use dc_cli::CliError;
+use dc_cli::zone::local_now;
 use dc_client::SchedulerConnection;
 use dc_model::cluster::PolicyRequest;
 use dc_model::cluster::query::accounting::{AccountingEntry, AccountingQuery, NOT_ENDED_MS};
@@ -152,7 +153,7 @@ fn list_jobs(cli: &SacctCli, printer: &mut CommandPrinter<'_>) -> Result<u8, Cli
         .map_err(|word| CliError::message(format!("Invalid job state specified: {}", escaped(word))))?;
     let nodes = filter::expand_hosts(&cli.nodelist)?;
     let gids = parse_groups(cli.group.as_deref())?;
-    let window = cli.time_window(&ZonedDateTime::now())?;
+    let window = cli.time_window(&local_now())?;
     let is_own = cli.user.is_none() && cli.jobs.is_empty() && !nix::unistd::getuid().is_root();
     let uids = if cli.allusers { None } else { filter::parse_users(cli.user.as_deref(), is_own)? };
     let needs_files = cli.json.is_given() || cli.batch_script || table.has_any_field(FIELDS_NEEDING_FILES);

@@ -3,6 +3,7 @@
 
 use super::values::{NULL_TEXT, look_up_user, text_or};
 use dc_cli::CliError;
+use dc_cli::zone::local_now;
 use dc_client::SchedulerConnection;
 use dc_model::cluster::query::detail::{ClusterInfo, SchedulerFacts};
 use dc_model::cluster::query::pending::PriorityFactors;
@@ -60,8 +61,7 @@ pub(super) fn print(
     settings.extend(node_settings(&connection.listed_nodes()?));
     settings.push(("Licenses", format_licenses(&connection.site_policy()?.licenses)));
     settings.sort_by_key(|(key, _)| key.to_ascii_lowercase());
-    printer
-        .print_line(&format!("Configuration data as of {}", jiff::ZonedDateTime::now().strftime("%FT%T")))?;
+    printer.print_line(&format!("Configuration data as of {}", local_now().strftime("%FT%T")))?;
     for (key, value) in settings {
         printer.print_line(&format!("{key:<23} = {value}"))?;
     }

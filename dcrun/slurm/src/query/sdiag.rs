@@ -3,10 +3,10 @@
 use super::{SlurmQueryArgs, failed_call_message, report_outage};
 use clap::Parser;
 use dc_cli::CliError;
+use dc_cli::zone::local_zone;
 use dc_model::cluster::query::detail::JobDetailFilter;
 use dcrun_commands::CommandPrinter;
 use jiff::Timestamp;
-use jiff::tz::TimeZone;
 
 #[derive(Parser, Debug)]
 #[command(name = "sdiag", about = "Shows the statistics of a dc scheduler, as Slurm's sdiag does")]
@@ -25,11 +25,7 @@ pub(crate) fn run(cli: SdiagCli, printer: &mut CommandPrinter<'_>) -> Result<u8,
 
 fn format_time(unix_ms: u64) -> String {
     let time = Timestamp::from_millisecond(unix_ms.cast_signed()).unwrap_or_default();
-    format!(
-        "{} ({})",
-        time.to_zoned_datetime(TimeZone::system()).strftime("%a %b %e %T %Y"),
-        time.as_second()
-    )
+    format!("{} ({})", time.to_zoned_datetime(local_zone()).strftime("%a %b %e %T %Y"), time.as_second())
 }
 
 fn show_statistics(cli: &SdiagCli, printer: &mut CommandPrinter<'_>) -> Result<u8, CliError> {

@@ -4,6 +4,7 @@ use super::table::{SlurmTable, SlurmTableField, SlurmTableStyle, field};
 use super::{SLURM_EXIT_ERROR, SlurmQueryArgs, comma_list_items, filter_accepts, report_outage};
 use clap::Parser;
 use dc_cli::CliError;
+use dc_cli::zone::local_now;
 use dc_model::cluster::query::accounting::{AccountingQuery, AccountingTotals};
 use dc_model::node::gres::GPU_KIND;
 use dc_model::syntax::escape::escaped;
@@ -370,7 +371,7 @@ impl SreportCli {
         let options = ReportOptions::parse(&self.words[2..])?;
         let unit = TimeUnit::parse(&self.time_unit)?;
         let resources = self.resources()?;
-        let [start_ms, end_ms] = options.period(&ZonedDateTime::now())?;
+        let [start_ms, end_ms] = options.period(&local_now())?;
         let top_count = options.top_count.unwrap_or(10);
         let (title, format) = report.title_and_format(top_count);
         let format = format.replace(if self.tres.is_some() { ",Energy" } else { ",TRES" }, "");

@@ -1,9 +1,10 @@
 //! Formats dates, durations, sizes and names as Slurm does.
 
+use dc_cli::zone::{local_now, local_zone};
 use dc_model::syntax::hostlist;
 use dcrun_commands::filter;
-use jiff::tz::TimeZone;
-use jiff::{Timestamp, ZonedDateTime};
+use jiff::Timestamp;
+use jiff::fmt::strtime::{BrokenDownTime, Config, PosixCustom};
 use nix::unistd::{Group, Uid, User};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -21,9 +22,9 @@ pub(crate) fn format_date(ms: u64, absent: &str) -> String {
     static TIME_FORMAT: LazyLock<String> =
         LazyLock::new(|| std::env::var("SLURM_TIME_FORMAT").unwrap_or_default());
     let at = i64::try_from(ms).ok().filter(|ms| *ms > 0).and_then(|ms| Timestamp::from_millisecond(ms).ok());
-    let Some(at) = at.map(|at| at.to_zoned_datetime(TimeZone::system())) else { return absent.to_owned() };
+    let Some(at) = at.map(|at| at.to_zoned_datetime(local_zone())) else { return absent.to_owned() };
     let form = match TIME_FORMAT.as_str() {
-        "relative" => match (at.date() - ZonedDateTime::now().date()).get_days() {
+        "relative" => match (at.date() - local_now().date()).get_days() {
             0 => "%H:%M:%S",
             -1 => "Ystday %H:%M",
             1 => "Tomorr %H:%M",
@@ -34,12 +35,17 @@ pub(crate) fn format_date(ms: u64, absent: &str) -> String {
         form if form.contains('%') => form,
         _ => "%FT%T",
     };
-    jiff::fmt::strtime::format(form, &at).unwrap_or_else(|_| at.strftime("%FT%T").to_string())
+    // Slurm's commands print %c, %x, %X and %r as the C locale does.
+    let c_locale = Config::new().custom(PosixCustom::new());
+    match BrokenDownTime::from(&at).to_string_with_config(&c_locale, form) {
+        Ok(text) => text,
+        Err(_) => at.strftime("%FT%T").to_string(),
+    }
 }
 
 /// Formats the current time for the line above a long listing.
 pub(crate) fn timestamp_heading() -> String {
-    ZonedDateTime::now().strftime("%a %b %d %T %Y").to_string()
+    local_now().strftime("%a %b %d %T %Y").to_string()
 }
 
 /// Formats a time limit; 0 means unlimited.

@@ -7,6 +7,7 @@ use super::history::HistoryQuery;
 use crate::daemon::journal::SchedulerJournal;
 use crate::daemon::net::connections::{Connections, WaitingClient};
 use crate::daemon::{DaemonError, clock};
+use dc_cli::zone::local_zone;
 use dc_model::cluster::ToClient;
 use dc_model::cluster::query::accounting::{
     AccountingEntry, AccountingQuery, FILTER_VALUES_MAX, JOBS_PER_PAGE,
@@ -149,7 +150,7 @@ fn answer_accounting_query(
     if query.group_by.is_empty() {
         return Ok(vec![ToClient::AccountingEntries { request, entries: view.query_jobs(query)? }]);
     }
-    let sums = view.query_sums(query, clock::unix_ms())?;
+    let sums = view.query_sums(query, clock::unix_ms(), local_zone())?;
     Ok(sums
         .chunks(JOBS_PER_PAGE)
         .chain([&[][..]])

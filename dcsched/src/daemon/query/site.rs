@@ -1,13 +1,13 @@
 //! Answers queries for the cluster's settings, queues and reservations.
 
 use crate::daemon::{DaemonSettings, clock};
+use dc_cli::zone::local_zone;
 use dc_config::policy::{PolicySettings, QueueSettings};
 use dc_model::cluster::query::detail::{ClusterInfo, SchedulerFacts};
 use dc_model::cluster::{QueueAccessRow, ReservationRow, ReservationRules, SchedulingInfo, SiteStatus};
 use dc_model::job::SUBTASKS_MAX;
 use dc_model::syntax::hostlist;
 use dcsched_core::cluster::{Cluster, JobId, QosPolicy, SchedulingPolicy};
-use jiff::tz::TimeZone;
 use jiff::{Timestamp, ToSpan};
 
 pub fn site_status(core: &Cluster, policy: &PolicySettings, in_force: &SchedulingPolicy) -> SiteStatus {
@@ -34,7 +34,7 @@ fn queue_access(queue: &QueueSettings, all_qos: &[QosPolicy]) -> QueueAccessRow 
 }
 
 fn reservation_rows(core: &Cluster, policy: &PolicySettings) -> Vec<ReservationRow> {
-    let zone = TimeZone::system();
+    let zone = local_zone();
     let unix_ms = |time| match zone.to_timestamp(time) {
         Ok(timestamp) => timestamp.as_millisecond().max(0) as u64,
         Err(_) => u64::MAX,

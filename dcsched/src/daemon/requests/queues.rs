@@ -4,6 +4,7 @@
 use crate::daemon::clock;
 use crate::daemon::groups::records::UserGroupTable;
 use crate::site_policy::SitePolicy;
+use dc_cli::zone::local_zone;
 use dc_config::policy::PolicySettings;
 use dc_model::Tick;
 use dc_model::cluster::{ResourceRequest, ShapeRequest};
@@ -12,7 +13,6 @@ use dc_model::job::JobRecord;
 use dc_model::stored::StoredFormat;
 use dcsched_core::cluster::{Cluster, ClusterEvent};
 use jiff::Timestamp;
-use jiff::tz::TimeZone;
 use std::collections::BTreeMap;
 
 /// Returns the key under which a job's run time is learnt: a hash of everything that its time per cell is assumed to
@@ -61,7 +61,7 @@ pub fn policy_event(
     now: Tick,
 ) -> ClusterEvent {
     let date_ns = i128::from(now) + i128::from(clock::date_offset_ns());
-    let local = Timestamp::from_nanosecond(date_ns).unwrap_or_default().to_zoned_datetime(TimeZone::system());
+    let local = Timestamp::from_nanosecond(date_ns).unwrap_or_default().to_zoned_datetime(local_zone());
     site.with_group_members(settings, &groups.members_by_group()).into_cluster_event(&local, now)
 }
 

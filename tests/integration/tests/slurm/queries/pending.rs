@@ -44,3 +44,18 @@ fn squeue_predicts_starts_and_sprio_explains_priorities() {
     site.assert_output("sprio -j 1,7", "Unable to find jobs matching user/id(s) specified\n");
     site.assert_output("sprio -o %z", "sprio: error: Invalid job format specification: %z\n[1]");
 }
+
+#[test]
+fn start_times_are_read_and_printed_as_by_the_c_library() {
+    let site = SlurmCommandCluster::new(OneHostCluster::start());
+    let zones = ["posix/Europe/Berlin", ":posix/Asia/Kolkata", "CET-1CEST", "AEST-10AEDT", "No/Such"];
+    for (id, zone) in (1..).zip(zones) {
+        site.assert_output(&format!("TZ={zone} sbatch -Q -b 2035-07-04T12:00 --wrap true"), "");
+        let seconds = site.sh(&format!("TZ={zone} date -d 2035-07-04T12:00 +%s"));
+        site.assert_output(&format!("SLURM_TIME_FORMAT=%s squeue -h -j {id} -o %S"), &seconds);
+        site.assert_output(&format!("TZ={zone} squeue -h -j {id} -o %S"), "2035-07-04T12:00:00\n");
+    }
+    site.assert_output("TZ=right/Europe/Berlin squeue -h -j 1 -o %S", "2035-07-04T12:00:00\n");
+    let printed = "Wed Jul  4 10:00:00 2035, 07/04/35\n";
+    site.assert_output("SLURM_TIME_FORMAT='%c, %x' squeue -h -j 1 -o %S", printed);
+}
