@@ -133,7 +133,7 @@ fn ranks_on_two_hosts_are_bound_to_disjoint_cpus() {
 }
 
 #[test]
-fn only_an_accepted_job_truncates_its_output_file() {
+fn only_a_job_that_starts_truncates_its_output_file() {
     let Some(cluster) = TestCluster::start("an earlier job's output", ClusterSpec::new(2, 1)) else { return };
     let path = cluster.net.shared_dir().join("out");
     let dcrun = |words: &str| cluster.command(0, "dcrun").args(&format!("-o out {words}")).run();
@@ -144,5 +144,7 @@ fn only_an_accepted_job_truncates_its_output_file() {
     assert_eq!(fs::read_to_string(&path).unwrap(), "new\nnew\n");
     let held = cluster.command(0, "dcbatch").args("--parsable -H --wrap true").run().assert_status(0).stdout;
     dcrun(&format!("--detach -d afterok:{} true", held.trim())).assert_status(0);
-    assert_eq!(fs::read_to_string(&path).unwrap(), "");
+    assert_eq!(fs::read_to_string(&path).unwrap(), "new\nnew\n");
+    cluster.command(0, "dcctl").args(&format!("release {}", held.trim())).run().assert_status(0);
+    until("the waiting job has truncated its file", || fs::read(&path).unwrap().is_empty().then_some(()));
 }

@@ -63,6 +63,28 @@ fn steps_have_slurms_layouts_and_statuses() {
 }
 
 #[test]
+fn a_step_truncates_its_output_file_only_when_it_starts() {
+    let job = r#"
+        echo old >log
+        srun bash -c 'touch up.$SLURM_PROCID; after go; cat log' >seen &
+        for task in 0 1 2 3; do after up.$task; done
+        srun -I -Q -o log echo refused 2>/dev/null; cat log
+        srun -o log echo new 2>waits &
+        until grep -q retrying waits; do sleep 0.05; done
+        touch go; wait; uniq seen; uniq log
+    "#;
+    let commands = "sbatch -Q -W -N2 -n4 -o out job; cat out";
+    assert_lines(&run_in_login_shell(&OneHostCluster::start(), job, commands), "old | old | new");
+}
+
+#[test]
+fn a_file_named_by_the_step_loses_an_earlier_jobs_output() {
+    // The pause is longer than a tick of the file system's clock.
+    let commands = "for word in first second; do sleep 0.05; srun -N2 -o out.%s echo $word; done; cat out.0";
+    assert_lines(&run_in_login_shell(&OneHostCluster::start(), "", commands), "second | second");
+}
+
+#[test]
 fn dcmpiexec_follows_the_tasks_of_its_script() {
     let cluster = OneHostCluster::start();
     let job = r#"

@@ -228,7 +228,7 @@ fn follow_job(
 ) -> Result<u8, DcrunError> {
     let has_submitted = role == AttachRole::Owner;
     let SchedulerSession { target, connection, nodes } = scheduler;
-    let PreparedClusterJob { mut prepared, state, home, .. } = job;
+    let PreparedClusterJob { mut prepared, state, home, old_outputs, .. } = job;
     let rerun_command =
         prepared.recording.take().and_then(|command| command.save(Some((attached.id, &target))));
     let record = &prepared.record;
@@ -297,6 +297,7 @@ fn follow_job(
         named_spool,
         home,
         shared_directory,
+        old_outputs,
         streams,
         has_input,
         is_resumed: !state.is_empty(),

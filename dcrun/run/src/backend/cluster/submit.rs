@@ -277,7 +277,6 @@ pub(super) fn submit_and_follow(
                 return Err(error);
             }
         };
-    std::mem::take(&mut job.old_outputs).truncate();
     if session.run_options.verbosity > Verbosity::Quiet {
         warning.iter().for_each(|text| messages::print_message(text));
     }

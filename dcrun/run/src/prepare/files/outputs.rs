@@ -1,4 +1,4 @@
-//! Truncates output files that several nodes write, on the submitting host, once the scheduler has accepted the job.
+//! Truncates output files that several nodes write, on the submitting host, when the job starts.
 //!
 //! The nodes may be faster than dcrun. So whoever first locks such a file truncates it, if it was last written before
 //! the submission.
@@ -17,7 +17,7 @@ use std::fs::File;
 use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// Assumed limit on clock skew between a node and this host, used when no file gives the time.
@@ -26,7 +26,8 @@ const CLOCK_SKEW_MAX: Duration = Duration::from_secs(1);
 /// The output files of a new job that several nodes write, with what an earlier job has left in them.
 #[derive(Debug, Default)]
 pub(crate) struct OldOutputs {
-    files: Vec<File>,
+    /// The files are opened again by name, since the user may move one away while the job waits.
+    paths: Vec<PathBuf>,
     since_ns: u64,
 }
 
@@ -45,28 +46,34 @@ impl OldOutputs {
         for sink in [&plan.stdout, &plan.stderr] {
             let Some(pattern) = shared_pattern(plan, sink) else { continue };
             // Of ranks' files the first tells the time: all of them are in one place.
-            if let Ok(name) = pattern.expand(&names, Rank(0), SubtaskId(0))
-                && let Ok(output) = open_output(&cwd.join(OsStr::from_bytes(&name)))
-            {
+            let Ok(name) = pattern.expand(&names, Rank(0), SubtaskId(0)) else {
+                times.push(unseen);
+                continue;
+            };
+            let path = cwd.join(OsStr::from_bytes(&name));
+            if pattern.is_per_step() {
+                // The scheduler numbers the step, so only the file's directory is known.
+                times.push(read_clock_beside(&path).unwrap_or(unseen));
+            } else if let Ok(output) = open_output(&path) {
                 times.push(output.now);
-                opened.push((output, pattern));
+                opened.push((output, path, pattern));
             } else {
                 // The directory may exist on the nodes only.
                 times.push(unseen);
             }
         }
         let since = times.into_iter().min().unwrap_or(unseen);
-        let mut files = Vec::new();
-        for (OpenOutput { file, written, .. }, pattern) in opened {
+        let mut paths = Vec::new();
+        for (OpenOutput { file, written, .. }, path, pattern) in opened {
             if date_content_before(&file, written, since).is_err() {
                 let _ = file.set_len(0);
             }
             // A rank writes its own file without the lock, so only its node may truncate it.
             if !pattern.is_per_rank() {
-                files.push(file);
+                paths.push(path);
             }
         }
-        Self { files, since_ns: epoch_ns(since) }
+        Self { paths, since_ns: epoch_ns(since) }
     }
 
     /// The time of the submission in ns since 1970, by the clock of the file system. Older data is not this job's.
@@ -76,7 +83,8 @@ impl OldOutputs {
 
     /// Truncates the files that no node has truncated yet. If that fails, the first node does it, or reports the error.
     pub(crate) fn truncate(self) {
-        for file in self.files {
+        for path in &self.paths {
+            let Ok(file) = open_regular_file(path) else { continue };
             // Closing the file releases the lock.
             if fcntl(&file, FcntlArg::F_OFD_SETLK(&whole_file_lock(libc::F_WRLCK))).is_ok()
                 && matches!(modified(&file), Ok(written) if epoch_ns(written) < self.since_ns)
@@ -92,7 +100,7 @@ fn shared_pattern(plan: &StreamPlan, sink: &OutputSink) -> Option<FilePattern> {
     let OutputSink::File(text) = sink else { return None };
     let pattern = FilePattern::parse(text).ok()?;
     let is_subtasks = pattern.is_per_subtask() || (pattern.is_per_rank() && plan.ranks_are_subtasks);
-    if is_subtasks || pattern.is_per_node() || pattern.is_per_job() || pattern.is_per_step() {
+    if is_subtasks || pattern.is_per_node() || pattern.is_per_job() {
         return None;
     }
     Some(pattern)
@@ -107,14 +115,19 @@ struct OpenOutput {
 }
 
 /// Opens or creates a regular file.
-fn open_output(path: &Path) -> io::Result<OpenOutput> {
+fn open_regular_file(path: &Path) -> io::Result<File> {
     // The reader of a named pipe would take its closing for the end of the output.
     if matches!(path.metadata(), Ok(metadata) if !metadata.is_file()) {
         return Err(Errno::EINVAL.into());
     }
     let mut options = File::options();
     options.write(true).create(true).custom_flags(libc::O_NONBLOCK | libc::O_NOCTTY);
-    let file = dc_sys::files::open_after_lease(|| options.open(path))?;
+    dc_sys::files::open_after_lease(|| options.open(path))
+}
+
+/// Opens or creates an output file, and reads the clock of its file system.
+fn open_output(path: &Path) -> io::Result<OpenOutput> {
+    let file = open_regular_file(path)?;
     let written = modified(&file)?;
     let has_locks = fcntl(&file, FcntlArg::F_OFD_GETLK(&mut whole_file_lock(libc::F_WRLCK))).is_ok();
     if has_locks && let Ok(now) = read_clock(&file) {
@@ -134,6 +147,12 @@ fn read_clock(file: &File) -> io::Result<SystemTime> {
     let seconds = u64::try_from(metadata.ctime()).map_err(io::Error::other)?;
     let nanoseconds = u32::try_from(metadata.ctime_nsec()).map_err(io::Error::other)?;
     Ok(UNIX_EPOCH + Duration::new(seconds, nanoseconds))
+}
+
+/// Reads the file system's clock at the directory of `path`.
+fn read_clock_beside(path: &Path) -> io::Result<SystemTime> {
+    let directory = path.parent().ok_or(Errno::EINVAL)?;
+    read_clock(&File::options().read(true).custom_flags(libc::O_DIRECTORY).open(directory)?)
 }
 
 /// Makes content count as old that was `written` a moment ago, or is dated in the future. What a running job writes must stay
@@ -208,6 +227,16 @@ mod tests {
         std::fs::write(dir.join("all"), "new").unwrap();
         outputs.truncate();
         assert_eq!(read(dir, "all"), "new");
+    }
+
+    #[test]
+    fn a_file_that_is_moved_away_while_the_job_waits_keeps_its_content() {
+        let temporary = tempfile::tempdir().unwrap();
+        let dir = temporary.path();
+        let outputs = open_over_old(dir, &["all"], "all", "all");
+        std::fs::rename(dir.join("all"), dir.join("saved")).unwrap();
+        outputs.truncate();
+        assert_eq!(read(dir, "saved"), "old");
     }
 
     #[test]
