@@ -31,24 +31,11 @@ const WAITING_TASK_ROWS_MAX: usize = 10_000;
 /// A small page stays in the processor's cache, and does not hold up other requests.
 const JOB_DETAILS_PAGE_BYTES: usize = 256 << 10;
 
-/// The scheduler's tick and the date, read at the same moment.
-#[derive(Clone, Copy)]
-struct ClockReading {
-    tick: Tick,
-    unix_ms: u64,
-}
-
-impl ClockReading {
-    fn to_unix_ms(self, tick: Tick) -> u64 {
-        (self.unix_ms + tick / 1_000_000).saturating_sub(self.tick / 1_000_000)
-    }
-
-    /// Converts a time that may be unknown, which a reply gives as 0.
-    fn to_unix_ms_or_zero(self, tick: Option<Tick>) -> u64 {
-        match tick {
-            Some(tick) => self.to_unix_ms(tick),
-            None => 0,
-        }
+/// Converts a time that may be unknown, which a reply gives as 0.
+fn unix_ms_or_zero(tick: Option<Tick>) -> u64 {
+    match tick {
+        Some(tick) => clock::unix_ms_at_tick(tick),
+        None => 0,
     }
 }
 
@@ -153,7 +140,7 @@ impl JobListing<'_> {
         selection: &JobDetailFilter,
     ) -> ToClient {
         let request = caller.request;
-        let now = ClockReading { tick: clock::now(), unix_ms: clock::unix_ms() };
+        let now = clock::now();
         let ids: BTreeSet<JobId> = selection.ids.iter().copied().map(JobId).collect();
         let uids: BTreeSet<u32> = selection.uids.iter().copied().collect();
         let names: BTreeSet<&str> = selection.names.iter().map(String::as_str).collect();
@@ -219,23 +206,23 @@ impl JobListing<'_> {
     }
 
     pub fn job_requests(&self, ids: &[u64]) -> Vec<Option<JobRequest>> {
-        let now = ClockReading { tick: clock::now(), unix_ms: clock::unix_ms() };
+        let now = clock::now();
         ids.iter().map(|id| self.job_request(JobId(*id), now)).collect()
     }
 
-    fn job_request(&self, id: JobId, now: ClockReading) -> Option<JobRequest> {
+    fn job_request(&self, id: JobId, now: Tick) -> Option<JobRequest> {
         let view = self.core.jobs().get(id)?;
         let detail = self.job_detail(&view, false, now);
         let mut request = JobRequest::from_detail(&detail);
         if detail.is_array && view.status().is_some() {
-            request.started_ms = view.first_launch().map(|tick| now.to_unix_ms(tick));
-            request.ended_ms = view.ended_at().map(|tick| now.to_unix_ms(tick));
+            request.started_ms = view.first_launch().map(clock::unix_ms_at_tick);
+            request.ended_ms = view.ended_at().map(clock::unix_ms_at_tick);
         }
         Some(request)
     }
 
     /// Leaves out the priority, which takes long to compute.
-    fn job_detail(&self, view: &JobView<'_>, has_files: bool, now: ClockReading) -> JobDetail {
+    fn job_detail(&self, view: &JobView<'_>, has_files: bool, now: Tick) -> JobDetail {
         let id = view.id;
         let wants = view.resource_request();
         let array = self.job_cache.array(id);
@@ -277,8 +264,8 @@ impl JobListing<'_> {
             ranks,
             resources: resources.cloned().unwrap_or_default(),
             priority: 0,
-            submitted_ms: now.to_unix_ms(wants.scheduling.submitted),
-            begin_ms: now.to_unix_ms_or_zero(wants.waits.begin_ns).max(released_ms),
+            submitted_ms: clock::unix_ms_at_tick(wants.scheduling.submitted),
+            begin_ms: unix_ms_or_zero(wants.waits.begin_ns).max(released_ms),
             limit_ms: match array {
                 Some(_) => u64::from(task_s.unwrap_or(0)) * 1000,
                 None => view.time_limit_ns().unwrap_or(0) / 1_000_000,
@@ -353,7 +340,7 @@ impl JobListing<'_> {
         &stopped - &running
     }
 
-    fn job_run_detail(&self, view: &JobView<'_>, now: ClockReading) -> JobRunDetail {
+    fn job_run_detail(&self, view: &JobView<'_>, now: Tick) -> JobRunDetail {
         let is_stopped = || {
             self.links.stop_signals.is_job_stopped(view.id)
                 || self.tasks_with_stopped_steps(view.id).contains(&None)
@@ -371,7 +358,7 @@ impl JobListing<'_> {
         let awaits_node = nodes.iter().any(|(_, cores)| *cores == 0);
         let started = match view.first_launch() {
             _ if waits => None,
-            None if !nodes.is_empty() => Some(now.tick),
+            None if !nodes.is_empty() => Some(now),
             first_launch => first_launch,
         };
         let cause = match state {
@@ -400,10 +387,10 @@ impl JobListing<'_> {
                 cores => cores,
             },
             nodes: nodes.into_iter().map(|(node, _)| node_name(self.core, node)).collect(),
-            started_ms: now.to_unix_ms_or_zero(started),
-            ended_ms: now.to_unix_ms_or_zero(view.status().and(view.ended_at())),
+            started_ms: unix_ms_or_zero(started),
+            ended_ms: unix_ms_or_zero(view.status().and(view.ended_at())),
             elapsed_ms: match started {
-                Some(started) => view.run_time_end(now.tick).saturating_sub(started) / 1_000_000,
+                Some(started) => view.run_time_end(now).saturating_sub(started) / 1_000_000,
                 None => 0,
             },
             // As in Slurm, a restart counts from the requeue.
@@ -422,7 +409,7 @@ impl JobListing<'_> {
         view: &JobView<'_>,
         array: &Array,
         at_once: u32,
-        now: ClockReading,
+        now: Tick,
     ) -> Vec<JobRunDetail> {
         let wants = view.resource_request();
         let at_once = wants.policy().array_lanes_or(at_once);
@@ -456,7 +443,7 @@ impl JobListing<'_> {
             };
             let since = match self.ledger.running_attempt(view.id, subtask) {
                 Some(attempt) => attempt.since,
-                None => now.tick,
+                None => now,
             };
             let own = self.core.allocations().nodes_of_script(view.id, Some(index), NodeId(entry.node));
             runs.push(JobRunDetail {
@@ -469,8 +456,8 @@ impl JobListing<'_> {
                 limit_ms,
                 nodes: node_names_of_task(self.core, view.id, index, NodeId(entry.node)),
                 cores: if wants.shape.is_some() { own.iter().map(|held| held.cores).sum() } else { cores },
-                started_ms: now.to_unix_ms(since),
-                elapsed_ms: suspended_since.unwrap_or(view.run_time_end(now.tick)).saturating_sub(since)
+                started_ms: clock::unix_ms_at_tick(since),
+                elapsed_ms: suspended_since.unwrap_or(view.run_time_end(now)).saturating_sub(since)
                     / 1_000_000,
                 restarts: match view.interruption(subtask) {
                     Some(interruption) => interruption.reruns,

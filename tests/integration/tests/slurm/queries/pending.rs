@@ -55,6 +55,9 @@ fn start_times_are_read_and_printed_as_by_the_c_library() {
         site.assert_output(&format!("SLURM_TIME_FORMAT=%s squeue -h -j {id} -o %S"), &seconds);
         site.assert_output(&format!("TZ={zone} squeue -h -j {id} -o %S"), "2035-07-04T12:00:00\n");
     }
+    // A rounding error of a millisecond would show the second before in some of these.
+    let repeated = "for i in $(seq 30); do squeue -h -j 1 -o %S; done | uniq";
+    site.assert_output(repeated, "2035-07-04T10:00:00\n");
     site.assert_output("TZ=right/Europe/Berlin squeue -h -j 1 -o %S", "2035-07-04T12:00:00\n");
     let printed = "Wed Jul  4 10:00:00 2035, 07/04/35\n";
     site.assert_output("SLURM_TIME_FORMAT='%c, %x' squeue -h -j 1 -o %S", printed);
