@@ -1,5 +1,6 @@
 //! The local time zone. The C library accepts more forms of `TZ` than jiff, which would take them for UTC.
 
+use jiff::fmt::temporal::DateTimePrinter;
 use jiff::tz::TimeZone;
 use jiff::{Timestamp, ZonedDateTime};
 use std::env;
@@ -20,6 +21,23 @@ pub fn local_zone() -> TimeZone {
 #[must_use]
 pub fn local_now() -> ZonedDateTime {
     Timestamp::now().to_zoned_datetime(local_zone())
+}
+
+/// Returns the name or the POSIX rule by which another host can find a zone. A zone from a file may have neither.
+#[must_use]
+pub fn zone_to_text(zone: &TimeZone) -> Option<String> {
+    if zone.is_unknown() {
+        return None;
+    }
+    DateTimePrinter::new().time_zone_to_string(zone).ok()
+}
+
+/// Finds the zone with this name or POSIX rule.
+///
+/// # Errors
+/// The text is neither a rule nor the name of a zone that this host knows.
+pub fn zone_from_text(text: &str) -> Result<TimeZone, jiff::Error> {
+    TimeZone::get(text).or_else(|_| TimeZone::posix(text)).or_else(|_| parse_other_form(text))
 }
 
 /// Parses a zone such as `posix/Europe/Berlin` or `CET-1CEST`. The leap seconds of a zone in `right/` are left out.

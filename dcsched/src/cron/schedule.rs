@@ -2,7 +2,7 @@
 
 use croner::Cron;
 use croner::parser::{CronParser, FixedTimeRule, Seconds, Year};
-use dc_cli::zone::local_zone;
+use dc_cli::zone::{local_zone, zone_from_text};
 use dc_model::syntax::timespec;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
@@ -21,7 +21,7 @@ impl CronSchedule {
         if text.len() > SCHEDULE_BYTES_MAX || !text.is_ascii() {
             return Err(format!("a schedule has at most {SCHEDULE_BYTES_MAX} characters, all ASCII"));
         }
-        let found = if zone.is_empty() { Ok(local_zone()) } else { TimeZone::get(zone) };
+        let found = if zone.is_empty() { Ok(local_zone()) } else { zone_from_text(zone) };
         let zone = found.map_err(|_| {
             format!("the scheduler knows no time zone {zone}: set CRON_TZ to a name such as Europe/Berlin")
         })?;

@@ -25,7 +25,7 @@ pub struct CronEntry {
     pub line: u32,
     /// Five fields, or a word such as `@daily`.
     pub schedule: String,
-    /// IANA name of the entry's time zone; empty: the scheduler's.
+    /// IANA name or POSIX rule of the entry's time zone; empty: the scheduler's.
     pub zone: String,
     /// The entry's command, which identifies the entry across edits of the table.
     pub command: String,

@@ -5,7 +5,7 @@ mod parse;
 
 use super::{CliError, CommandPrinter, EXIT_PARTIAL_FAILURE, SchedulerArgs, batch, filter};
 use clap::Parser;
-use dc_cli::zone::local_zone;
+use dc_cli::zone::{local_zone, zone_to_text};
 use dc_client::{SchedulerConnection, enrol_for_nodes};
 use dc_model::cluster::FromClient;
 use dc_model::cluster::cron::{CRON_TABLE_BYTES_MAX, CRON_TEXT_BYTES_MAX, CronEntry, CronRequest, CronTable};
@@ -138,10 +138,18 @@ impl DccronCli {
                 "the new table is empty, so the old one stays; dccron -r removes it",
             ));
         }
-        let zone = local_zone();
+        let zone = zone_to_text(&local_zone()).unwrap_or_default();
         let (lines, ignored) =
-            parse::parse_cron_table(&text, base_environment(), zone.iana_name().unwrap_or_default())
-                .map_err(CliError::message)?;
+            parse::parse_cron_table(&text, base_environment(), &zone).map_err(CliError::message)?;
+        if zone.is_empty()
+            && let Some(given) = std::env::var_os("TZ")
+            && lines.iter().any(|line| line.entry.zone.is_empty())
+        {
+            printer.print_error(&format!(
+                "TZ={} is no name of a time zone, so the scheduler's zone is used: set CRON_TZ in the table",
+                given.display()
+            ))?;
+        }
         if !ignored.is_empty() {
             printer.print_error(&format!("ignored, dc has no such options: {}", ignored.join(", ")))?;
         }

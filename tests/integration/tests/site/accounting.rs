@@ -437,6 +437,28 @@ fn cron_table_is_edited_listed_and_removed() {
 }
 
 #[test]
+fn a_cron_table_is_in_the_zone_of_its_user() {
+    let cluster = OneHostCluster::without_nodes();
+    fs::write(cluster.path("table"), "30 12 4 7 * true\n").unwrap();
+    let install = |zone: &str| {
+        let done = cluster.command("dccron", &["table"]).env("TZ", zone).output().unwrap();
+        assert!(done.status.success(), "{done:?}");
+        String::from_utf8(done.stderr).unwrap()
+    };
+    for (zone, next_run) in [
+        ("posix/Asia/Tokyo", "-07-04T03:30:00Z"),
+        ("CET-1CEST", "-07-04T10:30:00Z"),
+        ("AEST-10AEDT,M10.1.0,M4.1.0/3", "-07-04T02:30:00Z"),
+        ("<+0545>-5:45", "-07-04T06:45:00Z"),
+    ] {
+        assert_eq!(install(zone), "");
+        let runs = cluster.json_rows("dcqueue", &["--cron"], "runs");
+        assert!(runs[0]["next"].as_str().unwrap().ends_with(next_run), "{zone}: {runs:?}");
+    }
+    assert!(install("No/Such").contains("the scheduler's zone is used"));
+}
+
+#[test]
 fn overlapping_cron_runs_are_skipped_queued_or_replaced() {
     let cluster = OneHostCluster::start();
     let entry =
